@@ -27,30 +27,29 @@ import (
 // Cluster is what the API needs from a node. *cluster.Node implements it.
 type Cluster interface {
 	// Begin runs a CLAIM, a CREATE or a CANCEL. If another attempt holds the key, it waits for up
-	// to wait. cluster.ErrUnavailable: a CLAIM leaves no claim behind, but a CREATE or a CANCEL may
-	// have been applied.
+	// to wait. If it returns cluster.ErrUnavailable, a CLAIM leaves no claim behind, but a CREATE or
+	// a CANCEL may have been applied.
 	Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error)
 	// Replay answers a retry from this node's own state, or returns nil. It needs only the key and
-	// the fingerprint of c. Call it before you build the rest of a CREATE, which a retry does not
-	// need.
+	// the fingerprint of c. Call it first, so that a retry skips building the whole command.
 	Replay(c *fsm.Command) *fsm.Outcome
-	// Propose runs any other command. cluster.ErrUnavailable: the command may have been applied.
+	// Propose runs any other command. If it returns cluster.ErrUnavailable, the command may have
+	// been applied.
 	Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
 	// AwaitState waits until a node that has just joined has the cluster's state.
 	AwaitState(ctx context.Context) error
 	// Barrier waits until this node has applied everything that was committed before the call.
 	Barrier(ctx context.Context) error
 
-	// The methods from here to Hash read this node's own state, which may lag behind the leader.
+	// The next group of methods reads this node's own state, which may lag behind the leader.
 
 	Lookup(namespace, key string) (*fsm.Record, error)
-	// SameLater returns the keys of later requests for the same purchase as rec.
+	// SameLater returns the later duplicates of rec: other keys with which the same purchase was sent.
 	SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error)
 	List(namespace string, q fsm.ListQuery) ([]fsm.Listed, bool, error)
-	// Blocked returns up to limit keys of all namespaces whose outcome is unknown, and that nobody
-	// may claim until it is settled: until somebody records what became of the request. after is
-	// the last key of the previous page. cluster.ErrConflict: during an upgrade, they cannot be
-	// listed yet.
+	// Blocked returns up to limit blocked keys of all namespaces. Nobody may claim such a key until
+	// somebody records what became of its request. The page begins after the key after. During an
+	// upgrade from 0.1.0 the error is cluster.ErrConflict.
 	Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.Held, error)
 	// Find returns the records of a key in all namespaces, ordered by namespace, and whether there
 	// are more. after is the last namespace of the previous page.
@@ -66,8 +65,8 @@ type Cluster interface {
 	wire.Holders // finds the token that a caller has sent
 	// Tokens returns all tokens in this node's own state, sorted by name.
 	Tokens() []*fsm.Token
-	// TokenUses returns when tokens were last used on any node.
-	TokenUses(ctx context.Context) cluster.TokenUses
+	// ExchangeTokenUses returns when tokens were last used on any node.
+	ExchangeTokenUses(ctx context.Context) cluster.TokenUses
 	// ChangeToken changes a token, and waits until every reachable node has applied the change.
 	ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
 
@@ -98,7 +97,7 @@ type Config struct {
 	// TTL is how long a completed key is remembered, and Lease how long a claim lasts, unless the
 	// request says otherwise. Defaults 24 h and 30 s.
 	TTL, Lease time.Duration
-	// Unique are members of the data of POST /create whose values must be unique within a
+	// Unique are JSON fields in the data of POST /create whose values must be unique within a
 	// namespace, such as "email". Unique must be the same on all nodes.
 	Unique []string
 	// MaxBody is the longest request body, in bytes. Default 1 MiB. At most 32 MiB, as the body
@@ -118,12 +117,12 @@ type Config struct {
 	// Identify returns the caller of a request, or wire.Unauthenticated. Default: it checks the
 	// header Authorization, with IsOperator and Closed.
 	Identify func(*http.Request) (*fsm.Token, error)
-	// IsOperator reports whether secret is the operator's, and came over a TLS connection on which
-	// this node has proved that it belongs to the cluster. The secret is derived from the cluster
-	// file, which has the key of the cluster's certificate authority. Default: never.
+	// IsOperator reports whether secret is the operator's. That secret is derived from the cluster
+	// file, which has the key of the cluster's certificate authority. It counts only on a TLS
+	// connection to the cluster's own server name, as onced's commands make. Default: never.
 	IsOperator func(conn *tls.ConnectionState, secret string) bool
 	// Names are the host names that a request in plain text may use for this node, besides its
-	// addresses. Default: any name.
+	// addresses. This keeps web pages from reaching the node by DNS rebinding. Default: any name.
 	Names []string
 	// OpenMetrics allows GET /metrics without a credential.
 	OpenMetrics bool
@@ -231,7 +230,7 @@ func NewHTTPServer(handler http.Handler) *http.Server {
 		ReadTimeout:       readTimeout,
 		IdleTimeout:       wire.IdleTimeout,
 		MaxHeaderBytes:    wire.MaxHeader,
-		// `onced serve` sets the log of the node instead.
+		// `onced serve` replaces this with the node's logger.
 		ErrorLog: slog.NewLogLogger(slog.Default().Handler(), slog.LevelDebug),
 	}
 }

@@ -215,7 +215,7 @@ func (n *node) Authenticate(_ context.Context, text string) (*fsm.Token, error) 
 }
 func (n *node) Tokens() []*fsm.Token { return n.machine.Tokens() }
 
-func (n *node) TokenUses(context.Context) cluster.TokenUses { return n.uses }
+func (n *node) ExchangeTokenUses(context.Context) cluster.TokenUses { return n.uses }
 
 func (n *node) ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
 	return n.Propose(ctx, c)

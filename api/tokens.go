@@ -157,7 +157,7 @@ type Tokens struct {
 
 // listTokens serves GET /v1/tokens.
 func (s *server) listTokens(x *exchange) error {
-	uses := s.cluster.TokenUses(x.context())
+	uses := s.cluster.ExchangeTokenUses(x.context())
 	all := Tokens{[]Token{}, stamp(uses.Since)}
 	for _, token := range s.cluster.Tokens() {
 		view := s.viewOfToken(token)

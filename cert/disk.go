@@ -13,8 +13,8 @@ import (
 	"github.com/onced/onced/cluster/durable"
 )
 
-// Read reads the cluster file at path: the certificate authority of a cluster, with its key. If a
-// command helps against an error, the error names it.
+// Read reads the cluster file at path: the certificate authority of a cluster, with its key. Its
+// errors say which command fixes them.
 func Read(path string) (*File, error) {
 	data, err := readClusterFile(path)
 	if err != nil {
@@ -62,7 +62,7 @@ func ReadFile(path string) ([]byte, error) {
 
 func (f *File) hasKey() bool { return f.authorities[0].key != nil }
 
-// checkKeys returns an error if f is only the part for applications, which has no keys.
+// checkKeys returns an error if f has only the public certificates, which applications get.
 func (f *File) checkKeys(path string) error {
 	for _, a := range f.authorities {
 		if a.key == nil {
@@ -123,7 +123,7 @@ func (f *File) Replace(path string) error {
 // user's group.
 func thisUser() string {
 	id := strconv.Itoa(os.Geteuid())
-	if u, err := user.LookupId(id); err == nil { // user.Current may take $USER
+	if u, err := user.LookupId(id); err == nil { // not user.Current, which may trust $USER
 		return u.Username + ":"
 	}
 	return id + ":"

@@ -40,7 +40,7 @@ func TestUsesOfATokenAreKnownAfterARestartNodeByNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range c.nodes {
-		uses := c.nodes[i].TokenUses(t.Context())
+		uses := c.nodes[i].ExchangeTokenUses(t.Context())
 		if at := uses.Last["a"]; at < start || uses.Last["b"] != 0 || uses.Since == 0 || uses.Since > at {
 			t.Errorf("before the restart of node %d the uses are %v", i+1, uses)
 		}
@@ -51,7 +51,7 @@ func TestUsesOfATokenAreKnownAfterARestartNodeByNode(t *testing.T) {
 		c.awaitReady()
 	}
 	c.stop(2)
-	if uses := c.nodes[0].TokenUses(t.Context()); uses.Last["a"] == 0 || uses.Since != 0 {
+	if uses := c.nodes[0].ExchangeTokenUses(t.Context()); uses.Last["a"] == 0 || uses.Since != 0 {
 		t.Errorf("while a node is down the uses are %v", uses)
 	}
 }

@@ -10,16 +10,17 @@ import (
 // TokenUses says when each token was last used on any node, in Unix milliseconds. It is for people
 // who want to know whether a token can be revoked.
 type TokenUses struct {
-	// Since is when the record of uses begins. Later uses are known, except those in the last
-	// minute before a node was killed. It is 0 if some node did not report its uses.
+	// Since is when the record of uses begins, or 0 if some node did not report its uses. Later
+	// uses are known, except those that a killed node had not reported yet: those of its last
+	// minute, or of the time in which it was cut off.
 	Since int64 `json:"since"`
 	// Last has the last uses by the id of the token.
 	Last map[string]int64 `json:"last"`
 }
 
-// tokenUses has the uses that this node knows of. They are in memory only. Each node exchanges
-// them with the others every minute, and once more when it stops. So they survive a restart node by
-// node:
+// tokenUses has the uses that this node knows of. They are in memory only, since a log entry for
+// each use would make every replay a write. Each node exchanges them with the others every minute,
+// and once more when it stops. So they survive a rolling restart:
 //
 //	10:00  n1 stops, and reports to n2 that the token "shop" was used on it at 9:59
 //	10:01  n1 starts again, knows nothing, and learns all from n2
@@ -31,10 +32,10 @@ type tokenUses struct {
 // exchangeUsesEvery is how often a node exchanges its uses with the others.
 const exchangeUsesEvery = time.Minute
 
-func (u *tokenUses) note(token string, now int64) {
+func (u *tokenUses) note(tokenID string, now int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.Last[token] = now
+	u.Last[tokenID] = now
 }
 
 // mergeUses adds the uses that another node has reported, and returns all that are now known here.
@@ -54,8 +55,8 @@ func (n *Node) mergeUses(reported TokenUses) TokenUses {
 	return TokenUses{n.uses.Since, maps.Clone(last)}
 }
 
-// TokenUses exchanges uses with every other node, and returns them.
-func (n *Node) TokenUses(ctx context.Context) TokenUses {
+// ExchangeTokenUses exchanges uses with every other node, and returns them.
+func (n *Node) ExchangeTokenUses(ctx context.Context) TokenUses {
 	uses, complete := n.mergeUses(TokenUses{}), true
 	if len(n.state.Tokens()) == 0 {
 		return uses
@@ -76,6 +77,6 @@ func (n *Node) TokenUses(ctx context.Context) TokenUses {
 
 func (n *Node) keepExchangingUses() {
 	for range every(n.context, exchangeUsesEvery) {
-		n.TokenUses(n.context)
+		n.ExchangeTokenUses(n.context)
 	}
 }

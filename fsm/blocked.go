@@ -44,8 +44,8 @@ func (t *transaction) setBlocked(s slot, now bool) error {
 // listBlocked adds the key of a record to the table of blocked keys, or removes it. It does nothing
 // if that was done before.
 func (t *transaction) listBlocked(record []byte, blocked bool) error {
-	t.other = appendBlockedKey(t.other[:0], record)
-	listed, err := t.batch.Get(t.other)
+	t.keyBuffer = appendBlockedKey(t.keyBuffer[:0], record)
+	listed, err := t.batch.Get(t.keyBuffer)
 	switch {
 	case err != nil:
 		return err
@@ -53,10 +53,10 @@ func (t *transaction) listBlocked(record []byte, blocked bool) error {
 		return nil
 	case blocked:
 		t.meta.Blocked++
-		t.batch.Set(t.other, nil)
+		t.batch.Set(t.keyBuffer, nil)
 	default:
 		t.meta.Blocked--
-		t.batch.Delete(t.other)
+		t.batch.Delete(t.keyBuffer)
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	case rec.reusedBy(c):
 		return &Outcome{Code: Code_KEY_REUSED}, nil
 	case rec.State == State_COMPLETED:
-		return t.replayTo(s, c)
+		return t.claimCompleted(s, c)
 	case rec.inFlight(now) && isCopy:
 		return &Outcome{Code: Code_GRANTED, Record: rec}, nil
 	case rec.inFlight(now) && c.AttemptId != "" && rec.AttemptId == c.AttemptId:

@@ -38,8 +38,8 @@ func (t *transaction) createFresh(s slot, c *Command) (*Outcome, error) {
 		return &Outcome{Code: Code_CREATED, Record: s.rec}, t.save(s)
 	}
 	// The resource exists already if c is a copy that arrives after the first record has expired.
-	t.other = appendName(t.other[:0], tableResource, c.Namespace, c.ResourceId)
-	old, err := readStored[Resource](t.batch, t.other)
+	t.keyBuffer = appendName(t.keyBuffer[:0], tableResource, c.Namespace, c.ResourceId)
+	old, err := readStored[Resource](t.batch, t.keyBuffer)
 	switch {
 	case err != nil:
 		return nil, err
@@ -81,15 +81,15 @@ func withoutBody(r *Response) *Response {
 // of c itself may exist already, and does not count.
 func (t *transaction) duplicateOf(c *Command) (string, error) {
 	for _, u := range c.Uniques {
-		t.other = appendUniqueKey(t.other[:0], c.Namespace, u)
-		value, err := t.batch.Get(t.other)
+		t.keyBuffer = appendUniqueKey(t.keyBuffer[:0], c.Namespace, u)
+		value, err := t.batch.Get(t.keyBuffer)
 		if err != nil {
 			return "", err
 		}
 		if value == nil {
 			continue
 		}
-		id, err := openPayload(Pair{t.other, value})
+		id, err := openPayload(Pair{t.keyBuffer, value})
 		if err != nil {
 			return "", err
 		}
@@ -100,10 +100,10 @@ func (t *transaction) duplicateOf(c *Command) (string, error) {
 	return "", nil
 }
 
-// addResource stores the resource and its unique values. The buffer t.other must hold the key of
+// addResource stores the resource and its unique values. The buffer t.keyBuffer must hold the key of
 // the resource in the store.
 func (t *transaction) addResource(c *Command) {
-	t.put(t.other, &Resource{
+	t.put(t.keyBuffer, &Resource{
 		Body:      c.Response.Body,
 		Encoding:  c.Response.Encoding,
 		Size:      c.Response.Size,
@@ -112,10 +112,10 @@ func (t *transaction) addResource(c *Command) {
 	})
 	t.meta.Resources++
 	for _, u := range c.Uniques {
-		t.other = appendUniqueKey(t.other[:0], c.Namespace, u)
+		t.keyBuffer = appendUniqueKey(t.keyBuffer[:0], c.Namespace, u)
 		t.value = append(append(t.value[:0], make([]byte, headerSize)...), c.ResourceId...)
-		seal(t.value, t.other)
-		t.batch.Set(t.other, t.value)
+		seal(t.value, t.keyBuffer)
+		t.batch.Set(t.keyBuffer, t.value)
 	}
 }
 

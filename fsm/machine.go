@@ -168,7 +168,7 @@ type transaction struct {
 
 // scratch has buffers for keys and values. The store copies what it gets, so a buffer can be reused
 // after each call.
-type scratch struct{ record, due, other, value []byte }
+type scratch struct{ record, due, keyBuffer, value []byte }
 
 func (t *transaction) apply(e LogEntry) ([]*Outcome, error) {
 	var outcomes []*Outcome

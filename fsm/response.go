@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// MaxBody is the longest body of a response or resource, uncompressed.
+	// MaxBody is the longest body of a response, or of a resource that POST /create stores,
+	// uncompressed. The machine refuses a command with a longer one.
 	MaxBody = 64 << 20
 	// Bodies up to this length are not compressed.
 	compressAbove = 1024
@@ -44,7 +45,7 @@ func NewDroppedResponse(status int, headers []*Header) *Response {
 
 // responseDigest returns a hash by which two responses for one key are compared. It is the SHA-256
 // of the status, the number of headers, the name and value of each header, and the body. Numbers
-// are 8 bytes, big endian. Each string of bytes follows its length.
+// are 8 bytes, big endian. Each string of bytes is prefixed with its length.
 func responseDigest(status int, headers []*Header, body []byte) []byte {
 	h := sha256.New()
 	b := make([]byte, 0, 256)

@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// PurchaseLevel is the feature level from which on claims are compared with others for the same
+// PurchaseLevel is the first feature level at which claims are compared with others for the same
 // purchase, and keys can be cancelled.
 const PurchaseLevel uint32 = 5
 
@@ -16,27 +16,29 @@ const PurchaseLevel uint32 = 5
 // earlier requests of its namespace for that purchase. The order of the log decides: of two claims
 // that come at the same time through two gateways, exactly one is the earlier.
 //
-// A refusal names the earlier request by its operation, a hash of its key. If the customer wants a
-// second purchase, the client sends the claim again, with that operation in Same.Allow.
+// An earlier request "counts" while it makes later ones duplicates: while it runs, while its
+// outcome is unknown, and for some time after its end (Same.Within). A duplicate is granted with a
+// warning, or refused if Same.Refuse is set.
 //
-// For example, a, b, c and d are keys for one purchase. Duplicates are refused, and a completed
-// request counts for another 10 minutes (Same.Within):
+// A refusal names the earlier request by its operation id, a hash of its key. If the customer wants
+// a second purchase, the client sends the claim again, with that id in Same.Allow.
 //
-//	12:00  a is granted: there is no earlier request
-//	12:01  b is refused, as a is running. The refusal is recorded, and replayed to retries of b
-//	12:02  a is answered 201. It counts until 12:12
-//	12:03  c is refused, too
-//	12:05  b comes again and allows a second purchase beside a. b is granted
-//	12:06  c comes again and also names a. It is refused, because it must name b, the latest now
-//	12:07  b is answered 402. After a 4xx nothing was purchased, so b no longer counts
-//	12:13  d is granted
+// For example, k1 to k4 are keys for one purchase. Duplicates are refused, and Within is 10 minutes:
 //
-// Each purchase has a list of the requests that may count (SameRequests): those that run, those
-// whose outcome is unknown, and completed ones. A completed one stays there as long as its record,
-// as each later claim says itself how long it counts.
+//	12:00  k1 is granted: there is no earlier request
+//	12:01  k2 is refused, as k1 is running. The refusal is recorded, and replayed to retries of k2
+//	12:02  k1 is answered 201. It counts until 12:12
+//	12:03  k3 is refused, too
+//	12:05  k2 comes again and allows a second purchase beside k1. k2 is granted
+//	12:06  k3 comes again and also names k1. It is refused: it must name k2, the latest now
+//	12:07  k2 is answered 402. After a 4xx nothing was purchased, so k2 no longer counts
+//	12:13  k4 is granted
+//
+// Each purchase has a list of the requests that may count (SameRequests). A completed request stays
+// in it until its record expires, because each later claim brings its own Within.
 
-// maxSame is the maximum length of the list of a purchase. Refused requests are not in the list, so
-// it only gets long if duplicates are allowed, or granted with a warning.
+// maxSame is the maximum length of the list of a purchase; see leastNeeded for what is dropped.
+// Refused requests are not in the list, so it only gets long if duplicates are granted.
 const maxSame = 16
 
 // SameAs returns the key of the earlier request for the same purchase, or the zero Key. namespace
@@ -48,11 +50,12 @@ func (x *Record) SameAs(namespace string) Key {
 	return Key{namespace, x.Purchase.SameAs}
 }
 
-// replayTo answers a claim of a completed key. It runs a refused request after all if the claim
-// names the operation that the refusal named: the client wants a second purchase.
-func (t *transaction) replayTo(s slot, c *Command) (*Outcome, error) {
+// claimCompleted answers a claim of a completed key, usually with a replay. The exception is a key
+// that was refused as a duplicate. If the claim allows the operation that the refusal named, the
+// client wants a second purchase, and the claim is decided again.
+func (t *transaction) claimCompleted(s slot, c *Command) (*Outcome, error) {
 	switch {
-	case s.rec.Withheld != Withheld_AS_SAME:
+	case s.rec.Withheld != Withheld_AS_SAME: // not a refused duplicate: replay it
 	case c.Same.GetAllow() == s.rec.SameAs(s.namespace).Operation():
 		return t.grantUnlessSame(s, c)
 	case bytes.Equal(s.rec.RequestId, c.RequestId): // a copy of the claim that was refused
@@ -88,8 +91,8 @@ func (t *transaction) findSame(s slot, c *Command) (*Held, error) {
 	if len(c.Same.GetPurchase()) == 0 {
 		return nil, nil
 	}
-	t.other = appendPurchaseKey(t.other[:0], s.namespace, c.Same.Purchase)
-	list, err := readStored[SameRequests](t.batch, t.other)
+	t.keyBuffer = appendPurchaseKey(t.keyBuffer[:0], s.namespace, c.Same.Purchase)
+	list, err := readStored[SameRequests](t.batch, t.keyBuffer)
 	if err != nil {
 		return nil, err
 	}
@@ -140,11 +143,11 @@ func (t *transaction) updateListing(s slot, entry listing) error {
 	return t.setListing(s, entry)
 }
 
-// setListing replaces the entry of s in the list of entry.purchase. If entry has no fence, the old
-// one is only removed.
+// setListing replaces the entry of s in the list of entry.purchase. If entry.fence is 0, it
+// only removes s from that list.
 func (t *transaction) setListing(s slot, entry listing) error {
-	t.other = appendPurchaseKey(t.other[:0], s.namespace, []byte(entry.purchase))
-	list, err := readStored[SameRequests](t.batch, t.other)
+	t.keyBuffer = appendPurchaseKey(t.keyBuffer[:0], s.namespace, []byte(entry.purchase))
+	list, err := readStored[SameRequests](t.batch, t.keyBuffer)
 	if err != nil {
 		return err
 	}
@@ -158,9 +161,9 @@ func (t *transaction) setListing(s slot, entry listing) error {
 		requests = slices.Delete(requests, drop, drop+1)
 	}
 	if len(requests) == 0 {
-		t.batch.Delete(t.other)
+		t.batch.Delete(t.keyBuffer)
 	} else {
-		t.put(t.other, &SameRequests{Requests: requests})
+		t.put(t.keyBuffer, &SameRequests{Requests: requests})
 	}
 	return nil
 }

@@ -10,17 +10,18 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// errorsProblem is the default of Settings.Errors: problems (RFC 9457).
+// errorsProblem is the default of Settings.Errors: errors are application/problem+json (RFC 9457).
 const errorsProblem = "problem"
 
-// protocol defines the gateway's errors for programs that buy on behalf of people (agents). Each
-// route chooses a protocol in its setting Errors.
+// protocol is the form of the gateway's errors for agents: programs that buy on behalf of people.
+// Agents speak the Agentic Commerce Protocol (ACP) or the Universal Commerce Protocol (UCP). A
+// route chooses one in its setting Errors.
 //
-// Both protocols define errors for idempotency keys, and they contradict each other:
+// Both define errors for idempotency keys, and they contradict each other:
 //
-//	                                 ACP   UCP
-//	the key has another request      422   409
-//	the first try still runs         409   503
+//	                                          ACP   UCP
+//	the key was used with another request     422   409
+//	the first try still runs                  409   503
 //
 // A UCP agent that gets 409 takes a new key. If it got 409 while its first try still runs, it would
 // buy twice.
@@ -75,9 +76,9 @@ var agentCodes = map[string]string{
 	wire.OutcomeUnknown.Slug: "idempotency_in_flight",
 }
 
-// decisionRetry is the Retry-After, in seconds, if an operator must act first: settle the key, or
-// make room in the store.
-const decisionRetry = 60
+// operatorRetryAfter is the Retry-After, in seconds, if an operator must act first: settle the key,
+// or make room in the store.
+const operatorRetryAfter = 60
 
 // statusOf returns the status of an error. In both protocols 503 means that the same request may be
 // sent again. An agent takes any 409 or 422 for an error of the protocol, so no other error may
@@ -87,7 +88,7 @@ func (c *protocol) statusOf(p *wire.Problem) int {
 	switch {
 	case defined:
 		return status
-	case p.Is(wire.Conflict): // nothing was claimed: a node runs an older release, until it is upgraded
+	case p.Is(wire.Conflict): // the route needs a feature that some node gets only with its upgrade
 		return http.StatusServiceUnavailable
 	case p.Status == http.StatusConflict, p.Status == http.StatusUnprocessableEntity:
 		return http.StatusBadRequest
@@ -102,7 +103,7 @@ func (c *protocol) refuse(w http.ResponseWriter, p *wire.Problem) {
 	status := c.statusOf(p)
 	after := p.RetryAfter
 	if after == 0 && (status == http.StatusServiceUnavailable || p.Is(wire.OutcomeUnknown)) {
-		after = decisionRetry
+		after = operatorRetryAfter
 		if p.Retryable {
 			after = 1
 		}
@@ -120,9 +121,9 @@ func (c *protocol) refuse(w http.ResponseWriter, p *wire.Problem) {
 	_, _ = w.Write(body) // an error means that the client has gone
 }
 
-// repeated returns the headers of a request that agents expect in every answer, also in those of
-// the service and in replays.
-func (c *protocol) repeated(request http.Header) http.Header {
+// echoedHeaders returns the headers of a request that agents expect in every answer, also in those
+// of the service and in replays.
+func (c *protocol) echoedHeaders(request http.Header) http.Header {
 	if c == nil {
 		return nil
 	}
@@ -135,8 +136,9 @@ func (c *protocol) repeated(request http.Header) http.Header {
 	return all
 }
 
-// protocolOf returns the protocol for a request, or nil for problems. A request without a route,
-// such as the GET by which an agent reads its order, gets the protocol of a POST to the same path.
+// protocolOf returns the protocol for a request, or nil if its errors have the default form. A
+// request without a route, such as the GET by which an agent reads its order, gets the protocol of
+// a POST to the same path. Every POST has a route.
 func (g *Gateway) protocolOf(r *http.Request, route *route) *protocol {
 	if route == nil {
 		post := *r

@@ -59,7 +59,7 @@ func (g *Gateway) setRoute(x *exchange, route *route) {
 	x.route = route
 	x.w.pages = rules.Pages{Origin: x.r.Header.Get("Origin"), Listed: cmp.Or(route, g.fallback).CORSOrigins}
 	x.w.protocol = g.protocolOf(x.r, route)
-	x.w.repeated = x.w.protocol.repeated(x.r.Header)
+	x.w.repeated = x.w.protocol.echoedHeaders(x.r.Header)
 }
 
 // serve answers the request, or returns an error for refuse.

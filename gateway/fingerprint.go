@@ -16,9 +16,9 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// A fingerprint begins with one of these bytes, which says how the body is compared: as a whole, or
-// part by part if it is multipart. Release 0.1.0 hashes the length of the method first, in 8 bytes.
-// Its first byte is 0, so old and new fingerprints are never equal.
+// The input of a fingerprint's hash begins with one of these bytes. It says how the body is
+// compared: as a whole, or part by part if it is multipart. Stored fingerprints depend on the
+// values. In release 0.1.0 the input begins with a 0, so its fingerprints never equal these.
 const (
 	ofBody  = 2
 	ofParts = 3
@@ -42,7 +42,7 @@ func (rt *route) fingerprint(r *http.Request, body []byte) []byte {
 		}
 		media = cmp.Or(mime.FormatMediaType(name, parameters), media)
 	}
-	if isJSON(name) || rt.KeyMember != "" { // a body with a key as its member is JSON, whatever its type says
+	if isJSON(name) || rt.KeyMember != "" { // a route that reads the key from the body expects JSON, whatever the type
 		body = rt.content(body, true)
 	}
 	d := rules.NewDigest()
@@ -62,7 +62,7 @@ func mediaType(h http.Header) (sent, name string, parameters map[string]string) 
 }
 
 // sortedQuery sorts the parameters of a query. It does not decode them, since we do not know how
-// the upstream does that.
+// the upstream does that. Repeated parameters are sorted too: a=2&a=1 equals a=1&a=2.
 func sortedQuery(raw string) string {
 	parameters := strings.Split(raw, "&")
 	slices.Sort(parameters)
@@ -75,7 +75,7 @@ func isJSON(media string) bool {
 }
 
 // content returns what is compared with the body of a retry. By default that is the body itself.
-// With the settings canonical or ignore it is what canonical returns, if the body is valid JSON.
+// If the route sets "canonical" or "ignore", valid JSON is normalised first.
 func (rt *route) content(body []byte, exact bool) []byte {
 	if !*rt.Canonical && len(rt.Ignore) == 0 {
 		return body
@@ -91,7 +91,7 @@ func (rt *route) content(body []byte, exact bool) []byte {
 // half of a surrogate pair, is an error.
 func canonical(body []byte, ignore []string, exact bool) ([]byte, error) {
 	if exact {
-		body, _ = wire.JSONText(body)
+		body, _ = wire.JSONText(body) // drops a byte order mark. UTF-16 fails below
 	}
 	body, err := strip(body, "", ignore, json.JoinOptions(jsontext.AllowInvalidUTF8(exact), jsontext.PreserveRawStrings(exact)))
 	switch {
@@ -106,8 +106,8 @@ func canonical(body []byte, ignore []string, exact bool) ([]byte, error) {
 // strip returns a JSON value without its ignored members. path is where the value is, such as
 // "payment." for {"payment":{…}}.
 func strip(value jsontext.Value, path string, ignore []string, options json.Options) (jsontext.Value, error) {
-	inside := slices.ContainsFunc(ignore, func(s string) bool { return strings.HasPrefix(s, path) })
-	if value.Kind() != '{' || !inside {
+	hasIgnored := slices.ContainsFunc(ignore, func(s string) bool { return strings.HasPrefix(s, path) })
+	if value.Kind() != '{' || !hasIgnored {
 		return value, nil
 	}
 	var members map[string]jsontext.Value
@@ -127,9 +127,10 @@ func strip(value jsontext.Value, path string, ignore []string, options json.Opti
 // sameWithin is the default of Settings.SameWithin.
 const sameWithin = 10 * time.Minute
 
-// same returns what the cluster needs to find duplicates, or nil if the route has no setting same.
-// A duplicate is a request for the same purchase with another key, perhaps from a second tab. With
-// same: [customer, order_id], it has the same values as another request of the last 10 minutes.
+// same returns what the cluster needs to find duplicates, or nil if the route does not set "same".
+// A duplicate is a request for the same purchase with another key, perhaps from a second tab. If
+// the setting lists customer and order_id, a duplicate has the same values in these two JSON fields
+// as another request of the last 10 minutes.
 func (rt *route) same(r *http.Request, body []byte) *fsm.Same {
 	if len(rt.Same) == 0 {
 		return nil
@@ -144,7 +145,8 @@ func (rt *route) same(r *http.Request, body []byte) *fsm.Same {
 
 // purchase returns the hash of method, path and the members that identify a purchase. It is nil if
 // a member is missing or null: otherwise all guests, who have no customer number, would be one
-// customer.
+// customer. It is also nil if the body is compressed, or is not JSON in UTF-8. A metric counts the
+// requests that are not compared for one of these reasons.
 func (rt *route) purchase(r *http.Request, body []byte) []byte {
 	text, mistake := wire.JSONText(body)
 	if mistake != "" || r.Header.Get("Content-Encoding") != "" {

@@ -18,13 +18,13 @@ type Limiter[K comparable] struct {
 	each map[K]int
 }
 
-// Take counts a request for k, or returns Crowded if a limit is reached. Call done when the request
+// Take counts a request for k, or returns CallerOverloaded if a limit is reached. Call done when the request
 // has ended.
 func (s *Limiter[K]) Take(k K) (done func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.Most > 0 && s.all >= s.Most || s.MostEach > 0 && s.each[k] >= s.MostEach {
-		return nil, Crowded
+		return nil, CallerOverloaded
 	}
 	if s.each == nil {
 		s.each = map[K]int{}

@@ -1,6 +1,6 @@
 // Package wire is what the API and the gateway have in common: the error answers, the replay of
-// recorded responses, and what protects their ports. What package client needs too is in package
-// rules.
+// recorded responses, and the limits on connections and requests. Anything that package client also
+// needs is in package rules.
 package wire
 
 import (
@@ -17,11 +17,10 @@ import (
 // Problem is an error answer (RFC 9457).
 type Problem = rules.Problem
 
-// Member is an additional member of a problem.
+// Member is an extra JSON field of a problem.
 type Member = rules.Member
 
-// The problems that nodes and gateways answer with. Handlers often replace the detail by one that
-// says more.
+// The problems that nodes and gateways answer with. Problem.With returns a copy with another detail.
 var (
 	InProgress        = rules.InProgress
 	KeyReused         = rules.KeyReused
@@ -46,8 +45,9 @@ var (
 		Detail: "use a method of the header Allow"}
 	UnsupportedMediaType = &Problem{Slug: "unsupported-media-type", Title: "Unsupported media type", Status: http.StatusUnsupportedMediaType,
 		Detail: "send the body as application/json, in UTF-8"}
-	// Crowded is like Overloaded, but concerns the requests of one caller.
-	Crowded = &Problem{Slug: "overloaded", Title: "Too many requests in flight", Status: http.StatusTooManyRequests, Retryable: true, RetryAfter: 1,
+	// CallerOverloaded is Overloaded for the requests of one caller. Clients treat both alike, so
+	// they share a slug.
+	CallerOverloaded = &Problem{Slug: "overloaded", Title: "Too many requests in flight", Status: http.StatusTooManyRequests, Retryable: true, RetryAfter: 1,
 		Detail: "this caller has too many requests in flight at this node: nothing was claimed, retry later"}
 	UpstreamUnreachable = &Problem{Slug: "upstream-unreachable", Title: "The upstream cannot be reached", Status: http.StatusBadGateway, Retryable: true,
 		Detail: "no connection to the upstream could be made: nothing was sent to it, and the key is free again"}

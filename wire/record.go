@@ -16,10 +16,10 @@ import (
 )
 
 // AnswerOf returns the answer to a request from the response in o's record. If the body was too
-// large to keep, the answer has the digest of the response instead.
+// large to keep, the answer has Dropped set, and the digest of the response if the record has one.
 func AnswerOf(o *fsm.Outcome) (*rules.Answer, error) {
 	response := o.Record.GetResponse()
-	a := emptyAnswer(o)
+	a := answerMetadata(o)
 	a.Status, a.Header, a.Dropped = int(response.GetStatus()), make(http.Header, len(response.GetHeaders())), response.GetBodyDropped()
 	for _, kept := range response.GetHeaders() {
 		a.Header[kept.Name] = append(a.Header[kept.Name], kept.Value)
@@ -37,16 +37,16 @@ func AnswerOf(o *fsm.Outcome) (*rules.Answer, error) {
 
 // MarkRecorded sets the headers that say how long the record of o is kept, and whether the answer
 // is a replay.
-func MarkRecorded(h http.Header, o *fsm.Outcome) { emptyAnswer(o).Mark(h) }
+func MarkRecorded(h http.Header, o *fsm.Outcome) { answerMetadata(o).Mark(h) }
 
-// emptyAnswer returns an answer without a response. It has only what MarkRecorded needs.
-func emptyAnswer(o *fsm.Outcome) *rules.Answer {
+// answerMetadata returns an answer without a response. It has only what MarkRecorded needs.
+func answerMetadata(o *fsm.Outcome) *rules.Answer {
 	return &rules.Answer{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond, Replayed: o.Code == fsm.Code_REPLAY}
 }
 
-// retryAfter returns after how many seconds a client should ask again about a claim in flight:
-// after 4 s if the claim has been in flight for 4 s, but not later than its lease expires. So a
-// client that keeps asking does so 1, 2, 4 and 8 s after the claim began.
+// retryAfter returns how many seconds a client should wait before it asks again about a claim in
+// flight. That is as long as the claim has run so far: at least 1 s, and at most the rest of its
+// lease. So a client that keeps asking about a first attempt does so 1, 2, 4 and 8 s after it began.
 func retryAfter(r *fsm.Record, now int64) int64 {
 	startedAt := r.GetCreatedAt()
 	if r.GetAttempt() > 1 {
@@ -65,7 +65,7 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 		p := *InProgress
 		p.RetryAfter = retryAfter(o.Record, o.Time)
 		return &p
-	case fsm.Code_REPLAY: // it is too late for a CANCEL. For a claim, a replay is a success
+	case fsm.Code_REPLAY: // only a CANCEL gets here: the request has completed. For a claim, this is a success
 		p := *rules.Completed
 		p.Members = []Member{{Name: "original_status", Value: strconv.AppendInt(nil, int64(o.Record.GetResponse().GetStatus()), 10)}}
 		return &p
@@ -77,7 +77,7 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 		return StaleFence
 	case fsm.Code_NOT_FOUND:
 		return KeyUnknown
-	case fsm.Code_TOO_LATE, fsm.Code_NOT_BOUND:
+	case fsm.Code_TOO_LATE, fsm.Code_NOT_BOUND: // the command expired, or the cluster is still forming: it had no effect
 		return Unavailable
 	case fsm.Code_REFUSED:
 		return BadRequest.With(o.Reason)

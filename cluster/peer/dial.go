@@ -121,7 +121,7 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want me
 	// When ctx ends, a deadline in the past interrupts the exchange.
 	stopWatching := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
 	defer stopWatching()
-	l := t.snapshot()
+	l := t.localState()
 	p := preface{
 		Purpose: why, ID: l.id, Incarnation: l.incarnation, Cluster: l.roster.Cluster, Index: l.roster.Index,
 		WantID: want.ID, WantIncarnation: want.Incarnation,
@@ -175,7 +175,7 @@ func (t *Transport) logRefused(m member, err error) {
 
 // DialCommands connects to the member id, to send it commands.
 func (t *Transport) DialCommands(ctx context.Context, id string) (net.Conn, error) {
-	m, ok := t.snapshot().roster.member(id)
+	m, ok := t.localState().roster.member(id)
 	if !ok {
 		return nil, fmt.Errorf("dial %s for commands: it is not a member of this cluster", id)
 	}
@@ -217,7 +217,7 @@ func (t *Transport) askHello(ctx context.Context, want member) (hello, error) {
 // one with other new nodes. So it calls itself Joining only to members: a new node would refuse to
 // form a cluster with it.
 func (t *Transport) describeSelf(toMember bool) hello {
-	l := t.snapshot()
+	l := t.localState()
 	h := hello{NodeID: l.id, Incarnation: l.incarnation, Joining: l.joining() || toMember && l.addable(), Seed: l.seed, roster: l.roster}
 	if !l.roster.formed() {
 		h.List = l.list
@@ -229,7 +229,7 @@ func (t *Transport) describeSelf(toMember bool) hello {
 // node. The error says which have not, or do not answer. If a member answers that this node
 // was removed, Config.OnRemoved is called.
 func (t *Transport) CheckMembership(ctx context.Context) error {
-	l := t.snapshot()
+	l := t.localState()
 	if !l.roster.formed() {
 		return errors.New("this node belongs to no cluster yet")
 	}
@@ -255,7 +255,7 @@ func (t *Transport) checkFormed(ctx context.Context, m member) error {
 		t.logRefused(m, err)
 		return fmt.Errorf("%s: %w", m.ID, err)
 	}
-	if cluster := t.snapshot().roster.Cluster; h.Cluster != cluster {
+	if cluster := t.localState().roster.Cluster; h.Cluster != cluster {
 		return fmt.Errorf("%s: it has not stored cluster %s yet", m.ID, cluster)
 	}
 	return nil
@@ -266,7 +266,7 @@ func (t *Transport) checkFormed(ctx context.Context, m member) error {
 // help then. It returns nil once a member of the same cluster answers, or when ctx ends.
 func (t *Transport) CheckPlace(ctx context.Context) error {
 	for {
-		l := t.snapshot()
+		l := t.localState()
 		if len(l.roster.Members) < 2 {
 			return nil
 		}

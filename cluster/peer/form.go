@@ -14,15 +14,15 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// Form returns once the node belongs to a cluster. After the first start, the data directory
-// already names one. Before, the nodes of the list (--peers) form a new cluster: see formRound. If
-// a node was started with --join, it waits instead until an operator adds it to a running cluster.
+// Form returns once the node belongs to a cluster. On a restart, the data directory names the
+// cluster. On the first start, the nodes of the list (--peers) form a new one: see formRound. If a
+// node was started with --join, it waits instead until an operator adds it to a running cluster.
 //
 // Form tries again after every refusal, and logs what the operator must do, at most every 10 s.
 // It fails only if ctx ends, or if the data directory cannot be written. ctx must end before the
 // transport closes.
 func (t *Transport) Form(ctx context.Context) error {
-	if t.snapshot().joining() {
+	if t.localState().joining() {
 		return t.awaitAdmission(ctx)
 	}
 	if err := t.formRounds(ctx, false); err != nil {
@@ -63,15 +63,15 @@ func (t *Transport) formRounds(ctx context.Context, bootstrap bool) error {
 }
 
 // formRound tries once to form a cluster. It asks every other node of the list who it is. Suppose
-// n1 gets an answer from both n2 and n3. Then it knows all three ids, addresses and incarnations,
-// and their hash is the id of the new cluster. n2 and n3 compute the same id, so no election is
-// needed.
+// n1 gets an answer from both n2 and n3. Then it knows the id, the address and the incarnation
+// (the random id of the data directory) of all three. Their hash is the id of the new cluster. n2
+// and n3 compute the same id, so no election is needed.
 //
 // Only answers of the same round count, because n2 may have lost its disk since an earlier one.
 // bootstrap is true if the operator has called Bootstrap. A node with Config.AwaitBootstrap forms
 // a new cluster only then.
 func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
-	l := t.snapshot()
+	l := t.localState()
 	meetings := t.meetAll(ctx, l)
 	if err := ctx.Err(); err != nil {
 		return err
@@ -92,7 +92,7 @@ func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
 		return err
 	}
 	content := "it holds no keys, so requests that an earlier cluster answered run again"
-	if l.seed != "" {
+	if l.seed != "" { // the checksum of the backup that was restored
 		content = "it begins with a backup, so requests that were answered after that run again"
 	}
 	t.log.Info("a new cluster is formed: "+content, "cluster", r.Cluster, "members", names(r.list()))
@@ -103,7 +103,7 @@ func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
 // (Config.AwaitBootstrap). It returns once this node belongs to a cluster. If ctx ends before,
 // the error says what is missing, and Bootstrap must be called again.
 func (t *Transport) Bootstrap(ctx context.Context) error {
-	if !t.snapshot().joining() {
+	if !t.localState().joining() {
 		_ = t.formRounds(ctx, true) // WhyNotFormed says more
 	}
 	return t.WhyNotFormed()
@@ -130,7 +130,7 @@ func (t *Transport) meetAll(ctx context.Context, l local) []meeting {
 //
 //   - The roster (id and members) of the cluster to which l belongs from now on. Either l forms it
 //     now, or others have formed it with l.
-//   - The peers that l waits for, and an empty roster.
+//   - The peers that have not answered or are in conflict with l, and an empty roster.
 //   - Neither, if l waits only for Bootstrap.
 //
 // If one answer conflicts with another, or with l, there is no roster. Otherwise the nodes of one
@@ -168,7 +168,7 @@ func conclude(l local, meetings []meeting) (r roster, missing []meeting) {
 	return form(l.seed, members), nil
 }
 
-// isRefusal reports whether err is a refusal that does not pass by itself.
+// isRefusal reports whether err is a refusal that lasts until an operator acts.
 func isRefusal(err error) bool {
 	var r *Refusal
 	return errors.As(err, &r) && r.Code != CodeNotReady
@@ -257,7 +257,8 @@ func (t *Transport) explainAwaitingBootstrap() {
 	t.logLimited(slog.LevelWarn, "held", why)
 }
 
-// bind stores r, and makes the node a member. first is true if the node had no cluster before.
+// bind stores r, and makes the node a member. joined says that a running cluster has admitted the
+// node, which did not form it. first is true if the node had no cluster before.
 func (t *Transport) bind(r roster, joined bool) (first bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -271,7 +272,7 @@ func (t *Transport) bind(r roster, joined bool) (first bool, err error) {
 
 // awaitAdmission returns once the cluster in Config.Join has admitted the node.
 func (t *Transport) awaitAdmission(ctx context.Context) error {
-	l := t.snapshot()
+	l := t.localState()
 	addr := l.addr
 	if host, port, _ := net.SplitHostPort(addr); unspecified(host) {
 		addr = "<its address>:" + port
@@ -302,7 +303,7 @@ func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, me
 }
 
 func (t *Transport) admit(ctx context.Context, addr string, clusterID []byte, members []*fsm.Member) error {
-	r, err := rosterOf(clusterID, t.snapshot().roster.Index, members)
+	r, err := rosterOf(clusterID, t.localState().roster.Index, members)
 	if err != nil {
 		return err
 	}
@@ -341,7 +342,7 @@ func (t *Transport) receiveAdmission(c *conn, p preface) {
 		t.logLimited(slog.LevelWarn, "admission"+p.ID, "refused an admission that cannot be read", "peer", p.ID, "error", err)
 		return
 	}
-	l := t.snapshot()
+	l := t.localState()
 	v := judgeAdmission(l, p, a)
 	if v.Code == accepted {
 		if first, err := t.bind(a, true); err != nil {

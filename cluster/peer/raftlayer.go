@@ -65,7 +65,7 @@ func (r *raftLayer) Addr() net.Addr { return advertised(r.t.cfg.Addr) }
 func (r *raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(r.t.ctx, timeout)
 	defer cancel()
-	m, ok := r.t.snapshot().roster.at(string(address))
+	m, ok := r.t.localState().roster.at(string(address))
 	if !ok {
 		return nil, fmt.Errorf("dial %s for raft: no member of this cluster has that address", address)
 	}

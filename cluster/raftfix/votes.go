@@ -15,10 +15,11 @@ const maxPool = 3
 
 var errNoTerm = errors.New("the term cannot be written to disk")
 
-// Raft's elections are corrected in two places. Transport changes what this node sends, and its
-// filter, which gives the peers' messages to raft one by one, changes what raft receives.
+// Raft's elections are corrected in two places. Transport changes what this node sends. The filter
+// changes what raft receives: it gives raft the peers' messages one by one.
 
-// RequestVote asks for a vote. This node's own term must be on disk before.
+// RequestVote asks for a vote. It first writes this node's term to disk, in case that is still
+// waiting to be written together with the vote (terms.go).
 func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	if !t.filter.flush() {
 		return errNoTerm
@@ -28,11 +29,12 @@ func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *
 
 // RequestPreVote asks whether a vote would be granted. A node that cannot lead, because its disk
 // hangs or its keys are still being loaded, does not ask, so that another one is elected. If it
-// won, it would add an entry to its log, as every new leader does. With the longest log, it could
-// then vote for none of the others.
+// won, it would add an entry to its log, as every new leader does. Its log would then be the
+// longest, so it would refuse every other candidate.
 //
-// The exception is a node whose log is longer than the last candidate's. Perhaps only it can win.
-// It then leads until another node has its entries (see sendLastEntries).
+// The exception is a node whose log is longer than that of the last candidate that asked for its
+// vote. Perhaps only this node can win. It then leads until another node has its entries (see
+// sendLastEntries).
 func (t *Transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	if !t.CanLead() && !t.filter.longer.Load() {
 		return errStalled
@@ -76,11 +78,11 @@ func isBroken(err error) bool {
 //	n1 and n3 store that, and n1 is lost before n2 has it
 //	n3 needs the vote of n2, to which it is no voter. n2 cannot win, as its log is shorter
 //
-// Raft uses the id for this check only. A removed node gains nothing by it, because the peers
+// Raft uses the id for this check only. A removed node cannot use an alias, because the peers
 // refuse its connections.
 func (f *filter) voterAlias(candidate []byte) []byte {
 	r := f.node.Raft()
-	if r == nil || votes(r, raft.ServerID(candidate)) {
+	if r == nil || isVoter(r, raft.ServerID(candidate)) {
 		return candidate
 	}
 	for _, s := range r.GetConfiguration().Configuration().Servers {
@@ -91,8 +93,8 @@ func (f *filter) voterAlias(candidate []byte) []byte {
 	return candidate
 }
 
-// votes reports whether a server is a voter in raft's latest configuration.
-func votes(r *raft.Raft, id raft.ServerID) bool {
+// isVoter reports whether a server is a voter in raft's latest configuration.
+func isVoter(r *raft.Raft, id raft.ServerID) bool {
 	for _, s := range r.GetConfiguration().Configuration().Servers {
 		if s.ID == id {
 			return s.Suffrage == raft.Voter
@@ -101,15 +103,13 @@ func votes(r *raft.Raft, id raft.ServerID) bool {
 	return false
 }
 
-// forgetLeader makes this node forget its leader if it is a candidate, before another candidate
-// asks for its vote. It returns false once the filter has closed.
+// forgetLeader runs before raft answers a pre-vote. If this node is a candidate and still has a
+// leader, it makes raft forget that leader. It returns false once the filter has closed.
 //
 // A candidate can have a leader. Suppose n2 was told to take over, but n1 wins the election in
 // the same term. Then n2 accepts the messages of n1, but stays a candidate (appendEntries). The
 // same is true after a snapshot (installSnapshot). Only followers notice that a leader is silent.
 // So if n1 were lost, n2 would refuse its vote to n3 forever, because it has a leader.
-//
-// To prevent that, raft gets a heartbeat of its own term that names no leader, and then has none.
 func (f *filter) forgetLeader() bool {
 	r := f.node.Raft()
 	if r == nil || r.State() != raft.Candidate {
@@ -118,19 +118,20 @@ func (f *filter) forgetLeader() bool {
 	if leader, _ := r.LeaderWithID(); leader == "" {
 		return true
 	}
-	return f.awaitHandled(r.CurrentTerm())
+	return f.heartbeatFromNobody(r.CurrentTerm())
 }
 
 // standTimeout is how long raft may take to read the message that begins an election.
 const standTimeout = 50 * time.Millisecond
 
 // Stand makes raft stand for election at once, if this node is a voter and term is still its
-// term. Raft does that before its own timeout only if a message tells it to, the one with which a
-// leader transfers its leadership.
+// term. The node calls it when it has found the leader dead (cluster/failover.go). Raft stands
+// before its own timeout only after TimeoutNow, the message that transfers leadership.
 //
-// That message names no term. If raft read it late, it would depose the next leader. So the
-// filter sends it, and holds back the messages of peers meanwhile. It gives up if raft does not
-// read it within 50 ms.
+// TimeoutNow names no term. If raft read it late, it would depose the next leader. So the filter
+// waits until raft has handled all earlier messages, checks the term, and then offers TimeoutNow
+// for 50 ms. It holds back the messages of peers meanwhile. If the filter is busy for 50 ms, Stand
+// does nothing.
 func (t *Transport) Stand(term uint64) {
 	select {
 	case t.filter.stands <- term:
@@ -142,15 +143,15 @@ func (t *Transport) Stand(term uint64) {
 // stand does the work of Stand on the filter's goroutine. It returns false once the filter has
 // closed.
 func (f *filter) stand(term uint64) bool {
-	// Raft ignores a heartbeat of term 0, but answers it once it has handled all earlier messages.
-	if !f.awaitHandled(0) {
+	if !f.heartbeatFromNobody(0) { // wait until raft has handled all earlier messages
 		return false
 	}
 	r := f.node.Raft()
-	if r.State() == raft.Candidate && r.CurrentTerm() == term && !f.awaitHandled(term) {
-		return false // a candidate ignores the message below until it is a follower again
+	// A candidate ignores TimeoutNow, so make it a follower first.
+	if r.State() == raft.Candidate && r.CurrentTerm() == term && !f.heartbeatFromNobody(term) {
+		return false
 	}
-	if r.State() != raft.Follower || r.CurrentTerm() != term || !votes(r, f.node.ID) {
+	if r.State() != raft.Follower || r.CurrentTerm() != term || !isVoter(r, f.node.ID) {
 		return true
 	}
 	late := time.NewTimer(standTimeout)
@@ -168,9 +169,12 @@ func (f *filter) stand(term uint64) bool {
 // fromNobody is the header of a message without a sender. Raft then follows no leader.
 var fromNobody = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 
-// awaitHandled returns once raft has handled all earlier messages: it sends raft a heartbeat from
-// nobody, and waits for the answer. It returns false once the filter has closed.
-func (f *filter) awaitHandled(term uint64) bool {
+// heartbeatFromNobody sends raft a heartbeat that names no leader, and waits for the answer. Raft
+// has then handled all earlier messages. A heartbeat of term 0 has no other effect. One of raft's
+// current term also makes it a follower without a leader.
+//
+// It returns false once the filter has closed.
+func (f *filter) heartbeatFromNobody(term uint64) bool {
 	_, open := f.ask(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: fromNobody, Term: term}})
 	return open
 }

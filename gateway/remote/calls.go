@@ -336,7 +336,7 @@ func (s *search) noteFailure(ctx context.Context, n *node, err error) error {
 	}
 	switch r.status {
 	case http.StatusTooManyRequests:
-		return wire.Crowded
+		return wire.CallerOverloaded
 	case http.StatusInsufficientStorage:
 		return cluster.ErrFull
 	case http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType:

@@ -38,8 +38,8 @@ func Wipe(dir string) (removed int64, err error) {
 	return removed, nil
 }
 
-// Pick chooses a random file that matches one of the patterns below dir, to damage it. It skips
-// files that are empty or hold only zeros. The same files and the same seed of chance give the
+// Pick chooses a random file that matches one of the patterns, which are relative to dir. It skips
+// files that are empty or hold only zeros. The same files and the same random numbers give the
 // same choice.
 func Pick(chance *rand.Rand, dir string, patterns ...string) (string, error) {
 	var found []string
@@ -65,8 +65,8 @@ func Pick(chance *rand.Rand, dir string, patterns ...string) (string, error) {
 	return found[chance.IntN(len(found))], nil
 }
 
-// Truncate truncates a file at a random byte of its used part. It returns how many bytes
-// of that part were lost.
+// Truncate truncates a file at a random byte of its used part: the part before the zeros at its
+// end. It returns how many bytes of that part were lost.
 func Truncate(chance *rand.Rand, path string) (lost int64, err error) {
 	used, err := usedPart(path)
 	if err != nil {

@@ -16,16 +16,16 @@ import (
 func (s *script) playCreate() {
 	s.kind, s.ttl = history.Create, s.cfg.TTL
 	email := ""
-	if s.chance.is(50) {
+	if s.chance.withPercent(50) {
 		email = s.email(s.chance)
 	}
-	if s.chance.is(10) {
+	if s.chance.withPercent(10) {
 		s.pad = strings.Repeat("x", 2000)
 	}
 	s.data = s.newData(email, "a")
 	var first *history.Call
 	together(1+s.chance.below(3), func(i int) {
-		if i == 2 && s.chance.is(50) {
+		if i == 2 && s.chance.withPercent(50) {
 			s.callWithRetries(s.create(s.newData(email, "b"), "b", email))
 			return
 		}
@@ -53,7 +53,7 @@ func (s *script) playCreate() {
 		s.resolveOrForget()
 		s.callWithRetries(s.create(s.data, "a", email))
 	case d < 8: // again after the record has expired
-		s.sleep(s.cfg.TTL + s.chance.some(time.Second))
+		s.sleep(s.cfg.TTL + s.chance.around(time.Second))
 		s.callWithRetries(s.create(s.data, "a", email))
 	}
 	s.remember(s)

@@ -48,14 +48,14 @@ type request struct {
 func (l *Load) exchange(ctx context.Context, c *history.Call, r request) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.cfg.Timeout+time.Duration(c.Wait))
 	defer cancel()
-	c.ID = l.ids.Add(1)
+	c.ID = l.callsMade.Add(1)
 	var sent atomic.Bool
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { sent.Store(true) }})
 	c.Begin = l.cfg.Clock()
 	a, err := l.send(ctx, c, r)
 	if err == nil {
 		c.End, c.Answer = l.cfg.Clock(), a
-		l.answer.Add(1)
+		l.callsAnswered.Add(1)
 	} else {
 		c.End, c.Failure = history.Never, err.Error()
 		if !sent.Load() {

@@ -40,7 +40,7 @@ func (s *script) playTenant() {
 	// Up to three clients send the request at the same time. Each repeats it at the next nodes
 	// until it has an answer.
 	together(1+s.chance.below(3), func(i int) {
-		if i == 2 && s.chance.is(40) {
+		if i == 2 && s.chance.withPercent(40) {
 			s.callWithRetries(s.post("b", "")) // the same key with another body: one of the two is refused
 			return
 		}
@@ -49,18 +49,18 @@ func (s *script) playTenant() {
 	// Late copies of the request, and reads of its record.
 	for range 1 + s.chance.below(3) {
 		s.pause()
-		if s.chance.is(60) {
+		if s.chance.withPercent(60) {
 			s.callAt(s.cfg.Nodes[s.anyNode()], s.post("a", ""))
 		} else {
 			s.readOnce()
 		}
 	}
-	if mood == moodBroken && s.chance.is(60) || s.chance.is(4) {
+	if mood == moodBroken && s.chance.withPercent(60) || s.chance.withPercent(4) {
 		s.resolveOrForget()
 		s.callWithRetries(s.post("a", ""))
 	}
-	if s.policy == history.Retry && s.chance.is(10) { // the key expires, and is new again
-		s.sleep(s.ttl + s.chance.some(500*time.Millisecond))
+	if s.policy == history.Retry && s.chance.withPercent(10) { // the key expires, and is new again
+		s.sleep(s.ttl + s.chance.around(500*time.Millisecond))
 		s.callWithRetries(s.post("a", ""))
 	}
 	s.remember(s) // for the reads at the end of the run

@@ -9,18 +9,18 @@ import (
 )
 
 // playKey has several workers compete for one key through the Key API. Some of them are late, die
-// or fail. What each does is random: s.chance.is(25) is true in 25 % of all cases. Each call and
+// or fail. What each does is random: s.chance.withPercent(25) is true in 25 % of all cases. Each call and
 // its answer go into the history, which is checked after the run.
 func (s *script) playKey() {
 	s.kind = history.Claim
 	s.policy = []string{history.Retry, history.Block}[s.chance.below(2)]
 	s.lease = []time.Duration{400 * time.Millisecond, time.Second, 3 * time.Second}[s.chance.below(3)]
 	s.ttl = time.Hour
-	if s.chance.is(25) {
+	if s.chance.withPercent(25) {
 		s.ttl = time.Duration(1+s.chance.below(3)) * time.Second
 	}
 	together(1+s.chance.below(3), func(i int) {
-		if i == 2 && s.chance.is(40) {
+		if i == 2 && s.chance.withPercent(40) {
 			s.callWithRetries(s.claim("b", "", 0)) // another request under the same key
 			return
 		}
@@ -30,15 +30,15 @@ func (s *script) playKey() {
 		s.pause()
 		s.readOnce()
 	}
-	if s.chance.is(40) {
+	if s.chance.withPercent(40) {
 		s.work("w3")
 	}
-	if s.chance.is(12) {
+	if s.chance.withPercent(12) {
 		s.resolveOrForget() // as an operator does
 		s.work("w4")
 	}
-	if s.ttl < time.Minute && s.chance.is(50) {
-		s.sleep(s.ttl + s.chance.some(500*time.Millisecond))
+	if s.ttl < time.Minute && s.chance.withPercent(50) {
+		s.sleep(s.ttl + s.chance.around(500*time.Millisecond))
 		s.readOnce()
 		s.work("w5")
 	}
@@ -64,11 +64,11 @@ func (s *script) claim(fingerprint, attempt string, wait time.Duration) func(Nod
 // the claim in one of all possible ways.
 func (s *script) work(name string) {
 	attempt := name
-	if s.chance.is(20) {
+	if s.chance.withPercent(20) {
 		attempt = "" // without an id its retry counts as another worker
 	}
 	wait := time.Duration(0)
-	if s.chance.is(25) {
+	if s.chance.withPercent(25) {
 		wait = time.Duration(1+s.chance.below(2)) * time.Second
 	}
 	c := s.callWithRetries(s.claim("a", attempt, wait))
@@ -88,14 +88,14 @@ func (s *script) work(name string) {
 		}
 		s.complete(fence)
 	case d < 72: // late: the lease has expired, and another worker may have the claim
-		s.sleep(s.lease + s.chance.some(300*time.Millisecond))
+		s.sleep(s.lease + s.chance.around(300*time.Millisecond))
 		s.complete(fence)
 	case d < 82: // the worker has died
 	case d < 90:
 		s.callWithRetries(s.release(fence))
 	default:
 		s.callWithRetries(s.fail(fence))
-		if s.chance.is(30) {
+		if s.chance.withPercent(30) {
 			s.complete(fence)
 		}
 	}
@@ -115,14 +115,14 @@ func (s *script) recordWork(c *history.Call, result string) {
 func (s *script) complete(fence uint64) {
 	response := s.response(s.chance.uint64())
 	s.callWithRetries(s.write(history.Complete, fence, &response))
-	if s.chance.is(15) {
+	if s.chance.withPercent(15) {
 		s.callWithRetries(s.write(history.Complete, fence, &response))
 	}
-	if s.chance.is(8) {
+	if s.chance.withPercent(8) {
 		other := s.response(s.chance.uint64())
 		s.callWithRetries(s.write(history.Complete, fence, &other))
 	}
-	if s.chance.is(5) {
+	if s.chance.withPercent(5) {
 		s.callWithRetries(s.release(fence))
 	}
 }

@@ -1,6 +1,7 @@
-// Package load runs the clients of a run. Over real sockets and at all nodes, they use
-// onced correctly and incorrectly, and record every call and its answer. A seed decides
-// what they do, but not the outcome.
+// Package load runs the clients of a chaos run. Over real sockets and at all nodes, they use
+// onced correctly and incorrectly, and record every call and its answer. Each worker plays one
+// script after the other: a short story of some clients and one key. A seed decides which kinds of
+// script a worker plays. The details also depend on timing.
 package load
 
 import (
@@ -24,7 +25,7 @@ type Node struct {
 	Gateway string // base URL; empty without one
 }
 
-// Config describes the load. Fields without a default are required.
+// Config describes the load. Nodes, Dial, History, Clock and TTL are required.
 type Config struct {
 	Nodes []Node
 	// Dial connects to a node.
@@ -35,7 +36,7 @@ type Config struct {
 	// Clock returns the time for the history.
 	Clock func() history.Nano
 	Seed  uint64
-	// Scripts is the number of keys that are worked on at a time. Default 24.
+	// Scripts is the number of workers, and so of keys that are worked on at a time. Default 24.
 	Scripts int
 	// Pause is the mean time between two calls of a client. Default 40 ms.
 	Pause time.Duration
@@ -66,19 +67,19 @@ func (c Config) withDefaults() Config {
 
 // Load is the load of one run.
 type Load struct {
-	cfg    Config
-	http   *http.Client
-	ids    atomic.Uint64
-	keys   atomic.Uint64
-	answer atomic.Uint64 // calls that were answered
+	cfg           Config
+	http          *http.Client
+	callsMade     atomic.Uint64 // also the id of the last call
+	keys          atomic.Uint64
+	callsAnswered atomic.Uint64
 
-	mu        sync.Mutex
-	known     []*script // a sample of the finished scripts, whose keys are read at the end
-	resources []resource
-	seen      int // how many scripts were offered to known
-	made      int // how many resources were offered to resources
-	chance    *rand.Rand
-	emails    []string
+	mu             sync.Mutex
+	sampledScripts []*script // a sample of the finished scripts, whose keys are read at the end
+	resources      []resource
+	scriptsSeen    int // how many scripts were offered to sampledScripts
+	resourcesSeen  int // how many resources were offered to resources
+	chance         *rand.Rand
+	emails         []string
 }
 
 // resource is a created resource.
@@ -99,7 +100,7 @@ func New(cfg Config) *Load {
 }
 
 // Calls returns how many calls were made so far, and how many were answered.
-func (l *Load) Calls() (made, answered uint64) { return l.ids.Load(), l.answer.Load() }
+func (l *Load) Calls() (made, answered uint64) { return l.callsMade.Load(), l.callsAnswered.Load() }
 
 // Run works until ctx ends. It returns when every client has its last answer or has timed
 // out.
@@ -120,7 +121,8 @@ func (l *Load) Run(ctx context.Context) {
 func (l *Load) Close() { l.http.CloseIdleConnections() }
 
 // play runs one script: clients that work on one key, or on the same key in several
-// namespaces.
+// namespaces. Of 100 scripts, 22 create a resource, 8 make a purchase, 42 use the Key API and 28
+// the gateway.
 func (l *Load) play(ctx context.Context, worker int, chance *rand.Rand) {
 	n := l.keys.Add(1)
 	s := &script{Load: l, ctx: ctx, chance: &dice{rand: rand.New(rand.NewPCG(chance.Uint64(), n))}, client: worker, key: keyName(n)}
@@ -148,15 +150,15 @@ func keyName(n uint64) string {
 func (l *Load) remember(s *script) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.seen++
-	l.known = keepSome(l.known, s, l.seen, l.cfg.Keep, l.chance)
+	l.scriptsSeen++
+	l.sampledScripts = keepSome(l.sampledScripts, s, l.scriptsSeen, l.cfg.Keep, l.chance)
 }
 
 func (l *Load) rememberResource(id, key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.made++
-	l.resources = keepSome(l.resources, resource{id, key}, l.made, l.cfg.Keep, l.chance)
+	l.resourcesSeen++
+	l.resources = keepSome(l.resources, resource{id, key}, l.resourcesSeen, l.cfg.Keep, l.chance)
 }
 
 // keepSome is reservoir sampling: everything seen is kept with the same probability.
@@ -174,7 +176,7 @@ func keepSome[T any](kept []T, next T, seen, most int, chance *rand.Rand) []T {
 func (l *Load) email(d *dice) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.emails) > 0 && d.is(40) {
+	if len(l.emails) > 0 && d.withPercent(40) {
 		return l.emails[d.below(len(l.emails))]
 	}
 	email := fmt.Sprintf("user%d@example.com", d.uint64())
@@ -204,10 +206,10 @@ func (d *dice) uint64() uint64 {
 	return d.rand.Uint64()
 }
 
-// is returns true with a probability of percent.
-func (d *dice) is(percent int) bool { return d.below(100) < percent }
+// withPercent returns true with a probability of percent.
+func (d *dice) withPercent(percent int) bool { return d.below(100) < percent }
 
-// some returns a random duration up to twice the mean.
-func (d *dice) some(mean time.Duration) time.Duration {
+// around returns a random duration up to twice the mean.
+func (d *dice) around(mean time.Duration) time.Duration {
 	return time.Duration(d.below(int(2*mean) + 1))
 }

@@ -20,7 +20,7 @@ func (s *script) playPurchase() {
 		tab.key = fmt.Sprintf("%s-tab%d", purchase, i)
 		allow := ""
 		for range 3 {
-			if s.chance.is(20) {
+			if s.chance.withPercent(20) {
 				tab.callWithRetries(tab.cancel(purchase))
 			}
 			c := tab.callWithRetries(tab.buy(purchase, allow))
@@ -28,7 +28,7 @@ func (s *script) playPurchase() {
 			case c.Answer == nil:
 			case c.Answer.Status == http.StatusCreated:
 				tab.charge(c)
-			case s.chance.is(30):
+			case s.chance.withPercent(30):
 				allow = c.Answer.Operation
 			}
 			tab.pause()
@@ -55,11 +55,11 @@ func (s *script) buy(purchase, allow string) func(Node) (*history.Call, request)
 // the card is declined: then it releases the claim, or records the refusal.
 func (s *script) charge(c *history.Call) {
 	fence := c.Answer.Fence
-	if s.chance.is(30) {
+	if s.chance.withPercent(30) {
 		s.recordWork(c, history.Declined)
 		declined := s.response(s.chance.uint64())
 		declined.Status = http.StatusPaymentRequired
-		if s.chance.is(50) {
+		if s.chance.withPercent(50) {
 			s.callWithRetries(s.release(fence))
 		} else {
 			s.callWithRetries(s.write(history.Complete, fence, &declined))
@@ -67,8 +67,8 @@ func (s *script) charge(c *history.Call) {
 		return
 	}
 	s.recordWork(c, history.Answered)
-	s.sleep(s.chance.some(s.lease))
-	if s.chance.is(70) { // otherwise the worker has died
+	s.sleep(s.chance.around(s.lease))
+	if s.chance.withPercent(70) { // otherwise the worker has died
 		charged := s.response(s.chance.uint64())
 		s.callWithRetries(s.write(history.Complete, fence, &charged))
 	}
@@ -78,7 +78,7 @@ func (s *script) cancel(purchase string) func(Node) (*history.Call, request) {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Cancel, node)
 		c.Purchase = purchase
-		if s.chance.is(50) {
+		if s.chance.withPercent(50) {
 			c.Wait = history.Span(time.Second)
 		}
 		return c, request{method: http.MethodPost, url: s.keyURL(node, "cancel"), body: encode(map[string]any{"ttl": s.ttl.String()})}

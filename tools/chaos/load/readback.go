@@ -8,11 +8,11 @@ import (
 )
 
 // ReadBack reads at every node what the load has left, and then creates a new key at each
-// node. It reads only the keys in l.known, a random sample if there were many. Call it when
+// node. It reads only the keys in l.sampledScripts, a random sample if there were many. Call it when
 // the load has ended, the faults are healed, and all nodes have applied the same log.
 func (l *Load) ReadBack(ctx context.Context) {
 	l.mu.Lock()
-	known, resources := l.known, l.resources
+	known, resources := l.sampledScripts, l.resources
 	l.mu.Unlock()
 	const clients = 4
 	together(clients, func(client int) {

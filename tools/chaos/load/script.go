@@ -42,7 +42,7 @@ type script struct {
 }
 
 // pause waits between two calls of a client, or until the load ends.
-func (s *script) pause() { s.sleep(s.chance.some(s.cfg.Pause)) }
+func (s *script) pause() { s.sleep(s.chance.around(s.cfg.Pause)) }
 
 func (s *script) sleep(d time.Duration) {
 	t := time.NewTimer(d)
@@ -148,7 +148,7 @@ func (s *script) get(kind history.Kind) func(Node) (*history.Call, request) {
 // readOnce reads the record at a random node, either consistently or from local state.
 func (s *script) readOnce() *history.Call {
 	kind := history.Get
-	if s.chance.is(40) {
+	if s.chance.withPercent(40) {
 		kind = history.GetLocal
 	}
 	return s.callAt(s.cfg.Nodes[s.anyNode()], s.get(kind))
@@ -166,7 +166,7 @@ func (s *script) resolveOrForget() {
 		s.callWithRetries(s.resolve(fence, false))
 	case seen.Answer.State == "unknown" && d < 7:
 		s.callWithRetries(s.resolve(fence, true))
-	case s.chance.is(85):
+	case s.chance.withPercent(85):
 		s.callWithRetries(s.forget(fence, d%2 == 0))
 	default:
 		s.callWithRetries(s.resolve(fence, d%2 == 0)) // mostly of records that are not unknown

@@ -18,7 +18,7 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// The gateway has a route for each policy. Requests to /block/… block their key if the
+// The gateway has a route for each on-lapse policy. Requests to /block/… block their key if the
 // outcome is unknown. Requests to /retry/… may run again.
 const (
 	blockTTL, retryTTL     = time.Hour, 6 * time.Second
@@ -26,7 +26,7 @@ const (
 	upstreamTimeout        = 4 * time.Second
 )
 
-// Routes returns the gateway's routes for the nodes.
+// Routes returns the routes of the gateway that each node runs.
 func Routes() []gateway.Route {
 	route := func(policy string, ttl, lease time.Duration) gateway.Route {
 		return gateway.Route{Path: "/" + policy + "/{rest}", Settings: gateway.Settings{
@@ -52,8 +52,8 @@ func gatewayNamespace(tenant string) string {
 	return "authorization:" + hex.EncodeToString(sum[:16])
 }
 
-// tenantOf returns the tenant of a request. The scheme of the credential may be spelt in
-// several ways.
+// tenantOf returns the tenant of a request. Clients vary the spelling of "Bearer", so it takes
+// the last word.
 func tenantOf(r *http.Request) string {
 	authorization := r.Header.Get("Authorization")
 	return authorization[strings.LastIndexByte(authorization, ' ')+1:]
@@ -61,7 +61,7 @@ func tenantOf(r *http.Request) string {
 
 // Moods of the upstream. The client chooses one for each request.
 const (
-	moodSlow     = "slow"     // takes longer than the lease of /retry
+	moodSlow     = "slow"     // takes longer than the lease of /retry, which must be renewed
 	moodBroken   = "broken"   // breaks off in the middle of the answer
 	moodDeclines = "declines" // 503 with Retry-After: nothing was done
 	moodFails    = "fails"    // 500, which is recorded unless the route retries
@@ -90,7 +90,7 @@ func StartUpstream(on net.Listener, to *history.Writer, clock func() history.Nan
 	return u
 }
 
-// Close ends all requests and waits for them.
+// Close ends all requests, and waits up to 5 s for them.
 func (u *Upstream) Close() {
 	u.close()
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
@@ -119,7 +119,7 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.Attempt, _ = strconv.Atoi(r.Header.Get("Onced-Attempt"))
 	mood := r.Header.Get(moodHeader)
 	if mood == moodSlow {
-		u.dawdle(3 * retryLease / 2)
+		u.sleep(3 * retryLease / 2)
 	}
 	status := http.StatusCreated
 	switch mood {
@@ -129,7 +129,7 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		status = http.StatusServiceUnavailable
 	case moodFails:
 		status = http.StatusInternalServerError
-		if e.Policy == history.Retry {
+		if e.Policy == history.Retry { // on such a route, the gateway releases the key after a 500
 			e.Result = history.Declined
 		}
 	case moodBroken:
@@ -152,8 +152,8 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(body)
 }
 
-// dawdle waits for d or until Close.
-func (u *Upstream) dawdle(d time.Duration) {
+// sleep waits for d or until Close.
+func (u *Upstream) sleep(d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

@@ -62,8 +62,8 @@ type entries struct {
 type store struct {
 	live    *fsm.Mem
 	durable *fsm.Mem // what survives the process
-	// commits counts those in live, and written how many of them durable has.
-	commits, written int
+	// commits counts those in live, and durableCommits those in durable.
+	commits, durableCommits int
 }
 
 // after returns the disk that the next process finds, after a kill or a power cut. lost
@@ -88,14 +88,14 @@ func (d *disk) after(power bool) (next *disk, lost int) {
 	}
 	next.log.synced, next.log.syncedMark = len(next.log.all), slices.Clone(next.mark)
 	for name, s := range d.stores {
-		lost += s.commits - s.written // Pebble keeps recent commits in the process's memory
+		lost += s.commits - s.durableCommits // Pebble keeps recent commits in the process's memory
 		next.stores[name] = &store{live: s.durable.Copy(), durable: s.durable.Copy()}
 	}
 	return next, lost
 }
 
-// write takes the time of a write to log or state, with the disk's current fault.
-func (d *disk) write() {
+// awaitWrite takes the time of a write to log or state, with the disk's current fault.
+func (d *disk) awaitWrite() {
 	d.mu.Lock()
 	t := d.trouble
 	d.mu.Unlock()
@@ -183,8 +183,8 @@ var errNotFound = errors.New("not found") // the text that raft matches
 
 // SetAll implements raftfix.StableStore.
 func (s stable) SetAll(values map[string][]byte) error {
-	s.write() // a commit has two syncs
-	s.write()
+	s.awaitWrite() // a commit has two syncs
+	s.awaitWrite()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for key, value := range values {

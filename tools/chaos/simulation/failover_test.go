@@ -148,7 +148,7 @@ func TestAProcessWhoseDiskHangsCanBeKilled(t *testing.T) {
 		disk := leader.disk
 		disk.setTrouble(func(t *trouble) { t.stall, t.over = &Fault{}, make(chan struct{}) })
 		stalled := make(chan struct{})
-		go func() { disk.write(); close(stalled) }()
+		go func() { disk.awaitWrite(); close(stalled) }()
 		synctest.Wait()
 		leader.crash(false)
 		select {

@@ -79,7 +79,7 @@ func (l log) StoreLogs(all []*raft.Log) error {
 		kept++
 	}
 	l.mu.Unlock()
-	l.write() // only takes time
+	l.awaitWrite() // only takes time
 	if failing != nil {
 		failing.noteEffect()
 		return errDisk
@@ -98,7 +98,7 @@ func (l log) StoreLogs(all []*raft.Log) error {
 
 // DeleteRange implements raft.LogStore. It deletes from the beginning, or up to the end.
 func (l log) DeleteRange(low, high uint64) error {
-	l.write()
+	l.awaitWrite()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e := &l.log

@@ -60,7 +60,7 @@ func (s stores) Open(path string, _ state.StoreOptions) (state.Store, error) {
 	return &openStore{Mem: st.live, disk: s.disk, store: st}, nil
 }
 
-// openStore is an open store.
+// openStore is a process's handle on the live copy of a store.
 type openStore struct {
 	*fsm.Mem
 	disk  *disk
@@ -80,40 +80,41 @@ func (o *openStore) Batch() fsm.Batch { return &batch{o.Mem.Batch(), o} }
 // does from time to time.
 func (b *batch) Commit() error {
 	d := b.of.disk
-	written := d.dice.happens(0.02)
+	alsoFlush := d.dice.happens(0.02)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err := b.Batch.Commit(); err != nil {
 		return err
 	}
 	b.of.store.commits++
-	if written {
+	if alsoFlush {
 		b.of.store.flush()
 	}
 	return nil
 }
 
-func (s *store) flush() { s.write(s.copy()) }
+func (s *store) flush() { s.makeDurable(s.copy()) }
 
-// copy returns a copy of live, and how many commits it has.
+// copy returns a copy of live, and the number of commits that it contains.
 func (s *store) copy() (*fsm.Mem, int) { return s.live.Copy(), s.commits }
 
-// write makes a copy durable, unless a newer one already is: two writes may overlap.
-func (s *store) write(m *fsm.Mem, commits int) {
-	if commits > s.written {
-		s.durable, s.written = m, commits
+// makeDurable makes a copy durable, unless a newer one already is: two writes may overlap.
+func (s *store) makeDurable(m *fsm.Mem, commits int) {
+	if commits > s.durableCommits {
+		s.durable, s.durableCommits = m, commits
 	}
 }
 
-// Sync implements fsm.Store. A crash during disk.write leaves the old durable copy.
+// Sync implements fsm.Store. If the process crashes while it waits for the disk, the next one gets
+// the old durable copy (disk.after).
 func (o *openStore) Sync() error {
 	o.disk.mu.Lock()
 	m, commits := o.store.copy()
 	o.disk.mu.Unlock()
-	o.disk.write()
+	o.disk.awaitWrite()
 	o.disk.mu.Lock()
 	defer o.disk.mu.Unlock()
-	o.store.write(m, commits)
+	o.store.makeDurable(m, commits)
 	return nil
 }
 
@@ -131,7 +132,7 @@ func (o *openStore) Checkpoint(path string) error {
 	return nil
 }
 
-// loaded is closed: a store in memory knows its keys.
+// loaded is a closed channel, since a store in memory has nothing to load.
 var loaded = func() chan struct{} {
 	c := make(chan struct{})
 	close(c)
@@ -144,7 +145,8 @@ func (o *openStore) Loaded() <-chan struct{} { return loaded }
 // Loading implements state.Store.
 func (o *openStore) Loading() (read, all int) { return 0, 0 }
 
-// Hurry implements state.Store.
+// Hurry implements state.Store. It and the next four methods concern Pebble's files, which the
+// simulation does not have.
 func (o *openStore) Hurry() {}
 
 // Size implements state.Store.
@@ -195,7 +197,7 @@ func (s stores) Pack(path string) (io.ReadCloser, int64, error) {
 	return packed{bytes.NewReader(b), func() { _ = s.Remove(path) }}, int64(len(b)), nil
 }
 
-var errPacked = errors.New("unpack: it is damaged")
+var errDamaged = errors.New("unpack: it is damaged")
 
 // Unpack implements state.Disk.
 func (s stores) Unpack(r io.Reader, path string) error {
@@ -204,7 +206,7 @@ func (s stores) Unpack(r io.Reader, path string) error {
 		return err
 	}
 	if len(b) < 8 || binary.BigEndian.Uint64(b[len(b)-8:]) != xxhash.Sum64(b[:len(b)-8]) {
-		return errPacked
+		return errDamaged
 	}
 	b = b[:len(b)-8]
 	m := fsm.NewMem()
@@ -212,7 +214,7 @@ func (s stores) Unpack(r io.Reader, path string) error {
 	field := func() (f []byte) {
 		n, size := binary.Uvarint(b)
 		if size <= 0 || n > uint64(len(b)-size) {
-			err = errPacked
+			err = errDamaged
 			b = nil
 			return nil
 		}
@@ -229,7 +231,7 @@ func (s stores) Unpack(r io.Reader, path string) error {
 	if err = errors.Join(err, into.Commit()); err != nil {
 		return err
 	}
-	s.write()
+	s.awaitWrite()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stores[path] = &store{live: m, durable: m.Copy()}

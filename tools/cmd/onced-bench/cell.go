@@ -14,11 +14,11 @@ import (
 // connections to a dead node do not spin.
 const pauseAfterError = 20 * time.Millisecond
 
-// cell is the result of one kind of work at one number of connections.
+// cell is one cell of the table of results: one kind of work at one number of connections.
 type cell struct {
 	Work        string `json:"work"`
 	Connections int    `json:"connections"`
-	Rate        int64  `json:"rate,omitempty"` // target rate of an open loop; 0 for a closed one
+	Rate        int64  `json:"rate,omitempty"` // operations that are due each second; 0 means as many as possible
 
 	Seconds    float64 `json:"seconds"`    // of the measurement, without the warm-up
 	Operations int64   `json:"operations"` // successes in that time
@@ -42,8 +42,9 @@ type cell struct {
 	OtherBusy *float64 `json:"other_busy_percent"`
 }
 
-// runCell measures one kind of work at one number of connections. cellNumber is at least
-// 1 and part of all new keys, so that cells never share them.
+// runCell measures one kind of work at one number of connections. The number of a new key
+// consists of cellNumber, the connection and a counter, so that no two are equal. cellNumber is at
+// least 1: the keys for replays have 0 there.
 func (b *bench) runCell(ctx context.Context, cellNumber int, work string, connections int) (cell, error) {
 	begin := time.Now()
 	from := begin.Add(b.options.Warmup)
@@ -152,7 +153,7 @@ func (w *worker) openLoop(ctx context.Context, plan *arrivals) {
 	}
 }
 
-// step runs one operation that counts from begun. It returns the time after it.
+// step runs one operation, and measures its latency from begun. It returns when the next may start.
 func (w *worker) step(ctx context.Context, begun time.Time) time.Time {
 	result, detail := w.operate(ctx, w.number)
 	w.number++
@@ -190,8 +191,8 @@ func sleepUntil(ctx context.Context, at time.Time) error {
 	}
 }
 
-// recordAll creates the keys for replays and keeps the answers.
-func (b *bench) recordAll(ctx context.Context) error {
+// createReplayKeys creates the keys for replays and keeps the answers.
+func (b *bench) createReplayKeys(ctx context.Context) error {
 	const connections = 64
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -209,7 +210,7 @@ func (b *bench) recordAll(ctx context.Context) error {
 				if number >= int64(b.options.Keys) {
 					return
 				}
-				if err := o.recordSurely(ctx, uint64(number)); err != nil {
+				if err := o.createWithRetry(ctx, uint64(number)); err != nil {
 					cancel(err)
 					return
 				}
@@ -220,8 +221,8 @@ func (b *bench) recordAll(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// recordSurely records a key, and tries again while the service refuses.
-func (o *operator) recordSurely(ctx context.Context, number uint64) error {
+// createWithRetry creates a key for replays. It tries up to 20 times, unless an answer is wrong.
+func (o *operator) createWithRetry(ctx context.Context, number uint64) error {
 	const attempts, pause = 20, 250 * time.Millisecond
 	var detail error
 	for range attempts {

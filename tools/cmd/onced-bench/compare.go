@@ -225,7 +225,7 @@ func (r *comparing) visit(ctx context.Context, system contender, round int) (err
 				return fmt.Errorf("run %s at %d connections: %w", work, connections, err)
 			}
 			if len(c.Failures) > 0 || c.Operations == 0 {
-				return fmt.Errorf("run %s at %d connections: failed operations: %s: %s", work, connections, tell(c.Failures), c.FirstFailure)
+				return fmt.Errorf("run %s at %d connections: failed operations: %s: %s", work, connections, formatFailures(c.Failures), c.FirstFailure)
 			}
 			r.measured = append(r.measured, standings.Cell{
 				System: system.name(), Round: round + 1, Work: work, Connections: connections, PerSecond: c.PerSecond,

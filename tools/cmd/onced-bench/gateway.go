@@ -106,7 +106,7 @@ type row struct {
 // run measures all rounds and summarizes them.
 func (m *comparison) run(ctx context.Context) ([]row, error) {
 	fmt.Fprintf(m.progress, "recording %d keys to replay\n", m.through.options.Keys)
-	if err := m.through.recordAll(ctx); err != nil {
+	if err := m.through.createReplayKeys(ctx); err != nil {
 		return nil, fmt.Errorf("record keys to replay: %w", err)
 	}
 	measured := make([][]series, len(m.connections))
@@ -170,7 +170,7 @@ func (m *comparison) round(ctx context.Context, connections int) ([]cell, error)
 		case err != nil:
 			return nil, fmt.Errorf("measure %s at %d connections: %w", name, connections, err)
 		case len(c.Failures) > 0:
-			return nil, fmt.Errorf("measure %s at %d connections: requests failed: %s; the first: %s", name, connections, tell(c.Failures), c.FirstFailure)
+			return nil, fmt.Errorf("measure %s at %d connections: requests failed: %s; the first: %s", name, connections, formatFailures(c.Failures), c.FirstFailure)
 		case c.Operations == 0:
 			return nil, fmt.Errorf("measure %s at %d connections: nothing was answered", name, connections)
 		}
@@ -209,10 +209,10 @@ func printRows(w io.Writer, rows []row) error {
 	for _, r := range rows {
 		added, addedRange := "-", "-"
 		if r.Added != nil {
-			added, addedRange = r.Added.tell("%.3f")
+			added, addedRange = r.Added.format("%.3f")
 		}
-		p50, p50Range := r.P50.tell("%.3f")
-		rate, rateRange := r.PerSecond.tell("%.0f")
+		p50, p50Range := r.P50.format("%.3f")
+		rate, rateRange := r.PerSecond.format("%.0f")
 		if err == nil {
 			_, err = fmt.Fprintf(w, format, fmt.Sprint(r.Connections), r.Path, p50, p50Range, rate, rateRange, added, addedRange)
 		}
@@ -223,6 +223,6 @@ func printRows(w io.Writer, rows []row) error {
 	return nil
 }
 
-func (s spread) tell(format string) (median, between string) {
+func (s spread) format(format string) (median, between string) {
 	return fmt.Sprintf(format, s.Median), fmt.Sprintf(format+"–"+format, s.Min, s.Max)
 }

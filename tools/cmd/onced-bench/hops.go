@@ -69,7 +69,7 @@ func (h *hopsCommand) measure(ctx context.Context, c *localCluster, b *bench, nu
 		return nil, err
 	}
 	if len(done.Failures) > 0 {
-		return nil, fmt.Errorf("operations failed: %s", tell(done.Failures))
+		return nil, fmt.Errorf("operations failed: %s", formatFailures(done.Failures))
 	}
 	t := &trace{cell: done, leader: timings{}, followers: timings{}}
 	for id, of := range after {

@@ -74,7 +74,7 @@ func (b *bench) run(ctx context.Context, to streams) (map[string]int64, error) {
 	for _, work := range b.options.Work {
 		if work == workReplay && b.recorded == nil {
 			fmt.Fprintf(to.progress, "creating %d keys to replay\n", b.options.Keys)
-			if err := b.recordAll(ctx); err != nil {
+			if err := b.createReplayKeys(ctx); err != nil {
 				return nil, fmt.Errorf("create keys to replay: %w", err)
 			}
 		}

@@ -22,7 +22,7 @@ type clusterOptions struct {
 	file *cert.File // the cluster's keys and certificates for TLS; nil for plain text
 }
 
-// localCommand drives a cluster that it starts itself. Every failure is an error.
+// localCommand drives a cluster that it starts itself. It fails if any request fails.
 type localCommand struct {
 	clusterOptions
 	TLS bool `name:"tls" help:"Have nodes and clients speak TLS, and the clients show a token."`
@@ -52,7 +52,7 @@ func (l *localCommand) Run(ctx context.Context, to streams) error {
 		}
 		failures, err := b.run(ctx, to)
 		if err == nil && len(failures) > 0 {
-			err = fmt.Errorf("operations failed: %s", tell(failures))
+			err = fmt.Errorf("operations failed: %s", formatFailures(failures))
 		}
 		return err
 	})

@@ -148,7 +148,7 @@ func (r *scaleRun) failed() error {
 			delete(failures, string(slow))
 		}
 		if len(failures) > 0 {
-			errs = append(errs, fmt.Errorf("operations failed with %d keys: %s: %s", l.Keys, tell(failures), l.FirstFailure))
+			errs = append(errs, fmt.Errorf("operations failed with %d keys: %s: %s", l.Keys, formatFailures(failures), l.FirstFailure))
 		}
 	}
 	return errors.Join(errs...)

@@ -187,7 +187,7 @@ func writeScaleTable(w io.Writer, levels []scaleLevel) error {
 	}
 	fmt.Fprint(t, "failures")
 	for _, l := range levels {
-		fmt.Fprintf(t, "\t%s", tell(l.Failures))
+		fmt.Fprintf(t, "\t%s", formatFailures(l.Failures))
 	}
 	fmt.Fprintln(t)
 	return t.Flush()

@@ -35,7 +35,7 @@ func tablePrinter(w io.Writer) printer {
 			}
 		}
 		_, err := fmt.Fprintf(w, rowFormat, c.Work, c.Connections, c.PerSecond, c.P50, c.P99, c.P999, c.Max,
-			optional("%.4f", c.ClientCPU), optional("%.4f", c.ServerCPU), optional("%.0f", c.OtherBusy), tell(c.Failures))
+			optional("%.4f", c.ClientCPU), optional("%.4f", c.ServerCPU), optional("%.0f", c.OtherBusy), formatFailures(c.Failures))
 		return err
 	}
 }
@@ -48,8 +48,8 @@ func optional(format string, v *float64) string {
 	return fmt.Sprintf(format, *v)
 }
 
-// tell formats failures as "503:12 connection:3".
-func tell(failures map[string]int64) string {
+// formatFailures formats failures as "503:12 connection:3".
+func formatFailures(failures map[string]int64) string {
 	if len(failures) == 0 {
 		return "none"
 	}

@@ -104,7 +104,7 @@ func TestTallyCountsFailuresByKind(t *testing.T) {
 	}
 	tally.fail(unsent, 5)
 	tally.fail(timedOut, 0)
-	if got, want := tell(tally.failures), "409:1 503:2 unsent:5 wrong:2"; got != want {
+	if got, want := formatFailures(tally.failures), "409:1 503:2 unsent:5 wrong:2"; got != want {
 		t.Errorf("failures %s; want %s", got, want)
 	}
 	if tally.operations != 0 || tally.latency.TotalCount() != 0 {

@@ -110,7 +110,7 @@ func (r *timelineRun) report(w io.Writer) error {
 		err = writeEventTable(w, all)
 	}
 	for i, work := range []string{workNew, workReplay} {
-		fmt.Fprintf(r.progress, "%s: %d done, failures %s\n", work, r.tallies[i].operations, tell(r.tallies[i].failures))
+		fmt.Fprintf(r.progress, "%s: %d done, failures %s\n", work, r.tallies[i].operations, formatFailures(r.tallies[i].failures))
 	}
 	if err != nil {
 		return fmt.Errorf("print result: %w", err)

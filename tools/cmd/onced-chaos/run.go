@@ -325,7 +325,7 @@ func (r *running) inject(ctx context.Context, step fault.Step) (effective bool, 
 		f.Error = e.Err.Error()
 	}
 	r.writer.Fault(f)
-	r.tell(f)
+	r.printFault(f)
 	if e.Err != nil {
 		if err := r.cluster.Heal(ctx); err != nil {
 			return false, fmt.Errorf("the fault %s failed, and was not healed: %w", e.Kind, err)
@@ -334,7 +334,7 @@ func (r *running) inject(ctx context.Context, step fault.Step) (effective bool, 
 	return e.Evidence != "", nil
 }
 
-func (r *running) tell(f *history.Fault) {
+func (r *running) printFault(f *history.Fault) {
 	line := fmt.Sprintf("%9s  %s", f.Begin, f.Kind)
 	switch {
 	case f.Error != "":

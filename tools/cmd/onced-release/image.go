@@ -90,8 +90,8 @@ func authorities() []byte {
 	return out.Bytes()
 }
 
-// layout returns a tar archive in the OCI image layout, with one image for all platforms.
-func (r *release) layout(images []image) []byte {
+// ociArchive returns a tar archive in the OCI image layout, with one image for all platforms.
+func (r *release) ociArchive(images []image) []byte {
 	var all image
 	var manifests []descriptor
 	for _, i := range images {

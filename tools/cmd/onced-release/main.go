@@ -63,7 +63,7 @@ func (r *release) pack() error {
 		}
 	}
 	if len(images) > 0 {
-		packages["onced_"+r.Version+"_image.tar"] = r.layout(images)
+		packages["onced_"+r.Version+"_image.tar"] = r.ociArchive(images)
 	}
 	return r.write(packages)
 }
@@ -90,7 +90,7 @@ func (r *release) write(packages map[string][]byte) error {
 	return os.WriteFile(filepath.Join(r.Out, "SHA256SUMS"), sums.Bytes(), 0o644)
 }
 
-// under moves files into a directory.
+// under returns copies of the files, with dir before their paths.
 func under(dir string, files []file) []file {
 	moved := make([]file, len(files))
 	for i, f := range files {

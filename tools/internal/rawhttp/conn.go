@@ -23,7 +23,7 @@ const (
 	maxLine    = 4 << 10 // of a header line; also the size of the read buffer
 	maxHeaders = 64
 	MaxBody    = 4 << 20
-	maxInterim = 4 // 1xx answers before the answer
+	maxHeads   = 4 // status lines for one request: up to three 1xx, and the answer
 )
 
 // ErrProtocol marks an answer that is not HTTP/1.1 with a known length. Its connection is
@@ -37,16 +37,16 @@ type Answer struct {
 	Body     []byte // valid until the connection's next exchange
 }
 
-// Conn is a client's persistent connection to one node. If the node has closed it, the
-// next exchange connects again. If a connect fails, the next one goes to the next node,
-// as with a load balancer. No request is ever sent twice.
+// Conn is a client's persistent connection to one node. After an error, or an answer with
+// Connection: close, the next exchange connects again. If a dial fails, the next one goes to the
+// next node, as with a load balancer. No request is ever sent twice.
 //
 // Only one goroutine may use it, but any may call Abort.
 type Conn struct {
 	addrs   []string
 	at      int // index in addrs of the current node
 	timeout time.Duration
-	File    *cert.File // nil for plain text
+	File    *cert.File // the cluster file, for TLS; nil for plain text
 
 	reader *bufio.Reader
 	body   []byte
@@ -67,8 +67,8 @@ func New(addrs []string, first int, timeout time.Duration) *Conn {
 	}
 }
 
-// Exchange sends one request and reads the answer. After an error the next exchange uses
-// a new connection.
+// Exchange sends one request and reads the answer. ctx only limits connecting: Abort
+// interrupts the rest.
 func (c *Conn) Exchange(ctx context.Context, request []byte) (Answer, error) {
 	deadline := time.Now().Add(c.timeout)
 	socket, err := c.connected(ctx, deadline)
@@ -83,8 +83,8 @@ func (c *Conn) Exchange(ctx context.Context, request []byte) (Answer, error) {
 		c.HangUp()
 		return Answer{}, fmt.Errorf("write request: %w", err)
 	}
-	a, last, err := c.read()
-	if err != nil || last {
+	a, closeAfter, err := c.read()
+	if err != nil || closeAfter {
 		c.HangUp()
 	}
 	if err != nil {
@@ -134,7 +134,7 @@ func (c *Conn) HangUp() {
 	}
 }
 
-// Abort makes the exchange in flight, and all later ones, fail at once.
+// Abort makes the exchange in flight, and all later ones, fail. It does not interrupt a dial.
 func (c *Conn) Abort() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -144,10 +144,10 @@ func (c *Conn) Abort() {
 	}
 }
 
-// read reads one answer. last reports whether the server closes the connection after it.
-func (c *Conn) read() (a Answer, last bool, err error) {
-	for range maxInterim {
-		a, length, last, err := c.readHead()
+// read reads one answer. closeAfter reports whether the server closes the connection after it.
+func (c *Conn) read() (a Answer, closeAfter bool, err error) {
+	for range maxHeads {
+		a, length, closeAfter, err := c.readHead()
 		if err != nil {
 			return Answer{}, false, err
 		}
@@ -167,13 +167,13 @@ func (c *Conn) read() (a Answer, last bool, err error) {
 		if extra := c.reader.Buffered(); extra > 0 {
 			return Answer{}, false, fmt.Errorf("%w: %d bytes after its end", ErrProtocol, extra)
 		}
-		return a, last, nil
+		return a, closeAfter, nil
 	}
-	return Answer{}, false, fmt.Errorf("%w: more than %d interim answers", ErrProtocol, maxInterim-1)
+	return Answer{}, false, fmt.Errorf("%w: more than %d interim answers", ErrProtocol, maxHeads-1)
 }
 
 // readHead reads the status line and the headers. length is -1 if they do not tell it.
-func (c *Conn) readHead() (a Answer, length int, last bool, err error) {
+func (c *Conn) readHead() (a Answer, length int, closeAfter bool, err error) {
 	line, err := c.readLine()
 	if err != nil {
 		return a, 0, false, err
@@ -190,7 +190,7 @@ func (c *Conn) readHead() (a Answer, length int, last bool, err error) {
 			return a, 0, false, err
 		}
 		if len(line) == 0 {
-			return a, length, last, nil
+			return a, length, closeAfter, nil
 		}
 		name, value, found := bytes.Cut(line, []byte(":"))
 		if !found {
@@ -206,7 +206,7 @@ func (c *Conn) readHead() (a Answer, length int, last bool, err error) {
 		case len(name) == len("Idempotent-Replayed") && bytes.EqualFold(name, []byte("Idempotent-Replayed")):
 			a.Replayed = string(value) == "true"
 		case len(name) == len("Connection") && bytes.EqualFold(name, []byte("Connection")):
-			last = last || bytes.EqualFold(value, []byte("close"))
+			closeAfter = closeAfter || bytes.EqualFold(value, []byte("close"))
 		case len(name) == len("Transfer-Encoding") && bytes.EqualFold(name, []byte("Transfer-Encoding")):
 			return a, 0, false, fmt.Errorf("%w: Transfer-Encoding %.40q", ErrProtocol, value)
 		}

@@ -81,7 +81,7 @@ func TestUnusableAnswerIsRefused(t *testing.T) {
 		{"line without colon", ok + "nonsense\r\n\r\n"},
 		{"endless line", ok + "X: " + strings.Repeat("x", maxLine) + "\r\n\r\n"},
 		{"endless head", ok + strings.Repeat("X: y\r\n", maxHeaders+1) + "\r\n"},
-		{"endless interim answers", strings.Repeat("HTTP/1.1 102 Processing\r\n\r\n", maxInterim+1)},
+		{"endless interim answers", strings.Repeat("HTTP/1.1 102 Processing\r\n\r\n", maxHeads+1)},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -1,3 +1,5 @@
+// This file runs PostgreSQL for the comparison: one server, and the usual table with a unique key.
+
 package peers
 
 import (
@@ -58,23 +60,23 @@ func unprivileged() (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
 }
 
-func startPostgres(ctx context.Context, s *System, file, dir string) error {
-	as, err := unprivileged()
+func startPostgres(ctx context.Context, s *System, binary, dir string) error {
+	credential, err := unprivileged()
 	if err != nil {
 		return err
 	}
-	if as != nil {
-		if err := os.Chown(dir, int(as.Uid), int(as.Gid)); err != nil {
+	if credential != nil {
+		if err := os.Chown(dir, int(credential.Uid), int(credential.Gid)); err != nil {
 			return fmt.Errorf("give the directory to PostgreSQL's user: %w", err)
 		}
 	}
 	data := filepath.Join(dir, "data")
-	initialize := exec.CommandContext(ctx, filepath.Join(filepath.Dir(file), "initdb"),
+	initialize := exec.CommandContext(ctx, filepath.Join(filepath.Dir(binary), "initdb"),
 		"--pgdata", data, "--username", "postgres", "--auth", "trust", "--encoding", "UTF8", "--locale", "C")
-	initialize.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL, Credential: as}
+	initialize.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL, Credential: credential}
 	initialize.Dir = dir
-	if said, err := initialize.CombinedOutput(); err != nil {
-		return fmt.Errorf("initialize database: %w: %s", err, lastLine(said))
+	if output, err := initialize.CombinedOutput(); err != nil {
+		return fmt.Errorf("initialize database: %w: %s", err, lastLine(output))
 	}
 	ports, err := freePorts(1)
 	if err != nil {
@@ -88,16 +90,16 @@ func startPostgres(ctx context.Context, s *System, file, dir string) error {
 		args = append(args, "-c", setting)
 	}
 	// SIGINT is PostgreSQL's fast shutdown: it closes open connections.
-	if err := s.run("postgres", dir, program{file: file, args: args, stop: syscall.SIGINT, credential: as}); err != nil {
+	if err := s.run("postgres", dir, program{file: binary, args: args, stop: syscall.SIGINT, credential: credential}); err != nil {
 		return err
 	}
 	url := fmt.Sprintf("postgres://postgres@127.0.0.1:%d/postgres?sslmode=disable", ports[0])
 	s.connect = func(ctx context.Context, _ int) (Conn, error) { return connectPostgres(ctx, url) }
-	return s.awaitTable(ctx, url)
+	return s.createTable(ctx, url)
 }
 
-// awaitTable creates the table as soon as the server accepts connections.
-func (s *System) awaitTable(ctx context.Context, url string) error {
+// createTable creates the table as soon as the server accepts connections.
+func (s *System) createTable(ctx context.Context, url string) error {
 	return s.await(ctx, 0, func(ctx context.Context) error {
 		client, err := pgx.Connect(ctx, url)
 		if err != nil {
@@ -123,7 +125,8 @@ type postgresConn struct{ client *pgx.Conn }
 
 func (c postgresConn) Close() { _ = c.client.Close(context.Background()) } // no operation is in flight
 
-// Create returns the value without the spaces that PostgreSQL adds to JSONB.
+// Create stores value unless the key exists. It returns the stored value, without the spaces that
+// PostgreSQL adds to JSONB, and whether the key was new.
 func (c postgresConn) Create(ctx context.Context, key string, value []byte) ([]byte, bool, error) {
 	var kept []byte
 	err := c.client.QueryRow(ctx, postgresInsert, key, value).Scan(&kept)

@@ -129,16 +129,16 @@ func WriteTable(w io.Writer, rows []Row) error {
 		return err
 	}
 	for _, r := range rows {
-		if _, err := fmt.Fprintf(w, format, r.Work, strconv.Itoa(r.Connections), r.System, tell(r.PerSecond, 0), tell(r.P50, 2),
-			tell(r.P99, 2), tell(r.P999, 2), tell(r.ServerCPU, 3), tell(r.ClientCPU, 3), tell(r.Ratio, 2)); err != nil {
+		if _, err := fmt.Fprintf(w, format, r.Work, strconv.Itoa(r.Connections), r.System, formatSpread(r.PerSecond, 0), formatSpread(r.P50, 2),
+			formatSpread(r.P99, 2), formatSpread(r.P999, 2), formatSpread(r.ServerCPU, 3), formatSpread(r.ClientCPU, 3), formatSpread(r.Ratio, 2)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// tell formats a spread as "12 (10–15)".
-func tell(s Spread, decimals int) string {
+// formatSpread formats a spread as "12 (10–15)".
+func formatSpread(s Spread, decimals int) string {
 	number := func(v float64) string { return strconv.FormatFloat(v, 'f', decimals, 64) }
 	switch s.Rounds {
 	case 0:
