@@ -219,9 +219,14 @@ func (f *failover) noteTerm(term uint64, led bool) {
 // mayStand reports whether no other candidate has this node's pre-vote, and no election is
 // under way.
 func (f *failover) mayStand() bool {
+	return !f.heldBack() && time.Since(f.electionSince) >= electionTime
+}
+
+// heldBack reports whether holdBack was called within the last grantTime.
+func (f *failover) heldBack() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return time.Since(f.heldBackAt) >= grantTime && time.Since(f.electionSince) >= electionTime
+	return time.Since(f.heldBackAt) < grantTime
 }
 
 // holdBack keeps this node from standing for grantTime.

@@ -75,6 +75,22 @@ func TestTheTermOfAVoteIsNotOnDiskWithoutItsCandidate(t *testing.T) {
 	}
 }
 
+func TestANodeThatHasLostItsVoteDoesNotStand(t *testing.T) {
+	f := newFollower(t)
+	demotion := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{
+		{ID: "follower", Address: followerAddr, Suffrage: raft.Nonvoter}, {ID: "leader", Address: leaderAddr},
+	}})
+	sent := []*raft.Log{{Index: 2, Term: 1, Type: raft.LogConfiguration, Data: demotion}}
+	if err := openLog(t).StoreLogs(sent); err != nil || !f.send(sent) { // storing gives it its digest
+		t.Fatalf("the entry is refused: %v", err)
+	}
+	f.trans.filter.stand(1)
+	f.trans.filter.heartbeatFromNobody(0) // raft has handled what stand has sent
+	if state, term := f.raft.State(), f.raft.CurrentTerm(); state != raft.Follower || term != 1 {
+		t.Errorf("it is a %v in term %d", state, term)
+	}
+}
+
 func TestRaftStandsWhenToldButNotInALaterTerm(t *testing.T) {
 	f := newFollower(t)
 	f.askForVote(5, 1)

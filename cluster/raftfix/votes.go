@@ -35,11 +35,22 @@ func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *
 // The exception is a node whose log is longer than that of the last candidate that asked for its
 // vote. Perhaps only this node can win. It then leads until another node has its entries (see
 // sendLastEntries).
+//
+// A node that has just promised its vote to another one ignores the pre-votes that it gets.
+// Otherwise both would stand in the same term, and the next election would come 400 to 800 ms later:
+//
+//	400 ms  raft's own timeout happens to end on n3, which asks n2 for a pre-vote
+//	401 ms  n2 finds the leader silent too, gets the promise of n3, and stands (Stand)
+//	402 ms  n3 gets the pre-vote of n2
 func (t *Transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	if !t.CanLead() && !t.filter.longer.Load() {
 		return errStalled
 	}
-	return retryBroken(func() error { return t.Carrier.RequestPreVote(id, addr, req, resp) })
+	err := retryBroken(func() error { return t.Carrier.RequestPreVote(id, addr, req, resp) })
+	if err == nil && resp.Granted && t.node.HeldBack() {
+		resp.Granted = false
+	}
+	return err
 }
 
 // TimeoutNow tells a peer to stand for election.
@@ -147,7 +158,8 @@ func (f *filter) stand(term uint64) bool {
 		return false
 	}
 	r := f.node.Raft()
-	// A candidate ignores TimeoutNow, so make it a follower first.
+	// A candidate ignores TimeoutNow, so make it a follower first. If it already stands because of
+	// TimeoutNow, it stays a candidate, and its election goes on.
 	if r.State() == raft.Candidate && r.CurrentTerm() == term && !f.heartbeatFromNobody(term) {
 		return false
 	}
@@ -171,7 +183,7 @@ var fromNobody = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 
 // heartbeatFromNobody sends raft a heartbeat that names no leader, and waits for the answer. Raft
 // has then handled all earlier messages. A heartbeat of term 0 has no other effect. One of raft's
-// current term also makes it a follower without a leader.
+// current term also makes it forget its leader, and ends a candidacy that raft began by itself.
 //
 // It returns false once the filter has closed.
 func (f *filter) heartbeatFromNobody(term uint64) bool {

@@ -94,7 +94,7 @@ func TestAPeerThatWasRestartedIsAskedForItsVoteAtOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			addr, peer := voter(t, "127.0.0.1:0", maxPool)
-			own := NewTransport(NetworkTransport(listenTCP(t, "127.0.0.1:0"), hclog.NewNullLogger()), Node{Log: hangingLog{}, Raft: notRunning, Terms: newTerms(notRunning)})
+			own := NewTransport(NetworkTransport(listenTCP(t, "127.0.0.1:0"), hclog.NewNullLogger()), Node{HeldBack: never, Log: hangingLog{}, Raft: notRunning, Terms: newTerms(notRunning)})
 			defer own.Close()
 			var asking sync.WaitGroup
 			for range maxPool { // each has a connection, which is kept then
@@ -112,5 +112,22 @@ func TestAPeerThatWasRestartedIsAskedForItsVoteAtOnce(t *testing.T) {
 				t.Errorf("after its restart: granted %v, %v", granted, err)
 			}
 		})
+	}
+}
+
+func never() bool { return false }
+
+func TestANodeThatLeavesTheElectionToAnotherGetsNoPreVote(t *testing.T) {
+	addr, peer := voter(t, "127.0.0.1:0", 1)
+	defer peer.Close()
+	heldBack := false
+	own := NewTransport(NetworkTransport(listenTCP(t, "127.0.0.1:0"), hclog.NewNullLogger()),
+		Node{HeldBack: func() bool { return heldBack }, Log: hangingLog{}, Raft: notRunning, Terms: newTerms(notRunning)})
+	defer own.Close()
+	for _, heldBack = range []bool{true, false} {
+		var answer raft.RequestPreVoteResponse
+		if err := own.RequestPreVote("peer", addr, &raft.RequestPreVoteRequest{Term: 1}, &answer); err != nil || answer.Granted == heldBack {
+			t.Errorf("held back: %v, granted: %v, %v", heldBack, answer.Granted, err)
+		}
 	}
 }
