@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/onced/onced/internal/rules"
 )
@@ -125,4 +126,25 @@ func TestWhoCannotCancel(t *testing.T) {
 		wantsHeader("Access-Control-Allow-Headers", "authorization,idempotency-key")
 	g.send(0, cancelling("/charges", "k", "Origin", shop)).wants(200).wantsHeader("Access-Control-Allow-Origin", shop)
 	g.upstream.wantsHits(0)
+}
+
+// TestTheRouteThatRanIsAskedAboutItsAttempt: the outcome at /refunds/ is unknown. A retry without the
+// slash, and a cancellation that names another path, have the default route.
+func TestTheRouteThatRanIsAskedAboutItsAttempt(t *testing.T) {
+	t.Parallel()
+	service := startLedger(t)
+	g := startRig(t, 1, func(c *Config) {
+		service.settling(c)
+		cancellable(c)
+		c.Routes = []Route{{Path: "/refunds/", Settings: Settings{Settle: "/outcome"}}}
+		c.Default.Settle = "/another"
+	})
+	g.gateways[0].settleTime = 50 * time.Millisecond
+	service.answerWith(says("pending"))
+	g.send(0, charge("/refunds/?how=lost-after", "k")).wantsProblem(504, "outcome-unknown")
+	g.send(0, charge("/refunds?how=lost-after", "k")).wantsProblem(409, "outcome-unknown")
+	g.send(0, cancelling("/charges", "k")).wantsProblem(409, "outcome-unknown")
+	service.answerWith(nil)
+	g.send(0, charge("/refunds?how=lost-after", "k", "Prefer", "wait=30")).wants(201).replay()
+	service.wantsRuns(1)
 }

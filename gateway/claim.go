@@ -126,10 +126,17 @@ func (a *attempt) Claim(ctx context.Context, wait time.Duration) (*rules.Answer,
 // Lost implements engine.Keys. The service is only asked about requests that were sent while their
 // route already had the setting settle. Before that, it may have done the work without noting so,
 // and would say now that nothing was done.
+//
+// The route of the lost attempt says where to ask. It need not be that of this request: a retry may
+// come to /refunds after a redirect to /refunds/, and a cancellation may name any path. Another
+// route's path for questions knows nothing of the attempt, and would also say that nothing was done.
 func (a *attempt) Lost(context.Context) (engine.Lost, bool) {
-	lost := *a
+	lost, from := *a, a.Record.GetOrigin()
 	lost.request = nil
-	return engine.Lost{Key: a.Key, Fence: a.Record.GetFence(), Ask: lost.settle}, a.settings.settles() && a.Record.GetOrigin().GetSettles()
+	if x := a.request; x != nil && (x.r.Method != from.GetMethod() || x.r.URL.EscapedPath() != from.GetPath()) {
+		lost.settings = a.routeThatRan(from)
+	}
+	return engine.Lost{Key: a.Key, Fence: a.Record.GetFence(), Ask: lost.settle}, from.GetSettles() && lost.settings != nil && lost.settings.settles()
 }
 
 // Lease implements engine.Keys.

@@ -91,14 +91,11 @@ func (g *Gateway) blocked(ctx context.Context, visit func(engine.Lost) bool) {
 				}
 				continue
 			}
-			from := held.Record.GetOrigin()
-			i := slices.IndexFunc(g.routes, func(r *route) bool {
-				return r.Path == from.GetRoute() && slices.Contains(r.methods(), from.GetMethod())
-			})
-			if i < 0 || held.Record.Surface != fsm.Surface_SURFACE_GATEWAY {
+			route := g.routeThatRan(held.Record.GetOrigin())
+			if route == nil || held.Record.Surface != fsm.Surface_SURFACE_GATEWAY {
 				continue
 			}
-			a := &attempt{Gateway: g, Held: held, settings: g.routes[i], log: g.log}
+			a := &attempt{Gateway: g, Held: held, settings: route, log: g.log}
 			if lost, ok := a.Lost(ctx); ok && !visit(lost) {
 				return
 			}
@@ -108,6 +105,16 @@ func (g *Gateway) blocked(ctx context.Context, visit func(engine.Lost) bool) {
 		}
 		after = page[len(page)-1].Key
 	}
+}
+
+// routeThatRan returns the route of an earlier attempt, or nil if this gateway does not have it.
+func (g *Gateway) routeThatRan(from *fsm.Origin) *route {
+	for _, r := range g.routes {
+		if r.Path == from.GetRoute() && slices.Contains(r.methods(), from.GetMethod()) {
+			return r
+		}
+	}
+	return nil
 }
 
 // serves reports whether a namespace belongs to the service behind this gateway: payments/default
