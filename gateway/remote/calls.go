@@ -27,6 +27,10 @@ const (
 	// releaseTimeout is how long releaseLost keeps trying. lastTryTimeout is how long its last try
 	// may delay Close.
 	releaseTimeout, lastTryTimeout = 5 * time.Minute, time.Second
+	// releasesAtOnce is how many calls of releaseLost may ask the nodes at a time. Without a majority
+	// every new key starts one, and its read waits at a node for 10 s. At 50 new keys a second they
+	// would soon take all 4,096 places for requests there, and the node would refuse replays.
+	releasesAtOnce = 64
 	// holderTTL is how long Authenticate remembers that a caller's token is valid. So a revoked
 	// token still works for that long.
 	holderTTL = 5 * time.Second
@@ -99,6 +103,12 @@ func (c *Cluster) releaseLost(m *fsm.Command, known uint64) {
 	places, attempt, notAfter := m.Places(), m.AttemptId, m.NotAfter
 	// release makes one try at each place. It returns true if no grant can follow.
 	release := func(ctx context.Context) bool {
+		select {
+		case c.releasing <- struct{}{}:
+			defer func() { <-c.releasing }()
+		case <-ctx.Done():
+			return false
+		}
 		done := true
 		for _, place := range places {
 			o, err := c.Propose(ctx, &fsm.Command{Kind: fsm.Kind_READ, Namespace: place.Namespace, Key: place.Key})

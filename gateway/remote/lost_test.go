@@ -221,3 +221,34 @@ func TestNodesOfAnotherClusterAreLeftOut(t *testing.T) {
 	c.setNodes([]string{theirs[0].addr}) // as after a restore
 	c.begin(t, "k", fsm.Code_GRANTED)
 }
+
+// TestLostClaimsLeaveRoomForReplays: without a majority every claim gets 503, and the read by which
+// the gateway looks for its grant waits at the node.
+func TestLostClaimsLeaveRoomForReplays(t *testing.T) {
+	t.Parallel()
+	nodes := startNodes(t, 1, nil)
+	c := connect(t, nodes, nil)
+	c.begin(t, "before", fsm.Code_GRANTED)
+	var reads atomic.Int64
+	majority := make(chan struct{})
+	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
+		if r.Method == http.MethodPost && reads.Add(1) <= releasesAtOnce {
+			<-majority
+		} else if r.Method == http.MethodPost {
+			select {
+			case <-majority:
+			default:
+				t.Error("too many reads wait at the node")
+			}
+		}
+		handler.ServeHTTP(w, r)
+	})
+	for i := range 2 * releasesAtOnce {
+		lost := claimOf(fmt.Sprint(i))
+		lost.AttemptId = "lost"
+		c.releaseLost(lost, 0)
+	}
+	eventually(t, "the first reads", func() bool { return reads.Load() >= releasesAtOnce })
+	close(majority)
+	eventually(t, "the other reads", func() bool { return reads.Load() >= 2*releasesAtOnce })
+}

@@ -74,6 +74,8 @@ type Cluster struct {
 	host string
 	met  metrics
 
+	releasing chan struct{} // has one element for each call of releaseLost that asks the nodes
+
 	clock   clock
 	holders sync.Map                // the tokens of callers: each a holder, by the token's digest
 	nodes   atomic.Pointer[[]*node] // in the order in which they are asked
@@ -90,6 +92,7 @@ func New(cfg Config) *Cluster {
 		cfg.lookup = net.DefaultResolver.LookupHost
 	}
 	c := &Cluster{Tasks: engine.NewTasks(), cfg: cfg, log: cfg.Log, met: newMetrics(cfg.Metrics), clock: clock{startedAt: time.Now()}}
+	c.releasing = make(chan struct{}, releasesAtOnce)
 	c.host, _ = os.Hostname() // if this fails, records name the node instead
 	c.nodes.Store(new([]*node))
 	c.setAccess(access{file: cfg.File, token: cfg.Token, meta: new(fsm.Meta)})
