@@ -1,6 +1,7 @@
 package main
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/wire"
 )
 
 func TestTheTableOfBlockedKeysFitsATerminal(t *testing.T) {
@@ -55,6 +57,21 @@ func TestTheAgeOfABlockedKeyIsThatOfTheClustersClock(t *testing.T) {
 	s := newStandIn(t, 200, `{"keys":[{"key":"k","namespace":"ns","hash":"aa","created_at":"2001-01-01T10:00:00.000Z"}],"cluster_time":"2001-01-01T10:05:00.000Z"}`)
 	out, err := s.onced(t, "", "key", "list", "--blocked")
 	if err != nil || !strings.Contains(out, "\naa    5m ") {
+		t.Errorf("error %v, stdout %q", err, out)
+	}
+}
+
+func TestBlockedKeysAreListedWithATokenThatMayNotReadTheStatus(t *testing.T) {
+	s := newStandIn(t, 200, `{"keys":[{"key":"k","namespace":"ns","hash":"aa"}]}`)
+	keys := s.Config.Handler
+	s.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/v1/cluster" {
+			wire.Forbidden.Write(w)
+			return
+		}
+		keys.ServeHTTP(w, r)
+	})
+	if out, err := s.onced(t, "", "key", "list", "--blocked"); err != nil || !strings.Contains(out, "k --namespace=ns") {
 		t.Errorf("error %v, stdout %q", err, out)
 	}
 }

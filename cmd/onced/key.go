@@ -352,12 +352,13 @@ func (c *keyListCmd) showBlocked(s *session, query url.Values) error {
 		_, err := fmt.Fprintln(s.stdout, "No key needs a decision.")
 		return err
 	}
-	// The clock of this host may be wrong, and a request seem older than it is.
-	_, status, err := c.status(s.ctx, "/v1/cluster")
-	if err != nil {
-		return err
+	// The clock of this host may be wrong, and a request seem older than it is. So take the time of
+	// the cluster, if the token may read it: that of a client may not.
+	now := time.Now()
+	if _, status, err := c.status(s.ctx, "/v1/cluster"); err == nil {
+		now = status.ClusterTime.Time()
 	}
-	if err := printBlocked(s.stdout, page.Keys, status.ClusterTime.Time()); err != nil {
+	if err := printBlocked(s.stdout, page.Keys, now); err != nil {
 		return err
 	}
 	if page.Next != "" {
