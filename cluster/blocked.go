@@ -19,25 +19,28 @@ func (n *Node) logBlocked(keys []fsm.Held) {
 		return
 	}
 	for _, held := range keys {
-		unlogged, ok := n.blockedLogs.Allow(time.Now())
-		if !ok {
-			continue
+		if unlogged, ok := n.blockedLogs.Allow(time.Now()); ok {
+			n.logBlockedKey(held, unlogged)
 		}
-		why := "its lease expired without a response"
-		if held.Record.Failed {
-			why = "its owner reported that it cannot know"
-		}
-		origin := held.Record.GetOrigin()
-		n.log.Warn("the outcome of a request is unknown: its key is blocked until it is settled", "reason", why,
-			"route", origin.GetRoute(), "namespace", held.Key.Namespace, "key", held.Key.Hash(),
-			"ran_on", origin.GetNode(), "attempt", held.Record.Attempt, "unlogged", unlogged)
 	}
 }
 
-// logAllBlocked logs the keys that are blocked when this node begins to lead. Some may have become
-// blocked while no node led, and then no node has logged them. The others are logged again.
+// logAllBlocked logs up to 1,000 keys that are blocked when this node begins to lead. Some may have
+// become blocked while no node led, and then no node has logged them. The others are logged again.
 func (n *Node) logAllBlocked() {
-	if keys, err := n.state.Blocked(fsm.Key{}, 1000); err == nil {
-		n.logBlocked(keys)
+	keys, _ := n.state.Blocked(fsm.Key{}, 1000) // after an error there are none
+	for _, held := range keys {
+		n.logBlockedKey(held, 0)
 	}
+}
+
+func (n *Node) logBlockedKey(held fsm.Held, unlogged int) {
+	why := "its lease expired without a response"
+	if held.Record.Failed {
+		why = "its owner reported that it cannot know"
+	}
+	origin := held.Record.GetOrigin()
+	n.log.Warn("the outcome of a request is unknown: its key is blocked until it is settled", "reason", why,
+		"route", origin.GetRoute(), "namespace", held.Key.Namespace, "key", held.Key.Hash(),
+		"ran_on", origin.GetNode(), "attempt", held.Record.Attempt, "unlogged", unlogged)
 }

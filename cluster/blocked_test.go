@@ -70,8 +70,11 @@ func TestANewLeaderLogsTheBlockedKeys(t *testing.T) {
 	c := startCluster(t, 3, func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(&log, nil)) })
 	eventually(t, "the feature level", func() bool { return c.nodes[0].Meta().ListsBlocked() })
 	key := fsm.Key{Namespace: "default", Key: "pay"}
+	for i := range loggedPerSecond { // these are listed before it
+		c.begin(0, claimOf(fmt.Sprint(i), "A", 100*time.Millisecond, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
+	}
 	c.begin(0, claimOf(key.Key, "A", 100*time.Millisecond, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
-	eventually(t, "the key to be blocked", func() bool { return c.nodes[0].Meta().Blocked == 1 })
+	eventually(t, "the keys to be blocked", func() bool { return c.nodes[0].Meta().Blocked == loggedPerSecond+1 })
 	next := c.follower()
 	c.transferTo(next)
 	eventually(t, "the new leader to log it", func() bool {
