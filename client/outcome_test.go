@@ -251,12 +251,12 @@ func TestAResponseThatIsNotKept(t *testing.T) {
 // TestAHeaderThatIsNotUTF8: the name of the file is in Latin-1.
 func TestAHeaderThatIsNotUTF8(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
-		w.Header()["Link"] = []string{"</\xe9>", "</a>"}
+		w.Header().Set("Link", "</\xe9/ä>")
 		w.Header().Set("Content-Disposition", "attachment; filename=\"M\xe4rz.pdf\"")
 		io.WriteString(w, "a file")
 	})
 	s.post("latin", "a").is(200, "a file", false).has("Content-Disposition", "attachment; filename=\"M\xe4rz.pdf\"")
-	s.post("latin", "a").is(200, "a file", true).has("Content-Disposition", "").has("Link", "</a>")
+	s.post("latin", "a").is(200, "a file", true).has("Content-Disposition", `attachment; filename="M%E4rz.pdf"`).has("Link", "</%E9/ä>")
 	s.ran(1)
 }
 

@@ -290,16 +290,34 @@ func (c *capture) read(from io.Reader, limit int) (body []byte, whole bool, err 
 	return body, len(body) <= limit, err
 }
 
-// response returns the response to record. Header values that are not UTF-8 are left out, as the
-// cluster refuses them.
+// response returns the response to record.
 func (c *capture) response(body []byte) *Response {
 	kept := http.Header{}
 	for name, values := range c.sent {
 		for _, value := range values {
-			if rules.KeptHeader(name) && utf8.ValidString(value) {
-				kept[name] = append(kept[name], value)
+			if rules.KeptHeader(name) {
+				kept[name] = append(kept[name], escapeInvalid(value))
 			}
 		}
 	}
 	return &Response{Status: c.status, Header: kept, Body: body}
+}
+
+// escapeInvalid percent-encodes the bytes of a header value that are not UTF-8, as the Key API takes
+// only JSON. So a replay still has its Location or Content-Disposition: /März in Latin-1 is /M%E4rz.
+func escapeInvalid(value string) string {
+	if utf8.ValidString(value) {
+		return value
+	}
+	var escaped []byte
+	for value != "" {
+		r, size := utf8.DecodeRuneInString(value)
+		if r == utf8.RuneError && size == 1 {
+			escaped = fmt.Appendf(escaped, "%%%02X", value[0])
+		} else {
+			escaped = append(escaped, value[:size]...)
+		}
+		value = value[size:]
+	}
+	return string(escaped)
 }
