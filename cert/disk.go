@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"syscall"
 
@@ -60,7 +61,9 @@ func ReadFile(path string) ([]byte, error) {
 	return data, nil
 }
 
-func (f *File) hasKey() bool { return f.authorities[0].key != nil }
+func (f *File) hasKey() bool {
+	return slices.ContainsFunc(f.authorities, func(a authority) bool { return a.key != nil })
+}
 
 // checkKeys returns an error if f has only the public certificates, which applications get.
 func (f *File) checkKeys(path string) error {
