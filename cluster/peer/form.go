@@ -104,7 +104,9 @@ func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
 // the error says what is missing, and Bootstrap must be called again.
 func (t *Transport) Bootstrap(ctx context.Context) error {
 	if !t.localState().joining() {
-		_ = t.formRounds(ctx, true) // WhyNotFormed says more
+		if err := t.formRounds(ctx, true); err != nil && ctx.Err() == nil { // the data directory cannot be written
+			return err
+		}
 	}
 	return t.WhyNotFormed()
 }
@@ -200,7 +202,7 @@ func compatible(l local, m meeting) error {
 	case difference(l.list, h.list()) != "":
 		return ownRefusal(l, CodeListDiffers, "%s has formed a cluster of another list of peers (%s): start this node with the same --peers", m.peer.ID, difference(l.list, h.list()))
 	case form(h.Seed, h.Members).Cluster != h.Cluster:
-		return ownRefusal(l, CodeOtherCluster, "%s tells of cluster %s members that did not form it", m.peer.ID, h.Cluster)
+		return ownRefusal(l, CodeOtherCluster, "the members that %s reports do not match the id of its cluster %s: check its data directory", m.peer.ID, h.Cluster)
 	}
 	return checkSeed(l, m)
 }
