@@ -60,11 +60,14 @@ func TestTheHAProxyConfigurationNeedsNoSettings(t *testing.T) {
 	}
 }
 
-// dying is a node that is ready, and closes the connection after each request without an answer.
-func dying(t *testing.T, requests *atomic.Int64) string {
+// dying is a node that closes the connection after each request without an answer.
+func dying(t *testing.T, ready bool, requests *atomic.Int64) string {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/readyz" || r.URL.Path == "/livez" {
+			if r.URL.Path == "/readyz" && !ready {
+				w.WriteHeader(http.StatusServiceUnavailable)
+			}
 			return
 		}
 		requests.Add(1)
@@ -75,14 +78,31 @@ func dying(t *testing.T, requests *atomic.Int64) string {
 	return server.Listener.Addr().String()
 }
 
+// awaitNoneReady waits until HAProxy has seen that no node is ready.
+func (b *balancer) awaitNoneReady(t *testing.T) {
+	t.Helper()
+	await(t, "HAProxy to see that no node is ready", func() bool {
+		return strings.Contains(b.log.String(), "backend gateways has no server available") &&
+			strings.Contains(b.log.String(), "backend apis has no server available")
+	})
+}
+
 func TestWhatHAProxySendsAgainWhenANodeDiesOfIt(t *testing.T) {
+	t.Run("ready", func(t *testing.T) { testWhatHAProxySendsAgain(t, true) })
+	t.Run("not ready", func(t *testing.T) { testWhatHAProxySendsAgain(t, false) })
+}
+
+func testWhatHAProxySendsAgain(t *testing.T, ready bool) {
 	const once, again = 1, 4 // the first try and three retries
 	var requests atomic.Int64
 	var nodes []string
 	for range 3 {
-		nodes = append(nodes, dying(t, &requests))
+		nodes = append(nodes, dying(t, ready, &requests))
 	}
 	b := startBalancer(t, nodes, nodes)
+	if !ready {
+		b.awaitNoneReady(t)
+	}
 	for name, tc := range map[string]struct {
 		to, method, path, key string
 		body                  io.Reader
@@ -158,10 +178,7 @@ func TestHAProxyServesThroughNodesThatAreNotReady(t *testing.T) {
 	t.Cleanup(server.Close)
 	nodes := []string{loopback.Refusing(t), server.Listener.Addr().String(), loopback.Refusing(t)}
 	b := startBalancer(t, nodes, nodes)
-	await(t, "HAProxy to see that no node is ready", func() bool {
-		return strings.Contains(b.log.String(), "backend gateways has no server available") &&
-			strings.Contains(b.log.String(), "backend apis has no server available")
-	})
+	b.awaitNoneReady(t)
 	for _, addr := range []string{b.gateway, b.api} {
 		await(t, "an answer through "+addr, func() bool {
 			res, err := client.Get("http://" + addr + "/charges/1")
