@@ -202,7 +202,7 @@ func TestTheContextOfWorkEndsWithItsClaim(t *testing.T) {
 				<-ctx.Done()
 				cause = context.Cause(ctx)
 				return ctx.Err()
-			}, client.DoOptions{Lease: 500 * time.Millisecond})
+			}, client.DoOptions{Lease: 2 * time.Second})
 			if !errors.Is(err, client.ErrOutcomeUnknown) || !errors.Is(err, context.Canceled) || !errors.Is(err, cause) || tt.cause != nil && !errors.Is(cause, tt.cause) {
 				t.Errorf("the cause is %v, the error %v", cause, err)
 			}

@@ -67,7 +67,7 @@ func before(t *testing.T, act func(call string, pass func()) bool) *client.Clien
 	}
 	proxy := httputil.NewSingleHostReverseProxy(target)
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if act(path.Base(r.URL.Path), func() { proxy.ServeHTTP(httptest.NewRecorder(), r) }) {
+		if act(path.Base(r.URL.Path), func() { proxy.ServeHTTP(httptest.NewRecorder(), r.WithContext(t.Context())) }) {
 			proxy.ServeHTTP(w, r)
 		} else {
 			say(503, unavailable)(w, r)
@@ -102,7 +102,7 @@ func TestAClaimThatExpiresOnItsWayIsReleased(t *testing.T) {
 		return answers
 	})
 	charge := func(context.Context, client.Claim) (string, error) { return "charged", nil }
-	if got, err := client.Do(patient(t), c, "on-its-way", charge, client.DoOptions{Lease: 300 * time.Millisecond}); got != "charged" || err != nil {
+	if got, err := client.Do(patient(t), c, "on-its-way", charge, client.DoOptions{Lease: 3 * time.Second}); got != "charged" || err != nil {
 		t.Errorf("the result is %q, %v", got, err)
 	}
 }
@@ -116,10 +116,15 @@ func TestRetriesGoOnWhileTheHandlerMayStillRun(t *testing.T) {
 		begun <- claim.Key
 		<-end
 		created(w, r)
-	}, func(cfg *client.MiddlewareConfig) { cfg.Lease = 300 * time.Millisecond })
+	}, func(cfg *client.MiddlewareConfig) { cfg.Lease = 3 * time.Second }) // a claim may take a third of it
 	first := make(chan *got)
 	go func() { first <- s.post("outlives", "a") }()
-	awaitUnknown(t, <-begun)
+	select {
+	case key := <-begun:
+		awaitUnknown(t, key)
+	case g := <-first:
+		t.Fatalf("the handler has not run: %+v", g)
+	}
 	if g := s.post("outlives", "a").refused(409, client.ErrOutcomeUnknown).has("Retry-After", "1"); !strings.Contains(g.body, `"retryable":true`) {
 		t.Errorf("the answer is %s", g.body)
 	}

@@ -403,9 +403,9 @@ func testLostClaims(t *testing.T, c *cluster, languages []language) {
 		}
 		t.Run(l.name+", until the lease expires", func(t *testing.T) {
 			t.Parallel()
-			node, _ := c.faulty(t, map[string]fault{"claim": {answerLate, 2}}) // the client waits 100 ms, and then 200 ms
+			node, _ := c.faulty(t, map[string]fault{"claim": {answerHeld, 3}}) // the client waits 0.3 s, 0.7 s and 1.3 s
 			w := l.start(t, c, map[string]any{"nodes": []string{node}})
-			w.once(l.name+"-lost-on-its-way", options{"lease": "100ms"}, value).wants("began 1", "returned "+encode(value["value"]))
+			w.once(l.name+"-lost-on-its-way", options{"lease": "1s"}, value).wants("began 1", "returned "+encode(value["value"]))
 		})
 		t.Run(l.name+", while the work runs", func(t *testing.T) {
 			t.Parallel()

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"math/rand/v2"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -20,6 +18,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/loopback"
 )
 
 // patience is the time limit of every wait. A test that reaches it has failed.
@@ -73,23 +73,13 @@ func (c *cluster) onced(args ...string) (string, error) {
 	return execute("..", append(c.env, "ONCED_TLS="+c.dir+"/onced.pem", "ONCED_ADDR="+strings.Join(c.nodes, ",")), append([]string{"bin/onced"}, args...)...)
 }
 
-// layOut finds ports for a cluster. They are below the range from which the system assigns ports.
+// layOut finds ports for a cluster.
 func layOut(t *testing.T) *cluster {
 	t.Helper()
 	c := &cluster{dir: filepath.Join(t.TempDir(), "cluster")}
-	base := 0
-	for range 100 {
-		base = 12000 + 10*rand.IntN(1900)
-		free := true
-		for port := base + 1; port < base+10 && free; port++ {
-			l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-			if free = err == nil; free {
-				l.Close()
-			}
-		}
-		if free {
-			break
-		}
+	base, err := loopback.Ports(10)
+	if err != nil {
+		t.Fatal(err)
 	}
 	c.env = []string{"ONCED_CLUSTER_DIR=" + c.dir, "ONCED_UPSTREAM=",
 		fmt.Sprintf("ONCED_HTTP_BASE=%d", base), fmt.Sprintf("ONCED_RAFT_BASE=%d", base+3), fmt.Sprintf("ONCED_GATEWAY_BASE=%d", base+6)}
@@ -114,7 +104,8 @@ type fault struct {
 const (
 	requestLost = iota
 	answerLost
-	answerLate // how much later the answer arrives
+	answerLate // by lateness
+	answerHeld // until the client gives up the try
 	notFound   // by a proxy that is being reloaded
 )
 
@@ -146,6 +137,9 @@ func (c *cluster) faulty(t *testing.T, faults map[string]fault) (addr string, me
 			}
 			if has(r.Request, answerLate) {
 				time.Sleep(lateness)
+			}
+			if has(r.Request, answerHeld) {
+				<-r.Request.Context().Done()
 			}
 			return nil
 		},

@@ -118,7 +118,7 @@ func TestANodeThatReadsItsKeysPassesOnWhatOnlyItHas(t *testing.T) {
 func TestANodeThatReadsItsKeysAnswersNothingByItself(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1, func(cfg *Config) { cfg.Platform = slowDir{directory{cfg.DataDir}, make(chan struct{})} })
-	n := c.alone(0)
+	n := c.aloneAndLoading(0)
 	for _, former := range []string{"", "before"} {
 		claim := claimOf("order", "", time.Minute, fsm.OnLapse_RETRY)
 		claim.FormerNamespace = former

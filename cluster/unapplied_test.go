@@ -126,8 +126,18 @@ func (c *testCluster) afterAKill(i int, ahead time.Duration, commands ...*fsm.Co
 	return c.alone(i)
 }
 
-// alone opens a node that has no raft, and hears from no other node.
+// alone opens a node that has no raft, and hears from no other node. It waits until the node has
+// read its keys, since it answers nothing by itself before.
 func (c *testCluster) alone(i int) *Node {
+	c.t.Helper()
+	n := c.aloneAndLoading(i)
+	if err := n.state.AwaitLoaded(); err != nil {
+		c.t.Fatal(err)
+	}
+	return n
+}
+
+func (c *testCluster) aloneAndLoading(i int) *Node {
 	c.t.Helper()
 	n := newNode(c.config(i).withDefaults())
 	c.t.Cleanup(func() { n.closeFiles() })
