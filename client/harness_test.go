@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -20,6 +19,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/loopback"
 )
 
 // patience is the time limit of every wait in these tests. A test that reaches it has failed.
@@ -121,24 +121,6 @@ func (l *logBuffer) String() string {
 	return l.b.String()
 }
 
-// given are the addresses that freeAddr has already returned.
-var given sync.Map
-
-// freeAddr returns a free loopback address. It never returns the same one twice, as the system may.
-func freeAddr() (string, error) {
-	for {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return "", err
-		}
-		addr := l.Addr().String()
-		l.Close()
-		if _, again := given.LoadOrStore(addr, true); !again {
-			return addr, nil
-		}
-	}
-}
-
 // startNodes starts n nodes below dir and waits until all are ready.
 func startNodes(dir string, n int, flags ...string) (*nodes, error) {
 	binary, err := binary()
@@ -148,14 +130,11 @@ func startNodes(dir string, n int, flags ...string) (*nodes, error) {
 	var peers, raft []string
 	c := &nodes{}
 	for i := range n {
-		peer, err := freeAddr()
+		addrs, err := loopback.Free(2)
 		if err != nil {
 			return nil, err
 		}
-		addr, err := freeAddr()
-		if err != nil {
-			return nil, err
-		}
+		peer, addr := addrs[0], addrs[1]
 		raft = append(raft, peer)
 		peers = append(peers, fmt.Sprintf("n%d=%s", i+1, peer))
 		c.all = append(c.all, &node{http: addr, log: &logBuffer{}, exited: make(chan struct{})})

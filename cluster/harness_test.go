@@ -4,11 +4,9 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -18,6 +16,7 @@ import (
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/boltlog"
+	"github.com/onced/onced/internal/tests/loopback"
 )
 
 // testTimeout bounds every wait of these tests. It is long, so that a slow machine never
@@ -83,25 +82,7 @@ func (d boltDir) Log(o logstore.Options) (*logstore.Store, error) {
 	return d.directory.Log(o)
 }
 
-// usedAddrs holds the addresses that freeAddr has returned.
-var usedAddrs sync.Map
-
-// freeAddr returns a free loopback address, never the same twice. The system alone might return
-// one again.
-func freeAddr(t testing.TB) string {
-	t.Helper()
-	for {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		addr := l.Addr().String()
-		l.Close()
-		if _, again := usedAddrs.LoadOrStore(addr, true); !again {
-			return addr
-		}
-	}
-}
+func freeAddr(t testing.TB) string { return loopback.FreeFor(t, 1)[0] }
 
 func (c *testCluster) config(i int) Config {
 	cfg := Config{

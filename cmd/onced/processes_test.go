@@ -17,6 +17,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/loopback"
 )
 
 // patience is the time limit of every wait in these tests. A test that reaches it has failed.
@@ -112,7 +114,7 @@ func startProcesses(t *testing.T, n int, extra ...string) *processes {
 
 func freeAddr(t *testing.T) string {
 	t.Helper()
-	return fmt.Sprintf("127.0.0.1:%d", takeFree(1))
+	return loopback.FreeFor(t, 1)[0]
 }
 
 func (c *processes) peers() string {

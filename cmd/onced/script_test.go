@@ -4,19 +4,21 @@ import (
 	"bytes"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
+
+	"github.com/onced/onced/internal/tests/loopback"
 )
 
 // programs are the programs that the scripts may run.
@@ -41,6 +43,13 @@ type tests struct{ *testing.M }
 
 // Run implements testscript.TestingM.
 func (t tests) Run() int {
+	// Processes inherit signals that are ignored, as under nohup, but not those that are handled.
+	// Tests send these two.
+	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT} {
+		if signal.Ignored(s) {
+			signal.Notify(make(chan os.Signal, 1), s)
+		}
+	}
 	var err error
 	if builds, err = os.MkdirTemp("", "onced-test-"); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -97,44 +106,13 @@ func setUpScript(env *testscript.Env) error {
 	return nil
 }
 
-// ports is the next port to hand out. They are below the range from which the system assigns ports,
-// so nobody else takes one between the check and its use. They are used in turn, so that our own
-// tests do not collide either.
-var ports = struct {
-	sync.Mutex
-	next int
-}{next: firstPort + rand.IntN(lastPort-firstPort)}
-
-const (
-	firstPort, lastPort = 12000, 31999
-	portsInARow         = 20 // number of ports that freePorts finds
-)
-
-// freePorts finds twenty consecutive free ports.
-func freePorts() int { return takeFree(portsInARow) }
-
-// takeFree finds n consecutive free ports.
-func takeFree(n int) int {
-	ports.Lock()
-	defer ports.Unlock()
-	for range lastPort - firstPort {
-		if ports.next+n > lastPort {
-			ports.next = firstPort
-		}
-		base := ports.next
-		ports.next += n
-		free := true
-		for port := base; port < base+n && free; port++ {
-			l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-			if free = err == nil; free {
-				l.Close()
-			}
-		}
-		if free {
-			return base
-		}
+// freePorts reserves twenty consecutive ports, and returns the first.
+func freePorts() int {
+	first, err := loopback.Ports(20)
+	if err != nil {
+		panic(err)
 	}
-	panic("no free ports")
+	return first
 }
 
 // post sends a body to the first reachable address. It prints the status, the important headers and

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os/exec"
@@ -16,6 +15,7 @@ import (
 	"github.com/labstack/echo/v4"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/loopback"
 )
 
 // TestADeclinedCardIsReplayed has handlers refuse a card in the way that is usual with each framework.
@@ -79,7 +79,8 @@ func startNode(t *testing.T) string {
 	if out, err := exec.Command("go", "build", "-C", "../..", "-o", onced, "./cmd/onced").CombinedOutput(); err != nil {
 		t.Fatalf("build onced: %v\n%s", err, out)
 	}
-	api, raft := freeAddr(t), freeAddr(t)
+	addrs := loopback.FreeFor(t, 2)
+	api, raft := addrs[0], addrs[1]
 	node := exec.Command(onced, "serve", "--data-dir", filepath.Join(dir, "data"), "--http-addr", api, "--raft-addr", raft)
 	if err := node.Start(); err != nil {
 		t.Fatal(err)
@@ -92,13 +93,4 @@ func startNode(t *testing.T) string {
 		t.Fatalf("the node is not ready: %v\n%s", err, out)
 	}
 	return "http://" + api
-}
-
-func freeAddr(t *testing.T) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
 }

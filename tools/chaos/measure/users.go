@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/tools/chaos/fault"
 )
 
@@ -145,11 +146,12 @@ func (u *Users) run(ctx context.Context, cmd *exec.Cmd, addrs ...string) error {
 // addGateways starts one gateway for each node. It lists that node first, so that it
 // prefers it.
 func (u *Users) addGateways(ctx context.Context) error {
+	addrs, err := loopback.Free(len(u.cluster.Nodes))
+	if err != nil {
+		return err
+	}
 	for i, m := range u.cluster.Nodes {
-		addr, err := freeAddr()
-		if err != nil {
-			return err
-		}
+		addr := addrs[i]
 		if err := u.run(ctx, exec.Command(m.Binary, "gateway", "--nodes", strings.Join(u.apis(i), ","), "--listen", addr, "--upstream", u.service), addr); err != nil {
 			return err
 		}
@@ -161,14 +163,11 @@ func (u *Users) addGateways(ctx context.Context) error {
 // addHAProxy starts HAProxy, and adds two users: one reaches the nodes' gateways through it, and
 // one the nodes' APIs.
 func (u *Users) addHAProxy(ctx context.Context) error {
-	gateway, err := freeAddr()
+	addrs, err := loopback.Free(2)
 	if err != nil {
 		return err
 	}
-	api, err := freeAddr()
-	if err != nil {
-		return err
-	}
+	gateway, api := addrs[0], addrs[1]
 	cmd := exec.Command("haproxy", "-db", "-f", filepath.Join(u.root, "deploy/haproxy/haproxy.cfg"))
 	cmd.Env = append(os.Environ(), "ONCED_GATEWAY_BIND="+gateway, "ONCED_API_BIND="+api)
 	for i, m := range u.cluster.Nodes {
@@ -178,14 +177,6 @@ func (u *Users) addHAProxy(ctx context.Context) error {
 	}
 	u.All = append(u.All, User{"HAProxy, gateways", post("http://"+gateway+"/charges", "")}, User{"HAProxy, POST /create", post("http://"+api+"/create", `{"idempotencyKey":%q,"data":1}`)})
 	return u.run(ctx, cmd, gateway, api)
-}
-
-func freeAddr() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", fmt.Errorf("find a free port: %w", err)
-	}
-	return l.Addr().String(), l.Close()
 }
 
 // post returns a client that sends each request once. The key is in a header, or in body

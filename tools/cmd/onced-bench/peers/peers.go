@@ -9,10 +9,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/onced/onced/internal/tests/loopback"
 )
 
 const (
@@ -198,15 +199,10 @@ func (s *System) tryCreate(ctx context.Context, node int) error {
 }
 
 // freePorts returns n different free ports on loopback.
-func freePorts(n int) ([]int, error) {
-	var ports []int
-	for range n {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return nil, fmt.Errorf("find free port: %w", err)
-		}
-		defer listener.Close()
-		ports = append(ports, listener.Addr().(*net.TCPAddr).Port)
+func freePorts(n int) (ports []int, err error) {
+	first, err := loopback.Ports(n)
+	for i := range n {
+		ports = append(ports, first+i)
 	}
-	return ports, nil
+	return ports, err
 }
