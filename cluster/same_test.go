@@ -2,8 +2,13 @@ package cluster
 
 import (
 	"bytes"
+	"fmt"
+	"log/slog"
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/fsm"
 )
@@ -20,9 +25,12 @@ func cancelling(key string) *fsm.Command {
 }
 
 // A refused request may run later. A node that is behind must not answer it from its own state then.
-func TestOnlyWhatIsFinalIsAnsweredLocally(t *testing.T) {
+// Operators learn of each duplicate once, from a metric and from the log.
+func TestDuplicatesAreReportedAndOnlyFinalAnswersAreLocal(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 1, nil)
+	var log sharedLog
+	c := startCluster(t, 1, func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(&log, nil)) })
+	eventually(t, "the feature level", func() bool { return c.nodes[0].Meta().FeatureLevel == fsm.FeatureLevel })
 	local := func(cmd *fsm.Command) fsm.Code {
 		o, err := c.nodes[0].answerLocally(cmd)
 		if err != nil {
@@ -44,6 +52,43 @@ func TestOnlyWhatIsFinalIsAnsweredLocally(t *testing.T) {
 	}
 	if got := local(cancelling("c")); got != fsm.Code_CODE_NONE {
 		t.Errorf("a cancellation is answered %v", got)
+	}
+
+	// warning returns a claim with same-then: warn, for another purchase than those above.
+	warning := func(key, allow string, surface fsm.Surface) *fsm.Command {
+		cmd := buying(key, allow)
+		cmd.Same.Purchase[0], cmd.Same.Refuse, cmd.AttemptId = 8, false, "A"
+		cmd.Surface, cmd.Level, cmd.Origin = surface, fsm.SpellingLevel, &fsm.Origin{Route: "/charges", Method: "POST", Path: "/charges"}
+		return cmd
+	}
+	named := func(key string) fsm.Key { return fsm.Key{Namespace: "default", Key: key} }
+	const gateway = fsm.Surface_SURFACE_GATEWAY
+	unknown := warning("guest", "", gateway)
+	unknown.Same.Purchase = nil
+	for _, cmd := range []*fsm.Command{
+		warning("first", "", gateway),
+		warning("second", "", gateway),
+		warning("second", "", gateway), // repeated, as if its answer was lost
+		warning("wanted", named("second").Operation(), gateway),
+		warning("direct", "", fsm.Surface_SURFACE_KEYS), // its route is not a label
+		unknown,
+	} {
+		c.begin(0, cmd, 0, fsm.Code_GRANTED)
+	}
+	for _, labels := range [][]string{{"/charges", "warned"}, {"/charges", "allowed"}, {"/charges", "not-compared"}, {"", "warned"}, {"", "refused"}, {"", "allowed"}} {
+		if n := counted(t, c.nodes[0].met.samePurchases.With(prometheus.Labels{"route": labels[0], "result": labels[1]})); n != 1 {
+			t.Errorf("%q is counted %v times", labels, n)
+		}
+	}
+	lines := log.lines(`level=WARN msg="a caller has sent the same purchase under another key"`)
+	if len(lines) != 5 { // b twice, second, wanted and direct
+		t.Fatalf("the log has %q", lines)
+	}
+	for i, want := range []struct{ result, key, earlier string }{{"warned", "second", "first"}, {"allowed", "wanted", "second"}} {
+		fields := fmt.Sprintf("result=%s route=/charges namespace=default key=%s earlier_key=%s", want.result, named(want.key).Hash(), named(want.earlier).Hash())
+		if line := lines[2+i]; !strings.Contains(line, fields) {
+			t.Errorf("the log has %s, want %s", line, fields)
+		}
 	}
 }
 
