@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/engine"
 )
 
 func TestTheFirstClientLearnsWhatTheServiceDid(t *testing.T) {
@@ -349,6 +351,47 @@ func TestOnlyLostAttemptsOfOwnRoutesAreAskedAbout(t *testing.T) {
 	}
 	close(service.gate)
 	(<-done).wants(201).first()
+}
+
+// listingFrom is a cluster that expects each list of blocked keys to begin at one namespace.
+type listingFrom struct {
+	Cluster
+	t         *testing.T
+	namespace string
+}
+
+func (c listingFrom) Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.Held, error) {
+	if after != (fsm.Key{Namespace: c.namespace}) {
+		c.t.Errorf("the list begins after %+v, want %s", after, c.namespace)
+	}
+	return c.Cluster.Blocked(ctx, after, limit)
+}
+
+// TestAServiceListsOnlyItsOwnBlockedKeys: the namespaces sort as pay-eu/…, pay/…, pay2/….
+func TestAServiceListsOnlyItsOwnBlockedKeys(t *testing.T) {
+	t.Parallel()
+	service, name := startLedger(t), services("pay-eu", "pay", "pay2")
+	service.answerWith(says("pending"))
+	g := startRig(t, 3, func(c *Config) {
+		name(c)
+		service.settling(c)
+		c.Cluster = listingFrom{c.Cluster, t, c.Service + "/"}
+	})
+	for i, gateway := range g.gateways {
+		gateway.settleTime = time.Millisecond
+		g.send(i, post("/charges?how=lost-after", "k", "x")).wantsProblem(504, "outcome-unknown")
+	}
+	for i, gateway := range g.gateways {
+		eventually(t, "the node to have the keys of all services", func() bool {
+			all, _ := g.nodes[i].Blocked(t.Context(), fsm.Key{}, blockedPage)
+			return len(all) == 3
+		})
+		var found []any
+		gateway.blocked(t.Context(), func(lost engine.Lost) bool { found = append(found, lost.Key); return true })
+		if own := (fsm.Key{Namespace: gateway.cfg.Service + "/default", Key: "k"}); len(found) != 1 || found[0] != own {
+			t.Errorf("%s finds %v", gateway.cfg.Service, found)
+		}
+	}
 }
 
 func TestManyRetriesCostTheServiceOneQuestionAtATime(t *testing.T) {
