@@ -45,11 +45,9 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	if x.route == nil || !x.route.cancels() {
 		return wire.BadRequest.With("the route of this request does not let clients cancel keys: nothing was cancelled, and the request may run")
 	}
-	name := x.route.keyHeader(x.r.Header)
-	if x.key.Key, err = rules.ParseKey(x.r.Header, name); err != nil {
+	if x.key.Key, x.rawKey, err = x.route.parseKey(x.r.Header); err != nil {
 		return err
 	}
-	x.rawKey = x.r.Header.Get(name)
 	if err := g.findNamespace(x); err != nil {
 		return err
 	}

@@ -13,6 +13,10 @@ import (
 // errorsProblem is the default of Settings.Errors: errors are application/problem+json (RFC 9457).
 const errorsProblem = "problem"
 
+// errorsACP also changes which keys are valid (parseKey), what a retry must repeat (fingerprint),
+// and who may send a key (findNamespace).
+const errorsACP = "acp"
+
 // protocol is the form of the gateway's errors for agents: programs that buy on behalf of people.
 // Agents speak the Agentic Commerce Protocol (ACP) or the Universal Commerce Protocol (UCP). A
 // route chooses one in its setting Errors.
@@ -34,7 +38,7 @@ type protocol struct {
 
 var protocols = map[string]*protocol{
 	// Agentic Commerce Protocol: rfc.agentic_checkout.md, sections 3.1 and 6.4.
-	"acp": {
+	errorsACP: {
 		statuses: map[string]int{
 			wire.KeyReused.Slug:      http.StatusUnprocessableEntity,
 			wire.InProgress.Slug:     http.StatusConflict,

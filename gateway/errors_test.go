@@ -14,9 +14,9 @@ import (
 func TestErrorsHaveTheFormOfTheProtocol(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
-		c.Default.Errors = "acp"
+		c.Default.Errors, c.Default.Namespace = "acp", "shared" // so no Authorization is needed
 		c.Routes = []Route{
-			{Path: "/ucp/{rest:.*}", Settings: Settings{Errors: "ucp", Namespace: "shared"}},
+			{Path: "/ucp/{rest:.*}", Settings: Settings{Errors: "ucp"}},
 			{Path: "/others", Settings: Settings{Errors: "problem"}},
 		}
 	})

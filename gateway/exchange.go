@@ -233,9 +233,7 @@ func (x *exchange) wait(limit time.Duration) (wait time.Duration, preferred bool
 // the key is in the body, findKey reads the whole body into memory.
 func (g *Gateway) findKey(x *exchange) (keyed bool, err error) {
 	if x.route.KeyMember == "" {
-		name := x.route.keyHeader(x.r.Header)
-		x.key.Key, err = rules.ParseKey(x.r.Header, name)
-		x.rawKey = x.r.Header.Get(name)
+		x.key.Key, x.rawKey, err = x.route.parseKey(x.r.Header)
 	} else {
 		x.key.Key, err = g.findMemberKey(x)
 		x.rawKey = rules.FormatKey(x.key.Key)

@@ -33,6 +33,12 @@ const maxName = 128
 
 // findNamespace sets the namespace of x.key.
 func (g *Gateway) findNamespace(x *exchange) (err error) {
+	// ACP demands Authorization, also of signed requests. If the service did not, or a proxy removed
+	// the header, all agents would share their keys.
+	if x.route.Errors == errorsACP && !x.route.namespace.separatesSigners() && x.r.Header.Get("Authorization") == "" {
+		x.w.Header().Set("WWW-Authenticate", "Bearer")
+		return wire.Unauthenticated.With("send the header Authorization: it says whose key this is")
+	}
 	var name, former string
 	if x.route.namespace.byToken() {
 		name, err = g.tokenNamespace(x)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/gorilla/mux"
 
@@ -170,8 +171,19 @@ func (rt *route) answers() rules.Answers {
 	return rules.Answers{Recorded: rt.Recorded, NotRecorded: rt.NotRecorded, Unknown: rt.Unknown, Retry: rt.onLapse == fsm.OnLapse_RETRY}
 }
 
-// keyHeader returns the name of the header with the key of a request.
-func (rt *route) keyHeader(h http.Header) string { return rules.KeyHeaderOf(h, rt.KeyHeader) }
+// parseKey returns the key in the header of a request: as it is stored, and as it was sent.
+//
+// In ACP a key is any text of up to 255 characters, but the cluster stores only visible ASCII. So a
+// key that other routes refuse, such as "order 7", is stored as hash:… with a hash of the text.
+func (rt *route) parseKey(h http.Header) (key, sent string, err error) {
+	name := rules.KeyHeaderOf(h, rt.KeyHeader)
+	sent = h.Get(name)
+	key, err = rules.ParseKey(h, name)
+	if err != nil && rt.Errors == errorsACP && len(h.Values(name)) == 1 && sent != "" && utf8.RuneCountInString(sent) <= rules.MaxKey {
+		return hashed("hash", sent), sent, nil
+	}
+	return key, sent, err
+}
 
 // ServeHTTP does nothing. The router needs handlers, but we only ask it for the route.
 func (*route) ServeHTTP(http.ResponseWriter, *http.Request) {}

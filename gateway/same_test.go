@@ -49,7 +49,7 @@ func TestADuplicateIsRefusedUntilTheClientAllowsIt(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 2, func(c *Config) {
 		c.Routes = []Route{{Path: "/agents", Settings: comparing("refuse")}, {Path: "/{rest:.*}", Settings: comparing("refuse")}}
-		c.Routes[0].Errors = "acp"
+		c.Routes[0].Errors, c.Routes[0].Namespace = "acp", "shared"
 	})
 	g.send(0, post("/status/402", "declined", purchase)).wants(402)
 	g.send(0, post("/status/402", "another-card", purchase)).wants(402)

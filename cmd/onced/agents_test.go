@@ -29,6 +29,8 @@ import (
 type shop struct {
 	t        *testing.T
 	service  *httptest.Server
+	cluster  gateway.Cluster
+	block    string // the settings on the page
 	settings *gatewayCmd
 	url      string        // of the gateway
 	waits    chan struct{} // a value for each request that would wait for another
@@ -45,18 +47,24 @@ func startShop(t *testing.T, protocol string) *shop {
 	s := &shop{t: t, waits: make(chan struct{}, 100)}
 	s.service = httptest.NewServer(http.HandlerFunc(s.serve))
 	t.Cleanup(s.service.Close)
-	var text string
 	for _, block := range yamlOf(t, "../../docs/agents.md") {
 		if strings.Contains(block, "errors: "+protocol+"\n") {
-			text = strings.ReplaceAll(block, "#", "") // as the page says
+			s.block = block
 		}
 	}
-	s.settings = parseGateway(t, text)
-	if warnings, err := s.settings.judge(s.settings.mistakes()); err != nil || len(warnings) > 0 || text == "" {
-		t.Fatal(err, warnings, text)
-	}
-	s.openGateway(watchedCluster{startNode(t), s.waits})
+	s.cluster = watchedCluster{startNode(t), s.waits}
+	s.configure(s.block)
 	return s
+}
+
+// configure opens a gateway with these settings.
+func (s *shop) configure(text string) {
+	s.t.Helper()
+	s.settings = parseGateway(s.t, text)
+	if warnings, err := s.settings.judge(s.settings.mistakes()); err != nil || len(warnings) > 0 || text == "" {
+		s.t.Fatal(err, warnings, text)
+	}
+	s.openGateway(s.cluster)
 }
 
 // openGateway has agents reach the shop through a new gateway.
@@ -293,14 +301,48 @@ func TestACP(t *testing.T) {
 		return &buyer{t, s, map[string]string{"Authorization": "Bearer api_key_1", "API-Version": "2026-04-17"}}
 	}
 	const cart = `{"currency":"usd","line_items":[{"id":"item_7","quantity":2}],"buyer":null,"capabilities":{}}`
+	const card = `{"payment_method":{"type":"card","number":"4000000000000002"}}`
 	create := func(key, body string) purchase { return purchase{"POST", "/checkout_sessions", key, body} }
 	refusal := func(code string) map[string]string { return map[string]string{"type": "invalid_request", "code": code} }
 
 	t.Run("6.1 every POST has a key", func(t *testing.T) {
 		agent := agentOf(t)
-		agent.send(create("", cart)).wantsError(400, "message", refusal("idempotency_key_required"))
-		agent.send(create(strings.Repeat("k", 255), cart)).wants(201)
+		for _, p := range []purchase{
+			create("", cart), {"POST", "/agentic_commerce/delegate_payment", "", card},
+			{"POST", "/carts", "", cart}, {"PUT", "/carts/cart_1", "", cart}, {"POST", "/carts/cart_1/cancel", "", ""},
+		} {
+			agent.send(p).wantsError(400, "message", refusal("idempotency_key_required"))
+			p.key = "every"
+			first := agent.send(p).wants(201)
+			agent.send(p).repeats(first)
+		}
+	})
+	t.Run("6.1 a key is any text of up to 255 characters", func(t *testing.T) {
+		agent := agentOf(t)
+		s.placed()
+		keys := []string{"order 7", "order 8", "order7", `a,"b`, strings.Repeat("k", 255), strings.Repeat("é", 255)}
+		for _, key := range keys {
+			first := agent.send(create(key, cart)).wants(201)
+			agent.send(create(key, cart)).repeats(first)
+		}
+		if n := s.placed(); n != len(keys) {
+			t.Errorf("%d keys placed %d orders", len(keys), n)
+		}
 		agent.send(create(strings.Repeat("k", 256), cart)).wantsError(400, "message", refusal("key_invalid"))
+	})
+	t.Run("3.1 a signature does not replace Authorization", func(t *testing.T) {
+		signer := &buyer{t, s, map[string]string{"Signature": "c2lnbmVk", "API-Version": "2026-04-17"}}
+		signer.send(create("signed", cart)).wantsError(401, "message", refusal("unauthenticated"))
+	})
+	t.Run("an authentication needs no key, and has the errors of a checkout", func(t *testing.T) {
+		agent := agentOf(t)
+		p := purchase{"POST", "/delegate_authentication", "", card}
+		agent.send(p).wants(201)
+		p.key = "3ds"
+		first := agent.send(p).wants(201)
+		agent.send(p).repeats(first)
+		p.body = "{}"
+		agent.send(p).wantsError(422, "message", refusal("idempotency_conflict"))
 	})
 	t.Run("6.1 a key counts for one agent and endpoint", func(t *testing.T) {
 		agent := agentOf(t)
@@ -318,7 +360,10 @@ func TestACP(t *testing.T) {
 		first := agent.send(create("equal", cart)).wants(201)
 		s.placed()
 		agent.send(create("equal", cart)).repeats(first)
-		agent.send(create("equal", ` {"capabilities":{}, "buyer":null, "line_items":[{"quantity":2.0,"id":"item_7"}], "currency":"usd"}`)).repeats(first)
+		const equal = ` {"capabilities":{}, "buyer":null, "line_items":[{"quantity":2.0,"id":"item_7"}], "currency":"usd"}`
+		for _, media := range []string{"application/json", "application/json; charset=utf-8", ""} {
+			agent.with("Content-Type", media).send(create("equal", equal)).repeats(first)
+		}
 		if n := s.placed(); n != 0 {
 			t.Errorf("%d retries placed an order", n)
 		}
@@ -339,6 +384,26 @@ func TestACP(t *testing.T) {
 		s.responds(nil)
 		agent.send(create("flight", cart)).wants(201)
 	})
+	t.Run("6.6 an answer is kept for a day", func(t *testing.T) {
+		agent := agentOf(t)
+		agent.send(create("day", cart)).wants(201).wantsKept(24)
+	})
+	t.Run("a new token is tried", func(t *testing.T) {
+		agent := agentOf(t)
+		s.responds(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
+		agent.send(create("token", cart)).wants(401)
+		s.responds(nil)
+		agent.send(create("token", cart)).wants(201)
+	})
+	t.Run("a 5xx is kept while the service cannot be asked", func(t *testing.T) {
+		agent := agentOf(t)
+		s.responds(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+		first := agent.send(create("kept", cart)).wants(500)
+		s.responds(nil)
+		agent.send(create("kept", cart)).repeats(first)
+	})
+
+	s.configure(strings.ReplaceAll(s.block, "#", "")) // as the page says
 	t.Run("6.5 a 5xx is not kept", func(t *testing.T) {
 		agent := agentOf(t)
 		s.responds(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
@@ -359,17 +424,6 @@ func TestACP(t *testing.T) {
 			t.Errorf("the customer was charged %d times", n)
 		}
 		s.responds(nil)
-	})
-	t.Run("6.6 an answer is kept for a day", func(t *testing.T) {
-		agent := agentOf(t)
-		agent.send(create("day", cart)).wants(201).wantsKept(24)
-	})
-	t.Run("a new token is tried", func(t *testing.T) {
-		agent := agentOf(t)
-		s.responds(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
-		agent.send(create("token", cart)).wants(401)
-		s.responds(nil)
-		agent.send(create("token", cart)).wants(201)
 	})
 }
 
