@@ -97,7 +97,7 @@ func (x *exchange) allNamespaces() (bool, error) {
 
 // findKey serves GET /v1/keys?all_namespaces=true&key=…: the records of one key in all namespaces.
 func (s *server) findKey(x *exchange, key string, limit int) error {
-	after, err := parsePlace(x.query.Get("after"))
+	after, err := parseCursor(x.query.Get("after"))
 	if err != nil {
 		return err
 	}
@@ -119,7 +119,7 @@ func (s *server) listBlocked(x *exchange, all bool, limit int) error {
 	after := fsm.Key{Namespace: x.namespace, Key: max(x.query.Get("after"), before(prefix))}
 	if all {
 		var err error
-		if after, err = parsePlace(x.query.Get("after")); err != nil {
+		if after, err = parseCursor(x.query.Get("after")); err != nil {
 			return err
 		}
 	}
@@ -134,8 +134,8 @@ func (s *server) listBlocked(x *exchange, all bool, limit int) error {
 	return s.sendKeys(x, keys[:min(len(keys), limit)], len(keys) > limit, all)
 }
 
-// before returns the key after which a list of all keys with this prefix begins: for "ab" it is
-// "aa\xff". No key contains the byte \xff.
+// before returns a cursor that sorts just before every key with this prefix: for "ab" it is
+// "aa\xff". No key contains the bytes 0 and \xff.
 func before(prefix string) string {
 	if prefix == "" {
 		return ""
@@ -144,9 +144,9 @@ func before(prefix string) string {
 	return prefix[:last] + string([]byte{prefix[last] - 1, 0xff})
 }
 
-// parsePlace parses ?after= in a list of all namespaces: "orders%2Fshop/a", as sendKeys has sent
+// parseCursor parses ?after= in a list of all namespaces: "orders%2Fshop/a", as sendKeys has sent
 // it, or "" for the first page.
-func parsePlace(s string) (fsm.Key, error) {
+func parseCursor(s string) (fsm.Key, error) {
 	namespace, key, ok := strings.Cut(s, "/")
 	namespace, err := url.PathUnescape(namespace)
 	if s != "" && !ok || err != nil {

@@ -265,7 +265,7 @@ func TestAnAuthorityThatAGatewayLacksIsNamed(t *testing.T) {
 			if tc.nodes != nil {
 				k = keeper(t, "n1", tc.nodes, nil)
 			}
-			if got := k.MissingIn(tc.gateway.Fingerprints()); got != tc.missing {
+			if got := k.UntrustedAuthority(tc.gateway.Fingerprints()); got != tc.missing {
 				t.Errorf("it misses %q, want %q", got, tc.missing)
 			}
 		})

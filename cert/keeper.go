@@ -19,7 +19,8 @@ import (
 // Config has the TLS settings of a node, or of a gateway next to a service.
 type Config struct {
 	// File is the path of the cluster file: the cluster's certificate authority with its key, the
-	// same on every node. If it is empty, only the gateway's port uses TLS, with Cert.
+	// same on every node. If it is empty, only the port on which a gateway serves its clients uses
+	// TLS, with Cert.
 	File string
 	// Cert and Key are the paths of the certificate that clients are shown, and of its key, in PEM.
 	// If they are empty, the node makes its own from the cluster file.
@@ -135,8 +136,8 @@ func (k *Keeper) load(w *watchedFile) error {
 		return err
 	}
 	w.content = content
-	// New TLS settings have new keys for session tickets, so clients cannot resume old sessions.
-	// Those that do not trust the new certificate notice it now, and not when the node restarts.
+	// Force full handshakes, so that a client that does not trust the new certificate fails now, and
+	// not when the node restarts. New TLS settings have new keys for session tickets.
 	k.clients.Store(k.clientTLS())
 	return nil
 }
@@ -204,10 +205,10 @@ func (k *Keeper) Digest() string {
 	return k.issuer.Load().digest
 }
 
-// MissingIn returns the name of an authority that a gateway does not trust, although it needs it
-// now or after the next step of `onced cert rotate`. trusted has the fingerprints of the
-// authorities that the gateway trusts. If none is missing, MissingIn returns "". k may be nil.
-func (k *Keeper) MissingIn(trusted []string) string {
+// UntrustedAuthority returns the name of an authority that a gateway lacks, or "". trusted has the
+// fingerprints of those that it has. It needs the authority that nodes use now, and the one that
+// they use after the next step of `onced cert rotate`. k may be nil.
+func (k *Keeper) UntrustedAuthority(trusted []string) string {
 	if k == nil || k.issuer.Load() == nil {
 		return ""
 	}

@@ -49,18 +49,19 @@ func formerFingerprint(r *http.Request, body []byte) string {
 func (t *task) claimKey(ctx context.Context, key string, wait time.Duration) (*ClaimResult, error) {
 	opts := t.opts
 	opts.Wait = wait
-	if key != t.keys[len(t.keys)-1] { // the work and Settle only know the last key
+	if key != t.keys[len(t.keys)-1] { // the key of 0.1.0: only the other one is settled, and compared as a purchase
 		opts.Route, opts.Same = "", nil
 	}
 	result, err := t.c.Claim(ctx, key, opts)
-	// An earlier try was granted, and its lease expired before we got an answer. So nothing has run.
+	// If our own earlier try was granted, and its lease expired before we got the answer, nothing has
+	// run. Then release the key and claim it again, unless the release may still be on its way.
 	if e, ok := errors.AsType[*Error](err); ok && e.ownFence != 0 {
 		if err = t.c.Release(ctx, key, e.ownFence); !mayBeGranted(err) {
 			result, err = t.c.Claim(ctx, key, opts)
 		}
 	}
-	if errors.Is(err, ErrKeyReused) && t.others != nil {
-		for _, other := range t.others() {
+	if errors.Is(err, ErrKeyReused) && t.otherFingerprints != nil {
+		for _, other := range t.otherFingerprints() {
 			if errors.Is(err, ErrKeyReused) && other != opts.Fingerprint {
 				opts.Fingerprint = other
 				result, err = t.c.Claim(ctx, key, opts)

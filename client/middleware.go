@@ -296,7 +296,7 @@ func (m *middleware) parse(w http.ResponseWriter, r *http.Request) (*keyed, *rul
 		Lease: m.cfg.Lease, TTL: m.cfg.TTL, OnLapse: m.cfg.OnLapse,
 		Route: m.cfg.Route, Method: r.Method, Path: askedPath(r), Same: m.sameOf(r, body, namespace),
 	}))
-	k.body, k.others = body, func() []string {
+	k.body, k.otherFingerprints = body, func() []string {
 		return []string{hashHex(former(r, body)), hashHex(fingerprint(rules.OtherSlash(r), body))}
 	}
 	return k, nil

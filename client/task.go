@@ -24,9 +24,9 @@ type task struct {
 	// 0.1.0 would have used another one (former.go).
 	keys []string
 	opts ClaimOptions
-	// others returns further fingerprints that the key may have been claimed with. It is nil if
+	// otherFingerprints returns further fingerprints that the key may have been claimed with. It is nil if
 	// there are none.
-	others func() []string
+	otherFingerprints func() []string
 	// settle is Settle of the configuration, or nil. It finds out what became of an earlier attempt
 	// with an unknown outcome.
 	settle work

@@ -130,7 +130,7 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	s.Nodes, s.Gateways = nodes, latestReports(gateways)
 	for i, g := range s.Gateways {
 		if len(g.Authorities) > 0 { // gateways without TLS, and those of 0.2.0, do not say
-			s.Gateways[i].Missing = n.cfg.Certificates.MissingIn(g.Authorities)
+			s.Gateways[i].Missing = n.cfg.Certificates.UntrustedAuthority(g.Authorities)
 		}
 	}
 	return s, nil

@@ -88,9 +88,11 @@ func (t *transaction) sweepRecord(at int64, target []byte) error {
 
 // Due reports whether an EXPIRE command would have anything to do at the time now. since is when
 // the first entry became due, in milliseconds of cluster time.
+//
+// Due also advances dueFrom, where searches start, past the entries that were deleted.
 func (m *Machine) Due(now int64) (since int64, due bool, err error) {
-	// Load Meta.Time before reading the store. What is added meanwhile is due later than that, so
-	// the next search can start there.
+	// Load Meta.Time before reading the store. Entries that are added during the search are due no
+	// earlier than Meta.Time. So dueFrom may advance up to that time without skipping one.
 	from, meta := m.dueFrom.Load(), m.meta.Load()
 	next := appendDueKey(nil, min(now, meta.Time), nil)
 	for first, err := range m.store.Scan(*from, dueUntil(now)) {
@@ -108,7 +110,7 @@ func (m *Machine) Due(now int64) (since int64, due bool, err error) {
 	if bytes.Compare(next, *from) > 0 {
 		m.dueFrom.CompareAndSwap(from, &next)
 	}
-	if !due && len(meta.UnlistedFrom) > 0 {
+	if !due && len(meta.UnlistedFrom) > 0 { // after an upgrade, EXPIRE also lists the older blocked keys
 		return now, true, nil
 	}
 	return since, due, nil

@@ -14,7 +14,8 @@ import (
 const TokenLevel uint32 = 2
 
 const (
-	// maxTokens is how many tokens there may be. Each change of one writes all of them.
+	// maxTokens is how many tokens there may be. They are stored as one value, so each change
+	// writes all of them.
 	maxTokens = 10_000
 	// maxSecrets is how many secrets of a token may be valid at once.
 	maxSecrets = 8
@@ -74,7 +75,9 @@ func (m *Machine) Authenticate(text string, now int64) *Token {
 
 func expired(at, now int64) bool { return at != 0 && at <= now }
 
-// createToken adds the token of c. If the command is sent again, the token is already there.
+// createToken adds the token of c, which expires after c.Ttl, or never if that is 0. If the command
+// is sent again, the token is already there. A copy that comes after the token was revoked does not
+// get here: see applyOnce.
 func (t *transaction) createToken(c *Command) *Outcome {
 	if t.tokens.byID[c.Token.Id] != nil {
 		return done()
@@ -96,7 +99,8 @@ func (t *transaction) createToken(c *Command) *Outcome {
 	return t.setTokens(slices.Insert(slices.Clone(t.tokens.all), place, token))
 }
 
-// rotateToken gives a token a new secret. The old ones expire after c.Ttl at the latest.
+// rotateToken gives a token a new secret. The old ones expire after c.Ttl at the latest, and at once
+// if that is 0.
 func (t *transaction) rotateToken(c *Command) *Outcome {
 	place := t.tokenOf(c)
 	if place < 0 {
@@ -127,7 +131,7 @@ func (t *transaction) rotateToken(c *Command) *Outcome {
 	return t.setTokens(all)
 }
 
-// revokeToken removes a token. It is OK if there is none, as a copy of c may have removed it.
+// revokeToken removes a token. It is OK if there is none, as c may have been sent before.
 func (t *transaction) revokeToken(c *Command) *Outcome {
 	place := t.tokenOf(c)
 	if place < 0 {

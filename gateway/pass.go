@@ -17,24 +17,24 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// goneTimeout is how long a GET or another safe request goes on after its client has probably
-// disconnected. Ending it loses nothing, and it may be expensive for the upstream.
+// goneTimeout is how long a GET or another safe request goes on after its client has closed its
+// side of the connection. Ending it loses nothing, and it may be expensive for the upstream.
 const goneTimeout = 5 * time.Second
 
 // passThrough forwards a request without a key as any reverse proxy does: bodies are streamed in
 // both directions, and nothing is recorded.
 func (g *Gateway) passThrough(x *exchange) error {
 	x.outcome = passed
-	goneAfter := g.fallback.Timeout // a POST may do work that its client counts on
+	gracePeriod := g.fallback.Timeout // a POST may do work that its client counts on
 	switch {
 	case pool.IsSafe(x.r.Method):
-		goneAfter = g.goneTimeout
+		gracePeriod = g.goneTimeout
 	case x.route != nil:
-		goneAfter = x.route.Timeout
+		gracePeriod = x.route.Timeout
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(x.r.Context()))
 	defer cancel()
-	defer x.w.endWhenGone(x.r.Context(), goneAfter, cancel)()
+	defer x.w.endWhenGone(x.r.Context(), gracePeriod, cancel)()
 	r := x.r.WithContext(ctx)
 	if x.body != nil { // it was read to look for a key
 		x.bodyFor(r)
@@ -87,8 +87,8 @@ type passing struct {
 	serving context.Context
 }
 
-// answerKey is a key of the request's context. Its value is an answer that is too long to keep,
-// say. The gateway already has it, and ReverseProxy should only stream it to the client.
+// answerKey is the context key for a response that the gateway already has, such as one that is too
+// long to record. ReverseProxy then only streams it to the client.
 type answerKey struct{}
 
 // RoundTrip implements http.RoundTripper. It returns the answer in the context, or sends the
@@ -99,7 +99,7 @@ func (p passing) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	if r.Body != nil && r.GetBody == nil {
 		body := &upload{Reader: r.Body}
-		r = r.WithContext(r.Context())
+		r = r.WithContext(r.Context()) // a copy: a RoundTripper must not change its request
 		r.Body, r.GetBody = body, body.again
 	}
 	res, err := p.send(r)

@@ -83,7 +83,7 @@ type Store struct {
 	failure  atomic.Pointer[error]
 	closed   atomic.Bool
 	deferred deferred
-	// contained returns the last entry in the replicated state: see Contained. It may be nil.
+	// contained returns the last entry in the replicated state: see SetLastApplied. It may be nil.
 	contained func() (index, term uint64)
 	// appendStartedAt is when the current append began, or nil.
 	appendStartedAt atomic.Pointer[time.Time]
@@ -143,13 +143,13 @@ func (s *Store) LastIndex() (uint64, error) {
 // them (installSnapshot). Forget deletes the right part, and leaves no gap.
 func (s *Store) IsMonotonic() bool { return false }
 
-// Contained sets the function that returns the last entry in the replicated state. Call it before
+// SetLastApplied sets the function that returns the last entry in the replicated state. Call it before
 // raft starts.
 //
 // Suppose the state ends with entry 100, and the log begins with entry 101, because a snapshot
 // replaced the entries before. If a leader continues after entry 100, raft compares the terms of
 // that entry. GetLog then takes the term from this function. The entry must be committed.
-func (s *Store) Contained(reached func() (index, term uint64)) { s.contained = reached }
+func (s *Store) SetLastApplied(reached func() (index, term uint64)) { s.contained = reached }
 
 // Forget deletes the entries up to index, because an installed snapshot contains them. Later
 // entries stay. Raft still counts on them, and replaces those that differ from the leader's.

@@ -10,7 +10,7 @@ import (
 )
 
 // raftLayer connects raft with the other nodes. A node has one port for its peers, for raft and for
-// commands. Transport checks who connects, and gives raft those connections that are for it.
+// commands. Transport checks who connects, and hands the connections for raft to this layer.
 type raftLayer struct {
 	t        *Transport
 	accepted chan net.Conn
@@ -18,7 +18,7 @@ type raftLayer struct {
 	cancel   context.CancelFunc
 }
 
-// RaftLayer returns the connections for raft's network transport. Before the first call, and
+// RaftLayer installs a new layer for raft's network transport. Before the first call, and
 // after the layer is closed, peers' connections for raft are refused with CodeNotReady.
 func (t *Transport) RaftLayer() raft.StreamLayer {
 	r := &raftLayer{t: t, accepted: make(chan net.Conn)}
@@ -30,8 +30,8 @@ func (t *Transport) RaftLayer() raft.StreamLayer {
 // isUp reports whether raft accepts connections.
 func (r *raftLayer) isUp() bool { return r != nil && r.ctx.Err() == nil }
 
-// take gives c to raft, and reports whether raft took it.
-func (r *raftLayer) take(c net.Conn) bool {
+// handOver gives c to raft, and reports whether raft took it.
+func (r *raftLayer) handOver(c net.Conn) bool {
 	select {
 	case r.accepted <- c:
 		return true
@@ -71,8 +71,8 @@ func (r *raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net
 	}
 	c, err := r.t.dial(ctx, forRaft, m)
 	if err != nil {
-		// If the peer refuses this node, an operator may have to act. Raft's own errors are only
-		// logged at level INFO.
+		// If the peer refuses this node, an operator may have to act. So log that here, as raft's
+		// own errors only have the level INFO.
 		r.t.logRefused(m, err)
 		return nil, fmt.Errorf("dial %s for raft: %w", m.ID, err)
 	}

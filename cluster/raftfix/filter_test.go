@@ -95,7 +95,7 @@ func newFollower(t *testing.T) *follower {
 	own.Connect(leaderAddr, leader)
 	f := &follower{t: t, logs: openLog(t), state: &containing{}, leader: leader, diverged: make(chan error, 1)}
 	f.state.forget = f.logs.Forget
-	f.logs.Contained(f.state.applied)
+	f.logs.SetLastApplied(f.state.applied)
 	running := func() *raft.Raft { return f.raft }
 	f.disk = memory{raft.NewInmemStore()}
 	stable := NewTerms(counting{f.disk, &f.commits}, running)

@@ -14,13 +14,14 @@ type Connection struct {
 // ErrSuperseded says that the peer has made a newer connection.
 var ErrSuperseded = errors.New("the peer has made another connection since")
 
-// Senders are the peers that send commands to this node, by node id. They keep an old copy of a
-// command from being proposed after a newer one:
+// Senders tracks the newest connection of each peer that sends commands to this node. So an old copy
+// of a command is never proposed after a newer one:
 //
 //	12:00:00  n2 sends a claim to n1, the leader. n1 is paused before it reads the claim
 //	12:00:05  n2 has no answer, and sends a copy over a new connection
 //	12:00:06  n1 runs again, and answers the copy
-//	12:00:07  n1 reads the first claim. Nobody waits for it any more, so it must not be proposed
+//	12:00:07  n1 reads the first claim. If the key was released meanwhile, this one would
+//	          claim it again, and nobody would know
 //
 // Raft itself would apply both, because it has no client sessions (Ongaro's dissertation, 6.3).
 // So only commands from a peer's newest connection are proposed. Copies that were sent to an

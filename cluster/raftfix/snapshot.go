@@ -8,14 +8,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// snapshotSilence is how long a leader may send nothing in the middle of a snapshot. Linux sends
-// lost data again after 0.2, 0.6, 1.4, 3.0 and 6.2 s. So if the network fails for 4 s, nothing
-// arrives for 6.2 s.
+// snapshotSilence is how long a leader may send nothing in the middle of a snapshot. It lets a
+// transfer survive a network outage of 6 s: Linux sends lost data again after 0.2, 0.6, 1.4, 3.0 and
+// 6.2 s.
 const snapshotSilence = 8 * time.Second
 
 var errSilent = errors.New("the leader that sends the snapshot has fallen silent")
 
-// install passes the snapshot that a leader sends on to raft, if raft needs it. It waits for raft's
+// install forwards a leader's snapshot to raft, if raft needs it. It waits for raft's
 // answer, because later messages are checked against the new state. It returns false once the
 // filter has closed.
 //

@@ -103,7 +103,7 @@ var errCompleted = errors.New("the key has its response: the request must not ru
 // errCompleted. To a claim, the API shows a cancelled key as completed, too.
 func (c *keyClaimCmd) Run(s *session) error {
 	answer, err := c.showAnswer(s, http.MethodPost, c.path("/claim"), nil, c)
-	// A text from a client cannot match, as its quotes are escaped.
+	// Only the record's own state can match: in a response that a client stored, quotes are escaped.
 	if bytes.Contains(answer, []byte(`"state":"completed"`)) {
 		return errCompleted
 	}
@@ -137,7 +137,7 @@ type keyCompleteCmd struct {
 
 // Run prints the completed record.
 func (c *keyCompleteCmd) Run(s *session) error {
-	response, err := c.members(s)
+	response, err := c.toJSON(s)
 	if err != nil {
 		return err
 	}
@@ -171,7 +171,7 @@ func (c *keyResolveCmd) Run(s *session) error {
 	if c.Fence != nil {
 		body["fence"] = *c.Fence
 	}
-	switch response, err := c.members(s); {
+	switch response, err := c.toJSON(s); {
 	case c.Retry && (c.Status != 0 || len(c.Header) > 0 || c.Body != ""):
 		return errors.New("--retry and a response exclude each other: give one")
 	case c.Retry:
@@ -277,7 +277,7 @@ type response struct {
 	Body   string   `help:"Body of the response. @FILE reads it from a file, @- from standard input."`
 }
 
-func (r *response) members(s *session) (object, error) {
+func (r *response) toJSON(s *session) (object, error) {
 	if r.Status == 0 {
 		return nil, errors.New("the response has no status: give --status")
 	}
@@ -393,7 +393,7 @@ func printBlocked(w io.Writer, keys []api.Record, now time.Time) error {
 	return err
 }
 
-// age returns a duration in its largest unit, such as 3h.
+// age returns a duration in the largest unit of which it has at least two: 90m, or 3h.
 func age(d time.Duration) string {
 	switch {
 	case d >= 48*time.Hour:

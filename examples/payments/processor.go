@@ -17,8 +17,8 @@ const processorSchema = `
 		card   TEXT    NOT NULL
 	)`
 
-// processor stands for the company that charges the cards. Like all of them, it charges once for
-// each Idempotency-Key, and gives the same answer to every request with that key.
+// processor stands for the company that charges the cards. Like real card processors, it charges
+// once for each Idempotency-Key, and answers a repeated request with the first charge.
 type processor struct{ db *sql.DB }
 
 func (p *processor) routes() http.Handler {

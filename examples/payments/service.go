@@ -23,8 +23,9 @@ import (
 // lost, onced asks POST /charges/outcome what became of the charge.
 //
 // Each operation has one row. The row is committed before the card is charged, and updated with the
-// answer afterwards. So after any crash, its state says what became of the charge. The state only
-// changes from refused to begun to done.
+// answer afterwards. So after any crash, its state says what became of the charge. A row starts as
+// begun, or as refused if onced asks before the request arrives. It only moves from refused to begun
+// to done.
 const serviceSchema = `
 	CREATE TABLE IF NOT EXISTS charges (
 		id        INTEGER PRIMARY KEY,
@@ -61,9 +62,9 @@ const (
 const (
 	// processorTimeout is less than the time that onced gives the service (--timeout).
 	processorTimeout = 30 * time.Second
-	// keysLast is how long the processor is certain to remember an Idempotency-Key. Most remember
+	// processorKeyLifetime is how long the processor is certain to remember an Idempotency-Key. Most remember
 	// it for 24 hours.
-	keysLast = 23 * time.Hour
+	processorKeyLifetime = 23 * time.Hour
 )
 
 var errLate = errors.New("this attempt came too late: send the request again")
@@ -123,7 +124,8 @@ func (s *service) charge(w http.ResponseWriter, r *http.Request) {
 }
 
 // outcome tells onced what became of an attempt: the status that the client should have got, none
-// if nothing was charged, or pending if that is not known yet.
+// if nothing was charged, or pending if that is not known yet. If the charge was begun, outcome
+// finishes it first.
 func (s *service) outcome(w http.ResponseWriter, r *http.Request) {
 	name := r.Header.Get("Onced-Operation")
 	if name == "" {
@@ -178,7 +180,7 @@ func (s *service) finish(ctx context.Context, o operation) (operation, error) {
 	switch {
 	case o.state == done:
 		return o, nil
-	case time.Since(time.Unix(o.begun, 0)) > keysLast:
+	case time.Since(time.Unix(o.begun, 0)) > processorKeyLifetime:
 		return o, errors.New("the processor may have forgotten the key and charge again: look there for the charge")
 	}
 	status, answer, err := s.askProcessor(ctx, o)

@@ -270,7 +270,7 @@ func TestAKeyOfAnotherChargeIsRefused(t *testing.T) {
 
 func TestAProcessorThatMayHaveForgottenTheKeyIsNotAsked(t *testing.T) {
 	g := newRig(t)
-	g.begins(5, time.Now().Add(-keysLast-time.Minute))
+	g.begins(5, time.Now().Add(-processorKeyLifetime-time.Minute))
 	g.asks("5").wantsOutcome("pending", "5", "")
 	g.attempt("6").wantsNotKnown()
 	g.wantsCharges(never)

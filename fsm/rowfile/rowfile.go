@@ -9,13 +9,14 @@
 //	    crc32c     4 bytes, of what follows
 //	    S2 block   for each row: the lengths of key and value as varints, key, value
 //	blocks of references, with the same checksum and compression: the references of all rows in key
-//	order. Each is the difference from the one before, as a signed varint. A block begins from 0
+//	order. Each is the difference from the one before, as a signed varint. The first one in a block
+//	is relative to 0.
 //	the tail:
 //	    number     4 bytes, of the generation
 //	    rows       4 bytes, how many there are
 //	    size       8 bytes, the total length of all keys and values
-//	    blocks     4 bytes, how many have rows
-//	    blocks     4 bytes, how many there are in all
+//	    rowBlocks  4 bytes, how many blocks have rows
+//	    allBlocks  4 bytes, how many there are in all
 //	    offsets    4 bytes for each block
 //	    an index and a directory, which only look-ups needed
 //	the offset of the tail, 8 bytes

@@ -2,7 +2,7 @@
 // sends each command to a node, over HTTP (POST /v1/commands). If that node fails, it tries the
 // next one.
 //
-// Start reading at (*Cluster).Begin, in calls.go. The type search there says what a failed try
+// Start reading at (*Cluster).Begin, in calls.go. Its search over the nodes says what a failed try
 // means. node.go finds the nodes and watches them.
 package remote
 
@@ -77,7 +77,7 @@ type Cluster struct {
 	releasing chan struct{} // has one element for each call of releaseLost that asks the nodes
 
 	clock   clock
-	holders sync.Map                // the tokens of callers: each a holder, by the token's digest
+	holders sync.Map                // a cache of callers' valid tokens: a holder for each digest
 	nodes   atomic.Pointer[[]*node] // in the order in which they are asked
 	mu      sync.Mutex              // held while access is replaced
 	access  atomic.Pointer[access]  // for all requests to nodes
@@ -148,7 +148,7 @@ func (c *Cluster) Ready() error {
 // nodes support. Both are zero until a node has answered.
 func (c *Cluster) Meta() *fsm.Meta { return c.access.Load().meta }
 
-// Now returns an estimate of cluster time, in Unix milliseconds.
+// Now returns an estimate of cluster time, in Unix milliseconds, once a node has answered.
 func (c *Cluster) Now() int64 { return c.clock.at(time.Now()) }
 
 // clock estimates cluster time, by which leases expire. It uses the answers of nodes and this
@@ -165,16 +165,16 @@ func (c *Cluster) Now() int64 { return c.clock.at(time.Now()) }
 // expired when it is granted.
 type clock struct {
 	startedAt time.Time
-	// ahead is cluster time minus the time since startedAt, in milliseconds. It is 0 until a node
+	// offset is cluster time minus the time since startedAt, in milliseconds. It is 0 until a node
 	// has answered.
-	ahead atomic.Int64
+	offset atomic.Int64
 }
 
 // maxAnswerAge is how long an answer may take to count: 1 s.
 const maxAnswerAge = checkInterval
 
 // at returns cluster time at t.
-func (c *clock) at(t time.Time) int64 { return c.ahead.Load() + t.Sub(c.startedAt).Milliseconds() }
+func (c *clock) at(t time.Time) int64 { return c.offset.Load() + t.Sub(c.startedAt).Milliseconds() }
 
 // update takes the cluster time ms of an answer that has just arrived. The question was sent at
 // asked.
@@ -183,9 +183,9 @@ func (c *clock) update(ms int64, asked time.Time) {
 	least := ms - time.Since(c.startedAt).Milliseconds() // if it did so when the answer arrived
 	tooSlow := most-least > maxAnswerAge.Milliseconds()
 	for {
-		ahead := c.ahead.Load()
-		fits := ahead >= least && ahead <= most
-		if ahead != 0 && (fits || tooSlow) || c.ahead.CompareAndSwap(ahead, most) {
+		offset := c.offset.Load()
+		fits := offset >= least && offset <= most
+		if offset != 0 && (fits || tooSlow) || c.offset.CompareAndSwap(offset, most) {
 			return
 		}
 	}

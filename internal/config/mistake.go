@@ -20,7 +20,7 @@ type Mistake struct {
 	At Origin
 }
 
-// Error returns the text, after the place if that is known.
+// Error returns the text, prefixed with its origin if that is known.
 func (m *Mistake) Error() string {
 	if m.At.Source == "" {
 		return m.err.Error()
@@ -31,8 +31,8 @@ func (m *Mistake) Error() string {
 // Mistakes is everything that is wrong with some settings.
 type Mistakes []*Mistake
 
-// Add adds a mistake if bad is true. names are separated by spaces. It always returns the mistake,
-// so that the caller can set more of its fields.
+// Add adds a mistake if bad is true. names are separated by spaces. It returns the mistake, so that
+// the caller can set more of its fields. If bad is false, that has no effect.
 func (all *Mistakes) Add(bad bool, names, format string, args ...any) *Mistake {
 	m := &Mistake{err: fmt.Errorf(format, args...), Names: strings.Fields(names)}
 	if bad {

@@ -18,10 +18,9 @@ const (
 	questionsAtOnce, blockedAtOnce = 16, 8
 	// questionTime is how long a question may take, including the wait for one of these slots.
 	questionTime = 10 * time.Second
-	// After each question the pause is as long as the time since the first one about this attempt:
-	// 10 s after that, it is 10 s. The shortest pause is 100 ms. The longest is 5 minutes, or 1 s
-	// if a client waits.
-	shortestPause, patientPause, longestPause = 100 * time.Millisecond, time.Second, 5 * time.Minute
+	// The pause after a question equals the time since the first question about this attempt, so it
+	// doubles: 100 ms, 100 ms, 200 ms, 400 ms. The longest is 5 minutes, or 1 s if a client waits.
+	shortestPause, longestPauseForClient, longestPause = 100 * time.Millisecond, time.Second, 5 * time.Minute
 	// blockedEvery is how often Watch looks for blocked keys.
 	blockedEvery = 5 * time.Second
 )
@@ -52,7 +51,7 @@ type question struct {
 func (e *Engine) ask(l Lost, waits bool) *question {
 	longest := longestPause
 	if waits {
-		longest = patientPause
+		longest = longestPauseForClient
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -1,3 +1,7 @@
+// This file has the rules for a service's answers: what a status means for retries (Meaning), how a
+// recorded answer is replayed (Answer), which headers are recorded, and what web pages of other
+// origins may read (Pages).
+
 package rules
 
 import (
@@ -61,8 +65,10 @@ func (a Answers) MeaningOf(status int, h http.Header) Meaning {
 		return Again
 	case status == http.StatusRequestTimeout:
 		return Unclear
+	// With Retry the service says that its work is safe to repeat, so its errors are not final. Nor is
+	// a 4xx with Retry-After: the service may answer so while it still works on an earlier attempt.
 	case a.Retry && (status >= http.StatusInternalServerError ||
-		status >= http.StatusBadRequest && h.Get("Retry-After") != ""): // a service may answer so while it still works on an earlier attempt
+		status >= http.StatusBadRequest && h.Get("Retry-After") != ""):
 		return Again
 	}
 	return Final
@@ -96,10 +102,10 @@ func OriginMistake(origin string) string {
 	return ""
 }
 
-// Answer is the recorded answer to a request.
+// Answer is the recorded answer to a request. Send changes it, so it serves one request only.
 type Answer struct {
 	Status int
-	Header http.Header // with canonical names; Send may change its values
+	Header http.Header // with canonical names
 	Body   []byte
 	// Dropped: the body was not kept. Digest, in hex, is that of the whole response, if it is
 	// known.
@@ -138,7 +144,7 @@ func (a *Answer) Send(w http.ResponseWriter, r *http.Request, sent string, pages
 }
 
 // Refusal returns the problem in a if onced itself refused the request, and nil otherwise. A
-// refused request never ran: it was cancelled, or another one has the same purchase.
+// refused request never ran: it was cancelled, or it repeats a purchase that has another key.
 func (a *Answer) Refusal() *Problem {
 	if a.Status != http.StatusConflict || a.Header.Get("Content-Type") != ProblemMedia {
 		return nil
@@ -212,7 +218,7 @@ const maxPlain = 32 << 20
 //	(none)                  ETag: W/"x", 900 bytes of JSON
 //
 // A strong ETag stands for exactly these bytes, so it becomes a weak one (RFC 9110, section 8.8.3).
-// Both answers say by Vary what they depend on. An answer stays as it was recorded if it has
+// Both replays say by Vary what they depend on. An answer stays as it was recorded if it has
 // another encoding, Cache-Control: no-transform, or a digest, which is that of the recorded bytes.
 func (a *Answer) fitEncoding(accepted []string) {
 	if encoding := a.Header["Content-Encoding"]; len(encoding) != 1 || !isGzip(encoding[0]) || httpguts.HeaderValuesContainsToken(a.Header["Cache-Control"], "no-transform") {
@@ -271,8 +277,9 @@ const (
 	ReplayedHeader = "Idempotent-Replayed"
 )
 
-// keptHeaders are the response headers that are recorded. All others are dropped: credentials, and
-// headers that describe only one exchange. The number is the feature level that added the header.
+// keptHeaders are the response headers that are recorded, besides those of CORS. All others are
+// dropped: credentials, and headers that describe only one exchange. The number is the feature level
+// that added the header.
 // The feature level of a cluster rises when all of its nodes run a newer release.
 var keptHeaders = map[string]uint32{
 	"Content-Type": 1, "Content-Encoding": 1, "Content-Language": 1, "Location": 1, "Content-Location": 1, "Etag": 1,
