@@ -23,11 +23,7 @@ type contender interface {
 	nodes() int
 	// dial returns a connection to a node. It may connect only at the first operation.
 	dial(ctx context.Context, b *bench, node int) (client, error)
-	// failoverSetting says when a new leader takes over, and what the client does until
-	// then. It is empty for a single node.
-	failoverSetting() string
-	// lose runs a cluster of its own, which loses its leader. It does not need start.
-	lose(ctx context.Context, dir string, run measureLosses) error
+	failingOver
 }
 
 // client is one connection to a contender. Only one goroutine may use it, but any may call abort.

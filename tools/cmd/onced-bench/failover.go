@@ -1,3 +1,5 @@
+//go:build linux
+
 package main
 
 import (
@@ -10,6 +12,15 @@ import (
 	"github.com/onced/onced/tools/chaos/fault"
 	"github.com/onced/onced/tools/chaos/measure"
 )
+
+// failingOver is the part of a contender that measures its failover.
+type failingOver interface {
+	// failoverSetting says when a new leader takes over, and what the client does until
+	// then. It is empty for a single node.
+	failoverSetting() string
+	// lose runs a cluster of its own, which loses its leader. It does not need start.
+	lose(ctx context.Context, dir string, run measureLosses) error
+}
 
 // measureLosses takes the leader away from a cluster several times, and measures how long no new
 // key is accepted.

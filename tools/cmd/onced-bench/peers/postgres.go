@@ -73,7 +73,7 @@ func startPostgres(ctx context.Context, s *System, binary, dir string) error {
 	data := filepath.Join(dir, "data")
 	initialize := exec.CommandContext(ctx, filepath.Join(filepath.Dir(binary), "initdb"),
 		"--pgdata", data, "--username", "postgres", "--auth", "trust", "--encoding", "UTF8", "--locale", "C")
-	initialize.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL, Credential: credential}
+	initialize.SysProcAttr = endsWithUs(&syscall.SysProcAttr{Setpgid: true, Credential: credential}, syscall.SIGKILL)
 	initialize.Dir = dir
 	if output, err := initialize.CombinedOutput(); err != nil {
 		return fmt.Errorf("initialize database: %w: %s", err, lastLine(output))

@@ -58,8 +58,8 @@ func (n *server) start() error {
 	n.process.Dir = n.dir
 	n.process.Stdout, n.process.Stderr = log, log
 	// An interrupt at the terminal must reach this program only, which then stops the
-	// server. If this program is killed, the kernel stops the server.
-	n.process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: p.stop, Credential: p.credential}
+	// server. If this program is killed, Linux stops the server.
+	n.process.SysProcAttr = endsWithUs(&syscall.SysProcAttr{Setpgid: true, Credential: p.credential}, p.stop)
 	if err := n.process.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", n.name, err)
 	}

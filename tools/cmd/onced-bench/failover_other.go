@@ -1,0 +1,14 @@
+//go:build !linux
+
+package main
+
+import (
+	"context"
+	"errors"
+)
+
+type failingOver any
+
+func (*comparing) failovers(context.Context) error {
+	return errors.New("failover can be measured on Linux only: add --kills 0")
+}
