@@ -55,12 +55,13 @@ type leadership struct {
 
 // event is a line below the table, and a mark in the chart.
 type event struct {
-	at       time.Time
-	kind     string // lost, leader, back, or failed
-	text     string
-	headline string // of lost
-	mark     string // in the chart
-	refused  int    // answers with an error since
+	at         time.Time
+	kind       string // lost, leader, back, or failed
+	text       string
+	headline   string // of lost
+	noMajority bool   // of lost: no leader could follow until a node was restarted
+	mark       string // in the chart
+	refused    int    // answers with an error since
 	// For a new leader: what became of the last one, and the orders that had no answer when this
 	// one was elected.
 	after  *event
@@ -128,7 +129,19 @@ func (d *demo) hear(n *node, view leadership, err error) {
 	}
 }
 
+func (d *demo) countLocked(state nodeState) (count int) {
+	for _, n := range d.nodes {
+		if n.state == state {
+			count++
+		}
+	}
+	return count
+}
+
+func (d *demo) hasMajorityLocked() bool { return d.countLocked(running) > len(d.nodes)/2 }
+
 func (d *demo) noteLocked(e *event) {
+	e.noMajority = !d.hasMajorityLocked()
 	d.events = append(d.events, e)
 	slices.SortStableFunc(d.events, func(a, b *event) int { return a.at.Compare(b.at) })
 	if len(d.events) > maxEvents {

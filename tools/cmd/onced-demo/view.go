@@ -110,23 +110,20 @@ func (d *demo) headlineLocked(leader *node) (headline, detail string) {
 			next = e
 		}
 	}
-	up, detail := 0, restartNodes
-	for _, n := range d.nodes {
-		switch n.state {
-		case running:
-			up++
-		case starting:
-			detail = "They are starting."
-		}
+	detail = restartNodes
+	if d.countLocked(starting) > 0 {
+		detail = "They are starting."
 	}
 	switch {
 	case lost == nil:
 		return "Kill the leader. Nobody is charged twice.", "Press the red button, and watch."
+	case next != nil && leader != nil && lost.noMajority:
+		return fmt.Sprintf("A majority is back. %s leads.", leader.id), next.effect() + "."
 	case next != nil && leader != nil:
 		return fmt.Sprintf("%s. %s took over in %.2f s.", lost.headline, leader.id, next.at.Sub(lost.at).Seconds()), next.effect() + "."
 	case leader != nil:
 		return fmt.Sprintf("%s. %s leads.", lost.headline, leader.id), ""
-	case up > len(d.nodes)/2:
+	case d.hasMajorityLocked():
 		return lost.headline + ". Another takes over.", "New orders wait for it."
 	default:
 		return "Two nodes are gone. New orders wait.", detail
