@@ -96,6 +96,8 @@ func (s Settings) purchaseMistakes() (all config.Mistakes) {
 	all.Add(s.SameThen != "" && s.SameThen != "warn" && s.SameThen != "refuse", "same-then", "same-then %q: use warn or refuse", s.SameThen)
 	whyFree := s.freesAfterError() // why a key can be free although its request has run, or ""
 	all.Add(len(s.Same) > 0 && s.SameThen == "refuse" && whyFree != "", "same-then on-lapse not-recorded same", "same-then refuse: it does not refuse every second purchase: %s", whyFree).Tolerated = true
+	all.Add(len(s.Same) > 0 && s.SameThen == "refuse" && protocols[s.Errors] != nil, "same-then errors",
+		"same-then refuse: in %s a declined card gets a 200, so the next card would be refused: use warn", s.Errors).Tolerated = true
 	why := s.cancelMistake()
 	all.Add(s.cancels() && why != "", "cancel", "cancel: this cannot be offered here: %s", why)
 	return all
@@ -111,6 +113,8 @@ func (r Route) Mistakes(d Settings) config.Mistakes {
 	all := merged.Mistakes()
 	all.Add(r.KeyHeader != "" && r.KeyMember != "", "key-header", "key-header %q: the key is taken from key-member, leave one of them out", r.KeyHeader)
 	all.Add(r.SettleHeader != "" && !merged.settles(), "settle-header", "settle-header %s: it has no effect without settle, the path of the question", r.SettleHeader)
+	all.Add(merged.Settle == r.Path && r.Path != "" && merged.Key != KeyOff, "settle path",
+		"settle %s: the service would take a question for a request of this route: give questions a path of their own", r.Path).Tolerated = true
 	all.Add(r.SameWithin != 0 && len(merged.Same) == 0, "same-within", "same-within %v: it has no effect without same, the members that identify a purchase", r.SameWithin)
 	all.Add(r.SameThen != "" && len(merged.Same) == 0, "same-then", "same-then %s: it has no effect without same, the members that identify a purchase", r.SameThen)
 	switch _, err := r.pattern(); {

@@ -50,6 +50,8 @@ func TestEachMistakeNamesItsSetting(t *testing.T) {
 		"cancel/5xx":         {Path: "/", Settings: Settings{Cancel: new(true), NotRecorded: []int{409, 502}}},
 		"cancel/shared":      {Path: "/", Settings: Settings{Cancel: new(true), Namespace: "path,method"}},
 		"cancel/off":         {Path: "/", Settings: Settings{Cancel: new(true), Key: KeyOff}},
+		"same-then/agents":   {Path: "/", Settings: Settings{Same: []string{"a"}, SameThen: "refuse", Errors: "acp"}},
+		"settle/own path":    {Path: "/charges", Settings: Settings{Settle: "/charges"}},
 		"recorded/settle":    {Path: "/", Settings: Settings{Settle: "/outcome", Recorded: []int{503}}},
 	} {
 		name, _, _ = strings.Cut(name, "/")
