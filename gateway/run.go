@@ -269,7 +269,7 @@ func (r *run) handleUnclear(err error) error {
 		return r.sendRecorded(x, answer, first)
 	}
 	x.outcome = released // the service did nothing, or the key was settled in another way
-	p := wire.UpstreamFailed.With("the service failed, and the outcome has been settled since: send the request again with the same key")
+	p := wire.UpstreamFailed.With("the service failed, and has said since that nothing was done, or somebody else has settled the key: send the request again with the same key")
 	p.Retryable, p.RetryAfter = true, 1
 	return p
 }

@@ -88,7 +88,7 @@ func serve(ctx context.Context, addr string, handler http.Handler) error {
 	if err != nil {
 		return err
 	}
-	log.Printf("takes payments on %s", listener.Addr())
+	log.Printf("listens on %s", listener.Addr())
 	server := &http.Server{Handler: handler, ReadHeaderTimeout: headerWithin}
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()
