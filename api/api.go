@@ -51,9 +51,9 @@ type Cluster interface {
 	// somebody records what became of its request. The page begins after the key after. During an
 	// upgrade from 0.1.0 the error is cluster.ErrConflict.
 	Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.Held, error)
-	// Find returns the records of a key in all namespaces, ordered by namespace, and whether there
-	// are more. after is the last namespace of the previous page.
-	Find(ctx context.Context, key, after string, limit int) ([]fsm.Held, bool, error)
+	// Find returns the records of all keys that match, ordered by namespace and key, and whether
+	// there are more. after is the last key of the previous page.
+	Find(ctx context.Context, match fsm.Match, after fsm.Key, limit int) ([]fsm.Held, bool, error)
 	Resource(namespace, id string) (*fsm.Resource, error)
 	Resources(namespace, after string, limit int) ([]fsm.ListedResource, bool, error)
 	Meta() *fsm.Meta

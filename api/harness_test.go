@@ -178,8 +178,8 @@ func (n *node) SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error) {
 	return n.machine.SameLater(namespace, rec)
 }
 
-func (n *node) Find(ctx context.Context, key, after string, limit int) ([]fsm.Held, bool, error) {
-	return n.machine.Find(ctx, key, after, limit)
+func (n *node) Find(ctx context.Context, match fsm.Match, after fsm.Key, limit int) ([]fsm.Held, bool, error) {
+	return n.machine.Find(ctx, match, after, limit)
 }
 
 func (n *node) List(namespace string, q fsm.ListQuery) ([]fsm.Listed, bool, error) {

@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
@@ -29,7 +31,7 @@ func (s *server) listKeys(x *exchange) error {
 	case all && x.query.Get("key") != "" && !x.query.Has("state"):
 		return s.findKey(x, x.query.Get("key"), limit)
 	case all:
-		return wrong("all_namespaces", "use it with state=blocked or key, or leave it out")
+		return wrong("all_namespaces", "use it with either state=blocked or key, or leave it out")
 	case x.query.Has("key"):
 		return wrong("key", "use it with all_namespaces=true, or leave it out: GET /v1/keys/{key} returns one key")
 	}
@@ -95,14 +97,21 @@ func (x *exchange) allNamespaces() (bool, error) {
 	return true, nil
 }
 
+var operationOrHash = regexp.MustCompile(`^[0-9a-f]{8}([0-9a-f]{24})?$`)
+
 // findKey serves GET /v1/keys?all_namespaces=true&key=…: the records of one key in all namespaces.
+// key is what the client sent, or what a service or a log has of it: its operation or its hash.
 func (s *server) findKey(x *exchange, key string, limit int) error {
 	after, err := parseCursor(x.query.Get("after"))
 	if err != nil {
 		return err
 	}
+	isKey, maybeOperation := rules.StoredFormOf(key), operationOrHash.MatchString(key)
+	match := func(namespace, stored []byte) bool {
+		return isKey(stored) || maybeOperation && strings.HasPrefix(fsm.Key{Namespace: string(namespace), Key: string(stored)}.Operation(), key)
+	}
 	// This reads the whole store, so it ends when the client disconnects.
-	found, more, err := s.cluster.Find(x.r.Context(), key, after.Namespace, limit)
+	found, more, err := s.cluster.Find(x.r.Context(), match, after, limit)
 	if err != nil {
 		return fmt.Errorf("find key: %w", err)
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
 )
 
 // listed returns the keys of a page, and where the next one begins.
@@ -77,6 +78,23 @@ func TestAKeyIsFoundInAllNamespaces(t *testing.T) {
 	s.wantsListed("all_namespaces=true&key=k&limit=2&after="+url.QueryEscape(next), "c k")
 	for _, wrong := range []string{"key=k", "all_namespaces=true&key=", "all_namespaces=true&key=k&namespace=a"} {
 		s.send("GET", "/v1/keys?"+wrong, "").wantsProblem(400, "bad-request")
+	}
+}
+
+func TestAKeyIsFoundByWhatPeopleHaveOfIt(t *testing.T) {
+	s := newService(t)
+	long := strings.Repeat("k", rules.MaxKey)
+	ann, bob, hashed := rules.MiddlewareKey("ann", "k"), rules.MiddlewareKey("bob", "k"), rules.HashedKey("order 7")
+	for _, key := range []string{ann, bob, hashed, rules.MiddlewareKey("ann", long), rules.MiddlewareKey("ann", "a.k"), "a.k"} {
+		s.failedInGateway("shop", key)
+	}
+	s.wantsListed("all_namespaces=true&key=k", "shop "+min(ann, bob), "shop "+max(ann, bob))
+	_, next := s.listed("all_namespaces=true&key=k&limit=1")
+	s.wantsListed("all_namespaces=true&key=k&after="+url.QueryEscape(next), "shop "+max(ann, bob))
+	s.wantsListed("all_namespaces=true&key="+long, "shop "+rules.MiddlewareKey("ann", long))
+	stored := fsm.Key{Namespace: "shop", Key: hashed}
+	for _, known := range []string{"order+7", stored.Hash(), stored.Operation()} {
+		s.wantsListed("all_namespaces=true&key="+known, "shop "+hashed)
 	}
 }
 

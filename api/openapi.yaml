@@ -181,7 +181,7 @@ paths:
           schema: {type: boolean, default: false}
         - name: key
           in: query
-          description: Find this key in all namespaces, with `all_namespaces=true`. It reads all keys, which takes a second or two for a million.
+          description: Find this key in all namespaces, with `all_namespaces=true`. Give it as the client sent it, or give its operation or hash. It reads all keys, which takes a second or two for a million.
           schema: {type: string}
       responses:
         "200":

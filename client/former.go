@@ -5,6 +5,8 @@ import (
 	"errors"
 	"net/http"
 	"time"
+
+	"github.com/onced/onced/internal/rules"
 )
 
 // This file finds keys that were claimed by the client of release 0.1.0. A service may still run
@@ -33,10 +35,10 @@ func (m *middleware) keysOf(r *http.Request, key string) (namespace string, keys
 	}
 	if u != r {
 		if former, err := m.cfg.Namespace(r); err == nil && former != "" && former != namespace {
-			keys = append(keys, clusterKey(former, key))
+			keys = append(keys, rules.MiddlewareKey(former, key))
 		}
 	}
-	return namespace, append(keys, clusterKey(namespace, key))
+	return namespace, append(keys, rules.MiddlewareKey(namespace, key))
 }
 
 // formerFingerprint is RequestFingerprint as it was in release 0.1.0.

@@ -3,7 +3,6 @@ package client
 import (
 	"cmp"
 	"crypto/sha256"
-	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
@@ -59,26 +58,9 @@ func withUsualAuthorization(r *http.Request) *http.Request {
 	return &u
 }
 
-// clusterKey returns the key under which the cluster stores a key of a namespace:
-// hash(namespace).key, or hash(namespace)#hash(key) if that would be too long. The separators
-// differ, so two different pairs never get the same key.
-func clusterKey(namespace, key string) string {
-	name := hash43(namespace)
-	if len(name)+1+len(key) <= rules.MaxKey {
-		return name + "." + key
-	}
-	return name + "#" + hash43(key)
-}
-
 func hashHex(s string) string {
 	sum := sha256.Sum256([]byte(s))
 	return hex.EncodeToString(sum[:])
-}
-
-// hash43 returns the SHA-256 of s in base64, which is 43 characters that a key may contain.
-func hash43(s string) string {
-	sum := sha256.Sum256([]byte(s))
-	return base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
 // RequestFingerprint is the default of MiddlewareConfig.Fingerprint. Two requests are the same if

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 	"unicode/utf8"
+
+	"github.com/onced/onced/internal/rules"
 )
 
 func TestParseRetryAfter(t *testing.T) {
@@ -124,9 +126,10 @@ func FuzzEncodeResponse(f *testing.F) {
 func TestClusterKeys(t *testing.T) {
 	seen := map[string]string{}
 	long := strings.Repeat("k", 255)
+	hash43 := func(s string) string { return rules.MiddlewareKey(s, "")[:43] }
 	for _, namespace := range []string{"", "a", "b", "a.", long, "a\x00b", "default"} {
 		for _, key := range []string{"k", ".k", "#k", long, long[:211], long[:212], hash43(long), hash43(long[:212])} {
-			got := clusterKey(namespace, key)
+			got := rules.MiddlewareKey(namespace, key)
 			if err := checkKey(got); err != nil {
 				t.Errorf("%q, %q: %v", namespace, key, err)
 			}
@@ -146,7 +149,7 @@ func FuzzClusterKey(f *testing.F) {
 		if checkKey(k1) != nil || checkKey(k2) != nil {
 			return
 		}
-		one, two := clusterKey(n1, k1), clusterKey(n2, k2)
+		one, two := rules.MiddlewareKey(n1, k1), rules.MiddlewareKey(n2, k2)
 		if err := checkKey(one); err != nil {
 			t.Fatal(err)
 		}

@@ -239,17 +239,18 @@ func TestReadsRunBesideApply(t *testing.T) {
 }
 
 func TestFind(t *testing.T) {
+	isK := func(_, key []byte) bool { return string(key) == "k" }
 	r := newRig(t)
 	for _, k := range []Key{{"a", "k"}, {"a", "l"}, {"a/b", "b\x00k"}, {"ab", "k"}, {"ab", "kk"}, {"c", "k"}} {
 		r.do(claim(k.Namespace, namespace(k.Namespace), key(k.Key)))
 	}
 	for _, test := range []struct {
-		after string
+		after Key
 		limit int
 		want  string
 		more  bool
-	}{{"", 3, "a ab c", false}, {"", 2, "a ab", true}, {"a", 2, "ab c", false}, {"c", 2, "", false}} {
-		found, more, err := r.Find(t.Context(), "k", test.after, test.limit)
+	}{{Key{}, 3, "a ab c", false}, {Key{}, 2, "a ab", true}, {Key{"a", "k"}, 2, "ab c", false}, {Key{"c", "j"}, 2, "c", false}, {Key{"c", "k"}, 2, "", false}} {
+		found, more, err := r.Find(t.Context(), isK, test.after, test.limit)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -258,12 +259,12 @@ func TestFind(t *testing.T) {
 			namespaces = append(namespaces, f.Key.Namespace)
 		}
 		if strings.Join(namespaces, " ") != test.want || more != test.more {
-			t.Errorf("%d after %q are in %v, more: %t", test.limit, test.after, namespaces, more)
+			t.Errorf("%d after %v are in %v, more: %t", test.limit, test.after, namespaces, more)
 		}
 	}
 	left, leave := context.WithCancel(t.Context())
 	leave()
-	if found, _, err := r.Find(left, "k", "", 3); len(found) > 0 || err != nil {
+	if found, _, err := r.Find(left, isK, Key{}, 3); len(found) > 0 || err != nil {
 		t.Errorf("for a client that has left, Find returns %v, %v", found, err)
 	}
 }

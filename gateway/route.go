@@ -180,7 +180,7 @@ func (rt *route) parseKey(h http.Header) (key, sent string, err error) {
 	sent = h.Get(name)
 	key, err = rules.ParseKey(h, name)
 	if err != nil && rt.Errors == errorsACP && len(h.Values(name)) == 1 && sent != "" && utf8.RuneCountInString(sent) <= rules.MaxKey {
-		return hashed("hash", sent), sent, nil
+		return rules.HashedKey(sent), sent, nil
 	}
 	return key, sent, err
 }

@@ -33,7 +33,7 @@ type keyCmd struct {
 	Cancel   keyCancelCmd   `cmd:"" help:"Keep the request of a key from running, unless it has begun."`
 	Resolve  keyResolveCmd  `cmd:"" help:"Settle a key whose outcome is unknown."`
 	Get      keyGetCmd      `cmd:"" help:"Print the record of a key."`
-	Find     keyFindCmd     `cmd:"" help:"Print the records of a key in all namespaces."`
+	Find     keyFindCmd     `cmd:"" help:"Print the records of a key in all namespaces. An operation, or a hash from the log, works too."`
 	List     keyListCmd     `cmd:"" help:"Print a page of keys."`
 	Forget   keyForgetCmd   `cmd:"" help:"Remove the record of a key."`
 }
@@ -201,11 +201,18 @@ func (c *keyGetCmd) Run(s *session) error {
 	return c.hint(c.show(s, http.MethodGet, c.path(""), query, nil))
 }
 
-type keyFindCmd struct{ oneKey }
+type keyFindCmd struct {
+	oneKey
+	After string `help:"Begin after this key: the member next of the previous page."`
+}
 
 // Run prints the records of the key.
 func (c *keyFindCmd) Run(s *session) error {
-	answer, err := c.showAnswer(s, http.MethodGet, "/v1/keys", url.Values{"all_namespaces": {"true"}, "key": {c.Key}}, nil)
+	query := url.Values{"all_namespaces": {"true"}, "key": {c.Key}}
+	if c.After != "" {
+		query.Set("after", c.After)
+	}
+	answer, err := c.showAnswer(s, http.MethodGet, "/v1/keys", query, nil)
 	if err == nil && bytes.Contains(answer, []byte(`"keys":[]`)) {
 		fmt.Fprintln(s.stderr, "No namespace has this key: it has expired, or was never used.")
 	}
@@ -231,6 +238,9 @@ func (c *keyListCmd) Run(s *session) error {
 			return errors.New("--blocked and --state exclude each other: give one")
 		}
 		c.State = "blocked"
+		if c.Namespace == nil && c.Prefix != "" {
+			return errors.New("--prefix selects keys within one namespace: add --namespace, or leave --prefix out")
+		}
 		if c.Namespace == nil {
 			query.Set("all_namespaces", "true")
 		}

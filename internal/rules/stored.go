@@ -1,0 +1,49 @@
+package rules
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/hex"
+)
+
+// The cluster usually stores a key as the client sent it. This file has the exceptions:
+//
+//	order-7   behind the Go middleware          47DEQ…uFU.order-7   (a hash of the caller first)
+//	order 7   at a gateway with errors: acp     hash:0fc89…ad33     (keys cannot have a space)
+
+// MiddlewareKey returns the key under which the Go middleware stores a key of a namespace:
+// hash(namespace).key, or hash(namespace)#hash(key) if that would be too long. The separators
+// differ, so two different pairs never get the same key.
+func MiddlewareKey(namespace, key string) string { return hash43(namespace) + middlewareSuffix(key) }
+
+func middlewareSuffix(key string) string {
+	if hashLength+1+len(key) <= MaxKey {
+		return "." + key
+	}
+	return "#" + hash43(key)
+}
+
+// hashLength is the length of what hash43 returns.
+const hashLength = 43
+
+// hash43 returns the SHA-256 of s in base64, whose characters a key may contain.
+func hash43(s string) string {
+	sum := sha256.Sum256([]byte(s))
+	return base64.RawURLEncoding.EncodeToString(sum[:])
+}
+
+// HashedKey returns the key under which a gateway stores a text that is no valid key.
+func HashedKey(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return "hash:" + hex.EncodeToString(sum[:16])
+}
+
+// StoredFormOf returns a function that reports whether a stored key is the one that a client sent
+// as key.
+func StoredFormOf(key string) func(stored []byte) bool {
+	hashed, suffix := HashedKey(key), []byte(middlewareSuffix(key))
+	return func(stored []byte) bool {
+		return string(stored) == key || string(stored) == hashed || len(stored) == hashLength+len(suffix) && bytes.HasSuffix(stored, suffix)
+	}
+}
