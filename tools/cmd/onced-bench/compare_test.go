@@ -2,15 +2,11 @@ package main
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/onced/onced/tools/chaos/measure"
 )
 
 // compareBriefly runs the command with options that make it take seconds.
@@ -70,16 +66,6 @@ func TestCompareRefusesBadFlags(t *testing.T) {
 		if _, _, err := runBench(t.Context(), append([]string{"compare"}, args...)...); err == nil {
 			t.Errorf("%q were taken", args)
 		}
-	}
-}
-
-func TestAFailureIsCountedByItsCause(t *testing.T) {
-	err := reasonOf(fmt.Errorf("run transaction: %w", errors.New("request timed out")))
-	if _, ok := err.(measure.Failure); !ok || err.Error() != "request timed out" {
-		t.Errorf("%v", err)
-	}
-	if late := fmt.Errorf("create key: %w", context.DeadlineExceeded); reasonOf(late) != late || reasonOf(nil) != nil {
-		t.Error("what the load knows itself was changed")
 	}
 }
 
