@@ -43,17 +43,19 @@ func (g *gated) ask(i int, s spelt, key string) *reply {
 }
 
 // TestAnUpgradeRunsNothingTwice upgrades one node from a release. Another node, and a gateway next
-// to the service, run the current version all the time.
+// to the service, run the current version all the time. A second such gateway stays at 0.2.0:
+// release 0.1.0 has no `onced gateway`.
 func TestAnUpgradeRunsNothingTwice(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it builds releases")
 	}
-	t.Run("0.1.0", func(t *testing.T) { upgradeGateway(t, ofRelease(released.V010), 1) })
-	t.Run("0.2.0", func(t *testing.T) { upgradeGateway(t, release020, 2) })
+	t.Run("0.1.0", func(t *testing.T) { upgradeGateway(t, ofRelease(released.V010), 1, binary) })
+	t.Run("0.2.0", func(t *testing.T) { upgradeGateway(t, release020, 2, binary, release020) })
 }
 
-// upgradeGateway upgrades from a release with this feature level.
-func upgradeGateway(t *testing.T, from func() (string, error), level int) {
+// upgradeGateway upgrades from a release with this feature level. beside has the program of each
+// gateway next to the service.
+func upgradeGateway(t *testing.T, from func() (string, error), level int, beside ...func() (string, error)) {
 	g := &gated{up: startUpstream(t)}
 	const routes = "routes: [{path: /host, namespace: host}, {path: /content, canonical: true}]"
 	g.processes = newProcesses(t, 2, g.flags(routes, "--unique", "code")...)
@@ -66,9 +68,12 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int) {
 	g.binary = binary
 	g.start(1)
 	g.awaitReady()
-	gateways := newProcesses(t, 1)
-	g.addrs = append(g.addrs, freeAddr(t))
-	g.startGateway(gateways, 0, g.addrs[2], "--config", writeFile(t, routes))
+	gateways := newProcesses(t, len(beside))
+	for i, program := range beside {
+		addr := freeAddr(t)
+		g.addrs, gateways.binary = append(g.addrs, addr), program
+		g.startGateway(gateways, i, addr, "--config", writeFile(t, routes))
+	}
 	gateways.awaitReady()
 
 	answers := map[string]string{}

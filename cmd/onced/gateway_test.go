@@ -33,18 +33,22 @@ func startBeside(t *testing.T, nodes, n int) (*gated, *processes) {
 // startGateway starts one of the gateways next to the upstream.
 func (g *gated) startGateway(gateways *processes, i int, addr string, flags ...string) {
 	g.t.Helper()
-	bin, err := binary()
+	gateways.runGateway(i, g.processes, append([]string{"--listen", addr, "--upstream", "http://" + g.up.addr}, flags...)...)
+}
+
+// runGateway starts process i as an `onced gateway` that uses the nodes of cluster.
+func (c *processes) runGateway(i int, cluster *processes, flags ...string) {
+	c.t.Helper()
+	bin, err := c.binary()
 	if err != nil {
-		g.t.Fatal(err)
+		c.t.Fatal(err)
 	}
 	var nodes []string
-	for _, p := range g.nodes {
+	for _, p := range cluster.nodes {
 		nodes = append(nodes, p.http)
 	}
-	p := gateways.nodes[i]
-	gateways.launch(p, exec.Command(bin, append([]string{
-		"gateway", "--nodes", strings.Join(nodes, ","), "--listen", addr, "--metrics-addr", p.http, "--upstream", "http://" + g.up.addr,
-	}, flags...)...))
+	p := c.nodes[i]
+	c.launch(p, exec.Command(bin, append([]string{"gateway", "--nodes", strings.Join(nodes, ","), "--metrics-addr", p.http}, flags...)...))
 }
 
 // posts sends new keys through every gateway, each once, until it is stopped.
@@ -93,6 +97,16 @@ func (g *gated) awaitMore(p *posts, n int) {
 	g.eventually("more answers", func() bool { return count() >= want })
 }
 
+// endPosts stops the load, and checks that no request failed.
+func (g *gated) endPosts(p *posts) {
+	g.t.Helper()
+	close(p.stop)
+	p.wg.Wait()
+	for _, f := range p.failures[:min(5, len(p.failures))] {
+		g.t.Error(f)
+	}
+}
+
 // A service with its own gateway does not notice when nodes die.
 func TestNodesThatDieFailNoRequestOfAGatewayBesideItsService(t *testing.T) {
 	t.Parallel()
@@ -115,11 +129,7 @@ func TestNodesThatDieFailNoRequestOfAGatewayBesideItsService(t *testing.T) {
 			die(i)
 		}
 	}
-	close(load.stop)
-	load.wg.Wait()
-	for _, f := range load.failures[:min(5, len(load.failures))] {
-		t.Error(f)
-	}
+	g.endPosts(load)
 	t.Logf("%d requests were answered, %d failed, and the nodes died so often: %v", len(load.answered), len(load.failures), died)
 	g.eventually("every key to be completed", func() bool {
 		var s struct {
