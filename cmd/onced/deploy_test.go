@@ -31,7 +31,7 @@ func TestTheAlertsFireWhenTheyShould(t *testing.T) {
 func TestPrometheusWatchesAClusterByTheManual(t *testing.T) {
 	t.Parallel()
 	program := installed(t, "prometheus", "prometheus")
-	c := startTokenCluster(t, 1)
+	c := startTokenCluster(t, binary)
 	dir, addr := t.TempDir(), freeAddr(t)
 	manual, err := os.ReadFile("../../docs/security.md")
 	if err != nil {

@@ -1,12 +1,16 @@
 package main
 
 import (
+	"bytes"
+	"fmt"
+	"net/http"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
 
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -18,9 +22,55 @@ func ofRelease(r released.Release, tags ...string) func() (string, error) {
 	return sync.OnceValues(func() (string, error) { return r.Build("./cmd/onced", tags...) })
 }
 
-// replace starts node i, which is down, with another program.
+// eachRelease runs test once for each release that a cluster can be upgraded from.
+func eachRelease(t *testing.T, test func(t *testing.T, release func() (string, error))) {
+	t.Run("0.1.0", func(t *testing.T) { test(t, release010) })
+	t.Run("0.2.0", func(t *testing.T) { test(t, release020) })
+}
+
+// outputOf runs a command of a program, which must succeed, and returns its output.
+func outputOf(t *testing.T, program func() (string, error), args ...string) string {
+	t.Helper()
+	path, err := program()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var stderr bytes.Buffer
+	cmd := exec.Command(path, args...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("onced %v: %v\n%s", args, err, &stderr)
+	}
+	return string(out)
+}
+
+// startRelease starts three nodes of a release.
+func startRelease(t *testing.T, release func() (string, error), flags ...string) *processes {
+	t.Helper()
+	c := newProcesses(t, 3, flags...)
+	c.binary = release
+	for i := range c.nodes {
+		c.start(i)
+	}
+	c.awaitReady()
+	return c
+}
+
+// mustTerminate stops node i, which must exit with status 0.
+func (c *processes) mustTerminate(i int) {
+	c.t.Helper()
+	if status := c.terminate(i); status != 0 {
+		c.t.Fatalf("exit status %d", status)
+	}
+}
+
+// replace starts node i with another program. It first stops the node if that is up.
 func (c *processes) replace(i int, binary func() (string, error)) {
 	c.t.Helper()
+	if c.nodes[i].up() {
+		c.mustTerminate(i)
+	}
 	c.binary = binary
 	c.start(i)
 	c.awaitReady()
@@ -30,10 +80,11 @@ func (c *processes) replace(i int, binary func() (string, error)) {
 // the node with another program, and the leader must send it a snapshot.
 func (c *processes) lag(i int, binary func() (string, error)) {
 	c.t.Helper()
-	if status := c.terminate(i); status != 0 {
-		c.t.Fatalf("exit status %d", status)
-	}
+	c.mustTerminate(i)
 	others := c.others(i)
+	// Once the others have applied a new entry, they are past the last one of node i.
+	c.mustCreate(others[0], unlike(20), `1`)
+	c.agree()
 	at := c.metrics(others[0])["onced_applied_index"]
 	// Any of them may lead when node i returns.
 	hasTheEntries := func(other int) bool { return c.metrics(other)["onced_log_first_index"] <= at }
@@ -43,9 +94,7 @@ func (c *processes) lag(i int, binary func() (string, error)) {
 		}
 	}
 	c.replace(i, binary)
-	if c.metrics(i)["onced_snapshot_installs"] == 0 {
-		c.t.Fatalf("%s was sent no snapshot", c.nodes[i].id)
-	}
+	c.eventually(c.nodes[i].id+" to install a snapshot", func() bool { return c.metrics(i)["onced_snapshot_installs"] > 0 })
 }
 
 // leads makes node i the leader.
@@ -66,19 +115,22 @@ func TestSnapshotsGoBetweenTheReleaseAndToday(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long")
 	}
-	c := newProcesses(t, 3, "--trailing-entries", "16", "--snapshot-entries", "32", "--snapshot-interval", "1s")
-	c.binary = release010
-	for i := range c.nodes {
-		c.start(i)
-	}
-	c.awaitReady()
+	eachRelease(t, exchangeSnapshots)
+}
+
+func exchangeSnapshots(t *testing.T, release func() (string, error)) {
+	c := startRelease(t, release, "--trailing-entries", "16", "--snapshot-entries", "32", "--snapshot-interval", "1s")
 	k := c.createSome(200, 300, 0, 1, 2)
 	c.leads(2)
 	c.lag(0, smallGenerations)
 	c.agree()
 	c.leads(0)
-	c.lag(1, release010)
+	c.lag(1, release)
 	c.agree()
+	c.replace(0, release) // the release reads what the current version stored
+	c.agree()
+	k.stand(c, 0)
+	c.replace(0, smallGenerations)
 	c.lag(2, smallGenerations)
 	c.lag(1, smallGenerations)
 	c.agree()
@@ -91,32 +143,86 @@ func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long")
 	}
-	t.Run("0.1.0", func(t *testing.T) { upgradeUnderLoad(t, release010) })
-	t.Run("0.2.0", func(t *testing.T) { upgradeUnderLoad(t, release020) })
+	t.Run("0.1.0", func(t *testing.T) {
+		c := startRelease(t, release010)
+		c.upgradeUnderLoad(func() {})
+		c.agree()
+	})
+	t.Run("0.2.0", upgradeAsDeployed)
 }
 
-func upgradeUnderLoad(t *testing.T, from func() (string, error)) {
-	c := newProcesses(t, 3)
-	c.binary = from
-	for i := range c.nodes {
-		c.start(i)
+// upgradeAsDeployed upgrades the setup of deploy/: nodes with TLS, and gateways next to the service
+// that have a token. One gateway runs the current version all the time. The other runs 0.2.0, and
+// is upgraded last.
+func upgradeAsDeployed(t *testing.T) {
+	c := startTokenCluster(t, release020, release020, release020)
+	trusted := writeFile(t, outputOf(t, release020, "cert", "ca", c.file))
+	token := writeFile(t, outputOf(t, release020, "token", "create", "orders", "--role", "gateway", "--tls", c.file, "--addr", c.nodes[0].http))
+	g, gateways := &gated{processes: c.processes, up: startUpstream(t), addrs: []string{freeAddr(t), freeAddr(t)}}, newProcesses(t, 2)
+	startGateway := func(i int, program func() (string, error)) {
+		gateways.binary = program
+		// The lease is long, so that no claim expires on a slow machine.
+		g.startGateway(gateways, i, g.addrs[i], "--service", "orders", "--tls", trusted, "--token-file", token, "--gateway-lease", "1m")
+		gateways.awaitReady()
 	}
-	c.awaitReady()
+	startGateway(0, release020)
+	startGateway(1, binary)
+
+	// sendAndRetry sends a new key to each gateway. Then it retries all keys so far at both.
+	var keys []string
+	sendAndRetry := func() {
+		for i := range g.addrs {
+			key := fmt.Sprint("key-", len(keys))
+			keys = append(keys, key)
+			g.send(i, "/answers", key).wantsFirst(http.StatusCreated, "run 1 of "+key)
+		}
+		for _, key := range keys {
+			for i := range g.addrs {
+				g.send(i, "/answers", key).wantsReplay(http.StatusCreated, "run 1 of "+key)
+			}
+		}
+	}
+	sendAndRetry()
+	load := g.post(4)
+	endLoad := sync.OnceFunc(func() { g.endPosts(load) })
+	defer endLoad()
+	c.upgradeUnderLoad(sendAndRetry)
+	for i := range c.nodes {
+		c.eventually("the feature level to rise", func() bool { return c.level(i) == int(fsm.FeatureLevel) })
+	}
+	sendAndRetry()
+	endLoad()
+
+	gateways.mustTerminate(0)
+	startGateway(0, binary)
+	sendAndRetry()
+	for _, key := range load.answered {
+		g.send(0, "/takes/50ms", key).wantsReplay(http.StatusCreated, "run 1 of "+key)
+	}
+	if hits, want := len(g.up.hits("")), len(keys)+len(load.answered); hits != want {
+		t.Errorf("the service ran %d requests for %d keys", hits, want)
+	}
+	c.agree()
+}
+
+// upgradeUnderLoad upgrades one node after another, and calls check after each.
+func (c *processes) upgradeUnderLoad(check func()) {
+	// Build first. Otherwise the load runs during the build, and all its keys must be retried.
+	if _, err := smallGenerations(); err != nil {
+		c.t.Fatal(err)
+	}
 	k := c.createSome(200, 300, 0, 1, 2)
 	for i := range c.nodes {
 		under := c.load(2, c.others(i)...)
 		under.awaitMore(50)
-		if status := c.terminate(i); status != 0 {
-			t.Fatalf("exit status %d", status)
-		}
 		c.replace(i, smallGenerations)
 		under.awaitMore(50)
 		under.end()
 		under.noFailures()
 		defer under.allStand()
+		check()
 	}
 	k.stand(c, 0, 1, 2)
-	c.agree()
 }
 
 // TestBackupsGoBetweenTheReleaseAndToday restores a backup of each version with the other one. That
@@ -126,32 +232,26 @@ func TestBackupsGoBetweenTheReleaseAndToday(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long")
 	}
+	eachRelease(t, exchangeBackups)
+}
+
+func exchangeBackups(t *testing.T, release func() (string, error)) {
 	for name, way := range map[string]struct{ from, to func() (string, error) }{
-		"from the release": {release010, smallGenerations}, "to the release": {smallGenerations, release010},
+		"from the release": {release, smallGenerations}, "to the release": {smallGenerations, release},
 	} {
 		t.Run(name, func(t *testing.T) {
-			run := func(program func() (string, error), args ...string) {
-				t.Helper()
-				path, err := program()
-				if err != nil {
-					t.Fatal(err)
-				}
-				if out, err := exec.Command(path, args...).CombinedOutput(); err != nil {
-					t.Fatalf("onced %s: %v\n%s", args[0], err, out)
-				}
-			}
 			source := newProcesses(t, 2)
-			source.binary = release010
+			source.binary = release
 			source.start(1)
 			source.binary = way.from
 			source.start(0)
 			source.awaitReady()
 			k := source.createSome(200, 300, 0)
 			file := filepath.Join(t.TempDir(), "backup")
-			run(way.from, "backup", "--addr", source.nodes[0].http, file)
+			outputOf(t, way.from, "backup", "--addr", source.nodes[0].http, file)
 			restored := newProcesses(t, 1)
 			restored.binary = way.to
-			run(way.to, "restore", "--node-id", "n1", "--data-dir", restored.nodes[0].dir, file)
+			outputOf(t, way.to, "restore", "--node-id", "n1", "--data-dir", restored.nodes[0].dir, file)
 			restored.start(0)
 			restored.awaitReady()
 			k.stand(restored, 0)

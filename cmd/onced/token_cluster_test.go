@@ -12,6 +12,7 @@ import (
 
 	"github.com/onced/onced/cert"
 	onced "github.com/onced/onced/client"
+	"github.com/onced/onced/fsm"
 )
 
 // tokenCluster is a cluster that uses TLS and needs tokens.
@@ -20,16 +21,21 @@ type tokenCluster struct {
 	file string // the cluster file, with the certificate authority
 }
 
-func startTokenCluster(t *testing.T, n int) *tokenCluster {
+// startTokenCluster starts one node for each program. The first program makes the cluster file.
+func startTokenCluster(t *testing.T, programs ...func() (string, error)) *tokenCluster {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "onced.pem")
-	mustRun(t, "cert", "init", file)
-	c := newProcesses(t, n, "--tls", file)
+	outputOf(t, programs[0], "cert", "init", file)
+	c := newProcesses(t, len(programs), "--tls", file)
 	c.speakTLS(file)
-	for i := range c.nodes {
+	for i, program := range programs {
+		c.binary = program
 		c.start(i)
 	}
 	c.awaitReady()
+	for i := range c.nodes {
+		c.eventually("the feature level to allow tokens", func() bool { return c.level(i) >= int(fsm.TokenLevel) })
+	}
 	return &tokenCluster{c, file}
 }
 
@@ -47,7 +53,16 @@ func (c *tokenCluster) onced(i int, args ...string) string {
 // retries with the next.
 func TestATokenIsUsedRotatedAndRevokedOnAllNodes(t *testing.T) {
 	t.Parallel()
-	c := startTokenCluster(t, 3)
+	t.Run("today", func(t *testing.T) { useRotateAndRevoke(t, startTokenCluster(t, binary, binary, binary)) })
+	t.Run("beside 0.2.0", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("it builds a release")
+		}
+		useRotateAndRevoke(t, startTokenCluster(t, release020, binary, release020))
+	})
+}
+
+func useRotateAndRevoke(t *testing.T, c *tokenCluster) {
 	tokenFile := filepath.Join(t.TempDir(), "shop.token")
 	write := func(token string) {
 		t.Helper()
@@ -93,8 +108,9 @@ func TestATokenIsUsedRotatedAndRevokedOnAllNodes(t *testing.T) {
 	}
 	// Each node logs the token requests that were sent to it.
 	for i, want := range []string{`"route":"/v1/tokens","target":"shop","status":201`, `"route":"/v1/tokens/{name}","target":"shop","status":204`, `"route":"/v1/tokens/{name}/rotate","target":"shop","status":200`} {
-		if said := c.nodes[i].log.String(); !strings.Contains(said, want) || strings.Contains(said, "onced_") {
-			t.Errorf("the log of node %d has no %s, or a token:\n%s", i+1, want, said)
+		c.eventually(c.nodes[i].id+" to log "+want, func() bool { return strings.Contains(c.nodes[i].log.String(), want) })
+		if strings.Contains(c.nodes[i].log.String(), "onced_") {
+			t.Errorf("the log of node %d has a token", i+1)
 		}
 	}
 }
@@ -113,7 +129,7 @@ func TestThePageAsksForAToken(t *testing.T) {
 		t.Skip("this test needs a browser")
 	}
 	t.Parallel()
-	c := startTokenCluster(t, 1)
+	c := startTokenCluster(t, binary)
 	token := strings.TrimSpace(c.onced(0, "token", "create", "alice", "--role", "operator"))
 	b := browse(t, "https://"+c.nodes[0].http+"/ui/")
 	b.await(`!at("login").hidden && at("note").textContent.includes("asks for a token") && at("seen").hidden`)
