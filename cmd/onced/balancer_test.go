@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -143,14 +144,33 @@ func (u *countingUpstream) ran(key string) int {
 	return u.runs[key]
 }
 
-// service is an upstream of three nodes with gateways, behind a load balancer.
+// service is an upstream with three nodes and three gateways, behind a load balancer.
 type service struct {
 	*processes
 	*balancer
 	upstream *countingUpstream
 	gateways []string
+	beside   *processes // each `onced gateway`; nil if the gateways are in the nodes
 }
 
+// startServiceBeside starts the setup that deploy/ is for: each gateway is a process of its own,
+// and HAProxy asks the gateway whether it is ready.
+func startServiceBeside(t *testing.T) *service {
+	t.Helper()
+	haproxy(t) // check this before starting the nodes
+	s := &service{processes: startProcesses(t, 3), upstream: newCountingUpstream(t), beside: newProcesses(t, 3)}
+	var readyPorts []string
+	for i, p := range s.beside.nodes {
+		s.gateways = append(s.gateways, freeAddr(t))
+		s.startGateway(i)
+		readyPorts = append(readyPorts, fmt.Sprintf("ONCED_N%d_READY_PORT=%s", i+1, portOf(t, p.http)))
+	}
+	s.beside.awaitReady()
+	s.balance(readyPorts...)
+	return s
+}
+
+// startService starts nodes that have their gateways in them.
 func startService(t *testing.T, binary func() (string, error)) *service {
 	t.Helper()
 	haproxy(t) // check this before starting the nodes
@@ -175,12 +195,22 @@ func (s *service) balance(environ ...string) {
 	s.balancer = startBalancer(s.t, s.gateways, apis, environ...)
 }
 
-// startNode starts a node with its gateway. The lease is longer than any request to onced takes, so
-// that no claim expires before it is used.
+// gatewayFlags returns the flags of gateway i. The lease is longer than any request to onced takes,
+// so that no claim expires before it is used.
+func (s *service) gatewayFlags(i int) []string {
+	return []string{"--gateway-addr", s.gateways[i], "--upstream", s.upstream.url, "--gateway-lease", "11s", "--drain-delay", "3s"}
+}
+
+// startNode starts a node with its gateway.
 func (s *service) startNode(i int) {
 	s.t.Helper()
-	s.run(s.nodes[i], append([]string{"--peers", s.peers(), "--gateway-addr", s.gateways[i], "--upstream", s.upstream.url,
-		"--gateway-lease", "11s", "--drain-delay", "3s"}, s.nodes[i].flags...)...)
+	s.run(s.nodes[i], slices.Concat([]string{"--peers", s.peers()}, s.gatewayFlags(i), s.nodes[i].flags)...)
+}
+
+// startGateway starts a gateway in a process of its own.
+func (s *service) startGateway(i int) {
+	s.t.Helper()
+	s.beside.runGateway(i, s.processes, s.gatewayFlags(i)...)
 }
 
 // passage is one request and the answer that its client got.
@@ -276,8 +306,8 @@ func (l *traffic) end() {
 }
 
 // allRanOnce checks that each key ran once, and that its client got the answer. One exception: if
-// the node that died was running a request, its outcome may be unknown. Then the client learns
-// that, and the request has run at most once. died is when that node died, or zero.
+// the gateway that died was running a request, its outcome may be unknown. Then the client learns
+// that, and the request has run at most once. died is when that gateway died, or zero.
 func (l *traffic) allRanOnce(died time.Time) {
 	s := l.s
 	s.t.Helper()
@@ -317,33 +347,49 @@ func (l *traffic) allStand() {
 	}
 }
 
-// survives kills a node under load, and checks that every key ran once.
-func (s *service) survives(name string, victim int) {
+// survives kills a gateway and these nodes under load, and checks that every key ran once. It
+// leaves them down.
+func (s *service) survives(name string, gateway int, nodes ...int) {
 	s.t.Helper()
 	l := s.traffic(name, 12)
 	l.awaitMore(200)
-	s.kill(victim)
+	s.beside.kill(gateway)
 	died := time.Now()
+	for _, i := range nodes {
+		s.kill(i)
+	}
 	l.awaitMore(200)
 	l.end()
 	l.allRanOnce(died)
 	l.allStand()
-	s.startNode(victim)
-	s.awaitReady()
 	if s.t.Failed() {
 		s.t.Fatalf("in the round %s", name)
 	}
 }
 
-func TestANodeThatDiesBehindALoadBalancerFailsNoKeyedRequest(t *testing.T) {
+func TestAGatewayThatDiesBehindALoadBalancerFailsNoKeyedRequest(t *testing.T) {
 	t.Parallel()
-	s := startService(t, binary)
-	s.survives("leader", s.leader())
-	s.survives("follower", s.others(s.leader())[0])
+	s := startServiceBeside(t)
+	s.survives("gateway-alone", 0)
+	// All nodes are ready, so HAProxy can learn this only at the gateway's own port.
+	await(t, "HAProxy to see that the gateway is down", func() bool { return strings.Contains(s.log.String(), "Server gateways/n1 is DOWN") })
+	s.startGateway(0)
+	s.beside.awaitReady()
+	// loseHost kills the leader and the gateway on its host, and starts them again.
+	loseHost := func(name string) {
+		t.Helper()
+		i := s.leader()
+		s.survives(name, i, i)
+		s.start(i)
+		s.startGateway(i)
+		s.awaitReady()
+		s.beside.awaitReady()
+	}
+	loseHost("behind-haproxy")
 	s.gateway = startNginx(t, s.gateways)
-	s.survives("behind-nginx", s.leader())
+	loseHost("behind-nginx")
 	s.gateway = startCaddy(t, s.gateways)
-	s.survives("behind-caddy", s.leader())
+	loseHost("behind-caddy")
 	s.agree()
 }
 
