@@ -50,6 +50,7 @@ func startRelease(t *testing.T, release func() (string, error), flags ...string)
 	t.Helper()
 	c := newProcesses(t, 3, flags...)
 	c.binary = release
+	c.client = &http.Client{Timeout: client.Timeout, Transport: &http.Transport{}} // upgradeUnderLoad closes its connections
 	for i := range c.nodes {
 		c.start(i)
 	}
@@ -213,6 +214,8 @@ func (c *processes) upgradeUnderLoad(check func()) {
 	}
 	k := c.createSome(200, 300, 0, 1, 2)
 	for i := range c.nodes {
+		// A node that stops waits 5 s for a connection that was opened and never used.
+		c.client.CloseIdleConnections()
 		under := c.load(2, c.others(i)...)
 		under.awaitMore(50)
 		c.replace(i, smallGenerations)
