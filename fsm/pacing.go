@@ -3,9 +3,6 @@
 package fsm
 
 import (
-	"bufio"
-	"cmp"
-	"errors"
 	"runtime"
 	"slices"
 	"sync"
@@ -36,9 +33,9 @@ const (
 )
 
 // pacing slows down the store's flushes and compactions, which otherwise take a processor for
-// tenths of a second while requests wait. With one processor and 64 clients, the slowest 1 % of new
-// keys took 56 ms without pacing, 32 ms if the work only let other goroutines run now and then, and
-// 26 ms with pauses.
+// tenths of a second while requests wait. With a processor for the node alone and 64 clients, the
+// slowest 1 % of new keys take 33 ms without pacing, and 17 ms with it. It costs 5 % of the new keys
+// a second.
 //
 // It wraps the files. After each 32 KiB that a flush writes, or that a compaction writes or reads,
 // it calls a function that may sleep for some milliseconds (PebbleOptions.Pace). All flushes share
@@ -110,7 +107,7 @@ func (fs pacedFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error)
 	if err != nil || l == nil {
 		return f, err
 	}
-	return &writtenFile{File: f, out: bufio.NewWriterSize(&pacedFile{File: f, lane: l}, pacedBytes)}, nil
+	return &pacedFile{File: f, lane: l}, nil
 }
 
 // Open implements vfs.FS. Only compactions open tables with SequentialReadsOption, as
@@ -128,22 +125,6 @@ func (fs pacedFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error)
 }
 
 func (fs pacedFS) Unwrap() vfs.FS { return fs.FS }
-
-// writtenFile is a table that is being written. It gathers 32 KiB for each write, since Pebble
-// writes blocks of 4 to 8 KiB, and the kernel takes longer for many writes than for their bytes.
-// This is safe, as nobody reads a table before it is synced.
-type writtenFile struct {
-	vfs.File
-	out *bufio.Writer
-}
-
-func (f *writtenFile) Write(p []byte) (int, error) { return f.out.Write(p) }
-
-func (f *writtenFile) Sync() error { return cmp.Or(f.out.Flush(), f.File.Sync()) }
-
-func (f *writtenFile) SyncData() error { return cmp.Or(f.out.Flush(), f.File.SyncData()) }
-
-func (f *writtenFile) Close() error { return errors.Join(f.out.Flush(), f.File.Close()) }
 
 // pacedFile is written, or read, by one goroutine at a time.
 type pacedFile struct {

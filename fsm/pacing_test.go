@@ -7,7 +7,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
 
 // pauses counts pauses, and the bytes of work before them, for flushes and for other work.
@@ -72,23 +71,6 @@ func TestBackgroundWorkIsPaced(t *testing.T) {
 	check(t, s.Sync())
 	check(t, s.db.Compact(t.Context(), []byte{0}, []byte{0xff}, false))
 	wants("a compaction of 199 KiB, read and written,", compacted, 2*190<<10)
-}
-
-func TestTablesAreWrittenInLargePieces(t *testing.T) {
-	var writes atomic.Int64
-	count := errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind == errorfs.OpFileWrite {
-			writes.Add(1)
-		}
-		return nil
-	})
-	s := openPebble(t, "db", PebbleOptions{FS: errorfs.Wrap(vfs.NewMem(), count)})
-	putMany(t, s, 0, 1000)
-	writes.Store(0)
-	check(t, s.Sync())
-	if n := writes.Load(); n > 60 {
-		t.Errorf("1000 KiB took %d writes, want about 32 and a few for the manifest", n)
-	}
 }
 
 // It only reads keys that have been deleted.
