@@ -133,8 +133,11 @@ func (a *attempt) Claim(ctx context.Context, wait time.Duration) (*rules.Answer,
 func (a *attempt) Lost(context.Context) (engine.Lost, bool) {
 	lost, from := *a, a.Record.GetOrigin()
 	lost.request = nil
-	if x := a.request; x != nil && (x.r.Method != from.GetMethod() || x.r.URL.EscapedPath() != from.GetPath()) {
+	if x := a.request; x != nil {
 		lost.settings = a.routeThatRan(from)
+		if lost.settings == nil && x.r.Method == from.GetMethod() && x.r.URL.EscapedPath() == from.GetPath() {
+			lost.settings = x.route // the route has another pattern now
+		}
 	}
 	return engine.Lost{Key: a.Key, Fence: a.Record.GetFence(), Ask: lost.settle}, from.GetSettles() && lost.settings != nil && lost.settings.settles()
 }
