@@ -61,3 +61,14 @@ func TestAgentsSeeNoOtherConflict(t *testing.T) {
 		}
 	}
 }
+
+func TestARetryIsReplayedAfterItsRouteHasChangedToACP(t *testing.T) {
+	t.Parallel()
+	errors := errorsProblem // of the first gateway
+	g := startRig(t, 2, func(c *Config) {
+		c.Default.Errors, c.Default.Namespace, errors = errors, "shared", errorsACP
+	})
+	c := post("/x", "k", "{}", "Content-Type", "application/json; charset=utf-8")
+	first := g.send(0, c).wants(200).first()
+	g.send(1, c).wants(200).replay().wantsBody(first.body)
+}

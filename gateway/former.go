@@ -54,6 +54,11 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 		}
 	}
 	c.Level, c.Namespace, c.FormerNamespace = fsm.SpellingLevel, unified, x.formerNamespace
+	if x.route.Errors == errorsACP { // the key may have been claimed before the route got this setting
+		before := *x.route
+		before.Errors = ""
+		return begin(x.route.fingerprint, before.fingerprint, x.route.formerFingerprint)
+	}
 	return begin(x.route.fingerprint, x.route.formerFingerprint)
 }
 

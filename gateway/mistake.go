@@ -64,6 +64,8 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 	all.Check("namespace", err)
 	all.Add(err == nil && s.Errors == "ucp" && !callers.separatesSigners(), "errors namespace",
 		"errors ucp: agents that sign their requests send no Authorization, and would share their keys: name what all of them send in namespace, such as [header:UCP-Agent, method, path]")
+	all.Add(err == nil && s.Errors == errorsACP && !callers.separatesSigners() && !slices.ContainsFunc(callers, func(s source) bool { return s.kind == "authorization" }),
+		"errors namespace", "errors acp: with namespace %s all agents would share their keys: add authorization to it", s.Namespace)
 	return slices.Concat(all, s.settleMistakes(), s.purchaseMistakes())
 }
 

@@ -51,6 +51,7 @@ func TestEachMistakeNamesItsSetting(t *testing.T) {
 		"cancel/shared":      {Path: "/", Settings: Settings{Cancel: new(true), Namespace: "path,method"}},
 		"cancel/off":         {Path: "/", Settings: Settings{Cancel: new(true), Key: KeyOff}},
 		"same-then/agents":   {Path: "/", Settings: Settings{Same: []string{"a"}, SameThen: "refuse", Errors: "acp"}},
+		"errors/acp":         {Path: "/", Settings: Settings{Errors: "acp", Namespace: "path"}},
 		"settle/own path":    {Path: "/charges", Settings: Settings{Settle: "/charges"}},
 		"recorded/settle":    {Path: "/", Settings: Settings{Settle: "/outcome", Recorded: []int{503}}},
 	} {

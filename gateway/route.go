@@ -62,7 +62,7 @@ type Settings struct {
 	SettleHeader     string        `hidden:"" json:",omitempty" placeholder:"NAME" help:"Header that proves to the service that the gateway asks."`
 	SettleHeaderFile string        `hidden:"" json:"-" type:"path" placeholder:"FILE" help:"File with the value of that header."`
 	Wait             time.Duration `hidden:"" json:",omitempty" help:"How long a retry without Prefer: wait=N waits for the first try: 1s to 1h."`
-	Errors           string        `hidden:"" json:",omitempty" placeholder:"FORM" help:"Form of the gateway's own errors: problem, or for agents that buy, acp or ucp."`
+	Errors           string        `hidden:"" json:",omitempty" placeholder:"FORM" help:"Form of the gateway's errors: problem, or the agents' protocol: acp or ucp."`
 	Same             []string      `hidden:"" json:",omitempty" placeholder:"NAME" help:"Members of the JSON body that identify a purchase, such as customer, order_id and amount. A request with the same values is a duplicate, though its key is another."`
 	SameWithin       time.Duration `hidden:"" json:",omitempty" help:"How long a request counts for that after its end: 1s to the ttl. 10m if it is not set."`
 	SameThen         string        `hidden:"" json:",omitempty" placeholder:"ACTION" help:"What happens to a duplicate: warn runs it, and refuse answers 409. warn if it is not set."`
