@@ -89,6 +89,7 @@ func TestAKeyIsFoundByWhatPeopleHaveOfIt(t *testing.T) {
 		s.failedInGateway("shop", key)
 	}
 	s.wantsListed("all_namespaces=true&key=k", "shop "+min(ann, bob), "shop "+max(ann, bob))
+	s.wantsListed("all_namespaces=true&key=%22a.k%22", "shop "+min("a.k", rules.MiddlewareKey("ann", "a.k")), "shop "+max("a.k", rules.MiddlewareKey("ann", "a.k")))
 	_, next := s.listed("all_namespaces=true&key=k&limit=1")
 	s.wantsListed("all_namespaces=true&key=k&after="+url.QueryEscape(next), "shop "+max(ann, bob))
 	s.wantsListed("all_namespaces=true&key="+long, "shop "+rules.MiddlewareKey("ann", long))

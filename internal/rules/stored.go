@@ -42,8 +42,14 @@ func HashedKey(text string) string {
 // StoredFormOf returns a function that reports whether a stored key is the one that a client sent
 // as key.
 func StoredFormOf(key string) func(stored []byte) bool {
-	hashed, suffix := HashedKey(key), []byte(middlewareSuffix(key))
+	hashed := HashedKey(key)
+	bare, quoted := unquote(key) // a header may have the key in quotes
+	if !quoted {
+		bare = key
+	}
+	suffix := []byte(middlewareSuffix(bare))
 	return func(stored []byte) bool {
-		return string(stored) == key || string(stored) == hashed || len(stored) == hashLength+len(suffix) && bytes.HasSuffix(stored, suffix)
+		return string(stored) == key || string(stored) == bare || string(stored) == hashed ||
+			len(stored) == hashLength+len(suffix) && bytes.HasSuffix(stored, suffix)
 	}
 }
