@@ -249,6 +249,7 @@ func TestLostClaimsLeaveRoomForReplays(t *testing.T) {
 		c.releaseLost(lost, 0)
 	}
 	eventually(t, "the first reads", func() bool { return reads.Load() >= releasesAtOnce })
+	time.Sleep(100 * time.Millisecond) // without the limit, more reads would arrive meanwhile
 	close(majority)
 	eventually(t, "the other reads", func() bool { return reads.Load() >= 2*releasesAtOnce })
 }

@@ -16,44 +16,49 @@ import (
 // and no listener on port 0, takes one before its node has started, or while that restarts.
 const firstPort, lastPort = 12000, 31999
 
-// reserved holds a UDP socket for each port that this process has handed out. It does not disturb
-// TCP, and shows other processes that the port is taken, until this one ends.
-var reserved struct {
-	sync.Mutex
-	sockets []net.PacketConn
-}
+// reserved holds a UDP socket for each port that this process has handed out, by its address. It
+// does not disturb TCP, and shows other processes that the port is taken.
+var reserved sync.Map
 
-// Ports reserves n consecutive free ports, and returns the first.
+// Ports reserves n consecutive free ports until the process ends, and returns the first.
 func Ports(n int) (first int, err error) {
 	for range 1000 {
-		first, err = firstPort+rand.IntN(lastPort-firstPort-n), nil
-		for port := first; port < first+n && err == nil; port++ {
-			err = reserve(port)
-		}
-		if err == nil {
+		first = firstPort + rand.IntN(lastPort-firstPort-n)
+		if err = reserve(first, n); err == nil {
 			return first, nil
 		}
 	}
 	return 0, fmt.Errorf("find %d free ports in a row: %w", n, err)
 }
 
-func reserve(port int) error {
+// reserve reserves n ports from port on, or none.
+func reserve(port, n int) error {
+	if n == 0 {
+		return nil
+	}
 	socket, err := net.ListenPacket("udp", addr(port))
 	if err != nil {
 		return err
 	}
-	reserved.Lock()
-	reserved.sockets = append(reserved.sockets, socket)
-	reserved.Unlock()
+	reserved.Store(addr(port), socket)
 	// Dial, and do not listen: a process that is being forked would keep a listener open for a moment.
 	c, err := net.DialTimeout("tcp", addr(port), 10*time.Second)
-	if errors.Is(err, syscall.ECONNREFUSED) {
-		return nil
+	switch {
+	case errors.Is(err, syscall.ECONNREFUSED):
+		err = reserve(port+1, n-1)
+	case err == nil:
+		err = errors.Join(fmt.Errorf("port %d is in use", port), c.Close())
 	}
-	if err == nil {
-		_ = c.Close()
+	if err != nil {
+		release(addr(port))
 	}
-	return fmt.Errorf("port %d is in use", port)
+	return err
+}
+
+func release(addr string) {
+	if socket, ok := reserved.LoadAndDelete(addr); ok {
+		_ = socket.(net.PacketConn).Close() // nothing was sent on it
+	}
 }
 
 func addr(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
@@ -67,13 +72,18 @@ func Free(n int) (addrs []string, err error) {
 	return addrs, err
 }
 
-// FreeFor is Free for a test, which ends if there are none.
+// FreeFor is Free for a test, which fails if there are none. It releases the ports when it ends.
 func FreeFor(t testing.TB, n int) []string {
 	t.Helper()
 	addrs, err := Free(n)
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() {
+		for _, a := range addrs {
+			release(a)
+		}
+	})
 	return addrs
 }
 
