@@ -153,11 +153,12 @@ func Hold(ctx context.Context, k Keys, lapse func(error)) (end func(), err error
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // renewals outlive the caller's ctx
 	ended := make(chan struct{})
-	go func() {
+	// Most work ends before the first renewal is due, and then needs no goroutine.
+	renewals := time.AfterFunc(time.Until(expiresAt)-length*2/3, func() {
 		defer close(ended)
 		expiry := time.AfterFunc(time.Until(expiresAt), func() { lapse(ErrLapsed) })
 		defer expiry.Stop()
-		next := time.NewTimer(time.Until(expiresAt) - length*2/3)
+		next := time.NewTimer(0)
 		defer next.Stop()
 		for {
 			select {
@@ -174,9 +175,12 @@ func Hold(ctx context.Context, k Keys, lapse func(error)) (end func(), err error
 				return
 			}
 		}
-	}()
+	})
 	return func() {
 		cancel()
+		if renewals.Stop() {
+			close(ended)
+		}
 		<-ended
 	}, nil
 }
