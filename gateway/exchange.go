@@ -335,12 +335,23 @@ func (g *Gateway) withReadDeadline(x *exchange, read func() error) error {
 	return read()
 }
 
-// bodyFor gives r the body in memory. An answer may take hours, so r must not keep that memory
-// until its end: io.MultiReader forgets what it has read, and prepareStream sets x.body to nil.
+// shortBody is the size of the buffer in which net/http writes a request.
+const shortBody = 4 << 10
+
+// bodyFor gives r the body in memory.
+//
+// A short body is a bytes.Reader, as net/http sends only that in one write with the header. A long
+// one must not stay in memory until the answer ends, which may take hours: io.MultiReader forgets
+// what it has read, and prepareStream sets x.body to nil.
 func (x *exchange) bodyFor(r *http.Request) {
 	r.Body, r.ContentLength = http.NoBody, int64(len(x.body))
 	if len(x.body) > 0 {
-		r.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(io.MultiReader(bytes.NewReader(x.body))), nil }
+		r.GetBody = func() (io.ReadCloser, error) {
+			if len(x.body) <= shortBody {
+				return io.NopCloser(bytes.NewReader(x.body)), nil
+			}
+			return io.NopCloser(io.MultiReader(bytes.NewReader(x.body))), nil
+		}
 		r.Body, _ = r.GetBody()
 	}
 }
