@@ -62,7 +62,7 @@ var samples = map[string][3]string{
 	"gateway-settle":             {"/outcome", "/asked", "/done"},
 	"gateway-unknown":            {"500", "502", "504"},
 	"gateway-wait":               {"1s", "2s", "1h"},
-	"gateway-errors":             {"acp", "ucp", "problem"},
+	"gateway-errors":             {"problem", "ucp", "acp"},
 	"gateway-same":               {"a", "b.c", "d"},
 	"gateway-same-within":        {"1m", "2m", "1s"},
 	"gateway-same-then":          {"warn", "refuse", "warn"},
