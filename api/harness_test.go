@@ -49,6 +49,8 @@ type node struct {
 	inBegin func()
 	// afterBegin, if set, is called once a claim was applied.
 	afterBegin func()
+	// afterBarrier, if set, is called once a barrier was applied.
+	afterBarrier func()
 }
 
 const startTime = 1_700_000_000_000
@@ -167,6 +169,9 @@ func (n *node) AwaitState(context.Context) error { return nil }
 
 func (n *node) Barrier(ctx context.Context) error {
 	_, err := n.Propose(ctx, &fsm.Command{Kind: fsm.Kind_READ})
+	if n.afterBarrier != nil {
+		n.afterBarrier()
+	}
 	return err
 }
 

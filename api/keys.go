@@ -254,19 +254,14 @@ func (s *server) fillFence(x *exchange, c *fsm.Command) error {
 	return nil
 }
 
-// readRecord returns the record in this node's own state. If its lease or ttl has expired since the
-// last log entry, the state does not show that yet, but readRecord does.
+// readRecord returns the record as of the last log entry that this node has applied.
 func (s *server) readRecord(x *exchange) (*fsm.Record, error) {
 	record, err := s.cluster.Lookup(x.namespace, x.key)
 	if err != nil {
 		return nil, fmt.Errorf("look up key: %w", err)
 	}
-	now := s.cluster.Now()
-	switch {
-	case record == nil, record.ExpiresAt != 0 && record.ExpiresAt <= now:
+	if record == nil {
 		return nil, wire.KeyUnknown
-	case record.State == fsm.State_CLAIMED && record.LeaseExpiresAt <= now:
-		record.State, record.ExpiresAt = fsm.State_UNKNOWN, record.LeaseExpiresAt+record.Ttl
 	}
 	return record, nil
 }
@@ -277,18 +272,40 @@ func (s *server) getKey(x *exchange) error {
 	case "", "linearizable":
 		return fresh((*server).showKey)(s, x)
 	case "local":
-		return s.showKey(x)
+		return s.showKeyLocally(x)
 	default:
 		return wrongValue("consistency", consistency, "use linearizable or local")
 	}
 }
 
-// showKey sends the record in this node's own state.
+// showKey sends the record as the log has it. This node's clock must not decide what has expired:
+// by that clock a lease may be over, while a renewal that came in time is still being committed.
+// One read would show the key as unknown, and the next one as claimed, with the same fence.
 func (s *server) showKey(x *exchange) error {
 	record, err := s.readRecord(x)
 	if err != nil {
 		return err
 	}
+	return s.sendStored(x, record)
+}
+
+// showKeyLocally sends the record in this node's own state. The last log entry may be old, so it
+// goes by this node's clock for what has expired since.
+func (s *server) showKeyLocally(x *exchange) error {
+	record, err := s.readRecord(x)
+	if err != nil {
+		return err
+	}
+	switch now := s.cluster.Now(); {
+	case record.ExpiresAt != 0 && record.ExpiresAt <= now:
+		return wire.KeyUnknown
+	case record.State == fsm.State_CLAIMED && record.LeaseExpiresAt <= now:
+		record.State, record.ExpiresAt = fsm.State_UNKNOWN, record.LeaseExpiresAt+record.Ttl
+	}
+	return s.sendStored(x, record)
+}
+
+func (s *server) sendStored(x *exchange, record *fsm.Record) error {
 	view, err := s.viewOf(fsm.Held{Key: fsm.Key{Namespace: x.namespace, Key: x.key}, Record: record})
 	if err != nil {
 		return err

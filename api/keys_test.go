@@ -429,6 +429,19 @@ func TestQueriesAreChecked(t *testing.T) {
 	}
 }
 
+// The entry of a read takes time to reach the node. The next entry may have a stamp from before the
+// end of the lease, and renew it.
+func TestAReadShowsNoExpiryThatTheLogHasNotReached(t *testing.T) {
+	s := newService(t)
+	s.post("claim", `{"lease":"1s"}`).wants(201)
+	s.node.afterBarrier = func() { s.node.advance(time.Second) }
+	for _, want := range []string{"claimed", "unknown"} {
+		if got := s.send("GET", "/v1/keys/k", "").wants(200).json()["state"]; got != want {
+			t.Errorf("the key is %v, want %s", got, want)
+		}
+	}
+}
+
 func TestALocalReadAsksNoOne(t *testing.T) {
 	s := newService(t)
 	fence := s.post("claim", `{"ttl":"1s"}`).fence()
