@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/wire"
 )
 
@@ -43,10 +42,7 @@ func TestErrorsHaveTheFormOfTheProtocol(t *testing.T) {
 	g.send(0, post("/others", "a b", "")).wantsProblem(400, "key-invalid").wantsHeader("Idempotency-Key")
 	g.send(0, get("/x")).wants(200).wantsHeader("Request-Id", "r1")
 	g.send(0, get("/others")).wants(200).wantsHeader("Request-Id", "its own")
-	for _, gateway := range g.gateways {
-		gateway.upstreams.close()
-		gateway.upstreams.all[0].url.Host = loopback.Refusing(t)
-	}
+	g.loseUpstream()
 	wants(g.send(0, get("/x")), 503, "1", `"type":"service_unavailable"`, `"code":"upstream_unreachable","message":"`)
 	wants(g.send(0, get("/ucp/x")), 503, "1", `{"code":"upstream_unreachable","content":"`)
 }

@@ -122,6 +122,8 @@ type responseWriter struct {
 	// last: the connection is closed after this answer, because the request has no clear end
 	// (hasClearEnd).
 	last bool
+	// upload is the request's body if it is streamed to the upstream, or nil.
+	upload *upload
 	// pages says which web pages may read the gateway's own answers (CORS).
 	pages rules.Pages
 	// protocol decides how errors look. It is nil if they are problems (RFC 9457).
@@ -162,7 +164,7 @@ func (a *responseWriter) WriteHeader(status int) {
 		a.status = status
 		maps.Copy(a.Header(), a.repeated)
 		rules.KeepType(a.Header())
-		if a.last {
+		if a.last || a.upload != nil && !a.upload.ended.Load() {
 			a.Header().Set("Connection", "close")
 		}
 	} else if a.http10 {

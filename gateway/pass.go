@@ -38,6 +38,9 @@ func (g *Gateway) passThrough(x *exchange) error {
 	r := x.r.WithContext(ctx)
 	if x.body != nil { // it was read to look for a key
 		x.bodyFor(r)
+	} else if r.ContentLength != 0 {
+		x.w.upload = &upload{ReadCloser: r.Body}
+		r.Body = x.w.upload
 	}
 	g.pass.ServeHTTP(x.w, r)
 	return nil
@@ -98,7 +101,7 @@ func (p passing) RoundTrip(r *http.Request) (*http.Response, error) {
 		return res, nil
 	}
 	if r.Body != nil && r.GetBody == nil {
-		body := &upload{Reader: r.Body}
+		body := &resendable{Reader: r.Body}
 		r = r.WithContext(r.Context()) // a copy: a RoundTripper must not change its request
 		r.Body, r.GetBody = body, body.again
 	}
@@ -117,24 +120,48 @@ func (p passing) RoundTrip(r *http.Request) (*http.Response, error) {
 	return res, nil
 }
 
-// upload is a body that the client is still sending. Until some of it is read, the request can be
-// sent to another upstream.
+// upload is the body of a request that is streamed to the upstream.
+//
+// When an answer begins, net/http discards the rest of the request's body, and closes it. The next
+// read fails then, and that breaks the connection to the upstream in the middle of its answer. Two
+// rules prevent this:
+//
+//   - A body that has ended is not read again. The request to the upstream would read once more, to
+//     check the length, and a fast upstream may have answered by then.
+//   - If the answer begins before the body has ended, it announces that the connection will be
+//     closed. Then net/http leaves the body alone.
 type upload struct {
+	io.ReadCloser
+	ended atomic.Bool
+}
+
+// Read implements io.Reader.
+func (b *upload) Read(p []byte) (int, error) {
+	if b.ended.Load() {
+		return 0, io.EOF
+	}
+	n, err := b.ReadCloser.Read(p)
+	b.ended.Store(err == io.EOF)
+	return n, err
+}
+
+// resendable lets a request be sent to another upstream, as long as nothing of its body was read.
+type resendable struct {
 	io.Reader
 	touched atomic.Bool // some of it has been read
 }
 
 // Read implements io.Reader.
-func (b *upload) Read(p []byte) (int, error) {
+func (b *resendable) Read(p []byte) (int, error) {
 	b.touched.Store(true)
 	return b.Reader.Read(p)
 }
 
 // Close does nothing, as ReverseProxy closes the client's body.
-func (*upload) Close() error { return nil }
+func (*resendable) Close() error { return nil }
 
 // again implements http.Request.GetBody.
-func (b *upload) again() (io.ReadCloser, error) {
+func (b *resendable) again() (io.ReadCloser, error) {
 	if b.touched.Load() {
 		return nil, errors.New("some of the body has been read")
 	}

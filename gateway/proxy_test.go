@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/onced/onced/fsm"
@@ -124,6 +125,42 @@ func TestOtherRequestsArePassedThrough(t *testing.T) {
 	g.send(0, head).wants(200).wantsBody("")
 }
 
+// The service begins its answer while the client still sends.
+func TestAnEarlyAnswerDoesNotEndTheUpload(t *testing.T) {
+	t.Parallel()
+	g := startRig(t, 1, nil)
+	g.replaceUpstream(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/early" {
+			_ = http.NewResponseController(w).EnableFullDuplex()
+			_ = http.NewResponseController(w).Flush()
+		}
+		body, _ := io.ReadAll(r.Body)
+		_, _ = w.Write(body)
+	}))
+	conn, in := g.dial(0)
+	fmt.Fprint(conn, "POST /late HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\none")
+	g.read(in).wants(200).wantsBody("one") // and the connection stays open
+	fmt.Fprint(conn, "POST /early HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\none")
+	if _, err := in.Peek(1); err != nil {
+		t.Fatalf("the answer does not begin: %v", err)
+	}
+	fmt.Fprint(conn, "two")
+	g.read(in).wants(200).wantsBody("onetwo")
+}
+
+// Once the answer begins, net/http closes the client's body. That must not reach the connection to
+// the upstream, which may still check that the body has no more bytes than it announced.
+func TestABodyThatHasEndedIsNotReadAgain(t *testing.T) {
+	body := &upload{ReadCloser: io.NopCloser(strings.NewReader("x"))}
+	if b, err := io.ReadAll(body); string(b) != "x" || err != nil {
+		t.Fatalf("%q, %v", b, err)
+	}
+	body.ReadCloser = io.NopCloser(iotest.ErrReader(http.ErrBodyReadAfterClose))
+	if _, err := body.Read(make([]byte, 1)); err != io.EOF {
+		t.Errorf("after its end it returns %v", err)
+	}
+}
+
 func TestBodiesThatArePassedThroughStream(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, nil)
@@ -178,6 +215,15 @@ func TestBodiesThatArePassedThroughStream(t *testing.T) {
 func (g *rig) awaitRest() {
 	g.t.Helper()
 	eventually(g.t, "a connection to have rested", func() bool { return g.gateways[0].upstreams.all[0].pool.Idle() > 0 })
+}
+
+// loseUpstream gives all gateways an upstream that refuses connections. It has a new pool, as the old
+// one may still get connections back, which would then be used.
+func (g *rig) loseUpstream() {
+	g.t.Helper()
+	for _, gateway := range g.gateways {
+		gateway.upstreams.all[0] = &upstream{url: &url.URL{Scheme: "http", Host: loopback.Refusing(g.t)}, pool: pool.New(patience)}
+	}
 }
 
 // replaceUpstream replaces the upstream of all gateways.

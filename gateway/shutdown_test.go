@@ -9,7 +9,6 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/tests/loopback"
 )
 
 func TestAStopWaitsForAnswersAndEndsEventStreams(t *testing.T) {
@@ -90,7 +89,7 @@ func TestNothingIsUnknownIfAKeyCannotBeReleased(t *testing.T) {
 	c := noCommits{mended: make(chan struct{})}
 	g := startRig(t, 1, func(cfg *Config) { c.Cluster, cfg.Cluster = cfg.Cluster, &c })
 	g.send(0, post("/status/429", "busy", "x")).wants(http.StatusTooManyRequests)
-	g.gateways[0].upstreams.all[0].url.Host = loopback.Refusing(t)
+	g.loseUpstream()
 	g.send(0, post("/x", "unsent", "x")).wantsProblem(http.StatusServiceUnavailable, "unavailable")
 	close(c.mended)
 	for _, key := range []string{"busy", "unsent"} {
