@@ -153,7 +153,7 @@ func TestAnswersThatAreHeldCountAsBuffered(t *testing.T) {
 func TestARefusedRequestWhoseBodyDoesNotComeIsAnswered(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, nil)
-	g.gateways[0].bodyTimeout, g.gateways[0].writeTimeout = 100*time.Millisecond, 50*time.Millisecond
+	g.gateways[0].bodyTimeout, g.gateways[0].writeTimeout = 2500*time.Millisecond, 2*time.Second
 	g.ask(0, "POST /x HTTP/1.1\r\nHost: x\r\nIdempotency-Key: a,b\r\nContent-Length: 10\r\n\r\n").wantsProblem(400, "key-invalid")
 }
 
@@ -275,10 +275,7 @@ func TestUpgradesThatEndLeaveNothingInFlight(t *testing.T) {
 	g.send(0, post("/switch", "", "")).wantsProblem(502, "upstream-failed")
 	g.send(0, post("/switch", "unasked", "")).wantsProblem(504, "outcome-unknown")
 	g.send(0, post("/no-status", "", "")).wantsProblem(502, "upstream-failed")
-	eventually(t, "the gateway to have nothing in flight", func() bool { return g.gateways[0].inFlight.Load() == 0 })
-	if n := up.pool.Busy.Load(); n != 0 {
-		t.Errorf("%d requests are left in flight at the upstream", n)
-	}
+	eventually(t, "nothing to be in flight", func() bool { return g.gateways[0].inFlight.Load() == 0 && up.pool.Busy.Load() == 0 })
 }
 
 func TestAnAnswerMayPauseForLongerThanAClientMayTakeForAPiece(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -99,25 +100,22 @@ func TestTheNextUpstreamGetsTheSamePath(t *testing.T) {
 // lateConn hides that the other side has closed the connection, as a busy machine may do.
 type lateConn struct {
 	*net.TCPConn
-	ended  chan<- struct{}
-	closed chan struct{}
-	once   sync.Once
+	ended atomic.Bool // by the other side
+	open  context.Context
+	close context.CancelFunc
 }
 
 func (c *lateConn) Read(b []byte) (int, error) {
 	n, err := c.TCPConn.Read(b)
 	if err != nil {
-		select {
-		case c.ended <- struct{}{}:
-		case <-c.closed:
-		}
-		<-c.closed
+		c.ended.Store(true)
+		<-c.open.Done()
 	}
 	return n, err
 }
 
 func (c *lateConn) Close() error {
-	c.once.Do(func() { close(c.closed) })
+	c.close()
 	return c.TCPConn.Close()
 }
 
@@ -126,7 +124,8 @@ func (c *lateConn) Close() error {
 func TestNothingIsSentOnAConnectionThatHasEnded(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) { c.Default.Timeout, c.IdleTimeout = 5*time.Second, time.Hour })
-	g.replaceUpstream(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	g.replaceUpstream(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
 		conn, _, err := http.NewResponseController(w).Hijack()
 		if err != nil {
 			t.Error(err)
@@ -135,18 +134,24 @@ func TestNothingIsSentOnAConnectionThatHasEnded(t *testing.T) {
 		fmt.Fprint(conn, "HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\nok")
 		conn.Close()
 	}))
-	ended, service := make(chan struct{}), g.gateways[0].upstreams.all[0].pool
+	var last atomic.Pointer[lateConn]
+	service := g.gateways[0].upstreams.all[0].pool
 	service.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 		if err != nil {
 			return nil, err
 		}
-		return &lateConn{TCPConn: conn.(*net.TCPConn), ended: ended, closed: make(chan struct{})}, nil
+		late := &lateConn{TCPConn: conn.(*net.TCPConn)}
+		late.open, late.close = context.WithCancel(t.Context())
+		last.Store(late)
+		return late, nil
 	}
 	for _, key := range []string{"k1", "k2", "", "k3", ""} { // without a key, the body is streamed
 		g.send(0, post("/x", key, "x")).wants(201).first().wantsBody("ok")
-		<-ended
-		g.awaitRest()
+		// net/http may close it itself, if it was slow to finish the request.
+		eventually(t, "the connection to have ended and rested", func() bool {
+			return last.Load().ended.Load() && service.Idle() > 0 || last.Load().open.Err() != nil
+		})
 	}
 }
 
