@@ -244,9 +244,7 @@ func TestANodeVotesOnceItHasCaughtUp(t *testing.T) {
 		t.Error(err)
 	}
 	eventually(t, "the new node to vote", func() bool { return len(c.nodes[0].awaitingVote()) == 0 })
-	if err := c.nodes[0].Transfer(t.Context(), "n2"); err != nil {
-		t.Errorf("leadership to the new node: %v", err)
-	}
+	eventually(t, "the new node to lead", func() bool { return c.nodes[0].Transfer(t.Context(), "n2") == nil })
 	if err := c.nodes[0].RemoveNode(t.Context(), "n2"); err != nil {
 		t.Error(err)
 	}

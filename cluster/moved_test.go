@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,6 +18,9 @@ import (
 // their lists.
 func (c *testCluster) move(i int) {
 	c.t.Helper()
+	if !strings.Contains(c.t.Name(), "HasMoved") && !strings.Contains(c.t.Name(), "HaveAllMoved") {
+		c.t.Fatal("put HasMoved into the name of this test, so that scripts/test runs it without the race detector: raft has a race when an address changes")
+	}
 	c.stop(i)
 	c.peers = slices.Clone(c.peers)
 	c.peers[i].Addr = freeAddr(c.t)

@@ -137,7 +137,7 @@ func TestAVoterGetsTheVoteOfAMemberWhoseAdmissionItHasOnlyStored(t *testing.T) {
 
 // The leader is lost after it has changed the address of a member in the table, and before it has
 // changed it in raft's configuration.
-func TestAVoterGetsTheVoteOfAMemberWhoseMoveWasCutOff(t *testing.T) {
+func TestAVoterGetsTheVoteOfAMemberThatHasMovedHalfway(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
 	lost, moved := c.leader(), c.follower()
