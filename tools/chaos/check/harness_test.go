@@ -94,6 +94,15 @@ func (s *story) buy(key string, begin int, fence uint64, allow, result string) {
 	s.work(c, begin+20, fence, "worker", result, "")
 }
 
+// buyAgain adds a purchase whose claim was granted twice, as the first answer was lost.
+func (s *story) buyAgain(key string, end int, fence uint64) {
+	s.at.Key = key
+	c := s.claim(0, end, fence, 2)
+	c.Purchase = "p"
+	s.work(c, end, fence, "worker", history.Answered, "")
+	s.h.Effects[len(s.h.Effects)-1].Attempt = 2
+}
+
 // work adds the work of a worker, or of the upstream, for c.
 func (s *story) work(c *history.Call, begin int, fence uint64, where, result, digest string) {
 	s.h.Effects = append(s.h.Effects, &history.Effect{

@@ -97,7 +97,7 @@ func (j *judgement) purchases() {
 		}
 		j.examined[rulePurchases]++
 		at := purchase{c.Namespace, c.Purchase}
-		if first := made[at]; first != nil && first.Of() != e.Of() && c.Allow == "" {
+		if first := made[at]; first != nil && first.Of() != e.Of() && !j.allowed(first, e) {
 			j.addFinding(rulePurchases, e.Of(), "it was purchased a second time, under another key", j.callsOf(first, e), []*history.Effect{first, e})
 		}
 		made[at], charged[e.Of()] = e, e
@@ -111,6 +111,16 @@ func (j *judgement) purchases() {
 			j.addFinding(ruleCancelled, c.Of(), "it ran, and was cancelled", append(j.callsOf(e), c), []*history.Effect{e})
 		}
 	}
+}
+
+// allowed reports whether a client wanted both purchases. Usually the one with the higher fence has
+// allowed the other. But a grant that was lost is given again, with a new fence:
+//
+//	k is granted fence 1, and the answer is lost
+//	l allows a purchase beside k, and is granted fence 2
+//	k's claim is sent again, and is granted fence 3 as attempt 2
+func (j *judgement) allowed(first, second *history.Effect) bool {
+	return j.byID[second.Call].Allow != "" || second.Attempt > 1 && j.byID[first.Call].Allow != ""
 }
 
 func (j *judgement) callsOf(effects ...*history.Effect) (calls []*history.Call) {

@@ -72,6 +72,18 @@ func TestRules(t *testing.T) {
 			s.buy("k", 0, 1, "", history.Answered)
 			s.buy("l", 100, 2, "operation of k", history.Answered)
 		}, ""},
+		{"a purchase after one that was allowed", func(s *story) {
+			s.buy("l", 0, 2, "operation of k", history.Answered)
+			s.buy("m", 100, 3, "", history.Answered)
+		}, rulePurchases},
+		{"a lost grant is given again after a purchase that was allowed beside it", func(s *story) {
+			s.buy("l", 0, 2, "operation of k", history.Answered)
+			s.buyAgain("k", 2000, 3)
+		}, ""},
+		{"it is given again after one that nobody allowed", func(s *story) {
+			s.buy("l", 0, 2, "", history.Answered)
+			s.buyAgain("k", 2000, 3)
+		}, rulePurchases},
 		{"a purchase after one that was declined", func(s *story) {
 			s.buy("k", 0, 1, "", history.Declined)
 			s.buy("l", 100, 2, "", history.Answered)
