@@ -55,7 +55,12 @@ func (n *Node) ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, e
 // members understand. The leader raises it soon after the last member is upgraded. ErrConflict: a
 // member does not support the level, or does not answer.
 func (n *Node) awaitLevel(ctx context.Context, level uint32) error {
-	for tries := 0; level > 0 && n.state.Meta().FeatureLevel < level; tries++ {
+	reached := func() bool { return level == 0 || n.state.Meta().FeatureLevel >= level }
+	// After a crash, this node may still have to apply the entry that raised the level.
+	if !reached() && n.Barrier(ctx) != nil {
+		return &unavailable{removed: n.ready.removed.Load()}
+	}
+	for tries := 0; !reached(); tries++ {
 		for _, m := range n.otherMembers() {
 			answer, err := n.pingPeer(ctx, m.Id, ping{})
 			switch {
