@@ -2,6 +2,8 @@ package check
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"slices"
 
@@ -113,14 +115,21 @@ func (j *judgement) purchases() {
 	}
 }
 
-// allowed reports whether a client wanted both purchases. Usually the one with the higher fence has
-// allowed the other. But a grant that was lost is given again, with a new fence:
+// allowed reports whether a client wanted both purchases. Usually the call with the higher fence
+// allowed a purchase beside the other. But a claim whose answer was lost is granted again, with a
+// new fence:
 //
 //	k is granted fence 1, and the answer is lost
 //	l allows a purchase beside k, and is granted fence 2
 //	k's claim is sent again, and is granted fence 3 as attempt 2
 func (j *judgement) allowed(first, second *history.Effect) bool {
-	return j.byID[second.Call].Allow != "" || second.Attempt > 1 && j.byID[first.Call].Allow != ""
+	if j.byID[second.Call].Allow != "" {
+		return true
+	}
+	sum := sha256.Sum256([]byte(cmp.Or(second.Namespace, "default") + "\x00" + second.Key))
+	operation := hex.EncodeToString(sum[:16]) // by which a refusal names a key
+	return second.Attempt > 1 && j.byID[first.Call].Allow != "" &&
+		slices.ContainsFunc(j.h.Calls, func(c *history.Call) bool { return c.Allow == operation })
 }
 
 func (j *judgement) callsOf(effects ...*history.Effect) (calls []*history.Call) {

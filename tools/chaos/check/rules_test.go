@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/tools/chaos/history"
 )
 
@@ -76,11 +77,15 @@ func TestRules(t *testing.T) {
 			s.buy("l", 0, 2, "operation of k", history.Answered)
 			s.buy("m", 100, 3, "", history.Answered)
 		}, rulePurchases},
-		{"a lost grant is given again after a purchase that was allowed beside it", func(s *story) {
-			s.buy("l", 0, 2, "operation of k", history.Answered)
+		{"a claim is granted again after a purchase that was allowed beside it", func(s *story) {
+			s.buy("l", 0, 2, fsm.Key{Namespace: "default", Key: "k"}.Operation(), history.Answered)
 			s.buyAgain("k", 2000, 3)
 		}, ""},
-		{"it is given again after one that nobody allowed", func(s *story) {
+		{"it is granted again after one that was allowed beside another", func(s *story) {
+			s.buy("l", 0, 2, fsm.Key{Namespace: "default", Key: "m"}.Operation(), history.Answered)
+			s.buyAgain("k", 2000, 3)
+		}, rulePurchases},
+		{"it is granted again after one that nobody allowed", func(s *story) {
 			s.buy("l", 0, 2, "", history.Answered)
 			s.buyAgain("k", 2000, 3)
 		}, rulePurchases},
