@@ -195,6 +195,13 @@ func (a *responseWriter) FlushError() error {
 	return http.NewResponseController(a.ResponseWriter).Flush()
 }
 
+// closeGently makes net/http wait half a second between the answer and closing the connection. If
+// the client still sends, closing resets the connection, and the client may lose the answer. After
+// Expect: 100-continue, net/http (go1.26) only waits if a MaxBytesReader has reached its limit.
+func (a *responseWriter) closeGently() {
+	_, _ = io.ReadAll(http.MaxBytesReader(a.ResponseWriter, io.NopCloser(strings.NewReader("x")), 0))
+}
+
 // refuse sends one of the gateway's own errors.
 func (a *responseWriter) refuse(p *wire.Problem) {
 	a.pages.Allow(a.Header())
@@ -322,6 +329,7 @@ func (g *Gateway) hold(x *exchange, limit int64) error {
 			return rules.ProblemOfBody(x.w, err)
 		case int64(len(b)) > limit:
 			x.r.Body = bodyOf{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // findMemberKey may still pass the request through
+			x.w.closeGently()
 			return rules.ProblemOfBody(x.w, over)
 		}
 		x.body = b

@@ -43,7 +43,22 @@ func (g *Gateway) passThrough(x *exchange) error {
 		r.Body = x.w.upload
 	}
 	g.pass.ServeHTTP(x.w, r)
+	if x.w.upload != nil && !x.w.upload.ended.Load() && x.w.status != 0 { // there is no status after a switch of protocols
+		g.endUpload(x)
+	}
 	return nil
+}
+
+// endUpload is for a client that has its answer, and has not sent its whole body. After the handler,
+// net/http reads some more of it, and closes the connection. endUpload limits how long that takes.
+func (g *Gateway) endUpload(x *exchange) {
+	// The request to the upstream may still be in a read. End that first: if net/http ends it, it
+	// also removes the deadline.
+	control := http.NewResponseController(x.w)
+	_ = control.SetReadDeadline(time.Unix(1, 0))
+	_, _ = x.r.Body.Read(make([]byte, 1)) // waits for the other read
+	_ = control.SetReadDeadline(time.Now().Add(g.bodyTimeout))
+	x.w.closeGently()
 }
 
 // newPass returns the proxy for requests that are passed through. It also streams those answers to
@@ -129,7 +144,7 @@ func (p passing) RoundTrip(r *http.Request) (*http.Response, error) {
 //   - A body that has ended is not read again. The request to the upstream would read once more, to
 //     check the length, and a fast upstream may have answered by then.
 //   - If the answer begins before the body has ended, it announces that the connection will be
-//     closed. Then net/http leaves the body alone.
+//     closed. Then net/http leaves the body alone until the handler returns.
 type upload struct {
 	io.ReadCloser
 	ended atomic.Bool

@@ -148,6 +148,25 @@ func TestAnEarlyAnswerDoesNotEndTheUpload(t *testing.T) {
 	g.read(in).wants(200).wantsBody("onetwo")
 }
 
+func TestAnUploadThatStallsAfterItsAnswerIsClosed(t *testing.T) {
+	t.Parallel()
+	g := startRig(t, 1, nil)
+	g.gateways[0].bodyTimeout = 100 * time.Millisecond
+	g.replaceUpstream(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Connection", "close") // so net/http does not wait for the body
+		w.WriteHeader(http.StatusUnauthorized)
+	}))
+	for _, status := range []int{http.StatusUnauthorized, http.StatusBadGateway} {
+		conn, in := g.dial(0)
+		fmt.Fprint(conn, "POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\none")
+		g.read(in).wants(status)
+		if _, err := in.ReadByte(); err != io.EOF {
+			t.Errorf("after %d the connection is not closed: %v", status, err)
+		}
+		g.loseUpstream()
+	}
+}
+
 // Once the answer begins, net/http closes the client's body. That must not reach the connection to
 // the upstream, which may still check that the body has no more bytes than it announced.
 func TestABodyThatHasEndedIsNotReadAgain(t *testing.T) {
