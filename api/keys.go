@@ -278,15 +278,15 @@ func (s *server) getKey(x *exchange) error {
 	}
 }
 
-// showKey sends the record as the log has it. This node's clock must not decide what has expired:
-// by that clock a lease may be over, while a renewal that came in time is still being committed.
-// One read would show the key as unknown, and the next one as claimed, with the same fence.
+// showKey sends the record as of the last applied entry. This node's clock must not decide what has
+// expired: by that clock a lease may have expired, while a renewal that came in time is still being
+// committed. One read would show the key as unknown, and the next as claimed, with the same fence.
 func (s *server) showKey(x *exchange) error {
 	record, err := s.readRecord(x)
 	if err != nil {
 		return err
 	}
-	return s.sendStored(x, record)
+	return s.showRecord(x, record)
 }
 
 // showKeyLocally sends the record in this node's own state. The last log entry may be old, so it
@@ -302,10 +302,11 @@ func (s *server) showKeyLocally(x *exchange) error {
 	case record.State == fsm.State_CLAIMED && record.LeaseExpiresAt <= now:
 		record.State, record.ExpiresAt = fsm.State_UNKNOWN, record.LeaseExpiresAt+record.Ttl
 	}
-	return s.sendStored(x, record)
+	return s.showRecord(x, record)
 }
 
-func (s *server) sendStored(x *exchange, record *fsm.Record) error {
+// showRecord sends a record with the later requests for the same purchase.
+func (s *server) showRecord(x *exchange, record *fsm.Record) error {
 	view, err := s.viewOf(fsm.Held{Key: fsm.Key{Namespace: x.namespace, Key: x.key}, Record: record})
 	if err != nil {
 		return err

@@ -53,7 +53,8 @@ func (n *Node) ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, e
 
 // awaitLevel returns once the cluster has a feature level: a number that says which commands all
 // members understand. The leader raises it soon after the last member is upgraded. ErrConflict: a
-// member does not support the level, or does not answer.
+// member does not support the level, or does not answer. Below the level, each call costs a commit,
+// and returns ErrUnavailable if there is no majority.
 func (n *Node) awaitLevel(ctx context.Context, level uint32) error {
 	reached := func() bool { return level == 0 || n.state.Meta().FeatureLevel >= level }
 	// After a crash, this node may still have to apply the entry that raised the level.
