@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"sync"
 	"testing"
 	"time"
 
@@ -219,10 +220,15 @@ func TestTheNextNodeWaitsForWhatIsLeft(t *testing.T) {
 	nodes := startNodes(t, 1, nil)
 	c := connect(t, nodes, nil)
 	c.propose(t, fsm.Kind_COMPLETE, "k", c.begin(t, "k", fsm.Code_GRANTED))
+	var mu sync.Mutex
 	var asked []string // to wait
 	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 		if r.Method == http.MethodPost {
-			if asked = append(asked, r.Header.Get("Prefer")); len(asked) == 1 {
+			mu.Lock()
+			asked = append(asked, r.Header.Get("Prefer"))
+			first := len(asked) == 1
+			mu.Unlock()
+			if first {
 				time.Sleep(1100 * time.Millisecond)
 				panic(http.ErrAbortHandler)
 			}
@@ -232,6 +238,8 @@ func TestTheNextNodeWaitsForWhatIsLeft(t *testing.T) {
 	if o, err := c.Begin(t.Context(), claimOf("k"), 10*time.Second); err != nil || o.Code != fsm.Code_REPLAY {
 		t.Errorf("the retry gets %v, %v", o, err)
 	}
+	mu.Lock()
+	defer mu.Unlock()
 	if len(asked) != 2 || asked[0] != "wait=10" || asked[1] == "wait=10" {
 		t.Errorf("nodes were asked to %q", asked)
 	}
