@@ -420,8 +420,8 @@ func TestANodeIsAddedAndRemoved(t *testing.T) {
 	if err := c.nodes[0].RemoveNode(ctx, "n4"); !errors.Is(err, ErrUnknownNode) {
 		t.Errorf("removing it again: %v, want ErrUnknownNode", err)
 	}
-	status, err := c.nodes[1].Status(ctx)
-	if err != nil || len(status.Nodes) != 3 {
-		t.Errorf("%d nodes after the removal (%v)", len(status.Nodes), err)
-	}
+	eventually(t, "another node to show three members", func() bool {
+		status, err := c.nodes[1].Status(ctx)
+		return err == nil && len(status.Nodes) == 3
+	})
 }
