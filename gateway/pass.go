@@ -56,7 +56,8 @@ func (g *Gateway) endUpload(x *exchange) {
 	// also removes the deadline.
 	control := http.NewResponseController(x.w)
 	_ = control.SetReadDeadline(time.Unix(1, 0))
-	_, _ = x.r.Body.Read(make([]byte, 1)) // waits for the other read
+	x.w.upload.reading.Lock()
+	defer x.w.upload.reading.Unlock()
 	_ = control.SetReadDeadline(time.Now().Add(g.bodyTimeout))
 	x.w.closeGently()
 }
@@ -147,11 +148,14 @@ func (p passing) RoundTrip(r *http.Request) (*http.Response, error) {
 //     closed. Then net/http leaves the body alone until the handler returns.
 type upload struct {
 	io.ReadCloser
-	ended atomic.Bool
+	reading sync.Mutex // held during a read, so that endUpload can wait for its end
+	ended   atomic.Bool
 }
 
 // Read implements io.Reader.
 func (b *upload) Read(p []byte) (int, error) {
+	b.reading.Lock()
+	defer b.reading.Unlock()
 	if b.ended.Load() {
 		return 0, io.EOF
 	}

@@ -167,6 +167,19 @@ func TestAnUploadThatStallsAfterItsAnswerIsClosed(t *testing.T) {
 	}
 }
 
+// The client does not wait for 100 Continue, and the gateway reads nothing of its body.
+func TestAnUploadThatIsNotReadEndsWithoutAReset(t *testing.T) {
+	t.Parallel()
+	g := startRig(t, 1, nil)
+	g.loseUpstream()
+	conn, in := g.dial(0)
+	fmt.Fprint(conn, "POST /x HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 10000000\r\n\r\n"+strings.Repeat("x", 16<<10))
+	g.read(in).wants(http.StatusBadGateway)
+	if _, err := in.ReadByte(); err != io.EOF {
+		t.Errorf("the connection ends with %v", err)
+	}
+}
+
 // Once the answer begins, net/http closes the client's body. That must not reach the connection to
 // the upstream, which may still check that the body has no more bytes than it announced.
 func TestABodyThatHasEndedIsNotReadAgain(t *testing.T) {
