@@ -58,3 +58,25 @@ func TestEveryNodeKnowsWhatBecameOfLeaders(t *testing.T) {
 	})
 	c.start(second) // the replicas must agree in the end
 }
+
+// TestALeaderThatDiesRightAfterATransferIsTheLostOne: it dies before it has sent its history to
+// the leader before it.
+func TestALeaderThatDiesRightAfterATransferIsTheLostOne(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2, func(cfg *Config) { cfg.Profile = "wan" })
+	first := c.leader()
+	n, next := c.nodes[first], 1-first
+	eventually(t, "the end of the last ping", func() bool {
+		_, inFlight := c.nodes[next].pinging.LoadOrStore(n.cfg.NodeID, nil) // no other is sent
+		return !inFlight
+	})
+	c.transferTo(next)
+	n.noteLost() // as watchLeader does, if it looks during the election
+	eventually(t, "the next leader", func() bool { return n.Leadership().Leader == c.peers[next].ID })
+	c.stop(next)
+	eventually(t, "that leader to be the lost one", func() bool {
+		l := n.Leadership()
+		return l.Leader == "" && l.Changes[0].Previous == c.peers[next].ID && l.Changes[0].Lost > 0
+	})
+	c.start(next) // the replicas must agree in the end
+}
