@@ -76,7 +76,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	c.awaitReady()
 	charge := func(key string, authorization ...string) string {
 		t.Helper()
-		r, err := http.NewRequestWithContext(t.Context(), "POST", "http://"+c.nodes[0].flags[1]+"/charges?card=4242", strings.NewReader("amount=5"))
+		r, err := http.NewRequestWithContext(t.Context(), "POST", "http://"+c.nodes[0].flags[1]+"/charges?card=secret", strings.NewReader("amount=5"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -107,7 +107,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	b.call("Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": `Object.defineProperty(window, "sessionStorage", {get() { throw new DOMException("refused", "SecurityError"); }})`}, nil)
 	b.call("Page.reload", nil, nil)
 	b.await(`at("blocked").children.length === 2 && at("banners").textContent.includes("2 keys need a decision")`)
-	b.await(`at("blocked").textContent.includes("POST /charges") && !at("blocked").textContent.includes("4242")`)
+	b.await(`at("blocked").textContent.includes("POST /charges") && !at("blocked").textContent.includes("secret")`)
 	b.looksRight("keys")
 
 	b.press("It was done")
@@ -165,12 +165,10 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	b.await(`reached({http_addr: ":8001", raft_addr: ":7001"}) === "" && reached({http_addr: "[::1]:8001", raft_addr: "n1:7001"}) === "[::1]:8001"`)
 
 	b.await(`/^\d+ new keys? and \d+ replays? a second$/.test(at("work").textContent)`)
-	a, err := client.Post("http://"+c.nodes[0].http+"/v1/cluster/transfer", "application/json", strings.NewReader(`{"to":"n3"}`))
-	if err != nil {
-		t.Fatal(err)
-	}
-	a.Body.Close()
-	b.await(`at("now").textContent === "n3 leads"`)
+	c.eventually("n3 to lead", func() bool {
+		c.call(0, "POST", "/v1/cluster/transfer", `{"to":"n3"}`)
+		return b.eval(`at("now").textContent === "n3 leads" && changes()[0].leader === "n3"`) == "true"
+	})
 	c.kill(2)
 	b.await(`/^n3 was lost at \d\d:\d\d:\d\d\. n[12] became leader \d+\.\d\d s later\.$/.test(at("changes").firstChild.textContent)`)
 	b.await(`at("banners").textContent.includes("n3 is not healthy") && at("nodes").firstChild.textContent.startsWith("n3")`)
