@@ -1,7 +1,6 @@
 package client_test
 
 import (
-	"encoding/json"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -23,24 +22,7 @@ func cors(next http.Handler) http.Handler {
 	})
 }
 
-// awaitFeatureLevel waits until the shared node records all headers of this release.
-func awaitFeatureLevel(t *testing.T, level int) {
-	t.Helper()
-	eventually(t, "the feature level", func() bool {
-		resp, err := http.Get(shared()[0] + "/v1/cluster")
-		if err != nil {
-			return false
-		}
-		defer resp.Body.Close()
-		var status struct {
-			Level int `json:"feature_level"`
-		}
-		return json.NewDecoder(resp.Body).Decode(&status) == nil && status.Level >= level
-	})
-}
-
 func TestPagesOfOtherOriginsReadWhatTheyMay(t *testing.T) {
-	awaitFeatureLevel(t, 2)
 	inside := serve(t, cors(http.HandlerFunc(created)).ServeHTTP, func(cfg *client.MiddlewareConfig) { cfg.CORSOrigins = []string{shop} })
 	outside := serve(t, created)
 	around := httptest.NewServer(cors(outside.http.Config.Handler))
@@ -72,7 +54,6 @@ func TestPagesOfOtherOriginsReadWhatTheyMay(t *testing.T) {
 }
 
 func TestAReplayHasWhatExplainsItAndProtectsItsReader(t *testing.T) {
-	awaitFeatureLevel(t, 3)
 	s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("WWW-Authenticate", `Bearer realm="shop"`)
 		w.Header().Set("Allow", "GET, HEAD")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -31,11 +32,20 @@ func TestEveryNodeTakesEveryCommand(t *testing.T) {
 	}
 }
 
-func TestTheFeatureLevelIsRaisedOnEveryNode(t *testing.T) {
+// Otherwise its first requests would follow the rules of release 0.1.0.
+func TestANewClusterHasItsFeatureLevelBeforeItAcceptsRequests(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, nil)
+	c := newCluster(t, 3, nil)
+	for i := range c.nodes {
+		c.start(i)
+	}
 	for _, n := range c.nodes {
-		eventually(t, "the level that all support", func() bool { return n.Meta().FeatureLevel == fsm.FeatureLevel })
+		for deadline := time.Now().Add(testTimeout); !n.bound() && time.Now().Before(deadline); {
+			runtime.Gosched() // eventually would look too seldom
+		}
+		if level := n.Meta().FeatureLevel; level != fsm.FeatureLevel {
+			t.Errorf("%s has feature level %d", n.cfg.NodeID, level)
+		}
 	}
 }
 

@@ -44,7 +44,7 @@ func (n *Node) startDuties() (stop func()) {
 				n.bind(ctx)
 			}
 			if n.bound() {
-				n.raiseLevel(ctx)
+				n.raiseLevel(ctx, n.state.Meta().Members)
 			}
 		}
 	})
@@ -141,10 +141,11 @@ func (n *Node) voters() (ids []string) {
 
 // bind proposes the entry that names a new cluster and its nodes, once each of them has stored that
 // list. No command of a client is accepted before. So if a node loses its disk meanwhile, nothing
-// is lost that was acknowledged.
+// is lost that was acknowledged. The feature level is raised first, so that it holds for the first
+// request too.
 func (n *Node) bind(ctx context.Context) {
 	clusterID, members := n.peers.Roster()
-	if n.peers.CheckMembership(ctx) != nil {
+	if n.peers.CheckMembership(ctx) != nil || !n.raiseLevel(ctx, members) {
 		return
 	}
 	o, err := n.Propose(ctx, &fsm.Command{Kind: fsm.Kind_BIND, ClusterId: clusterID, Members: members})
@@ -158,21 +159,22 @@ func (n *Node) bind(ctx context.Context) {
 
 // raiseLevel raises the cluster's feature level to the highest that every member supports. The
 // level says which commands and fields may be in the log. Once it is raised, a binary that does not
-// support it refuses to start.
-func (n *Node) raiseLevel(ctx context.Context) {
-	meta := n.state.Meta()
-	level := fsm.FeatureLevel
-	if meta.FeatureLevel >= level {
-		return
-	}
-	for _, m := range n.otherMembers() {
+// support it refuses to start. raiseLevel returns false if it must be called again.
+func (n *Node) raiseLevel(ctx context.Context, members []*fsm.Member) bool {
+	current, level := n.state.Meta().FeatureLevel, fsm.FeatureLevel
+	for _, m := range members {
+		if m.Id == n.cfg.NodeID || level <= current {
+			continue
+		}
 		answer, err := n.pingPeer(ctx, m.Id, ping{})
 		if err != nil {
-			return // asked again at the next tick
+			return false
 		}
 		level = min(level, answer.Level)
 	}
-	if level > meta.FeatureLevel {
-		_, _ = n.Propose(ctx, &fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: level})
+	if level <= current {
+		return true
 	}
+	_, err := n.Propose(ctx, &fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: level})
+	return err == nil
 }

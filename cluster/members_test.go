@@ -279,7 +279,6 @@ func TestANodeIsAddedThoughTheLeaderChangesBefore(t *testing.T) {
 func TestALearnerIsAddedNeverLeadsAndIsRemoved(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, nil)
-	eventually(t, "all features to be in use", func() bool { return c.nodes[0].Meta().FeatureLevel == fsm.FeatureLevel })
 	cfg := c.config(0)
 	cfg.NodeID, cfg.DataDir, cfg.RaftAddr, cfg.Join = "n2", t.TempDir(), freeAddr(t), c.peers[0].Addr
 	learner, err := Open(t.Context(), cfg)

@@ -30,7 +30,6 @@ func TestDuplicatesAreReportedAndOnlyFinalAnswersAreLocal(t *testing.T) {
 	t.Parallel()
 	var log sharedLog
 	c := startCluster(t, 1, func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(&log, nil)) })
-	eventually(t, "the feature level", func() bool { return c.nodes[0].Meta().FeatureLevel == fsm.FeatureLevel })
 	local := func(cmd *fsm.Command) fsm.Code {
 		o, err := c.nodes[0].answerLocally(cmd)
 		if err != nil {

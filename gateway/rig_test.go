@@ -88,9 +88,7 @@ func (g *rig) startNodes(n int, log *slog.Logger) {
 		})
 	}
 	for _, node := range g.nodes {
-		eventually(g.t, "a node to be ready, and at its feature level", func() bool {
-			return node.Ready() == nil && node.Meta().FeatureLevel == fsm.FeatureLevel
-		})
+		eventually(g.t, "a node to be ready", func() bool { return node.Ready() == nil })
 	}
 }
 

@@ -95,7 +95,7 @@ func startNode(t *testing.T) *cluster.Node {
 	}
 	t.Cleanup(func() { _ = node.Close() })
 	deadline := time.Now().Add(time.Minute)
-	for node.Ready() != nil || node.Meta().FeatureLevel != fsm.FeatureLevel {
+	for node.Ready() != nil {
 		if time.Now().After(deadline) {
 			t.Fatal("the node is not ready")
 		}

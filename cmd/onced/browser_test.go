@@ -15,7 +15,6 @@ import (
 	"time"
 
 	onced "github.com/onced/onced/client"
-	"github.com/onced/onced/fsm"
 )
 
 // browse opens a page in Chromium. It runs until the test ends, and can only reach this machine.
@@ -112,10 +111,6 @@ func TestAPageOfAnotherOriginReadsReplaysAndRefusals(t *testing.T) {
 	g.nodes[0].flags = []string{"--gateway-addr", gateway}
 	g.start(0)
 	g.awaitReady()
-	g.eventually("the feature level", func() bool {
-		_, body, err := g.get(0, "/v1/cluster")
-		return err == nil && strings.Contains(string(body), fmt.Sprintf(`"feature_level":%d`, fsm.FeatureLevel))
-	})
 	c, err := onced.New(onced.Config{Nodes: []string{"http://" + g.nodes[0].http}})
 	if err != nil {
 		t.Fatal(err)

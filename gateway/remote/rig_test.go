@@ -127,9 +127,7 @@ func (m *member) kill() {
 
 func (m *member) awaitReady() {
 	m.t.Helper()
-	eventually(m.t, "a node to be ready, and at its feature level", func() bool {
-		return m.node.Ready() == nil && m.node.Meta().FeatureLevel == fsm.FeatureLevel
-	})
+	eventually(m.t, "a node to be ready", func() bool { return m.node.Ready() == nil })
 }
 
 // put sets between. nil removes it.
