@@ -19,10 +19,11 @@ import (
 func TestALeaderThatRefusesAnOutdatedFollowerIsNotDead(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
+	var index uint64
 	c.inOneTerm(func(leader int) error {
 		f := c.nodes[c.follower()]
 		cluster, members := f.peers.Roster()
-		index := f.Meta().AppliedIndex
+		index += 1000 // later than every table that a node has, also from the last try
 		f.peers.SetMembers(cluster, replaced(members, c.peers[leader].ID), index+1)
 		defer f.peers.SetMembers(cluster, members, index+3)
 		c.nodes[leader].peers.SetMembers(cluster, members, index+2)
