@@ -140,6 +140,9 @@ func (n *Node) watchLeader() {
 // follower that has yet to apply a change of members.
 func (n *Node) checkDead() {
 	_, id := n.raft.LeaderWithID()
+	if id == "" || string(id) == n.cfg.NodeID {
+		return // an election has begun meanwhile
+	}
 	leader := &deadLeader{string(id), n.raft.CurrentTerm(), time.Now()}
 	ctx, cancel := context.WithTimeout(n.context, dyingTime)
 	defer cancel()
