@@ -133,14 +133,11 @@ func listen(count int) (all []net.Listener, err error) {
 func (n *node) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
-	if err := n.node.Barrier(ctx); err != nil {
-		return fmt.Errorf("wait for node: %w", err)
-	}
-	for n.node.Meta().FeatureLevel == 0 {
+	for n.node.Ready() != nil {
 		select {
 		case <-time.After(time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("wait for node to raise its feature level: %w", ctx.Err())
+			return fmt.Errorf("wait for node: %w", n.node.Ready())
 		}
 	}
 	return nil
