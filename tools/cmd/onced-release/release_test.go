@@ -196,7 +196,8 @@ func TestGoInstall(t *testing.T) {
 		}
 	}
 	bin, cache := t.TempDir(), strings.TrimSpace(run(t, exec.Command("go", "env", "GOMODCACHE")))
-	install := exec.Command("go", "install", "-trimpath", version.Path+"/cmd/onced@"+version.Version)
+	// With the flags of scripts/env, most packages are in the build cache.
+	install := exec.Command("go", "install", "-trimpath", "-gcflags=all=-dwarf=false", version.Path+"/cmd/onced@"+version.Version)
 	install.Dir = bin // outside every module
 	install.Env = append(os.Environ(), "GOBIN="+bin, "GOMODCACHE="+t.TempDir(), "GOFLAGS=-modcacherw", "GOSUMDB=off",
 		"GOPROXY=file://"+proxy+",file://"+filepath.Join(cache, "cache", "download"))
