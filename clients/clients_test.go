@@ -3,6 +3,7 @@
 package clients
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -36,7 +37,8 @@ func TestClients(t *testing.T) {
 	}
 	if slices.Contains(named, "python") {
 		dir := t.TempDir()
-		steps = append(steps, func() error { return installPython(dir) }, func() error { return installEditable(t.TempDir()) })
+		// One pip at a time: under pyenv, each deletes files of the other.
+		steps = append(steps, func() error { return errors.Join(installPython(dir), installEditable(t.TempDir())) })
 		python := language{name: "python", dir: dir, env: []string{"PYTHONPATH=" + dir}, command: []string{"python3", "worker.py"}}
 		languages = append(languages, python)
 		python.name, python.config = "asyncio", map[string]any{"asyncio": true}
