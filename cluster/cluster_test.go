@@ -265,7 +265,7 @@ func TestACommandWaitsForALeaderAndOutlivesItsLoss(t *testing.T) {
 
 func TestWithoutAMajorityNothingIsAnsweredAndNothingRuns(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(cfg *Config) { cfg.RequestTimeout = time.Second })
+	c := startCluster(t, 3, nil)
 	at := c.leader()
 	held := c.begin(at, claimOf("held", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
 	lost := []int{(at + 1) % 3, (at + 2) % 3}
@@ -273,13 +273,13 @@ func TestWithoutAMajorityNothingIsAnsweredAndNothingRuns(t *testing.T) {
 		c.stop(i)
 	}
 	// It still leads for a moment, and must not answer what is not committed.
-	o, err := c.nodes[at].Propose(t.Context(), &fsm.Command{
+	o, err := c.nodes[at].Propose(forASecond(t), &fsm.Command{
 		Kind: fsm.Kind_COMPLETE, Namespace: "default", Key: "held", Fence: held.Record.Fence, Response: fsm.NewResponse(200, nil, nil),
 	})
 	if !errors.Is(err, ErrUnavailable) {
 		t.Errorf("completion without a majority: %v %v, want ErrUnavailable", o.GetCode(), err)
 	}
-	if _, err := c.nodes[at].Begin(t.Context(), claimOf("during", "", time.Hour, fsm.OnLapse_BLOCK), 0); !errors.Is(err, ErrUnavailable) {
+	if _, err := c.nodes[at].Begin(forASecond(t), claimOf("during", "", time.Hour, fsm.OnLapse_BLOCK), 0); !errors.Is(err, ErrUnavailable) {
 		t.Fatalf("claim without a majority: %v, want ErrUnavailable", err)
 	}
 	for _, i := range lost {

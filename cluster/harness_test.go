@@ -154,6 +154,14 @@ func eventually(t testing.TB, what string, ok func() bool) {
 	}
 }
 
+// forASecond returns the context for a command that must get no answer. A short RequestTimeout would
+// also fail the other commands of the test, on a busy machine.
+func forASecond(t testing.TB) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	t.Cleanup(cancel)
+	return ctx
+}
+
 func (c *testCluster) awaitReady() {
 	c.t.Helper()
 	for _, n := range c.live() {

@@ -114,7 +114,7 @@ func TestTimeGoesOnWhileOneClockIsAnHourBehindAndAnotherVoterIsAway(t *testing.T
 // been claimed again.
 func TestANodeAnswersNothingByAClockThatIsKnownToBeBehind(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(cfg *Config) { cfg.RequestTimeout = time.Second })
+	c := startCluster(t, 3, nil)
 	claim := func() *fsm.Command { return claimOf("k", "", time.Minute, fsm.OnLapse_RETRY) }
 	granted := c.begin(0, claim(), 0, fsm.Code_GRANTED)
 	c.complete(0, "k", granted.Record.Fence, "x")
@@ -125,7 +125,7 @@ func TestANodeAnswersNothingByAClockThatIsKnownToBeBehind(t *testing.T) {
 	c.begin(0, claim(), 0, fsm.Code_REPLAY)
 	c.skews[0].Store(int64(-time.Hour))
 	c.restart(0)
-	if o, err := c.nodes[0].Begin(t.Context(), claim(), 0); !errors.Is(err, ErrUnavailable) {
+	if o, err := c.nodes[0].Begin(forASecond(t), claim(), 0); !errors.Is(err, ErrUnavailable) {
 		t.Errorf("a claim at a node that has not been told the time: %v %v, want ErrUnavailable", o.GetCode(), err)
 	}
 	c.start(1)
@@ -157,7 +157,7 @@ func TestANodeWhoseClockIsBehindAnswersNothingByAnOldMessage(t *testing.T) {
 
 func TestANewLeaderGrantsNothingBeforeItHasHeardAMajorityOfClocks(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(cfg *Config) { cfg.RequestTimeout = 2 * time.Second })
+	c := startCluster(t, 3, nil)
 	at := c.follower()
 	c.transferTo(at) // so that it knows all clocks, but from an earlier term
 	c.transferTo((at + 1) % 3)
@@ -166,7 +166,7 @@ func TestANewLeaderGrantsNothingBeforeItHasHeardAMajorityOfClocks(t *testing.T) 
 	if err := c.nodes[(at+1)%3].raft.LeadershipTransferToServer(raft.ServerID(c.peers[at].ID), raft.ServerAddress(c.peers[at].Addr)).Error(); err != nil {
 		t.Fatal(err)
 	}
-	if o, err := n.Begin(t.Context(), claimOf("k", "", time.Minute, fsm.OnLapse_RETRY), 0); !errors.Is(err, ErrUnavailable) {
+	if o, err := n.Begin(forASecond(t), claimOf("k", "", time.Minute, fsm.OnLapse_RETRY), 0); !errors.Is(err, ErrUnavailable) {
 		t.Errorf("a claim before a majority of clocks is known: %v %v, want ErrUnavailable", o.GetCode(), err)
 	}
 	reconnect()

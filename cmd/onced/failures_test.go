@@ -211,7 +211,8 @@ func TestAWipedNodeIsRefusedAndNothingAcknowledgedIsLost(t *testing.T) {
 
 func TestANodeWipedBeforeAnotherHadEverStartedLosesNothing(t *testing.T) {
 	t.Parallel()
-	c := newProcesses(t, 3, "--request-timeout", "1s")
+	c := newProcesses(t, 3)
+	c.nodes[0].flags = []string{"--request-timeout", "1s"}
 	c.start(0)
 	c.start(1)
 	c.eventually("n1 to serve", func() bool {
