@@ -82,16 +82,18 @@ func (n *Node) noteElected() {
 // when it was last heard. It notes nothing if that node is only transferring leadership.
 func (n *Node) noteLost() {
 	heard, dead := n.raft.LastContact(), n.failover.dead.Load()
-	foundDead := dead != nil && heard.Before(dead.at)
+	_, leader := n.raft.LeaderWithID()
 	h := &n.history
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if h.last == n.cfg.NodeID && leader != "" && string(leader) != h.last {
+		// This node's successor is lost before it has announced itself here.
+		h.last, h.lost = string(leader), time.Time{}
+	}
 	switch {
-	case foundDead && dead.id != h.last && dead.term == n.term(): // before it had announced itself here
-		h.last, h.lost = dead.id, dead.at
-	case !h.lost.IsZero(): // noted already
-	case foundDead && dead.id == h.last:
-		h.lost = dead.at
+	case !h.lost.IsZero():
+	case dead != nil && heard.Before(dead.at) && (dead.term == n.term() || dead.id == h.last):
+		h.last, h.lost = dead.id, dead.at // a leader may die before it has announced itself here
 	case h.last == n.cfg.NodeID: // it has just lost its majority
 		h.lost = time.Now()
 	case time.Since(heard) >= TimeoutsOf(n.cfg.Profile).Heartbeat:
