@@ -64,7 +64,8 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 		return nil, wire.BadRequest.With("this node does not understand the command: is the gateway of a later release?")
 	case !gatewayMay(c):
 		return nil, wire.BadRequest.With(fmt.Sprintf("a gateway may not send the command %v of %v", c.Kind, c.Surface))
-	case c.FormerNamespace != "" && s.cluster.Meta().FeatureLevel < fsm.SpellingLevel: // a node may still run 0.1.0, which does not know this field
+	case (c.FormerNamespace != "" || c.Level != 0) && s.cluster.Meta().FeatureLevel < fsm.SpellingLevel:
+		// A node may still run 0.1.0, which knows neither a former namespace nor the origin of a claim.
 		return nil, wire.Unavailable.With("this node does not know yet that every member understands the command: send it again")
 	}
 	c.RequestId, c.Term = nil, 0

@@ -33,19 +33,39 @@ func TestEveryNodeTakesEveryCommand(t *testing.T) {
 }
 
 // Otherwise its first requests would follow the rules of release 0.1.0.
-func TestANewClusterHasItsFeatureLevelBeforeItAcceptsRequests(t *testing.T) {
+func TestANewClusterHasItsFeatureLevelBeforeItIsBound(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, nil)
 	for i := range c.nodes {
 		c.start(i)
 	}
 	for _, n := range c.nodes {
-		for deadline := time.Now().Add(testTimeout); !n.bound() && time.Now().Before(deadline); {
-			runtime.Gosched() // eventually would look too seldom
+		// eventually would look too seldom.
+		for deadline := time.Now().Add(testTimeout); !n.bound(); runtime.Gosched() {
+			if time.Now().After(deadline) {
+				t.Fatalf("%s is not bound", n.cfg.NodeID)
+			}
 		}
 		if level := n.Meta().FeatureLevel; level != fsm.FeatureLevel {
 			t.Errorf("%s has feature level %d", n.cfg.NodeID, level)
 		}
+	}
+}
+
+// The claim is made as a gateway makes it: first by the rules of release 0.1.0.
+func TestAClaimThatWaitsForANewClusterKeepsItsOrigin(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, nil)
+	for i := range c.nodes {
+		c.start(i)
+	}
+	claim := claimOf("k", "", time.Minute, fsm.OnLapse_BLOCK)
+	claim.Surface, claim.Origin = fsm.Surface_SURFACE_GATEWAY, &fsm.Origin{Method: "POST", Path: "/charges"}
+	c.begin(0, claim, 0, fsm.Code_OUTDATED)
+	claim.Level, claim.RequestId = fsm.SpellingLevel, nil
+	c.begin(0, claim, 0, fsm.Code_GRANTED)
+	if origin := c.read(0, "k").Origin; origin.GetPath() != "/charges" || origin.GetNode() != "n1" {
+		t.Errorf("its origin is %v", origin)
 	}
 }
 

@@ -60,7 +60,9 @@ func (n *Node) commit(ctx context.Context, c *fsm.Command) (result, error) {
 		return result{}, err
 	}
 	if c.Kind == fsm.Kind_CLAIM {
-		setOrigin(c, n.cfg.NodeID, n.state.Meta().FeatureLevel)
+		defer func(given *fsm.Origin) { c.Origin = given }(c.Origin) // the caller may send c again, at a higher level
+		// A gateway names a level only once the cluster has it. This node may learn that later.
+		setOrigin(c, n.cfg.NodeID, max(c.Level, n.state.Meta().FeatureLevel))
 	}
 	if len(c.RequestId) == 0 {
 		c.RequestId = make([]byte, 16)
