@@ -23,7 +23,7 @@ import (
 // reaches it.
 const testTimeout = time.Minute
 
-// testCluster is a cluster of real nodes in this process, with real disks and sockets. Each
+// testCluster is a cluster of real nodes in this process, with real files and sockets. Each
 // node has a wall clock that a test may set wrong.
 type testCluster struct {
 	t     testing.TB

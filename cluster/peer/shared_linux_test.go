@@ -16,10 +16,8 @@ func TestMountPointOfAVolumeIsADataDirectory(t *testing.T) {
 	}
 	path := t.TempDir()
 	const user = 65532
-	for dir := path; dir != os.TempDir() && dir != "/"; dir = filepath.Dir(dir) {
-		if err := os.Chmod(dir, 0o755); err != nil {
-			t.Fatal(err)
-		}
+	if err := os.Chmod(filepath.Dir(path), 0o755); err != nil { // TempDir has made that, too
+		t.Fatal(err)
 	}
 	if err := os.Chmod(path, 0o777); err != nil {
 		t.Fatal(err)
