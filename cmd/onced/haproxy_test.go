@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/onced/onced/internal/tests/loopback"
 )
@@ -188,5 +189,34 @@ func TestHAProxyServesThroughNodesThatAreNotReady(t *testing.T) {
 			res.Body.Close()
 			return res.StatusCode == http.StatusOK
 		})
+	}
+}
+
+// TestHAProxyServesThroughNodesThatAreSlow: on a busy machine, every check may take too long.
+func TestHAProxyServesThroughNodesThatAreSlow(t *testing.T) {
+	t.Parallel()
+	var checks atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/charges/1" {
+			time.Sleep(1500 * time.Millisecond)
+		}
+		if r.URL.Path == "/livez" {
+			checks.Add(1)
+		}
+	}))
+	t.Cleanup(server.Close)
+	nodes := []string{server.Listener.Addr().String(), loopback.Refusing(t), loopback.Refusing(t)}
+	b := startBalancer(t, nodes, nodes)
+	b.awaitNoneReady(t)
+	await(t, "the checks of gateway and API", func() bool { return checks.Load() >= 2 })
+	for _, addr := range []string{b.gateway, b.api} {
+		res, err := client.Get("http://" + addr + "/charges/1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		if res.StatusCode != http.StatusOK {
+			t.Errorf("through %s: %d", addr, res.StatusCode)
+		}
 	}
 }
