@@ -133,11 +133,11 @@ func listen(count int) (all []net.Listener, err error) {
 func (n *node) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
-	for n.node.Ready() != nil {
+	for err := n.node.Ready(); err != nil; err = n.node.Ready() {
 		select {
 		case <-time.After(time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("wait for node: %w", n.node.Ready())
+			return fmt.Errorf("wait for node: %w: %w", err, ctx.Err())
 		}
 	}
 	return nil
