@@ -321,7 +321,15 @@ func (t *settleCheck) cutOff(ctx context.Context) (string, error) {
 	if _, err := t.run(cut, t.request, lostFence); err == nil {
 		return untried, nil
 	}
+	// The service needs time to notice, and to roll back. So ask again, as the gateway would.
 	a, err := t.ask(ctx, lostFence)
+	for tries := 0; err == nil && a.outcome == "pending" && tries < 3; tries++ {
+		select {
+		case <-time.After(t.ran.took):
+		case <-ctx.Done():
+		}
+		a, err = t.ask(ctx, lostFence)
+	}
 	if err != nil {
 		return "", err
 	}

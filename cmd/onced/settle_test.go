@@ -68,6 +68,7 @@ func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		select {
 		case <-time.After(500 * time.Millisecond):
 		case <-r.Context().Done():
+			time.Sleep(50 * time.Millisecond) // a rollback takes time
 		}
 		s.mu.Lock()
 	}
