@@ -306,7 +306,10 @@ func (n *Node) transfer(ctx context.Context, to string) error {
 	case to == n.cfg.NodeID:
 		return nil
 	case to == "", slices.Contains(n.voters(), to):
-		return changeError(n.transferLeadership(ctx, to))
+		if err := n.transferLeadership(ctx, to); err != nil {
+			return changeError(err)
+		}
+		return n.awaitSuccessor(ctx)
 	case n.member(to) != nil:
 		return fmt.Errorf("%w: %s is not a voter", ErrConflict, to)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -51,6 +52,22 @@ func (n *Node) transferToFirst(ctx context.Context, targets []raft.Server) (err 
 		}
 	}
 	return err
+}
+
+// awaitSuccessor waits until another node leads. For raft, a transfer is complete earlier: when this
+// node steps down, at the beginning of the election.
+func (n *Node) awaitSuccessor(ctx context.Context) error {
+	for tries := 0; ; tries++ {
+		leader, changed := n.raftLeader.get()
+		switch {
+		case leader != "" && leader != n.cfg.NodeID:
+			return nil
+		case n.raft.State() == raft.Leader:
+			return fmt.Errorf("%w: no other node was elected, and %s leads again", ErrConflict, n.cfg.NodeID)
+		case n.backOff(ctx, tries, changed) != nil:
+			return &unavailable{maybeApplied: true}
+		}
+	}
 }
 
 // awaitTargets waits until there are fit targets, and returns them.

@@ -57,6 +57,20 @@ func TestALeaderWhoseTransferFailedTakesEntriesWhenItLeadsAgain(t *testing.T) {
 	c.begin(at, claimOf("k2", "", time.Minute, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED)
 }
 
+func TestATransferEndsWhenAnotherNodeLeads(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, func(cfg *Config) { cfg.Profile = "wan" }) // a busy machine causes no elections of its own
+	for range 5 {
+		n := c.nodes[c.leader()]
+		if err := n.Transfer(t.Context(), ""); err != nil {
+			t.Fatal(err)
+		}
+		if leader := n.Leadership().Leader; leader == "" || leader == n.cfg.NodeID {
+			t.Fatalf("after its transfer, %s says that %q leads", n.cfg.NodeID, leader)
+		}
+	}
+}
+
 // Raft would wait for the target, perhaps forever.
 func TestLeadershipIsNotTransferredToAnUnreachableNode(t *testing.T) {
 	t.Parallel()
