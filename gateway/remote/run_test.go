@@ -223,7 +223,7 @@ func TestTheNextNodeWaitsForWhatIsLeft(t *testing.T) {
 	var mu sync.Mutex
 	var asked []string // to wait
 	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
-		if r.Method == http.MethodPost {
+		if r.Header.Get("Prefer") != "" { // not the read that looks for a lost grant
 			mu.Lock()
 			asked = append(asked, r.Header.Get("Prefer"))
 			first := len(asked) == 1
