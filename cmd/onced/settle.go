@@ -191,7 +191,7 @@ func (t *settleCheck) ask(ctx context.Context, fence int) (*serviceAnswer, error
 		return nil, err
 	}
 	if a.status != http.StatusOK {
-		return nil, fmt.Errorf("the service answered the question with %d: answer POST %s with 200, whatever became of the request. Another status does not count, since anything in front of the service may send it", a.status, t.askURL.Path)
+		return nil, fmt.Errorf("the service answered the question with %d: answer POST %s with 200, whatever became of the request, and give the URL of the service, not of its gateway. Another status does not count, since anything in front of the service may send it", a.status, t.askURL.Path)
 	}
 	if got := strings.Join(a.header.Values("Onced-Fence"), ", "); got != strconv.Itoa(fence) {
 		return nil, fmt.Errorf("the answer to the question has Onced-Fence %q, and not %q: copy that header from the question. By it onced knows that the answer is to this question, and no page for all paths or cache sent it", got, strconv.Itoa(fence))
@@ -230,7 +230,7 @@ func (t *settleCheck) late(ctx context.Context) (string, error) {
 	case a.status < http.StatusBadRequest:
 		return "", fmt.Errorf("the service had said that nothing was done, and then did the work of that attempt, which came late (%d): it would be done twice. Before the work, look for the refusal that is stored with the operation, and refuse every Onced-Fence up to that one", a.status)
 	case !t.keyIsFree(a):
-		return "", fmt.Errorf("the attempt that came late was refused with %d, which is recorded as the final answer to the request: refuse it with 503 and Retry-After, so that a retry runs. If the request itself is wrong, give a better one with --body and --header", a.status)
+		return "", fmt.Errorf("the attempt that came late was refused with %d, which is recorded as the final answer to the request: refuse it with 503 and Retry-After, so that a retry runs. If the request itself is wrong, give a better one with --path, --body and --header", a.status)
 	}
 	return fmt.Sprintf("ok: the attempt that comes late is refused, and leaves the key free (%d)", a.status), nil
 }
@@ -359,6 +359,9 @@ func (t *settleCheck) fails(ctx context.Context) (string, error) {
 	}
 	if a.outcome == "none" {
 		return "", fmt.Errorf("asked about a request that did its work and then failed (%d), the service says that nothing was done: with unknown: [%[1]d] the work is done twice. Store the operation as begun, and commit that, before the work begins", ran.status)
+	}
+	if ran.status < http.StatusInternalServerError && ran.status != http.StatusRequestTimeout {
+		return fmt.Sprintf("not tried: an error after the work was done. The request of --failing-body and --failing-header was refused with %d: it has to do the work and then fail, with an error such as 500", ran.status), nil
 	}
 	return fmt.Sprintf("ok: asked about a request that did its work and then failed (%d), the service does not say that nothing was done", ran.status), nil
 }

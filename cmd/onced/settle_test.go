@@ -79,7 +79,8 @@ func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		row.status = "201"
 	}
 	if fails {
-		w.WriteHeader(http.StatusInternalServerError)
+		status, _ := strconv.Atoi(r.Header.Get("X-Fails"))
+		w.WriteHeader(status)
 		return
 	}
 	w.Header().Set("Content-Type", "text/x")
@@ -140,7 +141,7 @@ func TestSettleCheckSaysWhichPromiseIsBroken(t *testing.T) {
 			t.Parallel()
 			server := httptest.NewServer(&askable{fault: fault, rows: map[string]*askableRow{}})
 			defer server.Close()
-			out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 1")
+			out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 500")
 			lines := ""
 			for line := range strings.Lines(out) {
 				lines += line[:1]
@@ -173,6 +174,9 @@ func TestSettleCheckSaysWhatItCannotTry(t *testing.T) {
 	}
 	if err != nil {
 		t.Error(err)
+	}
+	if out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 402"); err != nil || !strings.Contains(out, "was refused with 402") {
+		t.Errorf("a declined card: %v\n%s", err, out)
 	}
 	if _, err := runSettleCheck(t, server, "--failing-body", "x"); err == nil || !strings.Contains(err.Error(), "was answered with 201: it has to do the work and then fail") {
 		t.Errorf("a request that does not fail: %v", err)
