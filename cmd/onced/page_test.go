@@ -101,11 +101,11 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	works.Store(true)
 
 	b := browse(t, "http://"+c.nodes[0].http+"/ui/")
-	b.eval(`0`) // attaches to the page
+	b.await(`at("now") !== null`)
 	b.call("Page.enable", nil, nil)
 	// Like a browser that blocks cookies, which refuses storage too.
 	b.call("Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": `Object.defineProperty(window, "sessionStorage", {get() { throw new DOMException("refused", "SecurityError"); }})`}, nil)
-	b.call("Page.reload", nil, nil)
+	b.reload()
 	b.await(`at("blocked").children.length === 2 && at("banners").textContent.includes("2 keys need a decision")`)
 	b.await(`at("blocked").textContent.includes("POST /charges") && !at("blocked").textContent.includes("secret")`)
 	b.looksRight("keys")

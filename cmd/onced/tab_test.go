@@ -45,6 +45,14 @@ func newTab(t *testing.T, browser *exec.Cmd) *tab {
 // call makes a call of the protocol, and decodes its result, unless that is nil.
 func (b *tab) call(method string, params map[string]any, result any) {
 	b.t.Helper()
+	if refusal := b.try(method, params, result); refusal != "" {
+		b.t.Fatalf("%s: %s", method, refusal)
+	}
+}
+
+// try is like call, but returns the browser's error message, or "".
+func (b *tab) try(method string, params map[string]any, result any) string {
+	b.t.Helper()
 	b.calls++
 	message := map[string]any{"id": b.calls, "method": method, "params": params}
 	if b.session != "" {
@@ -71,16 +79,17 @@ func (b *tab) call(method string, params map[string]any, result any) {
 			continue
 		}
 		if answer.Error.Message != "" {
-			b.t.Fatalf("%s: %s", method, answer.Error.Message)
+			return answer.Error.Message
 		}
 		if result != nil {
 			err = json.Unmarshal(answer.Result, result)
 		}
 		if err == nil {
-			return
+			return ""
 		}
 	}
 	b.t.Fatalf("%s: %v", method, err)
+	return ""
 }
 
 // attach finds the page with which the browser was started.
@@ -102,6 +111,17 @@ func (b *tab) attach() {
 // eval runs a script on the page, and returns its value as text.
 func (b *tab) eval(script string) string {
 	b.t.Helper()
+	value, refusal := b.tryEval(script)
+	if refusal != "" {
+		b.t.Fatalf("%s: %s", script, refusal)
+	}
+	return value
+}
+
+// tryEval is like eval, but also returns the browser's error message. There is one if the page is
+// just being loaded.
+func (b *tab) tryEval(script string) (value, refusal string) {
+	b.t.Helper()
 	if b.session == "" {
 		b.attach()
 	}
@@ -109,12 +129,12 @@ func (b *tab) eval(script string) string {
 		Result           struct{ Value any }
 		ExceptionDetails *struct{ Exception struct{ Description string } }
 	}
-	b.call("Runtime.evaluate", map[string]any{"expression": script, "returnByValue": true}, &got)
+	refusal = b.try("Runtime.evaluate", map[string]any{"expression": script, "returnByValue": true}, &got)
 	if got.ExceptionDetails != nil {
-		return got.ExceptionDetails.Exception.Description
+		return got.ExceptionDetails.Exception.Description, ""
 	}
 	text, _ := json.Marshal(got.Result.Value)
-	return string(text)
+	return string(text), refusal
 }
 
 // await waits until an expression is true on the page.
@@ -125,7 +145,18 @@ func (b *tab) await(expression string) {
 			b.shoot("failed")
 		}
 	}()
-	await(b.t, expression, func() bool { return b.eval(expression) == "true" })
+	await(b.t, expression, func() bool {
+		value, _ := b.tryEval(expression)
+		return value == "true"
+	})
+}
+
+// reload loads the page again, and waits until the old one is gone.
+func (b *tab) reload() {
+	b.t.Helper()
+	b.eval(`globalThis.before = true`)
+	b.call("Page.reload", nil, nil)
+	b.await(`!globalThis.before`)
 }
 
 // shoot saves a screenshot, if the test runs with -artifacts.
