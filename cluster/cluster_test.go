@@ -293,13 +293,13 @@ func TestWithoutAMajorityNothingIsAnsweredAndNothingRuns(t *testing.T) {
 		c.stop(i)
 	}
 	// It still leads for a moment, and must not answer what is not committed.
-	o, err := c.nodes[at].Propose(forASecond(t), &fsm.Command{
+	o, err := c.nodes[at].Propose(within(t, time.Second), &fsm.Command{
 		Kind: fsm.Kind_COMPLETE, Namespace: "default", Key: "held", Fence: held.Record.Fence, Response: fsm.NewResponse(200, nil, nil),
 	})
 	if !errors.Is(err, ErrUnavailable) {
 		t.Errorf("completion without a majority: %v %v, want ErrUnavailable", o.GetCode(), err)
 	}
-	if _, err := c.nodes[at].Begin(forASecond(t), claimOf("during", "", time.Hour, fsm.OnLapse_BLOCK), 0); !errors.Is(err, ErrUnavailable) {
+	if _, err := c.nodes[at].Begin(within(t, time.Second), claimOf("during", "", time.Hour, fsm.OnLapse_BLOCK), 0); !errors.Is(err, ErrUnavailable) {
 		t.Fatalf("claim without a majority: %v, want ErrUnavailable", err)
 	}
 	for _, i := range lost {

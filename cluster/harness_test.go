@@ -131,6 +131,9 @@ func (c *testCluster) restart(i int) {
 	c.t.Helper()
 	c.stop(i)
 	c.start(i)
+	if err := c.nodes[i].state.AwaitLoaded(); err != nil { // until then it replays nothing
+		c.t.Fatalf("load %s: %v", c.peers[i].ID, err)
+	}
 }
 
 func (c *testCluster) live() (up []*Node) {
@@ -154,10 +157,10 @@ func eventually(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// forASecond returns the context for a command that must get no answer. A short RequestTimeout would
+// within returns the context for a command that must get no answer. A short RequestTimeout would
 // also fail the other commands of the test, on a busy machine.
-func forASecond(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+func within(t testing.TB, d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)
 	return ctx
 }

@@ -125,7 +125,7 @@ func TestANodeAnswersNothingByAClockThatIsKnownToBeBehind(t *testing.T) {
 	c.begin(0, claim(), 0, fsm.Code_REPLAY)
 	c.skews[0].Store(int64(-time.Hour))
 	c.restart(0)
-	if o, err := c.nodes[0].Begin(forASecond(t), claim(), 0); !errors.Is(err, ErrUnavailable) {
+	if o, err := c.nodes[0].Begin(within(t, time.Second), claim(), 0); !errors.Is(err, ErrUnavailable) {
 		t.Errorf("a claim at a node that has not been told the time: %v %v, want ErrUnavailable", o.GetCode(), err)
 	}
 	c.start(1)
@@ -166,7 +166,7 @@ func TestANewLeaderGrantsNothingBeforeItHasHeardAMajorityOfClocks(t *testing.T) 
 	if err := c.nodes[(at+1)%3].raft.LeadershipTransferToServer(raft.ServerID(c.peers[at].ID), raft.ServerAddress(c.peers[at].Addr)).Error(); err != nil {
 		t.Fatal(err)
 	}
-	if o, err := n.Begin(forASecond(t), claimOf("k", "", time.Minute, fsm.OnLapse_RETRY), 0); !errors.Is(err, ErrUnavailable) {
+	if o, err := n.Begin(within(t, 2*time.Second), claimOf("k", "", time.Minute, fsm.OnLapse_RETRY), 0); !errors.Is(err, ErrUnavailable) {
 		t.Errorf("a claim before a majority of clocks is known: %v %v, want ErrUnavailable", o.GetCode(), err)
 	}
 	reconnect()

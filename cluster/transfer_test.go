@@ -71,6 +71,28 @@ func TestATransferEndsWhenAnotherNodeLeads(t *testing.T) {
 	}
 }
 
+func TestATransferFailsIfNoOtherNodeIsElected(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2, nil)
+	c.inOneTerm(func(leader int) error {
+		if err := c.nodes[leader].awaitSuccessor(within(t, testTimeout)); !errors.Is(err, ErrConflict) {
+			return fmt.Errorf("a node that leads again: %v, want ErrConflict", err)
+		}
+		return nil
+	})
+	at := c.leader()
+	n := c.nodes[at]
+	c.stop(1 - at)
+	eventually(t, "no leader", func() bool {
+		leader, _ := n.raftLeader.get()
+		return leader == "" && n.raft.State() != raft.Leader
+	})
+	if err := n.awaitSuccessor(within(t, 100*time.Millisecond)); !errors.Is(err, ErrUnavailable) {
+		t.Errorf("without a majority: %v, want ErrUnavailable", err)
+	}
+	c.start(1 - at) // the replicas must agree in the end
+}
+
 // Raft would wait for the target, perhaps forever.
 func TestLeadershipIsNotTransferredToAnUnreachableNode(t *testing.T) {
 	t.Parallel()
