@@ -9,6 +9,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
@@ -65,12 +66,12 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 	c, err := fsm.CheckCommand(body)
 	switch {
 	case err != nil:
-		return nil, wire.BadRequest.With("this node does not understand the command: is the gateway of a later release?")
+		return nil, rules.BadRequest.With("this node does not understand the command: is the gateway of a later release?")
 	case !gatewayMay(c):
-		return nil, wire.BadRequest.With(fmt.Sprintf("a gateway may not send the command %v of %v", c.Kind, c.Surface))
+		return nil, rules.BadRequest.With(fmt.Sprintf("a gateway may not send the command %v of %v", c.Kind, c.Surface))
 	case (c.FormerNamespace != "" || c.Level != 0) && s.cluster.Meta().FeatureLevel < fsm.SpellingLevel:
 		// A node may still run 0.1.0, which knows neither a former namespace nor the origin of a claim.
-		return nil, wire.Unavailable.With("this node does not know yet that every member understands the command: send it again")
+		return nil, rules.Unavailable.With("this node does not know yet that every member understands the command: send it again")
 	}
 	c.RequestId, c.Term = nil, 0
 	return c, nil
@@ -106,7 +107,7 @@ func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 	if c.NotAfter != 0 {
 		left := time.Duration(c.NotAfter-s.cluster.Now()) * time.Millisecond
 		if left <= 0 {
-			return wire.Unavailable.With("the command has arrived too late: nothing was claimed")
+			return rules.Unavailable.With("the command has arrived too late: nothing was claimed")
 		}
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, left)
@@ -143,7 +144,7 @@ func (s *server) getReadyForCommands(x *exchange) error {
 func (s *server) getHolder(x *exchange) error {
 	token, err := s.cluster.Authenticate(x.r.Context(), x.r.Header.Get(wire.TokenHeader))
 	if err != nil {
-		return wire.Unavailable.With("this node may not know the token yet: " + err.Error())
+		return rules.Unavailable.With("this node may not know the token yet: " + err.Error())
 	}
 	if token == nil {
 		return x.finish(nil)

@@ -54,17 +54,17 @@ func (s *server) create(x *exchange) error {
 	return answer.Send(x, x.r, echo, rules.Pages{})
 }
 
-// errorMember is added to the answer if a request has no key, or an empty one in its body.
-var errorMember = []wire.Member{{Name: "error", Value: jsontext.Value(`"Idempotency key is required"`)}}
+// errorField is added to the answer if a request has no key, or an empty one in its body.
+var errorField = []rules.Field{{Name: "error", Value: jsontext.Value(`"Idempotency key is required"`)}}
 
 // createKey returns the key from the header or the body, or from both if they agree.
 func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 	key, err := rules.ParseKey(h, rules.KeyHeader)
-	missing := errors.Is(err, wire.KeyMissing)
+	missing := errors.Is(err, rules.KeyMissing)
 	if inBody == nil || inBody.Kind() == 'n' {
 		if missing {
-			p := wire.KeyMissing.With(`send the header Idempotency-Key, or the member "idempotencyKey"`)
-			p.Members = errorMember
+			p := rules.KeyMissing.With(`send the header Idempotency-Key, or the member "idempotencyKey"`)
+			p.Fields = errorField
 			return "", p
 		}
 		return key, err
@@ -73,10 +73,10 @@ func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 	if mistake != nil {
 		return "", mistake
 	}
-	if mistake, invalid := errors.AsType[*wire.Problem](rules.CheckKey(other)); invalid {
-		p := wire.KeyInvalid.With("idempotencyKey: " + mistake.Detail)
+	if mistake, invalid := errors.AsType[*rules.Problem](rules.CheckKey(other)); invalid {
+		p := rules.KeyInvalid.With("idempotencyKey: " + mistake.Detail)
 		if other == "" {
-			p.Members = errorMember
+			p.Fields = errorField
 		}
 		return "", p
 	}
@@ -84,7 +84,7 @@ func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 		return other, nil
 	}
 	if err == nil && key != other {
-		err = wire.KeyInvalid.With("the header and the body carry different keys: send one, or the same")
+		err = rules.KeyInvalid.With("the header and the body carry different keys: send one, or the same")
 	}
 	return key, err
 }

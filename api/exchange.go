@@ -156,7 +156,7 @@ func (s *server) dispatch(x *exchange, route *route, variable string) error {
 	}
 	defer s.inFlight.Add(-1)
 	if s.inFlight.Add(1) > int64(s.cfg.MaxInFlight) {
-		return wire.Overloaded
+		return rules.Overloaded
 	}
 	caller, err := s.cfg.Identify(x.r)
 	if err != nil {
@@ -219,11 +219,11 @@ func (x *exchange) parseQuery(known []string) error {
 	}
 	query, err := url.ParseQuery(x.r.URL.RawQuery)
 	if err != nil {
-		return wire.BadRequest.With("the query is malformed: percent-encode it")
+		return rules.BadRequest.With("the query is malformed: percent-encode it")
 	}
 	for name, values := range query {
 		if !slices.Contains(known, name) {
-			return wire.BadRequest.With(fmt.Sprintf("the query parameter %.40q is not known here: leave it out", name))
+			return rules.BadRequest.With(fmt.Sprintf("the query parameter %.40q is not known here: leave it out", name))
 		}
 		if len(values) > 1 {
 			return wrong(name, "send the query parameter once")
@@ -293,7 +293,7 @@ func (s *server) refuse(x *exchange, err error) {
 	if errors.Is(p, wire.KeyUnknown) && strings.HasPrefix(x.key, `"`) {
 		p = p.With(p.Detail + ": the quotes around a key in the header Idempotency-Key are no part of it, leave them out here")
 	}
-	if p.Status >= http.StatusInternalServerError && p != wire.QuotaExceeded { // the node logs a full store once
+	if p.Status >= http.StatusInternalServerError && p != rules.QuotaExceeded { // the node logs a full store once
 		s.logFailure(x, p, err)
 	}
 	if x.status != 0 {
@@ -311,7 +311,7 @@ func (s *server) refuse(x *exchange, err error) {
 // statusHungUp is the status in the metrics if the client disconnected before it got its claim.
 const statusHungUp = 499
 
-func (s *server) logFailure(x *exchange, p *wire.Problem, err error) {
+func (s *server) logFailure(x *exchange, p *rules.Problem, err error) {
 	attrs := []any{"route", x.route, "method", x.r.Method, "problem", p.Slug}
 	if x.key != "" && x.namespace != "" {
 		attrs = append(attrs, "key", fsm.Key{Namespace: x.namespace, Key: x.key}.Hash())
@@ -324,7 +324,7 @@ func (s *server) logFailure(x *exchange, p *wire.Problem, err error) {
 		}
 		attrs = append(attrs, "unlogged", missed)
 	}
-	if !errors.As(err, new(*wire.Problem)) {
+	if !errors.As(err, new(*rules.Problem)) {
 		attrs = append(attrs, "err", err)
 	}
 	wire.Traced(s.cfg.Log, x.r).Warn("request failed", attrs...)
@@ -342,5 +342,5 @@ func (s *server) recovered(x *exchange, cause any) {
 	if x.status != 0 {
 		panic(http.ErrAbortHandler)
 	}
-	wire.Internal.Write(x)
+	rules.Internal.Write(x)
 }

@@ -74,10 +74,10 @@ const maxDepth = 64
 func jsonText(b []byte) ([]byte, error) {
 	text, mistake := wire.JSONText(b)
 	if mistake != "" {
-		return nil, wire.BadRequest.With("the body " + mistake)
+		return nil, rules.BadRequest.With("the body " + mistake)
 	}
 	if !utf8.Valid(text) {
-		return nil, wire.BadRequest.With(fmt.Sprintf("the body is not valid UTF-8 (at byte %d): save it as UTF-8", bytes.IndexRune(text, utf8.RuneError)))
+		return nil, rules.BadRequest.With(fmt.Sprintf("the body is not valid UTF-8 (at byte %d): save it as UTF-8", bytes.IndexRune(text, utf8.RuneError)))
 	}
 	return text, checkDepth(text)
 }
@@ -102,7 +102,7 @@ func checkDepth(b []byte) error {
 			quoted = true
 		case c == '[', c == '{':
 			if depth++; depth > maxDepth {
-				return wire.BadRequest.With("the JSON is nested deeper than 64 levels")
+				return rules.BadRequest.With("the JSON is nested deeper than 64 levels")
 			}
 		case c == ']', c == '}':
 			depth--
@@ -121,7 +121,7 @@ func parseObject(b []byte, name string) (all map[string]jsontext.Value, err erro
 	defer decoders.Put(d)
 	d.Reset(bytes.NewBuffer(b), jsontext.AllowInvalidUTF8(true)) // for half of a surrogate pair, such as "\ud83d"
 	if kind := d.PeekKind(); kind != '{' && kind != 0 {
-		return nil, wire.BadRequest.With(name + " is not a JSON object: send {…}")
+		return nil, rules.BadRequest.With(name + " is not a JSON object: send {…}")
 	}
 	all = map[string]jsontext.Value{}
 	_, err = d.ReadToken()
@@ -143,7 +143,7 @@ func parseObject(b []byte, name string) (all map[string]jsontext.Value, err erro
 		return nil, malformed(name, err)
 	}
 	if len(bytes.TrimLeft(b[d.InputOffset():], " \t\r\n")) > 0 {
-		return nil, wire.BadRequest.With(name + " is followed by more bytes: send one JSON value")
+		return nil, rules.BadRequest.With(name + " is followed by more bytes: send one JSON value")
 	}
 	return all, nil
 }
@@ -153,13 +153,13 @@ var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
 
 // malformed returns the error for JSON that cannot be parsed.
 func malformed(name string, err error) error {
-	return wire.BadRequest.With(name + " " + wire.JSONMistake(err))
+	return rules.BadRequest.With(name + " " + wire.JSONMistake(err))
 }
 
 // wrong returns the error for a member or query parameter that is missing or wrong. use says what
 // to send instead.
 func wrong(field, use string) error {
-	return wire.BadRequest.With(field + ": " + use)
+	return rules.BadRequest.With(field + ": " + use)
 }
 
 // wrongValue is wrong with the value that was sent, which is JSON or text.
@@ -206,7 +206,7 @@ func (m *members) fail(err error) { m.err = cmp.Or(m.err, err) }
 func (m *members) end() error {
 	if len(m.sent) > 0 {
 		name := slices.Sorted(maps.Keys(m.sent))[0]
-		m.fail(wire.BadRequest.With(fmt.Sprintf("the body has no member %.40q: use %s", name, cmp.Or(strings.Join(m.known, ", "), "none"))))
+		m.fail(rules.BadRequest.With(fmt.Sprintf("the body has no member %.40q: use %s", name, cmp.Or(strings.Join(m.known, ", "), "none"))))
 	}
 	return m.err
 }

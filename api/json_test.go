@@ -9,7 +9,7 @@ import (
 
 	"github.com/go-json-experiment/json/jsontext"
 
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/rules"
 )
 
 func TestNestingIsLimitedBeforeAnythingIsDecoded(t *testing.T) {
@@ -93,7 +93,7 @@ func TestObjectsAreStrict(t *testing.T) {
 				}
 				return
 			}
-			if !errors.Is(err, wire.BadRequest) || !strings.Contains(err.Error(), tt.detail) {
+			if !errors.Is(err, rules.BadRequest) || !strings.Contains(err.Error(), tt.detail) {
 				t.Errorf("error %v, want bad-request that says %q", err, tt.detail)
 			}
 		})

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/rules"
 )
 
 func TestOnlyTheExactHeaderNameIsTheKey(t *testing.T) {
@@ -70,7 +70,7 @@ func FuzzPathKey(f *testing.F) {
 	f.Fuzz(func(t *testing.T, segment string) {
 		key, err := pathKey(segment)
 		if err != nil {
-			if !errors.Is(err, wire.KeyInvalid) {
+			if !errors.Is(err, rules.KeyInvalid) {
 				t.Fatalf("error %v", err)
 			}
 			return

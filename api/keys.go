@@ -67,13 +67,13 @@ func (s *server) claim(x *exchange) error {
 //	lapsed_at   the lease expired then. The attempt may still run, and record its response
 //	fence       that attempt was this one: it never got its grant, so it can release the key
 func unknownFor(c *fsm.Command, r *fsm.Record) error {
-	p := *wire.OutcomeUnknown
+	p := *rules.OutcomeUnknown
 	if !r.Failed {
 		at, _ := stamp(r.ExpiresAt - r.Ttl).MarshalJSON() // which never fails
-		p.Members = append(p.Members, wire.Member{Name: "lapsed_at", Value: at})
+		p.Fields = append(p.Fields, rules.Field{Name: "lapsed_at", Value: at})
 	}
 	if c.AttemptId != "" && c.AttemptId == r.AttemptId {
-		p.Members = append(p.Members, wire.Member{Name: "fence", Value: strconv.AppendUint(nil, r.Fence, 10)})
+		p.Fields = append(p.Fields, rules.Field{Name: "fence", Value: strconv.AppendUint(nil, r.Fence, 10)})
 	}
 	return &p
 }
@@ -215,7 +215,7 @@ func (s *server) cancel(x *exchange) error {
 	}
 	if o.RestoredFence != 0 {
 		p := rules.LostInRestore.With(fmt.Sprintf("%s. If it has not run, and cannot run any more, cancel again with the fence %d", rules.LostInRestore.Detail, o.RestoredFence))
-		p.Members = []wire.Member{{Name: "restored_fence", Value: strconv.AppendUint(nil, o.RestoredFence, 10)}}
+		p.Fields = []rules.Field{{Name: "restored_fence", Value: strconv.AppendUint(nil, o.RestoredFence, 10)}}
 		return p
 	}
 	if o.Code != fsm.Code_OK {
@@ -236,15 +236,15 @@ func (s *server) resolve(x *exchange) error {
 		return err
 	}
 	if c.Retry == (c.Response != nil) {
-		return wire.BadRequest.With(`send either "response" or "retry": true`)
+		return rules.BadRequest.With(`send either "response" or "retry": true`)
 	}
 	fenceSent := c.Fence != 0
 	if err := s.fillFence(x, c); err != nil {
 		return err
 	}
 	record, err := s.write(x, c)
-	if !fenceSent && errors.Is(err, wire.StaleFence) {
-		return wire.StaleFence.With("the key is completed, or changed just now: nothing was changed. `onced key forget` removes a completed key, and a retry then runs again")
+	if !fenceSent && errors.Is(err, rules.StaleFence) {
+		return rules.StaleFence.With("the key is completed, or changed just now: nothing was changed. `onced key forget` removes a completed key, and a retry then runs again")
 	}
 	if err != nil {
 		return err
@@ -335,7 +335,7 @@ func (s *server) showRecord(x *exchange, record *fsm.Record) error {
 // forgetKey serves DELETE /v1/keys/{key}.
 func (s *server) forgetKey(x *exchange) error {
 	if x.r.ContentLength != 0 {
-		return wire.BadRequest.With("a DELETE has no body: send the fence as ?fence=")
+		return rules.BadRequest.With("a DELETE has no body: send the fence as ?fence=")
 	}
 	c := &fsm.Command{Kind: fsm.Kind_FORGET, Namespace: x.namespace, Key: x.key}
 	var err error

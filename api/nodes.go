@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
@@ -41,7 +42,7 @@ func (s *server) getState(x *exchange) error {
 			})
 		}
 	}
-	return wire.Unavailable.With("the state changed while it was hashed: try again when there are fewer writes")
+	return rules.Unavailable.With("the state changed while it was hashed: try again when there are fewer writes")
 }
 
 // addNode serves POST /v1/cluster/nodes.

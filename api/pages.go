@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/rules"
 )
 
 //go:embed openapi.yaml
@@ -79,7 +79,7 @@ func (s *server) readyz(x *exchange) error {
 func (s *server) checkReady(x *exchange) bool {
 	err := s.cluster.Ready()
 	if err != nil {
-		wire.Unavailable.With(err.Error()).Write(x)
+		rules.Unavailable.With(err.Error()).Write(x)
 	}
 	return err == nil
 }

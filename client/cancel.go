@@ -150,8 +150,8 @@ func (t *cancellation) askAfterRestore(ctx context.Context, doubt *Error) error 
 	return doubt
 }
 
-// Lost implements engine.Keys. After a restore there is no record to settle.
-func (t *cancellation) Lost(ctx context.Context) (engine.Lost, bool) {
-	lost, ok := t.task.Lost(ctx)
+// UnknownAttempt implements engine.Keys. After a restore there is no record to settle.
+func (t *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
+	lost, ok := t.task.UnknownAttempt(ctx)
 	return lost, ok && !t.restored
 }

@@ -223,18 +223,18 @@ func (t *task) perform(ctx context.Context, o *DoOptions, fn work) ([]byte, erro
 	returned := false
 	defer func() {
 		if !returned { // fn panicked, or called runtime.Goexit
-			_, _ = t.commit(recording, rules.Unclear, nil) // if this fails, the lease expires, and the outcome is unknown as well
+			_, _ = t.commit(recording, rules.Unknown, nil) // if this fails, the lease expires, and the outcome is unknown as well
 		}
 	}()
 	response, err := fn(working, claim)
 	returned = true
 	switch {
 	case saysNothingDone(err):
-		_, failed := t.commit(recording, rules.Again, nil)
+		_, failed := t.commit(recording, rules.NothingDone, nil)
 		return nil, errors.Join(released{&foreign{err}}, failed)
 	case err != nil:
 		lapsed := context.Cause(working)
-		_, failed := t.commit(recording, rules.Unclear, nil)
+		_, failed := t.commit(recording, rules.Unknown, nil)
 		return nil, o.unknown(claim.Key, &foreign{err}, lapsed, failed)
 	}
 	if _, err := t.commit(recording, rules.Final, response); err != nil {

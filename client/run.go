@@ -22,9 +22,9 @@ import (
 type claimKey struct{}
 
 var (
-	errUnfinished = errors.New("the handler did not finish")
-	errOverran    = errors.New("the handler ran for longer than HandlerTimeout")
-	errUnclear    = errors.New("the handler answered with a status that does not say whether the work was done")
+	errUnfinished    = errors.New("the handler did not finish")
+	errOverran       = errors.New("the handler ran for longer than HandlerTimeout")
+	errUnknownStatus = errors.New("the handler answered with a status that does not say whether the work was done")
 )
 
 // ClaimFromContext returns the claim in the context of a handler behind Middleware, or of the work
@@ -73,9 +73,9 @@ func (k *keyed) run() {
 	if err == nil {
 		meaning = k.judge(answer.status, answer.sent)
 	}
-	if meaning == rules.Unclear {
+	if meaning == rules.Unknown {
 		_, err = io.Copy(io.Discard, body) // Settle must not be asked while the handler runs
-		err = cmp.Or(err, errUnclear)
+		err = cmp.Or(err, errUnknownStatus)
 	}
 	// A slow client may delay the handler beyond the timeout: it can still write the whole
 	// response. But its context ends then, so call reports errOverran, and a response without
@@ -86,14 +86,14 @@ func (k *keyed) run() {
 	case errors.Is(err, errOverran) && m.cfg.Settle != nil:
 		defer func() {
 			<-returned // Settle must not be asked while the handler runs
-			_, _ = k.record(rules.Unclear, nil, err)
+			_, _ = k.record(rules.Unknown, nil, err)
 		}()
 	case err != nil:
-		_, _ = k.record(rules.Unclear, nil, err)
+		_, _ = k.record(rules.Unknown, nil, err)
 		stopRenewing()
 	case whole:
 		kept, err = k.record(meaning, answer.response(buffered), nil)
-		if meaning == rules.Again { // nothing is recorded, and if this failed, the key becomes free later
+		if meaning == rules.NothingDone { // nothing is recorded, and if this failed, the key becomes free later
 			err = nil
 		}
 		stopRenewing()
@@ -135,9 +135,9 @@ func (k *keyed) run() {
 	_, _ = io.Copy(to, body)
 	_, err = io.Copy(io.Discard, body) // if the client has disconnected, the handler still runs to its end
 	// If a retry may run, nothing is recorded yet. Release the key, unless the handler broke off.
-	if meaning == rules.Again {
+	if meaning == rules.NothingDone {
 		if err != nil {
-			meaning = rules.Unclear
+			meaning = rules.Unknown
 		}
 		_, _ = k.record(meaning, nil, err)
 	}
@@ -210,9 +210,9 @@ func (k *keyed) record(how rules.Meaning, response *Response, why error) (kept t
 	kept, err = k.commit(k.ctx, how, response)
 	message := "outcome could not be recorded"
 	switch how {
-	case rules.Again:
+	case rules.NothingDone:
 		message = "claim could not be released"
-	case rules.Unclear:
+	case rules.Unknown:
 		message, err = "outcome is unknown", errors.Join(why, err)
 	}
 	if err != nil {

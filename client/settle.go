@@ -39,12 +39,12 @@ func (c *Client) markBusy(key string) (unmark func(), ok bool) {
 	return func() { c.busyKeys.Delete(key) }, true
 }
 
-// Lost implements engine.Keys. It returns the last attempt, whose outcome is unknown, and whether
+// UnknownAttempt implements engine.Keys. It returns the last attempt, whose outcome is unknown, and whether
 // there is a Settle to ask about it.
-func (t *task) Lost(ctx context.Context) (engine.Lost, bool) {
+func (t *task) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	// Several calls may wait for the same answer of Settle. So Settle gets the values of the first
 	// call's context, but is not cancelled with it.
-	return engine.Lost{Key: t.workKey(), Finish: t.finish, Ask: func(asking context.Context) (*rules.Answer, error) {
+	return engine.UnknownAttempt{Key: t.workKey(), Finish: t.finish, Ask: func(asking context.Context) (*rules.Answer, error) {
 		deadline, _ := asking.Deadline()
 		ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline)
 		defer cancel()
@@ -100,7 +100,7 @@ func (t *task) settleOnce(ctx context.Context) (err error) {
 		response, err = t.settle(ctx, *lost.claims[0])
 		switch {
 		case saysNothingDone(err):
-			how = rules.Again
+			how = rules.NothingDone
 		case err != nil:
 			return &foreign{err}
 		case response == nil:
@@ -108,8 +108,8 @@ func (t *task) settleOnce(ctx context.Context) (err error) {
 		case t.answers != nil: // the status means what it would have meant as the first answer
 			answers := *t.answers
 			answers.MayHaveRun = lost.claims[0].MayHaveRun
-			if how = answers.MeaningOfOutcome(response.Status, response.Header); how == rules.Unclear {
-				return errUnclear
+			if how = answers.MeaningOfOutcome(response.Status, response.Header); how == rules.Unknown {
+				return errUnknownStatus
 			}
 		}
 	}
@@ -121,7 +121,7 @@ func (t *task) settleOnce(ctx context.Context) (err error) {
 
 // abandoned calls visit for each key of this Route whose outcome is unknown, also if another
 // process had claimed it.
-func (m *middleware) abandoned(ctx context.Context, visit func(engine.Lost) bool) {
+func (m *middleware) abandoned(ctx context.Context, visit func(engine.UnknownAttempt) bool) {
 	for o := (ListOptions{State: Blocked, Limit: 1000}); ; {
 		page, err := m.c.List(ctx, o)
 		if err != nil { // Watch calls again in 5 s
@@ -131,7 +131,7 @@ func (m *middleware) abandoned(ctx context.Context, visit func(engine.Lost) bool
 			if r.Route != m.cfg.Route {
 				continue
 			}
-			lost, _ := m.newTask([]string{r.Key}, ClaimOptions{Route: r.Route, Method: r.Method}).Lost(ctx)
+			lost, _ := m.newTask([]string{r.Key}, ClaimOptions{Route: r.Route, Method: r.Method}).UnknownAttempt(ctx)
 			if lost.Fence = r.Fence; !visit(lost) {
 				return
 			}

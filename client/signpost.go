@@ -100,7 +100,7 @@ func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, e
 	for _, key := range k.elsewhere {
 		warnRouted.Do(func() { k.m.cfg.Log.Error(routedNamespace) })
 		if answer, err = k.leaveSignpost(ctx, key); answer != nil || err != nil {
-			_, _ = k.record(rules.Again, nil, nil) // it logs a failure
+			_, _ = k.record(rules.NothingDone, nil, nil) // it logs a failure
 			k.claims = nil
 			break
 		}

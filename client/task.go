@@ -33,7 +33,7 @@ type task struct {
 	// answers says what the responses of settle mean. It is nil for [Do], whose responses are all
 	// final.
 	answers *rules.Answers
-	// finish is engine.Lost.Finish.
+	// finish is engine.UnknownAttempt.Finish.
 	finish bool
 	// limit is how long a claim may take, not counting waits. 0: until the context ends.
 	limit time.Duration
@@ -104,7 +104,7 @@ func (t *task) hold(ctx context.Context, lapse func(error)) (stopRenewing func()
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), t.opts.Lease)
 		defer cancel()
-		_, _ = t.commit(ctx, rules.Again, nil) // if this fails, the lease expires
+		_, _ = t.commit(ctx, rules.NothingDone, nil) // if this fails, the lease expires
 		// The outcome is not ambiguous: nothing has run.
 		return nil, unanswered("the claim was lost before the work began", err, false)
 	}
@@ -149,9 +149,9 @@ func (t *task) commit(ctx context.Context, how rules.Meaning, response *Response
 	return engine.Commit(ctx, t.c.engine, func(ctx context.Context) (kept time.Duration, err error) {
 		err = t.each(func(c *Claim) error {
 			switch how {
-			case rules.Again:
+			case rules.NothingDone:
 				return t.c.release(ctx, c.Key, c.Fence, t.doubt)
-			case rules.Unclear:
+			case rules.Unknown:
 				_, err := t.c.Fail(ctx, c.Key, c.Fence)
 				return err
 			}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/rules"
-	"github.com/onced/onced/wire"
 )
 
 // bodyTimeout is how long the body of a request with a key may take to arrive.
@@ -69,7 +68,7 @@ func (x *exchange) bodyFor(r *http.Request) {
 }
 
 // tooMuchHeld is the error of hold if MaxBuffered is reached.
-var tooMuchHeld = wire.Overloaded.With("this node's memory for requests and answers is full: nothing was claimed, retry later")
+var tooMuchHeld = rules.Overloaded.With("this node's memory for requests and answers is full: nothing was claimed, retry later")
 
 // readAnswer reads the body of an upstream's answer, which counts as buffered. If the body is too
 // long, it returns one byte more than limit. MaxBuffered does not apply, since the work is done:

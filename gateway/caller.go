@@ -57,7 +57,7 @@ type callerQuestion struct {
 	askedAt  time.Time
 	answered chan struct{} // closed once the fields below are set
 	id       string        // a hash of the caller's id, if there is no refusal
-	refusal  *wire.Problem
+	refusal  *rules.Problem
 	// challenges is the service's WWW-Authenticate, for a refusal.
 	challenges []string
 }
@@ -166,7 +166,7 @@ func (c *callers) question(digest [sha256.Size]byte) (q *callerQuestion, isNew b
 	if len(c.recent) >= maxCallers {
 		c.recent, c.older = map[[sha256.Size]byte]*callerQuestion{}, c.recent
 	}
-	q = &callerQuestion{askedAt: time.Now(), answered: make(chan struct{}), refusal: wire.Internal}
+	q = &callerQuestion{askedAt: time.Now(), answered: make(chan struct{}), refusal: rules.Internal}
 	c.recent[digest] = q
 	return q, true
 }
@@ -183,7 +183,7 @@ func (c *callers) finish(digest [sha256.Size]byte, q *callerQuestion) {
 }
 
 // callerUnknown is the answer if the service neither names the caller nor refuses the credentials.
-var callerUnknown = wire.Unavailable.With("the service did not say who the caller is: nothing was claimed, send the same request again")
+var callerUnknown = rules.Unavailable.With("the service did not say who the caller is: nothing was claimed, send the same request again")
 
 // askCaller sends r, and stores the answer in q. It goes on if the client of x disconnects, since
 // other requests may wait for it.
@@ -235,7 +235,7 @@ func (g *Gateway) logMisdirected(x *exchange, r *http.Request, res *http.Respons
 
 // refusalOf returns the error for the client if a status says that its credentials are not valid,
 // and otherwise nil. A redirect leads to a login page.
-func refusalOf(status int) *wire.Problem {
+func refusalOf(status int) *rules.Problem {
 	switch {
 	case status == http.StatusForbidden:
 		return wire.Forbidden.With("the service does not allow these credentials: nothing was claimed")

@@ -46,7 +46,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	g.setRoute(x, g.routeOf(x.r))
 	x.w.protocol, x.w.repeated = nil, nil // the protocols of agents define no cancellations, so errors are problems
 	if x.route == nil || !x.route.cancels() {
-		return wire.BadRequest.With("the route of this request does not let clients cancel keys: nothing was cancelled, and the request may run")
+		return rules.BadRequest.With("the route of this request does not let clients cancel keys: nothing was cancelled, and the request may run")
 	}
 	if err := x.findCancelledKey(); err != nil {
 		return err
@@ -55,7 +55,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 		return err
 	}
 	if !x.route.namespace.namesCaller(x.r) {
-		return wire.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
+		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
 	if x.subject != nil {
 		g.warnOfRenewedTokens(x)
@@ -66,7 +66,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	}
 	defer done()
 	if !g.Begin() {
-		return wire.Unavailable.With("this node is stopping: nothing was cancelled, repeat the request at another")
+		return rules.Unavailable.With("this node is stopping: nothing was cancelled, repeat the request at another")
 	}
 	defer g.End()
 	c := &cancellation{attempt: g.newAttempt(x)}
@@ -84,7 +84,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 func (x *exchange) findCancelledKey() (err error) {
 	if x.route.KeyMember != "" {
 		x.key.Key, err = memberKey(x.body, x.route.KeyMember)
-		if x.rawKey = rules.FormatKey(x.key.Key); !errors.Is(err, wire.KeyMissing) {
+		if x.rawKey = rules.FormatKey(x.key.Key); !errors.Is(err, rules.KeyMissing) {
 			return err
 		}
 	}
@@ -145,12 +145,12 @@ func (c *cancellation) command() *fsm.Command {
 	}
 }
 
-// Lost implements engine.Keys. After a restore, the attempt that may have run has no record. The
+// UnknownAttempt implements engine.Keys. After a restore, the attempt that may have run has no record. The
 // service is asked with the cluster's fence, which is above that of any such attempt. If it says
 // that nothing was done, the key is cancelled. Any other answer records nothing.
-func (c *cancellation) Lost(ctx context.Context) (engine.Lost, bool) {
+func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	if c.restoredFence == 0 {
-		return c.attempt.Lost(ctx)
+		return c.attempt.UnknownAttempt(ctx)
 	}
 	repeat, err := c.toRepeat(c.request) // the cancellation's headers stand for those of the request
 	lacksOne := slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
@@ -168,21 +168,21 @@ func (c *cancellation) Lost(ctx context.Context) (engine.Lost, bool) {
 		case "pending":
 			return nil, errors.New(f.text)
 		default:
-			lost.logUnclear(lost.log.With("route", lost.settings.Path, "service", f.text), f)
+			lost.logUseless(lost.log.With("route", lost.settings.Path, "service", f.text), f)
 			return nil, errors.New(f.text)
 		}
 	}
 	// Under an earlier JWT the request had another operation, about which the service would not be asked.
-	return engine.Lost{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.settles() && err == nil && !lacksOne && command.Subject == nil
+	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.settles() && err == nil && !lacksOne && command.Subject == nil
 }
 
 // explain returns the error for the client.
 func (c *cancellation) explain(err error) error {
-	if c.restoredFence == 0 || !errors.Is(err, wire.OutcomeUnknown) {
+	if c.restoredFence == 0 || !errors.Is(err, rules.OutcomeUnknown) {
 		return c.attempt.explain(err)
 	}
 	p := rules.LostInRestore
-	if _, asked := c.Lost(c.Context); asked {
+	if _, asked := c.UnknownAttempt(c.Context); asked {
 		p = p.With("the cluster was restored from a backup, and the request may have run after that backup was taken").UntilSettled()
 	}
 	return c.request.withNamespace(p)

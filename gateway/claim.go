@@ -27,7 +27,7 @@ type attempt struct {
 // recorded answer instead.
 func (g *Gateway) claim(x *exchange) error {
 	if !g.Begin() {
-		return wire.Unavailable.With("this node is stopping: nothing was claimed, repeat the request at another")
+		return rules.Unavailable.With("this node is stopping: nothing was claimed, repeat the request at another")
 	}
 	defer g.End()
 	a := g.newAttempt(x)
@@ -61,12 +61,12 @@ func (a *attempt) explain(err error) error {
 	if errors.Is(err, rules.CredentialChanged) {
 		a.logCredentialChanged()
 	}
-	var p *wire.Problem
-	if !errors.As(err, &p) || !p.Is(wire.OutcomeUnknown) {
+	var p *rules.Problem
+	if !errors.As(err, &p) || !p.Is(rules.OutcomeUnknown) {
 		return err
 	}
 	unknownSince := a.Record.GetExpiresAt() - a.Record.GetTtl()
-	if _, asked := a.Lost(a.Context); asked {
+	if _, asked := a.UnknownAttempt(a.Context); asked {
 		p = p.With("the request began, and its outcome is not known yet").UntilSettled()
 	} else if !a.Record.GetFailed() && a.cluster.Now()-unknownSince < (a.settings.Timeout+engine.CommitFor).Milliseconds() {
 		p = p.UntilRecorded()
@@ -150,14 +150,14 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 	return g.beginInAnySpelling(ctx, x, c, wait)
 }
 
-// Lost implements engine.Keys. The service is only asked about requests that were sent while their
+// UnknownAttempt implements engine.Keys. The service is only asked about requests that were sent while their
 // route already had the setting settle. Before that, it may have done the work without noting so,
 // and would say now that nothing was done.
 //
 // The route of the lost attempt says where to ask. It need not be that of this request: a retry may
 // come to /refunds after a redirect to /refunds/, and a cancellation may name any path. Another
 // route's path for questions knows nothing of the attempt, and would also say that nothing was done.
-func (a *attempt) Lost(context.Context) (engine.Lost, bool) {
+func (a *attempt) UnknownAttempt(context.Context) (engine.UnknownAttempt, bool) {
 	lost, from := *a, a.Record.GetOrigin()
 	lost.request = nil
 	if x := a.request; x != nil {
@@ -166,7 +166,7 @@ func (a *attempt) Lost(context.Context) (engine.Lost, bool) {
 			lost.settings = x.route // the route has another pattern now
 		}
 	}
-	return engine.Lost{Key: a.Key, Fence: a.Record.GetFence(), Ask: lost.settle}, from.GetSettles() && lost.settings != nil && lost.settings.settles()
+	return engine.UnknownAttempt{Key: a.Key, Fence: a.Record.GetFence(), Ask: lost.settle}, from.GetSettles() && lost.settings != nil && lost.settings.settles()
 }
 
 // Lease implements engine.Keys.
@@ -181,12 +181,12 @@ func (a *attempt) Renew(ctx context.Context) error {
 }
 
 // propose runs a command with the fence of this attempt, which is the number of its claim. The
-// error is wire.StaleFence if that claim no longer stands.
+// error is rules.StaleFence if that claim no longer stands.
 func (a *attempt) propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
 	c.Namespace, c.Key, c.Fence = a.Key.Namespace, a.Key.Key, a.Record.Fence
 	o, err := a.cluster.Propose(ctx, c)
 	if err == nil && o.Code != fsm.Code_OK {
-		err = wire.StaleFence
+		err = rules.StaleFence
 	}
 	return o, err
 }

@@ -40,9 +40,9 @@ var protocols = map[string]*protocol{
 	// Agentic Commerce Protocol: rfc.agentic_checkout.md, sections 3.1 and 6.4.
 	errorsACP: {
 		statuses: map[string]int{
-			wire.KeyReused.Slug:          http.StatusUnprocessableEntity,
-			wire.InProgress.Slug:         http.StatusConflict,
-			wire.OutcomeUnknown.Slug:     http.StatusConflict,
+			rules.KeyReused.Slug:         http.StatusUnprocessableEntity,
+			rules.InProgress.Slug:        http.StatusConflict,
+			rules.OutcomeUnknown.Slug:    http.StatusConflict,
 			rules.CredentialChanged.Slug: http.StatusConflict,
 		},
 		body: func(status int, code, detail string) map[string]string {
@@ -59,11 +59,11 @@ var protocols = map[string]*protocol{
 	// Universal Commerce Protocol: overview, Error Handling, and signatures.md, Replay Protection.
 	"ucp": {
 		statuses: map[string]int{
-			wire.KeyReused.Slug:          http.StatusConflict,
-			wire.InProgress.Slug:         http.StatusServiceUnavailable,
-			wire.OutcomeUnknown.Slug:     http.StatusServiceUnavailable,
+			rules.KeyReused.Slug:         http.StatusConflict,
+			rules.InProgress.Slug:        http.StatusServiceUnavailable,
+			rules.OutcomeUnknown.Slug:    http.StatusServiceUnavailable,
 			rules.CredentialChanged.Slug: http.StatusServiceUnavailable,
-			wire.QuotaExceeded.Slug:      http.StatusServiceUnavailable,
+			rules.QuotaExceeded.Slug:     http.StatusServiceUnavailable,
 		},
 		body: func(_ int, code, detail string) map[string]string {
 			return map[string]string{"code": code, "content": detail}
@@ -76,10 +76,10 @@ var protocols = map[string]*protocol{
 //
 // A request that may have run has the code of one in flight: the agent must not take a new key.
 var agentCodes = map[string]string{
-	wire.KeyMissing.Slug:         "idempotency_key_required",
-	wire.KeyReused.Slug:          "idempotency_conflict",
-	wire.InProgress.Slug:         "idempotency_in_flight",
-	wire.OutcomeUnknown.Slug:     "idempotency_in_flight",
+	rules.KeyMissing.Slug:        "idempotency_key_required",
+	rules.KeyReused.Slug:         "idempotency_conflict",
+	rules.InProgress.Slug:        "idempotency_in_flight",
+	rules.OutcomeUnknown.Slug:    "idempotency_in_flight",
 	rules.CredentialChanged.Slug: "idempotency_in_flight",
 }
 
@@ -90,7 +90,7 @@ const operatorRetryAfter = 60
 // statusOf returns the status of an error. In both protocols 503 means that the same request may be
 // sent again. An agent takes any 409 or 422 for an error of the protocol, so no other error may
 // have that status.
-func (c *protocol) statusOf(p *wire.Problem) int {
+func (c *protocol) statusOf(p *rules.Problem) int {
 	status, defined := c.statuses[p.Slug]
 	switch {
 	case defined:
@@ -106,10 +106,10 @@ func (c *protocol) statusOf(p *wire.Problem) int {
 }
 
 // refuse sends an error.
-func (c *protocol) refuse(w http.ResponseWriter, p *wire.Problem) {
+func (c *protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
 	status := c.statusOf(p)
 	after := p.RetryAfter
-	if after == 0 && (status == http.StatusServiceUnavailable || p.Is(wire.OutcomeUnknown) || p.Is(rules.CredentialChanged)) {
+	if after == 0 && (status == http.StatusServiceUnavailable || p.Is(rules.OutcomeUnknown) || p.Is(rules.CredentialChanged)) {
 		after = operatorRetryAfter
 		if p.Retryable {
 			after = 1

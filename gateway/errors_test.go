@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
@@ -50,7 +51,7 @@ func TestErrorsHaveTheFormOfTheProtocol(t *testing.T) {
 // TestAgentsSeeNoOtherConflict is of problems with status 409 that neither protocol defines.
 func TestAgentsSeeNoOtherConflict(t *testing.T) {
 	for name, protocol := range protocols {
-		for p, want := range map[*wire.Problem]int{wire.StaleFence: 400, wire.Conflict: 503} {
+		for p, want := range map[*rules.Problem]int{rules.StaleFence: 400, wire.Conflict: 503} {
 			if status := protocol.statusOf(p); status != want {
 				t.Errorf("%s in %s has status %d", p.Slug, name, status)
 			}

@@ -69,7 +69,7 @@ func (g *Gateway) setRoute(x *exchange, route *route) {
 // serve answers the request, or returns an error for refuse.
 func (g *Gateway) serve(x *exchange) error {
 	if g.inFlight.Add(1) > int64(g.cfg.MaxInFlight) {
-		return wire.Overloaded
+		return rules.Overloaded
 	}
 	if beenHere(x.r.Header, g.pseudonym()) {
 		// This request was sent by a gateway of the same service. By this header it learns that
@@ -96,7 +96,7 @@ func (g *Gateway) serve(x *exchange) error {
 		return g.passThrough(x)
 	}
 	if method := strings.ToUpper(x.r.Method); method != x.r.Method {
-		return wire.BadRequest.With("methods are case-sensitive: send " + method + ", not " + x.r.Method)
+		return rules.BadRequest.With("methods are case-sensitive: send " + method + ", not " + x.r.Method)
 	}
 	if err := g.findNamespace(x); err != nil {
 		return err
@@ -125,7 +125,7 @@ func checkTarget(x *exchange) error {
 	}
 	// A target such as http://host has an empty path (RFC 9112, section 3.2.2).
 	if path := x.r.URL.Path; x.r.URL.Opaque != "" || path != "" && path[0] != '/' {
-		return wire.BadRequest.With("the target of the request is not a path: begin it with /, or with http:// and a host")
+		return rules.BadRequest.With("the target of the request is not a path: begin it with /, or with http:// and a host")
 	}
 	return nil
 }
@@ -149,16 +149,16 @@ func (g *Gateway) findKey(x *exchange) (keyed bool, err error) {
 		x.key.Key, err = g.findMemberKey(x)
 		x.rawKey = rules.FormatKey(x.key.Key)
 	}
-	if errors.Is(err, wire.KeyMissing) && x.route.Key != KeyRequired {
+	if errors.Is(err, rules.KeyMissing) && x.route.Key != KeyRequired {
 		return false, nil
 	}
 	return err == nil, err
 }
 
 // withNamespace returns p with the namespace of the key. An operator needs it to settle the key.
-func (x *exchange) withNamespace(p *wire.Problem) *wire.Problem {
+func (x *exchange) withNamespace(p *rules.Problem) *rules.Problem {
 	q := *p
-	q.Members = append(slices.Clone(p.Members), wire.Member{Name: "namespace", Value: wire.AppendString(nil, x.key.Namespace)})
+	q.Fields = append(slices.Clone(p.Fields), rules.Field{Name: "namespace", Value: wire.AppendString(nil, x.key.Namespace)})
 	return &q
 }
 
@@ -168,7 +168,7 @@ func (g *Gateway) refuse(x *exchange, err error) {
 	if x.outcome == none {
 		x.outcome = outcomeOf(p)
 	}
-	if p.Status >= http.StatusInternalServerError && p != wire.QuotaExceeded && !errors.As(err, new(*wire.Problem)) {
+	if p.Status >= http.StatusInternalServerError && p != rules.QuotaExceeded && !errors.As(err, new(*rules.Problem)) {
 		wire.Traced(g.log, x.r).Warn("gateway request failed", "route", x.routeName(), "method", x.r.Method, "problem", p.Slug, "namespace", x.key.Namespace, "key", x.key.Hash(), "err", err)
 	}
 	if wire.Refused(p.Status) {
@@ -200,7 +200,7 @@ func (g *Gateway) recovered(x *exchange, cause any) {
 	if x.w.status != 0 {
 		panic(http.ErrAbortHandler)
 	}
-	x.w.refuse(wire.Internal)
+	x.w.refuse(rules.Internal)
 }
 
 // routeName returns the name of the route for logs and metrics.

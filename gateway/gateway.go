@@ -123,9 +123,9 @@ type Gateway struct {
 	buffered atomic.Int64          // bytes of all bodies in memory; MaxBuffered limits them
 	waiters  wire.Limiter[fsm.Key] // requests that wait for another attempt, or for its outcome
 	engine   *engine.Engine        // claims keys, keeps their leases, and records outcomes
-	// unclearLog limits how often the log says that the service could not tell what became of a
+	// uselessLog limits how often the log says that the service could not tell what became of a
 	// request. callerLog does so for questions to caller-url that fail, and renewedLog for renewed tokens.
-	unclearLog, callerLog, renewedLog loglimit.Throttle
+	uselessLog, callerLog, renewedLog loglimit.Throttle
 	cancelWarning                     sync.Once            // see warnOfRenewedTokens
 	perNamespace                      wire.Limiter[string] // requests with a key in flight, by namespace
 

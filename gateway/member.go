@@ -15,7 +15,7 @@ import (
 )
 
 // findMemberKey returns the key from a field of the body, JSON or a form, and keeps the body in
-// memory. The error is wire.KeyMissing if there is no key.
+// memory. The error is rules.KeyMissing if there is no key.
 //
 // Clients often send JSON with another Content-Type: fetch says text/plain, curl -d says it is a
 // form, and others say nothing. So findMemberKey also searches a body that begins with "{". If such
@@ -24,14 +24,14 @@ import (
 // a key, and is passed through.
 func (g *Gateway) findMemberKey(x *exchange) (string, error) {
 	path := x.route.KeyMember
-	missing := wire.KeyMissing.With("send JSON or a form with the key as its field " + path)
+	missing := rules.KeyMissing.With("send JSON or a form with the key as its field " + path)
 	logPassed := func(why error) {
 		if x.route.Key != KeyRequired {
 			wire.Traced(g.log, x.r).Warn("a request that may have a key in its body is passed through without one", "route", x.routeName(), "method", x.r.Method, "err", why)
 		}
 	}
 	if encoding := x.r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
-		err := wire.KeyMissing.With("send the body without Content-Encoding: the key is its field " + path)
+		err := rules.KeyMissing.With("send the body without Content-Encoding: the key is its field " + path)
 		logPassed(err)
 		return "", err
 	}
@@ -57,7 +57,7 @@ func (g *Gateway) findMemberKey(x *exchange) (string, error) {
 	if err == nil && !declared {
 		_, err = x.route.namespace.read(x.r)
 	}
-	if !declared && x.route.Key != KeyRequired && (errors.Is(err, wire.TooLarge) || errors.Is(err, wire.KeyInvalid) || errors.Is(err, wire.NamespaceRequired)) {
+	if !declared && x.route.Key != KeyRequired && (errors.Is(err, rules.TooLarge) || errors.Is(err, rules.KeyInvalid) || errors.Is(err, rules.NamespaceRequired)) {
 		logPassed(err)
 		x.w.Header().Del("Connection") // hold has set it to "close"
 		return "", missing
@@ -94,8 +94,8 @@ type bodyOf struct {
 	io.Closer
 }
 
-// memberKey returns the key from the field of the JSON body at path. The error is wire.KeyMissing
-// if there is none, and otherwise wire.KeyInvalid.
+// memberKey returns the key from the field of the JSON body at path. The error is rules.KeyMissing
+// if there is none, and otherwise rules.KeyInvalid.
 func memberKey(body []byte, path string) (string, error) {
 	text, mistake := wire.JSONText(body)
 	_, err := jsontext.AppendFormat(nil, text, jsontext.AllowInvalidUTF8(true))
@@ -105,7 +105,7 @@ func memberKey(body []byte, path string) (string, error) {
 	if mistake != "" {
 		// We must refuse this, and not pass it through: the service's own parser may accept the
 		// body, and every retry would run.
-		return "", wire.KeyInvalid.With("the body " + mistake + "; the key could not be looked for")
+		return "", rules.KeyInvalid.With("the body " + mistake + "; the key could not be looked for")
 	}
 	return keyOf(wire.FindField(text, path), path)
 }
@@ -113,19 +113,19 @@ func memberKey(body []byte, path string) (string, error) {
 // keyOf returns the key in the value of the field at path. A path with * leads to no key.
 func keyOf(value jsontext.Value, path string) (string, error) {
 	if len(value) == 0 || value.Kind() == 'n' || value.Kind() == '[' && strings.Contains(path, "*") { // n: null
-		return "", wire.KeyMissing.With("send the key as the field " + path + " of the body")
+		return "", rules.KeyMissing.With("send the key as the field " + path + " of the body")
 	}
 	key := string(value)
 	switch value.Kind() {
 	case '"':
 		unquoted, err := jsontext.AppendUnquote(nil, value)
 		if err != nil {
-			return "", wire.KeyInvalid.With("the field " + path + " is not a valid string")
+			return "", rules.KeyInvalid.With("the field " + path + " is not a valid string")
 		}
 		key = string(unquoted)
 	case '0': // a number
 	default:
-		return "", wire.KeyInvalid.With("the field " + path + " is not a single string or number")
+		return "", rules.KeyInvalid.With("the field " + path + " is not a single string or number")
 	}
 	return key, rules.CheckKey(key)
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/onced/onced/internal/rules"
-	"github.com/onced/onced/wire"
 )
 
 // outcome is the value of the label "outcome" in the metrics: what the client got.
@@ -28,19 +27,19 @@ const (
 
 // outcomes are the outcomes for errors, by slug: that is the name of a problem, such as key-reused.
 var outcomes = map[string]outcome{
-	wire.InProgress.Slug:         "in-progress",
+	rules.InProgress.Slug:        "in-progress",
 	rules.CredentialChanged.Slug: credentialChanged,
-	wire.KeyReused.Slug:          "reused",
-	wire.OutcomeUnknown.Slug:     "unknown",
-	wire.ResponseNotKept.Slug:    notKept,
-	wire.Overloaded.Slug:         "overloaded",
-	wire.QuotaExceeded.Slug:      "overloaded",
-	wire.Unavailable.Slug:        "unavailable",
+	rules.KeyReused.Slug:         "reused",
+	rules.OutcomeUnknown.Slug:    "unknown",
+	rules.ResponseNotKept.Slug:   notKept,
+	rules.Overloaded.Slug:        "overloaded",
+	rules.QuotaExceeded.Slug:     "overloaded",
+	rules.Unavailable.Slug:       "unavailable",
 }
 
 // outcomeOf returns the outcome for an error. Those that are not in outcomes count as failed or
 // refused.
-func outcomeOf(p *wire.Problem) outcome {
+func outcomeOf(p *rules.Problem) outcome {
 	if known, ok := outcomes[p.Slug]; ok {
 		return known
 	}

@@ -207,17 +207,17 @@ func (s source) read(r *http.Request) (value string, err error) {
 		name := cmp.Or(s.name, "Authorization")
 		lines := r.Header.Values(name)
 		if len(lines) > 1 {
-			return "", wire.NamespaceRequired.With(name + " is sent more than once: send one")
+			return "", rules.NamespaceRequired.With(name + " is sent more than once: send one")
 		}
 		value = strings.Join(lines, "")
 	}
 	switch {
 	case value != "" || s.optional:
 	case s.kind != "authorization":
-		err = wire.NamespaceRequired.With("send the " + strings.TrimSpace(s.kind+" "+s.name) + ": it says whose key this is")
+		err = rules.NamespaceRequired.With("send the " + strings.TrimSpace(s.kind+" "+s.name) + ": it says whose key this is")
 	case len(r.Header.Values("Cookie")) > 0:
 		// One of the cookies says who the caller is, but we do not know which.
-		err = wire.NamespaceRequired.With("the request has a cookie and no Authorization, so it is unclear whose key this is: the operator must set the gateway's namespace")
+		err = rules.NamespaceRequired.With("the request has a cookie and no Authorization, so it is unclear whose key this is: the operator must set the gateway's namespace")
 	}
 	return value, err
 }

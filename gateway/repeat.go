@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/rules"
 )
 
 // A service may choose its database by a header of the request. A question without that header
@@ -44,7 +44,7 @@ func (g *Gateway) toRepeat(x *exchange) ([]*fsm.Header, error) {
 	for i, name := range x.route.repeated {
 		stored[i] = &fsm.Header{Name: name, Value: strings.Join(h[name], ", ")}
 		if len(stored[i].Value) > fsm.MaxRepeatedValue {
-			return nil, wire.BadRequest.With(fmt.Sprintf("the header %s is longer than %d bytes: nothing was claimed", name, fsm.MaxRepeatedValue))
+			return nil, rules.BadRequest.With(fmt.Sprintf("the header %s is longer than %d bytes: nothing was claimed", name, fsm.MaxRepeatedValue))
 		}
 	}
 	return stored, nil

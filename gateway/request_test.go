@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/rules"
-	"github.com/onced/onced/wire"
 )
 
 func TestAKeyIsTakenFromTheHeaderOrRefused(t *testing.T) {
@@ -272,7 +271,7 @@ func FuzzKeyAndFingerprintOfABody(f *testing.F) {
 			t.Fatal("no fingerprint")
 		}
 		key, err := memberKey([]byte(body), "payment.id")
-		if err == nil && rules.CheckKey(key) != nil || err != nil && !errors.Is(err, wire.KeyMissing) && !errors.Is(err, wire.KeyInvalid) {
+		if err == nil && rules.CheckKey(key) != nil || err != nil && !errors.Is(err, rules.KeyMissing) && !errors.Is(err, rules.KeyInvalid) {
 			t.Fatalf("key %q, %v", key, err)
 		}
 	})

@@ -42,13 +42,13 @@ func (r *run) run() error {
 	stopRenewing, err := engine.Hold(r.context, r.attempt, func(error) {}) // if the claim is lost later, commit fails
 	if err != nil {
 		// This gateway may have been paused since the grant, and another attempt may hold the key.
-		return r.release(wire.Unavailable.With("the claim lapsed before anything was sent to the upstream: nothing was run, repeat the request"))
+		return r.release(rules.Unavailable.With("the claim lapsed before anything was sent to the upstream: nothing was run, repeat the request"))
 	}
 	defer stopRenewing()
 	r.sent = time.Now()
 	res, err := r.upstreams.send(r.forUpstream())
 	if err != nil {
-		return r.handleUnclear(err)
+		return r.handleUnknown(err)
 	}
 	defer res.Body.Close()
 	return r.handleAnswer(res, stopRenewing)
@@ -90,8 +90,8 @@ func (r *run) forUpstream() *http.Request {
 // the settings of the route, the answer has one of these meanings:
 //
 //	rules.Final, such as 201    every retry gets this answer, so it is recorded
-//	rules.Again, such as 429    a retry may run, so the key is released
-//	rules.Unclear, such as 408  the service may or may not have done the work
+//	rules.NothingDone, such as 429    a retry may run, so the key is released
+//	rules.Unknown, such as 408  the service may or may not have done the work
 //
 // Most final answers are read into memory, recorded, and then sent. If the body is longer than
 // MaxResponse, or an event stream, or if the connection changes to another protocol, only status
@@ -104,33 +104,33 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	meaning, doubt := answers.MeaningOf(res.StatusCode, res.Header), answers.LeavesDoubt(res.StatusCode, res.Header)
 	// A request that came back to a gateway of this service was refused there, so nothing has run.
 	if res.StatusCode == http.StatusLoopDetected && beenHere(res.Header, r.pseudonym()) {
-		meaning, doubt = rules.Again, false
+		meaning, doubt = rules.NothingDone, false
 	}
-	if meaning == rules.Unclear {
-		res.Body.Close() // handleUnclear may ask the service, which may serve one connection at a time
-		return r.handleUnclear(fmt.Errorf("it answered %d", res.StatusCode))
+	if meaning == rules.Unknown {
+		res.Body.Close() // handleUnknown may ask the service, which may serve one connection at a time
+		return r.handleUnknown(fmt.Errorf("it answered %d", res.StatusCode))
 	}
 	if said, ok := rules.TakeOutcome(res.Header); !ok && x.route.dropped.IsNews(outcomeHeader) {
 		r.log.Warn("the header Onced-Outcome of an answer has no effect: use none or pending", "route", x.routeName(), "value", said)
 	}
 	removeHopByHop(res.Header)
-	streamed := meaning == rules.Again || switched || rules.IsEventStream(res.Header) || res.ContentLength > x.route.MaxResponse
+	streamed := meaning == rules.NothingDone || switched || rules.IsEventStream(res.Header) || res.ContentLength > x.route.MaxResponse
 	var body []byte
 	if !streamed {
 		var err error
 		if body, err = r.readAnswer(x, res.Body, x.route.MaxResponse); err != nil {
-			return r.handleUnclear(fmt.Errorf("read the upstream's answer: %w", err))
+			return r.handleUnknown(fmt.Errorf("read the upstream's answer: %w", err))
 		}
 		streamed = int64(len(body)) > x.route.MaxResponse
 	}
 	// The client may take longer than Timeout to read a streamed body, so stop the clock. If the
 	// clock has already run out, r.context has ended, and the rest of the body cannot be read.
 	if streamed && !r.clock.Stop() && meaning == rules.Final {
-		return r.handleUnclear(errTooSlow)
+		return r.handleUnknown(errTooSlow)
 	}
 	c, as := &fsm.Command{Kind: fsm.Kind_COMPLETE}, first
 	switch {
-	case meaning == rules.Again:
+	case meaning == rules.NothingDone:
 		c.Kind, c.MayHaveRun, as = fsm.Kind_RELEASE, doubt, released
 	case streamed:
 		c.Response, as = fsm.NewDroppedResponse(res.StatusCode, r.keep(x.route, res.Header)), notKept
@@ -249,11 +249,11 @@ func (f atEOF) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-// handleUnclear answers the client if the upstream did not say whether the work was done: it gave
+// handleUnknown answers the client if the upstream did not say whether the work was done: it gave
 // no answer, or an unclear one. If nothing was sent to the upstream, the key is released. Otherwise
-// handleUnclear records that the outcome is unknown. If the route has the setting settle, it then
+// handleUnknown records that the outcome is unknown. If the route has the setting settle, it then
 // asks the service what became of the request: for 10 s, or as long as the client wants to wait.
-func (r *run) handleUnclear(err error) error {
+func (r *run) handleUnknown(err error) error {
 	x := r.exchange
 	if cause := context.Cause(r.context); cause != nil {
 		err = fmt.Errorf("%w: %w", cause, err)
@@ -270,7 +270,7 @@ func (r *run) handleUnclear(err error) error {
 	if !x.route.settles() {
 		return r.unknown(didNotSay)
 	}
-	lost, _ := r.Lost(r.context)
+	lost, _ := r.UnknownAttempt(r.context)
 	wait, _ := x.wait(r.cfg.MaxWait)
 	answer, err := r.engine.Await(r.Gateway.Context, lost, time.Now().Add(max(r.settleTime, wait)))
 	switch {
@@ -286,18 +286,18 @@ func (r *run) handleUnclear(err error) error {
 }
 
 // release releases the key, and returns p. Call it only if nothing was sent to the upstream.
-func (r *run) release(p *wire.Problem) error {
+func (r *run) release(p *rules.Problem) error {
 	r.exchange.outcome = released
 	if _, err := r.commit(&fsm.Command{Kind: fsm.Kind_RELEASE}); err != nil {
-		return wire.Unavailable.With("nothing was sent to the upstream, and the key becomes free once the cluster has a majority: repeat the request with the same key")
+		return rules.Unavailable.With("nothing was sent to the upstream, and the key becomes free once the cluster has a majority: repeat the request with the same key")
 	}
 	return p
 }
 
 // unknown returns the error for the client whose request has an unknown outcome.
-func (r *run) unknown(detail string) *wire.Problem {
+func (r *run) unknown(detail string) *rules.Problem {
 	x := r.exchange
-	p := x.withNamespace(wire.OutcomeUnknown.With(detail))
+	p := x.withNamespace(rules.OutcomeUnknown.With(detail))
 	p.Status = http.StatusGatewayTimeout
 	switch {
 	case x.route.onLapse == fsm.OnLapse_RETRY:
@@ -331,7 +331,7 @@ func (r *run) commit(c *fsm.Command) (*fsm.Outcome, error) {
 	switch {
 	case err == nil:
 		return o, nil
-	case errors.Is(err, wire.StaleFence):
+	case errors.Is(err, rules.StaleFence):
 		return nil, r.unknown("the claim is no longer valid: another attempt has taken over, or an operator has settled the key")
 	case a.engine.Uncertain(err):
 		p := r.unknown("the outcome may not have been committed")

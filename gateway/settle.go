@@ -50,7 +50,7 @@ func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
 	o, err := a.propose(a.Context, cmp.Or(f.settles, &fsm.Command{Kind: fsm.Kind_NOTE, Note: f.text}))
 	log := a.log.With("route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash(), "attempt", a.Record.Attempt, "service", f.text)
 	switch {
-	case errors.Is(err, wire.StaleFence): // it is already settled
+	case errors.Is(err, rules.StaleFence): // it is already settled
 		return nil, nil
 	case err != nil && f.settles != nil:
 		log.Warn("the service's answer about an unknown outcome could not be committed", "err", err)
@@ -63,14 +63,14 @@ func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
 	case f.outcome == "pending", a.Context.Err() != nil:
 		log.Debug("an outcome is still unknown")
 	default:
-		a.logUnclear(log, f)
+		a.logUseless(log, f)
 	}
 	return nil, errors.New(f.text)
 }
 
-// logUnclear logs that the service's answer to a question is of no use.
-func (g *Gateway) logUnclear(log *slog.Logger, f finding) {
-	if missed, ok := g.unclearLog.Allow(time.Now()); ok {
+// logUseless logs that the service's answer to a question is of no use.
+func (g *Gateway) logUseless(log *slog.Logger, f finding) {
+	if missed, ok := g.uselessLog.Allow(time.Now()); ok {
 		log.Warn("the service does not say what became of a request", "err", f.err, "unlogged", missed)
 	}
 }
@@ -78,7 +78,7 @@ func (g *Gateway) logUnclear(log *slog.Logger, f finding) {
 // blocked calls visit with each attempt whose unknown outcome blocks its key, until visit returns
 // false. It leaves out attempts that the service behind this gateway cannot be asked about: those
 // of other services, and of routes that this gateway does not have.
-func (g *Gateway) blocked(ctx context.Context, visit func(engine.Lost) bool) {
+func (g *Gateway) blocked(ctx context.Context, visit func(engine.UnknownAttempt) bool) {
 	var after fsm.Key
 	if g.cfg.Service != "" { // keys are sorted by namespace, so begin with those of the service
 		after.Namespace = wire.ServiceNamespace(g.cfg.Service, "")
@@ -101,7 +101,7 @@ func (g *Gateway) blocked(ctx context.Context, visit func(engine.Lost) bool) {
 				continue
 			}
 			a := &attempt{Gateway: g, Held: held, settings: route, log: g.log}
-			if lost, ok := a.Lost(ctx); ok && !visit(lost) {
+			if lost, ok := a.UnknownAttempt(ctx); ok && !visit(lost) {
 				return
 			}
 		}
@@ -188,9 +188,9 @@ func (a *attempt) judge(res *http.Response) finding {
 	// The status means what it would have meant as the first answer, with one exception. The
 	// setting unknown lists statuses after which the service is asked, and it has been asked now.
 	switch a.answers().MeaningOfOutcome(status, res.Header) {
-	case rules.Again:
+	case rules.NothingDone:
 		return finding{outcome: "none", text: "answered " + said + ", after which the key is free", settles: &fsm.Command{Kind: fsm.Kind_RELEASE}}
-	case rules.Unclear:
+	case rules.Unknown:
 		return finding{outcome: "pending", text: "not known yet: answered " + said}
 	}
 	response, err := a.responseOf(a.settings, res)

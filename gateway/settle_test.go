@@ -387,7 +387,7 @@ func TestAServiceListsOnlyItsOwnBlockedKeys(t *testing.T) {
 			return len(all) == 3
 		})
 		var found []any
-		gateway.blocked(t.Context(), func(lost engine.Lost) bool { found = append(found, lost.Key); return true })
+		gateway.blocked(t.Context(), func(lost engine.UnknownAttempt) bool { found = append(found, lost.Key); return true })
 		if own := (fsm.Key{Namespace: gateway.cfg.Service + "/default", Key: "k"}); len(found) != 1 || found[0] != own {
 			t.Errorf("%s finds %v", gateway.cfg.Service, found)
 		}

@@ -106,7 +106,7 @@ func (a *responseWriter) closeGently() {
 }
 
 // refuse sends one of the gateway's own errors.
-func (a *responseWriter) refuse(p *wire.Problem) {
+func (a *responseWriter) refuse(p *rules.Problem) {
 	a.pages.Allow(a.Header())
 	if a.protocol != nil {
 		a.protocol.refuse(a, p)

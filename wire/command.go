@@ -11,6 +11,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
 )
 
 const (
@@ -95,7 +96,7 @@ func Authenticate(ctx context.Context, of Holders, text string) (*fsm.Token, err
 	case errors.Is(err, cluster.ErrUnavailable):
 		return nil, fmt.Errorf("check token: %w", err)
 	case err != nil:
-		return nil, Unavailable.With("this node may not know the token yet: " + err.Error())
+		return nil, rules.Unavailable.With("this node may not know the token yet: " + err.Error())
 	}
 	return nil, Unauthenticated
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/rules"
 )
 
 // MaxHeader is the size limit for the head of a request, in bytes. net/http allows a little more.
@@ -112,7 +113,7 @@ func (c *secureConn) handshake() error {
 	err := c.Handshake()
 	if errors.Is(err, cert.ErrPlain) {
 		_ = c.SetDeadline(time.Now().Add(closeTimeout))
-		_, _ = c.Write(BadRequest.With("this port speaks TLS: use https://").Whole())
+		_, _ = c.Write(rules.BadRequest.With("this port speaks TLS: use https://").Whole())
 		_, _ = io.CopyN(io.Discard, c.Conn, 64<<10) // closing it with unread bytes would reset the connection, and lose the answer
 	}
 	_ = c.SetDeadline(time.Time{})

@@ -14,74 +14,54 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// Problem is an error answer (RFC 9457).
-type Problem = rules.Problem
-
-// Member is an extra JSON field of a problem.
-type Member = rules.Member
-
-// The problems that nodes and gateways answer with. Problem.With returns a copy with another detail.
+// The problems that only nodes and gateways answer with. Package rules has those that the middleware
+// sends too.
 var (
-	InProgress        = rules.InProgress
-	KeyReused         = rules.KeyReused
-	StaleFence        = rules.StaleFence
-	KeyMissing        = rules.KeyMissing
-	KeyInvalid        = rules.KeyInvalid
-	NamespaceRequired = rules.NamespaceRequired
-	OutcomeUnknown    = rules.OutcomeUnknown
-	ResponseNotKept   = rules.ResponseNotKept
-	Unavailable       = rules.Unavailable
-	BadRequest        = rules.BadRequest
-	Overloaded        = rules.Overloaded
-	QuotaExceeded     = rules.QuotaExceeded
-	TooLarge          = rules.TooLarge
-	Internal          = rules.Internal
-
-	NotFound = &Problem{Slug: "not-found", Title: "Not found", Status: http.StatusNotFound,
+	NotFound = &rules.Problem{Slug: "not-found", Title: "Not found", Status: http.StatusNotFound,
 		Detail: "there is nothing under this path"}
-	KeyUnknown = &Problem{Slug: "key-unknown", Title: "The key is unknown", Status: http.StatusNotFound,
+	KeyUnknown = &rules.Problem{Slug: "key-unknown", Title: "The key is unknown", Status: http.StatusNotFound,
 		Detail: "there is no record of this key"}
-	MethodNotAllowed = &Problem{Slug: "method-not-allowed", Title: "Method not allowed", Status: http.StatusMethodNotAllowed,
+	MethodNotAllowed = &rules.Problem{Slug: "method-not-allowed", Title: "Method not allowed", Status: http.StatusMethodNotAllowed,
 		Detail: "use a method of the header Allow"}
-	UnsupportedMediaType = &Problem{Slug: "unsupported-media-type", Title: "Unsupported media type", Status: http.StatusUnsupportedMediaType,
+	UnsupportedMediaType = &rules.Problem{Slug: "unsupported-media-type", Title: "Unsupported media type", Status: http.StatusUnsupportedMediaType,
 		Detail: "send the body as application/json, in UTF-8"}
 	// CallerOverloaded is Overloaded for the requests of one caller. Clients treat both alike, so
 	// they share a slug.
-	CallerOverloaded = &Problem{Slug: "overloaded", Title: "Too many requests in flight", Status: http.StatusTooManyRequests, Retryable: true, RetryAfter: 1,
+	CallerOverloaded = &rules.Problem{Slug: "overloaded", Title: "Too many requests in flight", Status: http.StatusTooManyRequests, Retryable: true, RetryAfter: 1,
 		Detail: "this caller has too many requests in flight at this node: nothing was claimed, retry later"}
-	UpstreamUnreachable = &Problem{Slug: "upstream-unreachable", Title: "The upstream cannot be reached", Status: http.StatusBadGateway, Retryable: true,
+	UpstreamUnreachable = &rules.Problem{Slug: "upstream-unreachable", Title: "The upstream cannot be reached", Status: http.StatusBadGateway, Retryable: true,
 		Detail: "no connection to the upstream could be made: nothing was sent to it, so the request can be repeated"}
-	UpstreamFailed = &Problem{Slug: "upstream-failed", Title: "The upstream gave no answer", Status: http.StatusBadGateway,
+	UpstreamFailed = &rules.Problem{Slug: "upstream-failed", Title: "The upstream gave no answer", Status: http.StatusBadGateway,
 		Detail: "the request was forwarded and got no answer: it may have had its effect"}
-	LoopDetected = &Problem{Slug: "loop-detected", Title: "The request came back", Status: http.StatusLoopDetected,
+	LoopDetected = &rules.Problem{Slug: "loop-detected", Title: "The request came back", Status: http.StatusLoopDetected,
 		Detail: "the upstream sends requests to the gateway they came through: name the service itself as the upstream"}
-	Unauthenticated = &Problem{Slug: "unauthenticated", Title: "Not authenticated", Status: http.StatusUnauthorized,
+	Unauthenticated = &rules.Problem{Slug: "unauthenticated", Title: "Not authenticated", Status: http.StatusUnauthorized,
 		Detail: "send a valid token as Authorization: Bearer"}
-	Forbidden = &Problem{Slug: "forbidden", Title: "Not allowed", Status: http.StatusForbidden,
+	Forbidden = &rules.Problem{Slug: "forbidden", Title: "Not allowed", Status: http.StatusForbidden,
 		Detail: "the caller may not do this"}
-	Conflict = &Problem{Slug: "conflict", Title: "The cluster does not allow it now", Status: http.StatusConflict}
+	Conflict = &rules.Problem{Slug: "conflict", Title: "The cluster does not allow it now", Status: http.StatusConflict}
 )
 
 // ProblemOf returns the problem to answer with after err. For an unknown error that is Internal.
-func ProblemOf(err error) *Problem {
-	var p *Problem
+func ProblemOf(err error) *rules.Problem {
+	var p *rules.Problem
 	switch {
 	case errors.As(err, &p):
 		return p
 	case errors.Is(err, cluster.ErrRemoved):
-		return Unavailable.With(cluster.ErrRemoved.Error())
+		return rules.Unavailable.With(cluster.ErrRemoved.Error())
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return Unavailable
+		return rules.Unavailable
 	case errors.Is(err, cluster.ErrFull):
-		return QuotaExceeded
+		return rules.QuotaExceeded
 	case errors.Is(err, cluster.ErrUnknownNode):
 		return NotFound.With("no node of the cluster has this id")
 	case errors.Is(err, cluster.ErrInvalidNode):
-		return BadRequest.With(err.Error())
+		return rules.BadRequest.With(err.Error())
 	case errors.Is(err, cluster.ErrConflict):
 		return Conflict.With(err.Error())
 	}
-	return Internal
+	return rules.Internal
 }
 
 // AppendString appends s as a JSON string. Bytes that are not UTF-8 become U+FFFD.

@@ -61,7 +61,7 @@ func retryAfter(r *fsm.Record, now int64) int64 {
 func ProblemOfOutcome(o *fsm.Outcome) error {
 	switch o.Code {
 	case fsm.Code_IN_FLIGHT:
-		p := *InProgress
+		p := *rules.InProgress
 		p.RetryAfter = retryAfter(o.Record, o.Time)
 		return &p
 	case fsm.Code_REPLAY: // only a CANCEL gets here: the request has completed. For a claim, this is a success
@@ -74,20 +74,20 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 		}
 		return &p
 	case fsm.Code_KEY_REUSED:
-		return KeyReused
+		return rules.KeyReused
 	case fsm.Code_OUTCOME_UNKNOWN:
 		if o.RestoredFence != 0 {
 			return rules.LostInRestore
 		}
-		return OutcomeUnknown
+		return rules.OutcomeUnknown
 	case fsm.Code_STALE_FENCE:
-		return StaleFence
+		return rules.StaleFence
 	case fsm.Code_NOT_FOUND:
 		return KeyUnknown
 	case fsm.Code_TOO_LATE, fsm.Code_NOT_BOUND: // the command expired, or the cluster is still forming: it had no effect
-		return Unavailable
+		return rules.Unavailable
 	case fsm.Code_REFUSED:
-		return BadRequest.With(o.Reason)
+		return rules.BadRequest.With(o.Reason)
 	}
 	return fmt.Errorf("outcome %v has no answer", o.Code)
 }
@@ -96,9 +96,9 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 func ProblemOfCancel(o *fsm.Outcome) error {
 	err := ProblemOfOutcome(o)
 	if o.Code == fsm.Code_OUTCOME_UNKNOWN && o.Record != nil && o.Record.OnLapse == fsm.OnLapse_RETRY {
-		return OutcomeUnknown.With("an attempt of the request may have done the work: nothing was cancelled. Send the request again for its answer")
+		return rules.OutcomeUnknown.With("an attempt of the request may have done the work: nothing was cancelled. Send the request again for its answer")
 	}
-	if p, ok := errors.AsType[*Problem](err); ok {
+	if p, ok := errors.AsType[*rules.Problem](err); ok {
 		return p.ForCancellation()
 	}
 	return err

@@ -25,6 +25,7 @@ import (
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/gateway/remote"
 	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
@@ -200,9 +201,9 @@ func (c *gatewayCmd) serveHealth(ctx context.Context, nodes gateway.Cluster, met
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		switch {
 		case ctx.Err() != nil:
-			wire.Unavailable.With("this gateway is stopping").Write(w)
+			rules.Unavailable.With("this gateway is stopping").Write(w)
 		case len(nodes.Meta().GetClusterId()) == 0:
-			wire.Unavailable.With("this gateway has not reached the cluster yet").Write(w)
+			rules.Unavailable.With("this gateway has not reached the cluster yet").Write(w)
 		default:
 			answer(w, "ready")
 		}

@@ -264,7 +264,7 @@ func (t *settleCheck) run(ctx context.Context, what sample, fence int) (*service
 
 // keyIsFree reports whether the key is free after this answer, so that a retry runs.
 func (t *settleCheck) keyIsFree(a *serviceAnswer) bool {
-	return rules.Answers{NotRecorded: t.NotRecorded}.MeaningOf(a.status, a.header) == rules.Again
+	return rules.Answers{NotRecorded: t.NotRecorded}.MeaningOf(a.status, a.header) == rules.NothingDone
 }
 
 func (t *settleCheck) neverSeen(ctx context.Context) (string, error) {

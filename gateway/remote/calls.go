@@ -17,6 +17,7 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/pool"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
@@ -363,7 +364,7 @@ func (s *search) noteFailure(ctx context.Context, n *node, err error) error {
 	case http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound:
 		n.setFault(r)
 	case http.StatusServiceUnavailable:
-		if r.slug != wire.Overloaded.Slug { // an overloaded node does nothing
+		if r.slug != rules.Overloaded.Slug { // an overloaded node does nothing
 			s.mayHaveRun = true
 			n.checkSoon()
 		}

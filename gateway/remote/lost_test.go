@@ -15,8 +15,8 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/tests/loopback"
-	"github.com/onced/onced/wire"
 )
 
 // load is a gateway next to its service, and clients that send it requests in turn. Each request
@@ -171,7 +171,7 @@ func TestANodeThatIsNotReadyIsBetterThanNone(t *testing.T) {
 	c.propose(t, fsm.Kind_COMPLETE, "k", c.begin(t, "k", fsm.Code_GRANTED))
 	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 		if r.Method == http.MethodGet {
-			wire.Unavailable.Write(w)
+			rules.Unavailable.Write(w)
 			return
 		}
 		handler.ServeHTTP(w, r)

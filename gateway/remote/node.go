@@ -186,7 +186,7 @@ func (n *node) checkReady(ctx context.Context) {
 			n.cluster.log.Info("a node of the cluster is ready for commands", "address", n.addr)
 		}
 		return
-	case refused != nil && refused.slug == wire.Overloaded.Slug:
+	case refused != nil && refused.slug == rules.Overloaded.Slug:
 		return // it is busy, but it works
 	}
 	n.setFault(err)
@@ -328,7 +328,7 @@ func (r *refusal) Is(target error) bool {
 // byOlderNode reports whether the node does not know the command. Nodes have said so in these words
 // since release 0.2.0.
 func (r *refusal) byOlderNode() bool {
-	return r.slug == wire.BadRequest.Slug && strings.Contains(r.detail, "does not understand the command")
+	return r.slug == rules.BadRequest.Slug && strings.Contains(r.detail, "does not understand the command")
 }
 
 // Error says what is wrong, and what to do about it.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
@@ -206,7 +207,7 @@ func TestAClaimIsTakenBackAfterA503(t *testing.T) {
 			claimed = true
 			handler.ServeHTTP(httptest.NewRecorder(), r)
 		}
-		wire.Unavailable.Write(w)
+		rules.Unavailable.Write(w)
 	})
 	_, err := c.Begin(t.Context(), claimOf("k"), 0)
 	wantsUnavailable(t, err, "")

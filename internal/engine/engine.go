@@ -40,9 +40,9 @@ type Keys interface {
 	// answer, or nil if the claim was granted. After an error there is no claim, or it is being
 	// released in the background.
 	Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error)
-	// Lost returns the attempt that left the outcome unknown, and whether the service can say what
+	// UnknownAttempt returns the attempt that left the outcome unknown, and whether the service can say what
 	// became of it.
-	Lost(ctx context.Context) (Lost, bool)
+	UnknownAttempt(ctx context.Context) (UnknownAttempt, bool)
 	// Lease returns the length of the lease, and how much of it is certainly left.
 	Lease() (length, left time.Duration)
 	// Renew extends the claim to a whole lease from now. The error is rules.StaleFence if the claim
@@ -79,7 +79,7 @@ func (e *Engine) Claim(ctx context.Context, k Keys, waitUntil, settleUntil time.
 		if !errors.Is(err, rules.OutcomeUnknown) {
 			return answer, err
 		}
-		lost, ok := k.Lost(ctx)
+		lost, ok := k.UnknownAttempt(ctx)
 		if !ok {
 			return nil, err
 		}
@@ -123,12 +123,12 @@ func Commit[T any](ctx context.Context, e *Engine, send func(context.Context) (T
 	return committed, err
 }
 
-// ErrLapsed says that a lease expired because no node could renew it.
-var ErrLapsed = errors.New("the lease of the claim expired: no node has renewed it in time")
+// ErrLeaseExpired says that a lease expired because no node could renew it.
+var ErrLeaseExpired = errors.New("the lease of the claim expired: no node has renewed it in time")
 
 // Hold renews the lease after each third of its length, such as one of 15 s every 5 s, until end is
 // called. end cancels a renewal in flight, and waits until it has returned. If the claim is lost
-// before that, Hold calls lapse: with ErrLapsed once the lease has expired, and with StaleFence
+// before that, Hold calls lapse: with ErrLeaseExpired once the lease has expired, and with StaleFence
 // once a node says that the claim no longer stands.
 //
 // A grant may arrive so late that its lease has expired and another attempt runs. So if more than a
@@ -157,7 +157,7 @@ func Hold(ctx context.Context, k Keys, lapse func(error)) (end func(), err error
 	// Most work ends before the first renewal is due, and then needs no goroutine.
 	renewals := time.AfterFunc(time.Until(expiresAt)-length*2/3, func() {
 		defer close(ended)
-		expiry := time.AfterFunc(time.Until(expiresAt), func() { lapse(ErrLapsed) })
+		expiry := time.AfterFunc(time.Until(expiresAt), func() { lapse(ErrLeaseExpired) })
 		defer expiry.Stop()
 		next := time.NewTimer(0)
 		defer next.Stop()

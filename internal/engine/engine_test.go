@@ -145,7 +145,7 @@ func TestManyWhoWaitShareAQuestion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, began, asked := newEngine(t), time.Now(), 0
 		charged := &rules.Answer{Status: 201}
-		lost := Lost{Key: "k", Fence: 7, Ask: func(context.Context) (*rules.Answer, error) {
+		lost := UnknownAttempt{Key: "k", Fence: 7, Ask: func(context.Context) (*rules.Answer, error) {
 			asked++
 			if time.Since(began) < 5*time.Second {
 				return nil, errAway
@@ -184,8 +184,8 @@ func (r *request) Claim(context.Context, time.Duration) (*rules.Answer, error) {
 	return &rules.Answer{Status: 201}, nil
 }
 
-func (r *request) Lost(context.Context) (Lost, bool) {
-	return Lost{Key: "k", Ask: func(context.Context) (*rules.Answer, error) {
+func (r *request) UnknownAttempt(context.Context) (UnknownAttempt, bool) {
+	return UnknownAttempt{Key: "k", Ask: func(context.Context) (*rules.Answer, error) {
 		if r.settled = !time.Now().Before(r.settledAt); !r.settled {
 			return nil, errAway
 		}

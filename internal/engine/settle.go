@@ -25,8 +25,8 @@ const (
 	blockedEvery = 5 * time.Second
 )
 
-// Lost is an attempt whose outcome is unknown.
-type Lost struct {
+// UnknownAttempt is an attempt whose outcome is unknown.
+type UnknownAttempt struct {
 	Key   any    // identifies the key in this process
 	Fence uint64 // of the attempt, or 0 if it is not known
 	// Finish makes Await wait for one whole question, also after its deadline. A job needs that:
@@ -51,7 +51,7 @@ type question struct {
 
 // ask returns the question in flight about the attempt, or starts a new one, which is sent after
 // the pause. If no client waits, it returns nil until the pause is over.
-func (e *Engine) ask(l Lost, waits bool) *question {
+func (e *Engine) ask(l UnknownAttempt, waits bool) *question {
 	longest := longestPause
 	if waits {
 		longest = longestPauseForClient
@@ -77,7 +77,7 @@ func (e *Engine) ask(l Lost, waits bool) *question {
 }
 
 // askLater asks q after the pause, and when there is a free slot.
-func (e *Engine) askLater(l Lost, q *question, pause time.Duration) {
+func (e *Engine) askLater(l UnknownAttempt, q *question, pause time.Duration) {
 	ctx, cancel := context.WithTimeout(e.Context, pause+questionTime)
 	defer cancel()
 	select {
@@ -112,7 +112,7 @@ func (e *Engine) askLater(l Lost, q *question, pause time.Duration) {
 // Await asks the service about an attempt until the outcome is known, and returns the answer, if
 // there is one. It gives up at the deadline, or when ctx ends. Then the error says why the outcome
 // is still unknown.
-func (e *Engine) Await(ctx context.Context, l Lost, deadline time.Time) (*rules.Answer, error) {
+func (e *Engine) Await(ctx context.Context, l UnknownAttempt, deadline time.Time) (*rules.Answer, error) {
 	wait := time.Until(deadline)
 	if l.Finish {
 		wait = max(wait, longestPauseForClient+questionTime)
@@ -139,7 +139,7 @@ func (e *Engine) Await(ctx context.Context, l Lost, deadline time.Time) (*rules.
 // Watch asks about all attempts with an unknown outcome, every 5 s until ctx ends or Drain is
 // called. So they are settled even if nobody retries them. each must call visit with each of these
 // attempts, until visit returns false.
-func (e *Engine) Watch(ctx context.Context, each func(ctx context.Context, visit func(Lost) bool)) {
+func (e *Engine) Watch(ctx context.Context, each func(ctx context.Context, visit func(UnknownAttempt) bool)) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(e.draining, cancel)()
@@ -154,7 +154,7 @@ func (e *Engine) Watch(ctx context.Context, each func(ctx context.Context, visit
 }
 
 // Sweep asks once about each attempt whose pause is over, and waits for the answers.
-func (e *Engine) Sweep(ctx context.Context, each func(ctx context.Context, visit func(Lost) bool)) {
+func (e *Engine) Sweep(ctx context.Context, each func(ctx context.Context, visit func(UnknownAttempt) bool)) {
 	var asked []*question
 	await := func(most int) { // until at most this many questions are in flight
 		for ; len(asked) > most; asked = asked[1:] {
@@ -164,7 +164,7 @@ func (e *Engine) Sweep(ctx context.Context, each func(ctx context.Context, visit
 			}
 		}
 	}
-	each(ctx, func(l Lost) bool {
+	each(ctx, func(l UnknownAttempt) bool {
 		if q := e.ask(l, false); q != nil {
 			asked = append(asked, q)
 			await(blockedAtOnce - 1)

@@ -23,15 +23,15 @@ type Meaning int
 
 // The meanings of an answer.
 const (
-	Final   Meaning = iota // every retry gets this answer
-	Again                  // a retry runs
-	Unclear                // the outcome is unknown
+	Final       Meaning = iota // every retry gets this answer
+	NothingDone                // a retry runs
+	Unknown                    // the outcome is unknown
 )
 
 // Answers are a service's settings about the meaning of its answers.
 type Answers struct {
-	Recorded, NotRecorded []int // statuses that are Final, and Again
-	Unknown               []int // statuses that are Unclear
+	Recorded, NotRecorded []int // statuses that are Final, and NothingDone
+	Unknown               []int // statuses that are Unknown
 	Retry                 bool  // after an unknown outcome, a retry runs; if false, the key is blocked
 	MayHaveRun            bool  // an earlier attempt of this request may have done the work
 }
@@ -63,35 +63,35 @@ func StatusMistake(status int) string {
 func (a Answers) MeaningOf(status int, h http.Header) Meaning {
 	switch {
 	case says(h, "none"):
-		return Again
+		return NothingDone
 	case says(h, "pending"):
-		return Unclear
+		return Unknown
 	case slices.Contains(a.Recorded, status):
 		return Final
 	case slices.Contains(a.NotRecorded, status):
-		return Again
+		return NothingDone
 	case slices.Contains(a.Unknown, status):
-		return Unclear
+		return Unknown
 	case slices.Contains(elsewhere, status), status == http.StatusTooManyRequests, status == http.StatusTooEarly:
-		return Again
+		return NothingDone
 	case status == http.StatusUnauthorized: // the client renews its token, and sends the request again
-		return Again
+		return NothingDone
 	case status == http.StatusConflict && a.MayHaveRun: // a service answers so while the earlier attempt still works
-		return Again
+		return NothingDone
 	case status == http.StatusServiceUnavailable && h.Get("Retry-After") != "":
-		return Again
+		return NothingDone
 	case status == http.StatusRequestTimeout:
-		return Unclear
+		return Unknown
 	// With Retry the service says that its work is safe to repeat, so its errors are not final. Nor is
 	// a 4xx with Retry-After: the service may answer so while it still works on an earlier attempt.
 	case a.Retry && (status >= http.StatusInternalServerError ||
 		status >= http.StatusBadRequest && h.Get("Retry-After") != ""):
-		return Again
+		return NothingDone
 	}
 	return Final
 }
 
-// LeavesDoubt reports whether the work may have been done although the answer means Again. The key
+// LeavesDoubt reports whether the work may have been done although the answer means NothingDone. The key
 // is then marked "may have run" when it is released.
 func (a Answers) LeavesDoubt(status int, h http.Header) bool {
 	return a.Retry && status >= http.StatusInternalServerError && !says(h, "none")
@@ -227,9 +227,9 @@ func (a *Answer) Mark(h http.Header) {
 // NotKept returns the error for a retry of a request whose response was not kept. digest may be "".
 func NotKept(status int, digest string) *Problem {
 	p := *ResponseNotKept
-	p.Members = []Member{{"original_status", []byte(strconv.Itoa(status))}}
+	p.Fields = []Field{{"original_status", []byte(strconv.Itoa(status))}}
 	if digest != "" {
-		p.Members = append(p.Members, Member{"original_digest", []byte(`"` + digest + `"`)})
+		p.Fields = append(p.Fields, Field{"original_digest", []byte(`"` + digest + `"`)})
 	}
 	return &p
 }

@@ -15,14 +15,14 @@ func TestAStatusSaysWhetherARetryRuns(t *testing.T) {
 		statuses    []int
 	}{
 		{block, Final, Final, []int{200, 204, 301, 303, 304, 400, 402, 409, 422, 500, 502, 504}},
-		{block, Final, Again, []int{503}},
-		{block, Again, Again, []int{302, 307, 308, 404, 421, 425, 429}},
-		{block, Unclear, Unclear, []int{408}},
+		{block, Final, NothingDone, []int{503}},
+		{block, NothingDone, NothingDone, []int{302, 307, 308, 404, 421, 425, 429}},
+		{block, Unknown, Unknown, []int{408}},
 		// The service's settings take precedence.
 		{retry, Final, Final, []int{200, 301, 307, 408, 429, 500}},
-		{retry, Final, Again, []int{400, 404}},
-		{retry, Again, Again, []int{308, 409, 425, 501, 502, 503, 504}},
-		{asked, Unclear, Unclear, []int{408, 429, 500, 503}},
+		{retry, Final, NothingDone, []int{400, 404}},
+		{retry, NothingDone, NothingDone, []int{308, 409, 425, 501, 502, 503, 504}},
+		{asked, Unknown, Unknown, []int{408, 429, 500, 503}},
 		{asked, Final, Final, []int{400, 502, 504}},
 	} {
 		for _, status := range c.statuses {

@@ -24,12 +24,12 @@ type Problem struct {
 	Retryable bool
 	// RetryAfter is the value of the header Retry-After, in seconds, or 0.
 	RetryAfter int64
-	// Members are additional JSON members.
-	Members []Member
+	// Fields are additional JSON fields.
+	Fields []Field
 }
 
-// Member is an additional member of a problem. Its value is JSON.
-type Member struct {
+// Field is an additional field of a problem. Its value is JSON.
+type Field struct {
 	Name  string
 	Value []byte
 }
@@ -123,7 +123,7 @@ var LostInRestore = OutcomeUnknown.With("the cluster was restored from a backup,
 // CompletedWith returns Completed for a request that was answered with this status.
 func CompletedWith(status int) *Problem {
 	p := *Completed
-	p.Members = []Member{{"original_status", strconv.AppendInt(nil, int64(status), 10)}}
+	p.Fields = []Field{{"original_status", strconv.AppendInt(nil, int64(status), 10)}}
 	return &p
 }
 
@@ -138,7 +138,7 @@ func (p *Problem) ForCancellation() *Problem {
 	return p
 }
 
-// ForCallers returns p with the member "error". The libraries of payment services read it to
+// ForCallers returns p with the field "error". The libraries of payment services read it to
 // recognise an error, and to choose an exception: some ignore the status. Only callers behind the
 // gateway or middleware get it, not those of the node's own API.
 func (p *Problem) ForCallers() *Problem {
@@ -151,7 +151,7 @@ func (p *Problem) ForCallers() *Problem {
 	}
 	value := fmt.Appendf(nil, `{"type":"%s","code":"%s","message":%s}`, kind, p.Slug, quoted(p.Detail))
 	q := *p
-	q.Members = append(slices.Clone(p.Members), Member{"error", value})
+	q.Fields = append(slices.Clone(p.Fields), Field{"error", value})
 	return &q
 }
 
@@ -182,7 +182,7 @@ func (p *Problem) Whole() []byte {
 func (p *Problem) JSON() []byte {
 	b := fmt.Appendf(nil, `{"type":"%s%s","title":%s,"status":%d,"detail":%s,"retryable":%t`,
 		ProblemType, p.Slug, quoted(p.Title), p.Status, quoted(p.Detail), p.Retryable)
-	for _, m := range p.Members {
+	for _, m := range p.Fields {
 		b = fmt.Appendf(b, `,%s:%s`, quoted(m.Name), m.Value)
 	}
 	return append(b, '}')

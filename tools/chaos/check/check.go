@@ -141,7 +141,7 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	j.hashes()
 	j.linearizable(ctx)
 	v := &Verdict{Findings: j.findings, Keys: len(j.keys), Undecided: j.undecided, Availability: availability(h)}
-	for _, r := range rules {
+	for _, r := range allRules {
 		v.Rules = append(v.Rules, Rule{r.name, r.says, j.examined[r.name], j.found[r.name]})
 	}
 	for _, c := range h.Calls {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/wire"
 )
@@ -221,7 +222,7 @@ func (x exchange) serve(client context.Context, call *history.Call, c *fsm.Comma
 		o, err = x.propose(c)
 	}
 	if err != nil {
-		return &history.Answer{Status: wire.Unavailable.Status, Problem: wire.Unavailable.Slug}
+		return &history.Answer{Status: rules.Unavailable.Status, Problem: rules.Unavailable.Slug}
 	}
 	if o.Code == fsm.Code_GRANTED && client.Err() != nil {
 		_, _ = x.propose(&fsm.Command{Kind: fsm.Kind_RELEASE, Fence: o.Record.Fence, Unanswered: true})

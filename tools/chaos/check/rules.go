@@ -32,7 +32,7 @@ const (
 	ruleCancelled    = "cancelled-never-runs"
 )
 
-var rules = []struct{ name, says string }{
+var allRules = []struct{ name, says string }{
 	{ruleLinearizable, "the calls on each key have an order in which the model gives the same answers (calls)"},
 	{ruleOneRun, "work is done at most once for each claim granted, and for none that was not (effects)"},
 	{ruleBlockOnce, "where the policy is block, work is done once until the record ends, or an operator lets it run again (effects)"},

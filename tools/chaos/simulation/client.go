@@ -12,6 +12,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
@@ -152,7 +153,7 @@ func propose(ctx context.Context, n *cluster.Node, c *fsm.Command, w http.Respon
 	o, err := n.Propose(ctx, c)
 	switch {
 	case err != nil:
-		wire.Unavailable.Write(w)
+		rules.Unavailable.Write(w)
 	case o.Code != fsm.Code_OK:
 		wire.ProblemOf(wire.ProblemOfOutcome(o)).Write(w)
 	default:
