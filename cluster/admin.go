@@ -137,7 +137,7 @@ func (n *Node) askLeader(ctx context.Context, leader string, req adminRequest) e
 		return &unavailable{maybeApplied: true}
 	}
 	var a adminAnswer
-	if err := json.Unmarshal(f.payload, &a); err != nil {
+	if err := json.Unmarshal(f.Payload, &a); err != nil {
 		return fmt.Errorf("decode answer: %w", err)
 	}
 	return a.err()

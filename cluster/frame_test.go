@@ -8,6 +8,7 @@ import (
 
 	"github.com/onced/onced/cluster/raftfix"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/frames"
 )
 
 func TestResultsSurviveTheWire(t *testing.T) {
@@ -42,7 +43,7 @@ func TestFramesOutOfRangeAreRefusedBeforeTheyCostMemory(t *testing.T) {
 		{"cut off", []byte{0, 16, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 'x'}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if f, err := readFrame(bufio.NewReader(bytes.NewReader(tt.in))); err == nil {
+			if f, err := frames.Read(bufio.NewReader(bytes.NewReader(tt.in)), maxFrame); err == nil {
 				t.Errorf("read %+v", f)
 			}
 		})
@@ -50,32 +51,32 @@ func TestFramesOutOfRangeAreRefusedBeforeTheyCostMemory(t *testing.T) {
 }
 
 func FuzzFrame(f *testing.F) {
-	f.Add(append(appendFrameHeader(nil, framePropose, 1, 3), 1, 2, 3))
+	f.Add(append(frames.AppendHeader(nil, framePropose, 1, 3), 1, 2, 3))
 	b, _ := result{verdict: applied, index: 1, outcome: &fsm.Outcome{}}.encode()
-	f.Add(append(appendFrameHeader(nil, frameResult, 1, len(b)), b...))
+	f.Add(append(frames.AppendHeader(nil, frameResult, 1, len(b)), b...))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		fr, err := readFrame(bufio.NewReader(bytes.NewReader(in)))
+		fr, err := frames.Read(bufio.NewReader(bytes.NewReader(in)), maxFrame)
 		if err != nil {
 			return
 		}
-		if len(fr.payload) > len(in) {
-			t.Fatalf("payload of %d bytes from %d", len(fr.payload), len(in))
+		if len(fr.Payload) > len(in) {
+			t.Fatalf("payload of %d bytes from %d", len(fr.Payload), len(in))
 		}
-		_, _ = decodeResult(fr.payload)
+		_, _ = decodeResult(fr.Payload)
 	})
 }
 
 func TestTheFirstFrameSaysWhichConnectionItIs(t *testing.T) {
 	o := raftfix.Connection{Process: 1<<64 - 1, Number: 2}
-	good := append(appendFrameHeader(nil, frameOpen, 0, 16), appendConnection(nil, o)...)
+	good := append(frames.AppendHeader(nil, frameOpen, 0, 16), appendConnection(nil, o)...)
 	if got, err := readConnection(bufio.NewReader(bytes.NewReader(good))); err != nil || got != o {
 		t.Errorf("%v comes back as %v (%v)", o, got, err)
 	}
 	for name, in := range map[string][]byte{
-		"another frame":   append(appendFrameHeader(nil, framePropose, 0, 16), appendConnection(nil, o)...),
-		"one too short":   append(appendFrameHeader(nil, frameOpen, 0, 15), appendConnection(nil, o)[:15]...),
-		"one too long":    append(appendFrameHeader(nil, frameOpen, 0, 17), appendConnection([]byte{0}, o)...),
-		"one without all": appendFrameHeader(nil, frameOpen, 0, 0),
+		"another frame":   append(frames.AppendHeader(nil, framePropose, 0, 16), appendConnection(nil, o)...),
+		"one too short":   append(frames.AppendHeader(nil, frameOpen, 0, 15), appendConnection(nil, o)[:15]...),
+		"one too long":    append(frames.AppendHeader(nil, frameOpen, 0, 17), appendConnection([]byte{0}, o)...),
+		"one without all": frames.AppendHeader(nil, frameOpen, 0, 0),
 	} {
 		if got, err := readConnection(bufio.NewReader(bytes.NewReader(in))); !errors.Is(err, errOpening) {
 			t.Errorf("%s: %v, %v", name, got, err)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster/raftfix"
+	"github.com/onced/onced/internal/frames"
 )
 
 // links holds the link to each peer, by node id.
@@ -54,14 +55,14 @@ type linkConn struct {
 	dialled chan struct{} // closed when the dial has ended. Then err is set, or conn and w are.
 	err     error
 	conn    net.Conn
-	w       *frameWriter
+	w       *frames.Writer
 	link    *link
 	broken  atomic.Bool // the next request dials again
 	owes    atomic.Bool // the peer owes an answer, even if nobody waits for it any more
 
 	mu      sync.Mutex
 	nextID  uint64
-	pending map[uint64]chan frame
+	pending map[uint64]chan frames.Frame
 }
 
 const (
@@ -82,12 +83,12 @@ var errBroken = errors.New("connection broke before the answer")
 
 // call sends one frame and returns the channel of its answer. If the connection breaks, the
 // channel is closed without an answer. The caller must call forget when it no longer waits.
-func (l *link) call(ctx context.Context, kind frameType, payload []byte) (answer <-chan frame, forget func(), err error) {
+func (l *link) call(ctx context.Context, kind frames.Kind, payload []byte) (answer <-chan frames.Frame, forget func(), err error) {
 	c, err := l.connect(ctx)
 	if err != nil {
 		return nil, nil, errors.Join(errNotSent, err)
 	}
-	ch := make(chan frame, 1)
+	ch := make(chan frames.Frame, 1)
 	c.mu.Lock()
 	c.nextID++
 	id := c.nextID
@@ -99,7 +100,7 @@ func (l *link) call(ctx context.Context, kind frameType, payload []byte) (answer
 		defer c.mu.Unlock()
 		delete(c.pending, id)
 	}
-	if err := c.w.send(kind, id, payload); err != nil {
+	if err := c.w.Send(kind, id, payload); err != nil {
 		forget()
 		return nil, nil, errors.Join(errNotSent, err)
 	}
@@ -107,20 +108,20 @@ func (l *link) call(ctx context.Context, kind frameType, payload []byte) (answer
 }
 
 // ask sends one frame and waits for the answer.
-func (l *link) ask(ctx context.Context, kind frameType, payload []byte) (frame, error) {
+func (l *link) ask(ctx context.Context, kind frames.Kind, payload []byte) (frames.Frame, error) {
 	ch, forget, err := l.call(ctx, kind, payload)
 	if err != nil {
-		return frame{}, err
+		return frames.Frame{}, err
 	}
 	defer forget()
 	select {
 	case f, ok := <-ch:
 		if !ok {
-			return frame{}, errBroken
+			return frames.Frame{}, errBroken
 		}
 		return f, nil
 	case <-ctx.Done():
-		return frame{}, ctx.Err()
+		return frames.Frame{}, ctx.Err()
 	}
 }
 
@@ -128,7 +129,7 @@ func (l *link) ask(ctx context.Context, kind frameType, payload []byte) (frame, 
 func (l *link) connect(ctx context.Context) (*linkConn, error) {
 	l.mu.Lock()
 	if l.conn == nil || l.conn.broken.Load() {
-		l.conn = &linkConn{link: l, dialled: make(chan struct{}), pending: map[uint64]chan frame{}}
+		l.conn = &linkConn{link: l, dialled: make(chan struct{}), pending: map[uint64]chan frames.Frame{}}
 		l.last.Number++
 		c, which := l.conn, l.last
 		l.links.spawn(func() { l.run(c, which) })
@@ -156,25 +157,25 @@ func (l *link) run(c *linkConn, which raftfix.Connection) {
 		return
 	}
 	defer context.AfterFunc(l.links.context, func() { c.conn.Close() })()
-	c.w = newFrameWriter(c.conn)
-	_ = c.w.send(frameOpen, 0, appendConnection(nil, which))
+	c.w = frames.NewWriter(c.conn)
+	_ = c.w.Send(frameOpen, 0, appendConnection(nil, which))
 	close(c.dialled)
 	c.read()
 	c.broken.Store(true)
-	c.w.stop()
+	c.w.Stop()
 	c.fail()
 }
 
 func (c *linkConn) read() {
 	r := bufio.NewReaderSize(c, 64<<10)
 	for {
-		f, err := readFrame(r)
+		f, err := frames.Read(r, maxFrame)
 		if err != nil {
 			return
 		}
 		c.mu.Lock()
-		ch := c.pending[f.id]
-		delete(c.pending, f.id)
+		ch := c.pending[f.ID]
+		delete(c.pending, f.ID)
 		c.owes.Store(len(c.pending) > 0)
 		c.mu.Unlock()
 		if ch != nil {
@@ -199,7 +200,7 @@ func (c *linkConn) Read(b []byte) (int, error) {
 			return n, err
 		case owes:
 			silent += pingAfter
-			_ = c.w.send(framePing, 0, []byte("{}"))
+			_ = c.w.Send(framePing, 0, []byte("{}"))
 		default:
 			silent = 0
 		}

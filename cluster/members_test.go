@@ -15,6 +15,7 @@ import (
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/frames"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -71,7 +72,7 @@ func (c *testCluster) wantRemoved(i int, completed string) {
 
 // says answers an admin request with err.
 func says(err error) reply {
-	return func(w *frameWriter, id uint64) bool { return sendJSON(w, frameAdminAnswer, id, answerOf(err)) == nil }
+	return func(w *frames.Writer, id uint64) bool { return sendJSON(w, frameAdminAnswer, id, answerOf(err)) == nil }
 }
 
 // The leader is lost during a change, or just after it. All leaders have the same link here.

@@ -211,7 +211,7 @@ func (n *Node) send(ctx context.Context, leader string, changed <-chan struct{},
 	for {
 		select {
 		case f := <-ch: // without a payload if the connection broke
-			r, err := decodeResult(f.payload)
+			r, err := decodeResult(f.Payload)
 			if err == nil {
 				n.met.forwardSeconds.Observe(time.Since(startedAt).Seconds())
 			}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/frames"
 )
 
 // pipes returns a dial function. The channel yields the other end of each connection that it makes.
@@ -111,7 +112,7 @@ func TestWhoGivesUpEndsNoDialThatOthersWaitFor(t *testing.T) {
 	})
 }
 
-func callError(_ <-chan frame, _ func(), err error) error { return err }
+func callError(_ <-chan frames.Frame, _ func(), err error) error { return err }
 
 func TestAConnectionThatWentDeadIsGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -142,27 +143,27 @@ func TestASlowCommandIsWaitedForWhileThePeerIsThere(t *testing.T) {
 		}
 		defer forget()
 		conn := <-far
-		w := newFrameWriter(conn)
-		defer w.stop()
+		w := frames.NewWriter(conn)
+		defer w.Stop()
 		go func() {
 			r := bufio.NewReader(conn)
 			if _, err := readConnection(r); err != nil {
 				t.Error(err)
 			}
 			for {
-				f, err := readFrame(r)
+				f, err := frames.Read(r, maxFrame)
 				if err != nil {
 					return
 				}
-				if f.kind == framePing {
-					sendJSON(w, framePong, f.id, pong{})
+				if f.Kind == framePing {
+					sendJSON(w, framePong, f.ID, pong{})
 					continue
 				}
-				time.AfterFunc(10*maxSilence, func() { w.reply(f.id, result{verdict: notApplied}) })
+				time.AfterFunc(10*maxSilence, func() { sendResult(w, f.ID, result{verdict: notApplied}) })
 			}
 		}()
-		if f, ok := <-answer; !ok || f.kind != frameResult {
-			t.Errorf("answer %v, %v: the connection was given up", f.kind, ok)
+		if f, ok := <-answer; !ok || f.Kind != frameResult {
+			t.Errorf("answer %v, %v: the connection was given up", f.Kind, ok)
 		}
 		time.Sleep(10 * maxSilence)
 		if l.conn.broken.Load() {
@@ -256,29 +257,29 @@ func TestAStaleFenceIsNoAnswerToACompletionThatMayHaveBeenAppliedBefore(t *testi
 func TestAnAnswerThatDoesNotFitIsToldToBeAskedForAgain(t *testing.T) {
 	t.Parallel()
 	near, far := net.Pipe()
-	w := newFrameWriter(near)
-	defer w.stop()
+	w := frames.NewWriter(near)
+	defer w.Stop()
 	const size = 16 << 20
 	large := make([]byte, size)
 	queued := 0
-	for ; w.send(frameResult, 1, large) == nil; queued++ {
-		if queued > 2*maxQueued/size {
+	for ; w.Send(frameResult, 1, large) == nil; queued++ {
+		if queued > 2*frames.MaxQueued/size {
 			t.Fatal("what a peer does not read piles up without bound")
 		}
 	}
-	w.reply(2, result{verdict: notApplied})
+	sendResult(w, 2, result{verdict: notApplied})
 	r := bufio.NewReader(far)
 	for range queued {
-		if f, err := readFrame(r); err != nil || f.id != 1 {
-			t.Fatalf("frame %d: %v", f.id, err)
+		if f, err := frames.Read(r, maxFrame); err != nil || f.ID != 1 {
+			t.Fatalf("frame %d: %v", f.ID, err)
 		}
 	}
-	f, err := readFrame(r)
+	f, err := frames.Read(r, maxFrame)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := decodeResult(f.payload); err != nil || f.id != 2 || got.verdict != unknown {
-		t.Errorf("answer to %d is %+v (%v), want unknown to 2", f.id, got, err)
+	if got, err := decodeResult(f.Payload); err != nil || f.ID != 2 || got.verdict != unknown {
+		t.Errorf("answer to %d is %+v (%v), want unknown to 2", f.ID, got, err)
 	}
 }
 
@@ -354,7 +355,7 @@ func TestACommandThatNobodyUnderstandsIsRefusedAndStopsNobody(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		if r, err := decodeResult(f.payload); err != nil || r.verdict != notApplied {
+		if r, err := decodeResult(f.Payload); err != nil || r.verdict != notApplied {
 			t.Errorf("%s: verdict %v (%v), want not applied", name, r.verdict, err)
 		}
 	}

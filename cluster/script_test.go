@@ -5,13 +5,15 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/frames"
 )
 
 // reply answers one frame that a scripted leader gets. It returns false to hang up without an
 // answer.
-type reply func(w *frameWriter, id uint64) (answered bool)
+type reply func(w *frames.Writer, id uint64) (answered bool)
 
-func hangUp(*frameWriter, uint64) bool { return false }
+func hangUp(*frames.Writer, uint64) bool { return false }
 
 // scriptedLeader returns a node whose leader gives these replies, one for each frame. When the
 // test is done with the node, sent returns the payloads that the leader got.
@@ -47,32 +49,32 @@ func scriptedLeader(t *testing.T, replies ...reply) (n *Node, sent func() [][]by
 // followScript answers the frames of one connection, until a reply or the other side hangs up.
 // It returns their payloads.
 func followScript(t *testing.T, conn net.Conn, replies []reply) (payloads [][]byte) {
-	w := newFrameWriter(conn)
-	defer w.stop()
+	w := frames.NewWriter(conn)
+	defer w.Stop()
 	r := bufio.NewReader(conn)
 	if _, err := readConnection(r); err != nil {
 		t.Error(err)
 	}
 	for _, answer := range replies {
-		f, err := readFrame(r)
+		f, err := frames.Read(r, maxFrame)
 		if err != nil {
 			t.Error(err)
 			return payloads
 		}
-		payloads = append(payloads, f.payload)
-		if !answer(w, f.id) {
+		payloads = append(payloads, f.Payload)
+		if !answer(w, f.ID) {
 			return payloads
 		}
 	}
-	_, _ = readFrame(r) // until the other side hangs up
+	_, _ = frames.Read(r, maxFrame) // until the other side hangs up
 	return payloads
 }
 
 // results returns replies that answer commands with these results.
 func results(all ...result) (replies []reply) {
 	for _, a := range all {
-		replies = append(replies, func(w *frameWriter, id uint64) bool {
-			w.reply(id, a)
+		replies = append(replies, func(w *frames.Writer, id uint64) bool {
+			sendResult(w, id, a)
 			return true
 		})
 	}

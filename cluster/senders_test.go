@@ -43,7 +43,7 @@ func TestACommandOverAConnectionThatWasLeftIsNotProposed(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		granted, err := decodeResult(f.payload)
+		granted, err := decodeResult(f.Payload)
 		if err != nil || granted.outcome.GetCode() != fsm.Code_GRANTED {
 			return fmt.Errorf("it was answered %+v (%v)", granted, err)
 		}

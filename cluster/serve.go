@@ -12,6 +12,7 @@ import (
 	"github.com/onced/onced/cluster/election"
 	"github.com/onced/onced/cluster/raftfix"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/frames"
 )
 
 // Nodes send each other three kinds of requests: a command that the leader should append to the log
@@ -72,8 +73,8 @@ type incoming struct {
 
 // serveCommands answers what a peer sends over one connection, until it breaks.
 func (n *Node) serveCommands(_ context.Context, conn net.Conn, from string) {
-	w := newFrameWriter(conn)
-	defer w.stop()
+	w := frames.NewWriter(conn)
+	defer w.Stop()
 	r := bufio.NewReaderSize(conn, 64<<10)
 	in := incoming{peer: from, sender: n.senders.Of(from)}
 	var err error
@@ -81,8 +82,8 @@ func (n *Node) serveCommands(_ context.Context, conn net.Conn, from string) {
 		err = in.sender.Open(in.connection)
 	}
 	for err == nil {
-		var f frame
-		if f, err = readFrame(r); err == nil {
+		var f frames.Frame
+		if f, err = frames.Read(r, maxFrame); err == nil {
 			err = n.answer(w, f, in)
 		}
 	}
@@ -97,13 +98,13 @@ func (n *Node) serveCommands(_ context.Context, conn net.Conn, from string) {
 var errMalformed = errors.New("malformed frame")
 
 // answer handles one incoming frame without blocking. After an error the connection must be closed.
-func (n *Node) answer(w *frameWriter, f frame, in incoming) error {
-	switch f.kind {
+func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
+	switch f.Kind {
 	case framePropose:
 		return n.takeCommand(w, f, in)
 	case framePing:
 		var p ping
-		if err := json.Unmarshal(f.payload, &p); err != nil {
+		if err := json.Unmarshal(f.Payload, &p); err != nil {
 			return fmt.Errorf("%w: ping: %w", errMalformed, err)
 		}
 		n.takeAnnouncement(p)
@@ -117,20 +118,20 @@ func (n *Node) answer(w *frameWriter, f frame, in incoming) error {
 		if p.Candidacy != nil {
 			answer.PreVote = n.step(election.Asked{From: in.peer, Candidacy: *p.Candidacy}).answer
 		}
-		return sendJSON(w, framePong, f.id, answer)
+		return sendJSON(w, framePong, f.ID, answer)
 	case frameAdmin:
 		var req adminRequest
-		if err := json.Unmarshal(f.payload, &req); err != nil {
+		if err := json.Unmarshal(f.Payload, &req); err != nil {
 			return fmt.Errorf("%w: request of an operator: %w", errMalformed, err)
 		}
 		n.spawn(func() {
 			ctx, cancel := context.WithTimeout(n.context, adminTimeout)
 			defer cancel()
-			_ = sendJSON(w, frameAdminAnswer, f.id, answerOf(n.serveAdmin(ctx, req)))
+			_ = sendJSON(w, frameAdminAnswer, f.ID, answerOf(n.serveAdmin(ctx, req)))
 		})
 		return nil
 	}
-	return fmt.Errorf("%w of type %d", errMalformed, f.kind)
+	return fmt.Errorf("%w of type %d", errMalformed, f.Kind)
 }
 
 // takeCommand proposes a command that a peer has encoded. If this node does not lead, the answer is
@@ -140,28 +141,28 @@ func (n *Node) answer(w *frameWriter, f frame, in incoming) error {
 //     release. A newer leader may take it.
 //   - One that was sent in another raft term. Applying it would change nothing, so that an old copy
 //     of a command cannot take effect after a newer one.
-func (n *Node) takeCommand(w *frameWriter, f frame, in incoming) error {
-	c, err := fsm.CheckCommand(f.payload)
+func (n *Node) takeCommand(w *frames.Writer, f frames.Frame, in incoming) error {
+	c, err := fsm.CheckCommand(f.Payload)
 	if err != nil {
 		n.log.Warn("a peer sent a command that this node does not understand", "peer", in.peer, "err", err)
 	}
 	if err != nil || c.Term != n.term() {
-		w.reply(f.id, result{verdict: notApplied})
+		sendResult(w, f.ID, result{verdict: notApplied})
 		return nil
 	}
 	return in.sender.Propose(in.connection, func() {
-		n.proposer.propose(proposal{command: f.payload, done: func(r result) { w.reply(f.id, r) }})
+		n.proposer.propose(proposal{command: f.Payload, done: func(r result) { sendResult(w, f.ID, r) }})
 	})
 }
 
 // sendJSON sends v. It returns an error only if v cannot be encoded: the connection's reader
 // notices a broken connection.
-func sendJSON(w *frameWriter, kind frameType, id uint64, v any) error {
+func sendJSON(w *frames.Writer, kind frames.Kind, id uint64, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode frame of type %d: %w", kind, err)
 	}
-	_ = w.send(kind, id, b)
+	_ = w.Send(kind, id, b)
 	return nil
 }
 
@@ -219,7 +220,7 @@ func (n *Node) pingPeer(ctx context.Context, id string, p ping) (pong, error) {
 		return pong{}, err
 	}
 	var answer pong
-	if err := json.Unmarshal(f.payload, &answer); err != nil {
+	if err := json.Unmarshal(f.Payload, &answer); err != nil {
 		return pong{}, err
 	}
 	report := election.Report{Fitness: answer.Fitness, Sync: time.Duration(answer.Sync) * time.Millisecond, CutOff: answer.CutOffFrom == n.cfg.NodeID}

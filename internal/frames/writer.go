@@ -1,0 +1,93 @@
+package frames
+
+import (
+	"errors"
+	"io"
+	"runtime"
+	"sync"
+)
+
+// Writer sends frames from a goroutine of its own, so that no caller waits for a peer that does not
+// read. Frames that are queued during a write are sent together by the next one. Before each write
+// it lets the goroutines run that are ready, as they may queue more: of 20 results of one log entry,
+// most then share a write.
+type Writer struct {
+	conn io.WriteCloser
+	wake chan struct{} // depth 1: there is something in buf. It is closed by Stop.
+	done chan struct{} // closed when the goroutine has ended
+
+	mu      sync.Mutex
+	buf     []byte
+	stopped bool
+}
+
+// NewWriter returns a Writer for conn. If a write fails, it closes conn. Call Stop after use.
+func NewWriter(conn io.WriteCloser) *Writer {
+	w := &Writer{conn: conn, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	go w.run()
+	return w
+}
+
+var (
+	errStopped   = errors.New("connection closed")
+	errQueueFull = errors.New("too many bytes wait for the peer already")
+)
+
+const (
+	// MaxQueued bounds the bytes that wait for a peer that does not read.
+	MaxQueued = 64 << 20
+	// maxIdleBuffer is the largest buffer that is kept for the next write.
+	maxIdleBuffer = 1 << 20
+)
+
+// Send queues a frame, unless more than MaxQueued bytes wait. After an error, no part of the frame
+// was sent.
+func (w *Writer) Send(kind Kind, id uint64, payload []byte) error {
+	return w.SendWithin(MaxQueued, kind, id, payload)
+}
+
+// SendWithin is Send with another limit for the bytes that wait.
+func (w *Writer) SendWithin(limit int, kind Kind, id uint64, payload []byte) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case w.stopped:
+		return errStopped
+	case len(w.buf) > limit:
+		return errQueueFull
+	case len(w.buf) == 0:
+		select {
+		case w.wake <- struct{}{}:
+		default:
+		}
+	}
+	w.buf = append(AppendHeader(w.buf, kind, id, len(payload)), payload...)
+	return nil
+}
+
+// Stop closes the connection and waits for the goroutine.
+func (w *Writer) Stop() {
+	w.conn.Close()
+	w.mu.Lock()
+	w.stopped = true
+	close(w.wake)
+	w.mu.Unlock()
+	<-w.done
+}
+
+func (w *Writer) run() {
+	defer close(w.done)
+	var out []byte
+	for range w.wake {
+		runtime.Gosched() // other goroutines may queue more frames
+		w.mu.Lock()
+		w.buf, out = out[:0], w.buf
+		w.mu.Unlock()
+		if _, err := w.conn.Write(out); err != nil {
+			w.conn.Close() // its reader notices, and calls Stop
+		}
+		if cap(out) > maxIdleBuffer {
+			out = nil
+		}
+	}
+}
