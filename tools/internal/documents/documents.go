@@ -16,9 +16,8 @@ type Command struct {
 	Args             []string
 }
 
-// Commands returns the calls of the given scripts in README.md and docs, at the beginning
-// of a line or in backquotes. Call it from a test three directories below the root of the
-// repository.
+// Commands returns the calls of the given scripts in README.md, docs and tools/chaos/DESIGN.md, at the
+// beginning of a line or in backquotes. Call it from a test in tools/cmd.
 func Commands(t testing.TB, scripts ...string) []Command {
 	t.Helper()
 	names, err := filepath.Glob("../../../docs/*.md")
@@ -27,7 +26,7 @@ func Commands(t testing.TB, scripts ...string) []Command {
 	}
 	call := regexp.MustCompile("(?m)(?:^|`)(" + strings.Join(scripts, "|") + ")( [^`#\n]*)?(?:$|`|#)")
 	var all []Command
-	for _, name := range append(names, "../../../README.md") {
+	for _, name := range append(names, "../../../README.md", "../../chaos/DESIGN.md") {
 		text, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
