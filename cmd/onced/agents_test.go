@@ -88,7 +88,7 @@ func (s *shop) openGateway(to gateway.Cluster) {
 func startNode(t *testing.T) *cluster.Node {
 	t.Helper()
 	node, err := cluster.Open(t.Context(), cluster.Config{
-		NodeID: "n1", RaftAddr: freeAddr(t), HTTPAddr: "127.0.0.1:1", DataDir: t.TempDir(), Log: slog.New(slog.DiscardHandler), RequestTimeout: 10 * time.Second,
+		NodeID: "n1", RaftAddr: loopback.FreeFor(t, 1)[0], HTTPAddr: "127.0.0.1:1", DataDir: t.TempDir(), Log: slog.New(slog.DiscardHandler), RequestTimeout: 10 * time.Second,
 	})
 	if err != nil {
 		t.Fatal(err)

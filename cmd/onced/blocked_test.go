@@ -1,22 +1,14 @@
 package main
 
 import (
-	"encoding/json"
-	"errors"
-	"fmt"
 	"net/http"
-	"os/exec"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster"
-	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/tests/needs"
 	"github.com/onced/onced/wire"
 )
 
@@ -81,87 +73,5 @@ func TestBlockedKeysAreListedWithATokenThatMayNotReadTheStatus(t *testing.T) {
 	})
 	if out, err := s.onced(t, "", "key", "list", "--blocked"); err != nil || !strings.Contains(out, "k --namespace=ns") {
 		t.Errorf("error %v, stdout %q", err, out)
-	}
-}
-
-// block makes a key blocked, for a request to path.
-func (c *processes) block(key, path string, headers ...string) {
-	c.t.Helper()
-	grant := c.call(0, "POST", "/v1/keys/"+key+"/claim", `{"on_lapse":"block"}`, append(headers, "Onced-Path", path)...)
-	fence := regexp.MustCompile(`"fence":\d+`).FindString(grant.body)
-	if a := c.call(0, "POST", "/v1/keys/"+key+"/fail", "{"+fence+"}", headers...); a.status != http.StatusOK {
-		c.t.Fatalf("claimed as %+v, and failed as %+v", grant, a)
-	}
-	// The next key must be younger, and times are in milliseconds.
-	began := c.call(0, "GET", "/v1/cluster", "").body
-	now := regexp.MustCompile(`"cluster_time":"[^"]*"`).FindString(began)
-	c.eventually("the next millisecond", func() bool { return !strings.Contains(c.call(0, "GET", "/v1/cluster", "").body, now) })
-}
-
-func TestManyKeysAreSettledOldestFirst(t *testing.T) {
-	t.Parallel()
-	c := startProcesses(t, 1)
-	other := []string{"Authorization", "Bearer " + strings.TrimSpace(c.must("token", "create", "other", "--namespace", "shop/x"))}
-	for _, key := range []string{"z", "b", "y", "a"} {
-		c.block(key, "/charges")
-	}
-	c.block("a", "/charges", other...)
-	keysOf := func(out string) (keys string) {
-		for _, m := range regexp.MustCompile(`  (\w) --namespace`).FindAllStringSubmatch(out, -1) {
-			keys += m[1]
-		}
-		return keys
-	}
-	if out := c.must("key", "list", "--blocked", "--limit", "2"); !strings.Contains(out, "These are 2 of 5 keys") {
-		t.Errorf("the list is\n%s", out)
-	}
-	operation := fsm.Key{Namespace: "default", Key: "a"}.Operation()
-	for _, step := range []struct{ args, stdin, keys, said string }{
-		{"--older-than 0s --retry", "", "zbyaa", "Nothing was changed"},
-		{"--older-than 1h --retry --yes", "", "", "No such key"},
-		{"--older-than 0s --retry --yes --route /refunds", "", "", "No such key"},
-		{"--older-than 0s --retry --yes --only -", "", "", "No such key"},
-		{"--older-than 0s --retry --yes --only -", "z\na\n", "", "a fits 2 keys"},
-		{"--older-than 0s --yes", "", "", "give --status, or --retry"},
-		{"--retry --yes", "", "", "--older-than"},
-		{"--older-than 0s --retry --yes --limit 2", "", "zb", "2 of 2 keys are settled"},
-		{"--older-than 0s --status 201 --yes --only -", operation + "\r\nz\n" + operation[:8], "a", "z names no key"},
-		{"--older-than 0s --retry --yes --service shop", "", "a", "--namespace=shop/x"},
-		{"--older-than 0s --retry", "", "y", "(1)"},
-	} {
-		out, said, err := operate(t, strings.NewReader(step.stdin), strings.Fields("key resolve-many --addr "+c.nodes[0].http+" "+step.args)...)
-		if keysOf(out) != step.keys || !strings.Contains(fmt.Sprint(out, said, err), step.said) {
-			t.Fatalf("%s: error %v, stderr %q, stdout\n%s", step.args, err, said, out)
-		}
-	}
-	for key, want := range map[string]int{"z": http.StatusCreated, "a": http.StatusOK, "y": http.StatusConflict} {
-		if a := c.call(0, "POST", "/v1/keys/"+key+"/claim", ""); a.status != want {
-			t.Errorf("a retry of %s gets %+v, want %d", key, a, want)
-		}
-	}
-}
-
-func TestTheTextOfUsersStaysTextInATerminal(t *testing.T) {
-	t.Parallel()
-	const text = "/a\tb\u009b1m\u202ec\U000e0001'\\"
-	c := startProcesses(t, 1)
-	token := strings.TrimSpace(c.must("token", "create", "odd", "--namespace", "\x1b[2J\n"+text))
-	c.block("k", text, "Authorization", "Bearer "+token)
-	c.call(0, "POST", "/v1/cluster/gateways", `{"name":"a\u001b[2J\tb","settings_digest":"\u009b"}`, "Content-Type", "application/json")
-	var failure strings.Builder
-	report(errors.New("\x1b[2J\u202e\xff"), &failure)
-	table, found := c.must("key", "list", "--blocked"), c.must("key", "find", "k")
-	for _, out := range []string{table, found, c.must("token", "list"), c.must("status"), failure.String()} {
-		if !strings.Contains(out, `\`) || !utf8.ValidString(out) || strings.ContainsFunc(out, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }) {
-			t.Errorf("it prints %+q", out)
-		}
-	}
-	var page blockedPage
-	if err := json.Unmarshal([]byte(found), &page); err != nil || len(page.Keys) != 1 || page.Keys[0].Path != text {
-		t.Errorf("the JSON means %+v (%v)", page, err)
-	}
-	pasted, err := exec.Command(needs.Program(t, "bash", "bash"), "-c", "printf %s "+strings.Split(table, "\n")[2]).Output()
-	if want := "k--namespace=\x1b[2J\n" + text; err != nil || string(pasted) != want {
-		t.Errorf("the arguments mean %+q (%v), want %+q", pasted, err, want)
 	}
 }

@@ -154,3 +154,27 @@ func TestAPortForClientsInPlainTextIsReported(t *testing.T) {
 		}
 	}
 }
+
+func TestCallerURLIsTheDefaultNamespace(t *testing.T) {
+	for file, want := range map[string]string{
+		"{caller-url: /me}": "namespace: caller",
+		"{caller-url: /me, namespace: authorization, routes: [{path: /charges, namespace: caller}]}": "namespace: authorization",
+		"{caller-url: /me, namespace: authorization}":                                                "it has no effect with namespace authorization",
+		"{cancel: true}": "# Warning:",
+	} {
+		var out strings.Builder
+		err := run(t.Context(), []string{"config", "gateway", "--nodes", "n1:8001", "--upstream", "http://shop", "--config", writeFile(t, file)}, nil, &out, &out)
+		if !strings.Contains(fmt.Sprint(&out, err), want) {
+			t.Errorf("with %s it prints no %q:\n%s%v", file, want, &out, err)
+		}
+	}
+}
+
+func TestAThirdPartyCannotBeAskedWhatBecameOfARequest(t *testing.T) {
+	for _, file := range []string{"settle: /outcome\n", "routes: [{path: /a, settle: /outcome}]\n"} {
+		c := parseGateway(t, besideFile+"service: sms\nupstream: https://api.sms.example\nthird-party: true\n"+file)
+		if _, err := c.judge(c.mistakes()); err == nil || !strings.Contains(err.Error(), "--third-party") {
+			t.Errorf("%s: %v", file, err)
+		}
+	}
+}

@@ -1,14 +1,10 @@
 package main
 
 import (
+	"bytes"
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
-	"go/types"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -17,57 +13,8 @@ import (
 	"time"
 
 	"github.com/alecthomas/kong"
+	"gopkg.in/yaml.v3"
 )
-
-// functions returns the names of all functions and methods of the product; methods as (*Type).name.
-func functions(t *testing.T) map[string]bool {
-	t.Helper()
-	names := map[string]bool{}
-	for _, dir := range []string{"../../api", "../../wire", "../../gateway", "../../cluster", "../../cluster/state", "../../fsm"} {
-		files, err := filepath.Glob(filepath.Join(dir, "*.go"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, name := range files {
-			file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
-			if err != nil {
-				t.Fatal(err)
-			}
-			for _, d := range file.Decls {
-				f, ok := d.(*ast.FuncDecl)
-				if !ok {
-					continue
-				}
-				names[f.Name.Name] = true
-				if f.Recv != nil {
-					if star, ok := f.Recv.List[0].Type.(*ast.StarExpr); ok {
-						names["(*"+strings.TrimSuffix(types.ExprString(star.X), "[K]")+")."+f.Name.Name] = true
-					}
-				}
-			}
-		}
-	}
-	return names
-}
-
-func TestTheLifeOfAClaimNamesFunctionsThatExist(t *testing.T) {
-	design, err := os.ReadFile("../../cluster/DESIGN.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, life, _ := strings.Cut(string(design), "## Life of a claim")
-	life, _, _ = strings.Cut(life, "\n## ")
-	exist := functions(t)
-	named := regexp.MustCompile("`(\\(\\*[A-Za-z]+\\)\\.[A-Za-z]+|answerLocally|contest)`").FindAllStringSubmatch(life, -1)
-	if len(named) < 15 {
-		t.Fatalf("only %d functions are named", len(named))
-	}
-	for _, n := range named {
-		if !exist[n[1]] {
-			t.Errorf("cluster/DESIGN.md names %s, which does not exist", n[1])
-		}
-	}
-}
 
 func TestTheDocumentsNameFlagsThatExist(t *testing.T) {
 	parser, err := kong.New(&cli{}, append(valueMappers(), kong.PostBuild(completeFlags))...)
@@ -134,45 +81,6 @@ func TestTheSettingsForSystemdHaveNoMistakes(t *testing.T) {
 	}
 }
 
-// The anchor of a heading is its text in lower case, with hyphens instead of spaces.
-func TestTheDocumentsLinkToWhatExists(t *testing.T) {
-	var names []string
-	for _, pattern := range []string{"../../*.md", "../../*/*.md", "../../*/*/*.md"} {
-		found, err := filepath.Glob(pattern)
-		if err != nil {
-			t.Fatal(err)
-		}
-		names = append(names, found...)
-	}
-	read := func(name string) string {
-		text, err := os.ReadFile(name)
-		if err != nil {
-			t.Error(err)
-		}
-		return string(text)
-	}
-	punctuation := regexp.MustCompile(`[^\w\- ]`)
-	for _, name := range names {
-		for _, link := range regexp.MustCompile(`\]\(([^):#]*)#?([^):]*)\)`).FindAllStringSubmatch(read(name), -1) {
-			target := name
-			if link[1] != "" {
-				target = filepath.Join(filepath.Dir(name), link[1])
-			}
-			if _, err := os.Stat(target); err != nil {
-				t.Errorf("%s: %v", name, err)
-			} else if link[2] != "" {
-				there := false
-				for _, heading := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(read(target), -1) {
-					there = there || strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(heading[1]), ""), " ", "-") == link[2]
-				}
-				if !there {
-					t.Errorf("%s links to %s#%s, and there is no such heading", name, link[1], link[2])
-				}
-			}
-		}
-	}
-}
-
 // yamlOf returns the YAML blocks of a page.
 func yamlOf(t *testing.T, page string) (blocks []string) {
 	t.Helper()
@@ -199,48 +107,88 @@ func TestTheSettingsOfTheDocumentsHaveNoMistakes(t *testing.T) {
 	}
 }
 
-// TestTheDocumentsShowTestsThatExist checks commands that take minutes, without running them. The
-// programs behind scripts/bench, scripts/chaos and scripts/simulate test their own arguments.
-func TestTheDocumentsShowTestsThatExist(t *testing.T) {
+// TestTheCommandsInSentencesExist parses commands within sentences, which may lack arguments.
+func TestTheCommandsInSentencesExist(t *testing.T) {
 	pages, err := filepath.Glob("../../docs/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	help, err := exec.Command("../../scripts/test", "--help").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	scripts, tests := 0, 0
-	for _, page := range append(pages, "../../README.md") {
+	fenced := regexp.MustCompile("(?ms)^ *```.*?^ *```\n")
+	seen := map[string]bool{} // building a parser takes time
+	for _, page := range pages {
 		text, err := os.ReadFile(page)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range regexp.MustCompile("(?m)(?:^|`)(scripts/[a-z]+)([^`#\n]*)").FindAllStringSubmatch(string(text), -1) {
-			scripts++
-			if _, err := exec.LookPath("../../" + m[1]); err != nil {
-				t.Errorf("%s: %v", page, err)
+		for _, m := range regexp.MustCompile("`onced ([^`]+)`").FindAllSubmatch(fenced.ReplaceAll(text, nil), -1) {
+			line := strings.Replace(string(m[1]), "COMMAND", "status", 1)
+			if seen[line] {
+				continue
 			}
-			if m[1] == "scripts/test" && !strings.Contains(string(help), "\n  "+strings.TrimSpace(m[1]+m[2])+" ") {
-				t.Errorf("%s shows %s%s, which its help does not know", page, m[1], m[2])
-			}
-		}
-		for _, m := range regexp.MustCompile("(?m)(?:^|`)go test -C ([a-z/]+)(?: -run ([A-Za-z]+) ([a-z./]+))?").FindAllStringSubmatch(string(text), -1) {
-			tests++
-			declared := "\nfunc Test"
-			if m[2] != "" {
-				declared = "\nfunc " + m[2] + "("
-			}
-			files, _ := filepath.Glob(filepath.Join("../..", m[1], m[3], "*_test.go"))
-			if !slices.ContainsFunc(files, func(name string) bool {
-				source, err := os.ReadFile(name)
-				return err == nil && strings.Contains(string(source), declared)
-			}) {
-				t.Errorf("%s shows %q, and there is no such test", page, m[0])
+			seen[line] = true
+			if _, err := parse(&cli{}, strings.Fields(line), io.Discard); err != nil && !strings.Contains(err.Error(), "expected ") && !strings.Contains(err.Error(), "missing flags: ") && !strings.Contains(err.Error(), "no such file") {
+				t.Errorf("%s: onced %s: %v", page, line, err)
 			}
 		}
 	}
-	if scripts == 0 || tests == 0 {
-		t.Errorf("%d scripts and %d tests are shown", scripts, tests)
+	if len(seen) < 20 {
+		t.Errorf("only %d commands were seen", len(seen))
 	}
+}
+
+// setPod sets the variables of the first container in a manifest, as Kubernetes does for a pod.
+func setPod(t *testing.T, manifest, kind, pod string) {
+	t.Helper()
+	text, err := os.ReadFile("../../deploy/kubernetes/" + manifest)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var object struct {
+		Kind string
+		Spec struct {
+			Template struct {
+				Spec struct {
+					Containers []struct {
+						Env []struct{ Name, Value string }
+					}
+				}
+			}
+		}
+	}
+	for in := yaml.NewDecoder(bytes.NewReader(text)); object.Kind != kind; {
+		if err := in.Decode(&object); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, v := range object.Spec.Template.Spec.Containers[0].Env {
+		if v.Name == "ONCED_NODE_ID" {
+			v.Value = pod
+		}
+		t.Setenv(v.Name, strings.ReplaceAll(v.Value, "$(ONCED_NODE_ID)", pod))
+	}
+	t.Setenv("ONCED_DATA_DIR", "/data") // set by the image
+}
+
+func TestTheSettingsForKubernetesHaveNoMistakes(t *testing.T) {
+	for _, pod := range []string{"onced-0", "onced-2", "onced-4"} { // the last node is added later
+		t.Run(pod, func(t *testing.T) {
+			setPod(t, "onced.yaml", "StatefulSet", pod)
+			c, err := parseServe(t, "")
+			warnings, wrong := c.judge(c.mistakes())
+			if err != nil || wrong != nil || len(warnings) > 0 || c.RaftAdvertise != pod+".onced-peers:7001" {
+				t.Errorf("%v, %v, %v; its address is %s", err, wrong, warnings, c.RaftAdvertise)
+			}
+		})
+	}
+	t.Run("beside a service", func(t *testing.T) {
+		setPod(t, "sidecar.yaml", "Deployment", "")
+		var line cli
+		if _, err := parse(&line, []string{"gateway"}, io.Discard); err != nil {
+			t.Fatal(err)
+		}
+		c := &line.Gateway
+		if warnings, err := c.judge(c.mistakes()); err != nil || len(warnings) > 0 || len(c.Nodes) != 3 {
+			t.Errorf("%v, %v; its nodes are %v", err, warnings, c.Nodes)
+		}
+	})
 }

@@ -6,15 +6,12 @@ import (
 	"errors"
 	"log/slog"
 	"net/netip"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/raft"
 
-	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/fsm"
 )
 
@@ -64,25 +61,5 @@ func TestWhyANodeEndsIsInItsLogAndItsExitStatus(t *testing.T) {
 				t.Errorf("status %d, stderr %s", status, &stderr)
 			}
 		})
-	}
-}
-
-func TestADirectoryOfAnotherNodeIsASettingToCorrect(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "data")
-	made, err := peer.OpenDir(dir, "n1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := made.Close(); err != nil {
-		t.Fatal(err)
-	}
-	onced, err := binary()
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.Command(onced, "serve", "--node-id", "n2", "--data-dir", dir, "--http-addr", freeAddr(t), "--raft-addr", freeAddr(t), "--log-format", "json")
-	out, err := cmd.CombinedOutput()
-	if cmd.ProcessState.ExitCode() != exitSettings || !json.Valid(out) || !strings.Contains(string(out), "it belongs to node n1, not to n2: start with --node-id n1") {
-		t.Errorf("%v: %s", err, out)
 	}
 }

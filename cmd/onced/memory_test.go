@@ -1,17 +1,11 @@
 package main
 
 import (
-	"os"
-	"os/exec"
-	"path/filepath"
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
-	"strconv"
 	"testing"
 	"time"
-
-	"github.com/onced/onced/internal/tests/needs"
 )
 
 func TestMemoryIsSharedOut(t *testing.T) {
@@ -81,47 +75,4 @@ func TestTheCollectorFollowsTheHeap(t *testing.T) {
 		}
 	}
 	runtime.KeepAlive(live)
-}
-
-// memoryGroup creates a cgroup with a memory limit, and returns the file to add processes by.
-func memoryGroup(t *testing.T, limit int64) (processes string) {
-	t.Helper()
-	needs.Root(t, "make a cgroup")
-	for root, file := range map[string]string{"/sys/fs/cgroup": "memory.max", "/sys/fs/cgroup/memory": "memory.limit_in_bytes"} {
-		dir, err := os.MkdirTemp(root, "onced-test-")
-		if err != nil {
-			continue
-		}
-		t.Cleanup(func() { _ = os.Remove(dir) })
-		// This file is missing if the directory is no cgroup.
-		f, err := os.OpenFile(filepath.Join(dir, file), os.O_WRONLY, 0)
-		if err != nil {
-			continue
-		}
-		_, err = f.WriteString(strconv.FormatInt(limit, 10))
-		f.Close()
-		if err == nil {
-			return filepath.Join(dir, "cgroup.procs")
-		}
-	}
-	t.Skip("this test needs a cgroup with a memory limit, and this machine lets root make none") // even CI may run in a container
-	return ""
-}
-
-func TestANodeHeedsTheMemoryLimitOfItsCgroup(t *testing.T) {
-	t.Parallel()
-	const limit memory = 256 << 20
-	processes := memoryGroup(t, int64(limit))
-	c := newProcesses(t, 1)
-	bin, err := c.binary()
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := c.nodes[0]
-	c.launch(p, exec.Command("sh", "-c", `echo $$ > "$0" && exec "$@"`, processes,
-		bin, "serve", "--data-dir", p.dir, "--http-addr", p.http, "--raft-addr", p.raft))
-	c.awaitReady()
-	if got, want := c.metrics(0)["go_gc_gomemlimit_bytes"], float64(limit.heap()); got != want {
-		t.Errorf("its heap may have %v bytes, want %v", got, want)
-	}
 }

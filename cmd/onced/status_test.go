@@ -178,3 +178,30 @@ func TestThePathToPasteIsOneWord(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusSaysWhatWillHurt(t *testing.T) {
+	const start = `{"leader":"n1","cluster_time":"2026-03-01T10:00:00.000Z",`
+	token := func(secret, ends string) string {
+		return `"nodes":[{"id":"n1","healthy":true}],"ending_tokens":[{"name":"shop","secret":"` + secret + `","ends_at":"2026-03-01T` + ends + `:00:00.000Z","used_at":"2026-03-01T09:59:58.000Z"}]}`
+	}
+	store := func(bytes string) string {
+		return `"nodes":[{"id":"n1","healthy":true,"store_limit_bytes":100,"store_bytes":` + bytes + `}]}`
+	}
+	for _, c := range []struct{ answer, warning, fault string }{
+		{store("79"), "", ""},
+		{store("80"), "the store of n1 has 80% of --max-store", ""},
+		{store("100"), "", "the store of n1 has reached --max-store, and new keys get 507"},
+		{token("old", "15"), "the old secret of the token shop was used 2s ago, and ends in 5h", ""},
+		{token("current", "10"), "the token shop was used 2s ago, and has ended", ""},
+	} {
+		addr := newStandIn(t, 200, start+c.answer).addr()
+		_, said, err := operate(t, nil, "status", "--addr", addr)
+		if !strings.Contains(said, c.warning) || (said == "") != (c.warning == "") || (err == nil) != (c.fault == "") || err != nil && !strings.Contains(err.Error(), c.fault) {
+			t.Errorf("%s: error %v, stderr %q", c.answer, err, said)
+		}
+		// The limit is raised node by node, with --wait between them.
+		if _, said, err := operate(t, nil, "status", "--wait", "1m", "--addr", addr); err != nil || !strings.Contains(said, c.warning+c.fault) {
+			t.Errorf("%s with --wait: error %v, stderr %q", c.answer, err, said)
+		}
+	}
+}

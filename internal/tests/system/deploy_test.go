@@ -1,0 +1,121 @@
+package system
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+func TestTheAlertsFireWhenTheyShould(t *testing.T) {
+	promtool := installed(t, "promtool", "prometheus")
+	for _, args := range [][]string{{"check", "rules", "onced.rules.yaml"}, {"test", "rules", "onced.test.yaml", "onced.slow.test.yaml"}} {
+		cmd := exec.Command(promtool, args...)
+		cmd.Dir = "../../../deploy/prometheus"
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("%v\n%s", err, out)
+		}
+	}
+}
+
+// TestPrometheusWatchesAClusterByTheManual runs Prometheus with the settings in docs/security.md,
+// and the alerts.
+func TestPrometheusWatchesAClusterByTheManual(t *testing.T) {
+	t.Parallel()
+	program := installed(t, "prometheus", "prometheus")
+	c := startTokenCluster(t, binary)
+	dir, addr := t.TempDir(), freeAddr(t)
+	manual, err := os.ReadFile("../../../docs/security.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, settings, _ := strings.Cut(string(manual), "```yaml\nscrape_configs:")
+	settings, _, _ = strings.Cut(settings, "```")
+	rules, err := filepath.Abs("../../../deploy/prometheus/onced.rules.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, content := range map[string]string{
+		"onced-ca.pem": string(authorities(t, c.file).Trusted()),
+		"onced.token":  c.onced(0, "token", "create", "prometheus", "--role", "monitor"),
+		"prometheus.yml": "global: {scrape_interval: 200ms, scrape_timeout: 200ms, evaluation_interval: 200ms}\nrule_files: [" + rules + "]\nscrape_configs:" +
+			strings.NewReplacer("/etc/prometheus/", dir+"/", `"10.0.0.1:8001", "10.0.0.2:8001", "10.0.0.3:8001"`, `"`+c.nodes[0].http+`"`).Replace(settings),
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	startServer(t, exec.Command(program, "--config.file", dir+"/prometheus.yml", "--storage.tsdb.path", dir+"/data", "--web.listen-address", addr), &logBuffer{}, addr)
+	ask := func(path string) string {
+		res, err := http.Get("http://" + addr + "/api/v1/" + path)
+		if err != nil {
+			return ""
+		}
+		defer res.Body.Close()
+		answer, _ := io.ReadAll(res.Body)
+		return string(answer)
+	}
+	await(t, "Prometheus to read the metrics", func() bool {
+		return strings.Contains(ask("query?query="+url.QueryEscape(`onced_members{job="onced"}`)), `,"1"]`)
+	})
+	await(t, "all alerts to be evaluated", func() bool {
+		said := ask("rules")
+		return strings.Contains(said, "OncedDiskFull") && !strings.Contains(said, `"health":"unknown"`) && !strings.Contains(said, `"health":"err"`)
+	})
+}
+
+func TestTheUnitsForSystemdAreRight(t *testing.T) {
+	program := installed(t, "systemd-analyze", "systemd")
+	binary, err := os.Executable() // systemd wants one that exists
+	if err != nil {
+		t.Fatal(err)
+	}
+	units, _ := filepath.Glob("../../../deploy/systemd/*.service")
+	if len(units) != 2 {
+		t.Errorf("there are the units %v", units)
+	}
+	for _, unit := range units {
+		text, err := os.ReadFile(unit)
+		if err != nil {
+			t.Fatal(err)
+		}
+		file := filepath.Join(t.TempDir(), filepath.Base(unit))
+		if err := os.WriteFile(file, bytes.ReplaceAll(text, []byte("/usr/local/bin/onced"), []byte(binary)), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		if out, err := exec.Command(program, "verify", file).CombinedOutput(); err != nil || len(out) > 0 {
+			t.Errorf("%s: %v\n%s", unit, err, out)
+		}
+	}
+}
+
+func TestTheAlertsAreAboutMetricsOfTheManual(t *testing.T) {
+	rules, err := os.ReadFile("../../../deploy/prometheus/onced.rules.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var manual []byte
+	pages, _ := filepath.Glob("../../../docs/*.md")
+	for _, page := range pages {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		manual = append(manual, text...)
+	}
+	names := regexp.MustCompile(`\bonced_[a-z_]+`).FindAll(rules, -1)
+	if len(names) < 10 {
+		t.Errorf("only %d metrics are named", len(names))
+	}
+	for _, name := range names {
+		if !bytes.Contains(manual, append([]byte("`"), name...)) {
+			t.Errorf("there is an alert about %s, which is not in docs/", name)
+		}
+	}
+}

@@ -1,0 +1,150 @@
+package system
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// functions returns the names of all functions and methods of the product; methods as (*Type).name.
+func functions(t *testing.T) map[string]bool {
+	t.Helper()
+	names := map[string]bool{}
+	for _, dir := range []string{"../../../api", "../../../wire", "../../../gateway", "../../../cluster", "../../../cluster/state", "../../../fsm"} {
+		files, err := filepath.Glob(filepath.Join(dir, "*.go"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, name := range files {
+			file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, d := range file.Decls {
+				f, ok := d.(*ast.FuncDecl)
+				if !ok {
+					continue
+				}
+				names[f.Name.Name] = true
+				if f.Recv != nil {
+					if star, ok := f.Recv.List[0].Type.(*ast.StarExpr); ok {
+						names["(*"+strings.TrimSuffix(types.ExprString(star.X), "[K]")+")."+f.Name.Name] = true
+					}
+				}
+			}
+		}
+	}
+	return names
+}
+
+func TestTheLifeOfAClaimNamesFunctionsThatExist(t *testing.T) {
+	design, err := os.ReadFile("../../../cluster/DESIGN.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, life, _ := strings.Cut(string(design), "## Life of a claim")
+	life, _, _ = strings.Cut(life, "\n## ")
+	exist := functions(t)
+	named := regexp.MustCompile("`(\\(\\*[A-Za-z]+\\)\\.[A-Za-z]+|answerLocally|contest)`").FindAllStringSubmatch(life, -1)
+	if len(named) < 15 {
+		t.Fatalf("only %d functions are named", len(named))
+	}
+	for _, n := range named {
+		if !exist[n[1]] {
+			t.Errorf("cluster/DESIGN.md names %s, which does not exist", n[1])
+		}
+	}
+}
+
+// The anchor of a heading is its text in lower case, with hyphens instead of spaces.
+func TestTheDocumentsLinkToWhatExists(t *testing.T) {
+	var names []string
+	for _, pattern := range []string{"../../../*.md", "../../../*/*.md", "../../../*/*/*.md"} {
+		found, err := filepath.Glob(pattern)
+		if err != nil {
+			t.Fatal(err)
+		}
+		names = append(names, found...)
+	}
+	read := func(name string) string {
+		text, err := os.ReadFile(name)
+		if err != nil {
+			t.Error(err)
+		}
+		return string(text)
+	}
+	punctuation := regexp.MustCompile(`[^\w\- ]`)
+	for _, name := range names {
+		for _, link := range regexp.MustCompile(`\]\(([^):#]*)#?([^):]*)\)`).FindAllStringSubmatch(read(name), -1) {
+			target := name
+			if link[1] != "" {
+				target = filepath.Join(filepath.Dir(name), link[1])
+			}
+			if _, err := os.Stat(target); err != nil {
+				t.Errorf("%s: %v", name, err)
+			} else if link[2] != "" {
+				there := false
+				for _, heading := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(read(target), -1) {
+					there = there || strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(heading[1]), ""), " ", "-") == link[2]
+				}
+				if !there {
+					t.Errorf("%s links to %s#%s, and there is no such heading", name, link[1], link[2])
+				}
+			}
+		}
+	}
+}
+
+// TestTheDocumentsShowTestsThatExist checks commands that take minutes, without running them. The
+// programs behind scripts/bench, scripts/chaos and scripts/simulate test their own arguments.
+func TestTheDocumentsShowTestsThatExist(t *testing.T) {
+	pages, err := filepath.Glob("../../../docs/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	help, err := exec.Command("../../../scripts/test", "--help").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	scripts, tests := 0, 0
+	for _, page := range append(pages, "../../../README.md") {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range regexp.MustCompile("(?m)(?:^|`)(scripts/[a-z]+)([^`#\n]*)").FindAllStringSubmatch(string(text), -1) {
+			scripts++
+			if _, err := exec.LookPath("../../../" + m[1]); err != nil {
+				t.Errorf("%s: %v", page, err)
+			}
+			if m[1] == "scripts/test" && !strings.Contains(string(help), "\n  "+strings.TrimSpace(m[1]+m[2])+" ") {
+				t.Errorf("%s shows %s%s, which its help does not know", page, m[1], m[2])
+			}
+		}
+		for _, m := range regexp.MustCompile("(?m)(?:^|`)go test -C ([a-z/]+)(?: -run ([A-Za-z]+) ([a-z./]+))?").FindAllStringSubmatch(string(text), -1) {
+			tests++
+			declared := "\nfunc Test"
+			if m[2] != "" {
+				declared = "\nfunc " + m[2] + "("
+			}
+			files, _ := filepath.Glob(filepath.Join("../../..", m[1], m[3], "*_test.go"))
+			if !slices.ContainsFunc(files, func(name string) bool {
+				source, err := os.ReadFile(name)
+				return err == nil && strings.Contains(string(source), declared)
+			}) {
+				t.Errorf("%s shows %q, and there is no such test", page, m[0])
+			}
+		}
+	}
+	if scripts == 0 || tests == 0 {
+		t.Errorf("%d scripts and %d tests are shown", scripts, tests)
+	}
+}

@@ -1,0 +1,67 @@
+package system
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/onced/onced/internal/tests/released"
+)
+
+// TestErasingAndTokensOfAServiceWaitForTheUpgrade: the old node would stop at either command. Its
+// gateway, like any of its release, answers the retry with 410 afterwards.
+func TestErasingAndTokensOfAServiceWaitForTheUpgrade(t *testing.T) {
+	t.Parallel()
+	released.Need(t)
+	g := &gated{up: startUpstream(t), processes: newProcesses(t, 2)}
+	g.start(0)
+	g.binary = release030
+	g.start(1)
+	g.awaitReady()
+	upstream := "--upstream=http://" + g.up.addr
+	g.addrs = []string{g.gatewayFor(upstream, "--service=pay").http}
+	g.binary = binary
+	if r := g.send(0, "/charges", "order-1"); r.status != http.StatusCreated {
+		t.Fatalf("the payment gets %d %s (%v)", r.status, r.body, r.err)
+	}
+	erase := []string{"key", "erase", "order-1", "--namespace", "pay/default"}
+	create := []string{"token", "create", "pay", "--role", "gateway", "--service", "pay"}
+	for _, args := range [][]string{erase, create} {
+		if _, _, err := operate(t, nil, append(args, "--addr", g.nodes[0].http)...); err == nil || !strings.Contains(err.Error(), "n2 runs an older release") {
+			t.Errorf("%v: %v", args, err)
+		}
+	}
+	g.terminate(1)
+	g.start(1)
+	g.awaitReady()
+	g.must(erase...)
+	if a := g.call(1, "GET", "/v1/keys/order-1?namespace=pay/default&consistency=local", ""); !strings.Contains(a.body, `"body_dropped":true`) {
+		t.Errorf("the other node has %s", a.body)
+	}
+	token := "--token-file=" + writeFile(t, g.must(create...))
+	g.addrs = append(g.addrs, g.gatewayFor(upstream, "--service=pay", token).http)
+	for i := range g.addrs {
+		g.send(i, "/charges", "order-1").wantsProblem(http.StatusGone, "response-not-kept")
+	}
+	if hits := g.up.hits("order-1"); len(hits) != 1 {
+		t.Errorf("the service got %v", hits)
+	}
+}
+
+func TestAGatewayWithTheTokenOfAnotherServiceIsNotReady(t *testing.T) {
+	t.Parallel()
+	c, beside := startProcesses(t, 1), newProcesses(t, 3)
+	token := writeFile(t, c.must("token", "create", "pay", "--role", "gateway", "--service", "pay"))
+	for i, service := range []string{"pay", "payments", ""} {
+		beside.runGateway(i, c, "--listen", freeAddr(t), "--upstream", "http://"+freeAddr(t), "--token-file", token, "--service="+service)
+	}
+	beside.eventually("the gateway of that service", func() bool { return beside.ready(0) })
+	for i := 1; i < 3; i++ {
+		beside.eventually("the reason in the log", func() bool {
+			return strings.Contains(beside.nodes[i].log.String(), "only for gateways with --service pay")
+		})
+		if beside.ready(i) {
+			t.Errorf("gateway %d is ready", i)
+		}
+	}
+}

@@ -1,0 +1,252 @@
+package system
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	onced "github.com/onced/onced/client"
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/released"
+)
+
+// spelt is a request with an unusual spelling of the caller or the content.
+type spelt struct{ name, path, host, authorization, media, body string }
+
+const upload = "--b\r\nContent-Disposition: form-data; name=\"f\"; filename=\"a\"\r\n\r\nx\r\n--b--\r\n"
+
+var oddlySpelt = []spelt{
+	{"usual", "/orders", "", "Bearer T", "application/json", "{}"},
+	{"lower-case", "/orders", "", "bearer T", "application/json", "{}"},
+	{"spaces", "/orders", "", "Bearer  T", "application/json", "{}"},
+	{"port", "/host", "pay.example:80", "", "application/json", "{}"},
+	{"charset", "/orders", "", "Bearer T", "application/json; charset=UTF-8", "{}"},
+	{"upload", "/orders", "", "bearer T", "multipart/form-data; boundary=b", upload},
+	{"digits", "/content", "", "Bearer T", "application/json", `{"amount":1.000000000000000001}`},
+}
+
+func (g *gated) ask(i int, s spelt, key string) *reply {
+	g.t.Helper()
+	r, err := http.NewRequestWithContext(g.t.Context(), http.MethodPost, "http://"+g.addrs[i]+s.path, strings.NewReader(s.body))
+	if err != nil {
+		g.t.Fatal(err)
+	}
+	r.GetBody = nil
+	r.Host = s.host
+	r.Header = http.Header{"Idempotency-Key": {key}, "Content-Type": {s.media}, "Authorization": {s.authorization}}
+	return g.read(g.client.Do(r))
+}
+
+// TestAnUpgradeRunsNothingTwice upgrades one node from a release. Another node, and a gateway next
+// to the service, run the current version all the time. A second such gateway stays at the release,
+// except for 0.1.0, which has no `onced gateway`.
+func TestAnUpgradeRunsNothingTwice(t *testing.T) {
+	released.Need(t)
+	t.Run("0.1.0", func(t *testing.T) { upgradeGateway(t, ofRelease(released.V010), 1, binary) })
+	t.Run("0.2.0", func(t *testing.T) { upgradeGateway(t, release020, 2, binary, release020) })
+	t.Run("0.3.0", func(t *testing.T) { upgradeGateway(t, release030, 5, binary, release030) })
+}
+
+// upgradeGateway upgrades from a release with this feature level. beside has the program of each
+// gateway next to the service.
+func upgradeGateway(t *testing.T, from func() (string, error), level int, beside ...func() (string, error)) {
+	g := &gated{up: startUpstream(t)}
+	const routes = "routes: [{path: /host, namespace: host}, {path: /content, canonical: true}]"
+	g.processes = newProcesses(t, 2, g.flags(routes, "--unique", "code")...)
+	for i, p := range g.nodes {
+		g.addrs = append(g.addrs, freeAddr(t))
+		p.flags = []string{"--gateway-addr", g.addrs[i]}
+	}
+	g.binary = from
+	g.start(0)
+	g.binary = binary
+	g.start(1)
+	g.awaitReady()
+	gateways := newProcesses(t, len(beside))
+	for i, program := range beside {
+		addr := freeAddr(t)
+		g.addrs, gateways.binary = append(g.addrs, addr), program
+		g.startGateway(gateways, i, addr, "--config", writeFile(t, routes))
+	}
+	gateways.awaitReady()
+
+	answers := map[string]string{}
+	retry := func() {
+		t.Helper()
+		for i := range g.addrs {
+			for _, s := range oddlySpelt {
+				for first := range g.addrs {
+					key := fmt.Sprint(s.name, first)
+					g.ask(i, s, key).wantsReplay(http.StatusCreated, answers[key])
+				}
+			}
+		}
+	}
+	for _, s := range oddlySpelt {
+		for first := range g.addrs {
+			key := fmt.Sprint(s.name, first)
+			answers[key] = "run 1 of " + key
+			g.ask(first, s, key).wantsFirst(http.StatusCreated, answers[key])
+		}
+	}
+	retry()
+	g.mustCreate(0, "c1", `{"code":1.000000000000000001}`)
+	if a, err := g.create(1, "c2", `{"code":1.000000000000000001}`); err != nil || a.status != http.StatusConflict {
+		t.Errorf("a second resource with a unique value: %+v, %v", a, err)
+	}
+	g.call(0, "POST", "/v1/keys/lost/claim", `{"on_lapse":"block","lease":"100ms"}`)
+	if got := g.level(1); got > level {
+		t.Fatalf("the feature level is %d beside a release that knows %d", got, level)
+	}
+	if level < int(fsm.PurchaseLevel) {
+		g.comparePurchases(func(call string, a answer) {
+			if a.status != http.StatusConflict || !strings.Contains(a.body, "n1 runs an older release: upgrade it first") {
+				t.Errorf("%s beside a release that does not know it: %+v", call, a)
+			}
+		})
+	}
+
+	g.terminate(0)
+	g.start(0)
+	g.awaitReady()
+	g.eventually("the feature level to rise", func() bool { return g.level(0) == int(fsm.FeatureLevel) && g.level(1) == int(fsm.FeatureLevel) })
+	for i := range g.nodes {
+		g.eventually("the key that was blocked before to be listed", func() bool {
+			return strings.Contains(g.call(i, "GET", "/v1/keys?state=blocked&all_namespaces=true", "").body, `"key":"lost"`)
+		})
+	}
+	g.comparePurchases(func(call string, a answer) {
+		if a.status != http.StatusCreated && a.status != http.StatusOK {
+			t.Errorf("%s after the upgrade: %+v", call, a)
+		}
+	})
+	if got := g.metrics(1)[`onced_same_requests_total{result="refused",route=""}`]; got != 1 {
+		t.Errorf("%v requests were refused, want 1", got)
+	}
+	retry()
+	for key := range answers {
+		if hits := g.up.hits(key); len(hits) != 1 {
+			t.Errorf("%s ran %d times", key, len(hits))
+		}
+	}
+	g.agree()
+}
+
+// comparePurchases makes the calls that need every node to run release 0.3.0 or a later one.
+func (g *gated) comparePurchases(visit func(call string, a answer)) {
+	g.t.Helper()
+	for _, call := range []struct{ path, body string }{
+		{"/v1/keys/first/claim", `{"same":"p","same_then":"refuse"}`}, {"/v1/keys/second/claim", `{"same":"p","same_then":"refuse"}`}, {"/v1/keys/third/cancel", ""},
+	} {
+		visit(call.path, g.call(1, http.MethodPost, call.path, call.body, "Content-Type", "application/json"))
+	}
+}
+
+// TestAnOlderNodeIsNamedIfItCannotComparePurchases: nothing runs then, and no key is claimed.
+func TestAnOlderNodeIsNamedIfItCannotComparePurchases(t *testing.T) {
+	t.Parallel()
+	released.Need(t)
+	g := &gated{processes: newProcesses(t, 1), up: startUpstream(t), addrs: []string{freeAddr(t)}}
+	g.binary = release020
+	g.start(0)
+	gateways := newProcesses(t, 1)
+	g.startGateway(gateways, 0, g.addrs[0], "--config", writeFile(t, "routes: [{path: /pay, same: [customer], cancel: true}, {path: /plain}]"))
+	g.awaitReady()
+	gateways.awaitReady()
+	cause := g.nodes[0].http + " refuses the command: it runs an older release, which does not know this: upgrade it first"
+
+	pay := spelt{path: "/pay", authorization: "Bearer T", media: "application/json", body: `{"customer":7}`}
+	cancel := pay
+	cancel.path, cancel.body = "/.well-known/onced/cancel", `{"method":"POST","path":"/pay"}`
+	for _, s := range []spelt{pay, cancel} {
+		if a := g.ask(0, s, "k"); !a.is(http.StatusConflict, "conflict") || !strings.Contains(a.body, cause) {
+			t.Errorf("%s is answered %d %s, %v", s.path, a.status, a.body, a.err)
+		}
+	}
+	guest, plain := pay, pay
+	guest.body, plain.path = "{}", "/plain"
+	g.ask(0, guest, "guest").wantsFirst(http.StatusCreated, "run 1 of guest")
+	g.ask(0, plain, "k").wantsFirst(http.StatusCreated, "run 1 of k")
+	if hits := g.up.hits(""); len(hits) != 2 {
+		t.Errorf("the service got %v", hits)
+	}
+
+	c, err := onced.New(onced.Config{Nodes: []string{g.nodes[0].http}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.CloseIdleConnections()
+	_, claimed := c.Claim(t.Context(), "c", onced.ClaimOptions{Same: &onced.Same{Purchase: "p"}})
+	_, cancelled := c.Cancel(t.Context(), "c", onced.CancelOptions{})
+	for _, err := range []error{claimed, cancelled} {
+		if !errors.Is(err, onced.ErrConflict) || !strings.Contains(err.Error(), g.nodes[0].http+" runs an older release") {
+			t.Errorf("the Go client returns %v", err)
+		}
+	}
+	if _, err := c.Get(t.Context(), "c", ""); !errors.Is(err, onced.ErrKeyUnknown) {
+		t.Errorf("the key is not free: %v", err)
+	}
+}
+
+// TestAnUpgradeOfAServiceRunsNothingTwice has four instances of a service, with the Go middleware of
+// three releases and the current one.
+func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
+	released.Need(t)
+	source, err := filepath.Abs("testdata/service/main.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	today := filepath.Join(t.TempDir(), "service")
+	if out, err := exec.Command("go", "build", "-o", today, source).CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	binaries := []string{today}
+	for _, release := range []released.Release{released.V030, released.V020, released.V010} {
+		before, err := release.Build(source)
+		if err != nil {
+			t.Fatal(err)
+		}
+		binaries = append(binaries, before)
+	}
+	g := &gated{processes: startProcesses(t, 1)}
+	for _, binary := range binaries {
+		instance := exec.Command(binary, "http://"+g.nodes[0].http)
+		g.addrs = append(g.addrs, startListening(t, nil, instance))
+		t.Cleanup(func() {
+			_ = instance.Process.Kill()
+			_ = instance.Wait()
+		})
+	}
+	const of010 = 3
+	for _, s := range oddlySpelt {
+		for first := range g.addrs {
+			key := fmt.Sprint(s.name, first)
+			ran := g.ask(first, s, key)
+			ran.wantsFirst(http.StatusCreated, ran.body)
+			for i := range g.addrs {
+				if retry := g.ask(i, s, key); s.name == "upload" && i == of010 && first != of010 {
+					retry.wantsProblem(http.StatusUnprocessableEntity, "key-reused") // this ends with the last instance of 0.1.0
+				} else {
+					retry.wants(http.StatusCreated, ran.body)
+				}
+			}
+		}
+	}
+}
+
+// level returns the feature level that node i knows.
+func (c *processes) level(i int) (level int) {
+	c.t.Helper()
+	var s struct {
+		Level int `json:"feature_level"`
+	}
+	if _, body, err := c.get(i, "/v1/cluster"); err != nil || json.Unmarshal(body, &s) != nil {
+		return 0
+	}
+	return s.Level
+}

@@ -1,0 +1,61 @@
+package system
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/released"
+)
+
+func TestANodeIsNotRestartedOnTheDataOfALaterRelease(t *testing.T) {
+	t.Parallel()
+	c := newProcesses(t, 1)
+	p := c.nodes[0]
+	// A later release begins by raising the feature level.
+	node, err := cluster.Open(t.Context(), cluster.Config{NodeID: p.id, DataDir: p.dir, RaftAddr: p.raft, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	await(t, "the node to be ready", func() bool { return node.Ready() == nil })
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() { <-node.Fatal(); cancel() }()
+	_, _ = node.Propose(ctx, &fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.FeatureLevel + 1}) // this release cannot apply it
+	_ = node.Close()
+
+	c.run(p)
+	c.awaitExit(0)
+	if status := p.cmd.ProcessState.ExitCode(); status != exitSettings || !strings.Contains(p.log.String(), "a later release has written this") {
+		t.Errorf("it exits with %d", status)
+	}
+}
+
+func TestANodeOfAnOlderReleaseIsNotAdded(t *testing.T) {
+	t.Parallel()
+	released.Need(t)
+	c, added := startProcesses(t, 1), newProcesses(t, 2)
+	p := added.nodes[1]
+	add := func() error {
+		added.run(p, "--join", c.nodes[0].raft)
+		c.eventually("n2 to wait", func() bool { return strings.Contains(p.log.String(), "onced node add n2") })
+		_, _, err := operate(t, nil, "node", "add", p.id, p.raft, "--addr", c.nodes[0].http)
+		return err
+	}
+	added.binary = release030
+	if err := add(); err == nil || !strings.Contains(err.Error(), "n2 runs an older release") {
+		t.Fatalf("it is added with %v", err)
+	}
+	if n := c.metrics(0)["onced_members"]; n != 1 {
+		t.Errorf("the cluster has %v members", n)
+	}
+	// What the error advises.
+	_ = p.cmd.Process.Kill() // it may have ended by itself
+	added.awaitExit(1)
+	added.binary, p.dir, p.log = binary, t.TempDir(), &logBuffer{}
+	if err := add(); err != nil {
+		t.Error(err)
+	}
+}

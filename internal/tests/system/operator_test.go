@@ -1,0 +1,170 @@
+//go:build linux
+
+package system
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+)
+
+// allNodes begins blocks of the manual for the whole cluster.
+const allNodes = "export ONCED_TLS=/etc/onced.pem ONCED_ADDR=10.0.0.1:8001,10.0.0.2:8001,10.0.0.3:8001\n"
+
+// TestOperatorsCanPasteTheManual runs all commands of the operators' pages on one cluster, in a
+// sensible order.
+func TestOperatorsCanPasteTheManual(t *testing.T) {
+	t.Parallel()
+	h := newHosts(t, 4)
+	h.breakOff()
+	for i := range 3 {
+		h.install(i)
+		h.change(i, "\ntls: ", fmt.Sprintf("\ngateway-addr: %s\nservice: payments\nupstream: http://%s\ntls: ", h.net.Hosts[i].At(9001), h.net.Clients.At(9900)))
+	}
+	h.paste(0, "onced cert init")
+	for i := range 3 {
+		h.paste(i, "chown onced: /etc/onced.pem")
+	}
+	h.paste(0, allNodes+"onced node bootstrap")
+	h.paste(0, "export ONCED_TLS=/etc/onced.pem ONCED_ADDR=10.0.0.1:8001\n")
+	h.paste(0, "curl")
+	h.paste(0, "(umask 077; onced token rotate shop >")
+	h.paste(0, "(umask 077; onced token rotate shop --overlap")
+	h.paste(0, allNodes+"onced status")
+	h.checkSettings()
+	h.paste(0, "skopeo")
+
+	h.paste(0, "onced cert rotate")
+	for i := range 3 {
+		h.paste(i, "systemctl restart onced") // a restart reads the new cluster file
+	}
+	h.paste(0, "onced cert rotate")
+	h.settleKeys()
+	h.paste(0, "onced backup")
+	h.backUpEveryHour()
+	h.paste(0, "onced key erase")
+
+	h.kill(1)
+	h.shell(1, "rm -r /var/lib/onced; systemctl start onced")
+	h.paste(0, "onced node remove n2")
+	h.install(3)
+	h.shell(0, "scp -p /etc/onced.pem 10.0.0.4:/etc/")
+	h.paste(3, "chown onced: /etc/onced.pem")
+	const add = "onced node add n4"
+	await(t, "n4 to log that it can be added", func() bool { return strings.Contains(h.nodes[3].log.String(), add) })
+	h.paste(0, add)
+	h.awaitFile()
+	h.paste(0, "onced cert rotate")
+
+	h.shell(0, `fence=$(onced key claim late | sed -n 's/.*"fence": \([0-9]*\).*/\1/p'); onced key complete late --fence $fence --status 201`)
+	for i := 1; i < len(h.nodes); i++ {
+		h.kill(i)
+	}
+	h.paste(0, "systemctl stop onced && (umask")
+	for i := range h.nodes {
+		h.shell(i, "mkdir /var/lib/lost; mv /var/lib/onced/* /var/lib/lost")
+	}
+	for i := range 3 {
+		h.paste(i, "onced restore", "--node-id n1", "--node-id "+h.nodes[i].id)
+		h.shell(i, "systemctl start onced")
+	}
+	h.shell(0, "onced status --wait 60s")
+	if record := h.shell(0, "onced key get late"); !strings.Contains(record, `"state": "completed"`) {
+		t.Errorf("after the restore the record is %s", record)
+	}
+	h.manual.allRan()
+}
+
+// checkSettings checks the settings in docs/deploy.md, and those of a gateway next to a service.
+func (h *hosts) checkSettings() {
+	h.t.Helper()
+	const check = "onced config check onced.yaml"
+	if err := os.WriteFile(h.home("onced.yaml"), []byte(h.manual.find(check).settings), 0o644); err != nil {
+		h.t.Fatal(err)
+	}
+	// The file says how to create the other files that it names.
+	h.shell(0, `sed 's/^#   \(onced .*\)/\1/; t; d' deploy/systemd/onced-gateway.yaml >make; . ./make; cp deploy/systemd/onced-gateway.yaml gateway.yaml`)
+	h.paste(0, check)
+}
+
+// backUpEveryHour runs the line for cron once.
+func (h *hosts) backUpEveryHour() {
+	h.t.Helper()
+	h.shell(0, "mkdir -p /etc/cron.d")
+	h.paste(0, "cat >/etc/cron.d/onced-backup", "/var/backups/", "/var/lib/")
+	h.shell(0, `sed 's/^0 [* ]*root //; s/\\%/%/g' /etc/cron.d/onced-backup >job; env -i sh -ac '. ./job'; ls /var/lib/onced-[0-2][0-9].backup`)
+}
+
+// charged is the answer that an operator finds in the service's database.
+const charged = `{"id":"ch_1"}`
+
+// breakOff runs a service that closes every connection without an answer.
+func (h *hosts) breakOff() {
+	h.t.Helper()
+	l, err := h.net.Clients.Listen(h.t.Context(), 9900)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	server := &http.Server{Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })}
+	served := make(chan error, 1)
+	go func() { served <- server.Serve(l) }()
+	h.t.Cleanup(func() { _ = server.Close(); <-served })
+}
+
+// charge sends a request with a key to the gateway of the second host.
+func (h *hosts) charge(key string) (status int, body string) {
+	h.t.Helper()
+	r, err := http.NewRequestWithContext(h.t.Context(), http.MethodPost, "http://"+h.net.Hosts[1].At(9001)+"/charges", strings.NewReader("{}"))
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	r.Header.Set("Idempotency-Key", key)
+	r.Header.Set("Authorization", "Bearer …")
+	res, err := h.client.Do(r)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	defer res.Body.Close()
+	b, err := io.ReadAll(res.Body)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return res.StatusCode, string(b)
+}
+
+// settleKeys creates keys with an unknown outcome, and settles them.
+func (h *hosts) settleKeys() {
+	h.t.Helper()
+	breaks := func(key string) {
+		h.t.Helper()
+		if status, body := h.charge(key); status != http.StatusGatewayTimeout {
+			h.t.Fatalf("%s gets %d %s", key, status, body)
+		}
+	}
+	breaks("order-4711")
+	rows := strings.Split(h.paste(0, "onced key list --blocked"), "\n")
+	breaks("order-4712")
+	if err := os.WriteFile(h.home("response.json"), []byte(charged), 0o644); err != nil {
+		h.t.Fatal(err)
+	}
+	done := rows[2]
+	h.paste(0, "onced key resolve KEY", "KEY --status", done+" --status", "KEY --retry", strings.Replace(done, "4711", "4712", 1)+" --retry")
+	if record := h.paste(0, "caller="); !strings.Contains(record, `"state": "completed"`) {
+		h.t.Errorf("the record is %s", record)
+	}
+}
+
+// awaitFile waits until all nodes have read the latest cluster file.
+func (h *hosts) awaitFile() {
+	h.t.Helper()
+	file := h.path(0, "/etc/onced.pem")
+	h.speakTLS(file)
+	digest := authorities(h.t, file).Digest()
+	await(h.t, "all nodes to read the cluster file", func() bool {
+		_, body, err := h.get(0, "/v1/cluster/tls")
+		return err == nil && strings.Count(string(body), digest) == len(h.nodes)
+	})
+}

@@ -1,0 +1,230 @@
+package system
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/onced/onced/internal/tests/needs"
+)
+
+// pasted is a block of commands in a document, with their output if the document shows it.
+type pasted struct{ commands, prints string }
+
+// pastedFrom returns the blocks of a document that are marked as shell commands. If a block of JSON
+// follows, it is their output.
+func pastedFrom(t *testing.T, document string) []pasted {
+	t.Helper()
+	text, err := os.ReadFile(document)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var all []pasted
+	for _, m := range regexp.MustCompile("(?s)```sh\n(.*?)```\n(?:\n```json\n(.*?)```\n)?").FindAllSubmatch(text, -1) {
+		all = append(all, pasted{string(m[1]), string(m[2])})
+	}
+	if len(all) == 0 {
+		t.Fatalf("%s shows no commands", document)
+	}
+	return all
+}
+
+// paste runs all blocks in one shell, like a reader who pastes them one after the other. It returns
+// the output of each, and fails at the first command that fails, or if a server still runs at the
+// end.
+func paste(t *testing.T, blocks []pasted, env []string, elsewhere *strings.Replacer) []string {
+	t.Helper()
+	needs.Program(t, "curl", "curl")
+	out := t.TempDir()
+	var script strings.Builder
+	for i, b := range blocks {
+		fmt.Fprintf(&script, "{\n%s} >%s/%d\n", elsewhere.Replace(b.commands), out, i)
+	}
+	script.WriteString(`{ set +x; } 2>/dev/null
+for i in {1..300}; do [[ -n $(jobs -rp) ]] || exit 0; sleep 0.1; done
+echo "the commands leave this behind:" >&2; jobs -rl >&2; exit 1
+`)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(3+len(blocks))*patience)
+	defer cancel()
+	// Use a file, since background processes would keep a pipe open.
+	stderr, err := os.Create(filepath.Join(out, "stderr"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stderr.Close()
+	cmd := exec.CommandContext(ctx, "bash", "-exc", script.String())
+	cmd.Dir, cmd.Env, cmd.Stderr = "../../..", env, stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: groupOfTest(t)}
+	if err := cmd.Run(); err != nil {
+		said, _ := os.ReadFile(stderr.Name())
+		t.Fatalf("%v after\n%s", err, said)
+	}
+	printed := make([]string, len(blocks))
+	for i := range blocks {
+		said, err := os.ReadFile(filepath.Join(out, fmt.Sprint(i)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		printed[i] = string(said)
+	}
+	return printed
+}
+
+// groupOfTest returns the id of a process group that is killed when the test ends, even if that is
+// because this process is killed. Its first process waits for the end of its input, which the kernel
+// then closes.
+func groupOfTest(t *testing.T) int {
+	t.Helper()
+	guard := exec.Command("bash", "-c", "read; kill -KILL 0")
+	guard.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	alive, err := guard.StdinPipe()
+	if err == nil {
+		err = guard.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		alive.Close()
+		_ = guard.Wait() // it kills itself, too
+	})
+	return guard.Process.Pid
+}
+
+// inTerminals runs a server at the end of a block as if it had its own terminal, until the next one
+// starts. If it has a gateway, it gets a charge, as the pages leave that to the reader's clients.
+func inTerminals(blocks []pasted) []pasted {
+	const stop = "[[ -z ${server:-} ]] || { kill $server; wait $server; server=; }\n"
+	server := regexp.MustCompile(`((?:bin/)?onced (serve|gateway)\b[^&]*)\n$`)
+	// With the same flags as scripts/cluster, so that onced is not linked again.
+	all := []pasted{{commands: "export CGO_ENABLED=0 PATH=$PWD/bin:$PATH\n"}}
+	for i, b := range blocks {
+		if m := server.FindStringSubmatch(b.commands); m != nil {
+			b.commands = stop + strings.TrimSuffix(b.commands, "\n") + " & server=$!\n"
+			if m[2] == "serve" {
+				b.commands += "onced status --addr $ONCED_HTTP_ADDR --wait 30s\n"
+			}
+			if strings.Contains(m[1], ":9001") {
+				b.commands += fmt.Sprintf(`curl --fail --retry 20 --retry-delay 1 --retry-connrefused http://127.0.0.1:9001/charges -H 'Idempotency-Key: try-%d' -d '{"amount":4200,"card":"tok_visa"}'`+"\n", i)
+			}
+		}
+		all = append(all, b)
+	}
+	return append(all, pasted{commands: stop})
+}
+
+// gatewayPage returns the commands of docs/gateway.md: those for a cluster with TLS, or the others.
+func gatewayPage(t *testing.T, tls bool) []pasted {
+	return slices.DeleteFunc(pastedFrom(t, "../../../docs/gateway.md"), func(b pasted) bool { return strings.Contains(b.commands, "payments.token") != tls })
+}
+
+// startAndGateway returns the commands of these two pages and of the ledger's, for the cluster and the service of
+// README.md. Servers that they start get their own ports.
+func startAndGateway(t *testing.T, port func(int) string) []pasted {
+	elsewhere := strings.NewReplacer("curl -i", "curl --fail -i", "n1:8001", "127.0.0.1:"+port(1), "n2:8001", "127.0.0.1:"+port(2), "n3:8001", "127.0.0.1:"+port(3),
+		"http://127.0.0.1:8001", "http://127.0.0.1:"+port(11), ":9001", ":"+port(13), ":18001", ":"+port(14), ":17001", ":"+port(15), ":19001", ":"+port(16))
+	blocks := inTerminals(slices.Concat(pastedFrom(t, "../../../docs/start.md"), gatewayPage(t, false), pastedFrom(t, "../../../docs/ledger.md")))
+	for i := range blocks {
+		blocks[i].commands = elsewhere.Replace(blocks[i].commands)
+	}
+	return blocks
+}
+
+// TestTheReadmeCanBePasted runs all commands of README.md. Before the last block, which removes the
+// cluster, it runs those of other pages. It leaves out scripts/test and scripts/chaos, which take
+// minutes: TestTheDocumentsShowTestsThatExist, here and in onced-chaos, checks them.
+func TestTheReadmeCanBePasted(t *testing.T) {
+	var blocks []pasted
+	for _, b := range pastedFrom(t, "../../../README.md") {
+		switch script, _, _ := strings.Cut(strings.TrimSpace(b.commands), " "); {
+		case b.commands == "scripts/cluster demo\n": // it has a cluster of its own, and comes first here
+			blocks = slices.Insert(blocks, 0, b)
+		case script != "scripts/test" && script != "scripts/chaos":
+			blocks = append(blocks, b)
+		}
+	}
+	base := freePorts()
+	port := func(i int) string { return fmt.Sprint(base + i) }
+	blocks = slices.Insert(blocks, len(blocks)-1, pastedFrom(t, "../../../docs/key-api.md")...)
+	others := len(blocks) - 1
+	if !testing.Short() {
+		blocks = slices.Insert(blocks, others, startAndGateway(t, port)...)
+	}
+
+	// Nobody pastes as fast as this. A server that was just started may not listen yet.
+	const patiently = "curl --retry 20 --retry-delay 1 --retry-connrefused http://127.0.0.1:"
+	dir := t.TempDir()
+	payments, processor := filepath.Join(dir, "payments.db"), filepath.Join(dir, "processor.db")
+	printed := paste(t, blocks,
+		append(os.Environ(), "PAYMENTS_ADDR=127.0.0.1:"+port(0), "PAYMENTS_DB="+payments, "PROCESSOR_ADDR=127.0.0.1:"+port(10), "PROCESSOR_DB="+processor,
+			"ONCED_DATA_DIR="+filepath.Join(dir, "onced-data"), "ONCED_HTTP_ADDR=127.0.0.1:"+port(11), "ONCED_RAFT_ADDR=127.0.0.1:"+port(12),
+			"ONCED_CLUSTER_DIR="+filepath.Join(dir, "cluster"), "ONCED_HTTP_BASE="+port(0), "ONCED_GATEWAY_BASE="+port(3), "ONCED_RAFT_BASE="+port(6), "ONCED_UPSTREAM="),
+		strings.NewReplacer("scripts/cluster demo", "scripts/cluster demo --for 8s --kill 3s", "bin/payments & ", patiently+port(10)+"/charges >/dev/null; bin/payments & ", " payments.db", " "+payments, " processor.db", " "+processor, "curl http://127.0.0.1:9900", patiently+port(0), "curl http://127.0.0.1:9001", patiently+port(4), ":9900", ":"+port(0), ":8001", ":"+port(1), ":8002", ":"+port(2), ":8003", ":"+port(3), ":9001", ":"+port(4), ":9002", ":"+port(5)))
+
+	for i, b := range blocks {
+		if b.prints != "" && printed[i] != b.prints {
+			t.Errorf("%sprints:\n%s\nand should:\n%s", b.commands, printed[i], b.prints)
+		}
+	}
+	if !strings.Contains(printed[0], " leads. ") || !strings.Contains(printed[0], "0 lost, 0 charged twice") {
+		t.Errorf("the demo printed:\n%s", printed[0])
+	}
+	// The replays are the retry at another node, the second claim, and the retry at a single node.
+	oneOrder(t, printed[:others], 2, 2)
+	if !testing.Short() {
+		oneOrder(t, printed[others:], 2, 1)
+	}
+}
+
+// oneOrder checks how often the order of a book was answered, always with the same answer, and how
+// many of all answers are marked as replays.
+func oneOrder(t *testing.T, printed []string, answers, replays int) {
+	t.Helper()
+	all := strings.Join(printed, "\n")
+	if n := strings.Count(all, "\nIdempotent-Replayed: true\r\n"); n != replays {
+		t.Errorf("%d answers say that they are replays, want %d:\n%s", n, replays, all)
+	}
+	ids := regexp.MustCompile(`(?m)^\{"id":"[^"]+","data":\{"item":"book"\}\}`).FindAllString(all, -1)
+	if len(ids) != answers || len(slices.Compact(slices.Clone(ids))) != 1 {
+		t.Errorf("the order was answered by %q; want the same %d times", ids, answers)
+	}
+}
+
+// TestWhatASecureClusterPrintsCanBePasted runs all commands that `scripts/cluster up --secure`
+// prints. Before that it runs those of docs/gateway.md for a cluster with TLS.
+func TestWhatASecureClusterPrintsCanBePasted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the README's test starts a cluster by the script, too")
+	}
+	t.Parallel()
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "charged") }))
+	defer service.Close()
+	base := freePorts()
+	port := func(i int) string { return fmt.Sprint(base + i) }
+	blocks := append([]pasted{{commands: "scripts/cluster up --secure >\"$ONCED_CLUSTER_DIR.txt\"\n"}}, inTerminals(gatewayPage(t, true))...)
+	blocks = append(blocks, pasted{commands: `
+bash -e -c "$(grep '^  ' "$ONCED_CLUSTER_DIR.txt")"
+scripts/cluster down --wipe
+`})
+	printed := paste(t, blocks, append(os.Environ(), "ONCED_CLUSTER_DIR="+filepath.Join(t.TempDir(), "a cluster"),
+		"ONCED_HTTP_BASE="+port(0), "ONCED_GATEWAY_BASE="+port(3), "ONCED_RAFT_BASE="+port(6), "ONCED_UPSTREAM="),
+		strings.NewReplacer("/etc/onced.pem", `"$ONCED_CLUSTER_DIR/onced.pem"`, "payments.token", `"$ONCED_CLUSTER_DIR.token"`, "onced-ca.pem", `"$ONCED_CLUSTER_DIR.ca"`,
+			"n1:8001", "127.0.0.1:"+port(1), "n2:8001", "127.0.0.1:"+port(2), "n3:8001", "127.0.0.1:"+port(3), ":9001", ":"+port(10), "http://127.0.0.1:9900", service.URL))
+	if !slices.Contains(printed, "charged") {
+		t.Errorf("the gateway did not charge:\n%s", strings.Join(printed, "\n"))
+	}
+	suggested := printed[len(printed)-1]
+	if n := strings.Count(suggested, "\nIdempotent-Replayed: true\r\n"); n != 2 || strings.Count(suggested, " 201 Created\r\n") != 3 {
+		t.Errorf("%d answers are replays; want that of another node, and that of the nodes that are left:\n%s", n, suggested)
+	}
+}

@@ -1,0 +1,120 @@
+package system
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/onced/onced/cert"
+	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/internal/tests/released"
+)
+
+// speakTLS lets the test use the nodes as an operator with the cluster file.
+func (c *processes) speakTLS(path string) {
+	c.t.Helper()
+	f, err := cert.Read(path)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	transport := &http.Transport{MaxIdleConnsPerHost: 64, DialContext: c.dial}
+	c.client, c.scheme = &http.Client{Timeout: client.Timeout, Transport: f.Operator(transport)}, "https"
+	c.t.Cleanup(c.client.CloseIdleConnections)
+}
+
+func copyFile(t *testing.T, from, to string) {
+	t.Helper()
+	content, err := os.ReadFile(from)
+	if err == nil {
+		err = os.WriteFile(to, content, 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestAClusterChangesToTLSBehindHAProxy begins with nodes of release 0.1.0. It ends with current
+// ones that only use TLS, with a new authority. No request with a key may fail.
+func TestAClusterChangesToTLSBehindHAProxy(t *testing.T) {
+	t.Parallel()
+	released.Need(t)
+	s := startService(t, ofRelease(released.V010))
+	s.binary = binary
+	dir := t.TempDir()
+	first, trusted := filepath.Join(dir, "n1.pem"), filepath.Join(dir, "ca.pem")
+	mustRun(t, "cert", "init", first)
+	// during runs step under load, and checks that no client notices it.
+	during := func(name string, step func(l *traffic)) {
+		t.Helper()
+		l := s.traffic(name, 6)
+		l.awaitMore(50)
+		step(l)
+		l.awaitMore(50)
+		l.end()
+		l.allRanOnce(time.Time{})
+		if t.Failed() {
+			t.FailNow()
+		}
+	}
+	overTLS := func() {
+		t.Helper()
+		f, err := cert.Read(first)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(trusted, f.Trusted(), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		verify := "ssl verify required ca-file " + trusted
+		s.balance("ONCED_CHECK_SSL=check-"+verify, "ONCED_API_SSL="+verify, "ONCED_GATEWAY_SSL="+verify)
+	}
+	for _, migration := range []bool{true, false} {
+		for i, p := range s.nodes {
+			p.flags = []string{"--tls", filepath.Join(dir, p.id+".pem"), "--gateway-tls"}
+			if migration {
+				p.flags = append(p.flags, "--tls-migration")
+				if i > 0 {
+					copyFile(t, first, p.flags[1])
+				}
+			}
+			during(fmt.Sprintf("%s-migration-%v", p.id, migration), func(l *traffic) {
+				if status := s.terminate(i); status != 0 {
+					t.Errorf("%s exited with %d", p.id, status)
+				}
+				l.awaitMore(50)
+				s.startNode(i)
+				s.awaitReady()
+			})
+		}
+		if migration {
+			overTLS()
+			s.speakTLS(first)
+		}
+	}
+	for _, step := range []string{"1", "2", "3"} {
+		during("step-"+step, func(l *traffic) {
+			mustRun(t, "cert", "rotate", first, "--addr", s.nodes[0].http)
+			for _, p := range s.nodes[1:] {
+				copyFile(t, first, p.flags[1])
+			}
+			s.speakTLS(first)
+			await(t, "all nodes to read the file", func() bool {
+				var status cluster.ClusterStatus
+				code, body, err := s.get(0, "/v1/cluster/tls")
+				same := err == nil && code == http.StatusOK && json.Unmarshal(body, &status) == nil
+				for _, n := range status.Nodes {
+					same = same && n.ClusterFile == authorities(t, first).Digest()
+				}
+				return same
+			})
+		})
+		if step == "1" {
+			overTLS()
+		}
+	}
+	s.agree()
+}

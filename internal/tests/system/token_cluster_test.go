@@ -1,0 +1,142 @@
+package system
+
+import (
+	"bytes"
+	"crypto/x509"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/onced/onced/cert"
+	onced "github.com/onced/onced/client"
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/released"
+)
+
+// tokenCluster is a cluster that uses TLS and needs tokens.
+type tokenCluster struct {
+	*processes
+	file string // the cluster file, with the certificate authority
+}
+
+// startTokenCluster starts one node for each program. The first program makes the cluster file.
+func startTokenCluster(t *testing.T, programs ...func() (string, error)) *tokenCluster {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "onced.pem")
+	outputOf(t, programs[0], "cert", "init", file)
+	c := newProcesses(t, len(programs), "--tls", file)
+	c.speakTLS(file)
+	for i, program := range programs {
+		c.binary = program
+		c.start(i)
+	}
+	c.awaitReady()
+	for i := range c.nodes {
+		c.eventually("the feature level to allow tokens", func() bool { return c.level(i) >= int(fsm.TokenLevel) })
+	}
+	return &tokenCluster{c, file}
+}
+
+// onced runs a command as an operator, and returns its output.
+func (c *tokenCluster) onced(i int, args ...string) string {
+	c.t.Helper()
+	var out bytes.Buffer
+	if err := run(c.t.Context(), append(args, "--tls", c.file, "--addr", c.nodes[i].http), nil, &out, io.Discard); err != nil {
+		c.t.Fatalf("%v: %v", args, err)
+	}
+	return out.String()
+}
+
+// TestATokenIsUsedRotatedAndRevokedOnAllNodes: an application claims a key with one secret, and
+// retries with the next.
+func TestATokenIsUsedRotatedAndRevokedOnAllNodes(t *testing.T) {
+	t.Parallel()
+	t.Run("today", func(t *testing.T) { useRotateAndRevoke(t, startTokenCluster(t, binary, binary, binary)) })
+	t.Run("beside 0.2.0 and 0.3.0", func(t *testing.T) {
+		released.Need(t)
+		useRotateAndRevoke(t, startTokenCluster(t, release020, binary, release030))
+	})
+}
+
+func useRotateAndRevoke(t *testing.T, c *tokenCluster) {
+	tokenFile := filepath.Join(t.TempDir(), "shop.token")
+	write := func(token string) {
+		t.Helper()
+		if err := os.WriteFile(tokenFile, []byte(token), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write(c.onced(0, "token", "create", "shop"))
+	trusted := x509.NewCertPool()
+	trusted.AppendCertsFromPEM(authorities(t, c.file).Trusted())
+	at := func(i int) *onced.Client {
+		t.Helper()
+		client, err := onced.New(onced.Config{Nodes: []string{c.nodes[i].http}, RootCAs: trusted, TokenFile: tokenFile})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(client.CloseIdleConnections)
+		return client
+	}
+	clients := []*onced.Client{at(0), at(1), at(2)}
+	first, err := clients[1].Claim(t.Context(), "order-7", onced.ClaimOptions{})
+	if err != nil || first.Claim == nil {
+		t.Fatalf("the claim: %+v, %v", first, err)
+	}
+	if _, err := clients[0].Complete(t.Context(), "order-7", first.Claim.Fence, &onced.Response{Status: 201, Body: []byte("done")}); err != nil {
+		t.Fatal(err)
+	}
+	write(c.onced(2, "token", "rotate", "shop", "--overlap", "0s"))
+	for i, client := range clients {
+		again, err := client.Claim(t.Context(), "order-7", onced.ClaimOptions{})
+		if err != nil || again.Record == nil || string(again.Record.Response.Body) != "done" {
+			t.Errorf("a retry at node %d, with the next secret: %+v, %v", i+1, again, err)
+		}
+	}
+	if list := c.onced(1, "token", "list"); !strings.Contains(list, "shop") || strings.Contains(list, "onced_") {
+		t.Errorf("the list is %s", list)
+	}
+	c.onced(1, "token", "revoke", "shop")
+	for i, client := range clients {
+		if _, err := client.Claim(t.Context(), "order-7", onced.ClaimOptions{}); !errors.Is(err, onced.ErrUnauthenticated) {
+			t.Errorf("node %d after the revocation: %v", i+1, err)
+		}
+	}
+	// Each node logs the token requests that were sent to it.
+	for i, want := range []string{`"route":"/v1/tokens","target":"shop","status":201`, `"route":"/v1/tokens/{name}","target":"shop","status":204`, `"route":"/v1/tokens/{name}/rotate","target":"shop","status":200`} {
+		c.eventually(c.nodes[i].id+" to log "+want, func() bool { return strings.Contains(c.nodes[i].log.String(), want) })
+		if strings.Contains(c.nodes[i].log.String(), "onced_") {
+			t.Errorf("the log of node %d has a token", i+1)
+		}
+	}
+}
+
+func authorities(t *testing.T, path string) *cert.File {
+	t.Helper()
+	f, err := cert.Read(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
+func TestThePageAsksForAToken(t *testing.T) {
+	if testing.Short() {
+		t.Skip("this test needs a browser")
+	}
+	t.Parallel()
+	c := startTokenCluster(t, binary)
+	token := strings.TrimSpace(c.onced(0, "token", "create", "alice", "--role", "operator"))
+	b := browse(t, "https://"+c.nodes[0].http+"/ui/")
+	b.await(`!at("login").hidden && at("note").textContent.includes("asks for a token") && at("seen").hidden`)
+	b.eval(`at("token").value = "` + token + `"; at("login").requestSubmit()`)
+	b.await(`at("login").hidden && at("note").textContent.startsWith("as n1 sees it") && !at("seen").hidden`)
+	if kept := b.eval(`location.href + document.cookie + JSON.stringify(localStorage) + at("token").value`); strings.Contains(kept, token) {
+		t.Errorf("the token is in %s", kept)
+	}
+	b.eval(`at("forget").click()`)
+	b.await(`!at("login").hidden && !sessionStorage.length`)
+}

@@ -1,0 +1,130 @@
+package system
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/onced/onced/internal/tests/released"
+)
+
+// These tests are about faults that hurt customers while every node is healthy.
+
+// gatewayFor starts onced gateway for the first node, and returns it once that has its report.
+func (c *processes) gatewayFor(flags ...string) *process {
+	c.t.Helper()
+	bin, err := c.binary()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	p := &process{id: "gateway", http: freeAddr(c.t), log: &logBuffer{}}
+	c.launch(p, exec.Command(bin, append([]string{"gateway", "--nodes", c.nodes[0].http, "--listen", p.http}, flags...)...))
+	c.t.Cleanup((&processes{t: c.t, nodes: []*process{p}}).cleanUp)
+	c.eventually("the report of a gateway", func() bool {
+		return strings.Contains(c.call(0, "GET", "/v1/cluster", "").body, p.http[strings.LastIndex(p.http, ":"):]+`"`)
+	})
+	return p
+}
+
+func TestGatewaysOfOneServiceWithTwoNamesAreNoticed(t *testing.T) {
+	t.Parallel()
+	c := startProcesses(t, 1)
+	upstream := "--upstream=http://" + freeAddr(t)
+	c.gatewayFor(upstream, "--service=payments")
+	c.gatewayFor("--upstream=http://"+freeAddr(t), "--service=orders")
+	if out := c.must("status"); !regexp.MustCompile(`\nGATEWAY +SERVICE +RELEASE +SETTINGS\n\S+ +orders .*\n\S+ +payments +` + regexp.QuoteMeta(version(t)) + ` +[0-9a-f]{8}\n$`).MatchString(out) {
+		t.Errorf("it prints\n%s", out)
+	}
+	c.gatewayFor(upstream)
+	_, said, err := operate(t, nil, "status", "--addr", c.nodes[0].http)
+	if err == nil || !strings.Contains(err.Error(), "differ in --service") || !strings.Contains(said, "these have none") {
+		t.Errorf("error %v, stderr %q", err, said)
+	}
+	c.eventually("a line in the log", func() bool { return strings.Contains(c.nodes[0].log.String(), "differs_in=service") })
+	if n := c.metrics(0)["onced_gateways"]; n != 3 {
+		t.Errorf("the metric counts %v gateways", n)
+	}
+}
+
+func TestAGatewayReportsToANodeThatKnowsFewerMembers(t *testing.T) {
+	t.Parallel()
+	released.Need(t)
+	c := newProcesses(t, 1)
+	c.binary = release020
+	c.start(0)
+	c.awaitReady()
+	c.binary = binary
+	c.gatewayFor("--upstream=http://" + freeAddr(t)) // it waits until the node has the report
+}
+
+func TestAnOldSecretInUseIsShown(t *testing.T) {
+	t.Parallel()
+	c := startProcesses(t, 1, "--max-store", "1GiB")
+	old := strings.TrimSpace(c.must("token", "create", "shop"))
+	c.must("token", "rotate", "shop")
+	if list := c.must("token", "list"); !regexp.MustCompile(`Z +- +-\n$`).MatchString(list) {
+		t.Errorf("before any use:\n%s", list)
+	}
+	c.call(0, "GET", "/v1/keys", "", "Authorization", "Bearer "+old)
+	if list := c.must("token", "list"); !regexp.MustCompile(`Z +\S+Z +-\n$`).MatchString(list) {
+		t.Errorf("after a use:\n%s", list)
+	}
+	if _, said, err := operate(t, nil, "status", "--addr", c.nodes[0].http); err != nil || !strings.Contains(said, "the old secret of the token shop") {
+		t.Errorf("error %v, stderr %q", err, said)
+	}
+	if m := c.metrics(0); m[`onced_token_ends_seconds{secret="old",token="shop"}`] < 23*3600 || m["onced_store_limit_bytes"] != 1<<30 {
+		t.Errorf("the metrics are %v", m)
+	}
+}
+
+func TestABackupCountsOnceItIsStoredAndIsRestoredFromAPipe(t *testing.T) {
+	t.Parallel()
+	c, dir := startProcesses(t, 1), t.TempDir()
+	c.mustCreate(0, "order-1", "1")
+	c.must("token", "create", "shop")
+	const metric = "onced_last_backup_timestamp_seconds"
+	if _, _, err := operate(t, nil, "backup", filepath.Join(dir, "missing", "backup"), "--addr", c.nodes[0].http); err == nil || c.metrics(0)[metric] != 0 {
+		t.Errorf("a backup that was not written counts (%v)", err)
+	}
+	uploaded := filepath.Join(dir, "uploaded")
+	c.must("backup", "--no-report", uploaded)
+	if c.must("backup", "--check", uploaded); c.metrics(0)[metric] != 0 {
+		t.Error("a backup counts before its report")
+	}
+	if c.must("backup", "--check", "--report", uploaded); c.metrics(0)[metric] == 0 {
+		t.Error("a backup does not count after its report")
+	}
+	before := c.metrics(0)[metric]
+	var backup string
+	await(t, "a later backup to count", func() bool {
+		backup = c.must("backup", "-")
+		return c.metrics(0)[metric] > before
+	})
+	if !strings.Contains(c.must("status"), "The last backup was stored ") {
+		t.Error("a backup does not count")
+	}
+	if out, _, err := operate(t, strings.NewReader(backup), "backup", "--check", "-"); err != nil || !strings.HasSuffix(out, "Keys: 1 completed, 0 claimed, 0 unknown\nResources: 1\nTokens: shop\n") {
+		t.Errorf("error %v, stdout %q", err, out)
+	}
+	short := filepath.Join(dir, "short")
+	if err := os.WriteFile(short, []byte(backup[:len(backup)-1]), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := operate(t, nil, "backup", "--check", short); err == nil || !strings.HasPrefix(err.Error(), "check "+short+": it is damaged") {
+		t.Errorf("a backup that is cut short: %v", err)
+	}
+
+	next := newProcesses(t, 1)
+	out, _, err := operate(t, strings.NewReader(backup), "restore", "-", "--data-dir", next.nodes[0].dir)
+	if err != nil || !strings.Contains(out, "newer than the backup no longer work") {
+		t.Fatalf("error %v, stdout %q", err, out)
+	}
+	next.start(0)
+	next.awaitReady()
+	if a := next.mustCreate(0, "order-1", "1"); !a.replayed {
+		t.Errorf("the retry got %+v", a)
+	}
+}
