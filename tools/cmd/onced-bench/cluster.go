@@ -145,10 +145,10 @@ func (c *localCluster) awaitReady(ctx context.Context) error {
 	return nil
 }
 
-// createToken creates a token for the clients of a cluster with TLS.
-func (c *localCluster) createToken(ctx context.Context) (string, error) {
+// createToken creates a token with a role in a cluster with TLS.
+func (c *localCluster) createToken(ctx context.Context, role string) (string, error) {
 	n := c.nodes[0]
-	command := exec.CommandContext(ctx, n.process.Path, "token", "create", "bench", "--addr", n.httpAddr, "--tls", filepath.Join(filepath.Dir(n.log), fileName))
+	command := exec.CommandContext(ctx, n.process.Path, "token", "create", "bench", "--role", role, "--addr", n.httpAddr, "--tls", filepath.Join(filepath.Dir(n.log), fileName))
 	command.Env = []string{}
 	token, err := command.Output()
 	var exit *exec.ExitError

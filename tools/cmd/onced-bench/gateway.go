@@ -10,24 +10,29 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/onced/onced/cert"
 )
 
 const maxRounds = 100
 
-// gatewayCommand measures how much latency the gateway adds. It calls the same small service
-// directly, through the gateway with new keys, and through the gateway with keys that already have
-// an answer. Each round measures all three paths one after another. So a machine that gets slower
-// during the run hardly changes their difference. A single failed request ends the command.
+// gatewayCommand measures what the gateway costs. It calls the same small service directly, through
+// `onced gateway` beside it, and through the gateways in the nodes. Gateways get new keys, and keys
+// that already have an answer. Each round measures all paths one after another. So a machine that
+// gets slower during the run hardly changes their difference. A single failed request ends the
+// command.
 type gatewayCommand struct {
 	clusterOptions
 	Connections []int         `default:"1,64" help:"Connections, each with one request at a time."`
-	Rounds      int           `default:"6" help:"Times that everything is measured, by turns; at one connection, each through another node."`
+	Rounds      int           `default:"6" help:"Times that everything is measured, alternating. In each, the gateway beside the service prefers another node."`
 	Duration    time.Duration `default:"3s" help:"Measured time of each turn."`
 	Warmup      time.Duration `default:"500ms" help:"Time before it, with load and without measurement."`
 	Timeout     time.Duration `default:"15s" help:"After which a request's connection is given up."`
 	ValueBytes  byteRange     `default:"300-500" help:"Size of a request's body, uniform in this range."`
 	Keys        int           `default:"2000" help:"Keys that replays are spread over, recorded beforehand."`
 	JWT         bool          `name:"jwt" help:"Send a JWT of 700 bytes with each request through the gateway."`
+	CallerURL   bool          `name:"caller-url" help:"Have gateways ask the service who the caller is. Implies --jwt."`
+	TLS         bool          `name:"tls" help:"Have nodes speak TLS, and the gateway beside the service show a token. Clients speak plain text."`
 	JSON        bool          `name:"json" help:"Print one JSON object a row instead of the table."`
 }
 
@@ -48,14 +53,30 @@ func (g *gatewayCommand) Run(ctx context.Context, to streams) (err error) {
 	if err != nil {
 		return err
 	}
+	if g.TLS {
+		if g.file, err = cert.New(time.Now()); err != nil {
+			return err
+		}
+	}
+	var flags []string // of all gateways
+	if g.CallerURL {
+		flags = []string{"--caller-url", callerPath}
+	}
+	g.ServeArg = append(g.ServeArg, flags...)
 	service, err := startUpstream(ctx)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, service.stop()) }()
-	return g.withCluster(ctx, to, "http://"+service.addr, func(c *localCluster) error {
-		m := newComparison(options, g.Rounds, service.addr, c.gateways(), to.progress)
-		if g.JWT {
+	return g.withCluster(ctx, to, "http://"+service.addr, func(c *localCluster) (err error) {
+		beside, err := c.startGateways(ctx, "http://"+service.addr, flags)
+		if err != nil {
+			return fmt.Errorf("start gateways: %w", err)
+		}
+		defer func() { err = errors.Join(err, beside.stop()) }()
+		m := newComparison(options, g.Rounds, service.addr, beside.gateways(), c.gateways(), to.progress)
+		m.through.pids = append(c.pids(), beside.pids()...)
+		if g.JWT || g.CallerURL {
 			m.through.token = sampleJWT()
 		}
 		rows, err := m.run(ctx)
@@ -80,25 +101,34 @@ func sampleJWT() string {
 // The paths to the service, in the order in which each round measures them.
 const (
 	direct = iota // the reference for the others
-	firstRun
+	firstRunBeside
+	firstRun // in a node
+	replayedBeside
 	replayed
 )
 
-var paths = []string{direct: "direct", firstRun: "gateway, first run", replayed: "gateway, replay"}
+var paths = []string{
+	direct: "direct", firstRunBeside: "beside, first run", firstRun: "gateway, first run", replayedBeside: "beside, replay", replayed: "gateway, replay",
+}
+
+// inNode has the path that each one beside the service is compared with.
+var inNode = map[int]int{firstRunBeside: firstRun, replayedBeside: replayed}
 
 // comparison measures the same service over each path, alternating.
 type comparison struct {
 	connections     []int
 	rounds          int
 	direct, through *bench
+	// Addresses of gateways. A round uses the first one beside the service, and all in nodes.
+	beside, inNodes []string
 	progress        io.Writer
 	cells           int
 }
 
-func newComparison(options loadOptions, rounds int, service string, gateways []string, progress io.Writer) *comparison {
+func newComparison(options loadOptions, rounds int, service string, beside, inNodes []string, progress io.Writer) *comparison {
 	m := &comparison{
-		connections: options.Connections, rounds: rounds, progress: progress,
-		direct: newBench(options, []string{service}, nil), through: newBench(options, gateways, nil),
+		connections: options.Connections, rounds: rounds, beside: beside, inNodes: inNodes, progress: progress,
+		direct: newBench(options, []string{service}, nil), through: newBench(options, inNodes, nil),
 	}
 	m.direct.charges, m.through.charges = true, true // call the service, and not POST /create
 	return m
@@ -115,6 +145,12 @@ type row struct {
 	// Added is how much the median latency exceeds that of the direct path in the same
 	// round. It is nil for the direct path.
 	Added *spread `json:"added_p50_ms,omitempty"`
+	// OfNode is PerSecond divided by that of the gateways in nodes in the same round. It is nil
+	// unless the gateway is beside the service.
+	OfNode *spread `json:"of_gateway_in_node,omitempty"`
+	// CPU is the processor time of nodes and gateways for a request, in microseconds. It is nil if
+	// it was not measured.
+	CPU *spread `json:"cpu_us,omitempty"`
 }
 
 // run measures all rounds and summarizes them.
@@ -134,11 +170,11 @@ func (m *comparison) run(ctx context.Context) ([]row, error) {
 			if round == 0 {
 				measured[i] = make([]series, len(paths))
 			}
-			for path, c := range turns {
-				measured[i][path].add(c, turns[direct])
+			for path := range turns {
+				measured[i][path].add(turns, path)
 			}
 		}
-		m.through.addrs = append(m.through.addrs[1:], m.through.addrs[0]) // start with another node
+		m.beside, m.inNodes = append(m.beside[1:], m.beside[0]), append(m.inNodes[1:], m.inNodes[0]) // start with another node
 	}
 	var rows []row
 	for i, connections := range m.connections {
@@ -150,21 +186,35 @@ func (m *comparison) run(ctx context.Context) ([]row, error) {
 }
 
 // series has the results of one path, one value per round.
-type series struct{ p50, perSecond, added []float64 }
+type series struct{ p50, perSecond, added, ofNode, cpu []float64 }
 
-func (s *series) add(c, direct cell) {
+// add takes the result of path from turns, the results of one round.
+func (s *series) add(turns []cell, path int) {
+	c := turns[path]
 	s.p50 = append(s.p50, c.P50)
 	s.perSecond = append(s.perSecond, c.PerSecond)
-	s.added = append(s.added, c.P50-direct.P50)
+	if path != direct {
+		s.added = append(s.added, c.P50-turns[direct].P50)
+	}
+	if other, ok := inNode[path]; ok {
+		s.ofNode = append(s.ofNode, c.PerSecond/turns[other].PerSecond)
+	}
+	if c.ServerCPU != nil {
+		s.cpu = append(s.cpu, 1000**c.ServerCPU)
+	}
 }
 
 func (s *series) row(connections, path int) row {
-	r := row{Connections: connections, Path: paths[path], P50: spreadOf(s.p50), PerSecond: spreadOf(s.perSecond)}
-	if path != direct {
-		added := spreadOf(s.added)
-		r.Added = &added
+	ifAny := func(values []float64) *spread {
+		if len(values) == 0 {
+			return nil
+		}
+		return new(spreadOf(values))
 	}
-	return r
+	return row{
+		Connections: connections, Path: paths[path], P50: spreadOf(s.p50), PerSecond: spreadOf(s.perSecond),
+		Added: ifAny(s.added), OfNode: ifAny(s.ofNode), CPU: ifAny(s.cpu),
+	}
 }
 
 // round measures each path once at one number of connections.
@@ -175,8 +225,12 @@ func (m *comparison) round(ctx context.Context, connections int) ([]cell, error)
 		switch path {
 		case direct:
 			b = m.direct
-		case replayed:
+		case replayed, replayedBeside:
 			work = workReplay
+		}
+		m.through.addrs = m.inNodes
+		if _, beside := inNode[path]; beside {
+			m.through.addrs = m.beside[:1]
 		}
 		m.cells++
 		c, err := b.runCell(ctx, m.cells, work, connections)
@@ -218,17 +272,16 @@ func printRowsAsJSON(w io.Writer, rows []row) error {
 
 // printRows prints a table with the median of the rounds, the minimum and the maximum.
 func printRows(w io.Writer, rows []row) error {
-	const format = "%11s  %-18s  %8s %15s  %8s %15s  %12s %15s\n"
-	_, err := fmt.Fprintf(w, format, "connections", "path", "p50 ms", "min–max", "req/s", "min–max", "added p50 ms", "min–max")
+	const format = "%11s  %-18s  %8s %15s  %8s %15s  %12s %15s  %9s %9s  %6s\n"
+	_, err := fmt.Fprintf(w, format, "connections", "path", "p50 ms", "min–max", "req/s", "min–max", "added p50 ms", "min–max", "of a node", "min–max", "CPU µs")
 	for _, r := range rows {
-		added, addedRange := "-", "-"
-		if r.Added != nil {
-			added, addedRange = r.Added.format("%.3f")
-		}
 		p50, p50Range := r.P50.format("%.3f")
 		rate, rateRange := r.PerSecond.format("%.0f")
+		added, addedRange := r.Added.format("%.3f")
+		share, shareRange := r.OfNode.format("%.2f")
+		cpu, _ := r.CPU.format("%.0f")
 		if err == nil {
-			_, err = fmt.Fprintf(w, format, fmt.Sprint(r.Connections), r.Path, p50, p50Range, rate, rateRange, added, addedRange)
+			_, err = fmt.Fprintf(w, format, fmt.Sprint(r.Connections), r.Path, p50, p50Range, rate, rateRange, added, addedRange, share, shareRange, cpu)
 		}
 	}
 	if err != nil {
@@ -237,6 +290,9 @@ func printRows(w io.Writer, rows []row) error {
 	return nil
 }
 
-func (s spread) format(format string) (median, between string) {
+func (s *spread) format(format string) (median, between string) {
+	if s == nil {
+		return "-", "-"
+	}
 	return fmt.Sprintf(format, s.Median), fmt.Sprintf(format+"–"+format, s.Min, s.Max)
 }

@@ -27,7 +27,7 @@ func TestGatewayComparesEveryPath(t *testing.T) {
 		t.Skip("takes long")
 	}
 	dir := t.TempDir()
-	out, progress, err := runBench(t.Context(), "gateway", "--dir", dir, "--connections", "1,3", "--rounds", "2", "--json")
+	out, progress, err := runBench(t.Context(), "gateway", "--dir", dir, "--connections", "1,3", "--rounds", "2", "--tls", "--caller-url", "--json")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,10 +46,13 @@ func TestGatewayComparesEveryPath(t *testing.T) {
 		if (r.Added == nil) != (r.Path == "direct") {
 			t.Errorf("added %v on path %s", r.Added, r.Path)
 		}
+		if (r.OfNode != nil) != strings.HasPrefix(r.Path, "beside") {
+			t.Errorf("share %v on path %s", r.OfNode, r.Path)
+		}
 	}
 	want := []string{
-		"1 direct", "1 gateway, first run", "1 gateway, replay",
-		"3 direct", "3 gateway, first run", "3 gateway, replay",
+		"1 direct", "1 beside, first run", "1 gateway, first run", "1 beside, replay", "1 gateway, replay",
+		"3 direct", "3 beside, first run", "3 gateway, first run", "3 beside, replay", "3 gateway, replay",
 	}
 	if !slices.Equal(ran, want) || strings.Count(progress, "round ") != 2 {
 		t.Errorf("rows %q, progress %q; want %q in two rounds", ran, progress, want)
@@ -63,7 +66,8 @@ func compare(t *testing.T, service, gateway http.HandlerFunc) ([]row, error) {
 	options := (&gatewayCommand{
 		Connections: []int{2}, Duration: 100 * time.Millisecond, Timeout: patience, ValueBytes: byteRange{300, 500}, Keys: 5,
 	}).loadOptions()
-	return newComparison(options, 1, serve(t, service), []string{serve(t, gateway)}, io.Discard).run(t.Context())
+	gateways := []string{serve(t, gateway)}
+	return newComparison(options, 1, serve(t, service), gateways, gateways, io.Discard).run(t.Context())
 }
 
 // replaying imitates a gateway as far as the load tool can see it.
@@ -148,18 +152,21 @@ func TestSpreadIsMedianLeastAndGreatest(t *testing.T) {
 }
 
 func TestGatewayTableShowsMedianAndSpread(t *testing.T) {
-	var direct, through series
-	direct.add(cell{P50: 0.1, PerSecond: 9000}, cell{P50: 0.1})
-	direct.add(cell{P50: 0.2, PerSecond: 8000}, cell{P50: 0.2})
-	through.add(cell{P50: 1.1, PerSecond: 800}, cell{P50: 0.1})
-	through.add(cell{P50: 1.4, PerSecond: 600}, cell{P50: 0.2})
+	var reference, beside series
+	for _, turns := range [][]cell{
+		{direct: {P50: 0.1, PerSecond: 9000}, firstRunBeside: {P50: 1.1, PerSecond: 800, ServerCPU: new(0.2)}, firstRun: {PerSecond: 1000}},
+		{direct: {P50: 0.2, PerSecond: 8000}, firstRunBeside: {P50: 1.4, PerSecond: 600, ServerCPU: new(0.3)}, firstRun: {PerSecond: 1000}},
+	} {
+		reference.add(turns, direct)
+		beside.add(turns, firstRunBeside)
+	}
 	var table strings.Builder
-	if err := printRows(&table, []row{direct.row(1, 0), through.row(1, firstRun)}); err != nil {
+	if err := printRows(&table, []row{reference.row(1, direct), beside.row(1, firstRunBeside)}); err != nil {
 		t.Fatal(err)
 	}
-	const want = `connections  path                  p50 ms         min–max     req/s         min–max  added p50 ms         min–max
-          1  direct                 0.150     0.100–0.200      8500       8000–9000             -               -
-          1  gateway, first run     1.250     1.100–1.400       700         600–800         1.100     1.000–1.200
+	const want = `connections  path                  p50 ms         min–max     req/s         min–max  added p50 ms         min–max  of a node   min–max  CPU µs
+          1  direct                 0.150     0.100–0.200      8500       8000–9000             -               -          -         -       -
+          1  beside, first run      1.250     1.100–1.400       700         600–800         1.100     1.000–1.200       0.70 0.60–0.80     250
 `
 	if table.String() != want {
 		t.Errorf("table:\n%s\nwant:\n%s", &table, want)

@@ -44,7 +44,7 @@ func (l *localCommand) Run(ctx context.Context, to streams) error {
 	return l.withCluster(ctx, to, "", func(c *localCluster) error {
 		b := newBench(l.loadOptions, c.addrs(), c.pids())
 		if l.TLS {
-			token, err := c.createToken(ctx)
+			token, err := c.createToken(ctx, "client")
 			if err != nil {
 				return err
 			}

@@ -19,7 +19,9 @@ import (
 
 const (
 	// chargePath is the path of the service, which answers at once.
-	chargePath           = "/charges"
+	chargePath = "/charges"
+	// callerPath is where the service says who a caller is.
+	callerPath           = "/me"
 	upstreamStartTimeout = 10 * time.Second
 	upstreamStopTimeout  = 5 * time.Second
 	maxCharge            = 1 << 20
@@ -64,6 +66,10 @@ func (upstreamCommand) Run(ctx context.Context, to streams) error {
 type charges struct{ made atomic.Int64 }
 
 func (c *charges) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path == callerPath {
+		_, _ = io.WriteString(w, `{"sub":"7"}`) // the client may be gone
+		return
+	}
 	data, err := io.ReadAll(io.LimitReader(r.Body, maxCharge))
 	if err != nil || r.Method != http.MethodPost || r.URL.Path != chargePath {
 		w.WriteHeader(http.StatusBadRequest)

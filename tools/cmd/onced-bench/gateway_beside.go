@@ -1,0 +1,52 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/onced/onced/internal/tests/loopback"
+)
+
+// startGateways starts `onced gateway` once for each node of c, and returns when all are ready. Each
+// knows all nodes, and prefers another one. With TLS they have a token, and know only the authority.
+// After an error none is left running.
+func (c *localCluster) startGateways(ctx context.Context, upstream string, flags []string) (*localCluster, error) {
+	binary, dir := c.nodes[0].process.Path, filepath.Dir(c.nodes[0].log)
+	if c.file != nil {
+		token, err := c.createToken(ctx, "gateway")
+		if err != nil {
+			return nil, err
+		}
+		tokenFile, authority := filepath.Join(dir, "token"), filepath.Join(dir, "ca.pem")
+		if err := errors.Join(os.WriteFile(tokenFile, []byte(token), 0o600), os.WriteFile(authority, c.file.Trusted(), 0o600)); err != nil {
+			return nil, err
+		}
+		flags = slices.Concat(flags, []string{"--tls", authority, "--token-file", tokenFile})
+	}
+	addrs, err := loopback.Free(2 * len(c.nodes))
+	if err != nil {
+		return nil, err
+	}
+	gateways, nodes := new(localCluster), c.addrs()
+	for i := range nodes {
+		id := fmt.Sprintf("gateway%d", i+1)
+		g := &localNode{id: id, httpAddr: addrs[2*i], gatewayAddr: addrs[2*i+1], log: filepath.Join(dir, id+".log"), exited: make(chan struct{})}
+		err := g.start(binary, append([]string{
+			"gateway", "--nodes", strings.Join(slices.Concat(nodes[i:], nodes[:i]), ","),
+			"--listen", g.gatewayAddr, "--metrics-addr", g.httpAddr, "--upstream", upstream,
+		}, flags...))
+		if err != nil {
+			return nil, errors.Join(err, gateways.stop())
+		}
+		gateways.nodes = append(gateways.nodes, g)
+	}
+	if err := gateways.awaitReady(ctx); err != nil {
+		return nil, errors.Join(err, gateways.stop())
+	}
+	return gateways, nil
+}
