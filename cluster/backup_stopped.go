@@ -78,7 +78,7 @@ func applyRest(ctx context.Context, s *state.State, logs *logstore.Store) error 
 		return err
 	}
 	s.ApplyBatch(nil) // applies nothing, but waits until s has read its keys
-	applied, _ := s.Applied()
+	applied := s.Applied()
 	err := logs.Verify(applied+1, func(entry *raft.Log) error { // Verify visits each entry
 		if entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration {
 			s.Apply(entry)

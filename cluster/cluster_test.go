@@ -377,7 +377,7 @@ func TestARestartReplaysOnlyTheTail(t *testing.T) {
 		c.begin(0, claimOf(fmt.Sprintf("k%d", k), "", time.Minute, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED)
 	}
 	c.agree()
-	before, _ := c.nodes[0].state.Applied()
+	before := c.nodes[0].state.Applied()
 	for i := range c.nodes {
 		c.stop(i)
 	}

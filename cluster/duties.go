@@ -98,7 +98,7 @@ func (n *Node) pingServers(ctx context.Context) {
 	// an entry of its own term, its progress is no measure for the others.
 	var applied uint64
 	if n.appliedOwnTerm.Load() {
-		applied, _ = n.state.Applied()
+		applied = n.state.Applied()
 	}
 	if ok {
 		n.clock.setAnnounced(now)

@@ -121,7 +121,7 @@ func (n *Node) isDead(leader string) bool {
 	ctx, cancel := context.WithTimeout(n.context, dyingTime)
 	defer cancel()
 	for ctx.Err() == nil {
-		if n.peers.Refused(ctx, leader) {
+		if n.peers.Dead(ctx, leader) {
 			return true
 		}
 		if answer, err := n.pingPeer(ctx, leader, ping{}); err == nil {

@@ -14,7 +14,7 @@ func (n *Node) fitness() election.Fitness {
 	h := election.Health{Draining: n.draining.Err() != nil, Applying: n.state.Stalled(), Writing: max(n.logs.Stalled(), n.syncs.voting())}
 	h.Loading, _, _ = n.state.Loading()
 	last, _ := n.logs.LastIndex()
-	applied, _ := n.state.Applied()
+	applied := n.state.Applied()
 	h.Unapplied = last - min(applied, last)
 	if r := n.raftIfRunning(); r != nil && r.State() == raft.Leader {
 		h.Leads = true

@@ -74,7 +74,7 @@ func (n *Node) registerGauges(register promauto.Factory) {
 		register.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "onced", Name: name, Help: help, ConstLabels: labels}, read)
 	}
 	gauge("applied_index", "Index of the last log entry applied here.", nil, func() float64 {
-		i, _ := n.state.Applied()
+		i := n.state.Applied()
 		return float64(i)
 	})
 	gauge("applied_lag", "Log entries that the leader has applied and this node has not.", nil, func() float64 { return float64(n.ready.lag()) })

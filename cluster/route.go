@@ -157,9 +157,9 @@ func (n *Node) encode(ctx context.Context, c *fsm.Command) ([]byte, error) {
 
 // setOrigin sets which node took a claim, unless the claim already names one. Operators see it if
 // the outcome is unknown. Members of older releases would stop at an origin, so there is none below
-// fsm.OriginLevel.
+// fsm.SpellingLevel.
 func setOrigin(c *fsm.Command, node string, level uint32) {
-	if level < fsm.OriginLevel {
+	if level < fsm.SpellingLevel {
 		c.Origin = nil
 		return
 	}

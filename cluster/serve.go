@@ -167,7 +167,7 @@ func sendJSON(w *frames.Writer, kind frames.Kind, id uint64, v any) error {
 }
 
 func (n *Node) pong() pong {
-	applied, _ := n.state.Applied()
+	applied := n.state.Applied()
 	reason := ""
 	if err := n.Ready(); err != nil {
 		reason = err.Error()

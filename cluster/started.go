@@ -24,7 +24,7 @@ func (n *Node) checkStarted(stable raft.StableStore) error {
 	if err := errors.Join(err, unread); err != nil {
 		return fmt.Errorf("check data directory: %w", err)
 	}
-	if applied, _ := n.state.Applied(); !ran || last == 0 && applied == 0 {
+	if applied := n.state.Applied(); !ran || last == 0 && applied == 0 {
 		return fmt.Errorf("data directory %s has lost its log, or log and state: is its volume mounted? Otherwise remove %s with `onced node remove %[2]s` on a running node and start this one empty, with --join", n.cfg.DataDir, n.cfg.NodeID)
 	}
 	n.marked = true

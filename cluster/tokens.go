@@ -85,7 +85,7 @@ func (n *Node) awaitApplied(ctx context.Context) (behind []string, _ error) {
 	if err := n.Barrier(ctx); err != nil {
 		return nil, err
 	}
-	index, _ := n.state.Applied()
+	index := n.state.Applied()
 	for _, m := range n.otherMembers() {
 		for tries := 0; ; tries++ {
 			answer, err := n.pingPeer(ctx, m.Id, ping{})

@@ -78,7 +78,7 @@ func (n *Node) awaitTargets(ctx context.Context, to string) ([]raft.Server, erro
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	called := time.Now()
-	index, _ := n.state.Applied()
+	index := n.state.Applied()
 	for tries := 0; ; tries++ {
 		targets, err := n.fitTargets(to, called, index)
 		switch {

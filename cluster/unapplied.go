@@ -42,6 +42,6 @@ func (u *unapplied) note(entry *raft.Log) error {
 
 // behindLog reports whether the state is still older than the log was at the start.
 func (n *Node) behindLog() bool {
-	applied, _ := n.state.Applied()
+	applied := n.state.Applied()
 	return applied < n.unapplied.until
 }

@@ -31,7 +31,7 @@ func (t *transaction) setBlocked(s slot, now bool) error {
 	if now {
 		t.blocked = append(t.blocked, Held{Key{s.namespace, s.key}, s.rec})
 	}
-	if t.meta.FeatureLevel < OriginLevel {
+	if t.meta.FeatureLevel < SpellingLevel {
 		return nil
 	}
 	return t.listBlocked(t.record, now)
@@ -106,19 +106,21 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 }
 
 // ListsBlocked reports whether the table of blocked keys is complete. After an upgrade to
-// OriginLevel that takes some minutes if there are many keys.
-func (x *Meta) ListsBlocked() bool { return x.FeatureLevel >= OriginLevel && len(x.UnlistedFrom) == 0 }
+// SpellingLevel that takes some minutes if there are many keys.
+func (x *Meta) ListsBlocked() bool {
+	return x.FeatureLevel >= SpellingLevel && len(x.UnlistedFrom) == 0
+}
 
-// raiseLevel raises the feature level. Below OriginLevel blocked keys are in no table. When that
+// raiseLevel raises the feature level. Below SpellingLevel blocked keys are in no table. When that
 // level is reached, listOlderBlocked begins to add them.
 func (t *transaction) raiseLevel(level uint32) {
-	if t.meta.FeatureLevel < OriginLevel && level >= OriginLevel && t.meta.Unknown > 0 {
+	if t.meta.FeatureLevel < SpellingLevel && level >= SpellingLevel && t.meta.Unknown > 0 {
 		t.meta.UnlistedFrom = []byte{tableRecord}
 	}
 	t.meta.FeatureLevel = max(t.meta.FeatureLevel, level)
 }
 
-// listOlderBlocked searches the next thousand records for keys that were blocked below OriginLevel,
+// listOlderBlocked searches the next thousand records for keys that were blocked below SpellingLevel,
 // and adds them to the table. If responses are large, it searches fewer.
 func (t *transaction) listOlderBlocked() error {
 	from, left := t.meta.UnlistedFrom, 1000<<10

@@ -35,7 +35,7 @@ func (r *rig) wantBlocked(after Key, limit int, want ...Key) {
 
 func TestBlockedKeysOfAllNamespacesAreListedInOrder(t *testing.T) {
 	r := newRig(t)
-	r.do(toLevel(OriginLevel))
+	r.do(toLevel(SpellingLevel))
 	all := []Key{{"a", "k2"}, {"a", "k3"}, {"ab", "k1"}, {"b", "k1"}}
 	for i, k := range []int{2, 0, 3, 1} {
 		r.do(claim(fmt.Sprint("A", i), namespace(all[k].Namespace), key(all[k].Key), block))
@@ -94,7 +94,7 @@ func TestApplyNamesTheKeysThatAreBlockedFromThenOn(t *testing.T) {
 	}
 }
 
-// Below OriginLevel the store has no table of blocked keys, because older releases could not read
+// Below SpellingLevel the store has no table of blocked keys, because older releases could not read
 // it.
 func TestOlderBlockedKeysAreFoundAfterAnUpgrade(t *testing.T) {
 	r := newRig(t)
@@ -108,7 +108,7 @@ func TestOlderBlockedKeysAreFoundAfterAnUpgrade(t *testing.T) {
 	if r.Meta().Blocked != 0 || r.Meta().ListsBlocked() {
 		t.Fatal("there is a table of blocked keys in a cluster whose older nodes do not know it")
 	}
-	r.do(toLevel(OriginLevel))
+	r.do(toLevel(SpellingLevel))
 	steps := 0
 	for ; !r.Meta().ListsBlocked(); steps++ {
 		if _, due, err := r.Due(r.now); !due || err != nil || steps > 9 {

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"runtime"
-	"slices"
 	"testing"
 
 	"github.com/cespare/xxhash/v2"
@@ -40,7 +39,7 @@ func FuzzEntry(f *testing.F) {
 				}
 				continue
 			}
-			if m := r.Meta(); unforeseen != nil || foreseen.Time != m.Time || !slices.EqualFunc(foreseen.Members, m.Members, sameMember) {
+			if m := r.Meta(); unforeseen != nil || foreseen.Time != m.Time || !SameNodes(foreseen.Members, m.Members) {
 				t.Errorf("%v was foreseen (%v), and came to be %v", foreseen, unforeseen, m)
 			}
 			for _, o := range applied.Outcomes[0] {

@@ -171,7 +171,7 @@ var charge = &Origin{Route: "/charges/{id}", Method: "POST", Path: "/charges/7",
 
 func TestGoldenBlockedKey(t *testing.T) {
 	r := newRig(t)
-	r.do(&Command{Kind: Kind_FEATURE_LEVEL, Level: OriginLevel})
+	r.do(&Command{Kind: Kind_FEATURE_LEVEL, Level: SpellingLevel})
 	r.do(claim("A", block, func(c *Command) { c.Origin = charge }))
 	r.do(fail(1))
 	r.do(note(1, "still running"))

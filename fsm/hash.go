@@ -32,7 +32,7 @@ func (m *Machine) Verify() error {
 // Hash returns the SHA-256 of the decoded state. It is equal on all nodes that have applied the
 // same entries, even if they compress or store them in different ways. So operators and tests can
 // check that the nodes agree (GET /v1/cluster/state). Hash leaves out what only raft needs: the
-// applied index and term, and raft's configuration. Our own table of members is included.
+// applied index and term, and raft's configuration. Our own table of nodes is included.
 //
 // It reads everything, and returns ErrCorrupt if a value is not as it was written.
 func (m *Machine) Hash() ([32]byte, error) {

@@ -6,18 +6,17 @@ package fsm
 //
 //	level  name           release     adds
 //	1                     0.1.0       claims, creates and nodes
-//	2      SpellingLevel  0.2.0       one namespace and fingerprint for all spellings of a request
-//	       OriginLevel                the table of blocked keys, origins of claims, and notes
-//	       TokenLevel                 tokens
-//	3                     0.3.0       more recorded headers (package rules)
+//	2      SpellingLevel  0.2.0       one namespace and fingerprint for all spellings of a request,
+//	                                  the table of blocked keys, origins of claims, notes and tokens
+//	3      HeadersLevel   0.3.0       more recorded headers (internal/rules/headers.go)
 //	4      CopiesLevel    0.3.0       a copy of a command about tokens or nodes has no effect
 //	5      PurchaseLevel  0.3.0       purchases (same.go) and cancellations
 //	6      CallerLevel    unreleased  the mark "may have run" (mark.go), subjects (subject.go), the
 //	                                  doubt after a restore, headers that a question repeats, former
 //	                                  fingerprints, ERASE, and tokens of one service
 const (
-	SpellingLevel, OriginLevel, TokenLevel uint32 = 2, 2, 2
-
+	SpellingLevel uint32 = 2
+	HeadersLevel  uint32 = 3
 	CopiesLevel   uint32 = 4
 	PurchaseLevel uint32 = 5
 	CallerLevel   uint32 = 6
@@ -34,10 +33,8 @@ func (c *Command) NeededLevel() uint32 {
 		return CallerLevel
 	case c.Kind == Kind_CANCEL, c.Same != nil:
 		return PurchaseLevel
-	case c.Kind == Kind_NOTE:
-		return OriginLevel
-	case c.Kind == Kind_CREATE_TOKEN, c.Kind == Kind_ROTATE_TOKEN, c.Kind == Kind_REVOKE_TOKEN:
-		return TokenLevel
+	case c.Kind == Kind_NOTE, c.Kind == Kind_CREATE_TOKEN, c.Kind == Kind_ROTATE_TOKEN, c.Kind == Kind_REVOKE_TOKEN:
+		return SpellingLevel
 	}
 	return 0
 }

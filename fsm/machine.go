@@ -23,7 +23,7 @@ const maxTime = 253402300799999
 // Only one goroutine at a time may call Apply. The methods that read may run at any time.
 type Machine struct {
 	store Store
-	// meta is the state that belongs to no key, such as the time, the members and the last fence.
+	// meta is the state that belongs to no key, such as the time, the nodes and the last fence.
 	// meta and tokens are as of the last Apply. They are replaced, never changed.
 	meta    atomic.Pointer[Meta]
 	tokens  atomic.Pointer[tokenSet]
@@ -37,7 +37,7 @@ type Machine struct {
 }
 
 // LogEntry is one entry of the raft log. It has either Data (see EncodeEntry) or Configuration (the
-// members, as raft encodes them).
+// servers, as raft encodes them).
 type LogEntry struct {
 	Index, Term   uint64
 	Data          []byte
@@ -103,9 +103,9 @@ func (m *Machine) setStoreLevel(level uint32) error {
 // Meta returns the Meta as of the last Apply. It must not be changed.
 func (m *Machine) Meta() *Meta { return m.meta.Load() }
 
-// Reached returns index and term of the last entry that the state contains. After a snapshot that
+// LastIncluded returns index and term of the last entry that the state contains. After a snapshot that
 // may be an entry of raft's own, such as a no-op.
-func (m *Machine) Reached() (index, term uint64) {
+func (m *Machine) LastIncluded() (index, term uint64) {
 	meta := m.meta.Load()
 	return meta.AppliedIndex, meta.AppliedTerm
 }
@@ -205,7 +205,7 @@ func (t *transaction) judge(c *Command) (*Outcome, error) {
 	if c.NotAfter != 0 && t.meta.Time > c.NotAfter || c.Term != 0 && c.Term != t.term {
 		return &Outcome{Code: Code_TOO_LATE}, nil
 	}
-	if len(t.meta.ClusterId) == 0 && needsBinding(c) {
+	if !t.meta.Bound() && needsBinding(c) {
 		return &Outcome{Code: Code_NOT_BOUND}, nil
 	}
 	if reason := c.mistake(); reason != "" {

@@ -93,16 +93,16 @@ func cancelledResponse() *Response {
 	return refusal("cancelled", "The request was cancelled", detail, errorFor("cancelled", detail))
 }
 
-// errorFor returns a JSON member by which libraries of payment services tell a refusal from a
+// errorFor returns a JSON field by which libraries of payment services tell a refusal from a
 // success.
 func errorFor(code, detail string) string {
 	return fmt.Sprintf(`,"error":{"type":"idempotency_error","code":"%s","message":"%s"}`, code, detail)
 }
 
 // refusal returns a problem that is recorded as a response. Each node makes it when it applies the
-// command, so its bytes must never change from one release to the next. members has further JSON
-// members, each after a comma.
-func refusal(code, title, detail, members string) *Response {
-	body := fmt.Sprintf(`{"type":"urn:onced:%s","title":"%s","status":409,"detail":"%s","retryable":false%s}`, code, title, detail, members)
+// command, so its bytes must never change from one release to the next. fields has further JSON
+// fields, each after a comma.
+func refusal(code, title, detail, fields string) *Response {
+	body := fmt.Sprintf(`{"type":"urn:onced:%s","title":"%s","status":409,"detail":"%s","retryable":false%s}`, code, title, detail, fields)
 	return NewResponse(409, []*Header{{Name: "Content-Type", Value: "application/problem+json"}}, []byte(body))
 }

@@ -85,8 +85,8 @@ type Store struct {
 	failure  atomic.Pointer[error]
 	closed   atomic.Bool
 	deferred deferred
-	// contained returns the last entry in the replicated state: see SetLastApplied. It may be nil.
-	contained func() (index, term uint64)
+	// lastIncluded returns the last entry in the replicated state: see SetLastIncluded. It may be nil.
+	lastIncluded func() (index, term uint64)
 	// appendStartedAt is when the current append began, or nil.
 	appendStartedAt atomic.Pointer[time.Time]
 }
@@ -145,13 +145,13 @@ func (s *Store) LastIndex() (uint64, error) {
 // them (installSnapshot). Forget deletes the right part, and leaves no gap.
 func (s *Store) IsMonotonic() bool { return false }
 
-// SetLastApplied sets the function that returns the last entry in the replicated state. Call it before
+// SetLastIncluded sets the function that returns the last entry in the replicated state. Call it before
 // raft starts.
 //
 // Suppose the state ends with entry 100, and the log begins with entry 101, because a snapshot
 // replaced the entries before. If a leader continues after entry 100, raft compares the terms of
 // that entry. GetLog then takes the term from this function. The entry must be committed.
-func (s *Store) SetLastApplied(reached func() (index, term uint64)) { s.contained = reached }
+func (s *Store) SetLastIncluded(f func() (index, term uint64)) { s.lastIncluded = f }
 
 // Forget deletes the entries up to index, because an installed snapshot contains them. Later
 // entries stay. Raft still counts on them, and replaces those that differ from the leader's.
@@ -195,12 +195,12 @@ func (s *Store) read(index uint64, log *raft.Log) error {
 // ends with it. Raft needs only the term. It neither applies that entry again, nor sends it: for
 // that it would have to read the one before.
 func (s *Store) entryBeforeLog(index uint64, log *raft.Log) bool {
-	if s.contained == nil {
+	if s.lastIncluded == nil {
 		return false
 	}
-	reached, term := s.contained()
+	included, term := s.lastIncluded()
 	first, err := s.FirstIndex()
-	if err != nil || index == 0 || index != reached || first > 0 && first != index+1 {
+	if err != nil || index == 0 || index != included || first > 0 && first != index+1 {
 		return false
 	}
 	*log = raft.Log{Index: index, Term: term, Type: raft.LogNoop}

@@ -248,7 +248,7 @@ func testForget(t *testing.T, dir, kind string) {
 	wantEntries(t, s, 1, 10)
 	check(t, s.Forget(4))
 	wantEntries(t, s, 5, 10)
-	s.SetLastApplied(func() (uint64, uint64) { return 4, 7 })
+	s.SetLastIncluded(func() (uint64, uint64) { return 4, 7 })
 	var place raft.Log
 	check(t, s.GetLog(4, &place))
 	if place.Index != 4 || place.Term != 7 {

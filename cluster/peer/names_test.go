@@ -36,7 +36,7 @@ func TestAPeerIsReachedAndFoundDeadWhileNoNameServerAnswers(t *testing.T) {
 	}
 	_ = c.Close()
 	_ = l.Close()
-	if !tr.Refused(t.Context(), "n2") {
+	if !tr.Dead(t.Context(), "n2") {
 		t.Error("nothing listens at its address, and it does not count as dead")
 	}
 }

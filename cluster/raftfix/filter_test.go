@@ -95,12 +95,12 @@ func newFollower(t *testing.T) *follower {
 	own.Connect(leaderAddr, leader)
 	f := &follower{t: t, logs: openLog(t), state: &containing{}, leader: leader, diverged: make(chan error, 1)}
 	f.state.forget = f.logs.Forget
-	f.logs.SetLastApplied(f.state.applied)
+	f.logs.SetLastIncluded(f.state.applied)
 	running := func() *raft.Raft { return f.raft }
 	f.disk = memory{raft.NewInmemStore()}
 	stable := NewTerms(counting{f.disk, &f.commits}, running)
 	trans := NewTransport(own, Node{
-		ID: "follower", Candidate: fixed{}, Log: f.logs, Terms: stable, Raft: running, Applied: f.state.applied,
+		ID: "follower", Candidate: fixed{}, Log: f.logs, Terms: stable, Raft: running, LastIncluded: f.state.applied,
 		Fail: func(err error) { f.diverged <- err }, Replicated: func(time.Duration) {},
 	})
 	if err := raft.BootstrapCluster(cfg, f.logs, stable, snapshots, trans, raft.Configuration{Servers: []raft.Server{

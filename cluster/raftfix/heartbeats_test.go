@@ -36,7 +36,7 @@ func TestHeartbeatsOfTheLeaderAreAnsweredWhileRaftStoresEntries(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			peers, durable := make(chan raft.RPC), make(chan struct{})
 			close(durable)
-			in := newFilter(peers, Node{Log: hangingLog{stalled: c.storing, disk: durable}, Terms: newTerms(notRunning), Applied: nothing, Raft: func() *raft.Raft { return f.raft }})
+			in := newFilter(peers, Node{Log: hangingLog{stalled: c.storing, disk: durable}, Terms: newTerms(notRunning), LastIncluded: nothing, Raft: func() *raft.Raft { return f.raft }})
 			defer in.close()
 			answers := make(chan raft.RPCResponse, len(c.messages))
 			for _, m := range c.messages {

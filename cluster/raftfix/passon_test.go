@@ -12,7 +12,7 @@ func TestALeaderThatCannotLeadSendsOnlyAnEntryThatOthersNeed(t *testing.T) {
 	_, own := raft.NewInmemTransport("leader")
 	_, peer := raft.NewInmemTransport("peer")
 	own.Connect("peer", peer)
-	tr := NewTransport(own, Node{Candidate: fixed{unfit: true}, Terms: newTerms(notRunning), Applied: nothing, Raft: notRunning})
+	tr := NewTransport(own, Node{Candidate: fixed{unfit: true}, Terms: newTerms(notRunning), LastIncluded: nothing, Raft: notRunning})
 	defer tr.Close()
 	sent := make(chan *raft.AppendEntriesRequest, 1)
 	go func() {

@@ -55,7 +55,7 @@ func (f *filter) install(rpc raft.RPC, sent *raft.InstallSnapshotRequest) bool {
 // contains reports whether this node's state contains the whole snapshot. Raft would still install
 // it, and the state would go back in time.
 func (f *filter) contains(sent *raft.InstallSnapshotRequest) bool {
-	applied, _ := f.node.Applied()
+	applied, _ := f.node.LastIncluded()
 	return sent.LastLogIndex <= applied
 }
 

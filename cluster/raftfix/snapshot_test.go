@@ -16,7 +16,7 @@ func installing(t *testing.T) (in *filter, toRaft raft.RPC, sends *io.PipeWriter
 	disk := make(chan struct{})
 	close(disk)
 	peers := make(chan raft.RPC)
-	in = newFilter(peers, Node{Log: hangingLog{disk: disk}, Terms: newTerms(notRunning), Applied: nothing, Raft: notRunning})
+	in = newFilter(peers, Node{Log: hangingLog{disk: disk}, Terms: newTerms(notRunning), LastIncluded: nothing, Raft: notRunning})
 	t.Cleanup(in.close)
 	comes, sends := io.Pipe()
 	responses := make(chan raft.RPCResponse, 1)

@@ -84,7 +84,7 @@ func TestATermThatComesWithEntriesIsNotHeldBackForAVote(t *testing.T) {
 		peers, durable := make(chan raft.RPC), make(chan struct{})
 		close(durable)
 		terms := newTerms(func() *raft.Raft { return running })
-		in := newFilter(peers, Node{Log: hangingLog{disk: durable}, Terms: terms, Applied: nothing, Raft: notRunning})
+		in := newFilter(peers, Node{Log: hangingLog{disk: durable}, Terms: terms, LastIncluded: nothing, Raft: notRunning})
 		defer in.close()
 		peers <- raft.RPC{Command: &raft.AppendEntriesRequest{Term: 5}}
 		<-in.passed

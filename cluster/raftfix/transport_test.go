@@ -71,7 +71,7 @@ func TestPeersAreToldOfNoCommitThatItsLeaderDoesNotHold(t *testing.T) {
 	_, own := raft.NewInmemTransport("leader")
 	_, peer := raft.NewInmemTransport("peer")
 	own.Connect("peer", peer)
-	tr := NewTransport(own, Node{Candidate: fixed{}, Log: hangingLog{durable: 6}, Terms: newTerms(notRunning), Applied: nothing, Raft: notRunning})
+	tr := NewTransport(own, Node{Candidate: fixed{}, Log: hangingLog{durable: 6}, Terms: newTerms(notRunning), LastIncluded: nothing, Raft: notRunning})
 	defer tr.Close()
 	committed := make(chan uint64, 1)
 	go func() {
@@ -91,7 +91,7 @@ func TestPeersAreToldOfNoCommitThatItsLeaderDoesNotHold(t *testing.T) {
 func TestNothingIsTakenInBeforeTheLogIsOnDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		peers, disk := make(chan raft.RPC), make(chan struct{})
-		in := newFilter(peers, Node{Log: hangingLog{disk: disk}, Terms: newTerms(notRunning), Applied: nothing})
+		in := newFilter(peers, Node{Log: hangingLog{disk: disk}, Terms: newTerms(notRunning), LastIncluded: nothing})
 		defer in.close()
 		for i := range 2 { // the second is there when it closes
 			peers <- raft.RPC{Command: &raft.AppendEntriesRequest{}}

@@ -167,7 +167,8 @@ func (s *State) switchTo(next *store, installed uint64) {
 // apply nothing, or apply entries that do not follow. Call it before raft starts. If a snapshot
 // was installed, and the process was killed before raft removed the old log, CheckLog empties it.
 func (s *State) CheckLog(log raft.LogStore) error {
-	index, term := s.Applied()
+	applied := s.applied.Load()
+	index, term := applied.index, applied.term
 	if index == 0 {
 		return nil
 	}

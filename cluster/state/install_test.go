@@ -108,7 +108,7 @@ func TestSnapshotIsOfOneMomentWhileTheSourceGoesOn(t *testing.T) {
 	if target.Installs() != 5 || reported != 5 {
 		t.Errorf("%d installs, and %d calls of OnInstall, want 5", target.Installs(), reported)
 	}
-	index, _ := target.Applied()
+	index := target.Applied()
 	target.ApplyBatch(journal(t, index+1, 600))
 	wantJournal(t, target, 600)
 	target.oldStores.Wait()

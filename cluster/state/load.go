@@ -58,7 +58,7 @@ func load(dir string, stream io.Reader) error {
 // later must get a snapshot, and with it the restored content. If entry 1 were in the log, raft
 // could bring that node up from the log alone.
 func (s *State) InitCluster(configuration raft.Configuration) error {
-	if index, _ := s.Applied(); index > 0 {
+	if s.Applied() > 0 {
 		return nil
 	}
 	s.mu.RLock()

@@ -38,7 +38,7 @@ func (n *node) start(t *testing.T) {
 	n.stable, err = logstore.OpenStable(filepath.Join(n.dir, "log"))
 	check(t, err)
 	check(t, n.state.CheckLog(n.log))
-	index, _ := n.state.Applied()
+	index := n.state.Applied()
 	check(t, n.log.Verify(index+1, nil))
 	_, n.trans = raft.NewInmemTransport(raft.ServerAddress(n.id))
 	c := raft.DefaultConfig()
@@ -153,8 +153,8 @@ func (n *node) catchUp(t *testing.T, leader *node) {
 	next := 1000 + leader.raft.LastIndex()
 	leader.propose(t, next, next)
 	n.await(t, "hold the leader's state", func() bool {
-		want, _ := leader.state.Applied()
-		got, _ := n.state.Applied()
+		want := leader.state.Applied()
+		got := n.state.Applied()
 		return got == want
 	})
 	want, err := leader.state.Hash()

@@ -172,25 +172,22 @@ func (s *State) acquire() (*store, error) {
 
 func (l *store) release() { l.users.Done() }
 
-// Applied returns index and term of the last entry that raft has passed to the state machine. Raft
+// Applied returns the index of the last entry that raft has passed to the state machine. Raft
 // keeps its own entries (no-ops, barriers) to itself. For example, entry 10 is a command, and 11
 // and 12 are no-ops: Applied returns 10. When raft takes a snapshot at 12, the state notes that it
-// contains 12 too (advanceTo), and Reached returns 12. Applied still returns 10, but 12 after a
+// contains 12 too (advanceTo), and LastIncluded returns 12. Applied still returns 10, but 12 after a
 // restart. So two nodes with the same log may return different entries, until the next command.
-func (s *State) Applied() (index, term uint64) {
-	p := s.applied.Load()
-	return p.index, p.term
-}
+func (s *State) Applied() uint64 { return s.applied.Load().index }
 
-// Reached returns index and term of the last entry that the state contains, including raft's own.
+// LastIncluded returns index and term of the last entry that the state contains, including raft's own.
 // It returns 0 once the state is closed.
-func (s *State) Reached() (index, term uint64) {
+func (s *State) LastIncluded() (index, term uint64) {
 	l, err := s.acquire()
 	if err != nil {
 		return 0, 0
 	}
 	defer l.release()
-	return l.machine.Reached()
+	return l.machine.LastIncluded()
 }
 
 func (s *State) noteApplied(m *fsm.Meta) {

@@ -97,7 +97,7 @@ func openState(t *testing.T, dir string) *State {
 
 func wantApplied(t *testing.T, s *State, index uint64) {
 	t.Helper()
-	got, term := s.Applied()
+	got, term := s.Applied(), s.applied.Load().term
 	if got != index || index > 0 && term != 1+index/100 {
 		t.Fatalf("applied entry %d of term %d, want %d", got, term, index)
 	}
@@ -287,11 +287,11 @@ func TestSnapshotCountsRaftsOwnEntries(t *testing.T) {
 	before, err := s.Hash()
 	check(t, err)
 	persist(t, s, 12, 5)
-	if index, _ := s.Applied(); index != 10 {
+	if index := s.Applied(); index != 10 {
 		t.Errorf("applied entry %d, want 10, the last one that raft passed on", index)
 	}
 	after := openState(t, crash(t, s))
-	if index, term := after.Applied(); index != 12 || term != 5 {
+	if index, term := after.Applied(), after.applied.Load().term; index != 12 || term != 5 {
 		t.Errorf("applied entry %d of term %d, want 12 of 5", index, term)
 	}
 	if hash, err := after.Hash(); err != nil || hash != before {
@@ -358,7 +358,7 @@ func TestNothingIsAppliedBeforeItIsInTheLog(t *testing.T) {
 		responses := make(chan []any)
 		apply := func(from, to uint64, result error, want uint64) {
 			t.Helper()
-			before, _ := s.Applied()
+			before := s.Applied()
 			go func() { responses <- s.ApplyBatch(journal(t, from, to)) }()
 			synctest.Wait()
 			wantApplied(t, s, before)

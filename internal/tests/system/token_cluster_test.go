@@ -35,7 +35,7 @@ func startTokenCluster(t *testing.T, programs ...func() (string, error)) *tokenC
 	}
 	c.awaitReady()
 	for i := range c.nodes {
-		c.eventually("the feature level to allow tokens", func() bool { return c.level(i) >= int(fsm.TokenLevel) })
+		c.eventually("the feature level to allow tokens", func() bool { return c.level(i) >= int(fsm.SpellingLevel) })
 	}
 	return &tokenCluster{c, file}
 }

@@ -6,13 +6,13 @@ import (
 	"syscall"
 )
 
-// Refused reports whether a member's process has ended. That is certain only if each of its
+// Dead reports whether a node's process has ended. That is certain only if each of its
 // addresses refuses connections: then the host is up, and nothing listens there.
 //
 // Everything else proves nothing. A timeout or "no route to host" may be the network's fault. An
 // unknown name may be one that has just been deleted, or a name server that does not answer. A
 // connection that is reset may come from a process that is just ending.
-func (t *Transport) Refused(ctx context.Context, id string) bool {
+func (t *Transport) Dead(ctx context.Context, id string) bool {
 	m, ok := t.localState().roster.member(id)
 	if !ok {
 		return false

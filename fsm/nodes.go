@@ -8,15 +8,15 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// bind names the cluster and its first members. That happens once: a copy of the command changes
+// bind names the cluster and its first nodes. That happens once: a copy of the command changes
 // nothing, and any other is refused.
 func (t *transaction) bind(c *Command) *Outcome {
-	if len(t.meta.ClusterId) == 0 {
+	if !t.meta.Bound() {
 		t.meta.ClusterId, t.meta.Members = c.ClusterId, c.Members
 		t.skipFences()
 		return done()
 	}
-	if bytes.Equal(t.meta.ClusterId, c.ClusterId) && slices.EqualFunc(t.meta.Members, c.Members, sameMember) {
+	if bytes.Equal(t.meta.ClusterId, c.ClusterId) && SameNodes(t.meta.Members, c.Members) {
 		return done()
 	}
 	return refused("the cluster is bound already")
@@ -76,13 +76,13 @@ func (m *Machine) Reseat() error {
 	return nil
 }
 
-// admit adds a node, or gives a member a new address. A node is known by its id and its
+// admit adds a node, or gives a known one a new address. A node is known by its id and its
 // incarnation, random bytes that are made with its data directory. So a node that has lost its
 // directory counts as another one. It cannot take the place of the old one, whose votes and log
 // entries it does not know.
 func (t *transaction) admit(c *Command) *Outcome {
 	node := c.Members[0]
-	i := t.member(node.Id)
+	i := t.meta.nodeIndex(node.Id)
 	switch {
 	case i < 0:
 		t.meta.Members = append(t.meta.Members, node)
@@ -98,7 +98,7 @@ func (t *transaction) admit(c *Command) *Outcome {
 // the command must not remove a later node with the same id.
 func (t *transaction) dismiss(c *Command) *Outcome {
 	node := c.Members[0]
-	i := t.member(node.Id)
+	i := t.meta.nodeIndex(node.Id)
 	if i < 0 || len(node.Incarnation) > 0 && !bytes.Equal(t.meta.Members[i].Incarnation, node.Incarnation) {
 		return done()
 	}
@@ -109,7 +109,7 @@ func (t *transaction) dismiss(c *Command) *Outcome {
 	return done()
 }
 
-// Foresee returns meta with the time and the members that it will have once an entry with this term
+// Foresee returns meta with the time and the nodes that it will have once an entry with this term
 // and data is applied. For example, the leader dies right after n4 was added. The others have the
 // entries in their logs, but apply them only once there is a leader, and may need the vote of n4
 // for that. So they learn its address with Foresee.
@@ -141,11 +141,30 @@ func Foresee(meta *Meta, term uint64, data []byte) (*Meta, error) {
 	return next, nil
 }
 
-// member returns the index of a node among the members, or -1.
-func (t *transaction) member(id string) int {
-	return slices.IndexFunc(t.meta.Members, func(m *Member) bool { return m.Id == id })
+// Bound reports whether BIND was applied: the entry that names a new cluster and its nodes. No
+// command of a client is accepted before.
+func (x *Meta) Bound() bool { return len(x.ClusterId) > 0 }
+
+// Node returns the node with that id, or nil.
+func (x *Meta) Node(id string) *Member {
+	if i := x.nodeIndex(id); i >= 0 {
+		return x.Members[i]
+	}
+	return nil
 }
 
-func sameMember(a, b *Member) bool {
-	return a.Id == b.Id && a.RaftAddr == b.RaftAddr && bytes.Equal(a.Incarnation, b.Incarnation)
+// OtherNodes returns all nodes except the one with that id.
+func (x *Meta) OtherNodes(id string) []*Member {
+	return slices.DeleteFunc(slices.Clone(x.Members), func(m *Member) bool { return m.Id == id })
+}
+
+func (x *Meta) nodeIndex(id string) int {
+	return slices.IndexFunc(x.Members, func(m *Member) bool { return m.Id == id })
+}
+
+// SameNodes compares two tables of nodes. It does not matter who votes.
+func SameNodes(a, b []*Member) bool {
+	return slices.EqualFunc(a, b, func(a, b *Member) bool {
+		return a.Id == b.Id && a.RaftAddr == b.RaftAddr && bytes.Equal(a.Incarnation, b.Incarnation)
+	})
 }

@@ -38,7 +38,7 @@ func TestAMemberIsDeadOnlyIfAllItsAddressesRefuse(t *testing.T) {
 			conn, _ := net.Pipe()
 			return conn, nil
 		}
-		if dead := tr.Refused(t.Context(), "n2"); dead != c.dead {
+		if dead := tr.Dead(t.Context(), "n2"); dead != c.dead {
 			t.Errorf("%s: dead is %v", name, dead)
 		}
 	}
