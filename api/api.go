@@ -78,7 +78,7 @@ type Cluster interface {
 	HearGateway(g cluster.Gateway)
 	// Ready returns nil if this node can serve requests. Otherwise it says why not.
 	Ready() error
-	// AddNode, RemoveNode and Transfer change the members and the leader. Their errors are in
+	// AddNode, RemoveNode and Transfer change the nodes and the leader. Their errors are in
 	// cluster/errors.go.
 	AddNode(ctx context.Context, id, raftAddr string, voter bool) error
 	RemoveNode(ctx context.Context, id string) error

@@ -21,10 +21,10 @@ import (
 // resource and the response are written by one log entry. So after a crash either all of them are
 // there, or the retry creates the resource.
 func (s *server) create(x *exchange) error {
-	m := s.readMembers(x, true)
-	inBody, data := m.take("idempotencyKey"), m.take("data")
-	m.known = []string{"idempotencyKey, and put what you want to store under data"} // for the error about other members
-	err := m.end()
+	f := s.readFields(x, true)
+	inBody, data := f.take("idempotencyKey"), f.take("data")
+	f.known = []string{"idempotencyKey, and put what you want to store under data"} // for the error about other fields
+	err := f.end()
 	if err == nil {
 		x.key, err = createKey(x.r.Header, inBody)
 	}
@@ -63,7 +63,7 @@ func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 	missing := errors.Is(err, rules.KeyMissing)
 	if inBody == nil || inBody.Kind() == 'n' {
 		if missing {
-			p := rules.KeyMissing.With(`send the header Idempotency-Key, or the member "idempotencyKey"`)
+			p := rules.KeyMissing.With(`send the header Idempotency-Key, or the field "idempotencyKey"`)
 			p.Fields = errorField
 			return "", p
 		}
@@ -93,7 +93,7 @@ func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 // the id of the resource, and the response with it, are made here.
 //
 // The fingerprint is a hash of data that tells a retry from another request with the same key. It
-// ignores the order of members, white space, and how strings are escaped. Numbers count as they are
+// ignores the order of fields, white space, and how strings are escaped. Numbers count as they are
 // written: 1.0 and 1 differ, and every digit of a long number counts. If the fingerprint is enough
 // for this node to answer a retry, createCommand stores the answer in x.replay, for begin to
 // return, and leaves out the rest of the command.

@@ -58,12 +58,12 @@ func TestARetryIsTheSameRequest(t *testing.T) {
 	}{
 		{"the same bytes", data, true},
 		{"other white space", `{"data":{"a":1.50,"b":[true,"\u0041"]}}`, true},
-		{"another order of members", `{"data": {"b": [true, "\u0041"], "a": 1.50}}`, true},
+		{"another order of fields", `{"data": {"b": [true, "\u0041"], "a": 1.50}}`, true},
 		{"another escape of the same string", `{"data": {"a": 1.50, "b": [true, "A"]}}`, true},
 		{"another order of elements", `{"data": {"a": 1.50, "b": ["\u0041", true]}}`, false},
 		{"a number written otherwise", `{"data": {"a": 1.5, "b": [true, "\u0041"]}}`, false},
 		{"another value", `{"data": {"a": 1.50, "b": [false, "\u0041"]}}`, false},
-		{"a member more", `{"data": {"a": 1.50, "b": [true, "\u0041"], "c": null}}`, false},
+		{"a field more", `{"data": {"a": 1.50, "b": [true, "\u0041"], "c": null}}`, false},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -120,7 +120,7 @@ func TestTheKeyOfCreate(t *testing.T) {
 		headers    []string
 		status     int
 		slug, echo string // the slug of the problem, or the key in a successful answer
-		hint       bool   // the member "error"
+		hint       bool   // the field "error"
 	}{
 		{"in the body", `{"idempotencyKey":"k","data":1}`, nil, 201, "", "k", false},
 		{"in the header", `{"data":1}`, []string{"Idempotency-Key", "k"}, 201, "", "k", false},
@@ -182,9 +182,9 @@ func TestBothFormsOfAKeyAreOneKey(t *testing.T) {
 func TestABadBodyOfCreateClaimsNothing(t *testing.T) {
 	for name, body := range map[string]string{
 		"no data": `{"idempotencyKey":"k"}`, "null data": `{"idempotencyKey":"k","data":null}`, "null data among white space": `{"idempotencyKey":"k","data": null }`,
-		"an unknown member": `{"idempotencyKey":"k","data":1,"dta":2}`, "a member of another case": `{"idempotencykey":"k","data":1}`,
+		"an unknown field": `{"idempotencyKey":"k","data":1,"dta":2}`, "a field of another case": `{"idempotencykey":"k","data":1}`,
 		"data twice": `{"idempotencyKey":"k","data":1,"data":1}`, "a key twice": `{"idempotencyKey":"k","idempotencyKey":"k","data":1}`,
-		"a member of data twice": `{"idempotencyKey":"k","data":{"a":1,"a":1}}`, "not JSON": `hello`, "a form": `idempotencyKey=k&data=1`,
+		"a field of data twice": `{"idempotencyKey":"k","data":{"a":1,"a":1}}`, "not JSON": `hello`, "a form": `idempotencyKey=k&data=1`,
 		"an array": `[]`, "bytes behind": `{"idempotencyKey":"k","data":1}{}`, "cut off": `{"idempotencyKey":"k","data":`,
 		"invalid UTF-8": "{\"idempotencyKey\":\"k\",\"data\":\"\xff\"}", "200,000 deep": `{"idempotencyKey":"k","data":` + strings.Repeat("[", 200_000) + strings.Repeat("]", 200_000) + `}`,
 		"65 deep with the body": `{"idempotencyKey":"k","data":` + strings.Repeat("[", 64) + strings.Repeat("]", 64) + `}`,

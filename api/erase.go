@@ -10,9 +10,9 @@ import (
 // erase serves POST /v1/keys/{key}/erase. It removes the headers and the body of the response. The
 // key stays, so a retry gets 410, and does not run.
 func (s *server) erase(x *exchange) error {
-	m := s.readMembers(x, false)
-	c := &fsm.Command{Kind: fsm.Kind_ERASE, Namespace: x.namespace, Key: x.key, Fence: m.fence()}
-	if err := m.end(); err != nil {
+	f := s.readFields(x, false)
+	c := &fsm.Command{Kind: fsm.Kind_ERASE, Namespace: x.namespace, Key: x.key, Fence: f.fence()}
+	if err := f.end(); err != nil {
 		return err
 	}
 	if err := s.fillFence(x, c); err != nil {

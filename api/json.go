@@ -111,7 +111,7 @@ func checkDepth(b []byte) error {
 	return nil
 }
 
-// parseObject returns the members of the JSON object b, as they were sent. Their values are parts
+// parseObject returns the fields of the JSON object b, as they were sent. Their values are parts
 // of b. An empty b counts as {}. name is the name of the object in errors.
 func parseObject(b []byte, name string) (all map[string]jsontext.Value, err error) {
 	if len(b) == 0 {
@@ -128,13 +128,13 @@ func parseObject(b []byte, name string) (all map[string]jsontext.Value, err erro
 	for err == nil && d.PeekKind() == '"' {
 		var token jsontext.Token
 		token, err = d.ReadToken()
-		member := token.String()
+		field := token.String()
 		var value jsontext.Value
 		if err == nil {
 			value, err = d.ReadValue()
 		}
 		end := int(d.InputOffset())
-		all[member] = b[end-len(value) : end]
+		all[field] = b[end-len(value) : end]
 	}
 	if err == nil {
 		_, err = d.ReadToken()
@@ -156,7 +156,7 @@ func malformed(name string, err error) error {
 	return rules.BadRequest.With(name + " " + wire.JSONMistake(err))
 }
 
-// wrong returns the error for a member or query parameter that is missing or wrong. use says what
+// wrong returns the error for a field or query parameter that is missing or wrong. use says what
 // to send instead.
 func wrong(field, use string) error {
 	return rules.BadRequest.With(field + ": " + use)
@@ -167,23 +167,23 @@ func wrongValue[V ~string | ~[]byte](field string, v V, use string) error {
 	return wrong(field, fmt.Sprintf("got %.40s: %s", v, use))
 }
 
-// members reads the members of a body one by one. At the end, the method end returns the first
+// fields reads the fields of a body one by one. At the end, the method end returns the first
 // error:
 //
-//	m := s.readMembers(x, false)
-//	id, voter := m.text("id", ""), m.flag("voter", true)
-//	if err := m.end(); err != nil {
-//		return err // such as: the body has no member "vote": use id, voter
+//	f := s.readFields(x, false)
+//	id, voter := f.text("id", ""), f.flag("voter", true)
+//	if err := f.end(); err != nil {
+//		return err // such as: the body has no field "vote": use id, voter
 //	}
-type members struct {
+type fields struct {
 	sent  map[string]jsontext.Value // those that were sent, and not read yet
 	known []string                  // the names of all that were read, whether or not they were sent
 	err   error
 }
 
-// readMembers returns the members of a body, which may be empty. With form, the body may have the
+// readFields returns the fields of a body, which may be empty. With form, the body may have the
 // media type that curl -d sends.
-func (s *server) readMembers(x *exchange, form bool) *members {
+func (s *server) readFields(x *exchange, form bool) *fields {
 	err := checkMediaType(x.r.Header, form)
 	var body []byte
 	if err == nil {
@@ -193,35 +193,35 @@ func (s *server) readMembers(x *exchange, form bool) *members {
 		body, err = jsonText(body)
 	}
 	if err != nil {
-		return &members{err: err}
+		return &fields{err: err}
 	}
 	sent, err := parseObject(body, "the body")
-	return &members{sent: sent, known: make([]string, 0, 10), err: err}
+	return &fields{sent: sent, known: make([]string, 0, 10), err: err}
 }
 
-func (m *members) fail(err error) { m.err = cmp.Or(m.err, err) }
+func (f *fields) fail(err error) { f.err = cmp.Or(f.err, err) }
 
-// end returns the first error. A member that was sent and not read is unknown, which is an error
+// end returns the first error. A field that was sent and not read is unknown, which is an error
 // too.
-func (m *members) end() error {
-	if len(m.sent) > 0 {
-		name := slices.Sorted(maps.Keys(m.sent))[0]
-		m.fail(rules.BadRequest.With(fmt.Sprintf("the body has no member %.40q: use %s", name, cmp.Or(strings.Join(m.known, ", "), "none"))))
+func (f *fields) end() error {
+	if len(f.sent) > 0 {
+		name := slices.Sorted(maps.Keys(f.sent))[0]
+		f.fail(rules.BadRequest.With(fmt.Sprintf("the body has no field %.40q: use %s", name, cmp.Or(strings.Join(f.known, ", "), "none"))))
 	}
-	return m.err
+	return f.err
 }
 
-// take returns a member as it was sent, or nil.
-func (m *members) take(name string) jsontext.Value {
-	v := m.sent[name]
-	delete(m.sent, name)
-	m.known = append(m.known, name)
+// take returns a field as it was sent, or nil.
+func (f *fields) take(name string) jsontext.Value {
+	v := f.sent[name]
+	delete(f.sent, name)
+	f.known = append(f.known, name)
 	return v
 }
 
 // text returns a string of up to rules.MaxKey bytes. Here and below, otherwise is the default.
-func (m *members) text(name, otherwise string) string {
-	v := m.take(name)
+func (f *fields) text(name, otherwise string) string {
+	v := f.take(name)
 	if v == nil {
 		return otherwise
 	}
@@ -229,7 +229,7 @@ func (m *members) text(name, otherwise string) string {
 	if len(text) > rules.MaxKey {
 		err = wrong(name, fmt.Sprintf("use at most %d bytes", rules.MaxKey))
 	}
-	m.fail(err)
+	f.fail(err)
 	return text
 }
 
@@ -244,13 +244,13 @@ func asString(field string, v jsontext.Value) (string, error) {
 	return string(b), nil
 }
 
-func (m *members) flag(name string, otherwise bool) bool {
-	v := m.take(name)
+func (f *fields) flag(name string, otherwise bool) bool {
+	v := f.take(name)
 	if v == nil {
 		return otherwise
 	}
 	value, err := asBool(name, v)
-	m.fail(err)
+	f.fail(err)
 	return value
 }
 
@@ -264,12 +264,12 @@ func asBool[V ~string | ~[]byte](field string, v V) (bool, error) {
 	return false, wrongValue(field, v, "use true or false")
 }
 
-// choice reports whether a member is the string second. It may also be first, which is the default.
-func (m *members) choice(name, first, second string) bool {
-	v := m.take(name)
+// choice reports whether a field is the string second. It may also be first, which is the default.
+func (f *fields) choice(name, first, second string) bool {
+	v := f.take(name)
 	chosen := string(v) == strconv.Quote(second)
 	if v != nil && !chosen && string(v) != strconv.Quote(first) {
-		m.fail(wrongValue(name, v, fmt.Sprintf("use %q or %q", first, second)))
+		f.fail(wrongValue(name, v, fmt.Sprintf("use %q or %q", first, second)))
 	}
 	return chosen
 }
@@ -277,15 +277,15 @@ func (m *members) choice(name, first, second string) bool {
 // maxFence is the largest number that every JSON parser reads exactly.
 const maxFence = 1<<53 - 1
 
-// fence returns the member "fence", or 0. A fence is the number of a granted claim. The next claim
+// fence returns the field "fence", or 0. A fence is the number of a granted claim. The next claim
 // gets a higher one.
-func (m *members) fence() uint64 {
-	v := m.take("fence")
+func (f *fields) fence() uint64 {
+	v := f.take("fence")
 	if v == nil {
 		return 0
 	}
 	fence, err := asNumber("fence", v, 1, maxFence)
-	m.fail(err)
+	f.fail(err)
 	return fence
 }
 
@@ -305,15 +305,15 @@ const (
 )
 
 // duration returns the milliseconds of a duration that is sent as a string, such as "30s".
-func (m *members) duration(name string, from, to, otherwise time.Duration) int64 {
-	v := m.take(name)
+func (f *fields) duration(name string, from, to, otherwise time.Duration) int64 {
+	v := f.take(name)
 	if v == nil {
 		return otherwise.Milliseconds()
 	}
 	text, _ := asString(name, v)
 	d, err := time.ParseDuration(text)
 	if err != nil || d < from || d > to {
-		m.fail(wrongValue(name, v, fmt.Sprintf(`use a duration from %v to %v, as "30s"`, from, to)))
+		f.fail(wrongValue(name, v, fmt.Sprintf(`use a duration from %v to %v, as "30s"`, from, to)))
 	}
 	return d.Milliseconds()
 }

@@ -61,9 +61,9 @@ func TestObjectsAreStrict(t *testing.T) {
 		{"a second value", `{"a":1} {}`, "is followed by more bytes"},
 		{"a stray byte behind", `{"a":1}x`, "is followed by more bytes"},
 		{"a NUL behind", "{\"a\":1}\x00", "is followed by more bytes"},
-		{"a member twice", `{"a":1,"a":2}`, "member \"a\" twice"},
-		{"a member twice, once escaped", `{"a":1,"\u0061":2}`, "member \"a\" twice"},
-		{"a member twice, further in", `{"a":{"b":1,"b":2}}`, "member \"b\" twice"},
+		{"a field twice", `{"a":1,"a":2}`, "field \"a\" twice"},
+		{"a field twice, once escaped", `{"a":1,"\u0061":2}`, "field \"a\" twice"},
+		{"a field twice, further in", `{"a":{"b":1,"b":2}}`, "field \"b\" twice"},
 		{"cut off", `{"a":`, "not valid JSON"},
 		{"cut off in a string", `{"a":"b`, "not valid JSON"},
 		{"cut off before the end", `{"a":1`, "not valid JSON"},
@@ -103,12 +103,12 @@ func TestObjectsAreStrict(t *testing.T) {
 func TestAnErrorNamesMemberValueAndFix(t *testing.T) {
 	s := newService(t)
 	for _, tt := range []struct{ path, body, detail string }{
-		{"/create", `{"idempotencyKey":"k","name":"Alice"}`, `the body has no member "name": use idempotencyKey, and put what you want to store under data`},
-		{"/create", `{"idempotency_key":"k","data":1}`, `the body has no member "idempotency_key": use idempotencyKey, and put what you want to store under data`},
+		{"/create", `{"idempotencyKey":"k","name":"Alice"}`, `the body has no field "name": use idempotencyKey, and put what you want to store under data`},
+		{"/create", `{"idempotency_key":"k","data":1}`, `the body has no field "idempotency_key": use idempotencyKey, and put what you want to store under data`},
 		{"/create", `{"idempotencyKey":7,"data":1}`, `idempotencyKey: got 7: use a string`},
 		{"/create", `{"idempotencyKey":"k","data":{"a":1,}}`, `the body is not valid JSON: invalid character '}' at start of string (expecting '"') (at byte 36)`},
-		{"/v1/keys/k/claim", `{"attemptId":"a"}`, `the body has no member "attemptId": use fingerprint, attempt_id, lease, ttl, on_lapse, same, same_within, same_then, allow_same`},
-		{"/v1/keys/k/claim", `{"owner":"a"}`, `the body has no member "owner": use fingerprint, attempt_id, lease, ttl, on_lapse, same, same_within, same_then, allow_same`},
+		{"/v1/keys/k/claim", `{"attemptId":"a"}`, `the body has no field "attemptId": use fingerprint, attempt_id, lease, ttl, on_lapse, same, same_within, same_then, allow_same`},
+		{"/v1/keys/k/claim", `{"owner":"a"}`, `the body has no field "owner": use fingerprint, attempt_id, lease, ttl, on_lapse, same, same_within, same_then, allow_same`},
 		{"/v1/keys/k/claim", `{"lease":30}`, `lease: got 30: use a duration from 100ms to 1h0m0s, as "30s"`},
 		{"/v1/keys/k/claim", `{"lease":"1d"}`, `lease: got "1d": use a duration from 100ms to 1h0m0s, as "30s"`},
 		{"/v1/keys/k/claim", `{"on_lapse":"run"}`, `on_lapse: got "run": use "retry" or "block"`},
@@ -116,7 +116,7 @@ func TestAnErrorNamesMemberValueAndFix(t *testing.T) {
 		{"/v1/keys/k/claim", `{"fingerprint":"\ud83d"}`, `fingerprint: it has half of a surrogate pair, such as \ud83d without \ude00: use Unicode text`},
 		{"/v1/keys/k/renew", `{"fence":"1"}`, `fence: got "1": use a whole number from 1 to 9007199254740991`},
 		{"/v1/keys/k/complete", `{"fence":1,"response":{"status":200,"code":1}}`, `response.code: use an object as {"status":200,"headers":{"Content-Type":["text/plain"]},"body":"…"}, with body_base64 or body_dropped instead of body`},
-		{"/v1/cluster/nodes", `{"id":"n4","raftAddr":"h:1"}`, `the body has no member "raftAddr": use id, raft_addr, voter`},
+		{"/v1/cluster/nodes", `{"id":"n4","raftAddr":"h:1"}`, `the body has no field "raftAddr": use id, raft_addr, voter`},
 	} {
 		if got := s.send("POST", tt.path, tt.body).wantsProblem(400, "bad-request")["detail"]; got != tt.detail {
 			t.Errorf("%s %s:\n got %s\nwant %s", tt.path, tt.body, got, tt.detail)
@@ -151,7 +151,7 @@ func TestNumbersAreWholeAndExact(t *testing.T) {
 
 func TestDurationsAreGoStringsWithinBounds(t *testing.T) {
 	read := func(value string) (int64, error) {
-		m := &members{sent: map[string]jsontext.Value{"lease": jsontext.Value(value)}}
+		m := &fields{sent: map[string]jsontext.Value{"lease": jsontext.Value(value)}}
 		return m.duration("lease", minLease, maxLease, 0), m.end()
 	}
 	for _, bad := range []string{`"99ms"`, `"1h0m1s"`, `"-1s"`, `"0"`, `""`, `"30"`, `30`, `"30 s"`, `"PT30S"`, `null`, `"9999999999h"`, `"NaN"`, `"` + strings.Repeat("1", 300) + `s"`} {

@@ -21,23 +21,23 @@ import (
 // claim serves POST /v1/keys/{key}/claim. It answers with a grant, with the recorded response, or
 // with an error such as in-progress.
 func (s *server) claim(x *exchange) error {
-	m := s.readMembers(x, false)
+	f := s.readFields(x, false)
 	// These headers say what the claim is for. Operators see it if the outcome is unknown. They are
-	// not in the body, because nodes of release 0.1.0 refuse unknown members.
+	// not in the body, because nodes of release 0.1.0 refuse unknown fields.
 	header := func(name string) string { return strings.ToValidUTF8(x.r.Header.Get(name), "") }
 	c := &fsm.Command{
 		Kind: fsm.Kind_CLAIM, Namespace: x.namespace, Key: x.key, Surface: fsm.Surface_SURFACE_KEYS,
-		Fingerprint: []byte(m.text("fingerprint", "")),
-		AttemptId:   m.text("attempt_id", ""),
-		Lease:       m.duration("lease", minLease, maxLease, s.cfg.Lease),
-		Ttl:         m.duration("ttl", minTTL, maxTTL, s.cfg.TTL),
+		Fingerprint: []byte(f.text("fingerprint", "")),
+		AttemptId:   f.text("attempt_id", ""),
+		Lease:       f.duration("lease", minLease, maxLease, s.cfg.Lease),
+		Ttl:         f.duration("ttl", minTTL, maxTTL, s.cfg.TTL),
 		Origin:      &fsm.Origin{Route: header("Onced-Route"), Method: header("Onced-Method"), Path: header("Onced-Path")},
 	}
-	if m.choice("on_lapse", "retry", "block") {
+	if f.choice("on_lapse", "retry", "block") {
 		c.OnLapse = fsm.OnLapse_BLOCK
 	}
-	c.Same = m.same(time.Duration(c.Ttl) * time.Millisecond)
-	if err := m.end(); err != nil {
+	c.Same = f.same(time.Duration(c.Ttl) * time.Millisecond)
+	if err := f.end(); err != nil {
 		return err
 	}
 	o, err := s.begin(x.context(), x, c)
@@ -61,7 +61,7 @@ func (s *server) claim(x *exchange) error {
 	return wire.ProblemOfOutcome(o)
 }
 
-// unknownFor returns the error for a claim of a key whose outcome is unknown. Two members say what
+// unknownFor returns the error for a claim of a key whose outcome is unknown. Two fields say what
 // may become of the key:
 //
 //	lapsed_at   the lease expired then. The attempt may still run, and record its response
@@ -81,28 +81,28 @@ func unknownFor(c *fsm.Command, r *fsm.Record) error {
 // sameWithin is the default of same_within.
 const sameWithin = 10 * time.Minute
 
-// same reads the members that protect a customer from buying twice. Without them it returns nil.
+// same reads the fields that protect a customer from buying twice. Without them it returns nil.
 //
-// The member "same" identifies the purchase. The claim is a duplicate if the namespace has an
+// The field "same" identifies the purchase. The claim is a duplicate if the namespace has an
 // earlier one for the same purchase under another key, and that one has no response yet, or got one
 // other than a 4xx less than same_within ago. A duplicate is granted with a warning, or refused
 // (same_then). If "same" is "", the purchase is not known, and nothing is compared.
-func (m *members) same(ttl time.Duration) *fsm.Same {
-	sent := len(m.sent)
-	_, named := m.sent["same"]
-	purchase := m.text("same", "")
+func (f *fields) same(ttl time.Duration) *fsm.Same {
+	sent := len(f.sent)
+	_, named := f.sent["same"]
+	purchase := f.text("same", "")
 	same := &fsm.Same{
-		Within: m.duration("same_within", time.Millisecond, maxTTL, min(sameWithin, ttl)),
-		Refuse: m.choice("same_then", "warn", "refuse"),
-		Allow:  m.text("allow_same", ""), // the id of the earlier request, which a refusal names: the customer does want to buy twice
+		Within: f.duration("same_within", time.Millisecond, maxTTL, min(sameWithin, ttl)),
+		Refuse: f.choice("same_then", "warn", "refuse"),
+		Allow:  f.text("allow_same", ""), // the id of the earlier request, which a refusal names: the customer does want to buy twice
 	}
 	switch {
-	case len(m.sent) == sent: // reading a member removes it, so none of these was sent
+	case len(f.sent) == sent: // reading a field removes it, so none of these was sent
 		return nil
 	case !named:
-		m.fail(wrong("same", "send what identifies the purchase, best a hash, or leave out same_within, same_then and allow_same"))
+		f.fail(wrong("same", "send what identifies the purchase, best a hash, or leave out same_within, same_then and allow_same"))
 	case same.Within > ttl.Milliseconds():
-		m.fail(wrong("same_within", "use at most the ttl, which is "+ttl.String()))
+		f.fail(wrong("same_within", "use at most the ttl, which is "+ttl.String()))
 	case purchase != "":
 		sum := sha256.Sum256([]byte(purchase))
 		same.Purchase = sum[:]
@@ -116,8 +116,8 @@ func (s *server) grant(x *exchange, o *fsm.Outcome) error {
 	body := fmt.Appendf(nil, `{"state":"claimed","fence":%d,"attempt":%d,"lease_expires_at":%s,"repeated":%t`,
 		o.Record.GetFence(), o.Record.GetAttempt(), expires, o.Repeated)
 	if earlier := viewOfSame(o.Record.SameAs(x.namespace)); earlier != nil {
-		member, _ := rules.EncodeJSON(earlier) // strings can always be encoded
-		body = fmt.Appendf(body, `,"same_as":%s`, member)
+		field, _ := rules.EncodeJSON(earlier) // strings can always be encoded
+		body = fmt.Appendf(body, `,"same_as":%s`, field)
 	}
 	if o.Record.MayHaveRun() {
 		body = append(body, `,"may_have_run":true`...)
@@ -163,11 +163,11 @@ func (s *server) write(x *exchange, c *fsm.Command) (*fsm.Record, error) {
 // the fence that it got with the claim. answer sends the changed record.
 func fenced(kind fsm.Kind, answer func(*exchange, *fsm.Record) error) handler {
 	return func(s *server, x *exchange) error {
-		m := s.readMembers(x, false)
-		c := &fsm.Command{Kind: kind, Namespace: x.namespace, Key: x.key, Fence: m.fence()}
+		f := s.readFields(x, false)
+		c := &fsm.Command{Kind: kind, Namespace: x.namespace, Key: x.key, Fence: f.fence()}
 		switch kind {
 		case fsm.Kind_RENEW:
-			c.Lease = m.duration("lease", minLease, maxLease, 0) // 0 means as long as it was claimed for
+			c.Lease = f.duration("lease", minLease, maxLease, 0) // 0 means as long as it was claimed for
 		case fsm.Kind_RELEASE:
 			switch said := x.r.Header.Get(rules.MayHaveRunHeader); said {
 			case "true", "false", "":
@@ -176,9 +176,9 @@ func fenced(kind fsm.Kind, answer func(*exchange, *fsm.Record) error) handler {
 				return wrongValue(rules.MayHaveRunHeader, said, "use true or false")
 			}
 		case fsm.Kind_COMPLETE:
-			c.Response = s.response(m)
+			c.Response = s.response(f)
 		}
-		err := m.end()
+		err := f.end()
 		switch {
 		case err != nil:
 			return err
@@ -201,12 +201,12 @@ func fenced(kind fsm.Kind, answer func(*exchange, *fsm.Record) error) handler {
 // After a restore, a key without a record may have run. The error then has the cluster's fence. A
 // caller that knows that the request has not run, and refuses that fence, cancels again with it.
 func (s *server) cancel(x *exchange) error {
-	m := s.readMembers(x, false)
+	f := s.readFields(x, false)
 	c := &fsm.Command{
 		Kind: fsm.Kind_CANCEL, Namespace: x.namespace, Key: x.key, Surface: fsm.Surface_SURFACE_KEYS,
-		Ttl: m.duration("ttl", minTTL, maxTTL, s.cfg.TTL), Fence: m.fence(),
+		Ttl: f.duration("ttl", minTTL, maxTTL, s.cfg.TTL), Fence: f.fence(),
 	}
-	if err := m.end(); err != nil {
+	if err := f.end(); err != nil {
 		return err
 	}
 	o, err := s.begin(x.context(), x, c)
@@ -227,12 +227,12 @@ func (s *server) cancel(x *exchange) error {
 // resolve serves POST /v1/keys/{key}/resolve. It settles an unknown outcome: an operator sends the
 // response, or lets the next claim run.
 func (s *server) resolve(x *exchange) error {
-	m := s.readMembers(x, false)
+	f := s.readFields(x, false)
 	c := &fsm.Command{
 		Kind: fsm.Kind_RESOLVE, Namespace: x.namespace, Key: x.key,
-		Fence: m.fence(), Response: s.response(m), Retry: m.flag("retry", false),
+		Fence: f.fence(), Response: s.response(f), Retry: f.flag("retry", false),
 	}
-	if err := m.end(); err != nil {
+	if err := f.end(); err != nil {
 		return err
 	}
 	if c.Retry == (c.Response != nil) {

@@ -12,7 +12,7 @@ import (
 )
 
 // getCluster serves GET /v1/cluster. It also serves GET /v1/cluster/tls and GET
-// /v1/cluster/gateways: in release 0.2.0, only these had the members tls and gateways.
+// /v1/cluster/gateways: in release 0.2.0, only these had the fields tls and gateways.
 func (s *server) getCluster(x *exchange) error {
 	status, err := s.cluster.Status(x.context())
 	if err != nil {
@@ -47,9 +47,9 @@ func (s *server) getState(x *exchange) error {
 
 // addNode serves POST /v1/cluster/nodes.
 func (s *server) addNode(x *exchange) error {
-	m := s.readMembers(x, false)
-	id, addr, voter := m.text("id", ""), m.text("raft_addr", ""), m.flag("voter", true)
-	err := m.end()
+	f := s.readFields(x, false)
+	id, addr, voter := f.text("id", ""), f.text("raft_addr", ""), f.flag("voter", true)
+	err := f.end()
 	switch {
 	case err != nil:
 		return err
@@ -72,9 +72,9 @@ func (s *server) removeNode(x *exchange) error {
 
 // transfer serves POST /v1/cluster/transfer.
 func (s *server) transfer(x *exchange) error {
-	m := s.readMembers(x, false)
-	x.target = m.text("to", "")
-	if err := m.end(); err != nil {
+	f := s.readFields(x, false)
+	x.target = f.text("to", "")
+	if err := f.end(); err != nil {
 		return err
 	}
 	return x.finish(s.cluster.Transfer(x.context(), x.target))
@@ -82,7 +82,7 @@ func (s *server) transfer(x *exchange) error {
 
 // bootstrap serves POST /v1/cluster/bootstrap.
 func (s *server) bootstrap(x *exchange) error {
-	if err := s.readMembers(x, false).end(); err != nil {
+	if err := s.readFields(x, false).end(); err != nil {
 		return err
 	}
 	return x.finish(s.cluster.Bootstrap(x.context()))
@@ -91,12 +91,12 @@ func (s *server) bootstrap(x *exchange) error {
 // hearGateway serves POST /v1/cluster/gateways: a gateway reports its settings, for GET
 // /v1/cluster.
 func (s *server) hearGateway(x *exchange) error {
-	m := s.readMembers(x, false)
+	f := s.readFields(x, false)
 	g := cluster.Gateway{
-		Name: m.text("name", ""), Service: m.text("service", ""), Version: m.text("version", ""),
-		Settings: m.text("settings_digest", ""), Upstream: m.text("upstream_digest", ""), ServiceToken: x.caller.Service != "",
+		Name: f.text("name", ""), Service: f.text("service", ""), Version: f.text("version", ""),
+		Settings: f.text("settings_digest", ""), Upstream: f.text("upstream_digest", ""), ServiceToken: x.caller.Service != "",
 	}
-	err := m.end()
+	err := f.end()
 	switch {
 	case err != nil:
 		return err
@@ -138,7 +138,7 @@ func (s *server) backup(x *exchange) error {
 
 // noteBackup serves POST /v1/backup/stored: the caller has checked a backup, and stored it.
 func (s *server) noteBackup(x *exchange) error {
-	if err := s.readMembers(x, false).end(); err != nil {
+	if err := s.readFields(x, false).end(); err != nil {
 		return err
 	}
 	s.cluster.NoteBackup()

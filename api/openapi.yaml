@@ -16,8 +16,8 @@ info:
     **Keys.** 1 to 255 bytes of visible ASCII (0x21 to 0x7E). The header `Idempotency-Key` has the key bare or
     as a quoted string (RFC 9651), which is the same key. A bare key has no comma and no quote.
 
-    **JSON** is strict. These get 400 `bad-request`: unknown and repeated members, wrong types, `null` for an optional
-    member, bytes after the value, invalid UTF-8, and nesting deeper than 64. An empty body means `{}`. A byte order mark
+    **JSON** is strict. These get 400 `bad-request`: unknown and repeated fields, wrong types, `null` for an optional
+    field, bytes after the value, invalid UTF-8, and nesting deeper than 64. An empty body means `{}`. A byte order mark
     is skipped. Half of a surrogate pair (`"\ud83d"`) is kept in `data` as it was sent. Times are RFC 3339 in UTC, and
     durations are strings such as `"30s"` or `"1h30m"`.
 
@@ -64,7 +64,7 @@ paths:
       description: |
         The key is in the body, in the header `Idempotency-Key`, or the same in both. A retry with the same key and data
         gets the identical response with `Idempotent-Replayed: true`. With other data it gets 422 `key-reused`. The order
-        of members, white space and string escapes do not matter, but numbers are compared as they are written: `1.0` is
+        of fields, white space and string escapes do not matter, but numbers are compared as they are written: `1.0` is
         not `1`.
       parameters:
         - $ref: "#/components/parameters/Key"
@@ -214,7 +214,7 @@ paths:
         "401": {$ref: "#/components/responses/Unauthenticated"}
         "403": {$ref: "#/components/responses/Forbidden"}
         "409":
-          description: "`conflict`, with `state=blocked`: during an upgrade, a member runs an older release, or older keys are still being indexed."
+          description: "`conflict`, with `state=blocked`: during an upgrade, a node runs an older release, or older keys are still being indexed."
           content:
             application/problem+json: {schema: {$ref: "#/components/schemas/Problem"}}
         "500": {$ref: "#/components/responses/Internal"}
@@ -580,8 +580,8 @@ paths:
       description: >-
         The key stays until it expires, with the status, as if its response had been too large to keep. So a retry does
         not run, and a gateway answers it with 410. Every node has erased the response before the answer. 409
-        `conflict`: the key has no response yet, it is that of a resource, or a member runs release 0.3.0 or older. Or
-        the response is erased, but a member that is down or cut off may still have it: repeat the call later.
+        `conflict`: the key has no response yet, it is that of a resource, or a node runs release 0.3.0 or older. Or
+        the response is erased, but a node that is down or cut off may still have it: repeat the call later.
       parameters:
         - $ref: "#/components/parameters/Namespace"
       requestBody:
@@ -808,7 +808,7 @@ paths:
       tags: [cluster]
       summary: The same as `GET /v1/cluster`
       deprecated: true
-      description: In release 0.2.0 this alone had the members `tls` and `cluster_file` of the nodes.
+      description: In release 0.2.0 this alone had the fields `tls` and `cluster_file` of the nodes.
       responses:
         "200":
           description: The cluster.
@@ -826,7 +826,7 @@ paths:
       tags: [cluster]
       summary: The same as `GET /v1/cluster`
       deprecated: true
-      description: In release 0.2.0 this alone had the member `gateways`.
+      description: In release 0.2.0 this alone had the field `gateways`.
       responses:
         "200":
           description: The cluster.
@@ -877,7 +877,7 @@ paths:
                 voter: {type: boolean, default: true}
       responses:
         "201":
-          description: The node is a member. It votes once it has caught up. The answer waits for that, but at most 10 s.
+          description: The node is in the cluster. It votes once it has caught up. The answer waits for that, but at most 10 s.
           content:
             application/json:
               schema:
@@ -994,7 +994,7 @@ paths:
       summary: Create a token (operator)
       description: >-
         Every reachable node knows the token before the answer. After a 503, the token may exist with a secret that nobody
-        has: revoke it. 409 `conflict`: the name is taken, or a member runs a release without tokens.
+        has: revoke it. 409 `conflict`: the name is taken, or a node runs a release without tokens.
       requestBody:
         required: true
         content:
@@ -1012,7 +1012,7 @@ paths:
                   minLength: 1
                   maxLength: 255
                 service:
-                  description: For the role `gateway`. The token then reaches only namespaces that begin with this name and a slash, as those of a gateway with this `--service` do. Without it, the token reaches all. No member may run release 0.3.0 or older.
+                  description: For the role `gateway`. The token then reaches only namespaces that begin with this name and a slash, as those of a gateway with this `--service` do. Without it, the token reaches all. No node may run release 0.3.0 or older.
                   type: string
                   pattern: "^[A-Za-z0-9._-]{1,64}$"
                 expires:
@@ -1545,7 +1545,7 @@ components:
         may_have_run: {$ref: "#/components/schemas/MayHaveRun"}
         route:
           description: >-
-            The gateway's route that the request matched, or `Onced-Route` of the claim. This member and the next five are
+            The gateway's route that the request matched, or `Onced-Route` of the claim. This field and the next five are
             absent in completed records, and if they are not known.
           type: string
         method: {type: string}
@@ -1604,7 +1604,7 @@ components:
           minLength: 1
           maxLength: 255
         version:
-          description: Its release. Gateways and nodes up to 0.3.0 do not know this member, nor the next two.
+          description: Its release. Gateways and nodes up to 0.3.0 do not know this field, nor the next two.
           type: string
         upstream_digest:
           description: The same for gateways that send to the same addresses.
@@ -1670,7 +1670,7 @@ components:
                 description: Digest of its cluster file, as `onced cert status` shows it; empty without one.
                 type: string
               clock_ahead_ms:
-                description: How far its clock is ahead of cluster time, which follows the majority of the clocks. Like the members below, it is absent if it is not known.
+                description: How far its clock is ahead of cluster time, which follows the majority of the clocks. Like the fields below, it is absent if it is not known.
                 type: integer
               version:
                 description: Its release. Nodes of 0.2.0 do not report this, nor what follows.

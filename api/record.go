@@ -17,7 +17,7 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// strict makes json.Unmarshal refuse unknown members, and null.
+// strict makes json.Unmarshal refuse unknown fields, and null.
 var strict = json.JoinOptions(json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFromFunc(func(d *jsontext.Decoder, _ any) error {
 	if d.PeekKind() == 'n' {
 		return errors.New("it is null")
@@ -25,16 +25,16 @@ var strict = json.JoinOptions(json.RejectUnknownMembers(true), json.WithUnmarsha
 	return errors.ErrUnsupported
 })))
 
-// response returns the member "response" of a request, or nil. During an upgrade, nodes of an older
+// response returns the field "response" of a request, or nil. During an upgrade, nodes of an older
 // release may not record all headers that this one can. So only headers that every node records are
 // kept, and the same response has the same digest, whatever node it is sent to.
-func (s *server) response(m *members) *fsm.Response {
-	v := m.take("response")
+func (s *server) response(f *fields) *fsm.Response {
+	v := f.take("response")
 	if v == nil {
 		return nil
 	}
 	response, err := parseResponse(v, s.cluster.Meta().FeatureLevel)
-	m.fail(err)
+	f.fail(err)
 	return response
 }
 

@@ -10,9 +10,9 @@ import (
 
 func TestAClaimOfTheSamePurchase(t *testing.T) {
 	s := newService(t)
-	claim := func(key, members string, headers ...string) *answer {
+	claim := func(key, fields string, headers ...string) *answer {
 		t.Helper()
-		return s.send("POST", "/v1/keys/"+key+"/claim", `{"same":"purchase 7",`+members+`}`, headers...)
+		return s.send("POST", "/v1/keys/"+key+"/claim", `{"same":"purchase 7",`+fields+`}`, headers...)
 	}
 	first := fsm.Key{Namespace: DefaultNamespace, Key: "a"}.Operation()
 	if grant := claim("a", `"same_then":"refuse"`).wants(201).json(); grant["same_as"] != nil {
@@ -43,8 +43,8 @@ func TestAClaimOfTheSamePurchase(t *testing.T) {
 		}
 	}
 
-	for _, members := range []string{`"same":7`, `"same_then":"stop","same":"x"`, `"same_within":"1h"`, `"allow_same":"x"`, `"same":"x","ttl":"1m","same_within":"61s"`} {
-		s.send("POST", "/v1/keys/d/claim", "{"+members+"}").wantsProblem(400, "bad-request")
+	for _, fields := range []string{`"same":7`, `"same_then":"stop","same":"x"`, `"same_within":"1h"`, `"allow_same":"x"`, `"same":"x","ttl":"1m","same_within":"61s"`} {
+		s.send("POST", "/v1/keys/d/claim", "{"+fields+"}").wantsProblem(400, "bad-request")
 	}
 }
 

@@ -62,18 +62,18 @@ func (x *exchange) otherService() error {
 
 // createToken serves POST /v1/tokens.
 func (s *server) createToken(x *exchange) error {
-	m := s.readMembers(x, false)
-	name, role := m.text("name", ""), m.text("role", "client")
+	f := s.readFields(x, false)
+	name, role := f.text("name", ""), f.text("role", "client")
 	var service *string // an empty one is refused: a shell variable may have been unset
-	if v := m.take("service"); v != nil {
+	if v := f.take("service"); v != nil {
 		text, err := asString("service", v)
-		m.fail(err)
+		f.fail(err)
 		service = &text
 	}
-	c := &fsm.Command{Kind: fsm.Kind_CREATE_TOKEN, Ttl: m.duration("expires", time.Minute, 10*365*24*time.Hour, 0), Token: &fsm.Token{
-		Id: strings.ToLower(rand.Text()[:12]), Name: name, Role: fsm.Role(fsm.Role_value[strings.ToUpper(role)]), Namespace: m.text("namespace", name),
+	c := &fsm.Command{Kind: fsm.Kind_CREATE_TOKEN, Ttl: f.duration("expires", time.Minute, 10*365*24*time.Hour, 0), Token: &fsm.Token{
+		Id: strings.ToLower(rand.Text()[:12]), Name: name, Role: fsm.Role(fsm.Role_value[strings.ToUpper(role)]), Namespace: f.text("namespace", name),
 	}}
-	err := m.end()
+	err := f.end()
 	switch {
 	case err != nil:
 		return err
@@ -102,9 +102,9 @@ func (s *server) createToken(x *exchange) error {
 
 // rotateToken serves POST /v1/tokens/{name}/rotate.
 func (s *server) rotateToken(x *exchange) error {
-	m := s.readMembers(x, false)
-	c := &fsm.Command{Kind: fsm.Kind_ROTATE_TOKEN, Ttl: m.duration("overlap", 0, 720*time.Hour, 24*time.Hour)}
-	if err := m.end(); err != nil {
+	f := s.readFields(x, false)
+	c := &fsm.Command{Kind: fsm.Kind_ROTATE_TOKEN, Ttl: f.duration("overlap", 0, 720*time.Hour, 24*time.Hour)}
+	if err := f.end(); err != nil {
 		return err
 	}
 	token, err := s.tokenNamed(x.target)

@@ -187,7 +187,7 @@ func mayBeGranted(err error) bool {
 	return errors.As(err, &e) && e.Retryable && e.Ambiguous && !e.Is(ErrInProgress)
 }
 
-// problemBody is the JSON of a problem. Members that are one word, such as "title", go into the
+// problemBody is the JSON of a problem. Fields that are one word, such as "title", go into the
 // embedded Error: encoding/json ignores the case of names.
 type problemBody struct {
 	Error

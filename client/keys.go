@@ -207,7 +207,7 @@ func claimBody(o *ClaimOptions) []byte {
 // claimOnce makes one call. wait is how long the node may wait for another attempt.
 func (c *Client) claimOnce(ctx context.Context, key string, o *ClaimOptions, body []byte, wait time.Duration) (*ClaimResult, error) {
 	result := new(ClaimResult)
-	// Route, method and path are headers, as nodes of release 0.1.0 refuse unknown JSON members.
+	// Route, method and path are headers, as nodes of release 0.1.0 refuse unknown JSON fields.
 	q := &request{method: http.MethodPost, path: "/claim", body: body, wait: wait, lease: o.Lease, header: http.Header{
 		"Onced-Route": {o.Route}, "Onced-Method": {o.Method}, "Onced-Path": {o.Path},
 	}}

@@ -88,7 +88,7 @@ CREATE OR REPLACE FUNCTION onced__key_reused() RETURNS onced_step LANGUAGE sql A
   SELECT onced__error(422, 'the key was used for another request: use a new key for each')
 $$;
 
--- onced__same compares two inputs. The order of members does not count.
+-- onced__same compares two inputs. The order of fields does not count.
 CREATE OR REPLACE FUNCTION onced__same(a json, b json) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
   RETURN a::jsonb = b::jsonb;
 EXCEPTION WHEN data_exception THEN -- jsonb cannot hold every string

@@ -136,7 +136,7 @@ func (b *responseBody) decode() (*Response, error) {
 	return r, nil
 }
 
-// recordBody is the JSON of a record. Members that are one word, such as "fence", go into the
+// recordBody is the JSON of a record. Fields that are one word, such as "fence", go into the
 // embedded Record: encoding/json ignores the case of names.
 type recordBody struct {
 	Record

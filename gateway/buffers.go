@@ -29,7 +29,7 @@ func (g *Gateway) hold(x *exchange, limit int64) error {
 		case err != nil:
 			return rules.ProblemOfBody(x.w, err)
 		case int64(len(b)) > limit:
-			x.r.Body = bodyOf{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // findMemberKey may still pass the request through
+			x.r.Body = bodyOf{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // findBodyKey may still pass the request through
 			x.w.closeGently()
 			return rules.ProblemOfBody(x.w, over)
 		}

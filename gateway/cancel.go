@@ -82,8 +82,8 @@ func (g *Gateway) cancelKey(x *exchange) error {
 // findCancelledKey finds the key to cancel where the request has it. If that is the body, a key in a
 // header only counts without one there: a library may add a key of its own to every POST.
 func (x *exchange) findCancelledKey() (err error) {
-	if x.route.KeyMember != "" {
-		x.key.Key, err = memberKey(x.body, x.route.KeyMember)
+	if x.route.KeyField != "" {
+		x.key.Key, err = jsonKey(x.body, x.route.KeyField)
 		if x.rawKey = rules.FormatKey(x.key.Key); !errors.Is(err, rules.KeyMissing) {
 			return err
 		}

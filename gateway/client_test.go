@@ -236,7 +236,7 @@ func TestARequestWithoutHostIsNobodysWhereTheHostIsTheNamespace(t *testing.T) {
 
 func TestABodyThatWasLookedIntoForAKeyIsPassedOnHoweverItCame(t *testing.T) {
 	t.Parallel()
-	g := startRig(t, 1, func(c *Config) { c.Routes = []Route{{Path: "/may", Settings: Settings{KeyMember: "id"}}} })
+	g := startRig(t, 1, func(c *Config) { c.Routes = []Route{{Path: "/may", Settings: Settings{KeyField: "id"}}} })
 	for name, c := range map[string]struct{ framing, body string }{
 		"nothing":           {"Content-Length: 0\r\n\r\n", ""},
 		"nothing, chunked":  {"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", ""},

@@ -69,7 +69,7 @@ func TestAQuestionReachesTheTenantOfItsRequest(t *testing.T) {
 func TestACancellationHasItsKeyWhereTheRequestHasIt(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
-		c.Routes = []Route{{Path: "/charges", Settings: Settings{KeyMember: "key", Cancel: new(true)}}}
+		c.Routes = []Route{{Path: "/charges", Settings: Settings{KeyField: "key", Cancel: new(true)}}}
 	})
 	request, cancel := charge("/charges", "of-the-library-1"), cancelling("/charges", "of-the-library-2")
 	request.body, cancel.body = `{"key":"k"}`, `{"method":"POST","path":"/charges","key":"k"}`

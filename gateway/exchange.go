@@ -109,7 +109,7 @@ func (g *Gateway) serve(x *exchange) error {
 		return err
 	}
 	defer done()
-	if x.route.KeyMember == "" { // otherwise findKey has read the body
+	if x.route.KeyField == "" { // otherwise findKey has read the body
 		if err := g.hold(x, x.route.MaxRequest); err != nil {
 			return err
 		}
@@ -143,10 +143,10 @@ func (x *exchange) wait(limit time.Duration) (wait time.Duration, preferred bool
 // findKey finds the key. It returns false if there is none, and the route does not require one. If
 // the key is in the body, findKey reads the whole body into memory.
 func (g *Gateway) findKey(x *exchange) (keyed bool, err error) {
-	if x.route.KeyMember == "" {
+	if x.route.KeyField == "" {
 		x.key.Key, x.rawKey, err = x.route.parseKey(x.r.Header)
 	} else {
-		x.key.Key, err = g.findMemberKey(x)
+		x.key.Key, err = g.findBodyKey(x)
 		x.rawKey = rules.FormatKey(x.key.Key)
 	}
 	if errors.Is(err, rules.KeyMissing) && x.route.Key != KeyRequired {

@@ -55,7 +55,7 @@ func TestRequestsWithoutTheOnlyParameterOfSameAreNotCompared(t *testing.T) {
 func TestAKeyIsTakenFromAFormOrAnArray(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
-		c.Default.KeyMember = "events.0.id"
+		c.Default.KeyField = "events.0.id"
 		c.Routes = []Route{{Path: "/must", Settings: Settings{Key: KeyRequired}}}
 	})
 	for key, c := range map[string]call{

@@ -47,7 +47,7 @@ func (rt *route) fingerprint(r *http.Request, body []byte) []byte {
 	if rt.Errors == errorsACP && kind == ofBody { // in ACP bodies are JSON, and no header may make a retry another request
 		media, name = "application/json", "application/json"
 	}
-	if isJSON(name) || rt.KeyMember != "" { // a route that reads the key from the body expects JSON, whatever the type
+	if isJSON(name) || rt.KeyField != "" { // a route that reads the key from the body expects JSON, whatever the type
 		body = rt.content(body, true)
 	}
 	d := rules.NewDigest()

@@ -50,8 +50,8 @@ func fromCGI(name string) string {
 
 func (s Settings) futileMistakes(callers sources) config.Mistakes {
 	var f futile
-	if s.KeyMember != "" {
-		f.addPath("key-member", s.KeyMember, false)
+	if s.KeyField != "" {
+		f.addPath("key-field", s.KeyField, false)
 	}
 	for _, path := range s.Ignore {
 		f.addPath("ignore", path, true)
@@ -68,7 +68,7 @@ func (s Settings) futileMistakes(callers sources) config.Mistakes {
 		}
 		f.addPath("same", path, true)
 		within := func(other string) bool { return other == path || strings.HasPrefix(other, path+".") }
-		f.add(within(s.KeyMember), "same key-member", "same %q: it holds the key, so requests with other keys are never the same: name what identifies the purchase", path)
+		f.add(within(s.KeyField), "same key-field", "same %q: it holds the key, so requests with other keys are never the same: name what identifies the purchase", path)
 		f.add(slices.ContainsFunc(s.Ignore, within), "same ignore", "same %q: ignore says that it changes from try to try, so duplicates would differ in it: name only fields that stay", path)
 	}
 	f.add(len(s.Same) > 0 && s.Key == KeyOptional, "same key", "same: requests without a key are never compared, so a double click may charge twice: same needs key: required")
@@ -101,7 +101,7 @@ func (r Route) futileMistakes(merged Settings) config.Mistakes {
 	for _, own := range []struct {
 		name string
 		set  bool
-	}{{"key-header", r.KeyHeader != ""}, {"key-member", r.KeyMember != ""}, {"settle", r.settles()}, {"same", len(r.Same) > 0}, {"caller-url", r.CallerURL != ""}} {
+	}{{"key-header", r.KeyHeader != ""}, {"key-field", r.KeyField != ""}, {"settle", r.settles()}, {"same", len(r.Same) > 0}, {"caller-url", r.CallerURL != ""}} {
 		f.add(own.set && merged.Key == KeyOff, own.name+" key", "%s: it has no effect with key off, where every request runs: use key: required", own.name)
 	}
 	for _, variable := range braces.FindAllString(r.Path, -1) {

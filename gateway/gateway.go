@@ -45,7 +45,7 @@ type Cluster interface {
 
 // Config configures a gateway. A field that is zero takes its value from Defaults.
 //
-// Package main makes a flag, an environment variable, a member of the YAML file and a line of
+// Package main makes a flag, an environment variable, a setting of the YAML file and a line of
 // docs/reference.md from each field with a help text.
 type Config struct {
 	// Cluster holds the keys. It must be set, as must Upstreams and Log.

@@ -43,7 +43,7 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 		all.Add(emptyName(path), "ignore", "ignore: field %q: a name in it is empty: %s", path, wire.PathMistake(path, true))
 	}
 	all.Add(s.KeyHeader != "" && !httpguts.ValidHeaderFieldName(s.KeyHeader), "key-header", "key-header: %q is not a valid header name", s.KeyHeader)
-	all.Add(s.KeyMember != "" && emptyName(s.KeyMember), "key-member", "key-member: field %q: a name in it is empty: %s", s.KeyMember, wire.PathMistake(s.KeyMember, false))
+	all.Add(s.KeyField != "" && emptyName(s.KeyField), "key-field", "key-field: field %q: a name in it is empty: %s", s.KeyField, wire.PathMistake(s.KeyField, false))
 	lists := []struct {
 		name     string
 		statuses []int
@@ -185,7 +185,7 @@ func emptyName(path string) bool { return slices.Contains(strings.Split(path, ".
 func (r Route) Mistakes(d Settings) config.Mistakes {
 	merged := r.withDefaults(d)
 	all := slices.Concat(merged.Mistakes(), r.unused(merged), r.futileMistakes(merged))
-	all.Add(r.KeyHeader != "" && r.KeyMember != "", "key-header", "key-header %q: the key is taken from key-member, leave one of them out", r.KeyHeader)
+	all.Add(r.KeyHeader != "" && r.KeyField != "", "key-header", "key-header %q: the key is taken from key-field, leave one of them out", r.KeyHeader)
 	all.Add(r.SettleHeader != "" && !merged.settles(), "settle-header", "settle-header %s: it has no effect without settle, the path of the question", r.SettleHeader)
 	all.Add(merged.Settle == r.Path && r.Path != "" && merged.Key != KeyOff, "settle path",
 		"settle %s: the service would take a question for a request of this route: give questions a path of their own", r.Path).Tolerated = true

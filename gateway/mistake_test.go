@@ -17,7 +17,7 @@ func TestEachMistakeNamesItsSetting(t *testing.T) {
 		"path":               {Path: "a"},
 		"methods":            {Path: "/", Methods: []string{"POST", "GET"}},
 		"key":                {Path: "/", Settings: Settings{Key: "x"}},
-		"key-member":         {Path: "/", Settings: Settings{KeyMember: "a."}},
+		"key-field":          {Path: "/", Settings: Settings{KeyField: "a."}},
 		"on-lapse":           {Path: "/", Settings: Settings{OnLapse: "x"}},
 		"ttl":                {Path: "/", Settings: Settings{TTL: 1}},
 		"ttl/short":          {Path: "/", Settings: Settings{TTL: 59 * time.Second}},

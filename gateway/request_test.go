@@ -237,7 +237,7 @@ func TestMistakesInTheSettingsAreAllNamed(t *testing.T) {
 		{Path: "x"}, {Path: "/{a"}, {Path: "/{a:[}"}, {Path: "/x", Methods: []string{"GET"}},
 		{Path: "/y", Settings: Settings{
 			Key: "perhaps", OnLapse: "shrug", TTL: 1, Lease: 1, Timeout: -1, MaxRequest: -1, MaxResponse: 1 << 40,
-			KeepHeaders: []string{"a b", "set-cookie"}, KeyHeader: "key header", KeyMember: "a..b", Namespace: "header:", NotRecorded: []int{200},
+			KeepHeaders: []string{"a b", "set-cookie"}, KeyHeader: "key header", KeyField: "a..b", Namespace: "header:", NotRecorded: []int{200},
 		}},
 	} {
 		for _, mistake := range r.Mistakes(defaults) {
@@ -262,15 +262,15 @@ func FuzzKeyAndFingerprintOfABody(f *testing.F) {
 	}
 	settings := Settings{Ignore: []string{"sent_at", "payment.trace"}}
 	byHeader := newRoute(Route{Settings: settings}, defaults)
-	settings.KeyMember = "payment.id"
-	byMember := newRoute(Route{Settings: settings}, defaults)
+	settings.KeyField = "payment.id"
+	byField := newRoute(Route{Settings: settings}, defaults)
 	f.Fuzz(func(t *testing.T, media, body string) {
 		r := httptest.NewRequest("POST", "/", nil)
 		r.Header["Content-Type"] = []string{media}
-		if len(byHeader.fingerprint(r, []byte(body))) != 32 || len(byMember.fingerprint(r, []byte(body))) != 32 {
+		if len(byHeader.fingerprint(r, []byte(body))) != 32 || len(byField.fingerprint(r, []byte(body))) != 32 {
 			t.Fatal("no fingerprint")
 		}
-		key, err := memberKey([]byte(body), "payment.id")
+		key, err := jsonKey([]byte(body), "payment.id")
 		if err == nil && rules.CheckKey(key) != nil || err != nil && !errors.Is(err, rules.KeyMissing) && !errors.Is(err, rules.KeyInvalid) {
 			t.Fatalf("key %q, %v", key, err)
 		}
@@ -304,7 +304,7 @@ func TestNoBodyIsTooOddToBeAnswered(t *testing.T) {
 		c.Routes = []Route{
 			{Path: "/canonical", Settings: Settings{Canonical: &yes}},
 			{Path: "/ignoring", Settings: Settings{Ignore: []string{"a.b"}}},
-			{Path: "/member", Settings: Settings{Key: KeyRequired, KeyMember: "a.b"}},
+			{Path: "/member", Settings: Settings{Key: KeyRequired, KeyField: "a.b"}},
 		}
 	})
 	for name, body := range map[string]string{

@@ -38,12 +38,12 @@ type Route struct {
 // gateway's own settings.
 //
 // All gateways of a service should have the same settings, so onced status compares digests of
-// their JSON. During an upgrade, two releases must get the same digest. So never change the name or
-// the place of a field, and give a new one omitempty.
+// their JSON. During an upgrade, two releases must get the same digest. So never change the JSON name
+// or the place of a field, and give a new one omitempty.
 type Settings struct {
 	Key              KeyPolicy     `default:"optional" help:"What happens to a POST or PATCH without a key: optional passes it through, required refuses it. With off, keys have no effect."`
 	KeyHeader        string        `json:",omitempty" placeholder:"NAME" help:"Header with the key. Requests without it can still use Idempotency-Key."`
-	KeyMember        string        `hidden:"" placeholder:"NAME" help:"Field of the JSON body or form with the key, instead of a header. Dots lead into objects and arrays: payment.id, events.0.id."`
+	KeyField         string        `hidden:"" json:"KeyMember" placeholder:"NAME" help:"Field of the JSON body or form with the key, instead of a header. Dots lead into objects and arrays: payment.id, events.0.id. Its old name is key-member."`
 	OnLapse          string        `default:"block" help:"What happens to a retry if the outcome is unknown: block refuses it until the key is settled, retry runs it again."`
 	TTL              time.Duration `group:"Keys and limits:" default:"24h" help:"How long a finished key is kept: 1s to 720h."`
 	Lease            time.Duration `hidden:"" default:"5s" help:"After how long a dead gateway's request counts as lost: 1s to 1h. The lease is renewed while the service works. With on-lapse retry, 5s stands for 15s."`
@@ -84,12 +84,12 @@ const retryLease = 15 * time.Second
 
 // withDefaults returns the settings of a route: s, and for every field that is zero that of d, the
 // gateway's own settings. An empty list is not zero. A field of d is left out if it contradicts s:
-// a route with key-header does not get the gateway's key-member.
+// a route with key-header does not get the gateway's key-field.
 func (s Settings) withDefaults(d Settings) Settings {
 	switch {
 	case s.KeyHeader != "":
-		d.KeyMember = ""
-	case s.KeyMember != "":
+		d.KeyField = ""
+	case s.KeyField != "":
 		d.KeyHeader = ""
 	}
 	if s.CallerURL != "" && d.Namespace == Defaults.Default.Namespace {

@@ -130,7 +130,7 @@ func TestAKeyIsTakenFromAnotherHeader(t *testing.T) {
 		c.Default.KeyHeader = "X-Idempotency-Key"
 		c.Routes = []Route{
 			{Path: "/paypal", Settings: Settings{Key: KeyRequired, KeyHeader: "PayPal-Request-Id"}},
-			{Path: "/member", Settings: Settings{KeyMember: "id"}},
+			{Path: "/member", Settings: Settings{KeyField: "id"}},
 		}
 	})
 	g.send(0, post("/x", "", "x", "X-Idempotency-Key", "k")).wants(200).first().wantsHeader("Idempotency-Key", "k")

@@ -66,7 +66,7 @@ func TestAWebhookIsHandledOnceAndNotLost(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
 		c.Routes = []Route{{Path: "/webhooks/stripe", Settings: Settings{
-			Key: KeyRequired, KeyMember: "id", Namespace: "shared", OnLapse: "retry",
+			Key: KeyRequired, KeyField: "id", Namespace: "shared", OnLapse: "retry",
 			Ignore: []string{"pending_webhooks"}, NotRecorded: []int{400, 401, 403, 404, 409, 422},
 		}}}
 	})

@@ -27,7 +27,7 @@ const (
 	ServiceHeader = "Onced-Service"
 	// AuthoritiesHeader has the fingerprints of the certificate authorities that the sender trusts,
 	// so that `onced cert rotate` cuts off no gateway. This is a header, as nodes of release 0.2.0
-	// refuse unknown JSON members.
+	// refuse unknown JSON fields.
 	AuthoritiesHeader = "Onced-Authorities"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// The settings same, ignore, key-member, caller-id and unique name fields by a path. Dots lead into
+// The settings same, ignore, key-field, caller-id and unique name fields by a path. Dots lead into
 // objects and arrays, a number is a place in an array, and * stands for all places:
 //
 //	path          {"order":{"id":7},"items":[{"sku":"a"},{"sku":"b"}]}   the same as a form

@@ -29,7 +29,7 @@ func JSONMistake(err error) string {
 	case !errors.As(err, &at):
 		return "is not valid JSON"
 	case errors.Is(err, jsontext.ErrDuplicateName):
-		return fmt.Sprintf("has the member %.40q twice: send it once", at.JSONPointer.LastToken())
+		return fmt.Sprintf("has the field %.40q twice: send it once", at.JSONPointer.LastToken())
 	case errors.Is(err, io.ErrUnexpectedEOF):
 		return "is not valid JSON: it ends too early"
 	}
@@ -51,7 +51,7 @@ const (
 	Rounded
 )
 
-// AppendCanonical appends v in a form that does not depend on the order of members, on white space
+// AppendCanonical appends v in a form that does not depend on the order of fields, on white space
 // and on how strings are escaped. Fingerprints, purchases and unique values are hashes of it, and
 // are stored: if the form changed, retries would count as other requests.
 //

@@ -19,7 +19,7 @@ type configCmd struct {
 }
 
 type configCheckCmd struct {
-	File string `arg:"" help:"YAML file for --config of onced serve or onced gateway. If it has the member nodes, it is for the gateway."`
+	File string `arg:"" help:"YAML file for --config of onced serve or onced gateway. If it has the setting nodes, it is for the gateway."`
 }
 
 // Run prints a line for each mistake and hint, and fails if there are mistakes. It ignores the
@@ -29,7 +29,7 @@ func (c *configCheckCmd) Run(s *session) error {
 }
 
 func (c *configCheckCmd) check(s *session) error {
-	// Only the file itself shows which command it is for: a gateway's has the member nodes.
+	// Only the file itself shows which command it is for: a gateway's has the setting nodes.
 	gateway, err := parseFileOnly("gateway", c.File)
 	if err != nil {
 		return err
@@ -111,7 +111,7 @@ func (c *sources) printSettings(w io.Writer, all config.Mistakes) error {
 		}
 	}
 	if len(c.routes) > 0 {
-		line(routesMember, "", c.origins[routesMember])
+		line(routesSetting, "", c.origins[routesSetting])
 	}
 	for _, r := range c.routes {
 		indent := "  - "

@@ -2,6 +2,7 @@ package main
 
 import (
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/onced/onced/gateway"
@@ -21,8 +22,10 @@ routes:
 - {path: "/hooks/{id}", key-member: event.id, namespace: shared, on-lapse: retry, not-recorded: [400], methods: [PUT]}
 `,
 	} {
-		if settings := parseGateway(t, file).requestSettings(); shortDigest(settings, 4) != want {
-			t.Errorf("the digest of %s is not %s", settings, want)
+		for _, file := range []string{file, strings.ReplaceAll(file, "key-member", "key-field")} {
+			if settings := parseGateway(t, file).requestSettings(); shortDigest(settings, 4) != want {
+				t.Errorf("the digest of %s is not %s", settings, want)
+			}
 		}
 	}
 }

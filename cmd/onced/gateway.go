@@ -142,8 +142,8 @@ func (c *gatewayCmd) connect(log *slog.Logger, metrics prometheus.Registerer) (*
 }
 
 // reportSettings sends the digest of this gateway's settings to the cluster. `onced status` warns
-// if gateways of one service differ. Every node gets it, because no member learns what was reported
-// to a node that has been removed and still runs.
+// if gateways of one service differ. Every node gets it: a node that has been removed and still
+// runs would not pass it on.
 //
 // Each report reads the token and the cluster file anew. If a node accepts them, renew makes all
 // requests use them. So the gateway gives up an old secret soon after its file was replaced, but
@@ -157,7 +157,7 @@ func (c *gatewayCmd) reportSettings(ctx context.Context, g cluster.Gateway, rene
 		sending.Go(func() {
 			errs[i] = node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, g, nil)
 			if refused := (*problem)(nil); errors.As(errs[i], &refused) && refused.Status == http.StatusBadRequest {
-				// Nodes up to release 0.3.0 refuse members that they do not know.
+				// Nodes up to release 0.3.0 refuse unknown fields.
 				errs[i] = node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, cluster.Gateway{Name: g.Name, Service: g.Service, Settings: g.Settings}, nil)
 			}
 		})

@@ -217,7 +217,7 @@ func (c *keyGetCmd) Run(s *session) error {
 
 type keyFindCmd struct {
 	oneKey
-	After string `help:"Begin after this key: the member next of the previous page."`
+	After string `help:"Begin after this key: the field next of the previous page."`
 }
 
 // Run prints the records of the key.
@@ -248,7 +248,7 @@ type keyListCmd struct {
 	Blocked bool   `help:"Show the blocked keys of all namespaces, as a table."`
 	JSON    bool   `name:"json" help:"Print them as JSON, like other keys."`
 	Prefix  string `help:"Only keys that begin with this."`
-	After   string `help:"Begin after this key: the member next of the previous page."`
+	After   string `help:"Begin after this key: the field next of the previous page."`
 	Limit   int    `default:"100" help:"Maximum number of keys: 1 to 1000."`
 }
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// nodeCmd has the commands that change the members and the leader.
+// nodeCmd has the commands that change the nodes and the leader.
 type nodeCmd struct {
 	List      statusCmd        `cmd:"" help:"Show the nodes of the cluster: the same as onced status."`
 	Add       nodeAddCmd       `cmd:"" help:"Add a node that was started with --join or --await-bootstrap, and waits."`
@@ -22,11 +22,11 @@ type nodeAddCmd struct {
 	Nonvoter bool   `help:"Add it without a vote."`
 }
 
-// Run waits until the node is a member. If --addr also names the new node, Run asks the others.
+// Run waits until the node is in the cluster. If --addr also names the new node, Run asks the others.
 func (c *nodeAddCmd) Run(s *session) error {
 	if len(c.Addr) > 1 {
-		if members := slices.DeleteFunc(slices.Clone(c.Addr), func(addr string) bool { return c.isNew(s, addr) }); len(members) > 0 {
-			c.Addr = members
+		if others := slices.DeleteFunc(slices.Clone(c.Addr), func(addr string) bool { return c.isNew(s, addr) }); len(others) > 0 {
+			c.Addr = others
 		}
 	}
 	body := object{"id": c.ID, "raft_addr": c.RaftAddr, "voter": !c.Nonvoter}

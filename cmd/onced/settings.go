@@ -26,9 +26,14 @@ import (
 type flagSet struct {
 	flags   []*kong.Flag
 	origins map[string]config.Origin // by the name of the flag; a flag with its default is missing
+	given   map[string]string        // the texts, by the name or alias under which each was given
 	// inherits: the flags are those of a route, and one that is not set has the gateway's value.
 	// An empty value or 0 would count as not set, so it is refused.
 	inherits bool
+}
+
+func newFlagSet(flags []*kong.Flag, inherits bool) flagSet {
+	return flagSet{flags, map[string]config.Origin{}, map[string]string{}, inherits}
 }
 
 // fromFlag is the origin of values on the command line.
@@ -90,7 +95,8 @@ type sources struct {
 // BeforeResolve reads the environment and the file. Kong calls it after it has parsed the command
 // line.
 func (c *sources) BeforeResolve(ctx *kong.Context) error {
-	c.flags, c.origins = ctx.Selected().Flags, map[string]config.Origin{}
+	c.flagSet = newFlagSet(ctx.Selected().Flags, false)
+	c.noteArguments(ctx.Args)
 	for _, p := range ctx.Path {
 		if p.Flag != nil {
 			c.origins[p.Flag.Name] = fromFlag
@@ -123,6 +129,7 @@ func (c *sources) readEnvironment() {
 			variable := variableOf(name)
 			if text, given := rest[variable]; given {
 				at := config.Origin{Source: "environment " + variable}
+				c.noteGiven(name, text)
 				// A mistake in the variable does not matter if the command line overrides it.
 				if err := c.set(flag, text, at); err != nil && c.origins[flag.Name] != fromFlag {
 					c.wrong.Add(true, "", "%w", err).At = at
@@ -178,9 +185,9 @@ func (c *sources) judge(all config.Mistakes) (warnings []error, err error) {
 	return warnings, errors.Join(errs...)
 }
 
-// routesMember is the member of the YAML file with the gateway's routes. It is no flag, as a route
+// routesSetting is the setting of the YAML file with the gateway's routes. It is no flag, as a route
 // does not fit on a command line.
-const routesMember = "routes"
+const routesSetting = "routes"
 
 // fileRoute is a route of the YAML file: a path, and settings of the gateway for it.
 type fileRoute struct {
@@ -202,7 +209,7 @@ func (c *sources) readFile(path string) error {
 	var doc, more yaml.Node
 	if err = decoder.Decode(&doc); err == nil {
 		if root := doc.Content[0]; root.Kind == yaml.MappingNode {
-			c.readMembers(&c.flagSet, root, "")
+			c.readSettings(&c.flagSet, root, "")
 		} else if !isNull(root) {
 			c.wrongAt(root.Line, "it must be a map of flag names to values")
 		}
@@ -250,8 +257,8 @@ func (c *sources) readRoutes(list *yaml.Node) {
 			continue
 		}
 		r := &fileRoute{line: item.Line}
-		r.flagSet = flagSet{flags: flagsOf(&r.Route), origins: map[string]config.Origin{}, inherits: true}
-		if seen := c.readMembers(&r.flagSet, item, "routes: "); !seen["path"] {
+		r.flagSet = newFlagSet(flagsOf(&r.Route), true)
+		if seen := c.readSettings(&r.flagSet, item, "routes: "); !seen["path"] {
 			c.wrongAt(item.Line, "routes: a route has no path")
 		}
 		if r.Path != "" { // without a path there is nothing more to check
@@ -260,41 +267,45 @@ func (c *sources) readRoutes(list *yaml.Node) {
 	}
 }
 
-// readMembers sets flags to the values of a YAML map, and returns the names that it has seen. place
+// readSettings sets flags to the values of a YAML map, and returns the names that it has seen. place
 // is "routes: " for a route: messages begin with it.
-func (c *sources) readMembers(to *flagSet, members *yaml.Node, place string) (seen map[string]bool) {
+func (c *sources) readSettings(to *flagSet, settings *yaml.Node, place string) (seen map[string]bool) {
 	seen = map[string]bool{}
-	for i := 0; i < len(members.Content); i += 2 {
-		name, value := members.Content[i], members.Content[i+1]
-		flag, member := to.find(name.Value), name.Value
+	for i := 0; i < len(settings.Content); i += 2 {
+		name, value := settings.Content[i], settings.Content[i+1]
+		flag, setting := to.find(name.Value), name.Value
 		if flag != nil {
-			member = flag.Name // name.Value may be an alias
+			setting = flag.Name // name.Value may be an alias
+			if strings.HasSuffix(name.Value, "key-member") {
+				setting = "key-member" // it may stand beside key-field: keyMemberMistakes compares them
+			}
 		}
 		at := c.at(name.Line)
 		switch {
-		case seen[member]:
+		case seen[setting]:
 			c.wrongAt(name.Line, "%s%s is set twice", place, name.Value)
-		case member == routesMember && to == &c.flagSet:
-			c.origins[routesMember] = at
+		case setting == routesSetting && to == &c.flagSet:
+			c.origins[routesSetting] = at
 			c.readRoutes(value)
-		case flag == nil, member == "config", member == "help", name.Kind != yaml.ScalarNode:
-			c.wrongAt(name.Line, "%sunknown member %q: they are named as the flags are, such as on-lapse", place, name.Value)
+		case flag == nil, setting == "config", setting == "help", name.Kind != yaml.ScalarNode:
+			c.wrongAt(name.Line, "%sunknown setting %q: they are named as the flags are, such as on-lapse", place, name.Value)
 		default:
 			text, err := textOf(flag, value)
 			if err == nil {
+				to.noteGiven(name.Value, text)
 				err = to.set(flag, text, at)
 			}
 			if err != nil {
 				c.wrongAt(name.Line, "%s%s: %w", place, name.Value, err)
 			}
 		}
-		seen[member] = true
+		seen[setting] = true
 	}
 	return seen
 }
 
 // textOf returns a YAML value as it would be written on the command line. The elements of a list
-// are separated by commas, and a member of a map becomes n1=host:port.
+// are separated by commas, and an entry of a map becomes n1=host:port.
 func textOf(flag *kong.Flag, value *yaml.Node) (string, error) {
 	var (
 		yes   bool // YAML also has on and off

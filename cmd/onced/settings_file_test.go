@@ -128,9 +128,9 @@ func TestFilesMayBeSavedOnWindows(t *testing.T) {
 
 func TestMistakesInTheFileAreNamedWithTheirLine(t *testing.T) {
 	for name, tc := range map[string]struct{ file, want string }{
-		"unknown member":        {"ttl: 1h\nfrobnicate: 1", `line 2: unknown member "frobnicate"`},
-		"underscores":           {"node_id: n1", `line 1: unknown member "node_id": they are named as the flags are`},
-		"the file itself":       {"config: x", `line 1: unknown member "config"`},
+		"unknown setting":       {"ttl: 1h\nfrobnicate: 1", `line 2: unknown setting "frobnicate"`},
+		"underscores":           {"node_id: n1", `line 1: unknown setting "node_id": they are named as the flags are`},
+		"the file itself":       {"config: x", `line 1: unknown setting "config"`},
 		"member twice":          {"ttl: 1h\nttl: 2h", `line 2: ttl is set twice`},
 		"wrong type":            {"ttl: 1h\nmax-in-hand: many", `line 2: max-in-hand: expected a valid`},
 		"bad duration":          {"ttl: soon", `line 1: ttl: expected duration but got "soon"`},
@@ -147,10 +147,10 @@ func TestMistakesInTheFileAreNamedWithTheirLine(t *testing.T) {
 		"not YAML":              {"a: b: c", `mapping values are not allowed`},
 		"more than one":         {"ttl: 1h\n---\nttl: 2h", `more than one document`},
 		"bad choice":            {"log-store: paper", `line 1: log-store: "paper" is not one of wal, bolt`},
-		"an alias as a name":    {"node-id: &a n1\n*a : n2", `line 2: unknown member "a"`},
+		"an alias as a name":    {"node-id: &a n1\n*a : n2", `line 2: unknown setting "a"`},
 		"an alias to nowhere":   {"ttl: 1h\nnode-id: *a", `line 2: unknown anchor 'a' referenced`},
-		"a merge key":           {"<<: {ttl: 1h}", `line 1: unknown member "<<"`},
-		"a list as a name":      {"[ttl]: 1h", `line 1: unknown member ""`},
+		"a merge key":           {"<<: {ttl: 1h}", `line 1: unknown setting "<<"`},
+		"a list as a name":      {"[ttl]: 1h", `line 1: unknown setting ""`},
 		"no text":               {"ttl: 1h\nnode-id: \xff", `line 2: invalid leading UTF-8 octet`},
 		"a control character":   {"ttl: 1h\n\nnode-id: \x01", `line 3: control characters are not allowed`},
 		"not YAML, on line 1":   {"a: b: c", `line 1: mapping values are not allowed`},

@@ -111,7 +111,7 @@ func (c *serveCmd) mistakes() config.Mistakes {
 	m.Check("raft-addr", c.checkAddr("--raft-addr", c.RaftAddr))
 	m.Add(c.HTTPAddr == c.RaftAddr, "http-addr", "--http-addr and --raft-addr are both %s: clients and nodes need a port each", c.HTTPAddr)
 	m.Add(len(c.Peers) == 0 && c.Join == "" && strings.HasPrefix(c.origins["peers"].Source, "environment"), "peers", "--peers is empty: a new node then forms a cluster of its own").Tolerated = true
-	m.Add(c.GatewayAddr == "" && len(c.Upstream)+len(c.routes) > 0, "upstream "+routesMember, "--upstream and routes are for the gateway: set its address with --gateway-addr")
+	m.Add(c.GatewayAddr == "" && len(c.Upstream)+len(c.routes) > 0, "upstream "+routesSetting, "--upstream and routes are for the gateway: set its address with --gateway-addr")
 	if c.GatewayAddr != "" {
 		m.Check("gateway-addr", c.checkAddr("--gateway-addr", c.GatewayAddr))
 		m.Add(len(c.Upstream) == 0, "gateway-addr", "--gateway-addr needs --upstream: the URL of the service behind the gateway")
@@ -154,7 +154,7 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 		}
 		m.Add(true, strings.Join(wrong.Names, " "), "--%s%w", strings.TrimSuffix(wrong.Names[0], first), wrong).Tolerated = wrong.Tolerated
 	}
-	return slices.Concat(m, c.textMistakes("--"), c.routeMistakes())
+	return slices.Concat(m, c.textMistakes("--"), c.keyMemberMistakes("--"), c.routeMistakes())
 }
 
 // checkAddr refuses an address that other hosts can reach without TLS: they could read and write
@@ -238,25 +238,12 @@ func (c *serveCmd) apiConfig(node *cluster.Node, certificates *cert.Keeper, audi
 
 // flagsOf returns the settings of a route as flags that write to r.
 func flagsOf(r *gateway.Route) []*kong.Flag {
-	members := kong.Must(r, append(valueMappers(), kong.NoDefaultHelp())...)
-	for _, flag := range members.Model.Flags {
-		tidyFlag(flag)
-	}
-	return members.Model.Flags
-}
-
-// nameFlags removes the prefix gateway- from the flags that a route has too, and keeps the old
-// names as aliases. For example, --gateway-settle of onced gateway becomes --settle. Only
-// --gateway-lease keeps its prefix: ONCED_LEASE is a setting of nodes, which may have the same
-// environment. Of onced serve, only --gateway-ttl is renamed, as --ttl is also for keys of the API.
-func nameFlags(flags []*kong.Flag, isGateway bool) {
+	flags := kong.Must(r, append(valueMappers(), kong.NoDefaultHelp())...).Model.Flags
 	for _, flag := range flags {
-		name := strings.TrimPrefix(flag.Name, "gateway-")
-		if flag.Tag.Prefix != "" && (name == "ttl" || isGateway && name != "lease") {
-			flag.Aliases = append(flag.Aliases, flag.Name)
-			flag.Name = name
-		}
+		tidyFlag(flag)
+		addKeyMember(flag)
 	}
+	return flags
 }
 
 // formerLease is the default of --gateway-lease in release 0.1.0. requestSettings has it in place
@@ -300,7 +287,8 @@ func (c *sharedFlags) routeMistakes() (all config.Mistakes) {
 				m.At, m.Tolerated = r.origins[wrong.Names[set]], wrong.Tolerated
 			}
 		}
-		all = append(all, r.textMistakes("route "+r.Path+": ")...)
+		place := "route " + r.Path + ": "
+		all = slices.Concat(all, r.textMistakes(place), r.keyMemberMistakes(place))
 	}
 	for _, hidden := range gateway.HiddenRoutes(c.gatewayRoutes()) {
 		r, by := c.routes[hidden.Route], c.routes[hidden.By]

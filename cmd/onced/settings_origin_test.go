@@ -97,9 +97,9 @@ var samples = map[string][3]string{
 
 	"max-in-hand-per-namespace": {"1", "2", "3"},
 
-	"gateway-key-member": {"id", "payment.id", "a"},
-	"gateway-ignore":     {"sent_at", "a.b", "c"},
-	"gateway-canonical":  {"true", "false", "true"},
+	"gateway-key-field": {"id", "payment.id", "a"},
+	"gateway-ignore":    {"sent_at", "a.b", "c"},
+	"gateway-canonical": {"true", "false", "true"},
 }
 
 // writeFile writes a file in its own directory, and returns the path.
@@ -206,7 +206,7 @@ func settings(c serveCmd) serveCmd {
 func TestWhatIsPrintedIsAFileOfTheSameSettings(t *testing.T) {
 	for place, where := range []string{"command line", "environment", "file"} {
 		t.Run(where, func(t *testing.T) {
-			args, file := []string{}, everyMember
+			args, file := []string{}, everySetting
 			for name, values := range samples {
 				if name == "join" || name == "insecure" {
 					continue
@@ -301,7 +301,7 @@ var wrongValues = map[string]string{
 	"tls": "[]", "tls-migration": "maybe", "open-metrics": "maybe", "http-cert": "[]", "http-key": "[]", "gateway-tls": "maybe",
 	"max-in-hand-per-namespace": "-1", "max-store": "1KiB",
 	"gateway-not-recorded": "[401, 200]", "gateway-recorded": "[many]", "gateway-cors-origins": "shop.example",
-	"http-names": "http://a", "gateway-key-member": "a..b", "gateway-ignore": "a..b", "gateway-canonical": "maybe",
+	"http-names": "http://a", "gateway-key-field": "a..b", "gateway-ignore": "a..b", "gateway-canonical": "maybe",
 	"gateway-settle": "outcome", "gateway-settle-header": "a b", "gateway-settle-header-file": "value.txt",
 	"gateway-errors": "html", "gateway-unknown": "[many]", "gateway-wait": "1ms",
 	"gateway-same": "a..b", "gateway-same-within": "1ms", "gateway-same-then": "x", "gateway-cancel": "maybe",

@@ -13,12 +13,12 @@ import (
 	"github.com/onced/onced/gateway"
 )
 
-// everyMember is a part of a file. Its first route has all members.
-const everyMember = `routes:
+// everySetting is a part of a file. Its first route has all settings.
+const everySetting = `routes:
   - path: /orders/{id:[0-9]+}/capture
     methods: [POST, PUT]
     key: required
-    key-member: payment.id
+    key-field: payment.id
     on-lapse: retry
     ttl: 48h
     lease: 20s
@@ -42,13 +42,13 @@ const everyMember = `routes:
 
 func yes() *bool { b := true; return &b }
 
-func TestEveryMemberOfARouteIsTaken(t *testing.T) {
-	c, err := parseServe(t, everyMember)
+func TestEverySettingOfARouteIsTaken(t *testing.T) {
+	c, err := parseServe(t, everySetting)
 	if err != nil {
 		t.Fatal(err)
 	}
 	want := gateway.Route{Path: "/orders/{id:[0-9]+}/capture", Methods: []string{"POST", "PUT"}, Settings: gateway.Settings{
-		Key: gateway.KeyRequired, KeyMember: "payment.id", OnLapse: "retry",
+		Key: gateway.KeyRequired, KeyField: "payment.id", OnLapse: "retry",
 		TTL: 48 * time.Hour, Lease: 20 * time.Second, Timeout: 90 * time.Second, MaxRequest: 2 << 20, MaxResponse: 4096,
 		KeepHeaders: []string{"X-Charge", "x-other"}, Ignore: []string{"sent_at", "null"}, Canonical: yes(),
 		Namespace: "authorization,optional-header:X-Account", NotRecorded: []int{409, 418}, Recorded: []int{429}, CORSOrigins: []string{"https://shop.example"}, Settle: gateway.SettleOff, Wait: 10 * time.Second, Errors: "acp",
@@ -61,13 +61,13 @@ func TestEveryMemberOfARouteIsTaken(t *testing.T) {
 		t.Errorf("the second route is %+v", r)
 	}
 	for _, flag := range flagsOf(&gateway.Route{}) {
-		if !strings.Contains(everyMember, " "+flag.Name+":") {
+		if !strings.Contains(everySetting, " "+flag.Name+":") {
 			t.Errorf("%s is not tried", flag.Name)
 		}
 	}
 }
 
-func TestEveryMemberOfARouteIsChecked(t *testing.T) {
+func TestEverySettingOfARouteIsChecked(t *testing.T) {
 	for _, flag := range flagsOf(&gateway.Route{}) {
 		name := flag.Name
 		wrong := map[string]string{"": "it has no value", "null": "it has no value", "{a: b}": "use a plain value"}
@@ -136,13 +136,13 @@ func TestListsOfRoutesAreChecked(t *testing.T) {
 		"a route twice":     {"routes:\n- &r {path: /a}\n- *r", []string{"line 3: routes: a route is a map with a path"}},
 		"no path":           {"routes:\n- ttl: 1h", []string{"line 2: routes: a route has no path"}},
 		"an empty map":      {"routes: [{}]", []string{"line 1: routes: a route has no path"}},
-		"unknown member":    {"routes:\n- path: /a\n  prefix: /b", []string{`line 3: routes: unknown member "prefix"`}},
-		"underscores":       {"routes:\n- path: /a\n  on_lapse: retry", []string{`line 3: routes: unknown member "on_lapse": they are named as the flags are`}},
-		"a merge key":       {"routes:\n- &r {path: /a}\n- path: /b\n  <<: *r", []string{`line 4: routes: unknown member "<<"`}},
-		"a list as a name":  {"routes:\n- path: /a\n  [ttl]: 1h", []string{`line 3: routes: unknown member ""`}},
+		"unknown setting":   {"routes:\n- path: /a\n  prefix: /b", []string{`line 3: routes: unknown setting "prefix"`}},
+		"underscores":       {"routes:\n- path: /a\n  on_lapse: retry", []string{`line 3: routes: unknown setting "on_lapse": they are named as the flags are`}},
+		"a merge key":       {"routes:\n- &r {path: /a}\n- path: /b\n  <<: *r", []string{`line 4: routes: unknown setting "<<"`}},
+		"a list as a name":  {"routes:\n- path: /a\n  [ttl]: 1h", []string{`line 3: routes: unknown setting ""`}},
 		"routes twice":      {"routes: []\nroutes: []", []string{"line 2: routes is set twice"}},
-		"routes as flags":   {"route: []", []string{`line 1: unknown member "route"`}},
-		"everything at all": {"bogus: 1\nroutes:\n- ttl: x\n  bogus: 2\n- 3\nttl: y", []string{`line 1: unknown member "bogus"`, "line 3: routes: ttl", `line 4: routes: unknown member "bogus"`, "line 3: routes: a route has no path", "line 5: routes: a route is", "line 6: ttl"}},
+		"routes as flags":   {"route: []", []string{`line 1: unknown setting "route"`}},
+		"everything at all": {"bogus: 1\nroutes:\n- ttl: x\n  bogus: 2\n- 3\nttl: y", []string{`line 1: unknown setting "bogus"`, "line 3: routes: ttl", `line 4: routes: unknown setting "bogus"`, "line 3: routes: a route has no path", "line 5: routes: a route is", "line 6: ttl"}},
 	} {
 		t.Run(name, func(t *testing.T) { wantMistakes(t, tc.file, tc.want...) })
 	}
@@ -158,13 +158,13 @@ func TestCheckReportsEveryMistakeOnALine(t *testing.T) {
 		"an empty file":        {"", nil, ": it sets nothing, so a node would start with the defaults"},
 		"only a comment":       {"# nothing\n", nil, ": it sets nothing, so a node would start with the defaults"},
 		"a good one":           {begin + "routes: [{path: /a}]", nil, ": no mistakes, 1 route"},
-		"every member":         {begin + everyMember, nil, ": no mistakes, 2 routes"},
+		"every member":         {begin + everySetting, nil, ": no mistakes, 2 routes"},
 		"syntax":               {"ttl: 1h\n\ta: b", []string{", line 2: it is indented with a tab"}, ": 1 mistake"},
 		"a list":               {"- ttl", []string{", line 1: it must be a map of flag names to values"}, ": 1 mistake"},
 		"a value":              {"ttl: soon", []string{`, line 1: ttl: expected duration but got "soon"`}, ": 1 mistake"},
 		"a limit":              {"\nttl: 1ms", []string{", line 2: --ttl 1ms: use 1s to 720h"}, ": 1 mistake"},
 		"a choice":             {"log-store: paper", []string{`, line 1: log-store: "paper" is not one of wal, bolt`}, ": 1 mistake"},
-		"all of them, sorted":  {"max-body: 1\nlease: x\nttl: 1ms\nbogus: 1", []string{", line 1: --max-body 1: use 1KiB", ", line 2: lease", ", line 3: --ttl 1ms", `, line 4: unknown member "bogus"`}, ": 4 mistakes"},
+		"all of them, sorted":  {"max-body: 1\nlease: x\nttl: 1ms\nbogus: 1", []string{", line 1: --max-body 1: use 1KiB", ", line 2: lease", ", line 3: --ttl 1ms", `, line 4: unknown setting "bogus"`}, ": 4 mistakes"},
 		"a pattern":            {begin + "routes:\n- path: '/{id'\n- path: '/{id:[}'\n- path: a\n- path: /b c", []string{`, line 4: route /{id: path`, `, line 5: route /{id:[}: path`, `, line 6: route a: path "a": begin it with /`, `, line 7: route /b c: path "/b c": " " cannot be in a path`}, ": 4 mistakes"},
 		"a capturing group":    {begin + "routes:\n- path: '/{id:(a|b)}'", []string{`, line 4: route /{id:(a|b)}: path "/{id:(a|b)}": route /{id:(a|b)} contains capture groups`}, ": 1 mistake"},
 		"a method":             {begin + "routes:\n- path: /a\n  methods: [GET, post]", []string{`, line 5: route /a: method "GET": use some of POST`, `, line 5: route /a: method "post"`}, ": 2 mistakes"},
@@ -210,7 +210,7 @@ func TestCheckReportsEveryMistakeOnALine(t *testing.T) {
 // printed as a file with the same settings.
 func FuzzConfigFile(f *testing.F) {
 	for _, text := range []string{
-		"", everyMember, "gateway-addr: 127.0.0.1:27001\nupstream: [http://h]\n" + everyMember, "ttl: 1ms\nbogus: [", "a: *a", "<<: {a: b}",
+		"", everySetting, "gateway-addr: 127.0.0.1:27001\nupstream: [http://h]\n" + everySetting, "ttl: 1ms\nbogus: [", "a: *a", "<<: {a: b}",
 		"peers: {n1: '127.0.0.1:7001'}\nunique: [a, 'b,c', \"d\\n\"]", "join: 127.0.0.1:27012", "- a", "---\n---\n", "\xff", "routes: [{path: '/{a:(b)}'}]", "? [a]\n: b",
 	} {
 		f.Add([]byte(text))

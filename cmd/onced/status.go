@@ -21,12 +21,12 @@ import (
 type statusCmd struct {
 	target
 	JSON bool          `name:"json" help:"Print the answer of GET /v1/cluster as it is."`
-	Wait time.Duration `help:"First wait up to this long until every node of --addr is ready, and no member is missing."`
+	Wait time.Duration `help:"First wait up to this long until every node of --addr is ready, and no node of the cluster is missing."`
 }
 
 // Help explains the exit status.
 func (*statusCmd) Help() string {
-	return "The exit status is 1 if no node leads, if a member is missing or not ready, if the nodes that --wait waits for are of different clusters, or, without --wait, if a store has reached --max-store, if gateways for one service differ, or one has an old cluster file. What will go wrong later, such as a token that expires, is a warning."
+	return "The exit status is 1 if no node leads, if a node is missing or not ready, if the nodes that --wait waits for are of different clusters, or, without --wait, if a store has reached --max-store, if gateways for one service differ, or one has an old cluster file. What will go wrong later, such as a token that expires, is a warning."
 }
 
 // Run prints tables of the nodes and gateways, as seen by the first node that answers. It fails if something is

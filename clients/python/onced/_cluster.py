@@ -114,7 +114,7 @@ class Cluster:
         """Send a request to one node after another.
 
         This ends with an answer, with an error that every node would give, or when time runs out.
-        With a body it is a POST without the members that are None, and otherwise a GET. Sending it
+        With a body it is a POST without the fields that are None, and otherwise a GET. Sending it
         again is safe: nodes recognise a repeated claim by its attempt id, and refuse other writes
         with an old fence. To cancel a key twice changes nothing.
 

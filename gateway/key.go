@@ -14,16 +14,16 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// findMemberKey returns the key from a field of the body, JSON or a form, and keeps the body in
+// findBodyKey returns the key from a field of the body, JSON or a form, and keeps the body in
 // memory. The error is rules.KeyMissing if there is no key.
 //
 // Clients often send JSON with another Content-Type: fetch says text/plain, curl -d says it is a
-// form, and others say nothing. So findMemberKey also searches a body that begins with "{". If such
+// form, and others say nothing. So findBodyKey also searches a body that begins with "{". If such
 // a body or a form is too long or has no valid key, or the request does not say whose key it is,
 // that is an error only where the route requires a key. Otherwise the request counts as one without
 // a key, and is passed through.
-func (g *Gateway) findMemberKey(x *exchange) (string, error) {
-	path := x.route.KeyMember
+func (g *Gateway) findBodyKey(x *exchange) (string, error) {
+	path := x.route.KeyField
 	missing := rules.KeyMissing.With("send JSON or a form with the key as its field " + path)
 	logPassed := func(why error) {
 		if x.route.Key != KeyRequired {
@@ -52,7 +52,7 @@ func (g *Gateway) findMemberKey(x *exchange) (string, error) {
 	if err == nil && isForm(x.r.Header, x.body) {
 		key, err = keyOf(wire.FindFormField(x.body, path), path)
 	} else if err == nil {
-		key, err = memberKey(x.body, path)
+		key, err = jsonKey(x.body, path)
 	}
 	if err == nil && !declared {
 		_, err = x.route.namespace.read(x.r)
@@ -94,9 +94,9 @@ type bodyOf struct {
 	io.Closer
 }
 
-// memberKey returns the key from the field of the JSON body at path. The error is rules.KeyMissing
+// jsonKey returns the key from the field of the JSON body at path. The error is rules.KeyMissing
 // if there is none, and otherwise rules.KeyInvalid.
-func memberKey(body []byte, path string) (string, error) {
+func jsonKey(body []byte, path string) (string, error) {
 	text, mistake := wire.JSONText(body)
 	_, err := jsontext.AppendFormat(nil, text, jsontext.AllowInvalidUTF8(true))
 	if mistake == "" && len(text) > 0 && err != nil {

@@ -11,8 +11,8 @@ func TestAKeyIsTakenFromAMemberOfTheBody(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
 		c.Routes = []Route{
-			{Path: "/must", Settings: Settings{Key: KeyRequired, KeyMember: "payment.id"}},
-			{Path: "/may", Settings: Settings{KeyMember: "id"}},
+			{Path: "/must", Settings: Settings{Key: KeyRequired, KeyField: "payment.id"}},
+			{Path: "/may", Settings: Settings{KeyField: "id"}},
 		}
 	})
 	const media = "application/json"
@@ -46,7 +46,7 @@ func TestAKeyIsTakenFromAMemberOfTheBody(t *testing.T) {
 // Each is the Content-Type of a client that was given a string, and not told that it is JSON.
 func TestAKeyIsFoundInJSONThatIsNotDeclared(t *testing.T) {
 	t.Parallel()
-	g := startRig(t, 1, func(c *Config) { c.Default.KeyMember = "id"; c.Default.Ignore = []string{"tries"} })
+	g := startRig(t, 1, func(c *Config) { c.Default.KeyField = "id"; c.Default.Ignore = []string{"tries"} })
 	for key, media := range map[string]string{
 		"fetch": "text/plain;charset=UTF-8", "curl": "application/x-www-form-urlencoded", "other": "application/octet-stream", "none": "",
 	} {
@@ -77,7 +77,7 @@ func TestAKeyIsFoundInJSONThatIsNotDeclared(t *testing.T) {
 
 func TestAnEventMayHaveTextThatIsNoUnicode(t *testing.T) {
 	t.Parallel()
-	g := startRig(t, 1, func(c *Config) { c.Default.KeyMember = "id"; c.Default.Ignore = []string{"tries"} })
+	g := startRig(t, 1, func(c *Config) { c.Default.KeyField = "id"; c.Default.Ignore = []string{"tries"} })
 	for key, text := range map[string]string{
 		"half": `"an emoji cut in two: \ud83d"`, "other-half": `"\ude00"`, "latin-1": "\"caf\xe9\"", "in-a-name": `{"\ud83d":1}`,
 	} {
@@ -98,7 +98,7 @@ func TestAnEventMayHaveTextThatIsNoUnicode(t *testing.T) {
 // The time limit for the body also applies while its beginning is read.
 func TestABodyThatDoesNotComeIsNotWaitedForLong(t *testing.T) {
 	t.Parallel()
-	g := startRig(t, 1, func(c *Config) { c.Default.Key, c.Default.KeyMember = KeyRequired, "id" })
+	g := startRig(t, 1, func(c *Config) { c.Default.Key, c.Default.KeyField = KeyRequired, "id" })
 	g.gateways[0].bodyTimeout = 50 * time.Millisecond
 	g.ask(0, "POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n").wantsProblem(408, "request-timeout")
 }
@@ -108,7 +108,7 @@ func TestABodyThatDoesNotComeIsNotWaitedForLong(t *testing.T) {
 func TestAKeyInJSONThatIsNotDeclaredIsNobodysWithoutANamespace(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
-		c.Default.KeyMember = "id"
+		c.Default.KeyField = "id"
 		c.Routes = []Route{{Path: "/must", Settings: Settings{Key: KeyRequired}}}
 	})
 	const body = `{"id":"k"}`

@@ -1,0 +1,75 @@
+package main
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/onced/onced/internal/config"
+)
+
+// This file keeps the names that settings have in earlier releases working.
+
+// nameFlags removes the prefix gateway- from the flags that a route has too, and keeps the old
+// names as aliases. For example, --gateway-settle of onced gateway becomes --settle. Only
+// --gateway-lease keeps its prefix: ONCED_LEASE is a setting of nodes, which may have the same
+// environment. Of onced serve, only --gateway-ttl is renamed, as --ttl is also for keys of the API.
+func nameFlags(flags []*kong.Flag, isGateway bool) {
+	for _, flag := range flags {
+		name := strings.TrimPrefix(flag.Name, "gateway-")
+		if flag.Tag.Prefix != "" && (name == "ttl" || isGateway && name != "lease") {
+			flag.Aliases = append(flag.Aliases, flag.Name)
+			flag.Name = name
+		}
+		addKeyMember(flag)
+	}
+}
+
+// addKeyMember makes key-member an alias of key-field, with and without the prefix gateway-.
+func addKeyMember(flag *kong.Flag) {
+	for _, name := range append([]string{flag.Name}, flag.Aliases...) {
+		if prefix, ok := strings.CutSuffix(name, "key-field"); ok {
+			flag.Aliases = append(flag.Aliases, prefix+"key-member")
+		}
+	}
+}
+
+// noteGiven remembers the text that was given under a name. The first one takes precedence.
+func (s *flagSet) noteGiven(name, text string) {
+	name = strings.TrimPrefix(name, "gateway-")
+	if _, overridden := s.given[name]; !overridden {
+		s.given[name] = tidy(text)
+	}
+}
+
+// noteArguments calls noteGiven for the command line, since kong does not say which alias was used.
+func (s *flagSet) noteArguments(args []string) {
+	for i, arg := range slices.Backward(args) { // of a repeated flag, the last one counts
+		name, text, joined := strings.Cut(arg, "=")
+		if !joined && i+1 < len(args) {
+			text = args[i+1]
+		}
+		if name, isFlag := strings.CutPrefix(name, "--"); isFlag {
+			s.noteGiven(name, text)
+		}
+	}
+}
+
+// keyMemberMistakes refuses different values for key-field and key-member, wherever each is set.
+// If one won in silence, a retry could get another key. place is what the message begins with.
+func (s *flagSet) keyMemberMistakes(place string) (all config.Mistakes) {
+	field, hasField := s.given["key-field"]
+	member, hasMember := s.given["key-member"]
+	if hasField && hasMember && field != member {
+		flag := s.find("key-field")
+		if flag == nil { // onced serve
+			flag = s.find("gateway-key-field")
+		}
+		m := all.Add(true, "", "%s%s is %q, and %q under its old name key-member: leave out one of them", place, flag.Name, field, member)
+		if at := s.origins[flag.Name]; at != fromFlag {
+			m.At = at
+		}
+	}
+	return all
+}
