@@ -60,7 +60,7 @@ func (g *gatewayCommand) Run(ctx context.Context, to streams) (err error) {
 	}
 	var flags []string // of all gateways
 	if g.CallerURL {
-		flags = []string{"--caller-url", callerPath}
+		flags = []string{"--gateway-caller-url", callerPath}
 	}
 	g.ServeArg = append(g.ServeArg, flags...)
 	service, err := startUpstream(ctx)
