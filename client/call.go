@@ -202,6 +202,7 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 	if err != nil {
 		return nil, badArgument(fmt.Errorf("the request cannot be built: %w", err))
 	}
+	lastAddresses.Refresh(req.URL.Hostname())
 	for name, values := range q.header {
 		if values[0] != "" {
 			req.Header[name] = values

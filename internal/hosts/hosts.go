@@ -21,8 +21,8 @@ import (
 //	 300 ms  another dial uses the last address at once, as that look-up is already late
 //	5000 ms  the answer comes, and replaces the last address
 //
-// If the last address was found in the last 15 s, the dial waits only 10 ms. A name that was never
-// found has no last address: its callers wait for the look-up.
+// The dial waits only 10 ms if the last address was found in the last 15 s, or if the last look-up
+// failed. A name that was never found has no last address: its callers wait for the look-up.
 //
 // The zero Cache is ready for use. It keeps every name, so give it only those of a configuration.
 type Cache struct {
@@ -44,14 +44,17 @@ type name struct {
 	foundAt      time.Time     // when that was
 	err          error         // of the last look-up
 	missingSince time.Time     // since when look-ups say that there is no such name; zero if they do not
-	startedAt    time.Time     // of the look-up in flight
-	done         chan struct{} // closed when that ends; nil if none is in flight
+	startedAt    time.Time     // of the last look-up
+	done         chan struct{} // closed when that ends; nil if it has
 }
 
 const (
 	defaultWait = 250 * time.Millisecond
-	// freshWait replaces it for addresses that were found less than freshFor ago.
+	// freshWait replaces it for addresses that were found less than freshFor ago, and after a look-up
+	// that failed.
 	freshWait, freshFor = 10 * time.Millisecond, 15 * time.Second
+	// refreshAfter is the least time from one look-up to the next one that Refresh begins.
+	refreshAfter = 5 * time.Second
 	// lookupTimeout bounds a look-up, which no caller can cancel.
 	lookupTimeout = 15 * time.Second
 	// keepMissing is how long the addresses of a name are kept once it is said not to exist. They
@@ -74,7 +77,7 @@ func (c *Cache) LookupHost(ctx context.Context, host string) ([]string, error) {
 	var late <-chan time.Time
 	if len(n.addrs) > 0 {
 		wait := cmp.Or(c.Wait, defaultWait)
-		if time.Since(n.foundAt) < freshFor {
+		if time.Since(n.foundAt) < freshFor || n.err != nil {
 			wait = min(wait, freshWait)
 		}
 		late = time.After(wait - time.Since(n.startedAt))
@@ -92,6 +95,17 @@ func (c *Cache) LookupHost(ctx context.Context, host string) ([]string, error) {
 		return nil, n.err
 	}
 	return slices.Clone(n.addrs), nil
+}
+
+// Refresh keeps the addresses of host fresh: it looks a known name up again in the background, at
+// most every 5 s. Call it for each request on a connection that stays open. If that connection
+// breaks, the next dial then waits 10 ms for a silent name server, not 250 ms.
+func (c *Cache) Refresh(host string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n := c.names[host]; n != nil && time.Since(n.startedAt) >= refreshAfter {
+		c.startLocked(host)
+	}
 }
 
 // startLocked begins a look-up of host, unless one is in flight.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -37,7 +38,8 @@ func TestTheLastAddressIsUsedWhileTheNameServerFails(t *testing.T) {
 			{"it has moved", 0, &answer{addr: "10.0.0.2"}, "10.0.0.2", 0},
 			{"a slow answer for a fresh address", 0, &answer{after: time.Second, addr: "10.0.0.2"}, "10.0.0.2", freshWait},
 			{"an error", time.Hour, &answer{err: broken}, "10.0.0.2", 0},
-			{"a slow answer", 0, &answer{after: 5 * time.Second, addr: "10.0.0.3"}, "10.0.0.2", defaultWait},
+			{"a slow answer after an error", 0, &answer{after: time.Second, addr: "10.0.0.2"}, "10.0.0.2", freshWait},
+			{"a slow answer", time.Hour, &answer{after: 5 * time.Second, addr: "10.0.0.3"}, "10.0.0.2", defaultWait},
 			{"the look-up is already late", 0, nil, "10.0.0.2", 0},
 			{"the slow answer was kept", 5 * time.Second, &answer{err: missing}, "10.0.0.3", 0},
 			{"missing for a while", keepMissing / 2, &answer{err: missing}, "10.0.0.3", 0},
@@ -53,6 +55,32 @@ func TestTheLastAddressIsUsedWhileTheNameServerFails(t *testing.T) {
 				t.Errorf("%s: %q, %v after %v, want %q after %v", step.name, got, err, time.Since(startedAt), step.want, step.took)
 			}
 		}
+	})
+}
+
+func TestRefreshKeepsTheWaitShort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var asked, delay atomic.Int64
+		c := Cache{Lookup: func(context.Context, string) ([]string, error) {
+			asked.Add(1)
+			time.Sleep(time.Duration(delay.Load()))
+			return []string{"10.0.0.1"}, nil
+		}}
+		_, _ = c.LookupHost(t.Context(), "db.example")
+		for range 62 { // a request a second
+			time.Sleep(time.Second)
+			c.Refresh("db.example")
+			c.Refresh("never-dialled.example")
+		}
+		if n := asked.Load(); n != 13 {
+			t.Errorf("%d look-ups in a minute, want 13", n)
+		}
+		delay.Store(int64(time.Second))
+		startedAt := time.Now()
+		if _, err := c.LookupHost(t.Context(), "db.example"); err != nil || time.Since(startedAt) != freshWait {
+			t.Errorf("%v after %v, want the last address after %v", err, time.Since(startedAt), freshWait)
+		}
+		time.Sleep(time.Second) // the look-up ends
 	})
 }
 

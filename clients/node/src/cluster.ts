@@ -5,7 +5,7 @@ import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Config, duration, parseNode, parseToken, readCertificates, readToken, refuseUnknown, warnIfPlainText } from "./config.js";
 import { errorOf, OncedError, refusal } from "./errors.js";
-import { rememberingLookup } from "./hosts.js";
+import { Host } from "./hosts.js";
 
 /** A successful answer of a node. */
 export interface Answer {
@@ -39,7 +39,7 @@ const longestOutage = 300_000;
 class Node {
   /** Whether the last answer said that the node is cut off. */
   cutOff = false;
-  readonly lookup = rememberingLookup();
+  readonly host = new Host();
   #length = 0;
   #until = 0;
 
@@ -193,11 +193,12 @@ export class Cluster {
     if (this.#nodes.length > 1) headers["Onced-Failover"] = "503";
     const started = performance.now();
     node.begin();
+    node.host.refresh();
     const request = (url.protocol === "https:" ? https : http).request(url, {
       method: body === undefined ? "GET" : "POST",
       path: url.pathname.replace(/\/$/, "") + path,
       agent: this.#agents[url.protocol],
-      lookup: node.lookup,
+      lookup: node.host.lookup,
       headers,
       signal: AbortSignal.timeout(Math.ceil(limit + wait * 1_000)),
     });

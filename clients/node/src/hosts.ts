@@ -4,6 +4,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 /** How long a look-up may take before the last addresses are used. */
 const wait = 250;
+/** The same if they were found in the last `freshFor` ms, or if the last look-up failed. */
+const [shortWait, freshFor] = [10, 15_000];
+/** The least time from one look-up to the next one that `refresh` begins. */
+const refreshAfter = 5_000;
 /**
  * How long the addresses of a name are kept once it is said not to exist. With search domains, a
  * lost answer also looks like that.
@@ -11,38 +15,57 @@ const wait = 250;
 const keepMissing = 60_000;
 
 /**
- * Returns the `lookup` option for the connections to one host. It keeps the host's last addresses.
+ * A host that keeps its last addresses.
  *
- * Every connection looks the name up, so a host that moves is found at once. If that fails, or
- * takes more than 250 ms, the last addresses are used, and the look-up goes on in the background.
+ * Every connection looks the name up, so a host that moves is found at once. If that fails or is
+ * slow, the last addresses are used, and the look-up goes on in the background.
  */
-export function rememberingLookup(): LookupFunction {
-  let addresses: dns.LookupAddress[] = [];
-  let failure: NodeJS.ErrnoException | null = null;
-  let missingSince: number | undefined;
-  let inFlight: { done: Promise<void>; late: Promise<void> } | undefined;
+export class Host {
+  #addresses: dns.LookupAddress[] = [];
+  #failure: NodeJS.ErrnoException | null = null;
+  #missingSince?: number;
+  #shortWaitUntil = 0;
+  #last?: { name: string; options: dns.LookupOptions; startedAt: number };
+  #inFlight?: { done: Promise<void>; late: Promise<void> };
 
-  async function lookUp(name: string, options: dns.LookupOptions): Promise<void> {
-    try {
-      addresses = await dns.promises.lookup(name, { ...options, all: true });
-      missingSince = undefined;
-    } catch (error) {
-      failure = error as NodeJS.ErrnoException;
-      missingSince = failure.code === "ENOTFOUND" ? (missingSince ?? performance.now()) : undefined;
-      if (missingSince !== undefined && performance.now() - missingSince >= keepMissing) addresses = [];
-    }
-  }
-
-  return (name, options, callback) => {
-    inFlight ??= {
-      done: lookUp(name, options).finally(() => (inFlight = undefined)),
-      late: sleep(wait, undefined, { ref: false }),
-    };
-    const { done, late } = inFlight;
-    void (addresses.length > 0 ? Promise.race([done, late]) : done).then(() => {
-      if (addresses.length === 0) callback(failure, []);
+  /** The `lookup` option for connections to this host. */
+  readonly lookup: LookupFunction = (name, options, callback) => {
+    const { done, late } = this.#start(name, options);
+    void (this.#addresses.length > 0 ? Promise.race([done, late]) : done).then(() => {
+      const addresses = this.#addresses;
+      if (addresses.length === 0) callback(this.#failure, []);
       else if (options.all) callback(null, addresses);
       else callback(null, addresses[0].address, addresses[0].family);
     });
   };
+
+  /** Keeps the addresses fresh while a connection stays open. Call it for each request. */
+  refresh(): void {
+    const last = this.#last;
+    if (last && performance.now() - last.startedAt >= refreshAfter) this.#start(last.name, last.options);
+  }
+
+  /** Begins a look-up, unless one is in flight. */
+  #start(name: string, options: dns.LookupOptions): { done: Promise<void>; late: Promise<void> } {
+    if (this.#inFlight) return this.#inFlight;
+    const startedAt = performance.now();
+    this.#last = { name, options, startedAt };
+    return (this.#inFlight = {
+      late: sleep(startedAt < this.#shortWaitUntil ? shortWait : wait, undefined, { ref: false }),
+      done: this.#lookUp(name, options).finally(() => (this.#inFlight = undefined)),
+    });
+  }
+
+  async #lookUp(name: string, options: dns.LookupOptions): Promise<void> {
+    try {
+      this.#addresses = await dns.promises.lookup(name, { ...options, all: true });
+      this.#missingSince = undefined;
+      this.#shortWaitUntil = performance.now() + freshFor;
+    } catch (error) {
+      this.#failure = error as NodeJS.ErrnoException;
+      this.#shortWaitUntil = Infinity;
+      this.#missingSince = this.#failure.code === "ENOTFOUND" ? (this.#missingSince ?? performance.now()) : undefined;
+      if (this.#missingSince !== undefined && performance.now() - this.#missingSince >= keepMissing) this.#addresses = [];
+    }
+  }
 }

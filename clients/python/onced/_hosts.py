@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import ipaddress
+import math
 import socket
 import threading
 import time
 
 # How long a look-up may take before the last addresses are used.
 _WAIT = 0.25
+# The same if they were found in the last _FRESH_FOR seconds, or if the last look-up failed.
+_SHORT_WAIT, _FRESH_FOR = 0.01, 15.0
 # How long the addresses of a name are kept once it is said not to exist. With search domains, a
 # lost answer also looks like that.
 _KEEP_MISSING = 60.0
@@ -19,7 +22,7 @@ class Host:
     """A host that keeps its last addresses.
 
     Every connection looks the name up, so a host that moves is found at once. If that fails, or
-    takes more than 250 ms, the last addresses are used, and the look-up goes on in a thread.
+    is slow, the last addresses are used, and the look-up goes on in a thread.
     """
 
     def __init__(self, name: str, port: int) -> None:
@@ -28,6 +31,7 @@ class Host:
         self._missing_since: float | None = None
         self._lookup: threading.Thread | None = None
         self._late_at = 0.0
+        self._short_wait_until = 0.0
         self._is_address = False
         with contextlib.suppress(ValueError):
             self._is_address = bool(ipaddress.ip_address(name))
@@ -50,19 +54,22 @@ class Host:
                 lookup.start()
             except RuntimeError:  # the interpreter is shutting down
                 return known
-            self._lookup, self._late_at = lookup, time.monotonic() + _WAIT
+            now = time.monotonic()
+            self._lookup, self._late_at = lookup, now + (_SHORT_WAIT if now < self._short_wait_until else _WAIT)
         lookup.join(max(0.0, self._late_at - time.monotonic()))
         return self._addresses or known
 
     def _look_up(self) -> list[str]:
         found = [str(info[4][0]) for info in socket.getaddrinfo(self._name, self._port, type=socket.SOCK_STREAM)]
         self._addresses, self._missing_since = found, None
+        self._short_wait_until = time.monotonic() + _FRESH_FOR
         return found
 
     def _refresh(self) -> None:
         try:
             self._look_up()
         except OSError as error:
+            self._short_wait_until = math.inf
             since = self._missing_since
             if error.errno != socket.EAI_NONAME:
                 self._missing_since = None
