@@ -2,11 +2,9 @@
 // CPU time.
 //
 // `load` drives a running cluster. All other commands start and remove what they need: `local`
-// drives a fresh cluster of three nodes on loopback and checks its answers, `hops` shows where the
-// time of a new key goes, `gateway` compares a service reached directly and through the gateway,
-// `compare` puts the same load on other systems and kills their leaders, `scale` measures a cluster
-// with ever more keys in it, and `timeline` shows the latency of one while its leader dies, keys
-// expire and so on.
+// drives a fresh cluster of three nodes on loopback and checks its answers, `gateway` compares a
+// service reached directly and through the gateway, `compare` puts the same load on other systems
+// and kills their leaders, and `scale` measures a cluster with ever more keys in it.
 //
 // The client shares the machine with the servers, so it is built to be cheap. Each
 // connection has one goroutine, requests are built by hand, and only those parts of an
@@ -49,7 +47,7 @@ func main() {
 // this process, so compare needs precise ones for them, too.
 func needsTimers(args []string) bool {
 	return slices.ContainsFunc(args, func(arg string) bool {
-		return strings.HasPrefix(arg, "--rate") || slices.Contains([]string{"compare", "scale", "timeline"}, arg)
+		return strings.HasPrefix(arg, "--rate") || slices.Contains([]string{"compare", "scale"}, arg)
 	})
 }
 
@@ -58,11 +56,9 @@ type commands struct {
 	Load  loadCommand  `cmd:"" help:"Drive a running cluster."`
 	Local localCommand `cmd:"" help:"Start a fresh three-node cluster on loopback, drive it, check its answers, remove it."`
 
-	Hops     hopsCommand     `cmd:"" help:"Start a fresh three-node cluster, and show where the time of a new key goes, hop by hop."`
 	Gateway  gatewayCommand  `cmd:"" help:"Start a service and a fresh three-node cluster in front of it, and compare the service reached directly and through the gateway."`
 	Compare  compareCommand  `cmd:"" help:"Start a fresh three-node cluster, etcd, NATS, PostgreSQL and Redis, one after the other, and compare them under the same load. Then kill the leaders of the first three."`
 	Scale    scaleCommand    `cmd:"" help:"Fill a fresh three-node cluster level by level, and compare what things cost at each."`
-	Timeline timelineCommand `cmd:"" help:"Drive a fresh three-node cluster at a fixed rate through a leader's loss, a snapshot, compactions and an expiry, and show the latency over time."`
 	Upstream upstreamCommand `cmd:"" hidden:"" help:"Be the service that the gateway is measured with."`
 }
 

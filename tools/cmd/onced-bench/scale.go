@@ -38,7 +38,6 @@ const (
 	settledFor     = 3 * time.Second    // without a compaction, to count as settled
 	settledWithin  = 10 * time.Minute
 	sweptWithin    = 2 * time.Minute
-	calmPart       = 10 * time.Millisecond // resolution at which stalls of the disk are left out of a turn
 )
 
 func (s *scaleCommand) check() error {
@@ -244,42 +243,34 @@ func (r *scaleRun) disk(ctx context.Context, l *scaleLevel) error {
 // come.
 //
 // A single stall of the disk decides the p99 of a turn. So there are many short turns, 21
-// of each kind with 5 s each by default. A second figure leaves out the operations that
-// were due during a stall.
+// of each kind with 5 s each by default.
 func (r *scaleRun) expiry(ctx context.Context, l *scaleLevel) (err error) {
-	disk, err := watchDisk(filepath.Dir(r.cluster.nodes[0].dataDir()))
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, disk.close()) }()
-	var without, with turns
+	without, with := newTally(time.Time{}, time.Time{}), newTally(time.Time{}, time.Time{})
 	var before float64
 	for left := r.ExpiryTurns; left > 0; left-- {
 		for _, ends := range []bool{left%2 == 0, left%2 != 0} {
 			if !ends {
-				r.lasting(ctx, 24*time.Hour, disk, &without, l)
+				without.merge(r.lasting(ctx, 24*time.Hour, l))
 				continue
 			}
 			if before, err = r.records(ctx); err != nil {
 				return err
 			}
-			r.lasting(ctx, shortestEnding, disk, &with, l)
+			with.merge(r.lasting(ctx, shortestEnding, l))
 		}
 	}
-	l.WithoutExpiry, l.WithExpiry = without.sum(), with.sum()
+	l.WithoutExpiry.P99, l.WithExpiry.P99 = without.milliseconds(99), with.milliseconds(99)
 	l.EndingPerSecond = float64(with.operations) / (float64(r.ExpiryTurns) * r.expiryTurn().Seconds())
 	l.SweptAfterSeconds, err = r.swept(ctx, before, time.Now().Add(shortestEnding))
 	return err
 }
 
-// lasting measures one turn with keys that expire after ttl, and adds it to into.
-func (r *scaleRun) lasting(ctx context.Context, ttl time.Duration, disk *diskWatch, into *turns, l *scaleLevel) {
-	from := time.Now().Add(untilAsManyEnd)
-	all := newIntervals(from, calmPart)
+// lasting measures one turn with keys that expire after ttl.
+func (r *scaleRun) lasting(ctx context.Context, ttl time.Duration, l *scaleLevel) *tally {
 	ending := func(k *keeper) operation { return k.claimLasting(func() time.Duration { return ttl }) }
-	t := r.driver.run(ctx, untilAsManyEnd, r.expiryTurn(), flow{connections: r.Connections, rate: r.ExpiryRate, operation: ending, also: all})[0]
+	t := r.driver.run(ctx, untilAsManyEnd, r.expiryTurn(), flow{connections: r.Connections, rate: r.ExpiryRate, operation: ending})[0]
 	l.noteFailures(t)
-	into.add(t, all.merge(func(begin, end time.Duration) bool { return !disk.stalled(from.Add(begin), from.Add(end)) }))
+	return t
 }
 
 func (r *scaleRun) expiryTurn() time.Duration { return r.Duration / expiryShare }

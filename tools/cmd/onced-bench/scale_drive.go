@@ -41,7 +41,6 @@ type flow struct {
 	connections int
 	rate        int64
 	operation   func(*keeper) operation
-	also        *intervals // if set, also counts the operations
 }
 
 var (
@@ -58,7 +57,6 @@ func (d *driver) run(ctx context.Context, warmup, duration time.Duration, flows 
 	var running sync.WaitGroup
 	for _, f := range flows {
 		t := newTally(begin.Add(warmup), begin.Add(warmup+duration))
-		t.also = f.also
 		tallies = append(tallies, t)
 		running.Go(func() { d.runFlow(ctx, begin, f, t) })
 	}

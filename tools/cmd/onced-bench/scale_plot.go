@@ -55,7 +55,7 @@ func plotScale(w io.Writer, levels []scaleLevel) error {
 			over("restart", blue, func(l scaleLevel) float64 { return l.RestartSeconds }),
 			over("after kill -9", red, func(l scaleLevel) float64 { return l.KilledSeconds })}},
 	} {
-		drawn, err := panel(p.label, true, p.curves...)
+		drawn, err := panel(p.label, p.curves...)
 		if err != nil {
 			return err
 		}
@@ -68,8 +68,8 @@ func plotScale(w io.Writer, levels []scaleLevel) error {
 	return writePanels(w, panels)
 }
 
-// panel returns a plot of curves. If marked, each point has a mark.
-func panel(label string, marked bool, curves ...curve) (*plot.Plot, error) {
+// panel returns a plot of curves.
+func panel(label string, curves ...curve) (*plot.Plot, error) {
 	p := plot.New()
 	p.Y.Label.Text = label
 	p.Legend.Top = true
@@ -80,10 +80,7 @@ func panel(label string, marked bool, curves ...curve) (*plot.Plot, error) {
 			return nil, fmt.Errorf("plot %s: %w", label, err)
 		}
 		line.Color, line.Width, points.Color = c.colour, vg.Points(1), c.colour
-		p.Add(line)
-		if marked {
-			p.Add(points)
-		}
+		p.Add(line, points)
 		p.Legend.Add(c.name, line)
 	}
 	p.Y.Min = 0

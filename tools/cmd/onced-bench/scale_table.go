@@ -43,13 +43,18 @@ type scaleLevel struct {
 
 	// What expiry costs: keys are claimed and completed at a fixed rate, such as 1,000/s. Without
 	// expiry they are kept for a day. With expiry, 1,000 of them expire each second too.
-	WithoutExpiry     turnSum `json:"without_expiry"`
-	WithExpiry        turnSum `json:"with_expiry"`
+	WithoutExpiry     latency `json:"without_expiry"`
+	WithExpiry        latency `json:"with_expiry"`
 	EndingPerSecond   float64 `json:"ending_per_second"`        // keys that expired
 	SweptAfterSeconds float64 `json:"last_swept_after_seconds"` // from the last expiry to its deletion
 
 	Failures     map[string]int64 `json:"failures"`
 	FirstFailure string           `json:"first_failure,omitempty"`
+}
+
+// latency is that of claims and their completions, over all turns of one kind.
+type latency struct {
+	P99 float64 `json:"p99_ms"`
 }
 
 // snapshotSums are the nodes' snapshot metrics, added up.
@@ -106,15 +111,11 @@ func scaleRows() []scaleRow {
 		return func(l *scaleLevel) *float64 { v := get(l); return &v }
 	}
 	// expiryRatio is 1.1 if a claim and its completion take 10 % longer while other keys expire.
-	expiryRatio := func(p99 func(*turnSum) float64) func(*scaleLevel) *float64 {
-		return func(l *scaleLevel) *float64 {
-			without, with := p99(&l.WithoutExpiry), p99(&l.WithExpiry)
-			if without == 0 || with == 0 {
-				return nil
-			}
-			v := with / without
-			return &v
+	expiryRatio := func(l *scaleLevel) *float64 {
+		if l.WithoutExpiry.P99 == 0 || l.WithExpiry.P99 == 0 {
+			return nil
 		}
+		return new(l.WithExpiry.P99 / l.WithoutExpiry.P99)
 	}
 	return slices.Concat([]scaleRow{
 		{"filling, keys/s", of(func(l *scaleLevel) float64 { return l.FillPerSecond }), 0, "", nil},
@@ -137,12 +138,7 @@ func scaleRows() []scaleRow {
 			{"  after kill -9, s", of(func(l *scaleLevel) float64 { return l.KilledSeconds }), 2, "at most 5", atMost(5)},
 			{"claimed and completed, p99 ms, nothing ends", of(func(l *scaleLevel) float64 { return l.WithoutExpiry.P99 }), 2, "", nil},
 			{"  p99 ms, as many end as come", of(func(l *scaleLevel) float64 { return l.WithExpiry.P99 }), 2, "", nil},
-			{"  times that without", expiryRatio(func(s *turnSum) float64 { return s.P99 }), 2, "", nil},
-			{"  but for stalls of the disk: p99 ms, nothing ends", of(func(l *scaleLevel) float64 { return l.WithoutExpiry.CalmP99 }), 2, "", nil},
-			{"    p99 ms, as many end as come", of(func(l *scaleLevel) float64 { return l.WithExpiry.CalmP99 }), 2, "", nil},
-			{"    times that without", expiryRatio(func(s *turnSum) float64 { return s.CalmP99 }), 2, "at most 1.2", atMost(flatWithin)},
-			{"    left out, %, nothing ends", of(func(l *scaleLevel) float64 { return 100 * l.WithoutExpiry.Stood }), 1, "", nil},
-			{"    as many end as come, % more", of(func(l *scaleLevel) float64 { return 100 * (l.WithExpiry.Stood - l.WithoutExpiry.Stood) }), 1, "at most 3", atMost(3)},
+			{"  times that without", expiryRatio, 2, "at most 1.2", atMost(flatWithin)},
 			{"  as many a second", of(func(l *scaleLevel) float64 { return l.EndingPerSecond }), 0, "", nil},
 			{"  last gone after, s", of(func(l *scaleLevel) float64 { return l.SweptAfterSeconds }), 2, "at most 2", atMost(2)},
 		})

@@ -266,7 +266,7 @@ func TestSlownessIsNoFailureOfScale(t *testing.T) {
 	}
 }
 
-func TestScaleAndTimelineRefuse(t *testing.T) {
+func TestScaleRefuses(t *testing.T) {
 	for name, args := range map[string][]string{
 		"--keys [20 10]":     {"scale", "--keys", "20,10"},
 		"--keys [10 10]":     {"scale", "--keys", "10,10"},
@@ -274,9 +274,6 @@ func TestScaleAndTimelineRefuse(t *testing.T) {
 		"--fill-connections": {"scale", "--fill-connections", "0"},
 		"--duration 1ms":     {"scale", "--duration", "1ms"},
 		"--expiry-turns 0":   {"scale", "--expiry-turns", "0"},
-		"--rate 0":           {"timeline", "--rate", "0"},
-		"--expiring 0":       {"timeline", "--expiring", "0"},
-		"--interval 20s":     {"timeline", "--interval", "20s"},
 	} {
 		err := run(t.Context(), args, io.Discard, io.Discard)
 		if err == nil || !strings.Contains(err.Error(), name) {

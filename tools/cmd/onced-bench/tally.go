@@ -23,10 +23,6 @@ type tally struct {
 	operations   int64                   // successes in the window
 	failures     map[string]int64
 	firstFailure error
-
-	// also, if set, counts the same operations by when they began, inside and outside the
-	// window.
-	also *intervals
 }
 
 // newTally returns a tally for the window between from and to.
@@ -44,9 +40,6 @@ func newTally(from, to time.Time) *tally {
 func (t *tally) add(begun, ended time.Time, result outcome, detail error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.also != nil {
-		t.also.add(begun, ended, result)
-	}
 	if result != done {
 		t.failures[string(result)]++
 		if t.firstFailure == nil || (result == wrong && t.failures[string(wrong)] == 1) {
@@ -89,38 +82,10 @@ func (t *tally) milliseconds(percent float64) float64 {
 	return float64(t.latency.ValueAtQuantile(percent)) / 1000
 }
 
-// turns adds up the tallies of several short measurements of the same kind, which alternate with
-// those of other kinds. calm has only the operations that were not due during a stall of the disk.
-type turns struct {
-	all, calm  *hdrhistogram.Histogram // nil before the first one
-	operations int64
-}
-
-// add adds one measurement.
-func (ts *turns) add(t *tally, calm *hdrhistogram.Histogram) {
-	if ts.all == nil {
-		ts.all = hdrhistogram.New(1, longestLatency.Microseconds(), 3)
-		ts.calm = hdrhistogram.New(1, longestLatency.Microseconds(), 3)
-	}
-	ts.all.Merge(t.latency)
-	ts.calm.Merge(calm)
-	ts.operations += t.operations
-}
-
-// turnSum summarizes turns.
-type turnSum struct {
-	P99     float64 `json:"p99_ms"`
-	CalmP99 float64 `json:"calm_p99_ms"` // without operations that were due during a stall of the disk
-	Stood   float64 `json:"disk_stood"`  // share of the operations that CalmP99 leaves out
-}
-
-func (ts *turns) sum() (s turnSum) {
-	if ts.all == nil || ts.all.TotalCount() == 0 {
-		return s
-	}
-	s.Stood = max(0, 1-float64(ts.calm.TotalCount())/float64(ts.all.TotalCount()))
-	s.P99, s.CalmP99 = float64(ts.all.ValueAtQuantile(99))/1000, float64(ts.calm.ValueAtQuantile(99))/1000
-	return s
+// merge adds the latencies and successes of another measurement of the same kind.
+func (t *tally) merge(other *tally) {
+	t.latency.Merge(other.latency)
+	t.operations += other.operations
 }
 
 // schedule says when the operations of an open loop are due. At a rate of 50 they are due

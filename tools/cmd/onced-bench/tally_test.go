@@ -3,8 +3,6 @@ package main
 import (
 	"errors"
 	"math"
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 )
@@ -33,58 +31,6 @@ func TestTallyCountsItsWindow(t *testing.T) {
 				t.Errorf("%d operations, %d latencies; want %d and %d", tally.operations, tally.latency.TotalCount(), test.operations, test.latencies)
 			}
 		})
-	}
-}
-
-func TestTurnsTellWhatTheDiskHeldUpApart(t *testing.T) {
-	const second = time.Second
-	disk := new(diskWatch)
-	disk.note(span{noon, noon.Add(stallLeast - 1)}) // no stall
-	disk.note(span{noon.Add(second), noon.Add(second + stallLeast)})
-	var ts turns
-	for range 2 {
-		tally, all := newTally(noon, noon.Add(2*second)), newIntervals(noon, calmPart)
-		tally.also = all
-		for due := time.Duration(0); due < 2*second; due += calmPart {
-			took := 10 * time.Millisecond
-			if near := due - second; -stallNear < near && near < stallLeast+stallNear {
-				took = 80 * time.Millisecond
-			}
-			tally.add(noon.Add(due), noon.Add(due+took), done, nil)
-		}
-		ts.add(tally, all.merge(func(from, to time.Duration) bool { return !disk.stalled(noon.Add(from), noon.Add(to)) }))
-	}
-	s := ts.sum()
-	if math.Abs(s.P99-80) > 1 || math.Abs(s.CalmP99-10) > 0.2 || math.Abs(s.Stood-12./200) > 0.011 || ts.operations != 398 { // two ended after their window
-		t.Errorf("%+v of %d operations; want a p99 of 80 ms, and of 10 but for some 6 %%, of 398", s, ts.operations)
-	}
-	if s := new(turns).sum(); s != (turnSum{}) {
-		t.Errorf("without a turn %+v; want nothing", s)
-	}
-}
-
-func TestADiskIsWatchedUntilItIsClosed(t *testing.T) {
-	dir := t.TempDir()
-	w, err := watchDisk(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := w.close(); err != nil {
-		t.Error(err)
-	}
-	wantEmpty(t, dir)
-	if _, err := watchDisk(filepath.Join(dir, "missing")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("in a directory that is not there: %v", err)
-	}
-	if w, err = watchDisk(dir); err != nil {
-		t.Fatal(err)
-	}
-	if err := w.file.Close(); err != nil {
-		t.Fatal(err)
-	}
-	w.watcher.Wait()
-	if err := w.close(); !errors.Is(err, os.ErrClosed) {
-		t.Errorf("after its file was closed: %v", err)
 	}
 }
 
