@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -138,61 +140,69 @@ func killWithoutNames(percent int64) func(context.Context, *injection, *Member) 
 	}
 }
 
-const (
-	// unsentFor is long enough for the leader to write an entry under load, and too short for an
-	// election.
-	unsentFor = 100 * time.Millisecond
-	// These are added to each read of a node's tables, so that a small store loads like a large
-	// one: slowRead until the node is seen loading, and slowerRead from then on.
-	slowRead, slowerRead = 20 * time.Millisecond, time.Second
-)
+// These are added to each read of a node's tables, so that a small store loads like a large one:
+// slowRead until the node is seen loading, and slowerRead from then on.
+const slowRead, slowerRead = 20 * time.Millisecond, time.Second
 
-// loadingNode leaves two nodes running. The one with the longer log is still loading its keys. One
-// follower is down. The leader writes an entry that does not reach the other, is killed, and starts
-// again with slow reads. The other follower must get that entry, and lead.
+// loadingNode loses the leader while the follower with the longer log is still loading its keys.
+// That follower restarts with slow reads. The leader commits an entry with it alone, and is killed.
+// The other follower must get that entry, and lead.
 func loadingNode(ctx context.Context, f *injection, leader *Member) error {
 	rest := f.followers(leader)
-	f.on(leader, rest[0])
-	if err := rest[0].Kill(ctx); err != nil {
+	loader, behind := rest[0], rest[1]
+	f.on(leader, loader)
+	if err := f.restartSlowly(ctx, loader); err != nil {
 		return err
 	}
-	cut, err := f.net.Cut(ctx, netns.OutOf(leader.Host, rest[1].Host)...)
-	if err != nil {
+	if _, err := f.cut(ctx, netns.OutOf(leader.Host, behind.Host)...); err != nil {
 		return err
 	}
-	if err := errors.Join(wait(ctx, unsentFor), leader.Kill(ctx), cut.Heal(context.WithoutCancel(ctx))); err != nil {
+	bound, cancel := context.WithTimeout(ctx, answerWithin)
+	defer cancel()
+	// The claim may fail on a busy machine. The leader is lost all the same.
+	if _, err := leader.Call(bound, http.MethodPost, "/v1/keys/"+rand.Text()+"/claim", `{"fingerprint":"longer log"}`); err == nil {
+		f.saw("%s had a longer log than %s", loader.Name(), behind.Name())
+	}
+	return f.kill(ctx, leader)
+}
+
+// restartSlowly kills m and starts it with slow reads. It returns when m follows a leader again.
+func (f *injection) restartSlowly(ctx context.Context, m *Member) error {
+	if err := m.Kill(ctx); err != nil {
 		return err
 	}
-	tables, _ := leader.tables()
+	tables, _ := m.tables()
 	var delay *node.Delay
 	f.later(func(ctx context.Context) error {
-		if loading, _ := leader.loading(ctx); loading {
-			f.saw("%s was loading its keys to the end, while %s was down", leader.Name(), rest[0].Name())
+		if m.loading(ctx) {
+			f.saw("%s was loading its keys to the end", m.Name())
 		}
 		delay.End()
 		return nil
 	})
 	delayReads := func(by time.Duration) (err error) {
-		if err := leader.Pause(); err != nil { // so that no read is fast in between
+		if err := m.Pause(); err != nil { // so that no read is fast in between
 			return err
 		}
 		delay.End()
-		delay, err = leader.Delay("pread64", by, tables...)
-		return errors.Join(err, leader.Resume())
+		delay, err = m.Delay("pread64", by, tables...)
+		return errors.Join(err, m.Resume())
 	}
-	if err := errors.Join(leader.Start(), delayReads(slowRead)); err != nil {
+	if err := errors.Join(m.Start(), delayReads(slowRead)); err != nil {
 		return err
 	}
 	bound, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
-	err = await(bound, leader.Name()+" to load its keys", func() bool {
-		_, answered := leader.loading(bound)
-		return answered
-	})
-	if err != nil {
+	if err := await(bound, m.Name()+" to load its keys", func() bool { return m.loading(bound) || m.Ready(bound) }); err != nil {
 		return err
 	}
-	return delayReads(slowerRead)
+	if err := delayReads(slowerRead); err != nil {
+		return err
+	}
+	return await(bound, m.Name()+" to follow a leader", func() bool {
+		v, err := m.View(bound)
+		return err == nil && v.Leader != ""
+	})
 }
 
 // storeAndLoad is loadingNode for a cluster that may have few keys.
@@ -203,25 +213,19 @@ func storeAndLoad(ctx context.Context, f *injection) error {
 	return held(loadingNode)(ctx, f)
 }
 
-// StoreKeys makes sure that every node has enough keys in its tables for loadingNode: 1 MB. If not,
-// it claims keys, and restarts each node, which then writes them to its tables.
+// StoreKeys makes sure that every node has enough keys in its tables for loadingNode: 8 MB, which
+// take some 250 reads. The rest of a start takes far fewer. If a node has less, StoreKeys creates
+// keys, and restarts each node, which then writes them to its tables.
 func (c *Cluster) StoreKeys(ctx context.Context) error {
-	if !slices.ContainsFunc(c.Nodes, func(m *Member) bool { _, size := m.tables(); return size < 1e6 }) {
+	if !slices.ContainsFunc(c.Nodes, func(m *Member) bool { _, size := m.tables(); return size < 8e6 }) {
 		return nil
 	}
-	const workers, each = 32, 80
-	long := func() (text string) { // 208 characters that do not compress well
-		for range 8 {
-			text += rand.Text()
-		}
-		return text
-	}
+	const workers, each = 8, 36
 	var storing sync.WaitGroup
 	for w := range workers {
 		storing.Go(func() {
 			for range each {
-				// A claim that fails only leaves fewer keys.
-				_, _ = c.Nodes[w%len(c.Nodes)].Call(ctx, http.MethodPost, "/v1/keys/"+long()+"/claim", fmt.Sprintf(`{"fingerprint":%q,"ttl":"1h"}`, long()))
+				_ = c.Nodes[w%len(c.Nodes)].storeKey(ctx) // one that fails only leaves fewer keys
 			}
 		})
 	}
@@ -237,6 +241,24 @@ func (c *Cluster) StoreKeys(ctx context.Context) error {
 	return c.AwaitCalm(ctx)
 }
 
+// storeKey completes a new key with 32 KB that do not compress well.
+func (m *Member) storeKey(ctx context.Context) error {
+	path := "/v1/keys/" + rand.Text()
+	answer, err := m.Call(ctx, http.MethodPost, path+"/claim", `{"fingerprint":"stored","ttl":"1h"}`)
+	if err != nil {
+		return err
+	}
+	var claim struct{ Fence json.RawMessage }
+	if err := json.Unmarshal(answer, &claim); err != nil {
+		return err
+	}
+	noise := make([]byte, 24<<10)
+	rand.Read(noise)
+	_, err = m.Call(ctx, http.MethodPost, path+"/complete",
+		fmt.Sprintf(`{"fence":%s,"response":{"status":200,"body":%q}}`, claim.Fence, base64.StdEncoding.EncodeToString(noise)))
+	return err
+}
+
 // tables returns the files with the node's keys, and their size in bytes.
 func (m *Member) tables() (files []string, size int64) {
 	files, _ = filepath.Glob(filepath.Join(m.DataDir, "state/*/*.sst")) // the pattern is valid
@@ -248,10 +270,10 @@ func (m *Member) tables() (files []string, size int64) {
 	return files, size
 }
 
-// loading reports whether the node says that it is loading its keys, and whether it has answered.
-func (m *Member) loading(ctx context.Context) (loading, answered bool) {
+// loading reports whether the node says that it is loading its keys.
+func (m *Member) loading(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
 	_, err := m.Call(ctx, http.MethodGet, "/readyz", "")
-	return err != nil && strings.Contains(err.Error(), "loading its keys"), err == nil || statusOf(err) != 0
+	return err != nil && strings.Contains(err.Error(), "loading its keys")
 }
