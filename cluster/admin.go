@@ -2,16 +2,63 @@ package cluster
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
-	"github.com/hashicorp/raft"
-
+	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/fsm"
 )
+
+// AddNode adds the node that waits at addr, for example because it was started with --join. A new
+// voter counts in the majority once it has caught up. AddNode waits until then, but at most for
+// voteTimeout.
+func (n *Node) AddNode(ctx context.Context, id, addr string, voter bool) error {
+	if !peer.ValidID(id) {
+		return fmt.Errorf("%w: node id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", ErrInvalidNode, id)
+	}
+	if err := checkAddr(addr); err != nil {
+		return fmt.Errorf("%w: raft address: %w", ErrInvalidNode, err)
+	}
+	return n.admin.runOnLeader(ctx, adminRequest{Op: "add", ID: id, Addr: addr, Voter: voter})
+}
+
+// RemoveNode removes a node permanently. Its data directory is never admitted again.
+func (n *Node) RemoveNode(ctx context.Context, id string) error {
+	return n.admin.runOnLeader(ctx, adminRequest{Op: "remove", ID: id, target: n.state.Meta().Node(id).GetIncarnation()})
+}
+
+// Transfer transfers leadership to a voter: the one with the id to, or if that is "", the one that
+// has applied most.
+func (n *Node) Transfer(ctx context.Context, to string) error {
+	return n.admin.runOnLeader(ctx, adminRequest{Op: "transfer", ID: to})
+}
+
+// Bootstrap makes the nodes of a new cluster form it, if they were started with AwaitBootstrap. It
+// returns once this node belongs to a cluster. The error says what is still missing.
+func (n *Node) Bootstrap(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
+	defer cancel()
+	if err := n.peers.Bootstrap(ctx); err != nil {
+		return fmt.Errorf("%w: %w", ErrConflict, err)
+	}
+	return nil
+}
+
+// admin takes an operator's request to the leader, and carries it out if this node leads.
+type admin struct {
+	*process
+	raft       *consensus
+	ready      *readiness
+	peers      *peer.Transport
+	links      *links
+	membership *membership
+	transfers  *transfers
+}
+
+const adminTimeout = 30 * time.Second
 
 // adminRequest asks the leader to change the members, or to transfer leadership. Any node accepts
 // such a command, and runOnLeader sends it to the leader.
@@ -80,22 +127,22 @@ func (a adminAnswer) err() error {
 // runOnLeader sends req to the leader, and waits for one if there is none. If the leader is lost
 // during a change of members, the next leader gets the same request, and does only what is still
 // missing.
-func (n *Node) runOnLeader(ctx context.Context, req adminRequest) error {
+func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
 	defer cancel()
 	maybeDone := false
 	for tries := 0; ; tries++ {
-		leader, changed := n.raftLeader.get()
-		if err := n.ready.checkMember(); err != nil {
-			if req.Op == "remove" && req.ID == n.cfg.NodeID {
+		leader, changed := a.raft.leader.get()
+		if err := a.ready.checkMember(); err != nil {
+			if req.Op == "remove" && req.ID == a.cfg.NodeID {
 				return nil // that was the request
 			}
 			return err
 		}
 		if leader == "" {
 			// Ask the others in turn. This node may hear no leader because its address has changed.
-			_, members := n.peers.Roster()
-			others := slices.DeleteFunc(members, func(m *fsm.Member) bool { return m.Id == n.cfg.NodeID })
+			_, members := a.peers.Roster()
+			others := slices.DeleteFunc(members, func(m *fsm.Member) bool { return m.Id == a.cfg.NodeID })
 			if len(others) > 0 {
 				leader = others[tries%len(others)].Id
 			}
@@ -103,10 +150,10 @@ func (n *Node) runOnLeader(ctx context.Context, req adminRequest) error {
 		err := errNotLeader
 		switch leader {
 		case "":
-		case n.cfg.NodeID:
-			err = n.serveAdmin(ctx, req)
+		case a.cfg.NodeID:
+			err = a.serve(ctx, req)
 		default:
-			err = n.askLeader(ctx, leader, req)
+			err = a.askLeader(ctx, leader, req)
 		}
 		switch {
 		case errors.Is(err, errLeaderLost) && req.Op != "transfer": // a second transfer would move leadership once more
@@ -116,60 +163,54 @@ func (n *Node) runOnLeader(ctx context.Context, req adminRequest) error {
 		case !errors.Is(err, errNotLeader):
 			return err
 		}
-		if err := n.backOff(ctx, tries, changed); err != nil {
+		if err := a.backOff(ctx, tries, changed); err != nil {
 			return &unavailable{maybeApplied: maybeDone}
 		}
 	}
 }
 
-func (n *Node) askLeader(ctx context.Context, leader string, req adminRequest) error {
-	b, err := json.Marshal(req)
-	if err != nil {
-		return fmt.Errorf("encode request: %w", err)
-	}
-	f, err := n.links.to(leader).ask(ctx, frameAdmin, b)
-	switch {
+func (a *admin) askLeader(ctx context.Context, leader string, req adminRequest) error {
+	var answer adminAnswer
+	switch err := a.links.to(leader).askJSON(ctx, frameAdmin, req, &answer); {
 	case errors.Is(err, errNotSent):
 		return errNotLeader
 	case errors.Is(err, errBroken):
 		return errLeaderLost
-	case err != nil:
+	case isAny(err, context.DeadlineExceeded, context.Canceled):
 		return &unavailable{maybeApplied: true}
+	case err != nil:
+		return err
 	}
-	var a adminAnswer
-	if err := json.Unmarshal(f.Payload, &a); err != nil {
-		return fmt.Errorf("decode answer: %w", err)
-	}
-	return a.err()
+	return answer.err()
 }
 
-// serveAdmin carries out req as the leader. An error while this node stops may have no other cause,
+// serve carries out req as the leader. An error while this node stops may have no other cause,
 // so it becomes errLeaderLost, and the next leader is asked.
-func (n *Node) serveAdmin(ctx context.Context, req adminRequest) error {
-	err := n.runAdmin(ctx, req)
-	if err != nil && !errors.Is(err, ErrUnknownNode) && n.context.Err() != nil {
+func (a *admin) serve(ctx context.Context, req adminRequest) error {
+	err := a.run(ctx, req)
+	if err != nil && !errors.Is(err, ErrUnknownNode) && a.context.Err() != nil {
 		return errLeaderLost
 	}
 	return err
 }
 
-func (n *Node) runAdmin(ctx context.Context, req adminRequest) error {
-	if n.raft.State() != raft.Leader {
+func (a *admin) run(ctx context.Context, req adminRequest) error {
+	if !a.raft.leads() {
 		return errNotLeader
 	}
 	switch req.Op {
 	case "add":
-		err := n.changeMembers(ctx, func() error { return n.add(ctx, req) })
+		err := a.membership.change(ctx, func() error { return a.membership.add(ctx, req) })
 		if err == nil && req.Voter {
-			return n.awaitVote(ctx, req.ID)
+			return a.membership.awaitVote(ctx, req.ID)
 		}
 		return err
 	case "move":
-		return n.changeMembers(ctx, func() error { return n.move(ctx, req) })
+		return a.membership.change(ctx, func() error { return a.membership.move(ctx, req) })
 	case "remove":
-		return n.changeMembers(ctx, func() error { return n.remove(ctx, req) })
+		return a.membership.change(ctx, func() error { return a.membership.remove(ctx, req) })
 	case "transfer":
-		return n.transfer(ctx, req.ID)
+		return a.transfers.serve(ctx, req.ID)
 	}
 	return fmt.Errorf("%w: operation %q", ErrInvalidNode, req.Op)
 }

@@ -184,7 +184,7 @@ func TestANodeAddedToARestoredClusterHasTheContentToo(t *testing.T) {
 			}
 			c.awaitReady()
 			prepare(c)
-			if first, err := c.nodes[0].logs.FirstIndex(); err != nil || first != 2 {
+			if first, err := c.nodes[0].storage.logs.FirstIndex(); err != nil || first != 2 {
 				t.Errorf("the log begins with entry %d (%v), want 2", first, err)
 			}
 			added := c.join("n4")

@@ -14,33 +14,33 @@ const loggedPerSecond = 10
 // nobody may claim them until somebody records what became of the request. Only the leader logs
 // them, and only if it has already applied an entry of its own term. So a node logs no old entries
 // that it applies after a start.
-func (n *Node) logBlocked(keys []fsm.Held) {
-	if !n.appliedOwnTerm.Load() {
+func (d *duties) logBlocked(keys []fsm.Held) {
+	if !d.raft.appliedOwnTerm.Load() {
 		return
 	}
 	for _, held := range keys {
-		if unlogged, ok := n.blockedLogs.Allow(time.Now()); ok {
-			n.logBlockedKey(held, unlogged)
+		if unlogged, ok := d.blockedLogs.Allow(time.Now()); ok {
+			d.logBlockedKey(held, unlogged)
 		}
 	}
 }
 
 // logAllBlocked logs up to 1,000 keys that are blocked when this node begins to lead. Some may have
 // become blocked while no node led, and then no node has logged them. The others are logged again.
-func (n *Node) logAllBlocked() {
-	keys, _ := n.state.Blocked(fsm.Key{}, 1000) // after an error there are none
+func (d *duties) logAllBlocked() {
+	keys, _ := d.state.Blocked(fsm.Key{}, 1000) // after an error there are none
 	for _, held := range keys {
-		n.logBlockedKey(held, 0)
+		d.logBlockedKey(held, 0)
 	}
 }
 
-func (n *Node) logBlockedKey(held fsm.Held, unlogged int) {
+func (d *duties) logBlockedKey(held fsm.Held, unlogged int) {
 	why := "its lease expired without a response"
 	if held.Record.Failed {
 		why = "its owner reported that it cannot know"
 	}
 	origin := held.Record.GetOrigin()
-	n.log.Warn("the outcome of a request is unknown: its key is blocked until it is settled", "reason", why,
+	d.log.Warn("the outcome of a request is unknown: its key is blocked until it is settled", "reason", why,
 		"route", origin.GetRoute(), "namespace", held.Key.Namespace, "key", held.Key.Hash(),
 		"ran_on", origin.GetNode(), "attempt", held.Record.Attempt, "unlogged", unlogged)
 }

@@ -207,16 +207,16 @@ func (c *clock) skew() (time.Duration, bool) {
 	return time.Duration(c.wall().UnixMilli()-c.announced.now()) * time.Millisecond, true
 }
 
-// watchClock logs a warning once a minute while this node's clock is far off.
-func (n *Node) watchClock() {
+// watch logs a warning once a minute while this node's clock is far off.
+func (c *clock) watch(p *process) {
 	var warnedAt time.Time
-	for range every(n.context, time.Second) {
-		skew, ok := n.clock.skew()
-		if !ok || skew.Abs() <= n.cfg.MaxClockSkew || time.Since(warnedAt) < time.Minute {
+	for range every(p.context, time.Second) {
+		skew, ok := c.skew()
+		if !ok || skew.Abs() <= p.cfg.MaxClockSkew || time.Since(warnedAt) < time.Minute {
 			continue
 		}
 		warnedAt = time.Now()
-		n.log.Warn("this node's clock is far from the majority's: set it. Nothing expires early, but until then each replay from this node costs a commit",
-			"ahead", skew.Round(time.Millisecond), "allowed", n.cfg.MaxClockSkew)
+		p.log.Warn("this node's clock is far from the majority's: set it. Nothing expires early, but until then each replay from this node costs a commit",
+			"ahead", skew.Round(time.Millisecond), "allowed", p.cfg.MaxClockSkew)
 	}
 }

@@ -41,7 +41,7 @@ func TestANewClusterHasItsFeatureLevelBeforeItIsBound(t *testing.T) {
 	}
 	for _, n := range c.nodes {
 		// eventually would look too seldom.
-		for deadline := time.Now().Add(testTimeout); !n.bound(); runtime.Gosched() {
+		for deadline := time.Now().Add(testTimeout); !n.state.Meta().Bound(); runtime.Gosched() {
 			if time.Now().After(deadline) {
 				t.Fatalf("%s is not bound", n.cfg.NodeID)
 			}
@@ -383,7 +383,7 @@ func TestARestartReplaysOnlyTheTail(t *testing.T) {
 	}
 	c.start(0) // alone it cannot commit anything new
 	n := c.nodes[0]
-	eventually(t, "raft to start", n.running.Load)
+	eventually(t, "raft to start", n.raft.running.Load)
 	if from := n.raft.AppliedIndex(); from < before {
 		t.Errorf("raft begins behind entry %d, %d was applied", from, before)
 	}

@@ -5,21 +5,18 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster/logstore"
+	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/internal/config"
 )
 
 // Peer is one node of the list that every node of a new cluster is started with.
-type Peer struct {
-	ID   string
-	Addr string // host:port of its peer listener
-}
+type Peer = peer.Peer
 
 // Config is what a node is started with. Most fields that are zero take their default. Package main
 // makes flags, variables, members of the YAML file and docs/reference.md from the fields with a
@@ -92,7 +89,7 @@ func (c Config) withDefaults() Config {
 // Mistakes returns everything that is wrong with c.
 func (c Config) Mistakes() (m config.Mistakes) {
 	c.RaftAdvertise = cmp.Or(c.RaftAdvertise, c.RaftAddr)
-	m.Add(!validNodeID(c.NodeID), "node-id", "node id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", c.NodeID)
+	m.Add(!peer.ValidID(c.NodeID), "node-id", "node id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", c.NodeID)
 	m.Add(c.DataDir == "", "data-dir", "no data directory: name one with --data-dir")
 	m = append(m, c.addrMistakes()...)
 	m.Add(c.Profile != "lan" && c.Profile != "wan", "raft-profile", "raft profile %q: use lan or wan", c.Profile)
@@ -126,7 +123,7 @@ func (c Config) peerMistakes() (m config.Mistakes) {
 	}
 	ids, addrs, self := map[string]bool{}, map[string]bool{}, false
 	for _, p := range c.Peers {
-		m.Add(!validNodeID(p.ID), "peers", "peer id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", p.ID)
+		m.Add(!peer.ValidID(p.ID), "peers", "peer id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", p.ID)
 		err := checkAddr(p.Addr)
 		m.Add(err != nil, "peers", "peer %s: %w", p.ID, err)
 		m.Add(ids[p.ID], "peers", "peer %s is listed twice", p.ID)
@@ -137,13 +134,6 @@ func (c Config) peerMistakes() (m config.Mistakes) {
 	}
 	m.Add(!self && !c.AwaitBootstrap, "peers", "peer list does not name this node (%s): list every node in --peers, this one too, by its --node-id", c.NodeID)
 	return m
-}
-
-func validNodeID(id string) bool {
-	if id == "" || len(id) > 64 {
-		return false
-	}
-	return strings.Trim(id, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-") == ""
 }
 
 func checkAddr(addr string) error {

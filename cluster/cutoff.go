@@ -33,13 +33,6 @@ import (
 // Most elections are over by then.
 const failoverAfter = time.Second
 
-// CutOff reports whether this node has lost contact with every leader, for longer than it takes to
-// replace one: 0.5 s, or 2.1 s with the profile wan. It hears none, or cannot send it commands.
-func (n *Node) CutOff() bool {
-	unreached, _ := n.cutOffFrom()
-	return unreached != "" || n.ready.noLeaderFor(TimeoutsOf(n.cfg.Profile).Heartbeat+pingInterval)
-}
-
 // Failover stands for one request of a caller that can ask another node.
 type Failover struct{ gaveUp atomic.Bool }
 
@@ -62,7 +55,7 @@ func (f *Failover) GaveUp() bool { return f.gaveUp.Load() }
 
 // untilCutOff returns a context that ends when the caller should ask another node. For a caller
 // that knows no other, it returns ctx.
-func (n *Node) untilCutOff(ctx context.Context) (_ context.Context, stop func()) {
+func (cm *committer) untilCutOff(ctx context.Context) (_ context.Context, stop func()) {
 	f, ok := ctx.Value(failoverKey{}).(*Failover)
 	if !ok {
 		return ctx, func() {}
@@ -70,7 +63,7 @@ func (n *Node) untilCutOff(ctx context.Context) (_ context.Context, stop func())
 	ctx, cancel := context.WithCancel(ctx)
 	watch := time.AfterFunc(failoverAfter, func() {
 		for range every(ctx, pingInterval) {
-			if n.CutOff() {
+			if cm.cutOff() {
 				f.gaveUp.Store(true)
 				cancel()
 			}

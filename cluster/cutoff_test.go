@@ -73,7 +73,7 @@ func TestANodeThatIsCutOffSendsItsCallerOnAndLeavesItsGrantAlone(t *testing.T) {
 func cutOffAFollower(t *testing.T) bool {
 	plugs := map[string]*sync.RWMutex{"n1": {}, "n2": {}, "n3": {}}
 	c := startCluster(t, 3, func(cfg *Config) { cfg.Platform = earplugs{directory{cfg.DataDir}, plugs[cfg.NodeID]} })
-	term, deaf := c.nodes[c.leader()].term(), c.follower()
+	term, deaf := c.nodes[c.leader()].raft.term(), c.follower()
 	node, other := c.nodes[deaf], (deaf+1)%3
 	claim := func(key string) *fsm.Command { return claimOf(key, "attempt", time.Hour, fsm.OnLapse_BLOCK) }
 	c.complete(deaf, "done", c.begin(deaf, claim("done"), 0, fsm.Code_GRANTED).Record.Fence, "answer")
@@ -105,7 +105,7 @@ func cutOffAFollower(t *testing.T) bool {
 	}
 	grant := c.begin(other, claim("moved-on"), 0, fsm.Code_GRANTED)
 	if !grant.Repeated || c.read(other, "given-up") == nil {
-		if c.nodes[other].term() != term {
+		if c.nodes[other].raft.term() != term {
 			return false
 		}
 		t.Fatalf("the first claims were not applied: %v", grant)
@@ -116,7 +116,7 @@ func cutOffAFollower(t *testing.T) bool {
 		t.Errorf("a caller that knows no other node: %v", err)
 	}
 	eventually(t, "the unused grant to be released", func() bool { return c.read(other, "given-up") == nil })
-	eventually(t, "the node to be done with the used grant", func() bool { return node.releaseUnused(movedOn.RequestId, movedOn.Place(nil)) })
+	eventually(t, "the node to be done with the used grant", func() bool { return node.committer.releaseUnused(movedOn.RequestId, movedOn.Place(nil)) })
 	c.complete(other, "moved-on", grant.Record.Fence, "answer")
 	return true
 }

@@ -30,7 +30,7 @@ func TestALeaderThatRefusesAnOutdatedFollowerIsNotDead(t *testing.T) {
 		if _, err := f.peers.DialCommands(t.Context(), c.peers[leader].ID); err == nil || !strings.Contains(err.Error(), "has yet to learn") {
 			return fmt.Errorf("the leader answers an outdated follower with %v", err)
 		}
-		if f.isDead(c.peers[leader].ID) {
+		if f.failover.isDead(c.peers[leader].ID) {
 			return errors.New("a leader that refuses an outdated follower counts as dead")
 		}
 		return nil
@@ -110,7 +110,7 @@ func TestElectionsGetTheTimeThatTheDiskNeeds(t *testing.T) {
 	n := startCluster(t, 1, nil).nodes[0]
 	for sync, want := range map[time.Duration]time.Duration{2 * time.Millisecond: 400 * time.Millisecond, time.Second: 4400 * time.Millisecond, time.Minute: 10400 * time.Millisecond} {
 		eventually(t, fmt.Sprint("a timeout of ", want), func() bool { // a real write may come in between
-			n.noteSync(sync)
+			n.health.noteSync(sync)
 			return n.raft.ReloadableConfig().ElectionTimeout == want
 		})
 	}

@@ -146,7 +146,7 @@ func TestALeaderWhoseLogDiskHangsIsReplacedAndNothingIsLost(t *testing.T) {
 		t.Errorf("the claim that hung: %v, %v; B was told %v, and the key is completed", a.GetCode(), a.err, o.Code)
 	}
 	eventually(t, "the old leader to follow", func() bool {
-		leader, _ := c.nodes[old].raftLeader.get()
+		leader, _ := c.nodes[old].raft.leader.get()
 		return leader != "" && leader != c.peers[old].ID
 	})
 	c.agree()

@@ -131,20 +131,6 @@ func (g *gateways) list(now time.Time) (all []reportedGateway) {
 	return all
 }
 
-// HearGateway takes the report of a gateway. Status returns it on every node. If the gateway is new
-// or has changed, and differs from another one, that is logged.
-func (n *Node) HearGateway(g Gateway) {
-	if !n.gateways.record(g, time.Now()) {
-		return
-	}
-	for _, other := range n.gateways.list(time.Now()) {
-		if in := g.DifferenceTo(other.Gateway); in != "" {
-			n.log.Warn("two gateways of one service differ, so a retry may run again: onced status lists all gateways", "gateway", g.Name, "other", other.Name, "differs_in", in)
-			return
-		}
-	}
-}
-
 // latestReports merges what several nodes have heard, sorted by name. If a gateway has reported to
 // more than one of them, its last report counts.
 func latestReports(heard [][]reportedGateway) []Gateway {

@@ -158,7 +158,7 @@ func (c *testCluster) leader() int {
 	at := -1
 	eventually(c.t, "a leader", func() bool {
 		for i, n := range c.nodes {
-			if n != nil && n.running.Load() && n.raft.State() == raft.Leader {
+			if n != nil && n.raft.running.Load() && n.raft.State() == raft.Leader {
 				at = i
 				return true
 			}
@@ -174,9 +174,9 @@ func (c *testCluster) inOneTerm(steps func(leader int) error) {
 	c.t.Helper()
 	for range 20 {
 		leader := c.leader()
-		term := c.nodes[leader].term()
+		term := c.nodes[leader].raft.term()
 		err := steps(leader)
-		if c.leader() == leader && c.nodes[leader].term() == term {
+		if c.leader() == leader && c.nodes[leader].raft.term() == term {
 			if err != nil {
 				c.t.Error(err)
 			}

@@ -39,6 +39,8 @@ const maxLeaderChanges = 10
 //	21:49:46.031  n3 leads, adds "n3, after n1 was lost at 46.000", and sends that to n2
 //	21:49:58      n1 starts again with no history, and gets that of n3
 type leaderHistory struct {
+	cfg Config
+
 	mu      sync.Mutex
 	changes []LeaderChange // the latest first
 	last    string         // the last leader that this node heard, or was
@@ -72,22 +74,21 @@ func (h *leaderHistory) withLocked(c LeaderChange, now time.Time) []LeaderChange
 }
 
 // noteElected adds this node, which has just begun to accept commands.
-func (n *Node) noteElected() {
-	h, now := &n.history, n.cfg.Clock()
+func (h *leaderHistory) noteElected(term uint64) {
+	now := h.cfg.Clock()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.changes = h.withLocked(LeaderChange{Leader: n.cfg.NodeID, Term: n.term(), At: Stamp(now.UnixMilli())}, now)
-	h.last, h.lost = n.cfg.NodeID, time.Time{}
+	h.changes = h.withLocked(LeaderChange{Leader: h.cfg.NodeID, Term: term, At: Stamp(now.UnixMilli())}, now)
+	h.last, h.lost = h.cfg.NodeID, time.Time{}
 }
 
 // noteLost notes when the last leader was lost: when it was found dead (dead), or else when
 // it was last heard. It notes nothing if that node is only transferring leadership.
-func (n *Node) noteLost(v election.View, dead election.Probe) {
+func (h *leaderHistory) noteLost(v election.View, dead election.Probe) {
 	heard, leader := v.Heard, v.Leader
-	h := &n.history
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.last == n.cfg.NodeID && leader != "" && leader != h.last {
+	if h.last == h.cfg.NodeID && leader != "" && leader != h.last {
 		// This node's successor is lost before it has announced itself here.
 		h.last, h.lost = leader, time.Time{}
 	}
@@ -95,28 +96,16 @@ func (n *Node) noteLost(v election.View, dead election.Probe) {
 	case !h.lost.IsZero():
 	case heard.Before(dead.At) && (dead.Term == v.Term || dead.Leader == h.last):
 		h.last, h.lost = dead.Leader, dead.At // a leader may die before it has announced itself here
-	case h.last == n.cfg.NodeID: // it has just lost its majority
+	case h.last == h.cfg.NodeID: // it has just lost its majority
 		h.lost = time.Now()
-	case time.Since(heard) >= TimeoutsOf(n.cfg.Profile).Heartbeat:
+	case time.Since(heard) >= TimeoutsOf(h.cfg.Profile).Heartbeat:
 		h.lost = heard
 	}
 }
 
-// Leadership returns who leads, and the last changes.
-func (n *Node) Leadership() Leadership {
-	l := Leadership{Node: n.cfg.NodeID, Changes: n.history.get()}
-	r := n.raftIfRunning()
-	if r == nil {
-		return l
-	}
-	l.Term = r.CurrentTerm()
-	if !n.leaderless() {
-		_, id := r.LeaderWithID()
-		l.Leader = string(id)
-		return l
-	}
-	n.history.mu.Lock()
-	defer n.history.mu.Unlock()
-	l.Changes = n.history.withLocked(LeaderChange{Term: l.Term}, n.cfg.Clock())
-	return l
+// underWay returns the changes while there is no leader. The first one is the election of this term.
+func (h *leaderHistory) underWay(term uint64) []LeaderChange {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.withLocked(LeaderChange{Term: term}, h.cfg.Clock())
 }

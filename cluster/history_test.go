@@ -69,12 +69,12 @@ func TestALeaderThatDiesRightAfterATransferIsTheLostOne(t *testing.T) {
 	first := c.leader()
 	n, next := c.nodes[first], 1-first
 	eventually(t, "the end of the last ping", func() bool {
-		_, inFlight := c.nodes[next].pinging.LoadOrStore(n.cfg.NodeID, nil) // no other is sent
+		_, inFlight := c.nodes[next].duties.timekeeper.pinging.LoadOrStore(n.cfg.NodeID, nil) // no other is sent
 		return !inFlight
 	})
 	c.transferTo(next)
-	v := n.view()
-	n.noteLost(v, election.Probe{}) // as step does, if it is called during the election
+	v := n.failover.view()
+	n.history.noteLost(v, election.Probe{}) // as step does, if it is called during the election
 	eventually(t, "the next leader", func() bool { return n.Leadership().Leader == c.peers[next].ID })
 	c.stop(next)
 	eventually(t, "that leader to be the lost one", func() bool {

@@ -3,7 +3,9 @@ package cluster
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"sync"
@@ -123,6 +125,22 @@ func (l *link) ask(ctx context.Context, kind frames.Kind, payload []byte) (frame
 	case <-ctx.Done():
 		return frames.Frame{}, ctx.Err()
 	}
+}
+
+// askJSON is ask for a question and an answer in JSON.
+func (l *link) askJSON(ctx context.Context, kind frames.Kind, question, answer any) error {
+	b, err := json.Marshal(question)
+	if err != nil {
+		return fmt.Errorf("encode request: %w", err)
+	}
+	f, err := l.ask(ctx, kind, b)
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(f.Payload, answer); err != nil {
+		return fmt.Errorf("decode answer: %w", err)
+	}
+	return nil
 }
 
 // connect returns the connection, and dials if there is none.

@@ -120,7 +120,7 @@ func TestANodeThatReadsItsKeysAnswersNothingByItself(t *testing.T) {
 	for _, former := range []string{"", "before"} {
 		claim := claimOf("order", "", time.Minute, fsm.OnLapse_RETRY)
 		claim.FormerNamespace = former
-		if o, err := n.answerLocally(claim); o != nil || err != nil {
+		if o, err := n.local.answer(claim); o != nil || err != nil {
 			t.Errorf("with the former namespace %q it answers %v, %v", former, o, err)
 		}
 	}

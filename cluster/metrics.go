@@ -2,8 +2,10 @@ package cluster
 
 import (
 	"math"
+	"sync/atomic"
 	"time"
 
+	"github.com/onced/onced/fsm"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
@@ -28,12 +30,15 @@ type metrics struct {
 
 	snapshotSeconds prometheus.Histogram
 	snapshotBytes   prometheus.Counter
+
+	newKeys atomic.Int64 // granted claims, and creates
+	replays atomic.Int64 // answers that had been recorded before
 }
 
 // durationBuckets are in seconds.
 var durationBuckets = []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 
-func newMetrics(n *Node) *metrics {
+func newMetrics() *metrics {
 	m := &metrics{registry: prometheus.NewRegistry()}
 	register := promauto.With(m.registry)
 	histogram := func(name, help string, buckets []float64) prometheus.Histogram {
@@ -60,23 +65,28 @@ func newMetrics(n *Node) *metrics {
 	}
 	m.snapshotSeconds = histogram("snapshot_seconds", "Time to make one snapshot: it writes to disk what was only in memory.", durationBuckets)
 	m.snapshotBytes = counter("snapshot_bytes_total", "Bytes that the store wrote to disk while snapshots were made.")
-	n.registerGauges(register)
-	m.registry.MustRegister(listMetrics{n})
-	if n.cfg.Metrics != nil {
-		n.cfg.Metrics.MustRegister(m.registry)
-	}
 	return m
 }
 
+// count returns o, and counts it for NodeStatus.
+func (m *metrics) count(o *fsm.Outcome) *fsm.Outcome {
+	switch o.GetCode() {
+	case fsm.Code_GRANTED, fsm.Code_CREATED:
+		m.newKeys.Add(1)
+	case fsm.Code_REPLAY:
+		m.replays.Add(1)
+	}
+	return o
+}
+
 // registerGauges registers the metrics whose values are read at each scrape.
-func (n *Node) registerGauges(register promauto.Factory) {
+func (n *Node) registerGauges() {
+	n.met.registry.MustRegister(listMetrics{n})
+	register := promauto.With(n.met.registry)
 	gauge := func(name, help string, labels prometheus.Labels, read func() float64) {
 		register.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "onced", Name: name, Help: help, ConstLabels: labels}, read)
 	}
-	gauge("applied_index", "Index of the last log entry applied here.", nil, func() float64 {
-		i := n.state.Applied()
-		return float64(i)
-	})
+	gauge("applied_index", "Index of the last log entry applied here.", nil, func() float64 { return float64(n.state.Applied()) })
 	gauge("applied_lag", "Log entries that the leader has applied and this node has not.", nil, func() float64 { return float64(n.ready.lag()) })
 	gauge("is_leader", "1 on the leader.", nil, func() float64 { return bit(n.Leadership().Leader == n.cfg.NodeID) })
 	gauge("raft_term", "Current term.", nil, func() float64 { return float64(n.Leadership().Term) })
@@ -92,7 +102,7 @@ func (n *Node) registerGauges(register promauto.Factory) {
 		return skew.Seconds()
 	})
 	gauge("disk_free_bytes", "Bytes that are left on the disk of the data directory.", nil, func() float64 {
-		if free := n.diskFree.Load(); free != nil {
+		if free := n.quota.diskFree.Load(); free != nil {
 			return float64(*free)
 		}
 		return math.NaN()
@@ -105,10 +115,10 @@ func (n *Node) registerGauges(register promauto.Factory) {
 	gauge("store_compactions", "Compactions of the state that have ended since it was opened.", nil, func() float64 { return float64(n.state.Compactions()) })
 	gauge("snapshot_installs", "Snapshots installed from the leader since the start.", nil, func() float64 { return float64(n.state.Installs()) })
 	gauge("log_first_index", "First log entry that is kept: a node that lags by more is sent a snapshot.", nil, func() float64 {
-		first, _ := n.logs.FirstIndex() // the log store reports an error where it reads entries
+		first, _ := n.storage.logs.FirstIndex() // the log store reports an error where it reads entries
 		return float64(first)
 	})
-	gauge("log_write_stalled_seconds", "How long the current log write has hung.", nil, func() float64 { return n.logs.Stalled().Seconds() })
+	gauge("log_write_stalled_seconds", "How long the current log write has hung.", nil, func() float64 { return n.storage.logs.Stalled().Seconds() })
 	for name, read := range map[string]func() int64{
 		"claimed":   func() int64 { return n.state.Meta().Claimed },
 		"completed": func() int64 { return n.state.Meta().Completed },
@@ -151,7 +161,7 @@ func (n listMetrics) Collect(to chan<- prometheus.Metric) {
 	for labels, count := range alike {
 		to <- prometheus.MustNewConstMetric(gatewaysDesc, prometheus.GaugeValue, count, labels[:]...)
 	}
-	for _, t := range n.endingTokens() {
+	for _, t := range endingOf(n.Tokens(), n.uses.known(), n.Now()) {
 		to <- prometheus.MustNewConstMetric(tokenEndsDesc, prometheus.GaugeValue, float64(int64(t.EndsAt)-n.Now())/1000, t.Name, t.Secret)
 	}
 }

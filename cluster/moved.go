@@ -17,33 +17,33 @@ var errOldAddressWorks = errors.New("it still answers at the address that the cl
 // announceAddress gives the leader this node's address, if the cluster knows it by another one.
 // Until the leader has stored the new address, only members that have it in their --peers find this
 // node.
-func (n *Node) announceAddress() {
-	addr := n.cfg.RaftAdvertise
+func (a *admin) announceAddress() {
+	addr := a.cfg.RaftAdvertise
 	if isUnspecified(addr) { // such as 0.0.0.0, which says nothing about this node
-		if known := n.knownAddr(); isUnspecified(known) {
-			n.log.Warn("nodes on other hosts cannot reach this one at the address that its cluster knows: name another with --raft-advertise", "known", known)
+		if known := a.knownAddr(); isUnspecified(known) {
+			a.log.Warn("nodes on other hosts cannot reach this one at the address that its cluster knows: name another with --raft-advertise", "known", known)
 		}
 		return
 	}
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
-		known := n.knownAddr()
+		known := a.knownAddr()
 		if known == "" || known == addr {
 			return
 		}
-		err := n.runOnLeader(n.context, adminRequest{Op: "move", ID: n.cfg.NodeID, Addr: addr})
+		err := a.runOnLeader(a.context, adminRequest{Op: "move", ID: a.cfg.NodeID, Addr: addr})
 		switch {
-		case n.context.Err() != nil:
+		case a.context.Err() != nil:
 			return
 		case err == nil:
-			n.log.Info("the cluster has stored this node's new address", "address", addr, "before", known)
+			a.log.Info("the cluster has stored this node's new address", "address", addr, "before", known)
 			return
 		case errors.Is(err, errOldAddressWorks):
-			n.log.Info(fmt.Sprintf("the cluster reaches this node at another address than it was started with. To change that, run `onced node add %s %s` on a running node", n.cfg.NodeID, addr), "known", known)
+			a.log.Info(fmt.Sprintf("the cluster reaches this node at another address than it was started with. To change that, run `onced node add %s %s` on a running node", a.cfg.NodeID, addr), "known", known)
 			return
 		}
-		n.log.Warn(fmt.Sprintf("this node's address is not the one that the cluster knows, and could not be changed there. If that stays so, run `onced node add %s %s` on a running node; "+
-			"if all nodes have moved, start each with the new addresses of all in --peers", n.cfg.NodeID, addr), "known", known, "error", err)
-		if !n.sleep(pause) {
+		a.log.Warn(fmt.Sprintf("this node's address is not the one that the cluster knows, and could not be changed there. If that stays so, run `onced node add %s %s` on a running node; "+
+			"if all nodes have moved, start each with the new addresses of all in --peers", a.cfg.NodeID, addr), "known", known, "error", err)
+		if !a.sleep(pause) {
 			return
 		}
 	}
@@ -51,37 +51,33 @@ func (n *Node) announceAddress() {
 
 // knownAddr returns the address at which other members look for this node, or "" if it is no
 // member.
-func (n *Node) knownAddr() string {
-	_, members := n.peers.Roster()
+func (a *admin) knownAddr() string {
+	_, members := a.peers.Roster()
 	for _, m := range members {
-		if m.Id == n.cfg.NodeID && m.RaftAddr != n.cfg.RaftAdvertise {
+		if m.Id == a.cfg.NodeID && m.RaftAddr != a.cfg.RaftAdvertise {
 			return m.RaftAddr
 		}
 	}
 	// If a leader was lost in the middle of the change, raft may still have the old address.
-	for _, s := range n.servers() {
-		if string(s.ID) == n.cfg.NodeID {
-			return string(s.Address)
-		}
-	}
-	return ""
+	self, _ := a.raft.server(a.cfg.NodeID)
+	return string(self.Address)
 }
 
 // move changes the address of a member, unless the member still answers at the old one:
 // other nodes may be unable to reach it at the new one.
-func (n *Node) move(ctx context.Context, req adminRequest) error {
-	m := n.member(req.ID)
+func (ms *membership) move(ctx context.Context, req adminRequest) error {
+	m := ms.state.Meta().Node(req.ID)
 	if m == nil {
 		return fmt.Errorf("%w: %s", ErrUnknownNode, req.ID)
 	}
 	// The incarnation, a random number in a node's data directory, shows that it is the same node.
-	if len(n.state.Meta().Members) > 1 && m.RaftAddr != req.Addr && !isUnspecified(m.RaftAddr) {
-		if hello, err := n.peers.Hello(ctx, m.RaftAddr); err == nil && bytes.Equal(hello.Incarnation, m.Incarnation) {
+	if len(ms.state.Meta().Members) > 1 && m.RaftAddr != req.Addr && !isUnspecified(m.RaftAddr) {
+		if hello, err := ms.peers.Hello(ctx, m.RaftAddr); err == nil && bytes.Equal(hello.Incarnation, m.Incarnation) {
 			return errOldAddressWorks
 		}
 	}
-	req.Voter = m.Voter || slices.Contains(n.voters(), req.ID)
-	return n.add(ctx, req)
+	req.Voter = m.Voter || slices.Contains(ms.raft.voters(), req.ID)
+	return ms.add(ctx, req)
 }
 
 // isUnspecified reports whether addr means each host itself, such as 0.0.0.0:7001.

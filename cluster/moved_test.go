@@ -36,7 +36,7 @@ func (c *testCluster) awaitAddresses() {
 				inRaft := func(s raft.Server) bool {
 					return string(s.ID) == p.ID && string(s.Address) == p.Addr && s.Suffrage == raft.Voter
 				}
-				return slices.ContainsFunc(n.Meta().Members, inTable) && slices.ContainsFunc(n.servers(), inRaft)
+				return slices.ContainsFunc(n.Meta().Members, inTable) && slices.ContainsFunc(n.raft.servers(), inRaft)
 			})
 		}
 	}
@@ -95,7 +95,7 @@ func TestAnAddressAtWhichANodeStillAnswersStays(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
 	leader, asked := c.nodes[c.leader()], c.peers[c.follower()]
-	err := leader.serveAdmin(t.Context(), adminRequest{Op: "move", ID: asked.ID, Addr: loopback.Refusing(t)})
+	err := leader.admin.serve(t.Context(), adminRequest{Op: "move", ID: asked.ID, Addr: loopback.Refusing(t)})
 	if answer := answerOf(err); !errors.Is(answer.err(), errOldAddressWorks) {
 		t.Errorf("%v, want %v", answer.err(), errOldAddressWorks)
 	}

@@ -128,7 +128,7 @@ func TestAVoterGetsTheVoteOfAMemberWhoseAdmissionItHasOnlyStored(t *testing.T) {
 			c.start(1)
 			c.awaitReady()
 			eventually(t, "the new member to be ready", func() bool { return third.Ready() == nil })
-			if got := c.nodes[1].Meta().Members; !slices.EqualFunc(got, members, sameMember) {
+			if got := c.nodes[1].Meta().Members; !fsm.SameNodes(got, members) {
 				t.Errorf("the members are %v, want %v", got, members)
 			}
 		})
@@ -146,11 +146,11 @@ func TestAVoterGetsTheVoteOfAMemberThatHasMovedHalfway(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	id, addr := c.peers[moved].ID, c.peers[moved].Addr
-	member := &fsm.Member{Id: id, RaftAddr: addr, Incarnation: c.nodes[lost].member(id).Incarnation, Voter: true}
-	if err := c.nodes[lost].commitMember(ctx, fsm.Kind_ADMIT, member); err != nil {
+	member := &fsm.Member{Id: id, RaftAddr: addr, Incarnation: c.nodes[lost].state.Meta().Node(id).Incarnation, Voter: true}
+	if err := c.nodes[lost].membership.commitNode(ctx, fsm.Kind_ADMIT, member); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the voter to know the new address", func() bool { return c.nodes[voter].member(id).RaftAddr == addr })
+	eventually(t, "the voter to know the new address", func() bool { return c.nodes[voter].state.Meta().Node(id).RaftAddr == addr })
 	c.stop(lost)
 	c.start(moved)
 	c.awaitReady()

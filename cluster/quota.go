@@ -1,53 +1,41 @@
 package cluster
 
 import (
-	"context"
-	"fmt"
+	"sync/atomic"
 	"time"
 
-	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/cluster/state"
 )
 
-// watchDisk measures the store and the free space every second. Requests use the last result: to
+// quota knows how much room the store has.
+type quota struct {
+	*process
+	state *state.State
+
+	// Only measure changes these.
+	diskFree   atomic.Pointer[int64] // bytes; nil: unknown
+	storeBytes atomic.Int64
+	full       atomic.Bool // the store has reached Config.MaxStore
+}
+
+// watch measures the store and the free space every second. Requests use the last result: to
 // measure may take long if the disk hangs.
-func (n *Node) watchDisk() {
-	for range every(n.context, time.Second) {
-		n.measureStore()
+func (q *quota) watch() {
+	for range every(q.context, time.Second) {
+		q.measure()
 	}
 }
 
-// measureStore notes the free space, the size of the store, and whether it has reached its limit.
-func (n *Node) measureStore() {
-	n.diskFree.Store(n.cfg.Platform.DiskFree())
-	size := n.state.Size()
-	n.storeBytes.Store(size)
-	full := n.cfg.MaxStore > 0 && size >= n.cfg.MaxStore
-	switch wasFull := n.full.Swap(full); {
+// measure notes the free space, the size of the store, and whether it has reached its limit.
+func (q *quota) measure() {
+	q.diskFree.Store(q.cfg.Platform.DiskFree())
+	size := q.state.Size()
+	q.storeBytes.Store(size)
+	full := q.cfg.MaxStore > 0 && size >= q.cfg.MaxStore
+	switch wasFull := q.full.Swap(full); {
 	case full && !wasFull:
-		n.log.Warn("the store has reached its maximum size: new keys are refused, and known ones still work", "bytes", n.cfg.MaxStore)
+		q.log.Warn("the store has reached its maximum size: new keys are refused, and known ones still work", "bytes", q.cfg.MaxStore)
 	case wasFull && !full:
-		n.log.Info("the store has room for new keys again")
+		q.log.Info("the store has room for new keys again")
 	}
-}
-
-// checkRoom returns ErrFull if the store is full and c needs a new key. Keys that have a record
-// keep working.
-func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
-	if !n.full.Load() {
-		return nil
-	}
-	// This node may not have applied the entry yet that made the record.
-	if err := n.Barrier(ctx); err != nil {
-		return err
-	}
-	for _, place := range c.Places() { // usually one; its record may have an older namespace
-		rec, err := n.Lookup(place.Namespace, place.Key)
-		if err != nil {
-			return fmt.Errorf("look up key: %w", err)
-		}
-		if rec != nil {
-			return nil
-		}
-	}
-	return ErrFull
 }

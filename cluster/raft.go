@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -8,6 +10,98 @@ import (
 
 	"github.com/onced/onced/cluster/raftfix"
 )
+
+// consensus is raft, as the other parts use it. They exist earlier than raft, which starts only once
+// the cluster has formed.
+type consensus struct {
+	// Node.start sets the next four, and then running. Until then they must not be read.
+	*raft.Raft
+	term     func() uint64 // raft's current one
+	trans    *raftfix.Transport
+	proposer *proposer
+	running  atomic.Bool
+
+	leader raftLeader
+	// appliedOwnTerm is true once this node, as the leader, has applied an entry of its own term,
+	// and so everything that was committed before it. Only duties sets it.
+	appliedOwnTerm atomic.Bool
+}
+
+// ifRunning returns raft, or nil before it runs.
+func (c *consensus) ifRunning() *raft.Raft {
+	if c.running.Load() {
+		return c.Raft
+	}
+	return nil
+}
+
+func (c *consensus) leads() bool { return c.State() == raft.Leader }
+
+// servers returns raft's latest configuration.
+func (c *consensus) servers() []raft.Server { return c.GetConfiguration().Configuration().Servers }
+
+// server returns the entry of a node in that configuration.
+func (c *consensus) server(id string) (_ raft.Server, ok bool) {
+	for _, s := range c.servers() {
+		if string(s.ID) == id {
+			return s, true
+		}
+	}
+	return raft.Server{}, false
+}
+
+// voters returns the ids of the servers that have a vote.
+func (c *consensus) voters() (ids []string) {
+	for _, s := range c.servers() {
+		if s.Suffrage == raft.Voter {
+			ids = append(ids, string(s.ID))
+		}
+	}
+	return ids
+}
+
+// raftLeader has the id of the leader that raft knows, and wakes the goroutines that wait for a
+// change. That node may have died already: see failover.leaderless.
+type raftLeader struct {
+	mu      sync.Mutex
+	id      string
+	changed chan struct{} // never nil; closed at the next change
+}
+
+// get returns the leader's id, or "" if raft knows none. The channel is closed when that changes.
+func (l *raftLeader) get() (string, <-chan struct{}) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.id, l.changed
+}
+
+func (l *raftLeader) set(id string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.id = id
+	close(l.changed)
+	l.changed = make(chan struct{})
+}
+
+// follow keeps the id up to date from r's observations, until the node stops.
+func (l *raftLeader) follow(p *process, r *raft.Raft) {
+	seen := make(chan raft.Observation, 1) // one is enough, as it only says that something has changed
+	observer := raft.NewObserver(seen, false, nil)
+	r.RegisterObserver(observer)
+	defer r.DeregisterObserver(observer)
+	for last := ""; p.context.Err() == nil; {
+		if _, id := r.LeaderWithID(); string(id) != last {
+			last = string(id)
+			l.set(last)
+			p.met.leaderChanges.Inc()
+			p.log.Debug("leader changed", "leader", last)
+		}
+		select {
+		case <-seen:
+		case <-p.context.Done():
+		}
+	}
+}
 
 // Timeouts are raft's. Heartbeat is how long a follower hears no leader before it asks for
 // votes. Election is how long a candidate waits before it asks again. Both are random, up to

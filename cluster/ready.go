@@ -1,7 +1,10 @@
 package cluster
 
 import (
+	"cmp"
+	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -136,4 +139,58 @@ func (n *Node) noteRemoved(by *peer.Refusal) {
 		n.log.Warn("this node was removed from its cluster, and refuses all requests", "by the word of", by.By)
 		n.waiters.wakeAll()
 	}
+}
+
+// Ready returns why this node should not be sent requests, or nil.
+func (n *Node) Ready() error {
+	if !n.raft.running.Load() {
+		return cmp.Or(n.peers.WhyNotFormed(), errNotCaughtUp) // formed, and raft is about to start
+	}
+	if loads, read, all := n.state.Loading(); loads {
+		return fmt.Errorf("this node is loading its keys: %d of %d generations are done", read, all)
+	}
+	if n.draining.Err() != nil {
+		return errDraining
+	}
+	if err := n.ready.err(); err != nil {
+		// Nodes refuse each other if their cluster files have different certificate authorities.
+		if why := n.peers.OtherClusterFile(); why != nil {
+			return fmt.Errorf("%w: %w", err, why)
+		}
+		return err
+	}
+	if leader, since := n.failover.cutOffFrom(); since >= maxCutOff {
+		return fmt.Errorf("this node hears the leader, %s, but cannot connect to it", leader)
+	}
+	if !n.state.Meta().Bound() {
+		return errNotBound
+	}
+	return nil
+}
+
+var errNotBound = errors.New("not every node of the list has started yet: the first start needs all of them")
+
+// AwaitState returns once this node has the cluster's state. A new node begins with an empty
+// one. It would take that for a cluster of the oldest release, and omit newer fields from its
+// commands, such as the origin of a claim.
+func (n *Node) AwaitState(ctx context.Context) error {
+	hasState := func() bool { return n.ready.hasState.Load() && n.state.Meta().Bound() }
+	if hasState() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
+	defer cancel()
+	for tries := 0; !hasState(); tries++ {
+		if n.backOff(ctx, tries, nil) != nil {
+			return &unavailable{}
+		}
+	}
+	return nil
+}
+
+// CutOff reports whether this node has lost contact with every leader, for longer than it takes to
+// replace one: 0.5 s, or 2.1 s with the profile wan. It hears none, or cannot send it commands.
+func (n *Node) CutOff() bool {
+	unreached, _ := n.failover.cutOffFrom()
+	return unreached != "" || n.ready.noLeaderFor(TimeoutsOf(n.cfg.Profile).Heartbeat+pingInterval)
 }

@@ -31,7 +31,7 @@ func TestDuplicatesAreReportedAndOnlyFinalAnswersAreLocal(t *testing.T) {
 	var log sharedLog
 	c := startCluster(t, 1, func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(&log, nil)) })
 	local := func(cmd *fsm.Command) fsm.Code {
-		o, err := c.nodes[0].answerLocally(cmd)
+		o, err := c.nodes[0].local.answer(cmd)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -105,7 +105,7 @@ func TestACancellationWaitsForTheKeyInFlight(t *testing.T) {
 		codes <- o.GetCode()
 	}()
 	eventually(t, "the cancellation to wait", func() bool {
-		w := &c.nodes[1].waiters
+		w := c.nodes[1].waiters
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		return len(w.keys) == 1

@@ -19,12 +19,12 @@ func hangUp(*frames.Writer, uint64) bool { return false }
 // test is done with the node, sent returns the payloads that the leader got.
 func scriptedLeader(t *testing.T, replies ...reply) (n *Node, sent func() [][]byte) {
 	n = newNode(Config{NodeID: "self"}.withDefaults())
-	n.met = newMetrics(n)
-	n.term = func() uint64 { return 7 }
+	n.join(unapplied{})
+	n.raft.term = func() uint64 { return 7 }
 	n.clock.setAnnounced(time.Now().UnixMilli())
 	dial, far := pipes()
 	n.links.dial = dial
-	n.raftLeader.set("leader")
+	n.raft.leader.set("leader")
 	var payloads [][]byte
 	ended := make(chan struct{})
 	go func() {

@@ -31,7 +31,7 @@ func TestACommandOverAConnectionThatWasLeftIsNotProposed(t *testing.T) {
 		}
 		claim := claimOf(fmt.Sprint("left-", tries), "", time.Hour, fsm.OnLapse_BLOCK)
 		claim.RequestId = fmt.Appendf(nil, "%016d", tries)
-		encoded, err := follower.encode(ctx, claim)
+		encoded, err := follower.committer.encode(ctx, claim)
 		if err != nil {
 			return err
 		}
@@ -71,7 +71,7 @@ func TestACopyForWhoLedBeforeChangesNothing(t *testing.T) {
 	defer cancel()
 	claim := claimOf("late", "", time.Hour, fsm.OnLapse_BLOCK)
 	claim.RequestId = []byte("sixteen bytes id")
-	encoded, err := c.nodes[sender].encode(ctx, claim)
+	encoded, err := c.nodes[sender].committer.encode(ctx, claim)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,13 +84,13 @@ func TestACopyForWhoLedBeforeChangesNothing(t *testing.T) {
 		}
 		c.transferTo(leader)
 		c.begin(sender, claimOf(fmt.Sprintf("other-%d", tries), "", time.Hour, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED) // the leader accepts commands now
-		term := c.nodes[leader].term()
-		to, changed := c.nodes[sender].raftLeader.get()
-		overLink = c.nodes[sender].send(ctx, to, changed, encoded)
+		term := c.nodes[leader].raft.term()
+		to, changed := c.nodes[sender].raft.leader.get()
+		overLink = c.nodes[sender].committer.send(ctx, to, changed, encoded)
 		here := make(chan result, 1)
-		c.nodes[leader].proposer.propose(proposal{command: encoded, done: func(r result) { here <- r }})
+		c.nodes[leader].raft.proposer.propose(proposal{command: encoded, done: func(r result) { here <- r }})
 		inLog = <-here
-		oneLed = c.leader() == leader && c.nodes[leader].term() == term
+		oneLed = c.leader() == leader && c.nodes[leader].raft.term() == term
 	}
 	if overLink.verdict != notApplied {
 		t.Errorf("the leader answered %+v", overLink)

@@ -16,51 +16,7 @@ import (
 )
 
 // Nodes send each other three kinds of requests: a command that the leader should append to the log
-// (framePropose), a ping, and a request of an operator (frameAdmin). This file answers them. It
-// also sends the pings.
-
-// ping asks a peer for its state. The leader also announces its time and progress.
-type ping struct {
-	From    string `json:"from"` // the sender's node id
-	Leader  bool   `json:"leader,omitempty"`
-	Time    int64  `json:"time,omitempty"`    // the leader's cluster time, ms
-	Applied uint64 `json:"applied,omitempty"` // by the leader
-	// Changes are the last changes of leader. Operators see them in the node's status.
-	Changes []LeaderChange `json:"changes,omitempty"`
-	// Gateways asks for the gateways that have reported to the peer.
-	Gateways bool `json:"gateways,omitempty"`
-	// Uses are the uses of tokens that the sender knows of. The peer answers with its own.
-	Uses *TokenUses `json:"uses,omitempty"`
-	// Candidacy asks for a pre-vote.
-	Candidacy *election.Candidacy `json:"candidacy,omitempty"`
-}
-
-// pong is the answer to a ping.
-type pong struct {
-	Wall     int64  `json:"wall"` // this node's wall clock, ms
-	Applied  uint64 `json:"applied"`
-	HTTPAddr string `json:"http_addr"`
-	Settings string `json:"settings"` // a digest of those that all nodes must share
-	Ready    bool   `json:"ready"`
-	Reason   string `json:"reason,omitempty"` // why it is not
-	Level    uint32 `json:"level"`            // the highest feature level it supports
-	// TLS is "on", "off", or "migration", which also accepts plain text. File is the digest of the
-	// cluster file, which has the certificate authorities.
-	TLS  string `json:"tls,omitempty"`
-	File string `json:"cluster_file,omitempty"`
-	// Role is the state of the node's raft, such as Leader. Earlier releases do not send it.
-	Role    string           `json:"role,omitempty"`
-	PreVote election.PreVote `json:"pre_vote,omitempty"`
-	// The next three are for election.Report. Releases up to 0.3.0 do not send them, and count as
-	// fit and fast.
-	Fitness    election.Fitness `json:"fitness,omitempty"`
-	Sync       int64            `json:"sync_ms,omitempty"`
-	CutOffFrom string           `json:"cut_off_from,omitempty"` // a leader that the node hears, but does not reach
-	// Gateways are those that have reported to the node, if the ping asks for them.
-	Gateways []reportedGateway `json:"gateways,omitempty"`
-	Uses     *TokenUses        `json:"uses,omitempty"`
-	Condition
-}
+// (framePropose), a ping, and a request of an operator (frameAdmin). This file answers them.
 
 // incoming is a connection over which a peer sends commands.
 type incoming struct {
@@ -113,10 +69,10 @@ func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
 			answer.Gateways = n.gateways.list(time.Now())
 		}
 		if p.Uses != nil {
-			answer.Uses = new(n.mergeUses(*p.Uses))
+			answer.Uses = new(n.uses.merge(*p.Uses))
 		}
 		if p.Candidacy != nil {
-			answer.PreVote = n.step(election.Asked{From: in.peer, Candidacy: *p.Candidacy}).answer
+			answer.PreVote = n.failover.step(election.Asked{From: in.peer, Candidacy: *p.Candidacy}).answer
 		}
 		return sendJSON(w, framePong, f.ID, answer)
 	case frameAdmin:
@@ -127,7 +83,7 @@ func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
 		n.spawn(func() {
 			ctx, cancel := context.WithTimeout(n.context, adminTimeout)
 			defer cancel()
-			_ = sendJSON(w, frameAdminAnswer, f.ID, answerOf(n.serveAdmin(ctx, req)))
+			_ = sendJSON(w, frameAdminAnswer, f.ID, answerOf(n.admin.serve(ctx, req)))
 		})
 		return nil
 	}
@@ -146,12 +102,12 @@ func (n *Node) takeCommand(w *frames.Writer, f frames.Frame, in incoming) error 
 	if err != nil {
 		n.log.Warn("a peer sent a command that this node does not understand", "peer", in.peer, "err", err)
 	}
-	if err != nil || c.Term != n.term() {
+	if err != nil || c.Term != n.raft.term() {
 		sendResult(w, f.ID, result{verdict: notApplied})
 		return nil
 	}
 	return in.sender.Propose(in.connection, func() {
-		n.proposer.propose(proposal{command: f.Payload, done: func(r result) { sendResult(w, f.ID, r) }})
+		n.raft.proposer.propose(proposal{command: f.Payload, done: func(r result) { sendResult(w, f.ID, r) }})
 	})
 }
 
@@ -167,16 +123,15 @@ func sendJSON(w *frames.Writer, kind frames.Kind, id uint64, v any) error {
 }
 
 func (n *Node) pong() pong {
-	applied := n.state.Applied()
 	reason := ""
 	if err := n.Ready(); err != nil {
 		reason = err.Error()
 	}
-	_, sync := n.syncTimes()
-	cutOffFrom, _ := n.cutOffFrom()
+	_, sync := n.health.syncTimes()
+	cutOffFrom, _ := n.failover.cutOffFrom()
 	return pong{
 		Wall:     n.cfg.Clock().UnixMilli(),
-		Applied:  applied,
+		Applied:  n.state.Applied(),
 		HTTPAddr: n.cfg.HTTPAddr,
 		Settings: n.settings,
 		Ready:    reason == "",
@@ -186,7 +141,7 @@ func (n *Node) pong() pong {
 		TLS:      n.cfg.Certificates.Mode(),
 		File:     n.cfg.Certificates.Digest(),
 
-		Fitness:    n.fitness(),
+		Fitness:    n.health.fitness(),
 		Sync:       sync.Milliseconds(),
 		CutOffFrom: cutOffFrom,
 		Condition:  n.condition(),
@@ -198,52 +153,10 @@ func (n *Node) takeAnnouncement(p ping) {
 	if !p.Leader {
 		return
 	}
-	if leader, _ := n.raftLeader.get(); leader != p.From {
+	if leader, _ := n.raft.leader.get(); leader != p.From {
 		return // an earlier leader, or a new one of which raft does not know yet
 	}
 	n.clock.setAnnounced(p.Time)
 	n.ready.setLeaderApplied(p.Applied)
 	n.history.hear(p.From, p.Changes)
-}
-
-// pingPeer sends one ping and returns the answer.
-func (n *Node) pingPeer(ctx context.Context, id string, p ping) (pong, error) {
-	p.From = n.cfg.NodeID
-	b, err := json.Marshal(p)
-	if err != nil {
-		return pong{}, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
-	defer cancel()
-	f, err := n.links.to(id).ask(ctx, framePing, b)
-	if err != nil {
-		return pong{}, err
-	}
-	var answer pong
-	if err := json.Unmarshal(f.Payload, &answer); err != nil {
-		return pong{}, err
-	}
-	report := election.Report{Fitness: answer.Fitness, Sync: time.Duration(answer.Sync) * time.Millisecond, CutOff: answer.CutOffFrom == n.cfg.NodeID}
-	n.contacts.Store(id, contact{answer.HTTPAddr, answer.Applied, report, time.Now()})
-	return answer, nil
-}
-
-const (
-	pingTimeout  = 500 * time.Millisecond
-	adminTimeout = 30 * time.Second
-)
-
-// contact is what a peer said when it last answered.
-type contact struct {
-	httpAddr string // for clients
-	applied  uint64
-	report   election.Report // without its age
-	at       time.Time       // with a monotonic clock
-}
-
-// contact returns the last contact with a peer, or zero if there was none.
-func (n *Node) contact(id string) contact {
-	last, _ := n.contacts.Load(id)
-	known, _ := last.(contact)
-	return known
 }

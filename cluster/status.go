@@ -75,8 +75,8 @@ type Condition struct {
 
 func (n *Node) condition() Condition {
 	c := Condition{
-		Version: n.cfg.Version, DiskFree: n.diskFree.Load(), NewKeys: n.newKeys.Load(), Replays: n.replays.Load(),
-		StoreBytes: n.storeBytes.Load(), StoreLimit: n.cfg.MaxStore, LastBackup: Stamp(n.lastBackup.Load()),
+		Version: n.cfg.Version, DiskFree: n.quota.diskFree.Load(), NewKeys: n.met.newKeys.Load(), Replays: n.met.replays.Load(),
+		StoreBytes: n.quota.storeBytes.Load(), StoreLimit: n.cfg.MaxStore, LastBackup: Stamp(n.lastBackup.Load()),
 	}
 	if meta := n.state.Meta(); meta.ListsBlocked() {
 		c.Blocked = new(meta.Blocked)
@@ -126,23 +126,23 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 		ClusterID: clusterIDString(meta.ClusterId), Nodes: []NodeStatus{}, ClusterTime: Stamp(n.Now()), FeatureLevel: meta.FeatureLevel,
 		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: RecordsOf(meta), Gateways: []Gateway{},
 	}
-	if !n.running.Load() {
+	if !n.raft.running.Load() {
 		return s, nil
 	}
 	now := n.Leadership()
 	s.Leader, s.Term = now.Leader, now.Term
-	servers := n.servers()
+	servers := n.raft.servers()
 	nodes, gateways := make([]NodeStatus, len(servers)), make([][]reportedGateway, len(servers))
 	question := ping{Gateways: true}
 	if slices.ContainsFunc(n.state.Tokens(), func(t *fsm.Token) bool { return len(t.Secrets) > 1 || t.ExpiresAt != 0 }) {
-		question.Uses = new(n.mergeUses(TokenUses{})) // a secret that ends may be in use at another node
+		question.Uses = new(n.uses.known()) // a secret that ends may be in use at another node
 	}
 	var asking sync.WaitGroup
 	for i, srv := range servers {
 		asking.Go(func() { nodes[i], gateways[i] = n.nodeStatus(ctx, srv, question) })
 	}
 	asking.Wait()
-	s.Nodes, s.Gateways, s.EndingTokens = nodes, latestReports(gateways), n.endingTokens()
+	s.Nodes, s.Gateways, s.EndingTokens = nodes, latestReports(gateways), endingOf(n.Tokens(), n.uses.known(), n.Now())
 	for i, g := range s.Gateways {
 		if len(g.Authorities) > 0 { // gateways without TLS, and those of 0.2.0, do not say
 			s.Gateways[i].Missing = n.cfg.Certificates.UntrustedAuthority(g.Authorities)
@@ -161,13 +161,13 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (
 		p.Gateways = n.gateways.list(time.Now())
 	} else {
 		var err error
-		p, err = n.pingPeer(ctx, s.ID, question)
-		last = n.contact(s.ID)
+		p, err = n.pinger.ping(ctx, s.ID, question)
+		last = n.pinger.contact(s.ID)
 		if err != nil {
 			p = pong{HTTPAddr: last.httpAddr, TLS: s.TLS}
 		}
 		if p.Uses != nil {
-			n.mergeUses(*p.Uses)
+			n.uses.merge(*p.Uses)
 		}
 	}
 	if _, announced := n.clock.skew(); announced && p.Wall != 0 {
@@ -180,4 +180,34 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (
 	s.HTTPAddr, s.AppliedIndex, s.SettingsDigest, s.Healthy, s.Reason = p.HTTPAddr, p.Applied, p.Settings, p.Ready, p.Reason
 	s.TLS, s.ClusterFile, s.Condition = cmp.Or(p.TLS, "off"), p.File, p.Condition
 	return s, p.Gateways
+}
+
+// Leadership returns who leads, and the last changes.
+func (n *Node) Leadership() Leadership {
+	l := Leadership{Node: n.cfg.NodeID, Changes: n.history.get()}
+	if !n.raft.running.Load() {
+		return l
+	}
+	l.Term = n.raft.term()
+	if n.failover.leaderless() {
+		l.Changes = n.history.underWay(l.Term)
+	} else {
+		_, id := n.raft.LeaderWithID()
+		l.Leader = string(id)
+	}
+	return l
+}
+
+// HearGateway takes the report of a gateway. Status returns it on every node. If the gateway is new
+// or has changed, and differs from another one, that is logged.
+func (n *Node) HearGateway(g Gateway) {
+	if !n.gateways.record(g, time.Now()) {
+		return
+	}
+	for _, other := range n.gateways.list(time.Now()) {
+		if in := g.DifferenceTo(other.Gateway); in != "" {
+			n.log.Warn("two gateways of one service differ, so a retry may run again: onced status lists all gateways", "gateway", g.Name, "other", other.Name, "differs_in", in)
+			return
+		}
+	}
 }

@@ -35,25 +35,25 @@ const (
 //	12 ms        up to 15 s  36 ms: a quarter of the time is for sweeping
 //	12 ms        30 s        12 ms: half of it
 //	12 ms        60 s        none
-func (n *Node) keepSweeping(ctx context.Context) {
+func (d *duties) keepSweeping(ctx context.Context) {
 	for pause := checkInterval; ; {
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
 			return
 		}
-		now, ok := n.clock.stamp()
-		since, due, err := n.state.Due(now)
+		now, ok := d.clock.stamp()
+		since, due, err := d.state.Due(now)
 		pause = checkInterval
-		// Until a new cluster has its id (bound), its log takes no such commands. A broken store
+		// Until a new cluster has its id (Meta.Bound), its log takes no such commands. A broken store
 		// is reported where entries are applied.
-		if !ok || err != nil || !due || !n.bound() {
+		if !ok || err != nil || !due || !d.state.Meta().Bound() {
 			continue
 		}
 		startedAt := time.Now()
-		if o, err := n.Propose(ctx, &fsm.Command{Kind: fsm.Kind_EXPIRE, Limit: sweepLimit}); err == nil {
-			n.met.expired.Add(float64(o.Count))
-			pause = sweepPause(o.Count, time.Since(startedAt), time.Duration(now-since)*time.Millisecond)
+		if r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_EXPIRE, Limit: sweepLimit}); err == nil {
+			d.met.expired.Add(float64(r.outcome.Count))
+			pause = sweepPause(r.outcome.Count, time.Since(startedAt), time.Duration(now-since)*time.Millisecond)
 		}
 	}
 }

@@ -149,7 +149,7 @@ func TestANodeWhoseClockIsBehindAnswersNothingByAnOldMessage(t *testing.T) {
 		want  fsm.Code
 	}{{0, fsm.Code_REPLAY}, {2 * time.Minute, fsm.Code_CODE_NONE}, {time.Second, fsm.Code_CODE_NONE}} {
 		n.clock.setAnnounced(time.Now().Add(told.later).UnixMilli())
-		if o, err := n.answerLocally(claimOf("k", "", time.Minute, fsm.OnLapse_RETRY)); err != nil || o.GetCode() != told.want {
+		if o, err := n.local.answer(claimOf("k", "", time.Minute, fsm.OnLapse_RETRY)); err != nil || o.GetCode() != told.want {
 			t.Errorf("told that it is %v later, it answers %v (%v), want %v", told.later, o.GetCode(), err, told.want)
 		}
 	}

@@ -34,11 +34,7 @@ const (
 	expiryNotice   = 14 * 24 * time.Hour
 )
 
-// endingTokens returns the ending secrets, by the uses that this node knows of.
-func (n *Node) endingTokens() []EndingToken {
-	return endingOf(n.state.Tokens(), n.mergeUses(TokenUses{}), n.Now())
-}
-
+// endingOf returns the ending secrets of these tokens.
 func endingOf(tokens []*fsm.Token, uses TokenUses, now int64) (ending []EndingToken) {
 	for _, t := range tokens {
 		if used := uses.OldSecretUsed(t); len(t.Secrets) > 1 && now-used < oldSecretInUse.Milliseconds() {

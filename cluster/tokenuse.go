@@ -2,12 +2,12 @@ package cluster
 
 import (
 	"bytes"
-	"context"
 	"encoding/hex"
 	"maps"
 	"sync"
 	"time"
 
+	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 )
 
@@ -39,6 +39,8 @@ func (u TokenUses) OldSecretUsed(t *fsm.Token) int64 { return u.Old[rotationOf(t
 //	10:00  n1 stops, and reports to n2 that the token "shop" was used on it at 9:59
 //	10:01  n1 starts again, knows nothing, and learns all from n2
 type tokenUses struct {
+	state *state.State
+
 	mu sync.Mutex
 	TokenUses
 }
@@ -57,48 +59,25 @@ func (u *tokenUses) note(t *fsm.Token, text string, now int64) {
 	}
 }
 
-// mergeUses adds the uses that another node has reported, and returns all that are now known here.
-func (n *Node) mergeUses(reported TokenUses) TokenUses {
-	n.uses.mu.Lock()
-	defer n.uses.mu.Unlock()
+// merge adds the uses that another node has reported, and returns all that are now known here.
+func (u *tokenUses) merge(reported TokenUses) TokenUses {
+	u.mu.Lock()
+	defer u.mu.Unlock()
 	last, old := map[string]int64{}, map[string]int64{}
-	for _, t := range n.state.Tokens() { // revoked ones are forgotten
-		if at := max(n.uses.Last[t.Id], reported.Last[t.Id]); at != 0 {
+	for _, t := range u.state.Tokens() { // revoked ones are forgotten
+		if at := max(u.Last[t.Id], reported.Last[t.Id]); at != 0 {
 			last[t.Id] = at
 		}
-		if at := max(n.uses.OldSecretUsed(t), reported.OldSecretUsed(t)); at != 0 {
+		if at := max(u.OldSecretUsed(t), reported.OldSecretUsed(t)); at != 0 {
 			old[rotationOf(t)] = at
 		}
 	}
-	n.uses.Last, n.uses.Old = last, old
+	u.Last, u.Old = last, old
 	if reported.Since != 0 {
-		n.uses.Since = min(n.uses.Since, reported.Since)
+		u.Since = min(u.Since, reported.Since)
 	}
-	return TokenUses{n.uses.Since, maps.Clone(last), maps.Clone(old)}
+	return TokenUses{u.Since, maps.Clone(last), maps.Clone(old)}
 }
 
-// ExchangeTokenUses exchanges uses with every other node, and returns them.
-func (n *Node) ExchangeTokenUses(ctx context.Context) TokenUses {
-	uses, complete := n.mergeUses(TokenUses{}), true
-	if len(n.state.Tokens()) == 0 {
-		return uses
-	}
-	for _, m := range n.otherMembers() {
-		answer, err := n.pingPeer(ctx, m.Id, ping{Uses: &uses})
-		if err != nil || answer.Uses == nil { // nodes of 0.2.0 send none
-			complete = false
-			continue
-		}
-		uses = n.mergeUses(*answer.Uses)
-	}
-	if !complete {
-		uses.Since = 0
-	}
-	return uses
-}
-
-func (n *Node) keepExchangingUses() {
-	for range every(n.context, exchangeUsesEvery) {
-		n.ExchangeTokenUses(n.context)
-	}
-}
+// known returns the uses that this node knows of.
+func (u *tokenUses) known() TokenUses { return u.merge(TokenUses{}) }

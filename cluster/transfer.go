@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/cluster/raftfix"
+	"github.com/onced/onced/cluster/state"
 )
 
 var (
@@ -24,30 +25,54 @@ var (
 // accepts none.
 const catchUpTimeout = 3 * time.Second
 
-// transferLeadership transfers leadership to a voter: the one with the id to, or if that is "", the
+// transfers moves leadership from this node to another.
+type transfers struct {
+	*process
+	raft   *consensus
+	state  *state.State
+	pinger *pinger
+}
+
+// serve carries out an operator's request, and returns once the new leader is known.
+func (t *transfers) serve(ctx context.Context, to string) error {
+	switch {
+	case to == t.cfg.NodeID:
+		return nil
+	case to == "", slices.Contains(t.raft.voters(), to):
+		if err := t.toVoter(ctx, to); err != nil {
+			return changeError(err)
+		}
+		return t.awaitSuccessor(ctx, to)
+	case t.state.Meta().Node(to) != nil:
+		return fmt.Errorf("%w: %s is not a voter", ErrConflict, to)
+	}
+	return fmt.Errorf("%w: %s", ErrUnknownNode, to)
+}
+
+// toVoter transfers leadership to a voter: the one with the id to, or if that is "", the
 // one that has applied most. The voter must have answered since the call, and have applied what
 // this node had applied at the call. The error is errNotLeader if this node no longer leads.
-func (n *Node) transferLeadership(ctx context.Context, to string) error {
-	targets, err := n.awaitTargets(ctx, to)
+func (t *transfers) toVoter(ctx context.Context, to string) error {
+	targets, err := t.awaitTargets(ctx, to)
 	if err != nil {
 		return err
 	}
-	err = n.transferToFirst(ctx, targets)
+	err = t.toFirst(ctx, targets)
 	if to == "" && errors.Is(err, errNotLeader) {
 		return nil // another node was elected a moment later
 	}
 	return err
 }
 
-// transferToFirst tries one target after the other. On a busy machine a voter may not win its
+// toFirst tries one target after the other. On a busy machine a voter may not win its
 // election before raft gives up on it.
-func (n *Node) transferToFirst(ctx context.Context, targets []raft.Server) (err error) {
+func (t *transfers) toFirst(ctx context.Context, targets []raft.Server) (err error) {
 	for _, target := range targets {
-		err = n.raftTrans.Transfer(ctx, target, n.context.Done())
+		err = t.raft.trans.Transfer(ctx, target, t.context.Done())
 		switch {
 		case err == nil, ctx.Err() != nil, errors.Is(err, raftfix.ErrStopped):
 			return err
-		case n.raft.State() != raft.Leader:
+		case !t.raft.leads():
 			return errNotLeader
 		}
 	}
@@ -56,38 +81,38 @@ func (n *Node) transferToFirst(ctx context.Context, targets []raft.Server) (err 
 
 // awaitSuccessor waits until another node leads. For raft, a transfer is complete earlier: when this
 // node steps down, at the beginning of the election. If to is not "", that node must be the one.
-func (n *Node) awaitSuccessor(ctx context.Context, to string) error {
+func (t *transfers) awaitSuccessor(ctx context.Context, to string) error {
 	for tries := 0; ; tries++ {
-		leader, changed := n.raftLeader.get()
+		leader, changed := t.raft.leader.get()
 		switch {
-		case leader != "" && leader != n.cfg.NodeID:
+		case leader != "" && leader != t.cfg.NodeID:
 			if to != "" && leader != to {
 				return fmt.Errorf("%w: %s was elected instead of %s: try again", ErrConflict, leader, to)
 			}
 			return nil
-		case n.raft.State() == raft.Leader:
-			return fmt.Errorf("%w: no other node was elected, and %s leads again", ErrConflict, n.cfg.NodeID)
-		case n.backOff(ctx, tries, changed) != nil:
+		case t.raft.leads():
+			return fmt.Errorf("%w: no other node was elected, and %s leads again", ErrConflict, t.cfg.NodeID)
+		case t.backOff(ctx, tries, changed) != nil:
 			return &unavailable{maybeApplied: true}
 		}
 	}
 }
 
 // awaitTargets waits until there are fit targets, and returns them.
-func (n *Node) awaitTargets(ctx context.Context, to string) ([]raft.Server, error) {
+func (t *transfers) awaitTargets(ctx context.Context, to string) ([]raft.Server, error) {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	called := time.Now()
-	index := n.state.Applied()
+	index := t.state.Applied()
 	for tries := 0; ; tries++ {
-		targets, err := n.fitTargets(to, called, index)
+		targets, err := t.fitTargets(to, called, index)
 		switch {
-		case n.raft.State() != raft.Leader:
+		case !t.raft.leads():
 			return nil, errNotLeader
 		case err == nil, errors.Is(err, errNoTarget), errors.Is(err, raftfix.ErrTransferFailed):
 			return targets, err
 		}
-		if n.backOff(ctx, tries, nil) != nil {
+		if t.backOff(ctx, tries, nil) != nil {
 			return nil, err
 		}
 	}
@@ -96,16 +121,16 @@ func (n *Node) awaitTargets(ctx context.Context, to string) ([]raft.Server, erro
 // fitTargets returns the voters that have answered after the time since, and have applied the entry
 // at index, and can lead, the best first. If to is not "", it considers that voter only. If none is fit, the
 // error is that of the voter that comes closest.
-func (n *Node) fitTargets(to string, since time.Time, index uint64) (fit []raft.Server, err error) {
+func (t *transfers) fitTargets(to string, since time.Time, index uint64) (fit []raft.Server, err error) {
 	// The later in this list, the closer is the voter to being fit.
 	reasons := []error{errNoTarget, raftfix.ErrTransferFailed, raftfix.ErrUnreachable, errTargetBehind}
 	closest := 0
-	for _, target := range n.transferTargets() {
+	for _, target := range t.targets() {
 		if to != "" && string(target.ID) != to {
 			continue
 		}
-		last := n.contact(string(target.ID))
-		err := n.raftTrans.CheckTransfer(target.ID)
+		last := t.pinger.contact(string(target.ID))
+		err := t.raft.trans.CheckTransfer(target.ID)
 		switch {
 		case err != nil:
 		case last.at.Before(since):
@@ -120,14 +145,14 @@ func (n *Node) fitTargets(to string, since time.Time, index uint64) (fit []raft.
 	if len(fit) == 0 {
 		return nil, reasons[closest]
 	}
-	applied := func(s raft.Server) uint64 { return n.contact(string(s.ID)).applied }
+	applied := func(s raft.Server) uint64 { return t.pinger.contact(string(s.ID)).applied }
 	slices.SortStableFunc(fit, func(a, b raft.Server) int { return cmp.Compare(applied(b), applied(a)) })
 	return fit, nil
 }
 
-// transferTargets returns the other voters.
-func (n *Node) transferTargets() []raft.Server {
-	return slices.DeleteFunc(slices.Clone(n.servers()), func(s raft.Server) bool {
-		return s.Suffrage != raft.Voter || string(s.ID) == n.cfg.NodeID
+// targets returns the other voters.
+func (t *transfers) targets() []raft.Server {
+	return slices.DeleteFunc(slices.Clone(t.raft.servers()), func(s raft.Server) bool {
+		return s.Suffrage != raft.Voter || string(s.ID) == t.cfg.NodeID
 	})
 }

@@ -42,9 +42,9 @@ func TestALeaderWhoseTransferFailedTakesEntriesWhenItLeadsAgain(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	// Transfer would wait until the target has caught up.
-	hanging := slices.DeleteFunc(leader.transferTargets(), func(s raft.Server) bool { return string(s.ID) != c.peers[target].ID })
+	hanging := slices.DeleteFunc(leader.transfers.targets(), func(s raft.Server) bool { return string(s.ID) != c.peers[target].ID })
 	for _, try := range []string{"first", "second"} {
-		if err := leader.transferToFirst(ctx, hanging); !errors.Is(changeError(err), ErrConflict) {
+		if err := leader.transfers.toFirst(ctx, hanging); !errors.Is(changeError(err), ErrConflict) {
 			t.Errorf("the %s transfer to a node that hangs: %v, want ErrConflict", try, err)
 		}
 	}
@@ -75,7 +75,7 @@ func TestATransferFailsIfNoOtherNodeIsElected(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, nil)
 	c.inOneTerm(func(leader int) error {
-		if err := c.nodes[leader].awaitSuccessor(within(t, testTimeout), ""); !errors.Is(err, ErrConflict) {
+		if err := c.nodes[leader].transfers.awaitSuccessor(within(t, testTimeout), ""); !errors.Is(err, ErrConflict) {
 			return fmt.Errorf("a node that leads again: %v, want ErrConflict", err)
 		}
 		return nil
@@ -84,10 +84,10 @@ func TestATransferFailsIfNoOtherNodeIsElected(t *testing.T) {
 	n := c.nodes[at]
 	c.stop(1 - at)
 	eventually(t, "no leader", func() bool {
-		leader, _ := n.raftLeader.get()
+		leader, _ := n.raft.leader.get()
 		return leader == "" && n.raft.State() != raft.Leader
 	})
-	if err := n.awaitSuccessor(within(t, 100*time.Millisecond), ""); !errors.Is(err, ErrUnavailable) {
+	if err := n.transfers.awaitSuccessor(within(t, 100*time.Millisecond), ""); !errors.Is(err, ErrUnavailable) {
 		t.Errorf("without a majority: %v, want ErrUnavailable", err)
 	}
 	c.start(1 - at) // the replicas must agree in the end
@@ -98,7 +98,7 @@ func TestATransferFailsIfAnotherNodeThanItsTargetIsElected(t *testing.T) {
 	c := startCluster(t, 3, nil)
 	c.inOneTerm(func(leader int) error {
 		from, target := c.nodes[(leader+1)%3], c.peers[(leader+2)%3].ID
-		if err := from.awaitSuccessor(within(t, testTimeout), target); !errors.Is(err, ErrConflict) {
+		if err := from.transfers.awaitSuccessor(within(t, testTimeout), target); !errors.Is(err, ErrConflict) {
 			return fmt.Errorf("%s leads, and the transfer to %s returns %v", c.peers[leader].ID, target, err)
 		}
 		return nil
@@ -145,7 +145,7 @@ func (n *Node) loseContact(t *testing.T, ids ...raft.ServerID) {
 	nowhere := raft.ServerAddress(loopback.Refusing(t))
 	for _, id := range ids {
 		for commit := range uint64(2) { // a heartbeat, and another message
-			_ = n.raftTrans.AppendEntries(id, nowhere, &raft.AppendEntriesRequest{Term: n.raft.CurrentTerm(), LeaderCommitIndex: commit}, nil)
+			_ = n.raft.trans.AppendEntries(id, nowhere, &raft.AppendEntriesRequest{Term: n.raft.CurrentTerm(), LeaderCommitIndex: commit}, nil)
 		}
 	}
 }
@@ -155,8 +155,8 @@ func (n *Node) failTransfer(t *testing.T, id raft.ServerID) {
 	t.Helper()
 	nowhere := raft.ServerAddress(loopback.Refusing(t))
 	eventually(t, "a transfer to fail", func() bool {
-		_ = n.raftTrans.Transfer(t.Context(), raft.Server{ID: id, Address: nowhere}, nil)
-		return errors.Is(n.raftTrans.CheckTransfer(id), raftfix.ErrTransferFailed)
+		_ = n.raft.trans.Transfer(t.Context(), raft.Server{ID: id, Address: nowhere}, nil)
+		return errors.Is(n.raft.trans.CheckTransfer(id), raftfix.ErrTransferFailed)
 	})
 }
 
@@ -176,7 +176,7 @@ func TestLeadershipIsTransferredToANodeThatHasJustComeBack(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			for range 5 { // a busy machine may elect another node in between
 				at := c.leader()
-				term := c.nodes[at].term()
+				term := c.nodes[at].raft.term()
 				leader, target, other := c.nodes[at], raft.ServerID(c.peers[(at+1)%3].ID), raft.ServerID(c.peers[(at+2)%3].ID)
 				to := ""
 				if tt.named {
@@ -201,7 +201,7 @@ func TestLeadershipIsTransferredToANodeThatHasJustComeBack(t *testing.T) {
 				if !tt.tried || c.peers[now].ID == string(target) {
 					return
 				}
-				t.Logf("%s leads in term %d, after term %d", c.peers[now].ID, c.nodes[now].term(), term)
+				t.Logf("%s leads in term %d, after term %d", c.peers[now].ID, c.nodes[now].raft.term(), term)
 			}
 			t.Error("the only node that may be tried never leads")
 		})
@@ -215,7 +215,7 @@ func TestATargetWhoseTransferFailedIsRefusedAtOnce(t *testing.T) {
 	defer cancel()
 	c.inOneTerm(func(at int) error {
 		leader := c.nodes[at]
-		targets := leader.transferTargets()
+		targets := leader.transfers.targets()
 		for _, target := range targets {
 			leader.failTransfer(t, target.ID)
 		}
@@ -232,6 +232,6 @@ func TestAFollowerTransfersNothing(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
 	eventually(t, "it to say that another leads", func() bool {
-		return errors.Is(changeError(c.nodes[c.follower()].transferLeadership(t.Context(), "")), errNotLeader)
+		return errors.Is(changeError(c.nodes[c.follower()].transfers.toVoter(t.Context(), "")), errNotLeader)
 	})
 }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 
 	"github.com/onced/onced/fsm"
 )
@@ -11,6 +12,8 @@ import (
 // Every node applies every entry, so nothing polls. The zero key stands for the log itself: it
 // wakes awaitEntry after each batch of entries, and after each snapshot that was installed.
 type waiters struct {
+	visible atomic.Uint64 // the last applied entry, once the node goes by its time and its table of nodes
+
 	mu   sync.Mutex
 	keys map[fsm.Key]map[chan struct{}]struct{}
 }
@@ -60,15 +63,19 @@ func (w *waiters) wakeAll() {
 	}
 }
 
-// awaitEntry returns once this node has applied the log entry at index, and goes by the members and
-// the time in it.
-func (n *Node) awaitEntry(ctx context.Context, index uint64) error {
-	if n.reached.Load() >= index {
+func (w *waiters) setVisible(index uint64) {
+	w.visible.Store(index)
+	w.changed([]fsm.Key{{}})
+}
+
+// awaitEntry returns once the log entry at index is visible.
+func (w *waiters) awaitEntry(ctx context.Context, index uint64) error {
+	if w.visible.Load() >= index {
 		return nil
 	}
-	applied, stopWaiting := n.waiters.wait(fsm.Key{})
+	applied, stopWaiting := w.wait(fsm.Key{})
 	defer stopWaiting()
-	for n.reached.Load() < index {
+	for w.visible.Load() < index {
 		select {
 		case <-applied:
 		case <-ctx.Done():

@@ -96,7 +96,7 @@ func NewDir(name, nodeID string, saved []byte, keep Keeper) (*Dir, error) {
 // directory, OpenDir changes its mode if it can. What onced stores in it is private in any case.
 // OpenDir fails at once if another process uses the directory, or if it belongs to another node.
 func OpenDir(path, nodeID string) (*Dir, error) {
-	if !validID(nodeID) {
+	if !ValidID(nodeID) {
 		return nil, fmt.Errorf("open data directory %s: node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", path, nodeID, maxID)
 	}
 	if err := makePrivate(path); err != nil {
@@ -281,7 +281,7 @@ func parseIdentity(data []byte) (id identity, err error) {
 	switch {
 	case id.Version != identityVersion:
 		return identity{}, fmt.Errorf("it has version %d, this program knows %d", id.Version, identityVersion)
-	case !validID(id.NodeID):
+	case !ValidID(id.NodeID):
 		return identity{}, fmt.Errorf("%q is not a node id", id.NodeID)
 	case id.Incarnation == tag{}:
 		return identity{}, errors.New("it has no incarnation")

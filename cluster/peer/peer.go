@@ -160,7 +160,7 @@ func checkList(list []Peer) error {
 		return fmt.Errorf("%d peers are listed, more than %d", len(list), maxMembers)
 	}
 	for i, p := range list {
-		if !validID(p.ID) {
+		if !ValidID(p.ID) {
 			return fmt.Errorf("node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", p.ID, maxID)
 		}
 		if !validAddr(p.Addr) {
@@ -177,7 +177,8 @@ func checkList(list []Peer) error {
 
 const idBytes = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-"
 
-func validID(id string) bool {
+// ValidID reports whether id can be the id of a node.
+func ValidID(id string) bool {
 	return id != "" && len(id) <= maxID && strings.Trim(id, idBytes) == ""
 }
 

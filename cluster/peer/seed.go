@@ -35,7 +35,7 @@ const (
 // belongs to no node, and CreateSeeded can be called again. If it fails, it removes all that it has
 // made.
 func CreateSeeded(path, nodeID, name string, fill func(dir string) (seed [32]byte, err error)) error {
-	if !validID(nodeID) {
+	if !ValidID(nodeID) {
 		return fmt.Errorf("node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", nodeID, maxID)
 	}
 	if err := checkUnused(path, name); err != nil {

@@ -102,9 +102,9 @@ func readPreface(r io.Reader) (p preface, err error) {
 		return preface{}, errors.New("preface has the wrong length")
 	case purposes[p.Purpose] == "":
 		return preface{}, fmt.Errorf("preface has unknown %v", p.Purpose)
-	case !validID(p.ID) || p.Incarnation == tag{}:
+	case !ValidID(p.ID) || p.Incarnation == tag{}:
 		return preface{}, errors.New("preface does not say who dials")
-	case p.WantID != "" && !validID(p.WantID):
+	case p.WantID != "" && !ValidID(p.WantID):
 		return preface{}, errors.New("preface expects an invalid node id")
 	}
 	return p, nil
@@ -144,7 +144,7 @@ func readAnswer(r io.Reader) (a answer, err error) {
 	switch {
 	case c.short || len(a.Reason) > maxReason:
 		return answer{}, errors.New("answer has the wrong length")
-	case !validID(a.ID) || a.Incarnation == tag{}:
+	case !ValidID(a.ID) || a.Incarnation == tag{}:
 		return answer{}, errors.New("answer does not say who answers")
 	}
 	// The reason will be logged, and the acceptor must not control the log.
@@ -228,7 +228,7 @@ func parseHello(data []byte) (h hello, err error) {
 	if err := decodeStrictly(data, &h); err != nil {
 		return hello{}, err
 	}
-	if !validID(h.NodeID) || h.Incarnation == (tag{}) {
+	if !ValidID(h.NodeID) || h.Incarnation == (tag{}) {
 		return hello{}, errors.New("hello does not say who answers")
 	}
 	if !validSeed(h.Seed) {

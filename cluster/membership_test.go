@@ -39,7 +39,7 @@ func TestTheLeaderIsRemovedThroughAnyNode(t *testing.T) {
 			}
 			other := (removed + 1) % 3
 			eventually(t, "the others to know two members", func() bool {
-				return len(c.nodes[other].Meta().Members) == 2 && len(c.nodes[other].servers()) == 2
+				return len(c.nodes[other].Meta().Members) == 2 && len(c.nodes[other].raft.servers()) == 2
 			})
 			c.begin(other, claimOf("k", "", time.Minute, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED)
 			c.wantRemoved(removed, "before")
@@ -98,7 +98,7 @@ func TestAChangeOfMembersOutlivesItsLeader(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n, sent := scriptedLeader(t, tt.replies...)
-				err := n.runOnLeader(t.Context(), adminRequest{Op: tt.op, ID: "n3"})
+				err := n.admin.runOnLeader(t.Context(), adminRequest{Op: tt.op, ID: "n3"})
 				if !errors.Is(err, tt.want) {
 					t.Errorf("%v, want %v", err, tt.want)
 				}
@@ -114,7 +114,7 @@ func TestAChangeOfMembersOutlivesItsLeader(t *testing.T) {
 func TestARemovalThatIsMadeAgainIsOfTheSameNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, sent := scriptedLeader(t, says(errNotLeader), hangUp, says(nil))
-		if err := n.runOnLeader(t.Context(), adminRequest{Op: "remove", ID: "n3", target: []byte("first")}); err != nil {
+		if err := n.admin.runOnLeader(t.Context(), adminRequest{Op: "remove", ID: "n3", target: []byte("first")}); err != nil {
 			t.Error(err)
 		}
 		var named []string
@@ -131,7 +131,7 @@ func TestARemovalThatIsMadeAgainIsOfTheSameNode(t *testing.T) {
 	})
 	c := startCluster(t, 3, nil)
 	another := adminRequest{Op: "remove", ID: c.peers[c.follower()].ID, Incarnation: []byte("first")}
-	if err := c.nodes[c.leader()].serveAdmin(t.Context(), another); !errors.Is(err, ErrUnknownNode) || len(c.nodes[c.leader()].servers()) != 3 {
+	if err := c.nodes[c.leader()].admin.serve(t.Context(), another); !errors.Is(err, ErrUnknownNode) || len(c.nodes[c.leader()].raft.servers()) != 3 {
 		t.Errorf("a node that came after the one that is meant: %v", err)
 	}
 }
@@ -147,7 +147,7 @@ func TestAChangeThatWaitsForAnotherIsMadeByTheNextLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
 	leader, by := c.leader(), c.follower()
-	c.nodes[leader].changing <- struct{}{} // never ends
+	c.nodes[leader].membership.changing <- struct{}{} // never ends
 	link := c.nodes[by].links.to(c.peers[leader].ID)
 	asked := make(chan error, 1)
 	go func() { asked <- c.nodes[by].AddNode(t.Context(), c.peers[by].ID, c.peers[by].Addr, true) }()
@@ -237,14 +237,14 @@ func TestANodeVotesOnceItHasCaughtUp(t *testing.T) {
 	disks["n2"].freeze(t)
 	adding := make(chan error, 1)
 	go func() { adding <- c.nodes[0].AddNode(t.Context(), "n2", cfg.RaftAddr, true) }()
-	eventually(t, "raft to have the new node", func() bool { return len(c.nodes[0].servers()) == 2 })
+	eventually(t, "raft to have the new node", func() bool { return len(c.nodes[0].raft.servers()) == 2 })
 	// The new node can store nothing yet, and no commit waits for it.
 	c.begin(0, claimOf("k", "", time.Minute, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED)
 	disks["n2"].thaw()
 	if err := <-adding; err != nil {
 		t.Error(err)
 	}
-	eventually(t, "the new node to vote", func() bool { return len(c.nodes[0].awaitingVote()) == 0 })
+	eventually(t, "the new node to vote", func() bool { return len(c.nodes[0].membership.awaitingVote()) == 0 })
 	eventually(t, "the new node to lead", func() bool { return c.nodes[0].Transfer(t.Context(), "n2") == nil })
 	if err := c.nodes[0].RemoveNode(t.Context(), "n2"); err != nil {
 		t.Error(err)
@@ -263,15 +263,15 @@ func TestANodeIsAddedThoughTheLeaderChangesBefore(t *testing.T) {
 	}
 	defer added.Close()
 	old := c.leader()
-	c.nodes[old].changing <- struct{}{}
+	c.nodes[old].membership.changing <- struct{}{}
 	adding := make(chan error, 1)
 	go func() { adding <- c.nodes[old].AddNode(t.Context(), "n4", cfg.RaftAddr, true) }()
 	c.transferTo((old + 1) % 3)
-	<-c.nodes[old].changing
+	<-c.nodes[old].membership.changing
 	if err := <-adding; err != nil {
 		t.Error(err)
 	}
-	eventually(t, "the new node to vote", func() bool { return len(c.nodes[(old+1)%3].awaitingVote()) == 0 })
+	eventually(t, "the new node to vote", func() bool { return len(c.nodes[(old+1)%3].membership.awaitingVote()) == 0 })
 	if err := c.nodes[old].RemoveNode(t.Context(), "n4"); err != nil {
 		t.Error(err)
 	}

@@ -32,7 +32,7 @@ func answersAfterAKill(t *testing.T, ahead time.Duration, answers map[string]fsm
 	n := c.afterAKill(0, ahead, claimOf("kept", "", time.Minute, fsm.OnLapse_RETRY),
 		&fsm.Command{Kind: fsm.Kind_FORGET, Namespace: "default", Key: "forgotten", Fence: 2})
 	for key, want := range answers {
-		o, err := n.answerLocally(claimOf(key, "", time.Minute, fsm.OnLapse_RETRY))
+		o, err := n.local.answer(claimOf(key, "", time.Minute, fsm.OnLapse_RETRY))
 		if err != nil || o.GetCode() != want {
 			t.Errorf("%s: %v (%v), want %v", key, o.GetCode(), err, want)
 		}
@@ -98,7 +98,7 @@ func TestAReplayWithoutALeaderSaysHowLongItIsKept(t *testing.T) {
 	c.complete(0, "order", fence, "done")
 	c.stop(0)
 	c.skews[0].Store(int64(2 * time.Hour))
-	o, err := c.alone(0).answerLocally(claimOf("order", "", time.Minute, fsm.OnLapse_RETRY))
+	o, err := c.alone(0).local.answer(claimOf("order", "", time.Minute, fsm.OnLapse_RETRY))
 	if err != nil || o.GetCode() != fsm.Code_REPLAY {
 		t.Fatalf("it answers %v, %v", o, err)
 	}
@@ -144,6 +144,5 @@ func (c *testCluster) aloneAndLoading(i int) *Node {
 	if err := n.open(); err != nil {
 		c.t.Fatal(err)
 	}
-	n.met = newMetrics(n)
 	return n
 }

@@ -176,13 +176,14 @@ func TestACommandDoesNotWaitForWhoLedBefore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(Config{NodeID: "self"}.withDefaults())
 		defer n.cancel()
+		n.join(unapplied{})
 		n.links.dial, _ = pipes()
-		n.raftLeader.set("old")
-		leader, changed := n.raftLeader.get()
-		n.raftLeader.set("new") // before the command is sent
+		n.raft.leader.set("old")
+		leader, changed := n.raft.leader.get()
+		n.raft.leader.set("new") // before the command is sent
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if r := n.send(ctx, leader, changed, []byte("x")); r.verdict != unknown || ctx.Err() != nil {
+		if r := n.committer.send(ctx, leader, changed, []byte("x")); r.verdict != unknown || ctx.Err() != nil {
 			t.Errorf("verdict %v after %v", r.verdict, ctx.Err())
 		}
 	})
@@ -334,7 +335,7 @@ func TestACommandThatNobodyUnderstandsIsRefusedAndStopsNobody(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
 	leader, follower := c.leader(), c.follower()
-	term := c.nodes[leader].term() // otherwise the command would be refused for its term
+	term := c.nodes[leader].raft.term() // otherwise the command would be refused for its term
 	known, err := (&fsm.Command{Kind: fsm.Kind_READ, Term: term}).MarshalVT()
 	if err != nil {
 		t.Fatal(err)
@@ -376,7 +377,7 @@ func TestAClaimThatLapsedUnusedIsReleased(t *testing.T) {
 		claim := claimOf("k", attempt, 100*time.Millisecond, fsm.OnLapse_BLOCK)
 		c.propose(0, claim, fsm.Code_GRANTED)
 		eventually(t, "the lease to lapse", func() bool { return c.read(0, "k").State == fsm.State_UNKNOWN })
-		c.nodes[0].abandon(claim, &unavailable{maybeApplied: true})
+		c.nodes[0].committer.abandon(claim, &unavailable{maybeApplied: true})
 		eventually(t, "the key to be free", func() bool { return c.read(1, "k") == nil })
 	}
 }
@@ -386,7 +387,7 @@ func TestAResendIsStampedWithTheTermOfTheDay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, sent := scriptedLeader(t, results(result{verdict: unknown}, result{verdict: unknown}, result{verdict: applied, outcome: &fsm.Outcome{Code: fsm.Code_OK}})...)
 		terms := []uint64{7, 8, 8, 6}
-		n.term = func() uint64 {
+		n.raft.term = func() uint64 {
 			now := terms[0]
 			terms = terms[min(1, len(terms)-1):]
 			return now
@@ -431,7 +432,7 @@ func TestWhatWasGivenUpIsReleasedIfNobodyHasIt(t *testing.T) {
 				answers = append(answers, result{verdict: applied, outcome: &fsm.Outcome{Code: fsm.Code_OK}})
 			}
 			n, sent := scriptedLeader(t, results(answers...)...)
-			ended := n.releaseUnused(own, fsm.Key{Namespace: "default", Key: "k"})
+			ended := n.committer.releaseUnused(own, fsm.Key{Namespace: "default", Key: "k"})
 			commands := sent()
 			if ended == c.release || len(commands) != len(answers) {
 				t.Fatalf("%s: %d commands were sent, and it ended: %v", c.name, len(commands), ended)
@@ -453,7 +454,7 @@ func TestAGrantThatTheSameAttemptHoldsIsNotReleasedUnderIt(t *testing.T) {
 	unanswered := claimOf("k", "A", time.Minute, fsm.OnLapse_RETRY)
 	c.propose(0, unanswered, fsm.Code_GRANTED)
 	held := c.begin(1, claimOf("k", "A", time.Minute, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED)
-	c.nodes[0].abandon(unanswered, &unavailable{maybeApplied: true})
+	c.nodes[0].committer.abandon(unanswered, &unavailable{maybeApplied: true})
 	for range 20 {
 		c.begin(2, claimOf("k", "B", time.Minute, fsm.OnLapse_RETRY), 0, fsm.Code_IN_FLIGHT)
 	}

@@ -1,0 +1,380 @@
+package cluster
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/onced/onced/cluster/state"
+	"github.com/onced/onced/fsm"
+)
+
+// A command takes this way, from the node that gets it to its outcome:
+//
+//	Begin      answers a retry from this node's own state, and waits for a key that is in flight
+//	Propose    is the entry for all other commands
+//	commit     finds the leader, and repeats the command until its outcome is certain
+//	send       gives it to the proposer of this node, or to that of the leader (link.go, serve.go)
+//	proposer   packs commands into one log entry, which every node applies (package fsm)
+
+// Begin runs a CLAIM, a CREATE or a CANCEL. Most retries are answered from this node's own state
+// (local.go), everything else goes through the log.
+//
+// If another request has claimed the key, Begin waits for the end of that claim, up to wait. Then
+// it begins again under a new request id, so a waiting request may become the one that runs.
+//
+// ErrFull: the key is new, and there is no room for it.
+//
+// ErrUnavailable after a CLAIM: the caller must not run the request. If its claim is granted after
+// all, the grant is released in the background, unless another request of the same attempt has
+// received it too.
+func (n *Node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
+	ctx, stop := n.committer.untilCutOff(ctx)
+	defer stop()
+	if c.Same != nil && len(c.Same.Purchase) == 0 { // it is not known which purchase this is
+		n.duplicates.count(c, "not-compared")
+		c.Same = nil
+	}
+	o, err := n.begin(ctx, c, wait)
+	if c.Same != nil && err == nil {
+		n.duplicates.note(c, o)
+	}
+	return o, err
+}
+
+// Replay answers a retry from this node's own state, or returns nil. Begin does the same first.
+// Call Replay before if the rest of c takes long to compute.
+func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
+	if n.ready.checkMember() != nil {
+		return nil
+	}
+	o, err := n.local.answer(c)
+	if err != nil {
+		return nil // Begin reports it
+	}
+	return n.met.count(o)
+}
+
+func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
+	var timeout <-chan time.Time
+	var changed <-chan struct{}
+	for ; ; c.RequestId = nil { // each try is a new request
+		if err := n.ready.checkMember(); err != nil {
+			return nil, err
+		}
+		if o, err := n.local.answer(c); o != nil || err != nil {
+			return n.met.count(o), err
+		}
+		if err := n.checkRoom(ctx, c); err != nil {
+			return nil, err
+		}
+		if wait > 0 && changed == nil {
+			var stopWaiting func()
+			timeout = time.After(wait)
+			changed, stopWaiting = n.waiters.wait(c.Places()...)
+			defer stopWaiting()
+		}
+		r, err := n.committer.commit(ctx, c)
+		if err != nil {
+			n.committer.abandon(c, err)
+			return nil, err
+		}
+		// A large response is not part of the outcome.
+		if r.outcome.Code == fsm.Code_REPLAY && r.outcome.Record.Response == nil {
+			if o, err := n.replay(ctx, c, r); o != nil || err != nil {
+				return n.met.count(o), err
+			}
+			continue
+		}
+		if r.outcome.Code != fsm.Code_IN_FLIGHT || wait <= 0 {
+			return n.met.count(r.outcome), nil
+		}
+		select {
+		case <-changed:
+			continue
+		case <-timeout:
+		case <-n.draining.Done():
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		o := r.outcome // its time tells the client how long the claim still lasts
+		return &fsm.Outcome{Code: o.Code, Record: o.Record, Time: max(o.Time, n.Now()), Former: o.Former}, nil
+	}
+}
+
+// replay returns r with its response, which is too large to be part of an outcome. It reads the
+// response from this node's own state. It returns nil if the record has expired or was
+// forgotten since. Then c must begin again.
+func (n *Node) replay(ctx context.Context, c *fsm.Command, r result) (*fsm.Outcome, error) {
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
+	defer cancel()
+	if err := n.waiters.awaitEntry(ctx, r.index); err != nil {
+		return nil, &unavailable{}
+	}
+	place := c.Place(r.outcome)
+	rec, err := n.Lookup(place.Namespace, place.Key)
+	if err != nil {
+		return nil, fmt.Errorf("look up response: %w", err)
+	}
+	if rec == nil || rec.Fence != r.outcome.Record.GetFence() {
+		return nil, nil
+	}
+	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: r.outcome.Time, Former: r.outcome.Former}, nil
+}
+
+// checkRoom returns ErrFull if the store is full and c needs a new key. Keys that have a record
+// keep working.
+func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
+	if !n.quota.full.Load() {
+		return nil
+	}
+	// This node may not have applied the entry yet that made the record.
+	if err := n.Barrier(ctx); err != nil {
+		return err
+	}
+	for _, place := range c.Places() { // usually one; its record may have an older namespace
+		rec, err := n.Lookup(place.Namespace, place.Key)
+		if err != nil {
+			return fmt.Errorf("look up key: %w", err)
+		}
+		if rec != nil {
+			return nil
+		}
+	}
+	return ErrFull
+}
+
+// Propose commits a command and returns its outcome. It waits for a leader if there is none, and
+// sends the command again after every ambiguous error. That is safe, because all copies have the
+// same request id, by which the state machine knows them. Propose changes c: it sets the fields
+// not_after and term, and request_id if there is none.
+//
+// When the request timeout is over, or ctx ends, the error is ErrUnavailable, and the command may
+// have been applied. The same error is returned if a repeated command finds no record to settle:
+// the first copy may have settled it, and it may have expired since.
+//
+// After a FORGET or an ERASE, no node that can be reached replays the response any more. After an
+// ERASE, the error is ErrConflict if another node still may.
+func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
+	if !c.Unanswered { // such a release is this node's own, and no caller repeats it elsewhere
+		var stop func()
+		ctx, stop = n.committer.untilCutOff(ctx)
+		defer stop()
+	}
+	r, err := n.committer.commit(ctx, c)
+	if c.Withdraws() && r.outcome.GetCode() == fsm.Code_OK {
+		ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
+		defer cancel()
+		behind, err := n.committer.awaitAllApplied(ctx)
+		switch {
+		case c.Kind != fsm.Kind_ERASE: // a node that is cut off cannot know of a FORGET
+		case err != nil:
+			return nil, err
+		case len(behind) > 0:
+			return nil, fmt.Errorf("%w: the response is erased, but %s may replay it until it has caught up: repeat this then", ErrConflict, strings.Join(behind, " or "))
+		}
+	}
+	return r.outcome, err
+}
+
+// Barrier returns once this node has applied everything that was committed before the call.
+func (n *Node) Barrier(ctx context.Context) error { return n.committer.barrier(ctx) }
+
+// committer gets commands into the log, on whichever node leads. It keeps nothing between two
+// commands.
+type committer struct {
+	*process
+	raft    *consensus
+	state   *state.State
+	clock   *clock
+	ready   *readiness
+	waiters *waiters
+	links   *links
+	pinger  *pinger
+	cutOff  func() bool // Node.CutOff
+}
+
+// commit sends c to the leader until there is a final outcome, and returns it with the index of its
+// log entry. For example, n3 has a command while the leader, n1, dies:
+//
+//	sent to n1   the connection breaks, so n1 may have committed it
+//	no leader    wait for the election
+//	sent to n2   the same request id: if n1 had committed the first copy, this one changes nothing
+func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error) {
+	ctx, cancel := context.WithTimeout(ctx, cm.cfg.RequestTimeout)
+	defer cancel()
+	restore, err := cm.fitToLevel(ctx, c)
+	if err != nil {
+		return result{}, err
+	}
+	defer restore()
+	if c.Kind == fsm.Kind_CLAIM {
+		defer func(given *fsm.Origin) { c.Origin = given }(c.Origin) // the caller may send c again, at a higher level
+		// A gateway names a level only once the cluster has it. This node may learn that later.
+		setOrigin(c, cm.cfg.NodeID, max(c.Level, cm.state.Meta().FeatureLevel))
+	}
+	if len(c.RequestId) == 0 {
+		c.RequestId = make([]byte, 16)
+		rand.Read(c.RequestId)
+	}
+	if size := c.SizeVT(); size > MaxCommand {
+		return result{}, fmt.Errorf("send command: %d bytes are more than %d", size, MaxCommand)
+	}
+	maybeApplied := false
+	last := "" // the leader of the last try; tries counts those with the same one
+	var encoded []byte
+	for tries := 0; ; tries++ {
+		leader, changed := cm.raft.leader.get()
+		if cm.ready.removed.Load() {
+			return result{}, &unavailable{maybeApplied, true}
+		}
+		if leader != last {
+			last, tries = leader, 0
+		}
+		r := result{verdict: notApplied} // while there is no leader
+		if leader != "" {
+			if encoded == nil || c.Term < cm.raft.term() { // a command has no effect in a later term
+				if encoded, err = cm.encode(ctx, c); err != nil {
+					return result{}, err
+				}
+			}
+			r = cm.send(ctx, leader, changed, encoded)
+		}
+		switch {
+		case r.verdict == unknown:
+			maybeApplied = true
+		case r.verdict != applied: // nothing was done
+		case r.outcome.Code == fsm.Code_TOO_LATE, r.outcome.Code == fsm.Code_NOT_BOUND:
+			// Send c again. Its not_after was too early, or another leader was elected
+			// meanwhile, or the cluster is still forming.
+			encoded = nil
+		case maybeApplied && maybeSettledBefore(c, r.outcome):
+			return result{}, &unavailable{maybeApplied: true}
+		default:
+			return r, nil
+		}
+		if cm.backOff(ctx, tries, changed) != nil {
+			return result{}, &unavailable{maybeApplied: maybeApplied}
+		}
+	}
+}
+
+// encode sets not_after, the caller's deadline in cluster time, and the term, and encodes c.
+//
+// Because of the term, no copy of c can take effect after another copy was answered:
+//
+//   - A copy has no effect in an entry of another term, and terms never fall along the log. So a
+//     copy of an earlier term comes first.
+//   - Copies of the same term go to the same leader, which proposes them in the order in which they
+//     were sent (raftfix.Senders).
+func (cm *committer) encode(ctx context.Context, c *fsm.Command) ([]byte, error) {
+	deadline, _ := ctx.Deadline()
+	c.NotAfter = cm.clock.now() + time.Until(deadline).Milliseconds() + 1
+	c.Term = max(c.Term, cm.raft.term())
+	b, err := c.MarshalVT()
+	if err != nil {
+		return nil, fmt.Errorf("encode command: %w", err)
+	}
+	return b, nil
+}
+
+// send gives a command to the leader, which may be this node, and waits for the result. changed is
+// closed when raft knows another leader, or none. If there is another one, send stops waiting: a
+// leader that hangs must not hold up the command.
+func (cm *committer) send(ctx context.Context, leader string, changed <-chan struct{}, encoded []byte) result {
+	if leader == cm.cfg.NodeID {
+		ch := make(chan result, 1)
+		cm.raft.proposer.propose(proposal{command: encoded, done: func(r result) { ch <- r }})
+		select {
+		case r := <-ch:
+			return r
+		case <-ctx.Done():
+			return result{verdict: unknown}
+		}
+	}
+	startedAt := time.Now()
+	ch, forget, err := cm.links.to(leader).call(ctx, framePropose, encoded)
+	if err != nil {
+		return result{verdict: notApplied} // it did not leave this node
+	}
+	defer forget()
+	for {
+		select {
+		case f := <-ch: // without a payload if the connection broke
+			r, err := decodeResult(f.Payload)
+			if err == nil {
+				cm.met.forwardSeconds.Observe(time.Since(startedAt).Seconds())
+			}
+			return r
+		case <-changed:
+			var now string
+			if now, changed = cm.raft.leader.get(); now != leader && now != "" {
+				return result{verdict: unknown}
+			}
+		case <-ctx.Done():
+			return result{verdict: unknown}
+		}
+	}
+}
+
+// maybeSettledBefore reports whether o may be the wrong answer to c, if an earlier copy of c may
+// have been applied. That copy may have settled the record, and the record may have expired since.
+// Then this copy finds nothing to settle.
+//
+// A RESOLVE with Retry removes the record at once. The state machine remembers its outcome, and
+// answers all copies with it.
+func maybeSettledBefore(c *fsm.Command, o *fsm.Outcome) bool {
+	switch c.Kind {
+	case fsm.Kind_COMPLETE, fsm.Kind_FAIL:
+	case fsm.Kind_RESOLVE:
+		if c.Retry {
+			return false
+		}
+	default:
+		return false
+	}
+	return o.Code == fsm.Code_STALE_FENCE || o.Code == fsm.Code_NOT_FOUND
+}
+
+// barrier is Node.Barrier: it commits an entry without effect, and waits until that is applied here.
+func (cm *committer) barrier(ctx context.Context) error {
+	ctx, stop := cm.untilCutOff(ctx)
+	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, cm.cfg.RequestTimeout)
+	defer cancel()
+	r, err := cm.commit(ctx, &fsm.Command{Kind: fsm.Kind_READ})
+	if err != nil {
+		return err
+	}
+	if err := cm.waiters.awaitEntry(ctx, r.index); err != nil {
+		return &unavailable{maybeApplied: true}
+	}
+	return nil
+}
+
+// awaitAllApplied returns once every node that answers, and is ready, has applied everything that
+// was committed before the call. behind has the other nodes that may not have.
+func (cm *committer) awaitAllApplied(ctx context.Context) (behind []string, _ error) {
+	if err := cm.barrier(ctx); err != nil {
+		return nil, err
+	}
+	index := cm.state.Applied()
+	for _, m := range cm.state.Meta().OtherNodes(cm.cfg.NodeID) {
+		for tries := 0; ; tries++ {
+			answer, err := cm.pinger.ping(ctx, m.Id, ping{})
+			if err == nil && answer.Applied >= index {
+				break
+			}
+			if err != nil || !answer.Ready {
+				behind = append(behind, m.Id)
+				break
+			}
+			if err := cm.backOff(ctx, tries, nil); err != nil {
+				return nil, &unavailable{maybeApplied: true}
+			}
+		}
+	}
+	return behind, nil
+}

@@ -1,0 +1,113 @@
+package cluster
+
+import (
+	"sync"
+	"time"
+
+	"github.com/onced/onced/cluster/election"
+	"github.com/onced/onced/cluster/logstore"
+	"github.com/onced/onced/cluster/state"
+)
+
+// health measures whether this node can lead, above all how long its disk takes for a sync. An append
+// to the log has one sync, and a vote has two. Below fsm.CallerLevel a vote has up to six, so its
+// syncs seem three times as slow.
+type health struct {
+	*process
+	raft   *consensus
+	state  *state.State
+	logs   *logstore.Store
+	pinger *pinger
+
+	mu       sync.Mutex
+	last     time.Duration // of the last sync
+	recent   time.Duration // the longest one, halved with each later write: slow disks are also uneven
+	votingAt time.Time     // when the current write of a vote began; zero if there is none
+	extra    time.Duration // what was added to raft's election timeout
+}
+
+// fitness returns what package election makes of this node's health.
+func (h *health) fitness() election.Fitness {
+	now := election.Health{Draining: h.draining.Err() != nil, Applying: h.state.Stalled(), Writing: max(h.logs.Stalled(), h.voting())}
+	now.Loading, _, _ = h.state.Loading()
+	last, _ := h.logs.LastIndex()
+	now.Unapplied = last - min(h.state.Applied(), last)
+	now.Leads = h.raft.running.Load() && h.raft.leads()
+	if now.Leads && now.Writing > election.MaxWrite {
+		now.Peers = h.reports()
+	}
+	return now.Fitness()
+}
+
+// reports returns what each other voter said when it last answered. That of a voter that never
+// answered is too old to count.
+func (h *health) reports() (all []election.Report) {
+	for _, id := range h.raft.voters() {
+		if id != h.cfg.NodeID {
+			last := h.pinger.contact(id)
+			last.report.Age = time.Since(last.at)
+			all = append(all, last.report)
+		}
+	}
+	return all
+}
+
+// voting returns how long each sync of the vote that is being written has taken, or 0.
+func (h *health) voting() time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.votingAt.IsZero() {
+		return 0
+	}
+	return time.Since(h.votingAt) / 2
+}
+
+func (h *health) setVoting(at time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.votingAt = at
+}
+
+// syncTimes returns how long the last sync took, and the recent ones. Both include the current one.
+func (h *health) syncTimes() (last, recent time.Duration) {
+	current := max(h.logs.Stalled(), h.voting())
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return max(current, h.last), max(current, h.recent)
+}
+
+// maxSync is the longest sync that an election allows for.
+const maxSync = 2500 * time.Millisecond
+
+// noteSync notes how long a sync took, and gives raft's elections the time for four such syncs: the
+// candidate's vote, and then the voters'. With syncs of 500 ms, raft would otherwise give up each
+// election after 400 to 800 ms, before a vote can arrive.
+func (h *health) noteSync(took time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.last = min(took, maxSync)
+	h.recent = max(h.last, h.recent/2)
+	extra := (4 * h.last).Truncate(100 * time.Millisecond)
+	if r := h.raft.ifRunning(); r != nil && extra != h.extra {
+		h.extra = extra
+		config := r.ReloadableConfig()
+		config.ElectionTimeout = TimeoutsOf(h.cfg.Profile).Election + extra
+		_ = r.ReloadConfig(config) // a longer timeout is always valid
+	}
+}
+
+// timedVotes is the store of term and vote. It measures its writes.
+type timedVotes struct {
+	StableStore
+	health *health
+}
+
+// SetAll implements raftfix.StableStore.
+func (s timedVotes) SetAll(values map[string][]byte) error {
+	startedAt := time.Now()
+	s.health.setVoting(startedAt)
+	defer s.health.setVoting(time.Time{})
+	err := s.StableStore.SetAll(values)
+	s.health.noteSync(time.Since(startedAt) / 2)
+	return err
+}

@@ -1,0 +1,131 @@
+package cluster
+
+import (
+	"fmt"
+	"math"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/onced/onced/cluster/state"
+	"github.com/onced/onced/fsm"
+)
+
+// local decides what a node can decide from its own state, without the leader: retries of completed
+// requests, and tokens. It also does so while there is no majority.
+type local struct {
+	*process
+	state     *state.State
+	clock     *clock
+	unapplied unapplied // never changes
+}
+
+// answer answers a retry without a commit, or returns nil. Only
+// a completed record can be used: it does not change until it expires, unless an operator forgets
+// it. Any other state may be outdated here.
+//
+// The record must not expire within MaxClockSkew, by the later of this node's clock and cluster
+// time. There is no local answer if both may be behind (latest), or if an entry of this node's log,
+// which it has yet to apply again after a start, forgets the key (unapplied).
+func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
+	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL {
+		return nil, nil
+	}
+	// Before an upgrade, the key may have been stored in another namespace. The log decides then.
+	if c.FormerNamespace != "" {
+		if rec, err := l.state.Lookup(c.FormerNamespace, c.Key); rec != nil || err != nil {
+			return nil, err
+		}
+	}
+	// Check this before the lookup: the log may be applied at any moment.
+	if l.unapplied.keys[fsm.Key{Namespace: c.Namespace, Key: c.Key}] && l.behindLog() {
+		return nil, nil
+	}
+	rec, err := l.state.Lookup(c.Namespace, c.Key)
+	if err != nil {
+		return nil, fmt.Errorf("look up key: %w", err)
+	}
+	if rec == nil || rec.State != fsm.State_COMPLETED || rec.Withheld == fsm.Withheld_AS_SAME { // a refused request may run later
+		return nil, nil
+	}
+	now, ok := l.latest()
+	if !ok || rec.ExpiresAt <= now+l.cfg.MaxClockSkew.Milliseconds() {
+		return nil, nil
+	}
+	shown := now // by which the client learns how long the record is kept
+	if l.clock.isAnnounced() {
+		shown = l.clock.now()
+	}
+	// The record is that of another request, or of a request to another API (Surface).
+	if rec.ReusedBy(c) {
+		if c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel {
+			return nil, nil // the rules for fingerprints may have changed since
+		}
+		l.met.localReplays.Inc()
+		return &fsm.Outcome{Code: fsm.Code_KEY_REUSED, Time: shown}, nil
+	}
+	l.met.localReplays.Inc()
+	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: shown}, nil
+}
+
+// latest returns the time by which this node decides without the leader whether a record or a token
+// has expired. That time must not be too early, so it is the later of the node's wall clock and of
+// cluster time, as the leader has announced it or the log has it.
+//
+// It returns false if neither can be trusted: no leader has announced the time since the start, and
+// the wall clock is more than MaxClockSkew behind the log.
+func (l *local) latest() (int64, bool) {
+	announced := l.clock.isAnnounced()
+	wall, now := l.cfg.Clock().UnixMilli(), max(l.clock.latest(), l.unapplied.time)
+	return max(wall, now), announced || wall+l.cfg.MaxClockSkew.Milliseconds() >= now
+}
+
+// authenticate returns the token that has the secret text, if that has not expired by any clock, and
+// no entry changes it that is yet to be applied again. Otherwise it returns nil.
+func (l *local) authenticate(text string) *fsm.Token {
+	behind := l.behindLog() // checked before the lookup, as the log may be applied at any moment
+	now, ok := l.latest()
+	if !ok {
+		now = math.MaxInt64 // only tokens that never expire are accepted
+	}
+	if token := l.state.Authenticate(text, now); token != nil && !(behind && l.unapplied.tokens[token.Id]) {
+		return token
+	}
+	return nil
+}
+
+// behindLog reports whether the state is still older than the log was at the start.
+func (l *local) behindLog() bool { return l.state.Applied() < l.unapplied.until }
+
+// unapplied is what the log had after the state when the node started. A node that is killed loses
+// what it applied since the last flush, and applies it again from its log once it hears a leader.
+// Until then its state is older than what it has shown to clients.
+//
+// For example, the state ends with entry 100 and the log with entry 120, and entry 110 forgets key
+// k and revokes token t. Until entry 120 is applied, this node does not decide by itself about k or
+// t. Other completed records, and other tokens, are valid until they expire.
+type unapplied struct {
+	keys   map[fsm.Key]bool // that an entry forgets
+	tokens map[string]bool  // ids of those that an entry rotates or revokes
+	until  uint64           // index of the last entry
+	time   int64            // the latest of all entries, in ms
+}
+
+// note adds the next entry.
+func (u *unapplied) note(entry *raft.Log) error {
+	u.until = entry.Index
+	if entry.Type != raft.LogCommand {
+		return nil
+	}
+	time, withdrawn, err := fsm.ReadWithdrawn(entry.Data)
+	u.time = max(u.time, time)
+	if u.keys == nil {
+		u.keys, u.tokens = map[fsm.Key]bool{}, map[string]bool{}
+	}
+	for _, key := range withdrawn.Keys {
+		u.keys[key] = true
+	}
+	for _, id := range withdrawn.Tokens {
+		u.tokens[id] = true
+	}
+	return err
+}

@@ -1,0 +1,299 @@
+package cluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/onced/onced/cluster/peer"
+	"github.com/onced/onced/cluster/raftfix"
+	"github.com/onced/onced/cluster/state"
+	"github.com/onced/onced/fsm"
+)
+
+// membership adds and removes nodes, on the leader.
+//
+// The nodes of a cluster are in two lists. The table of nodes, which is part of our state, says which
+// may connect. Raft's configuration says which get the log, and which vote. So a change has several
+// steps. If the leader is lost in between, the next one repeats them.
+type membership struct {
+	*process
+	raft      *consensus
+	state     *state.State
+	peers     *peer.Transport
+	pinger    *pinger
+	waiters   *waiters
+	committer *committer
+	transfers *transfers
+
+	changing chan struct{} // depth 1: full during a change
+}
+
+// change makes one change of the members at a time: a removal in the middle of an admission
+// could leave a member that raft does not know. The change begins once this node has applied
+// everything that was committed before the call, if it still leads.
+func (ms *membership) change(ctx context.Context, change func() error) error {
+	select {
+	case ms.changing <- struct{}{}:
+		defer func() { <-ms.changing }()
+	case <-ctx.Done():
+		return &unavailable{}
+	}
+	if err := ms.committer.barrier(ctx); err != nil {
+		return &unavailable{}
+	}
+	if !ms.raft.leads() {
+		return errNotLeader
+	}
+	return change()
+}
+
+// add adds a node, or gives a member a new address, in steps that can be repeated:
+//
+//   - The member table gets the node. From then on the others let it in.
+//   - The node learns that it is a member.
+//   - It says which feature level it supports. If that is too low, it is taken out again.
+//   - Raft begins to send it entries.
+//
+// A new voter gets its vote once it has caught up (promote).
+func (ms *membership) add(ctx context.Context, req adminRequest) error {
+	hello, err := ms.whoIs(ctx, req)
+	if err != nil {
+		return err
+	}
+	if err := mayAdd(ms.state.Meta(), req, hello); err != nil {
+		return err
+	}
+	if !req.Voter && slices.Contains(ms.raft.voters(), req.ID) {
+		return fmt.Errorf("%w: %s is a voter and cannot lose its vote: remove it, and add another node", ErrConflict, req.ID)
+	}
+	member := &fsm.Member{Id: req.ID, RaftAddr: req.Addr, Incarnation: hello.Incarnation, Voter: req.Voter}
+	if err := ms.commitNode(ctx, fsm.Kind_ADMIT, member); err != nil {
+		return err
+	}
+	meta := ms.state.Meta()
+	if !bytes.Equal(hello.ClusterID, meta.ClusterId) { // it does not know yet that it is a member
+		if err := ms.admit(ctx, member, meta); err != nil {
+			return err
+		}
+	}
+	if _, inRaft := ms.raft.server(req.ID); !inRaft {
+		if err := ms.checkRelease(ctx, member); err != nil {
+			return err
+		}
+	}
+	// This changes the address of a server that is known, and leaves its vote.
+	return ms.awaitChange(ctx, ms.raft.AddNonvoter(raft.ServerID(req.ID), raft.ServerAddress(req.Addr), 0, adminTimeout))
+}
+
+// admit tells a node that it is now a member. If the node refuses, admit takes it out of the
+// table again. If it does not answer, the outcome is unknown, and the request can be repeated.
+func (ms *membership) admit(ctx context.Context, m *fsm.Member, meta *fsm.Meta) error {
+	err := ms.peers.Admit(ctx, m.RaftAddr, meta.ClusterId, meta.Members)
+	var refused *peer.Refusal
+	switch {
+	case err == nil:
+		return nil
+	case !errors.As(err, &refused):
+		return &unavailable{maybeApplied: true}
+	}
+	if err := ms.commitNode(ctx, fsm.Kind_DISMISS, m); err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrConflict, err)
+}
+
+// whoIs asks the node that is to be added who it is. If this node itself is to be added, it answers
+// from its own state: its address may have changed, or an earlier request has already added it and
+// it leads now.
+func (ms *membership) whoIs(ctx context.Context, req adminRequest) (peer.Hello, error) {
+	if m := ms.state.Meta().Node(ms.cfg.NodeID); m != nil && req.ID == m.Id && (req.Addr == m.RaftAddr || req.Addr == ms.cfg.RaftAdvertise) {
+		return peer.Hello{NodeID: m.Id, Incarnation: m.Incarnation, ClusterID: ms.state.Meta().ClusterId}, nil
+	}
+	hello, err := ms.peers.Hello(ctx, req.Addr)
+	if err != nil {
+		return hello, fmt.Errorf("%w: ask the node at %s who it is: %w", ErrInvalidNode, req.Addr, err)
+	}
+	return hello, nil
+}
+
+// mayAdd returns why the node that answered with hello may not be added, or nil. This is
+// checked before anything is committed. Otherwise a member that cannot come, or that has the
+// address of another, would stay in the table.
+func mayAdd(meta *fsm.Meta, req adminRequest, hello peer.Hello) error {
+	if !meta.Bound() {
+		return fmt.Errorf("%w: %w", ErrConflict, errNotBound)
+	}
+	if hello.NodeID != req.ID {
+		return fmt.Errorf("%w: the node at %s calls itself %s, not %s", ErrInvalidNode, req.Addr, hello.NodeID, req.ID)
+	}
+	for _, m := range meta.Members {
+		switch {
+		case m.Id != req.ID && m.RaftAddr == req.Addr:
+			return fmt.Errorf("%w: %s is the address of %s: remove that node first", ErrConflict, req.Addr, m.Id)
+		case m.Id == req.ID && !bytes.Equal(m.Incarnation, hello.Incarnation):
+			return fmt.Errorf("%w: %s is a member with another data directory: remove it first, and add the new one then", ErrConflict, req.ID)
+		}
+	}
+	switch ours := bytes.Equal(hello.ClusterID, meta.ClusterId); {
+	case ours && meta.Node(req.ID) == nil:
+		return fmt.Errorf("%w: %s was removed: start it empty, with --join", ErrConflict, req.ID)
+	case !ours && !hello.Joining:
+		return fmt.Errorf("%w: %s does not wait to be added: start it empty, with --join", ErrInvalidNode, req.ID)
+	}
+	return nil
+}
+
+// promote gives a vote to each node that was added for one and has caught up. A node that votes
+// counts in every majority. If it could not store new entries yet, a cluster of one, or one
+// with a lost node, could commit nothing meanwhile (Ongaro, "Consensus: Bridging Theory and
+// Practice", 4.2.1).
+func (ms *membership) promote(ctx context.Context) {
+	for _, s := range ms.awaitingVote() {
+		if p, err := ms.pinger.ping(ctx, string(s.ID), ping{}); err != nil || !p.Ready {
+			continue
+		}
+		err := ms.change(ctx, func() error {
+			if !slices.Contains(ms.awaitingVote(), s) { // it was removed since
+				return nil
+			}
+			return ms.awaitChange(ctx, ms.raft.AddVoter(s.ID, s.Address, 0, adminTimeout))
+		})
+		if errors.Is(err, ErrConflict) {
+			ms.log.Warn("make the added node a voter", "node", s.ID, "err", err)
+		}
+	}
+}
+
+// awaitingVote returns the servers that were added as voters, and have no vote yet.
+func (ms *membership) awaitingVote() []raft.Server {
+	meta := ms.state.Meta()
+	return slices.DeleteFunc(slices.Clone(ms.raft.servers()), func(s raft.Server) bool {
+		return s.Suffrage == raft.Voter || !meta.Node(string(s.ID)).GetVoter()
+	})
+}
+
+// voteTimeout is how long the request that adds a node waits for its vote. The node also gets its
+// vote later, from whichever node leads then.
+const voteTimeout = 10 * time.Second
+
+// awaitVote waits until the server votes, but at most for voteTimeout. A node may take longer to
+// catch up, so it fails only if the node then does not answer.
+func (ms *membership) awaitVote(ctx context.Context, id string) error {
+	waiting, cancel := context.WithTimeout(ctx, voteTimeout)
+	defer cancel()
+	awaits := func(s raft.Server) bool { return string(s.ID) == id }
+	for tries := 0; slices.ContainsFunc(ms.awaitingVote(), awaits); tries++ {
+		if ms.backOff(waiting, tries, nil) == nil {
+			continue
+		}
+		if _, err := ms.pinger.awaitPong(ctx, id); err != nil && ctx.Err() == nil {
+			return fmt.Errorf("%w: %s is a member without a vote, and no longer answers: see its log, and start or remove it", ErrConflict, id)
+		}
+		break
+	}
+	return nil
+}
+
+// commitNode commits a change of the member table, and waits until this node has applied it.
+func (ms *membership) commitNode(ctx context.Context, kind fsm.Kind, m *fsm.Member) error {
+	r, err := ms.committer.commit(ctx, &fsm.Command{Kind: kind, Members: []*fsm.Member{m}})
+	if err != nil {
+		return err
+	}
+	if r.outcome.Code != fsm.Code_OK {
+		return fmt.Errorf("%w: %s", ErrConflict, r.outcome.Reason)
+	}
+	if err := ms.waiters.awaitEntry(ctx, r.index); err != nil {
+		return &unavailable{maybeApplied: true}
+	}
+	return nil
+}
+
+// remove removes a node from raft's configuration, and then from the member table. In this order,
+// each voter is always in the table.
+func (ms *membership) remove(ctx context.Context, req adminRequest) error {
+	id, member := req.ID, ms.state.Meta().Node(req.ID)
+	_, inRaft := ms.raft.server(id)
+	replaced := len(req.Incarnation) > 0 && member != nil && !bytes.Equal(req.Incarnation, member.Incarnation)
+	switch {
+	case member == nil && !inRaft, replaced:
+		return fmt.Errorf("%w: %s", ErrUnknownNode, id)
+	case len(ms.raft.servers()) == 1 && inRaft:
+		return fmt.Errorf("%w: %s is the last node", ErrConflict, id)
+	case !ms.state.Meta().Bound(): // a new cluster begins once all nodes of its list have started, this one too
+		return fmt.Errorf("%w: %w. If one has lost its directory since, stop them all, remove their data directories and start again", ErrConflict, errNotBound)
+	case id == ms.cfg.NodeID:
+		// A removed node learns nothing more, not even that its removal was committed. So this one
+		// makes another the leader. After errNotLeader, runOnLeader sends that one the request.
+		if err := changeError(ms.transfers.toVoter(ctx, "")); err != nil {
+			return err
+		}
+		return errNotLeader
+	}
+	if err := ms.canSpare(ctx, id); err != nil {
+		return err
+	}
+	if err := ms.awaitChange(ctx, ms.raft.RemoveServer(raft.ServerID(id), 0, adminTimeout)); err != nil {
+		return err
+	}
+	return ms.commitNode(ctx, fsm.Kind_DISMISS, cmp.Or(member, &fsm.Member{Id: id}))
+}
+
+// spareTries is how often a node is asked before it counts as lost, with pauses of up to 320
+// ms.
+const spareTries = 10
+
+// canSpare returns an error if no majority of the voters would answer after the removal. Then
+// nothing could be committed, not even the removal of a lost voter. For example, n3 of three nodes
+// is lost. n2 must stay until n3 is removed.
+func (ms *membership) canSpare(ctx context.Context, id string) error {
+	left := slices.DeleteFunc(ms.raft.voters(), func(voter string) bool { return voter == id })
+	answers := func(voter string) bool {
+		if voter == ms.cfg.NodeID {
+			return true
+		}
+		_, err := ms.pinger.ping(ctx, voter, ping{})
+		return err == nil
+	}
+	var silent []string
+	for tries := range spareTries {
+		silent = slices.DeleteFunc(slices.Clone(left), answers)
+		switch {
+		case 2*len(silent) < len(left):
+			return nil
+		case !ms.raft.leads():
+			return errNotLeader
+		}
+		if ms.backOff(ctx, tries, nil) != nil {
+			return &unavailable{}
+		}
+	}
+	return fmt.Errorf("%w: without %s there is no majority, as %s does not answer: remove that one first, or bring it back", ErrConflict, id, strings.Join(silent, ", "))
+}
+
+// awaitChange waits until raft has changed its configuration.
+func (ms *membership) awaitChange(ctx context.Context, f raft.Future) error {
+	return changeError(raftfix.Await(ctx, f, ms.context.Done()))
+}
+
+// changeError translates raft's error for a change of its configuration or leader. It keeps
+// errNotLeader.
+func changeError(err error) error {
+	switch {
+	case err == nil, errors.Is(err, errNotLeader):
+		return err
+	case isAny(err, raft.ErrNotLeader, raft.ErrLeadershipLost, raft.ErrLeadershipTransferInProgress, raft.ErrRaftShutdown, raftfix.ErrStopped):
+		return errLeaderLost
+	case isAny(err, raft.ErrEnqueueTimeout, context.DeadlineExceeded, context.Canceled):
+		return &unavailable{maybeApplied: true}
+	}
+	return fmt.Errorf("%w: %w", ErrConflict, err)
+}

@@ -1,0 +1,101 @@
+package cluster
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/onced/onced/cluster/election"
+)
+
+// ping asks a peer for its state. The leader also announces its time and progress.
+type ping struct {
+	From    string `json:"from"` // the sender's node id
+	Leader  bool   `json:"leader,omitempty"`
+	Time    int64  `json:"time,omitempty"`    // the leader's cluster time, ms
+	Applied uint64 `json:"applied,omitempty"` // by the leader
+	// Changes are the last changes of leader. Operators see them in the node's status.
+	Changes []LeaderChange `json:"changes,omitempty"`
+	// Gateways asks for the gateways that have reported to the peer.
+	Gateways bool `json:"gateways,omitempty"`
+	// Uses are the uses of tokens that the sender knows of. The peer answers with its own.
+	Uses *TokenUses `json:"uses,omitempty"`
+	// Candidacy asks for a pre-vote.
+	Candidacy *election.Candidacy `json:"candidacy,omitempty"`
+}
+
+// pong is the answer to a ping.
+type pong struct {
+	Wall     int64  `json:"wall"` // this node's wall clock, ms
+	Applied  uint64 `json:"applied"`
+	HTTPAddr string `json:"http_addr"`
+	Settings string `json:"settings"` // a digest of those that all nodes must share
+	Ready    bool   `json:"ready"`
+	Reason   string `json:"reason,omitempty"` // why it is not
+	Level    uint32 `json:"level"`            // the highest feature level it supports
+	// TLS is "on", "off", or "migration", which also accepts plain text. File is the digest of the
+	// cluster file, which has the certificate authorities.
+	TLS  string `json:"tls,omitempty"`
+	File string `json:"cluster_file,omitempty"`
+	// Role is the state of the node's raft, such as Leader. Earlier releases do not send it.
+	Role    string           `json:"role,omitempty"`
+	PreVote election.PreVote `json:"pre_vote,omitempty"`
+	// The next three are for election.Report. Releases up to 0.3.0 do not send them, and count as
+	// fit and fast.
+	Fitness    election.Fitness `json:"fitness,omitempty"`
+	Sync       int64            `json:"sync_ms,omitempty"`
+	CutOffFrom string           `json:"cut_off_from,omitempty"` // a leader that the node hears, but does not reach
+	// Gateways are those that have reported to the node, if the ping asks for them.
+	Gateways []reportedGateway `json:"gateways,omitempty"`
+	Uses     *TokenUses        `json:"uses,omitempty"`
+	Condition
+}
+
+// pinger sends pings, and remembers the last answer of each peer.
+type pinger struct {
+	*process
+	links    *links
+	contacts sync.Map // the last contact with each peer, by node id
+}
+
+const pingTimeout = 500 * time.Millisecond
+
+// ping sends one ping and returns the answer.
+func (p *pinger) ping(ctx context.Context, id string, question ping) (answer pong, _ error) {
+	question.From = p.cfg.NodeID
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+	if err := p.links.to(id).askJSON(ctx, framePing, question, &answer); err != nil {
+		return pong{}, err
+	}
+	report := election.Report{Fitness: answer.Fitness, Sync: time.Duration(answer.Sync) * time.Millisecond, CutOff: answer.CutOffFrom == p.cfg.NodeID}
+	p.contacts.Store(id, contact{answer.HTTPAddr, answer.Applied, report, time.Now()})
+	return answer, nil
+}
+
+// awaitPong pings a peer until it answers, but at most for voteTimeout.
+func (p *pinger) awaitPong(ctx context.Context, id string) (pong, error) {
+	ctx, cancel := context.WithTimeout(ctx, voteTimeout)
+	defer cancel()
+	for tries := 0; ; tries++ {
+		answer, err := p.ping(ctx, id, ping{})
+		if err == nil || p.backOff(ctx, tries, nil) != nil {
+			return answer, err
+		}
+	}
+}
+
+// contact is what a peer said when it last answered.
+type contact struct {
+	httpAddr string // for clients
+	applied  uint64
+	report   election.Report // without its age
+	at       time.Time       // with a monotonic clock
+}
+
+// contact returns the last contact with a peer, or zero if there was none.
+func (p *pinger) contact(id string) contact {
+	last, _ := p.contacts.Load(id)
+	known, _ := last.(contact)
+	return known
+}

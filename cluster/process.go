@@ -1,0 +1,99 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"math/rand/v2"
+	"sync"
+	"time"
+)
+
+// process is what all parts of a node share: its settings, its log and metrics, and its goroutines.
+// No field is assigned after newProcess.
+type process struct {
+	cfg      Config
+	log      *slog.Logger
+	met      *metrics
+	context  context.Context // ends at the beginning of Close
+	cancel   context.CancelFunc
+	draining context.Context // ends at the beginning of Drain or Close: requests no longer wait for a key
+	drain    context.CancelFunc
+	fatal    chan error // depth 1: the first error after which this node must stop
+
+	spawning sync.Mutex // keeps spawn from adding to spawned once Close waits for it
+	spawned  sync.WaitGroup
+}
+
+func newProcess(cfg Config) *process {
+	p := &process{cfg: cfg, log: cfg.Log.With("node", cfg.NodeID), met: newMetrics(), fatal: make(chan error, 1)}
+	p.context, p.cancel = context.WithCancel(context.Background())
+	p.draining, p.drain = context.WithCancel(p.context)
+	return p
+}
+
+// spawn runs f in a goroutine that Close waits for. Once Close was called, spawn does nothing.
+func (p *process) spawn(f func()) {
+	p.spawning.Lock()
+	defer p.spawning.Unlock()
+	if p.context.Err() == nil {
+		p.spawned.Go(f)
+	}
+}
+
+// fail reports an error after which this node must stop. The other nodes continue the service.
+func (p *process) fail(err error) {
+	p.drain() // first, so that the node is not ready once err can be read
+	select {
+	case p.fatal <- err:
+	default:
+	}
+}
+
+// sleep returns false if the node stopped first.
+func (p *process) sleep(d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-p.context.Done():
+		return false
+	}
+}
+
+// backOff waits before the next try: 5 to 20 ms at first, and later up to 16 times as long, because
+// each try may cost the leader a message, and the log an entry. The random part keeps the nodes
+// from trying at the same moment. The wait ends early when changed is closed. After an error the
+// caller must give up.
+func (p *process) backOff(ctx context.Context, tries int, changed <-chan struct{}) error {
+	select {
+	case <-time.After((5*time.Millisecond + rand.N(15*time.Millisecond)) << min(tries, 4)):
+	case <-changed:
+	case <-ctx.Done():
+	case <-p.context.Done():
+	}
+	return cmp.Or(ctx.Err(), p.context.Err())
+}
+
+// every repeats the body of a loop: at once, and then at this interval, until ctx ends.
+//
+//	for range every(ctx, time.Second) { … }
+func every(ctx context.Context, interval time.Duration) func(yield func() bool) {
+	return func(yield func() bool) {
+		tick := time.NewTicker(interval)
+		defer tick.Stop()
+		for ctx.Err() == nil && yield() {
+			select {
+			case <-tick.C:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+// signal wakes the goroutine that reads ch. ch has room for one signal.
+func signal(ch chan struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}

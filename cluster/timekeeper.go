@@ -1,0 +1,90 @@
+package cluster
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/onced/onced/cluster/state"
+)
+
+// pingInterval is how often the leader reads every clock and announces its time.
+const pingInterval = 100 * time.Millisecond
+
+// timekeeper is the leader's side of the clock: it reads the clocks of the other nodes, and announces
+// cluster time and its own progress to them.
+type timekeeper struct {
+	*process
+	raft    *consensus
+	state   *state.State
+	clock   *clock
+	ready   *readiness
+	pinger  *pinger
+	health  *health
+	history *leaderHistory
+
+	clockUpdated chan struct{} // depth 1: a peer has sent its clock
+	pinging      sync.Map      // node id of each peer with a ping in flight
+}
+
+// run reads the clocks. Once a majority of them is known, it opens the proposer, which then
+// accepts commands.
+//
+// It opens it only if this node can lead, which it cannot while its disk hangs or it is loading its
+// keys. Then it was elected only to send the others an entry that they lack (see
+// election.Election.MayStand), and a new command would be another such entry.
+func (k *timekeeper) run(ctx context.Context) {
+	tick := time.NewTicker(pingInterval)
+	defer tick.Stop()
+	k.pingServers(ctx)
+	for open := false; ; {
+		if _, ok := k.clock.stamp(); ok && !open && k.health.fitness().CanLead() {
+			k.raft.proposer.setOpen(true)
+			open = true
+			k.history.noteElected(k.raft.term())
+			k.pingServers(ctx) // the others learn the time at once
+		}
+		select {
+		case <-k.clockUpdated:
+		case <-tick.C:
+			k.pingServers(ctx)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// pingServers asks every other server for its clock, and announces cluster time. It does not wait
+// for the answers.
+func (k *timekeeper) pingServers(ctx context.Context) {
+	k.clock.setVoters(k.raft.voters())
+	now, ok := k.clock.stamp()
+	// After a start the leader may have applied little of its log. Until it has applied
+	// an entry of its own term, its progress is no measure for the others.
+	var applied uint64
+	if k.raft.appliedOwnTerm.Load() {
+		applied = k.state.Applied()
+	}
+	if ok {
+		k.clock.setAnnounced(now)
+		k.ready.setLeaderApplied(applied)
+	}
+	p := ping{Leader: ok, Time: now, Applied: applied, Changes: k.history.get()}
+	for _, s := range k.raft.servers() {
+		id := string(s.ID)
+		if id == k.cfg.NodeID {
+			continue
+		}
+		if _, inFlight := k.pinging.LoadOrStore(id, nil); inFlight {
+			continue
+		}
+		k.spawn(func() {
+			defer k.pinging.Delete(id)
+			asked := time.Now()
+			if answer, err := k.pinger.ping(ctx, id, p); err == nil {
+				k.clock.setPeer(id, answer.Wall, asked)
+				signal(k.clockUpdated)
+			}
+		})
+	}
+}

@@ -1,0 +1,121 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/onced/onced/fsm"
+)
+
+// During an upgrade, some nodes run an older release. They would stop at a command or field that
+// they do not know, so these wait for the feature level that adds them (fsm/level.go). Once the
+// cluster has this release's level, nothing in this file has an effect.
+
+// raiseLevel raises the cluster's feature level to the highest that every node supports. From
+// then on, a binary that does not support it refuses to start. raiseLevel returns false if it must
+// be called again.
+func (d *duties) raiseLevel(ctx context.Context, nodes []*fsm.Member) bool {
+	current, level := d.state.Meta().FeatureLevel, fsm.FeatureLevel
+	for _, m := range nodes {
+		if m.Id == d.cfg.NodeID || level <= current {
+			continue
+		}
+		answer, err := d.pinger.ping(ctx, m.Id, ping{})
+		if err != nil {
+			return false
+		}
+		level = min(level, answer.Level)
+	}
+	if level <= current {
+		return true
+	}
+	_, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: level})
+	return err == nil
+}
+
+// fitToLevel makes c a command that all nodes understand: it waits for the level that c needs, and
+// omits fields that c can do without. restore puts these back, as the caller may send c again.
+func (cm *committer) fitToLevel(ctx context.Context, c *fsm.Command) (restore func(), err error) {
+	if err := cm.awaitLevel(ctx, c.NeededLevel()); err != nil {
+		return nil, err
+	}
+	if c.NeedsCallerLevel() {
+		if err := cm.learnLevel(ctx, fsm.CallerLevel); err != nil {
+			return nil, err
+		}
+		if !cm.hasLevel(fsm.CallerLevel) {
+			return c.OmitCallerFields(), nil
+		}
+	}
+	return func() {}, nil
+}
+
+func (cm *committer) hasLevel(level uint32) bool {
+	return level == 0 || cm.state.Meta().FeatureLevel >= level
+}
+
+// learnLevel catches up with the log if the cluster seems to be below level. After a crash, this
+// node may still have to apply the entry that raised it.
+func (cm *committer) learnLevel(ctx context.Context, level uint32) error {
+	if !cm.hasLevel(level) && cm.barrier(ctx) != nil {
+		return &unavailable{removed: cm.ready.removed.Load()}
+	}
+	return nil
+}
+
+// awaitLevel returns once the cluster has a level. The leader raises it soon after the last node is
+// upgraded. ErrConflict: a node does not support the level, or does not answer. Below the level,
+// each call costs a commit, and returns ErrUnavailable if there is no majority.
+func (cm *committer) awaitLevel(ctx context.Context, level uint32) error {
+	if err := cm.learnLevel(ctx, level); err != nil {
+		return err
+	}
+	for tries := 0; !cm.hasLevel(level); tries++ {
+		for _, m := range cm.state.Meta().OtherNodes(cm.cfg.NodeID) {
+			answer, err := cm.pinger.ping(ctx, m.Id, ping{})
+			switch {
+			case err != nil:
+				return fmt.Errorf("%w: %s does not answer, and may run an older release: start or remove it first", ErrConflict, m.Id)
+			case answer.Level < level:
+				return fmt.Errorf("%w: %s runs an older release: upgrade it first", ErrConflict, m.Id)
+			}
+		}
+		if err := cm.backOff(ctx, tries, nil); err != nil {
+			return &unavailable{}
+		}
+	}
+	return nil
+}
+
+// setOrigin sets which node took a claim, unless the claim already names one. Operators see it if
+// the outcome is unknown. Nodes of 0.1.0 would stop at an origin, so there is none below
+// fsm.SpellingLevel.
+func setOrigin(c *fsm.Command, node string, level uint32) {
+	if level < fsm.SpellingLevel {
+		c.Origin = nil
+		return
+	}
+	if c.Origin == nil {
+		c.Origin = new(fsm.Origin)
+	}
+	c.Origin.Node = cmp.Or(c.Origin.Node, node)
+}
+
+// checkRelease takes a new member out of the table again if its release is too old for the cluster.
+// It would end at the first entry that it does not understand. This cannot be checked earlier:
+// only members answer pings.
+func (ms *membership) checkRelease(ctx context.Context, m *fsm.Member) error {
+	answer, err := ms.pinger.awaitPong(ctx, m.Id)
+	level := ms.state.Meta().FeatureLevel
+	switch {
+	case err != nil:
+		return &unavailable{maybeApplied: true}
+	case answer.Level >= level:
+		return nil
+	}
+	if err := ms.commitNode(ctx, fsm.Kind_DISMISS, m); err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: %s runs an older release, with feature level %d, and the cluster has %d: stop it, empty its data directory, and start it with release %s", ErrConflict, m.Id, answer.Level, level, ms.cfg.Version)
+}
