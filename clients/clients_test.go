@@ -132,7 +132,11 @@ func installNode(dir string) error {
 	if _, err := execute(dir, nil, "npm", "install", archives[0]); err != nil {
 		return err
 	}
-	return place(dir, "worker.mjs", dir+"/node_modules/onced", "LICENSE", "README.md", "ledger.sql", "dist/index.d.ts", "dist/module/index.js")
+	installed := dir + "/node_modules/onced"
+	if err := checkManual(installed, "README.md", "doc/clients/node/README.md"); err != nil {
+		return err
+	}
+	return place(dir, "worker.mjs", installed, "LICENSE", "README.md", "ledger.sql", "dist/index.d.ts", "dist/module/index.js")
 }
 
 // installPython installs the sdist, which pip first turns into a wheel.
@@ -146,6 +150,9 @@ func installPython(dir string) error {
 		return err
 	}
 	about := strings.TrimSuffix(filepath.Base(sdist), ".tar.gz") + ".dist-info"
+	if err := checkManual(dir, about+"/METADATA", "onced/doc/clients/python/README.md"); err != nil {
+		return err
+	}
 	return place(dir, "worker.py", dir, "onced/py.typed", "onced/ledger.sql", about+"/LICENSE")
 }
 
@@ -163,6 +170,32 @@ func installEditable(dir string) error {
 		err = fmt.Errorf("an editable install uses %s, want %s", used, here)
 	}
 	return err
+}
+
+// checkManual checks that the README of an installed client names its manual, and that the links work
+// in the manual and in the page that both clients share.
+func checkManual(installed, readme, manual string) error {
+	text, err := os.ReadFile(filepath.Join(installed, readme))
+	if err != nil {
+		return err
+	}
+	if !strings.Contains(string(text), "`"+manual+"`") {
+		return fmt.Errorf("the installed %s does not name %s", readme, manual)
+	}
+	link := regexp.MustCompile(`\]\(([^):#]+)(?:#[^)]*)?\)`)
+	own := filepath.Join(installed, manual)
+	for _, page := range []string{own, filepath.Join(own, "../../README.md")} {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			return err
+		}
+		for _, m := range link.FindAllStringSubmatch(string(text), -1) {
+			if _, err := os.Stat(filepath.Join(filepath.Dir(page), m[1])); err != nil {
+				return fmt.Errorf("%s links to what the package lacks: %w", page, err)
+			}
+		}
+	}
+	return nil
 }
 
 // place copies a worker next to an installed client, and checks that the client has these files.

@@ -17,6 +17,10 @@ NAME = "onced-" + re.search(rb"^Version: (.+)$", METADATA, re.MULTILINE)[1].deco
 # In an sdist the license is beside this file, and in the repository at its root.
 LICENSE = next(path for path in (HERE / "LICENSE", HERE.parent.parent / "LICENSE") if path.exists()).read_bytes()
 PACKAGE = {f"onced/{path.name}": path.read_bytes() for path in sorted((HERE / "onced").iterdir()) if path.is_file()}
+# The README and the pages that it leads to keep the paths that they have in the repository, so that their links work.
+PAGES = ("clients/README.md", "clients/*/README.md", "client/README.md", "client/ledger.sql", "docs/*.md")
+DOC = HERE / "onced/doc" if (HERE / "PKG-INFO").exists() else HERE.parent.parent  # only an sdist has PKG-INFO
+PACKAGE |= {f"onced/doc/{path.relative_to(DOC).as_posix()}": path.read_bytes() for page in PAGES for path in sorted(DOC.glob(page))}
 
 
 def build_wheel(directory, config_settings=None, metadata_directory=None):

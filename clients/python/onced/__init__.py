@@ -1,4 +1,7 @@
-"""The client of onced, a replicated idempotency service: do work once, however often you retry."""
+"""The client of onced, a replicated idempotency service: do work once, however often you retry.
+
+The installed package has its manual in onced/doc/clients/python/README.md.
+"""
 
 from ._errors import (
     Cancelled,
