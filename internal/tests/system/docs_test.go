@@ -115,7 +115,7 @@ func TestTheDocumentsShowTestsThatExist(t *testing.T) {
 		t.Fatal(err)
 	}
 	scripts, tests := 0, 0
-	for _, page := range append(pages, "../../../README.md") {
+	for _, page := range append(pages, "../../../README.md", "../../../tools/chaos/DESIGN.md") {
 		text, err := os.ReadFile(page)
 		if err != nil {
 			t.Fatal(err)
