@@ -121,7 +121,8 @@ function mark(c, x, row, height, color) {
   for (const e of view.events.toReversed()) {
     const place = Math.round(x(e.at)), lost = e.kind === "lost" || e.kind === "crash";
     if (place < margin) break;
-    c.strokeStyle = c.fillStyle = color(lost ? "--bad" : e.kind === "leader" ? "--text" : "--soft");
+    c.strokeStyle = color(lost || e.kind === "leader" ? "--text" : "--soft"); // a red line would look like a double charge
+    c.fillStyle = lost ? color("--bad") : c.strokeStyle;
     c.beginPath();
     c.moveTo(place, row ? 0 : 18);
     c.lineTo(place, height);
