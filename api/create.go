@@ -54,8 +54,8 @@ func (s *server) create(x *exchange) error {
 	return answer.Send(x, x.r, echo, rules.Pages{})
 }
 
-// errorField is added to the answer if a request has no key, or an empty one in its body.
-var errorField = []rules.Field{{Name: "error", Value: jsontext.Value(`"Idempotency key is required"`)}}
+// keyRequired is the field "error" of the answer if a request has no key, or an empty one in its body.
+var keyRequired = []byte(`"Idempotency key is required"`)
 
 // createKey returns the key from the header or the body, or from both if they agree.
 func createKey(h http.Header, inBody jsontext.Value) (string, error) {
@@ -63,9 +63,7 @@ func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 	missing := errors.Is(err, rules.KeyMissing)
 	if inBody == nil || inBody.Kind() == 'n' {
 		if missing {
-			p := rules.KeyMissing.With(`send the header Idempotency-Key, or the field "idempotencyKey"`)
-			p.Fields = errorField
-			return "", p
+			err = rules.KeyMissing.With(`send the header Idempotency-Key, or the field "idempotencyKey"`).WithField("error", keyRequired)
 		}
 		return key, err
 	}
@@ -76,7 +74,7 @@ func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 	if mistake, invalid := errors.AsType[*rules.Problem](rules.CheckKey(other)); invalid {
 		p := rules.KeyInvalid.With("idempotencyKey: " + mistake.Detail)
 		if other == "" {
-			p.Fields = errorField
+			p = p.WithField("error", keyRequired)
 		}
 		return "", p
 	}

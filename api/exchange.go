@@ -70,8 +70,7 @@ func (x *exchange) clientClosed() bool { return x.r.Context().Err() != nil }
 // send sends the whole answer.
 func (x *exchange) send(status int, mediaType string, body []byte) error {
 	x.sendHeader(status, mediaType, len(body))
-	// The client may have disconnected.
-	_, _ = x.Write(body)
+	_, _ = x.Write(body) // the client may have disconnected
 	return nil
 }
 
@@ -233,9 +232,6 @@ func (x *exchange) parseQuery(known []string) error {
 	return nil
 }
 
-// maxNamespace is the longest namespace, in bytes.
-const maxNamespace = 255
-
 // chooseNamespace lets an operator choose the namespace by ?namespace=. That is the only way to the
 // keys of a gateway: their namespaces, such as "authorization:5f0c…", belong to no token.
 func (x *exchange) chooseNamespace() error {
@@ -255,7 +251,7 @@ func (x *exchange) flag(name string) (bool, error) {
 }
 
 func checkNamespace(name string) error {
-	if name == "" || len(name) > maxNamespace || strings.Contains(name, "\x00") || !utf8.ValidString(name) {
+	if name == "" || len(name) > rules.MaxKey || strings.Contains(name, "\x00") || !utf8.ValidString(name) {
 		return wrong("namespace", "use 1 to 255 bytes of UTF-8 without NUL")
 	}
 	return nil

@@ -21,21 +21,6 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// readBody reads the whole body of r. It fails if the body has more than limit bytes.
-func readBody(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, error) {
-	if r.ContentLength > limit {
-		return nil, rules.ProblemOfBody(w, &http.MaxBytesError{Limit: limit})
-	}
-	// Make room for up to 64 KiB at first, as a client may announce more than it sends. ReadFrom
-	// needs MinRead bytes more to find the end.
-	var body bytes.Buffer
-	body.Grow(int(min(max(r.ContentLength, 0), 64<<10)) + bytes.MinRead)
-	if _, err := body.ReadFrom(http.MaxBytesReader(w, r.Body, limit)); err != nil {
-		return nil, rules.ProblemOfBody(w, err)
-	}
-	return body.Bytes(), nil
-}
-
 const (
 	jsonType = "application/json"
 	formType = "application/x-www-form-urlencoded"
@@ -187,7 +172,7 @@ func (s *server) readFields(x *exchange, form bool) *fields {
 	err := checkMediaType(x.r.Header, form)
 	var body []byte
 	if err == nil {
-		body, err = readBody(x.ResponseWriter, x.r, s.cfg.MaxBody)
+		body, err = rules.ReadBody(x.ResponseWriter, x.r, s.cfg.MaxBody)
 	}
 	if err == nil {
 		body, err = jsonText(body)
@@ -201,8 +186,7 @@ func (s *server) readFields(x *exchange, form bool) *fields {
 
 func (f *fields) fail(err error) { f.err = cmp.Or(f.err, err) }
 
-// end returns the first error. A field that was sent and not read is unknown, which is an error
-// too.
+// end returns the first error. A field that was sent and not read is one too.
 func (f *fields) end() error {
 	if len(f.sent) > 0 {
 		name := slices.Sorted(maps.Keys(f.sent))[0]
@@ -277,8 +261,7 @@ func (f *fields) choice(name, first, second string) bool {
 // maxFence is the largest number that every JSON parser reads exactly.
 const maxFence = 1<<53 - 1
 
-// fence returns the field "fence", or 0. A fence is the number of a granted claim. The next claim
-// gets a higher one.
+// fence returns the field "fence", or 0.
 func (f *fields) fence() uint64 {
 	v := f.take("fence")
 	if v == nil {

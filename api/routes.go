@@ -52,7 +52,6 @@ func routes() (all []*route) {
 	add("POST", "/v1/commands", Gateway, (*server).command)
 	add("GET", "/v1/commands", Gateway, (*server).getReadyForCommands)
 	add("POST", key+"/claim", Client, (*server).claim)
-	// A claim gives its owner a fence, a number. The fenced calls must send it.
 	add("POST", key+"/complete", Client, fenced(fsm.Kind_COMPLETE, (*exchange).sendRecord))
 	add("POST", key+"/renew", Client, fenced(fsm.Kind_RENEW, func(x *exchange, r *fsm.Record) error {
 		return x.sendValue(http.StatusOK, map[string]any{"lease_expires_at": stamp(r.GetLeaseExpiresAt())})

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 )
 
@@ -129,10 +130,7 @@ func (c *Client) pause(ctx context.Context, limit time.Duration, ready time.Time
 	if deadline, ok := ctx.Deadline(); ok && now.Add(d).After(deadline) {
 		return context.DeadlineExceeded
 	}
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
+	engine.Sleep(ctx, d)
 	return ctx.Err()
 }
 
@@ -179,15 +177,14 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	}
 	if failed.byOlderNode(q) {
-		failed.Type, failed.Title = typePrefix+string(ErrConflict), "The cluster does not allow it now"
+		failed.Type, failed.Title = rules.ProblemType+string(ErrConflict), "The cluster does not allow it now"
 		failed.Detail = n.base + " runs an older release, which does not know this: upgrade it first"
 	}
 	return failed
 }
 
 // byOlderNode reports whether a node refused q because its release does not know the call, or a
-// member of the body. Releases 0.1.0 and 0.2.0 say then that "the body has a member that is not
-// known here", or that "the body has no member" of that name.
+// field of the body. In every release, the detail for an unknown field begins with "the body has".
 func (e *Error) byOlderNode(q *request) bool {
 	return e.Is(ErrBadRequest) && strings.HasPrefix(e.Detail, "the body has ") || e.Is(ErrNotFound) && strings.HasSuffix(q.path, "/cancel")
 }

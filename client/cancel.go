@@ -60,9 +60,9 @@ func CancelHandler(c *Client, cfg MiddlewareConfig) http.Handler {
 }
 
 func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace bool) *rules.Problem {
-	body, refusal := m.readBody(w, r)
-	if refusal != nil {
-		return refusal
+	body, err := rules.ReadBody(w, r, m.cfg.MaxBody)
+	if err != nil {
+		return err.(*rules.Problem)
 	}
 	request, err := rules.RequestToCancel(r, body)
 	if err != nil {
@@ -76,17 +76,18 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 	if !slices.Contains(m.cfg.Methods, request.Method) {
 		return rules.BadRequest.With("the key has no effect on a request with this method: nothing was cancelled, and the request may run")
 	}
-	namespace, keys := m.keysOf(request, key)
-	if keys == nil || namespace == sharedNamespace {
+	namespace, asSent := m.namespaceOf(request)
+	if namespace == "" || namespace == sharedNamespace {
 		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
-	t := &cancellation{task: m.newTask(keys, ClaimOptions{TTL: m.cfg.TTL, Route: m.cfg.Route, Method: request.Method})}
+	t := &cancellation{task: m.newTask(rules.MiddlewareKey(namespace, key), ClaimOptions{TTL: m.cfg.TTL, Route: m.cfg.Route, Method: request.Method})}
+	t.twin = twinOf(namespace, asSent, key)
 	k := m.newKeyed(w, r, header, t.task)
 	if !m.c.engine.Begin() {
 		return k.explain(shutDown()).ForCancellation()
 	}
 	defer m.c.engine.End()
-	if _, err := k.await(t); err != nil {
+	if _, err := m.c.engine.Claim(k.ctx, t, k.deadlines()); err != nil {
 		return k.explain(err).ForCancellation()
 	}
 	if ownNamespace {
@@ -99,37 +100,40 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 	return nil
 }
 
-// cancellation implements engine.Keys for a cancellation: where a task would claim its keys, it
-// cancels them. So it behaves like a retry: it waits for an attempt that holds the key, and asks
+// cancellation implements engine.Keys for a cancellation: where a task would claim its key, it
+// cancels it. So it behaves like a retry: it waits for an attempt that holds the key, and asks
 // Settle about an unknown outcome.
 type cancellation struct {
 	*task
-	left     time.Duration // for how long the keys stay cancelled
-	restored bool          // the record of a key may have been lost in a restore
+	left     time.Duration // for how long the key stays cancelled
+	restored bool          // its record may have been lost in a restore
 }
 
-// Claim implements engine.Keys. A request has two keys in the cluster if release 0.1.0 would have
-// used another one. Claim begins with the last, which the request claims whatever the spelling of
-// its credentials. If that cannot be cancelled, Claim leaves the other one alone.
+// Claim implements engine.Keys: it cancels the key.
 func (t *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.limit+wait)
 	defer cancel()
-	for _, key := range slices.Backward(t.keys) {
-		o := CancelOptions{TTL: t.opts.TTL, Wait: wait}
-		record, err := t.c.Cancel(ctx, key, o)
-		if e, ok := errors.AsType[*Error](err); ok && e.RestoredFence != 0 {
-			t.restored = true
-			if err = t.askAfterRestore(ctx, e); err == nil {
-				o.Fence = e.RestoredFence
-				record, err = t.c.Cancel(ctx, key, o)
-			}
+	err := t.cancelKey(ctx, t.key, wait)
+	if err == nil && t.twin.key != "" {
+		err = t.cancelKey(ctx, t.twin.key, wait)
+	}
+	return nil, err
+}
+
+func (t *cancellation) cancelKey(ctx context.Context, key string, wait time.Duration) error {
+	o := CancelOptions{TTL: t.opts.TTL, Wait: wait}
+	record, err := t.c.Cancel(ctx, key, o)
+	if e, ok := errors.AsType[*Error](err); ok && e.RestoredFence != 0 {
+		t.restored = true
+		if err = t.askAfterRestore(ctx, e); err == nil {
+			o.Fence = e.RestoredFence
+			record, err = t.c.Cancel(ctx, key, o)
 		}
-		if err != nil {
-			return nil, err
-		}
+	}
+	if err == nil {
 		t.left = record.ExpiresAt.Sub(record.CompletedAt) // by the clock of the cluster
 	}
-	return nil, nil
+	return err
 }
 
 // askAfterRestore asks Settle about a request whose record may have been lost in a restore. It
@@ -138,7 +142,7 @@ func (t *cancellation) askAfterRestore(ctx context.Context, doubt *Error) error 
 	if t.settle == nil {
 		return doubt
 	}
-	response, err := t.settle(ctx, Claim{Key: t.workKey(), Fence: doubt.RestoredFence, Attempt: 1})
+	response, err := t.settle(ctx, Claim{Key: t.key, Fence: doubt.RestoredFence, Attempt: 1})
 	switch {
 	case saysNothingDone(err):
 		return nil
@@ -152,6 +156,6 @@ func (t *cancellation) askAfterRestore(ctx context.Context, doubt *Error) error 
 
 // UnknownAttempt implements engine.Keys. After a restore there is no record to settle.
 func (t *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
-	lost, ok := t.task.UnknownAttempt(ctx)
-	return lost, ok && !t.restored
+	attempt, ok := t.task.UnknownAttempt(ctx)
+	return attempt, ok && !t.restored
 }

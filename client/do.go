@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 )
 
@@ -171,16 +172,15 @@ func (c *Client) once(ctx context.Context, key string, options []DoOptions, fn w
 	}
 	defer c.engine.End()
 	o.Lease, o.Wait = cmp.Or(o.Lease, 30*time.Second), cmp.Or(o.Wait, 30*time.Second)
-	t := &task{c: c, keys: []string{key}, settle: o.Settle, finish: true, log: func(string, error) {}, opts: ClaimOptions{
+	t := &task{c: c, key: key, settle: o.Settle, finish: true, log: func(string, error) {}, opts: ClaimOptions{
 		Fingerprint: o.Fingerprint, AttemptID: rand.Text(), Lease: o.Lease, TTL: o.TTL, OnLapse: cmp.Or(o.OnLapse, Block), Same: o.Same,
 	}}
 	// engine.Claim waits for another call that does the work. If an earlier call left its outcome
 	// unknown, it calls Settle, and then claims again.
-	until := time.Now().Add(o.Wait)
-	answer, err := c.engine.Claim(ctx, t, until, until)
+	answer, err := c.engine.Claim(ctx, t, engine.Within(o.Wait, o.Wait))
 	switch {
 	case errors.Is(err, ErrOutcomeUnknown):
-		return nil, o.undecided(key, err)
+		return nil, o.withAdvice(key, err)
 	case err != nil:
 		return nil, err
 	case answer != nil:
@@ -193,7 +193,7 @@ func (c *Client) once(ctx context.Context, key string, options []DoOptions, fn w
 func replayed(a *rules.Answer, sameAs *SameRequest) ([]byte, error) {
 	if a.Dropped {
 		p := rules.ResponseNotKept
-		return nil, &Error{Type: typePrefix + p.Slug, Title: p.Title, Status: p.Status, Detail: p.Detail, OriginalStatus: a.Status, OriginalDigest: a.Digest}
+		return nil, &Error{Type: rules.ProblemType + p.Slug, Title: p.Title, Status: p.Status, Detail: p.Detail, OriginalStatus: a.Status, OriginalDigest: a.Digest}
 	}
 	if a.Refusal() != nil {
 		e := parseProblem(a.Status, a.Header, a.Body, time.Now())
@@ -208,12 +208,11 @@ func replayed(a *rules.Answer, sameAs *SameRequest) ([]byte, error) {
 	return a.Body, nil
 }
 
-// perform runs fn under the claim, which is renewed meanwhile, and records the outcome: Final if
-// the work is done, Again if nothing was done and the next call may do it, or Unclear.
+// perform runs fn under the claim, which is renewed meanwhile, and records the outcome.
 func (t *task) perform(ctx context.Context, o *DoOptions, fn work) ([]byte, error) {
 	recording := context.WithoutCancel(ctx) // each call to the cluster has its own time limit
-	claim := t.workClaim()
-	working, lose := context.WithCancelCause(context.WithValue(ctx, claimKey{}, claim))
+	claim := *t.claim
+	working, lose := context.WithCancelCause(context.WithValue(ctx, claimInContext{}, claim))
 	defer lose(nil)
 	stopRenewing, err := t.hold(ctx, lose)
 	if err != nil {
@@ -233,9 +232,9 @@ func (t *task) perform(ctx context.Context, o *DoOptions, fn work) ([]byte, erro
 		_, failed := t.commit(recording, rules.NothingDone, nil)
 		return nil, errors.Join(released{&foreign{err}}, failed)
 	case err != nil:
-		lapsed := context.Cause(working)
+		claimLost := context.Cause(working)
 		_, failed := t.commit(recording, rules.Unknown, nil)
-		return nil, o.unknown(claim.Key, &foreign{err}, lapsed, failed)
+		return nil, o.unknown(claim.Key, &foreign{err}, claimLost, failed)
 	}
 	if _, err := t.commit(recording, rules.Final, response); err != nil {
 		return nil, o.unknown(claim.Key, err)
@@ -248,12 +247,12 @@ func (o *DoOptions) unknown(key string, causes ...error) error {
 	cause := errors.Join(causes...)
 	e := newError(ErrOutcomeUnknown, "the work began and its outcome is not recorded: "+cause.Error())
 	e.Title, e.Retryable, e.causes = rules.OutcomeUnknown.Title, o.OnLapse == Retry, []error{cause}
-	return o.undecided(key, e)
+	return o.withAdvice(key, e)
 }
 
-// undecided adds to an ErrOutcomeUnknown which key it is, and what to do. With Settle, that is to
+// withAdvice adds to an ErrOutcomeUnknown which key it is, and what to do. With Settle, that is to
 // call again.
-func (o *DoOptions) undecided(key string, err error) error {
+func (o *DoOptions) withAdvice(key string, err error) error {
 	e, _ := errors.AsType[*Error](err)
 	todo := "find out whether the work was done, and run `onced key resolve`"
 	switch {

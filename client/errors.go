@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,8 +11,6 @@ import (
 
 	"github.com/onced/onced/internal/rules"
 )
-
-const typePrefix = rules.ProblemType
 
 // Error is an error answer of the cluster (RFC 9457), or says that no node gave an answer. Compare
 // it with the Err… values of this package by errors.Is.
@@ -124,11 +123,7 @@ const (
 // Error says what went wrong. It contains no key, body or token. [Do] adds the key if the outcome
 // is unknown.
 func (e *Error) Error() string {
-	text := e.Detail
-	if text == "" {
-		text = e.Title
-	}
-	name := strings.TrimPrefix(e.Type, typePrefix)
+	name, text := strings.TrimPrefix(e.Type, rules.ProblemType), cmp.Or(e.Detail, e.Title)
 	if e.Status != 0 {
 		return fmt.Sprintf("%s: %s (%d)", name, text, e.Status)
 	}
@@ -138,7 +133,7 @@ func (e *Error) Error() string {
 // Is reports whether target is the Err… value for e.Type, or a problem of that type.
 func (e *Error) Is(target error) bool {
 	if p, ok := target.(*rules.Problem); ok {
-		return e.Type == typePrefix+p.Slug
+		return e.Type == rules.ProblemType+p.Slug
 	}
 	code, ok := target.(Code)
 	return ok && e.Code() == code
@@ -146,7 +141,7 @@ func (e *Error) Is(target error) bool {
 
 // Code returns the code in e.Type, or "" if the type is not one of onced's.
 func (e *Error) Code() Code {
-	code, ok := strings.CutPrefix(e.Type, typePrefix)
+	code, ok := strings.CutPrefix(e.Type, rules.ProblemType)
 	if !ok {
 		return ""
 	}
@@ -163,7 +158,7 @@ func (e *Error) Slug() Slug { return e.Code() }
 func (e *Error) Unwrap() []error { return e.causes }
 
 func newError(code Code, detail string) *Error {
-	return &Error{Type: typePrefix + string(code), Detail: detail}
+	return &Error{Type: rules.ProblemType + string(code), Detail: detail}
 }
 
 // unanswered returns the error of a try without a usable answer.
@@ -173,7 +168,7 @@ func unanswered(what string, cause error, ambiguous bool) *Error {
 		e.Detail += ": " + cause.Error()
 		e.causes = []error{cause}
 	}
-	e.Title, e.Retryable, e.Ambiguous = "The cluster is not available", true, ambiguous
+	e.Title, e.Retryable, e.Ambiguous = rules.Unavailable.Title, true, ambiguous
 	return e
 }
 
@@ -183,8 +178,8 @@ func (e *Error) worthRetrying() bool { return e.Retryable && !e.Is(ErrInProgress
 
 // mayBeGranted reports whether a claim may have been granted although it failed with err.
 func mayBeGranted(err error) bool {
-	var e *Error
-	return errors.As(err, &e) && e.Retryable && e.Ambiguous && !e.Is(ErrInProgress)
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.Retryable && e.Ambiguous && !e.Is(ErrInProgress)
 }
 
 // problemBody is the JSON of a problem. Fields that are one word, such as "title", go into the
@@ -208,7 +203,7 @@ const maxProblem = 64 << 10
 func parseProblem(status int, h http.Header, body []byte, now time.Time) *Error {
 	e := &Error{Status: status, RetryAfter: parseRetryAfter(h.Get("Retry-After"), now)}
 	var p problemBody
-	if json.Unmarshal(body, &p) == nil && strings.HasPrefix(p.Type, typePrefix) {
+	if json.Unmarshal(body, &p) == nil && strings.HasPrefix(p.Type, rules.ProblemType) {
 		e.Type, e.Title, e.Detail, e.Retryable = p.Type, p.Title, p.Detail, p.Retryable
 		e.ResourceID, e.OriginalStatus, e.OriginalDigest = p.ResourceID, p.OriginalStatus, p.OriginalDigest
 		e.Operation, e.State, e.CreatedAt = p.Operation, p.State, p.CreatedAt
@@ -221,7 +216,7 @@ func parseProblem(status int, h http.Header, body []byte, now time.Time) *Error 
 	e.Type, e.Title = "about:blank", http.StatusText(status)
 	e.Detail = "the answer is not a problem from onced"
 	if status == http.StatusTooManyRequests || status >= http.StatusInternalServerError {
-		e.Type, e.Retryable = typePrefix+string(ErrUnavailable), true
+		e.Type, e.Retryable = rules.ProblemType+string(ErrUnavailable), true
 		e.Ambiguous = status != http.StatusTooManyRequests
 	}
 	return e
@@ -234,11 +229,8 @@ const maxRetryAfter = time.Hour
 // returns 0 if it is absent or malformed.
 func parseRetryAfter(s string, now time.Time) time.Duration {
 	s = strings.Trim(s, " \t")
-	if s == "" {
-		return 0
-	}
-	if strings.Trim(s, "0123456789") == "" {
-		return min(rules.Seconds(s), maxRetryAfter)
+	if wait, ok := rules.Seconds(s); ok && s[0] != '"' {
+		return min(wait, maxRetryAfter)
 	}
 	at, err := http.ParseTime(s)
 	if err != nil {

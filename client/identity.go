@@ -41,21 +41,25 @@ func AuthorizationNamespace(r *http.Request) (string, error) {
 // sharedNamespace is that of all callers without a credential.
 const sharedNamespace = "default"
 
-// withUsualAuthorization returns r with the usual spelling of Authorization, "Bearer t" for "bearer
-// t", so that both have the same namespace. It returns r itself if nothing changes.
-func withUsualAuthorization(r *http.Request) *http.Request {
+// namespaceOf returns whose key it is, or "" if r does not say. Namespace sees Authorization in its
+// usual spelling, "Bearer t" for "bearer  t". asSent is its result for the spelling in r, which
+// counts if the service's own Namespace knows only that.
+func (m *middleware) namespaceOf(r *http.Request) (namespace, asSent string) {
+	ask := func(r *http.Request) string {
+		if namespace, err := m.cfg.Namespace(r); err == nil {
+			return namespace
+		}
+		return ""
+	}
+	asSent = ask(r)
 	lines := r.Header["Authorization"]
-	if len(lines) != 1 {
-		return r
+	if len(lines) != 1 || rules.Credential(lines[0]) == lines[0] {
+		return asSent, asSent
 	}
-	credential := rules.Credential(lines[0])
-	if credential == lines[0] {
-		return r
-	}
-	u := *r
-	u.Header = r.Header.Clone()
-	u.Header.Set("Authorization", credential)
-	return &u
+	usual := *r
+	usual.Header = r.Header.Clone()
+	usual.Header.Set("Authorization", rules.Credential(lines[0]))
+	return cmp.Or(ask(&usual), asSent), asSent
 }
 
 func hashHex(s string) string {
@@ -76,8 +80,29 @@ func RequestFingerprint(r *http.Request, body []byte) string {
 			return fingerprintOf(r, mediaType(mime.FormatMediaType(name, parameters)), sum, []byte("parts"))
 		}
 	}
-	// Other bodies are compared byte by byte. Their fingerprint is the same as in release 0.1.0.
-	return formerFingerprint(r, body)
+	return fingerprintOf(r, mediaType(media), body)
+}
+
+// fingerprint returns the fingerprint of a request, as the cluster stores it.
+func (m *middleware) fingerprint(r *http.Request, body []byte) string {
+	if m.cfg.Fingerprint != nil {
+		return hashHex(m.cfg.Fingerprint(r, body))
+	}
+	return hashHex(RequestFingerprint(r, body))
+}
+
+// sameOf returns how the cluster compares a request with earlier ones that have other keys. In the
+// cluster all callers of the middleware share one namespace, so the hash of the purchase includes
+// the caller.
+func (m *middleware) sameOf(r *http.Request, body []byte, namespace string) *Same {
+	if m.cfg.Same == nil {
+		return nil
+	}
+	s := &Same{Within: m.cfg.SameWithin, Refuse: m.cfg.RefuseSame, Allow: r.Header.Get("Onced-Allow-Same")}
+	if what := m.cfg.Same(r, body); what != "" {
+		s.Purchase = hex.EncodeToString(rules.NewDigest().Add([]byte(namespace)).Add([]byte(r.Method)).Add([]byte(askedPath(r))).Add([]byte(what)).Sum(nil))
+	}
+	return s
 }
 
 // askedPath returns the path that the client sent, also behind http.StripPrefix.

@@ -221,7 +221,7 @@ func (c *Client) claimOnce(ctx context.Context, key string, o *ClaimOptions, bod
 			return fmt.Errorf("its status is %d", a.status)
 		}
 		result.replayed = a.header.Get(rules.ReplayedHeader) != ""
-		result.Remaining = rules.Seconds(a.header.Get("Idempotency-TTL"))
+		result.Remaining, _ = rules.Seconds(a.header.Get(rules.TTLHeader))
 		result.Record, err = parseRecord(a.body)
 		if err == nil && result.Record.State != Completed {
 			err = errors.New("the record is not completed")
@@ -438,8 +438,7 @@ func (c *Client) fenceOf(ctx context.Context, key string, fence uint64) (uint64,
 // ignoreGone returns nil if err says that the record does not exist, and an earlier try may have
 // removed it.
 func ignoreGone(err error) error {
-	var e *Error
-	if errors.As(err, &e) && e.Ambiguous && (e.Is(ErrKeyUnknown) || e.Is(ErrStaleFence)) {
+	if e, ok := errors.AsType[*Error](err); ok && e.Ambiguous && (e.Is(ErrKeyUnknown) || e.Is(ErrStaleFence)) {
 		return nil
 	}
 	return err

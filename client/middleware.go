@@ -1,14 +1,11 @@
 package client
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -204,7 +201,7 @@ func Middleware(c *Client, cfg MiddlewareConfig) func(http.Handler) http.Handler
 	}
 	cfg.setDefaults()
 	if cfg.Settle != nil {
-		go c.engine.Watch(cfg.SettleContext, (&middleware{c: c, cfg: cfg}).abandoned)
+		go c.engine.Watch(cfg.SettleContext, (&middleware{c: c, cfg: cfg}).blocked)
 	}
 	warnSilent := sync.OnceFunc(func() {
 		cfg.Log.Warn("a handler returned without an answer, which stands for an empty 200. If its framework answers later, as with Echo's WrapMiddleware or an adapter for Gin, see client/README.md. This is logged once.")
@@ -214,23 +211,22 @@ func Middleware(c *Client, cfg MiddlewareConfig) func(http.Handler) http.Handler
 }
 
 // middleware handles a request with a key in three steps. parse reads what a claim needs, such as
-// the key and the caller. await claims the key in the cluster. Then the handler runs (run.go), or
+// the key and the caller. The engine claims the key in the cluster. Then the handler runs (run.go), or
 // the recorded answer is sent.
 type middleware struct {
 	c   *Client
 	cfg MiddlewareConfig
-	// warnSilent logs what may cause empty answers. All handlers behind a middleware share it, so
-	// that it does that only once: some frameworks wrap a new handler for each request.
-	warnSilent func()
-	dropped    *rules.Dropped // they also share the headers that the log has named as missing in replays
+	// These two log each warning once. All handlers behind a middleware share them, as some
+	// frameworks wrap a new handler for each request.
+	warnSilent func()         // about a handler that returned without an answer
+	dropped    *rules.Dropped // about headers that are missing in replays
 	next       http.Handler
 }
 
-// newTask returns a task for these keys: usually one, and two if release 0.1.0 would have used
-// another (former.go). The log shows only a hash of the key.
-func (m *middleware) newTask(keys []string, opts ClaimOptions) *task {
-	return &task{c: m.c, keys: keys, settle: m.cfg.Settle, answers: m.cfg.answers(), limit: m.cfg.ClaimTimeout, opts: opts, log: func(message string, err error) {
-		m.cfg.Log.Warn(message, "method", opts.Method, "key", hashHex(keys[0])[:8], "err", err)
+// newTask returns a task for a key in the cluster. The log shows only a hash of the key.
+func (m *middleware) newTask(key string, opts ClaimOptions) *task {
+	return &task{c: m.c, key: key, settle: m.cfg.Settle, answers: m.cfg.answers(), limit: m.cfg.ClaimTimeout, opts: opts, log: func(message string, err error) {
+		m.cfg.Log.Warn(message, "method", opts.Method, "key", hashHex(key)[:8], "err", err)
 	}}
 }
 
@@ -250,7 +246,8 @@ type keyed struct {
 
 // newKeyed returns r as a keyed request. header is the name of the header with the key.
 func (m *middleware) newKeyed(w http.ResponseWriter, r *http.Request, header string, t *task) *keyed {
-	return &keyed{task: t, m: m, w: w, r: r, ctx: context.WithoutCancel(r.Context()), rawKey: r.Header.Get(header), wait: rules.PreferredWait(r.Header, m.cfg.MaxWait)}
+	wait, _ := rules.PreferredWait(r.Header, m.cfg.MaxWait)
+	return &keyed{task: t, m: m, w: w, r: r, ctx: context.WithoutCancel(r.Context()), rawKey: r.Header.Get(header), wait: wait}
 }
 
 // ServeHTTP runs the handler, with a claim if the request has a key, or replays the recorded
@@ -270,7 +267,7 @@ func (m *middleware) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer m.c.engine.End()
-	answer, err := k.await(k)
+	answer, err := m.c.engine.Claim(k.ctx, k, k.deadlines())
 	switch {
 	case err != nil:
 		m.refuse(w, r, k.explain(err))
@@ -298,59 +295,24 @@ func (m *middleware) parse(w http.ResponseWriter, r *http.Request) (*keyed, *rul
 		}
 		return nil, refusal
 	}
-	namespace, keys := m.keysOf(r, key)
-	if keys == nil {
+	namespace, asSent := m.namespaceOf(r)
+	if namespace == "" {
 		return nil, rules.NamespaceRequired.With("send a credential: a cookie alone does not say whose key this is")
 	}
-	body, refusal := m.readBody(w, r)
-	if refusal != nil {
-		return nil, refusal
+	body, err := rules.ReadBody(w, r, m.cfg.MaxBody)
+	if err != nil {
+		return nil, err.(*rules.Problem)
 	}
-	// former is the fingerprint that release 0.1.0 would have used.
-	fingerprint, former := m.cfg.Fingerprint, m.cfg.Fingerprint
-	if fingerprint == nil {
-		fingerprint, former = RequestFingerprint, formerFingerprint
-	}
-	k := m.newKeyed(w, r, header, m.newTask(keys, ClaimOptions{
-		Fingerprint: hashHex(fingerprint(r, body)), AttemptID: rand.Text(),
+	k := m.newKeyed(w, r, header, m.newTask(rules.MiddlewareKey(namespace, key), ClaimOptions{
+		Fingerprint: m.fingerprint(r, body), AttemptID: rand.Text(),
 		Lease: m.cfg.Lease, TTL: m.cfg.TTL, OnLapse: m.cfg.OnLapse,
 		Route: m.cfg.Route, Method: r.Method, Path: askedPath(r), Same: m.sameOf(r, body, namespace),
 	}))
-	k.elsewhere = m.keysOfCancellations(r, key, k.workKey())
-	k.body, k.otherFingerprints = body, func() []string {
-		return []string{hashHex(former(r, body)), hashHex(fingerprint(rules.OtherSlash(r), body))}
+	k.body, k.twin, k.elsewhere = body, twinOf(namespace, asSent, key), m.keysOfCancellations(r, key, k.key)
+	k.otherFingerprints = func() []string {
+		return []string{m.formerFingerprint(r, body), m.fingerprint(rules.OtherSlash(r), body)}
 	}
 	return k, nil
-}
-
-// sameOf returns how the cluster compares a request with earlier ones that have other keys. In the
-// cluster all callers of the middleware share one namespace, so the hash of the purchase includes
-// the caller.
-func (m *middleware) sameOf(r *http.Request, body []byte, namespace string) *Same {
-	if m.cfg.Same == nil {
-		return nil
-	}
-	s := &Same{Within: m.cfg.SameWithin, Refuse: m.cfg.RefuseSame, Allow: r.Header.Get("Onced-Allow-Same")}
-	if what := m.cfg.Same(r, body); what != "" {
-		s.Purchase = hex.EncodeToString(rules.NewDigest().Add([]byte(namespace)).Add([]byte(r.Method)).Add([]byte(askedPath(r))).Add([]byte(what)).Sum(nil))
-	}
-	return s
-}
-
-// readBody reads the whole body. If it returns an error, the rest of the body is unread, so the
-// connection is closed.
-func (m *middleware) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *rules.Problem) {
-	if r.Body == nil {
-		return nil, nil
-	}
-	err := error(&http.MaxBytesError{Limit: m.cfg.MaxBody})
-	if r.ContentLength <= m.cfg.MaxBody {
-		var body []byte
-		if body, err = io.ReadAll(http.MaxBytesReader(w, r.Body, m.cfg.MaxBody)); err == nil {
-			return body, nil
-		}
-	}
-	return nil, rules.ProblemOfBody(w, err)
 }
 
 // refuse answers with an error of the middleware's own.
@@ -367,13 +329,9 @@ func (m *middleware) pages(r *http.Request) rules.Pages {
 	return rules.Pages{Origin: r.Header.Get("Origin"), Listed: m.cfg.CORSOrigins}
 }
 
-// await claims the keys of k. t is k itself, or a cancellation (cancel.go): then await cancels the
-// keys. It waits for another attempt as long as the client allows, and for Settle at least as long
-// as a claim may take.
-func (k *keyed) await(t engine.Keys) (*rules.Answer, error) {
-	now := time.Now()
-	return k.c.engine.Claim(k.ctx, t, now.Add(k.wait), now.Add(max(k.wait, k.limit)))
-}
+// deadlines returns how long the engine waits: for another attempt as long as the client allows,
+// and for Settle at least as long as a claim may take.
+func (k *keyed) deadlines() engine.Deadlines { return engine.Within(k.wait, max(k.wait, k.limit)) }
 
 // refusals are what a client of the service learns if a claim was not granted. They contain nothing
 // from the node's own message, which may name hosts.
@@ -413,28 +371,9 @@ func (k *keyed) explain(err error) *rules.Problem {
 	return &p
 }
 
-// mark adds onced's headers to a recorded answer: the key, and how long it is kept.
-func (k *keyed) mark(h http.Header, kept time.Duration) {
-	k.markWait(h)
-	k.m.pages(k.r).Expose(h)
-	if kept > 0 {
-		h.Set(rules.KeyHeader, k.rawKey)
-		(&rules.Answer{Left: kept}).Mark(h)
-	}
-}
-
 // markWait says in the answer how long the client has allowed to wait.
 func (k *keyed) markWait(h http.Header) {
 	if k.wait > 0 {
 		h.Add("Preference-Applied", rules.FormatWait(k.wait))
 	}
-}
-
-// request returns the request for the handler.
-func (k *keyed) request(ctx context.Context) *http.Request {
-	r := k.r.WithContext(ctx)
-	r.Body = io.NopCloser(bytes.NewReader(k.body))
-	r.ContentLength = int64(len(k.body))
-	r.TransferEncoding = nil
-	return r
 }

@@ -235,7 +235,7 @@ func (r *ClaimResult) answer() *rules.Answer {
 	a := &rules.Answer{Status: response.Status, Header: response.Header, Body: response.Body, Dropped: response.BodyDropped, Digest: response.Digest, Left: r.Remaining, Replayed: r.replayed}
 	var body problemBody
 	if (a.Status == http.StatusGone || a.Status == http.StatusInternalServerError) && a.Header.Get("Content-Type") == rules.ProblemMedia &&
-		json.Unmarshal(a.Body, &body) == nil && body.Type == typePrefix+string(ErrResponseNotKept) {
+		json.Unmarshal(a.Body, &body) == nil && body.Type == rules.ProblemType+string(ErrResponseNotKept) {
 		a.Status, a.Dropped, a.Digest = body.OriginalStatus, true, body.OriginalDigest
 	}
 	return a

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -19,7 +20,8 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-type claimKey struct{}
+// claimInContext is the context key of the claim.
+type claimInContext struct{}
 
 var (
 	errUnfinished    = errors.New("the handler did not finish")
@@ -30,7 +32,7 @@ var (
 // ClaimFromContext returns the claim in the context of a handler behind Middleware, or of the work
 // of [Do]. It returns false for a request that passed through without a key.
 func ClaimFromContext(ctx context.Context) (Claim, bool) {
-	c, ok := ctx.Value(claimKey{}).(Claim)
+	c, ok := ctx.Value(claimInContext{}).(Claim)
 	return c, ok
 }
 
@@ -54,7 +56,7 @@ func (k *keyed) run() {
 		return
 	}
 	defer stopRenewing()
-	ctx, cancel := context.WithTimeout(context.WithValue(k.ctx, claimKey{}, k.workClaim()), m.cfg.HandlerTimeout)
+	ctx, cancel := context.WithTimeout(context.WithValue(k.ctx, claimInContext{}, *k.claim), m.cfg.HandlerTimeout)
 	defer cancel()
 	body, writer := io.Pipe()
 	answer, returned := &capture{header: k.w.Header().Clone(), body: writer}, make(chan struct{})
@@ -148,14 +150,33 @@ func (k *keyed) run() {
 	}
 }
 
+// mark adds onced's headers to a recorded answer: the key, and how long it is kept.
+func (k *keyed) mark(h http.Header, kept time.Duration) {
+	k.markWait(h)
+	k.m.pages(k.r).Expose(h)
+	if kept > 0 {
+		h.Set(rules.KeyHeader, k.rawKey)
+		(&rules.Answer{Left: kept}).Mark(h)
+	}
+}
+
+// request returns the request for the handler.
+func (k *keyed) request(ctx context.Context) *http.Request {
+	r := k.r.WithContext(ctx)
+	r.Body = io.NopCloser(bytes.NewReader(k.body))
+	r.ContentLength = int64(len(k.body))
+	r.TransferEncoding = nil
+	return r
+}
+
 // judge returns what the handler's answer means for retries. It removes rules.OutcomeHeader from h,
 // and logs the headers that a replay will lack.
 func (k *keyed) judge(status int, h http.Header) rules.Meaning {
 	cfg := &k.m.cfg
 	answers := *k.answers
-	answers.MayHaveRun = k.workClaim().MayHaveRun
+	answers.MayHaveRun = k.claim.MayHaveRun
 	meaning := answers.MeaningOf(status, h)
-	k.doubt = answers.LeavesDoubt(status, h)
+	k.mayHaveRun = answers.MayHaveRunAnyway(status, h)
 	if said, ok := rules.TakeOutcome(h); !ok && k.m.dropped.IsNews(rules.OutcomeHeader) {
 		cfg.Log.Warn("the header Onced-Outcome of an answer has no effect: use none or pending", "value", said)
 	}
@@ -206,10 +227,10 @@ func (w flushWriter) Write(p []byte) (int, error) {
 
 // record records the outcome, and returns how long the response is kept. why is the reason if the
 // outcome is unknown.
-func (k *keyed) record(how rules.Meaning, response *Response, why error) (kept time.Duration, err error) {
-	kept, err = k.commit(k.ctx, how, response)
+func (k *keyed) record(meaning rules.Meaning, response *Response, why error) (kept time.Duration, err error) {
+	kept, err = k.commit(k.ctx, meaning, response)
 	message := "outcome could not be recorded"
-	switch how {
+	switch meaning {
 	case rules.NothingDone:
 		message = "claim could not be released"
 	case rules.Unknown:

@@ -5,26 +5,29 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
-	"slices"
 
 	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 )
 
-// If a process dies during its work, the outcome of the key is unknown. Settle is a function of the
-// application that finds out what became of the work, for example in its database. This file asks
-// it, and records what it says. Then retries get the response, or run the work again.
+// If a process dies during its work, the outcome is unknown. Settle is the application's function
+// that finds out what became of the work. This file asks it, and records what it says:
+//
+//	12:00:00   process A claims order-7 with fence 4, charges the card, and dies
+//	12:00:15   the lease expires, and the key is blocked
+//	12:00:20   a retry reaches process B, which calls Settle with order-7 and fence 4
+//	           Settle finds the charge. B records its response, and the retry gets it
 
 // ErrNothingDone says that nothing was done: the key becomes free, and the next attempt runs. The
 // work of [Do] returns it. Settle returns it if the attempt has done nothing, and never will.
-// An ErrNothingDone that they pass on from a call of Do for another key does not count.
+// It does not count if it is passed on from a call of Do for another key.
 var ErrNothingDone = errors.New("nothing was done")
 
 var (
-	errNoAnswer  = errors.New("there is neither a response nor an error of Settle")
-	errStillBusy = errors.New("the attempt still runs in this process")
-	errSeveral   = errors.New("an attempt with OnLapse Retry may have run: Settle may know nothing of it")
-	errNotOurs   = errors.New("the attempt was not made under this Route: Settle may know nothing of it")
+	errNoAnswer   = errors.New("there is neither a response nor an error of Settle")
+	errStillBusy  = errors.New("the attempt still runs in this process")
+	errRetried    = errors.New("an attempt with OnLapse Retry may have run: Settle may know nothing of it")
+	errOtherRoute = errors.New("the attempt was not made under this Route: Settle may know nothing of it")
 )
 
 const settleWithRetry = "Settle has no effect with OnLapse Retry: leave one out"
@@ -39,89 +42,110 @@ func (c *Client) markBusy(key string) (unmark func(), ok bool) {
 	return func() { c.busyKeys.Delete(key) }, true
 }
 
-// UnknownAttempt implements engine.Keys. It returns the last attempt, whose outcome is unknown, and whether
-// there is a Settle to ask about it.
+// UnknownAttempt implements engine.Keys.
 func (t *task) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
-	// Several calls may wait for the same answer of Settle. So Settle gets the values of the first
-	// call's context, but is not cancelled with it.
-	return engine.UnknownAttempt{Key: t.workKey(), Finish: t.finish, Ask: func(asking context.Context) (*rules.Answer, error) {
-		deadline, _ := asking.Deadline()
+	ask := func(question context.Context) (*rules.Answer, error) {
+		// Several calls may wait for this question. So Settle gets the values of the first call's
+		// context, but ends with the question.
+		deadline, _ := question.Deadline()
 		ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline)
 		defer cancel()
-		defer context.AfterFunc(asking, cancel)()
-		err := t.settleOnce(ctx)
+		defer context.AfterFunc(question, cancel)()
+		err := t.settleKey(ctx)
 		if err != nil && !errors.Is(err, context.Canceled) {
 			t.log("outcome is still unknown", err)
 		}
 		return nil, err
-	}}, t.settle != nil
+	}
+	return engine.UnknownAttempt{Key: t.key, Finish: t.finish, Ask: ask}, t.settle != nil
 }
 
-// settleOnce asks Settle what became of the last attempt, and records the answer. If there is a
-// Route, it asks only about attempts with that Route: about older ones the service may know
-// nothing, and wrongly say that nothing was done.
-func (t *task) settleOnce(ctx context.Context) (err error) {
+// settleKey reads the record, asks Settle, and records what it says. It returns nil if the outcome
+// is no longer unknown.
+func (t *task) settleKey(ctx context.Context) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil { // a panic here would end the process
 			err = fmt.Errorf("panic in Settle: %v\n%s", cause, debug.Stack())
 		}
 	}()
-	unmark, ok := t.c.markBusy(t.workKey())
+	unmark, ok := t.c.markBusy(t.key)
 	if !ok {
 		return errStillBusy
 	}
 	defer unmark()
-	// Usually there is one key. If release 0.1.0 used another one for this request, that one comes
-	// first in t.keys, and gets the same answer. Settle and Route are about the last one.
-	lost, route := task{c: t.c, log: t.log}, ""
-	var response *Response
-	for _, key := range slices.Backward(t.keys) {
-		record, err := t.c.Get(ctx, key, Linearizable)
-		switch {
-		case errors.Is(err, ErrKeyUnknown):
-		case err != nil:
-			return err
-		case record.State == Unknown && record.OnLapse == Retry: // only a cancellation gets here
-			return errSeveral
-		case record.State == Unknown:
-			if lost.claims == nil {
-				route = record.Route
-			}
-			lost.claims = append(lost.claims, &Claim{Key: record.Key, Fence: record.Fence, Attempt: record.Attempt, MayHaveRun: record.MayHaveRun})
-		case record.State == Completed: // then the other key gets this response too
-			response = record.Response
-		}
+	if t.twin.key != "" {
+		return t.settleWithTwin(ctx)
 	}
-	how := rules.Final
-	if lost.claims != nil && response == nil {
-		if t.opts.Route != "" && route != t.opts.Route {
-			return errNotOurs
-		}
-		response, err = t.settle(ctx, *lost.claims[0])
-		switch {
-		case saysNothingDone(err):
-			how = rules.NothingDone
-		case err != nil:
-			return &foreign{err}
-		case response == nil:
-			return errNoAnswer
-		case t.answers != nil: // the status means what it would have meant as the first answer
-			answers := *t.answers
-			answers.MayHaveRun = lost.claims[0].MayHaveRun
-			if how = answers.MeaningOfOutcome(response.Status, response.Header); how == rules.Unknown {
-				return errUnknownStatus
-			}
-		}
+	record, err := t.recordToSettle(ctx, t.key)
+	if err != nil || record.State != Unknown {
+		return err
 	}
-	if _, err = lost.commit(ctx, how, response); errors.Is(err, ErrStaleFence) { // another answer was recorded first
-		return nil
+	meaning, response, err := t.askSettle(ctx, record)
+	if err != nil {
+		return err
 	}
-	return err
+	return t.attemptOf(record).commitSettled(ctx, meaning, response)
 }
 
-// abandoned calls visit for each key of this Route whose outcome is unknown, also if another
-// process had claimed it.
-func (m *middleware) abandoned(ctx context.Context, visit func(engine.UnknownAttempt) bool) {
+// recordToSettle returns the record of a key, or an empty one if there is none.
+func (t *task) recordToSettle(ctx context.Context, key string) (*Record, error) {
+	record, err := t.c.Get(ctx, key, Linearizable)
+	switch {
+	case errors.Is(err, ErrKeyUnknown):
+		return &Record{}, nil
+	case err == nil && record.State == Unknown && record.OnLapse == Retry: // only a cancellation gets here
+		return nil, errRetried
+	}
+	return record, err
+}
+
+// askSettle asks Settle about the last attempt of a record. It returns Final and the response, or
+// NothingDone. The error says why the outcome is still unknown.
+func (t *task) askSettle(ctx context.Context, record *Record) (rules.Meaning, *Response, error) {
+	if t.opts.Route != "" && record.Route != t.opts.Route { // Settle would wrongly say that nothing was done
+		return rules.Unknown, nil, errOtherRoute
+	}
+	response, err := t.settle(ctx, *record.claim())
+	switch {
+	case saysNothingDone(err):
+		return rules.NothingDone, nil, nil
+	case err != nil:
+		return rules.Unknown, nil, &foreign{err}
+	case response == nil:
+		return rules.Unknown, nil, errNoAnswer
+	case t.answers == nil:
+		return rules.Final, response, nil
+	}
+	// The status means what it would have meant as the first answer.
+	answers := *t.answers
+	answers.MayHaveRun = record.MayHaveRun
+	meaning := answers.MeaningOfOutcome(response.Status, response.Header)
+	if meaning == rules.Unknown {
+		err = errUnknownStatus
+	}
+	return meaning, response, err
+}
+
+// claim returns the last claim of r.
+func (r *Record) claim() *Claim {
+	return &Claim{Key: r.Key, Fence: r.Fence, Attempt: r.Attempt, MayHaveRun: r.MayHaveRun}
+}
+
+// attemptOf returns a task that commits with the fence of a record's last attempt.
+func (t *task) attemptOf(record *Record) *task {
+	return &task{c: t.c, log: t.log, claim: record.claim()}
+}
+
+// commitSettled is commit, but succeeds too if somebody else has settled the key first.
+func (t *task) commitSettled(ctx context.Context, meaning rules.Meaning, response *Response) error {
+	if _, err := t.commit(ctx, meaning, response); !errors.Is(err, ErrStaleFence) {
+		return err
+	}
+	return nil
+}
+
+// blocked calls visit for each blocked key of this Route, whichever process had claimed it.
+func (m *middleware) blocked(ctx context.Context, visit func(engine.UnknownAttempt) bool) {
 	for o := (ListOptions{State: Blocked, Limit: 1000}); ; {
 		page, err := m.c.List(ctx, o)
 		if err != nil { // Watch calls again in 5 s
@@ -131,8 +155,8 @@ func (m *middleware) abandoned(ctx context.Context, visit func(engine.UnknownAtt
 			if r.Route != m.cfg.Route {
 				continue
 			}
-			lost, _ := m.newTask([]string{r.Key}, ClaimOptions{Route: r.Route, Method: r.Method}).UnknownAttempt(ctx)
-			if lost.Fence = r.Fence; !visit(lost) {
+			attempt, _ := m.newTask(r.Key, ClaimOptions{Route: r.Route, Method: r.Method}).UnknownAttempt(ctx)
+			if attempt.Fence = r.Fence; !visit(attempt) {
 				return
 			}
 		}

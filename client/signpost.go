@@ -65,9 +65,9 @@ func (m *middleware) keysOfCancellations(r *http.Request, key, own string) (othe
 			Method: r.Method, URL: at, RequestURI: target, Proto: r.Proto, ProtoMajor: r.ProtoMajor, ProtoMinor: r.ProtoMinor,
 			Header: r.Header, Host: r.Host, RemoteAddr: r.RemoteAddr, TLS: r.TLS, Body: http.NoBody,
 		}
-		namespace, keys := m.keysOf(unrouted.WithContext(withoutRouter{r.Context()}), key)
-		if keys != nil && namespace != sharedNamespace && keys[len(keys)-1] != own {
-			others = append(others, keys[len(keys)-1])
+		namespace, _ := m.namespaceOf(unrouted.WithContext(withoutRouter{r.Context()}))
+		if other := rules.MiddlewareKey(namespace, key); namespace != "" && namespace != sharedNamespace && other != own {
+			others = append(others, other)
 		}
 	}
 	return slices.Compact(others)
@@ -101,7 +101,6 @@ func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, e
 		warnRouted.Do(func() { k.m.cfg.Log.Error(routedNamespace) })
 		if answer, err = k.leaveSignpost(ctx, key); answer != nil || err != nil {
 			_, _ = k.record(rules.NothingDone, nil, nil) // it logs a failure
-			k.claims = nil
 			break
 		}
 	}
@@ -135,7 +134,7 @@ func (k *keyed) leaveSignpost(ctx context.Context, key string) (*rules.Answer, e
 func (k *keyed) followSignpost() *rules.Problem {
 	ctx, cancel := context.WithTimeout(k.ctx, k.limit)
 	defer cancel()
-	switch _, err := k.c.Get(ctx, signpostOf(k.workKey()), Linearizable); {
+	switch _, err := k.c.Get(ctx, signpostOf(k.key), Linearizable); {
 	case errors.Is(err, ErrKeyUnknown):
 		return nil
 	case err != nil:

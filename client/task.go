@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
 
@@ -17,18 +16,15 @@ import (
 type work func(context.Context, Claim) (*Response, error)
 
 // task is work that must run once: a call of [Do], or a request behind [Middleware]. It implements
-// engine.Keys, through which package engine claims its keys and renews the claims.
+// engine.Keys, through which package engine claims its key and renews the claim.
 type task struct {
-	c *Client
-	// keys are the keys to claim in the cluster. Usually there is one. There are two if release
-	// 0.1.0 would have used another one (former.go).
-	keys []string
+	c    *Client
+	key  string // in the cluster
+	twin twin   // only for release 0.1.0 (release010.go)
 	opts ClaimOptions
-	// otherFingerprints returns further fingerprints that the key may have been claimed with. It is nil if
-	// there are none.
+	// otherFingerprints returns further fingerprints that the same request may have. It may be nil.
 	otherFingerprints func() []string
-	// settle is Settle of the configuration, or nil. It finds out what became of an earlier attempt
-	// with an unknown outcome.
+	// settle is Settle of the configuration, or nil.
 	settle work
 	// answers says what the responses of settle mean. It is nil for [Do], whose responses are all
 	// final.
@@ -39,16 +35,15 @@ type task struct {
 	limit time.Duration
 	log   func(message string, err error)
 
-	// claims are the granted claims, in the order of keys. claimedAt is when we asked for them.
-	claims    []*Claim
-	claimedAt time.Time
+	claim     *Claim    // once it is granted
+	claimedAt time.Time // when we asked for it
 	// sameAs is the earlier request for the same purchase, if the recorded answer has one.
 	sameAs *SameRequest
-	// doubt: the work may have been done, even if the key is released.
-	doubt bool
+	// mayHaveRun: the work may have been done, even if the key is released.
+	mayHaveRun bool
 }
 
-// Claim implements engine.Keys. If one of two keys is not granted, Claim releases the other.
+// Claim implements engine.Keys.
 func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
 	t.claimedAt = time.Now()
 	if t.limit > 0 {
@@ -56,70 +51,93 @@ func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, er
 		ctx, cancel = context.WithTimeout(ctx, t.limit+wait)
 		defer cancel()
 	}
-	for _, key := range t.keys {
-		result, err := t.claimKey(ctx, key, wait)
-		if err == nil && result.Claim != nil {
-			t.claims, wait = append(t.claims, result.Claim), 0 // wait only for the first key
-			continue
-		}
-		t.claims = slices.DeleteFunc(t.claims, func(c *Claim) bool { return t.c.Release(ctx, c.Key, c.Fence) == nil })
-		if len(t.claims) > 0 || mayBeGranted(err) {
-			t.releaseLost()
-		}
-		if err != nil {
-			return nil, err
-		}
+	claimKey, opts := t.claimKey, t.opts
+	if t.twin.key != "" {
+		claimKey = t.claimWithTwin
+	}
+	opts.Wait = wait
+	result, err := claimKey(ctx, t.key, opts)
+	if mayBeGranted(err) {
+		t.releaseLater()
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case result.Claim == nil:
 		t.sameAs = result.Record.SameAs
 		return result.answer(), nil
 	}
+	t.claim = result.Claim
 	return nil, nil
 }
 
-// releaseLost releases claims that we may still hold: the answer to a claim was lost, or a release
-// failed. Nothing runs under them, but when their lease expires, the key is blocked. To learn their
-// fences, releaseLost claims the keys again with the same attempt id, which repeats the grants. It
-// works in the background, and retries each call until the lease has expired.
-func (t *task) releaseLost() {
-	lost := *t
-	t.claims, t.opts.AttemptID = nil, rand.Text() // otherwise releaseLost would also release what t claims from now on
+// claimKey claims a key. If it seems to belong to another request, claimKey also tries the other
+// fingerprints.
+func (t *task) claimKey(ctx context.Context, key string, opts ClaimOptions) (*ClaimResult, error) {
+	result, err := t.c.Claim(ctx, key, opts)
+	// If our own earlier try was granted, and its lease expired before we got the answer, nothing has
+	// run. Then release the key and claim it again, unless the release may still be on its way.
+	if e, ok := errors.AsType[*Error](err); ok && e.ownFence != 0 {
+		if err = t.c.Release(ctx, key, e.ownFence); !mayBeGranted(err) {
+			result, err = t.c.Claim(ctx, key, opts)
+		}
+	}
+	if errors.Is(err, ErrKeyReused) && t.otherFingerprints != nil {
+		for _, other := range t.otherFingerprints() {
+			if errors.Is(err, ErrKeyReused) && other != opts.Fingerprint {
+				opts.Fingerprint = other
+				result, err = t.c.Claim(ctx, key, opts)
+			}
+		}
+	}
+	return result, err
+}
+
+// releaseLater releases a claim that may have been granted although no answer came. Nothing runs
+// under it, but when its lease expires, the key is blocked. To learn its fence, releaseLater claims
+// the key again with the same attempt id, which repeats the grant. It works in the background, for
+// as long as the lease.
+func (t *task) releaseLater() {
+	old := *t
+	t.opts.AttemptID = rand.Text() // otherwise it would also release what t claims from now on
 	t.c.engine.Go(func() {
-		ctx, cancel := context.WithTimeout(t.c.engine.Context, lost.opts.Lease)
+		ctx, cancel := context.WithTimeout(t.c.engine.Context, old.opts.Lease)
 		defer cancel()
-		for _, key := range slices.Backward(lost.keys) { // the last key first: when a retry gets the first one, the second is free too
-			result, err := lost.claimKey(ctx, key, 0)
+		release := func(key string, opts ClaimOptions) {
+			result, err := old.claimKey(ctx, key, opts)
 			if err == nil && result.Claim != nil {
-				err = lost.c.Release(ctx, key, result.Claim.Fence)
+				err = old.c.Release(ctx, key, result.Claim.Fence)
 			}
 			if err != nil && !errors.Is(err, ErrInProgress) {
-				lost.log("claim may have been granted, and could not be released", err)
+				old.log("claim may have been granted, and could not be released", err)
 			}
+		}
+		release(old.key, old.opts)
+		if old.twin.key != "" { // last, so that a retry that gets the twin also gets the key
+			release(old.twin.key, twinOptions(old.opts))
 		}
 	})
 }
 
-// hold renews the claims until stopRenewing is called. If they are lost before that, it calls
-// lapse. If hold fails, it has released them, and the work must not begin.
-func (t *task) hold(ctx context.Context, lapse func(error)) (stopRenewing func(), err error) {
-	stop, err := engine.Hold(ctx, t, lapse)
+// hold renews the claim until stopRenewing is called. If the claim is lost before that, it calls
+// lost. If hold fails, it has released the key, and the work must not begin.
+func (t *task) hold(ctx context.Context, lost func(error)) (stopRenewing func(), err error) {
+	stop, err := engine.Hold(ctx, t, lost)
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), t.opts.Lease)
 		defer cancel()
 		_, _ = t.commit(ctx, rules.NothingDone, nil) // if this fails, the lease expires
-		// The outcome is not ambiguous: nothing has run.
 		return nil, unanswered("the claim was lost before the work began", err, false)
 	}
-	unmark, _ := t.c.markBusy(t.workKey()) // Settle is not asked about work that runs in this process
+	unmark, _ := t.c.markBusy(t.key)
 	return sync.OnceFunc(func() { stop(); unmark() }), nil
 }
-
-// workKey returns the key that the work and Settle get. Of two keys it is the last one.
-func (t *task) workKey() string { return t.keys[len(t.keys)-1] }
 
 // Lease implements engine.Keys. If the answer to a claim was lost, the retry is answered with the
 // same grant (Repeated). That may be old, and its lease expired. So Lease reports that 0 is left,
 // and engine.Hold renews the claim before the work begins.
 func (t *task) Lease() (length, left time.Duration) {
-	if t.workClaim().Repeated {
+	if t.claim.Repeated {
 		return t.opts.Lease, 0
 	}
 	return t.opts.Lease, t.opts.Lease - time.Since(t.claimedAt)
@@ -127,30 +145,21 @@ func (t *task) Lease() (length, left time.Duration) {
 
 // Renew implements engine.Keys.
 func (t *task) Renew(ctx context.Context) error {
-	return t.each(func(c *Claim) error {
+	return t.eachClaim(func(c *Claim) error {
 		_, err := t.c.Renew(ctx, c.Key, c.Fence, t.opts.Lease)
 		return err
 	})
 }
 
-// each calls do for every claim.
-func (t *task) each(do func(*Claim) error) error {
-	var errs []error
-	for _, c := range t.claims {
-		errs = append(errs, do(c))
-	}
-	return errors.Join(errs...)
-}
-
 // commit records the outcome, and returns how long the record is kept. Final records the response,
-// Again releases the key, and Unclear records that the outcome is unknown. If the cluster refuses
-// the response, commit records only its status.
-func (t *task) commit(ctx context.Context, how rules.Meaning, response *Response) (kept time.Duration, err error) {
+// NothingDone releases the key, and Unknown records that the outcome is unknown. If the cluster
+// refuses the response, commit records only its status.
+func (t *task) commit(ctx context.Context, meaning rules.Meaning, response *Response) (kept time.Duration, err error) {
 	return engine.Commit(ctx, t.c.engine, func(ctx context.Context) (kept time.Duration, err error) {
-		err = t.each(func(c *Claim) error {
-			switch how {
+		err = t.eachClaim(func(c *Claim) error {
+			switch meaning {
 			case rules.NothingDone:
-				return t.c.release(ctx, c.Key, c.Fence, t.doubt)
+				return t.c.release(ctx, c.Key, c.Fence, t.mayHaveRun)
 			case rules.Unknown:
 				_, err := t.c.Fail(ctx, c.Key, c.Fence)
 				return err

@@ -70,26 +70,13 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	}
 	defer g.End()
 	c := &cancellation{attempt: g.newAttempt(x)}
-	cancelled, err := c.await(c)
+	cancelled, err := g.runEngine(x, c)
 	if err != nil {
 		return c.explain(err)
 	}
 	x.outcome = "cancelled"
 	rules.SendCancelled(x.w, x.rawKey, cancelled.Left, x.w.pages)
 	return nil
-}
-
-// findCancelledKey finds the key to cancel where the request has it. If that is the body, a key in a
-// header only counts without one there: a library may add a key of its own to every POST.
-func (x *exchange) findCancelledKey() (err error) {
-	if x.route.KeyField != "" {
-		x.key.Key, err = jsonKey(x.body, x.route.KeyField)
-		if x.rawKey = rules.FormatKey(x.key.Key); !errors.Is(err, rules.KeyMissing) {
-			return err
-		}
-	}
-	x.key.Key, x.rawKey, err = x.route.parseKey(x.r.Header)
-	return err
 }
 
 // allowCancellation answers the preflight by which a browser asks whether a page may send the
@@ -145,22 +132,22 @@ func (c *cancellation) command() *fsm.Command {
 	}
 }
 
-// UnknownAttempt implements engine.Keys. After a restore, the attempt that may have run has no record. The
-// service is asked with the cluster's fence, which is above that of any such attempt. If it says
-// that nothing was done, the key is cancelled. Any other answer records nothing.
+// UnknownAttempt implements engine.Keys. After a restore, the attempt that may have run has no
+// record. The service is asked with the cluster's fence, which is above that of any such attempt.
+// If it says that nothing was done, the key is cancelled. Any other answer records nothing.
 func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	if c.restoredFence == 0 {
 		return c.attempt.UnknownAttempt(ctx)
 	}
 	repeat, err := c.toRepeat(c.request) // the cancellation's headers stand for those of the request
 	lacksOne := slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
-	lost, command := *c.attempt, c.command()
-	lost.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Repeat: repeat}}
+	earlier, command := *c.attempt, c.command()
+	earlier.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Repeat: repeat}}
 	command.Fence = c.restoredFence
 	ask := func(ctx context.Context) (*rules.Answer, error) {
-		switch f := lost.ask(ctx); f.outcome {
+		switch f := earlier.ask(ctx); f.outcome {
 		case "none":
-			_, err := lost.cluster.Begin(ctx, command, 0)
+			_, err := earlier.cluster.Begin(ctx, command, 0)
 			return nil, err
 		case "done":
 			c.ranWith.Store(f.settles.Response.Status)
@@ -168,12 +155,12 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 		case "pending":
 			return nil, errors.New(f.text)
 		default:
-			lost.logUseless(lost.log.With("route", lost.settings.Path, "service", f.text), f)
+			earlier.logUseless(earlier.log.With("route", earlier.settings.Path, "service", f.text), f)
 			return nil, errors.New(f.text)
 		}
 	}
 	// Under an earlier JWT the request had another operation, about which the service would not be asked.
-	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.settles() && err == nil && !lacksOne && command.Subject == nil
+	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && err == nil && !lacksOne && command.Subject == nil
 }
 
 // explain returns the error for the client.
@@ -217,18 +204,4 @@ func (s Settings) freesAfterError() string {
 		return "after a status of 500 or more in not-recorded the key is free, although its request may have run"
 	}
 	return ""
-}
-
-// namesCaller reports whether the source can tell callers apart.
-func (s source) namesCaller() bool {
-	return slices.Contains([]string{CallerNamespace, "authorization", "header", "cookie", "token"}, s.kind)
-}
-
-// namesCaller reports whether r says who its caller is.
-func (n sources) namesCaller(r *http.Request) bool {
-	return slices.ContainsFunc(n, func(s source) bool {
-		value, err := s.read(r)
-		// Without a valid token or a known caller, findNamespace has already refused the request.
-		return s.kind == "token" || s.kind == CallerNamespace || s.namesCaller() && err == nil && value != ""
-	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"time"
 
 	"github.com/onced/onced/fsm"
@@ -31,7 +32,7 @@ func (g *Gateway) claim(x *exchange) error {
 	}
 	defer g.End()
 	a := g.newAttempt(x)
-	answer, err := a.await(a)
+	answer, err := g.runEngine(x, a)
 	switch {
 	case err != nil:
 		return a.explain(err)
@@ -61,8 +62,8 @@ func (a *attempt) explain(err error) error {
 	if errors.Is(err, rules.CredentialChanged) {
 		a.logCredentialChanged()
 	}
-	var p *rules.Problem
-	if !errors.As(err, &p) || !p.Is(rules.OutcomeUnknown) {
+	p, ok := errors.AsType[*rules.Problem](err)
+	if !ok || !p.Is(rules.OutcomeUnknown) {
 		return err
 	}
 	unknownSince := a.Record.GetExpiresAt() - a.Record.GetTtl()
@@ -74,23 +75,19 @@ func (a *attempt) explain(err error) error {
 	return a.request.withNamespace(p)
 }
 
-// await claims the key through k, which is a itself, or cancels the key, if k is a cancellation
-// (cancel.go).
+// runEngine has the engine claim the key of x, or cancel it if k is a cancellation. It goes on if
+// the client disconnects: a request that has arrived runs.
 //
-// If another attempt holds the key, await waits as long as exchange.wait says. If an earlier
-// attempt left its outcome unknown, the service is asked what became of that attempt. await waits
-// for that answer at most 10 s, or as long as exchange.wait says if that is longer. If too many
-// requests wait already, it does not wait. It goes on if the client disconnects: a request that has
-// arrived runs.
-func (a *attempt) await(k engine.Keys) (*rules.Answer, error) {
-	x, now := a.request, time.Now()
-	wait, preferred := x.wait(a.cfg.MaxWait)
-	settleUntil := now.Add(max(wait, a.settleTime))
-	if wait > 0 || x.route.settles() {
-		if done, err := a.waiters.Take(x.key); err == nil {
+// It waits for another attempt as long as x.wait says. For the service to settle an unknown outcome
+// it waits as long, but at least 10 s. If too many requests wait already, it does not wait.
+func (g *Gateway) runEngine(x *exchange, k engine.Keys) (*rules.Answer, error) {
+	wait, preferred := x.wait(g.cfg.MaxWait)
+	settleWait := max(wait, g.settleTime)
+	if wait > 0 || x.route.Settles() {
+		if done, err := g.waiters.Take(x.key); err == nil {
 			defer done()
 		} else {
-			wait, settleUntil = 0, now
+			wait, settleWait = 0, 0
 		}
 	}
 	if wait > 0 && preferred {
@@ -98,8 +95,18 @@ func (a *attempt) await(k engine.Keys) (*rules.Answer, error) {
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(x.r.Context()))
 	defer cancel()
-	defer context.AfterFunc(a.Context, cancel)()
-	return a.engine.Claim(ctx, k, now.Add(wait), settleUntil)
+	defer context.AfterFunc(g.Context, cancel)()
+	return g.engine.Claim(ctx, k, engine.Within(wait, settleWait))
+}
+
+// wait returns how long the request may wait for another one with its key. If the client names a
+// time with Prefer: wait, preferred is true, and the wait is at most limit. Otherwise the setting
+// of the route counts.
+func (x *exchange) wait(limit time.Duration) (wait time.Duration, preferred bool) {
+	if wait, preferred = rules.PreferredWait(x.r.Header, limit); preferred {
+		return wait, true
+	}
+	return x.route.Wait, false
 }
 
 // sendRecorded sends a recorded answer, and sets the outcome of x.
@@ -139,34 +146,60 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 		return nil, err
 	}
 	c := &fsm.Command{
-		Kind: fsm.Kind_CLAIM, Key: x.key.Key, Surface: fsm.Surface_SURFACE_GATEWAY, OnLapse: x.route.onLapse,
+		Kind: fsm.Kind_CLAIM, Namespace: x.key.Namespace, Key: x.key.Key, Surface: fsm.Surface_SURFACE_GATEWAY, OnLapse: x.route.onLapse,
 		Lease: x.route.Lease.Milliseconds(), Ttl: x.route.TTL.Milliseconds(),
-		Origin: &fsm.Origin{Route: x.routeName(), Method: x.r.Method, Path: x.r.URL.EscapedPath(), Settles: x.route.settles(), Repeat: repeat},
+		Origin: &fsm.Origin{Route: x.routeName(), Method: x.r.Method, Path: x.r.URL.EscapedPath(), Settles: x.route.Settles(), Repeat: repeat},
 		Same:   x.route.same(x.r, x.body), Subject: x.subject,
 	}
 	if c.Same.GetPurchase() == nil {
 		g.noteGap(x, x.route.noPurchase)
 	}
-	return g.beginInAnySpelling(ctx, x, c, wait)
+	until := time.Now().Add(wait)
+	if g.cluster.Meta().FeatureLevel < fsm.SpellingLevel {
+		if o, err := g.claimAsRelease010(ctx, x, c, until); o.GetCode() != fsm.Code_OUTDATED {
+			return o, err
+		}
+	}
+	return g.begin(ctx, x, c, until, g.addFormerNames(x, c)...)
 }
 
-// UnknownAttempt implements engine.Keys. The service is only asked about requests that were sent while their
-// route already had the setting settle. Before that, it may have done the work without noting so,
-// and would say now that nothing was done.
+// fingerprinter returns a fingerprint of a request with this body.
+type fingerprinter func(*http.Request, []byte) []byte
+
+// begin sends the claim c with the first fingerprint. While the key seems to belong to another
+// request, it tries the others, and then all again for rules.OtherSlash.
+func (g *Gateway) begin(ctx context.Context, x *exchange, c *fsm.Command, until time.Time, fingerprints ...fingerprinter) (o *fsm.Outcome, err error) {
+	for _, r := range []*http.Request{x.r, rules.OtherSlash(x.r)} {
+		for _, fingerprint := range fingerprints {
+			c.Fingerprint = fingerprint(r, x.body)
+			if o, err = g.cluster.Begin(ctx, c, time.Until(until)); err != nil {
+				return nil, err
+			}
+			if x.key = c.Place(o); o.Code != fsm.Code_KEY_REUSED {
+				return o, nil
+			}
+		}
+	}
+	return o, nil
+}
+
+// UnknownAttempt implements engine.Keys. The service is only asked about requests that were sent
+// while their route already had the setting settle. Before that, it may have done the work without
+// noting so, and would say now that nothing was done.
 //
-// The route of the lost attempt says where to ask. It need not be that of this request: a retry may
+// The route of that attempt says where to ask. It need not be that of this request: a retry may
 // come to /refunds after a redirect to /refunds/, and a cancellation may name any path. Another
 // route's path for questions knows nothing of the attempt, and would also say that nothing was done.
 func (a *attempt) UnknownAttempt(context.Context) (engine.UnknownAttempt, bool) {
-	lost, from := *a, a.Record.GetOrigin()
-	lost.request = nil
+	earlier, from := *a, a.Record.GetOrigin()
+	earlier.request = nil
 	if x := a.request; x != nil {
-		lost.settings = a.routeThatRan(from)
-		if lost.settings == nil && x.r.Method == from.GetMethod() && x.r.URL.EscapedPath() == from.GetPath() {
-			lost.settings = x.route // the route has another pattern now
+		earlier.settings = a.routeThatRan(from)
+		if earlier.settings == nil && x.r.Method == from.GetMethod() && x.r.URL.EscapedPath() == from.GetPath() {
+			earlier.settings = x.route // the route has another pattern now
 		}
 	}
-	return engine.UnknownAttempt{Key: a.Key, Fence: a.Record.GetFence(), Ask: lost.settle}, from.GetSettles() && lost.settings != nil && lost.settings.settles()
+	return engine.UnknownAttempt{Key: a.Key, Fence: a.Record.GetFence(), Ask: earlier.settle}, from.GetSettles() && earlier.settings != nil && earlier.settings.Settles()
 }
 
 // Lease implements engine.Keys.
@@ -180,8 +213,8 @@ func (a *attempt) Renew(ctx context.Context) error {
 	return err
 }
 
-// propose runs a command with the fence of this attempt, which is the number of its claim. The
-// error is rules.StaleFence if that claim no longer stands.
+// propose runs a command with the fence of this attempt. The error is rules.StaleFence if its
+// claim no longer stands.
 func (a *attempt) propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
 	c.Namespace, c.Key, c.Fence = a.Key.Namespace, a.Key.Key, a.Record.Fence
 	o, err := a.cluster.Propose(ctx, c)

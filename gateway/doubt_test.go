@@ -12,6 +12,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -27,7 +28,7 @@ func tenants(t *testing.T) []*url.URL {
 			return
 		}
 		outcome, _ := done.LoadOrStore(row, "none")
-		w.Header().Set(outcomeHeader, outcome.(string))
+		w.Header().Set(rules.OutcomeHeader, outcome.(string))
 		w.Header().Set(fenceHeader, r.Header.Get(fenceHeader))
 	}))
 	t.Cleanup(server.Close)

@@ -2,10 +2,7 @@ package gateway
 
 import (
 	"cmp"
-	"errors"
 	"net/http"
-	"runtime/debug"
-	"slices"
 	"strings"
 	"time"
 
@@ -16,14 +13,11 @@ import (
 
 // exchange is one request and its answer.
 type exchange struct {
-	w     *responseWriter
-	r     *http.Request
-	route *route  // nil if the request matches none, and is passed through
-	key   fsm.Key // the key, and the namespace, which says whose key it is
-	// formerNamespace is the namespace that a gateway of release 0.1.0 uses for the request, or ""
-	// if it is the same.
-	formerNamespace string
-	tokenName       string // of the caller's token, for the audit log
+	w         *responseWriter
+	r         *http.Request
+	route     *route  // nil if the request matches none, and is passed through
+	key       fsm.Key // the key, and the namespace, which says whose key it is
+	tokenName string  // of the caller's token, for the audit log
 	// subject is who the request's JWT claims to be for, if the namespace is a hash of that JWT.
 	subject *fsm.Subject
 	// rawKey is the key as the client sent it.
@@ -34,6 +28,8 @@ type exchange struct {
 	reserved     int64
 	upstreamTook time.Duration // from sending the request to the answer
 	outcome      outcome
+
+	formerNamespace string // only for release 0.1.0 (oldreleases.go)
 }
 
 // ServeHTTP answers one request. It passes the request through, or claims its key. Once a request
@@ -56,14 +52,6 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err := g.serve(x); err != nil {
 		g.refuse(x, err)
 	}
-}
-
-// setRoute sets the route, which also decides how the gateway's own answers look.
-func (g *Gateway) setRoute(x *exchange, route *route) {
-	x.route = route
-	x.w.pages = rules.Pages{Origin: x.r.Header.Get("Origin"), Listed: cmp.Or(route, g.fallback).CORSOrigins}
-	x.w.protocol = g.protocolOf(x.r, route)
-	x.w.repeated = x.w.protocol.echoedHeaders(x.r.Header)
 }
 
 // serve answers the request, or returns an error for refuse.
@@ -117,6 +105,14 @@ func (g *Gateway) serve(x *exchange) error {
 	return g.claim(x)
 }
 
+// setRoute sets the route, which also decides how the gateway's own answers look.
+func (g *Gateway) setRoute(x *exchange, route *route) {
+	x.route = route
+	x.w.pages = rules.Pages{Origin: x.r.Header.Get("Origin"), Listed: cmp.Or(route, g.fallback).CORSOrigins}
+	x.w.protocol = g.protocolOf(x.r, route)
+	x.w.repeated = x.w.protocol.echoedHeaders(x.r.Header)
+}
+
 // checkTarget refuses CONNECT, and any other request whose target is not a path.
 func checkTarget(x *exchange) error {
 	if x.r.Method == http.MethodConnect {
@@ -128,79 +124,6 @@ func checkTarget(x *exchange) error {
 		return rules.BadRequest.With("the target of the request is not a path: begin it with /, or with http:// and a host")
 	}
 	return nil
-}
-
-// wait returns how long the request may wait for another one with its key. If the client names a
-// time with Prefer: wait, preferred is true, and the wait is at most limit. Otherwise the setting
-// of the route counts.
-func (x *exchange) wait(limit time.Duration) (wait time.Duration, preferred bool) {
-	if wait, preferred = rules.WaitPreference(x.r.Header); preferred {
-		return min(wait, limit).Truncate(time.Second), true
-	}
-	return x.route.Wait, false
-}
-
-// findKey finds the key. It returns false if there is none, and the route does not require one. If
-// the key is in the body, findKey reads the whole body into memory.
-func (g *Gateway) findKey(x *exchange) (keyed bool, err error) {
-	if x.route.KeyField == "" {
-		x.key.Key, x.rawKey, err = x.route.parseKey(x.r.Header)
-	} else {
-		x.key.Key, err = g.findBodyKey(x)
-		x.rawKey = rules.FormatKey(x.key.Key)
-	}
-	if errors.Is(err, rules.KeyMissing) && x.route.Key != KeyRequired {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// withNamespace returns p with the namespace of the key. An operator needs it to settle the key.
-func (x *exchange) withNamespace(p *rules.Problem) *rules.Problem {
-	q := *p
-	q.Fields = append(slices.Clone(p.Fields), rules.Field{Name: "namespace", Value: wire.AppendString(nil, x.key.Namespace)})
-	return &q
-}
-
-// refuse sends err to the client. It logs unexpected errors, and those of the cluster.
-func (g *Gateway) refuse(x *exchange, err error) {
-	p := wire.ProblemOf(err)
-	if x.outcome == none {
-		x.outcome = outcomeOf(p)
-	}
-	if p.Status >= http.StatusInternalServerError && p != rules.QuotaExceeded && !errors.As(err, new(*rules.Problem)) {
-		wire.Traced(g.log, x.r).Warn("gateway request failed", "route", x.routeName(), "method", x.r.Method, "problem", p.Slug, "namespace", x.key.Namespace, "key", x.key.Hash(), "err", err)
-	}
-	if wire.Refused(p.Status) {
-		g.cfg.Audit.Write(x.r, x.tokenName, x.routeName(), x.key.Hash(), p.Status)
-	}
-	if x.w.status != 0 {
-		// Part of the answer is already sent. Only closing the connection shows the client that the
-		// rest is missing.
-		panic(http.ErrAbortHandler)
-	}
-	if x.body == nil && x.r.ContentLength != 0 {
-		// The client may still be sending. net/http reads the rest of the body before it sends the
-		// answer, so the client gets time for both.
-		_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(g.bodyTimeout))
-		x.w.timeout += g.bodyTimeout
-	}
-	x.w.refuse(p)
-}
-
-// recovered answers the client after a panic, and logs the stack.
-func (g *Gateway) recovered(x *exchange, cause any) {
-	switch cause {
-	case nil:
-		return
-	case http.ErrAbortHandler:
-		panic(cause)
-	}
-	wire.Traced(g.log, x.r).Error("gateway handler panicked", "route", x.routeName(), "method", x.r.Method, "panic", cause, "stack", string(debug.Stack()))
-	if x.w.status != 0 {
-		panic(http.ErrAbortHandler)
-	}
-	x.w.refuse(rules.Internal)
 }
 
 // routeName returns the name of the route for logs and metrics.

@@ -36,8 +36,7 @@ type Cluster interface {
 	// Blocked returns up to limit keys that nobody may claim until their unknown outcome is
 	// settled, ordered by namespace and key. after is the last key of the page before.
 	Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.Held, error)
-	// Meta returns the cluster's id, and its feature level: a number that rises once all nodes run
-	// a release with new features.
+	// Meta returns the cluster's id and feature level.
 	Meta() *fsm.Meta
 	// Now returns an estimate of cluster time, by which leases expire, in Unix milliseconds.
 	Now() int64
@@ -119,15 +118,16 @@ type Gateway struct {
 	// Each is set from the constant of the same name. Tests set shorter times.
 	bodyTimeout, goneTimeout, commitGrace, recordTimeout, settleTime time.Duration
 
-	inFlight atomic.Int64
-	buffered atomic.Int64          // bytes of all bodies in memory; MaxBuffered limits them
-	waiters  wire.Limiter[fsm.Key] // requests that wait for another attempt, or for its outcome
-	engine   *engine.Engine        // claims keys, keeps their leases, and records outcomes
-	// uselessLog limits how often the log says that the service could not tell what became of a
-	// request. callerLog does so for questions to caller-url that fail, and renewedLog for renewed tokens.
-	uselessLog, callerLog, renewedLog loglimit.Throttle
-	cancelWarning                     sync.Once            // see warnOfRenewedTokens
-	perNamespace                      wire.Limiter[string] // requests with a key in flight, by namespace
+	inFlight     atomic.Int64
+	buffered     atomic.Int64          // bytes of all bodies in memory; MaxBuffered limits them
+	waiters      wire.Limiter[fsm.Key] // requests that wait for another attempt, or for its outcome
+	engine       *engine.Engine        // claims keys, keeps their leases, and records outcomes
+	perNamespace wire.Limiter[string]  // requests with a key in flight, by namespace
+
+	uselessLog    loglimit.Throttle // for useless answers to the question of settle
+	callerLog     loglimit.Throttle // for questions to caller-url that fail
+	renewedLog    loglimit.Throttle // for retries with a renewed token
+	cancelWarning sync.Once         // see warnOfRenewedTokens
 
 	// serving ends when Shutdown is called, which is before Context ends.
 	serving     context.Context
@@ -149,14 +149,10 @@ func New(cfg Config) (*Gateway, error) {
 	}
 	g.perNamespace.MostEach, g.waiters.Most, g.waiters.MostEach = cfg.MaxInFlightPerNamespace, cfg.MaxWaiters, cfg.MaxWaitersPerKey
 	g.serving, g.stopServing = context.WithCancel(g.Context)
-	// After this error a command may have been committed all the same. So the engine sends it
-	// again.
 	g.engine = engine.New(g.Tasks, func(err error) bool { return errors.Is(err, cluster.ErrUnavailable) })
 	g.pass = g.newPass()
 	for _, r := range routes {
 		g.met.watchGaps(r)
-	}
-	for _, r := range routes {
 		if r.refusesRenewedTokens() { // an alert only sees the increase of a counter that existed before
 			g.met.requests.WithLabelValues(r.Path, string(credentialChanged))
 		}
@@ -166,7 +162,7 @@ func New(cfg Config) (*Gateway, error) {
 	}
 	// On some routes the service says what became of a request whose outcome is unknown. The
 	// gateway also asks about requests that nobody retries.
-	if slices.ContainsFunc(routes, func(r *route) bool { return r.settles() }) {
+	if slices.ContainsFunc(routes, func(r *route) bool { return r.Settles() }) {
 		g.Go(func() { g.engine.Watch(g.Context, g.blocked) })
 	}
 	return g, nil
@@ -189,9 +185,7 @@ func (g *Gateway) Shutdown(ctx context.Context, server *http.Server) error {
 	ctx, cancel := context.WithTimeout(ctx, g.recordTimeout)
 	defer cancel()
 	for g.engine.Pending() > 0 {
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-ctx.Done():
+		if !engine.Sleep(ctx, 50*time.Millisecond) {
 			return fmt.Errorf("no majority of the nodes takes the outcomes of %d requests: these are unknown now", g.engine.Pending())
 		}
 	}

@@ -65,8 +65,6 @@ const (
 	attemptHeader = "Onced-Attempt"
 	// sameAsHeader has the operation of an earlier request for the same purchase, with another key.
 	sameAsHeader = "Onced-Same-As"
-	// outcomeHeader is in answers: the upstream says what became of an attempt.
-	outcomeHeader = rules.OutcomeHeader
 )
 
 // allowSameHeader is how a client asks for a second purchase on purpose. Its value is the operation
@@ -80,7 +78,7 @@ func (g *Gateway) prepareHeader(h http.Header, in *http.Request) {
 	for name := range h {
 		// CGI and WSGI would take Onced_Fence for Onced-Fence.
 		switch http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-")) {
-		case operationHeader, fenceHeader, attemptHeader, sameAsHeader, outcomeHeader, allowSameHeader:
+		case operationHeader, fenceHeader, attemptHeader, sameAsHeader, rules.OutcomeHeader, allowSameHeader:
 			delete(h, name)
 		case wire.TokenHeader:
 			if g.takesTokens() {
@@ -161,7 +159,7 @@ func neverKept(name string) bool {
 	case "Set-Cookie", "Set-Cookie2", "Authorization", "Proxy-Authorization", "Proxy-Authenticate",
 		"Authentication-Info", "Proxy-Authentication-Info", "Date", "Age", "Content-Length",
 		"Traceparent", "Tracestate", "Baggage", "X-Request-Id", "X-Correlation-Id", "X-Amzn-Trace-Id", "X-Cloud-Trace-Context",
-		rules.KeyHeader, "Idempotency-Ttl", rules.ReplayedHeader, fenceHeader, attemptHeader, outcomeHeader:
+		rules.KeyHeader, "Idempotency-Ttl", rules.ReplayedHeader, fenceHeader, attemptHeader, rules.OutcomeHeader:
 		return true
 	}
 	return strings.HasPrefix(name, "X-B3-") || slices.Contains(hopByHop, name)

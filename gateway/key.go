@@ -5,14 +5,58 @@ import (
 	"cmp"
 	"errors"
 	"io"
+	"net/http"
 	"os"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
+
+// findKey finds the key. It returns false if there is none, and the route does not require one. If
+// the key is in the body, findKey reads the whole body into memory.
+func (g *Gateway) findKey(x *exchange) (keyed bool, err error) {
+	if x.route.KeyField == "" {
+		x.key.Key, x.rawKey, err = x.route.parseKey(x.r.Header)
+	} else {
+		x.key.Key, err = g.findBodyKey(x)
+		x.rawKey = rules.FormatKey(x.key.Key)
+	}
+	if errors.Is(err, rules.KeyMissing) && x.route.Key != KeyRequired {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// findCancelledKey finds the key to cancel where the request has it. If that is the body, a key in a
+// header only counts without one there: a library may add a key of its own to every POST.
+func (x *exchange) findCancelledKey() (err error) {
+	if x.route.KeyField != "" {
+		x.key.Key, err = jsonKey(x.body, x.route.KeyField)
+		if x.rawKey = rules.FormatKey(x.key.Key); !errors.Is(err, rules.KeyMissing) {
+			return err
+		}
+	}
+	x.key.Key, x.rawKey, err = x.route.parseKey(x.r.Header)
+	return err
+}
+
+// parseKey returns the key in the header of a request: as it is stored, and as it was sent.
+//
+// In ACP a key is any text of up to 255 characters, but the cluster stores only visible ASCII. So a
+// key that other routes refuse, such as "order 7", is stored as hash:… with a hash of the text.
+func (rt *route) parseKey(h http.Header) (key, sent string, err error) {
+	name := rules.KeyHeaderOf(h, rt.KeyHeader)
+	sent = h.Get(name)
+	key, err = rules.ParseKey(h, name)
+	if err != nil && rt.Errors == errorsACP && len(h.Values(name)) == 1 && sent != "" && utf8.RuneCountInString(sent) <= rules.MaxKey {
+		return rules.HashedKey(sent), sent, nil
+	}
+	return key, sent, err
+}
 
 // findBodyKey returns the key from a field of the body, JSON or a form, and keeps the body in
 // memory. The error is rules.KeyMissing if there is no key.

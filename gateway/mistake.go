@@ -77,13 +77,13 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 // settleMistakes checks the settings by which the gateway asks the service what became of a request
 // with an unknown outcome.
 func (s Settings) settleMistakes() (all config.Mistakes) {
-	if s.settles() {
+	if s.Settles() {
 		all.Add(s.Settle[0] != '/', "settle", "settle %q: begin it with /", s.Settle)
 		all.Add(strings.ContainsAny(s.Settle, "?#{}"), "settle", "settle %q: use a plain path, without variables or a query: the question names the request in its headers", s.Settle)
 		all.Add(s.OnLapse == "retry", "settle on-lapse", "settle %q: it cannot be used with on-lapse retry, where a retry always runs: leave out one of them", s.Settle)
 		all.Add(slices.Contains(s.Recorded, http.StatusServiceUnavailable), "recorded settle", "recorded 503: it cannot be used with settle, where the service answers 503 to an attempt that comes late: leave out one of them")
 	}
-	all.Add(len(s.Unknown) > 0 && !s.settles(), "unknown", "unknown %d: only the service can know what became of such a request: name the path where it says so in settle", s.Unknown[:min(len(s.Unknown), 9)])
+	all.Add(len(s.Unknown) > 0 && !s.Settles(), "unknown", "unknown %d: only the service can know what became of such a request: name the path where it says so in settle", s.Unknown[:min(len(s.Unknown), 9)])
 	name := http.CanonicalHeaderKey(s.SettleHeader)
 	all.Add(name != "" && !httpguts.ValidHeaderFieldName(name), "settle-header", "settle-header: %q is not a valid header name", name)
 	all.Add(slices.Contains(hopByHop, name) || slices.Contains([]string{"Host", "Content-Length", operationHeader, fenceHeader, attemptHeader}, name),
@@ -156,7 +156,7 @@ func (s Settings) unused(routes ...Settings) (all config.Mistakes) {
 	all.Add(s.CallerURL != "" && !asks, "caller-url", "caller-url %s: it has no effect with namespace %s: put caller into the namespace", s.CallerURL, routes[0].Namespace)
 	all.Add(len(s.CallerID) > 0 && s.CallerURL == "" && !asks, "caller-id", "caller-id: it has no effect without caller-url, and caller in the namespace")
 	all.Add(len(s.CallerHeaders) > 0 && s.CallerURL == "" && !asks, "caller-headers", "caller-headers: it has no effect without caller-url, and caller in the namespace")
-	all.Add(len(s.SettleRepeat) > 0 && !slices.ContainsFunc(routes, Settings.settles), "settle-repeat", "settle-repeat: it has no effect without settle, the path of the question")
+	all.Add(len(s.SettleRepeat) > 0 && !slices.ContainsFunc(routes, Settings.Settles), "settle-repeat", "settle-repeat: it has no effect without settle, the path of the question")
 	return all
 }
 
@@ -186,7 +186,7 @@ func (r Route) Mistakes(d Settings) config.Mistakes {
 	merged := r.withDefaults(d)
 	all := slices.Concat(merged.Mistakes(), r.unused(merged), r.futileMistakes(merged))
 	all.Add(r.KeyHeader != "" && r.KeyField != "", "key-header", "key-header %q: the key is taken from key-field, leave one of them out", r.KeyHeader)
-	all.Add(r.SettleHeader != "" && !merged.settles(), "settle-header", "settle-header %s: it has no effect without settle, the path of the question", r.SettleHeader)
+	all.Add(r.SettleHeader != "" && !merged.Settles(), "settle-header", "settle-header %s: it has no effect without settle, the path of the question", r.SettleHeader)
 	all.Add(merged.Settle == r.Path && r.Path != "" && merged.Key != KeyOff, "settle path",
 		"settle %s: the service would take a question for a request of this route: give questions a path of their own", r.Path).Tolerated = true
 	all.Add(r.SameWithin != 0 && len(merged.Same) == 0, "same-within", "same-within %v: it has no effect without same, the fields that identify a purchase", r.SameWithin)

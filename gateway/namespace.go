@@ -40,11 +40,11 @@ func (g *Gateway) findNamespace(x *exchange) (err error) {
 		x.w.Header().Set("WWW-Authenticate", "Bearer")
 		return wire.Unauthenticated.With("send the header Authorization: it says whose key this is")
 	}
-	var name, former string
+	var name string
 	if x.route.namespace.byToken() {
 		name, err = g.tokenNamespace(x)
 	} else {
-		name, former, err = g.sourcesNamespace(x)
+		name, err = g.sourcesNamespace(x)
 	}
 	if err != nil {
 		return err
@@ -53,28 +53,27 @@ func (g *Gateway) findNamespace(x *exchange) (err error) {
 		return wire.Forbidden.With(fmt.Sprintf("the namespace of the token is too long: with the name of the service in front, it can have at most %d bytes", rules.MaxKey-len(g.cfg.Service)-1))
 	}
 	x.key.Namespace = name
-	if former != "" {
-		x.formerNamespace = wire.ServiceNamespace(g.cfg.Service, former)
-	}
 	return nil
 }
 
 // sourcesNamespace returns the namespace that the sources of the route give x.
-func (g *Gateway) sourcesNamespace(x *exchange) (name, former string, err error) {
+func (g *Gateway) sourcesNamespace(x *exchange) (string, error) {
 	values, err := x.route.namespace.read(x.r)
 	if err != nil {
-		return "", "", err
+		return "", err
 	}
 	if i := x.route.namespace.index(CallerNamespace); i >= 0 {
 		if values[i], err = g.callerOf(x); err != nil {
-			return "", "", err
+			return "", err
 		}
 	}
 	if x.route.refusesRenewedTokens() {
 		x.subject = g.subjectOf(x.route.namespace, values)
 	}
-	name, former = x.route.namespace.of(values)
-	return name, former, nil
+	if former := x.route.namespace.formerNamespace(values); former != "" {
+		x.formerNamespace = wire.ServiceNamespace(g.cfg.Service, former)
+	}
+	return x.route.namespace.of(values), nil
 }
 
 // sources are the parts of a request that its namespace is made from. Their order does not matter.
@@ -154,29 +153,29 @@ func (n sources) read(r *http.Request) ([]string, error) {
 
 // of returns the namespace for the values of the sources. They are hashed, as they may be
 // credentials.
-//
-// Release 0.1.0 takes "bearer t" and "Bearer t" for two callers. former is the namespace that it
-// gives the request, if it is another one: after an upgrade there can still be a record in it.
-func (n sources) of(values []string) (name, former string) {
-	name = defaultNamespace
-	given, all := 0, rules.NewDigest()
+func (n sources) of(values []string) string {
+	if i := onlyValue(values); i >= 0 {
+		return hashed(n[i].String(), n[i].unified(values[i]))
+	}
+	if cmp.Or(values...) == "" {
+		return defaultNamespace
+	}
+	all := rules.NewDigest()
 	for i, s := range n {
-		sent := values[i]
-		if sent == "" {
-			continue
+		if values[i] != "" {
+			all.Add([]byte(s.String())).Add([]byte(s.unified(values[i])))
 		}
-		value := s.unified(sent)
-		all.Add([]byte(s.String())).Add([]byte(value))
-		name, former = hashed(s.String(), value), ""
-		if value != sent {
-			former = hashed(s.String(), sent)
-		}
-		given++
 	}
-	if given > 1 {
-		return "several:" + hex.EncodeToString(all.Sum(nil)[:16]), ""
+	return "several:" + hex.EncodeToString(all.Sum(nil)[:16])
+}
+
+// onlyValue returns the index of the only value that is not "", or -1 if there are none or several.
+func onlyValue(values []string) int {
+	i := slices.IndexFunc(values, func(value string) bool { return value != "" })
+	if cmp.Or(values[i+1:]...) != "" {
+		return -1
 	}
-	return name, former
+	return i
 }
 
 // hashed returns the namespace for one source. It never equals the default one, or that of another
@@ -269,4 +268,18 @@ func (g *Gateway) tokenNamespace(x *exchange) (string, error) {
 		return "", wire.Forbidden.With("the role of the token does not allow this")
 	}
 	return token.Namespace, nil
+}
+
+// namesCaller reports whether the source can tell callers apart.
+func (s source) namesCaller() bool {
+	return slices.Contains([]string{CallerNamespace, "authorization", "header", "cookie", "token"}, s.kind)
+}
+
+// namesCaller reports whether r says who its caller is.
+func (n sources) namesCaller(r *http.Request) bool {
+	return slices.ContainsFunc(n, func(s source) bool {
+		value, err := s.read(r)
+		// Without a valid token or a known caller, findNamespace has already refused the request.
+		return s.kind == "token" || s.kind == CallerNamespace || s.namesCaller() && err == nil && value != ""
+	})
 }

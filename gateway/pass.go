@@ -125,7 +125,7 @@ func (p passing) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	res.Header.Del(outcomeHeader)
+	res.Header.Del(rules.OutcomeHeader)
 	if res.ContentLength < 0 && len(res.TransferEncoding) == 0 {
 		res.Body = anyEnd{res.Body}
 	}

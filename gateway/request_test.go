@@ -380,6 +380,5 @@ func namespaceOf(n sources, r *http.Request) (name, former string, err error) {
 	if err != nil {
 		return "", "", err
 	}
-	name, former = n.of(values)
-	return name, former, nil
+	return n.of(values), n.formerNamespace(values), nil
 }

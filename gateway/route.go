@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/gorilla/mux"
 
@@ -177,24 +176,10 @@ func newRoute(r Route, d Settings) *route {
 	for _, name := range r.KeepHeaders {
 		one.kept[http.CanonicalHeaderKey(name)] = true
 	}
-	if r.settles() {
+	if r.Settles() {
 		one.repeated = r.RepeatedHeaders()
 	}
 	return one
-}
-
-// parseKey returns the key in the header of a request: as it is stored, and as it was sent.
-//
-// In ACP a key is any text of up to 255 characters, but the cluster stores only visible ASCII. So a
-// key that other routes refuse, such as "order 7", is stored as hash:… with a hash of the text.
-func (rt *route) parseKey(h http.Header) (key, sent string, err error) {
-	name := rules.KeyHeaderOf(h, rt.KeyHeader)
-	sent = h.Get(name)
-	key, err = rules.ParseKey(h, name)
-	if err != nil && rt.Errors == errorsACP && len(h.Values(name)) == 1 && sent != "" && utf8.RuneCountInString(sent) <= rules.MaxKey {
-		return rules.HashedKey(sent), sent, nil
-	}
-	return key, sent, err
 }
 
 // ServeHTTP does nothing. The router needs handlers, but we only ask it for the route.

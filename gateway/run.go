@@ -42,7 +42,7 @@ func (r *run) run() error {
 	stopRenewing, err := engine.Hold(r.context, r.attempt, func(error) {}) // if the claim is lost later, commit fails
 	if err != nil {
 		// This gateway may have been paused since the grant, and another attempt may hold the key.
-		return r.release(rules.Unavailable.With("the claim lapsed before anything was sent to the upstream: nothing was run, repeat the request"))
+		return r.release(rules.Unavailable.With("the claim was lost before anything was sent to the upstream: nothing was run, repeat the request"))
 	}
 	defer stopRenewing()
 	r.sent = time.Now()
@@ -89,9 +89,9 @@ func (r *run) forUpstream() *http.Request {
 // handleAnswer records the answer of the upstream, and sends it to the client. By its status, and
 // the settings of the route, the answer has one of these meanings:
 //
-//	rules.Final, such as 201    every retry gets this answer, so it is recorded
-//	rules.NothingDone, such as 429    a retry may run, so the key is released
-//	rules.Unknown, such as 408  the service may or may not have done the work
+//	Final, such as 201         every retry gets this answer, so it is recorded
+//	NothingDone, such as 429   a retry may run, so the key is released
+//	Unknown, such as 408       the service may have done the work
 //
 // Most final answers are read into memory, recorded, and then sent. If the body is longer than
 // MaxResponse, or an event stream, or if the connection changes to another protocol, only status
@@ -101,16 +101,16 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	x := r.exchange
 	switched, protocol := res.StatusCode == http.StatusSwitchingProtocols, upgradeType(res.Header)
 	answers := r.answers()
-	meaning, doubt := answers.MeaningOf(res.StatusCode, res.Header), answers.LeavesDoubt(res.StatusCode, res.Header)
+	meaning, mayHaveRun := answers.MeaningOf(res.StatusCode, res.Header), answers.MayHaveRunAnyway(res.StatusCode, res.Header)
 	// A request that came back to a gateway of this service was refused there, so nothing has run.
 	if res.StatusCode == http.StatusLoopDetected && beenHere(res.Header, r.pseudonym()) {
-		meaning, doubt = rules.NothingDone, false
+		meaning, mayHaveRun = rules.NothingDone, false
 	}
 	if meaning == rules.Unknown {
 		res.Body.Close() // handleUnknown may ask the service, which may serve one connection at a time
 		return r.handleUnknown(fmt.Errorf("it answered %d", res.StatusCode))
 	}
-	if said, ok := rules.TakeOutcome(res.Header); !ok && x.route.dropped.IsNews(outcomeHeader) {
+	if said, ok := rules.TakeOutcome(res.Header); !ok && x.route.dropped.IsNews(rules.OutcomeHeader) {
 		r.log.Warn("the header Onced-Outcome of an answer has no effect: use none or pending", "route", x.routeName(), "value", said)
 	}
 	removeHopByHop(res.Header)
@@ -131,7 +131,7 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	c, as := &fsm.Command{Kind: fsm.Kind_COMPLETE}, first
 	switch {
 	case meaning == rules.NothingDone:
-		c.Kind, c.MayHaveRun, as = fsm.Kind_RELEASE, doubt, released
+		c.Kind, c.MayHaveRun, as = fsm.Kind_RELEASE, mayHaveRun, released
 	case streamed:
 		c.Response, as = fsm.NewDroppedResponse(res.StatusCode, r.keep(x.route, res.Header)), notKept
 	default:
@@ -250,7 +250,7 @@ func (f atEOF) Read([]byte) (int, error) {
 }
 
 // handleUnknown answers the client if the upstream did not say whether the work was done: it gave
-// no answer, or an unclear one. If nothing was sent to the upstream, the key is released. Otherwise
+// no answer, or one such as 408. If nothing was sent to the upstream, the key is released. Otherwise
 // handleUnknown records that the outcome is unknown. If the route has the setting settle, it then
 // asks the service what became of the request: for 10 s, or as long as the client wants to wait.
 func (r *run) handleUnknown(err error) error {
@@ -262,17 +262,17 @@ func (r *run) handleUnknown(err error) error {
 		r.log.Warn("upstream cannot be reached", "route", x.routeName(), "err", err)
 		return r.release(wire.UpstreamUnreachable)
 	}
-	r.log.Warn("outcome is unknown: the upstream did not say whether it did the work", "route", x.routeName(), "namespace", x.key.Namespace, "key", x.key.Hash(), "err", err)
+	const didNotSay = "the upstream did not say whether it did the work"
+	r.log.Warn("outcome is unknown: "+didNotSay, "route", x.routeName(), "namespace", x.key.Namespace, "key", x.key.Hash(), "err", err)
 	if _, err := r.commit(&fsm.Command{Kind: fsm.Kind_FAIL}); err != nil {
 		return err
 	}
-	const didNotSay = "the upstream did not say whether it did the work"
-	if !x.route.settles() {
+	if !x.route.Settles() {
 		return r.unknown(didNotSay)
 	}
-	lost, _ := r.UnknownAttempt(r.context)
+	unknown, _ := r.UnknownAttempt(r.context)
 	wait, _ := x.wait(r.cfg.MaxWait)
-	answer, err := r.engine.Await(r.Gateway.Context, lost, time.Now().Add(max(r.settleTime, wait)))
+	answer, err := r.engine.Await(r.Gateway.Context, unknown, time.Now().Add(max(r.settleTime, wait)))
 	switch {
 	case err != nil:
 		return r.unknown(didNotSay)
@@ -280,9 +280,7 @@ func (r *run) handleUnknown(err error) error {
 		return r.sendRecorded(x, answer, first)
 	}
 	x.outcome = released // the service did nothing, or the key was settled in another way
-	p := wire.UpstreamFailed.With("the service failed, and has said since that nothing was done, or somebody else has settled the key: send the request again with the same key")
-	p.Retryable, p.RetryAfter = true, 1
-	return p
+	return wire.UpstreamFailed.WithRetry("the service failed, and has said since that nothing was done, or somebody else has settled the key: send the request again with the same key")
 }
 
 // release releases the key, and returns p. Call it only if nothing was sent to the upstream.
@@ -303,7 +301,7 @@ func (r *run) unknown(detail string) *rules.Problem {
 	case x.route.onLapse == fsm.OnLapse_RETRY:
 		p.Detail += "; sent again, the request may run again"
 		p.Retryable = true
-	case x.route.settles():
+	case x.route.Settles():
 		return p.UntilSettled()
 	default:
 		p.Detail += "; sent again, the request does not run again until an operator resolves the key, or its record expires"

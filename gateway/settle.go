@@ -33,7 +33,7 @@ const (
 // settle asks the service what became of the attempt, and records what it says. For example, a
 // gateway died while it waited for the answer to POST /charges, which has the setting settle:
 // /charges/outcome. Another gateway sends POST /charges/outcome with Onced-Operation and
-// Onced-Fence of the lost attempt. The answer has one of these headers:
+// Onced-Fence of that attempt. The answer has one of these headers:
 //
 //	Onced-Outcome: 201       it was done. The answer is recorded, and every retry gets it
 //	Onced-Outcome: none      nothing was done. The key is released, and the next retry runs
@@ -101,7 +101,7 @@ func (g *Gateway) blocked(ctx context.Context, visit func(engine.UnknownAttempt)
 				continue
 			}
 			a := &attempt{Gateway: g, Held: held, settings: route, log: g.log}
-			if lost, ok := a.UnknownAttempt(ctx); ok && !visit(lost) {
+			if unknown, ok := a.UnknownAttempt(ctx); ok && !visit(unknown) {
 				return
 			}
 		}
@@ -169,7 +169,7 @@ func (a *attempt) ask(ctx context.Context) (f finding) {
 // repeats the fence. A catch-all page, a load balancer, a cache or an older instance of the service
 // does not do both by accident.
 func (a *attempt) judge(res *http.Response) finding {
-	said := strings.Join(res.Header.Values(outcomeHeader), ", ")
+	said := strings.Join(res.Header.Values(rules.OutcomeHeader), ", ")
 	switch fence := strings.Join(res.Header.Values(fenceHeader), ", "); {
 	case res.StatusCode == http.StatusBadRequest, res.StatusCode/100 == 3:
 		return finding{outcome: "ignored", text: fmt.Sprintf("the answer does not count: its status is %d, not 200. If the service needs headers of the request, such as Host or X-Forwarded-Proto, name them in settle-repeat", res.StatusCode)}
@@ -222,8 +222,8 @@ func (g *Gateway) responseOf(rt *route, res *http.Response) (*fsm.Response, erro
 	return fsm.NewResponse(res.StatusCode, dropped.Headers, body), nil
 }
 
-// settles reports whether the gateway asks the service about requests of this route.
-func (s Settings) settles() bool { return s.Settle != "" && s.Settle != SettleOff }
+// Settles reports whether the gateway asks the service about requests of this route.
+func (s Settings) Settles() bool { return s.Settle != "" && s.Settle != SettleOff }
 
 // QuestionHeader returns the header that proves to the service that the gateway asks. It reads
 // SettleHeaderFile each time, so the value can be changed while the gateway runs. Errors never
@@ -249,7 +249,7 @@ func (s Settings) QuestionHeader() (http.Header, error) {
 func checkSettleHeaders(routes []*route) error {
 	var errs []error
 	for _, r := range routes {
-		if r.settles() {
+		if r.Settles() {
 			_, err := r.QuestionHeader()
 			errs = append(errs, err)
 		}

@@ -67,12 +67,10 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 	case fsm.Code_REPLAY: // only a CANCEL gets here: the request has completed. For a claim, this is a success
 		return rules.CompletedWith(int(o.Record.GetResponse().GetStatus()))
 	case fsm.Code_CREDENTIAL_CHANGED:
-		p := *rules.CredentialChanged
 		if state := o.Record.GetState(); state == fsm.State_CLAIMED || state == fsm.State_UNKNOWN && !o.Record.Released { // nobody settles a released key
-			p.Detail = "the request may have run under an earlier token, and its outcome is not known yet: do not use a new key, but send the same request again later"
-			p.Retryable, p.RetryAfter = true, 1
+			return rules.CredentialChanged.WithRetry("the request may have run under an earlier token, and its outcome is not known yet: do not use a new key, but send the same request again later")
 		}
-		return &p
+		return rules.CredentialChanged
 	case fsm.Code_KEY_REUSED:
 		return rules.KeyReused
 	case fsm.Code_OUTCOME_UNKNOWN:

@@ -25,6 +25,7 @@ import (
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/gateway/remote"
 	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -61,12 +62,12 @@ func (c *gatewayCmd) mistakes() config.Mistakes {
 		_, err := isBeyondLoopback("--metrics-addr", c.MetricsAddr)
 		m.Check("metrics-addr", err)
 	}
-	unnamed := func(settle string) *config.Mistake {
-		return m.Add(c.Service == "" && settle != "" && settle != gateway.SettleOff, "settle", "--service is missing: where the service is asked what became of requests (settle), give it a name, such as --service payments. Without names, one service could be asked about another's requests, and their work would be done again")
+	unnamed := func(s gateway.Settings) *config.Mistake {
+		return m.Add(c.Service == "" && s.Settles(), "settle", "--service is missing: where the service is asked what became of requests (settle), give it a name, such as --service payments. Without names, one service could be asked about another's requests, and their work would be done again")
 	}
-	unnamed(c.Default.Settle)
+	unnamed(c.Default)
 	for _, r := range c.routes {
-		unnamed(r.Settle).At = r.origins["settle"] // for the message, such as "onced.yaml, line 3"
+		unnamed(r.Settings).At = r.origins["settle"] // for the message, such as "onced.yaml, line 3"
 	}
 	m.Add(c.GatewayTLS && c.HTTPCert == "", "gateway-tls", "--gateway-tls needs --http-cert and --http-key")
 	return m
@@ -156,7 +157,7 @@ func (c *gatewayCmd) reportSettings(ctx context.Context, g cluster.Gateway, rene
 		node := target{reach: reach{[]string{addr}, cluster.GatewayReports}, credentials: c.credentials}
 		sending.Go(func() {
 			errs[i] = node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, g, nil)
-			if refused := (*problem)(nil); errors.As(errs[i], &refused) && refused.Status == http.StatusBadRequest {
+			if refused, ok := errors.AsType[*problem](errs[i]); ok && refused.Status == http.StatusBadRequest {
 				// Nodes up to release 0.3.0 refuse unknown fields.
 				errs[i] = node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, cluster.Gateway{Name: g.Name, Service: g.Service, Settings: g.Settings}, nil)
 			}
@@ -246,10 +247,7 @@ func (c *sharedFlags) startGateway(port net.Listener, cfg gateway.Config, name s
 			if err := reportSettings(g.Context, self); err != nil {
 				s.log.Debug("the settings of the gateway were not reported to every node", "error", err)
 			}
-			select {
-			case <-time.After(cluster.GatewayReports):
-			case <-g.Context.Done():
-			}
+			engine.Sleep(g.Context, cluster.GatewayReports)
 		}
 	})
 	s.log.Info("serving gateway", "http", port.Addr().String(), "upstream", c.Upstream)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -61,15 +62,7 @@ func (s *flagSet) noteArguments(args []string) {
 func (s *flagSet) keyMemberMistakes(place string) (all config.Mistakes) {
 	field, hasField := s.given["key-field"]
 	member, hasMember := s.given["key-member"]
-	if hasField && hasMember && field != member {
-		flag := s.find("key-field")
-		if flag == nil { // onced serve
-			flag = s.find("gateway-key-field")
-		}
-		m := all.Add(true, "", "%s%s is %q, and %q under its old name key-member: leave out one of them", place, flag.Name, field, member)
-		if at := s.origins[flag.Name]; at != fromFlag {
-			m.At = at
-		}
-	}
+	m := all.Add(hasField && hasMember && field != member, "", "%skey-field is %q, and %q under its old name key-member: leave out one of them", place, field, member)
+	m.At = cmp.Or(s.origins["key-field"], s.origins["gateway-key-field"])
 	return all
 }

@@ -20,10 +20,10 @@ func TestKeyMemberIsAnotherNameOfKeyField(t *testing.T) {
 		"both, equal":         {file: "key-member: id\nkey-field: id"},
 		"an override":         {file: "gateway-key-member: other", args: "--key-member id"},
 
-		"two flags":         {args: "--key-field a --gateway-key-member=b", wrong: `--key-field is "a", and "b" under its old name key-member`},
-		"an empty variable": {env: "ONCED_KEY_FIELD= ONCED_KEY_MEMBER=b", wrong: `environment ONCED_KEY_FIELD: --key-field is "", and "b" under`},
-		"two settings":      {file: "key-field: a\nkey-member: b", wrong: `line 3: --key-field is "a", and "b" under`},
-		"flag and setting":  {file: "key-field: a", args: "--key-member b", wrong: `--key-field is "a", and "b" under`},
+		"two flags":         {args: "--key-field a --gateway-key-member=b", wrong: `key-field is "a", and "b" under its old name key-member`},
+		"an empty variable": {env: "ONCED_KEY_FIELD= ONCED_KEY_MEMBER=b", wrong: `environment ONCED_KEY_FIELD: key-field is "", and "b" under`},
+		"two settings":      {file: "key-field: a\nkey-member: b", wrong: `line 3: key-field is "a", and "b" under`},
+		"flag and setting":  {file: "key-field: a", args: "--key-member b", wrong: `key-field is "a", and "b" under`},
 		"in a route":        {file: "routes:\n- {path: /a, key-member: b, key-field: a}", wrong: `line 4: route /a: key-field is "a", and "b" under`},
 		"the old one twice": {file: "key-member: a\ngateway-key-member: b", wrong: "gateway-key-member is set twice"},
 	} {
@@ -50,7 +50,7 @@ func TestNodesAndRoutesTakeKeyMember(t *testing.T) {
 		t.Errorf("%v, %v: %s", err, c.sharedMistakes().Err(), c.requestSettings())
 	}
 	c, _ = parseServe(t, "", "--gateway-key-member", "b", "--gateway-key-field", "a")
-	if err := c.sharedMistakes().Err(); err == nil || !strings.Contains(err.Error(), `--gateway-key-field is "a", and "b"`) {
+	if err := c.sharedMistakes().Err(); err == nil || !strings.Contains(err.Error(), `key-field is "a", and "b"`) {
 		t.Errorf("the error is %v", err)
 	}
 }

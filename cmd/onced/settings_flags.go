@@ -139,8 +139,7 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 	}
 	m.Add(c.HealthPath != "" && c.HealthPath[0] != '/', "upstream-health", "--upstream-health %q: begin it with /", c.HealthPath)
 	m.Add(strings.ContainsAny(c.HealthPath, "?#"), "upstream-health", "--upstream-health %q: leave out the query", c.HealthPath)
-	asks := func(s gateway.Settings) bool { return s.Settle != "" && s.Settle != gateway.SettleOff }
-	m.Add(c.ThirdParty && (asks(c.Default) || slices.ContainsFunc(c.gatewayRoutes(), func(r gateway.Route) bool { return asks(r.Settings) })),
+	m.Add(c.ThirdParty && (c.Default.Settles() || slices.ContainsFunc(c.gatewayRoutes(), gateway.Route.Settles)),
 		"third-party", "--third-party leaves out the header Onced-Operation, by which settle asks about a request: leave out one of them")
 	m.Add(c.IdleTimeout < time.Millisecond, "upstream-idle-timeout", "--upstream-idle-timeout %v: use at least 1ms", c.IdleTimeout)
 	m.Add(c.MaxBuffered < 1<<20, "gateway-max-buffered", "--gateway-max-buffered %d: use at least 1MiB", c.MaxBuffered)
@@ -154,7 +153,7 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 		}
 		m.Add(true, strings.Join(wrong.Names, " "), "--%s%w", strings.TrimSuffix(wrong.Names[0], first), wrong).Tolerated = wrong.Tolerated
 	}
-	return slices.Concat(m, c.textMistakes("--"), c.keyMemberMistakes("--"), c.routeMistakes())
+	return slices.Concat(m, c.textMistakes("--"), c.keyMemberMistakes(""), c.routeMistakes())
 }
 
 // checkAddr refuses an address that other hosts can reach without TLS: they could read and write

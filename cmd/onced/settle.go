@@ -17,7 +17,9 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
 )
 
 // settleCmd has the commands for developers of a service. If a request gets no answer, its outcome
@@ -42,13 +44,11 @@ type settleCheckCmd struct {
 	Timeout          time.Duration `default:"10s" help:"How long each answer may take."`
 }
 
-// The fence is a number that grows with every claim. (Onced-Attempt counts the runs of a key, and
-// begins at 1 again once the key was free.) The check first asks about an attempt with lostFence.
-// If the service answers that nothing was done, it must refuse that attempt when it arrives after
-// all, and run the next one, with nextFence.
+// The check first asks about an attempt with firstFence. If the service answers that nothing was
+// done, it must refuse that attempt when it arrives after all, and run the next one, with nextFence.
 const (
-	lostFence = 2
-	nextFence = 3
+	firstFence = 2
+	nextFence  = 3
 )
 
 // serviceAnswer is an answer of the service.
@@ -59,10 +59,6 @@ type serviceAnswer struct {
 	outcome string    // Onced-Outcome
 	at      time.Time // when it was complete
 	took    time.Duration
-}
-
-func (a *serviceAnswer) refusesCredential() bool {
-	return a.status == http.StatusUnauthorized || a.status == http.StatusForbidden
 }
 
 // sample is a request to try the service with.
@@ -236,7 +232,7 @@ func (t *settleCheck) ask(ctx context.Context, fence int) (*serviceAnswer, error
 	if err != nil {
 		return nil, err
 	}
-	if a.refusesCredential() {
+	if wire.Refused(a.status) {
 		return nil, fmt.Errorf("the service answered the question with %d: the gateway does not send your token with it. Let POST %s pass without one, or check a secret there, and give it with --settle-header and --settle-header-file", a.status, t.askURL.Path)
 	}
 	if a.status == http.StatusBadRequest || a.status/100 == 3 {
@@ -256,7 +252,7 @@ func (t *settleCheck) run(ctx context.Context, what sample, fence int) (*service
 	what.header = what.header.Clone()
 	what.header.Set("Idempotency-Key", "settle-check-"+t.Operation)
 	a, err := t.send(ctx, t.Method, t.workURL, what, fence)
-	if err == nil && a.refusesCredential() {
+	if err == nil && wire.Refused(a.status) {
 		return nil, fmt.Errorf("the service answered %s %s with %d: %w. Give one with --header that is valid for the whole check", t.Method, t.workURL.Path, a.status, errCredential)
 	}
 	return a, err
@@ -268,7 +264,7 @@ func (t *settleCheck) keyIsFree(a *serviceAnswer) bool {
 }
 
 func (t *settleCheck) neverSeen(ctx context.Context) (string, error) {
-	a, err := t.ask(ctx, lostFence)
+	a, err := t.ask(ctx, firstFence)
 	if err != nil {
 		return "", err
 	}
@@ -279,7 +275,7 @@ func (t *settleCheck) neverSeen(ctx context.Context) (string, error) {
 }
 
 func (t *settleCheck) late(ctx context.Context) (string, error) {
-	a, err := t.run(ctx, t.request, lostFence)
+	a, err := t.run(ctx, t.request, firstFence)
 	switch {
 	case err != nil:
 		return "", err
@@ -356,14 +352,14 @@ func (t *settleCheck) underWay(ctx context.Context) (string, error) {
 		sent, ended := time.Now(), make(chan struct{})
 		go func() {
 			defer close(ended)
-			ran, failed = t.run(ctx, t.request, lostFence)
+			ran, failed = t.run(ctx, t.request, firstFence)
 		}()
 		select {
 		case <-time.After(t.ran.took * time.Duration(part+1) / 4):
 		case <-ended:
 		}
 		asked := time.Now()
-		a, err := t.ask(ctx, lostFence)
+		a, err := t.ask(ctx, firstFence)
 		<-ended
 		switch {
 		case err != nil || failed != nil:
@@ -400,20 +396,17 @@ func (t *settleCheck) cutOff(ctx context.Context) (string, error) {
 	cut, cancel := context.WithTimeout(ctx, t.ran.took/2)
 	defer cancel()
 	t.expect("at most one")
-	switch _, err := t.run(cut, t.request, lostFence); {
+	switch _, err := t.run(cut, t.request, firstFence); {
 	case err == nil:
 		return untried, nil
 	case errors.Is(err, errCredential):
 		return "", err
 	}
 	// The service needs time to notice, and to roll back. So ask again, as the gateway would.
-	a, err := t.ask(ctx, lostFence)
+	a, err := t.ask(ctx, firstFence)
 	for tries := 0; err == nil && a.outcome == "pending" && tries < 3; tries++ {
-		select {
-		case <-time.After(t.ran.took):
-		case <-ctx.Done():
-		}
-		a, err = t.ask(ctx, lostFence)
+		engine.Sleep(ctx, t.ran.took)
+		a, err = t.ask(ctx, firstFence)
 	}
 	if err != nil {
 		return "", err
@@ -432,14 +425,14 @@ func (t *settleCheck) fails(ctx context.Context) (string, error) {
 	}
 	t.nextOperation()
 	t.expect("at most one")
-	ran, err := t.run(ctx, *t.failing, lostFence)
+	ran, err := t.run(ctx, *t.failing, firstFence)
 	if err != nil {
 		return "", err
 	}
 	if ran.status < http.StatusBadRequest || t.keyIsFree(ran) {
 		return "", fmt.Errorf("the request of --failing-body and --failing-header was answered with %d: it has to do the work and then fail, with an error such as 500", ran.status)
 	}
-	a, err := t.ask(ctx, lostFence)
+	a, err := t.ask(ctx, firstFence)
 	if err != nil {
 		return "", err
 	}

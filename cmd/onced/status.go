@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/internal/engine"
 )
 
 type statusCmd struct {
@@ -251,14 +252,7 @@ func known(n *int64, format string, unit float64) string {
 }
 
 // pause waits for 100 ms. It returns false if ctx ends.
-func pause(ctx context.Context) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(100 * time.Millisecond):
-		return true
-	}
-}
+func pause(ctx context.Context) bool { return engine.Sleep(ctx, 100*time.Millisecond) }
 
 // awaitReady waits until every node of --addr is ready. It checks that they belong to the same
 // cluster: otherwise a key would run once in each.
@@ -278,8 +272,7 @@ func (c *statusCmd) awaitReady(ctx context.Context) error {
 			if errors.Is(ctx.Err(), context.Canceled) {
 				return ctx.Err()
 			}
-			var refused *problem
-			if errors.Is(err, errPlainText) || errors.As(err, &refused) && refused.Status < http.StatusInternalServerError {
+			if refused, ok := errors.AsType[*problem](err); errors.Is(err, errPlainText) || ok && refused.Status < http.StatusInternalServerError {
 				return fmt.Errorf("waiting does not help: %w", err)
 			}
 			if !pause(ctx) {

@@ -40,8 +40,8 @@ type Keys interface {
 	// answer, or nil if the claim was granted. After an error there is no claim, or it is being
 	// released in the background.
 	Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error)
-	// UnknownAttempt returns the attempt that left the outcome unknown, and whether the service can say what
-	// became of it.
+	// UnknownAttempt returns the attempt that left the outcome unknown, and whether the service can
+	// say what became of it.
 	UnknownAttempt(ctx context.Context) (UnknownAttempt, bool)
 	// Lease returns the length of the lease, and how much of it is certainly left.
 	Lease() (length, left time.Duration)
@@ -70,21 +70,31 @@ func New(tasks *Tasks, uncertain func(error) bool) *Engine {
 	return &Engine{Tasks: tasks, Uncertain: uncertain, slots: make(chan struct{}, questionsAtOnce), questions: map[any]*question{}}
 }
 
-// Claim claims a key. If another attempt holds the key, Claim waits for it until waitUntil. If an
-// attempt has left its outcome unknown, Claim waits until settleUntil for the service to say what
-// became of it. Claim returns the recorded answer, or nil if the claim was granted.
-func (e *Engine) Claim(ctx context.Context, k Keys, waitUntil, settleUntil time.Time) (*rules.Answer, error) {
+// Deadlines say until when Claim waits.
+type Deadlines struct {
+	Attempt time.Time // for another attempt that holds the key
+	Settle  time.Time // for the service to say what became of an attempt with an unknown outcome
+}
+
+// Within returns the deadlines for waits that begin now.
+func Within(attempt, settle time.Duration) Deadlines {
+	now := time.Now()
+	return Deadlines{now.Add(attempt), now.Add(settle)}
+}
+
+// Claim claims a key. It returns the recorded answer, or nil if the claim was granted.
+func (e *Engine) Claim(ctx context.Context, k Keys, until Deadlines) (*rules.Answer, error) {
 	for first := true; ; first = false {
-		answer, err := k.Claim(ctx, max(0, time.Until(waitUntil)))
+		answer, err := k.Claim(ctx, max(0, time.Until(until.Attempt)))
 		if !errors.Is(err, rules.OutcomeUnknown) {
 			return answer, err
 		}
-		lost, ok := k.UnknownAttempt(ctx)
+		attempt, ok := k.UnknownAttempt(ctx)
 		if !ok {
 			return nil, err
 		}
-		lost.Finish = lost.Finish && first
-		if _, unsettled := e.Await(ctx, lost, settleUntil); unsettled != nil {
+		attempt.Finish = attempt.Finish && first
+		if _, unsettled := e.Await(ctx, attempt, until.Settle); unsettled != nil {
 			return nil, fmt.Errorf("%w: %w", err, unsettled)
 		}
 	}
@@ -106,10 +116,7 @@ func Commit[T any](ctx context.Context, e *Engine, send func(context.Context) (T
 			defer cancel()
 			err := err // a copy, as the caller still reads the other one
 			for err != nil && e.Uncertain(err) && ctx.Err() == nil {
-				select {
-				case <-time.After(commitPause):
-				case <-ctx.Done():
-				}
+				Sleep(ctx, commitPause)
 				_, err = send(ctx)
 			}
 			if err != nil && !errors.Is(err, rules.StaleFence) { // StaleFence: the key was settled meanwhile
@@ -128,13 +135,13 @@ var ErrLeaseExpired = errors.New("the lease of the claim expired: no node has re
 
 // Hold renews the lease after each third of its length, such as one of 15 s every 5 s, until end is
 // called. end cancels a renewal in flight, and waits until it has returned. If the claim is lost
-// before that, Hold calls lapse: with ErrLeaseExpired once the lease has expired, and with StaleFence
-// once a node says that the claim no longer stands.
+// before that, Hold calls lost: with ErrLeaseExpired once the lease has expired, and with
+// StaleFence once a node says that the claim no longer stands.
 //
 // A grant may arrive so late that its lease has expired and another attempt runs. So if more than a
 // third of the lease may have passed since the claim, Hold renews it before it returns. If that
 // fails, the work must not begin.
-func Hold(ctx context.Context, k Keys, lapse func(error)) (end func(), err error) {
+func Hold(ctx context.Context, k Keys, lost func(error)) (end func(), err error) {
 	length, left := k.Lease()
 	expiresAt := time.Now().Add(left)
 	renew := func() error {
@@ -157,7 +164,7 @@ func Hold(ctx context.Context, k Keys, lapse func(error)) (end func(), err error
 	// Most work ends before the first renewal is due, and then needs no goroutine.
 	renewals := time.AfterFunc(time.Until(expiresAt)-length*2/3, func() {
 		defer close(ended)
-		expiry := time.AfterFunc(time.Until(expiresAt), func() { lapse(ErrLeaseExpired) })
+		expiry := time.AfterFunc(time.Until(expiresAt), func() { lost(ErrLeaseExpired) })
 		defer expiry.Stop()
 		next := time.NewTimer(0)
 		defer next.Stop()
@@ -172,7 +179,7 @@ func Hold(ctx context.Context, k Keys, lapse func(error)) (end func(), err error
 			case err == nil:
 				expiry.Reset(time.Until(expiresAt))
 			case errors.Is(err, rules.StaleFence):
-				lapse(err)
+				lost(err)
 				return
 			}
 		}
@@ -184,88 +191,4 @@ func Hold(ctx context.Context, k Keys, lapse func(error)) (end func(), err error
 		}
 		<-ended
 	}, nil
-}
-
-// Tasks are the background goroutines of one owner. Close ends them, and waits for them.
-type Tasks struct {
-	// Context ends when Close is called.
-	Context context.Context
-	// draining ends when Drain is called.
-	draining context.Context
-
-	cancel, beginDrain context.CancelFunc
-
-	mu      sync.Mutex
-	running int
-	closing bool          // Close or Drain was called
-	ended   chan struct{} // closed once closing is set and nothing runs. Then nothing may begin
-}
-
-// NewTasks returns Tasks without a goroutine.
-func NewTasks() *Tasks {
-	t := &Tasks{ended: make(chan struct{})}
-	t.draining, t.beginDrain = context.WithCancel(context.Background())
-	t.Context, t.cancel = context.WithCancel(context.Background())
-	return t
-}
-
-// Begin makes Close wait until End is called. It returns false after Close, and after Drain has
-// succeeded: then do not call End.
-func (t *Tasks) Begin() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	open := t.Context.Err() == nil && !(t.closing && t.running == 0)
-	if open {
-		t.running++
-	}
-	return open
-}
-
-// End ends what Begin began.
-func (t *Tasks) End() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.running--; t.closing && t.running == 0 {
-		close(t.ended)
-	}
-}
-
-// Go runs f in a goroutine. After Close it does nothing, and returns false.
-func (t *Tasks) Go(f func()) bool {
-	open := t.Begin()
-	if open {
-		go func() {
-			defer t.End()
-			f()
-		}()
-	}
-	return open
-}
-
-// Close ends Context, and waits for the goroutines.
-func (t *Tasks) Close() {
-	t.cancel()
-	_ = t.Drain(context.Background()) // that context never ends
-}
-
-// Drain waits until the goroutines have ended by themselves, or until ctx ends. New ones may begin
-// as long as others run.
-func (t *Tasks) Drain(ctx context.Context) error {
-	t.beginDrain()
-	t.mu.Lock()
-	idle := t.running == 0
-	if idle && !t.closing {
-		close(t.ended)
-	}
-	t.closing = true
-	t.mu.Unlock()
-	if idle {
-		return nil
-	}
-	select {
-	case <-t.ended:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }

@@ -51,15 +51,15 @@ type question struct {
 
 // ask returns the question in flight about the attempt, or starts a new one, which is sent after
 // the pause. If no client waits, it returns nil until the pause is over.
-func (e *Engine) ask(l UnknownAttempt, waits bool) *question {
+func (e *Engine) ask(a UnknownAttempt, waits bool) *question {
 	longest := longestPause
 	if waits {
 		longest = longestPauseForClient
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	q, pause := &question{fence: l.Fence, startedAt: time.Now(), answered: make(chan struct{})}, time.Duration(0)
-	if last := e.questions[l.Key]; last != nil && (l.Fence == 0 || l.Fence == last.fence) {
+	q, pause := &question{fence: a.Fence, startedAt: time.Now(), answered: make(chan struct{})}, time.Duration(0)
+	if last := e.questions[a.Key]; last != nil && (a.Fence == 0 || a.Fence == last.fence) {
 		select {
 		case <-last.answered:
 		default:
@@ -71,22 +71,19 @@ func (e *Engine) ask(l UnknownAttempt, waits bool) *question {
 		}
 		q.fence, q.startedAt = last.fence, last.startedAt
 	}
-	e.questions[l.Key] = q
-	e.Go(func() { e.askLater(l, q, pause) })
+	e.questions[a.Key] = q
+	e.Go(func() { e.askLater(a, q, pause) })
 	return q
 }
 
 // askLater asks q after the pause, and when there is a free slot.
-func (e *Engine) askLater(l UnknownAttempt, q *question, pause time.Duration) {
+func (e *Engine) askLater(a UnknownAttempt, q *question, pause time.Duration) {
 	ctx, cancel := context.WithTimeout(e.Context, pause+questionTime)
 	defer cancel()
-	select {
-	case <-time.After(pause):
-	case <-ctx.Done():
-	}
+	Sleep(ctx, pause)
 	select {
 	case e.slots <- struct{}{}:
-		q.answer, q.err = l.Ask(ctx)
+		q.answer, q.err = a.Ask(ctx)
 		<-e.slots
 	case <-ctx.Done():
 		q.err = context.Cause(ctx)
@@ -95,8 +92,8 @@ func (e *Engine) askLater(l UnknownAttempt, q *question, pause time.Duration) {
 	forget := func() {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		if e.questions[l.Key] == q { // otherwise the series goes on
-			delete(e.questions, l.Key)
+		if e.questions[a.Key] == q { // otherwise the series goes on
+			delete(e.questions, a.Key)
 		}
 	}
 	if q.err == nil {
@@ -112,14 +109,14 @@ func (e *Engine) askLater(l UnknownAttempt, q *question, pause time.Duration) {
 // Await asks the service about an attempt until the outcome is known, and returns the answer, if
 // there is one. It gives up at the deadline, or when ctx ends. Then the error says why the outcome
 // is still unknown.
-func (e *Engine) Await(ctx context.Context, l UnknownAttempt, deadline time.Time) (*rules.Answer, error) {
+func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time) (*rules.Answer, error) {
 	wait := time.Until(deadline)
-	if l.Finish {
+	if a.Finish {
 		wait = max(wait, longestPauseForClient+questionTime)
 	}
 	var unsettled error
 	for {
-		q := e.ask(l, true)
+		q := e.ask(a, true)
 		select {
 		case <-q.answered:
 			if unsettled = q.err; unsettled == nil {
@@ -143,13 +140,8 @@ func (e *Engine) Watch(ctx context.Context, each func(ctx context.Context, visit
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(e.draining, cancel)()
-	for {
-		select {
-		case <-time.After(blockedEvery):
-			e.Sweep(ctx, each)
-		case <-ctx.Done():
-			return
-		}
+	for Sleep(ctx, blockedEvery) {
+		e.Sweep(ctx, each)
 	}
 }
 
@@ -164,8 +156,8 @@ func (e *Engine) Sweep(ctx context.Context, each func(ctx context.Context, visit
 			}
 		}
 	}
-	each(ctx, func(l UnknownAttempt) bool {
-		if q := e.ask(l, false); q != nil {
+	each(ctx, func(a UnknownAttempt) bool {
+		if q := e.ask(a, false); q != nil {
 			asked = append(asked, q)
 			await(blockedAtOnce - 1)
 		}

@@ -1,6 +1,3 @@
-// This file has the rules for a service's answers: what a status means for retries (Meaning), how a
-// recorded answer is replayed (Answer), and what web pages of other origins may read (Pages).
-
 package rules
 
 import (
@@ -9,7 +6,6 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,116 +14,15 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// Meaning is what a service's answer means for retries.
-type Meaning int
-
-// The meanings of an answer.
+// Headers of requests and answers.
 const (
-	Final       Meaning = iota // every retry gets this answer
-	NothingDone                // a retry runs
-	Unknown                    // the outcome is unknown
+	// KeyHeader carries the key.
+	KeyHeader = "Idempotency-Key"
+	// TTLHeader has the number of seconds for which the record is still kept.
+	TTLHeader = "Idempotency-TTL"
+	// ReplayedHeader is "true" if the answer is that of an earlier request.
+	ReplayedHeader = "Idempotent-Replayed"
 )
-
-// Answers are a service's settings about the meaning of its answers.
-type Answers struct {
-	Recorded, NotRecorded []int // statuses that are Final, and NothingDone
-	Unknown               []int // statuses that are Unknown
-	Retry                 bool  // after an unknown outcome, a retry runs; if false, the key is blocked
-	MayHaveRun            bool  // an earlier attempt of this request may have done the work
-}
-
-// OutcomeHeader is how a service says what became of a request. In the answer to the request itself
-// it overrides the status: none says that nothing was done, and pending that the outcome is unknown.
-// Clients do not get it.
-const OutcomeHeader = "Onced-Outcome"
-
-// says reports whether an answer has this word in OutcomeHeader.
-func says(h http.Header, word string) bool { return strings.EqualFold(h.Get(OutcomeHeader), word) }
-
-// elsewhere are statuses that send the client to another address, with the same method, body and
-// key: the work is still to be done there. 301, 302 and 303 are final, as shops use them to answer
-// a form that was accepted.
-var elsewhere = []int{http.StatusTemporaryRedirect, http.StatusPermanentRedirect, http.StatusMisdirectedRequest}
-
-// StatusMistake says what is wrong with a status in one of the lists, or "".
-func StatusMistake(status int) string {
-	if status < 300 || status > 599 {
-		return "use statuses from 300 to 599: those below are always recorded"
-	}
-	return ""
-}
-
-// MeaningOf returns the meaning of an answer. Most are final: a 201, and also a 402 or a 500. After
-// a 429, say, nothing was done, and a retry runs. OutcomeHeader takes precedence, and then the
-// service's settings.
-func (a Answers) MeaningOf(status int, h http.Header) Meaning {
-	switch {
-	case says(h, "none"):
-		return NothingDone
-	case says(h, "pending"):
-		return Unknown
-	case slices.Contains(a.Recorded, status):
-		return Final
-	case slices.Contains(a.NotRecorded, status):
-		return NothingDone
-	case slices.Contains(a.Unknown, status):
-		return Unknown
-	case slices.Contains(elsewhere, status), status == http.StatusTooManyRequests, status == http.StatusTooEarly:
-		return NothingDone
-	case status == http.StatusUnauthorized: // the client renews its token, and sends the request again
-		return NothingDone
-	case status == http.StatusConflict && a.MayHaveRun: // a service answers so while the earlier attempt still works
-		return NothingDone
-	case status == http.StatusServiceUnavailable && h.Get("Retry-After") != "":
-		return NothingDone
-	case status == http.StatusRequestTimeout:
-		return Unknown
-	// With Retry the service says that its work is safe to repeat, so its errors are not final. Nor is
-	// a 4xx with Retry-After: the service may answer so while it still works on an earlier attempt.
-	case a.Retry && (status >= http.StatusInternalServerError ||
-		status >= http.StatusBadRequest && h.Get("Retry-After") != ""):
-		return NothingDone
-	}
-	return Final
-}
-
-// LeavesDoubt reports whether the work may have been done although the answer means NothingDone. The key
-// is then marked "may have run" when it is released.
-func (a Answers) LeavesDoubt(status int, h http.Header) bool {
-	return a.Retry && status >= http.StatusInternalServerError && !says(h, "none")
-}
-
-// MayHaveRunHeader is "true" in a release of the Key API that marks the key so. It is a header
-// because nodes up to release 0.3.0 refuse unknown JSON fields.
-const MayHaveRunHeader = "Onced-May-Have-Run"
-
-// MeaningOfOutcome returns the meaning of a status that the service names when it is asked what
-// became of a request. The list Unknown does not apply: if the service says that it had answered
-// 500, it would say so again.
-func (a Answers) MeaningOfOutcome(status int, h http.Header) Meaning {
-	a.Unknown = nil
-	return a.MeaningOf(status, h)
-}
-
-// OriginMistake says what is wrong with a configured origin, or "". It must be written exactly as
-// browsers send it.
-func OriginMistake(origin string) string {
-	if origin == "*" {
-		return ""
-	}
-	u, err := url.Parse(origin)
-	if err != nil || u.Scheme == "" || u.Host == "" {
-		return "use scheme and host, such as https://shop.example, or * for all"
-	}
-	host := strings.ToLower(u.Host)
-	if port := map[string]string{"http": ":80", "https": ":443"}[u.Scheme]; port != "" {
-		host = strings.TrimSuffix(host, port)
-	}
-	if usual := u.Scheme + "://" + host; usual != origin {
-		return "browsers send it as " + usual
-	}
-	return ""
-}
 
 // Answer is the recorded answer to a request. Send changes it, so it serves one request only.
 type Answer struct {
@@ -162,8 +57,7 @@ func (a *Answer) Send(w http.ResponseWriter, r *http.Request, sent string, pages
 		h.Set("Content-Length", strconv.Itoa(len(a.Body)))
 	}
 	w.WriteHeader(a.Status)
-	// The client may have disconnected.
-	_, _ = w.Write(a.Body)
+	_, _ = w.Write(a.Body) // the client may have disconnected
 	return nil
 }
 
@@ -222,16 +116,6 @@ func (a *Answer) Mark(h http.Header) {
 	if a.Replayed {
 		h.Set(ReplayedHeader, "true")
 	}
-}
-
-// NotKept returns the error for a retry of a request whose response was not kept. digest may be "".
-func NotKept(status int, digest string) *Problem {
-	p := *ResponseNotKept
-	p.Fields = []Field{{"original_status", []byte(strconv.Itoa(status))}}
-	if digest != "" {
-		p.Fields = append(p.Fields, Field{"original_digest", []byte(`"` + digest + `"`)})
-	}
-	return &p
 }
 
 // maxPlain limits the size of a body that is decompressed for a replay.
@@ -293,23 +177,6 @@ func acceptsGzip(lines []string) bool {
 	return any
 }
 
-// Headers of requests and answers.
-const (
-	// KeyHeader carries the key.
-	KeyHeader = "Idempotency-Key"
-	// TTLHeader has the number of seconds for which the record is still kept.
-	TTLHeader = "Idempotency-TTL"
-	// ReplayedHeader is "true" if the answer is that of an earlier request.
-	ReplayedHeader = "Idempotent-Replayed"
-)
-
-// crossOrigin is the prefix of the CORS headers, which say which pages may read the response.
-const (
-	crossOrigin   = "Access-Control-"
-	allowOrigin   = crossOrigin + "Allow-Origin"
-	exposeHeaders = crossOrigin + "Expose-Headers"
-)
-
 // IsEventStream reports whether an answer is a stream of events, which has no end of its own.
 func IsEventStream(h http.Header) bool {
 	media, _, _ := strings.Cut(h.Get("Content-Type"), ";")
@@ -319,51 +186,4 @@ func IsEventStream(h http.Header) bool {
 // BodyAllowed reports whether an answer of this status may have a body (RFC 9110, section 6.4.1).
 func BodyAllowed(status int) bool {
 	return status >= 200 && status != http.StatusNoContent && status != http.StatusNotModified
-}
-
-// Pages says which web pages of other origins may read recorded answers, and onced's own errors and
-// headers (CORS). CORS headers that the service itself sets are passed on, and replayed.
-type Pages struct {
-	Origin string   // the origin of the page that sent the request, or ""
-	Listed []string // the allowed origins; "*" allows all, without cookies and other credentials
-}
-
-// exposed are the headers of onced that a page may read.
-const exposed = KeyHeader + ", " + TTLHeader + ", " + ReplayedHeader + ", Preference-Applied, Retry-After"
-
-// Allow lets an allowed page read a recorded answer, or one of onced's own. If h already says who
-// may read it, that stays.
-func (p Pages) Allow(h http.Header) {
-	if len(p.Listed) == 0 || h.Get(allowOrigin) != "" {
-		p.Expose(h)
-		return
-	}
-	varyByOrigin(h)
-	switch {
-	case p.Origin == "":
-	case slices.Contains(p.Listed, p.Origin):
-		h.Set(allowOrigin, p.Origin)
-		h.Set(crossOrigin+"Allow-Credentials", "true")
-	case slices.Contains(p.Listed, "*"):
-		h.Set(allowOrigin, "*")
-	}
-	p.Expose(h)
-}
-
-// Expose lets an allowed page read onced's headers in an answer of the service.
-func (p Pages) Expose(h http.Header) {
-	listed := slices.Contains(p.Listed, p.Origin) || slices.Contains(p.Listed, "*")
-	if listed && h.Get(allowOrigin) != "" && !slices.Contains(h[exposeHeaders], exposed) {
-		h.Add(exposeHeaders, exposed)
-		if h.Get("WWW-Authenticate") != "" { // by which a page knows that it must renew its token
-			h.Add(exposeHeaders, "WWW-Authenticate")
-		}
-	}
-}
-
-// varyByOrigin tells caches that an answer depends on the origin of the request.
-func varyByOrigin(h http.Header) {
-	if !httpguts.HeaderValuesContainsToken(h["Vary"], "Origin") {
-		h.Add("Vary", "Origin")
-	}
 }

@@ -3,7 +3,6 @@
 package rules
 
 import (
-	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -47,14 +46,6 @@ func KeptHeader(name string) bool { return keptSince(name) > 0 }
 func KeptHeaderAt(name string, level uint32) bool {
 	since := keptSince(name)
 	return since > 0 && level >= since
-}
-
-// TakeOutcome removes OutcomeHeader from the answer to a request, and returns its value. It returns
-// false if that is a value without a meaning there.
-func TakeOutcome(h http.Header) (said string, ok bool) {
-	said, ok = h.Get(OutcomeHeader), h[OutcomeHeader] == nil || says(h, "none") || says(h, "pending")
-	delete(h, OutcomeHeader)
-	return said, ok
 }
 
 // routine are the beginnings of the names of headers that servers and frameworks add to every

@@ -56,10 +56,8 @@ var (
 		Detail: "the request has run, and cannot be cancelled: send it again, with the same key, for its recorded answer"}
 	// Cancelled and SameRequest are never sent. Package fsm records such answers with its own text,
 	// and Answer.Refusal recognises them by comparing with these.
-	Cancelled = &Problem{Slug: "cancelled", Title: "The request was cancelled", Status: http.StatusConflict,
-		Detail: "the key was cancelled before its request ran: use a new key for a new request"}
-	SameRequest = &Problem{Slug: "same-request", Title: "The same purchase was made under another key", Status: http.StatusConflict,
-		Detail: "to make a second purchase, send the request again, with the same key and the header Onced-Allow-Same"}
+	Cancelled       = &Problem{Slug: "cancelled", Title: "The request was cancelled", Status: http.StatusConflict}
+	SameRequest     = &Problem{Slug: "same-request", Title: "The same purchase was made under another key", Status: http.StatusConflict}
 	ResponseNotKept = &Problem{Slug: "response-not-kept", Title: "The response was not kept", Status: http.StatusGone,
 		Detail: "the request ran once; its response was too large to keep, or a stream, or an operator has erased it"}
 	Unavailable = &Problem{Slug: "unavailable", Title: "The cluster is not available", Status: http.StatusServiceUnavailable, Retryable: true, RetryAfter: 1,
@@ -100,20 +98,30 @@ func (p *Problem) With(detail string) *Problem {
 	return &q
 }
 
+// WithField returns p with one more field. value is JSON.
+func (p *Problem) WithField(name string, value []byte) *Problem {
+	q := *p
+	q.Fields = append(slices.Clip(p.Fields), Field{name, value})
+	return &q
+}
+
+// WithRetry returns p with another detail, for a client that should retry in a second.
+func (p *Problem) WithRetry(detail string) *Problem {
+	q := p.With(detail)
+	q.Retryable, q.RetryAfter = true, 1
+	return q
+}
+
 // UntilSettled returns p for a request whose outcome the service is being asked about: the client
 // should retry.
 func (p *Problem) UntilSettled() *Problem {
-	q := p.With(p.Detail + "; the service is asked about it, so send the same request again")
-	q.Retryable, q.RetryAfter = true, 1
-	return q
+	return p.WithRetry(p.Detail + "; the service is asked about it, so send the same request again")
 }
 
 // UntilRecorded returns p for a request that may still run, or whose answer the cluster has not
 // accepted yet: the client should retry.
 func (p *Problem) UntilRecorded() *Problem {
-	q := p.With(p.Detail + "; its answer may still be recorded, so send the same request again")
-	q.Retryable, q.RetryAfter = true, 1
-	return q
+	return p.WithRetry(p.Detail + "; its answer may still be recorded, so send the same request again")
 }
 
 // LostInRestore is OutcomeUnknown for the cancellation of a key that has no record, soon after a
@@ -122,9 +130,16 @@ var LostInRestore = OutcomeUnknown.With("the cluster was restored from a backup,
 
 // CompletedWith returns Completed for a request that was answered with this status.
 func CompletedWith(status int) *Problem {
-	p := *Completed
-	p.Fields = []Field{{"original_status", strconv.AppendInt(nil, int64(status), 10)}}
-	return &p
+	return Completed.WithField("original_status", []byte(strconv.Itoa(status)))
+}
+
+// NotKept returns the error for a retry of a request whose response was not kept. digest may be "".
+func NotKept(status int, digest string) *Problem {
+	p := ResponseNotKept.WithField("original_status", []byte(strconv.Itoa(status)))
+	if digest != "" {
+		p = p.WithField("original_digest", quoted(digest))
+	}
+	return p
 }
 
 // ForCancellation returns p for a client that cancels a key.
@@ -149,25 +164,23 @@ func (p *Problem) ForCallers() *Problem {
 	case p.Status >= http.StatusInternalServerError:
 		kind = "api_error"
 	}
-	value := fmt.Appendf(nil, `{"type":"%s","code":"%s","message":%s}`, kind, p.Slug, quoted(p.Detail))
-	q := *p
-	q.Fields = append(slices.Clone(p.Fields), Field{"error", value})
-	return &q
+	return p.WithField("error", fmt.Appendf(nil, `{"type":"%s","code":"%s","message":%s}`, kind, p.Slug, quoted(p.Detail)))
 }
 
 // Write sends p. Headers that are already set stay.
-func (p *Problem) Write(w http.ResponseWriter) {
+func (p *Problem) Write(w http.ResponseWriter) { p.WriteAs(w, ProblemMedia, p.JSON()) }
+
+// WriteAs sends status and Retry-After of p, with a body in another form.
+func (p *Problem) WriteAs(w http.ResponseWriter, media string, body []byte) {
 	h := w.Header()
-	h.Set("Content-Type", ProblemMedia)
+	h.Set("Content-Type", media)
 	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Content-Length", strconv.Itoa(len(body)))
 	if p.RetryAfter > 0 {
 		h.Set("Retry-After", strconv.FormatInt(p.RetryAfter, 10))
 	}
-	body := p.JSON()
-	h.Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(p.Status)
-	// The client may have disconnected.
-	_, _ = w.Write(body)
+	_, _ = w.Write(body) // the client may have disconnected
 }
 
 // Whole returns p as a complete HTTP/1.1 response that closes its connection, for a connection that

@@ -72,95 +72,9 @@ func DigestOfParts(media, boundary string, body []byte) ([]byte, bool) {
 	return nil, false
 }
 
-// MaxKey is the maximum length of a key in bytes. It is also that of the other short texts in the
-// API, such as fingerprints and attempt ids.
-const MaxKey = 255
-
-// ParseKey returns the key in the header name. It may be bare or a quoted string (RFC 9651): abc
-// and "abc" are the same key. The error is KeyMissing if there is no such header, otherwise
-// KeyInvalid.
-func ParseKey(h http.Header, name string) (string, error) {
-	lines := h.Values(name)
-	switch len(lines) {
-	case 0:
-		return "", KeyMissing.With("send the header " + name)
-	case 1:
-	default:
-		return "", KeyInvalid.With(name + " is sent more than once: send one")
-	}
-	key := strings.Trim(lines[0], " \t")
-	if strings.HasPrefix(key, `"`) {
-		var ok bool
-		if key, ok = unquote(key); !ok {
-			return "", KeyInvalid.With(`a quoted ` + name + ` is a string of RFC 9651 without parameters: "…" with \" and \\ as its only escapes`)
-		}
-	} else if strings.ContainsAny(key, `,"`) {
-		return "", KeyInvalid.With(`a bare ` + name + ` has no comma and no quote: send it as a quoted string`)
-	}
-	if err := CheckKey(key); err != nil {
-		return "", err
-	}
-	return key, nil
-}
-
-// CheckKey returns KeyInvalid if key is not valid.
-func CheckKey(key string) error {
-	switch {
-	case key == "":
-		return KeyInvalid.With("the key is empty: use 1 to 255 bytes of visible ASCII")
-	case len(key) > MaxKey:
-		return KeyInvalid.With("the key is longer than 255 bytes")
-	}
-	for i := range len(key) {
-		if key[i] < 0x21 || key[i] > 0x7e {
-			return KeyInvalid.With("the key has a byte that is not visible ASCII (0x21 to 0x7E)")
-		}
-	}
-	return nil
-}
-
-var (
-	withoutEscapes = strings.NewReplacer(`\\`, "", `\"`, "")
-	unescape       = strings.NewReplacer(`\\`, `\`, `\"`, `"`)
-)
-
-// unquote returns the content of a quoted string (RFC 9651). Only \" and \\ are escapes; it returns
-// false for any other quote or backslash.
-func unquote(s string) (string, bool) {
-	if len(s) < 2 || s[0] != '"' || s[len(s)-1] != '"' {
-		return "", false
-	}
-	s = s[1 : len(s)-1]
-	return unescape.Replace(s), !strings.ContainsAny(withoutEscapes.Replace(s), `"\`)
-}
-
-// FormatKey returns key as a header value. It is quoted if it contains a comma or a quote.
-func FormatKey(key string) string {
-	if !strings.ContainsAny(key, `,"`) {
-		return key
-	}
-	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(key) + `"`
-}
-
-// KeyHeaderOf returns the name of the header to read the key from. own is the configured header, or
-// "". If the request has only Idempotency-Key, that is used.
-func KeyHeaderOf(h http.Header, own string) string {
-	if own == "" || len(h.Values(own)) == 0 && len(h.Values(KeyHeader)) > 0 {
-		return KeyHeader
-	}
-	return own
-}
-
-// PreferredWait returns how long the client allows to wait, from Prefer: wait=N (RFC 7240). It is
-// at most limit. A malformed value counts as 0, and only the first one counts.
-func PreferredWait(h http.Header, limit time.Duration) time.Duration {
-	wait, _ := WaitPreference(h)
-	return min(wait, limit).Truncate(time.Second)
-}
-
-// WaitPreference returns the wait of the first Prefer: wait=N. It returns false if there is none,
-// or if it is malformed.
-func WaitPreference(h http.Header) (wait time.Duration, preferred bool) {
+// PreferredWait returns how long the client allows to wait, by the first Prefer: wait=N (RFC 7240).
+// It is at most limit. It returns 0 and false if there is none, or if it is malformed.
+func PreferredWait(h http.Header, limit time.Duration) (wait time.Duration, preferred bool) {
 	for _, line := range h["Prefer"] {
 		for line != "" {
 			var preference string
@@ -168,7 +82,8 @@ func WaitPreference(h http.Header) (wait time.Duration, preferred bool) {
 			preference, _ = cutUnquoted(preference, ';')
 			name, value, _ := strings.Cut(preference, "=")
 			if strings.EqualFold(strings.Trim(name, " \t"), "wait") {
-				return seconds(strings.Trim(value, " \t"))
+				wait, preferred = Seconds(strings.Trim(value, " \t"))
+				return min(wait, limit).Truncate(time.Second), preferred
 			}
 		}
 	}
@@ -199,13 +114,8 @@ func cutUnquoted(s string, separator byte) (before, after string) {
 // maxSeconds is more than any limit of a wait.
 const maxSeconds = 1 << 31
 
-// Seconds parses a number of seconds, bare or quoted. It returns 0 if s is malformed.
-func Seconds(s string) time.Duration {
-	n, _ := seconds(s)
-	return n
-}
-
-func seconds(s string) (n time.Duration, valid bool) {
+// Seconds parses a number of seconds, bare or quoted. It returns 0 and false if s is malformed.
+func Seconds(s string) (n time.Duration, valid bool) {
 	if len(s) > 1 && s[0] == '"' && s[len(s)-1] == '"' {
 		s = s[1 : len(s)-1]
 	}
@@ -299,4 +209,23 @@ func SendCancelled(w http.ResponseWriter, sent string, left time.Duration, pages
 	h.Set("Content-Type", "application/json")
 	(&Answer{Left: left}).Mark(h)
 	_, _ = w.Write([]byte(`{"state":"cancelled"}` + "\n")) // the client may have disconnected
+}
+
+// ReadBody reads the whole body of r. It fails if the body has more than limit bytes. The error is
+// a *Problem.
+func ReadBody(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, error) {
+	if r.Body == nil {
+		return nil, nil
+	}
+	if r.ContentLength > limit {
+		return nil, ProblemOfBody(w, &http.MaxBytesError{Limit: limit})
+	}
+	// Make room for up to 64 KiB at first, as a client may announce more than it sends. ReadFrom
+	// needs MinRead bytes more to find the end.
+	var body bytes.Buffer
+	body.Grow(int(min(max(r.ContentLength, 0), 64<<10)) + bytes.MinRead)
+	if _, err := body.ReadFrom(http.MaxBytesReader(w, r.Body, limit)); err != nil {
+		return nil, ProblemOfBody(w, err)
+	}
+	return body.Bytes(), nil
 }

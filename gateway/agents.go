@@ -3,7 +3,6 @@ package gateway
 import (
 	"cmp"
 	"net/http"
-	"strconv"
 	"strings"
 
 	"github.com/onced/onced/internal/rules"
@@ -117,15 +116,7 @@ func (c *protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
 	}
 	code := cmp.Or(agentCodes[p.Slug], strings.ReplaceAll(p.Slug, "-", "_"))
 	body, _ := rules.EncodeJSON(c.body(status, code, p.Detail)) // strings can always be encoded
-	h := w.Header()
-	h.Set("Content-Type", "application/json")
-	h.Set("X-Content-Type-Options", "nosniff")
-	h.Set("Content-Length", strconv.Itoa(len(body)))
-	if after > 0 {
-		h.Set("Retry-After", strconv.FormatInt(after, 10))
-	}
-	w.WriteHeader(status)
-	_, _ = w.Write(body) // an error means that the client has gone
+	(&rules.Problem{Status: status, RetryAfter: after}).WriteAs(w, "application/json", body)
 }
 
 // echoedHeaders returns the headers of a request that agents expect in every answer, also in those

@@ -101,7 +101,7 @@ func (r Route) futileMistakes(merged Settings) config.Mistakes {
 	for _, own := range []struct {
 		name string
 		set  bool
-	}{{"key-header", r.KeyHeader != ""}, {"key-field", r.KeyField != ""}, {"settle", r.settles()}, {"same", len(r.Same) > 0}, {"caller-url", r.CallerURL != ""}} {
+	}{{"key-header", r.KeyHeader != ""}, {"key-field", r.KeyField != ""}, {"settle", r.Settles()}, {"same", len(r.Same) > 0}, {"caller-url", r.CallerURL != ""}} {
 		f.add(own.set && merged.Key == KeyOff, own.name+" key", "%s: it has no effect with key off, where every request runs: use key: required", own.name)
 	}
 	for _, variable := range braces.FindAllString(r.Path, -1) {

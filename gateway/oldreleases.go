@@ -1,0 +1,88 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"mime"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
+)
+
+// This file is only for keys that a gateway of an older release has claimed, or claims at the same
+// moment during an upgrade. A retry must find them, although they have other names:
+//
+//	release   what it does differently                            so a request has another
+//	0.1.0     takes "bearer  t" and "Bearer t" for two callers    namespace
+//	0.1.0     rounds numbers, and compares multipart by bytes     fingerprint
+//	0.3.0     does not follow the paths of ignore into arrays     fingerprint
+
+// claimAsRelease010 claims a key as release 0.1.0 does, while a node may still run that. The answer
+// is OUTDATED if none does any more, and this gateway does not know it yet.
+func (g *Gateway) claimAsRelease010(ctx context.Context, x *exchange, c *fsm.Command, until time.Time) (*fsm.Outcome, error) {
+	own := c.Namespace
+	defer func() { c.Namespace = own }()
+	c.Namespace = cmp.Or(x.formerNamespace, own)
+	return g.begin(ctx, x, c, until, x.route.formerFingerprint)
+}
+
+// addFormerNames makes the cluster also look for the key of c in the namespace of release 0.1.0. It
+// returns the fingerprint of the route, and those that older releases give the same request, in the
+// order in which to try them.
+func (g *Gateway) addFormerNames(x *exchange, c *fsm.Command) []fingerprinter {
+	c.Level, c.FormerNamespace = fsm.SpellingLevel, x.formerNamespace
+	all := []fingerprinter{x.route.fingerprint}
+	if x.route.ignoresInArrays {
+		// A gateway of 0.3.0 may get the retry at any feature level. So below fsm.CallerLevel all
+		// gateways use its fingerprint, and from then on a record has both.
+		before := *x.route
+		before.ignoresInArrays = false
+		all = append(all, before.fingerprint)
+		if g.cluster.Meta().FeatureLevel < fsm.CallerLevel {
+			slices.Reverse(all)
+		} else {
+			c.FormerFingerprint = before.fingerprint(x.r, x.body)
+		}
+	}
+	if x.route.Errors == errorsACP { // the key may have been claimed before the route got this setting
+		before := *x.route
+		before.Errors = ""
+		all = append(all, before.fingerprint)
+	}
+	return append(all, x.route.formerFingerprint)
+}
+
+// formerNamespace returns the namespace that release 0.1.0 gives the values of these sources, or ""
+// if that is the same as today. That release knows only one source.
+func (n sources) formerNamespace(values []string) string {
+	if i := onlyValue(values); i >= 0 && n[i].unified(values[i]) != values[i] {
+		return hashed(n[i].String(), values[i])
+	}
+	return ""
+}
+
+// formerFingerprint returns the fingerprint that release 0.1.0 would use. The input of its hash
+// begins with a 0, so it never equals one of today.
+func (rt *route) formerFingerprint(r *http.Request, body []byte) []byte {
+	media, name, parameters := mediaType(r.Header)
+	if name != "" {
+		media = mime.FormatMediaType(name, parameters)
+	}
+	if isJSON(name) && (*rt.Canonical || len(rt.Ignore) > 0) {
+		text, err := strip(body, rt.Ignore, false, json.JoinOptions(jsontext.AllowInvalidUTF8(false), jsontext.PreserveRawStrings(false)))
+		if err == nil {
+			text, err = jsontext.AppendFormat(nil, text, jsontext.ReorderRawObjects(true), jsontext.CanonicalizeRawFloats(true))
+		}
+		if err == nil {
+			body = text
+		}
+	}
+	return rules.NewDigest().Add([]byte(r.Method)).Add([]byte(r.URL.EscapedPath())).Add([]byte(sortedQuery(r.URL.RawQuery))).
+		Add([]byte(media)).Add(body).Sum(nil)
+}

@@ -1,0 +1,57 @@
+package gateway
+
+import (
+	"errors"
+	"net/http"
+	"runtime/debug"
+	"time"
+
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
+)
+
+// withNamespace returns p with the namespace of the key. An operator needs it to settle the key.
+func (x *exchange) withNamespace(p *rules.Problem) *rules.Problem {
+	return p.WithField("namespace", wire.AppendString(nil, x.key.Namespace))
+}
+
+// refuse sends err to the client. It logs unexpected errors, and those of the cluster.
+func (g *Gateway) refuse(x *exchange, err error) {
+	p := wire.ProblemOf(err)
+	if x.outcome == none {
+		x.outcome = outcomeOf(p)
+	}
+	if p.Status >= http.StatusInternalServerError && p != rules.QuotaExceeded && !errors.As(err, new(*rules.Problem)) {
+		wire.Traced(g.log, x.r).Warn("gateway request failed", "route", x.routeName(), "method", x.r.Method, "problem", p.Slug, "namespace", x.key.Namespace, "key", x.key.Hash(), "err", err)
+	}
+	if wire.Refused(p.Status) {
+		g.cfg.Audit.Write(x.r, x.tokenName, x.routeName(), x.key.Hash(), p.Status)
+	}
+	if x.w.status != 0 {
+		// Part of the answer is already sent. Only closing the connection shows the client that the
+		// rest is missing.
+		panic(http.ErrAbortHandler)
+	}
+	if x.body == nil && x.r.ContentLength != 0 {
+		// The client may still be sending. net/http reads the rest of the body before it sends the
+		// answer, so the client gets time for both.
+		_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(g.bodyTimeout))
+		x.w.timeout += g.bodyTimeout
+	}
+	x.w.refuse(p)
+}
+
+// recovered answers the client after a panic, and logs the stack.
+func (g *Gateway) recovered(x *exchange, cause any) {
+	switch cause {
+	case nil:
+		return
+	case http.ErrAbortHandler:
+		panic(cause)
+	}
+	wire.Traced(g.log, x.r).Error("gateway handler panicked", "route", x.routeName(), "method", x.r.Method, "panic", cause, "stack", string(debug.Stack()))
+	if x.w.status != 0 {
+		panic(http.ErrAbortHandler)
+	}
+	x.w.refuse(rules.Internal)
+}

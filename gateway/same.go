@@ -1,0 +1,82 @@
+package gateway
+
+import (
+	"cmp"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
+)
+
+// sameWithin is the default of Settings.SameWithin.
+const sameWithin = 10 * time.Minute
+
+// same returns what the cluster needs to find duplicates, or nil if the route does not set "same".
+// A duplicate is a request for the same purchase with another key, perhaps from a second tab. If
+// the setting lists customer and order_id, a duplicate has the same values in these two fields
+// as another request of the last 10 minutes.
+func (rt *route) same(r *http.Request, body []byte) *fsm.Same {
+	if len(rt.Same) == 0 {
+		return nil
+	}
+	return &fsm.Same{
+		Purchase: rt.purchase(r, body),
+		Within:   min(cmp.Or(rt.SameWithin, sameWithin), rt.TTL).Milliseconds(),
+		Refuse:   rt.SameThen == "refuse",
+		Allow:    r.Header.Get(allowSameHeader),
+	}
+}
+
+// queryPrefix begins an entry of Settings.Same that names a parameter of the query.
+const queryPrefix = "query:"
+
+// purchase returns the hash of method, path and the values that identify a purchase. It is nil if a
+// field is missing, null or "": otherwise all guests, who have no customer number, would be one
+// customer. It is also nil if the body is compressed, or is neither a form nor JSON in UTF-8. A
+// metric counts the requests that are not compared for one of these reasons.
+//
+// A parameter of the query that is missing adds nothing to the hash. So /orders differs from
+// /orders?dry_run, and its hash is the same as before query:dry_run was added to the setting. If the
+// setting names only parameters, and all are missing, the hash is nil.
+func (rt *route) purchase(r *http.Request, body []byte) []byte {
+	d := rules.NewDigest().Add([]byte(r.Method)).Add([]byte(r.URL.EscapedPath()))
+	found := false
+	for _, path := range rt.Same {
+		if parameter, ok := strings.CutPrefix(path, queryPrefix); ok {
+			for name, value := range wire.Parameters(r.URL.RawQuery) {
+				if name == parameter {
+					d.Add([]byte(path)).Add([]byte(value))
+					found = true
+				}
+			}
+			continue
+		}
+		text, mistake := wire.JSONText(body)
+		var value jsontext.Value
+		switch {
+		case r.Header.Get("Content-Encoding") != "":
+		case isForm(r.Header, body):
+			value = wire.FindFormField(body, path)
+		case mistake == "":
+			value = wire.FindField(text, path)
+		}
+		if wire.Blank(value) {
+			return nil
+		}
+		content, err := wire.AppendCanonical(nil, value, wire.Exact)
+		if err != nil {
+			return nil
+		}
+		d.Add([]byte(path)).Add(content)
+		found = true
+	}
+	if !found {
+		return nil
+	}
+	return d.Sum(nil)
+}

@@ -1,0 +1,85 @@
+package rules
+
+import (
+	"net/http"
+	"strings"
+)
+
+// MaxKey is the maximum length of a key in bytes. It is also that of the other short texts in the
+// API, such as fingerprints and attempt ids.
+const MaxKey = 255
+
+// ParseKey returns the key in the header name. It may be bare or a quoted string (RFC 9651): abc
+// and "abc" are the same key. The error is KeyMissing if there is no such header, otherwise
+// KeyInvalid.
+func ParseKey(h http.Header, name string) (string, error) {
+	lines := h.Values(name)
+	switch len(lines) {
+	case 0:
+		return "", KeyMissing.With("send the header " + name)
+	case 1:
+	default:
+		return "", KeyInvalid.With(name + " is sent more than once: send one")
+	}
+	key := strings.Trim(lines[0], " \t")
+	if strings.HasPrefix(key, `"`) {
+		var ok bool
+		if key, ok = unquote(key); !ok {
+			return "", KeyInvalid.With(`a quoted ` + name + ` is a string of RFC 9651 without parameters: "…" with \" and \\ as its only escapes`)
+		}
+	} else if strings.ContainsAny(key, `,"`) {
+		return "", KeyInvalid.With(`a bare ` + name + ` has no comma and no quote: send it as a quoted string`)
+	}
+	if err := CheckKey(key); err != nil {
+		return "", err
+	}
+	return key, nil
+}
+
+// CheckKey returns KeyInvalid if key is not valid.
+func CheckKey(key string) error {
+	switch {
+	case key == "":
+		return KeyInvalid.With("the key is empty: use 1 to 255 bytes of visible ASCII")
+	case len(key) > MaxKey:
+		return KeyInvalid.With("the key is longer than 255 bytes")
+	}
+	for i := range len(key) {
+		if key[i] < 0x21 || key[i] > 0x7e {
+			return KeyInvalid.With("the key has a byte that is not visible ASCII (0x21 to 0x7E)")
+		}
+	}
+	return nil
+}
+
+var (
+	withoutEscapes = strings.NewReplacer(`\\`, "", `\"`, "")
+	unescape       = strings.NewReplacer(`\\`, `\`, `\"`, `"`)
+)
+
+// unquote returns the content of a quoted string (RFC 9651). Only \" and \\ are escapes; it returns
+// false for any other quote or backslash.
+func unquote(s string) (string, bool) {
+	if len(s) < 2 || s[0] != '"' || s[len(s)-1] != '"' {
+		return "", false
+	}
+	s = s[1 : len(s)-1]
+	return unescape.Replace(s), !strings.ContainsAny(withoutEscapes.Replace(s), `"\`)
+}
+
+// FormatKey returns key as a header value. It is quoted if it contains a comma or a quote.
+func FormatKey(key string) string {
+	if !strings.ContainsAny(key, `,"`) {
+		return key
+	}
+	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(key) + `"`
+}
+
+// KeyHeaderOf returns the name of the header to read the key from. own is the configured header, or
+// "". If the request has only Idempotency-Key, that is used.
+func KeyHeaderOf(h http.Header, own string) string {
+	if own == "" || len(h.Values(own)) == 0 && len(h.Values(KeyHeader)) > 0 {
+		return KeyHeader
+	}
+	return own
+}

@@ -1,0 +1,106 @@
+package rules
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+)
+
+// Meaning is what a service's answer means for retries.
+type Meaning int
+
+// The meanings of an answer.
+const (
+	Final       Meaning = iota // every retry gets this answer
+	NothingDone                // the key is released, and a retry runs
+	Unknown                    // the outcome is unknown
+)
+
+// Answers are a service's settings about the meaning of its answers.
+type Answers struct {
+	Recorded, NotRecorded []int // statuses that mean Final, and NothingDone
+	Unknown               []int // statuses that mean Unknown
+	Retry                 bool  // after an unknown outcome, a retry runs; if false, the key is blocked
+	MayHaveRun            bool  // an earlier attempt of this request may have done the work
+}
+
+// OutcomeHeader is how a service says what became of a request. In the answer to the request itself
+// it overrides the status: none says that nothing was done, and pending that the outcome is unknown.
+// Clients do not get it.
+const OutcomeHeader = "Onced-Outcome"
+
+// says reports whether an answer has this word in OutcomeHeader.
+func says(h http.Header, word string) bool { return strings.EqualFold(h.Get(OutcomeHeader), word) }
+
+// TakeOutcome removes OutcomeHeader from the answer to a request, and returns its value. It returns
+// false if that is a value without a meaning there.
+func TakeOutcome(h http.Header) (said string, ok bool) {
+	said, ok = h.Get(OutcomeHeader), h[OutcomeHeader] == nil || says(h, "none") || says(h, "pending")
+	delete(h, OutcomeHeader)
+	return said, ok
+}
+
+// elsewhere are statuses that send the client to another address, with the same method, body and
+// key: the work is still to be done there. 301, 302 and 303 are final, as shops use them to answer
+// a form that was accepted.
+var elsewhere = []int{http.StatusTemporaryRedirect, http.StatusPermanentRedirect, http.StatusMisdirectedRequest}
+
+// StatusMistake says what is wrong with a status in one of the lists, or "".
+func StatusMistake(status int) string {
+	if status < 300 || status > 599 {
+		return "use statuses from 300 to 599: those below are always recorded"
+	}
+	return ""
+}
+
+// MeaningOf returns the meaning of an answer. Most are final: a 201, and also a 402 or a 500. After
+// a 429, say, nothing was done, and a retry runs. OutcomeHeader takes precedence, and then the
+// service's settings.
+func (a Answers) MeaningOf(status int, h http.Header) Meaning {
+	switch {
+	case says(h, "none"):
+		return NothingDone
+	case says(h, "pending"):
+		return Unknown
+	case slices.Contains(a.Recorded, status):
+		return Final
+	case slices.Contains(a.NotRecorded, status):
+		return NothingDone
+	case slices.Contains(a.Unknown, status):
+		return Unknown
+	case slices.Contains(elsewhere, status), status == http.StatusTooManyRequests, status == http.StatusTooEarly:
+		return NothingDone
+	case status == http.StatusUnauthorized: // the client renews its token, and sends the request again
+		return NothingDone
+	case status == http.StatusConflict && a.MayHaveRun: // a service answers so while the earlier attempt still works
+		return NothingDone
+	case status == http.StatusServiceUnavailable && h.Get("Retry-After") != "":
+		return NothingDone
+	case status == http.StatusRequestTimeout:
+		return Unknown
+	// With Retry the service says that its work is safe to repeat, so its errors are not final. Nor is
+	// a 4xx with Retry-After: the service may answer so while it still works on an earlier attempt.
+	case a.Retry && (status >= http.StatusInternalServerError ||
+		status >= http.StatusBadRequest && h.Get("Retry-After") != ""):
+		return NothingDone
+	}
+	return Final
+}
+
+// MayHaveRunAnyway reports whether the work may have been done although the answer means
+// NothingDone, as after a 500 with Retry. The key is then marked "may have run" when it is released.
+func (a Answers) MayHaveRunAnyway(status int, h http.Header) bool {
+	return a.Retry && status >= http.StatusInternalServerError && !says(h, "none")
+}
+
+// MayHaveRunHeader is "true" in a release of the Key API that marks the key so. It is a header
+// because nodes up to release 0.3.0 refuse unknown JSON fields.
+const MayHaveRunHeader = "Onced-May-Have-Run"
+
+// MeaningOfOutcome returns the meaning of a status that the service names when it is asked what
+// became of a request. The list Unknown does not apply: if the service says that it had answered
+// 500, it would say so again.
+func (a Answers) MeaningOfOutcome(status int, h http.Header) Meaning {
+	a.Unknown = nil
+	return a.MeaningOf(status, h)
+}
