@@ -63,8 +63,8 @@ type Finding struct {
 // Rule is one rule and how often it was applied.
 type Rule struct {
 	Name, Says string
-	// Examined is how many calls, effects, fences (the rising numbers of claims) or hashes the rule
-	// was applied to. With 0 it proves nothing.
+	// Examined is how many calls, effects, fences or hashes the rule was applied to. With 0 it proves
+	// nothing.
 	Examined int
 	Found    int
 }

@@ -147,50 +147,44 @@ func (m model) withUnseenEnds(s state, o *operation) []state {
 		m.endedByNode(s, add)
 	}
 	if s.phase == claimed {
-		lapsed := s
-		lapsed.phase = unknown
-		lapsed.expiredAt = max(s.expiredAt, s.until-m.margin)
-		lapsed.until = s.until + s.ttl
-		add(lapsed)
-		s = lapsed
+		s.phase, s.expiredAt = unknown, max(s.expiredAt, s.until-m.margin) // the lease has expired
+		s.until += s.ttl
+		add(s)
 	}
 	if s.phase == unknown || s.phase == completed {
-		ended := s.absent()
-		ended.expiredAt = max(s.expiredAt, s.until-m.margin)
-		add(ended)
+		add(m.expired(s, s.until))
 	}
 	return all
+}
+
+// expired returns s after its record has expired, which it does at about this time.
+func (m model) expired(s state, at history.Nano) state {
+	s.expiredAt = max(s.expiredAt, at-m.margin)
+	return s.absent()
 }
 
 // endedByNode adds the states that s.unseenEnds allows: those right after the node ended the
 // claim, and those after that record expired.
 func (m model) endedByNode(s state, add func(state)) {
 	if s.unseenEnds&mayRelease != 0 {
-		// A node releases a grant that it could not deliver. That did no work, even if it has lapsed.
+		// A node releases a grant that it could not deliver. That did no work, even if its lease has expired.
 		for _, b := range s.afterRelease(s.attempt > 1, s.since) {
 			add(b)
 			if b.released {
-				expired := b.absent()
-				expired.expiredAt = max(b.expiredAt, b.until-m.margin)
-				add(expired)
+				add(m.expired(b, b.until))
 			}
 		}
 	}
 	if s.unseenEnds&mayComplete != 0 {
-		b := s.completedWith(s.pending, s.since)
-		add(b)
-		b = b.absent()
-		b.expiredAt = max(s.expiredAt, s.since+s.ttl-m.margin)
-		add(b)
+		add(s.completedWith(s.pending, s.since))
+		add(m.expired(s, s.since+s.ttl))
 	}
 	if s.unseenEnds&mayFail != 0 && s.phase == claimed {
 		b := s
 		b.phase, b.unseenEnds, b.holder = unknown, s.unseenEnds&^mayFail, 0
 		b.until = max(s.expiredAt, s.since) + s.ttl
 		add(b)
-		b = b.absent()
-		b.expiredAt = max(s.expiredAt, s.since+s.ttl-m.margin)
-		add(b)
+		add(m.expired(s, s.since+s.ttl))
 	}
 }
 
@@ -453,6 +447,11 @@ func (m model) write(b, n state, current bool, o *operation) (state, result) {
 		return n, done
 	case history.Complete:
 		return m.complete(b, n, current, o)
+	case history.Note:
+		if !current || b.phase == completed {
+			return b, stale
+		}
+		return n, done
 	case history.Fail:
 		if !current || b.phase == completed {
 			return b, stale
@@ -461,11 +460,6 @@ func (m model) write(b, n state, current bool, o *operation) (state, result) {
 			n.phase, n.until = unknown, now+b.ttl
 		}
 		n.holder, n.unseenEnds, n.pending = 0, 0, ""
-		return n, done
-	case history.Note:
-		if !current || b.phase == completed {
-			return b, stale
-		}
 		return n, done
 	case history.Resolve:
 		return m.resolve(b, n, current, o)

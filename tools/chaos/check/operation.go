@@ -9,7 +9,12 @@ import (
 )
 
 // The checker looks for an order of the operations on a key that explains all their answers. This
-// file turns the calls and effects of the history into such operations.
+// file turns the calls of the history into such operations. Most calls are one operation. There are
+// three exceptions:
+//
+//   - A call that changes nothing and shows nothing is none, such as a read without an answer.
+//   - A request to the gateway is two: the claim, and its end (gatewayOperations).
+//   - A slow claim or create may have been granted twice (secondGrant).
 
 // result is the outcome of an operation in the model.
 type result uint8
@@ -26,43 +31,39 @@ const (
 	stale                        // every write
 	absent                       // get, resolve, forget
 	found                        // get
+	ignored                      // it has no effect, and its answer says nothing about the key
 )
 
 // operation is one step on a key. It takes effect at one moment between begin and end. If it was
 // unanswered, it may never do so.
-//
-// A call is one operation. A request to the gateway is two, the claim and its end. The
-// effect at the upstream lies between them: if a request took from 0 to 30 ms, and
-// reached the upstream after 10 ms, the claim was granted between 0 and 10 ms, and
-// completed between 10 and 30 ms.
 type operation struct {
 	call  *history.Call
 	kind  history.Kind
 	begin history.Nano
 	end   history.Nano // Never if it may take effect at any time
 
+	// What was sent.
 	surface     history.Kind // Create, Claim or Gateway
 	fingerprint string
 	attemptID   string
 	policy      string
 	lease, ttl  history.Nano
-	fence       uint64 // sent
-	sent        string // digest of the response sent
+	fence       uint64
+	sent        string // digest of the response
 	retry       bool
 	force       bool
 
+	// What was answered.
 	result      result
-	answerFence uint64 // fence in the answer; 0 if it has none
+	answerFence uint64 // 0 if the answer has none
 	attempt     int
 	digest      string
 	state       string
 	repeated    bool
-	// unseenEnds says how the node may still end the granted claim. pending is the digest of the
-	// response with which it may complete the claim.
+
+	// What the node may still do with a granted claim.
 	unseenEnds unseenEnds
-	pending    string
-	// dropped marks an operation that has no effect and whose answer says nothing.
-	dropped bool
+	pending    string // digest of the response for mayComplete
 }
 
 // unseenEnds is a set of ways in which a node may end a claim without telling any client. For
@@ -77,8 +78,8 @@ const (
 	mayComplete
 )
 
-// sentUntil returns when a node last sends the command. It does so during the call, and
-// for --max-wait plus its request timeout at most.
+// sentUntil returns when a node last sends the command: at the end of the call, but at most 45 s
+// after its begin, which is more than --max-wait and --request-timeout together.
 func (o *operation) sentUntil() history.Nano { return min(o.end, o.begin+history.Span(45*time.Second)) }
 
 // readOnly reports whether the operation, as answered, changes nothing. If a history has a valid
@@ -91,143 +92,133 @@ func (o *operation) readOnly() bool {
 	return false
 }
 
-// operations returns the operations on one key, ordered by begin. calls and effects are
-// all those of the key.
-func operations(calls []*history.Call, effects []*history.Effect, o Options) []*operation {
-	byCall := map[uint64]*history.Effect{}
-	settled := false // by an operator
+// operations returns the operations on one key, ordered by begin.
+func operations(calls []*history.Call, effects []*history.Effect, o Options) (all []*operation) {
+	var secondGrants []*operation
+	byOperator := slices.ContainsFunc(calls, func(c *history.Call) bool { return c.Kind == history.Forget || c.Kind == history.Resolve })
+	atUpstream := map[uint64]*history.Effect{} // the first effect of each call
 	for _, e := range effects {
-		if e.Where == upstream && byCall[e.Call] == nil {
-			byCall[e.Call] = e
+		if e.Where == upstream && atUpstream[e.Call] == nil {
+			atUpstream[e.Call] = e
 		}
 	}
 	for _, c := range calls {
-		settled = settled || c.Kind == history.Forget || c.Kind == history.Resolve
-	}
-	var all []*operation
-	for _, c := range calls {
+		var ops []*operation
 		switch c.Kind {
-		case history.GetLocal, history.Resource:
-			continue // weaker promises, with rules of their own
+		case history.GetLocal, history.Resource: // weaker promises, with rules of their own
 		case history.Gateway:
-			all = append(all, gatewayOperations(c, byCall[c.ID])...)
+			ops = gatewayOperations(c, atUpstream[c.ID])
 		default:
-			all = append(all, operationOf(c))
+			ops = []*operation{answeredOperation(c)}
+		}
+		for _, op := range ops {
+			if op.result != ignored {
+				all = append(all, op)
+			}
+			if op.mayBeGrantedTwice(o.Margin, byOperator) {
+				secondGrants = append(secondGrants, op.secondGrant())
+			}
 		}
 	}
-	for _, op := range all {
-		all = append(all, op.regrant(o, settled)...)
-	}
-	all = slices.DeleteFunc(all, func(op *operation) bool { return op.dropped })
+	all = append(all, secondGrants...)
 	slices.SortStableFunc(all, func(a, b *operation) int { return cmp.Compare(a.begin, b.begin) })
 	return all
 }
 
-const upstream = "upstream"
+const (
+	// upstream is the Where of an effect at the service behind the gateway.
+	upstream = "upstream"
+	// Unsent is the Failure of a call of which nothing was sent.
+	Unsent = "unsent"
+)
 
-func surfaceOf(k history.Kind) history.Kind {
-	switch k {
-	case history.Create, history.Gateway:
-		return k
-	}
-	return history.Claim
-}
-
-func operationOf(c *history.Call) *operation {
+// sentOperation returns the operation with what c has sent, and without its answer.
+func sentOperation(c *history.Call) *operation {
 	op := &operation{
-		call: c, kind: c.Kind, begin: c.Begin, end: c.End, surface: surfaceOf(c.Kind), fingerprint: c.Fingerprint,
+		call: c, kind: c.Kind, begin: c.Begin, end: history.Never, surface: history.Claim, fingerprint: c.Fingerprint,
 		attemptID: c.AttemptID, policy: c.Policy, lease: c.Lease, ttl: c.TTL, fence: c.Fence, sent: c.Sent, retry: c.Retry, force: c.Force,
 	}
-	if c.Ambiguous() {
-		op.end = history.Never
-		op.dropped = c.Kind == history.Get || c.Kind == history.Renew || c.Kind == history.Note || c.Failure == Unsent
-		if c.Kind == history.Claim {
-			op.unseenEnds = mayRelease
-		}
-		return op
+	switch c.Kind {
+	case history.Create:
+		op.surface = history.Create
+	case history.Gateway:
+		op.surface, op.kind = history.Gateway, history.Claim
 	}
-	a := c.Answer
-	op.answerFence, op.attempt, op.digest, op.state, op.repeated = a.Fence, a.Attempt, a.Digest, a.State, a.Repeated
-	op.result, op.dropped = resultOf(c)
 	return op
 }
 
-// Unsent is the Failure of a call of which nothing was sent.
-const Unsent = "unsent"
-
-// resultOf returns the result of a definite answer. Other answers are dropped.
-func resultOf(c *history.Call) (r result, dropped bool) {
-	switch c.Answer.Problem {
-	case "in-progress":
-		return inProgress, false
-	case "key-reused":
-		return keyReused, false
-	case "outcome-unknown":
-		return outcomeUnknown, false
-	case "stale-fence":
-		return stale, false
-	case "key-unknown":
-		return absent, false
-	case "", "duplicate-resource":
-	default:
-		return 0, true
+// answeredOperation returns the operation with the answer to c, if that is definite.
+func answeredOperation(c *history.Call) *operation {
+	op := sentOperation(c)
+	switch a := c.Answer; {
+	case !c.Ambiguous():
+		op.end, op.result = c.End, resultOf(c)
+		op.answerFence, op.attempt, op.digest, op.state, op.repeated = a.Fence, a.Attempt, a.Digest, a.State, a.Repeated
+	case c.Failure == Unsent, c.Kind == history.Get, c.Kind == history.Renew, c.Kind == history.Note:
+		op.result = ignored
+	case c.Kind == history.Claim: // the node releases a grant that it cannot deliver
+		op.unseenEnds = mayRelease
 	}
-	switch c.Kind {
-	case history.Create, history.Gateway:
-		if c.Answer.Replayed {
-			return replayed, false
-		}
-		return created, c.Kind == history.Gateway
-	case history.Claim:
-		if c.Answer.Status == 201 {
-			return granted, false
-		}
-		return replayed, false
-	case history.Get:
-		return found, false
-	}
-	return done, false
+	return op
 }
 
-// gatewayOperations splits a request to the gateway into the claim and its end. The
-// effect at the upstream says which claim was granted, and how it was to end.
+// resultOfProblem has the problems that say something about a key.
+var resultOfProblem = map[string]result{
+	"in-progress": inProgress, "key-reused": keyReused, "outcome-unknown": outcomeUnknown, "stale-fence": stale, "key-unknown": absent,
+}
+
+// resultOf returns the result of a definite answer.
+func resultOf(c *history.Call) result {
+	switch a := c.Answer; {
+	case a.Problem != "" && a.Problem != "duplicate-resource": // that one is recorded like a success
+		return cmp.Or(resultOfProblem[a.Problem], ignored)
+	case c.Kind == history.Claim && a.Status == 201:
+		return granted
+	case c.Kind == history.Claim, a.Replayed && (c.Kind == history.Create || c.Kind == history.Gateway):
+		return replayed
+	case c.Kind == history.Create:
+		return created
+	case c.Kind == history.Gateway:
+		return ignored
+	case c.Kind == history.Get:
+		return found
+	}
+	return done
+}
+
+// gatewayOperations splits a request to the gateway into the claim and its end. e is its effect at
+// the upstream, or nil. It says which claim was granted, and when:
+//
+//	 0 ms   the request is sent
+//	10 ms   it reaches the upstream with fence 7   so fence 7 was granted between 0 and 10 ms
+//	30 ms   the client gets the answer             so it was completed between 10 and 30 ms
 func gatewayOperations(c *history.Call, e *history.Effect) []*operation {
-	claim := operationOf(c)
-	claim.kind = history.Claim
-	if e == nil {
-		if c.Failure == Unsent {
-			return nil
-		}
-		if c.Answer != nil && !c.Ambiguous() && !runEnded(c) {
-			return []*operation{claim}
-		}
-		// Nothing ran, or no request arrived. The node releases the claim, or sets the
-		// outcome to unknown.
-		claim.result, claim.end, claim.dropped = unanswered, history.Never, false
+	claim := sentOperation(c)
+	switch {
+	case e == nil && c.Failure == Unsent:
+		return nil
+	case e == nil && !c.Ambiguous() && !heldClaim(c): // a replay, or a refusal
+		return []*operation{answeredOperation(c)}
+	case e == nil: // if the claim was granted, the node releases it, or records an unknown outcome
 		claim.unseenEnds = mayRelease | mayFail
 		return []*operation{claim}
 	}
-	claim.result, claim.dropped = granted, false
-	claim.begin = min(c.Begin, e.Begin)
-	claim.end, claim.answerFence, claim.attempt = e.Begin, e.Fence, e.Attempt
-	claim.digest, claim.repeated = "", false
-	end := &operation{
-		call: c, begin: e.Begin, end: max(e.Begin, c.End), surface: history.Gateway, fence: e.Fence, result: done,
-	}
+	claim.result, claim.begin, claim.end = granted, min(c.Begin, e.Begin), e.Begin
+	claim.answerFence, claim.attempt = e.Fence, e.Attempt
+	end := &operation{call: c, begin: e.Begin, end: max(e.Begin, c.End), surface: history.Gateway, fence: e.Fence, result: done}
+	gotAnswer := c.Answer != nil && c.Answer.Problem == "" // of the upstream
 	switch {
-	case c.Answer != nil && e.Result == history.Answered && c.Answer.Problem == "" && !c.Answer.Replayed:
+	case e.Result == history.Answered && gotAnswer && !c.Answer.Replayed:
 		end.kind, end.sent, end.digest, end.state = history.Complete, e.Digest, c.Answer.Digest, "completed"
 		return []*operation{claim, end}
-	case c.Answer != nil && e.Result == history.Declined && c.Answer.Problem == "":
+	case e.Result == history.Declined && gotAnswer:
 		end.kind = history.Release
 		return []*operation{claim, end}
-	}
-	switch e.Result {
-	case history.Answered:
-		// The response was complete when it left the upstream, but perhaps not when it
-		// arrived.
+	// In the other cases the client has not seen how the claim ended. The node records what the
+	// upstream has answered, if that has arrived, and otherwise an unknown outcome.
+	case e.Result == history.Answered:
 		claim.unseenEnds, claim.pending = mayComplete|mayFail, e.Digest
-	case history.Declined:
+	case e.Result == history.Declined:
 		claim.unseenEnds = mayRelease | mayFail
 	default:
 		claim.unseenEnds = mayFail
@@ -235,30 +226,31 @@ func gatewayOperations(c *history.Call, e *history.Effect) []*operation {
 	return []*operation{claim}
 }
 
-// runEnded reports whether the gateway's answer shows that the request held the claim,
-// although nothing reached the upstream.
-func runEnded(c *history.Call) bool {
+// heldClaim reports whether the gateway's answer shows that the request held the claim.
+func heldClaim(c *history.Call) bool {
 	return c.Answer.Status == 504 || c.Is("upstream-unreachable") || c.Is("upstream-failed") || c.Answer.Problem == "" && !c.Answer.Replayed
 }
 
-// regrant returns a second grant that a call may have caused. The node that got the call sends the
-// command to the leader again until it has an answer. For example, the first copy is granted the
-// key for 1 s, and its answer is lost. The second copy arrives after the lease has expired, and is
-// granted the key again. So the call must have taken about as long as the lease, unless an operator
-// has ended the first grant (settled).
-func (o *operation) regrant(opt Options, settled bool) []*operation {
-	least := o.lease
+// mayBeGrantedTwice reports whether an answered claim or create may also have caused a grant that
+// its client has not seen. A node sends a command to the leader until it has an answer:
+//
+//	0.0 s   the first copy is granted the key for 1 s, and the answer is lost
+//	1.1 s   the lease has expired, so the second copy is granted the key again
+//
+// So the call must have taken about as long as the lease, or for a create as the ttl. Any time is
+// enough if an operator may have ended the first grant.
+func (o *operation) mayBeGrantedTwice(margin history.Nano, byOperator bool) bool {
+	lasts := o.lease
 	if o.kind == history.Create {
-		least = o.ttl
+		lasts = o.ttl
 	}
-	switch {
-	case o.kind != history.Claim && o.kind != history.Create, o.result == unanswered:
-		return nil
-	case !settled && o.end-o.begin < least-opt.Margin:
-		return nil
-	}
+	answered := o.result != unanswered && o.result != ignored
+	return answered && (o.kind == history.Claim || o.kind == history.Create) && (byOperator || o.end-o.begin >= lasts-margin)
+}
+
+// secondGrant returns that unseen grant: o without its answer.
+func (o *operation) secondGrant() *operation {
 	again := *o
-	again.result, again.unseenEnds, again.dropped = unanswered, 0, false
-	again.answerFence, again.attempt, again.digest = 0, 0, ""
-	return []*operation{&again}
+	again.result, again.unseenEnds, again.answerFence, again.attempt, again.digest = unanswered, 0, 0, 0, ""
+	return &again
 }

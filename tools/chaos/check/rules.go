@@ -191,9 +191,13 @@ func (j *judgement) blockOnce(k *keyed) {
 // moments.
 func mayRunAgain(k *keyed, from, to history.Nano) bool {
 	return slices.ContainsFunc(k.calls, func(c *history.Call) bool {
-		gives := c.Kind == history.Forget || c.Kind == history.Release || c.Kind == history.Resolve && c.Retry
-		return gives && (c.OK() || c.Ambiguous()) && c.Begin <= to && c.End >= from
+		return (c.Kind == history.Forget || c.Kind == history.Release || c.Kind == history.Resolve && c.Retry) && mayTakeEffect(c, from, to)
 	})
+}
+
+// mayTakeEffect reports whether c may have taken effect between two moments.
+func mayTakeEffect(c *history.Call, from, to history.Nano) bool {
+	return (c.OK() || c.Ambiguous()) && c.Begin <= to && c.End >= from
 }
 
 // sighting is a completed response that a client saw for the key.
@@ -223,7 +227,7 @@ func ttlOf(k *keyed) history.Nano {
 	return ttl
 }
 
-// ended returns from plus span. Both may be Never.
+// endOf returns from plus span. Both may be Never.
 func endOf(from, span history.Nano) history.Nano {
 	if span >= history.Never-from {
 		return history.Never
@@ -255,9 +259,7 @@ func madeAt(k *keyed, digest string) history.Nano {
 // forgotten reports whether an operator may have forgotten the record between two
 // moments.
 func forgotten(k *keyed, from, to history.Nano) bool {
-	return slices.ContainsFunc(k.calls, func(c *history.Call) bool {
-		return c.Kind == history.Forget && (c.OK() || c.Ambiguous()) && c.Begin <= to && c.End >= from
-	})
+	return slices.ContainsFunc(k.calls, func(c *history.Call) bool { return c.Kind == history.Forget && mayTakeEffect(c, from, to) })
 }
 
 // sameBytes applies ruleSameBytes. A key may only have two different responses if the record of one
@@ -336,12 +338,9 @@ func (j *judgement) endedEarly(k *keyed, before, c *history.Call) bool {
 // mayHaveEndedClaim reports whether a call before the end of c may have ended the claim that the
 // call granted got.
 func mayHaveEndedClaim(k *keyed, granted, c *history.Call) bool {
+	ends := []history.Kind{history.Release, history.Fail, history.Complete, history.Resolve, history.Forget}
 	return slices.ContainsFunc(k.calls, func(x *history.Call) bool {
-		switch x.Kind {
-		case history.Release, history.Fail, history.Complete, history.Resolve, history.Forget:
-			return (x.OK() || x.Ambiguous()) && x.Begin <= c.End && x.End >= granted.Begin
-		}
-		return false
+		return slices.Contains(ends, x.Kind) && mayTakeEffect(x, granted.Begin, c.End)
 	})
 }
 
