@@ -196,7 +196,7 @@ func (s *server) begin(ctx context.Context, x *exchange, c *fsm.Command) (*fsm.O
 		return nil, err
 	}
 	defer done()
-	wait, _ := rules.PreferredWait(x.r.Header, s.cfg.MaxWait)
+	wait := rules.PreferredWait(x.r.Header, s.cfg.MaxWait)
 	if wait > 0 {
 		defer s.waiters.Add(-1)
 		if s.waiters.Add(1) > int64(s.cfg.MaxWaiters) {

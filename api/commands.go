@@ -59,7 +59,7 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 	if x.r.Header.Get("Content-Type") != wire.CommandType {
 		return nil, wire.UnsupportedMediaType.With("send an encoded command as " + wire.CommandType)
 	}
-	body, err := rules.ReadBody(x.ResponseWriter, x.r, cluster.MaxCommand)
+	body, err := readBody(x.ResponseWriter, x.r, cluster.MaxCommand)
 	if err != nil {
 		return nil, err
 	}

@@ -5,11 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/netip"
 	"net/url"
-	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -126,7 +124,11 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			s.cfg.Audit.Write(r, x.caller.GetName(), x.route, x.audited(), x.status)
 		}
 	}()
-	defer func() { s.recovered(x, recover()) }()
+	defer func() {
+		if wire.Panicked(recover(), x.status != 0, s.cfg.Log, "handler panicked", r, x.route) {
+			rules.Internal.Write(x)
+		}
+	}()
 	if err := s.dispatch(x, route, variable); err != nil {
 		s.refuse(x, err)
 	}
@@ -324,19 +326,4 @@ func (s *server) logFailure(x *exchange, p *rules.Problem, err error) {
 		attrs = append(attrs, "err", err)
 	}
 	wire.Traced(s.cfg.Log, x.r).Warn("request failed", attrs...)
-}
-
-// recovered answers the client after a panic, and logs the stack.
-func (s *server) recovered(x *exchange, cause any) {
-	switch cause {
-	case nil:
-		return
-	case http.ErrAbortHandler: // by which net/http closes the connection
-		panic(cause)
-	}
-	wire.Traced(s.cfg.Log, x.r).Error("handler panicked", "route", x.route, "method", x.r.Method, "panic", cause, slog.String("stack", string(debug.Stack())))
-	if x.status != 0 {
-		panic(http.ErrAbortHandler)
-	}
-	rules.Internal.Write(x)
 }

@@ -21,6 +21,8 @@ import (
 	"github.com/onced/onced/wire"
 )
 
+var readBody = rules.ReadBody
+
 const (
 	jsonType = "application/json"
 	formType = "application/x-www-form-urlencoded"

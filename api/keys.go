@@ -67,15 +67,15 @@ func (s *server) claim(x *exchange) error {
 //	lapsed_at   the lease expired then. The attempt may still run, and record its response
 //	fence       that attempt was this one: it never got its grant, so it can release the key
 func unknownFor(c *fsm.Command, r *fsm.Record) error {
-	p := *rules.OutcomeUnknown
+	p := rules.OutcomeUnknown
 	if !r.Failed {
 		at, _ := stamp(r.ExpiresAt - r.Ttl).MarshalJSON() // which never fails
-		p.Fields = append(p.Fields, rules.Field{Name: "lapsed_at", Value: at})
+		p = p.WithField("lapsed_at", at)
 	}
 	if c.AttemptId != "" && c.AttemptId == r.AttemptId {
-		p.Fields = append(p.Fields, rules.Field{Name: "fence", Value: strconv.AppendUint(nil, r.Fence, 10)})
+		p = p.WithField("fence", strconv.AppendUint(nil, r.Fence, 10))
 	}
-	return &p
+	return p
 }
 
 // sameWithin is the default of same_within.
@@ -215,8 +215,7 @@ func (s *server) cancel(x *exchange) error {
 	}
 	if o.RestoredFence != 0 {
 		p := rules.LostInRestore.With(fmt.Sprintf("%s. If it has not run, and cannot run any more, cancel again with the fence %d", rules.LostInRestore.Detail, o.RestoredFence))
-		p.Fields = []rules.Field{{Name: "restored_fence", Value: strconv.AppendUint(nil, o.RestoredFence, 10)}}
-		return p
+		return p.WithField("restored_fence", strconv.AppendUint(nil, o.RestoredFence, 10))
 	}
 	if o.Code != fsm.Code_OK {
 		return wire.ProblemOfCancel(o)

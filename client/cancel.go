@@ -87,7 +87,7 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 		return k.explain(shutDown()).ForCancellation()
 	}
 	defer m.c.engine.End()
-	if _, err := m.c.engine.Claim(k.ctx, t, k.deadlines()); err != nil {
+	if _, err := m.c.engine.Claim(k.ctx, t, k.wait, k.settleWait()); err != nil {
 		return k.explain(err).ForCancellation()
 	}
 	if ownNamespace {

@@ -135,8 +135,8 @@ func New(cfg Config) (*Client, error) {
 		c.warnPlainText()
 	}
 	c.engine = engine.New(engine.NewTasks(), func(err error) bool {
-		var e *Error
-		return errors.As(err, &e) && e.Retryable
+		e, ok := errors.AsType[*Error](err)
+		return ok && e.Retryable
 	})
 	return c, nil
 }

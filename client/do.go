@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 )
 
@@ -177,7 +176,7 @@ func (c *Client) once(ctx context.Context, key string, options []DoOptions, fn w
 	}}
 	// engine.Claim waits for another call that does the work. If an earlier call left its outcome
 	// unknown, it calls Settle, and then claims again.
-	answer, err := c.engine.Claim(ctx, t, engine.Within(o.Wait, o.Wait))
+	answer, err := c.engine.Claim(ctx, t, o.Wait, o.Wait)
 	switch {
 	case errors.Is(err, ErrOutcomeUnknown):
 		return nil, o.withAdvice(key, err)

@@ -21,7 +21,7 @@
 //   - Retries get the same status, body and kept headers, and Idempotent-Replayed: true.
 //   - An answer that retries will get is recorded before the first client gets it.
 //   - If the client disconnects, the handler still runs to its end.
-//   - After 307, 308, 421, 425, 429, and 503 with Retry-After, a retry runs. With [Retry] it also
+//   - After 307, 308, 401, 421, 425, 429, and 503 with Retry-After, a retry runs. With [Retry] it also
 //     runs after every other 5xx, and every 4xx with Retry-After.
 //   - A response over the limit, or one that cannot be kept, such as an event stream, goes only to
 //     the first client. Retries get 410 response-not-kept, and do not run the request again.

@@ -246,8 +246,7 @@ type keyed struct {
 
 // newKeyed returns r as a keyed request. header is the name of the header with the key.
 func (m *middleware) newKeyed(w http.ResponseWriter, r *http.Request, header string, t *task) *keyed {
-	wait, _ := rules.PreferredWait(r.Header, m.cfg.MaxWait)
-	return &keyed{task: t, m: m, w: w, r: r, ctx: context.WithoutCancel(r.Context()), rawKey: r.Header.Get(header), wait: wait}
+	return &keyed{task: t, m: m, w: w, r: r, ctx: context.WithoutCancel(r.Context()), rawKey: r.Header.Get(header), wait: rules.PreferredWait(r.Header, m.cfg.MaxWait)}
 }
 
 // ServeHTTP runs the handler, with a claim if the request has a key, or replays the recorded
@@ -267,7 +266,7 @@ func (m *middleware) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer m.c.engine.End()
-	answer, err := m.c.engine.Claim(k.ctx, k, k.deadlines())
+	answer, err := m.c.engine.Claim(k.ctx, k, k.wait, k.settleWait())
 	switch {
 	case err != nil:
 		m.refuse(w, r, k.explain(err))
@@ -329,9 +328,8 @@ func (m *middleware) pages(r *http.Request) rules.Pages {
 	return rules.Pages{Origin: r.Header.Get("Origin"), Listed: m.cfg.CORSOrigins}
 }
 
-// deadlines returns how long the engine waits: for another attempt as long as the client allows,
-// and for Settle at least as long as a claim may take.
-func (k *keyed) deadlines() engine.Deadlines { return engine.Within(k.wait, max(k.wait, k.limit)) }
+// settleWait returns how long the request waits for Settle: at least as long as a claim may take.
+func (k *keyed) settleWait() time.Duration { return max(k.wait, k.limit) }
 
 // refusals are what a client of the service learns if a claim was not granted. They contain nothing
 // from the node's own message, which may name hosts.

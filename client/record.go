@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -89,10 +90,8 @@ func (r *Response) encode() (json.RawMessage, error) {
 	out := responseBody{Status: r.Status, Headers: map[string][]string{}}
 	for _, name := range slices.Sorted(maps.Keys(r.Header)) {
 		values := r.Header[name]
-		for _, value := range values {
-			if !utf8.ValidString(value) {
-				return nil, errors.New("a header is not valid UTF-8")
-			}
+		if !utf8.ValidString(strings.Join(values, ",")) {
+			return nil, errors.New("a header is not valid UTF-8")
 		}
 		if len(values) > 0 {
 			canonical := http.CanonicalHeaderKey(name)

@@ -218,7 +218,6 @@ func (m *middleware) call(answer *capture, r *http.Request) {
 // flushWriter sends each part of a stream at once.
 type flushWriter struct{ http.ResponseWriter }
 
-// Write implements io.Writer.
 func (w flushWriter) Write(p []byte) (int, error) {
 	n, err := w.ResponseWriter.Write(p)
 	_ = http.NewResponseController(w.ResponseWriter).Flush()
@@ -260,7 +259,6 @@ type capture struct {
 	written int64
 }
 
-// Header implements http.ResponseWriter.
 func (c *capture) Header() http.Header { return c.header }
 
 // WriteHeader sets the status, and copies the headers. Interim responses (1xx) are dropped.

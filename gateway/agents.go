@@ -29,8 +29,7 @@ const errorsACP = "acp"
 // A UCP agent that gets 409 takes a new key. If it got 409 while its first try still runs, it would
 // buy twice.
 type protocol struct {
-	// statuses has the status of each error that the protocol defines, by its slug: that is the
-	// name of a problem, such as key-reused.
+	// statuses has the status of each error that the protocol defines, by its slug.
 	statuses map[string]int
 	body     func(status int, code, detail string) map[string]string
 }

@@ -13,10 +13,10 @@ import (
 // bodyTimeout is how long the body of a request with a key may take to arrive.
 const bodyTimeout = 30 * time.Second
 
-// hold reads the whole request body into memory. It counts as buffered until releaseBuffers is
-// called. hold returns an error if the body has more than limit bytes, or if MaxBuffered is
+// bufferBody reads the whole request body into memory. It counts as buffered until releaseBuffers is
+// called. bufferBody returns an error if the body has more than limit bytes, or if MaxBuffered is
 // reached. Nothing is claimed yet.
-func (g *Gateway) hold(x *exchange, limit int64) error {
+func (g *Gateway) bufferBody(x *exchange, limit int64) error {
 	over := &http.MaxBytesError{Limit: limit}
 	if x.r.ContentLength > limit {
 		return rules.ProblemOfBody(x.w, over)
@@ -67,7 +67,7 @@ func (x *exchange) bodyFor(r *http.Request) {
 	}
 }
 
-// tooMuchHeld is the error of hold if MaxBuffered is reached.
+// tooMuchHeld is the error of bufferBody if MaxBuffered is reached.
 var tooMuchHeld = rules.Overloaded.With("this node's memory for requests and answers is full: nothing was claimed, retry later")
 
 // readAnswer reads the body of an upstream's answer, which counts as buffered. If the body is too
@@ -92,7 +92,6 @@ type countedReader struct {
 	limited bool
 }
 
-// Read implements io.Reader.
 func (r *countedReader) Read(b []byte) (int, error) {
 	n, err := r.Reader.Read(b)
 	if !r.g.count(r.x, int64(n)) && r.limited {

@@ -215,9 +215,7 @@ func (g *Gateway) askCaller(x *exchange, r *http.Request, q *callerQuestion) {
 	}
 	q.refusal = callerUnknown
 	g.met.callers.WithLabelValues(x.routeName(), "failed").Inc()
-	if missed, ok := g.callerLog.Allow(time.Now()); ok {
-		wire.Traced(g.log, x.r).Warn("caller-url does not name the caller, so requests with a key get 503", "route", x.routeName(), "url", x.route.CallerURL, "err", err, "unlogged", missed)
-	}
+	wire.WarnThrottled(&g.callerLog, wire.Traced(g.log, x.r), "caller-url does not name the caller, so requests with a key get 503", "route", x.routeName(), "url", x.route.CallerURL, "err", err)
 }
 
 // logMisdirected logs a redirect that leads to no login page, but to caller-url with another scheme
@@ -227,10 +225,8 @@ func (g *Gateway) logMisdirected(x *exchange, r *http.Request, res *http.Respons
 	if err != nil || to.Path == "" || strings.TrimSuffix(to.Path, "/") != strings.TrimSuffix(r.URL.Path, "/") {
 		return
 	}
-	if missed, ok := g.callerLog.Allow(time.Now()); ok {
-		g.log.Warn("caller-url redirects to itself, so requests with a key get 401: correct its last slash, or have the load balancer send X-Forwarded-Proto",
-			"route", x.routeName(), "url", x.route.CallerURL, "to", to.Scheme+":"+to.Path, "unlogged", missed)
-	}
+	wire.WarnThrottled(&g.callerLog, g.log, "caller-url redirects to itself, so requests with a key get 401: correct its last slash, or have the load balancer send X-Forwarded-Proto",
+		"route", x.routeName(), "url", x.route.CallerURL, "to", to.Scheme+":"+to.Path)
 }
 
 // refusalOf returns the error for the client if a status says that its credentials are not valid,

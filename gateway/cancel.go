@@ -34,7 +34,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 		return wire.MethodNotAllowed
 	}
 	defer g.releaseBuffers(x)
-	if err := g.hold(x, maxCancellation); err != nil {
+	if err := g.bufferBody(x, maxCancellation); err != nil {
 		return err
 	}
 	request, err := rules.RequestToCancel(x.r, x.body)

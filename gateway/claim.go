@@ -60,7 +60,8 @@ func (a *attempt) answers() rules.Answers {
 // no majority to renew it, and the attempt still runs, or its answer is still to be recorded.
 func (a *attempt) explain(err error) error {
 	if errors.Is(err, rules.CredentialChanged) {
-		a.logCredentialChanged()
+		wire.WarnThrottled(&a.renewedLog, a.log, "a request came again with a renewed token, and was refused: with caller-url this retry would have got its answer",
+			"route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash())
 	}
 	p, ok := errors.AsType[*rules.Problem](err)
 	if !ok || !p.Is(rules.OutcomeUnknown) {
@@ -96,14 +97,14 @@ func (g *Gateway) runEngine(x *exchange, k engine.Keys) (*rules.Answer, error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(x.r.Context()))
 	defer cancel()
 	defer context.AfterFunc(g.Context, cancel)()
-	return g.engine.Claim(ctx, k, engine.Within(wait, settleWait))
+	return g.engine.Claim(ctx, k, wait, settleWait)
 }
 
 // wait returns how long the request may wait for another one with its key. If the client names a
 // time with Prefer: wait, preferred is true, and the wait is at most limit. Otherwise the setting
 // of the route counts.
 func (x *exchange) wait(limit time.Duration) (wait time.Duration, preferred bool) {
-	if wait, preferred = rules.PreferredWait(x.r.Header, limit); preferred {
+	if wait, preferred = rules.WaitPreference(x.r.Header, limit); preferred {
 		return wait, true
 	}
 	return x.route.Wait, false

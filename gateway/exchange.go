@@ -47,7 +47,11 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			g.logAccess(x, took)
 		}
 	}()
-	defer func() { g.recovered(x, recover()) }()
+	defer func() {
+		if wire.Panicked(recover(), x.w.status != 0, g.log, "gateway handler panicked", x.r, x.routeName()) {
+			x.w.refuse(rules.Internal)
+		}
+	}()
 	defer g.inFlight.Add(-1)
 	if err := g.serve(x); err != nil {
 		g.refuse(x, err)
@@ -98,7 +102,7 @@ func (g *Gateway) serve(x *exchange) error {
 	}
 	defer done()
 	if x.route.KeyField == "" { // otherwise findKey has read the body
-		if err := g.hold(x, x.route.MaxRequest); err != nil {
+		if err := g.bufferBody(x, x.route.MaxRequest); err != nil {
 			return err
 		}
 	}

@@ -59,7 +59,7 @@ func removeHTTPUpgrade(h http.Header) {
 const (
 	// operationHeader has an id that is the same for all attempts of a request.
 	operationHeader = "Onced-Operation"
-	// fenceHeader has the number of the claim. Each later claim has a higher one.
+	// fenceHeader has the fence of the claim.
 	fenceHeader = "Onced-Fence"
 	// attemptHeader is 1 for the first attempt, and more if an earlier one may have done the work.
 	attemptHeader = "Onced-Attempt"

@@ -91,7 +91,7 @@ func (g *Gateway) findBodyKey(x *exchange) (string, error) {
 			return "", cmp.Or(err, error(missing))
 		}
 	}
-	err := g.hold(x, x.route.MaxRequest) // reads the body into x.body
+	err := g.bufferBody(x, x.route.MaxRequest)
 	var key string
 	if err == nil && isForm(x.r.Header, x.body) {
 		key, err = keyOf(wire.FindFormField(x.body, path), path)
@@ -103,7 +103,7 @@ func (g *Gateway) findBodyKey(x *exchange) (string, error) {
 	}
 	if !declared && x.route.Key != KeyRequired && (errors.Is(err, rules.TooLarge) || errors.Is(err, rules.KeyInvalid) || errors.Is(err, rules.NamespaceRequired)) {
 		logPassed(err)
-		x.w.Header().Del("Connection") // hold has set it to "close"
+		x.w.Header().Del("Connection") // bufferBody has set it to "close"
 		return "", missing
 	}
 	return key, err

@@ -25,7 +25,7 @@ const (
 	credentialChanged outcome = "credential-changed" // a retry with a renewed token was refused
 )
 
-// outcomes are the outcomes for errors, by slug: that is the name of a problem, such as key-reused.
+// outcomes are the outcomes for errors, by their slug.
 var outcomes = map[string]outcome{
 	rules.InProgress.Slug:        "in-progress",
 	rules.CredentialChanged.Slug: credentialChanged,

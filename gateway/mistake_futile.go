@@ -12,16 +12,14 @@ import (
 )
 
 // This file finds settings that are valid, but cannot do what their author meant: a protection is
-// off, and nothing else would say so. Gateways run with such settings today. So `onced config check`
-// calls them mistakes, and a start only warns.
+// off, and nothing else would say so. `onced config check` calls them mistakes. A start only warns,
+// as an upgrade must not stop a gateway.
 
 // futile collects such mistakes.
 type futile struct{ config.Mistakes }
 
 func (f *futile) add(bad bool, names, format string, args ...any) {
-	if bad {
-		f.Add(true, names, format, args...).Tolerated = true
-	}
+	f.Add(bad, names, format, args...).Tolerated = true
 }
 
 // addPath checks the path of a field. several says whether it may lead to several values.

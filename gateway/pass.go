@@ -153,7 +153,6 @@ type upload struct {
 	ended   atomic.Bool
 }
 
-// Read implements io.Reader.
 func (b *upload) Read(p []byte) (int, error) {
 	b.reading.Lock()
 	defer b.reading.Unlock()
@@ -171,7 +170,6 @@ type resendable struct {
 	touched atomic.Bool // some of it has been read
 }
 
-// Read implements io.Reader.
 func (b *resendable) Read(p []byte) (int, error) {
 	b.touched.Store(true)
 	return b.Reader.Read(p)
@@ -193,7 +191,6 @@ func (b *resendable) again() (io.ReadCloser, error) {
 // Nothing is recorded here, so we accept such an end, as browsers do.
 type anyEnd struct{ io.ReadCloser }
 
-// Read implements io.Reader.
 func (b anyEnd) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	if errors.Is(err, pool.ErrCutOff) {
@@ -207,8 +204,6 @@ var copyBuffers = bufferPool{sync.Pool{New: func() any { b := make([]byte, 32<<1
 
 type bufferPool struct{ pool sync.Pool }
 
-// Get implements httputil.BufferPool.
 func (p *bufferPool) Get() []byte { return *p.pool.Get().(*[]byte) }
 
-// Put implements httputil.BufferPool.
 func (p *bufferPool) Put(b []byte) { p.pool.Put(&b) }

@@ -3,7 +3,6 @@ package gateway
 import (
 	"errors"
 	"net/http"
-	"runtime/debug"
 	"time"
 
 	"github.com/onced/onced/internal/rules"
@@ -39,19 +38,4 @@ func (g *Gateway) refuse(x *exchange, err error) {
 		x.w.timeout += g.bodyTimeout
 	}
 	x.w.refuse(p)
-}
-
-// recovered answers the client after a panic, and logs the stack.
-func (g *Gateway) recovered(x *exchange, cause any) {
-	switch cause {
-	case nil:
-		return
-	case http.ErrAbortHandler:
-		panic(cause)
-	}
-	wire.Traced(g.log, x.r).Error("gateway handler panicked", "route", x.routeName(), "method", x.r.Method, "panic", cause, "stack", string(debug.Stack()))
-	if x.w.status != 0 {
-		panic(http.ErrAbortHandler)
-	}
-	x.w.refuse(rules.Internal)
 }

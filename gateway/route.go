@@ -45,7 +45,7 @@ type Settings struct {
 	KeyField         string        `hidden:"" json:"KeyMember" placeholder:"NAME" help:"Field of the JSON body or form with the key, instead of a header. Dots lead into objects and arrays: payment.id, events.0.id. Its old name is key-member."`
 	OnLapse          string        `default:"block" help:"What happens to a retry if the outcome is unknown: block refuses it until the key is settled, retry runs it again."`
 	TTL              time.Duration `group:"Keys and limits:" default:"24h" help:"How long a finished key is kept: 1s to 720h."`
-	Lease            time.Duration `hidden:"" default:"5s" help:"After how long a dead gateway's request counts as lost: 1s to 1h. The lease is renewed while the service works. With on-lapse retry, 5s stands for 15s."`
+	Lease            time.Duration `hidden:"" default:"5s" help:"After how long the outcome of a dead gateway's request is unknown: 1s to 1h. The lease is renewed while the service works. With on-lapse retry, 5s stands for 15s."`
 	Timeout          time.Duration `default:"1m" help:"How long the service may take for a request with a key: up to 1h."`
 	MaxRequest       int64         `type:"size" default:"1MiB" help:"Largest body of a request with a key: up to 16MiB."`
 	MaxResponse      int64         `type:"size" default:"512KiB" help:"Largest response body that is kept: up to 16MiB."`

@@ -86,12 +86,7 @@ func (r *run) forUpstream() *http.Request {
 	return out
 }
 
-// handleAnswer records the answer of the upstream, and sends it to the client. By its status, and
-// the settings of the route, the answer has one of these meanings:
-//
-//	Final, such as 201         every retry gets this answer, so it is recorded
-//	NothingDone, such as 429   a retry may run, so the key is released
-//	Unknown, such as 408       the service may have done the work
+// handleAnswer records the answer of the upstream by its rules.Meaning, and sends it to the client.
 //
 // Most final answers are read into memory, recorded, and then sent. If the body is longer than
 // MaxResponse, or an event stream, or if the connection changes to another protocol, only status
@@ -222,7 +217,6 @@ type streamedBody struct {
 	pieceTimeout time.Duration // the limit for one piece; 0 means none
 }
 
-// Read implements io.Reader.
 func (f *streamedBody) Read(b []byte) (int, error) {
 	if f.pieceTimeout > 0 {
 		f.clock.Reset(f.pieceTimeout)
@@ -243,7 +237,6 @@ func (f *streamedBody) Close() error {
 // atEOF is an empty part of a body. It is called once everything before it has been read.
 type atEOF func()
 
-// Read implements io.Reader.
 func (f atEOF) Read([]byte) (int, error) {
 	f()
 	return 0, io.EOF

@@ -70,9 +70,7 @@ func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
 
 // logUseless logs that the service's answer to a question is of no use.
 func (g *Gateway) logUseless(log *slog.Logger, f finding) {
-	if missed, ok := g.uselessLog.Allow(time.Now()); ok {
-		log.Warn("the service does not say what became of a request", "err", f.err, "unlogged", missed)
-	}
+	wire.WarnThrottled(&g.uselessLog, log, "the service does not say what became of a request", "err", f.err)
 }
 
 // blocked calls visit with each attempt whose unknown outcome blocks its key, until visit returns

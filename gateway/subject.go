@@ -79,14 +79,6 @@ func textOf(value jsontext.Value) string {
 	return ""
 }
 
-// logCredentialChanged logs that a request was refused as credential-changed.
-func (a *attempt) logCredentialChanged() {
-	if missed, ok := a.renewedLog.Allow(time.Now()); ok {
-		a.log.Warn("a request came again with a renewed token, and was refused: with caller-url this retry would have got its answer",
-			"route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash(), "unlogged", missed)
-	}
-}
-
 // warnOfRenewedTokens logs once that a cancellation with a JWT only holds for that JWT. The gateway
 // checks no credential of a cancellation. If it held for the subject, anyone could cancel another's
 // keys.

@@ -30,7 +30,6 @@ type failoverWriter struct {
 	forProxy bool
 }
 
-// WriteHeader implements http.ResponseWriter.
 func (w *failoverWriter) WriteHeader(status int) {
 	gaveUp := w.failover.GaveUp()
 	if gaveUp || w.cutOff() {

@@ -52,7 +52,6 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	return &limitedConn{c.(*net.TCPConn), sync.OnceFunc(func() { <-l.open })}, nil
 }
 
-// Close implements net.Listener.
 func (l *limitListener) Close() error {
 	l.closeOnce.Do(func() { close(l.closed) })
 	return l.Listener.Close()
@@ -63,7 +62,6 @@ type limitedConn struct {
 	ended func()
 }
 
-// Close implements net.Conn.
 func (c *limitedConn) Close() error {
 	defer c.ended()
 	return c.TCPConn.Close()

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/http"
 	"regexp"
+	"runtime/debug"
 	"strings"
 	"time"
 
@@ -60,4 +61,23 @@ func Traced(log *slog.Logger, r *http.Request) *slog.Logger {
 		return log
 	}
 	return log.With("trace_id", m[2])
+}
+
+// Panicked reports whether a handler has panicked with cause, and logs the stack. If part of the
+// answer is sent, or the handler wants that, it closes the connection and does not return.
+func Panicked(cause any, sent bool, log *slog.Logger, message string, r *http.Request, route string) bool {
+	if cause != nil && cause != http.ErrAbortHandler {
+		Traced(log, r).Error(message, "route", route, "method", r.Method, "panic", cause, "stack", string(debug.Stack()))
+	}
+	if cause == http.ErrAbortHandler || cause != nil && sent {
+		panic(http.ErrAbortHandler)
+	}
+	return cause != nil
+}
+
+// WarnThrottled logs a warning if limit allows it. The line says how many were left out before it.
+func WarnThrottled(limit *loglimit.Throttle, log *slog.Logger, message string, args ...any) {
+	if missed, ok := limit.Allow(time.Now()); ok {
+		log.Warn(message, append(args, "unlogged", missed)...)
+	}
 }

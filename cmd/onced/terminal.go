@@ -19,7 +19,6 @@ import (
 // Write must have whole characters.
 type textWriter struct{ to io.Writer }
 
-// Write implements io.Writer.
 func (w textWriter) Write(p []byte) (int, error) {
 	if !slices.ContainsFunc(p, func(b byte) bool { return b < ' ' && b != '\n' || b > '~' }) {
 		return w.to.Write(p)

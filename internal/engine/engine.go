@@ -70,22 +70,13 @@ func New(tasks *Tasks, uncertain func(error) bool) *Engine {
 	return &Engine{Tasks: tasks, Uncertain: uncertain, slots: make(chan struct{}, questionsAtOnce), questions: map[any]*question{}}
 }
 
-// Deadlines say until when Claim waits.
-type Deadlines struct {
-	Attempt time.Time // for another attempt that holds the key
-	Settle  time.Time // for the service to say what became of an attempt with an unknown outcome
-}
-
-// Within returns the deadlines for waits that begin now.
-func Within(attempt, settle time.Duration) Deadlines {
-	now := time.Now()
-	return Deadlines{now.Add(attempt), now.Add(settle)}
-}
-
-// Claim claims a key. It returns the recorded answer, or nil if the claim was granted.
-func (e *Engine) Claim(ctx context.Context, k Keys, until Deadlines) (*rules.Answer, error) {
+// Claim claims a key. It returns the recorded answer, or nil if the claim was granted. If another
+// attempt holds the key, Claim waits for it for up to wait. If an attempt has left its outcome
+// unknown, Claim waits for up to settleWait for the service to say what became of it.
+func (e *Engine) Claim(ctx context.Context, k Keys, wait, settleWait time.Duration) (*rules.Answer, error) {
+	startedAt := time.Now()
 	for first := true; ; first = false {
-		answer, err := k.Claim(ctx, max(0, time.Until(until.Attempt)))
+		answer, err := k.Claim(ctx, max(0, wait-time.Since(startedAt)))
 		if !errors.Is(err, rules.OutcomeUnknown) {
 			return answer, err
 		}
@@ -94,7 +85,7 @@ func (e *Engine) Claim(ctx context.Context, k Keys, until Deadlines) (*rules.Ans
 			return nil, err
 		}
 		attempt.Finish = attempt.Finish && first
-		if _, unsettled := e.Await(ctx, attempt, until.Settle); unsettled != nil {
+		if _, unsettled := e.Await(ctx, attempt, startedAt.Add(settleWait)); unsettled != nil {
 			return nil, fmt.Errorf("%w: %w", err, unsettled)
 		}
 	}

@@ -197,7 +197,7 @@ func TestAKeyIsClaimedAgainOnceItsOutcomeIsKnown(t *testing.T) {
 	for after, known := range map[time.Duration]bool{0: true, 3 * time.Second: true, time.Minute: false} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			answer, err := newEngine(t).Claim(t.Context(), &request{settledAt: began.Add(after)}, Within(0, 10*time.Second))
+			answer, err := newEngine(t).Claim(t.Context(), &request{settledAt: began.Add(after)}, 0, 10*time.Second)
 			if known && (err != nil || answer.Status != 201) || !known && (!errors.Is(err, rules.OutcomeUnknown) || !errors.Is(err, errAway)) {
 				t.Errorf("after %v the answer is %+v, %v", after, answer, err)
 			}

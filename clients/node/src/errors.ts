@@ -44,7 +44,7 @@ export class InProgress extends OncedError {
  */
 export class OutcomeUnknown extends OncedError {
   override name = "OutcomeUnknown";
-  /** The fence of the lost attempt, if it was an earlier try of the same claim. @internal */
+  /** The fence of that attempt, if it was an earlier try of the same claim. @internal */
   ownFence?: number;
 }
 

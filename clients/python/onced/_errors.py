@@ -42,7 +42,7 @@ class OutcomeUnknown(OncedError):
     settles the key.
     """
 
-    _own_fence = 0  # the fence of the lost attempt, if it was an earlier try of the same claim
+    _own_fence = 0  # the fence of that attempt, if it was an earlier try of the same claim
 
 
 class KeyReused(OncedError):

@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -316,9 +317,7 @@ func (m model) replay(b state, o *operation) ([]state, bool) {
 		if o.answerFence != 0 {
 			n, ok = hasFence(b, o.answerFence)
 		}
-		if n.digest == "" {
-			n.digest = o.digest
-		}
+		n.digest = cmp.Or(n.digest, o.digest)
 		if ok && n.digest == o.digest {
 			return []state{n}, true
 		}
@@ -407,9 +406,7 @@ func (m model) get(b state, o *operation) ([]state, bool) {
 		return nil, false
 	}
 	if n.phase == completed {
-		if n.digest == "" {
-			n.digest = o.digest
-		}
+		n.digest = cmp.Or(n.digest, o.digest)
 		return []state{n}, n.digest == o.digest
 	}
 	return []state{n}, true
