@@ -25,7 +25,6 @@ import (
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/gateway/remote"
 	"github.com/onced/onced/internal/config"
-	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -247,7 +246,7 @@ func (c *sharedFlags) startGateway(port net.Listener, cfg gateway.Config, name s
 			if err := reportSettings(g.Context, self); err != nil {
 				s.log.Debug("the settings of the gateway were not reported to every node", "error", err)
 			}
-			engine.Sleep(g.Context, cluster.GatewayReports)
+			sleep(g.Context, cluster.GatewayReports)
 		}
 	})
 	s.log.Info("serving gateway", "http", port.Addr().String(), "upstream", c.Upstream)

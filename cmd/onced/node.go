@@ -82,7 +82,7 @@ func (c *nodeBootstrapCmd) Run(s *session) error {
 	var last error
 	for time.Now().Before(c.Until) {
 		err := bootstrap()
-		if err == nil || !pause(s.ctx) {
+		if err == nil || !sleep(s.ctx, pollEvery) {
 			return err
 		}
 		if last == nil {

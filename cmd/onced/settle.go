@@ -17,7 +17,6 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
-	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -405,7 +404,7 @@ func (t *settleCheck) cutOff(ctx context.Context) (string, error) {
 	// The service needs time to notice, and to roll back. So ask again, as the gateway would.
 	a, err := t.ask(ctx, firstFence)
 	for tries := 0; err == nil && a.outcome == "pending" && tries < 3; tries++ {
-		engine.Sleep(ctx, t.ran.took)
+		sleep(ctx, t.ran.took)
 		a, err = t.ask(ctx, firstFence)
 	}
 	if err != nil {

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster"
-	"github.com/onced/onced/internal/engine"
 )
 
 type statusCmd struct {
@@ -41,7 +40,7 @@ func (c *statusCmd) Run(s *session) error {
 		}
 	}
 	answer, status, err := c.status(s.ctx, "/v1/cluster")
-	for err == nil && clusterFault(status) != nil && pause(waiting) {
+	for err == nil && clusterFault(status) != nil && sleep(waiting, pollEvery) {
 		answer, status, err = c.status(s.ctx, "/v1/cluster")
 	}
 	if err != nil {
@@ -251,8 +250,18 @@ func known(n *int64, format string, unit float64) string {
 	return fmt.Sprintf(format, float64(*n)/unit)
 }
 
-// pause waits for 100 ms. It returns false if ctx ends.
-func pause(ctx context.Context) bool { return engine.Sleep(ctx, 100*time.Millisecond) }
+// pollEvery is the pause of commands that wait for a node.
+const pollEvery = 100 * time.Millisecond
+
+// sleep waits for d. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
 
 // awaitReady waits until every node of --addr is ready. It checks that they belong to the same
 // cluster: otherwise a key would run once in each.
@@ -275,7 +284,7 @@ func (c *statusCmd) awaitReady(ctx context.Context) error {
 			if refused, ok := errors.AsType[*problem](err); errors.Is(err, errPlainText) || ok && refused.Status < http.StatusInternalServerError {
 				return fmt.Errorf("waiting does not help: %w", err)
 			}
-			if !pause(ctx) {
+			if !sleep(ctx, pollEvery) {
 				return fmt.Errorf("%s is not ready after %v: %w", addr, c.Wait, last)
 			}
 		}
