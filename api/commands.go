@@ -11,6 +11,7 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
+	"github.com/onced/onced/wire/link"
 )
 
 // The calls in this file are for gateways that run next to their service, and not in a node.
@@ -104,11 +105,11 @@ func gatewayMay(c *fsm.Command) bool {
 // disconnects to ask another node. A claim that is granted after that is released.
 func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 	ctx := x.r.Context()
-	if c.NotAfter != 0 {
-		left := time.Duration(c.NotAfter-s.cluster.Now()) * time.Millisecond
-		if left <= 0 {
-			return rules.Unavailable.With("the command has arrived too late: nothing was claimed")
-		}
+	left := time.Duration(c.NotAfter-s.cluster.Now()) * time.Millisecond
+	if c.NotAfter != 0 && left <= 0 {
+		return rules.Unavailable.With("the command has arrived too late: nothing was claimed")
+	}
+	if x.replay = s.cluster.Replay(c); x.replay == nil && c.NotAfter != 0 { // a replay needs no timers
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, left)
 		defer cancel()
@@ -125,7 +126,7 @@ func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 }
 
 // getReadyForCommands serves GET /v1/commands: whether this node is ready for commands, and cluster
-// time. Gateways ask every second.
+// time. Gateways ask every second. With the header Upgrade, the connection becomes a link.
 func (s *server) getReadyForCommands(x *exchange) error {
 	if err := s.checkCluster(x); err != nil {
 		return err
@@ -134,6 +135,10 @@ func (s *server) getReadyForCommands(x *exchange) error {
 		return x.otherService()
 	}
 	if !s.checkReady(x) {
+		return nil
+	}
+	if link.Accept(x.ResponseWriter, x.r) {
+		x.status = http.StatusSwitchingProtocols
 		return nil
 	}
 	return s.sendMessage(x, &fsm.Outcome{Code: fsm.Code_OK, Time: s.cluster.Now()})

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/http"
 	"sync"
 	"syscall"
 	"time"
@@ -22,6 +21,7 @@ import (
 	"github.com/onced/onced/internal/config"
 	"github.com/onced/onced/internal/timers"
 	"github.com/onced/onced/wire"
+	"github.com/onced/onced/wire/link"
 )
 
 // A node stops in less than 30 s: stopTimeout and closeTimeout. Only a gateway in it may need
@@ -79,7 +79,7 @@ func (c *serveCmd) Run(s *session) error {
 		return err
 	}
 	audit := wire.NewAudit(newLogger(s.stderr, "json", slog.LevelInfo).With("node", c.NodeID))
-	server := api.NewHTTPServer(wire.WithFailover(api.New(c.apiConfig(node, certificates, audit, log, metrics)), node.CutOff))
+	server := link.NewServer(api.NewHTTPServer(wire.WithFailover(api.New(c.apiConfig(node, certificates, audit, log, metrics)), node.CutOff)))
 	// What net/http logs itself only matters for debugging, such as clients that disconnect.
 	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
 	proxy := &gatewayServer{}
@@ -122,7 +122,7 @@ func listen(ctx context.Context, flag, addr string) (net.Listener, error) {
 }
 
 // serve runs server until ctx ends or something fails, and then stops everything in order.
-func (c *serveCmd) serve(ctx context.Context, server *http.Server, proxy *gatewayServer, listener net.Listener, node *cluster.Node, log *slog.Logger) error {
+func (c *serveCmd) serve(ctx context.Context, server *link.Server, proxy *gatewayServer, listener net.Listener, node *cluster.Node, log *slog.Logger) error {
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()
 	var fault error
@@ -181,7 +181,7 @@ func closeNode(node *cluster.Node) error {
 // drain makes the node unready, and transfers its leadership. Once --drain-delay is over too, the
 // node refuses new connections, and finishes the requests in flight. If time runs out, that is only
 // logged: the stop still succeeds.
-func (c *serveCmd) drain(ctx context.Context, server *http.Server, proxy *gatewayServer, node *cluster.Node, log *slog.Logger) {
+func (c *serveCmd) drain(ctx context.Context, server *link.Server, proxy *gatewayServer, node *cluster.Node, log *slog.Logger) {
 	untilCutOff, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
 	delay := time.NewTimer(c.DrainDelay)

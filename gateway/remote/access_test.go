@@ -35,7 +35,7 @@ func (m *member) createToken(name string, role fsm.Role) string {
 
 // startSecure starts a node that uses TLS and refuses callers without a token. It also returns the
 // output of `onced cert ca`.
-func startSecure(t *testing.T) (*member, *cert.File) {
+func startSecure(t *testing.T, tune ...func(*member)) (*member, *cert.File) {
 	t.Helper()
 	file, err := cert.New(time.Now())
 	if err != nil {
@@ -61,6 +61,9 @@ func startSecure(t *testing.T) (*member, *cert.File) {
 		t.Cleanup(keeper.Close)
 		m.secure = func(c net.Conn) *cert.Conn { return keeper.ClientConn("api", c) }
 		m.api.Closed, m.api.IsOperator = true, keeper.IsOperator
+		for _, f := range tune {
+			f(m)
+		}
 	})
 	return nodes[0], trusted
 }

@@ -283,6 +283,9 @@ func (c *Cluster) firstUsable(s *search) (fallback *node) {
 // becomes ready does not end it early. Pauses are random, so that requests do not return all at
 // once.
 func (c *Cluster) awaitNode(ctx context.Context, s *search) (*node, error) {
+	if n := c.firstUsable(s); n != nil { // the usual case needs no timer
+		return n, nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
 	defer cancel()
 	for {
@@ -366,9 +369,11 @@ func (s *search) noteFailure(ctx context.Context, n *node, err error) error {
 	case http.StatusServiceUnavailable:
 		if r.slug != rules.Overloaded.Slug { // an overloaded node does nothing
 			s.mayHaveRun = true
+			n.retireLink()
 			n.checkSoon()
 		}
 	default:
+		n.retireLink()
 		s.mayHaveRun = true
 	}
 	return nil

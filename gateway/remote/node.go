@@ -22,6 +22,7 @@ import (
 	"github.com/onced/onced/internal/pool"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
+	"github.com/onced/onced/wire/link"
 )
 
 const (
@@ -48,12 +49,15 @@ const (
 // removes the fault.
 type node struct {
 	// Set by newNode, and not changed later.
-	cluster  *Cluster
-	addr     string
-	pool     *pool.Pool
-	checkNow chan struct{} // buffer of 1: ask the node now
-	stop     context.CancelFunc
+	cluster    *Cluster
+	addr       string
+	pool       *pool.Pool
+	checkNow   chan struct{} // buffer of 1: ask the node now
+	foundReady chan struct{} // buffer of 1: watch has found that the node works
+	stop       context.CancelFunc
 
+	// link carries the commands, if it is not nil. The goroutine keepLink opens it.
+	link atomic.Pointer[nodeLink]
 	// fault says why the node gets no commands; nil if it does.
 	fault atomic.Pointer[fault]
 	// cutOff is true if the node's last answer said that it is cut off from its peers. It is then
@@ -139,13 +143,17 @@ func (c *Cluster) setNodes(addrs []string) {
 // newNode returns a node, and starts to watch it.
 func (c *Cluster) newNode(addr string) *node {
 	ctx, stop := context.WithCancel(c.Context)
-	n := &node{cluster: c, addr: addr, pool: pool.New(idleTimeout), checkNow: make(chan struct{}, 1), stop: stop, answerTime: maxAnswerTime}
+	n := &node{
+		cluster: c, addr: addr, pool: pool.New(idleTimeout), stop: stop, answerTime: maxAnswerTime,
+		checkNow: make(chan struct{}, 1), foundReady: make(chan struct{}, 1),
+	}
 	// Package pool is careful with servers that serve few connections, or close them between two
 	// requests. Nodes do neither, so these precautions are off.
 	n.pool.DialTimeout, n.pool.RestFor, n.pool.CloseIdleAfter, n.pool.Lifetime = dialTimeout, 0, math.MaxInt64, time.Minute
 	n.pool.TLS = func() *tls.Config { return c.access.Load().tls }
 	n.fault.Store(&fault{why: "it has not answered yet"})
 	c.Go(func() { n.watch(ctx) })
+	c.Go(func() { n.keepLink(ctx) })
 	return n
 }
 
@@ -180,6 +188,8 @@ func (n *node) checkReady(ctx context.Context) {
 		n.cluster.clock.update(o.Time, q.asked)
 		if n.cutOff.Load() {
 			n.checkSoon()
+		} else {
+			signal(n.foundReady)
 		}
 		if old := n.fault.Swap(nil); old != nil {
 			n.cluster.met.ready.WithLabelValues(n.addr).Set(1)
@@ -210,6 +220,7 @@ func (n *node) checkReady(ctx context.Context) {
 // setFault keeps commands from the node until checkReady finds that it accepts them. If the fault
 // is new, the node is asked at once.
 func (n *node) setFault(err error) {
+	n.retireLink()
 	f := &fault{why: explain(err)}
 	if r, ok := errors.AsType[*refusal](err); ok {
 		f.refusal = *r
@@ -226,6 +237,7 @@ func (n *node) setCutOff(cutOff bool) {
 	switch {
 	case !n.cutOff.CompareAndSwap(!cutOff, cutOff):
 	case cutOff:
+		n.retireLink()
 		n.cluster.log.Warn("a node of the cluster hears no leader, and is asked last", "address", n.addr)
 	default:
 		n.cluster.log.Info("a node of the cluster is no longer asked last", "address", n.addr)
@@ -233,9 +245,12 @@ func (n *node) setCutOff(cutOff bool) {
 }
 
 // checkSoon makes watch ask the node now.
-func (n *node) checkSoon() {
+func (n *node) checkSoon() { signal(n.checkNow) }
+
+// signal fills a channel with a buffer of 1, unless it is full.
+func signal(ch chan struct{}) {
 	select {
-	case n.checkNow <- struct{}{}:
+	case ch <- struct{}{}:
 	default:
 	}
 }
@@ -244,7 +259,7 @@ func (n *node) checkSoon() {
 type question struct {
 	method string
 	path   string    // with the query
-	header [2]string // name and value of one more header, or empty
+	header [2]string // name and value of one more header, or empty. That of a command is Prefer
 	body   []byte
 	// waitUntil is until when the node may wait for another attempt, or zero. If a node dies while
 	// it waits, the next one only waits for the rest of that time.
@@ -262,53 +277,73 @@ var errMalformed = errors.New("the answer of the node is malformed")
 // ask sends q to the node. The error is a *refusal if the node answered with an error, or belongs
 // to another cluster.
 func (n *node) ask(ctx context.Context, q *question) error {
-	a, scheme := n.cluster.access.Load(), "http"
-	if a.tls != nil {
-		scheme = "https"
-	}
-	r, err := http.NewRequestWithContext(ctx, q.method, scheme+"://"+n.addr+q.path, bytes.NewReader(q.body))
-	if err != nil {
-		return err
-	}
 	if !q.waitUntil.IsZero() { // in whole seconds, so round up
 		q.header = [2]string{"Prefer", rules.FormatWait(max(0, time.Until(q.waitUntil)) + time.Second - 1)}
 	}
+	q.asked = time.Now()
+	answer, err := n.send(ctx, q)
+	if err != nil {
+		return err
+	}
+	n.setCutOff(answer.CutOff)
+	switch answer.Status {
+	case http.StatusNoContent:
+		return nil
+	case http.StatusOK:
+	default:
+		var p struct{ Type, Detail string }
+		_ = json.Unmarshal(answer.Body, &p) // the body may be anything
+		return &refusal{answer.Status, strings.TrimPrefix(p.Type, rules.ProblemType), p.Detail, answer.Cluster}
+	}
+	if err := n.cluster.checkCluster(answer.Cluster); err != nil {
+		return &refusal{status: http.StatusConflict, detail: err.Error(), cluster: cmp.Or(answer.Cluster, "none")}
+	}
+	if err := q.take(answer.Body); err != nil {
+		return fmt.Errorf("%w: %w", errMalformed, err)
+	}
+	return nil
+}
+
+// send sends q over the link if it is a command that the link takes, and otherwise as an HTTP
+// request.
+func (n *node) send(ctx context.Context, q *question) (link.Answer, error) {
+	a, failover := n.cluster.access.Load(), len(*n.cluster.nodes.Load()) > 1
+	if l := n.link.Load(); l != nil && l.access == a && q.method == http.MethodPost {
+		answer, err := l.Do(ctx, link.Request{Failover: failover, Prefer: q.header[1], Body: q.body})
+		if !errors.Is(err, link.ErrUnsent) {
+			return answer, err
+		}
+	}
+	r, err := http.NewRequestWithContext(ctx, q.method, n.url(a, q.path), bytes.NewReader(q.body))
+	if err != nil {
+		return link.Answer{}, err
+	}
 	r.Header = a.header
-	if len(*n.cluster.nodes.Load()) > 1 {
+	if failover {
 		r.Header = a.failoverHeader
 	}
 	if q.header[0] != "" {
 		r.Header = r.Header.Clone()
 		r.Header.Set(q.header[0], q.header[1])
 	}
-	q.asked = time.Now()
 	res, err := n.pool.Send(r)
 	if err != nil {
-		return err
+		return link.Answer{}, err
 	}
 	defer res.Body.Close()
-	body, err := io.ReadAll(http.MaxBytesReader(nil, res.Body, cluster.MaxCommand+64<<10))
+	body, err := io.ReadAll(http.MaxBytesReader(nil, res.Body, link.MaxAnswer))
 	if err != nil {
-		return fmt.Errorf("read answer: %w", err)
+		return link.Answer{}, fmt.Errorf("read answer: %w", err)
 	}
-	n.setCutOff(res.Header.Get(rules.CutOffHeader) != "")
-	clusterHeader := res.Header.Get(wire.ClusterHeader)
-	switch res.StatusCode {
-	case http.StatusNoContent:
-		return nil
-	case http.StatusOK:
-	default:
-		var p struct{ Type, Detail string }
-		_ = json.Unmarshal(body, &p) // the body may be anything
-		return &refusal{res.StatusCode, strings.TrimPrefix(p.Type, rules.ProblemType), p.Detail, clusterHeader}
+	return link.Answer{Status: res.StatusCode, CutOff: res.Header.Get(rules.CutOffHeader) != "", Cluster: res.Header.Get(wire.ClusterHeader), Body: body}, nil
+}
+
+// url returns the URL of a path at the node.
+func (n *node) url(a *access, path string) string {
+	if a.tls != nil {
+		return "https://" + n.addr + path
 	}
-	if err := n.cluster.checkCluster(clusterHeader); err != nil {
-		return &refusal{status: http.StatusConflict, detail: err.Error(), cluster: cmp.Or(clusterHeader, "none")}
-	}
-	if err := q.take(body); err != nil {
-		return fmt.Errorf("%w: %w", errMalformed, err)
-	}
-	return nil
+	return "http://" + n.addr + path
 }
 
 // refusal is an error answer of a node.

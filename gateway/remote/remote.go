@@ -1,9 +1,8 @@
 // Package remote connects a gateway that runs next to its service with a cluster on other hosts. It
-// sends each command to a node, over HTTP (POST /v1/commands). If that node fails, it tries the
-// next one.
+// sends each command to a node, as POST /v1/commands. If that node fails, it tries the next one.
 //
 // Start reading at (*Cluster).Begin, in calls.go. Its search over the nodes says what a failed try
-// means. node.go finds the nodes and watches them.
+// means. node.go finds the nodes and watches them. link.go lets commands share a connection.
 package remote
 
 import (

@@ -19,6 +19,7 @@ import (
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/wire"
+	"github.com/onced/onced/wire/link"
 )
 
 var _ gateway.Cluster = (*Cluster)(nil)
@@ -34,7 +35,7 @@ type member struct {
 	secure wire.SecurePort
 	addr   string
 	node   *cluster.Node
-	server *http.Server
+	server *link.Server
 	served chan struct{}
 	// between, if set, handles requests before the API does.
 	between atomic.Pointer[func(http.ResponseWriter, *http.Request, http.Handler)]
@@ -92,19 +93,22 @@ func (m *member) start() {
 	}
 	cfg := m.api
 	cfg.Cluster, cfg.Log = node, m.cfg.Log
-	handler := api.New(cfg)
+	handler := wire.WithFailover(api.New(cfg), node.CutOff)
 	l, err := net.Listen("tcp", m.addr)
 	if err != nil {
 		m.t.Fatal(err)
 	}
 	m.node, m.served = node, make(chan struct{})
-	m.server = api.NewHTTPServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	m.server = link.NewServer(api.NewHTTPServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !withLinks(m.t) {
+			r.Header.Del("Upgrade")
+		}
 		if f := m.between.Load(); f != nil {
 			(*f)(w, r, handler)
 			return
 		}
 		handler.ServeHTTP(w, r)
-	}))
+	})))
 	server, served := m.server, m.served
 	go func() {
 		defer close(served)
@@ -177,7 +181,26 @@ func connect(t testing.TB, nodes []*member, tune func(*Config)) *Cluster {
 	}
 	c := New(cfg)
 	t.Cleanup(c.Close)
+	if withLinks(t) && len(nodes) > 0 {
+		c.awaitLink(t)
+	}
 	return c
+}
+
+// withLinks reports whether the nodes of a test accept links: they do if its name has "Link". In
+// other tests each command is an HTTP request.
+func withLinks(t testing.TB) bool { return strings.Contains(t.Name(), "Link") }
+
+// awaitLink waits until commands to the first node use a link.
+func (c *Cluster) awaitLink(t testing.TB) (l *nodeLink) {
+	t.Helper()
+	eventually(t, "a link", func() bool {
+		if nodes := *c.nodes.Load(); len(nodes) > 0 {
+			l = nodes[0].link.Load()
+		}
+		return l != nil && l.access == c.access.Load() && l.Ping(t.Context()) == nil
+	})
+	return l
 }
 
 func claimOf(key string) *fsm.Command {

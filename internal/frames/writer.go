@@ -17,6 +17,7 @@ type Writer struct {
 	done chan struct{} // closed when the goroutine has ended
 
 	mu      sync.Mutex
+	room    sync.Cond // buf was emptied, or stopped was set
 	buf     []byte
 	stopped bool
 }
@@ -24,6 +25,7 @@ type Writer struct {
 // NewWriter returns a Writer for conn. If a write fails, it closes conn. Call Stop after use.
 func NewWriter(conn io.WriteCloser) *Writer {
 	w := &Writer{conn: conn, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	w.room.L = &w.mu
 	go w.run()
 	return w
 }
@@ -50,6 +52,20 @@ func (w *Writer) Send(kind Kind, id uint64, payload []byte) error {
 func (w *Writer) SendWithin(limit int, kind Kind, id uint64, payload []byte) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	return w.sendLocked(limit, kind, id, payload)
+}
+
+// SendWhenRoom is like SendWithin, but waits while too many bytes are queued.
+func (w *Writer) SendWhenRoom(limit int, kind Kind, id uint64, payload []byte) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for len(w.buf) > limit && !w.stopped {
+		w.room.Wait()
+	}
+	return w.sendLocked(limit, kind, id, payload)
+}
+
+func (w *Writer) sendLocked(limit int, kind Kind, id uint64, payload []byte) error {
 	switch {
 	case w.stopped:
 		return errStopped
@@ -67,12 +83,18 @@ func (w *Writer) SendWithin(limit int, kind Kind, id uint64, payload []byte) err
 
 // Stop closes the connection and waits for the goroutine.
 func (w *Writer) Stop() {
+	w.fail()
+	close(w.wake)
+	<-w.done
+}
+
+// fail closes the connection, and refuses further frames.
+func (w *Writer) fail() {
 	w.conn.Close()
 	w.mu.Lock()
+	defer w.mu.Unlock()
 	w.stopped = true
-	close(w.wake)
-	w.mu.Unlock()
-	<-w.done
+	w.room.Broadcast()
 }
 
 func (w *Writer) run() {
@@ -82,9 +104,10 @@ func (w *Writer) run() {
 		runtime.Gosched() // other goroutines may queue more frames
 		w.mu.Lock()
 		w.buf, out = out[:0], w.buf
+		w.room.Broadcast()
 		w.mu.Unlock()
 		if _, err := w.conn.Write(out); err != nil {
-			w.conn.Close() // its reader notices, and calls Stop
+			w.fail() // its reader notices, and calls Stop
 		}
 		if cap(out) > maxIdleBuffer {
 			out = nil

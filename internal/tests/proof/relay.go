@@ -139,6 +139,7 @@ func (p *Proof) relay(to *Program, before func(*http.Request), after func(*http.
 		}
 		r = r.Clone(context.WithoutCancel(r.Context()))
 		r.Body, r.ContentLength, r.TransferEncoding = io.NopCloser(bytes.NewReader(body)), int64(len(body)), nil
+		r.Header.Del("Upgrade") // so that each command of a gateway is a request
 		before(r)
 		res, body, err := deliver(r, to)
 		if err != nil {

@@ -1,0 +1,113 @@
+package remote
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/onced/onced/wire/link"
+)
+
+// A node that works gets its commands over a link (package link). Whenever something is amiss, the
+// link is retired, and commands are HTTP requests again: a load balancer can then choose another
+// node. No command waits for a link to be opened.
+
+const (
+	// pingTimeout is how long a link may take for a ping, just after its node has answered an HTTP
+	// request. Then it is closed, and its commands are sent again. A firewall may have forgotten the
+	// connection.
+	pingTimeout = time.Second
+	// maxLinkPause is the longest pause between two tries to open a link. They are 1 s, 3 s, 7 s and
+	// so on, until a link lasts.
+	maxLinkPause = time.Minute
+)
+
+// nodeLink is a link to a node.
+type nodeLink struct {
+	*link.Client
+	access   *access // its requests have these credentials
+	openedAt time.Time
+}
+
+// keepLink checks the link each time that the node was found ready. It opens a new one if that
+// fails, or has other credentials, or has reached the age at which other connections are replaced.
+func (n *node) keepLink(ctx context.Context) {
+	defer n.retireLink()
+	var pause time.Duration
+	var notBefore time.Time
+	for failed := false; ; {
+		select {
+		case <-n.foundReady:
+		case <-ctx.Done():
+			return
+		}
+		if l := n.link.Load(); l != nil && l.check(ctx) == nil {
+			pause = 0
+			if l.access == n.cluster.access.Load() && time.Since(l.openedAt) < n.pool.Lifetime {
+				continue
+			}
+		}
+		if time.Now().Before(notBefore) {
+			continue
+		}
+		l, err := n.openLink(ctx)
+		if old := n.link.Swap(l); old != nil {
+			old.Retire()
+		}
+		if err != nil && !failed && ctx.Err() == nil {
+			n.cluster.log.Info("commands cannot share a connection to a node, so each is an HTTP request, which is slower", "address", n.addr, "err", explain(err))
+		}
+		pause = min(2*pause+time.Second, maxLinkPause)
+		failed, notBefore = err != nil, time.Now().Add(pause)
+	}
+}
+
+// openLink returns a link that has answered a ping. A proxy may pass on the upgrade, and no frames.
+func (n *node) openLink(ctx context.Context) (*nodeLink, error) {
+	opening, cancel := context.WithTimeout(ctx, maxAnswerTime)
+	defer cancel()
+	a := n.cluster.access.Load()
+	r, err := http.NewRequestWithContext(opening, http.MethodGet, n.url(a, commandsPath), nil)
+	if err != nil {
+		return nil, err
+	}
+	r.Header = a.header.Clone()
+	r.Header.Set("Connection", "Upgrade")
+	r.Header.Set("Upgrade", link.Protocol)
+	res, err := n.pool.Send(r) // so pool.Cut also closes the link
+	if err != nil {
+		return nil, err
+	}
+	conn, upgraded := res.Body.(io.ReadWriteCloser)
+	if !upgraded {
+		res.Body.Close()
+		return nil, fmt.Errorf("it answers %d to Upgrade: %s. It runs release 0.3.0 or older, or a proxy does not pass on upgrades", res.StatusCode, link.Protocol)
+	}
+	l := &nodeLink{link.NewClient(conn), a, time.Now()}
+	if err := l.check(ctx); err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
+}
+
+// check pings the link, and closes it if no answer comes in time.
+func (l *nodeLink) check(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+	err := l.Ping(ctx)
+	if errors.Is(err, context.DeadlineExceeded) {
+		l.Close()
+	}
+	return err
+}
+
+// retireLink makes later commands HTTP requests, until the node is found ready again.
+func (n *node) retireLink() {
+	if l := n.link.Swap(nil); l != nil {
+		l.Retire()
+	}
+}

@@ -1,0 +1,164 @@
+package link
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"io"
+	"sync"
+
+	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/internal/frames"
+)
+
+// Client is the gateway's end of a link.
+type Client struct {
+	w *frames.Writer
+	// close closes the connection in the background: with TLS that may take seconds.
+	close context.CancelFunc
+
+	mu      sync.Mutex
+	lastID  uint64
+	pending map[uint64]chan []byte // unanswered requests; nil if the caller has given up
+	waiting int                    // callers
+	retired bool
+}
+
+// MaxAnswer is the size of the longest answer of a node, in bytes.
+const MaxAnswer = cluster.MaxCommand + 64<<10
+
+// ErrUnsent says that the link did not take a request: it is too long, too many are in flight, or
+// the link is retired. Send an HTTP request instead.
+var ErrUnsent = errors.New("the link does not take the request")
+
+var errBroken = errors.New("the connection broke before the answer")
+
+// NewClient returns a Client for conn, the body of an answer 101. Call Retire or Close after use.
+func NewClient(conn io.ReadWriteCloser) *Client {
+	open, end := context.WithCancel(context.Background())
+	context.AfterFunc(open, func() { conn.Close() })
+	c := &Client{w: frames.NewWriter(conn), close: end, pending: map[uint64]chan []byte{}}
+	go func() {
+		c.read(bufio.NewReaderSize(conn, 64<<10))
+		c.Close()
+		c.w.Stop()
+	}()
+	return c
+}
+
+// Do sends r, and waits for the answer. If ctx ends first, the node is told. After any error but
+// ErrUnsent, the command may have run.
+func (c *Client) Do(ctx context.Context, r Request) (a Answer, err error) {
+	size := headSize + len(r.Prefer) + len(r.Body)
+	if size > maxPayload {
+		return a, ErrUnsent
+	}
+	b, err := c.call(ctx, kindCommand, append(appendHead(make([]byte, 0, size), 0, r.Failover, r.Prefer), r.Body...))
+	if err == nil {
+		a.Status, a.CutOff, a.Cluster, a.Body, err = cutHead(b)
+	}
+	return a, err
+}
+
+// Ping returns nil if frames get to the node and back.
+func (c *Client) Ping(ctx context.Context) error {
+	_, err := c.call(ctx, kindPing, nil)
+	return err
+}
+
+func (c *Client) call(ctx context.Context, kind frames.Kind, payload []byte) ([]byte, error) {
+	answer := make(chan []byte, 1)
+	c.mu.Lock()
+	c.lastID++
+	id, full := c.lastID, kind == kindCommand && len(c.pending) >= maxInFlight
+	if c.retired || full || ctx.Err() != nil || c.w.Send(kind, id, payload) != nil {
+		c.mu.Unlock()
+		return nil, ErrUnsent
+	}
+	c.pending[id] = answer
+	c.waiting++
+	c.mu.Unlock()
+	defer c.leave(id)
+	select {
+	case b, ok := <-answer:
+		if !ok {
+			return nil, errBroken
+		}
+		return b, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// leave ends a call, and cancels its request if that is unanswered.
+func (c *Client) leave(id uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pending[id] != nil {
+		c.pending[id] = nil
+		_ = c.w.Send(kindCancel, id, nil) // it fails if the link has ended, which cancels too
+	}
+	if c.waiting--; c.retired && c.waiting == 0 {
+		c.close()
+	}
+}
+
+// read hands out answers until the connection ends, or the node breaks the protocol.
+func (c *Client) read(r *bufio.Reader) {
+	pieces := map[uint64][]byte{}
+	for {
+		f, err := frames.Read(r, maxFrame)
+		if err != nil {
+			return
+		}
+		if f.Kind == kindClosing {
+			c.Retire()
+			continue
+		}
+		b := f.Payload
+		if before := pieces[f.ID]; before != nil {
+			b = append(before, b...)
+			delete(pieces, f.ID)
+		}
+		c.mu.Lock()
+		answer, asked := c.pending[f.ID]
+		if f.Kind == kindAnswer {
+			delete(c.pending, f.ID)
+		}
+		c.mu.Unlock()
+		switch {
+		case !asked, f.Kind != kindAnswer && f.Kind != kindPiece:
+			return
+		case answer == nil: // the caller has given up
+		case f.Kind == kindAnswer:
+			answer <- b
+		case len(b) > MaxAnswer:
+			return
+		default:
+			pieces[f.ID] = b
+		}
+	}
+}
+
+// Retire makes the link take no more requests. It closes when those in flight have ended.
+func (c *Client) Retire() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.retired = true; c.waiting == 0 {
+		c.close()
+	}
+}
+
+// Close closes the link. Requests in flight fail.
+func (c *Client) Close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.retired = true
+	c.close()
+	for _, answer := range c.pending {
+		if answer != nil {
+			close(answer) // read deletes a channel before it sends to it
+		}
+	}
+	clear(c.pending)
+}

@@ -1,0 +1,93 @@
+// Package link lets a gateway beside its service send many commands to a node over one connection.
+// An HTTP request for each costs both sides more than a replay itself. On a link, the commands of 64
+// concurrent requests share a few writes, and so do their answers.
+//
+// The gateway sends GET /v1/commands with "Upgrade: onced-link/1". After the answer 101, both sides
+// send frames (package frames). A link only carries requests: the node runs each through its HTTP
+// handler, in a goroutine of its own, with the headers of that first request. So a token is checked,
+// and a request is limited, counted and audited, as without a link. For example:
+//
+//	gateway   command 1    a claim that waits for another attempt
+//	gateway   command 2    a retry, whose recorded response has 80 KiB
+//	gateway   command 3    a claim
+//	node      piece 2      the first 32 KiB
+//	node      answer 3     it need not wait for the rest of 2
+//	node      piece 2, answer 2
+//	gateway   cancel 1     as if the request's connection had closed
+//	node      answer 1     every command gets one, so the gateway knows how many are in flight
+//
+// A link is never needed. If there is none, or it does not take a command, the gateway sends an HTTP
+// request.
+package link
+
+import (
+	"encoding/binary"
+	"errors"
+
+	"github.com/onced/onced/internal/frames"
+)
+
+// Protocol is the value of the header Upgrade.
+const Protocol = "onced-link/1"
+
+const (
+	kindCommand frames.Kind = 1 // from the gateway: an encoded Request
+	kindCancel  frames.Kind = 2 // from the gateway: it no longer waits for the answer
+	kindPing    frames.Kind = 3 // from the gateway: the node sends an empty answer at once
+	kindPiece   frames.Kind = 4 // from the node: a part of an encoded Answer
+	kindAnswer  frames.Kind = 5 // from the node: its last part
+	kindClosing frames.Kind = 6 // from the node: it is stopping, and wants no new commands
+)
+
+// These limits bound the memory of a link. A node holds at most 1,024 commands of 32 KiB, a piece
+// of each answer, and 1 MiB that waits to be written.
+const (
+	// maxInFlight is how many commands may be unanswered.
+	maxInFlight = 1024
+	// maxPayload is the size of the longest command, and of a piece. A longer command would delay
+	// the others.
+	maxPayload = 32 << 10
+	maxFrame   = 1 + 8 + maxPayload
+	// The last part of an answer waits while more than maxQueued bytes are unwritten, and a piece
+	// while more than maxQueuedPieces are. So short answers overtake long ones.
+	maxQueued, maxQueuedPieces = 1 << 20, 128 << 10
+)
+
+// Request is what differs between one POST /v1/commands and the next.
+type Request struct {
+	Failover bool   // it has rules.FailoverHeader
+	Prefer   string // the header Prefer, or ""
+	Body     []byte
+}
+
+// Answer is what a gateway needs of the answer to a request.
+type Answer struct {
+	Status  int
+	CutOff  bool   // it has rules.CutOffHeader
+	Cluster string // wire.ClusterHeader, or ""
+	Body    []byte
+}
+
+var errMalformed = errors.New("a frame of the link is malformed")
+
+// appendHead encodes what requests and answers have before their body: a status (2 bytes, 0 in a
+// request), a flag (1 byte), and the value of a header after its length (1 byte).
+func appendHead(b []byte, status int, flag bool, header string) []byte {
+	b = append(binary.BigEndian.AppendUint16(b, uint16(status)), 0, byte(len(header)))
+	if flag {
+		b[len(b)-2] = 1
+	}
+	return append(b, header...)
+}
+
+// headSize is the size of a head without its header.
+const headSize = 4
+
+// cutHead is the inverse of appendHead.
+func cutHead(b []byte) (status int, flag bool, header string, body []byte, err error) {
+	if len(b) < headSize || len(b) < headSize+int(b[3]) {
+		return 0, false, "", nil, errMalformed
+	}
+	end := headSize + int(b[3])
+	return int(binary.BigEndian.Uint16(b)), b[2] == 1, string(b[headSize:end]), b[end:], nil
+}

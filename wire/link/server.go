@@ -1,0 +1,88 @@
+package link
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+)
+
+// Server is an HTTP server whose connections can become links. net/http forgets such a connection,
+// so Shutdown and Close also end the links.
+type Server struct {
+	*http.Server
+
+	stopping, closed context.Context // end with Shutdown and with Close
+	stop, close      context.CancelFunc
+	links            sync.WaitGroup
+}
+
+type serverKey struct{}
+
+// NewServer returns a Server for s, whose BaseContext it sets.
+func NewServer(s *http.Server) *Server {
+	server := &Server{Server: s}
+	server.stopping, server.stop = context.WithCancel(context.Background())
+	server.closed, server.close = context.WithCancel(context.Background())
+	s.BaseContext = func(net.Listener) context.Context {
+		return context.WithValue(context.Background(), serverKey{}, server)
+	}
+	return server
+}
+
+// Accept turns the connection of r into a link, if r asks for that and came to a Server. It reports
+// whether it has taken the connection. If not, answer r as usual. Check the caller first.
+func Accept(w http.ResponseWriter, r *http.Request) bool {
+	s, _ := r.Context().Value(serverKey{}).(*Server)
+	// A proxy that does not support upgrades may pass on Upgrade, but not Connection.
+	asks := r.Header.Get("Upgrade") == Protocol && strings.EqualFold(r.Header.Get("Connection"), "Upgrade")
+	if s == nil || !asks || r.Method != http.MethodGet || !r.ProtoAtLeast(1, 1) || s.stopping.Err() != nil {
+		return false
+	}
+	s.links.Add(1) // while http.Server.Shutdown still waits for this request
+	conn, buffered, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		s.links.Done()
+		return false
+	}
+	model := r.Clone(context.Background())
+	model.Method = http.MethodPost
+	model.Header.Del("Upgrade")
+	model.Header.Del("Connection")
+	go func() {
+		defer s.links.Done()
+		conn := timedConn{conn}
+		// If this fails, so does the first read.
+		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+Protocol+"\r\n\r\n")
+		s.serve(conn, buffered, model)
+	}()
+	return true
+}
+
+// Shutdown is that of http.Server. It also asks gateways to send no more commands over their links,
+// and waits until those in flight are answered.
+func (s *Server) Shutdown(ctx context.Context) error {
+	s.stop()
+	if err := s.Server.Shutdown(ctx); err != nil {
+		return err
+	}
+	ended := make(chan struct{})
+	go func() {
+		s.links.Wait()
+		close(ended)
+	}()
+	select {
+	case <-ended:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Close is that of http.Server. It also closes all links, which cancels their requests.
+func (s *Server) Close() error {
+	s.close()
+	return s.Server.Close()
+}

@@ -1,0 +1,233 @@
+package link
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/onced/onced/internal/frames"
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
+)
+
+// session is the node's end of a link.
+type session struct {
+	server *Server
+	conn   net.Conn
+	w      *frames.Writer
+	model  *http.Request // of each request
+	turn   chan struct{} // has an element while a piece waits to be queued: long answers take turns
+
+	// Workers are kept until the link ends, as a new goroutine would have to grow its stack for each
+	// command. Only read uses started.
+	jobs    chan job
+	workers sync.WaitGroup
+	started int
+
+	mu       sync.Mutex
+	inFlight map[uint64]context.CancelFunc
+	usedAt   time.Time // of the last answer or ping
+}
+
+// job is a request for a worker.
+type job struct {
+	id uint64
+	r  *http.Request
+}
+
+// timedConn gives the gateway as long to read as any client has.
+type timedConn struct{ net.Conn }
+
+func (c timedConn) Write(b []byte) (int, error) {
+	_ = c.SetWriteDeadline(time.Now().Add(wire.WriteTimeout)) // if it fails, so does Write
+	return c.Conn.Write(b)
+}
+
+// serve runs the requests of a link, and returns when the link and all of them have ended.
+func (s *Server) serve(conn net.Conn, from io.Reader, model *http.Request) {
+	l := &session{
+		server: s, conn: conn, w: frames.NewWriter(conn), model: model, turn: make(chan struct{}, 1),
+		jobs: make(chan job), inFlight: map[uint64]context.CancelFunc{}, usedAt: time.Now(),
+	}
+	open, end := context.WithCancel(s.closed)
+	go func() {
+		l.awaitEnd(open)
+		conn.Close()
+		l.cancelAll()
+	}()
+	l.read(bufio.NewReaderSize(from, 64<<10))
+	l.cancelAll()
+	end()
+	l.w.Stop()
+	close(l.jobs)
+	l.workers.Wait()
+}
+
+// closeAfter is how long a node that stops keeps an unused link. A gateway closes it sooner, unless
+// it hangs. Until then, commands may arrive that it sent before it knew.
+const closeAfter = time.Second
+
+// awaitEnd returns when open has ended, or the link has been unused for too long.
+func (l *session) awaitEnd(open context.Context) {
+	stopping, idle := l.server.stopping.Done(), wire.IdleTimeout
+	for {
+		select {
+		case <-open.Done():
+			return
+		case <-stopping:
+			_ = l.w.Send(kindClosing, 0, nil) // it fails if the link has ended
+			stopping, idle = nil, closeAfter
+		case <-time.After(idle):
+			l.mu.Lock()
+			unused := len(l.inFlight) == 0 && time.Since(l.usedAt) >= idle
+			l.mu.Unlock()
+			if unused {
+				return
+			}
+		}
+	}
+}
+
+func (l *session) cancelAll() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, cancel := range l.inFlight {
+		cancel()
+	}
+}
+
+// read handles frames until the connection ends, or the gateway breaks the protocol.
+func (l *session) read(r *bufio.Reader) {
+	for {
+		f, err := frames.Read(r, maxFrame)
+		if err != nil {
+			return
+		}
+		switch f.Kind {
+		case kindCommand:
+			err = l.start(f)
+		case kindPing:
+			l.mu.Lock()
+			l.usedAt = time.Now()
+			l.mu.Unlock()
+			err = l.w.SendWhenRoom(maxQueued, kindAnswer, f.ID, nil)
+		case kindCancel:
+			l.mu.Lock()
+			if cancel := l.inFlight[f.ID]; cancel != nil {
+				cancel()
+			}
+			l.mu.Unlock()
+		default:
+			err = errMalformed
+		}
+		if err != nil {
+			return
+		}
+	}
+}
+
+// start hands a command to a worker. If all maxInFlight are busy, it waits for one.
+func (l *session) start(f frames.Frame) error {
+	_, failover, prefer, body, err := cutHead(f.Payload)
+	l.mu.Lock()
+	if err != nil || l.inFlight[f.ID] != nil {
+		l.mu.Unlock()
+		return errMalformed
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	l.inFlight[f.ID] = cancel
+	l.mu.Unlock()
+
+	r := l.model.WithContext(ctx)
+	r.Header, r.Body, r.ContentLength = maps.Clone(r.Header), io.NopCloser(bytes.NewReader(body)), int64(len(body))
+	if failover {
+		r.Header[rules.FailoverHeader] = []string{rules.FailoverDefault}
+	}
+	if prefer != "" {
+		r.Header["Prefer"] = []string{prefer}
+	}
+	select {
+	case l.jobs <- job{f.ID, r}:
+	default:
+		if l.started < maxInFlight {
+			l.started++
+			l.workers.Go(l.work)
+		}
+		l.jobs <- job{f.ID, r}
+	}
+	return nil
+}
+
+func (l *session) work() {
+	w := &answerWriter{to: l, header: http.Header{}}
+	for j := range l.jobs {
+		w.id, w.begun, w.unsent = j.id, false, w.unsent[:0]
+		clear(w.header)
+		l.answer(w, j.r)
+		l.mu.Lock()
+		l.inFlight[j.id]()
+		delete(l.inFlight, j.id)
+		l.usedAt = time.Now()
+		l.mu.Unlock()
+	}
+}
+
+// answer runs the handler. If that panics, the connection is closed, as net/http does it. The API
+// has logged the cause.
+func (l *session) answer(w *answerWriter, r *http.Request) {
+	defer func() {
+		if recover() != nil {
+			l.conn.Close()
+		}
+	}()
+	l.server.Handler.ServeHTTP(w, r)
+	w.WriteHeader(http.StatusOK)
+	_ = l.w.SendWhenRoom(maxQueued, kindAnswer, w.id, w.unsent) // it fails if the link has ended
+}
+
+func (l *session) sendPiece(id uint64, b []byte) error {
+	l.turn <- struct{}{}
+	defer func() { <-l.turn }()
+	return l.w.SendWhenRoom(maxQueuedPieces, kindPiece, id, b)
+}
+
+// answerWriter is the http.ResponseWriter of a request on a link.
+type answerWriter struct {
+	to     *session
+	id     uint64
+	header http.Header
+	begun  bool
+	unsent []byte // of the encoded Answer; at most maxPayload
+}
+
+func (w *answerWriter) Header() http.Header { return w.header }
+
+func (w *answerWriter) WriteHeader(status int) {
+	if !w.begun {
+		w.begun = true
+		w.unsent = appendHead(w.unsent, status, w.header[rules.CutOffHeader] != nil, w.header.Get(wire.ClusterHeader))
+	}
+}
+
+func (w *answerWriter) Write(b []byte) (int, error) {
+	w.WriteHeader(http.StatusOK)
+	for rest := b; ; {
+		n := min(len(rest), maxPayload-len(w.unsent))
+		if w.unsent, rest = append(w.unsent, rest[:n]...), rest[n:]; len(rest) == 0 {
+			return len(b), nil
+		}
+		if err := w.to.sendPiece(w.id, w.unsent); err != nil {
+			return len(b) - len(rest), err
+		}
+		w.unsent = w.unsent[:0]
+	}
+}
+
+// SetWriteDeadline is for http.ResponseController. It does nothing, as timedConn limits each write.
+func (*answerWriter) SetWriteDeadline(time.Time) error { return nil }
