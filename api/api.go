@@ -51,9 +51,9 @@ type Cluster interface {
 	// somebody records what became of its request. The page begins after the key after. During an
 	// upgrade from 0.1.0 the error is cluster.ErrConflict.
 	Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.Held, error)
-	// Find returns the records of all keys that match, ordered by namespace and key, and whether
+	// Find returns the records that are sought, ordered by namespace and key, and whether
 	// there are more. after is the last key of the previous page.
-	Find(ctx context.Context, match fsm.Match, after fsm.Key, limit int) ([]fsm.Held, bool, error)
+	Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit int) ([]fsm.Held, bool, error)
 	Resource(namespace, id string) (*fsm.Resource, error)
 	Resources(namespace, after string, limit int) ([]fsm.ListedResource, bool, error)
 	Meta() *fsm.Meta
@@ -86,7 +86,7 @@ type Cluster interface {
 	// Bootstrap forms the new cluster that this node waits for.
 	Bootstrap(ctx context.Context) error
 	// Backup writes a consistent copy of the state, followed by its checksum.
-	Backup(ctx context.Context, w io.Writer) error
+	Backup(ctx context.Context, w io.Writer, progress fsm.Progress) error
 	// NoteBackup records that a backup was stored just now.
 	NoteBackup()
 }

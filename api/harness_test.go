@@ -183,8 +183,8 @@ func (n *node) SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error) {
 	return n.machine.SameLater(namespace, rec)
 }
 
-func (n *node) Find(ctx context.Context, match fsm.Match, after fsm.Key, limit int) ([]fsm.Held, bool, error) {
-	return n.machine.Find(ctx, match, after, limit)
+func (n *node) Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit int) ([]fsm.Held, bool, error) {
+	return n.machine.Find(ctx, sought, after, limit)
 }
 
 func (n *node) List(namespace string, q fsm.ListQuery) ([]fsm.Listed, bool, error) {
@@ -253,7 +253,10 @@ func (n *node) Bootstrap(ctx context.Context) error {
 	return cmp.Or(n.err, ctx.Err())
 }
 
-func (n *node) Backup(ctx context.Context, w io.Writer) error {
+func (n *node) Backup(ctx context.Context, w io.Writer, progress fsm.Progress) error {
+	if err := progress.Report(37); err != nil {
+		return err
+	}
 	if len(n.backup) > 0 {
 		if _, err := w.Write(n.backup); err != nil {
 			return err

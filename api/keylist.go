@@ -114,12 +114,13 @@ func (s *server) findKey(x *exchange, key string, limit int) error {
 	if err != nil {
 		return err
 	}
-	isKey, maybeOperation := rules.StoredFormOf(key), operationOrHash.MatchString(key)
-	match := func(namespace, stored []byte) bool {
-		return isKey(stored) || maybeOperation && strings.HasPrefix(fsm.Key{Namespace: string(namespace), Key: string(stored)}.Operation(), key)
+	var sought fsm.Sought
+	sought.Keys, sought.AfterCaller = rules.StoredForms(key)
+	if operationOrHash.MatchString(key) {
+		sought.Operation = key
 	}
-	// This reads the whole store, so it ends when the client disconnects.
-	found, more, err := s.cluster.Find(x.r.Context(), match, after, limit)
+	// Without index files this reads the whole store, so it ends when the client disconnects.
+	found, more, err := s.cluster.Find(x.r.Context(), sought, after, limit)
 	if err != nil {
 		return fmt.Errorf("find key: %w", err)
 	}

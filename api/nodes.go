@@ -4,9 +4,12 @@ import (
 	"encoding/hex"
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -129,11 +132,33 @@ func (s *server) backup(x *exchange) error {
 	x.Header().Set("Content-Disposition", `attachment; filename="onced.backup"`)
 	x.Header().Set("Cache-Control", "no-store")
 	x.timeout *= 20 // only operators fetch backups, and they may write them to a slow disk
-	if err := s.cluster.Backup(x.context(), x); err != nil {
+	if err := s.cluster.Backup(x.context(), x, x.progress()); err != nil {
 		x.Header().Del("Content-Disposition") // an error is not a backup
 		return fmt.Errorf("back up: %w", err)
 	}
 	return nil
+}
+
+// progress returns what sends interim answers, if the client has asked for them: see
+// wire.ProgressHeader. Otherwise it returns nil.
+func (x *exchange) progress() fsm.Progress {
+	if x.r.Header.Get(wire.ProgressHeader) != "true" || !x.r.ProtoAtLeast(1, 1) {
+		return nil
+	}
+	var sentAt time.Time
+	return func(percent int) error {
+		if time.Since(sentAt) >= time.Second {
+			sentAt = time.Now()
+			x.Header().Set(wire.ProgressHeader, strconv.Itoa(percent))
+			_ = wire.BoundWrite(x.ResponseWriter, x.timeout) // the client may have disconnected
+			x.ResponseWriter.WriteHeader(http.StatusProcessing)
+			x.Header().Del(wire.ProgressHeader)
+		}
+		if x.clientClosed() {
+			return rules.Unavailable.With("the client has closed its connection")
+		}
+		return nil
+	}
 }
 
 // noteBackup serves POST /v1/backup/stored: the caller has checked a backup, and stored it.

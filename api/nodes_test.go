@@ -8,12 +8,15 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httptrace"
+	"net/textproto"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/wire"
 )
 
 func TestTheClusterIsShown(t *testing.T) {
@@ -102,6 +105,29 @@ func TestErrorsOfTheNodeHaveTheirAnswers(t *testing.T) {
 		if tt.status != 400 {
 			s.send("DELETE", "/v1/cluster/nodes/n4", "").wantsProblem(tt.status, tt.slug)
 			s.send("POST", "/v1/cluster/transfer", "").wantsProblem(tt.status, tt.slug)
+		}
+	}
+}
+
+func TestABackupShowsProgressToAClientThatAsks(t *testing.T) {
+	server := httptest.NewServer(newService(t).handler)
+	defer server.Close()
+	for asks, want := range map[string]string{"true": "102 37", "": ""} {
+		got := ""
+		ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{Got1xxResponse: func(status int, h textproto.MIMEHeader) error {
+			got = fmt.Sprint(status, " ", h.Get(wire.ProgressHeader))
+			return nil
+		}})
+		r, _ := http.NewRequestWithContext(ctx, "GET", server.URL+"/v1/backup", nil)
+		r.Header.Set(wire.ProgressHeader, asks)
+		res, err := server.Client().Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		body, _ := io.ReadAll(res.Body)
+		res.Body.Close()
+		if got != want || string(body) != "backup" || res.Header.Get(wire.ProgressHeader) != "" {
+			t.Errorf("with the header %q: %q, and then %v %q", asks, got, res.Header, body)
 		}
 	}
 }

@@ -185,7 +185,7 @@ paths:
           schema: {type: boolean, default: false}
         - name: key
           in: query
-          description: Find this key in all namespaces, with `all_namespaces=true`. Give it as the client sent it, or give its operation or hash. It reads all keys, which takes a second or two for a million.
+          description: Find this key in all namespaces, with `all_namespaces=true`. Give it as the client sent it, or give its operation or hash. Until an upgrade from 0.3.0 is complete and the node has written its index files, it reads all keys, which takes a second or two for a million.
           schema: {type: string}
       responses:
         "200":
@@ -1082,7 +1082,7 @@ paths:
       operationId: backup
       tags: [cluster]
       summary: A consistent copy of everything (operator)
-      description: Its last 32 bytes are the SHA-256 of those before. `onced restore` loads it.
+      description: Its last 32 bytes are the SHA-256 of those before. `onced restore` loads it. The node checks all keys before the first byte, which can take minutes. If the request has the header Onced-Progress with the value `true`, it meanwhile sends an interim answer (102) each second, with the percentage in that header.
       responses:
         "200":
           description: The backup.

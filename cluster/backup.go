@@ -40,24 +40,25 @@ type backupHead struct {
 	FeatureLevel uint32   `json:"feature_level,omitempty"`
 }
 
-// maxBackupHead is more than the head of any backup: it has at most 10,000 names of tokens.
-const maxBackupHead = 4 << 20
+// MaxBackupHead is more than the head of any backup: it has at most 10,000 names of tokens.
+const MaxBackupHead = 4 << 20
 
 // Backup writes a consistent copy of the state, with its checksum. The copy has everything that was
-// acknowledged before the call.
-func (n *Node) Backup(ctx context.Context, w io.Writer) error {
+// acknowledged before the call. Before the first byte it checks all keys, and reports that to
+// progress, which may be nil.
+func (n *Node) Backup(ctx context.Context, w io.Writer, progress fsm.Progress) error {
 	if err := n.Barrier(ctx); err != nil {
 		return err
 	}
-	return writeBackup(n.state, w)
+	return writeBackup(n.state, w, progress)
 }
 
 // NoteBackup records that a backup was stored just now. That Backup has sent one proves nothing:
 // the receiver may have failed to write it.
 func (n *Node) NoteBackup() { n.lastBackup.Store(n.Now()) }
 
-func writeBackup(s *state.State, w io.Writer) error {
-	c, err := s.Copy()
+func writeBackup(s *state.State, w io.Writer, progress fsm.Progress) error {
+	c, err := s.Copy(progress)
 	if err != nil {
 		return fmt.Errorf("back up: %w", err)
 	}
@@ -125,6 +126,15 @@ func CheckBackup(backup io.Reader) (BackupInfo, error) {
 	return b.info, err
 }
 
+// BackupSize returns the size of the backup that begins with start, or 0 if start is too short.
+func BackupSize(start io.Reader) int64 {
+	b, err := openBackup(start)
+	if err != nil {
+		return 0
+	}
+	return b.info.Size
+}
+
 var errBackupDamaged = errors.New("it is damaged or was cut short: its checksum is wrong")
 
 // backupReader reads a backup once, from its beginning to its end, so it may come from a pipe.
@@ -149,7 +159,7 @@ func openBackup(file io.Reader) (*backupReader, error) {
 		return nil, errors.New("it is empty, and not a backup")
 	case !isBackup:
 		return nil, errors.New("it is not a backup of onced, or one of a later release")
-	case len(length) < 4 || binary.BigEndian.Uint32(length) > maxBackupHead:
+	case len(length) < 4 || binary.BigEndian.Uint32(length) > MaxBackupHead:
 		return nil, errBackupDamaged
 	}
 	text, err := io.ReadAll(io.LimitReader(summed, int64(binary.BigEndian.Uint32(length))))

@@ -20,13 +20,14 @@ import (
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/state"
+	"github.com/onced/onced/fsm"
 )
 
 // BackupStopped writes a backup of the data directory of a node that is not running. It is for a
 // cluster that has lost its majority. The backup has the effect of the whole log, even of entries
 // at its end that were never committed. They are applied to a copy of the state (state.Fork), so
 // the node can be started again afterwards.
-func BackupStopped(ctx context.Context, dataDir string, w io.Writer) (err error) {
+func BackupStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) (err error) {
 	if err := checkUser(dataDir); err != nil {
 		return err
 	}
@@ -58,7 +59,7 @@ func BackupStopped(ctx context.Context, dataDir string, w io.Writer) (err error)
 	go func() {
 		err := applyRest(working, s, logs)
 		if err == nil {
-			err = writeBackup(s, w)
+			err = writeBackup(s, w, progress)
 		}
 		written <- errors.Join(err, s.Close())
 	}()

@@ -41,7 +41,7 @@ func TestWhatIsLeftOfAClusterCanBeRestored(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := errors.Join(BackupStopped(t.Context(), c.dirs[2], f), f.Close()); err != nil {
+			if err := errors.Join(BackupStopped(t.Context(), c.dirs[2], f, nil), f.Close()); err != nil {
 				t.Fatal(err)
 			}
 			for i := range c.nodes {
@@ -80,7 +80,7 @@ func TestADamagedDirectoryIsNotBackedUp(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := BackupStopped(t.Context(), c.dirs[0], io.Discard); !errors.Is(err, fsm.ErrCorrupt) {
+	if err := BackupStopped(t.Context(), c.dirs[0], io.Discard, nil); !errors.Is(err, fsm.ErrCorrupt) {
 		t.Errorf("the error is %v", err)
 	}
 }
@@ -92,13 +92,13 @@ func TestABackupOfADirectoryIsWholeOrFails(t *testing.T) {
 	c.stop(0)
 	interrupted, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := BackupStopped(interrupted, c.dirs[0], io.Discard); !errors.Is(err, context.Canceled) {
+	if err := BackupStopped(interrupted, c.dirs[0], io.Discard, nil); !errors.Is(err, context.Canceled) {
 		t.Errorf("interrupted: %v", err)
 	}
 	c.store(0, func(uint64) raft.Log {
 		return raft.Log{Type: raft.LogCommand, Data: fsm.EncodeEntry(time.Now().UnixMilli(), [][]byte{{0xff}})}
 	})
-	if err := BackupStopped(t.Context(), c.dirs[0], io.Discard); !errors.Is(err, fsm.ErrUndecodable) {
+	if err := BackupStopped(t.Context(), c.dirs[0], io.Discard, nil); !errors.Is(err, fsm.ErrUndecodable) {
 		t.Errorf("with a command that is not known: %v", err)
 	}
 }
@@ -109,7 +109,7 @@ func TestADirectoryIsBackedUpAsItsUserAndWithItsLog(t *testing.T) {
 	c.stop(0)
 	refuses := func(why string) {
 		t.Helper()
-		if err := BackupStopped(t.Context(), c.dirs[0], io.Discard); err == nil || !strings.Contains(err.Error(), why) {
+		if err := BackupStopped(t.Context(), c.dirs[0], io.Discard, nil); err == nil || !strings.Contains(err.Error(), why) {
 			t.Errorf("the error is %v, want %s", err, why)
 		}
 	}

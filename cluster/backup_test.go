@@ -31,7 +31,7 @@ func createOf(key, id, email string) *fsm.Command {
 func (c *testCluster) backUp(i int) (file string) {
 	c.t.Helper()
 	var b bytes.Buffer
-	if err := c.nodes[i].Backup(c.t.Context(), &b); err != nil {
+	if err := c.nodes[i].Backup(c.t.Context(), &b, nil); err != nil {
 		c.t.Fatal(err)
 	}
 	file = filepath.Join(c.t.TempDir(), "backup")

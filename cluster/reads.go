@@ -42,13 +42,13 @@ func (n *Node) SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error) {
 	return n.state.SameLater(namespace, rec)
 }
 
-// Find returns the records of all keys that match, ordered by namespace and key, and whether there
-// are more. after is the last key of the page before. It reads all records, unless ctx ends.
-func (n *Node) Find(ctx context.Context, match fsm.Match, after fsm.Key, limit int) ([]fsm.Held, bool, error) {
+// Find returns the records that are sought, ordered by namespace and key, and whether there
+// are more. after is the last key of the page before. It stops early if ctx ends.
+func (n *Node) Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit int) ([]fsm.Held, bool, error) {
 	if err := n.readable(); err != nil {
 		return nil, false, err
 	}
-	found, more, err := n.state.Find(ctx, match, after, limit)
+	found, more, err := n.state.Find(ctx, sought, after, limit)
 	return found, more, cmp.Or(err, ctx.Err())
 }
 

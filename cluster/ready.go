@@ -157,6 +157,9 @@ func (n *Node) Ready() error {
 		if why := n.peers.OtherClusterFile(); why != nil {
 			return fmt.Errorf("%w: %w", err, why)
 		}
+		if progress := n.state.Receiving(); progress != "" {
+			return fmt.Errorf("%w: %s", err, progress)
+		}
 		return err
 	}
 	if leader, since := n.failover.cutOffFrom(); since >= maxCutOff {

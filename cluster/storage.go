@@ -41,6 +41,7 @@ func (s *storage) open(forState state.Options, forLog logstore.Options, visit fu
 		return err
 	}
 	s.opened = append(s.opened, s.state)
+	forLog.NeededFrom = s.state.NeededFrom
 	if s.logs, err = platform.Log(forLog); err != nil {
 		return err
 	}

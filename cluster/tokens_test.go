@@ -134,7 +134,7 @@ func TestARestoredClusterKnowsItsTokensAndSaysSo(t *testing.T) {
 	c.changeToken(0, tokenOf("a", "shop"))
 	file := filepath.Join(t.TempDir(), "backup")
 	out, err := os.Create(file)
-	if err := errors.Join(err, c.nodes[0].Backup(t.Context(), out), out.Close()); err != nil {
+	if err := errors.Join(err, c.nodes[0].Backup(t.Context(), out, nil), out.Close()); err != nil {
 		t.Fatal(err)
 	}
 	c.changeToken(0, &fsm.Command{Kind: fsm.Kind_REVOKE_TOKEN, Token: &fsm.Token{Id: "a"}})

@@ -271,7 +271,7 @@ func openStored(p Pair) (any, error) {
 
 // The first byte of a key in the store says which table it belongs to. Here is what follows in the
 // key, and what is stored under it. On disk, the tables from 'o' on are kept in generations, and the
-// letters from 'w' on belong to package store.
+// letters from 'v' on belong to package store.
 const (
 	tableTokens   = 'a' // Tokens
 	tableBlocked  = 'b' // namespace, key of a blocked record: nothing

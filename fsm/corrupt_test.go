@@ -123,7 +123,7 @@ func TestAFlippedBitIsFoundWhereverItIsRead(t *testing.T) {
 
 func hashes(r *rig) error { _, err := r.Hash(); return err }
 
-func verifies(r *rig) error { return r.Verify() }
+func verifies(r *rig) error { return r.Verify(nil) }
 
 func TestAStoreThatContradictsItselfIsCorrupt(t *testing.T) {
 	sweeps := func(r *rig) error {

@@ -10,17 +10,41 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
+// Progress is called again and again with how much of some long work is done. If it returns an
+// error, the work ends with that.
+type Progress func(percent int) error
+
+// Report calls p, unless it is nil.
+func (p Progress) Report(percent int) error {
+	if p == nil {
+		return nil
+	}
+	return p(percent)
+}
+
+// reportedKeys is after how many keys Verify reports its progress.
+const reportedKeys = 256
+
 // Verify reads everything that is stored, and returns ErrCorrupt if a value is not as it was
 // written. It does not notice a missing key, nor check the due index and the table of blocked keys,
 // which have no values.
-func (m *Machine) Verify() error {
+func (m *Machine) Verify(progress Progress) error {
 	all := m.store.Scan(nil, nil)
 	if w, ok := m.store.(store.Walker); ok {
 		all = w.Walk()
 	}
+	// Progress is counted in records and their entries in the due index.
+	meta := m.meta.Load()
+	keys, counted, total := 0, int64(0), 2*(meta.Claimed+meta.Completed+meta.Unknown)+meta.Resources
 	for p, err := range all {
 		if err == nil {
 			_, err = openStored(p)
+		}
+		if err == nil && (p.Key[0] == tableRecord || p.Key[0] == tableDue || p.Key[0] == tableResource) {
+			counted++
+		}
+		if keys++; err == nil && keys%reportedKeys == 0 {
+			err = progress.Report(int(100 * counted / max(total, counted, 1)))
 		}
 		if err != nil {
 			return fmt.Errorf("verify state: %w", err)

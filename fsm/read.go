@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 )
 
@@ -41,45 +40,6 @@ func (m *Machine) Lookup(namespace, key string) (*Record, error) {
 		return nil, fmt.Errorf("look up record: %w", err)
 	}
 	return rec, nil
-}
-
-// Match selects keys for Find. It must not keep its arguments.
-type Match func(namespace, key []byte) bool
-
-// Find returns the records of all keys that match, as Lookup would return them, ordered by namespace
-// and key, and whether there are more. after is the last key of the page before.
-//
-// It reads all records of the store. If ctx ends, it stops early, without an error.
-func (m *Machine) Find(ctx context.Context, match Match, after Key, limit int) (found []Held, more bool, err error) {
-	from := []byte{tableRecord}
-	if after != (Key{}) {
-		from = append(appendName(nil, tableRecord, after.Namespace, after.Key), 0)
-	}
-	page, now := page{limit: limit}, m.meta.Load().Time
-	for p, err := range m.store.Scan(from, []byte{tableRecord + 1}) {
-		if ctx.Err() != nil {
-			break
-		}
-		var rec *Record
-		if err == nil {
-			if namespace, key, _ := bytes.Cut(p.Key[1:], []byte{0}); !match(namespace, key) {
-				continue
-			}
-			rec, err = openAs[Record](p)
-		}
-		if rec = rec.asOf(now); rec != nil {
-			if !page.add(rec.Response.GetSize()) {
-				return found, true, nil
-			}
-			namespace, key, _ := splitName(p.Key)
-			found = append(found, Held{Key{namespace, key}, rec})
-			err = fillBody(m.store, namespace, rec)
-		}
-		if err != nil {
-			return nil, false, fmt.Errorf("find records: %w", err)
-		}
-	}
-	return found, false, nil
 }
 
 // Resource returns the resource with this id, or nil if there is none.

@@ -239,7 +239,7 @@ func TestReadsRunBesideApply(t *testing.T) {
 }
 
 func TestFind(t *testing.T) {
-	isK := func(_, key []byte) bool { return string(key) == "k" }
+	isK := Sought{Keys: []string{"k"}}
 	r := newRig(t)
 	for _, k := range []Key{{"a", "k"}, {"a", "l"}, {"a/b", "b\x00k"}, {"ab", "k"}, {"ab", "kk"}, {"c", "k"}} {
 		r.do(claim(k.Namespace, namespace(k.Namespace), key(k.Key)))

@@ -115,7 +115,7 @@ func TestAfterARestoreOnlyTheServiceKnowsWhatHasRun(t *testing.T) {
 		c.Routes = []Route{{Path: "/settled", Settings: Settings{Settle: "/outcome", Unknown: []int{500}, SettleRepeat: []string{"Host", "X-Tenant"}}}}
 	})
 	var backup bytes.Buffer
-	if err := before.nodes[0].Backup(t.Context(), &backup); err != nil {
+	if err := before.nodes[0].Backup(t.Context(), &backup, nil); err != nil {
 		t.Fatal(err)
 	}
 	tenant := []string{"Host", "shop.example", "X-Tenant", "7"}

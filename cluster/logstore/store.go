@@ -44,6 +44,9 @@ type Options struct {
 	// applies an entry, and WaitDurable before it passes a peer's message to raft. It must not tell
 	// peers of a higher commit index than DurableCommit returns.
 	Deferred bool
+	// NeededFrom may name an entry that must stay, with all after it, when raft deletes old ones.
+	// It may be nil.
+	NeededFrom func() (index uint64, needed bool)
 	// OnAppend is called after each successful append. It may be nil.
 	OnAppend func(took time.Duration)
 }
@@ -297,6 +300,11 @@ func (s *Store) deleteRange(from, to uint64) error {
 	}
 	// Forget deletes from entry 0, and so does raft once the log is empty.
 	from, to = max(from, first), min(to, last)
+	if to < last && s.opts.NeededFrom != nil {
+		if index, needed := s.opts.NeededFrom(); needed {
+			to = min(to, max(index, 1)-1)
+		}
+	}
 	if last == 0 || from > to {
 		return nil
 	}

@@ -207,6 +207,21 @@ func testDeleteBeginning(t *testing.T, dir, kind string) {
 	check(t, s.Close())
 }
 
+func TestEntriesThatAreNeededStay(t *testing.T) {
+	o, needed := small(t), true
+	o.NeededFrom = func() (uint64, bool) { return 30, needed }
+	s, err := Open(t.TempDir(), o)
+	check(t, err)
+	defer s.Close()
+	fill(t, s, 1, 100)
+	check(t, s.DeleteRange(1, 60))
+	wantEntries(t, s, 30, 100)
+	check(t, s.DeleteRange(91, 100)) // entries that a new leader replaces
+	needed = false
+	check(t, s.DeleteRange(30, 60))
+	wantEntries(t, s, 61, 90)
+}
+
 func testDeleteAll(t *testing.T, dir, kind string) {
 	s := mustOpen(t, dir, kind, small(t))
 	fill(t, s, 1, 50)

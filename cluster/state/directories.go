@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/onced/onced/cluster/durable"
 	"github.com/onced/onced/fsm"
@@ -63,8 +64,8 @@ func (directories) Pack(path string) (io.ReadCloser, int64, error) { return pack
 func (directories) Unpack(r io.Reader, path string) error { return unpack(r, path) }
 
 // Fork copies the state in the directory source to target, which may be inside source. No process
-// may use the state meanwhile. Pebble's tables, and the row files of release 0.1.0, are never
-// written to again. So the copy has hard links to them, and its own copies of all other files.
+// may use the state meanwhile. Pebble's tables, index files and the row files of release 0.1.0 are
+// never written to again. So the copy has hard links to them, and its own copies of all other files.
 func Fork(source, target string) error {
 	err := filepath.WalkDir(source, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
@@ -81,7 +82,7 @@ func Fork(source, target string) error {
 		switch {
 		case e.IsDir():
 			return os.MkdirAll(into, 0o700)
-		case filepath.Ext(path) == ".sst", filepath.Ext(path) == ".rows":
+		case slices.Contains([]string{".sst", ".index", ".rows"}, filepath.Ext(path)):
 			return os.Link(path, into)
 		}
 		data, err := os.ReadFile(path)

@@ -419,7 +419,7 @@ func TestDamageIsNotSent(t *testing.T) {
 	defer s.Close()
 	s.ApplyBatch(journal(t, 1, 50))
 	flipValue(t, s.live.data.(*fsm.Pebble))
-	if _, err := s.Copy(); !errors.Is(err, fsm.ErrCorrupt) {
+	if _, err := s.Copy(nil); !errors.Is(err, fsm.ErrCorrupt) {
 		t.Errorf("error %v", err)
 	}
 	if len(fatal) != 1 {

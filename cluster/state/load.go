@@ -35,7 +35,7 @@ func load(dir string, stream io.Reader) error {
 		return err
 	}
 	// Check it like a snapshot of a leader, before anything is written to it.
-	if _, _, err := inspect(s.disk, s.storeDir(c.Store)); err != nil {
+	if _, _, err := inspect(s.disk, s.storeDir(c.Store), nil); err != nil {
 		return err
 	}
 	err := withMachine(s.disk, s.storeDir(c.Store), StoreOptions{}, func(data Store, m *fsm.Machine) error {

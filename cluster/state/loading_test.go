@@ -48,7 +48,7 @@ func TestNothingIsAppliedOrReadBeforeTheStoreHasLoaded(t *testing.T) {
 				if _, err := s.Lookup("default", "create-3"); !errors.Is(err, ErrLoading) {
 					t.Errorf("a read says %v", err)
 				}
-				if _, err := s.Copy(); !errors.Is(err, ErrLoading) {
+				if _, err := s.Copy(nil); !errors.Is(err, ErrLoading) {
 					t.Errorf("a copy says %v", err)
 				}
 				applied := make(chan []any)
@@ -102,7 +102,7 @@ func TestTheStateOfEachReleaseOpensWhole(t *testing.T) {
 func TestASnapshotOfTheReleaseIsInstalled(t *testing.T) {
 	was := released.Unpack(t, releases[0])
 	store := filepath.Join(was.Dir, "state", "store-000001")
-	copied, _, err := inspect(Files(fsm.PebbleOptions{}), store)
+	copied, _, err := inspect(Files(fsm.PebbleOptions{}), store, nil)
 	check(t, err)
 	sent, _, err := pack(store)
 	check(t, err)

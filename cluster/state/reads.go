@@ -46,9 +46,9 @@ func (s *State) SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error) 
 }
 
 // Find is fsm.Machine's Find on the live state.
-func (s *State) Find(ctx context.Context, match fsm.Match, after fsm.Key, limit int) (found []fsm.Held, more bool, err error) {
+func (s *State) Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit int) (found []fsm.Held, more bool, err error) {
 	found, err = read(s, func(m *fsm.Machine) (found []fsm.Held, err error) {
-		found, more, err = m.Find(ctx, match, after, limit)
+		found, more, err = m.Find(ctx, sought, after, limit)
 		return found, err
 	})
 	return found, more, err

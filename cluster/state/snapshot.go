@@ -134,7 +134,7 @@ func (s *State) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if id != currentID {
 		return nil, nil, fmt.Errorf("open snapshot: there is none of id %q", id)
 	}
-	c, err := s.Copy()
+	c, err := s.copyForNode()
 	if err != nil {
 		return nil, nil, fmt.Errorf("open snapshot: %w", err)
 	}
@@ -151,8 +151,9 @@ type Copy struct {
 	Size    int64         // of Content
 }
 
-// Copy copies what is applied now, even if raft has taken no snapshot.
-func (s *State) Copy() (Copy, error) {
+// Copy copies what is applied now, even if raft has taken no snapshot. It checks all keys of the
+// copy, and reports that to progress, which may be nil.
+func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 	l, err := s.acquire()
 	if err != nil {
 		return Copy{}, err
@@ -162,7 +163,7 @@ func (s *State) Copy() (Copy, error) {
 		return Copy{}, ErrLoading
 	}
 	dir := filepath.Join(s.dir, fmt.Sprintf("sending-%06d", s.lastNumber.Add(1)))
-	c, err := l.copyTo(s.disk, dir)
+	c, err := l.copyTo(s.disk, dir, s.untilClosed(progress))
 	if errors.Is(err, fsm.ErrCorrupt) {
 		s.fail(err) // the copy has the same files, by hard links
 	}
@@ -173,14 +174,14 @@ func (s *State) Copy() (Copy, error) {
 }
 
 // copyTo copies the store to dir, and checks the copy.
-func (l *store) copyTo(disk Disk, dir string) (c Copy, err error) {
+func (l *store) copyTo(disk Disk, dir string, progress fsm.Progress) (c Copy, err error) {
 	if err := l.data.Checkpoint(dir); err != nil {
 		return c, err
 	}
 	if c.Content, c.Size, err = disk.Pack(dir); err != nil {
 		return c, err
 	}
-	if c.Meta, c.Tokens, err = inspect(disk, dir); err != nil {
+	if c.Meta, c.Tokens, err = inspect(disk, dir, progress); err != nil {
 		return c, errors.Join(err, c.Content.Close())
 	}
 	return c, nil
@@ -188,10 +189,10 @@ func (l *store) copyTo(disk Disk, dir string) (c Copy, err error) {
 
 // inspect reads and checks everything in a store that is not open, and returns its meta and tokens.
 // Otherwise damaged data could be sent, or replace intact data.
-func inspect(disk Disk, dir string) (meta *fsm.Meta, tokens []*fsm.Token, err error) {
+func inspect(disk Disk, dir string, progress fsm.Progress) (meta *fsm.Meta, tokens []*fsm.Token, err error) {
 	err = withMachine(disk, dir, StoreOptions{ReadOnly: true, CacheBytes: 1 << 20}, func(_ Store, m *fsm.Machine) error {
 		meta, tokens = m.Meta(), m.Tokens()
-		return m.Verify()
+		return m.Verify(progress)
 	})
 	return meta, tokens, err
 }
@@ -217,7 +218,7 @@ func withMachine(disk Disk, dir string, o StoreOptions, use func(Store, *fsm.Mac
 // Create implements raft.SnapshotStore. Raft calls it for its own snapshots, to which
 // Persist writes nothing, and for those that a leader sends.
 func (s *State) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration, configurationIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
-	return &sink{state: s, meta: raft.SnapshotMeta{
+	return &sink{state: s, log: s.progressLog(), meta: raft.SnapshotMeta{
 		Version:            version,
 		ID:                 currentID,
 		Index:              index,
@@ -233,11 +234,13 @@ func (s *State) Create(version raft.SnapshotVersion, index, term uint64, configu
 type sink struct {
 	state *State
 	meta  raft.SnapshotMeta
+	log   func(step, done string)
 
 	local    bool           // the snapshot is this node's own state, as Persist has said
 	store    uint64         // number of the new store; 0 before the first Write
 	stream   *io.PipeWriter // nil before the first Write and after the end
-	unpacked chan error     // gets the result of the goroutine
+	written  int64
+	unpacked chan error // gets the result of the goroutine
 }
 
 // ID implements raft.SnapshotSink.
@@ -259,6 +262,8 @@ func (k *sink) Write(p []byte) (int, error) {
 	if k.stream == nil {
 		return 0, errors.New("write snapshot: it has ended")
 	}
+	k.written += int64(len(p))
+	k.show("this node receives the keys of the leader", fmt.Sprint(k.written>>20, " MiB"))
 	return k.stream.Write(p)
 }
 
@@ -281,6 +286,7 @@ func (k *sink) Close() error {
 	if k.stream == nil {
 		return errors.New("receive snapshot: no data arrived")
 	}
+	defer k.state.receiving.Store(nil)
 	err := k.end(nil)
 	if err == nil {
 		err = k.check()
@@ -297,7 +303,10 @@ func (k *sink) Close() error {
 
 // check compares the snapshot with what the leader announced, because raft continues from that.
 func (k *sink) check() error {
-	meta, _, err := inspect(k.state.disk, k.dir())
+	meta, _, err := inspect(k.state.disk, k.dir(), k.state.untilClosed(func(percent int) error {
+		k.show("this node checks the keys that it has received", fmt.Sprint(percent, " %"))
+		return nil
+	}))
 	if err != nil {
 		return err
 	}
@@ -313,6 +322,7 @@ func (k *sink) Cancel() error {
 	if k.stream == nil {
 		return nil
 	}
+	k.state.receiving.Store(nil)
 	_ = k.end(errors.New("the snapshot was cancelled")) // it returns this very error
 	if err := k.state.disk.Remove(k.dir()); err != nil {
 		return fmt.Errorf("cancel snapshot: %w", err)

@@ -84,6 +84,9 @@ type State struct {
 	// stopping. From then on nothing is applied, and no snapshot is taken.
 	entriesDropped atomic.Bool
 	oldStores      sync.WaitGroup // stores that a snapshot has replaced, until they are removed
+
+	sendings  sendings
+	receiving atomic.Pointer[string] // what Receiving returns
 }
 
 type position struct{ index, term uint64 }

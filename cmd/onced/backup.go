@@ -31,7 +31,7 @@ type backupCmd struct {
 
 // Help explains --timeout, which cannot limit the whole answer.
 func (*backupCmd) Help() string {
-	return "--timeout limits the wait for each part of the backup, not the whole. The first part may take ten times as long, since the node first reads everything once."
+	return "--timeout limits the wait for each part of the backup, not the whole. The node first checks all keys, and may be silent for ten times as long."
 }
 
 // Run writes a backup. A regular file is created or replaced only once the backup is complete, with
@@ -51,26 +51,32 @@ func (c *backupCmd) Run(s *session) error {
 			return fmt.Errorf("%s exists: name another file, or give --force", c.File)
 		}
 	}
+	progress := newProgress(s.stderr)
 	if c.DataDir != "" {
 		r, w := io.Pipe()
 		ctx, cancel := context.WithCancel(s.ctx)
 		var copying sync.WaitGroup
-		copying.Go(func() { w.CloseWithError(cluster.BackupStopped(ctx, c.DataDir, w)) })
+		copying.Go(func() {
+			w.CloseWithError(cluster.BackupStopped(ctx, c.DataDir, w, func(percent int) error {
+				progress.checked(percent)
+				return nil
+			}))
+		})
 		defer copying.Wait() // until it has removed its temporary files
 		defer cancel()       // BackupStopped then returns, even if nobody reads the pipe
-		return c.write(s, r)
+		return c.write(s, progress.ofBackup(r))
 	}
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)
 	// The node first reads and checks everything, so the first byte may take longer.
 	late := time.AfterFunc(10*c.Timeout, func() { cancel(context.DeadlineExceeded) })
 	defer late.Stop()
-	res, err := c.send(ctx, http.MethodGet, "/v1/backup", nil, nil)
+	res, err := c.send(progress.ofNode(ctx, func() { late.Reset(10 * c.Timeout) }), http.MethodGet, "/v1/backup", nil, nil)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
-	if err := c.write(s, &timeoutReader{from: res.Body, ctx: ctx, timer: late, timeout: c.Timeout}); err != nil {
+	if err := c.write(s, &timeoutReader{from: progress.ofBackup(res.Body), ctx: ctx, timer: late, timeout: c.Timeout}); err != nil {
 		return err
 	}
 	if c.Report == nil || *c.Report {
@@ -130,7 +136,7 @@ func readBackup(s *session, file string, read func(io.Reader) (cluster.BackupInf
 		_, err := io.Copy(w, from)
 		w.CloseWithError(err)
 	}()
-	b, err := read(r)
+	b, err := read(newProgress(s.stderr).ofBackup(r))
 	if err != nil {
 		return b, fmt.Errorf("%s: %w", name, err)
 	}

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"regexp"
 	"slices"
@@ -212,6 +213,9 @@ func (t *target) sendTo(ctx context.Context, c *http.Client, addr string, r node
 	}
 	if r.failover {
 		req.Header.Set(rules.FailoverHeader, rules.FailoverDefault)
+	}
+	if httptrace.ContextClientTrace(ctx) != nil { // see progress.ofNode
+		req.Header.Set(wire.ProgressHeader, "true")
 	}
 	res, err := c.Do(req)
 	if err != nil {

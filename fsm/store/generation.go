@@ -5,9 +5,11 @@ package store
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -25,17 +27,19 @@ import (
 // A key of generation 1 that is written to again moves to generation 3. Once generation 1 has no
 // keys left, it is dropped with one range deletion. If only few are left, they are moved too.
 //
-// An index in memory says which generation has a key, by the hash of the key. It is not stored: a
-// start reads all keys to build it (see loading).
+// An index in memory says which generation has a key, by the hash of the key. A start builds it
+// (see loading), mostly from files that are written for the full generations (see indexing).
 //
 // Keys in Pebble:
 //
 //	below 'o'         a key that is in no generation: there are few of them, or they come in order
+//	'v' number …      about the index file of the generation with that number (see indexing)
 //	'w'               the seed of the hash
 //	'x', 'y'          what earlier releases stored about row files (see importRowFiles)
 //	'z' number key    a key of the generation with that number
 const (
 	firstInGeneration = 'o'
+	tableIndex        = 'v'
 	tableSeed         = 'w'
 	tableDeletedRow   = 'x'
 	tableRowFile      = 'y'
@@ -65,14 +69,14 @@ func inGeneration(key []byte) bool { return len(key) > 0 && key[0] >= firstInGen
 // If you need both locks, take moving before mu. mu is never held while a batch is committed.
 type generations struct {
 	mu     sync.RWMutex
-	index  hashIndex     // a key's tag is the low byte of its generation's number
+	index  hashIndex     // a key's tag is the low bits of its generation's number
 	all    []*generation // those with keys, ascending, and last the current one
 	moves  uint64        // counts the steps of commits that move keys
 	moving sync.RWMutex  // held while a batch that moves keys is committed
 
 	hash func(key []byte) uint64 // of a key of the store, without Pebble's prefix
-	// Once the store is loaded, only the writer uses the fields below, and those of a generation
-	// except its number.
+	// Once the store is loaded, Pebble.writing guards the fields below, and those of a generation
+	// except its number and its file.
 	//
 	// maxKeys and maxBytes say when the current generation is full. spare is how many generations
 	// there may be, however few keys they have.
@@ -86,13 +90,21 @@ type generation struct {
 	keys     int    // how many are stored
 	size     int    // bytes of these keys and their values
 	moveFrom []byte // the first key in Pebble that moveKeys has yet to move
+	tracked  bool   // Pebble may have keys 'v' about it, so batches store their removals (indexing)
+
+	file atomic.Pointer[indexFile] // nil if it has no index file that can be used
 }
 
-func (g *generation) tag() uint8 { return uint8(g.number) }
+func (g *generation) tag() uint16 { return uint16(g.number % maxTags) }
 
 // bounds returns the range of its keys in Pebble.
 func (g *generation) bounds() (from, to []byte) {
 	return generationPrefix(tableGeneration, g.number), generationPrefix(tableGeneration, g.number+1)
+}
+
+// indexBounds returns the range of Pebble's keys about its index file.
+func (g *generation) indexBounds() (from, to []byte) {
+	return generationPrefix(tableIndex, g.number), generationPrefix(tableIndex, g.number+1)
 }
 
 // current returns the generation that new keys go into.
@@ -115,7 +127,7 @@ func (s *generations) dropLocked(g *generation) {
 func (s *generations) lookup(found []*generation, h uint64) (_ []*generation, moves uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	var room [4]uint8
+	var room [4]uint16
 	if tags := s.index.find(room[:0], h); len(tags) > 0 {
 		for _, g := range slices.Backward(s.all) {
 			if slices.Contains(tags, g.tag()) {
@@ -218,8 +230,8 @@ func (s *generations) removeKeysLocked(c changes) {
 }
 
 // rotate starts the next generation if the current one is full, and adds to b the deletion of those
-// that are empty.
-func (s *generations) rotate(b *pebble.Batch) error {
+// that are empty. It reports whether it has done either.
+func (s *generations) rotate(b *pebble.Batch) (changed bool, err error) {
 	if g := s.current(); s.addedKeys >= s.maxKeys || s.addedKeys > 0 && s.addedBytes >= s.maxBytes {
 		s.withLock(func() {
 			s.startLocked(g.number + 1)
@@ -227,15 +239,19 @@ func (s *generations) rotate(b *pebble.Batch) error {
 				s.dropLocked(g)
 			}
 		})
+		changed = true
 	}
 	for _, g := range s.empty {
 		from, to := g.bounds()
-		if err := b.DeleteRange(from, to, nil); err != nil {
-			return err
+		err = errors.Join(err, b.DeleteRange(from, to, nil))
+		if g.tracked {
+			from, to := g.indexBounds()
+			err = errors.Join(err, b.DeleteRange(from, to, nil))
 		}
+		changed = true
 	}
 	s.empty = nil
-	return nil
+	return changed, err
 }
 
 // generationPrefix returns the beginning of Pebble's keys about a generation.
@@ -268,7 +284,7 @@ const (
 //
 // Without such moves, a few long-lived keys would keep many generations: if one key in a thousand
 // stays, each generation keeps 131 of its 131,072 keys, and is never dropped. And there are only
-// 256 tags.
+// 4,096 tags.
 //
 // So once all keys would fit into half as many generations, not counting spare ones, the least full
 // one is emptied. For example, 20 generations that are a tenth full would fit into 2. With 8 spare

@@ -8,16 +8,19 @@ import (
 	"fmt"
 	"math"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// loading reads all keys of a store after it was opened. From them it builds the index in memory,
-// which says in which generation a key is stored: in which group of keys that were written at about
-// the same time. Without the whole index, a stored key could be taken for a new one, and its
-// request would run again. So reads of keys in generations wait, and so do all writes.
+// loading builds the index in memory after a store was opened. That says in which generation a key
+// is stored: in which group of keys that were written at about the same time. It reads the index
+// file of each generation (see indexing), or its keys if it has none that can be used.
+//
+// Without the whole index, a stored key could be taken for a new one, and its request would run
+// again. So reads of keys in generations wait, and so do all writes.
 type loading struct {
 	start func()        // does not wait; only the first call has an effect
 	done  chan struct{} // closed at the end, when err is set
@@ -30,8 +33,26 @@ type loading struct {
 // errStopped is the error for callers that are waiting when the store is closed.
 var errStopped = errors.New("the store is closed")
 
-// maxLoading is how many generations are read at the same time.
-const maxLoading = 8
+const (
+	// maxLoading is how many generations are read at the same time.
+	maxLoading = 8
+	// loadedAtOnce is how many hashes are added to the index together.
+	loadedAtOnce = 1024
+)
+
+// forEach calls do for each generation, for up to most of them at the same time.
+func forEach(all []*generation, most int, do func(i int, g *generation)) {
+	var running sync.WaitGroup
+	free := make(chan struct{}, most)
+	for i, g := range all {
+		free <- struct{}{}
+		running.Go(func() {
+			do(i, g)
+			<-free
+		})
+	}
+	running.Wait()
+}
 
 // startLoading starts to load the store. One that is open for reading alone is only loaded once
 // somebody waits for it, as Verify does not need the index.
@@ -87,7 +108,7 @@ func (p *Pebble) load() error {
 	if p.loading.stop.Load() { // cancel starts the loading of a store that was only read by Walk
 		return errStopped
 	}
-	for other, err := range scanRange(p.db, []byte{firstInGeneration}, []byte{tableSeed}) {
+	for other, err := range scanRange(p.db, []byte{firstInGeneration}, []byte{tableIndex}) {
 		return cmp.Or(err, anotherVersion(other.Key)) // this version has such keys in generations alone
 	}
 	if err := p.importRowFiles(); err != nil {
@@ -98,48 +119,85 @@ func (p *Pebble) load() error {
 	}
 	all := p.generations.all
 	p.loading.total.Add(int64(len(all)))
-	var reading sync.WaitGroup
-	free, failed := make(chan struct{}, min(runtime.GOMAXPROCS(0), maxLoading)), make([]error, len(all))
-	for i, g := range all {
-		free <- struct{}{}
-		reading.Go(func() {
-			failed[i] = p.loadGeneration(g)
-			p.loading.read.Add(1)
-			<-free
-		})
+	failed := make([]error, len(all))
+	forEach(all, min(runtime.GOMAXPROCS(0), maxLoading), func(i int, g *generation) {
+		failed[i] = p.loadGeneration(g)
+		p.loading.read.Add(1)
+	})
+	if err := cmp.Or(failed...); err != nil {
+		return err
 	}
-	reading.Wait()
+	for _, g := range slices.Clone(all[:len(all)-1]) {
+		if g.keys == 0 { // the process ended before its keys 'v' were deleted
+			p.generations.dropLocked(g)
+		}
+	}
 	p.generations.addedKeys, p.generations.addedBytes = p.generations.current().keys, p.generations.current().size
-	return cmp.Or(failed...)
+	return nil
 }
 
 func anotherVersion(key []byte) error {
 	return fmt.Errorf("it was written by another version: there is a key in table %q", key[:min(1, len(key))])
 }
 
-// findGenerations adds all generations that have keys. The last one becomes the current one.
+// findGenerations adds all generations that Pebble has keys of, or about. The last one becomes the
+// current one, unless it may have an index file: that would lack the new keys.
 func (p *Pebble) findGenerations() error {
-	it, err := p.db.NewIter(&pebble.IterOptions{LowerBound: []byte{tableGeneration}})
+	withKeys, err := p.generationsIn(tableGeneration, prefixSize+1)
 	if err != nil {
 		return err
+	}
+	tracked, err := p.generationsIn(tableIndex, prefixSize)
+	if err != nil {
+		return err
+	}
+	next, s := uint32(1), &p.generations
+	for _, number := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(withKeys, tracked)))) {
+		s.startLocked(number)
+		_, s.current().tracked = slices.BinarySearch(tracked, number)
+		next = number + 1
+	}
+	if len(s.all) == 0 || s.current().tracked {
+		s.startLocked(next)
+	}
+	return nil
+}
+
+// generationsIn returns the numbers of the generations in a table, ascending. No key of the table
+// may have fewer bytes than shortest.
+func (p *Pebble) generationsIn(table byte, shortest int) (numbers []uint32, err error) {
+	o := &pebble.IterOptions{LowerBound: []byte{table}}
+	if table != tableGeneration { // which is the last one, so that all keys after it are damage
+		o.UpperBound = []byte{table + 1}
+	}
+	it, err := p.db.NewIter(o)
+	if err != nil {
+		return nil, err
 	}
 	defer it.Close()
 	for ok := it.First(); ok; {
 		number := generationNumber(it.Key())
-		if len(it.Key()) <= prefixSize || number == math.MaxUint32 {
-			return Corrupt(it.Key(), "it is too short, or its generation has an impossible number")
+		if len(it.Key()) < shortest || number == math.MaxUint32 {
+			return nil, Corrupt(it.Key(), "it is too short, or its generation has an impossible number")
 		}
-		p.generations.startLocked(number)
-		ok = it.SeekGE(generationPrefix(tableGeneration, number+1))
+		numbers = append(numbers, number)
+		ok = it.SeekGE(generationPrefix(table, number+1))
 	}
-	if len(p.generations.all) == 0 {
-		p.generations.startLocked(1)
-	}
-	return it.Error()
+	return numbers, it.Error()
 }
 
 // loadGeneration adds the keys of a generation to the index.
 func (p *Pebble) loadGeneration(g *generation) error {
+	if p.loading.stop.Load() {
+		return errStopped
+	}
+	if g.tracked {
+		err := p.loadIndexFile(g)
+		if err == nil {
+			return nil
+		}
+		p.doubt(g, err)
+	}
 	o := new(pebble.IterOptions)
 	o.LowerBound, o.UpperBound = g.bounds()
 	it, err := p.db.NewIter(o)
@@ -147,7 +205,7 @@ func (p *Pebble) loadGeneration(g *generation) error {
 		return err
 	}
 	defer it.Close()
-	hashes := make([]uint64, 0, 1024)
+	hashes := make([]uint64, 0, loadedAtOnce)
 	add := func() {
 		p.generations.withLock(func() { p.generations.index.addAll(hashes, g.tag()) })
 		hashes = hashes[:0]

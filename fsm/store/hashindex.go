@@ -8,16 +8,19 @@ const (
 	hashShardBits = 12
 	// minSlots is the size of the smallest table that is not empty.
 	minSlots = 8
-	// slotSize is the size of a slot: 4 bytes of the hash, and the tag.
-	slotSize = 4 + 1
+	// A slot has 5 bytes: 28 bits of the hash, its mark, and a tag of 12 bits.
+	slotSize = 5
+	markBits = 28
+	maxTags  = 1 << (8*slotSize - markBits)
 )
 
-// hashIndex maps hashes of keys to tags. A tag is a byte that says where the key is stored: the low
-// byte of its generation's number (generation.go). The index takes 7 to 13 bytes for each key,
+// hashIndex maps hashes of keys to tags. A tag says where the key is stored: it is the low 12
+// bits of its generation's number (generation.go). The index takes 7 to 13 bytes for each key,
 // without a pointer that the garbage collector would follow. The zero value is empty.
 //
-// It compares 44 of the 64 bits of a hash. Among 10 million keys, about three pairs agree in these
-// bits. For them find returns the tags of both keys. A tag that was added twice is there twice.
+// It compares 40 of the 64 bits of a hash. With 100 million keys, one new key in 11,000 agrees with
+// a stored one in these bits, and costs a read. For two such keys find returns the tags of both. A
+// tag that was added twice is there twice.
 type hashIndex struct{ shards [hashShards]hashShard }
 
 // hashShard is a hash table with open addressing and linear probing: an entry is in its home slot,
@@ -29,11 +32,11 @@ type hashShard struct {
 
 // locate returns the table of h, and the mark that stands for h in it.
 func (x *hashIndex) locate(h uint64) (t *hashShard, mark uint32) {
-	return &x.shards[h>>(64-hashShardBits)], max(uint32(h), 1)
+	return &x.shards[h>>(64-hashShardBits)], max(uint32(h)%(1<<markBits), 1)
 }
 
 // find appends the tags under h to tags.
-func (x *hashIndex) find(tags []uint8, h uint64) []uint8 {
+func (x *hashIndex) find(tags []uint16, h uint64) []uint16 {
 	t, mark := x.locate(h)
 	if t.used == 0 {
 		return tags
@@ -46,7 +49,7 @@ func (x *hashIndex) find(tags []uint8, h uint64) []uint8 {
 	return tags
 }
 
-func (x *hashIndex) add(h uint64, tag uint8) {
+func (x *hashIndex) add(h uint64, tag uint16) {
 	t, mark := x.locate(h)
 	if (t.used+1)*4 > t.size()*3 {
 		t.grow()
@@ -55,7 +58,7 @@ func (x *hashIndex) add(h uint64, tag uint8) {
 }
 
 // addAll adds a tag under each hash.
-func (x *hashIndex) addAll(hashes []uint64, tag uint8) {
+func (x *hashIndex) addAll(hashes []uint64, tag uint16) {
 	x.prefetch(hashes)
 	for _, h := range hashes {
 		x.add(h, tag)
@@ -66,7 +69,7 @@ func (x *hashIndex) addAll(hashes []uint64, tag uint8) {
 // add would wait for its own. The sum only keeps the compiler from leaving out the reads.
 //
 //go:noinline
-func (x *hashIndex) prefetch(hashes []uint64) (sum byte) {
+func (x *hashIndex) prefetch(hashes []uint64) (sum uint16) {
 	for _, h := range hashes {
 		t, mark := x.locate(h)
 		if len(t.slots) > 0 {
@@ -77,7 +80,7 @@ func (x *hashIndex) prefetch(hashes []uint64) (sum byte) {
 }
 
 // remove removes one entry with this hash and tag.
-func (x *hashIndex) remove(h uint64, tag uint8) {
+func (x *hashIndex) remove(h uint64, tag uint16) {
 	t, mark := x.locate(h)
 	if t.used == 0 {
 		return
@@ -93,16 +96,20 @@ func (x *hashIndex) remove(h uint64, tag uint8) {
 func (t *hashShard) size() int            { return len(t.slots) / slotSize }
 func (t *hashShard) home(mark uint32) int { return int(mark) & (t.size() - 1) }
 func (t *hashShard) next(at int) int      { return (at + 1) & (t.size() - 1) }
-func (t *hashShard) mark(at int) uint32   { return binary.LittleEndian.Uint32(t.slots[at*slotSize:]) }
-func (t *hashShard) tag(at int) uint8     { return t.slots[at*slotSize+4] }
+func (t *hashShard) mark(at int) uint32 {
+	return binary.LittleEndian.Uint32(t.slots[at*slotSize:]) % (1 << markBits)
+}
+func (t *hashShard) tag(at int) uint16 {
+	return binary.LittleEndian.Uint16(t.slots[at*slotSize+3:]) >> 4
+}
 
-func (t *hashShard) set(at int, mark uint32, tag uint8) {
-	binary.LittleEndian.PutUint32(t.slots[at*slotSize:], mark)
-	t.slots[at*slotSize+4] = tag
+func (t *hashShard) set(at int, mark uint32, tag uint16) {
+	binary.LittleEndian.PutUint32(t.slots[at*slotSize:], mark|uint32(tag)<<markBits)
+	t.slots[at*slotSize+4] = byte(tag >> 4)
 }
 
 // add adds an entry. There must be a free slot.
-func (t *hashShard) add(mark uint32, tag uint8) {
+func (t *hashShard) add(mark uint32, tag uint16) {
 	at := t.home(mark)
 	for t.mark(at) != 0 {
 		at = t.next(at)

@@ -20,9 +20,9 @@ func TestHashIndexHoldsWhatAMapOfTagsHolds(t *testing.T) {
 	var x hashIndex
 	want := map[uint64][3]int{} // how often each hash is there with each tag, by the bits that are compared
 	const shard = (hashShards - 1) << (64 - hashShardBits)
-	left := map[uint8][]uint64{}
+	left := map[uint16][]uint64{}
 	for i, h := range someHashes(50_000) {
-		k, tag := h&shard|uint64(max(uint32(h), 1)), uint8(rand.IntN(3))
+		k, tag := h&shard|uint64(max(uint32(h), 1)), uint16(rand.IntN(3))
 		counts := want[k]
 		if counts[tag] > 0 && rand.IntN(2) == 0 {
 			x.remove(h, tag)
@@ -63,12 +63,12 @@ func TestHashIndexGrows(t *testing.T) {
 	hashes := make([]uint64, 200_000)
 	for i := range hashes {
 		hashes[i] = rand.Uint64()
-		x.add(hashes[i], uint8(i))
+		x.add(hashes[i], uint16(i%maxTags))
 	}
 	var atOnce hashIndex
 	atOnce.addAll(hashes, 7)
 	for i, h := range hashes {
-		if !slices.Contains(x.find(nil, h), uint8(i)) || !slices.Contains(atOnce.find(nil, h), 7) {
+		if !slices.Contains(x.find(nil, h), uint16(i%maxTags)) || !slices.Contains(atOnce.find(nil, h), 7) {
 			t.Fatalf("%x is lost", h)
 		}
 	}
@@ -88,7 +88,7 @@ func TestHashIndexWithoutAnything(t *testing.T) {
 		t.Error("an empty index has something")
 	}
 	x.add(0, 9) // a mark of its own, as 0 is a free slot
-	if got := x.find(nil, 0); !slices.Equal(got, []uint8{9}) {
+	if got := x.find(nil, 0); !slices.Equal(got, []uint16{9}) {
 		t.Errorf("under 0: %v", got)
 	}
 	x.remove(0, 9)

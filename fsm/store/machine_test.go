@@ -20,6 +20,6 @@ func init() {
 		if err != nil {
 			return err
 		}
-		return m.Verify()
+		return m.Verify(nil)
 	}
 }

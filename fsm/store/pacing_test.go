@@ -49,7 +49,7 @@ func putMany(t *testing.T, s Store, first, count int) {
 func TestBackgroundWorkIsPaced(t *testing.T) {
 	var seen pauses
 	s := openPebble(t, "db", PebbleOptions{FS: vfs.NewMem(), GenerationKeys: 200, Pace: seen.begin})
-	if n := seen.kinds.Load(); n != 2 {
+	if n := seen.kinds.Load(); n != 3 { // the third is indexing
 		t.Fatalf("%d kinds of work are paced", n)
 	}
 	wants := func(what string, got func() int64, want int64) {

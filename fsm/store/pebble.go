@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
+	"sync"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2"
@@ -36,10 +38,10 @@ type PebbleOptions struct {
 	// ReadOnly opens an existing store for reading alone.
 	ReadOnly bool
 	// Pace makes background work pause, so that requests get the processor. It returns one pause
-	// for flushes, and another for compactions. After each half a millisecond or so of that work,
-	// pause is called with the number of bytes that were read or written since its last call. It
-	// may sleep for some milliseconds. It is not called after Hurry, nor if writes would soon have
-	// to wait for the flush or compaction. nil: nothing sleeps.
+	// each for flushes, compactions and indexing. After each half a millisecond or so of that work,
+	// pause is called with the number of bytes that a flush writes in that time. It may sleep for
+	// some milliseconds. Flushes and compactions do not call it after Hurry, nor if writes would
+	// soon have to wait for them. nil: nothing sleeps.
 	Pace func() (pause func(n int64))
 	// Seed returns random bytes for a new store (see Pebble.seed). nil: zeros.
 	Seed func() [16]byte
@@ -73,12 +75,18 @@ type Pebble struct {
 	events      *pebbleEvents
 	pacing      *pacing
 	loading     loading
+	indexing    indexing
+	writing     sync.Mutex // held while a batch is committed; indexing takes it to act between two
 
 	formats  formats
 	readOnly bool
 }
 
-var _ Store = (*Pebble)(nil)
+var (
+	_ Store   = (*Pebble)(nil)
+	_ Indexed = (*Pebble)(nil)
+	_ Walker  = (*Pebble)(nil)
+)
 
 // OpenPebble opens the store in dir, or creates it.
 func OpenPebble(dir string, o PebbleOptions) (*Pebble, error) {
@@ -92,6 +100,10 @@ func OpenPebble(dir string, o PebbleOptions) (*Pebble, error) {
 	pacing := newPacing(o.Pace)
 	o.FS = pacedFS{o.FS, pacing}
 	p := &Pebble{fs: o.FS, dir: dir, events: events, pacing: pacing}
+	p.indexing.wake, p.indexing.pause = make(chan struct{}, 1), func(int64) { runtime.Gosched() }
+	if o.Pace != nil {
+		p.indexing.pause = o.Pace()
+	}
 	done := make(chan error, 1)
 	go func() { done <- p.open(o) }()
 	select {
@@ -316,7 +328,11 @@ func (p *Pebble) Checkpoint(dir string) error {
 	if err := p.Sync(); err != nil {
 		return err
 	}
-	if err := p.db.Checkpoint(dir); err != nil {
+	err := p.db.Checkpoint(dir)
+	if err == nil {
+		err = p.linkIndexFiles(dir)
+	}
+	if err != nil {
 		return fmt.Errorf("checkpoint store: %w", err)
 	}
 	return nil
@@ -346,6 +362,7 @@ func (p *Pebble) Close() error {
 	}
 	p.Hurry()
 	p.loading.cancel()
+	p.indexing.cancel()
 	if err := p.db.Close(); err != nil {
 		return fmt.Errorf("close store: %w", err)
 	}

@@ -62,14 +62,23 @@ func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
 	if err := w.loading.wait(); err != nil {
 		return err
 	}
-	if err := w.generations.rotate(b); err != nil {
+	w.writing.Lock()
+	defer w.writing.Unlock()
+	changed, err := w.generations.rotate(b)
+	if err != nil {
 		return err
+	}
+	if changed {
+		w.indexing.wakeUp()
 	}
 	c := changes{victim: w.generations.victim()}
 	if err := w.writeAll(b, writes, &c); err != nil {
 		return err
 	}
 	if err := w.moveKeys(b, writes, &c); err != nil {
+		return err
+	}
+	if err := trackRemovals(b, c.removed); err != nil {
 		return err
 	}
 	// No sync: after a crash, the node applies what is missing again from raft's log.

@@ -27,8 +27,58 @@ func (p *Pebble) Scan(from, to []byte) iter.Seq2[Pair, error] {
 		var snapshot *pebble.Snapshot
 		all := p.generations.snapshot(func() { snapshot = p.db.NewSnapshot() })
 		defer snapshot.Close()
-		return yieldAll(yield, scanRange(snapshot, from, first), scanGenerations(snapshot, all, from, to))
+		spans := slices.Repeat([][]span{{{}}}, len(all)) // all keys of each
+		return yieldAll(yield, scanRange(snapshot, from, first), scanGenerations(snapshot, all, spans, span{from, to}))
 	})
+}
+
+// maxSearching is how many index files are read at the same time. They are seldom in memory.
+const maxSearching = 16
+
+// Search implements Indexed. It reads the runs that the index files name, and all keys of the
+// generations without one. Usually that is only the current one.
+func (p *Pebble) Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error] {
+	return sequence(func(yield func(Pair) bool) error {
+		if err := p.loading.wait(); err != nil {
+			return err
+		}
+		// A file that is newer than the snapshot may lack a key that has moved since. So the files
+		// are chosen first.
+		files := map[*generation]*indexFile{}
+		for _, g := range p.generations.snapshot(func() {}) {
+			files[g] = g.file.Load()
+		}
+		var snapshot *pebble.Snapshot
+		all := p.generations.snapshot(func() { snapshot = p.db.NewSnapshot() })
+		defer snapshot.Close()
+		hashes := make([]uint64, len(terms))
+		for i, term := range terms {
+			hashes[i] = p.generations.hash(term)
+		}
+		spans := make([][]span, len(all))
+		forEach(all, maxSearching, func(i int, g *generation) { spans[i] = p.spansWith(hashes, g, files[g]) })
+		return yieldAll(yield, scanGenerations(snapshot, all, spans, span{from, to}))
+	})
+}
+
+// spansWith returns the parts of g that may have a term with one of these hashes. file may be nil.
+func (p *Pebble) spansWith(hashes []uint64, g *generation, file *indexFile) []span {
+	if file == nil {
+		return []span{{}}
+	}
+	f, err := p.fs.Open(p.indexPath(g))
+	if err == nil {
+		defer f.Close()
+		var spans []span
+		if spans, err = file.find(f, hashes); err == nil {
+			return spans
+		}
+	}
+	if g.file.CompareAndSwap(file, nil) {
+		p.doubt(g, err)
+		p.indexing.wakeUp()
+	}
+	return []span{{}}
 }
 
 // Walk yields each key once, from one consistent view, generation after generation. That is faster
@@ -44,6 +94,11 @@ func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 		marks, err := rowsMarks(snapshot)
 		if err != nil {
 			return err
+		}
+		for _, err := range scanRange(snapshot, []byte{tableIndex}, []byte{tableIndex + 1}) {
+			if err != nil { // a start needs these too
+				return err
+			}
 		}
 		parts := []iter.Seq2[Pair, error]{scanRange(snapshot, nil, []byte{firstInGeneration})}
 		for _, m := range marks {
@@ -109,42 +164,68 @@ func scanRange(r pebble.Reader, from, to []byte) iter.Seq2[Pair, error] {
 	})
 }
 
-// scanGenerations merges these generations: it yields their keys in [from, to) in order.
-func scanGenerations(r pebble.Reader, all []*generation, from, to []byte) iter.Seq2[Pair, error] {
+// cursor visits some spans of a generation, one after the other.
+type cursor struct {
+	*pebble.Iterator
+	g      *generation
+	spans  []span // those after the one that it is in
+	limits span
+}
+
+// nextSpan moves to the first key of the next span that has one, and reports whether there is one.
+func (c *cursor) nextSpan() bool {
+	for len(c.spans) > 0 && c.Error() == nil {
+		s, ok := c.spans[0].within(c.limits)
+		if c.spans = c.spans[1:]; !ok {
+			continue
+		}
+		_, until := c.g.bounds()
+		if s.to != nil {
+			until = appendGenerationKey(nil, c.g.number, s.to)
+		}
+		if c.SetBounds(appendGenerationKey(nil, c.g.number, s.from), until); c.First() {
+			return true
+		}
+	}
+	return false
+}
+
+// scanGenerations merges these generations: it yields their keys in order. Of all[i] it reads
+// spans[i], as far as they are within limits.
+func scanGenerations(r pebble.Reader, all []*generation, spans [][]span, limits span) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
-		// One iterator for each generation that has more keys, sorted by its next key.
-		var waiting []*pebble.Iterator
-		enqueue := func(it *pebble.Iterator, more bool) error {
-			if more {
-				at, _ := slices.BinarySearchFunc(waiting, it, func(a, b *pebble.Iterator) int {
+		// One cursor for each generation that has more keys, sorted by its next key.
+		var waiting []*cursor
+		enqueue := func(c *cursor, more bool) error {
+			if more || c.nextSpan() {
+				at, _ := slices.BinarySearchFunc(waiting, c, func(a, b *cursor) int {
 					return bytes.Compare(a.Key()[prefixSize:], b.Key()[prefixSize:])
 				})
-				waiting = slices.Insert(waiting, at, it)
+				waiting = slices.Insert(waiting, at, c)
 			}
-			return storeError("scan store", it.Error())
+			return storeError("scan store", c.Error())
 		}
-		for _, g := range all {
-			_, until := g.bounds()
-			if to != nil {
-				until = appendGenerationKey(nil, g.number, to)
+		for i, g := range all {
+			if len(spans[i]) == 0 {
+				continue
 			}
-			it, err := r.NewIter(&pebble.IterOptions{LowerBound: appendGenerationKey(nil, g.number, from), UpperBound: until})
+			it, err := r.NewIter(nil)
 			if err != nil {
 				return storeError("scan store", err)
 			}
 			defer it.Close()
-			if err := enqueue(it, it.First()); err != nil {
+			if err := enqueue(&cursor{it, g, spans[i], limits}, false); err != nil {
 				return err
 			}
 		}
 		for len(waiting) > 0 {
-			it := waiting[0]
-			value, err := it.ValueAndErr()
-			if err != nil || !yield(Pair{it.Key()[prefixSize:], value}) {
+			c := waiting[0]
+			value, err := c.ValueAndErr()
+			if err != nil || !yield(Pair{c.Key()[prefixSize:], value}) {
 				return storeError("scan store", err)
 			}
 			waiting = slices.Delete(waiting, 0, 1)
-			if err := enqueue(it, it.Next()); err != nil {
+			if err := enqueue(c, c.Next()); err != nil {
 				return err
 			}
 		}

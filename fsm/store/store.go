@@ -47,6 +47,20 @@ type Walker interface {
 	Walk() iter.Seq2[Pair, error]
 }
 
+// Terms returns what a key can be found by (Indexed). They are valid until the next call.
+type Terms func(key []byte) [][]byte
+
+// Indexed is a Store that can keep an index on disk, which makes its starts and searches fast.
+type Indexed interface {
+	// StartIndexing builds the index in the background, and keeps it up to date. Releases without
+	// an index cannot use the store afterwards. Only the first call has an effect. terms must give
+	// the same results after each start, and is called by one goroutine.
+	StartIndexing(terms Terms)
+	// Search is a Scan that may skip keys that have none of these terms. It is for the tables from
+	// 'o' on.
+	Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error]
+}
+
 // Leveled is a Store that moves to a newer file format only once all members run a release that
 // supports it. Until then a node can go back to the older release.
 type Leveled interface{ SetLevel(level uint32) error }

@@ -1,7 +1,6 @@
 package rules
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
@@ -39,17 +38,12 @@ func HashedKey(text string) string {
 	return "hash:" + hex.EncodeToString(sum[:16])
 }
 
-// StoredFormOf returns a function that reports whether a stored key is the one that a client sent
-// as key.
-func StoredFormOf(key string) func(stored []byte) bool {
-	hashed := HashedKey(key)
-	bare, quoted := unquote(key) // a header may have the key in quotes
-	if !quoted {
-		bare = key
+// StoredForms returns the keys under which the cluster may store one that a client sent. afterCaller
+// is that of the Go middleware, without the hash of the namespace.
+func StoredForms(key string) (keys []string, afterCaller string) {
+	keys = []string{key, HashedKey(key)}
+	if bare, quoted := unquote(key); quoted { // a header may have the key in quotes
+		keys, key = append(keys, bare), bare
 	}
-	suffix := []byte(middlewareSuffix(bare))
-	return func(stored []byte) bool {
-		return string(stored) == key || string(stored) == bare || string(stored) == hashed ||
-			len(stored) == hashLength+len(suffix) && bytes.HasSuffix(stored, suffix)
-	}
+	return keys, middlewareSuffix(key)
 }

@@ -1,0 +1,138 @@
+package state
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/onced/onced/fsm"
+)
+
+// With 100 million keys, a snapshot takes minutes: the leader checks its copy, sends it, and the
+// other node checks what it has received. This file shows how far that is, and keeps the log that
+// the other node needs afterwards.
+
+// logProgressEvery is the time between two lines of the log about one snapshot.
+const logProgressEvery = 10 * time.Second
+
+// progressLog returns a function that logs a step of a snapshot, unless it has just done so.
+func (s *State) progressLog() func(step, done string) {
+	loggedAt := time.Now()
+	return func(step, done string) {
+		if time.Since(loggedAt) >= logProgressEvery {
+			loggedAt = time.Now()
+			s.opts.Log.Info(step, "done", done)
+		}
+	}
+}
+
+// untilClosed returns a Progress that calls show, and ends the check when the node stops.
+func (s *State) untilClosed(show fsm.Progress) fsm.Progress {
+	return func(percent int) error {
+		select {
+		case <-s.opts.Closed:
+			return errClosed
+		default:
+			return show.Report(percent)
+		}
+	}
+}
+
+// Receiving says how far the snapshot is that this node gets from the leader, or returns "".
+func (s *State) Receiving() string {
+	if text := s.receiving.Load(); text != nil {
+		return *text
+	}
+	return ""
+}
+
+// show reports a step of the snapshot that k receives.
+func (k *sink) show(step, done string) {
+	k.state.receiving.Store(new(step + ": " + done))
+	k.log(step, done)
+}
+
+// sending is a snapshot on its way to another node, which will need the log from index on.
+type sending struct {
+	index               uint64
+	startedAt, activeAt time.Time // activeAt is when it last made progress
+}
+
+// sendings are the snapshots that the log is kept for.
+//
+// Suppose a snapshot takes 5 minutes, and there are 1,000 entries a second. Raft keeps the last
+// 65,536. So the node would need another snapshot at once, and never catch up.
+//
+// The leader does not learn when the node has checked the snapshot and fetched the entries. So it
+// keeps them for three times as long as it took to check and send the snapshot. That also limits
+// what a node that hangs can cost.
+type sendings struct {
+	mu  sync.Mutex
+	all []*sending
+}
+
+const keptTimes = 3
+
+// begin adds a snapshot. Call active whenever it makes progress.
+func (x *sendings) begin(index uint64) (active func()) {
+	s := &sending{index: index, startedAt: time.Now()}
+	return func() {
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		s.activeAt = time.Now()
+		if !slices.Contains(x.all, s) { // it is new, or had paused for too long
+			x.all = append(x.all, s)
+		}
+	}
+}
+
+// NeededFrom returns the first log entry that a node will need after a snapshot of this state, and
+// whether there is such a node.
+func (s *State) NeededFrom() (index uint64, needed bool) {
+	x := &s.sendings
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.all = slices.DeleteFunc(x.all, func(s *sending) bool { return time.Since(s.activeAt) >= keptTimes*s.activeAt.Sub(s.startedAt) })
+	for _, s := range x.all {
+		if !needed || s.index < index {
+			index, needed = s.index, true
+		}
+	}
+	return index, needed
+}
+
+// copyForNode is Copy for a snapshot.
+func (s *State) copyForNode() (Copy, error) {
+	index, _ := s.LastIncluded() // the copy has at least that
+	active, log := s.sendings.begin(index), s.progressLog()
+	c, err := s.Copy(func(percent int) error {
+		active()
+		log("this node checks its keys, to send them to another", fmt.Sprint(percent, " %"))
+		return nil
+	})
+	if err != nil {
+		return c, err
+	}
+	size := c.Size
+	c.Content = &watched{ReadCloser: c.Content, onRead: func(sent int64) {
+		active()
+		log("this node sends its keys to another", fmt.Sprintf("%d of %d MiB", sent>>20, size>>20))
+	}}
+	return c, nil
+}
+
+// watched calls onRead after each read, with the bytes so far.
+type watched struct {
+	io.ReadCloser
+	onRead func(int64)
+	read   int64
+}
+
+func (w *watched) Read(b []byte) (int, error) {
+	n, err := w.ReadCloser.Read(b)
+	w.read += int64(n)
+	w.onRead(w.read)
+	return n, err
+}

@@ -1,0 +1,108 @@
+package fsm
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/onced/onced/fsm/store"
+)
+
+// Sought says which records Find returns: those for which one of the fields holds, in any namespace.
+type Sought struct {
+	// Keys are whole keys.
+	Keys []string
+	// AfterCaller is a key of the Go middleware without its beginning, the hash of the caller.
+	AfterCaller string
+	// Operation is a Key.Operation, or its beginning, Key.Hash.
+	Operation string
+}
+
+// callerLength is the length of the hash with which a key of the Go middleware begins. A '.' or a
+// '#' follows it.
+const callerLength = 43
+
+func withoutCaller(key []byte) []byte {
+	if len(key) > callerLength && (key[callerLength] == '.' || key[callerLength] == '#') {
+		return key[callerLength:]
+	}
+	return key
+}
+
+// termsOf implements store.Terms. A record has two terms: its key, without the caller if it has one,
+// and the 4 bytes of its Key.Hash. Terms are stored, so store.indexVersion must change with them.
+func termsOf(stored []byte) [][]byte {
+	if stored[0] != tableRecord {
+		return nil
+	}
+	_, key, _ := bytes.Cut(stored[1:], []byte{0})
+	operation := sha256.Sum256(stored[1:])
+	return [][]byte{withoutCaller(key), operation[:4]}
+}
+
+// terms returns terms of which each record that is sought has one.
+func (s Sought) terms() (terms [][]byte) {
+	for _, key := range s.Keys {
+		terms = append(terms, withoutCaller([]byte(key)))
+	}
+	if s.AfterCaller != "" {
+		terms = append(terms, []byte(s.AfterCaller))
+	}
+	if operation, _ := hex.DecodeString(s.Operation); len(operation) >= 4 {
+		terms = append(terms, operation[:4])
+	}
+	return terms
+}
+
+// matches reports whether the record with this key in the store is sought.
+func (s Sought) matches(stored []byte) bool {
+	namespace, key, _ := bytes.Cut(stored[1:], []byte{0})
+	return slices.ContainsFunc(s.Keys, func(k string) bool { return k == string(key) }) ||
+		len(key) > callerLength && string(key[callerLength:]) == s.AfterCaller ||
+		s.Operation != "" && strings.HasPrefix(Key{string(namespace), string(key)}.Operation(), s.Operation)
+}
+
+// Find returns the records that are sought, as Lookup would return them, ordered by namespace and
+// key, and whether there are more. after is the last key of the page before.
+//
+// It reads all records that the store has no index of: below IndexLevel, that is all. If ctx ends,
+// it stops early, without an error.
+func (m *Machine) Find(ctx context.Context, sought Sought, after Key, limit int) (found []Held, more bool, err error) {
+	from, to := []byte{tableRecord}, []byte{tableRecord + 1}
+	if after != (Key{}) {
+		from = append(appendName(nil, tableRecord, after.Namespace, after.Key), 0)
+	}
+	candidates := m.store.Scan(from, to)
+	if s, ok := m.store.(store.Indexed); ok {
+		candidates = s.Search(sought.terms(), from, to)
+	}
+	page, now := page{limit: limit}, m.meta.Load().Time
+	for p, err := range candidates {
+		if ctx.Err() != nil {
+			break
+		}
+		var rec *Record
+		if err == nil {
+			if !sought.matches(p.Key) {
+				continue
+			}
+			rec, err = openAs[Record](p)
+		}
+		if rec = rec.asOf(now); rec != nil {
+			if !page.add(rec.Response.GetSize()) {
+				return found, true, nil
+			}
+			namespace, key, _ := splitName(p.Key)
+			found = append(found, Held{Key{namespace, key}, rec})
+			err = fillBody(m.store, namespace, rec)
+		}
+		if err != nil {
+			return nil, false, fmt.Errorf("find records: %w", err)
+		}
+	}
+	return found, false, nil
+}

@@ -1,0 +1,318 @@
+//go:build !wasip1
+
+package store
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// indexing writes an index file for each full generation, in the background. With it, a start and
+// a search need not read the keys of that generation.
+//
+// A full generation never gets another key, but it loses some. So each batch that removes keys also
+// stores their hashes, in a removal. For example, Pebble has this about generation 7:
+//
+//	'v' 7            the description of its file (indexFile), with 131,072 keys
+//	'v' 7 131,072    a removal: 40 hashes, and the bytes of these keys and their values
+//	'v' 7 131,032    a removal: 2 hashes. So the generation has 131,030 keys now
+//
+// A start adds the hashes of the file to the index in memory, and takes those of the removals out.
+// If anything is missing or does not add up, it reads the keys, and the file is written again.
+//
+// A file could only lack a key if one were added to its generation later. That cannot happen:
+//
+//   - A generation with a key 'v' never becomes the current one again (findGenerations).
+//   - A crash loses the newest batches first. So if it loses a key, it loses the description too.
+//   - Releases without index files refuse to load a store that has a key 'v'.
+type indexing struct {
+	start   sync.Once
+	running sync.WaitGroup
+	wake    chan struct{} // has room for one: there may be a file to write or to delete
+	stop    atomic.Bool
+	pause   func(n int64) // see PebbleOptions.Pace
+}
+
+const (
+	// Indexing pauses after about half a millisecond of work: that many keys, or bytes.
+	pacedKeys, pacedValueBytes = 512, 512 << 10
+	// syncedFiles is after how many files in a row their descriptions are flushed. A store without
+	// writes would keep them in memory, and lose the work when it is killed.
+	syncedFiles = 16
+)
+
+// StartIndexing implements Indexed.
+func (p *Pebble) StartIndexing(terms Terms) {
+	if p.readOnly {
+		return
+	}
+	p.indexing.start.Do(func() {
+		p.indexing.running.Go(func() {
+			for p.loading.wait() == nil && !p.indexing.stop.Load() {
+				if err := p.indexAll(terms); err != nil && !errors.Is(err, errStopped) {
+					p.events.log.Warn("an index file was not written, so starts and `onced key find` take longer: it is tried again with the next generation", "error", err)
+				}
+				<-p.indexing.wake
+			}
+		})
+	})
+}
+
+func (x *indexing) wakeUp() {
+	select {
+	case x.wake <- struct{}{}:
+	default:
+	}
+}
+
+// cancel stops the indexing and waits for its end.
+func (x *indexing) cancel() {
+	x.stop.Store(true)
+	x.wakeUp()
+	x.running.Wait()
+}
+
+// indexAll deletes the files of generations that were dropped, and writes those that are missing.
+func (p *Pebble) indexAll(terms Terms) error {
+	all := p.generations.snapshot(func() {})
+	if err := p.removeIndexFilesBut(all); err != nil {
+		return err
+	}
+	// The newest first, as they stay longest.
+	missing := slices.DeleteFunc(all[:len(all)-1], func(g *generation) bool { return g.file.Load() != nil })
+	slices.Reverse(missing)
+	many := len(missing) >= syncedFiles
+	for i, g := range missing {
+		if many && i%(4*syncedFiles) == 0 {
+			p.events.log.Info("index files are written, which make starts and `onced key find` fast", "generations", len(missing), "done", i)
+		}
+		if err := p.index(g, terms); err != nil {
+			return fmt.Errorf("generation %d: %w", g.number, err)
+		}
+		if many && (len(missing)-1-i)%syncedFiles == 0 {
+			if err := p.flush(); err != nil {
+				return err
+			}
+		}
+	}
+	if many {
+		p.events.log.Info("all index files are written", "generations", len(missing))
+	}
+	return nil
+}
+
+func (p *Pebble) removeIndexFilesBut(all []*generation) error {
+	keep := make(map[string]bool, len(all))
+	for _, g := range all {
+		keep[indexName(g.number)] = true
+	}
+	names, err := p.fs.List(p.dir)
+	for _, name := range names {
+		if err == nil && strings.HasSuffix(name, indexSuffix) && !keep[name] {
+			err = p.fs.Remove(p.fs.PathJoin(p.dir, name))
+		}
+	}
+	return err
+}
+
+// index writes the index file of g, which is full. Batches go on meanwhile.
+func (p *Pebble) index(g *generation, terms Terms) error {
+	it, keys, err := p.beginIndex(g)
+	if it == nil {
+		return err
+	}
+	w := newIndexWriter(keys, p.generations.hash, terms)
+	if err := errors.Join(p.addKeys(w, it), it.Close()); err != nil {
+		return err
+	}
+	file, err := w.write(p.fs, p.indexPath(g))
+	if err != nil {
+		return err
+	}
+	p.writing.Lock()
+	defer p.writing.Unlock()
+	if g.keys == 0 { // it was dropped meanwhile
+		return nil
+	}
+	key := generationPrefix(tableIndex, g.number)
+	if err := p.db.Set(key, sealNumbers(key, file.numbers()), pebble.NoSync); err != nil {
+		return err
+	}
+	g.file.Store(file)
+	return nil
+}
+
+// beginIndex returns the keys that g has now, and their number, or nil if it was dropped. It does so
+// between two batches, and all later ones store removals. What was stored about an earlier file is
+// deleted.
+func (p *Pebble) beginIndex(g *generation) (it *pebble.Iterator, keys int, err error) {
+	p.writing.Lock()
+	defer p.writing.Unlock()
+	if g.keys == 0 {
+		return nil, 0, nil
+	}
+	if g.tracked {
+		from, to := g.indexBounds()
+		if err := p.db.DeleteRange(from, to, pebble.NoSync); err != nil {
+			return nil, 0, err
+		}
+	}
+	g.tracked = true
+	from, to := g.bounds()
+	it, err = p.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: to})
+	return it, g.keys, err
+}
+
+func (p *Pebble) addKeys(w *indexWriter, it *pebble.Iterator) error {
+	keys, size := 0, 0 // since the last pause
+	for ok := it.First(); ok; ok = it.Next() {
+		if p.indexing.stop.Load() {
+			return errStopped
+		}
+		key, value := it.Key()[prefixSize:], it.LazyValue()
+		w.add(key, len(key)+value.Len())
+		if keys, size = keys+1, size+value.Len(); keys >= pacedKeys || size >= pacedValueBytes {
+			p.indexing.pause(pacedBytes)
+			keys, size = 0, 0
+		}
+	}
+	return it.Error()
+}
+
+// trackRemovals adds to b a removal for each tracked generation that loses keys.
+func trackRemovals(b *pebble.Batch, removed []removal) error {
+	numbers := map[*generation][]uint64{} // the bytes, and then the hashes
+	for _, k := range removed {
+		if !k.tracked {
+			continue
+		}
+		if numbers[k.generation] == nil {
+			numbers[k.generation] = []uint64{0}
+		}
+		numbers[k.generation] = append(numbers[k.generation], k.hash)
+		numbers[k.generation][0] += uint64(k.location.size)
+	}
+	for g, all := range numbers {
+		key := removalKey(g.number, g.keys)
+		if err := b.Set(key, sealNumbers(key, all), nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removalKey returns the key of the removal from a generation that has so many keys. The number is
+// inverted, so that later removals sort after earlier ones.
+func removalKey(number uint32, keys int) []byte {
+	return binary.BigEndian.AppendUint32(generationPrefix(tableIndex, number), ^uint32(keys))
+}
+
+// indexBuffers are the memory that loadIndexFile needs for a generation.
+var indexBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// loadIndexFile adds the keys of g to the index in memory, from its file and its removals. After an
+// error it has changed nothing.
+func (p *Pebble) loadIndexFile(g *generation) error {
+	var file *indexFile
+	var removed []uint64
+	removedBytes := 0
+	from, to := g.indexBounds()
+	for pair, err := range scanRange(p.db, from, to) {
+		if err != nil {
+			return err
+		}
+		numbers, err := unsealNumbers(pair)
+		switch {
+		case err != nil:
+		case len(pair.Key) == prefixSize:
+			file, err = parseIndexFile(numbers)
+		case file == nil:
+			err = fs.ErrNotExist // the process ended while the file was written
+		case len(numbers) < 2 || !slices.Equal(pair.Key, removalKey(g.number, file.keys-len(removed))):
+			err = errors.New("a removal is missing")
+		default:
+			removedBytes, removed = removedBytes+int(numbers[0]), append(removed, numbers[1:]...)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if file == nil || len(removed) > file.keys {
+		return errors.New("its removals do not fit it")
+	}
+	f, err := p.fs.Open(p.indexPath(g))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	buffer := indexBuffers.Get().(*[]byte)
+	defer indexBuffers.Put(buffer)
+	if *buffer, err = file.read(f, hashesPage, *buffer); err != nil {
+		return err
+	}
+	var hashes []uint64
+	for part := range slices.Chunk(*buffer, 8*loadedAtOnce) {
+		hashes = appendNumbers(hashes[:0], part)
+		p.generations.withLock(func() { p.generations.index.addAll(hashes, g.tag()) })
+	}
+	p.generations.withLock(func() {
+		for _, h := range removed {
+			p.generations.index.remove(h, g.tag())
+		}
+	})
+	g.keys, g.size = file.keys-len(removed), file.size-removedBytes
+	g.file.Store(file)
+	return nil
+}
+
+// doubt reports an index file that cannot be used. A missing one is no surprise after a crash.
+func (p *Pebble) doubt(g *generation, why error) {
+	if !errors.Is(why, fs.ErrNotExist) {
+		p.events.log.Warn("an index file is not used, and is written again from the keys: no key is lost", "file", p.indexPath(g), "error", why)
+	}
+}
+
+// linkIndexFiles adds the index files to a checkpoint in dir. If a file does not fit the checkpoint,
+// as it was written again since, it is not used there.
+func (p *Pebble) linkIndexFiles(dir string) error {
+	for _, g := range p.generations.snapshot(func() {}) {
+		if g.file.Load() == nil {
+			continue
+		}
+		if err := vfs.LinkOrCopy(p.fs, p.indexPath(g), p.fs.PathJoin(dir, indexName(g.number))); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// sealNumbers returns a sealed value with these numbers, of 8 bytes each.
+func sealNumbers(key []byte, numbers []uint64) []byte {
+	value := make([]byte, HeaderSize, HeaderSize+8*len(numbers))
+	for _, n := range numbers {
+		value = binary.BigEndian.AppendUint64(value, n)
+	}
+	Seal(value, key)
+	return value
+}
+
+func unsealNumbers(p Pair) ([]uint64, error) {
+	payload, err := Unseal(p)
+	return appendNumbers(nil, payload), err
+}
+
+func appendNumbers(numbers []uint64, b []byte) []uint64 {
+	for ; len(b) >= 8; b = b[8:] {
+		numbers = append(numbers, binary.BigEndian.Uint64(b))
+	}
+	return numbers
+}
