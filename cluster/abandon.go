@@ -9,9 +9,7 @@ import (
 
 // abandon releases the grant of a claim that failed, although it may have been applied. Otherwise
 // the key would stay in flight, though nobody works on it.
-//
-// Another request of the same attempt may have received the same grant, and be at work. The state
-// machine knows that, and does not release such a grant.
+// The state machine keeps a grant that another request of the same attempt has received too.
 func (cm *committer) abandon(c *fsm.Command, cause error) {
 	var u *unavailable
 	if c.Kind != fsm.Kind_CLAIM || !errors.As(cause, &u) || !u.maybeApplied {

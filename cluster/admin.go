@@ -68,8 +68,7 @@ type adminRequest struct {
 	Addr  string `json:"addr,omitempty"`
 	Voter bool   `json:"voter,omitempty"`
 	// Incarnation is set if a removal is repeated at the next leader, as a lost one may have done
-	// it. It is the random number in the data directory of the node to remove. Without it, the
-	// repeat could remove a new node that was added with the same id.
+	// it. Without it, the repeat could remove a new node that was added with the same id.
 	Incarnation []byte `json:"incarnation,omitempty"`
 	target      []byte // becomes Incarnation if the removal is repeated
 }
@@ -163,7 +162,7 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 		case !errors.Is(err, errNotLeader):
 			return err
 		}
-		if err := a.backOff(ctx, tries, changed); err != nil {
+		if a.backOff(ctx, tries, changed) != nil {
 			return &unavailable{maybeApplied: maybeDone}
 		}
 	}

@@ -10,10 +10,8 @@ import (
 // duplicate purchases each node logs.
 const loggedPerSecond = 10
 
-// logBlocked logs keys that are blocked from now on: the outcome of their requests is unknown, and
-// nobody may claim them until somebody records what became of the request. Only the leader logs
-// them, and only if it has already applied an entry of its own term. So a node logs no old entries
-// that it applies after a start.
+// logBlocked logs keys that are blocked from now on. Only the leader does, once it has applied an
+// entry of its own term. So a node logs no old entries that it applies after a start.
 func (d *duties) logBlocked(keys []fsm.Held) {
 	if !d.raft.appliedOwnTerm.Load() {
 		return

@@ -30,9 +30,8 @@ type clock struct {
 	voters    []string
 	announced reading // the leader's last announcement
 	lastEntry reading // the time of the last applied log entry
-	// An announcement that was delayed on its way shows an old time. So the best one is that which
-	// is furthest ahead now. freshest holds the best one since windowStart, and the best one of the
-	// 3 s before. Older ones are dropped, so that a time that was too far ahead does not stay.
+	// A delayed announcement shows an old time, so the most advanced one is the best. freshest holds
+	// that since windowStart, and that of the 3 s before. So a time that was too far ahead does not stay.
 	freshest    [2]reading
 	windowStart time.Time
 }

@@ -28,8 +28,7 @@ import (
 // ErrFull: the key is new, and there is no room for it.
 //
 // ErrUnavailable after a CLAIM: the caller must not run the request. If its claim is granted after
-// all, the grant is released in the background, unless another request of the same attempt has
-// received it too.
+// all, the grant is released in the background (abandon.go).
 func (n *Node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
 	ctx, stop := n.committer.untilCutOff(ctx)
 	defer stop()
@@ -146,14 +145,11 @@ func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
 	return ErrFull
 }
 
-// Propose commits a command and returns its outcome. It waits for a leader if there is none, and
-// sends the command again after every ambiguous error. That is safe, because all copies have the
-// same request id, by which the state machine knows them. Propose changes c: it sets the fields
-// not_after and term, and request_id if there is none.
+// Propose commits a command and returns its outcome. It changes c: it sets the fields not_after and
+// term, and request_id if there is none.
 //
-// When the request timeout is over, or ctx ends, the error is ErrUnavailable, and the command may
-// have been applied. The same error is returned if a repeated command finds no record to settle:
-// the first copy may have settled it, and it may have expired since.
+// ErrUnavailable: the command may have been applied. The request timeout is over, ctx has ended, or
+// the outcome may be wrong (maybeSettledBefore).
 //
 // After a FORGET or an ERASE, no node that can be reached replays the response any more. After an
 // ERASE, the error is ErrConflict if another node still may.
@@ -326,16 +322,8 @@ func (cm *committer) send(ctx context.Context, leader string, changed <-chan str
 // A RESOLVE with Retry removes the record at once. The state machine remembers its outcome, and
 // answers all copies with it.
 func maybeSettledBefore(c *fsm.Command, o *fsm.Outcome) bool {
-	switch c.Kind {
-	case fsm.Kind_COMPLETE, fsm.Kind_FAIL:
-	case fsm.Kind_RESOLVE:
-		if c.Retry {
-			return false
-		}
-	default:
-		return false
-	}
-	return o.Code == fsm.Code_STALE_FENCE || o.Code == fsm.Code_NOT_FOUND
+	settles := c.Kind == fsm.Kind_COMPLETE || c.Kind == fsm.Kind_FAIL || c.Kind == fsm.Kind_RESOLVE && !c.Retry
+	return settles && (o.Code == fsm.Code_STALE_FENCE || o.Code == fsm.Code_NOT_FOUND)
 }
 
 // barrier is Node.Barrier: it commits an entry without effect, and waits until that is applied here.
@@ -344,14 +332,17 @@ func (cm *committer) barrier(ctx context.Context) error {
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, cm.cfg.RequestTimeout)
 	defer cancel()
-	r, err := cm.commit(ctx, &fsm.Command{Kind: fsm.Kind_READ})
-	if err != nil {
-		return err
+	_, err := cm.apply(ctx, &fsm.Command{Kind: fsm.Kind_READ})
+	return err
+}
+
+// apply commits c, and waits until this node has applied it.
+func (cm *committer) apply(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
+	r, err := cm.commit(ctx, c)
+	if err == nil && cm.waiters.awaitEntry(ctx, r.index) != nil {
+		return nil, &unavailable{maybeApplied: true}
 	}
-	if err := cm.waiters.awaitEntry(ctx, r.index); err != nil {
-		return &unavailable{maybeApplied: true}
-	}
-	return nil
+	return r.outcome, err
 }
 
 // awaitAllApplied returns once every node that answers, and is ready, has applied everything that

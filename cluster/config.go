@@ -19,7 +19,7 @@ import (
 type Peer = peer.Peer
 
 // Config is what a node is started with. Most fields that are zero take their default. Package main
-// makes flags, variables, members of the YAML file and docs/reference.md from the fields with a
+// makes flags, variables, settings of the YAML file and docs/reference.md from the fields with a
 // help text. Mistakes returns what is wrong.
 type Config struct {
 	NodeID   string `group:"Node:" name:"node-id" default:"n1" help:"Name of this node in its cluster."`

@@ -40,10 +40,8 @@ func (d *duties) start() (stop func()) {
 	d.clock.startTerm()
 	running.Go(func() { d.timekeeper.run(ctx) })
 	running.Go(func() {
-		// First commit an entry without effect. Once it is applied, so is everything that was
-		// committed in earlier terms. Raft's own entry at the beginning of a term is not shown to
-		// the state machine: nodes with the same log could name different entries as the last
-		// applied one, and a follower could seem to be behind forever.
+		// First commit an entry without effect. Once it is applied, so is everything of earlier terms.
+		// Raft's own first entry would not do, as the state does not count it (State.Applied).
 		for d.committer.barrier(ctx) != nil {
 			if ctx.Err() != nil {
 				return

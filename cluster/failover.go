@@ -12,8 +12,8 @@ import (
 	"github.com/onced/onced/cluster/peer"
 )
 
-// failover drives package election, which has all decisions about who leads. This file gives it
-// events, and carries out its actions.
+// failover drives package election, which has all decisions about who leads. It gives it events,
+// and carries out its actions.
 type failover struct {
 	*process
 	raft      *consensus

@@ -10,16 +10,15 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// Nodes send each other commands, pings, and requests of operators in frames, in both directions of
-// a connection. Before the frames, package peer has checked who is at both ends. The first frame
-// numbers the connection, so that commands that arrive late over an older one can be dropped.
+// Nodes send each other commands, pings, and requests of operators in frames: link.go asks, and
+// serve.go answers. The first frame numbers the connection (raftfix.Senders).
 const (
 	// maxFrame bounds the memory for one frame. The largest command carries one response body
 	// and its headers.
 	maxFrame = 40 << 20
 	// MaxCommand is the length of the longest encoded command, in bytes. It is 64 KiB less than a
 	// frame: the outcome of a later command may return the whole response that this one stores,
-	// with more members around it, and must fit into a frame too.
+	// with more fields around it, and must fit into a frame too.
 	MaxCommand = maxFrame - 64<<10
 )
 
@@ -59,7 +58,7 @@ type verdict byte
 const (
 	// applied: it was applied, and outcome says what it did.
 	applied verdict = 1
-	// notLeader: earlier releases send it instead of notApplied if another node leads.
+	// notLeader: releases up to 0.2.0 send it instead of notApplied if another node leads.
 	notLeader verdict = 2
 	// notApplied: it was not applied, and can be sent again.
 	notApplied verdict = 3

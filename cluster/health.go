@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/onced/onced/cluster/election"
@@ -19,16 +20,16 @@ type health struct {
 	logs   *logstore.Store
 	pinger *pinger
 
+	votingAt atomic.Pointer[time.Time] // when the current write of a vote began, or nil
 	mu       sync.Mutex
 	last     time.Duration // of the last sync
 	recent   time.Duration // the longest one, halved with each later write: slow disks are also uneven
-	votingAt time.Time     // when the current write of a vote began; zero if there is none
 	extra    time.Duration // what was added to raft's election timeout
 }
 
 // fitness returns what package election makes of this node's health.
 func (h *health) fitness() election.Fitness {
-	now := election.Health{Draining: h.draining.Err() != nil, Applying: h.state.Stalled(), Writing: max(h.logs.Stalled(), h.voting())}
+	now := election.Health{Draining: h.draining.Err() != nil, Applying: h.state.Stalled(), Writing: h.writing()}
 	now.Loading, _, _ = h.state.Loading()
 	last, _ := h.logs.LastIndex()
 	now.Unapplied = last - min(h.state.Applied(), last)
@@ -52,25 +53,17 @@ func (h *health) reports() (all []election.Report) {
 	return all
 }
 
-// voting returns how long each sync of the vote that is being written has taken, or 0.
-func (h *health) voting() time.Duration {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.votingAt.IsZero() {
-		return 0
+// writing returns how long the current sync has taken, of the log or of a vote, or 0.
+func (h *health) writing() time.Duration {
+	if startedAt := h.votingAt.Load(); startedAt != nil {
+		return max(h.logs.Stalled(), time.Since(*startedAt)/2)
 	}
-	return time.Since(h.votingAt) / 2
-}
-
-func (h *health) setVoting(at time.Time) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.votingAt = at
+	return h.logs.Stalled()
 }
 
 // syncTimes returns how long the last sync took, and the recent ones. Both include the current one.
 func (h *health) syncTimes() (last, recent time.Duration) {
-	current := max(h.logs.Stalled(), h.voting())
+	current := h.writing()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return max(current, h.last), max(current, h.recent)
@@ -105,8 +98,8 @@ type timedVotes struct {
 // SetAll implements raftfix.StableStore.
 func (s timedVotes) SetAll(values map[string][]byte) error {
 	startedAt := time.Now()
-	s.health.setVoting(startedAt)
-	defer s.health.setVoting(time.Time{})
+	s.health.votingAt.Store(&startedAt)
+	defer s.health.votingAt.Store(nil)
 	err := s.StableStore.SetAll(values)
 	s.health.noteSync(time.Since(startedAt) / 2)
 	return err

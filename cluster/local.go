@@ -19,13 +19,9 @@ type local struct {
 	unapplied unapplied // never changes
 }
 
-// answer answers a retry without a commit, or returns nil. Only
-// a completed record can be used: it does not change until it expires, unless an operator forgets
-// it. Any other state may be outdated here.
-//
-// The record must not expire within MaxClockSkew, by the later of this node's clock and cluster
-// time. There is no local answer if both may be behind (latest), or if an entry of this node's log,
-// which it has yet to apply again after a start, forgets the key (unapplied).
+// answer answers a retry without a commit, or returns nil. It uses only a completed record that does
+// not expire within MaxClockSkew. Such a record changes only if an operator forgets it. Any other
+// may be outdated here.
 func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL {
 		return nil, nil
@@ -55,15 +51,14 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if l.clock.isAnnounced() {
 		shown = l.clock.now()
 	}
-	// The record is that of another request, or of a request to another API (Surface).
-	if rec.ReusedBy(c) {
-		if c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel {
-			return nil, nil // the rules for fingerprints may have changed since
-		}
-		l.met.localReplays.Inc()
-		return &fsm.Outcome{Code: fsm.Code_KEY_REUSED, Time: shown}, nil
+	reused := rec.ReusedBy(c) // the record is that of another request, or of another API (Surface)
+	if reused && c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel {
+		return nil, nil // c has a fingerprint of 0.1.0, so the log decides
 	}
 	l.met.localReplays.Inc()
+	if reused {
+		return &fsm.Outcome{Code: fsm.Code_KEY_REUSED, Time: shown}, nil
+	}
 	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: shown}, nil
 }
 

@@ -29,7 +29,6 @@ type membership struct {
 	state     *state.State
 	peers     *peer.Transport
 	pinger    *pinger
-	waiters   *waiters
 	committer *committer
 	transfers *transfers
 
@@ -97,17 +96,16 @@ func (ms *membership) add(ctx context.Context, req adminRequest) error {
 // table again. If it does not answer, the outcome is unknown, and the request can be repeated.
 func (ms *membership) admit(ctx context.Context, m *fsm.Member, meta *fsm.Meta) error {
 	err := ms.peers.Admit(ctx, m.RaftAddr, meta.ClusterId, meta.Members)
-	var refused *peer.Refusal
 	switch {
 	case err == nil:
 		return nil
-	case !errors.As(err, &refused):
+	case !errors.As(err, new(*peer.Refusal)):
 		return &unavailable{maybeApplied: true}
 	}
 	if err := ms.commitNode(ctx, fsm.Kind_DISMISS, m); err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: %w", ErrConflict, err)
+	return fmt.Errorf("%w: admit the node at %s: %w", ErrConflict, m.RaftAddr, err)
 }
 
 // whoIs asks the node that is to be added who it is. If this node itself is to be added, it answers
@@ -204,17 +202,11 @@ func (ms *membership) awaitVote(ctx context.Context, id string) error {
 
 // commitNode commits a change of the member table, and waits until this node has applied it.
 func (ms *membership) commitNode(ctx context.Context, kind fsm.Kind, m *fsm.Member) error {
-	r, err := ms.committer.commit(ctx, &fsm.Command{Kind: kind, Members: []*fsm.Member{m}})
-	if err != nil {
-		return err
+	o, err := ms.committer.apply(ctx, &fsm.Command{Kind: kind, Members: []*fsm.Member{m}})
+	if err == nil && o.Code != fsm.Code_OK {
+		return fmt.Errorf("%w: %s", ErrConflict, o.Reason)
 	}
-	if r.outcome.Code != fsm.Code_OK {
-		return fmt.Errorf("%w: %s", ErrConflict, r.outcome.Reason)
-	}
-	if err := ms.waiters.awaitEntry(ctx, r.index); err != nil {
-		return &unavailable{maybeApplied: true}
-	}
-	return nil
+	return err
 }
 
 // remove removes a node from raft's configuration, and then from the member table. In this order,
@@ -247,8 +239,7 @@ func (ms *membership) remove(ctx context.Context, req adminRequest) error {
 	return ms.commitNode(ctx, fsm.Kind_DISMISS, cmp.Or(member, &fsm.Member{Id: id}))
 }
 
-// spareTries is how often a node is asked before it counts as lost, with pauses of up to 320
-// ms.
+// spareTries is how often a node is asked before it counts as lost, with pauses of up to 320 ms.
 const spareTries = 10
 
 // canSpare returns an error if no majority of the voters would answer after the removal. Then

@@ -70,7 +70,6 @@ func (ms *membership) move(ctx context.Context, req adminRequest) error {
 	if m == nil {
 		return fmt.Errorf("%w: %s", ErrUnknownNode, req.ID)
 	}
-	// The incarnation, a random number in a node's data directory, shows that it is the same node.
 	if len(ms.state.Meta().Members) > 1 && m.RaftAddr != req.Addr && !isUnspecified(m.RaftAddr) {
 		if hello, err := ms.peers.Hello(ctx, m.RaftAddr); err == nil && bytes.Equal(hello.Incarnation, m.Incarnation) {
 			return errOldAddressWorks

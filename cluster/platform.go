@@ -18,9 +18,7 @@ import (
 // a data directory and TCP. The simulation (tools/chaos) brings its own platform. The node, not the
 // platform, closes what these methods return.
 type Platform interface {
-	// Dir opens what the node knows about itself: its id, its cluster, and a random number that was
-	// made with its data directory. By this number peers notice a node that comes back with an
-	// empty directory: it has forgotten its votes and its log, so it must not go on as a member.
+	// Dir opens the node's identity: its id, its incarnation and its cluster (package peer).
 	Dir(nodeID string) (*peer.Dir, error)
 	// State, Log and Stable open the replicated state, raft's log, and its term
 	// and vote.

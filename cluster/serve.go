@@ -15,15 +15,10 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// Nodes send each other three kinds of requests: a command that the leader should append to the log
-// (framePropose), a ping, and a request of an operator (frameAdmin). This file answers them.
-
 // incoming is a connection over which a peer sends commands.
 type incoming struct {
-	peer string // its node id
-	// sender accepts commands from the peer's newest connection only. Otherwise an old copy of a
-	// command could be proposed after a newer one.
-	sender     *raftfix.Sender
+	peer       string          // its node id
+	sender     *raftfix.Sender // accepts commands from the peer's newest connection only
 	connection raftfix.Connection
 }
 
@@ -63,18 +58,7 @@ func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
 		if err := json.Unmarshal(f.Payload, &p); err != nil {
 			return fmt.Errorf("%w: ping: %w", errMalformed, err)
 		}
-		n.takeAnnouncement(p)
-		answer := n.pong()
-		if p.Gateways {
-			answer.Gateways = n.gateways.list(time.Now())
-		}
-		if p.Uses != nil {
-			answer.Uses = new(n.uses.merge(*p.Uses))
-		}
-		if p.Candidacy != nil {
-			answer.PreVote = n.failover.step(election.Asked{From: in.peer, Candidacy: *p.Candidacy}).answer
-		}
-		return sendJSON(w, framePong, f.ID, answer)
+		return sendJSON(w, framePong, f.ID, n.answerPing(in.peer, p))
 	case frameAdmin:
 		var req adminRequest
 		if err := json.Unmarshal(f.Payload, &req); err != nil {
@@ -95,8 +79,7 @@ func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
 //
 //   - One that this binary does not understand. In the log it would stop every node of this
 //     release. A newer leader may take it.
-//   - One that was sent in another raft term. Applying it would change nothing, so that an old copy
-//     of a command cannot take effect after a newer one.
+//   - One that was sent in another raft term. It would have no effect (committer.encode).
 func (n *Node) takeCommand(w *frames.Writer, f frames.Frame, in incoming) error {
 	c, err := fsm.CheckCommand(f.Payload)
 	if err != nil {
@@ -122,41 +105,42 @@ func sendJSON(w *frames.Writer, kind frames.Kind, id uint64, v any) error {
 	return nil
 }
 
-func (n *Node) pong() pong {
-	reason := ""
-	if err := n.Ready(); err != nil {
-		reason = err.Error()
+// answerPing takes what a ping announces, and answers what it asks for.
+func (n *Node) answerPing(from string, p ping) pong {
+	// Only the leader that raft knows counts: not an earlier one, and not one that is still unknown.
+	if leader, _ := n.raft.leader.get(); p.Leader && leader == p.From {
+		n.clock.setAnnounced(p.Time)
+		n.ready.setLeaderApplied(p.Applied)
+		n.history.hear(p.From, p.Changes)
 	}
+	notReady := n.Ready()
 	_, sync := n.health.syncTimes()
-	cutOffFrom, _ := n.failover.cutOffFrom()
-	return pong{
-		Wall:     n.cfg.Clock().UnixMilli(),
-		Applied:  n.state.Applied(),
-		HTTPAddr: n.cfg.HTTPAddr,
-		Settings: n.settings,
-		Ready:    reason == "",
-		Reason:   reason,
-		Level:    fsm.FeatureLevel,
-		Role:     n.raft.State().String(),
-		TLS:      n.cfg.Certificates.Mode(),
-		File:     n.cfg.Certificates.Digest(),
-
-		Fitness:    n.health.fitness(),
-		Sync:       sync.Milliseconds(),
-		CutOffFrom: cutOffFrom,
-		Condition:  n.condition(),
+	answer := pong{
+		Wall:      n.cfg.Clock().UnixMilli(),
+		Applied:   n.state.Applied(),
+		HTTPAddr:  n.cfg.HTTPAddr,
+		Settings:  n.settings,
+		Ready:     notReady == nil,
+		Level:     fsm.FeatureLevel,
+		Role:      n.raft.State().String(),
+		TLS:       n.cfg.Certificates.Mode(),
+		File:      n.cfg.Certificates.Digest(),
+		Fitness:   n.health.fitness(),
+		Sync:      sync.Milliseconds(),
+		Condition: n.condition(),
 	}
-}
-
-// takeAnnouncement uses what the leader says about itself.
-func (n *Node) takeAnnouncement(p ping) {
-	if !p.Leader {
-		return
+	answer.CutOffFrom, _ = n.failover.cutOffFrom()
+	if notReady != nil {
+		answer.Reason = notReady.Error()
 	}
-	if leader, _ := n.raft.leader.get(); leader != p.From {
-		return // an earlier leader, or a new one of which raft does not know yet
+	if p.Gateways {
+		answer.Gateways = n.gateways.list(time.Now())
 	}
-	n.clock.setAnnounced(p.Time)
-	n.ready.setLeaderApplied(p.Applied)
-	n.history.hear(p.From, p.Changes)
+	if p.Uses != nil {
+		answer.Uses = new(n.uses.merge(*p.Uses))
+	}
+	if p.Candidacy != nil {
+		answer.PreVote = n.failover.step(election.Asked{From: from, Candidacy: *p.Candidacy}).answer
+	}
+	return answer
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // ClusterStatus is the cluster as the answering node sees it. The answer of GET /v1/cluster is this
-// as JSON, so its members must keep their names.
+// as JSON, so its fields must keep their names.
 type ClusterStatus struct {
 	ClusterID    string       `json:"cluster_id"` // a UUID; "" until the cluster is formed
 	Leader       string       `json:"leader"`     // node id; "" while no living one is known
@@ -157,8 +157,7 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (
 	asked := time.Now()
 	last := contact{at: asked}
 	if s.ID == n.cfg.NodeID {
-		p = n.pong()
-		p.Gateways = n.gateways.list(time.Now())
+		p = n.answerPing(s.ID, ping{Gateways: true})
 	} else {
 		var err error
 		p, err = n.pinger.ping(ctx, s.ID, question)
@@ -170,7 +169,7 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (
 			n.uses.merge(*p.Uses)
 		}
 	}
-	if _, announced := n.clock.skew(); announced && p.Wall != 0 {
+	if n.clock.isAnnounced() && p.Wall != 0 {
 		// The answer has been on its way for half of the time.
 		s.ClockAhead = new(p.Wall + time.Since(asked).Milliseconds()/2 - n.Now())
 	}

@@ -30,9 +30,8 @@ type timekeeper struct {
 // run reads the clocks. Once a majority of them is known, it opens the proposer, which then
 // accepts commands.
 //
-// It opens it only if this node can lead, which it cannot while its disk hangs or it is loading its
-// keys. Then it was elected only to send the others an entry that they lack (see
-// election.Election.MayStand), and a new command would be another such entry.
+// A node that cannot lead keeps it closed. It was elected only to send the others an entry that they
+// lack (election.Election.MayStand), and a new command would be another such entry.
 func (k *timekeeper) run(ctx context.Context) {
 	tick := time.NewTicker(pingInterval)
 	defer tick.Stop()

@@ -118,9 +118,9 @@ func (t *transfers) awaitTargets(ctx context.Context, to string) ([]raft.Server,
 	}
 }
 
-// fitTargets returns the voters that have answered after the time since, and have applied the entry
-// at index, and can lead, the best first. If to is not "", it considers that voter only. If none is fit, the
-// error is that of the voter that comes closest.
+// fitTargets returns the fit voters, the best first. A fit one has answered after the time since, has
+// applied the entry at index, and can lead. If to is not "", only that voter counts. If none is fit,
+// the error is that of the voter that comes closest.
 func (t *transfers) fitTargets(to string, since time.Time, index uint64) (fit []raft.Server, err error) {
 	// The later in this list, the closer is the voter to being fit.
 	reasons := []error{errNoTarget, raftfix.ErrTransferFailed, raftfix.ErrUnreachable, errTargetBehind}

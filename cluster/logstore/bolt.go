@@ -1,7 +1,5 @@
 //go:build !wasip1
 
-// The simulation (tools/chaos) is built for wasip1. It has no disk, and leaves this file out.
-
 package logstore
 
 import (
@@ -9,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"time"
 
 	boltdb "github.com/hashicorp/raft-boltdb/v2"
@@ -18,15 +15,6 @@ import (
 
 	"github.com/onced/onced/cluster/durable"
 )
-
-// openBoltLog opens a raft log that raft-boltdb keeps.
-func openBoltLog(dir string, _ Options) (Backend, error) {
-	s, err := openBolt(filepath.Join(dir, boltFile))
-	if err != nil {
-		return nil, err
-	}
-	return s, nil
-}
 
 // openBolt opens a file of raft-boltdb: the log, or the one with raft's term and vote. It creates a
 // missing file under another name, and then renames it. So a process that is killed meanwhile leaves

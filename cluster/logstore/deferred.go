@@ -1,7 +1,9 @@
 package logstore
 
 import (
+	"cmp"
 	"errors"
+	"math"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -106,16 +108,8 @@ func (s *Store) Await(index uint64, stop <-chan struct{}) error {
 // WaitDurable returns once the whole log is on disk, or when stop is closed. After a failed
 // write, only stop ends the wait.
 func (s *Store) WaitDurable(stop <-chan struct{}) {
-	p := s.deferred.current()
-	if p == nil {
-		return
-	}
-	select {
-	case <-p.done:
-		if p.err != nil {
-			<-stop
-		}
-	case <-stop:
+	if s.Await(math.MaxUint64, stop) != nil {
+		<-stop
 	}
 }
 
@@ -130,12 +124,4 @@ func (s *Store) DurableCommit(commit uint64) uint64 {
 
 // awaitAppend waits for the pending append. It returns an error if the log has failed, and must
 // not be written to any more.
-func (s *Store) awaitAppend() error {
-	if p := s.deferred.current(); p != nil {
-		<-p.done
-		if p.err != nil {
-			return p.err
-		}
-	}
-	return s.Err()
-}
+func (s *Store) awaitAppend() error { return cmp.Or(s.Await(math.MaxUint64, nil), s.Err()) }

@@ -8,9 +8,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Each entry carries a digest, so that a damaged one is noticed when it is received from another
-// node or read from disk, and is never applied.
-
 // digest returns the digest of everything in an entry that raft or the state machine acts on.
 func digest(log *raft.Log) uint64 {
 	var head [17]byte

@@ -29,10 +29,7 @@ const (
 	markFile    = "mark"
 	markVersion = 1
 	markSize    = 24 // version, kind, 6 zero bytes, index, xxhash64 of these
-)
 
-// The kinds of log.
-const (
 	walKind  = 'w'
 	boltKind = 'b'
 )

@@ -1,7 +1,5 @@
 //go:build nosync && !wasip1
 
-// The simulation (tools/chaos) is built for wasip1. It has no disk, and leaves this file out.
-
 package logstore
 
 import (

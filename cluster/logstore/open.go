@@ -1,7 +1,5 @@
 //go:build !wasip1
 
-// The simulation (tools/chaos) is built for wasip1. It has no disk, and leaves this file out.
-
 package logstore
 
 import (
@@ -23,9 +21,6 @@ const (
 
 // Open opens the log in dir, or creates it. The parent of dir must exist. A new log is
 // kept by raft-wal, or by raft-boltdb if o.Bolt is set. An existing one keeps its library.
-//
-// The mark, a small file beside the log, says which of the two it is, and with which entry the log
-// ended. If the log now ends earlier, its end was lost, and Open fails.
 func Open(dir string, o Options) (*Store, error) {
 	o = o.withDefaults()
 	if err := durable.MakeDir(dir); err != nil {
@@ -35,13 +30,13 @@ func Open(dir string, o Options) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", dir, err)
 	}
-	open := openWAL
-	if m.kind == boltKind {
-		open = openBoltLog
-	}
 	var b Backend
 	err = guard(func() (err error) { // the libraries panic on damaged files
-		b, err = open(dir, o)
+		if m.kind == boltKind {
+			b, err = openBolt(filepath.Join(dir, boltFile))
+		} else {
+			b, err = openWAL(dir, o)
+		}
 		return err
 	})
 	if err != nil {

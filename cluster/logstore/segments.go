@@ -1,7 +1,5 @@
 //go:build !wasip1
 
-// The simulation (tools/chaos) is built for wasip1. It has no disk, and leaves this file out.
-
 package logstore
 
 import (
@@ -228,13 +226,12 @@ type lastError struct {
 	err atomic.Pointer[error]
 }
 
-func (l *lastError) Error(msg string, args ...any) {
+func (l *lastError) Error(_ string, args ...any) {
 	for _, arg := range args {
 		if err, ok := arg.(error); ok {
 			l.err.Store(&err)
 		}
 	}
-	l.Logger.Error(msg, args...)
 }
 
 // walLog is raft-wal's log. Its GetLog refuses entries that raft has deleted. raft-wal itself

@@ -1,7 +1,5 @@
 //go:build !wasip1
 
-// The simulation (tools/chaos) is built for wasip1. It has no disk, and leaves this file out.
-
 package logstore
 
 import (
@@ -55,9 +53,9 @@ func OpenStable(dir string) (*Stable, error) {
 		return nil, fmt.Errorf("open stable store: %w", err)
 	}
 	if !exists(dir, stableFile) {
-		if reached, err := readMark(dir); err != nil {
+		if last, err := readMark(dir); err != nil {
 			return nil, fmt.Errorf("open stable store: %w", err)
-		} else if reached > 0 {
+		} else if last > 0 {
 			return nil, fmt.Errorf("open stable store: %w: the log has entries, but the file %s beside it is missing", ErrCorrupt, stableFile)
 		}
 	}

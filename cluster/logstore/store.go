@@ -4,9 +4,12 @@
 // describes, or on request by raft-boltdb too. Neither raft nor bbolt checks what it reads, and
 // raft-wal takes a damaged end for a write that was cut off. So here every entry has a digest,
 // and a mark remembers how far the log has reached.
+//
+// The simulation (tools/chaos) is built for wasip1. It has no disk, and leaves some files out.
 package logstore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -39,10 +42,8 @@ type Options struct {
 	// is not what was stored, a write failed, or a write hangs. It must not wait for the store.
 	// It may be nil.
 	OnFatal func(error)
-	// Deferred lets a leader write an entry to its own disk while it sends the entry to the others:
-	// StoreLogs returns before the entry is on disk. The caller must then call Await before it
-	// applies an entry, and WaitDurable before it passes a peer's message to raft. It must not tell
-	// peers of a higher commit index than DurableCommit returns.
+	// Deferred lets StoreLogs return before a leader's entry is on disk. The caller must keep the
+	// rules in deferred.go.
 	Deferred bool
 	// NeededFrom may name an entry that must stay, with all after it, when raft deletes old ones.
 	// It may be nil.
@@ -52,12 +53,8 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.SegmentBytes == 0 {
-		o.SegmentBytes = 16 << 20
-	}
-	if o.HangLimit == 0 {
-		o.HangLimit = 10 * time.Second
-	}
+	o.SegmentBytes = cmp.Or(o.SegmentBytes, 16<<20)
+	o.HangLimit = cmp.Or(o.HangLimit, 10*time.Second)
 	if o.OnFatal == nil {
 		o.OnFatal = func(error) {}
 	}
@@ -94,10 +91,7 @@ type Store struct {
 	appendStartedAt atomic.Pointer[time.Time]
 }
 
-var (
-	_ raft.LogStore          = (*Store)(nil)
-	_ raft.MonotonicLogStore = (*Store)(nil)
-)
+var _ raft.MonotonicLogStore = (*Store)(nil)
 
 // Backend stores the entries.
 type Backend interface {
@@ -172,17 +166,15 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	if err == nil {
 		err = verify(&found, index)
 	}
-	if err == nil {
+	switch {
+	case err == nil:
 		*log = found
-		return nil
+	case !errors.Is(err, raft.ErrLogNotFound):
+		return s.fail(fmt.Errorf("read log entry %d: %w", index, err))
+	case !s.entryBeforeLog(index, log):
+		return err
 	}
-	if errors.Is(err, raft.ErrLogNotFound) && s.entryBeforeLog(index, log) {
-		return nil
-	}
-	if !errors.Is(err, raft.ErrLogNotFound) {
-		err = s.fail(fmt.Errorf("read log entry %d: %w", index, err))
-	}
-	return err
+	return nil
 }
 
 // read reads an entry from memory or from the disk.
@@ -290,11 +282,9 @@ func (s *Store) DeleteRange(min, max uint64) error {
 }
 
 func (s *Store) deleteRange(from, to uint64) error {
-	first, err := s.disk.FirstIndex()
-	if err != nil {
-		return err
-	}
-	last, err := s.disk.LastIndex()
+	first, firstErr := s.disk.FirstIndex()
+	last, lastErr := s.disk.LastIndex()
+	err := cmp.Or(firstErr, lastErr)
 	if err != nil {
 		return err
 	}
@@ -309,8 +299,8 @@ func (s *Store) deleteRange(from, to uint64) error {
 		return nil
 	}
 	switch {
-	case to < last:
-	case from == first:
+	case to < last: // the end stays
+	case from == first: // the log becomes empty
 		err = s.mark.lower(0)
 	default:
 		err = s.mark.lower(from - 1)
@@ -381,17 +371,12 @@ func (s *Store) fail(err error) error {
 // unless see is nil. If from is 0, it begins with the first entry. Call it before raft starts,
 // because raft panics on an entry that it cannot read.
 func (s *Store) Verify(from uint64, see func(*raft.Log) error) error {
-	first, err := s.FirstIndex()
-	if err != nil {
+	first, firstErr := s.FirstIndex()
+	last, lastErr := s.LastIndex()
+	if err := cmp.Or(firstErr, lastErr); err != nil {
 		return fmt.Errorf("verify log: %w", err)
 	}
-	last, err := s.LastIndex()
-	if err != nil {
-		return fmt.Errorf("verify log: %w", err)
-	}
-	if from == 0 {
-		from = first
-	}
+	from = cmp.Or(from, first)
 	if last == 0 || last < from {
 		return nil
 	}

@@ -10,14 +10,10 @@ import (
 	"time"
 )
 
-// A node connects to a peer for one of four purposes: to ask who it is (hello), to tell a new node
-// that it is a member (admit), or to send raft's messages or commands of clients. The dialer first
-// says who it is, whom it expects and what for. Then the peer accepts or refuses.
-
 // Hello is what a node says about itself when a peer asks.
 type Hello struct {
 	NodeID      string
-	Incarnation []byte // 16 random bytes that were made with its data directory
+	Incarnation []byte
 	ClusterID   []byte // nil: it belongs to none
 	Joining     bool   // it waits to be admitted
 }
@@ -78,7 +74,7 @@ func (t *Transport) listedElsewhere(why purpose, want member) string {
 
 // dialAt tries one address.
 func (t *Transport) dialAt(ctx context.Context, why purpose, want member) (*conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, t.cfg.PrefaceTimeout)
+	ctx, cancel := context.WithTimeout(ctx, t.cfg.prefaceTimeout)
 	defer cancel()
 	raw, err := t.connect(ctx, want.Addr)
 	if err != nil {
@@ -103,7 +99,7 @@ var errClosed = errors.New("the peer connections were closed")
 func (t *Transport) track(c *conn, why purpose) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed {
+	if t.ctx.Err() != nil {
 		return errClosed
 	}
 	if m, _ := t.local.roster.member(c.peer.ID); m.Incarnation != c.peer.Incarnation && (why == forRaft || why == forCommands) {
@@ -118,8 +114,7 @@ func (t *Transport) track(c *conn, why purpose) error {
 func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want member) error {
 	deadline, _ := ctx.Deadline()
 	_ = c.SetDeadline(deadline)
-	// When ctx ends, a deadline in the past interrupts the exchange.
-	stopWatching := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
+	stopWatching := context.AfterFunc(ctx, c.interrupt)
 	defer stopWatching()
 	l := t.localState()
 	p := preface{
@@ -167,8 +162,7 @@ func (a answer) refusal() *Refusal {
 
 // logRefused logs err if m has refused this node. It logs nothing if m cannot be reached.
 func (t *Transport) logRefused(m member, err error) {
-	var r *Refusal
-	if errors.As(err, &r) {
+	if r, ok := errors.AsType[*Refusal](err); ok {
 		t.logLimited(r.Code.level(), fmt.Sprint("by ", m.ID, r.Code), "a peer refuses this node", "peer", m.ID, "address", m.Addr, "reason", r.Reason)
 	}
 }
@@ -193,9 +187,7 @@ func (t *Transport) Hello(ctx context.Context, addr string) (Hello, error) {
 	if err != nil {
 		return Hello{}, fmt.Errorf("ask who is at %s: %w", addr, err)
 	}
-	return Hello{
-		NodeID: h.NodeID, Incarnation: h.Incarnation.bytes(), ClusterID: h.Cluster.bytes(), Joining: h.Joining,
-	}, nil
+	return Hello{NodeID: h.NodeID, Incarnation: h.Incarnation.bytes(), ClusterID: h.Cluster.bytes(), Joining: h.Joining}, nil
 }
 
 func (t *Transport) askHello(ctx context.Context, want member) (hello, error) {
@@ -204,7 +196,7 @@ func (t *Transport) askHello(ctx context.Context, want member) (hello, error) {
 		return hello{}, err
 	}
 	defer c.Close()
-	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })()
+	defer context.AfterFunc(ctx, c.interrupt)()
 	data, err := readMessage(c)
 	if err != nil {
 		return hello{}, err
@@ -243,22 +235,17 @@ func (t *Transport) askMembers(ctx context.Context, l local) []error {
 	answers := make([]error, len(others))
 	var asking sync.WaitGroup
 	for i, m := range others {
-		asking.Go(func() { answers[i] = t.checkFormed(ctx, m) })
+		asking.Go(func() {
+			if h, err := t.askHello(ctx, m); err != nil {
+				t.logRefused(m, err)
+				answers[i] = fmt.Errorf("%s: %w", m.ID, err)
+			} else if h.Cluster != l.roster.Cluster {
+				answers[i] = fmt.Errorf("%s: it has not stored cluster %s yet", m.ID, l.roster.Cluster)
+			}
+		})
 	}
 	asking.Wait()
 	return answers
-}
-
-func (t *Transport) checkFormed(ctx context.Context, m member) error {
-	h, err := t.askHello(ctx, m)
-	if err != nil {
-		t.logRefused(m, err)
-		return fmt.Errorf("%s: %w", m.ID, err)
-	}
-	if cluster := t.localState().roster.Cluster; h.Cluster != cluster {
-		return fmt.Errorf("%s: it has not stored cluster %s yet", m.ID, cluster)
-	}
-	return nil
 }
 
 // CheckPlace returns an error if this node's data directory is in the wrong place: at the
@@ -286,7 +273,7 @@ func (t *Transport) CheckPlace(ctx context.Context) error {
 func misplaced(l local, answers []error) error {
 	elsewhere, reason := 0, ""
 	for _, err := range answers {
-		if r := (*Refusal)(nil); errors.As(err, &r) && r.Code == CodeOtherCluster {
+		if r, ok := errors.AsType[*Refusal](err); ok && r.Code == CodeOtherCluster {
 			elsewhere, reason = elsewhere+1, r.Reason
 		}
 	}

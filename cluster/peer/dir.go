@@ -24,12 +24,8 @@ const (
 	identityVersion = 1
 )
 
-// identity is the content of identity.json. The incarnation is a random number that is made with
-// the directory. Suppose n1 loses its disk, and starts again with an empty one. Its new incarnation
-// shows the others that it no longer knows how it has voted.
-//
-// The roster, the list of the cluster's members, is stored once the node belongs to a cluster, and
-// again when the members change.
+// identity is the content of identity.json. The roster is stored once the node belongs to a cluster,
+// and again when it changes.
 type identity struct {
 	Version     int    `json:"version"`
 	NodeID      string `json:"node_id"`
@@ -75,10 +71,8 @@ func NewDir(name, nodeID string, saved []byte, keep Keeper) (*Dir, error) {
 	d := &Dir{path: name, keep: keep}
 	var err error
 	if saved == nil {
-		d.id, err = makeIdentity(nodeID)
-		if err == nil {
-			err = save(keep, d.id)
-		}
+		d.id = makeIdentity(nodeID)
+		err = save(keep, d.id)
 	} else {
 		d.id, err = parseIdentity(saved)
 	}
@@ -92,8 +86,7 @@ func NewDir(name, nodeID string, saved []byte, keep Keeper) (*Dir, error) {
 }
 
 // OpenDir opens the data directory at path for the node nodeID, and locks it. A missing directory
-// is created with mode 0700. A new or empty one gets an incarnation. If others may enter the
-// directory, OpenDir changes its mode if it can. What onced stores in it is private in any case.
+// is created (makePrivate). A new or empty one gets an incarnation.
 // OpenDir fails at once if another process uses the directory, or if it belongs to another node.
 func OpenDir(path, nodeID string) (*Dir, error) {
 	if !ValidID(nodeID) {
@@ -166,7 +159,7 @@ func makeDirs(path string) error {
 
 // withoutPath returns err without the path, because the caller names it.
 func withoutPath(err error) error {
-	if p := (*fs.PathError)(nil); errors.As(err, &p) {
+	if p, ok := errors.AsType[*fs.PathError](err); ok {
 		return p.Err
 	}
 	return err
@@ -251,19 +244,14 @@ func newIdentity(path, nodeID string) (identity, error) {
 			return identity{}, fmt.Errorf("it holds %s and no %s: name a directory of onced, or an empty one, with --data-dir. If a restore into it was cut short, run onced restore again", e.Name(), identityName)
 		}
 	}
-	id, err := makeIdentity(nodeID)
-	if err != nil {
-		return identity{}, err
-	}
+	id := makeIdentity(nodeID)
 	return id, save(fileKeeper{path: path}, id)
 }
 
-func makeIdentity(nodeID string) (identity, error) {
+func makeIdentity(nodeID string) identity {
 	id := identity{Version: identityVersion, NodeID: nodeID}
-	if _, err := rand.Read(id.Incarnation[:]); err != nil {
-		return identity{}, fmt.Errorf("make incarnation: %w", err)
-	}
-	return id, nil
+	rand.Read(id.Incarnation[:])
+	return id
 }
 
 func save(to Keeper, id identity) error {
@@ -310,8 +298,7 @@ func (id identity) checkNamedIn(r roster) error {
 	return nil
 }
 
-// decodeStrictly decodes one JSON value. It refuses unknown members, and
-// anything after the value.
+// decodeStrictly decodes one JSON value. It refuses unknown fields, and anything after the value.
 func decodeStrictly(data []byte, into any) error {
 	d := json.NewDecoder(bytes.NewReader(data))
 	d.DisallowUnknownFields()
@@ -323,12 +310,6 @@ func decodeStrictly(data []byte, into any) error {
 	}
 	return nil
 }
-
-// NodeID returns the node that the directory belongs to.
-func (d *Dir) NodeID() string { return d.identity().NodeID }
-
-// Incarnation returns the 16 random bytes that were made with the directory.
-func (d *Dir) Incarnation() []byte { return d.identity().Incarnation.bytes() }
 
 // ClusterID returns the cluster that the directory belongs to, or nil.
 func (d *Dir) ClusterID() []byte { return d.identity().Cluster.bytes() }

@@ -1,17 +1,14 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"slices"
 	"strings"
 	"sync"
-	"time"
-
-	"github.com/onced/onced/fsm"
 )
 
 // Form returns once the node belongs to a cluster. On a restart, the data directory names the
@@ -49,6 +46,14 @@ type meeting struct {
 	err   error // why the answer is missing, or is of no use
 }
 
+// refusal returns m's error if that lasts until an operator acts, and otherwise nil.
+func (m meeting) refusal() *Refusal {
+	if r, ok := errors.AsType[*Refusal](m.err); ok && r.Code != CodeNotReady {
+		return r
+	}
+	return nil
+}
+
 // formRounds calls formRound until this node belongs to a cluster.
 func (t *Transport) formRounds(ctx context.Context, bootstrap bool) error {
 	for t.WhyNotFormed() != nil {
@@ -63,9 +68,8 @@ func (t *Transport) formRounds(ctx context.Context, bootstrap bool) error {
 }
 
 // formRound tries once to form a cluster. It asks every other node of the list who it is. Suppose
-// n1 gets an answer from both n2 and n3. Then it knows the id, the address and the incarnation
-// (the random id of the data directory) of all three. Their hash is the id of the new cluster. n2
-// and n3 compute the same id, so no election is needed.
+// n1 gets an answer from both n2 and n3. Then it knows id, address and incarnation of all three.
+// Their hash is the id of the new cluster. n2 and n3 compute the same, so no election is needed.
 //
 // Only answers of the same round count, because n2 may have lost its disk since an earlier one.
 // bootstrap is true if the operator has called Bootstrap. A node with Config.AwaitBootstrap forms
@@ -76,26 +80,29 @@ func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	r, missing := conclude(l, meetings)
-	formedByOthers := slices.ContainsFunc(meetings, func(m meeting) bool { return m.err == nil && m.hello.formed() })
+	c := conclude(l, meetings)
 	switch {
-	case len(missing) > 0:
-		t.explain(l, missing)
+	case len(c.obstacles) > 0:
+		t.explain(l, c.obstacles)
 		return nil
-	case l.awaitsBootstrap && !bootstrap && !formedByOthers:
-		t.explainAwaitingBootstrap()
+	case c.isNew && l.awaitsBootstrap && !bootstrap:
+		t.waitFor(awaitingBootstrap)
+		t.logLimited(slog.LevelWarn, "held", awaitingBootstrap)
 		return nil
 	}
-	if first, err := t.bind(r, false); err != nil || !first {
+	if first, err := t.bind(c.roster, false); err != nil || !first {
 		return err
 	}
 	content := "it holds no keys, so requests that an earlier cluster answered run again"
 	if l.seed != "" { // the checksum of the backup that was restored
 		content = "it begins with a backup, so requests that were answered after that run again"
 	}
-	t.log.Info("a new cluster is formed: "+content, "cluster", r.Cluster, "members", names(r.list()))
+	t.log.Info("a new cluster is formed: "+content, "cluster", c.roster.Cluster, "members", names(c.roster.list()))
 	return nil
 }
+
+const awaitingBootstrap = "there is no cluster yet, and every node of the list is empty. To form a new one, run `onced node bootstrap` once. " +
+	"If there was one before, its keys are not here: mount its volumes, or restore a backup"
 
 // Bootstrap makes the nodes of the list form a new cluster, if they wait for that
 // (Config.AwaitBootstrap). It returns once this node belongs to a cluster. If ctx ends before,
@@ -126,49 +133,52 @@ func (t *Transport) meetAll(ctx context.Context, l local) []meeting {
 	return meetings
 }
 
-// conclude returns the roster (id and members) of the cluster of l, this node: one that others have
-// formed with l, or the one that l would form. If the answers of this round allow none, it returns
-// the peers that have not answered or are in conflict with l.
-//
-// If one answer conflicts with another, or with l, there is no roster. Otherwise the nodes of one
-// list could end up in two clusters.
-func conclude(l local, meetings []meeting) (r roster, missing []meeting) {
-	members := []member{{ID: l.id, Addr: l.addr, Incarnation: l.incarnation}}
-	conflict := false
-	var found roster
-	for _, m := range meetings {
-		if m.err == nil {
-			m.err = compatible(l, m)
-		}
-		switch {
-		case m.err != nil:
-			conflict = conflict || isRefusal(m.err)
-			missing = append(missing, m)
-			continue
-		case m.hello.formed() && found.formed() && m.hello.Cluster != found.Cluster:
-			conflict = true
-			m.err = ownRefusal(l, CodeOtherCluster, "%s has formed cluster %s and another node of the list cluster %s: stop all nodes, delete the data directories of those that are new, and start them together", m.peer.ID, m.hello.Cluster, found.Cluster)
-			missing = append(missing, m)
-		case m.hello.formed():
-			found = m.hello.roster
-		}
-		members = append(members, member{ID: m.peer.ID, Addr: m.peer.Addr, Incarnation: m.hello.Incarnation})
-	}
-	switch {
-	case conflict:
-		return roster{}, missing
-	case found.formed():
-		return found, nil
-	case len(missing) > 0:
-		return roster{}, missing
-	}
-	return form(l.seed, members), nil
+// conclusion is the result of a round: a roster, or the obstacles to one.
+type conclusion struct {
+	roster    roster
+	isNew     bool      // no peer has formed it yet
+	obstacles []meeting // peers that have not answered, or are in conflict with this node
 }
 
-// isRefusal reports whether err is a refusal that lasts until an operator acts.
-func isRefusal(err error) bool {
-	var r *Refusal
-	return errors.As(err, &r) && r.Code != CodeNotReady
+// conclude decides which cluster l, this node, belongs to, by the answers of one round:
+//
+//	an answer conflicts with l, or with another   none, or the list could end up in two clusters
+//	a peer has formed a cluster with l            that one, even if others have not answered
+//	a peer has not answered                       none
+//	all have answered, and none has a cluster     a new one
+func conclude(l local, meetings []meeting) conclusion {
+	nodes := []member{{ID: l.id, Addr: l.addr, Incarnation: l.incarnation}}
+	var existing roster
+	var obstacles []meeting
+	for _, m := range meetings {
+		if m.err == nil {
+			m.err = cmp.Or(compatible(l, m), sameCluster(l, m, existing))
+		}
+		if m.err != nil {
+			obstacles = append(obstacles, m)
+			continue
+		}
+		if m.hello.formed() {
+			existing = m.hello.roster
+		}
+		nodes = append(nodes, member{ID: m.peer.ID, Addr: m.peer.Addr, Incarnation: m.hello.Incarnation})
+	}
+	conflict := slices.ContainsFunc(obstacles, func(m meeting) bool { return m.refusal() != nil })
+	switch {
+	case existing.formed() && !conflict:
+		return conclusion{roster: existing}
+	case len(obstacles) > 0:
+		return conclusion{obstacles: obstacles}
+	}
+	return conclusion{roster: form(l.seed, nodes), isNew: true}
+}
+
+// sameCluster returns an error if the node that l met has another cluster than an earlier one.
+func sameCluster(l local, m meeting, earlier roster) error {
+	if !m.hello.formed() || !earlier.formed() || m.hello.Cluster == earlier.Cluster {
+		return nil
+	}
+	return ownRefusal(l, CodeOtherCluster, "%s has formed cluster %s and another node of the list cluster %s: stop all nodes, delete the data directories of those that are new, and start them together", m.peer.ID, m.hello.Cluster, earlier.Cluster)
 }
 
 // ownRefusal returns a refusal by l itself.
@@ -203,26 +213,23 @@ func compatible(l local, m meeting) error {
 }
 
 // explain logs why the node cannot form a cluster yet, and keeps the reason for WhyNotFormed.
-func (t *Transport) explain(l local, missing []meeting) {
-	var waits []string
-	reasons := make([]string, len(missing)) // "" for peers that may still answer
-	for i, m := range missing {
-		wait := fmt.Sprintf("waiting for %s at %s", m.peer.ID, m.peer.Addr)
-		var r *Refusal
-		if errors.As(m.err, &r) && r.Code != CodeNotReady {
-			reasons[i] = l.whyRefused(r)
-			wait = reasons[i]
+func (t *Transport) explain(l local, obstacles []meeting) {
+	var reasons []string
+	for _, m := range obstacles {
+		reason := fmt.Sprintf("waiting for %s at %s", m.peer.ID, m.peer.Addr)
+		if r := m.refusal(); r != nil {
+			reason = l.whyRefused(r)
 		}
-		if !slices.Contains(waits, wait) { // several peers may give the same reason
-			waits = append(waits, wait)
+		if !slices.Contains(reasons, reason) { // several peers may give the same one
+			reasons = append(reasons, reason)
 		}
 	}
-	t.waitFor("the cluster is not formed: " + strings.Join(waits, "; "))
-	for i, m := range missing {
-		if reasons[i] == "" {
-			t.logLimited(slog.LevelInfo, "form "+m.peer.ID, "waiting for a peer: the first start needs every node of the list", "peer", m.peer.ID, "address", m.peer.Addr, "error", m.err)
+	t.waitFor("the cluster is not formed: " + strings.Join(reasons, "; "))
+	for _, m := range obstacles {
+		if r := m.refusal(); r != nil {
+			t.logLimited(slog.LevelError, "form refused by "+m.peer.ID, "the cluster cannot form: "+l.whyRefused(r), "peer", m.peer.ID, "address", m.peer.Addr)
 		} else {
-			t.logLimited(slog.LevelError, "form refused by "+m.peer.ID, "the cluster cannot form: "+reasons[i], "peer", m.peer.ID, "address", m.peer.Addr)
+			t.logLimited(slog.LevelInfo, "form "+m.peer.ID, "waiting for a peer: the first start needs every node of the list", "peer", m.peer.ID, "address", m.peer.Addr, "error", m.err)
 		}
 	}
 }
@@ -245,15 +252,6 @@ func (l local) whyRefused(r *Refusal) string {
 	return r.Reason
 }
 
-// explainAwaitingBootstrap logs that the node waits only for Bootstrap, and keeps that for
-// WhyNotFormed.
-func (t *Transport) explainAwaitingBootstrap() {
-	const why = "there is no cluster yet, and every node of the list is empty. To form a new one, run `onced node bootstrap` once. " +
-		"If there was one before, its keys are not here: mount its volumes, or restore a backup"
-	t.waitFor(why)
-	t.logLimited(slog.LevelWarn, "held", why)
-}
-
 // bind stores r, and makes the node a member. joined says that a running cluster has admitted the
 // node, which did not form it. first is true if the node had no cluster before.
 func (t *Transport) bind(r roster, joined bool) (first bool, err error) {
@@ -265,100 +263,4 @@ func (t *Transport) bind(r roster, joined bool) (first bool, err error) {
 	t.local.roster, t.local.joined = r, joined
 	close(t.formed)
 	return true, nil
-}
-
-// awaitAdmission returns once the cluster in Config.Join has admitted the node.
-func (t *Transport) awaitAdmission(ctx context.Context) error {
-	l := t.localState()
-	addr := l.addr
-	if host, port, _ := net.SplitHostPort(addr); unspecified(host) {
-		addr = "<its address>:" + port
-	}
-	why := fmt.Sprintf("waiting to be added to the cluster of %s: on a running node, `onced node add %s %s`", l.joinAddr, l.id, addr)
-	t.waitFor(why)
-	again := time.NewTicker(time.Minute)
-	defer again.Stop()
-	for {
-		t.log.Info(why)
-		select {
-		case <-t.formed:
-			return nil
-		case <-again.C:
-		case <-ctx.Done():
-			return fmt.Errorf("wait to be added: %w", ctx.Err())
-		}
-	}
-}
-
-// Admit tells the node that waits at addr that it now belongs to this cluster. members is the
-// member table. It must already contain the node, with its incarnation. Admit can be repeated.
-func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, members []*fsm.Member) error {
-	if err := t.admit(ctx, addr, clusterID, members); err != nil {
-		return fmt.Errorf("admit the node at %s: %w", addr, err)
-	}
-	return nil
-}
-
-func (t *Transport) admit(ctx context.Context, addr string, clusterID []byte, members []*fsm.Member) error {
-	r, err := rosterOf(clusterID, t.localState().roster.Index, members)
-	if err != nil {
-		return err
-	}
-	m, ok := r.at(addr)
-	if !ok {
-		return errors.New("no member has that address")
-	}
-	c, err := t.dial(ctx, forAdmit, m)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	// When ctx ends, a deadline in the past interrupts the exchange.
-	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })()
-	if err := writeMessage(c, r); err != nil {
-		return err
-	}
-	a, err := readAnswer(c)
-	if err != nil {
-		return fmt.Errorf("wait for the answer: %w", err)
-	}
-	if refused := a.refusal(); refused != nil {
-		return refused
-	}
-	return nil
-}
-
-// receiveAdmission reads the admission that follows p, stores it if it is accepted, and answers.
-func (t *Transport) receiveAdmission(c *conn, p preface) {
-	data, err := readMessage(c)
-	if err != nil {
-		return
-	}
-	a, err := parseAdmission(data)
-	if err != nil {
-		t.logLimited(slog.LevelWarn, "admission"+p.ID, "refused an admission that cannot be read", "peer", p.ID, "error", err)
-		return
-	}
-	l := t.localState()
-	v := judgeAdmission(l, p, a)
-	if v.Code == accepted {
-		if first, err := t.bind(a, true); err != nil {
-			t.log.Error("cannot store the admission to a cluster", "error", err)
-			v = refuse(CodeNotReady, "%s cannot store its admission: see its log", l.id)
-		} else if first {
-			t.log.Info("admitted to the cluster", "cluster", a.Cluster, "by", p.ID, "members", names(a.list()))
-		}
-	} else {
-		t.logLimited(slog.LevelWarn, fmt.Sprint("admission", p.ID, v.Code), "refused an admission", "peer", p.ID, "reason", v.Reason)
-	}
-	_ = t.reply(c, v)
-}
-
-func names(list []Peer) string {
-	var s []string
-	for _, p := range list {
-		s = append(s, p.ID+"="+p.Addr)
-	}
-	slices.Sort(s)
-	return strings.Join(s, ",")
 }

@@ -215,7 +215,8 @@ func TestConflictForbidsWhatOthersWouldAllow(t *testing.T) {
 		{"a cluster id that its members did not make", changed, ok3, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			r, missing := conclude(l, []meeting{tt.second, tt.third})
+			c := conclude(l, []meeting{tt.second, tt.third})
+			r, missing := c.roster, c.obstacles
 			if r.formed() != tt.forms {
 				t.Fatalf("concluded %v, missing %v", r, missing)
 			}

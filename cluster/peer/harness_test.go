@@ -97,9 +97,9 @@ func (n *node) start() *node {
 		l, n.port = n.port.release(), nil
 	}
 	n.t, err = Listen(Config{
-		Dir: n.dir, NodeID: n.id, Addr: n.addr, Peers: n.list, Join: n.join, AwaitBootstrap: n.awaitsBootstrap, Listener: l,
+		Dir: n.dir, Addr: n.addr, Peers: n.list, Join: n.join, AwaitBootstrap: n.awaitsBootstrap, Listen: listenOn(l),
 		Log: slog.New(slog.NewTextHandler(n.logs, nil)), Certificates: n.certificates, Dial: n.dial,
-		PrefaceTimeout: n.preface, maxPending: n.maxPending,
+		prefaceTimeout: n.preface, maxPending: n.maxPending,
 		pause: func() time.Duration { return 5 * time.Millisecond },
 	})
 	if err != nil {
@@ -287,3 +287,11 @@ func (l *logBuffer) String() string {
 }
 
 func (l *logBuffer) lines() []string { return strings.Split(strings.TrimSpace(l.String()), "\n") }
+
+// listenOn returns a Config.Listen that yields l.
+func listenOn(l net.Listener) func(string) (net.Listener, error) {
+	return func(string) (net.Listener, error) { return l, nil }
+}
+
+// Incarnation returns the 16 random bytes that were made with the directory.
+func (d *Dir) Incarnation() []byte { return d.identity().Incarnation.bytes() }

@@ -7,14 +7,6 @@ import (
 	"slices"
 )
 
-// Nodes check each other when a connection begins. The dialer first sends a preface: who it is,
-// what the connection is for, and which node it expects, by id and data directory. judge decides by
-// that.
-//
-// A node that has lost its data has a new data directory, which its cluster does not know. So its
-// connections are refused, and those to it. It can neither vote a second time in a term, nor
-// acknowledge entries, until an operator has removed it and adds it again.
-
 // Code says why a connection was refused.
 type Code byte
 
@@ -27,8 +19,7 @@ const (
 	CodeWrongNode
 	// CodeSameID: the dialer has the same id as the acceptor.
 	CodeSameID
-	// CodeReplaced: one of the two knows the other by another data directory. So the other one
-	// has lost its disk, and with it what it voted and acknowledged.
+	// CodeReplaced: one of the two knows the other by another data directory.
 	CodeReplaced
 	// CodeOtherCluster: the two belong to different clusters.
 	CodeOtherCluster
@@ -42,8 +33,7 @@ const (
 	// CodeNotReady: the acceptor is starting or stopping, or one of the two has yet to learn of a
 	// change of members. This passes by itself.
 	CodeNotReady
-	// CodeUnproven: a certificate is missing, is from another cluster, or is that of another
-	// node.
+	// CodeUnproven: a certificate is missing, from another cluster, or that of another node.
 	CodeUnproven
 	// CodeListDiffers: two nodes that form a cluster were given different lists of peers.
 	CodeListDiffers
@@ -76,7 +66,7 @@ func (r *Refusal) Error() string { return fmt.Sprintf("refused by %s: %s", r.By,
 type local struct {
 	id              string
 	addr            string
-	incarnation     tag    // a random number that names the data directory
+	incarnation     tag
 	seed            string // SHA-256 of the backup that the data directory began with, or empty
 	roster          roster // the cluster and its members; without a cluster, it is not formed
 	list            []Peer // Config.Peers
@@ -91,10 +81,14 @@ func (l local) joining() bool { return l.joinAddr != "" && !l.roster.formed() }
 // addable reports whether l belongs to no cluster, and may be added to a running one.
 func (l local) addable() bool { return l.joining() || l.awaitsBootstrap && !l.roster.formed() }
 
-// hasNewerTable reports whether l and the sender of p are in the same cluster, and
-// l's member table is newer.
-func (l local) hasNewerTable(p preface) bool {
-	return l.roster.formed() && p.Cluster == l.roster.Cluster && p.Index < l.roster.Index
+// addrOf returns the address of a node in the roster or in the list of peers, or "".
+func (l local) addrOf(id string) string {
+	for _, p := range append(l.roster.list(), l.list...) {
+		if p.ID == id {
+			return p.Addr
+		}
+	}
+	return ""
 }
 
 // joinsVia reports whether l may join a cluster with these members. The operator must have named
@@ -127,6 +121,7 @@ func replaced(id, addr string) verdict {
 
 // judge decides whether l accepts a connection that begins with p.
 func judge(l local, p preface) verdict {
+	otherDirectory := p.WantIncarnation != tag{} && p.WantIncarnation != l.incarnation
 	switch {
 	case p.WantID != "" && p.WantID != l.id:
 		return refuse(CodeWrongNode, "this is %s, not %s: correct the address of %[2]s", l.id, p.WantID)
@@ -136,9 +131,9 @@ func judge(l local, p preface) verdict {
 	// other's directories, and this is no reason to remove one of them.
 	case p.Cluster != tag{} && l.roster.formed() && p.Cluster != l.roster.Cluster:
 		return refuse(CodeOtherCluster, "%s belongs to cluster %s and %s to cluster %s: correct the addresses, or start the one that does not belong here with its own data directory", l.id, l.roster.Cluster, p.ID, p.Cluster)
-	case p.WantIncarnation != tag{} && p.WantIncarnation != l.incarnation && l.hasNewerTable(p):
+	case otherDirectory && l.roster.formed() && p.Cluster == l.roster.Cluster && p.Index < l.roster.Index:
 		return refuse(CodeNotReady, "%s has yet to learn that %s was replaced", p.ID, l.id)
-	case p.WantIncarnation != tag{} && p.WantIncarnation != l.incarnation:
+	case otherDirectory:
 		return refuse(CodeReplaced, "%s runs on another data directory than %s knows it by: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start it empty, with --join %[3]s, and add it", l.id, p.ID, joinVia(l, p))
 	}
 	switch p.Purpose {
@@ -151,16 +146,8 @@ func judge(l local, p preface) verdict {
 	}
 }
 
-// joinVia returns the address to name with --join in an error message: the dialer's, if it is
-// known.
-func joinVia(l local, p preface) string {
-	for _, known := range append(l.roster.list(), l.list...) {
-		if known.ID == p.ID {
-			return known.Addr
-		}
-	}
-	return "<address of a running node>"
-}
+// joinVia returns the address to name with --join in an error message: the dialer's, if it is known.
+func joinVia(l local, p preface) string { return cmp.Or(l.addrOf(p.ID), "<address of a running node>") }
 
 // judgeMember decides about connections for raft and for commands, which only members may make.
 func judgeMember(l local, p preface) verdict {
@@ -178,7 +165,7 @@ func judgeMember(l local, p preface) verdict {
 // judgeDialer decides whether the sender of p is a member of l's cluster.
 func judgeDialer(l local, p preface) verdict {
 	m, known := l.roster.member(p.ID)
-	newer := p.Cluster == l.roster.Cluster && p.Index > l.roster.Index // the dialer's member table is
+	newer := p.Cluster == l.roster.Cluster && p.Index > l.roster.Index // the dialer has a newer roster
 	switch {
 	case known && m.Incarnation == p.Incarnation:
 		return verdict{}
@@ -190,31 +177,21 @@ func judgeDialer(l local, p preface) verdict {
 		return verdict{}
 	case known:
 		return replaced(p.ID, l.addr)
+	case p.Cluster == l.roster.Cluster:
+		return refuse(CodeNotMember, "%s is not a member of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it", p.ID, l.addr)
 	}
-	return notMember(l, p)
+	return refuse(CodeNotMember, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`", p.ID, l.addr)
 }
 
 // judgeHello decides whether l tells the sender of p who it is.
 func judgeHello(l local, p preface) verdict {
-	if !l.roster.formed() {
-		if l.joining() || l.addable() && p.Cluster != (tag{}) {
-			return verdict{}
-		}
-		for _, listed := range l.list {
-			if listed.ID == p.ID {
-				return verdict{}
-			}
-		}
-		return refuse(CodeNotMember, "%s was started with a list of peers that does not name %s: give all nodes of a new cluster the same --peers, or start a node that is to be added with --join", l.id, p.ID)
+	switch {
+	case l.roster.formed():
+		return judgeDialer(l, p)
+	case l.joining(), l.addable() && p.Cluster != tag{}, l.addrOf(p.ID) != "":
+		return verdict{}
 	}
-	return judgeDialer(l, p)
-}
-
-func notMember(l local, p preface) verdict {
-	if p.Cluster == l.roster.Cluster {
-		return refuse(CodeNotMember, "%s is not a member of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it", p.ID, l.addr)
-	}
-	return refuse(CodeNotMember, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`", p.ID, l.addr)
+	return refuse(CodeNotMember, "%s was started with a list of peers that does not name %s: give all nodes of a new cluster the same --peers, or start a node that is to be added with --join", l.id, p.ID)
 }
 
 // judgeAdmit decides whether to read the admission that follows p: the cluster and the members that

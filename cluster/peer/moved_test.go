@@ -126,7 +126,7 @@ func TestAListThatOnlyWorksOnOneHostIsRefusedForSeveral(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			l, err := Listen(Config{
 				Dir: mustOpenDir(t, t.TempDir(), "n1"), NodeID: "n1", Addr: own, Peers: []Peer{{"n1", own}, {"n2", tt.other}},
-				Listener: mustListen(t), Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
+				Listen: listenOn(mustListen(t)), Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 			})
 			if err == nil {
 				l.Close()

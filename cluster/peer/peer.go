@@ -63,8 +63,7 @@ func asTag(b []byte) (tag, error) {
 	return tag(b), nil
 }
 
-// member is a node of a formed cluster. A node with the same id and another incarnation is not
-// this member, because it has another data directory.
+// member is a node of a formed cluster.
 type member struct {
 	ID          string `json:"id"`
 	Addr        string `json:"raft_addr"`
@@ -195,22 +194,23 @@ func validAddr(addr string) bool {
 // n3=10.0.0.3:7001". It returns "" if both have the same, in any order.
 func difference(ours, theirs []Peer) string {
 	var parts []string
-	for _, only := range []struct {
-		whose string
-		in    []Peer
-		not   []Peer
-	}{{"only here", ours, theirs}, {"only there", theirs, ours}} {
-		var names []string
-		for _, p := range only.in {
-			if !slices.Contains(only.not, p) {
-				names = append(names, p.ID+"="+p.Addr)
-			}
-		}
-		if slices.Sort(names); len(names) > 0 {
-			parts = append(parts, only.whose+": "+strings.Join(names, ","))
+	add := func(label string, list, other []Peer) {
+		if only := slices.DeleteFunc(slices.Clone(list), func(p Peer) bool { return slices.Contains(other, p) }); len(only) > 0 {
+			parts = append(parts, label+names(only))
 		}
 	}
+	add("only here: ", ours, theirs)
+	add("only there: ", theirs, ours)
 	return strings.Join(parts, "; ")
+}
+
+func names(list []Peer) string {
+	var s []string
+	for _, p := range list {
+		s = append(s, p.ID+"="+p.Addr)
+	}
+	slices.Sort(s)
+	return strings.Join(s, ",")
 }
 
 // rosterOf makes a roster of the member table in the replicated state, as of a log index.

@@ -3,15 +3,13 @@ package peer
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 
 	"github.com/onced/onced/cert"
 )
 
-// connect makes a connection to addr, over TLS if the node has certificates. They are signed by the
-// certificate authority in the cluster file, of which every node has a copy.
+// connect makes a connection to addr, over TLS if the node has certificates.
 func (t *Transport) connect(ctx context.Context, addr string) (net.Conn, error) {
 	if t.cfg.Certificates == nil {
 		return t.cfg.Dial(ctx, addr)
@@ -42,7 +40,7 @@ func (t *Transport) handshake(c *conn) error {
 	err := secure.Handshake()
 	if errors.Is(err, cert.ErrPlain) {
 		if p, unread := readPreface(c); unread == nil {
-			_ = t.reply(c, refuse(CodeUnproven, "%s speaks TLS: start %s with --tls and the same cluster file, or %[1]s with --tls-migration as long as others have none", t.cfg.NodeID, p.ID))
+			_ = t.reply(c, refuse(CodeUnproven, "%s speaks TLS: start %s with --tls and the same cluster file, or %[1]s with --tls-migration as long as others have none", t.localState().id, p.ID))
 		}
 	}
 	return t.logOtherFile(err)
@@ -66,12 +64,12 @@ func (t *Transport) checkCertificate(c net.Conn, id string) error {
 // authority, it logs that, and returns a refusal by this node instead: waiting does not help, so
 // the reason must reach the operator.
 func (t *Transport) logOtherFile(err error) error {
-	var other *cert.OtherFileError
-	if !errors.As(err, &other) {
+	other, ok := errors.AsType[*cert.OtherFileError](err)
+	if !ok {
 		return err
 	}
 	t.logLimited(slog.LevelError, "file "+other.There, "a peer has another cluster file", "peer", other.There, "reason", other.Error())
-	refusal := &Refusal{Code: CodeUnproven, Reason: other.Error(), By: t.cfg.NodeID}
+	refusal := &Refusal{Code: CodeUnproven, Reason: other.Error(), By: t.localState().id}
 	t.otherFile.Store(refusal)
 	return refusal
 }
@@ -80,7 +78,7 @@ func (t *Transport) logOtherFile(err error) error {
 // has another cluster file. Otherwise it returns nil.
 func (t *Transport) OtherClusterFile() error {
 	if r := t.otherFile.Load(); r != nil {
-		return fmt.Errorf("%s", r.Reason)
+		return errors.New(r.Reason)
 	}
 	return nil
 }

@@ -74,10 +74,7 @@ func createSeeded(path, nodeID, name string, fill func(dir string) (seed [32]byt
 	if err := durable.Rename(dir, filepath.Join(path, name)); err != nil {
 		return err
 	}
-	id, err := makeIdentity(nodeID)
-	if err != nil {
-		return err
-	}
+	id := makeIdentity(nodeID)
 	id.Seed = hex.EncodeToString(seed[:])
 	return save(fileKeeper{path: path}, id)
 }

@@ -33,7 +33,8 @@ func TestOnlyNodesOfOneSeedFormACluster(t *testing.T) {
 				if formed {
 					m.hello.roster = form(tt.theirs, []member{{"n1", "a:1", inc1}, {"n2", "b:1", inc2}})
 				}
-				r, missing := conclude(l, []meeting{m})
+				c := conclude(l, []meeting{m})
+				r, missing := c.roster, c.obstacles
 				if r.formed() != (tt.saysOtherwise == "") {
 					t.Fatalf("concluded %v, missing %v", r, missing)
 				}

@@ -324,7 +324,7 @@ func TestAConnectionThatComesWhileTheNodeStopsIsNoNews(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer n1.dir.Close()
-	tr, err := Listen(Config{Dir: n1.dir, NodeID: n1.id, Addr: n1.addr, Peers: n1.list, Listener: l, Log: slog.New(slog.NewTextHandler(n1.logs, nil))})
+	tr, err := Listen(Config{Dir: n1.dir, Addr: n1.addr, Peers: n1.list, Listen: listenOn(l), Log: slog.New(slog.NewTextHandler(n1.logs, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -354,7 +354,7 @@ func TestListThatCannotWorkIsRefused(t *testing.T) {
 		"not 1 to 64":  {{"n1", "a:1"}, {"n 2", "b:1"}},
 		"listed twice": {{"n1", "a:1"}, {"n1", "b:1"}},
 	} {
-		_, err := Listen(Config{Dir: d, NodeID: "n1", Addr: "a:1", Peers: list})
+		_, err := Listen(Config{Dir: d, Addr: "a:1", Peers: list})
 		wantError(t, err, "list of peers", word)
 	}
 }

@@ -11,9 +11,7 @@ import (
 )
 
 // A connection between two nodes begins with a frame from each side: the dialer's preface, and the
-// acceptor's answer. Each names its node id and its incarnation, a random number that was made with
-// the node's data directory. So a node that has lost its disk is not taken for the one that it was.
-// Integers are big endian. A byte with the length precedes each id.
+// acceptor's answer. Integers are big endian. A byte with the length precedes each id.
 //
 //	dialer:   "onced" version length16 | purpose id incarnation[16] cluster[16] index64 want-id want-incarnation[16]
 //	acceptor: "onced" version length16 | code id incarnation[16] reason (the rest)

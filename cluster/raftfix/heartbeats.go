@@ -27,8 +27,7 @@ const (
 	maxStoring = 8 * time.Second
 )
 
-// offer waits until raft takes rpc, and answers heartbeats meanwhile. rpc may be one of them. offer
-// returns false once the filter has closed.
+// offer waits until raft takes rpc, and answers heartbeats meanwhile. rpc may be one of them.
 func (f *filter) offer(rpc raft.RPC) bool {
 	select {
 	case f.passed <- rpc:

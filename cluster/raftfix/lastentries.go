@@ -29,14 +29,14 @@ func (t *Transport) LogEnd() election.Position {
 // the peer has stored them. Otherwise raft would commit the entries, and its main loop would wait
 // for the state machine, which cannot apply them now.
 func (t *Transport) sendLastEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if term, _ := t.passedOn.Load(id); term == req.Term || len(req.Entries) == 0 { // an empty message would count as a heartbeat
+	if term, _ := t.sentLast.Load(id); term == req.Term || len(req.Entries) == 0 { // an empty message would count as a heartbeat
 		return errStalled
 	}
 	req.Entries = fitting(req.Entries)
 	req.LeaderCommitIndex = 0 // the next leader says what is committed
 	err := t.Carrier.AppendEntries(id, addr, req, resp)
 	if last := req.Entries[len(req.Entries)-1]; err == nil && resp.Success && last.Term == req.Term {
-		t.passedOn.Store(id, req.Term)
+		t.sentLast.Store(id, req.Term)
 		return errStalled
 	}
 	return err

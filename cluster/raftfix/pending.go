@@ -103,7 +103,7 @@ func (p PendingMembers) configuration(meta *fsm.Meta) ([]raft.Server, uint64, er
 
 // foresee returns meta as it will be before the entry until is applied, and the index of the last
 // entry that changes the members, or 0.
-func (p PendingMembers) foresee(meta *fsm.Meta, until uint64) (next *fsm.Meta, changed uint64, err error) {
+func (p PendingMembers) foresee(meta *fsm.Meta, until uint64) (_ *fsm.Meta, changed uint64, err error) {
 	for index := meta.AppliedIndex + 1; index < until; index++ {
 		var entry raft.Log
 		if err := p.Log.GetLog(index, &entry); err != nil {

@@ -26,10 +26,7 @@ var ErrSuperseded = errors.New("the peer has made another connection since")
 // Raft itself would apply both, because it has no client sessions (Ongaro's dissertation, 6.3).
 // So only commands from a peer's newest connection are proposed. Copies that were sent to an
 // earlier leader carry an earlier term, and package fsm ignores them.
-type Senders struct {
-	mu   sync.Mutex
-	byID map[string]*Sender
-}
+type Senders struct{ byID sync.Map }
 
 // Sender is one of the peers. Only its newest connection counts.
 type Sender struct {
@@ -40,15 +37,8 @@ type Sender struct {
 
 // Of returns the sender with a node id.
 func (s *Senders) Of(id string) *Sender {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.byID == nil {
-		s.byID = map[string]*Sender{}
-	}
-	if s.byID[id] == nil {
-		s.byID[id] = &Sender{last: map[uint64]uint64{}}
-	}
-	return s.byID[id]
+	sender, _ := s.byID.LoadOrStore(id, &Sender{last: map[uint64]uint64{}})
+	return sender.(*Sender)
 }
 
 // Open records a new connection. It returns ErrSuperseded if the same process of the peer has

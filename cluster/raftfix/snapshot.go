@@ -16,8 +16,7 @@ const snapshotSilence = 8 * time.Second
 var errSilent = errors.New("the leader that sends the snapshot has fallen silent")
 
 // install forwards a leader's snapshot to raft, if raft needs it. It waits for raft's
-// answer, because later messages are checked against the new state. It returns false once the
-// filter has closed.
+// answer, because later messages are checked against the new state.
 //
 // Raft's installSnapshot reads the snapshot on its main loop. If the leader has lost its power or
 // its network, raft would wait there for minutes, and this node would neither vote nor stand for
@@ -28,7 +27,8 @@ func (f *filter) install(rpc raft.RPC, sent *raft.InstallSnapshotRequest) bool {
 		go decline(rpc, &raft.InstallSnapshotResponse{Term: r.CurrentTerm()}, nil)
 		return true
 	}
-	if f.contains(sent) {
+	if included, _ := f.node.LastIncluded(); sent.LastLogIndex <= included {
+		// Raft would still install it, and the state would go back in time.
 		err := f.checkDiverged(sent.Term, sent.LastLogIndex, sent.LastLogTerm, nil)
 		go decline(rpc, &raft.InstallSnapshotResponse{Term: sent.Term, Success: true}, err)
 		return true
@@ -52,16 +52,8 @@ func (f *filter) install(rpc raft.RPC, sent *raft.InstallSnapshotRequest) bool {
 	return open
 }
 
-// contains reports whether this node's state contains the whole snapshot. Raft would still install
-// it, and the state would go back in time.
-func (f *filter) contains(sent *raft.InstallSnapshotRequest) bool {
-	applied, _ := f.node.LastIncluded()
-	return sent.LastLogIndex <= applied
-}
-
-// decline answers a snapshot that raft does not get, because this node has its content already,
-// or because its leader was deposed. It first reads the snapshot to the end. Otherwise the rest
-// would be taken for the next message on the connection (hashicorp/raft#212).
+// decline answers a snapshot that raft does not get. It first reads the snapshot to the end.
+// Otherwise the rest would be taken for the next message (hashicorp/raft#212).
 func decline(rpc raft.RPC, answer *raft.InstallSnapshotResponse, err error) {
 	_, unread := io.Copy(io.Discard, rpc.Reader)
 	err = errors.Join(err, unread)

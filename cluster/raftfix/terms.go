@@ -22,32 +22,37 @@ type StableStore interface {
 
 // Terms is raft's stable store, with one commit for each vote.
 //
-// For a vote, raft writes three keys one after the other: the term, the term of the vote, and the
-// candidate. Each is a commit with two syncs. An election waits for two votes, first the
-// candidate's own and then a peer's. With syncs of 2 ms that takes 2 × 3 × 2 × 2 ms = 24 ms.
-// Terms holds the two numbers back and writes them with the candidate, which makes that 8 ms. (A
-// candidate may have to write its term before it has voted. Then it writes its vote while the
-// peers write theirs.)
+// Raft writes a vote as three keys, one after the other. Terms holds the first two back:
 //
-// The term of a vote is never on disk without its candidate. Suppose a node voted for n1 in
-// term 4, and crashes when it has written only the term of its next vote, 5. Raft would then
-// believe that it voted for n1 in term 5, and do so again without comparing their logs.
+//	SetUint64(CurrentTerm, 5)    held back
+//	SetUint64(LastVoteTerm, 5)   held back
+//	Set(LastVoteCand, n2)        all three are written
 //
-// No peer may learn of a term that is not on disk, and no entry may be stored in one. So Flush is
-// called before this node asks for a vote or answers a request for one, and before raft gets its
-// next message. Guard checks the rule for entries at run time.
+// An election waits for two votes, the candidate's and then a peer's, and a commit has two syncs.
+// With syncs of 2 ms it takes 8 ms instead of 24 ms. Two rules keep this safe:
+//
+//   - The term of a vote is never on disk without its candidate. Otherwise a node that voted for n1
+//     in term 4 could believe after a crash that it did so in term 5.
+//   - A term is on disk before a peer learns of it, and before an entry is stored in it. So Flush
+//     comes before each request for a vote, each answer to one, and raft's next message. Guard
+//     checks the rule for entries.
 type Terms struct {
 	StableStore
 	raft func() *raft.Raft
 
-	// lock is held while it is full. It is no mutex: the simulation (tools/chaos) could not advance
-	// its clock while a goroutine waits for one.
-	lock  chan struct{}
+	mu    channelMutex
 	asked bool              // a peer has asked for this node's vote, and raft has not answered yet
 	held  map[string][]byte // not on disk yet
 
 	heldTerm atomic.Uint64 // raft's current term while it is in held, and otherwise 0
 }
+
+// channelMutex is locked while it is full. The simulation (tools/chaos) cannot advance its clock
+// while a goroutine waits for a sync.Mutex, and this one is held during writes.
+type channelMutex chan struct{}
+
+func (m channelMutex) Lock()   { m <- struct{}{} }
+func (m channelMutex) Unlock() { <-m }
 
 // Raft's names for its term and the parts of a vote.
 const (
@@ -58,21 +63,20 @@ const (
 
 // NewTerms returns a Terms that writes to s. r returns nil until raft runs.
 func NewTerms(s StableStore, r func() *raft.Raft) *Terms {
-	return &Terms{StableStore: s, raft: r, lock: make(chan struct{}, 1), held: map[string][]byte{}}
+	return &Terms{StableStore: s, raft: r, mu: make(channelMutex, 1), held: map[string][]byte{}}
 }
 
-// SetUint64 implements raft.StableStore. It holds the number back if raft is about to vote: for
-// itself as a candidate, or for a peer that has asked. Before raft runs, the first term of a new
-// cluster is written at once, even if a peer has already asked.
+// SetUint64 implements raft.StableStore. It holds the number back if raft is about to vote, for a
+// peer or for itself. Before raft runs it holds nothing back, even if a peer has already asked.
 func (t *Terms) SetUint64(key []byte, value uint64) error {
 	r := t.raft()
-	t.lock <- struct{}{}
-	defer func() { <-t.lock }()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	t.held[string(key)] = binary.BigEndian.AppendUint64(nil, value)
 	if string(key) == currentTerm {
 		t.heldTerm.Store(value)
 	}
-	if r != nil && (t.asked || r.State() == raft.Candidate) {
+	if aboutToVote := r != nil && (t.asked || r.State() == raft.Candidate); aboutToVote {
 		return nil
 	}
 	return t.flushLocked()
@@ -80,16 +84,16 @@ func (t *Terms) SetUint64(key []byte, value uint64) error {
 
 // Set implements raft.StableStore. Raft calls it only for the candidate, so the vote is complete.
 func (t *Terms) Set(key, value []byte) error {
-	t.lock <- struct{}{}
-	defer func() { <-t.lock }()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	t.held[string(key)] = value
 	return t.flushLocked()
 }
 
 // GetUint64 implements raft.StableStore.
 func (t *Terms) GetUint64(key []byte) (uint64, error) {
-	t.lock <- struct{}{}
-	defer func() { <-t.lock }()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	value, ok := t.held[string(key)]
 	if !ok {
 		var err error
@@ -100,10 +104,17 @@ func (t *Terms) GetUint64(key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(value), nil
 }
 
+// setAsked notes whether raft is answering a request for this node's vote.
+func (t *Terms) setAsked(asked bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.asked = asked
+}
+
 // Flush writes what is held back, but no term of a vote without its candidate.
 func (t *Terms) Flush() error {
-	t.lock <- struct{}{}
-	defer func() { <-t.lock }()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	return t.flushLocked()
 }
 
@@ -149,41 +160,4 @@ func (g guardedLog) StoreLogs(entries []*raft.Log) error {
 		return err
 	}
 	return g.Store.StoreLogs(entries)
-}
-
-// setAsked notes whether raft is answering a request for this node's vote.
-func (t *Terms) setAsked(asked bool) {
-	t.lock <- struct{}{}
-	defer func() { <-t.lock }()
-	t.asked = asked
-}
-
-// vote lets raft answer a peer's request for this node's vote, but sends the answer only when the
-// vote is on disk. The other messages of peers go through filter.go. vote returns false once the
-// filter has closed.
-//
-// It first waits until raft has handled all earlier messages. One of them may begin a new term, and
-// have entries. Terms would take that term for part of the vote, and hold it back.
-func (f *filter) vote(rpc raft.RPC) bool {
-	if !f.heartbeatFromNobody(0) {
-		return false
-	}
-	f.node.Terms.setAsked(true)
-	answer, open := f.ask(rpc)
-	f.node.Terms.setAsked(false)
-	if !open || !f.flush() {
-		return false
-	}
-	rpc.RespChan <- answer
-	return true
-}
-
-// flush writes this node's term and vote to disk. If it returns false, they cannot be written:
-// then raft must get and answer nothing more.
-func (f *filter) flush() bool {
-	err := f.node.Terms.Flush()
-	if err != nil {
-		f.node.Fail(err)
-	}
-	return err == nil
 }

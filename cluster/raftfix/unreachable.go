@@ -106,11 +106,8 @@ func (u *unreachable) wait(id raft.ServerID, term uint64) {
 // leads reports whether this node is the leader of id in a term.
 func (u *unreachable) leads(id raft.ServerID, term uint64) bool {
 	r := u.raft()
-	if r == nil || r.State() != raft.Leader || r.CurrentTerm() != term {
-		return false
-	}
 	is := func(s raft.Server) bool { return s.ID == id }
-	return slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, is)
+	return r != nil && !u.deposed(term) && slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, is)
 }
 
 // deposed reports whether this node no longer leads in a term.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"slices"
 	"syscall"
 	"time"
 
@@ -17,9 +18,6 @@ var (
 	errNoTerm   = errors.New("the term cannot be written to disk")
 	errHeldBack = errors.New("this node leaves the election to the others")
 )
-
-// Raft's elections are corrected in two places. Transport changes what this node sends. The filter
-// changes what raft receives: it gives raft the peers' messages one by one.
 
 // RequestVote asks for a vote. It first writes this node's term to disk, in case that is still
 // waiting to be written together with the vote (terms.go).
@@ -67,12 +65,8 @@ func retryBroken(send func() error) error {
 
 // isBroken reports whether err says that the connection was closed.
 func isBroken(err error) bool {
-	for _, broken := range []error{io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.EPIPE, syscall.ECONNRESET} {
-		if errors.Is(err, broken) {
-			return true
-		}
-	}
-	return false
+	broken := []error{io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.EPIPE, syscall.ECONNRESET}
+	return slices.ContainsFunc(broken, func(target error) bool { return errors.Is(err, target) })
 }
 
 // voterAlias returns the id by which raft accepts a candidate: its own if it is a voter in raft's
@@ -102,16 +96,11 @@ func (f *filter) voterAlias(candidate []byte) []byte {
 
 // isVoter reports whether a server is a voter in raft's latest configuration.
 func isVoter(r *raft.Raft, id raft.ServerID) bool {
-	for _, s := range r.GetConfiguration().Configuration().Servers {
-		if s.ID == id {
-			return s.Suffrage == raft.Voter
-		}
-	}
-	return false
+	return slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id && s.Suffrage == raft.Voter })
 }
 
 // forgetLeader runs before raft answers a pre-vote. If this node is a candidate and still has a
-// leader, it makes raft forget that leader. It returns false once the filter has closed.
+// leader, it makes raft forget that leader.
 //
 // A candidate can have a leader. Suppose n2 was told to take over, but n1 wins the election in
 // the same term. Then n2 accepts the messages of n1, but stays a candidate (appendEntries). The
@@ -147,8 +136,7 @@ func (t *Transport) Stand(term uint64) {
 	}
 }
 
-// stand does the work of Stand on the filter's goroutine. It returns false once the filter has
-// closed.
+// stand does the work of Stand on the filter's goroutine.
 func (f *filter) stand(term uint64) bool {
 	if !f.heartbeatFromNobody(0) { // wait until raft has handled all earlier messages
 		return false
@@ -162,12 +150,10 @@ func (f *filter) stand(term uint64) bool {
 	if r.State() != raft.Follower || r.CurrentTerm() != term || !isVoter(r, f.node.ID) {
 		return true
 	}
-	late := time.NewTimer(standTimeout)
-	defer late.Stop()
 	now := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: fromNobody}, RespChan: make(chan raft.RPCResponse, 1)}
 	select {
 	case f.passed <- now:
-	case <-late.C:
+	case <-time.After(standTimeout):
 	case <-f.closed:
 		return false
 	}
@@ -180,9 +166,36 @@ var fromNobody = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 // heartbeatFromNobody sends raft a heartbeat that names no leader, and waits for the answer. Raft
 // has then handled all earlier messages. A heartbeat of term 0 has no other effect. One of raft's
 // current term also makes it forget its leader, and ends a candidacy that raft began by itself.
-//
-// It returns false once the filter has closed.
 func (f *filter) heartbeatFromNobody(term uint64) bool {
 	_, open := f.ask(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: fromNobody, Term: term}})
 	return open
+}
+
+// vote lets raft answer a peer's request for this node's vote, but sends the answer only when the
+// vote is on disk.
+//
+// It first waits until raft has handled all earlier messages. One of them may begin a new term, and
+// have entries. Terms would take that term for part of the vote, and hold it back.
+func (f *filter) vote(rpc raft.RPC) bool {
+	if !f.heartbeatFromNobody(0) {
+		return false
+	}
+	f.node.Terms.setAsked(true)
+	answer, open := f.ask(rpc)
+	f.node.Terms.setAsked(false)
+	if !open || !f.flush() {
+		return false
+	}
+	rpc.RespChan <- answer
+	return true
+}
+
+// flush writes this node's term and vote to disk. If it returns false, they cannot be written:
+// then raft must get and answer nothing more.
+func (f *filter) flush() bool {
+	err := f.node.Terms.Flush()
+	if err != nil {
+		f.node.Fail(err)
+	}
+	return err == nil
 }
