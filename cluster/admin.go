@@ -60,10 +60,10 @@ type admin struct {
 
 const adminTimeout = 30 * time.Second
 
-// adminRequest asks the leader to change the members, or to transfer leadership. Any node accepts
+// adminRequest asks the leader to add or remove a node, or to transfer leadership. Any node accepts
 // such a command, and runOnLeader sends it to the leader.
 type adminRequest struct {
-	Op    string `json:"op"` // add, remove, transfer, or move: give a member its new address
+	Op    string `json:"op"` // add, remove, transfer, or move: give a node its new address
 	ID    string `json:"id,omitempty"`
 	Addr  string `json:"addr,omitempty"`
 	Voter bool   `json:"voter,omitempty"`
@@ -124,7 +124,7 @@ func (a adminAnswer) err() error {
 }
 
 // runOnLeader sends req to the leader, and waits for one if there is none. If the leader is lost
-// during a change of members, the next leader gets the same request, and does only what is still
+// during a change, the next leader gets the same request, and does only what is still
 // missing.
 func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
@@ -140,8 +140,8 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 		}
 		if leader == "" {
 			// Ask the others in turn. This node may hear no leader because its address has changed.
-			_, members := a.peers.Roster()
-			others := slices.DeleteFunc(members, func(m *fsm.Member) bool { return m.Id == a.cfg.NodeID })
+			_, nodes := a.peers.Roster()
+			others := slices.DeleteFunc(nodes, func(m *fsm.Member) bool { return m.Id == a.cfg.NodeID })
 			if len(others) > 0 {
 				leader = others[tries%len(others)].Id
 			}

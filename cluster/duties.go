@@ -79,7 +79,7 @@ func (d *duties) start() (stop func()) {
 // request too.
 func (d *duties) bind(ctx context.Context) {
 	clusterID, nodes := d.peers.Roster()
-	if d.peers.CheckMembership(ctx) != nil || !d.raiseLevel(ctx, nodes) {
+	if d.peers.CheckPeers(ctx) != nil || !d.raiseLevel(ctx, nodes) {
 		return
 	}
 	r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_BIND, ClusterId: clusterID, Members: nodes})

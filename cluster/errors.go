@@ -13,7 +13,7 @@ var (
 	// ErrRemoved: this node was removed from its cluster, and refuses everything. Ask another node.
 	// Requests that fail for this reason also match ErrUnavailable.
 	ErrRemoved = errors.New("this node was removed from its cluster: send requests to another, and stop this one")
-	// ErrUnknownNode: no member has that id.
+	// ErrUnknownNode: no node has that id.
 	ErrUnknownNode = errors.New("no such node")
 	// ErrInvalidNode: the request names no node that can be added.
 	ErrInvalidNode = errors.New("invalid node")
@@ -26,7 +26,7 @@ var (
 // unavailable is the error of a command that got no certain answer in time.
 type unavailable struct {
 	maybeApplied bool // the command may have been applied, or may still be
-	removed      bool // this node is no longer a member
+	removed      bool // this node was removed
 }
 
 func (e *unavailable) Error() string {

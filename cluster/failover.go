@@ -120,7 +120,7 @@ func (f *failover) act(action election.Action) {
 
 // isDead reports whether the leader is dead: nothing listens at its address any more, or the node
 // there says that it does not lead. A peer.Refusal proves nothing: the leader also refuses a
-// follower that has yet to apply a change of members.
+// follower that has yet to apply a change of nodes.
 func (f *failover) isDead(leader string) bool {
 	ctx, cancel := context.WithTimeout(f.context, dyingTime)
 	defer cancel()

@@ -24,9 +24,9 @@ func TestALeaderThatRefusesAnOutdatedFollowerIsNotDead(t *testing.T) {
 		f := c.nodes[c.follower()]
 		cluster, members := f.peers.Roster()
 		index += 1000 // later than every table that a node has, also from the last try
-		f.peers.SetMembers(cluster, replaced(members, c.peers[leader].ID), index+1)
-		defer f.peers.SetMembers(cluster, members, index+3)
-		c.nodes[leader].peers.SetMembers(cluster, members, index+2)
+		f.peers.SetNodes(cluster, replaced(members, c.peers[leader].ID), index+1)
+		defer f.peers.SetNodes(cluster, members, index+3)
+		c.nodes[leader].peers.SetNodes(cluster, members, index+2)
 		if _, err := f.peers.DialCommands(t.Context(), c.peers[leader].ID); err == nil || !strings.Contains(err.Error(), "has yet to learn") {
 			return fmt.Errorf("the leader answers an outdated follower with %v", err)
 		}

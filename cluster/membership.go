@@ -20,7 +20,7 @@ import (
 
 // membership adds and removes nodes, on the leader.
 //
-// The nodes of a cluster are in two lists. The table of nodes, which is part of our state, says which
+// The nodes of a cluster are in two lists. The node table, which is part of our state, says which
 // may connect. Raft's configuration says which get the log, and which vote. So a change has several
 // steps. If the leader is lost in between, the next one repeats them.
 type membership struct {
@@ -35,8 +35,8 @@ type membership struct {
 	changing chan struct{} // depth 1: full during a change
 }
 
-// change makes one change of the members at a time: a removal in the middle of an admission
-// could leave a member that raft does not know. The change begins once this node has applied
+// change makes one change at a time: a removal in the middle of an admission
+// could leave a node that raft does not know. The change begins once this node has applied
 // everything that was committed before the call, if it still leads.
 func (ms *membership) change(ctx context.Context, change func() error) error {
 	select {
@@ -54,10 +54,10 @@ func (ms *membership) change(ctx context.Context, change func() error) error {
 	return change()
 }
 
-// add adds a node, or gives a member a new address, in steps that can be repeated:
+// add adds a node, or gives a known one a new address, in steps that can be repeated:
 //
-//   - The member table gets the node. From then on the others let it in.
-//   - The node learns that it is a member.
+//   - The node table gets the node. From then on the others let it in.
+//   - The node learns that it belongs to the cluster.
 //   - It says which feature level it supports. If that is too low, it is taken out again.
 //   - Raft begins to send it entries.
 //
@@ -73,18 +73,18 @@ func (ms *membership) add(ctx context.Context, req adminRequest) error {
 	if !req.Voter && slices.Contains(ms.raft.voters(), req.ID) {
 		return fmt.Errorf("%w: %s is a voter and cannot lose its vote: remove it, and add another node", ErrConflict, req.ID)
 	}
-	member := &fsm.Member{Id: req.ID, RaftAddr: req.Addr, Incarnation: hello.Incarnation, Voter: req.Voter}
-	if err := ms.commitNode(ctx, fsm.Kind_ADMIT, member); err != nil {
+	node := &fsm.Member{Id: req.ID, RaftAddr: req.Addr, Incarnation: hello.Incarnation, Voter: req.Voter}
+	if err := ms.commitNode(ctx, fsm.Kind_ADMIT, node); err != nil {
 		return err
 	}
 	meta := ms.state.Meta()
-	if !bytes.Equal(hello.ClusterID, meta.ClusterId) { // it does not know yet that it is a member
-		if err := ms.admit(ctx, member, meta); err != nil {
+	if !bytes.Equal(hello.ClusterID, meta.ClusterId) { // it does not know yet that it belongs to the cluster
+		if err := ms.admit(ctx, node, meta); err != nil {
 			return err
 		}
 	}
 	if _, inRaft := ms.raft.server(req.ID); !inRaft {
-		if err := ms.checkRelease(ctx, member); err != nil {
+		if err := ms.checkRelease(ctx, node); err != nil {
 			return err
 		}
 	}
@@ -92,7 +92,7 @@ func (ms *membership) add(ctx context.Context, req adminRequest) error {
 	return ms.awaitChange(ctx, ms.raft.AddNonvoter(raft.ServerID(req.ID), raft.ServerAddress(req.Addr), 0, adminTimeout))
 }
 
-// admit tells a node that it is now a member. If the node refuses, admit takes it out of the
+// admit tells a node that it now belongs to the cluster. If it refuses, admit takes it out of the
 // table again. If it does not answer, the outcome is unknown, and the request can be repeated.
 func (ms *membership) admit(ctx context.Context, m *fsm.Member, meta *fsm.Meta) error {
 	err := ms.peers.Admit(ctx, m.RaftAddr, meta.ClusterId, meta.Members)
@@ -123,7 +123,7 @@ func (ms *membership) whoIs(ctx context.Context, req adminRequest) (peer.Hello, 
 }
 
 // mayAdd returns why the node that answered with hello may not be added, or nil. This is
-// checked before anything is committed. Otherwise a member that cannot come, or that has the
+// checked before anything is committed. Otherwise a node that cannot come, or that has the
 // address of another, would stay in the table.
 func mayAdd(meta *fsm.Meta, req adminRequest, hello peer.Hello) error {
 	if !meta.Bound() {
@@ -200,7 +200,7 @@ func (ms *membership) awaitVote(ctx context.Context, id string) error {
 	return nil
 }
 
-// commitNode commits a change of the member table, and waits until this node has applied it.
+// commitNode commits a change of the node table, and waits until this node has applied it.
 func (ms *membership) commitNode(ctx context.Context, kind fsm.Kind, m *fsm.Member) error {
 	o, err := ms.committer.apply(ctx, &fsm.Command{Kind: kind, Members: []*fsm.Member{m}})
 	if err == nil && o.Code != fsm.Code_OK {
@@ -209,14 +209,14 @@ func (ms *membership) commitNode(ctx context.Context, kind fsm.Kind, m *fsm.Memb
 	return err
 }
 
-// remove removes a node from raft's configuration, and then from the member table. In this order,
+// remove removes a node from raft's configuration, and then from the node table. In this order,
 // each voter is always in the table.
 func (ms *membership) remove(ctx context.Context, req adminRequest) error {
-	id, member := req.ID, ms.state.Meta().Node(req.ID)
+	id, node := req.ID, ms.state.Meta().Node(req.ID)
 	_, inRaft := ms.raft.server(id)
-	replaced := len(req.Incarnation) > 0 && member != nil && !bytes.Equal(req.Incarnation, member.Incarnation)
+	replaced := len(req.Incarnation) > 0 && node != nil && !bytes.Equal(req.Incarnation, node.Incarnation)
 	switch {
-	case member == nil && !inRaft, replaced:
+	case node == nil && !inRaft, replaced:
 		return fmt.Errorf("%w: %s", ErrUnknownNode, id)
 	case len(ms.raft.servers()) == 1 && inRaft:
 		return fmt.Errorf("%w: %s is the last node", ErrConflict, id)
@@ -236,7 +236,7 @@ func (ms *membership) remove(ctx context.Context, req adminRequest) error {
 	if err := ms.awaitChange(ctx, ms.raft.RemoveServer(raft.ServerID(id), 0, adminTimeout)); err != nil {
 		return err
 	}
-	return ms.commitNode(ctx, fsm.Kind_DISMISS, cmp.Or(member, &fsm.Member{Id: id}))
+	return ms.commitNode(ctx, fsm.Kind_DISMISS, cmp.Or(node, &fsm.Member{Id: id}))
 }
 
 // spareTries is how often a node is asked before it counts as lost, with pauses of up to 320 ms.

@@ -10,12 +10,12 @@ import (
 	"time"
 )
 
-// errOldAddressWorks: the node still answers at the address in the member table, so that is not
+// errOldAddressWorks: the node still answers at the address in the node table, so that is not
 // changed.
 var errOldAddressWorks = errors.New("it still answers at the address that the cluster knows, so that one is kept")
 
 // announceAddress gives the leader this node's address, if the cluster knows it by another one.
-// Until the leader has stored the new address, only members that have it in their --peers find this
+// Until the leader has stored the new address, only nodes that have it in their --peers find this
 // node.
 func (a *admin) announceAddress() {
 	addr := a.cfg.RaftAdvertise
@@ -49,11 +49,10 @@ func (a *admin) announceAddress() {
 	}
 }
 
-// knownAddr returns the address at which other members look for this node, or "" if it is no
-// member.
+// knownAddr returns the address at which other nodes look for this node, or "" if it was removed.
 func (a *admin) knownAddr() string {
-	_, members := a.peers.Roster()
-	for _, m := range members {
+	_, nodes := a.peers.Roster()
+	for _, m := range nodes {
 		if m.Id == a.cfg.NodeID && m.RaftAddr != a.cfg.RaftAdvertise {
 			return m.RaftAddr
 		}
@@ -63,7 +62,7 @@ func (a *admin) knownAddr() string {
 	return string(self.Address)
 }
 
-// move changes the address of a member, unless the member still answers at the old one:
+// move changes the address of a node, unless the node still answers at the old one:
 // other nodes may be unable to reach it at the new one.
 func (ms *membership) move(ctx context.Context, req adminRequest) error {
 	m := ms.state.Meta().Node(req.ID)

@@ -35,8 +35,8 @@ type Platform interface {
 	// Listen and Dial make the connections with peers; nil is plain TCP.
 	Listen() func(addr string) (net.Listener, error)
 	Dial() func(ctx context.Context, addr string) (net.Conn, error)
-	// RaftTransport returns raft's own transport. It sends over the connections of layer, which are
-	// with members only.
+	// RaftTransport returns raft's own transport. It sends over the connections of layer, which
+	// admits only nodes of this cluster.
 	RaftTransport(layer raft.StreamLayer, log hclog.Logger) raftfix.Carrier
 }
 

@@ -36,7 +36,7 @@ const (
 type readiness struct {
 	applied  func() uint64
 	hasState atomic.Bool // it caught up once, perhaps before the start; a new node has no state yet
-	removed  atomic.Bool // a member said that this node was removed, and no leader was heard since
+	removed  atomic.Bool // a peer said that this node was removed, and no leader was heard since
 
 	mu          sync.Mutex
 	caughtUp    bool
@@ -119,20 +119,20 @@ func (r *readiness) err() error {
 	return r.checkLagLocked(r.applied())
 }
 
-// askMembersAfter is how long a node hears no leader before it asks the other members whether
+// askPeersAfter is how long a node hears no leader before it asks the other nodes whether
 // it still belongs to the cluster. Raft never tells a node that it was removed.
-const askMembersAfter = 3 * pingInterval
+const askPeersAfter = 3 * pingInterval
 
-func (n *Node) watchMembership() {
+func (n *Node) watchRemoval() {
 	for range every(n.context, checkInterval) {
-		if n.ready.noLeaderFor(askMembersAfter) && !n.ready.removed.Load() {
-			_ = n.peers.CheckMembership(n.context) // if a member says that this node was removed, this calls noteRemoved
+		if n.ready.noLeaderFor(askPeersAfter) && !n.ready.removed.Load() {
+			_ = n.peers.CheckPeers(n.context) // if a peer says that this node was removed, this calls noteRemoved
 		}
 	}
 }
 
 // noteRemoved makes this node refuse everything, and wakes all requests that wait. This ends if a
-// leader is heard later: a member of an earlier release also refuses a new node whose admission it
+// leader is heard later: a node of an earlier release also refuses a new node whose admission it
 // has yet to apply.
 func (n *Node) noteRemoved(by *peer.Refusal) {
 	if !n.ready.removed.Swap(true) {

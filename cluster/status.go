@@ -20,7 +20,7 @@ type ClusterStatus struct {
 	Term         uint64       `json:"term"`
 	Nodes        []NodeStatus `json:"nodes"`
 	ClusterTime  Stamp        `json:"cluster_time"`  // this node's estimate
-	FeatureLevel uint32       `json:"feature_level"` // what all members understand
+	FeatureLevel uint32       `json:"feature_level"` // what all nodes understand
 	Node         string       `json:"node"`          // the id of the answering node
 	Version      string       `json:"version"`       // its release
 	Records      Records      `json:"records"`
@@ -116,7 +116,7 @@ func (t *Stamp) UnmarshalJSON(b []byte) error {
 	return err
 }
 
-// Status asks every member for its state, and for the gateways that have reported to it.
+// Status asks every node for its state, and for the gateways that have reported to it.
 func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	if err := n.ready.checkMember(); err != nil {
 		return ClusterStatus{}, err

@@ -29,7 +29,7 @@ func (n *Node) Authenticate(_ context.Context, text string) (*fsm.Token, error) 
 func (n *Node) Tokens() []*fsm.Token { return n.state.Tokens() }
 
 // ChangeToken runs a command on tokens. It returns once every reachable node has applied it, so
-// that a revoked token is refused everywhere. ErrConflict: a member runs a release without tokens,
+// that a revoked token is refused everywhere. ErrConflict: a node runs a release without tokens,
 // or does not answer, so it may run one.
 func (n *Node) ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)

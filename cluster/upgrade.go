@@ -102,9 +102,9 @@ func setOrigin(c *fsm.Command, node string, level uint32) {
 	c.Origin.Node = cmp.Or(c.Origin.Node, node)
 }
 
-// checkRelease takes a new member out of the table again if its release is too old for the cluster.
+// checkRelease takes a new node out of the table again if its release is too old for the cluster.
 // It would end at the first entry that it does not understand. This cannot be checked earlier:
-// only members answer pings.
+// only nodes of the cluster answer pings.
 func (ms *membership) checkRelease(ctx context.Context, m *fsm.Member) error {
 	answer, err := ms.pinger.awaitPong(ctx, m.Id)
 	level := ms.state.Meta().FeatureLevel

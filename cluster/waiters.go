@@ -12,7 +12,7 @@ import (
 // Every node applies every entry, so nothing polls. The zero key stands for the log itself: it
 // wakes awaitEntry after each batch of entries, and after each snapshot that was installed.
 type waiters struct {
-	visible atomic.Uint64 // the last applied entry, once the node goes by its time and its table of nodes
+	visible atomic.Uint64 // the last applied entry, once the node goes by its time and its node table
 
 	mu   sync.Mutex
 	keys map[fsm.Key]map[chan struct{}]struct{}

@@ -89,7 +89,7 @@ func (s *Stable) load() error {
 	return nil
 }
 
-// Combine changes the file to the form with one value. Call it once no member can go back to release
+// Combine changes the file to the form with one value. Call it once no node can go back to release
 // 0.3.0. Further calls do nothing.
 func (s *Stable) Combine() error {
 	if s.combined.Load() {

@@ -13,7 +13,7 @@ import (
 // unknown name may be one that has just been deleted, or a name server that does not answer. A
 // connection that is reset may come from a process that is just ending.
 func (t *Transport) Dead(ctx context.Context, id string) bool {
-	m, ok := t.localState().roster.member(id)
+	m, ok := t.localState().roster.node(id)
 	if !ok {
 		return false
 	}

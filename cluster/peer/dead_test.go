@@ -24,7 +24,7 @@ func TestAMemberIsDeadOnlyIfAllItsAddressesRefuse(t *testing.T) {
 		"no address":      {[]string{}, false},
 		"an unknown name": {nil, false},
 	} {
-		tr := &Transport{local: local{roster: roster{Members: []member{{ID: "n2", Addr: "n2.example:7001"}}}}}
+		tr := &Transport{local: local{roster: roster{Nodes: []node{{ID: "n2", Addr: "n2.example:7001"}}}}}
 		tr.cfg.resolve = func(context.Context, string) ([]string, error) {
 			if c.addrs == nil {
 				return nil, &net.DNSError{IsNotFound: true}

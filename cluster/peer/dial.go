@@ -22,11 +22,11 @@ type Hello struct {
 // want has no id, any node may answer. If it has no incarnation, the node may have any data
 // directory.
 //
-// A member that does not answer at its address in the member table is also tried at its address
-// in Config.Peers. All members may have moved at once, and then nobody could change the table.
+// A node that does not answer at its address in the node table is also tried at its address
+// in Config.Peers. All nodes may have moved at once, and then nobody could change the table.
 // This is safe, because a node is known by its id, cluster and incarnation, and not by its
 // address.
-func (t *Transport) dial(ctx context.Context, why purpose, want member) (*conn, error) {
+func (t *Transport) dial(ctx context.Context, why purpose, want node) (*conn, error) {
 	listed := t.listedElsewhere(why, want)
 	if listed == "" {
 		return t.dialAt(ctx, why, want)
@@ -57,10 +57,10 @@ func (t *Transport) dial(ctx context.Context, why purpose, want member) (*conn, 
 	return nil, fmt.Errorf("%w (and at %s, where the list of peers has it: %v)", failures[want.Addr], listed, failures[listed])
 }
 
-// listedElsewhere returns a member's address in the list of peers, if the member table has
+// listedElsewhere returns a node's address in the list of peers, if the node table has
 // another one. An admission is not sent there, because it must reach the node at the address that
 // is in the table from now on.
-func (t *Transport) listedElsewhere(why purpose, want member) string {
+func (t *Transport) listedElsewhere(why purpose, want node) string {
 	if want.Incarnation == (tag{}) || why == forAdmit {
 		return ""
 	}
@@ -73,7 +73,7 @@ func (t *Transport) listedElsewhere(why purpose, want member) string {
 }
 
 // dialAt tries one address.
-func (t *Transport) dialAt(ctx context.Context, why purpose, want member) (*conn, error) {
+func (t *Transport) dialAt(ctx context.Context, why purpose, want node) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.cfg.prefaceTimeout)
 	defer cancel()
 	raw, err := t.connect(ctx, want.Addr)
@@ -94,7 +94,7 @@ func (t *Transport) dialAt(ctx context.Context, why purpose, want member) (*conn
 
 var errClosed = errors.New("the peer connections were closed")
 
-// track makes the transport close c when it closes itself, or when the member at the other end is
+// track makes the transport close c when it closes itself, or when the node at the other end is
 // removed. It fails if that has already happened.
 func (t *Transport) track(c *conn, why purpose) error {
 	t.mu.Lock()
@@ -102,7 +102,7 @@ func (t *Transport) track(c *conn, why purpose) error {
 	if t.ctx.Err() != nil {
 		return errClosed
 	}
-	if m, _ := t.local.roster.member(c.peer.ID); m.Incarnation != c.peer.Incarnation && (why == forRaft || why == forCommands) {
+	if m, _ := t.local.roster.node(c.peer.ID); m.Incarnation != c.peer.Incarnation && (why == forRaft || why == forCommands) {
 		return fmt.Errorf("%s is not a member of this cluster any more", c.peer.ID)
 	}
 	t.conns[c] = struct{}{}
@@ -111,7 +111,7 @@ func (t *Transport) track(c *conn, why purpose) error {
 
 // introduce says who dials, and waits to be accepted. For a hello or an admission the
 // deadline stays set, because it covers the whole exchange.
-func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want member) error {
+func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want node) error {
 	deadline, _ := ctx.Deadline()
 	_ = c.SetDeadline(deadline)
 	stopWatching := context.AfterFunc(ctx, c.interrupt)
@@ -129,9 +129,9 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want me
 		return fmt.Errorf("wait to be accepted: %w", err)
 	}
 	if refused := a.refusal(); refused != nil {
-		// A member refuses a hello for these reasons only if its member table is at least
+		// A peer refuses a hello for these reasons only if its node table is at least
 		// as new as this node's. So this node was removed.
-		removed := refused.Code == CodeNotMember || refused.Code == CodeReplaced
+		removed := refused.Code == CodeUnknownNode || refused.Code == CodeReplaced
 		if removed && why == forHello && l.roster.formed() && a.Incarnation == want.Incarnation {
 			t.cfg.OnRemoved(refused)
 		}
@@ -161,15 +161,15 @@ func (a answer) refusal() *Refusal {
 }
 
 // logRefused logs err if m has refused this node. It logs nothing if m cannot be reached.
-func (t *Transport) logRefused(m member, err error) {
+func (t *Transport) logRefused(m node, err error) {
 	if r, ok := errors.AsType[*Refusal](err); ok {
 		t.logLimited(r.Code.level(), fmt.Sprint("by ", m.ID, r.Code), "a peer refuses this node", "peer", m.ID, "address", m.Addr, "reason", r.Reason)
 	}
 }
 
-// DialCommands connects to the member id, to send it commands.
+// DialCommands connects to the node id, to send it commands.
 func (t *Transport) DialCommands(ctx context.Context, id string) (net.Conn, error) {
-	m, ok := t.localState().roster.member(id)
+	m, ok := t.localState().roster.node(id)
 	if !ok {
 		return nil, fmt.Errorf("dial %s for commands: it is not a member of this cluster", id)
 	}
@@ -183,14 +183,14 @@ func (t *Transport) DialCommands(ctx context.Context, id string) (net.Conn, erro
 
 // Hello asks the node at addr who it is.
 func (t *Transport) Hello(ctx context.Context, addr string) (Hello, error) {
-	h, err := t.askHello(ctx, member{Addr: addr})
+	h, err := t.askHello(ctx, node{Addr: addr})
 	if err != nil {
 		return Hello{}, fmt.Errorf("ask who is at %s: %w", addr, err)
 	}
 	return Hello{NodeID: h.NodeID, Incarnation: h.Incarnation.bytes(), ClusterID: h.Cluster.bytes(), Joining: h.Joining}, nil
 }
 
-func (t *Transport) askHello(ctx context.Context, want member) (hello, error) {
+func (t *Transport) askHello(ctx context.Context, want node) (hello, error) {
 	c, err := t.dial(ctx, forHello, want)
 	if err != nil {
 		return hello{}, err
@@ -204,60 +204,65 @@ func (t *Transport) askHello(ctx context.Context, want member) (hello, error) {
 	return parseHello(data)
 }
 
-// describeSelf returns what this node answers to a hello. toMember says whether a member of a
+// describeSelf returns what this node answers to a hello. toCluster says whether a node of a
 // cluster asks. A node that waits for Bootstrap can be added to a running cluster, or form a new
-// one with other new nodes. So it calls itself Joining only to members: a new node would refuse to
+// one with other new nodes. So it calls itself Joining only to those: a new node would refuse to
 // form a cluster with it.
-func (t *Transport) describeSelf(toMember bool) hello {
+func (t *Transport) describeSelf(toCluster bool) hello {
 	l := t.localState()
-	h := hello{NodeID: l.id, Incarnation: l.incarnation, Joining: l.joining() || toMember && l.addable(), Seed: l.seed, roster: l.roster}
+	h := hello{NodeID: l.id, Incarnation: l.incarnation, Joining: l.joining() || toCluster && l.addable(), Seed: l.seed, roster: l.roster}
 	if !l.roster.formed() {
 		h.List = l.list
 	}
 	return h
 }
 
-// CheckMembership asks every other member whether it has stored the same cluster as this
-// node. The error says which have not, or do not answer. If a member answers that this node
+// CheckPeers asks every other node whether it has stored the same cluster as this
+// node. The error says which have not, or do not answer. If a peer answers that this node
 // was removed, Config.OnRemoved is called.
-func (t *Transport) CheckMembership(ctx context.Context) error {
+func (t *Transport) CheckPeers(ctx context.Context) error {
 	l := t.localState()
 	if !l.roster.formed() {
 		return errors.New("this node belongs to no cluster yet")
 	}
-	return errors.Join(t.askMembers(ctx, l)...)
+	return errors.Join(t.askOthers(ctx, l)...)
 }
 
-// askMembers asks every other member of l's roster whether it has stored the same cluster. A nil
+// askOthers asks every other node of l's roster whether it has stored the same cluster. A nil
 // error means yes.
-func (t *Transport) askMembers(ctx context.Context, l local) []error {
-	others := slices.DeleteFunc(slices.Clone(l.roster.Members), func(m member) bool { return m.ID == l.id })
+func (t *Transport) askOthers(ctx context.Context, l local) []error {
+	others := slices.DeleteFunc(slices.Clone(l.roster.Nodes), func(m node) bool { return m.ID == l.id })
 	answers := make([]error, len(others))
 	var asking sync.WaitGroup
 	for i, m := range others {
-		asking.Go(func() {
-			if h, err := t.askHello(ctx, m); err != nil {
-				t.logRefused(m, err)
-				answers[i] = fmt.Errorf("%s: %w", m.ID, err)
-			} else if h.Cluster != l.roster.Cluster {
-				answers[i] = fmt.Errorf("%s: it has not stored cluster %s yet", m.ID, l.roster.Cluster)
-			}
-		})
+		asking.Go(func() { answers[i] = t.checkFormed(ctx, m) })
 	}
 	asking.Wait()
 	return answers
 }
 
+func (t *Transport) checkFormed(ctx context.Context, m node) error {
+	h, err := t.askHello(ctx, m)
+	if err != nil {
+		t.logRefused(m, err)
+		return fmt.Errorf("%s: %w", m.ID, err)
+	}
+	if cluster := t.localState().roster.Cluster; h.Cluster != cluster {
+		return fmt.Errorf("%s: it has not stored cluster %s yet", m.ID, cluster)
+	}
+	return nil
+}
+
 // CheckPlace returns an error if this node's data directory is in the wrong place: at the
-// addresses of most members, nodes answer that they belong to another cluster. Waiting does not
-// help then. It returns nil once a member of the same cluster answers, or when ctx ends.
+// addresses of most peers, nodes answer that they belong to another cluster. Waiting does not
+// help then. It returns nil once a node of the same cluster answers, or when ctx ends.
 func (t *Transport) CheckPlace(ctx context.Context) error {
 	for {
 		l := t.localState()
-		if len(l.roster.Members) < 2 {
+		if len(l.roster.Nodes) < 2 {
 			return nil
 		}
-		answers := t.askMembers(ctx, l)
+		answers := t.askOthers(ctx, l)
 		if ctx.Err() != nil || slices.Contains(answers, nil) {
 			return nil
 		}
@@ -268,7 +273,7 @@ func (t *Transport) CheckPlace(ctx context.Context) error {
 	}
 }
 
-// misplaced returns the error of CheckPlace, given the answers of the other members of l's
+// misplaced returns the error of CheckPlace, given the answers of the other nodes of l's
 // roster.
 func misplaced(l local, answers []error) error {
 	elsewhere, reason := 0, ""
@@ -277,7 +282,7 @@ func misplaced(l local, answers []error) error {
 			elsewhere, reason = elsewhere+1, r.Reason
 		}
 	}
-	if 2*elsewhere <= len(l.roster.Members) {
+	if 2*elsewhere <= len(l.roster.Nodes) {
 		return nil
 	}
 	return fmt.Errorf("its data directory is of another cluster than most nodes at its peers' addresses (%s): name this node's directory in their cluster with --data-dir", reason)

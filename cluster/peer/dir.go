@@ -275,7 +275,7 @@ func parseIdentity(data []byte) (id identity, err error) {
 		return identity{}, errors.New("it has no incarnation")
 	case !validSeed(id.Seed) || id.Seed != "" && id.Joined:
 		return identity{}, errors.New("its seed is none that it can have")
-	case !id.formed() && (len(id.Members) > 0 || id.Index > 0 || id.Joined):
+	case !id.formed() && (len(id.Nodes) > 0 || id.Index > 0 || id.Joined):
 		return identity{}, errors.New("it has a roster and no cluster id")
 	case !id.formed():
 		return id, nil
@@ -286,9 +286,9 @@ func parseIdentity(data []byte) (id identity, err error) {
 	return id, id.checkNamedIn(id.roster)
 }
 
-// checkNamedIn returns an error unless r has a member with this node id and incarnation.
+// checkNamedIn returns an error unless r has a node with this node id and incarnation.
 func (id identity) checkNamedIn(r roster) error {
-	m, ok := r.member(id.NodeID)
+	m, ok := r.node(id.NodeID)
 	if !ok {
 		return fmt.Errorf("the roster does not name %s", id.NodeID)
 	}
@@ -343,13 +343,13 @@ func (d *Dir) bind(r roster, joined bool) error {
 	return nil
 }
 
-// follow stores the member table r, if it is newer than the stored one. After a crash the
+// follow stores the node table r, if it is newer than the stored one. After a crash the
 // replicated state may be older than r, and the node must still know whom to reach. A table
 // without this directory is not stored: the node was removed, and its peers will say so.
 func (d *Dir) follow(r roster) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if r.Cluster != d.id.Cluster || r.Index <= d.id.Index || slices.Equal(r.Members, d.id.Members) || d.id.checkNamedIn(r) != nil {
+	if r.Cluster != d.id.Cluster || r.Index <= d.id.Index || slices.Equal(r.Nodes, d.id.Nodes) || d.id.checkNamedIn(r) != nil {
 		return nil
 	}
 	next := d.id

@@ -165,7 +165,7 @@ func TestDirectoryOfAFreshDiskIsEmptyEnough(t *testing.T) {
 func TestBindStoresARosterOnceAndForGood(t *testing.T) {
 	path := t.TempDir()
 	d := mustOpenDir(t, path, "n1")
-	r := form("", []member{
+	r := form("", []node{
 		{ID: "n2", Addr: "b:1", Incarnation: tag{2}},
 		{ID: "n1", Addr: "a:1", Incarnation: d.identity().Incarnation},
 	})
@@ -174,7 +174,7 @@ func TestBindStoresARosterOnceAndForGood(t *testing.T) {
 	}
 	d.Close()
 	d = mustOpenDir(t, path, "n1")
-	if got := d.identity().roster; got.Cluster != r.Cluster || fmt.Sprint(got.Members) != fmt.Sprint(r.Members) {
+	if got := d.identity().roster; got.Cluster != r.Cluster || fmt.Sprint(got.Nodes) != fmt.Sprint(r.Nodes) {
 		t.Errorf("stored %v, want %v", got, r)
 	}
 	if string(d.ClusterID()) != string(r.Cluster[:]) || d.identity().Joined {
@@ -183,7 +183,7 @@ func TestBindStoresARosterOnceAndForGood(t *testing.T) {
 	if err := d.bind(r, false); err != nil {
 		t.Errorf("the same again: %v", err)
 	}
-	wantError(t, d.bind(roster{Cluster: tag{9}, Members: r.Members}, false), "belongs to cluster "+r.Cluster.String())
+	wantError(t, d.bind(roster{Cluster: tag{9}, Nodes: r.Nodes}, false), "belongs to cluster "+r.Cluster.String())
 }
 
 func TestBindRefusesARosterThatIsNotThisDirectorys(t *testing.T) {
@@ -223,9 +223,9 @@ func TestBindRefusesARosterThatIsNotThisDirectorys(t *testing.T) {
 func TestStoredRosterFollowsTheMemberTableForwardOnly(t *testing.T) {
 	path := t.TempDir()
 	d := mustOpenDir(t, path, "n1")
-	me := member{ID: "n1", Addr: "a:1", Incarnation: d.identity().Incarnation}
-	other := member{ID: "n2", Addr: "b:1", Incarnation: tag{2}}
-	first := form("", []member{me})
+	me := node{ID: "n1", Addr: "a:1", Incarnation: d.identity().Incarnation}
+	other := node{ID: "n2", Addr: "b:1", Incarnation: tag{2}}
+	first := form("", []node{me})
 	if err := d.bind(first, true); err != nil {
 		t.Fatal(err)
 	}
@@ -234,19 +234,19 @@ func TestStoredRosterFollowsTheMemberTableForwardOnly(t *testing.T) {
 		r    roster
 		want int
 	}{
-		{"newer", roster{first.Cluster, 5, []member{me, other}}, 2},
-		{"older", roster{first.Cluster, 4, []member{me}}, 2},
-		{"of another cluster", roster{tag{9}, 9, []member{me}}, 2},
-		{"without this directory", roster{first.Cluster, 9, []member{other}}, 2},
-		{"newest", roster{first.Cluster, 6, []member{me}}, 1},
+		{"newer", roster{first.Cluster, 5, []node{me, other}}, 2},
+		{"older", roster{first.Cluster, 4, []node{me}}, 2},
+		{"of another cluster", roster{tag{9}, 9, []node{me}}, 2},
+		{"without this directory", roster{first.Cluster, 9, []node{other}}, 2},
+		{"newest", roster{first.Cluster, 6, []node{me}}, 1},
 	} {
 		if err := d.follow(tt.r); err != nil {
 			t.Fatal(err)
 		}
 		d.Close()
 		d = mustOpenDir(t, path, "n1")
-		if id := d.identity(); len(id.Members) != tt.want || !id.Joined {
-			t.Errorf("%s: %d members, joined %v, want %d, true", tt.name, len(id.Members), id.Joined, tt.want)
+		if id := d.identity(); len(id.Nodes) != tt.want || !id.Joined {
+			t.Errorf("%s: %d members, joined %v, want %d, true", tt.name, len(id.Nodes), id.Joined, tt.want)
 		}
 	}
 }

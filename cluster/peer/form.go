@@ -127,7 +127,7 @@ func (t *Transport) meetAll(ctx context.Context, l local) []meeting {
 	var asking sync.WaitGroup
 	for i := range meetings {
 		m := &meetings[i]
-		asking.Go(func() { m.hello, m.err = t.askHello(ctx, member{ID: m.peer.ID, Addr: m.peer.Addr}) })
+		asking.Go(func() { m.hello, m.err = t.askHello(ctx, node{ID: m.peer.ID, Addr: m.peer.Addr}) })
 	}
 	asking.Wait()
 	return meetings
@@ -147,7 +147,7 @@ type conclusion struct {
 //	a peer has not answered                       none
 //	all have answered, and none has a cluster     a new one
 func conclude(l local, meetings []meeting) conclusion {
-	nodes := []member{{ID: l.id, Addr: l.addr, Incarnation: l.incarnation}}
+	nodes := []node{{ID: l.id, Addr: l.addr, Incarnation: l.incarnation}}
 	var existing roster
 	var obstacles []meeting
 	for _, m := range meetings {
@@ -161,7 +161,7 @@ func conclude(l local, meetings []meeting) conclusion {
 		if m.hello.formed() {
 			existing = m.hello.roster
 		}
-		nodes = append(nodes, member{ID: m.peer.ID, Addr: m.peer.Addr, Incarnation: m.hello.Incarnation})
+		nodes = append(nodes, node{ID: m.peer.ID, Addr: m.peer.Addr, Incarnation: m.hello.Incarnation})
 	}
 	conflict := slices.ContainsFunc(obstacles, func(m meeting) bool { return m.refusal() != nil })
 	switch {
@@ -198,15 +198,15 @@ func compatible(l local, m meeting) error {
 		}
 		return checkSeed(l, m)
 	}
-	me, known := h.member(l.id)
+	me, known := h.node(l.id)
 	switch {
 	case !known:
-		return ownRefusal(l, CodeNotMember, "%s belongs to cluster %s, which does not know %s: start this node with --join %s, and add it with `onced node add %[3]s %[5]s`", m.peer.ID, h.Cluster, l.id, m.peer.Addr, l.addr)
+		return ownRefusal(l, CodeUnknownNode, "%s belongs to cluster %s, which does not know %s: start this node with --join %s, and add it with `onced node add %[3]s %[5]s`", m.peer.ID, h.Cluster, l.id, m.peer.Addr, l.addr)
 	case me.Incarnation != l.incarnation:
 		return ownRefusal(l, CodeReplaced, "%s", replaced(l.id, m.peer.Addr).Reason)
 	case difference(l.list, h.list()) != "":
 		return ownRefusal(l, CodeListDiffers, "%s has formed a cluster of another list of peers (%s): start this node with the same --peers", m.peer.ID, difference(l.list, h.list()))
-	case form(h.Seed, h.Members).Cluster != h.Cluster:
+	case form(h.Seed, h.Nodes).Cluster != h.Cluster:
 		return ownRefusal(l, CodeOtherCluster, "the members that %s reports do not match the id of its cluster %s: check its data directory", m.peer.ID, h.Cluster)
 	}
 	return checkSeed(l, m)
@@ -246,13 +246,13 @@ func (l local) whyRefused(r *Refusal) string {
 	switch {
 	case l.awaitsBootstrap && r.Code == CodeReplaced:
 		return fmt.Sprintf("its cluster knows %s by another data directory: is its volume mounted? If that is lost, run `onced node remove %[1]s` on a running node, and then `onced node add %[1]s %s`", l.id, l.addr)
-	case l.awaitsBootstrap && r.Code == CodeNotMember:
+	case l.awaitsBootstrap && r.Code == CodeUnknownNode:
 		return fmt.Sprintf("the peers do not know %s. If they are a running cluster, run `onced node add %[1]s %s` on one of them; if not, start all nodes with the same --peers", l.id, l.addr)
 	}
 	return r.Reason
 }
 
-// bind stores r, and makes the node a member. joined says that a running cluster has admitted the
+// bind stores r, and so gives the node its cluster. joined says that a running cluster has admitted the
 // node, which did not form it. first is true if the node had no cluster before.
 func (t *Transport) bind(r roster, joined bool) (first bool, err error) {
 	t.mu.Lock()

@@ -28,7 +28,7 @@ func TestNodeAloneFormsAClusterOfOne(t *testing.T) {
 	s.nodes["n1"].list = nil
 	s.start("n1")
 	s.wantFormed("n1")
-	if err := s.nodes["n1"].t.CheckMembership(s.nodes["n1"].ctx()); err != nil {
+	if err := s.nodes["n1"].t.CheckPeers(s.nodes["n1"].ctx()); err != nil {
 		t.Error(err)
 	}
 }
@@ -42,10 +42,10 @@ func TestFormedClusterComesBackWithAMajority(t *testing.T) {
 	}
 	s.start("n1", "n2")
 	n1, n2 := s.nodes["n1"], s.nodes["n2"]
-	if err := errors.Join(n1.t.checkFormed(n1.ctx(), s.member("n2")), n2.t.checkFormed(n2.ctx(), s.member("n1"))); err != nil {
+	if err := errors.Join(n1.t.checkFormed(n1.ctx(), s.node("n2")), n2.t.checkFormed(n2.ctx(), s.node("n1"))); err != nil {
 		t.Errorf("n1 and n2 do not find each other formed: %v", err)
 	}
-	wantError(t, n1.t.CheckMembership(n1.ctx()), "n3")
+	wantError(t, n1.t.CheckPeers(n1.ctx()), "n3")
 }
 
 func TestNodesRestartedMidFormationForm(t *testing.T) {
@@ -82,15 +82,15 @@ func TestNodeThatLostItsDiskIsRefusedAndSaysWhatToDo(t *testing.T) {
 	n2.says("this cluster knows n2 by another data directory: is its volume mounted? If that is lost, remove the node with `onced node remove n2` (or DELETE /v1/cluster/nodes/n2) on a running one, then start this one empty, with --join "+s.nodes["n1"].addr, "level=ERROR")
 	s.nodes["n1"].says("refused a peer", "peer=n2", "another data directory")
 	s.wantUnformed("n2")
-	if err := s.nodes["n1"].t.CheckMembership(s.nodes["n1"].ctx()); err == nil {
+	if err := s.nodes["n1"].t.CheckPeers(s.nodes["n1"].ctx()); err == nil {
 		t.Error("n1 finds all nodes formed")
 	}
 }
 
 // store gives n a directory that has formed a cluster with these members.
-func (n *node) store(members ...member) roster {
+func (n *machine) store(members ...node) roster {
 	d := mustOpenDir(n.s.t, n.path, n.id)
-	r := form("", append(members, member{n.id, n.addr, d.identity().Incarnation}))
+	r := form("", append(members, node{n.id, n.addr, d.identity().Incarnation}))
 	if err := d.bind(r, false); err != nil {
 		n.s.t.Fatal(err)
 	}
@@ -102,16 +102,16 @@ func TestNodeAdoptsTheRosterThatAnotherStoredFirst(t *testing.T) {
 	s := newSite(t, "n1", "n2")
 	n1, n2 := s.nodes["n1"], s.nodes["n2"]
 	d := mustOpenDir(t, n2.path, "n2")
-	r := n1.store(member{"n2", n2.addr, d.identity().Incarnation})
+	r := n1.store(node{"n2", n2.addr, d.identity().Incarnation})
 	d.Close()
 	n1.start()
-	wantError(t, n1.t.CheckMembership(n1.ctx()), "n2")
+	wantError(t, n1.t.CheckPeers(n1.ctx()), "n2")
 	n2.start()
 	s.wantFormed("n1", "n2")
 	if got, _ := n2.t.Roster(); string(got) != string(r.Cluster[:]) {
 		t.Errorf("n2 belongs to %x, want %s", got, r.Cluster)
 	}
-	if err := n1.t.CheckMembership(n1.ctx()); err != nil {
+	if err := n1.t.CheckPeers(n1.ctx()); err != nil {
 		t.Error(err)
 	}
 }
@@ -121,7 +121,7 @@ func TestNodeWipedAfterOthersStoredTheRosterNeverMixes(t *testing.T) {
 	n1, n2, n3 := s.nodes["n1"], s.nodes["n2"], s.nodes["n3"]
 	lost := tag{0xdd}
 	d3 := mustOpenDir(t, n3.path, "n3")
-	r := n1.store(member{"n2", n2.addr, lost}, member{"n3", n3.addr, d3.identity().Incarnation})
+	r := n1.store(node{"n2", n2.addr, lost}, node{"n3", n3.addr, d3.identity().Incarnation})
 	d3.Close()
 	s.start("n1", "n2", "n3")
 	s.wantFormed("n1", "n3")
@@ -142,12 +142,12 @@ func TestTwoRostersOfOneListRefuseEachOther(t *testing.T) {
 	d3.Close()
 	// n3 formed a cluster with an earlier directory of n1, and n1 one with
 	// its present directory.
-	n3.store(member{"n1", n1.addr, tag{0xdd}}, member{"n2", n2.addr, i2})
-	n1.store(member{"n3", n3.addr, i3}, member{"n2", n2.addr, i2})
+	n3.store(node{"n1", n1.addr, tag{0xdd}}, node{"n2", n2.addr, i2})
+	n1.store(node{"n3", n3.addr, i3}, node{"n2", n2.addr, i2})
 	s.start("n1", "n3", "n2")
 	n2.says("has formed cluster", "and another node of the list cluster", "level=ERROR")
 	s.wantUnformed("n2")
-	wantError(t, n1.t.checkFormed(n1.ctx(), member{ID: "n3", Addr: n3.addr}), "belongs to cluster")
+	wantError(t, n1.t.checkFormed(n1.ctx(), node{ID: "n3", Addr: n3.addr}), "belongs to cluster")
 	n1.says("a peer refuses this node", "belongs to cluster")
 	n3.says("refused a peer", "peer=n1", "belongs to cluster")
 }
@@ -181,12 +181,12 @@ func TestConflictForbidsWhatOthersWouldAllow(t *testing.T) {
 	l := formingLocal()
 	ok2 := meeting{peer: listOfThree[1], hello: hello{NodeID: "n2", Incarnation: inc2, List: listOfThree}}
 	ok3 := meeting{peer: listOfThree[2], hello: hello{NodeID: "n3", Incarnation: inc3, List: listOfThree}}
-	whole := form("", []member{{"n1", "a:1", inc1}, {"n2", "b:1", inc2}, {"n3", "c:1", inc3}})
-	formed := func(m meeting, members ...member) meeting {
+	whole := form("", []node{{"n1", "a:1", inc1}, {"n2", "b:1", inc2}, {"n3", "c:1", inc3}})
+	formed := func(m meeting, members ...node) meeting {
 		m.hello.roster, m.hello.List = form("", members), nil
 		return m
 	}
-	did2, did3 := formed(ok2, whole.Members...), formed(ok3, whole.Members...)
+	did2, did3 := formed(ok2, whole.Nodes...), formed(ok3, whole.Nodes...)
 	changed := did2
 	changed.hello.roster.Cluster = tag{9}
 	away := meeting{peer: listOfThree[2], err: errors.New("connection refused")}
@@ -208,10 +208,10 @@ func TestConflictForbidsWhatOthersWouldAllow(t *testing.T) {
 		{"one refuses this node", ok2, refused, false},
 		{"one refuses this node and the other has formed", did2, refused, false},
 		{"one waits to join", ok2, joining, false},
-		{"formed with other data of this node", formed(ok2, member{"n1", "a:1", wiped}, whole.Members[1], whole.Members[2]), ok3, false},
-		{"formed without this node", formed(ok2, whole.Members[1:]...), ok3, false},
-		{"formed of another list", formed(ok2, whole.Members[0], whole.Members[1]), ok3, false},
-		{"formed with another node's data, each their own", did2, formed(ok3, whole.Members[0], member{"n2", "b:1", wiped}, whole.Members[2]), false},
+		{"formed with other data of this node", formed(ok2, node{"n1", "a:1", wiped}, whole.Nodes[1], whole.Nodes[2]), ok3, false},
+		{"formed without this node", formed(ok2, whole.Nodes[1:]...), ok3, false},
+		{"formed of another list", formed(ok2, whole.Nodes[0], whole.Nodes[1]), ok3, false},
+		{"formed with another node's data, each their own", did2, formed(ok3, whole.Nodes[0], node{"n2", "b:1", wiped}, whole.Nodes[2]), false},
 		{"a cluster id that its members did not make", changed, ok3, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -231,15 +231,15 @@ func TestConflictForbidsWhatOthersWouldAllow(t *testing.T) {
 }
 
 func TestClusterIDFollowsFromEveryPartOfTheRoster(t *testing.T) {
-	a, b := member{"n1", "a:1", inc1}, member{"n2", "b:1", inc2}
-	id := form("", []member{a, b}).Cluster
-	if got := form("", []member{b, a}).Cluster; got != id {
+	a, b := node{"n1", "a:1", inc1}, node{"n2", "b:1", inc2}
+	id := form("", []node{a, b}).Cluster
+	if got := form("", []node{b, a}).Cluster; got != id {
 		t.Errorf("the order changes the id from %s to %s", id, got)
 	}
 	if want := "850e56ce1b581770d839f1923c8c1534"; id.String() != want {
 		t.Errorf("the id is %s, want %s: nodes of two releases would form two clusters", id, want)
 	}
-	for _, other := range [][]member{
+	for _, other := range [][]node{
 		{a}, {a, {"n2", "b:1", inc3}}, {a, {"n2", "b:2", inc2}}, {a, {"n3", "b:1", inc2}}, {a, {"n2b", ":1", inc2}},
 	} {
 		if form("", other).Cluster == id {

@@ -23,13 +23,13 @@ const testTimeout = 10 * time.Second
 type site struct {
 	t     *testing.T
 	peers []Peer
-	nodes map[string]*node
+	nodes map[string]*machine
 	bell  bell // rings with each line that a node logs
 }
 
 // node is one machine of a site. Its address and its directory outlive the
 // transport that runs on it.
-type node struct {
+type machine struct {
 	s    *site
 	id   string
 	addr string
@@ -53,7 +53,7 @@ type node struct {
 }
 
 func newSite(t *testing.T, ids ...string) *site {
-	s := &site{t: t, nodes: map[string]*node{}}
+	s := &site{t: t, nodes: map[string]*machine{}}
 	for _, id := range ids {
 		n := s.machine(id)
 		s.peers = append(s.peers, Peer{ID: id, Addr: n.addr})
@@ -65,12 +65,12 @@ func newSite(t *testing.T, ids ...string) *site {
 }
 
 // machine adds a machine that is not on the list.
-func (s *site) machine(id string) *node {
+func (s *site) machine(id string) *machine {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	n := &node{
+	n := &machine{
 		s: s, id: id, addr: l.Addr().String(), port: hold(l), logs: &logBuffer{bell: &s.bell},
 		path: filepath.Join(s.t.TempDir(), id),
 	}
@@ -85,7 +85,7 @@ func (s *site) machine(id string) *node {
 }
 
 // start starts n. It looks for its cluster in the background.
-func (n *node) start() *node {
+func (n *machine) start() *machine {
 	t := n.s.t
 	t.Helper()
 	var err error
@@ -111,7 +111,7 @@ func (n *node) start() *node {
 	return n
 }
 
-func (n *node) stop() {
+func (n *machine) stop() {
 	if n.t == nil {
 		return
 	}
@@ -126,10 +126,10 @@ func (n *node) stop() {
 	n.t = nil
 }
 
-func (n *node) restart() *node { n.stop(); return n.start() }
+func (n *machine) restart() *machine { n.stop(); return n.start() }
 
 // restartEmpty stops n and starts it with an empty directory.
-func (n *node) restartEmpty() *node {
+func (n *machine) restartEmpty() *machine {
 	n.stop()
 	n.path += "x"
 	return n.start()
@@ -189,7 +189,7 @@ func (s *site) await(what string, holds func() bool) {
 }
 
 // says waits until n has logged a line with all of the words.
-func (n *node) says(words ...string) {
+func (n *machine) says(words ...string) {
 	n.s.t.Helper()
 	n.s.await(n.id+" to say "+strings.Join(words, " ... "), func() bool {
 		return slices.ContainsFunc(n.logs.lines(), func(line string) bool {
@@ -198,17 +198,17 @@ func (n *node) says(words ...string) {
 	})
 }
 
-func (n *node) member() *fsm.Member {
+func (n *machine) node() *fsm.Member {
 	return &fsm.Member{Id: n.id, RaftAddr: n.addr, Incarnation: n.dir.Incarnation()}
 }
 
 // member returns a node as its peers know it.
-func (s *site) member(id string) member {
+func (s *site) node(id string) node {
 	n := s.nodes[id]
-	return member{ID: id, Addr: n.addr, Incarnation: n.dir.identity().Incarnation}
+	return node{ID: id, Addr: n.addr, Incarnation: n.dir.identity().Incarnation}
 }
 
-func (n *node) ctx() context.Context {
+func (n *machine) ctx() context.Context {
 	ctx, cancel := context.WithTimeout(n.s.t.Context(), testTimeout)
 	n.s.t.Cleanup(cancel)
 	return ctx

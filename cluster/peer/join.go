@@ -34,10 +34,10 @@ func (t *Transport) awaitAdmission(ctx context.Context) error {
 	}
 }
 
-// Admit tells the node that waits at addr that it now belongs to this cluster. members is the
-// member table. It must already contain the node, with its incarnation. Admit can be repeated.
-func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, members []*fsm.Member) error {
-	r, err := rosterOf(clusterID, t.localState().roster.Index, members)
+// Admit tells the node that waits at addr that it now belongs to this cluster. nodes is the
+// node table. It must already contain the node, with its incarnation. Admit can be repeated.
+func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, nodes []*fsm.Member) error {
+	r, err := rosterOf(clusterID, t.localState().roster.Index, nodes)
 	if err != nil {
 		return err
 	}

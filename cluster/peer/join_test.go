@@ -9,17 +9,17 @@ import (
 )
 
 // joiner starts another machine, which waits to join the cluster of by.
-func (s *site) joiner(id string, by *node) *node {
+func (s *site) joiner(id string, by *machine) *machine {
 	n := s.machine(id)
 	n.join = by.addr
 	return n.start()
 }
 
 // tableWith returns the member table of s with more members.
-func (s *site) tableWith(more ...*node) []*fsm.Member {
+func (s *site) tableWith(more ...*machine) []*fsm.Member {
 	_, members := s.nodes["n1"].t.Roster()
 	for _, n := range more {
-		members = append(members, n.member())
+		members = append(members, n.node())
 	}
 	return members
 }
@@ -42,7 +42,7 @@ func TestWaitingNodeIsAskedAndAdmitted(t *testing.T) {
 	}
 	cluster, _ := n1.t.Roster()
 	members := s.tableWith(n4)
-	n1.t.SetMembers(cluster, members, 7)
+	n1.t.SetNodes(cluster, members, 7)
 	for range 2 { // the first answer may have been lost
 		if err := n1.t.Admit(n1.ctx(), n4.addr, cluster, members); err != nil {
 			t.Fatal(err)
@@ -55,7 +55,7 @@ func TestWaitingNodeIsAskedAndAdmitted(t *testing.T) {
 	if !n4.t.Joined() || n1.t.Joined() {
 		t.Error("who joined is not told from who formed")
 	}
-	if err := n1.t.CheckMembership(n1.ctx()); err != nil {
+	if err := n1.t.CheckPeers(n1.ctx()); err != nil {
 		t.Error(err)
 	}
 
@@ -78,7 +78,7 @@ func TestAnEmptyNodeThatAwaitsBootstrapCanBeAdded(t *testing.T) {
 	}
 	cluster, _ := n1.t.Roster()
 	members := s.tableWith(n4)
-	n1.t.SetMembers(cluster, members, 7)
+	n1.t.SetNodes(cluster, members, 7)
 	if err := n1.t.Admit(n1.ctx(), n4.addr, cluster, members); err != nil {
 		t.Fatal(err)
 	}
@@ -104,7 +104,7 @@ func TestAdmissionIsRefusedWithItsReason(t *testing.T) {
 	n4 := s.joiner("n4", s.nodes["n2"])
 	n4.join = s.machine("elsewhere").addr
 	n4.restart()
-	other := n4.member()
+	other := n4.node()
 	other.Incarnation = tag{9}.bytes()
 
 	for _, tt := range []struct {

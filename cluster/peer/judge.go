@@ -25,13 +25,13 @@ const (
 	CodeOtherCluster
 	// CodeNotFormed: one of the two belongs to no cluster yet.
 	CodeNotFormed
-	// CodeNotMember: the dialer is not in the acceptor's member table, or not in its list of
+	// CodeUnknownNode: the dialer is not in the acceptor's node table, or not in its list of
 	// peers if it has no cluster yet.
-	CodeNotMember
+	CodeUnknownNode
 	// CodeNotJoining: the acceptor does not wait to be admitted, or not to this cluster.
 	CodeNotJoining
 	// CodeNotReady: the acceptor is starting or stopping, or one of the two has yet to learn of a
-	// change of members. This passes by itself.
+	// change of nodes. This passes by itself.
 	CodeNotReady
 	// CodeUnproven: a certificate is missing, from another cluster, or that of another node.
 	CodeUnproven
@@ -68,7 +68,7 @@ type local struct {
 	addr            string
 	incarnation     tag
 	seed            string // SHA-256 of the backup that the data directory began with, or empty
-	roster          roster // the cluster and its members; without a cluster, it is not formed
+	roster          roster // the cluster and its nodes; without a cluster, it is not formed
 	list            []Peer // Config.Peers
 	joinAddr        string // Config.Join
 	joined          bool   // a running cluster admitted the node
@@ -91,7 +91,7 @@ func (l local) addrOf(id string) string {
 	return ""
 }
 
-// joinsVia reports whether l may join a cluster with these members. The operator must have named
+// joinsVia reports whether l may join a cluster with these nodes. The operator must have named
 // the address of one of them, with --join or in the list of peers.
 func (l local) joinsVia(r roster) bool {
 	if l.joinAddr != "" {
@@ -142,15 +142,15 @@ func judge(l local, p preface) verdict {
 	case forAdmit:
 		return judgeAdmit(l, p)
 	default:
-		return judgeMember(l, p)
+		return judgeFromCluster(l, p)
 	}
 }
 
 // joinVia returns the address to name with --join in an error message: the dialer's, if it is known.
 func joinVia(l local, p preface) string { return cmp.Or(l.addrOf(p.ID), "<address of a running node>") }
 
-// judgeMember decides about connections for raft and for commands, which only members may make.
-func judgeMember(l local, p preface) verdict {
+// judgeFromCluster decides about connections for raft and for commands, which only nodes of the cluster may make.
+func judgeFromCluster(l local, p preface) verdict {
 	switch {
 	case !l.roster.formed():
 		return refuse(CodeNotFormed, "%s belongs to no cluster yet", l.id)
@@ -162,9 +162,9 @@ func judgeMember(l local, p preface) verdict {
 	return judgeDialer(l, p)
 }
 
-// judgeDialer decides whether the sender of p is a member of l's cluster.
+// judgeDialer decides whether the sender of p belongs to l's cluster.
 func judgeDialer(l local, p preface) verdict {
-	m, known := l.roster.member(p.ID)
+	m, known := l.roster.node(p.ID)
 	newer := p.Cluster == l.roster.Cluster && p.Index > l.roster.Index // the dialer has a newer roster
 	switch {
 	case known && m.Incarnation == p.Incarnation:
@@ -178,9 +178,9 @@ func judgeDialer(l local, p preface) verdict {
 	case known:
 		return replaced(p.ID, l.addr)
 	case p.Cluster == l.roster.Cluster:
-		return refuse(CodeNotMember, "%s is not a member of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it", p.ID, l.addr)
+		return refuse(CodeUnknownNode, "%s is not a member of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it", p.ID, l.addr)
 	}
-	return refuse(CodeNotMember, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`", p.ID, l.addr)
+	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`", p.ID, l.addr)
 }
 
 // judgeHello decides whether l tells the sender of p who it is.
@@ -191,10 +191,10 @@ func judgeHello(l local, p preface) verdict {
 	case l.joining(), l.addable() && p.Cluster != tag{}, l.addrOf(p.ID) != "":
 		return verdict{}
 	}
-	return refuse(CodeNotMember, "%s was started with a list of peers that does not name %s: give all nodes of a new cluster the same --peers, or start a node that is to be added with --join", l.id, p.ID)
+	return refuse(CodeUnknownNode, "%s was started with a list of peers that does not name %s: give all nodes of a new cluster the same --peers, or start a node that is to be added with --join", l.id, p.ID)
 }
 
-// judgeAdmit decides whether to read the admission that follows p: the cluster and the members that
+// judgeAdmit decides whether to read the admission that follows p: the cluster and the nodes that
 // l is to join.
 func judgeAdmit(l local, p preface) verdict {
 	switch {
@@ -208,7 +208,7 @@ func judgeAdmit(l local, p preface) verdict {
 	return refuse(CodeNotJoining, "%s does not wait to be added: start it empty, with --join %s", l.id, joinVia(l, p))
 }
 
-// judgeAdmission decides whether l joins the cluster whose members are a. judge has already
+// judgeAdmission decides whether l joins the cluster whose nodes are a. judge has already
 // accepted p. If l has joined that cluster before, it accepts again, because the first answer may
 // have been lost.
 func judgeAdmission(l local, p preface, a roster) verdict {
@@ -221,14 +221,14 @@ func judgeAdmission(l local, p preface, a roster) verdict {
 	if a.Cluster != p.Cluster {
 		return refuse(CodeOtherCluster, "%s belongs to cluster %s and admits to cluster %s", p.ID, p.Cluster, a.Cluster)
 	}
-	if by, ok := a.member(p.ID); !ok || by.Incarnation != p.Incarnation {
-		return refuse(CodeNotMember, "%s is not a member of the cluster that it admits to", p.ID)
+	if by, ok := a.node(p.ID); !ok || by.Incarnation != p.Incarnation {
+		return refuse(CodeUnknownNode, "%s is not a member of the cluster that it admits to", p.ID)
 	}
-	if me, ok := a.member(l.id); !ok || me.Incarnation != l.incarnation {
+	if me, ok := a.node(l.id); !ok || me.Incarnation != l.incarnation {
 		return refuse(CodeReplaced, "the admission is for another data directory of %s", l.id)
 	}
 	if !l.joinsVia(a) {
-		return refuse(CodeNotJoining, "%s waits to join the cluster of %s, which is not the address of a member here: start it with --join and a member's address, written as the cluster writes it (such as %s)", l.id, cmp.Or(l.joinAddr, names(l.list)), a.Members[0].Addr)
+		return refuse(CodeNotJoining, "%s waits to join the cluster of %s, which is not the address of a member here: start it with --join and a member's address, written as the cluster writes it (such as %s)", l.id, cmp.Or(l.joinAddr, names(l.list)), a.Nodes[0].Addr)
 	}
 	return verdict{}
 }

@@ -9,7 +9,7 @@ import (
 var (
 	inc1, inc2, inc3 = tag{1}, tag{2}, tag{3}
 	wiped            = tag{0xee}
-	threeNodes       = roster{Cluster: tag{0xc1}, Index: 50, Members: []member{
+	threeNodes       = roster{Cluster: tag{0xc1}, Index: 50, Nodes: []node{
 		{"n1", "a:1", inc1}, {"n2", "b:1", inc2}, {"n3", "c:1", inc3},
 	}}
 	listOfThree = []Peer{{"n1", "a:1"}, {"n2", "b:1"}, {"n3", "c:1"}}
@@ -67,8 +67,8 @@ func TestJudgeOnRaftAndCommands(t *testing.T) {
 			{"dialer expects no data directory in particular", formedLocal(), with(fromN2(why), func(p *preface) { p.WantIncarnation = tag{} }), CodeWrongNode},
 			{"dialer has the acceptor's id", formedLocal(), with(fromN2(why), func(p *preface) { p.ID, p.Incarnation = "n1", wiped }), CodeSameID},
 			{"acceptor dials itself", formedLocal(), with(fromN2(why), func(p *preface) { p.ID, p.Incarnation = "n1", inc1 }), CodeSameID},
-			{"dialer that was removed", formedLocal(), with(fromN2(why), func(p *preface) { p.ID, p.Index = "n4", 49 }), CodeNotMember},
-			{"stranger whose table is as new", formedLocal(), with(fromN2(why), func(p *preface) { p.ID = "n4" }), CodeNotMember},
+			{"dialer that was removed", formedLocal(), with(fromN2(why), func(p *preface) { p.ID, p.Index = "n4", 49 }), CodeUnknownNode},
+			{"stranger whose table is as new", formedLocal(), with(fromN2(why), func(p *preface) { p.ID = "n4" }), CodeUnknownNode},
 		} {
 			t.Run(why.String()+" "+tt.name, func(t *testing.T) { wantVerdict(t, judge(tt.l, tt.p), tt.want) })
 		}
@@ -97,10 +97,10 @@ func TestJudgeOnHello(t *testing.T) {
 		{"member asks who waits", joiningLocal(), with(fromN2(forHello), func(p *preface) { p.WantID, p.WantIncarnation = "", tag{} }), accepted},
 		{"member asks for data that is gone", formingLocal(), with(fromN2(forHello), func(p *preface) { p.WantIncarnation = wiped }), CodeReplaced},
 		{"member of another cluster", formedLocal(), with(fromN2(forHello), func(p *preface) { p.Cluster = tag{9} }), CodeOtherCluster},
-		{"one that the list does not name", formingLocal(), with(unformed, func(p *preface) { p.ID = "n4" }), CodeNotMember},
-		{"one that the cluster does not know", formedLocal(), with(unformed, func(p *preface) { p.ID = "n4" }), CodeNotMember},
-		{"one that the cluster does not know, with a newer table of none", formedLocal(), with(unformed, func(p *preface) { p.ID, p.Index = "n4", 99 }), CodeNotMember},
-		{"one that was removed", formedLocal(), with(fromN2(forHello), func(p *preface) { p.ID, p.Index = "n4", 50 }), CodeNotMember},
+		{"one that the list does not name", formingLocal(), with(unformed, func(p *preface) { p.ID = "n4" }), CodeUnknownNode},
+		{"one that the cluster does not know", formedLocal(), with(unformed, func(p *preface) { p.ID = "n4" }), CodeUnknownNode},
+		{"one that the cluster does not know, with a newer table of none", formedLocal(), with(unformed, func(p *preface) { p.ID, p.Index = "n4", 99 }), CodeUnknownNode},
+		{"one that was removed", formedLocal(), with(fromN2(forHello), func(p *preface) { p.ID, p.Index = "n4", 50 }), CodeUnknownNode},
 		{"one that this node has yet to hear of", formedLocal(), with(fromN2(forHello), func(p *preface) { p.ID, p.Index = "n4", 51 }), accepted},
 		{"one that has taken the place of another, and this node has yet to hear of", formedLocal(), with(fromN2(forHello), func(p *preface) { p.Incarnation, p.Index = wiped, 51 }), accepted},
 		{"one whose place another has taken", formedLocal(), with(fromN2(forHello), func(p *preface) { p.Incarnation = wiped }), CodeReplaced},
@@ -134,7 +134,7 @@ func TestJudgeOnAdmit(t *testing.T) {
 func TestJudgeOnAdmission(t *testing.T) {
 	change := func(f func(r *roster)) roster {
 		r := threeNodes
-		r.Members = append([]member(nil), r.Members...)
+		r.Nodes = append([]node(nil), r.Nodes...)
 		f(&r)
 		return r
 	}
@@ -149,11 +149,11 @@ func TestJudgeOnAdmission(t *testing.T) {
 		{"to another cluster than the dialer's", joiningLocal(), change(func(r *roster) { r.Cluster = tag{9} }), CodeOtherCluster},
 		{"to another cluster than before", joinedLocal(), change(func(r *roster) { r.Cluster = tag{9} }), CodeNotJoining},
 		{"of a list's node", formedLocal(), threeNodes, CodeNotJoining},
-		{"for another data directory", joiningLocal(), change(func(r *roster) { r.Members[0].Incarnation = wiped }), CodeReplaced},
-		{"that does not name this node", joiningLocal(), change(func(r *roster) { r.Members = r.Members[1:] }), CodeReplaced},
-		{"by no member", joiningLocal(), change(func(r *roster) { r.Members[1].ID = "n9" }), CodeNotMember},
-		{"by a member without its data", joiningLocal(), change(func(r *roster) { r.Members[1].Incarnation = wiped }), CodeNotMember},
-		{"without the address to join", joiningLocal(), change(func(r *roster) { r.Members[1].Addr = "z:1" }), CodeNotJoining},
+		{"for another data directory", joiningLocal(), change(func(r *roster) { r.Nodes[0].Incarnation = wiped }), CodeReplaced},
+		{"that does not name this node", joiningLocal(), change(func(r *roster) { r.Nodes = r.Nodes[1:] }), CodeReplaced},
+		{"by no member", joiningLocal(), change(func(r *roster) { r.Nodes[1].ID = "n9" }), CodeUnknownNode},
+		{"by a member without its data", joiningLocal(), change(func(r *roster) { r.Nodes[1].Incarnation = wiped }), CodeUnknownNode},
+		{"without the address to join", joiningLocal(), change(func(r *roster) { r.Nodes[1].Addr = "z:1" }), CodeNotJoining},
 	} {
 		t.Run(tt.name, func(t *testing.T) { wantVerdict(t, judgeAdmission(tt.l, fromN2(forAdmit), tt.a), tt.want) })
 	}
@@ -171,7 +171,7 @@ func wantVerdict(t *testing.T, got verdict, want Code) {
 
 func TestReasonsOfTheLongestNamesFit(t *testing.T) {
 	id, addr := strings.Repeat("x", maxID), strings.Repeat("y", maxAddr-2)+":1"
-	l := local{id: id + "a", addr: addr, incarnation: inc1, joinAddr: addr, roster: roster{Cluster: tag{1}, Members: []member{{id, addr, inc2}}}}
+	l := local{id: id + "a", addr: addr, incarnation: inc1, joinAddr: addr, roster: roster{Cluster: tag{1}, Nodes: []node{{id, addr, inc2}}}}
 	for _, v := range []verdict{
 		judge(l, preface{Purpose: forRaft, ID: id, WantIncarnation: wiped}),
 		judge(l, preface{Purpose: forHello, ID: id, Incarnation: wiped}),

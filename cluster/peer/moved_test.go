@@ -12,7 +12,7 @@ import (
 
 // move gives n another address. Nodes that start after that have it in their configured list of
 // peers.
-func (n *node) move() {
+func (n *machine) move() {
 	n.stop()
 	l := mustListen(n.s.t)
 	n.port, n.addr = hold(l), l.Addr().String()
@@ -44,7 +44,7 @@ func TestMembersThatHaveMovedAreFoundByTheList(t *testing.T) {
 		wantEcho(t, c, "n1")
 		c.Close()
 	}
-	if err := n1.t.CheckMembership(n1.ctx()); err != nil {
+	if err := n1.t.CheckPeers(n1.ctx()); err != nil {
 		t.Error(err)
 	}
 	// Raft still asks for the old address. The dial must reach n2 at its new one.
@@ -125,7 +125,7 @@ func TestAListThatOnlyWorksOnOneHostIsRefusedForSeveral(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			l, err := Listen(Config{
-				Dir: mustOpenDir(t, t.TempDir(), "n1"), NodeID: "n1", Addr: own, Peers: []Peer{{"n1", own}, {"n2", tt.other}},
+				Dir: mustOpenDir(t, t.TempDir(), "n1"), Addr: own, Peers: []Peer{{"n1", own}, {"n2", tt.other}},
 				Listen: listenOn(mustListen(t)), Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 			})
 			if err == nil {

@@ -14,7 +14,7 @@ import (
 const (
 	// lookupWait is how long a dial waits for the name server before it uses the last address.
 	lookupWait = 10 * time.Millisecond
-	// refreshInterval is how often all members' names are looked up. Followers do not dial each
+	// refreshInterval is how often all nodes' names are looked up. Followers do not dial each
 	// other until the leader is lost, and would not learn otherwise that one has moved.
 	refreshInterval = 5 * time.Second
 )
@@ -37,11 +37,11 @@ func overTCP(names *hosts.Cache) (func(context.Context, string) (net.Conn, error
 	return dial, resolve
 }
 
-// refreshNames looks up the names of the other members, until the transport closes.
+// refreshNames looks up the names of the other nodes, until the transport closes.
 func (t *Transport) refreshNames() {
 	for t.ctx.Err() == nil {
 		l := t.localState()
-		for _, m := range l.roster.Members {
+		for _, m := range l.roster.Nodes {
 			if m.ID != l.id {
 				ctx, cancel := context.WithTimeout(t.ctx, lookupWait) // the look-up goes on after that
 				_, _ = t.cfg.resolve(ctx, m.Addr)

@@ -14,9 +14,9 @@ func TestAPeerIsReachedAndFoundDeadWhileNoNameServerAnswers(t *testing.T) {
 	}
 	defer l.Close()
 	_, port, _ := net.SplitHostPort(l.Addr().String())
-	n2 := member{ID: "n2", Addr: net.JoinHostPort("n2.example", port)}
+	n2 := node{ID: "n2", Addr: net.JoinHostPort("n2.example", port)}
 	var asked atomic.Int64
-	tr := &Transport{local: local{roster: roster{Members: []member{n2}}}}
+	tr := &Transport{local: local{roster: roster{Nodes: []node{n2}}}}
 	tr.ctx, tr.cancel = context.WithCancel(t.Context())
 	tr.cfg = Config{lookup: func(context.Context, string) ([]string, error) {
 		if asked.Add(1) > 1 {

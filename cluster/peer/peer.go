@@ -63,88 +63,88 @@ func asTag(b []byte) (tag, error) {
 	return tag(b), nil
 }
 
-// member is a node of a formed cluster.
-type member struct {
+// node is an entry of a roster.
+type node struct {
 	ID          string `json:"id"`
 	Addr        string `json:"raft_addr"`
 	Incarnation tag    `json:"incarnation"`
 }
 
-// roster is a node's copy of the member table, which is part of the replicated state (package
-// fsm). It has the cluster's id, and the members as of a log index, ordered by node id. Index 0
-// stands for the members that formed the cluster. A node without a cluster has the zero roster. A
+// roster is a node's copy of the node table, which is part of the replicated state (package
+// fsm). It has the cluster's id, and the nodes as of a log index, ordered by node id. Index 0
+// stands for the nodes that formed the cluster. A node without a cluster has the zero roster. A
 // roster is never modified: a change makes a new one.
 type roster struct {
-	Cluster tag      `json:"cluster_id,omitzero"`
-	Index   uint64   `json:"roster_index,omitempty"`
-	Members []member `json:"roster,omitempty"`
+	Cluster tag    `json:"cluster_id,omitzero"`
+	Index   uint64 `json:"roster_index,omitempty"`
+	Nodes   []node `json:"roster,omitempty"`
 }
 
 const (
-	maxMembers = 64
-	maxID      = 64
-	maxAddr    = 262 // a DNS name, a colon and a port, with room for brackets
+	maxNodes = 64
+	maxID    = 64
+	maxAddr  = 262 // a DNS name, a colon and a port, with room for brackets
 )
 
 func (r roster) formed() bool { return r.Cluster != tag{} }
 
-func (r roster) member(id string) (member, bool) {
-	for _, m := range r.Members {
+func (r roster) node(id string) (node, bool) {
+	for _, m := range r.Nodes {
 		if m.ID == id {
 			return m, true
 		}
 	}
-	return member{}, false
+	return node{}, false
 }
 
-func (r roster) at(addr string) (member, bool) {
-	for _, m := range r.Members {
+func (r roster) at(addr string) (node, bool) {
+	for _, m := range r.Nodes {
 		if m.Addr == addr {
 			return m, true
 		}
 	}
-	return member{}, false
+	return node{}, false
 }
 
 func (r roster) list() []Peer {
-	list := make([]Peer, len(r.Members))
-	for i, m := range r.Members {
+	list := make([]Peer, len(r.Nodes))
+	for i, m := range r.Nodes {
 		list[i] = Peer{ID: m.ID, Addr: m.Addr}
 	}
 	return list
 }
 
-// form returns the roster of a new cluster. The cluster's id is a hash of the members and of
+// form returns the roster of a new cluster. The cluster's id is a hash of the nodes and of
 // seed, the digest of the backup that they begin with, if any. So all of them compute the same id
 // without an election.
-func form(seed string, members []member) roster {
-	members = sorted(members)
+func form(seed string, nodes []node) roster {
+	nodes = sorted(nodes)
 	h := sha256.New()
 	h.Write([]byte(seed))
-	for _, m := range members {
+	for _, m := range nodes {
 		for _, s := range []string{m.ID, m.Addr} {
 			h.Write(binary.BigEndian.AppendUint16(nil, uint16(len(s))))
 			h.Write([]byte(s))
 		}
 		h.Write(m.Incarnation[:])
 	}
-	return roster{Cluster: tag(h.Sum(nil)[:16]), Members: members}
+	return roster{Cluster: tag(h.Sum(nil)[:16]), Nodes: nodes}
 }
 
-func sorted(members []member) []member {
-	return slices.SortedFunc(slices.Values(members), func(a, b member) int { return cmp.Compare(a.ID, b.ID) })
+func sorted(nodes []node) []node {
+	return slices.SortedFunc(slices.Values(nodes), func(a, b node) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// check returns an error if r has no cluster, or if its members are not valid.
+// check returns an error if r has no cluster, or if its nodes are not valid.
 func (r roster) check() error {
 	if !r.formed() {
 		return errors.New("it names no cluster")
 	}
-	if len(r.Members) == 0 || len(r.Members) > maxMembers {
-		return fmt.Errorf("it has %d members, not 1 to %d", len(r.Members), maxMembers)
+	if len(r.Nodes) == 0 || len(r.Nodes) > maxNodes {
+		return fmt.Errorf("it has %d members, not 1 to %d", len(r.Nodes), maxNodes)
 	}
-	for i, m := range r.Members {
-		if i > 0 && r.Members[i-1].ID >= m.ID {
+	for i, m := range r.Nodes {
+		if i > 0 && r.Nodes[i-1].ID >= m.ID {
 			return fmt.Errorf("member %q is listed twice or out of order", m.ID)
 		}
 		if m.Incarnation == (tag{}) {
@@ -155,8 +155,8 @@ func (r roster) check() error {
 }
 
 func checkList(list []Peer) error {
-	if len(list) > maxMembers {
-		return fmt.Errorf("%d peers are listed, more than %d", len(list), maxMembers)
+	if len(list) > maxNodes {
+		return fmt.Errorf("%d peers are listed, more than %d", len(list), maxNodes)
 	}
 	for i, p := range list {
 		if !ValidID(p.ID) {
@@ -213,21 +213,21 @@ func names(list []Peer) string {
 	return strings.Join(s, ",")
 }
 
-// rosterOf makes a roster of the member table in the replicated state, as of a log index.
-func rosterOf(cluster []byte, index uint64, members []*fsm.Member) (roster, error) {
+// rosterOf makes a roster of the node table in the replicated state, as of a log index.
+func rosterOf(cluster []byte, index uint64, nodes []*fsm.Member) (roster, error) {
 	id, err := asTag(cluster)
 	if err != nil {
 		return roster{}, fmt.Errorf("cluster id: %w", err)
 	}
 	r := roster{Cluster: id, Index: index}
-	for _, m := range members {
+	for _, m := range nodes {
 		incarnation, err := asTag(m.GetIncarnation())
 		if err != nil {
 			return roster{}, fmt.Errorf("incarnation of member %q: %w", m.GetId(), err)
 		}
-		r.Members = append(r.Members, member{ID: m.GetId(), Addr: m.GetRaftAddr(), Incarnation: incarnation})
+		r.Nodes = append(r.Nodes, node{ID: m.GetId(), Addr: m.GetRaftAddr(), Incarnation: incarnation})
 	}
-	r.Members = sorted(r.Members)
+	r.Nodes = sorted(r.Nodes)
 	if err := r.check(); err != nil {
 		return roster{}, fmt.Errorf("member table: %w", err)
 	}
@@ -235,9 +235,9 @@ func rosterOf(cluster []byte, index uint64, members []*fsm.Member) (roster, erro
 }
 
 func (r roster) fsmMembers() []*fsm.Member {
-	members := make([]*fsm.Member, len(r.Members))
-	for i, m := range r.Members {
-		members[i] = &fsm.Member{Id: m.ID, RaftAddr: m.Addr, Incarnation: m.Incarnation.bytes()}
+	nodes := make([]*fsm.Member, len(r.Nodes))
+	for i, m := range r.Nodes {
+		nodes[i] = &fsm.Member{Id: m.ID, RaftAddr: m.Addr, Incarnation: m.Incarnation.bytes()}
 	}
-	return members
+	return nodes
 }

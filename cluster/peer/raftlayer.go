@@ -61,7 +61,7 @@ func (r *raftLayer) Close() error {
 // Addr returns the address by which peers know this node.
 func (r *raftLayer) Addr() net.Addr { return advertised(r.t.cfg.Addr) }
 
-// Dial connects to the member that has this address in the member table.
+// Dial connects to the node that has this address in the node table.
 func (r *raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(r.t.ctx, timeout)
 	defer cancel()

@@ -27,7 +27,7 @@ func clusterFile(t *testing.T) string {
 }
 
 // secure makes n start with the certificate of the node as.
-func (n *node) secure(as, file string, migration bool) {
+func (n *machine) secure(as, file string, migration bool) {
 	n.s.t.Helper()
 	k, err := cert.Open(cert.Config{File: file, Node: as, Migration: migration, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -71,7 +71,7 @@ func TestNodesWithDifferentClusterFilesNameBoth(t *testing.T) {
 // In each step, nodes that have migrated meet nodes that have not.
 func TestAClusterMigratesNodeByNode(t *testing.T) {
 	s, file := formedSite(t), clusterFile(t)
-	all := []*node{s.nodes["n1"], s.nodes["n2"], s.nodes["n3"]}
+	all := []*machine{s.nodes["n1"], s.nodes["n2"], s.nodes["n3"]}
 	meet := func() {
 		t.Helper()
 		for _, from := range all {

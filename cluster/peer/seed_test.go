@@ -31,7 +31,7 @@ func TestOnlyNodesOfOneSeedFormACluster(t *testing.T) {
 			m := meeting{peer: l.list[1], hello: hello{NodeID: "n2", Incarnation: inc2, List: l.list, Seed: tt.theirs}}
 			for _, formed := range []bool{false, true} {
 				if formed {
-					m.hello.roster = form(tt.theirs, []member{{"n1", "a:1", inc1}, {"n2", "b:1", inc2}})
+					m.hello.roster = form(tt.theirs, []node{{"n1", "a:1", inc1}, {"n2", "b:1", inc2}})
 				}
 				c := conclude(l, []meeting{m})
 				r, missing := c.roster, c.obstacles
@@ -51,7 +51,7 @@ func TestOnlyNodesOfOneSeedFormACluster(t *testing.T) {
 }
 
 func TestClusterIDFollowsFromTheSeed(t *testing.T) {
-	members := []member{{"n1", "a:1", inc1}, {"n2", "b:1", inc2}}
+	members := []node{{"n1", "a:1", inc1}, {"n2", "b:1", inc2}}
 	none, one, two := form("", members).Cluster, form(seed1, members).Cluster, form(seed2, members).Cluster
 	if none == one || one == two || two == none {
 		t.Errorf("the ids are %s, %s and %s", none, one, two)

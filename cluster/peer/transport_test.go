@@ -57,7 +57,7 @@ func wantRefusal(t *testing.T, err error, want Code, by string) {
 }
 
 // connect dials n by hand, sends p, and returns the answer.
-func (n *node) connect(p preface) (net.Conn, answer) {
+func (n *machine) connect(p preface) (net.Conn, answer) {
 	t := n.s.t
 	t.Helper()
 	c, err := net.Dial("tcp", n.addr)
@@ -159,7 +159,7 @@ func TestConnectionsOfAMemberThatLeftAreClosed(t *testing.T) {
 	for _, n := range s.nodes {
 		n.t.HandleCommands(echo)
 	}
-	dial := func(from, to *node) net.Conn {
+	dial := func(from, to *machine) net.Conn {
 		c, err := from.t.DialCommands(from.ctx(), to.id)
 		if err != nil {
 			t.Fatal(err)
@@ -169,15 +169,15 @@ func TestConnectionsOfAMemberThatLeftAreClosed(t *testing.T) {
 	}
 	in, out, stays := dial(n2, n1), dial(n1, n2), dial(n3, n1)
 	cluster, three := n1.t.Roster()
-	n1.t.SetMembers(cluster, []*fsm.Member{three[0], three[2]}, 9)
+	n1.t.SetNodes(cluster, []*fsm.Member{three[0], three[2]}, 9)
 	wantHungUp(t, in)
 	wantHungUp(t, out)
 	wantEcho(t, stays, "n3")
 	_, err := n2.t.DialCommands(n2.ctx(), "n1")
-	wantRefusal(t, err, CodeNotMember, "n1")
+	wantRefusal(t, err, CodeUnknownNode, "n1")
 	n2.says("a peer refuses this node", "peer=n1", "if it was removed")
 
-	n1.t.SetMembers(cluster, three, 8)
+	n1.t.SetNodes(cluster, three, 8)
 	if _, members := n1.t.Roster(); len(members) != 2 {
 		t.Errorf("an older table replaced a newer one: %v", members)
 	}
@@ -191,7 +191,7 @@ func TestMemberThatLeftWhileItWasDialledIsNotConnected(t *testing.T) {
 	s := formedSite(t)
 	n1 := s.nodes["n1"]
 	_, members := n1.t.Roster()
-	gone := member{ID: members[1].Id, Incarnation: wiped}
+	gone := node{ID: members[1].Id, Incarnation: wiped}
 	wantError(t, n1.t.track(&conn{t: n1.t, peer: gone}, forRaft), "n2 is not a member of this cluster any more")
 }
 
@@ -199,9 +199,9 @@ func TestTableThatCannotBeUsedChangesNothing(t *testing.T) {
 	s := formedSite(t)
 	n1 := s.nodes["n1"]
 	cluster, three := n1.t.Roster()
-	n1.t.SetMembers(tag{9}.bytes(), three, 9)
+	n1.t.SetNodes(tag{9}.bytes(), three, 9)
 	n1.says("the state of another cluster", "level=ERROR")
-	n1.t.SetMembers(cluster, nil, 9)
+	n1.t.SetNodes(cluster, nil, 9)
 	n1.says("cannot be used", "level=ERROR")
 	if got, members := n1.t.Roster(); string(got) != string(cluster) || len(members) != 3 {
 		t.Errorf("the table is %x, %v", got, members)
@@ -271,8 +271,8 @@ func TestUnprovenConnectionsAreBounded(t *testing.T) {
 	s.wantFormed("n1")
 	n1.t.HandleCommands(echo)
 	cluster, members := n1.t.Roster()
-	n1.t.SetMembers(cluster, append(members, &fsm.Member{Id: "n2", RaftAddr: n2.addr, Incarnation: inc2.bytes()}), 1)
-	member, a := n1.connect(preface{Purpose: forCommands, ID: "n2", Incarnation: inc2, Cluster: tag(cluster), WantID: "n1", WantIncarnation: tag(n1.dir.Incarnation())})
+	n1.t.SetNodes(cluster, append(members, &fsm.Member{Id: "n2", RaftAddr: n2.addr, Incarnation: inc2.bytes()}), 1)
+	node, a := n1.connect(preface{Purpose: forCommands, ID: "n2", Incarnation: inc2, Cluster: tag(cluster), WantID: "n1", WantIncarnation: tag(n1.dir.Incarnation())})
 	if a.Code != accepted {
 		t.Fatalf("answer %+v", a)
 	}
@@ -287,7 +287,7 @@ func TestUnprovenConnectionsAreBounded(t *testing.T) {
 	}
 	wantHungUp(t, silent[0])
 	n1.says("too many connections", "level=WARN")
-	wantEcho(t, member, "n2")
+	wantEcho(t, node, "n2")
 }
 
 // lateListener accepts one connection while it is closed.
@@ -343,7 +343,7 @@ func TestPortThatIsTakenIsNamed(t *testing.T) {
 	}
 	defer l.Close()
 	addr := l.Addr().String()
-	_, err = Listen(Config{Dir: mustOpenDir(t, t.TempDir(), "n1"), NodeID: "n1", Addr: addr})
+	_, err = Listen(Config{Dir: mustOpenDir(t, t.TempDir(), "n1"), Addr: addr})
 	wantError(t, err, addr, "in use by another process", "--raft-addr")
 }
 

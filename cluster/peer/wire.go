@@ -19,7 +19,7 @@ import (
 // What follows an accepted preface depends on its purpose:
 //
 //   - hello: the acceptor sends a message that says who it is, and closes the connection.
-//   - admit: the dialer sends the cluster's member table (roster) as a message, and gets a second
+//   - admit: the dialer sends the cluster's node table (roster) as a message, and gets a second
 //     answer.
 //   - raft, commands: the connection belongs to raft, or carries commands.
 //
@@ -235,7 +235,7 @@ func parseHello(data []byte) (h hello, err error) {
 	if err := checkList(h.List); err != nil {
 		return hello{}, err
 	}
-	if h.formed() || len(h.Members) > 0 {
+	if h.formed() || len(h.Nodes) > 0 {
 		if err := h.check(); err != nil {
 			return hello{}, fmt.Errorf("roster: %w", err)
 		}
@@ -243,7 +243,7 @@ func parseHello(data []byte) (h hello, err error) {
 	return h, nil
 }
 
-// parseAdmission reads the member table of the cluster to which a waiting node now belongs.
+// parseAdmission reads the node table of the cluster to which a waiting node now belongs.
 func parseAdmission(data []byte) (a roster, err error) {
 	if err := decodeStrictly(data, &a); err != nil {
 		return roster{}, err

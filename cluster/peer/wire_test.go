@@ -92,11 +92,11 @@ func TestRefusalIsOneLineOfBoundedText(t *testing.T) {
 
 func TestLargestHelloFitsIntoItsMessage(t *testing.T) {
 	h := hello{NodeID: "n1", Incarnation: inc1, roster: roster{Cluster: tag{1}, Index: 1 << 63}}
-	for i := range maxMembers {
+	for i := range maxNodes {
 		name := strings.Repeat(string(rune('A'+i%26)), maxID-2) + string(rune('0'+i/10)) + string(rune('0'+i%10))
-		h.Members = append(h.Members, member{name, strings.Repeat(name, 4) + ":1", inc2})
+		h.Nodes = append(h.Nodes, node{name, strings.Repeat(name, 4) + ":1", inc2})
 	}
-	h.Members = sorted(h.Members)
+	h.Nodes = sorted(h.Nodes)
 	var b bytes.Buffer
 	if err := writeMessage(&b, h); err != nil {
 		t.Fatal(err)
@@ -105,8 +105,8 @@ func TestLargestHelloFitsIntoItsMessage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := parseHello(data); err != nil || len(got.Members) != maxMembers {
-		t.Errorf("read %d members, %v", len(got.Members), err)
+	if got, err := parseHello(data); err != nil || len(got.Nodes) != maxNodes {
+		t.Errorf("read %d members, %v", len(got.Nodes), err)
 	}
 	if writeMessage(io.Discard, strings.Repeat("x", maxMessage)) == nil {
 		t.Error("a longer message was written")

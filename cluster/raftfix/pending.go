@@ -13,8 +13,8 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// PendingMembers makes raft's connections to its peers. Raft's configuration may be newer than this
-// node's member table, or older:
+// PendingNodes makes raft's connections to its peers. Raft's configuration may be newer than the
+// node table, or older:
 //
 //	n1, the leader, adds n4. n2 and n4 store all entries of that, and n1 dies
 //	n2 needs the vote of n4, but has not applied the entries, so its table lacks n4
@@ -23,28 +23,28 @@ import (
 //	n1 dies before n2 has the next entry, which changes it in raft's configuration
 //	n2 needs the vote of n3, and raft asks for it at the old address
 //
-// Nothing is applied until there is a leader again. So PendingMembers reads changes of the members
+// Nothing is applied until there is a leader again. So PendingNodes reads changes of the nodes
 // from the log, up to raft's latest configuration. That is safe: before a leader changes the
-// configuration, it has applied all earlier changes of the members. So they are committed.
-type PendingMembers struct {
+// configuration, it has applied all earlier changes of the nodes. So they are committed.
+type PendingNodes struct {
 	raft.StreamLayer
 	Log   raft.LogStore
 	Meta  func() *fsm.Meta // of the replicated state, as applied
-	Table MemberTable
+	Table NodeTable
 }
 
-// MemberTable is where connections look members up.
-type MemberTable interface {
-	// Knows reports whether a member is at addr.
+// NodeTable is where connections look nodes up.
+type NodeTable interface {
+	// Knows reports whether a node is at addr.
 	Knows(addr string) bool
-	Roster() (clusterID []byte, members []*fsm.Member)
-	// SetMembers replaces the table, unless it is newer than index.
-	SetMembers(clusterID []byte, members []*fsm.Member, index uint64)
+	Roster() (clusterID []byte, nodes []*fsm.Member)
+	// SetNodes replaces the table, unless it is newer than index.
+	SetNodes(clusterID []byte, nodes []*fsm.Member, index uint64)
 }
 
-// Dial connects to the server that raft has at address. If the table has no member there, or the
-// member was replaced, Dial updates the table from the log, and tries again.
-func (p PendingMembers) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+// Dial connects to the server that raft has at address. If the table has no node there, or the
+// node was replaced, Dial updates the table from the log, and tries again.
+func (p PendingNodes) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	c, err := p.StreamLayer.Dial(address, timeout)
 	if err == nil || p.Table.Knows(string(address)) && !errors.As(err, new(*peer.Refusal)) {
 		return c, err
@@ -61,7 +61,7 @@ func (p PendingMembers) Dial(address raft.ServerAddress, timeout time.Duration) 
 
 // update updates the table from the log. It returns the address that the table then has for the
 // server that raft has at address, or "" if nothing has changed.
-func (p PendingMembers) update(address raft.ServerAddress) (raft.ServerAddress, error) {
+func (p PendingNodes) update(address raft.ServerAddress) (raft.ServerAddress, error) {
 	meta := p.Meta()
 	servers, until, err := p.configuration(meta)
 	if err != nil {
@@ -72,11 +72,11 @@ func (p PendingMembers) update(address raft.ServerAddress) (raft.ServerAddress, 
 		return "", err
 	}
 	if changed > 0 {
-		p.Table.SetMembers(next.ClusterId, next.Members, changed)
+		p.Table.SetNodes(next.ClusterId, next.Members, changed)
 	}
-	_, members := p.Table.Roster()
+	_, nodes := p.Table.Roster()
 	for _, s := range servers {
-		for _, m := range members {
+		for _, m := range nodes {
 			if s.Address == address && m.Id == string(s.ID) && (changed > 0 || m.RaftAddr != string(address)) {
 				return raft.ServerAddress(m.RaftAddr), nil
 			}
@@ -87,7 +87,7 @@ func (p PendingMembers) update(address raft.ServerAddress) (raft.ServerAddress, 
 
 // configuration returns the servers of raft's latest configuration, and its index if it is not
 // applied yet.
-func (p PendingMembers) configuration(meta *fsm.Meta) ([]raft.Server, uint64, error) {
+func (p PendingNodes) configuration(meta *fsm.Meta) ([]raft.Server, uint64, error) {
 	index, err := p.Log.LastIndex()
 	for ; err == nil && index > meta.AppliedIndex; index-- {
 		var entry raft.Log
@@ -102,8 +102,8 @@ func (p PendingMembers) configuration(meta *fsm.Meta) ([]raft.Server, uint64, er
 }
 
 // foresee returns meta as it will be before the entry until is applied, and the index of the last
-// entry that changes the members, or 0.
-func (p PendingMembers) foresee(meta *fsm.Meta, until uint64) (_ *fsm.Meta, changed uint64, err error) {
+// entry that changes the nodes, or 0.
+func (p PendingNodes) foresee(meta *fsm.Meta, until uint64) (_ *fsm.Meta, changed uint64, err error) {
 	for index := meta.AppliedIndex + 1; index < until; index++ {
 		var entry raft.Log
 		if err := p.Log.GetLog(index, &entry); err != nil {

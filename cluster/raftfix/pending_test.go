@@ -56,7 +56,7 @@ func TestChangesOfMembersArePendingUpToTheLastConfiguration(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			p := PendingMembers{Log: log}
+			p := PendingNodes{Log: log}
 			_, until, err := p.configuration(meta)
 			if err != nil {
 				t.Fatal(err)

@@ -91,7 +91,7 @@ func (u *unreachable) has(id raft.ServerID, term uint64) bool {
 }
 
 // wait returns once id answers, or this node has nothing more to send to it: it no longer leads
-// in that term, id is not a member any more, or the node closes.
+// in that term, id was removed, or the node closes.
 func (u *unreachable) wait(id raft.ServerID, term uint64) {
 	for over := u.until(id, term); over != nil && u.leads(id, term); over = u.until(id, term) {
 		select {
