@@ -92,12 +92,12 @@ func (n *machine) start() *machine {
 	if n.dir, err = OpenDir(n.path, n.id); err != nil {
 		t.Fatal(err)
 	}
-	var l net.Listener
+	var listen func(string) (net.Listener, error)
 	if n.port != nil {
-		l, n.port = n.port.release(), nil
+		listen, n.port = listenOn(n.port.release()), nil
 	}
 	n.t, err = Listen(Config{
-		Dir: n.dir, Addr: n.addr, Peers: n.list, Join: n.join, AwaitBootstrap: n.awaitsBootstrap, Listen: listenOn(l),
+		Dir: n.dir, Addr: n.addr, Peers: n.list, Join: n.join, AwaitBootstrap: n.awaitsBootstrap, Listen: listen,
 		Log: slog.New(slog.NewTextHandler(n.logs, nil)), Certificates: n.certificates, Dial: n.dial,
 		prefaceTimeout: n.preface, maxPending: n.maxPending,
 		pause: func() time.Duration { return 5 * time.Millisecond },
