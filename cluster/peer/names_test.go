@@ -18,7 +18,7 @@ func TestAPeerIsReachedAndFoundDeadWhileNoNameServerAnswers(t *testing.T) {
 	var asked atomic.Int64
 	tr := &Transport{local: local{roster: roster{Nodes: []node{n2}}}}
 	tr.ctx, tr.cancel = context.WithCancel(t.Context())
-	tr.cfg = Config{lookup: func(context.Context, string) ([]string, error) {
+	tr.cfg = Config{Peers: tr.local.roster.list(), lookup: func(context.Context, string) ([]string, error) {
 		if asked.Add(1) > 1 {
 			<-t.Context().Done()
 			return nil, t.Context().Err()
