@@ -132,7 +132,7 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 	maybeDone := false
 	for tries := 0; ; tries++ {
 		leader, changed := a.raft.leader.get()
-		if err := a.ready.checkMember(); err != nil {
+		if err := a.ready.checkRemoved(); err != nil {
 			if req.Op == "remove" && req.ID == a.cfg.NodeID {
 				return nil // that was the request
 			}

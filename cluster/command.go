@@ -46,7 +46,7 @@ func (n *Node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 // Replay answers a retry from this node's own state, or returns nil. Begin does the same first.
 // Call Replay before if the rest of c takes long to compute.
 func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
-	if n.ready.checkMember() != nil {
+	if n.ready.checkRemoved() != nil {
 		return nil
 	}
 	o, err := n.local.answer(c)
@@ -60,7 +60,7 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 	var timeout <-chan time.Time
 	var changed <-chan struct{}
 	for ; ; c.RequestId = nil { // each try is a new request
-		if err := n.ready.checkMember(); err != nil {
+		if err := n.ready.checkRemoved(); err != nil {
 			return nil, err
 		}
 		if o, err := n.local.answer(c); o != nil || err != nil {

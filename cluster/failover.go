@@ -12,8 +12,7 @@ import (
 	"github.com/onced/onced/cluster/peer"
 )
 
-// failover drives package election, which has all decisions about who leads. It gives it events,
-// and carries out its actions.
+// failover gives events to package election, which decides who leads, and carries out its actions.
 type failover struct {
 	*process
 	raft      *consensus

@@ -35,9 +35,8 @@ type membership struct {
 	changing chan struct{} // depth 1: full during a change
 }
 
-// change makes one change at a time: a removal in the middle of an admission
-// could leave a node that raft does not know. The change begins once this node has applied
-// everything that was committed before the call, if it still leads.
+// change makes one change at a time: a removal in the middle of an admission could leave a node that
+// raft does not know. It first applies everything that was committed, and checks that it still leads.
 func (ms *membership) change(ctx context.Context, change func() error) error {
 	select {
 	case ms.changing <- struct{}{}:

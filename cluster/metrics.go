@@ -92,7 +92,7 @@ func (n *Node) registerGauges() {
 	gauge("raft_term", "Current term.", nil, func() float64 { return float64(n.Leadership().Term) })
 	gauge("ready", "1 while the node is ready.", nil, func() float64 { return bit(n.Ready() == nil) })
 	gauge("members", "Nodes that belong to this node's cluster, itself included; 0 if it belongs to none.", nil, func() float64 {
-		if n.ready.checkMember() != nil {
+		if n.ready.checkRemoved() != nil {
 			return 0
 		}
 		return float64(len(n.state.Meta().Members))

@@ -16,7 +16,7 @@ import (
 
 // readable returns why reads are refused, or nil.
 func (n *Node) readable() error {
-	if err := n.ready.checkMember(); err != nil {
+	if err := n.ready.checkRemoved(); err != nil {
 		return err
 	}
 	if n.state.AwaitLoaded() != nil {
@@ -94,7 +94,7 @@ func (n *Node) Resources(namespace, after string, limit int) ([]fsm.ListedResour
 	return n.state.Resources(namespace, after, limit)
 }
 
-// Meta returns what the state machine stores about the cluster, such as its members.
+// Meta returns what the state machine stores about the cluster, such as its nodes.
 func (n *Node) Meta() *fsm.Meta { return n.state.Meta() }
 
 // Hash returns the digest of the whole logical state. It is equal on all nodes that have applied

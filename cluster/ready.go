@@ -91,8 +91,8 @@ func (r *readiness) lag() uint64 {
 	return r.leaderIndex - min(r.applied(), r.leaderIndex)
 }
 
-// checkMember returns an error that is ErrRemoved if this node was removed.
-func (r *readiness) checkMember() error {
+// checkRemoved returns an error that is ErrRemoved if this node was removed.
+func (r *readiness) checkRemoved() error {
 	if r.removed.Load() {
 		return &unavailable{removed: true}
 	}

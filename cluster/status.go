@@ -118,7 +118,7 @@ func (t *Stamp) UnmarshalJSON(b []byte) error {
 
 // Status asks every node for its state, and for the gateways that have reported to it.
 func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
-	if err := n.ready.checkMember(); err != nil {
+	if err := n.ready.checkRemoved(); err != nil {
 		return ClusterStatus{}, err
 	}
 	meta := n.state.Meta()
