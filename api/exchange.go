@@ -111,7 +111,7 @@ func (x *exchange) finish(err error) error {
 	return err
 }
 
-// ServeHTTP implements http.Handler. It counts requests, writes the audit log, and turns errors and
+// ServeHTTP counts requests, writes the audit log, and turns errors and
 // panics into answers.
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{ResponseWriter: w, r: r, timeout: s.writeTimeout}

@@ -171,11 +171,10 @@ type fields struct {
 // readFields returns the fields of a body, which may be empty. With form, the body may have the
 // media type that curl -d sends.
 func (s *server) readFields(x *exchange, form bool) *fields {
-	err := checkMediaType(x.r.Header, form)
-	var body []byte
-	if err == nil {
-		body, err = rules.ReadBody(x.ResponseWriter, x.r, s.cfg.MaxBody)
+	if err := checkMediaType(x.r.Header, form); err != nil {
+		return &fields{err: err}
 	}
+	body, err := rules.ReadBody(x.ResponseWriter, x.r, s.cfg.MaxBody)
 	if err == nil {
 		body, err = jsonText(body)
 	}

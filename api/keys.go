@@ -48,7 +48,7 @@ func (s *server) claim(x *exchange) error {
 	case fsm.Code_GRANTED:
 		return s.grant(x, o)
 	case fsm.Code_REPLAY, fsm.Code_SAME_REQUEST:
-		wire.MarkRecorded(x.Header(), o)
+		wire.Retention(o).Mark(x.Header())
 		view, err := x.viewOf(o.Record)
 		if err != nil {
 			return err

@@ -41,9 +41,8 @@ func (s *server) response(f *fields) *fsm.Response {
 func parseResponse(v jsontext.Value, level uint32) (*fsm.Response, error) {
 	var sent responseView
 	err := json.Unmarshal(v, &sent, strict)
-	var at *json.SemanticError
-	switch {
-	case errors.As(err, &at):
+	switch at, semantic := errors.AsType[*json.SemanticError](err); {
+	case semantic:
 		return nil, wrong("response"+strings.ReplaceAll(string(at.JSONPointer), "/", "."),
 			`use an object as {"status":200,"headers":{"Content-Type":["text/plain"]},"body":"…"}, with body_base64 or body_dropped instead of body`)
 	case err != nil:

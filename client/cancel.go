@@ -138,11 +138,11 @@ func (t *cancellation) cancelKey(ctx context.Context, key string, wait time.Dura
 
 // askAfterRestore asks Settle about a request whose record may have been lost in a restore. It
 // returns nil if nothing was done, and otherwise the error of the cancellation. Nothing is recorded.
-func (t *cancellation) askAfterRestore(ctx context.Context, doubt *Error) error {
+func (t *cancellation) askAfterRestore(ctx context.Context, unknown *Error) error {
 	if t.settle == nil {
-		return doubt
+		return unknown
 	}
-	response, err := t.settle(ctx, Claim{Key: t.key, Fence: doubt.RestoredFence, Attempt: 1})
+	response, err := t.settle(ctx, Claim{Key: t.key, Fence: unknown.RestoredFence, Attempt: 1})
 	switch {
 	case saysNothingDone(err):
 		return nil
@@ -151,7 +151,7 @@ func (t *cancellation) askAfterRestore(ctx context.Context, doubt *Error) error 
 		completed.OriginalStatus = response.Status
 		return completed
 	}
-	return doubt
+	return unknown
 }
 
 // UnknownAttempt implements engine.Keys. After a restore there is no record to settle.

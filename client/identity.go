@@ -62,10 +62,7 @@ func (m *middleware) namespaceOf(r *http.Request) (namespace, asSent string) {
 	return cmp.Or(ask(&usual), asSent), asSent
 }
 
-func hashHex(s string) string {
-	sum := sha256.Sum256([]byte(s))
-	return hex.EncodeToString(sum[:])
-}
+func hashHex(s string) string { return rules.HashHex(s, sha256.Size) }
 
 // RequestFingerprint is the default of MiddlewareConfig.Fingerprint. Two requests are the same if
 // they have the same method, path, query, media type and body. The order of query names does not

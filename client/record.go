@@ -162,11 +162,10 @@ func (b *recordBody) decode() (*Record, error) {
 	case (b.State == Completed || b.State == Cancelled) != (b.Response != nil):
 		return nil, fmt.Errorf("a record that is %s cannot have or lack a response as this one does", b.State)
 	}
-	if b.Response == nil {
-		return &r, nil
-	}
 	var err error
-	r.Response, err = b.Response.decode()
+	if b.Response != nil {
+		r.Response, err = b.Response.decode()
+	}
 	return &r, err
 }
 

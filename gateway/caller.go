@@ -87,10 +87,7 @@ func (g *Gateway) callerOf(x *exchange) (string, error) {
 	digest := digestOfQuestion(r, x.route.CallerID)
 	q, isNew := g.callers.question(digest)
 	if isNew {
-		func() {
-			defer g.callers.finish(digest, q)
-			g.askCaller(x, r, q)
-		}()
+		g.askCaller(x, r, digest, q)
 	}
 	<-q.answered
 	if q.refusal != nil {
@@ -156,7 +153,7 @@ func digestOfQuestion(r *http.Request, fields []string) [sha256.Size]byte {
 }
 
 // question returns the question with this digest that is in flight or recently answered. If there
-// is none, it adds a new one: ask it, and call finish.
+// is none, it adds a new one: pass it to askCaller.
 func (c *callers) question(digest [sha256.Size]byte) (q *callerQuestion, isNew bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -187,7 +184,8 @@ var callerUnknown = rules.Unavailable.With("the service did not say who the call
 
 // askCaller sends r, and stores the answer in q. It goes on if the client of x disconnects, since
 // other requests may wait for it.
-func (g *Gateway) askCaller(x *exchange, r *http.Request, q *callerQuestion) {
+func (g *Gateway) askCaller(x *exchange, r *http.Request, digest [sha256.Size]byte, q *callerQuestion) {
+	defer g.callers.finish(digest, q)
 	ctx, cancel := context.WithTimeout(g.Context, g.callers.timeout)
 	defer cancel()
 	send := g.upstreams.send

@@ -121,7 +121,7 @@ func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.An
 	if o.Code != fsm.Code_OK {
 		return nil, wire.ProblemOfCancel(o)
 	}
-	return &rules.Answer{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond}, nil
+	return wire.Retention(o), nil
 }
 
 func (c *cancellation) command() *fsm.Command {
@@ -145,19 +145,18 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 	earlier.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Repeat: repeat}}
 	command.Fence = c.restoredFence
 	ask := func(ctx context.Context) (*rules.Answer, error) {
-		switch f := earlier.ask(ctx); f.outcome {
+		f := earlier.ask(ctx)
+		switch f.outcome {
 		case "none":
 			_, err := earlier.cluster.Begin(ctx, command, 0)
 			return nil, err
 		case "done":
 			c.ranWith.Store(f.settles.Response.Status)
 			return nil, nil
-		case "pending":
-			return nil, errors.New(f.text)
-		default:
+		case "ignored", "unanswered":
 			earlier.logUseless(earlier.log.With("route", earlier.settings.Path, "service", f.text), f)
-			return nil, errors.New(f.text)
 		}
+		return nil, errors.New(f.text)
 	}
 	// Under an earlier JWT the request had another operation, about which the service would not be asked.
 	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && err == nil && !lacksOne && command.Subject == nil

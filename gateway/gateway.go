@@ -95,9 +95,7 @@ var Defaults = Config{
 	MaxWait: 30 * time.Second, MaxInFlight: 4096, MaxWaiters: 1024,
 }
 
-// Gateway is the HTTP handler. It claims the key of a request in the cluster, forwards the request
-// to the service (the upstream), and records the answer, which every retry gets too. A request that
-// needs no key is only forwarded.
+// Gateway is the HTTP handler. A request without a key is only forwarded.
 type Gateway struct {
 	*engine.Tasks // requests with a key, and background work: Close ends them, and waits
 

@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -180,10 +179,7 @@ func onlyValue(values []string) int {
 
 // hashed returns the namespace for one source. It never equals the default one, or that of another
 // source.
-func hashed(source, value string) string {
-	sum := sha256.Sum256([]byte(value))
-	return source + ":" + hex.EncodeToString(sum[:16])
-}
+func hashed(source, value string) string { return source + ":" + rules.HashHex(value, 16) }
 
 // read returns the source's value in r. It is "" if the request does not have it, and need not.
 func (s source) read(r *http.Request) (value string, err error) {

@@ -139,7 +139,7 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	x.outcome = as
 	if meaning == rules.Final {
 		x.w.Header().Set(rules.KeyHeader, x.rawKey)
-		wire.MarkRecorded(x.w.Header(), o)
+		wire.Retention(o).Mark(x.w.Header())
 	}
 	if !streamed {
 		r.setHeader(res, int64(len(body)), meaning)

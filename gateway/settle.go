@@ -23,8 +23,7 @@ import (
 )
 
 const (
-	// settleTime is how long a client waits while the service is asked what became of its request.
-	// A longer Prefer: wait extends it.
+	// settleTime is the least time that a client waits while the service is asked about its request.
 	settleTime = 10 * time.Second
 	// blockedPage is how many blocked keys the cluster lists at once.
 	blockedPage = 100
@@ -54,7 +53,7 @@ func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
 		return nil, nil
 	case err != nil && f.settles != nil:
 		log.Warn("the service's answer about an unknown outcome could not be committed", "err", err)
-	case err == nil && f.settles != nil:
+	case f.settles != nil:
 		log.Info("an unknown outcome is settled")
 		if f.settles.Kind == fsm.Kind_COMPLETE {
 			return wire.AnswerOf(o)

@@ -24,9 +24,9 @@ func JSONText(b []byte) (text []byte, mistake string) {
 
 // JSONMistake describes an error of jsontext for the client that sent the JSON.
 func JSONMistake(err error) string {
-	var at *jsontext.SyntacticError
+	at, ok := errors.AsType[*jsontext.SyntacticError](err)
 	switch {
-	case !errors.As(err, &at):
+	case !ok:
 		return "is not valid JSON"
 	case errors.Is(err, jsontext.ErrDuplicateName):
 		return fmt.Sprintf("has the field %.40q twice: send it once", at.JSONPointer.LastToken())

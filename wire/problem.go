@@ -44,9 +44,8 @@ var (
 
 // ProblemOf returns the problem to answer with after err. For an unknown error that is Internal.
 func ProblemOf(err error) *rules.Problem {
-	var p *rules.Problem
-	switch {
-	case errors.As(err, &p):
+	switch p, ok := errors.AsType[*rules.Problem](err); {
+	case ok:
 		return p
 	case errors.Is(err, cluster.ErrRemoved):
 		return rules.Unavailable.With(cluster.ErrRemoved.Error())

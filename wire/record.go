@@ -18,7 +18,7 @@ import (
 // large to keep, the answer has Dropped set, and the digest of the response if the record has one.
 func AnswerOf(o *fsm.Outcome) (*rules.Answer, error) {
 	response := o.Record.GetResponse()
-	a := answerMetadata(o)
+	a := Retention(o)
 	a.Status, a.Header, a.Dropped = int(response.GetStatus()), make(http.Header, len(response.GetHeaders())), response.GetBodyDropped()
 	for _, kept := range response.GetHeaders() {
 		a.Header[kept.Name] = append(a.Header[kept.Name], kept.Value)
@@ -34,12 +34,9 @@ func AnswerOf(o *fsm.Outcome) (*rules.Answer, error) {
 	return a, nil
 }
 
-// MarkRecorded sets the headers that say how long the record of o is kept, and whether the answer
-// is a replay.
-func MarkRecorded(h http.Header, o *fsm.Outcome) { answerMetadata(o).Mark(h) }
-
-// answerMetadata returns an answer without a response. It has only what MarkRecorded needs.
-func answerMetadata(o *fsm.Outcome) *rules.Answer {
+// Retention returns an answer without a response. It says how long the record of o is kept, and
+// whether this is a replay.
+func Retention(o *fsm.Outcome) *rules.Answer {
 	return &rules.Answer{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond, Replayed: o.Code == fsm.Code_REPLAY}
 }
 

@@ -174,12 +174,11 @@ func (c *keyResolveManyCmd) resolve(s *session, keys []api.Record, body object) 
 	for _, k := range keys {
 		body["fence"] = k.Fence
 		err := c.call(s.ctx, http.MethodPost, "/v1/keys/"+url.PathEscape(k.Key)+"/resolve", url.Values{"namespace": {k.Namespace}}, body, nil)
-		var p *problem
-		switch {
+		switch p, refused := errors.AsType[*problem](err); {
 		case err == nil:
 			settled++
 			fmt.Fprintf(s.stdout, "%s  %s\n", k.Hash, keyArguments(k))
-		case errors.As(err, &p) && (p.Status == http.StatusConflict || p.Status == http.StatusNotFound):
+		case refused && (p.Status == http.StatusConflict || p.Status == http.StatusNotFound):
 			fmt.Fprintf(s.stderr, "Warning: %s has changed meanwhile, and is left out: %v.\n", k.Hash, err)
 		default:
 			return fmt.Errorf("%d of %d keys are settled, and %s may be: %w", settled, len(keys), k.Hash, err)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/rules"
 )
 
 // The digests are those that release 0.3.0 reports for these files. Others would raise an alert
@@ -23,7 +24,7 @@ routes:
 `,
 	} {
 		for _, file := range []string{file, strings.ReplaceAll(file, "key-member", "key-field")} {
-			if settings := parseGateway(t, file).requestSettings(); shortDigest(settings, 4) != want {
+			if settings := parseGateway(t, file).requestSettings(); rules.HashHex(settings, 4) != want {
 				t.Errorf("the digest of %s is not %s", settings, want)
 			}
 		}

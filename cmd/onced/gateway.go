@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -240,7 +238,7 @@ func (c *sharedFlags) startGateway(port net.Listener, cfg gateway.Config, name s
 		defer close(s.served)
 		s.served <- s.server.Serve(port)
 	}()
-	self := cluster.Gateway{Name: name, Service: c.Service, Version: version, Settings: shortDigest(c.requestSettings(), 4), Upstream: upstreamDigest(cfg.Upstreams)}
+	self := cluster.Gateway{Name: name, Service: c.Service, Version: version, Settings: rules.HashHex(c.requestSettings(), 4), Upstream: upstreamDigest(cfg.Upstreams)}
 	g.Go(func() {
 		for g.Context.Err() == nil {
 			if err := reportSettings(g.Context, self); err != nil {
@@ -251,12 +249,6 @@ func (c *sharedFlags) startGateway(port net.Listener, cfg gateway.Config, name s
 	})
 	s.log.Info("serving gateway", "http", port.Addr().String(), "upstream", c.Upstream)
 	return s, nil
-}
-
-// shortDigest returns the first bytes of the SHA-256 of text, in hexadecimal digits.
-func shortDigest(text string, size int) string {
-	sum := sha256.Sum256([]byte(text))
-	return hex.EncodeToString(sum[:size])
 }
 
 // upstreamDigest returns a digest that two gateways share if they send to the same addresses. An
@@ -273,7 +265,7 @@ func upstreamDigest(upstreams []*url.URL) string {
 		all = append(all, name)
 	}
 	slices.Sort(all)
-	return shortDigest(strings.Join(all, ","), 8)
+	return rules.HashHex(strings.Join(all, ","), 8)
 }
 
 // shutDown waits for the requests in flight, but no longer than one request may take. Then it

@@ -14,11 +14,10 @@ const MaxKey = 255
 // KeyInvalid.
 func ParseKey(h http.Header, name string) (string, error) {
 	lines := h.Values(name)
-	switch len(lines) {
-	case 0:
+	switch {
+	case len(lines) == 0:
 		return "", KeyMissing.With("send the header " + name)
-	case 1:
-	default:
+	case len(lines) > 1:
 		return "", KeyInvalid.With(name + " is sent more than once: send one")
 	}
 	key := strings.Trim(lines[0], " \t")

@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
+	"encoding/hex"
 	"encoding/json"
 	"hash"
 	"io"
@@ -33,6 +34,12 @@ func (d Digest) Add(part []byte) Digest {
 	_, _ = d.Write(binary.BigEndian.AppendUint64(nil, uint64(len(part))))
 	_, _ = d.Write(part)
 	return d
+}
+
+// HashHex returns the first size bytes of the SHA-256 of text, in hexadecimal digits.
+func HashHex(text string, size int) string {
+	sum := sha256.Sum256([]byte(text))
+	return hex.EncodeToString(sum[:size])
 }
 
 // maxParts limits the work for a multipart body: one with 1000 parts or more is compared by its
@@ -128,11 +135,8 @@ func Seconds(s string) (n time.Duration, valid bool) {
 	if s == "" || strings.Trim(s, "0123456789") != "" {
 		return 0, false
 	}
-	whole, err := strconv.ParseInt(s, 10, 64)
-	if err != nil || whole > maxSeconds {
-		whole = maxSeconds
-	}
-	return time.Duration(whole) * time.Second, true
+	whole, _ := strconv.ParseInt(s, 10, 64) // too many digits give the largest number
+	return time.Duration(min(whole, maxSeconds)) * time.Second, true
 }
 
 // mixedCase has the schemes whose usual spelling differs from that of a header name.

@@ -22,24 +22,17 @@ import (
 func (j *judgement) linearizable(ctx context.Context) {
 	m := model{j.Margin}
 	results := make([]porcupine.CheckResult, len(j.keys))
-	each := make(chan int)
+	slots := make(chan struct{}, runtime.GOMAXPROCS(0))
 	var wg sync.WaitGroup
-	for range runtime.GOMAXPROCS(0) {
+	checked := 0
+	for ; checked < len(j.keys) && ctx.Err() == nil; checked++ {
+		i, k := checked, j.keys[checked]
+		slots <- struct{}{}
 		wg.Go(func() {
-			for i := range each {
-				results[i] = m.verdict(operations(j.keys[i].calls, j.keys[i].effects, j.Options), j.bounds())
-			}
+			results[i] = m.verdict(operations(k.calls, k.effects, j.Options), j.bounds())
+			<-slots
 		})
 	}
-	checked := 0
-	for i := range j.keys {
-		if ctx.Err() != nil {
-			break
-		}
-		each <- i
-		checked++
-	}
-	close(each)
 	wg.Wait()
 	j.undecided += len(j.keys) - checked
 	for i, k := range j.keys[:checked] {
