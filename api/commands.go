@@ -60,7 +60,7 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 	if x.r.Header.Get("Content-Type") != wire.CommandType {
 		return nil, wire.UnsupportedMediaType.With("send an encoded command as " + wire.CommandType)
 	}
-	body, err := readBody(x.ResponseWriter, x.r, cluster.MaxCommand)
+	body, err := rules.ReadBody(x.ResponseWriter, x.r, cluster.MaxCommand)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +72,7 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 		return nil, rules.BadRequest.With(fmt.Sprintf("a gateway may not send the command %v of %v", c.Kind, c.Surface))
 	case (c.FormerNamespace != "" || c.Level != 0) && s.cluster.Meta().FeatureLevel < fsm.SpellingLevel:
 		// A node may still run 0.1.0, which knows neither a former namespace nor the origin of a claim.
-		return nil, rules.Unavailable.With("this node does not know yet that every member understands the command: send it again")
+		return nil, rules.Unavailable.With("this node does not know yet that every node understands the command: send it again")
 	}
 	c.RequestId, c.Term = nil, 0
 	return c, nil

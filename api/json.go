@@ -21,8 +21,6 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-var readBody = rules.ReadBody
-
 const (
 	jsonType = "application/json"
 	formType = "application/x-www-form-urlencoded"
