@@ -24,7 +24,8 @@ const maxRounds = 100
 type gatewayCommand struct {
 	clusterOptions
 	Connections []int         `default:"1,64" help:"Connections, each with one request at a time."`
-	Rounds      int           `default:"6" help:"Times that everything is measured, alternating. In each, the gateway beside the service prefers another node."`
+	Gateways    int           `default:"3" help:"Gateways of each kind that the connections are spread over, 1 to 3. Each beside the service prefers another node."`
+	Rounds      int           `default:"6" help:"Times that everything is measured, alternating. At one connection, each through another node."`
 	Duration    time.Duration `default:"3s" help:"Measured time of each turn."`
 	Warmup      time.Duration `default:"500ms" help:"Time before it, with load and without measurement."`
 	Timeout     time.Duration `default:"15s" help:"After which a request's connection is given up."`
@@ -49,6 +50,9 @@ func (g *gatewayCommand) Run(ctx context.Context, to streams) (err error) {
 	err = options.check()
 	if g.Rounds < 1 || g.Rounds > maxRounds {
 		err = errors.Join(err, fmt.Errorf("--rounds %d is not within 1 and %d", g.Rounds, maxRounds))
+	}
+	if g.Gateways < 1 || g.Gateways > clusterSize {
+		err = errors.Join(err, fmt.Errorf("--gateways %d is not within 1 and %d", g.Gateways, clusterSize))
 	}
 	if err != nil {
 		return err
@@ -75,7 +79,7 @@ func (g *gatewayCommand) Run(ctx context.Context, to streams) (err error) {
 		}
 		defer func() { err = errors.Join(err, beside.stop()) }()
 		m := newComparison(options, g.Rounds, service.addr, beside.gateways(), c.gateways(), to.progress)
-		m.through.pids = append(c.pids(), beside.pids()...)
+		m.gateways, m.through.pids = g.Gateways, append(c.pids(), beside.pids()...)
 		if g.JWT || g.CallerURL {
 			m.through.token = sampleJWT()
 		}
@@ -119,15 +123,15 @@ type comparison struct {
 	connections     []int
 	rounds          int
 	direct, through *bench
-	// Addresses of gateways. A round uses the first one beside the service, and all in nodes.
-	beside, inNodes []string
+	beside, inNodes []string // addresses of gateways, in the order of their nodes
+	gateways        int      // how many of each kind a round uses
 	progress        io.Writer
 	cells           int
 }
 
 func newComparison(options loadOptions, rounds int, service string, beside, inNodes []string, progress io.Writer) *comparison {
 	m := &comparison{
-		connections: options.Connections, rounds: rounds, beside: beside, inNodes: inNodes, progress: progress,
+		connections: options.Connections, rounds: rounds, beside: beside, inNodes: inNodes, gateways: len(inNodes), progress: progress,
 		direct: newBench(options, []string{service}, nil), through: newBench(options, inNodes, nil),
 	}
 	m.direct.charges, m.through.charges = true, true // call the service, and not POST /create
@@ -228,9 +232,9 @@ func (m *comparison) round(ctx context.Context, connections int) ([]cell, error)
 		case replayed, replayedBeside:
 			work = workReplay
 		}
-		m.through.addrs = m.inNodes
+		m.through.addrs = m.inNodes[:m.gateways]
 		if _, beside := inNode[path]; beside {
-			m.through.addrs = m.beside[:1]
+			m.through.addrs = m.beside[:m.gateways]
 		}
 		m.cells++
 		c, err := b.runCell(ctx, m.cells, work, connections)
