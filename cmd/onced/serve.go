@@ -45,7 +45,6 @@ func (c *serveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	tuneGC()
 	if err := timers.Coarsen(s.ctx); err != nil {
 		log.Info("timers cannot be made coarser, so the node uses more processor time", "error", err)
 	}
@@ -95,13 +94,14 @@ func (c *serveCmd) Run(s *session) error {
 }
 
 // begin fails if the settings of a node or gateway have mistakes, and logs mistakes that are
-// tolerated. It returns the log, and a registry with the metrics of the program, of Go and of the
-// process.
+// tolerated. It tunes the garbage collector, and returns the log, and a registry with the metrics
+// of the program, of Go and of the process.
 func (c *sharedFlags) begin(s *session, mistakes config.Mistakes) (*slog.Logger, *prometheus.Registry, error) {
 	warnings, err := c.judge(mistakes)
 	if err != nil {
 		return nil, nil, &settingsError{err}
 	}
+	tuneGC()
 	log, metrics := newLogger(s.stderr, c.LogFormat, c.LogLevel), prometheus.NewRegistry()
 	for _, w := range warnings {
 		log.Warn("a setting may not do what you expect", "error", w)
