@@ -203,7 +203,7 @@ func (s *server) begin(ctx context.Context, x *exchange, c *fsm.Command) (*fsm.O
 			wait = 0
 		}
 	}
-	o := x.replay // set if this node could answer a create by itself
+	o := x.replay // set if the handler has found that this node can answer by itself
 	if o == nil {
 		o, err = s.cluster.Begin(ctx, c, wait)
 	}

@@ -646,8 +646,15 @@ paths:
       operationId: takesCommands
       tags: [gateways]
       summary: Whether this node is ready for commands (gateway)
-      description: A gateway names its service in the header `Onced-Service`. If its token is for another, the answer is 403.
+      description: |
+        A gateway names its service in the header `Onced-Service`. If its token is for another, the answer is 403.
+
+        With `Connection: Upgrade` and `Upgrade: onced-link/1`, the connection becomes a **link**, which many commands share
+        (`wire/link`). Each is a `POST /v1/commands` with the headers of this request, and is checked, limited and counted
+        as one. Nodes up to release 0.3.0 answer 200. Without a link, a gateway sends HTTP requests.
       responses:
+        "101":
+          description: It is ready, and the connection is a link now.
         "200":
           description: It is ready. The `Outcome` has cluster time.
           headers:

@@ -74,6 +74,9 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int, beside
 		g.startGateway(gateways, i, addr, "--config", writeFile(t, routes))
 	}
 	gateways.awaitReady()
+	g.eventually("a link to the current node", func() bool { // commands still go to the other one, as HTTP requests
+		return g.metrics(1)[`onced_http_requests_total{method="GET",route="/v1/commands",status="101"}`] > 0
+	})
 
 	answers := map[string]string{}
 	retry := func() {
