@@ -150,11 +150,9 @@ func (c Config) withDefaults() Config {
 	c.MaxWait = cmp.Or(c.MaxWait, 30*time.Second)
 	c.MaxInFlight = cmp.Or(c.MaxInFlight, 4096)
 	c.MaxWaiters = cmp.Or(c.MaxWaiters, 1024)
+	c.Log = cmp.Or(c.Log, slog.Default())
 	if c.Metrics == nil {
 		c.Metrics = prometheus.NewRegistry()
-	}
-	if c.Log == nil {
-		c.Log = slog.Default()
 	}
 	if c.NewID == nil {
 		c.NewID = func() string { return uuid.Must(uuid.NewV7()).String() }
@@ -196,7 +194,7 @@ func (s *server) begin(ctx context.Context, x *exchange, c *fsm.Command) (*fsm.O
 		return nil, err
 	}
 	defer done()
-	wait := rules.PreferredWait(x.r.Header, s.cfg.MaxWait)
+	wait, _ := rules.PreferredWait(x.r.Header, s.cfg.MaxWait)
 	if wait > 0 {
 		defer s.waiters.Add(-1)
 		if s.waiters.Add(1) > int64(s.cfg.MaxWaiters) {

@@ -168,7 +168,7 @@ func parseCursor(s string) (fsm.Key, error) {
 	namespace, key, ok := strings.Cut(s, "/")
 	namespace, err := url.PathUnescape(namespace)
 	if s != "" && !ok || err != nil {
-		return fsm.Key{}, wrongValue("after", s, "with all_namespaces, use the member next of the previous page")
+		return fsm.Key{}, wrongValue("after", s, "with all_namespaces, use the field next of the previous page")
 	}
 	return fsm.Key{Namespace: namespace, Key: key}, nil
 }

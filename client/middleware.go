@@ -246,7 +246,8 @@ type keyed struct {
 
 // newKeyed returns r as a keyed request. header is the name of the header with the key.
 func (m *middleware) newKeyed(w http.ResponseWriter, r *http.Request, header string, t *task) *keyed {
-	return &keyed{task: t, m: m, w: w, r: r, ctx: context.WithoutCancel(r.Context()), rawKey: r.Header.Get(header), wait: rules.PreferredWait(r.Header, m.cfg.MaxWait)}
+	wait, _ := rules.PreferredWait(r.Header, m.cfg.MaxWait)
+	return &keyed{task: t, m: m, w: w, r: r, ctx: context.WithoutCancel(r.Context()), rawKey: r.Header.Get(header), wait: wait}
 }
 
 // ServeHTTP runs the handler, with a claim if the request has a key, or replays the recorded

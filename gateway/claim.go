@@ -104,7 +104,7 @@ func (g *Gateway) runEngine(x *exchange, k engine.Keys) (*rules.Answer, error) {
 // time with Prefer: wait, preferred is true, and the wait is at most limit. Otherwise the setting
 // of the route counts.
 func (x *exchange) wait(limit time.Duration) (wait time.Duration, preferred bool) {
-	if wait, preferred = rules.WaitPreference(x.r.Header, limit); preferred {
+	if wait, preferred = rules.PreferredWait(x.r.Header, limit); preferred {
 		return wait, true
 	}
 	return x.route.Wait, false

@@ -70,7 +70,7 @@ type problem struct {
 }
 
 func (p *problem) Error() string {
-	kind := strings.TrimPrefix(p.Type, "urn:onced:")
+	kind := strings.TrimPrefix(p.Type, rules.ProblemType)
 	if kind == "" || kind == "about:blank" {
 		return fmt.Sprintf("the node answered %d %s", p.Status, http.StatusText(p.Status))
 	}
@@ -165,8 +165,7 @@ func (t *target) sendToBest(ctx context.Context, c *http.Client, r nodeRequest) 
 	var unreached []error
 	for _, addr := range t.bestFirst(ctx, c) {
 		res, err := t.sendTo(ctx, c, addr, r)
-		var op *net.OpError
-		if errors.As(err, &op) && op.Op == "dial" && ctx.Err() == nil {
+		if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" && ctx.Err() == nil {
 			unreached = append(unreached, fmt.Errorf("%s cannot be reached (%w)", addr, op.Err))
 			continue
 		}
@@ -255,8 +254,7 @@ func askError(ctx context.Context, addr string, err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) {
 		return fmt.Errorf("%s %w: see its log", addr, errHungUp)
 	}
-	var u *url.Error
-	if errors.As(err, &u) {
+	if u, ok := errors.AsType[*url.Error](err); ok {
 		err = u.Err
 	}
 	return fmt.Errorf("ask %s: %w", addr, err)

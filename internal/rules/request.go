@@ -79,15 +79,9 @@ func DigestOfParts(media, boundary string, body []byte) ([]byte, bool) {
 	return nil, false
 }
 
-// PreferredWait is WaitPreference where no preference means no wait.
-func PreferredWait(h http.Header, limit time.Duration) time.Duration {
-	wait, _ := WaitPreference(h, limit)
-	return wait
-}
-
-// WaitPreference returns how long the client allows to wait, by the first Prefer: wait=N (RFC 7240).
+// PreferredWait returns how long the client allows to wait, by the first Prefer: wait=N (RFC 7240).
 // It is at most limit. It returns 0 and false if there is none, or if it is malformed.
-func WaitPreference(h http.Header, limit time.Duration) (wait time.Duration, preferred bool) {
+func PreferredWait(h http.Header, limit time.Duration) (wait time.Duration, preferred bool) {
 	for _, line := range h["Prefer"] {
 		for line != "" {
 			var preference string

@@ -3,7 +3,6 @@ package rules
 import (
 	"crypto/sha256"
 	"encoding/base64"
-	"encoding/hex"
 )
 
 // The cluster usually stores a key as the client sent it. This file has the exceptions:
@@ -33,10 +32,7 @@ func hash43(s string) string {
 }
 
 // HashedKey returns the key under which a gateway stores a text that is no valid key.
-func HashedKey(text string) string {
-	sum := sha256.Sum256([]byte(text))
-	return "hash:" + hex.EncodeToString(sum[:16])
-}
+func HashedKey(text string) string { return "hash:" + HashHex(text, 16) }
 
 // StoredForms returns the keys under which the cluster may store one that a client sent. afterCaller
 // is that of the Go middleware, without the hash of the namespace.
