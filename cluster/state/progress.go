@@ -11,8 +11,8 @@ import (
 )
 
 // With 100 million keys, a snapshot takes minutes: the leader checks its copy, sends it, and the
-// other node checks what it has received. This file shows how far that is, and keeps the log that
-// the other node needs afterwards.
+// other node checks what it has received. This file shows how far that is, leaves room for
+// requests meanwhile, and keeps the log that the other node needs afterwards.
 
 // logProgressEvery is the time between two lines of the log about one snapshot.
 const logProgressEvery = 10 * time.Second
@@ -28,13 +28,41 @@ func (s *State) progressLog() func(step, done string) {
 	}
 }
 
-// untilClosed returns a Progress that calls show, and ends the check when the node stops.
+const (
+	// Work on a copy alternates with pauses of this length, if an entry was applied within busyFor.
+	workSlice = time.Millisecond
+	busyFor   = 100 * time.Millisecond
+)
+
+// givingWay returns a function that work on a copy calls often. While the node has requests, it
+// sleeps half of the time. Otherwise the work would hold one of Go's processors for minutes, and
+// with two processors requests would wait for the other.
+func (s *State) givingWay() (pause func()) {
+	index, resumedAt := s.Applied(), time.Now()
+	var appliedAt time.Time
+	return func() {
+		if time.Since(resumedAt) < workSlice {
+			return
+		}
+		if now := s.Applied(); now != index {
+			index, appliedAt = now, time.Now()
+		}
+		if time.Since(appliedAt) < busyFor {
+			time.Sleep(workSlice)
+		}
+		resumedAt = time.Now()
+	}
+}
+
+// untilClosed returns a Progress that gives way, calls show, and ends the check when the node stops.
 func (s *State) untilClosed(show fsm.Progress) fsm.Progress {
+	pause := s.givingWay()
 	return func(percent int) error {
 		select {
 		case <-s.opts.Closed:
 			return errClosed
 		default:
+			pause()
 			return show.Report(percent)
 		}
 	}

@@ -170,6 +170,8 @@ func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 	if err != nil {
 		return Copy{}, errors.Join(err, s.disk.Remove(dir))
 	}
+	pause := s.givingWay()
+	c.Content = &watched{ReadCloser: c.Content, onRead: func(int64) { pause() }}
 	return c, nil
 }
 

@@ -47,7 +47,7 @@ func main() {
 // this process, so compare needs precise ones for them, too.
 func needsTimers(args []string) bool {
 	return slices.ContainsFunc(args, func(arg string) bool {
-		return strings.HasPrefix(arg, "--rate") || slices.Contains([]string{"compare", "scale"}, arg)
+		return strings.HasPrefix(arg, "--rate") || slices.Contains([]string{"compare", "large", "scale"}, arg)
 	})
 }
 
@@ -59,6 +59,7 @@ type commands struct {
 	Gateway  gatewayCommand  `cmd:"" help:"Start a service and a fresh three-node cluster in front of it, and compare the service reached directly and through the gateway."`
 	Compare  compareCommand  `cmd:"" help:"Start a fresh three-node cluster, etcd, NATS, PostgreSQL and Redis, one after the other, and compare them under the same load. Then kill the leaders of the first three."`
 	Scale    scaleCommand    `cmd:"" help:"Fill a fresh three-node cluster level by level, and compare what things cost at each."`
+	Large    largeCommand    `cmd:"" help:"Fill one node with many keys through the state machine, and measure starts, searches, backups and a new node."`
 	Upstream upstreamCommand `cmd:"" hidden:"" help:"Be the service that the gateway is measured with."`
 }
 

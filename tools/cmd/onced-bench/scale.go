@@ -365,10 +365,10 @@ func (r *scaleRun) joining(ctx context.Context, l *scaleLevel) error {
 	if err := r.cluster.replace(leaves, comes, leaves.process.Path, args); err != nil {
 		return err
 	}
-	return r.catchUp(ctx, leader, comes, l)
+	return catchUp(ctx, leader, comes, l)
 }
 
-func (r *scaleRun) catchUp(ctx context.Context, leader, comes *localNode, l *scaleLevel) error {
+func catchUp(ctx context.Context, leader, comes *localNode, l *scaleLevel) error {
 	limit := time.Now().Add(readyWithin)
 	for { // wait until it listens
 		if _, err := comes.ask(ctx, "GET", "/livez", "", 200); err == nil {

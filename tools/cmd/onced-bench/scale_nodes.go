@@ -214,7 +214,7 @@ func dirBytes(dir string) (int64, error) {
 }
 
 // resident is the memory of a process, in bytes.
-type resident struct{ all, anonymous, file int64 }
+type resident struct{ all, anonymous, file, peak int64 }
 
 // residentOf returns the memory of a process.
 func residentOf(pid int) (resident, error) {
@@ -226,7 +226,7 @@ func residentOf(pid int) (resident, error) {
 }
 
 func parseResident(status string) (r resident, err error) {
-	for name, into := range map[string]*int64{"VmRSS:": &r.all, "RssAnon:": &r.anonymous, "RssFile:": &r.file} {
+	for name, into := range map[string]*int64{"VmRSS:": &r.all, "VmHWM:": &r.peak, "RssAnon:": &r.anonymous, "RssFile:": &r.file} {
 		_, rest, found := strings.Cut(status, name)
 		fields := strings.Fields(rest)
 		if !found || len(fields) < 2 || fields[1] != "kB" {

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -186,8 +187,8 @@ func TestReadsMetricsAndMemory(t *testing.T) {
 	if len(m) != 2 || m["onced_is_leader"] != 1 || m[`onced_records{state="completed"}`] != 1e6 {
 		t.Errorf("metrics %v", m)
 	}
-	r, err := parseResident("Name:\tonced\nVmRSS:\t  100 kB\nRssAnon:\t   70 kB\nRssFile:\t 30 kB\n")
-	if err != nil || r != (resident{100 << 10, 70 << 10, 30 << 10}) {
+	r, err := parseResident("Name:\tonced\nVmHWM:\t 120 kB\nVmRSS:\t  100 kB\nRssAnon:\t   70 kB\nRssFile:\t 30 kB\n")
+	if err != nil || r != (resident{100 << 10, 70 << 10, 30 << 10, 120 << 10}) {
 		t.Errorf("memory %v, error %v", r, err)
 	}
 	if _, err := parseResident("VmRSS:\t100 kB\n"); err == nil {
@@ -295,6 +296,27 @@ func lasting(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
 	return ctx
+}
+
+func TestLargeMeasuresARealNode(t *testing.T) {
+	t.Parallel()
+	if testing.Short() || runtime.GOOS != "linux" {
+		t.Skip("takes long, and needs Linux")
+	}
+	dir := t.TempDir()
+	onced, err := new(clusterOptions).binary(t.Context(), dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out bytes.Buffer
+	if err := run(lasting(t), []string{"large", dir, "--onced", onced, "--keys", "100", "--duration", "250ms"}, &out, &out); err != nil {
+		t.Fatalf("%v\n%s", err, &out)
+	}
+	for _, figure := range []string{"after it was killed", "a missing key", "of an empty node", "backup:", "caught up:", "memory:"} {
+		if !strings.Contains(out.String(), figure) {
+			t.Errorf("%q is missing in:\n%s", figure, &out)
+		}
+	}
 }
 
 func TestScaleMeasuresARealCluster(t *testing.T) {
