@@ -157,7 +157,10 @@ func TestAGatewayBesideItsServiceRecordsAnOutcomeAtANodeThatIsNotCutOff(t *testi
 			s := startIsland(t)
 			c := connect(t, s.nodes, nil)
 			charge, _ := s.charger(t, c, func() bool { return false })
-			eventually(t, "the first node to be preferred", func() bool { return c.firstUsable(new(search)) == (*c.nodes.Load())[0] })
+			eventually(t, "the first node to be preferred", func() bool {
+				n := c.firstUsable(new(search))
+				return n != nil && n.addr == s.nodes[0].addr
+			})
 			for _, want := range []string{"200 run 1, replayed: ", "200 run 1, replayed: true"} {
 				if got := charge("k"); got != want {
 					t.Errorf("the answer is %s, want %s", got, want)

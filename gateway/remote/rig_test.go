@@ -182,6 +182,8 @@ func connect(t testing.TB, nodes []*member, tune func(*Config)) *Cluster {
 	c := New(cfg)
 	t.Cleanup(c.Close)
 	if withLinks(t) && len(nodes) > 0 {
+		// A link is replaced when the level rises.
+		eventually(t, "the feature level to rise", func() bool { return c.Meta().FeatureLevel == fsm.FeatureLevel })
 		c.awaitLink(t)
 	}
 	return c
