@@ -33,7 +33,7 @@ type exchange struct {
 	query     url.Values    // has only known parameters, each once
 	status    int           // 0 until the header is sent
 	timeout   time.Duration // for the client to read one piece of its answer
-	replay    *fsm.Outcome  // the answer to a retried create, if createCommand has found it
+	replay    *fsm.Outcome  // the answer to a retry, if the handler has found it already
 }
 
 // WriteHeader implements http.ResponseWriter. The client has x.timeout to read the header and a
