@@ -1,52 +1,35 @@
 package client_test
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"net/http"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/process"
 )
 
-// patience is the time limit of every wait in these tests. A test that reaches it has failed.
-const patience = 45 * time.Second
+const patience = process.Timeout
 
-// dir holds the binary and the data of the shared node. Set by TestMain.
+// dir holds the data of the shared node. Set by TestMain.
 var dir string
 
-// binary is the program as users run it. It is built when a test first needs it, as fuzzing does
-// not.
-var binary = sync.OnceValues(func() (string, error) {
-	path := filepath.Join(dir, "onced")
-	out, err := exec.Command("go", "build", "-o", path, "../cmd/onced").CombinedOutput()
-	if err != nil {
-		return "", fmt.Errorf("build onced: %w\n%s", err, out)
-	}
-	return path, nil
-})
-
-// started is the shared node, or nil. TestMain stops it.
-var started *nodes
+// started has the shared node, once a test has needed it. TestMain stops it.
+var started process.Cluster
 
 var startShared = sync.OnceValue(func() (err error) {
-	if started, err = startNodes(dir, 1); err != nil {
+	if started, err = process.StartShared(dir); err != nil {
 		return err
 	}
-	c, err := client.New(client.Config{Nodes: started.urls()})
+	c, err := client.New(client.Config{Nodes: started.URLs()})
 	if err != nil {
 		return err
 	}
@@ -65,7 +48,7 @@ func shared() []string {
 	if err := startShared(); err != nil {
 		panic(err)
 	}
-	return started.urls()
+	return started.URLs()
 }
 
 func TestMain(m *testing.M) { os.Exit(testMain(m)) }
@@ -78,8 +61,8 @@ func testMain(m *testing.M) int {
 	defer os.RemoveAll(dir)
 	client.ServeExamples(func() string { return strings.TrimPrefix(shared()[0], "http://") })
 	code := m.Run()
-	if started != nil {
-		started.stop()
+	for _, n := range started {
+		n.Kill()
 	}
 	http.DefaultClient.CloseIdleConnections()
 	if err := goleak.Find(); err != nil && code == 0 {
@@ -91,139 +74,6 @@ func testMain(m *testing.M) int {
 func complain(err error) int {
 	fmt.Fprintln(os.Stderr, err)
 	return 1
-}
-
-// nodes is a cluster of real onced processes on loopback.
-type nodes struct{ all []*node }
-
-type node struct {
-	http   string
-	cmd    *exec.Cmd
-	log    *logBuffer
-	exited chan struct{}
-}
-
-// logBuffer keeps the output of a process.
-type logBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (l *logBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-func (l *logBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
-}
-
-// startNodes starts n nodes below dir and waits until all are ready.
-func startNodes(dir string, n int, flags ...string) (*nodes, error) {
-	binary, err := binary()
-	if err != nil {
-		return nil, err
-	}
-	var peers, raft []string
-	c := &nodes{}
-	for i := range n {
-		addrs, err := loopback.Free(2)
-		if err != nil {
-			return nil, err
-		}
-		peer, addr := addrs[0], addrs[1]
-		raft = append(raft, peer)
-		peers = append(peers, fmt.Sprintf("n%d=%s", i+1, peer))
-		c.all = append(c.all, &node{http: addr, log: &logBuffer{}, exited: make(chan struct{})})
-	}
-	for i, p := range c.all {
-		args := append([]string{"serve", "--node-id", fmt.Sprintf("n%d", i+1), "--data-dir", filepath.Join(dir, fmt.Sprintf("data-%d", i+1)),
-			"--http-addr", p.http, "--raft-addr", raft[i], "--peers", strings.Join(peers, ",")}, flags...)
-		p.cmd = exec.Command(binary, args...)
-		p.cmd.Stdout, p.cmd.Stderr = p.log, p.log
-		if err := p.cmd.Start(); err != nil {
-			c.stop()
-			return nil, fmt.Errorf("start onced: %w", err)
-		}
-		go func() {
-			_ = p.cmd.Wait() // its state does not matter
-			close(p.exited)
-		}()
-	}
-	for _, p := range c.all {
-		if err := p.awaitReady(); err != nil {
-			c.stop()
-			return nil, err
-		}
-	}
-	return c, nil
-}
-
-func (p *node) awaitReady() error {
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
-		resp, err := http.Get("http://" + p.http + "/readyz")
-		if err != nil {
-			continue
-		}
-		_, _ = io.Copy(io.Discard, resp.Body)
-		resp.Body.Close()
-		if resp.StatusCode == http.StatusOK {
-			return nil
-		}
-	}
-	return fmt.Errorf("%s was not ready in %v:\n%s", p.http, patience, p.log)
-}
-
-// stop ends all processes.
-func (c *nodes) stop() {
-	for i, p := range c.all {
-		if p.cmd != nil && p.cmd.Process != nil {
-			_ = p.cmd.Process.Signal(syscall.SIGCONT)
-			c.kill(i)
-		}
-	}
-}
-
-// kill ends a process at once, as a crash does.
-func (c *nodes) kill(i int) {
-	_ = c.all[i].cmd.Process.Kill() // it may already have ended
-	<-c.all[i].exited
-}
-
-func (c *nodes) signal(t *testing.T, i int, s syscall.Signal) {
-	t.Helper()
-	if err := c.all[i].cmd.Process.Signal(s); err != nil {
-		t.Fatalf("signal node %d: %v", i, err)
-	}
-}
-
-func (c *nodes) urls() []string {
-	var urls []string
-	for _, p := range c.all {
-		urls = append(urls, "http://"+p.http)
-	}
-	return urls
-}
-
-// cluster starts nodes that stop at the end of the test.
-func cluster(t *testing.T, n int, flags ...string) *nodes {
-	t.Helper()
-	c, err := startNodes(t.TempDir(), n, flags...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		c.stop()
-		for _, p := range c.all {
-			if t.Failed() {
-				t.Logf("%s said:\n%s", p.http, p.log)
-			}
-		}
-	})
-	return c
 }
 
 // dial returns a client of the nodes. change may modify its configuration.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // caller makes calls, and fails the test if an answer is not as expected.
@@ -312,8 +313,8 @@ func TestArgumentsThatAreRefused(t *testing.T) {
 // turn.
 func TestCallsGoOnWhenANodeDies(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t, 3)
-	c := dial(t, nodes.urls(), func(cfg *client.Config) { cfg.NodeTimeout = 3 * time.Second })
+	nodes := process.StartCluster(t, 3)
+	c := dial(t, nodes.URLs(), func(cfg *client.Config) { cfg.NodeTimeout = 3 * time.Second })
 	ctx := patient(t)
 	var wg sync.WaitGroup
 	stop := make(chan struct{})
@@ -352,11 +353,15 @@ func TestCallsGoOnWhenANodeDies(t *testing.T) {
 		eventually(t, what, func() bool { return count.Load() >= want || t.Failed() })
 	}
 	more("calls through three nodes")
-	nodes.signal(t, 0, syscall.SIGSTOP)
+	if err := nodes[0].Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
 	more("calls while a node is paused")
-	nodes.signal(t, 0, syscall.SIGCONT)
+	if err := nodes[0].Cmd.Process.Signal(syscall.SIGCONT); err != nil {
+		t.Fatal(err)
+	}
 	more("calls after it")
-	nodes.kill(1)
+	nodes[1].Kill()
 	more("calls after a node was killed")
 	close(stop)
 	wg.Wait()

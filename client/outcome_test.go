@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/process"
 )
 
 func TestARunThatBreaksOffIsUnknown(t *testing.T) {
@@ -264,8 +265,8 @@ func TestAHeaderThatIsNotUTF8(t *testing.T) {
 // recorded.
 func TestAClusterThatTakesLess(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t, 1, "--max-body", "2KiB")
-	s := serveOn(t, dial(t, nodes.urls()), func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, strings.Repeat("x", 3000)) })
+	nodes := process.StartCluster(t, 1, "--max-body", "2KiB")
+	s := serveOn(t, dial(t, nodes.URLs()), func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, strings.Repeat("x", 3000)) })
 	s.post("less", "a").is(200, strings.Repeat("x", 3000), false)
 	s.post("less", "a").refused(410, client.ErrResponseNotKept)
 	s.ran(1)
@@ -333,10 +334,10 @@ func TestAFencedOutcomeIsNotAnswered(t *testing.T) {
 
 func TestAnOutcomeThatCannotBeCommitted(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t, 1)
-	c := dial(t, nodes.urls(), func(cfg *client.Config) { cfg.Timeout = time.Second })
+	nodes := process.StartCluster(t, 1)
+	c := dial(t, nodes.URLs(), func(cfg *client.Config) { cfg.Timeout = time.Second })
 	s := serveOn(t, c, func(w http.ResponseWriter, r *http.Request) {
-		nodes.kill(0)
+		nodes[0].Kill()
 		created(w, r)
 	}, func(cfg *client.MiddlewareConfig) { cfg.ClaimTimeout = 2 * time.Second })
 	s.post("lost", "a").refused(504, client.ErrOutcomeUnknown)
@@ -411,9 +412,9 @@ func TestAClaimThatWasNotLearntOfIsGivenBack(t *testing.T) {
 // TestTheLeaderDiesWhileHandlersRun kills the leader between the claims and their completion.
 func TestTheLeaderDiesWhileHandlersRun(t *testing.T) {
 	t.Parallel()
-	nodes := cluster(t, 3)
+	nodes := process.StartCluster(t, 3)
 	killed := make(chan struct{})
-	s := serveOn(t, dial(t, nodes.urls()), func(w http.ResponseWriter, r *http.Request) {
+	s := serveOn(t, dial(t, nodes.URLs()), func(w http.ResponseWriter, r *http.Request) {
 		<-killed
 		created(w, r)
 	})
@@ -422,7 +423,7 @@ func TestTheLeaderDiesWhileHandlersRun(t *testing.T) {
 		go func() { answers <- s.post("dies-"+strconv.Itoa(i), "a") }()
 	}
 	eventually(t, "eight runs", func() bool { return s.runs.Load() == 8 })
-	nodes.kill(nodes.leader(t))
+	nodes[leader(t, nodes)].Kill()
 	close(killed)
 	for range 8 {
 		(<-answers).is(201, "order a", false)
@@ -434,14 +435,14 @@ func TestTheLeaderDiesWhileHandlersRun(t *testing.T) {
 }
 
 // leader returns the index of the node that leads.
-func (c *nodes) leader(t *testing.T) int {
+func leader(t *testing.T, c process.Cluster) int {
 	t.Helper()
 	at := -1
 	eventually(t, "a leader", func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
-		id, err := leaderID(ctx, c.urls()[0])
-		for i := range c.all {
+		id, err := leaderID(ctx, c.URLs()[0])
+		for i := range c {
 			if err == nil && id == "n"+strconv.Itoa(i+1) {
 				at = i
 			}

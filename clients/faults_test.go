@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 	"unicode/utf16"
+
+	"github.com/onced/onced/internal/tests/needs"
 )
 
 // testSettings: clients read files as Windows saves them, refuse settings that cannot work, and
@@ -73,7 +75,7 @@ func inUTF16(text string) string {
 func testUsualPort(t *testing.T, c *cluster, languages []language) {
 	port, err := net.Listen("tcp", "[::1]:80")
 	if err != nil {
-		t.Skipf("this needs port 80: %v", err)
+		needs.Unmet(t, "this test needs to listen on [::1]:80, which takes IPv6 and usually root: %v", err)
 	}
 	s := &httptest.Server{Listener: port, Config: &http.Server{Handler: httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: c.nodes[0]})}}
 	s.Start()

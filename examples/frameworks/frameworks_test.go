@@ -6,8 +6,6 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -15,12 +13,12 @@ import (
 	"github.com/labstack/echo/v4"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // TestADeclinedCardIsReplayed has handlers refuse a card in the way that is usual with each framework.
 func TestADeclinedCardIsReplayed(t *testing.T) {
-	c, err := client.New(client.Config{Nodes: []string{startNode(t)}})
+	c, err := client.New(client.Config{Nodes: []string{process.StartCluster(t, 1).URLs()[0]}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,27 +68,4 @@ func charge(service http.Handler, key string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	service.ServeHTTP(w, r)
 	return w
-}
-
-// startNode starts a cluster of one node and returns its URL.
-func startNode(t *testing.T) string {
-	dir := t.TempDir()
-	onced := filepath.Join(dir, "onced")
-	if out, err := exec.Command("go", "build", "-C", "../..", "-o", onced, "./cmd/onced").CombinedOutput(); err != nil {
-		t.Fatalf("build onced: %v\n%s", err, out)
-	}
-	addrs := loopback.FreeFor(t, 2)
-	api, raft := addrs[0], addrs[1]
-	node := exec.Command(onced, "serve", "--data-dir", filepath.Join(dir, "data"), "--http-addr", api, "--raft-addr", raft)
-	if err := node.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = node.Process.Kill()
-		_ = node.Wait()
-	})
-	if out, err := exec.Command(onced, "status", "--addr", api, "--wait", "30s").CombinedOutput(); err != nil {
-		t.Fatalf("the node is not ready: %v\n%s", err, out)
-	}
-	return "http://" + api
 }

@@ -11,25 +11,24 @@ import (
 	"testing"
 
 	"github.com/onced/onced/internal/tests/needs"
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // The programs that the tests share. Each is built by the first test that needs it.
 var (
-	onced    = built("onced", "build", "../..", "./cmd/onced")
-	payments = built("payments", "test", "../payments", "-c", "-vet=off") // it reports its commits
-	goShop   = built("shop", "build", ".")
+	onced    = built(process.Onced)
+	payments = built(process.Program("payments.test", "test", "examples/payments", "-c", "-vet=off")) // it reports its commits
+	goShop   = built(process.Program("ledger-shop", "build", "examples/ledger"))
 )
 
-func built(name, command, dir string, args ...string) func(*testing.T) string {
-	build := sync.OnceValue(func() error {
-		return execute("go", append([]string{command, "-C", dir, "-o", filepath.Join(scratch, name)}, args...)...)
-	})
+func built(program func() (string, error)) func(*testing.T) string {
 	return func(t *testing.T) string {
 		t.Helper()
-		if err := build(); err != nil {
+		path, err := program()
+		if err != nil {
 			t.Fatal(err)
 		}
-		return filepath.Join(scratch, name)
+		return path
 	}
 }
 

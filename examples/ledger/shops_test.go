@@ -50,7 +50,7 @@ func TestEachOrderIsChargedAndBookedOnceWhicheverProcessDies(t *testing.T) {
 		t.Run(dir, func(t *testing.T) {
 			t.Parallel()
 			d := newDatabase(t, read(t, "../"+dir+"/schema.sql"), reportSteps)
-			p := proof.New(t, onced(t), payments(t))
+			p := proof.New(t, payments(t))
 			relay := newDatabaseRelay(t, p)
 			shop := newShop(t, dir, p.ShopAddr, d.url(relay.addr), p.ProcessorAddr)
 			p.Run(proof.Shop{Service: shop, Settings: "../" + dir + "/gateway.yaml", Token: newToken, Database: relay, Rounds: 1})

@@ -16,7 +16,7 @@ import (
 // TestEachOrderIsChargedAndBookedOnceWhicheverProcessDies kills a gateway, a node, the service or the
 // processor between every two steps of a charge, while other orders are in flight.
 func TestEachOrderIsChargedAndBookedOnceWhicheverProcessDies(t *testing.T) {
-	p := proof.New(t, proof.Build(t, "../..", "build", "./cmd/onced"), os.Args[0])
+	p := proof.New(t, os.Args[0])
 	service := proof.NewProgram(t, "service", p.ShopAddr, os.Args[0])
 	service.Env = []string{proof.ReportsTo + "=" + p.Reports, "PAYMENTS_ADDR=" + p.ShopAddr, "PROCESSOR_ADDR=" + p.ProcessorAddr,
 		"PAYMENTS_DB=" + filepath.Join(t.TempDir(), "payments.db")}

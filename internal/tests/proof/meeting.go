@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/http"
 	"sync"
+
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // meeting has the gateway ask about an attempt that is still alive. The gateway's connection is cut
@@ -30,7 +32,7 @@ const (
 
 // meet sends an order whose attempt meets the question. No other order may be in flight.
 func (p *Proof) meet(first finisher) {
-	ctx, cancel := context.WithTimeout(p.t.Context(), timeout)
+	ctx, cancel := context.WithTimeout(p.t.Context(), process.Timeout)
 	defer cancel()
 	m := &meeting{ctx: ctx, calls: make(chan chan struct{}), cut: make(chan struct{}), answer: make(chan string, 1)}
 	p.meeting.Store(m)
@@ -72,7 +74,7 @@ func receive[T any](p *Proof, ctx context.Context, from chan T, what string) (va
 }
 
 // detach delivers the first attempt over a connection of its own, and later cuts that of the gateway.
-func (m *meeting) detach(r *http.Request, service *Program) {
+func (m *meeting) detach(r *http.Request, service string) {
 	m.detached.Do(func() {
 		m.operation = r.Header.Get("Onced-Operation")
 		go func() {

@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // order sends an order to the gateways in turn until it has got two answers. Every fifth client
@@ -56,7 +58,7 @@ func (p *Proof) retry(try func() error) error {
 	}
 	for {
 		before := answers()
-		if err := Eventually(try); err == nil || answers() == before {
+		if err := process.Eventually(try); err == nil || answers() == before {
 			return err
 		}
 	}
@@ -65,7 +67,7 @@ func (p *Proof) retry(try func() error) error {
 // wantsAnswer sends a request until its answer has this code.
 func (p *Proof) wantsAnswer(n int, path, key, body, code string) {
 	err := p.retry(func() error {
-		res, answer, err := p.request(http.MethodPost, p.gateways[n%len(p.gateways)], path, key, body)
+		res, answer, err := p.request(http.MethodPost, p.gateways[n%len(p.gateways)].addr, path, key, body)
 		if err == nil && !strings.Contains(string(answer), code) {
 			err = fmt.Errorf("%s %s", res.Status, answer)
 		}
@@ -79,7 +81,7 @@ func (p *Proof) wantsAnswer(n int, path, key, body, code string) {
 // send sends an order once. It returns an error if the answer is not final. The test fails if a
 // final answer differs from earlier ones.
 func (p *Proof) send(gateway, n int) error {
-	res, body, err := p.request(http.MethodPost, p.gateways[gateway], "/charges", fmt.Sprint("order-", n), orderBody(n))
+	res, body, err := p.request(http.MethodPost, p.gateways[gateway].addr, "/charges", fmt.Sprint("order-", n), orderBody(n))
 	if err != nil {
 		return err
 	}
@@ -98,8 +100,8 @@ func (p *Proof) send(gateway, n int) error {
 }
 
 // request sends a request of the customer.
-func (p *Proof) request(method string, to *Program, path, key, body string) (*http.Response, []byte, error) {
-	r, err := http.NewRequest(method, "http://"+to.addr+path, strings.NewReader(body))
+func (p *Proof) request(method string, to, path, key, body string) (*http.Response, []byte, error) {
+	r, err := http.NewRequest(method, "http://"+to+path, strings.NewReader(body))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -109,7 +111,7 @@ func (p *Proof) request(method string, to *Program, path, key, body string) (*ht
 	if !strings.HasPrefix(path, "/v1/") {
 		r.Header.Set("Authorization", "Bearer "+p.shop.Token())
 	}
-	res, err := (&http.Client{Timeout: timeout}).Do(r)
+	res, err := (&http.Client{Timeout: process.Timeout}).Do(r)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -119,9 +121,9 @@ func (p *Proof) request(method string, to *Program, path, key, body string) (*ht
 }
 
 // get reads JSON from a program.
-func (p *Proof) get(from *Program, path string, into any) {
+func (p *Proof) get(from, path string, into any) {
 	p.t.Helper()
-	err := Eventually(func() error {
+	err := process.Eventually(func() error {
 		res, body, err := p.request(http.MethodGet, from, path, "", "")
 		if err == nil && res.StatusCode != http.StatusOK {
 			err = errors.New(res.Status)
@@ -145,8 +147,8 @@ func (p *Proof) paid() (charged, booked map[int][]string) {
 			Amount     int
 		}
 	}
-	p.get(p.processor, "/charges", &lists)
-	p.get(p.shop.Service, "/bookings", &lists)
+	p.get(p.processor.addr, "/charges", &lists)
+	p.get(p.shop.Service.addr, "/bookings", &lists)
 	charged, booked = map[int][]string{}, map[int][]string{}
 	for _, c := range lists.Charges {
 		charged[c.Amount] = append(charged[c.Amount], c.ID)
@@ -161,11 +163,11 @@ func (p *Proof) paid() (charged, booked map[int][]string) {
 // clients that never retried. Then it retries for those.
 func (p *Proof) wantsAllSettled() {
 	p.t.Helper()
-	err := Eventually(func() error {
+	err := process.Eventually(func() error {
 		var cluster struct {
 			Records struct{ Claimed, Unknown int }
 		}
-		p.get(p.nodes[0], "/v1/cluster", &cluster)
+		p.get(p.nodes[0].HTTP, "/v1/cluster", &cluster)
 		if r := cluster.Records; r.Claimed+r.Unknown > 0 {
 			return fmt.Errorf("%d keys are claimed, and of %d the outcome is unknown", r.Claimed, r.Unknown)
 		}
@@ -193,13 +195,13 @@ func (p *Proof) recordedKeys() map[string]bool {
 		Next string
 	}
 	var first page
-	if p.get(p.nodes[0], "/v1/keys?all_namespaces=true&key=order-1", &first); len(first.Keys) != 1 {
+	if p.get(p.nodes[0].HTTP, "/v1/keys?all_namespaces=true&key=order-1", &first); len(first.Keys) != 1 {
 		p.t.Fatalf("the first order has the records %v", first.Keys)
 	}
 	recorded := map[string]bool{}
 	for after, more := "", true; more; more = after != "" {
 		var next page
-		p.get(p.nodes[0], "/v1/keys?limit=1000&namespace="+url.QueryEscape(first.Keys[0].Namespace)+"&after="+after, &next)
+		p.get(p.nodes[0].HTTP, "/v1/keys?limit=1000&namespace="+url.QueryEscape(first.Keys[0].Namespace)+"&after="+after, &next)
 		for _, k := range next.Keys {
 			recorded[k.Key] = true
 		}

@@ -22,6 +22,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // ReportsTo is the variable with the URL to which the tests of examples/payments report each commit.
@@ -81,7 +82,7 @@ type Proof struct {
 	onced, dir string
 	shop       Shop
 	processor  *Program
-	nodes      []*Program
+	nodes      []node
 	gateways   []*Program
 	restarts   sync.WaitGroup
 	orders     atomic.Int64
@@ -99,8 +100,12 @@ type Proof struct {
 	serviceRestarted chan struct{} // closed when the service runs again after its last kill
 }
 
-// New prepares a run. onced is that program, and payments the test program of examples/payments.
-func New(t *testing.T, onced, payments string) *Proof {
+// New prepares a run. payments is the test program of examples/payments.
+func New(t *testing.T, payments string) *Proof {
+	onced, err := process.Onced()
+	if err != nil {
+		t.Fatal(err)
+	}
 	addrs := loopback.FreeFor(t, 2)
 	p := &Proof{ShopAddr: addrs[0], t: t, onced: onced, dir: t.TempDir(), answer: map[int]string{}}
 	reports := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -122,9 +127,9 @@ func (p *Proof) Before(step, operation string) { p.at(step, p.runner(operation))
 func (p *Proof) Run(shop Shop) {
 	p.shop = shop
 	p.layOut()
-	p.start(slices.Concat(p.nodes, p.gateways, []*Program{shop.Service, p.processor}))
+	p.start(append(p.cluster(), shop.Service, p.processor))
 	backup := filepath.Join(p.dir, "backup")
-	p.command("backup", backup, "--addr", p.nodes[0].addr)
+	p.command("backup", backup, "--addr", p.nodes[0].HTTP)
 	for _, first := range []finisher{theAttempt, theQuestion, both} {
 		p.meet(first)
 	}
@@ -141,31 +146,32 @@ func (p *Proof) Run(shop Shop) {
 }
 
 func (p *Proof) layOut() {
-	addrs := loopback.FreeFor(p.t, 8)
-	peers := fmt.Sprintf("n0=%s,n1=%s,n2=%s", addrs[0], addrs[1], addrs[2])
-	for i := range 3 {
-		id := fmt.Sprint("n", i)
-		n := NewProgram(p.t, id, addrs[3+i], p.onced, "serve", "--node-id", id, "--data-dir", filepath.Join(p.dir, id), "--http-addr", addrs[3+i], "--raft-addr", addrs[i], "--peers", peers)
-		n.ready = "/readyz"
-		p.nodes = append(p.nodes, n)
+	cluster, addrs := process.NewCluster(p.t, 3), loopback.FreeFor(p.t, 2)
+	for _, n := range cluster {
+		p.nodes = append(p.nodes, node{n, p.onced, cluster.Peers()})
 	}
 	for i := range 2 {
 		var nodes []string
 		for _, n := range p.nodes {
-			nodes = append(nodes, p.toNode(i, n))
+			nodes = append(nodes, p.toNode(i, n.HTTP))
 		}
-		p.gateways = append(p.gateways, NewProgram(p.t, fmt.Sprint("gateway", i), addrs[6+i], p.onced, "gateway", "--nodes", strings.Join(nodes, ","), "--listen", addrs[6+i],
+		p.gateways = append(p.gateways, NewProgram(p.t, fmt.Sprint("gateway", i), addrs[i], p.onced, "gateway", "--nodes", strings.Join(nodes, ","), "--listen", addrs[i],
 			"--upstream", "http://"+p.toService(i), "--gateway-lease", "1s", "--config", p.shop.Settings))
 	}
 }
 
+// cluster returns the gateways and the nodes.
+func (p *Proof) cluster() []Killable {
+	return []Killable{p.gateways[0], p.gateways[1], p.nodes[0], p.nodes[1], p.nodes[2]}
+}
+
 // start starts programs at the same time, since a node is ready only once it has peers.
-func (p *Proof) start(programs []*Program) {
+func (p *Proof) start(programs []Killable) {
 	var starts sync.WaitGroup
 	for _, program := range programs {
 		starts.Go(func() {
 			if err := program.Start(); err != nil {
-				p.t.Errorf("start %s: %v", program.args, err)
+				p.t.Errorf("start a program: %v", err)
 			}
 		})
 	}
@@ -184,16 +190,15 @@ func (p *Proof) command(args ...string) {
 
 // restore replaces the cluster by one from a backup.
 func (p *Proof) restore(backup string) {
-	all := slices.Concat(p.gateways, p.nodes)
+	all := p.cluster()
 	for _, program := range all {
 		program.Kill()
 	}
-	for i := range p.nodes {
-		id := fmt.Sprint("n", i)
-		if err := os.RemoveAll(filepath.Join(p.dir, id)); err != nil {
+	for _, n := range p.nodes {
+		if err := os.RemoveAll(n.Dir); err != nil {
 			p.t.Fatal(err)
 		}
-		p.command("restore", backup, "--node-id", id, "--data-dir", filepath.Join(p.dir, id))
+		p.command("restore", backup, "--node-id", n.ID, "--data-dir", n.Dir)
 	}
 	p.start(all)
 }

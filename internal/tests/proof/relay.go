@@ -10,7 +10,7 @@ import (
 	"net/http/httptest"
 )
 
-func (p *Proof) toNode(gateway int, node *Program) string {
+func (p *Proof) toNode(gateway int, node string) string {
 	at := func(step string, r *http.Request) {
 		if r.URL.Path == "/v1/commands" {
 			p.at(step, gateway)
@@ -33,7 +33,7 @@ func (p *Proof) toService(gateway int) string {
 			panic(errBadGateway)
 		}
 	}
-	return p.relay(p.shop.Service, func(r *http.Request) {
+	return p.relay(p.shop.Service.addr, func(r *http.Request) {
 		p.awaitService()
 		operation := r.Header.Get("Onced-Operation")
 		switch r.URL.Path {
@@ -42,7 +42,7 @@ func (p *Proof) toService(gateway int) string {
 		case "/charges":
 			p.runners.Store(operation, gateway)
 			if m := p.meeting.Load(); m != nil {
-				m.detach(r, p.shop.Service)
+				m.detach(r, p.shop.Service.addr)
 			}
 			if p.at("arrive", gateway) == "gateway" {
 				p.awaitOutcome(operation)
@@ -66,7 +66,7 @@ func (p *Proof) toService(gateway int) string {
 // toProcessor: if the service dies during a request to the processor, the request arrives only
 // after the service was asked about it, and has called again.
 func (p *Proof) toProcessor() string {
-	return p.relay(p.processor, func(r *http.Request) {
+	return p.relay(p.processor.addr, func(r *http.Request) {
 		operation := r.Header.Get("Idempotency-Key")
 		if p.at("call", p.runner(operation)) == "service" {
 			p.awaitOutcome(operation)
@@ -122,7 +122,7 @@ var errBadGateway = errors.New("bad gateway")
 // relay returns the address of a proxy for a program. It delivers requests even if their sender is
 // dead. It calls before and after around each request; if there is no answer, it closes the
 // connection.
-func (p *Proof) relay(to *Program, before func(*http.Request), after func(*http.Request, http.Header)) string {
+func (p *Proof) relay(to string, before func(*http.Request), after func(*http.Request, http.Header)) string {
 	relay := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
 			switch cause := recover(); cause {
@@ -156,8 +156,8 @@ func (p *Proof) relay(to *Program, before func(*http.Request), after func(*http.
 }
 
 // deliver sends a request on to a program, and returns the whole answer.
-func deliver(r *http.Request, to *Program) (*http.Response, []byte, error) {
-	r.URL.Scheme, r.URL.Host = "http", to.addr
+func deliver(r *http.Request, to string) (*http.Response, []byte, error) {
+	r.URL.Scheme, r.URL.Host = "http", to
 	if r.ContentLength == 0 {
 		r.Body = nil // otherwise net/http sends chunks
 	}

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/tests/needs"
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // installed returns the path of a program that a test needs.
@@ -30,7 +31,7 @@ func installed(t *testing.T, program, debianPackage string) string {
 }
 
 // startServer runs a load balancer until the test ends. It returns when the load balancer listens.
-func startServer(t *testing.T, cmd *exec.Cmd, log *logBuffer, addrs ...string) {
+func startServer(t *testing.T, cmd *exec.Cmd, log *process.Log, addrs ...string) {
 	t.Helper()
 	cmd.Stdout, cmd.Stderr = log, log
 	if err := cmd.Start(); err != nil {
@@ -90,7 +91,7 @@ func startNginx(t *testing.T, gateways []string) string {
 	file, addr := configured(t, "../../../deploy/nginx/onced.conf", gateways,
 		user+"pid nginx.pid; daemon off; error_log stderr; events {} http { access_log off;\n"+
 			"client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;\n", "}\n")
-	startServer(t, exec.Command(program, "-p", filepath.Dir(file), "-e", "stderr", "-c", file), &logBuffer{}, addr)
+	startServer(t, exec.Command(program, "-p", filepath.Dir(file), "-e", "stderr", "-c", file), &process.Log{}, addr)
 	return addr
 }
 
@@ -101,7 +102,7 @@ func startCaddy(t *testing.T, gateways []string) string {
 	file, addr := configured(t, "../../../deploy/caddy/Caddyfile", gateways, "{\n\tadmin off\n}\n", "")
 	cmd := exec.Command(program, "run", "--adapter", "caddyfile", "--config", file)
 	cmd.Env = append(os.Environ(), "HOME="+filepath.Dir(file), "XDG_CONFIG_HOME=", "XDG_DATA_HOME=") // Caddy writes files there
-	startServer(t, cmd, &logBuffer{}, addr)
+	startServer(t, cmd, &process.Log{}, addr)
 	return addr
 }
 
@@ -162,7 +163,7 @@ func startServiceBeside(t *testing.T) *service {
 	for i, p := range s.beside.nodes {
 		s.gateways = append(s.gateways, freeAddr(t))
 		s.startGateway(i)
-		readyPorts = append(readyPorts, fmt.Sprintf("ONCED_N%d_READY_PORT=%s", i+1, portOf(t, p.http)))
+		readyPorts = append(readyPorts, fmt.Sprintf("ONCED_N%d_READY_PORT=%s", i+1, portOf(t, p.HTTP)))
 	}
 	s.beside.awaitReady()
 	s.balance(readyPorts...)
@@ -189,7 +190,7 @@ func (s *service) balance(environ ...string) {
 	s.t.Helper()
 	var apis []string
 	for _, p := range s.nodes {
-		apis = append(apis, p.http)
+		apis = append(apis, p.HTTP)
 	}
 	s.balancer = startBalancer(s.t, s.gateways, apis, environ...)
 }
@@ -203,7 +204,7 @@ func (s *service) gatewayFlags(i int) []string {
 // startNode starts a node with its gateway.
 func (s *service) startNode(i int) {
 	s.t.Helper()
-	s.run(s.nodes[i], slices.Concat([]string{"--peers", s.peers()}, s.gatewayFlags(i), s.nodes[i].flags)...)
+	s.run(s.nodes[i], slices.Concat([]string{"--peers", s.nodes.Peers()}, s.gatewayFlags(i), s.nodes[i].Flags)...)
 }
 
 // startGateway starts a gateway in a process of its own.
@@ -390,14 +391,4 @@ func TestAGatewayThatDiesBehindALoadBalancerFailsNoKeyedRequest(t *testing.T) {
 	s.gateway = startCaddy(t, s.gateways)
 	loseHost("behind-caddy")
 	s.agree()
-}
-
-// await waits until ok is true.
-func await(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(patience); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain for %s", patience, what)
-		}
-	}
 }

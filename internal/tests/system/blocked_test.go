@@ -61,7 +61,7 @@ func TestManyKeysAreSettledOldestFirst(t *testing.T) {
 		{"--older-than 0s --retry --yes --service shop", "", "a", "--namespace=shop/x"},
 		{"--older-than 0s --retry", "", "y", "(1)"},
 	} {
-		out, said, err := operate(t, strings.NewReader(step.stdin), strings.Fields("key resolve-many --addr "+c.nodes[0].http+" "+step.args)...)
+		out, said, err := operate(t, strings.NewReader(step.stdin), strings.Fields("key resolve-many --addr "+c.nodes[0].HTTP+" "+step.args)...)
 		if keysOf(out) != step.keys || !strings.Contains(fmt.Sprint(out, said, err), step.said) {
 			t.Fatalf("%s: error %v, stderr %q, stdout\n%s", step.args, err, said, out)
 		}

@@ -10,7 +10,7 @@ func TestAClusterWithRaftBoltDBSurvivesAFailoverAndARestart(t *testing.T) {
 	t.Parallel()
 	c := startProcesses(t, 3, "--log-store", "bolt")
 	for _, p := range c.nodes {
-		if _, err := os.Stat(filepath.Join(p.dir, "raft", "log.db")); err != nil {
+		if _, err := os.Stat(filepath.Join(p.Dir, "raft", "log.db")); err != nil {
 			t.Fatalf("raft-boltdb does not keep the log: %v", err)
 		}
 	}

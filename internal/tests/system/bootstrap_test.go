@@ -5,13 +5,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/process"
 )
 
 func TestABootstrapWaitsForTheNodesButFormsNothingAfterItsTime(t *testing.T) {
 	t.Parallel()
 	c := newProcesses(t, 1, "--await-bootstrap")
 	bootstrap := func(within time.Duration, log io.Writer) error {
-		return run(t.Context(), []string{"node", "bootstrap", "--addr", c.nodes[0].http, "--until", time.Now().Add(within).Format(time.RFC3339)}, nil, io.Discard, log)
+		return run(t.Context(), []string{"node", "bootstrap", "--addr", c.nodes[0].HTTP, "--until", time.Now().Add(within).Format(time.RFC3339)}, nil, io.Discard, log)
 	}
 	c.start(0)
 	c.eventually("the node to wait", func() bool {
@@ -23,7 +25,7 @@ func TestABootstrapWaitsForTheNodesButFormsNothingAfterItsTime(t *testing.T) {
 	}
 
 	c.kill(0)
-	log, done := &logBuffer{}, make(chan error, 1)
+	log, done := &process.Log{}, make(chan error, 1)
 	go func() { done <- bootstrap(patience, log) }()
 	await(t, "the first try to fail", func() bool { return strings.Contains(log.String(), "Waiting for the nodes") })
 	c.start(0)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	onced "github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // browse opens a page in Chromium. It runs until the test ends, and can only reach this machine.
@@ -33,7 +34,7 @@ func browse(t *testing.T, page string) *tab {
 		flags = append(flags, "--no-sandbox")
 	}
 	browser := exec.Command(path, append(flags, page)...)
-	said := &logBuffer{}
+	said := &process.Log{}
 	browser.Stdout, browser.Stderr = said, said
 	browser.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Chromium has many processes
 	b := newTab(t, browser)
@@ -108,10 +109,10 @@ func TestAPageOfAnotherOriginReadsReplaysAndRefusals(t *testing.T) {
 
 	g := newProcesses(t, 1, "--upstream", serve(t, http.HandlerFunc(orderService)), "--gateway-cors-origins", listed)
 	gateway := freeAddr(t)
-	g.nodes[0].flags = []string{"--gateway-addr", gateway}
+	g.nodes[0].Flags = []string{"--gateway-addr", gateway}
 	g.start(0)
 	g.awaitReady()
-	c, err := onced.New(onced.Config{Nodes: []string{"http://" + g.nodes[0].http}})
+	c, err := onced.New(onced.Config{Nodes: []string{"http://" + g.nodes[0].HTTP}})
 	if err != nil {
 		t.Fatal(err)
 	}

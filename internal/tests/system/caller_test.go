@@ -27,7 +27,7 @@ func TestRenewedTokensDuringAnUpgrade(t *testing.T) {
 	g.processes = newProcesses(t, 2, g.flags(routes)...)
 	for i, program := range []func() (string, error){release030, binary} {
 		g.addrs, g.binary = append(g.addrs, freeAddr(t)), program
-		g.nodes[i].flags = []string{"--gateway-addr", g.addrs[i]}
+		g.nodes[i].Flags = []string{"--gateway-addr", g.addrs[i]}
 		g.start(i)
 	}
 	g.awaitReady()
@@ -78,7 +78,7 @@ func TestRenewedTokensDuringAnUpgrade(t *testing.T) {
 func TestAfterARestoreNothingIsTakenForNeverRun(t *testing.T) {
 	t.Parallel()
 	c := startProcesses(t, 1)
-	addr, backup := c.nodes[0].http, filepath.Join(t.TempDir(), "backup")
+	addr, backup := c.nodes[0].HTTP, filepath.Join(t.TempDir(), "backup")
 	command := func(args ...string) (output string, err error) {
 		out, said, err := operate(t, nil, args...)
 		return out + said, err
@@ -87,10 +87,10 @@ func TestAfterARestoreNothingIsTakenForNeverRun(t *testing.T) {
 		t.Fatal(out)
 	}
 	c.terminate(0)
-	if err := os.RemoveAll(c.nodes[0].dir); err != nil {
+	if err := os.RemoveAll(c.nodes[0].Dir); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := command("restore", backup, "--data-dir", c.nodes[0].dir, "--node-id", "n1"); err != nil {
+	if out, err := command("restore", backup, "--data-dir", c.nodes[0].Dir, "--node-id", "n1"); err != nil {
 		t.Fatal(out)
 	}
 	c.start(0)

@@ -54,7 +54,7 @@ func mustRun(t *testing.T, args ...string) {
 // must runs a command against the first node, and returns what it prints.
 func (c *processes) must(args ...string) string {
 	c.t.Helper()
-	out, said, err := operate(c.t, nil, append(args, "--addr", c.nodes[0].http)...)
+	out, said, err := operate(c.t, nil, append(args, "--addr", c.nodes[0].HTTP)...)
 	if err != nil {
 		c.t.Fatalf("%v: %v\n%s%s", args, err, out, said)
 	}
@@ -64,10 +64,7 @@ func (c *processes) must(args ...string) string {
 // outputOf runs a command of a program, which must succeed, and returns its output.
 func outputOf(t *testing.T, program func() (string, error), args ...string) string {
 	t.Helper()
-	path, err := program()
-	if err != nil {
-		t.Fatal(err)
-	}
+	path := built(t, program)
 	var stderr bytes.Buffer
 	cmd := exec.Command(path, args...)
 	cmd.Stderr = &stderr

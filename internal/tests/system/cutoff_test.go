@@ -38,7 +38,7 @@ func TestCallersLeaveANodeThatIsCutOff(t *testing.T) {
 	// The first probe passes here, as it does in the half second before the node knows.
 	late := func(t *testing.T) string {
 		var probed atomic.Bool
-		proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: lone.nodes[0].http})
+		proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: lone.nodes[0].HTTP})
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != "/readyz" || probed.Swap(true) {
 				proxy.ServeHTTP(w, r)
@@ -50,7 +50,7 @@ func TestCallersLeaveANodeThatIsCutOff(t *testing.T) {
 	command := func(t *testing.T, first string, args ...string) {
 		t.Helper()
 		var stderr bytes.Buffer
-		if err := run(t.Context(), append(args, "--addr", first+","+well.nodes[0].http), nil, io.Discard, &stderr); err != nil {
+		if err := run(t.Context(), append(args, "--addr", first+","+well.nodes[0].HTTP), nil, io.Discard, &stderr); err != nil {
 			t.Errorf("onced %s: %v\n%s", strings.Join(args, " "), err, &stderr)
 		}
 	}
@@ -58,10 +58,10 @@ func TestCallersLeaveANodeThatIsCutOff(t *testing.T) {
 	t.Run("commands", func(t *testing.T) {
 		command(t, late(t), "backup", filepath.Join(t.TempDir(), "backup"))
 		command(t, late(t), "key", "claim", "by-command")
-		command(t, lone.nodes[0].http, "key", "forget", "by-command", "--force") // which is never sent twice
+		command(t, lone.nodes[0].HTTP, "key", "forget", "by-command", "--force") // which is never sent twice
 	})
 	t.Run("package client", func(t *testing.T) {
-		c, err := onced.New(onced.Config{Nodes: []string{lone.nodes[0].http, well.nodes[0].http}, NodeTimeout: time.Minute})
+		c, err := onced.New(onced.Config{Nodes: []string{lone.nodes[0].HTTP, well.nodes[0].HTTP}, NodeTimeout: time.Minute})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -78,9 +78,9 @@ func TestCallersLeaveANodeThatIsCutOff(t *testing.T) {
 		// Its checks ask the healthy node about all, so the other one stays in use.
 		var checks []string
 		for i := range 3 {
-			checks = append(checks, fmt.Sprintf("ONCED_N%d_READY_PORT=%s", i+1, portOf(t, well.nodes[0].http)))
+			checks = append(checks, fmt.Sprintf("ONCED_N%d_READY_PORT=%s", i+1, portOf(t, well.nodes[0].HTTP)))
 		}
-		lone.balancer = startBalancer(t, []string{lone.gateways[0], wellGateway, wellGateway}, []string{lone.nodes[0].http, well.nodes[0].http, well.nodes[0].http}, checks...)
+		lone.balancer = startBalancer(t, []string{lone.gateways[0], wellGateway, wellGateway}, []string{lone.nodes[0].HTTP, well.nodes[0].HTTP, well.nodes[0].HTTP}, checks...)
 		for i := range 3 {
 			key := fmt.Sprint("by-balancer-", i)
 			if p := lone.charge(key); p.err != nil || p.status != http.StatusCreated || upstream.ran(key) != 1 {

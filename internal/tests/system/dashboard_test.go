@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // bearerJWT returns the Authorization of a user with the nth access token.
@@ -77,8 +79,8 @@ func TestEveryQueryOfTheDashboardHasData(t *testing.T) {
 	addr := freeAddr(t)
 	settings := fmt.Sprintf(`{global: {scrape_interval: 200ms, scrape_timeout: 200ms}, scrape_configs: [
 		{job_name: onced, static_configs: [{targets: [%q, %q, %q]}]}, {job_name: onced-gateway, static_configs: [{targets: [%q]}]}]}`,
-		c.nodes[0].http, c.nodes[1].http, c.nodes[2].http, beside.nodes[0].http)
-	startServer(t, exec.Command(program, "--config.file", writeFile(t, settings), "--storage.tsdb.path", t.TempDir(), "--web.listen-address", addr), &logBuffer{}, addr)
+		c.nodes[0].HTTP, c.nodes[1].HTTP, c.nodes[2].HTTP, beside.nodes[0].HTTP)
+	startServer(t, exec.Command(program, "--config.file", writeFile(t, settings), "--storage.tsdb.path", t.TempDir(), "--web.listen-address", addr), &process.Log{}, addr)
 
 	orders := 0
 	buy := func() {

@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/process"
 )
 
 func TestTheAlertsFireWhenTheyShould(t *testing.T) {
@@ -45,13 +47,13 @@ func TestPrometheusWatchesAClusterByTheManual(t *testing.T) {
 		"onced-ca.pem": string(authorities(t, c.file).Trusted()),
 		"onced.token":  c.onced(0, "token", "create", "prometheus", "--role", "monitor"),
 		"prometheus.yml": "global: {scrape_interval: 200ms, scrape_timeout: 200ms, evaluation_interval: 200ms}\nrule_files: [" + rules + "]\nscrape_configs:" +
-			strings.NewReplacer("/etc/prometheus/", dir+"/", `"10.0.0.1:8001", "10.0.0.2:8001", "10.0.0.3:8001"`, `"`+c.nodes[0].http+`"`).Replace(settings),
+			strings.NewReplacer("/etc/prometheus/", dir+"/", `"10.0.0.1:8001", "10.0.0.2:8001", "10.0.0.3:8001"`, `"`+c.nodes[0].HTTP+`"`).Replace(settings),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	startServer(t, exec.Command(program, "--config.file", dir+"/prometheus.yml", "--storage.tsdb.path", dir+"/data", "--web.listen-address", addr), &logBuffer{}, addr)
+	startServer(t, exec.Command(program, "--config.file", dir+"/prometheus.yml", "--storage.tsdb.path", dir+"/data", "--web.listen-address", addr), &process.Log{}, addr)
 	ask := func(path string) string {
 		res, err := http.Get("http://" + addr + "/api/v1/" + path)
 		if err != nil {

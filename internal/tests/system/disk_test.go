@@ -25,9 +25,9 @@ func unlike(n int) string {
 func (c *processes) startAgain(i int) (said func() string) {
 	c.t.Helper()
 	p := c.nodes[i]
-	before := len(p.log.String())
+	before := len(p.Log.String())
 	c.start(i)
-	return func() string { return p.log.String()[before:] }
+	return func() string { return p.Log.String()[before:] }
 }
 
 // stopsWith waits until node i has ended with exit status 1. It must have printed one line that
@@ -35,7 +35,7 @@ func (c *processes) startAgain(i int) (said func() string) {
 func (c *processes) stopsWith(i int, said func() string, want string) {
 	c.t.Helper()
 	c.awaitExit(i)
-	if status := c.nodes[i].cmd.ProcessState.ExitCode(); status != 1 {
+	if status := c.nodes[i].Cmd.ProcessState.ExitCode(); status != 1 {
 		c.t.Errorf("exit status %d, want 1", status)
 	}
 	var reasons []string
@@ -126,7 +126,7 @@ func (k kept) wrong(c *processes, i int, key string) string {
 		return ""
 	}
 	if want := k[key].first; got.status != want.status || got.body != want.body || !got.replayed {
-		return fmt.Sprintf("%s on %s: %+v, the first answer was %+v", key, c.nodes[i].id, got, want)
+		return fmt.Sprintf("%s on %s: %+v, the first answer was %+v", key, c.nodes[i].ID, got, want)
 	}
 	return ""
 }
@@ -137,7 +137,7 @@ func (k kept) stand(c *processes, nodes ...int) {
 	for _, i := range nodes {
 		for key, want := range k {
 			if got := c.mustCreate(i, key, want.data); got.body != want.first.body || !got.replayed {
-				c.t.Fatalf("%s on %s: %+v, the first answer was %+v", key, c.nodes[i].id, got, want.first)
+				c.t.Fatalf("%s on %s: %+v, the first answer was %+v", key, c.nodes[i].ID, got, want.first)
 			}
 		}
 	}
@@ -150,7 +150,7 @@ func TestAFlippedBitInTheLogStopsTheNodeAlone(t *testing.T) {
 	c.agree()
 	victim := c.others(c.leader())[0]
 	c.kill(victim) // so that it must read its log again
-	k.flip(t, []string{"kept-17"}, c.nodes[victim].dir, "raft", "*.wal")
+	k.flip(t, []string{"kept-17"}, c.nodes[victim].Dir, "raft", "*.wal")
 	c.stopsWith(victim, c.startAgain(victim), "corrupt")
 	k.stand(c, c.others(victim)...)
 	c.mustCreate(c.leader(), "later", `1`)
@@ -167,7 +167,7 @@ func TestAFlippedBitInAStoredRecordIsNeverServed(t *testing.T) {
 	}
 	c.start(victim)
 	c.awaitReady()
-	k.flip(t, slices.Collect(maps.Keys(k)), c.nodes[victim].dir, "state", "store-*", "*.sst")
+	k.flip(t, slices.Collect(maps.Keys(k)), c.nodes[victim].Dir, "state", "store-*", "*.sst")
 	// It may serve what it has in memory.
 	for key := range k {
 		if wrong := k.wrong(c, victim, key); wrong != "" {
@@ -216,11 +216,11 @@ func TestADamagedDirectoryIsRefusedInOneLine(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := newProcesses(t, 1)
 			p := c.nodes[0]
-			p.raft = origin.nodes[0].raft
-			if err := os.CopyFS(p.dir, os.DirFS(origin.nodes[0].dir)); err != nil {
+			p.Raft = origin.nodes[0].Raft
+			if err := os.CopyFS(p.Dir, os.DirFS(origin.nodes[0].Dir)); err != nil {
 				t.Fatal(err)
 			}
-			for _, path := range files(t, p.dir, tc.file) {
+			for _, path := range files(t, p.Dir, tc.file) {
 				if err := tc.damage(path); err != nil {
 					t.Fatal(err)
 				}
@@ -230,7 +230,7 @@ func TestADamagedDirectoryIsRefusedInOneLine(t *testing.T) {
 				if wrong := k.wrong(c, 0, "kept-5"); wrong != "" {
 					t.Fatal(wrong)
 				}
-				return !p.up()
+				return !p.Up()
 			})
 			c.stopsWith(0, said, tc.want)
 		})

@@ -19,7 +19,7 @@ func TestErasingAndTokensOfAServiceWaitForTheUpgrade(t *testing.T) {
 	g.start(1)
 	g.awaitReady()
 	upstream := "--upstream=http://" + g.up.addr
-	g.addrs = []string{g.gatewayFor(upstream, "--service=pay").http}
+	g.addrs = []string{g.gatewayFor(upstream, "--service=pay").HTTP}
 	g.binary = binary
 	if r := g.send(0, "/charges", "order-1"); r.status != http.StatusCreated {
 		t.Fatalf("the payment gets %d %s (%v)", r.status, r.body, r.err)
@@ -27,7 +27,7 @@ func TestErasingAndTokensOfAServiceWaitForTheUpgrade(t *testing.T) {
 	erase := []string{"key", "erase", "order-1", "--namespace", "pay/default"}
 	create := []string{"token", "create", "pay", "--role", "gateway", "--service", "pay"}
 	for _, args := range [][]string{erase, create} {
-		if _, _, err := operate(t, nil, append(args, "--addr", g.nodes[0].http)...); err == nil || !strings.Contains(err.Error(), "n2 runs an older release") {
+		if _, _, err := operate(t, nil, append(args, "--addr", g.nodes[0].HTTP)...); err == nil || !strings.Contains(err.Error(), "n2 runs an older release") {
 			t.Errorf("%v: %v", args, err)
 		}
 	}
@@ -39,7 +39,7 @@ func TestErasingAndTokensOfAServiceWaitForTheUpgrade(t *testing.T) {
 		t.Errorf("the other node has %s", a.body)
 	}
 	token := "--token-file=" + writeFile(t, g.must(create...))
-	g.addrs = append(g.addrs, g.gatewayFor(upstream, "--service=pay", token).http)
+	g.addrs = append(g.addrs, g.gatewayFor(upstream, "--service=pay", token).HTTP)
 	for i := range g.addrs {
 		g.send(i, "/charges", "order-1").wantsProblem(http.StatusGone, "response-not-kept")
 	}
@@ -58,7 +58,7 @@ func TestAGatewayWithTheTokenOfAnotherServiceIsNotReady(t *testing.T) {
 	beside.eventually("the gateway of that service", func() bool { return beside.ready(0) })
 	for i := 1; i < 3; i++ {
 		beside.eventually("the reason in the log", func() bool {
-			return strings.Contains(beside.nodes[i].log.String(), "only for gateways with --service pay")
+			return strings.Contains(beside.nodes[i].Log.String(), "only for gateways with --service pay")
 		})
 		if beside.ready(i) {
 			t.Errorf("gateway %d is ready", i)

@@ -41,7 +41,7 @@ func TestStoppingAnyNodeUnderLoadFailsNoRequestOfTheOthers(t *testing.T) {
 		l := c.load(8, c.others(i)...)
 		l.awaitMore(100)
 		if status := c.terminate(i); status != 0 {
-			t.Errorf("%s exited with %d\n%s", c.nodes[i].id, status, c.nodes[i].log)
+			t.Errorf("%s exited with %d\n%s", c.nodes[i].ID, status, &c.nodes[i].Log)
 		}
 		l.awaitMore(100)
 		c.start(i)
@@ -84,7 +84,7 @@ func TestWithAMajorityGoneNewKeysGet503AndCompletedOnesAreReplayed(t *testing.T)
 	c.agree()
 	c.kill(1)
 	c.kill(2)
-	claimed, err := client.Post("http://"+c.nodes[0].http+"/v1/keys/new/claim", "application/json", strings.NewReader(`{}`))
+	claimed, err := client.Post("http://"+c.nodes[0].HTTP+"/v1/keys/new/claim", "application/json", strings.NewReader(`{}`))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,10 +131,10 @@ func TestKillingAllNodesAtOnceUnderLoadLosesNoAnswer(t *testing.T) {
 		c.start(i)
 	}
 	for i, p := range c.nodes {
-		c.eventually(p.id+" to be ready", func() bool { return c.ready(i) })
+		c.eventually(p.ID+" to be ready", func() bool { return c.ready(i) })
 		// A node that is ready has applied everything that was acknowledged.
 		if a := c.call(i, "GET", "/v1/keys/last?consistency=local", ""); a.status != http.StatusOK {
-			t.Errorf("%s is ready and has no record of what was claimed before: %+v", p.id, a)
+			t.Errorf("%s is ready and has no record of what was claimed before: %+v", p.ID, a)
 		}
 	}
 	l.allStand()
@@ -183,13 +183,13 @@ func TestAWipedNodeIsRefusedAndNothingAcknowledgedIsLost(t *testing.T) {
 	}
 	c.kill(1)
 	c.kill(0)
-	if err := os.RemoveAll(c.nodes[1].dir); err != nil {
+	if err := os.RemoveAll(c.nodes[1].Dir); err != nil {
 		t.Fatal(err)
 	}
 	c.start(1)
 	c.start(2)
 	c.eventually("the wiped node to say what to do", func() bool {
-		return strings.Contains(c.nodes[1].log.String(), "--join")
+		return strings.Contains(c.nodes[1].Log.String(), "--join")
 	})
 	if c.ready(1) {
 		t.Error("the wiped node is ready")
@@ -212,7 +212,7 @@ func TestAWipedNodeIsRefusedAndNothingAcknowledgedIsLost(t *testing.T) {
 func TestANodeWipedBeforeAnotherHadEverStartedLosesNothing(t *testing.T) {
 	t.Parallel()
 	c := newProcesses(t, 3)
-	c.nodes[0].flags = []string{"--request-timeout", "1s"}
+	c.nodes[0].Flags = []string{"--request-timeout", "1s"}
 	c.start(0)
 	c.start(1)
 	c.eventually("n1 to serve", func() bool {
@@ -223,7 +223,7 @@ func TestANodeWipedBeforeAnotherHadEverStartedLosesNothing(t *testing.T) {
 		t.Errorf("a create before the third node ever started: %v %+v, want 503", err, a)
 	}
 	c.kill(1)
-	if err := os.RemoveAll(c.nodes[1].dir); err != nil {
+	if err := os.RemoveAll(c.nodes[1].Dir); err != nil {
 		t.Fatal(err)
 	}
 	c.start(1)
@@ -239,22 +239,22 @@ func TestADataDirectoryOfAnotherClusterEndsTheNode(t *testing.T) {
 	for i := range c.nodes {
 		c.terminate(i)
 	}
-	other := c.nodes[0].dir
+	other := c.nodes[0].Dir
 	for _, p := range c.nodes {
-		p.dir += "-new"
+		p.Dir += "-new"
 	}
 	for i := range c.nodes {
 		c.start(i)
 	}
 	c.awaitReady()
 	c.terminate(0)
-	c.nodes[0].dir = other
+	c.nodes[0].Dir = other
 	c.start(0)
 	c.awaitExit(0)
-	if status := c.nodes[0].cmd.ProcessState.ExitCode(); status != 1 {
+	if status := c.nodes[0].Cmd.ProcessState.ExitCode(); status != 1 {
 		t.Errorf("exit status %d, want 1", status)
 	}
-	said := strings.TrimSpace(c.nodes[0].log.String())
+	said := strings.TrimSpace(c.nodes[0].Log.String())
 	last := said[strings.LastIndexByte(said, '\n')+1:]
 	if !strings.HasPrefix(last, "onced: node n1 cannot continue: its data directory is of another cluster") || !strings.Contains(last, "--data-dir") {
 		t.Errorf("its last line: %s", last)

@@ -42,9 +42,9 @@ func startNetworked(t *testing.T, routes string, flags ...string) *networked {
 	n.client = through
 	for i, p := range n.nodes {
 		host := network.Hosts[i]
-		p.host, p.http, p.raft = host, host.At(18001), host.At(17001)
+		p.Host, p.HTTP, p.Raft = host, host.At(18001), host.At(17001)
 		n.addrs = append(n.addrs, host.At(19001))
-		p.flags = []string{"--gateway-addr", n.addrs[i]}
+		p.Flags = []string{"--gateway-addr", n.addrs[i]}
 	}
 	for i := range n.nodes { // every node knows all addresses
 		n.start(i)
@@ -80,11 +80,11 @@ func (n *networked) sameEverywhere(path, key, body string) {
 		n.until(i, path, key).wantsReplay(http.StatusCreated, body)
 		want, got := n.record(0, key), n.record(i, key)
 		if want.Response == nil || got.Response == nil || *want.Response != *got.Response {
-			n.t.Fatalf("the record on %s is %+v, on the first %+v", n.nodes[i].id, got, want)
+			n.t.Fatalf("the record on %s is %+v, on the first %+v", n.nodes[i].ID, got, want)
 		}
 		want.Response, got.Response = nil, nil
 		if want != got {
-			n.t.Errorf("the record on %s is %+v, on the first %+v", n.nodes[i].id, got, want)
+			n.t.Errorf("the record on %s is %+v, on the first %+v", n.nodes[i].ID, got, want)
 		}
 	}
 	n.agree()

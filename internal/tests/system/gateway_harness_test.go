@@ -1,7 +1,6 @@
 package system
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -13,21 +12,21 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // upstreamBinary is the program of the upstream, built once for all tests.
-var upstreamBinary = sync.OnceValues(func() (string, error) { return buildPackage("upstream", "./testdata/upstream") })
+var upstreamBinary = process.Program("upstream", "build", "internal/tests/system", "./testdata/upstream")
 
 // upstreamProcess is a service in its own process; see testdata/upstream.
 type upstreamProcess struct {
+	process.Process
 	t      *testing.T
 	addr   string
-	host   machine      // its host, or nil for this one
 	client *http.Client // client for its control requests
-	cmd    *exec.Cmd
 }
 
 func startUpstream(t *testing.T) *upstreamProcess {
@@ -37,48 +36,30 @@ func startUpstream(t *testing.T) *upstreamProcess {
 
 func startUpstreamOn(t *testing.T, host machine, addr string, client *http.Client) *upstreamProcess {
 	t.Helper()
-	u := &upstreamProcess{t: t, addr: addr, host: host, client: client}
+	u := &upstreamProcess{t: t, addr: addr, client: client}
+	u.Host = host
+	u.EndWith(t, "the upstream")
 	u.start()
-	t.Cleanup(u.kill)
 	return u
 }
 
 // start starts it. Later starts use the same address.
 func (u *upstreamProcess) start() {
 	u.t.Helper()
-	bin, err := upstreamBinary()
-	if err != nil {
-		u.t.Fatal(err)
-	}
-	u.cmd = exec.Command(bin, u.addr)
-	u.addr = startListening(u.t, u.host, u.cmd)
+	u.addr = startListening(u.t, &u.Process, exec.Command(built(u.t, upstreamBinary), u.addr))
 }
 
 // startListening starts a program that prints its address, and returns that.
-func startListening(t *testing.T, host machine, cmd *exec.Cmd) (addr string) {
+func startListening(t *testing.T, p *process.Process, cmd *exec.Cmd) (addr string) {
 	t.Helper()
-	cmd.Stderr = os.Stderr
-	out, err := cmd.StdoutPipe()
-	if err != nil {
+	var out process.Log
+	cmd.Stdout = &out
+	if err := p.Start(cmd); err != nil {
 		t.Fatal(err)
 	}
-	if err := startOn(host, cmd); err != nil {
-		t.Fatal(err)
-	}
-	line, err := bufio.NewReader(out).ReadString('\n')
-	if err != nil {
-		t.Fatalf("%s did not say where it listens: %v", cmd.Path, err)
-	}
-	return strings.TrimSpace(line)
-}
-
-func (u *upstreamProcess) kill() {
-	if u.cmd == nil {
-		return
-	}
-	_ = u.cmd.Process.Kill()
-	_ = u.cmd.Wait()
-	u.cmd = nil
+	await(t, cmd.Path+" to say where it listens", func() bool { return strings.Contains(out.String(), "\n") })
+	addr, _, _ = strings.Cut(out.String(), "\n")
+	return addr
 }
 
 // hit is one request as it reached the upstream.
@@ -137,7 +118,7 @@ func startGated(t *testing.T, n int, routes string, flags ...string) *gated {
 	g.processes = newProcesses(t, n, g.flags(routes, flags...)...)
 	for i, p := range g.nodes {
 		g.addrs = append(g.addrs, freeAddr(t))
-		p.flags = []string{"--gateway-addr", g.addrs[i]}
+		p.Flags = []string{"--gateway-addr", g.addrs[i]}
 		g.start(i)
 	}
 	g.awaitReady()

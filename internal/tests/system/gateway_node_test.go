@@ -151,14 +151,14 @@ func TestAStopWaitsForTheGatewayRequestInFlight(t *testing.T) {
 		first := g.holding(i, path, key)
 		g.signal(i, syscall.SIGTERM)
 		g.eventually("the node to drain", func() bool { return !g.ready(i) })
-		if !g.nodes[i].up() {
-			t.Fatalf("%s ended with a request in flight\n%s", g.nodes[i].id, g.nodes[i].log)
+		if !g.nodes[i].Up() {
+			t.Fatalf("%s ended with a request in flight\n%s", g.nodes[i].ID, &g.nodes[i].Log)
 		}
 		g.up.open(path)
 		(<-first).wantsFirst(http.StatusCreated, "run 1 of "+key)
 		g.awaitExit(i)
-		if status := g.nodes[i].cmd.ProcessState.ExitCode(); status != 0 {
-			t.Errorf("%s exited with %d\n%s", g.nodes[i].id, status, g.nodes[i].log)
+		if status := g.nodes[i].Cmd.ProcessState.ExitCode(); status != 0 {
+			t.Errorf("%s exited with %d\n%s", g.nodes[i].ID, status, &g.nodes[i].Log)
 		}
 		other := g.others(i)[0]
 		g.until(other, path, key).wantsReplay(http.StatusCreated, "run 1 of "+key)

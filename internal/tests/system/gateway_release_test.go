@@ -12,6 +12,7 @@ import (
 
 	onced "github.com/onced/onced/client"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -60,7 +61,7 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int, beside
 	g.processes = newProcesses(t, 2, g.flags(routes, "--unique", "code")...)
 	for i, p := range g.nodes {
 		g.addrs = append(g.addrs, freeAddr(t))
-		p.flags = []string{"--gateway-addr", g.addrs[i]}
+		p.Flags = []string{"--gateway-addr", g.addrs[i]}
 	}
 	g.binary = from
 	g.start(0)
@@ -161,7 +162,7 @@ func TestAnOlderNodeIsNamedIfItCannotComparePurchases(t *testing.T) {
 	g.startGateway(gateways, 0, g.addrs[0], "--config", writeFile(t, "routes: [{path: /pay, same: [customer], cancel: true}, {path: /plain}]"))
 	g.awaitReady()
 	gateways.awaitReady()
-	cause := g.nodes[0].http + " refuses the command: it runs an older release, which does not know this: upgrade it first"
+	cause := g.nodes[0].HTTP + " refuses the command: it runs an older release, which does not know this: upgrade it first"
 
 	pay := spelt{path: "/pay", authorization: "Bearer T", media: "application/json", body: `{"customer":7}`}
 	cancel := pay
@@ -179,7 +180,7 @@ func TestAnOlderNodeIsNamedIfItCannotComparePurchases(t *testing.T) {
 		t.Errorf("the service got %v", hits)
 	}
 
-	c, err := onced.New(onced.Config{Nodes: []string{g.nodes[0].http}})
+	c, err := onced.New(onced.Config{Nodes: []string{g.nodes[0].HTTP}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -187,7 +188,7 @@ func TestAnOlderNodeIsNamedIfItCannotComparePurchases(t *testing.T) {
 	_, claimed := c.Claim(t.Context(), "c", onced.ClaimOptions{Same: &onced.Same{Purchase: "p"}})
 	_, cancelled := c.Cancel(t.Context(), "c", onced.CancelOptions{})
 	for _, err := range []error{claimed, cancelled} {
-		if !errors.Is(err, onced.ErrConflict) || !strings.Contains(err.Error(), g.nodes[0].http+" runs an older release") {
+		if !errors.Is(err, onced.ErrConflict) || !strings.Contains(err.Error(), g.nodes[0].HTTP+" runs an older release") {
 			t.Errorf("the Go client returns %v", err)
 		}
 	}
@@ -204,11 +205,7 @@ func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	today := filepath.Join(t.TempDir(), "service")
-	if out, err := exec.Command("go", "build", "-o", today, source).CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
-	binaries := []string{today}
+	binaries := []string{built(t, process.Program("service", "build", ".", source))}
 	for _, release := range []released.Release{released.V030, released.V020, released.V010} {
 		before, err := release.Build(source)
 		if err != nil {
@@ -218,12 +215,10 @@ func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 	}
 	g := &gated{processes: startProcesses(t, 1)}
 	for _, binary := range binaries {
-		instance := exec.Command(binary, "http://"+g.nodes[0].http)
-		g.addrs = append(g.addrs, startListening(t, nil, instance))
-		t.Cleanup(func() {
-			_ = instance.Process.Kill()
-			_ = instance.Wait()
-		})
+		instance := exec.Command(binary, "http://"+g.nodes[0].HTTP)
+		p := &process.Process{}
+		p.EndWith(t, instance.Path)
+		g.addrs = append(g.addrs, startListening(t, p, instance))
 	}
 	const of010 = 3
 	for _, s := range oddlySpelt {

@@ -39,16 +39,13 @@ func (g *gated) startGateway(gateways *processes, i int, addr string, flags ...s
 // runGateway starts process i as an `onced gateway` that uses the nodes of cluster.
 func (c *processes) runGateway(i int, cluster *processes, flags ...string) {
 	c.t.Helper()
-	bin, err := c.binary()
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	bin := built(c.t, c.binary)
 	var nodes []string
 	for _, p := range cluster.nodes {
-		nodes = append(nodes, p.http)
+		nodes = append(nodes, p.HTTP)
 	}
 	p := c.nodes[i]
-	c.launch(p, exec.Command(bin, append([]string{"gateway", "--nodes", strings.Join(nodes, ","), "--metrics-addr", p.http}, flags...)...))
+	c.launch(p, exec.Command(bin, append([]string{"gateway", "--nodes", strings.Join(nodes, ","), "--metrics-addr", p.HTTP}, flags...)...))
 }
 
 // posts sends new keys through every gateway, each once, until it is stopped.
@@ -165,7 +162,7 @@ func TestARetryThroughEitherKindOfGatewayGetsTheSameAnswer(t *testing.T) {
 		}
 	}
 	status := func() error {
-		return run(t.Context(), []string{"status", "--addr", g.nodes[0].http}, nil, io.Discard, io.Discard)
+		return run(t.Context(), []string{"status", "--addr", g.nodes[0].HTTP}, nil, io.Discard, io.Discard)
 	}
 	g.eventually("the node to know all gateways", func() bool {
 		_, body, _ := g.get(0, "/v1/cluster/gateways")
@@ -208,8 +205,8 @@ func TestAStopWaitsForRequestsThatTakeLong(t *testing.T) {
 	(<-besideIt).wantsFirst(http.StatusCreated, "run 1 of "+key)
 	for _, p := range []*processes{node.processes, gateways} {
 		p.awaitExit(0)
-		if status := p.nodes[0].cmd.ProcessState.ExitCode(); status != 0 {
-			t.Errorf("it exited with %d\n%s", status, p.nodes[0].log)
+		if status := p.nodes[0].Cmd.ProcessState.ExitCode(); status != 0 {
+			t.Errorf("it exited with %d\n%s", status, &p.nodes[0].Log)
 		}
 	}
 	beside.ranAs(0, key, "completed", 1, 1)
@@ -236,7 +233,7 @@ func TestAGatewayBesideItsServiceReachesNodesOverTLS(t *testing.T) {
 	g.start(0)
 	g.awaitReady()
 	g.eventually("the node to make a token", func() bool {
-		return printedTo(token, "token", "create", "orders", "--role", "gateway", "--tls", file, "--addr", g.nodes[0].http) == nil
+		return printedTo(token, "token", "create", "orders", "--role", "gateway", "--tls", file, "--addr", g.nodes[0].HTTP) == nil
 	})
 	gateways := newProcesses(t, 1)
 	g.startGateway(gateways, 0, g.addrs[0], "--tls", trusted, "--token-file", token)

@@ -55,9 +55,9 @@ func TestWhateverTheUpstreamDoesItIsHitOnceAndTheRecordSaysWhatCameOfIt(t *testi
 	}
 	// No log line contains anything of an answer, not even those of net/http.
 	for _, p := range g.nodes {
-		for line := range strings.Lines(p.log.String()) {
+		for line := range strings.Lines(p.Log.String()) {
 			if !strings.HasPrefix(line, "time=") || strings.Contains(line, "longer-than") {
-				t.Errorf("%s logged %q", p.id, line)
+				t.Errorf("%s logged %q", p.ID, line)
 			}
 		}
 	}
@@ -83,7 +83,7 @@ func TestAnUpstreamThatStartsAgainUnderLoadRunsNoKeyTwice(t *testing.T) {
 		for i, b := range busy {
 			(<-b).wantsFirst(http.StatusCreated, "run 1 of "+keys[i])
 		}
-		g.up.kill()
+		g.up.Kill()
 		g.up.start()
 	}
 	g.send(0, "/answers", "last").wantsFirst(http.StatusCreated, "run 1 of last")

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // balanceOwn runs HAProxy with gateways.cfg. Each gateway has an address for clients and one for
@@ -23,7 +25,7 @@ func balanceOwn(t *testing.T, gateways, ready []string) *balancer {
 	for i := range gateways {
 		list += fmt.Sprintf("  server web-%d %s port %s\n", i+1, gateways[i], portOf(t, ready[i]))
 	}
-	b := &balancer{gateway: freeAddr(t), log: &logBuffer{}}
+	b := &balancer{gateway: freeAddr(t), log: &process.Log{}}
 	b.process = exec.Command(haproxy(t), "-db", "-f", haproxyConfig, "-f", writeFile(t, list))
 	b.process.Env = append(os.Environ(), "ONCED_OWN_GATEWAYS=1", "ONCED_GATEWAY_BIND="+b.gateway)
 	startServer(t, b.process, b.log, b.gateway)
@@ -36,7 +38,7 @@ func TestHAProxyServesFiveGatewaysOfOneNode(t *testing.T) {
 	s := &service{processes: startProcesses(t, 1), upstream: newCountingUpstream(t), beside: newProcesses(t, 5)}
 	var ready []string
 	for i, p := range s.beside.nodes {
-		s.gateways, ready = append(s.gateways, freeAddr(t)), append(ready, p.http)
+		s.gateways, ready = append(s.gateways, freeAddr(t)), append(ready, p.HTTP)
 		s.startGateway(i)
 	}
 	s.beside.awaitReady()

@@ -18,6 +18,7 @@ import (
 
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/wire"
 )
 
@@ -27,14 +28,14 @@ const haproxyConfig = "../../../deploy/haproxy/haproxy.cfg"
 // balancer is HAProxy in front of three nodes.
 type balancer struct {
 	gateway, api string // address for clients
-	log          *logBuffer
+	log          *process.Log
 	process      *exec.Cmd
 }
 
 // startBalancer runs HAProxy until the test ends.
 func startBalancer(t *testing.T, gateways, apis []string, environ ...string) *balancer {
 	t.Helper()
-	b := &balancer{gateway: freeAddr(t), api: freeAddr(t), log: &logBuffer{}}
+	b := &balancer{gateway: freeAddr(t), api: freeAddr(t), log: &process.Log{}}
 	b.process = exec.Command(haproxy(t), "-db", "-f", haproxyConfig)
 	b.process.Env = append(append(os.Environ(), environ...), "ONCED_GATEWAY_BIND="+b.gateway, "ONCED_API_BIND="+b.api)
 	for i := range gateways {

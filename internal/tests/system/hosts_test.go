@@ -46,10 +46,7 @@ func newHosts(t *testing.T, n int) *hosts {
 	h := &hosts{processes: newProcesses(t, n), manual: readManual(t, operators...), net: network, root: t.TempDir()}
 	h.dial = network.DialContext
 	h.client = &http.Client{Timeout: client.Timeout, Transport: &http.Transport{DialContext: h.dial}}
-	program, err := binary()
-	if err != nil {
-		t.Fatal(err)
-	}
+	program := built(t, binary)
 	deploy, err := filepath.Abs("../../../deploy")
 	if err != nil {
 		t.Fatal(err)
@@ -59,7 +56,7 @@ func newHosts(t *testing.T, n int) *hosts {
 	h.must("ln", "-s", program, deploy, h.home(""))
 	for i, p := range h.nodes {
 		host := network.Hosts[i]
-		p.host, p.http, p.raft = host, host.At(8001), host.At(7001)
+		p.Host, p.HTTP, p.Raft = host, host.At(8001), host.At(7001)
 		h.must("mkdir", "-p", h.path(i, "/var/lib"), h.path(i, "/usr/local/bin"), h.path(i, "/etc/systemd/system"))
 		for _, file := range []string{"passwd", "group", "shadow", "gshadow", "login.defs", "nsswitch.conf"} { // useradd needs these
 			h.must("cp", "-p", "/etc/"+file, h.path(i, "/etc"))
@@ -154,9 +151,9 @@ set -x
 		fmt.Fprintln(done)
 	}
 	if err := cmd.Wait(); err != nil {
-		h.t.Fatalf("on %s: %v\n%s%s", h.nodes[i].id, err, &stderr, &stdout)
+		h.t.Fatalf("on %s: %v\n%s%s", h.nodes[i].ID, err, &stderr, &stdout)
 	}
-	h.t.Logf("on %s:\n%s%s", h.nodes[i].id, &stderr, &stdout)
+	h.t.Logf("on %s:\n%s%s", h.nodes[i].ID, &stderr, &stdout)
 	return stdout.String()
 }
 
@@ -170,13 +167,13 @@ func (h *hosts) standIn(i int, command string) {
 		h.standIn(i, "systemctl start onced")
 	case "systemctl stop onced":
 		if status := h.terminate(i); status != 0 {
-			h.t.Errorf("%s exited with %d", h.nodes[i].id, status)
+			h.t.Errorf("%s exited with %d", h.nodes[i].ID, status)
 		}
 	case "systemctl start onced":
 		h.start(i)
-		await(h.t, h.nodes[i].id+" to listen", func() bool { // nobody pastes faster than this
+		await(h.t, h.nodes[i].ID+" to listen", func() bool { // nobody pastes faster than this
 			status, _ := h.ask(i, "https", "/livez")
-			return status == http.StatusOK || !h.nodes[i].up()
+			return status == http.StatusOK || !h.nodes[i].Up()
 		})
 	case fmt.Sprintf("skopeo copy --all oci-archive:onced_%s_image.tar docker://registry.example/onced:%[1]s", version(h.t)): // the name that scripts/release gives it
 	default:
@@ -189,7 +186,7 @@ func (h *hosts) install(i int) {
 	h.t.Helper()
 	h.paste(i, "useradd")
 	ip := h.net.Hosts[i].IP
-	h.change(i, "node-id: n1", "node-id: "+h.nodes[i].id, "-addr: 10.0.0.1:", "-addr: "+ip+":", "drain-delay: 3s", "drain-delay: 100ms")
+	h.change(i, "node-id: n1", "node-id: "+h.nodes[i].ID, "-addr: 10.0.0.1:", "-addr: "+ip+":", "drain-delay: 3s", "drain-delay: 100ms")
 }
 
 // change replaces words in the settings of host i.
@@ -209,7 +206,7 @@ func (h *hosts) change(i int, oldnew ...string) {
 func (h *hosts) ask(i int, scheme, path string) (status int, body string) {
 	h.t.Helper()
 	transport := &http.Transport{DialContext: h.net.DialContext, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
-	res, err := (&http.Client{Timeout: client.Timeout, Transport: transport}).Get(scheme + "://" + h.nodes[i].http + path)
+	res, err := (&http.Client{Timeout: client.Timeout, Transport: transport}).Get(scheme + "://" + h.nodes[i].HTTP + path)
 	if err != nil {
 		return 0, err.Error()
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -16,7 +17,7 @@ func TestANodeIsNotRestartedOnTheDataOfALaterRelease(t *testing.T) {
 	c := newProcesses(t, 1)
 	p := c.nodes[0]
 	// A later release begins by raising the feature level.
-	node, err := cluster.Open(t.Context(), cluster.Config{NodeID: p.id, DataDir: p.dir, RaftAddr: p.raft, Log: slog.New(slog.DiscardHandler)})
+	node, err := cluster.Open(t.Context(), cluster.Config{NodeID: p.ID, DataDir: p.Dir, RaftAddr: p.Raft, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +29,7 @@ func TestANodeIsNotRestartedOnTheDataOfALaterRelease(t *testing.T) {
 
 	c.run(p)
 	c.awaitExit(0)
-	if status := p.cmd.ProcessState.ExitCode(); status != exitSettings || !strings.Contains(p.log.String(), "a later release has written this") {
+	if status := p.Cmd.ProcessState.ExitCode(); status != exitSettings || !strings.Contains(p.Log.String(), "a later release has written this") {
 		t.Errorf("it exits with %d", status)
 	}
 }
@@ -39,9 +40,9 @@ func TestANodeOfAnOlderReleaseIsNotAdded(t *testing.T) {
 	c, added := startProcesses(t, 1), newProcesses(t, 2)
 	p := added.nodes[1]
 	add := func() error {
-		added.run(p, "--join", c.nodes[0].raft)
-		c.eventually("n2 to wait", func() bool { return strings.Contains(p.log.String(), "onced node add n2") })
-		_, _, err := operate(t, nil, "node", "add", p.id, p.raft, "--addr", c.nodes[0].http)
+		added.run(p, "--join", c.nodes[0].Raft)
+		c.eventually("n2 to wait", func() bool { return strings.Contains(p.Log.String(), "onced node add n2") })
+		_, _, err := operate(t, nil, "node", "add", p.ID, p.Raft, "--addr", c.nodes[0].HTTP)
 		return err
 	}
 	added.binary = release030
@@ -52,9 +53,8 @@ func TestANodeOfAnOlderReleaseIsNotAdded(t *testing.T) {
 		t.Errorf("the cluster has %v members", n)
 	}
 	// What the error advises.
-	_ = p.cmd.Process.Kill() // it may have ended by itself
-	added.awaitExit(1)
-	added.binary, p.dir, p.log = binary, t.TempDir(), &logBuffer{}
+	p.Kill()
+	added.binary, p.Dir, p.Process = binary, t.TempDir(), process.Process{}
 	if err := add(); err != nil {
 		t.Error(err)
 	}

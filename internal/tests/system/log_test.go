@@ -25,10 +25,7 @@ func TestADirectoryOfAnotherNodeIsASettingToCorrect(t *testing.T) {
 	if err := made.Close(); err != nil {
 		t.Fatal(err)
 	}
-	onced, err := binary()
-	if err != nil {
-		t.Fatal(err)
-	}
+	onced := built(t, binary)
 	cmd := exec.Command(onced, "serve", "--node-id", "n2", "--data-dir", dir, "--http-addr", freeAddr(t), "--raft-addr", freeAddr(t), "--log-format", "json")
 	out, err := cmd.CombinedOutput()
 	if cmd.ProcessState.ExitCode() != exitSettings || !json.Valid(out) || !strings.Contains(string(out), "it belongs to node n1, not to n2: start with --node-id n1") {
@@ -42,12 +39,9 @@ func TestANodeServesWithoutAReaderOfItsLog(t *testing.T) {
 	t.Parallel()
 	g := &gated{up: startUpstream(t), processes: newProcesses(t, 1), addrs: []string{freeAddr(t)}}
 	reader, log := fullPipe(t)
-	bin, err := binary()
-	if err != nil {
-		t.Fatal(err)
-	}
+	bin := built(t, binary)
 	node := g.nodes[0]
-	command := exec.Command(bin, "serve", "--data-dir", node.dir, "--http-addr", node.http, "--raft-addr", node.raft,
+	command := exec.Command(bin, "serve", "--data-dir", node.Dir, "--http-addr", node.HTTP, "--raft-addr", node.Raft,
 		"--gateway-addr", g.addrs[0], "--upstream", "http://"+g.up.addr)
 	command.Stderr = log
 	g.launch(node, command)
@@ -65,8 +59,8 @@ func TestANodeServesWithoutAReaderOfItsLog(t *testing.T) {
 	g.up.open("/held")
 	(<-held).wantsFirst(http.StatusCreated, "run 1 of order-1")
 	g.awaitExit(0)
-	if !node.cmd.ProcessState.Success() {
-		t.Errorf("the node ended with %v", node.cmd.ProcessState)
+	if !node.Cmd.ProcessState.Success() {
+		t.Errorf("the node ended with %v", node.Cmd.ProcessState)
 	}
 }
 

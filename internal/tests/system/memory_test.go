@@ -40,13 +40,10 @@ func TestANodeHeedsTheMemoryLimitOfItsCgroup(t *testing.T) {
 	const limit = 256 << 20
 	processes := memoryGroup(t, limit)
 	c := newProcesses(t, 1)
-	bin, err := c.binary()
-	if err != nil {
-		t.Fatal(err)
-	}
+	bin := built(t, c.binary)
 	p := c.nodes[0]
 	c.launch(p, exec.Command("sh", "-c", `echo $$ > "$0" && exec "$@"`, processes,
-		bin, "serve", "--data-dir", p.dir, "--http-addr", p.http, "--raft-addr", p.raft))
+		bin, "serve", "--data-dir", p.Dir, "--http-addr", p.HTTP, "--raft-addr", p.Raft))
 	c.awaitReady()
 	if got, want := c.metrics(0)["go_gc_gomemlimit_bytes"], float64(limit*9/10-limit/8); got != want { // a tenth is spare, an eighth for caches
 		t.Errorf("its heap may have %v bytes, want %v", got, want)

@@ -54,7 +54,7 @@ func TestOperatorsCanPasteTheManual(t *testing.T) {
 	h.shell(0, "scp -p /etc/onced.pem 10.0.0.4:/etc/")
 	h.paste(3, "chown onced: /etc/onced.pem")
 	const add = "onced node add n4"
-	await(t, "n4 to log that it can be added", func() bool { return strings.Contains(h.nodes[3].log.String(), add) })
+	await(t, "n4 to log that it can be added", func() bool { return strings.Contains(h.nodes[3].Log.String(), add) })
 	h.paste(0, add)
 	h.awaitFile()
 	h.paste(0, "onced cert rotate")
@@ -68,7 +68,7 @@ func TestOperatorsCanPasteTheManual(t *testing.T) {
 		h.shell(i, "mkdir /var/lib/lost; mv /var/lib/onced/* /var/lib/lost")
 	}
 	for i := range 3 {
-		h.paste(i, "onced restore", "--node-id n1", "--node-id "+h.nodes[i].id)
+		h.paste(i, "onced restore", "--node-id n1", "--node-id "+h.nodes[i].ID)
 		h.shell(i, "systemctl start onced")
 	}
 	h.shell(0, "onced status --wait 60s")

@@ -71,13 +71,13 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 		fmt.Fprint(w, "charged by a retry")
 	})))
 	for i, p := range c.nodes {
-		p.flags = []string{"--gateway-addr", freeAddr(t)}
+		p.Flags = []string{"--gateway-addr", freeAddr(t)}
 		c.start(i)
 	}
 	c.awaitReady()
 	charge := func(key string, authorization ...string) string {
 		t.Helper()
-		r, err := http.NewRequestWithContext(t.Context(), "POST", "http://"+c.nodes[0].flags[1]+"/charges?card=secret", strings.NewReader("amount=5"))
+		r, err := http.NewRequestWithContext(t.Context(), "POST", "http://"+c.nodes[0].Flags[1]+"/charges?card=secret", strings.NewReader("amount=5"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -101,7 +101,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	}
 	works.Store(true)
 
-	b := browse(t, "http://"+c.nodes[0].http+"/ui/")
+	b := browse(t, "http://"+c.nodes[0].HTTP+"/ui/")
 	b.await(`at("now") !== null`)
 	b.call("Page.enable", nil, nil)
 	// Like a browser that blocks cookies, which refuses storage too.
@@ -185,7 +185,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	b.looksRight("leaderless")
 	c.kill(0)
 	b.await(`at("now").textContent === "n1 does not answer" && at("seen").className === "stale"`)
-	b.await(`document.querySelector("#detail a").href === "http://` + c.nodes[1].http + `/ui/"`)
+	b.await(`document.querySelector("#detail a").href === "http://` + c.nodes[1].HTTP + `/ui/"`)
 	b.looksRight("silent")
 }
 
@@ -205,7 +205,7 @@ func TestTheHeadlineIsWhatNeedsAPerson(t *testing.T) {
 	})), "--service", "payments", "--listen"}
 	beside.runGateway(0, c, append(flags, gateway)...)
 	beside.eventually("the gateway", func() bool { return beside.ready(0) })
-	b := browse(t, "http://"+c.nodes[0].http+"/ui/")
+	b := browse(t, "http://"+c.nodes[0].HTTP+"/ui/")
 	b.await(ignoreDisks)
 	b.await(`at("now").textContent === "n1 leads" && /^payments.*` + portOf(t, gateway) + version(t) + `\w{8}fine$/.test(at("gateways").tBodies[0].textContent)`)
 
@@ -248,8 +248,8 @@ func TestTheHeadlineIsWhatNeedsAPerson(t *testing.T) {
 	b.await(`last.cluster.nodes[0].store_bytes = 2 ** 30, show(), at("now").textContent === "The store is full"`)
 
 	c.terminate(0)
-	c.nodes[0].dir += "-restored"
-	if _, _, err := operate(t, strings.NewReader(backup), "restore", "-", "--data-dir", c.nodes[0].dir); err != nil {
+	c.nodes[0].Dir += "-restored"
+	if _, _, err := operate(t, strings.NewReader(backup), "restore", "-", "--data-dir", c.nodes[0].Dir); err != nil {
 		t.Fatal(err)
 	}
 	c.start(0)

@@ -19,38 +19,19 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/process"
 )
 
-// patience is the time limit of every wait in these tests. A test that reaches it has failed.
-const patience = 45 * time.Second
+const patience = process.Timeout
 
 // binary is the program as users run it. smallGenerations is a build whose generations end after a
-// few keys. Each is built once for all tests.
-var binary, smallGenerations = build(""), build("smallgenerations")
-
-func build(tags string) func() (string, error) {
-	return sync.OnceValues(func() (string, error) { return buildPackage("onced", "../../../cmd/onced", "-tags", tags) })
-}
-
-var builds string // the directory of all programs that the tests have built
-
-// buildPackage returns the path of the program.
-func buildPackage(name, pkg string, flags ...string) (string, error) {
-	dir, err := os.MkdirTemp(builds, "")
-	if err != nil {
-		return "", err
-	}
-	path := filepath.Join(dir, name)
-	if out, err := exec.Command("go", slices.Concat([]string{"build", "-o", path}, flags, []string{pkg})...).CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build %s: %w\n%s", name, err, out)
-	}
-	return path, nil
-}
+// few keys.
+var binary, smallGenerations = process.Onced, process.Program("onced-smallgenerations", "build", ".", "-tags", "smallgenerations", "./cmd/onced")
 
 // processes is a cluster of real onced processes on loopback.
 type processes struct {
 	t      *testing.T
-	nodes  []*process
+	nodes  process.Cluster
 	binary func() (string, error)
 	extra  []string     // flags of every node
 	client *http.Client // client for the nodes
@@ -60,45 +41,10 @@ type processes struct {
 
 type dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
-type process struct {
-	id, dir, http, raft string
-	host                machine  // its host, or nil for this one
-	flags               []string // in addition to those of all nodes
-	cmd                 *exec.Cmd
-	log                 *logBuffer
-	exited              chan struct{}
-}
-
-// logBuffer keeps the output of a process.
-type logBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (l *logBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-func (l *logBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
-}
-
 // newProcesses prepares n nodes, and starts none.
 func newProcesses(t *testing.T, n int, extra ...string) *processes {
 	t.Helper()
-	c := &processes{t: t, binary: binary, extra: extra, client: client, scheme: "http"}
-	for i := range n {
-		c.nodes = append(c.nodes, &process{
-			id: fmt.Sprintf("n%d", i+1), dir: filepath.Join(t.TempDir(), "data"),
-			http: freeAddr(t), raft: freeAddr(t), log: &logBuffer{},
-		})
-	}
-	t.Cleanup(c.cleanUp)
-	return c
+	return &processes{t: t, nodes: process.NewCluster(t, n), binary: binary, extra: extra, client: client, scheme: "http"}
 }
 
 // startProcesses starts n nodes and waits until all are ready.
@@ -117,69 +63,43 @@ func freeAddr(t *testing.T) string {
 	return loopback.FreeFor(t, 1)[0]
 }
 
-func (c *processes) peers() string {
-	var list []string
-	for _, p := range c.nodes {
-		list = append(list, p.id+"="+p.raft)
-	}
-	return strings.Join(list, ",")
-}
-
 func (c *processes) start(i int) {
 	c.t.Helper()
-	p := c.nodes[i]
-	c.run(p, slices.Concat([]string{"--peers", c.peers()}, c.extra, p.flags)...)
+	c.run(c.nodes[i], append([]string{"--peers", c.nodes.Peers()}, c.extra...)...)
 }
 
-func (c *processes) run(p *process, flags ...string) {
+func (c *processes) run(p *process.Node, flags ...string) {
 	c.t.Helper()
-	bin, err := c.binary()
-	if err != nil {
+	if err := p.Serve(built(c.t, c.binary), flags...); err != nil {
 		c.t.Fatal(err)
 	}
-	args := append([]string{"serve", "--node-id", p.id, "--data-dir", p.dir, "--http-addr", p.http, "--raft-addr", p.raft}, flags...)
-	c.launch(p, exec.Command(bin, args...))
 }
 
 // launch starts a node by its command.
-func (c *processes) launch(p *process, command *exec.Cmd) {
+func (c *processes) launch(p *process.Node, command *exec.Cmd) {
 	c.t.Helper()
-	p.cmd = command
-	p.cmd.Stdout = p.log
-	if p.cmd.Stderr == nil {
-		p.cmd.Stderr = p.log
-	}
-	if err := startOn(p.host, p.cmd); err != nil {
+	if err := p.Start(command); err != nil {
 		c.t.Fatal(err)
 	}
-	exited := make(chan struct{})
-	p.exited = exited
-	cmd := p.cmd
-	go func() {
-		_ = cmd.Wait() // the result is in cmd.ProcessState
-		close(exited)
-	}()
 }
 
-func (p *process) up() bool {
-	if p.exited == nil {
-		return false
+// built returns the path of a program.
+func built(t *testing.T, program func() (string, error)) string {
+	t.Helper()
+	path, err := program()
+	if err != nil {
+		t.Fatal(err)
 	}
-	select {
-	case <-p.exited:
-		return false
-	default:
-		return true
-	}
+	return path
 }
 
 func (c *processes) signal(i int, s syscall.Signal) {
 	c.t.Helper()
-	if err := c.nodes[i].cmd.Process.Signal(s); err != nil {
-		c.t.Fatalf("signal %s: %v", c.nodes[i].id, err)
+	if err := c.nodes[i].Cmd.Process.Signal(s); err != nil {
+		c.t.Fatalf("signal %s: %v", c.nodes[i].ID, err)
 	}
 	if s == syscall.SIGSTOP {
-		await(c.t, c.nodes[i].id+" to stand still", func() bool { return standsStill(c.nodes[i].cmd.Process.Pid) })
+		await(c.t, c.nodes[i].ID+" to stand still", func() bool { return standsStill(c.nodes[i].Cmd.Process.Pid) })
 	}
 }
 
@@ -207,28 +127,22 @@ func (c *processes) kill(i int) {
 func (c *processes) terminate(i int) int {
 	c.t.Helper()
 	c.signal(i, syscall.SIGTERM)
-	c.awaitExit(i)
-	return c.nodes[i].cmd.ProcessState.ExitCode()
+	return c.awaitExit(i)
 }
 
-func (c *processes) awaitExit(i int) {
+// awaitExit waits until a process has ended, and returns its exit status.
+func (c *processes) awaitExit(i int) int {
 	c.t.Helper()
-	select {
-	case <-c.nodes[i].exited:
-	case <-time.After(patience):
-		c.t.Fatalf("%s did not exit\n%s", c.nodes[i].id, c.nodes[i].log)
+	status, err := c.nodes[i].Wait()
+	if err != nil {
+		c.t.Fatalf("%s: %v", c.nodes[i].ID, err)
 	}
+	return status
 }
 
 func (c *processes) eventually(what string, ok func() bool) {
 	c.t.Helper()
-	deadline := time.Now().Add(patience)
-	for !ok() {
-		if time.Now().After(deadline) {
-			c.t.Fatalf("waited %v in vain for %s", patience, what)
-		}
-		time.Sleep(20 * time.Millisecond)
-	}
+	await(c.t, what, ok)
 }
 
 func (c *processes) ready(i int) bool {
@@ -239,8 +153,8 @@ func (c *processes) ready(i int) bool {
 func (c *processes) awaitReady() {
 	c.t.Helper()
 	for i, p := range c.nodes {
-		if p.up() {
-			c.eventually(p.id+" to be ready", func() bool { return c.ready(i) })
+		if p.Up() {
+			c.eventually(p.ID+" to be ready", func() bool { return c.ready(i) })
 		}
 	}
 }
@@ -249,7 +163,7 @@ func (c *processes) awaitReady() {
 var client = &http.Client{Timeout: 40 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: 64}}
 
 func (c *processes) get(i int, path string) (int, []byte, error) {
-	resp, err := c.client.Get(c.scheme + "://" + c.nodes[i].http + path)
+	resp, err := c.client.Get(c.scheme + "://" + c.nodes[i].HTTP + path)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -268,7 +182,7 @@ type answer struct {
 // create sends POST /create to node i.
 func (c *processes) create(i int, key, data string) (answer, error) {
 	body := fmt.Sprintf(`{"idempotencyKey":%q,"data":%s}`, key, data)
-	resp, err := c.client.Post(c.scheme+"://"+c.nodes[i].http+"/create", "application/json", strings.NewReader(body))
+	resp, err := c.client.Post(c.scheme+"://"+c.nodes[i].HTTP+"/create", "application/json", strings.NewReader(body))
 	if err != nil {
 		return answer{}, err
 	}
@@ -282,7 +196,7 @@ func (c *processes) mustCreate(i int, key, data string) answer {
 	c.t.Helper()
 	a, err := c.create(i, key, data)
 	if err != nil || a.status != http.StatusCreated {
-		c.t.Fatalf("create %s on %s: %v %+v\n%s", key, c.nodes[i].id, err, a, c.nodes[i].log)
+		c.t.Fatalf("create %s on %s: %v %+v\n%s", key, c.nodes[i].ID, err, a, &c.nodes[i].Log)
 	}
 	return a
 }
@@ -301,7 +215,7 @@ func (c *processes) leader() int {
 	at := -1
 	c.eventually("a leader", func() bool {
 		for i, p := range c.nodes {
-			if !p.up() {
+			if !p.Up() {
 				continue
 			}
 			status, body, err := c.get(i, "/v1/cluster")
@@ -310,7 +224,7 @@ func (c *processes) leader() int {
 				continue
 			}
 			for j, q := range c.nodes {
-				if q.id == s.Leader && q.up() {
+				if q.ID == s.Leader && q.Up() {
 					at = j
 					return true
 				}
@@ -337,7 +251,7 @@ func (c *processes) agree() {
 	c.eventually("replicas with equal state", func() bool {
 		hashes := map[string]bool{}
 		for i, p := range c.nodes {
-			if !p.up() {
+			if !p.Up() {
 				continue
 			}
 			var s struct {
@@ -351,19 +265,6 @@ func (c *processes) agree() {
 		}
 		return len(hashes) == 1
 	})
-}
-
-func (c *processes) cleanUp() {
-	for _, p := range c.nodes {
-		if p.up() {
-			_ = p.cmd.Process.Signal(syscall.SIGCONT)
-			_ = p.cmd.Process.Kill()
-			<-p.exited
-		}
-		if c.t.Failed() {
-			c.t.Logf("%s said:\n%s", p.id, p.log)
-		}
-	}
 }
 
 // load creates new keys through these nodes until it is stopped, and keeps every answer. Each
@@ -408,7 +309,7 @@ func (l *load) work(w, node int) {
 		if err == nil && a.status == http.StatusCreated {
 			l.acked[key] = a
 		} else {
-			l.failures = append(l.failures, fmt.Sprintf("%s on %s: %v %+v", key, l.c.nodes[node].id, err, a))
+			l.failures = append(l.failures, fmt.Sprintf("%s on %s: %v %+v", key, l.c.nodes[node].ID, err, a))
 		}
 		l.mu.Unlock()
 	}
@@ -454,7 +355,7 @@ func (l *load) allStand() {
 	l.c.t.Helper()
 	var up []int
 	for i, p := range l.c.nodes {
-		if p.up() {
+		if p.Up() {
 			up = append(up, i)
 		}
 	}
@@ -467,7 +368,7 @@ func (l *load) allStand() {
 		got, err := l.c.create(node, key, fmt.Sprintf(`{"n":%d}`, n))
 		if err != nil || got.body != want.body || got.status != want.status || !got.replayed {
 			if wrong++; wrong <= 5 {
-				l.c.t.Errorf("%s on %s: %v %+v, first answer was %+v", key, l.c.nodes[node].id, err, got, want)
+				l.c.t.Errorf("%s on %s: %v %+v, first answer was %+v", key, l.c.nodes[node].ID, err, got, want)
 			}
 		}
 	}
@@ -479,14 +380,6 @@ func (l *load) allStand() {
 // machine is a host on which a process can be started; see chaos/netns.
 type machine interface{ Start(cmd *exec.Cmd) error }
 
-// startOn starts cmd on a host, or here if it is nil.
-func startOn(host machine, cmd *exec.Cmd) error {
-	if host == nil {
-		return cmd.Start()
-	}
-	return host.Start(cmd)
-}
-
 // leaderOf returns the index of the leader according to node i, or -1.
 func (c *processes) leaderOf(i int) int {
 	c.t.Helper()
@@ -494,5 +387,15 @@ func (c *processes) leaderOf(i int) int {
 	if _, body, err := c.get(i, "/v1/cluster"); err != nil || json.Unmarshal(body, &s) != nil {
 		return -1
 	}
-	return slices.IndexFunc(c.nodes, func(p *process) bool { return p.id == s.Leader })
+	return slices.IndexFunc(c.nodes, func(p *process.Node) bool { return p.ID == s.Leader })
+}
+
+// await waits until ok is true.
+func await(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(patience); !ok(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("waited %v in vain for %s", patience, what)
+		}
+	}
 }

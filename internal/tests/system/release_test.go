@@ -53,7 +53,7 @@ func (c *processes) mustTerminate(i int) {
 // replace starts node i with another program. It first stops the node if that is up.
 func (c *processes) replace(i int, binary func() (string, error)) {
 	c.t.Helper()
-	if c.nodes[i].up() {
+	if c.nodes[i].Up() {
 		c.mustTerminate(i)
 	}
 	c.binary = binary
@@ -79,15 +79,15 @@ func (c *processes) lag(i int, binary func() (string, error)) {
 		}
 	}
 	c.replace(i, binary)
-	c.eventually(c.nodes[i].id+" to install a snapshot", func() bool { return c.metrics(i)["onced_snapshot_installs"] > 0 })
+	c.eventually(c.nodes[i].ID+" to install a snapshot", func() bool { return c.metrics(i)["onced_snapshot_installs"] > 0 })
 }
 
 // leads makes node i the leader.
 func (c *processes) leads(i int) {
 	c.t.Helper()
-	c.eventually(c.nodes[i].id+" to lead", func() bool {
+	c.eventually(c.nodes[i].ID+" to lead", func() bool {
 		if leader := c.leader(); leader != i {
-			c.call(leader, "POST", "/v1/cluster/transfer", `{"to":"`+c.nodes[i].id+`"}`)
+			c.call(leader, "POST", "/v1/cluster/transfer", `{"to":"`+c.nodes[i].ID+`"}`)
 		}
 		return c.leaderOf(i) == i
 	})
@@ -139,7 +139,7 @@ func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 func upgradeAsDeployed(t *testing.T, release func() (string, error)) {
 	c := startTokenCluster(t, release, release, release)
 	trusted := writeFile(t, outputOf(t, release, "cert", "ca", c.file))
-	token := writeFile(t, outputOf(t, release, "token", "create", "orders", "--role", "gateway", "--tls", c.file, "--addr", c.nodes[0].http))
+	token := writeFile(t, outputOf(t, release, "token", "create", "orders", "--role", "gateway", "--tls", c.file, "--addr", c.nodes[0].HTTP))
 	g, gateways := &gated{processes: c.processes, up: startUpstream(t), addrs: []string{freeAddr(t), freeAddr(t)}}, newProcesses(t, 2)
 	startGateway := func(i int, program func() (string, error)) {
 		gateways.binary = program
@@ -230,10 +230,10 @@ func exchangeBackups(t *testing.T, release func() (string, error)) {
 			source.awaitReady()
 			k := source.createSome(200, 300, 0)
 			file := filepath.Join(t.TempDir(), "backup")
-			outputOf(t, way.from, "backup", "--addr", source.nodes[0].http, file)
+			outputOf(t, way.from, "backup", "--addr", source.nodes[0].HTTP, file)
 			restored := newProcesses(t, 1)
 			restored.binary = way.to
-			outputOf(t, way.to, "restore", "--node-id", "n1", "--data-dir", restored.nodes[0].dir, file)
+			outputOf(t, way.to, "restore", "--node-id", "n1", "--data-dir", restored.nodes[0].Dir, file)
 			restored.start(0)
 			restored.awaitReady()
 			k.stand(restored, 0)

@@ -24,13 +24,7 @@ import (
 var programs = map[string]func(){}
 
 // TestMain lets the scripts run this test binary as one of programs.
-func TestMain(m *testing.M) { testscript.Main(tests{m}, programs) }
-
-// tests gives the tests a directory for the programs that they build.
-type tests struct{ *testing.M }
-
-// Run implements testscript.TestingM.
-func (t tests) Run() int {
+func TestMain(m *testing.M) {
 	// Processes inherit signals that are ignored, as under nohup, but not those that are handled.
 	// Tests send these two.
 	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT} {
@@ -38,13 +32,7 @@ func (t tests) Run() int {
 			signal.Notify(make(chan os.Signal, 1), s)
 		}
 	}
-	var err error
-	if builds, err = os.MkdirTemp("", "onced-test-"); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	defer os.RemoveAll(builds)
-	return t.M.Run()
+	testscript.Main(m, programs)
 }
 
 func TestTheBinaryAsUsersRunIt(t *testing.T) {
@@ -200,10 +188,7 @@ func TestASecondSignalEndsTheProcessAtOnce(t *testing.T) {
 	var stderr bytes.Buffer
 	base := freePorts()
 	addr := fmt.Sprintf("127.0.0.1:%d", base)
-	onced, err := binary()
-	if err != nil {
-		t.Fatal(err)
-	}
+	onced := built(t, binary)
 	cmd := exec.Command(onced, "serve", "--data-dir", t.TempDir(), "--http-addr", addr,
 		"--raft-addr", fmt.Sprintf("127.0.0.1:%d", base+1), "--drain-delay", "15s")
 	cmd.Stderr = &stderr

@@ -31,7 +31,7 @@ func TestAGatewayInFrontOfAThirdParty(t *testing.T) {
 	settings := blocks[slices.IndexFunc(blocks, func(b []string) bool { return b[1] == "yaml" && strings.Contains(b[2], "third-party: true") })][2]
 	g := &gated{processes: startProcesses(t, 1)}
 	p := g.gatewayFor("--config", writeFile(t, settings), "--upstream", party.URL, "--log-format", "json", "--log-level", "error")
-	g.addrs = []string{p.http}
+	g.addrs = []string{p.HTTP}
 
 	const trace = "4bf92f3577b34da6a3ce929d0e0e4736"
 	header := []string{
@@ -54,9 +54,9 @@ func TestAGatewayInFrontOfAThirdParty(t *testing.T) {
 		}
 	}
 
-	g.eventually("the access log", func() bool { return strings.Count(p.log.String(), "\n") == 3 })
-	if strings.Contains(p.log.String(), "secret") {
-		t.Errorf("the log has a path, key or credential:\n%s", p.log)
+	g.eventually("the access log", func() bool { return strings.Count(p.Log.String(), "\n") == 3 })
+	if strings.Contains(p.Log.String(), "secret") {
+		t.Errorf("the log has a path, key or credential:\n%s", &p.Log)
 	}
 	var found struct{ Keys []api.Record }
 	if err := json.Unmarshal([]byte(g.must("key", "find", "secret-key")), &found); err != nil || len(found.Keys) != 1 {
@@ -64,7 +64,7 @@ func TestAGatewayInFrontOfAThirdParty(t *testing.T) {
 	}
 	operation := fsm.Key{Namespace: found.Keys[0].Namespace, Key: "secret-key"}.Operation()
 	want := map[string]string{"first": "/v1/messages" + operation, "replayed": "/v1/messages" + operation, "passed": "default"}
-	for text := range strings.Lines(p.log.String()) {
+	for text := range strings.Lines(p.Log.String()) {
 		var line struct {
 			Route, Outcome, Operation string
 			Status                    int

@@ -20,8 +20,8 @@ func TestThreeHostsSpeakTLS(t *testing.T) {
 	h.paste(0, "onced cert init")
 	h.start(0)
 	h.awaitExit(0)
-	if said := h.nodes[0].log.String(); h.nodes[0].cmd.ProcessState.ExitCode() != exitSettings || !strings.Contains(said, "chown onced: /etc/onced.pem") {
-		t.Errorf("with a file that is root's it exited with %d, and said %s", h.nodes[0].cmd.ProcessState.ExitCode(), said)
+	if said := h.nodes[0].Log.String(); h.nodes[0].Cmd.ProcessState.ExitCode() != exitSettings || !strings.Contains(said, "chown onced: /etc/onced.pem") {
+		t.Errorf("with a file that is root's it exited with %d, and said %s", h.nodes[0].Cmd.ProcessState.ExitCode(), said)
 	}
 	network, err := h.net.Clients.Capture()
 	if err != nil {
@@ -35,7 +35,7 @@ func TestThreeHostsSpeakTLS(t *testing.T) {
 	first := h.mustCreate(0, "key-in-sight", `"data-in-sight"`)
 	for i := range h.nodes {
 		if again := h.mustCreate(i, "key-in-sight", `"data-in-sight"`); !again.replayed || again.body != first.body {
-			t.Errorf("%s answers the retry with %+v", h.nodes[i].id, again)
+			t.Errorf("%s answers the retry with %+v", h.nodes[i].ID, again)
 		}
 	}
 	if status, body := h.ask(1, "http", "/v1/keys/plain-in-sight"); status != 400 || !strings.Contains(body, "this port speaks TLS: use https://") {
@@ -75,14 +75,14 @@ func (h *hosts) refusesAnotherFile(i int) {
 		t.Fatal(err)
 	}
 	names := func(text string) bool {
-		return strings.Contains(text, "different cluster files") && strings.Contains(text, own.Digest()) && strings.Contains(text, foreign.Digest()) && strings.Contains(text, h.nodes[i].id)
+		return strings.Contains(text, "different cluster files") && strings.Contains(text, own.Digest()) && strings.Contains(text, foreign.Digest()) && strings.Contains(text, h.nodes[i].ID)
 	}
 	await(t, "the node to say which files differ", func() bool {
 		status, body := h.ask(i, "https", "/readyz")
-		return status == 503 && names(body) && names(h.nodes[i].log.String())
+		return status == 503 && names(body) && names(h.nodes[i].Log.String())
 	})
 	await(t, "another node to say so", func() bool {
-		return names(h.nodes[0].log.String()) || names(h.nodes[1].log.String())
+		return names(h.nodes[0].Log.String()) || names(h.nodes[1].Log.String())
 	})
 	if status := h.terminate(i); status != 0 {
 		t.Errorf("it exited with %d", status)

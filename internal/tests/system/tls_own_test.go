@@ -43,7 +43,7 @@ func TestANodeServesItsOwnCertificateThoughTheFileWasSpoilt(t *testing.T) {
 	c.awaitReady()
 	shown := func() {
 		t.Helper()
-		conn, err := tls.Dial("tcp", c.nodes[0].http, &tls.Config{InsecureSkipVerify: true, ServerName: "example.com"})
+		conn, err := tls.Dial("tcp", c.nodes[0].HTTP, &tls.Config{InsecureSkipVerify: true, ServerName: "example.com"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -74,16 +74,16 @@ func TestAClusterChangesToTLSBehindHAProxy(t *testing.T) {
 	}
 	for _, migration := range []bool{true, false} {
 		for i, p := range s.nodes {
-			p.flags = []string{"--tls", filepath.Join(dir, p.id+".pem"), "--gateway-tls"}
+			p.Flags = []string{"--tls", filepath.Join(dir, p.ID+".pem"), "--gateway-tls"}
 			if migration {
-				p.flags = append(p.flags, "--tls-migration")
+				p.Flags = append(p.Flags, "--tls-migration")
 				if i > 0 {
-					copyFile(t, first, p.flags[1])
+					copyFile(t, first, p.Flags[1])
 				}
 			}
-			during(fmt.Sprintf("%s-migration-%v", p.id, migration), func(l *traffic) {
+			during(fmt.Sprintf("%s-migration-%v", p.ID, migration), func(l *traffic) {
 				if status := s.terminate(i); status != 0 {
-					t.Errorf("%s exited with %d", p.id, status)
+					t.Errorf("%s exited with %d", p.ID, status)
 				}
 				l.awaitMore(50)
 				s.startNode(i)
@@ -97,9 +97,9 @@ func TestAClusterChangesToTLSBehindHAProxy(t *testing.T) {
 	}
 	for _, step := range []string{"1", "2", "3"} {
 		during("step-"+step, func(l *traffic) {
-			mustRun(t, "cert", "rotate", first, "--addr", s.nodes[0].http)
+			mustRun(t, "cert", "rotate", first, "--addr", s.nodes[0].HTTP)
 			for _, p := range s.nodes[1:] {
-				copyFile(t, first, p.flags[1])
+				copyFile(t, first, p.Flags[1])
 			}
 			s.speakTLS(first)
 			await(t, "all nodes to read the file", func() bool {

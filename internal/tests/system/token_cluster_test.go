@@ -44,7 +44,7 @@ func startTokenCluster(t *testing.T, programs ...func() (string, error)) *tokenC
 func (c *tokenCluster) onced(i int, args ...string) string {
 	c.t.Helper()
 	var out bytes.Buffer
-	if err := run(c.t.Context(), append(args, "--tls", c.file, "--addr", c.nodes[i].http), nil, &out, io.Discard); err != nil {
+	if err := run(c.t.Context(), append(args, "--tls", c.file, "--addr", c.nodes[i].HTTP), nil, &out, io.Discard); err != nil {
 		c.t.Fatalf("%v: %v", args, err)
 	}
 	return out.String()
@@ -74,7 +74,7 @@ func useRotateAndRevoke(t *testing.T, c *tokenCluster) {
 	trusted.AppendCertsFromPEM(authorities(t, c.file).Trusted())
 	at := func(i int) *onced.Client {
 		t.Helper()
-		client, err := onced.New(onced.Config{Nodes: []string{c.nodes[i].http}, RootCAs: trusted, TokenFile: tokenFile})
+		client, err := onced.New(onced.Config{Nodes: []string{c.nodes[i].HTTP}, RootCAs: trusted, TokenFile: tokenFile})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -107,8 +107,8 @@ func useRotateAndRevoke(t *testing.T, c *tokenCluster) {
 	}
 	// Each node logs the token requests that were sent to it.
 	for i, want := range []string{`"route":"/v1/tokens","target":"shop","status":201`, `"route":"/v1/tokens/{name}","target":"shop","status":204`, `"route":"/v1/tokens/{name}/rotate","target":"shop","status":200`} {
-		c.eventually(c.nodes[i].id+" to log "+want, func() bool { return strings.Contains(c.nodes[i].log.String(), want) })
-		if strings.Contains(c.nodes[i].log.String(), "onced_") {
+		c.eventually(c.nodes[i].ID+" to log "+want, func() bool { return strings.Contains(c.nodes[i].Log.String(), want) })
+		if strings.Contains(c.nodes[i].Log.String(), "onced_") {
 			t.Errorf("the log of node %d has a token", i+1)
 		}
 	}
@@ -130,7 +130,7 @@ func TestThePageAsksForAToken(t *testing.T) {
 	t.Parallel()
 	c := startTokenCluster(t, binary)
 	token := strings.TrimSpace(c.onced(0, "token", "create", "alice", "--role", "operator"))
-	b := browse(t, "https://"+c.nodes[0].http+"/ui/")
+	b := browse(t, "https://"+c.nodes[0].HTTP+"/ui/")
 	b.await(`!at("login").hidden && at("note").textContent.includes("asks for a token") && at("seen").hidden`)
 	b.eval(`at("token").value = "` + token + `"; at("login").requestSubmit()`)
 	b.await(`at("login").hidden && at("note").textContent.startsWith("as n1 sees it") && !at("seen").hidden`)

@@ -8,23 +8,21 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
 )
 
 // These tests are about faults that hurt customers while every node is healthy.
 
 // gatewayFor starts onced gateway for the first node, and returns it once that has its report.
-func (c *processes) gatewayFor(flags ...string) *process {
+func (c *processes) gatewayFor(flags ...string) *process.Node {
 	c.t.Helper()
-	bin, err := c.binary()
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	p := &process{id: "gateway", http: freeAddr(c.t), log: &logBuffer{}}
-	c.launch(p, exec.Command(bin, append([]string{"gateway", "--nodes", c.nodes[0].http, "--listen", p.http}, flags...)...))
-	c.t.Cleanup((&processes{t: c.t, nodes: []*process{p}}).cleanUp)
+	bin := built(c.t, c.binary)
+	p := &process.Node{ID: "gateway", HTTP: freeAddr(c.t)}
+	p.EndWith(c.t, p.ID)
+	c.launch(p, exec.Command(bin, append([]string{"gateway", "--nodes", c.nodes[0].HTTP, "--listen", p.HTTP}, flags...)...))
 	c.eventually("the report of a gateway", func() bool {
-		return strings.Contains(c.call(0, "GET", "/v1/cluster", "").body, p.http[strings.LastIndex(p.http, ":"):]+`"`)
+		return strings.Contains(c.call(0, "GET", "/v1/cluster", "").body, p.HTTP[strings.LastIndex(p.HTTP, ":"):]+`"`)
 	})
 	return p
 }
@@ -39,11 +37,11 @@ func TestGatewaysOfOneServiceWithTwoNamesAreNoticed(t *testing.T) {
 		t.Errorf("it prints\n%s", out)
 	}
 	c.gatewayFor(upstream)
-	_, said, err := operate(t, nil, "status", "--addr", c.nodes[0].http)
+	_, said, err := operate(t, nil, "status", "--addr", c.nodes[0].HTTP)
 	if err == nil || !strings.Contains(err.Error(), "differ in --service") || !strings.Contains(said, "these have none") {
 		t.Errorf("error %v, stderr %q", err, said)
 	}
-	c.eventually("a line in the log", func() bool { return strings.Contains(c.nodes[0].log.String(), "differs_in=service") })
+	c.eventually("a line in the log", func() bool { return strings.Contains(c.nodes[0].Log.String(), "differs_in=service") })
 	if n := c.metrics(0)["onced_gateways"]; n != 3 {
 		t.Errorf("the metric counts %v gateways", n)
 	}
@@ -72,7 +70,7 @@ func TestAnOldSecretInUseIsShown(t *testing.T) {
 	if list := c.must("token", "list"); !regexp.MustCompile(`Z +\S+Z +-\n$`).MatchString(list) {
 		t.Errorf("after a use:\n%s", list)
 	}
-	if _, said, err := operate(t, nil, "status", "--addr", c.nodes[0].http); err != nil || !strings.Contains(said, "the old secret of the token shop") {
+	if _, said, err := operate(t, nil, "status", "--addr", c.nodes[0].HTTP); err != nil || !strings.Contains(said, "the old secret of the token shop") {
 		t.Errorf("error %v, stderr %q", err, said)
 	}
 	if m := c.metrics(0); m[`onced_token_ends_seconds{secret="old",token="shop"}`] < 23*3600 || m["onced_store_limit_bytes"] != 1<<30 {
@@ -86,7 +84,7 @@ func TestABackupCountsOnceItIsStoredAndIsRestoredFromAPipe(t *testing.T) {
 	c.mustCreate(0, "order-1", "1")
 	c.must("token", "create", "shop")
 	const metric = "onced_last_backup_timestamp_seconds"
-	if _, _, err := operate(t, nil, "backup", filepath.Join(dir, "missing", "backup"), "--addr", c.nodes[0].http); err == nil || c.metrics(0)[metric] != 0 {
+	if _, _, err := operate(t, nil, "backup", filepath.Join(dir, "missing", "backup"), "--addr", c.nodes[0].HTTP); err == nil || c.metrics(0)[metric] != 0 {
 		t.Errorf("a backup that was not written counts (%v)", err)
 	}
 	uploaded := filepath.Join(dir, "uploaded")
@@ -118,7 +116,7 @@ func TestABackupCountsOnceItIsStoredAndIsRestoredFromAPipe(t *testing.T) {
 	}
 
 	next := newProcesses(t, 1)
-	out, _, err := operate(t, strings.NewReader(backup), "restore", "-", "--data-dir", next.nodes[0].dir)
+	out, _, err := operate(t, strings.NewReader(backup), "restore", "-", "--data-dir", next.nodes[0].Dir)
 	if err != nil || !strings.Contains(out, "newer than the backup no longer work") {
 		t.Fatalf("error %v, stdout %q", err, out)
 	}

@@ -19,7 +19,7 @@ import (
 // call sends a request to node i. headers are alternating names and values.
 func (c *processes) call(i int, method, path, body string, headers ...string) answer {
 	c.t.Helper()
-	r, err := http.NewRequest(method, c.scheme+"://"+c.nodes[i].http+path, strings.NewReader(body))
+	r, err := http.NewRequest(method, c.scheme+"://"+c.nodes[i].HTTP+path, strings.NewReader(body))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -174,7 +174,7 @@ func TestTheLogTellsNoKeyBodyOrToken(t *testing.T) {
 		"POST /create HTTP/1.1\r\nHost: secret\r\nIdempotency-Key: secret\x00\r\n\r\n",
 		"POST /create HTTP/1.1\r\nHost: x\r\nAuthorization: secret\r\nContent-Length: 9\r\n\r\nsecret", // and hangs up
 	} {
-		conn, err := net.Dial("tcp", c.nodes[0].http)
+		conn, err := net.Dial("tcp", c.nodes[0].HTTP)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -194,11 +194,11 @@ func TestTheLogTellsNoKeyBodyOrToken(t *testing.T) {
 	if a := c.call(0, "POST", "/v1/keys/secret-other/claim", `{"fingerprint":"secret-data"}`, token...); a.status != http.StatusServiceUnavailable {
 		t.Fatalf("without a majority: %+v", a)
 	}
-	c.eventually("the failure to be logged", func() bool { return strings.Contains(c.nodes[0].log.String(), `problem=unavailable key=`) })
+	c.eventually("the failure to be logged", func() bool { return strings.Contains(c.nodes[0].Log.String(), `problem=unavailable key=`) })
 	for _, p := range c.nodes {
-		for _, line := range strings.Split(p.log.String(), "\n") {
+		for _, line := range strings.Split(p.Log.String(), "\n") {
 			if strings.Contains(line, "secret") {
-				t.Errorf("%s logs %s", p.id, line)
+				t.Errorf("%s logs %s", p.ID, line)
 			}
 		}
 	}

@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -17,29 +15,10 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/onced/onced/tools/internal/product"
+	"github.com/onced/onced/internal/tests/process"
 )
 
-var buildDir string
-
-// oncedBinary builds onced, once for all tests.
-var oncedBinary = sync.OnceValues(func() (string, error) {
-	path := filepath.Join(buildDir, "onced")
-	return path, product.Build(context.Background(), path, "")
-})
-
-func TestMain(m *testing.M) {
-	dir, err := os.MkdirTemp("", "onced-test-")
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-	buildDir = dir
-	goleak.VerifyTestMain(m, goleak.Cleanup(func(status int) {
-		os.RemoveAll(dir)
-		os.Exit(status)
-	}))
-}
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // lab is a cluster under light load, so that faults have something to interrupt.
 type lab struct {
@@ -50,7 +29,7 @@ type lab struct {
 
 func startLab(t *testing.T, tls bool) *lab {
 	t.Helper()
-	bin, err := oncedBinary()
+	bin, err := process.Onced()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,40 +10,20 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
 
 	"github.com/onced/onced/internal/tests/loopback"
-	"github.com/onced/onced/tools/internal/product"
+	programs "github.com/onced/onced/internal/tests/process"
 )
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // patience bounds every wait. It is generous, so that no test fails because the machine
 // is slow.
 const patience = 45 * time.Second
-
-// oncedBinary builds onced, once for all tests.
-var oncedBinary = sync.OnceValues(func() (string, error) {
-	path := filepath.Join(buildDir, "onced")
-	return path, product.Build(context.Background(), path, "")
-})
-
-var buildDir string
-
-func TestMain(m *testing.M) {
-	dir, err := os.MkdirTemp("", "onced-test-")
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-	buildDir = dir
-	goleak.VerifyTestMain(m, goleak.Cleanup(func(status int) {
-		os.RemoveAll(dir)
-		os.Exit(status)
-	}))
-}
 
 // single is a cluster of one node.
 type single struct {
@@ -53,7 +33,7 @@ type single struct {
 
 func startSingle(t *testing.T) *single {
 	t.Helper()
-	bin, err := oncedBinary()
+	bin, err := programs.Onced()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,18 +6,17 @@ import (
 	"bytes"
 	"encoding/json"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/onced/onced/internal/tests/needs"
-	"github.com/onced/onced/tools/internal/product"
+	"github.com/onced/onced/internal/tests/process"
 )
 
 func oncedFile(t *testing.T) string {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "onced")
-	if err := product.Build(t.Context(), path, ""); err != nil {
+	path, err := process.Onced()
+	if err != nil {
 		t.Fatal(err)
 	}
 	return path
