@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"reflect"
 	"strings"
 	"syscall"
 	"time"
@@ -192,6 +193,7 @@ func parse(c *cli, args []string, stdout io.Writer) (*kong.Context, error) {
 	helped := false
 	parser := kong.Must(c, append(valueMappers(),
 		kong.Name("onced"),
+		kong.IgnoreFields(otherCommands(args)...),
 		kong.Description("onced makes POST requests idempotent: nodes share one replicated store of keys and responses."),
 		kong.PostBuild(completeFlags),
 		kong.Writers(stdout, stdout),
@@ -209,6 +211,23 @@ func parse(c *cli, args []string, stdout io.Writer) (*kong.Context, error) {
 		return nil, explainUsage(err)
 	}
 	return command, nil
+}
+
+// otherCommands returns patterns for the fields of cli that args do not need: none, unless they begin
+// with a command. Building the parser for all commands takes longer than most commands do.
+func otherCommands(args []string) (others []string) {
+	named := false
+	for field := range reflect.TypeFor[cli]().Fields() {
+		if len(args) > 0 && args[0] == strings.ToLower(field.Name) {
+			named = true
+		} else {
+			others = append(others, field.Name)
+		}
+	}
+	if !named {
+		return nil
+	}
+	return []string{`^cli\.(` + strings.Join(others, "|") + `)$`}
 }
 
 // completeFlags prepares the flags of serve and gateway: white space and quotes around their values
