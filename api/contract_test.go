@@ -186,17 +186,19 @@ func TestWithoutAQuorumEverythingIsUnavailable(t *testing.T) {
 		"as the node says it": fmt.Errorf("commit: %w", cluster.ErrUnavailable), "at the end of a deadline": context.DeadlineExceeded,
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newService(t)
-			s.node.err = err
-			s.every(func(a *answer) {
-				t.Helper()
-				if p := a.wantsHeader("Retry-After", "1").wantsProblem(503, "unavailable"); p["retryable"] != true {
-					t.Errorf("problem %v is not retryable", p)
+			synctest.Test(t, func(t *testing.T) { // time stands still, however slow the machine is
+				s := newService(t)
+				s.node.err = err
+				s.every(func(a *answer) {
+					t.Helper()
+					if p := a.wantsHeader("Retry-After", "1").wantsProblem(503, "unavailable"); p["retryable"] != true {
+						t.Errorf("problem %v is not retryable", p)
+					}
+				})
+				if lines := strings.Count(s.log.String(), "\n"); lines != 1 {
+					t.Errorf("%d log lines in less than a second, want 1:\n%s", lines, s.log)
 				}
 			})
-			if lines := strings.Count(s.log.String(), "\n"); lines != 1 {
-				t.Errorf("%d log lines in less than a second, want 1:\n%s", lines, s.log)
-			}
 		})
 	}
 }

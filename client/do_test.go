@@ -146,8 +146,11 @@ func TestWorkIsSettledByTheNextCall(t *testing.T) {
 			if !errors.Is(err, client.ErrOutcomeUnknown) {
 				t.Fatal(err)
 			}
-			asked := 0
-			got, ran, err := once(t, c, key, "second", nil, client.DoOptions{Wait: time.Second, Settle: func(_ context.Context, claim client.Claim) (*client.Response, error) {
+			asked, wait := 0, 30*time.Second // the answer ends the wait
+			if tt.err == client.ErrOutcomeUnknown {
+				wait = time.Second // no answer comes
+			}
+			got, ran, err := once(t, c, key, "second", nil, client.DoOptions{Wait: wait, Settle: func(_ context.Context, claim client.Claim) (*client.Response, error) {
 				if claim.Key != key || claim.Fence != lost.Fence || claim.Attempt != lost.Attempt {
 					t.Errorf("it is asked about %+v, not %+v", claim, lost)
 				}

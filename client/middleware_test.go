@@ -217,6 +217,7 @@ func TestABodyThatIsTooSlowMayBeSentAgain(t *testing.T) {
 	s := serve(t, created)
 	impatient := httptest.NewUnstartedServer(s.http.Config.Handler)
 	impatient.Config.ReadTimeout = 50 * time.Millisecond
+	impatient.Config.ReadHeaderTimeout = patience // otherwise the same: late headers would get no answer
 	impatient.Start()
 	t.Cleanup(impatient.Close)
 	body, end := io.Pipe()

@@ -90,7 +90,7 @@ func newFollower(t *testing.T) *follower {
 	cfg.TrailingLogs = 1
 	snapshots := raft.NewInmemSnapshotStore()
 	_, own := raft.NewInmemTransport(followerAddr)
-	_, leader := raft.NewInmemTransport(leaderAddr)
+	_, leader := raft.NewInmemTransportWithTimeout(leaderAddr, time.Minute) // by default, a slow answer looks like a refusal
 	leader.Connect(followerAddr, own)
 	own.Connect(leaderAddr, leader)
 	f := &follower{t: t, logs: openLog(t), state: &containing{}, leader: leader, diverged: make(chan error, 1)}

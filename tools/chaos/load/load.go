@@ -117,6 +117,9 @@ func (l *Load) Run(ctx context.Context) {
 	wg.Wait()
 }
 
+// Keys returns how many keys the scripts have begun with.
+func (l *Load) Keys() int { return int(l.keys.Load()) }
+
 // Close ends the clients' connections.
 func (l *Load) Close() { l.http.CloseIdleConnections() }
 

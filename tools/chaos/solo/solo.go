@@ -34,6 +34,7 @@ type Config struct {
 	Dir      string        // for the node's data
 	Seed     uint64        // of the load
 	Duration time.Duration // of the load
+	MinKeys  int           // on a slow machine, the load goes on until it has used so many keys
 	To       io.Writer     // receives the history as well
 }
 
@@ -55,8 +56,13 @@ func Run(ctx context.Context, cfg Config) (h *history.History, err error) {
 		History: writer, Clock: clock, Seed: cfg.Seed, TTL: ttl, Pause: 10 * time.Millisecond,
 	})
 	defer l.Close()
-	loading, cancel := context.WithTimeout(ctx, cfg.Duration)
-	defer cancel()
+	loading, cancel := context.WithCancel(ctx)
+	go func() {
+		defer cancel()
+		for until := time.Now().Add(cfg.Duration); ctx.Err() == nil && (time.Now().Before(until) || l.Keys() < cfg.MinKeys); {
+			time.Sleep(20 * time.Millisecond)
+		}
+	}()
 	l.Run(loading)
 	ended := clock()
 	l.ReadBack(ctx)
