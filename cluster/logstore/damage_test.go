@@ -21,6 +21,9 @@ import (
 // changed entry, or end early.
 func TestDamagedFilesAreFound(t *testing.T) {
 	t.Parallel()
+	if testing.Short() {
+		t.Skip("takes long")
+	}
 	const last = 60
 	for _, kind := range kinds {
 		origin := filepath.Join(t.TempDir(), "log")

@@ -125,6 +125,9 @@ func TestWhatTheReleaseStoredOpensWhole(t *testing.T) {
 
 // Before each change on the disk, the disk crashes, and what is left is opened.
 func TestReadingBackMayBeCutOffAnywhere(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long")
+	}
 	disk, hash := releasedStore(t)
 	var steps atomic.Int64
 	crashes := errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {

@@ -2,6 +2,7 @@ package system
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"net"
@@ -63,6 +64,7 @@ func setUpScript(env *testscript.Env) error {
 	if err != nil {
 		return err
 	}
+	onced = cmp.Or(os.Getenv("SCRIPTS_ONCED"), onced) // scripts/test names one with the race detector
 	env.Setenv("PATH", filepath.Dir(onced)+":"+env.Getenv("PATH"))
 	base := freePorts()
 	for name, value := range map[string]any{

@@ -26,6 +26,9 @@ var histories = flag.Int("histories", 500, "how many histories the state machine
 // The judge raises no false alarm: in whatever order commands arrive, delayed or
 // repeated, the answers of the state machine are valid.
 func TestTheStateMachineIsValid(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long")
+	}
 	undecided := 0
 	for seed := range *histories {
 		h := play(t, uint64(seed))

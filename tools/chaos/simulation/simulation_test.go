@@ -90,6 +90,9 @@ func TestACluster(t *testing.T) {
 
 // A simulation that proves anything finds every planted bug.
 func TestPlantedBugsAreFound(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long")
+	}
 	for _, bug := range Plants {
 		t.Run(string(bug), func(t *testing.T) {
 			const most = 2000

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/internal/tests/loopback"
+	programs "github.com/onced/onced/internal/tests/process"
 )
 
 // short has options for cells that take little time.
@@ -25,6 +26,16 @@ func runBench(ctx context.Context, args ...string) (stdout, stderr string, err e
 	var out, progress bytes.Buffer
 	err = run(ctx, slices.Concat(args[:1], short, args[1:]), &out, &progress)
 	return out.String(), progress.String(), err
+}
+
+// onced returns the program that all tests share. Without --onced, each command links its own.
+func onced(t *testing.T) string {
+	t.Helper()
+	path, err := programs.Onced()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
 }
 
 // cells parses lines of JSON.
@@ -231,6 +242,9 @@ func TestHelpIsNoError(t *testing.T) {
 
 func TestLocalRunsItsOwnCluster(t *testing.T) {
 	t.Parallel()
+	if testing.Short() {
+		t.Skip("takes long")
+	}
 	dir := t.TempDir()
 	out, _, err := runBench(t.Context(), "local", "--tls", "--dir", dir, "--work", "new,replay,claim", "--connections", "3", "--duration", "1s", "--json")
 	if err != nil {
@@ -250,7 +264,7 @@ func TestLocalRunsItsOwnCluster(t *testing.T) {
 
 func TestLocalReportsANodeThatDoesNotStart(t *testing.T) {
 	dir := t.TempDir()
-	_, _, err := runBench(t.Context(), "local", "--dir", dir, "--serve-arg=--no-such-flag")
+	_, _, err := runBench(t.Context(), "local", "--dir", dir, "--onced", onced(t), "--serve-arg=--no-such-flag")
 	if err == nil || !strings.Contains(err.Error(), "ended before it was ready") || !strings.Contains(err.Error(), "no-such-flag") {
 		t.Errorf("error %v; want one that names the flag", err)
 	}
@@ -272,7 +286,7 @@ func TestInterruptedLocalLeavesNothing(t *testing.T) {
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	err := run(ctx, []string{"local", "--dir", dir}, io.Discard, onWrite(cancel))
+	err := run(ctx, []string{"local", "--dir", dir, "--onced", onced(t)}, io.Discard, onWrite(cancel))
 	if err == nil || err.Error() != "interrupted" {
 		t.Errorf("error %v; want that of an interrupt", err)
 	}
