@@ -109,7 +109,10 @@ func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 	if c.NotAfter != 0 && left <= 0 {
 		return rules.Unavailable.With("the command has arrived too late: nothing was claimed")
 	}
-	if x.replay = s.cluster.Replay(c); x.replay == nil && c.NotAfter != 0 { // a replay needs no timers
+	if c.Same == nil { // otherwise Begin must count the comparison
+		x.replay = s.cluster.Replay(c)
+	}
+	if x.replay == nil && c.NotAfter != 0 { // a replay needs no timers
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, left)
 		defer cancel()
