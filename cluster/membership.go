@@ -136,7 +136,7 @@ func mayAdd(meta *fsm.Meta, req adminRequest, hello peer.Hello) error {
 		case m.Id != req.ID && m.RaftAddr == req.Addr:
 			return fmt.Errorf("%w: %s is the address of %s: remove that node first", ErrConflict, req.Addr, m.Id)
 		case m.Id == req.ID && !bytes.Equal(m.Incarnation, hello.Incarnation):
-			return fmt.Errorf("%w: %s is a member with another data directory: remove it first, and add the new one then", ErrConflict, req.ID)
+			return fmt.Errorf("%w: %s is already in the cluster, with another data directory: remove it first, and add the new one then", ErrConflict, req.ID)
 		}
 	}
 	switch ours := bytes.Equal(hello.ClusterID, meta.ClusterId); {
@@ -192,7 +192,7 @@ func (ms *membership) awaitVote(ctx context.Context, id string) error {
 			continue
 		}
 		if _, err := ms.pinger.awaitPong(ctx, id); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("%w: %s is a member without a vote, and no longer answers: see its log, and start or remove it", ErrConflict, id)
+			return fmt.Errorf("%w: %s is a node without a vote, and no longer answers: see its log, and start or remove it", ErrConflict, id)
 		}
 		break
 	}

@@ -57,7 +57,7 @@ const (
 	Kind_CREATE Kind = 8
 	// EXPIRE removes what has expired. The leader sends it.
 	Kind_EXPIRE Kind = 9
-	// FEATURE_LEVEL raises the feature level of the cluster, once every member supports the new one.
+	// FEATURE_LEVEL raises the feature level of the cluster, once every node supports the new one.
 	// From then on the cluster uses the commands and fields of that level.
 	Kind_FEATURE_LEVEL Kind = 10
 	// BIND names the cluster and the data directory of each of its nodes. No

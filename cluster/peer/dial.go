@@ -103,7 +103,7 @@ func (t *Transport) track(c *conn, why purpose) error {
 		return errClosed
 	}
 	if m, _ := t.local.roster.node(c.peer.ID); m.Incarnation != c.peer.Incarnation && (why == forRaft || why == forCommands) {
-		return fmt.Errorf("%s is not a member of this cluster any more", c.peer.ID)
+		return fmt.Errorf("%s is not a node of this cluster any more", c.peer.ID)
 	}
 	t.conns[c] = struct{}{}
 	return nil
@@ -171,7 +171,7 @@ func (t *Transport) logRefused(m node, err error) {
 func (t *Transport) DialCommands(ctx context.Context, id string) (net.Conn, error) {
 	m, ok := t.localState().roster.node(id)
 	if !ok {
-		return nil, fmt.Errorf("dial %s for commands: it is not a member of this cluster", id)
+		return nil, fmt.Errorf("dial %s for commands: it is not a node of this cluster", id)
 	}
 	c, err := t.dial(ctx, forCommands, m)
 	if err != nil {

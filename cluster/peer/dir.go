@@ -355,7 +355,7 @@ func (d *Dir) follow(r roster) error {
 	next := d.id
 	next.roster = r
 	if err := save(d.keep, next); err != nil {
-		return fmt.Errorf("store member table in %s: %w", d.path, err)
+		return fmt.Errorf("store node table in %s: %w", d.path, err)
 	}
 	d.id = next
 	return nil

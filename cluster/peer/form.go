@@ -207,7 +207,7 @@ func compatible(l local, m meeting) error {
 	case difference(l.list, h.list()) != "":
 		return ownRefusal(l, CodeListDiffers, "%s has formed a cluster of another list of peers (%s): start this node with the same --peers", m.peer.ID, difference(l.list, h.list()))
 	case form(h.Seed, h.Nodes).Cluster != h.Cluster:
-		return ownRefusal(l, CodeOtherCluster, "the members that %s reports do not match the id of its cluster %s: check its data directory", m.peer.ID, h.Cluster)
+		return ownRefusal(l, CodeOtherCluster, "the nodes that %s reports do not match the id of its cluster %s: check its data directory", m.peer.ID, h.Cluster)
 	}
 	return checkSeed(l, m)
 }

@@ -43,7 +43,7 @@ func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, no
 	}
 	m, ok := r.at(addr)
 	if !ok {
-		return errors.New("no member has that address")
+		return errors.New("no node has that address")
 	}
 	c, err := t.dial(ctx, forAdmit, m)
 	if err != nil {

@@ -15,7 +15,7 @@ func (s *site) joiner(id string, by *machine) *machine {
 	return n.start()
 }
 
-// tableWith returns the member table of s with more members.
+// tableWith returns the node table of s with more members.
 func (s *site) tableWith(more ...*machine) []*fsm.Member {
 	_, members := s.nodes["n1"].t.Roster()
 	for _, n := range more {
@@ -94,7 +94,7 @@ func TestAnEmptyNodeThatAwaitsBootstrapCanBeAdded(t *testing.T) {
 	n5 := other.nodes["m1"]
 	n5.awaitsBootstrap = true
 	n5.start()
-	wantError(t, n1.t.Admit(n1.ctx(), n5.addr, cluster, s.tableWith(n5)), "not the address of a member here")
+	wantError(t, n1.t.Admit(n1.ctx(), n5.addr, cluster, s.tableWith(n5)), "not the address of a node here")
 }
 
 func TestAdmissionIsRefusedWithItsReason(t *testing.T) {
@@ -116,7 +116,7 @@ func TestAdmissionIsRefusedWithItsReason(t *testing.T) {
 	}{
 		{"member from the start", s.nodes["n2"].addr, three, CodeNotJoining, "with --join"},
 		{"other incarnation", n4.addr, append(three, other), CodeReplaced, "another data directory"},
-		{"cluster without the address to join", n4.addr, s.tableWith(n4), CodeNotJoining, n4.join + ", which is not the address of a member"},
+		{"cluster without the address to join", n4.addr, s.tableWith(n4), CodeNotJoining, n4.join + ", which is not the address of a node"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			err := n1.t.Admit(n1.ctx(), tt.addr, cluster, tt.members)
@@ -127,7 +127,7 @@ func TestAdmissionIsRefusedWithItsReason(t *testing.T) {
 			}
 		})
 	}
-	wantError(t, n1.t.Admit(n1.ctx(), n4.addr, cluster, three), "no member has that address")
+	wantError(t, n1.t.Admit(n1.ctx(), n4.addr, cluster, three), "no node has that address")
 	wantError(t, n1.t.Admit(n1.ctx(), n4.addr, nil, three), "cluster id")
 	s.wantUnformed("n4")
 }

@@ -178,7 +178,7 @@ func judgeDialer(l local, p preface) verdict {
 	case known:
 		return replaced(p.ID, l.addr)
 	case p.Cluster == l.roster.Cluster:
-		return refuse(CodeUnknownNode, "%s is not a member of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it", p.ID, l.addr)
+		return refuse(CodeUnknownNode, "%s is not a node of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it", p.ID, l.addr)
 	}
 	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`", p.ID, l.addr)
 }
@@ -222,13 +222,13 @@ func judgeAdmission(l local, p preface, a roster) verdict {
 		return refuse(CodeOtherCluster, "%s belongs to cluster %s and admits to cluster %s", p.ID, p.Cluster, a.Cluster)
 	}
 	if by, ok := a.node(p.ID); !ok || by.Incarnation != p.Incarnation {
-		return refuse(CodeUnknownNode, "%s is not a member of the cluster that it admits to", p.ID)
+		return refuse(CodeUnknownNode, "%s is not a node of the cluster that it admits to", p.ID)
 	}
 	if me, ok := a.node(l.id); !ok || me.Incarnation != l.incarnation {
 		return refuse(CodeReplaced, "the admission is for another data directory of %s", l.id)
 	}
 	if !l.joinsVia(a) {
-		return refuse(CodeNotJoining, "%s waits to join the cluster of %s, which is not the address of a member here: start it with --join and a member's address, written as the cluster writes it (such as %s)", l.id, cmp.Or(l.joinAddr, names(l.list)), a.Nodes[0].Addr)
+		return refuse(CodeNotJoining, "%s waits to join the cluster of %s, which is not the address of a node here: start it with --join and a node's address, written as the cluster writes it (such as %s)", l.id, cmp.Or(l.joinAddr, names(l.list)), a.Nodes[0].Addr)
 	}
 	return verdict{}
 }

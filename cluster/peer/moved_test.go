@@ -109,7 +109,7 @@ func TestAListWithStrangersIsWarnedOf(t *testing.T) {
 	s.await("n1 to form a cluster of its own", func() bool { return n1.t.WhyNotFormed() == nil })
 	n1.list = s.peers
 	n1.restart()
-	n1.says("level=WARN", "not members of this node's cluster", "onced node add", `"no members"="n2=`+s.nodes["n2"].addr+",n3=")
+	n1.says("level=WARN", "not in this node's cluster", "onced node add", `"no members"="n2=`+s.nodes["n2"].addr+",n3=")
 }
 
 func TestAListThatOnlyWorksOnOneHostIsRefusedForSeveral(t *testing.T) {

@@ -141,14 +141,14 @@ func (r roster) check() error {
 		return errors.New("it names no cluster")
 	}
 	if len(r.Nodes) == 0 || len(r.Nodes) > maxNodes {
-		return fmt.Errorf("it has %d members, not 1 to %d", len(r.Nodes), maxNodes)
+		return fmt.Errorf("it has %d nodes, not 1 to %d", len(r.Nodes), maxNodes)
 	}
 	for i, m := range r.Nodes {
 		if i > 0 && r.Nodes[i-1].ID >= m.ID {
-			return fmt.Errorf("member %q is listed twice or out of order", m.ID)
+			return fmt.Errorf("node %q is listed twice or out of order", m.ID)
 		}
 		if m.Incarnation == (tag{}) {
-			return fmt.Errorf("member %q has no incarnation", m.ID)
+			return fmt.Errorf("node %q has no incarnation", m.ID)
 		}
 	}
 	return checkList(r.list())
@@ -223,13 +223,13 @@ func rosterOf(cluster []byte, index uint64, nodes []*fsm.Member) (roster, error)
 	for _, m := range nodes {
 		incarnation, err := asTag(m.GetIncarnation())
 		if err != nil {
-			return roster{}, fmt.Errorf("incarnation of member %q: %w", m.GetId(), err)
+			return roster{}, fmt.Errorf("incarnation of node %q: %w", m.GetId(), err)
 		}
 		r.Nodes = append(r.Nodes, node{ID: m.GetId(), Addr: m.GetRaftAddr(), Incarnation: incarnation})
 	}
 	r.Nodes = sorted(r.Nodes)
 	if err := r.check(); err != nil {
-		return roster{}, fmt.Errorf("member table: %w", err)
+		return roster{}, fmt.Errorf("node table: %w", err)
 	}
 	return r, nil
 }

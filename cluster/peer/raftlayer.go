@@ -67,7 +67,7 @@ func (r *raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net
 	defer cancel()
 	m, ok := r.t.localState().roster.at(string(address))
 	if !ok {
-		return nil, fmt.Errorf("dial %s for raft: no member of this cluster has that address", address)
+		return nil, fmt.Errorf("dial %s for raft: no node of this cluster has that address", address)
 	}
 	c, err := r.t.dial(ctx, forRaft, m)
 	if err != nil {

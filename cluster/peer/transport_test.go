@@ -88,7 +88,7 @@ func TestCommandsReachTheirHandlerWithWhoSentThem(t *testing.T) {
 	}
 	wantEcho(t, c, "n1")
 	_, err = n1.t.DialCommands(n1.ctx(), "n9")
-	wantError(t, err, "n9", "not a member")
+	wantError(t, err, "n9", "not a node")
 }
 
 func TestRaftDialsByAddressAndAccepts(t *testing.T) {
@@ -121,7 +121,7 @@ func TestRaftDialsByAddressAndAccepts(t *testing.T) {
 	wantEcho(t, c, "raft")
 	c.Close()
 	_, err = dialer.Dial(raft.ServerAddress(s.machine("elsewhere").addr), time.Second)
-	wantError(t, err, "no member of this cluster has that address")
+	wantError(t, err, "no node of this cluster has that address")
 
 	if err := layer.Close(); err != nil {
 		t.Fatal(err)
@@ -141,7 +141,7 @@ func TestNodeWithoutItsDataNeitherDialsNorAnswersForRaft(t *testing.T) {
 	n1.says("a peer refuses this node", "peer=n2", "n2 runs on another data directory than n1 knows it by: is its volume mounted?", "remove the node with `onced node remove n2`", "--join "+n1.addr)
 	n2.says("refused a peer", "peer=n1", "for=raft")
 	_, err = n2.t.RaftLayer().Dial(raft.ServerAddress(n1.addr), time.Second)
-	wantError(t, err, "no member of this cluster")
+	wantError(t, err, "no node of this cluster")
 
 	cluster, _ := n1.t.Roster()
 	_, a := n1.connect(preface{
@@ -192,7 +192,7 @@ func TestMemberThatLeftWhileItWasDialledIsNotConnected(t *testing.T) {
 	n1 := s.nodes["n1"]
 	_, members := n1.t.Roster()
 	gone := node{ID: members[1].Id, Incarnation: wiped}
-	wantError(t, n1.t.track(&conn{t: n1.t, peer: gone}, forRaft), "n2 is not a member of this cluster any more")
+	wantError(t, n1.t.track(&conn{t: n1.t, peer: gone}, forRaft), "n2 is not a node of this cluster any more")
 }
 
 func TestTableThatCannotBeUsedChangesNothing(t *testing.T) {

@@ -54,8 +54,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has members that Prometheus does not watch"
-          description: "Add them to its targets. Remove a member only if onced status cannot reach it and it will not come back: onced node remove ID"
+          summary: "{{ $labels.job }} has nodes that Prometheus does not watch"
+          description: "Add them to its targets. Remove a node only if onced status cannot reach it and it will not come back: onced node remove ID"
 
       - alert: OncedGatewayCutOff
         expr: max by (job, instance) (onced_gateway_node_ready) == 0

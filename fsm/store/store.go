@@ -61,7 +61,7 @@ type Indexed interface {
 	Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error]
 }
 
-// Leveled is a Store that moves to a newer file format only once all members run a release that
+// Leveled is a Store that moves to a newer file format only once all nodes run a release that
 // supports it. Until then a node can go back to the older release.
 type Leveled interface{ SetLevel(level uint32) error }
 
