@@ -7,7 +7,20 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
 )
+
+// Package rules may not import fsm, so it repeats the numbers of the levels.
+func TestHeadersAreRecordedFromTheLevelsOfFSM(t *testing.T) {
+	for name, level := range map[string]uint32{
+		"Location": 1, "Allow": fsm.SpellingLevel, "Access-Control-Allow-Origin": fsm.SpellingLevel,
+		"X-Frame-Options": fsm.HeadersLevel, "Operation-Location": fsm.CallerLevel, "Grpc-Status": fsm.CallerLevel,
+	} {
+		if rules.KeptHeaderAt(name, level-1) || !rules.KeptHeaderAt(name, level) {
+			t.Errorf("%s is not first recorded at level %d", name, level)
+		}
+	}
+}
 
 // TestAResponseIsTheSameToNodesOfTheLastRelease records a response while a node of the last release
 // may be asked next, and afterwards.

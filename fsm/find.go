@@ -69,7 +69,7 @@ func (s Sought) matches(stored []byte) bool {
 // Find returns the records that are sought, as Lookup would return them, ordered by namespace and
 // key, and whether there are more. after is the last key of the page before.
 //
-// It reads all records that the store has no index of: below IndexLevel, that is all. If ctx ends,
+// It reads all records that the store has no index of: below CallerLevel, that is all. If ctx ends,
 // it stops early, without an error.
 func (m *Machine) Find(ctx context.Context, sought Sought, after Key, limit int) (found []Held, more bool, err error) {
 	from, to := []byte{tableRecord}, []byte{tableRecord + 1}

@@ -31,7 +31,7 @@ func TestIndexFilesChangeNoResult(t *testing.T) {
 			inMemory.do(c)
 		}
 		both(bindCommand())
-		both(&Command{Kind: Kind_FEATURE_LEVEL, Level: IndexLevel - 1})
+		both(&Command{Kind: Kind_FEATURE_LEVEL, Level: CallerLevel - 1})
 		caller := strings.Repeat("c", callerLength)
 		keys := []Key{{"a", "k"}, {"b", "k"}, {"b", "l"}, {"a", caller + ".k"}, {"a", caller + "#k"}, {"a", caller + "-k"}, {"a", ".k"}, {"z", "current"}}
 		for i, k := range keys {
@@ -40,7 +40,7 @@ func TestIndexFilesChangeNoResult(t *testing.T) {
 		if n := indexFiles(); n != 0 {
 			t.Errorf("there are %d index files, though a node may run a release without them", n)
 		}
-		both(&Command{Kind: Kind_FEATURE_LEVEL, Level: IndexLevel})
+		both(&Command{Kind: Kind_FEATURE_LEVEL, Level: CallerLevel})
 		if n := indexFiles(); n < len(keys)-1 {
 			t.Errorf("there are only %d index files", n)
 		}

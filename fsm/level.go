@@ -13,15 +13,14 @@ package fsm
 //	5      PurchaseLevel  0.3.0       purchases (same.go) and cancellations
 //	6      CallerLevel    unreleased  the mark "may have run" (mark.go), subjects (subject.go), the
 //	                                  doubt after a restore, headers that a question repeats, former
-//	                                  fingerprints, ERASE, and tokens of one service
-//	       IndexLevel                 index files in the store (store/indexing.go)
+//	                                  fingerprints, ERASE, tokens of one service, and index files
+//	                                  in the store (store/indexing.go)
 const (
 	SpellingLevel uint32 = 2
 	HeadersLevel  uint32 = 3
 	CopiesLevel   uint32 = 4
 	PurchaseLevel uint32 = 5
-
-	CallerLevel, IndexLevel uint32 = 6, 6
+	CallerLevel   uint32 = 6
 
 	// FeatureLevel is the highest level that this binary supports.
 	FeatureLevel = CallerLevel

@@ -94,7 +94,7 @@ func (m *Machine) load() error {
 // setStoreLevel tells the store which feature level the cluster has reached, as its file format may
 // depend on that.
 func (m *Machine) setStoreLevel(level uint32) error {
-	if s, ok := m.store.(store.Indexed); ok && level >= IndexLevel {
+	if s, ok := m.store.(store.Indexed); ok && level >= CallerLevel {
 		s.StartIndexing(termsOf)
 	}
 	if s, ok := m.store.(store.Leveled); ok {

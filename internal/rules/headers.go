@@ -8,33 +8,35 @@ import (
 	"sync"
 )
 
-// keptHeaders are the response headers that are recorded, besides keptPrefixes. All others are
-// dropped: credentials, and headers that describe only one exchange. The number is the feature level
-// that added the header. The feature level of a cluster rises when all its nodes run a newer release.
-var keptHeaders = map[string]uint32{
-	"Content-Type": 1, "Content-Encoding": 1, "Content-Language": 1, "Location": 1, "Content-Location": 1, "Etag": 1,
-	"Last-Modified": 1, "Link": 1, "Cache-Control": 1, "Vary": 1, "Retry-After": 1,
-	"Www-Authenticate": 2, "Allow": 2,
-	// A replay needs the same protection as the original response.
-	"X-Content-Type-Options": 3, "Content-Security-Policy": 3, "Content-Disposition": 3, "X-Frame-Options": 3, "Referrer-Policy": 3,
-	"Operation-Location": 6, "Preference-Applied": 6,
-}
+// The feature levels that added recorded headers. They repeat those of fsm/level.go, which this
+// package may not import. A test in package api compares them.
+const firstLevel, spellingLevel, headersLevel, callerLevel uint32 = 1, 2, 3, 6
 
-// keptPrefixes are families of headers that are recorded: those of CORS, and those in which gRPC-Web,
-// Connect, htmx and Inertia have their result.
-var keptPrefixes = []struct {
-	prefix string
-	level  uint32
-}{{crossOrigin, 2}, {"Grpc-", 6}, {"Connect-", 6}, {"Trailer-", 6}, {"Hx-", 6}, {"X-Inertia", 6}}
-
-// keptSince returns the feature level from which on a header is recorded, or 0.
+// keptSince returns the feature level from which a response header is recorded, or 0. All headers
+// that are not listed are dropped: credentials, and those that describe only one exchange. A route
+// of the gateway can keep more, except those of neverKept (gateway/header.go).
 func keptSince(name string) uint32 {
-	for _, family := range keptPrefixes {
-		if strings.HasPrefix(name, family.prefix) {
-			return family.level
+	switch name {
+	case "Content-Type", "Content-Encoding", "Content-Language", "Location", "Content-Location", "Etag",
+		"Last-Modified", "Link", "Cache-Control", "Vary", "Retry-After":
+		return firstLevel
+	case "Www-Authenticate", "Allow":
+		return spellingLevel
+	case "X-Content-Type-Options", "Content-Security-Policy", "Content-Disposition", "X-Frame-Options", "Referrer-Policy":
+		return headersLevel // a replay needs the same protection as the original response
+	case "Operation-Location", "Preference-Applied":
+		return callerLevel
+	}
+	if strings.HasPrefix(name, crossOrigin) {
+		return spellingLevel
+	}
+	// gRPC-Web, Connect, htmx and Inertia put their results into these headers.
+	for _, prefix := range []string{"Grpc-", "Connect-", "Trailer-", "Hx-", "X-Inertia"} {
+		if strings.HasPrefix(name, prefix) {
+			return callerLevel
 		}
 	}
-	return keptHeaders[name]
+	return 0
 }
 
 // KeptHeader reports whether a response header is recorded. name is canonical.
