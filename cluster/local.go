@@ -26,11 +26,8 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL {
 		return nil, nil
 	}
-	// Before an upgrade, the key may have been stored in another namespace. The log decides then.
-	if c.FormerNamespace != "" {
-		if rec, err := l.state.Lookup(c.FormerNamespace, c.Key); rec != nil || err != nil {
-			return nil, err
-		}
+	if found, err := l.inFormerNamespace(c); found || err != nil {
+		return nil, err
 	}
 	// Check this before the lookup: the log may be applied at any moment.
 	if l.unapplied.keys[fsm.Key{Namespace: c.Namespace, Key: c.Key}] && l.behindLog() {
@@ -52,8 +49,8 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 		shown = l.clock.now()
 	}
 	reused := rec.ReusedBy(c) // the record is that of another request, or of another API (Surface)
-	if reused && c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel {
-		return nil, nil // c has a fingerprint of 0.1.0, so the log decides
+	if reused && hasOldFingerprint(c) {
+		return nil, nil
 	}
 	l.met.localReplays.Inc()
 	if reused {

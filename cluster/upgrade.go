@@ -10,7 +10,7 @@ import (
 
 // During an upgrade, some nodes run an older release. They would stop at a command or field that
 // they do not know, so these wait for the feature level that adds them (fsm/level.go). Once the
-// cluster has this release's level, nothing in this file has an effect.
+// cluster has this release's level, and the keys of 0.1.0 have expired, this file has no effect.
 
 // raiseLevel raises the cluster's feature level to the highest that every node supports. From
 // then on, a binary that does not support it refuses to start. raiseLevel returns false if it must
@@ -100,6 +100,22 @@ func setOrigin(c *fsm.Command, node string, level uint32) {
 		c.Origin = new(fsm.Origin)
 	}
 	c.Origin.Node = cmp.Or(c.Origin.Node, node)
+}
+
+// inFormerNamespace reports whether c's key has a record in the namespace that release 0.1.0 gave
+// it. Then only the log can answer c.
+func (l *local) inFormerNamespace(c *fsm.Command) (bool, error) {
+	if c.FormerNamespace == "" {
+		return false, nil
+	}
+	rec, err := l.state.Lookup(c.FormerNamespace, c.Key)
+	return rec != nil, err
+}
+
+// hasOldFingerprint reports whether a gateway made c's fingerprint by the rules of 0.1.0. If that
+// differs from the record's, c may still be a retry, and only the log can answer it.
+func hasOldFingerprint(c *fsm.Command) bool {
+	return c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel
 }
 
 // checkRelease takes a new node out of the table again if its release is too old for the cluster.
