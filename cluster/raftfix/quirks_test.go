@@ -51,34 +51,27 @@ func TestEveryQuirkIsHandledAndTested(t *testing.T) {
 			tests[name[1]] = true
 		}
 	}
-	quirks := 0
-	for _, line := range strings.Split(read(t, page), "\n") {
-		cells := strings.Split(line, "|")
-		if len(cells) < 2 || strings.HasPrefix(line, "| What") || strings.HasPrefix(line, "| ---") {
-			continue
-		}
-		if len(cells) != 6 {
-			t.Errorf("%d cells, want 4: %s", len(cells)-2, line)
-			continue
-		}
-		quirks++
-		for _, file := range regexp.MustCompile(`\]\((.*?)\)`).FindAllStringSubmatch(cells[3], -1) {
+	// A quirk is an item of a list. The item below it names the files and the tests.
+	quirks := regexp.MustCompile(`(?m)^- .*(\n  .*)*`).FindAllString(read(t, page), -1)
+	for _, item := range quirks {
+		quirk, handling, _ := strings.Cut(item, "\n  - ")
+		for _, file := range regexp.MustCompile(`\]\((.*?)\)`).FindAllStringSubmatch(handling, -1) {
 			if _, err := os.Stat(file[1]); err != nil {
-				t.Errorf("%v, for the quirk:%s", err, cells[1])
+				t.Errorf("%v, for the quirk\n%s", err, quirk)
 			}
 		}
-		named := regexp.MustCompile("`(Test\\w+)`").FindAllStringSubmatch(cells[4], -1)
+		named := regexp.MustCompile("`(Test\\w+)`").FindAllStringSubmatch(handling, -1)
 		if len(named) == 0 {
-			t.Errorf("no test for the quirk:%s", cells[1])
+			t.Errorf("no test for the quirk\n%s", quirk)
 		}
 		for _, name := range named {
 			if !tests[name[1]] {
-				t.Errorf("there is no %s, for the quirk:%s", name[1], cells[1])
+				t.Errorf("there is no %s, for the quirk\n%s", name[1], quirk)
 			}
 		}
 	}
-	if quirks == 0 {
-		t.Error("the page has no table")
+	if len(quirks) == 0 {
+		t.Error("the page lists no quirk")
 	}
 }
 
