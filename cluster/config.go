@@ -153,3 +153,16 @@ func checkPort(addr string) error {
 	}
 	return nil
 }
+
+// Timeouts are raft's. Heartbeat is how long a follower hears no leader before it asks for
+// votes. Election is how long a candidate waits before it asks again. Both are random, up to
+// twice as long. LeaderLease is how long a leader has no majority before it steps down.
+type Timeouts struct{ Heartbeat, Election, LeaderLease time.Duration }
+
+// TimeoutsOf returns the timeouts of a profile, lan or wan.
+func TimeoutsOf(profile string) Timeouts {
+	if profile == "wan" {
+		return Timeouts{2 * time.Second, 2 * time.Second, 1500 * time.Millisecond}
+	}
+	return Timeouts{400 * time.Millisecond, 400 * time.Millisecond, 300 * time.Millisecond}
+}
