@@ -44,7 +44,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	request.Method = strings.ToUpper(request.Method) // "post" can only mean POST, as serve refuses a key with "post"
 	x.r = request
 	g.setRoute(x, g.routeOf(x.r))
-	x.w.protocol, x.w.repeated = nil, nil // the protocols of agents define no cancellations, so errors are problems
+	x.w.protocol, x.w.echoed = nil, nil // the protocols of agents define no cancellations, so errors are problems
 	if x.route == nil || !x.route.cancels() {
 		return rules.BadRequest.With("the route of this request does not let clients cancel keys: nothing was cancelled, and the request may run")
 	}

@@ -153,7 +153,7 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 		Same:   x.route.same(x.r, x.body), Subject: x.subject,
 	}
 	if c.Same.GetPurchase() == nil {
-		g.noteGap(x, x.route.noPurchase)
+		g.noteUnprotected(x, x.route.noPurchase)
 	}
 	until := time.Now().Add(wait)
 	if g.cluster.Meta().FeatureLevel < fsm.SpellingLevel {

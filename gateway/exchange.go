@@ -21,11 +21,9 @@ type exchange struct {
 	// subject is who the request's JWT claims to be for, if the namespace is a hash of that JWT.
 	subject *fsm.Subject
 	// rawKey is the key as the client sent it.
-	rawKey string
-	// body is the request body, if it is in memory. reserved is how many bytes of request and
-	// answer count as buffered.
-	body         []byte
-	reserved     int64
+	rawKey       string
+	body         []byte        // the request body, if it is in memory
+	reserved     int64         // bytes of request and answer that count as buffered (buffers.go)
 	upstreamTook time.Duration // from sending the request to the answer
 	outcome      outcome
 
@@ -36,7 +34,7 @@ type exchange struct {
 // with a key has arrived completely, it runs to its end even if the client disconnects.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	removeHTTPUpgrade(r.Header)
-	x := &exchange{w: &responseWriter{ResponseWriter: w, timeout: g.writeTimeout, http10: !r.ProtoAtLeast(1, 1), last: !hasClearEnd(r)}, r: r}
+	x := &exchange{w: &responseWriter{ResponseWriter: w, timeout: g.writeTimeout, http10: !r.ProtoAtLeast(1, 1), closeAfter: !hasClearEnd(r)}, r: r}
 	g.setRoute(x, g.routeOf(r))
 	startedAt := time.Now()
 	defer func() { _ = x.w.boundWrite() }() // net/http still flushes the answer after this function
@@ -52,7 +50,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			x.w.refuse(rules.Internal)
 		}
 	}()
-	defer g.inFlight.Add(-1)
+	defer g.inFlight.Add(-1) // serve adds 1
 	if err := g.serve(x); err != nil {
 		g.refuse(x, err)
 	}
@@ -63,9 +61,9 @@ func (g *Gateway) serve(x *exchange) error {
 	if g.inFlight.Add(1) > int64(g.cfg.MaxInFlight) {
 		return rules.Overloaded
 	}
-	if beenHere(x.r.Header, g.pseudonym()) {
-		// This request was sent by a gateway of the same service. By this header it learns that
-		// nothing has run.
+	if viaNames(x.r.Header, g.pseudonym()) {
+		// A loop: a gateway of the same service sent this request. The Via header of the answer
+		// tells that gateway that nothing has run.
 		x.w.Header().Set("Via", "1.1 "+g.pseudonym())
 		return wire.LoopDetected
 	}
@@ -84,7 +82,7 @@ func (g *Gateway) serve(x *exchange) error {
 		return err
 	}
 	if !keyed {
-		g.noteGap(x, x.route.noKey)
+		g.noteUnprotected(x, x.route.noKey)
 		return g.passThrough(x)
 	}
 	if method := strings.ToUpper(x.r.Method); method != x.r.Method {
@@ -94,7 +92,7 @@ func (g *Gateway) serve(x *exchange) error {
 		return err
 	}
 	if !x.route.namespace.namesCaller(x.r) {
-		g.noteGap(x, x.route.noCredential)
+		g.noteUnprotected(x, x.route.noCredential)
 	}
 	done, err := g.perNamespace.Take(x.key.Namespace) // one namespace cannot use up all requests in flight
 	if err != nil {
@@ -114,7 +112,7 @@ func (g *Gateway) setRoute(x *exchange, route *route) {
 	x.route = route
 	x.w.pages = rules.Pages{Origin: x.r.Header.Get("Origin"), Listed: cmp.Or(route, g.fallback).CORSOrigins}
 	x.w.protocol = g.protocolOf(x.r, route)
-	x.w.repeated = x.w.protocol.echoedHeaders(x.r.Header)
+	x.w.echoed = x.w.protocol.echoedHeaders(x.r.Header)
 }
 
 // checkTarget refuses CONNECT, and any other request whose target is not a path.

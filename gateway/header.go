@@ -140,9 +140,9 @@ func quoted(s string) string {
 	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(s) + `"`
 }
 
-// beenHere reports whether a request or an answer with the headers h comes from a gateway with this
+// viaNames reports whether a request or an answer with the headers h comes from a gateway with this
 // pseudonym, the name that it adds to the header Via. Such a request runs in a circle.
-func beenHere(h http.Header, pseudonym string) bool {
+func viaNames(h http.Header, pseudonym string) bool {
 	for element := range strings.SplitSeq(strings.Join(h["Via"], ","), ",") {
 		fields := strings.Fields(element)
 		if len(fields) >= 2 && strings.EqualFold(fields[1], pseudonym) {

@@ -98,7 +98,7 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	answers := r.answers()
 	meaning, mayHaveRun := answers.MeaningOf(res.StatusCode, res.Header), answers.MayHaveRunAnyway(res.StatusCode, res.Header)
 	// A request that came back to a gateway of this service was refused there, so nothing has run.
-	if res.StatusCode == http.StatusLoopDetected && beenHere(res.Header, r.pseudonym()) {
+	if res.StatusCode == http.StatusLoopDetected && viaNames(res.Header, r.pseudonym()) {
 		meaning, mayHaveRun = rules.NothingDone, false
 	}
 	if meaning == rules.Unknown {

@@ -43,8 +43,8 @@ func (m *metrics) watchGaps(rt *route) {
 	}
 }
 
-// noteGap counts a request that lacks a protection.
-func (g *Gateway) noteGap(x *exchange, why *gap) {
+// noteUnprotected counts a request that lacks a protection.
+func (g *Gateway) noteUnprotected(x *exchange, why *gap) {
 	if why == nil {
 		return
 	}

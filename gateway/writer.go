@@ -22,17 +22,17 @@ type responseWriter struct {
 	timeout time.Duration
 	// http10: the client uses HTTP/1.0, which has no 1xx answers (RFC 9110, section 15.2).
 	http10 bool
-	// last: the connection is closed after this answer, because the request has no clear end
+	// closeAfter: the connection is closed after this answer, because the request has no clear end
 	// (hasClearEnd).
-	last bool
+	closeAfter bool
 	// upload is the request's body if it is streamed to the upstream, or nil.
 	upload *upload
 	// pages says which web pages may read the gateway's own answers (CORS).
 	pages rules.Pages
 	// protocol decides how errors look. It is nil if they are problems (RFC 9457).
 	protocol *protocol
-	// repeated are headers of the request that every answer repeats.
-	repeated http.Header
+	// echoed are headers of the request that every answer repeats.
+	echoed http.Header
 	// goneTimer ends the exchange after goneTimeout. endWhenGone sets both.
 	goneTimeout time.Duration
 	goneTimer   *time.Timer
@@ -65,9 +65,9 @@ func (a *responseWriter) endWhenGone(halfClosed context.Context, timeout time.Du
 func (a *responseWriter) WriteHeader(status int) {
 	if status >= 200 || status == http.StatusSwitchingProtocols {
 		a.status = status
-		maps.Copy(a.Header(), a.repeated)
+		maps.Copy(a.Header(), a.echoed)
 		rules.KeepType(a.Header())
-		if a.last || a.upload != nil && !a.upload.ended.Load() {
+		if a.closeAfter || a.upload != nil && !a.upload.ended.Load() {
 			a.Header().Set("Connection", "close")
 		}
 	} else if a.http10 {

@@ -42,12 +42,12 @@ type Numbers int
 const (
 	// AsSent leaves them as they are: 1.0 and 1 differ.
 	AsSent Numbers = iota
-	// Exact is the form of RFC 8785, in which 1.50 is 1.5, but with every digit, so that two different
+	// Exact writes them as RFC 8785 does: 1.50 is 1.5. But it never rounds, so two different
 	// amounts never look the same.
 	Exact
-	// Rounded is the form of RFC 8785, which writes 1.000000000000000001 as 1. Only whole numbers
-	// keep all their digits. Unique values have this form while a node may still run 0.1.0, which
-	// knows no other.
+	// Rounded is like Exact, but rounds as RFC 8785 does: 1.000000000000000001 is 1. Whole numbers
+	// keep all their digits. Release 0.1.0 knows only this form, so unique values have it while a
+	// node may still run that release.
 	Rounded
 )
 
@@ -75,9 +75,9 @@ func AppendCanonical(b []byte, v jsontext.Value, numbers Numbers) ([]byte, error
 // appendExact appends valid JSON with each number as exactNumber writes it.
 func appendExact(b, json []byte) []byte {
 	for i := 0; i < len(json); {
-		n := 1
+		n := 1 // the length of the token at i
 		switch c := json[i]; {
-		case c == '"':
+		case c == '"': // a string is copied whole, as it may contain digits
 			for ; json[i+n] != '"'; n++ {
 				if json[i+n] == '\\' {
 					n++

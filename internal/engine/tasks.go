@@ -10,7 +10,7 @@ import (
 type Tasks struct {
 	// Context ends when Close is called.
 	Context context.Context
-	// draining ends when Drain is called.
+	// draining ends when Drain is called. Tasks that only wait can stop then.
 	draining context.Context
 
 	cancel, beginDrain context.CancelFunc
@@ -29,19 +29,20 @@ func NewTasks() *Tasks {
 	return t
 }
 
-// Begin makes Close wait until End is called. It returns false after Close, and after Drain has
-// succeeded: then do not call End.
+// Begin counts the caller as a task, so Close and Drain wait until it calls End. It returns false
+// after Close, and after Drain has succeeded: then do not call End.
 func (t *Tasks) Begin() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	open := t.Context.Err() == nil && !(t.closing && t.running == 0)
+	drained := t.closing && t.running == 0
+	open := t.Context.Err() == nil && !drained
 	if open {
 		t.running++
 	}
 	return open
 }
 
-// End ends what Begin began.
+// End ends a task that Begin has counted.
 func (t *Tasks) End() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -52,14 +53,14 @@ func (t *Tasks) End() {
 
 // Go runs f in a goroutine. After Close it does nothing, and returns false.
 func (t *Tasks) Go(f func()) bool {
-	open := t.Begin()
-	if open {
-		go func() {
-			defer t.End()
-			f()
-		}()
+	if !t.Begin() {
+		return false
 	}
-	return open
+	go func() {
+		defer t.End()
+		f()
+	}()
+	return true
 }
 
 // Close ends Context, and waits for the goroutines.

@@ -20,17 +20,17 @@ import (
 
 // largeCommand measures one node with more keys than scaleCommand can send in hours.
 type largeCommand struct {
-	Data     string        `arg:"" type:"path" help:"Directory for the keys, which take 200 bytes each, and as much again for the new node. It stays, and the next run goes on with it."`
+	Data     string        `arg:"" type:"path" help:"Directory for the keys, which take 200 bytes each, and as much again for the new node. It is kept for the next run."`
 	Keys     uint64        `default:"100000000" help:"Keys that are stored."`
 	Only     []string      `enum:"restart,find,new,backup,join" default:"restart,find,new,backup,join" help:"What is measured."`
-	Duration time.Duration `default:"10s" help:"Measured time of new keys on each node, and of claims while nothing else happens."`
+	Duration time.Duration `default:"10s" help:"How long new keys are measured on each node, and claims before a backup or a join."`
 	Onced    string        `required:"" type:"existingfile" help:"The onced binary." placeholder:"FILE"`
 }
 
 const (
-	largeTurns     = 5    // of new keys on each node, and searches of each kind
-	claimRate      = 1000 // claims a second during a backup, and while a node catches up
-	generationKeys = 1 << 17
+	largeTurns     = 5                // how often each measurement is repeated
+	claimRate      = 1000             // claims a second during a backup, and while a node catches up
+	generationKeys = 1 << 17          // keys in one index file of the store
 	indexedWithin  = 10 * time.Second // for each index file
 )
 
@@ -124,7 +124,7 @@ func (r *largeRun) firstStart(ctx context.Context, dir string) error {
 func (r *largeRun) evictState() error {
 	paths, err := filepath.Glob(filepath.Join(r.node().dataDir(), "state", "*", "*"))
 	for _, path := range paths {
-		if f, gone := os.Open(path); gone == nil {
+		if f, openErr := os.Open(path); openErr == nil { // the node may have deleted the file
 			err = errors.Join(err, evict(f), f.Close())
 		}
 	}
@@ -187,7 +187,7 @@ func (r *largeRun) find(ctx context.Context) error {
 	return nil
 }
 
-// claims claims and completes new keys: so many a second, or with rate 0 as many as it can.
+// claims claims and completes new keys: rate of them a second, or as many as it can if rate is 0.
 func (r *largeRun) claims(ctx context.Context, rate int64, duration time.Duration) (*tally, error) {
 	forADay := func(k *keeper) operation { return k.claimLasting(func() time.Duration { return 24 * time.Hour }) }
 	t := r.driver.run(ctx, 0, duration, flow{connections: 64, rate: rate, operation: forADay})[0]
@@ -203,9 +203,9 @@ func (r *largeRun) newKeys(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var keys [2]float64
+	nodes, keys := [2]*localNode{r.node(), empty}, [2]float64{}
 	for turn := range 2 * largeTurns {
-		r.driver.bench.addrs = []string{[]*localNode{r.node(), empty}[turn%2].httpAddr}
+		r.driver.bench.addrs = []string{nodes[turn%2].httpAddr}
 		t, err := r.claims(ctx, 0, r.Duration/largeTurns)
 		if err != nil {
 			return err
@@ -251,13 +251,13 @@ func (r *largeRun) backup(ctx context.Context) error {
 // join adds a node, and removes it once it has caught up.
 func (r *largeRun) join(ctx context.Context) error {
 	leader := r.node()
-	comes, err := r.start("n2", filepath.Join(r.scratch, "n2"), "--join", leader.raftAddr)
+	added, err := r.start("n2", filepath.Join(r.scratch, "n2"), "--join", leader.raftAddr)
 	if err != nil {
 		return err
 	}
-	err = r.during(ctx, "a new node has caught up", func() error { return catchUp(ctx, leader, comes, new(scaleLevel)) })
-	_, removed := leader.ask(context.WithoutCancel(ctx), "DELETE", "/v1/cluster/nodes/n2", "", 204)
-	return errors.Join(err, removed)
+	err = r.during(ctx, "a new node has caught up", func() error { return catchUp(ctx, leader, added, new(scaleLevel)) })
+	_, removeErr := leader.ask(context.WithoutCancel(ctx), "DELETE", "/v1/cluster/nodes/n2", "", 204)
+	return errors.Join(err, removeErr)
 }
 
 // memory prints the most memory that the node has had since its last start.

@@ -16,28 +16,28 @@ import (
 // scaleCommand compares the cost of operations with few stored keys and with many.
 type scaleCommand struct {
 	clusterOptions
-	Keys            []uint64      `default:"10000,1000000,10000000" help:"Keys stored at each level, rising. The cluster goes from one to the next."`
-	Connections     int           `default:"64" help:"Connections that are measured with."`
-	FillConnections int           `default:"256" help:"Connections that fill it."`
-	Duration        time.Duration `default:"20s" help:"Measured time of each kind of work, of all its turns together but for expiry."`
-	Warmup          time.Duration `default:"2s" help:"Time before it, with load and without measurement; not of expiry."`
-	Timeout         time.Duration `default:"30s" help:"After which an operation's connection is given up."`
+	Keys            []uint64      `default:"10000,1000000,10000000" help:"Numbers of stored keys to measure with, in rising order. Each is a level."`
+	Connections     int           `default:"64" help:"Connections during a measurement."`
+	FillConnections int           `default:"256" help:"Connections that fill the cluster."`
+	Duration        time.Duration `default:"20s" help:"How long each kind of work is measured, in all its turns together. For expiry, see --expiry-turns."`
+	Warmup          time.Duration `default:"2s" help:"Time under load before a measurement. Expiry has its own."`
+	Timeout         time.Duration `default:"30s" help:"How long one operation may take."`
 	AnswerBytes     int           `default:"300" help:"Size of a stored response."`
-	ExpiryRate      int64         `default:"1000" help:"Keys a second that are claimed and completed, open loop, where expiry is measured: as many end. Well below what the cluster can do, or queues decide."`
-	ExpiryTurns     int           `default:"21" help:"How often that is measured, each time with keys that end and with keys that do not, for a quarter of the duration and after 4 s without measurement."`
-	Than            string        `type:"existingfile" placeholder:"FILE" help:"Compare with this build of onced instead, and measure nothing else: a cluster of it stores as many keys, and both are measured alternating."`
-	Plot            string        `default:"scale.png" help:"PNG of it all; empty for none." placeholder:"FILE"`
+	ExpiryRate      int64         `default:"1000" help:"New keys a second while expiry is measured. As many expire. Keep it well below what the cluster can do, or you measure its queues."`
+	ExpiryTurns     int           `default:"21" help:"How often expiry is measured. A turn has 4 s of warm-up and a quarter of --duration, once with keys that expire and once without."`
+	Than            string        `type:"existingfile" placeholder:"FILE" help:"Only compare with this build of onced. Its cluster stores as many keys, and the measurements alternate."`
+	Plot            string        `default:"scale.png" help:"PNG of the results; empty for none." placeholder:"FILE"`
 	JSON            bool          `name:"json" help:"Print one JSON object a level instead of the table."`
 }
 
 const (
-	maxLevel       = 100_000_000
-	expiryShare    = 4                  // the measured time of one turn of expiry is 1/4 of --duration
-	shortestEnding = 2 * time.Second    // retention of keys that expire during the measurement
-	untilAsManyEnd = 2 * shortestEnding // warm-up, after which as many keys expire as are created
-	settledFor     = 3 * time.Second    // without a compaction, to count as settled
-	settledWithin  = 10 * time.Minute
-	sweptWithin    = 2 * time.Minute
+	maxLevel      = 100_000_000
+	expiryShare   = 4               // the measured time of one turn of expiry is 1/4 of --duration
+	shortTTL      = 2 * time.Second // retention of keys that expire during the measurement
+	expiryWarmup  = 2 * shortTTL    // warm-up, after which as many keys expire as are created
+	settledFor    = 3 * time.Second // without a compaction, to count as settled
+	settledWithin = 10 * time.Minute
+	sweptWithin   = 2 * time.Minute
 )
 
 func (s *scaleCommand) check() error {
@@ -121,7 +121,7 @@ func (r *scaleRun) level(ctx context.Context, keys uint64) (scaleLevel, error) {
 		{"a new node", r.joining},
 	}
 	if r.Than != "" {
-		steps = steps[:4]
+		steps = steps[:4] // up to the comparison
 	}
 	for _, step := range steps {
 		fmt.Fprintf(r.to.progress, "%s keys: %s\n", count(float64(keys)), step.name)
@@ -164,8 +164,7 @@ func (r *scaleRun) settle(ctx context.Context, _ *scaleLevel) error {
 	return r.settled(ctx, r.cluster.nodes)
 }
 
-// settled waits until none of the nodes has completed a compaction, or changed its size,
-// for 3 s.
+// settled waits until none of the nodes has compacted or changed its size for 3 s.
 func (r *scaleRun) settled(ctx context.Context, nodes []*localNode) error {
 	limit := time.Now().Add(settledWithin)
 	var last [2]float64
@@ -246,37 +245,37 @@ func (r *scaleRun) disk(ctx context.Context, l *scaleLevel) error {
 // of each kind with 5 s each by default.
 func (r *scaleRun) expiry(ctx context.Context, l *scaleLevel) (err error) {
 	without, with := newTally(time.Time{}, time.Time{}), newTally(time.Time{}, time.Time{})
-	var before float64
+	var before float64 // records before the last turn with keys that expire
 	for left := r.ExpiryTurns; left > 0; left-- {
-		for _, ends := range []bool{left%2 == 0, left%2 != 0} {
-			if !ends {
-				without.merge(r.lasting(ctx, 24*time.Hour, l))
+		for _, expire := range []bool{left%2 == 0, left%2 != 0} { // the order alternates
+			if !expire {
+				without.merge(r.turnWithTTL(ctx, 24*time.Hour, l))
 				continue
 			}
 			if before, err = r.records(ctx); err != nil {
 				return err
 			}
-			with.merge(r.lasting(ctx, shortestEnding, l))
+			with.merge(r.turnWithTTL(ctx, shortTTL, l))
 		}
 	}
 	l.WithoutExpiry.P99, l.WithExpiry.P99 = without.milliseconds(99), with.milliseconds(99)
 	l.EndingPerSecond = float64(with.operations) / (float64(r.ExpiryTurns) * r.expiryTurn().Seconds())
-	l.SweptAfterSeconds, err = r.swept(ctx, before, time.Now().Add(shortestEnding))
+	l.SweptAfterSeconds, err = r.awaitSweep(ctx, before, time.Now().Add(shortTTL))
 	return err
 }
 
-// lasting measures one turn with keys that expire after ttl.
-func (r *scaleRun) lasting(ctx context.Context, ttl time.Duration, l *scaleLevel) *tally {
+// turnWithTTL measures one turn with keys that expire after ttl.
+func (r *scaleRun) turnWithTTL(ctx context.Context, ttl time.Duration, l *scaleLevel) *tally {
 	ending := func(k *keeper) operation { return k.claimLasting(func() time.Duration { return ttl }) }
-	t := r.driver.run(ctx, untilAsManyEnd, r.expiryTurn(), flow{connections: r.Connections, rate: r.ExpiryRate, operation: ending})[0]
+	t := r.driver.run(ctx, expiryWarmup, r.expiryTurn(), flow{connections: r.Connections, rate: r.ExpiryRate, operation: ending})[0]
 	l.noteFailures(t)
 	return t
 }
 
 func (r *scaleRun) expiryTurn() time.Duration { return r.Duration / expiryShare }
 
-// swept returns how many seconds after due there were no more than want records.
-func (r *scaleRun) swept(ctx context.Context, want float64, due time.Time) (float64, error) {
+// awaitSweep waits until at most want records are left, and returns the seconds since due.
+func (r *scaleRun) awaitSweep(ctx context.Context, want float64, due time.Time) (float64, error) {
 	for {
 		now, err := r.records(ctx)
 		if err != nil {
@@ -339,42 +338,42 @@ func (r *scaleRun) restarts(ctx context.Context, l *scaleLevel) error {
 	return nil
 }
 
-// joining replaces a follower by a new, empty node and measures how long that takes to
-// catch up.
+// joining replaces a follower by a new, empty node, and measures its catch-up.
 func (r *scaleRun) joining(ctx context.Context, l *scaleLevel) error {
 	leader, err := r.cluster.leader(ctx)
 	if err != nil {
 		return err
 	}
-	leaves, err := r.cluster.follower(ctx)
+	old, err := r.cluster.follower(ctx)
 	if err != nil {
 		return err
 	}
-	if _, err := leader.ask(ctx, "DELETE", "/v1/cluster/nodes/"+leaves.id, "", 204); err != nil {
+	if _, err := leader.ask(ctx, "DELETE", "/v1/cluster/nodes/"+old.id, "", 204); err != nil {
 		return err
 	}
-	if err := errors.Join(leaves.end(syscall.SIGTERM), os.RemoveAll(leaves.dataDir())); err != nil {
+	if err := errors.Join(old.end(syscall.SIGTERM), os.RemoveAll(old.dataDir())); err != nil {
 		return err
 	}
 	r.nodes++
-	comes := &localNode{id: fmt.Sprintf("n%d", r.nodes), httpAddr: leaves.httpAddr, raftAddr: leaves.raftAddr, exited: make(chan struct{})}
-	home := filepath.Dir(leaves.dataDir())
-	comes.log = filepath.Join(home, comes.id+".log")
-	args := append([]string{"serve", "--node-id", comes.id, "--data-dir", filepath.Join(home, comes.id),
-		"--http-addr", comes.httpAddr, "--raft-addr", comes.raftAddr, "--join", leader.raftAddr}, r.ServeArg...)
-	if err := r.cluster.replace(leaves, comes, leaves.process.Path, args); err != nil {
+	added := &localNode{id: fmt.Sprintf("n%d", r.nodes), httpAddr: old.httpAddr, raftAddr: old.raftAddr, exited: make(chan struct{})}
+	home := filepath.Dir(old.dataDir())
+	added.log = filepath.Join(home, added.id+".log")
+	args := append([]string{"serve", "--node-id", added.id, "--data-dir", filepath.Join(home, added.id),
+		"--http-addr", added.httpAddr, "--raft-addr", added.raftAddr, "--join", leader.raftAddr}, r.ServeArg...)
+	if err := r.cluster.replace(old, added, old.process.Path, args); err != nil {
 		return err
 	}
-	return catchUp(ctx, leader, comes, l)
+	return catchUp(ctx, leader, added, l)
 }
 
-func catchUp(ctx context.Context, leader, comes *localNode, l *scaleLevel) error {
+// catchUp adds a node to the cluster, and notes in l how long it takes to catch up.
+func catchUp(ctx context.Context, leader, added *localNode, l *scaleLevel) error {
 	limit := time.Now().Add(readyWithin)
 	for { // wait until it listens
-		if _, err := comes.ask(ctx, "GET", "/livez", "", 200); err == nil {
+		if _, err := added.ask(ctx, "GET", "/livez", "", 200); err == nil {
 			break
 		} else if time.Now().After(limit) {
-			return fmt.Errorf("%w\n%s", err, comes.lastWords())
+			return fmt.Errorf("%w\n%s", err, added.lastWords())
 		}
 		if err := sleepUntil(ctx, time.Now().Add(probeEvery)); err != nil {
 			return err
@@ -384,17 +383,17 @@ func catchUp(ctx context.Context, leader, comes *localNode, l *scaleLevel) error
 	if err != nil {
 		return err
 	}
-	began := time.Now()
-	body := fmt.Sprintf(`{"id":%q,"raft_addr":%q}`, comes.id, comes.raftAddr)
+	startedAt := time.Now()
+	body := fmt.Sprintf(`{"id":%q,"raft_addr":%q}`, added.id, added.raftAddr)
 	if _, err := leader.ask(ctx, "POST", "/v1/cluster/nodes", body, 201); err != nil {
-		return fmt.Errorf("%w\n%s", err, comes.lastWords())
+		return fmt.Errorf("%w\n%s", err, added.lastWords())
 	}
-	err = comes.awaitReady(ctx, func(m map[string]float64) bool { return m["onced_applied_index"] >= at["onced_applied_index"] })
+	err = added.awaitReady(ctx, func(m map[string]float64) bool { return m["onced_applied_index"] >= at["onced_applied_index"] })
 	if err != nil {
 		return err
 	}
-	l.CatchUpSeconds = time.Since(began).Seconds()
-	m, err := comes.metrics(ctx)
+	l.CatchUpSeconds = time.Since(startedAt).Seconds()
+	m, err := added.metrics(ctx)
 	if err != nil {
 		return err
 	}

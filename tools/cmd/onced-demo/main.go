@@ -64,8 +64,8 @@ func run(ctx context.Context, o options) (err error) {
 		go d.watch(watching, n)
 	}
 	finish := d.openShop(watching)
-	show, closeScreen := openScreen(d)
-	d.showUntilEnd(ctx, o, show)
+	screen, closeScreen := openScreen(d)
+	d.showUntilEnd(ctx, o, screen)
 	finish()
 	verdict, err := d.audit(watching)
 	closeScreen()
@@ -75,7 +75,7 @@ func run(ctx context.Context, o options) (err error) {
 
 // showUntilEnd refreshes the screen, and kills, pauses or restarts a node when the user presses a
 // key.
-func (d *demo) showUntilEnd(ctx context.Context, o options, show *screen) {
+func (d *demo) showUntilEnd(ctx context.Context, o options, screen *screen) {
 	refresh := time.NewTicker(updateInterval)
 	defer refresh.Stop()
 	end := time.After(o.For)
@@ -84,14 +84,14 @@ func (d *demo) showUntilEnd(ctx context.Context, o options, show *screen) {
 		kill = time.After(o.Kill)
 	}
 	for {
-		show.draw()
+		screen.draw()
 		select {
 		case <-refresh.C:
 		case <-kill:
 			if d.do("kill") != nil { // an election may be under way
 				kill = time.After(updateInterval)
 			}
-		case key, open := <-show.keys:
+		case key, open := <-screen.keys:
 			if !open || key == 'q' {
 				return
 			}
