@@ -141,7 +141,7 @@ func quoted(s string) string {
 }
 
 // viaNames reports whether a request or an answer with the headers h comes from a gateway with this
-// pseudonym, the name that it adds to the header Via. Such a request runs in a circle.
+// pseudonym, the name that it adds to the header Via. Such a request is in a loop.
 func viaNames(h http.Header, pseudonym string) bool {
 	for element := range strings.SplitSeq(strings.Join(h["Via"], ","), ",") {
 		fields := strings.Fields(element)
