@@ -88,13 +88,13 @@ func TestAHandlerOutOfTime(t *testing.T) {
 		s.ran(1)
 	})
 	t.Run("with a large response", func(t *testing.T) {
-		half := strings.Repeat("x", 600<<10)
+		half := strings.Repeat("x", 200) // little to do before the time is over
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Length", strconv.Itoa(2*len(half)))
 			io.WriteString(w, half)
 			<-r.Context().Done()
 			io.WriteString(w, half)
-		}, limit)
+		}, limit, func(cfg *client.MiddlewareConfig) { cfg.MaxResponse = 100 })
 		s.post("late-large", "a").is(200, half+half, false)
 	})
 	t.Run("that goes on", func(t *testing.T) {
