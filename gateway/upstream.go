@@ -154,8 +154,7 @@ func switches(r *http.Request, res *http.Response) bool {
 	return res.StatusCode == http.StatusSwitchingProtocols && protocol != "" && strings.EqualFold(upgradeType(r.Header), protocol)
 }
 
-// checkHealth requests HealthPath from each upstream every 2 s, until the gateway closes. It does not
-// wait for that.
+// checkHealth requests HealthPath from each upstream every 2 s, in the background.
 func (g *Gateway) checkHealth() {
 	for _, u := range g.upstreams.all {
 		g.Go(func() {
@@ -166,7 +165,7 @@ func (g *Gateway) checkHealth() {
 				if healthy {
 					u.outage.End()
 				}
-				if u.unhealthy.Swap(!healthy) == healthy {
+				if u.unhealthy.Swap(!healthy) == healthy { // it has changed
 					g.log.Info("health of upstream changed", "upstream", u.url.Redacted(), "healthy", healthy)
 				}
 				select {

@@ -119,14 +119,15 @@ var bracketsToDots = strings.NewReplacer("[", ".", "]", "")
 func FindFormField(form []byte, path string) jsontext.Value {
 	type pair struct{ name, value string }
 	var found []pair
-	steps, single := strings.Split(path, "."), false
+	steps, single := strings.Split(path, "."), false // single: the only match has exactly this name
 	for name, value := range Parameters(string(form)) {
 		name = bracketsToDots.Replace(name)
 		given := strings.SplitN(name, ".", len(steps)+1)
 		if len(given) < len(steps) || !slices.EqualFunc(steps, given[:len(steps)], func(step, s string) bool { return step == s || step == "*" }) {
 			continue
 		}
-		if !utf8.ValidString(name+value) || value == "" && name != path && len(given) == len(steps) { // the latter is blank for a *
+		blankForStar := value == "" && name != path && len(given) == len(steps)
+		if blankForStar || !utf8.ValidString(name+value) {
 			return nil
 		}
 		found, single = append(found, pair{name, value}), found == nil && name == path
@@ -164,7 +165,7 @@ var (
 	severalNames = regexp.MustCompile(`^[a-z][\w.*]*(?:(?: *[;|] *| +)[a-z][\w.*]*)+$`)
 	separators   = regexp.MustCompile(`[;| ]+`)
 	notInBody    = regexp.MustCompile(`^(?:headers?|cookie|path|query):`)
-	noPlace      = regexp.MustCompile(`\[(?:\?|-\d|\d*:)|\.-\d|\*\*|[^.\[]\*|\*[^.\]]|\$\.\.`)
+	hasPattern   = regexp.MustCompile(`\[(?:\?|-\d|\d*:)|\.-\d|\*\*|[^.\[]\*|\*[^.\]]|\$\.\.`)
 )
 
 // PathMistake says why a path would not find the field that its author meant, and what to write. It
@@ -181,7 +182,7 @@ func PathMistake(path string, several bool) string {
 	switch {
 	case notInBody.MatchString(path):
 		return "it is taken for the name of a field in the body, and nothing else can be named here"
-	case noPlace.MatchString(path):
+	case hasPattern.MatchString(path):
 		return "a path has no filters, ranges or patterns: use whole names, places from 0 and *, as in items.0.sku or items.*.sku"
 	case !several && slices.Contains(strings.Split(right, "."), "*"):
 		return fmt.Sprintf("it must lead to one value: name a place, as in %s", strings.ReplaceAll(right, "*", "0"))

@@ -17,8 +17,8 @@ type pebbleEvents struct {
 	log     *slog.Logger
 	onFatal func(error)
 	once    sync.Once
-	// Fatalf blocks the goroutine that calls it. halted says that there is such a goroutine, and
-	// haltReason has the first one's error for OpenPebble, which would wait for that goroutine.
+	// halted is set once Fatalf has blocked a goroutine permanently. OpenPebble must not wait for
+	// that goroutine, so it gets the first error through haltReason.
 	halted     atomic.Bool
 	haltReason chan error
 	failed     chan struct{} // closed when onFatal is called: Sync stops waiting

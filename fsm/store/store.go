@@ -47,7 +47,7 @@ type Walker interface {
 	Walk() iter.Seq2[Pair, error]
 }
 
-// Terms returns what a key can be found by (Indexed). They are valid until the next call.
+// Terms returns the search terms of a key, for Indexed. They are valid until the next call.
 type Terms func(key []byte) [][]byte
 
 // Indexed is a Store that can keep an index on disk, which makes its starts and searches fast.
@@ -56,8 +56,8 @@ type Indexed interface {
 	// an index cannot use the store afterwards. Only the first call has an effect. terms must give
 	// the same results after each start, and is called by one goroutine.
 	StartIndexing(terms Terms)
-	// Search is a Scan that may skip keys that have none of these terms. It is for the tables from
-	// 'o' on.
+	// Search is a Scan that may skip keys that have none of these terms. It is only for keys whose
+	// first byte, which names their table, is 'o' or higher.
 	Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error]
 }
 

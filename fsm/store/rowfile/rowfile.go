@@ -57,7 +57,7 @@ var ErrCorrupt = errors.New("row file is corrupt")
 
 // File is an open row file. Only one goroutine may use it.
 type File struct {
-	// Number is that of the generation, Rows the number of rows, and Digest that of the tail.
+	// Number identifies the generation, Rows counts its rows, and Digest is the hash of the tail.
 	Number, Rows uint32
 	Digest       uint64
 
@@ -173,7 +173,7 @@ func (f *File) References() ([]uint32, error) {
 // all its rows that are read one after the other.
 func (f *File) Row(ref uint32) (key, value []byte, err error) {
 	rows, err := f.read(int(ref / blockRows))
-	for i := ref % blockRows; err == nil; i-- {
+	for i := ref % blockRows; err == nil; i-- { // skip the rows before it in its block
 		if key, value, rows, err = f.row(rows); i == 0 {
 			break
 		}
