@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"slices"
 
 	"github.com/hashicorp/raft"
@@ -41,7 +42,9 @@ func (s *storage) open(forState state.Options, forLog logstore.Options, visit fu
 		return err
 	}
 	s.opened = append(s.opened, s.state)
-	forLog.NeededFrom = s.state.NeededFrom
+	forLog.NeededFrom = func() (uint64, bool) {
+		return neededIfRoom(s.state.NeededFrom, platform.DiskFree(), forState.Log)
+	}
 	if s.logs, err = platform.Log(forLog); err != nil {
 		return err
 	}
@@ -119,4 +122,17 @@ func (s *storage) markStarted() error {
 	}
 	s.marked = true
 	return nil
+}
+
+// roomForLog is how much disk space must be free for the log to grow beyond its usual size.
+const roomForLog = 5 << 30
+
+// neededIfRoom returns which entries are kept for a node that gets a snapshot: none if the disk might
+// fill up, which would stop this node. free is nil if it is not known.
+func neededIfRoom(neededFrom func() (uint64, bool), free *int64, log *slog.Logger) (index uint64, needed bool) {
+	if index, needed = neededFrom(); needed && free != nil && *free < roomForLog {
+		log.Warn("the log is not kept for the node that gets a snapshot, as less than 5 GiB are free: if that node does not catch up, give this one more disk space", "free_bytes", *free)
+		return 0, false
+	}
+	return index, needed
 }

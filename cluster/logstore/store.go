@@ -266,11 +266,26 @@ func (s *Store) remember(index uint64, log *raft.Log) {
 	}
 }
 
+// deletedAtOnce is the most old entries that are deleted in one write. After a long snapshot there
+// may be millions (Options.NeededFrom), and with raft-boltdb appends wait for the write.
+const deletedAtOnce = 1 << 16
+
 // DeleteRange implements raft.LogStore.
 func (s *Store) DeleteRange(min, max uint64) error {
 	if err := s.awaitAppend(); err != nil {
 		return err
 	}
+	if last, err := s.LastIndex(); err == nil && max < last {
+		for to := min + deletedAtOnce; to < max; to += deletedAtOnce {
+			if err := s.deleteWatched(min, to); err != nil {
+				return err
+			}
+		}
+	}
+	return s.deleteWatched(min, max)
+}
+
+func (s *Store) deleteWatched(min, max uint64) error {
 	for i := range s.recent {
 		s.remember(uint64(i), nil)
 	}

@@ -222,6 +222,28 @@ func TestEntriesThatAreNeededStay(t *testing.T) {
 	wantEntries(t, s, 61, 90)
 }
 
+// deletions notes the most entries that one call deletes.
+type deletions struct {
+	memory
+	most uint64
+}
+
+func (d *deletions) DeleteRange(from, to uint64) error {
+	d.most = max(d.most, to-from+1)
+	return d.memory.DeleteRange(from, to)
+}
+
+func TestManyOldEntriesAreDeletedInSteps(t *testing.T) {
+	const last = 2*deletedAtOnce + 10
+	disk := &deletions{memory: memory{raft.NewInmemStore()}}
+	s := memoryStore(t, disk, Options{})
+	check(t, disk.StoreLogs([]*raft.Log{{Index: 1}, {Index: last}}))
+	check(t, s.DeleteRange(1, last-1))
+	if first, err := s.FirstIndex(); err != nil || first != last || disk.most > deletedAtOnce+1 {
+		t.Errorf("the log begins with %d (%v), and %d entries were deleted at once", first, err, disk.most)
+	}
+}
+
 func testDeleteAll(t *testing.T, dir, kind string) {
 	s := mustOpen(t, dir, kind, small(t))
 	fill(t, s, 1, 50)

@@ -54,8 +54,9 @@ func (s *State) givingWay() (pause func()) {
 	}
 }
 
-// untilClosed returns a Progress that gives way, calls show, and ends the check when the node stops.
-func (s *State) untilClosed(show fsm.Progress) fsm.Progress {
+// checking returns the Progress for the check of a copy. It gives way to requests, calls show, and
+// ends the check when the node stops.
+func (s *State) checking(show fsm.Progress) fsm.Progress {
 	pause := s.givingWay()
 	return func(percent int) error {
 		select {

@@ -163,7 +163,7 @@ func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 		return Copy{}, ErrLoading
 	}
 	dir := filepath.Join(s.dir, fmt.Sprintf("sending-%06d", s.lastNumber.Add(1)))
-	c, err := l.copyTo(s.disk, dir, s.untilClosed(progress))
+	c, err := l.copyTo(s.disk, dir, s.checking(progress))
 	if errors.Is(err, fsm.ErrCorrupt) {
 		s.fail(err) // the copy has the same files, by hard links
 	}
@@ -305,7 +305,7 @@ func (k *sink) Close() error {
 
 // check compares the snapshot with what the leader announced, because raft continues from that.
 func (k *sink) check() error {
-	meta, _, err := inspect(k.state.disk, k.dir(), k.state.untilClosed(func(percent int) error {
+	meta, _, err := inspect(k.state.disk, k.dir(), k.state.checking(func(percent int) error {
 		k.show("this node checks the keys that it has received", fmt.Sprint(percent, " %"))
 		return nil
 	}))

@@ -20,6 +20,8 @@ import (
 	"github.com/onced/onced/cluster/durable"
 )
 
+const backupPath = "/v1/backup"
+
 type backupCmd struct {
 	target
 	DataDir string `type:"path" help:"Back up the data directory of a stopped node, instead of asking a running one." placeholder:"DIR"`
@@ -71,7 +73,7 @@ func (c *backupCmd) Run(s *session) error {
 	// The node first reads and checks everything, so the first byte may take longer.
 	late := time.AfterFunc(10*c.Timeout, func() { cancel(context.DeadlineExceeded) })
 	defer late.Stop()
-	res, err := c.send(progress.ofNode(ctx, func() { late.Reset(10 * c.Timeout) }), http.MethodGet, "/v1/backup", nil, nil)
+	res, err := c.send(progress.ofNode(ctx, func() { late.Reset(10 * c.Timeout) }), http.MethodGet, backupPath, nil, nil)
 	if err != nil {
 		return err
 	}

@@ -34,8 +34,8 @@ func (p *progress) printf(format string, args ...any) {
 
 func (p *progress) checked(percent any) { p.printf("Checking the keys: %v %%", percent) }
 
-// ofNode returns a context whose request asks the node for its progress. alive is called with each
-// report.
+// ofNode returns a context for the request, which prints the progress that the node reports. alive
+// is called with each report.
 func (p *progress) ofNode(ctx context.Context, alive func()) context.Context {
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(status int, h textproto.MIMEHeader) error {
 		if status == http.StatusProcessing {

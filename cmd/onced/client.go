@@ -10,7 +10,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/http/httptrace"
 	"net/url"
 	"regexp"
 	"slices"
@@ -213,7 +212,7 @@ func (t *target) sendTo(ctx context.Context, c *http.Client, addr string, r node
 	if r.failover {
 		req.Header.Set(rules.FailoverHeader, rules.FailoverDefault)
 	}
-	if httptrace.ContextClientTrace(ctx) != nil { // see progress.ofNode
+	if r.path == backupPath { // see progress.ofNode
 		req.Header.Set(wire.ProgressHeader, "true")
 	}
 	res, err := c.Do(req)

@@ -88,7 +88,7 @@ func (w *indexWriter) add(key []byte, size int) {
 	}
 }
 
-// write writes the file. It does not sync it: if a power cut damages it, it is written again.
+// write writes the file. It does not sync the directory: a file that a power cut loses is written again.
 func (w *indexWriter) write(fs vfs.FS, path string) (*indexFile, error) {
 	file := w.file
 	for _, content := range w.pages {
@@ -99,15 +99,20 @@ func (w *indexWriter) write(fs vfs.FS, path string) (*indexFile, error) {
 		return nil, err
 	}
 	_, err = f.Write(slices.Concat(w.pages...))
-	return &file, errors.Join(err, f.Close())
+	return &file, errors.Join(err, f.Sync(), f.Close())
 }
 
 func (x *indexFile) addPage(length int, digest uint64) {
-	offset := 0
-	if n := len(x.pages); n > 0 {
-		offset = x.pages[n-1].offset + x.pages[n-1].length
+	x.pages = append(x.pages, page{x.length(), length, digest})
+}
+
+// length returns the bytes of the file. x may be nil.
+func (x *indexFile) length() int {
+	if x == nil || len(x.pages) == 0 {
+		return 0
 	}
-	x.pages = append(x.pages, page{offset, length, digest})
+	last := x.pages[len(x.pages)-1]
+	return last.offset + last.length
 }
 
 // numbers returns x as it is stored in Pebble.
@@ -146,6 +151,9 @@ func (x *indexFile) read(f vfs.File, i int, buffer []byte) ([]byte, error) {
 
 // span is the keys in [from, to). A nil bound is no bound.
 type span struct{ from, to []byte }
+
+// allKeys are the spans of a whole generation.
+var allKeys = []span{{}}
 
 // find returns the runs that may have a term with one of these hashes, in order.
 func (x *indexFile) find(f vfs.File, hashes []uint64) ([]span, error) {

@@ -227,6 +227,9 @@ func TestAStartAndASearchReadFewKeys(t *testing.T) {
 		t.Errorf("a search for what no key has read %d keys", yielded)
 	}
 	wantExactly(t, p, model)
+	if got, want := p.Size()-int64(p.db.Metrics().DiskSpaceUsage()), 3*1000*8; got < int64(want) {
+		t.Errorf("the size counts %d bytes of index files, want at least %d", got, want)
+	}
 	// If this fails, files of the last release would be misread: raise indexVersion.
 	if got := xxhash.Sum64(fileContent(t, disk, "db/"+indexName(1))); got != 0x8d02a7ed4aae43a9 {
 		t.Errorf("the file has the digest %#x", got)

@@ -338,8 +338,18 @@ func (p *Pebble) Checkpoint(dir string) error {
 	return nil
 }
 
-// Size returns the bytes that the store takes on disk.
-func (p *Pebble) Size() int64 { return int64(p.db.Metrics().DiskSpaceUsage()) }
+// Size returns the bytes that the store takes on disk. Index files count once it has loaded.
+func (p *Pebble) Size() int64 {
+	size := int64(p.db.Metrics().DiskSpaceUsage())
+	select {
+	case <-p.loading.done:
+		for _, g := range p.generations.snapshot(func() {}) {
+			size += int64(g.file.Load().length())
+		}
+	default:
+	}
+	return size
+}
 
 // Flushed returns the bytes that were written out from memory since the store was opened.
 func (p *Pebble) Flushed() uint64 {

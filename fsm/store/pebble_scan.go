@@ -27,7 +27,7 @@ func (p *Pebble) Scan(from, to []byte) iter.Seq2[Pair, error] {
 		var snapshot *pebble.Snapshot
 		all := p.generations.snapshot(func() { snapshot = p.db.NewSnapshot() })
 		defer snapshot.Close()
-		spans := slices.Repeat([][]span{{{}}}, len(all)) // all keys of each
+		spans := slices.Repeat([][]span{allKeys}, len(all))
 		return yieldAll(yield, scanRange(snapshot, from, first), scanGenerations(snapshot, all, spans, span{from, to}))
 	})
 }
@@ -64,7 +64,7 @@ func (p *Pebble) Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error] 
 // spansWith returns the parts of g that may have a term with one of these hashes. file may be nil.
 func (p *Pebble) spansWith(hashes []uint64, g *generation, file *indexFile) []span {
 	if file == nil {
-		return []span{{}}
+		return allKeys
 	}
 	f, err := p.fs.Open(p.indexPath(g))
 	if err == nil {
@@ -78,7 +78,7 @@ func (p *Pebble) spansWith(hashes []uint64, g *generation, file *indexFile) []sp
 		p.doubt(g, err)
 		p.indexing.wakeUp()
 	}
-	return []span{{}}
+	return allKeys
 }
 
 // Walk yields each key once, from one consistent view, generation after generation. That is faster
