@@ -67,8 +67,9 @@ type adminRequest struct {
 	ID    string `json:"id,omitempty"`
 	Addr  string `json:"addr,omitempty"`
 	Voter bool   `json:"voter,omitempty"`
-	// Incarnation is set if a removal is repeated at the next leader, as a lost one may have done
-	// it. Without it, the repeat could remove a new node that was added with the same id.
+	// Incarnation identifies the data directory of the node to remove. It is set only when the removal
+	// is repeated after a leader was lost. That leader may have removed the node, and the repeat must
+	// not remove a new node with the same id.
 	Incarnation []byte `json:"incarnation,omitempty"`
 	target      []byte // becomes Incarnation if the removal is repeated
 }
@@ -93,9 +94,8 @@ var adminKinds = map[string]error{
 // errNotLeader: nothing was done, because another node leads, or is about to.
 var errNotLeader = errors.New("another node leads")
 
-// errLeaderLost: the leader was lost, and may have done what was asked. The next leader gets the
-// same request. After any other error of type unavailable, nothing is repeated. errors.Is tells
-// them apart, as it compares pointers.
+// errLeaderLost: the leader was lost, and may have done what was asked. Of all errors of type
+// unavailable, only this one (the same pointer) makes runOnLeader ask the next leader.
 var errLeaderLost error = &unavailable{maybeApplied: true}
 
 func answerOf(err error) adminAnswer {
@@ -124,8 +124,7 @@ func (a adminAnswer) err() error {
 }
 
 // runOnLeader sends req to the leader, and waits for one if there is none. If the leader is lost
-// during a change, the next leader gets the same request, and does only what is still
-// missing.
+// during a change, the next leader gets the same request, and does only what is still missing.
 func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
 	defer cancel()
@@ -134,7 +133,7 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 		leader, changed := a.raft.leader.get()
 		if err := a.ready.checkRemoved(); err != nil {
 			if req.Op == "remove" && req.ID == a.cfg.NodeID {
-				return nil // that was the request
+				return nil // the request has succeeded
 			}
 			return err
 		}
@@ -183,8 +182,8 @@ func (a *admin) askLeader(ctx context.Context, leader string, req adminRequest) 
 	return answer.err()
 }
 
-// serve carries out req as the leader. An error while this node stops may have no other cause,
-// so it becomes errLeaderLost, and the next leader is asked.
+// serve carries out req as the leader. If this node is stopping, that may be the cause of an error.
+// So serve then returns errLeaderLost, and the next leader is asked.
 func (a *admin) serve(ctx context.Context, req adminRequest) error {
 	err := a.run(ctx, req)
 	if err != nil && !errors.Is(err, ErrUnknownNode) && a.context.Err() != nil {

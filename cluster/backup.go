@@ -53,8 +53,8 @@ func (n *Node) Backup(ctx context.Context, w io.Writer, progress fsm.Progress) e
 	return writeBackup(n.state, w, progress)
 }
 
-// NoteBackup records that a backup was stored just now. That Backup has sent one proves nothing:
-// the receiver may have failed to write it.
+// NoteBackup records that a backup was stored just now. Backup cannot record that itself, because
+// the receiver may fail to write what it was sent.
 func (n *Node) NoteBackup() { n.lastBackup.Store(n.Now()) }
 
 func writeBackup(s *state.State, w io.Writer, progress fsm.Progress) error {
@@ -110,7 +110,7 @@ func Restore(dataDir, nodeID string, backup io.Reader) (BackupInfo, error) {
 	}
 	err = peer.CreateSeeded(dataDir, nodeID, stateDir, func(dir string) ([sha256.Size]byte, error) {
 		err := state.Load(dir, b.state)
-		sum, damaged := b.finish() // also after an error, which damage would explain
+		sum, damaged := b.finish() // also if Load failed: damage would explain why
 		return sum, cmp.Or(damaged, err)
 	})
 	return b.info, err
@@ -137,8 +137,8 @@ func BackupSize(start io.Reader) int64 {
 
 var errBackupDamaged = errors.New("it is damaged or was cut short: its checksum is wrong")
 
-// backupReader reads a backup once, from its beginning to its end, so it may come from a pipe.
-// Nothing in it can be trusted until finish has succeeded.
+// backupReader reads a backup in one pass, so it may come from a pipe. Nothing in it can be trusted
+// until finish has succeeded.
 type backupReader struct {
 	info  BackupInfo
 	state io.Reader // each read also feeds sum

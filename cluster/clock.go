@@ -30,8 +30,9 @@ type clock struct {
 	voters    []string
 	announced reading // the leader's last announcement
 	lastEntry reading // the time of the last applied log entry
-	// A delayed announcement shows an old time, so the most advanced one is the best. freshest holds
-	// that since windowStart, and that of the 3 s before. So a time that was too far ahead does not stay.
+	// A delayed announcement shows an old time, so the most advanced one is the best. freshest[0] is
+	// the best since windowStart, and freshest[1] that of the window before. Older ones are dropped, in
+	// case one was too far ahead.
 	freshest    [2]reading
 	windowStart time.Time
 }

@@ -32,7 +32,7 @@ import (
 func (n *Node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
 	ctx, stop := n.committer.untilCutOff(ctx)
 	defer stop()
-	if c.Same != nil && len(c.Same.Purchase) == 0 { // it is not known which purchase this is
+	if c.Same != nil && len(c.Same.Purchase) == 0 { // no purchase to compare with earlier ones (same.go)
 		n.duplicates.count(c, "not-compared")
 		c.Same = nil
 	}
@@ -43,8 +43,8 @@ func (n *Node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 	return o, err
 }
 
-// Replay answers a retry from this node's own state, or returns nil. Begin does the same first.
-// Call Replay before if the rest of c takes long to compute.
+// Replay answers a retry from this node's own state, or returns nil. Begin does that too. Call
+// Replay first only to avoid computing the other fields of c, if that takes long.
 func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
 	if n.ready.checkRemoved() != nil {
 		return nil
@@ -148,13 +148,13 @@ func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
 // Propose commits a command and returns its outcome. It changes c: it sets the fields not_after and
 // term, and request_id if there is none.
 //
-// ErrUnavailable: the command may have been applied. The request timeout is over, ctx has ended, or
+// ErrUnavailable: the command may have been applied. The request has timed out, ctx has ended, or
 // the outcome may be wrong (maybeSettledBefore).
 //
-// After a FORGET or an ERASE, no node that can be reached replays the response any more. After an
-// ERASE, the error is ErrConflict if another node still may.
+// After a FORGET or an ERASE, Propose waits until no reachable node replays the response. If
+// another node still may, an ERASE returns ErrConflict.
 func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
-	if !c.Unanswered { // such a release is this node's own, and no caller repeats it elsewhere
+	if !c.Unanswered { // the release of an unused grant has no caller that could try another node
 		var stop func()
 		ctx, stop = n.committer.untilCutOff(ctx)
 		defer stop()
@@ -165,7 +165,7 @@ func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error
 		defer cancel()
 		behind, err := n.committer.awaitAllApplied(ctx)
 		switch {
-		case c.Kind != fsm.Kind_ERASE: // a node that is cut off cannot know of a FORGET
+		case c.Kind != fsm.Kind_ERASE: // a FORGET succeeds even if some node is behind
 		case err != nil:
 			return nil, err
 		case len(behind) > 0:
@@ -178,8 +178,7 @@ func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error
 // Barrier returns once this node has applied everything that was committed before the call.
 func (n *Node) Barrier(ctx context.Context) error { return n.committer.barrier(ctx) }
 
-// committer gets commands into the log, on whichever node leads. It keeps nothing between two
-// commands.
+// committer gets commands into the log, on whichever node leads. It has no state of its own.
 type committer struct {
 	*process
 	raft    *consensus
@@ -208,7 +207,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 	defer restore()
 	if c.Kind == fsm.Kind_CLAIM {
 		defer func(given *fsm.Origin) { c.Origin = given }(c.Origin) // the caller may send c again, at a higher level
-		// A gateway names a level only once the cluster has it. This node may learn that later.
+		// Use the higher feature level: a gateway (c.Level) may know of a raise before this node does.
 		setOrigin(c, cm.cfg.NodeID, max(c.Level, cm.state.Meta().FeatureLevel))
 	}
 	if len(c.RequestId) == 0 {
@@ -219,15 +218,15 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 		return result{}, fmt.Errorf("send command: %d bytes are more than %d", size, MaxCommand)
 	}
 	maybeApplied := false
-	last := "" // the leader of the last try; tries counts those with the same one
+	lastLeader := "" // tries counts from 0 again for each new leader
 	var encoded []byte
 	for tries := 0; ; tries++ {
 		leader, changed := cm.raft.leader.get()
 		if cm.ready.removed.Load() {
 			return result{}, &unavailable{maybeApplied, true}
 		}
-		if leader != last {
-			last, tries = leader, 0
+		if leader != lastLeader {
+			lastLeader, tries = leader, 0
 		}
 		r := result{verdict: notApplied} // while there is no leader
 		if leader != "" {
@@ -315,12 +314,11 @@ func (cm *committer) send(ctx context.Context, leader string, changed <-chan str
 	}
 }
 
-// maybeSettledBefore reports whether o may be the wrong answer to c, if an earlier copy of c may
-// have been applied. That copy may have settled the record, and the record may have expired since.
-// Then this copy finds nothing to settle.
+// maybeSettledBefore reports whether o may be wrong because an earlier copy of c was applied.
+// Suppose that copy completed the record, and the record has expired since. Then this copy finds
+// nothing to settle, although c has succeeded.
 //
-// A RESOLVE with Retry removes the record at once. The state machine remembers its outcome, and
-// answers all copies with it.
+// A RESOLVE with Retry is exempt: the state machine answers all its copies with the first outcome.
 func maybeSettledBefore(c *fsm.Command, o *fsm.Outcome) bool {
 	settles := c.Kind == fsm.Kind_COMPLETE || c.Kind == fsm.Kind_FAIL || c.Kind == fsm.Kind_RESOLVE && !c.Retry
 	return settles && (o.Code == fsm.Code_STALE_FENCE || o.Code == fsm.Code_NOT_FOUND)

@@ -176,7 +176,7 @@ func TestACommandDoesNotWaitForWhoLedBefore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(Config{NodeID: "self"}.withDefaults())
 		defer n.cancel()
-		n.join(unapplied{})
+		n.connectParts(unapplied{})
 		n.links.dial, _ = pipes()
 		n.raft.leader.set("old")
 		leader, changed := n.raft.leader.get()

@@ -34,8 +34,8 @@ type Config struct {
 
 	MaxStore int64 `group:"Keys and limits:" type:"size" default:"0" help:"Size of the store on disk at which new keys get 507. Known keys still work. 0: no limit."`
 
-	// With lan, a leader counts as lost after 0.4 s of silence. With wan, which is for links that
-	// stall, it does after 2 s.
+	// A leader counts as lost after 0.4 s of silence with lan, and after 2 s with wan (for links that
+	// stall).
 	Profile          string        `group:"Tuning:" hidden:"" name:"raft-profile" default:"lan" enum:"lan,wan" help:"Timeouts between nodes: lan or wan."`
 	LogStore         string        `group:"Tuning:" hidden:"" default:"wal" enum:"wal,bolt" help:"Library for the raft log of a new data directory: wal (raft-wal) or bolt (raft-boltdb), which is slower. An existing log keeps its library."`
 	SnapshotEntries  uint64        `group:"Tuning:" hidden:"" default:"8192" help:"Minimum number of log entries between two snapshots: 1 to 1048576."`
@@ -49,8 +49,8 @@ type Config struct {
 	Certificates *cert.Keeper `kong:"-"`
 	// CacheBytes is the memory for the caches of the state. Default 128 MiB.
 	CacheBytes int64 `kong:"-"`
-	// Settings are other settings that must be the same on all nodes, such as the unique
-	// fields. The node's status shows a digest of them.
+	// Settings is the text of the settings outside Config that must be the same on all nodes, such as
+	// --unique. The node's status shows a digest of it.
 	Settings string `kong:"-"`
 	// Version is the release of this program. The node's status shows it.
 	Version string `kong:"-"`

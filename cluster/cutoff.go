@@ -15,8 +15,8 @@ import (
 //	0.5 s   n1 has heard no leader for too long: it is cut off
 //	1.0 s   n1 gives up, and the caller sends the claim to n2, with the same attempt id
 //
-// Without a majority anywhere, the caller spends 1 s at each node in turn, until its own time is
-// over. A node whose commits are only slow is not cut off, and keeps the command.
+// Without a majority anywhere, the caller spends 1 s at each node in turn, until it times out. A
+// node whose commits are only slow is not cut off, and keeps the command.
 //
 // The claim at n1 may have been applied, so n1 tries to release it once it is connected again
 // (abandon). That never takes a grant from the caller:
@@ -26,14 +26,14 @@ import (
 //   - If n2's claim came first, the record has n2's request id, and n1 leaves it alone.
 //   - If n1's release came before n2's claim, n2 made a new grant with a higher fence.
 //
-// A request that a proxy sends on to the gateway of n2 is another attempt. If n1's claim was
-// applied, the key is in progress for it, until n1 is back or the lease ends.
+// If a proxy repeats the request at the gateway of n2, it has another attempt id. If n1's claim was
+// applied, that request finds the key in flight, until n1 is back or the lease ends.
 
 // failoverAfter is how long a command waits at least before the node sends its caller elsewhere.
 // Most elections are over by then.
 const failoverAfter = time.Second
 
-// Failover stands for one request of a caller that can ask another node.
+// Failover tracks one request of a caller that can ask another node.
 type Failover struct{ gaveUp atomic.Bool }
 
 type failoverKey struct{}

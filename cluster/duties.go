@@ -13,8 +13,7 @@ import (
 )
 
 // checkInterval is how often the leader looks for occasional work: a new cluster to bind, a feature
-// level to raise, a node to make a voter, records that are due. Every node also checks as often
-// whether it was removed.
+// level to raise, a node to make a voter, records to expire. watchRemoval uses it too.
 const checkInterval = 250 * time.Millisecond
 
 // duties is what a node does while it leads, besides proposing the commands of others. Two duties
@@ -73,10 +72,10 @@ func (d *duties) start() (stop func()) {
 	}
 }
 
-// bind proposes the entry that names a new cluster and its nodes, once each of them has stored that
-// list. No command of a client is accepted before. So if a node loses its disk meanwhile, nothing
-// is lost that was acknowledged. The feature level is raised first, so that it holds for the first
-// request too.
+// bind proposes BIND, the entry that names a new cluster and its nodes. It does so only once every
+// node has stored that list. Clients' commands are refused until then, so a node that loses its
+// disk meanwhile loses nothing that was acknowledged. The feature level is raised first, so that it
+// holds for the first request too.
 func (d *duties) bind(ctx context.Context) {
 	clusterID, nodes := d.peers.Roster()
 	if d.peers.CheckPeers(ctx) != nil || !d.raiseLevel(ctx, nodes) {

@@ -25,18 +25,18 @@ type failover struct {
 
 	mu       sync.Mutex // nothing waits for a disk or a peer while it is held
 	election *election.Election
-	tick     *time.Timer
-	logs     *loglimit.Limiter
+	tick     *time.Timer // fires when the election wants its next Tick
+	warnings *loglimit.Limiter
 }
 
 // start prepares for the first event.
 func (f *failover) start() {
 	f.election = election.New(f.cfg.NodeID, f.raft.term(), TimeoutsOf(f.cfg.Profile).Heartbeat)
-	f.tick, f.logs = time.NewTimer(0), loglimit.New(time.Minute)
+	f.tick, f.warnings = time.NewTimer(0), loglimit.New(time.Minute)
 }
 
-// dyingTime is how long a process may take to end once its first connections have. Until then the
-// kernel still accepts connections, or resets them.
+// dyingTime is how long a dying process may still accept or reset connections after its first ones
+// have closed. isDead tries for that long.
 const dyingTime = 100 * time.Millisecond
 
 // run gives the election its ticks, until the node stops.
@@ -52,15 +52,15 @@ func (f *failover) run() {
 	}
 }
 
-// stepped is what the election says after an event.
-type stepped struct {
+// stepResult is what the election says after an event.
+type stepResult struct {
 	answer               election.PreVote // to a candidate
 	leaderless, mayStand bool
 }
 
 // step gives the election an event, and begins its actions in the background. Any goroutine may call
 // it. It does nothing before raft runs.
-func (f *failover) step(event election.Event) (s stepped) {
+func (f *failover) step(event election.Event) (s stepResult) {
 	if !f.raft.running.Load() {
 		return s
 	}
@@ -144,7 +144,7 @@ func (f *failover) reaches(leader string) bool {
 	if err == nil || received.Load() != before {
 		return true
 	}
-	if from, _ := f.cutOffFrom(); from == leader && f.logs.Allow(leader) {
+	if from, _ := f.cutOffFrom(); from == leader && f.warnings.Allow(leader) {
 		f.log.Warn("this node hears the leader, but cannot send it commands", "leader", leader, "err", err)
 	}
 	return false

@@ -10,15 +10,15 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// Nodes send each other commands, pings, and requests of operators in frames: link.go asks, and
-// serve.go answers. The first frame numbers the connection (raftfix.Senders).
+// Nodes send each other commands, pings, and operators' requests in frames: link.go asks, and
+// serve.go answers. The first frame of a connection has its number, so that the receiver can ignore
+// older connections (raftfix.Senders).
 const (
 	// maxFrame bounds the memory for one frame. The largest command carries one response body
 	// and its headers.
 	maxFrame = 40 << 20
 	// MaxCommand is the length of the longest encoded command, in bytes. It is 64 KiB less than a
-	// frame: the outcome of a later command may return the whole response that this one stores,
-	// with more fields around it, and must fit into a frame too.
+	// frame, because an outcome with the same response and more fields must fit into a frame too.
 	MaxCommand = maxFrame - 64<<10
 )
 
@@ -108,7 +108,7 @@ func decodeResult(b []byte) (result, error) {
 // not fit.
 const maxOverflow = 1 << 20
 
-// sendResult sends the result of one proposal. If that does not fit, the peer gets the verdict
+// sendResult sends the result of one proposal. If w has no room for it, the peer gets the verdict
 // unknown, and sends the command again. Its request id keeps it from being applied twice.
 func sendResult(w *frames.Writer, id uint64, r result) {
 	b, err := r.encode()

@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// Gateway describes a gateway that keeps its keys in this cluster. All but Missing, Differs and
-// ServiceToken is as the gateway reports it.
+// Gateway describes a gateway that keeps its keys in this cluster. Gateways report to a node
+// regularly, so that operators see when they differ. The node sets Missing, Differs and
+// ServiceToken. All other fields are the gateway's report.
 type Gateway struct {
 	// Name is the id of the node that it runs in, or its own host:port.
 	Name string `json:"name"`
@@ -22,7 +23,7 @@ type Gateway struct {
 	// service. Gateways up to 0.3.0 report neither.
 	Version  string `json:"version,omitempty"`
 	Upstream string `json:"upstream_digest,omitempty"`
-	// Differs says in what it differs from another gateway of its service; "" if in nothing.
+	// Differs says how it differs from another gateway of its service, or is "".
 	Differs Difference `json:"differs,omitempty"`
 	// Authorities are the fingerprints of the certificate authorities that the gateway trusts.
 	// Missing names one that it needs and does not trust: without it, the gateway will be cut off.
@@ -79,12 +80,13 @@ type reportedGateway struct {
 
 // gateways holds the last report of each gateway to this node, by id.
 type gateways struct {
-	mu   sync.Mutex
-	last map[string]report
+	mu      sync.Mutex
+	reports map[string]report
 }
 
-// id tells gateways apart. The token of one service cannot replace the report of another. Any other
-// token can, so that a gateway whose --service was corrected is not listed twice.
+// id is the key of a gateway's report. With a token for one service it includes that service, so
+// that the token cannot replace another service's report. Otherwise it is the name alone, so that a
+// gateway whose --service was corrected is not listed twice.
 func (g Gateway) id() string {
 	if g.ServiceToken {
 		return g.Name + "\x00" + g.Service
@@ -101,23 +103,23 @@ type report struct {
 func (g *gateways) record(one Gateway, now time.Time) (changed bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.last == nil {
-		g.last = map[string]report{}
+	if g.reports == nil {
+		g.reports = map[string]report{}
 	}
-	if len(g.last) >= maxGateways {
+	if len(g.reports) >= maxGateways {
 		g.forgetLocked(now)
 	}
-	before, known := g.last[one.id()]
-	if !known && len(g.last) >= maxGateways {
+	before, known := g.reports[one.id()]
+	if !known && len(g.reports) >= maxGateways {
 		return false
 	}
-	g.last[one.id()] = report{one, now}
+	g.reports[one.id()] = report{one, now}
 	return before.Settings != one.Settings || before.Service != one.Service || before.Upstream != one.Upstream
 }
 
 // forgetLocked forgets the gateways that no longer report.
 func (g *gateways) forgetLocked(now time.Time) {
-	maps.DeleteFunc(g.last, func(_ string, r report) bool { return now.Sub(r.at) >= 3*GatewayReports })
+	maps.DeleteFunc(g.reports, func(_ string, r report) bool { return now.Sub(r.at) >= 3*GatewayReports })
 }
 
 // list returns the gateways that still report.
@@ -125,7 +127,7 @@ func (g *gateways) list(now time.Time) (all []reportedGateway) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.forgetLocked(now)
-	for _, r := range g.last {
+	for _, r := range g.reports {
 		all = append(all, reportedGateway{r.Gateway, r.Settings, now.Sub(r.at)})
 	}
 	return all
@@ -133,9 +135,9 @@ func (g *gateways) list(now time.Time) (all []reportedGateway) {
 
 // latestReports merges what several nodes have heard, sorted by name. If a gateway has reported to
 // more than one of them, its last report counts.
-func latestReports(heard [][]reportedGateway) []Gateway {
+func latestReports(byNode [][]reportedGateway) []Gateway {
 	latest := map[string]reportedGateway{}
-	for _, one := range slices.Concat(heard...) {
+	for _, one := range slices.Concat(byNode...) {
 		if before, known := latest[one.id()]; !known || one.Age < before.Age {
 			latest[one.id()] = one
 		}

@@ -32,8 +32,8 @@ func TestAGatewayThatHasGoneIsForgotten(t *testing.T) {
 		t.Errorf("%d are known while both report", n)
 	}
 	left := g.list(start.Add(3 * GatewayReports))
-	if len(left) != 1 || left[0].Name != "there" || len(g.last) != 1 {
-		t.Errorf("known are %v, and remembered %v", left, g.last)
+	if len(left) != 1 || left[0].Name != "there" || len(g.reports) != 1 {
+		t.Errorf("known are %v, and remembered %v", left, g.reports)
 	}
 }
 
@@ -44,8 +44,8 @@ func TestANodeRemembersSoManyGateways(t *testing.T) {
 		g.record(Gateway{Name: fmt.Sprint(i)}, now)
 	}
 	g.record(Gateway{Name: "0", Settings: "new"}, now)
-	if n := len(g.list(now)); n != maxGateways || g.last["0"].Settings != "new" {
-		t.Errorf("%d are known, the first as %v", n, g.last["0"])
+	if n := len(g.list(now)); n != maxGateways || g.reports["0"].Settings != "new" {
+		t.Errorf("%d are known, the first as %v", n, g.reports["0"])
 	}
 	// Nobody asks for the status until all of them have gone.
 	later := now.Add(3 * GatewayReports)

@@ -10,9 +10,9 @@ import (
 	"github.com/onced/onced/cluster/state"
 )
 
-// health measures whether this node can lead, above all how long its disk takes for a sync. An append
-// to the log has one sync, and a vote has two. Below fsm.CallerLevel a vote has up to six, so its
-// syncs seem three times as slow.
+// health measures whether this node can lead, above all how long its disk takes for a sync. An
+// append to the log counts as one sync, and a vote as two. Below feature level fsm.CallerLevel a
+// vote really has up to six, so the disk then seems up to three times as slow as it is.
 type health struct {
 	*process
 	raft   *consensus
@@ -20,24 +20,24 @@ type health struct {
 	logs   *logstore.Store
 	pinger *pinger
 
-	votingAt atomic.Pointer[time.Time] // when the current write of a vote began, or nil
-	mu       sync.Mutex
-	last     time.Duration // of the last sync
-	recent   time.Duration // the longest one, halved with each later write: slow disks are also uneven
-	extra    time.Duration // what was added to raft's election timeout
+	votingAt     atomic.Pointer[time.Time] // when the current write of a vote began, or nil
+	mu           sync.Mutex
+	lastSync     time.Duration
+	recentSync   time.Duration // the longest sync, halved at each later one: slow disks are uneven
+	extraTimeout time.Duration // what was added to raft's election timeout
 }
 
 // fitness returns what package election makes of this node's health.
 func (h *health) fitness() election.Fitness {
-	now := election.Health{Draining: h.draining.Err() != nil, Applying: h.state.Stalled(), Writing: h.writing()}
-	now.Loading, _, _ = h.state.Loading()
+	own := election.Health{Draining: h.draining.Err() != nil, Applying: h.state.Stalled(), Writing: h.writing()}
+	own.Loading, _, _ = h.state.Loading()
 	last, _ := h.logs.LastIndex()
-	now.Unapplied = last - min(h.state.Applied(), last)
-	now.Leads = h.raft.running.Load() && h.raft.leads()
-	if now.Leads && now.Writing > election.MaxWrite {
-		now.Peers = h.reports()
+	own.Unapplied = last - min(h.state.Applied(), last)
+	own.Leads = h.raft.running.Load() && h.raft.leads()
+	if own.Leads && own.Writing > election.MaxWrite {
+		own.Peers = h.reports()
 	}
-	return now.Fitness()
+	return own.Fitness()
 }
 
 // reports returns what each other voter said when it last answered. That of a voter that never
@@ -61,12 +61,12 @@ func (h *health) writing() time.Duration {
 	return h.logs.Stalled()
 }
 
-// syncTimes returns how long the last sync took, and the recent ones. Both include the current one.
+// syncTimes returns lastSync and recentSync, each raised to the time of a sync in progress.
 func (h *health) syncTimes() (last, recent time.Duration) {
 	current := h.writing()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return max(current, h.last), max(current, h.recent)
+	return max(current, h.lastSync), max(current, h.recentSync)
 }
 
 // maxSync is the longest sync that an election allows for.
@@ -78,11 +78,11 @@ const maxSync = 2500 * time.Millisecond
 func (h *health) noteSync(took time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.last = min(took, maxSync)
-	h.recent = max(h.last, h.recent/2)
-	extra := (4 * h.last).Truncate(100 * time.Millisecond)
-	if r := h.raft.ifRunning(); r != nil && extra != h.extra {
-		h.extra = extra
+	h.lastSync = min(took, maxSync)
+	h.recentSync = max(h.lastSync, h.recentSync/2)
+	extra := (4 * h.lastSync).Truncate(100 * time.Millisecond)
+	if r := h.raft.ifRunning(); r != nil && extra != h.extraTimeout {
+		h.extraTimeout = extra
 		config := r.ReloadableConfig()
 		config.ElectionTimeout = TimeoutsOf(h.cfg.Profile).Election + extra
 		_ = r.ReloadConfig(config) // a longer timeout is always valid

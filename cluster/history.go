@@ -31,9 +31,9 @@ type LeaderChange struct {
 
 const maxLeaderChanges = 10
 
-// leaderHistory remembers the last changes of leader, for people. It is in memory only. Each leader
-// adds itself, and sends the history to the others with its pings. So all nodes have the same one.
-// It is lost only if a node leads that has not heard a leader since its own start:
+// leaderHistory remembers the last changes of leader, for operators. It is in memory only. Each
+// leader adds itself, and sends the history to the others with its pings. So all nodes have the
+// same one. It is lost only if a node is elected that has heard no leader since its own start.
 //
 //	21:49:46.000  n1, the leader, is killed; n2 and n3 note the time
 //	21:49:46.031  n3 leads, adds "n3, after n1 was lost at 46.000", and sends that to n2
@@ -41,10 +41,10 @@ const maxLeaderChanges = 10
 type leaderHistory struct {
 	cfg Config
 
-	mu      sync.Mutex
-	changes []LeaderChange // the latest first
-	last    string         // the last leader that this node heard, or was
-	lost    time.Time      // when it was lost; zero while it leads
+	mu         sync.Mutex
+	changes    []LeaderChange // the latest first
+	lastLeader string         // the last leader that this node heard, or was
+	lostAt     time.Time      // when it was lost; zero while it leads
 }
 
 func (h *leaderHistory) get() []LeaderChange {
@@ -53,22 +53,22 @@ func (h *leaderHistory) get() []LeaderChange {
 	return append([]LeaderChange{}, h.changes...)
 }
 
-// hear takes the history from a leader. Leaders of earlier releases send none.
-func (h *leaderHistory) hear(leader string, changes []LeaderChange) {
+// setFromLeader takes the history from a leader. Leaders of earlier releases send none.
+func (h *leaderHistory) setFromLeader(leader string, changes []LeaderChange) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.last, h.lost = leader, time.Time{}
+	h.lastLeader, h.lostAt = leader, time.Time{}
 	if len(changes) > 0 {
 		h.changes = changes
 	}
 }
 
-// withLocked returns the changes, with c before them: the change from the last leader to another.
-// now is the time by the node's wall clock.
-func (h *leaderHistory) withLocked(c LeaderChange, now time.Time) []LeaderChange {
-	c.Previous = h.last
-	if !h.lost.IsZero() {
-		c.Lost = Stamp(now.Add(-time.Since(h.lost)).UnixMilli())
+// withChangeLocked returns a copy of the history with c as its latest change. It fills in
+// c.Previous and c.Lost. now is the time by the node's wall clock.
+func (h *leaderHistory) withChangeLocked(c LeaderChange, now time.Time) []LeaderChange {
+	c.Previous = h.lastLeader
+	if !h.lostAt.IsZero() {
+		c.Lost = Stamp(now.Add(-time.Since(h.lostAt)).UnixMilli())
 	}
 	return append([]LeaderChange{c}, h.changes[:min(len(h.changes), maxLeaderChanges-1)]...)
 }
@@ -78,28 +78,28 @@ func (h *leaderHistory) noteElected(term uint64) {
 	now := h.cfg.Clock()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.changes = h.withLocked(LeaderChange{Leader: h.cfg.NodeID, Term: term, At: Stamp(now.UnixMilli())}, now)
-	h.last, h.lost = h.cfg.NodeID, time.Time{}
+	h.changes = h.withChangeLocked(LeaderChange{Leader: h.cfg.NodeID, Term: term, At: Stamp(now.UnixMilli())}, now)
+	h.lastLeader, h.lostAt = h.cfg.NodeID, time.Time{}
 }
 
-// noteLost notes when the last leader was lost: when it was found dead (dead), or else when
-// it was last heard. It notes nothing if that node is only transferring leadership.
+// noteLost notes when the last leader was lost: when a probe found it dead, or otherwise when it
+// was last heard. It notes nothing if that node is only transferring leadership.
 func (h *leaderHistory) noteLost(v election.View, dead election.Probe) {
 	heard, leader := v.Heard, v.Leader
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.last == h.cfg.NodeID && leader != "" && leader != h.last {
+	if h.lastLeader == h.cfg.NodeID && leader != "" && leader != h.lastLeader {
 		// This node's successor is lost before it has announced itself here.
-		h.last, h.lost = leader, time.Time{}
+		h.lastLeader, h.lostAt = leader, time.Time{}
 	}
 	switch {
-	case !h.lost.IsZero():
-	case heard.Before(dead.At) && (dead.Term == v.Term || dead.Leader == h.last):
-		h.last, h.lost = dead.Leader, dead.At // a leader may die before it has announced itself here
-	case h.last == h.cfg.NodeID: // it has just lost its majority
-		h.lost = time.Now()
+	case !h.lostAt.IsZero(): // already noted
+	case heard.Before(dead.At) && (dead.Term == v.Term || dead.Leader == h.lastLeader):
+		h.lastLeader, h.lostAt = dead.Leader, dead.At // a leader may die before it has announced itself here
+	case h.lastLeader == h.cfg.NodeID: // it has just lost its majority
+		h.lostAt = time.Now()
 	case time.Since(heard) >= TimeoutsOf(h.cfg.Profile).Heartbeat:
-		h.lost = heard
+		h.lostAt = heard
 	}
 }
 
@@ -107,5 +107,5 @@ func (h *leaderHistory) noteLost(v election.View, dead election.Probe) {
 func (h *leaderHistory) underWay(term uint64) []LeaderChange {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.withLocked(LeaderChange{Term: term}, h.cfg.Clock())
+	return h.withChangeLocked(LeaderChange{Term: term}, h.cfg.Clock())
 }

@@ -32,7 +32,7 @@ func (ls *links) to(id string) *link {
 	defer ls.mu.Unlock()
 	l := ls.byID[id]
 	if l == nil {
-		l = &link{links: ls, id: id, last: raftfix.Connection{Process: ls.process}}
+		l = &link{links: ls, id: id, newest: raftfix.Connection{Process: ls.process}}
 		ls.byID[id] = l
 	}
 	return l
@@ -46,25 +46,25 @@ type link struct {
 
 	received atomic.Uint64 // counts the reads that had data, on all its connections
 
-	mu   sync.Mutex
-	last raftfix.Connection // number of the newest: the peer ignores commands from older ones
-	conn *linkConn          // nil: never dialled
+	mu     sync.Mutex
+	newest raftfix.Connection // the peer ignores commands from older connections
+	conn   *linkConn          // nil: never dialled
 }
 
 // linkConn is one connection of a link, from its dial to its end. All requests that wait for the
 // dial share its result, and a request that gives up does not cancel it.
 type linkConn struct {
-	dialled chan struct{} // closed when the dial has ended. Then err is set, or conn and w are.
-	err     error
-	conn    net.Conn
-	w       *frames.Writer
-	link    *link
-	broken  atomic.Bool // the next request dials again
-	owes    atomic.Bool // the peer owes an answer, even if nobody waits for it any more
+	dialled    chan struct{} // closed when the dial has ended. Then err is set, or conn and w are.
+	err        error
+	conn       net.Conn
+	w          *frames.Writer
+	link       *link
+	broken     atomic.Bool // the next request dials again
+	answerOwed atomic.Bool // the peer owes an answer, even if nobody waits for it any more
 
 	mu      sync.Mutex
 	nextID  uint64
-	pending map[uint64]chan frames.Frame
+	pending map[uint64]chan frames.Frame // by frame id; each gets one answer, or is closed by fail
 }
 
 const (
@@ -95,7 +95,7 @@ func (l *link) call(ctx context.Context, kind frames.Kind, payload []byte) (answ
 	c.nextID++
 	id := c.nextID
 	c.pending[id] = ch
-	c.owes.Store(true)
+	c.answerOwed.Store(true)
 	c.mu.Unlock()
 	forget = func() {
 		c.mu.Lock()
@@ -148,8 +148,8 @@ func (l *link) connect(ctx context.Context) (*linkConn, error) {
 	l.mu.Lock()
 	if l.conn == nil || l.conn.broken.Load() {
 		l.conn = &linkConn{link: l, dialled: make(chan struct{}), pending: map[uint64]chan frames.Frame{}}
-		l.last.Number++
-		c, which := l.conn, l.last
+		l.newest.Number++
+		c, which := l.conn, l.newest
 		l.links.spawn(func() { l.run(c, which) })
 	}
 	c := l.conn
@@ -194,7 +194,7 @@ func (c *linkConn) read() {
 		c.mu.Lock()
 		ch := c.pending[f.ID]
 		delete(c.pending, f.ID)
-		c.owes.Store(len(c.pending) > 0)
+		c.answerOwed.Store(len(c.pending) > 0)
 		c.mu.Unlock()
 		if ch != nil {
 			ch <- f
@@ -212,7 +212,7 @@ func (c *linkConn) Read(b []byte) (int, error) {
 		if n > 0 {
 			c.link.received.Add(1)
 		}
-		owes := c.owes.Load()
+		owes := c.answerOwed.Load()
 		switch {
 		case !errors.Is(err, os.ErrDeadlineExceeded), owes && silent >= maxSilence:
 			return n, err

@@ -44,7 +44,7 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if !ok || rec.ExpiresAt <= now+l.cfg.MaxClockSkew.Milliseconds() {
 		return nil, nil
 	}
-	shown := now // by which the client learns how long the record is kept
+	shown := now // the client computes from it how long the record is kept
 	if l.clock.isAnnounced() {
 		shown = l.clock.now()
 	}
@@ -71,8 +71,8 @@ func (l *local) latest() (int64, bool) {
 	return max(wall, now), announced || wall+l.cfg.MaxClockSkew.Milliseconds() >= now
 }
 
-// authenticate returns the token that has the secret text, if that has not expired by any clock, and
-// no entry changes it that is yet to be applied again. Otherwise it returns nil.
+// authenticate returns the token that has the secret text, if this node is sure that it is valid:
+// it has not expired by any clock, and no unapplied entry changes it. Otherwise it returns nil.
 func (l *local) authenticate(text string) *fsm.Token {
 	behind := l.behindLog() // checked before the lookup, as the log may be applied at any moment
 	now, ok := l.latest()
@@ -86,25 +86,25 @@ func (l *local) authenticate(text string) *fsm.Token {
 }
 
 // behindLog reports whether the state is still older than the log was at the start.
-func (l *local) behindLog() bool { return l.state.Applied() < l.unapplied.until }
+func (l *local) behindLog() bool { return l.state.Applied() < l.unapplied.lastIndex }
 
-// unapplied is what the log had after the state when the node started. A node that is killed loses
-// what it applied since the last flush, and applies it again from its log once it hears a leader.
-// Until then its state is older than what it has shown to clients.
+// unapplied summarizes the log entries that the state did not contain when the node started. A node
+// that is killed loses what it applied since the last flush. It applies that again once it hears a
+// leader. Until then its state is older than what it has shown to clients.
 //
 // For example, the state ends with entry 100 and the log with entry 120, and entry 110 forgets key
 // k and revokes token t. Until entry 120 is applied, this node does not decide by itself about k or
 // t. Other completed records, and other tokens, are valid until they expire.
 type unapplied struct {
-	keys   map[fsm.Key]bool // that an entry forgets
-	tokens map[string]bool  // ids of those that an entry rotates or revokes
-	until  uint64           // index of the last entry
-	time   int64            // the latest of all entries, in ms
+	keys      map[fsm.Key]bool // the keys that the entries forget or erase
+	tokens    map[string]bool  // ids of the tokens that they rotate or revoke
+	lastIndex uint64
+	time      int64 // the latest cluster time in them, in ms
 }
 
 // note adds the next entry.
 func (u *unapplied) note(entry *raft.Log) error {
-	u.until = entry.Index
+	u.lastIndex = entry.Index
 	if entry.Type != raft.LogCommand {
 		return nil
 	}

@@ -32,11 +32,12 @@ type membership struct {
 	committer *committer
 	transfers *transfers
 
-	changing chan struct{} // depth 1: full during a change
+	changing chan struct{} // a lock that can be waited for with a context: full during a change
 }
 
-// change makes one change at a time: a removal in the middle of an admission could leave a node that
-// raft does not know. It first applies everything that was committed, and checks that it still leads.
+// change runs one change at a time: a removal in the middle of an addition could leave a node that
+// raft does not know. It first applies all that was committed, and checks that this node still
+// leads.
 func (ms *membership) change(ctx context.Context, change func() error) error {
 	select {
 	case ms.changing <- struct{}{}:
@@ -87,7 +88,7 @@ func (ms *membership) add(ctx context.Context, req adminRequest) error {
 			return err
 		}
 	}
-	// This changes the address of a server that is known, and leaves its vote.
+	// For a server that raft knows, AddNonvoter only changes the address: a voter stays one.
 	return ms.awaitChange(ctx, ms.raft.AddNonvoter(raft.ServerID(req.ID), raft.ServerAddress(req.Addr), 0, adminTimeout))
 }
 
@@ -148,10 +149,9 @@ func mayAdd(meta *fsm.Meta, req adminRequest, hello peer.Hello) error {
 	return nil
 }
 
-// promote gives a vote to each node that was added for one and has caught up. A node that votes
-// counts in every majority. If it could not store new entries yet, a cluster of one, or one
-// with a lost node, could commit nothing meanwhile (Ongaro, "Consensus: Bridging Theory and
-// Practice", 4.2.1).
+// promote makes voters of the nodes that were added as voters and have caught up. It waits for
+// that, because a voter counts in every majority: while it lags, a cluster of one, or one with a
+// lost node, could commit nothing (Ongaro, "Consensus: Bridging Theory and Practice", 4.2.1).
 func (ms *membership) promote(ctx context.Context) {
 	for _, s := range ms.awaitingVote() {
 		if p, err := ms.pinger.ping(ctx, string(s.ID), ping{}); err != nil || !p.Ready {
@@ -177,12 +177,12 @@ func (ms *membership) awaitingVote() []raft.Server {
 	})
 }
 
-// voteTimeout is how long the request that adds a node waits for its vote. The node also gets its
-// vote later, from whichever node leads then.
+// voteTimeout is how long AddNode waits for the new node to become a voter. If that takes longer,
+// it still happens in the background (promote).
 const voteTimeout = 10 * time.Second
 
-// awaitVote waits until the server votes, but at most for voteTimeout. A node may take longer to
-// catch up, so it fails only if the node then does not answer.
+// awaitVote waits until the node is a voter, but at most for voteTimeout. The timeout is no error
+// as long as the node answers pings: it may need longer to catch up.
 func (ms *membership) awaitVote(ctx context.Context, id string) error {
 	waiting, cancel := context.WithTimeout(ctx, voteTimeout)
 	defer cancel()
@@ -238,12 +238,12 @@ func (ms *membership) remove(ctx context.Context, req adminRequest) error {
 	return ms.commitNode(ctx, fsm.Kind_DISMISS, cmp.Or(node, &fsm.Member{Id: id}))
 }
 
-// spareTries is how often a node is asked before it counts as lost, with pauses of up to 320 ms.
+// spareTries is how often canSpare pings a voter before it counts as lost, up to 320 ms apart.
 const spareTries = 10
 
-// canSpare returns an error if no majority of the voters would answer after the removal. Then
-// nothing could be committed, not even the removal of a lost voter. For example, n3 of three nodes
-// is lost. n2 must stay until n3 is removed.
+// canSpare returns an error if no majority of the voters would answer after the removal of id. Then
+// nothing could be committed, not even another removal. For example, if n3 of three nodes is lost,
+// n2 must stay until n3 is removed.
 func (ms *membership) canSpare(ctx context.Context, id string) error {
 	left := slices.DeleteFunc(ms.raft.voters(), func(voter string) bool { return voter == id })
 	answers := func(voter string) bool {
@@ -274,8 +274,7 @@ func (ms *membership) awaitChange(ctx context.Context, f raft.Future) error {
 	return changeError(raftfix.Await(ctx, f, ms.context.Done()))
 }
 
-// changeError translates raft's error for a change of its configuration or leader. It keeps
-// errNotLeader.
+// changeError translates raft's error for a change of nodes or leader. errNotLeader passes through.
 func changeError(err error) error {
 	switch {
 	case err == nil, errors.Is(err, errNotLeader):

@@ -140,7 +140,7 @@ func TestARemovalThatIsMadeAgainIsOfTheSameNode(t *testing.T) {
 func (l *link) hasPending() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.conn != nil && l.conn.owes.Load()
+	return l.conn != nil && l.conn.answerOwed.Load()
 }
 
 func TestAChangeThatWaitsForAnotherIsMadeByTheNextLeader(t *testing.T) {

@@ -10,9 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// metrics are a node's Prometheus metrics: the code that measures feeds the ones in this struct,
-// and registerGauges adds those that are read from the node's state at each scrape. Dashboards
-// depend on the names.
+// metrics are the Prometheus metrics that a node's code updates. registerGauges adds those that are
+// read from the node's state at each scrape. Dashboards depend on the names.
 type metrics struct {
 	registry *prometheus.Registry // all of them, so that Close can unregister them in one call
 
@@ -26,7 +25,7 @@ type metrics struct {
 	localReplays     prometheus.Counter
 	leaderChanges    prometheus.Counter
 	expired          prometheus.Counter
-	samePurchases    *prometheus.CounterVec // sent again under another key; by route and result
+	samePurchases    *prometheus.CounterVec // purchases sent again under another key (same.go)
 
 	snapshotSeconds prometheus.Histogram
 	snapshotBytes   prometheus.Counter
@@ -135,7 +134,7 @@ func (n *Node) registerGauges() {
 	gauge("resources", "Resources.", nil, func() float64 { return float64(n.state.Meta().Resources) })
 }
 
-// listMetrics are the gauges with a series for each element of a list that changes.
+// listMetrics is the prometheus.Collector for gateways and tokens, whose series come and go.
 type listMetrics struct{ *Node }
 
 var (
@@ -146,13 +145,11 @@ var (
 		[]string{"token", "secret"}, nil)
 )
 
-// Describe implements prometheus.Collector.
 func (listMetrics) Describe(to chan<- *prometheus.Desc) {
 	to <- gatewaysDesc
 	to <- tokenEndsDesc
 }
 
-// Collect implements prometheus.Collector.
 func (n listMetrics) Collect(to chan<- prometheus.Metric) {
 	alike := map[[3]string]float64{}
 	for _, g := range n.gateways.list(time.Now()) {
@@ -161,7 +158,7 @@ func (n listMetrics) Collect(to chan<- prometheus.Metric) {
 	for labels, count := range alike {
 		to <- prometheus.MustNewConstMetric(gatewaysDesc, prometheus.GaugeValue, count, labels[:]...)
 	}
-	for _, t := range endingOf(n.Tokens(), n.uses.known(), n.Now()) {
+	for _, t := range endingSecrets(n.Tokens(), n.uses.known(), n.Now()) {
 		to <- prometheus.MustNewConstMetric(tokenEndsDesc, prometheus.GaugeValue, float64(int64(t.EndsAt)-n.Now())/1000, t.Name, t.Secret)
 	}
 }

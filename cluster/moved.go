@@ -10,8 +10,10 @@ import (
 	"time"
 )
 
-// errOldAddressWorks: the node still answers at the address in the node table, so that is not
-// changed.
+// This file handles a node that is started with a new address. The node announces it, and the
+// leader stores it in the node table (membership.go).
+
+// errOldAddressWorks: the address was not changed, as the node still answers at the old one.
 var errOldAddressWorks = errors.New("it still answers at the address that the cluster knows, so that one is kept")
 
 // announceAddress gives the leader this node's address, if the cluster knows it by another one.
@@ -78,7 +80,7 @@ func (ms *membership) move(ctx context.Context, req adminRequest) error {
 	return ms.add(ctx, req)
 }
 
-// isUnspecified reports whether addr means each host itself, such as 0.0.0.0:7001.
+// isUnspecified reports whether addr is a wildcard address, such as 0.0.0.0:7001.
 func isUnspecified(addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
 	return net.ParseIP(host).IsUnspecified()

@@ -29,7 +29,7 @@ type pong struct {
 	Wall     int64  `json:"wall"` // this node's wall clock, ms
 	Applied  uint64 `json:"applied"`
 	HTTPAddr string `json:"http_addr"`
-	Settings string `json:"settings"` // a digest of those that all nodes must share
+	Settings string `json:"settings"` // a digest of Config.Settings
 	Ready    bool   `json:"ready"`
 	Reason   string `json:"reason,omitempty"` // why it is not
 	Level    uint32 `json:"level"`            // the highest feature level it supports
@@ -39,7 +39,7 @@ type pong struct {
 	File string `json:"cluster_file,omitempty"`
 	// Role is the state of the node's raft, such as Leader. Earlier releases do not send it.
 	Role    string           `json:"role,omitempty"`
-	PreVote election.PreVote `json:"pre_vote,omitempty"`
+	PreVote election.PreVote `json:"pre_vote,omitempty"` // the answer to ping.Candidacy
 	// The next three are for election.Report. Releases up to 0.3.0 do not send them, and count as
 	// fit and fast.
 	Fitness    election.Fitness `json:"fitness,omitempty"`

@@ -50,7 +50,7 @@ func (p *process) fail(err error) {
 	}
 }
 
-// sleep returns false if the node stopped first.
+// sleep waits for d. It returns false if the node stops first.
 func (p *process) sleep(d time.Duration) bool {
 	select {
 	case <-time.After(d):

@@ -17,19 +17,16 @@ const (
 	// (raft.SuggestedMaxDataSize), as larger ones delay heartbeats.
 	maxBatchBytes    = 512 << 10
 	maxBatchCommands = 1024
-	// maxProposals and maxQueuedBytes bound the queue. Only its last command may go beyond
-	// maxQueuedBytes.
+	// maxProposals and maxQueuedBytes bound the queue. Its last command may exceed maxQueuedBytes.
 	maxProposals   = 16384
 	maxQueuedBytes = 256 << 20
-	// enqueueTimeout bounds the wait for raft to accept an entry. An entry that waited for
-	// longer was not accepted.
+	// enqueueTimeout bounds the wait for raft to accept an entry. After it the entry is dropped.
 	enqueueTimeout = time.Second
 	// maxGatherTime bounds the wait for more commands of the next entry.
 	maxGatherTime = 5 * time.Millisecond
 )
 
-// proposal is one command on its way into the log. done is called exactly
-// once and must not block.
+// proposal is one command on its way into the log. done is called once, and must not block.
 type proposal struct {
 	command []byte // encoded fsm.Command
 	done    func(result)
@@ -40,10 +37,10 @@ type proposal struct {
 // at a time, and the commands that arrive meanwhile share the next one. With two in flight, there
 // would be more entries with fewer commands each, and 64 callers would get a tenth less throughput.
 //
-// When an entry is answered, most of its callers return at once with their next command. The
-// next entry waits for a part of them, because an entry costs three syncs and a dozen hops
-// between goroutines and processes, however many commands share it. It waits for three in five
-// of the commands that are queued or were just answered:
+// When an entry is answered, most of its callers return at once with their next command. The next
+// entry waits for some of them, because an entry has a high fixed cost: three syncs, and a dozen
+// hops between goroutines and processes. It waits for three fifths of the commands that are queued
+// or were just answered:
 //
 //	50 answered, 10 queued   sent once 36 are queued
 //
@@ -92,8 +89,8 @@ func (p *proposer) propose(pr proposal) {
 	p.mu.Unlock()
 }
 
-// setOpen begins or ends proposing. At the end, the queued commands are answered as not applied,
-// and their senders look for another leader. Once the node stops, it begins no more.
+// setOpen opens or closes the proposer for commands. Closing answers the queued ones as not
+// applied, so their senders look for another leader. Once the node stops, it stays closed.
 func (p *proposer) setOpen(open bool) {
 	p.mu.Lock()
 	p.open = open && p.context.Err() == nil

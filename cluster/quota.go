@@ -18,8 +18,8 @@ type quota struct {
 	full       atomic.Bool // the store has reached Config.MaxStore
 }
 
-// watch measures the store and the free space every second. Requests use the last result: to
-// measure may take long if the disk hangs.
+// watch measures the store and the free space every second. Requests use the last result, because
+// measuring may take long if the disk hangs.
 func (q *quota) watch() {
 	for range every(q.context, time.Second) {
 		q.measure()

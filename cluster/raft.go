@@ -11,12 +11,12 @@ import (
 	"github.com/onced/onced/cluster/raftfix"
 )
 
-// consensus is raft, as the other parts use it. They exist earlier than raft, which starts only once
-// the cluster has formed.
+// consensus gives the other parts of a node access to raft. They are created before raft, which
+// starts only once the cluster has formed.
 type consensus struct {
 	// Node.start sets the next four, and then running. Until then they must not be read.
 	*raft.Raft
-	term     func() uint64 // raft's current one
+	term     func() uint64 // returns raft's current term
 	trans    *raftfix.Transport
 	proposer *proposer
 	running  atomic.Bool

@@ -42,8 +42,8 @@ func (n *Node) SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error) {
 	return n.state.SameLater(namespace, rec)
 }
 
-// Find returns the records that are sought, ordered by namespace and key, and whether there
-// are more. after is the last key of the page before. It stops early if ctx ends.
+// Find returns a page of the records that match sought, ordered by namespace and key, and whether
+// there are more. after is the last key of the page before. It stops early if ctx ends.
 func (n *Node) Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit int) ([]fsm.Held, bool, error) {
 	if err := n.readable(); err != nil {
 		return nil, false, err

@@ -18,8 +18,8 @@ const (
 	maxLag = 10 * time.Second
 	// caughtUpLag is the lag at which a node has caught up.
 	caughtUpLag = time.Second
-	// maxCutOff is how long a ready node may be unable to send commands to a leader that it hears. If
-	// most nodes are, that leader is replaced sooner.
+	// maxCutOff is how long a node stays ready while it hears the leader but cannot send it commands.
+	// If most nodes cannot, that leader is replaced sooner (election/reach.go).
 	maxCutOff = 2 * time.Second
 )
 
@@ -34,9 +34,9 @@ const (
 //	12:00:00.0   the leader has applied entry 5000: this is the goal
 //	12:00:00.4   this node has applied entry 5000: it is 0.4 s behind, and sets the next goal
 type readiness struct {
-	applied  func() uint64
-	hasState atomic.Bool // it caught up once, perhaps before the start; a new node has no state yet
-	removed  atomic.Bool // a peer said that this node was removed, and no leader was heard since
+	applied  func() uint64 // the last entry that this node has applied
+	hasState atomic.Bool   // the node has caught up at least once, in this run or an earlier one
+	removed  atomic.Bool   // a peer said that this node was removed, and no leader was heard since
 
 	mu          sync.Mutex
 	caughtUp    bool
@@ -131,9 +131,9 @@ func (n *Node) watchRemoval() {
 	}
 }
 
-// noteRemoved makes this node refuse everything, and wakes all requests that wait. This ends if a
-// leader is heard later: a node of an earlier release also refuses a new node whose admission it
-// has yet to apply.
+// noteRemoved makes this node refuse everything, and wakes all requests that wait. If a leader is
+// heard later, the node serves again. The refusal was a mistake then: a peer of an earlier release
+// also refuses a new node, until it has applied the entry that adds it.
 func (n *Node) noteRemoved(by *peer.Refusal) {
 	if !n.ready.removed.Swap(true) {
 		n.log.Warn("this node was removed from its cluster, and refuses all requests", "by the word of", by.By)
@@ -173,9 +173,9 @@ func (n *Node) Ready() error {
 
 var errNotBound = errors.New("not every node of the list has started yet: the first start needs all of them")
 
-// AwaitState returns once this node has the cluster's state. A new node begins with an empty
-// one. It would take that for a cluster of the oldest release, and omit newer fields from its
-// commands, such as the origin of a claim.
+// AwaitState returns once this node has the cluster's state. A new node's state is empty, which
+// looks like the lowest feature level. So it would omit newer fields from its commands, such as the
+// origin of a claim.
 func (n *Node) AwaitState(ctx context.Context) error {
 	hasState := func() bool { return n.ready.hasState.Load() && n.state.Meta().Bound() }
 	if hasState() {

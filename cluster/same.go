@@ -22,11 +22,11 @@ func (d *duplicates) count(c *fsm.Command, result string) {
 	d.met.samePurchases.WithLabelValues(route, result).Inc()
 }
 
-// note reports what became of c, if it is a duplicate: it was refused, allowed by the client, or
-// only noticed.
+// note counts and logs c if it is a duplicate. Its result is "refused", "allowed" if the client
+// asked for a second purchase, or "warned" if it was granted without that.
 func (d *duplicates) note(c *fsm.Command, o *fsm.Outcome) {
-	at := c.Place(o)
-	earlier, result := o.Record.SameAs(at.Namespace), ""
+	place := c.Place(o)
+	earlier, result := o.Record.SameAs(place.Namespace), ""
 	switch {
 	case earlier == fsm.Key{}, o.Repeated, o.Record.GetAttempt() > 1: // no duplicate, or counted before
 	case o.Code == fsm.Code_SAME_REQUEST:
@@ -40,8 +40,8 @@ func (d *duplicates) note(c *fsm.Command, o *fsm.Outcome) {
 		return
 	}
 	d.count(c, result)
-	if unlogged, ok := d.throttle.Allow(time.Now()); ok {
+	if suppressed, ok := d.throttle.Allow(time.Now()); ok {
 		d.log.Warn("a caller has sent the same purchase under another key", "result", result, "route", c.GetOrigin().GetRoute(),
-			"namespace", at.Namespace, "key", at.Hash(), "earlier_key", earlier.Hash(), "unlogged", unlogged)
+			"namespace", place.Namespace, "key", place.Hash(), "earlier_key", earlier.Hash(), "unlogged", suppressed)
 	}
 }

@@ -19,7 +19,7 @@ func hangUp(*frames.Writer, uint64) bool { return false }
 // test is done with the node, sent returns the payloads that the leader got.
 func scriptedLeader(t *testing.T, replies ...reply) (n *Node, sent func() [][]byte) {
 	n = newNode(Config{NodeID: "self"}.withDefaults())
-	n.join(unapplied{})
+	n.connectParts(unapplied{})
 	n.raft.term = func() uint64 { return 7 }
 	n.clock.setAnnounced(time.Now().UnixMilli())
 	dial, far := pipes()

@@ -26,7 +26,7 @@ func TestACommandOverAConnectionThatWasLeftIsNotProposed(t *testing.T) {
 		process := follower.links.process + tries
 		connect := func(number uint64) *link {
 			l := newLinks(t, follower.peers.DialCommands).to(c.peers[leader].ID)
-			l.last = raftfix.Connection{Process: process, Number: number - 1}
+			l.newest = raftfix.Connection{Process: process, Number: number - 1}
 			return l
 		}
 		claim := claimOf(fmt.Sprint("left-", tries), "", time.Hour, fsm.OnLapse_BLOCK)

@@ -15,7 +15,7 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// incoming is a connection over which a peer sends commands.
+// incoming is a connection over which a peer sends commands: the receiving end of its link.
 type incoming struct {
 	peer       string          // its node id
 	sender     *raftfix.Sender // accepts commands from the peer's newest connection only
@@ -74,8 +74,8 @@ func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
 	return fmt.Errorf("%w of type %d", errMalformed, f.Kind)
 }
 
-// takeCommand proposes a command that a peer has encoded. If this node does not lead, the answer is
-// notApplied, and the peer looks for the leader. So is the answer to two other kinds of commands:
+// takeCommand proposes a command that a peer has encoded. If this node does not lead, it answers
+// notApplied, and the peer looks for the leader. Two kinds of commands always get that answer:
 //
 //   - One that this binary does not understand. In the log it would stop every node of this
 //     release. A newer leader may take it.
@@ -111,7 +111,7 @@ func (n *Node) answerPing(from string, p ping) pong {
 	if leader, _ := n.raft.leader.get(); p.Leader && leader == p.From {
 		n.clock.setAnnounced(p.Time)
 		n.ready.setLeaderApplied(p.Applied)
-		n.history.hear(p.From, p.Changes)
+		n.history.setFromLeader(p.From, p.Changes)
 	}
 	notReady := n.Ready()
 	_, sync := n.health.syncTimes()

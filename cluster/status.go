@@ -56,8 +56,8 @@ type NodeStatus struct {
 	Condition
 }
 
-// Condition is what a node reports about itself for people. Nodes of 0.2.0 report nothing of it,
-// and whatever is unknown is left out.
+// Condition is what a node reports about itself for operators. Unknown fields are left out, and
+// nodes of 0.2.0 report none.
 type Condition struct {
 	Version  string `json:"version,omitempty"`         // the release
 	DiskFree *int64 `json:"disk_free_bytes,omitempty"` // where the data directory is
@@ -105,10 +105,10 @@ func (t Stamp) Time() time.Time { return time.UnixMilli(int64(t)).UTC() }
 
 func (t Stamp) String() string { return t.Time().Format("2006-01-02T15:04:05.000Z07:00") }
 
-// MarshalJSON is part of json.Marshaler.
+// MarshalJSON implements json.Marshaler.
 func (t Stamp) MarshalJSON() ([]byte, error) { return []byte(`"` + t.String() + `"`), nil }
 
-// UnmarshalJSON is part of json.Unmarshaler.
+// UnmarshalJSON implements json.Unmarshaler.
 func (t *Stamp) UnmarshalJSON(b []byte) error {
 	var at time.Time
 	err := at.UnmarshalJSON(b)
@@ -135,14 +135,14 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	nodes, gateways := make([]NodeStatus, len(servers)), make([][]reportedGateway, len(servers))
 	question := ping{Gateways: true}
 	if slices.ContainsFunc(n.state.Tokens(), func(t *fsm.Token) bool { return len(t.Secrets) > 1 || t.ExpiresAt != 0 }) {
-		question.Uses = new(n.uses.known()) // a secret that ends may be in use at another node
+		question.Uses = new(n.uses.known()) // a secret that expires may be in use at another node
 	}
 	var asking sync.WaitGroup
 	for i, srv := range servers {
 		asking.Go(func() { nodes[i], gateways[i] = n.nodeStatus(ctx, srv, question) })
 	}
 	asking.Wait()
-	s.Nodes, s.Gateways, s.EndingTokens = nodes, latestReports(gateways), endingOf(n.Tokens(), n.uses.known(), n.Now())
+	s.Nodes, s.Gateways, s.EndingTokens = nodes, latestReports(gateways), endingSecrets(n.Tokens(), n.uses.known(), n.Now())
 	for i, g := range s.Gateways {
 		if len(g.Authorities) > 0 { // gateways without TLS, and those of 0.2.0, do not say
 			s.Gateways[i].Missing = n.cfg.Certificates.UntrustedAuthority(g.Authorities)
@@ -170,7 +170,7 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (
 		}
 	}
 	if n.clock.isAnnounced() && p.Wall != 0 {
-		// The answer has been on its way for half of the time.
+		// The peer read its clock about half a round trip ago.
 		s.ClockAhead = new(p.Wall + time.Since(asked).Milliseconds()/2 - n.Now())
 	}
 	if !last.at.IsZero() {

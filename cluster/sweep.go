@@ -11,17 +11,15 @@ const (
 	// sweepLimit is how many records one EXPIRE entry may touch. Each costs every node a read
 	// and two writes, and all later entries in the log wait for them.
 	sweepLimit = 250
-	// minSweepShare is the share of the time that sweeping takes at least, while there is
-	// enough to sweep.
+	// minSweepShare is the least share of the time that is spent sweeping, while there is a backlog.
 	minSweepShare = 0.25
 	// urgentBacklog is the age of the backlog at which sweeping takes all the time.
 	urgentBacklog = time.Minute
-	// maxSweepPause is the longest pause after an entry. One that waited for an election or a disk
-	// says nothing about the next one.
+	// maxSweepPause caps the pause. An entry may be slow only because it waited for an election or a
+	// disk.
 	maxSweepPause = time.Second
-	// minSweepInterval is the least pause after an entry that left nothing to sweep. If keys expire
-	// all the time, this makes entries of a few keys each. A large one makes the log wait on every
-	// node at the same time.
+	// minSweepInterval is the least pause after an entry that left nothing to sweep. It is short, so
+	// that keys that expire all the time go in small entries: a large one delays all nodes at once.
 	minSweepInterval = 8 * time.Millisecond
 )
 

@@ -30,8 +30,8 @@ type timekeeper struct {
 // run reads the clocks. Once a majority of them is known, it opens the proposer, which then
 // accepts commands.
 //
-// A node that cannot lead keeps it closed. It was elected only to send the others an entry that they
-// lack (election.Election.MayStand), and a new command would be another such entry.
+// A node that cannot lead keeps the proposer closed. It was elected only to send the others the
+// entries that they lack (election.Election.MayStand), so it must not add new ones.
 func (k *timekeeper) run(ctx context.Context) {
 	tick := time.NewTicker(pingInterval)
 	defer tick.Stop()

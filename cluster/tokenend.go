@@ -14,7 +14,7 @@ import (
 //     and it was used in the last 7 days. So a token for 90 days is ending from day 76, and one for
 //     3 hours in its last hour.
 //
-// A secret that has ended stays in the list while its last use is that recent.
+// An expired secret stays in the list as long as its last use is within those 15 minutes or 7 days.
 type EndingToken struct {
 	Name   string `json:"name"`
 	Secret string `json:"secret"`
@@ -34,8 +34,7 @@ const (
 	expiryNotice   = 14 * 24 * time.Hour
 )
 
-// endingOf returns the ending secrets of these tokens.
-func endingOf(tokens []*fsm.Token, uses TokenUses, now int64) (ending []EndingToken) {
+func endingSecrets(tokens []*fsm.Token, uses TokenUses, now int64) (ending []EndingToken) {
 	for _, t := range tokens {
 		if used := uses.OldSecretUsed(t); len(t.Secrets) > 1 && now-used < oldSecretInUse.Milliseconds() {
 			// If several secrets were replaced, the one in use may be the oldest that still works.

@@ -33,7 +33,7 @@ func TestWhichSecretsAreEnding(t *testing.T) {
 			token.Secrets = append(token.Secrets, &fsm.Secret{ExpiresAt: ends})
 		}
 		uses := TokenUses{Last: map[string]int64{"id": c.used}, Old: map[string]int64{rotationOf(token): c.oldUsed}}
-		if got := endingOf([]*fsm.Token{token}, uses, now); !reflect.DeepEqual(got, c.want) {
+		if got := endingSecrets([]*fsm.Token{token}, uses, now); !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}

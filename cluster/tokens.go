@@ -29,8 +29,8 @@ func (n *Node) Authenticate(_ context.Context, text string) (*fsm.Token, error) 
 func (n *Node) Tokens() []*fsm.Token { return n.state.Tokens() }
 
 // ChangeToken runs a command on tokens. It returns once every reachable node has applied it, so
-// that a revoked token is refused everywhere. ErrConflict: a node runs a release without tokens,
-// or does not answer, so it may run one.
+// that a revoked token is refused everywhere. It returns ErrConflict if a node runs a release
+// without tokens, or may do so and does not answer.
 func (n *Node) ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()
@@ -42,7 +42,7 @@ func (n *Node) ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, e
 	return o, err
 }
 
-// ExchangeTokenUses exchanges uses with every other node, and returns them.
+// ExchangeTokenUses exchanges token uses (tokenuse.go) with every other node, and returns all.
 func (n *Node) ExchangeTokenUses(ctx context.Context) TokenUses {
 	uses, complete := n.uses.known(), true
 	if len(n.state.Tokens()) == 0 {

@@ -20,13 +20,13 @@ type TokenUses struct {
 	Since int64 `json:"since"`
 	// Last has the last uses by the id of the token.
 	Last map[string]int64 `json:"last"`
-	// Old has the last uses of secrets that a rotation has replaced, by rotationOf the token. Nodes
-	// up to 0.3.0 report none.
+	// Old has the last uses of secrets that a rotation has replaced. Its key is rotationOf(token).
+	// Nodes up to 0.3.0 report none.
 	Old map[string]int64 `json:"old,omitempty"`
 }
 
-// rotationOf names the latest rotation of a token. So uses from before it do not count as uses of
-// an old secret.
+// rotationOf returns a key that changes with each rotation of t. So uses from before the latest
+// rotation do not count as uses of an old secret.
 func rotationOf(t *fsm.Token) string { return t.Id + "/" + hex.EncodeToString(t.Secrets[0].Digest[:4]) }
 
 // OldSecretUsed returns when a replaced secret of t was last used, or 0.

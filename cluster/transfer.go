@@ -19,10 +19,9 @@ var (
 	errTargetBehind = errors.New("the voter has not caught up, or no other one has: try again later, or name another")
 )
 
-// catchUpTimeout bounds the wait for a target that has caught up. Once a peer can be reached again,
-// raft usually sends it entries within 1 s, and the next ping shows what it has applied. The leader
-// accepts commands during this wait. Raft would wait for its target too, but then the leader
-// accepts none.
+// catchUpTimeout bounds the wait for a target to catch up, which usually takes up to 1 s after an
+// outage. Raft would wait for that too, but it refuses commands meanwhile. So the leader waits here
+// first, where it still accepts them.
 const catchUpTimeout = 3 * time.Second
 
 // transfers moves leadership from this node to another.
@@ -122,7 +121,7 @@ func (t *transfers) awaitTargets(ctx context.Context, to string) ([]raft.Server,
 // applied the entry at index, and can lead. If to is not "", only that voter counts. If none is fit,
 // the error is that of the voter that comes closest.
 func (t *transfers) fitTargets(to string, since time.Time, index uint64) (fit []raft.Server, err error) {
-	// The later in this list, the closer is the voter to being fit.
+	// These are ordered from the furthest from fit to the closest.
 	reasons := []error{errNoTarget, raftfix.ErrTransferFailed, raftfix.ErrUnreachable, errTargetBehind}
 	closest := 0
 	for _, target := range t.targets() {

@@ -12,9 +12,9 @@ import (
 // they do not know, so these wait for the feature level that adds them (fsm/level.go). Once the
 // cluster has this release's level, and the keys of 0.1.0 have expired, this file has no effect.
 
-// raiseLevel raises the cluster's feature level to the highest that every node supports. From
-// then on, a binary that does not support it refuses to start. raiseLevel returns false if it must
-// be called again.
+// raiseLevel raises the cluster's feature level to the highest that every node supports. From then
+// on, a binary that does not support it refuses to start. It returns false if it must be called
+// again.
 func (d *duties) raiseLevel(ctx context.Context, nodes []*fsm.Member) bool {
 	current, level := d.state.Meta().FeatureLevel, fsm.FeatureLevel
 	for _, m := range nodes {
@@ -119,7 +119,7 @@ func hasOldFingerprint(c *fsm.Command) bool {
 }
 
 // checkRelease takes a new node out of the table again if its release is too old for the cluster.
-// It would end at the first entry that it does not understand. This cannot be checked earlier:
+// It would stop at the first entry that it does not understand. This cannot be checked earlier:
 // only nodes of the cluster answer pings.
 func (ms *membership) checkRelease(ctx context.Context, m *fsm.Member) error {
 	answer, err := ms.pinger.awaitPong(ctx, m.Id)

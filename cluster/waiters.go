@@ -12,10 +12,11 @@ import (
 // Every node applies every entry, so nothing polls. The zero key stands for the log itself: it
 // wakes awaitEntry after each batch of entries, and after each snapshot that was installed.
 type waiters struct {
-	visible atomic.Uint64 // the last applied entry, once the node goes by its time and its node table
+	// visible is the last entry whose effects have also reached the clock and n.peers (Node.applied).
+	visible atomic.Uint64
 
 	mu   sync.Mutex
-	keys map[fsm.Key]map[chan struct{}]struct{}
+	keys map[fsm.Key]map[chan struct{}]struct{} // the channels that wait for each key
 }
 
 // wait returns a channel that gets a signal whenever the record of one of the keys is no longer

@@ -32,10 +32,10 @@ const (
 	grantTime = 100 * time.Millisecond
 	// reluctantTime is how long a Reluctant node leaves the election to the others.
 	reluctantTime = 200 * time.Millisecond
-	// neededTime is how long a node that cannot apply entries waits for another one to win without it.
+	// neededTime is how long a CannotApply node with the longest log waits before it stands (MayStand).
 	neededTime = 300 * time.Millisecond
-	// electionTime, plus electionSyncs syncs, is how long a node does not disturb the election of a
-	// new term. The candidate and then the voters write a vote, of two syncs each.
+	// A node does not disturb the election of a new term for electionTime plus electionSyncs syncs. In
+	// that time the candidate, and then the voters, write a vote of two syncs each.
 	electionTime  = 200 * time.Millisecond
 	electionSyncs = 5
 )
@@ -45,19 +45,19 @@ type Election struct {
 	id        string
 	heartbeat time.Duration // how long a leader may be silent
 
-	term       uint64    // the latest one
-	electingAt time.Time // when it began; zero once it has had a leader
-	dead       Probe     // the last leader that was found dead
-	lostAt     time.Time // since when there is no living leader; zero while there is one
-	grantedAt  time.Time // when this node last granted a pre-vote
-	neededAt   time.Time // since when candidates have shorter logs than this node; zero if the last had not
+	term            uint64    // the latest one
+	electingAt      time.Time // when it began; zero once it has had a leader
+	dead            Probe     // the last leader that was found dead
+	leaderlessSince time.Time // zero while there is a living leader
+	grantedAt       time.Time // when this node last granted a pre-vote
+	aheadSince      time.Time // since when every candidate has had a shorter log than this node, or zero
 
 	round  *round    // nil while this node asks for no pre-votes
 	rounds int       // how many it has begun
 	askAt  time.Time // the next round begins no earlier
 
-	link     link
-	transfer transfer
+	link     link     // as a follower (reach.go)
+	transfer transfer // as the leader (reach.go)
 }
 
 // New returns the Election of the node id, whose raft starts in a term.
@@ -82,7 +82,7 @@ func (e *Election) Step(now time.Time, v View, event Event) (actions []Action) {
 	case RaftAsked:
 		e.noteCandidate(now, v, event.Log)
 		answer := Granted
-		if e.electing(now, v) { // raft would let a second candidate into the term in which it stands itself
+		if e.electing(now, v) { // raft would grant it even while it stands itself
 			answer = Refused
 		}
 		actions = append(actions, Answer{answer})
@@ -111,10 +111,10 @@ func (e *Election) observe(now time.Time, v View) {
 		e.electingAt = time.Time{}
 	}
 	if !e.Leaderless(now, v) {
-		e.lostAt, e.neededAt, e.askAt, e.round = time.Time{}, time.Time{}, time.Time{}, nil
+		e.leaderlessSince, e.aheadSince, e.askAt, e.round = time.Time{}, time.Time{}, time.Time{}, nil
 		e.link.follow(v.Leader)
-	} else if e.lostAt.IsZero() {
-		e.lostAt = now
+	} else if e.leaderlessSince.IsZero() {
+		e.leaderlessSince = now
 		e.link.follow("")
 	}
 }
@@ -124,7 +124,7 @@ func (e *Election) Next(now time.Time, v View) time.Duration {
 	switch silentIn := v.Heard.Add(e.heartbeat).Sub(now); {
 	case e.round != nil:
 		return askInterval
-	case e.Leaderless(now, v) && now.Sub(e.lostAt) < eagerTime:
+	case e.Leaderless(now, v) && now.Sub(e.leaderlessSince) < eagerTime:
 		return askInterval
 	case e.Leaderless(now, v):
 		return max(e.askAt.Sub(now), pingInterval/4)
@@ -170,9 +170,9 @@ func (e *Election) MayStand(now time.Time, v View) bool {
 	case Fit:
 		return true
 	case Reluctant:
-		return now.Sub(e.lostAt) >= reluctantTime
+		return now.Sub(e.leaderlessSince) >= reluctantTime
 	case CannotApply:
-		return !e.neededAt.IsZero() && now.Sub(e.neededAt) >= neededTime
+		return !e.aheadSince.IsZero() && now.Sub(e.aheadSince) >= neededTime
 	}
 	return false
 }
@@ -186,9 +186,9 @@ func (e *Election) electing(now time.Time, v View) bool {
 func (e *Election) noteCandidate(now time.Time, v View, log Position) {
 	switch {
 	case v.Log.compare(log) <= 0:
-		e.neededAt = time.Time{}
-	case e.neededAt.IsZero() && e.Leaderless(now, v):
-		e.neededAt = now
+		e.aheadSince = time.Time{}
+	case e.aheadSince.IsZero() && e.Leaderless(now, v):
+		e.aheadSince = now
 	}
 }
 

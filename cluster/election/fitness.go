@@ -30,7 +30,7 @@ const (
 	// maxUnapplied is how many entries a node may still have to apply to serve at once. After
 	// kill -9 there can be many thousands.
 	maxUnapplied = 100
-	// fasterBy is how many times faster than the leader's disk those of a majority must be.
+	// fasterBy is how many times faster a majority must sync for a slow leader to step aside.
 	fasterBy = 3
 	// maxReportAge is how long a peer's report counts.
 	maxReportAge = time.Second

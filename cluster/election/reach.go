@@ -11,8 +11,8 @@ import "time"
 //	700 ms  n2 and n3 are cut off, and say so when n1 pings them
 //	850 ms  n1 transfers leadership
 //
-// A minority does not make it do so. Suppose n3 is down, and n2 does not reach n1. Then n2 could
-// not get the vote of n1 either.
+// A minority that is cut off is no reason to give up the lead. Suppose n3 is down, and n2 does not
+// reach n1. Then n2 could not get the vote of n1 either.
 const (
 	// pingInterval is how often a follower pings the leader.
 	pingInterval = 200 * time.Millisecond
@@ -30,7 +30,7 @@ type link struct {
 	failingFor   time.Duration // from then until the last one failed; 0 after only one
 }
 
-// follow begins anew if the leader has changed.
+// follow resets l if the leader has changed.
 func (l *link) follow(leader string) {
 	if l.leader != leader {
 		*l = link{leader: leader}

@@ -14,12 +14,12 @@ const (
 	stragglerTimeout = 10 * time.Millisecond
 	// standTime is how long raft may take to begin an election.
 	standTime = 50 * time.Millisecond
-	// eagerTime is how long after the loss of a leader one round follows the other. Later there are
+	// For eagerTime after the loss of a leader, rounds follow each other at once. After that there are
 	// pauses, as the other nodes seem to be lost too.
 	eagerTime = time.Second
 )
 
-// round is one try to get the pre-votes of a majority. It lasts at most a quarter of the heartbeat
+// round is one try to get a majority of pre-votes. It lasts at most a quarter of the heartbeat
 // timeout.
 type round struct {
 	Candidacy
@@ -81,7 +81,7 @@ func (e *Election) endRound(now time.Time) {
 		return
 	}
 	e.round, e.askAt = nil, now.Add(askInterval)
-	if now.Sub(e.lostAt) >= eagerTime {
+	if now.Sub(e.leaderlessSince) >= eagerTime {
 		e.askAt = now.Add(e.heartbeat / 2)
 	}
 }

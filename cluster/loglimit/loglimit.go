@@ -23,8 +23,8 @@ func New(every time.Duration) *Limiter {
 	return &Limiter{every: every, last: map[string]time.Time{}}
 }
 
-// Allow reports whether event may be logged now, and counts it as logged. While maxEvents others
-// were logged within the interval, no further event is allowed.
+// Allow reports whether event may be logged now, and counts it as logged. It allows no new event
+// while maxEvents others are within their interval.
 func (l *Limiter) Allow(event string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

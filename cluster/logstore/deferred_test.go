@@ -108,7 +108,7 @@ func TestAnEntryCountsOnceItIsOnDisk(t *testing.T) {
 // Raft's own entries and received ones are on disk when StoreLogs returns.
 func TestOnlyOwnCommandsAreDeferred(t *testing.T) {
 	received := command(1)
-	stamp(received)
+	addDigest(received)
 	configuration, noop := command(1), command(1)
 	configuration.Type, noop.Type = raft.LogConfiguration, raft.LogNoop
 	for name, log := range map[string]*raft.Log{"received": received, "a configuration": configuration, "a no-op": noop} {

@@ -21,9 +21,9 @@ func digest(log *raft.Log) uint64 {
 	return d.Sum64()
 }
 
-// stamp stores log's digest in its extensions. Raft sends and stores these with the
+// addDigest stores log's digest in its extensions. Raft sends and stores these with the
 // entry, so every node checks the digest that the leader computed.
-func stamp(log *raft.Log) {
+func addDigest(log *raft.Log) {
 	log.Extensions = binary.BigEndian.AppendUint64(make([]byte, 0, 8), digest(log))
 }
 

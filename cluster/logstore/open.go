@@ -12,7 +12,7 @@ import (
 	"github.com/onced/onced/cluster/durable"
 )
 
-// The files in the directory of a log, besides the mark.
+// The files in the directory of a log, besides the mark, which says how far the log has reached.
 const (
 	boltFile     = "log.db"    // the entries, if raft-boltdb keeps them
 	stableFile   = "stable.db" // raft's term and vote

@@ -27,8 +27,8 @@ import (
 	"github.com/onced/onced/cluster/durable"
 )
 
-// maxSegmentBytes is the longest segment. A list of segments that names a longer one is damaged.
-// A start that believed it would make the file that long, and read all of it.
+// maxSegmentBytes is the size of the largest segment. A list of segments with a larger one is
+// refused as damaged. Otherwise a start would extend the file to that size, and read all of it.
 const maxSegmentBytes = 64 << 20
 
 // openWAL opens a log that raft-wal keeps in segments, files of 16 MiB. This is the life
@@ -87,7 +87,7 @@ type zeroedFS struct {
 	dir  string
 	size int64
 
-	spare   chan bool // gets true once the spare is full, or false if filling it failed
+	spare   chan bool // depth 1: gets true once the spare is full, or false if filling it failed
 	stopped atomic.Bool
 	wg      sync.WaitGroup
 }
@@ -335,11 +335,10 @@ func (s *segmentList) Load(string) (types.PersistentState, error) {
 	return s.finishSeal(tail, state)
 }
 
-// rewrite writes the segment in use once more, and syncs it. After a kill, entries may be readable
-// but not yet on disk, and raft would count them as stored. Suppose the process was killed after it
-// had written entry 7, and before it had synced it. Then raft finds entry 7 in the kernel's memory.
-// If the leader sends it again, raft acknowledges it without another write, and a power cut loses
-// it. A sync alone would not help after one that failed: Linux then takes the data for written.
+// rewrite writes the segment in use once more, and syncs it. Suppose the process was killed after
+// it wrote entry 7, and before it synced it. Raft then reads entry 7 from the kernel's memory, and
+// acknowledges it without another write. A power cut would lose it. A sync alone is not enough:
+// after a failed sync, Linux treats the data as written.
 func rewrite(f types.WritableFile) error {
 	piece, zeros := make([]byte, 64<<10), make([]byte, 64<<10)
 	for at := int64(0); ; at += int64(len(piece)) {
@@ -368,15 +367,13 @@ func (s *segmentList) CommitState(state types.PersistentState) error {
 	return durable.WriteFile(filepath.Join(s.dir, segmentsFile), data)
 }
 
+// types.MetaStore also has methods for raft's term and vote. They are unused: Stable keeps those.
 var errNoStable = errors.New("the segments are not a stable store")
 
-// GetStable implements types.MetaStore.
 func (s *segmentList) GetStable([]byte) ([]byte, error) { return nil, errNoStable }
 
-// SetStable implements types.MetaStore.
 func (s *segmentList) SetStable([]byte, []byte) error { return errNoStable }
 
-// Close implements types.MetaStore.
 func (s *segmentList) Close() error { return nil }
 
 // checkLength refuses a segment that is shorter than the list says, because each gets its full

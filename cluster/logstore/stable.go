@@ -40,9 +40,9 @@ var raftKeys = []string{"CurrentTerm", "LastVoteCand", "LastVoteTerm"}
 
 var combinedKey = []byte("TermAndVote")
 
-// noTerm replaces CurrentTerm in the combined form. It is too short for a number, so an older release
-// fails at its start instead of voting again in an old term. That release usually stops earlier, at
-// the feature level, but a crash can lose the level from the state.
+// noTerm replaces CurrentTerm in the combined form. It is too short for a number, so an older
+// release fails at its start instead of voting again in an old term. The feature level in the state
+// usually stops that release too, but a crash can lose the level.
 var noTerm = []byte("moved")
 
 // OpenStable opens the file with raft's term and vote in dir, or creates it. The parent of dir
@@ -79,7 +79,7 @@ func (s *Stable) load() error {
 		}
 	}
 	if !bytes.Equal(s.values[raftKeys[0]], noTerm) {
-		return nil // a combined value may be left of a Combine that was cut off, and is outdated then
+		return nil // not combined: a value under combinedKey is left from an interrupted Combine
 	}
 	clear(s.values)
 	if value, err := s.db.Get(combinedKey); err != nil || json.Unmarshal(value, &s.values) != nil {

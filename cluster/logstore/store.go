@@ -45,8 +45,7 @@ type Options struct {
 	// Deferred lets StoreLogs return before a leader's entry is on disk. The caller must keep the
 	// rules in deferred.go.
 	Deferred bool
-	// NeededFrom may name an entry that must stay, with all after it, when raft deletes old ones.
-	// It may be nil.
+	// NeededFrom returns the first entry that must stay when raft deletes old ones. It may be nil.
 	NeededFrom func() (index uint64, needed bool)
 	// OnAppend is called after each successful append. It may be nil.
 	OnAppend func(took time.Duration)
@@ -64,8 +63,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// maxRecent is how many bytes the entries in memory may have together. That is more than any
-// single one has.
+// maxRecent bounds the bytes of the entries in Store.recent. It is more than MaxEntry.
 const maxRecent = 64 << 20
 
 // Store is raft's log. StoreLogs gives each entry a digest, and GetLog checks it. After the first
@@ -99,8 +97,8 @@ type Backend interface {
 	io.Closer
 }
 
-// New returns the log in backend. f is the file of its mark, which says how far the log has
-// reached. It is empty at first. Close closes both. If New fails, it has closed them.
+// New returns the log in backend. f is the file of its mark, and is empty for a new log. Close
+// closes both. If New fails, it has closed them.
 func New(backend Backend, f File, o Options) (*Store, error) {
 	m, err := newMark(f)
 	if err != nil {
@@ -187,8 +185,8 @@ func (s *Store) read(index uint64, log *raft.Log) error {
 }
 
 // entryBeforeLog fills in index and term of the entry right before the log, if the replicated state
-// ends with it. Raft needs only the term. It neither applies that entry again, nor sends it: for
-// that it would have to read the one before.
+// ends with it (SetLastIncluded). Raft needs only the term. It does not apply that entry again. Nor
+// does it send it, because for that it would have to read the one before.
 func (s *Store) entryBeforeLog(index uint64, log *raft.Log) bool {
 	if s.lastIncluded == nil {
 		return false
@@ -215,7 +213,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 			return fmt.Errorf("store log entry %d: %d bytes are more than %d", log.Index, len(log.Data), MaxEntry)
 		}
 		if len(log.Extensions) == 0 {
-			stamp(log)
+			addDigest(log)
 		} else if err := verify(log, log.Index); err != nil {
 			return fmt.Errorf("store log entry %d: refused as received: %w", log.Index, err)
 		}
@@ -248,7 +246,7 @@ func (s *Store) append(logs []*raft.Log) error {
 	for _, log := range logs {
 		s.remember(log.Index, log)
 		for old := log.Index + 1; s.recentBytes.Load() > maxRecent && old < log.Index+uint64(len(s.recent)); old++ {
-			s.remember(old, nil) // the places after the newest entry have the oldest ones
+			s.remember(old, nil) // recent is a ring: the oldest entries follow the newest
 		}
 	}
 	s.opts.OnAppend(time.Since(startedAt))

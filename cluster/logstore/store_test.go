@@ -361,7 +361,7 @@ func testReceived(t *testing.T, dir, kind string) {
 		"a length": func(l *raft.Log) { l.Extensions = l.Extensions[:7] },
 	} {
 		sent := entry(2)
-		stamp(sent)
+		addDigest(sent)
 		damage(sent)
 		if err := s.StoreLogs([]*raft.Log{sent}); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("damaged %s: error %v", name, err)
@@ -369,7 +369,7 @@ func testReceived(t *testing.T, dir, kind string) {
 	}
 	check(t, s.Err())
 	sent := entry(2)
-	stamp(sent)
+	addDigest(sent)
 	check(t, s.StoreLog(sent))
 	wantEntries(t, s, 1, 2)
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 )
 
+// This file is the dialing side of a Transport. The terms incarnation and roster are in peer.go.
+
 // Hello is what a node says about itself when a peer asks.
 type Hello struct {
 	NodeID      string
@@ -18,9 +20,8 @@ type Hello struct {
 	Joining     bool   // it waits to be admitted
 }
 
-// dial connects to want, and waits to be accepted. If want refuses, the error is a *Refusal. If
-// want has no id, any node may answer. If it has no incarnation, the node may have any data
-// directory.
+// dial connects to want, and waits to be accepted. If want refuses, the error is a *Refusal. An
+// empty id or incarnation in want matches any.
 //
 // A node that does not answer at its address in the node table is also tried at its address
 // in Config.Peers. All nodes may have moved at once, and then nobody could change the table.
@@ -40,8 +41,8 @@ func (t *Transport) dial(ctx context.Context, why purpose, want node) (*conn, er
 		place := want
 		place.Addr = addr
 		c, err := t.dialAt(ctx, why, place)
-		// The next dial begins with this address if it has worked, and with the other one if it has not:
-		// an address that does not answer may take all the time.
+		// The next dial begins with this address if it has worked, and otherwise with the other one: an
+		// address that does not answer may use up the whole timeout.
 		t.listedFirst.Store(want.ID, (addr == listed) == (err == nil))
 		if err == nil {
 			return c, nil
@@ -57,9 +58,8 @@ func (t *Transport) dial(ctx context.Context, why purpose, want node) (*conn, er
 	return nil, fmt.Errorf("%w (and at %s, where the list of peers has it: %v)", failures[want.Addr], listed, failures[listed])
 }
 
-// listedElsewhere returns a node's address in the list of peers, if the node table has
-// another one. An admission is not sent there, because it must reach the node at the address that
-// is in the table from now on.
+// listedElsewhere returns the address of want in Config.Peers, if that differs from want.Addr, or
+// "". For an admission it returns "": that must reach the node at its new address in the table.
 func (t *Transport) listedElsewhere(why purpose, want node) string {
 	if want.Incarnation == (tag{}) || why == forAdmit {
 		return ""
@@ -204,13 +204,12 @@ func (t *Transport) askHello(ctx context.Context, want node) (hello, error) {
 	return parseHello(data)
 }
 
-// describeSelf returns what this node answers to a hello. toCluster says whether a node of a
-// cluster asks. A node that waits for Bootstrap can be added to a running cluster, or form a new
-// one with other new nodes. So it calls itself Joining only to those: a new node would refuse to
-// form a cluster with it.
-func (t *Transport) describeSelf(toCluster bool) hello {
+// describeSelf returns this node's answer to a hello. askerHasCluster says whether the asking node
+// belongs to a cluster. A node that waits for Bootstrap calls itself Joining only to such a node,
+// which may add it. A new node would refuse to form a cluster with one that is Joining.
+func (t *Transport) describeSelf(askerHasCluster bool) hello {
 	l := t.localState()
-	h := hello{NodeID: l.id, Incarnation: l.incarnation, Joining: l.joining() || toCluster && l.addable(), Seed: l.seed, roster: l.roster}
+	h := hello{NodeID: l.id, Incarnation: l.incarnation, Joining: l.joining() || askerHasCluster && l.addable(), Seed: l.seed, roster: l.roster}
 	if !l.roster.formed() {
 		h.List = l.list
 	}
@@ -273,8 +272,7 @@ func (t *Transport) CheckPlace(ctx context.Context) error {
 	}
 }
 
-// misplaced returns the error of CheckPlace, given the answers of the other nodes of l's
-// roster.
+// misplaced returns the error of CheckPlace, given the answers of the other nodes.
 func misplaced(l local, answers []error) error {
 	elsewhere, reason := 0, ""
 	for _, err := range answers {

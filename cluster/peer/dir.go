@@ -24,8 +24,9 @@ const (
 	identityVersion = 1
 )
 
-// identity is the content of identity.json. The roster is stored once the node belongs to a cluster,
-// and again when it changes.
+// identity is the content of identity.json, which says whose data directory this is: see the
+// package comment. The roster is stored once the node belongs to a cluster, and again when it
+// changes.
 type identity struct {
 	Version     int    `json:"version"`
 	NodeID      string `json:"node_id"`
@@ -174,7 +175,7 @@ func takeLock(path string) (*os.File, error) {
 	}
 	held, err := flock(f)
 	if held {
-		err := fmt.Errorf("data directory %s is in use by %s: stop that one, or name another directory with --data-dir", path, holder(f))
+		err := fmt.Errorf("data directory %s is in use by %s: stop that one, or name another directory with --data-dir", path, lockHolder(f))
 		return nil, errors.Join(err, f.Close())
 	}
 	if err != nil {
@@ -187,7 +188,7 @@ func takeLock(path string) (*os.File, error) {
 	return f, nil
 }
 
-func holder(lock io.ReaderAt) string {
+func lockHolder(lock io.ReaderAt) string {
 	b := make([]byte, 20)
 	n, _ := lock.ReadAt(b, 0)
 	pid, err := strconv.Atoi(strings.TrimSpace(string(b[:n])))
@@ -343,10 +344,10 @@ func (d *Dir) bind(r roster, joined bool) error {
 	return nil
 }
 
-// follow stores the node table r, if it is newer than the stored one. After a crash the
+// updateRoster stores the node table r, if it is newer than the stored one. After a crash the
 // replicated state may be older than r, and the node must still know whom to reach. A table
 // without this directory is not stored: the node was removed, and its peers will say so.
-func (d *Dir) follow(r roster) error {
+func (d *Dir) updateRoster(r roster) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if r.Cluster != d.id.Cluster || r.Index <= d.id.Index || slices.Equal(r.Nodes, d.id.Nodes) || d.id.checkNamedIn(r) != nil {

@@ -240,7 +240,7 @@ func TestStoredRosterFollowsTheMemberTableForwardOnly(t *testing.T) {
 		{"without this directory", roster{first.Cluster, 9, []node{other}}, 2},
 		{"newest", roster{first.Cluster, 6, []node{me}}, 1},
 	} {
-		if err := d.follow(tt.r); err != nil {
+		if err := d.updateRoster(tt.r); err != nil {
 			t.Fatal(err)
 		}
 		d.Close()

@@ -36,10 +36,10 @@ func (t *Transport) WhyNotFormed() error {
 	if t.local.roster.formed() {
 		return nil
 	}
-	return t.waiting
+	return t.whyNotFormed
 }
 
-// meeting is the answer of one peer of the list in one round.
+// meeting is what one peer of the list answered to a hello, in one formRound.
 type meeting struct {
 	peer  Peer
 	hello hello
@@ -86,7 +86,7 @@ func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
 		t.explain(l, c.obstacles)
 		return nil
 	case c.isNew && l.awaitsBootstrap && !bootstrap:
-		t.waitFor(awaitingBootstrap)
+		t.setWhyNotFormed(awaitingBootstrap)
 		t.logLimited(slog.LevelWarn, "held", awaitingBootstrap)
 		return nil
 	}
@@ -140,7 +140,7 @@ type conclusion struct {
 	obstacles []meeting // peers that have not answered, or are in conflict with this node
 }
 
-// conclude decides which cluster l, this node, belongs to, by the answers of one round:
+// conclude decides by the answers of one round which cluster this node, l, belongs to:
 //
 //	an answer conflicts with l, or with another   none, or the list could end up in two clusters
 //	a peer has formed a cluster with l            that one, even if others have not answered
@@ -173,7 +173,7 @@ func conclude(l local, meetings []meeting) conclusion {
 	return conclusion{roster: form(l.seed, nodes), isNew: true}
 }
 
-// sameCluster returns an error if the node that l met has another cluster than an earlier one.
+// sameCluster returns an error if m names another cluster than earlier, which another peer named.
 func sameCluster(l local, m meeting, earlier roster) error {
 	if !m.hello.formed() || !earlier.formed() || m.hello.Cluster == earlier.Cluster {
 		return nil
@@ -181,7 +181,7 @@ func sameCluster(l local, m meeting, earlier roster) error {
 	return ownRefusal(l, CodeOtherCluster, "%s has formed cluster %s and another node of the list cluster %s: stop all nodes, delete the data directories of those that are new, and start them together", m.peer.ID, m.hello.Cluster, earlier.Cluster)
 }
 
-// ownRefusal returns a refusal by l itself.
+// ownRefusal returns a Refusal in which this node, l, refuses a peer.
 func ownRefusal(l local, code Code, format string, args ...any) error {
 	return &Refusal{Code: code, Reason: fmt.Sprintf(format, args...), By: l.id}
 }
@@ -224,7 +224,7 @@ func (t *Transport) explain(l local, obstacles []meeting) {
 			reasons = append(reasons, reason)
 		}
 	}
-	t.waitFor("the cluster is not formed: " + strings.Join(reasons, "; "))
+	t.setWhyNotFormed("the cluster is not formed: " + strings.Join(reasons, "; "))
 	for _, m := range obstacles {
 		if r := m.refusal(); r != nil {
 			t.logLimited(slog.LevelError, "form refused by "+m.peer.ID, "the cluster cannot form: "+l.whyRefused(r), "peer", m.peer.ID, "address", m.peer.Addr)
@@ -234,14 +234,13 @@ func (t *Transport) explain(l local, obstacles []meeting) {
 	}
 }
 
-func (t *Transport) waitFor(reason string) {
+func (t *Transport) setWhyNotFormed(reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.waiting = errors.New(reason)
+	t.whyNotFormed = errors.New(reason)
 }
 
-// whyRefused returns the reason of r. If an operator can add the node without --join, it says
-// how.
+// whyRefused returns the reason of r, or how to add the node without --join if that is possible.
 func (l local) whyRefused(r *Refusal) string {
 	switch {
 	case l.awaitsBootstrap && r.Code == CodeReplaced:

@@ -11,6 +11,9 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
+// This file has both sides of an admission, in which a running cluster adds a node that waits for
+// it: the leader calls Admit, and the new node runs receiveAdmission.
+
 // awaitAdmission returns once the cluster in Config.Join has admitted the node.
 func (t *Transport) awaitAdmission(ctx context.Context) error {
 	l := t.localState()
@@ -19,7 +22,7 @@ func (t *Transport) awaitAdmission(ctx context.Context) error {
 		addr = "<its address>:" + port
 	}
 	why := fmt.Sprintf("waiting to be added to the cluster of %s: on a running node, `onced node add %s %s`", l.joinAddr, l.id, addr)
-	t.waitFor(why)
+	t.setWhyNotFormed(why)
 	again := time.NewTicker(time.Minute)
 	defer again.Stop()
 	for {

@@ -7,6 +7,9 @@ import (
 	"slices"
 )
 
+// This file decides which connections a node accepts. The dialer is the node that connects, and the
+// acceptor the one that listens. Each connection begins with the dialer's preface (wire.go).
+
 // Code says why a connection was refused.
 type Code byte
 
@@ -149,7 +152,8 @@ func judge(l local, p preface) verdict {
 // joinVia returns the address to name with --join in an error message: the dialer's, if it is known.
 func joinVia(l local, p preface) string { return cmp.Or(l.addrOf(p.ID), "<address of a running node>") }
 
-// judgeFromCluster decides about connections for raft and for commands, which only nodes of the cluster may make.
+// judgeFromCluster judges connections for raft and for commands, which only the cluster's nodes
+// make.
 func judgeFromCluster(l local, p preface) verdict {
 	switch {
 	case !l.roster.formed():
@@ -194,8 +198,7 @@ func judgeHello(l local, p preface) verdict {
 	return refuse(CodeUnknownNode, "%s was started with a list of peers that does not name %s: give all nodes of a new cluster the same --peers, or start a node that is to be added with --join", l.id, p.ID)
 }
 
-// judgeAdmit decides whether to read the admission that follows p: the cluster and the nodes that
-// l is to join.
+// judgeAdmit decides whether l reads the admission that follows p. judgeAdmission then judges it.
 func judgeAdmit(l local, p preface) verdict {
 	switch {
 	case p.Cluster == tag{}:

@@ -29,16 +29,13 @@ type Peer struct {
 	Addr string `json:"raft_addr"` // host:port of its peer listener
 }
 
-// tag is the incarnation of a data directory, or the id of a cluster. The
-// zero tag means none.
+// tag is the incarnation of a data directory, or the id of a cluster. The zero tag means none.
 type tag [16]byte
 
 func (t tag) String() string { return hex.EncodeToString(t[:]) }
 
-// MarshalText writes t in hex.
 func (t tag) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 
-// UnmarshalText reads what MarshalText wrote.
 func (t *tag) UnmarshalText(text []byte) error {
 	b, err := hex.DecodeString(string(text))
 	if err != nil || len(b) != len(t) {

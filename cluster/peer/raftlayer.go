@@ -13,7 +13,7 @@ import (
 // commands. Transport checks who connects, and hands the connections for raft to this layer.
 type raftLayer struct {
 	t        *Transport
-	accepted chan net.Conn
+	accepted chan net.Conn   // unbuffered, from handOver to Accept
 	ctx      context.Context // done once the layer or the transport is closed
 	cancel   context.CancelFunc
 }
@@ -51,8 +51,7 @@ func (r *raftLayer) Accept() (net.Conn, error) {
 	}
 }
 
-// Close ends Accept. It closes neither the listener nor the connections,
-// which belong to the transport.
+// Close ends Accept. The listener and the connections belong to the transport, and stay open.
 func (r *raftLayer) Close() error {
 	r.cancel()
 	return nil
@@ -79,7 +78,7 @@ func (r *raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net
 	return c, nil
 }
 
-// advertised is an address as it was configured.
+// advertised is a net.Addr that is spelled as it was configured.
 type advertised string
 
 func (advertised) Network() string  { return "tcp" }

@@ -60,9 +60,9 @@ func (t *Transport) checkCertificate(c net.Conn, id string) error {
 	return err
 }
 
-// logOtherFile returns err. If err says that a peer has another cluster file, and so another
-// authority, it logs that, and returns a refusal by this node instead: waiting does not help, so
-// the reason must reach the operator.
+// logOtherFile handles the error of a peer with another cluster file (the file with the certificate
+// authorities). Waiting does not help then, so it logs the error, and returns it as a Refusal,
+// which reaches the operator. It returns any other error unchanged.
 func (t *Transport) logOtherFile(err error) error {
 	other, ok := errors.AsType[*cert.OtherFileError](err)
 	if !ok {

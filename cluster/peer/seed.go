@@ -91,9 +91,9 @@ func removeMade(path, name string, made bool) error {
 	return errors.Join(errs...)
 }
 
-// checkUnused returns an error if there is data at path. A killed restore leaves a lock, hidden
-// files, content called name and halfIdentity, and a new volume has lost+found. They do not count,
-// because the data directory of a node always has more.
+// checkUnused returns an error if there is data at path. It ignores lost+found, and what a killed
+// restore leaves: the lock, hidden files, halfIdentity and the restored content. The data directory
+// of a node always has more than these.
 func checkUnused(path, name string) error {
 	entries, err := os.ReadDir(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

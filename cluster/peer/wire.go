@@ -163,8 +163,7 @@ func appendFrame(b []byte, body func([]byte) []byte) []byte {
 	return b
 }
 
-// readFrame reads a frame, and no byte after it. It checks the header
-// before it reads the body.
+// readFrame reads a frame, and no byte after it. It checks the header before it reads the body.
 func readFrame(r io.Reader) ([]byte, error) {
 	var h [frameHeader]byte
 	if _, err := io.ReadFull(r, h[:]); err != nil {
@@ -191,8 +190,7 @@ func appendString(b []byte, s string) []byte {
 	return append(append(b, byte(len(s))), s...)
 }
 
-// cursor takes fields off the front of a body. After the end it returns
-// zeros, and short is set.
+// cursor takes fields off the front of a body. After the end it returns zeros, and sets short.
 type cursor struct {
 	rest  []byte
 	short bool

@@ -22,8 +22,9 @@ import (
 const (
 	// busyInterval is how often the filter looks for heartbeats while raft takes no message.
 	busyInterval = 10 * time.Millisecond
-	// maxStoring is how long it does so during one write. After that the disk hangs, and the leader
-	// must not count on this node. With syncs of 2 s, a write that begins a new file takes 6 s.
+	// maxStoring is how long the filter does so during one write. After that the disk counts as hung,
+	// and the leader must not rely on this node. With syncs of 2 s, a write that begins a new file
+	// takes 6 s.
 	maxStoring = 8 * time.Second
 )
 
@@ -34,8 +35,8 @@ func (f *filter) offer(rpc raft.RPC) bool {
 		return true
 	default:
 	}
-	f.passing.Store(true)
-	defer f.passing.Store(false)
+	f.raftBusy.Store(true)
+	defer f.raftBusy.Store(false)
 	busy := time.NewTicker(busyInterval)
 	defer busy.Stop()
 	for {

@@ -23,11 +23,11 @@ func (t *Transport) LogEnd() election.Position {
 	return log
 }
 
-// sendLastEntries takes the place of AppendEntries on a node that cannot lead. Such a node may have
-// been elected because only it has the last entries (election.Election.MayStand). It sends each
-// peer entries until that has one of this term, but no heartbeats. Then it returns an error, although
-// the peer has stored them. Otherwise raft would commit the entries, and its main loop would wait
-// for the state machine, which cannot apply them now.
+// sendLastEntries replaces AppendEntries on a leader that cannot serve. Such a node may have been
+// elected because only it has the last entries (election.Election.MayStand). It sends no
+// heartbeats, and sends a peer entries only until that has one of this term. It reports this last
+// message as failed, although it was stored. Otherwise raft would commit the entries, and block on
+// the state machine, which cannot apply them now.
 func (t *Transport) sendLastEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if term, _ := t.sentLast.Load(id); term == req.Term || len(req.Entries) == 0 { // an empty message would count as a heartbeat
 		return errStalled

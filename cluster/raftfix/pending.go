@@ -59,8 +59,8 @@ func (p PendingNodes) Dial(address raft.ServerAddress, timeout time.Duration) (n
 	return p.StreamLayer.Dial(current, timeout)
 }
 
-// update updates the table from the log. It returns the address that the table then has for the
-// server that raft has at address, or "" if nothing has changed.
+// update brings the table up to date with the log. address is raft's address of a server. update
+// returns that server's address in the table, or "" if another dial would be no different.
 func (p PendingNodes) update(address raft.ServerAddress) (raft.ServerAddress, error) {
 	meta := p.Meta()
 	servers, until, err := p.configuration(meta)

@@ -38,14 +38,13 @@ func Await(ctx context.Context, f raft.Future, stopped <-chan struct{}) error {
 // term at the next start, and refuses to bootstrap an existing cluster. It is safe to begin
 // again, because nobody has voted in term 1: a node without an entry does not know whom to ask.
 func Bootstrap(c *raft.Config, logs raft.LogStore, stable raft.StableStore, snaps raft.SnapshotStore, t raft.Transport, servers raft.Configuration) error {
-	return raft.BootstrapCluster(c, logs, firstTerm{stable}, snaps, t, servers)
+	return raft.BootstrapCluster(c, logs, hideFirstTerm{stable}, snaps, t, servers)
 }
 
-// firstTerm is a stable store that hides term 1 from raft.
-type firstTerm struct{ raft.StableStore }
+// hideFirstTerm is a stable store that hides term 1 from raft.
+type hideFirstTerm struct{ raft.StableStore }
 
-// GetUint64 implements raft.StableStore.
-func (s firstTerm) GetUint64(key []byte) (uint64, error) {
+func (s hideFirstTerm) GetUint64(key []byte) (uint64, error) {
 	value, err := s.StableStore.GetUint64(key)
 	if value == 1 {
 		value = 0

@@ -30,14 +30,14 @@ type Senders struct{ byID sync.Map }
 
 // Sender is one of the peers. Only its newest connection counts.
 type Sender struct {
-	mu     sync.Mutex
-	newest Connection
-	last   map[uint64]uint64 // number of the last connection, by process
+	mu         sync.Mutex
+	newest     Connection
+	lastNumber map[uint64]uint64 // by Connection.Process
 }
 
 // Of returns the sender with a node id.
 func (s *Senders) Of(id string) *Sender {
-	sender, _ := s.byID.LoadOrStore(id, &Sender{last: map[uint64]uint64{}})
+	sender, _ := s.byID.LoadOrStore(id, &Sender{lastNumber: map[uint64]uint64{}})
 	return sender.(*Sender)
 }
 
@@ -48,15 +48,15 @@ func (s *Senders) Of(id string) *Sender {
 func (s *Sender) Open(c Connection) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c.Number <= s.last[c.Process] {
+	if c.Number <= s.lastNumber[c.Process] {
 		return ErrSuperseded
 	}
-	s.newest, s.last[c.Process] = c, c.Number
+	s.newest, s.lastNumber[c.Process] = c, c.Number
 	return nil
 }
 
-// Propose calls propose, or returns ErrSuperseded if c is no longer the newest
-// connection. No other one can be opened meanwhile.
+// Propose calls propose, or returns ErrSuperseded if c is no longer the newest connection. No other
+// one can be opened meanwhile.
 func (s *Sender) Propose(c Connection, propose func()) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -33,11 +33,11 @@ func (f *filter) install(rpc raft.RPC, sent *raft.InstallSnapshotRequest) bool {
 		go decline(rpc, &raft.InstallSnapshotResponse{Term: sent.Term, Success: true}, err)
 		return true
 	}
-	raftReads, feeds := io.Pipe()
+	raftReads, pipeWriter := io.Pipe()
 	drained := make(chan struct{})
 	go func() { // ends with the connection at the latest
 		defer close(drained)
-		feed(feeds, rpc.Reader, snapshotSilence)
+		feed(pipeWriter, rpc.Reader, snapshotSilence)
 	}()
 	f.installing.Store(true)
 	answer, open := f.ask(raft.RPC{Command: rpc.Command, Reader: raftReads})
@@ -45,7 +45,7 @@ func (f *filter) install(rpc raft.RPC, sent *raft.InstallSnapshotRequest) bool {
 	raftReads.Close() // raft may not have read to the end
 	if open {
 		go func() {
-			<-drained // before that, the rest would be taken for the next message
+			<-drained // otherwise the unread rest would be taken for the next message
 			rpc.RespChan <- answer
 		}()
 	}

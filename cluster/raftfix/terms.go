@@ -149,10 +149,8 @@ type guardedLog struct {
 	fail  func(error)
 }
 
-// StoreLog implements raft.LogStore.
 func (g guardedLog) StoreLog(entry *raft.Log) error { return g.StoreLogs([]*raft.Log{entry}) }
 
-// StoreLogs implements raft.LogStore.
 func (g guardedLog) StoreLogs(entries []*raft.Log) error {
 	if term := g.terms.heldTerm.Load(); term != 0 {
 		err := fmt.Errorf("refused to store entries in term %d, which is not on disk: this is a bug in onced, and nothing was lost. Start the node again", term)

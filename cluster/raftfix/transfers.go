@@ -83,7 +83,6 @@ func (t *transfers) begin(id raft.ServerID, term uint64) bool {
 	return true
 }
 
-// mayBegin reports whether a transfer to id may begin in a term.
 func (t *transfers) mayBegin(id raft.ServerID, term uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

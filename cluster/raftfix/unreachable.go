@@ -29,8 +29,8 @@ type unreachable struct {
 
 // outage says which messages to a peer have failed since its last answer.
 type outage struct {
-	term                uint64        // in which this node got no answer as the leader
-	heartbeats, entries bool          // which of the two failed; a snapshot counts as entries
+	term                uint64        // in which this node, as the leader, got no answer
+	heartbeats, entries bool          // which of the two have failed; a snapshot counts as entries
 	over                chan struct{} // closed when the peer answers, or in a new term
 }
 
@@ -51,49 +51,49 @@ func newUnreachable(running func() *raft.Raft, closed <-chan struct{}, onReturn 
 func (u *unreachable) note(id raft.ServerID, term uint64, heartbeat bool, err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	last, failing := u.peers[id]
-	if failing && last.term > term {
+	current, failing := u.peers[id]
+	if failing && current.term > term {
 		return // the result of an earlier term has come late
 	}
-	if failing && (err == nil || last.term < term) {
-		close(last.over)
+	if failing && (err == nil || current.term < term) {
+		close(current.over)
 		delete(u.peers, id)
-		if last.heartbeats && last.entries {
+		if current.heartbeats && current.entries {
 			u.onReturn(id)
 		}
-		last = outage{}
+		current = outage{}
 	}
 	if err == nil {
 		return
 	}
-	if last.over == nil {
-		last = outage{term: term, over: make(chan struct{})}
+	if current.over == nil {
+		current = outage{term: term, over: make(chan struct{})}
 	}
-	last.heartbeats = last.heartbeats || heartbeat
-	last.entries = last.entries || !heartbeat
-	u.peers[id] = last
+	current.heartbeats = current.heartbeats || heartbeat
+	current.entries = current.entries || !heartbeat
+	u.peers[id] = current
 }
 
-// until returns a channel that is closed when id answers again. It is nil if id is not
+// outageOver returns a channel that is closed when id answers again. It is nil if id is not
 // unreachable for the leader of this term.
-func (u *unreachable) until(id raft.ServerID, term uint64) <-chan struct{} {
+func (u *unreachable) outageOver(id raft.ServerID, term uint64) <-chan struct{} {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if last := u.peers[id]; last.term == term && last.heartbeats && last.entries {
-		return last.over
+	if current := u.peers[id]; current.term == term && current.heartbeats && current.entries {
+		return current.over
 	}
 	return nil
 }
 
 // has reports whether id is unreachable for this node, as the leader of a term.
 func (u *unreachable) has(id raft.ServerID, term uint64) bool {
-	return u.until(id, term) != nil && u.leads(id, term)
+	return u.outageOver(id, term) != nil && u.leads(id, term)
 }
 
 // wait returns once id answers, or this node has nothing more to send to it: it no longer leads
 // in that term, id was removed, or the node closes.
 func (u *unreachable) wait(id raft.ServerID, term uint64) {
-	for over := u.until(id, term); over != nil && u.leads(id, term); over = u.until(id, term) {
+	for over := u.outageOver(id, term); over != nil && u.leads(id, term); over = u.outageOver(id, term) {
 		select {
 		case <-over:
 		case <-time.After(recheckInterval):

@@ -147,7 +147,7 @@ func TestEntriesReachAPeerAsSoonAsHeartbeatsDo(t *testing.T) {
 		leader.apply(t, "x")
 		time.Sleep(45 * time.Second) // raft alone would try at 41 s, and then at 51 s
 		term := leader.CurrentTerm()
-		if leader.trans.unreachable.until(away.id(), term) == nil {
+		if leader.trans.unreachable.outageOver(away.id(), term) == nil {
 			t.Error("the peer is not unreachable")
 		}
 		away.comeBack(t, all, "the entries to come", func() bool { return away.last() == leader.last() })
@@ -198,7 +198,7 @@ func TestAPeerIsNotWaitedForInVain(t *testing.T) {
 				leader, away := all[0], all[2]
 				away.disconnect(all)
 				id, term := away.id(), leader.CurrentTerm()
-				eventually(t, "the peer to be unreachable", func() bool { return leader.trans.unreachable.until(id, term) != nil })
+				eventually(t, "the peer to be unreachable", func() bool { return leader.trans.unreachable.outageOver(id, term) != nil })
 				ended := make(chan struct{})
 				go func() { leader.trans.unreachable.wait(id, term); close(ended) }()
 				time.Sleep(time.Second)
@@ -266,11 +266,11 @@ func TestWhichPeersAreUnreachable(t *testing.T) {
 					err = errors.New("connection refused")
 				}
 				u.note("b", sent.term, sent.heartbeat, err)
-				if now := u.until("b", sent.term); now != nil {
+				if now := u.outageOver("b", sent.term); now != nil {
 					over = now
 				}
 			}
-			if got := u.until("b", tt.term) != nil; got != tt.want || back != tt.back {
+			if got := u.outageOver("b", tt.term) != nil; got != tt.want || back != tt.back {
 				t.Errorf("unreachable: %v, want %v; back %d times, want %d", got, tt.want, back, tt.back)
 			}
 			if !tt.want {
@@ -279,7 +279,7 @@ func TestWhichPeersAreUnreachable(t *testing.T) {
 					<-over
 				}
 			}
-			if u.until("c", tt.term) != nil {
+			if u.outageOver("c", tt.term) != nil {
 				t.Error("another peer is unreachable")
 			}
 		})

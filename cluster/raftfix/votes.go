@@ -30,8 +30,8 @@ func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *
 
 // RequestPreVote asks whether a vote would be granted, if this node may stand.
 //
-// A node that has just promised its vote to another one ignores the pre-votes that it gets.
-// Otherwise both would stand in the same term, and the next election would come 400 to 800 ms later:
+// It ignores a granted pre-vote if this node has meanwhile promised its vote to another. Otherwise
+// both would stand in the same term, and the next election would come 400 to 800 ms later:
 //
 //	400 ms  raft's own timeout happens to end on n3, which asks n2 for a pre-vote
 //	401 ms  n2 finds the leader silent too, gets the promise of n3, and stands (Stand)
@@ -130,7 +130,7 @@ const standTimeout = 50 * time.Millisecond
 // does nothing.
 func (t *Transport) Stand(term uint64) {
 	select {
-	case t.filter.stands <- term:
+	case t.filter.standRequests <- term:
 	case <-time.After(standTimeout):
 	case <-t.filter.closed:
 	}

@@ -17,10 +17,10 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// directories implements Disk with real files, and each store as a directory of Pebble's.
+// directories implements Disk with real files. Each store is a Pebble database in a directory.
 type directories struct{ pebble fsm.PebbleOptions }
 
-// Files returns a Disk whose stores are directories of Pebble's, with these settings.
+// Files returns a Disk whose stores are Pebble databases with these settings.
 func Files(o fsm.PebbleOptions) Disk { return directories{o} }
 
 func defaultDisk() Disk { return directories{fsm.PebbleOptions{Pace: pace}} }
@@ -48,7 +48,7 @@ func (d directories) Open(path string, o StoreOptions) (Store, error) {
 		settings.CacheBytes = o.CacheBytes
 	}
 	settings.ReadOnly, settings.Log, settings.OnFatal = o.ReadOnly, o.Log, o.OnFatal
-	settings.Seed = func() (seed [16]byte) { // of the hash of keys, so that clients cannot make them collide
+	settings.Seed = func() (seed [16]byte) { // for the hash of keys, so that clients cannot make them collide
 		_, _ = rand.Read(seed[:]) // it never fails
 		return seed
 	}

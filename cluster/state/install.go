@@ -33,8 +33,7 @@ func (s *State) storeDir(number uint64) string {
 	return filepath.Join(s.dir, fmt.Sprintf("%s%06d", storePrefix, number))
 }
 
-// readCurrent reads CURRENT. A new directory has none, and gets it before
-// its first store.
+// readCurrent reads CURRENT. In a new directory it writes the file, before there is a store.
 func (s *State) readCurrent() (c current, err error) {
 	names, _ := s.disk.Names(s.dir)
 	stores := slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, storePrefix) })
@@ -109,7 +108,7 @@ func (s *State) removeLeftovers(c current) error {
 //
 // This is how a snapshot of the leader gets here, if the current store is store-000001:
 //
-//  1. A sink unpacks the snapshot into the directory store-000002, and checks it.
+//  1. A sink (snapshot.go) unpacks the snapshot into the directory store-000002, and checks it.
 //  2. Restore opens that.
 //  3. CURRENT names store 2. From now on a restart opens that one.
 //  4. Reads and new entries go to store 2. Store 1 is removed once nobody reads it.
@@ -138,8 +137,7 @@ func (s *State) Restore(io.ReadCloser) error {
 	return nil
 }
 
-// switchTo makes next the live store. The previous one is closed and removed once nobody reads
-// it.
+// switchTo makes next the live store. The previous one is closed and removed once nobody reads it.
 func (s *State) switchTo(next *store, installed uint64) {
 	s.mu.Lock()
 	old := s.live

@@ -54,9 +54,9 @@ func load(dir string, stream io.Reader) error {
 // the configuration of the new cluster as entry 1. If the state has applied an entry already, it
 // changes nothing.
 //
-// Each of the first nodes does that, and none has entry 1 in its log. So a node that is added
-// later must get a snapshot, and with it the restored content. If entry 1 were in the log, raft
-// could bring that node up from the log alone.
+// Each of the first nodes does that, and none has entry 1 in its log. So a node that is added later
+// must get a snapshot, and with it the restored content. If entry 1 were in the log, raft would
+// send that node only the log, which lacks the content.
 func (s *State) InitCluster(configuration raft.Configuration) error {
 	if s.Applied() > 0 {
 		return nil

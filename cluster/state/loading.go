@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// ErrLoading is the error of a read while the store is still loading the list of its keys, after
-// a start.
+// ErrLoading is the error of a read after a start, while the store still loads its list of keys.
 var ErrLoading = errors.New("this node is still loading its keys")
 
 func (l *store) isLoaded() bool {
@@ -59,7 +58,7 @@ func (s *State) Loading() (loads bool, read, all int) {
 	return !l.isLoaded(), read, all
 }
 
-// lockLoaded locks applying once the store in use is loaded. It does not hold the lock while it
+// lockLoaded locks s.applying once the live store is loaded. It does not hold the lock while it
 // waits, because a snapshot may replace that store meanwhile.
 func (s *State) lockLoaded() error {
 	for {

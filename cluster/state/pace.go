@@ -10,21 +10,21 @@ import (
 )
 
 const (
-	// paceBytes is how many bytes flushes may read and write in a second. Compactions have their
-	// own pause, and may do as much again. A processor could do several times that.
+	// paceBytes is how many bytes flushes may read and write in a second. Compactions are paced
+	// separately, at the same rate. A processor could do several times that.
 	paceBytes = 16 << 20
 	// minPause is the shortest pause. Timers are not much finer.
 	minPause = time.Millisecond
 	// maxPause is the longest pause. Closing the store waits for the work, and so for a pause.
 	maxPause = 50 * time.Millisecond
-	// maxLag limits the work without pauses after an idle time, to what 50 ms allow: 0.8 MiB.
+	// maxLag limits the burst without pauses after an idle time to 50 ms worth of work: 0.8 MiB.
 	maxLag = 50 * time.Millisecond
 )
 
 // pace implements fsm.PebbleOptions.Pace. It slows the store's background work down to paceBytes a
-// second. The function that it returns is called after each 32 KiB, which may take 2 ms: if they
-// took 0.5 ms, it pauses for 1.5 ms. Without pauses, a flush would take a processor for some tenths
-// of a second, on all nodes at about the same time, and requests would wait for it.
+// second. The store calls pause after each 32 KiB, which are allowed 2 ms: if they took 0.5 ms,
+// pause sleeps for 1.5 ms. Otherwise a flush would take a processor for some tenths of a second, on
+// all nodes at about the same time, and requests would wait for it.
 func pace() (pause func(n int64)) { return paced(time.Now, time.Sleep) }
 
 func paced(now func() time.Time, sleep func(time.Duration)) (pause func(n int64)) {

@@ -11,8 +11,8 @@ import (
 )
 
 // With 100 million keys, a snapshot takes minutes: the leader checks its copy, sends it, and the
-// other node checks what it has received. This file shows how far that is, leaves room for
-// requests meanwhile, and keeps the log that the other node needs afterwards.
+// other node checks what it has received. This file reports the progress of that work, slows it
+// down while there are requests, and keeps the log entries that the other node needs afterwards.
 
 // logProgressEvery is the time between two lines of the log about one snapshot.
 const logProgressEvery = 10 * time.Second
@@ -34,10 +34,10 @@ const (
 	busyFor   = 100 * time.Millisecond
 )
 
-// givingWay returns a function that work on a copy calls often. While the node has requests, it
+// throttle returns a function that work on a copy calls often. While the node has requests, it
 // sleeps half of the time. Otherwise the work would hold one of Go's processors for minutes, and
 // with two processors requests would wait for the other.
-func (s *State) givingWay() (pause func()) {
+func (s *State) throttle() (pause func()) {
 	index, resumedAt := s.Applied(), time.Now()
 	var appliedAt time.Time
 	return func() {
@@ -54,10 +54,10 @@ func (s *State) givingWay() (pause func()) {
 	}
 }
 
-// checking returns the Progress for the check of a copy. It gives way to requests, calls show, and
+// checking returns the Progress for the check of a copy. It throttles the check, calls show, and
 // ends the check when the node stops.
 func (s *State) checking(show fsm.Progress) fsm.Progress {
-	pause := s.givingWay()
+	pause := s.throttle()
 	return func(percent int) error {
 		select {
 		case <-s.opts.Closed:
@@ -69,7 +69,8 @@ func (s *State) checking(show fsm.Progress) fsm.Progress {
 	}
 }
 
-// Receiving says how far the snapshot is that this node gets from the leader, or returns "".
+// Receiving describes the progress of a snapshot that this node gets from the leader, or returns
+// "".
 func (s *State) Receiving() string {
 	if text := s.receiving.Load(); text != nil {
 		return *text
@@ -102,7 +103,7 @@ type sendings struct {
 	all []*sending
 }
 
-const keptTimes = 3
+const keepFactor = 3
 
 // begin adds a snapshot. Call active whenever it makes progress.
 func (x *sendings) begin(index uint64) (active func()) {
@@ -123,7 +124,7 @@ func (s *State) NeededFrom() (index uint64, needed bool) {
 	x := &s.sendings
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.all = slices.DeleteFunc(x.all, func(s *sending) bool { return time.Since(s.activeAt) >= keptTimes*s.activeAt.Sub(s.startedAt) })
+	x.all = slices.DeleteFunc(x.all, func(s *sending) bool { return time.Since(s.activeAt) >= keepFactor*s.activeAt.Sub(s.startedAt) })
 	for _, s := range x.all {
 		if !needed || s.index < index {
 			index, needed = s.index, true
@@ -132,7 +133,7 @@ func (s *State) NeededFrom() (index uint64, needed bool) {
 	return index, needed
 }
 
-// copyForNode is Copy for a snapshot.
+// copyForNode is Copy for a snapshot that is sent. It logs the progress, and adds it to sendings.
 func (s *State) copyForNode() (Copy, error) {
 	index, _ := s.LastIncluded() // the copy has at least that
 	active, log := s.sendings.begin(index), s.progressLog()
@@ -145,21 +146,21 @@ func (s *State) copyForNode() (Copy, error) {
 		return c, err
 	}
 	size := c.Size
-	c.Content = &watched{ReadCloser: c.Content, onRead: func(sent int64) {
+	c.Content = &countingReader{ReadCloser: c.Content, onRead: func(sent int64) {
 		active()
 		log("this node sends its keys to another", fmt.Sprintf("%d of %d MiB", sent>>20, size>>20))
 	}}
 	return c, nil
 }
 
-// watched calls onRead after each read, with the bytes so far.
-type watched struct {
+// countingReader calls onRead after each read, with the bytes so far.
+type countingReader struct {
 	io.ReadCloser
 	onRead func(int64)
 	read   int64
 }
 
-func (w *watched) Read(b []byte) (int, error) {
+func (w *countingReader) Read(b []byte) (int, error) {
 	n, err := w.ReadCloser.Read(b)
 	w.read += int64(n)
 	w.onRead(w.read)

@@ -6,8 +6,8 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// The methods in this file read the live store: the one that is in use now. If a snapshot of the
-// leader replaces it meanwhile, it stays open until they return.
+// The methods in this file call those of fsm.Machine with the same name, on the live store: the one
+// in use now. If a snapshot of the leader replaces it meanwhile, it stays open until they return.
 
 // read returns what f reads from the live store, once its list of keys is loaded. An error of f
 // means that stored data cannot be read any more, so the node must stop.
@@ -102,8 +102,7 @@ func (s *State) Meta() *fsm.Meta {
 	return new(fsm.Meta)
 }
 
-// Authenticate is fsm.Machine's Authenticate on the live state. Once that is
-// closed, no token is valid.
+// Authenticate is fsm.Machine's Authenticate on the live state, nil once that is closed.
 func (s *State) Authenticate(text string, now int64) *fsm.Token {
 	return fromLive(s, func(l *store) *fsm.Token { return l.machine.Authenticate(text, now) })
 }

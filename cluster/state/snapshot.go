@@ -14,11 +14,11 @@ import (
 )
 
 // Raft takes snapshots so that it can delete old log entries. Here the state is on disk anyway, so
-// it is the snapshot itself, and to take one means to sync it. Only if a follower needs entries
-// that are deleted, the state is copied and sent. The follower unpacks the copy beside its own
-// state, checks it, and then Restore puts it in the place of that state.
+// taking a snapshot only syncs it. The state is copied and sent only if a follower needs deleted
+// entries. The follower unpacks the copy beside its own state and checks it (sink). Then Restore
+// replaces its state with the copy.
 
-// currentID is the id of the snapshot that the state itself is.
+// currentID is the snapshot id that stands for this node's own state.
 const currentID = "current"
 
 // Snapshot implements raft.FSM. It does nothing but check the state.
@@ -54,7 +54,6 @@ func (p *snapshot) Persist(to raft.SnapshotSink) error {
 	return nil
 }
 
-// Release implements raft.FSMSnapshot.
 func (p *snapshot) Release() {}
 
 // advanceTo notes that the log has been applied up to index. Raft does not pass its own entries,
@@ -170,8 +169,8 @@ func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 	if err != nil {
 		return Copy{}, errors.Join(err, s.disk.Remove(dir))
 	}
-	pause := s.givingWay()
-	c.Content = &watched{ReadCloser: c.Content, onRead: func(int64) { pause() }}
+	pause := s.throttle()
+	c.Content = &countingReader{ReadCloser: c.Content, onRead: func(int64) { pause() }}
 	return c, nil
 }
 
@@ -245,10 +244,9 @@ type sink struct {
 	unpacked chan error // gets the result of the goroutine
 }
 
-// ID implements raft.SnapshotSink.
 func (k *sink) ID() string { return k.meta.ID }
 
-// Write implements io.Writer.
+// Write passes the next part of a snapshot to the goroutine. The first call starts that.
 func (k *sink) Write(p []byte) (int, error) {
 	if k.store == 0 {
 		k.store = k.state.lastNumber.Add(1)
@@ -279,8 +277,7 @@ func (k *sink) end(cause error) error {
 	return <-k.unpacked
 }
 
-// Close implements io.Closer. It checks a snapshot that was received, and
-// keeps it for Restore.
+// Close checks a snapshot that was received, and keeps it for Restore.
 func (k *sink) Close() error {
 	if k.local {
 		return nil

@@ -48,8 +48,8 @@ type Options struct {
 	// before. An error means that the write has failed, which the log has reported, or that the
 	// node is stopping. nil: all entries are on disk.
 	Await func(index uint64) error
-	// Closed is closed when the node stops. If ApplyBatch cannot apply its entries, it returns
-	// only then, because raft counts them as applied once it returns.
+	// Closed is closed when the node stops. An ApplyBatch that has failed blocks until then, because
+	// raft counts the entries as applied once it returns.
 	Closed <-chan struct{}
 	// Log takes what is worth an operator's notice. Default: discarded.
 	Log *slog.Logger
@@ -64,8 +64,8 @@ type State struct {
 	disk Disk
 	opts Options
 
-	// mu guards the fields below. It is held only for moments. A read of the store acquires the
-	// store instead, so that a snapshot can replace it meanwhile.
+	// mu guards the next three fields, and is held only for moments. A reader does not hold it, but
+	// calls acquire, so that a snapshot can replace the store meanwhile.
 	mu        sync.RWMutex
 	live      *store // nil once closed
 	installed uint64 // index of the last installed snapshot
@@ -175,11 +175,14 @@ func (s *State) acquire() (*store, error) {
 
 func (l *store) release() { l.users.Done() }
 
-// Applied returns the index of the last entry that raft has passed to the state machine. Raft
-// keeps its own entries (no-ops, barriers) to itself. For example, entry 10 is a command, and 11
-// and 12 are no-ops: Applied returns 10. When raft takes a snapshot at 12, the state notes that it
-// contains 12 too (advanceTo), and LastIncluded returns 12. Applied still returns 10, but 12 after a
-// restart. So two nodes with the same log may return different entries, until the next command.
+// Applied returns the index of the last entry that raft has passed to the state machine. Raft does
+// not pass its own entries (no-ops, barriers). So two nodes with the same log may differ here until
+// the next command. If entry 10 is a command, and 11 and 12 are no-ops:
+//
+//	                                     Applied   LastIncluded
+//	at first                             10        10
+//	after a snapshot at 12 (advanceTo)   10        12
+//	after a restart                      12        12
 func (s *State) Applied() uint64 { return s.applied.Load().index }
 
 // LastIncluded returns index and term of the last entry that the state contains, including raft's own.
@@ -259,9 +262,9 @@ func convert(logs []*raft.Log) []fsm.LogEntry {
 	return entries
 }
 
-// apply applies entries. shown is true if raft has passed them to the state machine: only these
+// apply applies entries. fromRaft is true if raft has passed them to the state machine: only these
 // count for Applied. If the store is still loading its list of keys, apply waits for that.
-func (s *State) apply(entries []fsm.LogEntry, shown bool) (fsm.Applied, error) {
+func (s *State) apply(entries []fsm.LogEntry, fromRaft bool) (fsm.Applied, error) {
 	if err := s.lockLoaded(); err != nil {
 		return fsm.Applied{}, err
 	}
@@ -278,7 +281,7 @@ func (s *State) apply(entries []fsm.LogEntry, shown bool) (fsm.Applied, error) {
 	if err != nil {
 		return fsm.Applied{}, err
 	}
-	if shown {
+	if fromRaft {
 		s.noteApplied(l.machine.Meta())
 	}
 	return applied, nil
@@ -314,8 +317,7 @@ func (s *State) failed() error {
 // Size returns how many bytes the state takes on disk.
 func (s *State) Size() int64 { return fromLive(s, func(l *store) int64 { return l.data.Size() }) }
 
-// Flushed returns how many bytes the store has written from memory to disk since it was
-// opened.
+// Flushed returns how many bytes the store has written from memory to disk since it was opened.
 func (s *State) Flushed() uint64 {
 	return fromLive(s, func(l *store) uint64 { return l.data.Flushed() })
 }

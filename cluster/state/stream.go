@@ -62,7 +62,7 @@ func pack(dir string) (io.ReadCloser, int64, error) {
 	return s, size, nil
 }
 
-// Close implements io.Closer.
+// Close ends the stream, and removes dir.
 func (s *fileStream) Close() error {
 	s.PipeReader.Close() // it never fails
 	<-s.ended
