@@ -2,7 +2,6 @@ package remote
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -16,7 +15,7 @@ import (
 // node. No command waits for a link to be opened.
 
 const (
-	// pingTimeout is how long a link may take for a ping, just after its node has answered an HTTP
+	// pingTimeout is how long a link may be silent after a ping, just after its node has answered an HTTP
 	// request. Then it is closed, and its commands are sent again. A firewall may have forgotten the
 	// connection.
 	pingTimeout = time.Second
@@ -32,37 +31,45 @@ type nodeLink struct {
 	openedAt time.Time
 }
 
-// keepLink checks the link each time that the node was found ready. It opens a new one if that
-// fails, or has other credentials, or has reached the age at which other connections are replaced.
+// keepLink checks the link each time that the node was found ready, and opens a new one if needed.
 func (n *node) keepLink(ctx context.Context) {
 	defer n.retireLink()
 	var pause time.Duration
 	var notBefore time.Time
-	for failed := false; ; {
+	for logged := false; ; {
 		select {
 		case <-n.foundReady:
 		case <-ctx.Done():
 			return
 		}
-		if l := n.link.Load(); l != nil && l.check(ctx) == nil {
-			pause = 0
-			if l.access == n.cluster.access.Load() && time.Since(l.openedAt) < n.pool.Lifetime {
-				continue
-			}
+		l := n.link.Load()
+		works := l != nil && l.access == n.cluster.access.Load() && l.Check(ctx, pingTimeout) == nil
+		if works {
+			pause, logged = 0, false
 		}
-		if time.Now().Before(notBefore) {
+		// A link is replaced at the same age as other connections, so certificates are checked again.
+		if works && time.Since(l.openedAt) < n.pool.Lifetime || time.Now().Before(notBefore) {
 			continue
 		}
-		l, err := n.openLink(ctx)
-		if old := n.link.Swap(l); old != nil {
-			old.Retire()
-		}
-		if err != nil && !failed && ctx.Err() == nil {
+		if err := n.replaceLink(ctx); err != nil && !works && !logged && ctx.Err() == nil {
+			logged = true
 			n.cluster.log.Info("commands cannot share a connection to a node, so each is an HTTP request, which is slower", "address", n.addr, "err", explain(err))
 		}
 		pause = min(2*pause+time.Second, maxLinkPause)
-		failed, notBefore = err != nil, time.Now().Add(pause)
+		notBefore = time.Now().Add(pause)
 	}
+}
+
+// replaceLink opens a link for later commands. If that fails, the one before stays.
+func (n *node) replaceLink(ctx context.Context) error {
+	l, err := n.openLink(ctx)
+	if err != nil {
+		return err
+	}
+	if old := n.link.Swap(l); old != nil {
+		old.Retire()
+	}
+	return nil
 }
 
 // openLink returns a link that has answered a ping. A proxy may pass on the upgrade, and no frames.
@@ -84,25 +91,17 @@ func (n *node) openLink(ctx context.Context) (*nodeLink, error) {
 	conn, upgraded := res.Body.(io.ReadWriteCloser)
 	if !upgraded {
 		res.Body.Close()
-		return nil, fmt.Errorf("it answers %d to Upgrade: %s. It runs release 0.3.0 or older, or a proxy does not pass on upgrades", res.StatusCode, link.Protocol)
+		if res.StatusCode == http.StatusOK {
+			return nil, fmt.Errorf("it ignores Upgrade: %s. It runs release 0.3.0 or older, or a proxy does not pass on upgrades", link.Protocol)
+		}
+		return nil, fmt.Errorf("the answer to Upgrade: %s is %s", link.Protocol, res.Status)
 	}
 	l := &nodeLink{link.NewClient(conn), a, time.Now()}
-	if err := l.check(ctx); err != nil {
+	if err := l.Check(ctx, pingTimeout); err != nil {
 		l.Close()
 		return nil, err
 	}
 	return l, nil
-}
-
-// check pings the link, and closes it if no answer comes in time.
-func (l *nodeLink) check(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
-	defer cancel()
-	err := l.Ping(ctx)
-	if errors.Is(err, context.DeadlineExceeded) {
-		l.Close()
-	}
-	return err
 }
 
 // retireLink makes later commands HTTP requests, until the node is found ready again.

@@ -261,3 +261,21 @@ func TestANodeThatStopsAnswersWhatIsOnItsLinks(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestALinkStaysIfItCannotBeReplaced(t *testing.T) {
+	t.Parallel()
+	nodes := startNodes(t, 1, nil)
+	c := connect(t, nodes, nil)
+	n := &node{cluster: c, addr: nodes[0].addr, pool: (*c.nodes.Load())[0].pool} // nothing watches it
+	defer n.retireLink()
+	eventually(t, "a link", func() bool { return n.replaceLink(t.Context()) == nil })
+	nodes[0].put(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	})
+	if err := n.replaceLink(t.Context()); err == nil || !strings.HasSuffix(err.Error(), "is 503 Service Unavailable") {
+		t.Errorf("the error is %v", err)
+	}
+	if l := n.link.Load(); l == nil || l.Ping(t.Context()) != nil {
+		t.Error("the link is gone")
+	}
+}

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"io"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/internal/frames"
@@ -15,7 +17,8 @@ import (
 type Client struct {
 	w *frames.Writer
 	// close closes the connection in the background: with TLS that may take seconds.
-	close context.CancelFunc
+	close    context.CancelFunc
+	received atomic.Uint64 // frames
 
 	mu      sync.Mutex
 	lastID  uint64
@@ -66,6 +69,22 @@ func (c *Client) Ping(ctx context.Context) error {
 	return err
 }
 
+// Check pings the node, and closes the link if nothing arrives within timeout. Any frame counts: on
+// a slow network, the ping may wait for seconds behind commands.
+func (c *Client) Check(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	before := c.received.Load()
+	err := c.Ping(ctx)
+	if errors.Is(err, context.DeadlineExceeded) {
+		if c.received.Load() > before {
+			return nil
+		}
+		c.Close()
+	}
+	return err
+}
+
 func (c *Client) call(ctx context.Context, kind frames.Kind, payload []byte) ([]byte, error) {
 	answer := make(chan []byte, 1)
 	c.mu.Lock()
@@ -111,6 +130,7 @@ func (c *Client) read(r *bufio.Reader) {
 		if err != nil {
 			return
 		}
+		c.received.Add(1)
 		if f.Kind == kindClosing {
 			c.Retire()
 			continue

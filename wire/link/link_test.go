@@ -20,8 +20,8 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// rig is a link in memory. Its handler waits if the body is "wait", sends 8 MiB if it is "long", and
-// otherwise sends the body back.
+// rig is a link in memory. Its handler waits if the body is "wait", sends 8 MiB if it is "long",
+// panics if it is "abort" or "half", and otherwise sends the body back.
 type rig struct {
 	server                      *Server
 	conn                        net.Conn      // the gateway's end
@@ -58,6 +58,11 @@ func (r *rig) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		case <-req.Context().Done():
 			r.cancelled.Add(1)
 		}
+	case "half":
+		_, _ = w.Write(body)
+		fallthrough
+	case "abort":
+		panic(http.ErrAbortHandler)
 	case "long":
 		for range longAnswer / wire.Piece {
 			if _, err := w.Write(piece[:]); err != nil {
@@ -263,4 +268,40 @@ func TestAMalformedFrameEndsTheLink(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAPanicEndsTheLinkOnlyAfterAPartOfTheAnswer(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		c := NewClient(r.conn)
+		if a, err := c.Do(t.Context(), Request{Body: []byte("abort")}); err != nil || a.Status != 500 {
+			t.Errorf("before the answer: %+v, %v", a, err)
+		}
+		if err := <-begin(t.Context(), c, "half"); !errors.Is(err, errBroken) {
+			t.Errorf("after a part: %v", err)
+		}
+	})
+}
+
+// slowWrites needs 2 s for each write.
+type slowWrites struct{ net.Conn }
+
+func (c slowWrites) Write(b []byte) (int, error) {
+	time.Sleep(2 * time.Second)
+	return c.Conn.Write(b)
+}
+
+func TestCheckClosesALinkOnlyIfNothingArrives(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		c := NewClient(slowWrites{r.conn})
+		answered := begin(t.Context(), c, "one")
+		time.Sleep(1500 * time.Millisecond)
+		if err := errors.Join(c.Check(t.Context(), time.Second), <-answered); err != nil {
+			t.Errorf("while an answer arrives: %v", err)
+		}
+		waiting := begin(t.Context(), c, "wait")
+		if c.Check(t.Context(), time.Second) == nil || !errors.Is(<-waiting, errBroken) {
+			t.Error("a silent link stays open")
+		}
+		time.Sleep(time.Minute) // for the last write
+	})
 }

@@ -178,17 +178,21 @@ func (l *session) work() {
 	}
 }
 
-// answer runs the handler. If that panics, the connection is closed, as net/http does it. The API
-// has logged the cause.
+// answer runs the handler. If that panics, the answer is 500, which says that the command may have
+// run. Only if a part of the answer is written, the link is closed. The API has logged the cause.
 func (l *session) answer(w *answerWriter, r *http.Request) {
 	defer func() {
+		status := http.StatusOK
 		if recover() != nil {
-			l.conn.Close()
+			if status = http.StatusInternalServerError; w.begun {
+				l.conn.Close()
+				return
+			}
 		}
+		w.WriteHeader(status)
+		_ = l.w.SendWhenRoom(maxQueued, kindAnswer, w.id, w.unsent) // it fails if the link has ended
 	}()
 	l.server.Handler.ServeHTTP(w, r)
-	w.WriteHeader(http.StatusOK)
-	_ = l.w.SendWhenRoom(maxQueued, kindAnswer, w.id, w.unsent) // it fails if the link has ended
 }
 
 func (l *session) sendPiece(id uint64, b []byte) error {
