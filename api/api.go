@@ -1,6 +1,8 @@
 // Package api serves the HTTP API of a node: the Resource API, the Key API and the Cluster API, as
 // openapi.yaml describes them. It checks requests, sends commands to the cluster, and writes their
 // outcomes as answers. All decisions about keys are made in package fsm.
+//
+// routes.go lists the calls. docs/concepts.md explains claim, lease, fence and namespace.
 package api
 
 import (
@@ -47,9 +49,9 @@ type Cluster interface {
 	// SameLater returns the later duplicates of rec: other keys with which the same purchase was sent.
 	SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error)
 	List(namespace string, q fsm.ListQuery) ([]fsm.Listed, bool, error)
-	// Blocked returns up to limit blocked keys of all namespaces. Nobody may claim such a key until
-	// somebody records what became of its request. The page begins after the key after. During an
-	// upgrade from 0.1.0 the error is cluster.ErrConflict.
+	// Blocked returns up to limit blocked keys of all namespaces: their outcome is unknown, and
+	// nobody may claim them until it is settled. after is the last key of the previous page. During
+	// an upgrade from 0.1.0 the error is cluster.ErrConflict.
 	Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.Held, error)
 	// Find returns the records that are sought, ordered by namespace and key, and whether
 	// there are more. after is the last key of the previous page.
@@ -57,8 +59,7 @@ type Cluster interface {
 	Resource(namespace, id string) (*fsm.Resource, error)
 	Resources(namespace, after string, limit int) ([]fsm.ListedResource, bool, error)
 	Meta() *fsm.Meta
-	// Hash returns a hash of the whole state.
-	Hash() ([32]byte, error)
+	Hash() ([32]byte, error) // of the whole state
 	// Now returns an estimate of cluster time, in milliseconds.
 	Now() int64
 
@@ -120,8 +121,8 @@ type Config struct {
 	// header Authorization, with IsOperator and Closed.
 	Identify func(*http.Request) (*fsm.Token, error)
 	// IsOperator reports whether secret is the operator's. That secret is derived from the cluster
-	// file, which has the key of the cluster's certificate authority. It counts only on a TLS
-	// connection to the cluster's own server name, as onced's commands make. Default: never.
+	// file, which has the key of the cluster's certificate authority. It is valid only over TLS to
+	// the cluster's own server name, which is how onced's commands connect. Default: never.
 	IsOperator func(conn *tls.ConnectionState, secret string) bool
 	// Names are the host names that a request in plain text may use for this node, besides its
 	// addresses. This keeps web pages from reaching the node by DNS rebinding. Default: any name.
@@ -220,9 +221,8 @@ func (s *server) begin(ctx context.Context, x *exchange, c *fsm.Command) (*fsm.O
 // readTimeout is how long a request may take to arrive, including its body.
 const readTimeout = 30 * time.Second
 
-// NewHTTPServer returns a server for handler. Let it serve a wire.Listener. The server limits the
-// time to read a request, and handler the time to write an answer: a limit for writing here would
-// also end requests that wait for a key.
+// NewHTTPServer returns a server for handler. Let it serve a wire.Listener. It has no
+// WriteTimeout, which would also end requests that wait for a key: handler limits each write.
 func NewHTTPServer(handler http.Handler) *http.Server {
 	return &http.Server{
 		Handler:           handler,

@@ -15,7 +15,8 @@ import (
 )
 
 // The calls in this file are for gateways that run next to their service, and not in a node.
-// Package gateway/remote makes them.
+// Package gateway/remote makes them. A gateway sends the commands of package fsm itself, encoded as
+// protocol buffers, and gets their outcomes back.
 
 // command serves POST /v1/commands: it runs a command of the state machine on a key.
 func (s *server) command(x *exchange) error {
@@ -48,14 +49,14 @@ func (s *server) command(x *exchange) error {
 func (s *server) checkCluster(x *exchange) error {
 	want, here := x.r.Header.Get(wire.ClusterHeader), wire.FormatClusterID(s.cluster.Meta().ClusterId)
 	if want != "" && want != here {
-		s.nameCluster(x)
+		s.setClusterHeader(x)
 		return wire.Conflict.With(fmt.Sprintf("this node belongs to the cluster %q, and the request is for %.40q", here, want))
 	}
 	return nil
 }
 
-// readCommand decodes the command in the body. It clears the request id and the term: they belong
-// to the node that sends the command to the leader, and this node sets its own.
+// readCommand decodes and checks the command in the body. It clears the request id and the term,
+// because this node sets its own when it sends the command to the leader.
 func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 	if x.r.Header.Get("Content-Type") != wire.CommandType {
 		return nil, wire.UnsupportedMediaType.With("send an encoded command as " + wire.CommandType)
@@ -68,26 +69,26 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 	switch {
 	case err != nil:
 		return nil, rules.BadRequest.With("this node does not understand the command: is the gateway of a later release?")
-	case !gatewayMay(c):
+	case !gatewayMaySend(c):
 		return nil, rules.BadRequest.With(fmt.Sprintf("a gateway may not send the command %v of %v", c.Kind, c.Surface))
 	case (c.FormerNamespace != "" || c.Level != 0) && s.cluster.Meta().FeatureLevel < fsm.SpellingLevel:
-		// A node may still run 0.1.0, which knows neither a former namespace nor the origin of a claim.
+		// A node may still run 0.1.0, which does not know these fields: see fsm/level.go.
 		return nil, rules.Unavailable.With("this node does not know yet that every node understands the command: send it again")
 	}
 	c.RequestId, c.Term = nil, 0
 	return c, nil
 }
 
-// gatewayMay reports whether a gateway may send c. It may claim, settle and read keys, but only an
+// gatewayMaySend reports whether a gateway may send c. It may claim, settle and read keys, but only an
 // operator may resolve, erase or forget one.
 //
-// Newer fields may be only in the commands that use them: Origin and Same in a claim, FormerNamespace
-// and Subject in a claim or a cancellation, Note in a note. Only for those do readCommand and
-// package cluster check that every node knows the field. A node of an older release stops when it
-// finds an unknown field in the log.
-func gatewayMay(c *fsm.Command) bool {
-	claimsOnly := c.Origin != nil || c.Same != nil || (c.FormerNamespace != "" || c.Subject != nil) && c.Kind != fsm.Kind_CANCEL
-	if c.Token != nil || claimsOnly && c.Kind != fsm.Kind_CLAIM || c.Note != "" && c.Kind != fsm.Kind_NOTE {
+// A node of an older release stops when it finds an unknown field in the log. readCommand and
+// package cluster check that every node knows a newer field, but only in the commands that use it.
+// So other commands must not have it. Origin and Same belong in a claim, FormerNamespace and
+// Subject in a claim or a cancellation, and Note in a note.
+func gatewayMaySend(c *fsm.Command) bool {
+	hasClaimFields := c.Origin != nil || c.Same != nil || (c.FormerNamespace != "" || c.Subject != nil) && c.Kind != fsm.Kind_CANCEL
+	if c.Token != nil || hasClaimFields && c.Kind != fsm.Kind_CLAIM || c.Note != "" && c.Kind != fsm.Kind_NOTE {
 		return false
 	}
 	switch c.Kind {
@@ -109,7 +110,7 @@ func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 	if c.NotAfter != 0 && left <= 0 {
 		return rules.Unavailable.With("the command has arrived too late: nothing was claimed")
 	}
-	if c.Same == nil { // otherwise Begin must count the comparison
+	if c.Same == nil { // a claim that names a purchase needs Begin, which counts it in the metrics
 		x.replay = s.cluster.Replay(c)
 	}
 	if x.replay == nil && c.NotAfter != 0 { // a replay needs no timers
@@ -122,14 +123,15 @@ func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 		return err
 	}
 	if o.Code == fsm.Code_GRANTED && x.clientClosed() {
-		x.namespace = c.Place(o).Namespace // release 0.1.0 may have claimed the key in another one
+		x.namespace = c.Place(o).Namespace // the claim may be in c.FormerNamespace
 		return s.releaseUnreceived(x, o)
 	}
 	return s.sendMessage(x, o)
 }
 
 // getReadyForCommands serves GET /v1/commands: whether this node is ready for commands, and cluster
-// time. Gateways ask every second. With the header Upgrade, the connection becomes a link.
+// time. Gateways ask every second. With the header Upgrade, the connection becomes a link, which
+// carries many commands at once (package link).
 func (s *server) getReadyForCommands(x *exchange) error {
 	if err := s.checkCluster(x); err != nil {
 		return err
@@ -168,7 +170,7 @@ func (s *server) blocked(x *exchange) error {
 		return err
 	}
 	after := fsm.Key{Namespace: x.query.Get("after_namespace"), Key: x.query.Get("after_key")}
-	if first := wire.ServiceNamespace(x.caller.Service, ""); after.Namespace < first { // keys are sorted by namespace
+	if first := wire.ServiceNamespace(x.caller.Service, ""); after.Namespace < first { // skip to the caller's service
 		after = fsm.Key{Namespace: first}
 	}
 	held, err := s.cluster.Blocked(x.context(), after, limit)
@@ -184,12 +186,11 @@ func (s *server) blocked(x *exchange) error {
 		}
 		keys[i] = wire.HeldKey{Namespace: h.Key.Namespace, Key: h.Key.Key, Record: record}
 	}
-	s.nameCluster(x)
+	s.setClusterHeader(x)
 	return x.sendValue(http.StatusOK, keys)
 }
 
-// nameCluster sets the header that says which cluster the node belongs to.
-func (s *server) nameCluster(x *exchange) {
+func (s *server) setClusterHeader(x *exchange) {
 	x.Header()[wire.ClusterHeader] = []string{wire.FormatCluster(s.cluster.Meta())}
 }
 
@@ -198,6 +199,6 @@ func (s *server) sendMessage(x *exchange, m interface{ MarshalVT() ([]byte, erro
 	if err != nil {
 		return fmt.Errorf("encode answer: %w", err)
 	}
-	s.nameCluster(x)
+	s.setClusterHeader(x)
 	return x.send(http.StatusOK, wire.CommandType, body)
 }

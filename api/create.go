@@ -49,7 +49,7 @@ func (s *server) create(x *exchange) error {
 	if err != nil {
 		return err
 	}
-	// The answer repeats the header Idempotency-Key as it was sent, or has the key of the body.
+	// The answer's Idempotency-Key repeats the request's header, or otherwise the key in its body.
 	echo := cmp.Or(x.r.Header.Get(rules.KeyHeader), rules.FormatKey(x.key))
 	return answer.Send(x, x.r, echo, rules.Pages{})
 }
@@ -67,21 +67,21 @@ func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 		}
 		return key, err
 	}
-	other, mistake := asString("idempotencyKey", inBody)
+	bodyKey, mistake := asString("idempotencyKey", inBody)
 	if mistake != nil {
 		return "", mistake
 	}
-	if mistake, invalid := errors.AsType[*rules.Problem](rules.CheckKey(other)); invalid {
+	if mistake, invalid := errors.AsType[*rules.Problem](rules.CheckKey(bodyKey)); invalid {
 		p := rules.KeyInvalid.With("idempotencyKey: " + mistake.Detail)
-		if other == "" {
+		if bodyKey == "" {
 			p = p.WithField("error", keyRequired)
 		}
 		return "", p
 	}
 	if missing {
-		return other, nil
+		return bodyKey, nil
 	}
-	if err == nil && key != other {
+	if err == nil && key != bodyKey {
 		err = rules.KeyInvalid.With("the header and the body carry different keys: send one, or the same")
 	}
 	return key, err
@@ -92,9 +92,10 @@ func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 //
 // The fingerprint is a hash of data that tells a retry from another request with the same key. It
 // ignores the order of fields, white space, and how strings are escaped. Numbers count as they are
-// written: 1.0 and 1 differ, and every digit of a long number counts. If the fingerprint is enough
-// for this node to answer a retry, createCommand stores the answer in x.replay, for begin to
-// return, and leaves out the rest of the command.
+// written: 1.0 and 1 differ, and every digit of a long number counts.
+//
+// If this node can answer a retry by itself, createCommand sets x.replay and returns an incomplete
+// command. begin then returns x.replay instead of running it.
 func (s *server) createCommand(x *exchange, data jsontext.Value) (*fsm.Command, error) {
 	canonical, err := wire.AppendCanonical(make([]byte, 0, len(data)), data, wire.AsSent)
 	if err != nil {
@@ -125,8 +126,8 @@ func (s *server) uniquesOf(data jsontext.Value) (uniques []*fsm.Unique, err erro
 		return nil, nil
 	}
 	numbers := wire.Exact
-	// During an upgrade some nodes may still run release 0.1.0, which rounds long numbers. As long
-	// as that is possible, all nodes round, and so compute the same hash of a value.
+	// During an upgrade some nodes may still run release 0.1.0, which rounds long numbers. Until
+	// the upgrade is complete all nodes round, so that all compute the same hash of a value.
 	if s.cluster.Meta().FeatureLevel < fsm.SpellingLevel {
 		numbers = wire.Rounded
 	}
@@ -168,7 +169,6 @@ func (s *server) getResource(x *exchange) error {
 	return x.sendJSON(http.StatusOK, body)
 }
 
-// listResources serves GET /resources.
 func (s *server) listResources(x *exchange) error {
 	limit, err := x.limit()
 	if err != nil {

@@ -58,14 +58,13 @@ func (x *exchange) Write(b []byte) (int, error) {
 // bufferedBytes is the size of net/http's buffer. A part that fits in it is sent with the header.
 const bufferedBytes = 2 << 10
 
-// context returns a context that does not end when the client closes its sending side. That of the
-// request would end then, although the client may still read the answer.
+// context returns the request's context without its cancellation. net/http cancels that when the
+// client closes its sending side, although the client may still read the answer.
 func (x *exchange) context() context.Context { return context.WithoutCancel(x.r.Context()) }
 
 // clientClosed reports whether the client has closed its sending side, and may have disconnected.
 func (x *exchange) clientClosed() bool { return x.r.Context().Err() != nil }
 
-// send sends the whole answer.
 func (x *exchange) send(status int, mediaType string, body []byte) error {
 	x.sendHeader(status, mediaType, len(body))
 	_, _ = x.Write(body) // the client may have disconnected
@@ -80,7 +79,7 @@ func (x *exchange) sendHeader(status int, mediaType string, size int) {
 	x.WriteHeader(status)
 }
 
-// resetTime is longer than a round trip to the client.
+// resetTime is how long sendIfConnected waits for a TCP reset: longer than a round trip.
 const resetTime = 200 * time.Millisecond
 
 // sendIfConnected sends a granted claim to a client that has closed its sending side. It reports
@@ -103,7 +102,7 @@ func (x *exchange) sendIfConnected(status int, body []byte) bool {
 
 func (x *exchange) sendJSON(status int, body []byte) error { return x.send(status, jsonType, body) }
 
-// finish answers a call that returns nothing but err.
+// finish answers 204 if err is nil, and returns err.
 func (x *exchange) finish(err error) error {
 	if err == nil {
 		x.WriteHeader(http.StatusNoContent)
@@ -111,8 +110,7 @@ func (x *exchange) finish(err error) error {
 	return err
 }
 
-// ServeHTTP counts requests, writes the audit log, and turns errors and
-// panics into answers.
+// ServeHTTP counts requests, writes the audit log, and turns errors and panics into answers.
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{ResponseWriter: w, r: r, timeout: s.writeTimeout}
 	startedAt := time.Now()
@@ -201,7 +199,7 @@ func (s *server) checkHost(r *http.Request) error {
 	return wire.Forbidden.With(fmt.Sprintf("%.100q is not a name of this node, so a web page may have sent this request: use the node's address, or start it with --http-names %[1]s", name))
 }
 
-// checkOrigin refuses requests from pages of another origin. s.origins would allow them GET, as the
+// checkOrigin refuses requests from pages of another origin. s.origins would allow a GET, as the
 // page cannot see the answer. But a GET can be expensive: a backup reads the whole state, and each
 // read that must be up to date adds an entry to raft's log. So a GET is checked like a POST.
 func (s *server) checkOrigin(r *http.Request) error {

@@ -21,6 +21,8 @@ import (
 	"github.com/onced/onced/wire"
 )
 
+// This file reads the JSON bodies of requests. Handlers use the type fields.
+
 const (
 	jsonType = "application/json"
 	formType = "application/x-www-form-urlencoded"
@@ -136,7 +138,6 @@ func parseObject(b []byte, name string) (all map[string]jsontext.Value, err erro
 // decoders are reused, as their tables are expensive.
 var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
 
-// malformed returns the error for JSON that cannot be parsed.
 func malformed(name string, err error) error {
 	return rules.BadRequest.With(name + " " + wire.JSONMistake(err))
 }
@@ -152,8 +153,7 @@ func wrongValue[V ~string | ~[]byte](field string, v V, use string) error {
 	return wrong(field, fmt.Sprintf("got %.40s: %s", v, use))
 }
 
-// fields reads the fields of a body one by one. At the end, the method end returns the first
-// error:
+// fields reads the fields of a body one by one. It keeps the first error, which end returns:
 //
 //	f := s.readFields(x, false)
 //	id, voter := f.text("id", ""), f.flag("voter", true)
@@ -247,7 +247,7 @@ func asBool[V ~string | ~[]byte](field string, v V) (bool, error) {
 	return false, wrongValue(field, v, "use true or false")
 }
 
-// choice reports whether a field is the string second. It may also be first, which is the default.
+// choice reads a field with two allowed strings, and reports whether it is second. Default: first.
 func (f *fields) choice(name, first, second string) bool {
 	v := f.take(name)
 	chosen := string(v) == strconv.Quote(second)
@@ -300,7 +300,7 @@ func (f *fields) duration(name string, from, to, otherwise time.Duration) int64 
 	return d.Milliseconds()
 }
 
-// sendValue sends v as JSON.
+// sendValue encodes v as JSON, and sends it.
 func (x *exchange) sendValue(status int, v any) error {
 	body, err := rules.EncodeJSON(v)
 	if err != nil {

@@ -50,8 +50,8 @@ func (s *server) listKeys(x *exchange) error {
 	return s.sendKeys(x, keys, more, false)
 }
 
-// sendKeys sends a page of keys. If all is true, it is a page of all namespaces. Then next names
-// the last key with its namespace: "orders%2Fshop/a" is the key a in the namespace orders/shop.
+// sendKeys sends a page of keys. If all is true, they are of all namespaces, and the cursor "next"
+// includes the namespace: "orders%2Fshop/a" is the key a in the namespace orders/shop.
 func (s *server) sendKeys(x *exchange, keys []fsm.Held, more, all bool) error {
 	views, last := make([]Record, len(keys)), ""
 	for i, k := range keys {
@@ -68,7 +68,7 @@ func (s *server) sendKeys(x *exchange, keys []fsm.Held, more, all bool) error {
 	if all && x.query.Get("state") == "blocked" {
 		page["total"] = s.cluster.Meta().GetBlocked()
 	}
-	// A request may have run in the time between the backup and the restore, and have no record.
+	// Warn of a recent restore: a request that ran after the backup was taken has no record.
 	if at := s.cluster.Meta().RestoredAt(); x.query.Has("key") && at != 0 && s.cluster.Now()-at < maxTTL.Milliseconds() {
 		page["restored_at"] = stamp(at)
 	}
@@ -108,7 +108,7 @@ func (x *exchange) allNamespaces() (bool, error) {
 var operationOrHash = regexp.MustCompile(`^[0-9a-f]{8}([0-9a-f]{24})?$`)
 
 // findKey serves GET /v1/keys?all_namespaces=true&key=…: the records of one key in all namespaces.
-// key is what the client sent, or what a service or a log has of it: its operation or its hash.
+// key may also be an operation (fsm.Key.Operation), or the hash that logs show (fsm.Key.Hash).
 func (s *server) findKey(x *exchange, key string, limit int) error {
 	after, err := parseCursor(x.query.Get("after"))
 	if err != nil {
@@ -130,11 +130,11 @@ func (s *server) findKey(x *exchange, key string, limit int) error {
 // listBlocked serves GET /v1/keys?state=blocked: the keys that nobody may claim until their unknown
 // outcome is settled.
 //
-// The cluster has one list of them, ordered by namespace and key. The blocked keys of one namespace
-// and prefix are a part of it.
+// The cluster has one list of them, ordered by namespace and key. For one namespace and prefix,
+// listBlocked begins just before the first match, and cuts the page off after the last.
 func (s *server) listBlocked(x *exchange, all bool, limit int) error {
 	prefix := x.query.Get("prefix")
-	after := fsm.Key{Namespace: x.namespace, Key: max(x.query.Get("after"), before(prefix))}
+	after := fsm.Key{Namespace: x.namespace, Key: max(x.query.Get("after"), cursorBefore(prefix))}
 	if all {
 		var err error
 		if after, err = parseCursor(x.query.Get("after")); err != nil {
@@ -152,9 +152,9 @@ func (s *server) listBlocked(x *exchange, all bool, limit int) error {
 	return s.sendKeys(x, keys[:min(len(keys), limit)], len(keys) > limit, all)
 }
 
-// before returns a cursor that sorts just before every key with this prefix: for "ab" it is
+// cursorBefore returns a cursor that sorts just before every key with this prefix: for "ab" it is
 // "aa\xff". No key contains the bytes 0 and \xff.
-func before(prefix string) string {
+func cursorBefore(prefix string) string {
 	if prefix == "" {
 		return ""
 	}

@@ -15,8 +15,8 @@ import (
 )
 
 // In the Key API, a caller claims a key, does the work itself, and completes the key with the
-// response. The grant has a number, its fence, which these calls send. Later claims of the key get
-// the recorded response.
+// response. Later claims of the key get the recorded response. A granted claim has a number, its
+// fence. The caller sends it with every later call, to show that it still holds the claim.
 
 // claim serves POST /v1/keys/{key}/claim. It answers with a grant, with the recorded response, or
 // with an error such as in-progress.
@@ -56,17 +56,16 @@ func (s *server) claim(x *exchange) error {
 		view.State = "completed" // also of a cancelled key: earlier clients know no other state with a response
 		return x.sendValue(http.StatusOK, view)
 	case fsm.Code_OUTCOME_UNKNOWN:
-		return unknownFor(c, o.Record)
+		return outcomeUnknown(c, o.Record)
 	}
 	return wire.ProblemOfOutcome(o)
 }
 
-// unknownFor returns the error for a claim of a key whose outcome is unknown. Two fields say what
-// may become of the key:
+// outcomeUnknown returns the error for a claim of a key whose outcome is unknown. It may have:
 //
-//	lapsed_at   the lease expired then. The attempt may still run, and record its response
-//	fence       that attempt was this one: it never got its grant, so it can release the key
-func unknownFor(c *fsm.Command, r *fsm.Record) error {
+//	lapsed_at   when the holder's lease expired. It may still run, and record its response
+//	fence       if the caller is that holder. It never got its grant, so it can release the key
+func outcomeUnknown(c *fsm.Command, r *fsm.Record) error {
 	p := rules.OutcomeUnknown
 	if !r.Failed {
 		at, _ := stamp(r.ExpiresAt - r.Ttl).MarshalJSON() // which never fails
@@ -78,23 +77,22 @@ func unknownFor(c *fsm.Command, r *fsm.Record) error {
 	return p
 }
 
-// sameWithin is the default of same_within.
-const sameWithin = 10 * time.Minute
+const defaultSameWithin = 10 * time.Minute
 
 // same reads the fields that protect a customer from buying twice. Without them it returns nil.
 //
-// The field "same" identifies the purchase. The claim is a duplicate if the namespace has an
-// earlier one for the same purchase under another key, and that one has no response yet, or got one
-// other than a 4xx less than same_within ago. A duplicate is granted with a warning, or refused
+// The field "same" identifies the purchase. A claim is a duplicate if an earlier one in its
+// namespace has the same purchase under another key. The earlier one counts until it has a response,
+// and then for same_within, unless that is a 4xx. A duplicate is granted with a warning, or refused
 // (same_then). If "same" is "", the purchase is not known, and nothing is compared.
 func (f *fields) same(ttl time.Duration) *fsm.Same {
 	sent := len(f.sent)
 	_, named := f.sent["same"]
 	purchase := f.text("same", "")
 	same := &fsm.Same{
-		Within: f.duration("same_within", time.Millisecond, maxTTL, min(sameWithin, ttl)),
+		Within: f.duration("same_within", time.Millisecond, maxTTL, min(defaultSameWithin, ttl)),
 		Refuse: f.choice("same_then", "warn", "refuse"),
-		Allow:  f.text("allow_same", ""), // the id of the earlier request, which a refusal names: the customer does want to buy twice
+		Allow:  f.text("allow_same", ""), // to buy twice on purpose: the operation that the refusal named
 	}
 	switch {
 	case len(f.sent) == sent: // reading a field removes it, so none of these was sent
@@ -198,8 +196,8 @@ func fenced(kind fsm.Kind, answer func(*exchange, *fsm.Record) error) handler {
 // cancel serves POST /v1/keys/{key}/cancel. Until the ttl ends, the request of the key cannot run.
 // If it may have begun, the key cannot be cancelled.
 //
-// After a restore, a key without a record may have run. The error then has the cluster's fence. A
-// caller that knows that the request has not run, and refuses that fence, cancels again with it.
+// After a restore, a key without a record may have run, so the call fails and names a fence. The
+// caller may cancel again with that fence, if the request has not run and cannot run any more.
 func (s *server) cancel(x *exchange) error {
 	f := s.readFields(x, false)
 	c := &fsm.Command{
@@ -283,11 +281,11 @@ func (s *server) readRecord(x *exchange) (*fsm.Record, error) {
 	return record, nil
 }
 
-// getKey serves GET /v1/keys/{key}.
+// getKey serves GET /v1/keys/{key}. With ?consistency=local the answer may be out of date.
 func (s *server) getKey(x *exchange) error {
 	switch consistency := x.query.Get("consistency"); consistency {
 	case "", "linearizable":
-		return fresh((*server).showKey)(s, x)
+		return linearizable((*server).showKey)(s, x)
 	case "local":
 		return s.showKeyLocally(x)
 	default:
@@ -295,9 +293,9 @@ func (s *server) getKey(x *exchange) error {
 	}
 }
 
-// showKey sends the record as of the last applied entry. This node's clock must not decide what has
-// expired: by that clock a lease may have expired, while a renewal that came in time is still being
-// committed. One read would show the key as unknown, and the next as claimed, with the same fence.
+// showKey sends the record as of the last applied entry. It does not expire leases by this node's
+// clock, because a renewal that came in time may still be being committed. One read would then show
+// the key as unknown, and the next as claimed, with the same fence.
 func (s *server) showKey(x *exchange) error {
 	record, err := s.readRecord(x)
 	if err != nil {
@@ -307,7 +305,7 @@ func (s *server) showKey(x *exchange) error {
 }
 
 // showKeyLocally sends the record in this node's own state. The last log entry may be old, so it
-// goes by this node's clock for what has expired since.
+// uses this node's clock to expire the record and its lease.
 func (s *server) showKeyLocally(x *exchange) error {
 	record, err := s.readRecord(x)
 	if err != nil {
@@ -331,7 +329,7 @@ func (s *server) showRecord(x *exchange, record *fsm.Record) error {
 	return x.sendValue(http.StatusOK, view)
 }
 
-// forgetKey serves DELETE /v1/keys/{key}.
+// forgetKey serves DELETE /v1/keys/{key}. It removes the record, so a retry runs again.
 func (s *server) forgetKey(x *exchange) error {
 	if x.r.ContentLength != 0 {
 		return rules.BadRequest.With("a DELETE has no body: send the fence as ?fence=")

@@ -78,7 +78,6 @@ func (m *metrics) claimed(surface fsm.Surface, o *fsm.Outcome, err error) {
 	m.claims.WithLabelValues(surfaceNames[surface], outcome).Inc()
 }
 
-// metrics serves GET /metrics.
 func (s *server) metrics(x *exchange) error {
 	promhttp.HandlerFor(s.cfg.Metrics, promhttp.HandlerOpts{}).ServeHTTP(x, x.r)
 	return nil

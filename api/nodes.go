@@ -14,6 +14,8 @@ import (
 	"github.com/onced/onced/wire"
 )
 
+// This file has the calls about the cluster as a whole: its nodes, gateways and backups.
+
 // getCluster serves GET /v1/cluster. It also serves GET /v1/cluster/tls and GET
 // /v1/cluster/gateways: in release 0.2.0, only these had the fields tls and gateways.
 func (s *server) getCluster(x *exchange) error {
@@ -24,7 +26,6 @@ func (s *server) getCluster(x *exchange) error {
 	return x.sendValue(http.StatusOK, status)
 }
 
-// getLeader serves GET /v1/cluster/leader.
 func (s *server) getLeader(x *exchange) error {
 	return x.sendValue(http.StatusOK, s.cluster.Leadership())
 }
@@ -73,7 +74,7 @@ func (s *server) removeNode(x *exchange) error {
 	return x.finish(s.cluster.RemoveNode(x.context(), x.target))
 }
 
-// transfer serves POST /v1/cluster/transfer.
+// transfer serves POST /v1/cluster/transfer, which makes another node the leader.
 func (s *server) transfer(x *exchange) error {
 	f := s.readFields(x, false)
 	x.target = f.text("to", "")
@@ -83,7 +84,7 @@ func (s *server) transfer(x *exchange) error {
 	return x.finish(s.cluster.Transfer(x.context(), x.target))
 }
 
-// bootstrap serves POST /v1/cluster/bootstrap.
+// bootstrap serves POST /v1/cluster/bootstrap, which forms the cluster that this node waits for.
 func (s *server) bootstrap(x *exchange) error {
 	if err := s.readFields(x, false).end(); err != nil {
 		return err
@@ -91,8 +92,7 @@ func (s *server) bootstrap(x *exchange) error {
 	return x.finish(s.cluster.Bootstrap(x.context()))
 }
 
-// hearGateway serves POST /v1/cluster/gateways: a gateway reports its settings, for GET
-// /v1/cluster.
+// hearGateway serves POST /v1/cluster/gateways: a gateway reports its settings, for the status.
 func (s *server) hearGateway(x *exchange) error {
 	f := s.readFields(x, false)
 	g := cluster.Gateway{
@@ -139,8 +139,8 @@ func (s *server) backup(x *exchange) error {
 	return nil
 }
 
-// progress returns what sends interim answers, if the client has asked for them: see
-// wire.ProgressHeader. Otherwise it returns nil.
+// progress returns a function that sends the progress of a backup as an answer 102, at most once a
+// second. It returns nil unless the client has asked for that with wire.ProgressHeader.
 func (x *exchange) progress() fsm.Progress {
 	if x.r.Header.Get(wire.ProgressHeader) != "true" || !x.r.ProtoAtLeast(1, 1) {
 		return nil

@@ -16,7 +16,7 @@ var openAPI []byte
 //go:embed ui
 var uiFiles embed.FS
 
-// The page is one answer, with its style and its scripts in it.
+// The operators' web page, /ui/, is a single answer, with its style and scripts inline.
 var (
 	uiStyle  = joinUI("page.css")
 	uiScript = joinUI("base.js", "keys.js", "cluster.js", "headline.js", "main.js")
@@ -56,7 +56,6 @@ func (s *server) page(x *exchange) error {
 	return x.send(http.StatusOK, "text/html; charset=utf-8", uiPage)
 }
 
-// openAPI serves GET /openapi.yaml.
 func (s *server) openAPI(x *exchange) error {
 	return x.send(http.StatusOK, "application/yaml", openAPI)
 }

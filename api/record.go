@@ -17,6 +17,8 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
+// This file converts JSON: a response that a client sends, and the records that the API shows.
+
 // strict makes json.Unmarshal refuse unknown fields, and null.
 var strict = json.JoinOptions(json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFromFunc(func(d *jsontext.Decoder, _ any) error {
 	if d.PeekKind() == 'n' {
@@ -25,9 +27,9 @@ var strict = json.JoinOptions(json.RejectUnknownMembers(true), json.WithUnmarsha
 	return errors.ErrUnsupported
 })))
 
-// response returns the field "response" of a request, or nil. During an upgrade, nodes of an older
-// release may not record all headers that this one can. So only headers that every node records are
-// kept, and the same response has the same digest, whatever node it is sent to.
+// response returns the field "response" of a request, or nil. It keeps only the headers that every
+// node records at the cluster's feature level (fsm/level.go). So even during an upgrade a response
+// has the same digest, whichever node it is sent to.
 func (s *server) response(f *fields) *fsm.Response {
 	v := f.take("response")
 	if v == nil {
@@ -167,7 +169,7 @@ func viewOfRecord(k fsm.Key, r *fsm.Record) (Record, error) {
 	if r.State == fsm.State_CLAIMED {
 		v.LeaseExpiresAt = stamp(r.LeaseExpiresAt)
 	}
-	if r.State != fsm.State_COMPLETED { // show what settles an unknown outcome: where the claim came from, and the service's last answer about it
+	if r.State != fsm.State_COMPLETED { // these fields help an operator to settle an unknown outcome
 		v.OnLapse, v.Route, v.Method, v.Path, v.Node = lower(r.OnLapse), r.Origin.GetRoute(), r.Origin.GetMethod(), r.Origin.GetPath(), r.Origin.GetNode()
 		v.LastAnswer, v.LastAnswerAt = r.Note.GetText(), stamp(r.Note.GetTime())
 	}
@@ -210,7 +212,6 @@ func (s *server) viewOf(k fsm.Held) (Record, error) {
 	return view, nil
 }
 
-// sendRecord sends the record of the requested key.
 func (x *exchange) sendRecord(r *fsm.Record) error {
 	view, err := x.viewOf(r)
 	if err != nil {
@@ -219,7 +220,7 @@ func (x *exchange) sendRecord(r *fsm.Record) error {
 	return x.sendValue(http.StatusOK, view)
 }
 
-// viewOf returns what the API shows about the requested key.
+// viewOf returns what the API shows about the requested key, without the later requests.
 func (x *exchange) viewOf(r *fsm.Record) (Record, error) {
 	return viewOfRecord(fsm.Key{Namespace: x.namespace, Key: x.key}, r)
 }

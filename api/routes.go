@@ -12,7 +12,7 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// handler answers a request. If it returns an error, the client gets the problem for that error.
+// handler answers a request. If it returns an error, server.refuse sends that to the client.
 type handler = func(*server, *exchange) error
 
 // method is one method of a route. Methods for Anyone, such as GET /livez, need no token. They are
@@ -20,7 +20,7 @@ type handler = func(*server, *exchange) error
 type method struct {
 	handle handler
 	access fsm.Role // who may use it; operators may use all
-	query  []string // the query parameters
+	query  []string // the allowed query parameters
 }
 
 // route is a path with its methods. A path has at most one variable, such as {key}.
@@ -61,11 +61,11 @@ func routes() (all []*route) {
 	add("POST", key+"/cancel", Client, (*server).cancel, "namespace")
 	add("POST", key+"/resolve", Operator, (*server).resolve, "namespace")
 	add("POST", key+"/erase", Operator, (*server).erase, "namespace")
-	add("GET", "/v1/keys", Client, fresh((*server).listKeys), "state", "prefix", "limit", "after", "namespace", "all_namespaces", "key")
+	add("GET", "/v1/keys", Client, linearizable((*server).listKeys), "state", "prefix", "limit", "after", "namespace", "all_namespaces", "key")
 	add("GET", key, Client, (*server).getKey, "consistency", "namespace")
 	add("DELETE", key, Operator, (*server).forgetKey, "fence", "force", "namespace")
-	add("GET", "/resources", Client, fresh((*server).listResources), "limit", "after")
-	add("GET", "/resources/{id}", Client, fresh((*server).getResource))
+	add("GET", "/resources", Client, linearizable((*server).listResources), "limit", "after")
+	add("GET", "/resources/{id}", Client, linearizable((*server).getResource))
 	add("GET", "/v1/cluster", Monitor, (*server).getCluster)
 	add("GET", "/v1/cluster/state", Monitor, (*server).getState)
 	add("GET", "/v1/cluster/leader", Monitor, (*server).getLeader)
@@ -76,14 +76,12 @@ func routes() (all []*route) {
 	add("DELETE", "/v1/cluster/nodes/{id}", Operator, (*server).removeNode)
 	add("POST", "/v1/cluster/transfer", Operator, (*server).transfer)
 	add("POST", "/v1/cluster/bootstrap", Operator, (*server).bootstrap)
-	// Gateways ask which keys are blocked, because the outcome of their request is unknown, and who
-	// holds the token that a caller has sent.
 	add("GET", "/v1/blocked", Gateway, (*server).blocked, "after_namespace", "after_key", "limit")
 	add("GET", "/v1/holder", Gateway, (*server).getHolder)
-	add("GET", "/v1/tokens", Operator, fresh((*server).listTokens))
+	add("GET", "/v1/tokens", Operator, linearizable((*server).listTokens))
 	add("POST", "/v1/tokens", Operator, (*server).createToken)
-	add("DELETE", "/v1/tokens/{name}", Operator, fresh((*server).revokeToken))
-	add("POST", "/v1/tokens/{name}/rotate", Operator, fresh((*server).rotateToken))
+	add("DELETE", "/v1/tokens/{name}", Operator, linearizable((*server).revokeToken))
+	add("POST", "/v1/tokens/{name}/rotate", Operator, linearizable((*server).rotateToken))
 	add("GET", "/v1/backup", Operator, (*server).backup)
 	add("POST", "/v1/backup/stored", Operator, (*server).noteBackup)
 	add("GET", "/livez", Anyone, (*server).livez)
@@ -94,9 +92,9 @@ func routes() (all []*route) {
 	return all
 }
 
-// fresh returns a handler that first waits until this node has applied everything that was
+// linearizable returns a handler that first waits until this node has applied everything that was
 // committed before the request.
-func fresh(handle handler) handler {
+func linearizable(handle handler) handler {
 	return func(s *server, x *exchange) error {
 		if err := s.cluster.Barrier(x.context()); err != nil {
 			return fmt.Errorf("catch up: %w", err)
@@ -108,8 +106,8 @@ func fresh(handle handler) handler {
 // router finds routes by paths as they were sent, since a key may contain any percent-encoded byte.
 // For example, /v1/keys/a%2Fb/claim has the route /v1/keys/{key}/claim, and its variable is a%2Fb.
 type router struct {
-	varying *mux.Router
-	fixed   map[string]*route // those without a variable, such as /create, need no pattern
+	varying *mux.Router       // the routes with a variable
+	fixed   map[string]*route // by path: the routes without a variable, such as /create
 }
 
 func newRouter() router {

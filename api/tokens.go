@@ -33,9 +33,9 @@ const OperatorName = "operator"
 // are meant for a proxy in front of the node, and are ignored.
 const credentialPrefix = "onced_"
 
-// identify returns the token of the caller of r. It is the default of Config.Identify. Callers with
-// the operator's secret have no token, so it makes one up for them, which is not stored. It does
-// the same for callers without a credential: they may do everything, unless Config.Closed is set.
+// identify returns the token of the caller of r. It is the default of Config.Identify. Two kinds of
+// callers have no stored token, and get a made-up one with the role Operator: those with the
+// operator's secret, and those without a credential, unless Config.Closed is set.
 //
 // A credential is always checked, even if none is needed. Otherwise a caller with a mistyped token
 // would use the namespace "default".
@@ -97,7 +97,7 @@ func (s *server) createToken(x *exchange) error {
 		return err
 	}
 	x.target = name
-	return s.changeSecret(x, http.StatusCreated, c)
+	return s.issueSecret(x, http.StatusCreated, c)
 }
 
 // rotateToken serves POST /v1/tokens/{name}/rotate.
@@ -112,7 +112,7 @@ func (s *server) rotateToken(x *exchange) error {
 		return err
 	}
 	c.Token = &fsm.Token{Id: token.Id, Name: token.Name}
-	return s.changeSecret(x, http.StatusOK, c)
+	return s.issueSecret(x, http.StatusOK, c)
 }
 
 // revokeToken serves DELETE /v1/tokens/{name}.
@@ -133,9 +133,9 @@ func (s *server) tokenNamed(name string) (*fsm.Token, error) {
 	return nil, wire.NotFound.With("there is no token of this name")
 }
 
-// changeSecret runs c with a new secret for its token, and sends the secret. It is never shown
+// issueSecret runs c with a new secret for its token, and sends the secret. It is never shown
 // again, as only its digest is stored.
-func (s *server) changeSecret(x *exchange, status int, c *fsm.Command) error {
+func (s *server) issueSecret(x *exchange, status int, c *fsm.Command) error {
 	text := fsm.TokenText(c.Token.Id, strings.ToLower(rand.Text()))
 	c.Token.Secrets = []*fsm.Secret{{Digest: fsm.SecretDigest(text)}}
 	if err := s.changeToken(x, c); err != nil {
@@ -173,7 +173,6 @@ type Tokens struct {
 	UsesSince stamp `json:"uses_since,omitzero"`
 }
 
-// listTokens serves GET /v1/tokens.
 func (s *server) listTokens(x *exchange) error {
 	uses := s.cluster.ExchangeTokenUses(x.context())
 	all := Tokens{[]Token{}, stamp(uses.Since)}
@@ -190,7 +189,7 @@ type Token struct {
 	Name      string `json:"name"`
 	Role      string `json:"role"`
 	Namespace string `json:"namespace"`
-	Service   string `json:"service,omitempty"` // the only one whose keys a gateway's token reaches
+	Service   string `json:"service,omitempty"` // limits a gateway's token to the keys of this service
 	CreatedAt stamp  `json:"created_at"`
 	ExpiresAt stamp  `json:"expires_at,omitzero"`
 	// OldSecretUntil is when the last replaced secret expires, or 0 if none is valid any more.

@@ -71,14 +71,14 @@ func (c *backupCmd) Run(s *session) error {
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)
 	// The node first reads and checks everything, so the first byte may take longer.
-	late := time.AfterFunc(10*c.Timeout, func() { cancel(context.DeadlineExceeded) })
-	defer late.Stop()
-	res, err := c.send(progress.ofNode(ctx, func() { late.Reset(10 * c.Timeout) }), http.MethodGet, backupPath, nil, nil)
+	idleTimer := time.AfterFunc(10*c.Timeout, func() { cancel(context.DeadlineExceeded) })
+	defer idleTimer.Stop()
+	res, err := c.send(progress.ofNode(ctx, func() { idleTimer.Reset(10 * c.Timeout) }), http.MethodGet, backupPath, nil, nil)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
-	if err := c.write(s, &timeoutReader{from: progress.ofBackup(res.Body), ctx: ctx, timer: late, timeout: c.Timeout}); err != nil {
+	if err := c.write(s, &timeoutReader{from: progress.ofBackup(res.Body), ctx: ctx, timer: idleTimer, timeout: c.Timeout}); err != nil {
 		return err
 	}
 	if c.Report == nil || *c.Report {
@@ -98,7 +98,7 @@ func (c *backupCmd) report(s *session) error {
 	return err
 }
 
-// check prints what a backup has.
+// check verifies a backup, and prints what it contains.
 func (c *backupCmd) check(s *session) error {
 	if c.Force || c.DataDir != "" {
 		return errors.New("--check only reads the file: leave out --force and --data-dir")
@@ -159,7 +159,7 @@ func (c *backupCmd) write(s *session, backup io.Reader) error {
 }
 
 // timeoutReader reads an answer of any length, as long as some bytes arrive within each timeout.
-// Each read resets timer. If that expires, it cancels ctx, which ends the answer.
+// Each read resets timer. If timer fires, it cancels ctx, which ends the answer.
 type timeoutReader struct {
 	from    io.Reader
 	ctx     context.Context
@@ -228,8 +228,7 @@ func saveBackup(path string, backup io.Reader) (size int64, err error) {
 	return size, durable.Rename(f.Name(), path)
 }
 
-// copyBackup copies a backup, and checks the SHA-256 at its end. A truncated backup has no valid
-// one.
+// copyBackup copies a backup, and checks the SHA-256 at its end. That also detects truncation.
 func copyBackup(to io.Writer, backup io.Reader) (int64, error) {
 	check := &trailingSum{sum: sha256.New()}
 	size, err := io.Copy(io.MultiWriter(to, check), backup)

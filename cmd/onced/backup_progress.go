@@ -46,12 +46,12 @@ func (p *progress) ofNode(ctx context.Context, alive func()) context.Context {
 	}})
 }
 
-// ofBackup returns backup, and prints how much of it was read.
+// ofBackup wraps backup in a reader that prints how much of it was read.
 func (p *progress) ofBackup(backup io.Reader) io.Reader {
 	return io.TeeReader(backup, &backupProgress{progress: p})
 }
 
-// backupProgress counts the bytes of a backup. Its beginning says how many there will be.
+// backupProgress counts the bytes of a backup. The backup's header has the total size.
 type backupProgress struct {
 	*progress
 	start      []byte

@@ -17,6 +17,9 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
+// This file has `onced key list --blocked` and `onced key resolve-many`. A key is blocked if the
+// outcome of its request is unknown. No retry runs until somebody settles it.
+
 // blockedPage is an answer of GET /v1/keys?state=blocked.
 type blockedPage struct {
 	Keys  []api.Record `json:"keys"`
@@ -24,14 +27,12 @@ type blockedPage struct {
 	Total int          `json:"total"` // 0 for one namespace, and from nodes up to release 0.3.0
 }
 
-// clusterNow returns the time of the cluster, because the clock of this host may be wrong, and a
-// request seem older than it is.
+// clusterNow returns cluster time. By this host's clock, a request might seem older than it is.
 func (t *target) clusterNow(ctx context.Context) (time.Time, error) {
 	_, status, err := t.status(ctx, "/v1/cluster")
 	return status.ClusterTime.Time(), err
 }
 
-// showBlocked prints a page of blocked keys.
 func (c *keyListCmd) showBlocked(s *session, query url.Values) error {
 	var page blockedPage
 	if err := c.call(s.ctx, http.MethodGet, "/v1/keys", query, nil, &page); err != nil {
@@ -42,7 +43,7 @@ func (c *keyListCmd) showBlocked(s *session, query url.Values) error {
 		return err
 	}
 	now, err := c.clusterNow(s.ctx)
-	if err != nil { // the token of a client may not read it
+	if err != nil { // a client's token is not allowed to read cluster time
 		now = time.Now()
 	}
 	if err := printBlocked(s.stdout, page.Keys, now); err != nil {
@@ -232,13 +233,12 @@ func age(d time.Duration) string {
 	return fmt.Sprintf("%ds", max(0, d/time.Second))
 }
 
-// shorten shortens s to at most most characters. It cuts the middle, since paths differ at their
-// ends.
-func shorten(s string, most int) string {
+// shorten cuts s to limit characters. It cuts out the middle, since paths differ at their ends.
+func shorten(s string, limit int) string {
 	r := []rune(s)
-	if len(r) <= most {
+	if len(r) <= limit {
 		return s
 	}
-	head := (most - 1) / 3
-	return string(r[:head]) + "…" + string(r[len(r)-(most-1-head):])
+	head := (limit - 1) / 3
+	return string(r[:head]) + "…" + string(r[len(r)-(limit-1-head):])
 }

@@ -55,33 +55,33 @@ func (c *certCACmd) Run(s *session) error {
 	return err
 }
 
-// certReach has the flags of commands that read the cluster file, and ask the nodes which one they
+// fileAndNodes has the flags of commands that read the cluster file, and ask the nodes which one they
 // have.
-type certReach struct {
+type fileAndNodes struct {
 	clusterFile
 	reach
 }
 
-// read returns the file, and the status of the cluster. unasked is the error if no node gives it: a
-// node that has been removed and still runs answers 503, and the next one is asked.
-func (c *certReach) read(ctx context.Context) (f *cert.File, s cluster.ClusterStatus, unasked, err error) {
+// read returns the cluster file, and the status of the cluster from the first node that gives it. A
+// removed node that still runs does not: it answers 503. If no node does, statusErr says why.
+func (c *fileAndNodes) read(ctx context.Context) (f *cert.File, s cluster.ClusterStatus, statusErr, err error) {
 	if f, err = cert.Read(c.File); err != nil {
 		return nil, s, nil, err
 	}
 	for _, addr := range c.Addr {
 		one := target{reach: reach{[]string{addr}, c.Timeout}, credentials: credentials{TLS: c.File}}
-		if _, s, unasked = one.status(ctx, "/v1/cluster/tls"); unasked == nil {
+		if _, s, statusErr = one.status(ctx, "/v1/cluster/tls"); statusErr == nil {
 			break
 		}
 	}
-	return f, s, unasked, nil
+	return f, s, statusErr, nil
 }
 
-type certStatusCmd struct{ certReach }
+type certStatusCmd struct{ fileAndNodes }
 
-// Run prints a table of the authorities. If a node can be reached, it also prints one of the nodes.
+// Run prints a table of the authorities. If a node can be reached, a table of the nodes follows.
 func (c *certStatusCmd) Run(s *session) error {
-	f, status, unasked, err := c.read(s.ctx)
+	f, status, statusErr, err := c.read(s.ctx)
 	if err != nil {
 		return err
 	}
@@ -96,8 +96,8 @@ func (c *certStatusCmd) Run(s *session) error {
 	if err := table.Flush(); err != nil {
 		return err
 	}
-	if unasked != nil {
-		_, err = fmt.Fprintf(s.stdout, "The nodes were not asked: %s.\n", oneLine(unasked))
+	if statusErr != nil {
+		_, err = fmt.Fprintf(s.stdout, "The nodes were not asked: %s.\n", oneLine(statusErr))
 		return err
 	}
 	fmt.Fprintln(table, "NODE\tTLS\tFILE")
@@ -108,11 +108,11 @@ func (c *certStatusCmd) Run(s *session) error {
 }
 
 type certRotateCmd struct {
-	certReach
+	fileAndNodes
 	Force bool `help:"Take the step although a gateway lacks the new authority: it is cut off then."`
 }
 
-// nextSteps says what to do after each step.
+// nextSteps has the message that is printed after each of the three steps of a rotation.
 var nextSteps = map[cert.Step]string{
 	cert.Introduced: "step 1 of 3: a new authority is trusted beside the old one.\n" +
 		"Copy %[1]s to every host, and give what `onced cert ca %[1]s` prints to gateways, load balancers, Prometheus and applications. When all have it, run `onced cert rotate %[1]s` again.\n",
@@ -125,12 +125,12 @@ var nextSteps = map[cert.Step]string{
 // Run takes the next step. It fails if a reachable node does not have the file of the last step
 // yet, or if a gateway would be cut off.
 func (c *certRotateCmd) Run(s *session) error {
-	f, status, unasked, err := c.read(s.ctx)
+	f, status, statusErr, err := c.read(s.ctx)
 	if err != nil {
 		return err
 	}
-	if unasked != nil {
-		fmt.Fprintf(s.stdout, "The nodes were not asked whether all have this file: %s.\n", oneLine(unasked))
+	if statusErr != nil {
+		fmt.Fprintf(s.stdout, "The nodes were not asked whether all have this file: %s.\n", oneLine(statusErr))
 	}
 	for _, n := range status.Nodes {
 		if n.ClusterFile != "" && n.ClusterFile != f.Digest() {

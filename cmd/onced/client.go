@@ -22,8 +22,8 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// target has the flags of commands that send requests to a node, such as `onced status`. Its method
-// call sends one to the first node that is ready.
+// target has the flags of commands that send requests to a node, such as `onced status`. It is also
+// their HTTP client: call and send choose a node (bestFirst), and send the request to it (sendTo).
 type target struct {
 	reach
 	credentials
@@ -108,7 +108,7 @@ func (t *target) send(ctx context.Context, method, path string, query url.Values
 	r := nodeRequest{method: method, path: path, body: encoded, file: file, token: token, failover: failover}
 	res, err := t.sendToBest(ctx, c, r)
 	if p, ok := errors.AsType[*problem](err); ok && p.cutOff && p.Status == http.StatusServiceUnavailable {
-		r.failover = false // without a majority anywhere, the next node waits its full 10 s
+		r.failover = false // this is the last try: let the node wait its full 10 s for a majority
 		return t.sendToBest(ctx, c, r)
 	}
 	return res, err
@@ -158,8 +158,8 @@ func (t *target) bestFirst(ctx context.Context, c *http.Client) []string {
 	return slices.Concat(unready, silent)
 }
 
-// sendToBest sends r to the best node that accepts a connection. Later nodes are only tried while
-// nothing was sent, because the request may have had its effect.
+// sendToBest sends r to the best node that accepts a connection. Once r is sent, it tries no other
+// node, because r may have had its effect.
 func (t *target) sendToBest(ctx context.Context, c *http.Client, r nodeRequest) (*http.Response, error) {
 	var unreached []error
 	for _, addr := range t.bestFirst(ctx, c) {

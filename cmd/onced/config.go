@@ -11,7 +11,7 @@ import (
 	"github.com/onced/onced/internal/config"
 )
 
-// configCmd has the commands that check and show settings.
+// configCmd has the commands that check and show settings. settings.go reads them.
 type configCmd struct {
 	Check   configCheckCmd   `cmd:"" help:"Report every mistake in a YAML file of settings and routes, with its line."`
 	Print   configPrintCmd   `cmd:"" help:"Print the settings in force for this command line, environment and file, and where each came from."`
@@ -129,8 +129,7 @@ func (c *sources) printSettings(w io.Writer, all config.Mistakes) error {
 	return err
 }
 
-// printablePath returns a path for a message. It is quoted if it contains control characters, such
-// as a line break.
+// printablePath returns a path for a message, quoted if it has a control character.
 func printablePath(path string) string {
 	if strings.ContainsFunc(path, unicode.IsControl) {
 		return fmt.Sprintf("%q", path)

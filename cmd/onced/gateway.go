@@ -36,11 +36,10 @@ type gatewayCmd struct {
 	sharedFlags `group:"Process:"`
 }
 
-// Help says how else the flags can be set.
-func (*gatewayCmd) Help() string { return otherWays }
+func (*gatewayCmd) Help() string { return settingsHelp }
 
-// mistakes returns everything that is wrong with the settings. If a mistake is tolerated, the
-// gateway warns, and starts.
+// mistakes returns everything that is wrong with the settings. A mistake that is Tolerated is only
+// a warning: the gateway starts.
 func (c *gatewayCmd) mistakes() config.Mistakes {
 	m := slices.Concat(c.wrong, c.sharedMistakes())
 	m.Add(len(c.Nodes) == 0, "nodes", "--nodes is missing: name the cluster, such as --nodes n1:8001,n2:8001,n3:8001. To try the gateway, run `onced serve` and add --nodes 127.0.0.1:8001")
@@ -59,12 +58,12 @@ func (c *gatewayCmd) mistakes() config.Mistakes {
 		_, err := isBeyondLoopback("--metrics-addr", c.MetricsAddr)
 		m.Check("metrics-addr", err)
 	}
-	unnamed := func(s gateway.Settings) *config.Mistake {
+	checkServiceNamed := func(s gateway.Settings) *config.Mistake {
 		return m.Add(c.Service == "" && s.Settles(), "settle", "--service is missing: where the service is asked what became of requests (settle), give it a name, such as --service payments. Without names, one service could be asked about another's requests, and their work would be done again")
 	}
-	unnamed(c.Default)
+	checkServiceNamed(c.Default)
 	for _, r := range c.routes {
-		unnamed(r.Settings).At = r.origins["settle"] // for the message, such as "onced.yaml, line 3"
+		checkServiceNamed(r.Settings).At = r.origins["settle"] // for the message, such as "onced.yaml, line 3"
 	}
 	m.Add(c.GatewayTLS && c.HTTPCert == "", "gateway-tls", "--gateway-tls needs --http-cert and --http-key")
 	return m
@@ -75,7 +74,7 @@ func (c *gatewayCmd) speaksTLS() bool { return c.GatewayTLS || c.HTTPCert != "" 
 
 // Run serves until the process gets a signal to stop.
 func (c *gatewayCmd) Run(s *session) error {
-	log, metrics, err := c.begin(s, c.mistakes())
+	log, metrics, err := c.setUpProcess(s, c.mistakes())
 	if err != nil {
 		return err
 	}
@@ -126,7 +125,7 @@ func (c *gatewayCmd) Run(s *session) error {
 	}
 }
 
-// connect returns access to the cluster. Its nodes may start later.
+// connect returns a client of the cluster. The nodes need not be running yet.
 func (c *gatewayCmd) connect(log *slog.Logger, metrics prometheus.Registerer) (*remote.Cluster, error) {
 	file, token, err := c.credentials.read()
 	if err != nil {
@@ -143,9 +142,9 @@ func (c *gatewayCmd) connect(log *slog.Logger, metrics prometheus.Registerer) (*
 // if gateways of one service differ. Every node gets it: a node that has been removed and still
 // runs would not pass it on.
 //
-// Each report reads the token and the cluster file anew. If a node accepts them, renew makes all
-// requests use them. So the gateway gives up an old secret soon after its file was replaced, but
-// never for a wrong one.
+// Reports also pick up new credentials. Each reads the token and the cluster file again. If a node
+// accepts them, renew makes all requests use them. So a replaced file soon takes effect, but only
+// if its secret is valid.
 func (c *gatewayCmd) reportSettings(ctx context.Context, g cluster.Gateway, renew func()) error {
 	errs := make([]error, len(c.Nodes))
 	var sending sync.WaitGroup
@@ -229,7 +228,7 @@ func (c *sharedFlags) startGateway(port net.Listener, cfg gateway.Config, name s
 	if err != nil {
 		return nil, err
 	}
-	cutOff := func() bool { return false } // a gateway next to its service asks another node by itself
+	cutOff := func() bool { return false } // only a node can be cut off from its peers
 	if node, ok := cfg.Cluster.(*cluster.Node); ok {
 		cutOff = node.CutOff
 	}
@@ -251,9 +250,9 @@ func (c *sharedFlags) startGateway(port net.Listener, cfg gateway.Config, name s
 	return s, nil
 }
 
-// upstreamDigest returns a digest that two gateways share if they send to the same addresses. An
-// address on loopback, or a name without a dot, may mean another service on each host: "payments"
-// does in each namespace of Kubernetes. So it counts together with the name of this host.
+// upstreamDigest returns a digest that two gateways share if they send to the same addresses. Some
+// addresses may mean another service on each host: loopback, and names without a dot, such as
+// "payments" in Kubernetes. For those, the digest includes the name of this host.
 func upstreamDigest(upstreams []*url.URL) string {
 	thisHost, _ := os.Hostname()
 	var all []string

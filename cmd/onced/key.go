@@ -20,14 +20,14 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// keyCmd has a command for each call of the Key API. Most send their flags as the JSON body of the
-// call, and print the answer.
+// keyCmd has a command for each call of the Key API. Most send their own struct as the JSON body of
+// the call, and print the answer. docs/concepts.md explains claim, lease, fence and settle.
 type keyCmd struct {
 	Claim       keyClaimCmd       `cmd:"" help:"Claim a key: the right to run its request. If the key has its answer, this prints the record, with exit status 3: the request has run, or was cancelled or refused."`
 	Renew       keyRenewCmd       `cmd:"" help:"Extend the lease of a claim."`
 	Complete    keyCompleteCmd    `cmd:"" help:"Record the response of a claimed key."`
-	Release     owned             `cmd:"" help:"Release a claim: nothing was done."`
-	Fail        owned             `cmd:"" help:"Report that the outcome of a claim is unknown."`
+	Release     heldClaim         `cmd:"" help:"Release a claim: nothing was done."`
+	Fail        heldClaim         `cmd:"" help:"Report that the outcome of a claim is unknown."`
 	Cancel      keyCancelCmd      `cmd:"" help:"Keep the request of a key from running, unless it has begun."`
 	Resolve     keyResolveCmd     `cmd:"" help:"Settle a key whose outcome is unknown."`
 	ResolveMany keyResolveManyCmd `cmd:"" help:"Settle many keys that need a decision, the oldest first."`
@@ -54,7 +54,7 @@ func (k *oneKey) Validate() error {
 	return nil
 }
 
-// inNamespace has the flag of commands for operators.
+// inNamespace has --namespace, with which an operator reaches the keys of other callers.
 type inNamespace struct {
 	// An empty namespace is sent, and refused by the node: a shell variable may have been unset.
 	Namespace *string `help:"Namespace of the key. Default: the caller's. For keys of a gateway, see its log." placeholder:"NAME"`
@@ -113,28 +113,27 @@ func (c *keyClaimCmd) Run(s *session) error {
 	return err
 }
 
-// owned has the flags of commands for the owner of a claim. The fence is the number of the claim.
+// heldClaim has the flags of commands for the owner of a claim. The fence is the number of the claim.
 // If the key was claimed again, the node refuses the fence of the older claim.
-type owned struct {
+type heldClaim struct {
 	oneKey `json:"-"`
 	Fence  uint64 `required:"" json:"fence" help:"Fence of the claim."`
 }
 
-// Run is for renew, release and fail. It makes the API call with the same name, and sends the
-// command's flags as its body. For renew, these include --lease: kong's Target is the whole
-// command, not only owned. Run prints the answer, if there is one.
-func (c *owned) Run(s *session, k *kong.Context) error {
+// Run runs renew, release or fail: it makes the API call of that name, and prints the answer, if
+// there is one. The body is the struct of the whole command, so that renew also sends --lease.
+func (c *heldClaim) Run(s *session, k *kong.Context) error {
 	command := k.Selected()
 	return c.show(s, http.MethodPost, c.path("/"+command.Name), nil, command.Target.Addr().Interface())
 }
 
 type keyRenewCmd struct {
-	owned
+	heldClaim
 	Lease *string `json:"lease,omitempty" placeholder:"DURATION" help:"How long the claim lasts from now."`
 }
 
 type keyCompleteCmd struct {
-	owned
+	heldClaim
 	response
 }
 
@@ -206,7 +205,6 @@ type keyGetCmd struct {
 	Local bool `help:"Read the state of the asked node, which may lag behind."`
 }
 
-// Run prints the record.
 func (c *keyGetCmd) Run(s *session) error {
 	query := c.query()
 	if c.Local {
@@ -232,7 +230,7 @@ func (c *keyFindCmd) Run(s *session) error {
 		RestoredAt time.Time `json:"restored_at"`
 	}
 	switch {
-	case err != nil || json.Unmarshal(answer, &page) != nil || page.Keys == nil || len(page.Keys) > 0:
+	case err != nil || json.Unmarshal(answer, &page) != nil || page.Keys == nil || len(page.Keys) > 0: // no hint
 	case page.RestoredAt.IsZero():
 		fmt.Fprintln(s.stderr, "No namespace has this key: it has expired, or was never used.")
 	default:
@@ -350,7 +348,6 @@ func (r *response) toJSON(s *session) (object, error) {
 	return out, nil
 }
 
-// parseHeaders parses the values of --header.
 func parseHeaders(lines []string) (http.Header, error) {
 	headers := http.Header{}
 	for _, line := range lines {

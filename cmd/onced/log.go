@@ -20,7 +20,7 @@ func newLogger(w io.Writer, format string, level slog.Leveler) *slog.Logger {
 }
 
 // asText turns all values except numbers and booleans into strings, as the text format does. Log
-// indexes need one type for each field, and a duration in nanoseconds is hard to read.
+// search engines need one type for each field, and a duration in nanoseconds is hard to read.
 func asText(_ []string, a slog.Attr) slog.Attr {
 	switch a.Value.Kind() {
 	case slog.KindDuration:
@@ -32,8 +32,7 @@ func asText(_ []string, a slog.Attr) slog.Attr {
 }
 
 const (
-	// queuedLines and queuedBytes limit the queue.
-	queuedLines, queuedBytes = 4096, 1 << 20
+	maxQueuedLines, maxQueuedBytes = 4096, 1 << 20
 	// flushTimeout is how long a process that ends waits until its log is written.
 	flushTimeout = time.Second
 )
@@ -51,14 +50,14 @@ var droppedLines = prometheus.NewCounter(prometheus.CounterOpts{
 // continues, it shows the queue, and then a line that says that 400 are missing.
 type logQueue struct {
 	to      io.Writer
-	lines   chan []byte // nil ends the queue
-	bytes   atomic.Int64
-	missing atomic.Int64 // dropped lines that the log has not mentioned yet
-	ended   chan struct{}
+	lines   chan []byte   // nil ends the queue
+	bytes   atomic.Int64  // the size of the lines in the queue
+	missing atomic.Int64  // dropped lines that the log has not mentioned yet
+	ended   chan struct{} // closed when writeOut has returned
 }
 
 func newLogQueue(to io.Writer) *logQueue {
-	q := &logQueue{to: to, lines: make(chan []byte, queuedLines), ended: make(chan struct{})}
+	q := &logQueue{to: to, lines: make(chan []byte, maxQueuedLines), ended: make(chan struct{})}
 	go q.writeOut()
 	return q
 }
@@ -67,7 +66,7 @@ func newLogQueue(to io.Writer) *logQueue {
 // its log.
 func (q *logQueue) Write(line []byte) (int, error) {
 	size := int64(len(line))
-	if q.bytes.Add(size) <= queuedBytes {
+	if q.bytes.Add(size) <= maxQueuedBytes {
 		select {
 		case q.lines <- bytes.Clone(line):
 			return len(line), nil
@@ -101,13 +100,13 @@ func (q *logQueue) writeOut() {
 }
 
 // reportMissing logs how many lines were dropped, in the format of the last line.
-func (q *logQueue) reportMissing(before []byte) {
+func (q *logQueue) reportMissing(lastLine []byte) {
 	lines := q.missing.Swap(0)
 	if lines == 0 {
 		return
 	}
 	format := "text"
-	if before[0] == '{' {
+	if lastLine[0] == '{' {
 		format = "json"
 	}
 	newLogger(q.to, format, slog.LevelWarn).Warn("lines are missing here: the log was not read, or could not be written", "lines", lines)

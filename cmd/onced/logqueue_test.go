@@ -25,15 +25,15 @@ func TestALogThatIsNotReadDropsLinesAndSaysHowMany(t *testing.T) {
 		read, to := io.Pipe()
 		q := newLogQueue(to)
 		log := newLogger(q, format, slog.LevelInfo)
-		for range queuedLines + 100 {
+		for range maxQueuedLines + 100 {
 			log.Info("event", "padding", strings.Repeat("x", 200))
 		}
 		dropped := q.missing.Load()
-		if kept := queuedLines + 100 - dropped; dropped < 100 || kept*200 > queuedBytes || kept*300 < queuedBytes {
-			t.Errorf("of %d lines %d were dropped", queuedLines+100, dropped)
+		if kept := maxQueuedLines + 100 - dropped; dropped < 100 || kept*200 > maxQueuedBytes || kept*300 < maxQueuedBytes {
+			t.Errorf("of %d lines %d were dropped", maxQueuedLines+100, dropped)
 		}
 		lines := bufio.NewScanner(read)
-		for range queuedLines + 100 - dropped {
+		for range maxQueuedLines + 100 - dropped {
 			lines.Scan()
 		}
 		lines.Scan()

@@ -105,7 +105,7 @@ type session struct {
 	ctx            context.Context
 	stdin          io.Reader
 	stdout, stderr io.Writer // for text: see textWriter
-	rawStdout      io.Writer
+	rawStdout      io.Writer // for backups
 }
 
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
@@ -197,8 +197,7 @@ func parse(c *cli, args []string, stdout io.Writer) (*kong.Context, error) {
 		kong.Description("onced makes POST requests idempotent: nodes share one replicated store of keys and responses."),
 		kong.PostBuild(completeFlags),
 		kong.Writers(stdout, stdout),
-		// Leave out the variable of each flag, such as ONCED_TTL: the text above the flags has the
-		// rule.
+		// The help does not list each flag's variable, such as ONCED_TTL: it states the rule once.
 		kong.ValueFormatter(func(value *kong.Value) string { return value.Help }),
 		kong.Exit(func(int) { helped = true }),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true}),
@@ -213,8 +212,8 @@ func parse(c *cli, args []string, stdout io.Writer) (*kong.Context, error) {
 	return command, nil
 }
 
-// otherCommands returns patterns for the fields of cli that args do not need: none, unless they begin
-// with a command. Building the parser for all commands takes longer than most commands do.
+// otherCommands returns a pattern for all fields of cli except the command that args begin with, or
+// nil if they name none. kong skips these: building its whole parser takes longer than most commands.
 func otherCommands(args []string) (others []string) {
 	named := false
 	for field := range reflect.TypeFor[cli]().Fields() {
@@ -231,8 +230,8 @@ func otherCommands(args []string) (others []string) {
 }
 
 // completeFlags prepares the flags of serve and gateway: white space and quotes around their values
-// are ignored, and the gateway's flags get shorter names. Of other commands, only --addr is treated
-// like that. Their other flags are data, such as a key's fingerprint, and stay as they are.
+// are ignored, and the gateway's flags get shorter names. Other commands ignore them only around
+// --addr. Their other flags are data, such as a key's fingerprint, and must not be changed.
 func completeFlags(k *kong.Kong) error {
 	for _, command := range k.Model.Leaves(true) {
 		isNode := command.Path() == "serve" || command.Path() == "config print"
@@ -244,8 +243,7 @@ func completeFlags(k *kong.Kong) error {
 			if isNode || isGateway || flag.Name == "addr" {
 				tidyFlag(flag)
 			}
-			// The help does not show the flags of a gateway inside a node: we recommend a gateway
-			// next to the service.
+			// Hide the flags of a gateway inside a node: we recommend one next to the service.
 			flag.Hidden = flag.Hidden || isNode && flag.Group != nil && flag.Group.Key == "Gateway:"
 		}
 		if isNode || isGateway {
@@ -255,7 +253,7 @@ func completeFlags(k *kong.Kong) error {
 	return nil
 }
 
-// explainUsage adds to a mistake on the command line which --help to read.
+// explainUsage adds "see: onced COMMAND --help" to a mistake on the command line.
 func explainUsage(err error) error {
 	var parse *kong.ParseError
 	var file *fs.PathError

@@ -11,14 +11,14 @@ import (
 )
 
 const (
-	// maxGarbage is about how much garbage may exist before the garbage collector runs. By default,
-	// Go allows as much as the heap holds. A node with few keys holds 25 MiB, so that the collector
-	// would run eight times per second under load. With many keys, it would let gigabytes accumulate.
+	// maxGarbage is about how much garbage may exist before the garbage collector runs. Go's default
+	// is the size of the live heap. With few keys that is 25 MiB, and the collector would run eight
+	// times a second under load. With many keys, gigabytes of garbage would accumulate.
 	maxGarbage = 96 << 20
 	// minPercent is the lowest GOGC, so that the collector does not run too often. Of a heap above
 	// 480 MiB, a fifth may be garbage.
 	minPercent = 20
-	// minHeap replaces a smaller size of the heap. Before the first run of the collector, Go
+	// minHeap is the smallest live heap that percentFor assumes. Before the collector's first run, Go
 	// reports a size of 0, and much may be allocated until that run has ended.
 	minHeap = 24 << 20
 )

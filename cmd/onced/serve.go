@@ -24,24 +24,23 @@ import (
 	"github.com/onced/onced/wire/link"
 )
 
-// A node stops in less than 30 s: stopTimeout and closeTimeout. Only a gateway in it may need
+// A node stops in less than 30 s: stopTimeout plus closeTimeout. Only a gateway in it may need
 // longer, for its requests.
 
-// stopTimeout is when a node that stops cuts off requests to its API, from the signal on.
+// stopTimeout is how long after the signal to stop a node cuts off the requests to its API.
 const stopTimeout = 20 * time.Second
 
 // closeTimeout is how long the node then waits for its store and log to close.
 const closeTimeout = 8 * time.Second
 
-// transferTimeout is how long a node that stops waits for another one to become leader, from the
-// signal on.
+// transferTimeout is how long after the signal a node waits for another one to become leader.
 const transferTimeout = 10 * time.Second
 
 // Run opens the certificates and ports, then the node of the cluster, then the API and perhaps a
 // gateway in the same process. It serves until the process gets a signal to stop, or the node
 // fails.
 func (c *serveCmd) Run(s *session) error {
-	log, metrics, err := c.begin(s, c.mistakes())
+	log, metrics, err := c.setUpProcess(s, c.mistakes())
 	if err != nil {
 		return err
 	}
@@ -93,10 +92,10 @@ func (c *serveCmd) Run(s *session) error {
 	return c.serve(s.ctx, server, proxy, wire.Listener(listener, c.maxConnections(), securePort(certificates, "api", c.TLS != "")), node, log)
 }
 
-// begin fails if the settings of a node or gateway have mistakes, and logs mistakes that are
-// tolerated. It tunes the garbage collector, and returns the log, and a registry with the metrics
-// of the program, of Go and of the process.
-func (c *sharedFlags) begin(s *session, mistakes config.Mistakes) (*slog.Logger, *prometheus.Registry, error) {
+// setUpProcess is the first step of both a node and a gateway. It fails if the settings have
+// mistakes, and logs those that are tolerated. It tunes the garbage collector, and returns the log
+// and a registry with the metrics of the process.
+func (c *sharedFlags) setUpProcess(s *session, mistakes config.Mistakes) (*slog.Logger, *prometheus.Registry, error) {
 	warnings, err := c.judge(mistakes)
 	if err != nil {
 		return nil, nil, &settingsError{err}

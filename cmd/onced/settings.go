@@ -22,12 +22,15 @@ import (
 	"github.com/onced/onced/internal/config"
 )
 
+// This file reads the settings of serve and gateway from the environment and the YAML file. Begin
+// with the type sources. settings_flags.go declares the settings, and checks their values.
+
 // flagSet has the flags of a command or of a route, and says where their values come from.
 type flagSet struct {
 	flags   []*kong.Flag
 	origins map[string]config.Origin // by the name of the flag; a flag with its default is missing
 	given   map[string]string        // the texts, by the name or alias under which each was given
-	// inherits: the flags are those of a route, and one that is not set has the gateway's value.
+	// inherits is true for a route: a flag that it does not set has the gateway's value.
 	// An empty value or 0 would count as not set, so it is refused.
 	inherits bool
 }
@@ -109,7 +112,7 @@ func (c *sources) BeforeResolve(ctx *kong.Context) error {
 	return nil
 }
 
-// variableOf returns the name of the environment variable for a flag.
+// variableOf returns the environment variable for a flag: ONCED_LOG_LEVEL for log-level.
 func variableOf(flag string) string {
 	return "ONCED_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
@@ -151,8 +154,8 @@ func (c *sources) readEnvironment() {
 var otherVariables = regexp.MustCompile(`^ONCED_(ADDR|TOKEN|(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)|NAME|ENV_\w+|` +
 	`CLUSTER_(BINARY|DIR|FLAGS)|(HTTP|RAFT|GATEWAY)_BASE|(API|GATEWAY)_BIND|(API|GATEWAY|CHECK)_SSL|N\d(_\w+)?|DATA_DIR)$`)
 
-// locate finds out where the wrong values were set, if a mistake does not say: in a line of the
-// file, or in a variable. Flags on the command line need no place.
+// locate adds to each mistake where its settings were set: in a line of the file, or in a variable.
+// It keeps a place that a mistake has already. Flags on the command line get none.
 func (c *sources) locate(all config.Mistakes) {
 	for _, m := range all {
 		var places []string
@@ -185,8 +188,7 @@ func (c *sources) judge(all config.Mistakes) (warnings []error, err error) {
 	return warnings, errors.Join(errs...)
 }
 
-// routesSetting is the setting of the YAML file with the gateway's routes. It is no flag, as a route
-// does not fit on a command line.
+// routesSetting is the YAML setting with the gateway's routes. They do not fit on a command line.
 const routesSetting = "routes"
 
 // fileRoute is a route of the YAML file: a path, and settings of the gateway for it.
@@ -234,7 +236,7 @@ func (c *sources) wrongAt(line int, format string, args ...any) {
 var yamlError = regexp.MustCompile(`(?s)^yaml: (?:line (\d+): )?(.*)`)
 
 // lineOf returns the line of a YAML error. yaml.v3 gives no line for some errors, and one too low
-// for others. So lineOf searches for the fewest lines that have the error.
+// for others. So lineOf searches for the shortest beginning of the file that has the same error.
 func lineOf(raw []byte, err error) (line int, text string) {
 	m := yamlError.FindStringSubmatch(err.Error())
 	lines := bytes.SplitAfter(bytes.TrimSuffix(raw, []byte("\n")), []byte("\n"))

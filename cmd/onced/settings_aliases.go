@@ -10,12 +10,12 @@ import (
 	"github.com/onced/onced/internal/config"
 )
 
-// This file keeps the names that settings have in earlier releases working.
+// This file keeps the old names of renamed settings working.
 
 // nameFlags removes the prefix gateway- from the flags that a route has too, and keeps the old
-// names as aliases. For example, --gateway-settle of onced gateway becomes --settle. Only
-// --gateway-lease keeps its prefix: ONCED_LEASE is a setting of nodes, which may have the same
-// environment. Of onced serve, only --gateway-ttl is renamed, as --ttl is also for keys of the API.
+// names as aliases. In onced gateway, --gateway-settle becomes --settle, and so on. Only
+// --gateway-lease keeps its prefix: ONCED_LEASE is a setting of nodes, which may share the gateway's
+// environment. In onced serve, only --gateway-ttl is renamed: it applies to keys of the API too.
 func nameFlags(flags []*kong.Flag, isGateway bool) {
 	for _, flag := range flags {
 		name := strings.TrimPrefix(flag.Name, "gateway-")
@@ -36,7 +36,7 @@ func addKeyMember(flag *kong.Flag) {
 	}
 }
 
-// noteGiven remembers the text that was given under a name. The first one takes precedence.
+// noteGiven remembers the first text given under this name or alias, for keyMemberMistakes.
 func (s *flagSet) noteGiven(name, text string) {
 	name = strings.TrimPrefix(name, "gateway-")
 	if _, overridden := s.given[name]; !overridden {
@@ -58,7 +58,7 @@ func (s *flagSet) noteArguments(args []string) {
 }
 
 // keyMemberMistakes refuses different values for key-field and key-member, wherever each is set.
-// If one won in silence, a retry could get another key. place is what the message begins with.
+// If one silently won, a retry could get another key. place is the prefix of the message.
 func (s *flagSet) keyMemberMistakes(place string) (all config.Mistakes) {
 	field, hasField := s.given["key-field"]
 	member, hasMember := s.given["key-member"]

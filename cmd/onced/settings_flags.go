@@ -21,6 +21,9 @@ import (
 	"github.com/onced/onced/wire"
 )
 
+// This file declares the flags of serve and gateway, checks their values, and builds the Config of
+// each package from them. The checks call config.Mistakes.Add(isWrong, settings, message).
+
 // serveCmd has the flags of onced serve.
 type serveCmd struct {
 	nodeSettings `group:"Cluster:"`
@@ -45,11 +48,10 @@ type (
 	gatewaySettings = gateway.Config
 )
 
-// Help says how else the flags can be set.
-func (*serveCmd) Help() string { return otherWays }
+func (*serveCmd) Help() string { return settingsHelp }
 
-// otherWays is the help of all commands with these settings.
-const otherWays = "Every flag --some-name is also the variable ONCED_SOME_NAME and the setting some-name of the YAML file. The command line overrides the environment, which overrides the file. docs/reference.md also lists flags that are rarely needed."
+// settingsHelp is the help of all commands with these settings.
+const settingsHelp = "Every flag --some-name is also the variable ONCED_SOME_NAME and the setting some-name of the YAML file. The command line overrides the environment, which overrides the file. docs/reference.md also lists flags that are rarely needed."
 
 // sharedFlags are the flags that onced serve and onced gateway have in common.
 type sharedFlags struct {
@@ -144,8 +146,8 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 	m.Add(c.IdleTimeout < time.Millisecond, "upstream-idle-timeout", "--upstream-idle-timeout %v: use at least 1ms", c.IdleTimeout)
 	m.Add(c.MaxBuffered < 1<<20, "gateway-max-buffered", "--gateway-max-buffered %d: use at least 1MiB", c.MaxBuffered)
 	m.Add(c.MaxWaitersPerKey < 1, "max-waiters-per-key", "--max-waiters-per-key %d: use at least 1", c.MaxWaitersPerKey)
-	// These mistakes begin with the name that a route has for the setting, such as "timeout 0s: …".
-	// Here the flag is meant: "--gateway-timeout 0s: …", or "--timeout 0s: …" of onced gateway.
+	// Package gateway names a setting as a route does: "timeout 0s: …". Name the flag instead:
+	// "--gateway-timeout 0s: …" in onced serve, and "--timeout 0s: …" in onced gateway.
 	for _, wrong := range append(c.Default.Mistakes(), c.Default.SharedMistakes(c.gatewayRoutes())...) {
 		first := wrong.Names[0]
 		for i, name := range wrong.Names {
@@ -166,13 +168,12 @@ func (c *serveCmd) checkAddr(flag, addr string) error {
 	return fmt.Errorf("%s %s can be reached by other hosts, and anyone there could read and write every key: make a cluster file with `onced cert init` and give it to every node with --tls, or use 127.0.0.1, or --insecure on a network that you trust", flag, addr)
 }
 
-// usualPort is the usual port for each flag with an address.
+// usualPort has the port that error messages suggest for each flag.
 var usualPort = map[string]string{
 	"--nodes": "8001", "--http-addr": "8001", "--raft-addr": "7001", "--gateway-addr": "9001", "--listen": "9001", "--metrics-addr": "9101",
 }
 
-// isBeyondLoopback reports whether other hosts can connect to addr, or it is an address of another
-// host. It returns false only for loopback addresses. flag is the one that addr was given with.
+// isBeyondLoopback reports whether addr is anything but a loopback address. flag is for errors.
 func isBeyondLoopback(flag, addr string) (bool, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -245,8 +246,8 @@ func flagsOf(r *gateway.Route) []*kong.Flag {
 	return flags
 }
 
-// formerLease is the default of --gateway-lease in release 0.1.0. requestSettings has it in place
-// of today's default, so that gateways of both releases report equal settings during an upgrade.
+// formerLease is the default of --gateway-lease in release 0.1.0. requestSettings reports it instead
+// of today's default, so that old and new gateways report equal settings during an upgrade.
 const formerLease = 15 * time.Second
 
 // requestSettings returns the settings that decide which requests are retries, and what they get.
@@ -266,7 +267,6 @@ func (c *sharedFlags) requestSettings() string {
 	return string(text)
 }
 
-// gatewayRoutes returns the routes of the file.
 func (c *sharedFlags) gatewayRoutes() []gateway.Route {
 	routes := make([]gateway.Route, len(c.routes))
 	for i, r := range c.routes {
@@ -276,7 +276,7 @@ func (c *sharedFlags) gatewayRoutes() []gateway.Route {
 }
 
 // routeMistakes returns everything that is wrong with the routes. It leaves out mistakes in values
-// that a route has from the gateway's own settings: sharedMistakes reports those.
+// that a route inherits from the gateway's own settings: sharedMistakes reports those.
 func (c *sharedFlags) routeMistakes() (all config.Mistakes) {
 	for _, r := range c.routes {
 		for _, wrong := range r.Mistakes(c.Default) {

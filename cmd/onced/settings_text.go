@@ -16,13 +16,13 @@ import (
 	"github.com/onced/onced/internal/config"
 )
 
-// This file finds what can be wrong with the text of any setting, whatever it is for.
+// This file finds mistakes that any setting can have: unfilled variables, and invisible characters.
 
 var (
 	// placeholder matches a variable that a template has not filled in: ${HOME} or $DATA of a shell,
 	// $(POD_NAME) of Kubernetes, {{ dir }} of Helm and Ansible, %DATA% of Windows.
 	placeholder = regexp.MustCompile(`\$\{[^}]*\}?|\$\([^)]*\)?|\$[A-Z_][A-Z0-9_]+\b|\{\{.*?\}\}|\{%.*?%\}|%[A-Z_]{3,}%`)
-	// lowerPlaceholder is only looked for in the names of files: $ref is a usual name of a field.
+	// lowerPlaceholder matches $dir. It applies only to paths, since $ref is a usual name of a field.
 	lowerPlaceholder = regexp.MustCompile(`\$\w+`)
 )
 
@@ -90,8 +90,8 @@ func oddCharacter(text string) string {
 	return ""
 }
 
-// explainCharacters adds a mistake for each line of a faulty file that has such a character, or a
-// tab in its indentation. It replaces those that say less about that line, from c.wrong[from] on.
+// explainCharacters improves the mistakes of the YAML file, c.wrong[from:], if there are any. Each
+// line with an oddCharacter or a tab in its indentation gets one that says so, instead of its others.
 func (c *sources) explainCharacters(raw []byte, from int) {
 	others := c.wrong[from:]
 	if len(others) == 0 {

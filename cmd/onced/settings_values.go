@@ -22,6 +22,8 @@ import (
 	"github.com/onced/onced/cluster"
 )
 
+// This file parses the values of flags (durations, sizes, paths, lists), and prints them as YAML.
+
 // quotes are removed around a value. Docker keeps the quotes of env files, and word processors
 // replace them by curly ones.
 const quotes = "\"'`“”„‘’‚«»"
@@ -73,8 +75,7 @@ func (m tidied) Decode(ctx *kong.DecodeContext, target reflect.Value) error {
 	return m.Mapper.Decode(ctx, target)
 }
 
-// valueMappers returns the mappers for flags with the types path, size, peers and statuses, and for
-// durations.
+// valueMappers returns kong's parsers for durations, and for flags with a tag such as type:"size".
 func valueMappers() []kong.Option {
 	return []kong.Option{
 		mapText(pathType, asPath), mapText(sizeType, parseSize), mapText(peersType, parsePeers), mapText(statusesType, parseStatuses),
@@ -151,7 +152,7 @@ func formatStatuses(all []int) (items []string) {
 	return items
 }
 
-// tidyFlag has the values of a flag tidied. asPath does that for paths, by a rule of its own.
+// tidyFlag makes a flag apply tidy to its values. Paths are left to asPath, which has its own rule.
 func tidyFlag(flag *kong.Flag) {
 	if flag.Tag.Type != pathType {
 		flag.Mapper = tidied{flag.Mapper}

@@ -43,14 +43,16 @@ type settleCheckCmd struct {
 	Timeout          time.Duration `default:"10s" help:"How long each answer may take."`
 }
 
-// The check first asks about an attempt with firstFence. If the service answers that nothing was
-// done, it must refuse that attempt when it arrives after all, and run the next one, with nextFence.
+// The check plays the gateway (see docs/ledger.md). It sends requests, which do work, and questions
+// about their outcome. Both carry an operation (the work's id) and a fence (the attempt's number).
+//
+// It first asks about an attempt with firstFence. If the service answers that nothing was done, it
+// must refuse that attempt when it arrives after all, and run the next one, with nextFence.
 const (
 	firstFence = 2
 	nextFence  = 3
 )
 
-// serviceAnswer is an answer of the service.
 type serviceAnswer struct {
 	status  int
 	header  http.Header
@@ -69,17 +71,17 @@ type sample struct {
 // settleCheck is one run of `onced settle check`.
 type settleCheck struct {
 	*settleCheckCmd
-	client  *http.Client
-	askURL  *url.URL    // where the questions go
-	workURL *url.URL    // where the requests go
-	secret  http.Header // of a question: it proves that the gateway asks, and has the headers of settle-repeat
-	request sample
-	failing *sample        // nil without --failing-header and --failing-body
-	step    string         // what is sent now, for errors
-	ran     *serviceAnswer // the service's answer to the attempt that ran
-	asking  time.Duration  // how long a question takes
-	slow    bool           // requests take long enough to ask about them meanwhile
-	toCount []string       // a line for each operation: how often its work may be in the service's tables
+	client    *http.Client
+	askURL    *url.URL    // where the questions go
+	workURL   *url.URL    // where the requests go
+	askHeader http.Header // for questions: --settle-header, and those of --settle-repeat
+	request   sample
+	failing   *sample        // nil without --failing-header and --failing-body
+	step      string         // what is sent now, for errors
+	ran       *serviceAnswer // the service's answer to the attempt that ran
+	askTook   time.Duration  // how long a question takes
+	slow      bool           // requests take long enough to ask about them meanwhile
+	toCount   []string       // a line for each operation, from expect
 }
 
 // errCredential ends the check, since a refused request shows nothing about the rules.
@@ -88,7 +90,7 @@ var errCredential = errors.New("your token is missing, has expired or is not all
 // Run prints a line for each requirement: the service meets it, or why that was not tried. It fails
 // at the first one that the service does not meet.
 func (c *settleCheckCmd) Run(s *session) error {
-	t, err := c.begin(s)
+	t, err := c.newCheck(s)
 	if err != nil {
 		return err
 	}
@@ -96,13 +98,13 @@ func (c *settleCheckCmd) Run(s *session) error {
 		name string
 		try  func(context.Context) (string, error)
 	}{
-		{"the question about an operation that the service has never seen", t.neverSeen},
-		{"the attempt that comes late", t.late},
-		{"the next attempt", t.next},
-		{"the question about the attempt that ran", t.done},
-		{"a request, and a question while the service works on it", t.underWay},
-		{"the question about a request that was cut off", t.cutOff},
-		{"the request that fails", t.fails},
+		{"the question about an operation that the service has never seen", t.askAboutUnseen},
+		{"the attempt that comes late", t.sendLateAttempt},
+		{"the next attempt", t.sendNextAttempt},
+		{"the question about the attempt that ran", t.askAboutFinished},
+		{"a request, and a question while the service works on it", t.askWhileRunning},
+		{"the question about a request that was cut off", t.askAfterHangUp},
+		{"the request that fails", t.askAfterFailure},
 	} {
 		t.step = step.name
 		line, err := step.try(s.ctx)
@@ -119,12 +121,12 @@ func (c *settleCheckCmd) Run(s *session) error {
 	return err
 }
 
-// expect notes how often the service's tables may have the work of the current operation.
+// expect notes how many charges the user should find for the current operation, such as "one".
 func (t *settleCheck) expect(times string) {
 	t.toCount = append(t.toCount, "  "+t.Operation+"  "+times)
 }
 
-func (c *settleCheckCmd) begin(s *session) (*settleCheck, error) {
+func (c *settleCheckCmd) newCheck(s *session) (*settleCheck, error) {
 	t := &settleCheck{settleCheckCmd: c}
 	var err error
 	if t.askURL, err = url.Parse(c.URL); err != nil || t.askURL.Host == "" || t.askURL.Scheme != "http" && t.askURL.Scheme != "https" {
@@ -139,7 +141,7 @@ func (c *settleCheckCmd) begin(s *session) (*settleCheck, error) {
 	if (c.SettleHeader == "") != (c.SettleHeaderFile == "") {
 		return nil, errors.New("--settle-header and --settle-header-file go together")
 	}
-	if t.secret, err = (gateway.Settings{SettleHeader: c.SettleHeader, SettleHeaderFile: c.SettleHeaderFile}).QuestionHeader(); err != nil {
+	if t.askHeader, err = (gateway.Settings{SettleHeader: c.SettleHeader, SettleHeaderFile: c.SettleHeaderFile}).QuestionHeader(); err != nil {
 		return nil, err
 	}
 	if t.request.header, err = parseHeaders(c.Header); err != nil {
@@ -170,8 +172,8 @@ func (c *settleCheckCmd) begin(s *session) (*settleCheck, error) {
 	return t, nil
 }
 
-// repeatHeaders adds to the request what the gateway says about its origin, and to the question what
-// the gateway repeats of the request.
+// repeatHeaders gives the request Host and X-Forwarded-…, as the gateway does. Then it copies the
+// headers of --settle-repeat from the request to the questions.
 func (t *settleCheck) repeatHeaders() error {
 	settings := gateway.Defaults.Default
 	settings.Settle, settings.SettleRepeat, settings.SettleHeader, settings.SettleHeaderFile = "/", t.SettleRepeat, t.SettleHeader, t.SettleHeaderFile
@@ -186,7 +188,7 @@ func (t *settleCheck) repeatHeaders() error {
 		if h[name] == nil {
 			return fmt.Errorf("--settle-repeat %s: the request has no such header: give it with --header", name)
 		}
-		t.secret[name] = h[name]
+		t.askHeader[name] = h[name]
 	}
 	return nil
 }
@@ -194,8 +196,7 @@ func (t *settleCheck) repeatHeaders() error {
 // repeatHint says what to do if the question does not reach the tenant of the request.
 const repeatHint = "If the service needs headers of the request, such as Host, X-Forwarded-Proto or that of the tenant, name them in settle-repeat, here and in the route"
 
-// nextOperation continues with another operation. That is the id by which the service knows the
-// work behind one key. The new id is a hash of the last one, so the service has not seen it yet.
+// nextOperation continues with an operation that the service has not seen: a hash of the last one.
 func (t *settleCheck) nextOperation() { t.Operation = fsm.Key{Namespace: t.Operation}.Operation() }
 
 // send sends a request to the service, with the headers that the gateway would set.
@@ -227,7 +228,7 @@ func (t *settleCheck) send(ctx context.Context, method string, at *url.URL, what
 // header Onced-Outcome: none if nothing was done, the status of its response if it was, or pending
 // if it does not know yet.
 func (t *settleCheck) ask(ctx context.Context, fence int) (*serviceAnswer, error) {
-	a, err := t.send(ctx, http.MethodPost, t.askURL, sample{header: t.secret}, fence)
+	a, err := t.send(ctx, http.MethodPost, t.askURL, sample{header: t.askHeader}, fence)
 	if err != nil {
 		return nil, err
 	}
@@ -262,7 +263,7 @@ func (t *settleCheck) keyIsFree(a *serviceAnswer) bool {
 	return rules.Answers{NotRecorded: t.NotRecorded}.MeaningOf(a.status, a.header) == rules.NothingDone
 }
 
-func (t *settleCheck) neverSeen(ctx context.Context) (string, error) {
+func (t *settleCheck) askAboutUnseen(ctx context.Context) (string, error) {
 	a, err := t.ask(ctx, firstFence)
 	if err != nil {
 		return "", err
@@ -273,7 +274,7 @@ func (t *settleCheck) neverSeen(ctx context.Context) (string, error) {
 	return "ok: asked about an operation that it has never seen, the service says that nothing was done", nil
 }
 
-func (t *settleCheck) late(ctx context.Context) (string, error) {
+func (t *settleCheck) sendLateAttempt(ctx context.Context) (string, error) {
 	a, err := t.run(ctx, t.request, firstFence)
 	switch {
 	case err != nil:
@@ -286,7 +287,7 @@ func (t *settleCheck) late(ctx context.Context) (string, error) {
 	return fmt.Sprintf("ok: the attempt that comes late is refused, and leaves the key free (%d)", a.status), nil
 }
 
-func (t *settleCheck) next(ctx context.Context) (string, error) {
+func (t *settleCheck) sendNextAttempt(ctx context.Context) (string, error) {
 	a, err := t.run(ctx, t.request, nextFence)
 	switch {
 	case err != nil:
@@ -301,12 +302,12 @@ func (t *settleCheck) next(ctx context.Context) (string, error) {
 	return fmt.Sprintf("ok: the next attempt runs (%d)", a.status), nil
 }
 
-func (t *settleCheck) done(ctx context.Context) (string, error) {
+func (t *settleCheck) askAboutFinished(ctx context.Context) (string, error) {
 	a, err := t.ask(ctx, nextFence)
 	if err != nil {
 		return "", err
 	}
-	t.asking = a.took
+	t.askTook = a.took
 	switch got, want := a.outcome, strconv.Itoa(t.ran.status); {
 	case got == "none":
 		return "", errors.New("asked about the attempt that ran, the service says that nothing was done: it would be done twice. Store the operation in the same transaction as the work. " + repeatHint)
@@ -338,11 +339,11 @@ func excerpts(a, b []byte) (string, string) {
 	return quote(a), quote(b)
 }
 
-// underWay asks about three requests while the service works on them: after a quarter, a half and
-// three quarters of the usual time. If the service crashed at that moment, the gateway would get
-// the same answer later, and after "none" it lets a retry run. So the service may only answer
-// "none" if it then refuses the request that it works on.
-func (t *settleCheck) underWay(ctx context.Context) (string, error) {
+// askWhileRunning asks about three requests while the service works on them: after a quarter, a
+// half and three quarters of the usual time. If the service crashed at that moment, the gateway
+// would get the same answer later, and after "none" it lets a retry run. So the service may only
+// answer "none" if it then refuses the request that it works on.
+func (t *settleCheck) askWhileRunning(ctx context.Context) (string, error) {
 	inTime := 0
 	for part := range 3 {
 		t.nextOperation()
@@ -374,7 +375,7 @@ func (t *settleCheck) underWay(ctx context.Context) (string, error) {
 		} else {
 			t.expect("one")
 		}
-		if ran.at.Sub(asked) > t.asking+5*time.Millisecond { // the service answered while it worked on the request
+		if ran.at.Sub(asked) > t.askTook+5*time.Millisecond { // the service answered while it worked on the request
 			inTime++
 		}
 	}
@@ -384,9 +385,9 @@ func (t *settleCheck) underWay(ctx context.Context) (string, error) {
 	return "ok: asked about requests that it works on, the service does not say that nothing was done", nil
 }
 
-// cutOff hangs up in the middle of a request, as the gateway does after its timeout. Some
+// askAfterHangUp hangs up in the middle of a request, as the gateway does after its timeout. Some
 // frameworks then cancel the handler and roll back its transaction, but a card stays charged.
-func (t *settleCheck) cutOff(ctx context.Context) (string, error) {
+func (t *settleCheck) askAfterHangUp(ctx context.Context) (string, error) {
 	const untried = "not tried: a request whose connection ends while the service works on it, for the same reason"
 	if !t.slow {
 		return untried, nil
@@ -416,9 +417,9 @@ func (t *settleCheck) cutOff(ctx context.Context) (string, error) {
 	return "ok: asked about a request whose connection ended in the middle, the service does not say that nothing was done", nil
 }
 
-// fails asks about a request that did its work and then failed. A framework may have rolled back
-// what the service had stored about it.
-func (t *settleCheck) fails(ctx context.Context) (string, error) {
+// askAfterFailure asks about a request that did its work and then failed. A framework may have
+// rolled back what the service had stored about it.
+func (t *settleCheck) askAfterFailure(ctx context.Context) (string, error) {
 	if t.failing == nil {
 		return "not tried: an error after the work was done. Have your test instance charge a card and then fail, and say with --failing-body or --failing-header for which request. Without that, leave out the setting unknown", nil
 	}

@@ -24,13 +24,12 @@ type statusCmd struct {
 	Wait time.Duration `help:"First wait up to this long until every node of --addr is ready, and no node of the cluster is missing."`
 }
 
-// Help explains the exit status.
 func (*statusCmd) Help() string {
 	return "The exit status is 1 if no node leads, if a node is missing or not ready, if the nodes that --wait waits for are of different clusters, or, without --wait, if a store has reached --max-store, if gateways for one service differ, or one has an old cluster file. What will go wrong later, such as a token that expires, is a warning."
 }
 
-// Run prints tables of the nodes and gateways, as seen by the first node that answers. It fails if something is
-// wrong with the cluster: Help lists what.
+// Run prints tables of the nodes and gateways, as seen by the first node that answers. It fails if
+// something is wrong with the cluster: Help lists what.
 func (c *statusCmd) Run(s *session) error {
 	waiting, cancel := context.WithTimeout(s.ctx, c.Wait)
 	defer cancel()
@@ -51,14 +50,14 @@ func (c *statusCmd) Run(s *session) error {
 	} else {
 		err = printStatus(s.stdout, status)
 	}
-	fault, ofSettings := clusterFault(status), errors.Join(storeFault(status.Nodes), gatewayFault(status.Gateways))
+	fault, settingsFault := clusterFault(status), errors.Join(storeFault(status.Nodes), gatewayFault(status.Gateways))
 	warnings := statusWarnings(status)
 	switch {
-	case ofSettings == nil:
-	case c.Wait > 0: // settings may just be changed node by node
-		warnings = append(warnings, strings.Split(ofSettings.Error(), "\n")...)
+	case settingsFault == nil:
+	case c.Wait > 0: // only warn: the settings may be changing, node by node
+		warnings = append(warnings, strings.Split(settingsFault.Error(), "\n")...)
 	default:
-		fault = errors.Join(fault, ofSettings)
+		fault = errors.Join(fault, settingsFault)
 	}
 	for _, warning := range warnings {
 		fmt.Fprintf(s.stderr, "Warning: %s.\n", warning)
@@ -117,7 +116,7 @@ func storeFault(nodes []cluster.NodeStatus) error {
 // gatewayFault returns an error that lists gateways of the same service that differ, and those with
 // an old cluster file, or nil.
 func gatewayFault(all []cluster.Gateway) error {
-	cluster.MarkDifferences(all) // nodes up to release 0.3.0 do not
+	cluster.MarkDifferences(all) // nodes up to release 0.3.0 do not set Differs
 	var faults []error
 	var bySettings, byService []string
 	for _, g := range all {
@@ -163,8 +162,8 @@ func statusWarnings(s cluster.ClusterStatus) (warnings []string) {
 			warnings = append(warnings, fmt.Sprintf("the token %s was used %s ago, and %s: give its holders a new token with the same namespace", t.Name, used, ends))
 		}
 	}
-	// Gateways beside their services have an upstream each, so nothing proves that two of them serve
-	// the same service.
+	// A missing --service is only a warning. Gateways beside their services each have their own
+	// upstream, so nothing proves that two of them serve the same service.
 	if slices.ContainsFunc(s.Gateways, func(g cluster.Gateway) bool { return g.Service != "" }) {
 		var unnamed []string
 		for _, g := range s.Gateways {
@@ -179,9 +178,9 @@ func statusWarnings(s cluster.ClusterStatus) (warnings []string) {
 	return warnings
 }
 
-// reachable returns the address for clients. If the node listens on all addresses, the host is the
+// clientAddr returns the address for clients. If the node listens on all addresses, the host is the
 // one that its peers use.
-func reachable(n cluster.NodeStatus) string {
+func clientAddr(n cluster.NodeStatus) string {
 	host, port, err := net.SplitHostPort(n.HTTPAddr)
 	if err != nil {
 		return "-"
@@ -218,8 +217,8 @@ func printStatus(w io.Writer, s cluster.ClusterStatus) error {
 		if n.TLS == "migration" {
 			fmt.Fprintf(&notes, "Warning: %s takes plain text too (--tls-migration).\n", n.ID)
 		}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", n.ID, role, term, applied, healthy, reachable(n), cmp.Or(n.Version, "unknown"),
-			known(n.DiskFree, "%.1fGiB", 1<<30), known(n.ClockAhead, "%+.3fs", 1000), known(n.Blocked, "%.0f", 1))
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", n.ID, role, term, applied, healthy, clientAddr(n), cmp.Or(n.Version, "unknown"),
+			formatKnown(n.DiskFree, "%.1fGiB", 1<<30), formatKnown(n.ClockAhead, "%+.3fs", 1000), formatKnown(n.Blocked, "%.0f", 1))
 	}
 	if lastBackup != 0 {
 		fmt.Fprintf(&notes, "The last backup was stored %s ago.\n", age(s.ClusterTime.Time().Sub(lastBackup.Time())))
@@ -242,8 +241,8 @@ func printGateways(w io.Writer, all []cluster.Gateway) error {
 	return table.Flush()
 }
 
-// known writes a number in a larger unit, if the node has reported it.
-func known(n *int64, format string, unit float64) string {
+// formatKnown formats n divided by unit, or returns "unknown" if the node has not reported n.
+func formatKnown(n *int64, format string, unit float64) string {
 	if n == nil {
 		return "unknown"
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/onced/onced/cluster"
 )
 
-// tokenCmd has the commands for tokens.
+// tokenCmd has the commands for tokens, with which callers prove their role and namespace.
 type tokenCmd struct {
 	Create tokenCreateCmd `cmd:"" help:"Create a token and print it. It is never shown again."`
 	Rotate tokenRotateCmd `cmd:"" help:"Give a token a new secret, and print it. The namespace and its keys stay."`
@@ -53,7 +53,6 @@ type tokenCreateCmd struct {
 	Expires   *string `json:"expires,omitempty" help:"How long it is valid: 1m to 87600h. Default: until it is revoked." placeholder:"DURATION"`
 }
 
-// Run prints the token.
 func (c *tokenCreateCmd) Run(s *session) error {
 	return c.printSecret(s, "/v1/tokens", c)
 }
@@ -77,7 +76,6 @@ func (c *tokenRevokeCmd) Run(s *session) error {
 
 type tokenListCmd struct{ target }
 
-// Run prints a table.
 func (c *tokenListCmd) Run(s *session) error {
 	var answer api.Tokens
 	if err := c.call(s.ctx, http.MethodGet, "/v1/tokens", nil, nil, &answer); err != nil {
@@ -123,8 +121,7 @@ func (c *credentials) tokenFrom() string {
 	return tokenVariable
 }
 
-// read returns the file of --tls or nil, and the token or "". Every command that calls a node uses
-// them.
+// read returns what a command needs to call a node: the file of --tls or nil, and the token or "".
 func (c *credentials) read() (file *cert.File, token string, err error) {
 	if c.TLS != "" {
 		if file, err = cert.Read(c.TLS); err != nil {

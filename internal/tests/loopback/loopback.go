@@ -1,4 +1,4 @@
-// Package loopback has addresses on this machine for tests and tools.
+// Package loopback reserves free ports on 127.0.0.1 for tests and tools.
 package loopback
 
 import (

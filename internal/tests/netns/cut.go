@@ -47,8 +47,8 @@ type Trouble struct {
 	queue []*queue         // one for each receiving host, for Delay
 }
 
-// named counts the troubles of this process, to give each another name.
-var named atomic.Uint64
+// troubleCount counts the troubles of this process, to give each a unique name.
+var troubleCount atomic.Uint64
 
 // Cut drops all packets on links, as if a cable were pulled: connections stay open, but are silent.
 func (n *Network) Cut(ctx context.Context, links ...Link) (*Trouble, error) {
@@ -109,7 +109,7 @@ func apply(ctx context.Context, links []Link, target string) (*Trouble, error) {
 // add adds a rule for each link at the receiving host, before the existing rules (-I) or after them
 // (-A). All rules of a host take effect at the same moment.
 func (t *Trouble) add(ctx context.Context, where string, links []Link, target func(to *Host) string) error {
-	t.name = fmt.Sprintf("trouble-%d", named.Add(1))
+	t.name = fmt.Sprintf("trouble-%d", troubleCount.Add(1))
 	t.rules = map[*Host]string{}
 	for _, l := range links {
 		t.rules[l.To] += fmt.Sprintf(" INPUT -s %s/32 -m comment --comment %s %s\n", l.From.IP, t.name, target(l.To))

@@ -56,8 +56,8 @@ type queue struct {
 
 	mu      sync.Mutex
 	held    heldPackets
-	arrived chan struct{} // depth 1: the first packet in held may be a new one
-	closing chan struct{}
+	arrived chan struct{} // capacity 1: receive wakes releaseDue after it has added packets
+	closing chan struct{} // closed to end both goroutines
 }
 
 // openQueue makes a queue on h that delays each packet by what delay returns.

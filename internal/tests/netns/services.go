@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 )
 
-// HangUp is a port that accepts connections and closes them at once, as a TCP proxy does that
-// cannot reach its server.
+// HangUp is a port that accepts connections and closes them at once, like a TCP proxy whose server
+// is down.
 type HangUp struct {
 	host     *Host
 	listener net.Listener
@@ -59,7 +59,7 @@ func (u *HangUp) Heal(ctx context.Context) (closed int64, err error) {
 	return u.closed.Load(), err
 }
 
-// ListenUDP listens at any address inside the host, which becomes one of its loopback addresses.
+// ListenUDP listens at any address inside the host. It adds that to the host's loopback device.
 func (h *Host) ListenUDP(ctx context.Context, at netip.AddrPort) (conn *net.UDPConn, err error) {
 	if !at.Addr().IsLoopback() {
 		if err := h.ip(ctx, fmt.Sprintf("addr replace %s dev lo", at.Addr())); err != nil {

@@ -16,8 +16,8 @@ import (
 // Onced returns the path of the program as users run it.
 var Onced = Program("onced", "build", ".", "./cmd/onced")
 
-// Program returns a function that builds a program, on its first call, and returns its path. command
-// is the command of go that writes it, such as "build". It runs in dir, a directory of the repository.
+// Program returns a function that builds a program, on its first call, and returns its path. It runs
+// `go COMMAND -o PATH ARGS...` in dir, which is relative to the root of the repository.
 //
 // The program is .tools/programs/NAME. So the tests of all packages share it, and go links it again
 // only when its sources have changed.

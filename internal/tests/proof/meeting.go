@@ -9,9 +9,9 @@ import (
 	"github.com/onced/onced/internal/tests/process"
 )
 
-// meeting has the gateway ask about an attempt that is still alive. The gateway's connection is cut
-// while the attempt waits for the processor. So the gateway asks, and the service calls the
-// processor again. Now both are about to book the order, and the test chooses which goes first.
+// meeting is a race between an attempt and the gateway's question about its outcome. The gateway's
+// connection is cut while the attempt waits for the card processor. So the gateway asks, and the
+// service calls the processor again. Now both are about to book the order: meet picks the first.
 type meeting struct {
 	ctx       context.Context
 	operation string
@@ -93,7 +93,7 @@ func (m *meeting) detach(r *http.Request, service string) {
 	})
 }
 
-// hold keeps an answer of the processor from the service, until meet lets it go.
+// hold delays an answer of the processor to the service, until meet releases it.
 func (m *meeting) hold() {
 	release := make(chan struct{})
 	select {

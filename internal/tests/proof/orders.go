@@ -12,17 +12,17 @@ import (
 	"github.com/onced/onced/internal/tests/process"
 )
 
-// order sends an order to the gateways in turn until it has got two answers. Every fifth client
-// never retries.
+// order plays the client of order n. It sends the order to the gateways in turn until it has got two
+// answers. Every fifth client sends it only once, and never retries.
 func (p *Proof) order(n int) {
 	if n%5 == 0 {
 		_ = p.send(0, n)
 		return
 	}
 	for range 2 {
-		p.at("answered", p.sendUntilAnswered(n))
+		p.killBefore("answered", p.sendUntilAnswered(n))
 	}
-	// An app that restarts has forgotten the key, and a customer cancels in time.
+	// Some also repeat the purchase under a new key, and cancel another key before they use it.
 	if n%5 == 1 {
 		cancelled := fmt.Sprint("cancelled-", n)
 		p.wantsAnswer(n, "/charges", fmt.Sprint("again-", n), orderBody(n), "same-request")
@@ -48,8 +48,8 @@ func (p *Proof) sendUntilAnswered(n int) (gateway int) {
 	return gateway
 }
 
-// retry repeats a request until it succeeds. An unlucky one may meet many kills in a row, so retry
-// gives up only when no client at all was answered for the timeout.
+// retry repeats a request until it succeeds. One request may be hit by many kills in a row, so retry
+// gives up only if no client at all was answered during process.Timeout.
 func (p *Proof) retry(try func() error) error {
 	answers := func() int {
 		p.mu.Lock()
@@ -159,8 +159,8 @@ func (p *Proof) paid() (charged, booked map[int][]string) {
 	return charged, booked
 }
 
-// wantsAllSettled checks that the records agree with the processor and the bookings, also for
-// clients that never retried. Then it retries for those.
+// wantsAllSettled waits until no key is claimed or unknown. It checks that an order has a record
+// exactly if it was charged and booked. Then it retries the orders that have no answer yet.
 func (p *Proof) wantsAllSettled() {
 	p.t.Helper()
 	err := process.Eventually(func() error {

@@ -28,8 +28,8 @@ import (
 // ReportsTo is the variable with the URL to which the tests of examples/payments report each commit.
 const ReportsTo = "PAYMENTS_TEST_REPORTS_TO"
 
-// steps are the steps of a charge, and of the question about one whose answer was lost. The test
-// kills a process before each.
+// steps are the steps of a charge. The last three are those of the gateway's question: it asks the
+// shop what became of a charge whose answer was lost. The test kills a process before each step.
 var steps = []string{
 	"command",  // a node gets a command of the gateway: to claim the key, or to record the answer
 	"commit",   // the gateway learns that it is committed
@@ -65,11 +65,11 @@ type Shop struct {
 // one must run again, and some clients must get answers. Otherwise a few orders would never be
 // finished.
 type victim struct {
-	name     string
-	programs []Killable
-	steps    []string // the steps before which it is killed
-	down     bool
-	enough   int // number of answers before the next kill
+	name       string
+	programs   []Killable
+	steps      []string // the steps before which it is killed
+	down       bool     // one of its programs is restarting
+	minAnswers int      // the next kill waits until Proof.answers has reached this
 }
 
 // Proof is one run of the test.
@@ -78,24 +78,24 @@ type Proof struct {
 	ProcessorAddr string // where it must charge
 	Reports       string // the value for ReportsTo
 
-	t          *testing.T
-	onced, dir string
-	shop       Shop
-	processor  *Program
-	nodes      []node
-	gateways   []*Program
-	restarts   sync.WaitGroup
-	orders     atomic.Int64
-	sent       atomic.Int64
-	losing     atomic.Bool // some requests and answers are lost
-	meeting    atomic.Pointer[meeting]
-	runners    sync.Map // by operation: the index of the gateway that sent it last
-	outcomes   sync.Map // by operation: closed when onced has learned the outcome
+	t                  *testing.T
+	onced, dir         string
+	shop               Shop
+	processor          *Program
+	nodes              []node
+	gateways           []*Program
+	restarts           sync.WaitGroup
+	orders             atomic.Int64 // the number of the last order
+	sent               atomic.Int64 // counts messages while losing is set, to choose which are lost
+	losing             atomic.Bool  // some requests and answers are lost
+	meeting            atomic.Pointer[meeting]
+	gatewayByOperation sync.Map // the index of the gateway that sent it last
+	outcomes           sync.Map // by operation: closed when onced has learned the outcome
 
 	mu      sync.Mutex
 	victims []*victim
-	answers int            // the answers to clients
-	answer  map[int]string // by order
+	answers int            // how many final answers clients have got
+	answer  map[int]string // the final answer of each order
 
 	serviceRestarted chan struct{} // closed when the service runs again after its last kill
 }
@@ -121,7 +121,7 @@ func New(t *testing.T, payments string) *Proof {
 
 // Before reports that the shop is about to commit a step: begun, done or refused. It returns after
 // the kill that is due.
-func (p *Proof) Before(step, operation string) { p.at(step, p.runner(operation)) }
+func (p *Proof) Before(step, operation string) { p.killBefore(step, p.gatewayOf(operation)) }
 
 // Run tests the shop.
 func (p *Proof) Run(shop Shop) {
@@ -249,13 +249,13 @@ func (p *Proof) killBeforeEachStep() {
 	p.t.Logf("%d orders; killed: %v", p.orders.Load(), kills)
 }
 
-// at kills the process that is due before this step, and returns its name. gateway is the one that
-// handles the order.
-func (p *Proof) at(step string, gateway int) (killed string) {
+// killBefore kills a victim that is due before this step, and returns its name, or "". The process
+// restarts in the background. gateway is the index of the gateway that handles the order.
+func (p *Proof) killBefore(step string, gateway int) (killed string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, v := range p.victims {
-		if v.down || p.answers < v.enough || len(v.steps) == 0 || v.steps[0] != step {
+		if v.down || p.answers < v.minAnswers || len(v.steps) == 0 || v.steps[0] != step {
 			continue
 		}
 		i := len(v.steps) // another node each time
@@ -276,7 +276,7 @@ func (p *Proof) at(step string, gateway int) (killed string) {
 			}
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			v.down, v.enough = false, p.answers+4
+			v.down, v.minAnswers = false, p.answers+4
 		})
 		return v.name
 	}
@@ -295,8 +295,8 @@ func (p *Proof) hasKillsLeft() bool {
 	return i >= 0 && !p.t.Failed()
 }
 
-func (p *Proof) runner(operation string) int {
-	i, _ := p.runners.Load(operation)
+func (p *Proof) gatewayOf(operation string) int {
+	i, _ := p.gatewayByOperation.Load(operation)
 	gateway, _ := i.(int)
 	return gateway
 }

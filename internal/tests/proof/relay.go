@@ -10,19 +10,22 @@ import (
 	"net/http/httptest"
 )
 
+// The programs talk through relays: proxies in the test that call killBefore at each step.
+// toNode, toService and toProcessor each start one, and return its address.
+
 func (p *Proof) toNode(gateway int, node string) string {
-	at := func(step string, r *http.Request) {
+	killBefore := func(step string, r *http.Request) {
 		if r.URL.Path == "/v1/commands" {
-			p.at(step, gateway)
+			p.killBefore(step, gateway)
 		}
 	}
-	return p.relay(node, func(r *http.Request) { at("command", r) }, func(r *http.Request, _ http.Header) { at("commit", r) })
+	return p.relay(node, func(r *http.Request) { killBefore("command", r) }, func(r *http.Request, _ http.Header) { killBefore("commit", r) })
 }
 
 // toService sometimes loses a request or an answer, or has a proxy answer 502, so that onced has to
 // ask. If its gateway dies, a request arrives only after the service was asked about it.
 func (p *Proof) toService(gateway int) string {
-	loses := func() {
+	maybeLose := func() {
 		if !p.losing.Load() {
 			return
 		}
@@ -38,37 +41,37 @@ func (p *Proof) toService(gateway int) string {
 		operation := r.Header.Get("Onced-Operation")
 		switch r.URL.Path {
 		case "/charges/outcome":
-			p.at("ask", gateway)
+			p.killBefore("ask", gateway)
 		case "/charges":
-			p.runners.Store(operation, gateway)
+			p.gatewayByOperation.Store(operation, gateway)
 			if m := p.meeting.Load(); m != nil {
 				m.detach(r, p.shop.Service.addr)
 			}
-			if p.at("arrive", gateway) == "gateway" {
+			if p.killBefore("arrive", gateway) == "gateway" {
 				p.awaitOutcome(operation)
 			}
-			loses()
+			maybeLose()
 		}
 	}, func(r *http.Request, answer http.Header) {
 		switch r.URL.Path {
 		case "/charges":
-			p.at("answer", gateway)
-			loses()
+			p.killBefore("answer", gateway)
+			maybeLose()
 		case "/charges/outcome":
 			if answer.Get("Onced-Outcome") != "pending" {
-				p.learned(r.Header.Get("Onced-Operation"))
+				p.markLearned(r.Header.Get("Onced-Operation"))
 			}
-			p.at("tell", gateway)
+			p.killBefore("tell", gateway)
 		}
 	})
 }
 
-// toProcessor: if the service dies during a request to the processor, the request arrives only
-// after the service was asked about it, and has called again.
+// toProcessor relays the service's calls to the card processor. If the service is killed before a
+// call, that call arrives only after the service was asked about the order, and has called again.
 func (p *Proof) toProcessor() string {
 	return p.relay(p.processor.addr, func(r *http.Request) {
 		operation := r.Header.Get("Idempotency-Key")
-		if p.at("call", p.runner(operation)) == "service" {
+		if p.killBefore("call", p.gatewayOf(operation)) == "service" {
 			p.awaitOutcome(operation)
 		}
 	}, func(r *http.Request, _ http.Header) {
@@ -79,7 +82,7 @@ func (p *Proof) toProcessor() string {
 	})
 }
 
-// awaitService holds a request while the service restarts. Otherwise retries would take the processor
+// awaitService holds a request while the service restarts. Otherwise retries would take CPU time
 // from it, and the pauses between the gateway's questions would grow.
 func (p *Proof) awaitService() {
 	p.mu.Lock()
@@ -96,7 +99,7 @@ func (p *Proof) outcome(operation string) chan struct{} {
 	return learned.(chan struct{})
 }
 
-func (p *Proof) learned(operation string) {
+func (p *Proof) markLearned(operation string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	select {
@@ -116,7 +119,7 @@ func (p *Proof) awaitOutcome(operation string) {
 // network uses a new connection for each request, so that net/http never resends one.
 var network = &http.Transport{DisableKeepAlives: true, DisableCompression: true}
 
-// errBadGateway has a relay answer 502.
+// errBadGateway makes a relay answer 502, if before or after panics with it.
 var errBadGateway = errors.New("bad gateway")
 
 // relay returns the address of a proxy for a program. It delivers requests even if their sender is

@@ -6,22 +6,22 @@ import (
 	"time"
 )
 
-// A charge takes milliseconds, so a kill of the service would seldom hit one. So the demo aims:
+// A charge takes milliseconds, so a kill of the service would seldom hit one. The demo slows them:
 //
 //	0.0 s  the user presses s. New orders get a card for which the processor takes a second
 //	0.6 s  every customer waits for such a charge. The service is killed
-//	1.1 s  it starts again. onced asks it what became of each charge, and the others pay again
+//	1.1 s  it starts again. onced asks it about each charge. Customers without onced pay again
 const (
-	slowCard = "tok_slow-"
-	aimTime  = 600 * time.Millisecond
-	downTime = 500 * time.Millisecond
+	slowCard  = "tok_slow-"
+	killDelay = 600 * time.Millisecond
+	downTime  = 500 * time.Millisecond
 )
 
 // crash is a kill of the payment service. Its fields are guarded by demo.mu.
 type crash struct {
-	killed, over bool // over: the service was started again
-	lost, found  int  // answers to orders through onced
-	twice        int  // orders without onced that were charged twice because of it
+	killed, restarted bool
+	lost, found       int // orders through onced that the kill cut off, and those of them answered since
+	twice             int // orders without onced that were charged twice because of it
 }
 
 // crashService kills the service in the middle of its charges, and starts it again.
@@ -33,14 +33,14 @@ func (d *demo) crashService() error {
 	}
 	c := new(crash)
 	d.crash = c
-	time.AfterFunc(aimTime, func() {
+	time.AfterFunc(killDelay, func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		_ = d.stage.service.Process.Kill() // it may have ended with the demo
 		c.killed = true
 		d.noteLocked(&event{at: time.Now(), kind: "crash", mark: "service killed", crash: c})
 	})
-	time.AfterFunc(aimTime+downTime, func() {
+	time.AfterFunc(killDelay+downTime, func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		service, err := d.stage.start()
@@ -48,16 +48,16 @@ func (d *demo) crashService() error {
 			d.noteLocked(&event{at: time.Now(), kind: "failed", text: err.Error()})
 			return
 		}
-		d.stage.service, c.over = service, true
+		d.stage.service, c.restarted = service, true
 	})
 	return nil
 }
 
 func (d *demo) mayCrashLocked() bool {
-	return d.leaderLocked() != nil && (d.crash == nil || d.crash.over && d.crash.found == d.crash.lost)
+	return d.leaderLocked() != nil && (d.crash == nil || d.crash.restarted && d.crash.found == d.crash.lost)
 }
 
-// catchLocked reports whether an order that begins now will be cut off, and counts it.
+// catchLocked reports whether the kill will cut off an order that begins now, and counts it.
 func (c *crash) catchLocked(throughOnced bool) bool {
 	if c == nil || c.killed {
 		return false

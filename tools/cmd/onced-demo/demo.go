@@ -24,10 +24,10 @@ type demo struct {
 	events  []*event
 	with    row // the orders through onced
 	without row
-	crash   *crash // the last one of the service, or nil
+	crash   *crash // the service's last crash, or nil
 }
 
-// node is one of the three. Its fields are guarded by demo.mu.
+// node is a node of the cluster. Its fields are guarded by demo.mu.
 type node struct {
 	id, addr string
 	state    nodeState
@@ -57,20 +57,17 @@ type leadership struct {
 // event is a line below the table, and a mark in the chart.
 type event struct {
 	at         time.Time
-	kind       string // lost, leader, back, crash, or failed
+	kind       string // lost (a node), leader, back (a node), crash (the service), or failed (a start)
 	text       string
-	headline   string // of lost
-	noMajority bool   // of lost: no leader could follow until a node was restarted
-	mark       string // in the chart
-	refused    int    // answers with an error since
-	// For a new leader: what became of the last one, and the orders that had no answer when this
-	// one was elected.
-	after  *event
-	waited int
-	crash  *crash // of crash
+	headline   string // for kind lost
+	noMajority bool   // for kind lost: too few nodes were left to elect a leader
+	mark       string // its label in the chart
+	refused    int    // requests through onced that failed while this was the latest event
+	after      *event // for kind leader: the last loss of a node before the election
+	waited     int    // for kind leader: the orders that had no answer at the election
+	crash      *crash // for kind crash
 }
 
-// maxEvents bounds those that are kept.
 const maxEvents = 100
 
 func newDemo(s *stage) *demo {
@@ -124,7 +121,7 @@ func (d *demo) hear(n *node, view leadership, err error) {
 		}
 		if d.term > 0 { // the first leader is no event
 			e := &event{at: c.At, kind: "leader", text: c.Leader + " leads", mark: c.Leader + " leads"}
-			e.after, e.waited = d.lostLocked(), d.with.waitingAt(c.At)
+			e.after, e.waited = d.lastLossLocked(), d.with.waitingAt(c.At)
 			d.noteLocked(e)
 		}
 		d.term = c.Term
@@ -151,8 +148,8 @@ func (d *demo) noteLocked(e *event) {
 	}
 }
 
-// lostLocked returns the last loss of a node, or nil.
-func (d *demo) lostLocked() *event {
+// lastLossLocked returns the last loss of a node, or nil.
+func (d *demo) lastLossLocked() *event {
 	for _, e := range slices.Backward(d.events) {
 		if e.kind == "lost" {
 			return e
@@ -182,9 +179,9 @@ func (d *demo) leaderLocked() *node {
 func (d *demo) do(action string) error {
 	switch action {
 	case "kill":
-		return d.strike(syscall.SIGKILL, killed)
+		return d.signalLeader(syscall.SIGKILL, killed)
 	case "pause":
-		return d.strike(syscall.SIGSTOP, paused)
+		return d.signalLeader(syscall.SIGSTOP, paused)
 	case "service":
 		return d.crashService()
 	case "restart":
@@ -193,8 +190,8 @@ func (d *demo) do(action string) error {
 	return fmt.Errorf("there is no action %q", action)
 }
 
-// strike sends the leader a signal.
-func (d *demo) strike(signal syscall.Signal, state nodeState) error {
+// signalLeader kills or pauses the leader, and notes the event.
+func (d *demo) signalLeader(signal syscall.Signal, state nodeState) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	leader := d.leaderLocked()

@@ -1,6 +1,6 @@
-// Command onced-demo kills the leader of a cluster, or the shop's service, while customers place orders, and shows that
-// nobody is charged twice, in the terminal and in the browser. "scripts/cluster demo" builds and
-// runs it.
+// Command onced-demo kills the leader of a cluster, or the shop's service, while customers place
+// orders. It shows in the terminal and in the browser that nobody is charged twice.
+// "scripts/cluster demo" builds and runs it.
 package main
 
 import (

@@ -15,7 +15,7 @@ var pageFiles embed.FS
 // pagePolicy lets the page load its own files, and nothing else.
 const pagePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// servePage serves the page, what it shows, and its buttons.
+// servePage serves the demo's web page: its files, a stream of views, and a POST for each button.
 func (d *demo) servePage() *http.Server {
 	files, err := fs.Sub(pageFiles, "page")
 	if err != nil {

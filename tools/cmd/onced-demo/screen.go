@@ -12,7 +12,7 @@ import (
 // output is no terminal, it prints only the events, and the table at the end.
 type screen struct {
 	demo     *demo
-	keys     chan byte // closed when the terminal is; nil without one
+	keys     chan byte // closed when the terminal closes; nil without a terminal
 	terminal bool
 	printed  int // how many events were printed, without a terminal
 }
@@ -58,7 +58,7 @@ func (s *screen) readKeys() {
 
 func (s *screen) draw() {
 	if s.terminal {
-		// From the top; what is left of longer lines, and below, is cleared.
+		// Draw from the top left. Clear the rest of each line, and everything below the last.
 		fmt.Print("\x1b[H", strings.Join(s.lines(), "\x1b[K\n"), "\x1b[J")
 		return
 	}

@@ -13,12 +13,14 @@ import (
 	"github.com/onced/onced/tools/internal/rawhttp"
 )
 
+// This file has the customers, who place orders, and the audit, which counts their charges.
+
 const (
-	customers   = 10                     // that order through onced, and as many without it
-	betweenThem = 250 * time.Millisecond // from a customer's order to the next, on average
-	againEvery  = 3                      // every third order is sent again
-	orderLimit  = 15 * time.Second       // for one request
-	refusedWait = 50 * time.Millisecond  // before a refused order is sent again
+	customers      = 10                     // that order through onced, and as many without it
+	orderInterval  = 250 * time.Millisecond // from a customer's order to the next, on average
+	againEvery     = 3                      // every third order is sent again
+	requestTimeout = 15 * time.Second       // for one request
+	refusedWait    = 50 * time.Millisecond  // before a refused order is sent again
 )
 
 // row is a row of the display. There are two: one counts the orders that go through onced, the
@@ -27,7 +29,7 @@ type row struct {
 	name         string
 	begun        int // orders; those under way included
 	answered     int
-	again, twice int // orders that were sent again after their answer, and that were charged twice
+	again, twice int // orders that were sent again after their answer; orders charged twice
 	lost         int // known after the audit
 	longest      time.Duration
 	pending      map[int]time.Time // when orders that have no answer yet were sent
@@ -38,7 +40,7 @@ type row struct {
 // span is the time from an order to its answer.
 type span struct{ sent, answered time.Time }
 
-// bar is one of the chart.
+// bar is one bar of the chart: the orders that were answered within one barLength.
 type bar struct {
 	Slot   int64 `json:"slot"` // Unix time in units of barLength
 	Orders int   `json:"orders"`
@@ -69,8 +71,7 @@ func (r *row) waitingAt(at time.Time) int {
 	return n
 }
 
-// longestWait returns the longest time from an order to its answer, or until now if it has none
-// yet.
+// longestWait returns the longest time that an order has waited for its answer, or still waits.
 func (r *row) longestWait() time.Duration {
 	longest := r.longest
 	for _, sent := range r.pending {
@@ -88,31 +89,31 @@ func (d *demo) openShop(ctx context.Context) (closeShop func()) {
 	}
 	closing := make(chan struct{})
 	ctx, cancel := context.WithCancel(ctx)
-	var inside sync.WaitGroup
+	var shopping sync.WaitGroup
 	for range customers {
-		inside.Go(func() { d.shop(ctx, closing, &d.with, gateways) })
-		inside.Go(func() { d.shop(ctx, closing, &d.without, []string{d.stage.addr(servicePort)}) })
+		shopping.Go(func() { d.shop(ctx, closing, &d.with, gateways) })
+		shopping.Go(func() { d.shop(ctx, closing, &d.without, []string{d.stage.addr(servicePort)}) })
 	}
 	return func() {
 		close(closing)
 		defer time.AfterFunc(drainTimeout, cancel).Stop()
-		inside.Wait()
+		shopping.Wait()
 		cancel()
 	}
 }
 
-// shop is one customer.
+// shop runs one customer, who places orders until closing is closed.
 func (d *demo) shop(ctx context.Context, closing <-chan struct{}, r *row, addrs []string) {
 	var conns []*rawhttp.Conn
 	for i := range addrs {
-		c := rawhttp.New(addrs, i, orderLimit) // to addrs[i], or to the next if it cannot connect
+		c := rawhttp.New(addrs, i, requestTimeout) // to addrs[i], or to the next if it cannot connect
 		defer c.HangUp()
 		defer context.AfterFunc(ctx, c.Abort)()
 		conns = append(conns, c)
 	}
 	for {
 		select {
-		case <-time.After(betweenThem/2 + rand.N(betweenThem)):
+		case <-time.After(orderInterval/2 + rand.N(orderInterval)):
 			d.order(ctx, r, conns)
 		case <-closing:
 			return
@@ -172,9 +173,9 @@ func (d *demo) send(ctx context.Context, r *row, number int, card string, conns 
 	name := orderName(r, number)
 	body := fmt.Sprintf(`{"amount":4200,"card":%q}`, card)
 	request := fmt.Appendf(nil, "POST /charges HTTP/1.1\r\nHost: shop\r\nContent-Type: application/json\r\nIdempotency-Key: %s\r\nContent-Length: %d\r\n\r\n%s", name, len(body), body)
-	began := time.Now()
+	startedAt := time.Now()
 	d.mu.Lock()
-	r.pending[number] = began
+	r.pending[number] = startedAt
 	d.mu.Unlock()
 	for ctx.Err() == nil {
 		a, err := conns[rand.N(len(conns))].Exchange(ctx, request)
@@ -196,8 +197,8 @@ func (d *demo) send(ctx context.Context, r *row, number int, card string, conns 
 		return "" // it stays pending
 	}
 	delete(r.pending, number)
-	r.longest = max(r.longest, now.Sub(began))
-	r.recent = append(r.recent, span{began, now})
+	r.longest = max(r.longest, now.Sub(startedAt))
+	r.recent = append(r.recent, span{startedAt, now})
 	for now.Sub(r.recent[0].answered) > time.Second {
 		r.recent = r.recent[1:]
 	}

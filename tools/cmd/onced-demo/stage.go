@@ -21,8 +21,8 @@ import (
 // scripts/cluster starts, which is three nodes and three gateways. They are in one process group,
 // and have their files in one directory.
 //
-// A small process of its own, the cleaner, waits until this one ends, however that happens. Then
-// it kills the group and removes the directory.
+// The cleaner is a shell process that waits until the demo ends, even by a crash. Then it kills the
+// group and removes the directory.
 type stage struct {
 	root    string // of the repository
 	dir     string
@@ -30,11 +30,11 @@ type stage struct {
 	page    net.Listener // on that port
 	group   int          // the process group; 0 until the first process has made one
 	cleaner *exec.Cmd
-	alive   io.Closer // open for as long as the cleaner should wait
+	alive   io.Closer // the cleaner's stdin: closing it starts the cleanup
 	service *exec.Cmd // the payment service
 }
 
-// The ports, counted from stage.base. scripts/cluster adds 1 to 3 to those of the cluster.
+// The ports, counted from stage.base. Node N (1 to 3) has nodePorts+N, and so on.
 const (
 	portsUsed     = 12
 	nodePorts     = 0
@@ -47,8 +47,8 @@ const (
 const (
 	startTimeout = time.Minute
 	// prefillTime is how long new nodes fill their log files in advance, which delays commits.
-	prefillTime = 1500 * time.Millisecond
-	cleanUp     = `trap '' HUP INT TERM
+	prefillTime   = 1500 * time.Millisecond
+	cleanerScript = `trap '' HUP INT TERM
 read -r _
 kill -KILL -- "-$1" 2>/dev/null
 for _ in {1..50}; do rm -rf "$2" && exit; sleep 0.1; done
@@ -73,7 +73,7 @@ func startStage(ctx context.Context) (s *stage, err error) {
 		return nil, errors.Join(err, os.RemoveAll(s.dir))
 	}
 	s.group = processor.Process.Pid
-	s.cleaner = exec.Command("bash", "-c", cleanUp, "cleaner", strconv.Itoa(s.group), s.dir)
+	s.cleaner = exec.Command("bash", "-c", cleanerScript, "cleaner", strconv.Itoa(s.group), s.dir)
 	s.cleaner.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives the terminal
 	if s.alive, err = s.cleaner.StdinPipe(); err == nil {
 		err = s.cleaner.Start()
@@ -163,14 +163,14 @@ func (s *stage) awaitPort(ctx context.Context, port int) error {
 // up starts the nodes and gateways that do not run.
 func (s *stage) up(ctx context.Context) error {
 	c := s.command("scripts/cluster", "up")
-	var said bytes.Buffer
-	c.Stdout, c.Stderr = &said, &said
+	var output bytes.Buffer
+	c.Stdout, c.Stderr = &output, &output
 	if err := c.Start(); err != nil {
 		return fmt.Errorf("start the cluster: %w", err)
 	}
 	defer context.AfterFunc(ctx, func() { _ = c.Process.Kill() })()
 	if err := c.Wait(); err != nil {
-		return fmt.Errorf("start the cluster: %w\n%s", err, said.Bytes())
+		return fmt.Errorf("start the cluster: %w\n%s", err, output.Bytes())
 	}
 	return nil
 }

@@ -105,12 +105,12 @@ func (e *event) effect() string {
 	return waited + " waited, " + failed
 }
 
-// restartNodes names the button of the page. In the terminal that is a key.
+// restartNodes is the detail that points to the restart button. The terminal names its key instead.
 const restartNodes = "Restart the nodes."
 
 // headlineLocked describes the last failover or crash in two sentences.
 func (d *demo) headlineLocked(leader *node) (headline, detail string) {
-	lost := d.lostLocked()
+	lost := d.lastLossLocked()
 	var next *event // the election of the next leader
 	for _, e := range d.events {
 		if e.after == lost {

@@ -63,9 +63,9 @@ func tarball(t time.Time, files []file) []byte {
 }
 
 // archive returns a gzipped tarball.
-func archive(t time.Time, files []file) []byte { return packed(tarball(t, files)) }
+func archive(t time.Time, files []file) []byte { return gzipped(tarball(t, files)) }
 
-func packed(data []byte) []byte {
+func gzipped(data []byte) []byte {
 	var out bytes.Buffer
 	w := gzip.NewWriter(&out)
 	_, err := w.Write(data)

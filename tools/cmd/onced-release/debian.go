@@ -67,14 +67,14 @@ func (r *release) debian(arch string, program []byte, shared []file) ([]byte, er
 		control = append(control, file{path: name, mode: 0o755, data: script})
 	}
 	out := bytes.NewBufferString("!<arch>\n")
-	for _, member := range []struct {
+	for _, part := range []struct {
 		name string
 		data []byte
 	}{{"debian-binary", []byte("2.0\n")}, {"control.tar.gz", archive(r.time(), control)}, {"data.tar.gz", archive(r.time(), files)}} {
-		// The header of a member: name, time, user, group, mode and size.
-		fmt.Fprintf(out, "%-16s%-12d%-6d%-6d%-8s%-10d`\n", member.name, r.Time, 0, 0, "100644", len(member.data))
-		out.Write(member.data)
-		if len(member.data)%2 == 1 {
+		// The header of a file in the ar archive: name, time, user, group, mode and size.
+		fmt.Fprintf(out, "%-16s%-12d%-6d%-6d%-8s%-10d`\n", part.name, r.Time, 0, 0, "100644", len(part.data))
+		out.Write(part.data)
+		if len(part.data)%2 == 1 {
 			out.WriteByte('\n')
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// user is the user of a container. Kubernetes can only check a number for not being root.
+// user is the user of a container. Kubernetes' runAsNonRoot needs a number, not a name.
 const user = 65532
 
 // image is the OCI image of one platform: blobs (a layer of files, and JSON documents), and the
@@ -72,7 +72,7 @@ func (r *release) image(arch string, program []byte, shared []file) image {
 	})
 	i.manifest = i.addJSON(manifestType, map[string]any{
 		"schemaVersion": 2, "mediaType": manifestType, "config": config,
-		"layers": []descriptor{i.add(layerType, packed(layer))},
+		"layers": []descriptor{i.add(layerType, gzipped(layer))},
 	})
 	i.manifest.Platform = &on
 	return i

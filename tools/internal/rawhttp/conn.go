@@ -1,6 +1,5 @@
 // Package rawhttp is an HTTP client that needs little processor time, for load on the same machine
-// as its servers. The caller builds requests by hand, and only those parts of an answer are parsed
-// that tests check.
+// as its servers. The caller builds requests by hand. Of an answer, it parses only what tests check.
 package rawhttp
 
 import (

@@ -1,10 +1,10 @@
-// Command service is a service behind the Go middleware in the tests. Built with
-// the packages of a release it is an instance that was not upgraded yet.
+// Command service is a service behind the Go middleware in the tests. When it is built with the
+// packages of an earlier release, it plays an instance that was not upgraded yet.
 //
 //	service NODE
 //
-// NODE is the URL of a node. It prints the address that it listens on, and answers
-// each request with how many have reached its handler, and its process id.
+// NODE is the URL of a node. The service prints the address that it listens on. It answers each
+// request with the number of requests that have reached its handler, and its process id.
 package main
 
 import (

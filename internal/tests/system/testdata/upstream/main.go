@@ -1,11 +1,10 @@
-// Command upstream is the service behind the gateway in the tests: it counts
-// what reaches it, and the path of a request says how it behaves.
+// Command upstream is the service behind the gateway in the tests. It records each request, and
+// answers as its path says: see behave.
 //
 //	upstream ADDR
 //
-// It prints the address that it listens on. Beside the paths of behave,
-// GET /control/hits lists what it saw, and POST /control/open?path=P lets go on
-// what came to the path P and was held there, now and later.
+// It prints the address that it listens on. GET /control/hits lists the recorded requests. Some paths
+// hold their requests at a gate, which POST /control/open?path=P opens permanently.
 package main
 
 import (
@@ -20,7 +19,7 @@ import (
 	"time"
 )
 
-// hit is one request as it came.
+// hit is a recorded request.
 type hit struct {
 	Method  string `json:"method"`
 	Path    string `json:"path"`
@@ -33,7 +32,7 @@ type hit struct {
 type service struct {
 	mu    sync.Mutex
 	hits  []hit
-	gates map[string]chan struct{}
+	gates map[string]chan struct{} // by path: closing the channel opens the gate
 }
 
 func main() {
@@ -81,8 +80,7 @@ func (s *service) gate(path string) chan struct{} {
 	return s.gates[path]
 }
 
-// serve counts a request when its body has come, and answers. run is how often
-// this key has come with it.
+// serve records a request once it has read the body. The answer says how often its key was seen.
 func (s *service) serve(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	h := hit{
@@ -157,7 +155,7 @@ func (s *service) behave(w http.ResponseWriter, r *http.Request, text string) {
 	}
 }
 
-// answer is a whole answer, with headers that are kept and such as are not.
+// answer sends a complete answer. The gateway records some of its headers, and not others.
 func answer(w http.ResponseWriter, text string) {
 	h := w.Header()
 	h["Link"] = []string{"<a>; rel=x", "<b>; rel=y"}
@@ -175,7 +173,7 @@ func flush(w http.ResponseWriter, text string) {
 	_ = http.NewResponseController(w).Flush()
 }
 
-// raw writes an answer of its own making and breaks off.
+// raw writes bytes directly to the connection, and closes it.
 func raw(w http.ResponseWriter, bytes string) {
 	conn, _, err := http.NewResponseController(w).Hijack()
 	if err != nil {
