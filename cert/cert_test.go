@@ -51,7 +51,7 @@ func save(t *testing.T, f *File, path string) {
 // keeper returns a Keeper of node id with the file f. It checks the file every 2 ms.
 func keeper(t *testing.T, id string, f *File, change func(*Config)) *Keeper {
 	t.Helper()
-	c := Config{File: filepath.Join(t.TempDir(), "onced.pem"), Node: id, Log: slog.New(slog.DiscardHandler), every: 2 * time.Millisecond}
+	c := Config{File: filepath.Join(t.TempDir(), "onced.pem"), Node: id, Log: slog.New(slog.DiscardHandler), checkInterval: 2 * time.Millisecond}
 	save(t, f, c.File)
 	if change != nil {
 		change(&c)

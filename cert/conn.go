@@ -62,7 +62,7 @@ func (c *Conn) Handshake() error {
 		secure := tls.Server(c.peekable, c.config)
 		c.secure.Store(secure)
 		err := secure.Handshake()
-		c.keeper.noteRefusal(c, err)
+		c.keeper.reportDistrust(c, err)
 		return err
 	}
 	if !c.keeper.cfg.Migration {
@@ -72,22 +72,22 @@ func (c *Conn) Handshake() error {
 	return nil
 }
 
-// noteRefusal counts a client that does not trust this node's certificate, and logs it at most once
-// a minute. Such a client ends the handshake with an alert, which crypto/tls returns as a "remote
-// error". err is the result of any handshake, and may be nil.
-func (k *Keeper) noteRefusal(c *Conn, err error) {
+// reportDistrust counts a client that does not trust this node's certificate, and logs it at most
+// once a minute. Such a client ends the handshake with an alert, which crypto/tls returns as a
+// "remote error". err is the result of any handshake, and may be nil.
+func (k *Keeper) reportDistrust(c *Conn, err error) {
 	var remote *net.OpError
 	if !errors.As(err, &remote) || remote.Op != "remote error" || !strings.Contains(remote.Error(), "certificate") {
 		return
 	}
 	k.metrics.refused.WithLabelValues(c.port).Inc()
-	now, last := time.Now().Unix(), k.refusedAt.Load()
-	if now-last >= 60 && k.refusedAt.CompareAndSwap(last, now) {
+	now, last := time.Now().Unix(), k.distrustLoggedAt.Load()
+	if now-last >= 60 && k.distrustLoggedAt.CompareAndSwap(last, now) {
 		k.cfg.Log.Warn("a client refuses this node's certificate: give it what `onced cert ca` prints now", "client", c.RemoteAddr().String(), "port", c.port, "error", remote.Err)
 	}
 }
 
-// Read reads what the client sends.
+// Read reads through TLS, if the connection uses it.
 func (c *Conn) Read(b []byte) (int, error) {
 	if secure := c.secure.Load(); secure != nil {
 		return secure.Read(b)
@@ -95,7 +95,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return c.peekable.Read(b)
 }
 
-// Write writes to the client.
+// Write writes through TLS, if the connection uses it.
 func (c *Conn) Write(b []byte) (int, error) {
 	if secure := c.secure.Load(); secure != nil {
 		return secure.Write(b)

@@ -18,8 +18,8 @@ import (
 const (
 	// A node makes new certificates every 24 hours. The old ones stay valid for 7 more days, as the
 	// clocks of clients may be ahead.
-	renewal      = 24 * time.Hour
-	afterRenewal = 7 * 24 * time.Hour
+	renewal           = 24 * time.Hour
+	validAfterRenewal = 7 * 24 * time.Hour
 	// A certificate is valid from two years before it is made, as the clocks of clients may be
 	// behind. With the 8 days above, that is 738 days. Apple's devices refuse more than 825.
 	backdated = 2 * 365 * 24 * time.Hour
@@ -63,7 +63,7 @@ func newIssuer(f *File, node string, now time.Time) (*issuer, error) {
 func (i *issuer) issue(template *x509.Certificate) (*tls.Certificate, error) {
 	signer := i.file.authorities[0]
 	template.SerialNumber = new(big.Int).SetBytes([]byte(rand.Text())[:16])
-	template.NotBefore, template.NotAfter = i.made.Add(-backdated), i.made.Add(renewal+afterRenewal)
+	template.NotBefore, template.NotAfter = i.made.Add(-backdated), i.made.Add(renewal+validAfterRenewal)
 	if from := signer.cert.NotBefore; from.After(template.NotBefore) {
 		template.NotBefore = from
 	}
@@ -76,16 +76,15 @@ func (i *issuer) issue(template *x509.Certificate) (*tls.Certificate, error) {
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: i.key, Leaf: leaf}, err
 }
 
-// forClient returns a certificate for the host name that a client uses for this node. name is empty
-// if the client uses an IP address.
+// forClient returns a certificate for the host name that a client uses for this node. If the client
+// uses an IP address, name is empty. The certificate then names local, where the connection has
+// arrived, and known (Config.Addrs), as NAT may change addresses on the way.
 func (i *issuer) forClient(name string, local net.Addr, known []net.IP) (*tls.Certificate, error) {
 	template := &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
 	if isHostName(name) {
 		template.DNSNames = []string{name}
 	} else {
-		// It is the address at which the connection has arrived or, if NAT changes addresses on the
-		// way, one of Config.Addrs.
 		host, _, _ := net.SplitHostPort(local.String())
 		name = host
 		for _, ip := range append([]net.IP{net.ParseIP(host)}, known...) {

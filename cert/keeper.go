@@ -38,8 +38,8 @@ type Config struct {
 	Metrics prometheus.Registerer
 
 	// For tests: a short time between two checks of the files, and a wrong clock.
-	every time.Duration
-	now   func() time.Time
+	checkInterval time.Duration
+	now           func() time.Time
 }
 
 // Keeper has the certificates of a node. It makes them itself, signed by the authority in the
@@ -56,24 +56,24 @@ type Keeper struct {
 	stop       chan struct{}
 	running    sync.WaitGroup
 
-	refusedAt atomic.Int64 // when a refusal was last logged, in Unix seconds
+	distrustLoggedAt atomic.Int64 // when reportDistrust last wrote to the log, in Unix seconds
 }
 
 // watchedFile is the cluster file, or Config.Cert with its key. It is read every 10 s, and used if
 // it has changed.
 type watchedFile struct {
-	name    string // of the file, in logs and metrics
-	read    func() ([]byte, error)
-	use     func(content []byte) error
-	content []byte    // as it was last used
-	fault   string    // why the current content cannot be used, or ""
-	warned  time.Time // when the log last said that it expires soon
+	name     string // of the file, in logs and metrics
+	read     func() ([]byte, error)
+	use      func(content []byte) error
+	content  []byte    // as it was last used
+	fault    string    // why the current content cannot be used, or ""
+	warnedAt time.Time // when the log last said that it expires soon
 }
 
 // Open reads the files of cfg. It fails if one of them cannot be used. Close stops what Open has
 // started.
 func Open(cfg Config) (*Keeper, error) {
-	cfg.every = cmp.Or(cfg.every, 10*time.Second)
+	cfg.checkInterval = cmp.Or(cfg.checkInterval, 10*time.Second)
 	if cfg.now == nil {
 		cfg.now = time.Now
 	}
@@ -91,7 +91,7 @@ func Open(cfg Config) (*Keeper, error) {
 		}
 		k.metrics.failed.WithLabelValues(w.name).Set(0)
 	}
-	k.watchDates()
+	k.checkExpiry()
 	k.running.Go(k.watch)
 	return k, nil
 }
@@ -106,7 +106,7 @@ func (k *Keeper) Close() {
 }
 
 func (k *Keeper) watch() {
-	ticks := time.NewTicker(k.cfg.every)
+	ticks := time.NewTicker(k.cfg.checkInterval)
 	defer ticks.Stop()
 	for {
 		select {
@@ -117,7 +117,7 @@ func (k *Keeper) watch() {
 		for _, w := range k.files {
 			k.reload(w)
 		}
-		k.watchDates()
+		k.checkExpiry()
 		if i := k.issuer.Load(); i != nil && k.cfg.now().Sub(i.made) >= renewal {
 			if err := k.renew(i.file); err != nil {
 				k.cfg.Log.Error("certificates could not be renewed: the old ones stay in use", "error", err)
@@ -205,9 +205,9 @@ func (k *Keeper) Digest() string {
 	return k.issuer.Load().digest
 }
 
-// UntrustedAuthority returns the name of an authority that a gateway lacks, or "". trusted has the
-// fingerprints of those that it has. It needs the authority that nodes use now, and the one that
-// they use after the next step of `onced cert rotate`. k may be nil.
+// UntrustedAuthority returns the name of an authority that a gateway should trust and does not, or "".
+// trusted has the fingerprints of those that it trusts. It should trust the authority that signs
+// now, and the one that signs after the next step of `onced cert rotate`. k may be nil.
 func (k *Keeper) UntrustedAuthority(trusted []string) string {
 	if k == nil || k.issuer.Load() == nil {
 		return ""
@@ -309,13 +309,13 @@ func newMetrics(to prometheus.Registerer) *metrics {
 }
 
 const (
-	warnFrom = 30 * 24 * time.Hour
-	warnEach = 24 * time.Hour
+	warnBeforeExpiry = 30 * 24 * time.Hour
+	warnInterval     = 24 * time.Hour
 )
 
-// watchDates updates the metric of expiry dates, and warns once a day of a certificate that expires
+// checkExpiry updates the metric of expiry dates, and warns once a day of a certificate that expires
 // soon: within 30 days or, if it is valid for less than 90, in the last third of its time.
-func (k *Keeper) watchDates() {
+func (k *Keeper) checkExpiry() {
 	for _, w := range k.files {
 		name, from, until := "http", time.Time{}, time.Time{}
 		if w.name == k.cfg.File {
@@ -327,8 +327,8 @@ func (k *Keeper) watchDates() {
 		}
 		left := until.Sub(k.cfg.now())
 		k.metrics.expires.WithLabelValues(name).Set(left.Seconds())
-		if left < min(warnFrom, until.Sub(from)/3) && time.Since(w.warned) >= warnEach {
-			w.warned = time.Now()
+		if left < min(warnBeforeExpiry, until.Sub(from)/3) && time.Since(w.warnedAt) >= warnInterval {
+			w.warnedAt = time.Now()
 			k.cfg.Log.Warn("a certificate expires soon: replace it", "certificate", name, "file", w.name, "expires", until)
 		}
 	}

@@ -17,8 +17,8 @@ import (
 const ClusterName = "cluster.onced"
 
 // ClientConfig returns the TLS settings of commands and gateways that connect to a node. They trust
-// every node whose certificate a certificate authority in f has signed. They ignore when it is
-// valid: an operator must be able to reach a node whose clock is wrong.
+// every node whose certificate was signed by an authority in f. They ignore the certificate's
+// dates: an operator must be able to reach a node whose clock is wrong.
 func (f *File) ClientConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12, ServerName: ClusterName,
@@ -85,10 +85,9 @@ func (f *File) checkNode(self string, c *x509.Certificate) error {
 // printable escapes and shortens a text for the log. An attacker may have sent it.
 func printable(s string) string { return strings.Trim(fmt.Sprintf("%+.64q", s), `"`) }
 
-// Operator returns the transport of a command, based on t. Over https, it trusts only nodes of the
-// cluster, and sends them the operator's secret. The part of the file for applications, which
-// `onced cert ca` prints, has no key, so there is no secret to send. If f is nil, Operator returns
-// t unchanged.
+// Operator adapts t for onced's own commands. Over https, the result trusts only nodes of the
+// cluster, and sends them the operator's secret (File.Secret). It sends no secret if f has no key,
+// like the output of `onced cert ca`. If f is nil, Operator returns t unchanged.
 func (f *File) Operator(t *http.Transport) http.RoundTripper {
 	if f == nil {
 		return t

@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// A key is blocked if the outcome of its work is unknown, and the work must not be repeated. Such
-// keys are also in a table of their own. So they can be listed without a search of all records.
+// A key is blocked if the outcome of its work is unknown, and the work must not be repeated. From
+// feature level 2 on (SpellingLevel, see level.go), such keys are also in a table of their own. So
+// they can be listed without a search of all records.
 
 // Held is a key with its record.
 type Held struct {
@@ -22,19 +23,19 @@ func (x *Record) blocked() bool {
 	return x != nil && x.State == State_UNKNOWN && x.OnLapse == OnLapse_BLOCK
 }
 
-// setBlocked updates the table of blocked keys: now says whether the key of s is blocked. It also
-// notes a newly blocked key for Applied. t.record must be the key of its record in the store.
-func (t *transaction) setBlocked(s slot, now bool) error {
-	if s.was.blocked == now {
+// setBlocked adds the key of s to the table of blocked keys, or removes it. A newly blocked key also
+// goes into Applied.Blocked. s must be the last slot that was read, as t.recordKey has its key.
+func (t *transaction) setBlocked(s slot, blocked bool) error {
+	if s.was.blocked == blocked {
 		return nil
 	}
-	if now {
+	if blocked {
 		t.blocked = append(t.blocked, Held{Key{s.namespace, s.key}, s.rec})
 	}
 	if t.meta.FeatureLevel < SpellingLevel {
 		return nil
 	}
-	return t.listBlocked(t.record, now)
+	return t.listBlocked(t.recordKey, blocked)
 }
 
 // listBlocked adds the key of a record to the table of blocked keys, or removes it. It does nothing
@@ -57,8 +58,8 @@ func (t *transaction) listBlocked(record []byte, blocked bool) error {
 	return nil
 }
 
-// maxOverdue is how many entries of the due index Blocked searches for leases that have just
-// expired. There are more only while EXPIRE is far behind.
+// maxOverdue is how many entries of the due index (expire.go) Blocked searches for leases that have
+// just expired. There are more only while the EXPIRE commands are far behind.
 const maxOverdue = 1000
 
 // Blocked returns up to limit blocked keys, ordered by namespace and key. after is the last key of
@@ -75,7 +76,7 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 		}
 		return err
 	}
-	overdue := 0
+	overdue := 0 // keys whose lease has just expired are not in the table yet
 	for p, err := range m.store.Scan(*m.dueFrom.Load(), dueUntil(now)) {
 		if _, record, _ := splitDueKey(p.Key); err == nil && bytes.Compare(record, from) >= 0 && record[0] == tableRecord {
 			err = add(record)
@@ -123,7 +124,7 @@ func (t *transaction) raiseLevel(level uint32) {
 // listOlderBlocked searches the next thousand records for keys that were blocked below SpellingLevel,
 // and adds them to the table. If responses are large, it searches fewer.
 func (t *transaction) listOlderBlocked() error {
-	from, left := t.meta.UnlistedFrom, 1000<<10
+	from, left := t.meta.UnlistedFrom, 1000<<10 // a budget in bytes: a record costs 1 KiB and its body
 	if len(from) == 0 {
 		return nil
 	}
@@ -160,7 +161,8 @@ func (t *transaction) note(s slot, c *Command) (*Outcome, error) {
 // maxText is how many bytes are stored of each text in an Origin or a Note.
 const maxText = 1024
 
-// The limits of Origin.Repeat. Its values are never cut, as half a value could name another tenant.
+// The limits of Origin.Repeat: the request headers that are sent again when the service is asked for
+// the outcome. Their values are never cut, as half a value could name another tenant.
 const (
 	MaxRepeated      = 16 // headers
 	MaxRepeatedValue = maxText

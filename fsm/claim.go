@@ -7,15 +7,17 @@ import (
 
 // claim decides who may run under a key. Clients rely on the order of the cases: for example, a key
 // that is reused for another request gives KEY_REUSED, also while the first request is in flight.
+//
+// A node that gets no answer sends its command again, with the same request id. That is a "copy".
 func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	rec, now := s.rec, t.meta.Time
 	isCopy := rec != nil && bytes.Equal(rec.RequestId, c.RequestId)
 	outdated := c.Surface == Surface_SURFACE_GATEWAY && c.Level < SpellingLevel && t.meta.FeatureLevel >= SpellingLevel
 	switch {
-	case outdated && !isCopy: // a copy belongs to a claim that was granted below the level
+	case outdated && !isCopy: // see withRequestRecord. A copy was granted before the upgrade
 		return &Outcome{Code: Code_OUTDATED}, nil
 	case rec == nil:
-		return t.grantUnlessChanged(s, c, t.grantUnlessSame)
+		return t.grantUnlessOtherToken(s, c, t.grantUnlessDuplicate)
 	case rec.ReusedBy(c) && !rec.freeFor(c):
 		return &Outcome{Code: Code_KEY_REUSED}, nil
 	case rec.State == State_COMPLETED:
@@ -23,16 +25,16 @@ func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	case rec.inFlight(now) && isCopy:
 		return &Outcome{Code: Code_GRANTED, Record: rec}, nil
 	case rec.inFlight(now) && c.AttemptId != "" && rec.AttemptId == c.AttemptId:
-		return t.repeat(s)
+		return t.grantAgain(s)
 	case rec.inFlight(now):
 		return &Outcome{Code: Code_IN_FLIGHT, Record: rec}, nil
-	// Below, the lease has expired, or the attempt has reported an unknown outcome. A node sends
-	// a copy of a claim only while it has no answer. So if nobody else is known to have the
-	// grant, the work has not begun.
+	// From here on, the lease has expired, or the attempt has reported an unknown outcome (Failed).
+	// A copy shows that its node never got the grant. Unless the grant has reached the client in
+	// another way (Answered), the work has not begun.
 	case rec.OnLapse == OnLapse_RETRY, isCopy && !rec.Failed && !rec.Answered:
-		return t.grantUnlessChanged(s, c, t.takeOver)
+		return t.grantUnlessOtherToken(s, c, t.takeOver)
 	}
-	return t.leaveUnknown(s)
+	return t.answerUnknown(s)
 }
 
 // takeOver grants c the next attempt of a key.
@@ -63,9 +65,9 @@ func (t *transaction) replay(s slot) (*Outcome, error) {
 	return o, fillBody(t.batch, s.namespace, s.rec)
 }
 
-// repeat answers a claim of the attempt that holds the key already. Its client has lost the first
+// grantAgain answers a claim of the attempt that holds the key already. Its client has lost the first
 // answer, and sends another request with the same attempt id.
-func (t *transaction) repeat(s slot) (*Outcome, error) {
+func (t *transaction) grantAgain(s slot) (*Outcome, error) {
 	o := &Outcome{Code: Code_GRANTED, Record: s.rec, Repeated: true}
 	if s.rec.Answered {
 		return o, nil
@@ -74,8 +76,8 @@ func (t *transaction) repeat(s slot) (*Outcome, error) {
 	return o, t.save(s)
 }
 
-// leaveUnknown answers that the outcome is unknown. If the lease has just expired, it records that.
-func (t *transaction) leaveUnknown(s slot) (*Outcome, error) {
+// answerUnknown answers that the outcome is unknown. If the lease has just expired, it records that.
+func (t *transaction) answerUnknown(s slot) (*Outcome, error) {
 	o := &Outcome{Code: Code_OUTCOME_UNKNOWN, Record: s.rec}
 	if s.rec.State == State_UNKNOWN {
 		return o, nil
@@ -123,18 +125,13 @@ func (t *transaction) nextFence() uint64 {
 	return t.meta.Fence
 }
 
-// From SpellingLevel on, the gateway recognises a caller and a request
-// however they are spelt. For example, the credentials "Bearer t" and "bearer  t" give the same
-// namespace. Below this level they gave two. So a request may also have a former namespace, with a
-// record in it.
+// withRequestRecord applies c, a claim or a cancellation, to the record of its request. It looks in the
+// former namespace first: the one that the request had before the upgrade to SpellingLevel.
 //
-// A gateway that does not know yet that the cluster has reached the level would claim another key
-// for the same request. It gets OUTDATED, and claims again by the new rules.
-
-// aboutRequest applies c, a claim or a cancellation, to the record of its request: the one in the
-// former namespace, which the request had before an upgrade (see SpellingLevel), or if there
-// is none, the one in its namespace.
-func (t *transaction) aboutRequest(c *Command, apply func(slot, *Command) (*Outcome, error)) (*Outcome, error) {
+// Below that level, the credentials "Bearer t" and "bearer  t" gave two namespaces. From it on they
+// give one. A gateway that has not yet learned of the level would still use the old namespace, and
+// the request could run twice. So claim answers it OUTDATED, and it claims again by the new rules.
+func (t *transaction) withRequestRecord(c *Command, apply func(slot, *Command) (*Outcome, error)) (*Outcome, error) {
 	namespace := cmp.Or(c.FormerNamespace, c.Namespace)
 	s, err := t.slot(namespace, c.Key)
 	if err == nil && s.rec == nil && namespace != c.Namespace {
@@ -145,13 +142,13 @@ func (t *transaction) aboutRequest(c *Command, apply func(slot, *Command) (*Outc
 	}
 	o, err := apply(s, c)
 	if err == nil {
-		o.Former = s.namespace != c.Namespace && o.Code != Code_OUTDATED // which is about no record
+		o.Former = s.namespace != c.Namespace && o.Code != Code_OUTDATED // OUTDATED is about no record
 	}
 	return o, err
 }
 
 // Place returns the key that o, an outcome of c, is about: the key of c in its namespace, or in its
-// former one (see SpellingLevel).
+// former one (see withRequestRecord).
 func (c *Command) Place(o *Outcome) Key {
 	if o.GetFormer() {
 		return Key{c.FormerNamespace, c.Key}

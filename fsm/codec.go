@@ -10,10 +10,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// This file says how data looks as bytes: the entries of the raft log with their commands, and the
-// keys and values of the store (tableTokens and the other tables). Entries and values begin with a
-// version and a digest. A node stops rather than use corrupt data, or skip something in the log
-// that it does not know.
+// This file encodes and decodes the entries of the raft log, and the keys and values of the store.
+// Entries and values begin with a version and a digest. A node stops if one is corrupt, or if the
+// log has something that it does not know.
 
 // ErrUndecodable marks a log entry that this binary does not understand. The node must stop: if it
 // skipped the entry, its state would differ from that of its peers, and nobody would notice.
@@ -37,7 +36,7 @@ func CheckEntry(data []byte) error {
 	return nil
 }
 
-// The fields of Entry. decodeEntry does without its struct, so that commands are not copied.
+// The field numbers of Entry. decodeEntry parses them by hand, so that commands are not copied.
 const (
 	entryTime     protowire.Number = 1
 	entryCommands protowire.Number = 2
@@ -74,9 +73,9 @@ func decodeEntry(data []byte) (time int64, commands [][]byte, err error) {
 	return time, commands, nil
 }
 
-// Withdrawn has the keys of records that an entry forgets or erases, and the tokens that it revokes
-// or gives another secret. A node that starts reads it from the entries that it has yet to apply:
-// until then, it must not replay such a record or accept such a token.
+// Withdrawn lists the records that a log entry forgets or erases, and the tokens that it revokes or
+// rotates. A starting node collects these from the entries that it has not applied yet. Until it has
+// applied them, it must not replay such a record or accept such a token.
 type Withdrawn struct {
 	Keys   []Key
 	Tokens []string // ids
@@ -220,8 +219,8 @@ func openAs[T any](p Pair) (*T, error) {
 	return x.(*T), nil
 }
 
-// openStored checks and decodes a stored value of any table. It returns a message, or the resource
-// id that tableUnique has as bytes. tableDue and tableBlocked have no values: it returns nil.
+// openStored checks and decodes a stored value of any table, and returns its message. For tableUnique
+// it returns the resource id as bytes. For tableDue and tableBlocked, which have no values, nil.
 func openStored(p Pair) (any, error) {
 	if len(p.Key) == 0 {
 		return nil, store.Corrupt(p.Key, "a key is empty")
@@ -269,9 +268,9 @@ func openStored(p Pair) (any, error) {
 	return m, nil
 }
 
-// The first byte of a key in the store says which table it belongs to. Here is what follows in the
-// key, and what is stored under it. On disk, the tables from 'o' on are kept in generations, and the
-// letters from 'v' on belong to package store.
+// The first byte of a key in the store names its table. Each comment reads "rest of the key: value".
+// On disk, the tables from 'o' on are kept in generations (store/generation.go). The letters from
+// 'v' on are reserved for package store.
 const (
 	tableTokens   = 'a' // Tokens
 	tableBlocked  = 'b' // namespace, key of a blocked record: nothing
@@ -322,12 +321,12 @@ func appendPurchaseKey(b []byte, namespace string, id []byte) []byte {
 	return append(appendName(b, tablePurchase, namespace, ""), id...)
 }
 
-// appendFirstEntryKey appends the key of the first entry of a subject and a key.
+// appendFirstEntryKey appends the store key of the first entry for a subject and a key (subject.go).
 func appendFirstEntryKey(b, subject []byte, key string) []byte {
 	return append(append(append(b, tableSubject), subject...), key...)
 }
 
-// otherEntryKey returns the key of another entry than the first, which has the key first.
+// otherEntryKey returns the store key of a further entry. first is the store key of the first one.
 func otherEntryKey(first, fingerprint []byte) []byte {
 	return slices.Concat(first, []byte{0}, fingerprint)
 }

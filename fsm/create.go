@@ -7,9 +7,9 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
-// create stores a resource that onced itself keeps, so no service is involved. It claims the key,
-// runs and completes in one step: one batch has the resource, its unique values, and the record
-// with the response.
+// create applies POST /create, where onced itself stores a resource and no service is involved. It
+// needs no claim: one batch writes the resource, the values of its unique fields (--unique), and the
+// completed record with the response.
 func (t *transaction) create(c *Command) (*Outcome, error) {
 	s, err := t.slot(c.Namespace, c.Key)
 	if err != nil {
@@ -39,7 +39,7 @@ func (t *transaction) createFresh(s slot, c *Command) (*Outcome, error) {
 		s.rec = t.completedRecord(c, duplicateResponse(owner))
 		return &Outcome{Code: Code_CREATED, Record: s.rec}, t.save(s)
 	}
-	// The resource exists already if c is a copy that arrives after the first record has expired.
+	// The resource exists already if c was applied before, and that record has since expired.
 	t.keyBuffer = appendName(t.keyBuffer[:0], tableResource, c.Namespace, c.ResourceId)
 	old, err := readStored[Resource](t.batch, t.keyBuffer)
 	switch {

@@ -7,12 +7,12 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
-// expire cleans up what has expired: claims become unknown, and everything else is removed. It may
-// run late, as claims and reads already treat as expired what is due. It handles up to c.Limit
-// entries of the due index, which lists by time what expires, the earliest first.
-//
-// After an upgrade from a release without a list of blocked keys, each call also searches some old
-// records for blocked keys, and adds them to that list.
+// The due index (tableDue) lists leases, records and remembered commands by the time at which they
+// expire. An entry is "due" once that time has come.
+
+// expire handles up to c.Limit due entries, the earliest first: claims become unknown, and all else
+// is removed. It may run late, because claims and reads check the expiry time themselves. After an
+// upgrade, each call also continues to fill the table of blocked keys (listOlderBlocked).
 func (t *transaction) expire(c *Command) (*Outcome, error) {
 	due, err := t.dueKeys(int(c.Limit))
 	if err != nil {
@@ -26,10 +26,9 @@ func (t *transaction) expire(c *Command) (*Outcome, error) {
 	return &Outcome{Code: Code_OK, Count: uint32(len(due))}, t.listOlderBlocked()
 }
 
-// dueKeys returns the first keys of the due index that are due now, up to limit. It moves dueFrom,
-// where the next search starts, to the key after them, because scanning the deleted entries before
-// it would be slow. If no key is left, it moves dueFrom to the start of the current millisecond, in
-// which more may become due.
+// dueKeys returns the first keys of the due index that are due now, up to limit. It advances dueFrom
+// past them, so that the next search need not scan deleted entries, which is slow. If no more keys
+// are due, dueFrom becomes the start of the current millisecond: more may become due in it.
 func (t *transaction) dueKeys(limit int) (keys [][]byte, err error) {
 	next := appendDueKey(nil, t.meta.Time, nil)
 	for p, err := range t.batch.Scan(*t.dueFrom, dueUntil(t.meta.Time)) {
@@ -49,7 +48,7 @@ func (t *transaction) dueKeys(limit int) (keys [][]byte, err error) {
 // dueUntil returns the end of the part of the due index that is due at now.
 func dueUntil(now int64) []byte { return appendDueKey(nil, now+1, nil) }
 
-// sweep handles one key of the due index.
+// sweep expires what one key of the due index names.
 func (t *transaction) sweep(key []byte) error {
 	at, target, ok := splitDueKey(key)
 	if !ok {

@@ -12,18 +12,15 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
-// Sought says which records Find returns: those for which one of the fields holds, in any namespace.
+// Sought says which records Find returns: those that match any of its fields, in any namespace.
 type Sought struct {
-	// Keys are whole keys.
-	Keys []string
-	// AfterCaller is a key of the Go middleware without its beginning, the hash of the caller.
-	AfterCaller string
-	// Operation is a Key.Operation, or its beginning, Key.Hash.
-	Operation string
+	Keys        []string // whole keys
+	AfterCaller string   // a key of the Go middleware without its prefix (see callerLength)
+	Operation   string   // a Key.Operation, or its beginning, Key.Hash
 }
 
-// callerLength is the length of the hash with which a key of the Go middleware begins. A '.' or a
-// '#' follows it.
+// The Go middleware prefixes each key with a hash of the caller. callerLength is the length of that
+// hash. A '.' or a '#' follows it.
 const callerLength = 43
 
 func withoutCaller(key []byte) []byte {
@@ -33,8 +30,8 @@ func withoutCaller(key []byte) []byte {
 	return key
 }
 
-// termsOf implements store.Terms. A record has two terms: its key, without the caller if it has one,
-// and the 4 bytes of its Key.Hash. Terms are stored, so store.indexVersion must change with them.
+// termsOf returns the search terms under which the store indexes a record: its key without the
+// caller's hash, and the 4 bytes of its Key.Hash. If you change them, raise store.indexVersion.
 func termsOf(stored []byte) [][]byte {
 	if stored[0] != tableRecord {
 		return nil
@@ -44,7 +41,7 @@ func termsOf(stored []byte) [][]byte {
 	return [][]byte{withoutCaller(key), operation[:4]}
 }
 
-// terms returns terms of which each record that is sought has one.
+// terms returns the terms to search the index for. Every matching record has at least one of them.
 func (s Sought) terms() (terms [][]byte) {
 	for _, key := range s.Keys {
 		terms = append(terms, withoutCaller([]byte(key)))
@@ -69,8 +66,8 @@ func (s Sought) matches(stored []byte) bool {
 // Find returns the records that are sought, as Lookup would return them, ordered by namespace and
 // key, and whether there are more. after is the last key of the page before.
 //
-// It reads all records that the store has no index of: below CallerLevel, that is all. If ctx ends,
-// it stops early, without an error.
+// Records that the store has not indexed are read one by one. Below CallerLevel there is no index.
+// If ctx ends, Find stops early, without an error.
 func (m *Machine) Find(ctx context.Context, sought Sought, after Key, limit int) (found []Held, more bool, err error) {
 	from, to := []byte{tableRecord}, []byte{tableRecord + 1}
 	if after != (Key{}) {

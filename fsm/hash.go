@@ -10,8 +10,7 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
-// Progress is called again and again with how much of some long work is done. If it returns an
-// error, the work ends with that.
+// Progress is called repeatedly during a long task. If it returns an error, the task fails with it.
 type Progress func(percent int) error
 
 // Report calls p, unless it is nil.
@@ -22,8 +21,8 @@ func (p Progress) Report(percent int) error {
 	return p(percent)
 }
 
-// reportedKeys is after how many keys Verify reports its progress.
-const reportedKeys = 256
+// keysPerReport is how many keys Verify reads between two reports of its progress.
+const keysPerReport = 256
 
 // Verify reads everything that is stored, and returns ErrCorrupt if a value is not as it was
 // written. It does not notice a missing key, nor check the due index and the table of blocked keys,
@@ -33,7 +32,7 @@ func (m *Machine) Verify(progress Progress) error {
 	if w, ok := m.store.(store.Walker); ok {
 		all = w.Walk()
 	}
-	// Progress is counted in records and their entries in the due index.
+	// A record counts twice, as it also has an entry in the due index. A resource counts once.
 	meta := m.meta.Load()
 	keys, counted, total := 0, int64(0), 2*(meta.Claimed+meta.Completed+meta.Unknown)+meta.Resources
 	for p, err := range all {
@@ -43,7 +42,7 @@ func (m *Machine) Verify(progress Progress) error {
 		if err == nil && (p.Key[0] == tableRecord || p.Key[0] == tableDue || p.Key[0] == tableResource) {
 			counted++
 		}
-		if keys++; err == nil && keys%reportedKeys == 0 {
+		if keys++; err == nil && keys%keysPerReport == 0 {
 			err = progress.Report(int(100 * counted / max(total, counted, 1)))
 		}
 		if err != nil {
@@ -78,11 +77,10 @@ func (m *Machine) Hash() ([32]byte, error) {
 // digest hashes fields in a fixed order.
 type digest struct {
 	hash.Hash
-	buffer []byte // of add
+	buffer []byte // reused by add
 }
 
-// add hashes fields. Numbers and flags take 8 bytes, big endian. Bytes and text follow their
-// length.
+// add hashes fields. Numbers and flags take 8 bytes, big endian. Bytes and text have a length prefix.
 func (d *digest) add(fields ...any) {
 	b := d.buffer[:0]
 	for _, field := range fields {
@@ -108,7 +106,7 @@ func (d *digest) add(fields ...any) {
 	d.Write(b)
 }
 
-// stored adds what openStored has returned. Fields that are newer than the hash are added only if
+// stored adds what openStored has returned. Fields that later releases introduced are added only if
 // they are set, so that older releases get the same hash for a state without them. The due index
 // and the table of blocked keys have no values: only their keys are hashed.
 func (d *digest) stored(decoded any) {

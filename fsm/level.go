@@ -2,7 +2,7 @@ package fsm
 
 // A node stops at a command or field in the log that it does not know. So each release says which
 // feature level it supports, and the leader raises the level of the cluster once all nodes support
-// a higher one. What is new waits for that. After it, no node can go back to an older release.
+// a higher one. New commands and fields are not used until then. Afterwards no node can downgrade.
 //
 //	level  name           release     adds
 //	1                     0.1.0       claims, creates and nodes
@@ -11,10 +11,9 @@ package fsm
 //	3      HeadersLevel   0.3.0       more recorded headers (internal/rules/headers.go)
 //	4      CopiesLevel    0.3.0       a copy of a command about tokens or nodes has no effect
 //	5      PurchaseLevel  0.3.0       purchases (same.go) and cancellations
-//	6      CallerLevel    unreleased  the mark "may have run" (mark.go), subjects (subject.go), the
-//	                                  doubt after a restore, headers that a question repeats, former
-//	                                  fingerprints, ERASE, tokens of one service, and index files
-//	                                  in the store (store/indexing.go)
+//	6      CallerLevel    unreleased  the mark "may have run" (mark.go), subjects (subject.go),
+//	                                  lostInRestore, Origin.Repeat, Command.FormerFingerprint, ERASE,
+//	                                  Token.Service, and index files (store/indexing.go)
 const (
 	SpellingLevel uint32 = 2
 	HeadersLevel  uint32 = 3
@@ -45,8 +44,8 @@ func (c *Command) NeedsCallerLevel() bool {
 	return c.Subject != nil || c.MayHaveRun || len(c.Origin.GetRepeat()) > 0 || len(c.FormerFingerprint) > 0
 }
 
-// OmitCallerFields makes c fit for a cluster below CallerLevel, where it then has the effect that it
-// had in release 0.3.0. restore puts the fields back.
+// OmitCallerFields clears the fields that a cluster below CallerLevel does not know. c then has the
+// effect that it had in release 0.3.0. restore puts the fields back.
 func (c *Command) OmitCallerFields() (restore func()) {
 	subject, mayHaveRun, former, origin, repeat := c.Subject, c.MayHaveRun, c.FormerFingerprint, c.Origin, c.Origin.GetRepeat()
 	c.Subject, c.MayHaveRun, c.FormerFingerprint = nil, false, nil

@@ -28,11 +28,9 @@ type Machine struct {
 	meta    atomic.Pointer[Meta]
 	tokens  atomic.Pointer[tokenSet]
 	scratch scratch // buffers of Apply
-	// dueFrom is where the next search for what has expired starts. The due index lists records,
-	// leases and others by the time at which they expire. All its entries before dueFrom are
-	// deleted, and an LSM store scans slowly over deleted entries. dueFrom is a key of the index
-	// and not a time, as a million records can expire in the same millisecond. The bytes are
-	// replaced, never changed.
+	// dueFrom is where the next scan of the due index (expire.go) starts. All entries before it are
+	// deleted, and an LSM store scans slowly over deleted entries. It is a key of the index and not
+	// a time, as a million records can expire in the same millisecond. Its bytes are never changed.
 	dueFrom atomic.Pointer[[]byte]
 }
 
@@ -52,8 +50,7 @@ type Applied struct {
 	// Changed has the keys whose record is no longer claimed, or is gone. Requests that wait for
 	// these keys should look again. A key may be in it more than once.
 	Changed []Key
-	// Blocked has the keys whose outcome became unknown, if nobody may claim them until it is
-	// settled.
+	// Blocked has the keys that became blocked (blocked.go).
 	Blocked []Held
 }
 
@@ -170,7 +167,7 @@ type transaction struct {
 
 // scratch has buffers for keys and values. The store copies what it gets, so a buffer can be reused
 // after each call.
-type scratch struct{ record, due, keyBuffer, value []byte }
+type scratch struct{ recordKey, dueKey, keyBuffer, value []byte }
 
 func (t *transaction) apply(e LogEntry) ([]*Outcome, error) {
 	var outcomes []*Outcome
@@ -192,7 +189,7 @@ func (t *transaction) apply(e LogEntry) ([]*Outcome, error) {
 			if err != nil {
 				return nil, err
 			}
-			if outcomes[i], err = t.judge(c); err != nil {
+			if outcomes[i], err = t.checkAndRun(c); err != nil {
 				return nil, fmt.Errorf("command %d, %v: %w", i, c.Kind, err)
 			}
 			outcomes[i].Time = t.meta.Time
@@ -202,9 +199,9 @@ func (t *transaction) apply(e LogEntry) ([]*Outcome, error) {
 	return outcomes, nil
 }
 
-// judge applies c and returns its outcome. c changes nothing if its sender has given up (NotAfter),
-// if it was sent in an earlier raft term, or if it is not valid.
-func (t *transaction) judge(c *Command) (*Outcome, error) {
+// checkAndRun applies c and returns its outcome. c changes nothing if its sender has given up
+// (NotAfter), if it was sent in an earlier raft term, or if it is not valid.
+func (t *transaction) checkAndRun(c *Command) (*Outcome, error) {
 	if c.NotAfter != 0 && t.meta.Time > c.NotAfter || c.Term != 0 && c.Term != t.term {
 		return &Outcome{Code: Code_TOO_LATE}, nil
 	}
@@ -224,9 +221,9 @@ func (t *transaction) judge(c *Command) (*Outcome, error) {
 func (t *transaction) run(c *Command) (*Outcome, error) {
 	switch c.Kind {
 	case Kind_CLAIM:
-		return t.aboutRequest(c.withinService(), t.claim)
+		return t.withRequestRecord(c.scopeSubject(), t.claim)
 	case Kind_CANCEL:
-		return t.aboutRequest(c.withinService(), t.cancel)
+		return t.withRequestRecord(c.scopeSubject(), t.cancel)
 	case Kind_RENEW:
 		return t.withFence(c, t.renew)
 	case Kind_COMPLETE:
@@ -286,7 +283,6 @@ func stale() *Outcome { return &Outcome{Code: Code_STALE_FENCE} }
 
 func done() *Outcome { return &Outcome{Code: Code_OK} }
 
-// put stores m under key.
 func (t *transaction) put(key []byte, m message) {
 	t.value = appendValue(t.value[:0], key, m)
 	t.batch.Set(key, t.value)

@@ -26,15 +26,14 @@ func (t *transaction) bind(c *Command) *Outcome {
 // needs 12 days for as many. There is room for thousands of such restores.
 const fenceSkip = 1 << 40
 
-// skipFences makes a restored cluster start with fences above all that others have granted since
-// its backup was taken: the cluster that was backed up, and others restored from the same backup. A
-// fence must not be granted twice, and a service that compares fences must not take an old one for
-// the higher one.
+// skipFences raises the fence of a restored cluster. Since the backup was taken, the original cluster
+// has granted more fences, and so may other clusters restored from that backup. New fences must be
+// higher than all of those, or a service would take an old attempt for the newer one.
 //
 // The new fence is the time of the entry in seconds, times 2^20. In January 2027, at 1,800,000,000
 // s, that is 1,887,436,800,000,000. Clusters that were restored in an earlier second are below it,
-// as none grants a million fences a second. These numbers stay below 2^53 until 2242. If the clock
-// is so wrong that this is not above the old fence, fenceSkip is added to that.
+// as none grants a million fences a second. These numbers stay below 2^53 until 2242. If a wrong
+// clock gives a number that is not above the old fence, the old fence grows by fenceSkip instead.
 func (t *transaction) skipFences() {
 	if t.meta.Fence == 0 { // a new cluster
 		return
@@ -47,8 +46,8 @@ func (t *transaction) skipFences() {
 }
 
 // RestoredAt returns when the cluster was last restored from a backup, in ms of cluster time, or 0.
-// It reads that from the fence (skipFences). So it is never early, and gets a second later with
-// each million grants.
+// The time is not stored, but derived from the fence (see skipFences). So the result is never too
+// early, and moves a second later with each million grants.
 func (x *Meta) RestoredAt() int64 {
 	if x.Fence < fenceSkip {
 		return 0
@@ -133,7 +132,7 @@ func Foresee(meta *Meta, term uint64, data []byte) (*Meta, error) {
 		}
 		switch c.Kind {
 		case Kind_BIND, Kind_ADMIT, Kind_DISMISS:
-			if _, err := t.judge(c); err != nil {
+			if _, err := t.checkAndRun(c); err != nil {
 				return nil, err
 			}
 		}

@@ -53,14 +53,10 @@ func (m *Machine) Resource(namespace, id string) (*Resource, error) {
 
 // ListQuery says which records List returns.
 type ListQuery struct {
-	// State selects records in this state. ABSENT selects all.
-	State State
-	// Prefix selects keys that begin with it.
-	Prefix string
-	// After is the key after which the list starts.
-	After string
-	// Limit is the maximum number of records.
-	Limit int
+	State  State  // only records in this state; ABSENT selects all
+	Prefix string // only keys that begin with it
+	After  string // the last key of the page before
+	Limit  int    // the maximum number of records
 }
 
 // Listed is a record in a list.
@@ -124,7 +120,7 @@ func (m *Machine) Resources(namespace, after string, limit int) (listed []Listed
 	return listed, false, nil
 }
 
-// page counts what is in a list.
+// page limits a list by the number of its elements, and by the size of their bodies (maxPage).
 type page struct {
 	limit, count int
 	bytes        int64

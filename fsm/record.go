@@ -8,9 +8,7 @@ import (
 )
 
 // slot is the record of one key in a transaction. A command reads a slot, changes its rec, and
-// calls save. From the difference between was and rec, save also updates the counters of Meta, the
-// due index, the table of blocked keys, the lists of requests for the same purchase, and the entries
-// of subjects.
+// calls save. save compares was with rec, and updates the counters of Meta and the indexes.
 type slot struct {
 	namespace, key string
 	// rec is nil if there is no record, or if it has expired and is not removed yet.
@@ -22,10 +20,10 @@ type slot struct {
 // indexed is what counters and indexes know about a record. If there is none, it is zero.
 type indexed struct {
 	state   State
-	due     int64   // its time in the due index, which lists by time which lease or record expires
-	blocked bool    // the key belongs in the table of blocked keys
-	listing listing // its place in the list of a purchase
-	entries entries // those that lead to it from its subject
+	due     int64   // its time in the due index: when its lease or the record expires (expire.go)
+	blocked bool    // the key belongs in the table of blocked keys (blocked.go)
+	listing listing // its place in the list of requests for one purchase (same.go)
+	entries entries // its entries under the subject of the caller's token (subject.go)
 }
 
 func (x *Record) indexed() indexed {
@@ -35,11 +33,11 @@ func (x *Record) indexed() indexed {
 	return indexed{x.State, x.dueAt(), x.blocked(), x.listing(), x.entries()}
 }
 
-// slot reads the record of a key. The record's key in the store stays in t.record until the next
+// slot reads the record of a key. The record's key in the store stays in t.recordKey until the next
 // call.
 func (t *transaction) slot(namespace, key string) (slot, error) {
-	t.record = appendName(t.record[:0], tableRecord, namespace, key)
-	rec, err := readStored[Record](t.batch, t.record)
+	t.recordKey = appendName(t.recordKey[:0], tableRecord, namespace, key)
+	rec, err := readStored[Record](t.batch, t.recordKey)
 	s := slot{namespace: namespace, key: key, was: rec.indexed()}
 	if rec != nil && !rec.expired(t.meta.Time) {
 		s.rec = rec
@@ -48,12 +46,12 @@ func (t *transaction) slot(namespace, key string) (slot, error) {
 }
 
 // save stores s.rec, or deletes the record if that is nil. s must be the last slot that was read,
-// as t.record has its key.
+// as t.recordKey has its key.
 func (t *transaction) save(s slot) error {
 	if s.rec == nil {
-		t.batch.Delete(t.record)
+		t.batch.Delete(t.recordKey)
 	} else {
-		t.put(t.record, s.rec)
+		t.put(t.recordKey, s.rec)
 	}
 	is := s.rec.indexed()
 	t.count(s.was.state, -1)
@@ -63,10 +61,10 @@ func (t *transaction) save(s slot) error {
 		t.changed = append(t.changed, Key{s.namespace, s.key})
 	}
 	if s.was.due != is.due && s.was.state != State_ABSENT {
-		t.clearDue(s.was.due, t.record)
+		t.clearDue(s.was.due, t.recordKey)
 	}
 	if s.was.due != is.due && is.state != State_ABSENT {
-		t.setDue(is.due, t.record)
+		t.setDue(is.due, t.recordKey)
 	}
 	if err := t.setBlocked(s, is.blocked); err != nil {
 		return err
@@ -77,7 +75,6 @@ func (t *transaction) save(s slot) error {
 	return t.updateListing(s, is.listing)
 }
 
-// remove deletes the record.
 func (t *transaction) remove(s slot) error {
 	s.rec = nil
 	return t.save(s)
@@ -97,16 +94,16 @@ func (t *transaction) count(s State, by int64) {
 // setDue adds an entry to the due index. A search for what is due starts at dueFrom, so the new
 // entry must not be before it.
 func (t *transaction) setDue(at int64, target []byte) {
-	t.due = appendDueKey(t.due[:0], at, target)
-	if bytes.Compare(t.due, *t.dueFrom) < 0 {
-		t.dueFrom = new(bytes.Clone(t.due))
+	t.dueKey = appendDueKey(t.dueKey[:0], at, target)
+	if bytes.Compare(t.dueKey, *t.dueFrom) < 0 {
+		t.dueFrom = new(bytes.Clone(t.dueKey))
 	}
-	t.batch.Set(t.due, nil)
+	t.batch.Set(t.dueKey, nil)
 }
 
 func (t *transaction) clearDue(at int64, target []byte) {
-	t.due = appendDueKey(t.due[:0], at, target)
-	t.batch.Delete(t.due)
+	t.dueKey = appendDueKey(t.dueKey[:0], at, target)
+	t.batch.Delete(t.dueKey)
 }
 
 // fillBody adds the body that is stored with the resource of rec, if it has one.
@@ -126,7 +123,7 @@ func fillBody(from store.Reader, namespace string, rec *Record) error {
 	return nil
 }
 
-// dueAt returns when the record is due in the due index.
+// dueAt returns when the lease of a claim expires, or otherwise the record.
 func (x *Record) dueAt() int64 {
 	if x.State == State_CLAIMED {
 		return x.LeaseExpiresAt
@@ -159,16 +156,16 @@ func (x *Record) becomeCompleted(meta *Meta, response *Response) {
 	x.CompletedAt = meta.Time
 	x.ExpiresAt = meta.Time + x.Ttl
 	x.Response = response
-	// After a refusal the customer may try another card, under another key. But if an earlier attempt
-	// may have made the purchase, this 4xx may only mean that it exists.
+	// A refused request leaves the list of its purchase: the customer may try another card, under
+	// another key. It stays if an earlier attempt may have run, as the 4xx may mean "exists already".
 	if x.Purchase != nil && isRefusal(response.Status, meta.FeatureLevel) && !x.MayHaveRun() {
 		x.Purchase.Id, x.Purchase.Fence = nil, 0
 	}
 }
 
 // isRefusal reports whether a recorded status says that the request had no effect. That is a 4xx,
-// except one that asks for a retry, such as 429. It is only recorded for a service that answers so
-// after its work. Below CallerLevel there are no exceptions.
+// except one that asks for a retry, such as 429: those are recorded only for a service that sends
+// them after its work. Below CallerLevel every 4xx is a refusal.
 func isRefusal(status int32, level uint32) bool {
 	return status/100 == 4 && (level < CallerLevel || !slices.Contains([]int32{408, 421, 425, 429}, status))
 }

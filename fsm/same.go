@@ -53,17 +53,17 @@ func (t *transaction) claimCompleted(s slot, c *Command) (*Outcome, error) {
 	switch {
 	case s.rec.Withheld != Withheld_AS_SAME: // not a refused duplicate: replay it
 	case c.Same.GetAllow() == s.rec.SameAs(s.namespace).Operation():
-		return t.grantUnlessChanged(s, c, t.grantUnlessSame)
+		return t.grantUnlessOtherToken(s, c, t.grantUnlessDuplicate)
 	case bytes.Equal(s.rec.RequestId, c.RequestId): // a copy of the claim that was refused
 		return &Outcome{Code: Code_SAME_REQUEST, Record: s.rec}, nil
 	}
 	return t.replay(s)
 }
 
-// grantUnlessSame grants c the first claim of its key, or refuses it as a duplicate. s has no
+// grantUnlessDuplicate grants c the first claim of its key, or refuses it as a duplicate. s has no
 // record yet, or that of a refusal.
-func (t *transaction) grantUnlessSame(s slot, c *Command) (*Outcome, error) {
-	earlier, err := t.findSame(s, c)
+func (t *transaction) grantUnlessDuplicate(s slot, c *Command) (*Outcome, error) {
+	earlier, err := t.findEarlier(s, c)
 	if err != nil {
 		return nil, err
 	}
@@ -80,10 +80,10 @@ func (t *transaction) grantUnlessSame(s slot, c *Command) (*Outcome, error) {
 	return &Outcome{Code: Code_GRANTED, Record: s.rec}, t.save(s)
 }
 
-// findSame returns the latest earlier request that makes c a duplicate, or nil. A client that
-// allows a purchase beside this one allows it beside all before it, too. Otherwise it would be
-// refused again for each.
-func (t *transaction) findSame(s slot, c *Command) (*Held, error) {
+// findEarlier returns the latest earlier request that makes c a duplicate, or nil. A client that
+// names this request in Same.Allow also overrides all earlier ones. Otherwise it would be refused
+// again for each.
+func (t *transaction) findEarlier(s slot, c *Command) (*Held, error) {
 	if len(c.Same.GetPurchase()) == 0 {
 		return nil, nil
 	}
@@ -122,8 +122,7 @@ func (x *Record) listing() listing {
 	return listing{string(x.Purchase.Id), x.Purchase.Fence, x.CompletedAt}
 }
 
-// updateListing replaces s.was.listing, the stored entry of the record in the list of its purchase,
-// by entry.
+// updateListing replaces the stored listing of the record, s.was.listing, by entry.
 func (t *transaction) updateListing(s slot, entry listing) error {
 	if s.was.listing == entry {
 		return nil
@@ -175,8 +174,8 @@ func leastNeeded(requests []*SameRequest) (least int) {
 	return least
 }
 
-// SameLater returns the keys of the later requests for the purchase of rec, which has a key of this
-// namespace. It leaves out those that certainly purchased nothing, such as refused ones.
+// SameLater returns the keys of the later requests for the purchase of rec. namespace is that of rec.
+// It leaves out requests that certainly purchased nothing, such as refused ones.
 func (m *Machine) SameLater(namespace string, rec *Record) ([]Key, error) {
 	at := rec.listing()
 	if at.purchase == "" {

@@ -2,7 +2,7 @@ package fsm
 
 import "github.com/onced/onced/fsm/store"
 
-// The state of a machine is in a store.Store. These are other names for those of that package.
+// The state of a machine is in a store.Store. These are aliases for types of that package.
 type (
 	Store = store.Store
 	Batch = store.Batch

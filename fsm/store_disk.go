@@ -4,7 +4,7 @@ package fsm
 
 import "github.com/onced/onced/fsm/store"
 
-// These are other names for the store on disk, which the simulation does without.
+// Aliases for the store on disk. The simulation, which is built for wasip1, has no such store.
 type (
 	Pebble        = store.Pebble
 	PebbleOptions = store.PebbleOptions

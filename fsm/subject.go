@@ -10,15 +10,15 @@ import (
 
 // If the namespace is a hash of an access token, a retry with a renewed token has another
 // namespace, and finds no record. So a claim can name the subject of its token (Command.Subject),
-// which stays the same. Anyone can write a subject into a token. It is enough to refuse a request,
-// and never enough to replay one.
+// which stays the same. Nobody has verified it, and anyone can forge one. So a subject can get a
+// request refused, but never gets it the recorded response of another token.
 //
-// A record "counts" while its request may have had an effect (counts). Such a record has an entry
+// A record "counts" while its request may have had an effect. Such a record has an entry
 // for its subject, key and fingerprint, which names its namespace. Every grant checks the entry:
 //
 //	12:00:00  token 1 claims k. The entry of (subject, k, fingerprint) names the namespace of token 1
 //	12:00:02  token 2 claims k: CREDENTIAL_CHANGED, as the record of token 1 is claimed
-//	12:00:03  token 1 is answered 401, and releases k. The entry goes with the record
+//	12:00:03  token 1 is answered 401, and releases k. Record and entry are removed
 //	12:00:04  token 2 claims k, and is granted. The entry names its namespace now
 //
 // The fingerprint is part of the entry so that a forged token cannot occupy the next key of its
@@ -35,10 +35,10 @@ const (
 	maxEarlier = 64
 )
 
-// withinService makes the subject of c one of its service, and returns c. The service is the part
-// of the namespace before a slash. So a gateway whose token is for one service cannot reach the
-// entries of another, whatever id it sends.
-func (c *Command) withinService() *Command {
+// scopeSubject hashes the name of the service into the subject id of c, and returns c. The service
+// is the part of the namespace before a slash. So a gateway whose token is for one service cannot
+// reach the entries of another, whatever id it sends.
+func (c *Command) scopeSubject() *Command {
 	if service, _, named := strings.Cut(c.Namespace, "/"); named && c.Subject != nil {
 		sum := sha256.Sum256(append([]byte(service), c.Subject.Id...))
 		c.Subject.Id = sum[:SubjectSize]
@@ -46,9 +46,9 @@ func (c *Command) withinService() *Command {
 	return c
 }
 
-// counts reports whether the request of x may have had an effect. After a refusal it has had none.
-// Nor has it after a 200 or a redirect for a token that had expired: that is how GraphQL servers and
-// login pages refuse a token.
+// counts reports whether the request of x may have had an effect. It has had none if the service
+// refused it. If the token had expired, a 200 or a redirect is a refusal too: that is how GraphQL
+// servers and login pages refuse a token.
 func (x *Record) counts() bool {
 	if x.State != State_COMPLETED || x.MayHaveRun() {
 		return true
@@ -68,8 +68,8 @@ func subjectOfGrant(c *Command, old *Record) *Subject {
 	return &Subject{Id: old.Subject.Id, Expired: c.Subject.GetExpired(), Earlier: earlier}
 }
 
-// grantUnlessChanged calls grant, unless the same request counts under another token.
-func (t *transaction) grantUnlessChanged(s slot, c *Command, grant func(slot, *Command) (*Outcome, error)) (*Outcome, error) {
+// grantUnlessOtherToken calls grant, unless the same request counts under another token.
+func (t *transaction) grantUnlessOtherToken(s slot, c *Command, grant func(slot, *Command) (*Outcome, error)) (*Outcome, error) {
 	subject := cmp.Or(s.rec.GetSubject(), c.Subject)
 	if subject == nil {
 		return grant(s, c)
@@ -97,8 +97,8 @@ func (t *transaction) anyUnderOtherToken(s slot, c *Command) (*Outcome, error) {
 	if o, err := t.underOtherToken(s, first.Namespace); o != nil || err != nil {
 		return o, err
 	}
-	// The other entries cannot be read without their fingerprints. They count until they are swept. If
-	// the record of s counts itself, they may be its own, and that record gives the better answer.
+	// The other entries cannot be read without their fingerprints, so assume that they count. But if
+	// the record of s has entries, these may be its own. Then cancel answers from that record.
 	if first.Others > 0 && (s.rec == nil || s.rec.entries().subject == nil) {
 		return &Outcome{Code: Code_CREDENTIAL_CHANGED}, nil
 	}
@@ -133,9 +133,9 @@ func (x *Record) entries() entries {
 }
 
 // updateEntries stores the given entries for s, in place of its old ones.
-func (t *transaction) updateEntries(s slot, now entries) error {
+func (t *transaction) updateEntries(s slot, next entries) error {
 	was := s.was.entries
-	if was.fence == now.fence {
+	if was.fence == next.fence {
 		return nil
 	}
 	for _, fingerprint := range was.fingerprints {
@@ -147,8 +147,8 @@ func (t *transaction) updateEntries(s slot, now entries) error {
 			t.deleteEntry(e)
 		}
 	}
-	for _, fingerprint := range now.fingerprints {
-		e, err := t.findEntry(now.subject, s.key, fingerprint)
+	for _, fingerprint := range next.fingerprints {
+		e, err := t.findEntry(next.subject, s.key, fingerprint)
 		if err != nil {
 			return err
 		}

@@ -69,17 +69,16 @@ func (m *Machine) Authenticate(text string, now int64) *Token {
 	return nil
 }
 
-// Reaches reports whether the holder of a gateway's token may use the keys of a namespace. Those of
-// the service payments begin with "payments/".
+// Reaches reports whether a gateway with this token may use a namespace. A token for the service
+// "payments" reaches those that begin with "payments/". A token without a service reaches all.
 func (x *Token) Reaches(namespace string) bool {
 	return x.Service == "" || strings.HasPrefix(namespace, x.Service+"/")
 }
 
 func expired(at, now int64) bool { return at != 0 && at <= now }
 
-// createToken adds the token of c, which expires after c.Ttl, or never if that is 0. If the command
-// is sent again, the token is already there. A copy that comes after the token was revoked does not
-// get here: see applyOnce.
+// createToken adds the token of c, which expires after c.Ttl, or never if that is 0. If the token
+// exists, the command was sent twice. applyOnce keeps a late copy from reviving a revoked token.
 func (t *transaction) createToken(c *Command) *Outcome {
 	if t.tokens.byID[c.Token.Id] != nil {
 		return done()
@@ -104,7 +103,7 @@ func (t *transaction) createToken(c *Command) *Outcome {
 // rotateToken gives a token a new secret. The old ones expire after c.Ttl at the latest, and at once
 // if that is 0.
 func (t *transaction) rotateToken(c *Command) *Outcome {
-	place := t.tokenOf(c)
+	place := t.tokenIndex(c)
 	if place < 0 {
 		return &Outcome{Code: Code_NOT_FOUND}
 	}
@@ -135,15 +134,15 @@ func (t *transaction) rotateToken(c *Command) *Outcome {
 
 // revokeToken removes a token. It is OK if there is none, as c may have been sent before.
 func (t *transaction) revokeToken(c *Command) *Outcome {
-	place := t.tokenOf(c)
+	place := t.tokenIndex(c)
 	if place < 0 {
 		return done()
 	}
 	return t.setTokens(slices.Delete(slices.Clone(t.tokens.all), place, place+1))
 }
 
-// tokenOf returns the index of the token that c names, or -1.
-func (t *transaction) tokenOf(c *Command) int {
+// tokenIndex returns the index of the token that c names, or -1.
+func (t *transaction) tokenIndex(c *Command) int {
 	return slices.IndexFunc(t.tokens.all, func(x *Token) bool { return x.Id == c.Token.Id })
 }
 
@@ -157,7 +156,6 @@ func (t *transaction) setTokens(all []*Token) *Outcome {
 	return done()
 }
 
-// mistakeInToken checks the commands about tokens.
 func (c *Command) mistakeInToken() string {
 	token := c.Token
 	switch {

@@ -34,11 +34,11 @@ func (t *transaction) cancel(s slot, c *Command) (*Outcome, error) {
 	case s.rec.inFlight(t.meta.Time):
 		return &Outcome{Code: Code_IN_FLIGHT, Record: s.rec}, nil
 	}
-	return t.leaveUnknown(s)
+	return t.answerUnknown(s)
 }
 
-// restoreDoubt is the shortest time after a restore in which a missing record proves nothing: 24 h,
-// the default ttl, in ms. A cancellation with a short ttl says nothing about that of its request.
+// After a restore, a missing record proves nothing for one ttl. The lost request may have had a longer
+// ttl than the cancellation. So the doubt lasts at least restoreDoubt: 24 h, the default ttl, in ms.
 const restoreDoubt = 24 * 60 * 60 * 1000
 
 // lostInRestore reports whether the request that c cancels may have run, and lost its record in a
@@ -49,9 +49,9 @@ const restoreDoubt = 24 * 60 * 60 * 1000
 //	12:40  the cluster is restored from the backup. It has no record of k
 //	12:41  CANCEL of k is answered OUTCOME_UNKNOWN, with the cluster's fence
 //
-// The service can then be asked with that fence. If it has not run the request, and refuses it from
-// now on, a second CANCEL names the fence, and succeeds. The fence must be one of the restored
-// cluster, as only those are above all that the lost attempt can have.
+// The service is then asked for the outcome, with that fence. Suppose it has not run the request,
+// and refuses it from now on. Then a second CANCEL names the fence, and succeeds. The fence must be
+// a recent one of the restored cluster: only those are certainly above that of the lost attempt.
 func (t *transaction) lostInRestore(c *Command) bool {
 	restoredAt := t.meta.RestoredAt()
 	if t.meta.FeatureLevel < CallerLevel || restoredAt == 0 || t.meta.Time >= restoredAt+max(restoreDoubt, c.Ttl) {
@@ -75,33 +75,31 @@ func (x *Record) Shown() State {
 // sameResponse is the response to a request that is refused because of an earlier one.
 func sameResponse(earlier *Held) *Response {
 	operation := earlier.Key.Operation()
-	detail := "the caller has made the same purchase under another key, and that request " + stateThen[earlier.Record.State] + " when this one came. To make a second one, send this request again with the same key and the header Onced-Allow-Same: " + operation
+	detail := "the caller has made the same purchase under another key, and that request " + stateAtRefusal[earlier.Record.State] + " when this one came. To make a second one, send this request again with the same key and the header Onced-Allow-Same: " + operation
 	return refusal("same-request", "The same purchase was made under another key", detail,
 		fmt.Sprintf(`,"operation":"%s","state":"%s","created_at":"%s"`, operation, stateNames[earlier.Record.State],
-			time.UnixMilli(earlier.Record.CreatedAt).UTC().Format("2006-01-02T15:04:05.000Z"))+errorFor("same-request", detail))
+			time.UnixMilli(earlier.Record.CreatedAt).UTC().Format("2006-01-02T15:04:05.000Z"))+errorField("same-request", detail))
 }
 
-// stateThen describes the earlier request in a refusal. It is in the past tense, as the refusal is
+// stateAtRefusal describes the earlier request in a refusal. It is in the past tense, as the refusal is
 // recorded and replayed later.
-var stateThen = map[State]string{State_CLAIMED: "was still running", State_COMPLETED: "had its answer", State_UNKNOWN: "had an unknown outcome"}
+var stateAtRefusal = map[State]string{State_CLAIMED: "was still running", State_COMPLETED: "had its answer", State_UNKNOWN: "had an unknown outcome"}
 
 var stateNames = map[State]string{State_CLAIMED: "claimed", State_COMPLETED: "completed", State_UNKNOWN: "unknown"}
 
 // cancelledResponse is the response to every request with a cancelled key.
 func cancelledResponse() *Response {
 	const detail = "the key was cancelled before its request ran: the request has had no effect, and never will. Use a new key for a new request"
-	return refusal("cancelled", "The request was cancelled", detail, errorFor("cancelled", detail))
+	return refusal("cancelled", "The request was cancelled", detail, errorField("cancelled", detail))
 }
 
-// errorFor returns a JSON field by which libraries of payment services tell a refusal from a
-// success.
-func errorFor(code, detail string) string {
+// errorField returns the JSON field "error", by which payment libraries recognise a refusal.
+func errorField(code, detail string) string {
 	return fmt.Sprintf(`,"error":{"type":"idempotency_error","code":"%s","message":"%s"}`, code, detail)
 }
 
-// refusal returns a problem that is recorded as a response. Each node makes it when it applies the
-// command, so its bytes must never change from one release to the next. fields has further JSON
-// fields, each after a comma.
+// refusal returns a 409 to record as the response. Each node builds it when it applies the command,
+// so its bytes must never change between releases. fields has more JSON fields, each after a comma.
 func refusal(code, title, detail, fields string) *Response {
 	body := fmt.Sprintf(`{"type":"urn:onced:%s","title":"%s","status":409,"detail":"%s","retryable":false%s}`, code, title, detail, fields)
 	return NewResponse(409, []*Header{{Name: "Content-Type", Value: "application/problem+json"}}, []byte(body))

@@ -6,11 +6,8 @@ import "cmp"
 // is higher than all before. A command names the fence of its claim. If another claim has replaced
 // that one, the command changes nothing.
 
-// doneTTL is how long applyOnce remembers that a command was applied, in ms of cluster time. No
-// copy of it takes effect after that, because its sender has given up by then (Command.NotAfter).
-const doneTTL = 5 * 60 * 1000
-
-// withFence applies c if the record of its key still has the fence that c names.
+// withFence applies c if the record of its key still has the fence that c names. A released record
+// (mark.go) has no holder, so only commands of operators are applied to it.
 func (t *transaction) withFence(c *Command, apply func(slot, *Command) (*Outcome, error)) (*Outcome, error) {
 	s, err := t.slot(c.Namespace, c.Key)
 	byOperator := c.Kind == Kind_RESOLVE || c.Withdraws()
@@ -116,7 +113,7 @@ func (t *transaction) forget(s slot, c *Command) (*Outcome, error) {
 
 // erase drops the headers and the body of a response, and its digest, from which a short body could
 // be guessed. The record stays until it expires, with the status, so the request does not run again.
-// A refusal of onced's own has nothing of the service, and stays as it is.
+// A 409 of onced's own (withheld.go) has no data of the service, and is not erased.
 func (t *transaction) erase(s slot, _ *Command) (*Outcome, error) {
 	o := &Outcome{Code: Code_OK, Record: s.rec}
 	switch {
@@ -132,6 +129,10 @@ func (t *transaction) erase(s slot, _ *Command) (*Outcome, error) {
 	s.rec.Response = NewDroppedResponse(int(s.rec.Response.GetStatus()), nil)
 	return o, t.save(s)
 }
+
+// doneTTL is how long applyOnce remembers that a command was applied, in ms of cluster time. No
+// copy of it takes effect after that, because its sender has given up by then (Command.NotAfter).
+const doneTTL = 5 * 60 * 1000
 
 // mustRemember reports whether c needs applyOnce: a second copy of it could do harm, and the state
 // does not show that the first was applied.

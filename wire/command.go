@@ -1,3 +1,5 @@
+// This file has the headers and formats that nodes share with gateways, and the check of tokens.
+
 package wire
 
 import (
@@ -18,12 +20,12 @@ const (
 	// CommandType is the media type of an encoded message of package fsm, such as a command.
 	// Gateways that run beside their service exchange them with nodes.
 	CommandType = "application/protobuf"
-	// ClusterHeader has the id of a cluster. In a command, it is the cluster that the command is
-	// for, and nodes of other clusters refuse it. In an answer to a gateway, it is the node's own
-	// cluster, with its feature level, which says what commands all nodes understand.
+	// ClusterHeader has the id of a cluster. In a request, it names the cluster that the command is
+	// for: nodes of other clusters refuse it. In an answer to a gateway, it names the node's own
+	// cluster and its feature level (fsm/level.go).
 	ClusterHeader = "Onced-Cluster"
-	// ServiceHeader has the name of a gateway's service, which may be empty. A gateway with the token
-	// of another service thus never becomes ready. Gateways up to release 0.3.0 do not send it.
+	// ServiceHeader has the name of a gateway's service, which may be empty. It keeps a gateway with
+	// the token of another service from becoming ready. Gateways up to release 0.3.0 do not send it.
 	ServiceHeader = "Onced-Service"
 	// AuthoritiesHeader has the fingerprints of the certificate authorities that the sender trusts,
 	// so that `onced cert rotate` cuts off no gateway. This is a header, as nodes of release 0.2.0
@@ -86,8 +88,7 @@ type Holders interface {
 	Authenticate(ctx context.Context, text string) (*fsm.Token, error)
 }
 
-// Authenticate returns the token that text belongs to. The error is Unauthenticated if there is
-// none.
+// Authenticate returns the token that text belongs to, or the error Unauthenticated.
 func Authenticate(ctx context.Context, of Holders, text string) (*fsm.Token, error) {
 	token, err := of.Authenticate(ctx, text)
 	switch {

@@ -7,8 +7,9 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// WithFailover returns a handler that honours rules.FailoverHeader, and removes it from the
-// request. cutOff reports whether the node is cut off from its peers.
+// WithFailover serves callers that can try another node, and say so with rules.FailoverHeader. If
+// this node is cut off from its peers, which cutOff reports, it gives up on their requests early.
+// next does not see the header.
 func WithFailover(next http.Handler, cutOff func() bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		values := r.Header[rules.FailoverHeader]
@@ -27,7 +28,7 @@ type failoverWriter struct {
 	http.ResponseWriter
 	failover cluster.Failover
 	cutOff   func() bool
-	forProxy bool
+	forProxy bool // the caller is a proxy that tries another node after a 425: see rules.FailoverProxy
 }
 
 func (w *failoverWriter) WriteHeader(status int) {
@@ -39,7 +40,7 @@ func (w *failoverWriter) WriteHeader(status int) {
 	case !w.forProxy:
 	case gaveUp && status == http.StatusServiceUnavailable:
 		status = http.StatusTooEarly
-	case status == http.StatusTooEarly:
+	case status == http.StatusTooEarly: // the service's own 425 must not make the proxy retry
 		status = http.StatusServiceUnavailable
 		w.Header().Set(rules.FailoverHeader, rules.FailoverProxy)
 	}

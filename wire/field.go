@@ -143,7 +143,8 @@ func FindFormField(form []byte, path string) jsontext.Value {
 	return listOf(values)
 }
 
-// spellings turn what people know from JSONPath, jq, JSON Pointer, forms and shells into paths.
+// spellings rewrite other notations (JSONPath, jq, JSON Pointer, forms) into a path, in this order.
+// They only serve to suggest the right path in PathMistake.
 var spellings = []struct {
 	from *regexp.Regexp
 	to   string
@@ -154,7 +155,7 @@ var spellings = []struct {
 	{regexp.MustCompile(`(.)\.?\[([^\[\]]+)\]`), "$1.$2"},   // a[0], a['b']
 	{regexp.MustCompile(`(.)\.?\[([^\[\]]+)\]`), "$1.$2"},   // again, for a[0][b]
 	{regexp.MustCompile(`\.#(\.|$)`), ".*$1"},               // a.#.b
-	{regexp.MustCompile("[\\[\\]{}\"'`“”„‘’‚«»]|\\?$"), ""}, // what is left of [a, b] in a shell
+	{regexp.MustCompile("[\\[\\]{}\"'`“”„‘’‚«»]|\\?$"), ""}, // stray brackets and quotes, as in [a, b]
 	{regexp.MustCompile(`->>?`), "."},
 	{regexp.MustCompile(`\.{2,}`), "."},
 	{regexp.MustCompile(`^\.|\.$`), ""},

@@ -12,8 +12,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// JSONText returns b without a byte order mark, which is no part of the JSON text (RFC 8259,
-// section 8.1). If b is UTF-16, mistake says so. Otherwise it is "".
+// JSONText returns b without a byte order mark (RFC 8259, section 8.1), or a mistake if b is UTF-16.
 func JSONText(b []byte) (text []byte, mistake string) {
 	// The first character of JSON is ASCII, so in UTF-16 it has a zero byte.
 	if bytes.HasPrefix(b, []byte("\xff\xfe")) || bytes.HasPrefix(b, []byte("\xfe\xff")) || bytes.IndexByte(b[:min(len(b), 2)], 0) >= 0 {
@@ -52,8 +51,8 @@ const (
 )
 
 // AppendCanonical appends v in a form that does not depend on the order of fields, on white space
-// and on how strings are escaped. Fingerprints, purchases and unique values are hashes of it, and
-// are stored: if the form changed, retries would count as other requests.
+// and on how strings are escaped. Stored hashes, such as the fingerprint of a request, are made
+// from it. So the form must never change, or retries would count as other requests.
 //
 // A string that is not valid Unicode, such as half of a surrogate pair, has no such form. If v has
 // one, all its strings stay as they are.

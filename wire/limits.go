@@ -18,8 +18,7 @@ type Limiter[K comparable] struct {
 	each map[K]int
 }
 
-// Take counts a request for k, or returns CallerOverloaded if a limit is reached. Call done when the request
-// has ended.
+// Take counts a request for k until done is called. At a limit, it returns CallerOverloaded.
 func (s *Limiter[K]) Take(k K) (done func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -41,7 +40,7 @@ func (s *Limiter[K]) Take(k K) (done func(), err error) {
 	}, nil
 }
 
-// InFlight returns how many requests are in flight.
+// InFlight returns how many requests are in flight, for all K together.
 func (s *Limiter[K]) InFlight() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()

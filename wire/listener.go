@@ -26,10 +26,9 @@ func Listener(l net.Listener, limit int, secure SecurePort) net.Listener {
 	return &secureListener{l, secure}
 }
 
-// limitListener is the one of package netutil, but its connections have the method CloseWrite.
-// net/http uses it to end an answer while the client still sends: otherwise the client could lose
-// the answer. httputil.ReverseProxy uses it to pass on that one side of an upgraded connection has
-// ended.
+// limitListener is like netutil.LimitListener, but its connections keep the method CloseWrite.
+// net/http needs that to end an answer while the client still sends, or the client could lose the
+// answer. httputil.ReverseProxy needs it to half-close an upgraded connection.
 type limitListener struct {
 	net.Listener
 	open      chan struct{} // has an element for each open connection
@@ -59,7 +58,7 @@ func (l *limitListener) Close() error {
 
 type limitedConn struct {
 	*net.TCPConn
-	ended func()
+	ended func() // frees its place in limitListener.open
 }
 
 func (c *limitedConn) Close() error {

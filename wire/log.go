@@ -63,8 +63,8 @@ func Traced(log *slog.Logger, r *http.Request) *slog.Logger {
 	return log.With("trace_id", m[2])
 }
 
-// Panicked reports whether a handler has panicked with cause, and logs the stack. If part of the
-// answer is sent, or the handler wants that, it closes the connection and does not return.
+// Panicked logs the stack if cause, the result of recover, is a panic, and reports whether it is.
+// If part of the answer was sent, or cause is http.ErrAbortHandler, it panics to end the connection.
 func Panicked(cause any, sent bool, log *slog.Logger, message string, r *http.Request, route string) bool {
 	if cause != nil && cause != http.ErrAbortHandler {
 		Traced(log, r).Error(message, "route", route, "method", r.Method, "panic", cause, "stack", string(debug.Stack()))

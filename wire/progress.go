@@ -1,6 +1,6 @@
 package wire
 
-// ProgressHeader is "true" in a request for a backup whose client wants to know how far the node is.
-// Before the first byte of a backup, the node checks all keys, which can take minutes. It then sends
-// an interim answer, 102, each second, in which this header has the percentage.
+// ProgressHeader reports the progress of a backup. Before it sends the first byte, the node checks
+// all keys, which can take minutes. If the request has this header with the value "true", the node
+// meanwhile sends an interim answer (102) each second, with the percentage in this header.
 const ProgressHeader = "Onced-Progress"

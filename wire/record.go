@@ -34,7 +34,7 @@ func AnswerOf(o *fsm.Outcome) (*rules.Answer, error) {
 	return a, nil
 }
 
-// Retention returns an answer without a response. It says how long the record of o is kept, and
+// Retention returns an Answer with only two fields set: how long the record of o is still kept, and
 // whether this is a replay.
 func Retention(o *fsm.Outcome) *rules.Answer {
 	return &rules.Answer{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond, Replayed: o.Code == fsm.Code_REPLAY}

@@ -1,8 +1,8 @@
 // Command ledger is the shop of examples/fastapi and examples/express, in Go. It charges and books
 // each order once, also if it is killed. It needs the same variables, and has the same routes.
 //
-// The tests of this directory run all three shops, the three helpers and the SQL on a real
-// PostgreSQL: scripts/test ledger.
+// The tests of this directory run all three shops, with the ledgers of their client libraries, on a
+// real PostgreSQL: scripts/test ledger.
 package main
 
 import (

@@ -37,9 +37,9 @@ import (
 )
 
 const (
-	maxBody      = 64 << 10
-	stopWithin   = 5 * time.Second
-	headerWithin = 5 * time.Second
+	maxBody         = 64 << 10
+	shutdownTimeout = 5 * time.Second
+	headerTimeout   = 5 * time.Second
 )
 
 func main() {
@@ -97,7 +97,7 @@ func serve(ctx context.Context, addr string, handler http.Handler) error {
 		return err
 	}
 	log.Printf("listens on %s", listener.Addr())
-	server := &http.Server{Handler: handler, ReadHeaderTimeout: headerWithin}
+	server := &http.Server{Handler: handler, ReadHeaderTimeout: headerTimeout}
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()
 	select {
@@ -105,7 +105,7 @@ func serve(ctx context.Context, addr string, handler http.Handler) error {
 		return fmt.Errorf("serve: %w", err)
 	case <-ctx.Done():
 	}
-	limit, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopWithin)
+	limit, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
 	if err := server.Shutdown(limit); err != nil {
 		return fmt.Errorf("stop: %w", err)

@@ -20,7 +20,7 @@ import (
 
 // The service charges cards through a payment processor. Requests come through onced, which
 // forwards a customer's request and its retries with the same Onced-Operation. If an answer is
-// lost, onced asks POST /charges/outcome what became of the charge.
+// lost, onced asks POST /charges/outcome what became of the charge: this is "the question".
 //
 // Each operation has one row. The row is committed before the card is charged, and updated with the
 // answer afterwards. So after any crash, its state says what became of the charge. A row starts as
@@ -53,7 +53,7 @@ const serviceSchema = `
 // addedColumns are missing in the files of version 0.3.0 and before.
 var addedColumns = []string{
 	`ALTER TABLE charges ADD COLUMN order_id TEXT`,       // NULL in their rows, which match any order
-	`ALTER TABLE charges ADD COLUMN other_fence INTEGER`, // of the last attempt that came with another charge
+	`ALTER TABLE charges ADD COLUMN other_fence INTEGER`, // fence of the last attempt that got errOtherCharge
 }
 
 const (
@@ -62,7 +62,7 @@ const (
 	done    = "done"    // charged or declined: the answer is stored
 )
 
-// Statements for write.
+// Statements for service.write. Each changes the row only if its state allows that.
 const (
 	begin = `
 		INSERT INTO charges (operation, fence, state, begun, amount, card, order_id) VALUES (?, ?, 'begun', ?, ?, ?, ?)
@@ -86,8 +86,8 @@ const (
 )
 
 var (
-	errLate  = errors.New("this attempt came too late: send the request again")
-	errOther = errors.New("the key belongs to another charge")
+	errLate        = errors.New("this attempt came too late: send the request again")
+	errOtherCharge = errors.New("the key belongs to another charge")
 )
 
 type service struct {
@@ -137,12 +137,12 @@ func (s *service) charge(w http.ResponseWriter, r *http.Request) {
 		refuse(w, http.StatusServiceUnavailable, errLate)
 		return
 	case o.charge != c || o.order.Valid && o.order.String != order:
-		// If this answer is lost, the question must not get that of the first charge.
+		// Note the fence: if this 422 is lost, outcome must report it, not the first charge.
 		if _, err := s.db.ExecContext(r.Context(), `UPDATE charges SET other_fence = ? WHERE operation = ?`, fence(r), name); err != nil {
 			unknown(w, err)
 			return
 		}
-		refuse(w, http.StatusUnprocessableEntity, errOther)
+		refuse(w, http.StatusUnprocessableEntity, errOtherCharge)
 		return
 	}
 	if o, err = s.finish(r.Context(), o); err != nil {
@@ -177,7 +177,7 @@ func (s *service) outcome(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Onced-Outcome", "none")
 	case other:
 		w.Header().Set("Onced-Outcome", "422")
-		refuse(w, http.StatusOK, errOther)
+		refuse(w, http.StatusOK, errOtherCharge)
 	default:
 		w.Header().Set("Onced-Outcome", strconv.Itoa(o.status))
 		o.send(w, http.StatusOK)

@@ -13,11 +13,11 @@ type Mistake struct {
 	err error // names the setting, and says how to mend it
 	// Names are the settings that it is about, such as http-cert and http-key.
 	Names []string
-	// Tolerated: the process only warns, and starts. Earlier releases accepted the value, and an
-	// upgrade must not stop a node.
+	// Tolerated is set if the process only warns, and still starts. Earlier releases accepted the
+	// value, and an upgrade must not stop a node.
 	Tolerated bool
-	// Hint: it may be right on the host that the settings are for. `onced config check` prints it,
-	// and does not fail. A start does not print it.
+	// Hint is set if the value may be right on the host that the settings are meant for.
+	// `onced config check` prints a hint, but does not fail. A starting process does not print it.
 	Hint bool
 	// At is where the wrong value was set, once that is known.
 	At Origin
@@ -35,7 +35,7 @@ func (m *Mistake) Error() string {
 type Mistakes []*Mistake
 
 // Add adds a mistake if bad is true. names are separated by spaces. It returns the mistake, so that
-// the caller can set more of its fields. If bad is false, that has no effect.
+// the caller can set more of its fields. If bad is false, the result is in no list.
 func (all *Mistakes) Add(bad bool, names, format string, args ...any) *Mistake {
 	m := &Mistake{err: fmt.Errorf(format, args...), Names: strings.Fields(names)}
 	if bad {

@@ -9,8 +9,8 @@ import (
 
 // Writer sends frames from a goroutine of its own, so that no caller waits for a peer that does not
 // read. Frames that are queued during a write are sent together by the next one. Before each write
-// it lets the goroutines run that are ready, as they may queue more: of 20 results of one log entry,
-// most then share a write.
+// it yields to other goroutines, which may queue more. If one log entry answers 20 requests, most
+// of the answers then share a write.
 type Writer struct {
 	conn io.WriteCloser
 	wake chan struct{} // depth 1: there is something in buf. It is closed by Stop.

@@ -30,8 +30,8 @@ type Cache struct {
 	Wait time.Duration
 	// Lookup returns the addresses of a name. Default: the system's resolver.
 	Lookup func(ctx context.Context, host string) ([]string, error)
-	// Unproven says that no handshake proves who answers at an address. Then a name that is
-	// promptly said not to exist loses its addresses at once, as a stranger may get them next.
+	// Unproven is for connections that do not authenticate the server. A stale address may then lead
+	// to a stranger. So a prompt answer "no such host" drops the addresses at once.
 	Unproven bool
 
 	mu    sync.Mutex
@@ -45,23 +45,22 @@ type name struct {
 	err          error         // of the last look-up
 	missingSince time.Time     // since when look-ups say that there is no such name; zero if they do not
 	startedAt    time.Time     // of the last look-up
-	done         chan struct{} // closed when that ends; nil if it has
+	done         chan struct{} // closed when the look-up in flight ends; nil if there is none
 }
 
 const (
 	defaultWait = 250 * time.Millisecond
-	// freshWait replaces it for addresses that were found less than freshFor ago, and after a look-up
-	// that failed.
+	// freshWait applies if the addresses are younger than freshFor, or the last look-up failed.
 	freshWait, freshFor = 10 * time.Millisecond, 15 * time.Second
 	// refreshAfter is the least time from one look-up to the next one that Refresh begins.
 	refreshAfter = 5 * time.Second
 	// lookupTimeout bounds a look-up, which no caller can cancel.
 	lookupTimeout = 15 * time.Second
-	// keepMissing is how long the addresses of a name are kept once it is said not to exist. They
-	// are not dropped at once: with search domains, a lost answer also looks like that.
+	// keepMissing is how long addresses are kept after the answer "no such host". They are not
+	// dropped at once, because with search domains a lost packet can cause that answer too.
 	keepMissing = time.Minute
-	// lostAfter is the least that a lost answer delays a look-up.
-	lostAfter = time.Second
+	// An answer is prompt if it comes within promptWithin. A lost packet delays it at least that long.
+	promptWithin = time.Second
 	// nextAddrAfter is how long a dial waits for one address before it also tries the next.
 	nextAddrAfter = 250 * time.Millisecond
 )
@@ -139,9 +138,9 @@ func (c *Cache) lookUp(host string, n *name) {
 	switch {
 	case err == nil:
 		n.addrs, n.foundAt, n.missingSince = addrs, time.Now(), time.Time{}
-	case !errors.As(err, &dns) || !dns.IsNotFound:
+	case !errors.As(err, &dns) || !dns.IsNotFound: // the name server failed: keep the addresses
 		n.missingSince = time.Time{}
-	case c.Unproven && time.Since(n.startedAt) < lostAfter:
+	case c.Unproven && time.Since(n.startedAt) < promptWithin:
 		n.addrs = nil
 	case n.missingSince.IsZero():
 		n.missingSince = time.Now()

@@ -8,14 +8,14 @@
 //   - After an answer, a connection gets no request for 20 ms: it rests. Servers often close a
 //     connection right after an answer, and then we see that before the next request. Of 2,400
 //     requests to a service that closed each connection after two answers, 140 were lost without
-//     the rest, and 3 with it.
+//     this pause, and 3 with it.
 //   - We check that the connection has not ended just before we write.
 //   - We count the bytes that are written. If a request fails before the first one, it is sent
 //     again on another connection.
 //
-// A server with one worker may accept a connection only once the one before has ended. So if a
-// request on a new connection has no answer after 50 ms, an idle connection is closed. And after
-// 10 s a connection gets no new requests, however busy it is.
+// A server with one worker may serve one connection at a time, and leave the others waiting. So if
+// a request on a new connection has no answer after 50 ms, an idle connection is closed. And a
+// connection that is 10 s old gets no new requests, however busy it is.
 package pool
 
 import (
@@ -88,7 +88,7 @@ func (p *Pool) Send(r *http.Request) (*http.Response, error) {
 	for {
 		reused := c != nil
 		if !reused {
-			// This includes the TLS handshake, which a server with one worker may also put off.
+			// Start the timer before connecting: a server with one worker delays the handshake too.
 			defer time.AfterFunc(p.CloseIdleAfter, func() {
 				if idle := p.takeIdle(); idle != nil {
 					idle.client.Close()
@@ -103,7 +103,7 @@ func (p *Pool) Send(r *http.Request) (*http.Response, error) {
 		res, err := c.client.RoundTrip(r)
 		if err == nil {
 			if res.StatusCode == http.StatusSwitchingProtocols {
-				c.mayFail.Store(true)
+				c.httpEnded.Store(true)
 			}
 			return res, nil
 		}
@@ -135,7 +135,7 @@ func IsSafe(method string) bool {
 	return slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace}, method)
 }
 
-// connect returns a new connection for one request.
+// connect returns a new connection that is reserved for one request.
 func (p *Pool) connect(ctx context.Context, to *url.URL) (*connection, error) {
 	host, err := httpguts.PunycodeHostPort(to.Hostname())
 	if err != nil {
@@ -231,18 +231,18 @@ type connection struct {
 	openedAt time.Time
 	expiry   *time.Timer // closes the connection when it is idle
 
-	written atomic.Int64
-	busy    atomic.Bool // it counts in pool.Busy
-	secure  atomic.Bool // TLS has begun
-	reused  atomic.Bool // the next write begins a request, and c had one before
-	mayFail atomic.Bool // Write may return errors: the connection no longer speaks HTTP, or is closed
+	written   atomic.Int64
+	busy      atomic.Bool // it counts in pool.Busy
+	secure    atomic.Bool // TLS has begun
+	reused    atomic.Bool // the next write begins a request, and c had one before
+	httpEnded atomic.Bool // it is closed, or no longer speaks HTTP: Write stops hiding errors
 }
 
 // begin counts a request of c in Pool.Busy until end is called.
 func (c *connection) begin() {
 	c.busy.Store(true)
 	c.pool.Busy.Add(1)
-	if c.mayFail.Load() { // Close ran before begin, so nobody else calls end
+	if c.httpEnded.Load() { // Close ran before begin, so nobody else calls end
 		c.end()
 	}
 }
@@ -268,13 +268,13 @@ func (c *connection) Write(b []byte) (int, error) {
 	c.reused.Store(false)
 	c.written.Add(int64(len(b)))
 	n, err := c.Conn.Write(b)
-	if err != nil && !c.mayFail.Load() {
+	if err != nil && !c.httpEnded.Load() {
 		return len(b), nil
 	}
 	return n, err
 }
 
-// ErrCutOff: an answer may be incomplete (RFC 9112, section 9.8).
+// ErrCutOff means that an answer may be incomplete (RFC 9112, section 9.8).
 var ErrCutOff = errors.New("the connection ended without close_notify: some of the answer may be missing")
 
 // Read implements net.Conn. After a proper end of TLS, crypto/tls reads no further. So an EOF means
@@ -291,7 +291,7 @@ func (c *connection) Read(b []byte) (int, error) {
 // Close implements net.Conn. After it, Write returns errors. Otherwise net/http would go on with an
 // upload that nobody reads.
 func (c *connection) Close() error {
-	c.mayFail.Store(true)
+	c.httpEnded.Store(true)
 	c.end()
 	c.pool.open.Delete(c)
 	return c.Conn.Close()
