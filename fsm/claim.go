@@ -125,8 +125,8 @@ func (t *transaction) nextFence() uint64 {
 	return t.meta.Fence
 }
 
-// withRequestRecord applies c, a claim or a cancellation, to the record of its request. It looks in the
-// former namespace first: the one that the request had before the upgrade to SpellingLevel.
+// withRequestRecord applies c, a claim or a cancellation, to the record of its request. It looks
+// in the former namespace first: the one that the request had before the upgrade to SpellingLevel.
 //
 // Below that level, the credentials "Bearer t" and "bearer  t" gave two namespaces. From it on they
 // give one. A gateway that has not yet learned of the level would still use the old namespace, and

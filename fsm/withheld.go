@@ -81,8 +81,8 @@ func sameResponse(earlier *Held) *Response {
 			time.UnixMilli(earlier.Record.CreatedAt).UTC().Format("2006-01-02T15:04:05.000Z"))+errorField("same-request", detail))
 }
 
-// stateAtRefusal describes the earlier request in a refusal. It is in the past tense, as the refusal is
-// recorded and replayed later.
+// stateAtRefusal describes the earlier request in a refusal. It is in the past tense, as the
+// refusal is recorded and replayed later.
 var stateAtRefusal = map[State]string{State_CLAIMED: "was still running", State_COMPLETED: "had its answer", State_UNKNOWN: "had an unknown outcome"}
 
 var stateNames = map[State]string{State_CLAIMED: "claimed", State_COMPLETED: "completed", State_UNKNOWN: "unknown"}

@@ -16,8 +16,8 @@ import (
 
 // Pebble keeps most keys in generations: groups of keys that were written at about the same time.
 //
-// New keys come in random order, and an LSM store rewrites such keys the more often, the more of
-// them it has. Here only the current generation grows, and it is small. Older ones move down the
+// New keys come in random order. The more such keys an LSM store has, the more often it rewrites
+// each one. Here only the current generation grows, and it is small. Older ones move down the LSM
 // levels without being rewritten. For example, after 300,000 new keys:
 //
 //	generation 1    131,072 keys    full
@@ -49,8 +49,8 @@ const (
 
 func inGeneration(key []byte) bool { return len(key) > 0 && key[0] >= firstInGeneration }
 
-// generations knows which keys are stored, and in which generation. It finds them by hash: it may
-// also name a generation that does not have the key, but never leaves out the one that has it.
+// generations is the index in memory: it maps the hash of a key to its generation. As hashes collide,
+// it may name extra generations, but it never leaves out the one that has the key.
 //
 // A key can move while it is read. One batch deletes it from generation 1 and stores it in
 // generation 3. A reader that looks in 3 before the batch is committed, and in 1 after it, misses
@@ -70,8 +70,8 @@ func inGeneration(key []byte) bool { return len(key) > 0 && key[0] >= firstInGen
 type generations struct {
 	mu     sync.RWMutex
 	index  hashIndex     // a key's tag is the low bits of its generation's number
-	all    []*generation // those with keys, ascending, and last the current one
-	moves  uint64        // counts the steps of commits that move keys
+	all    []*generation // those with keys, ascending; the last is the current one
+	moves  uint64        // grows before and after each commit that moves keys
 	moving sync.RWMutex  // held while a batch that moves keys is committed
 
 	hash func(key []byte) uint64 // of a key of the store, without Pebble's prefix
@@ -90,7 +90,7 @@ type generation struct {
 	keys     int    // how many are stored
 	size     int    // bytes of these keys and their values
 	moveFrom []byte // the first key in Pebble that moveKeys has yet to move
-	tracked  bool   // Pebble may have keys 'v' about it, so batches store their removals (indexing)
+	tracked  bool   // it has or had an index file, so batches record which keys it loses (see indexing)
 
 	file atomic.Pointer[indexFile] // nil if it has no index file that can be used
 }
@@ -116,7 +116,7 @@ func (s *generations) startLocked(number uint32) {
 	s.addedKeys, s.addedBytes = 0, 0
 }
 
-// dropLocked drops a generation that has no keys left.
+// dropLocked forgets a generation that has no keys left. The next batch deletes its ranges.
 func (s *generations) dropLocked(g *generation) {
 	s.all = slices.DeleteFunc(s.all, func(other *generation) bool { return other == g })
 	s.empty = append(s.empty, g)
@@ -147,8 +147,8 @@ func (s *generations) movedSince(moves uint64) bool {
 	return s.moves != moves
 }
 
-// snapshot calls take, which takes a snapshot of Pebble, and returns all generations that may have
-// keys in it.
+// snapshot returns all generations, and calls take under the same lock. If take makes a snapshot of
+// Pebble, no other generation has keys in that.
 func (s *generations) snapshot(take func()) []*generation {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -170,15 +170,15 @@ type removal struct {
 
 // changes are what a batch does to the generations.
 type changes struct {
-	victim        *generation // its keys move to the current one; may be nil
+	victim        *generation // the sparse one that is being emptied (see victim), or nil
 	added, moved  []uint64    // hashes of keys that come to the current one: new, or from an older one
 	removed       []removal   // deleted keys, and all that moved
 	writtenBytes  int         // to the current generation
 	replacedBytes int         // of keys and values in it that are overwritten
 }
 
-// commit calls write, which commits the batch of c, and updates the index in the order that
-// generations describes.
+// commit calls write, which commits the batch, and applies c to the index. The order matters: see
+// generations.
 func (s *generations) commit(c changes, write func() error) error {
 	if len(c.moved) > 0 {
 		s.moving.Lock()
@@ -274,8 +274,8 @@ func generationNumber(key []byte) uint32 {
 
 const (
 	spareGenerations = 8 // default of generations.spare
-	// moveKeys may move this many more keys and bytes than the batch writes anyway. So generations
-	// are emptied faster than new ones fill up.
+	// moveKeys moves up to as many keys and bytes as the batch writes anyway, plus these extras. So
+	// generations are emptied faster than new ones fill up.
 	extraKeys  = 64
 	extraBytes = 256 << 10
 )
@@ -306,8 +306,8 @@ func (s *generations) victim() (least *generation) {
 	return least
 }
 
-// moveKeys adds to b the move of some keys of the victim to the current generation. The next batch
-// continues where it ends. It skips the keys in writes, which this batch moves or deletes anyway.
+// moveKeys moves some keys of the victim to the current generation, in b. The next batch continues
+// where this one stopped. It skips the keys in writes, which this batch moves or deletes anyway.
 func (w *pebbleBatch) moveKeys(b *pebble.Batch, writes map[string][]byte, c *changes) (err error) {
 	g := c.victim
 	if g == nil {
@@ -360,7 +360,7 @@ func (c *changes) removedFrom(g *generation) (n int) {
 	return n
 }
 
-// moveKey adds to b that a key moves to the current generation, where it gets this value.
+// moveKey moves a key to the current generation, in b, and gives it this value.
 func (w *pebbleBatch) moveKey(b *pebble.Batch, key string, k removal, value []byte, c *changes) error {
 	c.moved = append(c.moved, k.hash)
 	c.writtenBytes += len(key) + len(value)
@@ -370,7 +370,7 @@ func (w *pebbleBatch) moveKey(b *pebble.Batch, key string, k removal, value []by
 	return writeTo(b, w.generations.current(), key, value)
 }
 
-// removeKey adds to b that a key leaves its generation.
+// removeKey deletes a key from its generation, in b.
 func (w *pebbleBatch) removeKey(b *pebble.Batch, key string, k removal, c *changes) error {
 	c.removed = append(c.removed, k)
 	return writeTo(b, k.generation, key, nil)

@@ -15,9 +15,9 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// loading builds the index in memory after a store was opened. That says in which generation a key
-// is stored: in which group of keys that were written at about the same time. It reads the index
-// file of each generation (see indexing), or its keys if it has none that can be used.
+// loading builds the index in memory after a store was opened. The index maps each key to its
+// generation, a group of keys that were written at about the same time (generation.go). It is filled
+// from the index file of each generation (see indexing) or, without a usable file, from its keys.
 //
 // Without the whole index, a stored key could be taken for a new one, and its request would run
 // again. So reads of keys in generations wait, and so do all writes.
@@ -25,7 +25,7 @@ type loading struct {
 	start func()        // does not wait; only the first call has an effect
 	done  chan struct{} // closed at the end, when err is set
 	err   error
-	stop  atomic.Bool
+	stop  atomic.Bool // set by cancel
 	// How many generations have been read, and how many there are.
 	read, total atomic.Int64
 }
@@ -54,8 +54,8 @@ func forEach(all []*generation, most int, do func(i int, g *generation)) {
 	running.Wait()
 }
 
-// startLoading starts to load the store. One that is open for reading alone is only loaded once
-// somebody waits for it, as Verify does not need the index.
+// startLoading starts to load the store. A read-only store is not loaded until somebody waits for
+// it, as Walk does not need the index.
 func (p *Pebble) startLoading(readOnly bool, failed func(error)) {
 	l := &p.loading
 	l.done = make(chan struct{})
@@ -105,11 +105,11 @@ func (p *Pebble) Loading() (read, all int) {
 
 // load imports row files, finds all generations, and adds their keys to the index.
 func (p *Pebble) load() error {
-	if p.loading.stop.Load() { // cancel starts the loading of a store that was only read by Walk
+	if p.loading.stop.Load() { // a read-only store is closed that nobody has waited for
 		return errStopped
 	}
 	for other, err := range scanRange(p.db, []byte{firstInGeneration}, []byte{tableIndex}) {
-		return cmp.Or(err, anotherVersion(other.Key)) // this version has such keys in generations alone
+		return cmp.Or(err, anotherVersion(other.Key)) // this version keeps such keys only in generations
 	}
 	if err := p.importRowFiles(); err != nil {
 		return err
@@ -128,7 +128,7 @@ func (p *Pebble) load() error {
 		return err
 	}
 	for _, g := range slices.Clone(all[:len(all)-1]) {
-		if g.keys == 0 { // the process ended before its keys 'v' were deleted
+		if g.keys == 0 { // it is empty, but the process ended before its index data was deleted
 			p.generations.dropLocked(g)
 		}
 	}
@@ -140,8 +140,8 @@ func anotherVersion(key []byte) error {
 	return fmt.Errorf("it was written by another version: there is a key in table %q", key[:min(1, len(key))])
 }
 
-// findGenerations adds all generations that Pebble has keys of, or about. The last one becomes the
-// current one, unless it may have an index file: that would lack the new keys.
+// findGenerations adds each generation that has keys or index data in Pebble. The last one becomes
+// the current one. If it may have an index file, which would lack new keys, a new one is started.
 func (p *Pebble) findGenerations() error {
 	withKeys, err := p.generationsIn(tableGeneration, prefixSize+1)
 	if err != nil {
@@ -167,7 +167,7 @@ func (p *Pebble) findGenerations() error {
 // may have fewer bytes than shortest.
 func (p *Pebble) generationsIn(table byte, shortest int) (numbers []uint32, err error) {
 	o := &pebble.IterOptions{LowerBound: []byte{table}}
-	if table != tableGeneration { // which is the last one, so that all keys after it are damage
+	if table != tableGeneration { // that is the last table: scan on, to find damaged keys after it
 		o.UpperBound = []byte{table + 1}
 	}
 	it, err := p.db.NewIter(o)
@@ -196,7 +196,7 @@ func (p *Pebble) loadGeneration(g *generation) error {
 		if err == nil {
 			return nil
 		}
-		p.doubt(g, err)
+		p.warnOfIndexFile(g, err)
 	}
 	o := new(pebble.IterOptions)
 	o.LowerBound, o.UpperBound = g.bounds()

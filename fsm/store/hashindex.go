@@ -8,7 +8,7 @@ const (
 	hashShardBits = 12
 	// minSlots is the size of the smallest table that is not empty.
 	minSlots = 8
-	// A slot has 5 bytes: 28 bits of the hash, its mark, and a tag of 12 bits.
+	// A slot has 5 bytes: a "mark", which is 28 bits of the hash, and a tag of 12 bits.
 	slotSize = 5
 	markBits = 28
 	maxTags  = 1 << (8*slotSize - markBits)
@@ -57,7 +57,6 @@ func (x *hashIndex) add(h uint64, tag uint16) {
 	t.add(mark, tag)
 }
 
-// addAll adds a tag under each hash.
 func (x *hashIndex) addAll(hashes []uint64, tag uint16) {
 	x.prefetch(hashes)
 	for _, h := range hashes {

@@ -13,8 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// indexFile describes the index file of a full generation. The file is written once, and says what
-// the generation had at that time. It is a row of pages. For 131,072 keys with two terms each:
+// indexFile describes the index file of a full generation (see indexing). The file is written once,
+// and is a sequence of pages. For 131,072 keys with two search terms (Terms) each:
 //
 //	page 0          1 MiB       the hash of each key: all that a start reads
 //	page 1          some 40 KiB the first key of each run. A run is 256 keys in a row, or fewer if large
@@ -50,7 +50,7 @@ func indexName(number uint32) string { return fmt.Sprintf("generation-%010d%s", 
 
 func (p *Pebble) indexPath(g *generation) string { return p.fs.PathJoin(p.dir, indexName(g.number)) }
 
-// termsPage returns which of so many pages has the term with hash h.
+// termsPage returns the page that has the term with hash h, in a file with this many pages.
 func termsPage(h uint64, pages int) int {
 	return firstTermsPage + int(h>>32%uint64(pages-firstTermsPage))
 }
@@ -62,8 +62,8 @@ type indexWriter struct {
 	file  indexFile
 	pages [][]byte
 
-	runs                   int
-	runEndKeys, runEndSize int // the last run ends when file has that many
+	runs                   int // how many have begun
+	runEndKeys, runEndSize int // the current run ends when file.keys or file.size reaches these
 }
 
 func newIndexWriter(keys int, hash func([]byte) uint64, terms Terms) *indexWriter {
@@ -106,7 +106,7 @@ func (x *indexFile) addPage(length int, digest uint64) {
 	x.pages = append(x.pages, page{x.length(), length, digest})
 }
 
-// length returns the bytes of the file. x may be nil.
+// length returns the size of the file in bytes. x may be nil.
 func (x *indexFile) length() int {
 	if x == nil || len(x.pages) == 0 {
 		return 0

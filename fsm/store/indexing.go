@@ -16,11 +16,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// indexing writes an index file for each full generation, in the background. With it, a start and
-// a search need not read the keys of that generation.
+// indexing writes an index file for each full generation (generation.go), in the background. With
+// that file, a start and a search need not read the keys of the generation.
 //
 // A full generation never gets another key, but it loses some. So each batch that removes keys also
-// stores their hashes, in a removal. For example, Pebble has this about generation 7:
+// stores their hashes, in a "removal". For example, table 'v' of Pebble has this for generation 7:
 //
 //	'v' 7            the description of its file (indexFile), with 131,072 keys
 //	'v' 7 131,072    a removal: 40 hashes, and the bytes of these keys and their values
@@ -45,9 +45,9 @@ type indexing struct {
 const (
 	// Indexing pauses after about half a millisecond of work: that many keys, or bytes.
 	pacedKeys, pacedValueBytes = 512, 512 << 10
-	// syncedFiles is after how many files in a row their descriptions are flushed. A store without
-	// writes would keep them in memory, and lose the work when it is killed.
-	syncedFiles = 16
+	// While many files are written, Pebble is flushed after every filesPerFlush of them. An idle store
+	// would otherwise keep their descriptions in memory, and lose the work if it is killed.
+	filesPerFlush = 16
 )
 
 // StartIndexing implements Indexed.
@@ -84,21 +84,21 @@ func (x *indexing) cancel() {
 // indexAll deletes the files of generations that were dropped, and writes those that are missing.
 func (p *Pebble) indexAll(terms Terms) error {
 	all := p.generations.snapshot(func() {})
-	if err := p.removeIndexFilesBut(all); err != nil {
+	if err := p.removeIndexFilesExcept(all); err != nil {
 		return err
 	}
 	// The newest first, as they stay longest.
 	missing := slices.DeleteFunc(all[:len(all)-1], func(g *generation) bool { return g.file.Load() != nil })
 	slices.Reverse(missing)
-	many := len(missing) >= syncedFiles
+	many := len(missing) >= filesPerFlush
 	for i, g := range missing {
-		if many && i%(4*syncedFiles) == 0 {
+		if many && i%(4*filesPerFlush) == 0 {
 			p.events.log.Info("index files are written, which make starts and `onced key find` fast", "generations", len(missing), "done", i)
 		}
 		if err := p.index(g, terms); err != nil {
 			return fmt.Errorf("generation %d: %w", g.number, err)
 		}
-		if many && (len(missing)-1-i)%syncedFiles == 0 {
+		if many && (len(missing)-1-i)%filesPerFlush == 0 {
 			if err := p.flush(); err != nil {
 				return err
 			}
@@ -110,7 +110,7 @@ func (p *Pebble) indexAll(terms Terms) error {
 	return nil
 }
 
-func (p *Pebble) removeIndexFilesBut(all []*generation) error {
+func (p *Pebble) removeIndexFilesExcept(all []*generation) error {
 	keep := make(map[string]bool, len(all))
 	for _, g := range all {
 		keep[indexName(g.number)] = true
@@ -151,9 +151,9 @@ func (p *Pebble) index(g *generation, terms Terms) error {
 	return nil
 }
 
-// beginIndex returns the keys that g has now, and their number, or nil if it was dropped. It does so
-// between two batches, and all later ones store removals. What was stored about an earlier file is
-// deleted.
+// beginIndex returns an iterator over the keys of g, and their number, or nil if g was dropped. It
+// runs between two batches, and makes all later ones store removals for g. It deletes the description
+// and the removals of an earlier file.
 func (p *Pebble) beginIndex(g *generation) (it *pebble.Iterator, keys int, err error) {
 	p.writing.Lock()
 	defer p.writing.Unlock()
@@ -190,7 +190,7 @@ func (p *Pebble) addKeys(w *indexWriter, it *pebble.Iterator) error {
 
 // trackRemovals adds to b a removal for each tracked generation that loses keys.
 func trackRemovals(b *pebble.Batch, removed []removal) error {
-	numbers := map[*generation][]uint64{} // the bytes, and then the hashes
+	numbers := map[*generation][]uint64{} // each removal: the bytes removed, then the hashes
 	for _, k := range removed {
 		if !k.tracked {
 			continue
@@ -210,13 +210,12 @@ func trackRemovals(b *pebble.Batch, removed []removal) error {
 	return nil
 }
 
-// removalKey returns the key of the removal from a generation that has so many keys. The number is
+// removalKey returns Pebble's key for a removal. keys is the generation's count before it. That is
 // inverted, so that later removals sort after earlier ones.
 func removalKey(number uint32, keys int) []byte {
 	return binary.BigEndian.AppendUint32(generationPrefix(tableIndex, number), ^uint32(keys))
 }
 
-// indexBuffers are the memory that loadIndexFile needs for a generation.
 var indexBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // loadIndexFile adds the keys of g to the index in memory, from its file and its removals. After an
@@ -274,15 +273,15 @@ func (p *Pebble) loadIndexFile(g *generation) error {
 	return nil
 }
 
-// doubt reports an index file that cannot be used. A missing one is no surprise after a crash.
-func (p *Pebble) doubt(g *generation, why error) {
+// warnOfIndexFile logs why an index file cannot be used. A missing one is normal after a crash.
+func (p *Pebble) warnOfIndexFile(g *generation, why error) {
 	if !errors.Is(why, fs.ErrNotExist) {
 		p.events.log.Warn("an index file is not used, and is written again from the keys: no key is lost", "file", p.indexPath(g), "error", why)
 	}
 }
 
-// linkIndexFiles adds the index files to a checkpoint in dir. If a file does not fit the checkpoint,
-// as it was written again since, it is not used there.
+// linkIndexFiles adds the index files to a checkpoint in dir. A file that was rewritten after the
+// checkpoint fails its digests there, and is not used.
 func (p *Pebble) linkIndexFiles(dir string) error {
 	for _, g := range p.generations.snapshot(func() {}) {
 		if g.file.Load() == nil {

@@ -22,20 +22,19 @@ const (
 const (
 	// pacedBytes is about half a millisecond of a flush's work.
 	pacedBytes = 32 << 10
-	// urgentSublevels is the depth of level 0 from which on nothing is paced. Compactions of level
-	// 0 begin at a depth of 4, and from 24 on writes wait for them.
+	// urgentSublevels is the depth of level 0 at which pacing stops. Compactions of level 0 begin
+	// at a depth of 4, and at 24 writes wait for them.
 	urgentSublevels = 8
-	// urgentMemTables is the number of memtables from which on nothing is paced. It includes the
-	// one that gets the writes. Once four are full, writes wait for a flush.
+	// urgentMemTables is the number of memtables at which pacing stops. It includes the one
+	// that gets the writes. Once four are full, writes wait for a flush.
 	urgentMemTables = 3
 	// urgentEvery is how many bytes of work are done between two checks of whether it is urgent.
 	urgentEvery = 1 << 20
 )
 
 // pacing slows down the store's flushes and compactions, which otherwise take a processor for
-// tenths of a second while requests wait. With a processor for the node alone and 64 clients, the
-// slowest 1 % of new keys take 33 ms without pacing, and 17 ms with it. It costs 5 % of the new keys
-// a second.
+// tenths of a second while requests wait. On one processor with 64 clients, the slowest 1 % of new
+// keys take 33 ms without pacing, and 17 ms with it. It costs 5 % of the throughput.
 //
 // It wraps the files. After each 32 KiB that a flush writes, or that a compaction writes or reads,
 // it calls a function that may sleep for some milliseconds (PebbleOptions.Pace). All flushes share

@@ -35,13 +35,13 @@ type PebbleOptions struct {
 	// GenerationKeys and GenerationBytes limit the size of a generation, a group of keys that were
 	// written at about the same time (generation.go). Default 131,072 and 256 MiB.
 	GenerationKeys, GenerationBytes int
-	// ReadOnly opens an existing store for reading alone.
+	// ReadOnly opens an existing store without writing to it.
 	ReadOnly bool
-	// Pace makes background work pause, so that requests get the processor. It returns one pause
-	// each for flushes, compactions and indexing. After each half a millisecond or so of that work,
-	// pause is called with the number of bytes that a flush writes in that time. It may sleep for
-	// some milliseconds. Flushes and compactions do not call it after Hurry, nor if writes would
-	// soon have to wait for them. nil: nothing sleeps.
+	// Pace makes background work pause, so that requests get the processor. It is called once each
+	// for flushes, compactions and indexing. That work then calls pause about every half millisecond,
+	// and pause may sleep for some milliseconds. n measures the work, in bytes that a flush writes in
+	// the same time. Flushes and compactions do not pause after Hurry, nor if writes would soon have
+	// to wait for them. nil: nothing sleeps.
 	Pace func() (pause func(n int64))
 	// Seed returns random bytes for a new store (see Pebble.seed). nil: zeros.
 	Seed func() [16]byte
@@ -147,7 +147,7 @@ func (p *Pebble) open(o PebbleOptions) (err error) {
 	return nil
 }
 
-// seed returns the part of the key hash that only this store has: 16 random bytes. A new store
+// seed returns the secret of the hash of keys: 16 random bytes of this store. A new store
 // writes it before anything else. Clients choose keys: if they knew the seed, they could send many
 // keys with the same hash, and each look-up would go through all of them.
 func (p *Pebble) seed(o PebbleOptions) (seed [2]uint64, err error) {

@@ -101,7 +101,7 @@ func (w *pebbleBatch) writeAll(b *pebble.Batch, writes map[string][]byte, c *cha
 	return nil
 }
 
-// writeInGeneration adds to b the write of a key that belongs in a generation.
+// writeInGeneration writes or, with a nil value, deletes a key that belongs in a generation.
 func (w *pebbleBatch) writeInGeneration(b *pebble.Batch, key string, value []byte, c *changes) error {
 	at, err := w.locate(key)
 	if err != nil || at.generation == nil && value == nil {
@@ -121,8 +121,7 @@ func (w *pebbleBatch) writeInGeneration(b *pebble.Batch, key string, value []byt
 	return writeTo(b, current, key, value)
 }
 
-// writeTo adds to b that key gets the value, in generation g or, if g is nil, in none. A nil value
-// deletes the key.
+// writeTo sets key in generation g, or outside the generations if g is nil. A nil value deletes it.
 func writeTo(b *pebble.Batch, g *generation, key string, value []byte) error {
 	size := len(key)
 	if g != nil {
@@ -143,7 +142,8 @@ func writeTo(b *pebble.Batch, g *generation, key string, value []byte) error {
 	return op.Finish()
 }
 
-// splitTables makes Pebble end a file where a table of keys or a generation ends.
+// splitTables makes Pebble end a file where a generation or a table ends. A table is all keys with
+// the same first byte.
 //
 // New keys often sort after all others of their table: in the index of expiry times, the newest
 // keys expire last, and the current generation has the highest number. A file of such keys overlaps

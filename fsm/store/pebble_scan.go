@@ -35,8 +35,8 @@ func (p *Pebble) Scan(from, to []byte) iter.Seq2[Pair, error] {
 // maxSearching is how many index files are read at the same time. They are seldom in memory.
 const maxSearching = 16
 
-// Search implements Indexed. It reads the runs that the index files name, and all keys of the
-// generations without one. Usually that is only the current one.
+// Search implements Indexed. It reads only the ranges of keys that the index files name for the
+// terms. A generation without such a file, usually only the current one, is read in full.
 func (p *Pebble) Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		if err := p.loading.wait(); err != nil {
@@ -75,7 +75,7 @@ func (p *Pebble) spansWith(hashes []uint64, g *generation, file *indexFile) []sp
 		}
 	}
 	if g.file.CompareAndSwap(file, nil) {
-		p.doubt(g, err)
+		p.warnOfIndexFile(g, err)
 		p.indexing.wakeUp()
 	}
 	return allKeys
@@ -86,7 +86,7 @@ func (p *Pebble) spansWith(hashes []uint64, g *generation, file *indexFile) []sp
 //
 // Walk does not wait until the store is loaded. But earlier releases moved some keys to row files,
 // beside Pebble, and loading imports and deletes these. Walk fails if that happens meanwhile. So
-// call it once the store is loaded, or if it is open for reading alone.
+// call it once the store is loaded, or if it is read-only.
 func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		snapshot := p.db.NewSnapshot()
@@ -168,8 +168,8 @@ func scanRange(r pebble.Reader, from, to []byte) iter.Seq2[Pair, error] {
 type cursor struct {
 	*pebble.Iterator
 	g      *generation
-	spans  []span // those after the one that it is in
-	limits span
+	spans  []span // those still to visit, after the current one
+	limits span   // the bounds of the whole scan
 }
 
 // nextSpan moves to the first key of the next span that has one, and reports whether there is one.

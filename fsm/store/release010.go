@@ -26,7 +26,7 @@ import (
 //
 //	'x' number reference    a row that has been deleted
 //	'y' number              the mark of the file: its number of rows, the number of keys that had
-//	                        come to the generation, and the file's digest, sealed (see appendValue)
+//	                        come to the generation, and the file's digest, sealed (see Seal)
 const (
 	rowsSuffix   = ".rows"
 	importSuffix = ".back" // of Pebble's table files that are not ingested yet

@@ -1,5 +1,5 @@
 // Package store keeps the bytes of the state machine: an ordered map, in memory (Mem) or on disk
-// (Pebble). It knows nothing of keys, claims or time. Package fsm decides what is stored.
+// (Pebble). It knows nothing of records, claims or time. Package fsm decides what is stored.
 //
 // Start reading at Store. generation.go says how Pebble stays fast however many keys there are, and
 // DESIGN.md gives the reasons.
