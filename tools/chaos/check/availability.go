@@ -7,8 +7,7 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// Availability says how long no client at any node had a success. Every answer is a success, unless
-// the cluster itself failed to answer.
+// Availability says how long no client at any node had a success, as Succeeded defines it.
 type Availability struct {
 	Longest Gap
 	// PerFault has the longest gap of each fault, in the order of the history.
@@ -24,8 +23,8 @@ func (g Gap) Length() history.Nano { return g.End - g.Begin }
 // aftermath is how long after its end a fault still counts as the cause of a gap.
 const aftermath = history.Nano(3 * time.Second)
 
-// Succeeded reports whether the answer to a call counts as a success. An answer of 500 without a
-// problem does if it came through the gateway: the service behind it answered so.
+// Succeeded reports whether the cluster served a call. A refusal such as 409 counts as served. So
+// does a 5xx that the gateway passes on from the service behind it: that has no problem type.
 func Succeeded(c *history.Call) bool {
 	if c.Answer == nil || c.Is("unavailable") || c.Is("internal") || c.Is("overloaded") {
 		return false

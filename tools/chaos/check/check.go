@@ -99,7 +99,7 @@ type Counts struct {
 type judgement struct {
 	Options
 	h         *history.History
-	keys      []*keyed
+	keys      []*keyHistory
 	byID      map[uint64]*history.Call
 	examined  map[string]int
 	found     map[string]int
@@ -117,14 +117,14 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	for _, c := range h.Calls {
 		j.byID[c.ID] = c
 	}
-	j.effects()
+	j.oneRun()
 	for _, k := range j.keys {
 		j.blockOnce(k) // with the policy block, work runs once
 	}
 	// The rules below look at one key each. But whether a purchase is refused depends on other
-	// keys. So keys with purchases are left out, and purchases judges them from the whole history.
-	// So does cancellations for keys that a client tried to cancel.
-	j.keys = slices.DeleteFunc(j.keys, func(k *keyed) bool {
+	// keys. So keys with purchases are left out, as are keys that a client tried to cancel. j.purchases
+	// and j.cancellations judge those from the whole history.
+	j.keys = slices.DeleteFunc(j.keys, func(k *keyHistory) bool {
 		return slices.ContainsFunc(k.calls, func(c *history.Call) bool { return c.Purchase != "" || c.Kind == history.Cancel })
 	})
 	j.purchases()
@@ -176,7 +176,6 @@ func (n *Counts) count(c *history.Call) {
 	}
 }
 
-// addFinding records a violation of a rule.
 func (j *judgement) addFinding(rule string, key history.Key, what string, calls []*history.Call, effects []*history.Effect) {
 	j.found[rule]++
 	if j.found[rule] > maxFindings {
@@ -219,7 +218,7 @@ func (j *judgement) doubts(ctx context.Context, v *Verdict) (why []string) {
 			doubt("the last call to %s failed", node)
 		}
 	}
-	if !j.comparable() {
+	if !j.statesComparable() {
 		doubt("the nodes were never seen at the same log index, so their state could not be compared")
 	}
 	return why

@@ -41,13 +41,13 @@ func (j *judgement) linearizable(ctx context.Context) {
 		case porcupine.Unknown:
 			j.undecided++
 		case porcupine.Illegal:
-			j.illegal(m, k)
+			j.reportIllegal(m, k)
 		}
 	}
 }
 
-// illegal reports a key whose answers no order of its operations explains.
-func (j *judgement) illegal(m model, k *keyed) {
+// reportIllegal reports a key whose answers no order of its operations explains.
+func (j *judgement) reportIllegal(m model, k *keyHistory) {
 	if j.found[ruleLinearizable] >= maxFindings {
 		j.found[ruleLinearizable]++
 		return
@@ -68,19 +68,19 @@ func (j *judgement) illegal(m model, k *keyed) {
 	j.addFinding(ruleLinearizable, k.key, fmt.Sprintf("no order of these %d operations explains their answers", len(ops)), calls, effects)
 }
 
-// keyed is the part of the history that concerns one key.
-type keyed struct {
+// keyHistory is the part of the history that concerns one key.
+type keyHistory struct {
 	key     history.Key
 	calls   []*history.Call
 	effects []*history.Effect
 }
 
-func byKey(h *history.History) []*keyed {
-	index := map[history.Key]*keyed{}
-	var all []*keyed
-	at := func(k history.Key) *keyed {
+func byKey(h *history.History) []*keyHistory {
+	index := map[history.Key]*keyHistory{}
+	var all []*keyHistory
+	at := func(k history.Key) *keyHistory {
 		if index[k] == nil {
-			index[k] = &keyed{key: k}
+			index[k] = &keyHistory{key: k}
 			all = append(all, index[k])
 		}
 		return index[k]
@@ -97,7 +97,7 @@ func byKey(h *history.History) []*keyed {
 		slices.SortStableFunc(k.calls, func(a, b *history.Call) int { return cmp.Compare(a.Begin, b.Begin) })
 		slices.SortStableFunc(k.effects, func(a, b *history.Effect) int { return cmp.Compare(a.Begin, b.Begin) })
 	}
-	slices.SortFunc(all, func(a, b *keyed) int {
+	slices.SortFunc(all, func(a, b *keyHistory) int {
 		return cmp.Or(cmp.Compare(a.key.Namespace, b.key.Namespace), cmp.Compare(a.key.Key, b.key.Key))
 	})
 	return all
@@ -105,8 +105,8 @@ func byKey(h *history.History) []*keyed {
 
 // bounds limit the search for an order of one key's operations.
 type bounds struct {
-	within time.Duration
-	steps  int // steps and comparisons of the model; 0: no limit
+	timeout time.Duration
+	steps   int // steps and comparisons of the model; 0: no limit
 }
 
 func (o Options) bounds() bounds { return bounds{o.KeyTimeout, o.KeySteps} }
@@ -118,12 +118,12 @@ func (m model) verdict(ops []*operation, b bounds) porcupine.CheckResult {
 	for i, op := range ops {
 		all[i] = porcupine.Operation{ClientId: i, Input: op, Call: int64(op.begin), Return: int64(op.end)}
 	}
-	asked := 0 // no lock: porcupine uses one goroutine for each partition, and there is only one
-	result := porcupine.CheckOperationsTimeout(m.porcupineModel(&asked, b.steps), all, b.within)
+	steps := 0 // no lock: porcupine uses one goroutine for each partition, and there is only one
+	result := porcupine.CheckOperationsTimeout(m.porcupineModel(&steps, b.steps), all, b.timeout)
 	if result == porcupine.Unknown {
 		return result // that goroutine may still be running
 	}
-	if b.steps > 0 && asked > b.steps {
+	if b.steps > 0 && steps > b.steps {
 		return porcupine.Unknown
 	}
 	return result
@@ -132,11 +132,11 @@ func (m model) verdict(ops []*operation, b bounds) porcupine.CheckResult {
 // porcupineModel returns m in porcupine's form. The operation is the input, and contains its
 // output.
 //
-// asked counts steps and comparisons. Comparisons count because their number grows with the square
-// of the possible states. Porcupine has no such limit. So after most of them, the model allows no
-// step and calls all states equal, which soon ends the search. The caller must ignore its result.
-func (m model) porcupineModel(asked *int, most int) porcupine.Model {
-	spent := func() bool { *asked++; return most > 0 && *asked > most }
+// Porcupine cannot limit its steps, so the model counts them in *steps. It also counts comparisons,
+// which grow with the square of the possible states. After maxSteps it allows no step and calls all
+// states equal. That soon ends the search, whose result the caller must then ignore.
+func (m model) porcupineModel(steps *int, maxSteps int) porcupine.Model {
+	spent := func() bool { *steps++; return maxSteps > 0 && *steps > maxSteps }
 	seed := maphash.MakeSeed()
 	nondeterministic := porcupine.NondeterministicModel{
 		Init: func() []any { return []any{state{}} },
@@ -158,7 +158,7 @@ func (m model) porcupineModel(asked *int, most int) porcupine.Model {
 }
 
 // shrink returns a minimal illegal part of an illegal history. First it finds the
-// shortest illegal beginning, in which operations that have not returned count as
+// shortest illegal prefix, in which operations that have not returned count as
 // unanswered. Then it leaves out all read-only operations that are not needed. The other
 // ones must stay: without them, a legal history may become illegal.
 func (m model) shrink(ops []*operation, b bounds) []*operation {
@@ -169,12 +169,12 @@ func (m model) shrink(ops []*operation, b bounds) []*operation {
 	}
 	slices.Sort(ends)
 	ends = slices.Compact(ends)
-	n := sort.Search(len(ends), func(i int) bool { return illegal(until(ops, ends[i])) })
+	n := sort.Search(len(ends), func(i int) bool { return illegal(knownAt(ops, ends[i])) })
 	if n < len(ends) {
-		ops = until(ops, ends[n])
+		ops = knownAt(ops, ends[n])
 	}
 	for i := len(ops) - 1; i >= 0; i-- {
-		if !ops[i].readOnly() && !lastOf(ops, i) {
+		if !ops[i].readOnly() && !unansweredAtEnd(ops, i) {
 			continue
 		}
 		if rest := slices.Delete(slices.Clone(ops), i, i+1); illegal(rest) {
@@ -184,14 +184,14 @@ func (m model) shrink(ops []*operation, b bounds) []*operation {
 	return ops
 }
 
-// lastOf reports whether operation i is unanswered and began after all others had
+// unansweredAtEnd reports whether operation i is unanswered and began after all others had
 // returned. No answer can then show whether it took effect.
-func lastOf(ops []*operation, i int) bool {
+func unansweredAtEnd(ops []*operation, i int) bool {
 	return ops[i].result == unanswered && !slices.ContainsFunc(ops, func(op *operation) bool { return op != ops[i] && op.end > ops[i].begin })
 }
 
-// until returns what was known of ops at a moment.
-func until(ops []*operation, at history.Nano) []*operation {
+// knownAt returns what was known of ops at a moment.
+func knownAt(ops []*operation, at history.Nano) []*operation {
 	var known []*operation
 	for _, op := range ops {
 		switch {

@@ -47,27 +47,26 @@ type state struct {
 	// released says that the last claim was released, and the record only stays because an attempt
 	// may have run. The key is free for any claim.
 	released bool
-	// holder is the call that holds the claim.
+	// holder is the id of the call that holds the claim.
 	holder uint64
 	// unseenEnds says how the node may end the claim without any client seeing it. For example,
 	// a gateway may store the upstream's response although its client gets no answer.
-	// pending is the digest of that response.
-	unseenEnds unseenEnds
-	pending    string
-	since      history.Nano // earliest time of the grant
+	// unseenDigest is the digest of that response.
+	unseenEnds   unseenEnds
+	unseenDigest string
+	grantedAt    history.Nano // earliest time of the grant
 
-	// until is the earliest time at which the lease, or the record, may expire. expiredAt is the
+	// deadline is the earliest time at which the lease, or the record, may expire. expiredAt is the
 	// earliest time of the last expiry that no client observed. A call that follows the
 	// expiry cannot have ended before that.
-	until, expiredAt history.Nano
-	// floor is the highest fence granted so far.
-	floor uint64
+	deadline, expiredAt history.Nano
+	highestFence        uint64
 	// resent is the last call that was granted the key but got no answer. Its node may
 	// send the command again, and so be granted the key again.
 	resent *operation
-	// gone has a line "surface fingerprint digest" for each response that was forgotten.
+	// forgottenAnswers has a line "surface fingerprint digest" for each response that was forgotten.
 	// A node that is cut off may replay it until it reconnects.
-	gone string
+	forgottenAnswers string
 }
 
 // otherFence stands for an unseen fence that differs from the one in a request.
@@ -75,26 +74,26 @@ const otherFence = 1<<64 - 1
 
 // absent returns s without a record.
 func (s state) absent() state {
-	return state{expiredAt: s.expiredAt, floor: s.floor, resent: s.resent, gone: s.gone}
+	return state{expiredAt: s.expiredAt, highestFence: s.highestFence, resent: s.resent, forgottenAnswers: s.forgottenAnswers}
 }
 
 // forgotten returns s after an operator has forgotten the key.
 func (s state) forgotten() state {
 	left := s.absent()
 	if s.phase == completed {
-		left.gone += goneRequest(s.surface, s.fingerprint) + s.digest + "\n"
+		left.forgottenAnswers += forgottenPrefix(s.surface, s.fingerprint) + s.digest + "\n"
 	}
 	return left
 }
 
-// goneRequest returns a line of gone up to the digest.
-func goneRequest(surface history.Kind, fingerprint string) string {
+// forgottenPrefix returns a line of forgottenAnswers up to the digest.
+func forgottenPrefix(surface history.Kind, fingerprint string) string {
 	return fmt.Sprintf("%s %q ", surface, fingerprint)
 }
 
-// model says which states can follow which. margin is how far the clocks of a majority
-// may differ. Nothing may expire too early by more than that: with a margin of 200 ms, a
-// lease of 1 s lasts at least 800 ms.
+// model says which states can follow which. In its methods, o is an operation, b the state before
+// it, and n the next state. margin is how far the clocks of a majority may differ. Nothing may
+// expire earlier than that allows: with 200 ms, a lease of 1 s lasts at least 800 ms.
 type model struct{ margin history.Nano }
 
 // maxResent bounds the search: a command that is sent again is granted the key at most
@@ -113,7 +112,7 @@ func (m model) reachable(s state, o *operation) []state {
 			if b.resent == nil || b.expiredAt > b.resent.sentUntil() {
 				continue
 			}
-			for _, again := range m.mayHave(b, b.resent) {
+			for _, again := range m.ifTookEffect(b, b.resent) {
 				next = append(next, m.withUnseenEnds(again, o)...)
 			}
 		}
@@ -128,10 +127,10 @@ func (m model) reachable(s state, o *operation) []state {
 // covers reports whether everything that can follow b can also follow a. They may differ
 // only in their times, and a's must not be later.
 func (a state) covers(b state) bool {
-	if a.expiredAt > b.expiredAt || a.since > b.since || a.until > b.until {
+	if a.expiredAt > b.expiredAt || a.grantedAt > b.grantedAt || a.deadline > b.deadline {
 		return false
 	}
-	a.expiredAt, a.since, a.until = b.expiredAt, b.since, b.until
+	a.expiredAt, a.grantedAt, a.deadline = b.expiredAt, b.grantedAt, b.deadline
 	return a == b
 }
 
@@ -148,12 +147,12 @@ func (m model) withUnseenEnds(s state, o *operation) []state {
 		m.endedByNode(s, add)
 	}
 	if s.phase == claimed {
-		s.phase, s.expiredAt = unknown, max(s.expiredAt, s.until-m.margin) // the lease has expired
-		s.until += s.ttl
+		s.phase, s.expiredAt = unknown, max(s.expiredAt, s.deadline-m.margin) // the lease has expired
+		s.deadline += s.ttl
 		add(s)
 	}
 	if s.phase == unknown || s.phase == completed {
-		add(m.expired(s, s.until))
+		add(m.expired(s, s.deadline))
 	}
 	return all
 }
@@ -169,23 +168,23 @@ func (m model) expired(s state, at history.Nano) state {
 func (m model) endedByNode(s state, add func(state)) {
 	if s.unseenEnds&mayRelease != 0 {
 		// A node releases a grant that it could not deliver. That did no work, even if its lease has expired.
-		for _, b := range s.afterRelease(s.attempt > 1, s.since) {
+		for _, b := range s.afterRelease(s.attempt > 1, s.grantedAt) {
 			add(b)
 			if b.released {
-				add(m.expired(b, b.until))
+				add(m.expired(b, b.deadline))
 			}
 		}
 	}
 	if s.unseenEnds&mayComplete != 0 {
-		add(s.completedWith(s.pending, s.since))
-		add(m.expired(s, s.since+s.ttl))
+		add(s.completedWith(s.unseenDigest, s.grantedAt))
+		add(m.expired(s, s.grantedAt+s.ttl))
 	}
 	if s.unseenEnds&mayFail != 0 && s.phase == claimed {
 		b := s
 		b.phase, b.unseenEnds, b.holder = unknown, s.unseenEnds&^mayFail, 0
-		b.until = max(s.expiredAt, s.since) + s.ttl
+		b.deadline = max(s.expiredAt, s.grantedAt) + s.ttl
 		add(b)
-		add(m.expired(s, s.since+s.ttl))
+		add(m.expired(s, s.grantedAt+s.ttl))
 	}
 }
 
@@ -194,9 +193,9 @@ func (m model) endedByNode(s state, add func(state)) {
 // gateway also keeps it after some answers of the service, which the history does not tell apart.
 func (s state) afterRelease(mayHaveRun bool, at history.Nano) []state {
 	kept := s
-	kept.phase, kept.released, kept.holder, kept.unseenEnds, kept.pending = unknown, true, 0, 0, ""
+	kept.phase, kept.released, kept.holder, kept.unseenEnds, kept.unseenDigest = unknown, true, 0, 0, ""
 	if s.phase == claimed {
-		kept.until = max(s.expiredAt, at) + s.ttl
+		kept.deadline = max(s.expiredAt, at) + s.ttl
 	}
 	switch {
 	case s.policy == history.Retry && mayHaveRun:
@@ -209,8 +208,8 @@ func (s state) afterRelease(mayHaveRun bool, at history.Nano) []state {
 
 func (s state) completedWith(digest string, at history.Nano) state {
 	s.phase, s.digest, s.released = completed, digest, false
-	s.unseenEnds, s.pending, s.holder = 0, "", 0
-	s.until = max(s.expiredAt, at) + s.ttl
+	s.unseenEnds, s.unseenDigest, s.holder = 0, "", 0
+	s.deadline = max(s.expiredAt, at) + s.ttl
 	return s
 }
 
@@ -223,7 +222,7 @@ func (m model) step(s state, o *operation) []state {
 	var next []state
 	for _, b := range m.reachable(s, o) {
 		if o.result == unanswered {
-			next = append(next, m.mayHave(b, o)...)
+			next = append(next, m.ifTookEffect(b, o)...)
 		} else if n, ok := m.answer(b, o); ok {
 			next = append(next, n...)
 		}
@@ -253,7 +252,7 @@ func (m model) answer(b state, o *operation) ([]state, bool) {
 	if all, r := m.writes(b, o); r == o.result {
 		next = all
 	}
-	if b.fence == 0 && b.phase != free && o.fence > b.floor {
+	if b.fence == 0 && b.phase != free && o.fence > b.highestFence {
 		// The record's fence has not been seen, so it may also be another one than o's.
 		other := b
 		other.fence = otherFence
@@ -270,8 +269,8 @@ func (m model) answer(b state, o *operation) ([]state, bool) {
 // hasFence reports whether b's fence is f. If no client has seen the fence yet, it is f
 // from now on.
 func hasFence(b state, f uint64) (state, bool) {
-	if b.fence == 0 && f > b.floor {
-		b.fence, b.floor = f, f
+	if b.fence == 0 && f > b.highestFence {
+		b.fence, b.highestFence = f, f
 	}
 	return b, b.fence == f
 }
@@ -302,8 +301,8 @@ func (m model) claim(b state, o *operation) ([]state, bool) {
 // reused allows the answer key-reused if the key belongs to another request, or did before
 // it was forgotten.
 func (m model) reused(b state, o *operation) ([]state, bool) {
-	for line := range strings.Lines(b.gone) {
-		if !strings.HasPrefix(line, goneRequest(o.surface, o.fingerprint)) {
+	for line := range strings.Lines(b.forgottenAnswers) {
+		if !strings.HasPrefix(line, forgottenPrefix(o.surface, o.fingerprint)) {
 			return []state{b}, true
 		}
 	}
@@ -322,8 +321,8 @@ func (m model) replay(b state, o *operation) ([]state, bool) {
 			return []state{n}, true
 		}
 	}
-	request := goneRequest(o.surface, o.fingerprint)
-	return []state{b}, strings.Contains(b.gone, request+o.digest+"\n") || strings.Contains(b.gone, request+"\n")
+	request := forgottenPrefix(o.surface, o.fingerprint)
+	return []state{b}, strings.Contains(b.forgottenAnswers, request+o.digest+"\n") || strings.Contains(b.forgottenAnswers, request+"\n")
 }
 
 func (m model) grant(b state, o *operation) ([]state, bool) {
@@ -335,13 +334,13 @@ func (m model) grant(b state, o *operation) ([]state, bool) {
 			return nil, false
 		}
 		n, ok := hasFence(b, o.answerFence)
-		n.unseenEnds, n.pending = o.unseenEnds, o.pending
+		n.unseenEnds, n.unseenDigest = o.unseenEnds, o.unseenDigest
 		return []state{n}, ok && o.attempt == b.attempt
-	case !m.grantable(b, o) || o.repeated || o.answerFence <= b.floor || o.attempt != nextAttempt(b):
+	case !m.grantable(b, o) || o.repeated || o.answerFence <= b.highestFence || o.attempt != nextAttempt(b):
 		return nil, false
 	}
 	n := m.granted(b, o)
-	n.fence, n.floor = o.answerFence, o.answerFence
+	n.fence, n.highestFence = o.answerFence, o.answerFence
 	return []state{n}, true
 }
 
@@ -364,9 +363,9 @@ func (m model) granted(b state, o *operation) state {
 	n := b.absent()
 	n.phase, n.surface, n.fingerprint, n.attemptID, n.policy = claimed, o.surface, o.fingerprint, o.attemptID, o.policy
 	n.attempt, n.lease, n.ttl = nextAttempt(b), o.lease, o.ttl
-	n.holder, n.unseenEnds, n.pending = o.call.ID, o.unseenEnds, o.pending
-	n.since = max(o.begin, b.expiredAt)
-	n.until = n.since + o.lease
+	n.holder, n.unseenEnds, n.unseenDigest = o.call.ID, o.unseenEnds, o.unseenDigest
+	n.grantedAt = max(o.begin, b.expiredAt)
+	n.deadline = n.grantedAt + o.lease
 	if o.result == unanswered {
 		n.resent = o
 	}
@@ -430,8 +429,8 @@ func (m model) writes(b state, o *operation) ([]state, result) {
 	return n.afterRelease(b.attempt > 1 || b.phase == unknown, o.begin), done
 }
 
-// write is writes for all but a release. n is b with o's fence, and current says whether that is the
-// fence of the record.
+// write handles every write but a release, and so has one next state. n is b with o's fence, and
+// current says whether that is the fence of the record.
 func (m model) write(b, n state, current bool, o *operation) (state, result) {
 	now := max(o.begin, b.expiredAt)
 	switch o.kind {
@@ -439,7 +438,7 @@ func (m model) write(b, n state, current bool, o *operation) (state, result) {
 		if !current || b.phase != claimed {
 			return b, stale
 		}
-		n.until = max(n.until, now+o.lease)
+		n.deadline = max(n.deadline, now+o.lease)
 		n.unseenEnds &^= mayRelease // its client has the grant, so the node does not release it
 		return n, done
 	case history.Complete:
@@ -454,9 +453,9 @@ func (m model) write(b, n state, current bool, o *operation) (state, result) {
 			return b, stale
 		}
 		if b.phase == claimed {
-			n.phase, n.until = unknown, now+b.ttl
+			n.phase, n.deadline = unknown, now+b.ttl
 		}
-		n.holder, n.unseenEnds, n.pending = 0, 0, ""
+		n.holder, n.unseenEnds, n.unseenDigest = 0, 0, ""
 		return n, done
 	case history.Resolve:
 		return m.resolve(b, n, current, o)
@@ -504,9 +503,9 @@ func (m model) resolve(b, n state, current bool, o *operation) (state, result) {
 	return n.absent(), done
 }
 
-// mayHave returns the states that an unanswered operation may have led to from b, apart
+// ifTookEffect returns the states that an unanswered operation may have led to from b, apart
 // from b itself.
-func (m model) mayHave(b state, o *operation) []state {
+func (m model) ifTookEffect(b state, o *operation) []state {
 	switch o.kind {
 	case history.Claim:
 		if m.grantable(b, o) {

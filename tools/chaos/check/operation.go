@@ -12,7 +12,7 @@ import (
 // file turns the calls of the history into such operations. Most calls are one operation. There are
 // three exceptions:
 //
-//   - A call that changes nothing and shows nothing is none, such as a read without an answer.
+//   - A call that changes nothing and shows nothing is left out, such as a read without an answer.
 //   - A request to the gateway is two: the claim, and its end (gatewayOperations).
 //   - A slow claim or create may have been granted twice (secondGrant).
 
@@ -62,8 +62,8 @@ type operation struct {
 	repeated    bool
 
 	// What the node may still do with a granted claim.
-	unseenEnds unseenEnds
-	pending    string // digest of the response for mayComplete
+	unseenEnds   unseenEnds
+	unseenDigest string // digest of the response for mayComplete
 }
 
 // unseenEnds is a set of ways in which a node may end a claim without telling any client. For
@@ -78,8 +78,8 @@ const (
 	mayComplete
 )
 
-// sentUntil returns when a node last sends the command: at the end of the call, but at most 45 s
-// after its begin, which is more than --max-wait and --request-timeout together.
+// sentUntil returns the latest time at which a node may send the command: the end of the call, but
+// at most 45 s after it began. That is more than --max-wait and --request-timeout together.
 func (o *operation) sentUntil() history.Nano { return min(o.end, o.begin+history.Span(45*time.Second)) }
 
 // readOnly reports whether the operation, as answered, changes nothing. If a history has a valid
@@ -217,7 +217,7 @@ func gatewayOperations(c *history.Call, e *history.Effect) []*operation {
 	// In the other cases the client has not seen how the claim ended. The node records what the
 	// upstream has answered, if that has arrived, and otherwise an unknown outcome.
 	case e.Result == history.Answered:
-		claim.unseenEnds, claim.pending = mayComplete|mayFail, e.Digest
+		claim.unseenEnds, claim.unseenDigest = mayComplete|mayFail, e.Digest
 	case e.Result == history.Declined:
 		claim.unseenEnds = mayRelease | mayFail
 	default:

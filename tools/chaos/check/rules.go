@@ -49,8 +49,8 @@ var allRules = []struct{ name, says string }{
 	{ruleCancelled, "no key is cancelled whose work began, and none begins after that (cancellations)"},
 }
 
-// effects applies ruleOneRun.
-func (j *judgement) effects() {
+// oneRun applies ruleOneRun.
+func (j *judgement) oneRun() {
 	type grant struct {
 		history.Key
 		fence uint64
@@ -99,7 +99,7 @@ func (j *judgement) purchases() {
 		}
 		j.examined[rulePurchases]++
 		at := purchase{c.Namespace, c.Purchase}
-		if first := made[at]; first != nil && first.Of() != e.Of() && !j.allowed(first, e) {
+		if first := made[at]; first != nil && first.Of() != e.Of() && !j.bothAllowed(first, e) {
 			j.addFinding(rulePurchases, e.Of(), "it was purchased a second time, under another key", j.callsOf(first, e), []*history.Effect{first, e})
 		}
 		made[at] = e
@@ -132,19 +132,19 @@ func (j *judgement) cancellations() {
 	}
 }
 
-// allowed reports whether a client wanted both purchases. Usually the call with the higher fence
+// bothAllowed reports whether a client wanted both purchases. Usually the call with the higher fence
 // allowed a purchase beside the other. But a claim whose answer was lost is granted again, with a
 // new fence:
 //
 //	k is granted fence 1, and the answer is lost
 //	l allows a purchase beside k, and is granted fence 2
 //	k's claim is sent again, and is granted fence 3 as attempt 2
-func (j *judgement) allowed(first, second *history.Effect) bool {
+func (j *judgement) bothAllowed(first, second *history.Effect) bool {
 	if j.byID[second.Call].Allow != "" {
 		return true
 	}
 	sum := sha256.Sum256([]byte(cmp.Or(second.Namespace, "default") + "\x00" + second.Key))
-	operation := hex.EncodeToString(sum[:16]) // by which a refusal names a key
+	operation := hex.EncodeToString(sum[:16]) // the id by which a refusal names a key
 	return second.Attempt > 1 && j.byID[first.Call].Allow != "" &&
 		slices.ContainsFunc(j.h.Calls, func(c *history.Call) bool { return c.Allow == operation })
 }
@@ -161,7 +161,7 @@ func (j *judgement) callsOf(effects ...*history.Effect) (calls []*history.Call) 
 // blockOnce applies ruleBlockOnce: if the work of two grants was done, the record must have ended
 // between them, or somebody let the key run again. Grants are ordered by fence, and not by the time
 // of their work, since the first request may have been delayed.
-func (j *judgement) blockOnce(k *keyed) {
+func (j *judgement) blockOnce(k *keyHistory) {
 	effects := slices.Clone(k.effects)
 	slices.SortStableFunc(effects, func(a, b *history.Effect) int { return cmp.Compare(a.Fence, b.Fence) })
 	for i, second := range effects {
@@ -189,7 +189,7 @@ func (j *judgement) blockOnce(k *keyed) {
 
 // mayRunAgain reports whether a call that lets the key run again may have taken effect between two
 // moments.
-func mayRunAgain(k *keyed, from, to history.Nano) bool {
+func mayRunAgain(k *keyHistory, from, to history.Nano) bool {
 	return slices.ContainsFunc(k.calls, func(c *history.Call) bool {
 		return (c.Kind == history.Forget || c.Kind == history.Release || c.Kind == history.Resolve && c.Retry) && mayTakeEffect(c, from, to)
 	})
@@ -206,7 +206,7 @@ type sighting struct {
 	digest string
 }
 
-func sightings(k *keyed) (all []sighting) {
+func sightings(k *keyHistory) (all []sighting) {
 	for _, c := range k.calls {
 		if c.Answer == nil || c.Answer.Digest == "" || c.Kind == history.Resource {
 			continue
@@ -216,8 +216,8 @@ func sightings(k *keyed) (all []sighting) {
 	return all
 }
 
-// ttlOf returns the shortest retention that a call on the key asked for.
-func ttlOf(k *keyed) history.Nano {
+// shortestTTL returns the shortest retention that a call on the key asked for.
+func shortestTTL(k *keyHistory) history.Nano {
 	ttl := history.Never
 	for _, c := range k.calls {
 		if c.TTL > 0 {
@@ -235,9 +235,9 @@ func endOf(from, span history.Nano) history.Nano {
 	return from + span
 }
 
-// madeAt returns the earliest moment at which the response with that digest may have been
+// recordedAt returns the earliest moment at which the response with that digest may have been
 // recorded.
-func madeAt(k *keyed, digest string) history.Nano {
+func recordedAt(k *keyHistory, digest string) history.Nano {
 	made := history.Never
 	for _, c := range k.calls {
 		first := c.Kind == history.Create && c.Answer != nil && !c.Answer.Replayed && c.Answer.Digest == digest
@@ -256,9 +256,9 @@ func madeAt(k *keyed, digest string) history.Nano {
 	return made
 }
 
-// forgotten reports whether an operator may have forgotten the record between two
+// mayBeForgotten reports whether an operator may have forgotten the record between two
 // moments.
-func forgotten(k *keyed, from, to history.Nano) bool {
+func mayBeForgotten(k *keyHistory, from, to history.Nano) bool {
 	return slices.ContainsFunc(k.calls, func(c *history.Call) bool { return c.Kind == history.Forget && mayTakeEffect(c, from, to) })
 }
 
@@ -267,23 +267,23 @@ func forgotten(k *keyed, from, to history.Nano) bool {
 //
 // Usually the later call sees the newer response. It may see the older one if both calls were in
 // flight at the same time, or if it was answered by a node that did not know the newer one yet.
-func (j *judgement) sameBytes(k *keyed) {
-	all, ttl := sightings(k), ttlOf(k)
+func (j *judgement) sameBytes(k *keyHistory) {
+	all, ttl := sightings(k), shortestTTL(k)
 	j.examined[ruleSameBytes] += len(all)
 	made := map[string]history.Nano{}
 	for _, s := range all {
 		if _, ok := made[s.digest]; !ok {
-			made[s.digest] = madeAt(k, s.digest)
+			made[s.digest] = recordedAt(k, s.digest)
 		}
 	}
 	// follows reports whether b's response may be newer: recorded after a's record had ended.
 	follows := func(a, b sighting) bool {
 		from, to := made[a.digest], b.call.End
-		return to+j.Margin >= endOf(from, ttl) || forgotten(k, from, to)
+		return to+j.Margin >= endOf(from, ttl) || mayBeForgotten(k, from, to)
 	}
 	// outdated reports whether b may come from a node that did not know the newer response yet.
 	outdated := func(b sighting) bool {
-		return b.call.Kind == history.GetLocal && !b.call.Final || b.call.Answer.Replayed && forgotten(k, made[b.digest], b.call.End)
+		return b.call.Kind == history.GetLocal && !b.call.Final || b.call.Answer.Replayed && mayBeForgotten(k, made[b.digest], b.call.End)
 	}
 	for i, b := range all {
 		for _, a := range all[:i] { // its call began before that of b
@@ -298,7 +298,7 @@ func (j *judgement) sameBytes(k *keyed) {
 
 // notEarly applies ruleNotEarly: if an answer shows that the key was free, no earlier answer may
 // show a record or a lease that must still have been there.
-func (j *judgement) notEarly(k *keyed) {
+func (j *judgement) notEarly(k *keyHistory) {
 	for i, c := range k.calls {
 		freed := c.Is("key-unknown") || c.Answer != nil && !c.Answer.Repeated && !c.Answer.Replayed && c.Answer.Problem == "" &&
 			(c.Kind == history.Create || c.Kind == history.Claim && c.Answer.Status == 201)
@@ -316,15 +316,15 @@ func (j *judgement) notEarly(k *keyed) {
 
 // endedEarly reports whether the record or lease that before shows had ended too early, by the time
 // that c found the key free. It records that as a finding.
-func (j *judgement) endedEarly(k *keyed, before, c *history.Call) bool {
+func (j *judgement) endedEarly(k *keyHistory, before, c *history.Call) bool {
 	if before.Answer == nil || before.Answer.Problem != "" && before.Answer.Problem != "duplicate-resource" {
 		return false
 	}
-	a, ttl := before.Answer, ttlOf(k)
+	a, ttl := before.Answer, shortestTTL(k)
 	completed := a.Digest != "" && before.Kind != history.Resource && (before.Kind != history.Gateway || before.Answer.Replayed)
-	made := madeAt(k, a.Digest)
+	made := recordedAt(k, a.Digest)
 	switch {
-	case completed && c.End+j.Margin < endOf(made, ttl) && !forgotten(k, made, c.End):
+	case completed && c.End+j.Margin < endOf(made, ttl) && !mayBeForgotten(k, made, c.End):
 		j.addFinding(ruleNotEarly, k.key, fmt.Sprintf("a record ended within %v of a retention of %v", c.End-made, ttl), []*history.Call{before, c}, nil)
 		return true
 	case before.Kind == history.Claim && a.Status == 201 && !a.Repeated && !c.Is("key-unknown") &&
@@ -335,9 +335,9 @@ func (j *judgement) endedEarly(k *keyed, before, c *history.Call) bool {
 	return false
 }
 
-// mayHaveEndedClaim reports whether a call before the end of c may have ended the claim that the
-// call granted got.
-func mayHaveEndedClaim(k *keyed, granted, c *history.Call) bool {
+// mayHaveEndedClaim reports whether a call before the end of c may have ended the claim. granted is
+// the call that got this claim.
+func mayHaveEndedClaim(k *keyHistory, granted, c *history.Call) bool {
 	ends := []history.Kind{history.Release, history.Fail, history.Complete, history.Resolve, history.Forget}
 	return slices.ContainsFunc(k.calls, func(x *history.Call) bool {
 		return slices.Contains(ends, x.Kind) && mayTakeEffect(x, granted.Begin, c.End)
@@ -346,8 +346,8 @@ func mayHaveEndedClaim(k *keyed, granted, c *history.Call) bool {
 
 // notLost applies ruleNotLost: every node must still return an acknowledged response that
 // cannot have expired.
-func (j *judgement) notLost(k *keyed) {
-	last, ttl := sighting{}, ttlOf(k)
+func (j *judgement) notLost(k *keyHistory) {
+	last, ttl := sighting{}, shortestTTL(k)
 	for _, s := range sightings(k) {
 		if !s.call.Final && (last.call == nil || s.call.End > last.call.End) {
 			last = s
@@ -356,9 +356,9 @@ func (j *judgement) notLost(k *keyed) {
 	if last.call == nil {
 		return
 	}
-	made := madeAt(k, last.digest)
+	made := recordedAt(k, last.digest)
 	for _, c := range k.calls {
-		if !c.Final || c.Answer == nil || c.Kind == history.Resource || c.Ambiguous() || c.Is("key-reused") || c.End+j.Margin >= endOf(made, ttl) || forgotten(k, made, c.End) {
+		if !c.Final || c.Answer == nil || c.Kind == history.Resource || c.Ambiguous() || c.Is("key-reused") || c.End+j.Margin >= endOf(made, ttl) || mayBeForgotten(k, made, c.End) {
 			continue
 		}
 		j.examined[ruleNotLost]++
@@ -371,7 +371,7 @@ func (j *judgement) notLost(k *keyed) {
 
 // localReads applies ruleLocalReads: a node's local state may be old, but must have
 // existed.
-func (j *judgement) localReads(k *keyed) {
+func (j *judgement) localReads(k *keyHistory) {
 	responses := map[string]bool{}
 	unseen := false // a response that no client has seen may have been recorded
 	for _, c := range k.calls {
@@ -395,8 +395,8 @@ func (j *judgement) localReads(k *keyed) {
 	}
 }
 
-// granting is a granted claim and the time span in which it was granted.
-type granting struct {
+// grantSpan is a granted claim and the time span in which it was granted.
+type grantSpan struct {
 	call       *history.Call
 	effect     *history.Effect
 	fence      uint64
@@ -406,26 +406,26 @@ type granting struct {
 // fences applies ruleFences: if a claim was granted after another one had been, whatever their
 // keys, its fence must be higher.
 func (j *judgement) fences() {
-	var all []granting
+	var all []grantSpan
 	for _, c := range j.h.Calls {
 		if c.Kind == history.Claim && c.OK() && c.Answer.Status == 201 && !c.Answer.Repeated {
-			all = append(all, granting{c, nil, c.Answer.Fence, c.Begin, c.End})
+			all = append(all, grantSpan{c, nil, c.Answer.Fence, c.Begin, c.End})
 		}
 	}
 	seen := map[uint64]bool{}
 	for _, e := range j.h.Effects {
 		if c := j.byID[e.Call]; c != nil && e.Where == upstream && !seen[e.Call] {
 			seen[e.Call] = true
-			all = append(all, granting{c, e, e.Fence, c.Begin, max(c.Begin, e.Begin)})
+			all = append(all, grantSpan{c, e, e.Fence, c.Begin, max(c.Begin, e.Begin)})
 		}
 	}
 	j.examined[ruleFences] += len(all)
 	j.fencesOnce(all)
 	ended := slices.Clone(all)
-	slices.SortFunc(ended, func(a, b granting) int { return cmp.Compare(a.end, b.end) })
-	slices.SortFunc(all, func(a, b granting) int { return cmp.Compare(a.begin, b.begin) })
+	slices.SortFunc(ended, func(a, b grantSpan) int { return cmp.Compare(a.end, b.end) })
+	slices.SortFunc(all, func(a, b grantSpan) int { return cmp.Compare(a.begin, b.begin) })
 	next := 0
-	var highest granting // among those that ended before g began
+	var highest grantSpan // among those that ended before g began
 	for _, g := range all {
 		for ; next < len(ended) && ended[next].end < g.begin; next++ {
 			if ended[next].fence > highest.fence {
@@ -433,25 +433,25 @@ func (j *judgement) fences() {
 			}
 		}
 		if highest.call != nil && g.fence < highest.fence {
-			j.findFences(fmt.Sprintf("fence %d was granted after %d had been", g.fence, highest.fence), highest, g)
+			j.addFenceFinding(fmt.Sprintf("fence %d was granted after %d had been", g.fence, highest.fence), highest, g)
 		}
 	}
 }
 
 // fencesOnce finds fences that two claims got.
-func (j *judgement) fencesOnce(all []granting) {
-	byFence := map[uint64]granting{}
+func (j *judgement) fencesOnce(all []grantSpan) {
+	byFence := map[uint64]grantSpan{}
 	for _, g := range all {
 		if other, taken := byFence[g.fence]; taken {
-			j.findFences(fmt.Sprintf("fence %d was granted to two claims", g.fence), other, g)
+			j.addFenceFinding(fmt.Sprintf("fence %d was granted to two claims", g.fence), other, g)
 		}
 		byFence[g.fence] = g
 	}
 }
 
-func (j *judgement) findFences(what string, a, b granting) {
+func (j *judgement) addFenceFinding(what string, a, b grantSpan) {
 	var effects []*history.Effect
-	for _, g := range []granting{a, b} {
+	for _, g := range []grantSpan{a, b} {
 		if g.effect != nil {
 			effects = append(effects, g.effect)
 		}
@@ -529,8 +529,8 @@ func (j *judgement) hashes() {
 	}
 }
 
-// comparable reports whether all nodes were seen at the same applied index.
-func (j *judgement) comparable() bool {
+// statesComparable reports whether all nodes were seen at the same applied index.
+func (j *judgement) statesComparable() bool {
 	at := map[uint64]map[string]bool{}
 	for _, s := range j.h.States {
 		if at[s.Index] == nil {

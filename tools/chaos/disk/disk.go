@@ -30,7 +30,7 @@ import (
 type Disk struct {
 	// Dir is the mount point. It is empty at first, except for lost+found.
 	Dir   string
-	place string // holds the image and Dir
+	root  string // holds the image and Dir
 	image string
 	// unsynced is the size that unsyncedFile had before the last power cut.
 	unsynced int
@@ -66,17 +66,17 @@ func New(ctx context.Context, size int64) (*Disk, error) {
 	if err := removeLeftovers(ctx); err != nil {
 		return nil, err
 	}
-	owner, err := ownName()
+	owner, err := ownPrefix()
 	if err != nil {
 		return nil, err
 	}
-	place, err := os.MkdirTemp("", owner+"-*")
+	root, err := os.MkdirTemp("", owner+"-*")
 	if err != nil {
 		return nil, fmt.Errorf("make disk: %w", err)
 	}
-	d := &Disk{Dir: filepath.Join(place, "disk"), place: place, image: filepath.Join(place, "image")}
+	d := &Disk{Dir: filepath.Join(root, "disk"), root: root, image: filepath.Join(root, "image")}
 	if err := d.make(ctx, size); err != nil {
-		return nil, errors.Join(fmt.Errorf("make disk: %w", err), os.RemoveAll(place))
+		return nil, errors.Join(fmt.Errorf("make disk: %w", err), os.RemoveAll(root))
 	}
 	return d, nil
 }
@@ -112,24 +112,24 @@ func run(ctx context.Context, program string, args ...string) error {
 
 // Remove unmounts and deletes the disk. No process may still use it.
 func (d *Disk) Remove(ctx context.Context) error {
-	if err := remove(ctx, d.place); err != nil {
-		return fmt.Errorf("remove disk %s: %w", d.place, err)
+	if err := remove(ctx, d.root); err != nil {
+		return fmt.Errorf("remove disk %s: %w", d.root, err)
 	}
 	return nil
 }
 
-// remove thaws and unmounts the disk in place, and deletes place.
-func remove(ctx context.Context, place string) error {
-	dir := filepath.Join(place, "disk")
+// remove thaws and unmounts the disk under root, and deletes root.
+func remove(ctx context.Context, root string) error {
+	dir := filepath.Join(root, "disk")
 	var errs []error
 	if mounted(dir) {
-		_ = control(dir, thawIoctl, 0) // fails if the disk is not frozen
+		_ = ioctl(dir, thawIoctl, 0) // fails if the disk is not frozen
 		if err := unmount(ctx, dir); err != nil {
 			// A lazy unmount hides the disk now and frees it when its last user ends.
 			errs = append(errs, err, run(ctx, "umount", "-l", dir))
 		}
 	}
-	return errors.Join(append(errs, os.RemoveAll(place))...)
+	return errors.Join(append(errs, os.RemoveAll(root))...)
 }
 
 func mounted(dir string) bool {
@@ -156,8 +156,8 @@ func unmount(ctx context.Context, dir string) (err error) {
 	return nil
 }
 
-// control calls an ioctl on the disk mounted at dir.
-func control(dir string, request uint, value int) error {
+// ioctl sends a request to the disk mounted at dir.
+func ioctl(dir string, request uint, value int) error {
 	f, err := os.Open(dir)
 	if err != nil {
 		return err
@@ -177,7 +177,7 @@ func (d *Disk) CutPower() error {
 	if info, err := os.Stat(canary); err == nil { // on a full disk it is shorter, or missing
 		d.unsynced = int(info.Size())
 	}
-	if err := control(d.Dir, shutdownIoctl, noLogFlush); err != nil {
+	if err := ioctl(d.Dir, shutdownIoctl, noLogFlush); err != nil {
 		return fmt.Errorf("cut power of %s: %w", d.Dir, err)
 	}
 	return nil
@@ -243,9 +243,9 @@ func (d *Disk) Free() error {
 	return nil
 }
 
-// ownName returns the prefix of this process's directories: its id, and its start time,
+// ownPrefix returns the prefix of this process's directories: its id, and its start time,
 // since ids are reused.
-func ownName() (string, error) {
+func ownPrefix() (string, error) {
 	started, err := startTimeOf(os.Getpid())
 	if err != nil {
 		return "", fmt.Errorf("name disk: %w", err)
@@ -268,7 +268,7 @@ func startTimeOf(pid int) (string, error) {
 	return fields[startTime], nil
 }
 
-var placeName = regexp.MustCompile(`^onced-disk-(\d+)-(\d+)-\d+$`)
+var rootName = regexp.MustCompile(`^onced-disk-(\d+)-(\d+)-\d+$`)
 
 // removeLeftovers removes the disks of processes that have ended.
 func removeLeftovers(ctx context.Context) error {
@@ -277,7 +277,7 @@ func removeLeftovers(ctx context.Context) error {
 		return fmt.Errorf("look for disks left behind: %w", err)
 	}
 	for _, e := range entries {
-		m := placeName.FindStringSubmatch(e.Name())
+		m := rootName.FindStringSubmatch(e.Name())
 		if m == nil {
 			continue
 		}

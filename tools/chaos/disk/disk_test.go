@@ -53,8 +53,8 @@ func newLab(t *testing.T) *lab {
 	l := &lab{t, d}
 	t.Cleanup(func() {
 		l.must(d.Remove(context.WithoutCancel(t.Context())))
-		if _, err := os.Stat(d.place); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%s is left: %v", d.place, err)
+		if _, err := os.Stat(d.root); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("%s is left: %v", d.root, err)
 		}
 	})
 	return l
@@ -257,7 +257,7 @@ func leaveADisk() {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	fmt.Println(d.place)
+	fmt.Println(d.root)
 	time.Sleep(time.Minute)
 	os.Exit(1)
 }

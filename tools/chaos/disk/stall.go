@@ -17,8 +17,8 @@ type Stall struct {
 	done chan struct{} // closed when the disk works again
 
 	// Written before done is closed.
-	held time.Duration
-	err  error
+	frozenFor time.Duration
+	err       error
 }
 
 // Freeze blocks every write to the disk until End is called or atMost has passed. A
@@ -53,7 +53,7 @@ func (s *Stall) run(frozenAt time.Time, frozen, open, atMost time.Duration) {
 		if s.err = s.thaw(); s.err != nil {
 			return
 		}
-		s.held += time.Since(frozenAt)
+		s.frozenFor += time.Since(frozenAt)
 		if ended = ended || s.wait(open, end.C); ended {
 			return
 		}
@@ -64,7 +64,7 @@ func (s *Stall) run(frozenAt time.Time, frozen, open, atMost time.Duration) {
 	}
 }
 
-// wait waits for d. It returns true if the stall is to end before that.
+// wait waits for d. It returns true early if end fires or End is called.
 func (s *Stall) wait(d time.Duration, end <-chan time.Time) bool {
 	select {
 	case <-time.After(d):
@@ -77,14 +77,14 @@ func (s *Stall) wait(d time.Duration, end <-chan time.Time) bool {
 }
 
 func (s *Stall) freeze() error {
-	if err := control(s.dir, freezeIoctl, 0); err != nil {
+	if err := ioctl(s.dir, freezeIoctl, 0); err != nil {
 		return fmt.Errorf("freeze %s: %w", s.dir, err)
 	}
 	return nil
 }
 
 func (s *Stall) thaw() error {
-	if err := control(s.dir, thawIoctl, 0); err != nil {
+	if err := ioctl(s.dir, thawIoctl, 0); err != nil {
 		return fmt.Errorf("thaw %s: %w", s.dir, err)
 	}
 	return nil
@@ -95,5 +95,5 @@ func (s *Stall) thaw() error {
 func (s *Stall) End() (held time.Duration, err error) {
 	s.once.Do(func() { close(s.stop) })
 	<-s.done
-	return s.held, s.err
+	return s.frozenFor, s.err
 }

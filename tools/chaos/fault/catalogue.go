@@ -13,7 +13,7 @@ type kind struct {
 	run func(context.Context, *injection) error
 	// Whether the nodes need hosts, or disks, of their own.
 	hosts, disks bool
-	// names: the nodes must know each other by names. strace: that program must be installed.
+	// names: the nodes must know each other by DNS names. strace: that program must be installed.
 	names, strace bool
 	// minority: it breaks less than a majority, so an ambient fault may run at the same
 	// time. ambient: it delays or misleads nodes, but breaks none.
@@ -43,17 +43,17 @@ func init() {
 		"partition-bridge":               {run: partitionBridge, hosts: true, minority: true},
 		"partition-one-way-in":           {run: partitionDeaf, hosts: true, minority: true},
 		"partition-one-way-out":          {run: partitionMute, hosts: true, minority: true},
-		"part-kill":                      {run: partKill, hosts: true},
+		"part-kill":                      {run: partitionKill, hosts: true},
 		"remove-cut-off-node":            {run: removeCutOff, hosts: true},
 		"loss":                           {run: loss, hosts: true, ambient: true},
 		"delay":                          {run: delay, hosts: true, ambient: true},
 		"reorder":                        {run: reorder, hosts: true, ambient: true},
 
-		"cut-off-follower":         {run: held(cutOffFollower), hosts: true, minority: true},
-		"leader-hangs-up":          {run: held(leaderHangsUpUntilReplaced), hosts: true, minority: true},
-		"kill-leader-behind-proxy": {run: held(killBehindProxy), hosts: true, minority: true},
-		"kill-leader-no-dns":       {run: held(killWithoutNames(100)), hosts: true, names: true, minority: true},
-		"slow-syncs":               {run: held(anySlowSyncs), disks: true, strace: true},
+		"cut-off-follower":         {run: fromStrike(cutOffFollower), hosts: true, minority: true},
+		"leader-hangs-up":          {run: fromStrike(leaderHangsUpUntilReplaced), hosts: true, minority: true},
+		"kill-leader-behind-proxy": {run: fromStrike(killBehindProxy), hosts: true, minority: true},
+		"kill-leader-no-dns":       {run: fromStrike(killWhileDNSFails(100)), hosts: true, names: true, minority: true},
+		"slow-syncs":               {run: fromStrike(anySlowSyncs), disks: true, strace: true},
 		"loading-node":             {run: storeAndLoad, hosts: true, strace: true},
 
 		"clock-step":  {run: clockStep, ambient: true},
@@ -75,17 +75,18 @@ func Kinds() []string { return slices.Sorted(maps.Keys(catalogue)) }
 
 // Kinds returns the names of the faults that this cluster supports.
 func (c *Cluster) Kinds() []string {
-	return slices.DeleteFunc(Kinds(), func(name string) bool { return !c.offers(catalogue[name]) })
+	return slices.DeleteFunc(Kinds(), func(name string) bool { return !c.supports(catalogue[name]) })
 }
 
-// offers reports whether the cluster supports k. Its nodes have both hosts and disks of their own,
+// supports reports whether the cluster supports k. Its nodes have both hosts and disks of their own,
 // or neither.
-func (c *Cluster) offers(k kind) bool {
+func (c *Cluster) supports(k kind) bool {
 	return (c.net != nil || !k.hosts && !k.disks) && (c.names != nil || !k.names)
 }
 
-// needed reports whether one of these faults or strikes has a need. No names means all.
-func needed(names []string, need func(kind) bool) bool {
+// anyNeeds reports whether need is true for one of the named faults or strikes (strike.go). Without
+// names it returns true.
+func anyNeeds(names []string, need func(kind) bool) bool {
 	return len(names) == 0 || slices.ContainsFunc(names, func(name string) bool {
 		s, _ := strikeNamed(name)
 		return need(catalogue[name]) || need(s.needs)
@@ -93,4 +94,4 @@ func needed(names []string, need func(kind) bool) bool {
 }
 
 // NeedNames reports whether one of these faults or strikes needs Options.Names. No kinds means all.
-func NeedNames(kinds []string) bool { return needed(kinds, func(k kind) bool { return k.names }) }
+func NeedNames(kinds []string) bool { return anyNeeds(kinds, func(k kind) bool { return k.names }) }

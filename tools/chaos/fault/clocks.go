@@ -30,29 +30,29 @@ func clockDrift(ctx context.Context, f *injection) error {
 	return f.skew(ctx, func(since time.Duration) time.Duration { return time.Duration(rate * float64(since)) })
 }
 
-// skew keeps the clock of a node off by offset until the fault ends. The evidence is the skew that
-// the node itself reports. If another fault kills or pauses the node before it has reported any,
-// skew continues with a node that runs.
+// skew keeps the clock of a node wrong until the fault ends. offset gives the error for each time
+// since the start. The evidence is the skew that the node itself reports. If another fault kills or
+// pauses the node before it has reported any, skew continues with a node that runs.
 func (f *injection) skew(ctx context.Context, offset func(since time.Duration) time.Duration) error {
-	m := f.any()
-	f.on(m)
+	m := f.randomNode()
+	f.affects(m)
 	first := m
-	f.later(func(context.Context) error { return setClock(first, 0) })
+	f.onHeal(func(context.Context) error { return setClock(first, 0) })
 	began := time.Now()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	seen := 0.0
 	for n, since := 1, time.Duration(0); since < f.hold; n, since = n+1, time.Since(began) {
-		if next := f.awake(m); seen == 0 && next != m {
+		if next := f.runningNode(m); seen == 0 && next != m {
 			m = next
-			f.on(m)
-			f.later(func(context.Context) error { return setClock(next, 0) })
+			f.affects(m)
+			f.onHeal(func(context.Context) error { return setClock(next, 0) })
 		}
 		if err := setClock(m, offset(since)); err != nil {
 			return err
 		}
 		if n%10 == 0 {
-			seen = max(seen, seenSkew(ctx, m, offset(time.Since(began))))
+			seen = max(seen, reportedSkew(ctx, m, offset(time.Since(began))))
 		}
 		select {
 		case <-tick.C:
@@ -61,13 +61,13 @@ func (f *injection) skew(ctx context.Context, offset func(since time.Duration) t
 		}
 	}
 	if seen > 0 {
-		f.saw("the clock of %s was off by %.3fs, by its own word", m.Name(), seen)
+		f.addEvidence("the clock of %s was off by %.3fs, by its own word", m.Name(), seen)
 	}
 	return nil
 }
 
-// awake returns m if it runs, otherwise the first node that does.
-func (f *injection) awake(m *Member) *Member {
+// runningNode returns m if it runs, otherwise the first node that does.
+func (f *injection) runningNode(m *Member) *Member {
 	for _, candidate := range append([]*Member{m}, f.Nodes...) {
 		if candidate.Up() && !candidate.Paused() {
 			return candidate
@@ -84,9 +84,9 @@ func setClock(m *Member, offset time.Duration) error {
 	return nil
 }
 
-// seenSkew returns the skew that a node reports, in seconds, or 0 if it differs from want by more
-// than half of want.
-func seenSkew(ctx context.Context, m *Member, want time.Duration) float64 {
+// reportedSkew returns the skew that a node reports, in seconds, or 0 if it differs from want by
+// more than half of want.
+func reportedSkew(ctx context.Context, m *Member, want time.Duration) float64 {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin/4)
 	defer cancel()
 	seen, err := m.Metric(ctx, "onced_clock_skew_seconds")

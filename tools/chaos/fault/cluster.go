@@ -61,9 +61,9 @@ type Member struct {
 	*node.Node
 	Host *netns.Host
 	Disk *disk.Disk
-	// renamed counts how often a fault has replaced the node by an empty one: n1 comes back as
+	// replacements counts how often a fault has replaced the node by an empty one: n1 comes back as
 	// n1.1, then as n1.2. Only one fault at a time changes it.
-	renamed int
+	replacements int
 }
 
 // API returns the base URL of the node's API.
@@ -123,7 +123,7 @@ func New(ctx context.Context, o Options) (c *Cluster, err error) {
 	}
 	var peers []string
 	for i := range o.Nodes {
-		m, err := c.newMember(ctx, i, addrs)
+		m, err := c.newNode(ctx, i, addrs)
 		if err != nil {
 			return nil, fmt.Errorf("lay out node %d: %w", i+1, err)
 		}
@@ -141,9 +141,9 @@ func (c *Cluster) filePath() string { return filepath.Join(c.options.Dir, "onced
 // addrsPerNode counts the addresses of the API, of raft and of the gateway.
 const addrsPerNode = 3
 
-// newMember prepares node i, with a host and a disk of its own. On loopback it has neither, and its
+// newNode prepares node i, with a host and a disk of its own. On loopback it has neither, and its
 // addresses are from addrs.
-func (c *Cluster) newMember(ctx context.Context, i int, addrs []string) (*Member, error) {
+func (c *Cluster) newNode(ctx context.Context, i int, addrs []string) (*Member, error) {
 	id := fmt.Sprintf("n%d", i+1)
 	cfg := node.Config{ID: id, Binary: c.options.Binary, Log: filepath.Join(c.options.Dir, id+".log"), Client: c.client, Scheme: "http"}
 	if c.File != nil {
@@ -208,8 +208,9 @@ func (c *Cluster) DialContext(ctx context.Context, network, addr string) (net.Co
 	return c.net.DialContext(ctx, network, addr)
 }
 
-// Start starts all nodes with more flags. It waits until they are ready, and until the leader has
-// found out which features all of them support. Gateways run only if --upstream is a flag.
+// Start starts all nodes, and adds flags to their command lines. It waits until they are ready, and
+// until the leader has found out which features all of them support. Gateways run only if
+// --upstream is a flag.
 func (c *Cluster) Start(ctx context.Context, flags ...string) error {
 	gateways := strings.Contains(strings.Join(flags, " "), "--upstream")
 	for _, m := range c.Nodes {
@@ -350,7 +351,7 @@ func (c *Cluster) reignOf(ctx context.Context, nodes []*Member) (r Reign) {
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil && v.Leader != "" && v.Term >= r.Term {
-				r = Reign{c.named(v.Leader), v.Term}
+				r = Reign{c.nodeNamed(v.Leader), v.Term}
 			}
 		})
 	}
@@ -358,7 +359,7 @@ func (c *Cluster) reignOf(ctx context.Context, nodes []*Member) (r Reign) {
 	return r
 }
 
-func (c *Cluster) named(id string) *Member {
+func (c *Cluster) nodeNamed(id string) *Member {
 	for _, m := range c.Nodes {
 		if m.Name() == id {
 			return m
@@ -367,7 +368,7 @@ func (c *Cluster) named(id string) *Member {
 	return nil
 }
 
-// others returns all nodes except some.
+// others returns all nodes except the given ones.
 func (c *Cluster) others(some ...*Member) (rest []*Member) {
 next:
 	for _, m := range c.Nodes {

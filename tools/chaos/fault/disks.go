@@ -14,8 +14,8 @@ import (
 	"github.com/onced/onced/tools/chaos/disk"
 )
 
-// clear empties the data directory of a node that is not up.
-func (m *Member) clear() error {
+// wipeData empties the data directory of a node that is not up.
+func (m *Member) wipeData() error {
 	_, err := disk.Wipe(m.DataDir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -26,17 +26,16 @@ func (m *Member) clear() error {
 // noSpace is what a node logs on ENOSPC.
 const noSpace = "no space left on device"
 
-// In the functions below, on names the nodes that a fault affects, later registers what ends it,
-// and saw records evidence that it had an effect.
+// This file has the faults of disks and files. Inject runs them, and heals them when they return.
 
 // diskFull fills the disk of a node and restarts the node. A running node can write on
 // for a while, since its log segment has its space already. A start needs new space, and
 // the node exits. It is started again when there is space.
 func diskFull(ctx context.Context, f *injection) error {
-	m := f.any()
-	f.on(m)
+	m := f.randomNode()
+	f.affects(m)
 	from := m.LogSize()
-	f.later(func(context.Context) error { return m.Disk.Free() })
+	f.onHeal(func(context.Context) error { return m.Disk.Free() })
 	taken, err := m.Disk.Fill()
 	if err != nil {
 		return err
@@ -55,7 +54,7 @@ func diskFull(ctx context.Context, f *injection) error {
 	}
 	said, err := m.Said(from)
 	if strings.Contains(said, noSpace) {
-		f.saw("the last %d bytes of %s were taken, and it said: %s", taken, m.Name(), noSpace)
+		f.addEvidence("the last %d bytes of %s were taken, and it said: %s", taken, m.Name(), noSpace)
 	}
 	return err
 }
@@ -67,12 +66,12 @@ func diskStall(ctx context.Context, f *injection) error {
 	if err != nil {
 		return err
 	}
-	f.on(m)
+	f.affects(m)
 	stall, err := m.Disk.Freeze(8 * time.Second)
-	if err := f.stall(m, stall, err); err != nil {
+	if err := f.trackStall(m, stall, err); err != nil {
 		return err
 	}
-	if err := f.newLeader(ctx, m); err != nil {
+	if err := f.awaitNewLeader(ctx, m); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold/2)
@@ -80,23 +79,23 @@ func diskStall(ctx context.Context, f *injection) error {
 
 // diskSlow makes a node's disk hang for 60 ms out of every 80 ms.
 func diskSlow(ctx context.Context, f *injection) error {
-	m := f.any()
-	f.on(m)
+	m := f.randomNode()
+	f.affects(m)
 	stall, err := m.Disk.Slow(60*time.Millisecond, 20*time.Millisecond, f.hold)
-	if err := f.stall(m, stall, err); err != nil {
+	if err := f.trackStall(m, stall, err); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
 }
 
-// stall registers a stall that has begun. It ends with the fault.
-func (f *injection) stall(m *Member, s *disk.Stall, err error) error {
+// trackStall ends the stall s when the fault ends. If s could not begin, it returns err.
+func (f *injection) trackStall(m *Member, s *disk.Stall, err error) error {
 	if err != nil {
 		return err
 	}
-	f.later(func(context.Context) error {
+	f.onHeal(func(context.Context) error {
 		held, err := s.End()
-		f.saw("the disk of %s hung for %v in all", m.Name(), held.Round(10*time.Millisecond))
+		f.addEvidence("the disk of %s hung for %v in all", m.Name(), held.Round(10*time.Millisecond))
 		return err
 	})
 	return nil
@@ -104,32 +103,32 @@ func (f *injection) stall(m *Member, s *disk.Stall, err error) error {
 
 // crash cuts the power of nodes. On loopback, where they have no disks of their own, it
 // kills them. They are started again when the fault ends.
-func (f *injection) crash(ctx context.Context, members ...*Member) error {
+func (f *injection) crash(ctx context.Context, nodes ...*Member) error {
 	if f.net == nil {
-		return f.kill(ctx, members...)
+		return f.kill(ctx, nodes...)
 	}
-	for _, m := range members {
+	for _, m := range nodes {
 		if err := m.Disk.CutPower(); err != nil {
 			return err
 		}
-		f.later(func(ctx context.Context) error {
+		f.onHeal(func(ctx context.Context) error {
 			if err := m.Kill(ctx); err != nil { // it is still up if the kill below failed
 				return err
 			}
 			lost, err := m.Disk.Restore(ctx)
 			if lost > 0 {
-				f.saw("%s lost %d bytes that it had not synced", m.Name(), lost)
+				f.addEvidence("%s lost %d bytes that it had not synced", m.Name(), lost)
 			}
 			return err
 		})
 	}
-	return f.kill(ctx, members...)
+	return f.kill(ctx, nodes...)
 }
 
 // powerCutNode cuts the power of one node.
 func powerCutNode(ctx context.Context, f *injection) error {
-	m := f.any()
-	f.on(m)
+	m := f.randomNode()
+	f.affects(m)
 	if err := f.crash(ctx, m); err != nil {
 		return err
 	}
@@ -138,19 +137,19 @@ func powerCutNode(ctx context.Context, f *injection) error {
 
 // powerCutAll cuts the power of all nodes.
 func powerCutAll(ctx context.Context, f *injection) error {
-	f.on(f.Nodes...)
+	f.affects(f.Nodes...)
 	return f.crash(ctx, f.Nodes...)
 }
 
 // wipeFollower deletes all data of a follower. Its peers must then refuse it, so it
 // returns under a new id.
 func wipeFollower(ctx context.Context, f *injection) error {
-	m, _, err := f.follower(ctx)
+	m, _, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(m)
-	f.later(func(ctx context.Context) error { return f.replace(ctx, m) })
+	f.affects(m)
+	f.onHeal(func(ctx context.Context) error { return f.replace(ctx, m) })
 	if err := m.Kill(ctx); err != nil {
 		return err
 	}
@@ -168,16 +167,16 @@ func wipeFollower(ctx context.Context, f *injection) error {
 	if f.ready(ctx, m) {
 		return fmt.Errorf("%s lost its disk and is ready", m.Name())
 	}
-	f.saw("%d bytes of %s were wiped", removed, m.Name())
+	f.addEvidence("%d bytes of %s were wiped", removed, m.Name())
 	said, err := m.Said(from)
 	if strings.Contains(said, "refuse") {
-		f.saw("its peers refused it")
+		f.addEvidence("its peers refused it")
 	}
 	return err
 }
 
-// patterns match the files that a node cannot rebuild.
-var patterns = []string{"identity.json", "raft/*", "state/*/*.sst"}
+// vitalFiles match the files that a node cannot rebuild.
+var vitalFiles = []string{"identity.json", "raft/*", "state/*/*.sst"}
 
 // truncateFollower truncates a file of a follower at a random byte.
 func truncateFollower(ctx context.Context, f *injection) error {
@@ -199,16 +198,16 @@ func bitflipFollower(ctx context.Context, f *injection) error {
 // or carry on if it does not read the damaged part. If it served wrong data, the clients'
 // history shows it. It is then replaced, like a node that has lost its disk.
 func (f *injection) damage(ctx context.Context, do func(path string) (string, error)) error {
-	m, _, err := f.follower(ctx)
+	m, _, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(m)
-	f.later(func(ctx context.Context) error { return f.replace(ctx, m) })
+	f.affects(m)
+	f.onHeal(func(ctx context.Context) error { return f.replace(ctx, m) })
 	if err := m.Kill(ctx); err != nil {
 		return err
 	}
-	path, err := disk.Pick(f.chance, m.DataDir, patterns...)
+	path, err := disk.Pick(f.chance, m.DataDir, vitalFiles...)
 	if err != nil {
 		return err
 	}
@@ -223,14 +222,14 @@ func (f *injection) damage(ctx context.Context, do func(path string) (string, er
 	if err := wait(ctx, f.hold); err != nil {
 		return err
 	}
-	f.saw("%s of %s %s", filepath.Base(path), m.Name(), what)
+	f.addEvidence("%s of %s %s", filepath.Base(path), m.Name(), what)
 	if m.Up() {
-		f.saw("it carries on")
+		f.addEvidence("it carries on")
 		return nil
 	}
 	said, err := m.Said(from)
 	if _, reason, found := strings.Cut(said, "onced: "); found {
-		f.saw("it ended: %s", strings.TrimSpace(reason))
+		f.addEvidence("it ended: %s", strings.TrimSpace(reason))
 	}
 	return err
 }

@@ -23,7 +23,7 @@ import (
 )
 
 // The faults in this file leave a part half dead: it still answers, but does not do its work. Each
-// is a strike: it puts the fault in place, and returns.
+// is a strike (strike.go): it puts the fault in place, and returns.
 
 // cutOffLeader cuts the leader off from its peers. Clients still reach it.
 func cutOffLeader(ctx context.Context, f *injection, leader *Member) error {
@@ -36,7 +36,7 @@ func cutOffFollower(ctx context.Context, f *injection, leader *Member) error {
 }
 
 func (f *injection) cutOff(ctx context.Context, m *Member) error {
-	f.on(m)
+	f.affects(m)
 	_, err := f.cut(ctx, netns.Both(m.Host, f.net.Others(m.Host)...)...)
 	return err
 }
@@ -58,7 +58,7 @@ func leaderHangsUpUntilReplaced(ctx context.Context, f *injection, leader *Membe
 	if err := leaderHangsUp(ctx, f, leader); err != nil {
 		return err
 	}
-	return f.newLeader(ctx, leader)
+	return f.awaitNewLeader(ctx, leader)
 }
 
 // killBehindProxy kills a leader whose port still accepts connections, as it does behind a TCP
@@ -70,16 +70,16 @@ func killBehindProxy(ctx context.Context, f *injection, leader *Member) error {
 	return f.kill(ctx, leader)
 }
 
-func (f *injection) hangUp(ctx context.Context, m *Member, existing bool) error {
-	f.on(m)
-	port, err := m.Host.HangUpOn(ctx, raftPort, existing)
+func (f *injection) hangUp(ctx context.Context, m *Member, resetExisting bool) error {
+	f.affects(m)
+	port, err := m.Host.HangUpOn(ctx, raftPort, resetExisting)
 	if err != nil {
 		return err
 	}
-	f.later(func(ctx context.Context) error {
+	f.onHeal(func(ctx context.Context) error {
 		closed, err := port.Heal(ctx)
 		if closed > 0 {
-			f.saw("%d connections to %s were accepted and closed", closed, m.Name())
+			f.addEvidence("%d connections to %s were accepted and closed", closed, m.Name())
 		}
 		return err
 	})
@@ -97,17 +97,17 @@ func slowSyncs(_ context.Context, f *injection, leader *Member) error {
 	return nil
 }
 
-// slowFollower makes the syncs of one follower slow, and kills the others.
+// slowFollower makes the syncs of one follower slow, and kills another.
 func slowFollower(ctx context.Context, f *injection, leader *Member) error {
 	rest := f.followers(leader)
 	if err := f.delaySyncs(rest[0]); err != nil {
 		return err
 	}
-	f.on(rest[1])
+	f.affects(rest[1])
 	return f.kill(ctx, rest[1])
 }
 
-// anySlowSyncs is one of the two, by chance.
+// anySlowSyncs is slowFollower or slowSyncs, at random.
 func anySlowSyncs(ctx context.Context, f *injection, leader *Member) error {
 	if f.chance.IntN(2) == 0 {
 		return slowFollower(ctx, f, leader)
@@ -116,25 +116,25 @@ func anySlowSyncs(ctx context.Context, f *injection, leader *Member) error {
 }
 
 func (f *injection) delaySyncs(m *Member) error {
-	f.on(m)
+	f.affects(m)
 	by := cmp.Or(f.options.SyncTime, 350*time.Millisecond)
 	d, err := m.Delay("fsync,fdatasync", by)
 	if err != nil {
 		return err
 	}
-	f.later(func(context.Context) error {
+	f.onHeal(func(context.Context) error {
 		if syncs := d.End(); syncs > 0 {
-			f.saw("%d syncs of %s took %v", syncs, m.Name(), by)
+			f.addEvidence("%d syncs of %s took %v", syncs, m.Name(), by)
 		}
 		return nil
 	})
 	return nil
 }
 
-// killWithoutNames kills the leader while the name server loses this share of its answers.
-func killWithoutNames(percent int64) func(context.Context, *injection, *Member) error {
+// killWhileDNSFails kills the leader while the name server loses percent of its answers.
+func killWhileDNSFails(percent int64) func(context.Context, *injection, *Member) error {
 	return func(ctx context.Context, f *injection, leader *Member) error {
-		f.on(leader)
+		f.affects(leader)
 		f.loseAnswers(percent)
 		return f.kill(ctx, leader)
 	}
@@ -144,13 +144,13 @@ func killWithoutNames(percent int64) func(context.Context, *injection, *Member) 
 // slowRead until the node is seen loading, and slowerRead from then on.
 const slowRead, slowerRead = 20 * time.Millisecond, time.Second
 
-// loadingNode loses the leader while the follower with the longer log is still loading its keys.
+// loadingNode kills the leader while the follower with the longer log is still loading its keys.
 // That follower restarts with slow reads. The leader commits an entry with it alone, and is killed.
 // The other follower must get that entry, and lead.
 func loadingNode(ctx context.Context, f *injection, leader *Member) error {
 	rest := f.followers(leader)
 	loader, behind := rest[0], rest[1]
-	f.on(leader, loader)
+	f.affects(leader, loader)
 	if err := f.restartSlowly(ctx, loader); err != nil {
 		return err
 	}
@@ -159,9 +159,9 @@ func loadingNode(ctx context.Context, f *injection, leader *Member) error {
 	}
 	bound, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
-	// The claim may fail on a busy machine. The leader is lost all the same.
+	// The claim may fail on a busy machine. The leader is killed anyway.
 	if _, err := leader.Call(bound, http.MethodPost, "/v1/keys/"+rand.Text()+"/claim", `{"fingerprint":"longer log"}`); err == nil {
-		f.saw("%s had a longer log than %s", loader.Name(), behind.Name())
+		f.addEvidence("%s had a longer log than %s", loader.Name(), behind.Name())
 	}
 	return f.kill(ctx, leader)
 }
@@ -173,9 +173,9 @@ func (f *injection) restartSlowly(ctx context.Context, m *Member) error {
 	}
 	tables, _ := m.tables()
 	var delay *node.Delay
-	f.later(func(ctx context.Context) error {
+	f.onHeal(func(ctx context.Context) error {
 		if m.loading(ctx) {
-			f.saw("%s was loading its keys to the end", m.Name())
+			f.addEvidence("%s was loading its keys to the end", m.Name())
 		}
 		delay.End()
 		return nil
@@ -210,7 +210,7 @@ func storeAndLoad(ctx context.Context, f *injection) error {
 	if err := f.StoreKeys(ctx); err != nil {
 		return err
 	}
-	return held(loadingNode)(ctx, f)
+	return fromStrike(loadingNode)(ctx, f)
 }
 
 // StoreKeys makes sure that every node has enough keys in its tables for loadingNode: 8 MB, which

@@ -48,7 +48,7 @@ func (c *Cluster) Inject(ctx context.Context, start time.Time, step Step) Event 
 		f := &injection{Cluster: c, chance: rand.New(rand.NewPCG(step.Seed, uint64(i))), hold: step.Hold, before: before}
 		faults[i] = f
 		k, known := catalogue[kind]
-		if !known || !c.offers(k) {
+		if !known || !c.supports(k) {
 			errs[i] = fmt.Errorf("there is no fault %s here", kind)
 			continue
 		}
@@ -93,22 +93,21 @@ type injection struct {
 	undo     []func(context.Context) error // called last to first
 }
 
-// on records nodes that the fault affects.
-func (f *injection) on(members ...*Member) {
-	for _, m := range members {
+// affects adds nodes to Event.Nodes.
+func (f *injection) affects(nodes ...*Member) {
+	for _, m := range nodes {
 		f.nodes = append(f.nodes, m.Name())
 	}
 }
 
-// saw records evidence that the fault had an effect.
-func (f *injection) saw(format string, args ...any) {
+// addEvidence records something that shows that the fault had an effect.
+func (f *injection) addEvidence(format string, args ...any) {
 	f.evidence = append(f.evidence, fmt.Sprintf(format, args...))
 }
 
-// later registers do, which runs when the fault ends, whatever its outcome.
-func (f *injection) later(do func(context.Context) error) { f.undo = append(f.undo, do) }
+// onHeal registers do, which runs when the fault ends, whatever its outcome.
+func (f *injection) onHeal(do func(context.Context) error) { f.undo = append(f.undo, do) }
 
-// heal runs what later has registered.
 func (f *injection) heal(ctx context.Context) error {
 	var errs []error
 	for _, do := range slices.Backward(f.undo) {
@@ -128,10 +127,8 @@ func wait(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// any returns a random node. It may be the leader.
-func (f *injection) any() *Member { return f.Nodes[f.chance.IntN(len(f.Nodes))] }
+func (f *injection) randomNode() *Member { return f.Nodes[f.chance.IntN(len(f.Nodes))] }
 
-// awaitLeader waits for a leader and returns it.
 func (c *Cluster) awaitLeader(ctx context.Context) (*Member, error) {
 	r, err := c.awaitReign(ctx)
 	return r.Leader, err
@@ -147,8 +144,8 @@ func (c *Cluster) awaitReign(ctx context.Context) (r Reign, err error) {
 	return r, err
 }
 
-// follower returns a random follower, and the leader.
-func (f *injection) follower(ctx context.Context) (m, leader *Member, err error) {
+// randomFollower returns a random follower, and the leader.
+func (f *injection) randomFollower(ctx context.Context) (m, leader *Member, err error) {
 	leader, err = f.awaitLeader(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -157,10 +154,10 @@ func (f *injection) follower(ctx context.Context) (m, leader *Member, err error)
 	return rest[f.chance.IntN(len(rest))], leader, nil
 }
 
-// newLeader waits until nodes other than old name one of themselves as leader, and
+// awaitNewLeader waits until nodes other than old name one of themselves as leader, and
 // records that as evidence. After 20 s without one it returns without evidence and
 // without an error.
-func (f *injection) newLeader(ctx context.Context, old *Member) error {
+func (f *injection) awaitNewLeader(ctx context.Context, old *Member) error {
 	bound, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	began := time.Now()
@@ -169,25 +166,25 @@ func (f *injection) newLeader(ctx context.Context, old *Member) error {
 		if r.Leader == nil || r.Leader == old {
 			return false
 		}
-		f.saw("%v leads %v later", r, time.Since(began).Round(10*time.Millisecond))
+		f.addEvidence("%v leads %v later", r, time.Since(began).Round(10*time.Millisecond))
 		return true
 	})
 	return ctx.Err()
 }
 
 // kill kills nodes at once. They are started again when the fault ends.
-func (f *injection) kill(ctx context.Context, members ...*Member) error {
-	errs := make([]error, len(members))
-	pids := make([]int, len(members))
+func (f *injection) kill(ctx context.Context, nodes ...*Member) error {
+	errs := make([]error, len(nodes))
+	pids := make([]int, len(nodes))
 	var killing sync.WaitGroup
-	for i, m := range members {
+	for i, m := range nodes {
 		pids[i] = m.PID()
 		killing.Go(func() { errs[i] = m.Kill(ctx) })
 	}
 	killing.Wait()
-	for i, m := range members {
+	for i, m := range nodes {
 		if errs[i] == nil && pids[i] != 0 {
-			f.saw("%s, process %d, was killed", m.Name(), pids[i])
+			f.addEvidence("%s, process %d, was killed", m.Name(), pids[i])
 		}
 	}
 	return errors.Join(errs...)
@@ -199,18 +196,18 @@ func (f *injection) pause(m *Member) error {
 	if err := m.Pause(); err != nil {
 		return err
 	}
-	f.later(func(context.Context) error {
+	f.onHeal(func(context.Context) error {
 		if m.Paused() {
-			f.saw("%s stood still for %v", m.Name(), time.Since(began).Round(10*time.Millisecond))
+			f.addEvidence("%s stood still for %v", m.Name(), time.Since(began).Round(10*time.Millisecond))
 		}
 		return m.Resume()
 	})
 	return nil
 }
 
-// trouble registers a fault of links that has begun. It ends with the fault, or earlier
-// when heal is called. The packets that it affected are evidence.
-func (f *injection) trouble(what string, t *netns.Trouble, err error) (heal func(context.Context) error, _ error) {
+// trackLinkFault heals t when the fault ends, or earlier if heal is called. The packets that t
+// affected are evidence, and what describes their fate. If t could not begin, it returns err.
+func (f *injection) trackLinkFault(what string, t *netns.Trouble, err error) (heal func(context.Context) error, _ error) {
 	if err != nil {
 		return nil, err
 	}
@@ -222,17 +219,17 @@ func (f *injection) trouble(what string, t *netns.Trouble, err error) (heal func
 		healed = true
 		packets, err := t.Packets(ctx)
 		if packets > 0 {
-			f.saw("%d packets %s", packets, what)
+			f.addEvidence("%d packets %s", packets, what)
 		}
 		return errors.Join(err, t.Heal(ctx))
 	}
-	f.later(heal)
+	f.onHeal(heal)
 	return heal, nil
 }
 
-// command sends a request to one node after the other until one accepts it, in three
+// callAny sends a request to one node after the other until one accepts it, in three
 // rounds at most.
-func (f *injection) command(ctx context.Context, method, path, body string, nodes ...*Member) (err error) {
+func (f *injection) callAny(ctx context.Context, method, path, body string, nodes ...*Member) (err error) {
 	err = errors.New("no node was asked")
 	for range 3 {
 		for _, m := range nodes {
@@ -255,21 +252,21 @@ func (f *injection) replace(ctx context.Context, m *Member) error {
 	if err := m.Kill(ctx); err != nil {
 		return err
 	}
-	err := f.command(ctx, http.MethodDelete, "/v1/cluster/nodes/"+old, "", rest...)
+	err := f.callAny(ctx, http.MethodDelete, "/v1/cluster/nodes/"+old, "", rest...)
 	if err != nil && statusOf(err) != http.StatusNotFound { // an earlier request may have removed it
 		return fmt.Errorf("remove %s: %w", old, err)
 	}
-	if err := m.clear(); err != nil {
+	if err := m.wipeData(); err != nil {
 		return err
 	}
-	m.renamed++
-	id := fmt.Sprintf("%s.%d", m.ID, m.renamed)
+	m.replacements++
+	id := fmt.Sprintf("%s.%d", m.ID, m.replacements)
 	if err := errors.Join(m.Rename(id, rest[0].RaftAddr), m.Start()); err != nil {
 		return err
 	}
 	body := fmt.Sprintf(`{"id":%q,"raft_addr":%q}`, id, m.RaftAddr)
 	err = await(ctx, id+" to be added", func() bool {
-		return f.command(ctx, http.MethodPost, "/v1/cluster/nodes", body, rest...) == nil
+		return f.callAny(ctx, http.MethodPost, "/v1/cluster/nodes", body, rest...) == nil
 	})
 	if err != nil {
 		return err
@@ -279,7 +276,7 @@ func (f *injection) replace(ctx context.Context, m *Member) error {
 	if err := await(ctx, id+" to vote", func() bool { return f.votes(ctx, id) }); err != nil {
 		return err
 	}
-	f.saw("%s was removed and came back as %s", old, id)
+	f.addEvidence("%s was removed and came back as %s", old, id)
 	return nil
 }
 

@@ -13,36 +13,36 @@ import (
 	"github.com/onced/onced/internal/tests/netns"
 )
 
-// Most functions below are faults: each names the affected nodes (on), disturbs their links, and
-// waits. After it returns, the links are healed. The packets that it affected show that it worked.
+// This file has the faults of the network. Each disturbs some links, and waits. After it returns,
+// Inject heals the links. The packets that it affected show that it worked.
 
 // cut drops all packets on links until heal is called, or the fault ends.
 func (f *injection) cut(ctx context.Context, links ...netns.Link) (heal func(context.Context) error, err error) {
 	t, err := f.net.Cut(ctx, links...)
-	return f.trouble("were stopped", t, err)
+	return f.trackLinkFault("were stopped", t, err)
 }
 
 // partitionNode cuts a node off from its peers and the clients.
 func partitionNode(ctx context.Context, f *injection) error {
-	m := f.any()
-	f.on(m)
+	m := f.randomNode()
+	f.affects(m)
 	if _, err := f.cut(ctx, netns.Both(m.Host, f.net.Everyone(m.Host)...)...); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
 }
 
-// leaderCut cuts links of the leader and waits until another node leads.
-func (f *injection) leaderCut(ctx context.Context, links func(leader *netns.Host, others []*netns.Host) []netns.Link) error {
+// cutLeaderLinks cuts links of the leader and waits until another node leads.
+func (f *injection) cutLeaderLinks(ctx context.Context, links func(leader *netns.Host, others []*netns.Host) []netns.Link) error {
 	m, err := f.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(m)
+	f.affects(m)
 	if _, err := f.cut(ctx, links(m.Host, f.net.Others(m.Host))...); err != nil {
 		return err
 	}
-	if err := f.newLeader(ctx, m); err != nil {
+	if err := f.awaitNewLeader(ctx, m); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold/2)
@@ -50,34 +50,34 @@ func (f *injection) leaderCut(ctx context.Context, links func(leader *netns.Host
 
 // partitionLeader cuts the leader off from its peers and the clients.
 func partitionLeader(ctx context.Context, f *injection) error {
-	return f.leaderCut(ctx, func(m *netns.Host, _ []*netns.Host) []netns.Link {
+	return f.cutLeaderLinks(ctx, func(m *netns.Host, _ []*netns.Host) []netns.Link {
 		return netns.Both(m, f.net.Everyone(m)...)
 	})
 }
 
 // partitionPeers cuts the leader off from its peers. Clients still reach it.
 func partitionPeers(ctx context.Context, f *injection) error {
-	return f.leaderCut(ctx, func(m *netns.Host, others []*netns.Host) []netns.Link { return netns.Both(m, others...) })
+	return f.cutLeaderLinks(ctx, func(m *netns.Host, others []*netns.Host) []netns.Link { return netns.Both(m, others...) })
 }
 
 // partitionDeaf drops the packets from the peers to the leader, but not those to the
 // peers.
 func partitionDeaf(ctx context.Context, f *injection) error {
-	return f.leaderCut(ctx, func(m *netns.Host, others []*netns.Host) []netns.Link { return netns.Into(m, others...) })
+	return f.cutLeaderLinks(ctx, func(m *netns.Host, others []*netns.Host) []netns.Link { return netns.Into(m, others...) })
 }
 
 // partitionMute drops the packets from the leader to its peers, but not those to the
 // leader.
 func partitionMute(ctx context.Context, f *injection) error {
-	return f.leaderCut(ctx, func(m *netns.Host, others []*netns.Host) []netns.Link { return netns.OutOf(m, others...) })
+	return f.cutLeaderLinks(ctx, func(m *netns.Host, others []*netns.Host) []netns.Link { return netns.OutOf(m, others...) })
 }
 
 // partitionBridge leaves one node, the bridge, connected to all. The others cannot reach
 // each other.
 func partitionBridge(ctx context.Context, f *injection) error {
-	bridge := f.any()
+	bridge := f.randomNode()
 	rest := f.others(bridge)
-	f.on(rest...)
+	f.affects(rest...)
 	var links []netns.Link
 	for i, a := range rest {
 		for _, b := range rest[i+1:] {
@@ -98,7 +98,7 @@ func partitionBridge(ctx context.Context, f *injection) error {
 		to = rest[0]
 	}
 	// This fails if the cut has already deposed the leader.
-	_ = f.command(ctx, http.MethodPost, "/v1/cluster/transfer", fmt.Sprintf(`{"to":%q}`, to.Name()), leader)
+	_ = f.callAny(ctx, http.MethodPost, "/v1/cluster/transfer", fmt.Sprintf(`{"to":%q}`, to.Name()), leader)
 	return wait(ctx, f.hold)
 }
 
@@ -112,10 +112,10 @@ func (f *injection) peerLinks() (links []netns.Link) {
 
 // loss drops 2 to 22 % of the packets between nodes.
 func loss(ctx context.Context, f *injection) error {
-	f.on(f.Nodes...)
+	f.affects(f.Nodes...)
 	share := 0.02 + 0.2*f.chance.Float64()
 	t, err := f.net.Lose(ctx, share, f.peerLinks()...)
-	if _, err := f.trouble(fmt.Sprintf("were lost, one of %.0f", 1/share), t, err); err != nil {
+	if _, err := f.trackLinkFault(fmt.Sprintf("were lost, one of %.0f", 1/share), t, err); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
@@ -124,7 +124,7 @@ func loss(ctx context.Context, f *injection) error {
 // delay holds every packet between nodes for the same time, 5 to 65 ms.
 func delay(ctx context.Context, f *injection) error {
 	by := 5*time.Millisecond + time.Duration(f.chance.Int64N(int64(60*time.Millisecond)))
-	return f.slow(ctx, fmt.Sprintf("were held for %v", by.Round(time.Millisecond)), func() time.Duration { return by })
+	return f.delayLinks(ctx, fmt.Sprintf("were held for %v", by.Round(time.Millisecond)), func() time.Duration { return by })
 }
 
 // reorder holds each packet between nodes for a random time up to 60 ms, so that packets
@@ -132,31 +132,31 @@ func delay(ctx context.Context, f *injection) error {
 func reorder(ctx context.Context, f *injection) error {
 	var mu sync.Mutex // one goroutine for each host calls it
 	chance := rand.New(rand.NewPCG(f.chance.Uint64(), 0))
-	return f.slow(ctx, "were held for up to 60ms and overtook one another", func() time.Duration {
+	return f.delayLinks(ctx, "were held for up to 60ms and overtook one another", func() time.Duration {
 		mu.Lock()
 		defer mu.Unlock()
 		return time.Duration(chance.Int64N(int64(60 * time.Millisecond)))
 	})
 }
 
-func (f *injection) slow(ctx context.Context, what string, by func() time.Duration) error {
-	f.on(f.Nodes...)
+func (f *injection) delayLinks(ctx context.Context, what string, by func() time.Duration) error {
+	f.affects(f.Nodes...)
 	t, err := f.net.Delay(ctx, by, f.peerLinks()...)
-	if _, err := f.trouble(what, t, err); err != nil {
+	if _, err := f.trackLinkFault(what, t, err); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
 }
 
-// partKill cuts a follower off until it lags behind, cuts the power of the leader, and
+// partitionKill cuts a follower off until it lags behind, cuts the power of the leader, and
 // reconnects the follower. It and the other nodes must elect a leader that has every
 // committed entry.
-func partKill(ctx context.Context, f *injection) error {
-	behind, leader, err := f.follower(ctx)
+func partitionKill(ctx context.Context, f *injection) error {
+	behind, leader, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(behind, leader)
+	f.affects(behind, leader)
 	heal, err := f.cut(ctx, netns.Both(behind.Host, f.net.Others(behind.Host)...)...)
 	if err != nil {
 		return err
@@ -170,27 +170,27 @@ func partKill(ctx context.Context, f *injection) error {
 	if err := heal(ctx); err != nil {
 		return err
 	}
-	return f.newLeader(ctx, leader)
+	return f.awaitNewLeader(ctx, leader)
 }
 
 // removeCutOff removes a node from the cluster while it is cut off. Reconnected, it still
-// takes itself for a member, and must not disturb the others.
+// believes that it is in the cluster, and must not disturb the others.
 func removeCutOff(ctx context.Context, f *injection) error {
-	m, _, err := f.follower(ctx)
+	m, _, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(m)
+	f.affects(m)
 	heal, err := f.cut(ctx, netns.Both(m.Host, f.net.Everyone(m.Host)...)...)
 	if err != nil {
 		return err
 	}
-	f.later(func(ctx context.Context) error { return f.replace(ctx, m) })
+	f.onHeal(func(ctx context.Context) error { return f.replace(ctx, m) })
 	old := m.Name()
-	if err := f.command(ctx, http.MethodDelete, "/v1/cluster/nodes/"+old, "", f.others(m)...); err != nil {
+	if err := f.callAny(ctx, http.MethodDelete, "/v1/cluster/nodes/"+old, "", f.others(m)...); err != nil {
 		return err
 	}
-	f.saw("%s was removed while cut off", old)
+	f.addEvidence("%s was removed while cut off", old)
 	if err := wait(ctx, f.hold/2); err != nil {
 		return err
 	}

@@ -39,22 +39,22 @@ var nameServerLine = regexp.MustCompile(`(?m)^nameserver\s+(\d+\.\d+\.\d+\.\d+)`
 // startNameServer serves the names of hosts on each of them.
 func startNameServer(ctx context.Context, hosts []*netns.Host) (*nameServer, error) {
 	conf, _ := os.ReadFile("/etc/resolv.conf") // without it, resolvers ask 127.0.0.1
-	asked := map[netip.Addr]bool{netip.AddrFrom4([4]byte{127, 0, 0, 1}): true}
+	resolvers := map[netip.Addr]bool{netip.AddrFrom4([4]byte{127, 0, 0, 1}): true}
 	for _, line := range nameServerLine.FindAllSubmatch(conf, -1) {
 		if addr, err := netip.ParseAddr(string(line[1])); err == nil {
-			asked[addr] = true
+			resolvers[addr] = true
 		}
 	}
 	s := &nameServer{addrs: map[string]netip.Addr{}}
 	for _, h := range hosts {
 		addr := netip.MustParseAddr(h.IP)
-		if asked[addr] {
+		if resolvers[addr] {
 			return nil, fmt.Errorf("/etc/resolv.conf names %s, which a host of the cluster has too: use --loopback", addr)
 		}
 		s.addrs[nameOf(h)+"."] = addr
 	}
 	for _, h := range hosts {
-		for addr := range asked {
+		for addr := range resolvers {
 			conn, err := h.ListenUDP(ctx, netip.AddrPortFrom(addr, 53))
 			if err != nil {
 				return nil, errors.Join(fmt.Errorf("start name server: %w", err), s.close())
@@ -105,13 +105,13 @@ func (s *nameServer) close() error {
 	return errors.Join(errs...)
 }
 
-// loseAnswers makes the name server lose this share of its answers, until the fault ends.
+// loseAnswers makes the name server lose percent of its answers, until the fault ends.
 func (f *injection) loseAnswers(percent int64) {
 	f.names.lost.Store(0)
 	f.names.losePercent.Store(percent)
-	f.later(func(context.Context) error {
+	f.onHeal(func(context.Context) error {
 		f.names.losePercent.Store(0)
-		f.saw("%d answers of the name server were lost", f.names.lost.Load())
+		f.addEvidence("%d answers of the name server were lost", f.names.lost.Load())
 		return nil
 	})
 }

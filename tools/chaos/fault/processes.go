@@ -9,14 +9,12 @@ import (
 	"time"
 )
 
-// Each function below is one fault, and Inject runs it. f.on names the nodes that the fault
-// affects, and f.saw records evidence that it had an effect. It lasts about as long as f.hold. When
-// the function returns, Inject undoes the fault: dead nodes are started, and paused ones go on.
+// Each function below is one fault of processes, and lasts about as long as f.hold. Inject runs it,
+// and undoes it when it returns: dead nodes are started, and paused ones resume.
 
-// killNode kills a random node.
 func killNode(ctx context.Context, f *injection) error {
-	m := f.any()
-	f.on(m)
+	m := f.randomNode()
+	f.affects(m)
 	if err := f.kill(ctx, m); err != nil {
 		return err
 	}
@@ -31,11 +29,11 @@ func killLeader(ctx context.Context, f *injection) error {
 		if err != nil {
 			return err
 		}
-		f.on(m)
+		f.affects(m)
 		if err := f.kill(ctx, m); err != nil {
 			return err
 		}
-		if err := f.newLeader(ctx, m); err != nil {
+		if err := f.awaitNewLeader(ctx, m); err != nil {
 			return err
 		}
 		if err := wait(ctx, f.hold/4); err != nil {
@@ -51,39 +49,37 @@ func killLeader(ctx context.Context, f *injection) error {
 	return nil
 }
 
-// killAll kills every node at once.
 func killAll(ctx context.Context, f *injection) error {
-	f.on(f.Nodes...)
+	f.affects(f.Nodes...)
 	if err := f.kill(ctx, f.Nodes...); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold/2)
 }
 
-// pauseLeader pauses the leader until another node leads, and then for as long as the
-// step holds. When it resumes, it still takes itself for the leader.
+// pauseLeader pauses the leader until another node leads, and then for f.hold. When it resumes, it
+// still believes that it leads.
 func pauseLeader(ctx context.Context, f *injection) error {
 	m, err := f.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(m)
+	f.affects(m)
 	if err := f.pause(m); err != nil {
 		return err
 	}
-	if err := f.newLeader(ctx, m); err != nil {
+	if err := f.awaitNewLeader(ctx, m); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
 }
 
-// pauseFollower pauses a random follower.
 func pauseFollower(ctx context.Context, f *injection) error {
-	m, _, err := f.follower(ctx)
+	m, _, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(m)
+	f.affects(m)
 	if err := f.pause(m); err != nil {
 		return err
 	}
@@ -93,7 +89,7 @@ func pauseFollower(ctx context.Context, f *injection) error {
 // rollingRestart restarts one node after the other with SIGTERM, as an operator does.
 func rollingRestart(ctx context.Context, f *injection) error {
 	for _, m := range f.Nodes {
-		f.on(m)
+		f.affects(m)
 		status, err := m.Terminate(ctx)
 		if err != nil {
 			return err
@@ -101,7 +97,7 @@ func rollingRestart(ctx context.Context, f *injection) error {
 		if status != 0 {
 			return fmt.Errorf("%s stopped with status %d", m.Name(), status)
 		}
-		f.saw("%s stopped with status 0", m.Name())
+		f.addEvidence("%s stopped with status 0", m.Name())
 		if err := m.Start(); err != nil {
 			return err
 		}
@@ -114,26 +110,26 @@ func rollingRestart(ctx context.Context, f *injection) error {
 
 // transferLeader transfers leadership to a random follower.
 func transferLeader(ctx context.Context, f *injection) error {
-	m, leader, err := f.follower(ctx)
+	m, leader, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(leader, m)
-	if err := f.command(ctx, http.MethodPost, "/v1/cluster/transfer", fmt.Sprintf(`{"to":%q}`, m.Name()), leader); err != nil {
+	f.affects(leader, m)
+	if err := f.callAny(ctx, http.MethodPost, "/v1/cluster/transfer", fmt.Sprintf(`{"to":%q}`, m.Name()), leader); err != nil {
 		return err
 	}
-	return f.newLeader(ctx, leader)
+	return f.awaitNewLeader(ctx, leader)
 }
 
 // parkedRequest looks for stale reads. It pauses the leader and sends it a read, which waits in the
-// kernel. Another node grants a claim on that key. Then the old leader goes on, and its answer must
+// kernel. Another node grants a claim on that key. Then the old leader resumes, and its answer must
 // include the claim.
 func parkedRequest(ctx context.Context, f *injection) error {
 	m, err := f.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(m)
+	f.affects(m)
 	rest := f.others(m)
 	if err := f.pause(m); err != nil {
 		return err
@@ -148,9 +144,9 @@ func parkedRequest(ctx context.Context, f *injection) error {
 		body, err := m.Call(ctx, http.MethodGet, path, "")
 		parked <- answer{body, err}
 	}()
-	err = f.newLeader(ctx, m)
+	err = f.awaitNewLeader(ctx, m)
 	if err == nil {
-		err = f.command(ctx, http.MethodPost, path+"/claim", `{"lease":"1s","ttl":"10s"}`, rest...)
+		err = f.callAny(ctx, http.MethodPost, path+"/claim", `{"lease":"1s","ttl":"10s"}`, rest...)
 	}
 	began := time.Now()
 	if err == nil {
@@ -163,7 +159,7 @@ func parkedRequest(ctx context.Context, f *injection) error {
 	if err != nil {
 		return err
 	}
-	f.saw("a read was parked in %s for %v after another node took a claim", m.Name(), time.Since(began).Round(10*time.Millisecond))
+	f.addEvidence("a read was parked in %s for %v after another node took a claim", m.Name(), time.Since(began).Round(10*time.Millisecond))
 	if status := statusOf(a.err); status == http.StatusNotFound {
 		return fmt.Errorf("%s did not see a claim that was granted before it went on", m.Name())
 	}
@@ -174,11 +170,11 @@ func parkedRequest(ctx context.Context, f *injection) error {
 // It and the other nodes must elect a leader that has every committed entry. On loopback, crash
 // kills the process. Otherwise it cuts the power of the host.
 func pauseKill(ctx context.Context, f *injection) error {
-	behind, leader, err := f.follower(ctx)
+	behind, leader, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(behind, leader)
+	f.affects(behind, leader)
 	if err := f.pause(behind); err != nil {
 		return err
 	}
@@ -188,9 +184,9 @@ func pauseKill(ctx context.Context, f *injection) error {
 	if err := f.crash(ctx, leader); err != nil {
 		return err
 	}
-	f.saw("%s had stood still for %v", behind.Name(), f.hold/2)
+	f.addEvidence("%s had stood still for %v", behind.Name(), f.hold/2)
 	if err := behind.Resume(); err != nil {
 		return err
 	}
-	return f.newLeader(ctx, leader)
+	return f.awaitNewLeader(ctx, leader)
 }

@@ -12,10 +12,10 @@ import (
 // nodes with hosts and disks of their own. No kinds means all.
 func Installed(kinds []string) error {
 	programs := []Program{{"ip", "iproute2"}, {"mkfs.ext4", "e2fsprogs"}}
-	if needed(kinds, func(k kind) bool { return k.hosts }) {
+	if anyNeeds(kinds, func(k kind) bool { return k.hosts }) {
 		programs = append(programs, Program{"iptables-restore", "iptables"})
 	}
-	if needed(kinds, func(k kind) bool { return k.strace }) {
+	if anyNeeds(kinds, func(k kind) bool { return k.strace }) {
 		programs = append(programs, Program{"strace", "strace"})
 	}
 	return Find(programs, "use --loopback, which has fewer kinds of faults")

@@ -21,9 +21,9 @@ const (
 	// installedWithin bounds the wait for a snapshot to begin, and for it to be
 	// installed.
 	installedWithin = 20 * time.Second
-	// streamedEvery is how often startArriving looks for a snapshot. A small one arrives
+	// arrivalPollEvery is how often startAndAwaitSnapshot looks for a snapshot. A small one arrives
 	// within milliseconds.
-	streamedEvery = time.Millisecond
+	arrivalPollEvery = time.Millisecond
 )
 
 // snapshotKill keeps a follower down until the other logs no longer hold the entries that it needs.
@@ -32,11 +32,11 @@ const (
 //
 // A fault counts only with evidence that it had its effect. Here that is the installed snapshot.
 func snapshotKill(ctx context.Context, f *injection) error {
-	behind, _, err := f.follower(ctx)
+	behind, _, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.on(behind)
+	f.affects(behind)
 	applied, err := behind.Metric(ctx, "onced_applied_index")
 	if err != nil {
 		return err
@@ -55,24 +55,24 @@ func snapshotKill(ctx context.Context, f *injection) error {
 	if err != nil {
 		return err
 	}
-	f.on(leader)
-	arriving, err := f.startArriving(ctx, behind)
+	f.affects(leader)
+	arriving, err := f.startAndAwaitSnapshot(ctx, behind)
 	if err != nil {
 		return err
 	}
 	if err := f.kill(ctx, leader); err != nil {
 		return err
 	}
-	if err := f.newLeader(ctx, leader); err != nil {
+	if err := f.awaitNewLeader(ctx, leader); err != nil {
 		return err
 	}
-	return f.sawInstall(ctx, behind, leader, arriving)
+	return f.awaitInstall(ctx, behind, leader, arriving)
 }
 
-// oldestEntry returns the oldest log entry that any of the nodes still has, or 0 if one of
-// them does not answer.
-func (f *injection) oldestEntry(ctx context.Context, members []*Member) (first float64) {
-	for i, m := range members {
+// oldestEntry returns the index of the oldest log entry that any of the nodes still has, or 0 if
+// one of them does not answer.
+func (f *injection) oldestEntry(ctx context.Context, nodes []*Member) (first float64) {
+	for i, m := range nodes {
 		index, err := m.Metric(ctx, "onced_log_first_index")
 		if err != nil {
 			return 0
@@ -84,19 +84,19 @@ func (f *injection) oldestEntry(ctx context.Context, members []*Member) (first f
 	return first
 }
 
-// startArriving starts a node and waits until a snapshot begins to arrive. It returns
+// startAndAwaitSnapshot starts a node and waits until a snapshot begins to arrive. It returns
 // false if none does in time.
-func (f *injection) startArriving(ctx context.Context, m *Member) (arriving bool, err error) {
-	before := stores(m)
+func (f *injection) startAndAwaitSnapshot(ctx context.Context, m *Member) (arriving bool, err error) {
+	before := stateDirs(m)
 	if err := m.Start(); err != nil {
 		return false, err
 	}
 	bound, cancel := context.WithTimeout(ctx, installedWithin)
 	defer cancel()
-	tick := time.NewTicker(streamedEvery)
+	tick := time.NewTicker(arrivalPollEvery)
 	defer tick.Stop()
 	for {
-		if slices.ContainsFunc(stores(m), func(name string) bool { return !slices.Contains(before, name) }) {
+		if slices.ContainsFunc(stateDirs(m), func(name string) bool { return !slices.Contains(before, name) }) {
 			return true, nil
 		}
 		select {
@@ -107,9 +107,9 @@ func (f *injection) startArriving(ctx context.Context, m *Member) (arriving bool
 	}
 }
 
-// stores returns the directories with a node's state. Each snapshot that arrives adds
+// stateDirs returns the directories with a node's state. Each snapshot that arrives adds
 // one.
-func stores(m *Member) (names []string) {
+func stateDirs(m *Member) (names []string) {
 	entries, err := os.ReadDir(filepath.Join(m.DataDir, "state"))
 	if err != nil {
 		return nil // the caller looks again
@@ -122,9 +122,9 @@ func stores(m *Member) (names []string) {
 	return names
 }
 
-// sawInstall waits until a node reports that it has installed a snapshot. This is evidence only if
+// awaitInstall waits until a node reports that it has installed a snapshot. This is evidence only if
 // a snapshot was arriving when the leader was killed, and another node leads now.
-func (f *injection) sawInstall(ctx context.Context, m, killed *Member, arriving bool) error {
+func (f *injection) awaitInstall(ctx context.Context, m, killed *Member, arriving bool) error {
 	bound, cancel := context.WithTimeout(ctx, installedWithin)
 	defer cancel()
 	installs := 0.0
@@ -137,6 +137,6 @@ func (f *injection) sawInstall(ctx context.Context, m, killed *Member, arriving 
 		f.evidence = nil
 		return ctx.Err()
 	}
-	f.saw("a snapshot was arriving at %s then, and it says that it installed %v", m.Name(), installs)
+	f.addEvidence("a snapshot was arriving at %s then, and it says that it installed %v", m.Name(), installs)
 	return nil
 }

@@ -15,22 +15,23 @@ import (
 	"github.com/onced/onced/internal/tests/netns"
 )
 
-// strike is a fault that is put in place, and stays until it is healed. Measurements use it.
+// strike is a fault that stays until its caller heals it, whereas a fault of the catalogue ends by
+// itself. Package measure uses strikes to time how long clients wait.
 type strike struct {
-	name string
-	put  func(ctx context.Context, f *injection, leader *Member) error
+	name   string
+	inject func(ctx context.Context, f *injection, leader *Member) error
 	// lasts is how long the fault should stay at least, even if clients have successes again.
 	lasts time.Duration
-	needs kind // only what it needs is set
+	needs kind // only hosts, disks, names and strace are set
 }
 
 var strikes = []strike{
-	{name: "kill-leader", put: func(ctx context.Context, _ *injection, m *Member) error { return m.Kill(ctx) }},
-	{name: "restart-leader", put: func(ctx context.Context, _ *injection, m *Member) error { // as a supervisor does
+	{name: "kill-leader", inject: func(ctx context.Context, _ *injection, m *Member) error { return m.Kill(ctx) }},
+	{name: "restart-leader", inject: func(ctx context.Context, _ *injection, m *Member) error { // as a supervisor does
 		return errors.Join(m.Kill(ctx), m.Start())
 	}},
-	{name: "pause-leader", put: func(_ context.Context, _ *injection, m *Member) error { return m.Pause() }},
-	{name: "partition-leader", needs: kind{hosts: true}, put: func(ctx context.Context, f *injection, m *Member) error {
+	{name: "pause-leader", inject: func(_ context.Context, _ *injection, m *Member) error { return m.Pause() }},
+	{name: "partition-leader", needs: kind{hosts: true}, inject: func(ctx context.Context, f *injection, m *Member) error {
 		_, err := f.cut(ctx, netns.Both(m.Host, f.net.Everyone(m.Host)...)...)
 		return err
 	}},
@@ -38,8 +39,8 @@ var strikes = []strike{
 	{"cut-off-follower", cutOffFollower, 2 * time.Second, kind{hosts: true}},
 	{"leader-hangs-up", leaderHangsUp, 2 * time.Second, kind{hosts: true}},
 	{"kill-leader-behind-proxy", killBehindProxy, 0, kind{hosts: true}},
-	{"kill-leader-no-dns", killWithoutNames(100), 2 * time.Second, kind{hosts: true, names: true}},
-	{"kill-leader-lossy-dns", killWithoutNames(50), 2 * time.Second, kind{hosts: true, names: true}},
+	{"kill-leader-no-dns", killWhileDNSFails(100), 2 * time.Second, kind{hosts: true, names: true}},
+	{"kill-leader-lossy-dns", killWhileDNSFails(50), 2 * time.Second, kind{hosts: true, names: true}},
 	{"slow-syncs", slowSyncs, 5 * time.Second, kind{disks: true, strace: true}},
 	{"slow-follower", slowFollower, 5 * time.Second, kind{disks: true, strace: true}},
 	{"loading-node", loadingNode, 0, kind{hosts: true, strace: true}},
@@ -63,14 +64,14 @@ func Strikes(loopback bool) (names []string) {
 	return names
 }
 
-// held makes a fault of the catalogue from a strike.
-func held(put func(context.Context, *injection, *Member) error) func(context.Context, *injection) error {
+// fromStrike makes a fault of the catalogue from a strike: it lasts two thirds of f.hold.
+func fromStrike(inject func(context.Context, *injection, *Member) error) func(context.Context, *injection) error {
 	return func(ctx context.Context, f *injection) error {
 		leader, err := f.awaitLeader(ctx)
 		if err != nil {
 			return err
 		}
-		if err := put(ctx, f, leader); err != nil {
+		if err := inject(ctx, f, leader); err != nil {
 			return err
 		}
 		return wait(ctx, f.hold*2/3)
@@ -89,7 +90,7 @@ type Struck struct {
 // Strike injects one of Strikes and leaves it in place.
 func (c *Cluster) Strike(ctx context.Context, name string) (*Struck, error) {
 	kind, known := strikeNamed(name)
-	if !known || !c.offers(kind.needs) {
+	if !known || !c.supports(kind.needs) {
 		return nil, fmt.Errorf("strike: there is no %s here", name)
 	}
 	before, err := c.awaitReign(ctx)
@@ -97,7 +98,7 @@ func (c *Cluster) Strike(ctx context.Context, name string) (*Struck, error) {
 		return nil, fmt.Errorf("strike: %w", err)
 	}
 	s := &Struck{kind.lasts, before, &injection{Cluster: c, chance: rand.New(rand.NewPCG(rand.Uint64(), 0))}}
-	if err := kind.put(ctx, s.injection, before.Leader); err != nil {
+	if err := kind.inject(ctx, s.injection, before.Leader); err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", name, err), s.injection.heal(context.WithoutCancel(ctx)))
 	}
 	return s, nil

@@ -14,7 +14,7 @@ import (
 // maxLine is the longest line of a history, in bytes.
 const maxLine = 1 << 20
 
-// line is one line of the file: exactly one member is set.
+// line is one line of the file: exactly one field is set.
 type line struct {
 	Run    *Run    `json:"run,omitempty"`
 	Call   *Call   `json:"call,omitempty"`
@@ -141,7 +141,7 @@ func Write(to io.Writer, h *History) error {
 // ErrMalformed is returned for a file that is not a valid history.
 var ErrMalformed = errors.New("malformed history")
 
-// Read reads a history. It accepts only what Writer writes: for unknown members, or calls
+// Read reads a history. It accepts only what Writer writes: for unknown fields, or calls
 // that end before they begin, it returns ErrMalformed. The history of a killed run lacks its last
 // lines. End is then nil, and Cut tells whether the last line was incomplete.
 func Read(from io.Reader) (*History, error) {
@@ -150,7 +150,7 @@ func Read(from io.Reader) (*History, error) {
 	r := reader{ids: map[uint64]bool{}}
 	for scanner.Scan() {
 		r.lines++
-		err := r.take(scanner.Bytes())
+		err := r.readLine(scanner.Bytes())
 		if errors.Is(err, io.ErrUnexpectedEOF) && r.lines > 1 && !scanner.Scan() {
 			r.read.Cut = true
 			break
@@ -176,8 +176,7 @@ type reader struct {
 	ids   map[uint64]bool
 }
 
-// take reads one line.
-func (r *reader) take(b []byte) error {
+func (r *reader) readLine(b []byte) error {
 	if r.read.End != nil {
 		return errors.New("it comes after the end")
 	}
@@ -185,7 +184,7 @@ func (r *reader) take(b []byte) error {
 	if err := json.Unmarshal(b, &l, json.RejectUnknownMembers(true)); err != nil {
 		return err
 	}
-	if n := l.members(); n != 1 || bytes.Equal(b, []byte("null")) {
+	if n := l.fieldsSet(); n != 1 || bytes.Equal(b, []byte("null")) {
 		return fmt.Errorf("it has %d members, not one", n)
 	}
 	if (l.Run != nil) != (r.lines == 1) {
@@ -219,7 +218,7 @@ func (r *reader) take(b []byte) error {
 	return nil
 }
 
-func (l *line) members() (n int) {
+func (l *line) fieldsSet() (n int) {
 	for _, set := range []bool{l.Run != nil, l.Call != nil, l.Effect != nil, l.Fault != nil, l.Leader != nil, l.State != nil, l.End != nil} {
 		if set {
 			n++
@@ -238,7 +237,7 @@ func (r *reader) checkCall(c *Call) error {
 		return fmt.Errorf("call %d has no policy %q", c.ID, c.Policy)
 	case (c.Answer == nil) != (c.End == Never):
 		return fmt.Errorf("call %d has an answer and no end, or an end and no answer", c.ID)
-	case min(c.Lease, c.TTL, c.Wait) < 0 || max(c.Lease, c.TTL, c.Wait) > latest:
+	case min(c.Lease, c.TTL, c.Wait) < 0 || max(c.Lease, c.TTL, c.Wait) > maxNano:
 		return fmt.Errorf("call %d has a span below zero, or over all bounds", c.ID)
 	}
 	r.ids[c.ID] = true
@@ -253,11 +252,11 @@ func checkEffect(e *Effect) error {
 	return fmt.Errorf("the effect of call %d has no result %q", e.Call, e.Result)
 }
 
-// latest bounds times and durations at 36 years, so that sums of a few do not overflow.
-const latest Nano = 1 << 60
+// maxNano bounds times and durations at 36 years, so that sums of a few do not overflow.
+const maxNano Nano = 1 << 60
 
 func checkSpan(begin, end Nano) error {
-	if begin < 0 || begin > latest || end < begin || end > latest && end != Never {
+	if begin < 0 || begin > maxNano || end < begin || end > maxNano && end != Never {
 		return fmt.Errorf("it begins at %d and ends at %d, which no run does", begin, end)
 	}
 	return nil

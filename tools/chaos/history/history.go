@@ -70,8 +70,7 @@ const (
 	Block = "block"
 )
 
-// Call is one call of a client and its answer. Members that its kind does not have are
-// zero.
+// Call is one call of a client and its answer. Fields that its kind does not have are zero.
 type Call struct {
 	ID        uint64 `json:"id"` // unique, from 1, in any order
 	Client    int    `json:"client"`
@@ -97,9 +96,9 @@ type Call struct {
 	Unique string `json:"unique,omitempty"` // value of the unique field, for create
 	// Resource is the id that was asked for.
 	Resource string `json:"resource,omitempty"`
-	// Purchase names what is bought, perhaps under several keys. If the call was refused because of
-	// an earlier one, the client can send it again with Allow, which names that earlier call: it
-	// wants a second purchase.
+	// Purchase names what is bought, perhaps under several keys. A call is refused if it repeats an
+	// earlier purchase. To buy a second time, the client sends it again with Allow set to the refusal's
+	// Answer.Operation.
 	Purchase string `json:"purchase,omitempty"`
 	Allow    string `json:"allow,omitempty"`
 	// Final marks the read-back, after the load and all faults have ended.
@@ -131,7 +130,7 @@ type Answer struct {
 	Owner string `json:"owner,omitempty"`
 	// Resource is the id of the created resource, or of the one that prevented it.
 	Resource string `json:"resource,omitempty"`
-	// Operation is that of the earlier purchase for which the request was refused.
+	// Operation is the id of the earlier purchase because of which the request was refused.
 	Operation string `json:"operation,omitempty"`
 }
 
@@ -163,13 +162,13 @@ type Effect struct {
 	Attempt   int    `json:"attempt"`
 	Begin     Nano   `json:"begin_ns"`
 	End       Nano   `json:"end_ns"` // just before the answer was sent, or Never
-	// Result is Answered with the response of Digest, Declined if nothing was done and
-	// the claim is released, or Broken if there was no complete answer.
+	// Result is one of the results below. Digest identifies the response if it is Answered.
 	Result string `json:"result"`
 	Digest string `json:"digest,omitempty"`
 }
 
-// Results of an effect.
+// Results of an effect. Declined: nothing was done, and the claim is released. Broken: there was no
+// complete answer.
 const (
 	Answered = "answered"
 	Declined = "declined"

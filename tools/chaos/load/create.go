@@ -10,9 +10,9 @@ import (
 )
 
 // playCreate has one to three clients create one resource at the same time, under one key. The
-// third one may send other data, "b": only one of the two requests may succeed. Then the requests
-// come again: at once, after an operator has forgotten the record, or after it has expired. All
-// calls are recorded in the history, which is checked after the load.
+// third one may send variant "b" of the data instead of "a": only one variant may succeed. Then the
+// requests come again: at once, after an operator has forgotten the record, or after it has
+// expired. All calls are recorded in the history, which is checked after the load.
 func (s *script) playCreate() {
 	s.kind, s.ttl = history.Create, s.cfg.TTL
 	email := ""
@@ -24,7 +24,7 @@ func (s *script) playCreate() {
 	}
 	s.data = s.newData(email, "a")
 	var first *history.Call
-	together(1+s.chance.below(3), func(i int) {
+	concurrently(1+s.chance.below(3), func(i int) {
 		if i == 2 && s.chance.withPercent(50) {
 			s.callWithRetries(s.create(s.newData(email, "b"), "b", email))
 			return
@@ -56,7 +56,7 @@ func (s *script) playCreate() {
 		s.sleep(s.cfg.TTL + s.chance.around(time.Second))
 		s.callWithRetries(s.create(s.data, "a", email))
 	}
-	s.remember(s)
+	s.rememberScript(s)
 }
 
 // newData returns the body of a create. Data of another variant is another request.

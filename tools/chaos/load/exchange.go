@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	// The upstream is the simulated service behind the gateway. callHeader has the id of the call,
-	// which it records, and moodHeader how it should behave, such as answering 500.
+	// These headers are for Upstream, the simulated service behind the gateway. It records the call's
+	// id from callHeader. moodHeader tells it how to misbehave, such as by answering 500.
 	callHeader = "X-Call"
 	moodHeader = "X-Mood"
 
@@ -44,7 +44,7 @@ type request struct {
 }
 
 // exchange sends r once, and records c in the history with its answer, or with the failure if there
-// is none. It waits for the answer even if ctx is cancelled, which ends the load.
+// is none. ctx ends with the load, but exchange still waits for the answer.
 func (l *Load) exchange(ctx context.Context, c *history.Call, r request) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.cfg.Timeout+time.Duration(c.Wait))
 	defer cancel()

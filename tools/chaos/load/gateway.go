@@ -12,7 +12,7 @@ import (
 // As each tenant has its own namespace, none may get the answer of another.
 func (s *script) playGateway() {
 	policy := []string{history.Retry, history.Block}[s.chance.below(2)]
-	together(1+s.chance.below(3), func(i int) {
+	concurrently(1+s.chance.below(3), func(i int) {
 		tenant := *s
 		tenant.kind, tenant.policy, tenant.tenant = history.Gateway, policy, fmt.Sprintf("tenant-%d", i)
 		tenant.ttl, tenant.lease = blockTTL, blockLease
@@ -39,7 +39,7 @@ func (s *script) playTenant() {
 	}
 	// Up to three clients send the request at the same time. Each repeats it at the next nodes
 	// until it has an answer.
-	together(1+s.chance.below(3), func(i int) {
+	concurrently(1+s.chance.below(3), func(i int) {
 		if i == 2 && s.chance.withPercent(40) {
 			s.callWithRetries(s.post("b", "")) // the same key with another body: one of the two is refused
 			return
@@ -63,7 +63,7 @@ func (s *script) playTenant() {
 		s.sleep(s.ttl + s.chance.around(500*time.Millisecond))
 		s.callWithRetries(s.post("a", ""))
 	}
-	s.remember(s) // for the reads at the end of the run
+	s.rememberScript(s) // for the reads at the end of the run
 }
 
 // credential returns the tenant's Authorization header in one of its valid spellings.

@@ -9,8 +9,7 @@ import (
 )
 
 // playKey has several workers compete for one key through the Key API. Some of them are late, die
-// or fail. What each does is random: s.chance.withPercent(25) is true in 25 % of all cases. Each call and
-// its answer go into the history, which is checked after the run.
+// or fail. Their request has the fingerprint "a". One with "b" conflicts with it.
 func (s *script) playKey() {
 	s.kind = history.Claim
 	s.policy = []string{history.Retry, history.Block}[s.chance.below(2)]
@@ -19,7 +18,7 @@ func (s *script) playKey() {
 	if s.chance.withPercent(25) {
 		s.ttl = time.Duration(1+s.chance.below(3)) * time.Second
 	}
-	together(1+s.chance.below(3), func(i int) {
+	concurrently(1+s.chance.below(3), func(i int) {
 		if i == 2 && s.chance.withPercent(40) {
 			s.callWithRetries(s.claim("b", "", 0)) // another request under the same key
 			return
@@ -42,10 +41,10 @@ func (s *script) playKey() {
 		s.readOnce()
 		s.work("w5")
 	}
-	s.remember(s) // its key may be read again at the end
+	s.rememberScript(s) // its key may be read again at the end
 }
 
-// claim returns a claim for callWithRetries. send puts wait into the header Prefer.
+// claim returns a call that claims the key. wait is sent as "Prefer: wait".
 func (s *script) claim(fingerprint, attempt string, wait time.Duration) func(Node) (*history.Call, request) {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Claim, node)
@@ -101,7 +100,7 @@ func (s *script) work(name string) {
 	}
 }
 
-// recordWork records the work as an effect.
+// recordWork records in the history that work was done under the claim that c was granted.
 func (s *script) recordWork(c *history.Call, result string) {
 	now := s.cfg.Clock()
 	s.cfg.History.Effect(&history.Effect{

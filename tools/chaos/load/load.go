@@ -82,7 +82,6 @@ type Load struct {
 	emails         []string
 }
 
-// resource is a created resource.
 type resource struct{ id, key string }
 
 // New returns a load that has not started.
@@ -117,7 +116,7 @@ func (l *Load) Run(ctx context.Context) {
 	wg.Wait()
 }
 
-// Keys returns how many keys the scripts have begun with.
+// Keys returns how many keys have been used so far: one for each script.
 func (l *Load) Keys() int { return int(l.keys.Load()) }
 
 // Close ends the clients' connections.
@@ -151,23 +150,23 @@ func keyName(n uint64) string {
 	return fmt.Sprintf("k-%d", n)
 }
 
-// remember keeps a random sample of the scripts, whose keys are read at the end.
-func (l *Load) remember(s *script) {
+// rememberScript keeps a random sample of the scripts, whose keys are read at the end.
+func (l *Load) rememberScript(s *script) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.scriptsSeen++
-	l.sampledScripts = keepSome(l.sampledScripts, s, l.scriptsSeen, l.cfg.Keep, l.chance)
+	l.sampledScripts = reservoirSample(l.sampledScripts, s, l.scriptsSeen, l.cfg.Keep, l.chance)
 }
 
 func (l *Load) rememberResource(id, key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.resourcesSeen++
-	l.resources = keepSome(l.resources, resource{id, key}, l.resourcesSeen, l.cfg.Keep, l.chance)
+	l.resources = reservoirSample(l.resources, resource{id, key}, l.resourcesSeen, l.cfg.Keep, l.chance)
 }
 
-// keepSome is reservoir sampling: everything seen is kept with the same probability.
-func keepSome[T any](kept []T, next T, seen, most int, chance *rand.Rand) []T {
+// reservoirSample offers next to the sample kept. All items seen have the same chance to be in it.
+func reservoirSample[T any](kept []T, next T, seen, most int, chance *rand.Rand) []T {
 	if len(kept) < most {
 		return append(kept, next)
 	}

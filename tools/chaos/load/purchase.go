@@ -15,7 +15,7 @@ func (s *script) playPurchase() {
 	s.kind, s.policy, s.ttl = history.Claim, history.Block, time.Hour
 	s.lease = []time.Duration{400 * time.Millisecond, 2 * time.Second}[s.chance.below(2)]
 	purchase := s.key
-	together(2+s.chance.below(2), func(i int) {
+	concurrently(2+s.chance.below(2), func(i int) {
 		tab := *s
 		tab.key = fmt.Sprintf("%s-tab%d", purchase, i)
 		allow := ""
@@ -36,8 +36,8 @@ func (s *script) playPurchase() {
 	})
 }
 
-// playCheckout has a customer try one key a few times, with either policy, and then cancel it. So
-// a later attempt is often declined after an earlier one has died.
+// playCheckout has a customer try one key a few times, with the policy retry or block, and then
+// cancel it. So a later attempt is often declined after an earlier one has died.
 func (s *script) playCheckout() {
 	s.kind, s.ttl, s.lease = history.Claim, time.Hour, 400*time.Millisecond
 	s.policy = []string{history.Retry, history.Retry, history.Block}[s.chance.below(3)]

@@ -15,7 +15,7 @@ func (l *Load) ReadBack(ctx context.Context) {
 	known, resources := l.sampledScripts, l.resources
 	l.mu.Unlock()
 	const clients = 4
-	together(clients, func(client int) {
+	concurrently(clients, func(client int) {
 		for i := client; i < len(known) && ctx.Err() == nil; i += clients {
 			s := *known[i]
 			s.ctx, s.client = ctx, client
@@ -35,8 +35,8 @@ func (l *Load) ReadBack(ctx context.Context) {
 	}
 }
 
-// readBack reads one key from the local state of every node, and with a consistent read
-// at one node. It then repeats the original request there, whose fingerprint was "a".
+// readBack reads one key from the local state of every node, and consistently at the node that turn
+// selects. If the key is completed, it repeats the original request (fingerprint "a") there.
 func (s *script) readBack(turn int) {
 	for _, node := range s.cfg.Nodes {
 		s.callAt(node, final(s.get(history.GetLocal)))
@@ -65,9 +65,9 @@ func (s *script) resource(id string) func(Node) (*history.Call, request) {
 }
 
 // final marks a call as part of the read-back: the checker knows that no fault was active.
-func final(make func(Node) (*history.Call, request)) func(Node) (*history.Call, request) {
+func final(build func(Node) (*history.Call, request)) func(Node) (*history.Call, request) {
 	return func(node Node) (*history.Call, request) {
-		c, r := make(node)
+		c, r := build(node)
 		c.Final = true
 		return c, r
 	}

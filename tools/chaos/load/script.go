@@ -31,7 +31,7 @@ type script struct {
 	client int
 	key    string
 
-	// At the end of the load a sample of the keys is read back, by the same requests. These need:
+	// At the end of the load a sample of the keys is read back, by repeating their requests from these:
 	kind   history.Kind
 	data   string // body of a create
 	pad    string // filler in data
@@ -53,10 +53,10 @@ func (s *script) sleep(d time.Duration) {
 	}
 }
 
-func (s *script) over() bool { return s.ctx.Err() != nil }
+func (s *script) stopped() bool { return s.ctx.Err() != nil }
 
-// together runs do n times at once and waits.
-func together(n int, do func(i int)) {
+// concurrently runs do n times at once and waits.
+func concurrently(n int, do func(i int)) {
 	var wg sync.WaitGroup
 	for i := range n {
 		wg.Go(func() { do(i) })
@@ -66,18 +66,18 @@ func together(n int, do func(i int)) {
 
 func (s *script) anyNode() int { return s.chance.below(len(s.cfg.Nodes)) }
 
-// tryNext reports whether a client tries again at another node after this answer.
-func tryNext(c *history.Call) bool {
+// shouldRetry reports whether a client tries again at another node after this answer.
+func shouldRetry(c *history.Call) bool {
 	return c.Ambiguous() || c.Is("overloaded") || c.Is("upstream-unreachable")
 }
 
-// callWithRetries makes a call at a random node, and repeats it at the next ones as long as tryNext
-// says so. It calls make for each try, since each is a call of its own in the history.
-func (s *script) callWithRetries(make func(node Node) (*history.Call, request)) *history.Call {
+// callWithRetries makes a call at a random node, and repeats it at the next ones as long as
+// shouldRetry says so. It calls build for each try, since each is a call of its own in the history.
+func (s *script) callWithRetries(build func(node Node) (*history.Call, request)) *history.Call {
 	for try, node := 0, s.anyNode(); ; try, node = try+1, node+1 {
-		c, r := make(s.cfg.Nodes[node%len(s.cfg.Nodes)])
+		c, r := build(s.cfg.Nodes[node%len(s.cfg.Nodes)])
 		s.exchange(s.ctx, c, r)
-		if !tryNext(c) || try+1 == maxTries || s.over() {
+		if !shouldRetry(c) || try+1 == maxTries || s.stopped() {
 			return c
 		}
 		s.pause()
@@ -85,8 +85,8 @@ func (s *script) callWithRetries(make func(node Node) (*history.Call, request)) 
 }
 
 // callAt makes a call at one node, once.
-func (s *script) callAt(node Node, make func(node Node) (*history.Call, request)) *history.Call {
-	c, r := make(node)
+func (s *script) callAt(node Node, build func(node Node) (*history.Call, request)) *history.Call {
+	c, r := build(node)
 	s.exchange(s.ctx, c, r)
 	return c
 }

@@ -22,12 +22,13 @@ type Clients struct {
 type Waited struct {
 	Client   string   `json:"client"`
 	Usual    Span     `json:"usual_wait"`   // median of all calls
-	Longest  Figure   `json:"longest_wait"` // of each try
+	Longest  Figure   `json:"longest_wait"` // the longest wait of each try, summarized
 	Calls    int      `json:"calls"`        // from each fault until the cluster is healthy again
 	Failures Failures `json:"failures"`     // among those calls
 }
 
-// ClientsOf makes a fault tries times, while each user makes calls at this interval.
+// ClientsOf injects one kind of fault, tries times. Meanwhile each user starts a call at the
+// interval every.
 func ClientsOf(ctx context.Context, c *fault.Cluster, kind string, tries int, every time.Duration, users []User, progress io.Writer) (*Clients, error) {
 	t := TargetOf(c, kind)
 	t.Every = every
@@ -37,13 +38,13 @@ func ClientsOf(ctx context.Context, c *fault.Cluster, kind string, tries int, ev
 		result.Clients = append(result.Clients, Waited{Client: u.Name, Failures: Failures{}})
 	}
 	longest, all := make([][]time.Duration, len(users)), make([][]time.Duration, len(users))
-	err := t.lose(ctx, "clients", tries, func(s *stream, l loss) {
+	err := t.runTrials(ctx, "clients", tries, func(s *stream, l trial) {
 		for i := range result.Clients {
 			w, calls := &result.Clients[i], s.callsOf(i) // the user's calls since the first try
 			wait := Summarize(waits(calls, l.outage)).Worst
-			made, failures := failed(calls, l.whole)
+			made, failures := countCalls(calls, l.untilHealthy)
 			longest[i] = append(longest[i], time.Duration(wait))
-			all[i] = waits(calls, window{0, l.whole.end})
+			all[i] = waits(calls, window{0, l.untilHealthy.end})
 			w.Calls += made
 			w.Failures.add(failures)
 			fmt.Fprintf(progress, "%s %d of %d: %s waited %v, failures: %v\n", kind, len(longest[i]), tries, w.Client, wait, failures)

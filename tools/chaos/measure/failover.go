@@ -42,8 +42,8 @@ type Fault struct {
 	Elections *int `json:"elections,omitempty"`
 }
 
-// Target is a cluster that meets a fault, and its clients. It may also be another system than
-// onced.
+// Target is the cluster under test, its clients, and the fault to inject. The cluster may be
+// another system than onced.
 type Target struct {
 	Clients []Client
 	// Every is the time between two calls of a client. Default 20 ms.
@@ -70,11 +70,11 @@ type Struck struct {
 	Report func() (elections int, evidence string)
 }
 
-// healAfter is how long a fault stays while clients have no successes. By then their first calls
-// have failed.
+// healAfter is how long a fault stays beyond its minimum if clients still have no successes. By
+// then their first calls have failed.
 const healAfter = 12 * time.Second
 
-// TargetOf returns a onced cluster that meets this kind of fault.
+// TargetOf returns the Target for a onced cluster. kind is one of fault.Strikes.
 func TargetOf(c *fault.Cluster, kind string, clients ...Client) Target {
 	return Target{
 		Clients: clients, Timeout: callWithin, Calm: c.AwaitCalm,
@@ -99,18 +99,18 @@ func TargetOf(c *fault.Cluster, kind string, clients ...Client) Target {
 	}
 }
 
-// Lose makes the fault under load, tries times, and summarizes what clients see.
+// Lose injects the fault under load, tries times, and summarizes what clients see.
 func (t Target) Lose(ctx context.Context, kind string, tries int, progress io.Writer) (Fault, error) {
 	sum := Fault{Kind: kind, Failures: Failures{}}
 	var longest, gaps []time.Duration
-	err := t.lose(ctx, kind, tries, func(s *stream, l loss) {
+	err := t.runTrials(ctx, kind, tries, func(s *stream, l trial) {
 		var wait, gap time.Duration
 		failures := Failures{}
 		for i := range t.Clients {
 			calls := s.callsOf(i)
 			wait = max(wait, time.Duration(Summarize(waits(calls, l.outage)).Worst))
 			gap = max(gap, longestGap(calls, l.outage))
-			made, own := failed(calls, l.whole)
+			made, own := countCalls(calls, l.untilHealthy)
 			sum.Calls += made
 			failures.add(own)
 		}
@@ -129,20 +129,20 @@ func (t Target) Lose(ctx context.Context, kind string, tries int, progress io.Wr
 	return sum, err
 }
 
-// loss is the fault of one try.
-type loss struct {
+// trial is the fault of one try, and the times from its injection.
+type trial struct {
 	Struck
-	outage window // until it is healed
-	whole  window // until the cluster is healthy again
+	outage       window // until it is healed
+	untilHealthy window // until the cluster is healthy again
 }
 
-// lose makes the fault tries times, and calls judge after each. Meanwhile each client makes calls,
-// and s records them.
-func (t Target) lose(ctx context.Context, name string, tries int, judge func(*stream, loss)) error {
-	s := startStream(ctx, name, cmp.Or(t.Every, every), t.Timeout, t.Clients...)
+// runTrials injects the fault tries times, and calls judge after each. Meanwhile the clients make
+// calls, which the stream records.
+func (t Target) runTrials(ctx context.Context, name string, tries int, judge func(*stream, trial)) error {
+	s := startStream(ctx, name, cmp.Or(t.Every, defaultEvery), t.Timeout, t.Clients...)
 	defer s.stop()
 	for try := range tries {
-		l, err := t.loseOnce(ctx, s)
+		l, err := t.runTrial(ctx, s)
 		if err != nil {
 			return fmt.Errorf("%s, try %d: %w", name, try+1, err)
 		}
@@ -151,8 +151,8 @@ func (t Target) lose(ctx context.Context, name string, tries int, judge func(*st
 	return nil
 }
 
-func (t Target) loseOnce(ctx context.Context, s *stream) (l loss, err error) {
-	if err := s.calm(ctx, t.Calm); err != nil {
+func (t Target) runTrial(ctx context.Context, s *stream) (l trial, err error) {
+	if err := s.awaitCalm(ctx, t.Calm); err != nil {
 		return l, err
 	}
 	begin := s.now()
@@ -162,26 +162,25 @@ func (t Target) loseOnce(ctx context.Context, s *stream) (l loss, err error) {
 	lasts := max(t.Lasts, l.Lasts)
 	bound, cancel := context.WithTimeout(ctx, lasts+healAfter)
 	defer cancel()
-	_ = s.awaitSuccesses(bound, s.now()+lasts, s.all()...) // on a timeout the failures show it
+	_ = s.awaitSuccesses(bound, s.now()+lasts, s.allClients()...) // on a timeout the failures show it
 	l.outage = window{begin, s.now()}
 	if err := l.Heal(context.WithoutCancel(ctx)); err != nil {
 		return l, err
 	}
-	err = s.calm(ctx, t.Calm)
-	l.whole = window{begin, s.now()}
+	err = s.awaitCalm(ctx, t.Calm)
+	l.untilHealthy = window{begin, s.now()}
 	return l, err
 }
 
-// calm waits until the cluster is healthy and every client has successes.
-func (s *stream) calm(ctx context.Context, cluster func(context.Context) error) error {
+// awaitCalm waits until the cluster is healthy and every client has successes.
+func (s *stream) awaitCalm(ctx context.Context, cluster func(context.Context) error) error {
 	if err := cluster(ctx); err != nil {
 		return err
 	}
-	return s.awaitSuccesses(ctx, s.now(), s.all()...)
+	return s.awaitSuccesses(ctx, s.now(), s.allClients()...)
 }
 
-// all returns the index of every client.
-func (s *stream) all() (clients []int) {
+func (s *stream) allClients() (clients []int) {
 	for i := range s.clients {
 		clients = append(clients, i)
 	}

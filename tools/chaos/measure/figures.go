@@ -51,7 +51,7 @@ type call struct {
 	failure   string        // empty for a success
 }
 
-// window is a stretch of that time.
+// window is a stretch of time, counted from the start of the load.
 type window struct{ begin, end time.Duration }
 
 // longestGap returns the longest time between two consecutive successes that overlaps w.
@@ -87,8 +87,8 @@ func waits(calls []call, w window) (all []time.Duration) {
 // Failures counts failed calls by their cause.
 type Failures map[string]int
 
-// failed returns the number of calls that ended in w, and the failures among them.
-func failed(calls []call, w window) (made int, f Failures) {
+// countCalls returns the number of calls that ended in w, and the failures among them.
+func countCalls(calls []call, w window) (made int, f Failures) {
 	f = Failures{}
 	for _, c := range calls {
 		if c.done < w.begin || c.done > w.end {
@@ -102,7 +102,6 @@ func failed(calls []call, w window) (made int, f Failures) {
 	return made, f
 }
 
-// add adds other counts.
 func (f Failures) add(others Failures) {
 	for what, n := range others {
 		f[what] += n

@@ -82,7 +82,7 @@ func TestFailuresAreCountedByWhatWasWrong(t *testing.T) {
 		{done: ms(10)}, {done: ms(11), failure: "status 503"}, {done: ms(12), failure: "connection refused"}, {done: ms(20), failure: "status 503"},
 		{done: ms(21), failure: "status 500"}, // after
 	}
-	made, f := failed(calls, window{ms(10), ms(20)})
+	made, f := countCalls(calls, window{ms(10), ms(20)})
 	if want := (Failures{"status 503": 2, "connection refused": 1}); made != 4 || !reflect.DeepEqual(f, want) {
 		t.Errorf("%d calls, %v", made, f)
 	}
@@ -151,7 +151,7 @@ func TestTheVerdictOnPowerCuts(t *testing.T) {
 }
 
 func TestAnAnswerThatIsNotTheAcknowledgedOneIsLostOnce(t *testing.T) {
-	p := &powered{lost: map[string]bool{}}
+	p := &powerTest{lost: map[string]bool{}}
 	for _, read := range []struct{ key, want, got string }{{"a", "1", "1"}, {"b", "1", "2"}, {"b", "1", "2"}, {"c", "1", ""}} {
 		p.count(acked{read.key, read.want}, read.got, "n1")
 	}

@@ -59,15 +59,15 @@ const (
 	cutClients = 4   // for each node
 	cutAfter   = 100 // acknowledged answers since the last cut
 	readers    = 16
-	// sampled is how many of the earlier answers are read again after a cut.
-	sampled = 200
+	// sampleSize is how many of the earlier answers are read again after a cut.
+	sampleSize = 200
 )
 
 // acked is one acknowledged answer.
 type acked struct{ key, answer string }
 
-// powered is a cluster whose power is cut, and what it has acknowledged.
-type powered struct {
+// powerTest is a cluster whose power is cut, and what it has acknowledged.
+type powerTest struct {
 	*fault.Cluster
 	chance *rand.Rand
 	all    []acked
@@ -77,10 +77,10 @@ type powered struct {
 
 // CutsOf repeatedly cuts the power of all nodes under load. The cluster must have disks
 // of its own. After each cut it reads the answers since the last cut, and a sample of the
-// earlier ones, from every node. At the end it reads all of them. A control may end early
-// if it does not come back.
+// earlier ones, from every node. At the end it reads all of them. control says that the nodes do
+// not sync: if they have lost answers and then fail, the run ends early without an error.
 func CutsOf(ctx context.Context, c *fault.Cluster, cuts int, seed uint64, control bool, progress io.Writer) (Cuts, error) {
-	p := &powered{Cluster: c, chance: rand.New(rand.NewPCG(seed, 0)), lost: map[string]bool{}}
+	p := &powerTest{Cluster: c, chance: rand.New(rand.NewPCG(seed, 0)), lost: map[string]bool{}}
 	for p.Cuts.Cuts < cuts {
 		if err := p.cut(ctx, progress, cuts); err != nil {
 			if control && ctx.Err() == nil && p.Lost > 0 {
@@ -98,7 +98,7 @@ func CutsOf(ctx context.Context, c *fault.Cluster, cuts int, seed uint64, contro
 }
 
 // cut loads the cluster, cuts its power and reads the answers back.
-func (p *powered) cut(ctx context.Context, progress io.Writer, cuts int) error {
+func (p *powerTest) cut(ctx context.Context, progress io.Writer, cuts int) error {
 	began := time.Now()
 	batch, event, err := p.loadAndCut(ctx)
 	if err != nil {
@@ -120,8 +120,8 @@ func (p *powered) cut(ctx context.Context, progress io.Writer, cuts int) error {
 }
 
 // sample returns some of the answers acknowledged so far.
-func (p *powered) sample() (some []acked) {
-	for range min(sampled, len(p.all)) {
+func (p *powerTest) sample() (some []acked) {
+	for range min(sampleSize, len(p.all)) {
 		some = append(some, p.all[p.chance.IntN(len(p.all))])
 	}
 	return some
@@ -129,7 +129,7 @@ func (p *powered) sample() (some []acked) {
 
 // loadAndCut has clients create keys, and cuts the power when enough are acknowledged.
 // Each client stops at its first failure after that.
-func (p *powered) loadAndCut(ctx context.Context) (batch []acked, e fault.Event, err error) {
+func (p *powerTest) loadAndCut(ctx context.Context) (batch []acked, e fault.Event, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var mu sync.Mutex
@@ -175,13 +175,13 @@ func (p *powered) loadAndCut(ctx context.Context) (batch []acked, e fault.Event,
 func answerTo(ctx context.Context, m *fault.Member, key string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, callWithin)
 	defer cancel()
-	answer, err := m.Call(ctx, http.MethodPost, "/create", request(key))
+	answer, err := m.Call(ctx, http.MethodPost, "/create", createBody(key))
 	return string(answer), err
 }
 
 // readBack sends the requests of the answers again, to every node. Each must get the acknowledged
 // answer, byte for byte. If the key was lost, a new resource is created, with another id.
-func (p *powered) readBack(ctx context.Context, answers []acked) error {
+func (p *powerTest) readBack(ctx context.Context, answers []acked) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var mu sync.Mutex
@@ -211,7 +211,7 @@ func (p *powered) readBack(ctx context.Context, answers []acked) error {
 }
 
 // count counts an answer that was read back, and whether it shows a loss.
-func (p *powered) count(want acked, got, from string) {
+func (p *powerTest) count(want acked, got, from string) {
 	p.Reads++
 	if got == want.answer || p.lost[want.key] {
 		return

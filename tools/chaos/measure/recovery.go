@@ -47,7 +47,7 @@ func RecoveryOf(ctx context.Context, c *fault.Cluster, keys, tries int, progress
 		if err := c.KillAll(ctx); err != nil {
 			return Size{}, err
 		}
-		f, r, err := comeBack(ctx, c, fmt.Sprintf("back-%d", try))
+		f, r, err := timeRestart(ctx, c, fmt.Sprintf("back-%d", try))
 		if err != nil {
 			return Size{}, fmt.Errorf("come back with %d keys: %w", keys, err)
 		}
@@ -104,9 +104,9 @@ func createUntilDone(ctx context.Context, m *fault.Member, key string) error {
 	}
 }
 
-// comeBack starts all nodes (Cluster.Heal), while a client of each asks for a new key. It returns
+// timeRestart starts all nodes (Cluster.Heal), while a client of each asks for a new key. It returns
 // the time until the first client has an answer, and the time until all nodes are ready.
-func comeBack(ctx context.Context, c *fault.Cluster, key string) (first, ready time.Duration, err error) {
+func timeRestart(ctx context.Context, c *fault.Cluster, key string) (first, ready time.Duration, err error) {
 	asking, stopAsking := context.WithCancel(ctx)
 	defer stopAsking()
 	began := time.Now()

@@ -29,7 +29,7 @@ type Seen struct {
 }
 
 func (s *Seen) add(calls []call, w window) {
-	made, failures := failed(calls, w)
+	made, failures := countCalls(calls, w)
 	s.Calls += made
 	if s.Failures == nil {
 		s.Failures = Failures{}
@@ -42,7 +42,7 @@ func (s *Seen) add(calls []call, w window) {
 func RollingOf(ctx context.Context, c *fault.Cluster, rounds int, progress io.Writer) (*Rolling, error) {
 	r := &Rolling{Rounds: rounds}
 	// Client i calls node i only, and the last client is the balanced one.
-	s := startStream(ctx, "rolling", every, callWithin, append(clientsOf(c.Nodes), balanced(c.Nodes))...)
+	s := startStream(ctx, "rolling", defaultEvery, callWithin, append(clientsOf(c.Nodes), balanced(c.Nodes))...)
 	defer s.stop()
 	for round := range rounds {
 		for i := range c.Nodes {
@@ -61,7 +61,7 @@ const stopWithin = 35 * time.Second
 
 // restart restarts node i, and counts what clients see until the cluster is calm again.
 func (r *Rolling) restart(ctx context.Context, s *stream, c *fault.Cluster, i int) error {
-	if err := s.calm(ctx, c.AwaitCalm); err != nil {
+	if err := s.awaitCalm(ctx, c.AwaitCalm); err != nil {
 		return err
 	}
 	m := c.Nodes[i]
@@ -77,7 +77,7 @@ func (r *Rolling) restart(ctx context.Context, s *stream, c *fault.Cluster, i in
 	if err := m.Start(); err != nil {
 		return err
 	}
-	if err := s.calm(ctx, c.AwaitCalm); err != nil {
+	if err := s.awaitCalm(ctx, c.AwaitCalm); err != nil {
 		return err
 	}
 	w := window{begin, s.now()}

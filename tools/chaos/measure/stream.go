@@ -20,14 +20,14 @@ const (
 	// callWithin is longer than the 10 s that a node works on a request, so that clients see its
 	// error and not a timeout.
 	callWithin = 20 * time.Second
-	// every is the usual interval at which a client makes calls, whether or not the last one
+	// defaultEvery is the usual interval at which a client makes calls, whether or not the last one
 	// has ended.
-	every = 20 * time.Millisecond
-	// calmAfter is how many calls of each client must succeed before the load counts
+	defaultEvery = 20 * time.Millisecond
+	// calmSuccesses is how many calls of each client must succeed before the load counts
 	// as undisturbed.
-	calmAfter  = 10
-	calmWithin = 60 * time.Second
-	lookEvery  = 5 * time.Millisecond
+	calmSuccesses = 10
+	calmWithin    = 60 * time.Second
+	pollEvery     = 5 * time.Millisecond
 )
 
 // stream is a light, steady load that shows how long an outage lasts: the longest time between two
@@ -37,13 +37,13 @@ type stream struct {
 	began   time.Time
 	clients []Client
 	every   time.Duration // between two calls of a client
-	within  time.Duration // timeout of each call
+	timeout time.Duration // timeout of each call
 	cancel  func()
 	running sync.WaitGroup
 
-	mu      sync.Mutex
-	calls   []call
-	waiting []map[time.Duration]bool // calls in flight of each client, by when they were due
+	mu       sync.Mutex
+	calls    []call
+	inFlight []map[time.Duration]bool // calls in flight of each client, by when they were due
 }
 
 // Client sends one request and returns what went wrong.
@@ -55,15 +55,15 @@ type Failure string
 func (f Failure) Error() string { return string(f) }
 
 func create(ctx context.Context, m *fault.Member, key string) error {
-	_, err := m.Call(ctx, http.MethodPost, "/create", request(key))
+	_, err := m.Call(ctx, http.MethodPost, "/create", createBody(key))
 	return err
 }
 
-func request(key string) string { return fmt.Sprintf(`{"idempotencyKey":%q,"data":1}`, key) }
+func createBody(key string) string { return fmt.Sprintf(`{"idempotencyKey":%q,"data":1}`, key) }
 
 // clientsOf returns one client for each node, which uses that node only.
-func clientsOf(members []*fault.Member) (clients []Client) {
-	for _, m := range members {
+func clientsOf(nodes []*fault.Member) (clients []Client) {
+	for _, m := range nodes {
 		clients = append(clients, func(ctx context.Context, key string) error { return create(ctx, m, key) })
 	}
 	return clients
@@ -71,7 +71,7 @@ func clientsOf(members []*fault.Member) (clients []Client) {
 
 // balanced returns a client that behaves like a load balancer: it uses the nodes in turn,
 // and tries the next one if a connection is refused.
-func balanced(members []*fault.Member) Client {
+func balanced(nodes []*fault.Member) Client {
 	var mu sync.Mutex
 	turn := 0
 	return func(ctx context.Context, key string) (err error) {
@@ -79,8 +79,8 @@ func balanced(members []*fault.Member) Client {
 		turn++
 		first := turn
 		mu.Unlock()
-		for i := range members {
-			err = create(ctx, members[(first+i)%len(members)], key)
+		for i := range nodes {
+			err = create(ctx, nodes[(first+i)%len(nodes)], key)
 			if !errors.Is(err, syscall.ECONNREFUSED) {
 				return err
 			}
@@ -89,12 +89,12 @@ func balanced(members []*fault.Member) Client {
 	}
 }
 
-// startStream starts the clients. Each call has the timeout within.
-func startStream(ctx context.Context, name string, every, within time.Duration, clients ...Client) *stream {
+// startStream starts the clients. Their keys begin with name.
+func startStream(ctx context.Context, name string, every, timeout time.Duration, clients ...Client) *stream {
 	ctx, cancel := context.WithCancel(ctx)
-	s := &stream{began: time.Now(), clients: clients, every: every, within: within, cancel: cancel}
+	s := &stream{began: time.Now(), clients: clients, every: every, timeout: timeout, cancel: cancel}
 	for range clients {
-		s.waiting = append(s.waiting, map[time.Duration]bool{})
+		s.inFlight = append(s.inFlight, map[time.Duration]bool{})
 	}
 	for i := range clients {
 		s.running.Go(func() { s.run(ctx, i, name) })
@@ -117,15 +117,15 @@ func (s *stream) run(ctx context.Context, client int, name string) {
 }
 
 func (s *stream) call(ctx context.Context, client int, key string, due time.Duration) {
-	bound, cancel := context.WithTimeout(ctx, s.within)
+	bound, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	s.mu.Lock()
-	s.waiting[client][due] = true
+	s.inFlight[client][due] = true
 	s.mu.Unlock()
 	err := s.clients[client](bound, key)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.waiting[client], due)
+	delete(s.inFlight[client], due)
 	if ctx.Err() == nil { // otherwise stop has cancelled the call
 		s.calls = append(s.calls, call{client, due, s.now(), failureOf(err)})
 	}
@@ -152,13 +152,12 @@ func failureOf(err error) string {
 
 func (s *stream) now() time.Duration { return time.Since(s.began) }
 
-// stop ends the load and waits for it.
 func (s *stream) stop() {
 	s.cancel()
 	s.running.Wait()
 }
 
-// callsOf returns the calls so far of some clients.
+// callsOf returns the finished calls of the given clients.
 func (s *stream) callsOf(clients ...int) []call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -170,7 +169,7 @@ func (s *stream) callsOf(clients ...int) []call {
 func (s *stream) awaitSuccesses(ctx context.Context, since time.Duration, clients ...int) error {
 	ctx, cancel := context.WithTimeout(ctx, calmWithin)
 	defer cancel()
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
 	for !s.allSucceed(since, clients) {
 		select {
@@ -195,10 +194,10 @@ func (s *stream) allSucceed(since time.Duration, clients []int) bool {
 		}
 	}
 	for _, c := range clients {
-		if successes[c] < calmAfter {
+		if successes[c] < calmSuccesses {
 			return false
 		}
-		for due := range s.waiting[c] {
+		for due := range s.inFlight[c] {
 			if due < since {
 				return false
 			}

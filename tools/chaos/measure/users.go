@@ -115,8 +115,8 @@ func Serve(ctx context.Context, c *fault.Cluster) (url string, stop func() error
 	return "http://" + c.ByName(listener.Addr().String()), s.Close, nil
 }
 
-// apis returns the API addresses of all nodes, beginning with node first. They are for other
-// processes, as they may have names.
+// apis returns the API addresses of all nodes, beginning with node first. They may be DNS names
+// that only processes on the cluster's hosts can look up.
 func (u *Users) apis(first int) (addrs []string) {
 	for _, m := range u.cluster.Nodes {
 		addrs = append(addrs, u.cluster.ByName(m.HTTPAddr))
@@ -150,7 +150,7 @@ func (u *Users) run(ctx context.Context, cmd *exec.Cmd, addrs ...string) error {
 				said, _ := os.ReadFile(log.Name())
 				return fmt.Errorf("%w\n%s", err, said)
 			}
-			time.Sleep(lookEvery)
+			time.Sleep(pollEvery)
 		}
 	}
 	return nil
@@ -166,7 +166,7 @@ func (u *Users) addGateways(ctx context.Context) error {
 	for i, m := range u.cluster.Nodes {
 		addr := addrs[i]
 		cmd := exec.Command(m.Binary, "gateway", "--nodes", strings.Join(u.apis(i), ","), "--insecure", "--listen", addr, "--upstream", u.service)
-		if os.Getenv("ONCED_RESIDENT") != "" { // the additional memory is for nodes
+		if os.Getenv("ONCED_RESIDENT") != "" { // the extra memory that this asks for is meant for nodes only
 			cmd.Env = append(os.Environ(), "ONCED_RESIDENT=1")
 		}
 		if err := u.run(ctx, cmd, addr); err != nil {
@@ -197,8 +197,8 @@ func (u *Users) addHAProxy(ctx context.Context) error {
 	return u.run(ctx, cmd, gateway, api)
 }
 
-// post returns a client that sends each request once. The key is in a header, or in body
-// if that is a format.
+// post returns a client that sends each request once. If body is empty, the key is sent as
+// Idempotency-Key. Otherwise body is a format string, and the key is its argument.
 func (u *Users) post(url, body string) Client {
 	transport := &http.Transport{DialContext: u.cluster.DialContext, MaxIdleConnsPerHost: 64}
 	return func(ctx context.Context, key string) error {
@@ -291,8 +291,8 @@ func (u *Users) addPython(ctx context.Context) error {
 	return u.addWorker(ctx, "Python client", "python3", "worker.py", pythonWorker)
 }
 
-// addWorker adds a client in another language. Its process reads keys and prints how the
-// work under each ended.
+// addWorker adds a client in another language. Its process reads one key a line, does work under
+// it, and prints "KEY done" or "KEY ERROR".
 func (u *Users) addWorker(ctx context.Context, name, interpreter, file string, source []byte) error {
 	file = filepath.Join(u.dir, file)
 	if err := os.WriteFile(file, source, 0o600); err != nil {
@@ -311,7 +311,7 @@ func (u *Users) addWorker(ctx context.Context, name, interpreter, file string, s
 	if err := u.run(ctx, cmd); err != nil {
 		return err
 	}
-	w := &worker{in: in, ended: map[string]chan string{}}
+	w := &worker{in: in, outcomes: map[string]chan string{}}
 	go w.read(out)
 	u.All = append(u.All, User{name, w.call})
 	return nil
@@ -319,15 +319,15 @@ func (u *Users) addWorker(ctx context.Context, name, interpreter, file string, s
 
 // worker is the process of a client in another language.
 type worker struct {
-	mu    sync.Mutex // guards in and ended
-	in    io.Writer
-	ended map[string]chan string // by key
+	mu       sync.Mutex // guards in and ended
+	in       io.Writer
+	outcomes map[string]chan string // by key
 }
 
 func (w *worker) call(ctx context.Context, key string) error {
 	ended := make(chan string, 1)
 	w.mu.Lock()
-	w.ended[key] = ended
+	w.outcomes[key] = ended
 	_, err := fmt.Fprintln(w.in, key)
 	w.mu.Unlock()
 	if err != nil {
@@ -348,8 +348,8 @@ func (w *worker) read(out io.Reader) {
 	for lines := bufio.NewScanner(out); lines.Scan(); {
 		key, outcome, _ := strings.Cut(lines.Text(), " ")
 		w.mu.Lock()
-		w.ended[key] <- outcome
-		delete(w.ended, key)
+		w.outcomes[key] <- outcome
+		delete(w.outcomes, key)
 		w.mu.Unlock()
 	}
 }

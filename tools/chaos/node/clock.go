@@ -18,7 +18,7 @@ import (
 //
 // Programs read the time without a system call: they call clock_gettime in the vDSO, a
 // page of code that the kernel maps into every process. openClock overwrites that
-// function in one process with a jump to shifted, which makes the system call and adds an
+// function in one process with a jump to shiftedGettime, which makes the system call and adds an
 // offset. The kernel copies the page on this write, so other processes keep the right
 // time:
 //
@@ -27,13 +27,13 @@ import (
 // The offset is stored by one write of eight bytes, so no reader sees half of it. The
 // binary may be static and stripped.
 type clock struct {
-	memory string // /proc/PID/mem
-	at     int64  // address of the offset
+	memFile    string // /proc/PID/mem
+	offsetAddr int64  // in the process's memory
 }
 
-// shifted is clock_gettime(2) for amd64. For CLOCK_REALTIME it adds the offset in
+// shiftedGettime is clock_gettime(2) for amd64. For CLOCK_REALTIME it adds the offset in
 // nanoseconds that follows the code. The sum must be positive.
-var shifted = []byte{
+var shiftedGettime = []byte{
 	0xb8, 0xe4, 0x00, 0x00, 0x00, // mov    eax, SYS_clock_gettime
 	0x0f, 0x05, // syscall
 	0x85, 0xc0, // test   eax, eax
@@ -53,12 +53,12 @@ var shifted = []byte{
 	0x90, 0x90, 0x90, // padding to a multiple of 8
 }
 
-// openClock installs shifted in the process pid. The clock stays right until set.
+// openClock installs shiftedGettime in the process pid. The clock stays right until set is called.
 func openClock(pid int) (*clock, error) {
 	if runtime.GOARCH != "amd64" {
 		return nil, fmt.Errorf("no clock can be shifted on %s", runtime.GOARCH)
 	}
-	c := &clock{memory: fmt.Sprintf("/proc/%d/mem", pid)}
+	c := &clock{memFile: fmt.Sprintf("/proc/%d/mem", pid)}
 	base, image, err := c.image(pid)
 	if err != nil {
 		return nil, err
@@ -68,14 +68,14 @@ func openClock(pid int) (*clock, error) {
 		return nil, err
 	}
 	// The end of the image is unused: the new code goes there.
-	body := len(image) - len(shifted) - 8
+	body := len(image) - len(shiftedGettime) - 8
 	if body < 0 || bytes.Count(image[body:], []byte{0}) != len(image)-body {
 		return nil, errors.New("the vDSO has no room")
 	}
-	if err := c.write(base+int64(body), shifted); err != nil {
+	if err := c.write(base+int64(body), shiftedGettime); err != nil {
 		return nil, err
 	}
-	c.at = base + int64(len(image)-8)
+	c.offsetAddr = base + int64(len(image)-8)
 	// The old function becomes a jump. A thread that is already past its start finishes
 	// the old code.
 	jump := bytes.Clone(image[entry : entry+8])
@@ -101,7 +101,7 @@ func (c *clock) image(pid int) (base int64, image []byte, err error) {
 	if base == 0 {
 		return 0, nil, errors.New("the process has no vDSO")
 	}
-	f, err := os.Open(c.memory)
+	f, err := os.Open(c.memFile)
 	if err != nil {
 		return 0, nil, fmt.Errorf("read the vDSO: %w", err)
 	}
@@ -133,11 +133,11 @@ func timeFunction(image []byte) (int, error) {
 
 // set shifts the clock by offset from the true time.
 func (c *clock) set(offset time.Duration) error {
-	return c.write(c.at, binary.LittleEndian.AppendUint64(nil, uint64(offset)))
+	return c.write(c.offsetAddr, binary.LittleEndian.AppendUint64(nil, uint64(offset)))
 }
 
 func (c *clock) write(at int64, b []byte) error {
-	f, err := os.OpenFile(c.memory, os.O_RDWR, 0)
+	f, err := os.OpenFile(c.memFile, os.O_RDWR, 0)
 	if err != nil {
 		return fmt.Errorf("write the vDSO: %w", err)
 	}

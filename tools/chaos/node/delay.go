@@ -19,8 +19,8 @@ type Delay struct {
 	delayed int           // written before ended is closed
 }
 
-// Delay adds by to each of the calls, such as "fsync,fdatasync", until End is called. With files, it
-// delays only calls on those.
+// Delay slows down the listed system calls, such as "fsync,fdatasync", by the given time,
+// until End is called. If files are given, it delays only calls on those.
 func (n *Node) Delay(calls string, by time.Duration, files ...string) (*Delay, error) {
 	args := []string{"-f", "-p", strconv.Itoa(n.PID()), "-e", "signal=none", "-e", "trace=" + calls, "-e", fmt.Sprintf("inject=%s:delay_enter=%d", calls, by.Microseconds())}
 	for _, file := range files {

@@ -34,8 +34,8 @@ type Config struct {
 	GatewayAddr        string   // empty: no gateway
 	Peers              string   // all nodes of a new cluster, in the form of --peers
 	Flags              []string // more flags for "onced serve"
-	// Args, if set, are all arguments of Binary. The process is then no node: it can only be
-	// started, killed and paused.
+	// Args, if set, are all arguments of Binary. The process is then any program, not a node: it can
+	// only be started, killed and paused.
 	Args []string
 
 	// Launch starts the process, for example in a network namespace. The default is
@@ -46,15 +46,15 @@ type Config struct {
 	Scheme string
 }
 
-// Node is one member of a cluster: a data directory, and a process while it is up. It is
+// Node is a data directory, and a process while it is up. It is
 // safe for concurrent use.
 type Node struct {
 	Config
 
-	mu      sync.Mutex // guards the fields below
-	id      string
-	process *process // nil before the first start
-	joins   string   // raft address of the member to join, if any
+	mu       sync.Mutex // guards the fields below
+	id       string
+	process  *process // nil before the first start
+	joinAddr string   // raft address of the node to join, if any
 }
 
 // process is one run of a node.
@@ -112,24 +112,24 @@ func (n *Node) args() []string {
 		args = append(args, "--gateway-addr", n.GatewayAddr)
 	}
 	switch {
-	case n.joins != "":
-		args = append(args, "--join", n.joins)
+	case n.joinAddr != "":
+		args = append(args, "--join", n.joinAddr)
 	case n.Peers != "":
 		args = append(args, "--peers", n.Peers)
 	}
 	return append(args, n.Flags...)
 }
 
-// Rename gives a node that is not up a new id, because it has lost its data, and was removed from
-// the cluster. Start then uses --join with the raft address of a member, since --peers lists the
-// first ids only.
-func (n *Node) Rename(id, member string) error {
+// Rename gives a new id to a node that has lost its data and was removed from the cluster. It must
+// not be up. Start then uses --join with joinAddr, the raft address of another node, since --peers
+// lists the first ids only.
+func (n *Node) Rename(id, joinAddr string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.process.up() {
 		return fmt.Errorf("rename %s: it is up", n.id)
 	}
-	n.id, n.joins = id, member
+	n.id, n.joinAddr = id, joinAddr
 	return nil
 }
 
@@ -383,7 +383,7 @@ func (n *Node) Call(ctx context.Context, method, path, body string) ([]byte, err
 	return b, err
 }
 
-// LogSize returns the current size of the log. Said takes it, to return what follows.
+// LogSize returns the current size of the log file. Pass it to Said to get what is logged later.
 func (n *Node) LogSize() int64 {
 	info, err := os.Stat(n.Log)
 	if err != nil {

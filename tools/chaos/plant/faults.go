@@ -35,7 +35,7 @@ func Faults() []Fault {
 		{"a node makes a response up", "local-reads", inventLocally},
 		{"a stale fence is accepted", "linearizable", acceptStale},
 		{"another request gets the response", "linearizable", ignoreFingerprint},
-		{"a read goes back in time", "linearizable", readBack},
+		{"a read goes back in time", "linearizable", staleRead},
 		{"a key in flight is granted again", "linearizable", grantInFlight},
 		{"the outcome of a lapsed claim is forgotten", "linearizable", forgetUnknown},
 		{"a purchase is made under two keys", "one-purchase", buyTwice},
@@ -63,8 +63,8 @@ func sendTwice(p *planter) bool {
 	return true
 }
 
-// buyTwice runs a purchase again that was refused under a second key. That key did not run later
-// either, which its client may allow.
+// buyTwice runs a purchase under a second key, for which it was refused. It picks a key that never
+// ran, since a client may allow a second purchase after the refusal.
 func buyTwice(p *planter) bool {
 	for _, e := range p.Effects {
 		if first := p.call(e.Call); first.Purchase == "" || e.Result == history.Declined {
@@ -108,8 +108,8 @@ func (p *planter) grant(c *history.Call) {
 // runUnclaimed adds work for a claim that was refused. No claim ever had its fence.
 func runUnclaimed(p *planter) bool {
 	return p.change(
-		func(_ *key, c *history.Call) bool { return c.Kind == history.Claim && c.Is("in-progress") },
-		func(_ *key, c *history.Call) {
+		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Claim && c.Is("in-progress") },
+		func(_ *keyHistory, c *history.Call) {
 			p.Effects = append(p.Effects, &history.Effect{
 				Call: c.ID, Where: "worker", Namespace: c.Namespace, Key: c.Key, Policy: c.Policy, Fence: 1 << 40, Attempt: 1,
 				Begin: c.End, End: c.End, Result: history.Answered,
@@ -119,8 +119,8 @@ func runUnclaimed(p *planter) bool {
 
 func answerUnrun(p *planter) bool {
 	return p.change(
-		func(_ *key, c *history.Call) bool { return firstRun(c) && p.effectOf(c) != nil },
-		func(_ *key, c *history.Call) {
+		func(_ *keyHistory, c *history.Call) bool { return firstRun(c) && p.effectOf(c) != nil },
+		func(_ *keyHistory, c *history.Call) {
 			p.Effects = slices.DeleteFunc(p.Effects, func(e *history.Effect) bool { return e.Call == c.ID })
 		})
 }
@@ -131,18 +131,18 @@ func firstRun(c *history.Call) bool {
 }
 
 // runBlocked turns a replay into a second run under a claim of its own. A key that was released
-// may run again, so it is no place for this fault.
+// may run again, so it does not suit this bug.
 func runBlocked(p *planter) bool {
 	return p.change(
-		func(k *key, c *history.Call) bool {
+		func(k *keyHistory, c *history.Call) bool {
 			released := slices.ContainsFunc(k.calls, func(x *history.Call) bool { return x.Kind == history.Release })
 			return c.Kind == history.Claim && c.Policy == history.Block && c.Answer.Status == 200 && len(k.effects) > 0 && mustReplay(k, c) && !released
 		},
-		func(_ *key, c *history.Call) { p.grant(c) })
+		func(_ *keyHistory, c *history.Call) { p.grant(c) })
 }
 
-// changed returns digest with another first digit.
-func changed(digest string) string {
+// corrupted returns digest with another first digit.
+func corrupted(digest string) string {
 	if strings.HasPrefix(digest, "0") {
 		return "1" + digest[1:]
 	}
@@ -151,32 +151,32 @@ func changed(digest string) string {
 
 func changeReplay(p *planter) bool {
 	return p.change(
-		func(k *key, c *history.Call) bool { return c.Answer.Replayed && mustReplay(k, c) },
-		func(_ *key, c *history.Call) { c.Answer.Digest = changed(c.Answer.Digest) })
+		func(k *keyHistory, c *history.Call) bool { return c.Answer.Replayed && mustReplay(k, c) },
+		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
 }
 
 func changeFirst(p *planter) bool {
 	return p.change(
-		func(_ *key, c *history.Call) bool { return firstRun(c) },
-		func(_ *key, c *history.Call) { c.Answer.Digest = changed(c.Answer.Digest) })
+		func(_ *keyHistory, c *history.Call) bool { return firstRun(c) },
+		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
 }
 
 func changeRecord(p *planter) bool {
 	return p.change(
-		func(_ *key, c *history.Call) bool { return c.Kind == history.Complete && c.OK() },
-		func(_ *key, c *history.Call) { c.Answer.Digest = changed(c.Answer.Digest) })
+		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Complete && c.OK() },
+		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
 }
 
-func gone() *history.Answer { return &history.Answer{Status: 404, Problem: "key-unknown"} }
+func keyUnknown() *history.Answer { return &history.Answer{Status: 404, Problem: "key-unknown"} }
 
-// loseAnswer changes the reads after the end of the load (Final).
+// loseAnswer makes all reads of one key after the end of the load (Final) find nothing.
 func loseAnswer(p *planter) bool {
 	return p.change(
-		func(k *key, c *history.Call) bool { return c.Final && c.Kind == history.Get && mustReplay(k, c) },
-		func(k *key, _ *history.Call) {
+		func(k *keyHistory, c *history.Call) bool { return c.Final && c.Kind == history.Get && mustReplay(k, c) },
+		func(k *keyHistory, _ *history.Call) {
 			for _, c := range k.calls {
 				if c.Final {
-					c.Answer = gone()
+					c.Answer = keyUnknown()
 				}
 			}
 		})
@@ -184,55 +184,57 @@ func loseAnswer(p *planter) bool {
 
 func loseOnNode(p *planter) bool {
 	return p.change(
-		func(k *key, c *history.Call) bool { return c.Final && c.Kind == history.GetLocal && mustReplay(k, c) },
-		func(_ *key, c *history.Call) { c.Answer = gone() })
+		func(k *keyHistory, c *history.Call) bool {
+			return c.Final && c.Kind == history.GetLocal && mustReplay(k, c)
+		},
+		func(_ *keyHistory, c *history.Call) { c.Answer = keyUnknown() })
 }
 
 func endEarly(p *planter) bool {
 	return p.change(
-		func(k *key, c *history.Call) bool {
+		func(k *keyHistory, c *history.Call) bool {
 			forgotten := slices.ContainsFunc(k.calls, func(x *history.Call) bool { return x.Kind == history.Forget })
 			return !c.Final && c.Kind == history.Get && mustReplay(k, c) && !forgotten
 		},
-		func(_ *key, c *history.Call) { c.Answer = gone() })
+		func(_ *keyHistory, c *history.Call) { c.Answer = keyUnknown() })
 }
 
 // lapseEarly grants a claim during the lease of another.
 func lapseEarly(p *planter) bool {
 	return p.change(
-		func(k *key, c *history.Call) bool {
+		func(k *keyHistory, c *history.Call) bool {
 			return c.Kind == history.Claim && c.Is("in-progress") && heldDuring(k, c)
 		},
-		func(_ *key, c *history.Call) {
+		func(_ *keyHistory, c *history.Call) {
 			c.Answer = &history.Answer{Status: 201, State: "claimed", Fence: p.highestFence() + 1, Attempt: 2}
 		})
 }
 
 // heldDuring reports whether another claim was certainly held during all of c: its lease had
 // not expired, and nobody had ended it.
-func heldDuring(k *key, c *history.Call) bool {
-	stands := false
+func heldDuring(k *keyHistory, c *history.Call) bool {
+	held := false
 	for _, x := range k.calls {
 		switch x.Kind {
 		case history.Claim:
-			stands = stands || x.OK() && x.Answer.Status == 201 && !x.Answer.Repeated && x.End < c.Begin && c.End+margin < x.Begin+x.Lease
+			held = held || x.OK() && x.Answer.Status == 201 && !x.Answer.Repeated && x.End < c.Begin && c.End+margin < x.Begin+x.Lease
 		case history.Complete, history.Release, history.Fail:
 			if x.OK() && x.Begin <= c.End {
 				return false
 			}
 		}
 	}
-	return stands
+	return held
 }
 
-func grantOf(c *history.Call) bool {
+func isNewGrant(c *history.Call) bool {
 	return c.Kind == history.Claim && c.Answer.Status == 201 && !c.Answer.Repeated
 }
 
 func fenceBack(p *planter) bool {
 	var all []*history.Call
-	p.change(func(_ *key, c *history.Call) bool {
-		if grantOf(c) {
+	p.change(func(_ *keyHistory, c *history.Call) bool {
+		if isNewGrant(c) {
 			all = append(all, c)
 		}
 		return false
@@ -250,12 +252,12 @@ func fenceBack(p *planter) bool {
 
 func fenceTwice(p *planter) bool {
 	var first *history.Call
-	return p.change(func(_ *key, c *history.Call) bool {
-		if grantOf(c) && first == nil {
+	return p.change(func(_ *keyHistory, c *history.Call) bool {
+		if isNewGrant(c) && first == nil {
 			first = c
 		}
-		return grantOf(c) && first.Of() != c.Of()
-	}, func(_ *key, c *history.Call) { c.Answer.Fence = first.Answer.Fence })
+		return isNewGrant(c) && first.Of() != c.Of()
+	}, func(_ *keyHistory, c *history.Call) { c.Answer.Fence = first.Answer.Fence })
 }
 
 // crossNamespaces gives a replay the response of another tenant's key with the same name.
@@ -270,10 +272,10 @@ func cross(p *planter, sameName bool) bool {
 			continue
 		}
 		found := p.change(
-			func(_ *key, c *history.Call) bool {
+			func(_ *keyHistory, c *history.Call) bool {
 				return c.Kind == history.Gateway && c.Answer.Replayed && c.Of() != from.Of() && (c.Key == from.Key) == sameName
 			},
-			func(_ *key, c *history.Call) {
+			func(_ *keyHistory, c *history.Call) {
 				c.Answer.Digest, c.Answer.Owner = from.Answer.Digest, from.Answer.Owner
 				if !sameName {
 					c.Answer.Owner = ""
@@ -288,8 +290,8 @@ func cross(p *planter, sameName bool) bool {
 
 func loseResource(p *planter) bool {
 	return p.change(
-		func(_ *key, c *history.Call) bool { return c.Kind == history.Resource && c.OK() },
-		func(_ *key, c *history.Call) { c.Answer = &history.Answer{Status: 404, Problem: "not-found"} })
+		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Resource && c.OK() },
+		func(_ *keyHistory, c *history.Call) { c.Answer = &history.Answer{Status: 404, Problem: "not-found"} })
 }
 
 func uniqueTwice(p *planter) bool {
@@ -297,12 +299,12 @@ func uniqueTwice(p *planter) bool {
 	made := func(c *history.Call) bool {
 		return c.Kind == history.Create && c.Answer.Status == 201 && c.Unique != ""
 	}
-	return p.change(func(_ *key, c *history.Call) bool {
+	return p.change(func(_ *keyHistory, c *history.Call) bool {
 		if made(c) && first == nil {
 			first = c
 		}
 		return made(c) && c.Answer.Resource != first.Answer.Resource
-	}, func(_ *key, c *history.Call) { c.Unique = first.Unique })
+	}, func(_ *keyHistory, c *history.Call) { c.Unique = first.Unique })
 }
 
 func diverge(p *planter) bool {
@@ -310,31 +312,31 @@ func diverge(p *planter) bool {
 		return false
 	}
 	other := *p.States[0]
-	other.Node, other.Hash = "another", changed(other.Hash)
+	other.Node, other.Hash = "another", corrupted(other.Hash)
 	p.States = append(p.States, &other)
 	return true
 }
 
 func inventLocally(p *planter) bool {
 	return p.change(
-		func(_ *key, c *history.Call) bool {
+		func(_ *keyHistory, c *history.Call) bool {
 			return c.Kind == history.GetLocal && c.Answer.State == "completed" && !c.Final
 		},
-		func(_ *key, c *history.Call) { c.Answer.Digest = changed(c.Answer.Digest) })
+		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
 }
 
 func acceptStale(p *planter) bool {
 	return p.change(
-		func(_ *key, c *history.Call) bool { return c.Kind == history.Complete && c.Is("stale-fence") },
-		func(_ *key, c *history.Call) {
+		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Complete && c.Is("stale-fence") },
+		func(_ *keyHistory, c *history.Call) {
 			c.Answer = &history.Answer{Status: 200, State: "completed", Fence: c.Fence, Attempt: 1, Digest: c.Sent}
 		})
 }
 
 func ignoreFingerprint(p *planter) bool {
 	return p.change(
-		func(k *key, c *history.Call) bool { return c.Is("key-reused") && answerBefore(k, c) != nil },
-		func(k *key, c *history.Call) {
+		func(k *keyHistory, c *history.Call) bool { return c.Is("key-reused") && answerBefore(k, c) != nil },
+		func(k *keyHistory, c *history.Call) {
 			a := *answerBefore(k, c).Answer
 			a.Replayed = true
 			c.Answer = &a
@@ -343,7 +345,7 @@ func ignoreFingerprint(p *planter) bool {
 
 // answerBefore returns a call of the same kind for another request, which had its
 // response before c began.
-func answerBefore(k *key, c *history.Call) *history.Call {
+func answerBefore(k *keyHistory, c *history.Call) *history.Call {
 	for _, x := range k.calls {
 		if x.Kind == c.Kind && x.Answer != nil && x.Answer.Digest != "" && x.Fingerprint != c.Fingerprint && x.End < c.Begin {
 			return x
@@ -352,21 +354,23 @@ func answerBefore(k *key, c *history.Call) *history.Call {
 	return nil
 }
 
-// readBack makes a read return the claim after the key was completed.
-func readBack(p *planter) bool {
+// staleRead makes a read return the claim after the key was completed.
+func staleRead(p *planter) bool {
 	return p.change(
-		func(k *key, c *history.Call) bool {
+		func(k *keyHistory, c *history.Call) bool {
 			return c.Kind == history.Get && c.Answer.State == "completed" && mustReplay(k, c)
 		},
-		func(_ *key, c *history.Call) { c.Answer.State, c.Answer.Digest, c.Answer.Owner = "claimed", "", "" })
+		func(_ *keyHistory, c *history.Call) {
+			c.Answer.State, c.Answer.Digest, c.Answer.Owner = "claimed", "", ""
+		})
 }
 
 func grantInFlight(p *planter) bool {
 	return p.change(
-		func(k *key, c *history.Call) bool {
+		func(k *keyHistory, c *history.Call) bool {
 			return c.Kind == history.Claim && c.Is("in-progress") && heldDuring(k, c)
 		},
-		func(_ *key, c *history.Call) {
+		func(_ *keyHistory, c *history.Call) {
 			c.Answer = &history.Answer{Status: 201, State: "claimed", Fence: p.highestFence() + 1, Attempt: 1}
 		})
 }
@@ -374,10 +378,10 @@ func grantInFlight(p *planter) bool {
 // forgetUnknown grants a claim on a key whose outcome is unknown.
 func forgetUnknown(p *planter) bool {
 	return p.change(
-		func(k *key, c *history.Call) bool {
+		func(k *keyHistory, c *history.Call) bool {
 			return c.Is("outcome-unknown") && c.Kind == history.Claim && c.End+margin < k.calls[0].Begin+c.TTL
 		},
-		func(_ *key, c *history.Call) {
+		func(_ *keyHistory, c *history.Call) {
 			c.Answer = &history.Answer{Status: 201, State: "claimed", Fence: p.highestFence() + 1, Attempt: 1}
 		})
 }

@@ -15,7 +15,7 @@ import (
 type Fault struct {
 	Name string // what the service does wrong
 	Rule string // the rule that must find it
-	// plant changes the history of one key. It returns false if no key is suitable.
+	// plant changes the history. It returns false if that has no suitable place.
 	plant func(*planter) bool
 }
 
@@ -35,12 +35,13 @@ func (f Fault) In(h *history.History) (*history.History, bool, error) {
 // planter finds places for bugs in a history.
 type planter struct {
 	*history.History
-	keys []*key
+	keys []*keyHistory
 }
 
-// key is the history of one key that may be changed: all its calls were answered, no operator
-// resolved or forgot it, and it is for no purchase, which other rules judge.
-type key struct {
+// keyHistory is the history of one key that may be changed: all its calls have a definite answer,
+// and no operator resolved or forgot it. Keys of purchases are left out too: other rules judge
+// them.
+type keyHistory struct {
 	calls   []*history.Call
 	effects []*history.Effect
 }
@@ -50,11 +51,11 @@ const margin = 300_000_000
 
 func newPlanter(h *history.History) *planter {
 	p := &planter{History: h}
-	index, unfit := map[history.Key]*key{}, map[history.Key]bool{}
+	index, unfit := map[history.Key]*keyHistory{}, map[history.Key]bool{}
 	for _, c := range h.Calls {
 		k := index[c.Of()]
 		if k == nil {
-			k = new(key)
+			k = new(keyHistory)
 			index[c.Of()] = k
 			p.keys = append(p.keys, k)
 		}
@@ -66,15 +67,15 @@ func newPlanter(h *history.History) *planter {
 			k.effects = append(k.effects, e)
 		}
 	}
-	p.keys = slices.DeleteFunc(p.keys, func(k *key) bool { return unfit[k.calls[0].Of()] })
+	p.keys = slices.DeleteFunc(p.keys, func(k *keyHistory) bool { return unfit[k.calls[0].Of()] })
 	for _, k := range p.keys {
 		slices.SortStableFunc(k.calls, func(a, b *history.Call) int { return cmp.Compare(a.Begin, b.Begin) })
 	}
 	return p
 }
 
-// change changes the first answered call that fits, and reports whether there is one.
-func (p *planter) change(fits func(*key, *history.Call) bool, plant func(*key, *history.Call)) bool {
+// change calls plant with the first answered call that fits, and reports whether there is one.
+func (p *planter) change(fits func(*keyHistory, *history.Call) bool, plant func(*keyHistory, *history.Call)) bool {
 	for _, k := range p.keys {
 		for _, c := range k.calls {
 			if c.Answer != nil && fits(k, c) {
@@ -86,10 +87,10 @@ func (p *planter) change(fits func(*key, *history.Call) bool, plant func(*key, *
 	return false
 }
 
-// earlierLike returns an earlier call that got the same response as c, and shows that it was
+// earlierSameAnswer returns an earlier call that got the same response as c, and shows that it was
 // recorded: the first answer through a gateway does not. It returns nil if there is none, or if
 // the record may have expired before c returned.
-func (k *key) earlierLike(c *history.Call) *history.Call {
+func (k *keyHistory) earlierSameAnswer(c *history.Call) *history.Call {
 	for _, x := range k.calls {
 		if x != c && x.Answer != nil && !firstRun(x) && x.Answer.Digest == c.Answer.Digest && x.End < c.Begin && c.End+margin < k.calls[0].Begin+c.TTL {
 			return x
@@ -100,8 +101,8 @@ func (k *key) earlierLike(c *history.Call) *history.Call {
 
 // mustReplay reports whether c replayed an earlier response that cannot have expired. So any other
 // answer to c is a bug.
-func mustReplay(k *key, c *history.Call) bool {
-	return c.Answer.Digest != "" && k.earlierLike(c) != nil
+func mustReplay(k *keyHistory, c *history.Call) bool {
+	return c.Answer.Digest != "" && k.earlierSameAnswer(c) != nil
 }
 
 func (p *planter) highestFence() (fence uint64) {

@@ -51,8 +51,8 @@ func plotTo(w io.Writer, h *history.History) error {
 	return nil
 }
 
-// mostSlots bounds the time slots in a plot.
-const mostSlots = 600
+// maxSlots bounds the time slots in a plot.
+const maxSlots = 600
 
 var (
 	answersColour = color.RGBA{0x1f, 0x4e, 0x8c, 0xff}
@@ -95,8 +95,8 @@ func seriesOf(h *history.History) *series {
 	if h.End != nil {
 		s.end = max(s.end, h.End.At)
 	}
-	if s.end/s.slot > mostSlots {
-		s.slot = s.end / mostSlots
+	if s.end/s.slot > maxSlots {
+		s.slot = s.end / maxSlots
 	}
 	n := int(s.end/s.slot) + 1
 	s.answers, s.fails, s.latencies = make([]float64, n), make([]float64, n), make([][]history.Nano, n)

@@ -89,19 +89,19 @@ func writeFindings(dir string, h *history.History, v *check.Verdict) error {
 	}
 	for i, f := range v.Findings {
 		name := filepath.Join(dir, fmt.Sprintf("%02d-%s", i+1, f.Rule))
-		if err := os.WriteFile(name+".txt", []byte(tell(h, f)), 0o600); err != nil {
+		if err := os.WriteFile(name+".txt", []byte(describe(h, f)), 0o600); err != nil {
 			return fmt.Errorf("write finding: %w", err)
 		}
-		if err := writeHistory(name+".ndjson", part(h, f)); err != nil {
+		if err := writeHistory(name+".ndjson", excerpt(h, f)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// part returns the part of h that shows f: the whole history of its key, which can be judged by
+// excerpt returns the part of h that shows f: the whole history of its key, which can be judged by
 // itself. If f is about no key, the nodes disagree, and the part is the final state of each.
-func part(h *history.History, f check.Finding) *history.History {
+func excerpt(h *history.History, f check.Finding) *history.History {
 	p := &history.History{Run: h.Run, Faults: h.Faults, Leaders: h.Leaders}
 	if f.Key == (history.Key{}) {
 		p.States = h.States
@@ -129,8 +129,8 @@ func writeHistory(name string, h *history.History) (err error) {
 	return history.Write(file, h)
 }
 
-// tell returns f as text, with a line for each call and effect that shows it.
-func tell(h *history.History, f check.Finding) string {
+// describe returns f as text, with a line for each call and effect that shows it.
+func describe(h *history.History, f check.Finding) string {
 	b := fmt.Sprintf("rule  %s\nkey   %s\nseed  %d\n\n%s\n\n", f.Rule, f.Key, h.Run.Seed, f.What)
 	for _, c := range f.Calls {
 		b += c.Line() + "\n"

@@ -25,12 +25,13 @@ type impatient struct {
 	*site
 	processor
 
-	selling sync.Mutex
+	salesMu sync.Mutex
 	sales   []*sale
 }
 
-// timeout is that of the gateways. It is short, so that many outcomes become unknown.
-const timeout = 2 * time.Second
+// gatewayTimeout is how long the gateways wait for the service. It is short, so that many outcomes
+// become unknown.
+const gatewayTimeout = 2 * time.Second
 
 func planImpatient(at *site) plan {
 	s := &impatient{site: at}
@@ -40,11 +41,11 @@ func planImpatient(at *site) plan {
 			"a node killed": 1, "a gateway killed": 1, "a service killed": 1, "a gateway paused": 1,
 			sold: 1, failed: 1, declined: 1, refused: 1, cancelled: 1, completed: 1, blocked: 1,
 		},
-		backend: &s.processor, serviceDown: 2 * lease,
+		backend: &s.processor, serviceDown: 2 * gatewayLease,
 		settings: `
 namespace: header:X-Customer
 key: required
-timeout: ` + timeout.String() + `
+timeout: ` + gatewayTimeout.String() + `
 same: [customer, order, amount]
 same-then: refuse
 routes:
@@ -56,7 +57,7 @@ routes:
 // judge compares what the customers were told with what was charged.
 func (s *impatient) judge() (summary string, wrong []string) {
 	for _, b := range s.sales {
-		charges := s.of(b.purchase)
+		charges := s.chargesFor(b.purchase)
 		say := func(format string, args ...any) {
 			wrong = append(wrong, fmt.Sprintf("%s: %s\n  charges: %v\n  %s", b.purchase, fmt.Sprintf(format, args...), charges, strings.Join(b.events, "\n  ")))
 		}

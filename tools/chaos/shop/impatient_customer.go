@@ -29,10 +29,10 @@ type sale struct {
 // buy has a new customer buy something.
 func (s *impatient) buy(ctx context.Context) {
 	b := &sale{began: time.Now()}
-	s.selling.Lock()
+	s.salesMu.Lock()
 	b.purchase = purchase{Customer: fmt.Sprintf("c%d", rand.IntN(100)), Order: len(s.sales), Amount: 1 + rand.IntN(10_000)}
 	s.sales = append(s.sales, b)
-	s.selling.Unlock()
+	s.salesMu.Unlock()
 	tabs := 1
 	if happens(20) {
 		tabs = 2
@@ -97,17 +97,18 @@ func (b *sale) newKey() string {
 }
 
 // send sends a request to one of the gateways. Its token is new each time, as if the customer had
-// logged in again. send returns what the customer learns, and the operation of an earlier request
-// for the same purchase, if that is why this one was refused.
+// logged in again. got is what the customer learns. If the request is refused as a repeated
+// purchase, operation is the id of the earlier one. Passed as allow, that id permits a second
+// charge.
 func (s *impatient) send(ctx context.Context, b *sale, path, key, allow string) (got, operation string) {
 	var body any = b.purchase
 	if path == rules.CancelPath {
 		body = cancellation
 	}
 	sent := time.Now()
-	a := s.post(ctx, path, body, randomTime(50*time.Millisecond, 2*timeout),
+	a := s.post(ctx, path, body, randomTime(50*time.Millisecond, 2*gatewayTimeout),
 		"Idempotency-Key", key, "X-Customer", b.Customer, "Authorization", fmt.Sprintf("Bearer %d", rand.Int()), "Onced-Allow-Same", allow)
-	s.note(a.got)
+	s.tally(a.got)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.events = append(b.events, event(b.began, sent, path+" "+key+" "+allow, a.got))

@@ -20,7 +20,6 @@ type purchase struct {
 	Amount   int    `json:"amount"`
 }
 
-// String names the purchase.
 func (p purchase) String() string { return fmt.Sprintf("%s, order %d", p.Customer, p.Order) }
 
 // charge is money that was taken from a card.
@@ -29,7 +28,6 @@ type charge struct {
 	Key string `json:"key"` // Idempotency-Key of the request
 }
 
-// String names the key.
 func (c charge) String() string { return c.Key }
 
 // processor charges cards. It does so for every request, and keeps all charges: by these the test
@@ -56,8 +54,7 @@ func (p *processor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.sum++
 }
 
-// of returns the charges for a purchase.
-func (p *processor) of(b purchase) []charge {
+func (p *processor) chargesFor(b purchase) []charge {
 	p.charging.Lock()
 	defer p.charging.Unlock()
 	return slices.Clone(p.charges[b])
@@ -88,7 +85,7 @@ func impatientService(cards string) http.Handler {
 			w.WriteHeader(http.StatusServiceUnavailable)
 			return
 		case happens(3):
-			time.Sleep(randomTime(timeout, 2*timeout)) // the gateway has given up, and the card is charged all the same
+			time.Sleep(randomTime(gatewayTimeout, 2*gatewayTimeout)) // the gateway has given up, and the card is charged all the same
 		default:
 			time.Sleep(randomTime(0, 100*time.Millisecond))
 		}

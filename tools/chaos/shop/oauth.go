@@ -23,7 +23,8 @@ import (
 //   - the forger got no replay;
 //   - each order has an answer, unless it got credential-changed or is blocked.
 //
-// If the shop is settled, it has caller-url, settle, same and cancel. Then it must also hold that
+// If settled is set, the gateways have settledSettings: among other things, they ask the service
+// what became of a lost answer (settle). Then it must also hold that
 //
 //   - each order has an answer, and a receipt if it was charged;
 //   - the forger got nothing but 401 or 503.
@@ -38,13 +39,13 @@ const (
 	tokenLife = 4 * time.Second
 	tryLength = 2 * time.Second
 
-	// The summary of a run also counts these.
+	// Events that the summary of a run counts, beside the answers in request.go.
 	renewed   = "a charged order sent again with another token"
 	revisited = "a try to cancel a paid order after a restore"
 	forged    = "an answer to a forged token"
 )
 
-// defaultSettings leave /charges as it is on a team's first day.
+// defaultSettings set nothing for /charges, so that it has the gateway's defaults.
 const defaultSettings = `
 routes:
   - {path: /retried, on-lapse: retry}
@@ -67,7 +68,7 @@ func planOAuth(at *site, settled bool) plan {
 	}
 	backend := rpc.NewServer()
 	if err := backend.Register(&s.books); err != nil {
-		panic(err) // Books has no methods for package rpc
+		panic(err) // only if Books had no methods for package rpc
 	}
 	p := plan{
 		customers: len(s.customers), buy: func(ctx context.Context, i int) { s.customers[i].buy(ctx) }, judge: s.judge,
@@ -93,7 +94,7 @@ func (s *oauth) judge() (summary string, wrong []string) {
 			if len(facts.charges) > 1 {
 				twice++
 			}
-			if o.end != sold && o.end != declined && o.end != failed {
+			if o.finalAnswer != sold && o.finalAnswer != declined && o.finalAnswer != failed {
 				unanswered++
 			}
 		}
@@ -112,15 +113,15 @@ func (s *oauth) mistakes(o *order, f facts) (all []string) {
 	for _, receipt := range o.receipts {
 		check(!slices.Contains(f.charges, receipt) || !slices.Contains(f.bookings, receipt), "the receipt %s has no charge or no booking", receipt)
 	}
-	check(o.end == declined && len(f.charges) > 0, "it was declined, and charged")
+	check(o.finalAnswer == declined && len(f.charges) > 0, "it was declined, and charged")
 	for _, key := range o.cancelled {
 		check(slices.Contains(f.begun, key), "%s was cancelled, and its work began", key)
 	}
-	for _, got := range o.forged {
+	for _, got := range o.forgerAnswers {
 		harmless := got == noAnswer || strings.HasPrefix(got, unauthorized) || strings.HasPrefix(got, "503")
 		check(s.settled && !harmless || got == sold || got == declined || got == failed, "a forged token got %s", got)
 	}
-	check(o.end == "", "it has no answer")
-	check(s.settled && o.end == failed, "its answer is an error, although the service can say what became of it")
+	check(o.finalAnswer == "", "it has no answer")
+	check(s.settled && o.finalAnswer == failed, "its answer is an error, although the service can say what became of it")
 	return all
 }

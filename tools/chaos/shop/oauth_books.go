@@ -24,15 +24,15 @@ type Attempt struct {
 	Purchase       purchase
 }
 
-// Row is what is known of an operation.
+// Row is what is known of an operation: all attempts that have the same Onced-Operation.
 type Row struct {
-	Open    bool // the work has begun. Otherwise attempts up to the fence refused are refused
+	Open    bool // the work has begun. Until then, attempts up to refusedFence are refused
 	Status  int  // the processor's answer; 0 until it was asked
 	Receipt string
 
-	refused  uint64
-	purchase purchase
-	booked   bool
+	refusedFence uint64
+	purchase     purchase
+	booked       bool
 }
 
 // facts are what really happened to an order.
@@ -41,8 +41,8 @@ type facts struct {
 	charges, bookings []string // receipts
 }
 
-// change runs one transaction on the row of an attempt, and on the facts of its order.
-func (b *Books) change(a Attempt, result *Row, do func(*Row, *facts)) error {
+// transact runs one transaction on the row of an attempt, and on the facts of its order.
+func (b *Books) transact(a Attempt, result *Row, do func(*Row, *facts)) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.rows == nil {
@@ -63,21 +63,21 @@ func (b *Books) change(a Attempt, result *Row, do func(*Row, *facts)) error {
 
 // Begin begins the work, unless the attempt was refused.
 func (b *Books) Begin(a Attempt, result *Row) error {
-	return b.change(a, result, func(row *Row, f *facts) {
-		if !row.Open && a.Fence > row.refused {
+	return b.transact(a, result, func(row *Row, f *facts) {
+		if !row.Open && a.Fence > row.refusedFence {
 			row.Open, f.begun = true, append(f.begun, a.Key)
 		}
 	})
 }
 
-// Refuse keeps the attempt and earlier ones from beginning, unless one has.
+// Refuse keeps this attempt and earlier ones from beginning. Work that has begun is not affected.
 func (b *Books) Refuse(a Attempt, result *Row) error {
-	return b.change(a, result, func(row *Row, _ *facts) { row.refused = max(row.refused, a.Fence) })
+	return b.transact(a, result, func(row *Row, _ *facts) { row.refusedFence = max(row.refusedFence, a.Fence) })
 }
 
 // Charge charges the card, or declines it. The operation is the processor's idempotency key.
 func (b *Books) Charge(a Attempt, result *Row) error {
-	return b.change(a, result, func(row *Row, f *facts) {
+	return b.transact(a, result, func(row *Row, f *facts) {
 		switch {
 		case row.Status != 0:
 		case happens(5):
@@ -91,7 +91,7 @@ func (b *Books) Charge(a Attempt, result *Row) error {
 
 // Finish books a charge, once.
 func (b *Books) Finish(a Attempt, result *Row) error {
-	return b.change(a, result, func(row *Row, f *facts) {
+	return b.transact(a, result, func(row *Row, f *facts) {
 		if !row.booked && row.Status == http.StatusCreated {
 			row.booked, f.bookings = true, append(f.bookings, row.Receipt)
 		}

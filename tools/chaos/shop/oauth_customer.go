@@ -30,11 +30,11 @@ type order struct {
 	began     time.Time
 	token     string // of its first try
 
-	end       string // the answer with which the customer stopped; empty if there was none
-	receipts  []string
-	cancelled []string // keys
-	forged    []string // what the forger got
-	events    []string
+	finalAnswer   string // the answer with which the customer stopped; empty if there was none
+	receipts      []string
+	cancelled     []string // keys
+	forgerAnswers []string // what the forger got
+	events        []string
 }
 
 func (c *customer) buy(ctx context.Context) {
@@ -62,18 +62,18 @@ func (c *customer) buy(ctx context.Context) {
 
 func (o *order) newKey() { o.key = fmt.Sprintf("order-%d-%d", o.Order, len(o.cancelled)) }
 
-// pay sends an order until it has an answer. Without settle that may never come, so the customer
-// then calls support after the third refusal.
+// pay sends an order until it has an answer. Unless the shop is settled, that may never come: the
+// customer then gives up after the third refusal.
 func (c *customer) pay(ctx context.Context, o *order) {
 	allow := ""
 	for refusals := 0; ctx.Err() == nil; pause(ctx, randomTime(100*time.Millisecond, 500*time.Millisecond)) {
 		switch a := c.send(ctx, o, o.path, allow); {
 		case a.got == sold, a.got == declined, a.got == failed && o.path == "/charges":
-			o.end = a.got
+			o.finalAnswer = a.got
 			return
 		case !c.settled && (a.got == changed || a.got == blocked):
 			if refusals++; refusals == 3 {
-				o.end = a.got
+				o.finalAnswer = a.got
 				return
 			}
 		case a.got == refused && len(o.cancelled) > 0: // a restore has brought back a key that was cancelled since
@@ -86,20 +86,20 @@ func (c *customer) pay(ctx context.Context, o *order) {
 
 // cancel tries to cancel the key of an order. If that works, the order gets a new key.
 //
-// A route with on-lapse: retry has no cancel. But a key belongs to its caller and not to a path, so
-// the cancellation for /charges finds it, and must not take it for one that never ran.
+// The cancellation always names /charges, since /retried has no cancel. Keys belong to callers, not
+// to paths, so it also finds a key of /retried. It must not mistake that for one that never ran.
 func (c *customer) cancel(ctx context.Context, o *order) (got string) {
 	restores := c.restores.Load()
 	if got = c.send(ctx, o, rules.CancelPath, "").got; got != cancelled {
 		return got
 	}
 	o.cancelled = append(o.cancelled, o.key)
-	// A queued request comes late. A restore forgets cancellations, so there must be none in between.
-	if happens(50) && c.whole.TryRLock() {
+	// A queued request comes late. A restore forgets cancellations, so skip this if one has begun.
+	if happens(50) && c.maintenance.TryRLock() {
 		if c.restores.Load() == restores {
 			c.send(ctx, o, o.path, "")
 		}
-		c.whole.RUnlock()
+		c.maintenance.RUnlock()
 	}
 	o.newKey()
 	return got
@@ -109,9 +109,9 @@ func (c *customer) cancel(ctx context.Context, o *order) (got string) {
 // either. It tries to cancel each, and then sends it again.
 func (c *customer) revisit(ctx context.Context) {
 	for _, o := range c.orders[max(0, len(c.orders)-3):] {
-		for try := 0; try < 20 && o.end == sold; try++ {
+		for try := 0; try < 20 && o.finalAnswer == sold; try++ {
 			if got := c.cancel(ctx, o); got == cancelled || strings.HasPrefix(got, "409") {
-				c.note(revisited)
+				c.tally(revisited)
 				c.send(ctx, o, o.path, "")
 				break
 			}
@@ -120,8 +120,8 @@ func (c *customer) revisit(ctx context.Context) {
 	}
 }
 
-// send makes one try with the customer's token. It renews one that has expired, unless its clock is
-// behind.
+// send makes one try with the customer's token. It renews an expired token, except one time in
+// five, as if the customer's clock were behind.
 func (c *customer) send(ctx context.Context, o *order, path, allow string) answer {
 	if c.token == "" || time.Now().After(c.expires) && !happens(20) {
 		c.expires = time.Now().Add(tokenLife).Truncate(time.Second)
@@ -131,10 +131,10 @@ func (c *customer) send(ctx context.Context, o *order, path, allow string) answe
 		o.token = c.token
 	}
 	if path == o.path && o.token != c.token && len(c.books.factsOf(o.purchase).charges) > 0 {
-		c.note(renewed)
+		c.tally(renewed)
 	}
 	a := c.try(ctx, o, path, o.key, c.token, allow)
-	c.note(a.got)
+	c.tally(a.got)
 	switch {
 	case a.got == sold:
 		o.receipts = append(o.receipts, a.body)
@@ -154,9 +154,9 @@ func (c *customer) forge(ctx context.Context, o *order) {
 	for _, t := range tries {
 		got := c.try(ctx, o, t[0], t[1], issueToken(c.name, time.Now().Add(tokenLife), "a guess"), "").got
 		o.events[len(o.events)-1] += " (forged)"
-		o.forged = append(o.forged, got)
+		o.forgerAnswers = append(o.forgerAnswers, got)
 		if got != noAnswer {
-			c.note(forged)
+			c.tally(forged)
 		}
 	}
 }

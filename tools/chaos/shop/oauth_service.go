@@ -113,7 +113,7 @@ func (s *oauthService) charge(w http.ResponseWriter, r *http.Request, subject st
 	_, _ = io.WriteString(w, row.Receipt)
 }
 
-// outcome answers the gateway's question about a lost answer.
+// outcome tells the gateway what became of an attempt whose answer was lost (the setting settle).
 func (s *oauthService) outcome(w http.ResponseWriter, r *http.Request) {
 	a := attemptOf(r)
 	w.Header().Set("Onced-Fence", r.Header.Get("Onced-Fence"))

@@ -41,8 +41,8 @@ type answer struct {
 	body      string
 }
 
-// post sends body as JSON to one of the gateways, and hangs up after timeout. header has names and
-// values. Empty values are left out.
+// post sends body as JSON to one of the gateways, and hangs up after timeout. header has
+// alternating names and values. Empty values are left out.
 func (s *site) post(ctx context.Context, path string, body any, timeout time.Duration, header ...string) answer {
 	text, _ := json.Marshal(body) // these values can always be encoded
 	ctx, hangUp := context.WithTimeout(ctx, timeout)

@@ -39,12 +39,12 @@ const (
 )
 
 const (
-	// lease is that of the gateways. It is short, so that many outcomes become unknown.
-	lease = 2 * time.Second
+	// gatewayLease is short, so that many outcomes become unknown.
+	gatewayLease = 2 * time.Second
 	// lateWithin is the time in which a request that is still on its way reaches the service.
 	lateWithin = 8 * time.Second
-	// overtime is how much longer a shop stays open if something has not happened yet that must. After
-	// closing, a customer waits as long for the last answer.
+	// overtime is how much longer a shop stays open while plan.mustHappen is not fulfilled. It also
+	// bounds the wait for the last answers after closing, and for a process to listen.
 	overtime = time.Minute
 )
 
@@ -65,7 +65,7 @@ type plan struct {
 	buy func(ctx context.Context, i int)
 	// judge returns a summary, and describes each purchase that went wrong.
 	judge func() (summary string, wrong []string)
-	// mustHappen says how often things must happen at least. Otherwise the run has shown nothing.
+	// mustHappen has the least count of some events (site.tally). Otherwise the run has shown nothing.
 	mustHappen map[string]int
 
 	backend     http.Handler  // what outlives the service, such as the card processor
@@ -74,7 +74,8 @@ type plan struct {
 	restores    bool
 }
 
-// Serve runs the service of a shop at addr until the process dies. backend is an address too.
+// Serve runs the service of a shop at addr until the process dies. backend is the address of
+// plan.backend.
 func Serve(name, addr, backend string) error {
 	handler := impatientService("http://" + backend)
 	if name != Impatient {
@@ -104,14 +105,14 @@ func Run(ctx context.Context, c Config, out io.Writer) error {
 	if err := s.open(ctx, p.settings, backend.Listener.Addr().String()); err != nil {
 		return err
 	}
-	if err := s.trade(ctx, p); err != nil {
+	if err := s.runCustomers(ctx, p); err != nil {
 		return err
 	}
 	return s.report(p, out)
 }
 
-// trade returns when the last customer has left, and late requests have arrived.
-func (s *site) trade(ctx context.Context, p plan) error {
+// runCustomers returns when the last customer has left, and late requests have arrived.
+func (s *site) runCustomers(ctx context.Context, p plan) error {
 	buying, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
 	open, closeDoors := context.WithCancel(buying)
@@ -124,9 +125,9 @@ func (s *site) trade(ctx context.Context, p plan) error {
 			}
 		})
 	}
-	all.Go(func() { s.harass(open, "node", 2*lease) })
-	all.Go(func() { s.harass(open, "gateway", 2*lease) })
-	all.Go(func() { s.harass(open, "service", p.serviceDown) })
+	all.Go(func() { s.injectFaults(open, "node", 2*gatewayLease) })
+	all.Go(func() { s.injectFaults(open, "gateway", 2*gatewayLease) })
+	all.Go(func() { s.injectFaults(open, "service", p.serviceDown) })
 	var broken error
 	if p.restores {
 		all.Go(func() {
@@ -178,7 +179,7 @@ func (s *site) report(p plan, out io.Writer) error {
 	return nil
 }
 
-// happens returns true in so many percent of all cases.
+// happens returns true with a probability of percent.
 func happens(percent int) bool { return rand.IntN(100) < percent }
 
 func randomTime(least, most time.Duration) time.Duration { return least + rand.N(most-least) }

@@ -21,22 +21,22 @@ import (
 	"github.com/onced/onced/tools/chaos/node"
 )
 
-// site has the processes of a shop, and does harm to them.
+// site has the processes of a shop. It kills and pauses them, and restores the cluster from backups.
 type site struct {
 	Config
-	gateways []string                // addresses
-	victims  map[string][]*node.Node // by kind: node, gateway or service
+	gateways  []string                // addresses
+	processes map[string][]*node.Node // by kind: node, gateway or service
 
-	// A backup or a restore locks whole, since it needs all nodes and gateways. Other faults hold a
-	// read lock.
-	whole    sync.RWMutex
-	restores atomic.Int64 // how many have begun
+	// A backup or a restore locks maintenance, since it needs all nodes and gateways. Faults of those
+	// hold a read lock.
+	maintenance sync.RWMutex
+	restores    atomic.Int64 // how many have begun
 
 	mu    sync.Mutex
 	count map[string]int // how often each thing happened
 }
 
-func (s *site) note(what string) {
+func (s *site) tally(what string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.count[what]++
@@ -44,11 +44,11 @@ func (s *site) note(what string) {
 
 // open starts the service and two gateways.
 func (s *site) open(ctx context.Context, settings, backend string) error {
-	s.victims = map[string][]*node.Node{}
+	s.processes = map[string][]*node.Node{}
 	var nodes []string
 	for _, m := range s.Cluster.Nodes {
 		nodes = append(nodes, m.HTTPAddr)
-		s.victims["node"] = append(s.victims["node"], m.Node)
+		s.processes["node"] = append(s.processes["node"], m.Node)
 	}
 	file := filepath.Join(s.Dir, "gateway.yaml")
 	addrs, err := loopback.Free(3)
@@ -60,7 +60,7 @@ func (s *site) open(ctx context.Context, settings, backend string) error {
 	for _, addr := range s.gateways {
 		if err == nil {
 			err = s.start(ctx, "gateway", addr, append([]string{s.onced(), "gateway", "--listen", addr, "--nodes", strings.Join(nodes, ","),
-				"--upstream", "http://" + addrs[0], "--service", "shop", "--gateway-lease", lease.String(), "--config", file}, s.Flags...))
+				"--upstream", "http://" + addrs[0], "--service", "shop", "--gateway-lease", gatewayLease.String(), "--config", file}, s.Flags...))
 		}
 	}
 	return err
@@ -71,7 +71,7 @@ func (s *site) onced() string { return s.Cluster.Nodes[0].Binary }
 // start starts a process, and waits until it listens at addr.
 func (s *site) start(ctx context.Context, kind, addr string, command []string) error {
 	v := node.New(node.Config{ID: kind + " " + addr, Binary: command[0], Args: command[1:], Log: filepath.Join(s.Dir, kind+".log")})
-	s.victims[kind] = append(s.victims[kind], v)
+	s.processes[kind] = append(s.processes[kind], v)
 	if err := v.Start(); err != nil {
 		return err
 	}
@@ -86,31 +86,31 @@ func (s *site) start(ctx context.Context, kind, addr string, command []string) e
 
 // close ends the processes that open has started.
 func (s *site) close() {
-	for _, v := range slices.Concat(s.victims["gateway"], s.victims["service"]) {
+	for _, v := range slices.Concat(s.processes["gateway"], s.processes["service"]) {
 		_ = v.Kill(context.Background()) // nobody needs it any more
 	}
 }
 
-// harass kills random processes of a kind, one at a time, and starts each again within down. Every
-// third time it pauses the process instead.
-func (s *site) harass(ctx context.Context, kind string, down time.Duration) {
+// injectFaults kills random processes of a kind, one at a time, and starts each again within down.
+// Every third time it pauses the process instead.
+func (s *site) injectFaults(ctx context.Context, kind string, down time.Duration) {
 	for i := 0; ; i++ {
 		pause(ctx, randomTime(500*time.Millisecond, 3*time.Second))
 		if ctx.Err() != nil {
 			return
 		}
-		if err := s.strike(ctx, kind, i%3 == 1, randomTime(0, down)); err != nil {
-			s.note(err.Error())
+		if err := s.injectFault(ctx, kind, i%3 == 1, randomTime(0, down)); err != nil {
+			s.tally(err.Error())
 		}
 	}
 }
 
-func (s *site) strike(ctx context.Context, kind string, onlyPause bool, length time.Duration) error {
+func (s *site) injectFault(ctx context.Context, kind string, onlyPause bool, length time.Duration) error {
 	if kind != "service" {
-		s.whole.RLock()
-		defer s.whole.RUnlock()
+		s.maintenance.RLock()
+		defer s.maintenance.RUnlock()
 	}
-	v := s.victims[kind][rand.IntN(len(s.victims[kind]))]
+	v := s.processes[kind][rand.IntN(len(s.processes[kind]))]
 	how, strike, back := "killed", func() error { return v.Kill(context.WithoutCancel(ctx)) }, v.Start
 	if onlyPause {
 		how, strike, back = "paused", v.Pause, v.Resume
@@ -118,15 +118,15 @@ func (s *site) strike(ctx context.Context, kind string, onlyPause bool, length t
 	if err := strike(); err != nil {
 		return err
 	}
-	s.note("a " + kind + " " + how)
+	s.tally("a " + kind + " " + how)
 	pause(ctx, length)
 	return back()
 }
 
 const restored = "the cluster restored from a backup"
 
-// restoreOften takes backups while the shop is open, and restores one a few seconds after each. The
-// first quarter of a run has none: after a restore the service is asked about every cancellation,
+// restoreOften takes backups until open ends, and restores one a few seconds after each. The first
+// quarter of a run has no restore: after a restore the service is asked about every cancellation,
 // which would hide mistakes of the cluster.
 func (s *site) restoreOften(ctx, open context.Context) error {
 	var backups []string
@@ -143,14 +143,14 @@ func (s *site) restoreOften(ctx, open context.Context) error {
 		if err := s.restore(ctx, backups[len(backups)-1-age]); err != nil {
 			return err
 		}
-		s.note(restored)
+		s.tally(restored)
 	}
 	return nil
 }
 
 func (s *site) backUp(ctx context.Context, file string) (err error) {
-	s.whole.Lock()
-	defer s.whole.Unlock()
+	s.maintenance.Lock()
+	defer s.maintenance.Unlock()
 	for range 5 { // the nodes may still elect a leader after the last fault
 		if err = s.Cluster.Heal(ctx); err != nil {
 			return err
@@ -165,21 +165,21 @@ func (s *site) backUp(ctx context.Context, file string) (err error) {
 
 // restore follows docs/runbook.md, but kills the processes, and tells no customer to give up.
 func (s *site) restore(ctx context.Context, file string) error {
-	s.whole.Lock()
-	defer s.whole.Unlock()
+	s.maintenance.Lock()
+	defer s.maintenance.Unlock()
 	s.restores.Add(1)
 	var err error
-	for _, v := range slices.Concat(s.victims["gateway"], s.victims["node"]) {
+	for _, v := range slices.Concat(s.processes["gateway"], s.processes["node"]) {
 		err = errors.Join(err, v.Kill(ctx))
 	}
-	for _, v := range s.victims["node"] {
+	for _, v := range s.processes["node"] {
 		err = errors.Join(err, os.RemoveAll(v.DataDir), s.command(ctx, "restore", file, "--node-id", v.Name(), "--data-dir", v.DataDir))
 	}
 	if err != nil {
 		return err
 	}
 	err = s.Cluster.Heal(ctx)
-	for _, v := range s.victims["gateway"] {
+	for _, v := range s.processes["gateway"] {
 		err = errors.Join(err, v.Start())
 	}
 	return err

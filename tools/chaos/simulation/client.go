@@ -57,12 +57,12 @@ type request struct {
 	body         any
 	key          string // header Idempotency-Key
 	prefer       string
-	// command is proposed to the node if it is set, as a gateway in the node does. Then the request
-	// does not go through the HTTP API.
+	// If command is set, it is proposed to the node directly instead of through the HTTP API, as a
+	// gateway in the node does.
 	command *fsm.Command
 }
 
-// keyPath returns the path of a key in the Key API. verb is "", or such as claim or complete.
+// keyPath returns the path of a key in the Key API. verb, such as claim, may be empty.
 func keyPath(key, verb string) string {
 	p := "/v1/keys/" + url.PathEscape(key)
 	if verb != "" {
@@ -101,7 +101,7 @@ func (w *world) send(h *host, r request) *answer {
 	}
 	rec := &recorder{header: http.Header{}}
 	done, brokenOff := make(chan struct{}), false
-	if !p.take() {
+	if !p.admitRequest() {
 		return nil
 	}
 	w.running.Go(func() {
@@ -128,7 +128,7 @@ func (w *world) send(h *host, r request) *answer {
 		return nil
 	}
 	select {
-	case <-p.dead: // the answer was not sent any more
+	case <-p.dead: // it died before the answer could be sent
 		return nil
 	default:
 	}

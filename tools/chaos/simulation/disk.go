@@ -20,8 +20,8 @@ import (
 // effect.
 type disk struct {
 	dice *dice
-	// liar makes the log report syncs that did not happen.
-	liar bool
+	// fakesSyncs makes the log report syncs that did not happen.
+	fakesSyncs bool
 
 	mu       sync.Mutex
 	identity []byte
@@ -39,12 +39,12 @@ type disk struct {
 
 // trouble is the current fault of a disk.
 type trouble struct {
-	stall   *Fault // blocks every write to log or state until over is closed
-	over    chan struct{}
-	slow    time.Duration // longest extra time of a write
-	sync    time.Duration // fixed extra time of a write
-	slowed  *Fault        // what made it slow
-	failing *Fault        // makes the next write to the log fail
+	stall       *Fault // blocks every write to log or state until stallEnded is closed
+	stallEnded  chan struct{}
+	randomDelay time.Duration // longest extra time of a write
+	fixedDelay  time.Duration // fixed extra time of a write
+	delayFault  *Fault        // what made it slow
+	failing     *Fault        // makes the next write to the log fail
 }
 
 var errDisk = errors.New("input/output error")
@@ -69,13 +69,13 @@ type store struct {
 	commits, durableCommits int
 }
 
-// after returns the disk that the next process finds, after a kill or a power cut. lost
-// counts the lost writes.
-func (d *disk) after(power bool) (next *disk, lost int) {
+// afterCrash returns the disk that the next process finds, after a kill or, if power is set, a
+// power cut. lost counts the lost writes.
+func (d *disk) afterCrash(power bool) (next *disk, lost int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	next = &disk{
-		dice: d.dice, liar: d.liar, identity: d.identity, started: d.started, mark: slices.Clone(d.mark),
+		dice: d.dice, fakesSyncs: d.fakesSyncs, identity: d.identity, started: d.started, mark: slices.Clone(d.mark),
 		stable: maps.Clone(d.stable), files: maps.Clone(d.files), stores: map[string]*store{},
 	}
 	next.log = entries{first: d.log.first, all: slices.Clone(d.log.all), synced: d.log.synced, syncedMark: slices.Clone(d.log.syncedMark)}
@@ -97,23 +97,22 @@ func (d *disk) after(power bool) (next *disk, lost int) {
 	return next, lost
 }
 
-// awaitWrite takes the time of a write to log or state, with the disk's current fault.
+// awaitWrite sleeps as long as a write to log or state takes under the disk's current fault.
 func (d *disk) awaitWrite() {
 	d.mu.Lock()
 	t := d.trouble
 	d.mu.Unlock()
 	if t.stall != nil {
 		t.stall.noteEffect()
-		<-t.over
+		<-t.stallEnded
 	}
-	if t.slow+t.sync > 0 {
-		t.slowed.noteEffect()
-		time.Sleep(d.dice.between(t.sync, t.sync+t.slow))
+	if t.randomDelay+t.fixedDelay > 0 {
+		t.delayFault.noteEffect()
+		time.Sleep(d.dice.between(t.fixedDelay, t.fixedDelay+t.randomDelay))
 	}
 	time.Sleep(d.dice.between(50*time.Microsecond, 500*time.Microsecond))
 }
 
-// setTrouble changes the fault of the disk.
 func (d *disk) setTrouble(change func(*trouble)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -146,7 +145,7 @@ func (d *disk) MarkStarted() error {
 	return nil
 }
 
-// markFile is the file in which the log records how far it has reached.
+// markFile is where logstore records the log's last index, so that it notices a lost end.
 type markFile struct{ *disk }
 
 // ReadAt implements io.ReaderAt.
@@ -210,8 +209,8 @@ func (s stable) Get(key []byte) ([]byte, error) {
 	return slices.Clone(value), nil
 }
 
-// base returns the last element of a path, and whether the path is directly in dir.
-func base(dir, file string) (string, bool) { return path.Base(file), path.Dir(file) == dir }
+// nameIn returns the last element of a path, and whether the path is directly in dir.
+func nameIn(dir, file string) (string, bool) { return path.Base(file), path.Dir(file) == dir }
 
 // names returns the sorted names of everything in dir.
 func (d *disk) names(dir string) []string {
@@ -219,12 +218,12 @@ func (d *disk) names(dir string) []string {
 	defer d.mu.Unlock()
 	var names []string
 	for file := range d.files {
-		if name, in := base(dir, file); in {
+		if name, in := nameIn(dir, file); in {
 			names = append(names, name)
 		}
 	}
 	for file := range d.stores {
-		if name, in := base(dir, file); in {
+		if name, in := nameIn(dir, file); in {
 			names = append(names, name)
 		}
 	}

@@ -19,7 +19,7 @@ func withLeader(t *testing.T, size int, f func(t *testing.T, w *world, leader *h
 			for len(w.hosts) < size {
 				w.addHost()
 			}
-			if !w.begin() {
+			if !w.startCluster() {
 				t.Fatal(w.violations)
 			}
 			f(t, w, w.named(w.raftChecks.leading()))
@@ -62,7 +62,7 @@ func kill(_ *world, leader *host) { leader.kill() }
 func slowSyncs(mean time.Duration) func(*world, *host) {
 	return func(w *world, leader *host) {
 		for _, h := range w.all() {
-			h.disk.setTrouble(func(t *trouble) { t.slow = 2 * mean })
+			h.disk.setTrouble(func(t *trouble) { t.randomDelay = 2 * mean })
 		}
 		leader.kill()
 	}
@@ -149,7 +149,7 @@ func TestALeaderIsReplacedAsSoonAsItIsKnownToBeDead(t *testing.T) {
 func TestAProcessWhoseDiskHangsCanBeKilled(t *testing.T) {
 	withLeader(t, 1, func(t *testing.T, w *world, leader *host) {
 		disk := leader.disk
-		disk.setTrouble(func(t *trouble) { t.stall, t.over = &Fault{}, make(chan struct{}) })
+		disk.setTrouble(func(t *trouble) { t.stall, t.stallEnded = &Fault{}, make(chan struct{}) })
 		stalled := make(chan struct{})
 		go func() { disk.awaitWrite(); close(stalled) }()
 		synctest.Wait()

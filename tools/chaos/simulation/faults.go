@@ -13,8 +13,8 @@ import (
 )
 
 // kind is one kind of fault. inject starts it, holds it for a while and heals it before
-// it returns. Each time the fault has an effect, such as a lost message, it calls Fault.bite: a
-// run in which a kind had none did not test it.
+// it returns. Each time the fault has an effect, such as a lost message, it calls Fault.noteEffect:
+// a run in which a kind had none did not test it.
 type kind struct {
 	name   string
 	weight int // kinds with a greater weight are chosen more often
@@ -32,7 +32,6 @@ type lane struct {
 
 func (l *lane) hold(least, most time.Duration) { time.Sleep(l.dice.between(least, most)) }
 
-// injectAll injects the faults of the run.
 func (w *world) injectAll() {
 	lanes := []*lane{
 		{w, newDice(w.o.Seed, 10), linkFaults},
@@ -43,29 +42,29 @@ func (w *world) injectAll() {
 		share := (w.o.Faults + i) / len(lanes)
 		running.Go(func() {
 			for range share {
-				if w.broken() {
+				if w.violated() {
 					return
 				}
 				l.hold(0, 150*time.Millisecond)
-				l.next()
+				l.injectNext()
 			}
 		})
 	}
 	running.Wait()
 }
 
-func (w *world) broken() bool {
+func (w *world) violated() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return len(w.violations) > 0
 }
 
-func (l *lane) next() {
+func (l *lane) injectNext() {
 	sum := 0
 	for _, k := range l.kinds {
 		sum += k.weight
 	}
-	at := l.dice.n(sum)
+	at := l.dice.below(sum)
 	for _, k := range l.kinds {
 		if at -= k.weight; at < 0 {
 			f := &Fault{Kind: k.name}
@@ -84,9 +83,9 @@ func (l *lane) next() {
 	}
 }
 
-// somebody returns a random host, the leader more often than others.
-func (l *lane) somebody() *host {
-	chosen, leader := l.dice.n(nodes), l.dice.happens(0.4)
+// pickHost returns a random host, the leader more often than others.
+func (l *lane) pickHost() *host {
+	chosen, leader := l.dice.below(nodes), l.dice.happens(0.4)
 	if leading := l.raftChecks.leading(); leader {
 		for _, h := range l.all() {
 			if h.name == leading {
@@ -97,15 +96,15 @@ func (l *lane) somebody() *host {
 	return l.host(chosen)
 }
 
-// misled returns the host whose clock may be wrong. It is the same one throughout a run:
+// wrongClockHost returns the host whose clock may be wrong. It is the same one throughout a run:
 // a leader may still count an old reading of a clock that has been set right, and a
 // second wrong clock beside it would leave no majority.
-func (l *lane) misled() *host { return l.host(int(l.o.Seed % nodes)) }
+func (l *lane) wrongClockHost() *host { return l.host(int(l.o.Seed % nodes)) }
 
-// two returns two different hosts in random order.
-func (l *lane) two() (a, b string) {
-	i := l.dice.n(nodes)
-	j := (i + 1 + l.dice.n(nodes-1)) % nodes
+// twoHosts returns the names of two different hosts, in random order.
+func (l *lane) twoHosts() (a, b string) {
+	i := l.dice.below(nodes)
+	j := (i + 1 + l.dice.below(nodes-1)) % nodes
 	return l.host(i).name, l.host(j).name
 }
 
@@ -121,9 +120,9 @@ func (l *lane) cut(rules ...*rule) {
 	l.during(&l.absences, func() { l.applyRules(50*time.Millisecond, 2*time.Second, rules...) })
 }
 
-// lastReading is how long a leader may still use a reading of a clock after it was set
+// readingLifetime is how long a leader may still use a reading of a clock after it was set
 // right.
-const lastReading = 700 * time.Millisecond
+const readingLifetime = 700 * time.Millisecond
 
 // wrongClock makes a clock wrong for a while. It notes when a clock was slow: if another node was
 // absent at that time, the cluster may have followed the slow clock.
@@ -133,12 +132,12 @@ func (l *lane) wrongClock(f *Fault, h *host, ahead time.Duration, rate float64) 
 	wrong := func() {
 		h.clock.set(ahead, rate, f)
 		l.hold(100*time.Millisecond, 2*time.Second)
-		h.rightClock()
+		h.correctClock()
 	}
 	if ahead < 0 || rate < 0 {
-		l.during(&l.slow, wrong)
+		l.during(&l.slowClocks, wrong)
 		l.mu.Lock()
-		l.slow[len(l.slow)-1].end += lastReading
+		l.slowClocks[len(l.slowClocks)-1].end += readingLifetime
 		l.mu.Unlock()
 	} else {
 		wrong()
@@ -148,71 +147,71 @@ func (l *lane) wrongClock(f *Fault, h *host, ahead time.Duration, rate float64) 
 // linkFaults are the faults of links and clocks.
 var linkFaults = []kind{
 	{"isolate", 10, func(l *lane, f *Fault) {
-		h := l.somebody()
+		h := l.pickHost()
 		f.Target = h.name
 		l.cut(&rule{from: h.name, cut: true, fault: f}, &rule{to: h.name, cut: true, fault: f})
 	}, false},
 	{"deafen", 6, func(l *lane, f *Fault) {
-		h := l.somebody()
+		h := l.pickHost()
 		f.Target = h.name
 		l.cut(&rule{to: h.name, cut: true, fault: f})
 	}, false},
 	{"mute", 6, func(l *lane, f *Fault) {
-		h := l.somebody()
+		h := l.pickHost()
 		f.Target = h.name
 		l.cut(&rule{from: h.name, cut: true, fault: f})
 	}, false},
 	{"cut-link", 8, func(l *lane, f *Fault) {
-		a, b := l.two()
+		a, b := l.twoHosts()
 		f.Target = a + "-" + b
 		l.cut(&rule{from: a, to: b, cut: true, fault: f}, &rule{from: b, to: a, cut: true, fault: f})
 	}, false},
 	{"close-port", 6, func(l *lane, f *Fault) {
-		f.Target = l.somebody().name
+		f.Target = l.pickHost().name
 		defer l.net.closePort("", f.Target, f)()
 		l.hold(50*time.Millisecond, 2500*time.Millisecond)
 	}, true},
 	{"delay", 10, func(l *lane, f *Fault) {
-		l.applyRules(100*time.Millisecond, time.Second, &rule{late: l.dice.between(5*time.Millisecond, mostLate), fault: f})
+		l.applyRules(100*time.Millisecond, time.Second, &rule{maxDelay: l.dice.between(5*time.Millisecond, maxFaultDelay), fault: f})
 	}, false},
 	{"delay-link", 8, func(l *lane, f *Fault) {
-		a, b := l.two()
+		a, b := l.twoHosts()
 		f.Target = a + ">" + b
-		l.applyRules(100*time.Millisecond, time.Second, &rule{from: a, to: b, late: l.dice.between(5*time.Millisecond, mostLate), fault: f})
+		l.applyRules(100*time.Millisecond, time.Second, &rule{from: a, to: b, maxDelay: l.dice.between(5*time.Millisecond, maxFaultDelay), fault: f})
 	}, false},
 	{"lose", 10, func(l *lane, f *Fault) {
 		l.applyRules(100*time.Millisecond, time.Second, &rule{lose: 0.02 + 0.3*l.dice.float(), fault: f})
 	}, false},
 	{"double", 10, func(l *lane, f *Fault) {
-		l.applyRules(100*time.Millisecond, time.Second, &rule{double: 0.5, late: 20 * time.Millisecond, fault: f})
+		l.applyRules(100*time.Millisecond, time.Second, &rule{double: 0.5, maxDelay: 20 * time.Millisecond, fault: f})
 	}, false},
 	{"spoil", 6, func(l *lane, f *Fault) {
 		l.applyRules(100*time.Millisecond, 500*time.Millisecond, &rule{spoil: 0.3, fault: f})
 	}, false},
 	{"reset", 10, func(l *lane, f *Fault) {
-		a, b := l.two()
+		a, b := l.twoHosts()
 		f.Target = a + "-" + b
 		f.effects.Add(int64(l.net.reset(func(from, to string) bool { return from == a && to == b || from == b && to == a })))
 	}, false},
 	{"clock-step", 8, func(l *lane, f *Fault) {
-		h := l.misled()
-		by := []time.Duration{-time.Hour, -time.Second, time.Second, time.Hour, 25 * time.Hour}[l.dice.n(5)]
+		h := l.wrongClockHost()
+		by := []time.Duration{-time.Hour, -time.Second, time.Second, time.Hour, 25 * time.Hour}[l.dice.below(5)]
 		l.wrongClock(f, h, by, 0)
 	}, false},
 	{"clock-drift", 5, func(l *lane, f *Fault) {
-		h := l.misled()
+		h := l.wrongClockHost()
 		l.wrongClock(f, h, 0, 2*l.dice.float()-1)
 	}, false},
 }
 
 // nodeFaults are the faults of processes, disks and membership.
 var nodeFaults = []kind{
-	{"kill", 14, func(l *lane, f *Fault) { l.down(f, false, l.somebody()) }, true},
-	{"power-cut", 12, func(l *lane, f *Fault) { l.down(f, true, l.somebody()) }, true},
-	{"kill-all", 3, func(l *lane, f *Fault) { l.down(f, false, l.all()...) }, true},
-	{"power-cut-all", 5, func(l *lane, f *Fault) { l.down(f, true, l.all()...) }, true},
+	{"kill", 14, func(l *lane, f *Fault) { l.crashAndRestart(f, false, l.pickHost()) }, true},
+	{"power-cut", 12, func(l *lane, f *Fault) { l.crashAndRestart(f, true, l.pickHost()) }, true},
+	{"kill-all", 3, func(l *lane, f *Fault) { l.crashAndRestart(f, false, l.all()...) }, true},
+	{"power-cut-all", 5, func(l *lane, f *Fault) { l.crashAndRestart(f, true, l.all()...) }, true},
 	{"stop", 6, func(l *lane, f *Fault) {
-		h := l.somebody()
+		h := l.pickHost()
 		f.Target = h.name
 		if h.up() == nil {
 			return
@@ -225,10 +224,10 @@ var nodeFaults = []kind{
 		l.restart(h)
 	}, true},
 	{"stall-disk", 12, func(l *lane, f *Fault) {
-		l.onDisk(f, func(t *trouble) { t.stall, t.over = f, make(chan struct{}) }, 100*time.Millisecond, 3*time.Second)
+		l.onDisk(f, func(t *trouble) { t.stall, t.stallEnded = f, make(chan struct{}) }, 100*time.Millisecond, 3*time.Second)
 	}, true},
 	{"slow-disk", 10, func(l *lane, f *Fault) {
-		l.onDisk(f, func(t *trouble) { t.slow, t.slowed = 60*time.Millisecond, f }, 100*time.Millisecond, time.Second)
+		l.onDisk(f, func(t *trouble) { t.randomDelay, t.delayFault = 60*time.Millisecond, f }, 100*time.Millisecond, time.Second)
 	}, false},
 	{"slow-disks", 4, func(l *lane, f *Fault) {
 		sync := l.dice.between(100*time.Millisecond, time.Second)
@@ -238,7 +237,7 @@ var nodeFaults = []kind{
 		heal()
 	}, true},
 	{"slow-load", 6, func(l *lane, f *Fault) {
-		h, load := l.somebody(), l.dice.between(100*time.Millisecond, 4*time.Second)
+		h, load := l.pickHost(), l.dice.between(100*time.Millisecond, 4*time.Second)
 		f.Target = h.name
 		h.kill()
 		if err := h.startLoading(load); err != nil {
@@ -252,7 +251,7 @@ var nodeFaults = []kind{
 		l.restart(h)
 	}, true},
 	{"transfer", 10, func(l *lane, f *Fault) {
-		h := l.somebody()
+		h := l.pickHost()
 		before := l.raftChecks.leading()
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
@@ -267,8 +266,8 @@ var nodeFaults = []kind{
 	{"rot", 3, func(l *lane, f *Fault) { l.replace(f, nil) }, true},
 }
 
-// down kills processes, or cuts their power, and restarts them after a while.
-func (l *lane) down(f *Fault, power bool, hosts ...*host) {
+// crashAndRestart kills processes, or cuts their power, and restarts them after a while.
+func (l *lane) crashAndRestart(f *Fault, power bool, hosts ...*host) {
 	sum := 0
 	for _, h := range hosts {
 		crashed, lost, broken := h.crash(power)
@@ -296,7 +295,7 @@ func (l *lane) restart(h *host) {
 // onDisk applies a fault to a host's disk for a while. If the process has exited because
 // of it, onDisk restarts it.
 func (l *lane) onDisk(f *Fault, trouble func(*trouble), least, most time.Duration) *host {
-	h := l.somebody()
+	h := l.pickHost()
 	f.Target = h.name
 	h.mu.Lock()
 	d := h.disk
@@ -308,7 +307,7 @@ func (l *lane) onDisk(f *Fault, trouble func(*trouble), least, most time.Duratio
 	return h
 }
 
-// slowDisks makes each write of these hosts take so long, until heal is called.
+// slowDisks adds sync to the time of each write of these hosts, until heal is called.
 func (w *world) slowDisks(sync time.Duration, f *Fault, hosts ...*host) (heal func()) {
 	var disks []*disk
 	for _, h := range hosts {
@@ -317,7 +316,7 @@ func (w *world) slowDisks(sync time.Duration, f *Fault, hosts ...*host) (heal fu
 		h.mu.Unlock()
 	}
 	for _, d := range disks {
-		d.setTrouble(func(t *trouble) { t.sync, t.slowed = sync, f })
+		d.setTrouble(func(t *trouble) { t.fixedDelay, t.delayFault = sync, f })
 	}
 	return func() {
 		for _, d := range disks {
@@ -329,24 +328,24 @@ func (w *world) slowDisks(sync time.Duration, f *Fault, hosts ...*host) (heal fu
 // heal ends the fault of the disk.
 func (d *disk) heal() {
 	d.setTrouble(func(t *trouble) {
-		if t.over != nil && !isClosed(t.over) {
-			close(t.over)
+		if t.stallEnded != nil && !isClosed(t.stallEnded) {
+			close(t.stallEnded)
 		}
 		*t = (trouble{})
 	})
 }
 
-const memberTimeout = 40 * time.Second
+const adminTimeout = 40 * time.Second
 
-// replace gives a host an empty disk, and calls lose once the node has restarted with it. If lose
-// is nil, replace flips a bit in the log on the old disk instead. A node with an empty disk must
-// not become ready, and one with a damaged disk must never serve the damaged entry. At the end the
-// node is removed, and a host with a new name and an empty disk takes its place.
+// replace gives a host an empty disk, restarts its node, and then calls lose. If lose is nil,
+// replace flips a bit in the log on the old disk instead. A node with an empty disk must not become
+// ready, and one with a damaged disk must never serve the damaged entry. At the end the node is
+// removed, and a host with a new name and an empty disk takes its place.
 func (l *lane) replace(f *Fault, lose func(*host)) {
-	place := l.dice.n(nodes)
+	place := l.dice.below(nodes)
 	old := l.host(place)
 	f.Target = old.name
-	if !l.agreed() {
+	if !l.awaitStableCluster() {
 		return
 	}
 	old.kill()
@@ -356,7 +355,7 @@ func (l *lane) replace(f *Fault, lose func(*host)) {
 			return
 		}
 		l.mu.Lock()
-		l.rotten[old.name] = true
+		l.damagedDisks[old.name] = true
 		l.mu.Unlock()
 		if err := old.start(); err == nil {
 			// The damaged entry may be older than the last snapshot, or may be noticed
@@ -384,13 +383,13 @@ func (l *lane) replace(f *Fault, lose func(*host)) {
 	l.takePlace(place, old)
 }
 
-// agreed waits until every node has applied the same member table and all nodes vote. It
+// awaitStableCluster waits until every node has applied the same list of nodes, and all vote. It
 // returns false if that takes too long. Only then may a disk be lost permanently: before
-// that, the lost node may be the only one that knows the last change of members, or one
+// that, the lost node may be the only one that knows the last change of that list, or one
 // of only two voters.
-func (l *lane) agreed() bool {
+func (l *lane) awaitStableCluster() bool {
 	for range 100 {
-		if l.allReady() && l.sameMembers() && l.allVote() {
+		if l.allReady() && l.sameNodeLists() && l.allVote() {
 			return true
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -398,7 +397,7 @@ func (l *lane) agreed() bool {
 	return false
 }
 
-func (l *lane) sameMembers() bool {
+func (l *lane) sameNodeLists() bool {
 	first := ""
 	for _, h := range l.all() {
 		p := h.up()
@@ -459,10 +458,10 @@ func (l *lane) takePlace(place int, old *host) {
 	l.trace.add("%s takes the place of %s", next.name, old.name)
 }
 
-// admin sends r to the hosts in turn until one answers with success.
+// admin sends r to the hosts in turn until one answers with a status in success.
 func (l *lane) admin(what string, at []*host, r request, success ...int) {
 	last := ""
-	for began, i := time.Now(), 0; time.Since(began) < memberTimeout; i++ {
+	for began, i := time.Now(), 0; time.Since(began) < adminTimeout; i++ {
 		if a := l.send(at[i%len(at)], r); a != nil {
 			for _, status := range success {
 				if a.status == status {
@@ -473,5 +472,5 @@ func (l *lane) admin(what string, at []*host, r request, success ...int) {
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	l.violate("%s: not done in %v: %s", what, memberTimeout, last)
+	l.violate("%s: not done in %v: %s", what, adminTimeout, last)
 }

@@ -110,7 +110,7 @@ func TestSlowDisksCauseNoElection(t *testing.T) {
 func TestALeaderWhoseDiskHangsIsReplacedInASecond(t *testing.T) {
 	note := longest(t, time.Second)
 	withLeader(t, 3, func(t *testing.T, w *world, leader *host) {
-		leader.disk.setTrouble(func(t *trouble) { t.stall, t.over = &Fault{}, make(chan struct{}) })
+		leader.disk.setTrouble(func(t *trouble) { t.stall, t.stallEnded = &Fault{}, make(chan struct{}) })
 		note(w.pause(t, leader))
 	})
 }

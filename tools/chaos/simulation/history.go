@@ -42,14 +42,14 @@ func Check(ctx context.Context, r *Report) {
 // cluster time may have stood still for a while, and then jumped ahead (timeMayStandStill).
 func (w *world) margin() time.Duration {
 	still := time.Duration(0)
-	for _, slow := range w.slow {
+	for _, slow := range w.slowClocks {
 		for _, absent := range w.absences {
 			if slow.overlaps(absent) {
 				still = max(still, max(slow.end, absent.end)-w.stoodSince(min(slow.begin, absent.begin)))
 			}
 		}
 	}
-	return early + still
+	return earlyMargin + still
 }
 
 // stoodSince returns the earliest time at which cluster time may have stopped, if it
@@ -70,7 +70,7 @@ func (w *world) history() *history.History {
 	h := &history.History{Run: history.Run{Format: history.Format, Seed: w.o.Seed, TTL: history.Span(longTTL)}}
 	for i, c := range w.calls {
 		h.Calls = append(h.Calls, c.history(uint64(i+1)))
-		if c.worked != "" {
+		if c.workEnd != "" {
 			h.Effects = append(h.Effects, c.effect(uint64(i+1)))
 		}
 	}
@@ -82,7 +82,7 @@ func (c *call) effect(id uint64) *history.Effect {
 		Call: id, Where: "worker", Key: c.key, Policy: c.policy(), Fence: c.record.Fence, Attempt: c.record.Attempt,
 		Begin: history.Span(c.end), End: history.Never, Result: history.Broken,
 	}
-	switch c.worked {
+	switch c.workEnd {
 	case "complete":
 		e.Result = history.Answered
 	case "release":

@@ -30,7 +30,7 @@ type host struct {
 	world *world
 	name  string // and the node's id
 	addr  string
-	join  string // address of a member of the cluster to join; empty for the first hosts
+	join  string // address of a node of the cluster to join; empty for the first hosts
 
 	clock wallClock
 
@@ -47,12 +47,12 @@ type process struct {
 	node    *cluster.Node
 	handler http.Handler
 	dead    chan struct{} // closed when it has died or was stopped
-	once    sync.Once
+	dying   sync.Once
 	closing sync.Once
 
-	intake   sync.Mutex     // guards shut and additions to inFlight
+	intake   sync.Mutex     // guards refusing and additions to inFlight
 	inFlight sync.WaitGroup // requests in flight
-	shut     bool           // takes no more requests
+	refusing bool           // takes no more requests
 	ended    chan struct{}  // closed when all its goroutines have ended
 }
 
@@ -159,7 +159,7 @@ func (h *host) startLoading(extra time.Duration) error {
 	p := &process{host: h, disk: h.disk, dead: make(chan struct{}), ended: make(chan struct{})}
 	w := h.world
 	w.mu.Lock()
-	now := w.at(time.Now())
+	now := w.sinceStart(time.Now())
 	w.loads[h.name] = append(w.loads[h.name], span{now, now + h.disk.loadTime})
 	w.mu.Unlock()
 	cfg := cluster.Config{
@@ -218,15 +218,15 @@ func (h *host) crash(power bool) (died bool, lost, broken int) {
 
 // die ends a process at this instant.
 func (p *process) die(power bool) (lost, broken int, died bool) {
-	p.once.Do(func() {
+	p.dying.Do(func() {
 		died = true
 		h := p.host
 		h.mu.Lock()
 		var next *disk
-		next, lost = p.disk.after(power)
+		next, lost = p.disk.afterCrash(power)
 		h.disk, h.process = next, nil
 		h.mu.Unlock()
-		p.disk.heal() // what the old goroutines still write does not wait any more
+		p.disk.heal() // so that old goroutines do not hang on a stalled disk
 		close(p.dead)
 		if p.port != nil {
 			_ = p.port.Close()
@@ -240,14 +240,14 @@ func (p *process) die(power bool) (lost, broken int, died bool) {
 	return lost, broken, died
 }
 
-// take counts a new request. It returns false if the process takes no more.
-func (p *process) take() bool {
+// admitRequest counts a new request. It returns false if the process takes no more.
+func (p *process) admitRequest() bool {
 	p.intake.Lock()
 	defer p.intake.Unlock()
-	if !p.shut {
+	if !p.refusing {
 		p.inFlight.Add(1)
 	}
-	return !p.shut
+	return !p.refusing
 }
 
 // stop ends the process like SIGTERM: it finishes the requests in flight.
@@ -260,7 +260,7 @@ func (h *host) stop() error {
 	defer cancel()
 	err := p.node.Drain(ctx)
 	p.intake.Lock()
-	p.shut = true
+	p.refusing = true
 	p.intake.Unlock()
 	p.inFlight.Wait()
 	p.close()

@@ -8,15 +8,16 @@ import (
 	"time"
 )
 
-// early is how much too early, in true time, a lease or a record may end: 340 ms. Two right clocks
-// differ by up to 20 ms, and a faulty network delays the readings of clocks by up to 300 ms.
-const early = 2*honest + mostLate + 20*time.Millisecond
+// earlyMargin is how much too early, in true time, a lease or a record may end: 340 ms. Two right
+// clocks differ by up to 20 ms, a faulty network delays their readings by up to 300 ms, and 20 ms
+// are spare.
+const earlyMargin = 2*maxClockError + maxFaultDelay + 20*time.Millisecond
 
 // judge checks all calls against onced's promises, key by key. The times of calls are simulated. So
 // it knows exactly which call was answered before another began, and when leases end.
 //
 // Leases may end early if cluster time jumped (timeMayStandStill). judge does not report what can
-// be due to that, but counts it in w.spared.
+// be due to that, but counts it in w.excused.
 func (w *world) judge() {
 	if len(w.violations) > 0 {
 		return // the run may have been cut short
@@ -35,11 +36,11 @@ func (w *world) judge() {
 		calls := byKey[key]
 		slices.SortStableFunc(calls, func(a, b *call) int { return cmp.Compare(a.begin, b.begin) })
 		w.judgeStatus(calls)
-		switch key[0] {
+		switch key[0] { // c: a create; k: the Key API
 		case 'c':
 			w.judgeCreates(key, calls, owners)
 			continue
-		case 'p': // package check judges purchases and checkouts
+		case 'p': // a purchase or checkout, which package check judges
 			continue
 		}
 		w.judgeGrants(key, calls)
@@ -65,7 +66,7 @@ var problems = map[string]string{
 
 func (w *world) judgeStatus(calls []*call) {
 	for _, c := range calls {
-		if c.is("internal") && w.rotten[c.node] {
+		if c.is("internal") && w.damagedDisks[c.node] {
 			continue // the node has detected that its disk is damaged, and is about to exit
 		}
 		if c.verb == "local" && c.is("unavailable") && slices.ContainsFunc(w.loads[c.node], span{c.begin, c.end}.overlaps) {
@@ -78,15 +79,15 @@ func (w *world) judgeStatus(calls []*call) {
 }
 
 // judgeCreates checks that a key has one response, for one payload, and that a unique
-// value is in one resource.
+// value is in one resource. owners has the resource of each value seen so far.
 func (w *world) judgeCreates(key string, calls []*call, owners map[string]string) {
-	var first, recorded *call // the first 201, and the first recorded duplicate
+	var first, duplicate *call // the first 201, and the first recorded duplicate
 	for _, c := range calls {
 		switch {
 		case c.ok() && first == nil:
 			first = c
-		case c.is("duplicate-resource") && recorded == nil:
-			recorded = c
+		case c.is("duplicate-resource") && duplicate == nil:
+			duplicate = c
 		case c.ok() && (string(c.answer.body) != string(first.answer.body)):
 			w.violate("two responses for one key: %v; %v", first, c)
 		}
@@ -97,8 +98,8 @@ func (w *world) judgeCreates(key string, calls []*call, owners map[string]string
 	if first == nil {
 		return
 	}
-	if recorded != nil && recorded.variant == first.variant {
-		w.violate("a key was answered both ways: %v; %v", first, recorded)
+	if duplicate != nil && duplicate.variant == first.variant {
+		w.violate("a key was answered both ways: %v; %v", first, duplicate)
 	}
 	var resource struct {
 		ID   string `json:"id"`
@@ -124,9 +125,9 @@ func (w *world) judgeCreates(key string, calls []*call, owners map[string]string
 // granted is a granted claim, and what its holder did with it.
 type granted struct {
 	*call
-	leaseEnd time.Duration // the earliest
+	leaseEnd time.Duration // the earliest time at which its lease may end
 	ended    time.Duration // the earliest time at which its holder may have ended it, or never
-	kept     bool          // it was ended by fail, which keeps the record
+	failed   bool          // it was ended by fail, which keeps the record
 }
 
 const never = time.Duration(1<<63 - 1)
@@ -153,11 +154,11 @@ func grants(calls []*call) (all []*granted) {
 		case c.verb == "renew" && c.ok():
 			g.leaseEnd = max(g.leaseEnd, c.begin+c.lease)
 		case c.verb == "fail" && c.begin < g.ended:
-			g.ended, g.kept = c.begin, true
+			g.ended, g.failed = c.begin, true
 		case (c.verb == "complete" || c.verb == "release") && c.begin < g.ended:
-			g.ended, g.kept = c.begin, false
+			g.ended, g.failed = c.begin, false
 		case c.verb == "complete" || c.verb == "release":
-			g.kept = false
+			g.failed = false
 		}
 	}
 	slices.SortFunc(all, func(a, b *granted) int { return cmp.Compare(a.record.Fence, b.record.Fence) })
@@ -199,10 +200,10 @@ func (w *world) judgeGrants(key string, calls []*call) {
 		if g.ended < next.end {
 			continue // its holder has ended it, or tried to
 		}
-		tooSoon, blocked := next.end < g.leaseEnd-early, g.block && next.end < g.leaseEnd+g.ttl-early
+		tooSoon, blocked := next.end < g.leaseEnd-earlyMargin, g.block && next.end < g.leaseEnd+g.ttl-earlyMargin
 		switch {
 		case (tooSoon || blocked && g.ttl < longTTL) && w.timeMayStandStill(span{g.begin, next.end}):
-			w.spared++
+			w.excused++
 		case tooSoon:
 			w.violate("%s was granted again before its lease ended at %.6f: %v; %v", key, g.leaseEnd.Seconds(), g.call, next.call)
 		case blocked:
@@ -261,7 +262,7 @@ func (w *world) judgeResponses(key string, calls []*call) {
 			w.violate("a response that nobody sent: %v", c)
 			continue
 		}
-		known = append(known, seen{body, by.begin, c.end, by.begin + by.ttl - early, by.ttl < longTTL, c})
+		known = append(known, seen{body, by.begin, c.end, by.begin + by.ttl - earlyMargin, by.ttl < longTTL, c})
 	}
 	slices.SortStableFunc(known, func(a, b seen) int { return cmp.Compare(a.from, b.from) })
 	for _, c := range calls {
@@ -273,7 +274,7 @@ func (w *world) judgeResponses(key string, calls []*call) {
 				continue
 			}
 			if k.short && w.timeMayStandStill(span{k.sentAt, c.end}) {
-				w.spared++
+				w.excused++
 			} else {
 				w.violate("%s was completed, and that was lost or changed: %v; %v", key, k.call, c)
 			}

@@ -56,8 +56,8 @@ func (l log) GetLog(index uint64, into *raft.Log) error {
 func (l log) StoreLog(e *raft.Log) error { return l.StoreLogs([]*raft.Log{e}) }
 
 // StoreLogs implements raft.LogStore. It returns when the entries are synced. If the disk is
-// failing, half of them are written and none synced. A disk that lies reports success, but has
-// synced only one time in 20.
+// failing, half of them are written and none synced. With fakesSyncs it reports success, but syncs
+// only one time in 20.
 func (l log) StoreLogs(all []*raft.Log) error {
 	l.mu.Lock()
 	failing := l.trouble.failing
@@ -87,7 +87,7 @@ func (l log) StoreLogs(all []*raft.Log) error {
 	for _, e := range all {
 		l.wrote(e)
 	}
-	if l.liar && !l.dice.happens(0.05) {
+	if l.fakesSyncs && !l.dice.happens(0.05) {
 		return nil
 	}
 	l.mu.Lock()
@@ -128,11 +128,11 @@ func (d *disk) spoil() bool {
 	if len(d.log.all) == 0 {
 		return false
 	}
-	e := &d.log.all[d.dice.n(len(d.log.all))]
+	e := &d.log.all[d.dice.below(len(d.log.all))]
 	if len(e.Data) == 0 {
 		return false
 	}
 	e.Data = slices.Clone(e.Data)
-	e.Data[d.dice.n(len(e.Data))] ^= 1 << d.dice.n(8)
+	e.Data[d.dice.below(len(e.Data))] ^= 1 << d.dice.below(8)
 	return true
 }

@@ -23,7 +23,7 @@ func (d *dice) float() float64 {
 
 func (d *dice) happens(p float64) bool { return p > 0 && d.float() < p }
 
-func (d *dice) n(n int) int {
+func (d *dice) below(n int) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.r.IntN(n)
@@ -40,7 +40,7 @@ type rule struct {
 	from, to string
 	cut      bool          // nothing gets through
 	closes   bool          // each connection that is dialled this way is accepted and closed, as by a proxy
-	late     time.Duration // longest extra delay
+	maxDelay time.Duration // longest extra delay
 	lose     float64       // share of raft's messages that are lost
 	double   float64       // share of them that arrive twice
 	spoil    float64       // share of them with a flipped bit in an entry
@@ -127,8 +127,8 @@ func (n *network) isClosing(from, to string) bool {
 	return false
 }
 
-// closePort ends the connections that a host has accepted, and all that others dial to it until
-// remove is called. Those that it dials itself still work.
+// closePort ends the connections dialled from one host ("": any) to another, and closes new ones
+// until remove is called. Those dialled in the other direction still work.
 func (n *network) closePort(from, to string, f *Fault) (remove func()) {
 	r := &rule{from: from, to: to, closes: true, fault: f}
 	remove = n.add(r)
@@ -153,22 +153,22 @@ func (n *network) fate(from, to string) fate {
 		if !r.matches(from, to) {
 			continue
 		}
-		bitten := r.cut // whether the rule has an effect on this message
+		affected := r.cut // whether the rule has an effect on this message
 		f.lost = f.lost || r.cut
-		if r.late > 0 {
-			f.delay += n.dice.between(0, r.late)
-			bitten = true
+		if r.maxDelay > 0 {
+			f.delay += n.dice.between(0, r.maxDelay)
+			affected = true
 		}
 		if n.dice.happens(r.lose) {
-			f.lost, bitten = true, true
+			f.lost, affected = true, true
 		}
 		if n.dice.happens(r.double) {
-			f.doubled, bitten = true, true
+			f.doubled, affected = true, true
 		}
 		if n.dice.happens(r.spoil) {
-			f.spoilt = true // it bites if there is an entry to spoil
+			f.spoilt = true // an effect only if the message has an entry
 		}
-		if bitten {
+		if affected {
 			r.fault.noteEffect()
 		}
 	}

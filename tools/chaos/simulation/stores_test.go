@@ -27,7 +27,7 @@ func TestWhatIsCommittedDuringALongSyncNeedsAnother(t *testing.T) {
 				}
 			}
 			over := make(chan struct{})
-			d.setTrouble(func(t *trouble) { t.stall, t.over = &Fault{}, over })
+			d.setTrouble(func(t *trouble) { t.stall, t.stallEnded = &Fault{}, over })
 			set("before")
 			long := make(chan error, 1)
 			go func() { long <- s.Sync() }()
@@ -43,7 +43,7 @@ func TestWhatIsCommittedDuringALongSyncNeedsAnother(t *testing.T) {
 			if err := <-long; err != nil {
 				t.Fatal(err)
 			}
-			left, lost := d.after(true)
+			left, lost := d.afterCrash(true)
 			value, err := left.stores["s"].live.Get([]byte("k"))
 			if err != nil || string(value) != want.value || lost != want.lost {
 				t.Errorf("synced again: %v. There is %q, %v, with %d writes lost; want %q and %d", another, value, err, lost, want.value, want.lost)

@@ -139,13 +139,13 @@ type pipe struct {
 	serial   uint64
 	accepted bool // this is not the end that has dialled
 
-	mu       sync.Mutex
-	received []segment     // what the far end has written
-	wake     chan struct{} // signals a change of received, closed or deadline
-	closed   bool          // by this end
-	ended    bool          // by the far end; data that was sent before can still be read
-	broken   bool          // reset, such as by the death of a process
-	deadline time.Time     // for reads
+	mu        sync.Mutex
+	received  []segment     // what the far end has written
+	wake      chan struct{} // signals a change of received, closed or deadline
+	closed    bool          // by this end
+	farClosed bool          // by the far end; data that was sent before can still be read
+	broken    bool          // reset, such as by the death of a process
+	deadline  time.Time     // for reads
 }
 
 type segment struct {
@@ -221,7 +221,7 @@ func (c *pipe) readable() (wait time.Duration, changed <-chan struct{}, err erro
 		return wait, changed, nil
 	case len(c.received) > 0:
 		return min(wait, max(0, c.received[0].at.Sub(now))), changed, nil
-	case c.ended:
+	case c.farClosed:
 		return 0, nil, io.EOF
 	}
 	return wait, changed, nil
@@ -273,7 +273,7 @@ func (c *pipe) Close() error {
 	c.mu.Unlock()
 	c.signal()
 	c.far.mu.Lock()
-	c.far.ended = true
+	c.far.farClosed = true
 	c.far.mu.Unlock()
 	c.far.signal()
 	c.forget()

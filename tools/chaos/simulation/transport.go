@@ -42,9 +42,9 @@ type raftTransport struct {
 	once    sync.Once
 	running sync.WaitGroup
 
-	mu   sync.Mutex
-	open map[raft.ServerAddress]net.Conn // opened by this node
-	held map[net.Conn]struct{}           // opened by peers
+	mu       sync.Mutex
+	dialled  map[raft.ServerAddress]net.Conn // opened by this node
+	accepted map[net.Conn]struct{}           // opened by peers
 }
 
 const (
@@ -63,7 +63,7 @@ var (
 func newRaftTransport(h *host, p *port, layer raft.StreamLayer) *raftTransport {
 	t := &raftTransport{
 		host: h, addr: h.addr, port: p, net: p.net, layer: layer, calls: make(chan raft.RPC),
-		closed: make(chan struct{}), open: map[raft.ServerAddress]net.Conn{}, held: map[net.Conn]struct{}{},
+		closed: make(chan struct{}), dialled: map[raft.ServerAddress]net.Conn{}, accepted: map[net.Conn]struct{}{},
 	}
 	t.running.Go(t.accept)
 	p.mu.Lock()
@@ -72,7 +72,7 @@ func newRaftTransport(h *host, p *port, layer raft.StreamLayer) *raftTransport {
 	return t
 }
 
-// accept keeps the connections that peers open until they break.
+// accept accepts the connections of peers, and holds each open until it breaks.
 func (t *raftTransport) accept() {
 	for {
 		c, err := t.layer.Accept()
@@ -80,24 +80,24 @@ func (t *raftTransport) accept() {
 			return
 		}
 		t.mu.Lock()
-		t.held[c] = struct{}{}
+		t.accepted[c] = struct{}{}
 		t.mu.Unlock()
 		t.running.Go(func() {
 			_, _ = io.Copy(io.Discard, c)
 			_ = c.Close()
 			t.mu.Lock()
-			delete(t.held, c)
+			delete(t.accepted, c)
 			t.mu.Unlock()
 		})
 	}
 }
 
-// admit opens a connection to target, unless one is open.
-func (t *raftTransport) admit(target raft.ServerAddress) error {
+// connect opens a connection to target, unless one is open.
+func (t *raftTransport) connect(target raft.ServerAddress) error {
 	t.mu.Lock()
-	_, stands := t.open[target]
+	_, isOpen := t.dialled[target]
 	t.mu.Unlock()
-	if stands {
+	if isOpen {
 		return nil
 	}
 	c, err := t.layer.Dial(target, answerTimeout)
@@ -112,16 +112,16 @@ func (t *raftTransport) admit(target raft.ServerAddress) error {
 		return errClosed
 	default:
 	}
-	if _, stands := t.open[target]; stands {
+	if _, isOpen := t.dialled[target]; isOpen {
 		_ = c.Close()
 		return nil
 	}
-	t.open[target] = c
+	t.dialled[target] = c
 	t.running.Go(func() {
 		_, _ = io.Copy(io.Discard, c)
 		_ = c.Close()
 		t.mu.Lock()
-		delete(t.open, target)
+		delete(t.dialled, target)
 		t.mu.Unlock()
 	})
 	return nil
@@ -141,7 +141,7 @@ func (t *raftTransport) wait(d time.Duration) bool {
 
 // call sends request and returns the answer. content is that of the snapshot to install, or nil.
 func (t *raftTransport) call(target raft.ServerAddress, request any, content []byte) (any, error) {
-	if err := t.admit(target); err != nil {
+	if err := t.connect(target); err != nil {
 		return nil, err
 	}
 	if r, ok := request.(*raft.AppendEntriesRequest); ok {
@@ -244,16 +244,16 @@ func (t *raftTransport) copied(request any, to string, spoil bool) any {
 		c.Entries[i] = &log
 	}
 	if n := len(c.Entries); spoil && n > 0 {
-		if data := c.Entries[t.net.dice.n(n)].Data; len(data) > 0 {
-			data[t.net.dice.n(len(data))] ^= 1 << t.net.dice.n(8)
+		if data := c.Entries[t.net.dice.below(n)].Data; len(data) > 0 {
+			data[t.net.dice.below(len(data))] ^= 1 << t.net.dice.below(8)
 			t.net.spoiler(t.host.name, to).noteEffect()
 		}
 	}
 	return &c
 }
 
-// take copies the answer of a call to into.
-func take[T any](into *T, answer any, err error) error {
+// copyAnswer copies the answer of a call to into.
+func copyAnswer[T any](into *T, answer any, err error) error {
 	if err != nil {
 		return err
 	}
@@ -268,25 +268,25 @@ func take[T any](into *T, answer any, err error) error {
 // AppendEntries implements raft.Transport.
 func (t *raftTransport) AppendEntries(_ raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	answer, err := t.call(target, args, nil)
-	return take(resp, answer, err)
+	return copyAnswer(resp, answer, err)
 }
 
 // RequestVote implements raft.Transport.
 func (t *raftTransport) RequestVote(_ raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	answer, err := t.call(target, args, nil)
-	return take(resp, answer, err)
+	return copyAnswer(resp, answer, err)
 }
 
 // RequestPreVote implements raft.WithPreVote.
 func (t *raftTransport) RequestPreVote(_ raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	answer, err := t.call(target, args, nil)
-	return take(resp, answer, err)
+	return copyAnswer(resp, answer, err)
 }
 
 // TimeoutNow implements raft.Transport.
 func (t *raftTransport) TimeoutNow(_ raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
 	answer, err := t.call(target, args, nil)
-	return take(resp, answer, err)
+	return copyAnswer(resp, answer, err)
 }
 
 // InstallSnapshot implements raft.Transport.
@@ -296,7 +296,7 @@ func (t *raftTransport) InstallSnapshot(_ raft.ServerID, target raft.ServerAddre
 		return err
 	}
 	answer, err := t.call(target, args, content)
-	return take(resp, answer, err)
+	return copyAnswer(resp, answer, err)
 }
 
 // Consumer implements raft.Transport.
@@ -327,10 +327,10 @@ func (t *raftTransport) Close() error {
 	_ = t.layer.Close()
 	t.mu.Lock()
 	var all []net.Conn
-	for _, c := range t.open {
+	for _, c := range t.dialled {
 		all = append(all, c)
 	}
-	for c := range t.held {
+	for c := range t.accepted {
 		all = append(all, c)
 	}
 	t.mu.Unlock()

@@ -27,13 +27,13 @@ type call struct {
 	ttl     time.Duration
 	block   bool
 	sent    string // body of the response sent
-	// What a claim buys, and the operation of an earlier purchase beside which it wants another.
+	// purchase names what a claim buys. allow is the id of an earlier purchase that it may repeat.
 	purchase, allow string
 
 	begin, end time.Duration
 	answer     *answer // nil if there was none
 	record     record  // if the Key API answered with 2xx
-	worked     string  // how the granted work was to end; "" if no claim was granted
+	workEnd    string  // how its worker meant to end a granted claim: a verb or "nothing"; otherwise ""
 }
 
 func (c *call) ok() bool { return c.answer != nil && c.answer.status/100 == 2 }
@@ -83,19 +83,19 @@ func brief(s string) string {
 // records them for the checks at the end.
 type client struct {
 	*world
-	n     int
-	dice  *dice
-	stop  <-chan struct{}
-	epoch *atomic.Int64 // highest number of a key in use; it rises during the run
+	id        int
+	dice      *dice
+	stop      <-chan struct{}
+	newestKey *atomic.Int64 // highest number of a key in use; it rises during the run
 }
 
 // startClients starts the load. stop ends it and waits.
 func (w *world) startClients() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	var epoch atomic.Int64
+	var newestKey atomic.Int64
 	for i := range clients {
-		c := &client{world: w, n: i, dice: newDice(w.o.Seed, 1000+uint64(i)), stop: ctx.Done(), epoch: &epoch}
+		c := &client{world: w, id: i, dice: newDice(w.o.Seed, 1000+uint64(i)), stop: ctx.Done(), newestKey: &newestKey}
 		running.Go(func() {
 			for !isClosed(c.stop) {
 				c.step()
@@ -110,11 +110,11 @@ func (w *world) startClients() (stop func()) {
 
 // do makes a call at a random node and records it.
 func (c *client) do(call *call, r request) *call {
-	h := c.host(c.dice.n(nodes))
-	call.client, call.node = c.n, h.name
-	call.begin = c.at(time.Now())
+	h := c.host(c.dice.below(nodes))
+	call.client, call.node = c.id, h.name
+	call.begin = c.sinceStart(time.Now())
 	call.answer = c.send(h, r)
-	call.end = c.at(time.Now())
+	call.end = c.sinceStart(time.Now())
 	if call.ok() && call.verb != "create" && len(call.answer.body) > 0 {
 		call.record = c.world.record(call.answer)
 	}
@@ -135,18 +135,18 @@ func (c *client) pause(low, high time.Duration) {
 	}
 }
 
-// number returns the number of one of the six keys in use, so that clients often meet on the
-// same key. If the epoch is 20, these are 15 to 20.
-func (c *client) number() int64 {
-	at := c.epoch.Load()
+// pickKey returns the number of one of the six keys in use, so that clients often meet on the
+// same key. If newestKey is 20, these are 15 to 20.
+func (c *client) pickKey() int64 {
+	at := c.newestKey.Load()
 	if c.dice.happens(0.12) {
-		at = c.epoch.Add(1)
+		at = c.newestKey.Add(1)
 	}
-	return max(0, at-int64(c.dice.n(6)))
+	return max(0, at-int64(c.dice.below(6)))
 }
 
 func (c *client) step() {
-	n := c.number()
+	n := c.pickKey()
 	switch p := c.dice.float(); {
 	case p < 0.08:
 		c.buy(n)
@@ -164,7 +164,7 @@ func (c *client) step() {
 	c.pause(5*time.Millisecond, 80*time.Millisecond)
 }
 
-// create creates a resource with one of two payloads. Two of eight keys have the same
+// create creates a resource with one of two payloads. Keys 6 and 7 of every eight share their
 // unique value.
 func (c *client) create(n int64) {
 	key := fmt.Sprintf("c%d", n)
@@ -187,9 +187,9 @@ func (c *client) create(n int64) {
 	}
 }
 
-// terms returns the lease, retention and policy of a key. They are the same for all its
+// keySettings returns the lease, retention and policy of a key. They are the same for all its
 // clients.
-func terms(n int64) (lease, ttl time.Duration, block bool) {
+func keySettings(n int64) (lease, ttl time.Duration, block bool) {
 	lease = []time.Duration{200 * time.Millisecond, 500 * time.Millisecond, 1500 * time.Millisecond}[n%3]
 	ttl = longTTL
 	if n%4 == 3 {
@@ -200,7 +200,7 @@ func terms(n int64) (lease, ttl time.Duration, block bool) {
 
 // claimAndWork claims a key and, if that is granted, acts as its worker.
 func (c *client) claimAndWork(n int64) {
-	lease, ttl, block := terms(n)
+	lease, ttl, block := keySettings(n)
 	claim := &call{verb: "claim", key: fmt.Sprintf("k%d", n), variant: "a", lease: lease, ttl: ttl, block: block}
 	if c.dice.happens(0.1) {
 		claim.variant = "b"
@@ -210,7 +210,7 @@ func (c *client) claimAndWork(n int64) {
 		body["on_lapse"] = "block"
 	}
 	if c.dice.happens(0.5) {
-		claim.attempt = fmt.Sprintf("t%d-%d", c.n, c.dice.n(1<<30))
+		claim.attempt = fmt.Sprintf("t%d-%d", c.id, c.dice.below(1<<30))
 		body["attempt_id"] = claim.attempt
 	}
 	r := request{method: http.MethodPost, path: keyPath(claim.key, "claim"), body: body}
@@ -232,7 +232,7 @@ func (c *client) claimAndWork(n int64) {
 func (c *client) buy(n int64) {
 	purchase := fmt.Sprintf("p%d", n)
 	claim := &call{
-		verb: "claim", key: fmt.Sprintf("%s-%d", purchase, c.dice.n(3)), variant: "a", lease: 500 * time.Millisecond, ttl: longTTL, block: true,
+		verb: "claim", key: fmt.Sprintf("%s-%d", purchase, c.dice.below(3)), variant: "a", lease: 500 * time.Millisecond, ttl: longTTL, block: true,
 		purchase: purchase,
 	}
 	if c.dice.happens(0.25) {
@@ -257,7 +257,7 @@ func (c *client) buy(n int64) {
 // checkOut tries a key of its own twice, with either policy, and then cancels it. Each attempt dies,
 // or is declined and releases the key.
 func (c *client) checkOut() {
-	key, block := fmt.Sprintf("p%d-checkout-%d", c.epoch.Load(), c.dice.n(1<<30)), c.dice.happens(0.3)
+	key, block := fmt.Sprintf("p%d-checkout-%d", c.newestKey.Load(), c.dice.below(1<<30)), c.dice.happens(0.3)
 	const lease = 200 * time.Millisecond
 	for range 2 {
 		claim := &call{verb: "claim", key: key, variant: "a", lease: lease, ttl: longTTL, block: block}
@@ -266,9 +266,9 @@ func (c *client) checkOut() {
 		switch {
 		case !claim.ok() || claim.answer.status != http.StatusCreated:
 		case c.dice.happens(0.5):
-			claim.worked = "nothing"
+			claim.workEnd = "nothing"
 		default:
-			claim.worked = "release"
+			claim.workEnd = "release"
 			c.write(claim, "release", map[string]any{"fence": claim.record.Fence}, "")
 		}
 	}
@@ -290,16 +290,16 @@ func (c *client) work(claim *call) {
 	}
 	switch p := c.dice.float(); {
 	case p < 0.70:
-		claim.worked = "complete"
+		claim.workEnd = "complete"
 		c.complete(claim)
 	case p < 0.80:
-		claim.worked = "release"
+		claim.workEnd = "release"
 		c.write(claim, "release", map[string]any{"fence": fence}, "")
 	case p < 0.85:
-		claim.worked = "fail"
+		claim.workEnd = "fail"
 		c.write(claim, "fail", map[string]any{"fence": fence}, "")
 	default:
-		claim.worked = "nothing"
+		claim.workEnd = "nothing"
 	}
 }
 
@@ -308,7 +308,7 @@ func (c *client) complete(claim *call) {
 	body := func(sent string) map[string]any {
 		return map[string]any{"fence": fence, "response": map[string]any{"status": 200, "body": sent}}
 	}
-	sent := fmt.Sprintf("done-%s-%d-%d", claim.key, fence, c.n)
+	sent := fmt.Sprintf("done-%s-%d-%d", claim.key, fence, c.id)
 	if fence%7 == 0 {
 		sent += fmt.Sprintf("-%01200d", fence) // long enough to be compressed
 	}
@@ -328,21 +328,21 @@ func (c *client) complete(claim *call) {
 // notes the answer, and then completes or releases the claim by the fence that it read.
 // Others may do the same at the same time.
 func (c *client) settle(n int64) {
-	lease, ttl, _ := terms(n)
+	lease, ttl, _ := keySettings(n)
 	key := fmt.Sprintf("k%d", n)
-	lost := c.do(&call{verb: "get", key: key, lease: lease, ttl: ttl}, request{method: http.MethodGet, path: keyPath(key, "")})
-	if !lost.ok() || lost.record.State != "unknown" {
+	abandoned := c.do(&call{verb: "get", key: key, lease: lease, ttl: ttl}, request{method: http.MethodGet, path: keyPath(key, "")})
+	if !abandoned.ok() || abandoned.record.State != "unknown" {
 		return
 	}
-	fence := lost.record.Fence
+	fence := abandoned.record.Fence
 	c.do(&call{verb: "note", key: key, fence: fence}, request{command: &fsm.Command{
 		Kind: fsm.Kind_NOTE, Namespace: api.DefaultNamespace, Key: key, Fence: fence, Note: noteOf(fence),
 	}})
 	c.pause(0, 50*time.Millisecond)
 	if c.dice.happens(0.6) {
-		c.complete(lost)
+		c.complete(abandoned)
 	} else {
-		c.write(lost, "release", map[string]any{"fence": fence}, "")
+		c.write(abandoned, "release", map[string]any{"fence": fence}, "")
 	}
 }
 
@@ -355,7 +355,7 @@ func (c *client) write(claim *call, verb string, body map[string]any, sent strin
 }
 
 func (c *client) read(n int64) {
-	_, ttl, _ := terms(n)
+	_, ttl, _ := keySettings(n)
 	get := &call{verb: "get", key: fmt.Sprintf("k%d", n), ttl: ttl}
 	path := keyPath(get.key, "")
 	if c.dice.happens(0.3) {
@@ -375,10 +375,10 @@ func (w *world) readBack() {
 			last = max(last, n)
 		}
 	}
-	reader := &client{world: w, n: clients, dice: newDice(w.o.Seed, 2000), stop: make(chan struct{})}
+	reader := &client{world: w, id: clients, dice: newDice(w.o.Seed, 2000), stop: make(chan struct{})}
 	for n := range last + 1 {
 		key := fmt.Sprintf("k%d", n)
-		_, ttl, _ := terms(n)
+		_, ttl, _ := keySettings(n)
 		get := reader.do(&call{verb: "get", key: key, ttl: ttl}, request{method: http.MethodGet, path: keyPath(key, "")})
 		if get.answer == nil || get.is("unavailable") {
 			w.violate("with all well again %s does not answer for %s", get.node, key)

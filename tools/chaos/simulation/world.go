@@ -32,10 +32,10 @@ const (
 	clientTimeout  = 3 * time.Second
 	longTTL        = time.Hour
 
-	// honest is how far a clock without a fault may be off.
-	honest = 10 * time.Millisecond
-	// mostLate is the longest delay that a fault adds to a message.
-	mostLate = 300 * time.Millisecond
+	// maxClockError is how far a clock without a fault may be off.
+	maxClockError = 10 * time.Millisecond
+	// maxFaultDelay is the longest delay that a fault adds to a message.
+	maxFaultDelay = 300 * time.Millisecond
 )
 
 // Options describe a run.
@@ -59,7 +59,7 @@ type Report struct {
 	Acked     int // calls answered with success
 	// Simulated is the simulated duration of the run.
 	Simulated time.Duration
-	Terms     int // with a leader
+	Terms     int // raft terms that had a leader
 	Installs  int // snapshots sent
 	// Lines are the trace: everything that happened, in order. Trace is its digest.
 	Trace string
@@ -125,7 +125,7 @@ func (t *trace) add(format string, args ...any) {
 
 // world is one run.
 type world struct {
-	requestTimeout time.Duration // of its nodes, if a test needs another than the usual one
+	requestTimeout time.Duration // of its nodes, if a test overrides the constant
 
 	o          Options
 	start      time.Time
@@ -138,17 +138,17 @@ type world struct {
 	running    sync.WaitGroup
 	newID      func() string
 
-	mu         sync.Mutex
-	hosts      []*host // the machines; one that has lost its disk is replaced by a new one
-	made       int     // hosts so far, replaced ones included
-	faults     []*Fault
-	rotten     map[string]bool   // hosts whose disks were damaged: they may answer with "internal"
-	loads      map[string][]span // when the store of each host was loading its keys
-	absences   []span            // when a node was down, cut off or being replaced
-	slow       []span            // when a clock was behind or losing time
-	violations []string
-	spared     int
-	calls      []*call
+	mu           sync.Mutex
+	hosts        []*host // the machines; one that has lost its disk is replaced by a new one
+	hostsMade    int     // hosts so far, replaced ones included
+	faults       []*Fault
+	damagedDisks map[string]bool   // hosts whose disks were damaged: they may answer with "internal"
+	loads        map[string][]span // when the store of each host was loading its keys
+	absences     []span            // when a node was down, cut off or being replaced
+	slowClocks   []span            // when a clock was behind or losing time
+	violations   []string
+	excused      int
+	calls        []*call
 }
 
 func newWorld(o Options) *world {
@@ -156,14 +156,14 @@ func newWorld(o Options) *world {
 	w := &world{
 		o: o, start: start, log: quiet(), plantedBug: planted{o.Plant},
 		trace: &trace{start: start, told: o.Told, sum: sha256.New()},
-		net:   newNetwork(newDice(o.Seed, 1)), rotten: map[string]bool{}, loads: map[string][]span{},
+		net:   newNetwork(newDice(o.Seed, 1)), damagedDisks: map[string]bool{}, loads: map[string][]span{},
 	}
-	w.raftChecks = &raftChecks{world: w, entries: map[place][32]byte{}, leaders: map[uint64]string{}}
+	w.raftChecks = &raftChecks{world: w, entries: map[entryID][32]byte{}, leaders: map[uint64]string{}}
 	w.net.watch = w.raftChecks.seen
 	var ids atomic.Uint64
 	w.newID = func() string { return fmt.Sprintf("r%d", ids.Add(1)) }
 	if o.Told != nil {
-		w.log = slog.New(slog.NewTextHandler(teller{w.trace}, &slog.HandlerOptions{Level: slog.LevelInfo}))
+		w.log = slog.New(slog.NewTextHandler(logPrinter{w.trace}, &slog.HandlerOptions{Level: slog.LevelInfo}))
 	}
 	for range nodes {
 		w.addHost()
@@ -178,27 +178,27 @@ func (w *world) addHost() {
 	w.peers = append(w.peers, cluster.Peer{ID: h.name, Addr: h.addr})
 }
 
-// teller prints the nodes' logs between the lines of the trace, but not into it.
-type teller struct{ *trace }
+// logPrinter prints the nodes' logs between the lines of the trace. They are not part of its digest.
+type logPrinter struct{ *trace }
 
-func (t teller) Write(b []byte) (int, error) {
+func (t logPrinter) Write(b []byte) (int, error) {
 	t.told("      " + strings.TrimSpace(string(b)))
 	return len(b), nil
 }
 
 func (w *world) newHost(join string) *host {
-	w.made++
-	name := fmt.Sprintf("n%d", w.made)
+	w.hostsMade++
+	name := fmt.Sprintf("n%d", w.hostsMade)
 	h := &host{world: w, name: name, addr: name + ":7000", join: join}
-	h.disk = newDisk(newDice(w.o.Seed, 100+uint64(w.made)))
-	h.disk.liar = w.o.Plant == LyingDisk
-	h.rightClock()
+	h.disk = newDisk(newDice(w.o.Seed, 100+uint64(w.hostsMade)))
+	h.disk.fakesSyncs = w.o.Plant == LyingDisk
+	h.correctClock()
 	return h
 }
 
-// rightClock sets a clock that is right, within honest.
-func (h *host) rightClock() {
-	h.clock.set(h.world.net.dice.between(-honest, honest), 0, nil)
+// correctClock makes the host's clock right, within maxClockError.
+func (h *host) correctClock() {
+	h.clock.set(h.world.net.dice.between(-maxClockError, maxClockError), 0, nil)
 }
 
 // host returns the host at position i.
@@ -222,7 +222,7 @@ func (w *world) violate(format string, args ...any) {
 	w.violations = append(w.violations, v)
 }
 
-func (w *world) at(t time.Time) time.Duration { return t.Sub(w.start) }
+func (w *world) sinceStart(t time.Time) time.Duration { return t.Sub(w.start) }
 
 // span is a stretch of time.
 type span struct{ begin, end time.Duration }
@@ -231,11 +231,11 @@ func (s span) overlaps(t span) bool { return s.begin < t.end && t.begin < s.end 
 
 // during runs f and adds the time that it took to a list.
 func (w *world) during(into *[]span, f func()) {
-	began := w.at(time.Now())
+	began := w.sinceStart(time.Now())
 	f()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	*into = append(*into, span{began, w.at(time.Now())})
+	*into = append(*into, span{began, w.sinceStart(time.Now())})
 }
 
 // timeMayStandStill reports whether cluster time may have been late during s, because one clock was
@@ -250,7 +250,7 @@ func (w *world) during(into *[]span, f func()) {
 // When n3 returns, cluster time jumps ahead by half an hour, and leases granted before that expire
 // early.
 func (w *world) timeMayStandStill(s span) bool {
-	for _, slow := range w.slow {
+	for _, slow := range w.slowClocks {
 		for _, absent := range w.absences {
 			if slow.overlaps(s) && slow.overlaps(absent) {
 				return true
@@ -260,8 +260,8 @@ func (w *world) timeMayStandStill(s span) bool {
 	return false
 }
 
-// place identifies a log entry. Raft promises that no two entries share both.
-type place struct{ index, term uint64 }
+// entryID identifies a log entry. Raft promises that no two entries have the same index and term.
+type entryID struct{ index, term uint64 }
 
 // raftChecks checks two promises of Raft during the run: one leader per term, and one entry for
 // each index and term.
@@ -269,7 +269,7 @@ type raftChecks struct {
 	world *world
 
 	mu       sync.Mutex
-	entries  map[place][32]byte
+	entries  map[entryID][32]byte
 	leaders  map[uint64]string
 	term     uint64
 	leader   string
@@ -279,7 +279,7 @@ type raftChecks struct {
 // stored checks an entry that a host writes to its log.
 func (l *raftChecks) stored(host string, e *raft.Log) {
 	sum := sha256.Sum256(e.Data)
-	at := place{e.Index, e.Term}
+	at := entryID{e.Index, e.Term}
 	l.mu.Lock()
 	known, ok := l.entries[at]
 	l.entries[at] = sum
@@ -334,7 +334,7 @@ func (l *raftChecks) leading() string {
 func Run(o Options) *Report {
 	w := newWorld(o)
 	stopClients := func() {}
-	if w.begin() {
+	if w.startCluster() {
 		stopClients = w.startClients()
 		w.injectAll()
 		w.heal()
@@ -342,7 +342,7 @@ func Run(o Options) *Report {
 	stopClients()
 	if len(w.violations) == 0 {
 		w.readBack()
-		w.compare()
+		w.compareStates()
 	}
 	for _, h := range w.all() {
 		h.kill()
@@ -356,7 +356,7 @@ func Run(o Options) *Report {
 func (w *world) report() *Report {
 	r := &Report{
 		Seed: w.o.Seed, Tried: len(w.faults), Effective: map[string]int{}, Calls: len(w.calls), Simulated: time.Since(w.start),
-		Terms: len(w.raftChecks.leaders), Installs: w.raftChecks.installs, Spared: w.spared, History: w.history(), Margin: w.margin(), Violations: w.violations,
+		Terms: len(w.raftChecks.leaders), Installs: w.raftChecks.installs, Spared: w.excused, History: w.history(), Margin: w.margin(), Violations: w.violations,
 		Trace: hex.EncodeToString(w.trace.sum.Sum(nil)), Lines: w.trace.lines,
 	}
 	for _, f := range w.faults {
@@ -372,8 +372,8 @@ func (w *world) report() *Report {
 	return r
 }
 
-// begin starts the nodes and waits until the cluster has formed.
-func (w *world) begin() bool {
+// startCluster starts the nodes and waits until the cluster has formed.
+func (w *world) startCluster() bool {
 	for _, h := range w.all() {
 		if err := h.start(); err != nil {
 			w.violate("%v", err)
@@ -393,7 +393,7 @@ func (w *world) allReady() bool {
 	return true
 }
 
-// await polls cond every 20 ms. If it does not hold within limit, that is a violation.
+// await polls cond every 20 ms. If it does not hold within limit, it reports a violation.
 func (w *world) await(otherwise string, limit time.Duration, cond func() bool) bool {
 	for began := time.Now(); !cond(); time.Sleep(20 * time.Millisecond) {
 		if time.Since(began) > limit {
@@ -424,8 +424,8 @@ func (w *world) heal() {
 	w.await("the cluster does not come back", 30*time.Second, w.allReady)
 }
 
-// compare compares the states of all nodes at the same log index.
-func (w *world) compare() {
+// compareStates compares the states of all nodes at the same log index.
+func (w *world) compareStates() {
 	w.await("the nodes do not come to the same place in the log", 20*time.Second, func() bool {
 		var index []uint64
 		var sums []string
