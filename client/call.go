@@ -19,6 +19,8 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
+// This file sends one call to the cluster: it chooses the nodes, and retries at the next one.
+
 const (
 	// The pause between two tries of a call is random, up to a limit that doubles from
 	// electionPause to maxPause. The first ones are short, as a cluster whose leader has died
@@ -26,9 +28,9 @@ const (
 	electionPause, maxPause = 5 * time.Millisecond, 2 * time.Second
 	// shortestTry is the least time that a node gets to answer, even if the lease is shorter.
 	shortestTry = 100 * time.Millisecond
-	// A node that gave no answer, or is cut off from its peers, is asked last for avoidFor. Then one
-	// call tries it again, and the others go on asking it last. While nothing changes, each pause is
-	// twice as long as the last one, up to longestAvoid.
+	// If a node gives no answer, or is cut off from its peers, calls ask it last for a time: at first
+	// for avoidFor. After that time, a single call tries it in its usual turn. If the node still
+	// fails, the time doubles, up to longestAvoid.
 	avoidFor, longestAvoid = 5 * time.Second, 5 * time.Minute
 )
 
@@ -63,7 +65,7 @@ var errOversized = errors.New("the answer is too long")
 //
 // No request carries an Idempotency-Key header, because net/http would resend it by itself.
 func (c *Client) call(ctx context.Context, q *request, decode func(*answer) error) error {
-	ctx, cancel := c.bounded(ctx, 0)
+	ctx, cancel := c.withDefaultTimeout(ctx, 0)
 	defer cancel()
 	order := c.order()
 	ready := make([]time.Time, len(order)) // when each node may be asked again, by its Retry-After
@@ -102,8 +104,8 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 		if !last.worthRetrying() || oversized == len(order) {
 			return last
 		}
-		// A node without a leader says 1 s, the least that Retry-After can say. Ignore that: the
-		// cluster may have a leader within milliseconds.
+		// Obey Retry-After, except the 1 s of a node without a leader. The header cannot say less,
+		// but the cluster may have a leader within milliseconds.
 		if last.Status != http.StatusServiceUnavailable || !last.Is(ErrUnavailable) || last.RetryAfter > time.Second {
 			ready[i] = c.now().Add(last.RetryAfter)
 		}
@@ -145,17 +147,16 @@ func (c *Client) tryTimeout(q *request, tries int) time.Duration {
 	return min(c.nodeTimeout, max(q.lease/3, shortestTry)<<min(tries, 10))
 }
 
-// try asks one node once. The node has limit to answer, and q.wait on top, for which it may wait
-// for another attempt.
+// try asks one node once. The node must answer within limit plus q.wait.
 func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Duration, decode func(*answer) error) *Error {
 	within, cancel := context.WithTimeout(ctx, limit+q.wait)
 	defer cancel()
 	if n.outage.Until.Load() > 0 {
-		n.outage.Fail(c.now(), avoidFor, longestAvoid) // if its pause is over, only this call tries the node
+		n.outage.Fail(c.now(), avoidFor, longestAvoid) // extend an expired outage, so that only this call probes the node
 	}
 	a, failed := c.sendAuthorized(within, n, q)
 	switch {
-	case failed != nil && failed.Status == 0:
+	case failed != nil && failed.Status == 0: // no answer: see below
 	case n.cutOff.Load():
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	default:
@@ -176,16 +177,16 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 	if failed.Status == 0 && ctx.Err() == nil {
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	}
-	if failed.byOlderNode(q) {
+	if failed.refusedByOlderNode(q) {
 		failed.Type, failed.Title = rules.ProblemType+string(ErrConflict), "The cluster does not allow it now"
 		failed.Detail = n.base + " runs an older release, which does not know this: upgrade it first"
 	}
 	return failed
 }
 
-// byOlderNode reports whether a node refused q because its release does not know the call, or a
+// refusedByOlderNode reports whether a node refused q because its release does not know the call, or a
 // field of the body. In every release, the detail for an unknown field begins with "the body has".
-func (e *Error) byOlderNode(q *request) bool {
+func (e *Error) refusedByOlderNode(q *request) bool {
 	return e.Is(ErrBadRequest) && strings.HasPrefix(e.Detail, "the body has ") || e.Is(ErrNotFound) && strings.HasSuffix(q.path, "/cancel")
 }
 

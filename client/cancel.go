@@ -25,17 +25,19 @@ import (
 // A 409 completed, in-progress or outcome-unknown says why the key cannot be cancelled.
 //
 // Mount it behind the same authentication as the requests. cfg.Namespace gets the cancellation, with
-// the method and path that it names. That has not passed the router: it has no r.PathValue, and no
-// prefix is stripped. So read the path from r.RequestURI, if Namespace needs it. If Namespace gives a
-// request and its cancellation different results, the cancellation gets 500 unless it comes first.
-// That needs a CancelHandler in every process that has the Middleware. It cannot notice a value that
-// your own code has copied from the path into the context: return an error from Namespace if that
-// value is missing.
+// the method and path that its body names. That request has not passed your router: it has no
+// r.PathValue, and no prefix is stripped. If Namespace needs the path, read it from r.RequestURI.
 //
-// In three cases the answer is 200 although the request may have run: if the client sends other
-// credentials than with the request, which have keys of their own, if the record of the key has
-// expired, and if cfg.Namespace depends on the path, and the service has redirected the request.
-// Then the client must name the path that it was redirected to.
+// Namespace must give a request and its cancellation the same result. If it does not, a cancellation
+// that comes after the request gets 500. This check needs a CancelHandler in every process that has
+// the Middleware. It misses a value that your own code has copied from the path into the context:
+// return an error from Namespace if that value is missing.
+//
+// In three cases the answer is 200 although the request may have run:
+//   - The cancellation has other credentials than the request, and so another namespace.
+//   - The record of the key has expired.
+//   - cfg.Namespace depends on the path, and the service has redirected the request. The client
+//     must then name the path that it was redirected to.
 //
 // CancelHandler panics if cfg makes a key free although its request may have run: with OnLapse
 // Retry, and with a status of 500 or more in NotRecorded.
@@ -45,7 +47,7 @@ func CancelHandler(c *Client, cfg MiddlewareConfig) http.Handler {
 	}
 	ownNamespace := cfg.Namespace != nil
 	if ownNamespace {
-		cancelsByNamespace.Store(true)
+		needsSignposts.Store(true)
 	}
 	cfg.setDefaults()
 	if cfg.OnLapse == Retry || slices.ContainsFunc(cfg.NotRecorded, func(status int) bool { return status >= http.StatusInternalServerError }) {
@@ -106,12 +108,12 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 type cancellation struct {
 	*task
 	left     time.Duration // for how long the key stays cancelled
-	restored bool          // its record may have been lost in a restore
+	restored bool          // the cluster was restored from a backup, which may lack the key's record
 }
 
 // Claim implements engine.Keys: it cancels the key.
 func (t *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
-	ctx, cancel := context.WithTimeout(ctx, t.limit+wait)
+	ctx, cancel := context.WithTimeout(ctx, t.claimTimeout+wait)
 	defer cancel()
 	err := t.cancelKey(ctx, t.key, wait)
 	if err == nil && t.twin.key != "" {

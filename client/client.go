@@ -82,7 +82,6 @@ type Client struct {
 	busyKeys sync.Map      // keys whose work runs in this process, or is being settled
 }
 
-// node is one node of the cluster.
 type node struct {
 	base string // without a trailing slash
 	// outage says until when the node is asked last, because it gave no answer or is cut off.
@@ -167,7 +166,7 @@ var dialNode = func(ctx context.Context, network, addr string) (net.Conn, error)
 	return lastAddresses.Dialer((&net.Dialer{KeepAlive: 15 * time.Second}).DialContext)(ctx, network, addr)
 }
 
-// lastAddresses are used if the name of a node cannot be looked up.
+// lastAddresses remembers each node's IP addresses, for when its name cannot be looked up.
 var lastAddresses hosts.Cache
 
 // httpClient returns a copy of given, or a new client that trusts these authorities. It follows no
@@ -191,9 +190,8 @@ func httpClient(given *http.Client, trusted *x509.CertPool) *http.Client {
 // CloseIdleConnections closes the connections that are not in use. The client can still be used.
 func (c *Client) CloseIdleConnections() { c.http.CloseIdleConnections() }
 
-// bounded returns ctx if it has a deadline. Otherwise it adds one: the client's Timeout, plus
-// extra.
-func (c *Client) bounded(ctx context.Context, extra time.Duration) (context.Context, context.CancelFunc) {
+// withDefaultTimeout returns ctx if it has a deadline. Otherwise it adds one: Timeout plus extra.
+func (c *Client) withDefaultTimeout(ctx context.Context, extra time.Duration) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}

@@ -77,10 +77,10 @@ func PurchaseOf(values ...string) string {
 //     With OnLapse Retry, the next call does the work again. After a panic the outcome is unknown
 //     too, and Do passes the panic on.
 //
-// If fn calls Do for another key, that call's error says nothing about this key: returned by fn, it
-// makes the outcome unknown, even if it is ErrNothingDone. If fn has done nothing either, say so:
+// fn may call Do for another key. If fn returns that inner error, its own outcome is unknown, even
+// if the error is ErrNothingDone. If fn has done nothing either, it must say so itself:
 // fmt.Errorf("%w: %w", ErrNothingDone, err). errors.Is and errors.As find the error of fn in that of
-// Do, but not the codes and the *Error of other calls.
+// Do, but not the codes and the *Error of inner calls.
 //
 // All other errors mean that this call has not run fn. They are those of [Client.Claim], and those
 // that a recorded response stands for, such as ErrCancelled.
@@ -98,16 +98,15 @@ const noWork = "there is no work: give a function that does it"
 
 // Do is [Client.Do] for work with a result, which is recorded as JSON. Every call returns the
 // result of the call that did the work. If a result cannot be decoded into T, Do returns an error,
-// although the work is done. If it cannot be encoded, that is ErrResponseNotKept, in every call.
-// A function, an iterator or a channel is no result, as its work is still to come: the outcome is
-// unknown.
+// although the work is done. If it cannot be encoded, every call returns ErrResponseNotKept. If it
+// is a function, an iterator or a channel, the work may not have run yet, so the outcome is unknown.
 //
-// If a retry cannot change a refusal, such as a declined card, it is a result too: give T a field
-// for it. With Same.Refuse, return ErrNothingDone for it instead: a result counts as the purchase,
-// and the customer's next card would be refused as a duplicate.
+// Return a final refusal, such as a declined card, as a result too: give T a field for it. But with
+// Same.Refuse, return ErrNothingDone for it. A result would count as the purchase, and the
+// customer's next card would be refused as a duplicate.
 func Do[T any](ctx context.Context, c *Client, key string, fn func(context.Context, Claim) (T, error), options ...DoOptions) (T, error) {
 	var result T
-	var unfit error
+	var encodeErr error
 	if fn == nil {
 		return result, newError(ErrBadRequest, noWork)
 	}
@@ -116,13 +115,13 @@ func Do[T any](ctx context.Context, c *Client, key string, fn func(context.Conte
 		if err = cmp.Or(err, unfinished(done)); err != nil {
 			return nil, err
 		}
-		if response, unfit = JSON(done); unfit != nil { // the work is done all the same
+		if response, encodeErr = JSON(done); encodeErr != nil { // the work is done all the same
 			response = &Response{Status: http.StatusOK, BodyDropped: true}
 		}
 		return response, nil
 	})
-	if err == nil && unfit != nil {
-		err = fmt.Errorf("%w: %w", newError(ErrResponseNotKept, "the work is done, and its result cannot be recorded"), unfit)
+	if err == nil && encodeErr != nil {
+		err = fmt.Errorf("%w: %w", newError(ErrResponseNotKept, "the work is done, and its result cannot be recorded"), encodeErr)
 	}
 	if err != nil {
 		return result, err
@@ -171,7 +170,7 @@ func (c *Client) once(ctx context.Context, key string, options []DoOptions, fn w
 	}
 	defer c.engine.End()
 	o.Lease, o.Wait = cmp.Or(o.Lease, 30*time.Second), cmp.Or(o.Wait, 30*time.Second)
-	t := &task{c: c, key: key, settle: o.Settle, finish: true, log: func(string, error) {}, opts: ClaimOptions{
+	t := &task{c: c, key: key, settle: o.Settle, finishSettle: true, log: func(string, error) {}, opts: ClaimOptions{
 		Fingerprint: o.Fingerprint, AttemptID: rand.Text(), Lease: o.Lease, TTL: o.TTL, OnLapse: cmp.Or(o.OnLapse, Block), Same: o.Same,
 	}}
 	// engine.Claim waits for another call that does the work. If an earlier call left its outcome
@@ -211,7 +210,7 @@ func replayed(a *rules.Answer, sameAs *SameRequest) ([]byte, error) {
 func (t *task) perform(ctx context.Context, o *DoOptions, fn work) ([]byte, error) {
 	recording := context.WithoutCancel(ctx) // each call to the cluster has its own time limit
 	claim := *t.claim
-	working, lose := context.WithCancelCause(context.WithValue(ctx, claimInContext{}, claim))
+	working, lose := context.WithCancelCause(context.WithValue(ctx, claimContextKey{}, claim))
 	defer lose(nil)
 	stopRenewing, err := t.hold(ctx, lose)
 	if err != nil {
@@ -229,20 +228,20 @@ func (t *task) perform(ctx context.Context, o *DoOptions, fn work) ([]byte, erro
 	switch {
 	case saysNothingDone(err):
 		_, failed := t.commit(recording, rules.NothingDone, nil)
-		return nil, errors.Join(released{&foreign{err}}, failed)
+		return nil, errors.Join(releasedError{&appError{err}}, failed)
 	case err != nil:
 		claimLost := context.Cause(working)
 		_, failed := t.commit(recording, rules.Unknown, nil)
-		return nil, o.unknown(claim.Key, &foreign{err}, claimLost, failed)
+		return nil, o.unknownError(claim.Key, &appError{err}, claimLost, failed)
 	}
 	if _, err := t.commit(recording, rules.Final, response); err != nil {
-		return nil, o.unknown(claim.Key, err)
+		return nil, o.unknownError(claim.Key, err)
 	}
 	return response.Body, nil
 }
 
-// unknown returns the error for work that may have been done, but is not recorded.
-func (o *DoOptions) unknown(key string, causes ...error) error {
+// unknownError returns the error for work that may have been done, but is not recorded.
+func (o *DoOptions) unknownError(key string, causes ...error) error {
 	cause := errors.Join(causes...)
 	e := newError(ErrOutcomeUnknown, "the work began and its outcome is not recorded: "+cause.Error())
 	e.Title, e.Retryable, e.causes = rules.OutcomeUnknown.Title, o.OnLapse == Retry, []error{cause}

@@ -47,11 +47,9 @@ type Error struct {
 
 	causes []error // why there was no answer
 
-	// With ErrOutcomeUnknown, the two say why that is so. lapsedAt is when the lease expired, or zero
-	// if the attempt itself said that its outcome is unknown. ownFence is that of an earlier claim
-	// with the same AttemptID, or 0 if another attempt holds the key.
-	lapsedAt time.Time
-	ownFence uint64
+	// Only with ErrOutcomeUnknown:
+	lapsedAt time.Time // when the lease expired; zero if the attempt itself reported "unknown"
+	ownFence uint64    // the fence of that claim if it had our own AttemptID, otherwise 0
 }
 
 // Code is the type of a problem. It is an error so that errors.Is can compare with it.
@@ -222,7 +220,6 @@ func parseProblem(status int, h http.Header, body []byte, now time.Time) *Error 
 	return e
 }
 
-// maxRetryAfter caps Retry-After.
 const maxRetryAfter = time.Hour
 
 // parseRetryAfter parses a Retry-After header: seconds, or a date (RFC 9110, section 10.2.3). It
@@ -247,7 +244,6 @@ func ParseKey(h http.Header) (string, error) {
 	return key, keyError(err)
 }
 
-// checkKey returns ErrKeyInvalid if key is not valid.
 func checkKey(key string) error { return keyError(rules.CheckKey(key)) }
 
 func keyError(err error) error {

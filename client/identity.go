@@ -41,9 +41,9 @@ func AuthorizationNamespace(r *http.Request) (string, error) {
 // sharedNamespace is that of all callers without a credential.
 const sharedNamespace = "default"
 
-// namespaceOf returns whose key it is, or "" if r does not say. Namespace sees Authorization in its
-// usual spelling, "Bearer t" for "bearer  t". asSent is its result for the spelling in r, which
-// counts if the service's own Namespace knows only that.
+// namespaceOf returns whose key it is, or "" if r does not say. It calls cfg.Namespace with
+// Authorization in its usual spelling, "Bearer t" for "bearer  t". asSent is the result for the
+// spelling in r. It is also used as namespace if cfg.Namespace refuses the usual spelling.
 func (m *middleware) namespaceOf(r *http.Request) (namespace, asSent string) {
 	ask := func(r *http.Request) string {
 		if namespace, err := m.cfg.Namespace(r); err == nil {
@@ -73,7 +73,7 @@ func RequestFingerprint(r *http.Request, body []byte) string {
 	if name, parameters, err := mime.ParseMediaType(media); err == nil {
 		if sum, ok := rules.DigestOfParts(name, parameters["boundary"], body); ok {
 			delete(parameters, "boundary")
-			// With "parts" it differs from the fingerprint of a body that consists of sum.
+			// "parts" keeps this apart from a plain body whose bytes happen to equal sum.
 			return fingerprintOf(r, mediaType(mime.FormatMediaType(name, parameters)), sum, []byte("parts"))
 		}
 	}
@@ -88,22 +88,21 @@ func (m *middleware) fingerprint(r *http.Request, body []byte) string {
 	return hashHex(RequestFingerprint(r, body))
 }
 
-// sameOf returns how the cluster compares a request with earlier ones that have other keys. In the
-// cluster all callers of the middleware share one namespace, so the hash of the purchase includes
-// the caller.
+// sameOf returns what the cluster needs to find the same purchase under another key. The hash
+// includes the caller, as the cluster keeps all keys of the middleware in one namespace.
 func (m *middleware) sameOf(r *http.Request, body []byte, namespace string) *Same {
 	if m.cfg.Same == nil {
 		return nil
 	}
 	s := &Same{Within: m.cfg.SameWithin, Refuse: m.cfg.RefuseSame, Allow: r.Header.Get("Onced-Allow-Same")}
 	if what := m.cfg.Same(r, body); what != "" {
-		s.Purchase = hex.EncodeToString(rules.NewDigest().Add([]byte(namespace)).Add([]byte(r.Method)).Add([]byte(askedPath(r))).Add([]byte(what)).Sum(nil))
+		s.Purchase = hex.EncodeToString(rules.NewDigest().Add([]byte(namespace)).Add([]byte(r.Method)).Add([]byte(sentPath(r))).Add([]byte(what)).Sum(nil))
 	}
 	return s
 }
 
-// askedPath returns the path that the client sent, also behind http.StripPrefix.
-func askedPath(r *http.Request) string {
+// sentPath returns the path that the client sent, also behind http.StripPrefix.
+func sentPath(r *http.Request) string {
 	if asked, err := url.ParseRequestURI(r.RequestURI); err == nil {
 		return asked.EscapedPath()
 	}
@@ -112,7 +111,7 @@ func askedPath(r *http.Request) string {
 
 // fingerprintOf hashes method, path, query, media type and content of a request.
 func fingerprintOf(r *http.Request, media string, content ...[]byte) string {
-	d := rules.NewDigest().Add([]byte(r.Method)).Add([]byte(askedPath(r)))
+	d := rules.NewDigest().Add([]byte(r.Method)).Add([]byte(sentPath(r)))
 	pairs := queryPairs(r.URL.RawQuery)
 	d.Add(binary.BigEndian.AppendUint64(nil, uint64(len(pairs))))
 	for _, pair := range pairs {

@@ -71,7 +71,7 @@ type Same struct {
 	// Refuse records a 409 for a duplicate, and returns it as the Record. Otherwise the claim is
 	// granted, and Claim.SameAs names the earlier one.
 	Refuse bool
-	// Allow grants a claim that was refused, if it is the operation that the 409 names.
+	// Allow permits a second purchase after a refusal. Set it to the operation that the 409 names.
 	Allow string
 }
 
@@ -116,14 +116,14 @@ type ClaimResult struct {
 	replayed bool // Record was there before, so it is not the refusal of this claim
 }
 
-// answerTime is how long before the deadline of ctx a wait ends, so that its answer arrives in
-// time. If less than 4 s are left, it is a quarter of them.
-const answerTime = time.Second
+// answerMargin is how long before the deadline of ctx a wait ends, so that its answer arrives in
+// time. With less than 4 s left, a quarter of that time is used instead.
+const answerMargin = time.Second
 
 // waitSlack is how much longer a wait may last than was asked for.
 const waitSlack = 50 * time.Millisecond
 
-// reclaimPause is the longest pause between two requests that wait.
+// reclaimPause is the longest pause before a claim that got ErrInProgress is sent again.
 const reclaimPause = 250 * time.Millisecond
 
 // Claim claims a key. After an Ambiguous error you may call it again with the same AttemptID. If
@@ -150,17 +150,17 @@ func (c *Client) Claim(ctx context.Context, key string, o ClaimOptions) (*ClaimR
 // whileInProgress calls try until the error is no longer ErrInProgress, or wait is over. try gets
 // how long the node should wait.
 //
-// A node waits for a third of the lease at most, 10 s of 30 s. It may grant the claim, and its
-// answer may be lost. We must notice that and ask another node before the lease expires. Otherwise
-// the key is blocked, although nothing has run.
+// Each try waits for at most a third of the lease: 10 s of 30 s. The reason is that a node may grant
+// the claim, and its answer be lost. We must then ask another node before the lease expires, or the
+// key is blocked although nothing has run.
 func (c *Client) whileInProgress(ctx context.Context, wait, lease time.Duration, try func(context.Context, time.Duration) error) error {
-	ctx, cancel := c.bounded(ctx, max(0, wait))
+	ctx, cancel := c.withDefaultTimeout(ctx, max(0, wait))
 	defer cancel()
 	until := c.now().Add(wait)
 	if deadline, ok := ctx.Deadline(); ok {
 		// The last request must be answered before ctx ends. Otherwise we do not learn whether the
 		// claim was granted.
-		last := deadline.Add(-min(answerTime, deadline.Sub(c.now())/4))
+		last := deadline.Add(-min(answerMargin, deadline.Sub(c.now())/4))
 		if last.Before(until) {
 			until = last
 		}
@@ -169,7 +169,7 @@ func (c *Client) whileInProgress(ctx context.Context, wait, lease time.Duration,
 	for tries := 1; ; tries++ {
 		// Prefer takes whole seconds. If slightly less than a second is left, ask for a whole one.
 		nodeWait := max(0, min(until.Sub(c.now()), longest)+waitSlack).Truncate(time.Second)
-		if tries == 1 { // usually nobody holds the key, so do not give a dead node the time of a wait
+		if tries == 1 { // usually the key is free, and a wait would only delay noticing a dead node
 			nodeWait = 0
 		}
 		err := try(ctx, nodeWait)
@@ -211,7 +211,7 @@ func (c *Client) claimOnce(ctx context.Context, key string, o *ClaimOptions, bod
 	q := &request{method: http.MethodPost, path: "/claim", body: body, wait: wait, lease: o.Lease, header: http.Header{
 		"Onced-Route": {o.Route}, "Onced-Method": {o.Method}, "Onced-Path": {o.Path},
 	}}
-	err := c.onKey(ctx, key, q, func(a *answer) (err error) {
+	err := c.callOnKey(ctx, key, q, func(a *answer) (err error) {
 		result.Waited = a.header.Get("Preference-Applied") != ""
 		if a.status == http.StatusCreated {
 			result.Claim, err = parseGrant(a.body)
@@ -241,9 +241,9 @@ func (c *Client) claimOnce(ctx context.Context, key string, o *ClaimOptions, bod
 // long as it was claimed for. ErrStaleFence: the claim has expired, or was replaced.
 func (c *Client) Renew(ctx context.Context, key string, fence uint64, lease time.Duration) (time.Time, error) {
 	var body recordBody
-	q := write("/renew", fenceBody{Fence: fence, Lease: duration(lease)})
+	q := writeRequest("/renew", fenceBody{Fence: fence, Lease: duration(lease)})
 	q.want, q.lease = http.StatusOK, lease
-	err := c.onKey(ctx, key, q, func(a *answer) error { return json.Unmarshal(a.body, &body) })
+	err := c.callOnKey(ctx, key, q, func(a *answer) error { return json.Unmarshal(a.body, &body) })
 	return body.LeaseExpiresAt, err
 }
 
@@ -256,7 +256,7 @@ func (c *Client) Complete(ctx context.Context, key string, fence uint64, respons
 	if err != nil {
 		return nil, badArgument(err)
 	}
-	return c.recordOf(ctx, key, write("/complete", fenceBody{Fence: fence, Response: encoded}))
+	return c.recordOf(ctx, key, writeRequest("/complete", fenceBody{Fence: fence, Response: encoded}))
 }
 
 // Release releases a claim: it has done nothing, and the next claim is granted. If an earlier attempt
@@ -267,16 +267,16 @@ func (c *Client) Release(ctx context.Context, key string, fence uint64) error {
 
 // release is Release. mayHaveRun says that this attempt may have done the work all the same.
 func (c *Client) release(ctx context.Context, key string, fence uint64, mayHaveRun bool) error {
-	q := write("/release", fenceBody{Fence: fence})
+	q := writeRequest("/release", fenceBody{Fence: fence})
 	if mayHaveRun {
 		q.header = http.Header{rules.MayHaveRunHeader: {"true"}}
 	}
-	return c.onKey(ctx, key, q, nil)
+	return c.callOnKey(ctx, key, q, nil)
 }
 
 // Fail reports that the outcome is unknown, and returns the record, whose state is then Unknown.
 func (c *Client) Fail(ctx context.Context, key string, fence uint64) (*Record, error) {
-	return c.recordOf(ctx, key, write("/fail", fenceBody{Fence: fence}))
+	return c.recordOf(ctx, key, writeRequest("/fail", fenceBody{Fence: fence}))
 }
 
 // CancelOptions are the options of Cancel. All are optional.
@@ -302,7 +302,7 @@ type CancelOptions struct {
 func (c *Client) Cancel(ctx context.Context, key string, o CancelOptions) (*Record, error) {
 	var record *Record
 	err := c.whileInProgress(ctx, o.Wait, 0, func(ctx context.Context, wait time.Duration) (err error) {
-		q := write("/cancel", struct {
+		q := writeRequest("/cancel", struct {
 			TTL   string `json:"ttl,omitempty"`
 			Fence uint64 `json:"fence,omitempty"`
 		}{duration(o.TTL), o.Fence})
@@ -325,7 +325,7 @@ type Resolution struct {
 // Resolve settles a key whose outcome is unknown. It needs the role operator. It returns the
 // record, or nil if Response was nil.
 func (c *Client) Resolve(ctx context.Context, key string, r Resolution) (*Record, error) {
-	ctx, cancel := c.bounded(ctx, 0)
+	ctx, cancel := c.withDefaultTimeout(ctx, 0)
 	defer cancel()
 	fence, err := c.fenceOf(ctx, key, r.Fence)
 	if err != nil {
@@ -336,9 +336,9 @@ func (c *Client) Resolve(ctx context.Context, key string, r Resolution) (*Record
 		if err != nil {
 			return nil, badArgument(err)
 		}
-		return c.recordOf(ctx, key, write("/resolve", fenceBody{Fence: fence, Response: encoded}))
+		return c.recordOf(ctx, key, writeRequest("/resolve", fenceBody{Fence: fence, Response: encoded}))
 	}
-	return nil, ignoreGone(c.onKey(ctx, key, write("/resolve", fenceBody{Fence: fence, Retry: true}), nil))
+	return nil, ignoreGone(c.callOnKey(ctx, key, writeRequest("/resolve", fenceBody{Fence: fence, Retry: true}), nil))
 }
 
 // Consistency says how fresh a read is.
@@ -409,7 +409,7 @@ type ForgetOptions struct {
 // Forget removes the record of a key, so that the next claim is granted. It needs the role
 // operator.
 func (c *Client) Forget(ctx context.Context, key string, o ForgetOptions) error {
-	ctx, cancel := c.bounded(ctx, 0)
+	ctx, cancel := c.withDefaultTimeout(ctx, 0)
 	defer cancel()
 	fence, err := c.fenceOf(ctx, key, o.Fence)
 	if err != nil {
@@ -419,7 +419,7 @@ func (c *Client) Forget(ctx context.Context, key string, o ForgetOptions) error 
 	if o.Force {
 		q.query.Set("force", "true")
 	}
-	return ignoreGone(c.onKey(ctx, key, q, nil))
+	return ignoreGone(c.callOnKey(ctx, key, q, nil))
 }
 
 // fenceOf returns fence, or that of the current record if fence is 0. If the write is sent again
@@ -452,25 +452,24 @@ type fenceBody struct {
 	Retry    bool            `json:"retry,omitempty"`
 }
 
-// write returns a request that changes the record of a key. call is the end of its path, such as
-// "/renew".
-func write(call string, body any) *request {
+// writeRequest returns a POST about a key. call is the end of its path, such as "/renew".
+func writeRequest(call string, body any) *request {
 	return &request{method: http.MethodPost, path: call, body: encoded(body)}
 }
 
 // recordOf makes a call about a key whose answer is its record.
 func (c *Client) recordOf(ctx context.Context, key string, q *request) (record *Record, err error) {
 	q.want = http.StatusOK
-	err = c.onKey(ctx, key, q, func(a *answer) (err error) {
+	err = c.callOnKey(ctx, key, q, func(a *answer) (err error) {
 		record, err = parseRecord(a.body)
 		return err
 	})
 	return record, err
 }
 
-// onKey makes a call about a key. q.path is what follows the key in the path. decode is nil if the
-// answer has no body.
-func (c *Client) onKey(ctx context.Context, key string, q *request, decode func(*answer) error) error {
+// callOnKey makes a call about a key. q.path is what follows the key in the path. decode is nil if
+// the answer has no body.
+func (c *Client) callOnKey(ctx context.Context, key string, q *request, decode func(*answer) error) error {
 	if err := checkKey(key); err != nil {
 		return err
 	}

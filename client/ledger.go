@@ -37,15 +37,15 @@ type Ledger struct {
 }
 
 // Work is a kind of work, such as a charge or a refund. In is what a request asks for. It is stored
-// as JSON, and both functions get it from there. They may run for the gateway's question, long after
-// the request: so put everything they need into In, also the user.
+// as JSON, and Charge and Book get it from there. They may run long after the request, from
+// [Ledger.Outcome]. So put everything they need into In, also the user.
 //
-// An error or a panic of either is answered with 408, after which the gateway asks. A declined card
-// is no error: return it as a Result, and have Book answer 402.
+// An error or a panic of either is answered with 408. The gateway then asks Outcome what became of
+// the request. A declined card is no error: return it as a Result, and have Book answer 402.
 type Work[In, Result any] struct {
-	// Charge does the part outside the database. It may be called again with the same operation,
-	// also at the same time: pass that on as the idempotency key. It needs a time limit of its own,
-	// since a client that disconnects does not cancel ctx. Without Charge, the work is one transaction.
+	// Charge does the part outside the database. operation is the id of the request. Charge may be
+	// called again with it, also concurrently, so pass it on as the idempotency key. Set a time limit:
+	// a client that disconnects does not cancel ctx. Without Charge, the work is one transaction.
 	Charge func(ctx context.Context, operation string, in In) (Result, error)
 	// Book writes to the database, through tx alone, and returns the answer. Both are committed
 	// together, once. The status must be final: below 500, and not 307, 308, 401, 408, 421, 425 or 429.
@@ -138,7 +138,7 @@ func (l *Ledger) Outcome(w http.ResponseWriter, r *http.Request) {
 
 // ledgerKind is a Work without its type parameters.
 type ledgerKind struct {
-	charges bool
+	charges bool // it has a Charge
 	// charge decodes the input, calls Charge if there is one, and returns the call of Book.
 	charge func(context.Context, ledgerStep) (booking, error)
 }
@@ -191,7 +191,7 @@ func (l *Ledger) finish(ctx context.Context, step ledgerStep) (ledgerStep, error
 	return l.bookingTransaction(ctx, func(tx *sql.Tx) (ledgerStep, error) { return bookOnce(ctx, tx, step.operation, book) })
 }
 
-// bookOnce books and stores the answer, unless another caller has. It returns the stored answer.
+// bookOnce calls Book and stores its answer, unless another attempt has. It returns the stored one.
 func bookOnce(ctx context.Context, tx *sql.Tx, operation string, book booking) (ledgerStep, error) {
 	step, err := queryStep(ctx, tx, "onced_finish($1)", operation)
 	if err != nil || !step.work {
@@ -213,7 +213,7 @@ func bookOnce(ctx context.Context, tx *sql.Tx, operation string, book booking) (
 }
 
 // bookingTransaction tries a transaction up to 5 times while it ends in a serialization failure or a
-// deadlock. Without RepeatFor, nobody else would book a card that is charged.
+// deadlock. The card is charged by then, and without RepeatFor no later call would book it.
 func (l *Ledger) bookingTransaction(ctx context.Context, run func(*sql.Tx) (ledgerStep, error)) (ledgerStep, error) {
 	for left := 4; ; left-- {
 		step, err := l.transaction(ctx, run)

@@ -83,8 +83,8 @@ type MiddlewareConfig struct {
 	// after every other 5xx, every 4xx with Retry-After, and a 409 to a later attempt. Recorded are
 	// exceptions from all of these: retries get the recorded answer.
 	//
-	// A handler overrides all that with a header, which the client does not get. After Onced-Outcome:
-	// none a retry runs, and after Onced-Outcome: pending the outcome is unknown.
+	// A handler overrides all that with the header Onced-Outcome, which the client does not get. With
+	// the value "none" a retry runs, and with "pending" the outcome is unknown.
 	NotRecorded, Recorded []int
 	// Unknown are statuses, such as 500, 502 and 504, after which Settle is called to find out what
 	// became of the request. This is only as safe as Settle: if a service charges, fails, and rolls
@@ -144,7 +144,6 @@ func (cfg *MiddlewareConfig) setDefaults() {
 	cfg.MaxWait = cmp.Or(cfg.MaxWait, 30*time.Second)
 }
 
-// answers says which answers are final, and after which a retry runs.
 func (cfg *MiddlewareConfig) answers() *rules.Answers {
 	return &rules.Answers{Recorded: cfg.Recorded, NotRecorded: cfg.NotRecorded, Unknown: cfg.Unknown, Retry: cfg.OnLapse == Retry}
 }
@@ -201,7 +200,7 @@ func Middleware(c *Client, cfg MiddlewareConfig) func(http.Handler) http.Handler
 	}
 	cfg.setDefaults()
 	if cfg.Settle != nil {
-		go c.engine.Watch(cfg.SettleContext, (&middleware{c: c, cfg: cfg}).blocked)
+		go c.engine.Watch(cfg.SettleContext, (&middleware{c: c, cfg: cfg}).visitBlocked)
 	}
 	warnSilent := sync.OnceFunc(func() {
 		cfg.Log.Warn("a handler returned without an answer, which stands for an empty 200. If its framework answers later, as with Echo's WrapMiddleware or an adapter for Gin, see client/README.md. This is logged once.")
@@ -216,8 +215,8 @@ func Middleware(c *Client, cfg MiddlewareConfig) func(http.Handler) http.Handler
 type middleware struct {
 	c   *Client
 	cfg MiddlewareConfig
-	// These two log each warning once. All handlers behind a middleware share them, as some
-	// frameworks wrap a new handler for each request.
+	// These two log each warning once. They are shared by all handlers that one call of Middleware
+	// wraps, as some frameworks wrap a new handler for each request.
 	warnSilent func()         // about a handler that returned without an answer
 	dropped    *rules.Dropped // about headers that are missing in replays
 	next       http.Handler
@@ -225,7 +224,7 @@ type middleware struct {
 
 // newTask returns a task for a key in the cluster. The log shows only a hash of the key.
 func (m *middleware) newTask(key string, opts ClaimOptions) *task {
-	return &task{c: m.c, key: key, settle: m.cfg.Settle, answers: m.cfg.answers(), limit: m.cfg.ClaimTimeout, opts: opts, log: func(message string, err error) {
+	return &task{c: m.c, key: key, settle: m.cfg.Settle, answers: m.cfg.answers(), claimTimeout: m.cfg.ClaimTimeout, opts: opts, log: func(message string, err error) {
 		m.cfg.Log.Warn(message, "method", opts.Method, "key", hashHex(key)[:8], "err", err)
 	}}
 }
@@ -240,8 +239,8 @@ type keyed struct {
 	rawKey string          // the key as it was sent
 	wait   time.Duration   // how long the client allows to wait for another attempt, by Prefer: wait
 	body   []byte
-	// elsewhere are other keys in the cluster that a cancellation of r would get (signpost.go).
-	elsewhere []string
+	// signpostFor are the keys that a cancellation of r would wrongly get. See signpost.go.
+	signpostFor []string
 }
 
 // newKeyed returns r as a keyed request. header is the name of the header with the key.
@@ -306,9 +305,9 @@ func (m *middleware) parse(w http.ResponseWriter, r *http.Request) (*keyed, *rul
 	k := m.newKeyed(w, r, header, m.newTask(rules.MiddlewareKey(namespace, key), ClaimOptions{
 		Fingerprint: m.fingerprint(r, body), AttemptID: rand.Text(),
 		Lease: m.cfg.Lease, TTL: m.cfg.TTL, OnLapse: m.cfg.OnLapse,
-		Route: m.cfg.Route, Method: r.Method, Path: askedPath(r), Same: m.sameOf(r, body, namespace),
+		Route: m.cfg.Route, Method: r.Method, Path: sentPath(r), Same: m.sameOf(r, body, namespace),
 	}))
-	k.body, k.twin, k.elsewhere = body, twinOf(namespace, asSent, key), m.keysOfCancellations(r, key, k.key)
+	k.body, k.twin, k.signpostFor = body, twinOf(namespace, asSent, key), m.keysOfCancellations(r, key, k.key)
 	k.otherFingerprints = func() []string {
 		return []string{m.formerFingerprint(r, body), m.fingerprint(rules.OtherSlash(r), body)}
 	}
@@ -324,16 +323,16 @@ func (m *middleware) refuse(w http.ResponseWriter, r *http.Request, p *rules.Pro
 	p.ForCallers().Write(w)
 }
 
-// pages returns which pages may read the middleware's own answers and headers.
+// pages returns which web pages may read the middleware's own answers and headers (CORS).
 func (m *middleware) pages(r *http.Request) rules.Pages {
 	return rules.Pages{Origin: r.Header.Get("Origin"), Listed: m.cfg.CORSOrigins}
 }
 
 // settleWait returns how long the request waits for Settle: at least as long as a claim may take.
-func (k *keyed) settleWait() time.Duration { return max(k.wait, k.limit) }
+func (k *keyed) settleWait() time.Duration { return max(k.wait, k.claimTimeout) }
 
-// refusals are what a client of the service learns if a claim was not granted. They contain nothing
-// from the node's own message, which may name hosts.
+// refusals are the answers to the service's client if a claim was not granted. They replace the
+// node's own message, which may name hosts.
 var refusals = []*rules.Problem{
 	rules.InProgress, rules.KeyReused, rules.OutcomeUnknown,
 	rules.QuotaExceeded.With("nothing was claimed"),
@@ -370,7 +369,7 @@ func (k *keyed) explain(err error) *rules.Problem {
 	return &p
 }
 
-// markWait says in the answer how long the client has allowed to wait.
+// markWait confirms the client's Prefer: wait in the answer.
 func (k *keyed) markWait(h http.Header) {
 	if k.wait > 0 {
 		h.Add("Preference-Applied", rules.FormatWait(k.wait))

@@ -13,17 +13,18 @@ import (
 //	order-7   charges the card, calls Do for mail-7, and returns its error
 //	mail-7    returns ErrNothingDone, as the mail server is down
 //
-// mail-7 is free again, but order-7 has charged. So two things hold. An ErrNothingDone that Do has
-// returned frees no further key. And the error for order-7 matches no code of the error for mail-7:
-// its caller would take ErrCancelled, say, for proof that the card was not charged.
+// mail-7 is free again, but order-7 has charged. The wrappers in this file enforce two rules:
+//   - The ErrNothingDone that the inner Do returns does not free order-7.
+//   - The error for order-7 hides the codes of the inner error. Otherwise its caller would take an
+//     ErrCancelled of mail-7 for proof that the card was not charged.
 
-// foreign is an error that the application's work or Settle has returned. errors.Is and errors.As
-// find everything in it, except the errors of this package.
-type foreign struct{ err error }
+// appError wraps an error of the application's work or Settle. errors.Is and errors.As find
+// everything in it, except the errors of this package.
+type appError struct{ err error }
 
-func (f *foreign) Error() string { return f.err.Error() }
+func (f *appError) Error() string { return f.err.Error() }
 
-func (f *foreign) Is(target error) bool {
+func (f *appError) Is(target error) bool {
 	switch target.(type) {
 	case Code, *rules.Problem:
 		return false
@@ -31,7 +32,7 @@ func (f *foreign) Is(target error) bool {
 	return target != ErrNothingDone && errors.Is(f.err, target)
 }
 
-func (f *foreign) As(target any) bool {
+func (f *appError) As(target any) bool {
 	switch target.(type) {
 	case **Error, *Code:
 		return false
@@ -39,19 +40,20 @@ func (f *foreign) As(target any) bool {
 	return errors.As(f.err, target)
 }
 
-// released is the error of Do after its work has done nothing.
-type released struct{ *foreign }
+// releasedError is what Do returns after its work has returned ErrNothingDone.
+type releasedError struct{ *appError }
 
-func (r released) Is(target error) bool { return target == ErrNothingDone || r.foreign.Is(target) }
+func (r releasedError) Is(target error) bool {
+	return target == ErrNothingDone || r.appError.Is(target)
+}
 
-// saysNothingDone is errors.Is(err, ErrNothingDone), but leaves out the errors of calls for other
-// keys.
+// saysNothingDone is errors.Is(err, ErrNothingDone), but skips what an inner Do has returned.
 func saysNothingDone(err error) bool {
-	if _, ok := err.(released); ok {
+	if _, ok := err.(releasedError); ok {
 		return false
 	}
-	// The method Is of a wrapper may have found it in the error of another call.
-	if e, ok := err.(interface{ Is(error) bool }); err == ErrNothingDone || ok && e.Is(ErrNothingDone) && !errors.As(err, new(released)) {
+	// Trust a wrapper's own Is only if it wraps no error of an inner Do.
+	if e, ok := err.(interface{ Is(error) bool }); err == ErrNothingDone || ok && e.Is(ErrNothingDone) && !errors.As(err, new(releasedError)) {
 		return true
 	}
 	if e, ok := err.(interface{ Unwrap() []error }); ok {

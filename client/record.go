@@ -72,7 +72,6 @@ type Response struct {
 	Digest      string
 }
 
-// responseBody is the JSON of a response.
 type responseBody struct {
 	Status      int                 `json:"status"`
 	Headers     map[string][]string `json:"headers,omitempty"`
@@ -169,7 +168,6 @@ func (b *recordBody) decode() (*Record, error) {
 	return &r, err
 }
 
-// parseRecord parses a record. b may be any bytes.
 func parseRecord(b []byte) (*Record, error) {
 	var body recordBody
 	if err := json.Unmarshal(b, &body); err != nil {
@@ -178,7 +176,6 @@ func parseRecord(b []byte) (*Record, error) {
 	return body.decode()
 }
 
-// parsePage parses a page of records. b may be any bytes.
 func parsePage(b []byte) (*Page, error) {
 	var body struct {
 		Keys []recordBody `json:"keys"`
@@ -200,7 +197,6 @@ func parsePage(b []byte) (*Page, error) {
 	return p, nil
 }
 
-// parseGrant parses a granted claim. b may be any bytes.
 func parseGrant(b []byte) (*Claim, error) {
 	var body struct {
 		recordBody
@@ -215,9 +211,9 @@ func parseGrant(b []byte) (*Claim, error) {
 	return &Claim{Fence: body.Fence, Attempt: body.Attempt, LeaseExpiresAt: body.LeaseExpiresAt, Repeated: body.Repeated, SameAs: body.SameAs, MayHaveRun: body.MayHaveRun}, nil
 }
 
-// notKept returns what is recorded for a response that cannot be kept: its status, by which the
-// cluster knows whether a purchase was made. The cluster takes only 200 to 599, so any other status
-// is recorded in the body of a 500, which counts as a purchase.
+// notKept returns what is recorded for a response that cannot be kept: only its status. From that,
+// the cluster knows whether a purchase was made (see Same). It accepts only 200 to 599, so any other
+// status goes into the body of a 500, which counts as a purchase.
 func notKept(status int) *Response {
 	if status >= 200 && status <= 599 {
 		return &Response{Status: status, BodyDropped: true}
@@ -225,9 +221,9 @@ func notKept(status int) *Response {
 	return &Response{Status: http.StatusInternalServerError, Header: http.Header{"Content-Type": {rules.ProblemMedia}}, Body: rules.NotKept(status, "").ForCallers().JSON()}
 }
 
-// answer returns the recorded answer. If that is the problem response-not-kept, answer restores the
-// original status, and the body counts as dropped. Clients up to release 0.3.0 record this problem,
-// as a 410, for every response that they cannot keep.
+// answer returns the recorded answer. A recorded problem response-not-kept stands for a response
+// whose body was dropped, so answer restores the original status. Such a problem is the 500 of
+// notKept, or a 410: clients up to release 0.3.0 record that for every response they cannot keep.
 func (r *ClaimResult) answer() *rules.Answer {
 	response := r.Record.Response
 	a := &rules.Answer{Status: response.Status, Header: response.Header, Body: response.Body, Dropped: response.BodyDropped, Digest: response.Digest, Left: r.Remaining, Replayed: r.replayed}

@@ -15,8 +15,8 @@ import (
 //   - It compares a multipart body by its bytes, including the boundary.
 
 // twin is the key that release 0.1.0 uses for a request with an unusual spelling of Authorization.
-// Such a request claims its twin first, and then its own key. Both get the same outcome. For all
-// other requests the twin is zero.
+// Such a request claims two keys, first the twin and then its own, so that old and new instances
+// exclude each other. Both keys get the same outcome. For all other requests the twin is zero.
 type twin struct {
 	key   string
 	claim *Claim // once both keys are granted
@@ -49,13 +49,13 @@ func (t *task) claimWithTwin(ctx context.Context, key string, opts ClaimOptions)
 		t.twin.claim = first.Claim
 		result.Claim.Attempt = max(result.Claim.Attempt, first.Claim.Attempt)
 		result.Claim.Repeated = result.Claim.Repeated || first.Claim.Repeated
-	} else if t.c.Release(ctx, t.twin.key, first.Claim.Fence) != nil && !mayBeGranted(err) { // after mayBeGranted, Claim does it
+	} else if t.c.Release(ctx, t.twin.key, first.Claim.Fence) != nil && !mayBeGranted(err) { // if mayBeGranted, task.Claim calls releaseLater
 		t.releaseLater()
 	}
 	return result, err
 }
 
-// eachClaim calls do with the claim of t, and before that with that of its twin, if it has one.
+// eachClaim calls do with the claim of the twin, if there is one, and then with that of t.
 func (t *task) eachClaim(do func(*Claim) error) error {
 	if t.twin.claim == nil {
 		return do(t.claim)
@@ -89,7 +89,7 @@ func (t *task) settleWithTwin(ctx context.Context) (err error) {
 	}
 	attempt := t.attemptOf(unknown[0])
 	if len(unknown) > 1 {
-		attempt.twin.claim = unknown[1].claim()
+		attempt.twin.claim = unknown[1].lastClaim()
 	}
 	return attempt.commitSettled(ctx, meaning, response)
 }

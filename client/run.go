@@ -20,8 +20,7 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// claimInContext is the context key of the claim.
-type claimInContext struct{}
+type claimContextKey struct{}
 
 var (
 	errUnfinished    = errors.New("the handler did not finish")
@@ -32,7 +31,7 @@ var (
 // ClaimFromContext returns the claim in the context of a handler behind Middleware, or of the work
 // of [Do]. It returns false for a request that passed through without a key.
 func ClaimFromContext(ctx context.Context) (Claim, bool) {
-	c, ok := ctx.Value(claimInContext{}).(Claim)
+	c, ok := ctx.Value(claimContextKey{}).(Claim)
 	return c, ok
 }
 
@@ -56,13 +55,13 @@ func (k *keyed) run() {
 		return
 	}
 	defer stopRenewing()
-	ctx, cancel := context.WithTimeout(context.WithValue(k.ctx, claimInContext{}, *k.claim), m.cfg.HandlerTimeout)
+	ctx, cancel := context.WithTimeout(context.WithValue(k.ctx, claimContextKey{}, *k.claim), m.cfg.HandlerTimeout)
 	defer cancel()
 	body, writer := io.Pipe()
 	answer, returned := &capture{header: k.w.Header().Clone(), body: writer}, make(chan struct{})
 	go func() {
 		defer close(returned)
-		m.call(answer, k.request(ctx))
+		m.callHandler(answer, k.handlerRequest(ctx))
 	}()
 	defer func() {
 		body.Close()
@@ -79,11 +78,11 @@ func (k *keyed) run() {
 		_, err = io.Copy(io.Discard, body) // Settle must not be asked while the handler runs
 		err = cmp.Or(err, errUnknownStatus)
 	}
-	// A slow client may delay the handler beyond the timeout: it can still write the whole
-	// response. But its context ends then, so call reports errOverran, and a response without
-	// Content-Length is cut off.
+	// From here on the timeout no longer closes the pipe, so a handler that a slow client delays can
+	// still write its whole response. Its context ends all the same. callHandler then reports
+	// errOverran, and a response without Content-Length is cut off.
 	stopTimeout()
-	var kept time.Duration
+	var kept time.Duration // how long the record is kept
 	switch {
 	case errors.Is(err, errOverran) && m.cfg.Settle != nil:
 		defer func() {
@@ -94,7 +93,7 @@ func (k *keyed) run() {
 		_, _ = k.record(rules.Unknown, nil, err)
 		stopRenewing()
 	case whole:
-		kept, err = k.record(meaning, answer.response(buffered), nil)
+		kept, err = k.record(meaning, answer.toRecord(buffered), nil)
 		if meaning == rules.NothingDone { // nothing is recorded, and if this failed, the key becomes free later
 			err = nil
 		}
@@ -117,10 +116,10 @@ func (k *keyed) run() {
 	h := k.w.Header()
 	clear(h)
 	maps.Copy(h, answer.sent)
-	if meaning == rules.Final { // as its replays are
+	if meaning == rules.Final { // the same CORS headers as in its replays
 		m.pages(k.r).Allow(h)
 	}
-	k.mark(h, kept)
+	k.addOwnHeaders(h, kept)
 	if whole && rules.BodyAllowed(answer.status) {
 		answer.length = int64(len(buffered))
 	}
@@ -150,8 +149,8 @@ func (k *keyed) run() {
 	}
 }
 
-// mark adds onced's headers to a recorded answer: the key, and how long it is kept.
-func (k *keyed) mark(h http.Header, kept time.Duration) {
+// addOwnHeaders adds onced's headers to a recorded answer: the key, and how long it is kept.
+func (k *keyed) addOwnHeaders(h http.Header, kept time.Duration) {
 	k.markWait(h)
 	k.m.pages(k.r).Expose(h)
 	if kept > 0 {
@@ -160,8 +159,7 @@ func (k *keyed) mark(h http.Header, kept time.Duration) {
 	}
 }
 
-// request returns the request for the handler.
-func (k *keyed) request(ctx context.Context) *http.Request {
+func (k *keyed) handlerRequest(ctx context.Context) *http.Request {
 	r := k.r.WithContext(ctx)
 	r.Body = io.NopCloser(bytes.NewReader(k.body))
 	r.ContentLength = int64(len(k.body))
@@ -189,9 +187,9 @@ func (k *keyed) judge(status int, h http.Header) rules.Meaning {
 	return meaning
 }
 
-// call calls the handler, and ends its response: with an error if the response is incomplete, or
-// comes after the timeout.
-func (m *middleware) call(answer *capture, r *http.Request) {
+// callHandler calls the handler, and closes the pipe of its response. It closes it with an error if
+// the response is incomplete, or comes after the timeout.
+func (m *middleware) callHandler(answer *capture, r *http.Request) {
 	end := errUnfinished
 	defer func() { // also if the handler panics, or calls runtime.Goexit
 		if cause := recover(); cause != nil && cause != http.ErrAbortHandler {
@@ -278,7 +276,7 @@ func (c *capture) WriteHeader(status int) {
 	maps.DeleteFunc(c.sent, func(name string, _ []string) bool {
 		return name == "Content-Length" || name == "Transfer-Encoding" || name == "Trailer" || strings.HasPrefix(name, http.TrailerPrefix)
 	})
-	_, _ = c.body.Write(nil) // wakes read
+	_, _ = c.body.Write(nil) // an empty write tells capture.read that the status is set
 }
 
 var newlines = strings.NewReplacer("\n", " ", "\r", " ")
@@ -318,7 +316,7 @@ func (c *capture) Write(p []byte) (int, error) {
 // the first part of the body, and the rest can be read from the pipe: an event stream has no end,
 // and a body of more than limit bytes is too long. The error says why the response does not count.
 func (c *capture) read(from io.Reader, limit int) (body []byte, whole bool, err error) {
-	// This waits for WriteHeader, which writes nothing to the pipe.
+	// Wait for the empty write of WriteHeader.
 	if _, err := from.Read(nil); err != nil || rules.IsEventStream(c.sent) {
 		return nil, false, err
 	}
@@ -331,8 +329,7 @@ func (c *capture) read(from io.Reader, limit int) (body []byte, whole bool, err 
 	return body, len(body) <= limit, err
 }
 
-// response returns the response to record.
-func (c *capture) response(body []byte) *Response {
+func (c *capture) toRecord(body []byte) *Response {
 	kept := http.Header{}
 	for name, values := range c.sent {
 		for _, value := range values {

@@ -45,8 +45,8 @@ func (c *Client) markBusy(key string) (unmark func(), ok bool) {
 // UnknownAttempt implements engine.Keys.
 func (t *task) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	ask := func(question context.Context) (*rules.Answer, error) {
-		// Several calls may wait for this question. So Settle gets the values of the first call's
-		// context, but ends with the question.
+		// Several calls may wait for this one call of Settle. So its context has the values of the
+		// first caller's, but takes deadline and cancellation from question, the engine's context.
 		deadline, _ := question.Deadline()
 		ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline)
 		defer cancel()
@@ -57,7 +57,7 @@ func (t *task) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool)
 		}
 		return nil, err
 	}
-	return engine.UnknownAttempt{Key: t.key, Finish: t.finish, Ask: ask}, t.settle != nil
+	return engine.UnknownAttempt{Key: t.key, Finish: t.finishSettle, Ask: ask}, t.settle != nil
 }
 
 // settleKey reads the record, asks Settle, and records what it says. It returns nil if the outcome
@@ -105,12 +105,12 @@ func (t *task) askSettle(ctx context.Context, record *Record) (rules.Meaning, *R
 	if t.opts.Route != "" && record.Route != t.opts.Route { // Settle would wrongly say that nothing was done
 		return rules.Unknown, nil, errOtherRoute
 	}
-	response, err := t.settle(ctx, *record.claim())
+	response, err := t.settle(ctx, *record.lastClaim())
 	switch {
 	case saysNothingDone(err):
 		return rules.NothingDone, nil, nil
 	case err != nil:
-		return rules.Unknown, nil, &foreign{err}
+		return rules.Unknown, nil, &appError{err}
 	case response == nil:
 		return rules.Unknown, nil, errNoAnswer
 	case t.answers == nil:
@@ -126,14 +126,13 @@ func (t *task) askSettle(ctx context.Context, record *Record) (rules.Meaning, *R
 	return meaning, response, err
 }
 
-// claim returns the last claim of r.
-func (r *Record) claim() *Claim {
+func (r *Record) lastClaim() *Claim {
 	return &Claim{Key: r.Key, Fence: r.Fence, Attempt: r.Attempt, MayHaveRun: r.MayHaveRun}
 }
 
 // attemptOf returns a task that commits with the fence of a record's last attempt.
 func (t *task) attemptOf(record *Record) *task {
-	return &task{c: t.c, log: t.log, claim: record.claim()}
+	return &task{c: t.c, log: t.log, claim: record.lastClaim()}
 }
 
 // commitSettled is commit, but succeeds too if somebody else has settled the key first.
@@ -144,8 +143,8 @@ func (t *task) commitSettled(ctx context.Context, meaning rules.Meaning, respons
 	return nil
 }
 
-// blocked calls visit for each blocked key of this Route, whichever process had claimed it.
-func (m *middleware) blocked(ctx context.Context, visit func(engine.UnknownAttempt) bool) {
+// visitBlocked calls visit for each blocked key of this Route, whichever process had claimed it.
+func (m *middleware) visitBlocked(ctx context.Context, visit func(engine.UnknownAttempt) bool) {
 	for o := (ListOptions{State: Blocked, Limit: 1000}); ; {
 		page, err := m.c.List(ctx, o)
 		if err != nil { // Watch calls again in 5 s

@@ -15,15 +15,15 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// A cancellation does not pass the service's router. If Namespace reads what the router makes of the
-// path, the cancellation gets another namespace than the request. It would find no record there,
-// and say that the request never ran:
+// This file guards [CancelHandler] against a MiddlewareConfig.Namespace that depends on the router.
+// A cancellation is not routed like its request. So it may get another namespace, find no record
+// there, and wrongly say that the request never ran:
 //
 //	POST /accounts/7/charges   r.PathValue("account") is "7"   namespace "user 3, account 7"
 //	its cancellation           r.PathValue("account") is ""    namespace "user 3, account "
 //
 // Only the request can notice that. So it also calls Namespace as its cancellation would. If the
-// result differs, it leaves a signpost there: a record that says "this key is elsewhere".
+// result differs, it writes a signpost for that namespace: a record that says "the key is elsewhere".
 //
 //	the request, before it runs   writes the signpost, then looks for a cancellation
 //	the cancellation              cancels the key, then looks for a signpost
@@ -32,31 +32,30 @@ import (
 // refused as cancelled, or the cancellation gets an error. A service whose Namespace is the same for
 // both writes no signposts.
 
-// cancelsByNamespace is set once this process has a CancelHandler with a Namespace of its own. Other
+// needsSignposts is set once this process has a CancelHandler with a Namespace of its own. Other
 // processes need no signposts.
-var cancelsByNamespace atomic.Bool
+var needsSignposts atomic.Bool
 
-const routedNamespace = "cancellations cannot find keys, as Namespace reads what the router makes of the path, or the query: " +
+const routedNamespaceMessage = "cancellations cannot find keys, as Namespace reads what the router makes of the path, or the query: " +
 	"leave that out, as the fingerprint has it, or read the path from r.RequestURI"
 
-// warnRouted logs that once.
-var warnRouted sync.Once
+var logRoutedOnce sync.Once
 
-// signpostTTL is the longest ttl. The request's own would be too short: its record may be completed
-// long after the first claim.
+// signpostTTL is the longest TTL that the cluster allows. A signpost must outlive the record of its
+// request, whose own TTL only begins when it is completed.
 const signpostTTL = 720 * time.Hour
 
 // signpostOf returns the key of the signpost for a key in the cluster.
 func signpostOf(key string) string { return "signpost:" + hashHex(key) }
 
-// keysOfCancellations returns the keys in the cluster that a cancellation of r may get, other than
-// own, that of r. A client may name the path with or without its query.
+// keysOfCancellations returns the keys in the cluster that a cancellation of r may get. It leaves out
+// own, the key that r itself has there. A cancellation may name the path with or without its query.
 func (m *middleware) keysOfCancellations(r *http.Request, key, own string) (others []string) {
-	if !cancelsByNamespace.Load() {
+	if !needsSignposts.Load() {
 		return nil
 	}
 	defer func() { _ = recover() }() // if Namespace panics here, so does the cancellation
-	for _, target := range slices.Compact([]string{askedPath(r), strings.TrimSuffix(askedPath(r)+"?"+r.URL.RawQuery, "?")}) {
+	for _, target := range slices.Compact([]string{sentPath(r), strings.TrimSuffix(sentPath(r)+"?"+r.URL.RawQuery, "?")}) {
 		at, err := url.ParseRequestURI(target)
 		if err != nil {
 			continue
@@ -97,8 +96,8 @@ func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, e
 	if answer != nil || err != nil {
 		return answer, err
 	}
-	for _, key := range k.elsewhere {
-		warnRouted.Do(func() { k.m.cfg.Log.Error(routedNamespace) })
+	for _, key := range k.signpostFor {
+		logRoutedOnce.Do(func() { k.m.cfg.Log.Error(routedNamespaceMessage) })
 		if answer, err = k.leaveSignpost(ctx, key); answer != nil || err != nil {
 			_, _ = k.record(rules.NothingDone, nil, nil) // it logs a failure
 			break
@@ -110,7 +109,7 @@ func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, e
 // leaveSignpost writes the signpost for a key. If that key is cancelled, it returns the answer that
 // says so.
 func (k *keyed) leaveSignpost(ctx context.Context, key string) (*rules.Answer, error) {
-	ctx, cancel := context.WithTimeout(ctx, k.limit)
+	ctx, cancel := context.WithTimeout(ctx, k.claimTimeout)
 	defer cancel()
 	signpost, err := k.c.Claim(ctx, signpostOf(key), ClaimOptions{TTL: signpostTTL, OnLapse: Retry})
 	if err == nil && signpost.Claim != nil {
@@ -132,7 +131,7 @@ func (k *keyed) leaveSignpost(ctx context.Context, key string) (*rules.Answer, e
 // followSignpost returns the answer to a cancellation if its request has another key in the
 // cluster, or if that is not known. Otherwise it returns nil.
 func (k *keyed) followSignpost() *rules.Problem {
-	ctx, cancel := context.WithTimeout(k.ctx, k.limit)
+	ctx, cancel := context.WithTimeout(k.ctx, k.claimTimeout)
 	defer cancel()
 	switch _, err := k.c.Get(ctx, signpostOf(k.key), Linearizable); {
 	case errors.Is(err, ErrKeyUnknown):
@@ -140,6 +139,6 @@ func (k *keyed) followSignpost() *rules.Problem {
 	case err != nil:
 		return k.explain(err).ForCancellation()
 	}
-	k.m.cfg.Log.Error(routedNamespace)
+	k.m.cfg.Log.Error(routedNamespaceMessage)
 	return rules.Internal.With("the key could not be cancelled, and the request may have run: the service's log says why")
 }

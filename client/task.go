@@ -29,11 +29,11 @@ type task struct {
 	// answers says what the responses of settle mean. It is nil for [Do], whose responses are all
 	// final.
 	answers *rules.Answers
-	// finish is engine.UnknownAttempt.Finish.
-	finish bool
-	// limit is how long a claim may take, not counting waits. 0: until the context ends.
-	limit time.Duration
-	log   func(message string, err error)
+	// finishSettle lets one call of Settle finish, however short the wait is. [Do] sets it.
+	finishSettle bool
+	// claimTimeout is how long a claim may take, not counting waits. 0: until the context ends.
+	claimTimeout time.Duration
+	log          func(message string, err error)
 
 	claim     *Claim    // once it is granted
 	claimedAt time.Time // when we asked for it
@@ -46,9 +46,9 @@ type task struct {
 // Claim implements engine.Keys.
 func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
 	t.claimedAt = time.Now()
-	if t.limit > 0 {
+	if t.claimTimeout > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, t.limit+wait)
+		ctx, cancel = context.WithTimeout(ctx, t.claimTimeout+wait)
 		defer cancel()
 	}
 	claimKey, opts := t.claimKey, t.opts
@@ -75,8 +75,8 @@ func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, er
 // fingerprints.
 func (t *task) claimKey(ctx context.Context, key string, opts ClaimOptions) (*ClaimResult, error) {
 	result, err := t.c.Claim(ctx, key, opts)
-	// If our own earlier try was granted, and its lease expired before we got the answer, nothing has
-	// run. Then release the key and claim it again, unless the release may still be on its way.
+	// ownFence says that our own earlier try was granted, but its lease expired before we learned of
+	// it. Nothing has run, so release the key. Claim it again, unless the release may still arrive.
 	if e, ok := errors.AsType[*Error](err); ok && e.ownFence != 0 {
 		if err = t.c.Release(ctx, key, e.ownFence); !mayBeGranted(err) {
 			result, err = t.c.Claim(ctx, key, opts)

@@ -9,10 +9,10 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// logAccess writes the line of the access log for an exchange that took this long. A replay or a
-// refusal never reaches the service, so no other log has it. The line has no path, key or
-// credential, which may be personal data. Its operation is what the service got as
-// Onced-Operation, and what `onced key find` takes.
+// logAccess writes one line of the access log. Replays and refusals never reach the service, so
+// only this log shows them. The line has no path, key or credential, which may be personal data.
+// It identifies the request by its operation: the id that the service got as Onced-Operation, and
+// that `onced key find` takes.
 func (g *Gateway) logAccess(x *exchange, took time.Duration) {
 	address, _, _ := net.SplitHostPort(x.r.RemoteAddr)
 	line := slog.NewRecord(time.Now(), slog.LevelInfo, "request", 0)

@@ -9,13 +9,6 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// errorsProblem is the default of Settings.Errors: errors are application/problem+json (RFC 9457).
-const errorsProblem = "problem"
-
-// errorsACP also changes which keys are valid (parseKey), what a retry must repeat (fingerprint),
-// and who may send a key (findNamespace).
-const errorsACP = "acp"
-
 // protocol is the form of the gateway's errors for agents: programs that buy on behalf of people.
 // Agents speak the Agentic Commerce Protocol (ACP) or the Universal Commerce Protocol (UCP). A
 // route chooses one in its setting Errors.
@@ -29,10 +22,17 @@ const errorsACP = "acp"
 // A UCP agent that gets 409 takes a new key. If it got 409 while its first try still runs, it would
 // buy twice.
 type protocol struct {
-	// statuses has the status of each error that the protocol defines, by its slug.
+	// statuses has the status of each error that the protocol defines, by rules.Problem.Slug.
 	statuses map[string]int
 	body     func(status int, code, detail string) map[string]string
 }
+
+// errorsProblem is the default of Settings.Errors: errors are application/problem+json (RFC 9457).
+const errorsProblem = "problem"
+
+// errorsACP selects ACP (see protocol). Besides the errors, it changes which keys are valid
+// (parseKey), what a retry must repeat (fingerprint), and who may send a key (findNamespace).
+const errorsACP = "acp"
 
 var protocols = map[string]*protocol{
 	// Agentic Commerce Protocol: rfc.agentic_checkout.md, sections 3.1 and 6.4.
@@ -103,7 +103,7 @@ func (c *protocol) statusOf(p *rules.Problem) int {
 	return p.Status
 }
 
-// refuse sends an error.
+// refuse sends p to the agent, with the status and the body that its protocol expects.
 func (c *protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
 	status := c.statusOf(p)
 	after := p.RetryAfter

@@ -10,6 +10,9 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
+// A request with a key and its answer are held in memory, to be hashed and recorded. The gateway
+// adds up these bytes in Gateway.buffered, and refuses new bodies at Config.MaxBuffered.
+
 // bodyTimeout is how long the body of a request with a key may take to arrive.
 const bodyTimeout = 30 * time.Second
 
@@ -24,12 +27,12 @@ func (g *Gateway) bufferBody(x *exchange, limit int64) error {
 	return g.withReadDeadline(x, func() error {
 		b, err := io.ReadAll(&countedReader{io.LimitReader(x.r.Body, limit+1), g, x, true})
 		switch {
-		case errors.Is(err, tooMuchHeld):
+		case errors.Is(err, buffersFull):
 			return err
 		case err != nil:
 			return rules.ProblemOfBody(x.w, err)
 		case int64(len(b)) > limit:
-			x.r.Body = bodyOf{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // findBodyKey may still pass the request through
+			x.r.Body = rewoundBody{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // findBodyKey may still pass the request through
 			x.w.closeGently()
 			return rules.ProblemOfBody(x.w, over)
 		}
@@ -49,12 +52,12 @@ func (g *Gateway) withReadDeadline(x *exchange, read func() error) error {
 // shortBody is the size of the buffer in which net/http writes a request.
 const shortBody = 4 << 10
 
-// bodyFor gives r the body in memory.
+// attachBody makes the buffered body of x the body of r.
 //
-// A short body is a bytes.Reader, as net/http sends only that in one write with the header. A long
-// one must not stay in memory until the answer ends, which may take hours: io.MultiReader forgets
-// what it has read, and prepareStream sets x.body to nil.
-func (x *exchange) bodyFor(r *http.Request) {
+// A short body is a plain bytes.Reader, which net/http sends in one write with the header. A long
+// one is wrapped in an io.MultiReader, which drops its reference once it is read. So it can be freed
+// while the answer is streamed, perhaps for hours (prepareStream drops x.body too).
+func (x *exchange) attachBody(r *http.Request) {
 	r.Body, r.ContentLength = http.NoBody, int64(len(x.body))
 	if len(x.body) > 0 {
 		r.GetBody = func() (io.ReadCloser, error) {
@@ -67,8 +70,7 @@ func (x *exchange) bodyFor(r *http.Request) {
 	}
 }
 
-// tooMuchHeld is the error of bufferBody if MaxBuffered is reached.
-var tooMuchHeld = rules.Overloaded.With("this node's memory for requests and answers is full: nothing was claimed, retry later")
+var buffersFull = rules.Overloaded.With("this node's memory for requests and answers is full: nothing was claimed, retry later")
 
 // readAnswer reads the body of an upstream's answer, which counts as buffered. If the body is too
 // long, it returns one byte more than limit. MaxBuffered does not apply, since the work is done:
@@ -77,10 +79,9 @@ func (g *Gateway) readAnswer(x *exchange, body io.Reader, limit int64) ([]byte, 
 	return io.ReadAll(&countedReader{io.LimitReader(body, limit+1), g, x, false})
 }
 
-// count counts size more bytes as buffered, until releaseBuffers is called. It returns false if
-// MaxBuffered is reached.
-func (g *Gateway) count(x *exchange, size int64) bool {
-	x.reserved += size
+// countBuffered counts size bytes until releaseBuffers. It returns false if MaxBuffered is reached.
+func (g *Gateway) countBuffered(x *exchange, size int64) bool {
+	x.bufferedBytes += size
 	return g.buffered.Add(size) < g.cfg.MaxBuffered
 }
 
@@ -94,14 +95,14 @@ type countedReader struct {
 
 func (r *countedReader) Read(b []byte) (int, error) {
 	n, err := r.Reader.Read(b)
-	if !r.g.count(r.x, int64(n)) && r.limited {
-		return n, tooMuchHeld
+	if !r.g.countBuffered(r.x, int64(n)) && r.limited {
+		return n, buffersFull
 	}
 	return n, err
 }
 
 // releaseBuffers counts the bodies of x as no longer buffered.
 func (g *Gateway) releaseBuffers(x *exchange) {
-	g.buffered.Add(-x.reserved)
-	x.reserved = 0
+	g.buffered.Add(-x.bufferedBytes)
+	x.bufferedBytes = 0
 }

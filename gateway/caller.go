@@ -20,8 +20,9 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// With the setting caller-url, the service says who the caller is. So the namespace stays the same
-// when a token is renewed, and the service stays the only judge of credentials:
+// With the setting caller-url, the gateway asks the service who the caller is, by a GET that we call
+// a question. The caller's id becomes the namespace of its keys (namespace.go). So that stays the
+// same when a token is renewed, and only the service checks credentials:
 //
 //	12:00:00  POST /charges with token 1   GET /me with token 1 is answered {"sub":"7"}. The request runs
 //	12:00:02  another key, with token 1    the id is used again without a question, for 60 s
@@ -30,12 +31,12 @@ import (
 // If the service does not name the caller, the request is refused. In any other namespace it could
 // run a second time.
 
-// CallerNamespace is the source of a namespace that caller-url gives.
+// CallerNamespace is the word in Settings.Namespace that stands for the id from caller-url.
 const CallerNamespace = "caller"
 
 const (
 	callerTimeout = 5 * time.Second // for the answer to a question
-	callerTTL     = time.Minute     // how long its id is used
+	callerTTL     = time.Minute     // how long a caller's id is cached
 	maxCallerBody = 64 << 10
 	// maxCallers is how many ids are kept in each half of the cache: some 20 MiB in all.
 	maxCallers = 50_000
@@ -107,8 +108,8 @@ func (s Settings) callerHeaders() []string {
 	return s.CallerHeaders
 }
 
-// callerRequest returns the question about the caller of x. It has only the headers that can decide
-// who that is, since each further one would make the cache less useful.
+// callerRequest returns the question about the caller of x. It has only the headers that can
+// identify the caller: they are part of the cache key, so any other would cause more misses.
 func (g *Gateway) callerRequest(x *exchange) (*http.Request, error) {
 	h := http.Header{}
 	take := func(name string) {
@@ -143,7 +144,7 @@ func (g *Gateway) callerRequest(x *exchange) (*http.Request, error) {
 	return &http.Request{Method: http.MethodGet, URL: at, Host: cmp.Or(at.Host, x.r.Host), Header: h}, nil
 }
 
-// digestOfQuestion identifies a question by all that it sends, and by what is read from its answer.
+// digestOfQuestion returns the cache key of a question: a hash of r, and of the setting caller-id.
 func digestOfQuestion(r *http.Request, fields []string) [sha256.Size]byte {
 	d := rules.NewDigest().Add([]byte(r.URL.String())).Add([]byte(r.Host)).Add([]byte(strings.Join(fields, "\n")))
 	for _, name := range slices.Sorted(maps.Keys(r.Header)) {
@@ -168,7 +169,7 @@ func (c *callers) question(digest [sha256.Size]byte) (q *callerQuestion, isNew b
 	return q, true
 }
 
-// finish wakes the requests that wait for q. A refusal is not kept.
+// finish wakes the requests that wait for q. A refusal is removed from the cache.
 func (c *callers) finish(digest [sha256.Size]byte, q *callerQuestion) {
 	if q.refusal != nil {
 		c.mu.Lock()
@@ -216,8 +217,8 @@ func (g *Gateway) askCaller(x *exchange, r *http.Request, digest [sha256.Size]by
 	wire.WarnThrottled(&g.callerLog, wire.Traced(g.log, x.r), "caller-url does not name the caller, so requests with a key get 503", "route", x.routeName(), "url", x.route.CallerURL, "err", err)
 }
 
-// logMisdirected logs a redirect that leads to no login page, but to caller-url with another scheme
-// or last slash. Every caller gets 401 then.
+// logMisdirected warns if caller-url redirects to itself, with another scheme or trailing slash.
+// refusalOf takes any redirect for one to a login page, so every caller gets 401 then.
 func (g *Gateway) logMisdirected(x *exchange, r *http.Request, res *http.Response) {
 	to, err := url.Parse(res.Header.Get("Location"))
 	if err != nil || to.Path == "" || strings.TrimSuffix(to.Path, "/") != strings.TrimSuffix(r.URL.Path, "/") {

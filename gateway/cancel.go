@@ -16,8 +16,7 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// maxCancellation is the maximum size of the body of a cancellation.
-const maxCancellation = 16 << 10
+const maxCancellationBody = 16 << 10
 
 // cancelKey lets a client cancel a key: while it is cancelled, no request with that key runs. The
 // client sends a POST to rules.CancelPath. Its body names the request to cancel, which determines
@@ -34,7 +33,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 		return wire.MethodNotAllowed
 	}
 	defer g.releaseBuffers(x)
-	if err := g.bufferBody(x, maxCancellation); err != nil {
+	if err := g.bufferBody(x, maxCancellationBody); err != nil {
 		return err
 	}
 	request, err := rules.RequestToCancel(x.r, x.body)
@@ -44,7 +43,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	request.Method = strings.ToUpper(request.Method) // "post" can only mean POST, as serve refuses a key with "post"
 	x.r = request
 	g.setRoute(x, g.routeOf(x.r))
-	x.w.protocol, x.w.echoed = nil, nil // the protocols of agents define no cancellations, so errors are problems
+	x.w.protocol, x.w.echoed = nil, nil // ACP and UCP define no cancellations, so errors have the default form
 	if x.route == nil || !x.route.cancels() {
 		return rules.BadRequest.With("the route of this request does not let clients cancel keys: nothing was cancelled, and the request may run")
 	}
@@ -100,9 +99,10 @@ func (g *Gateway) allowCancellation(x *exchange) {
 // for an attempt that holds the key, and the service is asked about an unknown outcome.
 type cancellation struct {
 	*attempt
-	// restoredFence is the cluster's fence if the key's record may have been lost in a restore.
+	// restoredFence is 0, unless the key's record may have been lost when the cluster was restored
+	// from a backup. Then it is a fence above that of any lost attempt.
 	restoredFence uint64
-	// ranWith is the status with which the service says that it has answered that request.
+	// ranWith is the status that the service gave such a lost attempt, once it has said so, or 0.
 	ranWith atomic.Int32
 }
 
@@ -133,14 +133,14 @@ func (c *cancellation) command() *fsm.Command {
 }
 
 // UnknownAttempt implements engine.Keys. After a restore, the attempt that may have run has no
-// record. The service is asked with the cluster's fence, which is above that of any such attempt.
-// If it says that nothing was done, the key is cancelled. Any other answer records nothing.
+// record, so the service is asked with restoredFence. If it says that nothing was done, the key is
+// cancelled. Any other answer records nothing.
 func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	if c.restoredFence == 0 {
 		return c.attempt.UnknownAttempt(ctx)
 	}
-	repeat, err := c.toRepeat(c.request) // the cancellation's headers stand for those of the request
-	lacksOne := slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
+	repeat, err := c.headersToRepeat(c.request) // the cancellation's headers stand for those of the request
+	headerMissing := slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
 	earlier, command := *c.attempt, c.command()
 	earlier.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Repeat: repeat}}
 	command.Fence = c.restoredFence
@@ -151,15 +151,15 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 			_, err := earlier.cluster.Begin(ctx, command, 0)
 			return nil, err
 		case "done":
-			c.ranWith.Store(f.settles.Response.Status)
+			c.ranWith.Store(f.settlement.Response.Status)
 			return nil, nil
 		case "ignored", "unanswered":
-			earlier.logUseless(earlier.log.With("route", earlier.settings.Path, "service", f.text), f)
+			earlier.logUnusableAnswer(earlier.log.With("route", earlier.settings.Path, "service", f.text), f)
 		}
 		return nil, errors.New(f.text)
 	}
-	// Under an earlier JWT the request had another operation, about which the service would not be asked.
-	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && err == nil && !lacksOne && command.Subject == nil
+	// Do not ask if the caller has a JWT: under an earlier one, the request had another operation id.
+	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && err == nil && !headerMissing && command.Subject == nil
 }
 
 // explain returns the error for the client.
@@ -174,21 +174,20 @@ func (c *cancellation) explain(err error) error {
 	return c.request.withNamespace(p)
 }
 
-// cancels reports whether clients may cancel keys.
 func (s Settings) cancels() bool { return s.Cancel != nil && *s.Cancel }
 
 // cancelMistake says why a route with these settings cannot let clients cancel keys, or "". With
 // such settings, a client could be told that its request never runs although it has.
 func (s Settings) cancelMistake() string {
-	callers, _ := parseNamespace(s.Namespace) // Mistakes reports the error
+	namespace, _ := parseNamespace(s.Namespace) // Mistakes reports the error
 	switch {
 	case s.Key == KeyOff:
 		return "with key off requests run whatever their key"
-	case s.RenewedToken == "run" && slices.ContainsFunc(callers, source.isAuthorization):
+	case s.RenewedToken == "run" && slices.ContainsFunc(namespace, source.isAuthorization):
 		return "with renewed-token run a key looks free under a new token, although its request has run"
 	case s.freesAfterError() != "":
 		return s.freesAfterError()
-	case !slices.ContainsFunc(callers, source.namesCaller):
+	case !slices.ContainsFunc(namespace, source.namesCaller):
 		return "with namespace " + s.Namespace + " callers share their keys, and one could cancel the request of another"
 	}
 	return ""

@@ -14,11 +14,11 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// attempt is one attempt to run the request of a key. Package engine claims the key and renews the
-// lease through it, as it implements engine.Keys.
+// attempt is one attempt to run the request of a key. It implements engine.Keys: package engine
+// decides when to claim the key and to renew the lease, and attempt sends these commands.
 type attempt struct {
 	*Gateway
-	fsm.Held           // the key, and its record: that of our claim, or of the attempt that stands in the way
+	fsm.Held           // the key, and its record: that of our claim, or of the attempt that blocks ours
 	settings *route    // of the request
 	request  *exchange // nil once the claim is granted: background work must not keep the request in memory
 	log      *slog.Logger
@@ -55,9 +55,10 @@ func (a *attempt) answers() rules.Answers {
 }
 
 // explain returns the error for the client. If an earlier attempt left its outcome unknown, the
-// error says whether a retry may get the answer. It may if the service is being asked what became
-// of that attempt. It also may if the lease has expired a short time ago: perhaps the cluster had
-// no majority to renew it, and the attempt still runs, or its answer is still to be recorded.
+// error tells the client to retry in two cases:
+//   - The service is being asked what became of that attempt.
+//   - Its lease expired only recently, perhaps because the cluster had no majority. The attempt
+//     may still run, or its answer may still be recorded.
 func (a *attempt) explain(err error) error {
 	if errors.Is(err, rules.CredentialChanged) {
 		wire.WarnThrottled(&a.renewedLog, a.log, "a request came again with a renewed token, and was refused: with caller-url this retry would have got its answer",
@@ -79,8 +80,8 @@ func (a *attempt) explain(err error) error {
 // runEngine has the engine claim the key of x, or cancel it if k is a cancellation. It goes on if
 // the client disconnects: a request that has arrived runs.
 //
-// It waits for another attempt as long as x.wait says. For the service to settle an unknown outcome
-// it waits as long, but at least 10 s. If too many requests wait already, it does not wait.
+// If another attempt holds the key, it waits for x.wait. If the service is asked about an unknown
+// outcome, it waits at least 10 s. If too many requests wait already, it does not wait at all.
 func (g *Gateway) runEngine(x *exchange, k engine.Keys) (*rules.Answer, error) {
 	wait, preferred := x.wait(g.cfg.MaxWait)
 	settleWait := max(wait, g.settleTime)
@@ -115,7 +116,7 @@ func (g *Gateway) sendRecorded(x *exchange, answer *rules.Answer, as outcome) er
 	if p := answer.Refusal(); p != nil && x.w.protocol != nil { // it is recorded as a problem, and agents expect an error of their protocol
 		return p
 	}
-	g.count(x, int64(len(answer.Body)))
+	g.countBuffered(x, int64(len(answer.Body)))
 	if err := answer.Send(x.w, x.r, x.rawKey, x.w.pages); err != nil {
 		return err
 	}
@@ -142,7 +143,7 @@ func (a *attempt) Claim(ctx context.Context, wait time.Duration) (*rules.Answer,
 
 // claimKey claims the key of x in the cluster.
 func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration) (*fsm.Outcome, error) {
-	repeat, err := g.toRepeat(x)
+	repeat, err := g.headersToRepeat(x)
 	if err != nil {
 		return nil, err
 	}
@@ -161,15 +162,15 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 			return o, err
 		}
 	}
-	return g.begin(ctx, x, c, until, g.addFormerNames(x, c)...)
+	return g.claimWithFingerprints(ctx, x, c, until, g.addFormerNames(x, c)...)
 }
 
 // fingerprinter returns a fingerprint of a request with this body.
 type fingerprinter func(*http.Request, []byte) []byte
 
-// begin sends the claim c with the first fingerprint. While the key seems to belong to another
-// request, it tries the others, and then all again for rules.OtherSlash.
-func (g *Gateway) begin(ctx context.Context, x *exchange, c *fsm.Command, until time.Time, fingerprints ...fingerprinter) (o *fsm.Outcome, err error) {
+// claimWithFingerprints sends the claim c with the first fingerprint. While the answer is KEY_REUSED
+// it tries the others, and then all again with the path's trailing slash added or removed.
+func (g *Gateway) claimWithFingerprints(ctx context.Context, x *exchange, c *fsm.Command, until time.Time, fingerprints ...fingerprinter) (o *fsm.Outcome, err error) {
 	for _, r := range []*http.Request{x.r, rules.OtherSlash(x.r)} {
 		for _, fingerprint := range fingerprints {
 			c.Fingerprint = fingerprint(r, x.body)
@@ -184,13 +185,12 @@ func (g *Gateway) begin(ctx context.Context, x *exchange, c *fsm.Command, until 
 	return o, nil
 }
 
-// UnknownAttempt implements engine.Keys. The service is only asked about requests that were sent
-// while their route already had the setting settle. Before that, it may have done the work without
-// noting so, and would say now that nothing was done.
+// UnknownAttempt implements engine.Keys. A service that does not know the earlier attempt would
+// wrongly say that nothing was done. Two rules prevent that:
 //
-// The route of that attempt says where to ask. It need not be that of this request: a retry may
-// come to /refunds after a redirect to /refunds/, and a cancellation may name any path. Another
-// route's path for questions knows nothing of the attempt, and would also say that nothing was done.
+//   - It is only asked if the route already had the setting settle when that attempt ran.
+//   - It is asked at the settle path of that attempt's route. This request may have another route:
+//     a retry may come to /refunds after a redirect to /refunds/, and a cancellation names any path.
 func (a *attempt) UnknownAttempt(context.Context) (engine.UnknownAttempt, bool) {
 	earlier, from := *a, a.Record.GetOrigin()
 	earlier.request = nil
@@ -225,7 +225,6 @@ func (a *attempt) propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, er
 	return o, err
 }
 
-// logUncommitted logs that an outcome could not be recorded.
 func (a *attempt) logUncommitted(err error) {
 	a.log.Error("an outcome could not be committed: the key stays unknown", "route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash(), "err", err)
 }

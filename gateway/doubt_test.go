@@ -59,7 +59,7 @@ func TestAQuestionReachesTheTenantOfItsRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := &attempt{Gateway: g.gateways[0], Held: fsm.Held{Key: fsm.Key{Namespace: defaultNamespace, Key: "old"}, Record: o.Record}, settings: g.gateways[0].routes[0]}
-	if f := a.ask(t.Context()); f.settles != nil || !strings.Contains(f.text, "Host was not stored") {
+	if f := a.ask(t.Context()); f.settlement != nil || !strings.Contains(f.text, "Host was not stored") {
 		t.Errorf("the question has found %+v", f)
 	}
 	if f := a.judge(&http.Response{StatusCode: http.StatusMovedPermanently}); !strings.Contains(f.text, "name them in settle-repeat") {

@@ -18,14 +18,14 @@ type exchange struct {
 	route     *route  // nil if the request matches none, and is passed through
 	key       fsm.Key // the key, and the namespace, which says whose key it is
 	tokenName string  // of the caller's token, for the audit log
-	// subject is who the request's JWT claims to be for, if the namespace is a hash of that JWT.
+	// subject is the user that the request's JWT names, if the namespace hashes that JWT (subject.go).
 	subject *fsm.Subject
 	// rawKey is the key as the client sent it.
-	rawKey       string
-	body         []byte        // the request body, if it is in memory
-	reserved     int64         // bytes of request and answer that count as buffered (buffers.go)
-	upstreamTook time.Duration // from sending the request to the answer
-	outcome      outcome
+	rawKey        string
+	body          []byte        // the request body, if it is in memory
+	bufferedBytes int64         // bytes of request and answer that count as buffered (buffers.go)
+	upstreamTook  time.Duration // from sending the request to the answer
+	outcome       outcome       // what the client got, for metrics and the access log
 
 	formerNamespace string // only for release 0.1.0 (oldreleases.go)
 }
@@ -37,7 +37,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{w: &responseWriter{ResponseWriter: w, timeout: g.writeTimeout, http10: !r.ProtoAtLeast(1, 1), closeAfter: !hasClearEnd(r)}, r: r}
 	g.setRoute(x, g.routeOf(r))
 	startedAt := time.Now()
-	defer func() { _ = x.w.boundWrite() }() // net/http still flushes the answer after this function
+	defer func() { _ = x.w.setWriteDeadline() }() // net/http still flushes the answer after this function
 	defer func() {
 		took := time.Since(startedAt)
 		g.met.observe(x, took)
@@ -61,7 +61,7 @@ func (g *Gateway) serve(x *exchange) error {
 	if g.inFlight.Add(1) > int64(g.cfg.MaxInFlight) {
 		return rules.Overloaded
 	}
-	if viaNames(x.r.Header, g.pseudonym()) {
+	if viaContains(x.r.Header, g.pseudonym()) {
 		// A loop: a gateway of the same service sent this request. The Via header of the answer
 		// tells that gateway that nothing has run.
 		x.w.Header().Set("Via", "1.1 "+g.pseudonym())
@@ -107,7 +107,7 @@ func (g *Gateway) serve(x *exchange) error {
 	return g.claim(x)
 }
 
-// setRoute sets the route, which also decides how the gateway's own answers look.
+// setRoute sets the route of x, and with it the CORS headers and the form of errors.
 func (g *Gateway) setRoute(x *exchange, route *route) {
 	x.route = route
 	x.w.pages = rules.Pages{Origin: x.r.Header.Get("Origin"), Listed: cmp.Or(route, g.fallback).CORSOrigins}

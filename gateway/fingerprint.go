@@ -20,8 +20,8 @@ import (
 // compared: as a whole, or part by part if it is multipart. Stored fingerprints depend on the
 // values.
 const (
-	ofBody  = 2
-	ofParts = 3
+	wholeBody = 2
+	byParts   = 3
 )
 
 // fingerprint identifies a request: the same key with another fingerprint is refused. It is a hash
@@ -30,11 +30,11 @@ const (
 // For the Go middleware, RequestFingerprint in package client does the same, but it always compares
 // JSON byte by byte. testdata/spellings.json has test cases for both.
 func (rt *route) fingerprint(r *http.Request, body []byte) []byte {
-	kind := byte(ofBody)
+	kind := byte(wholeBody)
 	media, name, parameters := mediaType(r.Header)
 	if name != "" {
 		if sum, ok := rules.DigestOfParts(name, parameters["boundary"], body); ok {
-			kind, body = ofParts, sum
+			kind, body = byParts, sum
 			delete(parameters, "boundary")
 		}
 		if charset, ok := parameters["charset"]; ok {
@@ -42,11 +42,11 @@ func (rt *route) fingerprint(r *http.Request, body []byte) []byte {
 		}
 		media = cmp.Or(mime.FormatMediaType(name, parameters), media)
 	}
-	if rt.Errors == errorsACP && kind == ofBody { // in ACP bodies are JSON, and no header may make a retry another request
+	if rt.Errors == errorsACP && kind == wholeBody { // ACP (agents.go): bodies are JSON, whatever Content-Type says
 		media, name = "application/json", "application/json"
 	}
 	if isJSON(name) || rt.KeyField != "" { // a route that reads the key from the body expects JSON, whatever the type
-		body = rt.content(body)
+		body = rt.comparedBody(body)
 	}
 	d := rules.NewDigest()
 	_, _ = d.Write([]byte{kind})
@@ -77,10 +77,9 @@ func isJSON(media string) bool {
 	return media == "application/json" || strings.HasSuffix(media, "+json")
 }
 
-// content returns what is compared with the body of a retry. By default that is the body itself.
-// If the route sets canonical or ignore, valid JSON loses its ignored fields, and gets one form for
-// equal content.
-func (rt *route) content(body []byte) []byte {
+// comparedBody returns the body as it goes into the fingerprint. By default it is unchanged. If the
+// route sets canonical or ignore, valid JSON is put into canonical form, without the ignored fields.
+func (rt *route) comparedBody(body []byte) []byte {
 	if !*rt.Canonical && len(rt.Ignore) == 0 {
 		return body
 	}

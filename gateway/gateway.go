@@ -31,7 +31,7 @@ type Cluster interface {
 	Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error)
 	// Propose runs any other command. After cluster.ErrUnavailable, it may have been applied.
 	Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
-	// Holders knows whose token a caller has sent.
+	// Holders looks up the token that a caller has sent.
 	wire.Holders
 	// Blocked returns up to limit keys that nobody may claim until their unknown outcome is
 	// settled, ordered by namespace and key. after is the last key of the page before.
@@ -51,7 +51,7 @@ type Config struct {
 	Cluster Cluster `kong:"-"`
 	// Upstreams are the base URLs of the instances of one service. At least one.
 	Upstreams []*url.URL `kong:"-"`
-	// Routes have the settings for some paths. The first route that matches a request counts.
+	// Routes have the settings for some paths. A request gets the first route that matches it.
 	Routes []Route `kong:"-"`
 	// Service becomes part of every namespace, which says whose a key is. Without it, two services
 	// that get the same key from the same caller would replay each other's answers.
@@ -113,7 +113,7 @@ type Gateway struct {
 
 	// writeTimeout is how long a client may take to read one piece of its answer.
 	writeTimeout time.Duration
-	// Each is set from the constant of the same name. Tests set shorter times.
+	// Each is a copy of the constant of the same name, which explains it. Tests shorten them.
 	bodyTimeout, goneTimeout, commitGrace, recordTimeout, settleTime time.Duration
 
 	inFlight     atomic.Int64
@@ -122,12 +122,12 @@ type Gateway struct {
 	engine       *engine.Engine        // claims keys, keeps their leases, and records outcomes
 	perNamespace wire.Limiter[string]  // requests with a key in flight, by namespace
 
-	uselessLog    loglimit.Throttle // for useless answers to the question of settle
+	unusableLog   loglimit.Throttle // for unusable answers about unknown outcomes (settle.go)
 	callerLog     loglimit.Throttle // for questions to caller-url that fail
 	renewedLog    loglimit.Throttle // for retries with a renewed token
 	cancelWarning sync.Once         // see warnOfRenewedTokens
 
-	// serving ends when Shutdown is called, which is before Context ends.
+	// serving is cancelled by Shutdown. Tasks.Context is cancelled later, by Close.
 	serving     context.Context
 	stopServing context.CancelFunc
 }
@@ -150,7 +150,7 @@ func New(cfg Config) (*Gateway, error) {
 	g.engine = engine.New(g.Tasks, func(err error) bool { return errors.Is(err, cluster.ErrUnavailable) })
 	g.pass = g.newPass()
 	for _, r := range routes {
-		g.met.watchGaps(r)
+		g.met.initGaps(r)
 		if r.refusesRenewedTokens() { // an alert only sees the increase of a counter that existed before
 			g.met.requests.WithLabelValues(r.Path, string(credentialChanged))
 		}
@@ -161,7 +161,7 @@ func New(cfg Config) (*Gateway, error) {
 	// On some routes the service says what became of a request whose outcome is unknown. The
 	// gateway also asks about requests that nobody retries.
 	if slices.ContainsFunc(routes, func(r *route) bool { return r.Settles() }) {
-		g.Go(func() { g.engine.Watch(g.Context, g.blocked) })
+		g.Go(func() { g.engine.Watch(g.Context, g.visitBlocked) })
 	}
 	return g, nil
 }

@@ -140,9 +140,9 @@ func quoted(s string) string {
 	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(s) + `"`
 }
 
-// viaNames reports whether a request or an answer with the headers h comes from a gateway with this
-// pseudonym, the name that it adds to the header Via. Such a request is in a loop.
-func viaNames(h http.Header, pseudonym string) bool {
+// viaContains reports whether the header Via lists a gateway with this pseudonym. A request that
+// already has our own is in a loop.
+func viaContains(h http.Header, pseudonym string) bool {
 	for element := range strings.SplitSeq(strings.Join(h["Via"], ","), ",") {
 		fields := strings.Fields(element)
 		if len(fields) >= 2 && strings.EqualFold(fields[1], pseudonym) {
@@ -165,9 +165,9 @@ func neverKept(name string) bool {
 	return strings.HasPrefix(name, "X-B3-") || slices.Contains(hopByHop, name)
 }
 
-// keep returns the response headers that are recorded. They are sorted, so that equal responses
-// have equal digests. It logs which others a replay lacks.
-func (g *Gateway) keep(rt *route, h http.Header) []*fsm.Header {
+// headersToRecord returns the response headers that are recorded. They are sorted, so that equal
+// responses have equal digests. It logs the headers that it drops, once for each route.
+func (g *Gateway) headersToRecord(rt *route, h http.Header) []*fsm.Header {
 	var kept []*fsm.Header
 	for _, name := range slices.Sorted(maps.Keys(h)) {
 		if neverKept(name) {

@@ -31,8 +31,8 @@ func (g *Gateway) findKey(x *exchange) (keyed bool, err error) {
 	return err == nil, err
 }
 
-// findCancelledKey finds the key to cancel where the request has it. If that is the body, a key in a
-// header only counts without one there: a library may add a key of its own to every POST.
+// findCancelledKey finds the key that a cancellation names. If the route has its keys in the body,
+// the body takes precedence over the header: a library may add a key of its own to every POST.
 func (x *exchange) findCancelledKey() (err error) {
 	if x.route.KeyField != "" {
 		x.key.Key, err = jsonKey(x.body, x.route.KeyField)
@@ -62,10 +62,10 @@ func (rt *route) parseKey(h http.Header) (key, sent string, err error) {
 // memory. The error is rules.KeyMissing if there is no key.
 //
 // Clients often send JSON with another Content-Type: fetch says text/plain, curl -d says it is a
-// form, and others say nothing. So findBodyKey also searches a body that begins with "{". If such
-// a body or a form is too long or has no valid key, or the request does not say whose key it is,
-// that is an error only where the route requires a key. Otherwise the request counts as one without
-// a key, and is passed through.
+// form, and others say nothing. So findBodyKey also searches a body that begins with "{".
+//
+// If the route does not require a key, and the body is not declared as JSON, three errors count as
+// "no key", so the request is passed through: a body too long, an invalid key, and no namespace.
 func (g *Gateway) findBodyKey(x *exchange) (string, error) {
 	path := x.route.KeyField
 	missing := rules.KeyMissing.With("send JSON or a form with the key as its field " + path)
@@ -80,8 +80,8 @@ func (g *Gateway) findBodyKey(x *exchange) (string, error) {
 		return "", err
 	}
 	_, media, _ := mediaType(x.r.Header)
-	declared := isJSON(media)
-	if !declared && media != formMedia {
+	declaredJSON := isJSON(media)
+	if !declaredJSON && media != formMedia {
 		object := false
 		err := g.withReadDeadline(x, func() (err error) {
 			object, err = beginsObject(x)
@@ -98,10 +98,10 @@ func (g *Gateway) findBodyKey(x *exchange) (string, error) {
 	} else if err == nil {
 		key, err = jsonKey(x.body, path)
 	}
-	if err == nil && !declared {
+	if err == nil && !declaredJSON {
 		_, err = x.route.namespace.read(x.r)
 	}
-	if !declared && x.route.Key != KeyRequired && (errors.Is(err, rules.TooLarge) || errors.Is(err, rules.KeyInvalid) || errors.Is(err, rules.NamespaceRequired)) {
+	if !declaredJSON && x.route.Key != KeyRequired && (errors.Is(err, rules.TooLarge) || errors.Is(err, rules.KeyInvalid) || errors.Is(err, rules.NamespaceRequired)) {
 		logPassed(err)
 		x.w.Header().Del("Connection") // bufferBody has set it to "close"
 		return "", missing
@@ -116,7 +116,7 @@ func beginsObject(x *exchange) (bool, error) {
 		return false, nil
 	}
 	body := bufio.NewReader(x.r.Body)
-	x.r.Body = bodyOf{body, x.r.Body}
+	x.r.Body = rewoundBody{body, x.r.Body}
 	for n := 1; ; n++ {
 		b, err := body.Peek(n)
 		switch {
@@ -132,8 +132,8 @@ func beginsObject(x *exchange) (bool, error) {
 	}
 }
 
-// bodyOf is a request body of which some was read: Reader begins with that again.
-type bodyOf struct {
+// rewoundBody is a request body that was partly read. Its Reader starts from the beginning again.
+type rewoundBody struct {
 	io.Reader
 	io.Closer
 }

@@ -37,8 +37,6 @@ var outcomes = map[string]outcome{
 	rules.Unavailable.Slug:       "unavailable",
 }
 
-// outcomeOf returns the outcome for an error. Those that are not in outcomes count as failed or
-// refused.
 func outcomeOf(p *rules.Problem) outcome {
 	if known, ok := outcomes[p.Slug]; ok {
 		return known

@@ -22,9 +22,10 @@ import (
 // maxBody is the upper limit of MaxRequest and MaxResponse.
 const maxBody = 16 << 20
 
-// Mistakes returns everything that is wrong with the settings. Each has the names of the settings
-// that cause it, and its text begins with the first of them. Those that are Tolerated are warnings.
-// Add always returns the mistake, but lists it only if its first argument is true.
+// Mistakes validates the settings, and returns everything that is wrong with them.
+//
+// Each check is all.Add(isWrong, names, message...). names lists the settings at fault, and the
+// message begins with the first of them. With ".Tolerated = true", a start only warns of it.
 func (s Settings) Mistakes() (all config.Mistakes) {
 	all.Add(s.Key != KeyOptional && s.Key != KeyRequired && s.Key != KeyOff, "key", "key %q: use optional, required or off", s.Key)
 	all.Add(s.OnLapse != "block" && s.OnLapse != "retry", "on-lapse", "on-lapse %q: use block or retry", s.OnLapse)
@@ -65,13 +66,13 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 	}
 	all.Add(s.Wait != 0 && (s.Wait < time.Second || s.Wait > time.Hour), "wait", "wait %v: use 1s to 1h", s.Wait)
 	all.Add(s.Errors != "" && s.Errors != errorsProblem && protocols[s.Errors] == nil, "errors", "errors %q: use problem, acp or ucp", s.Errors)
-	callers, err := parseNamespace(s.Namespace)
+	namespace, err := parseNamespace(s.Namespace)
 	all.Check("namespace", err)
-	all.Add(err == nil && s.Errors == "ucp" && !callers.separatesSigners(), "errors namespace",
+	all.Add(err == nil && s.Errors == "ucp" && !namespace.separatesSigners(), "errors namespace",
 		"errors ucp: agents that sign their requests send no Authorization, and would share their keys: name what all of them send in namespace, such as [header:UCP-Agent, method, path]")
-	all.Add(err == nil && s.Errors == errorsACP && !callers.separatesSigners() && !slices.ContainsFunc(callers, func(s source) bool { return s.kind == "authorization" }),
+	all.Add(err == nil && s.Errors == errorsACP && !namespace.separatesSigners() && !slices.ContainsFunc(namespace, func(s source) bool { return s.kind == "authorization" }),
 		"errors namespace", "errors acp: with namespace %s all agents would share their keys: add authorization to it", s.Namespace)
-	return slices.Concat(all, s.settleMistakes(), s.purchaseMistakes(), s.callerMistakes(callers), s.futileMistakes(callers))
+	return slices.Concat(all, s.settleMistakes(), s.purchaseMistakes(), s.callerMistakes(namespace), s.futileMistakes(namespace))
 }
 
 // settleMistakes checks the settings by which the gateway asks the service what became of a request
@@ -103,9 +104,8 @@ func (s Settings) settleMistakes() (all config.Mistakes) {
 	return all
 }
 
-// callerMistakes checks the settings that recognise a caller whose token was renewed. callers are
-// the sources of the namespace.
-func (s Settings) callerMistakes(callers sources) (all config.Mistakes) {
+// callerMistakes checks the settings that recognise a caller whose token was renewed.
+func (s Settings) callerMistakes(namespace sources) (all config.Mistakes) {
 	if s.CallerURL != "" {
 		at, err := url.Parse(s.CallerURL)
 		isPath := err == nil && s.CallerURL[0] == '/' && at.Host == ""
@@ -114,7 +114,7 @@ func (s Settings) callerMistakes(callers sources) (all config.Mistakes) {
 		all.Add(isURL && at.User != nil, "caller-url", "caller-url: leave out user and password: the question has the credentials of the caller")
 		all.Add(strings.ContainsAny(s.CallerURL, "#{} "), "caller-url", "caller-url %q: leave out fragment, variables and spaces: it is the same for all callers", s.CallerURL)
 	}
-	all.Add(s.CallerURL == "" && callers.index(CallerNamespace) >= 0, "namespace", "namespace caller: say in caller-url where the service names the caller, such as /me")
+	all.Add(s.CallerURL == "" && namespace.index(CallerNamespace) >= 0, "namespace", "namespace caller: say in caller-url where the service names the caller, such as /me")
 	for _, field := range s.CallerID {
 		name, isHeader := strings.CutPrefix(field, "header:")
 		all.Add(isHeader && !httpguts.ValidHeaderFieldName(name), "caller-id", "caller-id: %q is not a valid header name", name)
@@ -129,8 +129,8 @@ func (s Settings) callerMistakes(callers sources) (all config.Mistakes) {
 	return all
 }
 
-// SharedMistakes returns what is wrong with the settings for all paths, besides s.Mistakes. A
-// setting is only of no use there if no route makes use of it either.
+// SharedMistakes has further checks for s, the gateway's own settings, which all routes inherit. It
+// reports a setting as useless only if no route uses it either.
 func (s Settings) SharedMistakes(routes []Route) config.Mistakes {
 	all := []Settings{s}
 	for _, r := range routes {
@@ -150,8 +150,8 @@ const cancelsEverywhere = "for all paths, a cancellation that is meant for anoth
 // unused returns the settings of s that have no effect in any of these routes.
 func (s Settings) unused(routes ...Settings) (all config.Mistakes) {
 	asks := slices.ContainsFunc(routes, func(r Settings) bool {
-		callers, _ := parseNamespace(r.Namespace) // Mistakes reports the error
-		return callers.index(CallerNamespace) >= 0
+		namespace, _ := parseNamespace(r.Namespace) // Mistakes reports the error
+		return namespace.index(CallerNamespace) >= 0
 	})
 	all.Add(s.CallerURL != "" && !asks, "caller-url", "caller-url %s: it has no effect with namespace %s: put caller into the namespace", s.CallerURL, routes[0].Namespace)
 	all.Add(len(s.CallerID) > 0 && s.CallerURL == "" && !asks, "caller-id", "caller-id: it has no effect without caller-url, and caller in the namespace")
@@ -180,8 +180,7 @@ func (s Settings) purchaseMistakes() (all config.Mistakes) {
 // emptyName reports whether a name in the path of a field is empty, as in "payment..id".
 func emptyName(path string) bool { return slices.Contains(strings.Split(path, "."), "") }
 
-// Mistakes returns everything that is wrong with the route, or with the settings in d that it
-// leaves out.
+// Mistakes returns everything that is wrong with the route, including what it inherits from d.
 func (r Route) Mistakes(d Settings) config.Mistakes {
 	merged := r.withDefaults(d)
 	all := slices.Concat(merged.Mistakes(), r.unused(merged), r.futileMistakes(merged))
@@ -206,7 +205,7 @@ func (r Route) Mistakes(d Settings) config.Mistakes {
 		all.Add(right != r.Path, "path", "path %q matches only that text: write %q", r.Path, right).Tolerated = true
 	}
 	for _, m := range r.Methods {
-		all.Add(!slices.Contains(coverable, m), "methods", "method %q: use some of %s", m, strings.Join(coverable, ", "))
+		all.Add(!slices.Contains(routableMethods, m), "methods", "method %q: use some of %s", m, strings.Join(routableMethods, ", "))
 	}
 	return all
 }

@@ -15,21 +15,21 @@ import (
 // off, and nothing else would say so. `onced config check` calls them mistakes. A start only warns,
 // as an upgrade must not stop a gateway.
 
-// futile collects such mistakes.
+// futile collects such mistakes. Its add is config.Mistakes.Add, and marks each as Tolerated.
 type futile struct{ config.Mistakes }
 
 func (f *futile) add(bad bool, names, format string, args ...any) {
 	f.Add(bad, names, format, args...).Tolerated = true
 }
 
-// addPath checks the path of a field. several says whether it may lead to several values.
+// addPath checks the path of a JSON field, such as items.*.sku. several allows the wildcard.
 func (f *futile) addPath(setting, path string, several bool) {
 	why := wire.PathMistake(path, several)
 	f.add(why != "" && !emptyName(path), setting, "%s %q: %s", setting, path, why) // Mistakes reports an empty name
 }
 
-// perTry are headers whose value changes between a request and its retry.
-var perTry = []string{
+// changingHeaders are headers whose value changes between a request and its retry.
+var changingHeaders = []string{
 	"B3", "Cf-Ray", "Date", "Dpop", "Request-Id", "Signature", "Signature-Input", "Stripe-Signature", "Traceparent", "Tracestate",
 	"X-Amz-Date", "X-Amzn-Trace-Id", "X-B3-Spanid", "X-B3-Traceid", "X-Cloud-Trace-Context", "X-Correlation-Id", "X-Request-Id",
 	"Cf-Connecting-Ip", "Forwarded", "X-Forwarded-For", "X-Real-Ip", // a phone changes its address
@@ -46,7 +46,7 @@ func fromCGI(name string) string {
 	return ""
 }
 
-func (s Settings) futileMistakes(callers sources) config.Mistakes {
+func (s Settings) futileMistakes(namespace sources) config.Mistakes {
 	var f futile
 	if s.KeyField != "" {
 		f.addPath("key-field", s.KeyField, false)
@@ -74,12 +74,12 @@ func (s Settings) futileMistakes(callers sources) config.Mistakes {
 	header := http.CanonicalHeaderKey(s.KeyHeader)
 	f.add(slices.Contains(neverKeys, header), "key-header", "key-header %s: it does not identify a request and its retries: name the header in which clients send their key", s.KeyHeader)
 	f.add(fromCGI(s.KeyHeader) != "", "key-header", "key-header %s: no client sends that name: write %s", s.KeyHeader, fromCGI(s.KeyHeader))
-	for _, from := range callers {
+	for _, from := range namespace {
 		if from.kind != "header" {
 			continue
 		}
 		name := http.CanonicalHeaderKey(from.name)
-		f.add(slices.Contains(perTry, name), "namespace", "namespace header:%s: a retry may have another value, and would run again: name what stays the same for a caller", from.name)
+		f.add(slices.Contains(changingHeaders, name), "namespace", "namespace header:%s: a retry may have another value, and would run again: name what stays the same for a caller", from.name)
 		f.add(name == rules.KeyHeader || name == header, "namespace", "namespace header:%s: that is the key, and tells no callers apart: leave it out", from.name)
 		f.add(name == "Host", "namespace", "namespace header:%s: it is never found: write host", from.name)
 		f.add(fromCGI(from.name) != "", "namespace", "namespace header:%s: no client sends that name: write header:%s", from.name, fromCGI(from.name))
@@ -103,7 +103,7 @@ func (r Route) futileMistakes(merged Settings) config.Mistakes {
 		f.add(own.set && merged.Key == KeyOff, own.name+" key", "%s: it has no effect with key off, where every request runs: use key: required", own.name)
 	}
 	for _, variable := range braces.FindAllString(r.Path, -1) {
-		right := ownVariable(variable)
+		right := inOurSyntax(variable)
 		f.add(right != variable, "path", "path %q: %s means something else here: write %s", r.Path, variable, right)
 	}
 	plain := variable.ReplaceAllString(r.Path, "")
@@ -122,8 +122,8 @@ var (
 	typedVariable = regexp.MustCompile(`^\{(\w+):(?:int|long|float|decimal|str|string|alpha|slug|uuid|guid)\}$`)
 )
 
-// ownVariable returns a variable as it is written here.
-func ownVariable(variable string) string {
+// inOurSyntax translates another router's path variable to our syntax: {id} for {id:int}.
+func inOurSyntax(variable string) string {
 	if restVariable.MatchString(variable) {
 		return "{rest:.*}"
 	}

@@ -14,15 +14,15 @@ import (
 //	- path: /orders/{id}       key: off
 //	- path: /orders/checkout   key: required   never applies, and a retry charges again
 //
-// To find that, each path is tried against the routes above it. For a variable it has anySegment,
-// which only another variable matches that takes every segment.
+// To find that, we make sample paths from each route, and try them against the routes above it. In a
+// sample, anySegment stands for each variable. Only a variable that accepts every segment matches it.
 
 // anySegment has every character that a segment of a path can have, and one that no route can spell.
 const anySegment = "\x00-._~%!$&'()*+,;=:@0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
 // Hidden says that a route does not get requests that it is meant for.
 type Hidden struct {
-	// Route and By are the indexes of that route, and of the last one above it that gets them.
+	// Route is the index of the hidden route, and By that of a route above it that hides it.
 	Route, By int
 	// Twin: routes above it have the same path, and all of its methods.
 	Twin bool
@@ -36,27 +36,27 @@ func HiddenRoutes(routes []Route) (all []Hidden) {
 		if shapes[i] = own; own == nil {
 			continue
 		}
-		left, twin, wider := r.methods(), -1, -1 // left: the methods that no twin has taken
+		ownMethods, twin, wider := r.methods(), -1, -1 // the methods that no twin has taken, and two indexes for Hidden.By
 		for j, above := range shapes[:i] {
 			if above == nil {
 				continue
 			}
 			if above.pattern.String() == own.pattern.String() {
-				n := len(left)
-				if left = slices.DeleteFunc(left, above.takes); len(left) < n {
+				n := len(ownMethods)
+				if ownMethods = slices.DeleteFunc(ownMethods, above.takes); len(ownMethods) < n {
 					twin = j
 				}
 				continue
 			}
-			// A route without methods is written for POST, whatever becomes of PATCH.
+			// A route that names no methods is meant for POST. It may lose PATCH to a route above.
 			meant := func(method string) bool {
 				return above.takes(method) && (len(r.Methods) > 0 || method == http.MethodPost)
 			}
-			if wider < 0 && slices.ContainsFunc(left, meant) && above.matchesAll(own.samples) {
+			if wider < 0 && slices.ContainsFunc(ownMethods, meant) && above.matchesAll(own.samples) {
 				wider = j
 			}
 		}
-		if len(left) == 0 {
+		if len(ownMethods) == 0 {
 			all = append(all, Hidden{i, twin, true})
 		} else if wider >= 0 {
 			all = append(all, Hidden{i, wider, false})
@@ -65,7 +65,7 @@ func HiddenRoutes(routes []Route) (all []Hidden) {
 	return all
 }
 
-// shape is what HiddenRoutes needs of a route.
+// shape describes the requests that a route matches.
 type shape struct {
 	pattern  *regexp.Regexp
 	methods  []string

@@ -16,25 +16,24 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// defaultNamespace is the namespace of callers that send no credential, and of shared routes.
-//
-// A namespace says whose a key is. Callers with different namespaces can use the same key, and
-// never get each other's answers:
+// A namespace says whose a key is. This file derives it from the request. Callers with different
+// namespaces can use the same key, and never get each other's answers:
 //
 //	Authorization: Bearer t1   authorization:5f2c…, with a hash of the header
 //	Authorization: Bearer t2   authorization:d80a…
 //	no credential              default
 //	either, with caller-url    caller:91b3…, with a hash of the user's id (caller.go)
+
+// defaultNamespace is the namespace of callers that send no credential, and of shared routes.
 const defaultNamespace = "default"
 
-// maxName is the maximum length of a header's or cookie's name, which becomes part of the
-// namespace.
+// maxName limits the name of a header or cookie, as it becomes part of the namespace.
 const maxName = 128
 
 // findNamespace sets the namespace of x.key, and x.subject.
 func (g *Gateway) findNamespace(x *exchange) (err error) {
-	// ACP demands Authorization, also of signed requests. If the service did not, or a proxy removed
-	// the header, all agents would share their keys.
+	// The protocol ACP (agents.go) requires Authorization, also in signed requests. We check that here:
+	// if the service does not, or a proxy removes the header, all agents would share their keys.
 	if x.route.Errors == errorsACP && !x.route.namespace.separatesSigners() && x.r.Header.Get("Authorization") == "" {
 		x.w.Header().Set("WWW-Authenticate", "Bearer")
 		return wire.Unauthenticated.With("send the header Authorization: it says whose key this is")
@@ -72,7 +71,7 @@ func (g *Gateway) sourcesNamespace(x *exchange) (string, error) {
 	if former := x.route.namespace.formerNamespace(values); former != "" {
 		x.formerNamespace = wire.ServiceNamespace(g.cfg.Service, former)
 	}
-	return x.route.namespace.of(values), nil
+	return x.route.namespace.namespaceFor(values), nil
 }
 
 // sources are the parts of a request that its namespace is made from. Their order does not matter.
@@ -138,7 +137,7 @@ func (n sources) index(kind string) int {
 	return slices.IndexFunc(n, func(s source) bool { return s.kind == kind })
 }
 
-// read returns the value of each source in r. That of the source caller is "".
+// read returns the value of each source in r. It leaves that of the kind caller empty, for callerOf.
 func (n sources) read(r *http.Request) ([]string, error) {
 	values := make([]string, len(n))
 	for i, s := range n {
@@ -150,11 +149,10 @@ func (n sources) read(r *http.Request) ([]string, error) {
 	return values, nil
 }
 
-// of returns the namespace for the values of the sources. They are hashed, as they may be
-// credentials.
-func (n sources) of(values []string) string {
+// namespaceFor returns the namespace for these values. They are hashed, as they may be credentials.
+func (n sources) namespaceFor(values []string) string {
 	if i := onlyValue(values); i >= 0 {
-		return hashed(n[i].String(), n[i].unified(values[i]))
+		return hashed(n[i].String(), n[i].normalized(values[i]))
 	}
 	if cmp.Or(values...) == "" {
 		return defaultNamespace
@@ -162,7 +160,7 @@ func (n sources) of(values []string) string {
 	all := rules.NewDigest()
 	for i, s := range n {
 		if values[i] != "" {
-			all.Add([]byte(s.String())).Add([]byte(s.unified(values[i])))
+			all.Add([]byte(s.String())).Add([]byte(s.normalized(values[i])))
 		}
 	}
 	return "several:" + hex.EncodeToString(all.Sum(nil)[:16])
@@ -181,7 +179,7 @@ func onlyValue(values []string) int {
 // source.
 func hashed(source, value string) string { return source + ":" + rules.HashHex(value, 16) }
 
-// read returns the source's value in r. It is "" if the request does not have it, and need not.
+// read returns the source's value in r. A missing value is an error if it is required, otherwise "".
 func (s source) read(r *http.Request) (value string, err error) {
 	switch s.kind {
 	case "shared", "token", CallerNamespace: // tokenNamespace reads the token, and callerOf asks for the caller
@@ -217,9 +215,9 @@ func (s source) read(r *http.Request) (value string, err error) {
 	return value, err
 }
 
-// unified returns the form of value that is hashed. It is the same for all spellings that mean the
+// normalized returns the form of value that is hashed. It is the same for all spellings that mean the
 // same caller, such as "Bearer t" and "bearer  t".
-func (s source) unified(value string) string {
+func (s source) normalized(value string) string {
 	switch {
 	case s.isAuthorization():
 		return rules.Credential(value)

@@ -23,13 +23,13 @@ import (
 //	0.1.0     rounds numbers, and compares multipart by bytes     fingerprint
 //	0.3.0     does not follow the paths of ignore into arrays     fingerprint
 
-// claimAsRelease010 claims a key as release 0.1.0 does, while a node may still run that. The answer
-// is OUTDATED if none does any more, and this gateway does not know it yet.
+// claimAsRelease010 claims a key as release 0.1.0 does. It is used while a node may still run that
+// release. The answer OUTDATED says that all nodes have been upgraded meanwhile.
 func (g *Gateway) claimAsRelease010(ctx context.Context, x *exchange, c *fsm.Command, until time.Time) (*fsm.Outcome, error) {
 	own := c.Namespace
 	defer func() { c.Namespace = own }()
 	c.Namespace = cmp.Or(x.formerNamespace, own)
-	return g.begin(ctx, x, c, until, x.route.formerFingerprint)
+	return g.claimWithFingerprints(ctx, x, c, until, x.route.formerFingerprint)
 }
 
 // addFormerNames makes the cluster also look for the key of c in the namespace of release 0.1.0. It
@@ -39,8 +39,8 @@ func (g *Gateway) addFormerNames(x *exchange, c *fsm.Command) []fingerprinter {
 	c.Level, c.FormerNamespace = fsm.SpellingLevel, x.formerNamespace
 	all := []fingerprinter{x.route.fingerprint}
 	if x.route.ignoresInArrays {
-		// A gateway of 0.3.0 may get the retry at any feature level. So below fsm.CallerLevel all
-		// gateways use its fingerprint, and from then on a record has both.
+		// A gateway of 0.3.0 may get the retry, and must find its own fingerprint. Below the feature
+		// level fsm.CallerLevel a record has only one, so that comes first. From then on it has both.
 		before := *x.route
 		before.ignoresInArrays = false
 		all = append(all, before.fingerprint)
@@ -61,7 +61,7 @@ func (g *Gateway) addFormerNames(x *exchange, c *fsm.Command) []fingerprinter {
 // formerNamespace returns the namespace that release 0.1.0 gives the values of these sources, or ""
 // if that is the same as today. That release knows only one source.
 func (n sources) formerNamespace(values []string) string {
-	if i := onlyValue(values); i >= 0 && n[i].unified(values[i]) != values[i] {
+	if i := onlyValue(values); i >= 0 && n[i].normalized(values[i]) != values[i] {
 		return hashed(n[i].String(), values[i])
 	}
 	return ""

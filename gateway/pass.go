@@ -37,7 +37,7 @@ func (g *Gateway) passThrough(x *exchange) error {
 	defer x.w.endWhenGone(x.r.Context(), gracePeriod, cancel)()
 	r := x.r.WithContext(ctx)
 	if x.body != nil { // it was read to look for a key
-		x.bodyFor(r)
+		x.attachBody(r)
 	} else if r.ContentLength != 0 {
 		x.w.upload = &upload{ReadCloser: r.Body}
 		r.Body = x.w.upload
@@ -49,11 +49,11 @@ func (g *Gateway) passThrough(x *exchange) error {
 	return nil
 }
 
-// endUpload is for a client that has its answer, and has not sent its whole body. After the handler,
-// net/http reads some more of it, and closes the connection. endUpload limits how long that takes.
+// endUpload limits the wait for a client that has its answer, but has not sent its whole body.
+// After the handler returns, net/http reads some more of that body before it closes the connection.
 func (g *Gateway) endUpload(x *exchange) {
-	// The request to the upstream may still be in a read. End that first: if net/http ends it, it
-	// also removes the deadline.
+	// The request to the upstream may still be reading the body. Interrupt that read with a deadline
+	// in the past. If net/http had to interrupt it, it would also clear the deadline that we set below.
 	control := http.NewResponseController(x.w)
 	_ = control.SetReadDeadline(time.Unix(1, 0))
 	x.w.upload.reading.Lock()
@@ -79,7 +79,7 @@ func (g *Gateway) newPass() http.Handler {
 			p.Out.URL.Host = p.In.Host // ReverseProxy needs a host, and send replaces it
 			p.Out.Host = p.In.Host
 		},
-		Transport:     passing{g.upstreams, g.serving},
+		Transport:     passTransport{g.upstreams, g.serving},
 		FlushInterval: -1,
 		BufferPool:    &copyBuffers,
 		ErrorLog:      slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
@@ -100,8 +100,8 @@ func (g *Gateway) passFailed(w http.ResponseWriter, r *http.Request, err error) 
 	w.(*responseWriter).refuse(p)
 }
 
-// passing is the http.RoundTripper for requests that are passed through.
-type passing struct {
+// passTransport is the http.RoundTripper for requests that are passed through.
+type passTransport struct {
 	*upstreams
 	serving context.Context
 }
@@ -110,9 +110,8 @@ type passing struct {
 // long to record. ReverseProxy then only streams it to the client.
 type answerKey struct{}
 
-// RoundTrip implements http.RoundTripper. It returns the answer in the context, or sends the
-// request.
-func (p passing) RoundTrip(r *http.Request) (*http.Response, error) {
+// RoundTrip returns the answer in the context, if there is one. Otherwise it sends the request.
+func (p passTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if res, ok := r.Context().Value(answerKey{}).(*http.Response); ok {
 		return res, nil
 	}
@@ -127,7 +126,7 @@ func (p passing) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	res.Header.Del(rules.OutcomeHeader)
 	if res.ContentLength < 0 && len(res.TransferEncoding) == 0 {
-		res.Body = anyEnd{res.Body}
+		res.Body = lenientEOF{res.Body}
 	}
 	if pool.IsSafe(r.Method) && rules.IsEventStream(res.Header) {
 		// An event stream has no end, and browsers reconnect. So end it when the gateway shuts down.
@@ -186,12 +185,12 @@ func (b *resendable) again() (io.ReadCloser, error) {
 	return b, nil
 }
 
-// anyEnd is the body of an answer that lasts until the connection ends. If the server ends TLS
+// lenientEOF is the body of an answer that lasts until the connection ends. If the server ends TLS
 // without close_notify, some of the answer may be missing, and package pool returns ErrCutOff.
 // Nothing is recorded here, so we accept such an end, as browsers do.
-type anyEnd struct{ io.ReadCloser }
+type lenientEOF struct{ io.ReadCloser }
 
-func (b anyEnd) Read(p []byte) (int, error) {
+func (b lenientEOF) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	if errors.Is(err, pool.ErrCutOff) {
 		err = io.EOF
@@ -199,7 +198,6 @@ func (b anyEnd) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// copyBuffers are the buffers for streaming bodies.
 var copyBuffers = bufferPool{sync.Pool{New: func() any { b := make([]byte, 32<<10); return &b }}}
 
 type bufferPool struct{ pool sync.Pool }

@@ -380,5 +380,5 @@ func namespaceOf(n sources, r *http.Request) (name, former string, err error) {
 	if err != nil {
 		return "", "", err
 	}
-	return n.of(values), n.formerNamespace(values), nil
+	return n.namespaceFor(values), n.formerNamespace(values), nil
 }

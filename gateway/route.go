@@ -81,9 +81,9 @@ const SettleOff = "off"
 // still be working. With on-lapse block the retry is refused instead, so 5 s do no harm.
 const retryLease = 15 * time.Second
 
-// withDefaults returns the settings of a route: s, and for every field that is zero that of d, the
-// gateway's own settings. An empty list is not zero. A field of d is left out if it contradicts s:
-// a route with key-header does not get the gateway's key-field.
+// withDefaults fills the zero fields of s, a route's settings, from d, the gateway's. An empty list
+// is not zero. A field of d is left out if it contradicts s: a route with key-header does not get
+// the gateway's key-field.
 func (s Settings) withDefaults(d Settings) Settings {
 	switch {
 	case s.KeyHeader != "":
@@ -126,8 +126,8 @@ func without(all, some []int) []int {
 	return slices.DeleteFunc(slices.Clone(all), func(n int) bool { return slices.Contains(some, n) })
 }
 
-// coverable are the methods that a route can have. All others are passed through.
-var coverable = []string{http.MethodPost, http.MethodPatch, http.MethodPut, http.MethodDelete}
+// routableMethods are the methods that a route can have. All others are passed through.
+var routableMethods = []string{http.MethodPost, http.MethodPatch, http.MethodPut, http.MethodDelete}
 
 // methods returns the methods of the route, as a copy: gorilla/mux changes its argument.
 func (r Route) methods() []string {
@@ -141,13 +141,13 @@ func (r Route) methods() []string {
 type route struct {
 	Route
 	onLapse   fsm.OnLapse
-	namespace sources         // what says whose key it is
+	namespace sources         // the parts of a request that say whose key it is
 	kept      map[string]bool // KeepHeaders, with canonical names
 	dropped   *rules.Dropped  // the headers that the log has named as missing in replays
-	repeated  []string        // the headers that a question of settle repeats, with canonical names
+	repeated  []string        // RepeatedHeaders, if the route sets settle (settle_repeat.go)
 	// ignoresInArrays: a path of Ignore has a number or a *.
 	ignoresInArrays bool
-	// These note requests that lack a protection (unprotected.go).
+	// These count and log requests that lack a protection (unprotected.go).
 	noCredential, noKey, noPurchase *gap
 }
 

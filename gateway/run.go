@@ -22,13 +22,13 @@ import (
 type run struct {
 	*attempt
 	exchange *exchange
-	// context ends after the route's Timeout, which clock measures, or when the gateway closes. It
-	// goes on if the client disconnects, since retries need the answer. Only an event stream ends
-	// then, as no retry gets it.
+	// context ends when the route's Timeout is over, or when the gateway closes. It survives the
+	// client's disconnect, since retries need the answer. An event stream is the exception, as it
+	// is not recorded.
 	context context.Context
 	cancel  context.CancelCauseFunc
-	clock   *time.Timer
-	sent    time.Time // when the request was sent to the upstream
+	timer   *time.Timer // cancels context with errTooSlow
+	sentAt  time.Time   // when the request was sent to the upstream
 }
 
 // run sends the request to the upstream, records the outcome and answers the client.
@@ -37,16 +37,16 @@ func (r *run) run() error {
 	r.context, r.cancel = context.WithCancelCause(r.detached())
 	defer r.cancel(nil)
 	defer context.AfterFunc(r.Gateway.Context, func() { r.cancel(errClosing) })()
-	r.clock = time.AfterFunc(x.route.Timeout, func() { r.cancel(errTooSlow) })
-	defer r.clock.Stop()
+	r.timer = time.AfterFunc(x.route.Timeout, func() { r.cancel(errTooSlow) })
+	defer r.timer.Stop()
 	stopRenewing, err := engine.Hold(r.context, r.attempt, func(error) {}) // if the claim is lost later, commit fails
 	if err != nil {
 		// This gateway may have been paused since the grant, and another attempt may hold the key.
 		return r.release(rules.Unavailable.With("the claim was lost before anything was sent to the upstream: nothing was run, repeat the request"))
 	}
 	defer stopRenewing()
-	r.sent = time.Now()
-	res, err := r.upstreams.send(r.forUpstream())
+	r.sentAt = time.Now()
+	res, err := r.upstreams.send(r.upstreamRequest())
 	if err != nil {
 		return r.handleUnknown(err)
 	}
@@ -54,8 +54,8 @@ func (r *run) run() error {
 	return r.handleAnswer(res, stopRenewing)
 }
 
-// detached returns a context that outlives the client, and in which a node that is cut off keeps
-// trying: no other node can record this outcome.
+// detached returns a context that survives the client's disconnect. It also turns off the early 503
+// of a node that is cut off from its peers: no other node could record this outcome.
 func (r *run) detached() context.Context {
 	return cluster.WithoutFailover(context.WithoutCancel(r.exchange.r.Context()))
 }
@@ -65,8 +65,7 @@ var (
 	errClosing = errors.New("the node is stopping")
 )
 
-// forUpstream returns the request for the upstream.
-func (r *run) forUpstream() *http.Request {
+func (r *run) upstreamRequest() *http.Request {
 	x := r.exchange
 	h, upgrade := r.forwardedHeader(x.r), upgradeType(x.r.Header)
 	h.Del("Expect") // the client has already sent the body
@@ -82,7 +81,7 @@ func (r *run) forUpstream() *http.Request {
 		h.Set("Upgrade", upgrade)
 	}
 	out := (&http.Request{Method: x.r.Method, URL: x.r.URL, Header: h, Host: x.r.Host}).WithContext(r.context)
-	x.bodyFor(out)
+	x.attachBody(out)
 	return out
 }
 
@@ -98,7 +97,7 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	answers := r.answers()
 	meaning, mayHaveRun := answers.MeaningOf(res.StatusCode, res.Header), answers.MayHaveRunAnyway(res.StatusCode, res.Header)
 	// A request that came back to a gateway of this service was refused there, so nothing has run.
-	if res.StatusCode == http.StatusLoopDetected && viaNames(res.Header, r.pseudonym()) {
+	if res.StatusCode == http.StatusLoopDetected && viaContains(res.Header, r.pseudonym()) {
 		meaning, mayHaveRun = rules.NothingDone, false
 	}
 	if meaning == rules.Unknown {
@@ -118,25 +117,25 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 		}
 		streamed = int64(len(body)) > x.route.MaxResponse
 	}
-	// The client may take longer than Timeout to read a streamed body, so stop the clock. If the
-	// clock has already run out, r.context has ended, and the rest of the body cannot be read.
-	if streamed && !r.clock.Stop() && meaning == rules.Final {
+	// The client may take longer than Timeout to read a streamed body, so stop the timer. If the
+	// timer has already fired, r.context has ended, and the rest of the body cannot be read.
+	if streamed && !r.timer.Stop() && meaning == rules.Final {
 		return r.handleUnknown(errTooSlow)
 	}
-	c, as := &fsm.Command{Kind: fsm.Kind_COMPLETE}, first
+	c, result := &fsm.Command{Kind: fsm.Kind_COMPLETE}, first
 	switch {
 	case meaning == rules.NothingDone:
-		c.Kind, c.MayHaveRun, as = fsm.Kind_RELEASE, mayHaveRun, released
+		c.Kind, c.MayHaveRun, result = fsm.Kind_RELEASE, mayHaveRun, released
 	case streamed:
-		c.Response, as = fsm.NewDroppedResponse(res.StatusCode, r.keep(x.route, res.Header)), notKept
+		c.Response, result = fsm.NewDroppedResponse(res.StatusCode, r.headersToRecord(x.route, res.Header)), notKept
 	default:
-		c.Response = fsm.NewResponse(res.StatusCode, r.keep(x.route, res.Header), body)
+		c.Response = fsm.NewResponse(res.StatusCode, r.headersToRecord(x.route, res.Header), body)
 	}
 	o, err := r.commit(c)
 	if err != nil && meaning == rules.Final { // otherwise nothing is recorded, and the key becomes free later
 		return err
 	}
-	x.outcome = as
+	x.outcome = result
 	if meaning == rules.Final {
 		x.w.Header().Set(rules.KeyHeader, x.rawKey)
 		wire.Retention(o).Mark(x.w.Header())
@@ -180,7 +179,7 @@ func (r *run) setHeader(res *http.Response, size int64, meaning rules.Meaning) {
 			h[name] = values
 		}
 	}
-	if meaning == rules.Final { // as its replays are
+	if meaning == rules.Final { // the same CORS headers as in its replays
 		x.w.pages.Allow(h)
 	}
 	x.w.pages.Expose(h)
@@ -190,8 +189,8 @@ func (r *run) setHeader(res *http.Response, size int64, meaning rules.Meaning) {
 }
 
 // prepareStream prepares the body of res for streaming. read is the part that was already read. The
-// whole may take any time. But each piece must come from the upstream within the route's Timeout,
-// and the client must read it within writeTimeout.
+// stream has no overall time limit. But each piece must come from the upstream within the route's
+// Timeout, and the client must read it within writeTimeout.
 //
 // The upstream may pause an event stream for any time. The stream ends when the client has
 // disconnected. Call end after the body.
@@ -201,7 +200,7 @@ func (r *run) prepareStream(res *http.Response, read []byte) (end func()) {
 		x.body = nil
 		r.releaseBuffers(x)
 	}
-	f := &streamedBody{Reader: io.MultiReader(bytes.NewReader(read), atEOF(releaseRequest), res.Body), clock: r.clock, pieceTimeout: x.route.Timeout}
+	f := &streamedBody{Reader: io.MultiReader(bytes.NewReader(read), atEOF(releaseRequest), res.Body), timer: r.timer, pieceTimeout: x.route.Timeout}
 	res.Body = f
 	if rules.IsEventStream(x.w.Header()) {
 		f.pieceTimeout = 0
@@ -210,17 +209,16 @@ func (r *run) prepareStream(res *http.Response, read []byte) (end func()) {
 	return func() {}
 }
 
-// streamedBody is a body that is streamed to the client.
 type streamedBody struct {
 	io.Reader
-	clock        *time.Timer   // runs only while we wait for the upstream
+	timer        *time.Timer   // runs only while we wait for the upstream
 	pieceTimeout time.Duration // the limit for one piece; 0 means none
 }
 
 func (f *streamedBody) Read(b []byte) (int, error) {
 	if f.pieceTimeout > 0 {
-		f.clock.Reset(f.pieceTimeout)
-		defer f.clock.Stop()
+		f.timer.Reset(f.pieceTimeout)
+		defer f.timer.Stop()
 	}
 	return f.Reader.Read(b)
 }
@@ -228,13 +226,13 @@ func (f *streamedBody) Read(b []byte) (int, error) {
 // Close reads the rest if the client has disconnected, so that the upstream can finish its work.
 func (f *streamedBody) Close() error {
 	if f.pieceTimeout > 0 {
-		f.clock.Reset(f.pieceTimeout)
+		f.timer.Reset(f.pieceTimeout)
 		_, _ = io.Copy(io.Discard, f.Reader)
 	}
 	return nil
 }
 
-// atEOF is an empty part of a body. It is called once everything before it has been read.
+// atEOF is an empty reader for an io.MultiReader. It is called once all before it has been read.
 type atEOF func()
 
 func (f atEOF) Read([]byte) (int, error) {
@@ -261,14 +259,14 @@ func (r *run) handleUnknown(err error) error {
 		return err
 	}
 	if !x.route.Settles() {
-		return r.unknown(didNotSay)
+		return r.unknownError(didNotSay)
 	}
 	unknown, _ := r.UnknownAttempt(r.context)
 	wait, _ := x.wait(r.cfg.MaxWait)
 	answer, err := r.engine.Await(r.Gateway.Context, unknown, time.Now().Add(max(r.settleTime, wait)))
 	switch {
 	case err != nil:
-		return r.unknown(didNotSay)
+		return r.unknownError(didNotSay)
 	case answer != nil:
 		return r.sendRecorded(x, answer, first)
 	}
@@ -285,8 +283,8 @@ func (r *run) release(p *rules.Problem) error {
 	return p
 }
 
-// unknown returns the error for the client whose request has an unknown outcome.
-func (r *run) unknown(detail string) *rules.Problem {
+// unknownError returns the error for the client whose request has an unknown outcome.
+func (r *run) unknownError(detail string) *rules.Problem {
 	x := r.exchange
 	p := x.withNamespace(rules.OutcomeUnknown.With(detail))
 	p.Status = http.StatusGatewayTimeout
@@ -311,8 +309,8 @@ const commitGrace = time.Second
 // the background, so that retries get the answer.
 func (r *run) commit(c *fsm.Command) (*fsm.Outcome, error) {
 	x := r.exchange
-	if !r.sent.IsZero() {
-		x.upstreamTook = time.Since(r.sent)
+	if !r.sentAt.IsZero() {
+		x.upstreamTook = time.Since(r.sentAt)
 	}
 	ctx, cancel := context.WithCancel(r.detached())
 	defer cancel()
@@ -323,14 +321,14 @@ func (r *run) commit(c *fsm.Command) (*fsm.Outcome, error) {
 	case err == nil:
 		return o, nil
 	case errors.Is(err, rules.StaleFence):
-		return nil, r.unknown("the claim is no longer valid: another attempt has taken over, or an operator has settled the key")
+		return nil, r.unknownError("the claim is no longer valid: another attempt has taken over, or an operator has settled the key")
 	case a.engine.Uncertain(err):
-		p := r.unknown("the outcome may not have been committed")
+		p := r.unknownError("the outcome may not have been committed")
 		if c.Kind == fsm.Kind_COMPLETE && !p.Retryable {
 			p = p.UntilRecorded()
 		}
 		return nil, p
 	}
 	a.logUncommitted(err)
-	return nil, r.unknown("the outcome could not be committed")
+	return nil, r.unknownError("the outcome could not be committed")
 }

@@ -13,8 +13,7 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// sameWithin is the default of Settings.SameWithin.
-const sameWithin = 10 * time.Minute
+const defaultSameWithin = 10 * time.Minute
 
 // same returns what the cluster needs to find duplicates, or nil if the route does not set "same".
 // A duplicate is a request for the same purchase with another key, perhaps from a second tab. If
@@ -26,7 +25,7 @@ func (rt *route) same(r *http.Request, body []byte) *fsm.Same {
 	}
 	return &fsm.Same{
 		Purchase: rt.purchase(r, body),
-		Within:   min(cmp.Or(rt.SameWithin, sameWithin), rt.TTL).Milliseconds(),
+		Within:   min(cmp.Or(rt.SameWithin, defaultSameWithin), rt.TTL).Milliseconds(),
 		Refuse:   rt.SameThen == "refuse",
 		Allow:    r.Header.Get(allowSameHeader),
 	}

@@ -22,6 +22,9 @@ import (
 	"github.com/onced/onced/wire"
 )
 
+// An unknown outcome blocks its key until it is settled: until the cluster has recorded whether the
+// work was done. With the setting settle, the gateway finds that out by a question to the service.
+
 const (
 	// settleTime is the least time that a client waits while the service is asked about its request.
 	settleTime = 10 * time.Second
@@ -45,37 +48,35 @@ const (
 // says why the outcome is still unknown.
 func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
 	f := a.ask(ctx)
-	// While the outcome is unknown, operators see the note.
-	o, err := a.propose(a.Context, cmp.Or(f.settles, &fsm.Command{Kind: fsm.Kind_NOTE, Note: f.text}))
+	// If the outcome is still unknown, store the reason as a note for operators.
+	o, err := a.propose(a.Context, cmp.Or(f.settlement, &fsm.Command{Kind: fsm.Kind_NOTE, Note: f.text}))
 	log := a.log.With("route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash(), "attempt", a.Record.Attempt, "service", f.text)
 	switch {
 	case errors.Is(err, rules.StaleFence): // it is already settled
 		return nil, nil
-	case err != nil && f.settles != nil:
+	case err != nil && f.settlement != nil:
 		log.Warn("the service's answer about an unknown outcome could not be committed", "err", err)
-	case f.settles != nil:
+	case f.settlement != nil:
 		log.Info("an unknown outcome is settled")
-		if f.settles.Kind == fsm.Kind_COMPLETE {
+		if f.settlement.Kind == fsm.Kind_COMPLETE {
 			return wire.AnswerOf(o)
 		}
 		return nil, nil
 	case f.outcome == "pending", a.Context.Err() != nil:
 		log.Debug("an outcome is still unknown")
 	default:
-		a.logUseless(log, f)
+		a.logUnusableAnswer(log, f)
 	}
 	return nil, errors.New(f.text)
 }
 
-// logUseless logs that the service's answer to a question is of no use.
-func (g *Gateway) logUseless(log *slog.Logger, f finding) {
-	wire.WarnThrottled(&g.uselessLog, log, "the service does not say what became of a request", "err", f.err)
+func (g *Gateway) logUnusableAnswer(log *slog.Logger, f finding) {
+	wire.WarnThrottled(&g.unusableLog, log, "the service does not say what became of a request", "err", f.err)
 }
 
-// blocked calls visit with each attempt whose unknown outcome blocks its key, until visit returns
-// false. It leaves out attempts that the service behind this gateway cannot be asked about: those
-// of other services, and of routes that this gateway does not have.
-func (g *Gateway) blocked(ctx context.Context, visit func(engine.UnknownAttempt) bool) {
+// visitBlocked calls visit with each attempt whose unknown outcome blocks its key, until visit
+// returns false. It skips attempts of other services, and of routes that this gateway does not have.
+func (g *Gateway) visitBlocked(ctx context.Context, visit func(engine.UnknownAttempt) bool) {
 	var after fsm.Key
 	if g.cfg.Service != "" { // keys are sorted by namespace, so begin with those of the service
 		after.Namespace = wire.ServiceNamespace(g.cfg.Service, "")
@@ -89,7 +90,7 @@ func (g *Gateway) blocked(ctx context.Context, visit func(engine.UnknownAttempt)
 		for _, held := range page {
 			if !g.cfg.serves(held.Key.Namespace) {
 				if g.cfg.Service != "" {
-					return // these were all keys of the service
+					return // we are past the keys of this service
 				}
 				continue
 			}
@@ -132,10 +133,10 @@ func (c Config) serves(namespace string) bool {
 
 // finding is what we learned by asking the service once.
 type finding struct {
-	outcome string       // the label in the metrics
-	text    string       // for operators
-	settles *fsm.Command // the command that settles the key; nil if the outcome is still unknown
-	err     error        // for the log: it may name hosts and files
+	outcome    string       // done, none, pending, ignored or unanswered; also the label in the metrics
+	text       string       // for operators
+	settlement *fsm.Command // the command that settles the key; nil if the outcome is still unknown
+	err        error        // for the log: it may name hosts and files
 }
 
 // ask asks the service once what became of the attempt.
@@ -145,7 +146,7 @@ func (a *attempt) ask(ctx context.Context) (f finding) {
 	if err != nil {
 		return finding{outcome: "unanswered", text: "the question could not be sent: the log of the gateway says why", err: err}
 	}
-	if missing := a.settings.repeat(header, a.Record.GetOrigin().GetRepeat()); missing != "" {
+	if missing := a.settings.addRepeated(header, a.Record.GetOrigin().GetRepeat()); missing != "" {
 		return finding{outcome: "unanswered", text: "the service is not asked: the header " + missing + " was not stored with the request, so another tenant might answer"}
 	}
 	header.Set(operationHeader, a.Key.Operation())
@@ -175,7 +176,7 @@ func (a *attempt) judge(res *http.Response) finding {
 	case fence != strconv.FormatUint(a.Record.Fence, 10):
 		return finding{outcome: "ignored", text: fmt.Sprintf("the answer does not count: its Onced-Fence is %q, not %d", fence, a.Record.Fence)}
 	case said == "none": // the attempt did nothing, and never will
-		return finding{outcome: "none", text: "nothing was done", settles: &fsm.Command{Kind: fsm.Kind_RELEASE}}
+		return finding{outcome: "none", text: "nothing was done", settlement: &fsm.Command{Kind: fsm.Kind_RELEASE}}
 	}
 	status, err := strconv.Atoi(said)
 	if err != nil || len(said) != 3 || status < 200 || status > 599 {
@@ -186,7 +187,7 @@ func (a *attempt) judge(res *http.Response) finding {
 	// setting unknown lists statuses after which the service is asked, and it has been asked now.
 	switch a.answers().MeaningOfOutcome(status, res.Header) {
 	case rules.NothingDone:
-		return finding{outcome: "none", text: "answered " + said + ", after which the key is free", settles: &fsm.Command{Kind: fsm.Kind_RELEASE}}
+		return finding{outcome: "none", text: "answered " + said + ", after which the key is free", settlement: &fsm.Command{Kind: fsm.Kind_RELEASE}}
 	case rules.Unknown:
 		return finding{outcome: "pending", text: "not known yet: answered " + said}
 	}
@@ -194,14 +195,14 @@ func (a *attempt) judge(res *http.Response) finding {
 	if err != nil {
 		return finding{outcome: "unanswered", text: "the answer is incomplete", err: err}
 	}
-	return finding{outcome: "done", text: "answered " + said, settles: &fsm.Command{Kind: fsm.Kind_COMPLETE, Response: response}}
+	return finding{outcome: "done", text: "answered " + said, settlement: &fsm.Command{Kind: fsm.Kind_COMPLETE, Response: response}}
 }
 
 // responseOf returns the response that the client should have got. res is the service's answer to
-// the question, with that response's status.
+// the question, whose status judge has replaced by that in Onced-Outcome.
 func (g *Gateway) responseOf(rt *route, res *http.Response) (*fsm.Response, error) {
 	removeHopByHop(res.Header)
-	dropped := fsm.NewDroppedResponse(res.StatusCode, g.keep(rt, res.Header))
+	dropped := fsm.NewDroppedResponse(res.StatusCode, g.headersToRecord(rt, res.Header))
 	if rules.IsEventStream(res.Header) {
 		return dropped, nil
 	}

@@ -10,9 +10,10 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// A service may choose its database by a header of the request. A question without that header
-// would go to another database, which says that nothing was done. So the claim stores the headers
-// of settle-repeat, and the question repeats them:
+// After an unknown outcome, the gateway sends the service a question about the request (settle.go).
+// A service may choose its database by a header. A question without that header would go to another
+// database, which says that nothing was done. So the claim stores the headers that the setting
+// settle-repeat names, and the question repeats them:
 //
 //	POST /charges           Host: one.shop.example   X-Tenant: 7   its answer is lost
 //	POST /charges/outcome   Host: one.shop.example   X-Tenant: 7   from any gateway, at any time
@@ -25,16 +26,16 @@ func (s Settings) RepeatedHeaders() []string {
 	for _, name := range s.SettleRepeat {
 		names = append(names, http.CanonicalHeaderKey(name))
 	}
-	callers, _ := parseNamespace(s.Namespace) // Mistakes reports the error
-	if callers.index("host") >= 0 || slices.Contains(names, "Host") {
+	namespace, _ := parseNamespace(s.Namespace) // Mistakes reports the error
+	if namespace.index("host") >= 0 || slices.Contains(names, "Host") {
 		names = append(names, "Host", "X-Forwarded-Host")
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
 }
 
-// toRepeat returns the headers to store with the claim of x, as the service gets them.
-func (g *Gateway) toRepeat(x *exchange) ([]*fsm.Header, error) {
+// headersToRepeat returns the headers to store with the claim of x, as the service gets them.
+func (g *Gateway) headersToRepeat(x *exchange) ([]*fsm.Header, error) {
 	if len(x.route.repeated) == 0 {
 		return nil, nil
 	}
@@ -50,10 +51,10 @@ func (g *Gateway) toRepeat(x *exchange) ([]*fsm.Header, error) {
 	return stored, nil
 }
 
-// repeat adds the stored headers to those of a question. It returns the name of a header that
-// the route repeats and that is not among them, or "". That happens to a claim that was made before the
-// setting, or before all nodes could store it.
-func (rt *route) repeat(question http.Header, stored []*fsm.Header) (missing string) {
+// addRepeated adds the stored headers to a question, and returns "". If the claim did not store one
+// that the route repeats, it returns its name instead. Such a claim is older than the setting, or
+// was made before all nodes could store headers.
+func (rt *route) addRepeated(question http.Header, stored []*fsm.Header) (missing string) {
 	for _, name := range rt.repeated {
 		if !slices.ContainsFunc(stored, func(h *fsm.Header) bool { return h.Name == name }) {
 			return name

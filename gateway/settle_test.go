@@ -301,7 +301,7 @@ func TestAnOldAnswerDoesNotFreeANewAttempt(t *testing.T) {
 }
 
 // sweep makes gateway i look for blocked keys that nobody retries.
-func (g *rig) sweep(i int) { g.gateways[i].engine.Sweep(g.t.Context(), g.gateways[i].blocked) }
+func (g *rig) sweep(i int) { g.gateways[i].engine.Sweep(g.t.Context(), g.gateways[i].visitBlocked) }
 
 // TestOnlyLostAttemptsOfOwnRoutesAreAskedAbout is about keys that nobody retries.
 func TestOnlyLostAttemptsOfOwnRoutesAreAskedAbout(t *testing.T) {
@@ -387,7 +387,7 @@ func TestAServiceListsOnlyItsOwnBlockedKeys(t *testing.T) {
 			return len(all) == 3
 		})
 		var found []any
-		gateway.blocked(t.Context(), func(lost engine.UnknownAttempt) bool { found = append(found, lost.Key); return true })
+		gateway.visitBlocked(t.Context(), func(lost engine.UnknownAttempt) bool { found = append(found, lost.Key); return true })
 		if own := (fsm.Key{Namespace: gateway.cfg.Service + "/default", Key: "k"}); len(found) != 1 || found[0] != own {
 			t.Errorf("%s finds %v", gateway.cfg.Service, found)
 		}

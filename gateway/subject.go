@@ -15,11 +15,12 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// Without caller-url, a renewed access token gives a retry another namespace. If the token is a JWT,
-// the gateway tells the cluster its subject, and the cluster refuses to run the request again
-// (fsm/subject.go). The signature is not checked, so the retry does not get the answer.
+// By default a key belongs to a hash of Authorization (namespace.go). So a retry with a renewed token
+// looks new, and would run again. If the token is a JWT, the gateway sends its subject (sub) with the
+// claim, and the cluster refuses such a retry (fsm/subject.go). It must not replay the answer: the
+// gateway does not check the signature, so anybody can name any subject.
 
-// refusesRenewedTokens reports whether claims of the route name the subject of their JWT.
+// refusesRenewedTokens reports whether the route does this check.
 func (rt *route) refusesRenewedTokens() bool {
 	return rt.Key != KeyOff && rt.RenewedToken != "run" && slices.ContainsFunc(rt.namespace, source.isAuthorization)
 }
@@ -35,7 +36,7 @@ func (g *Gateway) subjectOf(n sources, values []string) *fsm.Subject {
 	d := rules.NewDigest().Add([]byte(g.cfg.Service)).Add([]byte(textOf(claims.Issuer))).Add([]byte(textOf(claims.Subject)))
 	for i, s := range n {
 		if !s.isAuthorization() && values[i] != "" {
-			d.Add([]byte(s.String())).Add([]byte(s.unified(values[i])))
+			d.Add([]byte(s.String())).Add([]byte(s.normalized(values[i])))
 		}
 	}
 	expiresAt, err := strconv.ParseFloat(string(claims.ExpiresAt), 64)

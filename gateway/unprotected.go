@@ -10,20 +10,20 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// Some protections are off only because of what arrives, which no check of the settings can see. A
-// proxy removes Authorization, say, and all users share their keys. The gateway counts each such
-// request, and logs the first one of each route.
+// A request can lack a protection although the settings are right. For example, a proxy removes
+// Authorization, and so all users share their keys. The gateway counts each such request, and logs
+// the first one of each route.
 
-// gap is one reason why requests of a route lack a protection. It is nil if that cannot happen there.
+// gap is one reason why requests lack a protection. A route has nil for a gap that it cannot have.
 type gap struct {
 	warning string
 	count   prometheus.Counter // nil if the nodes count these requests
 	logged  sync.Once
 }
 
-// watchGaps sets the gaps of a route. Their counters begin at 0, so that Prometheus sees the first
+// initGaps sets the gaps of a route. Their counters begin at 0, so that Prometheus sees the first
 // request as an increase.
-func (m *metrics) watchGaps(rt *route) {
+func (m *metrics) initGaps(rt *route) {
 	if rt.Key == KeyOff {
 		return
 	}

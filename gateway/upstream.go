@@ -26,7 +26,7 @@ type upstreams struct {
 	all        []*upstream
 	ownHost    bool          // send the upstream's host name instead of the client's
 	thirdParty bool          // leave out the headers that describe our network
-	turn       atomic.Uint32 // where the next search begins, so that equal ones alternate
+	turn       atomic.Uint32 // where pick begins its next search, so that equally busy upstreams alternate
 	now        func() time.Time
 }
 
@@ -94,7 +94,7 @@ func (u *upstream) locate(target *url.URL) *url.URL {
 // errUnreachable: nothing of the request was sent to any upstream.
 var errUnreachable = errors.New("no upstream could be reached")
 
-// errNoAnswer: the upstream has answered, but not to the request.
+// errNoAnswer: what the upstream sent is no final answer to the request.
 var errNoAnswer = errors.New("the upstream answered with a status below 200, or switched to a protocol that nobody asked for")
 
 // send sends a request to one upstream. Only if nothing was sent to that one, it tries the next.

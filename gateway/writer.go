@@ -33,7 +33,7 @@ type responseWriter struct {
 	protocol *protocol
 	// echoed are headers of the request that every answer repeats.
 	echoed http.Header
-	// goneTimer ends the exchange after goneTimeout. endWhenGone sets both.
+	// goneTimer fires after goneTimeout without a write to a half-closed client. See endWhenGone.
 	goneTimeout time.Duration
 	goneTimer   *time.Timer
 }
@@ -49,71 +49,72 @@ func hasClearEnd(r *http.Request) bool {
 	return len(r.TransferEncoding) == 0 && r.ProtoAtLeast(1, 1)
 }
 
-// endWhenGone calls end if the client has probably disconnected. The first sign is that it has
-// closed its sending side, which ends the context halfClosed. It may still read the answer, and
-// only a write would show that it does not. So end is called if nothing is written for the timeout
-// after that.
-func (a *responseWriter) endWhenGone(halfClosed context.Context, timeout time.Duration, end func()) (stop func()) {
-	a.goneTimeout, a.goneTimer = timeout, time.AfterFunc(timeout, end)
-	a.goneTimer.Stop()
-	stopWatching := context.AfterFunc(halfClosed, func() { a.goneTimer.Reset(timeout) })
-	return func() { stopWatching(); a.goneTimer.Stop() }
+// endWhenGone calls end if the client has probably disconnected. halfClosed ends when the client
+// closes its sending side. Such a client may still read the answer: only a write shows whether it
+// does. So from then on, end is called if timeout passes without a write.
+func (w *responseWriter) endWhenGone(halfClosed context.Context, timeout time.Duration, end func()) (stop func()) {
+	w.goneTimeout, w.goneTimer = timeout, time.AfterFunc(timeout, end)
+	w.goneTimer.Stop()
+	stopWatching := context.AfterFunc(halfClosed, func() { w.goneTimer.Reset(timeout) })
+	return func() { stopWatching(); w.goneTimer.Stop() }
 }
 
 // WriteHeader implements http.ResponseWriter. After a status of 1xx, except 101, the answer is
 // still to come.
-func (a *responseWriter) WriteHeader(status int) {
+func (w *responseWriter) WriteHeader(status int) {
 	if status >= 200 || status == http.StatusSwitchingProtocols {
-		a.status = status
-		maps.Copy(a.Header(), a.echoed)
-		rules.KeepType(a.Header())
-		if a.closeAfter || a.upload != nil && !a.upload.ended.Load() {
-			a.Header().Set("Connection", "close")
+		w.status = status
+		maps.Copy(w.Header(), w.echoed)
+		rules.KeepType(w.Header())
+		if w.closeAfter || w.upload != nil && !w.upload.ended.Load() {
+			w.Header().Set("Connection", "close")
 		}
-	} else if a.http10 {
+	} else if w.http10 {
 		return
 	}
-	_ = a.boundWrite() // for an answer without a body; it fails if the client has disconnected
-	a.ResponseWriter.WriteHeader(status)
+	_ = w.setWriteDeadline() // for an answer without a body; it fails if the client has disconnected
+	w.ResponseWriter.WriteHeader(status)
 }
 
-func (a *responseWriter) boundWrite() error { return wire.BoundWrite(a.ResponseWriter, a.timeout) }
+func (w *responseWriter) setWriteDeadline() error {
+	return wire.BoundWrite(w.ResponseWriter, w.timeout)
+}
 
 // Write implements io.Writer. It sends b in pieces, and each has its own time limit.
-func (a *responseWriter) Write(b []byte) (int, error) {
-	if a.status == 0 {
-		a.WriteHeader(http.StatusOK)
+func (w *responseWriter) Write(b []byte) (int, error) {
+	if w.status == 0 {
+		w.WriteHeader(http.StatusOK)
 	}
-	if a.goneTimer != nil && a.goneTimer.Stop() {
-		defer a.goneTimer.Reset(a.goneTimeout)
+	if w.goneTimer != nil && w.goneTimer.Stop() {
+		defer w.goneTimer.Reset(w.goneTimeout)
 	}
-	return wire.WritePieces(a.ResponseWriter, b, a.timeout)
+	return wire.WritePieces(w.ResponseWriter, b, w.timeout)
 }
 
 // FlushError implements Flush for http.ResponseController.
-func (a *responseWriter) FlushError() error {
-	if err := a.boundWrite(); err != nil {
+func (w *responseWriter) FlushError() error {
+	if err := w.setWriteDeadline(); err != nil {
 		return err
 	}
-	return http.NewResponseController(a.ResponseWriter).Flush()
+	return http.NewResponseController(w.ResponseWriter).Flush()
 }
 
 // closeGently makes net/http wait half a second between the answer and closing the connection. If
 // the client still sends, closing resets the connection, and the client may lose the answer. After
 // Expect: 100-continue, net/http (go1.26) only waits if a MaxBytesReader has reached its limit.
-func (a *responseWriter) closeGently() {
-	_, _ = io.ReadAll(http.MaxBytesReader(a.ResponseWriter, io.NopCloser(strings.NewReader("x")), 0))
+func (w *responseWriter) closeGently() {
+	_, _ = io.ReadAll(http.MaxBytesReader(w.ResponseWriter, io.NopCloser(strings.NewReader("x")), 0))
 }
 
 // refuse sends one of the gateway's own errors.
-func (a *responseWriter) refuse(p *rules.Problem) {
-	a.pages.Allow(a.Header())
-	if a.protocol != nil {
-		a.protocol.refuse(a, p)
+func (w *responseWriter) refuse(p *rules.Problem) {
+	w.pages.Allow(w.Header())
+	if w.protocol != nil {
+		w.protocol.refuse(w, p)
 		return
 	}
-	p.ForCallers().Write(a)
+	p.ForCallers().Write(w)
 }
 
 // Unwrap implements the other methods of http.ResponseController.
-func (a *responseWriter) Unwrap() http.ResponseWriter { return a.ResponseWriter }
+func (w *responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

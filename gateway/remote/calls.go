@@ -28,13 +28,13 @@ const (
 	// releaseTimeout is how long releaseLost keeps trying. lastTryTimeout is how long its last try
 	// may delay Close.
 	releaseTimeout, lastTryTimeout = 5 * time.Minute, time.Second
-	// releasesAtOnce is how many calls of releaseLost may ask the nodes at a time. Without a majority
-	// every new key starts one, and its read waits at a node for 10 s. At 50 new keys a second they
-	// would soon take all 4,096 places for requests there, and the node would refuse replays.
+	// releasesAtOnce limits the calls of releaseLost that ask the nodes at a time. Without a majority
+	// every new key starts one, whose read waits at a node for 10 s. At 50 new keys a second they
+	// would soon reach the node's limit of 4,096 requests in flight, and it would refuse replays.
 	releasesAtOnce = 64
-	// holderTTL is how long Authenticate remembers that a caller's token is valid. So a revoked
+	// tokenCacheTTL is how long Authenticate remembers that a caller's token is valid. So a revoked
 	// token still works for that long.
-	holderTTL = 5 * time.Second
+	tokenCacheTTL = 5 * time.Second
 )
 
 // Begin claims or cancels a key: m is a CLAIM or a CANCEL. If another attempt holds the key, Begin
@@ -84,11 +84,11 @@ func (c *Cluster) claim(ctx context.Context, m *fsm.Command, wait time.Duration)
 		o, err, s.mayHaveRun = nil, &noAnswer{"the claim has expired on its way"}, true
 	}
 	if s.mayHaveRun && m.Kind == fsm.Kind_CLAIM {
-		var known uint64
+		var inUse uint64
 		if o.GetCode() == fsm.Code_GRANTED {
-			known = o.Record.GetFence()
+			inUse = o.Record.GetFence()
 		}
-		c.releaseLost(m, known)
+		c.releaseLost(m, inUse)
 	}
 	return o, err
 }
@@ -98,11 +98,10 @@ func (c *Cluster) claim(ctx context.Context, m *fsm.Command, wait time.Duration)
 // the client may retry soon. It reads it again after m.NotAfter: a copy of m that is still on its
 // way to the leader can be granted until then.
 //
-// known is the fence of the grant that the gateway did receive, from another node, and uses. This
-// one is not released. Without such a grant, known is 0.
-func (c *Cluster) releaseLost(m *fsm.Command, known uint64) {
+// inUse is the fence of a grant that did arrive, from another node, or 0. That one is not released.
+func (c *Cluster) releaseLost(m *fsm.Command, inUse uint64) {
 	places, attempt, notAfter := m.Places(), m.AttemptId, m.NotAfter
-	// release makes one try at each place. It returns true if no grant can follow.
+	// release tries once in each namespace that m may claim in. It reports whether no grant can follow.
 	release := func(ctx context.Context) bool {
 		select {
 		case c.releasing <- struct{}{}:
@@ -113,7 +112,7 @@ func (c *Cluster) releaseLost(m *fsm.Command, known uint64) {
 		done := true
 		for _, place := range places {
 			o, err := c.Propose(ctx, &fsm.Command{Kind: fsm.Kind_READ, Namespace: place.Namespace, Key: place.Key})
-			if rec := o.GetRecord(); err == nil && rec.GetAttemptId() == attempt && rec.GetFence() != known && rec.GetState() != fsm.State_COMPLETED {
+			if rec := o.GetRecord(); err == nil && rec.GetAttemptId() == attempt && rec.GetFence() != inUse && rec.GetState() != fsm.State_COMPLETED {
 				_, err = c.Propose(ctx, &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: place.Namespace, Key: place.Key, Fence: rec.Fence})
 			}
 			done = done && err == nil && o.Time > notAfter
@@ -168,7 +167,7 @@ func (c *Cluster) run(ctx context.Context, s *search, m *fsm.Command, wait time.
 		return nil, fmt.Errorf("encode command: %w", err)
 	}
 	startedAt, o := time.Now(), new(fsm.Outcome)
-	q := &question{method: http.MethodPost, path: commandsPath, body: body, take: o.UnmarshalVT}
+	q := &question{method: http.MethodPost, path: commandsPath, body: body, decode: o.UnmarshalVT}
 	if wait > 0 {
 		q.waitUntil = startedAt.Add(wait)
 	}
@@ -181,7 +180,7 @@ func (c *Cluster) run(ctx context.Context, s *search, m *fsm.Command, wait time.
 	// A node may give these two answers from its own state. If it has just started, their time is
 	// that of its own clock, and not yet cluster time.
 	if o.Code != fsm.Code_REPLAY && o.Code != fsm.Code_KEY_REUSED {
-		c.clock.update(o.Time, q.asked)
+		c.clock.update(o.Time, q.sentAt)
 	}
 	return o, nil
 }
@@ -195,7 +194,7 @@ func (c *Cluster) Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.
 	defer cancel()
 	var keys []wire.HeldKey
 	from := url.Values{"after_namespace": {after.Namespace}, "after_key": {after.Key}, "limit": {strconv.Itoa(limit)}}
-	err := c.ask(ctx, new(search), &question{method: http.MethodGet, path: "/v1/blocked?" + from.Encode(), take: func(body []byte) error {
+	err := c.ask(ctx, new(search), &question{method: http.MethodGet, path: "/v1/blocked?" + from.Encode(), decode: func(body []byte) error {
 		return json.Unmarshal(body, &keys)
 	}})
 	if err != nil {
@@ -211,8 +210,7 @@ func (c *Cluster) Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.
 	return held, nil
 }
 
-// holder is a token that a node has confirmed.
-type holder struct {
+type cachedToken struct {
 	token *fsm.Token
 	until time.Time
 }
@@ -221,20 +219,20 @@ type holder struct {
 // remembers a valid token for 5 s.
 func (c *Cluster) Authenticate(ctx context.Context, text string) (*fsm.Token, error) {
 	digest := string(fsm.SecretDigest(text))
-	if known, ok := c.holders.Load(digest); ok && time.Now().Before(known.(holder).until) {
-		return known.(holder).token, nil
+	if known, ok := c.tokens.Load(digest); ok && time.Now().Before(known.(cachedToken).until) {
+		return known.(cachedToken).token, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
 	defer cancel()
 	token := new(fsm.Token)
-	q := &question{method: http.MethodGet, path: "/v1/holder", header: [2]string{wire.TokenHeader, text}, take: token.UnmarshalVT}
+	q := &question{method: http.MethodGet, path: "/v1/holder", header: [2]string{wire.TokenHeader, text}, decode: token.UnmarshalVT}
 	if err := c.ask(ctx, new(search), q); err != nil {
 		return nil, err
 	}
 	if token.Id == "" {
 		return nil, nil
 	}
-	c.holders.Store(digest, holder{token, q.asked.Add(holderTTL)})
+	c.tokens.Store(digest, cachedToken{token, q.sentAt.Add(tokenCacheTTL)})
 	return token, nil
 }
 
@@ -248,17 +246,16 @@ func (c *Cluster) Authenticate(ctx context.Context, text string) (*fsm.Token, er
 // If it is a claim that may have run, the gateway releases it (releaseLost). After a 503, n1 does
 // that too, but it forgets to if it restarts.
 type search struct {
-	failed []*node // the nodes that have failed in this round
-	round  int
-	last   string // why the last one failed
+	failed    []*node // the nodes that have failed in this round
+	round     int
+	lastError string // why the last one failed
 
 	mayHaveRun bool // the command may have run, or may still run
 }
 
-// firstUsable returns the first node that accepts commands and has not failed in this round. If
-// there is none, it returns a node that is cut off or answers 503, because nodes replay recorded
-// answers even without a majority. It does this only after some node has answered and named its
-// cluster. Otherwise it returns nil.
+// firstUsable returns the first node that accepts commands and has not failed in this round, or nil.
+// Its fallback is a node that is cut off or answers 503, because nodes replay recorded answers even
+// without a majority. There is no fallback until some node has named its cluster.
 func (c *Cluster) firstUsable(s *search) (fallback *node) {
 	for _, n := range *c.nodes.Load() {
 		if slices.Contains(s.failed, n) {
@@ -299,7 +296,7 @@ func (c *Cluster) awaitNode(ctx context.Context, s *search) (*node, error) {
 			if err := c.Ready(); err != nil {
 				return nil, &noAnswer{err.Error()}
 			}
-			return nil, &noAnswer{cmp.Or(s.last, "the request was cancelled")}
+			return nil, &noAnswer{cmp.Or(s.lastError, "the request was cancelled")}
 		}
 	}
 }
@@ -337,7 +334,7 @@ func (c *Cluster) ask(ctx context.Context, s *search, q *question) error {
 
 // noteFailure records that n failed with err. It returns an error if other nodes would fail too.
 func (s *search) noteFailure(ctx context.Context, n *node, err error) error {
-	s.failed, s.last = append(s.failed, n), n.addr+": "+explain(err)
+	s.failed, s.lastError = append(s.failed, n), n.addr+": "+explain(err)
 	r, refused := errors.AsType[*refusal](err)
 	if !refused {
 		if errors.Is(err, errMalformed) {

@@ -10,14 +10,14 @@ import (
 	"github.com/onced/onced/wire/link"
 )
 
-// A node that works gets its commands over a link (package link). Whenever something is amiss, the
-// link is retired, and commands are HTTP requests again: a load balancer can then choose another
-// node. No command waits for a link to be opened.
+// A healthy node gets its commands over a link: one connection that they all share (package link).
+// After any fault the link is retired: it takes no new commands. These are then HTTP requests again,
+// so a load balancer can choose another node. No command waits for a link to be opened.
 
 const (
-	// pingTimeout is how long a link may be silent after a ping, just after its node has answered an HTTP
-	// request. Then it is closed, and its commands are sent again. A firewall may have forgotten the
-	// connection.
+	// pingTimeout is how long a link may be silent after a ping. The node has just answered over HTTP,
+	// so a silent link is dead, perhaps dropped by a firewall. It is closed, and its commands are
+	// sent again.
 	pingTimeout = time.Second
 	// maxLinkPause is the longest pause between two tries to open a link. They are 1 s, 3 s, 7 s and
 	// so on, until a link lasts.
@@ -31,7 +31,7 @@ type nodeLink struct {
 	openedAt time.Time
 }
 
-// keepLink checks the link each time that the node was found ready, and opens a new one if needed.
+// keepLink checks the link each time that watch finds the node ready, and opens a new one if needed.
 func (n *node) keepLink(ctx context.Context) {
 	defer n.retireLink()
 	var pause time.Duration
@@ -72,7 +72,7 @@ func (n *node) replaceLink(ctx context.Context) error {
 	return nil
 }
 
-// openLink returns a link that has answered a ping. A proxy may pass on the upgrade, and no frames.
+// openLink opens a link and pings it, as a proxy may pass on the upgrade but not the frames.
 func (n *node) openLink(ctx context.Context) (*nodeLink, error) {
 	opening, cancel := context.WithTimeout(ctx, maxAnswerTime)
 	defer cancel()

@@ -34,8 +34,8 @@ const (
 	// not break. A node that does not answer, or is not ready yet, is asked again after
 	// minCheckInterval.
 	checkInterval, minCheckInterval, suspectAfter = time.Second, 50 * time.Millisecond, 200 * time.Millisecond
-	// To answer that, a node gets ten times as long as it needed last time, but at least
-	// minAnswerTime and at most maxAnswerTime. It does not need other nodes for the answer.
+	// The timeout of that check is ten times what the last one took, but at least minAnswerTime
+	// and at most maxAnswerTime. A node answers it without asking other nodes.
 	minAnswerTime, maxAnswerTime = 500 * time.Millisecond, 2 * time.Second
 	// dialTimeout limits connecting, including the TLS handshake.
 	dialTimeout = 2 * time.Second
@@ -45,15 +45,14 @@ const (
 )
 
 // node is a node of the cluster, at one address of its API. It gets commands as long as it has no
-// fault. Its goroutine watch asks it again and again whether it accepts commands, and sets or
-// removes the fault.
+// fault. Its goroutine, watch, checks regularly whether it is ready, and sets or removes the fault.
 type node struct {
 	// Set by newNode, and not changed later.
 	cluster    *Cluster
 	addr       string
 	pool       *pool.Pool
-	checkNow   chan struct{} // buffer of 1: ask the node now
-	foundReady chan struct{} // buffer of 1: watch has found that the node works
+	checkNow   chan struct{} // buffer of 1: checkSoon tells watch to check the node now
+	foundReady chan struct{} // buffer of 1: watch tells keepLink that a check has succeeded
 	stop       context.CancelFunc
 
 	// link carries the commands, if it is not nil. The goroutine keepLink opens it.
@@ -177,15 +176,15 @@ func (n *node) checkReady(ctx context.Context) {
 	within, cancel := context.WithTimeout(ctx, min(maxAnswerTime, max(minAnswerTime, 10*n.answerTime)))
 	defer cancel()
 	o := new(fsm.Outcome)
-	q := &question{method: http.MethodGet, path: commandsPath, take: o.UnmarshalVT}
+	q := &question{method: http.MethodGet, path: commandsPath, decode: o.UnmarshalVT}
 	err := n.ask(within, q)
 	refused, _ := errors.AsType[*refusal](err)
 	switch {
 	case ctx.Err() != nil:
 		return
 	case err == nil:
-		n.answerTime = time.Since(q.asked)
-		n.cluster.clock.update(o.Time, q.asked)
+		n.answerTime = time.Since(q.sentAt)
+		n.cluster.clock.update(o.Time, q.sentAt)
 		if n.cutOff.Load() {
 			n.checkSoon()
 		} else {
@@ -255,18 +254,18 @@ func signal(ch chan struct{}) {
 	}
 }
 
-// question is a request to a node, and takes the answer.
+// question is a request to a node, with the function that decodes its answer.
 type question struct {
 	method string
 	path   string    // with the query
-	header [2]string // name and value of one more header, or empty. That of a command is Prefer
+	header [2]string // name and value of one more header, or empty. A command has only Prefer
 	body   []byte
 	// waitUntil is until when the node may wait for another attempt, or zero. If a node dies while
 	// it waits, the next one only waits for the rest of that time.
 	waitUntil time.Time
-	// take decodes the body of a 200. It is not called for a 204.
-	take  func(body []byte) error
-	asked time.Time // when the last try was sent
+	// decode gets the body of a 200. It is not called for a 204.
+	decode func(body []byte) error
+	sentAt time.Time // when the last try was sent
 }
 
 const commandsPath = "/v1/commands"
@@ -280,7 +279,7 @@ func (n *node) ask(ctx context.Context, q *question) error {
 	if !q.waitUntil.IsZero() { // in whole seconds, so round up
 		q.header = [2]string{"Prefer", rules.FormatWait(max(0, time.Until(q.waitUntil)) + time.Second - 1)}
 	}
-	q.asked = time.Now()
+	q.sentAt = time.Now()
 	answer, err := n.send(ctx, q)
 	if err != nil {
 		return err
@@ -298,7 +297,7 @@ func (n *node) ask(ctx context.Context, q *question) error {
 	if err := n.cluster.checkCluster(answer.Cluster); err != nil {
 		return &refusal{status: http.StatusConflict, detail: err.Error(), cluster: cmp.Or(answer.Cluster, "none")}
 	}
-	if err := q.take(answer.Body); err != nil {
+	if err := q.decode(answer.Body); err != nil {
 		return fmt.Errorf("%w: %w", errMalformed, err)
 	}
 	return nil

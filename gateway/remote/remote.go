@@ -1,8 +1,8 @@
 // Package remote connects a gateway that runs next to its service with a cluster on other hosts. It
 // sends each command to a node, as POST /v1/commands. If that node fails, it tries the next one.
 //
-// Start reading at (*Cluster).Begin, in calls.go. Its search over the nodes says what a failed try
-// means. node.go finds the nodes and watches them. link.go lets commands share a connection.
+// Start reading at (*Cluster).Begin, in calls.go, where the type search explains the retries.
+// node.go finds the nodes and watches them. link.go lets commands share a connection.
 package remote
 
 import (
@@ -46,7 +46,7 @@ type Config struct {
 	// Token is this gateway's token. Default: the secret of operators if File is a cluster file,
 	// otherwise none.
 	Token string
-	// Service is the name of the gateway's service. With a token of another one, no node is ready.
+	// Service is the name of the gateway's service. Nodes refuse a Token of another service.
 	Service string
 	// Renew reads File and Token again. It is called by RenewAccess, when a node refuses them,
 	// and when TLS fails, so both can be replaced while the gateway runs. Default: they stay.
@@ -76,13 +76,13 @@ type Cluster struct {
 	host string
 	met  metrics
 
-	releasing chan struct{} // has one element for each call of releaseLost that asks the nodes
+	releasing chan struct{} // a semaphore of releasesAtOnce, for releaseLost
 
-	clock   clock
-	holders sync.Map                // a cache of callers' valid tokens: a holder for each digest
-	nodes   atomic.Pointer[[]*node] // in the order in which they are asked
-	mu      sync.Mutex              // held while access is replaced
-	access  atomic.Pointer[access]  // for all requests to nodes
+	clock  clock
+	tokens sync.Map                // a cache for Authenticate: the digest of a token -> cachedToken
+	nodes  atomic.Pointer[[]*node] // in the order in which they are asked
+	mu     sync.Mutex              // held while access is replaced
+	access atomic.Pointer[access]  // for all requests to nodes
 }
 
 // New returns a Cluster. Close it after use. New does not wait for the nodes: until one is ready,
@@ -172,7 +172,7 @@ type clock struct {
 	offset atomic.Int64
 }
 
-// maxAnswerAge is how long an answer may take to count: 1 s.
+// maxAnswerAge is the longest round trip that still updates the clock: 1 s.
 const maxAnswerAge = checkInterval
 
 // at returns cluster time at t.
@@ -253,8 +253,8 @@ func (c *Cluster) RenewAccess() {
 	}
 }
 
-// checkCluster takes the clusterHeader of a node's answer. It fails if the node belongs to another
-// cluster than those before, since a key that is claimed in one cluster is free in the other.
+// checkCluster notes the cluster id and feature level in a node's answer. It fails if the id differs
+// from that of earlier answers, since a key that is claimed in one cluster is free in the other.
 func (c *Cluster) checkCluster(clusterHeader string) error {
 	if clusterHeader != "" && clusterHeader == c.access.Load().clusterHeader {
 		return nil

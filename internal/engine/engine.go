@@ -58,7 +58,7 @@ type Engine struct {
 	Uncertain func(err error) bool
 
 	pending atomic.Int64  // outcomes that Commit still tries to record
-	slots   chan struct{} // has one element for each question that is being asked
+	slots   chan struct{} // a semaphore for questions to the service (settle.go)
 
 	mu sync.Mutex
 	// questions has the last question about each key: what became of its attempt? See settle.go.
@@ -84,7 +84,7 @@ func (e *Engine) Claim(ctx context.Context, k Keys, wait, settleWait time.Durati
 		if !ok {
 			return nil, err
 		}
-		attempt.Finish = attempt.Finish && first
+		attempt.Finish = attempt.Finish && first // only one question may outlast the deadline
 		if _, unsettled := e.Await(ctx, attempt, startedAt.Add(settleWait)); unsettled != nil {
 			return nil, fmt.Errorf("%w: %w", err, unsettled)
 		}
@@ -124,8 +124,8 @@ func Commit[T any](ctx context.Context, e *Engine, send func(context.Context) (T
 // ErrLeaseExpired says that a lease expired because no node could renew it.
 var ErrLeaseExpired = errors.New("the lease of the claim expired: no node has renewed it in time")
 
-// Hold renews the lease after each third of its length, such as one of 15 s every 5 s, until end is
-// called. end cancels a renewal in flight, and waits until it has returned. If the claim is lost
+// Hold renews the lease until end is called: a lease of 15 s every 5 s, a third of its
+// length. end cancels a renewal in flight, and waits until it has returned. If the claim is lost
 // before that, Hold calls lost: with ErrLeaseExpired once the lease has expired, and with
 // StaleFence once a node says that the claim no longer stands.
 //

@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// Outage is the pause of a server that gave no answer: until its end the server is left out, or
-// asked last. If the server fails again after a pause, the next one is twice as long, up to the
-// longest: 2 s, 4 s, 8 s, 16 s, 16 s. An answer ends the outage.
+// Outage is an exponential backoff for a server that gave no answer. During a pause, callers skip
+// the server or ask it last. If it fails again after a pause, the next one is twice as long, up to
+// a limit: 2 s, 4 s, 8 s, 16 s, 16 s. An answer ends the outage.
 type Outage struct {
-	Until atomic.Int64 // in Unix nanoseconds
-	pause atomic.Int64 // the last one, in nanoseconds; 0 after an answer
+	Until atomic.Int64 // the end of the pause, in Unix nanoseconds; 0 after an answer
+	pause atomic.Int64 // the length of the last pause, in nanoseconds; 0 after an answer
 }
 
 // Fail begins a pause. It changes nothing during a pause, as the request that failed may have been

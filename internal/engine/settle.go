@@ -13,24 +13,24 @@ import (
 // Recording its answer settles the key. Retries of the request wait for that. Watch asks about the
 // keys that nobody retries.
 const (
-	// questionsAtOnce is how many questions may be in flight, each about another key. blockedAtOnce
+	// questionsAtOnce is how many questions may be in flight, each about another key. watchAtOnce
 	// is how many of them may come from Watch.
-	questionsAtOnce, blockedAtOnce = 16, 8
-	// questionTime is how long a question may take, including the wait for one of these slots.
-	questionTime = 10 * time.Second
+	questionsAtOnce, watchAtOnce = 16, 8
+	// questionTimeout is how long a question may take, including the wait for one of these slots.
+	questionTimeout = 10 * time.Second
 	// The pause after a question equals the time since the first question about this attempt, so it
 	// doubles: 100 ms, 100 ms, 200 ms, 400 ms. The longest is 5 minutes, or 1 s if a client waits.
 	shortestPause, longestPauseForClient, longestPause = 100 * time.Millisecond, time.Second, 5 * time.Minute
-	// blockedEvery is how often Watch looks for blocked keys.
-	blockedEvery = 5 * time.Second
+	// watchEvery is how often Watch looks for blocked keys.
+	watchEvery = 5 * time.Second
 )
 
 // UnknownAttempt is an attempt whose outcome is unknown.
 type UnknownAttempt struct {
 	Key   any    // identifies the key in this process
 	Fence uint64 // of the attempt, or 0 if it is not known
-	// Finish makes Await wait for one whole question, also after its deadline. A job needs that:
-	// it exits when its call returns, so a question in the background would never end.
+	// Finish makes Await wait for the first question to end, even past the deadline. A short-lived
+	// process needs that: it exits when its call returns, which would abort the question.
 	Finish bool
 	// Ask asks the service once, and records what it says. The error says why the outcome is still
 	// unknown. The answer is what the client should have got, if the service knows that.
@@ -50,10 +50,10 @@ type question struct {
 }
 
 // ask returns the question in flight about the attempt, or starts a new one, which is sent after
-// the pause. If no client waits, it returns nil until the pause is over.
-func (e *Engine) ask(a UnknownAttempt, waits bool) *question {
+// the pause. If no client waits, it starts none during the pause, and returns nil.
+func (e *Engine) ask(a UnknownAttempt, clientWaits bool) *question {
 	longest := longestPause
-	if waits {
+	if clientWaits {
 		longest = longestPauseForClient
 	}
 	e.mu.Lock()
@@ -66,7 +66,7 @@ func (e *Engine) ask(a UnknownAttempt, waits bool) *question {
 			return last
 		}
 		pause = time.Until(last.answeredAt.Add(min(max(last.answeredAt.Sub(last.startedAt), shortestPause), longest)))
-		if pause > 0 && !waits {
+		if pause > 0 && !clientWaits {
 			return nil
 		}
 		q.fence, q.startedAt = last.fence, last.startedAt
@@ -78,7 +78,7 @@ func (e *Engine) ask(a UnknownAttempt, waits bool) *question {
 
 // askLater asks q after the pause, and when there is a free slot.
 func (e *Engine) askLater(a UnknownAttempt, q *question, pause time.Duration) {
-	ctx, cancel := context.WithTimeout(e.Context, pause+questionTime)
+	ctx, cancel := context.WithTimeout(e.Context, pause+questionTimeout)
 	defer cancel()
 	Sleep(ctx, pause)
 	select {
@@ -99,8 +99,7 @@ func (e *Engine) askLater(a UnknownAttempt, q *question, pause time.Duration) {
 	if q.err == nil {
 		forget()
 	} else {
-		// If there is no further question by then, nobody asks any more, and the attempt is
-		// forgotten.
+		// Forget the series unless another question follows in time.
 		time.AfterFunc(2*longestPause, forget)
 	}
 	close(q.answered)
@@ -112,7 +111,7 @@ func (e *Engine) askLater(a UnknownAttempt, q *question, pause time.Duration) {
 func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time) (*rules.Answer, error) {
 	wait := time.Until(deadline)
 	if a.Finish {
-		wait = max(wait, longestPauseForClient+questionTime)
+		wait = max(wait, longestPauseForClient+questionTimeout)
 	}
 	var unsettled error
 	for {
@@ -140,7 +139,7 @@ func (e *Engine) Watch(ctx context.Context, each func(ctx context.Context, visit
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(e.draining, cancel)()
-	for Sleep(ctx, blockedEvery) {
+	for Sleep(ctx, watchEvery) {
 		e.Sweep(ctx, each)
 	}
 }
@@ -159,7 +158,7 @@ func (e *Engine) Sweep(ctx context.Context, each func(ctx context.Context, visit
 	each(ctx, func(a UnknownAttempt) bool {
 		if q := e.ask(a, false); q != nil {
 			asked = append(asked, q)
-			await(blockedAtOnce - 1)
+			await(watchAtOnce - 1)
 		}
 		return ctx.Err() == nil
 	})

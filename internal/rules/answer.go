@@ -39,8 +39,8 @@ type Answer struct {
 	Replayed bool
 }
 
-// Send sends the answer. sent is the key as the client sent it. pages says which web pages may read
-// it. If the body was not kept, Send sends nothing and returns ResponseNotKept.
+// Send sends the answer. sent is the key as the client sent it, and pages decides the CORS
+// headers. If the body was not kept, Send sends nothing and returns ResponseNotKept.
 func (a *Answer) Send(w http.ResponseWriter, r *http.Request, sent string, pages Pages) error {
 	if a.Dropped {
 		return NotKept(a.Status, a.Digest)
@@ -52,7 +52,7 @@ func (a *Answer) Send(w http.ResponseWriter, r *http.Request, sent string, pages
 	a.restore(h, r.Header.Get("Origin"))
 	h.Set(KeyHeader, sent)
 	a.Mark(h)
-	pages.Allow(h) // a settled answer has no CORS headers, and others may have those of another page
+	pages.Allow(h) // the recorded answer may have no CORS headers for this page
 	if BodyAllowed(a.Status) {
 		h.Set("Content-Length", strconv.Itoa(len(a.Body)))
 	}
@@ -83,7 +83,7 @@ func (a *Answer) Refusal() *Problem {
 func (a *Answer) restore(h http.Header, origin string) {
 	allowed := a.Header.Get(allowOrigin)
 	readable := h.Get(allowOrigin) == "" && (allowed == "*" || allowed == origin)
-	ours := http.Header{"Vary": h["Vary"], "Preference-Applied": h["Preference-Applied"]} // lists, of which both have a part
+	ours := http.Header{"Vary": h["Vary"], "Preference-Applied": h["Preference-Applied"]} // lists: the values already in h are kept too
 	for name, values := range a.Header {
 		if readable || !strings.HasPrefix(name, crossOrigin) {
 			h[name] = values
@@ -128,8 +128,8 @@ const maxPlain = 32 << 20
 //	(none)                  ETag: W/"x", 900 bytes of JSON
 //
 // A strong ETag stands for exactly these bytes, so it becomes a weak one (RFC 9110, section 8.8.3).
-// Both replays say by Vary what they depend on. An answer stays as it was recorded if it has
-// another encoding, Cache-Control: no-transform, or a digest, which is that of the recorded bytes.
+// Both forms get Vary: Accept-Encoding. An answer is left unchanged if it has another encoding,
+// Cache-Control: no-transform, or a digest header, which only fits the recorded bytes.
 func (a *Answer) fitEncoding(accepted []string) {
 	if encoding := a.Header["Content-Encoding"]; len(encoding) != 1 || !isGzip(encoding[0]) || httpguts.HeaderValuesContainsToken(a.Header["Cache-Control"], "no-transform") {
 		return
@@ -162,19 +162,19 @@ func isGzip(coding string) bool {
 	return strings.EqualFold(coding, "gzip") || strings.EqualFold(coding, "x-gzip")
 }
 
-// acceptsGzip reports whether Accept-Encoding allows gzip. A client without that header could read
-// anything by the standard. In fact it is one that reads plain bodies only, such as curl.
+// acceptsGzip reports whether Accept-Encoding allows gzip. A missing header counts as no: the
+// standard allows any encoding then, but such clients, like curl, read only plain bodies.
 func acceptsGzip(lines []string) bool {
-	any := false
+	wildcard := false
 	for item := range strings.SplitSeq(strings.Join(lines, ","), ",") {
 		coding, weight, _ := strings.Cut(strings.ReplaceAll(item, " ", ""), ";")
 		allowed := weight == "" || strings.Trim(strings.TrimPrefix(strings.ToLower(weight), "q="), "0.") != ""
 		if isGzip(coding) {
 			return allowed
 		}
-		any = any || coding == "*" && allowed
+		wildcard = wildcard || coding == "*" && allowed
 	}
-	return any
+	return wildcard
 }
 
 // IsEventStream reports whether an answer is a stream of events, which has no end of its own.

@@ -7,9 +7,9 @@ const (
 	FailoverHeader = "Onced-Failover"
 	// FailoverDefault asks for 503.
 	FailoverDefault = "503"
-	// FailoverProxy asks for 425. HAProxy chooses by the status alone what it sends again, and must
-	// not repeat a request after a 503 of the service. Nor after the service's own 425: that is
-	// sent as 503, with FailoverHeader: 425, and the proxy puts the status back.
+	// FailoverProxy asks for 425. HAProxy decides by the status alone whether to try another node,
+	// and 503 will not do, as the service may send it too. A 425 of the service must not be retried
+	// either. So the node sends it as 503 with "Onced-Failover: 425", and HAProxy restores the status.
 	FailoverProxy = "425"
 	// CutOffHeader is in every answer to such a caller while the node is cut off, even in a replay.
 	// The caller should ask this node last.

@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// The feature levels that added recorded headers. They repeat those of fsm/level.go, which this
-// package may not import. A test in package api compares them.
+// A cluster's feature level says what all its nodes support. These levels added recorded headers.
+// They are copies from fsm/level.go, which this package may not import. A test in api compares them.
 const firstLevel, spellingLevel, headersLevel, callerLevel uint32 = 1, 2, 3, 6
 
 // keptSince returns the feature level from which a response header is recorded, or 0. All headers
@@ -50,8 +50,8 @@ func KeptHeaderAt(name string, level uint32) bool {
 	return since > 0 && level >= since
 }
 
-// routine are the beginnings of the names of headers that servers and frameworks add to every
-// answer. No client misses them in a replay.
+// routine are prefixes of headers that servers and frameworks add to every answer. No client
+// misses them in a replay.
 var routine = []string{
 	"Date", "Age", "Expires", "Pragma", "Server", "Via", "Alt-Svc", "Accept-Ranges", "Connection", "Keep-Alive", "Content-Length",
 	"Set-Cookie", "Idempoten", "Trace", "Baggage", "Request-Id", "X-Request-Id", "X-Correlation-Id", "X-B3-", "X-Envoy-",
@@ -69,7 +69,7 @@ type Dropped struct {
 	names []string
 }
 
-// IsNews reports whether the log should name a header that was not recorded. name is canonical.
+// IsNews reports whether to log a dropped header: true once, unless it is routine. name is canonical.
 func (d *Dropped) IsNews(name string) bool {
 	if slices.ContainsFunc(routine, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
 		return false

@@ -74,8 +74,8 @@ func FormatKey(key string) string {
 	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(key) + `"`
 }
 
-// KeyHeaderOf returns the name of the header to read the key from. own is the configured header, or
-// "". If the request has only Idempotency-Key, that is used.
+// KeyHeaderOf returns the name of the header to read the key from. That is own, the configured
+// header. It is Idempotency-Key if own is "", or if the request has only Idempotency-Key.
 func KeyHeaderOf(h http.Header, own string) string {
 	if own == "" || len(h.Values(own)) == 0 && len(h.Values(KeyHeader)) > 0 {
 		return KeyHeader

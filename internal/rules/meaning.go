@@ -18,7 +18,7 @@ const (
 
 // Answers are a service's settings about the meaning of its answers.
 type Answers struct {
-	Recorded, NotRecorded []int // statuses that mean Final, and NothingDone
+	Recorded, NotRecorded []int // Recorded statuses mean Final, NotRecorded ones NothingDone
 	Unknown               []int // statuses that mean Unknown
 	Retry                 bool  // after an unknown outcome, a retry runs; if false, the key is blocked
 	MayHaveRun            bool  // an earlier attempt of this request may have done the work
@@ -32,20 +32,20 @@ const OutcomeHeader = "Onced-Outcome"
 // says reports whether an answer has this word in OutcomeHeader.
 func says(h http.Header, word string) bool { return strings.EqualFold(h.Get(OutcomeHeader), word) }
 
-// TakeOutcome removes OutcomeHeader from the answer to a request, and returns its value. It returns
-// false if that is a value without a meaning there.
+// TakeOutcome removes OutcomeHeader from the answer to a request, and returns its value. ok is
+// false if the header is there, but is neither none nor pending.
 func TakeOutcome(h http.Header) (said string, ok bool) {
 	said, ok = h.Get(OutcomeHeader), h[OutcomeHeader] == nil || says(h, "none") || says(h, "pending")
 	delete(h, OutcomeHeader)
 	return said, ok
 }
 
-// elsewhere are statuses that send the client to another address, with the same method, body and
+// redirects are statuses that send the client to another address, with the same method, body and
 // key: the work is still to be done there. 301, 302 and 303 are final, as shops use them to answer
 // a form that was accepted.
-var elsewhere = []int{http.StatusTemporaryRedirect, http.StatusPermanentRedirect, http.StatusMisdirectedRequest}
+var redirects = []int{http.StatusTemporaryRedirect, http.StatusPermanentRedirect, http.StatusMisdirectedRequest}
 
-// StatusMistake says what is wrong with a status in one of the lists, or "".
+// StatusMistake says what is wrong with a status in one of the lists of Answers, or "".
 func StatusMistake(status int) string {
 	if status < 300 || status > 599 {
 		return "use statuses from 300 to 599: those below are always recorded"
@@ -68,11 +68,11 @@ func (a Answers) MeaningOf(status int, h http.Header) Meaning {
 		return NothingDone
 	case slices.Contains(a.Unknown, status):
 		return Unknown
-	case slices.Contains(elsewhere, status), status == http.StatusTooManyRequests, status == http.StatusTooEarly:
+	case slices.Contains(redirects, status), status == http.StatusTooManyRequests, status == http.StatusTooEarly:
 		return NothingDone
 	case status == http.StatusUnauthorized: // the client renews its token, and sends the request again
 		return NothingDone
-	case status == http.StatusConflict && a.MayHaveRun: // a service answers so while the earlier attempt still works
+	case status == http.StatusConflict && a.MayHaveRun: // the service may still be working on the earlier attempt
 		return NothingDone
 	case status == http.StatusServiceUnavailable && h.Get("Retry-After") != "":
 		return NothingDone
@@ -93,8 +93,8 @@ func (a Answers) MayHaveRunAnyway(status int, h http.Header) bool {
 	return a.Retry && status >= http.StatusInternalServerError && !says(h, "none")
 }
 
-// MayHaveRunHeader is "true" in a release of the Key API that marks the key so. It is a header
-// because nodes up to release 0.3.0 refuse unknown JSON fields.
+// MayHaveRunHeader is "true" in POST /v1/keys/{key}/release to mark the key "may have run". It is a
+// header because nodes up to version 0.3.0 refuse unknown JSON fields.
 const MayHaveRunHeader = "Onced-May-Have-Run"
 
 // MeaningOfOutcome returns the meaning of a status that the service names when it is asked what

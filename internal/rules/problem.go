@@ -153,9 +153,9 @@ func (p *Problem) ForCancellation() *Problem {
 	return p
 }
 
-// ForCallers returns p with the field "error". The libraries of payment services read it to
-// recognise an error, and to choose an exception: some ignore the status. Only callers behind the
-// gateway or middleware get it, not those of the node's own API.
+// ForCallers returns p with the field "error", for callers of the gateway or the middleware. The
+// client libraries of payment services choose their exception by it, and some ignore the status.
+// The node's own API does not send it.
 func (p *Problem) ForCallers() *Problem {
 	kind := "invalid_request_error"
 	switch {

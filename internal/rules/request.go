@@ -136,7 +136,7 @@ func Seconds(s string) (n time.Duration, valid bool) {
 // mixedCase has the schemes whose usual spelling differs from that of a header name.
 var mixedCase = map[string]string{"Apikey": "ApiKey", "Dpop": "DPoP", "Oauth": "OAuth"}
 
-// OtherSlash returns r with the last slash of its path removed, or with one added. Many services
+// OtherSlash returns r with its path's trailing slash removed, or with one added. Many services
 // redirect from one of these paths to the other (307 or 308). The client follows with the same key,
 // so the key belongs to the path where the request ran. But a retry begins at the first path again:
 //

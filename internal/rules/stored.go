@@ -13,20 +13,21 @@ import (
 // MiddlewareKey returns the key under which the Go middleware stores a key of a namespace:
 // hash(namespace).key, or hash(namespace)#hash(key) if that would be too long. The separators
 // differ, so two different pairs never get the same key.
-func MiddlewareKey(namespace, key string) string { return hash43(namespace) + middlewareSuffix(key) }
-
-func middlewareSuffix(key string) string {
-	if hashLength+1+len(key) <= MaxKey {
-		return "." + key
-	}
-	return "#" + hash43(key)
+func MiddlewareKey(namespace, key string) string {
+	return base64Hash(namespace) + middlewareSuffix(key)
 }
 
-// hashLength is the length of what hash43 returns.
-const hashLength = 43
+func middlewareSuffix(key string) string {
+	if base64HashLength+1+len(key) <= MaxKey {
+		return "." + key
+	}
+	return "#" + base64Hash(key)
+}
 
-// hash43 returns the SHA-256 of s in base64, whose characters a key may contain.
-func hash43(s string) string {
+const base64HashLength = 43
+
+// base64Hash returns the SHA-256 of s in base64, whose characters a key may contain.
+func base64Hash(s string) string {
 	sum := sha256.Sum256([]byte(s))
 	return base64.RawURLEncoding.EncodeToString(sum[:])
 }
@@ -34,8 +35,8 @@ func hash43(s string) string {
 // HashedKey returns the key under which a gateway stores a text that is no valid key.
 func HashedKey(text string) string { return "hash:" + HashHex(text, 16) }
 
-// StoredForms returns the keys under which the cluster may store one that a client sent. afterCaller
-// is that of the Go middleware, without the hash of the namespace.
+// StoredForms returns the forms in which the cluster may store a key that a client sent, to search
+// for it. afterCaller is the end of the middleware's form, such as ".order-7": the caller is unknown.
 func StoredForms(key string) (keys []string, afterCaller string) {
 	keys = []string{key, HashedKey(key)}
 	if bare, quoted := unquote(key); quoted { // a header may have the key in quotes

@@ -18,13 +18,13 @@ type Client struct {
 	w *frames.Writer
 	// close closes the connection in the background: with TLS that may take seconds.
 	close    context.CancelFunc
-	received atomic.Uint64 // frames
+	received atomic.Uint64 // counts the frames from the node, for Check
 
 	mu      sync.Mutex
 	lastID  uint64
-	pending map[uint64]chan []byte // unanswered requests; nil if the caller has given up
-	waiting int                    // callers
-	retired bool
+	pending map[uint64]chan []byte // unanswered requests by id; a nil channel if the caller has given up
+	waiting int                    // callers that wait for an answer
+	retired bool                   // it takes no new requests
 }
 
 // MaxAnswer is the size of the longest answer of a node, in bytes.
@@ -177,7 +177,7 @@ func (c *Client) Close() {
 	c.close()
 	for _, answer := range c.pending {
 		if answer != nil {
-			close(answer) // read deletes a channel before it sends to it
+			close(answer) // safe: read removes a channel from pending before it sends to it
 		}
 	}
 	clear(c.pending)

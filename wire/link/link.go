@@ -1,6 +1,6 @@
 // Package link lets a gateway beside its service send many commands to a node over one connection.
-// An HTTP request for each costs both sides more than a replay itself. On a link, the commands of 64
-// concurrent requests share a few writes, and so do their answers.
+// With an HTTP request for each command, the overhead costs more than the work of a replay. On a
+// link, the commands of 64 concurrent requests share a few writes, and so do their answers.
 //
 // The gateway sends GET /v1/commands with "Upgrade: onced-link/1". After the answer 101, both sides
 // send frames (package frames). A link only carries requests: the node runs each through its HTTP
@@ -47,7 +47,7 @@ const (
 	// maxPayload is the size of the longest command, and of a piece. A longer command would delay
 	// the others.
 	maxPayload = 32 << 10
-	maxFrame   = 1 + 8 + maxPayload
+	maxFrame   = 1 + 8 + maxPayload // kind, id and payload
 	// The last part of an answer waits while more than maxQueued bytes are unwritten, and a piece
 	// while more than maxQueuedPieces are. So short answers overtake long ones.
 	maxQueued, maxQueuedPieces = 1 << 20, 128 << 10
@@ -55,7 +55,7 @@ const (
 
 // Request is what differs between one POST /v1/commands and the next.
 type Request struct {
-	Failover bool   // it has rules.FailoverHeader
+	Failover bool   // the request has rules.FailoverHeader
 	Prefer   string // the header Prefer, or ""
 	Body     []byte
 }
@@ -63,15 +63,15 @@ type Request struct {
 // Answer is what a gateway needs of the answer to a request.
 type Answer struct {
 	Status  int
-	CutOff  bool   // it has rules.CutOffHeader
+	CutOff  bool   // the answer has rules.CutOffHeader
 	Cluster string // wire.ClusterHeader, or ""
 	Body    []byte
 }
 
 var errMalformed = errors.New("a frame of the link is malformed")
 
-// appendHead encodes what requests and answers have before their body: a status (2 bytes, 0 in a
-// request), a flag (1 byte), and the value of a header after its length (1 byte).
+// appendHead encodes what comes before a body: status (2 bytes), flag (1), length of header (1), and
+// header. For a Request these are 0, Failover and Prefer; for an Answer, Status, CutOff and Cluster.
 func appendHead(b []byte, status int, flag bool, header string) []byte {
 	b = append(binary.BigEndian.AppendUint16(b, uint16(status)), 0, byte(len(header)))
 	if flag {

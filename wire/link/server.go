@@ -9,12 +9,12 @@ import (
 	"sync"
 )
 
-// Server is an HTTP server whose connections can become links. net/http forgets such a connection,
-// so Shutdown and Close also end the links.
+// Server is an HTTP server whose connections can become links. net/http does not track hijacked
+// connections, so Server has its own Shutdown and Close, which also end the links.
 type Server struct {
 	*http.Server
 
-	stopping, closed context.Context // end with Shutdown and with Close
+	stopping, closed context.Context // Shutdown cancels the first, and Close the second
 	stop, close      context.CancelFunc
 	links            sync.WaitGroup
 }
@@ -33,7 +33,7 @@ func NewServer(s *http.Server) *Server {
 }
 
 // Accept turns the connection of r into a link, if r asks for that and came to a Server. It reports
-// whether it has taken the connection. If not, answer r as usual. Check the caller first.
+// whether it has taken the connection. If not, answer r as usual. Authenticate r first.
 func Accept(w http.ResponseWriter, r *http.Request) bool {
 	s, _ := r.Context().Value(serverKey{}).(*Server)
 	// A proxy that does not support upgrades may pass on Upgrade, but not Connection.
@@ -47,16 +47,16 @@ func Accept(w http.ResponseWriter, r *http.Request) bool {
 		s.links.Done()
 		return false
 	}
-	model := r.Clone(context.Background())
-	model.Method = http.MethodPost
-	model.Header.Del("Upgrade")
-	model.Header.Del("Connection")
+	template := r.Clone(context.Background())
+	template.Method = http.MethodPost
+	template.Header.Del("Upgrade")
+	template.Header.Del("Connection")
 	go func() {
 		defer s.links.Done()
 		conn := timedConn{conn}
 		// If this fails, so does the first read.
 		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+Protocol+"\r\n\r\n")
-		s.serve(conn, buffered, model)
+		s.serve(conn, buffered, template)
 	}()
 	return true
 }

@@ -18,21 +18,21 @@ import (
 
 // session is the node's end of a link.
 type session struct {
-	server *Server
-	conn   net.Conn
-	w      *frames.Writer
-	model  *http.Request // of each request
-	turn   chan struct{} // has an element while a piece waits to be queued: long answers take turns
+	server   *Server
+	conn     net.Conn
+	w        *frames.Writer
+	template *http.Request // each command is a copy of it: the upgrade request, as a POST
+	turn     chan struct{} // a lock, held while a piece waits to be queued, so long answers take turns
 
 	// Workers are kept until the link ends, as a new goroutine would have to grow its stack for each
-	// command. Only read uses started.
+	// command. started counts them; only the goroutine in read uses it.
 	jobs    chan job
 	workers sync.WaitGroup
 	started int
 
 	mu       sync.Mutex
-	inFlight map[uint64]context.CancelFunc
-	usedAt   time.Time // of the last answer or ping
+	inFlight map[uint64]context.CancelFunc // by the id of the command
+	usedAt   time.Time                     // of the last answer or ping
 }
 
 // job is a request for a worker.
@@ -41,7 +41,7 @@ type job struct {
 	r  *http.Request
 }
 
-// timedConn gives the gateway as long to read as any client has.
+// timedConn limits each write to wire.WriteTimeout, as for any other client of the node.
 type timedConn struct{ net.Conn }
 
 func (c timedConn) Write(b []byte) (int, error) {
@@ -50,9 +50,9 @@ func (c timedConn) Write(b []byte) (int, error) {
 }
 
 // serve runs the requests of a link, and returns when the link and all of them have ended.
-func (s *Server) serve(conn net.Conn, from io.Reader, model *http.Request) {
+func (s *Server) serve(conn net.Conn, from io.Reader, template *http.Request) {
 	l := &session{
-		server: s, conn: conn, w: frames.NewWriter(conn), model: model, turn: make(chan struct{}, 1),
+		server: s, conn: conn, w: frames.NewWriter(conn), template: template, turn: make(chan struct{}, 1),
 		jobs: make(chan job), inFlight: map[uint64]context.CancelFunc{}, usedAt: time.Now(),
 	}
 	open, end := context.WithCancel(s.closed)
@@ -69,8 +69,8 @@ func (s *Server) serve(conn net.Conn, from io.Reader, model *http.Request) {
 	l.workers.Wait()
 }
 
-// closeAfter is how long a node that stops keeps an unused link. A gateway closes it sooner, unless
-// it hangs. Until then, commands may arrive that it sent before it knew.
+// closeAfter is how long a stopping node keeps an idle link, for commands that the gateway sent
+// before it got kindClosing. The gateway closes the link sooner, unless it hangs.
 const closeAfter = time.Second
 
 // awaitEnd returns when open has ended, or the link has been unused for too long.
@@ -144,7 +144,7 @@ func (l *session) start(f frames.Frame) error {
 	l.inFlight[f.ID] = cancel
 	l.mu.Unlock()
 
-	r := l.model.WithContext(ctx)
+	r := l.template.WithContext(ctx)
 	r.Header, r.Body, r.ContentLength = maps.Clone(r.Header), io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	if failover {
 		r.Header[rules.FailoverHeader] = []string{rules.FailoverDefault}
@@ -206,8 +206,8 @@ type answerWriter struct {
 	to     *session
 	id     uint64
 	header http.Header
-	begun  bool
-	unsent []byte // of the encoded Answer; at most maxPayload
+	begun  bool   // WriteHeader was called
+	unsent []byte // the part of the encoded Answer that is not sent yet; at most maxPayload
 }
 
 func (w *answerWriter) Header() http.Header { return w.header }
