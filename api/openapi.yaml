@@ -38,7 +38,7 @@ info:
     sends for a page of another origin. HEAD works wherever GET does.
 
     **A request that Go's HTTP server cannot read** gets a short text (400, 417, 431, 501 or 505), such as 431 for headers
-    of more than 16 KiB. Connections beyond the limit wait.
+    of more than about 20 KiB. Connections beyond the limit wait.
 
     **Clients that disconnect.** A request that has arrived completely is carried out. A client that closes only its
     sending side still gets its answer. If the client has disconnected when its claim is granted, the node releases the

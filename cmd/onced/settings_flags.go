@@ -27,7 +27,7 @@ import (
 // serveCmd has the flags of onced serve.
 type serveCmd struct {
 	nodeSettings `group:"Cluster:"`
-	Names        []string `hidden:"" group:"Node:" name:"http-names" placeholder:"NAME" help:"More host names under which clients reach this node, such as that of a proxy. Without TLS, a node on loopback refuses unknown names, since a web page could use them, and one elsewhere if this is set. It knows localhost and the names in its other settings."`
+	Names        []string `hidden:"" group:"Node:" name:"http-names" placeholder:"NAME" help:"More host names under which clients reach this node, such as that of a proxy. A node knows localhost and the names in its other settings. Without TLS it refuses other names, since a web page could use them: always on loopback, and elsewhere only if this is set."`
 
 	TLS          string `group:"TLS:" name:"tls" type:"path" placeholder:"FILE" help:"Cluster file (onced cert init), the same on every node. Clients and nodes then use TLS, and callers need a token."`
 	TLSMigration bool   `group:"TLS:" name:"tls-migration" help:"Also accept plain text, and callers without a token, while a running cluster changes to --tls."`

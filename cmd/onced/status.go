@@ -25,7 +25,7 @@ type statusCmd struct {
 }
 
 func (*statusCmd) Help() string {
-	return "The exit status is 1 if no node leads, if a node is missing or not ready, if the nodes that --wait waits for are of different clusters, or, without --wait, if a store has reached --max-store, if gateways for one service differ, or one has an old cluster file. What will go wrong later, such as a token that expires, is a warning."
+	return "The exit status is 1 if no node leads, or a node is missing or not ready. With --wait, it is also 1 if the nodes are of different clusters. Without --wait, it is also 1 if a store has reached --max-store, if gateways for one service differ, or if a gateway has an old cluster file. A future problem, such as a token that will expire, is only a warning."
 }
 
 // Run prints tables of the nodes and gateways, as seen by the first node that answers. It fails if
