@@ -42,14 +42,15 @@ type cell struct {
 	OtherBusy *float64 `json:"other_busy_percent"`
 }
 
-// runCell measures one kind of work at one number of connections. The number of a new key
-// consists of cellNumber, the connection and a counter, so that no two are equal. cellNumber is at
-// least 1: the keys for replays have 0 there.
+// runCell measures one kind of work at one number of connections.
+//
+// Each new key is made from a number that no other has: cellNumber<<48 | connection<<32 | counter.
+// cellNumber must be at least 1, because the keys for replays use 0.
 func (b *bench) runCell(ctx context.Context, cellNumber int, work string, connections int) (cell, error) {
 	begin := time.Now()
 	from := begin.Add(b.options.Warmup)
 	t := newTally(from, from.Add(b.options.Duration))
-	plan := &arrivals{schedule: schedule{from: begin, to: t.to, rate: b.options.Rate}}
+	plan := &sharedSchedule{schedule: schedule{from: begin, to: t.to, rate: b.options.Rate}}
 
 	conns := b.newConns(connections)
 	defer context.AfterFunc(ctx, func() { abortAll(conns) })()
@@ -72,7 +73,7 @@ func (b *bench) runCell(ctx context.Context, cellNumber int, work string, connec
 		return cell{}, err
 	}
 	if plan.rate > 0 {
-		t.fail(unsent, plan.total()-plan.begun.Load())
+		t.addUnstarted(unsent, plan.total()-plan.begun.Load())
 	}
 	return b.report(work, connections, t, spent), nil
 }
@@ -137,7 +138,7 @@ func (w *worker) closedLoop(ctx context.Context) {
 // Latency counts from when they were due: if an operation is due at 20 ms, starts at 100
 // ms and ends at 130 ms, its latency is 110 ms. So a stall counts for every operation
 // that it delays, not only for the one that it meets.
-func (w *worker) openLoop(ctx context.Context, plan *arrivals) {
+func (w *worker) openLoop(ctx context.Context, plan *sharedSchedule) {
 	total := plan.total()
 	for {
 		n := plan.taken.Add(1) - 1
@@ -167,9 +168,9 @@ func (w *worker) step(ctx context.Context, begun time.Time) time.Time {
 	return ended
 }
 
-// arrivals is a schedule shared by all connections of a cell. Each operation is taken by one of
-// them, which waits until it is due, and then begins it.
-type arrivals struct {
+// sharedSchedule is the schedule of all connections of a cell. A free connection takes the next
+// operation, waits until it is due, and begins it. Operations that never begin count as unsent.
+type sharedSchedule struct {
 	schedule
 	taken atomic.Int64
 	begun atomic.Int64

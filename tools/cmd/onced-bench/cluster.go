@@ -19,11 +19,11 @@ import (
 )
 
 const (
-	clusterSize  = 3
-	readyWithin  = 30 * time.Second
-	readyProbe   = 50 * time.Millisecond // interval between two probes
-	stoppedAfter = 35 * time.Second      // a graceful stop is promised within 30 s
-	fileName     = "onced.pem"           // the cluster file, in the cluster's directory
+	clusterSize     = 3
+	readyTimeout    = 30 * time.Second
+	readyProbeEvery = 50 * time.Millisecond // interval between two probes
+	stopTimeout     = 35 * time.Second      // a graceful stop is promised within 30 s
+	clusterFileName = "onced.pem"           // the cluster file, in the cluster's directory
 )
 
 // localCluster is a cluster of child processes on loopback.
@@ -32,8 +32,8 @@ type localCluster struct {
 	file  *cert.File // nil unless the nodes speak TLS
 }
 
-// localNode is one node of it. When its process has ended, exited is closed, and wait has the
-// result.
+// localNode is the process of a node, or of an `onced gateway`. When it has ended, exited is closed,
+// and waitErr has the result.
 type localNode struct {
 	id, httpAddr, raftAddr string
 	gatewayAddr            string // empty without an upstream
@@ -41,7 +41,7 @@ type localNode struct {
 
 	process *exec.Cmd
 	exited  chan struct{}
-	wait    error
+	waitErr error
 }
 
 // startCluster starts a new cluster with its data in dir, and returns when every node is
@@ -49,7 +49,7 @@ type localNode struct {
 // cluster file, the nodes speak TLS. After an error no node is left running.
 func startCluster(ctx context.Context, binary, dir, upstream string, file *cert.File, flags []string) (*localCluster, error) {
 	if file != nil {
-		path := filepath.Join(dir, fileName)
+		path := filepath.Join(dir, clusterFileName)
 		if err := file.Create(path); err != nil {
 			return nil, err
 		}
@@ -93,7 +93,6 @@ func startCluster(ctx context.Context, binary, dir, upstream string, file *cert.
 	return c, nil
 }
 
-// start starts the node's process.
 func (n *localNode) start(binary string, args []string) error {
 	log, err := os.Create(n.log)
 	if err != nil {
@@ -111,7 +110,7 @@ func (n *localNode) start(binary string, args []string) error {
 		return fmt.Errorf("start %s: %w", n.id, err)
 	}
 	go func() {
-		n.wait = n.process.Wait()
+		n.waitErr = n.process.Wait()
 		close(n.exited)
 	}()
 	return nil
@@ -119,7 +118,7 @@ func (n *localNode) start(binary string, args []string) error {
 
 // awaitReady waits until every node reports that it is ready.
 func (c *localCluster) awaitReady(ctx context.Context) error {
-	limit := time.Now().Add(readyWithin)
+	limit := time.Now().Add(readyTimeout)
 	for _, n := range c.nodes {
 		probe := rawhttp.New([]string{n.httpAddr}, 0, time.Second)
 		probe.File = c.file
@@ -131,13 +130,13 @@ func (c *localCluster) awaitReady(ctx context.Context) error {
 			}
 			select {
 			case <-n.exited:
-				return fmt.Errorf("%s ended before it was ready: %v\n%s", n.id, n.wait, n.lastWords())
+				return fmt.Errorf("%s ended before it was ready: %v\n%s", n.id, n.waitErr, n.logTail())
 			default:
 			}
 			if time.Now().After(limit) {
-				return fmt.Errorf("%s is not ready after %s\n%s", n.id, readyWithin, n.lastWords())
+				return fmt.Errorf("%s is not ready after %s\n%s", n.id, readyTimeout, n.logTail())
 			}
-			if err := sleepUntil(ctx, time.Now().Add(readyProbe)); err != nil {
+			if err := sleepUntil(ctx, time.Now().Add(readyProbeEvery)); err != nil {
 				return err
 			}
 		}
@@ -148,7 +147,7 @@ func (c *localCluster) awaitReady(ctx context.Context) error {
 // createToken creates a token with a role in a cluster with TLS.
 func (c *localCluster) createToken(ctx context.Context, role string) (string, error) {
 	n := c.nodes[0]
-	command := exec.CommandContext(ctx, n.process.Path, "token", "create", "bench", "--role", role, "--addr", n.httpAddr, "--tls", filepath.Join(filepath.Dir(n.log), fileName))
+	command := exec.CommandContext(ctx, n.process.Path, "token", "create", "bench", "--role", role, "--addr", n.httpAddr, "--tls", filepath.Join(filepath.Dir(n.log), clusterFileName))
 	command.Env = []string{}
 	token, err := command.Output()
 	var exit *exec.ExitError
@@ -176,25 +175,25 @@ func (c *localCluster) stop() error {
 		}
 	}
 	// Do not use the caller's context: its end may be the reason to stop.
-	limit, cancel := context.WithTimeout(context.Background(), stoppedAfter)
+	limit, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	for _, n := range c.nodes {
 		select {
 		case <-n.exited:
 		case <-limit.Done():
 			if err := n.process.Process.Kill(); !errors.Is(err, os.ErrProcessDone) {
-				errs = append(errs, err, fmt.Errorf("%s had to be killed after %s", n.id, stoppedAfter))
+				errs = append(errs, err, fmt.Errorf("%s had to be killed after %s", n.id, stopTimeout))
 			}
 			<-n.exited
 		}
-		if n.wait != nil {
-			errs = append(errs, fmt.Errorf("%s ended with %w\n%s", n.id, n.wait, n.lastWords()))
+		if n.waitErr != nil {
+			errs = append(errs, fmt.Errorf("%s ended with %w\n%s", n.id, n.waitErr, n.logTail()))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-func (n *localNode) lastWords() []byte { return peers.LastWords(n.log) }
+func (n *localNode) logTail() []byte { return peers.LastWords(n.log) }
 
 // addrs returns the API addresses of all nodes.
 func (c *localCluster) addrs() []string {
@@ -214,7 +213,6 @@ func (c *localCluster) gateways() []string {
 	return addrs
 }
 
-// pids returns the nodes' process ids.
 func (c *localCluster) pids() []int {
 	var pids []int
 	for _, n := range c.nodes {

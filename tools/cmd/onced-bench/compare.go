@@ -16,8 +16,8 @@ import (
 
 const (
 	oncedName  = "onced"
-	mostVisits = 100
-	mostShared = 64
+	maxRepeats = 100
+	maxShared  = 64
 )
 
 // compareCommand puts the same load on onced and on other systems, and then kills their
@@ -51,17 +51,17 @@ func (c *compareCommand) load() loadOptions {
 func (c *compareCommand) check() error {
 	load := c.load()
 	errs := []error{load.check()}
-	if c.Rounds < 0 || c.Rounds > mostVisits {
-		errs = append(errs, fmt.Errorf("--rounds %d is not within 0 and %d", c.Rounds, mostVisits))
+	if c.Rounds < 0 || c.Rounds > maxRepeats {
+		errs = append(errs, fmt.Errorf("--rounds %d is not within 0 and %d", c.Rounds, maxRepeats))
 	}
-	if c.Kills < 0 || c.Kills > mostVisits {
-		errs = append(errs, fmt.Errorf("--kills %d is not within 0 and %d", c.Kills, mostVisits))
+	if c.Kills < 0 || c.Kills > maxRepeats {
+		errs = append(errs, fmt.Errorf("--kills %d is not within 0 and %d", c.Kills, maxRepeats))
 	}
 	if c.Rounds+c.Kills == 0 {
 		errs = append(errs, errors.New("--rounds and --kills are both 0: there is nothing to measure"))
 	}
-	if c.Shared < 0 || c.Shared > mostShared {
-		errs = append(errs, fmt.Errorf("--shared %d is not within 0 and %d", c.Shared, mostShared))
+	if c.Shared < 0 || c.Shared > maxShared {
+		errs = append(errs, fmt.Errorf("--shared %d is not within 0 and %d", c.Shared, maxShared))
 	}
 	if c.Shared > 0 && !slices.ContainsFunc(c.Systems, func(name string) bool { p, err := peers.Find(name); return err == nil && p.Shared }) {
 		errs = append(errs, errors.New("--shared is for etcd and nats, and --systems has neither"))
@@ -98,7 +98,7 @@ func (c *compareCommand) Run(ctx context.Context, to streams) (err error) {
 	if err := os.Chmod(dir, 0o711); err != nil { // PostgreSQL runs as another user, and must reach its directory
 		return fmt.Errorf("open directory: %w", err)
 	}
-	run := &comparing{command: c, to: to, dir: dir, leftOut: make(map[string]error)}
+	run := &compareRun{command: c, to: to, dir: dir, leftOut: make(map[string]error)}
 	if err := run.find(ctx); err != nil {
 		return err
 	}
@@ -114,8 +114,9 @@ func (c *compareCommand) Run(ctx context.Context, to streams) (err error) {
 	return errors.Join(err, run.printLeftOut())
 }
 
-// comparing is one run of the command.
-type comparing struct {
+// compareRun is one run of the command. A system other than onced that fails does not end the run:
+// it goes into leftOut, with the reason.
+type compareRun struct {
 	command  *compareCommand
 	to       streams
 	dir      string
@@ -125,7 +126,7 @@ type comparing struct {
 }
 
 // find finds or installs the program of every system.
-func (r *comparing) find(ctx context.Context) error {
+func (r *compareRun) find(ctx context.Context) error {
 	for _, name := range r.command.Systems {
 		if name == oncedName {
 			program, err := r.command.binary(ctx, r.dir)
@@ -155,7 +156,7 @@ func (r *comparing) find(ctx context.Context) error {
 	return nil
 }
 
-func (r *comparing) findPeer(ctx context.Context, peer peers.Peer) (*peerContender, error) {
+func (r *compareRun) findPeer(ctx context.Context, peer peers.Peer) (*peerContender, error) {
 	program, err := peer.Install(ctx, peers.Tools{Dir: r.command.Tools, Install: r.command.Install})
 	if err != nil {
 		return nil, err
@@ -171,14 +172,14 @@ func (r *comparing) findPeer(ctx context.Context, peer peers.Peer) (*peerContend
 	return system, nil
 }
 
-func (r *comparing) leaveOut(name string, reason error) {
+func (r *compareRun) leaveOut(name string, reason error) {
 	r.leftOut[name] = reason
 	fmt.Fprintf(r.to.progress, "%s is left out: %v\n", name, reason)
 }
 
 // rounds runs all rounds. Each begins with another system, so that no system always finds
 // the machine in the same state.
-func (r *comparing) rounds(ctx context.Context) error {
+func (r *compareRun) rounds(ctx context.Context) error {
 	for round := range r.command.Rounds {
 		for i := range r.systems {
 			system := r.systems[(i+round)%len(r.systems)]
@@ -186,7 +187,7 @@ func (r *comparing) rounds(ctx context.Context) error {
 				continue
 			}
 			fmt.Fprintf(r.to.progress, "round %d: %s\n", round+1, system.name())
-			err := r.visit(ctx, system, round)
+			err := r.measureSystem(ctx, system, round)
 			switch {
 			case ctx.Err() != nil:
 				return errors.Join(ctx.Err(), err)
@@ -200,8 +201,8 @@ func (r *comparing) rounds(ctx context.Context) error {
 	return nil
 }
 
-// visit starts a fresh system, measures all its cells and removes it.
-func (r *comparing) visit(ctx context.Context, system contender, round int) (err error) {
+// measureSystem starts a fresh system, measures all its cells and removes it.
+func (r *compareRun) measureSystem(ctx context.Context, system contender, round int) (err error) {
 	dir := filepath.Join(r.dir, fmt.Sprintf("%s-%d", system.name(), round+1))
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return fmt.Errorf("make directory: %w", err)
@@ -215,7 +216,7 @@ func (r *comparing) visit(ctx context.Context, system contender, round int) (err
 	number := 0
 	for _, work := range b.options.Work {
 		if work == workReplay {
-			if err := b.keepAll(ctx, system); err != nil {
+			if err := b.createReplayKeysOn(ctx, system); err != nil {
 				return fmt.Errorf("create keys to replay: %w", err)
 			}
 		}
@@ -238,7 +239,7 @@ func (r *comparing) visit(ctx context.Context, system contender, round int) (err
 }
 
 // report prints the table and the settings, and writes the plot and the cells.
-func (r *comparing) report() error {
+func (r *compareRun) report() error {
 	rows := standings.Summarize(r.measured, oncedName)
 	if err := standings.WriteTable(r.to.out, rows); err != nil {
 		return fmt.Errorf("print table: %w", err)
@@ -261,7 +262,7 @@ func (r *comparing) report() error {
 
 // describe prints the settings of each system, and on how many nodes its answers are
 // durable.
-func (r *comparing) describe() error {
+func (r *compareRun) describe() error {
 	var majority, one []string
 	var text strings.Builder
 	for _, s := range r.systems {
@@ -275,13 +276,13 @@ func (r *comparing) describe() error {
 		}
 		fmt.Fprintf(&text, "%s: %s\n", s.name(), s.setting())
 	}
-	fmt.Fprintf(&text, "durable on a majority of three nodes: %s; on one node only: %s\n", named(majority), named(one))
+	fmt.Fprintf(&text, "durable on a majority of three nodes: %s; on one node only: %s\n", joinOrNone(majority), joinOrNone(one))
 	_, err := fmt.Fprint(r.to.out, "\n", text.String())
 	return err
 }
 
 // printLeftOut prints which systems were left out, and why.
-func (r *comparing) printLeftOut() error {
+func (r *compareRun) printLeftOut() error {
 	var text strings.Builder
 	for _, name := range r.command.Systems {
 		if reason := r.leftOut[name]; reason != nil {
@@ -293,7 +294,7 @@ func (r *comparing) printLeftOut() error {
 	return err
 }
 
-func named(systems []string) string {
+func joinOrNone(systems []string) string {
 	if len(systems) == 0 {
 		return "none"
 	}

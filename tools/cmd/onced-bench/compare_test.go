@@ -73,7 +73,7 @@ func TestReplaysGoElsewhere(t *testing.T) {
 	for node := range uint64(nodes) {
 		seen := make(map[uint64]bool)
 		for turn := range uint64(keys) {
-			key := elsewhere(turn, node, nodes, keys)
+			key := replayKey(turn, node, nodes, keys)
 			if key >= keys || key%nodes == node {
 				t.Errorf("node %d repeats key %d, which it recorded or nobody did", node, key)
 			}
@@ -83,7 +83,7 @@ func TestReplaysGoElsewhere(t *testing.T) {
 			t.Errorf("node %d repeats %d keys; want %d", node, len(seen), keys*2/3)
 		}
 	}
-	if got := elsewhere(31, 0, 1, keys); got != 1 {
+	if got := replayKey(31, 0, 1, keys); got != 1 {
 		t.Errorf("one node repeats key %d; want 1", got)
 	}
 }

@@ -49,14 +49,14 @@ func canned(b *testing.B, requestLength int, answer []byte) string {
 // BenchmarkExchange compares this client with that of net/http. Both create a new key at
 // a server that only moves bytes.
 func BenchmarkExchange(b *testing.B) {
-	o := &operator{material: newMaterial(1, byteRange{400, 400})}
+	o := &operator{generator: newGenerator(1, byteRange{400, 400})}
 	o.body = append(o.body, `{"idempotencyKey":"`...)
-	o.body = o.material.appendKey(o.body, 1)
+	o.body = o.generator.appendKey(o.body, 1)
 	o.body = append(o.body, `","data":`...)
-	o.body = append(o.material.appendData(o.body, 1), '}')
+	o.body = append(o.generator.appendData(o.body, 1), '}')
 	o.request = append(o.request, "POST /create"...)
 	o.finishRequest()
-	body := `{"id":"00000000-0000-4000-8000-000000000000","data":` + string(o.material.appendData(nil, 1)) + "}"
+	body := `{"id":"00000000-0000-4000-8000-000000000000","data":` + string(o.generator.appendData(nil, 1)) + "}"
 	answer := fmt.Appendf(nil, "HTTP/1.1 201 Created\r\nContent-Type: application/json\r\nIdempotency-Key: 0\r\nIdempotency-Ttl: 86400\r\n"+
 		"Location: /resources/00000000-0000-4000-8000-000000000000\r\nDate: Thu, 01 Jan 2026 00:00:00 GMT\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
 

@@ -23,7 +23,7 @@ type contender interface {
 	nodes() int
 	// dial returns a connection to a node. It may connect only at the first operation.
 	dial(ctx context.Context, b *bench, node int) (client, error)
-	failingOver
+	failoverContender
 }
 
 // client is one connection to a contender. Only one goroutine may use it, but any may call abort.
@@ -59,6 +59,7 @@ func (o *oncedContender) dial(_ context.Context, b *bench, node int) (client, er
 	return client{operator.create, operator.replay, operator.record, c.Abort, c.HangUp}, nil
 }
 
+// peerContender is a system other than onced, such as etcd. Package peers runs it.
 type peerContender struct {
 	peer    peers.Peer
 	program string
@@ -95,18 +96,18 @@ func (p *peerContender) dial(ctx context.Context, b *bench, node int) (client, e
 	if err != nil {
 		return client{}, err
 	}
-	o := &peerOperator{conn: c, material: b.material, timeout: b.options.Timeout, keys: uint64(b.options.Keys)}
+	o := &peerOperator{conn: c, generator: b.generator, timeout: b.options.Timeout, keys: uint64(b.options.Keys)}
 	return client{o.create, o.replay, o.record, func() {}, c.Close}, nil // the context of each operation aborts it
 }
 
-// peerOperator runs operations on one connection to another system.
+// peerOperator runs operations on one connection to a system other than onced.
 type peerOperator struct {
-	conn     peers.Conn
-	material *material
-	timeout  time.Duration
-	keys     uint64
-	key      []byte
-	value    []byte
+	conn      peers.Conn
+	generator *generator
+	timeout   time.Duration
+	keys      uint64
+	key       []byte
+	value     []byte
 }
 
 func (o *peerOperator) create(ctx context.Context, number uint64) (outcome, error) {
@@ -134,8 +135,8 @@ func (o *peerOperator) record(ctx context.Context, number uint64) (outcome, erro
 func (o *peerOperator) run(ctx context.Context, number uint64) (created bool, result outcome, err error) {
 	ctx, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
-	o.key = o.material.appendKey(o.key[:0], number)
-	o.value = o.material.appendData(o.value[:0], number)
+	o.key = o.generator.appendKey(o.key[:0], number)
+	o.value = o.generator.appendData(o.value[:0], number)
 	kept, created, err := o.conn.Create(ctx, string(o.key), o.value)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
@@ -164,10 +165,10 @@ func (b *bench) dialAll(ctx context.Context, to contender, n int) ([]client, err
 	return clients, nil
 }
 
-// elsewhere returns the key for a replay. If there are several nodes, it is a key that was created
-// through another node. For example, with three nodes, node 0 created the keys 0, 3, 6 and so on,
-// and replays 1, 2, 4, 5, 7 and so on.
-func elsewhere(turn, node, nodes, keys uint64) uint64 {
+// replayKey returns the number of the key that a node replays in a turn. If there are several
+// nodes, it is a key that was created through another node. For example, with three nodes, node 0
+// created the keys 0, 3, 6 and so on, and replays 1, 2, 4, 5, 7 and so on.
+func replayKey(turn, node, nodes, keys uint64) uint64 {
 	if nodes == 1 || keys < nodes {
 		return turn % keys
 	}
@@ -197,7 +198,7 @@ func (b *bench) compareCell(ctx context.Context, on contender, cellNumber int, w
 			node, nodes, keys := uint64(i%on.nodes()), uint64(on.nodes()), uint64(b.options.Keys)
 			w.number = uint64(i) * keys / uint64(connections)
 			w.operate = func(ctx context.Context, turn uint64) (outcome, error) {
-				return c.replay(ctx, elsewhere(turn, node, nodes, keys))
+				return c.replay(ctx, replayKey(turn, node, nodes, keys))
 			}
 		}
 		workers.Go(func() {
@@ -213,9 +214,8 @@ func (b *bench) compareCell(ctx context.Context, on contender, cellNumber int, w
 	return b.report(work, connections, t, spent), nil
 }
 
-// keepAll creates the keys for replays. Key n is created through node n modulo the number
-// of nodes.
-func (b *bench) keepAll(ctx context.Context, on contender) error {
+// createReplayKeysOn creates the keys for replays. With three nodes, key n goes through node n%3.
+func (b *bench) createReplayKeysOn(ctx context.Context, on contender) error {
 	const connections = 63 // divisible by the number of nodes
 	b.recorded = make([][]byte, b.options.Keys)
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -16,27 +16,26 @@ import (
 	"github.com/onced/onced/tools/cmd/onced-bench/peers"
 )
 
-// failingOver is the part of a contender that measures its failover.
-type failingOver interface {
+// failoverContender is the part of a contender that measures its failover.
+type failoverContender interface {
 	// failoverSetting says when a new leader takes over, and what the client does until
 	// then. It is empty for a single node.
 	failoverSetting() string
-	// lose runs a cluster of its own, whose leader meets a kind of fault. It does not need start.
-	// The error is errNotMade if the system cannot be given that fault.
-	lose(ctx context.Context, dir, kind string, run measureLosses) error
+	// withFailoverCluster starts a cluster that is ready for one kind of fault, and passes it to run.
+	// It is independent of start. It returns errFaultUnsupported if the system cannot have that fault.
+	withFailoverCluster(ctx context.Context, dir, kind string, run measureFailovers) error
 }
 
-var errNotMade = errors.New("this fault is not made for this system")
+var errFaultUnsupported = errors.New("this fault is not made for this system")
 
-// measureLosses takes the leader away from a cluster several times, and measures what a client
-// sees.
-type measureLosses func(measure.Target) error
+// measureFailovers injects a fault at the leader several times, and measures what a client sees.
+type measureFailovers func(measure.Target) error
 
 const (
 	killLeader, pauseLeader, cutOffLeader = "kill-leader", "pause-leader", "cut-off-leader"
-	// faultLasts is how long a leader stays paused or cut off. Otherwise a client that uses the nodes
-	// in turn would end the fault with its successes at the others.
-	faultLasts = 20 * time.Second
+	// faultDuration is how long a leader stays paused or cut off. It is fixed, because a client
+	// that alternates between nodes succeeds at the others, which would end the fault too early.
+	faultDuration = 20 * time.Second
 )
 
 // whatHappens completes the heading of each fault's table.
@@ -48,7 +47,7 @@ var whatHappens = map[string]string{
 
 // failovers makes each fault several times in each system with several nodes, and prints what a
 // client sees.
-func (r *comparing) failovers(ctx context.Context) error {
+func (r *compareRun) failovers(ctx context.Context) error {
 	for _, kind := range r.command.Faults {
 		if kind == cutOffLeader {
 			err := fault.Installed([]string{kind})
@@ -74,7 +73,7 @@ func (r *comparing) failovers(ctx context.Context) error {
 }
 
 // failoversOf prints the table of one kind of fault.
-func (r *comparing) failoversOf(ctx context.Context, kind string) error {
+func (r *compareRun) failoversOf(ctx context.Context, kind string) error {
 	var results []measure.Fault
 	for _, system := range r.systems {
 		if r.leftOut[system.name()] != nil || system.failoverSetting() == "" {
@@ -85,7 +84,7 @@ func (r *comparing) failoversOf(ctx context.Context, kind string) error {
 		switch {
 		case ctx.Err() != nil:
 			return errors.Join(ctx.Err(), err)
-		case errors.Is(err, errNotMade):
+		case errors.Is(err, errFaultUnsupported):
 		case err != nil && system.name() == oncedName:
 			return err
 		case err != nil:
@@ -102,16 +101,16 @@ func (r *comparing) failoversOf(ctx context.Context, kind string) error {
 }
 
 // failover measures one system on a fresh cluster, which it removes.
-func (r *comparing) failover(ctx context.Context, system contender, kind string) (result measure.Fault, err error) {
+func (r *compareRun) failover(ctx context.Context, system contender, kind string) (result measure.Fault, err error) {
 	dir := filepath.Join(r.dir, system.name()+"-failover")
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return result, fmt.Errorf("make directory: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	err = system.lose(ctx, dir, kind, func(t measure.Target) (err error) {
+	err = system.withFailoverCluster(ctx, dir, kind, func(t measure.Target) (err error) {
 		t.Timeout = r.command.Timeout
 		if kind != killLeader {
-			t.Lasts = faultLasts
+			t.Lasts = faultDuration
 		}
 		result, err = t.Lose(ctx, system.name(), r.command.Kills, r.to.progress)
 		return err
@@ -123,7 +122,7 @@ func (o *oncedContender) failoverSetting() string {
 	return "--raft-profile lan; package client with all nodes, which claims and completes each key"
 }
 
-func (o *oncedContender) lose(ctx context.Context, dir, kind string, run measureLosses) (err error) {
+func (o *oncedContender) withFailoverCluster(ctx context.Context, dir, kind string, run measureFailovers) (err error) {
 	c, err := fault.New(ctx, fault.Options{Binary: o.program, Dir: dir, Loopback: kind != cutOffLeader})
 	if err != nil {
 		return err
@@ -141,12 +140,12 @@ func (o *oncedContender) lose(ctx context.Context, dir, kind string, run measure
 
 func (p *peerContender) failoverSetting() string { return p.peer.Failover }
 
-func (p *peerContender) lose(ctx context.Context, dir, kind string, run measureLosses) (err error) {
+func (p *peerContender) withFailoverCluster(ctx context.Context, dir, kind string, run measureFailovers) (err error) {
 	var network *netns.Network
 	var hosts *peers.Hosts
 	if kind == cutOffLeader {
 		if !p.peer.OnHosts {
-			return errNotMade
+			return errFaultUnsupported
 		}
 		if network, err = netns.New(ctx, 3); err != nil {
 			return err
@@ -170,14 +169,14 @@ func (p *peerContender) lose(ctx context.Context, dir, kind string, run measureL
 	return run(measure.Target{
 		Clients: []measure.Client{func(ctx context.Context, key string) error {
 			_, _, err := conn.Create(ctx, key, []byte(`{"data":1}`))
-			return reasonOf(err)
+			return rootCause(err)
 		}},
 		Calm:   system.AwaitCalm,
 		Strike: func(ctx context.Context) (measure.Struck, error) { return strikePeer(ctx, system, network, kind) },
 	})
 }
 
-// strikePeer puts a fault in place at the leader of another system.
+// strikePeer injects a fault at the leader of another system.
 func strikePeer(ctx context.Context, system *peers.System, network *netns.Network, kind string) (measure.Struck, error) {
 	leader, err := system.Leader(ctx)
 	if err != nil {
@@ -196,8 +195,8 @@ func strikePeer(ctx context.Context, system *peers.System, network *netns.Networ
 	return measure.Struck{Heal: func(context.Context) error { return undo() }}, err
 }
 
-// reasonOf returns an error that is counted by its root cause.
-func reasonOf(err error) error {
+// rootCause returns the innermost cause of err, so that failures are counted by cause.
+func rootCause(err error) error {
 	if err == nil || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}

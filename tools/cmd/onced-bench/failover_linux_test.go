@@ -10,11 +10,11 @@ import (
 )
 
 func TestAFailureIsCountedByItsCause(t *testing.T) {
-	err := reasonOf(fmt.Errorf("run transaction: %w", errors.New("request timed out")))
+	err := rootCause(fmt.Errorf("run transaction: %w", errors.New("request timed out")))
 	if _, ok := err.(measure.Failure); !ok || err.Error() != "request timed out" {
 		t.Errorf("%v", err)
 	}
-	if late := fmt.Errorf("create key: %w", context.DeadlineExceeded); reasonOf(late) != late || reasonOf(nil) != nil {
+	if late := fmt.Errorf("create key: %w", context.DeadlineExceeded); rootCause(late) != late || rootCause(nil) != nil {
 		t.Error("what the load knows itself was changed")
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"errors"
 )
 
-type failingOver any
+type failoverContender any
 
-func (*comparing) failovers(context.Context) error {
+func (*compareRun) failovers(context.Context) error {
 	return errors.New("failover can be measured on Linux only: add --kills 0")
 }

@@ -16,11 +16,12 @@ import (
 
 const maxRounds = 100
 
-// gatewayCommand measures what the gateway costs. It calls the same small service directly, through
-// `onced gateway` beside it, and through the gateways in the nodes. Gateways get new keys, and keys
-// that already have an answer. Each round measures all paths one after another. So a machine that
-// gets slower during the run hardly changes their difference. A single failed request ends the
-// command.
+// gatewayCommand measures what the gateway costs. It calls one small service in three ways: directly,
+// through `onced gateway` processes ("beside" the service), and through the gateways in the nodes.
+// Both kinds of gateway get new keys ("first run") and replays, which makes five paths.
+//
+// Each round measures all paths one after another. So a machine that gets slower during the run
+// hardly changes their difference. A single failed request ends the command.
 type gatewayCommand struct {
 	clusterOptions
 	Connections []int         `default:"1,64" help:"Connections, each with one request at a time."`
@@ -115,18 +116,18 @@ var paths = []string{
 	direct: "direct", firstRunBeside: "beside, first run", firstRun: "gateway, first run", replayedBeside: "beside, replay", replayed: "gateway, replay",
 }
 
-// inNode has the path that each one beside the service is compared with.
-var inNode = map[int]int{firstRunBeside: firstRun, replayedBeside: replayed}
+// inNodePath maps each path through a gateway beside the service to the same path in a node.
+var inNodePath = map[int]int{firstRunBeside: firstRun, replayedBeside: replayed}
 
 // comparison measures the same service over each path, alternating.
 type comparison struct {
 	connections     []int
 	rounds          int
-	direct, through *bench
+	direct, through *bench   // without and with a gateway
 	beside, inNodes []string // addresses of gateways, in the order of their nodes
 	gateways        int      // how many of each kind a round uses
 	progress        io.Writer
-	cells           int
+	cells           int // measured so far; gives each cell its own keys
 }
 
 func newComparison(options loadOptions, rounds int, service string, beside, inNodes []string, progress io.Writer) *comparison {
@@ -167,15 +168,15 @@ func (m *comparison) run(ctx context.Context) ([]row, error) {
 	for round := range m.rounds {
 		fmt.Fprintf(m.progress, "round %d of %d\n", round+1, m.rounds)
 		for i, connections := range m.connections {
-			turns, err := m.round(ctx, connections)
+			results, err := m.round(ctx, connections)
 			if err != nil {
 				return nil, err
 			}
 			if round == 0 {
 				measured[i] = make([]series, len(paths))
 			}
-			for path := range turns {
-				measured[i][path].add(turns, path)
+			for path := range results {
+				measured[i][path].add(results, path)
 			}
 		}
 		m.beside, m.inNodes = append(m.beside[1:], m.beside[0]), append(m.inNodes[1:], m.inNodes[0]) // start with another node
@@ -192,16 +193,16 @@ func (m *comparison) run(ctx context.Context) ([]row, error) {
 // series has the results of one path, one value per round.
 type series struct{ p50, perSecond, added, ofNode, cpu []float64 }
 
-// add takes the result of path from turns, the results of one round.
-func (s *series) add(turns []cell, path int) {
-	c := turns[path]
+// add takes the result of path from results, which has all paths of one round.
+func (s *series) add(results []cell, path int) {
+	c := results[path]
 	s.p50 = append(s.p50, c.P50)
 	s.perSecond = append(s.perSecond, c.PerSecond)
 	if path != direct {
-		s.added = append(s.added, c.P50-turns[direct].P50)
+		s.added = append(s.added, c.P50-results[direct].P50)
 	}
-	if other, ok := inNode[path]; ok {
-		s.ofNode = append(s.ofNode, c.PerSecond/turns[other].PerSecond)
+	if other, ok := inNodePath[path]; ok {
+		s.ofNode = append(s.ofNode, c.PerSecond/results[other].PerSecond)
 	}
 	if c.ServerCPU != nil {
 		s.cpu = append(s.cpu, 1000**c.ServerCPU)
@@ -223,7 +224,7 @@ func (s *series) row(connections, path int) row {
 
 // round measures each path once at one number of connections.
 func (m *comparison) round(ctx context.Context, connections int) ([]cell, error) {
-	turns := make([]cell, len(paths))
+	results := make([]cell, len(paths))
 	for path, name := range paths {
 		b, work := m.through, workNew
 		switch path {
@@ -233,7 +234,7 @@ func (m *comparison) round(ctx context.Context, connections int) ([]cell, error)
 			work = workReplay
 		}
 		m.through.addrs = m.inNodes[:m.gateways]
-		if _, beside := inNode[path]; beside {
+		if _, beside := inNodePath[path]; beside {
 			m.through.addrs = m.beside[:m.gateways]
 		}
 		m.cells++
@@ -246,9 +247,9 @@ func (m *comparison) round(ctx context.Context, connections int) ([]cell, error)
 		case c.Operations == 0:
 			return nil, fmt.Errorf("measure %s at %d connections: nothing was answered", name, connections)
 		}
-		turns[path] = c
+		results[path] = c
 	}
-	return turns, nil
+	return results, nil
 }
 
 // spread summarizes the values of several rounds.

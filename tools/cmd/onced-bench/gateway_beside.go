@@ -12,9 +12,9 @@ import (
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
-// startGateways starts `onced gateway` once for each node of c, and returns when all are ready. Each
-// knows all nodes, and prefers another one. With TLS they have a token, and know only the authority.
-// After an error none is left running.
+// startGateways starts one `onced gateway` process for each node of c, and returns when all are
+// ready. Gateway i knows all nodes, and prefers node i. With TLS, the gateways get a token and the
+// CA certificate, but not the cluster file. After an error none is left running.
 func (c *localCluster) startGateways(ctx context.Context, upstream string, flags []string) (*localCluster, error) {
 	binary, dir := c.nodes[0].process.Path, filepath.Dir(c.nodes[0].log)
 	if c.file != nil {

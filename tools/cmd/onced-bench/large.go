@@ -18,7 +18,8 @@ import (
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
-// largeCommand measures one node with more keys than scaleCommand can send in hours.
+// largeCommand measures one node with very many keys, by default 100 million. Sending that many
+// over HTTP would take hours, so fillNode writes them directly into the node's store.
 type largeCommand struct {
 	Data     string        `arg:"" type:"path" help:"Directory for the keys, which take 200 bytes each, and as much again for the new node. It is kept for the next run."`
 	Keys     uint64        `default:"100000000" help:"Keys that are stored."`
@@ -31,10 +32,9 @@ const (
 	largeTurns     = 5                // how often each measurement is repeated
 	claimRate      = 1000             // claims a second during a backup, and while a node catches up
 	generationKeys = 1 << 17          // keys in one index file of the store
-	indexedWithin  = 10 * time.Second // for each index file
+	indexTimeout   = 10 * time.Second // how long to wait for the next index file
 )
 
-// largeRun is one run of the command.
 type largeRun struct {
 	*largeCommand
 	to      streams
@@ -47,7 +47,7 @@ type largeRun struct {
 func (l *largeCommand) Run(ctx context.Context, to streams) (err error) {
 	var b bounds
 	b.within("--keys", int64(l.Keys), 1, 10*maxLevel)
-	b.lasts("--duration", l.Duration, 100*time.Millisecond, maxDuration)
+	b.durationWithin("--duration", l.Duration, 100*time.Millisecond, maxDuration)
 	if err := b.err(); err != nil {
 		return err
 	}
@@ -107,11 +107,11 @@ func (r *largeRun) firstStart(ctx context.Context, dir string) error {
 	}
 	r.printf("first start until ready: %.1f s", time.Since(startedAt).Seconds())
 	files := 0
-	for changedAt := time.Now(); files < int(r.Keys-1)/generationKeys && time.Since(changedAt) < indexedWithin; {
+	for changedAt := time.Now(); files < int(r.Keys-1)/generationKeys && time.Since(changedAt) < indexTimeout; {
 		if now, _ := filepath.Glob(filepath.Join(dir, "state", "*", "*.index")); len(now) != files {
 			files, changedAt = len(now), time.Now()
 		}
-		if err := sleepUntil(ctx, time.Now().Add(indexedWithin/50)); err != nil {
+		if err := sleepUntil(ctx, time.Now().Add(indexTimeout/50)); err != nil {
 			return err
 		}
 	}
@@ -133,7 +133,7 @@ func (r *largeRun) evictState() error {
 
 func (r *largeRun) restart(ctx context.Context) error {
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
-		if _, err := r.claims(ctx, claimRate, r.Duration/largeTurns); err != nil {
+		if _, err := r.runClaims(ctx, claimRate, r.Duration/largeTurns); err != nil {
 			return err
 		}
 		if err := errors.Join(r.node().end(signal), r.evictState()); err != nil {
@@ -187,14 +187,14 @@ func (r *largeRun) find(ctx context.Context) error {
 	return nil
 }
 
-// claims claims and completes new keys: rate of them a second, or as many as it can if rate is 0.
-func (r *largeRun) claims(ctx context.Context, rate int64, duration time.Duration) (*tally, error) {
-	forADay := func(k *keeper) operation { return k.claimLasting(func() time.Duration { return 24 * time.Hour }) }
+// runClaims claims and completes rate new keys a second, or as many as it can if rate is 0.
+func (r *largeRun) runClaims(ctx context.Context, rate int64, duration time.Duration) (*tally, error) {
+	forADay := func(k *ledgerClient) operation { return k.claimWithTTL(func() time.Duration { return 24 * time.Hour }) }
 	t := r.driver.run(ctx, 0, duration, flow{connections: 64, rate: rate, operation: forADay})[0]
 	return t, t.firstFailure
 }
 
-// newKeys alternates between the node and an empty one.
+// newKeys compares the rate of new keys with that of an empty node, alternating between the two.
 func (r *largeRun) newKeys(ctx context.Context) error {
 	empty, err := r.start("empty", filepath.Join(r.scratch, "empty"))
 	if err == nil {
@@ -206,19 +206,19 @@ func (r *largeRun) newKeys(ctx context.Context) error {
 	nodes, keys := [2]*localNode{r.node(), empty}, [2]float64{}
 	for turn := range 2 * largeTurns {
 		r.driver.bench.addrs = []string{nodes[turn%2].httpAddr}
-		t, err := r.claims(ctx, 0, r.Duration/largeTurns)
+		t, err := r.runClaims(ctx, 0, r.Duration/largeTurns)
 		if err != nil {
 			return err
 		}
 		keys[turn%2] += float64(t.operations)
 	}
-	r.printf("new keys a second: %s, which is %.2f of an empty node's", count(keys[0]/r.Duration.Seconds()), keys[0]/keys[1])
+	r.printf("new keys a second: %s, which is %.2f of an empty node's", withCommas(keys[0]/r.Duration.Seconds()), keys[0]/keys[1])
 	return nil
 }
 
-// during measures claims, first alone and then while work runs.
-func (r *largeRun) during(ctx context.Context, what string, work func() error) error {
-	alone, err := r.claims(ctx, claimRate, r.Duration)
+// measureClaimsDuring measures claims, first alone and then while work runs.
+func (r *largeRun) measureClaimsDuring(ctx context.Context, what string, work func() error) error {
+	alone, err := r.runClaims(ctx, claimRate, r.Duration)
 	if err != nil {
 		return err
 	}
@@ -232,7 +232,7 @@ func (r *largeRun) during(ctx context.Context, what string, work func() error) e
 	meanwhile := newTally(startedAt, startedAt)
 	for err == nil && len(ended) == 0 {
 		var t *tally
-		t, err = r.claims(ctx, claimRate, r.Duration/largeTurns)
+		t, err = r.runClaims(ctx, claimRate, r.Duration/largeTurns)
 		meanwhile.merge(t)
 	}
 	if err = errors.Join(err, <-ended); err != nil {
@@ -245,7 +245,7 @@ func (r *largeRun) during(ctx context.Context, what string, work func() error) e
 func (r *largeRun) backup(ctx context.Context) error {
 	c := r.command(ctx, "backup", "-") // its output is dropped
 	c.Stderr = r.to.progress
-	return r.during(ctx, "backup", c.Run)
+	return r.measureClaimsDuring(ctx, "backup", c.Run)
 }
 
 // join adds a node, and removes it once it has caught up.
@@ -255,7 +255,7 @@ func (r *largeRun) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = r.during(ctx, "a new node has caught up", func() error { return catchUp(ctx, leader, added, new(scaleLevel)) })
+	err = r.measureClaimsDuring(ctx, "a new node has caught up", func() error { return catchUp(ctx, leader, added, new(scaleLevel)) })
 	_, removeErr := leader.ask(context.WithoutCancel(ctx), "DELETE", "/v1/cluster/nodes/n2", "", 204)
 	return errors.Join(err, removeErr)
 }

@@ -19,13 +19,14 @@ const (
 	keysPerToken = 4    // each token has a namespace of its own
 )
 
-// fillNode makes dir the data directory of a node with so many keys, as if it was restored from a
-// backup of release 0.3.0. It applies commands to a state machine, without raft and HTTP.
+// fillNode creates dir, the data directory of a node with that many keys. It looks as if it was
+// restored from a backup of release 0.3.0. The keys go straight into a state machine, without raft
+// and HTTP.
 //
-// The store of that machine is in the directory filling, and dir gets hard links to its files. So
-// the next call goes on from there, after an interrupt or with more keys.
-func fillNode(ctx context.Context, filling, dir string, keys uint64, to streams) (err error) {
-	store, err := fsm.OpenPebble(filling, fsm.PebbleOptions{CacheBytes: 512 << 20})
+// That state machine's store stays in workDir, and dir gets hard links to its files. So a later
+// call continues from there, after an interrupt or to add more keys.
+func fillNode(ctx context.Context, workDir, dir string, keys uint64, to streams) (err error) {
+	store, err := fsm.OpenPebble(workDir, fsm.PebbleOptions{CacheBytes: 512 << 20})
 	if err != nil {
 		return err
 	}
@@ -35,7 +36,7 @@ func fillNode(ctx context.Context, filling, dir string, keys uint64, to streams)
 		return err
 	}
 	if has := uint64(m.Meta().Completed); has > keys {
-		return fmt.Errorf("%s has %d keys already: name another directory", filling, has)
+		return fmt.Errorf("%s has %d keys already: name another directory", workDir, has)
 	}
 	if err := fillTo(ctx, m, keys, to); err != nil {
 		return err
@@ -47,12 +48,12 @@ func fillNode(ctx context.Context, filling, dir string, keys uint64, to streams)
 	})
 }
 
-var filled = newMaterial(1, byteRange{minValue, minValue})
+var fillGenerator = newGenerator(1, byteRange{minValue, minValue})
 
 // filledKey returns key number n of a filled store.
 func filledKey(n uint64) fsm.Key {
 	token := n / keysPerToken
-	return fsm.Key{Namespace: fmt.Sprintf("authorization:%016x%016x", mix(token), mix(^token)), Key: string(filled.appendKey(nil, n))}
+	return fsm.Key{Namespace: fmt.Sprintf("authorization:%016x%016x", mix(token), mix(^token)), Key: string(fillGenerator.appendKey(nil, n))}
 }
 
 // fillTo claims and completes keys until m has that many.
@@ -78,7 +79,7 @@ func fillTo(ctx context.Context, m *fsm.Machine, keys uint64, to streams) error 
 			return err
 		}
 		if n%1_000_000 < fillBatch {
-			fmt.Fprintf(to.progress, "%s: %s keys\n", time.Now().Format(time.TimeOnly), count(float64(n)))
+			fmt.Fprintf(to.progress, "%s: %s keys\n", time.Now().Format(time.TimeOnly), withCommas(float64(n)))
 		}
 	}
 	return ctx.Err()

@@ -43,22 +43,22 @@ func (l *loadCommand) Run(ctx context.Context, to streams) error {
 // bench runs the cells of one command, one after the other. A cell is one kind of work at one
 // number of connections, such as replays at 64. It makes one line of the table.
 type bench struct {
-	options  loadOptions
-	addrs    []string
-	pids     []int
-	material *material  // makes the requests
-	recorded [][]byte   // answers to keys 0 and up, to compare replays with
-	charges  bool       // send requests to the service behind the gateway, not to POST /create
-	file     *cert.File // the CA and secret of a cluster that speaks TLS; nil for plain text
-	token    string     // sent with each request, or empty
+	options   loadOptions
+	addrs     []string
+	pids      []int
+	generator *generator // makes the requests
+	recorded  [][]byte   // answers to keys 0 and up, to compare replays with
+	charges   bool       // send requests to the service behind the gateway, not to POST /create
+	file      *cert.File // the CA and secret of a cluster that speaks TLS; nil for plain text
+	token     string     // sent with each request, or empty
 }
 
 func newBench(options loadOptions, addrs []string, pids []int) *bench {
 	return &bench{
-		options:  options,
-		addrs:    addrs,
-		pids:     pids,
-		material: newMaterial(rand.Uint64(), options.ValueBytes),
+		options:   options,
+		addrs:     addrs,
+		pids:      pids,
+		generator: newGenerator(rand.Uint64(), options.ValueBytes),
 	}
 }
 

@@ -4,7 +4,8 @@
 // `load` drives a running cluster. All other commands start and remove what they need: `local`
 // drives a fresh cluster of three nodes on loopback and checks its answers, `gateway` compares a
 // service reached directly and through the gateway, `compare` puts the same load on other systems
-// and kills their leaders, and `scale` measures a cluster with ever more keys in it.
+// and kills their leaders, `scale` measures a cluster with ever more keys in it, and `large`
+// measures one node with 100 million keys.
 //
 // The client shares the machine with the servers, so it is built to be cheap. Each
 // connection has one goroutine, requests are built by hand, and only those parts of an
@@ -33,7 +34,7 @@ func main() {
 	signal.Ignore(syscall.SIGPIPE)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
-	if !needsTimers(os.Args[1:]) {
+	if !needsPreciseTimers(os.Args[1:]) {
 		_ = timers.Coarsen(ctx) // without it the client uses more CPU, which the table shows
 	}
 	if err := run(ctx, os.Args[1:], os.Stdout, os.Stderr); err != nil {
@@ -42,10 +43,10 @@ func main() {
 	}
 }
 
-// needsTimers reports whether operations begin at fixed times, so that a late timer counts as latency.
-// Otherwise each begins when the last has ended. The servers of other systems inherit the timers of
-// this process, so compare needs precise ones for them, too.
-func needsTimers(args []string) bool {
+// needsPreciseTimers reports whether the command starts operations at fixed times, where a late
+// timer would count as latency. It is also true for compare, because the servers of other systems
+// inherit the timer precision of this process.
+func needsPreciseTimers(args []string) bool {
 	return slices.ContainsFunc(args, func(arg string) bool {
 		return strings.HasPrefix(arg, "--rate") || slices.Contains([]string{"compare", "large", "scale"}, arg)
 	})
@@ -67,19 +68,19 @@ type commands struct {
 // error means exit status 1.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	var c commands
-	helped := false
+	printedHelp := false
 	parser, err := kong.New(&c,
 		kong.Name("onced-bench"),
 		kong.Description("Load for a onced cluster, on loopback only."),
 		kong.Writers(stdout, stderr),
-		kong.Exit(func(int) { helped = true }),
+		kong.Exit(func(int) { printedHelp = true }),
 	)
 	if err != nil {
 		return fmt.Errorf("build command line: %w", err)
 	}
 	command, err := parser.Parse(args)
 	switch {
-	case helped:
+	case printedHelp:
 		return nil
 	case err != nil:
 		return fmt.Errorf("read arguments: %w", err)

@@ -47,9 +47,9 @@ func (o *loadOptions) check() error {
 	for _, connections := range o.Connections {
 		b.within("--connections", int64(connections), 1, maxConnections)
 	}
-	b.lasts("--duration", o.Duration, 100*time.Millisecond, maxDuration)
-	b.lasts("--warmup", o.Warmup, 0, maxDuration)
-	b.lasts("--timeout", o.Timeout, 100*time.Millisecond, maxTimeout)
+	b.durationWithin("--duration", o.Duration, 100*time.Millisecond, maxDuration)
+	b.durationWithin("--warmup", o.Warmup, 0, maxDuration)
+	b.durationWithin("--timeout", o.Timeout, 100*time.Millisecond, maxTimeout)
 	b.within("--rate", o.Rate, 0, maxRate)
 	b.within("--keys", int64(o.Keys), 1, maxKeys)
 	return b.err()
@@ -68,7 +68,7 @@ func (b *bounds) within(name string, value, low, high int64) {
 	}
 }
 
-func (b *bounds) lasts(name string, value, low, high time.Duration) {
+func (b *bounds) durationWithin(name string, value, low, high time.Duration) {
 	if value < low || value > high {
 		b.refuse("%s %s is not within %s and %s", name, value, low, high)
 	}

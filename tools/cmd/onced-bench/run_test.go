@@ -57,7 +57,7 @@ func TestWhatBeginsAtFixedTimesNeedsTimers(t *testing.T) {
 		"load": false, "local --keys 9": false, "gateway": false, "load --rate=100": true, "local --rate 100": true,
 		"compare --rounds 0": true, "scale": true,
 	} {
-		if got := needsTimers(strings.Fields(args)); got != want {
+		if got := needsPreciseTimers(strings.Fields(args)); got != want {
 			t.Errorf("%s: %v", args, got)
 		}
 	}

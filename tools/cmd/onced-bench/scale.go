@@ -13,7 +13,9 @@ import (
 	"time"
 )
 
-// scaleCommand compares the cost of operations with few stored keys and with many.
+// scaleCommand compares the cost of operations with few stored keys and with many. It fills one
+// cluster in steps, called levels: by default to 10,000, 1 million and 10 million keys. At each
+// level it runs the same measurements, which scaleRun.level lists.
 type scaleCommand struct {
 	clusterOptions
 	Keys            []uint64      `default:"10000,1000000,10000000" help:"Numbers of stored keys to measure with, in rising order. Each is a level."`
@@ -36,8 +38,8 @@ const (
 	shortTTL      = 2 * time.Second // retention of keys that expire during the measurement
 	expiryWarmup  = 2 * shortTTL    // warm-up, after which as many keys expire as are created
 	settledFor    = 3 * time.Second // without a compaction, to count as settled
-	settledWithin = 10 * time.Minute
-	sweptWithin   = 2 * time.Minute
+	settleTimeout = 10 * time.Minute
+	sweepTimeout  = 2 * time.Minute
 )
 
 func (s *scaleCommand) check() error {
@@ -53,9 +55,9 @@ func (s *scaleCommand) check() error {
 	}
 	b.within("--connections", int64(s.Connections), 1, maxConnections)
 	b.within("--fill-connections", int64(s.FillConnections), 1, maxConnections)
-	b.lasts("--duration", s.Duration, 100*time.Millisecond, maxDuration)
-	b.lasts("--warmup", s.Warmup, 0, maxDuration)
-	b.lasts("--timeout", s.Timeout, 100*time.Millisecond, maxTimeout)
+	b.durationWithin("--duration", s.Duration, 100*time.Millisecond, maxDuration)
+	b.durationWithin("--warmup", s.Warmup, 0, maxDuration)
+	b.durationWithin("--timeout", s.Timeout, 100*time.Millisecond, maxTimeout)
 	b.within("--answer-bytes", int64(s.AnswerBytes), 100, maxValue)
 	b.within("--expiry-rate", s.ExpiryRate, 1, maxRate)
 	b.within("--expiry-turns", int64(s.ExpiryTurns), 1, 99)
@@ -77,7 +79,6 @@ func (s *scaleCommand) Run(ctx context.Context, to streams) error {
 	})
 }
 
-// scaleRun is one run of the command.
 type scaleRun struct {
 	*scaleCommand
 	cluster *localCluster
@@ -113,24 +114,24 @@ func (r *scaleRun) level(ctx context.Context, keys uint64) (scaleLevel, error) {
 		{"filling", r.fill},
 		{"settling", r.settle},
 		{"memory", r.memory},
-		{"replays and new keys, alternating with another cluster", r.beside},
+		{"replays and new keys, alternating with another cluster", r.compareWithSmall},
 		{"expiry", r.expiry},
 		{"restarts", r.restarts},
 		{"settling", r.settle},
 		{"disk", r.disk},
-		{"a new node", r.joining},
+		{"a new node", r.replaceFollower},
 	}
 	if r.Than != "" {
 		steps = steps[:4] // up to the comparison
 	}
 	for _, step := range steps {
-		fmt.Fprintf(r.to.progress, "%s keys: %s\n", count(float64(keys)), step.name)
+		fmt.Fprintf(r.to.progress, "%s keys: %s\n", withCommas(float64(keys)), step.name)
 		if step.name == "restarts" { // a restart resets the counters
 			after, err := r.snapshots(ctx)
 			if err != nil {
 				return l, err
 			}
-			l.noteSnapshots(snapshots, after)
+			l.setSnapshots(snapshots, after)
 		}
 		if err := errors.Join(step.do(ctx, &l), ctx.Err()); err != nil {
 			return l, fmt.Errorf("%s: %w", step.name, err)
@@ -161,13 +162,13 @@ func (r *scaleRun) fill(ctx context.Context, l *scaleLevel) (err error) {
 }
 
 func (r *scaleRun) settle(ctx context.Context, _ *scaleLevel) error {
-	return r.settled(ctx, r.cluster.nodes)
+	return r.awaitSettled(ctx, r.cluster.nodes)
 }
 
-// settled waits until none of the nodes has compacted or changed its size for 3 s.
-func (r *scaleRun) settled(ctx context.Context, nodes []*localNode) error {
-	limit := time.Now().Add(settledWithin)
-	var last [2]float64
+// awaitSettled waits until none of the nodes has compacted or changed its size for 3 s.
+func (r *scaleRun) awaitSettled(ctx context.Context, nodes []*localNode) error {
+	limit := time.Now().Add(settleTimeout)
+	var last [2]float64 // compactions and bytes, summed over the nodes
 	for since := time.Now(); time.Since(since) < settledFor; {
 		var now [2]float64
 		for _, n := range nodes {
@@ -182,7 +183,7 @@ func (r *scaleRun) settled(ctx context.Context, nodes []*localNode) error {
 			last, since = now, time.Now()
 		}
 		if time.Now().After(limit) {
-			fmt.Fprintf(r.to.progress, "still compacting after %s\n", settledWithin)
+			fmt.Fprintf(r.to.progress, "still compacting after %s\n", settleTimeout)
 			return nil
 		}
 		if err := sleepUntil(ctx, time.Now().Add(settledFor/10)); err != nil {
@@ -207,8 +208,8 @@ func (r *scaleRun) memory(_ context.Context, l *scaleLevel) error {
 	return nil
 }
 
-// disk reads the disk space of the followers, and keeps the maximum. A node that was
-// restarted has written everything out.
+// disk reads the disk space of the followers, and keeps the maximum. It runs after the restarts:
+// a node that was restarted has written everything to disk.
 func (r *scaleRun) disk(ctx context.Context, l *scaleLevel) error {
 	leader, err := r.cluster.leader(ctx)
 	if err != nil {
@@ -266,15 +267,16 @@ func (r *scaleRun) expiry(ctx context.Context, l *scaleLevel) (err error) {
 
 // turnWithTTL measures one turn with keys that expire after ttl.
 func (r *scaleRun) turnWithTTL(ctx context.Context, ttl time.Duration, l *scaleLevel) *tally {
-	ending := func(k *keeper) operation { return k.claimLasting(func() time.Duration { return ttl }) }
-	t := r.driver.run(ctx, expiryWarmup, r.expiryTurn(), flow{connections: r.Connections, rate: r.ExpiryRate, operation: ending})[0]
-	l.noteFailures(t)
+	claiming := func(k *ledgerClient) operation { return k.claimWithTTL(func() time.Duration { return ttl }) }
+	t := r.driver.run(ctx, expiryWarmup, r.expiryTurn(), flow{connections: r.Connections, rate: r.ExpiryRate, operation: claiming})[0]
+	l.addFailures(t)
 	return t
 }
 
 func (r *scaleRun) expiryTurn() time.Duration { return r.Duration / expiryShare }
 
-// awaitSweep waits until at most want records are left, and returns the seconds since due.
+// awaitSweep waits until expired records are deleted, so that at most want are left. It returns
+// the seconds since due, when the last of them expired.
 func (r *scaleRun) awaitSweep(ctx context.Context, want float64, due time.Time) (float64, error) {
 	for {
 		now, err := r.records(ctx)
@@ -284,8 +286,8 @@ func (r *scaleRun) awaitSweep(ctx context.Context, want float64, due time.Time) 
 		if now <= want {
 			return max(0, time.Since(due).Seconds()), nil
 		}
-		if time.Since(due) > sweptWithin {
-			return 0, fmt.Errorf("%.0f records are left %s after they ended", now-want, sweptWithin)
+		if time.Since(due) > sweepTimeout {
+			return 0, fmt.Errorf("%.0f records are left %s after they ended", now-want, sweepTimeout)
 		}
 		if err := sleepUntil(ctx, time.Now().Add(probeEvery)); err != nil {
 			return 0, err
@@ -324,7 +326,7 @@ func (r *scaleRun) restarts(ctx context.Context, l *scaleLevel) error {
 		signal  syscall.Signal
 		seconds *float64
 	}{{syscall.SIGKILL, &l.KilledSeconds}, {syscall.SIGTERM, &l.RestartSeconds}} {
-		l.noteFailures(r.driver.run(ctx, 0, r.Duration/besideTurns, flow{connections: r.Connections, operation: creatingNew})...)
+		l.addFailures(r.driver.run(ctx, 0, r.Duration/turnsPerCluster, flow{connections: r.Connections, operation: creatingNew})...)
 		n, err := r.cluster.follower(ctx)
 		if err != nil {
 			return err
@@ -338,8 +340,8 @@ func (r *scaleRun) restarts(ctx context.Context, l *scaleLevel) error {
 	return nil
 }
 
-// joining replaces a follower by a new, empty node, and measures its catch-up.
-func (r *scaleRun) joining(ctx context.Context, l *scaleLevel) error {
+// replaceFollower replaces a follower by a new, empty node, and measures its catch-up.
+func (r *scaleRun) replaceFollower(ctx context.Context, l *scaleLevel) error {
 	leader, err := r.cluster.leader(ctx)
 	if err != nil {
 		return err
@@ -368,12 +370,12 @@ func (r *scaleRun) joining(ctx context.Context, l *scaleLevel) error {
 
 // catchUp adds a node to the cluster, and notes in l how long it takes to catch up.
 func catchUp(ctx context.Context, leader, added *localNode, l *scaleLevel) error {
-	limit := time.Now().Add(readyWithin)
+	limit := time.Now().Add(readyTimeout)
 	for { // wait until it listens
 		if _, err := added.ask(ctx, "GET", "/livez", "", 200); err == nil {
 			break
 		} else if time.Now().After(limit) {
-			return fmt.Errorf("%w\n%s", err, added.lastWords())
+			return fmt.Errorf("%w\n%s", err, added.logTail())
 		}
 		if err := sleepUntil(ctx, time.Now().Add(probeEvery)); err != nil {
 			return err
@@ -386,7 +388,7 @@ func catchUp(ctx context.Context, leader, added *localNode, l *scaleLevel) error
 	startedAt := time.Now()
 	body := fmt.Sprintf(`{"id":%q,"raft_addr":%q}`, added.id, added.raftAddr)
 	if _, err := leader.ask(ctx, "POST", "/v1/cluster/nodes", body, 201); err != nil {
-		return fmt.Errorf("%w\n%s", err, added.lastWords())
+		return fmt.Errorf("%w\n%s", err, added.logTail())
 	}
 	err = added.awaitReady(ctx, func(m map[string]float64) bool { return m["onced_applied_index"] >= at["onced_applied_index"] })
 	if err != nil {

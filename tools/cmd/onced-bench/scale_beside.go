@@ -9,8 +9,8 @@ import (
 	"slices"
 )
 
-// besideTurns is how often each kind of work is measured on each of the two clusters.
-const besideTurns = 5
+// turnsPerCluster is how often each kind of work is measured on each of the two clusters.
+const turnsPerCluster = 5
 
 // sideBySide is the result for one kind of work: medians of all turns. The ratios compare
 // each turn with the turn of the small cluster just before. If that did 10,000 replays a
@@ -25,16 +25,16 @@ type sideBySide struct {
 	DiskKiB *float64 `json:"disk_read_kib"`
 }
 
-// beside measures work whose cost should not depend on how many keys are stored.
+// compareWithSmall measures work whose cost should not depend on how many keys are stored.
 //
 // The benchmark fills one cluster step by step, by default to 10,000, 1 and 10 million keys. Each
 // step is a level. Simply comparing the levels would be wrong, because meanwhile the speed of the
-// machine may change. So at each level beside starts a second, small cluster with as few keys as
-// the first level. It measures both in turns of some seconds: small, full, small, full.
+// machine may change. So each level gets a second, small cluster with as few keys as the first
+// level. Both are measured in turns of some seconds: small, full, small, full.
 //
 // With --than it compares two builds instead: the second cluster runs the other build, and stores
 // as many keys as the first.
-func (r *scaleRun) beside(ctx context.Context, l *scaleLevel) (err error) {
+func (r *scaleRun) compareWithSmall(ctx context.Context, l *scaleLevel) (err error) {
 	home := filepath.Join(filepath.Dir(r.cluster.nodes[0].dataDir()), "small")
 	if err := os.Mkdir(home, 0o700); err != nil {
 		return fmt.Errorf("make directory of a small cluster: %w", err)
@@ -54,15 +54,15 @@ func (r *scaleRun) beside(ctx context.Context, l *scaleLevel) (err error) {
 	if _, err := small.driver.fill(ctx, keys, min(r.FillConnections, int(keys)), r.to.progress); err != nil {
 		return err
 	}
-	both := &pairing{scaleRun: r, level: l, small: small, large: side{r.driver, r.cluster.nodes}}
+	both := &clusterPair{scaleRun: r, level: l, small: small, large: side{r.driver, r.cluster.nodes}}
 	for _, of := range []struct {
-		work func(*keeper) operation
+		work func(*ledgerClient) operation
 		into *sideBySide
 	}{
 		{replayingAny, &l.Replays}, {replayingNewest, &l.Newest},
 		{creatingNew, &l.New}, // last, since it adds keys to the small cluster
 	} {
-		if *of.into, err = both.byTurns(ctx, of.work); err != nil {
+		if *of.into, err = both.alternate(ctx, of.work); err != nil {
 			return err
 		}
 	}
@@ -75,8 +75,8 @@ type side struct {
 	nodes  []*localNode
 }
 
-// pairing measures both clusters in turn at one level.
-type pairing struct {
+// clusterPair measures both clusters in turn at one level.
+type clusterPair struct {
 	*scaleRun
 	level        *scaleLevel
 	small, large side
@@ -88,15 +88,15 @@ type turn struct {
 	diskKiB        *float64 // see sideBySide
 }
 
-// byTurns measures one kind of work on both clusters, alternating, in closed loops.
-func (p *pairing) byTurns(ctx context.Context, work func(*keeper) operation) (s sideBySide, err error) {
+// alternate measures one kind of work on both clusters, alternating, in closed loops.
+func (p *clusterPair) alternate(ctx context.Context, work func(*ledgerClient) operation) (s sideBySide, err error) {
 	var rates, p99s, disk, rateTo, p99To []float64
-	for range besideTurns {
-		small, err := p.take(ctx, p.small, work)
+	for range turnsPerCluster {
+		small, err := p.measureTurn(ctx, p.small, work)
 		if err != nil {
 			return s, err
 		}
-		large, err := p.take(ctx, p.large, work)
+		large, err := p.measureTurn(ctx, p.large, work)
 		if err != nil {
 			return s, err
 		}
@@ -112,28 +112,28 @@ func (p *pairing) byTurns(ctx context.Context, work func(*keeper) operation) (s 
 		PerSecond: spreadOf(rates).Median, P99: spreadOf(p99s).Median,
 		RateToSmall: spreadOf(rateTo).Median, P99ToSmall: spreadOf(p99To).Median,
 	}
-	if len(disk) == besideTurns {
+	if len(disk) == turnsPerCluster {
 		median := spreadOf(disk).Median
 		s.DiskKiB = &median
 	}
 	return s, ctx.Err()
 }
 
-// take measures one cluster once. It first waits until both have settled, so that the
+// measureTurn measures one cluster once. It first waits until both have settled, so that the
 // writes of one turn do not slow the next.
-func (p *pairing) take(ctx context.Context, of side, work func(*keeper) operation) (t turn, err error) {
-	if err := p.settled(ctx, slices.Concat(p.large.nodes, p.small.nodes)); err != nil {
+func (p *clusterPair) measureTurn(ctx context.Context, of side, work func(*ledgerClient) operation) (t turn, err error) {
+	if err := p.awaitSettled(ctx, slices.Concat(p.large.nodes, p.small.nodes)); err != nil {
 		return t, err
 	}
-	lasting := p.Duration / besideTurns
+	duration := p.Duration / turnsPerCluster
 	before, errBefore := diskReadsOf(of.nodes)
-	tally := of.driver.run(ctx, p.Warmup, lasting, flow{connections: p.Connections, operation: work})[0]
+	tally := of.driver.run(ctx, p.Warmup, duration, flow{connections: p.Connections, operation: work})[0]
 	after, errAfter := diskReadsOf(of.nodes)
-	p.level.noteFailures(tally)
-	t.perSecond, t.p99 = float64(tally.operations)/lasting.Seconds(), tally.milliseconds(99)
+	p.level.addFailures(tally)
+	t.perSecond, t.p99 = float64(tally.operations)/duration.Seconds(), tally.milliseconds(99)
 	// The warm-up also reads from disk, but its operations are not counted: assume the
 	// same rate.
-	if done := t.perSecond * (p.Warmup + lasting).Seconds(); done > 0 && errBefore == nil && errAfter == nil {
+	if done := t.perSecond * (p.Warmup + duration).Seconds(); done > 0 && errBefore == nil && errAfter == nil {
 		each := float64(after-before) / (1 << 10) / done
 		t.diskKiB = &each
 	}

@@ -12,13 +12,13 @@ import (
 	"github.com/onced/onced/tools/internal/rawhttp"
 )
 
-// driver puts load on a cluster. Its ledger has a digest of the first answer to every key, with
-// which each replay is compared. Each connection has a keeper, which runs operations on keys of the
-// ledger.
+// driver puts load on a cluster for the commands scale and large. Each of its connections is a
+// ledgerClient. They share the ledger, which has a digest of the first answer to every key, so
+// each replay can be checked.
 type driver struct {
-	bench  *bench
-	ledger *ledger
-	runs   atomic.Uint64 // part of the key numbers, so that runs do not share any
+	bench       *bench
+	ledger      *ledger
+	workerCount atomic.Uint64 // counts workers; each gets its own range of 2^32 key numbers
 }
 
 // newDriver returns a driver for keys whose answers have answerBytes bytes: an id, and the data of
@@ -26,13 +26,13 @@ type driver struct {
 func newDriver(answerBytes int, timeout time.Duration) *driver {
 	value := answerBytes - len(`{"id":"00000000-0000-0000-0000-000000000000","data":}`)
 	return &driver{
-		bench:  &bench{options: loadOptions{Timeout: timeout}, material: newMaterial(rand.Uint64(), byteRange{value, value})},
+		bench:  &bench{options: loadOptions{Timeout: timeout}, generator: newGenerator(rand.Uint64(), byteRange{value, value})},
 		ledger: new(ledger),
 	}
 }
 
-func (d *driver) newKeeper(c *rawhttp.Conn) *keeper {
-	return &keeper{operator: d.bench.newOperator(c), ledger: d.ledger, random: rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))}
+func (d *driver) newLedgerClient(c *rawhttp.Conn) *ledgerClient {
+	return &ledgerClient{operator: d.bench.newOperator(c), ledger: d.ledger, random: rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))}
 }
 
 // flow is one kind of load. With rate 0, each operation begins when the last on its connection has
@@ -40,13 +40,13 @@ func (d *driver) newKeeper(c *rawhttp.Conn) *keeper {
 type flow struct {
 	connections int
 	rate        int64
-	operation   func(*keeper) operation
+	operation   func(*ledgerClient) operation
 }
 
 var (
-	creatingNew     = func(k *keeper) operation { return k.create }
-	replayingAny    = func(k *keeper) operation { return k.replay }
-	replayingNewest = func(k *keeper) operation { return k.replayNewest }
+	creatingNew     = func(k *ledgerClient) operation { return k.create }
+	replayingAny    = func(k *ledgerClient) operation { return k.replay }
+	replayingNewest = func(k *ledgerClient) operation { return k.replayNewest }
 )
 
 // run runs several flows at the same time. It returns a tally for each, which covers
@@ -65,12 +65,12 @@ func (d *driver) run(ctx context.Context, warmup, duration time.Duration, flows 
 }
 
 func (d *driver) runFlow(ctx context.Context, begin time.Time, f flow, t *tally) {
-	plan := &arrivals{schedule: schedule{from: begin, to: t.to, rate: f.rate}}
+	plan := &sharedSchedule{schedule: schedule{from: begin, to: t.to, rate: f.rate}}
 	conns := d.bench.newConns(f.connections)
 	defer context.AfterFunc(ctx, func() { abortAll(conns) })()
 	var workers sync.WaitGroup
 	for _, c := range conns {
-		w := &worker{operate: f.operation(d.newKeeper(c)), tally: t, number: d.runs.Add(1) << 32}
+		w := &worker{operate: f.operation(d.newLedgerClient(c)), tally: t, number: d.workerCount.Add(1) << 32}
 		workers.Go(func() {
 			defer c.HangUp()
 			if f.rate > 0 {
@@ -82,7 +82,7 @@ func (d *driver) runFlow(ctx context.Context, begin time.Time, f flow, t *tally)
 	}
 	workers.Wait()
 	if f.rate > 0 {
-		t.fail(unsent, plan.total()-plan.begun.Load())
+		t.addUnstarted(unsent, plan.total()-plan.begun.Load())
 	}
 }
 
@@ -90,7 +90,7 @@ func (d *driver) runFlow(ctx context.Context, begin time.Time, f flow, t *tally)
 // rate in keys per second, or 0 if there was nothing to do.
 func (d *driver) fill(ctx context.Context, keys uint64, connections int, progress io.Writer) (float64, error) {
 	const reportEvery = 15 * time.Second
-	first, began := d.ledger.next.Load(), time.Now()
+	first, startedAt := d.ledger.next.Load(), time.Now()
 	if first >= keys {
 		return 0, nil
 	}
@@ -98,29 +98,29 @@ func (d *driver) fill(ctx context.Context, keys uint64, connections int, progres
 	left.Store(int64(keys - first))
 	report := time.NewTicker(reportEvery)
 	defer report.Stop()
-	failed := d.each(ctx, connections, func(ctx context.Context, k *keeper) (more bool, err error) {
+	failed := d.onEachConnection(ctx, connections, func(ctx context.Context, k *ledgerClient) (more bool, err error) {
 		if left.Add(-1) < 0 {
 			return false, nil
 		}
 		select {
 		case <-report.C:
-			fmt.Fprintf(progress, "%s of %s keys\n", count(float64(d.ledger.next.Load())), count(float64(keys)))
+			fmt.Fprintf(progress, "%s of %s keys\n", withCommas(float64(d.ledger.next.Load())), withCommas(float64(keys)))
 		default:
 		}
-		return true, k.createSurely(ctx)
+		return true, k.createNextWithRetry(ctx)
 	})
-	return float64(keys-first) / time.Since(began).Seconds(), failed
+	return float64(keys-first) / time.Since(startedAt).Seconds(), failed
 }
 
-// each calls step on every connection until it returns false or an error.
-func (d *driver) each(ctx context.Context, connections int, step func(context.Context, *keeper) (bool, error)) error {
+// onEachConnection calls step on every connection until it returns false or an error.
+func (d *driver) onEachConnection(ctx context.Context, connections int, step func(context.Context, *ledgerClient) (bool, error)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	conns := d.bench.newConns(connections)
 	defer context.AfterFunc(ctx, func() { abortAll(conns) })()
 	var workers sync.WaitGroup
 	for _, c := range conns {
-		k := d.newKeeper(c)
+		k := d.newLedgerClient(c)
 		workers.Go(func() {
 			defer c.HangUp()
 			for {

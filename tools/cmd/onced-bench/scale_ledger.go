@@ -26,8 +26,8 @@ type ledger struct {
 // ledgerPage*ledgerPages.
 func (l *ledger) take() uint64 { return l.next.Add(1) - 1 }
 
-// keep records the first answer to a key.
-func (l *ledger) keep(number uint64, body []byte) {
+// store records the first answer to a key.
+func (l *ledger) store(number uint64, body []byte) {
 	at := &l.pages[number/ledgerPage]
 	page := at.Load()
 	if page == nil {
@@ -41,8 +41,8 @@ func (l *ledger) keep(number uint64, body []byte) {
 	page[number%ledgerPage].Store(digest(body))
 }
 
-// kept reports whether the first answer to a key is known, and whether it was body.
-func (l *ledger) kept(number uint64, body []byte) (known, same bool) {
+// compare reports whether the first answer to a key is known, and whether it was body.
+func (l *ledger) compare(number uint64, body []byte) (known, same bool) {
 	page := l.pages[number/ledgerPage].Load()
 	if page == nil {
 		return false, false
@@ -61,7 +61,7 @@ func (l *ledger) pick(random *rand.Rand, newest uint64) (uint64, bool) {
 			break
 		}
 		number := total - 1 - random.Uint64N(min(total, newest))
-		if known, _ := l.kept(number, nil); known {
+		if known, _ := l.compare(number, nil); known {
 			return number, true
 		}
 	}

@@ -24,8 +24,8 @@ import (
 // restart them.
 
 const (
-	probeEvery  = 20 * time.Millisecond // interval between two probes of a node that starts
-	startWithin = 15 * time.Minute      // generous: a slow start is a result, not a failure
+	probeEvery   = 20 * time.Millisecond // interval between two probes of a node that starts
+	startTimeout = 15 * time.Minute      // generous: a slow start is a result, not a failure
 )
 
 // probeClient sends single requests while the load runs. It keeps no connections, since another
@@ -47,14 +47,14 @@ func (n *localNode) ask(ctx context.Context, method, path, body string, want int
 		return nil, failed(err)
 	}
 	defer response.Body.Close()
-	said, err := io.ReadAll(io.LimitReader(response.Body, rawhttp.MaxBody))
+	answer, err := io.ReadAll(io.LimitReader(response.Body, rawhttp.MaxBody))
 	if err != nil {
 		return nil, failed(err)
 	}
 	if response.StatusCode != want {
-		return nil, failed(fmt.Errorf("status %d: %.200q", response.StatusCode, said))
+		return nil, failed(fmt.Errorf("status %d: %.200q", response.StatusCode, answer))
 	}
-	return said, nil
+	return answer, nil
 }
 
 // metrics returns a node's metrics by name, including their labels.
@@ -84,7 +84,7 @@ func parseMetrics(text []byte) map[string]float64 {
 
 // leader waits for a leader and returns it.
 func (c *localCluster) leader(ctx context.Context) (*localNode, error) {
-	limit := time.Now().Add(readyWithin)
+	limit := time.Now().Add(readyTimeout)
 	for {
 		for _, n := range c.nodes {
 			if m, err := n.metrics(ctx); err == nil && m["onced_is_leader"] == 1 {
@@ -92,7 +92,7 @@ func (c *localCluster) leader(ctx context.Context) (*localNode, error) {
 			}
 		}
 		if time.Now().After(limit) {
-			return nil, fmt.Errorf("no node leads after %s", readyWithin)
+			return nil, fmt.Errorf("no node leads after %s", readyTimeout)
 		}
 		if err := sleepUntil(ctx, time.Now().Add(probeEvery)); err != nil {
 			return nil, err
@@ -114,15 +114,15 @@ func (n *localNode) end(with syscall.Signal) error {
 	if err := n.process.Process.Signal(with); err != nil {
 		return fmt.Errorf("end %s: %w", n.id, err)
 	}
-	limit := time.NewTimer(stoppedAfter)
+	limit := time.NewTimer(stopTimeout)
 	defer limit.Stop()
 	select {
 	case <-n.exited:
 	case <-limit.C:
-		return fmt.Errorf("%s has not stopped after %s", n.id, stoppedAfter)
+		return fmt.Errorf("%s has not stopped after %s", n.id, stopTimeout)
 	}
-	if with != syscall.SIGKILL && n.wait != nil {
-		return fmt.Errorf("%s ended with %w\n%s", n.id, n.wait, n.lastWords())
+	if with != syscall.SIGKILL && n.waitErr != nil {
+		return fmt.Errorf("%s ended with %w\n%s", n.id, n.waitErr, n.logTail())
 	}
 	return nil
 }
@@ -139,13 +139,13 @@ func (c *localCluster) restart(ctx context.Context, n *localNode, with syscall.S
 // revive starts a node again, on its data, after its process has ended. It returns the time
 // until the node is ready.
 func (c *localCluster) revive(ctx context.Context, n *localNode) (time.Duration, error) {
-	again := &localNode{id: n.id, httpAddr: n.httpAddr, raftAddr: n.raftAddr, log: n.log, exited: make(chan struct{})}
-	began := time.Now()
-	if err := c.replace(n, again, n.process.Path, n.process.Args[1:]); err != nil {
+	restarted := &localNode{id: n.id, httpAddr: n.httpAddr, raftAddr: n.raftAddr, log: n.log, exited: make(chan struct{})}
+	startedAt := time.Now()
+	if err := c.replace(n, restarted, n.process.Path, n.process.Args[1:]); err != nil {
 		return 0, err
 	}
-	err := again.awaitReady(ctx, nil)
-	return time.Since(began), err
+	err := restarted.awaitReady(ctx, nil)
+	return time.Since(startedAt), err
 }
 
 // replace starts n in the place of a node that has ended.
@@ -159,13 +159,13 @@ func (c *localCluster) replace(old, n *localNode, binary string, args []string) 
 
 // awaitReady waits until the node is ready. If enough is set, it must also return true
 // for the node's metrics.
-func (n *localNode) awaitReady(ctx context.Context, enough func(map[string]float64) bool) error {
-	limit := time.Now().Add(startWithin)
+func (n *localNode) awaitReady(ctx context.Context, caughtUp func(map[string]float64) bool) error {
+	limit := time.Now().Add(startTimeout)
 	for {
 		_, err := n.ask(ctx, "GET", "/readyz", "", 200)
-		if err == nil && enough != nil {
+		if err == nil && caughtUp != nil {
 			var m map[string]float64
-			if m, err = n.metrics(ctx); err == nil && !enough(m) {
+			if m, err = n.metrics(ctx); err == nil && !caughtUp(m) {
 				err = errors.New("behind the leader")
 			}
 		}
@@ -174,11 +174,11 @@ func (n *localNode) awaitReady(ctx context.Context, enough func(map[string]float
 		}
 		select {
 		case <-n.exited:
-			return fmt.Errorf("%s ended before it was ready: %v\n%s", n.id, n.wait, n.lastWords())
+			return fmt.Errorf("%s ended before it was ready: %v\n%s", n.id, n.waitErr, n.logTail())
 		default:
 		}
 		if time.Now().After(limit) {
-			return fmt.Errorf("%s is not ready after %s: %w", n.id, startWithin, err)
+			return fmt.Errorf("%s is not ready after %s: %w", n.id, startTimeout, err)
 		}
 		if err := sleepUntil(ctx, time.Now().Add(probeEvery)); err != nil {
 			return err

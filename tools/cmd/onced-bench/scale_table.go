@@ -60,7 +60,7 @@ type latency struct {
 // snapshotSums are the nodes' snapshot metrics, added up.
 type snapshotSums struct{ count, seconds, bytes float64 }
 
-func (l *scaleLevel) noteSnapshots(before, after snapshotSums) {
+func (l *scaleLevel) setSnapshots(before, after snapshotSums) {
 	l.Snapshots = after.count - before.count
 	if l.Snapshots > 0 {
 		seconds := (after.seconds - before.seconds) / l.Snapshots
@@ -69,7 +69,7 @@ func (l *scaleLevel) noteSnapshots(before, after snapshotSums) {
 	}
 }
 
-func (l *scaleLevel) noteFailures(tallies ...*tally) {
+func (l *scaleLevel) addFailures(tallies ...*tally) {
 	for _, t := range tallies {
 		for kind, n := range t.failures {
 			l.Failures[kind] += n
@@ -95,7 +95,7 @@ func atMost(most float64) func(float64) bool { return func(v float64) bool { ret
 
 func notSlower(v float64) bool { return v >= 1/flatWithin }
 
-// flatRows returns the rows of one kind of work that is compared with a small cluster.
+// flatRows returns the rows of one kind of work whose cost should stay flat as the cluster fills.
 func flatRows(work string, of func(*scaleLevel) *sideBySide) []scaleRow {
 	return []scaleRow{
 		{work + "/s", func(l *scaleLevel) *float64 { return &of(l).PerSecond }, 0, "", nil},
@@ -105,7 +105,6 @@ func flatRows(work string, of func(*scaleLevel) *sideBySide) []scaleRow {
 	}
 }
 
-// scaleRows returns the rows of the table in order.
 func scaleRows() []scaleRow {
 	of := func(get func(*scaleLevel) float64) func(*scaleLevel) *float64 {
 		return func(l *scaleLevel) *float64 { v := get(l); return &v }
@@ -154,7 +153,7 @@ func (s *scaleCommand) report(to streams, levels []scaleLevel) error {
 			}
 		}
 	} else if s.Than != "" {
-		if err := writeThan(to.out, levels); err != nil {
+		if err := writeBuildComparison(to.out, levels); err != nil {
 			return fmt.Errorf("print result: %w", err)
 		}
 	} else if err := writeScaleTable(to.out, levels); err != nil {
@@ -171,7 +170,7 @@ func writeScaleTable(w io.Writer, levels []scaleLevel) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprint(t, "keys")
 	for _, l := range levels {
-		fmt.Fprintf(t, "\t%s", count(float64(l.Keys)))
+		fmt.Fprintf(t, "\t%s", withCommas(float64(l.Keys)))
 	}
 	fmt.Fprintln(t, "\ttarget")
 	for _, row := range scaleRows() {
@@ -189,9 +188,9 @@ func writeScaleTable(w io.Writer, levels []scaleLevel) error {
 	return t.Flush()
 }
 
-// writeThan writes a comparison with another build, with a row for each level and kind of
+// writeBuildComparison writes a comparison with another build, with a row for each level and kind of
 // work.
-func writeThan(w io.Writer, levels []scaleLevel) error {
+func writeBuildComparison(w io.Writer, levels []scaleLevel) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "keys\twork\tops/s\ttimes the other's\tp99 ms\ttimes the other's")
 	for _, l := range levels {
@@ -199,7 +198,7 @@ func writeThan(w io.Writer, levels []scaleLevel) error {
 			name string
 			sideBySide
 		}{{"new keys", l.New}, {"replays of the newest", l.Newest}, {"replays of any key", l.Replays}} {
-			fmt.Fprintf(t, "%s\t%s\t%.0f\t%.2f\t%.2f\t%.2f\n", count(float64(l.Keys)), kind.name, kind.PerSecond, kind.RateToSmall, kind.P99, kind.P99ToSmall)
+			fmt.Fprintf(t, "%s\t%s\t%.0f\t%.2f\t%.2f\t%.2f\n", withCommas(float64(l.Keys)), kind.name, kind.PerSecond, kind.RateToSmall, kind.P99, kind.P99ToSmall)
 		}
 	}
 	return t.Flush()
@@ -217,7 +216,7 @@ func (r scaleRow) verdict(levels []scaleLevel) string {
 			return r.target + ": not measured"
 		}
 		if !r.met(*v) {
-			missed = append(missed, count(float64(levels[i].Keys)))
+			missed = append(missed, withCommas(float64(levels[i].Keys)))
 		}
 	}
 	if len(missed) == 0 {
@@ -226,8 +225,8 @@ func (r scaleRow) verdict(levels []scaleLevel) string {
 	return r.target + ": not met at " + strings.Join(missed, " and ")
 }
 
-// count formats a whole number with commas.
-func count(v float64) string {
+// withCommas formats a whole number with commas.
+func withCommas(v float64) string {
 	s := strconv.FormatInt(int64(v), 10)
 	for i := len(s) - 3; i > 0; i -= 3 {
 		s = s[:i] + "," + s[i:]

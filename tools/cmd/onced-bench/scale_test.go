@@ -30,17 +30,17 @@ func TestLedgerKnowsAnswersToTheByte(t *testing.T) {
 	if got := l.take(); got != far {
 		t.Errorf("took %d; want %d", got, far)
 	}
-	if known, _ := l.kept(far, nil); known {
+	if known, _ := l.compare(far, nil); known {
 		t.Error("an answer is known before it was kept")
 	}
-	l.keep(far, []byte("answer"))
-	if known, same := l.kept(far, []byte("answer")); !known || !same {
+	l.store(far, []byte("answer"))
+	if known, same := l.compare(far, []byte("answer")); !known || !same {
 		t.Errorf("known %v, same %v; want both", known, same)
 	}
-	if _, same := l.kept(far, []byte("answes")); same {
+	if _, same := l.compare(far, []byte("answes")); same {
 		t.Error("another answer is the same")
 	}
-	if _, same := l.kept(far-1, []byte("answer")); same {
+	if _, same := l.compare(far-1, []byte("answer")); same {
 		t.Error("the answer is another key's too")
 	}
 }
@@ -50,8 +50,8 @@ func TestLedgerPicksOnlyWhatIsKnown(t *testing.T) {
 	for range 10 {
 		l.take()
 	}
-	l.keep(2, []byte("a"))
-	l.keep(7, []byte("b"))
+	l.store(2, []byte("a"))
+	l.store(7, []byte("b"))
 	random := rand.New(rand.NewPCG(1, 2))
 	picked := map[uint64]int{}
 	for range 200 {
@@ -93,7 +93,7 @@ func TestKeeperJudgesReplays(t *testing.T) {
 	f := newFake(t)
 	d := newDriver(300, time.Minute)
 	d.bench.addrs = []string{f.addr}
-	k := d.newKeeper(rawhttp.New(d.bench.addrs, 0, time.Minute))
+	k := d.newLedgerClient(rawhttp.New(d.bench.addrs, 0, time.Minute))
 	defer k.HangUp()
 	if result, _ := k.replay(t.Context(), 0); result != wrong {
 		t.Errorf("replay of nothing is %s", result)
@@ -134,13 +134,13 @@ func TestEndingKeysSayWhen(t *testing.T) {
 	}
 	d := newDriver(300, time.Minute)
 	d.bench.addrs = []string{f.addr}
-	k := d.newKeeper(rawhttp.New(d.bench.addrs, 0, time.Minute))
+	k := d.newLedgerClient(rawhttp.New(d.bench.addrs, 0, time.Minute))
 	defer k.HangUp()
 	for ttl, want := range map[time.Duration]string{
 		90*time.Second + 123*time.Millisecond: "1m30.123s",
 		-time.Minute:                          "1s", // the shortest there is
 	} {
-		result, err := k.claimLasting(func() time.Duration { return ttl })(t.Context(), uint64(ttl)>>3)
+		result, err := k.claimWithTTL(func() time.Duration { return ttl })(t.Context(), uint64(ttl)>>3)
 		if result != done || string(asked) != `{"lease":"30s","ttl":"`+want+`"}` {
 			t.Errorf("ttl %s: %s, %v, claimed with %s; want %s", ttl, result, err, asked, want)
 		}
@@ -167,7 +167,7 @@ func TestARefusalIsLateOnceItsKeyMayHaveEnded(t *testing.T) {
 	}
 	d := newDriver(300, time.Minute)
 	d.bench.addrs = []string{f.addr}
-	k := d.newKeeper(rawhttp.New(d.bench.addrs, 0, time.Minute))
+	k := d.newLedgerClient(rawhttp.New(d.bench.addrs, 0, time.Minute))
 	defer k.HangUp()
 	for i, refused := range []refusal{
 		{"/complete", 409, time.Hour, 0, "409"},
@@ -176,7 +176,7 @@ func TestARefusalIsLateOnceItsKeyMayHaveEnded(t *testing.T) {
 		{"/claim", 409, time.Second, time.Second, "409"}, // nothing was there that could end
 	} {
 		c = refused
-		if result, err := k.claimLasting(func() time.Duration { return c.ttl })(t.Context(), uint64(i)); result != c.want {
+		if result, err := k.claimWithTTL(func() time.Duration { return c.ttl })(t.Context(), uint64(i)); result != c.want {
 			t.Errorf("%+v: %s, %v", c, result, err)
 		}
 	}
@@ -246,11 +246,11 @@ func TestTableSaysWhichTargetsAreMet(t *testing.T) {
 
 func TestSnapshotsAreMeans(t *testing.T) {
 	var l scaleLevel
-	l.noteSnapshots(snapshotSums{1, 1, 1}, snapshotSums{1, 1, 1})
+	l.setSnapshots(snapshotSums{1, 1, 1}, snapshotSums{1, 1, 1})
 	if l.SnapshotSeconds != nil || l.SnapshotMiB != nil {
 		t.Error("a mean of nothing")
 	}
-	l.noteSnapshots(snapshotSums{1, 1, 1 << 20}, snapshotSums{5, 3, 9 << 20})
+	l.setSnapshots(snapshotSums{1, 1, 1 << 20}, snapshotSums{5, 3, 9 << 20})
 	if l.Snapshots != 4 || *l.SnapshotSeconds != 0.5 || *l.SnapshotMiB != 2 {
 		t.Errorf("%v snapshots of %v s, %v MiB; want 4, 0.5, 2", l.Snapshots, *l.SnapshotSeconds, *l.SnapshotMiB)
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/HdrHistogram/hdrhistogram-go"
 )
 
-// longestLatency is the highest latency that is recorded as such.
+// longestLatency is the limit of the histogram. A longer latency is recorded as this one.
 const longestLatency = time.Hour
 
 // tally counts the operations of one measurement. Only operations that end after the start of
@@ -25,7 +25,6 @@ type tally struct {
 	firstFailure error
 }
 
-// newTally returns a tally for the window between from and to.
 func newTally(from, to time.Time) *tally {
 	return &tally{
 		from:     from,
@@ -57,8 +56,8 @@ func (t *tally) add(begun, ended time.Time, result outcome, detail error) {
 	}
 }
 
-// fail counts n operations that were never started.
-func (t *tally) fail(result outcome, n int64) {
+// addUnstarted counts n operations that were never started.
+func (t *tally) addUnstarted(result outcome, n int64) {
 	if n <= 0 {
 		return
 	}

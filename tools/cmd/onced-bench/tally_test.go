@@ -48,8 +48,8 @@ func TestTallyCountsFailuresByKind(t *testing.T) {
 	if tally.firstFailure != bad {
 		t.Errorf("first failure %v; want the first wrong answer", tally.firstFailure)
 	}
-	tally.fail(unsent, 5)
-	tally.fail(timedOut, 0)
+	tally.addUnstarted(unsent, 5)
+	tally.addUnstarted(timedOut, 0)
 	if got, want := formatFailures(tally.failures), "409:1 503:2 unsent:5 wrong:2"; got != want {
 		t.Errorf("failures %s; want %s", got, want)
 	}

@@ -42,9 +42,9 @@ func (upstreamCommand) Run(ctx context.Context, to streams) error {
 	server := &http.Server{Handler: new(charges), ReadHeaderTimeout: upstreamStartTimeout, IdleTimeout: upstreamIdleTime}
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()
-	left := make(chan struct{})
+	stdinClosed := make(chan struct{})
 	go func() { // ends with the process at the latest
-		defer close(left)
+		defer close(stdinClosed)
 		_, _ = io.Copy(io.Discard, os.Stdin) // an error is an end as well
 	}()
 	if _, err := fmt.Fprintln(to.out, listener.Addr()); err != nil {
@@ -53,7 +53,7 @@ func (upstreamCommand) Run(ctx context.Context, to streams) error {
 	select {
 	case err := <-served:
 		return fmt.Errorf("serve: %w", err)
-	case <-left:
+	case <-stdinClosed:
 	case <-ctx.Done():
 	}
 	err = server.Close()

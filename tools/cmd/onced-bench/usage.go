@@ -17,7 +17,7 @@ const tick = 10 * time.Millisecond
 
 // usage is CPU time used so far, or between two moments. nil means unknown.
 type usage struct {
-	at      time.Duration  // since the start of the window; or the time between the two moments
+	at      time.Duration  // wall time: since the measurement began, or between the two moments
 	client  *time.Duration // this process
 	servers *time.Duration // all server processes together
 	machine *time.Duration // everything on this machine

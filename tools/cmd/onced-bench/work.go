@@ -21,23 +21,22 @@ const (
 	workClaim  = "claim"  // claim and complete a new key, timed together
 )
 
-// material is the source of all requests. A request depends only on the seed and the
-// number of the operation, so a replay needs no stored copy of it.
-type material struct {
+// generator makes the keys and values of all requests. A request depends only on the seed and its
+// number: request 7 always has the same key and body, so a replay needs no stored copy of it.
+type generator struct {
 	seed     uint64
 	min, max int    // size of a value in bytes
 	padding  []byte // at least max bytes that JSON does not escape
 }
 
-// newMaterial returns the material for values of the given sizes.
-func newMaterial(seed uint64, sizes byteRange) *material {
+func newGenerator(seed uint64, sizes byteRange) *generator {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
 	random := rand.New(rand.NewPCG(seed, 0))
 	padding := make([]byte, sizes.max+64<<10)
 	for i := range padding {
 		padding[i] = letters[random.IntN(len(letters))]
 	}
-	return &material{seed: seed, min: sizes.min, max: sizes.max, padding: padding}
+	return &generator{seed: seed, min: sizes.min, max: sizes.max, padding: padding}
 }
 
 // mix maps n to another number, one to one, and spreads it over all 64 bits (the last
@@ -50,8 +49,8 @@ func mix(n uint64) uint64 {
 	return n ^ n>>31
 }
 
-// appendKey appends idempotency key number: a version 4 UUID.
-func (m *material) appendKey(b []byte, number uint64) []byte {
+// appendKey appends the idempotency key of a request: a version 4 UUID.
+func (m *generator) appendKey(b []byte, number uint64) []byte {
 	var id [16]byte
 	binary.BigEndian.PutUint64(id[:8], mix(mix(number)^m.seed))
 	binary.BigEndian.PutUint64(id[8:], mix(number+m.seed))
@@ -65,17 +64,17 @@ func (m *material) appendKey(b []byte, number uint64) []byte {
 	return b
 }
 
-// text returns the characters of value number, which is overhead bytes shorter than the
-// value.
-func (m *material) text(number uint64, overhead int) []byte {
+// text returns the random characters in the value of a request. It leaves room for overhead bytes
+// of JSON around them.
+func (m *generator) text(number uint64, overhead int) []byte {
 	h := mix(number ^ m.seed>>1)
 	length := m.min + int(h%uint64(m.max-m.min+1)) - overhead
 	start := int(h>>32) % (len(m.padding) - length)
 	return m.padding[start : start+length]
 }
 
-// appendData appends value number: a JSON object of min to max bytes.
-func (m *material) appendData(b []byte, number uint64) []byte {
+// appendData appends the value of a request: a JSON object of min to max bytes.
+func (m *generator) appendData(b []byte, number uint64) []byte {
 	const before, after = `{"note":"`, `"}`
 	b = append(b, before...)
 	b = append(b, m.text(number, len(before)+len(after))...)
@@ -106,9 +105,9 @@ const (
 // use it.
 type operator struct {
 	*rawhttp.Conn
-	material *material
-	recorded [][]byte // the first answers to the keys that are replayed, by number
-	charges  bool     // send requests to the service behind the gateway, not to POST /create
+	generator *generator
+	recorded  [][]byte // the first answers to the keys that are replayed, by number
+	charges   bool     // send requests to the service behind the gateway, not to POST /create
 
 	credential string // a header line, or empty
 	request    []byte // the current request, with its body
@@ -117,7 +116,7 @@ type operator struct {
 }
 
 func (b *bench) newOperator(c *rawhttp.Conn) *operator {
-	o := &operator{Conn: c, material: b.material, recorded: b.recorded, charges: b.charges}
+	o := &operator{Conn: c, generator: b.generator, recorded: b.recorded, charges: b.charges}
 	if b.token != "" {
 		o.credential = "\r\nAuthorization: Bearer " + b.token
 	}
@@ -143,22 +142,22 @@ func (o *operator) operation(work string) operation {
 func (o *operator) create(ctx context.Context, number uint64) (outcome, error) {
 	a, data, err := o.post(ctx, number)
 	if err != nil {
-		return failed(err)
+		return outcomeOfError(err)
 	}
 	if a.Status != 201 {
-		return unexpected(a)
+		return outcomeOfStatus(a)
 	}
 	if a.Replayed {
 		return wrong, fmt.Errorf("a new key was answered with a replay")
 	}
-	return created(a, data)
+	return checkCreated(a, data)
 }
 
 // replay repeats a recorded request and checks that the answer is the recorded one.
 func (o *operator) replay(ctx context.Context, number uint64) (outcome, error) {
 	number %= uint64(len(o.recorded))
 	a, _, err := o.post(ctx, number)
-	if result, err := asReplay(a, err); result != done {
+	if result, err := checkReplay(a, err); result != done {
 		return result, err
 	}
 	if !bytes.Equal(a.Body, o.recorded[number]) {
@@ -167,36 +166,37 @@ func (o *operator) replay(ctx context.Context, number uint64) (outcome, error) {
 	return done, nil
 }
 
-// asReplay checks everything about the answer to a replay except its body.
-func asReplay(a rawhttp.Answer, err error) (outcome, error) {
+// checkReplay checks everything about the answer to a replay except its body.
+func checkReplay(a rawhttp.Answer, err error) (outcome, error) {
 	switch {
 	case err != nil:
-		return failed(err)
+		return outcomeOfError(err)
 	case a.Status != 201:
-		return unexpected(a)
+		return outcomeOfStatus(a)
 	case !a.Replayed:
 		return wrong, errors.New("a replay without Idempotent-Replayed: true: it was run again")
 	}
 	return done, nil
 }
 
-// record creates a resource, possibly again, and keeps the answer: replay compares with it.
+// record creates a resource and keeps the answer for replay to compare with. It may be retried.
 func (o *operator) record(ctx context.Context, number uint64) (outcome, error) {
 	a, data, err := o.post(ctx, number)
 	if err != nil {
-		return failed(err)
+		return outcomeOfError(err)
 	}
 	if a.Status != 201 {
-		return unexpected(a)
+		return outcomeOfStatus(a)
 	}
-	result, detail := created(a, data)
+	result, detail := checkCreated(a, data)
 	if result == done {
 		o.recorded[number] = bytes.Clone(a.Body)
 	}
 	return result, detail
 }
 
-// post sends request number. The returned data is valid until the next operation.
+// post sends a request, and returns the answer and the value sent. The value is valid
+// until the next operation.
 func (o *operator) post(ctx context.Context, number uint64) (rawhttp.Answer, []byte, error) {
 	if o.charges {
 		return o.postCharge(ctx, number)
@@ -207,9 +207,9 @@ func (o *operator) post(ctx context.Context, number uint64) (rawhttp.Answer, []b
 // postCharge sends a request to the service behind the gateway, directly or through the
 // gateway.
 func (o *operator) postCharge(ctx context.Context, number uint64) (rawhttp.Answer, []byte, error) {
-	o.body = o.material.appendData(o.body[:0], number)
+	o.body = o.generator.appendData(o.body[:0], number)
 	o.request = append(o.request[:0], "POST "+chargePath+" HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: "...)
-	o.request = append(o.material.appendKey(o.request, number), o.credential...)
+	o.request = append(o.generator.appendKey(o.request, number), o.credential...)
 	o.finishHeaders()
 	a, err := o.Exchange(ctx, o.request)
 	return a, o.body, err
@@ -217,10 +217,10 @@ func (o *operator) postCharge(ctx context.Context, number uint64) (rawhttp.Answe
 
 func (o *operator) postCreate(ctx context.Context, number uint64) (rawhttp.Answer, []byte, error) {
 	o.body = append(o.body[:0], `{"idempotencyKey":"`...)
-	o.body = o.material.appendKey(o.body, number)
+	o.body = o.generator.appendKey(o.body, number)
 	o.body = append(o.body, `","data":`...)
 	start := len(o.body)
-	o.body = o.material.appendData(o.body, number)
+	o.body = o.generator.appendData(o.body, number)
 	data := o.body[start:]
 	o.body = append(o.body, '}')
 	o.request = append(o.request[:0], "POST /create"...)
@@ -241,10 +241,10 @@ func (o *operator) claimAndComplete(ctx context.Context, number uint64) (outcome
 	o.keyRequest(number, "/claim")
 	a, err := o.Exchange(ctx, o.request)
 	if err != nil {
-		return failed(err)
+		return outcomeOfError(err)
 	}
 	if a.Status != 201 {
-		return unexpected(a)
+		return outcomeOfStatus(a)
 	}
 	fence, found := fenceOf(a.Body)
 	if !found || !bytes.Contains(a.Body, []byte(`"state":"claimed"`)) {
@@ -256,15 +256,15 @@ func (o *operator) claimAndComplete(ctx context.Context, number uint64) (outcome
 	o.body = append(o.body[:0], `{"fence":`...)
 	o.body = strconv.AppendUint(o.body, fence, 10)
 	o.body = append(o.body, before...)
-	text := o.material.text(number, 0)
+	text := o.generator.text(number, 0)
 	o.body = append(o.body, text...)
 	o.body = append(o.body, after...)
 	o.keyRequest(number, "/complete")
 	if a, err = o.Exchange(ctx, o.request); err != nil {
-		return failed(err)
+		return outcomeOfError(err)
 	}
 	if a.Status != 200 {
-		return unexpected(a)
+		return outcomeOfStatus(a)
 	}
 	if kept, found := fenceOf(a.Body); !found || kept != fence ||
 		!bytes.Contains(a.Body, []byte(`"state":"completed"`)) || !bytes.Contains(a.Body, text) {
@@ -276,7 +276,7 @@ func (o *operator) claimAndComplete(ctx context.Context, number uint64) (outcome
 // keyRequest builds a call of the Key API. o.body has its body.
 func (o *operator) keyRequest(number uint64, call string) {
 	o.request = append(o.request[:0], "POST /v1/keys/"...)
-	o.request = o.material.appendKey(o.request, number)
+	o.request = o.generator.appendKey(o.request, number)
 	o.request = append(o.request, call...)
 	o.finishRequest()
 }
@@ -296,9 +296,9 @@ func (o *operator) finishHeaders() {
 	o.request = append(o.request, o.body...)
 }
 
-// created checks the body of an answer to /create. The service behind the gateway answers
-// in the same form.
-func created(a rawhttp.Answer, data []byte) (outcome, error) {
+// checkCreated checks that the body of an answer is {"id":"…","data":data}. POST /create and the
+// service behind the gateway both answer in this form.
+func checkCreated(a rawhttp.Answer, data []byte) (outcome, error) {
 	const before, between, idLen = `{"id":"`, `","data":`, 36
 	body, found := bytes.CutPrefix(bytes.TrimSuffix(a.Body, []byte("\n")), []byte(before))
 	if found && len(body) > idLen {
@@ -310,8 +310,7 @@ func created(a rawhttp.Answer, data []byte) (outcome, error) {
 	return done, nil
 }
 
-// failed returns the outcome for an error.
-func failed(err error) (outcome, error) {
+func outcomeOfError(err error) (outcome, error) {
 	var network net.Error
 	switch {
 	case errors.Is(err, rawhttp.ErrProtocol):
@@ -323,16 +322,16 @@ func failed(err error) (outcome, error) {
 	}
 }
 
-// unexpected returns the outcome for another status than the expected one. An error
-// status is a refusal, anything else is wrong.
-func unexpected(a rawhttp.Answer) (outcome, error) {
+// outcomeOfStatus returns the outcome for an unexpected status. An error status is a refusal,
+// anything else is wrong.
+func outcomeOfStatus(a rawhttp.Answer) (outcome, error) {
 	if a.Status < 400 {
 		return wrong, fmt.Errorf("status %d: %.200q", a.Status, a.Body)
 	}
 	return outcome(strconv.Itoa(a.Status)), fmt.Errorf("status %d: %.200q", a.Status, a.Body)
 }
 
-// fenceOf returns the member "fence" of an answer. onced writes JSON without spaces, and
+// fenceOf returns the field "fence" of an answer. onced writes JSON without spaces, and
 // no string before the fence can contain that text.
 func fenceOf(body []byte) (fence uint64, found bool) {
 	_, rest, found := bytes.Cut(body, []byte(`"fence":`))

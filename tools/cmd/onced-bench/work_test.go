@@ -18,7 +18,7 @@ const patience = 20 * time.Second
 
 func TestMaterialFollowsFromSeedAndNumber(t *testing.T) {
 	sizes := byteRange{minValue, minValue + 8}
-	m, same, other := newMaterial(1, sizes), newMaterial(1, sizes), newMaterial(2, sizes)
+	m, same, other := newGenerator(1, sizes), newGenerator(1, sizes), newGenerator(2, sizes)
 	uuid := regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`)
 	seen, lengths := map[string]bool{}, map[int]bool{}
 	for number := range uint64(1000) {
@@ -49,9 +49,9 @@ func TestMaterialFollowsFromSeedAndNumber(t *testing.T) {
 func operatorOn(t *testing.T, f *fake) *operator {
 	t.Helper()
 	o := &operator{
-		Conn:     rawhttp.New([]string{f.addr}, 0, patience),
-		material: newMaterial(7, byteRange{300, 500}),
-		recorded: make([][]byte, 4),
+		Conn:      rawhttp.New([]string{f.addr}, 0, patience),
+		generator: newGenerator(7, byteRange{300, 500}),
+		recorded:  make([][]byte, 4),
 	}
 	t.Cleanup(o.HangUp)
 	for number := range uint64(4) {

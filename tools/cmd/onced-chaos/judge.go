@@ -12,7 +12,8 @@ import (
 	"github.com/onced/onced/tools/chaos/report"
 )
 
-// judge judges a history, writes the report into dir and prints the verdict.
+// judge checks a history against onced's promises, writes the report into dir and prints the
+// verdict. A broken promise is a finding, and makes the error errInvalid.
 func judge(ctx context.Context, h *history.History, dir string, to streams) error {
 	fmt.Fprintf(to.progress, "judging %d calls\n", len(h.Calls))
 	v := check.Judge(ctx, h, check.Options{})
@@ -55,7 +56,7 @@ func printVerdict(w io.Writer, h *history.History, v *check.Verdict, dir string)
 // printEvidence prints the calls and effects of a finding, since the output may be all
 // that is kept of a run.
 func printEvidence(w io.Writer, f check.Finding) {
-	const most = 20
+	const maxLines = 20
 	var lines []string
 	for _, c := range f.Calls {
 		lines = append(lines, c.Line())
@@ -64,7 +65,7 @@ func printEvidence(w io.Writer, f check.Finding) {
 		lines = append(lines, e.Line())
 	}
 	for i, line := range lines {
-		if i == most {
+		if i == maxLines {
 			fmt.Fprintf(w, "    and %d more\n", len(lines)-i)
 			return
 		}

@@ -1,12 +1,13 @@
 // Command onced-chaos tests whether onced keeps its promises when everything around it
 // fails.
 //
-// `onced-chaos run` starts a cluster of real onced processes under load, injects faults,
-// reads everything back and judges the history of all calls. `onced-chaos check` judges a
-// history again. `onced-chaos selftest` plants bugs in a history to show that the judge
-// finds them. `onced-chaos measure` measures how a cluster behaves under a fault.
-// `onced-chaos shop` has customers try to pay twice.
-// `onced-chaos simulate` runs whole clusters in one process and in simulated time.
+//   - run starts real onced processes under load, injects faults, and judges the history: the
+//     record of every call and its answer.
+//   - check judges the history of an earlier run again.
+//   - selftest plants bugs in a history to show that the judge finds them.
+//   - measure measures how a cluster behaves under a fault.
+//   - shop simulates customers who retry their payments. None may pay twice.
+//   - simulate runs whole clusters in one process and in simulated time.
 package main
 
 import (
@@ -69,19 +70,19 @@ type commands struct {
 // returns errInvalid if something is proven wrong, and another error if that is unknown.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	var c commands
-	helped := false
+	printedHelp := false
 	parser, err := kong.New(&c,
 		kong.Name("onced-chaos"),
 		kong.Description("Faults for a onced cluster, and the check of what its clients saw. Exit status: 0 valid, 1 INVALID, 2 inconclusive or not run."),
 		kong.Writers(stdout, stderr),
-		kong.Exit(func(int) { helped = true }),
+		kong.Exit(func(int) { printedHelp = true }),
 	)
 	if err != nil {
 		return fmt.Errorf("build command line: %w", err)
 	}
 	command, err := parser.Parse(args)
 	switch {
-	case helped:
+	case printedHelp:
 		return nil
 	case err != nil:
 		return fmt.Errorf("read arguments: %w", err)

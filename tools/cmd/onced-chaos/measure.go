@@ -30,7 +30,6 @@ type measureCommand struct {
 	PowerCuts powerCutsCommand `cmd:"" help:"What cutting the power of all nodes takes of the acknowledged, and what it takes of a onced that does not sync. Needs root."`
 }
 
-// clusterOptions has the options of the cluster to measure.
 type clusterOptions struct {
 	Loopback    bool     `help:"Run the nodes on loopback, without hosts and disks of their own: needs no root, and cannot cut links or power. Without root it is so in any case."`
 	Onced       string   `placeholder:"FILE" help:"The onced to measure. Default: it is built from the source in the working directory."`
@@ -46,14 +45,14 @@ type clusterOptions struct {
 // measurement measures something on a running cluster.
 type measurement func(context.Context, *fault.Cluster) error
 
-// withCluster starts a fresh cluster, runs do on it, which makes these kinds of faults, and removes
-// it. If no binary is given, it builds onced with the build tags. An error contains the last log
-// lines of each node, since nothing else is kept.
-func (l *clusterOptions) withCluster(ctx context.Context, binary, tags string, faults []string, to streams, do measurement) (err error) {
+// withCluster starts a fresh cluster, calls do, and removes the cluster. faults are the kinds that
+// do will inject. If binary is empty, it builds onced with the build tags. An error contains the
+// last log lines of each node, since nothing else is kept.
+func (opts *clusterOptions) withCluster(ctx context.Context, binary, tags string, faults []string, to streams, do measurement) (err error) {
 	if os.Geteuid() != 0 {
-		l.Loopback = true
+		opts.Loopback = true
 	}
-	if !l.Loopback {
+	if !opts.Loopback {
 		if err := fault.Installed(faults); err != nil {
 			return err
 		}
@@ -73,23 +72,23 @@ func (l *clusterOptions) withCluster(ctx context.Context, binary, tags string, f
 	if binary, err = filepath.Abs(binary); err != nil {
 		return fmt.Errorf("find onced: %w", err)
 	}
-	c, err := fault.New(ctx, fault.Options{Binary: binary, Dir: scratch, Loopback: l.Loopback, DiskSize: measuredDisk, Names: fault.NeedNames(faults), SyncTime: l.syncTime})
+	c, err := fault.New(ctx, fault.Options{Binary: binary, Dir: scratch, Loopback: opts.Loopback, DiskSize: measuredDisk, Names: fault.NeedNames(faults), SyncTime: opts.syncTime})
 	if err != nil {
 		return err
 	}
 	defer func() {
 		err = errors.Join(err, c.Stop(context.WithoutCancel(ctx)))
 		if err != nil && ctx.Err() == nil {
-			err = errors.Join(err, lastWords(c))
+			err = errors.Join(err, logTails(c))
 		}
 	}()
-	if l.prepare != nil {
-		if err := l.prepare(ctx, c); err != nil {
+	if opts.prepare != nil {
+		if err := opts.prepare(ctx, c); err != nil {
 			return err
 		}
 	}
 	fmt.Fprintf(to.progress, "starting %d nodes\n", len(c.Nodes))
-	if err := c.Start(ctx, append([]string{"--raft-profile", l.RaftProfile}, l.Flags...)...); err != nil {
+	if err := c.Start(ctx, append([]string{"--raft-profile", opts.RaftProfile}, opts.Flags...)...); err != nil {
 		return err
 	}
 	return do(ctx, c)
@@ -99,48 +98,49 @@ func (l *clusterOptions) withCluster(ctx context.Context, binary, tags string, f
 // a log segment of 64 MiB. Only what is written takes space on the machine.
 const measuredDisk = 16 << 30
 
-// lastWords returns an error with the last log lines of each node.
-func lastWords(c *fault.Cluster) error {
+// logTails returns an error with the last log lines of each node.
+func logTails(c *fault.Cluster) error {
 	var all []error
 	for _, m := range c.Nodes {
-		said, err := m.Said(max(0, m.LogSize()-2000))
-		all = append(all, fmt.Errorf("%s said last: %s", m.Name(), said), err)
+		tail, err := m.Said(max(0, m.LogSize()-2000))
+		all = append(all, fmt.Errorf("%s said last: %s", m.Name(), tail), err)
 	}
 	return errors.Join(all...)
 }
 
-// checkStrikes returns an error if one of these kinds of faults cannot be measured here.
-func (l *clusterOptions) checkStrikes(kinds []string) error {
-	l.Loopback = l.Loopback || os.Geteuid() != 0
-	all := fault.Strikes(l.Loopback)
+// checkFaultKinds returns an error if one of these kinds of faults cannot be measured here.
+func (opts *clusterOptions) checkFaultKinds(kinds []string) error {
+	opts.Loopback = opts.Loopback || os.Geteuid() != 0
+	all := fault.Strikes(opts.Loopback)
 	for _, kind := range kinds {
 		if !slices.Contains(all, kind) {
 			return fmt.Errorf("the fault %q cannot be made here: there are %s", kind, strings.Join(all, ", "))
 		}
 	}
-	if l.Loopback {
+	if opts.Loopback {
 		return nil
 	}
 	return fault.Installed(kinds)
 }
 
-// withUsers runs do with these kinds of users, on a fresh cluster that is prepared for a kind of
-// fault. root is that of the repository; gateways do not need it.
-func (l clusterOptions) withUsers(ctx context.Context, kind, root string, chosen []string, to streams, do func(*fault.Cluster, *measure.Users) error) (err error) {
+// withUsers calls do on a fresh cluster that is prepared for one kind of fault. It first starts a
+// service, and the chosen users of the cluster, such as "gateway", "python" or "haproxy". root is
+// the repository's directory. It may be empty if only "gateway" is chosen.
+func (opts clusterOptions) withUsers(ctx context.Context, kind, root string, chosen []string, to streams, do func(*fault.Cluster, *measure.Users) error) (err error) {
 	service, stop := "", func() error { return nil }
 	defer func() { err = errors.Join(err, stop()) }()
-	l.prepare = func(ctx context.Context, c *fault.Cluster) error {
+	opts.prepare = func(ctx context.Context, c *fault.Cluster) error {
 		url, stopService, err := measure.Serve(ctx, c)
 		if err != nil {
 			return err
 		}
 		service, stop = url, stopService
 		if slices.Contains(chosen, "haproxy") { // it uses the gateways in the nodes
-			l.Flags = append(slices.Clone(l.Flags), "--upstream", service)
+			opts.Flags = append(slices.Clone(opts.Flags), "--upstream", service)
 		}
 		return nil
 	}
-	return l.withCluster(ctx, l.Onced, "", []string{kind}, to, func(ctx context.Context, c *fault.Cluster) (err error) {
+	return opts.withCluster(ctx, opts.Onced, "", []string{kind}, to, func(ctx context.Context, c *fault.Cluster) (err error) {
 		if kind == "loading-node" {
 			if err := c.StoreKeys(ctx); err != nil {
 				return err
@@ -165,7 +165,6 @@ type failoverCommand struct {
 	SyncTime time.Duration `default:"350ms" help:"How long a sync takes in slow-syncs and slow-follower."`
 }
 
-// Run prints the figures.
 func (m *failoverCommand) Run(ctx context.Context, to streams) (err error) {
 	if m.Tries < 1 || m.SyncTime <= 0 || m.Every <= 0 {
 		return errors.New("--tries is at least 1, and --every and --sync-time more than 0")
@@ -177,7 +176,7 @@ func (m *failoverCommand) Run(ctx context.Context, to streams) (err error) {
 		}
 		tags = "resident"
 	}
-	if err := m.checkStrikes(m.Faults); err != nil {
+	if err := m.checkFaultKinds(m.Faults); err != nil {
 		return err
 	}
 	if len(m.Faults) == 0 {
@@ -229,7 +228,6 @@ type clientsCommand struct {
 	Only  []string      `default:"gateway,go,node,python,haproxy" enum:"gateway,go,node,python,haproxy" placeholder:"CLIENT" help:"Clients: gateway (onced gateway), go, node, python, haproxy. Node.js, Python and HAProxy must be installed."`
 }
 
-// Run prints the figures.
 func (m *clientsCommand) Run(ctx context.Context, to streams) (err error) {
 	if m.Tries < 1 || m.Every <= 0 {
 		return errors.New("--tries is at least 1, and --every more than 0")
@@ -238,7 +236,7 @@ func (m *clientsCommand) Run(ctx context.Context, to streams) (err error) {
 		return err
 	}
 	m.Loopback = m.Loopback || slices.Contains(fault.Strikes(true), m.Fault)
-	if err := m.checkStrikes([]string{m.Fault}); err != nil {
+	if err := m.checkFaultKinds([]string{m.Fault}); err != nil {
 		return err
 	}
 	root, err := product.Root(ctx)
@@ -257,7 +255,6 @@ type rollingCommand struct {
 	Rounds int `default:"5" help:"How often every node is restarted."`
 }
 
-// Run prints the figures.
 func (m *rollingCommand) Run(ctx context.Context, to streams) error {
 	if m.Rounds < 1 {
 		return errors.New("--rounds is at least 1")
@@ -278,7 +275,6 @@ type recoveryCommand struct {
 	Tries int   `default:"5" help:"How often all nodes are killed, for each number of keys."`
 }
 
-// Run prints the figures.
 func (m *recoveryCommand) Run(ctx context.Context, to streams) error {
 	if m.Tries < 1 || slices.ContainsFunc(m.Keys, func(n int) bool { return n < 1 }) {
 		return errors.New("--keys and --tries are at least 1")
@@ -298,8 +294,8 @@ func (m *recoveryCommand) Run(ctx context.Context, to streams) error {
 }
 
 // powerCutsCommand cuts the power of all nodes, and counts the acknowledged answers that are lost.
-// There must be none. A onced that is built not to sync its log is the control: it must lose some.
-// Otherwise the measurement could not have seen a loss.
+// There must be none. As a control, it does the same to a build that does not sync its log. That
+// build must lose answers, which proves that the measurement can see a loss.
 type powerCutsCommand struct {
 	clusterOptions
 	Cuts        int    `default:"200" help:"How often the power of all nodes is cut."`

@@ -61,16 +61,16 @@ func (r *runCommand) Run(ctx context.Context, to streams) error {
 	if err := os.MkdirAll(logs, 0o700); err != nil {
 		return fmt.Errorf("make directory: %w", err)
 	}
-	h, err := r.make(ctx, logs, to.progress)
+	h, err := r.runCluster(ctx, logs, to.progress)
 	if err != nil {
 		return err
 	}
 	return judge(ctx, h, r.Out, to)
 }
 
-// make starts the cluster, and returns the history that record makes with it. It leaves nothing
-// behind but the history and the logs.
-func (r *runCommand) make(ctx context.Context, logs string, progress io.Writer) (h *history.History, err error) {
+// runCluster starts a cluster, runs load and faults on it, and returns the history. It removes
+// everything but the history and the logs.
+func (r *runCommand) runCluster(ctx context.Context, logs string, progress io.Writer) (h *history.History, err error) {
 	scratch, err := os.MkdirTemp("", "onced-chaos-")
 	if err != nil {
 		return nil, fmt.Errorf("make directory: %w", err)
@@ -106,7 +106,7 @@ func (r *runCommand) make(ctx context.Context, logs string, progress io.Writer) 
 		return nil, fmt.Errorf("listen for the upstream: %w", err)
 	}
 	defer upstream.Close()
-	run := &running{runCommand: r, cluster: c, progress: progress}
+	run := &activeRun{runCommand: r, cluster: c, progress: progress}
 	kinds, err := run.chooseKinds()
 	if err != nil {
 		return nil, err
@@ -131,22 +131,21 @@ func (r *runCommand) minutes(kinds int) int {
 // MiB. Only what is written takes space on the machine.
 const diskSize = 2 << 30
 
-// running is a run in progress.
-type running struct {
+type activeRun struct {
 	*runCommand
-	cluster  *fault.Cluster
-	progress io.Writer
-	writer   *history.Writer
-	load     *load.Load
-	began    time.Time
-	failures []string
+	cluster   *fault.Cluster
+	progress  io.Writer
+	writer    *history.Writer
+	load      *load.Load
+	startedAt time.Time
+	failures  []string // what went wrong apart from the calls, such as a node that crashed
 }
 
-func (r *running) clock() history.Nano { return history.Span(time.Since(r.began)) }
+func (r *activeRun) clock() history.Nano { return history.Span(time.Since(r.startedAt)) }
 
 // nodes returns the addresses for the clients. A node that came back under a new id keeps
 // its first id here.
-func (r *running) nodes() (nodes []load.Node) {
+func (r *activeRun) nodes() (nodes []load.Node) {
 	for _, m := range r.cluster.Nodes {
 		nodes = append(nodes, load.Node{ID: m.ID, API: m.API(), Gateway: m.Gateway()})
 	}
@@ -155,20 +154,20 @@ func (r *running) nodes() (nodes []load.Node) {
 
 // record keeps clients working while faults are injected. When all is healed, it reads the keys
 // back from every node, and stops the nodes. It returns the history of all calls and faults.
-func (r *running) record(ctx context.Context, on net.Listener, kinds []string) (h *history.History, err error) {
+func (r *activeRun) record(ctx context.Context, listener net.Listener, kinds []string) (h *history.History, err error) {
 	file, err := os.OpenFile(filepath.Join(r.Out, "history.ndjson"), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("create history: %w", err)
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	about := history.Run{Seed: r.Seed, Started: time.Now().UTC(), Faults: kinds, TTL: history.Span(r.TTL), Load: history.Span(r.Duration)}
-	about.Host, _ = os.Hostname()
+	header := history.Run{Seed: r.Seed, Started: time.Now().UTC(), Faults: kinds, TTL: history.Span(r.TTL), Load: history.Span(r.Duration)}
+	header.Host, _ = os.Hostname()
 	for _, n := range r.nodes() {
-		about.Nodes = append(about.Nodes, n.ID)
+		header.Nodes = append(header.Nodes, n.ID)
 	}
-	r.began = time.Now()
-	r.writer = history.NewWriter(file, about)
-	upstream := load.StartUpstream(on, r.writer, r.clock)
+	r.startedAt = time.Now()
+	r.writer = history.NewWriter(file, header)
+	upstream := load.StartUpstream(listener, r.writer, r.clock)
 	r.load = load.New(load.Config{
 		Nodes: r.nodes(), Dial: r.cluster.DialContext, File: r.cluster.File, History: r.writer, Clock: r.clock, Seed: r.Seed, Scripts: r.Scripts, TTL: r.TTL,
 	})
@@ -181,55 +180,55 @@ func (r *running) record(ctx context.Context, on net.Listener, kinds []string) (
 	r.readBack(ctx)
 	upstream.Close()
 	r.terminate(ctx)
-	if err := r.readLogs(); err != nil {
+	if err := r.findCrashes(); err != nil {
 		return nil, err
 	}
 	return r.writer.Finish(history.End{At: r.clock(), LoadEnded: loadEnded, Failures: r.failures})
 }
 
 // terminate stops every node with SIGTERM, as an operator does.
-func (r *running) terminate(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, stoppedWithin)
+func (r *activeRun) terminate(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	said := make([]string, len(r.cluster.Nodes))
+	problems := make([]string, len(r.cluster.Nodes))
 	for i, m := range r.cluster.Nodes {
 		wg.Go(func() {
 			if status, err := m.Terminate(ctx); err != nil || status != 0 {
-				said[i] = fmt.Sprintf("%s did not stop as it should: status %d, %v", m.Name(), status, err)
+				problems[i] = fmt.Sprintf("%s did not stop as it should: status %d, %v", m.Name(), status, err)
 			}
 		})
 	}
 	wg.Wait()
-	for _, what := range said {
+	for _, what := range problems {
 		if what != "" {
 			r.fail("%s", what)
 		}
 	}
 }
 
-// readLogs looks for nodes that crashed. A node that exits on purpose logs the reason in
+// findCrashes looks for nodes that crashed. A node that exits on purpose logs the reason in
 // another form.
-func (r *running) readLogs() error {
+func (r *activeRun) findCrashes() error {
 	for _, m := range r.cluster.Nodes {
-		said, err := os.ReadFile(m.Log)
+		log, err := os.ReadFile(m.Log)
 		if err != nil {
 			return fmt.Errorf("read log of %s: %w", m.ID, err)
 		}
 		for _, sign := range []string{"\npanic: ", "\nfatal error: ", "\nSIG"} {
-			if at := bytes.Index(said, []byte(sign)); at >= 0 {
-				r.fail("%s fell over: %.200s", m.ID, said[at+1:])
+			if at := bytes.Index(log, []byte(sign)); at >= 0 {
+				r.fail("%s fell over: %.200s", m.ID, log[at+1:])
 			}
 		}
 	}
 	return nil
 }
 
-// stoppedWithin bounds the stop of a node, which is promised within 30 s.
-const stoppedWithin = 35 * time.Second
+// stopTimeout is a little more than the 30 s within which a node promises to stop.
+const stopTimeout = 35 * time.Second
 
 // chooseKinds returns the kinds of faults that the flags select.
-func (r *running) chooseKinds() ([]string, error) {
+func (r *activeRun) chooseKinds() ([]string, error) {
 	all := r.cluster.Kinds()
 	switch {
 	case len(r.Faults) == 0:
@@ -245,8 +244,8 @@ func (r *running) chooseKinds() ([]string, error) {
 	return r.Faults, nil
 }
 
-// underLoad runs the load and the faults. It returns when the load ended.
-func (r *running) underLoad(ctx context.Context, kinds []string) history.Nano {
+// underLoad runs the load and the faults. It returns the time at which the load ended.
+func (r *activeRun) underLoad(ctx context.Context, kinds []string) history.Nano {
 	loading, endLoad := context.WithCancel(ctx)
 	defer endLoad()
 	watching, unwatch := context.WithCancel(ctx)
@@ -257,7 +256,7 @@ func (r *running) underLoad(ctx context.Context, kinds []string) history.Nano {
 	helpers.Go(func() { status.watch(watching, r.nodes(), r.writer, r.clock) })
 	helpers.Go(func() { r.showProgress(watching) })
 	clients.Go(func() { r.load.Run(loading) })
-	if err := r.breakThings(ctx, kinds); err != nil {
+	if err := r.injectFaults(ctx, kinds); err != nil {
 		r.fail("%v", err)
 	}
 	if ctx.Err() == nil {
@@ -273,41 +272,41 @@ func (r *running) underLoad(ctx context.Context, kinds []string) history.Nano {
 	return ended
 }
 
-// breakThings injects one fault after the other until the time is over and each kind was injected.
-// Then it injects again those kinds of which there is no evidence that they had an effect.
-func (r *running) breakThings(ctx context.Context, kinds []string) error {
-	until := r.began.Add(r.Duration)
+// injectFaults injects one fault after the other, until the time is over and each kind was injected.
+// A fault should leave evidence: something that shows it had an effect. Kinds without evidence are
+// injected again, in up to maxRepeats more rounds.
+func (r *activeRun) injectFaults(ctx context.Context, kinds []string) error {
+	until := r.startedAt.Add(r.Duration)
 	if len(kinds) == 0 {
 		_ = sleep(ctx, time.Until(until)) // if ctx ends, the caller gives the run up
 		return nil
 	}
-	unseen := slices.Clone(kinds)
-	for round := range uint64(1 + againAtMost) {
-		plan, err := fault.NewPlanner(r.Seed+round, unseen)
+	unproven := slices.Clone(kinds)
+	for round := range uint64(1 + maxRepeats) {
+		plan, err := fault.NewPlanner(r.Seed+round, unproven)
 		if err != nil {
 			return err
 		}
-		missing := slices.Clone(unseen)
-		for ctx.Err() == nil && (len(missing) > 0 || time.Now().Before(until)) {
+		notInjected := slices.Clone(unproven)
+		for ctx.Err() == nil && (len(notInjected) > 0 || time.Now().Before(until)) {
 			step := plan.Next()
 			effective, err := r.inject(ctx, step)
 			if err != nil {
 				return err
 			}
-			missing = without(missing, step.Kinds)
+			notInjected = without(notInjected, step.Kinds)
 			if effective {
-				unseen = without(unseen, step.Kinds)
+				unproven = without(unproven, step.Kinds)
 			}
 		}
-		if len(unseen) == 0 || ctx.Err() != nil {
+		if len(unproven) == 0 || ctx.Err() != nil {
 			return nil
 		}
 	}
 	return nil
 }
 
-// againAtMost is how often a kind without evidence is repeated.
-const againAtMost = 2
+const maxRepeats = 2
 
 func without(kinds, those []string) []string {
 	return slices.DeleteFunc(kinds, func(kind string) bool { return slices.Contains(those, kind) })
@@ -315,11 +314,11 @@ func without(kinds, those []string) []string {
 
 // inject runs a step and reports whether there is evidence of an effect. After an error
 // the cluster is still broken, and no further fault may be injected.
-func (r *running) inject(ctx context.Context, step fault.Step) (effective bool, err error) {
+func (r *activeRun) inject(ctx context.Context, step fault.Step) (effective bool, err error) {
 	if sleep(ctx, step.Pause) != nil {
 		return false, nil
 	}
-	e := r.cluster.Inject(ctx, r.began, step)
+	e := r.cluster.Inject(ctx, r.startedAt, step)
 	f := &history.Fault{Kind: e.Kind, Nodes: e.Nodes, Begin: history.Span(e.Begin), End: history.Span(e.End), Evidence: e.Evidence}
 	if e.Err != nil {
 		f.Error = e.Err.Error()
@@ -334,7 +333,7 @@ func (r *running) inject(ctx context.Context, step fault.Step) (effective bool, 
 	return e.Evidence != "", nil
 }
 
-func (r *running) printFault(f *history.Fault) {
+func (r *activeRun) printFault(f *history.Fault) {
 	line := fmt.Sprintf("%9s  %s", f.Begin, f.Kind)
 	switch {
 	case f.Error != "":
@@ -347,14 +346,13 @@ func (r *running) printFault(f *history.Fault) {
 	fmt.Fprintln(r.progress, line)
 }
 
-func (r *running) fail(format string, args ...any) {
+func (r *activeRun) fail(format string, args ...any) {
 	r.failures = append(r.failures, fmt.Sprintf(format, args...))
 }
 
-// progressEvery is the interval between two lines of progress.
 const progressEvery = 5 * time.Second
 
-func (r *running) showProgress(ctx context.Context) {
+func (r *activeRun) showProgress(ctx context.Context) {
 	for sleep(ctx, progressEvery) == nil {
 		made, answered := r.load.Calls()
 		fmt.Fprintf(r.progress, "%9s  %d calls, %d answered\n", r.clock(), made, answered)
@@ -362,16 +360,16 @@ func (r *running) showProgress(ctx context.Context) {
 }
 
 // readBack waits until all nodes have applied the same log, and reads from all of them.
-func (r *running) readBack(ctx context.Context) {
+func (r *activeRun) readBack(ctx context.Context) {
 	status := newStatusClient(r.cluster.DialContext, r.cluster.File)
 	defer status.close()
 	fmt.Fprintln(r.progress, "reading everything back")
-	if err := status.awaitSame(ctx, r.nodes(), r.writer); err != nil {
+	if err := status.awaitEqualIndexes(ctx, r.nodes(), r.writer); err != nil {
 		r.fail("%v", err)
 		return
 	}
 	r.load.ReadBack(ctx)
-	if err := status.awaitSame(ctx, r.nodes(), r.writer); err != nil {
+	if err := status.awaitEqualIndexes(ctx, r.nodes(), r.writer); err != nil {
 		r.fail("%v", err)
 	}
 }

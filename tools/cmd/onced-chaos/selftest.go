@@ -16,6 +16,7 @@ import (
 )
 
 // selftestCommand plants bugs in a valid history, and checks that the judge finds each.
+// A bug is an edit of the history, which one of the judge's rules must report (see package plant).
 type selftestCommand struct {
 	History  string        `placeholder:"FILE" help:"A valid history to plant in. Default: some are made, with a node in this process, until each fault had its place."`
 	Duration time.Duration `default:"8s" help:"How long that is loaded."`
@@ -39,31 +40,31 @@ func (s *selftestCommand) Run(ctx context.Context, to streams) error {
 		}
 		return plantAll(ctx, to.out, h, plant.Faults()).err()
 	}
-	unseen := trial{left: plant.Faults()}
+	result := plantResult{pending: plant.Faults()}
 	for i := range uint64(selftestHistories) {
 		h, err := makeHistory(ctx, s.Seed+i, s.Duration)
 		if err != nil {
 			return err
 		}
-		if unseen = plantAll(ctx, to.out, h, unseen.left); unseen.wrong != nil || len(unseen.left) == 0 {
+		if result = plantAll(ctx, to.out, h, result.pending); result.fatal != nil || len(result.pending) == 0 {
 			break
 		}
 	}
-	return unseen.err()
+	return result.err()
 }
 
-// trial is the result of planting bugs in one history.
-type trial struct {
-	left  []plant.Fault // to be tried in another history
-	why   []error       // the reason for each of them
-	wrong error         // an error that no other history can resolve
+// plantResult is the result of planting bugs in one history.
+type plantResult struct {
+	pending []plant.Fault // bugs to try in another history
+	reasons []error       // why each of them is pending
+	fatal   error         // an error that no other history can resolve
 }
 
-func (t trial) err() error {
-	if t.wrong == nil && len(t.left) > 0 {
-		return fmt.Errorf("%w: %w", errInvalid, errors.Join(t.why...))
+func (t plantResult) err() error {
+	if t.fatal == nil && len(t.pending) > 0 {
+		return fmt.Errorf("%w: %w", errInvalid, errors.Join(t.reasons...))
 	}
-	return t.wrong
+	return t.fatal
 }
 
 // Reasons to try a bug in another history.
@@ -73,36 +74,36 @@ var (
 )
 
 // plantAll plants each bug in h, one at a time, and prints the verdicts.
-func plantAll(ctx context.Context, out io.Writer, h *history.History, faults []plant.Fault) (t trial) {
+func plantAll(ctx context.Context, out io.Writer, h *history.History, faults []plant.Fault) (t plantResult) {
 	options := check.Options{MinCalls: selftestCalls}
-	whole := check.Judge(ctx, h, options)
-	fmt.Fprintf(out, "%-12s nothing planted, %d calls on %d keys\n", whole.Outcome, whole.Calls.All, whole.Keys)
-	if whole.Outcome != check.Valid {
-		printVerdict(out, h, whole, "")
-		t.wrong = fmt.Errorf("%w: the judge finds fault with a history as it should be, or the history is no good", errInvalid)
+	baseline := check.Judge(ctx, h, options)
+	fmt.Fprintf(out, "%-12s nothing planted, %d calls on %d keys\n", baseline.Outcome, baseline.Calls.All, baseline.Keys)
+	if baseline.Outcome != check.Valid {
+		printVerdict(out, h, baseline, "")
+		t.fatal = fmt.Errorf("%w: the judge finds fault with a history as it should be, or the history is no good", errInvalid)
 		return t
 	}
 	var missed []error
 	for _, f := range faults {
-		err := seen(ctx, h, f, options)
+		err := plantAndJudge(ctx, h, f, options)
 		switch {
 		case err == nil:
 			fmt.Fprintf(out, "%-12s %s\n", check.Invalid, f.Name)
 		case errors.Is(err, errNoPlace) || errors.Is(err, errOtherRule):
-			t.left, t.why = append(t.left, f), append(t.why, fmt.Errorf("%s: %w", f.Name, err))
+			t.pending, t.reasons = append(t.pending, f), append(t.reasons, fmt.Errorf("%s: %w", f.Name, err))
 		default:
 			fmt.Fprintf(out, "%-12s %s: %v\n", "MISSED", f.Name, err)
 			missed = append(missed, fmt.Errorf("%s: %w", f.Name, err))
 		}
 	}
 	if len(missed) > 0 {
-		t.wrong = fmt.Errorf("%w: the judge misses what is wrong: %w", errInvalid, errors.Join(missed...))
+		t.fatal = fmt.Errorf("%w: the judge misses what is wrong: %w", errInvalid, errors.Join(missed...))
 	}
 	return t
 }
 
-// seen plants f, and returns an error unless f's rule finds it.
-func seen(ctx context.Context, h *history.History, f plant.Fault, o check.Options) error {
+// plantAndJudge plants f, and returns an error unless f's rule finds it.
+func plantAndJudge(ctx context.Context, h *history.History, f plant.Fault, o check.Options) error {
 	planted, ok, err := f.In(h)
 	switch {
 	case err != nil:

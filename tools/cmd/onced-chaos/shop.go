@@ -74,9 +74,9 @@ func (c *shopCommand) runOne(ctx context.Context, name, dir string, out io.Write
 	if err = errors.Join(err, os.Mkdir(dir, 0o700)); err != nil {
 		return err
 	}
-	l := clusterOptions{Loopback: true, RaftProfile: "lan"}
-	var verdict error // the last lines of the nodes' logs would not explain it
-	err = l.withCluster(ctx, c.Onced, "", nil, streams{progress: io.Discard}, func(ctx context.Context, cluster *fault.Cluster) error {
+	opts := clusterOptions{Loopback: true, RaftProfile: "lan"}
+	var verdict error // kept apart from err, to which withCluster would add the nodes' logs
+	err = opts.withCluster(ctx, c.Onced, "", nil, streams{progress: io.Discard}, func(ctx context.Context, cluster *fault.Cluster) error {
 		err := shop.Run(ctx, shop.Config{Name: name, Cluster: cluster, Dir: dir, Service: []string{self, "shop-service"}, Flags: c.Flags, Length: c.For}, out)
 		if errors.Is(err, shop.ErrViolated) {
 			verdict, err = err, nil

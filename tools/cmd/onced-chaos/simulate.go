@@ -20,10 +20,11 @@ import (
 	"github.com/tetratelabs/wazero/sys"
 )
 
-// simulateCommand builds the simulation of a cluster, which is a Go test, from source. It runs it
-// with one seed after another, until enough of the injected faults had an effect. As WebAssembly, a
-// seed gives exactly the same run each time, because clocks, sleeps and random numbers come from
-// this program. As a native program it is faster, but timing differs between runs.
+// simulateCommand runs the simulation of a cluster with one seed after another, until enough faults
+// had an effect. The simulation is a Go test in tools/chaos/simulation, which it builds from source.
+//
+// As WebAssembly, a seed gives exactly the same run each time, because this program supplies clocks,
+// sleeps and random numbers. As a native program it is faster, but timing differs between runs.
 type simulateCommand struct {
 	Seed      uint64 `default:"1" help:"The seed of the first run; each later one has the next."`
 	Faults    int    `default:"0" help:"Go on until so many faults had an effect; 0: one run."`
@@ -37,7 +38,6 @@ type simulateCommand struct {
 	Source    string `default:"." type:"existingdir" help:"The repository."`
 }
 
-// Run runs the simulation.
 func (c *simulateCommand) Run(ctx context.Context, s streams) error {
 	if c.Faults < 0 || c.RunFaults < 1 || c.Jobs < 0 {
 		return errors.New("--faults, --run-faults and --jobs: use 0, 1 and 0 at least")
@@ -51,9 +51,9 @@ func (c *simulateCommand) Run(ctx context.Context, s streams) error {
 	if err != nil {
 		return err
 	}
-	all := &simulations{simulateCommand: c, out: s.out, runProgram: native(program)}
+	all := &simulations{simulateCommand: c, out: s.out, runProgram: nativeRunner(program)}
 	if !c.Native {
-		m, err := newMachine(ctx, program)
+		m, err := newWasmRunner(ctx, program)
 		if err != nil {
 			return err
 		}
@@ -93,12 +93,12 @@ type simulations struct {
 
 	mu        sync.Mutex
 	out       io.Writer
-	started   uint64 // runs
-	tried     int    // faults injected
+	started   uint64 // runs started so far
+	injected  int    // faults injected
 	effective int    // of these, faults that were seen to have an effect
 	keys      int
 	undecided int   // of these, keys with too many calls to search for a legal order of them
-	failed    error // of the first run that failed
+	firstErr  error // of the first run that failed
 }
 
 // run runs seeds until enough faults had an effect, or until one fails.
@@ -120,26 +120,25 @@ func (s *simulations) run(ctx context.Context) error {
 	select {
 	case <-ended:
 	case <-ctx.Done():
-		// WebAssembly runs cannot be interrupted: the check in every loop would make them half as
-		// fast. So they go on until this process exits. Native runs are processes of their own.
-		// They have been killed, so wait for them.
+		// Native runs are processes, which ctx has killed: wait for them. WebAssembly runs go on until
+		// this process exits. Making them interruptible would halve their speed.
 		if s.Native {
 			<-ended
 		}
 		return ctx.Err()
 	}
-	if s.failed == nil {
+	if s.firstErr == nil {
 		fmt.Fprintf(s.out, "%d runs, %d faults of which %d had an effect: no promise was broken; %d of %d keys were not judged by an order of their calls\n",
-			s.started, s.tried, s.effective, s.undecided, s.keys)
+			s.started, s.injected, s.effective, s.undecided, s.keys)
 	}
-	return s.failed
+	return s.firstErr
 }
 
 // nextSeed returns the next seed, or false if no more are needed.
 func (s *simulations) nextSeed(ctx context.Context) (seed uint64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.failed != nil || ctx.Err() != nil || s.started > 0 && s.effective >= s.Faults {
+	if s.firstErr != nil || ctx.Err() != nil || s.started > 0 && s.effective >= s.Faults {
 		return 0, false
 	}
 	s.started++
@@ -162,23 +161,23 @@ func (s *simulations) runSeed(ctx context.Context, seed uint64) {
 	defer s.mu.Unlock()
 	text := strings.TrimSuffix(printed.String(), "PASS\n")
 	_, _ = io.WriteString(s.out, text)
-	var effective, tried, undecided, keys int
+	var effective, injected, undecided, keys int
 	if at := strings.LastIndex(text, "seed "); at >= 0 {
 		var n uint64
-		_, _ = fmt.Sscanf(text[at:], "seed %d: %d of %d faults had an effect, %d of %d keys", &n, &effective, &tried, &undecided, &keys)
+		_, _ = fmt.Sscanf(text[at:], "seed %d: %d of %d faults had an effect, %d of %d keys", &n, &effective, &injected, &undecided, &keys)
 	}
 	if err == nil && effective == 0 {
 		err = errors.New("no fault had an effect")
 	}
-	s.effective, s.tried = s.effective+effective, s.tried+tried
+	s.effective, s.injected = s.effective+effective, s.injected+injected
 	s.undecided, s.keys = s.undecided+undecided, s.keys+keys
-	if err != nil && s.failed == nil {
-		s.failed = fmt.Errorf("%w: seed %d: %w; to see it again: %s", errInvalid, seed, err, s.replay(seed))
+	if err != nil && s.firstErr == nil {
+		s.firstErr = fmt.Errorf("%w: seed %d: %w; to see it again: %s", errInvalid, seed, err, s.replayCommand(seed))
 	}
 }
 
-// replay returns the command that runs a seed again.
-func (s *simulations) replay(seed uint64) string {
+// replayCommand returns the command that runs a seed again.
+func (s *simulations) replayCommand(seed uint64) string {
 	command := fmt.Sprintf("scripts/simulate --seed %d --run-faults %d", seed, s.RunFaults)
 	if s.Native {
 		command += " --native"
@@ -196,7 +195,7 @@ func (c *simulateCommand) arguments(seed uint64) []string {
 	}
 }
 
-func native(program string) runner {
+func nativeRunner(program string) runner {
 	return func(ctx context.Context, _ uint64, args []string, out io.Writer) error {
 		cmd := exec.CommandContext(ctx, program, args...)
 		cmd.Stdout, cmd.Stderr = out, out
@@ -204,20 +203,20 @@ func native(program string) runner {
 	}
 }
 
-// machine runs the simulation as WebAssembly. Clocks and random numbers depend on the seed alone.
+// wasmRunner runs the simulation as WebAssembly. Clocks and random numbers depend only on the seed.
 // It is never closed, because runs may still use it when the command is interrupted.
-type machine struct {
+type wasmRunner struct {
 	runtime wazero.Runtime
 	program wazero.CompiledModule
 }
 
-func newMachine(ctx context.Context, program string) (*machine, error) {
+func newWasmRunner(ctx context.Context, program string) (*wasmRunner, error) {
 	code, err := os.ReadFile(program)
 	if err != nil {
 		return nil, fmt.Errorf("read the simulation: %w", err)
 	}
 	r := wazero.NewRuntime(ctx)
-	m := &machine{runtime: r}
+	m := &wasmRunner{runtime: r}
 	if _, err := wasi_snapshot_preview1.Instantiate(ctx, r); err != nil {
 		return nil, errors.Join(fmt.Errorf("start the machine: %w", err), r.Close(ctx))
 	}
@@ -231,7 +230,7 @@ func newMachine(ctx context.Context, program string) (*machine, error) {
 // depend on it.
 const epoch = 1_700_000_000_000_000_000
 
-func (m *machine) run(ctx context.Context, seed uint64, args []string, out io.Writer) error {
+func (m *wasmRunner) run(ctx context.Context, seed uint64, args []string, out io.Writer) error {
 	now := int64(epoch)
 	tick := func() int64 { now += 1000; return now } // each reading of a clock takes a microsecond
 	var key [32]byte

@@ -17,20 +17,19 @@ import (
 	"github.com/onced/onced/tools/chaos/load"
 )
 
-// statusClient asks the nodes during a run who leads, and at its end whether all hold the same
-// state. It writes their answers into the history, for the check, but not its requests.
+// statusClient asks the nodes who leads during a run, and whether their states are equal at its
+// end. It writes the leaders and the state hashes into the history. Its requests are not recorded.
 type statusClient struct{ http *http.Client }
 
-// askWithin bounds one request.
-const askWithin = 2 * time.Second
+const statusTimeout = 2 * time.Second
 
 func newStatusClient(dial func(context.Context, string, string) (net.Conn, error), file *cert.File) *statusClient {
-	return &statusClient{&http.Client{Timeout: askWithin, Transport: file.Operator(&http.Transport{DialContext: dial, MaxIdleConnsPerHost: 4, IdleConnTimeout: 5 * time.Second})}}
+	return &statusClient{&http.Client{Timeout: statusTimeout, Transport: file.Operator(&http.Transport{DialContext: dial, MaxIdleConnsPerHost: 4, IdleConnTimeout: 5 * time.Second})}}
 }
 
 func (c *statusClient) close() { c.http.CloseIdleConnections() }
 
-// probeEvery is how often awaitSame asks.
+// probeEvery is how often awaitEqualIndexes asks.
 const probeEvery = 50 * time.Millisecond
 
 // sleep waits for d or until ctx ends.
@@ -128,13 +127,12 @@ type nodeState struct {
 	Hash  string `json:"state_hash"`
 }
 
-// sameWithin bounds the wait for equal applied indexes.
-const sameWithin = 60 * time.Second
+const equalIndexesTimeout = 60 * time.Second
 
-// awaitSame waits until all nodes have applied the same number of log entries. It records the hash
-// of every state that it sees: two nodes with equal indexes must have equal hashes.
-func (c *statusClient) awaitSame(ctx context.Context, nodes []load.Node, to *history.Writer) error {
-	ctx, cancel := context.WithTimeout(ctx, sameWithin)
+// awaitEqualIndexes waits until all nodes have applied the same number of log entries. It records
+// every state hash that it sees: two nodes with equal indexes must have equal hashes.
+func (c *statusClient) awaitEqualIndexes(ctx context.Context, nodes []load.Node, to *history.Writer) error {
+	ctx, cancel := context.WithTimeout(ctx, equalIndexesTimeout)
 	defer cancel()
 	for {
 		states := make([]*history.State, len(nodes))

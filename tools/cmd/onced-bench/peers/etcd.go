@@ -16,7 +16,7 @@ import (
 )
 
 func findEtcd(ctx context.Context, t Tools) (string, error) {
-	return t.built(ctx, "etcd", "go.etcd.io/etcd/server/v3", "go.etcd.io/etcd/server/v3", etcdVersion)
+	return t.findOrBuild(ctx, "etcd", "go.etcd.io/etcd/server/v3", "go.etcd.io/etcd/server/v3", etcdVersion)
 }
 
 // startEtcd starts three nodes of etcd. Throughput is measured with connections to one

@@ -6,8 +6,8 @@ import (
 	"syscall"
 )
 
-// failover is how to measure what clients notice when the leader of a system dies. Systems with
-// one node have none.
+// failover has the functions that are needed to measure what clients notice when the leader dies.
+// They are nil for a system with one node.
 type failover struct {
 	// connect returns a connection that knows all nodes, and retries as far as the
 	// system's own client library can.

@@ -18,7 +18,7 @@ const natsBucket = "keys"
 
 func findNATS(ctx context.Context, t Tools) (string, error) {
 	const module = "github.com/nats-io/nats-server/v2"
-	return t.built(ctx, "nats-server", module, module, natsVersion)
+	return t.findOrBuild(ctx, "nats-server", module, module, natsVersion)
 }
 
 // startNATS starts three servers. onced is compared with their key-value store, in which only one

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	readyWithin = 30 * time.Second
-	readyProbe  = 100 * time.Millisecond // interval between two probes
+	readyTimeout    = 30 * time.Second
+	readyProbeEvery = 100 * time.Millisecond // interval between two probes
 )
 
 // Peer is a system to compare with.
@@ -30,7 +30,7 @@ type Peer struct {
 	Shared   bool   // whether many goroutines may use one connection at once
 	Setting  string // the configuration, and how a create works
 	Failover string // when a new leader takes over, and what the client does until then; empty for one node
-	OnHosts  bool   // whether StartOn can give each node a host of its own
+	OnHosts  bool   // whether StartOn can run each node in a network namespace
 
 	install func(ctx context.Context, tools Tools) (program string, err error)
 	start   func(ctx context.Context, s *System, program, dir string) error
@@ -180,7 +180,7 @@ func (s *System) awaitReady(ctx context.Context) error {
 
 // await repeats try until it succeeds, a server ends, or 30 s have passed.
 func (s *System) await(ctx context.Context, node int, try func(context.Context) error) error {
-	limit, cancel := context.WithTimeout(ctx, readyWithin)
+	limit, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	for {
 		err := try(limit)
@@ -195,8 +195,8 @@ func (s *System) await(ctx context.Context, node int, try func(context.Context) 
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
-			return fmt.Errorf("%s is not ready after %s: %w\n%s", s.nodes[node].name, readyWithin, err, s.nodes[node].lastWords())
-		case <-time.After(readyProbe):
+			return fmt.Errorf("%s is not ready after %s: %w\n%s", s.nodes[node].name, readyTimeout, err, s.nodes[node].logTail())
+		case <-time.After(readyProbeEvery):
 		}
 	}
 }

@@ -29,7 +29,7 @@ const (
 )
 
 func findPostgres(ctx context.Context, t Tools) (string, error) {
-	return t.packaged(ctx, "postgresql", func() (string, error) {
+	return t.findOrInstall(ctx, "postgresql", func() (string, error) {
 		if all, _ := filepath.Glob("/usr/lib/postgresql/*/bin/postgres"); len(all) > 0 {
 			return all[len(all)-1], nil
 		}
@@ -73,7 +73,7 @@ func startPostgres(ctx context.Context, s *System, binary, dir string) error {
 	data := filepath.Join(dir, "data")
 	initialize := exec.CommandContext(ctx, filepath.Join(filepath.Dir(binary), "initdb"),
 		"--pgdata", data, "--username", "postgres", "--auth", "trust", "--encoding", "UTF8", "--locale", "C")
-	initialize.SysProcAttr = endsWithUs(&syscall.SysProcAttr{Setpgid: true, Credential: credential}, syscall.SIGKILL)
+	initialize.SysProcAttr = stopWithParent(&syscall.SysProcAttr{Setpgid: true, Credential: credential}, syscall.SIGKILL)
 	initialize.Dir = dir
 	if output, err := initialize.CombinedOutput(); err != nil {
 		return fmt.Errorf("initialize database: %w: %s", err, lastLine(output))

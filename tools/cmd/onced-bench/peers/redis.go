@@ -17,7 +17,7 @@ import (
 const maxBulk = 4 << 20 // bytes of an answer
 
 func findRedis(ctx context.Context, t Tools) (string, error) {
-	return t.packaged(ctx, "redis-server", func() (string, error) { return exec.LookPath("redis-server") })
+	return t.findOrInstall(ctx, "redis-server", func() (string, error) { return exec.LookPath("redis-server") })
 }
 
 // startRedis starts a single Redis. Like onced, it syncs its log before it answers.

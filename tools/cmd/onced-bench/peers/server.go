@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	stoppedWithin = 10 * time.Second
-	logShown      = 2 << 10 // bytes of a server's log in an error
+	stopTimeout  = 10 * time.Second
+	logTailBytes = 2 << 10 // bytes of a server's log in an error
 )
 
 // server is one process of a System, such as a node of etcd. When it has ended, exited is
-// closed and wait has the result.
+// closed and waitErr has the result.
 type server struct {
 	name    string
 	dir     string
@@ -26,7 +26,7 @@ type server struct {
 	launch  func(*exec.Cmd) error
 	process *exec.Cmd
 	exited  chan struct{}
-	wait    error
+	waitErr error
 }
 
 // program says how to run a server.
@@ -63,12 +63,12 @@ func (n *server) start() error {
 	n.process.Stdout, n.process.Stderr = log, log
 	// An interrupt at the terminal must reach this program only, which then stops the
 	// server. If this program is killed, Linux stops the server.
-	n.process.SysProcAttr = endsWithUs(&syscall.SysProcAttr{Setpgid: true, Credential: p.credential}, p.stop)
+	n.process.SysProcAttr = stopWithParent(&syscall.SysProcAttr{Setpgid: true, Credential: p.credential}, p.stop)
 	if err := n.launch(n.process); err != nil {
 		return fmt.Errorf("start %s: %w", n.name, err)
 	}
 	go func() { // Stop waits for it
-		n.wait = n.process.Wait()
+		n.waitErr = n.process.Wait()
 		close(n.exited)
 	}()
 	return nil
@@ -88,7 +88,7 @@ func (s *System) Ended() error {
 	for _, n := range s.nodes {
 		select {
 		case <-n.exited:
-			return fmt.Errorf("%s ended by itself: %v\n%s", n.name, n.wait, n.lastWords())
+			return fmt.Errorf("%s ended by itself: %v\n%s", n.name, n.waitErr, n.logTail())
 		default:
 		}
 	}
@@ -105,14 +105,14 @@ func (s *System) Stop() error {
 	for _, n := range s.nodes {
 		select {
 		case <-n.exited:
-			errs = append(errs, fmt.Errorf("%s had ended by itself: %v", n.name, n.wait))
+			errs = append(errs, fmt.Errorf("%s had ended by itself: %v", n.name, n.waitErr))
 		default:
 			if err := n.process.Process.Signal(n.program.stop); err != nil && !errors.Is(err, os.ErrProcessDone) {
 				errs = append(errs, fmt.Errorf("stop %s: %w", n.name, err))
 			}
 		}
 	}
-	limit := time.NewTimer(stoppedWithin)
+	limit := time.NewTimer(stopTimeout)
 	defer limit.Stop()
 	expired := false
 	for _, n := range s.nodes {
@@ -130,20 +130,20 @@ func (s *System) Stop() error {
 	return errors.Join(errs...)
 }
 
-func (n *server) lastWords() []byte { return LastWords(n.log) }
+func (n *server) logTail() []byte { return LastWords(n.log) }
 
 // LastWords returns the last lines of a log for an error message, 2 KiB at most. If it
 // cannot read the file it returns that error.
 func LastWords(file string) []byte {
-	said, err := os.ReadFile(file)
+	tail, err := os.ReadFile(file)
 	if err != nil {
 		return []byte(err.Error())
 	}
-	if len(said) > logShown {
-		said = said[len(said)-logShown:]
-		if _, rest, found := bytes.Cut(said, []byte("\n")); found {
-			said = rest
+	if len(tail) > logTailBytes {
+		tail = tail[len(tail)-logTailBytes:]
+		if _, rest, found := bytes.Cut(tail, []byte("\n")); found {
+			tail = rest
 		}
 	}
-	return said
+	return tail
 }

@@ -24,10 +24,9 @@ type Tools struct {
 
 var errMissing = errors.New("not installed")
 
-// built returns a program written in Go. It looks in the tools' directory, and then for any version
-// in PATH. If the program is missing, it builds the package at of the module into the tools'
-// directory.
-func (t Tools) built(ctx context.Context, name, module, at, version string) (string, error) {
+// findOrBuild returns the path of a server that is written in Go. It looks in t.Dir, and then for
+// any version in PATH. If the server is missing, it builds the package pkg of module into t.Dir.
+func (t Tools) findOrBuild(ctx context.Context, name, module, pkg, version string) (string, error) {
 	dir, err := filepath.Abs(t.Dir)
 	if err != nil {
 		return "", fmt.Errorf("find %s: %w", t.Dir, err)
@@ -54,13 +53,13 @@ func (t Tools) built(ctx context.Context, name, module, at, version string) (str
 	}
 	partial := filepath.Join(scratch, name)
 	for _, args := range [][]string{
-		{"mod", "init", "peer"}, {"get", module + "@" + version}, {"build", "-o", partial, at},
+		{"mod", "init", "peer"}, {"get", module + "@" + version}, {"build", "-o", partial, pkg},
 	} {
 		command := exec.CommandContext(ctx, "go", args...)
 		command.Dir = scratch
 		command.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod")
-		if said, err := command.CombinedOutput(); err != nil {
-			return "", fmt.Errorf("go %s: %w: %s", args[0], err, lastLine(said))
+		if output, err := command.CombinedOutput(); err != nil {
+			return "", fmt.Errorf("go %s: %w: %s", args[0], err, lastLine(output))
 		}
 	}
 	if err := move(partial, file); err != nil {
@@ -84,9 +83,9 @@ func move(from, to string) error {
 	return nil
 }
 
-// packaged returns a program that find finds. If it is missing, root can install it from
-// Debian's package.
-func (t Tools) packaged(ctx context.Context, name string, find func() (string, error)) (string, error) {
+// findOrInstall returns the path that find returns. If the program is missing and this process is
+// root, it first installs the Debian package name.
+func (t Tools) findOrInstall(ctx context.Context, name string, find func() (string, error)) (string, error) {
 	found, err := find()
 	switch {
 	case err == nil:
@@ -99,31 +98,31 @@ func (t Tools) packaged(ctx context.Context, name string, find func() (string, e
 	command := exec.CommandContext(ctx, "apt-get", "install", "--yes", "--no-install-recommends", "-o", "DPkg::Lock::Timeout=60", name)
 	// RUNLEVEL=1 keeps the package from starting a service.
 	command.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive", "RUNLEVEL=1")
-	if said, err := command.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("install Debian's package %s: %w: %s", name, err, lastLine(said))
+	if output, err := command.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("install Debian's package %s: %w: %s", name, err, lastLine(output))
 	}
 	return find()
 }
 
 // Version returns the first line that a server program prints for --version.
 func Version(ctx context.Context, program string) (string, error) {
-	said, err := exec.CommandContext(ctx, program, "--version").Output()
+	output, err := exec.CommandContext(ctx, program, "--version").Output()
 	if err != nil {
 		return "", fmt.Errorf("ask %s for its version: %w", program, err)
 	}
-	line, _, _ := strings.Cut(strings.TrimSpace(string(said)), "\n")
+	line, _, _ := strings.Cut(strings.TrimSpace(string(output)), "\n")
 	return line, nil
 }
 
 // lastLine returns the last line of a command's output.
-func lastLine(said []byte) string {
-	end := len(said)
-	for end > 0 && said[end-1] == '\n' {
+func lastLine(output []byte) string {
+	end := len(output)
+	for end > 0 && output[end-1] == '\n' {
 		end--
 	}
 	begin := end
-	for begin > 0 && said[begin-1] != '\n' {
+	for begin > 0 && output[begin-1] != '\n' {
 		begin--
 	}
-	return string(said[begin:end])
+	return string(output[begin:end])
 }
