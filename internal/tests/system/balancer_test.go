@@ -204,7 +204,7 @@ func (s *service) gatewayFlags(i int) []string {
 // startNode starts a node with its gateway.
 func (s *service) startNode(i int) {
 	s.t.Helper()
-	s.run(s.nodes[i], slices.Concat([]string{"--peers", s.nodes.Peers()}, s.gatewayFlags(i), s.nodes[i].Flags)...)
+	s.run(s.nodes[i], slices.Concat([]string{"--peers", s.nodes.Peers()}, s.gatewayFlags(i))...)
 }
 
 // startGateway starts a gateway in a process of its own.
