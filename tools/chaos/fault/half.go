@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/tests/netns"
-	"github.com/onced/onced/tools/chaos/node"
 )
 
 // The faults in this file leave a part half dead: it still answers, but does not do its work. Each
@@ -140,9 +139,9 @@ func killWhileDNSFails(percent int64) func(context.Context, *injection, *Member)
 	}
 }
 
-// These are added to each read of a node's tables, so that a small store loads like a large one:
-// slowRead until the node is seen loading, and slowerRead from then on.
-const slowRead, slowerRead = 20 * time.Millisecond, time.Second
+// slowRead is added to each read of a node's tables, so that a small store loads like a large one:
+// 250 reads take 15 s.
+const slowRead = 60 * time.Millisecond
 
 // loadingNode kills the leader while the follower with the longer log is still loading its keys.
 // That follower restarts with slow reads. The leader commits an entry with it alone, and is killed.
@@ -172,7 +171,10 @@ func (f *injection) restartSlowly(ctx context.Context, m *Member) error {
 		return err
 	}
 	tables, _ := m.tables()
-	var delay *node.Delay
+	if err := errors.Join(m.Start(), m.Pause()); err != nil { // so that it reads nothing before strace attaches
+		return err
+	}
+	delay, err := m.Delay("pread64", slowRead, tables...)
 	f.onHeal(func(ctx context.Context) error {
 		if m.loading(ctx) {
 			f.addEvidence("%s was loading its keys to the end", m.Name())
@@ -180,25 +182,11 @@ func (f *injection) restartSlowly(ctx context.Context, m *Member) error {
 		delay.End()
 		return nil
 	})
-	delayReads := func(by time.Duration) (err error) {
-		if err := m.Pause(); err != nil { // so that no read is fast in between
-			return err
-		}
-		delay.End()
-		delay, err = m.Delay("pread64", by, tables...)
-		return errors.Join(err, m.Resume())
-	}
-	if err := errors.Join(m.Start(), delayReads(slowRead)); err != nil {
+	if err := errors.Join(err, m.Resume()); err != nil {
 		return err
 	}
 	bound, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
-	if err := await(bound, m.Name()+" to load its keys", func() bool { return m.loading(bound) || m.Ready(bound) }); err != nil {
-		return err
-	}
-	if err := delayReads(slowerRead); err != nil {
-		return err
-	}
 	return await(bound, m.Name()+" to follow a leader", func() bool {
 		v, err := m.View(bound)
 		return err == nil && v.Leader != ""
