@@ -9,8 +9,8 @@ import (
 // Authenticate returns the token that has the secret text, or nil if there is none in this node's
 // own state.
 //
-// A node that is not ready may have missed changes. It accepts a token that it is sure of, and
-// otherwise returns the error of Ready. Only a ready node refuses a token, by cluster time.
+// Any node accepts a token that has not expired by any clock, and that no unapplied entry changes.
+// A ready node judges other tokens by cluster time. A node that is not ready returns Ready's error.
 func (n *Node) Authenticate(_ context.Context, text string) (*fsm.Token, error) {
 	token := n.local.authenticate(text)
 	if token == nil {
@@ -57,7 +57,7 @@ func (n *Node) ExchangeTokenUses(ctx context.Context) TokenUses {
 		uses = n.uses.merge(*answer.Uses)
 	}
 	if !complete {
-		uses.Since = 0
+		uses.Since = 0 // tells the caller that uses may be missing
 	}
 	return uses
 }

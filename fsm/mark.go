@@ -27,13 +27,13 @@ func (x *Record) needsMark(c *Command, now int64) bool {
 	return leaseLost || c.MayHaveRun || x.MayHaveRun()
 }
 
-// becomeReleased frees a key that may have run. The gateway no longer asks the service for its
-// outcome (Origin.Settles), because the answer would cover only the last attempt.
+// becomeReleased frees a key that may have run. The record becomes UNKNOWN, as after a FAIL.
 func (x *Record) becomeReleased(now int64) {
 	if x.State == State_CLAIMED {
 		x.becomeUnknown(now)
 	}
-	x.Marked, x.Released, x.Failed, x.OnLapse = true, true, true, OnLapse_RETRY
+	x.Marked, x.Released, x.Failed, x.OnLapse = true, true, true, OnLapse_RETRY // RETRY grants the next claim
+	// The gateway stops asking the service for the outcome: the answer would cover only the last attempt.
 	if x.Origin != nil {
 		x.Origin.Settles, x.Origin.Repeat = false, nil
 	}

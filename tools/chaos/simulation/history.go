@@ -38,24 +38,23 @@ func Check(ctx context.Context, r *Report) {
 	}
 }
 
-// margin returns how much too early a lease or a record may have ended in this run. It is longer if
-// cluster time may have stood still for a while, and then jumped ahead (timeMayStandStill).
+// margin returns how much too early a lease or a record may have expired in this run: earlyMargin,
+// plus the longest time for which cluster time may have stood still (see timeMayStandStill).
 func (w *world) margin() time.Duration {
-	still := time.Duration(0)
+	longestStop := time.Duration(0)
 	for _, slow := range w.slowClocks {
 		for _, absent := range w.absences {
 			if slow.overlaps(absent) {
-				still = max(still, max(slow.end, absent.end)-w.stoodSince(min(slow.begin, absent.begin)))
+				longestStop = max(longestStop, max(slow.end, absent.end)-w.lastWriteBefore(min(slow.begin, absent.begin)))
 			}
 		}
 	}
-	return earlyMargin + still
+	return earlyMargin + longestStop
 }
 
-// stoodSince returns the earliest time at which cluster time may have stopped, if it
-// stood still at t. Only log entries advance it, so that is the time of the last write
-// before t.
-func (w *world) stoodSince(t time.Duration) time.Duration {
+// lastWriteBefore returns when the last write began that was answered before t. Only log entries
+// advance cluster time. So if it stood still at t, it may have done so since that write.
+func (w *world) lastWriteBefore(t time.Duration) time.Duration {
 	since := time.Duration(0)
 	for _, c := range w.calls {
 		if c.end < t && c.ok() && (c.answer.status == 201 || c.verb == "complete") {
@@ -111,6 +110,7 @@ var kinds = map[string]history.Kind{
 	"release": history.Release, "fail": history.Fail, "get": history.Get, "local": history.GetLocal, "note": history.Note, "cancel": history.Cancel,
 }
 
+// history converts c. The client with the number clients reads all keys back at the end: its calls are Final.
 func (c *call) history(id uint64) *history.Call {
 	h := &history.Call{
 		ID: id, Client: c.client, Node: c.node, Kind: kinds[c.verb], Key: c.key, Fingerprint: c.variant, AttemptID: c.attempt,
