@@ -26,7 +26,7 @@ type compareCommand struct {
 	clusterOptions
 	Systems     []string      `default:"onced,etcd,nats,postgres,redis" help:"Systems, of onced, etcd, nats, postgres and redis."`
 	Connections []int         `default:"1,16,64,256" help:"Connections, each with one operation at a time; one cell for each number."`
-	Shared      int           `default:"0" help:"Connections a node of etcd and of NATS, which take many operations at once on one; 0: each operation has its own." placeholder:"N"`
+	Shared      int           `default:"0" help:"For etcd and NATS: all operations share N connections to each node. With 0, concurrent operations each have their own." placeholder:"N"`
 	Rounds      int           `default:"3" help:"Rounds; each visits every system, in an order that turns. 0: only failover is measured."`
 	Kills       int           `default:"10" help:"How often the leader of onced, etcd and nats then meets each fault, to measure failover."`
 	Faults      []string      `default:"kill-leader,pause-leader,cut-off-leader" enum:"kill-leader,pause-leader,cut-off-leader" help:"The faults. The last needs root, and is not made for nats."`

@@ -27,7 +27,7 @@ type measureCommand struct {
 	Clients   clientsCommand   `cmd:"" help:"How long a request waits during one kind of fault, through onced gateway, HAProxy and each client."`
 	Rolling   rollingCommand   `cmd:"" help:"What clients see while every node is restarted, one after the other."`
 	Recovery  recoveryCommand  `cmd:"" help:"How long a cluster takes to be back when all nodes were killed, by its number of keys."`
-	PowerCuts powerCutsCommand `cmd:"" help:"What cutting the power of all nodes takes of the acknowledged, and what it takes of a onced that does not sync. Needs root."`
+	PowerCuts powerCutsCommand `cmd:"" help:"How many acknowledged answers are lost when all nodes lose power, compared with nodes that do not sync their log. Needs root."`
 }
 
 type clusterOptions struct {

@@ -19,8 +19,8 @@ import (
 // A bug is an edit of the history, which one of the judge's rules must report (see package plant).
 type selftestCommand struct {
 	History  string        `placeholder:"FILE" help:"A valid history to plant in. Default: some are made, with a node in this process, until each fault had its place."`
-	Duration time.Duration `default:"8s" help:"How long that is loaded."`
-	Seed     uint64        `default:"1" help:"Of its load; the next one's is greater by 1."`
+	Duration time.Duration `default:"8s" help:"How long the load runs to record one history. Not used with --history."`
+	Seed     uint64        `default:"1" help:"The seed of the load for the first history. Each further history adds 1. Not used with --history."`
 }
 
 const (

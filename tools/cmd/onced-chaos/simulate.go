@@ -29,7 +29,7 @@ type simulateCommand struct {
 	Seed      uint64 `default:"1" help:"The seed of the first run; each later one has the next."`
 	Faults    int    `default:"0" help:"Go on until so many faults had an effect; 0: one run."`
 	RunFaults int    `default:"100" help:"Faults injected in a run. A seed is replayed with the same number."`
-	Native    bool   `help:"Run as a program of this machine: much faster, but then a seed fixes the faults and not what meets them."`
+	Native    bool   `help:"Run as native code instead of WebAssembly. It is much faster, but a seed then repeats only the faults, not the timing."`
 	Race      bool   `help:"With --native: with the race detector."`
 	Twice     bool   `help:"Run every seed twice, and fail if the traces differ."`
 	Plant     string `default:"" help:"A bug to put into the runs, to see that it is found."`
