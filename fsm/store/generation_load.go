@@ -33,12 +33,8 @@ type loading struct {
 // errStopped is the error for callers that are waiting when the store is closed.
 var errStopped = errors.New("the store is closed")
 
-const (
-	// maxLoading is how many generations are read at the same time.
-	maxLoading = 8
-	// loadedAtOnce is how many hashes are added to the index together.
-	loadedAtOnce = 1024
-)
+// maxLoading is how many generations are read at the same time.
+const maxLoading = 8
 
 // forEach calls do for each generation, for up to most of them at the same time.
 func forEach(all []*generation, most int, do func(i int, g *generation)) {
@@ -120,10 +116,19 @@ func (p *Pebble) load() error {
 	all := p.generations.all
 	p.loading.total.Add(int64(len(all)))
 	failed := make([]error, len(all))
-	forEach(all, min(runtime.GOMAXPROCS(0), maxLoading), func(i int, g *generation) {
-		failed[i] = p.loadGeneration(g)
+	fillers := make(chan *hashFiller, min(runtime.GOMAXPROCS(0), maxLoading))
+	for range cap(fillers) {
+		fillers <- &hashFiller{index: &p.generations.index}
+	}
+	forEach(all, cap(fillers), func(i int, g *generation) {
+		filler := <-fillers
+		failed[i] = p.loadGeneration(g, filler)
+		fillers <- filler
 		p.loading.read.Add(1)
 	})
+	for range cap(fillers) {
+		(<-fillers).flush()
+	}
 	if err := cmp.Or(failed...); err != nil {
 		return err
 	}
@@ -187,12 +192,12 @@ func (p *Pebble) generationsIn(table byte, shortest int) (numbers []uint32, err 
 }
 
 // loadGeneration adds the keys of a generation to the index.
-func (p *Pebble) loadGeneration(g *generation) error {
+func (p *Pebble) loadGeneration(g *generation, index *hashFiller) error {
 	if p.loading.stop.Load() {
 		return errStopped
 	}
 	if g.tracked {
-		err := p.loadIndexFile(g)
+		err := p.loadIndexFile(g, index)
 		if err == nil {
 			return nil
 		}
@@ -205,23 +210,14 @@ func (p *Pebble) loadGeneration(g *generation) error {
 		return err
 	}
 	defer it.Close()
-	hashes := make([]uint64, 0, loadedAtOnce)
-	add := func() {
-		p.generations.withLock(func() { p.generations.index.addAll(hashes, g.tag()) })
-		hashes = hashes[:0]
-	}
 	for ok := it.First(); ok; ok = it.Next() {
-		if len(hashes) == cap(hashes) {
-			if p.loading.stop.Load() {
-				return errStopped
-			}
-			add()
+		if p.loading.stop.Load() {
+			return errStopped
 		}
 		key, value := it.Key()[prefixSize:], it.LazyValue()
-		hashes = append(hashes, p.generations.hash(key))
+		index.add(p.generations.hash(key), g.tag())
 		g.keys++
 		g.size += len(key) + value.Len()
 	}
-	add()
 	return it.Error()
 }

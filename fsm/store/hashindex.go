@@ -1,6 +1,9 @@
 package store
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+	"sync"
+)
 
 const (
 	// hashShards is the number of tables in an index. Each grows by itself, so no write waits long.
@@ -21,7 +24,10 @@ const (
 // It compares 40 of the 64 bits of a hash. With 100 million keys, one new key in 11,000 agrees with
 // a stored one in these bits, and costs a read. For two such keys find returns the tags of both. A
 // tag that was added twice is there twice.
-type hashIndex struct{ shards [hashShards]hashShard }
+type hashIndex struct {
+	shards  [hashShards]hashShard
+	filling [fillParts]sync.Mutex // one for each part: see hashFiller
+}
 
 // hashShard is a hash table with open addressing and linear probing: an entry is in its home slot,
 // or in the first free one after that. The size is a power of two. A free slot has the mark 0.
@@ -57,11 +63,45 @@ func (x *hashIndex) add(h uint64, tag uint16) {
 	t.add(mark, tag)
 }
 
-func (x *hashIndex) addAll(hashes []uint64, tag uint16) {
-	x.prefetch(hashes)
-	for _, h := range hashes {
-		x.add(h, tag)
+const (
+	fillPartBits = 8
+	fillParts    = 1 << fillPartBits
+	fillAtOnce   = 4096
+)
+
+// hashFiller adds many hashes to an index. Several fillers may work at the same time, but nothing
+// else may use the index until all are flushed.
+//
+// An index of 100 million keys has 700 MiB, and each add in a random place would wait for the
+// memory. So a filler collects hashes by the part of the index that they belong in, 3 MiB of it, and
+// adds 4,096 to a part at once.
+type hashFiller struct {
+	index *hashIndex
+	parts [fillParts][]uint64 // hashes, with their tags in the bits after the mark, which are not compared
+}
+
+func (f *hashFiller) add(h uint64, tag uint16) {
+	i := h >> (64 - fillPartBits)
+	f.parts[i] = append(f.parts[i], h&^((maxTags-1)<<markBits)|uint64(tag)<<markBits)
+	if len(f.parts[i]) == fillAtOnce {
+		f.flushPart(int(i))
 	}
+}
+
+func (f *hashFiller) flush() {
+	for i := range f.parts {
+		f.flushPart(i)
+	}
+}
+
+func (f *hashFiller) flushPart(i int) {
+	f.index.filling[i].Lock()
+	defer f.index.filling[i].Unlock()
+	f.index.prefetch(f.parts[i])
+	for _, h := range f.parts[i] {
+		f.index.add(h, uint16(h>>markBits%maxTags))
+	}
+	f.parts[i] = f.parts[i][:0]
 }
 
 // prefetch makes the processor load the slots of all these hashes at the same time. Otherwise each

@@ -66,7 +66,11 @@ func TestHashIndexGrows(t *testing.T) {
 		x.add(hashes[i], uint16(i%maxTags))
 	}
 	var atOnce hashIndex
-	atOnce.addAll(hashes, 7)
+	filler := hashFiller{index: &atOnce}
+	for _, h := range hashes {
+		filler.add(h, 7)
+	}
+	filler.flush()
 	for i, h := range hashes {
 		if !slices.Contains(x.find(nil, h), uint16(i%maxTags)) || !slices.Contains(atOnce.find(nil, h), 7) {
 			t.Fatalf("%x is lost", h)

@@ -26,7 +26,7 @@ import (
 //	'v' 7 131,072    a removal: 40 hashes, and the bytes of these keys and their values
 //	'v' 7 131,032    a removal: 2 hashes. So the generation has 131,030 keys now
 //
-// A start adds the hashes of the file to the index in memory, and takes those of the removals out.
+// A start adds the hashes of the file to the index in memory, except those of the removals.
 // If anything is missing or does not add up, it reads the keys, and the file is written again.
 //
 // A file could only lack a key if one were added to its generation later. That cannot happen:
@@ -220,7 +220,7 @@ var indexBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // loadIndexFile adds the keys of g to the index in memory, from its file and its removals. After an
 // error it has changed nothing.
-func (p *Pebble) loadIndexFile(g *generation) error {
+func (p *Pebble) loadIndexFile(g *generation, index *hashFiller) error {
 	var file *indexFile
 	var removed []uint64
 	removedBytes := 0
@@ -258,16 +258,17 @@ func (p *Pebble) loadIndexFile(g *generation) error {
 	if *buffer, err = file.read(f, hashesPage, *buffer); err != nil {
 		return err
 	}
-	var hashes []uint64
-	for part := range slices.Chunk(*buffer, 8*loadedAtOnce) {
-		hashes = appendNumbers(hashes[:0], part)
-		p.generations.withLock(func() { p.generations.index.addAll(hashes, g.tag()) })
+	gone := make(map[uint64]int, len(removed)) // two keys may have the same hash
+	for _, h := range removed {
+		gone[h]++
 	}
-	p.generations.withLock(func() {
-		for _, h := range removed {
-			p.generations.index.remove(h, g.tag())
+	for b := *buffer; len(b) > 0; b = b[8:] {
+		if h := binary.BigEndian.Uint64(b); gone[h] > 0 {
+			gone[h]--
+		} else {
+			index.add(h, g.tag())
 		}
-	})
+	}
 	g.keys, g.size = file.keys-len(removed), file.size-removedBytes
 	g.file.Store(file)
 	return nil
@@ -306,12 +307,9 @@ func sealNumbers(key []byte, numbers []uint64) []byte {
 
 func unsealNumbers(p Pair) ([]uint64, error) {
 	payload, err := Unseal(p)
-	return appendNumbers(nil, payload), err
-}
-
-func appendNumbers(numbers []uint64, b []byte) []uint64 {
-	for ; len(b) >= 8; b = b[8:] {
-		numbers = append(numbers, binary.BigEndian.Uint64(b))
+	var numbers []uint64
+	for ; len(payload) >= 8; payload = payload[8:] {
+		numbers = append(numbers, binary.BigEndian.Uint64(payload))
 	}
-	return numbers
+	return numbers, err
 }
