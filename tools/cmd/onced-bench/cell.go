@@ -127,9 +127,9 @@ type worker struct {
 	number  uint64 // of the next operation
 }
 
-// closedLoop starts each operation when the last has ended.
+// closedLoop starts each operation when the last has ended. It runs one even if it starts too late.
 func (w *worker) closedLoop(ctx context.Context) {
-	for begun := time.Now(); begun.Before(w.tally.to) && ctx.Err() == nil; {
+	for begun := w.step(ctx, time.Now()); begun.Before(w.tally.to) && ctx.Err() == nil; {
 		begun = w.step(ctx, begun)
 	}
 }

@@ -88,6 +88,9 @@ func (g *gatewayCommand) Run(ctx context.Context, to streams) (err error) {
 		if err != nil {
 			return err
 		}
+		if i := slices.IndexFunc(rows, func(r row) bool { return r.PerSecond.Min == 0 }); i >= 0 {
+			return fmt.Errorf("measure %s at %d connections: nothing was answered within --duration", rows[i].Path, rows[i].Connections)
+		}
 		if g.JSON {
 			return printRowsAsJSON(to.out, rows)
 		}
@@ -244,8 +247,6 @@ func (m *comparison) round(ctx context.Context, connections int) ([]cell, error)
 			return nil, fmt.Errorf("measure %s at %d connections: %w", name, connections, err)
 		case len(c.Failures) > 0:
 			return nil, fmt.Errorf("measure %s at %d connections: requests failed: %s; the first: %s", name, connections, formatFailures(c.Failures), c.FirstFailure)
-		case c.Operations == 0:
-			return nil, fmt.Errorf("measure %s at %d connections: nothing was answered", name, connections)
 		}
 		results[path] = c
 	}
