@@ -49,7 +49,7 @@ func NewClient(conn io.ReadWriteCloser) *Client {
 	return c
 }
 
-// Do sends r, and waits for the answer. If ctx ends first, the node is told. After any error but
+// Do sends r, and waits for the answer. If ctx ends first, it cancels r. After any error but
 // ErrUnsent, the command may have run.
 func (c *Client) Do(ctx context.Context, r Request) (a Answer, err error) {
 	size := headSize + len(r.Prefer) + len(r.Body)
