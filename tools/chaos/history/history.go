@@ -130,7 +130,7 @@ type Answer struct {
 	Owner string `json:"owner,omitempty"`
 	// Resource is the id of the created resource, or of the one that prevented it.
 	Resource string `json:"resource,omitempty"`
-	// Operation is the id of the earlier purchase because of which the request was refused.
+	// Operation is the id of the earlier purchase that this request repeats.
 	Operation string `json:"operation,omitempty"`
 }
 

@@ -34,7 +34,7 @@ type Config struct {
 	Dir      string        // for the node's data
 	Seed     uint64        // of the load
 	Duration time.Duration // of the load
-	MinKeys  int           // on a slow machine, the load goes on until it has used so many keys
+	MinKeys  int           // on a slow machine, the load continues until it has used this many keys
 	To       io.Writer     // receives the history as well
 }
 
