@@ -97,7 +97,7 @@ func TestACommandThatNoGatewayMaySendIsRefused(t *testing.T) {
 	}
 }
 
-func TestAClaimThatAnOlderMemberDoesNotKnowWaitsForTheUpgrade(t *testing.T) {
+func TestAClaimThatAnOlderNodeDoesNotKnowWaitsForTheUpgrade(t *testing.T) {
 	s := newService(t)
 	s.node.machine = newNodeAt(t, fsm.SpellingLevel-1).machine
 	c := gatewayClaim()

@@ -74,7 +74,7 @@ func newNodeAt(t testing.TB, level uint32) *node {
 	}
 	bind := &fsm.Command{
 		Kind: fsm.Kind_BIND, ClusterId: []byte("test"),
-		Members: []*fsm.Member{{Id: "n1", RaftAddr: "127.0.0.1:7001", Incarnation: bytes.Repeat([]byte{1}, 16)}},
+		Nodes: []*fsm.Node{{Id: "n1", RaftAddr: "127.0.0.1:7001", Incarnation: bytes.Repeat([]byte{1}, 16)}},
 	}
 	if o := n.apply(bind); o.Code != fsm.Code_OK {
 		t.Fatalf("bind: %v %s", o.Code, o.Reason)

@@ -100,7 +100,7 @@ func TestObjectsAreStrict(t *testing.T) {
 	}
 }
 
-func TestAnErrorNamesMemberValueAndFix(t *testing.T) {
+func TestAnErrorNamesFieldValueAndFix(t *testing.T) {
 	s := newService(t)
 	for _, tt := range []struct{ path, body, detail string }{
 		{"/create", `{"idempotencyKey":"k","name":"Alice"}`, `the body has no field "name": use idempotencyKey, and put what you want to store under data`},

@@ -235,7 +235,7 @@ func TestForget(t *testing.T) {
 	s.send("GET", "/v1/keys/k", "").wantsProblem(404, "key-unknown")
 }
 
-func TestMembersOfTheKeyAPIAreChecked(t *testing.T) {
+func TestFieldsOfTheKeyAPIAreChecked(t *testing.T) {
 	long := strings.Repeat("é", 128) // 256 bytes
 	tests := map[string][]string{
 		"claim": {
@@ -309,7 +309,7 @@ func TestOnlyHeadersOfTheAllowListAreRecorded(t *testing.T) {
 	}
 }
 
-func TestTheOrderOfHeaderMembersMakesNoOtherResponse(t *testing.T) {
+func TestTheOrderOfHeaderFieldsMakesNoOtherResponse(t *testing.T) {
 	s := newService(t)
 	s.post("claim", "").wants(201)
 	s.post("complete", `{"fence":1,"response":{"status":200,"headers":{"Link":["a"],"Vary":["b"]}}}`).wants(200)

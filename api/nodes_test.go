@@ -69,7 +69,7 @@ func TestNodesAreAddedRemovedAndHandedTheLead(t *testing.T) {
 	}
 }
 
-func TestBadMembersOfTheClusterAPIAreRefused(t *testing.T) {
+func TestBadFieldsOfTheClusterAPIAreRefused(t *testing.T) {
 	s := newService(t)
 	for _, body := range []string{``, `{}`, `{"id":"n4"}`, `{"raft_addr":"h:1"}`, `{"id":4,"raft_addr":"h:1"}`, `{"id":"n4","raft_addr":"h:1","voter":"yes"}`, `{"id":"n4","raft_addr":"h:1","voter":null}`, `{"id":"n4","raft_addr":"h:1","x":1}`, `{"id":"","raft_addr":"h:1"}`, `{"id":"n4","id":"n4","raft_addr":"h:1"}`, `[]`, `{"id":"` + strings.Repeat("n", 256) + `","raft_addr":"h:1"}`} {
 		s.send("POST", "/v1/cluster/nodes", body).wantsProblem(400, "bad-request")

@@ -97,8 +97,8 @@ func TestAnAnswerThatIsNotDocumentedIsNoticed(t *testing.T) {
 	good := s.post("claim", "").wants(201)
 	for name, bad := range map[string]*answer{
 		"a status":              {t, 299, good.header, good.body},
-		"a member":              {t, 201, good.header, strings.Replace(good.body, "{", `{"x":1,`, 1)},
-		"a missing member":      {t, 201, good.header, `{}`},
+		"a field":               {t, 201, good.header, strings.Replace(good.body, "{", `{"x":1,`, 1)},
+		"a missing field":       {t, 201, good.header, `{}`},
 		"a type":                {t, 201, good.header, strings.Replace(good.body, `"fence":1`, `"fence":"1"`, 1)},
 		"a time with an offset": {t, 201, good.header, strings.Replace(good.body, "Z", "+01:00", 1)},
 		"a header":              {t, 201, http.Header{"Content-Type": {"application/json"}, "Idempotent-Replayed": {"true"}}, good.body},

@@ -186,7 +186,7 @@ func TestOneAnswerIsFinal(t *testing.T) {
 				t.Errorf("it is not %v", tt.want)
 			}
 			if tt.want == client.ErrResponseNotKept && (e.OriginalStatus != 201 || e.OriginalDigest != "ab") {
-				t.Errorf("the members are %+v", e)
+				t.Errorf("the fields are %+v", e)
 			}
 		})
 	}

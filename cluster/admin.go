@@ -140,7 +140,7 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 		if leader == "" {
 			// Ask the others in turn. This node may hear no leader because its address has changed.
 			_, nodes := a.peers.Roster()
-			others := slices.DeleteFunc(nodes, func(m *fsm.Member) bool { return m.Id == a.cfg.NodeID })
+			others := slices.DeleteFunc(nodes, func(m *fsm.Node) bool { return m.Id == a.cfg.NodeID })
 			if len(others) > 0 {
 				leader = others[tries%len(others)].Id
 			}

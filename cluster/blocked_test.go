@@ -82,14 +82,14 @@ func TestANewLeaderLogsTheBlockedKeys(t *testing.T) {
 	})
 }
 
-func TestWhatAnOlderMemberDoesNotKnowStaysOutOfTheLog(t *testing.T) {
+func TestWhatAnOlderNodeDoesNotKnowStaysOutOfTheLog(t *testing.T) {
 	t.Parallel()
 	claim := claimOf("k", "", time.Minute, fsm.OnLapse_BLOCK)
 	if setOrigin(claim, "n1", fsm.SpellingLevel); claim.Origin.GetNode() != "n1" {
 		t.Errorf("a claim comes from %v", claim.Origin)
 	}
 	if setOrigin(claim, "n1", fsm.SpellingLevel-1); claim.Origin != nil {
-		t.Errorf("beside an older member a claim says %v", claim.Origin)
+		t.Errorf("beside an older node a claim says %v", claim.Origin)
 	}
 	for level, c := range map[uint32]*fsm.Command{
 		0: claim, fsm.SpellingLevel: {Kind: fsm.Kind_NOTE}, fsm.PurchaseLevel: {Kind: fsm.Kind_CANCEL},

@@ -450,7 +450,7 @@ func TestANodeIsAddedAndRemoved(t *testing.T) {
 	if err := c.nodes[0].RemoveNode(ctx, "n4"); !errors.Is(err, ErrUnknownNode) {
 		t.Errorf("removing it again: %v, want ErrUnknownNode", err)
 	}
-	eventually(t, "another node to show three members", func() bool {
+	eventually(t, "another node to show three nodes", func() bool {
 		status, err := c.nodes[1].Status(ctx)
 		return err == nil && len(status.Nodes) == 3
 	})

@@ -54,7 +54,7 @@ func (d *duties) start() (stop func()) {
 				d.bind(ctx)
 			}
 			if d.state.Meta().Bound() {
-				d.raiseLevel(ctx, d.state.Meta().Members)
+				d.raiseLevel(ctx, d.state.Meta().Nodes)
 			}
 		}
 	})
@@ -81,7 +81,7 @@ func (d *duties) bind(ctx context.Context) {
 	if d.peers.CheckPeers(ctx) != nil || !d.raiseLevel(ctx, nodes) {
 		return
 	}
-	r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_BIND, ClusterId: clusterID, Members: nodes})
+	r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_BIND, ClusterId: clusterID, Nodes: nodes})
 	switch {
 	case err != nil && !errors.Is(err, ErrUnavailable):
 		d.log.Error("bind cluster", "err", err)

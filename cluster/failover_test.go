@@ -14,7 +14,7 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// A new leader may know of a change of members that a follower has yet to apply. Then it refuses
+// A new leader may know of a change of nodes that a follower has yet to apply. Then it refuses
 // the follower's connections for commands.
 func TestALeaderThatRefusesAnOutdatedFollowerIsNotDead(t *testing.T) {
 	t.Parallel()
@@ -22,11 +22,11 @@ func TestALeaderThatRefusesAnOutdatedFollowerIsNotDead(t *testing.T) {
 	var index uint64
 	c.inOneTerm(func(leader int) error {
 		f := c.nodes[c.follower()]
-		cluster, members := f.peers.Roster()
+		cluster, nodes := f.peers.Roster()
 		index += 1000 // later than every table that a node has, also from the last try
-		f.peers.SetNodes(cluster, replaced(members, c.peers[leader].ID), index+1)
-		defer f.peers.SetNodes(cluster, members, index+3)
-		c.nodes[leader].peers.SetNodes(cluster, members, index+2)
+		f.peers.SetNodes(cluster, replaced(nodes, c.peers[leader].ID), index+1)
+		defer f.peers.SetNodes(cluster, nodes, index+3)
+		c.nodes[leader].peers.SetNodes(cluster, nodes, index+2)
 		if _, err := f.peers.DialCommands(t.Context(), c.peers[leader].ID); err == nil || !strings.Contains(err.Error(), "has yet to learn") {
 			return fmt.Errorf("the leader answers an outdated follower with %v", err)
 		}
@@ -37,11 +37,11 @@ func TestALeaderThatRefusesAnOutdatedFollowerIsNotDead(t *testing.T) {
 	})
 }
 
-// replaced returns the members as they were when id had another data directory.
-func replaced(members []*fsm.Member, id string) (former []*fsm.Member) {
-	for _, m := range members {
+// replaced returns the nodes as they were when id had another data directory.
+func replaced(nodes []*fsm.Node, id string) (former []*fsm.Node) {
+	for _, m := range nodes {
 		if m.Id == id {
-			m = &fsm.Member{Id: id, RaftAddr: m.RaftAddr, Incarnation: bytes.Repeat([]byte{7}, 16), Voter: m.Voter}
+			m = &fsm.Node{Id: id, RaftAddr: m.RaftAddr, Incarnation: bytes.Repeat([]byte{7}, 16), Voter: m.Voter}
 		}
 		former = append(former, m)
 	}

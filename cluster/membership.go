@@ -73,7 +73,7 @@ func (ms *membership) add(ctx context.Context, req adminRequest) error {
 	if !req.Voter && slices.Contains(ms.raft.voters(), req.ID) {
 		return fmt.Errorf("%w: %s is a voter and cannot lose its vote: remove it, and add another node", ErrConflict, req.ID)
 	}
-	node := &fsm.Member{Id: req.ID, RaftAddr: req.Addr, Incarnation: hello.Incarnation, Voter: req.Voter}
+	node := &fsm.Node{Id: req.ID, RaftAddr: req.Addr, Incarnation: hello.Incarnation, Voter: req.Voter}
 	if err := ms.commitNode(ctx, fsm.Kind_ADMIT, node); err != nil {
 		return err
 	}
@@ -94,8 +94,8 @@ func (ms *membership) add(ctx context.Context, req adminRequest) error {
 
 // admit tells a node that it now belongs to the cluster. If it refuses, admit takes it out of the
 // table again. If it does not answer, the outcome is unknown, and the request can be repeated.
-func (ms *membership) admit(ctx context.Context, m *fsm.Member, meta *fsm.Meta) error {
-	err := ms.peers.Admit(ctx, m.RaftAddr, meta.ClusterId, meta.Members)
+func (ms *membership) admit(ctx context.Context, m *fsm.Node, meta *fsm.Meta) error {
+	err := ms.peers.Admit(ctx, m.RaftAddr, meta.ClusterId, meta.Nodes)
 	switch {
 	case err == nil:
 		return nil
@@ -132,7 +132,7 @@ func mayAdd(meta *fsm.Meta, req adminRequest, hello peer.Hello) error {
 	if hello.NodeID != req.ID {
 		return fmt.Errorf("%w: the node at %s calls itself %s, not %s", ErrInvalidNode, req.Addr, hello.NodeID, req.ID)
 	}
-	for _, m := range meta.Members {
+	for _, m := range meta.Nodes {
 		switch {
 		case m.Id != req.ID && m.RaftAddr == req.Addr:
 			return fmt.Errorf("%w: %s is the address of %s: remove that node first", ErrConflict, req.Addr, m.Id)
@@ -200,8 +200,8 @@ func (ms *membership) awaitVote(ctx context.Context, id string) error {
 }
 
 // commitNode commits a change of the node table, and waits until this node has applied it.
-func (ms *membership) commitNode(ctx context.Context, kind fsm.Kind, m *fsm.Member) error {
-	o, err := ms.committer.apply(ctx, &fsm.Command{Kind: kind, Members: []*fsm.Member{m}})
+func (ms *membership) commitNode(ctx context.Context, kind fsm.Kind, m *fsm.Node) error {
+	o, err := ms.committer.apply(ctx, &fsm.Command{Kind: kind, Nodes: []*fsm.Node{m}})
 	if err == nil && o.Code != fsm.Code_OK {
 		return fmt.Errorf("%w: %s", ErrConflict, o.Reason)
 	}
@@ -235,7 +235,7 @@ func (ms *membership) remove(ctx context.Context, req adminRequest) error {
 	if err := ms.awaitChange(ctx, ms.raft.RemoveServer(raft.ServerID(id), 0, adminTimeout)); err != nil {
 		return err
 	}
-	return ms.commitNode(ctx, fsm.Kind_DISMISS, cmp.Or(node, &fsm.Member{Id: id}))
+	return ms.commitNode(ctx, fsm.Kind_DISMISS, cmp.Or(node, &fsm.Node{Id: id}))
 }
 
 // spareTries is how often canSpare pings a voter before it counts as lost, up to 320 ms apart.

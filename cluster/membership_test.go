@@ -38,8 +38,8 @@ func TestTheLeaderIsRemovedThroughAnyNode(t *testing.T) {
 				t.Fatal(err)
 			}
 			other := (removed + 1) % 3
-			eventually(t, "the others to know two members", func() bool {
-				return len(c.nodes[other].Meta().Members) == 2 && len(c.nodes[other].raft.servers()) == 2
+			eventually(t, "the others to know two nodes", func() bool {
+				return len(c.nodes[other].Meta().Nodes) == 2 && len(c.nodes[other].raft.servers()) == 2
 			})
 			c.begin(other, claimOf("k", "", time.Minute, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED)
 			c.wantRemoved(removed, "before")
@@ -76,7 +76,7 @@ func says(err error) reply {
 }
 
 // The leader is lost during a change, or just after it. All leaders have the same link here.
-func TestAChangeOfMembersOutlivesItsLeader(t *testing.T) {
+func TestAChangeOfNodesOutlivesItsLeader(t *testing.T) {
 	const add, remove, transfer = "add", "remove", "transfer"
 	gone := fmt.Errorf("%w: n3", ErrUnknownNode)
 	lost := changeError(raft.ErrLeadershipLost)
@@ -251,7 +251,7 @@ func TestANodeVotesOnceItHasCaughtUp(t *testing.T) {
 	}
 }
 
-// A change of members that has to wait for another one is made by the next leader.
+// A change of nodes that has to wait for another one is made by the next leader.
 func TestANodeIsAddedThoughTheLeaderChangesBefore(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
@@ -316,19 +316,19 @@ func TestALearnerIsAddedNeverLeadsAndIsRemoved(t *testing.T) {
 		t.Errorf("removed once more: %v", err)
 	}
 	// This is the state after a leader died in the middle of a removal.
-	c.propose(0, &fsm.Command{Kind: fsm.Kind_ADMIT, Members: []*fsm.Member{{Id: "n3", RaftAddr: loopback.Refusing(t), Incarnation: make([]byte, 16)}}}, fsm.Code_OK)
+	c.propose(0, &fsm.Command{Kind: fsm.Kind_ADMIT, Nodes: []*fsm.Node{{Id: "n3", RaftAddr: loopback.Refusing(t), Incarnation: make([]byte, 16)}}}, fsm.Code_OK)
 	if err := c.nodes[0].RemoveNode(ctx, "n3"); err != nil {
-		t.Errorf("a member that raft knows no more: %v", err)
+		t.Errorf("a node that raft knows no more: %v", err)
 	}
-	if n := len(c.nodes[0].Meta().Members); n != 1 || c.nodes[0].raft.State() != raft.Leader {
-		t.Errorf("%d members are left", n)
+	if n := len(c.nodes[0].Meta().Nodes); n != 1 || c.nodes[0].raft.State() != raft.Leader {
+		t.Errorf("%d nodes are left", n)
 	}
 }
 
 func TestWhoCannotComeIsNotAdmitted(t *testing.T) {
 	cluster, other := []byte("cluster 16 bytes"), []byte("another 16 bytes")
 	incarnation, wiped := []byte("incarnation 1234"), []byte("incarnation 5678")
-	bound := &fsm.Meta{ClusterId: cluster, Members: []*fsm.Member{{Id: "n1", RaftAddr: "h:1", Incarnation: incarnation}}}
+	bound := &fsm.Meta{ClusterId: cluster, Nodes: []*fsm.Node{{Id: "n1", RaftAddr: "h:1", Incarnation: incarnation}}}
 	for _, tt := range []struct {
 		name  string
 		meta  *fsm.Meta
@@ -338,11 +338,11 @@ func TestWhoCannotComeIsNotAdmitted(t *testing.T) {
 		want  error
 	}{
 		{"a node that waits", bound, "n2", "h:2", peer.Hello{NodeID: "n2", Incarnation: wiped, Joining: true}, nil},
-		{"a member again", bound, "n1", "h:1", peer.Hello{NodeID: "n1", Incarnation: incarnation, ClusterID: cluster}, nil},
-		{"a member that moved", bound, "n1", "h:9", peer.Hello{NodeID: "n1", Incarnation: incarnation, ClusterID: cluster}, nil},
+		{"a node again", bound, "n1", "h:1", peer.Hello{NodeID: "n1", Incarnation: incarnation, ClusterID: cluster}, nil},
+		{"a node that moved", bound, "n1", "h:9", peer.Hello{NodeID: "n1", Incarnation: incarnation, ClusterID: cluster}, nil},
 		{"another than was named", bound, "n2", "h:2", peer.Hello{NodeID: "n3", Incarnation: wiped, Joining: true}, ErrInvalidNode},
-		{"one at the address of a member", bound, "n2", "h:1", peer.Hello{NodeID: "n2", Incarnation: wiped, Joining: true}, ErrConflict},
-		{"a member that lost its disk", bound, "n1", "h:1", peer.Hello{NodeID: "n1", Incarnation: wiped, Joining: true}, ErrConflict},
+		{"one at the address of a node", bound, "n2", "h:1", peer.Hello{NodeID: "n2", Incarnation: wiped, Joining: true}, ErrConflict},
+		{"a node that lost its disk", bound, "n1", "h:1", peer.Hello{NodeID: "n1", Incarnation: wiped, Joining: true}, ErrConflict},
 		{"one that was removed", bound, "n2", "h:2", peer.Hello{NodeID: "n2", Incarnation: wiped, ClusterID: cluster}, ErrConflict},
 		{"one of another cluster", bound, "n2", "h:2", peer.Hello{NodeID: "n2", Incarnation: wiped, ClusterID: other}, ErrInvalidNode},
 		{"one that was started with a list", bound, "n2", "h:2", peer.Hello{NodeID: "n2", Incarnation: wiped}, ErrInvalidNode},

@@ -94,7 +94,7 @@ func (n *Node) registerGauges() {
 		if n.ready.checkRemoved() != nil {
 			return 0
 		}
-		return float64(len(n.state.Meta().Members))
+		return float64(len(n.state.Meta().Nodes))
 	})
 	gauge("clock_skew_seconds", "How far this node's clock is ahead of cluster time.", nil, func() float64 {
 		skew, _ := n.clock.skew()

@@ -71,7 +71,7 @@ func (ms *membership) move(ctx context.Context, req adminRequest) error {
 	if m == nil {
 		return fmt.Errorf("%w: %s", ErrUnknownNode, req.ID)
 	}
-	if len(ms.state.Meta().Members) > 1 && m.RaftAddr != req.Addr && !isUnspecified(m.RaftAddr) {
+	if len(ms.state.Meta().Nodes) > 1 && m.RaftAddr != req.Addr && !isUnspecified(m.RaftAddr) {
 		if hello, err := ms.peers.Hello(ctx, m.RaftAddr); err == nil && bytes.Equal(hello.Incarnation, m.Incarnation) {
 			return errOldAddressWorks
 		}

@@ -32,11 +32,11 @@ func (c *testCluster) awaitAddresses() {
 	for _, n := range c.live() {
 		for _, p := range c.peers {
 			eventually(c.t, n.cfg.NodeID+" to know the address of "+p.ID, func() bool {
-				inTable := func(m *fsm.Member) bool { return m.Id == p.ID && m.RaftAddr == p.Addr }
+				inTable := func(m *fsm.Node) bool { return m.Id == p.ID && m.RaftAddr == p.Addr }
 				inRaft := func(s raft.Server) bool {
 					return string(s.ID) == p.ID && string(s.Address) == p.Addr && s.Suffrage == raft.Voter
 				}
-				return slices.ContainsFunc(n.Meta().Members, inTable) && slices.ContainsFunc(n.raft.servers(), inRaft)
+				return slices.ContainsFunc(n.Meta().Nodes, inTable) && slices.ContainsFunc(n.raft.servers(), inRaft)
 			})
 		}
 	}
@@ -81,7 +81,7 @@ func TestAClusterOfOneIsToldItsAddress(t *testing.T) {
 	listen, c.peers[0].Addr = "0.0.0.0:"+port, ""
 	c.start(0)
 	c.awaitReady()
-	if known := c.nodes[0].Meta().Members[0].RaftAddr; known != listen {
+	if known := c.nodes[0].Meta().Nodes[0].RaftAddr; known != listen {
 		t.Fatalf("the cluster began with the address %s, want %s", known, listen)
 	}
 	c.stop(0)

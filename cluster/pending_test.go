@@ -64,11 +64,11 @@ func (c *testCluster) cutLog(i int, index uint64) {
 	}
 }
 
-// memberChange returns the entry with which a leader admits or dismisses m.
-func memberChange(t *testing.T, kind fsm.Kind, m *fsm.Member) stored {
+// nodeChange returns the entry with which a leader admits or dismisses m.
+func nodeChange(t *testing.T, kind fsm.Kind, m *fsm.Node) stored {
 	return func(term uint64) raft.Log {
 		t.Helper()
-		b, err := (&fsm.Command{Kind: kind, Members: []*fsm.Member{m}, Term: term}).MarshalVT()
+		b, err := (&fsm.Command{Kind: kind, Nodes: []*fsm.Node{m}, Term: term}).MarshalVT()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -76,7 +76,7 @@ func memberChange(t *testing.T, kind fsm.Kind, m *fsm.Member) stored {
 	}
 }
 
-func configuration(servers ...*fsm.Member) stored {
+func configuration(servers ...*fsm.Node) stored {
 	var conf raft.Configuration
 	for _, m := range servers {
 		conf.Servers = append(conf.Servers, raft.Server{ID: raft.ServerID(m.Id), Address: raft.ServerAddress(m.RaftAddr)})
@@ -88,20 +88,20 @@ func configuration(servers ...*fsm.Member) stored {
 
 // The leader of n1 and n2 adds n3, or replaces it by a new node at the same address. Then the leader
 // is lost permanently. n2 has stored the change, and does not know yet that it is committed.
-func TestAVoterGetsTheVoteOfAMemberWhoseAdmissionItHasOnlyStored(t *testing.T) {
+func TestAVoterGetsTheVoteOfANodeWhoseAdmissionItHasOnlyStored(t *testing.T) {
 	t.Parallel()
 	for name, size := range map[string]int{"added": 2, "replaced": 3} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := startCluster(t, size, nil)
 			meta := c.nodes[0].Meta()
-			addr, others := freeAddr(t), meta.Members[:2]
+			addr, others := freeAddr(t), meta.Nodes[:2]
 			var changes []stored
 			if size == 3 {
-				replaced := meta.Members[2]
+				replaced := meta.Nodes[2]
 				addr = replaced.RaftAddr
 				c.stop(2)
-				changes = append(changes, configuration(others...), memberChange(t, fsm.Kind_DISMISS, replaced))
+				changes = append(changes, configuration(others...), nodeChange(t, fsm.Kind_DISMISS, replaced))
 			}
 			cfg := c.config(0)
 			cfg.NodeID, cfg.DataDir, cfg.RaftAddr, cfg.Peers, cfg.Join = "n3", t.TempDir(), addr, nil, c.peers[0].Addr
@@ -116,28 +116,28 @@ func TestAVoterGetsTheVoteOfAMemberWhoseAdmissionItHasOnlyStored(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			added := &fsm.Member{Id: "n3", RaftAddr: addr, Incarnation: hello.Incarnation}
-			members := append(slices.Clone(others), added)
-			if err := c.nodes[0].peers.Admit(ctx, addr, meta.ClusterId, members); err != nil {
+			added := &fsm.Node{Id: "n3", RaftAddr: addr, Incarnation: hello.Incarnation}
+			nodes := append(slices.Clone(others), added)
+			if err := c.nodes[0].peers.Admit(ctx, addr, meta.ClusterId, nodes); err != nil {
 				t.Fatal(err)
 			}
 			c.stop(0)
 			c.stop(1)
-			c.store(1, append(changes, memberChange(t, fsm.Kind_ADMIT, added), configuration(members...))...)
+			c.store(1, append(changes, nodeChange(t, fsm.Kind_ADMIT, added), configuration(nodes...))...)
 
 			c.start(1)
 			c.awaitReady()
-			eventually(t, "the new member to be ready", func() bool { return third.Ready() == nil })
-			if got := c.nodes[1].Meta().Members; !fsm.SameNodes(got, members) {
-				t.Errorf("the members are %v, want %v", got, members)
+			eventually(t, "the new node to be ready", func() bool { return third.Ready() == nil })
+			if got := c.nodes[1].Meta().Nodes; !fsm.SameNodes(got, nodes) {
+				t.Errorf("the nodes are %v, want %v", got, nodes)
 			}
 		})
 	}
 }
 
-// The leader is lost after it has changed the address of a member in the table, and before it has
+// The leader is lost after it has changed the address of a node in the table, and before it has
 // changed it in raft's configuration.
-func TestAVoterGetsTheVoteOfAMemberThatHasMovedHalfway(t *testing.T) {
+func TestAVoterGetsTheVoteOfANodeThatHasMovedHalfway(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
 	lost, moved := c.leader(), c.follower()
@@ -146,8 +146,8 @@ func TestAVoterGetsTheVoteOfAMemberThatHasMovedHalfway(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	id, addr := c.peers[moved].ID, c.peers[moved].Addr
-	member := &fsm.Member{Id: id, RaftAddr: addr, Incarnation: c.nodes[lost].state.Meta().Node(id).Incarnation, Voter: true}
-	if err := c.nodes[lost].membership.commitNode(ctx, fsm.Kind_ADMIT, member); err != nil {
+	node := &fsm.Node{Id: id, RaftAddr: addr, Incarnation: c.nodes[lost].state.Meta().Node(id).Incarnation, Voter: true}
+	if err := c.nodes[lost].membership.commitNode(ctx, fsm.Kind_ADMIT, node); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the voter to know the new address", func() bool { return c.nodes[voter].state.Meta().Node(id).RaftAddr == addr })

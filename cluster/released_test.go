@@ -87,8 +87,8 @@ func goOnFrom(t *testing.T, release string) *testCluster {
 	if held, err := c.nodes[0].Blocked(t.Context(), fsm.Key{}, 10); err != nil || len(held) != 2 {
 		t.Errorf("%v is blocked (%v)", held, err)
 	}
-	if members := c.nodes[0].Meta().Members; len(members) != 1 || members[0].Id != "n1" {
-		t.Errorf("its members are %v", members)
+	if nodes := c.nodes[0].Meta().Nodes; len(nodes) != 1 || nodes[0].Id != "n1" {
+		t.Errorf("its nodes are %v", nodes)
 	}
 	return c
 }

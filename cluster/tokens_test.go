@@ -64,17 +64,17 @@ func (c *testCluster) wantToken(id, name string) {
 	}
 }
 
-func TestTokensWaitForTheLastMember(t *testing.T) {
+func TestTokensWaitForTheLastNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
 	err := c.nodes[0].committer.awaitLevel(t.Context(), fsm.FeatureLevel+1)
 	if !errors.Is(err, ErrConflict) || !strings.Contains(err.Error(), "n2 runs an older release") {
-		t.Errorf("with an older member it says %v", err)
+		t.Errorf("with an older node it says %v", err)
 	}
 	c.stop(1)
 	err = c.nodes[0].committer.awaitLevel(t.Context(), fsm.FeatureLevel+1)
 	if !errors.Is(err, ErrConflict) || !strings.Contains(err.Error(), "n2 does not answer") {
-		t.Errorf("with a silent member it says %v", err)
+		t.Errorf("with a silent node it says %v", err)
 	}
 	c.stop(2) // now it cannot know whether its own state is behind
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)

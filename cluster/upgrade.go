@@ -15,7 +15,7 @@ import (
 // raiseLevel raises the cluster's feature level to the highest that every node supports. From then
 // on, a binary that does not support it refuses to start. It returns false if it must be called
 // again.
-func (d *duties) raiseLevel(ctx context.Context, nodes []*fsm.Member) bool {
+func (d *duties) raiseLevel(ctx context.Context, nodes []*fsm.Node) bool {
 	current, level := d.state.Meta().FeatureLevel, fsm.FeatureLevel
 	for _, m := range nodes {
 		if m.Id == d.cfg.NodeID || level <= current {
@@ -121,7 +121,7 @@ func hasOldFingerprint(c *fsm.Command) bool {
 // checkRelease takes a new node out of the table again if its release is too old for the cluster.
 // It would stop at the first entry that it does not understand. This cannot be checked earlier:
 // only nodes of the cluster answer pings.
-func (ms *membership) checkRelease(ctx context.Context, m *fsm.Member) error {
+func (ms *membership) checkRelease(ctx context.Context, m *fsm.Node) error {
 	answer, err := ms.pinger.awaitPong(ctx, m.Id)
 	level := ms.state.Meta().FeatureLevel
 	switch {

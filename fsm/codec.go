@@ -158,7 +158,7 @@ func (c *Command) onlyKnown() bool {
 	for _, u := range c.Uniques {
 		known = known && len(u.unknownFields) == 0
 	}
-	for _, m := range c.Members {
+	for _, m := range c.Nodes {
 		known = known && len(m.unknownFields) == 0
 	}
 	if c.Origin != nil {

@@ -781,7 +781,7 @@ func (x *Unique) GetValue() []byte {
 	return nil
 }
 
-type Member struct {
+type Node struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	RaftAddr string                 `protobuf:"bytes,2,opt,name=raft_addr,json=raftAddr,proto3" json:"raft_addr,omitempty"`
@@ -793,20 +793,20 @@ type Member struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Member) Reset() {
-	*x = Member{}
+func (x *Node) Reset() {
+	*x = Node{}
 	mi := &file_fsm_fsm_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Member) String() string {
+func (x *Node) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Member) ProtoMessage() {}
+func (*Node) ProtoMessage() {}
 
-func (x *Member) ProtoReflect() protoreflect.Message {
+func (x *Node) ProtoReflect() protoreflect.Message {
 	mi := &file_fsm_fsm_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -818,33 +818,33 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Member.ProtoReflect.Descriptor instead.
-func (*Member) Descriptor() ([]byte, []int) {
+// Deprecated: Use Node.ProtoReflect.Descriptor instead.
+func (*Node) Descriptor() ([]byte, []int) {
 	return file_fsm_fsm_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *Member) GetId() string {
+func (x *Node) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-func (x *Member) GetRaftAddr() string {
+func (x *Node) GetRaftAddr() string {
 	if x != nil {
 		return x.RaftAddr
 	}
 	return ""
 }
 
-func (x *Member) GetIncarnation() []byte {
+func (x *Node) GetIncarnation() []byte {
 	if x != nil {
 		return x.Incarnation
 	}
 	return nil
 }
 
-func (x *Member) GetVoter() bool {
+func (x *Node) GetVoter() bool {
 	if x != nil {
 		return x.Voter
 	}
@@ -1444,7 +1444,7 @@ type Command struct {
 	// BIND
 	ClusterId []byte `protobuf:"bytes,20,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// BIND (all), ADMIT and DISMISS (one)
-	Members []*Member `protobuf:"bytes,21,rep,name=members,proto3" json:"members,omitempty"`
+	Nodes []*Node `protobuf:"bytes,21,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// The raft term in which this copy was sent. In an entry of another term the command changes
 	// nothing. So copies take effect in the order in which they were sent. 0: any term.
 	Term uint64 `protobuf:"varint,23,opt,name=term,proto3" json:"term,omitempty"`
@@ -1644,9 +1644,9 @@ func (x *Command) GetClusterId() []byte {
 	return nil
 }
 
-func (x *Command) GetMembers() []*Member {
+func (x *Command) GetNodes() []*Node {
 	if x != nil {
-		return x.Members
+		return x.Nodes
 	}
 	return nil
 }
@@ -2347,17 +2347,17 @@ type Meta struct {
 	AppliedIndex uint64                 `protobuf:"varint,1,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	AppliedTerm  uint64                 `protobuf:"varint,2,opt,name=applied_term,json=appliedTerm,proto3" json:"applied_term,omitempty"`
 	// The last raft configuration that was applied, as raft encodes it, and the index of its entry.
-	Configuration      []byte    `protobuf:"bytes,3,opt,name=configuration,proto3" json:"configuration,omitempty"`
-	ConfigurationIndex uint64    `protobuf:"varint,4,opt,name=configuration_index,json=configurationIndex,proto3" json:"configuration_index,omitempty"`
-	Time               int64     `protobuf:"varint,5,opt,name=time,proto3" json:"time,omitempty"`
-	Fence              uint64    `protobuf:"varint,6,opt,name=fence,proto3" json:"fence,omitempty"`
-	FeatureLevel       uint32    `protobuf:"varint,7,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
-	ClusterId          []byte    `protobuf:"bytes,8,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Members            []*Member `protobuf:"bytes,9,rep,name=members,proto3" json:"members,omitempty"`
-	Claimed            int64     `protobuf:"varint,10,opt,name=claimed,proto3" json:"claimed,omitempty"`
-	Completed          int64     `protobuf:"varint,11,opt,name=completed,proto3" json:"completed,omitempty"`
-	Unknown            int64     `protobuf:"varint,12,opt,name=unknown,proto3" json:"unknown,omitempty"`
-	Resources          int64     `protobuf:"varint,13,opt,name=resources,proto3" json:"resources,omitempty"`
+	Configuration      []byte  `protobuf:"bytes,3,opt,name=configuration,proto3" json:"configuration,omitempty"`
+	ConfigurationIndex uint64  `protobuf:"varint,4,opt,name=configuration_index,json=configurationIndex,proto3" json:"configuration_index,omitempty"`
+	Time               int64   `protobuf:"varint,5,opt,name=time,proto3" json:"time,omitempty"`
+	Fence              uint64  `protobuf:"varint,6,opt,name=fence,proto3" json:"fence,omitempty"`
+	FeatureLevel       uint32  `protobuf:"varint,7,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	ClusterId          []byte  `protobuf:"bytes,8,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Nodes              []*Node `protobuf:"bytes,9,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Claimed            int64   `protobuf:"varint,10,opt,name=claimed,proto3" json:"claimed,omitempty"`
+	Completed          int64   `protobuf:"varint,11,opt,name=completed,proto3" json:"completed,omitempty"`
+	Unknown            int64   `protobuf:"varint,12,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	Resources          int64   `protobuf:"varint,13,opt,name=resources,proto3" json:"resources,omitempty"`
 	// From level 2 on: how many keys are in the table of blocked keys.
 	Blocked int64 `protobuf:"varint,16,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	// Where the search for keys that were blocked before level 2 continues: a key of the store.
@@ -2453,9 +2453,9 @@ func (x *Meta) GetClusterId() []byte {
 	return nil
 }
 
-func (x *Meta) GetMembers() []*Member {
+func (x *Meta) GetNodes() []*Node {
 	if x != nil {
-		return x.Members
+		return x.Nodes
 	}
 	return nil
 }
@@ -2629,8 +2629,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\fbody_dropped\x18\a \x01(\bR\vbodyDropped\"4\n" +
 	"\x06Unique\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"m\n" +
-	"\x06Member\x12\x0e\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"k\n" +
+	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\traft_addr\x18\x02 \x01(\tR\braftAddr\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\fR\vincarnation\x12\x14\n" +
@@ -2674,7 +2674,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bpurchase\x18\x01 \x01(\fR\bpurchase\x12\x16\n" +
 	"\x06within\x18\x02 \x01(\x03R\x06within\x12\x16\n" +
 	"\x06refuse\x18\x03 \x01(\bR\x06refuse\x12\x14\n" +
-	"\x05allow\x18\x04 \x01(\tR\x05allow\"\xa7\b\n" +
+	"\x05allow\x18\x04 \x01(\tR\x05allow\"\xa1\b\n" +
 	"\aCommand\x12&\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x12.onced.fsm.v1.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -2700,8 +2700,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05limit\x18\x12 \x01(\rR\x05limit\x12\x14\n" +
 	"\x05level\x18\x13 \x01(\rR\x05level\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x14 \x01(\fR\tclusterId\x12.\n" +
-	"\amembers\x18\x15 \x03(\v2\x14.onced.fsm.v1.MemberR\amembers\x12\x12\n" +
+	"cluster_id\x18\x14 \x01(\fR\tclusterId\x12(\n" +
+	"\x05nodes\x18\x15 \x03(\v2\x12.onced.fsm.v1.NodeR\x05nodes\x12\x12\n" +
 	"\x04term\x18\x17 \x01(\x04R\x04term\x12\x1e\n" +
 	"\n" +
 	"unanswered\x18\x18 \x01(\bR\n" +
@@ -2771,7 +2771,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04Done\x12/\n" +
 	"\aoutcome\x18\x01 \x01(\v2\x15.onced.fsm.v1.OutcomeR\aoutcome\x12\x1d\n" +
 	"\n" +
-	"expires_at\x18\x02 \x01(\x03R\texpiresAtJ\x04\b\x03\x10\x04\"\xfe\x03\n" +
+	"expires_at\x18\x02 \x01(\x03R\texpiresAtJ\x04\b\x03\x10\x04\"\xf8\x03\n" +
 	"\x04Meta\x12#\n" +
 	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12!\n" +
 	"\fapplied_term\x18\x02 \x01(\x04R\vappliedTerm\x12$\n" +
@@ -2781,8 +2781,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05fence\x18\x06 \x01(\x04R\x05fence\x12#\n" +
 	"\rfeature_level\x18\a \x01(\rR\ffeatureLevel\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\b \x01(\fR\tclusterId\x12.\n" +
-	"\amembers\x18\t \x03(\v2\x14.onced.fsm.v1.MemberR\amembers\x12\x18\n" +
+	"cluster_id\x18\b \x01(\fR\tclusterId\x12(\n" +
+	"\x05nodes\x18\t \x03(\v2\x12.onced.fsm.v1.NodeR\x05nodes\x12\x18\n" +
 	"\aclaimed\x18\n" +
 	" \x01(\x03R\aclaimed\x12\x1c\n" +
 	"\tcompleted\x18\v \x01(\x03R\tcompleted\x12\x18\n" +
@@ -2902,7 +2902,7 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*Header)(nil),       // 8: onced.fsm.v1.Header
 	(*Response)(nil),     // 9: onced.fsm.v1.Response
 	(*Unique)(nil),       // 10: onced.fsm.v1.Unique
-	(*Member)(nil),       // 11: onced.fsm.v1.Member
+	(*Node)(nil),         // 11: onced.fsm.v1.Node
 	(*Secret)(nil),       // 12: onced.fsm.v1.Secret
 	(*Token)(nil),        // 13: onced.fsm.v1.Token
 	(*Tokens)(nil),       // 14: onced.fsm.v1.Tokens
@@ -2934,7 +2934,7 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	2,  // 8: onced.fsm.v1.Command.on_lapse:type_name -> onced.fsm.v1.OnLapse
 	9,  // 9: onced.fsm.v1.Command.response:type_name -> onced.fsm.v1.Response
 	10, // 10: onced.fsm.v1.Command.uniques:type_name -> onced.fsm.v1.Unique
-	11, // 11: onced.fsm.v1.Command.members:type_name -> onced.fsm.v1.Member
+	11, // 11: onced.fsm.v1.Command.nodes:type_name -> onced.fsm.v1.Node
 	13, // 12: onced.fsm.v1.Command.token:type_name -> onced.fsm.v1.Token
 	15, // 13: onced.fsm.v1.Command.origin:type_name -> onced.fsm.v1.Origin
 	19, // 14: onced.fsm.v1.Command.same:type_name -> onced.fsm.v1.Same
@@ -2951,7 +2951,7 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	25, // 25: onced.fsm.v1.SameRequests.requests:type_name -> onced.fsm.v1.SameRequest
 	5,  // 26: onced.fsm.v1.Resource.encoding:type_name -> onced.fsm.v1.BodyEncoding
 	29, // 27: onced.fsm.v1.Done.outcome:type_name -> onced.fsm.v1.Outcome
-	11, // 28: onced.fsm.v1.Meta.members:type_name -> onced.fsm.v1.Member
+	11, // 28: onced.fsm.v1.Meta.nodes:type_name -> onced.fsm.v1.Node
 	7,  // 29: onced.fsm.v1.Outcome.code:type_name -> onced.fsm.v1.Code
 	22, // 30: onced.fsm.v1.Outcome.record:type_name -> onced.fsm.v1.Record
 	31, // [31:31] is the sub-list for method output_type

@@ -39,7 +39,7 @@ func FuzzEntry(f *testing.F) {
 				}
 				continue
 			}
-			if m := r.Meta(); unforeseen != nil || foreseen.Time != m.Time || !SameNodes(foreseen.Members, m.Members) {
+			if m := r.Meta(); unforeseen != nil || foreseen.Time != m.Time || !SameNodes(foreseen.Nodes, m.Nodes) {
 				t.Errorf("%v was foreseen (%v), and came to be %v", foreseen, unforeseen, m)
 			}
 			for _, o := range applied.Outcomes[0] {

@@ -144,8 +144,8 @@ func (d *digest) stored(decoded any) {
 }
 
 func (d *digest) meta(x *Meta) {
-	d.add(x.Time, x.Fence, x.FeatureLevel, x.ClusterId, len(x.Members))
-	for _, m := range x.Members {
+	d.add(x.Time, x.Fence, x.FeatureLevel, x.ClusterId, len(x.Nodes))
+	for _, m := range x.Nodes {
 		d.add(m.Id, m.RaftAddr, m.Incarnation)
 		if m.Voter {
 			d.add("voter")

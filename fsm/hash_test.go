@@ -70,8 +70,8 @@ func TestHashCoversEveryField(t *testing.T) {
 	}{
 		{metaKey, func() (message, proto.Message) { x := &Meta{}; return x, x }},
 		{metaKey, func() (message, proto.Message) {
-			x := &Meta{Members: []*Member{node("n1", "a", 'A')}}
-			return x, x.Members[0]
+			x := &Meta{Nodes: []*Node{node("n1", "a", 'A')}}
+			return x, x.Nodes[0]
 		}},
 		{tokensKey, func() (message, proto.Message) { x := &Tokens{}; return x, x }},
 		{tokensKey, func() (message, proto.Message) { x := &Token{}; return &Tokens{Tokens: []*Token{x}}, x }},

@@ -19,7 +19,7 @@ func eachKind() []*Command {
 		claim("A"), create("A", "id"), renew(1, 500), complete(1, "x"), release(1), fail(1), resolve("R", 1, retrying), forget("F", 1, forced),
 		note(1, "busy"),
 		read(), expire(9), {Kind: Kind_FEATURE_LEVEL, Level: 1}, bindCommand(),
-		{Kind: Kind_ADMIT, Members: []*Member{node("n3", "c", 'C')}}, {Kind: Kind_DISMISS, Members: []*Member{node("n2", "b", 'B')}},
+		{Kind: Kind_ADMIT, Nodes: []*Node{node("n3", "c", 'C')}}, {Kind: Kind_DISMISS, Nodes: []*Node{node("n2", "b", 'B')}},
 	}
 }
 
@@ -82,22 +82,22 @@ func TestBeforeBindingNoClientIsServed(t *testing.T) {
 }
 
 func TestMembership(t *testing.T) {
-	bind := func(id string, members ...*Member) *Command {
-		return &Command{Kind: Kind_BIND, ClusterId: []byte(id), Members: members}
+	bind := func(id string, nodes ...*Node) *Command {
+		return &Command{Kind: Kind_BIND, ClusterId: []byte(id), Nodes: nodes}
 	}
-	admit := func(m *Member) *Command { return &Command{Kind: Kind_ADMIT, Members: []*Member{m}} }
-	dismiss := func(m *Member) *Command { return &Command{Kind: Kind_DISMISS, Members: []*Member{m}} }
+	admit := func(m *Node) *Command { return &Command{Kind: Kind_ADMIT, Nodes: []*Node{m}} }
+	dismiss := func(m *Node) *Command { return &Command{Kind: Kind_DISMISS, Nodes: []*Node{m}} }
 	type change struct {
-		c       *Command
-		want    string
-		members string
+		c     *Command
+		want  string
+		nodes string
 	}
 	for _, test := range []struct {
 		name  string
 		steps []change
 	}{
 		{"the same binding again", []change{{bindCommand(), "OK", "n1@aA n2@bB"}}},
-		{"another cluster id", []change{{bind("other", bindCommand().Members...), "REFUSED the cluster is bound already", "n1@aA n2@bB"}}},
+		{"another cluster id", []change{{bind("other", bindCommand().Nodes...), "REFUSED the cluster is bound already", "n1@aA n2@bB"}}},
 		{"other nodes", []change{{bind("cluster", node("n1", "a", 'A')), "REFUSED the cluster is bound already", "n1@aA n2@bB"}}},
 		{"a node with another data directory", []change{
 			{bind("cluster", node("n1", "a", 'A'), node("n2", "b", 'X')), "REFUSED the cluster is bound already", "n1@aA n2@bB"},
@@ -109,19 +109,19 @@ func TestMembership(t *testing.T) {
 			{dismiss(node("n2", "", 'B')), "OK", "n1@aA"}, {admit(node("n2", "b", 'X')), "OK", "n1@aA n2@bX"},
 			{dismiss(node("n2", "", 'B')), "OK", "n1@aA n2@bX"},
 		}},
-		{"out by id alone", []change{{dismiss(&Member{Id: "n1"}), "OK", "n2@bB"}, {dismiss(&Member{Id: "n1"}), "OK", "n2@bB"}}},
-		{"the last node", []change{{dismiss(&Member{Id: "n1"}), "OK", "n2@bB"}, {dismiss(&Member{Id: "n2"}), "REFUSED it is the last node", "n2@bB"}}},
+		{"out by id alone", []change{{dismiss(&Node{Id: "n1"}), "OK", "n2@bB"}, {dismiss(&Node{Id: "n1"}), "OK", "n2@bB"}}},
+		{"the last node", []change{{dismiss(&Node{Id: "n1"}), "OK", "n2@bB"}, {dismiss(&Node{Id: "n2"}), "REFUSED it is the last node", "n2@bB"}}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			r := newRig(t)
 			for i, s := range test.steps {
 				got := brief(r.do(s.c))
-				var members []string
-				for _, m := range r.Meta().Members {
-					members = append(members, m.Id+"@"+m.RaftAddr+string(m.Incarnation[:1]))
+				var nodes []string
+				for _, m := range r.Meta().Nodes {
+					nodes = append(nodes, m.Id+"@"+m.RaftAddr+string(m.Incarnation[:1]))
 				}
-				if got != s.want || strings.Join(members, " ") != s.members {
-					t.Errorf("step %d: %s, members are %v; want %s, %s", i+1, got, members, s.want, s.members)
+				if got != s.want || strings.Join(nodes, " ") != s.nodes {
+					t.Errorf("step %d: %s, nodes are %v; want %s, %s", i+1, got, nodes, s.want, s.nodes)
 				}
 			}
 		})
@@ -247,14 +247,14 @@ func TestWhatIsNotUnderstoodStopsTheMachineUnchanged(t *testing.T) {
 		"a field of a unique": encode(t, create("A", "id", unique("f", "v"), func(c *Command) {
 			c.Uniques[0].unknownFields = unknown
 		})),
-		"a field of a member": encode(t, &Command{Kind: Kind_ADMIT, Members: []*Member{{unknownFields: unknown}}}),
-		"a surface":           encode(t, claim("A", surface(Surface_SURFACE_GATEWAY+1))),
-		"a field of Same":     encode(t, claim("A", sameAs("p", 0, true), func(c *Command) { c.Same.unknownFields = unknown })),
-		"a policy":            encode(t, claim("A", func(c *Command) { c.OnLapse = OnLapse_BLOCK + 1 })),
-		"an encoding":         encode(t, withResponse(func(r *Response) { r.Encoding = BodyEncoding_ZSTD + 1 })),
-		"a feature level":     encode(t, &Command{Kind: Kind_FEATURE_LEVEL, Level: FeatureLevel + 1}),
-		"bytes cut short":     encode(t, claim("A"))[:19],
-		"no protobuf":         []byte("\xff\xff\xff"),
+		"a field of a node": encode(t, &Command{Kind: Kind_ADMIT, Nodes: []*Node{{unknownFields: unknown}}}),
+		"a surface":         encode(t, claim("A", surface(Surface_SURFACE_GATEWAY+1))),
+		"a field of Same":   encode(t, claim("A", sameAs("p", 0, true), func(c *Command) { c.Same.unknownFields = unknown })),
+		"a policy":          encode(t, claim("A", func(c *Command) { c.OnLapse = OnLapse_BLOCK + 1 })),
+		"an encoding":       encode(t, withResponse(func(r *Response) { r.Encoding = BodyEncoding_ZSTD + 1 })),
+		"a feature level":   encode(t, &Command{Kind: Kind_FEATURE_LEVEL, Level: FeatureLevel + 1}),
+		"bytes cut short":   encode(t, claim("A"))[:19],
+		"no protobuf":       []byte("\xff\xff\xff"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			unchanged(t, EncodeEntry(start+5000, [][]byte{encode(t, claim("Z", key("z"))), b}), ErrUndecodable)
@@ -285,8 +285,8 @@ func unchanged(t *testing.T, data []byte, want error) {
 	before, meta := r.hash(), encode(t, r.Meta())
 	applied, err := r.Apply([]LogEntry{
 		{Index: 10, Term: 2, Data: entry(t, start+9000, complete(1, "done"), expire(9),
-			&Command{Kind: Kind_ADMIT, Members: []*Member{node("n2", "moved", 'B')}},
-			&Command{Kind: Kind_DISMISS, Members: []*Member{node("n1", "", 'A')}})},
+			&Command{Kind: Kind_ADMIT, Nodes: []*Node{node("n2", "moved", 'B')}},
+			&Command{Kind: Kind_DISMISS, Nodes: []*Node{node("n1", "", 'A')}})},
 		{Index: 11, Term: 2, Data: data},
 	})
 	if !errors.Is(err, want) || applied.Outcomes != nil || applied.Changed != nil {

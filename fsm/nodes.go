@@ -12,11 +12,11 @@ import (
 // nothing, and any other is refused.
 func (t *transaction) bind(c *Command) *Outcome {
 	if !t.meta.Bound() {
-		t.meta.ClusterId, t.meta.Members = c.ClusterId, c.Members
+		t.meta.ClusterId, t.meta.Nodes = c.ClusterId, c.Nodes
 		t.skipFences()
 		return done()
 	}
-	if bytes.Equal(t.meta.ClusterId, c.ClusterId) && SameNodes(t.meta.Members, c.Members) {
+	if bytes.Equal(t.meta.ClusterId, c.ClusterId) && SameNodes(t.meta.Nodes, c.Nodes) {
 		return done()
 	}
 	return refused("the cluster is bound already")
@@ -66,7 +66,7 @@ func (m *Machine) Reseat() error {
 	}
 	t.meta.AppliedIndex, t.meta.AppliedTerm = 0, 0
 	t.meta.Configuration, t.meta.ConfigurationIndex = nil, 0
-	t.meta.ClusterId, t.meta.Members = nil, nil
+	t.meta.ClusterId, t.meta.Nodes = nil, nil
 	t.meta.Fence = max(t.meta.Fence, 1) // tells skipFences that there was a cluster before
 	if err := t.commit(); err != nil {
 		return fmt.Errorf("reseat machine: %w", err)
@@ -80,13 +80,13 @@ func (m *Machine) Reseat() error {
 // directory counts as another one. It cannot take the place of the old one, whose votes and log
 // entries it does not know.
 func (t *transaction) admit(c *Command) *Outcome {
-	node := c.Members[0]
+	node := c.Nodes[0]
 	i := t.meta.nodeIndex(node.Id)
 	switch {
 	case i < 0:
-		t.meta.Members = append(t.meta.Members, node)
-	case bytes.Equal(t.meta.Members[i].Incarnation, node.Incarnation):
-		t.meta.Members[i] = node
+		t.meta.Nodes = append(t.meta.Nodes, node)
+	case bytes.Equal(t.meta.Nodes[i].Incarnation, node.Incarnation):
+		t.meta.Nodes[i] = node
 	default:
 		return refused("another node has this id")
 	}
@@ -96,15 +96,15 @@ func (t *transaction) admit(c *Command) *Outcome {
 // dismiss removes a node. If the command names an incarnation, it removes only that one: a copy of
 // the command must not remove a later node with the same id.
 func (t *transaction) dismiss(c *Command) *Outcome {
-	node := c.Members[0]
+	node := c.Nodes[0]
 	i := t.meta.nodeIndex(node.Id)
-	if i < 0 || len(node.Incarnation) > 0 && !bytes.Equal(t.meta.Members[i].Incarnation, node.Incarnation) {
+	if i < 0 || len(node.Incarnation) > 0 && !bytes.Equal(t.meta.Nodes[i].Incarnation, node.Incarnation) {
 		return done()
 	}
-	if len(t.meta.Members) == 1 {
+	if len(t.meta.Nodes) == 1 {
 		return refused("it is the last node")
 	}
-	t.meta.Members = slices.Delete(t.meta.Members, i, i+1)
+	t.meta.Nodes = slices.Delete(t.meta.Nodes, i, i+1)
 	return done()
 }
 
@@ -121,7 +121,7 @@ func Foresee(meta *Meta, term uint64, data []byte) (*Meta, error) {
 		return nil, err
 	}
 	next := &Meta{
-		ClusterId: meta.ClusterId, Members: slices.Clone(meta.Members),
+		ClusterId: meta.ClusterId, Nodes: slices.Clone(meta.Nodes),
 		Time: min(max(meta.Time, time), maxTime), AppliedIndex: meta.AppliedIndex,
 	}
 	t := &transaction{meta: next, term: term}
@@ -145,25 +145,25 @@ func Foresee(meta *Meta, term uint64, data []byte) (*Meta, error) {
 func (x *Meta) Bound() bool { return len(x.ClusterId) > 0 }
 
 // Node returns the node with that id, or nil.
-func (x *Meta) Node(id string) *Member {
+func (x *Meta) Node(id string) *Node {
 	if i := x.nodeIndex(id); i >= 0 {
-		return x.Members[i]
+		return x.Nodes[i]
 	}
 	return nil
 }
 
 // OtherNodes returns all nodes except the one with that id.
-func (x *Meta) OtherNodes(id string) []*Member {
-	return slices.DeleteFunc(slices.Clone(x.Members), func(m *Member) bool { return m.Id == id })
+func (x *Meta) OtherNodes(id string) []*Node {
+	return slices.DeleteFunc(slices.Clone(x.Nodes), func(m *Node) bool { return m.Id == id })
 }
 
 func (x *Meta) nodeIndex(id string) int {
-	return slices.IndexFunc(x.Members, func(m *Member) bool { return m.Id == id })
+	return slices.IndexFunc(x.Nodes, func(m *Node) bool { return m.Id == id })
 }
 
 // SameNodes compares two tables of nodes. It does not matter who votes.
-func SameNodes(a, b []*Member) bool {
-	return slices.EqualFunc(a, b, func(a, b *Member) bool {
+func SameNodes(a, b []*Node) bool {
+	return slices.EqualFunc(a, b, func(a, b *Node) bool {
 		return a.Id == b.Id && a.RaftAddr == b.RaftAddr && bytes.Equal(a.Incarnation, b.Incarnation)
 	})
 }

@@ -50,7 +50,7 @@ func TestReseatedStateBelongsToNoClusterAndKeepsTheRest(t *testing.T) {
 	if o := r.do(claim("C", key("new"))); o.Code != Code_NOT_BOUND {
 		t.Errorf("before its binding it answers %s", brief(o))
 	}
-	r.do(&Command{Kind: Kind_BIND, ClusterId: bytes.Repeat([]byte{7}, 16), Members: []*Member{node("m1", "x", 'X')}})
+	r.do(&Command{Kind: Kind_BIND, ClusterId: bytes.Repeat([]byte{7}, 16), Nodes: []*Node{node("m1", "x", 'X')}})
 	if o := r.do(create("A", "id-1", key("made"), unique("email", "a@example.com"))); o.Code != Code_CREATED {
 		t.Errorf("the create again: %s", brief(o))
 	}
@@ -71,7 +71,7 @@ func (r *rig) reseat() {
 		r.Fatal(err)
 	}
 	r.index = 0
-	if o := r.do(&Command{Kind: Kind_BIND, ClusterId: bytes.Repeat([]byte{7}, 16), Members: []*Member{node("m1", "x", 'X')}}); o.Code != Code_OK {
+	if o := r.do(&Command{Kind: Kind_BIND, ClusterId: bytes.Repeat([]byte{7}, 16), Nodes: []*Node{node("m1", "x", 'X')}}); o.Code != Code_OK {
 		r.Fatalf("binding: %s", brief(o))
 	}
 }

@@ -171,11 +171,11 @@ func note(fence uint64, text string) *Command {
 func expire(limit uint32) *Command { return &Command{Kind: Kind_EXPIRE, Limit: limit} }
 
 func bindCommand() *Command {
-	return &Command{Kind: Kind_BIND, ClusterId: []byte("cluster"), Members: []*Member{node("n1", "a", 'A'), node("n2", "b", 'B')}}
+	return &Command{Kind: Kind_BIND, ClusterId: []byte("cluster"), Nodes: []*Node{node("n1", "a", 'A'), node("n2", "b", 'B')}}
 }
 
-func node(id, addr string, incarnation byte) *Member {
-	return &Member{Id: id, RaftAddr: addr, Incarnation: slices.Repeat([]byte{incarnation}, incarnationSize)}
+func node(id, addr string, incarnation byte) *Node {
+	return &Node{Id: id, RaftAddr: addr, Incarnation: slices.Repeat([]byte{incarnation}, incarnationSize)}
 }
 
 func key(k string) change          { return func(c *Command) { c.Key = k } }

@@ -39,13 +39,13 @@ func (c *Command) mistake() string {
 	case Kind_BIND:
 		return c.mistakeInBind()
 	case Kind_ADMIT, Kind_DISMISS:
-		if len(c.Members) != 1 {
+		if len(c.Nodes) != 1 {
 			return "it names not one node"
 		}
 		if c.Kind == Kind_DISMISS {
 			return ""
 		}
-		return c.Members[0].mistake()
+		return c.Nodes[0].mistake()
 	case Kind_CREATE_TOKEN, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN:
 		return c.mistakeInToken()
 	}
@@ -174,11 +174,11 @@ func (c *Command) mistakeInBind() string {
 	if len(c.ClusterId) == 0 || len(c.ClusterId) > maxName {
 		return "the cluster id is not 1 to 255 bytes"
 	}
-	if len(c.Members) == 0 {
+	if len(c.Nodes) == 0 {
 		return "a cluster has a node"
 	}
-	seen := make(map[string]bool, len(c.Members))
-	for _, node := range c.Members {
+	seen := make(map[string]bool, len(c.Nodes))
+	for _, node := range c.Nodes {
 		if wrong := node.mistake(); wrong != "" {
 			return wrong
 		}
@@ -190,7 +190,7 @@ func (c *Command) mistakeInBind() string {
 	return ""
 }
 
-func (m *Member) mistake() string {
+func (m *Node) mistake() string {
 	switch {
 	case m.Id == "" || len(m.Id) > maxNodeID:
 		return "a node's id is not 1 to 64 bytes"

@@ -44,9 +44,9 @@ func TestInvalidNamesAndTermsAreRefused(t *testing.T) {
 func TestInvalidWritesAreRefused(t *testing.T) {
 	id := func(id string) change { return func(c *Command) { c.ResourceId = id } }
 	answer := func(f func(*Response)) change { return func(c *Command) { f(c.Response) } }
-	member := func(f func(*Member)) *Command {
-		c := &Command{Kind: Kind_ADMIT, Members: []*Member{node("n3", "c", 'C')}}
-		f(c.Members[0])
+	changed := func(f func(*Node)) *Command {
+		c := &Command{Kind: Kind_ADMIT, Nodes: []*Node{node("n3", "c", 'C')}}
+		f(c.Nodes[0])
 		return c
 	}
 	completing := func(changes ...change) *Command {
@@ -75,16 +75,16 @@ func TestInvalidWritesAreRefused(t *testing.T) {
 		"a resolve to nothing":        resolve("R", 1),
 		"a resolve to both":           resolve("R", 1, retrying, answering("x")),
 		"an admit of nobody":          {Kind: Kind_ADMIT},
-		"an admit of two":             {Kind: Kind_ADMIT, Members: bindCommand().Members},
+		"an admit of two":             {Kind: Kind_ADMIT, Nodes: bindCommand().Nodes},
 		"a dismiss of nobody":         {Kind: Kind_DISMISS},
-		"a node without id":           member(func(m *Member) { m.Id = "" }),
-		"a node of a long id":         member(func(m *Member) { m.Id = long[:65] }),
-		"a node without address":      member(func(m *Member) { m.RaftAddr = "" }),
-		"a node without incarnation":  member(func(m *Member) { m.Incarnation = nil }),
+		"a node without id":           changed(func(m *Node) { m.Id = "" }),
+		"a node of a long id":         changed(func(m *Node) { m.Id = long[:65] }),
+		"a node without address":      changed(func(m *Node) { m.RaftAddr = "" }),
+		"a node without incarnation":  changed(func(m *Node) { m.Incarnation = nil }),
 		"a binding of nobody":         {Kind: Kind_BIND, ClusterId: []byte("cluster")},
-		"a binding without cluster":   {Kind: Kind_BIND, Members: bindCommand().Members},
-		"a binding of one twice":      {Kind: Kind_BIND, ClusterId: []byte("c"), Members: []*Member{node("n", "a", 1), node("n", "b", 2)}},
-		"a binding of a node half":    {Kind: Kind_BIND, ClusterId: []byte("c"), Members: []*Member{{Id: "n"}}},
+		"a binding without cluster":   {Kind: Kind_BIND, Nodes: bindCommand().Nodes},
+		"a binding of one twice":      {Kind: Kind_BIND, ClusterId: []byte("c"), Nodes: []*Node{node("n", "a", 1), node("n", "b", 2)}},
+		"a binding of a node half":    {Kind: Kind_BIND, ClusterId: []byte("c"), Nodes: []*Node{{Id: "n"}}},
 	} {
 		refuses(t, name, c)
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestAKeyIsTakenFromAMemberOfTheBody(t *testing.T) {
+func TestAKeyIsTakenFromAFieldOfTheBody(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
 		c.Routes = []Route{

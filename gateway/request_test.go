@@ -191,9 +191,9 @@ func TestFingerprintsDifferWhereRequestsDo(t *testing.T) {
 		"canonical: broken JSON by its bytes": {canonicalRoute, json, `{"a":1`, `{"a": 1`, false},
 		"canonical: a name twice, by bytes":   {canonicalRoute, json, `{"a":1,"a":2}`, `{"a":2}`, false},
 		"canonical: more after it, by bytes":  {canonicalRoute, json, `{"a":1} `, `{"a":1} 2`, false},
-		"ignored member":                      {ignoring, json, `{"a":1,"sent_at":1}`, `{"sent_at":2,"a":1}`, true},
-		"ignored member left out":             {ignoring, json, `{"a":1,"sent_at":{"x":[1]}}`, `{"a":1}`, true},
-		"ignored member inside":               {ignoring, json, `{"meta":{"trace":1,"b":2}}`, `{"meta":{"b":2}}`, true},
+		"ignored field":                       {ignoring, json, `{"a":1,"sent_at":1}`, `{"sent_at":2,"a":1}`, true},
+		"ignored field left out":              {ignoring, json, `{"a":1,"sent_at":{"x":[1]}}`, `{"a":1}`, true},
+		"ignored field inside":                {ignoring, json, `{"meta":{"trace":1,"b":2}}`, `{"meta":{"b":2}}`, true},
 		"not ignored elsewhere":               {ignoring, json, `{"b":{"sent_at":1}}`, `{"b":{"sent_at":2}}`, false},
 		"not ignored in an array":             {ignoring, json, `{"meta":[{"trace":1}]}`, `{"meta":[{"trace":2}]}`, false},
 		"the rest counts":                     {ignoring, json, `{"meta":{"b":1}}`, `{"meta":{"b":2}}`, false},
@@ -304,7 +304,7 @@ func TestNoBodyIsTooOddToBeAnswered(t *testing.T) {
 		c.Routes = []Route{
 			{Path: "/canonical", Settings: Settings{Canonical: &yes}},
 			{Path: "/ignoring", Settings: Settings{Ignore: []string{"a.b"}}},
-			{Path: "/member", Settings: Settings{Key: KeyRequired, KeyField: "a.b"}},
+			{Path: "/field", Settings: Settings{Key: KeyRequired, KeyField: "a.b"}},
 		}
 	})
 	for name, body := range map[string]string{
@@ -320,7 +320,7 @@ func TestNoBodyIsTooOddToBeAnswered(t *testing.T) {
 				g.send(0, post(path, key, body, "Content-Type", "application/json")).wants(200).replay().wantsBody(one.body)
 			}
 			before := len(g.upstream.seen())
-			if r := g.send(0, post("/member", "", body, "Content-Type", "application/json")); r.err != nil || r.status != 400 {
+			if r := g.send(0, post("/field", "", body, "Content-Type", "application/json")); r.err != nil || r.status != 400 {
 				t.Errorf("status %d, %v", r.status, r.err)
 			}
 			if n := len(g.upstream.seen()); n != before {

@@ -31,7 +31,7 @@ func TestTheServiceLearnsOfADuplicate(t *testing.T) {
 		{"another-amount", "/charges", `{"customer":"c1","order":{"id":7},"amount":43}`, ""},
 		{"a-guest", "/charges", `{"customer":null,"order":{"id":7},"amount":42}`, ""},
 		{"another-guest", "/charges", `{"customer":null,"order":{"id":7},"amount":42}`, ""},
-		{"without-a-member", "/charges", `{"customer":"c1","order":7,"amount":42}`, ""},
+		{"without-a-field", "/charges", `{"customer":"c1","order":7,"amount":42}`, ""},
 		{"no-json", "/charges", "customer=c1", ""},
 	} {
 		g.send(0, post(c.path, c.key, c.body, "Onced-Same-As", "made up")).wants(200)

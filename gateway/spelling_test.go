@@ -130,7 +130,7 @@ func TestAKeyIsTakenFromAnotherHeader(t *testing.T) {
 		c.Default.KeyHeader = "X-Idempotency-Key"
 		c.Routes = []Route{
 			{Path: "/paypal", Settings: Settings{Key: KeyRequired, KeyHeader: "PayPal-Request-Id"}},
-			{Path: "/member", Settings: Settings{KeyField: "id"}},
+			{Path: "/field", Settings: Settings{KeyField: "id"}},
 		}
 	})
 	g.send(0, post("/x", "", "x", "X-Idempotency-Key", "k")).wants(200).first().wantsHeader("Idempotency-Key", "k")
@@ -151,7 +151,7 @@ func TestAKeyIsTakenFromAnotherHeader(t *testing.T) {
 	if r := g.send(0, post("/paypal", "", "x", "PayPal-Request-Id", "a b")).wantsProblem(400, "key-invalid"); r.body == "" {
 		t.Error("it has no body")
 	}
-	g.send(0, post("/member", "", `{"id":"m"}`, "Content-Type", "application/json", "X-Idempotency-Key", "k")).wants(200).first().wantsHeader("Idempotency-Key", "m")
+	g.send(0, post("/field", "", `{"id":"m"}`, "Content-Type", "application/json", "X-Idempotency-Key", "k")).wants(200).first().wantsHeader("Idempotency-Key", "m")
 	lower := post("/x", "", "x", "X-Idempotency-Key", "k")
 	lower.method = "post"
 	g.send(0, lower).wantsProblem(400, "bad-request")

@@ -8,12 +8,12 @@ import (
 	"testing"
 )
 
-func TestAMemberIsDeadOnlyIfAllItsAddressesRefuse(t *testing.T) {
+func TestANodeIsDeadOnlyIfAllItsAddressesRefuse(t *testing.T) {
 	dialErrors := map[string]error{
 		"refuses": syscall.ECONNREFUSED, "resets": syscall.ECONNRESET, "no route": syscall.EHOSTUNREACH, "silent": os.ErrDeadlineExceeded,
 	}
 	for name, c := range map[string]struct {
-		addrs []string // of the member's name; nil if it is unknown
+		addrs []string // of the node's name; nil if it is unknown
 		dead  bool
 	}{
 		"both refuse":     {[]string{"refuses", "refuses"}, true},

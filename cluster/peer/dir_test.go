@@ -118,13 +118,13 @@ func TestDirectoryThatCannotBeUsedIsRefusedWithItsReason(t *testing.T) {
 		{"empty identity", identity(""), "", []string{"identity.json is damaged"}},
 		{"cut short", identity(start), "", []string{"identity.json is damaged"}},
 		{"bytes follow", identity(start + `"joined":false}{}`), "", []string{"damaged", "bytes follow"}},
-		{"unknown member", identity(start + `"joined":false,"x":1}`), "", []string{"damaged", `"x"`}},
+		{"unknown field", identity(start + `"joined":false,"x":1}`), "", []string{"damaged", `"x"`}},
 		{"newer version", identity(strings.Replace(start, ":1", ":2", 1) + `"joined":false}`), "", []string{"version 2"}},
 		{"no incarnation", identity(`{"version":1,"node_id":"n1","joined":false}`), "", []string{"damaged", "no incarnation"}},
 		{"short incarnation", identity(`{"version":1,"node_id":"n1","incarnation":"00","joined":false}`), "", []string{"damaged", "16 bytes"}},
 		{"no node id", identity(`{"version":1,"incarnation":"000102030405060708090a0b0c0d0e0f","joined":false}`), "", []string{"damaged", "not a node id"}},
 		{"joined nothing", identity(start + `"joined":true}`), "", []string{"damaged", "no cluster id"}},
-		{"cluster without members", identity(cluster + `],"joined":false}`), "", []string{"damaged", "0 nodes"}},
+		{"cluster without nodes", identity(cluster + `],"joined":false}`), "", []string{"damaged", "0 nodes"}},
 		{"roster without this node", identity(cluster + `{"id":"n2","raft_addr":"a:1","incarnation":"000102030405060708090a0b0c0d0e0f"}],"joined":false}`), "", []string{"damaged", "does not name n1"}},
 		{"roster with another directory", identity(cluster + `{"id":"n1","raft_addr":"a:1","incarnation":"aa0102030405060708090a0b0c0d0e0f"}],"joined":false}`), "", []string{"damaged", "another data directory"}},
 		{"identity is a directory", made(identityName), "", []string{"read identity.json"}},
@@ -188,39 +188,39 @@ func TestBindStoresARosterOnceAndForGood(t *testing.T) {
 
 func TestBindRefusesARosterThatIsNotThisDirectorys(t *testing.T) {
 	d := mustOpenDir(t, t.TempDir(), "n1")
-	bind := func(cluster []byte, members []*fsm.Member) error {
-		r, err := rosterOf(cluster, 0, members)
+	bind := func(cluster []byte, nodes []*fsm.Node) error {
+		r, err := rosterOf(cluster, 0, nodes)
 		if err != nil {
 			return err
 		}
 		return d.bind(r, false)
 	}
-	me := &fsm.Member{Id: "n1", RaftAddr: "a:1", Incarnation: d.Incarnation()}
+	me := &fsm.Node{Id: "n1", RaftAddr: "a:1", Incarnation: d.Incarnation()}
 	id := tag{7}.bytes()
 	for _, tt := range []struct {
 		name    string
 		cluster []byte
-		members []*fsm.Member
+		nodes   []*fsm.Node
 		word    string
 	}{
-		{"no cluster id", nil, []*fsm.Member{me}, "cluster id"},
-		{"zero cluster id", make([]byte, 16), []*fsm.Member{me}, "no cluster"},
+		{"no cluster id", nil, []*fsm.Node{me}, "cluster id"},
+		{"zero cluster id", make([]byte, 16), []*fsm.Node{me}, "no cluster"},
 		{"no members", id, nil, "0 nodes"},
-		{"not this node", id, []*fsm.Member{{Id: "n2", RaftAddr: "a:1", Incarnation: me.Incarnation}}, "does not name n1"},
-		{"another directory", id, []*fsm.Member{{Id: "n1", RaftAddr: "a:1", Incarnation: tag{1}.bytes()}}, "another data directory"},
-		{"no incarnation", id, []*fsm.Member{{Id: "n1", RaftAddr: "a:1"}}, "incarnation of node"},
-		{"listed twice", id, []*fsm.Member{me, me}, "listed twice"},
-		{"one address twice", id, []*fsm.Member{me, {Id: "n2", RaftAddr: "a:1", Incarnation: tag{1}.bytes()}}, "one node listed twice"},
-		{"no address", id, []*fsm.Member{{Id: "n1", Incarnation: me.Incarnation}}, "not host:port"},
+		{"not this node", id, []*fsm.Node{{Id: "n2", RaftAddr: "a:1", Incarnation: me.Incarnation}}, "does not name n1"},
+		{"another directory", id, []*fsm.Node{{Id: "n1", RaftAddr: "a:1", Incarnation: tag{1}.bytes()}}, "another data directory"},
+		{"no incarnation", id, []*fsm.Node{{Id: "n1", RaftAddr: "a:1"}}, "incarnation of node"},
+		{"listed twice", id, []*fsm.Node{me, me}, "listed twice"},
+		{"one address twice", id, []*fsm.Node{me, {Id: "n2", RaftAddr: "a:1", Incarnation: tag{1}.bytes()}}, "one node listed twice"},
+		{"no address", id, []*fsm.Node{{Id: "n1", Incarnation: me.Incarnation}}, "not host:port"},
 	} {
-		t.Run(tt.name, func(t *testing.T) { wantError(t, bind(tt.cluster, tt.members), tt.word) })
+		t.Run(tt.name, func(t *testing.T) { wantError(t, bind(tt.cluster, tt.nodes), tt.word) })
 	}
 	if d.ClusterID() != nil {
 		t.Error("the directory belongs to a cluster")
 	}
 }
 
-func TestStoredRosterFollowsTheMemberTableForwardOnly(t *testing.T) {
+func TestStoredRosterFollowsTheNodeTableForwardOnly(t *testing.T) {
 	path := t.TempDir()
 	d := mustOpenDir(t, path, "n1")
 	me := node{ID: "n1", Addr: "a:1", Incarnation: d.identity().Incarnation}
@@ -246,7 +246,7 @@ func TestStoredRosterFollowsTheMemberTableForwardOnly(t *testing.T) {
 		d.Close()
 		d = mustOpenDir(t, path, "n1")
 		if id := d.identity(); len(id.Nodes) != tt.want || !id.Joined {
-			t.Errorf("%s: %d members, joined %v, want %d, true", tt.name, len(id.Nodes), id.Joined, tt.want)
+			t.Errorf("%s: %d nodes, joined %v, want %d, true", tt.name, len(id.Nodes), id.Joined, tt.want)
 		}
 	}
 }

@@ -68,8 +68,8 @@ func TestNodeWipedBeforeAnyoneStoredARosterCountsAsItIsNow(t *testing.T) {
 	s.nodes["n2"].restartEmpty()
 	s.start("n3")
 	s.wantFormed("n1", "n2", "n3")
-	_, members := s.nodes["n1"].t.Roster()
-	if string(members[1].Incarnation) == string(before) {
+	_, nodes := s.nodes["n1"].t.Roster()
+	if string(nodes[1].Incarnation) == string(before) {
 		t.Error("the roster has the directory that is gone")
 	}
 }
@@ -87,10 +87,10 @@ func TestNodeThatLostItsDiskIsRefusedAndSaysWhatToDo(t *testing.T) {
 	}
 }
 
-// store gives n a directory that has formed a cluster with these members.
-func (n *machine) store(members ...node) roster {
+// store gives n a directory that has formed a cluster with these nodes.
+func (n *machine) store(nodes ...node) roster {
 	d := mustOpenDir(n.s.t, n.path, n.id)
-	r := form("", append(members, node{n.id, n.addr, d.identity().Incarnation}))
+	r := form("", append(nodes, node{n.id, n.addr, d.identity().Incarnation}))
 	if err := d.bind(r, false); err != nil {
 		n.s.t.Fatal(err)
 	}
@@ -182,8 +182,8 @@ func TestConflictForbidsWhatOthersWouldAllow(t *testing.T) {
 	ok2 := meeting{peer: listOfThree[1], hello: hello{NodeID: "n2", Incarnation: inc2, List: listOfThree}}
 	ok3 := meeting{peer: listOfThree[2], hello: hello{NodeID: "n3", Incarnation: inc3, List: listOfThree}}
 	whole := form("", []node{{"n1", "a:1", inc1}, {"n2", "b:1", inc2}, {"n3", "c:1", inc3}})
-	formed := func(m meeting, members ...node) meeting {
-		m.hello.roster, m.hello.List = form("", members), nil
+	formed := func(m meeting, nodes ...node) meeting {
+		m.hello.roster, m.hello.List = form("", nodes), nil
 		return m
 	}
 	did2, did3 := formed(ok2, whole.Nodes...), formed(ok3, whole.Nodes...)
@@ -212,7 +212,7 @@ func TestConflictForbidsWhatOthersWouldAllow(t *testing.T) {
 		{"formed without this node", formed(ok2, whole.Nodes[1:]...), ok3, false},
 		{"formed of another list", formed(ok2, whole.Nodes[0], whole.Nodes[1]), ok3, false},
 		{"formed with another node's data, each their own", did2, formed(ok3, whole.Nodes[0], node{"n2", "b:1", wiped}, whole.Nodes[2]), false},
-		{"a cluster id that its members did not make", changed, ok3, false},
+		{"a cluster id that its nodes did not make", changed, ok3, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c := conclude(l, []meeting{tt.second, tt.third})

@@ -141,16 +141,16 @@ func (s *site) start(ids ...string) {
 	}
 }
 
-// wantFormed waits until the named nodes are members of one cluster.
+// wantFormed waits until the named nodes belong to one cluster.
 func (s *site) wantFormed(ids ...string) {
 	s.t.Helper()
 	var clusters []string
 	for _, id := range ids {
 		n := s.nodes[id]
 		s.await(id+" to form", func() bool { return n.t.WhyNotFormed() == nil })
-		cluster, members := n.t.Roster()
-		if len(members) != len(s.peers) {
-			s.t.Errorf("%s has the members %v", id, members)
+		cluster, nodes := n.t.Roster()
+		if len(nodes) != len(s.peers) {
+			s.t.Errorf("%s has the nodes %v", id, nodes)
 		}
 		clusters = append(clusters, string(cluster))
 	}
@@ -198,11 +198,11 @@ func (n *machine) says(words ...string) {
 	})
 }
 
-func (n *machine) node() *fsm.Member {
-	return &fsm.Member{Id: n.id, RaftAddr: n.addr, Incarnation: n.dir.Incarnation()}
+func (n *machine) node() *fsm.Node {
+	return &fsm.Node{Id: n.id, RaftAddr: n.addr, Incarnation: n.dir.Incarnation()}
 }
 
-// member returns a node as its peers know it.
+// node returns a node as its peers know it.
 func (s *site) node(id string) node {
 	n := s.nodes[id]
 	return node{ID: id, Addr: n.addr, Incarnation: n.dir.identity().Incarnation}

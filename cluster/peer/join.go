@@ -39,7 +39,7 @@ func (t *Transport) awaitAdmission(ctx context.Context) error {
 
 // Admit tells the node that waits at addr that it now belongs to this cluster. nodes is the
 // node table. It must already contain the node, with its incarnation. Admit can be repeated.
-func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, nodes []*fsm.Member) error {
+func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, nodes []*fsm.Node) error {
 	r, err := rosterOf(clusterID, t.localState().roster.Index, nodes)
 	if err != nil {
 		return err

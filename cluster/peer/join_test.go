@@ -15,13 +15,13 @@ func (s *site) joiner(id string, by *machine) *machine {
 	return n.start()
 }
 
-// tableWith returns the node table of s with more members.
-func (s *site) tableWith(more ...*machine) []*fsm.Member {
-	_, members := s.nodes["n1"].t.Roster()
+// tableWith returns the node table of s with more nodes.
+func (s *site) tableWith(more ...*machine) []*fsm.Node {
+	_, nodes := s.nodes["n1"].t.Roster()
 	for _, n := range more {
-		members = append(members, n.node())
+		nodes = append(nodes, n.node())
 	}
-	return members
+	return nodes
 }
 
 func formedSite(t *testing.T) *site {
@@ -41,10 +41,10 @@ func TestWaitingNodeIsAskedAndAdmitted(t *testing.T) {
 		t.Fatalf("n4 says of itself %+v, %v", h, err)
 	}
 	cluster, _ := n1.t.Roster()
-	members := s.tableWith(n4)
-	n1.t.SetNodes(cluster, members, 7)
+	nodes := s.tableWith(n4)
+	n1.t.SetNodes(cluster, nodes, 7)
 	for range 2 { // the first answer may have been lost
-		if err := n1.t.Admit(n1.ctx(), n4.addr, cluster, members); err != nil {
+		if err := n1.t.Admit(n1.ctx(), n4.addr, cluster, nodes); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -77,9 +77,9 @@ func TestAnEmptyNodeThatAwaitsBootstrapCanBeAdded(t *testing.T) {
 		t.Fatalf("n4 says of itself %+v, %v", h, err)
 	}
 	cluster, _ := n1.t.Roster()
-	members := s.tableWith(n4)
-	n1.t.SetNodes(cluster, members, 7)
-	if err := n1.t.Admit(n1.ctx(), n4.addr, cluster, members); err != nil {
+	nodes := s.tableWith(n4)
+	n1.t.SetNodes(cluster, nodes, 7)
+	if err := n1.t.Admit(n1.ctx(), n4.addr, cluster, nodes); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-n4.formed; err != nil {
@@ -108,18 +108,18 @@ func TestAdmissionIsRefusedWithItsReason(t *testing.T) {
 	other.Incarnation = tag{9}.bytes()
 
 	for _, tt := range []struct {
-		name    string
-		addr    string
-		members []*fsm.Member
-		want    Code
-		word    string
+		name  string
+		addr  string
+		nodes []*fsm.Node
+		want  Code
+		word  string
 	}{
-		{"member from the start", s.nodes["n2"].addr, three, CodeNotJoining, "with --join"},
+		{"node from the start", s.nodes["n2"].addr, three, CodeNotJoining, "with --join"},
 		{"other incarnation", n4.addr, append(three, other), CodeReplaced, "another data directory"},
 		{"cluster without the address to join", n4.addr, s.tableWith(n4), CodeNotJoining, n4.join + ", which is not the address of a node"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			err := n1.t.Admit(n1.ctx(), tt.addr, cluster, tt.members)
+			err := n1.t.Admit(n1.ctx(), tt.addr, cluster, tt.nodes)
 			wantError(t, err, tt.word)
 			var r *Refusal
 			if !errors.As(err, &r) || r.Code != tt.want {

@@ -33,7 +33,7 @@ func joinedLocal() local {
 	return l
 }
 
-// fromN2 returns the preface of the member n2.
+// fromN2 returns the preface of the node n2.
 func fromN2(why purpose) preface {
 	return preface{
 		Purpose: why, ID: "n2", Incarnation: inc2, Cluster: threeNodes.Cluster, Index: 50,
@@ -51,8 +51,8 @@ func TestJudgeOnRaftAndCommands(t *testing.T) {
 			p    preface
 			want Code
 		}{
-			{"member with its own data is let in", formedLocal(), fromN2(why), accepted},
-			{"member with an older table is let in", formedLocal(), with(fromN2(why), func(p *preface) { p.Index = 0 }), accepted},
+			{"node with its own data is let in", formedLocal(), fromN2(why), accepted},
+			{"node with an older table is let in", formedLocal(), with(fromN2(why), func(p *preface) { p.Index = 0 }), accepted},
 			{"dialer that lost its disk and knows no cluster", formedLocal(), with(fromN2(why), func(p *preface) { p.Incarnation, p.Cluster = wiped, tag{} }), CodeNotFormed},
 			{"dialer that lost its disk and claims the cluster", formedLocal(), with(fromN2(why), func(p *preface) { p.Incarnation = wiped }), CodeReplaced},
 			{"acceptor that lost its disk", formingLocal(), with(fromN2(why), func(p *preface) { p.WantIncarnation = wiped }), CodeReplaced},
@@ -75,7 +75,7 @@ func TestJudgeOnRaftAndCommands(t *testing.T) {
 	}
 	for _, id := range []string{"n4", "n2"} { // n2 was replaced
 		newer := with(fromN2(forRaft), func(p *preface) { p.ID, p.Incarnation, p.Index = id, tag{4}, 51 })
-		t.Run("raft of a member that this node has yet to hear of is let in: "+id, func(t *testing.T) { wantVerdict(t, judge(formedLocal(), newer), accepted) })
+		t.Run("raft of a node that this node has yet to hear of is let in: "+id, func(t *testing.T) { wantVerdict(t, judge(formedLocal(), newer), accepted) })
 		newer.Purpose = forCommands
 		t.Run("commands of it wait until then: "+id, func(t *testing.T) { wantVerdict(t, judge(formedLocal(), newer), CodeNotReady) })
 	}
@@ -93,10 +93,10 @@ func TestJudgeOnHello(t *testing.T) {
 		{"one that formed meets one that has yet to", formingLocal(), fromN2(forHello), accepted},
 		{"one that has yet to form meets one that did, with the data it was formed with", formedLocal(), unformed, accepted},
 		{"one that lost its disk meets the cluster", formedLocal(), with(unformed, func(p *preface) { p.Incarnation = wiped }), CodeReplaced},
-		{"member asks member", formedLocal(), fromN2(forHello), accepted},
-		{"member asks who waits", joiningLocal(), with(fromN2(forHello), func(p *preface) { p.WantID, p.WantIncarnation = "", tag{} }), accepted},
-		{"member asks for data that is gone", formingLocal(), with(fromN2(forHello), func(p *preface) { p.WantIncarnation = wiped }), CodeReplaced},
-		{"member of another cluster", formedLocal(), with(fromN2(forHello), func(p *preface) { p.Cluster = tag{9} }), CodeOtherCluster},
+		{"node asks node", formedLocal(), fromN2(forHello), accepted},
+		{"node asks who waits", joiningLocal(), with(fromN2(forHello), func(p *preface) { p.WantID, p.WantIncarnation = "", tag{} }), accepted},
+		{"node asks for data that is gone", formingLocal(), with(fromN2(forHello), func(p *preface) { p.WantIncarnation = wiped }), CodeReplaced},
+		{"node of another cluster", formedLocal(), with(fromN2(forHello), func(p *preface) { p.Cluster = tag{9} }), CodeOtherCluster},
 		{"one that the list does not name", formingLocal(), with(unformed, func(p *preface) { p.ID = "n4" }), CodeUnknownNode},
 		{"one that the cluster does not know", formedLocal(), with(unformed, func(p *preface) { p.ID = "n4" }), CodeUnknownNode},
 		{"one that the cluster does not know, with a newer table of none", formedLocal(), with(unformed, func(p *preface) { p.ID, p.Index = "n4", 99 }), CodeUnknownNode},
@@ -122,7 +122,7 @@ func TestJudgeOnAdmit(t *testing.T) {
 		{"node that was admitted hears it again", joinedLocal(), fromN2(forAdmit), accepted},
 		{"node that was admitted elsewhere", joinedLocal(), with(fromN2(forAdmit), func(p *preface) { p.Cluster = tag{9} }), CodeOtherCluster},
 		{"node of a list", formingLocal(), fromN2(forAdmit), CodeNotJoining},
-		{"member from the start", formedLocal(), fromN2(forAdmit), CodeNotJoining},
+		{"node from the start", formedLocal(), fromN2(forAdmit), CodeNotJoining},
 		{"other data directory than was asked", joiningLocal(), with(fromN2(forAdmit), func(p *preface) { p.WantIncarnation = wiped }), CodeReplaced},
 		{"no data directory named", joiningLocal(), with(fromN2(forAdmit), func(p *preface) { p.WantIncarnation = tag{} }), CodeWrongNode},
 		{"by a node without a cluster", joiningLocal(), with(fromN2(forAdmit), func(p *preface) { p.Cluster = tag{} }), CodeNotFormed},
@@ -151,8 +151,8 @@ func TestJudgeOnAdmission(t *testing.T) {
 		{"of a list's node", formedLocal(), threeNodes, CodeNotJoining},
 		{"for another data directory", joiningLocal(), change(func(r *roster) { r.Nodes[0].Incarnation = wiped }), CodeReplaced},
 		{"that does not name this node", joiningLocal(), change(func(r *roster) { r.Nodes = r.Nodes[1:] }), CodeReplaced},
-		{"by no member", joiningLocal(), change(func(r *roster) { r.Nodes[1].ID = "n9" }), CodeUnknownNode},
-		{"by a member without its data", joiningLocal(), change(func(r *roster) { r.Nodes[1].Incarnation = wiped }), CodeUnknownNode},
+		{"by no node", joiningLocal(), change(func(r *roster) { r.Nodes[1].ID = "n9" }), CodeUnknownNode},
+		{"by a node without its data", joiningLocal(), change(func(r *roster) { r.Nodes[1].Incarnation = wiped }), CodeUnknownNode},
 		{"without the address to join", joiningLocal(), change(func(r *roster) { r.Nodes[1].Addr = "z:1" }), CodeNotJoining},
 	} {
 		t.Run(tt.name, func(t *testing.T) { wantVerdict(t, judgeAdmission(tt.l, fromN2(forAdmit), tt.a), tt.want) })

@@ -27,7 +27,7 @@ func (n *machine) move() {
 	}
 }
 
-func TestMembersThatHaveMovedAreFoundByTheList(t *testing.T) {
+func TestNodesThatHaveMovedAreFoundByTheList(t *testing.T) {
 	s := formedSite(t)
 	before := s.nodes["n2"].addr
 	for _, n := range s.nodes {
@@ -90,7 +90,7 @@ func TestAnAddressThatTakesAllTheTimeIsTriedLastTheNextTime(t *testing.T) {
 	}
 }
 
-func TestAnotherNodeAtTheAddressOfAMemberIsNotTakenForIt(t *testing.T) {
+func TestAnotherNodeAtTheAddressOfANodeIsNotTakenForIt(t *testing.T) {
 	s := formedSite(t)
 	n1, n2 := s.nodes["n1"], s.nodes["n2"]
 	n2.move()

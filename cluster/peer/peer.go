@@ -211,7 +211,7 @@ func names(list []Peer) string {
 }
 
 // rosterOf makes a roster of the node table in the replicated state, as of a log index.
-func rosterOf(cluster []byte, index uint64, nodes []*fsm.Member) (roster, error) {
+func rosterOf(cluster []byte, index uint64, nodes []*fsm.Node) (roster, error) {
 	id, err := asTag(cluster)
 	if err != nil {
 		return roster{}, fmt.Errorf("cluster id: %w", err)
@@ -231,10 +231,10 @@ func rosterOf(cluster []byte, index uint64, nodes []*fsm.Member) (roster, error)
 	return r, nil
 }
 
-func (r roster) fsmMembers() []*fsm.Member {
-	nodes := make([]*fsm.Member, len(r.Nodes))
+func (r roster) fsmNodes() []*fsm.Node {
+	nodes := make([]*fsm.Node, len(r.Nodes))
 	for i, m := range r.Nodes {
-		nodes[i] = &fsm.Member{Id: m.ID, RaftAddr: m.Addr, Incarnation: m.Incarnation.bytes()}
+		nodes[i] = &fsm.Node{Id: m.ID, RaftAddr: m.Addr, Incarnation: m.Incarnation.bytes()}
 	}
 	return nodes
 }

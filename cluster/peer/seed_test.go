@@ -51,8 +51,8 @@ func TestOnlyNodesOfOneSeedFormACluster(t *testing.T) {
 }
 
 func TestClusterIDFollowsFromTheSeed(t *testing.T) {
-	members := []node{{"n1", "a:1", inc1}, {"n2", "b:1", inc2}}
-	none, one, two := form("", members).Cluster, form(seed1, members).Cluster, form(seed2, members).Cluster
+	nodes := []node{{"n1", "a:1", inc1}, {"n2", "b:1", inc2}}
+	none, one, two := form("", nodes).Cluster, form(seed1, nodes).Cluster, form(seed2, nodes).Cluster
 	if none == one || one == two || two == none {
 		t.Errorf("the ids are %s, %s and %s", none, one, two)
 	}

@@ -153,7 +153,7 @@ func TestNodeWithoutItsDataNeitherDialsNorAnswersForRaft(t *testing.T) {
 	}
 }
 
-func TestConnectionsOfAMemberThatLeftAreClosed(t *testing.T) {
+func TestConnectionsOfANodeThatLeftAreClosed(t *testing.T) {
 	s := formedSite(t)
 	n1, n2, n3 := s.nodes["n1"], s.nodes["n2"], s.nodes["n3"]
 	for _, n := range s.nodes {
@@ -169,7 +169,7 @@ func TestConnectionsOfAMemberThatLeftAreClosed(t *testing.T) {
 	}
 	in, out, stays := dial(n2, n1), dial(n1, n2), dial(n3, n1)
 	cluster, three := n1.t.Roster()
-	n1.t.SetNodes(cluster, []*fsm.Member{three[0], three[2]}, 9)
+	n1.t.SetNodes(cluster, []*fsm.Node{three[0], three[2]}, 9)
 	wantHungUp(t, in)
 	wantHungUp(t, out)
 	wantEcho(t, stays, "n3")
@@ -178,20 +178,20 @@ func TestConnectionsOfAMemberThatLeftAreClosed(t *testing.T) {
 	n2.says("a peer refuses this node", "peer=n1", "if it was removed")
 
 	n1.t.SetNodes(cluster, three, 8)
-	if _, members := n1.t.Roster(); len(members) != 2 {
-		t.Errorf("an older table replaced a newer one: %v", members)
+	if _, nodes := n1.t.Roster(); len(nodes) != 2 {
+		t.Errorf("an older table replaced a newer one: %v", nodes)
 	}
 	n1.restart()
-	if _, members := n1.t.Roster(); len(members) != 2 {
-		t.Errorf("after a restart the table is %v", members)
+	if _, nodes := n1.t.Roster(); len(nodes) != 2 {
+		t.Errorf("after a restart the table is %v", nodes)
 	}
 }
 
-func TestMemberThatLeftWhileItWasDialledIsNotConnected(t *testing.T) {
+func TestNodeThatLeftWhileItWasDialledIsNotConnected(t *testing.T) {
 	s := formedSite(t)
 	n1 := s.nodes["n1"]
-	_, members := n1.t.Roster()
-	gone := node{ID: members[1].Id, Incarnation: wiped}
+	_, nodes := n1.t.Roster()
+	gone := node{ID: nodes[1].Id, Incarnation: wiped}
 	wantError(t, n1.t.track(&conn{t: n1.t, peer: gone}, forRaft), "n2 is not a node of this cluster any more")
 }
 
@@ -203,8 +203,8 @@ func TestTableThatCannotBeUsedChangesNothing(t *testing.T) {
 	n1.says("the state of another cluster", "level=ERROR")
 	n1.t.SetNodes(cluster, nil, 9)
 	n1.says("cannot be used", "level=ERROR")
-	if got, members := n1.t.Roster(); string(got) != string(cluster) || len(members) != 3 {
-		t.Errorf("the table is %x, %v", got, members)
+	if got, nodes := n1.t.Roster(); string(got) != string(cluster) || len(nodes) != 3 {
+		t.Errorf("the table is %x, %v", got, nodes)
 	}
 }
 
@@ -262,7 +262,7 @@ func TestOtherVersionIsToldSo(t *testing.T) {
 	}
 }
 
-// A flood of connections that say nothing: each new one closes the oldest. Those of members stay.
+// A flood of connections that say nothing: each new one closes the oldest. Those of nodes stay.
 func TestUnprovenConnectionsAreBounded(t *testing.T) {
 	s := newSite(t, "n1")
 	n1, n2 := s.nodes["n1"], s.machine("n2")
@@ -270,8 +270,8 @@ func TestUnprovenConnectionsAreBounded(t *testing.T) {
 	n1.start()
 	s.wantFormed("n1")
 	n1.t.HandleCommands(echo)
-	cluster, members := n1.t.Roster()
-	n1.t.SetNodes(cluster, append(members, &fsm.Member{Id: "n2", RaftAddr: n2.addr, Incarnation: inc2.bytes()}), 1)
+	cluster, nodes := n1.t.Roster()
+	n1.t.SetNodes(cluster, append(nodes, &fsm.Node{Id: "n2", RaftAddr: n2.addr, Incarnation: inc2.bytes()}), 1)
 	node, a := n1.connect(preface{Purpose: forCommands, ID: "n2", Incarnation: inc2, Cluster: tag(cluster), WantID: "n1", WantIncarnation: tag(n1.dir.Incarnation())})
 	if a.Code != accepted {
 		t.Fatalf("answer %+v", a)

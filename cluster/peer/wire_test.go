@@ -106,7 +106,7 @@ func TestLargestHelloFitsIntoItsMessage(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := parseHello(data); err != nil || len(got.Nodes) != maxNodes {
-		t.Errorf("read %d members, %v", len(got.Nodes), err)
+		t.Errorf("read %d nodes, %v", len(got.Nodes), err)
 	}
 	if writeMessage(io.Discard, strings.Repeat("x", maxMessage)) == nil {
 		t.Error("a longer message was written")

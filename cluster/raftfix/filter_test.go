@@ -434,9 +434,9 @@ func TestAnUnknownCandidateGetsAVoteIfItsLogIsUpToDate(t *testing.T) {
 		lastTerm uint64 // of the candidate's log
 		want     bool
 	}{
-		{"a member", "leader", 1, true},
+		{"a node", "leader", 1, true},
 		{"one that is added by entries that this node does not have yet", "added", 1, true},
-		{"a member that is behind", "leader", 0, false},
+		{"a node that is behind", "leader", 0, false},
 		{"one that is not known, and is behind", "added", 0, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

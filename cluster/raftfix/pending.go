@@ -37,9 +37,9 @@ type PendingNodes struct {
 type NodeTable interface {
 	// Knows reports whether a node is at addr.
 	Knows(addr string) bool
-	Roster() (clusterID []byte, nodes []*fsm.Member)
+	Roster() (clusterID []byte, nodes []*fsm.Node)
 	// SetNodes replaces the table, unless it is newer than index.
-	SetNodes(clusterID []byte, nodes []*fsm.Member, index uint64)
+	SetNodes(clusterID []byte, nodes []*fsm.Node, index uint64)
 }
 
 // Dial connects to the server that raft has at address. If the table has no node there, or the
@@ -72,7 +72,7 @@ func (p PendingNodes) update(address raft.ServerAddress) (raft.ServerAddress, er
 		return "", err
 	}
 	if changed > 0 {
-		p.Table.SetNodes(next.ClusterId, next.Members, changed)
+		p.Table.SetNodes(next.ClusterId, next.Nodes, changed)
 	}
 	_, nodes := p.Table.Roster()
 	for _, s := range servers {
@@ -116,7 +116,7 @@ func (p PendingNodes) foresee(meta *fsm.Meta, until uint64) (_ *fsm.Meta, change
 		if err != nil {
 			return nil, 0, err
 		}
-		if !slices.Equal(next.Members, meta.Members) {
+		if !slices.Equal(next.Nodes, meta.Nodes) {
 			changed = index
 		}
 		meta = next

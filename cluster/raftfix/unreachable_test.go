@@ -55,24 +55,24 @@ func (o *once) Close() error {
 func threeBare(t *testing.T) []*bare {
 	t.Helper()
 	var all []*bare
-	var members raft.Configuration
+	var nodes raft.Configuration
 	for _, id := range []string{"a", "b", "c"} {
 		at, own := raft.NewInmemTransport(raft.ServerAddress(id + ":1"))
 		b := &bare{at: at, logs: openLog(t), own: own, copies: &tallied{InmemSnapshotStore: raft.NewInmemSnapshotStore()}}
 		b.state.forget = b.logs.Forget
 		all = append(all, b)
-		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(id), Address: at})
+		nodes.Servers = append(nodes.Servers, raft.Server{ID: raft.ServerID(id), Address: at})
 	}
 	for i, b := range all {
 		b.connect(all)
 		cfg := raft.DefaultConfig()
 		Configure(cfg)
-		cfg.LocalID, cfg.Logger = members.Servers[i].ID, hclog.NewNullLogger()
+		cfg.LocalID, cfg.Logger = nodes.Servers[i].ID, hclog.NewNullLogger()
 		cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = 400*time.Millisecond, 400*time.Millisecond, 300*time.Millisecond
 		cfg.SnapshotThreshold, cfg.SnapshotInterval, cfg.TrailingLogs = 1000, time.Hour, 0
 		b.trans = NewTransport(b.own, Node{Candidate: fixed{}, Log: b.logs, Terms: newTerms(b.running.Load), Raft: b.running.Load, LastIncluded: b.state.applied, Replicated: func(time.Duration) {}})
 		stable := raft.NewInmemStore()
-		if err := raft.BootstrapCluster(cfg, b.logs, stable, b.copies, b.trans, members); err != nil {
+		if err := raft.BootstrapCluster(cfg, b.logs, stable, b.copies, b.trans, nodes); err != nil {
 			t.Fatal(err)
 		}
 		r, err := raft.NewRaft(cfg, &b.state, b.logs, stable, b.copies, b.trans)

@@ -30,7 +30,7 @@ func journal(t *testing.T, first, last uint64) (logs []*raft.Log) {
 		case 2:
 			log.Data = encode(t, index, &fsm.Command{
 				Kind: fsm.Kind_BIND, RequestId: id(index), ClusterId: id(77),
-				Members: []*fsm.Member{{Id: "n1", RaftAddr: "127.0.0.1:1", Incarnation: id(78)}},
+				Nodes: []*fsm.Node{{Id: "n1", RaftAddr: "127.0.0.1:1", Incarnation: id(78)}},
 			})
 		default:
 			log.Data = encode(t, index, create(index), &fsm.Command{

@@ -261,8 +261,8 @@ func (a *agentAnswer) repeats(first *agentAnswer) {
 	}
 }
 
-// wantsError checks that the body has exactly these members besides its text for people.
-func (a *agentAnswer) wantsError(status int, text string, members map[string]string) *agentAnswer {
+// wantsError checks that the body has exactly these fields besides its text for people.
+func (a *agentAnswer) wantsError(status int, text string, fields map[string]string) *agentAnswer {
 	a.t.Helper()
 	a.wants(status)
 	got := map[string]string{}
@@ -270,8 +270,8 @@ func (a *agentAnswer) wantsError(status int, text string, members map[string]str
 		a.t.Fatalf("the error is %s: %v", a.body, err)
 	}
 	delete(got, text)
-	if fmt.Sprint(got) != fmt.Sprint(members) || a.header.Get("Content-Type") != "application/json" {
-		a.t.Errorf("the error is %s, want %v", a.body, members)
+	if fmt.Sprint(got) != fmt.Sprint(fields) || a.header.Get("Content-Type") != "application/json" {
+		a.t.Errorf("the error is %s, want %v", a.body, fields)
 	}
 	return a
 }

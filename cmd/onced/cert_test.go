@@ -55,14 +55,14 @@ func TestNoGatewayIsCutOffByARotation(t *testing.T) {
 	}
 }
 
-// TestEveryNodeLearnsOfAGateway: the first node may have been removed, and no member hears from it.
+// TestEveryNodeLearnsOfAGateway: the first node may have been removed, and no other node hears from it.
 func TestEveryNodeLearnsOfAGateway(t *testing.T) {
-	removed, member := newStandIn(t, 204, ""), newStandIn(t, 204, "")
-	c := &gatewayCmd{Nodes: []string{removed.addr(), member.addr()}}
+	removed, second := newStandIn(t, 204, ""), newStandIn(t, 204, "")
+	c := &gatewayCmd{Nodes: []string{removed.addr(), second.addr()}}
 	if err := c.reportSettings(t.Context(), cluster.Gateway{Name: "web-1:9001"}, func() {}); err != nil {
 		t.Fatal(err)
 	}
-	if want := `POST /v1/cluster/gateways {"name":"web-1:9001","service":"","settings_digest":""}`; member.got != want {
-		t.Errorf("the second node got %q, want %q", member.got, want)
+	if want := `POST /v1/cluster/gateways {"name":"web-1:9001","service":"","settings_digest":""}`; second.got != want {
+		t.Errorf("the second node got %q, want %q", second.got, want)
 	}
 }

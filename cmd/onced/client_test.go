@@ -39,9 +39,9 @@ func newStandIn(t *testing.T, status int, answer string) *standIn {
 			return
 		}
 		body, _ := io.ReadAll(r.Body)
-		var members map[string]any // in the order of their names
-		if json.Unmarshal(body, &members) == nil {
-			body, _ = json.Marshal(members)
+		var fields map[string]any // in the order of their names
+		if json.Unmarshal(body, &fields) == nil {
+			body, _ = json.Marshal(fields)
 		}
 		s.got = strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Method, r.RequestURI, body))
 		w.WriteHeader(s.status)
@@ -288,12 +288,12 @@ func sealed(content string) string {
 }
 
 func TestANodeIsAddedByAnother(t *testing.T) {
-	added, member := newStandIn(t, 200, `{"node":"n1"}`), newStandIn(t, 200, `{"node":"n2"}`)
-	if _, err := added.onced(t, "", "node", "add", "n1", "127.0.0.1:7001", "--addr", added.addr()+","+member.addr()); err != nil {
+	added, old := newStandIn(t, 200, `{"node":"n1"}`), newStandIn(t, 200, `{"node":"n2"}`)
+	if _, err := added.onced(t, "", "node", "add", "n1", "127.0.0.1:7001", "--addr", added.addr()+","+old.addr()); err != nil {
 		t.Error(err)
 	}
-	if strings.HasPrefix(added.got, "POST") || !strings.HasPrefix(member.got, "POST /v1/cluster/nodes ") {
-		t.Errorf("the new node got %s, and the member %s", added.got, member.got)
+	if strings.HasPrefix(added.got, "POST") || !strings.HasPrefix(old.got, "POST /v1/cluster/nodes ") {
+		t.Errorf("the new node got %s, and the old one %s", added.got, old.got)
 	}
 }
 

@@ -58,7 +58,7 @@ func TestANodeAndAGatewayBesideAServiceTakeTheSameSettings(t *testing.T) {
 func TestConfigCheckKnowsTheFileOfAGateway(t *testing.T) {
 	for name, tc := range map[string]struct{ file, want string }{
 		"good":                {besideFile + sharedFile, ": no mistakes, 1 route"},
-		"a member of nodes":   {besideFile + sharedFile + "node-id: n1", `, line 10: unknown setting "node-id"`},
+		"a setting of nodes":  {besideFile + sharedFile + "node-id: n1", `, line 10: unknown setting "node-id"`},
 		"no upstream":         {besideFile, `onced.yaml: --upstream is missing`},
 		"a node":              {"nodes: [n1]\nupstream: http://h", `, line 1: --nodes "n1" is not host:port`},
 		"a node without host": {"nodes: [':8001']\nupstream: http://h", `, line 1: --nodes ":8001" is not host:port`},

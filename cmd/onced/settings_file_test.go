@@ -131,7 +131,7 @@ func TestMistakesInTheFileAreNamedWithTheirLine(t *testing.T) {
 		"unknown setting":       {"ttl: 1h\nfrobnicate: 1", `line 2: unknown setting "frobnicate"`},
 		"underscores":           {"node_id: n1", `line 1: unknown setting "node_id": they are named as the flags are`},
 		"the file itself":       {"config: x", `line 1: unknown setting "config"`},
-		"member twice":          {"ttl: 1h\nttl: 2h", `line 2: ttl is set twice`},
+		"setting twice":         {"ttl: 1h\nttl: 2h", `line 2: ttl is set twice`},
 		"wrong type":            {"ttl: 1h\nmax-in-hand: many", `line 2: max-in-hand: expected a valid`},
 		"bad duration":          {"ttl: soon", `line 1: ttl: expected duration but got "soon"`},
 		"no value":              {"node-id:", `line 1: node-id: it has no value`},

@@ -158,7 +158,7 @@ func TestCheckReportsEveryMistakeOnALine(t *testing.T) {
 		"an empty file":        {"", nil, ": it sets nothing, so a node would start with the defaults"},
 		"only a comment":       {"# nothing\n", nil, ": it sets nothing, so a node would start with the defaults"},
 		"a good one":           {begin + "routes: [{path: /a}]", nil, ": no mistakes, 1 route"},
-		"every member":         {begin + everySetting, nil, ": no mistakes, 2 routes"},
+		"every setting":        {begin + everySetting, nil, ": no mistakes, 2 routes"},
 		"syntax":               {"ttl: 1h\n\ta: b", []string{", line 2: it is indented with a tab"}, ": 1 mistake"},
 		"a list":               {"- ttl", []string{", line 1: it must be a map of flag names to values"}, ": 1 mistake"},
 		"a value":              {"ttl: soon", []string{`, line 1: ttl: expected duration but got "soon"`}, ": 1 mistake"},

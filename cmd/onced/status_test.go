@@ -40,10 +40,10 @@ n4 is not ready: this node is stopping
 
 func TestStatusFailsUnlessTheClusterIsWhole(t *testing.T) {
 	for name, tc := range map[string]struct{ answer, want string }{
-		"whole":            {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2","healthy":true}]}`, ""},
-		"no leader":        {`{"leader":"","nodes":[{"id":"n1","healthy":true},{"id":"n2"}]}`, "no node leads: is a majority running?"},
-		"a member missing": {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2"},{"id":"n3"}]}`, "missing or not ready: n2, n3: see the last lines of its log, and \"A node is down\" in docs/runbook.md"},
-		"not formed":       {`{"leader":"","nodes":[]}`, "the cluster has not formed yet"},
+		"whole":          {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2","healthy":true}]}`, ""},
+		"no leader":      {`{"leader":"","nodes":[{"id":"n1","healthy":true},{"id":"n2"}]}`, "no node leads: is a majority running?"},
+		"a node missing": {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2"},{"id":"n3"}]}`, "missing or not ready: n2, n3: see the last lines of its log, and \"A node is down\" in docs/runbook.md"},
+		"not formed":     {`{"leader":"","nodes":[]}`, "the cluster has not formed yet"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStandIn(t, 200, tc.answer)

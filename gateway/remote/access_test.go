@@ -21,7 +21,7 @@ import (
 )
 
 // createToken creates a token in the cluster, and returns its text.
-func (m *member) createToken(name string, role fsm.Role) string {
+func (m *testNode) createToken(name string, role fsm.Role) string {
 	m.t.Helper()
 	text := fsm.TokenText(name, "secret")
 	o, err := m.node.ChangeToken(m.t.Context(), &fsm.Command{Kind: fsm.Kind_CREATE_TOKEN, Token: &fsm.Token{
@@ -35,7 +35,7 @@ func (m *member) createToken(name string, role fsm.Role) string {
 
 // startSecure starts a node that uses TLS and refuses callers without a token. It also returns the
 // output of `onced cert ca`.
-func startSecure(t *testing.T, tune ...func(*member)) (*member, *cert.File) {
+func startSecure(t *testing.T, tune ...func(*testNode)) (*testNode, *cert.File) {
 	t.Helper()
 	file, err := cert.New(time.Now())
 	if err != nil {
@@ -53,7 +53,7 @@ func startSecure(t *testing.T, tune ...func(*member)) (*member, *cert.File) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	nodes := startNodes(t, 1, func(m *member) {
+	nodes := startNodes(t, 1, func(m *testNode) {
 		keeper, err := cert.Open(cert.Config{File: path, Node: m.cfg.NodeID, Log: testLog(t)})
 		if err != nil {
 			t.Fatal(err)
@@ -74,7 +74,7 @@ func TestAGatewayNeedsAToken(t *testing.T) {
 	shop, beside := node.createToken("shop", fsm.Role_CLIENT), node.createToken("beside", fsm.Role_GATEWAY)
 	var renewed atomic.Pointer[string]
 	renewed.Store(&shop)
-	c := connect(t, []*member{node}, func(cfg *Config) {
+	c := connect(t, []*testNode{node}, func(cfg *Config) {
 		cfg.File, cfg.Token = trusted, shop
 		cfg.Renew = func() (*cert.File, string, error) { return trusted, *renewed.Load(), nil }
 	})
@@ -155,7 +155,7 @@ func TestPlainTextAndTLSAreToldApart(t *testing.T) {
 	t.Parallel()
 	secure, trusted := startSecure(t)
 	plain := startNodes(t, 1, nil)
-	inPlain := connect(t, []*member{secure}, nil)
+	inPlain := connect(t, []*testNode{secure}, nil)
 	eventually(t, "the port to ask for TLS", func() bool { return strings.Contains(inPlain.Ready().Error(), "this port speaks TLS") })
 	overTLS := connect(t, plain, func(cfg *Config) { cfg.File = trusted })
 	eventually(t, "the port to have none", func() bool { return strings.Contains(overTLS.Ready().Error(), "it speaks plain text") })

@@ -22,7 +22,7 @@ import (
 // island is a cluster of three whose first node can be cut off from its peers. Gateways still reach
 // it.
 type island struct {
-	nodes []*member
+	nodes []*testNode
 	cable sync.RWMutex // while it is locked, nothing passes between the first node and its peers
 }
 
@@ -30,7 +30,7 @@ const islandID = "on-the-island"
 
 func startIsland(t *testing.T) *island {
 	s := new(island)
-	s.nodes = startNodes(t, 3, func(m *member) {
+	s.nodes = startNodes(t, 3, func(m *testNode) {
 		if m.cfg.NodeID == "n1" {
 			m.cfg.NodeID, m.cfg.Peers[0].ID = islandID, islandID
 		}

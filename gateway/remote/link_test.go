@@ -39,7 +39,7 @@ func TestOverALink(t *testing.T) {
 
 // overLink calls send until none of its commands has reached m as an HTTP request of its own. The
 // gateway gives a link up when the feature level rises, or a busy machine delays a check.
-func (c *Cluster) overLink(t *testing.T, m *member, send func()) {
+func (c *Cluster) overLink(t *testing.T, m *testNode, send func()) {
 	t.Helper()
 	var requests atomic.Int64
 	m.put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
@@ -94,12 +94,12 @@ func answered(t *testing.T, metrics *prometheus.Registry, status int) float64 {
 func TestEachCommandOnALinkIsCheckedAndCounted(t *testing.T) {
 	t.Parallel()
 	metrics, audit := prometheus.NewRegistry(), new(lines)
-	node, trusted := startSecure(t, func(m *member) {
+	node, trusted := startSecure(t, func(m *testNode) {
 		m.api.Metrics, m.api.Audit = metrics, wire.NewAudit(slog.New(slog.NewTextHandler(audit, nil)))
 	})
 	var token atomic.Pointer[string]
 	token.Store(new(node.createToken("first", fsm.Role_GATEWAY)))
-	c := connect(t, []*member{node}, func(cfg *Config) {
+	c := connect(t, []*testNode{node}, func(cfg *Config) {
 		cfg.File, cfg.Token = trusted, *token.Load()
 		cfg.Renew = func() (*cert.File, string, error) { return trusted, *token.Load(), nil }
 	})
@@ -158,7 +158,7 @@ func TestLongCommandsGoPastTheLinkAndLongAnswersOverIt(t *testing.T) {
 // behind returns a Cluster that reaches m through a reverse proxy, and its log. While drops is set,
 // the proxy drops the gateway's frames. before, which may be nil, handles each request for an
 // upgrade first, and reports whether to pass it on.
-func behind(t *testing.T, m *member, drops *atomic.Bool, before func(http.ResponseWriter, *http.Request) bool) (*Cluster, *lines) {
+func behind(t *testing.T, m *testNode, drops *atomic.Bool, before func(http.ResponseWriter, *http.Request) bool) (*Cluster, *lines) {
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: m.addr})
 	proxy.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)
 	proxy.ModifyResponse = func(res *http.Response) error {

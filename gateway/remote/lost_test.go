@@ -104,7 +104,7 @@ func TestNoRequestFailsWhileEachNodeIsLostInTurn(t *testing.T) {
 	nodes := startNodes(t, 3, nil)
 	l := startLoad(t, connect(t, nodes, nil), 8)
 	l.goOn(50)
-	for _, m := range append([]*member{leader(t, nodes)}, nodes...) {
+	for _, m := range append([]*testNode{leader(t, nodes)}, nodes...) {
 		m.kill()
 		l.goOn(50)
 		m.start()

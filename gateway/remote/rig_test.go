@@ -27,8 +27,8 @@ var _ gateway.Cluster = (*Cluster)(nil)
 // patience is the time limit of every wait in these tests. A test that reaches it has failed.
 const patience = 30 * time.Second
 
-// member is a node of a cluster, in this process. Its API has its own port.
-type member struct {
+// testNode is a node of a cluster, in this process. Its API has its own port.
+type testNode struct {
 	t      testing.TB
 	cfg    cluster.Config
 	api    api.Config
@@ -53,16 +53,16 @@ func (w testWriter) Write(b []byte) (int, error) {
 }
 
 // startNodes starts a cluster of n nodes, and waits until each is ready. tune may be nil.
-func startNodes(t testing.TB, n int, tune func(*member)) []*member {
+func startNodes(t testing.TB, n int, tune func(*testNode)) []*testNode {
 	t.Helper()
 	addrs := loopback.FreeFor(t, 2*n)
 	var peers []cluster.Peer
 	for i := range n {
 		peers = append(peers, cluster.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: addrs[i]})
 	}
-	all := make([]*member, n)
+	all := make([]*testNode, n)
 	for i, p := range peers {
-		m := &member{t: t, addr: addrs[n+i], api: api.Config{
+		m := &testNode{t: t, addr: addrs[n+i], api: api.Config{
 			TTL: 24 * time.Hour, Lease: 30 * time.Second, MaxBody: 1 << 20, MaxWait: 30 * time.Second, MaxInFlight: 4096, MaxWaiters: 1024,
 			IsOperator: (*cert.Keeper)(nil).IsOperator,
 		}, cfg: cluster.Config{
@@ -85,7 +85,7 @@ func startNodes(t testing.TB, n int, tune func(*member)) []*member {
 	return all
 }
 
-func (m *member) start() {
+func (m *testNode) start() {
 	m.t.Helper()
 	node, err := cluster.Open(context.Background(), m.cfg)
 	if err != nil {
@@ -117,7 +117,7 @@ func (m *member) start() {
 }
 
 // kill closes every connection, and ends the node. It can be started again.
-func (m *member) kill() {
+func (m *testNode) kill() {
 	if m.node == nil {
 		return
 	}
@@ -129,13 +129,13 @@ func (m *member) kill() {
 	m.node = nil
 }
 
-func (m *member) awaitReady() {
+func (m *testNode) awaitReady() {
 	m.t.Helper()
 	eventually(m.t, "a node to be ready", func() bool { return m.node.Ready() == nil })
 }
 
 // put sets between. nil removes it.
-func (m *member) put(f func(http.ResponseWriter, *http.Request, http.Handler)) {
+func (m *testNode) put(f func(http.ResponseWriter, *http.Request, http.Handler)) {
 	if f == nil {
 		m.between.Store(nil)
 		return
@@ -143,9 +143,9 @@ func (m *member) put(f func(http.ResponseWriter, *http.Request, http.Handler)) {
 	m.between.Store(&f)
 }
 
-func leader(t testing.TB, all []*member) *member {
+func leader(t testing.TB, all []*testNode) *testNode {
 	t.Helper()
-	var found *member
+	var found *testNode
 	eventually(t, "a leader", func() bool {
 		status, err := all[0].node.Status(t.Context())
 		for _, m := range all {
@@ -170,7 +170,7 @@ func eventually(t testing.TB, what string, ok func() bool) {
 }
 
 // connect returns a Cluster that knows these nodes, in this order. tune may be nil.
-func connect(t testing.TB, nodes []*member, tune func(*Config)) *Cluster {
+func connect(t testing.TB, nodes []*testNode, tune func(*Config)) *Cluster {
 	t.Helper()
 	cfg := Config{Timeout: patience, Log: testLog(t)}
 	for _, m := range nodes {
@@ -241,7 +241,7 @@ func (c *Cluster) propose(t testing.TB, kind fsm.Kind, key string, o *fsm.Outcom
 }
 
 // record returns the record of a key.
-func (m *member) record(key string) *fsm.Record {
+func (m *testNode) record(key string) *fsm.Record {
 	m.t.Helper()
 	o, err := m.node.Propose(context.Background(), &fsm.Command{Kind: fsm.Kind_READ, Namespace: "default", Key: key})
 	if err != nil {

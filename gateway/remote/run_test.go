@@ -112,7 +112,7 @@ func TestAKeyWhoseOutcomeIsUnknownIsListedWithWhereItRan(t *testing.T) {
 }
 
 // lose runs the next claim, and loses its answer.
-func (m *member) lose() {
+func (m *testNode) lose() {
 	m.put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 		if r.Method != http.MethodPost {
 			handler.ServeHTTP(w, r)
@@ -164,7 +164,7 @@ func TestAClaimThatExpiresOnItsWayIsNobodysOutcome(t *testing.T) {
 
 // runThen runs the next claim, and calls giveUp instead of answering. The node does not notice that
 // the gateway disconnects.
-func (m *member) runThen(giveUp func()) {
+func (m *testNode) runThen(giveUp func()) {
 	m.put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 		if r.Method == http.MethodPost {
 			m.put(nil)

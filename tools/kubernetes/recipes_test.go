@@ -187,7 +187,7 @@ func (o *operator) addAndRemoveANode() {
 	o.setValues(values + o.block("Back up", "yaml", 0))
 	o.run(o.block("Remove a node", "sh", 0))
 	if status := o.run("kubectl exec onced-0 -- onced status --wait 60s"); strings.Contains(status, "onced-3") {
-		o.t.Errorf("onced-3 is still a member:\n%s", status)
+		o.t.Errorf("onced-3 is still in the cluster:\n%s", status)
 	}
 }
 

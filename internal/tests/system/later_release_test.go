@@ -50,7 +50,7 @@ func TestANodeOfAnOlderReleaseIsNotAdded(t *testing.T) {
 		t.Fatalf("it is added with %v", err)
 	}
 	if n := c.metrics(0)["onced_members"]; n != 1 {
-		t.Errorf("the cluster has %v members", n)
+		t.Errorf("the cluster has %v nodes", n)
 	}
 	// What the error advises.
 	p.Kill()

@@ -47,7 +47,7 @@ func TestGatewaysOfOneServiceWithTwoNamesAreNoticed(t *testing.T) {
 	}
 }
 
-func TestAGatewayReportsToANodeThatKnowsFewerMembers(t *testing.T) {
+func TestAGatewayReportsToANodeThatKnowsFewerFields(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
 	c := newProcesses(t, 1)

@@ -75,7 +75,7 @@ type replicas struct {
 
 func newReplicas(t *testing.T) *replicas {
 	r := &replicas{t: t, start: time.Now(), first: newMachine(t), behind: newMachine(t)}
-	r.apply(&fsm.Command{Kind: fsm.Kind_BIND, ClusterId: []byte("cluster"), Members: []*fsm.Member{
+	r.apply(&fsm.Command{Kind: fsm.Kind_BIND, ClusterId: []byte("cluster"), Nodes: []*fsm.Node{
 		{Id: "n1", RaftAddr: "a", Incarnation: make([]byte, 16)},
 	}}, 0)
 	r.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.FeatureLevel}, 0)

@@ -67,8 +67,8 @@ func (f *injection) skew(ctx context.Context, offset func(since time.Duration) t
 }
 
 // runningNode returns m if it runs, otherwise the first node that does.
-func (f *injection) runningNode(m *Member) *Member {
-	for _, candidate := range append([]*Member{m}, f.Nodes...) {
+func (f *injection) runningNode(m *Node) *Node {
+	for _, candidate := range append([]*Node{m}, f.Nodes...) {
 		if candidate.Up() && !candidate.Paused() {
 			return candidate
 		}
@@ -77,7 +77,7 @@ func (f *injection) runningNode(m *Member) *Member {
 }
 
 // setClock sets the clock of a node, if it is up.
-func setClock(m *Member, offset time.Duration) error {
+func setClock(m *Node, offset time.Duration) error {
 	if err := m.SetClock(offset); !errors.Is(err, node.ErrNotUp) {
 		return err
 	}
@@ -86,7 +86,7 @@ func setClock(m *Member, offset time.Duration) error {
 
 // reportedSkew returns the skew that a node reports, in seconds, or 0 if it differs from want by
 // more than half of want.
-func reportedSkew(ctx context.Context, m *Member, want time.Duration) float64 {
+func reportedSkew(ctx context.Context, m *Node, want time.Duration) float64 {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin/4)
 	defer cancel()
 	seen, err := m.Metric(ctx, "onced_clock_skew_seconds")

@@ -47,7 +47,7 @@ type Options struct {
 
 // Cluster is a set of nodes and what they run on.
 type Cluster struct {
-	Nodes   []*Member
+	Nodes   []*Node
 	options Options
 	net     *netns.Network // nil on loopback
 	names   *nameServer    // nil without Options.Names
@@ -56,8 +56,8 @@ type Cluster struct {
 	File *cert.File
 }
 
-// Member is one node with its host and disk, which are nil on loopback.
-type Member struct {
+// Node is one node with its host and disk, which are nil on loopback.
+type Node struct {
 	*node.Node
 	Host *netns.Host
 	Disk *disk.Disk
@@ -67,10 +67,10 @@ type Member struct {
 }
 
 // API returns the base URL of the node's API.
-func (m *Member) API() string { return m.Scheme + "://" + m.HTTPAddr }
+func (m *Node) API() string { return m.Scheme + "://" + m.HTTPAddr }
 
 // Gateway returns the base URL of the node's gateway.
-func (m *Member) Gateway() string { return "http://" + m.GatewayAddr }
+func (m *Node) Gateway() string { return "http://" + m.GatewayAddr }
 
 const (
 	readyWithin = 60 * time.Second
@@ -143,13 +143,13 @@ const addrsPerNode = 3
 
 // newNode prepares node i, with a host and a disk of its own. On loopback it has neither, and its
 // addresses are from addrs.
-func (c *Cluster) newNode(ctx context.Context, i int, addrs []string) (*Member, error) {
+func (c *Cluster) newNode(ctx context.Context, i int, addrs []string) (*Node, error) {
 	id := fmt.Sprintf("n%d", i+1)
 	cfg := node.Config{ID: id, Binary: c.options.Binary, Log: filepath.Join(c.options.Dir, id+".log"), Client: c.client, Scheme: "http"}
 	if c.File != nil {
 		cfg.Scheme = "https"
 	}
-	m := &Member{}
+	m := &Node{}
 	if c.net == nil {
 		own := addrs[i*addrsPerNode:]
 		cfg.HTTPAddr, cfg.RaftAddr, cfg.GatewayAddr = own[0], own[1], own[2]
@@ -300,7 +300,7 @@ func (c *Cluster) awaitReady(ctx context.Context) error {
 	return nil
 }
 
-func (c *Cluster) ready(ctx context.Context, m *Member) bool {
+func (c *Cluster) ready(ctx context.Context, m *Node) bool {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
 	return m.Ready(ctx)
@@ -322,7 +322,7 @@ func await(ctx context.Context, what string, ok func() bool) error {
 
 // Reign is a leader and its term, as the nodes report them.
 type Reign struct {
-	Leader *Member // nil if none is known
+	Leader *Node // nil if none is known
 	Term   uint64
 }
 
@@ -337,7 +337,7 @@ func (r Reign) String() string {
 func (c *Cluster) Reign(ctx context.Context) Reign { return c.reignOf(ctx, c.Nodes) }
 
 // reignOf asks only the given nodes.
-func (c *Cluster) reignOf(ctx context.Context, nodes []*Member) (r Reign) {
+func (c *Cluster) reignOf(ctx context.Context, nodes []*Node) (r Reign) {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
 	var mu sync.Mutex
@@ -359,7 +359,7 @@ func (c *Cluster) reignOf(ctx context.Context, nodes []*Member) (r Reign) {
 	return r
 }
 
-func (c *Cluster) nodeNamed(id string) *Member {
+func (c *Cluster) nodeNamed(id string) *Node {
 	for _, m := range c.Nodes {
 		if m.Name() == id {
 			return m
@@ -369,7 +369,7 @@ func (c *Cluster) nodeNamed(id string) *Member {
 }
 
 // others returns all nodes except the given ones.
-func (c *Cluster) others(some ...*Member) (rest []*Member) {
+func (c *Cluster) others(some ...*Node) (rest []*Node) {
 next:
 	for _, m := range c.Nodes {
 		for _, s := range some {

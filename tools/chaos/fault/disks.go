@@ -15,7 +15,7 @@ import (
 )
 
 // wipeData empties the data directory of a node that is not up.
-func (m *Member) wipeData() error {
+func (m *Node) wipeData() error {
 	_, err := disk.Wipe(m.DataDir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -89,7 +89,7 @@ func diskSlow(ctx context.Context, f *injection) error {
 }
 
 // trackStall ends the stall s when the fault ends. If s could not begin, it returns err.
-func (f *injection) trackStall(m *Member, s *disk.Stall, err error) error {
+func (f *injection) trackStall(m *Node, s *disk.Stall, err error) error {
 	if err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func (f *injection) trackStall(m *Member, s *disk.Stall, err error) error {
 
 // crash cuts the power of nodes. On loopback, where they have no disks of their own, it
 // kills them. They are started again when the fault ends.
-func (f *injection) crash(ctx context.Context, nodes ...*Member) error {
+func (f *injection) crash(ctx context.Context, nodes ...*Node) error {
 	if f.net == nil {
 		return f.kill(ctx, nodes...)
 	}

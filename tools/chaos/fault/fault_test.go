@@ -125,7 +125,7 @@ func TestAFaultThatIsBrokenOffHealsAtOnce(t *testing.T) {
 	go func() {
 		done <- l.Inject(ctx, l.begun, Step{Kinds: []string{"pause-follower"}, Hold: time.Hour})
 	}()
-	for deadline := time.Now().Add(readyWithin); !slices.ContainsFunc(l.Nodes, func(m *Member) bool { return m.Paused() }); time.Sleep(pollEvery) {
+	for deadline := time.Now().Add(readyWithin); !slices.ContainsFunc(l.Nodes, func(m *Node) bool { return m.Paused() }); time.Sleep(pollEvery) {
 		if time.Now().After(deadline) {
 			t.Fatal("no node was paused")
 		}
@@ -145,7 +145,7 @@ func TestANodeWhoseClockIsAYearOffSpeaksTLSWithTheOthers(t *testing.T) {
 	}
 	l := startLab(t, true)
 	reign := l.Reign(t.Context())
-	wrong := l.Nodes[slices.IndexFunc(l.Nodes, func(m *Member) bool { return m != reign.Leader })]
+	wrong := l.Nodes[slices.IndexFunc(l.Nodes, func(m *Node) bool { return m != reign.Leader })]
 	if err := wrong.SetClock(365 * 24 * time.Hour); err != nil {
 		t.Fatal(err)
 	}

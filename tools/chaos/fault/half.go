@@ -25,23 +25,23 @@ import (
 // is a strike (strike.go): it puts the fault in place, and returns.
 
 // cutOffLeader cuts the leader off from its peers. Clients still reach it.
-func cutOffLeader(ctx context.Context, f *injection, leader *Member) error {
+func cutOffLeader(ctx context.Context, f *injection, leader *Node) error {
 	return f.cutOff(ctx, leader)
 }
 
 // cutOffFollower does the same to a follower.
-func cutOffFollower(ctx context.Context, f *injection, leader *Member) error {
+func cutOffFollower(ctx context.Context, f *injection, leader *Node) error {
 	return f.cutOff(ctx, f.followers(leader)[0])
 }
 
-func (f *injection) cutOff(ctx context.Context, m *Member) error {
+func (f *injection) cutOff(ctx context.Context, m *Node) error {
 	f.affects(m)
 	_, err := f.cut(ctx, netns.Both(m.Host, f.net.Others(m.Host)...)...)
 	return err
 }
 
 // followers returns all nodes but the leader, in random order.
-func (f *injection) followers(leader *Member) []*Member {
+func (f *injection) followers(leader *Node) []*Node {
 	rest := f.others(leader)
 	f.chance.Shuffle(len(rest), func(i, j int) { rest[i], rest[j] = rest[j], rest[i] })
 	return rest
@@ -49,11 +49,11 @@ func (f *injection) followers(leader *Member) []*Member {
 
 // leaderHangsUp closes every connection that a peer makes to the leader, as a broken sidecar does.
 // The leader's own connections work, so its followers still hear it.
-func leaderHangsUp(ctx context.Context, f *injection, leader *Member) error {
+func leaderHangsUp(ctx context.Context, f *injection, leader *Node) error {
 	return f.hangUp(ctx, leader, true)
 }
 
-func leaderHangsUpUntilReplaced(ctx context.Context, f *injection, leader *Member) error {
+func leaderHangsUpUntilReplaced(ctx context.Context, f *injection, leader *Node) error {
 	if err := leaderHangsUp(ctx, f, leader); err != nil {
 		return err
 	}
@@ -62,14 +62,14 @@ func leaderHangsUpUntilReplaced(ctx context.Context, f *injection, leader *Membe
 
 // killBehindProxy kills a leader whose port still accepts connections, as it does behind a TCP
 // proxy. So no dial is refused.
-func killBehindProxy(ctx context.Context, f *injection, leader *Member) error {
+func killBehindProxy(ctx context.Context, f *injection, leader *Node) error {
 	if err := f.hangUp(ctx, leader, false); err != nil {
 		return err
 	}
 	return f.kill(ctx, leader)
 }
 
-func (f *injection) hangUp(ctx context.Context, m *Member, resetExisting bool) error {
+func (f *injection) hangUp(ctx context.Context, m *Node, resetExisting bool) error {
 	f.affects(m)
 	port, err := m.Host.HangUpOn(ctx, raftPort, resetExisting)
 	if err != nil {
@@ -87,7 +87,7 @@ func (f *injection) hangUp(ctx context.Context, m *Member, resetExisting bool) e
 
 // slowSyncs makes every sync of every node slow. The leader is the last to become slow, and the
 // first to recover, so there is never a faster majority that should replace it.
-func slowSyncs(_ context.Context, f *injection, leader *Member) error {
+func slowSyncs(_ context.Context, f *injection, leader *Node) error {
 	for _, m := range append(f.others(leader), leader) {
 		if err := f.delaySyncs(m); err != nil {
 			return err
@@ -97,7 +97,7 @@ func slowSyncs(_ context.Context, f *injection, leader *Member) error {
 }
 
 // slowFollower makes the syncs of one follower slow, and kills another.
-func slowFollower(ctx context.Context, f *injection, leader *Member) error {
+func slowFollower(ctx context.Context, f *injection, leader *Node) error {
 	rest := f.followers(leader)
 	if err := f.delaySyncs(rest[0]); err != nil {
 		return err
@@ -107,14 +107,14 @@ func slowFollower(ctx context.Context, f *injection, leader *Member) error {
 }
 
 // anySlowSyncs is slowFollower or slowSyncs, at random.
-func anySlowSyncs(ctx context.Context, f *injection, leader *Member) error {
+func anySlowSyncs(ctx context.Context, f *injection, leader *Node) error {
 	if f.chance.IntN(2) == 0 {
 		return slowFollower(ctx, f, leader)
 	}
 	return slowSyncs(ctx, f, leader)
 }
 
-func (f *injection) delaySyncs(m *Member) error {
+func (f *injection) delaySyncs(m *Node) error {
 	f.affects(m)
 	by := cmp.Or(f.options.SyncTime, 350*time.Millisecond)
 	d, err := m.Delay("fsync,fdatasync", by)
@@ -131,8 +131,8 @@ func (f *injection) delaySyncs(m *Member) error {
 }
 
 // killWhileDNSFails kills the leader while the name server loses percent of its answers.
-func killWhileDNSFails(percent int64) func(context.Context, *injection, *Member) error {
-	return func(ctx context.Context, f *injection, leader *Member) error {
+func killWhileDNSFails(percent int64) func(context.Context, *injection, *Node) error {
+	return func(ctx context.Context, f *injection, leader *Node) error {
 		f.affects(leader)
 		f.loseAnswers(percent)
 		return f.kill(ctx, leader)
@@ -146,7 +146,7 @@ const slowRead = 60 * time.Millisecond
 // loadingNode kills the leader while the follower with the longer log is still loading its keys.
 // That follower restarts with slow reads. The leader commits an entry with it alone, and is killed.
 // The other follower must get that entry, and lead.
-func loadingNode(ctx context.Context, f *injection, leader *Member) error {
+func loadingNode(ctx context.Context, f *injection, leader *Node) error {
 	rest := f.followers(leader)
 	loader, behind := rest[0], rest[1]
 	f.affects(leader, loader)
@@ -166,7 +166,7 @@ func loadingNode(ctx context.Context, f *injection, leader *Member) error {
 }
 
 // restartSlowly kills m and starts it with slow reads. It returns when m follows a leader again.
-func (f *injection) restartSlowly(ctx context.Context, m *Member) error {
+func (f *injection) restartSlowly(ctx context.Context, m *Node) error {
 	if err := m.Kill(ctx); err != nil {
 		return err
 	}
@@ -205,7 +205,7 @@ func storeAndLoad(ctx context.Context, f *injection) error {
 // take some 250 reads. The rest of a start takes far fewer. If a node has less, StoreKeys creates
 // keys, and restarts each node, which then writes them to its tables.
 func (c *Cluster) StoreKeys(ctx context.Context) error {
-	if !slices.ContainsFunc(c.Nodes, func(m *Member) bool { _, size := m.tables(); return size < 8e6 }) {
+	if !slices.ContainsFunc(c.Nodes, func(m *Node) bool { _, size := m.tables(); return size < 8e6 }) {
 		return nil
 	}
 	const workers, each = 8, 36
@@ -230,7 +230,7 @@ func (c *Cluster) StoreKeys(ctx context.Context) error {
 }
 
 // storeKey completes a new key with 32 KB that do not compress well.
-func (m *Member) storeKey(ctx context.Context) error {
+func (m *Node) storeKey(ctx context.Context) error {
 	path := "/v1/keys/" + rand.Text()
 	answer, err := m.Call(ctx, http.MethodPost, path+"/claim", `{"fingerprint":"stored","ttl":"1h"}`)
 	if err != nil {
@@ -248,7 +248,7 @@ func (m *Member) storeKey(ctx context.Context) error {
 }
 
 // tables returns the files with the node's keys, and their size in bytes.
-func (m *Member) tables() (files []string, size int64) {
+func (m *Node) tables() (files []string, size int64) {
 	files, _ = filepath.Glob(filepath.Join(m.DataDir, "state/*/*.sst")) // the pattern is valid
 	for _, file := range files {
 		if info, err := os.Stat(file); err == nil {
@@ -259,7 +259,7 @@ func (m *Member) tables() (files []string, size int64) {
 }
 
 // loading reports whether the node says that it is loading its keys.
-func (m *Member) loading(ctx context.Context) bool {
+func (m *Node) loading(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
 	_, err := m.Call(ctx, http.MethodGet, "/readyz", "")

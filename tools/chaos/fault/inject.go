@@ -94,7 +94,7 @@ type injection struct {
 }
 
 // affects adds nodes to Event.Nodes.
-func (f *injection) affects(nodes ...*Member) {
+func (f *injection) affects(nodes ...*Node) {
 	for _, m := range nodes {
 		f.nodes = append(f.nodes, m.Name())
 	}
@@ -127,9 +127,9 @@ func wait(ctx context.Context, d time.Duration) error {
 	}
 }
 
-func (f *injection) randomNode() *Member { return f.Nodes[f.chance.IntN(len(f.Nodes))] }
+func (f *injection) randomNode() *Node { return f.Nodes[f.chance.IntN(len(f.Nodes))] }
 
-func (c *Cluster) awaitLeader(ctx context.Context) (*Member, error) {
+func (c *Cluster) awaitLeader(ctx context.Context) (*Node, error) {
 	r, err := c.awaitReign(ctx)
 	return r.Leader, err
 }
@@ -145,7 +145,7 @@ func (c *Cluster) awaitReign(ctx context.Context) (r Reign, err error) {
 }
 
 // randomFollower returns a random follower, and the leader.
-func (f *injection) randomFollower(ctx context.Context) (m, leader *Member, err error) {
+func (f *injection) randomFollower(ctx context.Context) (m, leader *Node, err error) {
 	leader, err = f.awaitLeader(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -157,7 +157,7 @@ func (f *injection) randomFollower(ctx context.Context) (m, leader *Member, err 
 // awaitNewLeader waits until nodes other than old name one of themselves as leader, and
 // records that as evidence. After 20 s without one it returns without evidence and
 // without an error.
-func (f *injection) awaitNewLeader(ctx context.Context, old *Member) error {
+func (f *injection) awaitNewLeader(ctx context.Context, old *Node) error {
 	bound, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	began := time.Now()
@@ -173,7 +173,7 @@ func (f *injection) awaitNewLeader(ctx context.Context, old *Member) error {
 }
 
 // kill kills nodes at once. They are started again when the fault ends.
-func (f *injection) kill(ctx context.Context, nodes ...*Member) error {
+func (f *injection) kill(ctx context.Context, nodes ...*Node) error {
 	errs := make([]error, len(nodes))
 	pids := make([]int, len(nodes))
 	var killing sync.WaitGroup
@@ -191,7 +191,7 @@ func (f *injection) kill(ctx context.Context, nodes ...*Member) error {
 }
 
 // pause pauses a node until the fault ends.
-func (f *injection) pause(m *Member) error {
+func (f *injection) pause(m *Node) error {
 	began := time.Now()
 	if err := m.Pause(); err != nil {
 		return err
@@ -229,7 +229,7 @@ func (f *injection) trackLinkFault(what string, t *netns.Trouble, err error) (he
 
 // callAny sends a request to one node after the other until one accepts it, in three
 // rounds at most.
-func (f *injection) callAny(ctx context.Context, method, path, body string, nodes ...*Member) (err error) {
+func (f *injection) callAny(ctx context.Context, method, path, body string, nodes ...*Node) (err error) {
 	err = errors.New("no node was asked")
 	for range 3 {
 		for _, m := range nodes {
@@ -246,7 +246,7 @@ func (f *injection) callAny(ctx context.Context, method, path, body string, node
 
 // replace removes m from the cluster and adds it again, empty and under a new id.
 // Operators do the same with a node that has lost its disk.
-func (f *injection) replace(ctx context.Context, m *Member) error {
+func (f *injection) replace(ctx context.Context, m *Node) error {
 	rest := f.others(m)
 	old := m.Name()
 	if err := m.Kill(ctx); err != nil {

@@ -71,7 +71,7 @@ func snapshotKill(ctx context.Context, f *injection) error {
 
 // oldestEntry returns the index of the oldest log entry that any of the nodes still has, or 0 if
 // one of them does not answer.
-func (f *injection) oldestEntry(ctx context.Context, nodes []*Member) (first float64) {
+func (f *injection) oldestEntry(ctx context.Context, nodes []*Node) (first float64) {
 	for i, m := range nodes {
 		index, err := m.Metric(ctx, "onced_log_first_index")
 		if err != nil {
@@ -86,7 +86,7 @@ func (f *injection) oldestEntry(ctx context.Context, nodes []*Member) (first flo
 
 // startAndAwaitSnapshot starts a node and waits until a snapshot begins to arrive. It returns
 // false if none does in time.
-func (f *injection) startAndAwaitSnapshot(ctx context.Context, m *Member) (arriving bool, err error) {
+func (f *injection) startAndAwaitSnapshot(ctx context.Context, m *Node) (arriving bool, err error) {
 	before := stateDirs(m)
 	if err := m.Start(); err != nil {
 		return false, err
@@ -109,7 +109,7 @@ func (f *injection) startAndAwaitSnapshot(ctx context.Context, m *Member) (arriv
 
 // stateDirs returns the directories with a node's state. Each snapshot that arrives adds
 // one.
-func stateDirs(m *Member) (names []string) {
+func stateDirs(m *Node) (names []string) {
 	entries, err := os.ReadDir(filepath.Join(m.DataDir, "state"))
 	if err != nil {
 		return nil // the caller looks again
@@ -124,7 +124,7 @@ func stateDirs(m *Member) (names []string) {
 
 // awaitInstall waits until a node reports that it has installed a snapshot. This is evidence only if
 // a snapshot was arriving when the leader was killed, and another node leads now.
-func (f *injection) awaitInstall(ctx context.Context, m, killed *Member, arriving bool) error {
+func (f *injection) awaitInstall(ctx context.Context, m, killed *Node, arriving bool) error {
 	bound, cancel := context.WithTimeout(ctx, installedWithin)
 	defer cancel()
 	installs := 0.0

@@ -19,19 +19,19 @@ import (
 // itself. Package measure uses strikes to time how long clients wait.
 type strike struct {
 	name   string
-	inject func(ctx context.Context, f *injection, leader *Member) error
+	inject func(ctx context.Context, f *injection, leader *Node) error
 	// lasts is how long the fault should stay at least, even if clients have successes again.
 	lasts time.Duration
 	needs kind // only hosts, disks, names and strace are set
 }
 
 var strikes = []strike{
-	{name: "kill-leader", inject: func(ctx context.Context, _ *injection, m *Member) error { return m.Kill(ctx) }},
-	{name: "restart-leader", inject: func(ctx context.Context, _ *injection, m *Member) error { // as a supervisor does
+	{name: "kill-leader", inject: func(ctx context.Context, _ *injection, m *Node) error { return m.Kill(ctx) }},
+	{name: "restart-leader", inject: func(ctx context.Context, _ *injection, m *Node) error { // as a supervisor does
 		return errors.Join(m.Kill(ctx), m.Start())
 	}},
-	{name: "pause-leader", inject: func(_ context.Context, _ *injection, m *Member) error { return m.Pause() }},
-	{name: "partition-leader", needs: kind{hosts: true}, inject: func(ctx context.Context, f *injection, m *Member) error {
+	{name: "pause-leader", inject: func(_ context.Context, _ *injection, m *Node) error { return m.Pause() }},
+	{name: "partition-leader", needs: kind{hosts: true}, inject: func(ctx context.Context, f *injection, m *Node) error {
 		_, err := f.cut(ctx, netns.Both(m.Host, f.net.Everyone(m.Host)...)...)
 		return err
 	}},
@@ -65,7 +65,7 @@ func Strikes(loopback bool) (names []string) {
 }
 
 // fromStrike makes a fault of the catalogue from a strike: it lasts two thirds of f.hold.
-func fromStrike(inject func(context.Context, *injection, *Member) error) func(context.Context, *injection) error {
+func fromStrike(inject func(context.Context, *injection, *Node) error) func(context.Context, *injection) error {
 	return func(ctx context.Context, f *injection) error {
 		leader, err := f.awaitLeader(ctx)
 		if err != nil {

@@ -185,7 +185,7 @@ func (r *reader) readLine(b []byte) error {
 		return err
 	}
 	if n := l.fieldsSet(); n != 1 || bytes.Equal(b, []byte("null")) {
-		return fmt.Errorf("it has %d members, not one", n)
+		return fmt.Errorf("it has %d fields, not one", n)
 	}
 	if (l.Run != nil) != (r.lines == 1) {
 		return errors.New("the first line, and no other, says how the run was made")

@@ -172,7 +172,7 @@ func (p *powerTest) loadAndCut(ctx context.Context) (batch []acked, e fault.Even
 
 // answerTo creates a resource under the key through a node, and returns the answer, with the id of
 // the resource. If the key is used already, that is the recorded answer.
-func answerTo(ctx context.Context, m *fault.Member, key string) (string, error) {
+func answerTo(ctx context.Context, m *fault.Node, key string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, callWithin)
 	defer cancel()
 	answer, err := m.Call(ctx, http.MethodPost, "/create", createBody(key))

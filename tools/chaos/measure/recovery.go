@@ -86,7 +86,7 @@ func fill(ctx context.Context, c *fault.Cluster, keys int, progress io.Writer) e
 }
 
 // createUntilDone creates a key. It repeats the call until it succeeds, for up to a minute.
-func createUntilDone(ctx context.Context, m *fault.Member, key string) error {
+func createUntilDone(ctx context.Context, m *fault.Node, key string) error {
 	ctx, cancel := context.WithTimeout(ctx, calmWithin)
 	defer cancel()
 	tick := time.NewTicker(probeEvery)

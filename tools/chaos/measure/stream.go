@@ -54,7 +54,7 @@ type Failure string
 
 func (f Failure) Error() string { return string(f) }
 
-func create(ctx context.Context, m *fault.Member, key string) error {
+func create(ctx context.Context, m *fault.Node, key string) error {
 	_, err := m.Call(ctx, http.MethodPost, "/create", createBody(key))
 	return err
 }
@@ -62,7 +62,7 @@ func create(ctx context.Context, m *fault.Member, key string) error {
 func createBody(key string) string { return fmt.Sprintf(`{"idempotencyKey":%q,"data":1}`, key) }
 
 // clientsOf returns one client for each node, which uses that node only.
-func clientsOf(nodes []*fault.Member) (clients []Client) {
+func clientsOf(nodes []*fault.Node) (clients []Client) {
 	for _, m := range nodes {
 		clients = append(clients, func(ctx context.Context, key string) error { return create(ctx, m, key) })
 	}
@@ -71,7 +71,7 @@ func clientsOf(nodes []*fault.Member) (clients []Client) {
 
 // balanced returns a client that behaves like a load balancer: it uses the nodes in turn,
 // and tries the next one if a connection is refused.
-func balanced(nodes []*fault.Member) Client {
+func balanced(nodes []*fault.Node) Client {
 	var mu sync.Mutex
 	turn := 0
 	return func(ctx context.Context, key string) (err error) {

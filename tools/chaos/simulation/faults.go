@@ -405,7 +405,7 @@ func (l *lane) sameNodeLists() bool {
 			return false
 		}
 		names := ""
-		for _, m := range p.node.Meta().Members {
+		for _, m := range p.node.Meta().Nodes {
 			names += m.Id + " "
 		}
 		if first == "" {

@@ -60,7 +60,7 @@ func filledKey(n uint64) fsm.Key {
 func fillTo(ctx context.Context, m *fsm.Machine, keys uint64, to streams) error {
 	id := make([]byte, 16)
 	if len(m.Meta().ClusterId) == 0 {
-		err := applyAll(m, &fsm.Command{Kind: fsm.Kind_BIND, ClusterId: id, Members: []*fsm.Member{{Id: "n1", RaftAddr: "127.0.0.1:1", Incarnation: id}}},
+		err := applyAll(m, &fsm.Command{Kind: fsm.Kind_BIND, ClusterId: id, Nodes: []*fsm.Node{{Id: "n1", RaftAddr: "127.0.0.1:1", Incarnation: id}}},
 			&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.PurchaseLevel})
 		if err != nil {
 			return err
