@@ -74,13 +74,14 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 	waitUntil := c.now().Add(q.wait)
 	for tries := 0; ; tries++ {
 		i := tries % len(order)
-		limit := min(maxPause, electionPause<<min(pauses, 10))
-		if tries == 0 || i > 0 && (last.Status == 0 || order[i-1].cutOff.Load()) {
-			limit = 0 // the last node gave no answer or is cut off, but this one may work
-		} else {
+		// If the previous node of this round gave no answer or is cut off, this one may work at once.
+		previousIsDown := i > 0 && (last.Status == 0 || order[i-1].cutOff.Load())
+		var backoff time.Duration
+		if tries > 0 && !previousIsDown {
+			backoff = min(maxPause, electionPause<<min(pauses, 10))
 			pauses++
 		}
-		if c.pause(ctx, limit, ready[i]) != nil {
+		if c.pause(ctx, backoff, ready[i]) != nil {
 			if last == nil {
 				return unanswered("no node was asked", context.Cause(ctx), false)
 			}
@@ -106,7 +107,8 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 		}
 		// Obey Retry-After, except the 1 s of a node without a leader. The header cannot say less,
 		// but the cluster may have a leader within milliseconds.
-		if last.Status != http.StatusServiceUnavailable || !last.Is(ErrUnavailable) || last.RetryAfter > time.Second {
+		noLeader := last.Status == http.StatusServiceUnavailable && last.Is(ErrUnavailable)
+		if !noLeader || last.RetryAfter > time.Second {
 			ready[i] = c.now().Add(last.RetryAfter)
 		}
 	}
@@ -156,7 +158,10 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 	}
 	a, failed := c.sendAuthorized(within, n, q)
 	switch {
-	case failed != nil && failed.Status == 0: // no answer: see below
+	case failed != nil && failed.Status == 0: // no answer
+		if ctx.Err() == nil { // if the caller's context has ended, the node is not to blame
+			n.outage.Fail(c.now(), avoidFor, longestAvoid)
+		}
 	case n.cutOff.Load():
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	default:
@@ -173,10 +178,6 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		}
 		return failed
 	}
-	// If the caller's context has ended, the node is not to blame.
-	if failed.Status == 0 && ctx.Err() == nil {
-		n.outage.Fail(c.now(), avoidFor, longestAvoid)
-	}
 	if failed.refusedByOlderNode(q) {
 		failed.Type, failed.Title = rules.ProblemType+string(ErrConflict), "The cluster does not allow it now"
 		failed.Detail = n.base + " runs an older release, which does not know this: upgrade it first"
@@ -188,6 +189,25 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 // field of the body. In every release, the detail for an unknown field begins with "the body has".
 func (e *Error) refusedByOlderNode(q *request) bool {
 	return e.Is(ErrBadRequest) && strings.HasPrefix(e.Detail, "the body has ") || e.Is(ErrNotFound) && strings.HasSuffix(q.path, "/cancel")
+}
+
+// sendAuthorized sends q. If the node refuses the token, and the token file has another one, it
+// sends q again with that.
+func (c *Client) sendAuthorized(ctx context.Context, n *node, q *request) (*answer, *Error) {
+	token := *c.token.Load()
+	a, failed := c.send(ctx, n, q, token)
+	if failed == nil || failed.Status != http.StatusUnauthorized || c.tokenFile == "" {
+		return a, failed
+	}
+	newer, err := tokenOf("", c.tokenFile)
+	if err != nil {
+		failed.causes = append(failed.causes, err)
+	}
+	if err != nil || newer == token {
+		return nil, failed
+	}
+	c.token.Store(&newer)
+	return c.send(ctx, n, q, newer)
 }
 
 // send sends q to n, and reads the answer.

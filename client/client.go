@@ -226,22 +226,3 @@ func (c *Client) warnPlainText() {
 		return
 	}
 }
-
-// sendAuthorized sends q. If the node refuses the token, and the token file has another one, it
-// sends q again with that.
-func (c *Client) sendAuthorized(ctx context.Context, n *node, q *request) (*answer, *Error) {
-	token := *c.token.Load()
-	a, failed := c.send(ctx, n, q, token)
-	if failed == nil || failed.Status != http.StatusUnauthorized || c.tokenFile == "" {
-		return a, failed
-	}
-	newer, err := tokenOf("", c.tokenFile)
-	if err != nil {
-		failed.causes = append(failed.causes, err)
-	}
-	if err != nil || newer == token {
-		return nil, failed
-	}
-	c.token.Store(&newer)
-	return c.send(ctx, n, q, newer)
-}

@@ -177,7 +177,7 @@ func (e *Error) worthRetrying() bool { return e.Retryable && !e.Is(ErrInProgress
 // mayBeGranted reports whether a claim may have been granted although it failed with err.
 func mayBeGranted(err error) bool {
 	e, ok := errors.AsType[*Error](err)
-	return ok && e.Retryable && e.Ambiguous && !e.Is(ErrInProgress)
+	return ok && e.Ambiguous && e.worthRetrying()
 }
 
 // problemBody is the JSON of a problem. Fields that are one word, such as "title", go into the

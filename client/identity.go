@@ -156,8 +156,5 @@ func mediaType(s string) string {
 	if charset, ok := parameters["charset"]; ok {
 		parameters["charset"] = strings.ToLower(charset)
 	}
-	if formatted := mime.FormatMediaType(name, parameters); formatted != "" {
-		return formatted
-	}
-	return s
+	return cmp.Or(mime.FormatMediaType(name, parameters), s)
 }

@@ -157,13 +157,11 @@ func (c *Client) whileInProgress(ctx context.Context, wait, lease time.Duration,
 	ctx, cancel := c.withDefaultTimeout(ctx, max(0, wait))
 	defer cancel()
 	until := c.now().Add(wait)
-	if deadline, ok := ctx.Deadline(); ok {
-		// The last request must be answered before ctx ends. Otherwise we do not learn whether the
-		// claim was granted.
-		last := deadline.Add(-min(answerMargin, deadline.Sub(c.now())/4))
-		if last.Before(until) {
-			until = last
-		}
+	// The last request must be answered before ctx ends. Otherwise we do not learn whether the claim
+	// was granted.
+	deadline, _ := ctx.Deadline() // withDefaultTimeout ensures that there is one
+	if latest := deadline.Add(-min(answerMargin, deadline.Sub(c.now())/4)); latest.Before(until) {
+		until = latest
 	}
 	longest := min(30*time.Second, cmp.Or(lease, 30*time.Second)/3)
 	for tries := 1; ; tries++ {
@@ -379,16 +377,13 @@ type Page struct {
 // List returns a page of records.
 func (c *Client) List(ctx context.Context, o ListOptions) (*Page, error) {
 	q := &request{method: http.MethodGet, path: "/v1/keys", query: url.Values{}}
-	set := func(name, value string) {
+	for name, value := range map[string]string{"state": string(o.State), "prefix": o.Prefix, "after": o.After} {
 		if value != "" {
 			q.query.Set(name, value)
 		}
 	}
-	set("state", string(o.State))
-	set("prefix", o.Prefix)
-	set("after", o.After)
 	if o.Limit != 0 {
-		set("limit", strconv.Itoa(o.Limit))
+		q.query.Set("limit", strconv.Itoa(o.Limit))
 	}
 	var page *Page
 	err := c.call(ctx, q, func(a *answer) (err error) {

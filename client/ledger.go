@@ -63,56 +63,15 @@ func AddWork[In, Result any](l *Ledger, name string, work Work[In, Result]) func
 	if work.Book == nil || work.RepeatFor < 0 || work.RepeatFor > 0 && work.Charge == nil {
 		panic(fmt.Sprintf("onced: work %q needs Book, and for a RepeatFor, which must be positive, Charge too", name))
 	}
-	kind := &ledgerKind{charges: work.Charge != nil}
-	kind.charge = func(ctx context.Context, step ledgerStep) (booking, error) {
-		decode := func() (in In, err error) {
-			err = json.Unmarshal([]byte(step.input), &in)
-			return in, err
-		}
-		var result Result
-		in, err := decode()
-		if err == nil && work.Charge != nil {
-			result, err = work.Charge(ctx, step.operation, in)
-		}
-		return func(tx *sql.Tx) (*Response, error) {
-			in, err := decode() // an earlier call may have changed its copy
-			if err != nil {
-				return nil, err
-			}
-			return work.Book(ctx, tx, in, result)
-		}, err
-	}
+	kind := kindOf(name, work)
 	if _, taken := l.kinds.LoadOrStore(name, kind); taken {
 		panic(fmt.Sprintf("onced: the ledger has work named %q already", name))
 	}
-	repeatFor := sql.NullString{String: fmt.Sprintf("%f seconds", work.RepeatFor.Seconds()), Valid: work.RepeatFor > 0}
 	return func(w http.ResponseWriter, r *http.Request, in In) {
 		unknown := ledgerStep{status: http.StatusRequestTimeout, header: map[string]string{"Content-Type": "application/json"},
 			body: []byte(`{"error": "the outcome is unknown: send the request again, with the same key"}`)}
 		l.serve(w, r, unknown, func(ctx context.Context, operation, fence string) (ledgerStep, error) {
-			input, err := json.Marshal(in)
-			if err != nil {
-				return ledgerStep{}, fmt.Errorf("encode the input: %w", err)
-			}
-			transaction := l.transaction
-			if !kind.charges {
-				transaction = l.bookingTransaction
-			}
-			step, err := transaction(ctx, func(tx *sql.Tx) (ledgerStep, error) {
-				step, err := queryStep(ctx, tx, "onced_begin($1, $2, $3, $4, $5::text::interval)", operation, fence, name, string(input), repeatFor)
-				if err != nil || !step.work || kind.charges {
-					return step, err
-				}
-				book, err := kind.charge(ctx, step)
-				if err != nil {
-					return step, err
-				}
-				return bookOnce(ctx, tx, step.operation, book)
-			})
-			if err != nil || !step.work {
-				return step, err
-			}
-			return l.finish(ctx, step)
+			return l.begin(ctx, kind, operation, fence, in)
 		})
 	}
 }
@@ -138,12 +97,34 @@ func (l *Ledger) Outcome(w http.ResponseWriter, r *http.Request) {
 
 // ledgerKind is a Work without its type parameters.
 type ledgerKind struct {
-	charges bool // it has a Charge
+	name      string
+	repeatFor sql.NullString // an interval, or NULL for never
+	charges   bool           // it has a Charge
 	// charge decodes the input, calls Charge if there is one, and returns the call of Book.
 	charge func(context.Context, ledgerStep) (booking, error)
 }
 
 type booking func(*sql.Tx) (*Response, error)
+
+func kindOf[In, Result any](name string, work Work[In, Result]) *ledgerKind {
+	charge := func(ctx context.Context, step ledgerStep) (booking, error) {
+		var in In
+		var result Result
+		err := json.Unmarshal([]byte(step.input), &in)
+		if err == nil && work.Charge != nil {
+			result, err = work.Charge(ctx, step.operation, in)
+		}
+		return func(tx *sql.Tx) (*Response, error) {
+			var in In // decoded again, as an earlier call may have changed its copy
+			if err := json.Unmarshal([]byte(step.input), &in); err != nil {
+				return nil, err
+			}
+			return work.Book(ctx, tx, in, result)
+		}, err
+	}
+	repeatFor := sql.NullString{String: fmt.Sprintf("%f seconds", work.RepeatFor.Seconds()), Valid: work.RepeatFor > 0}
+	return &ledgerKind{name: name, repeatFor: repeatFor, charges: work.Charge != nil, charge: charge}
+}
 
 // ledgerStep is the type onced_step of ledger.sql: either work to do, or an answer to send.
 type ledgerStep struct {
@@ -175,6 +156,34 @@ func (l *Ledger) serve(w http.ResponseWriter, r *http.Request, fallback ledgerSt
 	}
 	w.WriteHeader(step.status)
 	_, _ = w.Write(step.body) // the client may have disconnected
+}
+
+// begin stores the row of a request, and then does the work unless the row has an answer for it.
+// Work without a Charge is booked in the same transaction as the row.
+func (l *Ledger) begin(ctx context.Context, kind *ledgerKind, operation, fence string, in any) (ledgerStep, error) {
+	input, err := json.Marshal(in)
+	if err != nil {
+		return ledgerStep{}, fmt.Errorf("encode the input: %w", err)
+	}
+	transaction := l.transaction
+	if !kind.charges {
+		transaction = l.bookingTransaction
+	}
+	step, err := transaction(ctx, func(tx *sql.Tx) (ledgerStep, error) {
+		step, err := queryStep(ctx, tx, "onced_begin($1, $2, $3, $4, $5::text::interval)", operation, fence, kind.name, string(input), kind.repeatFor)
+		if err != nil || !step.work || kind.charges {
+			return step, err
+		}
+		book, err := kind.charge(ctx, step) // it only decodes the input
+		if err != nil {
+			return step, err
+		}
+		return bookOnce(ctx, tx, step.operation, book)
+	})
+	if err != nil || !step.work {
+		return step, err
+	}
+	return l.finish(ctx, step)
 }
 
 // finish charges and books work whose row is committed as begun. It holds no connection during the
@@ -218,7 +227,8 @@ func (l *Ledger) bookingTransaction(ctx context.Context, run func(*sql.Tx) (ledg
 	for left := 4; ; left-- {
 		step, err := l.transaction(ctx, run)
 		var failure interface{ SQLState() string }
-		if left == 0 || !errors.As(err, &failure) || failure.SQLState() != "40001" && failure.SQLState() != "40P01" {
+		conflict := errors.As(err, &failure) && (failure.SQLState() == "40001" || failure.SQLState() == "40P01")
+		if !conflict || left == 0 {
 			return step, err
 		}
 	}

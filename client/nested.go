@@ -52,8 +52,11 @@ func saysNothingDone(err error) bool {
 	if _, ok := err.(releasedError); ok {
 		return false
 	}
+	if err == ErrNothingDone {
+		return true
+	}
 	// Trust a wrapper's own Is only if it wraps no error of an inner Do.
-	if e, ok := err.(interface{ Is(error) bool }); err == ErrNothingDone || ok && e.Is(ErrNothingDone) && !errors.As(err, new(releasedError)) {
+	if e, ok := err.(interface{ Is(error) bool }); ok && e.Is(ErrNothingDone) && !errors.As(err, new(releasedError)) {
 		return true
 	}
 	if e, ok := err.(interface{ Unwrap() []error }); ok {

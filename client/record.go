@@ -86,7 +86,7 @@ func (r *Response) encode() (json.RawMessage, error) {
 	if r == nil {
 		return nil, errors.New("there is no response")
 	}
-	out := responseBody{Status: r.Status, Headers: map[string][]string{}}
+	out := responseBody{Status: r.Status, Headers: map[string][]string{}, BodyDropped: r.BodyDropped}
 	for _, name := range slices.Sorted(maps.Keys(r.Header)) {
 		values := r.Header[name]
 		if !utf8.ValidString(strings.Join(values, ",")) {
@@ -98,7 +98,6 @@ func (r *Response) encode() (json.RawMessage, error) {
 		}
 	}
 	if r.BodyDropped {
-		out.BodyDropped = true
 		return rules.EncodeJSON(out)
 	}
 	text, inBase64 := string(r.Body), base64.StdEncoding.EncodeToString(r.Body)
@@ -227,9 +226,9 @@ func notKept(status int) *Response {
 func (r *ClaimResult) answer() *rules.Answer {
 	response := r.Record.Response
 	a := &rules.Answer{Status: response.Status, Header: response.Header, Body: response.Body, Dropped: response.BodyDropped, Digest: response.Digest, Left: r.Remaining, Replayed: r.replayed}
+	mayBeNotKept := (a.Status == http.StatusGone || a.Status == http.StatusInternalServerError) && a.Header.Get("Content-Type") == rules.ProblemMedia
 	var body problemBody
-	if (a.Status == http.StatusGone || a.Status == http.StatusInternalServerError) && a.Header.Get("Content-Type") == rules.ProblemMedia &&
-		json.Unmarshal(a.Body, &body) == nil && body.Type == rules.ProblemType+string(ErrResponseNotKept) {
+	if mayBeNotKept && json.Unmarshal(a.Body, &body) == nil && body.Code() == ErrResponseNotKept {
 		a.Status, a.Dropped, a.Digest = body.OriginalStatus, true, body.OriginalDigest
 	}
 	return a

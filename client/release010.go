@@ -49,7 +49,10 @@ func (t *task) claimWithTwin(ctx context.Context, key string, opts ClaimOptions)
 		t.twin.claim = first.Claim
 		result.Claim.Attempt = max(result.Claim.Attempt, first.Claim.Attempt)
 		result.Claim.Repeated = result.Claim.Repeated || first.Claim.Repeated
-	} else if t.c.Release(ctx, t.twin.key, first.Claim.Fence) != nil && !mayBeGranted(err) { // if mayBeGranted, task.Claim calls releaseLater
+		return result, nil
+	}
+	releaseErr := t.c.Release(ctx, t.twin.key, first.Claim.Fence)
+	if releaseErr != nil && !mayBeGranted(err) { // if mayBeGranted, task.Claim calls releaseLater
 		t.releaseLater()
 	}
 	return result, err

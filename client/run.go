@@ -58,7 +58,8 @@ func (k *keyed) run() {
 	ctx, cancel := context.WithTimeout(context.WithValue(k.ctx, claimContextKey{}, *k.claim), m.cfg.HandlerTimeout)
 	defer cancel()
 	body, writer := io.Pipe()
-	answer, returned := &capture{header: k.w.Header().Clone(), body: writer}, make(chan struct{})
+	answer := &capture{header: k.w.Header().Clone(), body: writer}
+	returned := make(chan struct{}) // closed when the handler has returned
 	go func() {
 		defer close(returned)
 		m.callHandler(answer, k.handlerRequest(ctx))
@@ -102,39 +103,61 @@ func (k *keyed) run() {
 		kept, err = k.record(rules.Final, notKept(answer.status), nil)
 	}
 	if err != nil {
-		k.w.Header().Set("Connection", "close") // this connection stays busy until the handler returns
-		p := rules.OutcomeUnknown.With("the request began and its outcome is not recorded: it may have had its effect")
-		p.Status = http.StatusGatewayTimeout
-		if k.c.engine.Uncertain(err) {
-			p = p.UntilRecorded()
-		}
-		m.refuse(k.w, k.r, p)
-		_ = http.NewResponseController(k.w).Flush()
+		k.refuseAsUnknown(err)
 		return
 	}
 
-	h := k.w.Header()
+	// Answer the client.
+	if whole && rules.BodyAllowed(answer.status) {
+		answer.length = int64(len(buffered))
+	}
+	k.sendHeader(answer, meaning, kept)
+	if whole {
+		_, _ = k.w.Write(buffered) // the client may have disconnected
+		return
+	}
+	k.stream(buffered, body, meaning)
+}
+
+// refuseAsUnknown answers 504 outcome-unknown, because of err.
+func (k *keyed) refuseAsUnknown(err error) {
+	k.w.Header().Set("Connection", "close") // this connection stays busy until the handler returns
+	p := rules.OutcomeUnknown.With("the request began and its outcome is not recorded: it may have had its effect")
+	p.Status = http.StatusGatewayTimeout
+	if k.c.engine.Uncertain(err) {
+		p = p.UntilRecorded()
+	}
+	k.m.refuse(k.w, k.r, p)
+	_ = http.NewResponseController(k.w).Flush()
+}
+
+// sendHeader sends the handler's status and headers. If the answer is recorded, it adds the key and
+// how long that is kept.
+func (k *keyed) sendHeader(answer *capture, meaning rules.Meaning, kept time.Duration) {
+	h, pages := k.w.Header(), k.m.pages(k.r)
 	clear(h)
 	maps.Copy(h, answer.sent)
 	if meaning == rules.Final { // the same CORS headers as in its replays
-		m.pages(k.r).Allow(h)
+		pages.Allow(h)
 	}
-	k.addOwnHeaders(h, kept)
-	if whole && rules.BodyAllowed(answer.status) {
-		answer.length = int64(len(buffered))
+	k.markWait(h)
+	pages.Expose(h)
+	if kept > 0 {
+		h.Set(rules.KeyHeader, k.rawKey)
+		(&rules.Answer{Left: kept}).Mark(h)
 	}
 	if answer.length >= 0 {
 		h.Set("Content-Length", strconv.FormatInt(answer.length, 10))
 	}
 	k.w.WriteHeader(answer.status)
-	if whole {
-		_, _ = k.w.Write(buffered) // the client may have disconnected
-		return
-	}
+}
+
+// stream sends a body that is not kept, while the handler writes it.
+func (k *keyed) stream(start []byte, rest io.Reader, meaning rules.Meaning) {
 	to := flushWriter{k.w}
-	_, _ = to.Write(buffered)
-	_, _ = io.Copy(to, body)
-	_, err = io.Copy(io.Discard, body) // if the client has disconnected, the handler still runs to its end
+	_, _ = to.Write(start)
+	_, _ = io.Copy(to, rest)
+	_, err := io.Copy(io.Discard, rest) // if the client has disconnected, the handler still runs to its end
 	// If a retry may run, nothing is recorded yet. Release the key, unless the handler broke off.
 	if meaning == rules.NothingDone {
 		if err != nil {
@@ -146,16 +169,6 @@ func (k *keyed) run() {
 		// The status is already sent. Only a closed connection shows the client that the response
 		// is incomplete.
 		panic(http.ErrAbortHandler)
-	}
-}
-
-// addOwnHeaders adds onced's headers to a recorded answer: the key, and how long it is kept.
-func (k *keyed) addOwnHeaders(h http.Header, kept time.Duration) {
-	k.markWait(h)
-	k.m.pages(k.r).Expose(h)
-	if kept > 0 {
-		h.Set(rules.KeyHeader, k.rawKey)
-		(&rules.Answer{Left: kept}).Mark(h)
 	}
 }
 

@@ -145,7 +145,8 @@ func (t *task) commitSettled(ctx context.Context, meaning rules.Meaning, respons
 
 // visitBlocked calls visit for each blocked key of this Route, whichever process had claimed it.
 func (m *middleware) visitBlocked(ctx context.Context, visit func(engine.UnknownAttempt) bool) {
-	for o := (ListOptions{State: Blocked, Limit: 1000}); ; {
+	o := ListOptions{State: Blocked, Limit: 1000}
+	for {
 		page, err := m.c.List(ctx, o)
 		if err != nil { // Watch calls again in 5 s
 			return

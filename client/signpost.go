@@ -55,7 +55,8 @@ func (m *middleware) keysOfCancellations(r *http.Request, key, own string) (othe
 		return nil
 	}
 	defer func() { _ = recover() }() // if Namespace panics here, so does the cancellation
-	for _, target := range slices.Compact([]string{sentPath(r), strings.TrimSuffix(sentPath(r)+"?"+r.URL.RawQuery, "?")}) {
+	withQuery := strings.TrimSuffix(sentPath(r)+"?"+r.URL.RawQuery, "?")
+	for _, target := range slices.Compact([]string{sentPath(r), withQuery}) {
 		at, err := url.ParseRequestURI(target)
 		if err != nil {
 			continue

@@ -39,13 +39,14 @@ func (*backupCmd) Help() string {
 // Run writes a backup. A regular file is created or replaced only once the backup is complete, with
 // a valid checksum.
 func (c *backupCmd) Run(s *session) error {
+	reportGiven := c.Report != nil && *c.Report
 	if c.Check {
-		if err := c.check(s); err != nil || c.Report == nil || !*c.Report {
+		if err := c.check(s); err != nil || !reportGiven {
 			return err
 		}
 		return c.report(s)
 	}
-	if c.DataDir != "" && c.Report != nil && *c.Report {
+	if c.DataDir != "" && reportGiven {
 		return errors.New("--data-dir asks no cluster: leave out --report")
 	}
 	if c.File != "-" && !c.Force {
@@ -53,21 +54,28 @@ func (c *backupCmd) Run(s *session) error {
 			return fmt.Errorf("%s exists: name another file, or give --force", c.File)
 		}
 	}
-	progress := newProgress(s.stderr)
 	if c.DataDir != "" {
-		r, w := io.Pipe()
-		ctx, cancel := context.WithCancel(s.ctx)
-		var copying sync.WaitGroup
-		copying.Go(func() {
-			w.CloseWithError(cluster.BackupStopped(ctx, c.DataDir, w, func(percent int) error {
-				progress.checked(percent)
-				return nil
-			}))
-		})
-		defer copying.Wait() // until it has removed its temporary files
-		defer cancel()       // BackupStopped then returns, even if nobody reads the pipe
-		return c.write(s, progress.ofBackup(r))
+		return c.fromDataDir(s, newProgress(s.stderr))
 	}
+	return c.fromNode(s, newProgress(s.stderr))
+}
+
+func (c *backupCmd) fromDataDir(s *session, progress *progress) error {
+	r, w := io.Pipe()
+	ctx, cancel := context.WithCancel(s.ctx)
+	var copying sync.WaitGroup
+	copying.Go(func() {
+		w.CloseWithError(cluster.BackupStopped(ctx, c.DataDir, w, func(percent int) error {
+			progress.checked(percent)
+			return nil
+		}))
+	})
+	defer copying.Wait() // until it has removed its temporary files
+	defer cancel()       // BackupStopped then returns, even if nobody reads the pipe
+	return c.write(s, progress.ofBackup(r))
+}
+
+func (c *backupCmd) fromNode(s *session, progress *progress) error {
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)
 	// The node first reads and checks everything, so the first byte may take longer.
@@ -111,8 +119,7 @@ func (c *backupCmd) check(s *session) error {
 	if r := b.Records; r != nil {
 		fmt.Fprintf(s.stdout, "Keys: %d completed, %d claimed, %d unknown\nResources: %d\n", r.Completed, r.Claimed, r.Unknown, r.Resources)
 	}
-	_, err = fmt.Fprintf(s.stdout, "Tokens: %s\n", cmp.Or(strings.Join(b.Tokens, ", "), "none"))
-	return err
+	return s.printf("Tokens: %s\n", cmp.Or(strings.Join(b.Tokens, ", "), "none"))
 }
 
 func describeBackup(b cluster.BackupInfo) string {
@@ -154,8 +161,7 @@ func (c *backupCmd) write(s *session, backup io.Reader) error {
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(s.stdout, "%s: %d bytes, checksum verified\n", c.File, size)
-	return err
+	return s.printf("%s: %d bytes, checksum verified\n", c.File, size)
 }
 
 // timeoutReader reads an answer of any length, as long as some bytes arrive within each timeout.
@@ -235,7 +241,7 @@ func copyBackup(to io.Writer, backup io.Reader) (int64, error) {
 	if err != nil {
 		return size, fmt.Errorf("copy backup: %w", err)
 	}
-	if !check.matches() {
+	if !bytes.Equal(check.sum.Sum(nil), check.tail) {
 		return size, errors.New("the backup is damaged or was cut short: its checksum is wrong; take it again")
 	}
 	return size, nil
@@ -257,8 +263,6 @@ func (t *trailingSum) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (t *trailingSum) matches() bool { return bytes.Equal(t.sum.Sum(nil), t.tail) }
-
 type restoreCmd struct {
 	NodeID  string `name:"node-id" default:"n1" help:"Name of the node that will use it."`
 	DataDir string `default:"./onced-data" type:"path" help:"Data directory of that node. It must be missing or empty."`
@@ -276,6 +280,5 @@ func (c *restoreCmd) Run(s *session) error {
 	if len(b.Tokens) > 0 {
 		fmt.Fprintf(s.stdout, "These tokens are valid again, even if they were revoked or rotated since the backup: %s\n", strings.Join(b.Tokens, ", "))
 	}
-	_, err = fmt.Fprintln(s.stdout, "Tokens and secrets that are newer than the backup no longer work, and a gateway with one answers 503: create or rotate them again before you let clients in.")
-	return err
+	return s.printf("Tokens and secrets that are newer than the backup no longer work, and a gateway with one answers 503: create or rotate them again before you let clients in.\n")
 }

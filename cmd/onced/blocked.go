@@ -10,7 +10,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/onced/onced/api"
@@ -39,8 +38,7 @@ func (c *keyListCmd) showBlocked(s *session, query url.Values) error {
 		return err
 	}
 	if len(page.Keys) == 0 {
-		_, err := fmt.Fprintln(s.stdout, "No key needs a decision.")
-		return err
+		return s.printf("No key needs a decision.\n")
 	}
 	now, err := c.clusterNow(s.ctx)
 	if err != nil { // a client's token is not allowed to read cluster time
@@ -97,16 +95,14 @@ func (c *keyResolveManyCmd) Run(s *session) error {
 	case err != nil:
 		return err
 	case len(keys) == 0:
-		_, err := fmt.Fprintln(s.stdout, "No such key needs a decision.")
-		return err
+		return s.printf("No such key needs a decision.\n")
 	case c.Yes:
 		return c.resolve(s, keys, body)
 	}
 	if err := printBlocked(s.stdout, keys, now); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(s.stdout, "Nothing was changed. To settle these keys (%d), add --yes.\n", len(keys))
-	return err
+	return s.printf("Nothing was changed. To settle these keys (%d), add --yes.\n", len(keys))
 }
 
 // choose returns the blocked keys that the flags select, the oldest first.
@@ -121,7 +117,9 @@ func (c *keyResolveManyCmd) choose(s *session, now time.Time) (keys []api.Record
 		query.Set("after", page.Next)
 	}
 	keys = slices.DeleteFunc(keys, func(k api.Record) bool {
-		return c.Route != "" && k.Route != c.Route || c.Service != nil && !strings.HasPrefix(k.Namespace, *c.Service+"/")
+		otherRoute := c.Route != "" && k.Route != c.Route
+		otherService := c.Service != nil && !strings.HasPrefix(k.Namespace, *c.Service+"/")
+		return otherRoute || otherService
 	})
 	if c.Only != "" {
 		if keys, err = c.named(s, keys); err != nil {
@@ -185,8 +183,7 @@ func (c *keyResolveManyCmd) resolve(s *session, keys []api.Record, body object) 
 			return fmt.Errorf("%d of %d keys are settled, and %s may be: %w", settled, len(keys), k.Hash, err)
 		}
 	}
-	_, err := fmt.Fprintf(s.stdout, "%d of %d keys are settled.\n", settled, len(keys))
-	return err
+	return s.printf("%d of %d keys are settled.\n", settled, len(keys))
 }
 
 // keyArguments returns the arguments of `onced key resolve` that name k.
@@ -202,8 +199,7 @@ func keyArguments(k api.Record) string {
 // arguments of `onced key resolve` for that key.
 func printBlocked(w io.Writer, keys []api.Record, now time.Time) error {
 	var rows strings.Builder
-	table := tabwriter.NewWriter(&rows, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "HASH\tAGE\tATTEMPT\tNODE\tROUTE\tREQUEST")
+	table := newTable(&rows, "HASH\tAGE\tATTEMPT\tNODE\tROUTE\tREQUEST")
 	for _, k := range keys {
 		request := strings.TrimSpace(k.Method + " " + k.Path)
 		fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\t%s\n", k.Hash, age(now.Sub(k.CreatedAt.Time())), k.Attempt,

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"text/tabwriter"
 	"time"
 
 	"github.com/onced/onced/cert"
@@ -38,9 +37,8 @@ func (c *certInitCmd) Run(s *session) error {
 	if err := f.Create(c.File); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(s.stdout, "%s: the authority of a new cluster (%s). Whoever can read it is an operator.\n"+
+	return s.printf("%s: the authority of a new cluster (%s). Whoever can read it is an operator.\n"+
 		"Copy it to every host of the cluster, give it to the node's user there, and start each node with --tls %s.\n", c.File, f.Digest(), shellQuoted(c.File))
-	return err
 }
 
 type certCACmd struct{ clusterFile }
@@ -62,32 +60,29 @@ type fileAndNodes struct {
 	reach
 }
 
-// read returns the cluster file, and the status of the cluster from the first node that gives it. A
-// removed node that still runs does not: it answers 503. If no node does, statusErr says why.
-func (c *fileAndNodes) read(ctx context.Context) (f *cert.File, s cluster.ClusterStatus, statusErr, err error) {
-	if f, err = cert.Read(c.File); err != nil {
-		return nil, s, nil, err
-	}
+// askNodes returns the status of the cluster from the first node that gives it. A removed node that
+// still runs does not: it answers 503. If no node does, the error is that of the last one.
+func (c *fileAndNodes) askNodes(ctx context.Context) (status cluster.ClusterStatus, err error) {
 	for _, addr := range c.Addr {
 		one := target{reach: reach{[]string{addr}, c.Timeout}, credentials: credentials{TLS: c.File}}
-		if _, s, statusErr = one.status(ctx, "/v1/cluster/tls"); statusErr == nil {
+		if _, status, err = one.status(ctx, "/v1/cluster/tls"); err == nil {
 			break
 		}
 	}
-	return f, s, statusErr, nil
+	return status, err
 }
 
 type certStatusCmd struct{ fileAndNodes }
 
 // Run prints a table of the authorities. If a node can be reached, a table of the nodes follows.
 func (c *certStatusCmd) Run(s *session) error {
-	f, status, statusErr, err := c.read(s.ctx)
+	f, err := cert.Read(c.File)
 	if err != nil {
 		return err
 	}
+	status, statusErr := c.askNodes(s.ctx)
 	fmt.Fprintf(s.stdout, "%s: %s\n", c.File, f.Digest())
-	table := tabwriter.NewWriter(s.stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "AUTHORITY\tUSE\tFROM\tUNTIL")
+	table := newTable(s.stdout, "AUTHORITY\tUSE\tFROM\tUNTIL")
 	use := "signs"
 	for _, a := range f.Authorities() {
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", a.Subject.CommonName, use, a.NotBefore.Format(time.DateOnly), a.NotAfter.Format(time.DateOnly))
@@ -97,8 +92,7 @@ func (c *certStatusCmd) Run(s *session) error {
 		return err
 	}
 	if statusErr != nil {
-		_, err = fmt.Fprintf(s.stdout, "The nodes were not asked: %s.\n", oneLine(statusErr))
-		return err
+		return s.printf("The nodes were not asked: %s.\n", oneLine(statusErr))
 	}
 	fmt.Fprintln(table, "NODE\tTLS\tFILE")
 	for _, n := range status.Nodes {
@@ -125,10 +119,11 @@ var nextSteps = map[cert.Step]string{
 // Run takes the next step. It fails if a reachable node does not have the file of the last step
 // yet, or if a gateway would be cut off.
 func (c *certRotateCmd) Run(s *session) error {
-	f, status, statusErr, err := c.read(s.ctx)
+	f, err := cert.Read(c.File)
 	if err != nil {
 		return err
 	}
+	status, statusErr := c.askNodes(s.ctx)
 	if statusErr != nil {
 		fmt.Fprintf(s.stdout, "The nodes were not asked whether all have this file: %s.\n", oneLine(statusErr))
 	}
@@ -148,6 +143,5 @@ func (c *certRotateCmd) Run(s *session) error {
 	if err := f.Replace(c.File); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(s.stdout, "%s: "+nextSteps[f.Step()], shellQuoted(c.File))
-	return err
+	return s.printf("%s: "+nextSteps[f.Step()], shellQuoted(c.File))
 }

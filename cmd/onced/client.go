@@ -96,7 +96,7 @@ func (t *target) send(ctx context.Context, method, path string, query url.Values
 			return nil, fmt.Errorf("encode request: %w", err)
 		}
 	}
-	failover := len(t.Addr) > 1 && (method == http.MethodGet || method == http.MethodPost && repeatableCall.MatchString(path))
+	repeatable := method == http.MethodGet || method == http.MethodPost && repeatableCall.MatchString(path)
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
@@ -105,7 +105,7 @@ func (t *target) send(ctx context.Context, method, path string, query url.Values
 		return nil, err
 	}
 	c := directClient(file)
-	r := nodeRequest{method: method, path: path, body: encoded, file: file, token: token, failover: failover}
+	r := nodeRequest{method: method, path: path, body: encoded, file: file, token: token, failover: repeatable && len(t.Addr) > 1}
 	res, err := t.sendToBest(ctx, c, r)
 	if p, ok := errors.AsType[*problem](err); ok && p.cutOff && p.Status == http.StatusServiceUnavailable {
 		r.failover = false // this is the last try: let the node wait its full 10 s for a majority
@@ -143,17 +143,17 @@ func (t *target) bestFirst(ctx context.Context, c *http.Client) []string {
 		if err == nil {
 			res.Body.Close()
 		}
-		p, refused := errors.AsType[*problem](err)
-		switch {
-		case err == nil && res.Header.Get(rules.CutOffHeader) != "", refused && p.Status >= http.StatusInternalServerError:
+		timedOut := err != nil && probe.Err() != nil
+		cutOff := err == nil && res.Header.Get(rules.CutOffHeader) != ""
+		cancel()
+		switch p, refused := errors.AsType[*problem](err); {
+		case cutOff, refused && p.Status >= http.StatusInternalServerError:
 			unready = append(unready, addr)
-		case err != nil && probe.Err() != nil, errors.Is(err, errHungUp), errors.As(err, new(*net.OpError)):
+		case timedOut, errors.Is(err, errHungUp), errors.As(err, new(*net.OpError)):
 			silent = append(silent, addr)
 		default: // it is ready, or the request itself will show what is wrong, such as a missing --tls
-			cancel()
 			return slices.Concat(t.Addr[i:], unready, silent)
 		}
-		cancel()
 	}
 	return slices.Concat(unready, silent)
 }
@@ -244,13 +244,12 @@ var errHungUp = errors.New("closed the connection before it had answered")
 
 // askError explains why addr gave no answer. It leaves out the method and URL, which net/http adds.
 func askError(ctx context.Context, addr string, err error) error {
-	if errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
+	switch {
+	case errors.Is(context.Cause(ctx), context.DeadlineExceeded):
 		return fmt.Errorf("%s gave no answer in time", addr)
-	}
-	if errors.Is(err, http.ErrSchemeMismatch) {
+	case errors.Is(err, http.ErrSchemeMismatch):
 		return fmt.Errorf("%s %w: leave out --tls (ONCED_TLS), or write --addr http://%[1]s", addr, errPlainText)
-	}
-	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) {
+	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
 		return fmt.Errorf("%s %w: see its log", addr, errHungUp)
 	}
 	if u, ok := errors.AsType[*url.Error](err); ok {
@@ -296,7 +295,6 @@ func printJSON(w io.Writer, value json.RawMessage) error {
 	if err := json.Indent(&out, value, "", "  "); err != nil {
 		return fmt.Errorf("read answer: %w", err)
 	}
-	out.WriteByte('\n')
-	_, err := w.Write(out.Bytes())
+	_, err := fmt.Fprintln(w, out.String())
 	return err
 }

@@ -63,8 +63,7 @@ func (c *configCheckCmd) check(s *session) error {
 	if settings.empty {
 		found = "it sets nothing, so a node would start with the defaults"
 	}
-	_, err = fmt.Fprintf(s.stdout, "%s: %s\n", c.File, found)
-	return err
+	return s.printf("%s: %s\n", c.File, found)
 }
 
 func count(n int, what string) string {

@@ -103,7 +103,8 @@ func (c *gatewayCmd) Run(s *session) error {
 	defer stopHealth()
 	// A request needs a connection from its client and one to the service. Each kind gets a third
 	// of the open files. The last third is for everything else.
-	port, name := wire.Listener(listener, shareOfFiles(3), securePort(certificates, "gateway", c.speaksTLS())), processName(listener.Addr())
+	port := wire.Listener(listener, shareOfFiles(3), securePort(certificates, "gateway", c.speaksTLS()))
+	name := processName(listener.Addr())
 	audit := wire.NewAudit(newLogger(s.stderr, "json", slog.LevelInfo).With("gateway", name))
 	proxy, err := c.startGateway(port, c.gatewayConfig(nodes, audit, log, metrics), name, func(ctx context.Context, g cluster.Gateway) error {
 		return c.reportSettings(ctx, g, nodes.RenewAccess)

@@ -73,8 +73,7 @@ const namespaceHint = "if it is in another namespace, as keys behind a gateway a
 
 // hint adds namespaceHint to err if there is no such key in the caller's own namespace.
 func (n *inNamespace) hint(err error) error {
-	var p *problem
-	if n.Namespace == nil && errors.As(err, &p) && p.Type == "urn:onced:key-unknown" {
+	if p, ok := errors.AsType[*problem](err); ok && n.Namespace == nil && p.Type == "urn:onced:key-unknown" {
 		return fmt.Errorf("%w: %s", err, namespaceHint)
 	}
 	return err
@@ -258,10 +257,10 @@ func (c *keyListCmd) Run(s *session) error {
 			return errors.New("--blocked and --state exclude each other: give one")
 		}
 		c.State = "blocked"
-		if c.Namespace == nil && c.Prefix != "" {
-			return errors.New("--prefix selects keys within one namespace: add --namespace, or leave --prefix out")
-		}
 		if c.Namespace == nil {
+			if c.Prefix != "" {
+				return errors.New("--prefix selects keys within one namespace: add --namespace, or leave --prefix out")
+			}
 			query.Set("all_namespaces", "true")
 		}
 	}

@@ -108,6 +108,11 @@ type session struct {
 	rawStdout      io.Writer // for backups
 }
 
+func (s *session) printf(format string, args ...any) error {
+	_, err := fmt.Fprintf(s.stdout, format, args...)
+	return err
+}
+
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
 	c := &cli{}
 	var command *kong.Context
@@ -126,7 +131,8 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 			// survive when the reader of its log ends, as journald does when it restarts.
 			signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 		}
-		if client, ok := command.Selected().Target.Addr().Interface().(interface{ plainTextWarning() string }); ok && client.plainTextWarning() != "" {
+		selected := command.Selected().Target.Addr().Interface() // such as *statusCmd
+		if client, ok := selected.(interface{ plainTextWarning() string }); ok && client.plainTextWarning() != "" {
 			fmt.Fprintf(stderr, "Warning: %s.\n", client.plainTextWarning())
 		}
 		err = command.Run(&session{ctx: ctx, stdin: stdin, stdout: textWriter{stdout}, stderr: textWriter{stderr}, rawStdout: stdout})
@@ -263,7 +269,6 @@ func explainUsage(err error) error {
 	command := "onced"
 	if parse.Context != nil && parse.Context.Selected() != nil {
 		command += " " + parse.Context.Selected().Path()
-		command = strings.ReplaceAll(command, "onced onced", "onced")
 	}
 	return fmt.Errorf("%w (see: %s --help)", err, command)
 }

@@ -24,17 +24,14 @@ import (
 	"github.com/onced/onced/wire/link"
 )
 
-// A node stops in less than 30 s: stopTimeout plus closeTimeout. Only a gateway in it may need
-// longer, for its requests.
+// This file runs `onced serve`. settings_flags.go declares serveCmd, its flags.
 
-// stopTimeout is how long after the signal to stop a node cuts off the requests to its API.
-const stopTimeout = 20 * time.Second
-
-// closeTimeout is how long the node then waits for its store and log to close.
-const closeTimeout = 8 * time.Second
-
-// transferTimeout is how long after the signal a node waits for another one to become leader.
-const transferTimeout = 10 * time.Second
+// A node stops in less than 30 s. Only a gateway in it may need longer, for its requests.
+const (
+	transferTimeout = 10 * time.Second // after the signal, for another node to become leader
+	stopTimeout     = 20 * time.Second // after the signal, for the requests to the API to end
+	closeTimeout    = 8 * time.Second  // after that, for the store and the log to close
+)
 
 // Run opens the certificates and ports, then the node of the cluster, then the API and perhaps a
 // gateway in the same process. It serves until the process gets a signal to stop, or the node
@@ -77,7 +74,8 @@ func (c *serveCmd) Run(s *session) error {
 		return err
 	}
 	audit := wire.NewAudit(newLogger(s.stderr, "json", slog.LevelInfo).With("node", c.NodeID))
-	server := link.NewServer(api.NewHTTPServer(wire.WithFailover(api.New(c.apiConfig(node, certificates, audit, log, metrics)), node.CutOff)))
+	handler := api.New(c.apiConfig(node, certificates, audit, log, metrics))
+	server := link.NewServer(api.NewHTTPServer(wire.WithFailover(handler, node.CutOff)))
 	// What net/http logs itself only matters for debugging, such as clients that disconnect.
 	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
 	proxy := &gatewayServer{}
@@ -89,7 +87,8 @@ func (c *serveCmd) Run(s *session) error {
 		}
 	}
 	log.Info("serving", "version", version, "build", builtWith(), "node", c.NodeID, "http", listener.Addr().String(), "raft", c.RaftAddr, "data", c.DataDir)
-	return c.serve(s.ctx, server, proxy, wire.Listener(listener, c.maxConnections(), securePort(certificates, "api", c.TLS != "")), node, log)
+	apiPort := wire.Listener(listener, c.maxConnections(), securePort(certificates, "api", c.TLS != ""))
+	return c.serve(s.ctx, server, proxy, apiPort, node, log)
 }
 
 // setUpProcess is the first step of both a node and a gateway. It fails if the settings have
@@ -183,14 +182,13 @@ func closeNode(node *cluster.Node) error {
 func (c *serveCmd) drain(ctx context.Context, server *link.Server, proxy *gatewayServer, node *cluster.Node, log *slog.Logger) {
 	untilCutOff, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
-	delay := time.NewTimer(c.DrainDelay)
-	defer delay.Stop()
+	delayOver := time.After(c.DrainDelay)
 	transferring, cancelTransfer := context.WithTimeout(ctx, transferTimeout)
 	defer cancelTransfer()
 	if err := node.Drain(transferring); err != nil {
 		log.Warn("leadership was not transferred: the other nodes will elect a leader", "error", err)
 	}
-	<-delay.C
+	<-delayOver
 	var both sync.WaitGroup
 	both.Go(func() { proxy.shutDown(ctx) })
 	both.Go(func() {
@@ -200,18 +198,6 @@ func (c *serveCmd) drain(ctx context.Context, server *link.Server, proxy *gatewa
 		}
 	})
 	both.Wait()
-}
-
-// tlsMistakes returns everything that is wrong with the TLS settings. It does not read the files,
-// as settings may be checked on another host.
-func (c *serveCmd) tlsMistakes() (m config.Mistakes) {
-	m.Add(c.TLS != "" && c.Insecure, "insecure tls", "--insecure cannot be used with --tls: leave it out, and give --tls-migration while the cluster changes over")
-	m.Add(c.TLSMigration && c.TLS == "", "tls-migration", "--tls-migration needs --tls: the cluster file")
-	m.Add(c.OpenMetrics && c.TLS == "", "open-metrics", "--open-metrics has no effect without --tls: /metrics asks for no token then")
-	m.Add(c.HTTPCert != "" && c.TLS == "" && !c.GatewayTLS, "http-cert", "--http-cert has no effect without --tls or --gateway-tls")
-	m.Add(c.GatewayTLS && c.TLS == "" && c.HTTPCert == "", "gateway-tls", "--gateway-tls needs a certificate: --tls, or --http-cert and --http-key")
-	m.Add(c.GatewayTLS && c.GatewayAddr == "", "gateway-tls", "--gateway-tls has no effect without --gateway-addr")
-	return m
 }
 
 // openCertificates returns the node's certificates, or nil if all ports use plain text.

@@ -25,6 +25,37 @@ import (
 // This file reads the settings of serve and gateway from the environment and the YAML file. Begin
 // with the type sources. settings_flags.go declares the settings, and checks their values.
 
+// sources reads the settings of serve and gateway, and remembers where each came from, for messages
+// about mistakes. The command line overrides the environment, which overrides the YAML file. kong
+// reads the command line, and BeforeResolve the rest.
+type sources struct {
+	flagSet
+	// environ is os.Environ, or returns nothing for config check.
+	environ func() []string
+
+	file   string          // "" if there is none
+	empty  bool            // the file sets nothing
+	routes []*fileRoute    // the gateway's routes, which only the file can have
+	wrong  config.Mistakes // unreadable values, and unknown names
+}
+
+// BeforeResolve reads the environment and the file. Kong calls it after it has parsed the command
+// line.
+func (c *sources) BeforeResolve(ctx *kong.Context) error {
+	c.flagSet = newFlagSet(ctx.Selected().Flags, false)
+	c.noteArguments(ctx.Args)
+	for _, p := range ctx.Path {
+		if p.Flag != nil {
+			c.origins[p.Flag.Name] = fromFlag
+		}
+	}
+	c.readEnvironment()
+	if path, _ := ctx.FlagValue(c.find("config")).(string); path != "" {
+		return c.readFile(path)
+	}
+	return nil
+}
+
 // flagSet has the flags of a command or of a route, and says where their values come from.
 type flagSet struct {
 	flags   []*kong.Flag
@@ -41,11 +72,6 @@ func newFlagSet(flags []*kong.Flag, inherits bool) flagSet {
 
 // fromFlag is the origin of values on the command line.
 var fromFlag = config.Origin{Source: "flag"}
-
-// at returns the origin of a value in this line of the file.
-func (c *sources) at(line int) config.Origin {
-	return config.Origin{Source: fmt.Sprintf("%s, line %d", c.file, line), Line: line}
-}
 
 // find returns the flag with this name or alias, or nil.
 func (s *flagSet) find(name string) *kong.Flag {
@@ -77,37 +103,6 @@ func (s *flagSet) set(flag *kong.Flag, text string, at config.Origin) error {
 	if _, overridden := s.origins[flag.Name]; !overridden {
 		s.origins[flag.Name] = at
 		flag.Target.Set(value)
-	}
-	return nil
-}
-
-// sources reads the settings of serve and gateway, and remembers where each came from, for messages
-// about mistakes. The command line overrides the environment, which overrides the YAML file. kong
-// reads the command line, and BeforeResolve the rest.
-type sources struct {
-	flagSet
-	// environ is os.Environ, or returns nothing for config check.
-	environ func() []string
-
-	file   string          // "" if there is none
-	empty  bool            // the file sets nothing
-	routes []*fileRoute    // the gateway's routes, which only the file can have
-	wrong  config.Mistakes // unreadable values, and unknown names
-}
-
-// BeforeResolve reads the environment and the file. Kong calls it after it has parsed the command
-// line.
-func (c *sources) BeforeResolve(ctx *kong.Context) error {
-	c.flagSet = newFlagSet(ctx.Selected().Flags, false)
-	c.noteArguments(ctx.Args)
-	for _, p := range ctx.Path {
-		if p.Flag != nil {
-			c.origins[p.Flag.Name] = fromFlag
-		}
-	}
-	c.readEnvironment()
-	if path, _ := ctx.FlagValue(c.find("config")).(string); path != "" {
-		return c.readFile(path)
 	}
 	return nil
 }
@@ -227,6 +222,11 @@ func (c *sources) readFile(path string) error {
 		c.wrongAt(line, "%s", text)
 	}
 	return nil
+}
+
+// at returns the origin of a value in this line of the file.
+func (c *sources) at(line int) config.Origin {
+	return config.Origin{Source: fmt.Sprintf("%s, line %d", c.file, line), Line: line}
 }
 
 func (c *sources) wrongAt(line int, format string, args ...any) {

@@ -121,6 +121,18 @@ func (c *serveCmd) mistakes() config.Mistakes {
 	return m
 }
 
+// tlsMistakes returns everything that is wrong with the TLS settings. It does not read the files,
+// as settings may be checked on another host.
+func (c *serveCmd) tlsMistakes() (m config.Mistakes) {
+	m.Add(c.TLS != "" && c.Insecure, "insecure tls", "--insecure cannot be used with --tls: leave it out, and give --tls-migration while the cluster changes over")
+	m.Add(c.TLSMigration && c.TLS == "", "tls-migration", "--tls-migration needs --tls: the cluster file")
+	m.Add(c.OpenMetrics && c.TLS == "", "open-metrics", "--open-metrics has no effect without --tls: /metrics asks for no token then")
+	m.Add(c.HTTPCert != "" && c.TLS == "" && !c.GatewayTLS, "http-cert", "--http-cert has no effect without --tls or --gateway-tls")
+	m.Add(c.GatewayTLS && c.TLS == "" && c.HTTPCert == "", "gateway-tls", "--gateway-tls needs a certificate: --tls, or --http-cert and --http-key")
+	m.Add(c.GatewayTLS && c.GatewayAddr == "", "gateway-tls", "--gateway-tls has no effect without --gateway-addr")
+	return m
+}
+
 // sharedMistakes returns everything that is wrong with the shared settings.
 func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 	m.Add(c.MaxWait < time.Second || c.MaxWait > time.Hour, "max-wait", "--max-wait %v: use 1s to 1h", c.MaxWait)

@@ -36,7 +36,8 @@ func (s *flagSet) textMistakes(place string) (all config.Mistakes) {
 		}
 		add := func(bad bool, format string, args ...any) *config.Mistake {
 			m := all.Add(bad, "", "%s%s "+format, append([]any{place, flag.Name}, args...)...)
-			if m.Tolerated = true; at != fromFlag {
+			m.Tolerated = true
+			if at != fromFlag {
 				m.At = at
 			}
 			return m

@@ -24,6 +24,14 @@ import (
 
 // This file parses the values of flags (durations, sizes, paths, lists), and prints them as YAML.
 
+// The types that a flag names in its struct tag, such as type:"size".
+const (
+	pathType     = "path"     // a file or directory
+	sizeType     = "size"     // a number of bytes, such as 512KiB
+	peersType    = "peers"    // n1=host:port,n2=host:port
+	statusesType = "statuses" // HTTP statuses; 4xx stands for 400 to 499
+)
+
 // quotes are removed around a value. Docker keeps the quotes of env files, and word processors
 // replace them by curly ones.
 const quotes = "\"'`“”„‘’‚«»"
@@ -35,8 +43,8 @@ func tidy(text string) string {
 		text = strings.TrimFunc(text, func(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' })
 		runes := []rune(text)
 		last := len(runes) - 1
-		if last < 1 || !strings.ContainsRune(quotes, runes[0]) || !strings.ContainsRune(quotes, runes[last]) ||
-			slices.Contains(runes[1:last], runes[0]) || slices.Contains(runes[1:last], runes[last]) {
+		quoted := last >= 1 && strings.ContainsRune(quotes, runes[0]) && strings.ContainsRune(quotes, runes[last])
+		if !quoted || slices.Contains(runes[1:last], runes[0]) || slices.Contains(runes[1:last], runes[last]) {
 			return text
 		}
 		text = string(runes[1:last])
@@ -56,9 +64,11 @@ func (tidied) IsBoolFromValue(target reflect.Value) bool {
 // Decode implements kong.Mapper.
 func (m tidied) Decode(ctx *kong.DecodeContext, target reflect.Value) error {
 	token := ctx.Scan.Peek()
-	text, given := token.Value.(string)
-	if !given || token.Type != kong.FlagValueToken && (ctx.Value.IsBool() || !token.IsValue()) {
-		return m.Mapper.Decode(ctx, target) // the flag has no value
+	text, isText := token.Value.(string)
+	// The token is the value in --flag=value, and in --flag value unless the flag is a boolean.
+	isValue := token.Type == kong.FlagValueToken || token.IsValue() && !ctx.Value.IsBool()
+	if !isText || !isValue {
+		return m.Mapper.Decode(ctx, target)
 	}
 	ctx.Scan.Pop()
 	text = tidy(text)
@@ -118,9 +128,6 @@ func parseDuration(text string) (time.Duration, error) {
 	return d, nil
 }
 
-// statusesType is the type of flags with HTTP statuses. 4xx stands for 400 to 499.
-const statusesType = "statuses"
-
 func parseStatuses(text string) (all []int, err error) {
 	for _, item := range kong.SplitEscaped(text, ',') {
 		digits, isClass := strings.CutSuffix(strings.ToLower(item), "xx")
@@ -159,9 +166,6 @@ func tidyFlag(flag *kong.Flag) {
 	}
 }
 
-// pathType is the type of flags that name a file or directory.
-const pathType = "path"
-
 // asPath returns the path without surrounding quotes and white space. But if a file or a non-empty
 // directory has exactly the given name, it returns that name: an earlier release may have created
 // it, and the node must not start with an empty directory elsewhere.
@@ -182,9 +186,6 @@ func cleanPath(text string) string {
 	return path
 }
 
-// peersType is the type of --peers: n1=host:port,n2=host:port.
-const peersType = "peers"
-
 func parsePeers(text string) (peers []cluster.Peer, err error) {
 	for _, item := range kong.SplitEscaped(text, ',') {
 		id, addr, ok := strings.Cut(item, "=")
@@ -195,9 +196,6 @@ func parsePeers(text string) (peers []cluster.Peer, err error) {
 	}
 	return peers, nil
 }
-
-// sizeType is the type of flags with a number of bytes, such as 512KiB.
-const sizeType = "size"
 
 // sizeUnits are the units, each 1024 times the last one.
 var sizeUnits = []string{"", "KiB", "MiB", "GiB"}
@@ -234,13 +232,12 @@ var zeroUnits = regexp.MustCompile(`([hm])(0m)?0s$`)
 // asYAML returns the value of a flag as in the YAML file.
 func asYAML(flag *kong.Flag) string {
 	value := reflect.Indirect(flag.Target)
-	if flag.Tag.Type == sizeType {
+	switch {
+	case flag.Tag.Type == sizeType:
 		return formatSize(value.Int())
-	}
-	if flag.Tag.Type == statusesType {
+	case flag.Tag.Type == statusesType:
 		return "[" + strings.Join(formatStatuses(value.Interface().([]int)), ", ") + "]"
-	}
-	if value.Kind() != reflect.Slice {
+	case value.Kind() != reflect.Slice:
 		return scalarYAML(value.Interface())
 	}
 	items := make([]string, value.Len())

@@ -12,10 +12,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/internal/engine"
 )
 
 type statusCmd struct {
@@ -185,15 +185,14 @@ func clientAddr(n cluster.NodeStatus) string {
 	if err != nil {
 		return "-"
 	}
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
+	if host == "" || net.ParseIP(host).IsUnspecified() {
 		host, _, _ = net.SplitHostPort(n.RaftAddr)
 	}
 	return net.JoinHostPort(host, port)
 }
 
 func printStatus(w io.Writer, s cluster.ClusterStatus) error {
-	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "NODE\tROLE\tTERM\tAPPLIED\tHEALTHY\tHTTP\tRELEASE\tDISK FREE\tCLOCK\tBLOCKED")
+	table := newTable(w, "NODE\tROLE\tTERM\tAPPLIED\tHEALTHY\tHTTP\tRELEASE\tDISK FREE\tCLOCK\tBLOCKED")
 	var notes strings.Builder
 	var lastBackup cluster.Stamp
 	for _, n := range s.Nodes {
@@ -233,8 +232,7 @@ func printGateways(w io.Writer, all []cluster.Gateway) error {
 	if len(all) == 0 {
 		return nil
 	}
-	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "\nGATEWAY\tSERVICE\tRELEASE\tSETTINGS")
+	table := newTable(w, "\nGATEWAY\tSERVICE\tRELEASE\tSETTINGS")
 	for _, g := range slices.SortedStableFunc(slices.Values(all), func(a, b cluster.Gateway) int { return cmp.Compare(a.Service, b.Service) }) {
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", cell(g.Name), cmp.Or(g.Service, "-"), cmp.Or(cell(g.Version), "unknown"), cell(g.Settings))
 	}
@@ -252,15 +250,8 @@ func formatKnown(n *int64, format string, unit float64) string {
 // pollEvery is the pause of commands that wait for a node.
 const pollEvery = 100 * time.Millisecond
 
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
+// sleep waits for a duration. It returns false if the context ends first.
+var sleep = engine.Sleep
 
 // awaitReady waits until every node of --addr is ready. It checks that they belong to the same
 // cluster: otherwise a key would run once in each.

@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"text/tabwriter"
 	"unicode"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -46,6 +47,13 @@ func escapeControls(s, keep string) string {
 		}
 	}
 	return out.String()
+}
+
+// newTable begins a table with this heading. Tabs separate its columns, and Flush prints it.
+func newTable(w io.Writer, heading string) *tabwriter.Writer {
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, heading)
+	return table
 }
 
 // cell returns s for a table, where a tab would begin another column, and a line break a row.

@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"os"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cert"
@@ -35,14 +34,11 @@ func (t *oneToken) path() string { return "/v1/tokens/" + url.PathEscape(t.Name)
 // printSecret sends a request that creates a secret. It prints only the secret, so that a script
 // can store it.
 func (t *target) printSecret(s *session, path string, body any) error {
-	var made struct {
-		Token string `json:"token"`
-	}
+	var made struct{ Token string }
 	if err := t.call(s.ctx, http.MethodPost, path, nil, body, &made); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintln(s.stdout, made.Token)
-	return err
+	return s.printf("%s\n", made.Token)
 }
 
 type tokenCreateCmd struct {
@@ -81,8 +77,7 @@ func (c *tokenListCmd) Run(s *session) error {
 	if err := c.call(s.ctx, http.MethodGet, "/v1/tokens", nil, nil, &answer); err != nil {
 		return err
 	}
-	table := tabwriter.NewWriter(s.stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "TOKEN\tROLE\tNAMESPACE\tCREATED\tEXPIRES\tLAST USED\tOLD SECRET UNTIL\tOLD SECRET USED\tSERVICE")
+	table := newTable(s.stdout, "TOKEN\tROLE\tNAMESPACE\tCREATED\tEXPIRES\tLAST USED\tOLD SECRET UNTIL\tOLD SECRET USED\tSERVICE")
 	for _, t := range answer.Tokens {
 		service := "-"
 		if t.Role == "gateway" {
@@ -131,7 +126,7 @@ func (c *credentials) read() (file *cert.File, token string, err error) {
 	text, from := os.Getenv(tokenVariable), c.tokenFrom()
 	if c.TokenFile != "" {
 		raw, err := cert.ReadFile(c.TokenFile)
-		if pathErr := (*fs.PathError)(nil); errors.As(err, &pathErr) {
+		if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 			return nil, "", fmt.Errorf("read %s: %w", from, pathErr.Err)
 		}
 		if err != nil {

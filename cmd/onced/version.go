@@ -19,8 +19,7 @@ type versionCmd struct{}
 
 // Run prints the release, and how it was built.
 func (versionCmd) Run(s *session) error {
-	_, err := fmt.Fprintf(s.stdout, "onced %s (%s)\n", version, builtWith())
-	return err
+	return s.printf("onced %s (%s)\n", version, builtWith())
 }
 
 // builtWith returns the commit if it is known, Go's version and the platform.
