@@ -19,13 +19,14 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// This file sends one call to the cluster: it chooses the nodes, and retries at the next one.
+// This file sends one call to the cluster. call goes round the nodes, try asks one of them and notes
+// whether it is down, and send makes the HTTP request.
 
 const (
 	// The pause between two tries of a call is random, up to a limit that doubles from
-	// electionPause to maxPause. The first ones are short, as a cluster whose leader has died
+	// firstPause to maxPause. The first ones are short, as a cluster whose leader has died
 	// elects another within milliseconds.
-	electionPause, maxPause = 5 * time.Millisecond, 2 * time.Second
+	firstPause, maxPause = 5 * time.Millisecond, 2 * time.Second
 	// shortestTry is the least time that a node gets to answer, even if the lease is shorter.
 	shortestTry = 100 * time.Millisecond
 	// If a node gives no answer, or is cut off from its peers, calls ask it last for a time: at first
@@ -70,7 +71,8 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 	order := c.order()
 	ready := make([]time.Time, len(order)) // when each node may be asked again, by its Retry-After
 	var last *Error
-	ambiguous, oversized, pauses := false, 0, 0
+	ambiguous := false        // some try may have had its effect
+	oversized, pauses := 0, 0 // the answers that were too long, and the pauses so far
 	waitUntil := c.now().Add(q.wait)
 	for tries := 0; ; tries++ {
 		i := tries % len(order)
@@ -78,7 +80,7 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 		previousIsDown := i > 0 && (last.Status == 0 || order[i-1].cutOff.Load())
 		var backoff time.Duration
 		if tries > 0 && !previousIsDown {
-			backoff = min(maxPause, electionPause<<min(pauses, 10))
+			backoff = min(maxPause, firstPause<<min(pauses, 10))
 			pauses++
 		}
 		if c.pause(ctx, backoff, ready[i]) != nil {
@@ -120,7 +122,7 @@ func (c *Client) order() []*node {
 	now := c.now().UnixNano()
 	begin := c.next.Add(1) % uint64(len(c.nodes))
 	order := slices.Concat(c.nodes[begin:], c.nodes[:begin])
-	slices.SortStableFunc(order, func(a, b *node) int {
+	slices.SortStableFunc(order, func(a, b *node) int { // all nodes without an outage are equal
 		return cmp.Compare(max(a.outage.Until.Load(), now), max(b.outage.Until.Load(), now))
 	})
 	return order
@@ -151,12 +153,12 @@ func (c *Client) tryTimeout(q *request, tries int) time.Duration {
 
 // try asks one node once. The node must answer within limit plus q.wait.
 func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Duration, decode func(*answer) error) *Error {
-	within, cancel := context.WithTimeout(ctx, limit+q.wait)
+	tryCtx, cancel := context.WithTimeout(ctx, limit+q.wait)
 	defer cancel()
-	if n.outage.Until.Load() > 0 {
-		n.outage.Fail(c.now(), avoidFor, longestAvoid) // extend an expired outage, so that only this call probes the node
+	if n.outage.Until.Load() > 0 { // extend an expired outage, so that only this call probes the node
+		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	}
-	a, failed := c.sendAuthorized(within, n, q)
+	a, failed := c.sendAuthorized(tryCtx, n, q)
 	switch {
 	case failed != nil && failed.Status == 0: // no answer
 		if ctx.Err() == nil { // if the caller's context has ended, the node is not to blame

@@ -61,6 +61,8 @@ func CancelHandler(c *Client, cfg MiddlewareConfig) http.Handler {
 	})
 }
 
+// cancel serves a cancellation, or returns the problem to answer with. ownNamespace says that the
+// application has set cfg.Namespace. Then signpost.go checks that the request got the same namespace.
 func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace bool) *rules.Problem {
 	body, err := rules.ReadBody(w, r, m.cfg.MaxBody)
 	if err != nil {
@@ -83,7 +85,7 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
 	t := &cancellation{task: m.newTask(rules.MiddlewareKey(namespace, key), ClaimOptions{TTL: m.cfg.TTL, Route: m.cfg.Route, Method: request.Method})}
-	t.twin = twinOf(namespace, asSent, key)
+	t.twin = twinOf(namespace, asSent, key) // the key under which release 0.1.0 may know the request
 	k := m.newKeyed(w, r, header, t.task)
 	if !m.c.engine.Begin() {
 		return k.explain(shutDown()).ForCancellation()
@@ -102,9 +104,8 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 	return nil
 }
 
-// cancellation implements engine.Keys for a cancellation: where a task would claim its key, it
-// cancels it. So it behaves like a retry: it waits for an attempt that holds the key, and asks
-// Settle about an unknown outcome.
+// cancellation is a task whose Claim cancels the key instead of claiming it. So the engine treats it
+// like a retry: it waits for an attempt that holds the key, and asks Settle about an unknown outcome.
 type cancellation struct {
 	*task
 	left     time.Duration // for how long the key stays cancelled
@@ -122,6 +123,8 @@ func (t *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.An
 	return nil, err
 }
 
+// cancelKey cancels a key. After a restore the cluster refuses that for a key without a record, as
+// its request may have run. If Settle says that it has not, a second call cancels it all the same.
 func (t *cancellation) cancelKey(ctx context.Context, key string, wait time.Duration) error {
 	o := CancelOptions{TTL: t.opts.TTL, Wait: wait}
 	record, err := t.c.Cancel(ctx, key, o)

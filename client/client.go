@@ -133,7 +133,7 @@ func New(cfg Config) (*Client, error) {
 	if token != "" && !cfg.Insecure {
 		c.warnPlainText()
 	}
-	c.engine = engine.New(engine.NewTasks(), func(err error) bool {
+	c.engine = engine.New(engine.NewTasks(), func(err error) bool { // whether a failed write is repeated
 		e, ok := errors.AsType[*Error](err)
 		return ok && e.Retryable
 	})

@@ -133,7 +133,8 @@ func Do[T any](ctx context.Context, c *Client, key string, fn func(context.Conte
 	return result, nil
 }
 
-// unfinished returns an error if a result shows that the work is not done.
+// unfinished returns an error if a result shows that the work is not done: it is a function or a
+// channel, or fn has returned ErrNothingDone as its result.
 func unfinished(result any) error {
 	if kind := reflect.ValueOf(result).Kind(); kind == reflect.Func || kind == reflect.Chan {
 		return fmt.Errorf("it returned a %T, whose work may not have run: return the result of that", result)
@@ -208,11 +209,11 @@ func replayed(a *rules.Answer, sameAs *SameRequest) ([]byte, error) {
 
 // perform runs fn under the claim, which is renewed meanwhile, and records the outcome.
 func (t *task) perform(ctx context.Context, o *DoOptions, fn work) ([]byte, error) {
-	recording := context.WithoutCancel(ctx) // each call to the cluster has its own time limit
+	recordCtx := context.WithoutCancel(ctx) // each call to the cluster has its own time limit
 	claim := *t.claim
-	working, lose := context.WithCancelCause(context.WithValue(ctx, claimContextKey{}, claim))
-	defer lose(nil)
-	stopRenewing, err := t.hold(ctx, lose)
+	workCtx, cancelWork := context.WithCancelCause(context.WithValue(ctx, claimContextKey{}, claim))
+	defer cancelWork(nil)
+	stopRenewing, err := t.hold(ctx, cancelWork)
 	if err != nil {
 		return nil, err
 	}
@@ -220,21 +221,21 @@ func (t *task) perform(ctx context.Context, o *DoOptions, fn work) ([]byte, erro
 	returned := false
 	defer func() {
 		if !returned { // fn panicked, or called runtime.Goexit
-			_, _ = t.commit(recording, rules.Unknown, nil) // if this fails, the lease expires, and the outcome is unknown as well
+			_, _ = t.commit(recordCtx, rules.Unknown, nil) // if this fails, the lease expires, and the outcome is unknown as well
 		}
 	}()
-	response, err := fn(working, claim)
+	response, err := fn(workCtx, claim)
 	returned = true
 	switch {
 	case saysNothingDone(err):
-		_, failed := t.commit(recording, rules.NothingDone, nil)
-		return nil, errors.Join(releasedError{&appError{err}}, failed)
+		_, failed := t.commit(recordCtx, rules.NothingDone, nil)
+		return nil, errors.Join(releasedError{&appError{err}}, failed) // nested.go explains these wrappers
 	case err != nil:
-		claimLost := context.Cause(working)
-		_, failed := t.commit(recording, rules.Unknown, nil)
+		claimLost := context.Cause(workCtx)
+		_, failed := t.commit(recordCtx, rules.Unknown, nil)
 		return nil, o.unknownError(claim.Key, &appError{err}, claimLost, failed)
 	}
-	if _, err := t.commit(recording, rules.Final, response); err != nil {
+	if _, err := t.commit(recordCtx, rules.Final, response); err != nil {
 		return nil, o.unknownError(claim.Key, err)
 	}
 	return response.Body, nil

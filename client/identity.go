@@ -41,9 +41,10 @@ func AuthorizationNamespace(r *http.Request) (string, error) {
 // sharedNamespace is that of all callers without a credential.
 const sharedNamespace = "default"
 
-// namespaceOf returns whose key it is, or "" if r does not say. It calls cfg.Namespace with
-// Authorization in its usual spelling, "Bearer t" for "bearer  t". asSent is the result for the
-// spelling in r. It is also used as namespace if cfg.Namespace refuses the usual spelling.
+// namespaceOf returns whose key it is, or "" if r does not say. "bearer  t" and "Bearer t" are one
+// caller, so namespace is what cfg.Namespace returns for the usual spelling, "Bearer t". asSent is
+// what it returns for r unchanged, which release010.go needs. If cfg.Namespace refuses the usual
+// spelling, both results are asSent.
 func (m *middleware) namespaceOf(r *http.Request) (namespace, asSent string) {
 	ask := func(r *http.Request) string {
 		if namespace, err := m.cfg.Namespace(r); err == nil {
@@ -89,7 +90,7 @@ func (m *middleware) fingerprint(r *http.Request, body []byte) string {
 }
 
 // sameOf returns what the cluster needs to find the same purchase under another key. The hash
-// includes the caller, as the cluster keeps all keys of the middleware in one namespace.
+// includes the caller's namespace, as the cluster itself does not tell the middleware's callers apart.
 func (m *middleware) sameOf(r *http.Request, body []byte, namespace string) *Same {
 	if m.cfg.Same == nil {
 		return nil

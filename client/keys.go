@@ -18,6 +18,9 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
+// This file has the calls of the Key API. Claim grants a key to one attempt, for the time of a lease.
+// The attempt may Renew it, and ends it with Complete, Release or Fail.
+
 // OnLapse says what happens to the next claim if a lease expired without a response.
 type OnLapse string
 
@@ -120,7 +123,7 @@ type ClaimResult struct {
 // time. With less than 4 s left, a quarter of that time is used instead.
 const answerMargin = time.Second
 
-// waitSlack is how much longer a wait may last than was asked for.
+// waitSlack is added to a wait before it is cut to whole seconds, so that 0.99 s become 1 s, not 0.
 const waitSlack = 50 * time.Millisecond
 
 // reclaimPause is the longest pause before a claim that got ErrInProgress is sent again.
@@ -165,9 +168,8 @@ func (c *Client) whileInProgress(ctx context.Context, wait, lease time.Duration,
 	}
 	longest := min(30*time.Second, cmp.Or(lease, 30*time.Second)/3)
 	for tries := 1; ; tries++ {
-		// Prefer takes whole seconds. If slightly less than a second is left, ask for a whole one.
-		nodeWait := max(0, min(until.Sub(c.now()), longest)+waitSlack).Truncate(time.Second)
-		if tries == 1 { // usually the key is free, and a wait would only delay noticing a dead node
+		nodeWait := max(0, min(until.Sub(c.now()), longest)+waitSlack).Truncate(time.Second) // Prefer takes whole seconds
+		if tries == 1 {                                                                      // usually the key is free, and a wait would only delay noticing a dead node
 			nodeWait = 0
 		}
 		err := try(ctx, nodeWait)

@@ -16,6 +16,12 @@ import (
 	"time"
 )
 
+// The functions of ledger.sql make all decisions. Each returns a ledgerStep: an answer to send, or
+// work to do. Work with a Charge takes two transactions, and the card is charged between them:
+//
+//	begin    onced_begin stores the row, with the input            commit
+//	finish   Charge, then onced_finish, Book and onced_answer      commit
+
 // LedgerSQL creates the table and the functions of a [Ledger] in PostgreSQL. It holds all the rules,
 // and explains them. Run it with your migrations: running it again does no harm.
 //
@@ -129,13 +135,14 @@ func kindOf[In, Result any](name string, work Work[In, Result]) *ledgerKind {
 // ledgerStep is the type onced_step of ledger.sql: either work to do, or an answer to send.
 type ledgerStep struct {
 	work                   bool
-	operation, kind, input string
-	status                 int
+	operation, kind, input string // if work is true
+	status                 int    // with header and body, if it is false
 	header                 map[string]string
 	body                   []byte
 }
 
-// serve sends the answer that run returns. After an error or a panic it sends fallback.
+// serve sends the answer that run returns. After an error or a panic it sends fallback. run gets two
+// headers of the gateway: the operation identifies the request, and the fence numbers its attempt.
 func (l *Ledger) serve(w http.ResponseWriter, r *http.Request, fallback ledgerStep, run func(ctx context.Context, operation, fence string) (ledgerStep, error)) {
 	operation := r.Header.Get("Onced-Operation")
 	step, err := func() (step ledgerStep, err error) {

@@ -239,7 +239,8 @@ type keyed struct {
 	rawKey string          // the key as it was sent
 	wait   time.Duration   // how long the client allows to wait for another attempt, by Prefer: wait
 	body   []byte
-	// signpostFor are the keys that a cancellation of r would wrongly get. See signpost.go.
+	// signpostFor are the keys in the cluster under which a cancellation would wrongly look for r.
+	// Usually there are none: see signpost.go.
 	signpostFor []string
 }
 
@@ -280,8 +281,8 @@ func (m *middleware) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// parse reads everything that a claim needs. It returns nil for a request that is not claimed. A
-// request that it refuses has claimed nothing.
+// parse reads everything that a claim needs. It returns nil and nil for a request that passes
+// through. A request that it refuses has claimed nothing.
 func (m *middleware) parse(w http.ResponseWriter, r *http.Request) (*keyed, *rules.Problem) {
 	if !slices.Contains(m.cfg.Methods, r.Method) {
 		return nil, nil
@@ -307,7 +308,10 @@ func (m *middleware) parse(w http.ResponseWriter, r *http.Request) (*keyed, *rul
 		Lease: m.cfg.Lease, TTL: m.cfg.TTL, OnLapse: m.cfg.OnLapse,
 		Route: m.cfg.Route, Method: r.Method, Path: sentPath(r), Same: m.sameOf(r, body, namespace),
 	}))
-	k.body, k.twin, k.signpostFor = body, twinOf(namespace, asSent, key), m.keysOfCancellations(r, key, k.key)
+	k.body, k.signpostFor = body, m.keysOfCancellations(r, key, k.key)
+	// Release 0.1.0 may know the request under another key or fingerprint. And a redirect may have
+	// added or removed the last slash of its path.
+	k.twin = twinOf(namespace, asSent, key)
 	k.otherFingerprints = func() []string {
 		return []string{m.formerFingerprint(r, body), m.fingerprint(rules.OtherSlash(r), body)}
 	}
@@ -356,7 +360,7 @@ func (k *keyed) explain(err error) *rules.Problem {
 	if i := slices.IndexFunc(refusals, func(p *rules.Problem) bool { return e.Is(p) }); i >= 0 {
 		p = *refusals[i]
 	}
-	// The handler may still run, or its response may not be recorded yet.
+	// Soon after its lease has expired, an earlier attempt may still run, or still be recorded.
 	if !e.lapsedAt.IsZero() && k.c.now().Sub(e.lapsedAt) < k.m.cfg.HandlerTimeout+engine.CommitFor {
 		p = *p.UntilRecorded()
 	}

@@ -72,6 +72,7 @@ type Response struct {
 	Digest      string
 }
 
+// responseBody is the JSON of a response. It has one of Body, BodyBase64 and BodyDropped.
 type responseBody struct {
 	Status      int                 `json:"status"`
 	Headers     map[string][]string `json:"headers,omitempty"`
@@ -220,9 +221,9 @@ func notKept(status int) *Response {
 	return &Response{Status: http.StatusInternalServerError, Header: http.Header{"Content-Type": {rules.ProblemMedia}}, Body: rules.NotKept(status, "").ForCallers().JSON()}
 }
 
-// answer returns the recorded answer. A recorded problem response-not-kept stands for a response
-// whose body was dropped, so answer restores the original status. Such a problem is the 500 of
-// notKept, or a 410: clients up to release 0.3.0 record that for every response they cannot keep.
+// answer returns the recorded answer. A response that could not be kept may be recorded as the
+// problem response-not-kept: by notKept with status 500, and by clients up to release 0.3.0 with 410.
+// answer turns such a problem back into the original status, with a dropped body.
 func (r *ClaimResult) answer() *rules.Answer {
 	response := r.Record.Response
 	a := &rules.Answer{Status: response.Status, Header: response.Header, Body: response.Body, Dropped: response.BodyDropped, Digest: response.Digest, Left: r.Remaining, Replayed: r.replayed}

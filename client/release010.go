@@ -69,8 +69,8 @@ func (t *task) eachClaim(do func(*Claim) error) error {
 // settleWithTwin is settleKey for a key with a twin. If one of the two is completed, the other gets
 // its response, and Settle is not asked.
 func (t *task) settleWithTwin(ctx context.Context) (err error) {
-	var unknown []*Record
-	var response *Response
+	var unknown []*Record  // of the two records, those with an unknown outcome
+	var response *Response // that of a completed one
 	for _, key := range []string{t.key, t.twin.key} {
 		switch record, err := t.recordToSettle(ctx, key); {
 		case err != nil:

@@ -20,6 +20,9 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
+// This file runs the handler of a request whose key the middleware has claimed. The handler writes
+// into a pipe (capture), so that keyed.run can record its response before the client gets it.
+
 type claimContextKey struct{}
 
 var (
@@ -55,6 +58,8 @@ func (k *keyed) run() {
 		return
 	}
 	defer stopRenewing()
+
+	// Start the handler.
 	ctx, cancel := context.WithTimeout(context.WithValue(k.ctx, claimContextKey{}, *k.claim), m.cfg.HandlerTimeout)
 	defer cancel()
 	body, writer := io.Pipe()
@@ -70,6 +75,7 @@ func (k *keyed) run() {
 	}()
 	stopTimeout := context.AfterFunc(ctx, func() { writer.CloseWithError(errOverran) })
 
+	// Read its response, and decide what that means for retries.
 	buffered, whole, err := answer.read(body, m.cfg.MaxResponse) // whole: there is no more to come
 	var meaning rules.Meaning
 	if err == nil {
@@ -83,6 +89,8 @@ func (k *keyed) run() {
 	// still write its whole response. Its context ends all the same. callHandler then reports
 	// errOverran, and a response without Content-Length is cut off.
 	stopTimeout()
+
+	// Record the outcome. If a retry may run and the response is not whole, stream does that later.
 	var kept time.Duration // how long the record is kept
 	switch {
 	case errors.Is(err, errOverran) && m.cfg.Settle != nil:
@@ -252,12 +260,9 @@ func (k *keyed) record(meaning rules.Meaning, response *Response, why error) (ke
 	return kept, err
 }
 
-// capture is the http.ResponseWriter of a handler that runs under a claim. Nothing may reach the
-// client before the outcome is recorded. So the handler writes into a pipe, and run reads its
-// response there, like the answer of another server.
-//
-// That is why capture is no http.Flusher, http.Hijacker or io.ReaderFrom, and does not unwrap to
-// the real writer.
+// capture is the http.ResponseWriter of a handler that runs under a claim: it writes into a pipe,
+// which run reads. Nothing may reach the client before the outcome is recorded. So capture is no
+// http.Flusher, http.Hijacker or io.ReaderFrom, and does not unwrap to the real writer.
 type capture struct {
 	header http.Header // what Header returns: the handler changes it
 	body   *io.PipeWriter
@@ -279,7 +284,7 @@ func (c *capture) WriteHeader(status int) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.status != 0 || status < 200 && status != http.StatusSwitchingProtocols {
+	if c.status != 0 || (status < 200 && status != http.StatusSwitchingProtocols) {
 		return
 	}
 	c.status, c.sent, c.length = status, asWritten(c.header), -1

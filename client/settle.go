@@ -42,7 +42,8 @@ func (c *Client) markBusy(key string) (unmark func(), ok bool) {
 	return func() { c.busyKeys.Delete(key) }, true
 }
 
-// UnknownAttempt implements engine.Keys.
+// UnknownAttempt implements engine.Keys. The engine calls the result's Ask to settle the key, and
+// repeats that while it fails. Without Settle, the second result is false.
 func (t *task) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	ask := func(question context.Context) (*rules.Answer, error) {
 		// Several calls may wait for this one call of Settle. So its context has the values of the
@@ -73,7 +74,7 @@ func (t *task) settleKey(ctx context.Context) (err error) {
 		return errStillBusy
 	}
 	defer unmark()
-	if t.twin.key != "" {
+	if t.twin.key != "" { // the request has a second key: see release010.go
 		return t.settleWithTwin(ctx)
 	}
 	record, err := t.recordToSettle(ctx, t.key)
@@ -93,7 +94,7 @@ func (t *task) recordToSettle(ctx context.Context, key string) (*Record, error) 
 	switch {
 	case errors.Is(err, ErrKeyUnknown):
 		return &Record{}, nil
-	case err == nil && record.State == Unknown && record.OnLapse == Retry: // only a cancellation gets here
+	case err == nil && record.State == Unknown && record.OnLapse == Retry: // a claim would be granted, so only a cancellation gets here
 		return nil, errRetried
 	}
 	return record, err
@@ -113,7 +114,7 @@ func (t *task) askSettle(ctx context.Context, record *Record) (rules.Meaning, *R
 		return rules.Unknown, nil, &appError{err}
 	case response == nil:
 		return rules.Unknown, nil, errNoAnswer
-	case t.answers == nil:
+	case t.answers == nil: // for Do, every response is final
 		return rules.Final, response, nil
 	}
 	// The status means what it would have meant as the first answer.

@@ -48,8 +48,9 @@ const signpostTTL = 720 * time.Hour
 // signpostOf returns the key of the signpost for a key in the cluster.
 func signpostOf(key string) string { return "signpost:" + hashHex(key) }
 
-// keysOfCancellations returns the keys in the cluster that a cancellation of r may get. It leaves out
-// own, the key that r itself has there. A cancellation may name the path with or without its query.
+// keysOfCancellations returns the keys in the cluster under which a cancellation may look for r. Such
+// a key is made of the namespace and of key, which the client has sent. The result leaves out own,
+// the one that r really has. A cancellation may name the path with or without its query.
 func (m *middleware) keysOfCancellations(r *http.Request, key, own string) (others []string) {
 	if !needsSignposts.Load() {
 		return nil

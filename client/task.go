@@ -20,7 +20,7 @@ type work func(context.Context, Claim) (*Response, error)
 type task struct {
 	c    *Client
 	key  string // in the cluster
-	twin twin   // only for release 0.1.0 (release010.go)
+	twin twin   // usually zero: a second key, under which release 0.1.0 knows the request (release010.go)
 	opts ClaimOptions
 	// otherFingerprints returns further fingerprints that the same request may have. It may be nil.
 	otherFingerprints func() []string
@@ -43,7 +43,7 @@ type task struct {
 	mayHaveRun bool
 }
 
-// Claim implements engine.Keys.
+// Claim implements engine.Keys. It returns the recorded answer, or nil once it has set t.claim.
 func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
 	t.claimedAt = time.Now()
 	if t.claimTimeout > 0 {
@@ -75,8 +75,9 @@ func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, er
 // fingerprints.
 func (t *task) claimKey(ctx context.Context, key string, opts ClaimOptions) (*ClaimResult, error) {
 	result, err := t.c.Claim(ctx, key, opts)
-	// ownFence says that our own earlier try was granted, but its lease expired before we learned of
-	// it. Nothing has run, so release the key. Claim it again, unless the release may still arrive.
+	// The error has an ownFence if our own earlier try was granted, and its lease expired before we
+	// learned of that. Nothing has run, so release the key, and claim it again. Give up if the release
+	// has failed, but may still take effect.
 	if e, ok := errors.AsType[*Error](err); ok && e.ownFence != 0 {
 		if err = t.c.Release(ctx, key, e.ownFence); !mayBeGranted(err) {
 			result, err = t.c.Claim(ctx, key, opts)
@@ -98,8 +99,8 @@ func (t *task) claimKey(ctx context.Context, key string, opts ClaimOptions) (*Cl
 // the key again with the same attempt id, which repeats the grant. It works in the background, for
 // as long as the lease.
 func (t *task) releaseLater() {
-	old := *t
-	t.opts.AttemptID = rand.Text() // otherwise it would also release what t claims from now on
+	old := *t                      // keeps the attempt id of that claim
+	t.opts.AttemptID = rand.Text() // so that later claims of t are not released too
 	t.c.engine.Go(func() {
 		ctx, cancel := context.WithTimeout(t.c.engine.Context, old.opts.Lease)
 		defer cancel()
@@ -165,7 +166,7 @@ func (t *task) commit(ctx context.Context, meaning rules.Meaning, response *Resp
 				return err
 			}
 			record, err := t.c.Complete(ctx, c.Key, c.Fence, response)
-			if errors.Is(err, ErrTooLarge) || errors.Is(err, ErrBadRequest) && response.Status >= http.StatusOK {
+			if errors.Is(err, ErrTooLarge) || (errors.Is(err, ErrBadRequest) && response.Status >= http.StatusOK) {
 				t.log("response is recorded without its body", err)
 				record, err = t.c.Complete(ctx, c.Key, c.Fence, notKept(response.Status))
 			}

@@ -22,6 +22,7 @@ import (
 
 const backupPath = "/v1/backup"
 
+// backupCmd is `onced backup`. It copies the store of a running or a stopped node, or checks a copy.
 type backupCmd struct {
 	target
 	DataDir string `type:"path" help:"Back up the data directory of a stopped node, instead of asking a running one." placeholder:"DIR"`
@@ -31,7 +32,6 @@ type backupCmd struct {
 	Report  *bool  `negatable:"" help:"Tell the cluster that a backup is stored, which quiets its alert. Default: after writing one. To wait for an upload, give --no-report, and then run --check --report."`
 }
 
-// Help explains --timeout, which cannot limit the whole answer.
 func (*backupCmd) Help() string {
 	return "--timeout limits the wait for each part of the backup, not the whole. The node first checks all keys, and may be silent for ten times as long."
 }
@@ -78,7 +78,8 @@ func (c *backupCmd) fromDataDir(s *session, progress *progress) error {
 func (c *backupCmd) fromNode(s *session, progress *progress) error {
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)
-	// The node first reads and checks everything, so the first byte may take longer.
+	// idleTimer ends the request if the node is silent for too long. The node first checks all keys,
+	// so until the first byte it gets ten times --timeout, and again after each report of progress.
 	idleTimer := time.AfterFunc(10*c.Timeout, func() { cancel(context.DeadlineExceeded) })
 	defer idleTimer.Stop()
 	res, err := c.send(progress.ofNode(ctx, func() { idleTimer.Reset(10 * c.Timeout) }), http.MethodGet, backupPath, nil, nil)
@@ -253,7 +254,6 @@ type trailingSum struct {
 	tail []byte // the last bytes, which are not hashed yet
 }
 
-// Write implements io.Writer, and never fails.
 func (t *trailingSum) Write(p []byte) (int, error) {
 	t.tail = append(t.tail, p...)
 	if more := len(t.tail) - t.sum.Size(); more > 0 {

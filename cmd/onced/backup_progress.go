@@ -54,11 +54,10 @@ func (p *progress) ofBackup(backup io.Reader) io.Reader {
 // backupProgress counts the bytes of a backup. The backup's header has the total size.
 type backupProgress struct {
 	*progress
-	start      []byte
+	start      []byte // the first bytes, until the header is complete
 	read, size int64
 }
 
-// Write implements io.Writer, and never fails.
 func (b *backupProgress) Write(p []byte) (int, error) {
 	if b.size == 0 && b.read < cluster.MaxBackupHead {
 		b.start = append(b.start, p...)

@@ -67,7 +67,6 @@ type keyResolveManyCmd struct {
 	Yes       bool          `help:"Settle the keys. Without this, they are only listed."`
 }
 
-// Help warns of what one decision for many keys can do.
 func (*keyResolveManyCmd) Help() string {
 	return "All keys get the same decision. If the work of one was done, --retry does it again: ask your service or card processor first, and name the keys with --only."
 }
@@ -146,7 +145,7 @@ func (c *keyResolveManyCmd) named(s *session, keys []api.Record) (named []api.Re
 	if err != nil {
 		return nil, fmt.Errorf("--only: %w", errors.Unwrap(err))
 	}
-	byName := map[string][]int{}
+	byName := map[string][]int{} // indexes into keys
 	for i, k := range keys {
 		for _, name := range []string{k.Key, k.Hash, fsm.Key{Namespace: k.Namespace, Key: k.Key}.Operation()} {
 			byName[name] = append(byName[name], i)
@@ -171,7 +170,7 @@ func (c *keyResolveManyCmd) named(s *session, keys []api.Record) (named []api.Re
 func (c *keyResolveManyCmd) resolve(s *session, keys []api.Record, body object) error {
 	settled := 0
 	for _, k := range keys {
-		body["fence"] = k.Fence
+		body["fence"] = k.Fence // the number of the listed claim: the node refuses it if there is a later one
 		err := c.call(s.ctx, http.MethodPost, "/v1/keys/"+url.PathEscape(k.Key)+"/resolve", url.Values{"namespace": {k.Namespace}}, body, nil)
 		switch p, refused := errors.AsType[*problem](err); {
 		case err == nil:

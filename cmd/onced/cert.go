@@ -106,7 +106,8 @@ type certRotateCmd struct {
 	Force bool `help:"Take the step although a gateway lacks the new authority: it is cut off then."`
 }
 
-// nextSteps has the message that is printed after each of the three steps of a rotation.
+// nextSteps has the message after each of the three steps of a rotation. Each run of `onced cert
+// rotate` takes one step, and the cluster file shows which one is next.
 var nextSteps = map[cert.Step]string{
 	cert.Introduced: "step 1 of 3: a new authority is trusted beside the old one.\n" +
 		"Copy %[1]s to every host, and give what `onced cert ca %[1]s` prints to gateways, load balancers, Prometheus and applications. When all have it, run `onced cert rotate %[1]s` again.\n",

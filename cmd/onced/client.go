@@ -23,7 +23,8 @@ import (
 )
 
 // target has the flags of commands that send requests to a node, such as `onced status`. It is also
-// their HTTP client: call and send choose a node (bestFirst), and send the request to it (sendTo).
+// their HTTP client, in layers: show prints an answer, call decodes one, send repeats the request if
+// a node is cut off from its peers, sendToBest chooses the node, and sendTo makes one request.
 type target struct {
 	reach
 	credentials
@@ -46,7 +47,8 @@ func (t *target) plainTextWarning() string {
 	return ""
 }
 
-// credentials identify this process to a node, and the node to this process.
+// credentials identify this process to a node, and the node to this process. Their method read
+// returns the file of --tls, and the token.
 type credentials struct {
 	TLS string `name:"tls" type:"path" env:"ONCED_TLS" help:"Connect over TLS (ONCED_TLS). With the cluster file you are an operator. The output of onced cert ca is enough to use a token." placeholder:"FILE"`
 	// There is no flag for the token itself, as `ps` would show it.
@@ -78,8 +80,8 @@ func (p *problem) Error() string {
 
 // directClient returns an HTTP client that follows no redirects. file is the cluster file, or nil.
 func directClient(file *cert.File) *http.Client {
-	by := &http.Transport{DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, DisableKeepAlives: true, DisableCompression: true}
-	return &http.Client{Transport: file.Operator(by), CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	transport := &http.Transport{DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, DisableKeepAlives: true, DisableCompression: true}
+	return &http.Client{Transport: file.Operator(transport), CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 }
 
 // send sends a request to the first node that is ready. If that node turns out to be cut off from
@@ -96,7 +98,7 @@ func (t *target) send(ctx context.Context, method, path string, query url.Values
 			return nil, fmt.Errorf("encode request: %w", err)
 		}
 	}
-	repeatable := method == http.MethodGet || method == http.MethodPost && repeatableCall.MatchString(path)
+	repeatable := method == http.MethodGet || (method == http.MethodPost && repeatableCall.MatchString(path))
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
@@ -212,7 +214,7 @@ func (t *target) sendTo(ctx context.Context, c *http.Client, addr string, r node
 	if r.failover {
 		req.Header.Set(rules.FailoverHeader, rules.FailoverDefault)
 	}
-	if r.path == backupPath { // see progress.ofNode
+	if r.path == backupPath { // the node then reports its progress in 1xx answers
 		req.Header.Set(wire.ProgressHeader, "true")
 	}
 	res, err := c.Do(req)

@@ -66,6 +66,7 @@ func (c *configCheckCmd) check(s *session) error {
 	return s.printf("%s: %s\n", c.File, found)
 }
 
+// count returns "1 route" or "2 routes".
 func count(n int, what string) string {
 	if n == 1 {
 		return "1 " + what
@@ -92,7 +93,6 @@ func (c *configPrintCmd) Run(s *session) error { return c.printSettings(s.stdout
 // configGatewayCmd has all flags of onced gateway.
 type configGatewayCmd struct{ gatewayCmd }
 
-// Run prints the settings in force of onced gateway, as config print does for a node.
 func (c *configGatewayCmd) Run(s *session) error { return c.printSettings(s.stdout, c.mistakes()) }
 
 // printSettings prints a line for each setting, with its origin, then the routes, and then the

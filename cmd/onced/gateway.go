@@ -27,7 +27,8 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// gatewayCmd has the flags of onced gateway, which runs next to a service.
+// gatewayCmd is `onced gateway`, a proxy that runs next to a service. Run connects to the cluster,
+// and starts a gatewayServer. `onced serve` can start one too, inside a node.
 type gatewayCmd struct {
 	Nodes       []string `group:"Cluster:" placeholder:"HOST:PORT" help:"API address (--http-addr) of each node, the nearest first."`
 	credentials `group:"Cluster:"`
@@ -38,8 +39,8 @@ type gatewayCmd struct {
 
 func (*gatewayCmd) Help() string { return settingsHelp }
 
-// mistakes returns everything that is wrong with the settings. A mistake that is Tolerated is only
-// a warning: the gateway starts.
+// mistakes returns everything that is wrong with the settings. Add(isWrong, setting, message) notes
+// a mistake if isWrong is true. One that is Tolerated is only a warning: the gateway starts.
 func (c *gatewayCmd) mistakes() config.Mistakes {
 	m := slices.Concat(c.wrong, c.sharedMistakes())
 	m.Add(len(c.Nodes) == 0, "nodes", "--nodes is missing: name the cluster, such as --nodes n1:8001,n2:8001,n3:8001. To try the gateway, run `onced serve` and add --nodes 127.0.0.1:8001")
@@ -143,14 +144,13 @@ func (c *gatewayCmd) connect(log *slog.Logger, metrics prometheus.Registerer) (*
 // if gateways of one service differ. Every node gets it: a node that has been removed and still
 // runs would not pass it on.
 //
-// Reports also pick up new credentials. Each reads the token and the cluster file again. If a node
-// accepts them, renew makes all requests use them. So a replaced file soon takes effect, but only
-// if its secret is valid.
+// A report also tests new credentials, as it reads the token and the cluster file again. If a node
+// accepts them, renew switches all requests to them. So a replaced file takes effect only if it works.
 func (c *gatewayCmd) reportSettings(ctx context.Context, g cluster.Gateway, renew func()) error {
 	errs := make([]error, len(c.Nodes))
 	var sending sync.WaitGroup
 	for i, addr := range c.Nodes {
-		// After GatewayReports the next report is due, so wait no longer than that.
+		// The timeout is the interval of reports: then the next one is due.
 		node := target{reach: reach{[]string{addr}, cluster.GatewayReports}, credentials: c.credentials}
 		sending.Go(func() {
 			errs[i] = node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, g, nil)

@@ -20,8 +20,9 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// keyCmd has a command for each call of the Key API. Most send their own struct as the JSON body of
-// the call, and print the answer. docs/concepts.md explains claim, lease, fence and settle.
+// keyCmd has a command for each call of the Key API. The library kong makes flags of the fields of
+// a command's struct, and calls its Run. Most commands send that struct as the JSON body of the call,
+// and print the answer. docs/concepts.md explains claim, lease, fence and settle.
 type keyCmd struct {
 	Claim       keyClaimCmd       `cmd:"" help:"Claim a key: the right to run its request. If the key has its answer, this prints the record, with exit status 3: the request has run, or was cancelled or refused."`
 	Renew       keyRenewCmd       `cmd:"" help:"Extend the lease of a claim."`
@@ -136,7 +137,6 @@ type keyCompleteCmd struct {
 	response
 }
 
-// Run prints the completed record.
 func (c *keyCompleteCmd) Run(s *session) error {
 	response, err := c.toJSON(s)
 	if err != nil {
@@ -154,7 +154,6 @@ type keyCancelCmd struct {
 	Fence     *uint64 `json:"fence,omitempty" help:"After a restore: the fence that the refusal names. Give it only if the request has not run, and cannot run any more."`
 }
 
-// Run prints the cancelled record.
 func (c *keyCancelCmd) Run(s *session) error {
 	return c.show(s, http.MethodPost, c.path("/cancel"), url.Values{"namespace": {c.Namespace}}, c)
 }
@@ -172,7 +171,7 @@ func (d *decision) toBody(s *session) (object, error) {
 		return nil, errors.New("--retry and a response exclude each other: give one")
 	case d.Retry:
 		return object{"retry": true}, nil
-	case d.Status == 0:
+	case d.Status == 0: // err says "give --status"
 		return nil, fmt.Errorf("%w, or --retry", err)
 	default:
 		return object{"response": response}, err
@@ -186,7 +185,6 @@ type keyResolveCmd struct {
 	Fence *uint64 `help:"Settle the record only if it has this fence."`
 }
 
-// Run prints the completed record, or nothing with --retry.
 func (c *keyResolveCmd) Run(s *session) error {
 	body, err := c.toBody(s)
 	if err != nil {
@@ -217,7 +215,7 @@ type keyFindCmd struct {
 	After string `help:"Begin after this key: the field next of the previous page."`
 }
 
-// Run prints the records of the key.
+// Run prints the records of the key. If there are none, it says what that may mean.
 func (c *keyFindCmd) Run(s *session) error {
 	query := url.Values{"all_namespaces": {"true"}, "key": {c.Key}}
 	if c.After != "" {
@@ -249,7 +247,6 @@ type keyListCmd struct {
 	Limit   int    `default:"100" help:"Maximum number of keys: 1 to 1000."`
 }
 
-// Run prints one page.
 func (c *keyListCmd) Run(s *session) error {
 	query := c.query()
 	if c.Blocked {
@@ -287,7 +284,6 @@ type keyForgetCmd struct {
 	Force bool    `help:"Remove it even if it is claimed."`
 }
 
-// Run prints nothing when the record is gone.
 func (c *keyForgetCmd) Run(s *session) error {
 	query := c.query()
 	if c.Fence != nil {
@@ -305,7 +301,6 @@ type keyEraseCmd struct {
 	Fence       *uint64 `json:"fence,omitempty" help:"Erase the response only if the record has this fence."`
 }
 
-// Run prints what is left of the record.
 func (c *keyEraseCmd) Run(s *session) error {
 	return c.hint(c.show(s, http.MethodPost, c.path("/erase"), c.query(), c))
 }

@@ -113,6 +113,8 @@ func (s *session) printf(format string, args ...any) error {
 	return err
 }
 
+// run parses the command line with the library kong, and calls Run of the selected command. It wraps
+// errors of serve and gateway, so that report chooses the right exit status and format.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
 	c := &cli{}
 	var command *kong.Context
@@ -218,8 +220,8 @@ func parse(c *cli, args []string, stdout io.Writer) (*kong.Context, error) {
 	return command, nil
 }
 
-// otherCommands returns a pattern for all fields of cli except the command that args begin with, or
-// nil if they name none. kong skips these: building its whole parser takes longer than most commands.
+// otherCommands returns a pattern for the fields of cli that kong can skip: all except the command
+// that args begin with, if there is one. Building the whole parser takes longer than most commands.
 func otherCommands(args []string) (others []string) {
 	named := false
 	for field := range reflect.TypeFor[cli]().Fields() {
@@ -235,22 +237,22 @@ func otherCommands(args []string) (others []string) {
 	return []string{`^cli\.(` + strings.Join(others, "|") + `)$`}
 }
 
-// completeFlags prepares the flags of serve and gateway: white space and quotes around their values
-// are ignored, and the gateway's flags get shorter names. Other commands ignore them only around
-// --addr. Their other flags are data, such as a key's fingerprint, and must not be changed.
+// completeFlags makes the flags of serve and gateway ignore white space and quotes around their
+// values (tidyFlag), and shortens some names (nameFlags). Of other commands, only --addr is tidied:
+// their other flags are data, such as a key's fingerprint, and must not be changed.
 func completeFlags(k *kong.Kong) error {
 	for _, command := range k.Model.Leaves(true) {
 		isNode := command.Path() == "serve" || command.Path() == "config print"
 		isGateway := command.Path() == "gateway" || command.Path() == "config gateway"
 		for _, flag := range command.Flags {
 			if isNode || isGateway {
-				flag.Tag.Envs = nil // type sources reads the environment instead of kong
+				flag.Tag.Envs = nil // settings.go reads the environment, not kong
 			}
 			if isNode || isGateway || flag.Name == "addr" {
 				tidyFlag(flag)
 			}
 			// Hide the flags of a gateway inside a node: we recommend one next to the service.
-			flag.Hidden = flag.Hidden || isNode && flag.Group != nil && flag.Group.Key == "Gateway:"
+			flag.Hidden = flag.Hidden || (isNode && flag.Group != nil && flag.Group.Key == "Gateway:")
 		}
 		if isNode || isGateway {
 			nameFlags(command.Flags, isGateway)

@@ -10,13 +10,15 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 )
 
+// This file tunes the garbage collector, and fits caches and buffers into the process's memory limit.
+
 const (
 	// maxGarbage is about how much garbage may exist before the garbage collector runs. Go's default
 	// is the size of the live heap. With few keys that is 25 MiB, and the collector would run eight
 	// times a second under load. With many keys, gigabytes of garbage would accumulate.
 	maxGarbage = 96 << 20
-	// minPercent is the lowest GOGC, so that the collector does not run too often. Of a heap above
-	// 480 MiB, a fifth may be garbage.
+	// minPercent is the lowest GOGC, so that the collector does not run too often. It applies to a
+	// live heap above 480 MiB, which may then grow by a fifth, and so by more than maxGarbage.
 	minPercent = 20
 	// minHeap is the smallest live heap that percentFor assumes. Before the collector's first run, Go
 	// reports a size of 0, and much may be allocated until that run has ended.

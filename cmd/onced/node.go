@@ -50,7 +50,6 @@ type nodeRemoveCmd struct {
 	ID string `arg:"" name:"id" help:"Node id."`
 }
 
-// Run waits until the node is removed.
 func (c *nodeRemoveCmd) Run(s *session) error {
 	return c.call(s.ctx, http.MethodDelete, "/v1/cluster/nodes/"+url.PathEscape(c.ID), nil, nil, nil)
 }
@@ -79,7 +78,7 @@ func (c *nodeBootstrapCmd) Run(s *session) error {
 	if c.Until.IsZero() {
 		return bootstrap()
 	}
-	var last error
+	var last error // of the last try
 	for time.Now().Before(c.Until) {
 		err := bootstrap()
 		if err == nil || !sleep(s.ctx, pollEvery) {
@@ -90,7 +89,7 @@ func (c *nodeBootstrapCmd) Run(s *session) error {
 		}
 		last = err
 	}
-	_, status, err := c.status(s.ctx, "/v1/cluster")
+	_, status, err := c.status(s.ctx, "/v1/cluster") // too late to form a cluster, but there may be one
 	if err == nil && status.ClusterID != "" {
 		return nil
 	}

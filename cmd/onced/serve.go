@@ -67,7 +67,7 @@ func (c *serveCmd) Run(s *session) error {
 	settings := c.clusterConfig(certificates, log, metrics)
 	settings.CacheBytes = memory.cache()
 	node, err := cluster.Open(s.ctx, settings)
-	if errors.As(err, new(*peer.OtherNodeError)) || errors.Is(err, fsm.ErrLaterRelease) {
+	if errors.As(err, new(*peer.OtherNodeError)) || errors.Is(err, fsm.ErrLaterRelease) { // a restart would not help
 		return &settingsError{err}
 	}
 	if err != nil {
@@ -78,7 +78,7 @@ func (c *serveCmd) Run(s *session) error {
 	server := link.NewServer(api.NewHTTPServer(wire.WithFailover(handler, node.CutOff)))
 	// What net/http logs itself only matters for debugging, such as clients that disconnect.
 	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
-	proxy := &gatewayServer{}
+	proxy := &gatewayServer{} // without --gateway-addr it stays empty, and does nothing
 	if gatewayListener != nil {
 		report := func(_ context.Context, g cluster.Gateway) error { node.HearGateway(g); return nil }
 		port := wire.Listener(gatewayListener, c.maxConnections(), securePort(certificates, "gateway", c.GatewayTLS))
@@ -136,7 +136,7 @@ func (c *serveCmd) serve(ctx context.Context, server *link.Server, proxy *gatewa
 		server.Close()
 	case err := <-served:
 		fault = fmt.Errorf("serve HTTP: %w", err)
-		served <- err // received again below
+		served <- err // for the receive after the select, which waits for Serve to return
 	case err := <-proxy.served:
 		fault = fmt.Errorf("serve gateway: %w", err)
 		server.Close()

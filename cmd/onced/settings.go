@@ -22,8 +22,9 @@ import (
 	"github.com/onced/onced/internal/config"
 )
 
-// This file reads the settings of serve and gateway from the environment and the YAML file. Begin
-// with the type sources. settings_flags.go declares the settings, and checks their values.
+// This file reads the settings of serve and gateway from the environment and the YAML file. Each
+// setting is a flag of kong, the library that parses the command line. settings_flags.go declares
+// them, and checks their values.
 
 // sources reads the settings of serve and gateway, and remembers where each came from, for messages
 // about mistakes. The command line overrides the environment, which overrides the YAML file. kong
@@ -60,7 +61,7 @@ func (c *sources) BeforeResolve(ctx *kong.Context) error {
 type flagSet struct {
 	flags   []*kong.Flag
 	origins map[string]config.Origin // by the name of the flag; a flag with its default is missing
-	given   map[string]string        // the texts, by the name or alias under which each was given
+	given   map[string]string        // the texts, by the name or alias that was used: see noteGiven
 	// inherits is true for a route: a flag that it does not set has the gateway's value.
 	// An empty value or 0 would count as not set, so it is refused.
 	inherits bool
@@ -112,11 +113,12 @@ func variableOf(flag string) string {
 	return "ONCED_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
+// readEnvironment sets the flags that have a variable, and warns of other variables ONCED_….
 func (c *sources) readEnvironment() {
 	if c.environ == nil {
 		c.environ = os.Environ
 	}
-	rest := map[string]string{}
+	rest := map[string]string{} // the variables that no flag has taken yet
 	for _, variable := range c.environ() {
 		if name, text, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "ONCED_") {
 			rest[name] = text
@@ -201,7 +203,7 @@ func (c *sources) readFile(path string) error {
 		return fmt.Errorf("read config file: %w", err)
 	}
 	c.file = printablePath(path)
-	defer c.explainCharacters(raw, len(c.wrong))
+	defer c.explainCharacters(raw, len(c.wrong)) // it rewords the mistakes that are added from here on
 	decoder := yaml.NewDecoder(bytes.NewReader(raw))
 	var doc, more yaml.Node
 	if err = decoder.Decode(&doc); err == nil {
@@ -210,7 +212,7 @@ func (c *sources) readFile(path string) error {
 		} else if !isNull(root) {
 			c.wrongAt(root.Line, "it must be a map of flag names to values")
 		}
-		err = decoder.Decode(&more)
+		err = decoder.Decode(&more) // it should find the end of the file
 	}
 	switch {
 	case err == nil:
@@ -238,14 +240,14 @@ var yamlError = regexp.MustCompile(`(?s)^yaml: (?:line (\d+): )?(.*)`)
 // lineOf returns the line of a YAML error. yaml.v3 gives no line for some errors, and one too low
 // for others. So lineOf searches for the shortest beginning of the file that has the same error.
 func lineOf(raw []byte, err error) (line int, text string) {
-	m := yamlError.FindStringSubmatch(err.Error())
+	match := yamlError.FindStringSubmatch(err.Error())
 	lines := bytes.SplitAfter(bytes.TrimSuffix(raw, []byte("\n")), []byte("\n"))
-	line, _ = strconv.Atoi(m[1])
+	line, _ = strconv.Atoi(match[1])
 	line = min(max(line, 1), len(lines))
 	return line + sort.Search(len(lines)-line, func(more int) bool {
 		before := yaml.Unmarshal(bytes.Join(lines[:line+more], nil), new(yaml.Node))
-		return before != nil && strings.HasSuffix(before.Error(), m[2])
-	}), m[2]
+		return before != nil && strings.HasSuffix(before.Error(), match[2])
+	}), match[2]
 }
 
 func (c *sources) readRoutes(list *yaml.Node) {
@@ -279,7 +281,7 @@ func (c *sources) readSettings(to *flagSet, settings *yaml.Node, place string) (
 		if flag != nil {
 			setting = flag.Name // name.Value may be an alias
 			if strings.HasSuffix(name.Value, "key-member") {
-				setting = "key-member" // it may stand beside key-field: keyMemberMistakes compares them
+				setting = "key-member" // the old name of key-field: both may be set, if they agree
 			}
 		}
 		at := c.at(name.Line)

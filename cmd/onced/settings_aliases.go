@@ -10,16 +10,18 @@ import (
 	"github.com/onced/onced/internal/config"
 )
 
-// This file keeps the old names of renamed settings working.
+// This file keeps the old names of renamed settings working: gateway-settle for settle and the like,
+// and key-member for key-field.
 
-// nameFlags removes the prefix gateway- from the flags that a route has too, and keeps the old
-// names as aliases. In onced gateway, --gateway-settle becomes --settle, and so on. Only
-// --gateway-lease keeps its prefix: ONCED_LEASE is a setting of nodes, which may share the gateway's
-// environment. In onced serve, only --gateway-ttl is renamed: it applies to keys of the API too.
+// nameFlags removes the prefix gateway- from flags, and keeps the old names as aliases. The settings
+// that a route has too are declared with that prefix (Tag.Prefix).
+//   - In onced gateway, all of them lose it except --gateway-lease. ONCED_LEASE is a setting of
+//     nodes, which may share the gateway's environment.
+//   - In onced serve, only --gateway-ttl loses it, as it applies to keys of the API too.
 func nameFlags(flags []*kong.Flag, isGateway bool) {
 	for _, flag := range flags {
 		name := strings.TrimPrefix(flag.Name, "gateway-")
-		if flag.Tag.Prefix != "" && (name == "ttl" || isGateway && name != "lease") {
+		if flag.Tag.Prefix != "" && (name == "ttl" || (isGateway && name != "lease")) {
 			flag.Aliases = append(flag.Aliases, flag.Name)
 			flag.Name = name
 		}
@@ -36,7 +38,8 @@ func addKeyMember(flag *kong.Flag) {
 	}
 }
 
-// noteGiven remembers the first text given under this name or alias, for keyMemberMistakes.
+// noteGiven remembers the text given under this name or alias, for keyMemberMistakes. The first call
+// counts, as the sources of settings are read in the order of their precedence.
 func (s *flagSet) noteGiven(name, text string) {
 	name = strings.TrimPrefix(name, "gateway-")
 	if _, overridden := s.given[name]; !overridden {

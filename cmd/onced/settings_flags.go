@@ -22,7 +22,8 @@ import (
 )
 
 // This file declares the flags of serve and gateway, checks their values, and builds the Config of
-// each package from them. The checks call config.Mistakes.Add(isWrong, settings, message).
+// each package from them. A check is a call of Add(isWrong, settings, message), which notes a mistake
+// if isWrong is true. A mistake prevents the start, unless it is marked as Tolerated.
 
 // serveCmd has the flags of onced serve.
 type serveCmd struct {
@@ -86,7 +87,7 @@ func (c *sharedFlags) AfterApply() error {
 	return nil
 }
 
-// mistakes returns everything that is wrong with the settings.
+// mistakes returns everything that is wrong with the settings. c.wrong has the unreadable ones.
 func (c *serveCmd) mistakes() config.Mistakes {
 	m := slices.Concat(c.wrong, c.sharedMistakes(), c.tlsMistakes(), c.clusterConfig(nil, nil, nil).Mistakes())
 	m.Add(c.Lease < 100*time.Millisecond || c.Lease > time.Hour, "lease", "--lease %v: use 100ms to 1h", c.Lease)
@@ -133,7 +134,6 @@ func (c *serveCmd) tlsMistakes() (m config.Mistakes) {
 	return m
 }
 
-// sharedMistakes returns everything that is wrong with the shared settings.
 func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 	m.Add(c.MaxWait < time.Second || c.MaxWait > time.Hour, "max-wait", "--max-wait %v: use 1s to 1h", c.MaxWait)
 	m.Add(c.MaxInFlight < 1, "max-in-hand", "--max-in-hand %d: use at least 1", c.MaxInFlight)
@@ -174,7 +174,7 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 // every key.
 func (c *serveCmd) checkAddr(flag, addr string) error {
 	beyond, err := isBeyondLoopback(flag, addr)
-	if !beyond || err != nil || c.Insecure || c.TLS != "" || c.GatewayTLS && flag == "--gateway-addr" {
+	if !beyond || err != nil || c.Insecure || c.TLS != "" || (c.GatewayTLS && flag == "--gateway-addr") {
 		return err
 	}
 	return fmt.Errorf("%s %s can be reached by other hosts, and anyone there could read and write every key: make a cluster file with `onced cert init` and give it to every node with --tls, or use 127.0.0.1, or --insecure on a network that you trust", flag, addr)
@@ -206,8 +206,8 @@ func (c *serveCmd) clusterConfig(certificates *cert.Keeper, log *slog.Logger, me
 	return node
 }
 
-// sharedSettings returns the settings that decide what a retry gets. They should be the same on
-// every node.
+// sharedSettings returns the settings that decide what a retry gets, as a text. They should be the
+// same on every node.
 func (c *serveCmd) sharedSettings() string {
 	settings := fmt.Sprintf("ttl=%v lease=%v unique=%q", c.Default.TTL, c.Lease, slices.Sorted(slices.Values(c.Unique)))
 	if c.GatewayAddr == "" {
@@ -292,16 +292,16 @@ func (c *sharedFlags) gatewayRoutes() []gateway.Route {
 func (c *sharedFlags) routeMistakes() (all config.Mistakes) {
 	for _, r := range c.routes {
 		for _, wrong := range r.Mistakes(c.Default) {
-			set := slices.IndexFunc(wrong.Names, func(name string) bool { return r.origins[name] != config.Origin{} })
-			if set >= 0 {
+			firstSet := slices.IndexFunc(wrong.Names, func(name string) bool { return r.origins[name] != config.Origin{} })
+			if firstSet >= 0 {
 				m := all.Add(true, "", "route %s: %w", r.Path, wrong)
-				m.At, m.Tolerated = r.origins[wrong.Names[set]], wrong.Tolerated
+				m.At, m.Tolerated = r.origins[wrong.Names[firstSet]], wrong.Tolerated
 			}
 		}
 		place := "route " + r.Path + ": "
 		all = slices.Concat(all, r.textMistakes(place), r.keyMemberMistakes(place))
 	}
-	for _, hidden := range gateway.HiddenRoutes(c.gatewayRoutes()) {
+	for _, hidden := range gateway.HiddenRoutes(c.gatewayRoutes()) { // an earlier route takes their requests
 		r, by := c.routes[hidden.Route], c.routes[hidden.By]
 		all.Add(hidden.Twin, "", "route %s: it never matches, the one in line %d has its path and methods", r.Path, by.line).At = c.at(r.line)
 		m := all.Add(!hidden.Twin, "", "route %s: its settings do not apply, as %s in line %d matches its requests first: move it above that route", r.Path, by.Path, by.line)

@@ -26,15 +26,15 @@ var (
 	lowerPlaceholder = regexp.MustCompile(`\$\w+`)
 )
 
-// textMistakes returns a mistake for each value with a placeholder or an invisible character, and a
-// hint for each file that is not there. place is what the messages begin with.
+// textMistakes returns a warning for each value with a placeholder or an invisible character, and a
+// hint for each file that is not there. The messages begin with place: "--", or "route /charges: ".
 func (s *flagSet) textMistakes(place string) (all config.Mistakes) {
 	for _, flag := range s.flags {
 		at, set := s.origins[flag.Name]
 		if !set || flag.Name == "config" {
 			continue
 		}
-		add := func(bad bool, format string, args ...any) *config.Mistake {
+		warnIf := func(bad bool, format string, args ...any) *config.Mistake {
 			m := all.Add(bad, "", "%s%s "+format, append([]any{place, flag.Name}, args...)...)
 			m.Tolerated = true
 			if at != fromFlag {
@@ -49,14 +49,14 @@ func (s *flagSet) textMistakes(place string) (all config.Mistakes) {
 			}
 			switch {
 			case found != "" && flag.Name == "data-dir":
-				add(true, "%q: %s is not filled in, so the node uses a directory of that very name: write the value, and move the directory if a node has run with it", text, found)
+				warnIf(true, "%q: %s is not filled in, so the node uses a directory of that very name: write the value, and move the directory if a node has run with it", text, found)
 			case found != "":
-				add(true, "%q: %s is not filled in, as onced expands no variables: write the value", text, found)
+				warnIf(true, "%q: %s is not filled in, as onced expands no variables: write the value", text, found)
 			case odd != "":
-				add(true, "%+q has %s: remove it", text, odd)
+				warnIf(true, "%+q has %s: remove it", text, odd)
 			case flag.Tag.Type == pathType && flag.Name != "data-dir" && text != "":
 				_, err := os.Stat(text)
-				add(errors.Is(err, fs.ErrNotExist), "%s: there is no such file on this host, and a start fails without it", printablePath(text)).Hint = true
+				warnIf(errors.Is(err, fs.ErrNotExist), "%s: there is no such file on this host, and a start fails without it", printablePath(text)).Hint = true
 			}
 		}
 	}
@@ -91,8 +91,9 @@ func oddCharacter(text string) string {
 	return ""
 }
 
-// explainCharacters improves the mistakes of the YAML file, c.wrong[from:], if there are any. Each
-// line with an oddCharacter or a tab in its indentation gets one that says so, instead of its others.
+// explainCharacters runs after the YAML file raw was read; c.wrong[from:] are its mistakes. If there
+// are any, it looks for lines with an oddCharacter, or with a tab in their indentation. For such a
+// line it reports that character instead of the line's other mistakes.
 func (c *sources) explainCharacters(raw []byte, from int) {
 	others := c.wrong[from:]
 	if len(others) == 0 {

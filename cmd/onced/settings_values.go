@@ -23,6 +23,7 @@ import (
 )
 
 // This file parses the values of flags (durations, sizes, paths, lists), and prints them as YAML.
+// The library kong reads the command line, and calls a kong.Mapper to parse each value.
 
 // The types that a flag names in its struct tag, such as type:"size".
 const (
@@ -61,12 +62,12 @@ func (tidied) IsBoolFromValue(target reflect.Value) bool {
 	return pointer || target.Kind() == reflect.Bool
 }
 
-// Decode implements kong.Mapper.
+// Decode replaces the next token by its tidied text, and has the wrapped Mapper parse that.
 func (m tidied) Decode(ctx *kong.DecodeContext, target reflect.Value) error {
 	token := ctx.Scan.Peek()
 	text, isText := token.Value.(string)
 	// The token is the value in --flag=value, and in --flag value unless the flag is a boolean.
-	isValue := token.Type == kong.FlagValueToken || token.IsValue() && !ctx.Value.IsBool()
+	isValue := token.Type == kong.FlagValueToken || (token.IsValue() && !ctx.Value.IsBool())
 	if !isText || !isValue {
 		return m.Mapper.Decode(ctx, target)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/onced/onced/internal/engine"
 )
 
+// statusCmd is `onced status`. A fault of the cluster makes it fail, and a warning does not.
 type statusCmd struct {
 	target
 	JSON bool          `name:"json" help:"Print the answer of GET /v1/cluster as it is."`
@@ -28,10 +29,9 @@ func (*statusCmd) Help() string {
 	return "The exit status is 1 if no node leads, or a node is missing or not ready. With --wait, it is also 1 if the nodes are of different clusters. Without --wait, it is also 1 if a store has reached --max-store, if gateways for one service differ, or if a gateway has an old cluster file. A future problem, such as a token that will expire, is only a warning."
 }
 
-// Run prints tables of the nodes and gateways, as seen by the first node that answers. It fails if
-// something is wrong with the cluster: Help lists what.
+// Run prints tables of the nodes and gateways, as seen by the first node that answers.
 func (c *statusCmd) Run(s *session) error {
-	waiting, cancel := context.WithTimeout(s.ctx, c.Wait)
+	waiting, cancel := context.WithTimeout(s.ctx, c.Wait) // without --wait, it has ended already
 	defer cancel()
 	if c.Wait > 0 {
 		if err := c.awaitReady(waiting); err != nil {
@@ -256,7 +256,7 @@ var sleep = engine.Sleep
 // awaitReady waits until every node of --addr is ready. It checks that they belong to the same
 // cluster: otherwise a key would run once in each.
 func (c *statusCmd) awaitReady(ctx context.Context) error {
-	var first string
+	var firstCluster string
 	for _, addr := range c.Addr {
 		one := target{reach: reach{[]string{addr}, time.Second}, credentials: c.credentials}
 		last := errors.New("no answer")
@@ -271,7 +271,7 @@ func (c *statusCmd) awaitReady(ctx context.Context) error {
 			if errors.Is(ctx.Err(), context.Canceled) {
 				return ctx.Err()
 			}
-			if refused, ok := errors.AsType[*problem](err); errors.Is(err, errPlainText) || ok && refused.Status < http.StatusInternalServerError {
+			if refused, ok := errors.AsType[*problem](err); errors.Is(err, errPlainText) || (ok && refused.Status < http.StatusInternalServerError) {
 				return fmt.Errorf("waiting does not help: %w", err)
 			}
 			if !sleep(ctx, pollEvery) {
@@ -283,8 +283,8 @@ func (c *statusCmd) awaitReady(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		first = cmp.Or(first, status.ClusterID)
-		if status.ClusterID != first {
+		firstCluster = cmp.Or(firstCluster, status.ClusterID)
+		if status.ClusterID != firstCluster {
 			return fmt.Errorf("%s and %s are of different clusters, each of which would run a key once: was every node first started with the same --peers?", c.Addr[0], addr)
 		}
 	}

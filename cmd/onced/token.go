@@ -58,7 +58,6 @@ type tokenRotateCmd struct {
 	Overlap string `default:"24h" placeholder:"DURATION" help:"How long the old secret stays valid: 0s to 720h."`
 }
 
-// Run prints the token with its new secret.
 func (c *tokenRotateCmd) Run(s *session) error {
 	return c.printSecret(s, c.path()+"/rotate", object{"overlap": c.Overlap})
 }

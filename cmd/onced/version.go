@@ -17,7 +17,6 @@ var commit string
 
 type versionCmd struct{}
 
-// Run prints the release, and how it was built.
 func (versionCmd) Run(s *session) error {
 	return s.printf("onced %s (%s)\n", version, builtWith())
 }
