@@ -14,8 +14,10 @@ import (
 	"github.com/onced/onced/cluster/durable"
 )
 
-// Read reads the cluster file at path: the certificate authority of a cluster, with its key. Its
-// errors say which command fixes them.
+// This file reads and writes the cluster file: the certificate authority of a cluster, with its key.
+// Errors say which command fixes them.
+
+// Read reads the cluster file at path.
 func Read(path string) (*File, error) {
 	data, err := readClusterFile(path)
 	if err != nil {

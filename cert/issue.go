@@ -58,8 +58,7 @@ func newIssuer(f *File, node string, now time.Time) (*issuer, error) {
 	return i, err
 }
 
-// issue fills in what all certificates have in common, and signs the certificate. The first
-// authority of the file signs. There is a second one only while the authority is being replaced.
+// issue fills in what all certificates have in common, and signs with the file's first authority.
 func (i *issuer) issue(template *x509.Certificate) (*tls.Certificate, error) {
 	signer := i.file.authorities[0]
 	template.SerialNumber = new(big.Int).SetBytes([]byte(rand.Text())[:16])
@@ -77,8 +76,8 @@ func (i *issuer) issue(template *x509.Certificate) (*tls.Certificate, error) {
 }
 
 // forClient returns a certificate for the host name that a client uses for this node. If the client
-// uses an IP address, name is empty. The certificate then names local, where the connection has
-// arrived, and known (Config.Addrs), as NAT may change addresses on the way.
+// uses an IP address, name is empty. The certificate is then for local, the address at which the
+// connection arrived. NAT may have changed that, so it is also for the known ones (Config.Addrs).
 func (i *issuer) forClient(name string, local net.Addr, known []net.IP) (*tls.Certificate, error) {
 	template := &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
@@ -111,6 +110,6 @@ func (i *issuer) forClient(name string, local net.Addr, known []net.IP) (*tls.Ce
 
 // isHostName reports whether name can be that of a host, and is no IP address.
 func isHostName(name string) bool {
-	const bytes = "abcdefghijklmnopqrstuvwxyz0123456789-_."
-	return name != "" && len(name) <= 253 && strings.Trim(name, bytes) == "" && !strings.Contains(name, "..") && name[0] != '.' && net.ParseIP(name) == nil
+	const allowed = "abcdefghijklmnopqrstuvwxyz0123456789-_."
+	return name != "" && len(name) <= 253 && strings.Trim(name, allowed) == "" && !strings.Contains(name, "..") && name[0] != '.' && net.ParseIP(name) == nil
 }

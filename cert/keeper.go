@@ -142,7 +142,7 @@ func (k *Keeper) load(w *watchedFile) error {
 	return nil
 }
 
-// reload does what load does, while the node runs. A file with a mistake changes nothing, and the
+// reload calls load while the node runs. A file with a mistake changes nothing, and the
 // mistake is logged once.
 func (k *Keeper) reload(w *watchedFile) {
 	before, fault, failed := w.content, "", 0.0

@@ -12,6 +12,9 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
+// This file has the commands by which an operator manages nodes. Any node accepts them. All but
+// Bootstrap become an adminRequest, which runOnLeader takes to the leader.
+
 // AddNode adds the node that waits at addr, for example because it was started with --join. A new
 // voter counts in the majority once it has caught up. AddNode waits until then, but at most for
 // voteTimeout.
@@ -60,8 +63,7 @@ type admin struct {
 
 const adminTimeout = 30 * time.Second
 
-// adminRequest asks the leader to add or remove a node, or to transfer leadership. Any node accepts
-// such a command, and runOnLeader sends it to the leader.
+// adminRequest asks the leader to change the node with the id ID, or to transfer leadership to it.
 type adminRequest struct {
 	Op    string `json:"op"` // add, remove, transfer, or move: give a node its new address
 	ID    string `json:"id,omitempty"`
@@ -94,8 +96,8 @@ var adminKinds = map[string]error{
 // errNotLeader: nothing was done, because another node leads, or is about to.
 var errNotLeader = errors.New("another node leads")
 
-// errLeaderLost: the leader was lost, and may have done what was asked. Of all errors of type
-// unavailable, only this one (the same pointer) makes runOnLeader ask the next leader.
+// errLeaderLost: the leader was lost, and may have done what was asked. runOnLeader then asks the next
+// leader. It compares the pointer, so other errors of type unavailable do not have this effect.
 var errLeaderLost error = &unavailable{maybeApplied: true}
 
 func answerOf(err error) adminAnswer {
@@ -140,14 +142,14 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 		if leader == "" {
 			// Ask the others in turn. This node may hear no leader because its address has changed.
 			_, nodes := a.peers.Roster()
-			others := slices.DeleteFunc(nodes, func(m *fsm.Node) bool { return m.Id == a.cfg.NodeID })
+			others := slices.DeleteFunc(nodes, func(node *fsm.Node) bool { return node.Id == a.cfg.NodeID })
 			if len(others) > 0 {
 				leader = others[tries%len(others)].Id
 			}
 		}
 		err := errNotLeader
 		switch leader {
-		case "":
+		case "": // there is no node to ask
 		case a.cfg.NodeID:
 			err = a.serve(ctx, req)
 		default:
@@ -182,8 +184,8 @@ func (a *admin) askLeader(ctx context.Context, leader string, req adminRequest) 
 	return answer.err()
 }
 
-// serve carries out req as the leader. If this node is stopping, that may be the cause of an error.
-// So serve then returns errLeaderLost, and the next leader is asked.
+// serve carries out req as the leader. While this node is stopping, an error may be due to that alone.
+// So serve returns errLeaderLost instead, and the next leader is asked.
 func (a *admin) serve(ctx context.Context, req adminRequest) error {
 	err := a.run(ctx, req)
 	if err != nil && !errors.Is(err, ErrUnknownNode) && a.context.Err() != nil {

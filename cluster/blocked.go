@@ -6,12 +6,14 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// loggedPerSecond is how many newly blocked keys the leader logs in a second, and how many
-// duplicate purchases each node logs.
+// A key is blocked if its request may have been carried out, and must not run again. Somebody has to
+// settle the outcome, so the leader tells operators of such keys in its log messages.
+
+// loggedPerSecond limits the messages about newly blocked keys, and those about duplicates (same.go).
 const loggedPerSecond = 10
 
-// logBlocked logs keys that have just become blocked (see Node.Blocked). Only a leader that has
-// caught up logs them. So the old entries that a node applies after a start are not logged again.
+// logBlocked logs keys that have just become blocked. Only a leader that has caught up logs them, so
+// that a node does not log old keys again when it applies old entries after a start.
 func (d *duties) logBlocked(keys []fsm.Held) {
 	if !d.raft.appliedOwnTerm.Load() {
 		return

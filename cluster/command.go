@@ -57,6 +57,7 @@ func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
 }
 
 func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
+	// Both are set once, before the first commit, so that no change of the key is missed.
 	var timeout <-chan time.Time
 	var changed <-chan struct{}
 	for ; ; c.RequestId = nil { // each try is a new request
@@ -145,8 +146,8 @@ func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
 	return ErrFull
 }
 
-// Propose commits a command and returns its outcome. It changes c: it sets the fields not_after and
-// term, and request_id if there is none.
+// Propose commits a command and returns its outcome. It sets c.NotAfter and c.Term, and c.RequestId
+// if that is empty.
 //
 // ErrUnavailable: the command may have been applied. The request has timed out, ctx has ended, or
 // the outcome may be wrong (maybeSettledBefore).
@@ -242,7 +243,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 			maybeApplied = true
 		case r.verdict != applied: // nothing was done
 		case r.outcome.Code == fsm.Code_TOO_LATE, r.outcome.Code == fsm.Code_NOT_BOUND:
-			// Send c again. Its not_after was too early, or another leader was elected
+			// Send c again. Its NotAfter was too early, or another leader was elected
 			// meanwhile, or the cluster is still forming.
 			encoded = nil
 		case maybeApplied && maybeSettledBefore(c, r.outcome):
@@ -256,7 +257,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 	}
 }
 
-// encode sets not_after, the caller's deadline in cluster time, and the term, and encodes c.
+// encode sets c.NotAfter, the caller's deadline in cluster time, and c.Term, and encodes c.
 //
 // Because of the term, no copy of c can take effect after another copy was answered:
 //
@@ -275,9 +276,9 @@ func (cm *committer) encode(ctx context.Context, c *fsm.Command) ([]byte, error)
 	return b, nil
 }
 
-// send gives a command to the leader, which may be this node, and waits for the result. changed is
-// closed when raft knows another leader, or none. If there is another one, send stops waiting: a
-// leader that hangs must not hold up the command.
+// send gives a command to the leader, which may be this node, and waits for the result. It stops waiting
+// for a peer once another node leads, so that a leader that hangs does not hold up the command.
+// changed is closed when raft knows another leader, or none.
 func (cm *committer) send(ctx context.Context, leader string, changed <-chan struct{}, encoded []byte) result {
 	if leader == cm.cfg.NodeID {
 		ch := make(chan result, 1)
@@ -304,8 +305,8 @@ func (cm *committer) send(ctx context.Context, leader string, changed <-chan str
 			}
 			return r
 		case <-changed:
-			var now string
-			if now, changed = cm.raft.leader.get(); now != leader && now != "" {
+			var current string
+			if current, changed = cm.raft.leader.get(); current != leader && current != "" {
 				return result{verdict: unknown}
 			}
 		case <-ctx.Done():
@@ -343,21 +344,21 @@ func (cm *committer) apply(ctx context.Context, c *fsm.Command) (*fsm.Outcome, e
 	return r.outcome, err
 }
 
-// awaitAllApplied returns once every node that answers, and is ready, has applied everything that
-// was committed before the call. behind has the other nodes that may not have.
+// awaitAllApplied waits until the other nodes have applied everything that was committed before the
+// call. It does not wait for nodes that are not ready or do not answer, but returns their ids.
 func (cm *committer) awaitAllApplied(ctx context.Context) (behind []string, _ error) {
 	if err := cm.barrier(ctx); err != nil {
 		return nil, err
 	}
 	index := cm.state.Applied()
-	for _, m := range cm.state.Meta().OtherNodes(cm.cfg.NodeID) {
+	for _, node := range cm.state.Meta().OtherNodes(cm.cfg.NodeID) {
 		for tries := 0; ; tries++ {
-			answer, err := cm.pinger.ping(ctx, m.Id, ping{})
+			answer, err := cm.pinger.ping(ctx, node.Id, ping{})
 			if err == nil && answer.Applied >= index {
 				break
 			}
 			if err != nil || !answer.Ready {
-				behind = append(behind, m.Id)
+				behind = append(behind, node.Id)
 				break
 			}
 			if err := cm.backOff(ctx, tries, nil); err != nil {

@@ -86,7 +86,8 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Mistakes returns everything that is wrong with c.
+// Mistakes returns everything that is wrong with c. Each m.Add has a condition, the flags that are to
+// blame if it holds, and the message.
 func (c Config) Mistakes() (m config.Mistakes) {
 	c.RaftAdvertise = cmp.Or(c.RaftAdvertise, c.RaftAddr)
 	m.Add(!peer.ValidID(c.NodeID), "node-id", "node id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", c.NodeID)

@@ -18,8 +18,9 @@ import (
 // Without a majority anywhere, the caller spends 1 s at each node in turn, until it times out. A
 // node whose commits are only slow is not cut off, and keeps the command.
 //
-// The claim at n1 may have been applied, so n1 tries to release it once it is connected again
-// (abandon). That never takes a grant from the caller:
+// The attempt id tells the cluster that both claims are from the same caller. The claim at n1 may have
+// been applied, so n1 tries to release it once it is connected again (abandon.go). That never takes
+// away the grant that the caller got from n2:
 //
 //   - If n1's claim came first, n2 repeated that grant. The record is then marked as answered, and
 //     the state machine refuses the release.
@@ -33,7 +34,7 @@ import (
 // Most elections are over by then.
 const failoverAfter = time.Second
 
-// Failover tracks one request of a caller that can ask another node.
+// Failover tracks one request of a caller that can ask another node. The zero value is ready for use.
 type Failover struct{ gaveUp atomic.Bool }
 
 type failoverKey struct{}

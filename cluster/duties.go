@@ -12,8 +12,7 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// checkInterval is how often the leader looks for occasional work: a new cluster to bind, a feature
-// level to raise, a node to make a voter, records to expire. watchRemoval uses it too.
+// checkInterval is how often a node looks for occasional work, such as records to expire.
 const checkInterval = 250 * time.Millisecond
 
 // duties is what a node does while it leads, besides proposing the commands of others. Two duties
@@ -72,10 +71,10 @@ func (d *duties) start() (stop func()) {
 	}
 }
 
-// bind proposes BIND, the entry that names a new cluster and its nodes. It does so only once every
-// node has stored that list. Clients' commands are refused until then, so a node that loses its
-// disk meanwhile loses nothing that was acknowledged. The feature level is raised first, so that it
-// holds for the first request too.
+// bind proposes BIND, the entry that gives a new cluster its id and its list of nodes, but only once
+// every node has stored that list. Clients' commands are refused until then, so a node that loses its
+// disk meanwhile loses nothing that was acknowledged. The feature level (upgrade.go) is raised first,
+// so that it holds for the first request too.
 func (d *duties) bind(ctx context.Context) {
 	clusterID, nodes := d.peers.Roster()
 	if d.peers.CheckPeers(ctx) != nil || !d.raiseLevel(ctx, nodes) {

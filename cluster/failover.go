@@ -12,7 +12,9 @@ import (
 	"github.com/onced/onced/cluster/peer"
 )
 
-// failover gives events to package election, which decides who leads, and carries out its actions.
+// failover replaces a lost leader sooner than raft would. Package election makes the decisions, and
+// failover does the work around it: step gives it an event and a view of this node, and act carries
+// out each action that it returns. The result of an action is usually the next event.
 type failover struct {
 	*process
 	raft      *consensus
@@ -52,10 +54,11 @@ func (f *failover) run() {
 	}
 }
 
-// stepResult is what the election says after an event.
+// stepResult is what the election says after an event. To only ask for it, step with a Tick.
 type stepResult struct {
-	answer               election.PreVote // to a candidate
-	leaderless, mayStand bool
+	answer     election.PreVote // if the event was a candidate's request
+	leaderless bool             // this node knows no living leader
+	mayStand   bool             // this node may stand for election
 }
 
 // step gives the election an event, and begins its actions in the background. Any goroutine may call
@@ -66,12 +69,12 @@ func (f *failover) step(event election.Event) (s stepResult) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	now, v := time.Now(), f.view()
-	actions := f.election.Step(now, v, event)
-	f.tick.Reset(f.election.Next(now, v))
-	s.leaderless, s.mayStand = f.election.Leaderless(now, v), f.election.MayStand(now, v)
+	now, view := time.Now(), f.view()
+	actions := f.election.Step(now, view, event)
+	f.tick.Reset(f.election.Next(now, view))
+	s.leaderless, s.mayStand = f.election.Leaderless(now, view), f.election.MayStand(now, view)
 	if s.leaderless {
-		f.history.noteLost(v, f.election.Dead())
+		f.history.noteLost(view, f.election.Dead())
 	}
 	for _, action := range actions {
 		if a, ok := action.(election.Answer); ok {
@@ -135,8 +138,8 @@ func (f *failover) isDead(leader string) bool {
 	return false
 }
 
-// reaches reports whether the connection for commands to the leader works. Under load a ping may
-// wait behind large commands. Then their answers show that it does.
+// reaches reports whether this node can send commands to the leader. Under load a ping may time out
+// behind large commands, so any data from the leader during the ping counts too.
 func (f *failover) reaches(leader string) bool {
 	received := &f.links.to(leader).received
 	before := received.Load()

@@ -11,8 +11,8 @@ import (
 )
 
 // Nodes send each other commands, pings, and operators' requests in frames: link.go asks, and
-// serve.go answers. The first frame of a connection has its number, so that the receiver can ignore
-// older connections (raftfix.Senders).
+// serve.go answers. This file has the kinds of frames, and the payloads that are not JSON.
+
 const (
 	// maxFrame bounds the memory for one frame. The largest command carries one response body
 	// and its headers.
@@ -32,7 +32,8 @@ const (
 	frameOpen        frames.Kind = 7 // payload: an encoded raftfix.Connection
 )
 
-// appendConnection encodes c, the payload of the first frame, as two numbers of 8 bytes.
+// appendConnection encodes the first frame of a connection. It numbers the sender's process and the
+// connection, so that the receiver can ignore older connections (raftfix.Senders).
 func appendConnection(b []byte, c raftfix.Connection) []byte {
 	b = binary.BigEndian.AppendUint64(b, c.Process)
 	return binary.BigEndian.AppendUint64(b, c.Number)

@@ -11,7 +11,7 @@ import (
 // regularly, so that operators see when they differ. The node sets Missing, Differs and
 // ServiceToken. All other fields are the gateway's report.
 type Gateway struct {
-	// Name is the id of the node that it runs in, or its own host:port.
+	// Name is the id of the node that the gateway runs in, or the gateway's own host:port.
 	Name string `json:"name"`
 	// Service is the name of the service behind it; "" if it has none.
 	Service string `json:"service"`
@@ -78,20 +78,10 @@ type reportedGateway struct {
 	Age      time.Duration `json:"age"`
 }
 
-// gateways holds the last report of each gateway to this node, by id.
+// gateways holds the last report of each gateway to this node.
 type gateways struct {
 	mu      sync.Mutex
-	reports map[string]report
-}
-
-// id is the key of a gateway's report. With a token for one service it includes that service, so
-// that the token cannot replace another service's report. Otherwise it is the name alone, so that a
-// gateway whose --service was corrected is not listed twice.
-func (g Gateway) id() string {
-	if g.ServiceToken {
-		return g.Name + "\x00" + g.Service
-	}
-	return g.Name
+	reports map[string]report // by Gateway.id
 }
 
 type report struct {
@@ -99,35 +89,45 @@ type report struct {
 	at time.Time
 }
 
+// id identifies a gateway. Usually that is its name alone, so that it is not listed twice after its
+// --service was corrected. If its token is for one service, the id includes that service, so that
+// the token cannot replace another service's report.
+func (g Gateway) id() string {
+	if g.ServiceToken {
+		return g.Name + "\x00" + g.Service
+	}
+	return g.Name
+}
+
 // record keeps a report. It returns true if the gateway is new, or has changed.
-func (g *gateways) record(one Gateway, now time.Time) (changed bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.reports == nil {
-		g.reports = map[string]report{}
+func (gs *gateways) record(g Gateway, now time.Time) (changed bool) {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	if gs.reports == nil {
+		gs.reports = map[string]report{}
 	}
-	if len(g.reports) >= maxGateways {
-		g.forgetLocked(now)
+	if len(gs.reports) >= maxGateways {
+		gs.forgetLocked(now)
 	}
-	before, known := g.reports[one.id()]
-	if !known && len(g.reports) >= maxGateways {
+	before, known := gs.reports[g.id()]
+	if !known && len(gs.reports) >= maxGateways {
 		return false
 	}
-	g.reports[one.id()] = report{one, now}
-	return before.Settings != one.Settings || before.Service != one.Service || before.Upstream != one.Upstream
+	gs.reports[g.id()] = report{g, now}
+	return before.Settings != g.Settings || before.Service != g.Service || before.Upstream != g.Upstream
 }
 
 // forgetLocked forgets the gateways that no longer report.
-func (g *gateways) forgetLocked(now time.Time) {
-	maps.DeleteFunc(g.reports, func(_ string, r report) bool { return now.Sub(r.at) >= 3*GatewayReports })
+func (gs *gateways) forgetLocked(now time.Time) {
+	maps.DeleteFunc(gs.reports, func(_ string, r report) bool { return now.Sub(r.at) >= 3*GatewayReports })
 }
 
 // list returns the gateways that still report.
-func (g *gateways) list(now time.Time) (all []reportedGateway) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.forgetLocked(now)
-	for _, r := range g.reports {
+func (gs *gateways) list(now time.Time) (all []reportedGateway) {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	gs.forgetLocked(now)
+	for _, r := range gs.reports {
 		all = append(all, reportedGateway{r.Gateway, r.Settings, now.Sub(r.at)})
 	}
 	return all
@@ -137,16 +137,16 @@ func (g *gateways) list(now time.Time) (all []reportedGateway) {
 // more than one of them, its last report counts.
 func latestReports(byNode [][]reportedGateway) []Gateway {
 	latest := map[string]reportedGateway{}
-	for _, one := range slices.Concat(byNode...) {
-		if before, known := latest[one.id()]; !known || one.Age < before.Age {
-			latest[one.id()] = one
+	for _, g := range slices.Concat(byNode...) {
+		if before, known := latest[g.id()]; !known || g.Age < before.Age {
+			latest[g.id()] = g
 		}
 	}
 	all := []Gateway{}
 	for _, id := range slices.Sorted(maps.Keys(latest)) {
-		one := latest[id]
-		one.Gateway.Settings = one.Settings
-		all = append(all, one.Gateway)
+		g := latest[id]
+		g.Gateway.Settings = g.Settings
+		all = append(all, g.Gateway)
 	}
 	MarkDifferences(all)
 	return all

@@ -10,9 +10,11 @@ import (
 	"github.com/onced/onced/cluster/state"
 )
 
-// health measures whether this node can lead, above all how long its disk takes for a sync. An
-// append to the log counts as one sync, and a vote as two. Below feature level fsm.CallerLevel a
-// vote really has up to six, so the disk then seems up to three times as slow as it is.
+// health measures this node, so that package election can judge whether it is fit to lead. Above all
+// it times the syncs of the disk. Slow syncs also lengthen raft's election timeout (noteSync).
+//
+// An append to the log counts as one sync, and storing a vote as two. During an upgrade (below
+// fsm.CallerLevel) a vote takes up to six, so the disk may seem three times as slow as it is.
 type health struct {
 	*process
 	raft   *consensus
@@ -23,7 +25,7 @@ type health struct {
 	votingAt     atomic.Pointer[time.Time] // when the current write of a vote began, or nil
 	mu           sync.Mutex
 	lastSync     time.Duration
-	recentSync   time.Duration // the longest sync, halved at each later one: slow disks are uneven
+	recentSync   time.Duration // a peak that halves with each sync, because slow disks are uneven
 	extraTimeout time.Duration // what was added to raft's election timeout
 }
 
@@ -40,8 +42,8 @@ func (h *health) fitness() election.Fitness {
 	return own.Fitness()
 }
 
-// reports returns what each other voter said when it last answered. That of a voter that never
-// answered is too old to count.
+// reports returns what each other voter said when it last answered a ping. If it never did, its report
+// is empty, and so old that the election ignores it.
 func (h *health) reports() (all []election.Report) {
 	for _, id := range h.raft.voters() {
 		if id != h.cfg.NodeID {
@@ -53,7 +55,7 @@ func (h *health) reports() (all []election.Report) {
 	return all
 }
 
-// writing returns how long the current sync has taken, of the log or of a vote, or 0.
+// writing returns how long the sync in progress has taken, or 0. For a vote that is half of its time.
 func (h *health) writing() time.Duration {
 	if startedAt := h.votingAt.Load(); startedAt != nil {
 		return max(h.logs.Stalled(), time.Since(*startedAt)/2)

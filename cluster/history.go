@@ -82,8 +82,9 @@ func (h *leaderHistory) noteElected(term uint64) {
 	h.lastLeader, h.lostAt = h.cfg.NodeID, time.Time{}
 }
 
-// noteLost notes when the last leader was lost: when a probe found it dead, or otherwise when it
-// was last heard. It notes nothing if that node is only transferring leadership.
+// noteLost is called while this node knows no living leader, and notes when the last one was lost. v is
+// what this node knows now, and dead is the last leader that it found dead. Nothing is noted if the
+// leader is only transferring leadership.
 func (h *leaderHistory) noteLost(v election.View, dead election.Probe) {
 	heard, leader := v.Heard, v.Leader
 	h.mu.Lock()
@@ -98,7 +99,7 @@ func (h *leaderHistory) noteLost(v election.View, dead election.Probe) {
 		h.lastLeader, h.lostAt = dead.Leader, dead.At // a leader may die before it has announced itself here
 	case h.lastLeader == h.cfg.NodeID: // it has just lost its majority
 		h.lostAt = time.Now()
-	case time.Since(heard) >= TimeoutsOf(h.cfg.Profile).Heartbeat:
+	case time.Since(heard) >= TimeoutsOf(h.cfg.Profile).Heartbeat: // it has fallen silent
 		h.lostAt = heard
 	}
 }

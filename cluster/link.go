@@ -16,7 +16,8 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// links holds the link to each peer, by node id.
+// links holds this node's link to each peer. Over a link it sends commands, pings and operators'
+// requests as frames (frame.go). Many can be in flight at once: an answer has the id of its request.
 type links struct {
 	context context.Context // ends every connection
 	spawn   func(func())
@@ -38,16 +39,16 @@ func (ls *links) to(id string) *link {
 	return l
 }
 
-// link is this node's connection to one peer for commands. It is dialled when first needed,
+// link is this node's connection to one peer. It is dialled when first needed,
 // shared by all requests, and dialled again after it breaks.
 type link struct {
 	links *links
 	id    string
 
-	received atomic.Uint64 // counts the reads that had data, on all its connections
+	received atomic.Uint64 // grows whenever data arrives, which shows that the link works
 
 	mu     sync.Mutex
-	newest raftfix.Connection // the peer ignores commands from older connections
+	newest raftfix.Connection // the number of conn; the peer ignores commands from older ones
 	conn   *linkConn          // nil: never dialled
 }
 
@@ -184,6 +185,7 @@ func (l *link) run(c *linkConn, which raftfix.Connection) {
 	c.fail()
 }
 
+// read gives each answer to the request that waits for it, until the connection breaks.
 func (c *linkConn) read() {
 	r := bufio.NewReaderSize(c, 64<<10)
 	for {

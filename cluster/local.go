@@ -19,9 +19,9 @@ type local struct {
 	unapplied unapplied // never changes
 }
 
-// answer answers a retry without a commit, or returns nil. It uses only a completed record that does
-// not expire within MaxClockSkew. Such a record changes only if an operator forgets it. Any other
-// may be outdated here.
+// answer answers a retry from this node's state, or returns nil if c must go through the log. The state
+// may be outdated, so answer trusts only a completed record that does not expire within MaxClockSkew.
+// Such a record changes only if an operator forgets it.
 func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL {
 		return nil, nil
@@ -29,7 +29,7 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if found, err := l.inFormerNamespace(c); found || err != nil {
 		return nil, err
 	}
-	// Check this before the lookup: the log may be applied at any moment.
+	// An unapplied entry may forget the key. Check before the lookup: it may be applied at any moment.
 	if l.unapplied.keys[fsm.Key{Namespace: c.Namespace, Key: c.Key}] && l.behindLog() {
 		return nil, nil
 	}
@@ -48,7 +48,7 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if l.clock.isAnnounced() {
 		shown = l.clock.now()
 	}
-	reused := rec.ReusedBy(c) // the record is that of another request, or of another API (Surface)
+	reused := rec.ReusedBy(c) // the key was first used for another request, or in another API
 	if reused && hasOldFingerprint(c) {
 		return nil, nil
 	}
@@ -59,9 +59,8 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: shown}, nil
 }
 
-// latest returns the time by which this node decides without the leader whether a record or a token
-// has expired. That time must not be too early, so it is the later of the node's wall clock and of
-// cluster time, as the leader has announced it or the log has it.
+// latest returns the time by which this node judges whether a record or a token has expired. It must
+// not be too early, so it is the later of the node's wall clock and cluster time (clock.go).
 //
 // It returns false if neither can be trusted: no leader has announced the time since the start, and
 // the wall clock is more than MaxClockSkew behind the log.
@@ -71,15 +70,15 @@ func (l *local) latest() (int64, bool) {
 	return max(wall, now), announced || wall+l.cfg.MaxClockSkew.Milliseconds() >= now
 }
 
-// authenticate returns the token that has the secret text, if this node is sure that it is valid:
+// authenticate returns the token with this secret, if this node is sure that it is valid:
 // it has not expired by any clock, and no unapplied entry changes it. Otherwise it returns nil.
-func (l *local) authenticate(text string) *fsm.Token {
+func (l *local) authenticate(secret string) *fsm.Token {
 	behind := l.behindLog() // checked before the lookup, as the log may be applied at any moment
 	now, ok := l.latest()
 	if !ok {
 		now = math.MaxInt64 // only tokens that never expire are accepted
 	}
-	if token := l.state.Authenticate(text, now); token != nil && !(behind && l.unapplied.tokens[token.Id]) {
+	if token := l.state.Authenticate(secret, now); token != nil && !(behind && l.unapplied.tokens[token.Id]) {
 		return token
 	}
 	return nil

@@ -23,6 +23,9 @@ import (
 // The nodes of a cluster are in two lists. The node table, which is part of our state, says which
 // may connect. Raft's configuration says which get the log, and which vote. So a change has several
 // steps. If the leader is lost in between, the next one repeats them.
+//
+// The table also has each node's incarnation, which identifies its data directory. So a node that
+// comes back with an empty disk is not taken for the old one.
 type membership struct {
 	*process
 	raft      *consensus
@@ -58,7 +61,7 @@ func (ms *membership) change(ctx context.Context, change func() error) error {
 //
 //   - The node table gets the node. From then on the others let it in.
 //   - The node learns that it belongs to the cluster.
-//   - It says which feature level it supports. If that is too low, it is taken out again.
+//   - It says which log commands it knows (its feature level). If it is too old, it is taken out again.
 //   - Raft begins to send it entries.
 //
 // A new voter gets its vote once it has caught up (promote).
@@ -94,26 +97,25 @@ func (ms *membership) add(ctx context.Context, req adminRequest) error {
 
 // admit tells a node that it now belongs to the cluster. If it refuses, admit takes it out of the
 // table again. If it does not answer, the outcome is unknown, and the request can be repeated.
-func (ms *membership) admit(ctx context.Context, m *fsm.Node, meta *fsm.Meta) error {
-	err := ms.peers.Admit(ctx, m.RaftAddr, meta.ClusterId, meta.Nodes)
+func (ms *membership) admit(ctx context.Context, node *fsm.Node, meta *fsm.Meta) error {
+	err := ms.peers.Admit(ctx, node.RaftAddr, meta.ClusterId, meta.Nodes)
 	switch {
 	case err == nil:
 		return nil
 	case !errors.As(err, new(*peer.Refusal)):
 		return &unavailable{maybeApplied: true}
 	}
-	if err := ms.commitNode(ctx, fsm.Kind_DISMISS, m); err != nil {
+	if err := ms.commitNode(ctx, fsm.Kind_DISMISS, node); err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: admit the node at %s: %w", ErrConflict, m.RaftAddr, err)
+	return fmt.Errorf("%w: admit the node at %s: %w", ErrConflict, node.RaftAddr, err)
 }
 
-// whoIs asks the node that is to be added who it is. If this node itself is to be added, it answers
-// from its own state: its address may have changed, or an earlier request has already added it and
-// it leads now.
+// whoIs asks the node that is to be added who it is. That may be this node itself: its address has
+// changed, or an earlier request has added it and it leads now. Then the node table has the answer.
 func (ms *membership) whoIs(ctx context.Context, req adminRequest) (peer.Hello, error) {
-	if m := ms.state.Meta().Node(ms.cfg.NodeID); m != nil && req.ID == m.Id && (req.Addr == m.RaftAddr || req.Addr == ms.cfg.RaftAdvertise) {
-		return peer.Hello{NodeID: m.Id, Incarnation: m.Incarnation, ClusterID: ms.state.Meta().ClusterId}, nil
+	if self := ms.state.Meta().Node(ms.cfg.NodeID); self != nil && req.ID == self.Id && (req.Addr == self.RaftAddr || req.Addr == ms.cfg.RaftAdvertise) {
+		return peer.Hello{NodeID: self.Id, Incarnation: self.Incarnation, ClusterID: ms.state.Meta().ClusterId}, nil
 	}
 	hello, err := ms.peers.Hello(ctx, req.Addr)
 	if err != nil {
@@ -132,11 +134,11 @@ func mayAdd(meta *fsm.Meta, req adminRequest, hello peer.Hello) error {
 	if hello.NodeID != req.ID {
 		return fmt.Errorf("%w: the node at %s calls itself %s, not %s", ErrInvalidNode, req.Addr, hello.NodeID, req.ID)
 	}
-	for _, m := range meta.Nodes {
+	for _, node := range meta.Nodes {
 		switch {
-		case m.Id != req.ID && m.RaftAddr == req.Addr:
-			return fmt.Errorf("%w: %s is the address of %s: remove that node first", ErrConflict, req.Addr, m.Id)
-		case m.Id == req.ID && !bytes.Equal(m.Incarnation, hello.Incarnation):
+		case node.Id != req.ID && node.RaftAddr == req.Addr:
+			return fmt.Errorf("%w: %s is the address of %s: remove that node first", ErrConflict, req.Addr, node.Id)
+		case node.Id == req.ID && !bytes.Equal(node.Incarnation, hello.Incarnation):
 			return fmt.Errorf("%w: %s is already in the cluster, with another data directory: remove it first, and add the new one then", ErrConflict, req.ID)
 		}
 	}
@@ -200,8 +202,8 @@ func (ms *membership) awaitVote(ctx context.Context, id string) error {
 }
 
 // commitNode commits a change of the node table, and waits until this node has applied it.
-func (ms *membership) commitNode(ctx context.Context, kind fsm.Kind, m *fsm.Node) error {
-	o, err := ms.committer.apply(ctx, &fsm.Command{Kind: kind, Nodes: []*fsm.Node{m}})
+func (ms *membership) commitNode(ctx context.Context, kind fsm.Kind, node *fsm.Node) error {
+	o, err := ms.committer.apply(ctx, &fsm.Command{Kind: kind, Nodes: []*fsm.Node{node}})
 	if err == nil && o.Code != fsm.Code_OK {
 		return fmt.Errorf("%w: %s", ErrConflict, o.Reason)
 	}

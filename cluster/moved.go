@@ -51,12 +51,13 @@ func (a *admin) announceAddress() {
 	}
 }
 
-// knownAddr returns the address at which other nodes look for this node, or "" if it was removed.
+// knownAddr returns the address at which other nodes look for this node, or "" if it was removed. Both
+// the node table and raft have one. If only one of them is outdated, knownAddr returns that one.
 func (a *admin) knownAddr() string {
 	_, nodes := a.peers.Roster()
-	for _, m := range nodes {
-		if m.Id == a.cfg.NodeID && m.RaftAddr != a.cfg.RaftAdvertise {
-			return m.RaftAddr
+	for _, node := range nodes {
+		if node.Id == a.cfg.NodeID && node.RaftAddr != a.cfg.RaftAdvertise {
+			return node.RaftAddr
 		}
 	}
 	// If a leader was lost in the middle of the change, raft may still have the old address.
@@ -64,19 +65,19 @@ func (a *admin) knownAddr() string {
 	return string(self.Address)
 }
 
-// move changes the address of a node, unless the node still answers at the old one:
-// other nodes may be unable to reach it at the new one.
+// move changes the address of a node, on the leader. It refuses if the same data directory (Incarnation)
+// still answers at the old address, because other nodes may be unable to reach the new one.
 func (ms *membership) move(ctx context.Context, req adminRequest) error {
-	m := ms.state.Meta().Node(req.ID)
-	if m == nil {
+	node := ms.state.Meta().Node(req.ID)
+	if node == nil {
 		return fmt.Errorf("%w: %s", ErrUnknownNode, req.ID)
 	}
-	if len(ms.state.Meta().Nodes) > 1 && m.RaftAddr != req.Addr && !isUnspecified(m.RaftAddr) {
-		if hello, err := ms.peers.Hello(ctx, m.RaftAddr); err == nil && bytes.Equal(hello.Incarnation, m.Incarnation) {
+	if len(ms.state.Meta().Nodes) > 1 && node.RaftAddr != req.Addr && !isUnspecified(node.RaftAddr) {
+		if hello, err := ms.peers.Hello(ctx, node.RaftAddr); err == nil && bytes.Equal(hello.Incarnation, node.Incarnation) {
 			return errOldAddressWorks
 		}
 	}
-	req.Voter = m.Voter || slices.Contains(ms.raft.voters(), req.ID)
+	req.Voter = node.Voter || slices.Contains(ms.raft.voters(), req.ID)
 	return ms.add(ctx, req)
 }
 

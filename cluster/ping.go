@@ -8,10 +8,11 @@ import (
 	"github.com/onced/onced/cluster/election"
 )
 
-// ping asks a peer for its state. The leader also announces its time and progress.
+// ping is the one question that nodes ask each other about their state. Its optional fields ask for
+// more, and the leader uses it to announce its time and progress. Node.answerPing answers it.
 type ping struct {
-	From    string `json:"from"` // the sender's node id
-	Leader  bool   `json:"leader,omitempty"`
+	From    string `json:"from"`              // the sender's node id
+	Leader  bool   `json:"leader,omitempty"`  // the sender leads, and announces the next three
 	Time    int64  `json:"time,omitempty"`    // the leader's cluster time, ms
 	Applied uint64 `json:"applied,omitempty"` // by the leader
 	// Changes are the last changes of leader. Operators see them in the node's status.
@@ -32,7 +33,7 @@ type pong struct {
 	Settings string `json:"settings"` // a digest of Config.Settings
 	Ready    bool   `json:"ready"`
 	Reason   string `json:"reason,omitempty"` // why it is not
-	Level    uint32 `json:"level"`            // the highest feature level it supports
+	Level    uint32 `json:"level"`            // the highest feature level it supports (upgrade.go)
 	// TLS is "on", "off", or "migration", which also accepts plain text. File is the digest of the
 	// cluster file, which has the certificate authorities.
 	TLS  string `json:"tls,omitempty"`

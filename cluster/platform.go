@@ -18,10 +18,9 @@ import (
 // a data directory and TCP. The simulation (tools/chaos) brings its own platform. The node, not the
 // platform, closes what these methods return.
 type Platform interface {
-	// Dir opens the node's identity: its id, its incarnation and its cluster (package peer).
+	// Dir opens the node's identity: which node this storage belongs to, and which cluster.
 	Dir(nodeID string) (*peer.Dir, error)
-	// State, Log and Stable open the replicated state, raft's log, and its term
-	// and vote.
+	// State, Log and Stable open the replicated state, raft's log, and raft's term and vote.
 	State(o state.Options) (*state.State, error)
 	Log(o logstore.Options) (*logstore.Store, error)
 	Stable() (StableStore, error)

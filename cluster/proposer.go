@@ -82,7 +82,7 @@ func (p *proposer) propose(pr proposal) {
 	pr.queued = time.Now()
 	p.queue = append(p.queue, pr)
 	p.queuedBytes += len(pr.command)
-	if len(p.queue) == max(p.wanted, 1) {
+	if len(p.queue) == max(p.wanted, 1) { // the first command, or the last one that the entry waits for
 		p.wanted = 0
 		signal(p.wake)
 	}
@@ -171,8 +171,7 @@ func (p *proposer) proposeBatch(batch []proposal) {
 	p.gather(len(batch), took)
 }
 
-// gather makes the next entry wait for more commands, as proposer explains, unless enough are
-// queued.
+// gather makes the next entry wait for more commands (see proposer), unless enough are queued.
 func (p *proposer) gather(answered int, took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -7,7 +7,7 @@ import (
 	"github.com/onced/onced/cluster/state"
 )
 
-// quota knows how much room the store has.
+// quota measures how much room the store has. While it is full, Node.checkRoom refuses new keys.
 type quota struct {
 	*process
 	state *state.State

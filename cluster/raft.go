@@ -16,7 +16,7 @@ import (
 type consensus struct {
 	// Node.start sets the next four, and then running. Until then they must not be read.
 	*raft.Raft
-	term     func() uint64 // returns raft's current term
+	term     func() uint64 // Raft.CurrentTerm, unless a test replaces it
 	trans    *raftfix.Transport
 	proposer *proposer
 	running  atomic.Bool

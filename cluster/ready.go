@@ -53,7 +53,8 @@ var (
 	errDraining    = errors.New("this node is stopping")
 )
 
-// setLeaderApplied takes the leader's announcement that it has applied the entry at index.
+// setLeaderApplied takes the leader's announcement that it has applied the entry at index. This node has
+// caught up if it has applied that entry too, or has reached its goal within caughtUpLag.
 func (r *readiness) setLeaderApplied(index uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -131,9 +132,9 @@ func (n *Node) watchRemoval() {
 	}
 }
 
-// noteRemoved makes this node refuse everything, and wakes all requests that wait. If a leader is
-// heard later, the node serves again. The refusal was a mistake then: a peer of an earlier release
-// also refuses a new node, until it has applied the entry that adds it.
+// noteRemoved is called when a peer says that this node was removed. The node then refuses everything,
+// and wakes all requests that wait. It serves again if it hears a leader later, as the peer may be
+// wrong: one of an earlier release says the same of a new node, until it has applied its addition.
 func (n *Node) noteRemoved(by *peer.Refusal) {
 	if !n.ready.removed.Swap(true) {
 		n.log.Warn("this node was removed from its cluster, and refuses all requests", "by the word of", by.By)
@@ -173,9 +174,9 @@ func (n *Node) Ready() error {
 
 var errNotBound = errors.New("not every node of the list has started yet: the first start needs all of them")
 
-// AwaitState returns once this node has the cluster's state. A new node's state is empty, which
-// looks like the lowest feature level. So it would omit newer fields from its commands, such as the
-// origin of a claim.
+// AwaitState returns once this node has the cluster's state. A new node's state is empty, which looks
+// like that of the oldest release (upgrade.go). So it would omit newer fields from its commands, such
+// as the origin of a claim.
 func (n *Node) AwaitState(ctx context.Context) error {
 	hasState := func() bool { return n.ready.hasState.Load() && n.state.Meta().Bound() }
 	if hasState() {
@@ -191,8 +192,8 @@ func (n *Node) AwaitState(ctx context.Context) error {
 	return nil
 }
 
-// CutOff reports whether this node has lost contact with every leader, for longer than it takes to
-// replace one: 0.5 s, or 2.1 s with the profile wan. It hears none, or cannot send it commands.
+// CutOff reports whether this node hears no leader, or cannot send it commands. That must have lasted
+// longer than it takes to replace a leader: 0.5 s, or 2.1 s with the profile wan.
 func (n *Node) CutOff() bool {
 	unreached, _ := n.failover.cutOffFrom()
 	return unreached != "" || n.ready.noLeaderFor(TimeoutsOf(n.cfg.Profile).Heartbeat+pingInterval)

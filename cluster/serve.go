@@ -15,7 +15,9 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// incoming is a connection over which a peer sends commands: the receiving end of its link.
+// This file answers the commands, pings and operators' requests that peers send (link.go).
+
+// incoming is one connection over which a peer sends them.
 type incoming struct {
 	peer       string          // its node id
 	sender     *raftfix.Sender // accepts commands from the peer's newest connection only
@@ -106,12 +108,12 @@ func sendJSON(w *frames.Writer, kind frames.Kind, id uint64, v any) error {
 }
 
 // answerPing takes what a ping announces, and answers what it asks for.
-func (n *Node) answerPing(from string, p ping) pong {
-	// Only the leader that raft knows counts: not an earlier one, and not one that is still unknown.
-	if leader, _ := n.raft.leader.get(); p.Leader && leader == p.From {
-		n.clock.setAnnounced(p.Time)
-		n.ready.setLeaderApplied(p.Applied)
-		n.history.setFromLeader(p.From, p.Changes)
+func (n *Node) answerPing(from string, question ping) pong {
+	// Trust an announcement only if this node's raft also takes its sender for the leader.
+	if leader, _ := n.raft.leader.get(); question.Leader && leader == question.From {
+		n.clock.setAnnounced(question.Time)
+		n.ready.setLeaderApplied(question.Applied)
+		n.history.setFromLeader(question.From, question.Changes)
 	}
 	notReady := n.Ready()
 	_, sync := n.health.syncTimes()
@@ -133,14 +135,14 @@ func (n *Node) answerPing(from string, p ping) pong {
 	if notReady != nil {
 		answer.Reason = notReady.Error()
 	}
-	if p.Gateways {
+	if question.Gateways {
 		answer.Gateways = n.gateways.list(time.Now())
 	}
-	if p.Uses != nil {
-		answer.Uses = new(n.uses.merge(*p.Uses))
+	if question.Uses != nil {
+		answer.Uses = new(n.uses.merge(*question.Uses))
 	}
-	if p.Candidacy != nil {
-		answer.PreVote = n.failover.step(election.Asked{From: from, Candidacy: *p.Candidacy}).answer
+	if question.Candidacy != nil {
+		answer.PreVote = n.failover.step(election.Asked{From: from, Candidacy: *question.Candidacy}).answer
 	}
 	return answer
 }

@@ -129,8 +129,8 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	if !n.raft.running.Load() {
 		return s, nil
 	}
-	now := n.Leadership()
-	s.Leader, s.Term = now.Leader, now.Term
+	leadership := n.Leadership()
+	s.Leader, s.Term = leadership.Leader, leadership.Term
 	servers := n.raft.servers()
 	nodes, gateways := make([]NodeStatus, len(servers)), make([][]reportedGateway, len(servers))
 	question := ping{Gateways: true}
@@ -151,34 +151,35 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	return s, nil
 }
 
+// nodeStatus pings one node, which may be this one. It also returns the gateways that report to it.
 func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (NodeStatus, []reportedGateway) {
 	s := NodeStatus{ID: string(srv.ID), RaftAddr: string(srv.Address), Voter: srv.Suffrage == raft.Voter, TLS: "unknown"}
-	var p pong
+	var answer pong
 	asked := time.Now()
 	last := contact{at: asked}
 	if s.ID == n.cfg.NodeID {
-		p = n.answerPing(s.ID, ping{Gateways: true})
+		answer = n.answerPing(s.ID, ping{Gateways: true})
 	} else {
 		var err error
-		p, err = n.pinger.ping(ctx, s.ID, question)
+		answer, err = n.pinger.ping(ctx, s.ID, question)
 		last = n.pinger.contact(s.ID)
 		if err != nil {
-			p = pong{HTTPAddr: last.httpAddr, TLS: s.TLS}
+			answer = pong{HTTPAddr: last.httpAddr, TLS: s.TLS}
 		}
-		if p.Uses != nil {
-			n.uses.merge(*p.Uses)
+		if answer.Uses != nil {
+			n.uses.merge(*answer.Uses)
 		}
 	}
-	if n.clock.isAnnounced() && p.Wall != 0 {
+	if n.clock.isAnnounced() && answer.Wall != 0 {
 		// The peer read its clock about half a round trip ago.
-		s.ClockAhead = new(p.Wall + time.Since(asked).Milliseconds()/2 - n.Now())
+		s.ClockAhead = new(answer.Wall + time.Since(asked).Milliseconds()/2 - n.Now())
 	}
 	if !last.at.IsZero() {
 		s.LastContact = new(Stamp(last.at.UnixMilli()))
 	}
-	s.HTTPAddr, s.AppliedIndex, s.SettingsDigest, s.Healthy, s.Reason = p.HTTPAddr, p.Applied, p.Settings, p.Ready, p.Reason
-	s.TLS, s.ClusterFile, s.Condition = cmp.Or(p.TLS, "off"), p.File, p.Condition
-	return s, p.Gateways
+	s.HTTPAddr, s.AppliedIndex, s.SettingsDigest, s.Healthy, s.Reason = answer.HTTPAddr, answer.Applied, answer.Settings, answer.Ready, answer.Reason
+	s.TLS, s.ClusterFile, s.Condition = cmp.Or(answer.TLS, "off"), answer.File, answer.Condition
+	return s, answer.Gateways
 }
 
 // Leadership returns who leads, and the last changes.

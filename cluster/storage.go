@@ -21,7 +21,7 @@ type storage struct {
 	state  *state.State
 	logs   *logstore.Store
 	stable StableStore
-	opened []io.Closer // in this order
+	opened []io.Closer // the stores above, in the order of opening
 	// marked is true once Platform.MarkStarted was called. It belongs to the goroutine that starts
 	// raft, and then to the one that applies entries.
 	marked bool
@@ -29,7 +29,7 @@ type storage struct {
 
 // open opens the stores, and visits each entry of the log that the state does not have yet. Call
 // close after an error too.
-func (s *storage) open(forState state.Options, forLog logstore.Options, visit func(*raft.Log) error) (err error) {
+func (s *storage) open(stateOptions state.Options, logOptions logstore.Options, visit func(*raft.Log) error) (err error) {
 	platform := s.cfg.Platform
 	if platform == nil {
 		return errors.New("open node: the platform has no data directory for it")
@@ -38,14 +38,14 @@ func (s *storage) open(forState state.Options, forLog logstore.Options, visit fu
 		return err
 	}
 	s.opened = append(s.opened, s.dir)
-	if s.state, err = platform.State(forState); err != nil {
+	if s.state, err = platform.State(stateOptions); err != nil {
 		return err
 	}
 	s.opened = append(s.opened, s.state)
-	forLog.NeededFrom = func() (uint64, bool) {
-		return neededIfRoom(s.state.NeededFrom, platform.DiskFree(), forState.Log)
+	logOptions.NeededFrom = func() (uint64, bool) {
+		return neededIfRoom(s.state.NeededFrom, platform.DiskFree(), stateOptions.Log)
 	}
-	if s.logs, err = platform.Log(forLog); err != nil {
+	if s.logs, err = platform.Log(logOptions); err != nil {
 		return err
 	}
 	s.opened = append(s.opened, s.logs)
@@ -101,8 +101,8 @@ func (s *storage) checkStarted(stable raft.StableStore) error {
 		return err
 	}
 	ran, err := raft.HasExistingState(s.logs, stable, raft.NewDiscardSnapshotStore())
-	last, unread := s.logs.LastIndex()
-	if err := errors.Join(err, unread); err != nil {
+	last, lastErr := s.logs.LastIndex()
+	if err := errors.Join(err, lastErr); err != nil {
 		return fmt.Errorf("check data directory: %w", err)
 	}
 	if !ran || last == 0 && s.state.Applied() == 0 {
@@ -127,8 +127,9 @@ func (s *storage) markStarted() error {
 // roomForLog is how much disk space must be free for the log to grow beyond its usual size.
 const roomForLog = 5 << 30
 
-// neededIfRoom returns which entries are kept for a node that gets a snapshot: none if the disk might
-// fill up, which would stop this node. free is nil if it is not known.
+// neededIfRoom returns the index from which the log is kept for a node that is getting a snapshot.
+// That is what neededFrom says, unless the disk might fill up, which would stop this node. free is
+// nil if the free space is unknown.
 func neededIfRoom(neededFrom func() (uint64, bool), free *int64, log *slog.Logger) (index uint64, needed bool) {
 	if index, needed = neededFrom(); needed && free != nil && *free < roomForLog {
 		log.Warn("the log is not kept for the node that gets a snapshot, as less than 5 GiB are free: if that node does not catch up, give this one more disk space", "free_bytes", *free)

@@ -23,11 +23,10 @@ const (
 	minSweepInterval = 8 * time.Millisecond
 )
 
-// keepSweeping proposes EXPIRE entries while records are due, until the leader's term ends.
+// keepSweeping clears away expired records and leases, by proposing EXPIRE entries, while this node leads.
 //
-// Expired records and leases have no effect, whether they were swept or not. So sweeps are in
-// no hurry, and pause after each entry to leave the log to others. The longer the first record
-// has been due, the shorter the pause:
+// They have no effect, whether they were swept or not. So a sweep pauses after each entry, to leave the
+// log to others. The longer the oldest record has been due (the backlog), the shorter the pause:
 //
 //	entry took   due for     pause
 //	12 ms        up to 15 s  36 ms: a quarter of the time is for sweeping
@@ -41,7 +40,7 @@ func (d *duties) keepSweeping(ctx context.Context) {
 			return
 		}
 		now, ok := d.clock.stamp()
-		since, due, err := d.state.Due(now)
+		dueSince, due, err := d.state.Due(now)
 		pause = checkInterval
 		// Until a new cluster has its id (Meta.Bound), its log takes no such commands. A broken store
 		// is reported where entries are applied.
@@ -51,13 +50,12 @@ func (d *duties) keepSweeping(ctx context.Context) {
 		startedAt := time.Now()
 		if r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_EXPIRE, Limit: sweepLimit}); err == nil {
 			d.met.expired.Add(float64(r.outcome.Count))
-			pause = sweepPause(r.outcome.Count, time.Since(startedAt), time.Duration(now-since)*time.Millisecond)
+			pause = sweepPause(r.outcome.Count, time.Since(startedAt), time.Duration(now-dueSince)*time.Millisecond)
 		}
 	}
 }
 
-// sweepPause returns how long to pause after an entry that touched count records, as keepSweeping
-// explains.
+// sweepPause returns how long to pause after an entry that touched count records (see keepSweeping).
 func sweepPause(count uint32, took, backlog time.Duration) time.Duration {
 	share := min(max(minSweepShare, backlog.Seconds()/urgentBacklog.Seconds()), 1)
 	pause := min(time.Duration(float64(took)*(1-share)/share), maxSweepPause)

@@ -11,8 +11,8 @@ import (
 // pingInterval is how often the leader reads every clock and announces its time.
 const pingInterval = 100 * time.Millisecond
 
-// timekeeper is the leader's side of the clock: it reads the clocks of the other nodes, and announces
-// cluster time and its own progress to them.
+// timekeeper runs on the leader. It pings the other nodes for their wall clocks, from which clock.stamp
+// computes cluster time. The same pings announce that time, and how far the leader has applied the log.
 type timekeeper struct {
 	*process
 	raft    *consensus
@@ -37,7 +37,7 @@ func (k *timekeeper) run(ctx context.Context) {
 	defer tick.Stop()
 	k.pingServers(ctx)
 	for open := false; ; {
-		if _, ok := k.clock.stamp(); ok && !open && k.health.fitness().CanLead() {
+		if _, knowsTime := k.clock.stamp(); knowsTime && !open && k.health.fitness().CanLead() {
 			k.raft.proposer.setOpen(true)
 			open = true
 			k.history.noteElected(k.raft.term())
@@ -57,18 +57,18 @@ func (k *timekeeper) run(ctx context.Context) {
 // for the answers.
 func (k *timekeeper) pingServers(ctx context.Context) {
 	k.clock.setVoters(k.raft.voters())
-	now, ok := k.clock.stamp()
+	now, knowsTime := k.clock.stamp()
 	// After a start the leader may have applied little of its log. Until it has applied
 	// an entry of its own term, its progress is no measure for the others.
 	var applied uint64
 	if k.raft.appliedOwnTerm.Load() {
 		applied = k.state.Applied()
 	}
-	if ok {
+	if knowsTime {
 		k.clock.setAnnounced(now)
 		k.ready.setLeaderApplied(applied)
 	}
-	p := ping{Leader: ok, Time: now, Applied: applied, Changes: k.history.get()}
+	announcement := ping{Leader: knowsTime, Time: now, Applied: applied, Changes: k.history.get()}
 	for _, s := range k.raft.servers() {
 		id := string(s.ID)
 		if id == k.cfg.NodeID {
@@ -80,7 +80,7 @@ func (k *timekeeper) pingServers(ctx context.Context) {
 		k.spawn(func() {
 			defer k.pinging.Delete(id)
 			asked := time.Now()
-			if answer, err := k.pinger.ping(ctx, id, p); err == nil {
+			if answer, err := k.pinger.ping(ctx, id, announcement); err == nil {
 				k.clock.setPeer(id, answer.Wall, asked)
 				signal(k.clockUpdated)
 			}

@@ -34,6 +34,8 @@ const (
 	expiryNotice   = 14 * 24 * time.Hour
 )
 
+// endingSecrets returns the secrets of tokens that are ending at now. All times are Unix milliseconds.
+// The first of a token's Secrets is the current one. The others were replaced by rotations.
 func endingSecrets(tokens []*fsm.Token, uses TokenUses, now int64) (ending []EndingToken) {
 	for _, t := range tokens {
 		if used := uses.OldSecretUsed(t); len(t.Secrets) > 1 && now-used < oldSecretInUse.Milliseconds() {

@@ -6,21 +6,21 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// Authenticate returns the token that has the secret text, or nil if there is none in this node's
-// own state.
+// Authenticate returns the access token with this secret, or nil if there is no valid one. It reads
+// only this node's own state.
 //
-// Any node accepts a token that has not expired by any clock, and that no unapplied entry changes.
-// A ready node judges other tokens by cluster time. A node that is not ready returns Ready's error.
-func (n *Node) Authenticate(_ context.Context, text string) (*fsm.Token, error) {
-	token := n.local.authenticate(text)
+// A token that is certainly valid (local.authenticate) is accepted even if the node is not ready. For
+// any other, the node must be ready, or it returns Ready's error. It then goes by cluster time.
+func (n *Node) Authenticate(_ context.Context, secret string) (*fsm.Token, error) {
+	token := n.local.authenticate(secret)
 	if token == nil {
 		if err := n.Ready(); err != nil {
 			return nil, err
 		}
-		token = n.state.Authenticate(text, n.Now())
+		token = n.state.Authenticate(secret, n.Now())
 	}
 	if token != nil {
-		n.uses.note(token, text, n.Now())
+		n.uses.note(token, secret, n.Now())
 	}
 	return token, nil
 }
@@ -42,14 +42,15 @@ func (n *Node) ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, e
 	return o, err
 }
 
-// ExchangeTokenUses exchanges token uses (tokenuse.go) with every other node, and returns all.
+// ExchangeTokenUses tells every other node when each token was last used, and learns the same from it
+// (tokenuse.go). It returns the merged times.
 func (n *Node) ExchangeTokenUses(ctx context.Context) TokenUses {
 	uses, complete := n.uses.known(), true
 	if len(n.state.Tokens()) == 0 {
 		return uses
 	}
-	for _, m := range n.state.Meta().OtherNodes(n.cfg.NodeID) {
-		answer, err := n.pinger.ping(ctx, m.Id, ping{Uses: &uses})
+	for _, node := range n.state.Meta().OtherNodes(n.cfg.NodeID) {
+		answer, err := n.pinger.ping(ctx, node.Id, ping{Uses: &uses})
 		if err != nil || answer.Uses == nil { // nodes of 0.2.0 send none
 			complete = false
 			continue

@@ -14,9 +14,8 @@ import (
 // TokenUses says when each token was last used on any node, in Unix milliseconds. It is for people
 // who want to know whether a token can be revoked.
 type TokenUses struct {
-	// Since is when the record of uses begins, or 0 if some node did not report its uses. Later
-	// uses are known, except those that a killed node had not reported yet: those of its last
-	// minute, or of the time in which it was cut off.
+	// Since is the time from which uses are known, or 0 if some node did not report its uses. A node
+	// that was killed loses the uses of its last minute, or of the time in which it was cut off.
 	Since int64 `json:"since"`
 	// Last has the last uses by the id of the token.
 	Last map[string]int64 `json:"last"`
@@ -48,9 +47,9 @@ type tokenUses struct {
 // exchangeUsesEvery is how often a node exchanges its uses with the others.
 const exchangeUsesEvery = time.Minute
 
-// note records that t was used with the secret text.
-func (u *tokenUses) note(t *fsm.Token, text string, now int64) {
-	old := len(t.Secrets) > 1 && !bytes.Equal(fsm.SecretDigest(text), t.Secrets[0].Digest)
+// note records that t was used with one of its secrets. The first of t.Secrets is the current one.
+func (u *tokenUses) note(t *fsm.Token, secret string, now int64) {
+	old := len(t.Secrets) > 1 && !bytes.Equal(fsm.SecretDigest(secret), t.Secrets[0].Digest)
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.Last[t.Id] = now

@@ -24,7 +24,8 @@ var (
 // first, where it still accepts them.
 const catchUpTimeout = 3 * time.Second
 
-// transfers moves leadership from this node to another.
+// transfers moves leadership from this node to another voter, the target. It waits for targets that
+// have caught up (awaitTargets), and then lets raft try them one by one (toFirst).
 type transfers struct {
 	*process
 	raft   *consensus
@@ -63,8 +64,8 @@ func (t *transfers) toVoter(ctx context.Context, to string) error {
 	return err
 }
 
-// toFirst tries one target after the other. On a busy machine a voter may not win its
-// election before raft gives up on it.
+// toFirst transfers leadership to the first of the targets that takes it. On a busy machine, raft may
+// give up on a target before that has won its election.
 func (t *transfers) toFirst(ctx context.Context, targets []raft.Server) (err error) {
 	for _, target := range targets {
 		err = t.raft.trans.Transfer(ctx, target, t.context.Done())
@@ -117,11 +118,11 @@ func (t *transfers) awaitTargets(ctx context.Context, to string) ([]raft.Server,
 	}
 }
 
-// fitTargets returns the fit voters, the best first. A fit one has answered after the time since, has
-// applied the entry at index, and can lead. If to is not "", only that voter counts. If none is fit,
-// the error is that of the voter that comes closest.
+// fitTargets returns the fit voters, sorted by how much they have applied, the most first. A fit one
+// has answered a ping after since, has applied the entry at index, and can lead. If to is not "", only
+// that voter counts. If none is fit, the error says why the most promising one is not.
 func (t *transfers) fitTargets(to string, since time.Time, index uint64) (fit []raft.Server, err error) {
-	// These are ordered from the furthest from fit to the closest.
+	// The later its reason stands here, the more promising a voter is.
 	reasons := []error{errNoTarget, raftfix.ErrTransferFailed, raftfix.ErrUnreachable, errTargetBehind}
 	closest := 0
 	for _, target := range t.targets() {

@@ -9,19 +9,20 @@ import (
 )
 
 // During an upgrade, some nodes run an older release. They would stop at a command or field that
-// they do not know, so these wait for the feature level that adds them (fsm/level.go). Once the
-// cluster has this release's level, and the keys of 0.1.0 have expired, this file has no effect.
+// they do not know. So the cluster has a feature level, a number that says what all its nodes know
+// (fsm/level.go), and new commands and fields wait for the level that adds them. Once the cluster has
+// this release's level, and the keys of 0.1.0 have expired, this file has no effect.
 
 // raiseLevel raises the cluster's feature level to the highest that every node supports. From then
 // on, a binary that does not support it refuses to start. It returns false if it must be called
 // again.
 func (d *duties) raiseLevel(ctx context.Context, nodes []*fsm.Node) bool {
 	current, level := d.state.Meta().FeatureLevel, fsm.FeatureLevel
-	for _, m := range nodes {
-		if m.Id == d.cfg.NodeID || level <= current {
+	for _, node := range nodes {
+		if node.Id == d.cfg.NodeID || level <= current {
 			continue
 		}
-		answer, err := d.pinger.ping(ctx, m.Id, ping{})
+		answer, err := d.pinger.ping(ctx, node.Id, ping{})
 		if err != nil {
 			return false
 		}
@@ -72,13 +73,13 @@ func (cm *committer) awaitLevel(ctx context.Context, level uint32) error {
 		return err
 	}
 	for tries := 0; !cm.hasLevel(level); tries++ {
-		for _, m := range cm.state.Meta().OtherNodes(cm.cfg.NodeID) {
-			answer, err := cm.pinger.ping(ctx, m.Id, ping{})
+		for _, node := range cm.state.Meta().OtherNodes(cm.cfg.NodeID) {
+			answer, err := cm.pinger.ping(ctx, node.Id, ping{})
 			switch {
 			case err != nil:
-				return fmt.Errorf("%w: %s does not answer, and may run an older release: start or remove it first", ErrConflict, m.Id)
+				return fmt.Errorf("%w: %s does not answer, and may run an older release: start or remove it first", ErrConflict, node.Id)
 			case answer.Level < level:
-				return fmt.Errorf("%w: %s runs an older release: upgrade it first", ErrConflict, m.Id)
+				return fmt.Errorf("%w: %s runs an older release: upgrade it first", ErrConflict, node.Id)
 			}
 		}
 		if err := cm.backOff(ctx, tries, nil); err != nil {
@@ -121,8 +122,8 @@ func hasOldFingerprint(c *fsm.Command) bool {
 // checkRelease takes a new node out of the table again if its release is too old for the cluster.
 // It would stop at the first entry that it does not understand. This cannot be checked earlier:
 // only nodes of the cluster answer pings.
-func (ms *membership) checkRelease(ctx context.Context, m *fsm.Node) error {
-	answer, err := ms.pinger.awaitPong(ctx, m.Id)
+func (ms *membership) checkRelease(ctx context.Context, node *fsm.Node) error {
+	answer, err := ms.pinger.awaitPong(ctx, node.Id)
 	level := ms.state.Meta().FeatureLevel
 	switch {
 	case err != nil:
@@ -130,8 +131,8 @@ func (ms *membership) checkRelease(ctx context.Context, m *fsm.Node) error {
 	case answer.Level >= level:
 		return nil
 	}
-	if err := ms.commitNode(ctx, fsm.Kind_DISMISS, m); err != nil {
+	if err := ms.commitNode(ctx, fsm.Kind_DISMISS, node); err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: %s runs an older release, with feature level %d, and the cluster has %d: stop it, empty its data directory, and start it with release %s", ErrConflict, m.Id, answer.Level, level, ms.cfg.Version)
+	return fmt.Errorf("%w: %s runs an older release, with feature level %d, and the cluster has %d: stop it, empty its data directory, and start it with release %s", ErrConflict, node.Id, answer.Level, level, ms.cfg.Version)
 }

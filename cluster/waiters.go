@@ -8,11 +8,11 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// waiters wakes requests that wait for a key, once its record is no longer claimed, or is gone.
-// Every node applies every entry, so nothing polls. The zero key stands for the log itself: it
-// wakes awaitEntry after each batch of entries, and after each snapshot that was installed.
+// waiters lets requests wait for a key (wait), or for a log entry (awaitEntry). Nothing polls: every
+// node applies every entry, and then wakes its own requests. Waiting for an entry is waiting for the
+// zero key, which setVisible signals after each batch of entries, and after each installed snapshot.
 type waiters struct {
-	// visible is the last entry whose effects have also reached the clock and n.peers (Node.applied).
+	// visible is the index of the last entry that has taken full effect on this node (Node.applied).
 	visible atomic.Uint64
 
 	mu   sync.Mutex
@@ -43,6 +43,7 @@ func (w *waiters) wait(keys ...fsm.Key) (<-chan struct{}, func()) {
 	}
 }
 
+// changed wakes the requests that wait for one of the keys.
 func (w *waiters) changed(keys []fsm.Key) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

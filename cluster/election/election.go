@@ -14,9 +14,10 @@
 // A leader that hangs, or whose host is lost, refuses nothing. It counts as dead after 400 ms of
 // silence, raft's heartbeat timeout, and the rest is the same.
 //
-// Pre-votes have two purposes. A healthy leader stays if only one follower cannot reach it, because
-// the others refuse. And two candidates do not split the votes: a node refuses one with a shorter
-// log. If it is Fit itself, it also refuses one with an equal log and a higher id.
+// A pre-vote says "I would vote for you", and a candidate stands only with a majority of them. So a
+// healthy leader stays if only one follower cannot reach it, because the others refuse. And two
+// candidates do not split the votes: a node refuses one with a shorter log. If it is Fit itself, it
+// also refuses one with an equal log and a higher id.
 //
 // Nodes of 0.2.0 and earlier grant no pre-votes. Raft's own elections still take place, so without
 // a majority here there is a leader a little later.
@@ -40,7 +41,8 @@ const (
 	electionSyncs = 5
 )
 
-// Election is one node's part in elections. It is not safe for concurrent use.
+// Election is one node's part in elections. Step gives it events (events.go). A candidate's side is in
+// round.go. It is not safe for concurrent use.
 type Election struct {
 	id        string
 	heartbeat time.Duration // how long a leader may be silent
@@ -130,7 +132,7 @@ func (e *Election) Next(now time.Time, v View) time.Duration {
 		return max(e.askAt.Sub(now), pingInterval/4)
 	case v.Leader == e.id, silentIn <= 0: // this node leads, or its raft is busy
 		return pingInterval / 4
-	case e.link.sentAt.IsZero():
+	case e.link.sentAt.IsZero(): // no ping to the leader is in flight
 		return min(silentIn, e.link.pingAt.Sub(now))
 	default:
 		return min(silentIn, pingInterval)

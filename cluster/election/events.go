@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// This file has the input of Election.Step, a View and an Event, and its output, the Actions. A pre-vote
+// is a node's word that it would vote for a candidate, before that starts an election.
+
 // View is what a node knows at the moment of an event.
 type View struct {
 	Term    uint64

@@ -2,7 +2,7 @@ package election
 
 import "time"
 
-// Fitness is the one answer to the question "may this node lead?". Nodes send it to each other, so
+// Fitness says how well a node could lead, from best to worst. Nodes send it to each other, so
 // the numbers must stay. A node of an earlier release sends none, and counts as Fit.
 type Fitness int
 
@@ -58,13 +58,13 @@ type Report struct {
 
 // Fitness judges h.
 //
-// A leader cannot tell a disk that hangs from a slow one. It need not: it gives up the lead if the
-// others would do better without it, and otherwise an election would only add to the delay. When
-// the write of a leader of three nodes has taken 600 ms:
+// A leader cannot tell a disk that hangs from a slow one. So it gives up the lead only if the others
+// would do better without it. Otherwise an election would only add to the delay. For example, the
+// leader of three nodes has been writing for 600 ms:
 //
 //	the others sync in 2 ms and 3 ms      CannotWrite: they are a faster majority
-//	in 2 ms and 400 ms                    it leads on, until its write has taken 1.2 s
-//	in 2 ms, and the third node is down   it leads on: nobody could be elected without it
+//	in 2 ms and 400 ms                    it stays, until its write has taken 1.2 s
+//	in 2 ms, and the third node is down   it stays: nobody could be elected without it
 //
 // A node that does not lead has nothing to lose by waiting until its write has ended.
 func (h Health) Fitness() Fitness {
@@ -80,8 +80,8 @@ func (h Health) Fitness() Fitness {
 }
 
 // hasFasterMajority reports whether a majority of the voters has much faster disks than this node,
-// and one of them can lead. It compares each report with this node's write at the time of the
-// report, because an earlier report says nothing about disks that have all become slow since.
+// and one of them can lead. It counts only the part of this node's write that came before each report
+// (Writing - Age), because all disks may have become slow since.
 func (h Health) hasFasterMajority() bool {
 	faster, successor := 0, false
 	for _, p := range h.Peers {

@@ -3,8 +3,8 @@ package election
 import "time"
 
 // A follower may hear a leader to which it cannot send commands: the leader dials the connections
-// for heartbeats, and the follower dials the one for commands. So each follower pings the leader
-// over that one, and the leader gives up the lead if a majority does not reach it:
+// for heartbeats, and the follower dials the one for commands. So each follower pings the leader over
+// that one (link), and the leader gives up the lead if a majority does not reach it (Election.lead):
 //
 //	  0 ms  the proxy in front of n1, the leader, begins to close all connections
 //	100 ms  the pings of n2 and n3 fail from now on
@@ -13,6 +13,7 @@ import "time"
 //
 // A minority that is cut off is no reason to give up the lead. Suppose n3 is down, and n2 does not
 // reach n1. Then n2 could not get the vote of n1 either.
+
 const (
 	// pingInterval is how often a follower pings the leader.
 	pingInterval = 200 * time.Millisecond

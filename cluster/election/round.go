@@ -14,13 +14,14 @@ const (
 	stragglerTimeout = 10 * time.Millisecond
 	// standTime is how long raft may take to begin an election.
 	standTime = 50 * time.Millisecond
-	// For eagerTime after the loss of a leader, rounds follow each other at once. After that there are
-	// pauses, as the other nodes seem to be lost too.
+	// For eagerTime after the loss of a leader, rounds follow each other closely. After that there are
+	// longer pauses, as the other nodes seem to be lost too.
 	eagerTime = time.Second
 )
 
-// round is one try to get a majority of pre-votes. It lasts at most a quarter of the heartbeat
-// timeout.
+// round is a candidate's try to get a majority of pre-votes, which say that a voter would elect it. It
+// asks every other voter, and asks again after a refusal. With a majority it stands for election. It
+// gives up if a voter is the Better candidate, or after a quarter of the heartbeat timeout.
 type round struct {
 	Candidacy
 	startedAt  time.Time
@@ -31,8 +32,8 @@ type round struct {
 
 type voter struct {
 	id       string
-	askAt    time.Time
-	inFlight bool
+	askAt    time.Time // it is asked again no earlier
+	inFlight bool      // it was asked, and has not answered yet
 }
 
 // campaign begins, continues or ends a round, while the node has no leader.
@@ -56,10 +57,10 @@ func (e *Election) campaign(now time.Time, v View) (actions []Action) {
 		e.endRound(now)
 		return nil
 	}
-	for i, m := range r.missing {
-		if !m.inFlight && !now.Before(m.askAt) {
+	for i, other := range r.missing {
+		if !other.inFlight && !now.Before(other.askAt) {
 			r.missing[i].inFlight = true
-			actions = append(actions, Ask{m.id, e.rounds, r.Candidacy})
+			actions = append(actions, Ask{other.id, e.rounds, r.Candidacy})
 		}
 	}
 	return actions
@@ -92,7 +93,7 @@ func (e *Election) count(now time.Time, a Answered) {
 		return
 	}
 	r := e.round
-	at := slices.IndexFunc(r.missing, func(m voter) bool { return m.id == a.From })
+	at := slices.IndexFunc(r.missing, func(other voter) bool { return other.id == a.From })
 	switch {
 	case at < 0:
 	case a.PreVote == Better:
@@ -113,6 +114,6 @@ func (r *round) won(now time.Time, lost string) bool {
 	if r.majorityAt.IsZero() {
 		r.majorityAt = now
 	}
-	awaited := slices.ContainsFunc(r.missing, func(m voter) bool { return m.id != lost })
+	awaited := slices.ContainsFunc(r.missing, func(other voter) bool { return other.id != lost })
 	return !awaited || now.Sub(r.majorityAt) >= stragglerTimeout
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Throttle allows Most events a second, or one if Most is 0.
+// Throttle limits how often one kind of message is logged: Most times a second, or once if Most is 0.
 type Throttle struct {
 	Most int
 
