@@ -76,8 +76,8 @@ func (c *Conn) Handshake() error {
 // once a minute. Such a client ends the handshake with an alert, which crypto/tls returns as a
 // "remote error". err is the result of any handshake, and may be nil.
 func (k *Keeper) reportDistrust(c *Conn, err error) {
-	var remote *net.OpError
-	if !errors.As(err, &remote) || remote.Op != "remote error" || !strings.Contains(remote.Error(), "certificate") {
+	remote, ok := errors.AsType[*net.OpError](err)
+	if !ok || remote.Op != "remote error" || !strings.Contains(remote.Error(), "certificate") {
 		return
 	}
 	k.metrics.refused.WithLabelValues(c.port).Inc()

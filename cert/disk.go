@@ -69,10 +69,8 @@ func (f *File) hasKey() bool {
 
 // checkKeys returns an error if f has only the public certificates, which applications get.
 func (f *File) checkKeys(path string) error {
-	for _, a := range f.authorities {
-		if a.key == nil {
-			return fmt.Errorf("cluster file %s has no key: it is the output of `onced cert ca`, for applications. Nodes need the file that `onced cert init` made", path)
-		}
+	if slices.ContainsFunc(f.authorities, func(a authority) bool { return a.key == nil }) {
+		return fmt.Errorf("cluster file %s has no key: it is the output of `onced cert ca`, for applications. Nodes need the file that `onced cert init` made", path)
 	}
 	return nil
 }

@@ -21,7 +21,6 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
-	"slices"
 	"time"
 )
 
@@ -151,21 +150,6 @@ func (f *File) Fingerprints() (all []string) {
 }
 
 func (a authority) fingerprint() string { return (&File{[]authority{a}}).Digest() }
-
-// missingIn returns the name of an authority whose fingerprint is not in trusted, although it signs
-// the certificates of nodes now, or will after the next Rotate. If there is none, it returns "".
-func (f *File) missingIn(trusted []string) string {
-	needed := f.authorities[:1]
-	if f.Step() == Introduced {
-		needed = f.authorities
-	}
-	for _, a := range needed {
-		if !slices.Contains(trusted, a.fingerprint()) {
-			return a.cert.Subject.CommonName
-		}
-	}
-	return ""
-}
 
 // Authorities returns the certificates that nodes and applications with the file trust. The first
 // one signs.

@@ -111,5 +111,6 @@ func (i *issuer) forClient(name string, local net.Addr, known []net.IP) (*tls.Ce
 // isHostName reports whether name can be that of a host, and is no IP address.
 func isHostName(name string) bool {
 	const allowed = "abcdefghijklmnopqrstuvwxyz0123456789-_."
-	return name != "" && len(name) <= 253 && strings.Trim(name, allowed) == "" && !strings.Contains(name, "..") && name[0] != '.' && net.ParseIP(name) == nil
+	emptyLabel := name == "" || name[0] == '.' || strings.Contains(name, "..")
+	return !emptyLabel && len(name) <= 253 && strings.Trim(name, allowed) == "" && net.ParseIP(name) == nil
 }

@@ -5,9 +5,11 @@ import (
 	"cmp"
 	"crypto/subtle"
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -212,7 +214,17 @@ func (k *Keeper) UntrustedAuthority(trusted []string) string {
 	if k == nil || k.issuer.Load() == nil {
 		return ""
 	}
-	return k.issuer.Load().file.missingIn(trusted)
+	f := k.issuer.Load().file
+	needed := f.authorities[:1]
+	if f.Step() == Introduced {
+		needed = f.authorities
+	}
+	for _, a := range needed {
+		if !slices.Contains(trusted, a.fingerprint()) {
+			return a.cert.Subject.CommonName
+		}
+	}
+	return ""
 }
 
 // Mode returns what the ports for the API and for peers accept: "on" for TLS, "off" for plain text,
@@ -232,14 +244,10 @@ func (k *Keeper) Mode() string {
 // to the server name ClusterName. onced's own commands use that name, and send the secret only
 // after the node has shown a certificate of the cluster. conn is nil for plain text. k may be nil.
 func (k *Keeper) IsOperator(conn *tls.ConnectionState, secret string) bool {
-	if k == nil {
+	if k == nil || k.issuer.Load() == nil || conn == nil || conn.ServerName != ClusterName {
 		return false
 	}
-	i := k.issuer.Load()
-	if i == nil || conn == nil || conn.ServerName != ClusterName {
-		return false
-	}
-	for _, known := range i.operators {
+	for _, known := range k.issuer.Load().operators {
 		if subtle.ConstantTimeCompare(known, []byte(secret)) == 1 {
 			return true
 		}
@@ -317,19 +325,18 @@ const (
 // soon: within 30 days or, if it is valid for less than 90, in the last third of its time.
 func (k *Keeper) checkExpiry() {
 	for _, w := range k.files {
-		name, from, until := "http", time.Time{}, time.Time{}
+		var name string
+		var c *x509.Certificate
 		if w.name == k.cfg.File {
-			first := k.issuer.Load().file.authorities[0].cert
-			name, from, until = "cluster", first.NotBefore, first.NotAfter
+			name, c = "cluster", k.issuer.Load().file.authorities[0].cert
 		} else {
-			leaf := k.configured.Load().Leaf
-			from, until = leaf.NotBefore, leaf.NotAfter
+			name, c = "http", k.configured.Load().Leaf
 		}
-		left := until.Sub(k.cfg.now())
+		left := c.NotAfter.Sub(k.cfg.now())
 		k.metrics.expires.WithLabelValues(name).Set(left.Seconds())
-		if left < min(warnBeforeExpiry, until.Sub(from)/3) && time.Since(w.warnedAt) >= warnInterval {
+		if left < min(warnBeforeExpiry, c.NotAfter.Sub(c.NotBefore)/3) && time.Since(w.warnedAt) >= warnInterval {
 			w.warnedAt = time.Now()
-			k.cfg.Log.Warn("a certificate expires soon: replace it", "certificate", name, "file", w.name, "expires", until)
+			k.cfg.Log.Warn("a certificate expires soon: replace it", "certificate", name, "file", w.name, "expires", c.NotAfter)
 		}
 	}
 }

@@ -55,8 +55,7 @@ func nodeOf(c *x509.Certificate) (id, digest string) {
 	if len(c.URIs) != 1 || c.URIs[0].Scheme != nodeScheme {
 		return "", ""
 	}
-	rest, _ := strings.CutPrefix(c.URIs[0].Opaque, nodePrefix)
-	id, digest, _ = strings.Cut(rest, ":")
+	id, digest, _ = strings.Cut(strings.TrimPrefix(c.URIs[0].Opaque, nodePrefix), ":")
 	return id, digest
 }
 

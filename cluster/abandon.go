@@ -11,8 +11,8 @@ import (
 // the claim c may have been granted, and would hold the key for nothing. So abandon releases that
 // grant in the background. The state machine refuses this if a retry has received the same grant.
 func (cm *committer) abandon(c *fsm.Command, cause error) {
-	var failure *unavailable
-	if c.Kind != fsm.Kind_CLAIM || !errors.As(cause, &failure) || !failure.maybeApplied {
+	failure, ok := errors.AsType[*unavailable](cause)
+	if c.Kind != fsm.Kind_CLAIM || !ok || !failure.maybeApplied {
 		return
 	}
 	requestID, places := c.RequestId, c.Places() // the key, in each namespace that may have its record
@@ -36,7 +36,9 @@ func (cm *committer) releaseUnused(requestID []byte, place fsm.Key) bool {
 		return false
 	}
 	rec := r.outcome.Record
-	if r.outcome.Code != fsm.Code_OK || rec.GetState() == fsm.State_COMPLETED || rec.GetAnswered() || rec.GetFailed() || string(rec.GetRequestId()) != string(requestID) {
+	ours := r.outcome.Code == fsm.Code_OK && string(rec.GetRequestId()) == string(requestID)
+	used := rec.GetState() == fsm.State_COMPLETED || rec.GetAnswered() || rec.GetFailed() // a client has received the grant
+	if !ours || used {
 		return true
 	}
 	_, _ = cm.commit(cm.context, &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: place.Namespace, Key: place.Key, Fence: rec.Fence, Unanswered: true})

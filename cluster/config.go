@@ -119,10 +119,7 @@ func (c Config) addrMistakes() (m config.Mistakes) {
 }
 
 func (c Config) peerMistakes() (m config.Mistakes) {
-	if len(c.Peers) == 0 {
-		return nil
-	}
-	ids, addrs, self := map[string]bool{}, map[string]bool{}, false
+	ids, addrs := map[string]bool{}, map[string]bool{}
 	for _, p := range c.Peers {
 		m.Add(!peer.ValidID(p.ID), "peers", "peer id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", p.ID)
 		err := checkAddr(p.Addr)
@@ -130,10 +127,9 @@ func (c Config) peerMistakes() (m config.Mistakes) {
 		m.Add(ids[p.ID], "peers", "peer %s is listed twice", p.ID)
 		m.Add(addrs[p.Addr], "peers", "peer address %s is listed twice", p.Addr)
 		ids[p.ID], addrs[p.Addr] = true, true
-		self = self || p.ID == c.NodeID
 		m.Add(p.ID == c.NodeID && p.Addr != c.RaftAdvertise, "peers", "peer list gives this node (%s) the address %s, but its raft address is %s: make them the same", p.ID, p.Addr, c.RaftAdvertise)
 	}
-	m.Add(!self && !c.AwaitBootstrap, "peers", "peer list does not name this node (%s): list every node in --peers, this one too, by its --node-id", c.NodeID)
+	m.Add(len(c.Peers) > 0 && !ids[c.NodeID] && !c.AwaitBootstrap, "peers", "peer list does not name this node (%s): list every node in --peers, this one too, by its --node-id", c.NodeID)
 	return m
 }
 

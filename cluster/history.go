@@ -86,21 +86,21 @@ func (h *leaderHistory) noteElected(term uint64) {
 // what this node knows now, and dead is the last leader that it found dead. Nothing is noted if the
 // leader is only transferring leadership.
 func (h *leaderHistory) noteLost(v election.View, dead election.Probe) {
-	heard, leader := v.Heard, v.Leader
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.lastLeader == h.cfg.NodeID && leader != "" && leader != h.lastLeader {
+	if h.lastLeader == h.cfg.NodeID && v.Leader != "" && v.Leader != h.lastLeader {
 		// This node's successor is lost before it has announced itself here.
-		h.lastLeader, h.lostAt = leader, time.Time{}
+		h.lastLeader, h.lostAt = v.Leader, time.Time{}
 	}
+	foundDead := v.Heard.Before(dead.At) && (dead.Term == v.Term || dead.Leader == h.lastLeader)
 	switch {
 	case !h.lostAt.IsZero(): // already noted
-	case heard.Before(dead.At) && (dead.Term == v.Term || dead.Leader == h.lastLeader):
+	case foundDead:
 		h.lastLeader, h.lostAt = dead.Leader, dead.At // a leader may die before it has announced itself here
 	case h.lastLeader == h.cfg.NodeID: // it has just lost its majority
 		h.lostAt = time.Now()
-	case time.Since(heard) >= TimeoutsOf(h.cfg.Profile).Heartbeat: // it has fallen silent
-		h.lostAt = heard
+	case time.Since(v.Heard) >= TimeoutsOf(h.cfg.Profile).Heartbeat: // it has fallen silent
+		h.lostAt = v.Heard
 	}
 }
 

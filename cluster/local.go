@@ -78,10 +78,11 @@ func (l *local) authenticate(secret string) *fsm.Token {
 	if !ok {
 		now = math.MaxInt64 // only tokens that never expire are accepted
 	}
-	if token := l.state.Authenticate(secret, now); token != nil && !(behind && l.unapplied.tokens[token.Id]) {
-		return token
+	token := l.state.Authenticate(secret, now)
+	if token != nil && behind && l.unapplied.tokens[token.Id] {
+		return nil
 	}
-	return nil
+	return token
 }
 
 // behindLog reports whether the state is still older than the log was at the start.

@@ -263,8 +263,7 @@ func (ms *membership) canSpare(ctx context.Context, id string) error {
 			return nil
 		case !ms.raft.leads():
 			return errNotLeader
-		}
-		if ms.backOff(ctx, tries, nil) != nil {
+		case ms.backOff(ctx, tries, nil) != nil:
 			return &unavailable{}
 		}
 	}

@@ -118,13 +118,9 @@ func (n *Node) registerGauges() {
 		return float64(first)
 	})
 	gauge("log_write_stalled_seconds", "How long the current log write has hung.", nil, func() float64 { return n.storage.logs.Stalled().Seconds() })
-	for name, read := range map[string]func() int64{
-		"claimed":   func() int64 { return n.state.Meta().Claimed },
-		"completed": func() int64 { return n.state.Meta().Completed },
-		"unknown":   func() int64 { return n.state.Meta().Unknown },
-	} {
-		gauge("records", "Records by state.", prometheus.Labels{"state": name}, func() float64 { return float64(read()) })
-	}
+	gauge("records", "Records by state.", prometheus.Labels{"state": "claimed"}, func() float64 { return float64(n.state.Meta().Claimed) })
+	gauge("records", "Records by state.", prometheus.Labels{"state": "completed"}, func() float64 { return float64(n.state.Meta().Completed) })
+	gauge("records", "Records by state.", prometheus.Labels{"state": "unknown"}, func() float64 { return float64(n.state.Meta().Unknown) })
 	gauge("keys_blocked", "Keys that nobody may claim until their outcome is settled. NaN during an upgrade from a release that does not list them.", nil, func() float64 {
 		if meta := n.state.Meta(); meta.ListsBlocked() {
 			return float64(meta.Blocked)

@@ -62,13 +62,14 @@ func (r *readiness) setLeaderApplied(index uint64) {
 	if r.checkLagLocked(applied) != nil {
 		r.caughtUp = false
 	}
-	if applied >= r.goal { // reached: set the next goal
-		r.caughtUp = r.caughtUp || r.goal > 0 && now.Sub(r.goalSetAt) <= caughtUpLag
+	reachedGoal := applied >= r.goal
+	inTime := r.goal > 0 && reachedGoal && now.Sub(r.goalSetAt) <= caughtUpLag
+	if reachedGoal {
 		r.goal, r.goalSetAt = index, now
 	}
 	r.leaderIndex, r.heardAt = index, now
 	r.removed.Store(false)
-	r.caughtUp = r.caughtUp || index > 0 && applied >= index
+	r.caughtUp = r.caughtUp || inTime || index > 0 && applied >= index
 	if r.caughtUp {
 		r.hasState.Store(true) // it stays true if the node falls behind again
 	}

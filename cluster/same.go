@@ -29,14 +29,14 @@ func (d *duplicates) note(c *fsm.Command, o *fsm.Outcome) {
 	earlier, result := o.Record.SameAs(place.Namespace), ""
 	switch {
 	case earlier == fsm.Key{}, o.Repeated, o.Record.GetAttempt() > 1: // no duplicate, or counted before
+		return
 	case o.Code == fsm.Code_SAME_REQUEST:
 		result = "refused"
 	case o.Code == fsm.Code_GRANTED && c.Same.Allow == earlier.Operation():
 		result = "allowed"
 	case o.Code == fsm.Code_GRANTED:
 		result = "warned"
-	}
-	if result == "" {
+	default:
 		return
 	}
 	d.count(c, result)

@@ -132,17 +132,19 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	leadership := n.Leadership()
 	s.Leader, s.Term = leadership.Leader, leadership.Term
 	servers := n.raft.servers()
-	nodes, gateways := make([]NodeStatus, len(servers)), make([][]reportedGateway, len(servers))
+	s.Nodes = make([]NodeStatus, len(servers))
+	gateways := make([][]reportedGateway, len(servers))
 	question := ping{Gateways: true}
-	if slices.ContainsFunc(n.state.Tokens(), func(t *fsm.Token) bool { return len(t.Secrets) > 1 || t.ExpiresAt != 0 }) {
+	hasExpiringSecret := func(t *fsm.Token) bool { return len(t.Secrets) > 1 || t.ExpiresAt != 0 }
+	if slices.ContainsFunc(n.state.Tokens(), hasExpiringSecret) {
 		question.Uses = new(n.uses.known()) // a secret that expires may be in use at another node
 	}
 	var asking sync.WaitGroup
 	for i, srv := range servers {
-		asking.Go(func() { nodes[i], gateways[i] = n.nodeStatus(ctx, srv, question) })
+		asking.Go(func() { s.Nodes[i], gateways[i] = n.nodeStatus(ctx, srv, question) })
 	}
 	asking.Wait()
-	s.Nodes, s.Gateways, s.EndingTokens = nodes, latestReports(gateways), endingSecrets(n.Tokens(), n.uses.known(), n.Now())
+	s.Gateways, s.EndingTokens = latestReports(gateways), endingSecrets(n.Tokens(), n.uses.known(), n.Now())
 	for i, g := range s.Gateways {
 		if len(g.Authorities) > 0 { // gateways without TLS, and those of 0.2.0, do not say
 			s.Gateways[i].Missing = n.cfg.Certificates.UntrustedAuthority(g.Authorities)

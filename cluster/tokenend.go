@@ -49,7 +49,8 @@ func endingSecrets(tokens []*fsm.Token, uses TokenUses, now int64) (ending []End
 			ending = append(ending, EndingToken{t.Name, OldSecret, Stamp(ends), Stamp(used)})
 		}
 		notice := min(expiryNotice.Milliseconds(), (t.ExpiresAt-t.CreatedAt)/3)
-		if used := uses.Last[t.Id]; t.ExpiresAt != 0 && t.ExpiresAt-now < notice && now-used < tokenInUse.Milliseconds() {
+		expiresSoon := t.ExpiresAt != 0 && t.ExpiresAt-now < notice
+		if used := uses.Last[t.Id]; expiresSoon && now-used < tokenInUse.Milliseconds() {
 			ending = append(ending, EndingToken{t.Name, CurrentSecret, Stamp(t.ExpiresAt), Stamp(used)})
 		}
 	}

@@ -111,8 +111,7 @@ func (t *transfers) awaitTargets(ctx context.Context, to string) ([]raft.Server,
 			return nil, errNotLeader
 		case err == nil, errors.Is(err, errNoTarget), errors.Is(err, raftfix.ErrTransferFailed):
 			return targets, err
-		}
-		if t.backOff(ctx, tries, nil) != nil {
+		case t.backOff(ctx, tries, nil) != nil:
 			return nil, err
 		}
 	}

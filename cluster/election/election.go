@@ -123,12 +123,12 @@ func (e *Election) observe(now time.Time, v View) {
 
 // Next returns how long after a Step the next Tick is due.
 func (e *Election) Next(now time.Time, v View) time.Duration {
-	switch silentIn := v.Heard.Add(e.heartbeat).Sub(now); {
-	case e.round != nil:
+	leaderless := e.Leaderless(now, v)
+	silentIn := v.Heard.Add(e.heartbeat).Sub(now) // until the leader counts as silent
+	switch {
+	case e.round != nil, leaderless && now.Sub(e.leaderlessSince) < eagerTime:
 		return askInterval
-	case e.Leaderless(now, v) && now.Sub(e.leaderlessSince) < eagerTime:
-		return askInterval
-	case e.Leaderless(now, v):
+	case leaderless:
 		return max(e.askAt.Sub(now), pingInterval/4)
 	case v.Leader == e.id, silentIn <= 0: // this node leads, or its raft is busy
 		return pingInterval / 4
@@ -145,9 +145,9 @@ func (e *Election) Leaderless(now time.Time, v View) bool {
 	if v.Leader == e.id {
 		return false
 	}
-	return v.Leader == "" ||
-		e.dead.Leader == v.Leader && e.dead.Term == v.Term && v.Heard.Before(e.dead.At) ||
-		now.Sub(v.Heard) >= e.heartbeat && !v.Busy
+	dead := e.dead.Leader == v.Leader && e.dead.Term == v.Term && v.Heard.Before(e.dead.At)
+	silent := now.Sub(v.Heard) >= e.heartbeat && !v.Busy
+	return v.Leader == "" || dead || silent
 }
 
 // Dead returns the last leader that was found dead, or zero.
@@ -199,11 +199,12 @@ func (e *Election) answer(now time.Time, v View, c Asked) PreVote {
 	if v.Term > c.Term || !e.Leaderless(now, v) || e.electing(now, v) {
 		return Refused
 	}
-	order := v.Log.compare(c.Position)
+	longerLog := v.Log.compare(c.Position) > 0
+	winsTie := v.Log == c.Position && e.id < c.From
 	switch {
-	case (order > 0 || order == 0 && e.id < c.From) && v.Fitness == Fit && slices.Contains(v.Voters, e.id):
+	case (longerLog || winsTie) && v.Fitness == Fit && slices.Contains(v.Voters, e.id):
 		return Better
-	case order > 0:
+	case longerLog:
 		return Refused
 	}
 	e.grantedAt = now

@@ -38,7 +38,8 @@ type voter struct {
 
 // campaign begins, continues or ends a round, while the node has no leader.
 func (e *Election) campaign(now time.Time, v View) (actions []Action) {
-	if !e.MayStand(now, v) || !slices.Contains(v.Voters, e.id) || e.round != nil && e.round.Term != v.Term {
+	outdated := e.round != nil && e.round.Term != v.Term
+	if outdated || !e.MayStand(now, v) || !slices.Contains(v.Voters, e.id) {
 		e.endRound(now)
 		return nil
 	}

@@ -2,6 +2,7 @@
 package loglimit
 
 import (
+	"maps"
 	"sync"
 	"time"
 )
@@ -33,11 +34,7 @@ func (l *Limiter) Allow(event string) bool {
 		return false
 	}
 	if len(l.last) >= maxEvents {
-		for old, last := range l.last {
-			if now.Sub(last) >= l.every {
-				delete(l.last, old)
-			}
-		}
+		maps.DeleteFunc(l.last, func(_ string, last time.Time) bool { return now.Sub(last) >= l.every })
 		if len(l.last) >= maxEvents {
 			return false
 		}
