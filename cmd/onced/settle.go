@@ -344,7 +344,8 @@ func excerpts(a, b []byte) (string, string) {
 // would get the same answer later, and after "none" it lets a retry run. So the service may only
 // answer "none" if it then refuses the request that it works on.
 func (t *settleCheck) askWhileRunning(ctx context.Context) (string, error) {
-	inTime := 0
+	const clearlyLater = 100 * time.Millisecond // more than a busy machine delays an answer
+	askedDuringWork := 0
 	for part := range 3 {
 		t.nextOperation()
 		var ran *serviceAnswer
@@ -375,11 +376,13 @@ func (t *settleCheck) askWhileRunning(ctx context.Context) (string, error) {
 		} else {
 			t.expect("one")
 		}
-		if ran.at.Sub(asked) > t.askTook+5*time.Millisecond { // the service answered while it worked on the request
-			inTime++
+		// "pending" proves that the service was at work. A service that makes the question wait
+		// for the request cannot say so: there, only the time shows it.
+		if a.outcome == "pending" || ran.at.Sub(asked) > t.askTook+clearlyLater {
+			askedDuringWork++
 		}
 	}
-	if t.slow = inTime > 1; !t.slow {
+	if t.slow = askedDuringWork > 1; !t.slow {
 		return fmt.Sprintf("not tried: a question about a request that the service works on, since it answers in %v. Have it take a second, such as by a slow card processor", t.ran.took.Round(time.Millisecond)), nil
 	}
 	return "ok: asked about requests that it works on, the service does not say that nothing was done", nil

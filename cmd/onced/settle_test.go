@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
@@ -25,6 +26,7 @@ type askableRow struct {
 	refused int
 	begun   bool
 	status  string // of the answer, once there is one
+	asked   chan struct{}
 }
 
 const askableBody = "charged"
@@ -32,14 +34,28 @@ const askableBody = "charged"
 func (s *askable) rowOf(r *http.Request) (row *askableRow, fence int) {
 	name := r.Header.Get("Onced-Operation")
 	if s.rows[name] == nil {
-		s.rows[name] = new(askableRow)
+		s.rows[name] = &askableRow{asked: make(chan struct{}, 1)}
 	}
 	fence, _ = strconv.Atoi(r.Header.Get("Onced-Fence"))
 	return s.rows[name], fence
 }
 
-// ServeHTTP does the work of /charges, which takes half a second, and answers questions at
-// /charges/outcome.
+// work takes as long as the check's nth request needs.
+func (row *askableRow) work(ctx context.Context, n int) {
+	switch n {
+	case 2: // the check learns from it how long the work takes
+		time.Sleep(500 * time.Millisecond)
+	case 3, 4, 5: // it asks about these
+		select {
+		case <-row.asked:
+		case <-ctx.Done():
+		}
+	case 6: // it hangs up on this one
+		<-ctx.Done()
+	}
+}
+
+// ServeHTTP does the work of /charges, and answers questions at /charges/outcome.
 func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -49,6 +65,10 @@ func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if r.URL.Path == "/charges/outcome" {
 		s.outcome(w, r, row, fence)
+		select {
+		case row.asked <- struct{}{}:
+		default:
+		}
 		return
 	}
 	s.requests++
@@ -72,11 +92,10 @@ func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	row.begun = s.fault != "begins unseen"
-	if s.fault != "fast" {
+	if n := s.requests; s.fault != "fast" {
 		s.mu.Unlock()
-		select {
-		case <-time.After(500 * time.Millisecond):
-		case <-r.Context().Done():
+		row.work(r.Context(), n)
+		if r.Context().Err() != nil {
 			time.Sleep(50 * time.Millisecond) // a rollback takes time
 		}
 		s.mu.Lock()
