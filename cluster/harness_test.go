@@ -77,6 +77,7 @@ func (c *testCluster) config(i int) Config {
 	if c.tune != nil {
 		c.tune(&cfg)
 	}
+	cfg.logOptions.SegmentBytes = 1 << 20 // a start fills two with zeros
 	return cfg
 }
 

@@ -150,7 +150,7 @@ func (f *follower) mayStand() {
 
 func openLog(t *testing.T) *logstore.Store {
 	t.Helper()
-	s, err := logstore.Open(t.TempDir(), logstore.Options{})
+	s, err := logstore.Open(t.TempDir(), logstore.Options{SegmentBytes: 1 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}
