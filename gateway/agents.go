@@ -86,10 +86,10 @@ var agentCodes = map[string]string{
 const operatorRetryAfter = 60
 
 // statusOf returns the status of an error. In both protocols 503 means that the same request may be
-// sent again. An agent takes any 409 or 422 for an error of the protocol, so no other error may
-// have that status.
-func (c *protocol) statusOf(p *rules.Problem) int {
-	status, defined := c.statuses[p.Slug]
+// sent again. To an agent, 409 and 422 always mean one of the errors that its protocol defines. So
+// other errors with these statuses get 400.
+func (proto *protocol) statusOf(p *rules.Problem) int {
+	status, defined := proto.statuses[p.Slug]
 	switch {
 	case defined:
 		return status
@@ -104,8 +104,8 @@ func (c *protocol) statusOf(p *rules.Problem) int {
 }
 
 // refuse sends p to the agent, with the status and the body that its protocol expects.
-func (c *protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
-	status := c.statusOf(p)
+func (proto *protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
+	status := proto.statusOf(p)
 	after := p.RetryAfter
 	if after == 0 && (status == http.StatusServiceUnavailable || p.Is(rules.OutcomeUnknown) || p.Is(rules.CredentialChanged)) {
 		after = operatorRetryAfter
@@ -114,14 +114,14 @@ func (c *protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
 		}
 	}
 	code := cmp.Or(agentCodes[p.Slug], strings.ReplaceAll(p.Slug, "-", "_"))
-	body, _ := rules.EncodeJSON(c.body(status, code, p.Detail)) // strings can always be encoded
+	body, _ := rules.EncodeJSON(proto.body(status, code, p.Detail)) // strings can always be encoded
 	(&rules.Problem{Status: status, RetryAfter: after}).WriteAs(w, "application/json", body)
 }
 
 // echoedHeaders returns the headers of a request that agents expect in every answer, also in those
 // of the service and in replays.
-func (c *protocol) echoedHeaders(request http.Header) http.Header {
-	if c == nil {
+func (proto *protocol) echoedHeaders(request http.Header) http.Header {
+	if proto == nil {
 		return nil
 	}
 	all := http.Header{}

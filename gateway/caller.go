@@ -20,16 +20,16 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// With the setting caller-url, the gateway asks the service who the caller is, by a GET that we call
-// a question. The caller's id becomes the namespace of its keys (namespace.go). So that stays the
-// same when a token is renewed, and only the service checks credentials:
+// With the setting caller-url, the gateway asks the service who the caller is. We call this GET a
+// question. The caller's id becomes the namespace, which says whose a key is (namespace.go). So a
+// key is still found after its caller's token was renewed, and only the service checks credentials:
 //
 //	12:00:00  POST /charges with token 1   GET /me with token 1 is answered {"sub":"7"}. The request runs
 //	12:00:02  another key, with token 1    the id is used again without a question, for 60 s
 //	12:00:05  the retry, with token 2      GET /me with token 2 is answered {"sub":"7"}. It is replayed
 //
-// If the service does not name the caller, the request is refused. In any other namespace it could
-// run a second time.
+// If the service does not name the caller, the request is refused. With a fallback namespace, a
+// retry would not find its key, and would run a second time.
 
 // CallerNamespace is the word in Settings.Namespace that stands for the id from caller-url.
 const CallerNamespace = "caller"
@@ -44,12 +44,12 @@ const (
 
 // callers asks who callers are, and remembers the answers.
 type callers struct {
-	pools        map[string]*pool.Pool // for each caller-url of another host
+	pools        map[string]*pool.Pool // by caller-url, if that names a host. A mere path goes to the service
 	timeout, ttl time.Duration         // callerTimeout and callerTTL. Tests set shorter times
 
 	mu sync.Mutex
-	// recent and older are the two halves of the cache, by the digest of the question. When recent is
-	// full, it replaces older.
+	// recent and older are the two halves of the cache, by digestOfQuestion. New questions go into
+	// recent. When that is full, it replaces older.
 	recent, older map[[sha256.Size]byte]*callerQuestion
 }
 
@@ -112,36 +112,36 @@ func (s Settings) callerHeaders() []string {
 // identify the caller: they are part of the cache key, so any other would cause more misses.
 func (g *Gateway) callerRequest(x *exchange) (*http.Request, error) {
 	h := http.Header{}
-	take := func(name string) {
+	copyHeader := func(name string) {
 		if values := x.r.Header.Values(name); strings.Join(values, "") != "" {
 			h[http.CanonicalHeaderKey(name)] = values
 		}
 	}
 	for _, name := range x.route.callerHeaders() {
-		take(name)
+		copyHeader(name)
 	}
 	if len(h) == 0 {
 		return nil, wire.Unauthenticated.With("send your credentials in the header " + strings.Join(x.route.callerHeaders(), " or ") + ": they say whose key this is")
 	}
-	for _, s := range x.route.namespace {
+	for _, s := range x.route.namespace { // the other parts of the namespace, such as the tenant's header
 		switch s.kind {
 		case "authorization", "header":
-			take(cmp.Or(s.name, "Authorization"))
+			copyHeader(cmp.Or(s.name, "Authorization"))
 		case "cookie":
-			take("Cookie")
+			copyHeader("Cookie")
 		}
 	}
-	take("X-Forwarded-Host")
-	take("X-Forwarded-Proto")
+	copyHeader("X-Forwarded-Host")
+	copyHeader("X-Forwarded-Proto")
 	setForwardedOrigin(h, x.r)
 	if h["User-Agent"] == nil {
 		h["User-Agent"] = nil // without this entry net/http adds its own
 	}
-	at, err := url.Parse(x.route.CallerURL)
+	target, err := url.Parse(x.route.CallerURL)
 	if err != nil { // Mistakes has reported it
 		return nil, err
 	}
-	return &http.Request{Method: http.MethodGet, URL: at, Host: cmp.Or(at.Host, x.r.Host), Header: h}, nil
+	return &http.Request{Method: http.MethodGet, URL: target, Host: cmp.Or(target.Host, x.r.Host), Header: h}, nil
 }
 
 // digestOfQuestion returns the cache key of a question: a hash of r, and of the setting caller-id.
@@ -164,7 +164,7 @@ func (c *callers) question(digest [sha256.Size]byte) (q *callerQuestion, isNew b
 	if len(c.recent) >= maxCallers {
 		c.recent, c.older = map[[sha256.Size]byte]*callerQuestion{}, c.recent
 	}
-	q = &callerQuestion{askedAt: time.Now(), answered: make(chan struct{}), refusal: rules.Internal}
+	q = &callerQuestion{askedAt: time.Now(), answered: make(chan struct{}), refusal: rules.Internal} // until askCaller has an answer
 	c.recent[digest] = q
 	return q, true
 }

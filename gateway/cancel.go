@@ -16,11 +16,11 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-const maxCancellationBody = 16 << 10
-
-// cancelKey lets a client cancel a key: while it is cancelled, no request with that key runs. The
-// client sends a POST to rules.CancelPath. Its body names the request to cancel, which determines
-// the route and the namespace. So once the body is read, x is handled like that request.
+// cancelKey lets a client cancel a key: while it is cancelled, no request with that key runs.
+//
+// The client sends a POST to rules.CancelPath, with the key and the credentials of the request to
+// cancel. The body names that request: {"method":"POST","path":"/charges"}. From then on x stands
+// for it, so that x gets the same route and the same namespace (whose key it is).
 func (g *Gateway) cancelKey(x *exchange) error {
 	switch x.r.Method {
 	case http.MethodOptions:
@@ -64,7 +64,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 		return err
 	}
 	defer done()
-	if !g.Begin() {
+	if !g.Begin() { // Close waits for End
 		return rules.Unavailable.With("this node is stopping: nothing was cancelled, repeat the request at another")
 	}
 	defer g.End()
@@ -77,6 +77,8 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	rules.SendCancelled(x.w, x.rawKey, cancelled.Left, x.w.pages)
 	return nil
 }
+
+const maxCancellationBody = 16 << 10
 
 // allowCancellation answers the preflight by which a browser asks whether a page may send the
 // cancellation. The service cannot answer it, as it does not know this path.
@@ -99,8 +101,8 @@ func (g *Gateway) allowCancellation(x *exchange) {
 // for an attempt that holds the key, and the service is asked about an unknown outcome.
 type cancellation struct {
 	*attempt
-	// restoredFence is 0, unless the key's record may have been lost when the cluster was restored
-	// from a backup. Then it is a fence above that of any lost attempt.
+	// restoredFence is usually 0. But after a restore from a backup, a key without a record may have
+	// had an attempt whose record is lost. Then it is a fence (the number of a claim) above all lost ones.
 	restoredFence uint64
 	// ranWith is the status that the service gave such a lost attempt, once it has said so, or 0.
 	ranWith atomic.Int32
@@ -132,31 +134,34 @@ func (c *cancellation) command() *fsm.Command {
 	}
 }
 
-// UnknownAttempt implements engine.Keys. After a restore, the attempt that may have run has no
-// record, so the service is asked with restoredFence. If it says that nothing was done, the key is
-// cancelled. Any other answer records nothing.
+// UnknownAttempt implements engine.Keys. It returns how to ask the service what became of an earlier
+// attempt, and whether that is possible.
+//
+// After a restore that attempt has no record, so we make one up with restoredFence. If the service
+// says that nothing was done, the key is cancelled. If it says that the work was done, nothing is
+// recorded, and the next Claim reports ranWith.
 func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	if c.restoredFence == 0 {
 		return c.attempt.UnknownAttempt(ctx)
 	}
 	repeat, err := c.headersToRepeat(c.request) // the cancellation's headers stand for those of the request
 	headerMissing := slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
-	earlier, command := *c.attempt, c.command()
-	earlier.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Repeat: repeat}}
+	lost, command := *c.attempt, c.command()
+	lost.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Repeat: repeat}}
 	command.Fence = c.restoredFence
 	ask := func(ctx context.Context) (*rules.Answer, error) {
-		f := earlier.ask(ctx)
-		switch f.outcome {
+		found := lost.ask(ctx)
+		switch found.outcome {
 		case "none":
-			_, err := earlier.cluster.Begin(ctx, command, 0)
+			_, err := lost.cluster.Begin(ctx, command, 0)
 			return nil, err
 		case "done":
-			c.ranWith.Store(f.settlement.Response.Status)
+			c.ranWith.Store(found.settlement.Response.Status)
 			return nil, nil
 		case "ignored", "unanswered":
-			earlier.logUnusableAnswer(earlier.log.With("route", earlier.settings.Path, "service", f.text), f)
+			lost.logUnusableAnswer(lost.log.With("route", lost.settings.Path, "service", found.text), found)
 		}
-		return nil, errors.New(f.text)
+		return nil, errors.New(found.text)
 	}
 	// Do not ask if the caller has a JWT: under an earlier one, the request had another operation id.
 	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && err == nil && !headerMissing && command.Subject == nil

@@ -14,8 +14,11 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// attempt is one attempt to run the request of a key. It implements engine.Keys: package engine
-// decides when to claim the key and to renew the lease, and attempt sends these commands.
+// attempt is one attempt to run the request of a key. First it must claim the key in the cluster. A
+// claim lasts for a lease, and has a number, its fence, by which the cluster refuses stale attempts.
+//
+// attempt implements engine.Keys: package engine decides when to claim the key and to renew the
+// lease, and attempt sends these commands.
 type attempt struct {
 	*Gateway
 	fsm.Held           // the key, and its record: that of our claim, or of the attempt that blocks ours
@@ -27,7 +30,7 @@ type attempt struct {
 // claim claims the key, and then runs the request. If the request has run before, claim sends the
 // recorded answer instead.
 func (g *Gateway) claim(x *exchange) error {
-	if !g.Begin() {
+	if !g.Begin() { // Close waits for End
 		return rules.Unavailable.With("this node is stopping: nothing was claimed, repeat the request at another")
 	}
 	defer g.End()
@@ -48,14 +51,14 @@ func (g *Gateway) newAttempt(x *exchange) *attempt {
 	return &attempt{Gateway: g, Held: fsm.Held{Key: x.key}, settings: x.route, request: x, log: wire.Traced(g.log, x.r)}
 }
 
-// answers says which answers of the service to this attempt are final, and after which a retry runs.
+// answers returns the rules that say which answers of the service are final, and which free the key.
 func (a *attempt) answers() rules.Answers {
 	s := a.settings
 	return rules.Answers{Recorded: s.Recorded, NotRecorded: s.NotRecorded, Unknown: s.Unknown, Retry: s.onLapse == fsm.OnLapse_RETRY, MayHaveRun: a.Record.MayHaveRun()}
 }
 
-// explain returns the error for the client. If an earlier attempt left its outcome unknown, the
-// error tells the client to retry in two cases:
+// explain returns the error for the client whose claim failed with err. If an earlier attempt left
+// its outcome unknown, the error tells the client to retry in two cases:
 //   - The service is being asked what became of that attempt.
 //   - Its lease expired only recently, perhaps because the cluster had no majority. The attempt
 //     may still run, or its answer may still be recorded.
@@ -68,7 +71,7 @@ func (a *attempt) explain(err error) error {
 	if !ok || !p.Is(rules.OutcomeUnknown) {
 		return err
 	}
-	unknownSince := a.Record.GetExpiresAt() - a.Record.GetTtl()
+	unknownSince := a.Record.GetExpiresAt() - a.Record.GetTtl() // the record is kept for a ttl from then
 	if _, asked := a.UnknownAttempt(a.Context); asked {
 		p = p.With("the request began, and its outcome is not known yet").UntilSettled()
 	} else if !a.Record.GetFailed() && a.cluster.Now()-unknownSince < (a.settings.Timeout+engine.CommitFor).Milliseconds() {
@@ -141,7 +144,7 @@ func (a *attempt) Claim(ctx context.Context, wait time.Duration) (*rules.Answer,
 	return nil, wire.ProblemOfOutcome(o)
 }
 
-// claimKey claims the key of x in the cluster.
+// claimKey builds the command CLAIM for x, and sends it to the cluster.
 func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration) (*fsm.Outcome, error) {
 	repeat, err := g.headersToRepeat(x)
 	if err != nil {
@@ -157,7 +160,7 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 		g.noteUnprotected(x, x.route.noPurchase)
 	}
 	until := time.Now().Add(wait)
-	if g.cluster.Meta().FeatureLevel < fsm.SpellingLevel {
+	if g.cluster.Meta().FeatureLevel < fsm.SpellingLevel { // a node may still run release 0.1.0
 		if o, err := g.claimAsRelease010(ctx, x, c, until); o.GetCode() != fsm.Code_OUTDATED {
 			return o, err
 		}
@@ -165,11 +168,14 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 	return g.claimWithFingerprints(ctx, x, c, until, g.addFormerNames(x, c)...)
 }
 
-// fingerprinter returns a fingerprint of a request with this body.
+// fingerprinter returns a fingerprint: the hash by which a retry is told from another request.
 type fingerprinter func(*http.Request, []byte) []byte
 
-// claimWithFingerprints sends the claim c with the first fingerprint. While the answer is KEY_REUSED
-// it tries the others, and then all again with the path's trailing slash added or removed.
+// claimWithFingerprints sends the claim c, and sets x.key to where the cluster keeps the key.
+//
+// The answer KEY_REUSED means that the key is stored with another fingerprint. It may still be the
+// same request, hashed by an older release, or redirected from /orders to /orders/. So then each
+// fingerprint is tried in turn, first for the path as sent, and then for rules.OtherSlash.
 func (g *Gateway) claimWithFingerprints(ctx context.Context, x *exchange, c *fsm.Command, until time.Time, fingerprints ...fingerprinter) (o *fsm.Outcome, err error) {
 	for _, r := range []*http.Request{x.r, rules.OtherSlash(x.r)} {
 		for _, fingerprint := range fingerprints {
@@ -185,22 +191,23 @@ func (g *Gateway) claimWithFingerprints(ctx context.Context, x *exchange, c *fsm
 	return o, nil
 }
 
-// UnknownAttempt implements engine.Keys. A service that does not know the earlier attempt would
-// wrongly say that nothing was done. Two rules prevent that:
+// UnknownAttempt implements engine.Keys. It returns how to ask the service what became of the attempt
+// in a.Record, and whether it may be asked. A service that does not know that attempt would wrongly
+// say that nothing was done. Two rules prevent that:
 //
 //   - It is only asked if the route already had the setting settle when that attempt ran.
 //   - It is asked at the settle path of that attempt's route. This request may have another route:
 //     a retry may come to /refunds after a redirect to /refunds/, and a cancellation names any path.
 func (a *attempt) UnknownAttempt(context.Context) (engine.UnknownAttempt, bool) {
-	earlier, from := *a, a.Record.GetOrigin()
+	earlier, origin := *a, a.Record.GetOrigin()
 	earlier.request = nil
 	if x := a.request; x != nil {
-		earlier.settings = a.routeThatRan(from)
-		if earlier.settings == nil && x.r.Method == from.GetMethod() && x.r.URL.EscapedPath() == from.GetPath() {
+		earlier.settings = a.routeThatRan(origin)
+		if earlier.settings == nil && x.r.Method == origin.GetMethod() && x.r.URL.EscapedPath() == origin.GetPath() {
 			earlier.settings = x.route // the route has another pattern now
 		}
 	}
-	return engine.UnknownAttempt{Key: a.Key, Fence: a.Record.GetFence(), Ask: earlier.settle}, from.GetSettles() && earlier.settings != nil && earlier.settings.Settles()
+	return engine.UnknownAttempt{Key: a.Key, Fence: a.Record.GetFence(), Ask: earlier.settle}, origin.GetSettles() && earlier.settings != nil && earlier.settings.Settles()
 }
 
 // Lease implements engine.Keys.

@@ -30,8 +30,9 @@ type exchange struct {
 	formerNamespace string // only for release 0.1.0 (oldreleases.go)
 }
 
-// ServeHTTP answers one request. It passes the request through, or claims its key. Once a request
-// with a key has arrived completely, it runs to its end even if the client disconnects.
+// ServeHTTP answers one request. Without a key, the request is passed through: it is only forwarded.
+// With a key it runs once, and retries get the recorded answer (claim.go). Once such a request has
+// arrived completely, it runs to its end even if the client disconnects.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	removeHTTPUpgrade(r.Header)
 	x := &exchange{w: &responseWriter{ResponseWriter: w, timeout: g.writeTimeout, http10: !r.ProtoAtLeast(1, 1), closeAfter: !hasClearEnd(r)}, r: r}

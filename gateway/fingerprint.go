@@ -16,14 +16,6 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// The input of a fingerprint's hash begins with one of these bytes. It says how the body is
-// compared: as a whole, or part by part if it is multipart. Stored fingerprints depend on the
-// values.
-const (
-	wholeBody = 2
-	byParts   = 3
-)
-
 // fingerprint identifies a request: the same key with another fingerprint is refused. It is a hash
 // of method, path, sorted query, media type and body.
 //
@@ -31,28 +23,36 @@ const (
 // JSON byte by byte. testdata/spellings.json has test cases for both.
 func (rt *route) fingerprint(r *http.Request, body []byte) []byte {
 	kind := byte(wholeBody)
-	media, name, parameters := mediaType(r.Header)
-	if name != "" {
-		if sum, ok := rules.DigestOfParts(name, parameters["boundary"], body); ok {
+	contentType, mediaName, parameters := mediaType(r.Header)
+	if mediaName != "" { // normalize Content-Type
+		if sum, ok := rules.DigestOfParts(mediaName, parameters["boundary"], body); ok {
 			kind, body = byParts, sum
 			delete(parameters, "boundary")
 		}
 		if charset, ok := parameters["charset"]; ok {
 			parameters["charset"] = strings.ToLower(charset)
 		}
-		media = cmp.Or(mime.FormatMediaType(name, parameters), media)
+		contentType = cmp.Or(mime.FormatMediaType(mediaName, parameters), contentType)
 	}
 	if rt.Errors == errorsACP && kind == wholeBody { // ACP (agents.go): bodies are JSON, whatever Content-Type says
-		media, name = "application/json", "application/json"
+		contentType, mediaName = "application/json", "application/json"
 	}
-	if isJSON(name) || rt.KeyField != "" { // a route that reads the key from the body expects JSON, whatever the type
+	if isJSON(mediaName) || rt.KeyField != "" { // a route that reads the key from the body expects JSON, whatever the type
 		body = rt.comparedBody(body)
 	}
 	d := rules.NewDigest()
 	_, _ = d.Write([]byte{kind})
 	return d.Add([]byte(r.Method)).Add([]byte(r.URL.EscapedPath())).Add([]byte(sortedQuery(r.URL.RawQuery))).
-		Add([]byte(media)).Add(body).Sum(nil)
+		Add([]byte(contentType)).Add(body).Sum(nil)
 }
+
+// The input of a fingerprint's hash begins with one of these bytes. It says how the body is
+// compared: as a whole, or part by part if it is multipart. Stored fingerprints depend on the
+// values.
+const (
+	wholeBody = 2
+	byParts   = 3
+)
 
 // mediaType returns Content-Type as it was sent, and parsed. If it is malformed, name is "".
 func mediaType(h http.Header) (sent, name string, parameters map[string]string) {
@@ -77,6 +77,17 @@ func isJSON(media string) bool {
 	return media == "application/json" || strings.HasSuffix(media, "+json")
 }
 
+const formMedia = "application/x-www-form-urlencoded"
+
+// isForm reports whether a body is a form. One that begins like JSON is not, whatever its type says:
+// curl -d calls everything a form.
+func isForm(h http.Header, body []byte) bool {
+	_, media, _ := mediaType(h)
+	text, mistake := wire.JSONText(body)
+	kind := jsontext.Value(text).Kind()
+	return media == formMedia && mistake == "" && kind != '{' && kind != '['
+}
+
 // comparedBody returns the body as it goes into the fingerprint. By default it is unchanged. If the
 // route sets canonical or ignore, valid JSON is put into canonical form, without the ignored fields.
 func (rt *route) comparedBody(body []byte) []byte {
@@ -94,23 +105,23 @@ func (rt *route) comparedBody(body []byte) []byte {
 	return text
 }
 
-// strip returns a JSON value without the fields at these paths. An element of an array becomes null,
-// so that the others keep their places. If arrays is false, paths lead only into objects, and * is a
-// plain name.
-func strip(value jsontext.Value, paths []string, arrays bool, options json.Options) (jsontext.Value, error) {
+// strip returns a JSON value without the fields at these paths, such as sent_at or items.*.trace. An
+// element of an array becomes null, so that the others keep their places. If intoArrays is false,
+// paths lead only into objects, and * is a plain name.
+func strip(value jsontext.Value, paths []string, intoArrays bool, options json.Options) (jsontext.Value, error) {
 	// child removes the ignored parts of a field or an element. It returns nil if the whole is ignored.
 	child := func(name string, v jsontext.Value) jsontext.Value {
-		var inner []string
+		var inner []string // the rest of each path that leads into v
 		for _, path := range paths {
-			if path == name || arrays && path == "*" {
+			if path == name || intoArrays && path == "*" {
 				return nil
 			} else if rest, ok := strings.CutPrefix(path, name+"."); ok {
 				inner = append(inner, rest)
-			} else if rest, ok := strings.CutPrefix(path, "*."); ok && arrays {
+			} else if rest, ok := strings.CutPrefix(path, "*."); ok && intoArrays {
 				inner = append(inner, rest)
 			}
 		}
-		v, _ = strip(v, inner, arrays, options) // it is valid, as the whole is
+		v, _ = strip(v, inner, intoArrays, options) // it is valid, as the whole is
 		return v
 	}
 	switch {
@@ -125,7 +136,7 @@ func strip(value jsontext.Value, paths []string, arrays bool, options json.Optio
 			}
 		}
 		return json.Marshal(fields, options)
-	case len(paths) > 0 && value.Kind() == '[' && arrays:
+	case len(paths) > 0 && value.Kind() == '[' && intoArrays:
 		var elements []jsontext.Value
 		if err := json.Unmarshal(value, &elements, options); err != nil {
 			return nil, err
@@ -138,16 +149,5 @@ func strip(value jsontext.Value, paths []string, arrays bool, options json.Optio
 	return value, nil
 }
 
-// intoArray matches a path that may lead into an array.
+// intoArray matches a path that may lead into an array: one of its names is a number or *.
 var intoArray = regexp.MustCompile(`(^|\.)(\d+|\*)(\.|$)`)
-
-const formMedia = "application/x-www-form-urlencoded"
-
-// isForm reports whether a body is a form. One that begins like JSON is not, whatever its type says:
-// curl -d calls everything a form.
-func isForm(h http.Header, body []byte) bool {
-	_, media, _ := mediaType(h)
-	text, mistake := wire.JSONText(body)
-	kind := jsontext.Value(text).Kind()
-	return media == formMedia && mistake == "" && kind != '{' && kind != '['
-}

@@ -16,6 +16,9 @@ import (
 	"github.com/onced/onced/wire"
 )
 
+// This file decides which headers of a request go to the upstream (an instance of the service), and
+// which headers of its answer are recorded for replays.
+
 // hopByHop are the headers that belong to one connection (RFC 9110, section 7.6.1). Connection may
 // name more.
 var hopByHop = []string{
@@ -59,7 +62,7 @@ func removeHTTPUpgrade(h http.Header) {
 const (
 	// operationHeader has an id that is the same for all attempts of a request.
 	operationHeader = "Onced-Operation"
-	// fenceHeader has the fence of the claim.
+	// fenceHeader has the fence: the number of the attempt's claim, higher than all before it.
 	fenceHeader = "Onced-Fence"
 	// attemptHeader is 1 for the first attempt, and more if an earlier one may have done the work.
 	attemptHeader = "Onced-Attempt"

@@ -16,8 +16,8 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// findKey finds the key. It returns false if there is none, and the route does not require one. If
-// the key is in the body, findKey reads the whole body into memory.
+// findKey sets the idempotency key of x, from a header or from a field of the body. It returns false
+// if there is none, and the route does not require one. To search a body, it reads it into memory.
 func (g *Gateway) findKey(x *exchange) (keyed bool, err error) {
 	if x.route.KeyField == "" {
 		x.key.Key, x.rawKey, err = x.route.parseKey(x.r.Header)
@@ -46,8 +46,8 @@ func (x *exchange) findCancelledKey() (err error) {
 
 // parseKey returns the key in the header of a request: as it is stored, and as it was sent.
 //
-// In ACP a key is any text of up to 255 characters, but the cluster stores only visible ASCII. So a
-// key that other routes refuse, such as "order 7", is stored as hash:… with a hash of the text.
+// The protocol ACP (agents.go) allows any text of up to 255 characters as a key, but the cluster stores
+// only visible ASCII. So on its routes a key such as "order 7" is stored as a hash of the text.
 func (rt *route) parseKey(h http.Header) (key, sent string, err error) {
 	name := rules.KeyHeaderOf(h, rt.KeyHeader)
 	sent = h.Get(name)

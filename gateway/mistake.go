@@ -19,13 +19,11 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// maxBody is the upper limit of MaxRequest and MaxResponse.
-const maxBody = 16 << 20
-
 // Mistakes validates the settings, and returns everything that is wrong with them.
 //
 // Each check is all.Add(isWrong, names, message...). names lists the settings at fault, and the
-// message begins with the first of them. With ".Tolerated = true", a start only warns of it.
+// message begins with the first of them. A mistake stops the gateway from starting. If the check ends
+// in ".Tolerated = true", the gateway only warns. The type Settings (route.go) explains each setting.
 func (s Settings) Mistakes() (all config.Mistakes) {
 	all.Add(s.Key != KeyOptional && s.Key != KeyRequired && s.Key != KeyOff, "key", "key %q: use optional, required or off", s.Key)
 	all.Add(s.OnLapse != "block" && s.OnLapse != "retry", "on-lapse", "on-lapse %q: use block or retry", s.OnLapse)
@@ -75,6 +73,9 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 	return slices.Concat(all, s.settleMistakes(), s.purchaseMistakes(), s.callerMistakes(namespace), s.futileMistakes(namespace))
 }
 
+// maxBody is the upper limit of MaxRequest and MaxResponse.
+const maxBody = 16 << 20
+
 // settleMistakes checks the settings by which the gateway asks the service what became of a request
 // with an unknown outcome.
 func (s Settings) settleMistakes() (all config.Mistakes) {
@@ -85,33 +86,33 @@ func (s Settings) settleMistakes() (all config.Mistakes) {
 		all.Add(slices.Contains(s.Recorded, http.StatusServiceUnavailable), "recorded settle", "recorded 503: it cannot be used with settle, where the service answers 503 to an attempt that comes late: leave out one of them")
 	}
 	all.Add(len(s.Unknown) > 0 && !s.Settles(), "unknown", "unknown %d: only the service can know what became of such a request: name the path where it says so in settle", s.Unknown[:min(len(s.Unknown), 9)])
-	name := http.CanonicalHeaderKey(s.SettleHeader)
-	all.Add(name != "" && !httpguts.ValidHeaderFieldName(name), "settle-header", "settle-header: %q is not a valid header name", name)
-	all.Add(slices.Contains(hopByHop, name) || slices.Contains([]string{"Host", "Content-Length", operationHeader, fenceHeader, attemptHeader}, name),
-		"settle-header", "settle-header %s: it has a meaning of its own: use another, such as Authorization", name)
-	all.Add(name != "" && s.SettleHeaderFile == "", "settle-header", "settle-header %s: name the file with its value in settle-header-file", name)
+	settleHeader := http.CanonicalHeaderKey(s.SettleHeader)
+	all.Add(settleHeader != "" && !httpguts.ValidHeaderFieldName(settleHeader), "settle-header", "settle-header: %q is not a valid header name", settleHeader)
+	all.Add(slices.Contains(hopByHop, settleHeader) || slices.Contains([]string{"Host", "Content-Length", operationHeader, fenceHeader, attemptHeader}, settleHeader),
+		"settle-header", "settle-header %s: it has a meaning of its own: use another, such as Authorization", settleHeader)
+	all.Add(settleHeader != "" && s.SettleHeaderFile == "", "settle-header", "settle-header %s: name the file with its value in settle-header-file", settleHeader)
 	for _, repeated := range s.SettleRepeat {
 		all.Add(!httpguts.ValidHeaderFieldName(repeated), "settle-repeat", "settle-repeat: %q is not a valid header name", repeated)
 		repeated = http.CanonicalHeaderKey(repeated)
 		secret := slices.Contains([]string{"Authorization", "Cookie", "Proxy-Authorization", wire.TokenHeader}, repeated) ||
 			slices.ContainsFunc(s.CallerHeaders, func(credential string) bool { return strings.EqualFold(credential, repeated) })
 		all.Add(secret, "settle-repeat", "settle-repeat %s: it would be stored in plain text: leave it out, and let the gateway show who it is with settle-header", repeated)
-		own := slices.Contains(hopByHop, repeated) || strings.HasPrefix(repeated, "Onced-") || slices.Contains([]string{"Content-Length", "Expect", "Via", name}, repeated)
-		all.Add(own && !secret, "settle-repeat", "settle-repeat %s: the question has a header of that name of its own, or must have none: leave it out", repeated)
+		reserved := slices.Contains(hopByHop, repeated) || strings.HasPrefix(repeated, "Onced-") || slices.Contains([]string{"Content-Length", "Expect", "Via", settleHeader}, repeated)
+		all.Add(reserved && !secret, "settle-repeat", "settle-repeat %s: the question has a header of that name of its own, or must have none: leave it out", repeated)
 	}
 	all.Add(len(s.RepeatedHeaders()) > fsm.MaxRepeated, "settle-repeat", "settle-repeat: %d headers, at most %d", len(s.RepeatedHeaders()), fsm.MaxRepeated)
-	all.Add(name == "" && s.SettleHeaderFile != "", "settle-header-file", "settle-header-file %s: name the header in settle-header", s.SettleHeaderFile)
+	all.Add(settleHeader == "" && s.SettleHeaderFile != "", "settle-header-file", "settle-header-file %s: name the header in settle-header", s.SettleHeaderFile)
 	return all
 }
 
 // callerMistakes checks the settings that recognise a caller whose token was renewed.
 func (s Settings) callerMistakes(namespace sources) (all config.Mistakes) {
 	if s.CallerURL != "" {
-		at, err := url.Parse(s.CallerURL)
-		isPath := err == nil && s.CallerURL[0] == '/' && at.Host == ""
-		isURL := err == nil && (at.Scheme == "http" || at.Scheme == "https") && at.Hostname() != ""
+		target, err := url.Parse(s.CallerURL)
+		isPath := err == nil && s.CallerURL[0] == '/' && target.Host == ""
+		isURL := err == nil && (target.Scheme == "http" || target.Scheme == "https") && target.Hostname() != ""
 		all.Add(!isPath && !isURL, "caller-url", "caller-url %q: use a path of the service, such as /me, or a URL that begins with https:// or http://", s.CallerURL)
-		all.Add(isURL && at.User != nil, "caller-url", "caller-url: leave out user and password: the question has the credentials of the caller")
+		all.Add(isURL && target.User != nil, "caller-url", "caller-url: leave out user and password: the question has the credentials of the caller")
 		all.Add(strings.ContainsAny(s.CallerURL, "#{} "), "caller-url", "caller-url %q: leave out fragment, variables and spaces: it is the same for all callers", s.CallerURL)
 	}
 	all.Add(s.CallerURL == "" && namespace.index(CallerNamespace) >= 0, "namespace", "namespace caller: say in caller-url where the service names the caller, such as /me")
@@ -147,15 +148,15 @@ func (s Settings) SharedMistakes(routes []Route) config.Mistakes {
 const cancelsEverywhere = "for all paths, a cancellation that is meant for another service, or names a path that a proxy rewrites, " +
 	"is answered cancelled although its request has run: set it on the routes that need it"
 
-// unused returns the settings of s that have no effect in any of these routes.
+// unused reports the settings of s that have no effect in any of these routes.
 func (s Settings) unused(routes ...Settings) (all config.Mistakes) {
-	asks := slices.ContainsFunc(routes, func(r Settings) bool {
+	asksCaller := slices.ContainsFunc(routes, func(r Settings) bool {
 		namespace, _ := parseNamespace(r.Namespace) // Mistakes reports the error
 		return namespace.index(CallerNamespace) >= 0
 	})
-	all.Add(s.CallerURL != "" && !asks, "caller-url", "caller-url %s: it has no effect with namespace %s: put caller into the namespace", s.CallerURL, routes[0].Namespace)
-	all.Add(len(s.CallerID) > 0 && s.CallerURL == "" && !asks, "caller-id", "caller-id: it has no effect without caller-url, and caller in the namespace")
-	all.Add(len(s.CallerHeaders) > 0 && s.CallerURL == "" && !asks, "caller-headers", "caller-headers: it has no effect without caller-url, and caller in the namespace")
+	all.Add(s.CallerURL != "" && !asksCaller, "caller-url", "caller-url %s: it has no effect with namespace %s: put caller into the namespace", s.CallerURL, routes[0].Namespace)
+	all.Add(len(s.CallerID) > 0 && s.CallerURL == "" && !asksCaller, "caller-id", "caller-id: it has no effect without caller-url, and caller in the namespace")
+	all.Add(len(s.CallerHeaders) > 0 && s.CallerURL == "" && !asksCaller, "caller-headers", "caller-headers: it has no effect without caller-url, and caller in the namespace")
 	all.Add(len(s.SettleRepeat) > 0 && !slices.ContainsFunc(routes, Settings.Settles), "settle-repeat", "settle-repeat: it has no effect without settle, the path of the question")
 	return all
 }
@@ -180,7 +181,8 @@ func (s Settings) purchaseMistakes() (all config.Mistakes) {
 // emptyName reports whether a name in the path of a field is empty, as in "payment..id".
 func emptyName(path string) bool { return slices.Contains(strings.Split(path, "."), "") }
 
-// Mistakes returns everything that is wrong with the route, including what it inherits from d.
+// Mistakes returns everything that is wrong with the route, including what it inherits from d, the
+// gateway's settings.
 func (r Route) Mistakes(d Settings) config.Mistakes {
 	merged := r.withDefaults(d)
 	all := slices.Concat(merged.Mistakes(), r.unused(merged), r.futileMistakes(merged))
@@ -236,7 +238,7 @@ var variable = regexp.MustCompile(`\{(?:[^{}]|\{[^{}]*\})*\}|/(?::(\w+)|\*+(\w*)
 // withBraces returns the path with all variables in our style: /orders/{id} for /orders/:id.
 func withBraces(path string) string {
 	return variable.ReplaceAllStringFunc(path, func(found string) string {
-		m := variable.FindStringSubmatch(found)
+		m := variable.FindStringSubmatch(found) // groups 1 to 4: the name in :id, *rest, <int:id> and [id]
 		switch {
 		case found[0] == '{':
 			return found

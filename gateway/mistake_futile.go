@@ -22,9 +22,9 @@ func (f *futile) add(bad bool, names, format string, args ...any) {
 	f.Add(bad, names, format, args...).Tolerated = true
 }
 
-// addPath checks the path of a JSON field, such as items.*.sku. several allows the wildcard.
-func (f *futile) addPath(setting, path string, several bool) {
-	why := wire.PathMistake(path, several)
+// addPath checks the path of a JSON field, such as items.*.sku.
+func (f *futile) addPath(setting, path string, allowStar bool) {
+	why := wire.PathMistake(path, allowStar)
 	f.add(why != "" && !emptyName(path), setting, "%s %q: %s", setting, path, why) // Mistakes reports an empty name
 }
 
@@ -46,6 +46,7 @@ func fromCGI(name string) string {
 	return ""
 }
 
+// futileMistakes checks the settings that routes and the gateway have. namespace is s.Namespace, parsed.
 func (s Settings) futileMistakes(namespace sources) config.Mistakes {
 	var f futile
 	if s.KeyField != "" {
@@ -102,11 +103,11 @@ func (r Route) futileMistakes(merged Settings) config.Mistakes {
 	}{{"key-header", r.KeyHeader != ""}, {"key-field", r.KeyField != ""}, {"settle", r.Settles()}, {"same", len(r.Same) > 0}, {"caller-url", r.CallerURL != ""}} {
 		f.add(own.set && merged.Key == KeyOff, own.name+" key", "%s: it has no effect with key off, where every request runs: use key: required", own.name)
 	}
-	for _, variable := range braces.FindAllString(r.Path, -1) {
-		right := inOurSyntax(variable)
-		f.add(right != variable, "path", "path %q: %s means something else here: write %s", r.Path, variable, right)
+	for _, written := range braces.FindAllString(r.Path, -1) {
+		right := inOurSyntax(written)
+		f.add(right != written, "path", "path %q: %s means something else here: write %s", r.Path, written, right)
 	}
-	plain := variable.ReplaceAllString(r.Path, "")
+	plain := variable.ReplaceAllString(r.Path, "") // the path without its variables
 	f.add(bareRegexp.MatchString(plain), "path", "path %q matches only that text: put a regular expression into a variable, as in /orders/{id:[0-9]+} or /api{rest:.*}", r.Path)
 	return f.Mistakes
 }

@@ -14,17 +14,19 @@ import (
 //	- path: /orders/{id}       key: off
 //	- path: /orders/checkout   key: required   never applies, and a retry charges again
 //
-// To find that, we make sample paths from each route, and try them against the routes above it. In a
-// sample, anySegment stands for each variable. Only a variable that accepts every segment matches it.
+// To find that, we make two sample paths from each route, with anySegment for its variables. If a
+// route above matches both samples, we take it to match all paths of the route.
 
-// anySegment has every character that a segment of a path can have, and one that no route can spell.
+// anySegment stands for every segment of a path. It has all characters that a segment can have, and
+// one that no route can spell. So only a variable that accepts every segment matches it.
 const anySegment = "\x00-._~%!$&'()*+,;=:@0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
 // Hidden says that a route does not get requests that it is meant for.
 type Hidden struct {
 	// Route is the index of the hidden route, and By that of a route above it that hides it.
 	Route, By int
-	// Twin: routes above it have the same path, and all of its methods.
+	// Twin is true if routes above it have the same path and, together, all of its methods. If it is
+	// false, By has a wider path.
 	Twin bool
 }
 
@@ -36,7 +38,9 @@ func HiddenRoutes(routes []Route) (all []Hidden) {
 		if shapes[i] = own; own == nil {
 			continue
 		}
-		ownMethods, twin, wider := r.methods(), -1, -1 // the methods that no twin has taken, and two indexes for Hidden.By
+		// ownMethods are those that no route above with the same path has taken. twin is the index of
+		// such a route, and wider that of a route with a wider path, or -1.
+		ownMethods, twin, wider := r.methods(), -1, -1
 		for j, above := range shapes[:i] {
 			if above == nil {
 				continue
@@ -121,7 +125,7 @@ func takesSlash(re *syntax.Regexp) bool {
 func (s *shape) takes(method string) bool { return slices.Contains(s.methods, method) }
 
 func (s *shape) matchesAll(paths [2]string) bool {
-	// Nearly all pairs of routes differ in their literals, which is far cheaper to find out.
+	// A shortcut: nearly all pairs of routes differ in their literals, and that is cheap to find out.
 	for _, literal := range s.literals {
 		if !strings.Contains(paths[0], literal) {
 			return false

@@ -27,10 +27,7 @@ import (
 // defaultNamespace is the namespace of callers that send no credential, and of shared routes.
 const defaultNamespace = "default"
 
-// maxName limits the name of a header or cookie, as it becomes part of the namespace.
-const maxName = 128
-
-// findNamespace sets the namespace of x.key, and x.subject.
+// findNamespace sets the namespace of x.key. If that is made from a JWT, it also sets x.subject.
 func (g *Gateway) findNamespace(x *exchange) (err error) {
 	// The protocol ACP (agents.go) requires Authorization, also in signed requests. We check that here:
 	// if the service does not, or a proxy removes the header, all agents would share their keys.
@@ -54,7 +51,7 @@ func (g *Gateway) findNamespace(x *exchange) (err error) {
 	return nil
 }
 
-// sourcesNamespace returns the namespace that the sources of the route give x.
+// sourcesNamespace returns the namespace that the route's sources, such as a header, give x.
 func (g *Gateway) sourcesNamespace(x *exchange) (string, error) {
 	values, err := x.route.namespace.read(x.r)
 	if err != nil {
@@ -68,7 +65,7 @@ func (g *Gateway) sourcesNamespace(x *exchange) (string, error) {
 	if x.route.refusesRenewedTokens() {
 		x.subject = g.subjectOf(x.route.namespace, values)
 	}
-	if former := x.route.namespace.formerNamespace(values); former != "" {
+	if former := x.route.namespace.formerNamespace(values); former != "" { // see oldreleases.go
 		x.formerNamespace = wire.ServiceNamespace(g.cfg.Service, former)
 	}
 	return x.route.namespace.namespaceFor(values), nil
@@ -84,10 +81,21 @@ type source struct {
 	optional bool   // the request may be without it
 }
 
+// String returns the source as it appears in namespaces, such as header:x-account.
+func (s source) String() string {
+	if s.name == "" {
+		return s.kind
+	}
+	return s.kind + ":" + strings.ToLower(s.name)
+}
+
+// maxName limits the name of a header or cookie, as it becomes part of the namespace.
+const maxName = 128
+
 // parseNamespace parses Settings.Namespace, such as "header:X-Account, optional-cookie:user".
-func parseNamespace(s string) (sources, error) {
-	var n sources
-	texts := strings.Split(s, ",")
+func parseNamespace(setting string) (sources, error) {
+	var list sources
+	texts := strings.Split(setting, ",")
 	for _, text := range texts {
 		rest, optional := strings.CutPrefix(strings.TrimSpace(text), "optional-")
 		kind, name, named := strings.Cut(rest, ":")
@@ -104,43 +112,26 @@ func parseNamespace(s string) (sources, error) {
 		switch {
 		case !valid:
 			return nil, fmt.Errorf("namespace %q: use authorization, caller, header:NAME, cookie:NAME, host, method, path, query, token or shared, and optional- before what a request may lack", text)
-		case slices.ContainsFunc(n, func(other source) bool { return other.String() == one.String() }):
-			return nil, fmt.Errorf("namespace %q: %s is listed twice", s, one)
+		case slices.ContainsFunc(list, func(other source) bool { return other.String() == one.String() }):
+			return nil, fmt.Errorf("namespace %q: %s is listed twice", setting, one)
 		case len(texts) > 1 && (kind == "token" || kind == "shared"):
-			return nil, fmt.Errorf("namespace %q: %s alone says whose key it is: use it alone", s, kind)
+			return nil, fmt.Errorf("namespace %q: %s alone says whose key it is: use it alone", setting, kind)
 		}
-		n = append(n, one)
+		list = append(list, one)
 	}
-	slices.SortFunc(n, func(a, b source) int { return cmp.Compare(a.String(), b.String()) })
-	return n, nil
-}
-
-// separatesSigners reports whether callers get namespaces of their own even if they sign their
-// requests instead of sending an Authorization. With "authorization" alone they would all share the
-// default namespace. It is also true for a namespace that is shared on purpose.
-func (n sources) separatesSigners() bool {
-	return slices.ContainsFunc(n, func(s source) bool {
-		return !s.optional && slices.Contains([]string{CallerNamespace, "header", "cookie", "token", "shared"}, s.kind)
-	})
-}
-
-// String returns the source as it appears in namespaces, such as header:x-account.
-func (s source) String() string {
-	if s.name == "" {
-		return s.kind
-	}
-	return s.kind + ":" + strings.ToLower(s.name)
+	slices.SortFunc(list, func(a, b source) int { return cmp.Compare(a.String(), b.String()) })
+	return list, nil
 }
 
 // index returns the place of the source of this kind, or -1.
-func (n sources) index(kind string) int {
-	return slices.IndexFunc(n, func(s source) bool { return s.kind == kind })
+func (list sources) index(kind string) int {
+	return slices.IndexFunc(list, func(s source) bool { return s.kind == kind })
 }
 
 // read returns the value of each source in r. It leaves that of the kind caller empty, for callerOf.
-func (n sources) read(r *http.Request) ([]string, error) {
-	values := make([]string, len(n))
-	for i, s := range n {
+func (list sources) read(r *http.Request) ([]string, error) {
+	values := make([]string, len(list))
+	for i, s := range list {
 		var err error
 		if values[i], err = s.read(r); err != nil {
 			return nil, err
@@ -150,15 +141,15 @@ func (n sources) read(r *http.Request) ([]string, error) {
 }
 
 // namespaceFor returns the namespace for these values. They are hashed, as they may be credentials.
-func (n sources) namespaceFor(values []string) string {
+func (list sources) namespaceFor(values []string) string {
 	if i := onlyValue(values); i >= 0 {
-		return hashed(n[i].String(), n[i].normalized(values[i]))
+		return hashed(list[i].String(), list[i].normalized(values[i]))
 	}
-	if cmp.Or(values...) == "" {
+	if cmp.Or(values...) == "" { // all are empty
 		return defaultNamespace
 	}
 	all := rules.NewDigest()
-	for i, s := range n {
+	for i, s := range list {
 		if values[i] != "" {
 			all.Add([]byte(s.String())).Add([]byte(s.normalized(values[i])))
 		}
@@ -179,7 +170,8 @@ func onlyValue(values []string) int {
 // source.
 func hashed(source, value string) string { return source + ":" + rules.HashHex(value, 16) }
 
-// read returns the source's value in r. A missing value is an error if it is required, otherwise "".
+// read returns the source's value in r. A missing value is an error, unless the source is optional.
+// Authorization may also be missing if r has no cookie: that is an anonymous caller.
 func (s source) read(r *http.Request) (value string, err error) {
 	switch s.kind {
 	case "shared", "token", CallerNamespace: // tokenNamespace reads the token, and callerOf asks for the caller
@@ -196,7 +188,7 @@ func (s source) read(r *http.Request) (value string, err error) {
 		if c, err := r.Cookie(s.name); err == nil {
 			value = c.Value
 		}
-	default:
+	default: // authorization or header
 		name := cmp.Or(s.name, "Authorization")
 		lines := r.Header.Values(name)
 		if len(lines) > 1 {
@@ -205,7 +197,7 @@ func (s source) read(r *http.Request) (value string, err error) {
 		value = strings.Join(lines, "")
 	}
 	switch {
-	case value != "" || s.optional:
+	case value != "" || s.optional: // nothing is missing
 	case s.kind != "authorization":
 		err = rules.NamespaceRequired.With("send the " + strings.TrimSpace(s.kind+" "+s.name) + ": it says whose key this is")
 	case len(r.Header.Values("Cookie")) > 0:
@@ -235,8 +227,31 @@ func (s source) isAuthorization() bool {
 	return s.kind == "authorization" || s.kind == "header" && strings.EqualFold(s.name, "Authorization")
 }
 
-// byToken reports whether the namespace is taken from the caller's token.
-func (n sources) byToken() bool { return len(n) == 1 && n[0].kind == "token" }
+// namesCaller reports whether the source can tell callers apart.
+func (s source) namesCaller() bool {
+	return slices.Contains([]string{CallerNamespace, "authorization", "header", "cookie", "token"}, s.kind)
+}
+
+// namesCaller reports whether r says who its caller is.
+func (list sources) namesCaller(r *http.Request) bool {
+	return slices.ContainsFunc(list, func(s source) bool {
+		value, err := s.read(r)
+		// Without a valid token or a known caller, findNamespace has already refused the request.
+		return s.kind == "token" || s.kind == CallerNamespace || s.namesCaller() && err == nil && value != ""
+	})
+}
+
+// separatesSigners reports whether the sources suit callers that sign their requests, and so send no
+// Authorization. That takes another required source that names the caller, or "shared", which shares
+// keys on purpose. With "authorization" alone, all signers would get the default namespace.
+func (list sources) separatesSigners() bool {
+	return slices.ContainsFunc(list, func(s source) bool {
+		return !s.optional && slices.Contains([]string{CallerNamespace, "header", "cookie", "token", "shared"}, s.kind)
+	})
+}
+
+// byToken reports whether the namespace is that of a token of the cluster, sent as Onced-Token.
+func (list sources) byToken() bool { return len(list) == 1 && list[0].kind == "token" }
 
 // takesTokens reports whether any route takes the namespace from a token. Then the header
 // Onced-Token is for the gateway, and the service must not see it.
@@ -262,18 +277,4 @@ func (g *Gateway) tokenNamespace(x *exchange) (string, error) {
 		return "", wire.Forbidden.With("the role of the token does not allow this")
 	}
 	return token.Namespace, nil
-}
-
-// namesCaller reports whether the source can tell callers apart.
-func (s source) namesCaller() bool {
-	return slices.Contains([]string{CallerNamespace, "authorization", "header", "cookie", "token"}, s.kind)
-}
-
-// namesCaller reports whether r says who its caller is.
-func (n sources) namesCaller(r *http.Request) bool {
-	return slices.ContainsFunc(n, func(s source) bool {
-		value, err := s.read(r)
-		// Without a valid token or a known caller, findNamespace has already refused the request.
-		return s.kind == "token" || s.kind == CallerNamespace || s.namesCaller() && err == nil && value != ""
-	})
 }

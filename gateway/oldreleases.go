@@ -16,7 +16,8 @@ import (
 )
 
 // This file is only for keys that a gateway of an older release has claimed, or claims at the same
-// moment during an upgrade. A retry must find them, although they have other names:
+// moment during an upgrade. A retry must find them, although that release derives another namespace
+// (whose key it is) or another fingerprint (the hash of the request):
 //
 //	release   what it does differently                            so a request has another
 //	0.1.0     takes "bearer  t" and "Bearer t" for two callers    namespace
@@ -39,30 +40,31 @@ func (g *Gateway) addFormerNames(x *exchange, c *fsm.Command) []fingerprinter {
 	c.Level, c.FormerNamespace = fsm.SpellingLevel, x.formerNamespace
 	all := []fingerprinter{x.route.fingerprint}
 	if x.route.ignoresInArrays {
-		// A gateway of 0.3.0 may get the retry, and must find its own fingerprint. Below the feature
-		// level fsm.CallerLevel a record has only one, so that comes first. From then on it has both.
-		before := *x.route
-		before.ignoresInArrays = false
-		all = append(all, before.fingerprint)
+		// A gateway of 0.3.0 may get the retry, so the record must have the fingerprint of 0.3.0. Until
+		// all nodes support fsm.CallerLevel, a record holds only one: the first that is tried. From
+		// then on it holds both.
+		as030 := *x.route
+		as030.ignoresInArrays = false
+		all = append(all, as030.fingerprint)
 		if g.cluster.Meta().FeatureLevel < fsm.CallerLevel {
 			slices.Reverse(all)
 		} else {
-			c.FormerFingerprint = before.fingerprint(x.r, x.body)
+			c.FormerFingerprint = as030.fingerprint(x.r, x.body)
 		}
 	}
 	if x.route.Errors == errorsACP { // the key may have been claimed before the route got this setting
-		before := *x.route
-		before.Errors = ""
-		all = append(all, before.fingerprint)
+		withoutACP := *x.route
+		withoutACP.Errors = ""
+		all = append(all, withoutACP.fingerprint)
 	}
 	return append(all, x.route.formerFingerprint)
 }
 
 // formerNamespace returns the namespace that release 0.1.0 gives the values of these sources, or ""
 // if that is the same as today. That release knows only one source.
-func (n sources) formerNamespace(values []string) string {
-	if i := onlyValue(values); i >= 0 && n[i].normalized(values[i]) != values[i] {
-		return hashed(n[i].String(), values[i])
+func (list sources) formerNamespace(values []string) string {
+	if i := onlyValue(values); i >= 0 && list[i].normalized(values[i]) != values[i] {
+		return hashed(list[i].String(), values[i])
 	}
 	return ""
 }

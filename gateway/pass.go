@@ -17,12 +17,9 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// goneTimeout is how long a GET or another safe request goes on after its client has closed its
-// side of the connection. Ending it loses nothing, and it may be expensive for the upstream.
-const goneTimeout = 5 * time.Second
-
 // passThrough forwards a request without a key as any reverse proxy does: bodies are streamed in
-// both directions, and nothing is recorded.
+// both directions, and nothing is recorded. If the client seems to have disconnected, the request
+// goes on for a grace period.
 func (g *Gateway) passThrough(x *exchange) error {
 	x.outcome = passed
 	gracePeriod := g.fallback.Timeout // a POST may do work that its client counts on
@@ -48,6 +45,10 @@ func (g *Gateway) passThrough(x *exchange) error {
 	}
 	return nil
 }
+
+// goneTimeout is how long a GET or another safe request goes on after its client has closed its
+// side of the connection. Ending it loses nothing, and it may be expensive for the upstream.
+const goneTimeout = 5 * time.Second
 
 // endUpload limits the wait for a client that has its answer, but has not sent its whole body.
 // After the handler returns, net/http reads some more of that body before it closes the connection.
@@ -103,7 +104,7 @@ func (g *Gateway) passFailed(w http.ResponseWriter, r *http.Request, err error) 
 // passTransport is the http.RoundTripper for requests that are passed through.
 type passTransport struct {
 	*upstreams
-	serving context.Context
+	serving context.Context // ends when the gateway shuts down
 }
 
 // answerKey is the context key for a response that the gateway already has, such as one that is too
@@ -125,7 +126,7 @@ func (p passTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	res.Header.Del(rules.OutcomeHeader)
-	if res.ContentLength < 0 && len(res.TransferEncoding) == 0 {
+	if res.ContentLength < 0 && len(res.TransferEncoding) == 0 { // the body ends with the connection
 		res.Body = lenientEOF{res.Body}
 	}
 	if pool.IsSafe(r.Method) && rules.IsEventStream(res.Header) {
@@ -198,6 +199,7 @@ func (b lenientEOF) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// copyBuffers are the buffers through which ReverseProxy copies bodies.
 var copyBuffers = bufferPool{sync.Pool{New: func() any { b := make([]byte, 32<<10); return &b }}}
 
 type bufferPool struct{ pool sync.Pool }

@@ -9,11 +9,6 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// withNamespace returns p with the namespace of the key. An operator needs it to settle the key.
-func (x *exchange) withNamespace(p *rules.Problem) *rules.Problem {
-	return p.WithField("namespace", wire.AppendString(nil, x.key.Namespace))
-}
-
 // refuse sends err to the client. It logs unexpected errors, and those of the cluster.
 func (g *Gateway) refuse(x *exchange, err error) {
 	p := wire.ProblemOf(err)
@@ -38,4 +33,9 @@ func (g *Gateway) refuse(x *exchange, err error) {
 		x.w.timeout += g.bodyTimeout
 	}
 	x.w.refuse(p)
+}
+
+// withNamespace returns p with the namespace of the key. An operator needs it to settle the key.
+func (x *exchange) withNamespace(p *rules.Problem) *rules.Problem {
+	return p.WithField("namespace", wire.AppendString(nil, x.key.Namespace))
 }

@@ -14,18 +14,6 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// KeyPolicy says whether a request needs a key.
-type KeyPolicy string
-
-// With KeyOptional, a request without a key is passed through: it is forwarded, and nothing is
-// recorded. With KeyRequired it is refused. With KeyOff all requests are passed through, even those
-// with a key.
-const (
-	KeyOptional KeyPolicy = "optional"
-	KeyRequired KeyPolicy = "required"
-	KeyOff      KeyPolicy = "off"
-)
-
 // Route has the settings for requests to some path.
 type Route struct {
 	Path    string   `help:"Pattern for the path: /orders/{id}/capture, or with a regular expression /orders/{id:[0-9]+}. It must match the path as it is sent, including percent-encoding. It is also the name of the route in the metrics."`
@@ -73,12 +61,25 @@ type Settings struct {
 	SettleRepeat     []string      `hidden:"" json:",omitempty" placeholder:"NAME" help:"Headers of the request that the question of settle repeats, such as Host or that of the tenant. They are stored in plain text."`
 }
 
+// KeyPolicy says whether a request needs a key.
+type KeyPolicy string
+
+// With KeyOptional, a request without a key is passed through: it is forwarded, and nothing is
+// recorded. With KeyRequired it is refused. With KeyOff all requests are passed through, even those
+// with a key.
+const (
+	KeyOptional KeyPolicy = "optional"
+	KeyRequired KeyPolicy = "required"
+	KeyOff      KeyPolicy = "off"
+)
+
 // SettleOff is the value of Settle for a route that asks nobody.
 const SettleOff = "off"
 
-// retryLease replaces the default lease of 5 s in routes with on-lapse retry. A lease cannot be
-// renewed while the cluster has no majority. If it expires, a retry runs although the first try may
-// still be working. With on-lapse block the retry is refused instead, so 5 s do no harm.
+// retryLease replaces the default lease of 5 s in routes with on-lapse retry. The lease is how long a
+// running request holds its key, and it cannot be renewed while the cluster has no majority. If it
+// expires, a retry runs although the first try may still be working. With on-lapse block the retry
+// is refused instead, so 5 s do no harm.
 const retryLease = 15 * time.Second
 
 // withDefaults fills the zero fields of s, a route's settings, from d, the gateway's. An empty list
@@ -104,9 +105,9 @@ func (s Settings) withDefaults(d Settings) Settings {
 	// If s has a status in one of its lists, the lists of d do not apply to that status.
 	listed := slices.Concat(s.NotRecorded, s.Recorded, s.Unknown)
 	d.NotRecorded, d.Recorded, d.Unknown = without(d.NotRecorded, listed), without(d.Recorded, listed), without(d.Unknown, listed)
-	cancels := s.cancels()
+	cancelIsOwn := s.cancels()
 	fillZero(&s, d)
-	if !cancels && s.cancelMistake() != "" { // d lets clients cancel keys, but this route cannot
+	if !cancelIsOwn && s.cancelMistake() != "" { // d lets clients cancel keys, but this route cannot
 		s.Cancel = new(bool)
 	}
 	return s

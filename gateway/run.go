@@ -17,29 +17,30 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// run is one run of a request under a granted claim. The request is sent to the upstream at most
-// once. The outcome is recorded, and only then the client gets its answer.
+// run is one run of a request whose key this gateway has claimed (claim.go). The request is sent to
+// the upstream, an instance of the service, at most once. The outcome is recorded in the cluster,
+// and only then the client gets its answer.
 type run struct {
 	*attempt
 	exchange *exchange
-	// context ends when the route's Timeout is over, or when the gateway closes. It survives the
+	// ctx ends when the route's Timeout is over, or when the gateway closes. It survives the
 	// client's disconnect, since retries need the answer. An event stream is the exception, as it
 	// is not recorded.
-	context context.Context
-	cancel  context.CancelCauseFunc
-	timer   *time.Timer // cancels context with errTooSlow
-	sentAt  time.Time   // when the request was sent to the upstream
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	timer  *time.Timer // cancels ctx with errTooSlow
+	sentAt time.Time   // when the request was sent to the upstream
 }
 
 // run sends the request to the upstream, records the outcome and answers the client.
 func (r *run) run() error {
 	x := r.exchange
-	r.context, r.cancel = context.WithCancelCause(r.detached())
+	r.ctx, r.cancel = context.WithCancelCause(r.detached())
 	defer r.cancel(nil)
 	defer context.AfterFunc(r.Gateway.Context, func() { r.cancel(errClosing) })()
 	r.timer = time.AfterFunc(x.route.Timeout, func() { r.cancel(errTooSlow) })
 	defer r.timer.Stop()
-	stopRenewing, err := engine.Hold(r.context, r.attempt, func(error) {}) // if the claim is lost later, commit fails
+	stopRenewing, err := engine.Hold(r.ctx, r.attempt, func(error) {}) // if the claim is lost later, commit fails
 	if err != nil {
 		// This gateway may have been paused since the grant, and another attempt may hold the key.
 		return r.release(rules.Unavailable.With("the claim was lost before anything was sent to the upstream: nothing was run, repeat the request"))
@@ -54,8 +55,8 @@ func (r *run) run() error {
 	return r.handleAnswer(res, stopRenewing)
 }
 
-// detached returns a context that survives the client's disconnect. It also turns off the early 503
-// of a node that is cut off from its peers: no other node could record this outcome.
+// detached returns a context that survives the client's disconnect. It also turns off failover, by
+// which a node that is cut off from its peers gives up early: no other node could record this outcome.
 func (r *run) detached() context.Context {
 	return cluster.WithoutFailover(context.WithoutCancel(r.exchange.r.Context()))
 }
@@ -80,7 +81,7 @@ func (r *run) upstreamRequest() *http.Request {
 		h.Set("Connection", "Upgrade")
 		h.Set("Upgrade", upgrade)
 	}
-	out := (&http.Request{Method: x.r.Method, URL: x.r.URL, Header: h, Host: x.r.Host}).WithContext(r.context)
+	out := (&http.Request{Method: x.r.Method, URL: x.r.URL, Header: h, Host: x.r.Host}).WithContext(r.ctx)
 	x.attachBody(out)
 	return out
 }
@@ -118,20 +119,20 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 		streamed = int64(len(body)) > x.route.MaxResponse
 	}
 	// The client may take longer than Timeout to read a streamed body, so stop the timer. If the
-	// timer has already fired, r.context has ended, and the rest of the body cannot be read.
+	// timer has already fired, r.ctx has ended, and the rest of the body cannot be read.
 	if streamed && !r.timer.Stop() && meaning == rules.Final {
 		return r.handleUnknown(errTooSlow)
 	}
-	c, result := &fsm.Command{Kind: fsm.Kind_COMPLETE}, first
+	command, result := &fsm.Command{Kind: fsm.Kind_COMPLETE}, first
 	switch {
 	case meaning == rules.NothingDone:
-		c.Kind, c.MayHaveRun, result = fsm.Kind_RELEASE, mayHaveRun, released
+		command.Kind, command.MayHaveRun, result = fsm.Kind_RELEASE, mayHaveRun, released
 	case streamed:
-		c.Response, result = fsm.NewDroppedResponse(res.StatusCode, r.headersToRecord(x.route, res.Header)), notKept
+		command.Response, result = fsm.NewDroppedResponse(res.StatusCode, r.headersToRecord(x.route, res.Header)), notKept
 	default:
-		c.Response = fsm.NewResponse(res.StatusCode, r.headersToRecord(x.route, res.Header), body)
+		command.Response = fsm.NewResponse(res.StatusCode, r.headersToRecord(x.route, res.Header), body)
 	}
-	o, err := r.commit(c)
+	o, err := r.commit(command)
 	if err != nil && meaning == rules.Final { // otherwise nothing is recorded, and the key becomes free later
 		return err
 	}
@@ -153,12 +154,12 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 		res.Header.Set("Connection", "Upgrade")
 		res.Header.Set("Upgrade", protocol)
 		// A client that sends nothing and does not close must not keep the gateway from stopping.
-		defer context.AfterFunc(r.context, func() { _ = http.NewResponseController(x.w).SetReadDeadline(time.Unix(1, 0)) })()
+		defer context.AfterFunc(r.ctx, func() { _ = http.NewResponseController(x.w).SetReadDeadline(time.Unix(1, 0)) })()
 	} else {
 		defer r.prepareStream(res, body)()
 	}
 	// r.pass finds the answer in the context. It sends no request, and only streams the body.
-	r.pass.ServeHTTP(x.w, x.r.WithContext(context.WithValue(r.context, answerKey{}, res)))
+	r.pass.ServeHTTP(x.w, x.r.WithContext(context.WithValue(r.ctx, answerKey{}, res)))
 	return nil
 }
 
@@ -200,34 +201,35 @@ func (r *run) prepareStream(res *http.Response, read []byte) (end func()) {
 		x.body = nil
 		r.releaseBuffers(x)
 	}
-	f := &streamedBody{Reader: io.MultiReader(bytes.NewReader(read), atEOF(releaseRequest), res.Body), timer: r.timer, pieceTimeout: x.route.Timeout}
-	res.Body = f
+	stream := &streamedBody{Reader: io.MultiReader(bytes.NewReader(read), atEOF(releaseRequest), res.Body), timer: r.timer, pieceTimeout: x.route.Timeout}
+	res.Body = stream
 	if rules.IsEventStream(x.w.Header()) {
-		f.pieceTimeout = 0
+		stream.pieceTimeout = 0
 		return x.w.endWhenGone(x.r.Context(), x.route.Timeout, func() { r.cancel(context.Canceled) })
 	}
 	return func() {}
 }
 
+// streamedBody is the body of an answer that goes to the client piece by piece.
 type streamedBody struct {
 	io.Reader
 	timer        *time.Timer   // runs only while we wait for the upstream
 	pieceTimeout time.Duration // the limit for one piece; 0 means none
 }
 
-func (f *streamedBody) Read(b []byte) (int, error) {
-	if f.pieceTimeout > 0 {
-		f.timer.Reset(f.pieceTimeout)
-		defer f.timer.Stop()
+func (s *streamedBody) Read(b []byte) (int, error) {
+	if s.pieceTimeout > 0 {
+		s.timer.Reset(s.pieceTimeout)
+		defer s.timer.Stop()
 	}
-	return f.Reader.Read(b)
+	return s.Reader.Read(b)
 }
 
 // Close reads the rest if the client has disconnected, so that the upstream can finish its work.
-func (f *streamedBody) Close() error {
-	if f.pieceTimeout > 0 {
-		f.timer.Reset(f.pieceTimeout)
-		_, _ = io.Copy(io.Discard, f.Reader)
+func (s *streamedBody) Close() error {
+	if s.pieceTimeout > 0 {
+		s.timer.Reset(s.pieceTimeout)
+		_, _ = io.Copy(io.Discard, s.Reader)
 	}
 	return nil
 }
@@ -246,7 +248,7 @@ func (f atEOF) Read([]byte) (int, error) {
 // asks the service what became of the request: for 10 s, or as long as the client wants to wait.
 func (r *run) handleUnknown(err error) error {
 	x := r.exchange
-	if cause := context.Cause(r.context); cause != nil {
+	if cause := context.Cause(r.ctx); cause != nil {
 		err = fmt.Errorf("%w: %w", cause, err)
 	}
 	if errors.Is(err, errUnreachable) {
@@ -261,7 +263,7 @@ func (r *run) handleUnknown(err error) error {
 	if !x.route.Settles() {
 		return r.unknownError(didNotSay)
 	}
-	unknown, _ := r.UnknownAttempt(r.context)
+	unknown, _ := r.UnknownAttempt(r.ctx)
 	wait, _ := x.wait(r.cfg.MaxWait)
 	answer, err := r.engine.Await(r.Gateway.Context, unknown, time.Now().Add(max(r.settleTime, wait)))
 	switch {

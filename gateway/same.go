@@ -13,8 +13,6 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-const defaultSameWithin = 10 * time.Minute
-
 // same returns what the cluster needs to find duplicates, or nil if the route does not set "same".
 // A duplicate is a request for the same purchase with another key, perhaps from a second tab. If
 // the setting lists customer and order_id, a duplicate has the same values in these two fields
@@ -30,6 +28,8 @@ func (rt *route) same(r *http.Request, body []byte) *fsm.Same {
 		Allow:    r.Header.Get(allowSameHeader),
 	}
 }
+
+const defaultSameWithin = 10 * time.Minute
 
 // queryPrefix begins an entry of Settings.Same that names a parameter of the query.
 const queryPrefix = "query:"
@@ -58,7 +58,7 @@ func (rt *route) purchase(r *http.Request, body []byte) []byte {
 		text, mistake := wire.JSONText(body)
 		var value jsontext.Value
 		switch {
-		case r.Header.Get("Content-Encoding") != "":
+		case r.Header.Get("Content-Encoding") != "": // compressed, so value stays blank
 		case isForm(r.Header, body):
 			value = wire.FindFormField(body, path)
 		case mistake == "":

@@ -25,13 +25,6 @@ import (
 // An unknown outcome blocks its key until it is settled: until the cluster has recorded whether the
 // work was done. With the setting settle, the gateway finds that out by a question to the service.
 
-const (
-	// settleTime is the least time that a client waits while the service is asked about its request.
-	settleTime = 10 * time.Second
-	// blockedPage is how many blocked keys the cluster lists at once.
-	blockedPage = 100
-)
-
 // settle asks the service what became of the attempt, and records what it says. For example, a
 // gateway died while it waited for the answer to POST /charges, which has the setting settle:
 // /charges/outcome. Another gateway sends POST /charges/outcome with Onced-Operation and
@@ -41,34 +34,49 @@ const (
 //	Onced-Outcome: none      nothing was done. The key is released, and the next retry runs
 //	Onced-Outcome: pending   it is not known yet. The gateway asks again later
 //
-// The command that records this has the fence of the attempt. So it changes nothing if another
-// gateway, an operator or the attempt itself was faster.
+// The command that records this has the fence of the attempt: the number of its claim. So it changes
+// nothing if another gateway, an operator or the attempt itself was faster.
 //
 // settle returns the answer that the client should have got, or nil if there is none. The error
 // says why the outcome is still unknown.
 func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
-	f := a.ask(ctx)
+	found := a.ask(ctx)
 	// If the outcome is still unknown, store the reason as a note for operators.
-	o, err := a.propose(a.Context, cmp.Or(f.settlement, &fsm.Command{Kind: fsm.Kind_NOTE, Note: f.text}))
-	log := a.log.With("route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash(), "attempt", a.Record.Attempt, "service", f.text)
+	o, err := a.propose(a.Context, cmp.Or(found.settlement, &fsm.Command{Kind: fsm.Kind_NOTE, Note: found.text}))
+	log := a.log.With("route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash(), "attempt", a.Record.Attempt, "service", found.text)
 	switch {
 	case errors.Is(err, rules.StaleFence): // it is already settled
 		return nil, nil
-	case err != nil && f.settlement != nil:
+	case err != nil && found.settlement != nil:
 		log.Warn("the service's answer about an unknown outcome could not be committed", "err", err)
-	case f.settlement != nil:
+	case found.settlement != nil:
 		log.Info("an unknown outcome is settled")
-		if f.settlement.Kind == fsm.Kind_COMPLETE {
+		if found.settlement.Kind == fsm.Kind_COMPLETE {
 			return wire.AnswerOf(o)
 		}
 		return nil, nil
-	case f.outcome == "pending", a.Context.Err() != nil:
+	case found.outcome == "pending", a.Context.Err() != nil:
 		log.Debug("an outcome is still unknown")
 	default:
-		a.logUnusableAnswer(log, f)
+		a.logUnusableAnswer(log, found)
 	}
-	return nil, errors.New(f.text)
+	return nil, errors.New(found.text)
 }
+
+// finding is what we learned by asking the service once.
+type finding struct {
+	outcome    string       // done, none, pending, ignored or unanswered; also the label in the metrics
+	text       string       // for operators
+	settlement *fsm.Command // the command that settles the key; nil if the outcome is still unknown
+	err        error        // for the log: it may name hosts and files
+}
+
+const (
+	// settleTime is the least time that a client waits while the service is asked about its request.
+	settleTime = 10 * time.Second
+	// blockedPage is how many blocked keys the cluster lists at once.
+	blockedPage = 100
+)
 
 func (g *Gateway) logUnusableAnswer(log *slog.Logger, f finding) {
 	wire.WarnThrottled(&g.unusableLog, log, "the service does not say what became of a request", "err", f.err)
@@ -129,14 +137,6 @@ func (c Config) serves(namespace string) bool {
 		return !named || !wire.IsService(service)
 	}
 	return named && service == c.Service
-}
-
-// finding is what we learned by asking the service once.
-type finding struct {
-	outcome    string       // done, none, pending, ignored or unanswered; also the label in the metrics
-	text       string       // for operators
-	settlement *fsm.Command // the command that settles the key; nil if the outcome is still unknown
-	err        error        // for the log: it may name hosts and files
 }
 
 // ask asks the service once what became of the attempt.

@@ -20,21 +20,21 @@ import (
 // claim, and the cluster refuses such a retry (fsm/subject.go). It must not replay the answer: the
 // gateway does not check the signature, so anybody can name any subject.
 
-// refusesRenewedTokens reports whether the route does this check.
+// refusesRenewedTokens reports whether the route refuses a retry that comes with another JWT.
 func (rt *route) refusesRenewedTokens() bool {
 	return rt.Key != KeyOff && rt.RenewedToken != "run" && slices.ContainsFunc(rt.namespace, source.isAuthorization)
 }
 
-// subjectOf returns the subject of a request, or nil if it has no JWT with one. values are those of
-// the sources n. The subject is a hash of the service and these values, with the JWT's issuer and
-// subject in place of the JWT.
-func (g *Gateway) subjectOf(n sources, values []string) *fsm.Subject {
-	claims, ok := readJWT(values[slices.IndexFunc(n, source.isAuthorization)])
+// subjectOf returns the subject of a request, or nil if it has no JWT with one. list has the parts of
+// the request that make its namespace, and values their values. The subject is a hash of the service
+// and these values, with the JWT's issuer and subject in place of the JWT.
+func (g *Gateway) subjectOf(list sources, values []string) *fsm.Subject {
+	claims, ok := readJWT(values[slices.IndexFunc(list, source.isAuthorization)])
 	if !ok {
 		return nil
 	}
 	d := rules.NewDigest().Add([]byte(g.cfg.Service)).Add([]byte(textOf(claims.Issuer))).Add([]byte(textOf(claims.Subject)))
-	for i, s := range n {
+	for i, s := range list {
 		if !s.isAuthorization() && values[i] != "" {
 			d.Add([]byte(s.String())).Add([]byte(s.normalized(values[i])))
 		}

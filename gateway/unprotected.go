@@ -14,7 +14,8 @@ import (
 // Authorization, and so all users share their keys. The gateway counts each such request, and logs
 // the first one of each route.
 
-// gap is one reason why requests lack a protection. A route has nil for a gap that it cannot have.
+// gap is one reason why requests lack a protection. A route has three: noCredential, noPurchase and
+// noKey. Each is nil if it cannot occur with the route's settings.
 type gap struct {
 	warning string
 	count   prometheus.Counter // nil if the nodes count these requests
@@ -33,7 +34,7 @@ func (m *metrics) initGaps(rt *route) {
 			warning: "a request with a key has no credential, so it shares its keys with all other such callers, and may get their answers. " +
 				"If a proxy removes Authorization, have it forward that, or name its header for the user in namespace. If callers are meant to share their keys, set namespace: shared"}
 	}
-	if len(rt.Same) > 0 {
+	if len(rt.Same) > 0 { // the fields by which a second purchase under another key is found (same.go)
 		rt.noPurchase = &gap{warning: "a request is not compared with others, as a field of same is missing or empty in its body. " +
 			"That is right for a guest. Otherwise check the names: " + strings.Join(rt.Same, ", ")}
 	}

@@ -33,7 +33,7 @@ type responseWriter struct {
 	protocol *protocol
 	// echoed are headers of the request that every answer repeats.
 	echoed http.Header
-	// goneTimer fires after goneTimeout without a write to a half-closed client. See endWhenGone.
+	// goneTimer ends the request if its client has probably disconnected. See endWhenGone.
 	goneTimeout time.Duration
 	goneTimer   *time.Timer
 }
@@ -54,7 +54,7 @@ func hasClearEnd(r *http.Request) bool {
 // does. So from then on, end is called if timeout passes without a write.
 func (w *responseWriter) endWhenGone(halfClosed context.Context, timeout time.Duration, end func()) (stop func()) {
 	w.goneTimeout, w.goneTimer = timeout, time.AfterFunc(timeout, end)
-	w.goneTimer.Stop()
+	w.goneTimer.Stop() // it runs only once the client has half-closed
 	stopWatching := context.AfterFunc(halfClosed, func() { w.goneTimer.Reset(timeout) })
 	return func() { stopWatching(); w.goneTimer.Stop() }
 }
@@ -85,7 +85,7 @@ func (w *responseWriter) Write(b []byte) (int, error) {
 	if w.status == 0 {
 		w.WriteHeader(http.StatusOK)
 	}
-	if w.goneTimer != nil && w.goneTimer.Stop() {
+	if w.goneTimer != nil && w.goneTimer.Stop() { // it was running, so start it anew after this write
 		defer w.goneTimer.Reset(w.goneTimeout)
 	}
 	return wire.WritePieces(w.ResponseWriter, b, w.timeout)
@@ -101,7 +101,8 @@ func (w *responseWriter) FlushError() error {
 
 // closeGently makes net/http wait half a second between the answer and closing the connection. If
 // the client still sends, closing resets the connection, and the client may lose the answer. After
-// Expect: 100-continue, net/http (go1.26) only waits if a MaxBytesReader has reached its limit.
+// Expect: 100-continue, net/http (go1.26) only waits if a MaxBytesReader has reached its limit. So
+// closeGently makes one reach it.
 func (w *responseWriter) closeGently() {
 	_, _ = io.ReadAll(http.MaxBytesReader(w.ResponseWriter, io.NopCloser(strings.NewReader("x")), 0))
 }

@@ -115,7 +115,8 @@ var bracketsToDots = strings.NewReplacer("[", ".", "]", "")
 
 // FindFormField is FindField for a body of the type application/x-www-form-urlencoded. A single
 // value is returned as a JSON string. If the path has several, or leads to fields such as order[id]
-// and order[note], the result is an array of names and values.
+// and order[note], the result is an array of names and values: ["order.id","7","order.note","x"]. As
+// in FindField, the result is nil if a value for a * is blank.
 func FindFormField(form []byte, path string) jsontext.Value {
 	type pair struct{ name, value string }
 	var found []pair
@@ -161,38 +162,38 @@ var spellings = []struct {
 	{regexp.MustCompile(`^\.|\.$`), ""},
 }
 
-var (
-	// severalNames matches a list that lacks its commas. A name such as "Order ID" does not match.
-	severalNames = regexp.MustCompile(`^[a-z][\w.*]*(?:(?: *[;|] *| +)[a-z][\w.*]*)+$`)
-	separators   = regexp.MustCompile(`[;| ]+`)
-	notInBody    = regexp.MustCompile(`^(?:headers?|cookie|path|query):`)
-	hasPattern   = regexp.MustCompile(`\[(?:\?|-\d|\d*:)|\.-\d|\*\*|[^.\[]\*|\*[^.\]]|\$\.\.`)
-)
-
 // PathMistake says why a path would not find the field that its author meant, and what to write. It
-// returns "" if the path is right. several says whether the setting can take the values of a *.
-func PathMistake(path string, several bool) string {
-	right := path
+// returns "" if the path is right. allowStar says whether the setting can take the values of a *.
+func PathMistake(path string, allowStar bool) string {
+	meant := path
 	if strings.HasPrefix(path, "/") || strings.HasPrefix(path, "#/") {
-		right = strings.ReplaceAll(right, "/", ".")
-		right = strings.TrimPrefix(right, "#")
+		meant = strings.ReplaceAll(meant, "/", ".")
+		meant = strings.TrimPrefix(meant, "#")
 	}
 	for _, s := range spellings {
-		right = s.from.ReplaceAllString(right, s.to)
+		meant = s.from.ReplaceAllString(meant, s.to)
 	}
 	switch {
 	case notInBody.MatchString(path):
 		return "it is taken for the name of a field in the body, and nothing else can be named here"
 	case hasPattern.MatchString(path):
 		return "a path has no filters, ranges or patterns: use whole names, places from 0 and *, as in items.0.sku or items.*.sku"
-	case !several && slices.Contains(strings.Split(right, "."), "*"):
-		return fmt.Sprintf("it must lead to one value: name a place, as in %s", strings.ReplaceAll(right, "*", "0"))
-	case severalNames.MatchString(right):
-		return "it is taken as a single name: for a list write " + separators.ReplaceAllString(right, ",")
-	case right != path && right != "":
-		return "no field has that name: write " + right
-	case right == "":
+	case !allowStar && slices.Contains(strings.Split(meant, "."), "*"):
+		return fmt.Sprintf("it must lead to one value: name a place, as in %s", strings.ReplaceAll(meant, "*", "0"))
+	case severalNames.MatchString(meant):
+		return "it is taken as a single name: for a list write " + separators.ReplaceAllString(meant, ",")
+	case meant != path && meant != "":
+		return "no field has that name: write " + meant
+	case meant == "":
 		return "it names no field"
 	}
 	return ""
 }
+
+var (
+	// severalNames matches a list that lacks its commas. A name such as "Order ID" does not match.
+	severalNames = regexp.MustCompile(`^[a-z][\w.*]*(?:(?: *[;|] *| +)[a-z][\w.*]*)+$`)
+	separators   = regexp.MustCompile(`[;| ]+`)
+	notInBody    = regexp.MustCompile(`^(?:headers?|cookie|path|query):`)                      // such as header:X-Id
+	hasPattern   = regexp.MustCompile(`\[(?:\?|-\d|\d*:)|\.-\d|\*\*|[^.\[]\*|\*[^.\]]|\$\.\.`) // such as a[?(…)], a[-1], a[0:2], ** or id*
+)

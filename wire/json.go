@@ -1,3 +1,5 @@
+// This file checks the JSON that clients send, and puts it into a canonical form for hashing.
+
 package wire
 
 import (
@@ -12,7 +14,8 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// JSONText returns b without a byte order mark (RFC 8259, section 8.1), or a mistake if b is UTF-16.
+// JSONText returns b without a byte order mark (RFC 8259, section 8.1). If b is UTF-16, it returns a
+// mistake instead: words for the client, to follow a subject such as "the body".
 func JSONText(b []byte) (text []byte, mistake string) {
 	// The first character of JSON is ASCII, so in UTF-16 it has a zero byte.
 	if bytes.HasPrefix(b, []byte("\xff\xfe")) || bytes.HasPrefix(b, []byte("\xfe\xff")) || bytes.IndexByte(b[:min(len(b), 2)], 0) >= 0 {
@@ -115,11 +118,11 @@ func exactNumber(s string) string {
 	digits = strings.TrimRight(digits, "0")
 	switch n := len(digits); {
 	case n <= point && point <= 21:
-		return sign + digits + strings.Repeat("0", point-n)
+		return sign + digits + strings.Repeat("0", point-n) // 1200
 	case 0 < point && point <= 21:
-		return sign + digits[:point] + "." + digits[point:]
+		return sign + digits[:point] + "." + digits[point:] // 12.5
 	case -6 < point && point <= 0:
-		return sign + "0." + strings.Repeat("0", -point) + digits
+		return sign + "0." + strings.Repeat("0", -point) + digits // 0.00125
 	case n > 1:
 		digits = digits[:1] + "." + digits[1:]
 	}

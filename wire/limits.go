@@ -1,3 +1,5 @@
+// This file limits what clients can take: how many requests at once, and how much time.
+
 package wire
 
 import (
@@ -19,32 +21,32 @@ type Limiter[K comparable] struct {
 }
 
 // Take counts a request for k until done is called. At a limit, it returns CallerOverloaded.
-func (s *Limiter[K]) Take(k K) (done func(), err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.Most > 0 && s.all >= s.Most || s.MostEach > 0 && s.each[k] >= s.MostEach {
+func (l *Limiter[K]) Take(k K) (done func(), err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.Most > 0 && l.all >= l.Most || l.MostEach > 0 && l.each[k] >= l.MostEach {
 		return nil, CallerOverloaded
 	}
-	if s.each == nil {
-		s.each = map[K]int{}
+	if l.each == nil {
+		l.each = map[K]int{}
 	}
-	s.all++
-	s.each[k]++
+	l.all++
+	l.each[k]++
 	return func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.all--
-		if s.each[k]--; s.each[k] == 0 {
-			delete(s.each, k)
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.all--
+		if l.each[k]--; l.each[k] == 0 {
+			delete(l.each, k)
 		}
 	}, nil
 }
 
-// InFlight returns how many requests are in flight, for all K together.
-func (s *Limiter[K]) InFlight() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.all
+// InFlight returns how many requests are in flight, for all K together. Only tests call it.
+func (l *Limiter[K]) InFlight() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.all
 }
 
 const (

@@ -1,3 +1,5 @@
+// This file has the logging that the API and the gateway share: the audit log, trace ids and panics.
+
 package wire
 
 import (
@@ -21,7 +23,6 @@ type Audit struct {
 // maxRefusalsLogged is how many refusals are logged a second.
 const maxRefusalsLogged = 10
 
-// NewAudit returns an audit log that writes to log.
 func NewAudit(log *slog.Logger) *Audit {
 	return &Audit{log: log, refusals: loglimit.Throttle{Most: maxRefusalsLogged}}
 }
@@ -50,13 +51,14 @@ func (a *Audit) Write(r *http.Request, token, route, target string, status int) 
 	Traced(a.log, r).Info("audit", attrs...)
 }
 
-// traceparent matches the header of W3C Trace Context, in this version and in later ones.
+// traceparent matches the header of W3C Trace Context: version, trace id, and what later versions add.
 var traceparent = regexp.MustCompile(`^([0-9a-f]{2})-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}(-.*)?$`)
 
 // Traced returns log with the trace id of r as trace_id. By that name, tools find the log lines of
 // a trace. If r has none, it returns log.
 func Traced(log *slog.Logger, r *http.Request) *slog.Logger {
 	m := traceparent.FindStringSubmatch(r.Header.Get("Traceparent"))
+	// Not valid are the version ff, more fields in version 00, and a trace id of only zeros.
 	if m == nil || m[1] == "ff" || m[1] == "00" && m[3] != "" || strings.Trim(m[2], "0") == "" {
 		return log
 	}

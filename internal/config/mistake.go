@@ -62,5 +62,4 @@ type Origin struct {
 	Line   int    // in the YAML file, or 0
 }
 
-// String returns Source, or "default".
 func (o Origin) String() string { return cmp.Or(o.Source, "default") }

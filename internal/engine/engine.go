@@ -8,7 +8,7 @@
 //     allowed. If the request has already run, Claim returns the recorded answer. If an earlier
 //     attempt left its outcome unknown, Claim asks the service what became of it, and then claims
 //     the key again.
-//  2. Hold renews the lease every 5 s while the work runs.
+//  2. The claim lasts for a lease. Hold renews that every 5 s while the work runs.
 //  3. Commit records the answer, releases the key, or records that the outcome is unknown. Only
 //     then the client gets its answer.
 //  4. If the cluster has no majority at that moment, the client learns that the outcome is unknown,

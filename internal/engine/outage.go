@@ -23,7 +23,7 @@ func (o *Outage) Fail(now time.Time, shortest, longest time.Duration) {
 	}
 }
 
-// End ends the outage.
+// End ends the outage. Call it after an answer.
 func (o *Outage) End() {
 	o.pause.Store(0)
 	o.Until.Store(0)

@@ -28,7 +28,7 @@ const (
 // UnknownAttempt is an attempt whose outcome is unknown.
 type UnknownAttempt struct {
 	Key   any    // identifies the key in this process
-	Fence uint64 // of the attempt, or 0 if it is not known
+	Fence uint64 // the number of the attempt's claim, or 0 if it is not known
 	// Finish makes Await wait for the first question to end, even past the deadline. A short-lived
 	// process needs that: it exits when its call returns, which would abort the question.
 	Finish bool
@@ -63,13 +63,13 @@ func (e *Engine) ask(a UnknownAttempt, clientWaits bool) *question {
 		select {
 		case <-last.answered:
 		default:
-			return last
+			return last // it is still in flight
 		}
 		pause = time.Until(last.answeredAt.Add(min(max(last.answeredAt.Sub(last.startedAt), shortestPause), longest)))
 		if pause > 0 && !clientWaits {
 			return nil
 		}
-		q.fence, q.startedAt = last.fence, last.startedAt
+		q.fence, q.startedAt = last.fence, last.startedAt // q continues the series
 	}
 	e.questions[a.Key] = q
 	e.Go(func() { e.askLater(a, q, pause) })
@@ -113,7 +113,7 @@ func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time
 	if a.Finish {
 		wait = max(wait, longestPauseForClient+questionTimeout)
 	}
-	var unsettled error
+	var unsettled error // why the last question left the outcome unknown
 	for {
 		q := e.ask(a, true)
 		select {
@@ -133,19 +133,19 @@ func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time
 }
 
 // Watch asks about all attempts with an unknown outcome, every 5 s until ctx ends or Drain is
-// called. So they are settled even if nobody retries them. each must call visit with each of these
+// called. So they are settled even if nobody retries them. list must call visit with each of these
 // attempts, until visit returns false.
-func (e *Engine) Watch(ctx context.Context, each func(ctx context.Context, visit func(UnknownAttempt) bool)) {
+func (e *Engine) Watch(ctx context.Context, list func(ctx context.Context, visit func(UnknownAttempt) bool)) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(e.draining, cancel)()
 	for Sleep(ctx, watchEvery) {
-		e.Sweep(ctx, each)
+		e.Sweep(ctx, list)
 	}
 }
 
 // Sweep asks once about each attempt whose pause is over, and waits for the answers.
-func (e *Engine) Sweep(ctx context.Context, each func(ctx context.Context, visit func(UnknownAttempt) bool)) {
+func (e *Engine) Sweep(ctx context.Context, list func(ctx context.Context, visit func(UnknownAttempt) bool)) {
 	var asked []*question
 	await := func(most int) { // until at most this many questions are in flight
 		for ; len(asked) > most; asked = asked[1:] {
@@ -155,7 +155,7 @@ func (e *Engine) Sweep(ctx context.Context, each func(ctx context.Context, visit
 			}
 		}
 	}
-	each(ctx, func(a UnknownAttempt) bool {
+	list(ctx, func(a UnknownAttempt) bool {
 		if q := e.ask(a, false); q != nil {
 			asked = append(asked, q)
 			await(watchAtOnce - 1)

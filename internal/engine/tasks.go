@@ -21,7 +21,6 @@ type Tasks struct {
 	ended   chan struct{} // closed once closing is set and nothing runs. Then nothing may begin
 }
 
-// NewTasks returns Tasks without a goroutine.
 func NewTasks() *Tasks {
 	t := &Tasks{ended: make(chan struct{})}
 	t.draining, t.beginDrain = context.WithCancel(context.Background())

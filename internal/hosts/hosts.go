@@ -140,7 +140,7 @@ func (c *Cache) lookUp(host string, n *name) {
 		n.addrs, n.foundAt, n.missingSince = addrs, time.Now(), time.Time{}
 	case !errors.As(err, &dns) || !dns.IsNotFound: // the name server failed: keep the addresses
 		n.missingSince = time.Time{}
-	case c.Unproven && time.Since(n.startedAt) < promptWithin:
+	case c.Unproven && time.Since(n.startedAt) < promptWithin: // here and below, the answer is "no such host"
 		n.addrs = nil
 	case n.missingSince.IsZero():
 		n.missingSince = time.Now()
@@ -172,6 +172,8 @@ func (c *Cache) Dialer(dial DialFunc) DialFunc {
 	}
 }
 
+// dialAny dials the addresses in their order, and begins the next after a failure or after
+// nextAddrAfter. The first connection wins, and later ones are closed.
 func dialAny(ctx context.Context, addrs []string, dial func(context.Context, string) (net.Conn, error)) (net.Conn, error) {
 	if len(addrs) == 1 {
 		return dial(ctx, addrs[0])
@@ -184,7 +186,7 @@ func dialAny(ctx context.Context, addrs []string, dial func(context.Context, str
 	defer cancel()
 	results, returned := make(chan result), make(chan struct{})
 	defer close(returned)
-	var first error
+	var firstErr error
 	for started, failed := 0, 0; failed < len(addrs); {
 		var next <-chan time.Time
 		if started < len(addrs) {
@@ -205,9 +207,9 @@ func dialAny(ctx context.Context, addrs []string, dial func(context.Context, str
 			if r.err == nil {
 				return r.conn, nil
 			}
-			failed, first = failed+1, cmp.Or(first, r.err)
+			failed, firstErr = failed+1, cmp.Or(firstErr, r.err)
 		case <-next:
 		}
 	}
-	return nil, first
+	return nil, firstErr
 }

@@ -78,14 +78,13 @@ type Unsent struct {
 	Again *http.Request
 }
 
-// Unwrap returns the cause.
 func (e *Unsent) Unwrap() error { return e.error }
 
 // Send sends r. It tries once more, on a new connection, if a used connection failed, and either
 // nothing was sent, or r has a safe method and no body.
 func (p *Pool) Send(r *http.Request) (*http.Response, error) {
 	c := p.takeIdle()
-	for {
+	for { // at most twice
 		reused := c != nil
 		if !reused {
 			// Start the timer before connecting: a server with one worker delays the handshake too.
@@ -107,6 +106,8 @@ func (p *Pool) Send(r *http.Request) (*http.Response, error) {
 			}
 			return res, nil
 		}
+		// again is the request for another try. It is r itself if that has no body, otherwise a copy
+		// with a fresh body, or nil if the body cannot be read again.
 		sent, again := c.written.Load() > before, r
 		if r.Body != nil && r.Body != http.NoBody {
 			again = nil
@@ -135,7 +136,8 @@ func IsSafe(method string) bool {
 	return slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace}, method)
 }
 
-// connect returns a new connection that is reserved for one request.
+// connect returns a new connection that is reserved for one request. After each answer it rests,
+// and then goes into p.idle.
 func (p *Pool) connect(ctx context.Context, to *url.URL) (*connection, error) {
 	host, err := httpguts.PunycodeHostPort(to.Hostname())
 	if err != nil {
@@ -224,6 +226,8 @@ func (p *Pool) Cut() {
 	}
 }
 
+// connection is one connection of a pool. net/http reads and writes through it, so it knows
+// whether anything of a request was sent.
 type connection struct {
 	net.Conn // below TLS
 	pool     *Pool
@@ -231,11 +235,11 @@ type connection struct {
 	openedAt time.Time
 	expiry   *time.Timer // closes the connection when it is idle
 
-	written   atomic.Int64
-	busy      atomic.Bool // it counts in pool.Busy
-	secure    atomic.Bool // TLS has begun
-	reused    atomic.Bool // the next write begins a request, and c had one before
-	httpEnded atomic.Bool // it is closed, or no longer speaks HTTP: Write stops hiding errors
+	written   atomic.Int64 // bytes
+	busy      atomic.Bool  // it counts in pool.Busy
+	secure    atomic.Bool  // TLS has begun
+	reused    atomic.Bool  // the next write begins a request, and c had one before
+	httpEnded atomic.Bool  // it is closed, or no longer speaks HTTP: Write stops hiding errors
 }
 
 // begin counts a request of c in Pool.Busy until end is called.

@@ -14,16 +14,6 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// Headers of requests and answers.
-const (
-	// KeyHeader carries the key.
-	KeyHeader = "Idempotency-Key"
-	// TTLHeader has the number of seconds for which the record is still kept.
-	TTLHeader = "Idempotency-TTL"
-	// ReplayedHeader is "true" if the answer is that of an earlier request.
-	ReplayedHeader = "Idempotent-Replayed"
-)
-
 // Answer is the recorded answer to a request. Send changes it, so it serves one request only.
 type Answer struct {
 	Status int
@@ -38,6 +28,16 @@ type Answer struct {
 	// Replayed: it is the answer to an earlier request.
 	Replayed bool
 }
+
+// Headers of requests and answers.
+const (
+	// KeyHeader carries the key.
+	KeyHeader = "Idempotency-Key"
+	// TTLHeader has the number of seconds for which the record is still kept.
+	TTLHeader = "Idempotency-TTL"
+	// ReplayedHeader is "true" if the answer is that of an earlier request.
+	ReplayedHeader = "Idempotent-Replayed"
+)
 
 // Send sends the answer. sent is the key as the client sent it, and pages decides the CORS
 // headers. If the body was not kept, Send sends nothing and returns ResponseNotKept.
@@ -83,13 +83,13 @@ func (a *Answer) Refusal() *Problem {
 func (a *Answer) restore(h http.Header, origin string) {
 	allowed := a.Header.Get(allowOrigin)
 	readable := h.Get(allowOrigin) == "" && (allowed == "*" || allowed == origin)
-	ours := http.Header{"Vary": h["Vary"], "Preference-Applied": h["Preference-Applied"]} // lists: the values already in h are kept too
+	alreadySet := http.Header{"Vary": h["Vary"], "Preference-Applied": h["Preference-Applied"]} // these are lists, so they are merged
 	for name, values := range a.Header {
 		if readable || !strings.HasPrefix(name, crossOrigin) {
 			h[name] = values
 		}
 	}
-	for name, lines := range ours {
+	for name, lines := range alreadySet {
 		for _, line := range lines {
 			if !slices.Contains(h[name], line) {
 				h.Add(name, line)
@@ -168,7 +168,7 @@ func acceptsGzip(lines []string) bool {
 	wildcard := false
 	for item := range strings.SplitSeq(strings.Join(lines, ","), ",") {
 		coding, weight, _ := strings.Cut(strings.ReplaceAll(item, " ", ""), ";")
-		allowed := weight == "" || strings.Trim(strings.TrimPrefix(strings.ToLower(weight), "q="), "0.") != ""
+		allowed := weight == "" || strings.Trim(strings.TrimPrefix(strings.ToLower(weight), "q="), "0.") != "" // not q=0 or q=0.0
 		if isGzip(coding) {
 			return allowed
 		}

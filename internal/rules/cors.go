@@ -9,19 +9,19 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// crossOrigin is the prefix of the CORS headers, which say which pages may read the response.
-const (
-	crossOrigin   = "Access-Control-"
-	allowOrigin   = crossOrigin + "Allow-Origin"
-	exposeHeaders = crossOrigin + "Expose-Headers"
-)
-
 // Pages says which web pages of other origins may read recorded answers, and onced's own errors and
 // headers (CORS). CORS headers that the service itself sets are passed on, and replayed.
 type Pages struct {
 	Origin string   // the origin of the page that sent the request, or ""
 	Listed []string // the allowed origins; "*" allows all, without cookies and other credentials
 }
+
+// crossOrigin is the prefix of the CORS headers, which say which pages may read the response.
+const (
+	crossOrigin   = "Access-Control-"
+	allowOrigin   = crossOrigin + "Allow-Origin"
+	exposeHeaders = crossOrigin + "Expose-Headers"
+)
 
 // exposed are the headers of onced that a page may read.
 const exposed = KeyHeader + ", " + TTLHeader + ", " + ReplayedHeader + ", Preference-Applied, Retry-After"

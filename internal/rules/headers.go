@@ -8,8 +8,9 @@ import (
 	"sync"
 )
 
-// A cluster's feature level says what all its nodes support. These levels added recorded headers.
-// They are copies from fsm/level.go, which this package may not import. A test in api compares them.
+// A cluster's feature level says what all its nodes support. Each of these levels added recorded
+// headers, though it may be named after another feature. They are copies from fsm/level.go, which
+// this package may not import. A test in api compares them.
 const firstLevel, spellingLevel, headersLevel, callerLevel uint32 = 1, 2, 3, 6
 
 // keptSince returns the feature level from which a response header is recorded, or 0. All headers

@@ -9,7 +9,6 @@ import (
 // Meaning is what a service's answer means for retries.
 type Meaning int
 
-// The meanings of an answer.
 const (
 	Final       Meaning = iota // every retry gets this answer
 	NothingDone                // the key is released, and a retry runs

@@ -82,7 +82,6 @@ const (
 	ProblemMedia = "application/problem+json"
 )
 
-// Error returns slug and detail.
 func (p *Problem) Error() string { return p.Slug + ": " + p.Detail }
 
 // Is reports whether target is a problem of the same type.

@@ -22,6 +22,9 @@ import (
 	"time"
 )
 
+// This file is about requests: how a retry is recognised (by a hash, its fingerprint), how long a
+// client wants to wait, how it cancels a key, and how a body is read.
+
 // Digest is a SHA-256 over a list of parts. Before each part comes its length in 8 bytes, big
 // endian, so two different lists never hash the same bytes.
 type Digest struct{ hash.Hash }
@@ -79,6 +82,46 @@ func DigestOfParts(media, boundary string, body []byte) ([]byte, bool) {
 	return nil, false
 }
 
+// OtherSlash returns r with its path's trailing slash removed, or with one added. Many services
+// redirect from one of these paths to the other (307 or 308). The client follows with the same key,
+// so the key belongs to the path where the request ran. But a retry begins at the first path again:
+//
+//	POST /orders    307 to /orders/, so the key is free again
+//	POST /orders/   201, which is recorded, and does not reach the client
+//	POST /orders    seems to reuse the key for another request
+//
+// So a key that seems to belong to another request is also compared with OtherSlash.
+func OtherSlash(r *http.Request) *http.Request {
+	change := func(path string) string {
+		if shorter, ok := strings.CutSuffix(path, "/"); ok {
+			return shorter
+		}
+		return path + "/"
+	}
+	other, target := *r, *r.URL
+	target.RawPath = change(target.EscapedPath())
+	target.Path, _ = url.PathUnescape(target.RawPath) // EscapedPath is always valid
+	other.URL = &target
+	if path, _, _ := strings.Cut(r.RequestURI, "?"); path != "" {
+		other.RequestURI = change(path) + r.RequestURI[len(path):]
+	}
+	return &other
+}
+
+// Credential returns the value of Authorization in its usual spelling: "Bearer t" for "bearer  t".
+// The scheme may be in any case, and followed by several spaces (RFC 9110, section 11.4).
+func Credential(s string) string {
+	scheme, rest, found := strings.Cut(s, " ")
+	if !found {
+		return s
+	}
+	scheme = http.CanonicalHeaderKey(scheme)
+	return cmp.Or(mixedCase[scheme], scheme) + " " + strings.TrimLeft(rest, " ")
+}
+
+// mixedCase has the schemes whose usual spelling differs from that of a header name.
+var mixedCase = map[string]string{"Apikey": "ApiKey", "Dpop": "DPoP", "Oauth": "OAuth"}
+
 // PreferredWait returns how long the client allows to wait, by the first Prefer: wait=N (RFC 7240).
 // It is at most limit. It returns 0 and false if there is none, or if it is malformed.
 func PreferredWait(h http.Header, limit time.Duration) (wait time.Duration, preferred bool) {
@@ -131,46 +174,6 @@ func Seconds(s string) (n time.Duration, valid bool) {
 	}
 	whole, _ := strconv.ParseInt(s, 10, 64) // too many digits give the largest number
 	return time.Duration(min(whole, maxSeconds)) * time.Second, true
-}
-
-// mixedCase has the schemes whose usual spelling differs from that of a header name.
-var mixedCase = map[string]string{"Apikey": "ApiKey", "Dpop": "DPoP", "Oauth": "OAuth"}
-
-// OtherSlash returns r with its path's trailing slash removed, or with one added. Many services
-// redirect from one of these paths to the other (307 or 308). The client follows with the same key,
-// so the key belongs to the path where the request ran. But a retry begins at the first path again:
-//
-//	POST /orders    307 to /orders/, so the key is free again
-//	POST /orders/   201, which is recorded, and does not reach the client
-//	POST /orders    seems to reuse the key for another request
-//
-// So a key that seems to belong to another request is also compared with OtherSlash.
-func OtherSlash(r *http.Request) *http.Request {
-	change := func(path string) string {
-		if shorter, ok := strings.CutSuffix(path, "/"); ok {
-			return shorter
-		}
-		return path + "/"
-	}
-	other, target := *r, *r.URL
-	target.RawPath = change(target.EscapedPath())
-	target.Path, _ = url.PathUnescape(target.RawPath) // EscapedPath is always valid
-	other.URL = &target
-	if path, _, _ := strings.Cut(r.RequestURI, "?"); path != "" {
-		other.RequestURI = change(path) + r.RequestURI[len(path):]
-	}
-	return &other
-}
-
-// Credential returns the value of Authorization in its usual spelling: "Bearer t" for "bearer  t".
-// The scheme may be in any case, and followed by several spaces (RFC 9110, section 11.4).
-func Credential(s string) string {
-	scheme, rest, found := strings.Cut(s, " ")
-	if !found {
-		return s
-	}
-	scheme = http.CanonicalHeaderKey(scheme)
-	return cmp.Or(mixedCase[scheme], scheme) + " " + strings.TrimLeft(rest, " ")
 }
 
 // CancelPath is where clients cancel a key. While it stays cancelled, its request does not run:
