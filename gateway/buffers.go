@@ -24,29 +24,27 @@ func (g *Gateway) bufferBody(x *exchange, limit int64) error {
 	if x.r.ContentLength > limit {
 		return rules.ProblemOfBody(x.w, over)
 	}
-	return g.withReadDeadline(x, func() error {
-		b, err := io.ReadAll(&countedReader{io.LimitReader(x.r.Body, limit+1), g, x, true})
-		switch {
-		case errors.Is(err, buffersFull):
-			return err
-		case err != nil:
-			return rules.ProblemOfBody(x.w, err)
-		case int64(len(b)) > limit:
-			x.r.Body = rewoundBody{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // findBodyKey may still pass the request through
-			x.w.closeGently()
-			return rules.ProblemOfBody(x.w, over)
-		}
-		x.body = b
-		return nil
-	})
+	defer g.limitBodyTime(x)()
+	b, err := io.ReadAll(&countedReader{io.LimitReader(x.r.Body, limit+1), g, x, true})
+	switch {
+	case errors.Is(err, buffersFull):
+		return err
+	case err != nil:
+		return rules.ProblemOfBody(x.w, err)
+	case int64(len(b)) > limit:
+		x.r.Body = rewoundBody{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // findBodyKey may still pass the request through
+		x.w.closeGently()
+		return rules.ProblemOfBody(x.w, over)
+	}
+	x.body = b
+	return nil
 }
 
-// withReadDeadline calls read with a time limit for reading the body.
-func (g *Gateway) withReadDeadline(x *exchange, read func() error) error {
+// limitBodyTime sets a time limit for reading the body, until lift is called.
+func (g *Gateway) limitBodyTime(x *exchange) (lift func()) {
 	control := http.NewResponseController(x.w)
-	_ = control.SetReadDeadline(time.Now().Add(g.bodyTimeout))  // if the client has disconnected, read fails
-	defer func() { _ = control.SetReadDeadline(time.Time{}) }() // then net/http reads only to notice that the client disconnects
-	return read()
+	_ = control.SetReadDeadline(time.Now().Add(g.bodyTimeout)) // if the client has disconnected, the read fails
+	return func() { _ = control.SetReadDeadline(time.Time{}) } // then net/http reads only to notice that the client disconnects
 }
 
 // shortBody is the size of the buffer in which net/http writes a request.

@@ -145,7 +145,7 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 		return c.attempt.UnknownAttempt(ctx)
 	}
 	repeat, err := c.headersToRepeat(c.request) // the cancellation's headers stand for those of the request
-	headerMissing := slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
+	headerMissing := err != nil || slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
 	lost, command := *c.attempt, c.command()
 	lost.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Repeat: repeat}}
 	command.Fence = c.restoredFence
@@ -163,8 +163,8 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 		}
 		return nil, errors.New(found.text)
 	}
-	// Do not ask if the caller has a JWT: under an earlier one, the request had another operation id.
-	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && err == nil && !headerMissing && command.Subject == nil
+	hasJWT := command.Subject != nil // under an earlier JWT, the service knows the request by another operation id
+	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && !headerMissing && !hasJWT
 }
 
 // explain returns the error for the client.

@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/google/uuid"
 	"github.com/gorilla/mux"
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -204,8 +203,8 @@ func (g *Gateway) Close() {
 // as the name of the service differs.
 func (g *Gateway) pseudonym() string {
 	name := "onced"
-	if id, err := uuid.FromBytes(g.cluster.Meta().GetClusterId()); err == nil {
-		name += "-" + id.String()[:8]
+	if id := wire.FormatClusterID(g.cluster.Meta().GetClusterId()); id != "" {
+		name += "-" + id[:8]
 	}
 	if g.cfg.Service != "" {
 		name += "-" + g.cfg.Service

@@ -82,12 +82,7 @@ func (g *Gateway) findBodyKey(x *exchange) (string, error) {
 	_, media, _ := mediaType(x.r.Header)
 	declaredJSON := isJSON(media)
 	if !declaredJSON && media != formMedia {
-		object := false
-		err := g.withReadDeadline(x, func() (err error) {
-			object, err = beginsObject(x)
-			return err
-		})
-		if err != nil || !object {
+		if isObject, err := g.beginsObject(x); err != nil || !isObject {
 			return "", cmp.Or(err, error(missing))
 		}
 	}
@@ -99,9 +94,10 @@ func (g *Gateway) findBodyKey(x *exchange) (string, error) {
 		key, err = jsonKey(x.body, path)
 	}
 	if err == nil && !declaredJSON {
-		_, err = x.route.namespace.read(x.r)
+		_, err = x.route.namespace.read(x.r) // does the request say whose key it is?
 	}
-	if !declaredJSON && x.route.Key != KeyRequired && (errors.Is(err, rules.TooLarge) || errors.Is(err, rules.KeyInvalid) || errors.Is(err, rules.NamespaceRequired)) {
+	countsAsNoKey := errors.Is(err, rules.TooLarge) || errors.Is(err, rules.KeyInvalid) || errors.Is(err, rules.NamespaceRequired)
+	if countsAsNoKey && !declaredJSON && x.route.Key != KeyRequired {
 		logPassed(err)
 		x.w.Header().Del("Connection") // bufferBody has set it to "close"
 		return "", missing
@@ -111,7 +107,8 @@ func (g *Gateway) findBodyKey(x *exchange) (string, error) {
 
 // beginsObject reports whether the body begins like a JSON object. The body can still be read from
 // its beginning.
-func beginsObject(x *exchange) (bool, error) {
+func (g *Gateway) beginsObject(x *exchange) (bool, error) {
+	defer g.limitBodyTime(x)()
 	if x.r.ContentLength == 0 {
 		return false, nil
 	}

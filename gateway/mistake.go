@@ -192,7 +192,7 @@ func (r Route) Mistakes(d Settings) config.Mistakes {
 		"settle %s: the service would take a question for a request of this route: give questions a path of their own", r.Path).Tolerated = true
 	all.Add(r.SameWithin != 0 && len(merged.Same) == 0, "same-within", "same-within %v: it has no effect without same, the fields that identify a purchase", r.SameWithin)
 	all.Add(r.SameThen != "" && len(merged.Same) == 0, "same-then", "same-then %s: it has no effect without same, the fields that identify a purchase", r.SameThen)
-	switch _, err := r.pattern(); {
+	switch pattern, err := r.pattern(); {
 	case !strings.HasPrefix(r.Path, "/"):
 		all.Add(true, "path", "path %q: begin it with /", r.Path)
 	case err != nil:
@@ -200,7 +200,6 @@ func (r Route) Mistakes(d Settings) config.Mistakes {
 	default:
 		c := neverSent.FindString(variable.ReplaceAllString(r.Path, ""))
 		all.Add(c != "", "path", "path %q: %q cannot be in a path as it is sent: percent-encode it", r.Path, c)
-		pattern, _ := r.pattern()
 		matchesAll, _ := regexp.MatchString(pattern, "/any/other-path/7")
 		all.Add(r.cancels() && matchesAll, "cancel", "cancel: %s", cancelsEverywhere).Tolerated = true
 		right := withBraces(r.Path)
@@ -221,11 +220,7 @@ func (r Route) pattern() (pattern string, err error) {
 			err = fmt.Errorf("%v", cause)
 		}
 	}()
-	route := mux.NewRouter().NewRoute().Path(r.Path)
-	if err := route.GetError(); err != nil {
-		return "", err
-	}
-	return route.GetPathRegexp()
+	return mux.NewRouter().NewRoute().Path(r.Path).GetPathRegexp()
 }
 
 // neverSent matches a character that no request can have in its path, such as a space.

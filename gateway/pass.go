@@ -117,7 +117,7 @@ func (p passTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		return res, nil
 	}
 	if r.Body != nil && r.GetBody == nil {
-		body := &resendable{Reader: r.Body}
+		body := &resendable{ReadCloser: io.NopCloser(r.Body)}
 		r = r.WithContext(r.Context()) // a copy: a RoundTripper must not change its request
 		r.Body, r.GetBody = body, body.again
 	}
@@ -166,17 +166,14 @@ func (b *upload) Read(p []byte) (int, error) {
 
 // resendable lets a request be sent to another upstream, as long as nothing of its body was read.
 type resendable struct {
-	io.Reader
-	touched atomic.Bool // some of it has been read
+	io.ReadCloser             // Close does nothing, as ReverseProxy closes the client's body
+	touched       atomic.Bool // some of it has been read
 }
 
 func (b *resendable) Read(p []byte) (int, error) {
 	b.touched.Store(true)
-	return b.Reader.Read(p)
+	return b.ReadCloser.Read(p)
 }
-
-// Close does nothing, as ReverseProxy closes the client's body.
-func (*resendable) Close() error { return nil }
 
 // again implements http.Request.GetBody.
 func (b *resendable) again() (io.ReadCloser, error) {

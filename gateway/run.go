@@ -94,7 +94,7 @@ func (r *run) upstreamRequest() *http.Request {
 // retry may run.
 func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	x := r.exchange
-	switched, protocol := res.StatusCode == http.StatusSwitchingProtocols, upgradeType(res.Header)
+	switched, upgrade := res.StatusCode == http.StatusSwitchingProtocols, upgradeType(res.Header)
 	answers := r.answers()
 	meaning, mayHaveRun := answers.MeaningOf(res.StatusCode, res.Header), answers.MayHaveRunAnyway(res.StatusCode, res.Header)
 	// A request that came back to a gateway of this service was refused there, so nothing has run.
@@ -149,18 +149,25 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	}
 	stopRenewing() // the claim has ended, and the stream may last for hours
 	r.setHeader(res, res.ContentLength, meaning)
-	res.Header = http.Header{} // r.pass would add it again
-	if switched {
+	r.stream(res, body, upgrade)
+	return nil
+}
+
+// stream streams the body of res to the client. read is the part that was already read. After a 101
+// it connects the client with the upstream, which has switched to the protocol upgrade.
+func (r *run) stream(res *http.Response, read []byte, upgrade string) {
+	x := r.exchange
+	res.Header = http.Header{} // setHeader has copied it, and r.pass would add it again
+	if res.StatusCode == http.StatusSwitchingProtocols {
 		res.Header.Set("Connection", "Upgrade")
-		res.Header.Set("Upgrade", protocol)
+		res.Header.Set("Upgrade", upgrade)
 		// A client that sends nothing and does not close must not keep the gateway from stopping.
 		defer context.AfterFunc(r.ctx, func() { _ = http.NewResponseController(x.w).SetReadDeadline(time.Unix(1, 0)) })()
 	} else {
-		defer r.prepareStream(res, body)()
+		defer r.prepareStream(res, read)()
 	}
 	// r.pass finds the answer in the context. It sends no request, and only streams the body.
 	r.pass.ServeHTTP(x.w, x.r.WithContext(context.WithValue(r.ctx, answerKey{}, res)))
-	return nil
 }
 
 // setHeader copies the header of the upstream's answer to the client's. Headers that the gateway
@@ -189,9 +196,9 @@ func (r *run) setHeader(res *http.Response, size int64, meaning rules.Meaning) {
 	}
 }
 
-// prepareStream prepares the body of res for streaming. read is the part that was already read. The
-// stream has no overall time limit. But each piece must come from the upstream within the route's
-// Timeout, and the client must read it within writeTimeout.
+// prepareStream puts read back before the body of res, and sets its time limits. There is none for the
+// whole. But each piece must come from the upstream within the route's Timeout, and the client must
+// read it within writeTimeout.
 //
 // The upstream may pause an event stream for any time. The stream ends when the client has
 // disconnected. Call end after the body.

@@ -191,7 +191,7 @@ func (a *attempt) judge(res *http.Response) finding {
 	case rules.Unknown:
 		return finding{outcome: "pending", text: "not known yet: answered " + said}
 	}
-	response, err := a.responseOf(a.settings, res)
+	response, err := a.responseOf(res)
 	if err != nil {
 		return finding{outcome: "unanswered", text: "the answer is incomplete", err: err}
 	}
@@ -200,19 +200,19 @@ func (a *attempt) judge(res *http.Response) finding {
 
 // responseOf returns the response that the client should have got. res is the service's answer to
 // the question, whose status judge has replaced by that in Onced-Outcome.
-func (g *Gateway) responseOf(rt *route, res *http.Response) (*fsm.Response, error) {
+func (a *attempt) responseOf(res *http.Response) (*fsm.Response, error) {
 	removeHopByHop(res.Header)
-	dropped := fsm.NewDroppedResponse(res.StatusCode, g.headersToRecord(rt, res.Header))
+	dropped := fsm.NewDroppedResponse(res.StatusCode, a.headersToRecord(a.settings, res.Header))
 	if rules.IsEventStream(res.Header) {
 		return dropped, nil
 	}
 	x := new(exchange) // only counts the buffered bytes
-	defer g.releaseBuffers(x)
-	body, err := g.readAnswer(x, res.Body, rt.MaxResponse)
+	defer a.releaseBuffers(x)
+	body, err := a.readAnswer(x, res.Body, a.settings.MaxResponse)
 	switch {
 	case err != nil:
 		return nil, err
-	case int64(len(body)) > rt.MaxResponse:
+	case int64(len(body)) > a.settings.MaxResponse:
 		return dropped, nil
 	case !rules.BodyAllowed(res.StatusCode):
 		body = nil // the client should have got a 204, say. body belongs to the 200 that reports it

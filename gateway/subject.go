@@ -54,12 +54,11 @@ type jwtClaims struct {
 // is a JWT with a subject. It accepts what a lenient service may accept, such as padding.
 func readJWT(authorization string) (claims jwtClaims, ok bool) {
 	scheme, token, _ := strings.Cut(authorization, " ")
-	if !strings.EqualFold(scheme, "Bearer") && !strings.EqualFold(scheme, "DPoP") || strings.Count(token, ".") != 2 {
+	parts := strings.SplitN(token, ".", 4) // header, payload and signature
+	if !strings.EqualFold(scheme, "Bearer") && !strings.EqualFold(scheme, "DPoP") || len(parts) != 3 {
 		return claims, false
 	}
-	_, token, _ = strings.Cut(token, ".")
-	token, _, _ = strings.Cut(token, ".")
-	payload, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(token, "="))
+	payload, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(parts[1], "="))
 	if err == nil {
 		err = json.Unmarshal(payload, &claims, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 	}

@@ -126,8 +126,5 @@ func exactNumber(s string) string {
 	case n > 1:
 		digits = digits[:1] + "." + digits[1:]
 	}
-	if point--; point > 0 {
-		return sign + digits + "e+" + strconv.Itoa(point)
-	}
-	return sign + digits + "e" + strconv.Itoa(point)
+	return fmt.Sprintf("%s%se%+d", sign, digits, point-1) // 1.25e+30
 }

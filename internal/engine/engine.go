@@ -157,15 +157,8 @@ func Hold(ctx context.Context, k Keys, lost func(error)) (end func(), err error)
 		defer close(ended)
 		expiry := time.AfterFunc(time.Until(expiresAt), func() { lost(ErrLeaseExpired) })
 		defer expiry.Stop()
-		next := time.NewTimer(0)
-		defer next.Stop()
-		for {
-			select {
-			case <-next.C:
-			case <-ctx.Done():
-				return
-			}
-			next.Reset(length / 3) // the next renewal is due even if this one takes long
+		for next := time.Now(); Sleep(ctx, time.Until(next)); {
+			next = time.Now().Add(length / 3) // the next renewal is due even if this one takes long
 			switch err := renew(); {
 			case err == nil:
 				expiry.Reset(time.Until(expiresAt))

@@ -134,11 +134,10 @@ func (c *Cache) lookUp(host string, n *name) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var dns *net.DNSError
-	switch {
+	switch dns, isDNS := errors.AsType[*net.DNSError](err); {
 	case err == nil:
 		n.addrs, n.foundAt, n.missingSince = addrs, time.Now(), time.Time{}
-	case !errors.As(err, &dns) || !dns.IsNotFound: // the name server failed: keep the addresses
+	case !isDNS || !dns.IsNotFound: // the name server failed: keep the addresses
 		n.missingSince = time.Time{}
 	case c.Unproven && time.Since(n.startedAt) < promptWithin: // here and below, the answer is "no such host"
 		n.addrs = nil

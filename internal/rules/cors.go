@@ -73,10 +73,8 @@ func OriginMistake(origin string) string {
 	if err != nil || u.Scheme == "" || u.Host == "" {
 		return "use scheme and host, such as https://shop.example, or * for all"
 	}
-	host := strings.ToLower(u.Host)
-	if port := map[string]string{"http": ":80", "https": ":443"}[u.Scheme]; port != "" {
-		host = strings.TrimSuffix(host, port)
-	}
+	defaultPort := map[string]string{"http": ":80", "https": ":443"}[u.Scheme]
+	host := strings.TrimSuffix(strings.ToLower(u.Host), defaultPort)
 	if usual := u.Scheme + "://" + host; usual != origin {
 		return "browsers send it as " + usual
 	}

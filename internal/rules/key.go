@@ -42,11 +42,8 @@ func CheckKey(key string) error {
 		return KeyInvalid.With("the key is empty: use 1 to 255 bytes of visible ASCII")
 	case len(key) > MaxKey:
 		return KeyInvalid.With("the key is longer than 255 bytes")
-	}
-	for i := range len(key) {
-		if key[i] < 0x21 || key[i] > 0x7e {
-			return KeyInvalid.With("the key has a byte that is not visible ASCII (0x21 to 0x7E)")
-		}
+	case strings.ContainsFunc(key, func(c rune) bool { return c < 0x21 || c > 0x7e }):
+		return KeyInvalid.With("the key has a byte that is not visible ASCII (0x21 to 0x7E)")
 	}
 	return nil
 }

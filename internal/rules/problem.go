@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"slices"
 	"strconv"
 )
 
@@ -24,14 +23,8 @@ type Problem struct {
 	Retryable bool
 	// RetryAfter is the value of the header Retry-After, in seconds, or 0.
 	RetryAfter int64
-	// Fields are additional JSON fields.
-	Fields []Field
-}
-
-// Field is an additional field of a problem. Its value is JSON.
-type Field struct {
-	Name  string
-	Value []byte
+	// fields are what WithField has added, as JSON text: ,"original_status":201
+	fields string
 }
 
 // The errors that the API, the gateway and the middleware have in common.
@@ -100,7 +93,7 @@ func (p *Problem) With(detail string) *Problem {
 // WithField returns p with one more field. value is JSON.
 func (p *Problem) WithField(name string, value []byte) *Problem {
 	q := *p
-	q.Fields = append(slices.Clip(p.Fields), Field{name, value})
+	q.fields += fmt.Sprintf(",%s:%s", quoted(name), value)
 	return &q
 }
 
@@ -192,12 +185,8 @@ func (p *Problem) Whole() []byte {
 
 // JSON returns the body of p.
 func (p *Problem) JSON() []byte {
-	b := fmt.Appendf(nil, `{"type":"%s%s","title":%s,"status":%d,"detail":%s,"retryable":%t`,
-		ProblemType, p.Slug, quoted(p.Title), p.Status, quoted(p.Detail), p.Retryable)
-	for _, m := range p.Fields {
-		b = fmt.Appendf(b, `,%s:%s`, quoted(m.Name), m.Value)
-	}
-	return append(b, '}')
+	return fmt.Appendf(nil, `{"type":"%s%s","title":%s,"status":%d,"detail":%s,"retryable":%t%s}`,
+		ProblemType, p.Slug, quoted(p.Title), p.Status, quoted(p.Detail), p.Retryable, p.fields)
 }
 
 // quoted returns s as a JSON string. Bytes that are not UTF-8 become U+FFFD.
