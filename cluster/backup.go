@@ -18,7 +18,8 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// A backup is:
+// A backup is one file with a copy of the replicated state. Backup writes it, and Restore makes a node
+// of a new cluster from it. Its format is:
 //
 //	"onced-backup 1\n"
 //	length  4 bytes, big endian, of the head
@@ -33,14 +34,14 @@ type backupHead struct {
 	Term      uint64    `json:"term"`
 	Time      time.Time `json:"cluster_time"`
 	Size      int64     `json:"size"`
-	// Tokens are the names of the tokens in the state.
+	// Tokens are the names of the access tokens in the state.
 	Tokens []string `json:"tokens,omitempty"`
 	// Backups of releases up to 0.3.0 have neither of these.
 	Records      *Records `json:"records,omitempty"`
 	FeatureLevel uint32   `json:"feature_level,omitempty"`
 }
 
-// MaxBackupHead is more than the head of any backup: it has at most 10,000 names of tokens.
+// MaxBackupHead bounds the bytes of a backup's head, which has at most 10,000 names of tokens.
 const MaxBackupHead = 4 << 20
 
 // Backup writes a consistent copy of the state, with its checksum. The copy has everything that was
@@ -110,8 +111,8 @@ func Restore(dataDir, nodeID string, backup io.Reader) (BackupInfo, error) {
 	}
 	err = peer.CreateSeeded(dataDir, nodeID, stateDir, func(dir string) ([sha256.Size]byte, error) {
 		err := state.Load(dir, b.state)
-		sum, damaged := b.finish() // also if Load failed: damage would explain why
-		return sum, cmp.Or(damaged, err)
+		sum, damage := b.finish() // also if Load failed: damage would explain why
+		return sum, cmp.Or(damage, err)
 	})
 	return b.info, err
 }

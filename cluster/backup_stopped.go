@@ -24,9 +24,11 @@ import (
 )
 
 // BackupStopped writes a backup of the data directory of a node that is not running. It is for a
-// cluster that has lost its majority. The backup has the effect of the whole log, even of entries
-// at its end that were never committed. They are applied to a copy of the state (state.Fork), so
-// the node can be started again afterwards.
+// cluster that has lost its majority.
+//
+// It copies the node's state, applies the rest of the log to the copy, and backs that up. So the
+// backup even includes entries that were never committed. The node's own state does not change, and
+// the node can be started again.
 func BackupStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) (err error) {
 	if err := checkUser(dataDir); err != nil {
 		return err
@@ -44,24 +46,24 @@ func BackupStopped(ctx context.Context, dataDir string, w io.Writer, progress fs
 		return err
 	}
 	defer func() { err = errors.Join(err, logs.Close()) }()
-	fork := filepath.Join(dataDir, stateDir, "whole")
-	defer os.RemoveAll(fork) // if this fails, the node's next start removes it
-	if err := errors.Join(os.RemoveAll(fork), state.Fork(filepath.Join(dataDir, stateDir), fork)); err != nil {
+	copyDir := filepath.Join(dataDir, stateDir, "whole")
+	defer os.RemoveAll(copyDir) // if this fails, the node's next start removes it
+	if err := errors.Join(os.RemoveAll(copyDir), state.Fork(filepath.Join(dataDir, stateDir), copyDir)); err != nil {
 		return err
 	}
-	working, fail := context.WithCancelCause(ctx) // s calls fail if it cannot go on
+	working, fail := context.WithCancelCause(ctx) // the state calls fail if it cannot go on
 	defer fail(nil)
-	s, err := state.Open(fork, state.Options{Closed: working.Done(), OnFatal: fail})
+	copied, err := state.Open(copyDir, state.Options{Closed: working.Done(), OnFatal: fail})
 	if err != nil {
 		return err
 	}
 	written := make(chan error, 1)
 	go func() {
-		err := applyRest(working, s, logs)
+		err := applyRest(working, copied, logs)
 		if err == nil {
-			err = writeBackup(s, w, progress)
+			err = writeBackup(copied, w, progress)
 		}
-		written <- errors.Join(err, s.Close())
+		written <- errors.Join(err, copied.Close())
 	}()
 	select {
 	case err = <-written:
@@ -80,7 +82,7 @@ func applyRest(ctx context.Context, s *state.State, logs *logstore.Store) error 
 	}
 	s.ApplyBatch(nil) // applies nothing, but waits until s has read its keys
 	applied := s.Applied()
-	err := logs.Verify(applied+1, func(entry *raft.Log) error { // Verify visits each entry
+	err := logs.Verify(applied+1, func(entry *raft.Log) error { // called for each entry
 		if entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration {
 			s.Apply(entry)
 		}

@@ -19,7 +19,7 @@ func (n *Node) readable() error {
 	if err := n.ready.checkRemoved(); err != nil {
 		return err
 	}
-	if n.state.AwaitLoaded() != nil {
+	if n.state.AwaitLoaded() != nil { // after a start, the node first loads its keys
 		return &unavailable{}
 	}
 	return nil
@@ -55,8 +55,8 @@ func (n *Node) Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit
 var errNotListed = fmt.Errorf("%w: keys that need a decision are listed once every node runs this release; with millions of keys it then takes minutes to find the older ones", ErrConflict)
 
 // Blocked returns up to limit blocked keys of all namespaces, ordered by namespace and key. after
-// is the last key of the page before. A key is blocked if nobody knows whether its work was done,
-// and the work must not be repeated: somebody has to settle the outcome.
+// is the last key of the page before. A key is blocked if the outcome of its work is unknown, and
+// the work must not be repeated. It stays blocked until somebody settles the outcome.
 //
 // Nodes of older releases keep no list of blocked keys. It is built at the end of an upgrade, and
 // until then Blocked returns ErrConflict.

@@ -16,16 +16,14 @@ import (
 	"github.com/onced/onced/cluster/durable"
 )
 
-// openBolt opens a file of raft-boltdb: the log, or the one with raft's term and vote. It creates a
-// missing file under another name, and then renames it. So a process that is killed meanwhile leaves
-// no half-made file, which bbolt could not open.
+// openBolt opens a file of raft-boltdb, or creates it: the log, or the file with raft's term and vote.
 func openBolt(path string) (s *boltdb.BoltStore, err error) {
 	if !exists(path) {
 		if err := makeBolt(path); err != nil {
 			return s, fmt.Errorf("make %s: %w", path, err)
 		}
 	}
-	err = guard(func() error {
+	err = guard(func() error { // turns a panic on a damaged file into an error
 		if err := checkBolt(path); err != nil {
 			return err
 		}
@@ -41,6 +39,8 @@ func openBolt(path string) (s *boltdb.BoltStore, err error) {
 	return s, nil
 }
 
+// makeBolt creates the file under another name, and then renames it. So a process that is killed
+// meanwhile leaves no half-made file, which bbolt could not open.
 func makeBolt(path string) error {
 	fresh := path + ".new"
 	if err := os.RemoveAll(fresh); err != nil {
@@ -67,7 +67,7 @@ func boltOptions() *bbolt.Options {
 }
 
 // checkBolt refuses a file with missing or damaged pages. bbolt itself would panic when it opens
-// such a file, in a goroutine of its own, where guard cannot recover from it.
+// such a file. It does so in a goroutine of its own, where the panic cannot be recovered.
 func checkBolt(path string) error {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
 	if errors.Is(err, bbolterrors.ErrTimeout) || errors.Is(err, os.ErrPermission) {

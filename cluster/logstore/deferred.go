@@ -11,8 +11,8 @@ import (
 
 // deferred lets the leader write an entry to its own disk while it sends the entry to the others
 // (Ongaro, "Consensus: Bridging Theory and Practice", 10.2.1). If a disk takes 2 ms and the network
-// 1 ms, the entry is committed after 1 + 2 ms instead of 2 + 1 + 2 ms, as the follower writes it
-// too.
+// 1 ms, the entry is committed after 3 ms (send, the follower writes) instead of 5 ms (the leader
+// writes, send, the follower writes).
 //
 // Raft counts the leader's copy as soon as StoreLogs returns, when it may not be on disk
 // yet. So raft may commit an entry that only one follower has stored. Until the leader
@@ -86,7 +86,6 @@ func (s *Store) appendInBackground(logs []*raft.Log) {
 	})
 }
 
-// errStopped is the error of an Await that was stopped.
 var errStopped = errors.New("stopped while an entry was not on disk yet")
 
 // Await returns once the entry at index is on disk. No entry may be applied before. The error is

@@ -12,7 +12,8 @@ import (
 	"github.com/onced/onced/cluster/durable"
 )
 
-// The files in the directory of a log, besides the mark, which says how far the log has reached.
+// The directory of a log has these files, and the mark. The mark is a small file with the last
+// index and the library that keeps the log. It shows if the end of the log was lost (mark.go).
 const (
 	boltFile     = "log.db"    // the entries, if raft-boltdb keeps them
 	stableFile   = "stable.db" // raft's term and vote

@@ -87,9 +87,9 @@ type zeroedFS struct {
 	dir  string
 	size int64
 
-	spare   chan bool // depth 1: gets true once the spare is full, or false if filling it failed
-	stopped atomic.Bool
-	wg      sync.WaitGroup
+	spare   chan bool      // depth 1: gets true once the spare is full, or false if filling it failed
+	stopped atomic.Bool    // set by close, to end the filling
+	wg      sync.WaitGroup // the goroutines that fill the spare and delete segments
 }
 
 // newZeroedFS wraps fs, for segments of size bytes in dir. It deletes an old spare,
@@ -115,7 +115,7 @@ func (z *zeroedFS) removeSpare() error {
 	return nil
 }
 
-// Create implements types.VFS.
+// Create implements types.VFS. It takes the spare for the new segment, if that is ready.
 func (z *zeroedFS) Create(dir, name string, size uint64) (types.WritableFile, error) {
 	select {
 	case filled := <-z.spare:
@@ -132,7 +132,6 @@ func (z *zeroedFS) Create(dir, name string, size uint64) (types.WritableFile, er
 	return &segmentFile{WritableFile: f, dir: dir}, nil
 }
 
-// OpenWriter implements types.VFS.
 func (z *zeroedFS) OpenWriter(dir, name string) (types.WritableFile, error) {
 	f, err := z.VFS.OpenWriter(dir, name)
 	if err != nil {
@@ -203,7 +202,6 @@ type segmentFile struct {
 	nameSynced atomic.Bool
 }
 
-// Sync implements types.WritableFile.
 func (f *segmentFile) Sync() error {
 	if f.nameSynced.Load() {
 		return syncData(f.WritableFile) // the rest has been on disk since the first Sync
@@ -251,7 +249,6 @@ func (w walLog) StoreLogs(logs []*raft.Log) error {
 	return err
 }
 
-// Close closes the log, and ends the work on its files.
 func (w walLog) Close() error { return errors.Join(w.WAL.Close(), w.files.close()) }
 
 func (w walLog) GetLog(index uint64, log *raft.Log) error {
@@ -305,7 +302,7 @@ func (s *segmentList) Load(string) (types.PersistentState, error) {
 	if err != nil {
 		return state, err
 	}
-	const line = 17
+	const line = 17 // 16 hex digits and a newline
 	if len(data) < line || fmt.Sprintf("%016x\n", xxhash.Sum64(data[line:])) != string(data[:line]) {
 		return state, fmt.Errorf("%w: the file %s does not match its digest", ErrCorrupt, segmentsFile)
 	}
@@ -357,7 +354,6 @@ func rewrite(f types.WritableFile) error {
 	}
 }
 
-// CommitState implements types.MetaStore.
 func (s *segmentList) CommitState(state types.PersistentState) error {
 	data, err := json.Marshal(state)
 	if err != nil {
@@ -402,27 +398,27 @@ func (s *segmentList) checkLength(info types.SegmentInfo) error {
 	return fmt.Errorf("%w: the file %s has %d bytes of %d", ErrCorrupt, name, stat.Size(), info.SizeLimit)
 }
 
-// finishSeal completes a seal that was cut off. raft-wal 0.4.2 seals a full segment in two steps.
-// It writes the index, and later changes its list and creates the next segment. If the process
-// ends in between, the log never accepts an entry again ("segment is sealed"). So finishSeal does
-// the second step.
+// finishSeal repairs the last segment, f, if the process ended while raft-wal 0.4.2 sealed it.
+// Otherwise the log would never accept an entry again ("segment is sealed"). There are two cases:
 //
-// The same happens if only a part of the index was written. Then finishSeal overwrites the head of
-// the index's frame with zeros. raft-wal stops reading there, and the segment stays in use.
+//   - The index was written in part. finishSeal overwrites the head of its frame with zeros.
+//     raft-wal stops reading there, and the segment stays in use.
+//   - The index is whole, but the list does not say so. finishSeal notes the seal in the list, and
+//     adds the next segment.
 func (s *segmentList) finishSeal(f types.WritableFile, state types.PersistentState) (types.PersistentState, error) {
-	entries, index, whole, err := readSeal(f)
-	if err != nil || index == 0 {
+	entries, indexAt, whole, err := readSeal(f)
+	if err != nil || indexAt == 0 {
 		return state, err
 	}
 	if !whole {
-		if _, err := f.WriteAt(make([]byte, frameHead), index); err != nil {
+		if _, err := f.WriteAt(make([]byte, frameHead), indexAt); err != nil {
 			return state, err
 		}
 		return state, f.Sync()
 	}
 	tail := &state.Segments[len(state.Segments)-1]
 	tail.SealTime = time.Now()
-	tail.IndexStart = uint64(index + frameHead)
+	tail.IndexStart = uint64(indexAt + frameHead)
 	tail.MaxIndex = tail.BaseIndex + uint64(entries) - 1
 	next := types.SegmentInfo{
 		ID:         state.NextSegmentID,
@@ -454,34 +450,34 @@ const (
 
 // readSeal looks for an index in the segment f. It returns the number of entries before it, the
 // offset of its frame, and whether it was written completely. Without an index the offset is 0.
-func readSeal(f io.ReaderAt) (entries int, index int64, whole bool, err error) {
+func readSeal(f io.ReaderAt) (entries int, indexAt int64, whole bool, err error) {
 	var head [frameHead]byte
-	begin := int64(0) // where the CRC of the next commit begins
+	crcFrom := int64(0) // where the CRC of the next commit begins
 	for at := int64(fileHead); ; {
 		if _, err := f.ReadAt(head[:], at); err == io.EOF {
-			return entries, index, false, nil
+			return entries, indexAt, false, nil
 		} else if err != nil {
 			return 0, 0, false, err
 		}
 		size := binary.LittleEndian.Uint32(head[4:])
 		switch head[0] {
 		case frameEntry:
-			if index != 0 {
-				return entries, index, false, nil
+			if indexAt != 0 {
+				return entries, indexAt, false, nil
 			}
 			entries++
 		case frameIndex:
-			index = at
+			indexAt = at
 		case frameCommit:
-			if index != 0 {
+			if indexAt != 0 {
 				crc := crc32.New(crc32.MakeTable(crc32.Castagnoli))
-				_, err := io.Copy(crc, io.NewSectionReader(f, begin, at-begin))
-				return entries, index, crc.Sum32() == size, err
+				_, err := io.Copy(crc, io.NewSectionReader(f, crcFrom, at-crcFrom))
+				return entries, indexAt, crc.Sum32() == size, err
 			}
-			begin, size = at+frameHead, 0 // size was the CRC: a commit has no payload
+			crcFrom, size = at+frameHead, 0 // size was the CRC: a commit has no payload
 		default:
-			return entries, index, false, nil
+			return entries, indexAt, false, nil
 		}
-		at += frameHead + (int64(size)+7)&^7
+		at += frameHead + (int64(size)+7)&^7 // with the padding
 	}
 }

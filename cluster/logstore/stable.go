@@ -19,7 +19,7 @@ import (
 
 // Stable keeps raft's term and vote in raft-boltdb.
 //
-// That library needs a commit for each key, and a vote has three. So Stable stores them as one
+// That library needs a commit for each key, and a vote has three keys. So Stable stores them as one
 // value, which makes elections faster. But releases up to 0.3.0 only read raft's own keys, and a node
 // may go back to them during an upgrade. So the file has two forms:
 //
@@ -41,13 +41,13 @@ var raftKeys = []string{"CurrentTerm", "LastVoteCand", "LastVoteTerm"}
 var combinedKey = []byte("TermAndVote")
 
 // noTerm replaces CurrentTerm in the combined form. It is too short for a number, so an older
-// release fails at its start instead of voting again in an old term. The feature level in the state
-// usually stops that release too, but a crash can lose the level.
+// release fails at its start instead of voting again in an old term. Usually that release also
+// refuses the replicated state, by its feature level. But a crash can lose that level.
 var noTerm = []byte("moved")
 
 // OpenStable opens the file with raft's term and vote in dir, or creates it. The parent of dir
-// must exist. If the mark says that the log beside it has had entries, a missing file is refused,
-// because a node that forgot its vote could vote twice.
+// must exist. A missing file is refused if the log in dir has had entries (mark.go), because a node
+// that forgot its vote could vote twice.
 func OpenStable(dir string) (*Stable, error) {
 	if err := durable.MakeDir(dir); err != nil {
 		return nil, fmt.Errorf("open stable store: %w", err)
@@ -147,5 +147,4 @@ func (s *Stable) Get(key []byte) ([]byte, error) {
 	return nil, boltdb.ErrKeyNotFound
 }
 
-// Close closes the file.
 func (s *Stable) Close() error { return s.db.Close() }

@@ -1,9 +1,10 @@
 // Package logstore keeps raft's log on disk, and its term and vote.
 //
 // Term and vote are kept by raft-boltdb. The entries are kept by raft-wal, in the files that openWAL
-// describes, or on request by raft-boltdb too. Neither raft nor bbolt checks what it reads, and
-// raft-wal takes a damaged end for a write that was cut off. So here every entry has a digest,
-// and a mark remembers how far the log has reached.
+// describes, or on request by raft-boltdb too.
+//
+// Neither raft nor bbolt checks what it reads, so here every entry has a digest. raft-wal drops a
+// damaged end of the log in silence, so a small file, the mark, remembers the last index.
 //
 // The simulation (tools/chaos) is built for wasip1. It has no disk, and leaves some files out.
 package logstore
@@ -66,7 +67,7 @@ func (o Options) withDefaults() Options {
 // maxRecent bounds the bytes of the entries in Store.recent. It is more than MaxEntry.
 const maxRecent = 64 << 20
 
-// Store is raft's log. StoreLogs gives each entry a digest, and GetLog checks it. After the first
+// Store is raft's log, a raft.LogStore. StoreLogs gives each entry a digest, and GetLog checks it. After the first
 // corrupt entry or failed write, the log has failed: nothing more is written, and the node must
 // stop.
 type Store struct {
@@ -80,9 +81,9 @@ type Store struct {
 	recent      [128]atomic.Pointer[raft.Log]
 	recentBytes atomic.Int64 // the size of their data
 
-	failure  atomic.Pointer[error]
+	failure  atomic.Pointer[error] // why the log has failed, or nil
 	closed   atomic.Bool
-	deferred deferred
+	deferred deferred // the append that runs in the background
 	// lastIncluded returns the last entry in the replicated state: see SetLastIncluded. It may be nil.
 	lastIncluded func() (index, term uint64)
 	// appendStartedAt is when the current append began, or nil.
@@ -123,10 +124,8 @@ func newStore(b Backend, m *mark, o Options) (*Store, error) {
 	return &Store{disk: b, mark: m, opts: o}, nil
 }
 
-// FirstIndex implements raft.LogStore.
 func (s *Store) FirstIndex() (uint64, error) { return s.disk.FirstIndex() }
 
-// LastIndex implements raft.LogStore.
 func (s *Store) LastIndex() (uint64, error) {
 	if p := s.deferred.current(); p != nil {
 		return p.last(), nil
@@ -175,7 +174,6 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	return nil
 }
 
-// read reads an entry from memory or from the disk.
 func (s *Store) read(index uint64, log *raft.Log) error {
 	if recent := s.recent[index%uint64(len(s.recent))].Load(); recent != nil && recent.Index == index {
 		*log = *recent
@@ -184,9 +182,9 @@ func (s *Store) read(index uint64, log *raft.Log) error {
 	return guard(func() error { return s.disk.GetLog(index, log) })
 }
 
-// entryBeforeLog fills in index and term of the entry right before the log, if the replicated state
-// ends with it (SetLastIncluded). Raft needs only the term. It does not apply that entry again. Nor
-// does it send it, because for that it would have to read the one before.
+// entryBeforeLog makes up the entry at index, and reports whether it did. It does so only for the
+// entry right before the log, if the replicated state ends with it (SetLastIncluded). Raft needs only
+// its term. It never applies that entry again, and cannot send it without the one before.
 func (s *Store) entryBeforeLog(index uint64, log *raft.Log) bool {
 	if s.lastIncluded == nil {
 		return false
@@ -200,7 +198,6 @@ func (s *Store) entryBeforeLog(index uint64, log *raft.Log) bool {
 	return true
 }
 
-// StoreLog implements raft.LogStore.
 func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
 // StoreLogs implements raft.LogStore. A new entry gets a digest. A received entry has one, and is
@@ -228,7 +225,6 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	return s.append(logs)
 }
 
-// append writes logs to the disk.
 func (s *Store) append(logs []*raft.Log) error {
 	startedAt := time.Now()
 	s.appendStartedAt.Store(&startedAt)
@@ -264,37 +260,39 @@ func (s *Store) remember(index uint64, log *raft.Log) {
 	}
 }
 
-// deletedAtOnce is the most old entries that are deleted in one write. After a long snapshot there
-// may be millions (Options.NeededFrom), and with raft-boltdb appends wait for the write.
+// deletedAtOnce limits how many old entries are deleted in one write, because with raft-boltdb
+// appends wait for it. After a long snapshot there may be millions (Options.NeededFrom).
 const deletedAtOnce = 1 << 16
 
-// DeleteRange implements raft.LogStore.
-func (s *Store) DeleteRange(min, max uint64) error {
+func (s *Store) DeleteRange(from, to uint64) error {
 	if err := s.awaitAppend(); err != nil {
 		return err
 	}
-	if last, err := s.LastIndex(); err == nil && max < last {
-		for to := min + deletedAtOnce; to < max; to += deletedAtOnce {
-			if err := s.deleteWatched(min, to); err != nil {
+	if last, err := s.LastIndex(); err == nil && to < last {
+		for end := from + deletedAtOnce; end < to; end += deletedAtOnce {
+			if err := s.deleteWatched(from, end); err != nil {
 				return err
 			}
 		}
 	}
-	return s.deleteWatched(min, max)
+	return s.deleteWatched(from, to)
 }
 
-func (s *Store) deleteWatched(min, max uint64) error {
+// deleteWatched deletes entries in one write. The log fails if that fails or hangs.
+func (s *Store) deleteWatched(from, to uint64) error {
 	for i := range s.recent {
 		s.remember(uint64(i), nil)
 	}
 	defer s.watch("delete from log")()
-	if err := guard(func() error { return s.deleteRange(min, max) }); err != nil {
+	if err := guard(func() error { return s.deleteOnDisk(from, to) }); err != nil {
 		return s.fail(fmt.Errorf("delete from log: %w", err))
 	}
 	return nil
 }
 
-func (s *Store) deleteRange(from, to uint64) error {
+// deleteOnDisk deletes entries, but no old ones that are still needed. Before it deletes the end of
+// the log, it lowers the mark.
+func (s *Store) deleteOnDisk(from, to uint64) error {
 	first, firstErr := s.disk.FirstIndex()
 	last, lastErr := s.disk.LastIndex()
 	err := cmp.Or(firstErr, lastErr)
@@ -324,8 +322,7 @@ func (s *Store) deleteRange(from, to uint64) error {
 	return s.disk.DeleteRange(from, to)
 }
 
-// watchParts is how many timers measure HangLimit, one after the other: see hangs.
-const watchParts = 10
+const watchParts = 10 // timers that measure HangLimit: see hangs
 
 // watch makes the log fail if a write takes longer than HangLimit. Call stop when the write has
 // ended.

@@ -13,12 +13,12 @@ import (
 // unknown name may be one that has just been deleted, or a name server that does not answer. A
 // connection that is reset may come from a process that is just ending.
 func (t *Transport) Dead(ctx context.Context, id string) bool {
-	m, ok := t.localState().roster.node(id)
+	peer, ok := t.localState().roster.node(id)
 	if !ok {
 		return false
 	}
-	places := []string{m.Addr}
-	if listed := t.listedElsewhere(forCommands, m); listed != "" { // it may have moved there
+	places := []string{peer.Addr}
+	if listed := t.listedElsewhere(forCommands, peer); listed != "" { // its address in --peers: it may have moved there
 		places = append(places, listed)
 	}
 	for _, place := range places {

@@ -10,7 +10,9 @@ import (
 	"time"
 )
 
-// This file is the dialing side of a Transport. The terms incarnation and roster are in peer.go.
+// This file is the dialing side of a Transport. The dialer looks a peer up in its roster, its copy of
+// the cluster's node table. It connects, and says who it is and whom it expects (the preface). Both
+// ends are named by id and incarnation, a random number that identifies a data directory.
 
 // Hello is what a node says about itself when a peer asks.
 type Hello struct {
@@ -20,8 +22,8 @@ type Hello struct {
 	Joining     bool   // it waits to be admitted
 }
 
-// dial connects to want, and waits to be accepted. If want refuses, the error is a *Refusal. An
-// empty id or incarnation in want matches any.
+// dial connects to the node want, and waits to be accepted. If it refuses, the error is a *Refusal.
+// An empty id or incarnation in want matches any.
 //
 // A node that does not answer at its address in the node table is also tried at its address
 // in Config.Peers. All nodes may have moved at once, and then nobody could change the table.
@@ -41,8 +43,8 @@ func (t *Transport) dial(ctx context.Context, why purpose, want node) (*conn, er
 		place := want
 		place.Addr = addr
 		c, err := t.dialAt(ctx, why, place)
-		// The next dial begins with this address if it has worked, and otherwise with the other one: an
-		// address that does not answer may use up the whole timeout.
+		// The next dial begins with this address if it has worked, and otherwise with the other one.
+		// An address that does not answer may use up the whole timeout.
 		t.listedFirst.Store(want.ID, (addr == listed) == (err == nil))
 		if err == nil {
 			return c, nil
@@ -58,8 +60,9 @@ func (t *Transport) dial(ctx context.Context, why purpose, want node) (*conn, er
 	return nil, fmt.Errorf("%w (and at %s, where the list of peers has it: %v)", failures[want.Addr], listed, failures[listed])
 }
 
-// listedElsewhere returns the address of want in Config.Peers, if that differs from want.Addr, or
-// "". For an admission it returns "": that must reach the node at its new address in the table.
+// listedElsewhere returns the address of want in Config.Peers, if that differs from want.Addr.
+// Otherwise it returns "". It also does for an admission (join.go), which must reach the node at its
+// new address in the table.
 func (t *Transport) listedElsewhere(why purpose, want node) string {
 	if want.Incarnation == (tag{}) || why == forAdmit {
 		return ""
@@ -102,7 +105,7 @@ func (t *Transport) track(c *conn, why purpose) error {
 	if t.ctx.Err() != nil {
 		return errClosed
 	}
-	if m, _ := t.local.roster.node(c.peer.ID); m.Incarnation != c.peer.Incarnation && (why == forRaft || why == forCommands) {
+	if peer, _ := t.local.roster.node(c.peer.ID); peer.Incarnation != c.peer.Incarnation && (why == forRaft || why == forCommands) {
 		return fmt.Errorf("%s is not a node of this cluster any more", c.peer.ID)
 	}
 	t.conns[c] = struct{}{}
@@ -116,32 +119,32 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 	_ = c.SetDeadline(deadline)
 	stopWatching := context.AfterFunc(ctx, c.interrupt)
 	defer stopWatching()
-	l := t.localState()
+	self := t.localState()
 	p := preface{
-		Purpose: why, ID: l.id, Incarnation: l.incarnation, Cluster: l.roster.Cluster, Index: l.roster.Index,
+		Purpose: why, ID: self.id, Incarnation: self.incarnation, Cluster: self.roster.Cluster, Index: self.roster.Index,
 		WantID: want.ID, WantIncarnation: want.Incarnation,
 	}
 	if _, err := c.Write(p.append(nil)); err != nil {
 		return fmt.Errorf("say who dials: %w", err)
 	}
-	a, err := readAnswer(c)
+	reply, err := readAnswer(c)
 	if err != nil {
 		return fmt.Errorf("wait to be accepted: %w", err)
 	}
-	if refused := a.refusal(); refused != nil {
-		// A peer refuses a hello for these reasons only if its node table is at least
-		// as new as this node's. So this node was removed.
+	if refused := reply.refusal(); refused != nil {
+		// A peer refuses a hello for these reasons only if its roster is at least as new as this
+		// node's. So this node was removed.
 		removed := refused.Code == CodeUnknownNode || refused.Code == CodeReplaced
-		if removed && why == forHello && l.roster.formed() && a.Incarnation == want.Incarnation {
+		if removed && why == forHello && self.roster.formed() && reply.Incarnation == want.Incarnation {
 			t.cfg.OnRemoved(refused)
 		}
 		return refused
 	}
-	if want.ID != "" && a.ID != want.ID || want.Incarnation != (tag{}) && a.Incarnation != want.Incarnation {
-		return fmt.Errorf("%s answers at %s, with another id or data directory than expected", a.ID, want.Addr)
+	if want.ID != "" && reply.ID != want.ID || want.Incarnation != (tag{}) && reply.Incarnation != want.Incarnation {
+		return fmt.Errorf("%s answers at %s, with another id or data directory than expected", reply.ID, want.Addr)
 	}
-	if err := t.checkCertificate(c.Conn, a.ID); err != nil {
-		return fmt.Errorf("the connection does not prove that it leads to %s: %w", a.ID, err)
+	if err := t.checkCertificate(c.Conn, reply.ID); err != nil {
+		return fmt.Errorf("the connection does not prove that it leads to %s: %w", reply.ID, err)
 	}
 	if why == forRaft || why == forCommands {
 		if !stopWatching() { // ctx has ended, and the deadline is in the past
@@ -160,22 +163,22 @@ func (a answer) refusal() *Refusal {
 	return &Refusal{Code: a.Code, Reason: a.Reason, By: a.ID}
 }
 
-// logRefused logs err if m has refused this node. It logs nothing if m cannot be reached.
-func (t *Transport) logRefused(m node, err error) {
+// logRefused logs err if peer has refused this node. It logs nothing if peer cannot be reached.
+func (t *Transport) logRefused(peer node, err error) {
 	if r, ok := errors.AsType[*Refusal](err); ok {
-		t.logLimited(r.Code.level(), fmt.Sprint("by ", m.ID, r.Code), "a peer refuses this node", "peer", m.ID, "address", m.Addr, "reason", r.Reason)
+		t.logLimited(r.Code.level(), fmt.Sprint("by ", peer.ID, r.Code), "a peer refuses this node", "peer", peer.ID, "address", peer.Addr, "reason", r.Reason)
 	}
 }
 
 // DialCommands connects to the node id, to send it commands.
 func (t *Transport) DialCommands(ctx context.Context, id string) (net.Conn, error) {
-	m, ok := t.localState().roster.node(id)
+	peer, ok := t.localState().roster.node(id)
 	if !ok {
 		return nil, fmt.Errorf("dial %s for commands: it is not a node of this cluster", id)
 	}
-	c, err := t.dial(ctx, forCommands, m)
+	c, err := t.dial(ctx, forCommands, peer)
 	if err != nil {
-		t.logRefused(m, err)
+		t.logRefused(peer, err)
 		return nil, fmt.Errorf("dial %s for commands: %w", id, err)
 	}
 	return c, nil
@@ -204,14 +207,16 @@ func (t *Transport) askHello(ctx context.Context, want node) (hello, error) {
 	return parseHello(data)
 }
 
-// describeSelf returns this node's answer to a hello. askerHasCluster says whether the asking node
-// belongs to a cluster. A node that waits for Bootstrap calls itself Joining only to such a node,
-// which may add it. A new node would refuse to form a cluster with one that is Joining.
+// describeSelf returns this node's answer to a hello.
+//
+// A node that waits for Bootstrap may still form a cluster, or be added to one. It calls itself
+// Joining only if the asker has a cluster, and so may add it. An asker without one would refuse to
+// form a cluster with a node that is Joining.
 func (t *Transport) describeSelf(askerHasCluster bool) hello {
-	l := t.localState()
-	h := hello{NodeID: l.id, Incarnation: l.incarnation, Joining: l.joining() || askerHasCluster && l.addable(), Seed: l.seed, roster: l.roster}
-	if !l.roster.formed() {
-		h.List = l.list
+	self := t.localState()
+	h := hello{NodeID: self.id, Incarnation: self.incarnation, Joining: self.joining() || askerHasCluster && self.addable(), Seed: self.seed, roster: self.roster}
+	if !self.roster.formed() {
+		h.List = self.list
 	}
 	return h
 }
@@ -220,34 +225,35 @@ func (t *Transport) describeSelf(askerHasCluster bool) hello {
 // node. The error says which have not, or do not answer. If a peer answers that this node
 // was removed, Config.OnRemoved is called.
 func (t *Transport) CheckPeers(ctx context.Context) error {
-	l := t.localState()
-	if !l.roster.formed() {
+	self := t.localState()
+	if !self.roster.formed() {
 		return errors.New("this node belongs to no cluster yet")
 	}
-	return errors.Join(t.askOthers(ctx, l)...)
+	return errors.Join(t.askOthers(ctx, self)...)
 }
 
-// askOthers asks every other node of l's roster whether it has stored the same cluster. A nil
+// askOthers asks every other node of the roster whether it has stored the same cluster. A nil
 // error means yes.
-func (t *Transport) askOthers(ctx context.Context, l local) []error {
-	others := slices.DeleteFunc(slices.Clone(l.roster.Nodes), func(m node) bool { return m.ID == l.id })
+func (t *Transport) askOthers(ctx context.Context, self local) []error {
+	others := slices.DeleteFunc(slices.Clone(self.roster.Nodes), func(peer node) bool { return peer.ID == self.id })
 	answers := make([]error, len(others))
 	var asking sync.WaitGroup
-	for i, m := range others {
-		asking.Go(func() { answers[i] = t.checkFormed(ctx, m) })
+	for i, peer := range others {
+		asking.Go(func() { answers[i] = t.checkFormed(ctx, peer) })
 	}
 	asking.Wait()
 	return answers
 }
 
-func (t *Transport) checkFormed(ctx context.Context, m node) error {
-	h, err := t.askHello(ctx, m)
+// checkFormed returns nil if peer answers that it has stored the same cluster as this node.
+func (t *Transport) checkFormed(ctx context.Context, peer node) error {
+	h, err := t.askHello(ctx, peer)
 	if err != nil {
-		t.logRefused(m, err)
-		return fmt.Errorf("%s: %w", m.ID, err)
+		t.logRefused(peer, err)
+		return fmt.Errorf("%s: %w", peer.ID, err)
 	}
 	if cluster := t.localState().roster.Cluster; h.Cluster != cluster {
-		return fmt.Errorf("%s: it has not stored cluster %s yet", m.ID, cluster)
+		return fmt.Errorf("%s: it has not stored cluster %s yet", peer.ID, cluster)
 	}
 	return nil
 }
@@ -257,15 +263,15 @@ func (t *Transport) checkFormed(ctx context.Context, m node) error {
 // help then. It returns nil once a node of the same cluster answers, or when ctx ends.
 func (t *Transport) CheckPlace(ctx context.Context) error {
 	for {
-		l := t.localState()
-		if len(l.roster.Nodes) < 2 {
+		self := t.localState()
+		if len(self.roster.Nodes) < 2 {
 			return nil
 		}
-		answers := t.askOthers(ctx, l)
+		answers := t.askOthers(ctx, self)
 		if ctx.Err() != nil || slices.Contains(answers, nil) {
 			return nil
 		}
-		if err := misplaced(l, answers); err != nil {
+		if err := misplaced(self, answers); err != nil {
 			return err
 		}
 		sleep(ctx, t.cfg.pause())
@@ -273,14 +279,14 @@ func (t *Transport) CheckPlace(ctx context.Context) error {
 }
 
 // misplaced returns the error of CheckPlace, given the answers of the other nodes.
-func misplaced(l local, answers []error) error {
+func misplaced(self local, answers []error) error {
 	elsewhere, reason := 0, ""
 	for _, err := range answers {
 		if r, ok := errors.AsType[*Refusal](err); ok && r.Code == CodeOtherCluster {
 			elsewhere, reason = elsewhere+1, r.Reason
 		}
 	}
-	if 2*elsewhere <= len(l.roster.Nodes) {
+	if 2*elsewhere <= len(self.roster.Nodes) {
 		return nil
 	}
 	return fmt.Errorf("its data directory is of another cluster than most nodes at its peers' addresses (%s): name this node's directory in their cluster with --data-dir", reason)

@@ -24,22 +24,21 @@ const (
 	identityVersion = 1
 )
 
-// identity is the content of identity.json, which says whose data directory this is: see the
-// package comment. The roster is stored once the node belongs to a cluster, and again when it
-// changes.
+// identity is the content of identity.json. It says which node and which cluster a data directory
+// belongs to.
 type identity struct {
 	Version     int    `json:"version"`
 	NodeID      string `json:"node_id"`
-	Incarnation tag    `json:"incarnation"`
+	Incarnation tag    `json:"incarnation"` // random, so peers notice if the directory is replaced
 	// Seed is the SHA-256, in hex, of the backup that the directory began with, or "".
 	Seed string `json:"seed,omitempty"`
+	// roster has the cluster's id and its nodes. It is empty until the node belongs to a cluster.
 	roster
-	// Joined is set if a running cluster admitted the node. Otherwise the node formed its cluster
-	// with the other nodes of the list.
+	// Joined is set if a running cluster admitted the node, and not if the node helped to form it.
 	Joined bool `json:"joined"`
 }
 
-// Dir is a data directory in use by this process.
+// Dir is a node's data directory. It keeps other processes out, and stores the node's identity.
 type Dir struct {
 	path string // or its name, if it is not on disk
 	keep Keeper
@@ -72,7 +71,7 @@ func NewDir(name, nodeID string, saved []byte, keep Keeper) (*Dir, error) {
 	d := &Dir{path: name, keep: keep}
 	var err error
 	if saved == nil {
-		d.id = makeIdentity(nodeID)
+		d.id = newIdentity(nodeID)
 		err = save(keep, d.id)
 	} else {
 		d.id, err = parseIdentity(saved)
@@ -87,8 +86,8 @@ func NewDir(name, nodeID string, saved []byte, keep Keeper) (*Dir, error) {
 }
 
 // OpenDir opens the data directory at path for the node nodeID, and locks it. A missing directory
-// is created (makePrivate). A new or empty one gets an incarnation.
-// OpenDir fails at once if another process uses the directory, or if it belongs to another node.
+// is created, and an empty one gets a new identity. OpenDir fails at once if another process uses
+// the directory, or if it belongs to another node.
 func OpenDir(path, nodeID string) (*Dir, error) {
 	if !ValidID(nodeID) {
 		return nil, fmt.Errorf("open data directory %s: node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", path, nodeID, maxID)
@@ -201,7 +200,6 @@ func lockHolder(lock io.ReaderAt) string {
 // OtherNodeError is the error for the directory of a node with another id.
 type OtherNodeError struct{ Owner, Asked string }
 
-// Error names both nodes and the flags to change.
 func (e *OtherNodeError) Error() string {
 	return fmt.Sprintf("it belongs to node %s, not to %s: start with --node-id %s, or name another directory with --data-dir", e.Owner, e.Asked, e.Owner)
 }
@@ -210,7 +208,7 @@ func loadIdentity(path, nodeID string) (identity, error) {
 	file := filepath.Join(path, identityName)
 	data, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		return newIdentity(path, nodeID)
+		return createIdentity(path, nodeID)
 	}
 	if err != nil {
 		return identity{}, fmt.Errorf("read %s: %w", identityName, withoutPath(err))
@@ -230,9 +228,9 @@ func loadIdentity(path, nodeID string) (identity, error) {
 	return id, nil
 }
 
-// newIdentity gives an empty directory its incarnation. It refuses a directory that has data but
+// createIdentity gives an empty directory its identity. It refuses a directory that has data but
 // no identity. With a new incarnation, the node would count as one that has never voted.
-func newIdentity(path, nodeID string) (identity, error) {
+func createIdentity(path, nodeID string) (identity, error) {
 	entries, err := os.ReadDir(path)
 	if err != nil {
 		return identity{}, withoutPath(err)
@@ -245,11 +243,11 @@ func newIdentity(path, nodeID string) (identity, error) {
 			return identity{}, fmt.Errorf("it holds %s and no %s: name a directory of onced, or an empty one, with --data-dir. If a restore into it was cut short, run onced restore again", e.Name(), identityName)
 		}
 	}
-	id := makeIdentity(nodeID)
+	id := newIdentity(nodeID)
 	return id, save(fileKeeper{path: path}, id)
 }
 
-func makeIdentity(nodeID string) identity {
+func newIdentity(nodeID string) identity {
 	id := identity{Version: identityVersion, NodeID: nodeID}
 	rand.Read(id.Incarnation[:])
 	return id
@@ -289,11 +287,11 @@ func parseIdentity(data []byte) (id identity, err error) {
 
 // checkNamedIn returns an error unless r has a node with this node id and incarnation.
 func (id identity) checkNamedIn(r roster) error {
-	m, ok := r.node(id.NodeID)
+	n, ok := r.node(id.NodeID)
 	if !ok {
 		return fmt.Errorf("the roster does not name %s", id.NodeID)
 	}
-	if m.Incarnation != id.Incarnation {
+	if n.Incarnation != id.Incarnation {
 		return fmt.Errorf("the roster knows %s by another data directory", id.NodeID)
 	}
 	return nil
@@ -344,8 +342,8 @@ func (d *Dir) bind(r roster, joined bool) error {
 	return nil
 }
 
-// updateRoster stores the node table r, if it is newer than the stored one. After a crash the
-// replicated state may be older than r, and the node must still know whom to reach. A table
+// updateRoster stores r, if it is newer than the stored roster. After a crash the replicated
+// state may be older than r, and the node must still know whom to reach. A roster
 // without this directory is not stored: the node was removed, and its peers will say so.
 func (d *Dir) updateRoster(r roster) error {
 	d.mu.Lock()

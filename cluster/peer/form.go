@@ -39,14 +39,14 @@ func (t *Transport) WhyNotFormed() error {
 	return t.whyNotFormed
 }
 
-// meeting is what one peer of the list answered to a hello, in one formRound.
+// meeting is what one peer of the list answered when a formRound asked who it is.
 type meeting struct {
 	peer  Peer
 	hello hello
 	err   error // why the answer is missing, or is of no use
 }
 
-// refusal returns m's error if that lasts until an operator acts, and otherwise nil.
+// refusal returns m's error if an operator must act on it. It returns nil if waiting may help.
 func (m meeting) refusal() *Refusal {
 	if r, ok := errors.AsType[*Refusal](m.err); ok && r.Code != CodeNotReady {
 		return r
@@ -69,23 +69,24 @@ func (t *Transport) formRounds(ctx context.Context, bootstrap bool) error {
 
 // formRound tries once to form a cluster. It asks every other node of the list who it is. Suppose
 // n1 gets an answer from both n2 and n3. Then it knows id, address and incarnation of all three.
-// Their hash is the id of the new cluster. n2 and n3 compute the same, so no election is needed.
+// (An incarnation is a random number that identifies a data directory.) These are the roster of the
+// new cluster, and their hash is its id. n2 and n3 compute the same, so no election is needed.
 //
 // Only answers of the same round count, because n2 may have lost its disk since an earlier one.
 // bootstrap is true if the operator has called Bootstrap. A node with Config.AwaitBootstrap forms
 // a new cluster only then.
 func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
-	l := t.localState()
-	meetings := t.meetAll(ctx, l)
+	self := t.localState()
+	meetings := t.meetAll(ctx, self)
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	c := conclude(l, meetings)
+	c := conclude(self, meetings)
 	switch {
 	case len(c.obstacles) > 0:
-		t.explain(l, c.obstacles)
+		t.explain(self, c.obstacles)
 		return nil
-	case c.isNew && l.awaitsBootstrap && !bootstrap:
+	case c.isNew && self.awaitsBootstrap && !bootstrap:
 		t.setWhyNotFormed(awaitingBootstrap)
 		t.logLimited(slog.LevelWarn, "held", awaitingBootstrap)
 		return nil
@@ -94,7 +95,7 @@ func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
 		return err
 	}
 	content := "it holds no keys, so requests that an earlier cluster answered run again"
-	if l.seed != "" { // the checksum of the backup that was restored
+	if self.seed != "" { // the checksum of the backup that was restored
 		content = "it begins with a backup, so requests that were answered after that run again"
 	}
 	t.log.Info("a new cluster is formed: "+content, "cluster", c.roster.Cluster, "members", names(c.roster.list()))
@@ -117,10 +118,10 @@ func (t *Transport) Bootstrap(ctx context.Context) error {
 }
 
 // meetAll asks every other node of the list who it is.
-func (t *Transport) meetAll(ctx context.Context, l local) []meeting {
+func (t *Transport) meetAll(ctx context.Context, self local) []meeting {
 	var meetings []meeting
-	for _, p := range l.list {
-		if p.ID != l.id {
+	for _, p := range self.list {
+		if p.ID != self.id {
 			meetings = append(meetings, meeting{peer: p})
 		}
 	}
@@ -140,19 +141,20 @@ type conclusion struct {
 	obstacles []meeting // peers that have not answered, or are in conflict with this node
 }
 
-// conclude decides by the answers of one round which cluster this node, l, belongs to:
+// conclude decides by the answers of one round which cluster this node belongs to:
 //
-//	an answer conflicts with l, or with another   none, or the list could end up in two clusters
-//	a peer has formed a cluster with l            that one, even if others have not answered
-//	a peer has not answered                       none
-//	all have answered, and none has a cluster     a new one
-func conclude(l local, meetings []meeting) conclusion {
-	nodes := []node{{ID: l.id, Addr: l.addr, Incarnation: l.incarnation}}
+//	answers                                     cluster
+//	one conflicts with this node or another     none: the list could end up in two clusters
+//	a peer has formed a cluster with this node  that one, even if others have not answered
+//	a peer has not answered                     none
+//	all have answered, and none has a cluster   a new one
+func conclude(self local, meetings []meeting) conclusion {
+	nodes := []node{{ID: self.id, Addr: self.addr, Incarnation: self.incarnation}}
 	var existing roster
 	var obstacles []meeting
 	for _, m := range meetings {
 		if m.err == nil {
-			m.err = cmp.Or(compatible(l, m), sameCluster(l, m, existing))
+			m.err = cmp.Or(compatible(self, m), sameCluster(self, m, existing))
 		}
 		if m.err != nil {
 			obstacles = append(obstacles, m)
@@ -170,55 +172,55 @@ func conclude(l local, meetings []meeting) conclusion {
 	case len(obstacles) > 0:
 		return conclusion{obstacles: obstacles}
 	}
-	return conclusion{roster: form(l.seed, nodes), isNew: true}
+	return conclusion{roster: form(self.seed, nodes), isNew: true}
 }
 
-// sameCluster returns an error if m names another cluster than earlier, which another peer named.
-func sameCluster(l local, m meeting, earlier roster) error {
+// sameCluster returns an error if the peer of m and an earlier peer have formed different clusters.
+func sameCluster(self local, m meeting, earlier roster) error {
 	if !m.hello.formed() || !earlier.formed() || m.hello.Cluster == earlier.Cluster {
 		return nil
 	}
-	return ownRefusal(l, CodeOtherCluster, "%s has formed cluster %s and another node of the list cluster %s: stop all nodes, delete the data directories of those that are new, and start them together", m.peer.ID, m.hello.Cluster, earlier.Cluster)
+	return ownRefusal(self, CodeOtherCluster, "%s has formed cluster %s and another node of the list cluster %s: stop all nodes, delete the data directories of those that are new, and start them together", m.peer.ID, m.hello.Cluster, earlier.Cluster)
 }
 
-// ownRefusal returns a Refusal in which this node, l, refuses a peer.
-func ownRefusal(l local, code Code, format string, args ...any) error {
-	return &Refusal{Code: code, Reason: fmt.Sprintf(format, args...), By: l.id}
+// ownRefusal returns a Refusal in which this node refuses a peer.
+func ownRefusal(self local, code Code, format string, args ...any) error {
+	return &Refusal{Code: code, Reason: fmt.Sprintf(format, args...), By: self.id}
 }
 
-// compatible returns an error if l cannot be in one cluster with the node that it met.
-func compatible(l local, m meeting) error {
-	h := m.hello
-	if !h.formed() {
-		if h.Joining {
-			return ownRefusal(l, CodeListDiffers, "%s was started with --join: start it with the same --peers as this node, or this one with --join too", m.peer.ID)
+// compatible returns an error if this node cannot be in one cluster with the peer that it met.
+func compatible(self local, m meeting) error {
+	theirs := m.hello
+	if !theirs.formed() {
+		if theirs.Joining {
+			return ownRefusal(self, CodeListDiffers, "%s was started with --join: start it with the same --peers as this node, or this one with --join too", m.peer.ID)
 		}
-		if d := difference(l.list, h.List); d != "" {
-			return ownRefusal(l, CodeListDiffers, "%s was started with another list of peers (%s): start all nodes with the same --peers", m.peer.ID, d)
+		if d := difference(self.list, theirs.List); d != "" {
+			return ownRefusal(self, CodeListDiffers, "%s was started with another list of peers (%s): start all nodes with the same --peers", m.peer.ID, d)
 		}
-		return checkSeed(l, m)
+		return checkSeed(self, m)
 	}
-	me, known := h.node(l.id)
+	me, known := theirs.node(self.id)
 	switch {
 	case !known:
-		return ownRefusal(l, CodeUnknownNode, "%s belongs to cluster %s, which does not know %s: start this node with --join %s, and add it with `onced node add %[3]s %[5]s`", m.peer.ID, h.Cluster, l.id, m.peer.Addr, l.addr)
-	case me.Incarnation != l.incarnation:
-		return ownRefusal(l, CodeReplaced, "%s", replaced(l.id, m.peer.Addr).Reason)
-	case difference(l.list, h.list()) != "":
-		return ownRefusal(l, CodeListDiffers, "%s has formed a cluster of another list of peers (%s): start this node with the same --peers", m.peer.ID, difference(l.list, h.list()))
-	case form(h.Seed, h.Nodes).Cluster != h.Cluster:
-		return ownRefusal(l, CodeOtherCluster, "the nodes that %s reports do not match the id of its cluster %s: check its data directory", m.peer.ID, h.Cluster)
+		return ownRefusal(self, CodeUnknownNode, "%s belongs to cluster %s, which does not know %s: start this node with --join %s, and add it with `onced node add %[3]s %[5]s`", m.peer.ID, theirs.Cluster, self.id, m.peer.Addr, self.addr)
+	case me.Incarnation != self.incarnation:
+		return ownRefusal(self, CodeReplaced, "%s", replaced(self.id, m.peer.Addr).Reason)
+	case difference(self.list, theirs.list()) != "":
+		return ownRefusal(self, CodeListDiffers, "%s has formed a cluster of another list of peers (%s): start this node with the same --peers", m.peer.ID, difference(self.list, theirs.list()))
+	case form(theirs.Seed, theirs.Nodes).Cluster != theirs.Cluster:
+		return ownRefusal(self, CodeOtherCluster, "the nodes that %s reports do not match the id of its cluster %s: check its data directory", m.peer.ID, theirs.Cluster)
 	}
-	return checkSeed(l, m)
+	return checkSeed(self, m)
 }
 
 // explain logs why the node cannot form a cluster yet, and keeps the reason for WhyNotFormed.
-func (t *Transport) explain(l local, obstacles []meeting) {
+func (t *Transport) explain(self local, obstacles []meeting) {
 	var reasons []string
 	for _, m := range obstacles {
 		reason := fmt.Sprintf("waiting for %s at %s", m.peer.ID, m.peer.Addr)
 		if r := m.refusal(); r != nil {
-			reason = l.whyRefused(r)
+			reason = self.whyRefused(r)
 		}
 		if !slices.Contains(reasons, reason) { // several peers may give the same one
 			reasons = append(reasons, reason)
@@ -227,7 +229,7 @@ func (t *Transport) explain(l local, obstacles []meeting) {
 	t.setWhyNotFormed("the cluster is not formed: " + strings.Join(reasons, "; "))
 	for _, m := range obstacles {
 		if r := m.refusal(); r != nil {
-			t.logLimited(slog.LevelError, "form refused by "+m.peer.ID, "the cluster cannot form: "+l.whyRefused(r), "peer", m.peer.ID, "address", m.peer.Addr)
+			t.logLimited(slog.LevelError, "form refused by "+m.peer.ID, "the cluster cannot form: "+self.whyRefused(r), "peer", m.peer.ID, "address", m.peer.Addr)
 		} else {
 			t.logLimited(slog.LevelInfo, "form "+m.peer.ID, "waiting for a peer: the first start needs every node of the list", "peer", m.peer.ID, "address", m.peer.Addr, "error", m.err)
 		}
@@ -240,7 +242,8 @@ func (t *Transport) setWhyNotFormed(reason string) {
 	t.whyNotFormed = errors.New(reason)
 }
 
-// whyRefused returns the reason of r, or how to add the node without --join if that is possible.
+// whyRefused returns the reason of r for the operator. A node that waits for Bootstrap can be added
+// without --join, so it gets other advice.
 func (l local) whyRefused(r *Refusal) string {
 	switch {
 	case l.awaitsBootstrap && r.Code == CodeReplaced:
@@ -251,8 +254,8 @@ func (l local) whyRefused(r *Refusal) string {
 	return r.Reason
 }
 
-// bind stores r, and so gives the node its cluster. joined says that a running cluster has admitted the
-// node, which did not form it. first is true if the node had no cluster before.
+// bind stores the roster r, and so gives the node its cluster. joined is true if a running cluster
+// has admitted the node. first is true if the node had no cluster before.
 func (t *Transport) bind(r roster, joined bool) (first bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

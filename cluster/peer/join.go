@@ -11,17 +11,18 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// This file has both sides of an admission, in which a running cluster adds a node that waits for
-// it: the leader calls Admit, and the new node runs receiveAdmission.
+// An admission adds a node to a running cluster. The new node starts with --join, and waits
+// (awaitAdmission). When an operator adds it, the leader sends it the table of the cluster's nodes
+// (Admit). The new node stores that table, and belongs to the cluster from then on (receiveAdmission).
 
 // awaitAdmission returns once the cluster in Config.Join has admitted the node.
 func (t *Transport) awaitAdmission(ctx context.Context) error {
-	l := t.localState()
-	addr := l.addr
+	self := t.localState()
+	addr := self.addr
 	if host, port, _ := net.SplitHostPort(addr); unspecified(host) {
 		addr = "<its address>:" + port
 	}
-	why := fmt.Sprintf("waiting to be added to the cluster of %s: on a running node, `onced node add %s %s`", l.joinAddr, l.id, addr)
+	why := fmt.Sprintf("waiting to be added to the cluster of %s: on a running node, `onced node add %s %s`", self.joinAddr, self.id, addr)
 	t.setWhyNotFormed(why)
 	again := time.NewTicker(time.Minute)
 	defer again.Stop()
@@ -38,17 +39,18 @@ func (t *Transport) awaitAdmission(ctx context.Context) error {
 }
 
 // Admit tells the node that waits at addr that it now belongs to this cluster. nodes is the
-// node table. It must already contain the node, with its incarnation. Admit can be repeated.
+// node table. It must already contain the node, with the incarnation that identifies its data
+// directory. Admit can be repeated.
 func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, nodes []*fsm.Node) error {
 	r, err := rosterOf(clusterID, t.localState().roster.Index, nodes)
 	if err != nil {
 		return err
 	}
-	m, ok := r.at(addr)
+	newcomer, ok := r.at(addr)
 	if !ok {
 		return errors.New("no node has that address")
 	}
-	c, err := t.dial(ctx, forAdmit, m)
+	c, err := t.dial(ctx, forAdmit, newcomer)
 	if err != nil {
 		return err
 	}
@@ -67,28 +69,28 @@ func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, no
 	return nil
 }
 
-// receiveAdmission reads the admission that follows p, stores it if it is accepted, and answers.
-func (t *Transport) receiveAdmission(c *conn, p preface) {
+// receiveAdmission reads the node table that the dialer sends, stores it if it is accepted, and answers.
+func (t *Transport) receiveAdmission(c *conn, dialer preface) {
 	data, err := readMessage(c)
 	if err != nil {
 		return
 	}
-	a, err := parseAdmission(data)
+	table, err := parseAdmission(data)
 	if err != nil {
-		t.logLimited(slog.LevelWarn, "admission"+p.ID, "refused an admission that cannot be read", "peer", p.ID, "error", err)
+		t.logLimited(slog.LevelWarn, "admission"+dialer.ID, "refused an admission that cannot be read", "peer", dialer.ID, "error", err)
 		return
 	}
-	l := t.localState()
-	v := judgeAdmission(l, p, a)
+	self := t.localState()
+	v := judgeAdmission(self, dialer, table)
 	if v.Code == accepted {
-		if first, err := t.bind(a, true); err != nil {
+		if first, err := t.bind(table, true); err != nil {
 			t.log.Error("cannot store the admission to a cluster", "error", err)
-			v = refuse(CodeNotReady, "%s cannot store its admission: see its log", l.id)
+			v = refuse(CodeNotReady, "%s cannot store its admission: see its log", self.id)
 		} else if first {
-			t.log.Info("admitted to the cluster", "cluster", a.Cluster, "by", p.ID, "members", names(a.list()))
+			t.log.Info("admitted to the cluster", "cluster", table.Cluster, "by", dialer.ID, "members", names(table.list()))
 		}
 	} else {
-		t.logLimited(slog.LevelWarn, fmt.Sprint("admission", p.ID, v.Code), "refused an admission", "peer", p.ID, "reason", v.Reason)
+		t.logLimited(slog.LevelWarn, fmt.Sprint("admission", dialer.ID, v.Code), "refused an admission", "peer", dialer.ID, "reason", v.Reason)
 	}
 	_ = t.reply(c, v)
 }

@@ -8,7 +8,9 @@ import (
 )
 
 // This file decides which connections a node accepts. The dialer is the node that connects, and the
-// acceptor the one that listens. Each connection begins with the dialer's preface (wire.go).
+// acceptor the one that listens. The dialer begins with a preface (wire.go), which says who it is and
+// whom it expects. judge compares that with the acceptor's roster, its copy of the cluster's node
+// table. A node must match by id and by incarnation, a random number that identifies its data directory.
 
 // Code says why a connection was refused.
 type Code byte
@@ -71,7 +73,7 @@ type local struct {
 	addr            string
 	incarnation     tag
 	seed            string // SHA-256 of the backup that the data directory began with, or empty
-	roster          roster // the cluster and its nodes; without a cluster, it is not formed
+	roster          roster // the cluster and its nodes; empty until the node belongs to one
 	list            []Peer // Config.Peers
 	joinAddr        string // Config.Join
 	joined          bool   // a running cluster admitted the node
@@ -122,116 +124,118 @@ func replaced(id, addr string) verdict {
 	return refuse(CodeReplaced, "this cluster knows %s by another data directory: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start this one empty, with --join %[2]s, and add it", id, addr)
 }
 
-// judge decides whether l accepts a connection that begins with p.
-func judge(l local, p preface) verdict {
-	otherDirectory := p.WantIncarnation != tag{} && p.WantIncarnation != l.incarnation
+// judge decides whether this node accepts a connection, given the dialer's preface.
+func judge(self local, dialer preface) verdict {
+	otherDirectory := dialer.WantIncarnation != tag{} && dialer.WantIncarnation != self.incarnation
 	switch {
-	case p.WantID != "" && p.WantID != l.id:
-		return refuse(CodeWrongNode, "this is %s, not %s: correct the address of %[2]s", l.id, p.WantID)
-	case p.ID == l.id && (p.Purpose != forHello || p.Incarnation != l.incarnation): // a node may ask who is at its own address
-		return refuse(CodeSameID, "the node that answers at %s is %s itself: two nodes were started with one id, or one address was given to two", l.addr, l.id)
+	case dialer.WantID != "" && dialer.WantID != self.id:
+		return refuse(CodeWrongNode, "this is %s, not %s: correct the address of %[2]s", self.id, dialer.WantID)
+	case dialer.ID == self.id && (dialer.Purpose != forHello || dialer.Incarnation != self.incarnation): // a node may ask who is at its own address
+		return refuse(CodeSameID, "the node that answers at %s is %s itself: two nodes were started with one id, or one address was given to two", self.addr, self.id)
 	// The clusters are compared before the data directories. Nodes of two clusters never know each
 	// other's directories, and this is no reason to remove one of them.
-	case p.Cluster != tag{} && l.roster.formed() && p.Cluster != l.roster.Cluster:
-		return refuse(CodeOtherCluster, "%s belongs to cluster %s and %s to cluster %s: correct the addresses, or start the one that does not belong here with its own data directory", l.id, l.roster.Cluster, p.ID, p.Cluster)
-	case otherDirectory && l.roster.formed() && p.Cluster == l.roster.Cluster && p.Index < l.roster.Index:
-		return refuse(CodeNotReady, "%s has yet to learn that %s was replaced", p.ID, l.id)
+	case dialer.Cluster != tag{} && self.roster.formed() && dialer.Cluster != self.roster.Cluster:
+		return refuse(CodeOtherCluster, "%s belongs to cluster %s and %s to cluster %s: correct the addresses, or start the one that does not belong here with its own data directory", self.id, self.roster.Cluster, dialer.ID, dialer.Cluster)
+	case otherDirectory && self.roster.formed() && dialer.Cluster == self.roster.Cluster && dialer.Index < self.roster.Index:
+		return refuse(CodeNotReady, "%s has yet to learn that %s was replaced", dialer.ID, self.id)
 	case otherDirectory:
-		return refuse(CodeReplaced, "%s runs on another data directory than %s knows it by: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start it empty, with --join %[3]s, and add it", l.id, p.ID, joinVia(l, p))
+		return refuse(CodeReplaced, "%s runs on another data directory than %s knows it by: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start it empty, with --join %[3]s, and add it", self.id, dialer.ID, joinVia(self, dialer))
 	}
-	switch p.Purpose {
+	switch dialer.Purpose {
 	case forHello:
-		return judgeHello(l, p)
+		return judgeHello(self, dialer)
 	case forAdmit:
-		return judgeAdmit(l, p)
+		return judgeAdmitter(self, dialer)
 	default:
-		return judgeFromCluster(l, p)
+		return judgeFromCluster(self, dialer)
 	}
 }
 
 // joinVia returns the address to name with --join in an error message: the dialer's, if it is known.
-func joinVia(l local, p preface) string { return cmp.Or(l.addrOf(p.ID), "<address of a running node>") }
+func joinVia(self local, dialer preface) string {
+	return cmp.Or(self.addrOf(dialer.ID), "<address of a running node>")
+}
 
 // judgeFromCluster judges connections for raft and for commands, which only the cluster's nodes
 // make.
-func judgeFromCluster(l local, p preface) verdict {
+func judgeFromCluster(self local, dialer preface) verdict {
 	switch {
-	case !l.roster.formed():
-		return refuse(CodeNotFormed, "%s belongs to no cluster yet", l.id)
-	case p.Cluster == tag{}:
-		return refuse(CodeNotFormed, "%s belongs to no cluster yet and may only say hello", p.ID)
-	case p.WantID == "" || p.WantIncarnation == tag{}:
-		return refuse(CodeWrongNode, "%s did not say which node and data directory it expects here", p.ID)
+	case !self.roster.formed():
+		return refuse(CodeNotFormed, "%s belongs to no cluster yet", self.id)
+	case dialer.Cluster == tag{}:
+		return refuse(CodeNotFormed, "%s belongs to no cluster yet and may only say hello", dialer.ID)
+	case dialer.WantID == "" || dialer.WantIncarnation == tag{}:
+		return refuse(CodeWrongNode, "%s did not say which node and data directory it expects here", dialer.ID)
 	}
-	return judgeDialer(l, p)
+	return judgeDialer(self, dialer)
 }
 
-// judgeDialer decides whether the sender of p belongs to l's cluster.
-func judgeDialer(l local, p preface) verdict {
-	m, known := l.roster.node(p.ID)
-	newer := p.Cluster == l.roster.Cluster && p.Index > l.roster.Index // the dialer has a newer roster
+// judgeDialer decides whether the dialer belongs to this node's cluster.
+func judgeDialer(self local, dialer preface) verdict {
+	listed, known := self.roster.node(dialer.ID)
+	newer := dialer.Cluster == self.roster.Cluster && dialer.Index > self.roster.Index // the dialer has a newer roster
 	switch {
-	case known && m.Incarnation == p.Incarnation:
+	case known && listed.Incarnation == dialer.Incarnation:
 		return verdict{}
-	case newer && p.Purpose == forCommands:
-		return refuse(CodeNotReady, "%s has yet to learn that %s was added", l.id, p.ID)
+	case newer && dialer.Purpose == forCommands:
+		return refuse(CodeNotReady, "%s has yet to learn that %s was added", self.id, dialer.ID)
 	case newer:
 		// This node has yet to apply the entry that admitted the dialer. The dialer may even be the
 		// leader that sends this entry.
 		return verdict{}
 	case known:
-		return replaced(p.ID, l.addr)
-	case p.Cluster == l.roster.Cluster:
-		return refuse(CodeUnknownNode, "%s is not a node of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it", p.ID, l.addr)
+		return replaced(dialer.ID, self.addr)
+	case dialer.Cluster == self.roster.Cluster:
+		return refuse(CodeUnknownNode, "%s is not a node of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it", dialer.ID, self.addr)
 	}
-	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`", p.ID, l.addr)
+	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`", dialer.ID, self.addr)
 }
 
-// judgeHello decides whether l tells the sender of p who it is.
-func judgeHello(l local, p preface) verdict {
+// judgeHello decides whether this node tells the dialer who it is.
+func judgeHello(self local, dialer preface) verdict {
 	switch {
-	case l.roster.formed():
-		return judgeDialer(l, p)
-	case l.joining(), l.addable() && p.Cluster != tag{}, l.addrOf(p.ID) != "":
+	case self.roster.formed():
+		return judgeDialer(self, dialer)
+	case self.joining(), self.addable() && dialer.Cluster != tag{}, self.addrOf(dialer.ID) != "":
 		return verdict{}
 	}
-	return refuse(CodeUnknownNode, "%s was started with a list of peers that does not name %s: give all nodes of a new cluster the same --peers, or start a node that is to be added with --join", l.id, p.ID)
+	return refuse(CodeUnknownNode, "%s was started with a list of peers that does not name %s: give all nodes of a new cluster the same --peers, or start a node that is to be added with --join", self.id, dialer.ID)
 }
 
-// judgeAdmit decides whether l reads the admission that follows p. judgeAdmission then judges it.
-func judgeAdmit(l local, p preface) verdict {
+// judgeAdmitter decides whether the dialer may offer to add this node to its cluster. If so, it
+// sends the cluster's roster next, which judgeAdmission judges.
+func judgeAdmitter(self local, dialer preface) verdict {
 	switch {
-	case p.Cluster == tag{}:
-		return refuse(CodeNotFormed, "%s belongs to no cluster itself", p.ID)
-	case p.WantID == "" || p.WantIncarnation == tag{}:
-		return refuse(CodeWrongNode, "%s did not say which node and data directory it admits", p.ID)
-	case l.addable(), l.joined:
+	case dialer.Cluster == tag{}:
+		return refuse(CodeNotFormed, "%s belongs to no cluster itself", dialer.ID)
+	case dialer.WantID == "" || dialer.WantIncarnation == tag{}:
+		return refuse(CodeWrongNode, "%s did not say which node and data directory it admits", dialer.ID)
+	case self.addable(), self.joined:
 		return verdict{}
 	}
-	return refuse(CodeNotJoining, "%s does not wait to be added: start it empty, with --join %s", l.id, joinVia(l, p))
+	return refuse(CodeNotJoining, "%s does not wait to be added: start it empty, with --join %s", self.id, joinVia(self, dialer))
 }
 
-// judgeAdmission decides whether l joins the cluster whose nodes are a. judge has already
-// accepted p. If l has joined that cluster before, it accepts again, because the first answer may
-// have been lost.
-func judgeAdmission(l local, p preface, a roster) verdict {
-	if l.roster.formed() {
-		if l.joined && a.Cluster == l.roster.Cluster {
+// judgeAdmission decides whether this node joins the cluster whose roster is table. If it has
+// joined that cluster before, it accepts again, because the first answer may have been lost.
+func judgeAdmission(self local, dialer preface, table roster) verdict {
+	if self.roster.formed() {
+		if self.joined && table.Cluster == self.roster.Cluster {
 			return verdict{}
 		}
-		return refuse(CodeNotJoining, "%s belongs to cluster %s", l.id, l.roster.Cluster)
+		return refuse(CodeNotJoining, "%s belongs to cluster %s", self.id, self.roster.Cluster)
 	}
-	if a.Cluster != p.Cluster {
-		return refuse(CodeOtherCluster, "%s belongs to cluster %s and admits to cluster %s", p.ID, p.Cluster, a.Cluster)
+	if table.Cluster != dialer.Cluster {
+		return refuse(CodeOtherCluster, "%s belongs to cluster %s and admits to cluster %s", dialer.ID, dialer.Cluster, table.Cluster)
 	}
-	if by, ok := a.node(p.ID); !ok || by.Incarnation != p.Incarnation {
-		return refuse(CodeUnknownNode, "%s is not a node of the cluster that it admits to", p.ID)
+	if by, ok := table.node(dialer.ID); !ok || by.Incarnation != dialer.Incarnation {
+		return refuse(CodeUnknownNode, "%s is not a node of the cluster that it admits to", dialer.ID)
 	}
-	if me, ok := a.node(l.id); !ok || me.Incarnation != l.incarnation {
-		return refuse(CodeReplaced, "the admission is for another data directory of %s", l.id)
+	if me, ok := table.node(self.id); !ok || me.Incarnation != self.incarnation {
+		return refuse(CodeReplaced, "the admission is for another data directory of %s", self.id)
 	}
-	if !l.joinsVia(a) {
-		return refuse(CodeNotJoining, "%s waits to join the cluster of %s, which is not the address of a node here: start it with --join and a node's address, written as the cluster writes it (such as %s)", l.id, cmp.Or(l.joinAddr, names(l.list)), a.Nodes[0].Addr)
+	if !self.joinsVia(table) {
+		return refuse(CodeNotJoining, "%s waits to join the cluster of %s, which is not the address of a node here: start it with --join and a node's address, written as the cluster writes it (such as %s)", self.id, cmp.Or(self.joinAddr, names(self.list)), table.Nodes[0].Addr)
 	}
 	return verdict{}
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/onced/onced/internal/hosts"
 )
 
-// An election must not depend on a name server, which may have been lost with the leader's host. So
-// a node keeps the last addresses of its peers. An outdated one does no harm, because each
-// connection begins by proving who answers.
+// A node caches the IP addresses of its peers' host names. An election must not depend on a name
+// server, which may have been lost with the leader's host. An outdated address does no harm, because
+// each connection begins by checking who answers.
 const (
 	// lookupWait is how long a dial waits for the name server before it uses the last address.
 	lookupWait = 10 * time.Millisecond
@@ -19,7 +19,7 @@ const (
 	refreshInterval = 5 * time.Second
 )
 
-// overTCP returns Config.Dial and Config.resolve for TCP.
+// overTCP returns the defaults of Config.Dial and Config.resolve. Both look host names up in names.
 func overTCP(names *hosts.Cache) (func(context.Context, string) (net.Conn, error), func(context.Context, string) ([]string, error)) {
 	dialer := names.Dialer(new(net.Dialer).DialContext)
 	dial := func(ctx context.Context, addr string) (net.Conn, error) { return dialer(ctx, "tcp", addr) }
@@ -40,11 +40,11 @@ func overTCP(names *hosts.Cache) (func(context.Context, string) (net.Conn, error
 // refreshNames looks up the names of the other nodes, until the transport closes.
 func (t *Transport) refreshNames() {
 	for t.ctx.Err() == nil {
-		l := t.localState()
-		for _, m := range l.roster.Nodes {
-			if m.ID != l.id {
+		self := t.localState()
+		for _, n := range self.roster.Nodes {
+			if n.ID != self.id {
 				ctx, cancel := context.WithTimeout(t.ctx, lookupWait) // the look-up goes on after that
-				_, _ = t.cfg.resolve(ctx, m.Addr)
+				_, _ = t.cfg.resolve(ctx, n.Addr)
 				cancel()
 			}
 		}

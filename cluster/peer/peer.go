@@ -60,7 +60,7 @@ func asTag(b []byte) (tag, error) {
 	return tag(b), nil
 }
 
-// node is an entry of a roster.
+// node is a node of a cluster, as its roster lists it.
 type node struct {
 	ID          string `json:"id"`
 	Addr        string `json:"raft_addr"`
@@ -79,25 +79,26 @@ type roster struct {
 
 const (
 	maxNodes = 64
-	maxID    = 64
+	maxID    = 64  // bytes
 	maxAddr  = 262 // a DNS name, a colon and a port, with room for brackets
 )
 
 func (r roster) formed() bool { return r.Cluster != tag{} }
 
 func (r roster) node(id string) (node, bool) {
-	for _, m := range r.Nodes {
-		if m.ID == id {
-			return m, true
+	for _, n := range r.Nodes {
+		if n.ID == id {
+			return n, true
 		}
 	}
 	return node{}, false
 }
 
+// at returns the node with this address.
 func (r roster) at(addr string) (node, bool) {
-	for _, m := range r.Nodes {
-		if m.Addr == addr {
-			return m, true
+	for _, n := range r.Nodes {
+		if n.Addr == addr {
+			return n, true
 		}
 	}
 	return node{}, false
@@ -105,25 +106,25 @@ func (r roster) at(addr string) (node, bool) {
 
 func (r roster) list() []Peer {
 	list := make([]Peer, len(r.Nodes))
-	for i, m := range r.Nodes {
-		list[i] = Peer{ID: m.ID, Addr: m.Addr}
+	for i, n := range r.Nodes {
+		list[i] = Peer{ID: n.ID, Addr: n.Addr}
 	}
 	return list
 }
 
-// form returns the roster of a new cluster. The cluster's id is a hash of the nodes and of
-// seed, the digest of the backup that they begin with, if any. So all of them compute the same id
-// without an election.
+// form returns the roster of a new cluster. The cluster's id is a hash of the nodes and of seed, so
+// all nodes compute the same id without an election. seed is the digest of the backup that they
+// begin with, or "".
 func form(seed string, nodes []node) roster {
 	nodes = sorted(nodes)
 	h := sha256.New()
 	h.Write([]byte(seed))
-	for _, m := range nodes {
-		for _, s := range []string{m.ID, m.Addr} {
+	for _, n := range nodes {
+		for _, s := range []string{n.ID, n.Addr} {
 			h.Write(binary.BigEndian.AppendUint16(nil, uint16(len(s))))
 			h.Write([]byte(s))
 		}
-		h.Write(m.Incarnation[:])
+		h.Write(n.Incarnation[:])
 	}
 	return roster{Cluster: tag(h.Sum(nil)[:16]), Nodes: nodes}
 }
@@ -140,12 +141,12 @@ func (r roster) check() error {
 	if len(r.Nodes) == 0 || len(r.Nodes) > maxNodes {
 		return fmt.Errorf("it has %d nodes, not 1 to %d", len(r.Nodes), maxNodes)
 	}
-	for i, m := range r.Nodes {
-		if i > 0 && r.Nodes[i-1].ID >= m.ID {
-			return fmt.Errorf("node %q is listed twice or out of order", m.ID)
+	for i, n := range r.Nodes {
+		if i > 0 && r.Nodes[i-1].ID >= n.ID {
+			return fmt.Errorf("node %q is listed twice or out of order", n.ID)
 		}
-		if m.Incarnation == (tag{}) {
-			return fmt.Errorf("node %q has no incarnation", m.ID)
+		if n.Incarnation == (tag{}) {
+			return fmt.Errorf("node %q has no incarnation", n.ID)
 		}
 	}
 	return checkList(r.list())
@@ -201,6 +202,7 @@ func difference(ours, theirs []Peer) string {
 	return strings.Join(parts, "; ")
 }
 
+// names formats list like --peers: "n1=10.0.0.1:7001,n2=10.0.0.2:7001".
 func names(list []Peer) string {
 	var s []string
 	for _, p := range list {
@@ -217,12 +219,12 @@ func rosterOf(cluster []byte, index uint64, nodes []*fsm.Node) (roster, error) {
 		return roster{}, fmt.Errorf("cluster id: %w", err)
 	}
 	r := roster{Cluster: id, Index: index}
-	for _, m := range nodes {
-		incarnation, err := asTag(m.GetIncarnation())
+	for _, n := range nodes {
+		incarnation, err := asTag(n.GetIncarnation())
 		if err != nil {
-			return roster{}, fmt.Errorf("incarnation of node %q: %w", m.GetId(), err)
+			return roster{}, fmt.Errorf("incarnation of node %q: %w", n.GetId(), err)
 		}
-		r.Nodes = append(r.Nodes, node{ID: m.GetId(), Addr: m.GetRaftAddr(), Incarnation: incarnation})
+		r.Nodes = append(r.Nodes, node{ID: n.GetId(), Addr: n.GetRaftAddr(), Incarnation: incarnation})
 	}
 	r.Nodes = sorted(r.Nodes)
 	if err := r.check(); err != nil {
@@ -233,8 +235,8 @@ func rosterOf(cluster []byte, index uint64, nodes []*fsm.Node) (roster, error) {
 
 func (r roster) fsmNodes() []*fsm.Node {
 	nodes := make([]*fsm.Node, len(r.Nodes))
-	for i, m := range r.Nodes {
-		nodes[i] = &fsm.Node{Id: m.ID, RaftAddr: m.Addr, Incarnation: m.Incarnation.bytes()}
+	for i, n := range r.Nodes {
+		nodes[i] = &fsm.Node{Id: n.ID, RaftAddr: n.Addr, Incarnation: n.Incarnation.bytes()}
 	}
 	return nodes
 }

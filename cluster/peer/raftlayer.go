@@ -27,10 +27,12 @@ func (t *Transport) RaftLayer() raft.StreamLayer {
 	return r
 }
 
-// isUp reports whether raft accepts connections.
+// isUp reports whether raft accepts connections. r may be nil.
 func (r *raftLayer) isUp() bool { return r != nil && r.ctx.Err() == nil }
 
-// handOver gives c to raft, and reports whether raft took it.
+const handOverTimeout = 5 * time.Second
+
+// handOver gives c to raft, and reports whether raft took it within handOverTimeout.
 func (r *raftLayer) handOver(c net.Conn) bool {
 	select {
 	case r.accepted <- c:
@@ -64,16 +66,16 @@ func (r *raftLayer) Addr() net.Addr { return advertised(r.t.cfg.Addr) }
 func (r *raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(r.t.ctx, timeout)
 	defer cancel()
-	m, ok := r.t.localState().roster.at(string(address))
+	peer, ok := r.t.localState().roster.at(string(address))
 	if !ok {
 		return nil, fmt.Errorf("dial %s for raft: no node of this cluster has that address", address)
 	}
-	c, err := r.t.dial(ctx, forRaft, m)
+	c, err := r.t.dial(ctx, forRaft, peer)
 	if err != nil {
 		// If the peer refuses this node, an operator may have to act. So log that here, as raft's
 		// own errors only have the level INFO.
-		r.t.logRefused(m, err)
-		return nil, fmt.Errorf("dial %s for raft: %w", m.ID, err)
+		r.t.logRefused(peer, err)
+		return nil, fmt.Errorf("dial %s for raft: %w", peer.ID, err)
 	}
 	return c, nil
 }

@@ -9,6 +9,9 @@ import (
 	"github.com/onced/onced/cert"
 )
 
+// If a node has certificates, its connections with peers use TLS. All nodes of a cluster have the same
+// cluster file, with the certificate authorities. A node's own certificate proves its id.
+
 // connect makes a connection to addr, over TLS if the node has certificates.
 func (t *Transport) connect(ctx context.Context, addr string) (net.Conn, error) {
 	if t.cfg.Certificates == nil {
@@ -16,7 +19,7 @@ func (t *Transport) connect(ctx context.Context, addr string) (net.Conn, error) 
 	}
 	c, err := t.cfg.Certificates.DialPeer(ctx, func(ctx context.Context) (net.Conn, error) { return t.cfg.Dial(ctx, addr) })
 	if err != nil {
-		return nil, t.logOtherFile(err)
+		return nil, t.noteOtherFile(err)
 	}
 	return c, nil
 }
@@ -39,11 +42,11 @@ func (t *Transport) handshake(c *conn) error {
 	}
 	err := secure.Handshake()
 	if errors.Is(err, cert.ErrPlain) {
-		if p, unread := readPreface(c); unread == nil {
+		if p, readErr := readPreface(c); readErr == nil {
 			_ = t.reply(c, refuse(CodeUnproven, "%s speaks TLS: start %s with --tls and the same cluster file, or %[1]s with --tls-migration as long as others have none", t.localState().id, p.ID))
 		}
 	}
-	return t.logOtherFile(err)
+	return t.noteOtherFile(err)
 }
 
 // checkCertificate returns an error if the certificate at the other end of c is not that of the
@@ -55,15 +58,14 @@ func (t *Transport) checkCertificate(c net.Conn, id string) error {
 	}
 	err := t.cfg.Certificates.CheckPeer(secure, id)
 	if err == nil {
-		t.otherFile.Store(nil)
+		t.otherFile.Store(nil) // this peer has the same cluster file
 	}
 	return err
 }
 
-// logOtherFile handles the error of a peer with another cluster file (the file with the certificate
-// authorities). Waiting does not help then, so it logs the error, and returns it as a Refusal,
-// which reaches the operator. It returns any other error unchanged.
-func (t *Transport) logOtherFile(err error) error {
+// noteOtherFile returns err unchanged, unless it says that the peer has another cluster file. Then an
+// operator must act. So it logs the error, keeps it for OtherClusterFile, and returns it as a Refusal.
+func (t *Transport) noteOtherFile(err error) error {
 	other, ok := errors.AsType[*cert.OtherFileError](err)
 	if !ok {
 		return err

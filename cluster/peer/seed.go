@@ -29,20 +29,20 @@ const (
 
 // CreateSeeded makes path the data directory of a node of a new cluster. path must be missing or
 // empty. fill creates the directory that it is given, with the content of the backup, and returns
-// the seed. CreateSeeded then renames that directory to name, in path.
+// the seed. CreateSeeded then renames that directory to path/stateDir.
 //
 // The file with the node's identity is written last. If the process is killed before, the directory
 // belongs to no node, and CreateSeeded can be called again. If it fails, it removes all that it has
 // made.
-func CreateSeeded(path, nodeID, name string, fill func(dir string) (seed [32]byte, err error)) error {
+func CreateSeeded(path, nodeID, stateDir string, fill func(dir string) (seed [32]byte, err error)) error {
 	if !ValidID(nodeID) {
 		return fmt.Errorf("node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", nodeID, maxID)
 	}
-	if err := checkUnused(path, name); err != nil {
+	if err := checkUnused(path, stateDir); err != nil {
 		return err
 	}
 	_, err := os.Stat(path)
-	made := errors.Is(err, fs.ErrNotExist)
+	madePath := errors.Is(err, fs.ErrNotExist)
 	if err := makePrivate(path); err != nil {
 		return fmt.Errorf("make data directory %s: %w", path, err)
 	}
@@ -51,18 +51,18 @@ func CreateSeeded(path, nodeID, name string, fill func(dir string) (seed [32]byt
 		return err
 	}
 	defer lock.Close()
-	if err := checkUnused(path, name); err != nil { // another process may have been first
+	if err := checkUnused(path, stateDir); err != nil { // another process may have been first
 		return err
 	}
-	if err := createSeeded(path, nodeID, name, fill); err != nil {
-		return errors.Join(err, removeMade(path, name, made))
+	if err := createSeeded(path, nodeID, stateDir, fill); err != nil {
+		return errors.Join(err, removeMade(path, stateDir, madePath))
 	}
 	return nil
 }
 
-func createSeeded(path, nodeID, name string, fill func(dir string) (seed [32]byte, err error)) error {
+func createSeeded(path, nodeID, stateDir string, fill func(dir string) (seed [32]byte, err error)) error {
 	dir := filepath.Join(path, restoringDir)
-	for _, left := range []string{dir, filepath.Join(path, name)} { // left by a process that was killed
+	for _, left := range []string{dir, filepath.Join(path, stateDir)} { // left by a process that was killed
 		if err := os.RemoveAll(left); err != nil {
 			return err
 		}
@@ -71,21 +71,21 @@ func createSeeded(path, nodeID, name string, fill func(dir string) (seed [32]byt
 	if err != nil {
 		return err
 	}
-	if err := durable.Rename(dir, filepath.Join(path, name)); err != nil {
+	if err := durable.Rename(dir, filepath.Join(path, stateDir)); err != nil {
 		return err
 	}
-	id := makeIdentity(nodeID)
+	id := newIdentity(nodeID)
 	id.Seed = hex.EncodeToString(seed[:])
 	return save(fileKeeper{path: path}, id)
 }
 
-// removeMade removes what CreateSeeded has made. made is true if that includes path itself.
-func removeMade(path, name string, made bool) error {
+// removeMade removes what CreateSeeded has made. madePath is true if that includes path itself.
+func removeMade(path, stateDir string, madePath bool) error {
 	var errs []error
-	for _, entry := range []string{identityName, halfIdentity, name, restoringDir, lockName} {
+	for _, entry := range []string{identityName, halfIdentity, stateDir, restoringDir, lockName} {
 		errs = append(errs, os.RemoveAll(filepath.Join(path, entry)))
 	}
-	if made {
+	if madePath {
 		errs = append(errs, os.Remove(path))
 	}
 	return errors.Join(errs...)
@@ -94,7 +94,7 @@ func removeMade(path, name string, made bool) error {
 // checkUnused returns an error if there is data at path. It ignores lost+found, and what a killed
 // restore leaves: the lock, hidden files, halfIdentity and the restored content. The data directory
 // of a node always has more than these.
-func checkUnused(path, name string) error {
+func checkUnused(path, stateDir string) error {
 	entries, err := os.ReadDir(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("read data directory %s: %w", path, withoutPath(err))
@@ -102,7 +102,7 @@ func checkUnused(path, name string) error {
 	for _, e := range entries {
 		switch {
 		case e.Name() == lockName, e.Name() == halfIdentity, e.Name() == "lost+found", strings.HasPrefix(e.Name(), "."):
-		case e.Name() == name && isContent(filepath.Join(path, name)):
+		case e.Name() == stateDir && isContent(filepath.Join(path, stateDir)):
 		default:
 			return fmt.Errorf("data directory %s is not empty (it holds %s): a backup is restored into a new one, name it with --data-dir", path, e.Name())
 		}
@@ -122,20 +122,20 @@ func validSeed(s string) bool {
 	return s == "" || len(s) == 64 && strings.Trim(s, "0123456789abcdef") == ""
 }
 
-// checkSeed returns an error if this node, l, and the one that it met have different seeds. It is
+// checkSeed returns an error if this node and the peer that it met have different seeds. It is
 // called while they form a cluster.
-func checkSeed(l local, m meeting) error {
-	if m.hello.Seed == l.seed {
+func checkSeed(self local, m meeting) error {
+	if m.hello.Seed == self.seed {
 		return nil
 	}
 	what := "was restored from another backup than this node"
 	switch {
-	case l.seed == "":
+	case self.seed == "":
 		what = "was restored from a backup and this node was not"
 	case m.hello.Seed == "":
 		what = "was not restored from the backup that this node was"
 	}
-	return ownRefusal(l, CodeSeedDiffers, "%s %s: run `onced restore` with the same file, into an empty data directory, for every node of the new cluster", m.peer.ID, what)
+	return ownRefusal(self, CodeSeedDiffers, "%s %s: run `onced restore` with the same file, into an empty data directory, for every node of the new cluster", m.peer.ID, what)
 }
 
 // Seeded reports whether the node began with the content of a backup.

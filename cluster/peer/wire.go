@@ -11,7 +11,8 @@ import (
 )
 
 // A connection between two nodes begins with a frame from each side: the dialer's preface, and the
-// acceptor's answer. Integers are big endian. A byte with the length precedes each id.
+// acceptor's answer. Integers are big endian. A byte with the length precedes each id. An incarnation
+// is a random number that identifies a node's data directory.
 //
 //	dialer:   "onced" version length16 | purpose id incarnation[16] cluster[16] index64 want-id want-incarnation[16]
 //	acceptor: "onced" version length16 | code id incarnation[16] reason (the rest)
@@ -33,6 +34,7 @@ const (
 	maxMessage = 64 << 10 // hello or admission
 )
 
+// purpose says what a connection is for.
 type purpose byte
 
 const (
@@ -217,7 +219,7 @@ type hello struct {
 	Joining     bool   `json:"joining,omitempty"` // waits to be admitted
 	List        []Peer `json:"list,omitempty"`    // Config.Peers, while it belongs to no cluster
 	Seed        string `json:"seed,omitempty"`    // SHA-256 of the backup that it began with
-	roster
+	roster             // its cluster and that cluster's nodes, if it has one
 }
 
 func parseHello(data []byte) (h hello, err error) {
@@ -242,14 +244,14 @@ func parseHello(data []byte) (h hello, err error) {
 }
 
 // parseAdmission reads the node table of the cluster to which a waiting node now belongs.
-func parseAdmission(data []byte) (a roster, err error) {
-	if err := decodeStrictly(data, &a); err != nil {
+func parseAdmission(data []byte) (table roster, err error) {
+	if err := decodeStrictly(data, &table); err != nil {
 		return roster{}, err
 	}
-	if err := a.check(); err != nil {
+	if err := table.check(); err != nil {
 		return roster{}, fmt.Errorf("roster: %w", err)
 	}
-	return a, nil
+	return table, nil
 }
 
 func writeMessage(w io.Writer, m any) error {

@@ -9,8 +9,8 @@ import (
 
 // Raft stores entries on its main loop, and heartbeats wait for that loop, because their fast path
 // is off (SetHeartbeatHandler). A leader steps down after 300 ms without an answer from a majority.
-// So with syncs of 350 ms, every entry would cost an election. Instead the filter answers
-// heartbeats while raft stores entries:
+// So if a disk takes 350 ms to sync, every entry would cost an election. Instead the filter, through
+// which all messages of peers reach raft, answers heartbeats while raft stores entries:
 //
 //	  0 ms  raft begins to store entry 7 of n1, the leader of term 5
 //	 60 ms  a heartbeat of n1 in term 5 arrives, and raft does not take it
@@ -28,7 +28,8 @@ const (
 	maxStoring = 8 * time.Second
 )
 
-// offer waits until raft takes rpc, and answers heartbeats meanwhile. rpc may be one of them.
+// offer waits until raft takes rpc, and answers heartbeats meanwhile. rpc may be one of them. It
+// returns false if the filter closes first.
 func (f *filter) offer(rpc raft.RPC) bool {
 	select {
 	case f.passed <- rpc:
@@ -87,6 +88,7 @@ func (f *filter) answerHeartbeat(rpc raft.RPC) bool {
 	return true
 }
 
+// storing reports whether raft is writing entries, and the disk does not count as hung yet.
 func (f *filter) storing() bool {
 	took := f.node.Log.Stalled()
 	return took > 0 && took <= maxStoring

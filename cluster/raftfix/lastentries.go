@@ -8,12 +8,13 @@ import (
 	"github.com/onced/onced/cluster/election"
 )
 
-// LogEnd returns the end of the log by which raft votes. It reads no disk. Raft must run.
+// LogEnd returns the last entry of this node's log, which raft compares with a candidate's before it
+// votes. It reads no disk. Raft must run.
 func (t *Transport) LogEnd() election.Position {
 	stats := t.node.Raft().Stats()
-	position := func(of string) (p election.Position) {
-		p.Term, _ = strconv.ParseUint(stats[of+"_term"], 10, 64)
-		p.Index, _ = strconv.ParseUint(stats[of+"_index"], 10, 64)
+	position := func(prefix string) (p election.Position) {
+		p.Term, _ = strconv.ParseUint(stats[prefix+"_term"], 10, 64)
+		p.Index, _ = strconv.ParseUint(stats[prefix+"_index"], 10, 64)
 		return p
 	}
 	log, snapshot := position("last_log"), position("last_snapshot")
@@ -23,11 +24,14 @@ func (t *Transport) LogEnd() election.Position {
 	return log
 }
 
-// sendLastEntries replaces AppendEntries on a leader that cannot serve. Such a node may have been
-// elected because only it has the last entries (election.Election.MayStand). It sends no
-// heartbeats, and sends a peer entries only until that has one of this term. It reports this last
-// message as failed, although it was stored. Otherwise raft would commit the entries, and block on
-// the state machine, which cannot apply them now.
+// sendLastEntries replaces AppendEntries on a leader that cannot serve, for example because it is
+// still loading its keys. Such a node may have been elected because only it has the last entries
+// (election.Election.MayStand). It passes them on, and falls silent, so that another node is elected:
+//
+//   - It sends no heartbeats.
+//   - It sends a peer entries until the peer has one of this term. t.sentLast then notes the term.
+//   - It tells raft that this last message has failed, although it was stored. Otherwise raft would
+//     commit the entries, and block on the state machine, which cannot apply them now.
 func (t *Transport) sendLastEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if term, _ := t.sentLast.Load(id); term == req.Term || len(req.Entries) == 0 { // an empty message would count as a heartbeat
 		return errStalled

@@ -11,12 +11,11 @@ import (
 	"github.com/onced/onced/cluster/loglimit"
 )
 
-// repeatAfter is how long the same error of raft is not logged again.
 const repeatAfter = 30 * time.Second
 
 // Logger returns raft's logger. Raft logs every connection and election in detail, and each
-// failure to reach a peer as an error. So its errors are logged at level info, each at most every
-// 30 s, and everything else at level debug.
+// failure to reach a peer as an error. So its errors are logged at level info, each at most once in
+// repeatAfter, and everything else at level debug.
 func Logger(l *slog.Logger) hclog.Logger {
 	return logger{hclog.NewNullLogger(), l, loglimit.New(repeatAfter)}
 }

@@ -13,8 +13,11 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// PendingNodes makes raft's connections to its peers. Raft's configuration may be newer than the
-// node table, or older:
+// PendingNodes makes raft's connections to its peers, even while a change of the nodes is in the log
+// and not applied yet.
+//
+// Two lists say where the nodes are. Raft's configuration changes when an entry is stored. The node
+// table, by which connections are made, changes when an entry is applied. Either may be the newer one:
 //
 //	n1, the leader, adds n4. n2 and n4 store all entries of that, and n1 dies
 //	n2 needs the vote of n4, but has not applied the entries, so its table lacks n4
@@ -67,26 +70,26 @@ func (p PendingNodes) update(address raft.ServerAddress) (raft.ServerAddress, er
 	if err != nil {
 		return "", err
 	}
-	next, changed, err := p.foresee(meta, until)
+	next, changedAt, err := p.foresee(meta, until)
 	if err != nil {
 		return "", err
 	}
-	if changed > 0 {
-		p.Table.SetNodes(next.ClusterId, next.Nodes, changed)
+	if changedAt > 0 {
+		p.Table.SetNodes(next.ClusterId, next.Nodes, changedAt)
 	}
 	_, nodes := p.Table.Roster()
-	for _, s := range servers {
-		for _, m := range nodes {
-			if s.Address == address && m.Id == string(s.ID) && (changed > 0 || m.RaftAddr != string(address)) {
-				return raft.ServerAddress(m.RaftAddr), nil
+	for _, server := range servers {
+		for _, node := range nodes {
+			if server.Address == address && node.Id == string(server.ID) && (changedAt > 0 || node.RaftAddr != string(address)) {
+				return raft.ServerAddress(node.RaftAddr), nil
 			}
 		}
 	}
 	return "", nil
 }
 
-// configuration returns the servers of raft's latest configuration, and its index if it is not
-// applied yet.
+// configuration returns the servers of raft's latest configuration, and the index of its entry. The
+// index is 0 if that entry is applied already.
 func (p PendingNodes) configuration(meta *fsm.Meta) ([]raft.Server, uint64, error) {
 	index, err := p.Log.LastIndex()
 	for ; err == nil && index > meta.AppliedIndex; index-- {
@@ -103,7 +106,7 @@ func (p PendingNodes) configuration(meta *fsm.Meta) ([]raft.Server, uint64, erro
 
 // foresee returns meta as it will be before the entry until is applied, and the index of the last
 // entry that changes the nodes, or 0.
-func (p PendingNodes) foresee(meta *fsm.Meta, until uint64) (_ *fsm.Meta, changed uint64, err error) {
+func (p PendingNodes) foresee(meta *fsm.Meta, until uint64) (_ *fsm.Meta, changedAt uint64, err error) {
 	for index := meta.AppliedIndex + 1; index < until; index++ {
 		var entry raft.Log
 		if err := p.Log.GetLog(index, &entry); err != nil {
@@ -117,9 +120,9 @@ func (p PendingNodes) foresee(meta *fsm.Meta, until uint64) (_ *fsm.Meta, change
 			return nil, 0, err
 		}
 		if !slices.Equal(next.Nodes, meta.Nodes) {
-			changed = index
+			changedAt = index
 		}
 		meta = next
 	}
-	return meta, changed, nil
+	return meta, changedAt, nil
 }

@@ -41,7 +41,7 @@ func Bootstrap(c *raft.Config, logs raft.LogStore, stable raft.StableStore, snap
 	return raft.BootstrapCluster(c, logs, hideFirstTerm{stable}, snaps, t, servers)
 }
 
-// hideFirstTerm is a stable store that hides term 1 from raft.
+// hideFirstTerm is a stable store that reads term 1 as 0, so raft takes it for a new one.
 type hideFirstTerm struct{ raft.StableStore }
 
 func (s hideFirstTerm) GetUint64(key []byte) (uint64, error) {

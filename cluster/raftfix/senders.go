@@ -32,7 +32,7 @@ type Senders struct{ byID sync.Map }
 type Sender struct {
 	mu         sync.Mutex
 	newest     Connection
-	lastNumber map[uint64]uint64 // by Connection.Process
+	lastNumber map[uint64]uint64 // the highest Connection.Number so far, by Connection.Process
 }
 
 // Of returns the sender with a node id.

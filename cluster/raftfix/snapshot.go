@@ -15,8 +15,8 @@ const snapshotSilence = 8 * time.Second
 
 var errSilent = errors.New("the leader that sends the snapshot has fallen silent")
 
-// install forwards a leader's snapshot to raft, if raft needs it. It waits for raft's
-// answer, because later messages are checked against the new state.
+// install forwards a leader's snapshot to raft, if raft needs it. It waits for raft's answer,
+// because later messages are checked against the new state. It returns false if the filter must end.
 //
 // Raft's installSnapshot reads the snapshot on its main loop. If the leader has lost its power or
 // its network, raft would wait there for minutes, and this node would neither vote nor stand for
@@ -55,8 +55,8 @@ func (f *filter) install(rpc raft.RPC, sent *raft.InstallSnapshotRequest) bool {
 // decline answers a snapshot that raft does not get. It first reads the snapshot to the end.
 // Otherwise the rest would be taken for the next message (hashicorp/raft#212).
 func decline(rpc raft.RPC, answer *raft.InstallSnapshotResponse, err error) {
-	_, unread := io.Copy(io.Discard, rpc.Reader)
-	err = errors.Join(err, unread)
+	_, readErr := io.Copy(io.Discard, rpc.Reader)
+	err = errors.Join(err, readErr)
 	answer.Success = answer.Success && err == nil
 	rpc.Respond(answer, err)
 }

@@ -15,12 +15,13 @@ import (
 type StableStore interface {
 	// Get returns the value of a key. For a missing one, the text of the error is "not found".
 	Get(key []byte) ([]byte, error)
-	// SetAll sets these keys, if it can in one commit (logstore.Stable). A crash never leaves the
+	// SetAll sets these keys, in one commit if possible (logstore.Stable). A crash never leaves the
 	// term of a vote without its candidate.
 	SetAll(values map[string][]byte) error
 }
 
-// Terms is raft's stable store, with one commit for each vote.
+// Terms is raft's stable store, which keeps its term and its vote. It makes elections faster: it
+// writes a vote to disk in one commit instead of three.
 //
 // Raft writes a vote as three keys, one after the other. Terms holds the first two back:
 //
@@ -28,8 +29,8 @@ type StableStore interface {
 //	SetUint64(LastVoteTerm, 5)   held back
 //	Set(LastVoteCand, n2)        all three are written
 //
-// An election waits for two votes, the candidate's and then a peer's, and a commit has two syncs.
-// With syncs of 2 ms it takes 8 ms instead of 24 ms. Two rules keep this safe:
+// An election waits for two votes, the candidate's and then a peer's. If a commit takes 4 ms (two
+// syncs), that is 8 ms instead of 24 ms. Two rules keep this safe:
 //
 //   - The term of a vote is never on disk without its candidate. Otherwise a node that voted for n1
 //     in term 4 could believe after a crash that it did so in term 5.
@@ -90,7 +91,6 @@ func (t *Terms) Set(key, value []byte) error {
 	return t.flushLocked()
 }
 
-// GetUint64 implements raft.StableStore.
 func (t *Terms) GetUint64(key []byte) (uint64, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -136,9 +136,9 @@ func (t *Terms) flushLocked() error {
 	return nil
 }
 
-// Guard returns the log for raft. It stores no entry while raft's term is not on disk, and calls
-// fail instead. After a crash this node would be back in the old term, and would let the old leader
-// delete an entry that the new one has committed.
+// Guard wraps the log for raft. While raft's term is held back, the log stores no entry, and calls
+// fail instead. Otherwise a crash would put this node back in the old term, and it would let the old
+// leader delete an entry that the new one has committed.
 func (t *Terms) Guard(log *logstore.Store, fail func(error)) raft.LogStore {
 	return guardedLog{log, t, fail}
 }

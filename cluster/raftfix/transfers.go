@@ -29,6 +29,7 @@ type transfers struct {
 	tried map[raft.ServerID]try
 }
 
+// try is a transfer that has failed, or is in progress.
 type try struct {
 	term uint64
 	at   time.Time // when the transfer ended, or when it began if it is in progress

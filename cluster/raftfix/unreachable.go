@@ -46,8 +46,9 @@ func newUnreachable(running func() *raft.Raft, closed <-chan struct{}, onReturn 
 	return &unreachable{raft: running, closed: closed, onReturn: onReturn, peers: map[raft.ServerID]outage{}}
 }
 
-// note records the result of a message that this node has sent to id as the leader of a term. If
-// it was no heartbeat, it had entries or a snapshot.
+// note records the result of a message that this node has sent to id as the leader of a term.
+// heartbeat is false for entries and snapshots. An answer ends the peer's outage, and so does a
+// message of a later term. A failure begins an outage, or adds to it.
 func (u *unreachable) note(id raft.ServerID, term uint64, heartbeat bool, err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -11,6 +11,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file corrects raft's elections. Methods of Transport handle the requests that this node sends.
+// Methods of filter handle those that it receives. If these return false, the filter must end.
+
 // maxPool is how many idle connections to a peer raft's own transport keeps.
 const maxPool = 3
 
@@ -28,7 +31,7 @@ func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *
 	return retryBroken(func() error { return t.Carrier.RequestVote(id, addr, req, resp) })
 }
 
-// RequestPreVote asks whether a vote would be granted, if this node may stand.
+// RequestPreVote asks whether a vote would be granted, if this node may stand for election.
 //
 // It ignores a granted pre-vote if this node has meanwhile promised its vote to another. Otherwise
 // both would stand in the same term, and the next election would come 400 to 800 ms later:
@@ -69,8 +72,8 @@ func isBroken(err error) bool {
 	return slices.ContainsFunc(broken, func(target error) bool { return errors.Is(err, target) })
 }
 
-// voterAlias returns the id by which raft accepts a candidate: its own if it is a voter in raft's
-// latest configuration, and otherwise the id of any voter.
+// voterAlias returns the id under which a candidate's request is passed to raft. A voter in raft's
+// latest configuration keeps its own id. Any other candidate borrows the id of a voter.
 //
 // Raft refuses a candidate that is not a voter in its configuration (hashicorp/raft#526). But
 // this configuration may be outdated (Ongaro's dissertation, 4.1):
@@ -150,9 +153,9 @@ func (f *filter) stand(term uint64) bool {
 	if r.State() != raft.Follower || r.CurrentTerm() != term || !isVoter(r, f.node.ID) {
 		return true
 	}
-	now := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: fromNobody}, RespChan: make(chan raft.RPCResponse, 1)}
+	timeoutNow := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: fromNobody}, RespChan: make(chan raft.RPCResponse, 1)}
 	select {
-	case f.passed <- now:
+	case f.passed <- timeoutNow:
 	case <-time.After(standTimeout):
 	case <-f.closed:
 		return false
@@ -175,7 +178,7 @@ func (f *filter) heartbeatFromNobody(term uint64) bool {
 // vote is on disk.
 //
 // It first waits until raft has handled all earlier messages. One of them may begin a new term, and
-// have entries. Terms would take that term for part of the vote, and hold it back.
+// have entries. Terms would take that term for part of the vote, and delay its write (terms.go).
 func (f *filter) vote(rpc raft.RPC) bool {
 	if !f.heartbeatFromNobody(0) {
 		return false

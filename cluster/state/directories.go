@@ -64,8 +64,8 @@ func (directories) Pack(path string) (io.ReadCloser, int64, error) { return pack
 func (directories) Unpack(r io.Reader, path string) error { return unpack(r, path) }
 
 // Fork copies the state in the directory source to target, which may be inside source. No process
-// may use the state meanwhile. Pebble's tables, index files and the row files of release 0.1.0 are
-// never written to again. So the copy has hard links to them, and its own copies of all other files.
+// may use the state meanwhile. Files that never change are hard-linked instead of copied: Pebble's
+// tables (.sst), the index of keys (.index), and the row files of release 0.1.0 (.rows).
 func Fork(source, target string) error {
 	err := filepath.WalkDir(source, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {

@@ -15,18 +15,19 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
+// This file installs a snapshot of the leader (Restore). At the next start, it repairs what a killed
+// installation has left: in the directory (removeLeftovers), and in raft's log (CheckLog).
+
 const (
 	currentFile = "CURRENT"
 	storePrefix = "store-"
 )
 
-// current is the content of the file CURRENT, which names the store in use. While a snapshot of
-// the leader is installed there are two stores: see Restore.
+// current is the content of the file CURRENT. It names the store in use. A store is a numbered
+// directory with a whole copy of the state.
 type current struct {
-	// Store is the number of the current store.
-	Store uint64 `json:"store"`
-	// Installed is the log index of the snapshot that the store came from, or 0.
-	Installed uint64 `json:"installed"`
+	Store     uint64 `json:"store"`     // its number
+	Installed uint64 `json:"installed"` // the log index of the snapshot that it came from, or 0
 }
 
 func (s *State) storeDir(number uint64) string {
@@ -36,10 +37,10 @@ func (s *State) storeDir(number uint64) string {
 // readCurrent reads CURRENT. In a new directory it writes the file, before there is a store.
 func (s *State) readCurrent() (c current, err error) {
 	names, _ := s.disk.Names(s.dir)
-	stores := slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, storePrefix) })
+	hasStores := slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, storePrefix) })
 	data, err := s.disk.ReadFile(filepath.Join(s.dir, currentFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		if stores {
+		if hasStores {
 			return c, fmt.Errorf("%w: there are stores, but the file %s is missing", fsm.ErrCorrupt, currentFile)
 		}
 		c.Store = 1
@@ -53,7 +54,7 @@ func (s *State) readCurrent() (c current, err error) {
 	}
 	// A new node may have been killed after it wrote CURRENT, and before it created store 1. Any
 	// other missing store is damage.
-	if (c.Store != 1 || stores) && !slices.Contains(names, filepath.Base(s.storeDir(c.Store))) {
+	if (c.Store != 1 || hasStores) && !slices.Contains(names, filepath.Base(s.storeDir(c.Store))) {
 		return c, fmt.Errorf("%w: file %s: there is no store %d", fsm.ErrCorrupt, currentFile, c.Store)
 	}
 	return c, nil
@@ -75,25 +76,25 @@ func (s *State) removeLeftovers(c current) error {
 		return err
 	}
 	keep := filepath.Base(s.storeDir(c.Store))
-	var stores []string
+	var oldStores []string
 	for _, name := range names {
 		switch {
 		case name == currentFile, name == keep:
 		case strings.HasPrefix(name, storePrefix):
-			stores = append(stores, name)
+			oldStores = append(oldStores, name)
 		default:
 			if err := s.disk.Remove(filepath.Join(s.dir, name)); err != nil {
 				return err
 			}
 		}
 	}
-	if len(stores) == 0 {
+	if len(oldStores) == 0 {
 		return nil
 	}
 	// CURRENT may have been read from the kernel's memory, and not be on disk yet. After a power
 	// cut an old CURRENT would then name a store that is removed here.
 	err = s.writeCurrent(c)
-	for _, name := range stores {
+	for _, name := range oldStores {
 		if err == nil {
 			err = s.disk.Remove(filepath.Join(s.dir, name))
 		}
@@ -113,9 +114,8 @@ func (s *State) removeLeftovers(c current) error {
 //  3. CURRENT names store 2. From now on a restart opens that one.
 //  4. Reads and new entries go to store 2. Store 1 is removed once nobody reads it.
 //
-// If the process is killed, Open removes all stores but the one in CURRENT.
-//
-// The sink has already read the snapshot, so Restore ignores it.
+// Restore ignores its argument, because the sink has already read the snapshot. If the process is
+// killed, Open removes all stores but the one in CURRENT.
 func (s *State) Restore(io.ReadCloser) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()

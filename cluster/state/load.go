@@ -9,7 +9,10 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// Index and term of the first entry in every log of raft, the configuration.
+// A backup becomes the state of a new cluster in two steps. `onced restore` calls Load for each node.
+// Once these nodes have started and found each other, each calls InitCluster.
+
+// Index and term of the first entry of every cluster, which has raft's configuration.
 const (
 	foundingIndex = 1
 	foundingTerm  = 1
@@ -39,7 +42,7 @@ func load(dir string, stream io.Reader) error {
 		return err
 	}
 	err := withMachine(s.disk, s.storeDir(c.Store), StoreOptions{}, func(data Store, m *fsm.Machine) error {
-		if err := m.Reseat(); err != nil {
+		if err := m.Reseat(); err != nil { // forgets the old cluster, its nodes and its log
 			return err
 		}
 		return data.Sync()

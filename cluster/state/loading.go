@@ -5,27 +5,31 @@ import (
 	"time"
 )
 
-// ErrLoading is the error of a read after a start, while the store still loads its list of keys.
+// After a start, the store loads its index of keys into memory, which can take seconds. Meanwhile a
+// read waits for a moment and then fails, and log entries wait until the end.
+
+// ErrLoading is the error of a read while the store is loading.
 var ErrLoading = errors.New("this node is still loading its keys")
 
-func (l *store) isLoaded() bool {
+func (st *store) isLoaded() bool {
 	select {
-	case <-l.data.Loaded():
+	case <-st.data.Loaded():
 		return true
 	default:
 		return false
 	}
 }
 
-// loadTimeout is how long a read waits for a store that is loading. A small store takes less.
+// loadTimeout is how long a read waits. A small store loads in less.
 const loadTimeout = time.Second
 
-func (l *store) waitLoaded() bool {
-	if l.isLoaded() {
+// waitLoaded reports whether the store is loaded within loadTimeout.
+func (st *store) waitLoaded() bool {
+	if st.isLoaded() {
 		return true
 	}
 	select {
-	case <-l.data.Loaded():
+	case <-st.data.Loaded():
 		return true
 	case <-time.After(loadTimeout):
 		return false
@@ -35,41 +39,40 @@ func (l *store) waitLoaded() bool {
 // AwaitLoaded waits until the state can be read. It returns ErrLoading if that takes longer than
 // loadTimeout.
 func (s *State) AwaitLoaded() error {
-	l, err := s.acquire()
+	live, err := s.acquire()
 	if err != nil {
 		return err
 	}
-	defer l.release()
-	if !l.waitLoaded() {
+	defer live.release()
+	if !live.waitLoaded() {
 		return ErrLoading
 	}
 	return nil
 }
 
-// Loading reports whether the state is still loading its list of keys, how many parts of that it
-// has read, and how many there are. Until the end nothing is applied, and reads are refused.
+// Loading reports whether the state is loading, and how many of all parts of the index it has read.
 func (s *State) Loading() (loads bool, read, all int) {
-	l, err := s.acquire()
+	live, err := s.acquire()
 	if err != nil {
 		return false, 0, 0
 	}
-	defer l.release()
-	read, all = l.data.Loading()
-	return !l.isLoaded(), read, all
+	defer live.release()
+	read, all = live.data.Loading()
+	return !live.isLoaded(), read, all
 }
 
-// lockLoaded locks s.applying once the live store is loaded. It does not hold the lock while it
-// waits, because a snapshot may replace that store meanwhile.
+// lockLoaded locks s.applying once the store in use is loaded. It does not hold the lock while it
+// waits, because a snapshot may replace that store meanwhile. After an error the lock is not held.
 func (s *State) lockLoaded() error {
 	for {
 		s.applying.Lock()
-		l, err := s.acquire()
+		live, err := s.acquire()
 		if err != nil {
 			s.applying.Unlock()
 			return err
 		}
-		loaded := l.data.Loaded()
-		l.release()
+		loaded := live.data.Loaded()
+		live.release()
 		select {
 		case <-loaded:
 			return nil

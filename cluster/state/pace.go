@@ -27,6 +27,7 @@ const (
 // all nodes at about the same time, and requests would wait for it.
 func pace() (pause func(n int64)) { return paced(time.Now, time.Sleep) }
 
+// paced is pace with a clock that tests can replace.
 func paced(now func() time.Time, sleep func(time.Duration)) (pause func(n int64)) {
 	due := now() // the earliest time at which the work so far may be done
 	return func(n int64) {

@@ -14,10 +14,9 @@ import (
 // other node checks what it has received. This file reports the progress of that work, slows it
 // down while there are requests, and keeps the log entries that the other node needs afterwards.
 
-// logProgressEvery is the time between two lines of the log about one snapshot.
 const logProgressEvery = 10 * time.Second
 
-// progressLog returns a function that logs a step of a snapshot, unless it has just done so.
+// progressLog returns a function that logs how much of a step is done, at most every 10 s.
 func (s *State) progressLog() func(step, done string) {
 	loggedAt := time.Now()
 	return func(step, done string) {
@@ -29,9 +28,8 @@ func (s *State) progressLog() func(step, done string) {
 }
 
 const (
-	// Work on a copy alternates with pauses of this length, if an entry was applied within busyFor.
-	workSlice = time.Millisecond
-	busyFor   = 100 * time.Millisecond
+	workSlice = time.Millisecond       // work and pauses of this length alternate while the node is busy
+	busyFor   = 100 * time.Millisecond // the node is busy this long after it has applied an entry
 )
 
 // throttle returns a function that work on a copy calls often. While the node has requests, it
@@ -78,7 +76,7 @@ func (s *State) Receiving() string {
 	return ""
 }
 
-// show reports a step of the snapshot that k receives.
+// show logs the progress of the snapshot that this sink receives, and keeps it for Receiving.
 func (k *sink) show(step, done string) {
 	k.state.receiving.Store(new(step + ": " + done))
 	k.log(step, done)
@@ -96,8 +94,8 @@ type sending struct {
 // 65,536. So the node would need another snapshot at once, and never catch up.
 //
 // The leader does not learn when the node has checked the snapshot and fetched the entries. So it
-// keeps them for three times as long as it took to check and send the snapshot. That also limits
-// what a node that hangs can cost.
+// keeps them for keepFactor times as long as it took to check and send the snapshot: here for 15
+// more minutes. That also limits what a node that hangs can cost.
 type sendings struct {
 	mu  sync.Mutex
 	all []*sending
@@ -105,15 +103,15 @@ type sendings struct {
 
 const keepFactor = 3
 
-// begin adds a snapshot. Call active whenever it makes progress.
-func (x *sendings) begin(index uint64) (active func()) {
+// begin starts a snapshot. Call active whenever it makes progress, which keeps it on the list.
+func (list *sendings) begin(index uint64) (active func()) {
 	s := &sending{index: index, startedAt: time.Now()}
 	return func() {
-		x.mu.Lock()
-		defer x.mu.Unlock()
+		list.mu.Lock()
+		defer list.mu.Unlock()
 		s.activeAt = time.Now()
-		if !slices.Contains(x.all, s) { // it is new, or had paused for too long
-			x.all = append(x.all, s)
+		if !slices.Contains(list.all, s) { // it is new, or had paused for too long
+			list.all = append(list.all, s)
 		}
 	}
 }
@@ -121,11 +119,11 @@ func (x *sendings) begin(index uint64) (active func()) {
 // NeededFrom returns the first log entry that a node will need after a snapshot of this state, and
 // whether there is such a node.
 func (s *State) NeededFrom() (index uint64, needed bool) {
-	x := &s.sendings
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.all = slices.DeleteFunc(x.all, func(s *sending) bool { return time.Since(s.activeAt) >= keepFactor*s.activeAt.Sub(s.startedAt) })
-	for _, s := range x.all {
+	list := &s.sendings
+	list.mu.Lock()
+	defer list.mu.Unlock()
+	list.all = slices.DeleteFunc(list.all, func(s *sending) bool { return time.Since(s.activeAt) >= keepFactor*s.activeAt.Sub(s.startedAt) })
+	for _, s := range list.all {
 		if !needed || s.index < index {
 			index, needed = s.index, true
 		}

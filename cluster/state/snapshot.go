@@ -31,15 +31,16 @@ func (s *State) Snapshot() (raft.FSMSnapshot, error) {
 	return &snapshot{s}, nil
 }
 
+// snapshot is raft's own snapshot of the state. It holds no data.
 type snapshot struct{ state *State }
 
 // Persist implements raft.FSMSnapshot. It syncs the state, because raft may delete the
 // log up to the snapshot's index afterwards.
 func (p *snapshot) Persist(to raft.SnapshotSink) error {
-	k := to.(*sink)
-	k.local = true
+	own := to.(*sink)
+	own.local = true
 	startedAt, before := time.Now(), p.state.Flushed()
-	err := p.state.advanceTo(k.meta.Index, k.meta.Term)
+	err := p.state.advanceTo(own.meta.Index, own.meta.Term)
 	if err == nil {
 		err = p.state.sync()
 	}
@@ -67,22 +68,22 @@ func (s *State) advanceTo(index, term uint64) error {
 }
 
 func (s *State) sync() error {
-	l, err := s.acquire()
+	live, err := s.acquire()
 	if err != nil {
 		return err
 	}
-	defer l.release()
-	return l.sync()
+	defer live.release()
+	return live.sync()
 }
 
-func (l *store) sync() error {
-	meta := l.machine.Meta()
-	if err := l.data.Sync(); err != nil {
+func (st *store) sync() error {
+	meta := st.machine.Meta()
+	if err := st.data.Sync(); err != nil {
 		return err
 	}
 	for {
-		before := l.synced.Load()
-		if before.AppliedIndex >= meta.AppliedIndex || l.synced.CompareAndSwap(before, meta) {
+		before := st.synced.Load()
+		if before.AppliedIndex >= meta.AppliedIndex || st.synced.CompareAndSwap(before, meta) {
 			return nil
 		}
 	}
@@ -91,17 +92,17 @@ func (l *store) sync() error {
 // List implements raft.SnapshotStore. It returns one snapshot: the part of the state that is
 // certain to be on disk. A new state has none.
 func (s *State) List() ([]*raft.SnapshotMeta, error) {
-	l, err := s.acquire()
+	live, err := s.acquire()
 	if err != nil {
 		return nil, err
 	}
-	defer l.release()
-	meta := l.synced.Load()
+	defer live.release()
+	meta := live.synced.Load()
 	if meta.AppliedIndex == 0 {
 		return nil, nil
 	}
 	described := describe(currentID, meta)
-	described.Size = l.data.Size() // an estimate, because the state may change before it is sent
+	described.Size = live.data.Size() // an estimate, because the state may change before it is sent
 	return []*raft.SnapshotMeta{described}, nil
 }
 
@@ -120,15 +121,17 @@ func describe(id string, meta *fsm.Meta) *raft.SnapshotMeta {
 	return m
 }
 
-// Open implements raft.SnapshotStore. For currentID it copies the current state by hard links. The
-// returned meta describes the copy, as the state goes on changing. For a snapshot that was
-// received, it returns no content, because Restore already has it on disk.
+// Open implements raft.SnapshotStore. Raft opens two kinds of snapshots:
+//
+//   - One that was received, to pass it to Restore. That needs no content, as it is on disk already.
+//   - currentID, to send it. Open copies the state by hard links. The returned meta describes that
+//     copy, as the state goes on changing.
 func (s *State) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	s.mu.RLock()
-	k := s.received
+	received := s.received
 	s.mu.RUnlock()
-	if k != nil && k.meta.ID == id {
-		return &k.meta, io.NopCloser(strings.NewReader("")), nil // Restore reads nothing from it
+	if received != nil && received.meta.ID == id {
+		return &received.meta, io.NopCloser(strings.NewReader("")), nil // Restore reads nothing from it
 	}
 	if id != currentID {
 		return nil, nil, fmt.Errorf("open snapshot: there is none of id %q", id)
@@ -153,16 +156,16 @@ type Copy struct {
 // Copy copies what is applied now, even if raft has taken no snapshot. It checks all keys of the
 // copy, and reports that to progress, which may be nil.
 func (s *State) Copy(progress fsm.Progress) (Copy, error) {
-	l, err := s.acquire()
+	live, err := s.acquire()
 	if err != nil {
 		return Copy{}, err
 	}
-	defer l.release()
-	if !l.waitLoaded() { // otherwise the copy would wait for that
+	defer live.release()
+	if !live.waitLoaded() { // after a start; a copy would block until the keys are loaded
 		return Copy{}, ErrLoading
 	}
 	dir := filepath.Join(s.dir, fmt.Sprintf("sending-%06d", s.lastNumber.Add(1)))
-	c, err := l.copyTo(s.disk, dir, s.checking(progress))
+	c, err := live.copyTo(s.disk, dir, s.checking(progress))
 	if errors.Is(err, fsm.ErrCorrupt) {
 		s.fail(err) // the copy has the same files, by hard links
 	}
@@ -175,8 +178,8 @@ func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 }
 
 // copyTo copies the store to dir, and checks the copy.
-func (l *store) copyTo(disk Disk, dir string, progress fsm.Progress) (c Copy, err error) {
-	if err := l.data.Checkpoint(dir); err != nil {
+func (st *store) copyTo(disk Disk, dir string, progress fsm.Progress) (c Copy, err error) {
+	if err := st.data.Checkpoint(dir); err != nil {
 		return c, err
 	}
 	if c.Content, c.Size, err = disk.Pack(dir); err != nil {
@@ -235,7 +238,7 @@ func (s *State) Create(version raft.SnapshotVersion, index, term uint64, configu
 type sink struct {
 	state *State
 	meta  raft.SnapshotMeta
-	log   func(step, done string)
+	log   func(step, done string) // logs the progress
 
 	local    bool           // the snapshot is this node's own state, as Persist has said
 	store    uint64         // number of the new store; 0 before the first Write
@@ -316,7 +319,6 @@ func (k *sink) check() error {
 	return nil
 }
 
-// Cancel implements raft.SnapshotSink.
 func (k *sink) Cancel() error {
 	if k.stream == nil {
 		return nil

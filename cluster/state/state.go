@@ -1,8 +1,9 @@
 // Package state keeps the replicated state of a node on disk. It is raft's state machine. Its
 // store is durable by itself, so it also serves as raft's snapshots.
 //
-// A state directory holds numbered stores. The file CURRENT names the one in use. There are
-// others only while a snapshot of the leader replaces the state: see Restore.
+// A state directory holds numbered stores, each a database with the whole state. The file CURRENT
+// names the live store, the one in use. There are others only while a snapshot of the leader replaces
+// the state: see Restore.
 package state
 
 import (
@@ -18,12 +19,11 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// errClosed is the error of calls after Close.
 var errClosed = errors.New("state is closed")
 
 // Options are the settings of a State.
 type Options struct {
-	// Disk keeps the stores. nil: directories of Pebble's, with its defaults.
+	// Disk keeps the stores. nil: Pebble databases in the file system.
 	Disk Disk
 	// OnChange is called with the keys whose records are no longer claimed, or are gone.
 	// OnChange, OnBlocked and OnApply may be nil. They are called by the goroutine that
@@ -85,18 +85,18 @@ type State struct {
 	entriesDropped atomic.Bool
 	oldStores      sync.WaitGroup // stores that a snapshot has replaced, until they are removed
 
-	sendings  sendings
+	sendings  sendings               // snapshots on their way to other nodes
 	receiving atomic.Pointer[string] // what Receiving returns
 }
 
 type position struct{ index, term uint64 }
 
-// store is an open store with the machine on it.
+// store is an open store, with the state machine that reads and writes it.
 type store struct {
 	number  uint64
 	data    Store
 	machine *fsm.Machine
-	// synced is the last meta that is certain to be on disk.
+	// synced says how far the store is certain to be on disk: it is the machine's Meta as of then.
 	synced atomic.Pointer[fsm.Meta]
 	users  sync.WaitGroup // calls that have acquired the store and not released it
 }
@@ -144,9 +144,9 @@ func (s *State) openStore(number uint64) (*store, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &store{number: number, data: data, machine: machine}
-	l.synced.Store(machine.Meta()) // what was read at opening is on disk
-	return l, nil
+	opened := &store{number: number, data: data, machine: machine}
+	opened.synced.Store(machine.Meta()) // what was read at opening is on disk
+	return opened, nil
 }
 
 func openMachine(disk Disk, dir string, o StoreOptions) (Store, *fsm.Machine, error) {
@@ -173,7 +173,7 @@ func (s *State) acquire() (*store, error) {
 	return s.live, nil
 }
 
-func (l *store) release() { l.users.Done() }
+func (st *store) release() { st.users.Done() }
 
 // Applied returns the index of the last entry that raft has passed to the state machine. Raft does
 // not pass its own entries (no-ops, barriers). So two nodes with the same log may differ here until
@@ -188,19 +188,18 @@ func (s *State) Applied() uint64 { return s.applied.Load().index }
 // LastIncluded returns index and term of the last entry that the state contains, including raft's own.
 // It returns 0 once the state is closed.
 func (s *State) LastIncluded() (index, term uint64) {
-	l, err := s.acquire()
+	live, err := s.acquire()
 	if err != nil {
 		return 0, 0
 	}
-	defer l.release()
-	return l.machine.LastIncluded()
+	defer live.release()
+	return live.machine.LastIncluded()
 }
 
 func (s *State) noteApplied(m *fsm.Meta) {
 	s.applied.Store(&position{m.AppliedIndex, m.AppliedTerm})
 }
 
-// Apply implements raft.FSM.
 func (s *State) Apply(log *raft.Log) any { return s.ApplyBatch([]*raft.Log{log})[0] }
 
 // ApplyBatch implements raft.BatchingFSM. The response to a command entry is its []*fsm.Outcome,
@@ -272,17 +271,17 @@ func (s *State) apply(entries []fsm.LogEntry, fromRaft bool) (fsm.Applied, error
 	if err := s.checkComplete(); err != nil {
 		return fsm.Applied{}, err
 	}
-	l, err := s.acquire()
+	live, err := s.acquire()
 	if err != nil {
 		return fsm.Applied{}, err
 	}
-	defer l.release()
-	applied, err := l.machine.Apply(entries)
+	defer live.release()
+	applied, err := live.machine.Apply(entries)
 	if err != nil {
 		return fsm.Applied{}, err
 	}
 	if fromRaft {
-		s.noteApplied(l.machine.Meta())
+		s.noteApplied(live.machine.Meta())
 	}
 	return applied, nil
 }
@@ -307,6 +306,7 @@ func (s *State) checkComplete() error {
 	return s.failed()
 }
 
+// failed returns the error that OnFatal got, or nil.
 func (s *State) failed() error {
 	if err := s.failure.Load(); err != nil {
 		return *err
@@ -315,16 +315,16 @@ func (s *State) failed() error {
 }
 
 // Size returns how many bytes the state takes on disk.
-func (s *State) Size() int64 { return fromLive(s, func(l *store) int64 { return l.data.Size() }) }
+func (s *State) Size() int64 { return fromLive(s, func(live *store) int64 { return live.data.Size() }) }
 
 // Flushed returns how many bytes the store has written from memory to disk since it was opened.
 func (s *State) Flushed() uint64 {
-	return fromLive(s, func(l *store) uint64 { return l.data.Flushed() })
+	return fromLive(s, func(live *store) uint64 { return live.data.Flushed() })
 }
 
 // Compactions returns how many compactions of the store have ended since it was opened.
 func (s *State) Compactions() int64 {
-	return fromLive(s, func(l *store) int64 { return l.data.Compactions() })
+	return fromLive(s, func(live *store) int64 { return live.data.Compactions() })
 }
 
 // Installs returns how many snapshots of a leader were installed since Open.
@@ -333,9 +333,9 @@ func (s *State) Installs() uint64 { return s.installs.Load() }
 // Hurry makes background work run at full speed. Call it before Close, because raft may have to
 // finish a snapshot first.
 func (s *State) Hurry() {
-	if l, err := s.acquire(); err == nil {
-		defer l.release()
-		l.data.Hurry()
+	if live, err := s.acquire(); err == nil {
+		defer live.release()
+		live.data.Hurry()
 	}
 }
 
@@ -344,22 +344,22 @@ func (s *State) Hurry() {
 func (s *State) Close() error {
 	s.Hurry()
 	s.mu.Lock()
-	l := s.live
+	live := s.live
 	s.live = nil
 	s.mu.Unlock()
-	if l == nil {
+	if live == nil {
 		return nil
 	}
-	if l.data.Halted() {
+	if live.data.Halted() {
 		return nil // OnFatal was called; some users may never release the store
 	}
 	s.oldStores.Wait()
-	l.users.Wait() // until nobody uses the store any more
+	live.users.Wait() // until nobody uses the store any more
 	var err error
 	if s.failed() == nil {
-		err = l.data.Sync()
+		err = live.data.Sync()
 	}
-	if err = errors.Join(err, l.data.Close()); err != nil {
+	if err = errors.Join(err, live.data.Close()); err != nil {
 		return fmt.Errorf("close state: %w", err)
 	}
 	return nil
