@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 )
@@ -25,8 +26,7 @@ import (
 //
 // One append is deferred at a time. Whatever else changes the log waits for it.
 type deferred struct {
-	mu       sync.Mutex
-	inFlight *pendingAppend // nil: none
+	inFlight atomic.Pointer[pendingAppend] // nil: none
 	running  sync.WaitGroup
 }
 
@@ -54,15 +54,9 @@ func mayDefer(logs []*raft.Log) bool {
 	return len(logs) > 0
 }
 
-func (d *deferred) current() *pendingAppend {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.inFlight
-}
-
 // get copies the entry at index to log, if it is part of the pending append.
 func (d *deferred) get(index uint64, log *raft.Log) bool {
-	p := d.current()
+	p := d.inFlight.Load()
 	if p == nil || index < p.first() || index > p.last() {
 		return false
 	}
@@ -72,15 +66,11 @@ func (d *deferred) get(index uint64, log *raft.Log) bool {
 
 // appendInBackground starts to append logs, and returns.
 func (s *Store) appendInBackground(logs []*raft.Log) {
-	d, p := &s.deferred, &pendingAppend{logs: logs, done: make(chan struct{})}
-	d.mu.Lock()
-	d.inFlight = p
-	d.mu.Unlock()
-	d.running.Go(func() {
+	p := &pendingAppend{logs: logs, done: make(chan struct{})}
+	s.deferred.inFlight.Store(p)
+	s.deferred.running.Go(func() {
 		if p.err = s.append(logs); p.err == nil {
-			d.mu.Lock()
-			d.inFlight = nil
-			d.mu.Unlock()
+			s.deferred.inFlight.Store(nil)
 		}
 		close(p.done)
 	})
@@ -92,7 +82,7 @@ var errStopped = errors.New("stopped while an entry was not on disk yet")
 // errStopped if stop is closed first. Any other error means that the write has failed, and the
 // entry must never be applied.
 func (s *Store) Await(index uint64, stop <-chan struct{}) error {
-	p := s.deferred.current()
+	p := s.deferred.inFlight.Load()
 	if p == nil || index < p.first() {
 		return nil
 	}
@@ -115,7 +105,7 @@ func (s *Store) WaitDurable(stop <-chan struct{}) {
 // DurableCommit returns the commit index that peers may learn. commit is raft's own, and may
 // include entries that are not on disk yet.
 func (s *Store) DurableCommit(commit uint64) uint64 {
-	if p := s.deferred.current(); p != nil && p.first() <= commit {
+	if p := s.deferred.inFlight.Load(); p != nil && p.first() <= commit {
 		return p.first() - 1
 	}
 	return commit

@@ -127,7 +127,7 @@ func newStore(b Backend, m *mark, o Options) (*Store, error) {
 func (s *Store) FirstIndex() (uint64, error) { return s.disk.FirstIndex() }
 
 func (s *Store) LastIndex() (uint64, error) {
-	if p := s.deferred.current(); p != nil {
+	if p := s.deferred.inFlight.Load(); p != nil {
 		return p.last(), nil
 	}
 	return s.disk.LastIndex()

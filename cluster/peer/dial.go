@@ -105,7 +105,7 @@ func (t *Transport) track(c *conn, why purpose) error {
 	if t.ctx.Err() != nil {
 		return errClosed
 	}
-	if peer, _ := t.local.roster.node(c.peer.ID); peer.Incarnation != c.peer.Incarnation && (why == forRaft || why == forCommands) {
+	if peer, _ := t.local.roster.node(c.peer.ID); peer.Incarnation != c.peer.Incarnation && why.longLived() {
 		return fmt.Errorf("%s is not a node of this cluster any more", c.peer.ID)
 	}
 	t.conns[c] = struct{}{}
@@ -140,13 +140,15 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 		}
 		return refused
 	}
-	if want.ID != "" && reply.ID != want.ID || want.Incarnation != (tag{}) && reply.Incarnation != want.Incarnation {
+	otherID := want.ID != "" && reply.ID != want.ID
+	otherDirectory := want.Incarnation != tag{} && reply.Incarnation != want.Incarnation
+	if otherID || otherDirectory {
 		return fmt.Errorf("%s answers at %s, with another id or data directory than expected", reply.ID, want.Addr)
 	}
 	if err := t.checkCertificate(c.Conn, reply.ID); err != nil {
 		return fmt.Errorf("the connection does not prove that it leads to %s: %w", reply.ID, err)
 	}
-	if why == forRaft || why == forCommands {
+	if why.longLived() {
 		if !stopWatching() { // ctx has ended, and the deadline is in the past
 			return ctx.Err()
 		}

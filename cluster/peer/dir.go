@@ -348,7 +348,8 @@ func (d *Dir) bind(r roster, joined bool) error {
 func (d *Dir) updateRoster(r roster) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if r.Cluster != d.id.Cluster || r.Index <= d.id.Index || slices.Equal(r.Nodes, d.id.Nodes) || d.id.checkNamedIn(r) != nil {
+	newer := r.Cluster == d.id.Cluster && r.Index > d.id.Index
+	if !newer || slices.Equal(r.Nodes, d.id.Nodes) || d.id.checkNamedIn(r) != nil {
 		return nil
 	}
 	next := d.id

@@ -24,15 +24,6 @@ func (t *Transport) connect(ctx context.Context, addr string) (net.Conn, error) 
 	return c, nil
 }
 
-// inboundConn returns the connection to use for c, which a peer has made. If the node has
-// certificates, it speaks TLS.
-func (t *Transport) inboundConn(c net.Conn) net.Conn {
-	if t.cfg.Certificates == nil {
-		return c
-	}
-	return t.cfg.Certificates.PeerConn(c)
-}
-
 // handshake begins TLS on a connection that a peer has made. A peer without TLS gets a refusal in
 // plain text, so that it can log the reason.
 func (t *Transport) handshake(c *conn) error {

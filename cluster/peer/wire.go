@@ -44,6 +44,9 @@ const (
 	forAdmit
 )
 
+// longLived reports whether the connection stays open. The others end after one exchange.
+func (p purpose) longLived() bool { return p == forRaft || p == forCommands }
+
 var purposes = map[purpose]string{forHello: "hello", forRaft: "raft", forCommands: "commands", forAdmit: "admit"}
 
 func (p purpose) String() string { return cmp.Or(purposes[p], fmt.Sprintf("purpose %d", byte(p))) }
@@ -73,15 +76,13 @@ var (
 )
 
 func (p preface) append(b []byte) []byte {
-	return appendFrame(b, func(b []byte) []byte {
-		b = append(b, byte(p.Purpose))
-		b = appendString(b, p.ID)
-		b = append(b, p.Incarnation[:]...)
-		b = append(b, p.Cluster[:]...)
-		b = binary.BigEndian.AppendUint64(b, p.Index)
-		b = appendString(b, p.WantID)
-		return append(b, p.WantIncarnation[:]...)
-	})
+	body := appendString([]byte{byte(p.Purpose)}, p.ID)
+	body = append(body, p.Incarnation[:]...)
+	body = append(body, p.Cluster[:]...)
+	body = binary.BigEndian.AppendUint64(body, p.Index)
+	body = appendString(body, p.WantID)
+	body = append(body, p.WantIncarnation[:]...)
+	return appendFrame(b, body)
 }
 
 func readPreface(r io.Reader) (p preface, err error) {
@@ -111,12 +112,10 @@ func readPreface(r io.Reader) (p preface, err error) {
 }
 
 func (a answer) append(b []byte) []byte {
-	return appendFrame(b, func(b []byte) []byte {
-		b = append(b, byte(a.Code))
-		b = appendString(b, a.ID)
-		b = append(b, a.Incarnation[:]...)
-		return append(b, oneLine(a.Reason)...)
-	})
+	body := appendString([]byte{byte(a.Code)}, a.ID)
+	body = append(body, a.Incarnation[:]...)
+	body = append(body, oneLine(a.Reason)...)
+	return appendFrame(b, body)
 }
 
 // oneLine makes a reason printable, and cuts it to maxReason bytes. It may quote errors of any
@@ -156,13 +155,11 @@ func readAnswer(r io.Reader) (a answer, err error) {
 
 const frameHeader = len(magic) + 1 + 2
 
-func appendFrame(b []byte, body func([]byte) []byte) []byte {
+func appendFrame(b, body []byte) []byte {
 	b = append(b, magic...)
-	b = append(b, protocolVersion, 0, 0)
-	start := len(b)
-	b = body(b)
-	binary.BigEndian.PutUint16(b[start-2:], uint16(len(b)-start))
-	return b
+	b = append(b, protocolVersion)
+	b = binary.BigEndian.AppendUint16(b, uint16(len(body)))
+	return append(b, body...)
 }
 
 // readFrame reads a frame, and no byte after it. It checks the header before it reads the body.

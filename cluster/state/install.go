@@ -174,16 +174,15 @@ func (s *State) CheckLog(log raft.LogStore) error {
 	justInstalled := s.installed == index // nothing was applied since then
 	s.mu.RUnlock()
 	wrong, err := mismatch(log, index, term)
-	if err != nil {
+	switch {
+	case err != nil:
 		return fmt.Errorf("check log: %w", err)
-	}
-	if wrong != "" && !justInstalled {
-		return fmt.Errorf("the log does not match the state, which has applied entry %d of term %d: %s. One of them was lost, or replaced by an old copy: put the right one back, or remove this node, and start it in an empty directory with --join", index, term, wrong)
-	}
-	if wrong == "" {
+	case wrong == "":
 		return nil
+	case justInstalled:
+		return emptyLog(log)
 	}
-	return emptyLog(log)
+	return fmt.Errorf("the log does not match the state, which has applied entry %d of term %d: %s. One of them was lost, or replaced by an old copy: put the right one back, or remove this node, and start it in an empty directory with --join", index, term, wrong)
 }
 
 // mismatch says why log does not belong to a state that ends with the entry at index. It returns
@@ -207,12 +206,10 @@ func mismatch(log raft.LogStore, index, term uint64) (string, error) {
 		return "", err
 	}
 	// The entry was compacted away. Then the next one must be there.
-	if err := log.GetLog(index+1, &entry); errors.Is(err, raft.ErrLogNotFound) {
+	if err = log.GetLog(index+1, &entry); errors.Is(err, raft.ErrLogNotFound) {
 		return "the log lacks the entry after it", nil
-	} else if err != nil {
-		return "", err
 	}
-	return "", nil
+	return "", err
 }
 
 func emptyLog(log raft.LogStore) error {

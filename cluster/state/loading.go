@@ -3,6 +3,8 @@ package state
 import (
 	"errors"
 	"time"
+
+	"github.com/onced/onced/fsm"
 )
 
 // After a start, the store loads its index of keys into memory, which can take seconds. Meanwhile a
@@ -39,15 +41,8 @@ func (st *store) waitLoaded() bool {
 // AwaitLoaded waits until the state can be read. It returns ErrLoading if that takes longer than
 // loadTimeout.
 func (s *State) AwaitLoaded() error {
-	live, err := s.acquire()
-	if err != nil {
-		return err
-	}
-	defer live.release()
-	if !live.waitLoaded() {
-		return ErrLoading
-	}
-	return nil
+	_, err := read(s, func(*fsm.Machine) (any, error) { return nil, nil }) // every read waits for that
+	return err
 }
 
 // Loading reports whether the state is loading, and how many of all parts of the index it has read.
@@ -71,12 +66,10 @@ func (s *State) lockLoaded() error {
 			s.applying.Unlock()
 			return err
 		}
-		loaded := live.data.Loaded()
+		loaded, ready := live.data.Loaded(), live.isLoaded()
 		live.release()
-		select {
-		case <-loaded:
+		if ready {
 			return nil
-		default:
 		}
 		s.applying.Unlock()
 		select {

@@ -67,23 +67,20 @@ func (s *State) advanceTo(index, term uint64) error {
 	return err
 }
 
+// sync writes the state to disk, and raises live.synced.
 func (s *State) sync() error {
 	live, err := s.acquire()
 	if err != nil {
 		return err
 	}
 	defer live.release()
-	return live.sync()
-}
-
-func (st *store) sync() error {
-	meta := st.machine.Meta()
-	if err := st.data.Sync(); err != nil {
+	meta := live.machine.Meta()
+	if err := live.data.Sync(); err != nil {
 		return err
 	}
 	for {
-		before := st.synced.Load()
-		if before.AppliedIndex >= meta.AppliedIndex || st.synced.CompareAndSwap(before, meta) {
+		before := live.synced.Load()
+		if before.AppliedIndex >= meta.AppliedIndex || live.synced.CompareAndSwap(before, meta) {
 			return nil
 		}
 	}
