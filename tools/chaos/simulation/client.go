@@ -1,3 +1,6 @@
+// This file is how simulated clients reach a node. They call its HTTP handler directly, without a
+// network. If the node dies before its answer is complete, the client gets none.
+
 package simulation
 
 import (
@@ -16,15 +19,12 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// Clients of the simulation call the HTTP handler of a node directly, without a network. If the
-// node dies before its answer is complete, the client gets none.
-
 // answer is what a client received.
 type answer struct {
 	status   int
 	header   http.Header
 	body     []byte
-	problem  string // its type without "urn:onced:"
+	problem  string // for an error, its type without "urn:onced:", such as "stale-fence"
 	replayed bool
 }
 
@@ -56,7 +56,7 @@ type request struct {
 	method, path string
 	body         any
 	key          string // header Idempotency-Key
-	prefer       string
+	prefer       string // header Prefer
 	// If command is set, it is proposed to the node directly instead of through the HTTP API, as a
 	// gateway in the node does.
 	command *fsm.Command
@@ -74,8 +74,8 @@ func keyPath(key, verb string) string {
 // send sends r to the node on the simulated host h, by calling its HTTP handler. It returns nil if
 // no node is up, if it dies before it has answered, or if the client times out.
 func (w *world) send(h *host, r request) *answer {
-	p := h.up()
-	if p == nil {
+	proc := h.up()
+	if proc == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), clientTimeout)
@@ -100,39 +100,39 @@ func (w *world) send(h *host, r request) *answer {
 		req.Header.Set("Prefer", r.prefer)
 	}
 	rec := &recorder{header: http.Header{}}
-	done, brokenOff := make(chan struct{}), false
-	if !p.admitRequest() {
+	handled, aborted := make(chan struct{}), false
+	if !proc.admitRequest() {
 		return nil
 	}
 	w.running.Go(func() {
-		defer close(done)
-		defer p.inFlight.Done()
+		defer close(handled)
+		defer proc.inFlight.Done()
 		defer func() { // as net/http does
 			if cause := recover(); cause == http.ErrAbortHandler {
-				brokenOff = true
+				aborted = true
 			} else if cause != nil {
 				panic(cause)
 			}
 		}()
 		if r.command != nil {
-			propose(ctx, p.node, r.command, rec)
+			propose(ctx, proc.node, r.command, rec)
 		} else {
-			p.handler.ServeHTTP(rec, req)
+			proc.handler.ServeHTTP(rec, req)
 		}
 	})
 	select {
-	case <-done:
-	case <-p.dead:
+	case <-handled:
+	case <-proc.dead:
 		return nil
 	case <-ctx.Done():
 		return nil
 	}
 	select {
-	case <-p.dead: // it died before the answer could be sent
+	case <-proc.dead: // it died before the answer could be sent
 		return nil
 	default:
 	}
-	if brokenOff {
+	if aborted {
 		return nil
 	}
 	a := &answer{status: rec.status, header: rec.header, body: rec.body.Bytes(), replayed: rec.header.Get("Idempotent-Replayed") == "true"}
@@ -148,14 +148,14 @@ func (w *world) send(h *host, r request) *answer {
 	return a
 }
 
-// propose runs a command and answers like the Key API.
-func propose(ctx context.Context, n *cluster.Node, c *fsm.Command, w http.ResponseWriter) {
-	o, err := n.Propose(ctx, c)
+// propose runs a command on the node, and writes the status or problem that the Key API would.
+func propose(ctx context.Context, node *cluster.Node, c *fsm.Command, w http.ResponseWriter) {
+	outcome, err := node.Propose(ctx, c)
 	switch {
 	case err != nil:
 		rules.Unavailable.Write(w)
-	case o.Code != fsm.Code_OK:
-		wire.ProblemOf(wire.ProblemOfOutcome(o)).Write(w)
+	case outcome.Code != fsm.Code_OK:
+		wire.ProblemOf(wire.ProblemOfOutcome(outcome)).Write(w)
 	default:
 		w.WriteHeader(http.StatusOK)
 	}
@@ -174,7 +174,8 @@ type record struct {
 	} `json:"response"`
 }
 
-// refusedFor returns the operation of the earlier purchase for which a claim was refused, or "".
+// refusedFor is for a claim that was refused as the duplicate of an earlier purchase. It returns the
+// name of that purchase's key (its operation). For any other record it returns "".
 func (r *record) refusedFor() string {
 	var refusal struct {
 		Operation string `json:"operation"`
@@ -185,7 +186,7 @@ func (r *record) refusedFor() string {
 	return refusal.Operation
 }
 
-func (w *world) record(a *answer) (r record) {
+func (w *world) parseRecord(a *answer) (r record) {
 	if err := json.Unmarshal(a.body, &r); err != nil {
 		w.violate("an answer is not JSON: %s", a.body)
 	}

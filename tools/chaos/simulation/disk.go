@@ -15,22 +15,25 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// disk is the storage of a host. When a process dies, the next one gets a new disk with a
-// copy of what survives. Late writes of the dead process go to the old disk and have no
-// effect.
+// disk is the simulated storage of a host. It holds in memory what a real node keeps in its data
+// directory, and knows which of it has been synced. Small types that embed it, such as markFile and
+// stable, give it the interfaces that the node needs.
+//
+// When a process dies, the next one gets a new disk with a copy of what survives (afterCrash). Late
+// writes of the dead process go to the old disk and have no effect.
 type disk struct {
 	dice *dice
 	// fakesSyncs makes the log report syncs that did not happen.
 	fakesSyncs bool
 
 	mu       sync.Mutex
-	identity []byte
-	started  bool
-	mark     []byte // how far the log has reached; see markFile
-	stable   map[string][]byte
+	identity []byte            // the file that says which node this is
+	started  bool              // a node has been started on this disk
+	mark     []byte            // the file with the log's last index; see markFile
+	stable   map[string][]byte // raft's term and vote
 	log      entries
-	files    map[string][]byte
-	stores   map[string]*store
+	files    map[string][]byte // small files of the replicated state, by path
+	stores   map[string]*store // its key-value stores, by path
 
 	// loadTime is how long the next store that is opened takes to load its keys. It is set at a start.
 	loadTime time.Duration
@@ -43,7 +46,7 @@ type trouble struct {
 	stallEnded  chan struct{}
 	randomDelay time.Duration // longest extra time of a write
 	fixedDelay  time.Duration // fixed extra time of a write
-	delayFault  *Fault        // what made it slow
+	delayFault  *Fault        // the fault that set these delays
 	failing     *Fault        // makes the next write to the log fail
 }
 
@@ -55,23 +58,24 @@ func newDisk(d *dice) *disk {
 
 // entries is raft's log. It has no gaps.
 type entries struct {
-	first      uint64 // 0 if it is empty
+	first      uint64 // index of all[0]; 0 if the log is empty
 	all        []raft.Log
 	synced     int    // how many of them survive a power cut
-	syncedMark []byte // the mark that survives it
+	syncedMark []byte // disk.mark at its last sync
 }
 
-// store is one store of the replicated state.
+// store is a key-value store of the replicated state. In a real node it is Pebble.
 type store struct {
-	live    *fsm.Mem
+	live    *fsm.Mem // what the process reads and writes
 	durable *fsm.Mem // what survives the process
 	// commits counts those in live, and durableCommits those in durable.
 	commits, durableCommits int
 }
 
-// afterCrash returns the disk that the next process finds, after a kill or, if power is set, a
-// power cut. lost counts the lost writes.
-func (d *disk) afterCrash(power bool) (next *disk, lost int) {
+// afterCrash returns the disk that the next process finds, after a kill or a power cut. A kill loses
+// the commits that the stores have not flushed. A power cut also loses the end of the log that was
+// not synced. lost counts both.
+func (d *disk) afterCrash(powerCut bool) (next *disk, lost int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	next = &disk{
@@ -79,7 +83,7 @@ func (d *disk) afterCrash(power bool) (next *disk, lost int) {
 		stable: maps.Clone(d.stable), files: maps.Clone(d.files), stores: map[string]*store{},
 	}
 	next.log = entries{first: d.log.first, all: slices.Clone(d.log.all), synced: d.log.synced, syncedMark: slices.Clone(d.log.syncedMark)}
-	if power {
+	if powerCut {
 		lost = len(next.log.all) - next.log.synced
 		next.log.all = next.log.all[:next.log.synced]
 		if len(next.log.all) == 0 {
@@ -119,7 +123,7 @@ func (d *disk) setTrouble(change func(*trouble)) {
 	change(&d.trouble)
 }
 
-// Save implements peer.Keeper.
+// Save implements peer.Keeper. It stores the node's identity.
 func (d *disk) Save(data []byte) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

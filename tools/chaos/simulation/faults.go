@@ -1,3 +1,6 @@
+// This file has the faults of a simulated run, and the loop that injects them. linkFaults and
+// nodeFaults list all kinds.
+
 package simulation
 
 import (
@@ -19,7 +22,9 @@ type kind struct {
 	name   string
 	weight int // kinds with a greater weight are chosen more often
 	inject func(*lane, *Fault)
-	absent bool // a node is missing during the fault: note the time in world.absences
+	// absent says that a node is unavailable for the whole fault. That time goes into
+	// world.absences, because the judge excuses some early expiries during it.
+	absent bool
 }
 
 // lane injects one fault after the other. Two lanes run at the same time, one with linkFaults and
@@ -30,8 +35,10 @@ type lane struct {
 	kinds []kind
 }
 
+// hold lets the current fault last for a random time.
 func (l *lane) hold(least, most time.Duration) { time.Sleep(l.dice.between(least, most)) }
 
+// injectAll runs both lanes, which share the faults of the run. They stop early at a violation.
 func (w *world) injectAll() {
 	lanes := []*lane{
 		{w, newDice(w.o.Seed, 10), linkFaults},
@@ -59,21 +66,22 @@ func (w *world) violated() bool {
 	return len(w.violations) > 0
 }
 
+// injectNext chooses a kind by weight, and injects one fault of it.
 func (l *lane) injectNext() {
-	sum := 0
+	totalWeight := 0
 	for _, k := range l.kinds {
-		sum += k.weight
+		totalWeight += k.weight
 	}
-	at := l.dice.below(sum)
+	draw := l.dice.below(totalWeight)
 	for _, k := range l.kinds {
-		if at -= k.weight; at < 0 {
+		if draw -= k.weight; draw < 0 {
 			f := &Fault{Kind: k.name}
 			l.mu.Lock()
 			l.faults = append(l.faults, f)
 			l.mu.Unlock()
 			l.trace.add("fault %s", f.Kind)
 			if k.absent {
-				l.during(&l.absences, func() { k.inject(l, f) })
+				l.recordSpan(&l.absences, func() { k.inject(l, f) })
 			} else {
 				k.inject(l, f)
 			}
@@ -83,12 +91,12 @@ func (l *lane) injectNext() {
 	}
 }
 
-// pickHost returns a random host, the leader more often than others.
+// pickHost returns the leader in 40 % of the calls, and otherwise any host.
 func (l *lane) pickHost() *host {
-	chosen, leader := l.dice.below(nodes), l.dice.happens(0.4)
-	if leading := l.raftChecks.leading(); leader {
+	chosen, wantLeader := l.dice.below(nodes), l.dice.happens(0.4)
+	if leader := l.raftChecks.leading(); wantLeader {
 		for _, h := range l.all() {
-			if h.name == leading {
+			if h.name == leader {
 				return h
 			}
 		}
@@ -117,15 +125,16 @@ func (l *lane) applyRules(least, most time.Duration, rules ...*rule) {
 
 // cut applies rules that separate hosts, and records that a node was absent.
 func (l *lane) cut(rules ...*rule) {
-	l.during(&l.absences, func() { l.applyRules(50*time.Millisecond, 2*time.Second, rules...) })
+	l.recordSpan(&l.absences, func() { l.applyRules(50*time.Millisecond, 2*time.Second, rules...) })
 }
 
 // readingLifetime is how long a leader may still use a reading of a clock after it was set
 // right.
 const readingLifetime = 700 * time.Millisecond
 
-// wrongClock makes a clock wrong for a while. It notes when a clock was slow: if another node was
-// absent at that time, the cluster may have followed the slow clock.
+// wrongClock sets the clock of h ahead, and lets it gain rate seconds per second, for a while. Both
+// may be negative. It records when a clock was slow: if another node was absent at that time, the
+// cluster may have followed the slow clock.
 func (l *lane) wrongClock(f *Fault, h *host, ahead time.Duration, rate float64) {
 	f.Target = fmt.Sprintf("%s by %v and %+.2f", h.name, ahead, rate)
 	l.trace.add("the clock of %s is wrong", f.Target)
@@ -135,7 +144,7 @@ func (l *lane) wrongClock(f *Fault, h *host, ahead time.Duration, rate float64) 
 		h.correctClock()
 	}
 	if ahead < 0 || rate < 0 {
-		l.during(&l.slowClocks, wrong)
+		l.recordSpan(&l.slowClocks, wrong)
 		l.mu.Lock()
 		l.slowClocks[len(l.slowClocks)-1].end += readingLifetime
 		l.mu.Unlock()
@@ -230,9 +239,9 @@ var nodeFaults = []kind{
 		l.onDisk(f, func(t *trouble) { t.randomDelay, t.delayFault = 60*time.Millisecond, f }, 100*time.Millisecond, time.Second)
 	}, false},
 	{"slow-disks", 4, func(l *lane, f *Fault) {
-		sync := l.dice.between(100*time.Millisecond, time.Second)
-		f.Target = "all by " + sync.String()
-		heal := l.slowDisks(sync, f, l.all()...)
+		delay := l.dice.between(100*time.Millisecond, time.Second)
+		f.Target = "all by " + delay.String()
+		heal := l.slowDisks(delay, f, l.all()...)
 		l.hold(500*time.Millisecond, 3*time.Second)
 		heal()
 	}, true},
@@ -267,10 +276,10 @@ var nodeFaults = []kind{
 }
 
 // crashAndRestart kills processes, or cuts their power, and restarts them after a while.
-func (l *lane) crashAndRestart(f *Fault, power bool, hosts ...*host) {
+func (l *lane) crashAndRestart(f *Fault, powerCut bool, hosts ...*host) {
 	sum := 0
 	for _, h := range hosts {
-		crashed, lost, broken := h.crash(power)
+		crashed, lost, broken := h.crash(powerCut)
 		if crashed {
 			f.noteEffect()
 			sum += lost
@@ -294,21 +303,21 @@ func (l *lane) restart(h *host) {
 
 // onDisk applies a fault to a host's disk for a while. If the process has exited because
 // of it, onDisk restarts it.
-func (l *lane) onDisk(f *Fault, trouble func(*trouble), least, most time.Duration) *host {
+func (l *lane) onDisk(f *Fault, apply func(*trouble), least, most time.Duration) *host {
 	h := l.pickHost()
 	f.Target = h.name
 	h.mu.Lock()
 	d := h.disk
 	h.mu.Unlock()
-	d.setTrouble(trouble)
+	d.setTrouble(apply)
 	l.hold(least, most)
 	d.heal()
 	l.restart(h)
 	return h
 }
 
-// slowDisks adds sync to the time of each write of these hosts, until heal is called.
-func (w *world) slowDisks(sync time.Duration, f *Fault, hosts ...*host) (heal func()) {
+// slowDisks adds delay to the time of each write of these hosts, until heal is called.
+func (w *world) slowDisks(delay time.Duration, f *Fault, hosts ...*host) (heal func()) {
 	var disks []*disk
 	for _, h := range hosts {
 		h.mu.Lock()
@@ -316,7 +325,7 @@ func (w *world) slowDisks(sync time.Duration, f *Fault, hosts ...*host) (heal fu
 		h.mu.Unlock()
 	}
 	for _, d := range disks {
-		d.setTrouble(func(t *trouble) { t.fixedDelay, t.delayFault = sync, f })
+		d.setTrouble(func(t *trouble) { t.fixedDelay, t.delayFault = delay, f })
 	}
 	return func() {
 		for _, d := range disks {
@@ -350,7 +359,7 @@ func (l *lane) replace(f *Fault, lose func(*host)) {
 	}
 	old.kill()
 	if lose == nil {
-		if !old.disk.spoil() {
+		if !old.disk.flipBitInLog() {
 			l.restart(old)
 			return
 		}
@@ -397,6 +406,7 @@ func (l *lane) awaitStableCluster() bool {
 	return false
 }
 
+// sameNodeLists reports whether every node lists exactly the current hosts, in the same order.
 func (l *lane) sameNodeLists() bool {
 	first := ""
 	for _, h := range l.all() {
@@ -423,6 +433,7 @@ func (l *lane) sameNodeLists() bool {
 	return strings.Count(first, " ") == nodes
 }
 
+// allVote reports whether every node sees a cluster of the full size, with only voters.
 func (l *lane) allVote() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -458,19 +469,20 @@ func (l *lane) takePlace(place int, old *host) {
 	l.trace.add("%s takes the place of %s", next.name, old.name)
 }
 
-// admin sends r to the hosts in turn until one answers with a status in success.
-func (l *lane) admin(what string, at []*host, r request, success ...int) {
-	last := ""
-	for began, i := time.Now(), 0; time.Since(began) < adminTimeout; i++ {
-		if a := l.send(at[i%len(at)], r); a != nil {
+// admin sends an operator's request to the hosts in turn, until one answers with a status in
+// success. After adminTimeout it reports a violation.
+func (l *lane) admin(what string, hosts []*host, r request, success ...int) {
+	lastAnswer := ""
+	for startedAt, i := time.Now(), 0; time.Since(startedAt) < adminTimeout; i++ {
+		if a := l.send(hosts[i%len(hosts)], r); a != nil {
 			for _, status := range success {
 				if a.status == status {
 					return
 				}
 			}
-			last = fmt.Sprintf("%d %s", a.status, a.body)
+			lastAnswer = fmt.Sprintf("%d %s", a.status, a.body)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	l.violate("%s: not done in %v: %s", what, adminTimeout, last)
+	l.violate("%s: not done in %v: %s", what, adminTimeout, lastAnswer)
 }

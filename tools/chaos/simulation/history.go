@@ -1,3 +1,6 @@
+// This file converts the calls of a simulated run into a history, the format in which runs with
+// real processes are recorded too. So package check can judge both.
+
 package simulation
 
 import (
@@ -22,24 +25,25 @@ const keySteps = 500_000
 // know nothing of the simulation. The verdict depends on the history alone, not on the
 // speed of the machine.
 func Check(ctx context.Context, r *Report) {
-	v := check.Judge(ctx, r.History, check.Options{
+	verdict := check.Judge(ctx, r.History, check.Options{
 		Margin: history.Span(r.Margin), KeyTimeout: 24 * time.Hour, KeySteps: keySteps, MinCalls: 1,
 	})
-	r.Keys, r.Undecided = v.Keys, v.Undecided
-	for _, f := range v.Findings {
-		s := f.Rule + ": " + f.Key.String() + ": " + f.What
+	r.Keys, r.Undecided = verdict.Keys, verdict.Undecided
+	for _, f := range verdict.Findings {
+		text := f.Rule + ": " + f.Key.String() + ": " + f.What
 		for _, c := range f.Calls {
-			s += "\n  " + c.Line()
+			text += "\n  " + c.Line()
 		}
-		r.Violations = append(r.Violations, s)
+		r.Violations = append(r.Violations, text)
 	}
-	for _, rule := range v.Rules {
+	for _, rule := range verdict.Rules {
 		r.Examined += rule.Examined
 	}
 }
 
-// margin returns how much too early a lease or a record may have expired in this run: earlyMargin,
-// plus the longest time for which cluster time may have stood still (see timeMayStandStill).
+// margin returns how much too early a lease or a record may have expired in this run. That is
+// earlyMargin, plus the longest time for which the cluster's clock may have stood still. It may do
+// so when one host's clock is slow while another host is absent (see timeMayStandStill).
 func (w *world) margin() time.Duration {
 	longestStop := time.Duration(0)
 	for _, slow := range w.slowClocks {
@@ -76,6 +80,7 @@ func (w *world) history() *history.History {
 	return h
 }
 
+// effect returns the work that a client did under the granted claim c. id is that of the call.
 func (c *call) effect(id uint64) *history.Effect {
 	e := &history.Effect{
 		Call: id, Where: "worker", Key: c.key, Policy: c.policy(), Fence: c.record.Fence, Attempt: c.record.Attempt,
@@ -105,44 +110,44 @@ func digest(body string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-var kinds = map[string]history.Kind{
+var historyKinds = map[string]history.Kind{
 	"create": history.Create, "claim": history.Claim, "renew": history.Renew, "complete": history.Complete,
 	"release": history.Release, "fail": history.Fail, "get": history.Get, "local": history.GetLocal, "note": history.Note, "cancel": history.Cancel,
 }
 
-// history converts c. The client with the number clients reads all keys back at the end: its calls are Final.
+// history converts c, and its answer if it has one.
 func (c *call) history(id uint64) *history.Call {
-	h := &history.Call{
-		ID: id, Client: c.client, Node: c.node, Kind: kinds[c.verb], Key: c.key, Fingerprint: c.variant, AttemptID: c.attempt,
+	out := &history.Call{
+		ID: id, Client: c.client, Node: c.node, Kind: historyKinds[c.verb], Key: c.key, Fingerprint: c.variant, AttemptID: c.attempt,
 		Lease: history.Span(c.lease), TTL: history.Span(c.ttl), Fence: c.fence, Sent: digest(c.sent),
 		Begin: history.Span(c.begin), End: history.Span(c.end), Final: c.client == clients, Purchase: c.purchase, Allow: c.allow,
 	}
 	switch c.verb {
 	case "claim":
-		h.Policy = c.policy()
+		out.Policy = c.policy()
 	case "create":
-		h.TTL = history.Span(longTTL)
+		out.TTL = history.Span(longTTL)
 	}
 	if c.answer == nil {
-		h.End = history.Never
-		return h
+		out.End = history.Never
+		return out
 	}
-	h.Answer = &history.Answer{
+	out.Answer = &history.Answer{
 		Status: c.answer.status, Problem: c.answer.problem, Replayed: c.answer.replayed, Fence: c.record.Fence,
 		Attempt: c.record.Attempt, State: c.record.State, Repeated: c.record.Repeated, Operation: c.record.refusedFor(),
 	}
 	if c.record.Response != nil {
-		h.Answer.Digest = digest(c.record.Response.Body)
+		out.Answer.Digest = digest(c.record.Response.Body)
 	}
 	if c.verb == "create" && (c.ok() || c.is("duplicate-resource")) {
-		h.Answer.Digest = digest(fmt.Sprint(c.answer.status) + string(c.answer.body))
+		out.Answer.Digest = digest(fmt.Sprint(c.answer.status) + string(c.answer.body))
 		var resource struct {
-			ID    string `json:"id"`
-			Other string `json:"resource_id"`
+			ID         string `json:"id"`          // of a new resource
+			ExistingID string `json:"resource_id"` // instead, for a duplicate
 		}
 		if json.Unmarshal(c.answer.body, &resource) == nil {
-			h.Answer.Resource = resource.ID + resource.Other
+			out.Answer.Resource = resource.ID + resource.ExistingID
 		}
 	}
-	return h
+	return out
 }

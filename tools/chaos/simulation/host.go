@@ -21,14 +21,14 @@ import (
 	"github.com/onced/onced/cluster/state"
 )
 
-// host is a machine: a disk, a clock, and the process that runs on it.
+// host is a simulated machine: a disk, a clock, and the process that runs on it.
 //
 // All hosts are parts of one Go program, so a process cannot really be killed. A crash cuts it off
 // instead: the next process gets the disk as the crash left it, and nothing that the old goroutines
 // still do reaches that disk, the peers or clients.
 type host struct {
 	world *world
-	name  string // and the node's id
+	name  string // also the node's id
 	addr  string
 	join  string // address of a node of the cluster to join; empty for the first hosts
 
@@ -47,13 +47,13 @@ type process struct {
 	node    *cluster.Node
 	handler http.Handler
 	dead    chan struct{} // closed when it has died or was stopped
-	dying   sync.Once
-	closing sync.Once
+	ended   chan struct{} // closed after dead, when all its goroutines have ended
+	dying   sync.Once     // for die
+	closing sync.Once     // for close
 
 	intake   sync.Mutex     // guards refusing and additions to inFlight
 	inFlight sync.WaitGroup // requests in flight
 	refusing bool           // takes no more requests
-	ended    chan struct{}  // closed when all its goroutines have ended
 }
 
 // wallClock is a host's clock, which may be wrong.
@@ -82,7 +82,8 @@ func (c *wallClock) set(ahead time.Duration, rate float64, f *Fault) {
 	c.ahead, c.rate, c.since, c.fault = ahead, rate, time.Now(), f
 }
 
-// platform is what a node runs on in the simulation: simulated disks and connections.
+// platform implements cluster.Platform, through which a node reaches its disk and the network. It
+// gives the node of one process the simulated ones.
 type platform struct {
 	*disk
 	process *process
@@ -91,59 +92,61 @@ type platform struct {
 var _ cluster.Platform = platform{}
 
 // Dir implements cluster.Platform.
-func (g platform) Dir(nodeID string) (*peer.Dir, error) {
-	g.mu.Lock()
-	saved := g.identity
-	g.mu.Unlock()
-	return peer.NewDir(g.process.host.name, nodeID, saved, g.disk)
+func (pl platform) Dir(nodeID string) (*peer.Dir, error) {
+	pl.mu.Lock()
+	saved := pl.identity
+	pl.mu.Unlock()
+	return peer.NewDir(pl.process.host.name, nodeID, saved, pl.disk)
 }
 
 // State implements cluster.Platform.
-func (g platform) State(o state.Options) (*state.State, error) {
-	o.Disk = stores{g.disk}
+func (pl platform) State(o state.Options) (*state.State, error) {
+	o.Disk = stores{pl.disk}
 	return state.Open("state", o)
 }
 
 // Log implements cluster.Platform.
-func (g platform) Log(o logstore.Options) (*logstore.Store, error) {
-	wrote := func(e *raft.Log) { // the world compares what the hosts have stored
-		if !isClosed(g.process.dead) {
-			g.process.host.world.raftChecks.stored(g.process.host.name, e)
+func (pl platform) Log(o logstore.Options) (*logstore.Store, error) {
+	onStore := func(e *raft.Log) { // raftChecks compares what the hosts have stored
+		if !isClosed(pl.process.dead) {
+			pl.process.host.world.raftChecks.stored(pl.process.host.name, e)
 		}
 	}
-	return logstore.New(log{g.disk, wrote}, markFile{g.disk}, o)
+	return logstore.New(logStore{pl.disk, onStore}, markFile{pl.disk}, o)
 }
 
 // Stable implements cluster.Platform.
-func (g platform) Stable() (cluster.StableStore, error) { return stable{g.disk}, nil }
+func (pl platform) Stable() (cluster.StableStore, error) { return stable{pl.disk}, nil }
 
 // DiskFree implements cluster.Platform.
-func (g platform) DiskFree() *int64 { return nil }
+func (pl platform) DiskFree() *int64 { return nil }
 
 // Listen implements cluster.Platform.
-func (g platform) Listen() func(string) (net.Listener, error) {
+func (pl platform) Listen() func(string) (net.Listener, error) {
 	return func(addr string) (net.Listener, error) {
-		p := g.process
+		p := pl.process
 		p.port = p.host.world.net.listen(p.host.name, addr, p.dead)
 		return p.port, nil
 	}
 }
 
 // Dial implements cluster.Platform.
-func (g platform) Dial() func(context.Context, string) (net.Conn, error) {
+func (pl platform) Dial() func(context.Context, string) (net.Conn, error) {
 	return func(ctx context.Context, addr string) (net.Conn, error) {
-		p := g.process
+		p := pl.process
 		return p.host.world.net.dial(ctx, p.host.name, addr, p.dead)
 	}
 }
 
 // RaftTransport implements cluster.Platform.
-func (g platform) RaftTransport(layer raft.StreamLayer, _ hclog.Logger) raftfix.Carrier {
-	return newRaftTransport(g.process.host, g.process.port, layer)
+func (pl platform) RaftTransport(layer raft.StreamLayer, _ hclog.Logger) raftfix.Carrier {
+	return newRaftTransport(pl.process.host, pl.process.port, layer)
 }
 
 // start starts a process on the host's disk, unless one is up. Only one goroutine at a time may
-// call it. It holds no mutex while it waits for the disk: in testing/synctest, time stands still
+// call it.
+//
+// It holds no mutex while it waits for the disk: in testing/synctest, time stands still
 // while a goroutine waits for a mutex.
 func (h *host) start() error { return h.startLoading(0) }
 
@@ -156,7 +159,7 @@ func (h *host) startLoading(extra time.Duration) error {
 		return nil
 	}
 	h.disk.loadTime = h.disk.dice.between(extra, extra+usualLoad)
-	p := &process{host: h, disk: h.disk, dead: make(chan struct{}), ended: make(chan struct{})}
+	proc := &process{host: h, disk: h.disk, dead: make(chan struct{}), ended: make(chan struct{})}
 	w := h.world
 	w.mu.Lock()
 	now := w.sinceStart(time.Now())
@@ -165,7 +168,7 @@ func (h *host) startLoading(extra time.Duration) error {
 	cfg := cluster.Config{
 		NodeID: h.name, DataDir: h.name, RaftAddr: h.addr, HTTPAddr: h.name + ":80", Join: h.join,
 		RequestTimeout: cmp.Or(w.requestTimeout, requestTimeout), SnapshotEntries: 16, SnapshotInterval: 300 * time.Millisecond, TrailingLogs: 4,
-		Log: w.log, Clock: h.clock.now, Platform: platform{h.disk, p},
+		Log: w.log, Clock: h.clock.now, Platform: platform{h.disk, proc},
 	}
 	if h.join == "" {
 		cfg.Peers = w.peers
@@ -174,14 +177,14 @@ func (h *host) startLoading(extra time.Duration) error {
 	if err != nil {
 		return fmt.Errorf("start %s: %w", h.name, err)
 	}
-	p.node = node
-	p.handler = api.New(api.Config{
+	proc.node = node
+	proc.handler = api.New(api.Config{
 		Cluster: w.plantedBug.wrap(node), Unique: []string{"email"}, TTL: longTTL, Log: w.log, NewID: w.newID,
 	})
 	h.mu.Lock()
-	h.process = p
+	h.process = proc
 	h.mu.Unlock()
-	w.running.Go(func() { p.watch() })
+	w.running.Go(func() { proc.watch() })
 	return nil
 }
 
@@ -205,25 +208,26 @@ func (h *host) up() *process {
 // kill ends the process, if one is up, like kill -9.
 func (h *host) kill() { h.crash(false) }
 
-// crash ends the process, if one is up, like kill -9, or like a power cut if power is set. It
+// crash ends the process, if one is up, like kill -9, or like a power cut if powerCut is set. It
 // returns how many writes were lost and how many connections broke.
-func (h *host) crash(power bool) (died bool, lost, broken int) {
+func (h *host) crash(powerCut bool) (died bool, lost, broken int) {
 	p := h.up()
 	if p == nil {
 		return false, 0, 0
 	}
-	lost, broken, died = p.die(power)
+	lost, broken, died = p.die(powerCut)
 	return died, lost, broken
 }
 
-// die ends a process at this instant.
-func (p *process) die(power bool) (lost, broken int, died bool) {
+// die cuts a process off from its disk, its port and its connections at this instant. Its node is
+// then closed in the background. Only the first call has an effect, and returns died = true.
+func (p *process) die(powerCut bool) (lost, broken int, died bool) {
 	p.dying.Do(func() {
 		died = true
 		h := p.host
 		h.mu.Lock()
 		var next *disk
-		next, lost = p.disk.afterCrash(power)
+		next, lost = p.disk.afterCrash(powerCut)
 		h.disk, h.process = next, nil
 		h.mu.Unlock()
 		p.disk.heal() // so that old goroutines do not hang on a stalled disk

@@ -1,3 +1,9 @@
+// This file checks the answers that the simulated clients got against onced's promises.
+//
+// A claim that is granted has a fence, a number higher than all before it, and lasts for its lease.
+// Its holder ends it with complete, release or fail. If the lease expires first, the key is granted
+// again, or with the policy block it stays blocked until its record expires.
+
 package simulation
 
 import (
@@ -13,8 +19,8 @@ import (
 // are spare.
 const earlyMargin = 2*maxClockError + maxFaultDelay + 20*time.Millisecond
 
-// judge checks all calls against onced's promises, key by key. The times of calls are simulated. So
-// it knows exactly which call was answered before another began, and when leases end.
+// judge checks all calls, key by key. The times of calls are simulated. So it knows exactly which
+// call was answered before another began, and when leases end.
 //
 // Leases may end early if cluster time jumped (timeMayStandStill). judge does not report what can
 // be due to that, but counts it in w.excused.
@@ -31,13 +37,13 @@ func (w *world) judge() {
 		byKey[c.key] = append(byKey[c.key], c)
 	}
 	slices.Sort(keys)
-	owners := map[string]string{}
+	owners := map[string]string{} // see judgeCreates
 	for _, key := range keys {
 		calls := byKey[key]
 		slices.SortStableFunc(calls, func(a, b *call) int { return cmp.Compare(a.begin, b.begin) })
 		w.judgeStatus(calls)
-		switch key[0] { // c: a create; k: the Key API
-		case 'c':
+		switch key[0] { // the workload names its keys c1, p1-0, k1 and so on
+		case 'c': // POST /create
 			w.judgeCreates(key, calls, owners)
 			continue
 		case 'p': // a purchase or checkout, which package check judges
@@ -50,8 +56,8 @@ func (w *world) judge() {
 	w.judgeFences()
 }
 
-// problems are the problems with which each verb may be answered.
-var problems = map[string]string{
+// allowedProblems are the errors with which each verb may be answered.
+var allowedProblems = map[string]string{
 	"create":   "unavailable key-reused duplicate-resource",
 	"claim":    "unavailable key-reused in-progress outcome-unknown",
 	"cancel":   "unavailable in-progress outcome-unknown completed",
@@ -64,6 +70,7 @@ var problems = map[string]string{
 	"local":    "key-unknown",
 }
 
+// judgeStatus checks that every error is one of allowedProblems.
 func (w *world) judgeStatus(calls []*call) {
 	for _, c := range calls {
 		if c.is("internal") && w.damagedDisks[c.node] {
@@ -72,14 +79,15 @@ func (w *world) judgeStatus(calls []*call) {
 		if c.verb == "local" && c.is("unavailable") && slices.ContainsFunc(w.loads[c.node], span{c.begin, c.end}.overlaps) {
 			continue // the node was loading its keys
 		}
-		if c.answer != nil && c.answer.status/100 != 2 && !slices.Contains(strings.Fields(problems[c.verb]), c.answer.problem) {
+		if c.answer != nil && c.answer.status/100 != 2 && !slices.Contains(strings.Fields(allowedProblems[c.verb]), c.answer.problem) {
 			w.violate("an answer that there is none of: %v: %s", c, c.answer.body)
 		}
 	}
 }
 
 // judgeCreates checks that a key has one response, for one payload, and that a unique
-// value is in one resource. owners has the resource of each value seen so far.
+// value is in one resource. The unique value is an email address. owners maps each one that was
+// seen so far to the id of its resource.
 func (w *world) judgeCreates(key string, calls []*call, owners map[string]string) {
 	var first, duplicate *call // the first 201, and the first recorded duplicate
 	for _, c := range calls {
@@ -91,6 +99,7 @@ func (w *world) judgeCreates(key string, calls []*call, owners map[string]string
 		case c.ok() && (string(c.answer.body) != string(first.answer.body)):
 			w.violate("two responses for one key: %v; %v", first, c)
 		}
+		// Each payload names its key and variant, such as "c7a", and the response repeats the payload.
 		if c.ok() && !strings.Contains(string(c.answer.body), `"`+key+c.variant+`"`) {
 			w.violate("the response of another payload: %v", c)
 		}
@@ -122,8 +131,8 @@ func (w *world) judgeCreates(key string, calls []*call, owners map[string]string
 	}
 }
 
-// granted is a granted claim, and what its holder did with it.
-type granted struct {
+// grant is a granted claim, and what its holder did with it.
+type grant struct {
 	*call
 	leaseEnd time.Duration // the earliest time at which its lease may end
 	ended    time.Duration // the earliest time at which its holder may have ended it, or never
@@ -132,13 +141,14 @@ type granted struct {
 
 const never = time.Duration(1<<63 - 1)
 
-func grants(calls []*call) (all []*granted) {
-	byFence := map[uint64]*granted{}
+// grants returns the grants among the calls of one key, in the order of their fences.
+func grants(calls []*call) (all []*grant) {
+	byFence := map[uint64]*grant{}
 	for _, c := range calls {
 		if c.verb == "claim" && c.ok() && c.answer.status == 201 {
 			g := byFence[c.record.Fence]
 			if g == nil {
-				g = &granted{call: c, ended: never}
+				g = &grant{call: c, ended: never}
 				byFence[c.record.Fence] = g
 				all = append(all, g)
 			}
@@ -161,7 +171,7 @@ func grants(calls []*call) (all []*granted) {
 			g.failed = false
 		}
 	}
-	slices.SortFunc(all, func(a, b *granted) int { return cmp.Compare(a.record.Fence, b.record.Fence) })
+	slices.SortFunc(all, func(a, b *grant) int { return cmp.Compare(a.record.Fence, b.record.Fence) })
 	return all
 }
 
@@ -212,8 +222,8 @@ func (w *world) judgeGrants(key string, calls []*call) {
 	}
 }
 
-// judgeNotes checks that a note is visible with its claim, from when it was acknowledged
-// until the claim is completed.
+// judgeNotes checks the notes that clients attach to abandoned claims. Every read must show the
+// note, from when it was acknowledged until the claim is completed.
 func (w *world) judgeNotes(key string, calls []*call) {
 	noted := map[uint64]*call{} // by fence: the first acknowledged note
 	for _, c := range calls {
@@ -225,12 +235,12 @@ func (w *world) judgeNotes(key string, calls []*call) {
 		if c.verb != "get" || !c.ok() {
 			continue
 		}
-		before := noted[c.record.Fence]
-		switch seen := c.record.Noted; {
-		case seen != "" && (seen != noteOf(c.record.Fence) || c.record.State == "completed"):
-			w.violate("%s shows the note %q: %v", key, seen, c)
-		case seen == "" && before != nil && before.end < c.begin && c.record.State != "completed":
-			w.violate("%s lost its note: %v; %v", key, before, c)
+		note := noted[c.record.Fence]
+		switch shown := c.record.Noted; {
+		case shown != "" && (shown != noteOf(c.record.Fence) || c.record.State == "completed"):
+			w.violate("%s shows the note %q: %v", key, shown, c)
+		case shown == "" && note != nil && note.end < c.begin && c.record.State != "completed":
+			w.violate("%s lost its note: %v; %v", key, note, c)
 		}
 	}
 }
@@ -238,45 +248,46 @@ func (w *world) judgeNotes(key string, calls []*call) {
 // judgeResponses checks that a response, once acknowledged or seen, is the same at every
 // node until it expires.
 func (w *world) judgeResponses(key string, calls []*call) {
-	sent := map[string]*call{} // by body: the first call that sent it
+	senders := map[string]*call{} // by body: the first call that sent it
 	for _, c := range calls {
-		if c.verb == "complete" && sent[c.sent] == nil {
-			sent[c.sent] = c
+		if c.verb == "complete" && senders[c.sent] == nil {
+			senders[c.sent] = c
 		}
 	}
-	type seen struct {
+	// A sighting is an answer that showed a response. Calls between from and till must agree with it.
+	type sighting struct {
 		body       string
-		sentAt     time.Duration
+		sentAt     time.Duration // when the complete began that sent body
 		from, till time.Duration
 		short      bool // it expires within the run
 		call       *call
 	}
-	var known []seen
+	var sightings []sighting
 	for _, c := range calls {
 		if !c.ok() || c.record.Response == nil {
 			continue
 		}
 		body := c.record.Response.Body
-		by := sent[body]
-		if by == nil || by.begin > c.end || by.fence != c.record.Fence {
+		sender := senders[body]
+		if sender == nil || sender.begin > c.end || sender.fence != c.record.Fence {
 			w.violate("a response that nobody sent: %v", c)
 			continue
 		}
-		known = append(known, seen{body, by.begin, c.end, by.begin + by.ttl - earlyMargin, by.ttl < longTTL, c})
+		sightings = append(sightings, sighting{body, sender.begin, c.end, sender.begin + sender.ttl - earlyMargin, sender.ttl < longTTL, c})
 	}
-	slices.SortStableFunc(known, func(a, b seen) int { return cmp.Compare(a.from, b.from) })
+	slices.SortStableFunc(sightings, func(a, b sighting) int { return cmp.Compare(a.from, b.from) })
 	for _, c := range calls {
-		for _, k := range known {
-			if k.from > c.begin {
+		for _, seen := range sightings {
+			if seen.from > c.begin {
 				break
 			}
-			if c.end >= k.till || c.agrees(k.body, k.call.record.Fence) {
+			if c.end >= seen.till || c.agrees(seen.body, seen.call.record.Fence) {
 				continue
 			}
-			if k.short && w.timeMayStandStill(span{k.sentAt, c.end}) {
+			if seen.short && w.timeMayStandStill(span{seen.sentAt, c.end}) {
 				w.excused++
 			} else {
-				w.violate("%s was completed, and that was lost or changed: %v; %v", key, k.call, c)
+				w.violate("%s was completed, and that was lost or changed: %v; %v", key, seen.call, c)
 			}
 			break
 		}
@@ -289,16 +300,16 @@ func (c *call) agrees(body string, fence uint64) bool {
 	if c.answer == nil || c.is("unavailable") || c.is("internal") {
 		return true
 	}
-	same := c.record.Response != nil && c.record.Response.Body == body && c.record.Fence == fence
+	sameResponse := c.record.Response != nil && c.record.Response.Body == body && c.record.Fence == fence
 	switch c.verb {
 	case "claim":
-		return same || c.is("key-reused")
+		return sameResponse || c.is("key-reused")
 	case "get":
-		return same
+		return sameResponse
 	case "local":
 		return true // this node may lag behind
 	case "complete":
-		return same && c.sent == body || c.is("stale-fence") && (c.sent != body || c.fence != fence)
+		return sameResponse && c.sent == body || c.is("stale-fence") && (c.sent != body || c.fence != fence)
 	case "release":
 		return c.answer.status == 204 || c.is("stale-fence")
 	}
@@ -316,7 +327,7 @@ func (w *world) judgeFences() {
 	}
 	byEnd := slices.SortedStableFunc(slices.Values(all), func(a, b *call) int { return cmp.Compare(a.end, b.end) })
 	slices.SortStableFunc(all, func(a, b *call) int { return cmp.Compare(a.begin, b.begin) })
-	var highest *call
+	var highest *call // the grant with the highest fence of those answered before c began
 	i := 0
 	for _, c := range all {
 		for ; i < len(byEnd) && byEnd[i].end < c.begin; i++ {

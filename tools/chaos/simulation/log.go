@@ -7,23 +7,24 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// log keeps raft's log on a simulated disk, below the product's package logstore. After a power cut
-// only the first disk.log.synced entries are left.
-type log struct {
+// logStore implements raft.LogStore on a simulated disk. The product's package logstore runs on top
+// of it. The entries are in disk.log, which also counts how many of them are synced: only those are
+// left after a power cut.
+type logStore struct {
 	*disk
-	// wrote is called with every entry that is stored.
-	wrote func(*raft.Log)
+	// onStore is called with every entry that is stored.
+	onStore func(*raft.Log)
 }
 
 // FirstIndex implements raft.LogStore.
-func (l log) FirstIndex() (uint64, error) {
+func (l logStore) FirstIndex() (uint64, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.log.first, nil
 }
 
 // LastIndex implements raft.LogStore.
-func (l log) LastIndex() (uint64, error) {
+func (l logStore) LastIndex() (uint64, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.log.last(), nil
@@ -37,10 +38,10 @@ func (e *entries) last() uint64 {
 }
 
 // IsMonotonic implements raft.MonotonicLogStore. The log allows no gaps.
-func (l log) IsMonotonic() bool { return true }
+func (l logStore) IsMonotonic() bool { return true }
 
 // GetLog implements raft.LogStore.
-func (l log) GetLog(index uint64, into *raft.Log) error {
+func (l logStore) GetLog(index uint64, into *raft.Log) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.log.first == 0 || index < l.log.first || index > l.log.last() {
@@ -53,17 +54,17 @@ func (l log) GetLog(index uint64, into *raft.Log) error {
 }
 
 // StoreLog implements raft.LogStore.
-func (l log) StoreLog(e *raft.Log) error { return l.StoreLogs([]*raft.Log{e}) }
+func (l logStore) StoreLog(e *raft.Log) error { return l.StoreLogs([]*raft.Log{e}) }
 
-// StoreLogs implements raft.LogStore. It returns when the entries are synced. If the disk is
-// failing, half of them are written and none synced. With fakesSyncs it reports success, but syncs
-// only one time in 20.
-func (l log) StoreLogs(all []*raft.Log) error {
+// StoreLogs implements raft.LogStore. It returns when the entries are synced. Two faults change that:
+//   - If the disk is failing, half of the entries are written and none synced. It returns an error.
+//   - With disk.fakesSyncs it reports success, but syncs only one time in 20.
+func (l logStore) StoreLogs(batch []*raft.Log) error {
 	l.mu.Lock()
 	failing := l.trouble.failing
-	var kept int
-	for _, e := range all {
-		if failing != nil && kept == len(all)/2 {
+	var written int
+	for _, e := range batch {
+		if failing != nil && written == len(batch)/2 {
 			break // the rest was never written
 		}
 		if next := l.log.last() + 1; l.log.first != 0 && e.Index != next {
@@ -73,19 +74,19 @@ func (l log) StoreLogs(all []*raft.Log) error {
 		if l.log.first == 0 {
 			l.log.first = e.Index
 		}
-		c := *e
-		c.Data, c.Extensions = slices.Clone(e.Data), slices.Clone(e.Extensions)
-		l.log.all = append(l.log.all, c)
-		kept++
+		stored := *e
+		stored.Data, stored.Extensions = slices.Clone(e.Data), slices.Clone(e.Extensions)
+		l.log.all = append(l.log.all, stored)
+		written++
 	}
 	l.mu.Unlock()
-	l.awaitWrite() // only takes time
+	l.awaitWrite() // the time that the write and its sync take
 	if failing != nil {
 		failing.noteEffect()
 		return errDisk
 	}
-	for _, e := range all {
-		l.wrote(e)
+	for _, e := range batch {
+		l.onStore(e)
 	}
 	if l.fakesSyncs && !l.dice.happens(0.05) {
 		return nil
@@ -97,32 +98,32 @@ func (l log) StoreLogs(all []*raft.Log) error {
 }
 
 // DeleteRange implements raft.LogStore. It deletes from the beginning, or up to the end.
-func (l log) DeleteRange(low, high uint64) error {
+func (l logStore) DeleteRange(low, high uint64) error {
 	l.awaitWrite()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	e := &l.log
-	if e.first == 0 {
+	log := &l.log
+	if log.first == 0 {
 		return nil
 	}
-	first, last := e.first, e.last()
+	first, last := log.first, log.last()
 	switch {
-	case low <= first && high >= last:
-		*e = entries{syncedMark: e.syncedMark}
+	case low <= first && high >= last: // everything
+		*log = entries{syncedMark: log.syncedMark}
 		return nil
-	case low <= first:
+	case low <= first: // the beginning
 		n := int(high - first + 1)
-		e.all, e.first = slices.Clone(e.all[n:]), high+1
-		e.synced = max(0, e.synced-n)
-	default:
-		e.all = e.all[:low-first]
-		e.synced = min(e.synced, len(e.all))
+		log.all, log.first = slices.Clone(log.all[n:]), high+1
+		log.synced = max(0, log.synced-n)
+	default: // the end
+		log.all = log.all[:low-first]
+		log.synced = min(log.synced, len(log.all))
 	}
 	return nil
 }
 
-// spoil flips a bit in a random entry. It returns false if there is nothing to flip.
-func (d *disk) spoil() bool {
+// flipBitInLog damages a random entry. It returns false if there is nothing to flip.
+func (d *disk) flipBitInLog() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if len(d.log.all) == 0 {

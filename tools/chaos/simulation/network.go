@@ -51,19 +51,21 @@ func (r *rule) matches(from, to string) bool {
 	return (r.from == "" || r.from == from) && (r.to == "" || r.to == to)
 }
 
-// network is everything between the hosts.
+// network is the simulated network between the hosts. A fault adds rules to it, and removes them
+// when it heals. Connections (stream.go) and raft's messages (transport.go) ask it what the current
+// rules do to their traffic.
 type network struct {
 	dice *dice
 
 	mu      sync.Mutex
 	rules   []*rule
-	changed chan struct{} // closed, and replaced, when the rules change
-	ports   map[string]*port
-	conns   map[*pipe]struct{}
-	serial  uint64        // of the last pipe
-	watch   func(message) // sees every message of raft's that arrives
+	changed chan struct{}      // closed, and replaced, when the rules change
+	ports   map[string]*port   // the listeners, by address
+	conns   map[*pipe]struct{} // the open ends of connections
+	serial  uint64             // numbers the pipes, so that they can be put in a fixed order
+	watch   func(message)      // sees every message of raft's that arrives
 
-	running sync.WaitGroup // second copies of messages
+	running sync.WaitGroup // goroutines that deliver the second copy of a doubled message
 }
 
 func newNetwork(d *dice) *network {
@@ -132,7 +134,7 @@ func (n *network) isClosing(from, to string) bool {
 func (n *network) closePort(from, to string, f *Fault) (remove func()) {
 	r := &rule{from: from, to: to, closes: true, fault: f}
 	remove = n.add(r)
-	n.resetPipes(func(c *pipe) bool { return c.accepted && r.matches(c.from, c.to) })
+	n.resetPipes(func(c *pipe) bool { return c.accepted && r.matches(c.remote, c.local) })
 	return remove
 }
 
@@ -143,10 +145,11 @@ type fate struct {
 }
 
 // Latency between two hosts without a fault.
-const usualLeast, usualMost = 100 * time.Microsecond, time.Millisecond
+const minLatency, maxLatency = 100 * time.Microsecond, time.Millisecond
 
+// fate draws what happens to a message from one host to another under the current rules.
 func (n *network) fate(from, to string) fate {
-	f := fate{delay: n.dice.between(usualLeast, usualMost)}
+	f := fate{delay: n.dice.between(minLatency, maxLatency)}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, r := range n.rules {
@@ -187,9 +190,9 @@ func (n *network) spoiler(from, to string) *Fault {
 	return nil
 }
 
-// reset breaks the connections for which broken returns true, and returns their number.
+// reset breaks the connections for which broken returns true. It returns the number of their ends.
 func (n *network) reset(broken func(from, to string) bool) int {
-	return n.resetPipes(func(c *pipe) bool { return broken(c.from, c.to) })
+	return n.resetPipes(func(c *pipe) bool { return broken(c.remote, c.local) })
 }
 
 func (n *network) resetPipes(broken func(*pipe) bool) int {

@@ -19,7 +19,7 @@ const (
 	LyingDisk Plant = "lying-disk"
 	// EarlyAnswer: a completion is answered before it is committed.
 	EarlyAnswer Plant = "early-answer"
-	// AnyFence: a completion is accepted with any fence.
+	// AnyFence: a completion is accepted even with the fence (the number) of an older claim.
 	AnyFence Plant = "any-fence"
 	// NewIdentity: a repeated create runs again instead of being replayed.
 	NewIdentity Plant = "new-identity"
@@ -45,6 +45,7 @@ func (p planted) wrap(n *cluster.Node) api.Cluster {
 	return n
 }
 
+// buggyWrites is a node with the bug EarlyAnswer, AnyFence or StaleRead.
 type buggyWrites struct {
 	*cluster.Node
 	bug Plant
@@ -61,6 +62,7 @@ func (b buggyWrites) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome,
 		c.Fence = rec.Fence
 	case b.bug == EarlyAnswer && c.Kind == fsm.Kind_COMPLETE && c.Fence == rec.Fence && rec.State == fsm.State_CLAIMED:
 		rec.State, rec.Response, rec.CompletedAt = fsm.State_COMPLETED, c.Response, rec.CreatedAt
+		// Answer as if it were committed, and commit in the background.
 		later := context.WithoutCancel(ctx)
 		go func() { _, _ = b.Node.Propose(later, c) }()
 		return &fsm.Outcome{Code: fsm.Code_OK, Record: rec}, nil
@@ -68,7 +70,7 @@ func (b buggyWrites) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome,
 	return b.Node.Propose(ctx, c)
 }
 
-// Barrier implements api.Cluster.
+// Barrier implements api.Cluster. A consistent read calls it to wait until the node has caught up.
 func (b buggyWrites) Barrier(ctx context.Context) error {
 	if b.bug == StaleRead {
 		return nil
@@ -76,12 +78,13 @@ func (b buggyWrites) Barrier(ctx context.Context) error {
 	return b.Node.Barrier(ctx)
 }
 
+// buggyBegin is a node with the bug NewIdentity or ShortLease.
 type buggyBegin struct {
 	*cluster.Node
 	bug Plant
 }
 
-// Replay implements api.Cluster. It leaves everything to Begin.
+// Replay implements api.Cluster. It finds no response, so that retries also go through Begin.
 func (b buggyBegin) Replay(*fsm.Command) *fsm.Outcome { return nil }
 
 // Begin implements api.Cluster.

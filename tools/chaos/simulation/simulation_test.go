@@ -60,7 +60,7 @@ func TestMain(m *testing.M) {
 
 func (r *Report) String() string {
 	s := fmt.Sprintf("seed %d: %d of %d faults had an effect, %d of %d keys given up on, %d calls, %d acknowledged, %d terms, %d snapshots, %.1f s simulated, %d things examined, %d early ends spared, trace %s of %d lines",
-		r.Seed, r.Faults(), r.Tried, r.Undecided, r.Keys, r.Calls, r.Acked, r.Terms, r.Installs, r.Simulated.Seconds(), r.Examined, r.Spared, r.Trace[:16], len(r.Lines))
+		r.Seed, r.Faults(), r.Tried, r.Undecided, r.Keys, r.Calls, r.Acked, r.Terms, r.Installs, r.Simulated.Seconds(), r.Examined, r.Excused, r.Trace[:16], len(r.Lines))
 	for _, kind := range slices.Sorted(maps.Keys(r.Effective)) {
 		s += fmt.Sprintf(" %s=%d", kind, r.Effective[kind])
 	}
@@ -71,7 +71,7 @@ func TestACluster(t *testing.T) {
 	for i := range *runs {
 		o := Options{Seed: *seed + uint64(i), Faults: *faults, Plant: Plant(*plant)}
 		if *told {
-			o.Told = func(line string) { fmt.Println(line) }
+			o.OnLine = func(line string) { fmt.Println(line) }
 		}
 		r := simulate(t, o)
 		if len(r.Violations) == 0 {

@@ -73,7 +73,7 @@ type openStore struct {
 	*fsm.Mem
 	disk   *disk
 	store  *store
-	loaded chan struct{}
+	loaded chan struct{} // closed when the simulated time to load its keys has passed
 }
 
 // batch is an fsm.Batch that counts the commits.
@@ -115,7 +115,7 @@ func (s *store) makeDurable(m *fsm.Mem, commits int) {
 }
 
 // Sync implements fsm.Store. If the process crashes while it waits for the disk, the next one gets
-// the old durable copy (disk.after).
+// the old durable copy (disk.afterCrash).
 func (o *openStore) Sync() error {
 	o.disk.mu.Lock()
 	m, commits := o.store.copy()
@@ -167,7 +167,7 @@ func (o *openStore) Halted() bool { return false }
 func (o *openStore) Close() error { return nil }
 
 // packed is a store that is sent to another node: keys and values, each with its length before it,
-// and a checksum at the end. Close removes the store, which is a copy made for this.
+// and a checksum at the end. The store is a checkpoint that was made for this, so Close removes it.
 type packed struct {
 	*bytes.Reader
 	close func()
@@ -187,16 +187,16 @@ func (s stores) Pack(path string) (io.ReadCloser, int64, error) {
 	if st == nil {
 		return nil, 0, fmt.Errorf("pack %s: there is none", path)
 	}
-	var b []byte
-	for p, err := range st.live.Scan(nil, nil) {
+	var data []byte
+	for pair, err := range st.live.Scan(nil, nil) {
 		if err != nil {
 			return nil, 0, err
 		}
-		b = append(binary.AppendUvarint(b, uint64(len(p.Key))), p.Key...)
-		b = append(binary.AppendUvarint(b, uint64(len(p.Value))), p.Value...)
+		data = append(binary.AppendUvarint(data, uint64(len(pair.Key))), pair.Key...)
+		data = append(binary.AppendUvarint(data, uint64(len(pair.Value))), pair.Value...)
 	}
-	b = binary.BigEndian.AppendUint64(b, xxhash.Sum64(b))
-	return packed{bytes.NewReader(b), func() { _ = s.Remove(path) }}, int64(len(b)), nil
+	data = binary.BigEndian.AppendUint64(data, xxhash.Sum64(data))
+	return packed{bytes.NewReader(data), func() { _ = s.Remove(path) }}, int64(len(data)), nil
 }
 
 var errDamaged = errors.New("unpack: it is damaged")
@@ -213,6 +213,7 @@ func (s stores) Unpack(r io.Reader, path string) error {
 	b = b[:len(b)-8]
 	m := fsm.NewMem()
 	into := m.Batch()
+	// field cuts the next key or value off b. If b is damaged, it sets err.
 	field := func() (f []byte) {
 		n, size := binary.Uvarint(b)
 		if size <= 0 || n > uint64(len(b)-size) {

@@ -1,3 +1,7 @@
+// The simulated hosts talk over connections that behave like TCP: dial connects to a port, and each
+// end of the connection is a pipe. A rule of the network can delay or cut the link between two
+// hosts.
+
 package simulation
 
 import (
@@ -16,10 +20,6 @@ var (
 	errRefused error = syscall.ECONNREFUSED
 	errReset   error = syscall.ECONNRESET
 )
-
-// The simulated hosts talk over connections that behave like TCP: dial connects to a port, and each
-// end of the connection is a pipe. A rule of the network can delay or cut the link between two
-// hosts.
 
 // port is the address at which a process listens for its peers. It receives connections and raft's
 // messages.
@@ -83,8 +83,8 @@ func (n *network) dial(ctx context.Context, host, addr string, dead <-chan struc
 	to := hostOf(addr)
 	for {
 		cut, changed := n.isCut(host, to)
-		back, _ := n.isCut(to, host)
-		if !cut && !back {
+		cutBack, _ := n.isCut(to, host)
+		if !cut && !cutBack {
 			break
 		}
 		select { // TCP repeats its first packet until the cut ends
@@ -95,23 +95,23 @@ func (n *network) dial(ctx context.Context, host, addr string, dead <-chan struc
 			return nil, ctx.Err()
 		}
 	}
-	time.Sleep(n.fate(host, to).delay)
-	p := n.port(addr)
+	time.Sleep(n.fate(host, to).delay) // the handshake
+	listener := n.port(addr)
 	if isClosed(dead) {
 		return nil, errReset // the dialling process has died
 	}
-	if p == nil {
+	if listener == nil {
 		return nil, errRefused
 	}
 	near, far := n.pipe(host, to)
-	if n.isClosing(host, to) {
+	if n.isClosing(host, to) { // a fault: the connection is accepted, and closed at once
 		_ = far.Close()
 		return near, nil
 	}
 	select {
-	case p.incoming <- far:
+	case listener.incoming <- far:
 		return near, nil
-	case <-p.closed:
+	case <-listener.closed:
 	case <-dead:
 	case <-ctx.Done():
 		near.kill()
@@ -133,11 +133,11 @@ func isClosed(c <-chan struct{}) bool {
 // pipe is one end of a connection. What is written at one end arrives at the other, in
 // order and with a delay. While the link is cut, it waits.
 type pipe struct {
-	net      *network
-	from, to string // hosts: data comes from the far end to this one
-	far      *pipe
-	serial   uint64
-	accepted bool // this is not the end that has dialled
+	net           *network
+	local, remote string // the hosts of this end and of the far end
+	far           *pipe
+	serial        uint64
+	accepted      bool // this is not the end that has dialled
 
 	mu        sync.Mutex
 	received  []segment     // what the far end has written
@@ -148,17 +148,19 @@ type pipe struct {
 	deadline  time.Time     // for reads
 }
 
+// segment is the data of one Write.
 type segment struct {
 	data []byte
 	at   time.Time // when it arrives
 }
 
+// pipe makes a connection. near is the end on the host from, which has dialled.
 func (n *network) pipe(from, to string) (near, far *pipe) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.serial += 2
-	near = &pipe{net: n, from: to, to: from, serial: n.serial, wake: make(chan struct{}, 1)}
-	far = &pipe{net: n, from: from, to: to, serial: n.serial + 1, accepted: true, wake: make(chan struct{}, 1)}
+	near = &pipe{net: n, remote: to, local: from, serial: n.serial, wake: make(chan struct{}, 1)}
+	far = &pipe{net: n, remote: from, local: to, serial: n.serial + 1, accepted: true, wake: make(chan struct{}, 1)}
 	near.far, far.far = far, near
 	n.conns[near], n.conns[far] = struct{}{}, struct{}{}
 	return near, far
@@ -201,7 +203,7 @@ func (c *pipe) Read(b []byte) (int, error) {
 // readable returns how long to wait before looking again: 0 if there is something to read. changed
 // is closed when a link is cut or healed.
 func (c *pipe) readable() (wait time.Duration, changed <-chan struct{}, err error) {
-	cut, changed := c.net.isCutQuietly(c.from, c.to)
+	cut, changed := c.net.isCutQuietly(c.remote, c.local)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
@@ -227,6 +229,7 @@ func (c *pipe) readable() (wait time.Duration, changed <-chan struct{}, err erro
 	return wait, changed, nil
 }
 
+// take moves data of the first segment into b, and returns how many bytes.
 func (c *pipe) take(b []byte) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -253,12 +256,12 @@ func (c *pipe) Write(b []byte) (int, error) {
 	case broken:
 		return 0, errReset
 	}
-	c.net.isCut(c.to, c.from) // only to count that the cut had an effect
-	at := time.Now().Add(c.net.fate(c.to, c.from).delay)
+	c.net.isCut(c.local, c.remote) // only to count that the cut had an effect
+	at := time.Now().Add(c.net.fate(c.local, c.remote).delay)
 	far := c.far
 	far.mu.Lock()
 	if last := len(far.received) - 1; last >= 0 && far.received[last].at.After(at) {
-		at = far.received[last].at
+		at = far.received[last].at // no segment overtakes another
 	}
 	far.received = append(far.received, segment{slices.Clone(b), at})
 	far.mu.Unlock()
@@ -298,10 +301,10 @@ func (c *pipe) kill() {
 }
 
 // LocalAddr implements net.Conn.
-func (c *pipe) LocalAddr() net.Addr { return address(c.to + ":0") }
+func (c *pipe) LocalAddr() net.Addr { return address(c.local + ":0") }
 
 // RemoteAddr implements net.Conn.
-func (c *pipe) RemoteAddr() net.Addr { return address(c.from + ":0") }
+func (c *pipe) RemoteAddr() net.Addr { return address(c.remote + ":0") }
 
 // SetDeadline implements net.Conn. Writes never block, so only reads have a deadline.
 func (c *pipe) SetDeadline(t time.Time) error { return c.SetReadDeadline(t) }

@@ -26,17 +26,19 @@ type message struct {
 	request  any
 }
 
-// raftTransport hands raft's messages over one by one, as Go values, so that each can be delayed,
-// lost, doubled, damaged or overtaken. The product's own code still decides who may send: a message
-// passes only while package peer has a connection for raft to its target. Nothing is sent over
-// these connections.
+// raftTransport implements raft.Transport in the simulation. It hands raft's messages over one by
+// one, as Go values, so that each can be delayed, lost, doubled, damaged or overtaken.
+//
+// It also opens a connection to each target through the product's package peer, but sends nothing
+// over it. A message passes only if that connection can be made. So the product's own code still
+// decides who may talk to whom.
 type raftTransport struct {
 	host  *host
 	addr  string
 	port  *port
 	net   *network
-	layer raft.StreamLayer
-	calls chan raft.RPC
+	layer raft.StreamLayer // package peer's connections
+	calls chan raft.RPC    // incoming messages, which raft takes from Consumer
 
 	closed  chan struct{}
 	once    sync.Once
@@ -50,9 +52,9 @@ type raftTransport struct {
 const (
 	// answerTimeout is the timeout of raft's own transport.
 	answerTimeout = 5 * time.Second
-	// giveUpLeast and giveUpMost bound the time until the sender learns that a message
+	// minLossDelay and maxLossDelay bound the time until the sender learns that a message
 	// was lost.
-	giveUpLeast, giveUpMost = 5 * time.Millisecond, 800 * time.Millisecond
+	minLossDelay, maxLossDelay = 5 * time.Millisecond, 800 * time.Millisecond
 )
 
 var (
@@ -139,8 +141,8 @@ func (t *raftTransport) wait(d time.Duration) bool {
 	}
 }
 
-// call sends request and returns the answer. content is that of the snapshot to install, or nil.
-func (t *raftTransport) call(target raft.ServerAddress, request any, content []byte) (any, error) {
+// call sends request and returns the answer. snapshot is the data of an InstallSnapshot, or nil.
+func (t *raftTransport) call(target raft.ServerAddress, request any, snapshot []byte) (any, error) {
 	if err := t.connect(target); err != nil {
 		return nil, err
 	}
@@ -151,61 +153,61 @@ func (t *raftTransport) call(target raft.ServerAddress, request any, content []b
 		request = &sent
 	}
 	to := hostOf(string(target))
-	there := t.net.fate(t.host.name, to)
-	if !t.wait(there.delay) {
+	requestFate := t.net.fate(t.host.name, to)
+	if !t.wait(requestFate.delay) {
 		return nil, errClosed
 	}
-	if there.lost || isClosed(t.port.dead) {
-		t.wait(t.net.dice.between(giveUpLeast, giveUpMost))
+	if requestFate.lost || isClosed(t.port.dead) {
+		t.wait(t.net.dice.between(minLossDelay, maxLossDelay))
 		return nil, errLost
 	}
-	if there.doubled && content == nil {
+	if requestFate.doubled && snapshot == nil {
 		late := t.net.dice.between(0, 500*time.Millisecond)
 		t.net.running.Go(func() {
 			time.Sleep(late)
 			_, _ = t.deliver(target, request, nil, false)
 		})
 	}
-	answer, err := t.deliver(target, request, content, there.spoilt)
+	answer, err := t.deliver(target, request, snapshot, requestFate.spoilt)
 	if err != nil {
 		return nil, err
 	}
-	back := t.net.fate(to, t.host.name)
-	if !t.wait(back.delay) {
+	answerFate := t.net.fate(to, t.host.name)
+	if !t.wait(answerFate.delay) {
 		return nil, errClosed
 	}
-	if back.lost {
-		t.wait(t.net.dice.between(giveUpLeast, giveUpMost))
+	if answerFate.lost {
+		t.wait(t.net.dice.between(minLossDelay, maxLossDelay))
 		return nil, errLost
 	}
 	return answer, nil
 }
 
 // deliver gives request to the node at target, and returns its answer.
-func (t *raftTransport) deliver(target raft.ServerAddress, request any, content []byte, spoil bool) (any, error) {
-	p := t.net.port(string(target))
-	if p == nil || isClosed(t.port.dead) {
+func (t *raftTransport) deliver(target raft.ServerAddress, request any, snapshot []byte, spoil bool) (any, error) {
+	targetPort := t.net.port(string(target))
+	if targetPort == nil || isClosed(t.port.dead) {
 		return nil, errRefused
 	}
-	p.mu.Lock()
-	far := p.raft
-	p.mu.Unlock()
-	if far == nil {
+	targetPort.mu.Lock()
+	receiver := targetPort.raft
+	targetPort.mu.Unlock()
+	if receiver == nil {
 		return nil, errRefused
 	}
 	answers := make(chan raft.RPCResponse, 1)
-	rpc := raft.RPC{Command: t.copied(request, p.host, spoil), RespChan: answers}
-	if content != nil {
-		rpc.Reader = bytes.NewReader(content)
+	rpc := raft.RPC{Command: t.copyRequest(request, targetPort.host, spoil), RespChan: answers}
+	if snapshot != nil {
+		rpc.Reader = bytes.NewReader(snapshot)
 	}
 	timeout := time.NewTimer(answerTimeout)
 	defer timeout.Stop()
 	select {
-	case far.calls <- rpc:
+	case receiver.calls <- rpc:
 		if t.net.watch != nil {
-			t.net.watch(message{t.host.name, p.host, request})
+			t.net.watch(message{t.host.name, targetPort.host, request})
 		}
-	case <-far.closed:
+	case <-receiver.closed:
 		return nil, errRefused
 	case <-t.closed:
 		return nil, errClosed
@@ -214,13 +216,13 @@ func (t *raftTransport) deliver(target raft.ServerAddress, request any, content 
 	}
 	select {
 	case a := <-answers:
-		if isClosed(p.dead) {
+		if isClosed(targetPort.dead) {
 			return nil, errReset // the decisions of a dead process do not leave it
 		}
 		return a.Response, a.Error
-	case <-p.dead:
+	case <-targetPort.dead:
 		return nil, errReset
-	case <-far.closed:
+	case <-receiver.closed:
 		return nil, errReset
 	case <-t.closed:
 		return nil, errClosed
@@ -229,9 +231,9 @@ func (t *raftTransport) deliver(target raft.ServerAddress, request any, content 
 	}
 }
 
-// copied returns a copy of the request for the receiver, as if it had been sent over a network. If
+// copyRequest returns a copy of the request for the receiver, as if it had been sent over a network. If
 // spoil is set, a bit of an entry is flipped.
-func (t *raftTransport) copied(request any, to string, spoil bool) any {
+func (t *raftTransport) copyRequest(request any, to string, spoil bool) any {
 	r, ok := request.(*raft.AppendEntriesRequest)
 	if !ok {
 		return request
@@ -291,11 +293,11 @@ func (t *raftTransport) TimeoutNow(_ raft.ServerID, target raft.ServerAddress, a
 
 // InstallSnapshot implements raft.Transport.
 func (t *raftTransport) InstallSnapshot(_ raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	content, err := io.ReadAll(data)
+	snapshot, err := io.ReadAll(data)
 	if err != nil {
 		return err
 	}
-	answer, err := t.call(target, args, content)
+	answer, err := t.call(target, args, snapshot)
 	return copyAnswer(resp, answer, err)
 }
 

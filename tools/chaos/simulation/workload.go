@@ -1,3 +1,10 @@
+// This file has what the simulated clients do. They use three families of keys:
+//   - c7: a resource is created with POST /create.
+//   - k7: a key of the Key API is claimed, worked on, and read.
+//   - p7-…: a purchase is claimed under several keys, or a checkout is cancelled.
+//
+// A granted claim has a fence, its number, which every later write of its holder must name.
+
 package simulation
 
 import (
@@ -13,7 +20,7 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// call is one call of a client.
+// call is one call of a client, with its answer. Only the fields that its verb needs are set.
 type call struct {
 	client int
 	node   string
@@ -21,12 +28,12 @@ type call struct {
 	key    string
 
 	variant string // names the payload of a create; the fingerprint of a claim
-	attempt string
+	attempt string // attempt_id of a claim: a repeat with the same one gets the same grant
 	fence   uint64
 	lease   time.Duration
 	ttl     time.Duration
-	block   bool
-	sent    string // body of the response sent
+	block   bool   // on_lapse is block: the key is not granted again when the lease expires
+	sent    string // for complete: the body of the response to record
 	// purchase names what a claim buys. allow is the id of an earlier purchase that it may repeat.
 	purchase, allow string
 
@@ -38,6 +45,7 @@ type call struct {
 
 func (c *call) ok() bool { return c.answer != nil && c.answer.status/100 == 2 }
 
+// is reports whether the answer is the error of this type.
 func (c *call) is(problem string) bool { return c.answer != nil && c.answer.problem == problem }
 
 func (c *call) String() string {
@@ -116,7 +124,7 @@ func (c *client) do(call *call, r request) *call {
 	call.answer = c.send(h, r)
 	call.end = c.sinceStart(time.Now())
 	if call.ok() && call.verb != "create" && len(call.answer.body) > 0 {
-		call.record = c.world.record(call.answer)
+		call.record = c.parseRecord(call.answer)
 	}
 	c.trace.add("%v", call)
 	c.mu.Lock()
@@ -145,6 +153,7 @@ func (c *client) pickKey() int64 {
 	return max(0, at-int64(c.dice.below(6)))
 }
 
+// step does one random thing, and then pauses.
 func (c *client) step() {
 	n := c.pickKey()
 	switch p := c.dice.float(); {
@@ -164,8 +173,8 @@ func (c *client) step() {
 	c.pause(5*time.Millisecond, 80*time.Millisecond)
 }
 
-// create creates a resource with one of two payloads. Keys 6 and 7 of every eight share their
-// unique value.
+// create creates a resource with one of two payloads, in up to three tries. Its email address must
+// be unique. To provoke duplicates, key 7 has the address of key 6, key 15 that of key 14, and so on.
 func (c *client) create(n int64) {
 	key := fmt.Sprintf("c%d", n)
 	variant := "a"
@@ -227,8 +236,9 @@ func (c *client) claimAndWork(n int64) {
 	}
 }
 
-// buy makes a purchase under one of three keys. A duplicate is refused. Sometimes the client
-// cancels the key first, or wants a second purchase.
+// buy makes purchase n under one of three keys. onced refuses it if another key has made the same
+// purchase. The client then sometimes says that it wants a second one. Sometimes it cancels the key
+// before it begins.
 func (c *client) buy(n int64) {
 	purchase := fmt.Sprintf("p%d", n)
 	claim := &call{
@@ -254,8 +264,8 @@ func (c *client) buy(n int64) {
 	}
 }
 
-// checkOut tries a key of its own twice, with either policy, and then cancels it. Each attempt dies,
-// or is declined and releases the key.
+// checkOut claims a key of its own twice, and then cancels it. No attempt completes: each abandons
+// its claim or releases it.
 func (c *client) checkOut() {
 	key, block := fmt.Sprintf("p%d-checkout-%d", c.newestKey.Load(), c.dice.below(1<<30)), c.dice.happens(0.3)
 	const lease = 200 * time.Millisecond
@@ -303,6 +313,8 @@ func (c *client) work(claim *call) {
 	}
 }
 
+// complete records a response, in up to three tries. Sometimes it then sends another response under
+// the same fence, which must not replace a recorded one.
 func (c *client) complete(claim *call) {
 	fence := claim.record.Fence
 	body := func(sent string) map[string]any {
@@ -349,6 +361,7 @@ func (c *client) settle(n int64) {
 // noteOf returns the note about the claim with a fence.
 func noteOf(fence uint64) string { return fmt.Sprintf("asked about %d", fence) }
 
+// write sends renew, complete, release or fail for a claim. sent is call.sent.
 func (c *client) write(claim *call, verb string, body map[string]any, sent string) *call {
 	w := &call{verb: verb, key: claim.key, fence: claim.record.Fence, lease: claim.lease, ttl: claim.ttl, sent: sent}
 	return c.do(w, request{method: http.MethodPost, path: keyPath(claim.key, verb), body: body})
@@ -368,7 +381,7 @@ func (c *client) read(n int64) {
 // readBack reads every key after all faults are healed, and repeats every create. What
 // was acknowledged must still be there.
 func (w *world) readBack() {
-	last := int64(-1)
+	last := int64(-1) // the highest number of a key
 	for _, c := range w.calls {
 		var n int64
 		if _, err := fmt.Sscanf(c.key[1:], "%d", &n); err == nil {

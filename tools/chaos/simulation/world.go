@@ -45,8 +45,8 @@ type Options struct {
 	Faults int
 	// Plant is a bug to plant, which the run should find.
 	Plant Plant
-	// Told receives the trace line by line, if it is set.
-	Told func(line string)
+	// OnLine receives the trace line by line, if it is set.
+	OnLine func(line string)
 }
 
 // Report is the result of a run.
@@ -66,9 +66,9 @@ type Report struct {
 	Lines []string
 	// Violations are the broken promises.
 	Violations []string
-	// Spared counts leases and records that ended early, but are no violation, because one clock
+	// Excused counts leases and records that ended early, but are no violation, because one clock
 	// was slow while another node was absent: no majority of the clocks was right.
-	Spared int
+	Excused int
 	// History has the clients' calls. Margin is how much too early a lease or record may
 	// have ended in it.
 	History *history.History
@@ -104,8 +104,8 @@ func (f *Fault) noteEffect() {
 
 // trace records everything that happens, in order. Its digest shows whether two runs were equal.
 type trace struct {
-	start time.Time
-	told  func(string)
+	start  time.Time
+	onLine func(string)
 
 	mu    sync.Mutex
 	sum   hash.Hash
@@ -118,12 +118,12 @@ func (t *trace) add(format string, args ...any) {
 	line := fmt.Sprintf("%12.6f ", time.Since(t.start).Seconds()) + fmt.Sprintf(format, args...)
 	t.sum.Write([]byte(line + "\n"))
 	t.lines = append(t.lines, line)
-	if t.told != nil {
-		t.told(line)
+	if t.onLine != nil {
+		t.onLine(line)
 	}
 }
 
-// world is one run.
+// world is one run: the hosts, the network, and all that is recorded to judge it.
 type world struct {
 	requestTimeout time.Duration // of its nodes, if a test overrides the constant
 
@@ -134,9 +134,9 @@ type world struct {
 	plantedBug planted
 	net        *network
 	raftChecks *raftChecks
-	peers      []cluster.Peer
-	running    sync.WaitGroup
-	newID      func() string
+	peers      []cluster.Peer // the nodes that form the cluster
+	running    sync.WaitGroup // goroutines of processes and requests
+	newID      func() string  // ids of resources: r1, r2 and so on
 
 	mu           sync.Mutex
 	hosts        []*host // the machines; one that has lost its disk is replaced by a new one
@@ -147,7 +147,7 @@ type world struct {
 	absences     []span            // when a node was down, cut off or being replaced
 	slowClocks   []span            // when a clock was behind or losing time
 	violations   []string
-	excused      int
+	excused      int // see Report.Excused
 	calls        []*call
 }
 
@@ -155,14 +155,14 @@ func newWorld(o Options) *world {
 	start := time.Now()
 	w := &world{
 		o: o, start: start, log: quiet(), plantedBug: planted{o.Plant},
-		trace: &trace{start: start, told: o.Told, sum: sha256.New()},
+		trace: &trace{start: start, onLine: o.OnLine, sum: sha256.New()},
 		net:   newNetwork(newDice(o.Seed, 1)), damagedDisks: map[string]bool{}, loads: map[string][]span{},
 	}
 	w.raftChecks = &raftChecks{world: w, entries: map[entryID][32]byte{}, leaders: map[uint64]string{}}
 	w.net.watch = w.raftChecks.seen
 	var ids atomic.Uint64
 	w.newID = func() string { return fmt.Sprintf("r%d", ids.Add(1)) }
-	if o.Told != nil {
+	if o.OnLine != nil {
 		w.log = slog.New(slog.NewTextHandler(logPrinter{w.trace}, &slog.HandlerOptions{Level: slog.LevelInfo}))
 	}
 	for range nodes {
@@ -182,7 +182,7 @@ func (w *world) addHost() {
 type logPrinter struct{ *trace }
 
 func (t logPrinter) Write(b []byte) (int, error) {
-	t.told("      " + strings.TrimSpace(string(b)))
+	t.onLine("      " + strings.TrimSpace(string(b)))
 	return len(b), nil
 }
 
@@ -229,13 +229,13 @@ type span struct{ begin, end time.Duration }
 
 func (s span) overlaps(t span) bool { return s.begin < t.end && t.begin < s.end }
 
-// during runs f and adds the time that it took to a list.
-func (w *world) during(into *[]span, f func()) {
-	began := w.sinceStart(time.Now())
+// recordSpan runs f, and appends when it began and ended to a list.
+func (w *world) recordSpan(into *[]span, f func()) {
+	startedAt := w.sinceStart(time.Now())
 	f()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	*into = append(*into, span{began, w.sinceStart(time.Now())})
+	*into = append(*into, span{startedAt, w.sinceStart(time.Now())})
 }
 
 // timeMayStandStill reports whether cluster time may have been late during s, because one clock was
@@ -269,64 +269,64 @@ type raftChecks struct {
 	world *world
 
 	mu       sync.Mutex
-	entries  map[entryID][32]byte
-	leaders  map[uint64]string
-	term     uint64
-	leader   string
-	installs int
+	entries  map[entryID][32]byte // the SHA-256 of their data
+	leaders  map[uint64]string    // by term
+	term     uint64               // the latest that had a leader
+	leader   string               // of that term
+	installs int                  // snapshots sent
 }
 
 // stored checks an entry that a host writes to its log.
-func (l *raftChecks) stored(host string, e *raft.Log) {
+func (c *raftChecks) stored(host string, e *raft.Log) {
 	sum := sha256.Sum256(e.Data)
 	at := entryID{e.Index, e.Term}
-	l.mu.Lock()
-	known, ok := l.entries[at]
-	l.entries[at] = sum
-	l.mu.Unlock()
+	c.mu.Lock()
+	known, ok := c.entries[at]
+	c.entries[at] = sum
+	c.mu.Unlock()
 	if ok && known != sum {
-		l.world.violate("entry %d of term %d is another on %s than elsewhere", e.Index, e.Term, host)
+		c.world.violate("entry %d of term %d is another on %s than elsewhere", e.Index, e.Term, host)
 	}
 }
 
 // seen checks a message between two hosts. Only a leader sends entries and snapshots.
-func (l *raftChecks) seen(m message) {
+func (c *raftChecks) seen(m message) {
 	var term uint64
 	switch r := m.request.(type) {
 	case *raft.AppendEntriesRequest:
 		term = r.Term
 	case *raft.InstallSnapshotRequest:
 		term = r.Term
-		l.mu.Lock()
-		l.installs++
-		l.mu.Unlock()
-		l.world.trace.add("%s sends %s a snapshot up to %d", m.from, m.to, r.LastLogIndex)
+		c.mu.Lock()
+		c.installs++
+		c.mu.Unlock()
+		c.world.trace.add("%s sends %s a snapshot up to %d", m.from, m.to, r.LastLogIndex)
 	default:
 		return
 	}
-	l.mu.Lock()
-	known, ok := l.leaders[term]
+	c.mu.Lock()
+	known, ok := c.leaders[term]
 	if !ok {
-		l.leaders[term] = m.from
+		c.leaders[term] = m.from
 	}
-	newer := term > l.term
+	newer := term > c.term
 	if newer {
-		l.term, l.leader = term, m.from
+		c.term, c.leader = term, m.from
 	}
-	l.mu.Unlock()
+	c.mu.Unlock()
 	if newer {
-		l.world.trace.add("%s leads in term %d", m.from, term)
+		c.world.trace.add("%s leads in term %d", m.from, term)
 	}
 	if ok && known != m.from {
-		l.world.violate("both %s and %s lead in term %d", known, m.from, term)
+		c.world.violate("both %s and %s lead in term %d", known, m.from, term)
 	}
 }
 
 // leading returns the host that became leader last.
-func (l *raftChecks) leading() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.leader
+func (c *raftChecks) leading() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.leader
 }
 
 // Run runs a cluster through the faults that the seed gives, and judges it. Call it in a
@@ -356,7 +356,7 @@ func Run(o Options) *Report {
 func (w *world) report() *Report {
 	r := &Report{
 		Seed: w.o.Seed, Tried: len(w.faults), Effective: map[string]int{}, Calls: len(w.calls), Simulated: time.Since(w.start),
-		Terms: len(w.raftChecks.leaders), Installs: w.raftChecks.installs, Spared: w.excused, History: w.history(), Margin: w.margin(), Violations: w.violations,
+		Terms: len(w.raftChecks.leaders), Installs: w.raftChecks.installs, Excused: w.excused, History: w.history(), Margin: w.margin(), Violations: w.violations,
 		Trace: hex.EncodeToString(w.trace.sum.Sum(nil)), Lines: w.trace.lines,
 	}
 	for _, f := range w.faults {
@@ -393,10 +393,10 @@ func (w *world) allReady() bool {
 	return true
 }
 
-// await polls cond every 20 ms. If it does not hold within limit, it reports a violation.
-func (w *world) await(otherwise string, limit time.Duration, cond func() bool) bool {
-	for began := time.Now(); !cond(); time.Sleep(20 * time.Millisecond) {
-		if time.Since(began) > limit {
+// await polls cond every 20 ms. If it does not hold within limit, it reports failure as a violation.
+func (w *world) await(failure string, limit time.Duration, cond func() bool) bool {
+	for startedAt := time.Now(); !cond(); time.Sleep(20 * time.Millisecond) {
+		if time.Since(startedAt) > limit {
 			why := ""
 			for _, h := range w.all() {
 				if p := h.up(); p == nil {
@@ -405,7 +405,7 @@ func (w *world) await(otherwise string, limit time.Duration, cond func() bool) b
 					why += "; " + h.name + ": " + err.Error()
 				}
 			}
-			w.violate("%s in %v%s", otherwise, limit, why)
+			w.violate("%s in %v%s", failure, limit, why)
 			return false
 		}
 	}

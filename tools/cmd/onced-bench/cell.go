@@ -1,3 +1,6 @@
+// This file measures one cell of the table of results. Each connection has a worker, which runs one
+// operation after the other and counts them in a tally that all workers share.
+
 package main
 
 import (
@@ -48,16 +51,16 @@ type cell struct {
 // cellNumber must be at least 1, because the keys for replays use 0.
 func (b *bench) runCell(ctx context.Context, cellNumber int, work string, connections int) (cell, error) {
 	begin := time.Now()
-	from := begin.Add(b.options.Warmup)
-	t := newTally(from, from.Add(b.options.Duration))
-	plan := &sharedSchedule{schedule: schedule{from: begin, to: t.to, rate: b.options.Rate}}
+	warmedUp := begin.Add(b.options.Warmup)
+	counts := newTally(warmedUp, warmedUp.Add(b.options.Duration))
+	plan := &sharedSchedule{schedule: schedule{from: begin, to: counts.to, rate: b.options.Rate}}
 
 	conns := b.newConns(connections)
 	defer context.AfterFunc(ctx, func() { abortAll(conns) })()
 	var workers sync.WaitGroup
 	for i, c := range conns {
 		o := b.newOperator(c)
-		w := &worker{operate: o.operation(work), tally: t, number: uint64(cellNumber)<<48 | uint64(i)<<32}
+		w := &worker{operate: o.operation(work), tally: counts, number: uint64(cellNumber)<<48 | uint64(i)<<32}
 		workers.Go(func() {
 			defer c.HangUp()
 			if plan.rate > 0 {
@@ -67,18 +70,18 @@ func (b *bench) runCell(ctx context.Context, cellNumber int, work string, connec
 			}
 		})
 	}
-	spent, err := b.observe(ctx, t.from, t.to)
+	spent, err := b.observe(ctx, counts.from, counts.to)
 	workers.Wait()
 	if err != nil {
 		return cell{}, err
 	}
 	if plan.rate > 0 {
-		t.addUnstarted(unsent, plan.total()-plan.begun.Load())
+		counts.addUnstarted(unsent, plan.total()-plan.begun.Load())
 	}
-	return b.report(work, connections, t, spent), nil
+	return b.report(work, connections, counts, spent), nil
 }
 
-// report summarizes a cell.
+// report makes a cell from the tally, and from the CPU time that was spent meanwhile.
 func (b *bench) report(work string, connections int, t *tally, spent usage) cell {
 	seconds := t.to.Sub(t.from).Seconds()
 	c := cell{
@@ -122,15 +125,16 @@ func abortAll(conns []*rawhttp.Conn) {
 
 // worker runs the operations of one connection.
 type worker struct {
-	operate operation
+	operate operation // sends one request and checks its answer
 	tally   *tally
-	number  uint64 // of the next operation
+	number  uint64 // of the next operation; it decides the key
 }
 
-// closedLoop starts each operation when the last has ended. It runs one even if it starts too late.
+// closedLoop starts each operation when the last has ended. It runs at least one, even if the
+// measurement is already over.
 func (w *worker) closedLoop(ctx context.Context) {
-	for begun := w.step(ctx, time.Now()); begun.Before(w.tally.to) && ctx.Err() == nil; {
-		begun = w.step(ctx, begun)
+	for next := w.step(ctx, time.Now()); next.Before(w.tally.to) && ctx.Err() == nil; {
+		next = w.step(ctx, next)
 	}
 }
 
@@ -172,8 +176,8 @@ func (w *worker) step(ctx context.Context, begun time.Time) time.Time {
 // operation, waits until it is due, and begins it. Operations that never begin count as unsent.
 type sharedSchedule struct {
 	schedule
-	taken atomic.Int64
-	begun atomic.Int64
+	taken atomic.Int64 // operations that a connection has taken
+	begun atomic.Int64 // those of them that have begun
 }
 
 // sleepUntil waits until at. It returns an error if ctx ends first.

@@ -29,7 +29,7 @@ const (
 // localCluster is a cluster of child processes on loopback.
 type localCluster struct {
 	nodes []*localNode
-	file  *cert.File // nil unless the nodes speak TLS
+	file  *cert.File // the cluster file, with keys and certificates; nil unless the nodes speak TLS
 }
 
 // localNode is the process of a node, or of an `onced gateway`. When it has ended, exited is closed,
@@ -37,7 +37,7 @@ type localCluster struct {
 type localNode struct {
 	id, httpAddr, raftAddr string
 	gatewayAddr            string // empty without an upstream
-	log                    string // file
+	log                    string // path of the file with its output
 
 	process *exec.Cmd
 	exited  chan struct{}
@@ -45,8 +45,8 @@ type localNode struct {
 }
 
 // startCluster starts a new cluster with its data in dir, and returns when every node is
-// ready. If there is an upstream, every node has a gateway in front of it. If there is a
-// cluster file, the nodes speak TLS. After an error no node is left running.
+// ready. If upstream is the URL of a service, every node also runs a gateway to that service. If
+// there is a cluster file, the nodes speak TLS. After an error no node is left running.
 func startCluster(ctx context.Context, binary, dir, upstream string, file *cert.File, flags []string) (*localCluster, error) {
 	if file != nil {
 		path := filepath.Join(dir, clusterFileName)
@@ -55,34 +55,34 @@ func startCluster(ctx context.Context, binary, dir, upstream string, file *cert.
 		}
 		flags = append(flags[:len(flags):len(flags)], "--tls", path)
 	}
-	addrs, err := loopback.Free(3 * clusterSize)
+	addrs, err := loopback.Free(3 * clusterSize) // first those for HTTP, then for raft, then for gateways
 	if err != nil {
 		return nil, err
 	}
 	c := &localCluster{file: file}
-	var peers []string
+	var peerList []string
 	for i := range clusterSize {
 		id := fmt.Sprintf("n%d", i+1)
-		n := &localNode{
+		node := &localNode{
 			id:       id,
 			httpAddr: addrs[i],
 			raftAddr: addrs[clusterSize+i],
 			log:      filepath.Join(dir, id+".log"),
 			exited:   make(chan struct{}),
 		}
-		c.nodes = append(c.nodes, n)
-		peers = append(peers, id+"="+n.raftAddr)
+		c.nodes = append(c.nodes, node)
+		peerList = append(peerList, id+"="+node.raftAddr)
 	}
-	for i, n := range c.nodes {
+	for i, node := range c.nodes {
 		args := append([]string{
-			"serve", "--node-id", n.id, "--data-dir", filepath.Join(dir, n.id),
-			"--http-addr", n.httpAddr, "--raft-addr", n.raftAddr, "--peers", strings.Join(peers, ","),
+			"serve", "--node-id", node.id, "--data-dir", filepath.Join(dir, node.id),
+			"--http-addr", node.httpAddr, "--raft-addr", node.raftAddr, "--peers", strings.Join(peerList, ","),
 		}, flags...)
 		if upstream != "" {
-			n.gatewayAddr = addrs[2*clusterSize+i]
-			args = append(args, "--gateway-addr", n.gatewayAddr, "--upstream", upstream)
+			node.gatewayAddr = addrs[2*clusterSize+i]
+			args = append(args, "--gateway-addr", node.gatewayAddr, "--upstream", upstream)
 		}
-		if err := n.start(binary, args); err != nil {
+		if err := node.start(binary, args); err != nil {
 			started := &localCluster{nodes: c.nodes[:i]}
 			return nil, errors.Join(err, started.stop())
 		}
@@ -118,9 +118,9 @@ func (n *localNode) start(binary string, args []string) error {
 
 // awaitReady waits until every node reports that it is ready.
 func (c *localCluster) awaitReady(ctx context.Context) error {
-	limit := time.Now().Add(readyTimeout)
-	for _, n := range c.nodes {
-		probe := rawhttp.New([]string{n.httpAddr}, 0, time.Second)
+	deadline := time.Now().Add(readyTimeout)
+	for _, node := range c.nodes {
+		probe := rawhttp.New([]string{node.httpAddr}, 0, time.Second)
 		probe.File = c.file
 		defer probe.HangUp()
 		for {
@@ -129,12 +129,12 @@ func (c *localCluster) awaitReady(ctx context.Context) error {
 				break
 			}
 			select {
-			case <-n.exited:
-				return fmt.Errorf("%s ended before it was ready: %v\n%s", n.id, n.waitErr, n.logTail())
+			case <-node.exited:
+				return fmt.Errorf("%s ended before it was ready: %v\n%s", node.id, node.waitErr, node.logTail())
 			default:
 			}
-			if time.Now().After(limit) {
-				return fmt.Errorf("%s is not ready after %s\n%s", n.id, readyTimeout, n.logTail())
+			if time.Now().After(deadline) {
+				return fmt.Errorf("%s is not ready after %s\n%s", node.id, readyTimeout, node.logTail())
 			}
 			if err := sleepUntil(ctx, time.Now().Add(readyProbeEvery)); err != nil {
 				return err
@@ -193,7 +193,7 @@ func (c *localCluster) stop() error {
 	return errors.Join(errs...)
 }
 
-func (n *localNode) logTail() []byte { return peers.LastWords(n.log) }
+func (n *localNode) logTail() []byte { return peers.LogTail(n.log) }
 
 // addrs returns the API addresses of all nodes.
 func (c *localCluster) addrs() []string {

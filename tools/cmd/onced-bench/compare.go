@@ -20,8 +20,11 @@ const (
 	maxShared  = 64
 )
 
-// compareCommand puts the same load on onced and on other systems, and then kills their
-// leaders.
+// compareCommand puts the same load on onced and on other systems, and then kills their leaders.
+//
+// In each round, every system is started afresh and measured in several cells. A cell is one kind
+// of work at one number of connections, such as replays at 64. Package peers runs the other systems,
+// and package standings summarizes the rounds.
 type compareCommand struct {
 	clusterOptions
 	Systems     []string      `default:"onced,etcd,nats,postgres,redis" help:"Systems, of onced, etcd, nats, postgres and redis."`
@@ -40,7 +43,7 @@ type compareCommand struct {
 	Install     bool          `default:"true" negatable:"" help:"Get servers that are missing: from the Go module proxy, and as root from Debian."`
 }
 
-// load returns the options of the cells. A cell is one kind of work on one number of connections.
+// load returns the options of the cells.
 func (c *compareCommand) load() loadOptions {
 	return loadOptions{
 		Work: []string{workNew, workReplay}, Connections: c.Connections, Duration: c.Duration, Warmup: c.Warmup,
@@ -99,10 +102,10 @@ func (c *compareCommand) Run(ctx context.Context, to streams) (err error) {
 		return fmt.Errorf("open directory: %w", err)
 	}
 	run := &compareRun{command: c, to: to, dir: dir, leftOut: make(map[string]error)}
-	if err := run.find(ctx); err != nil {
+	if err := run.findPrograms(ctx); err != nil {
 		return err
 	}
-	if err := run.rounds(ctx); err != nil {
+	if err := run.runRounds(ctx); err != nil {
 		return err
 	}
 	if c.Rounds > 0 {
@@ -119,14 +122,14 @@ func (c *compareCommand) Run(ctx context.Context, to streams) (err error) {
 type compareRun struct {
 	command  *compareCommand
 	to       streams
-	dir      string
+	dir      string // temporary, for the data of all systems
 	systems  []contender
-	leftOut  map[string]error
+	leftOut  map[string]error // by name
 	measured []standings.Cell
 }
 
-// find finds or installs the program of every system.
-func (r *compareRun) find(ctx context.Context) error {
+// findPrograms finds or installs the program of every system.
+func (r *compareRun) findPrograms(ctx context.Context) error {
 	for _, name := range r.command.Systems {
 		if name == oncedName {
 			program, err := r.command.binary(ctx, r.dir)
@@ -177,9 +180,9 @@ func (r *compareRun) leaveOut(name string, reason error) {
 	fmt.Fprintf(r.to.progress, "%s is left out: %v\n", name, reason)
 }
 
-// rounds runs all rounds. Each begins with another system, so that no system always finds
+// runRounds runs all rounds. Each begins with another system, so that no system always finds
 // the machine in the same state.
-func (r *compareRun) rounds(ctx context.Context) error {
+func (r *compareRun) runRounds(ctx context.Context) error {
 	for round := range r.command.Rounds {
 		for i := range r.systems {
 			system := r.systems[(i+round)%len(r.systems)]
@@ -213,7 +216,7 @@ func (r *compareRun) measureSystem(ctx context.Context, system contender, round 
 	}
 	defer func() { err = errors.Join(err, system.stop()) }()
 	b := newBench(r.command.load(), nil, system.pids())
-	number := 0
+	cellNumber := 0
 	for _, work := range b.options.Work {
 		if work == workReplay {
 			if err := b.createReplayKeysOn(ctx, system); err != nil {
@@ -221,17 +224,17 @@ func (r *compareRun) measureSystem(ctx context.Context, system contender, round 
 			}
 		}
 		for _, connections := range b.options.Connections {
-			number++
-			c, err := b.compareCell(ctx, system, number, work, connections)
+			cellNumber++
+			result, err := b.compareCell(ctx, system, cellNumber, work, connections)
 			if err != nil {
 				return fmt.Errorf("run %s at %d connections: %w", work, connections, err)
 			}
-			if len(c.Failures) > 0 || c.Operations == 0 {
-				return fmt.Errorf("run %s at %d connections: failed operations: %s: %s", work, connections, formatFailures(c.Failures), c.FirstFailure)
+			if len(result.Failures) > 0 || result.Operations == 0 {
+				return fmt.Errorf("run %s at %d connections: failed operations: %s: %s", work, connections, formatFailures(result.Failures), result.FirstFailure)
 			}
 			r.measured = append(r.measured, standings.Cell{
-				System: system.name(), Round: round + 1, Work: work, Connections: connections, PerSecond: c.PerSecond,
-				P50: c.P50, P99: c.P99, P999: c.P999, ServerCPU: c.ServerCPU, ClientCPU: c.ClientCPU,
+				System: system.name(), Round: round + 1, Work: work, Connections: connections, PerSecond: result.PerSecond,
+				P50: result.P50, P99: result.P99, P999: result.P999, ServerCPU: result.ServerCPU, ClientCPU: result.ClientCPU,
 			})
 		}
 	}
@@ -263,7 +266,7 @@ func (r *compareRun) report() error {
 // describe prints the settings of each system, and on how many nodes its answers are
 // durable.
 func (r *compareRun) describe() error {
-	var majority, one []string
+	var majority, singleNode []string
 	var text strings.Builder
 	for _, s := range r.systems {
 		if r.leftOut[s.name()] != nil {
@@ -272,11 +275,11 @@ func (r *compareRun) describe() error {
 		if s.majority() {
 			majority = append(majority, s.name())
 		} else {
-			one = append(one, s.name())
+			singleNode = append(singleNode, s.name())
 		}
 		fmt.Fprintf(&text, "%s: %s\n", s.name(), s.setting())
 	}
-	fmt.Fprintf(&text, "durable on a majority of three nodes: %s; on one node only: %s\n", joinOrNone(majority), joinOrNone(one))
+	fmt.Fprintf(&text, "durable on a majority of three nodes: %s; on one node only: %s\n", joinOrNone(majority), joinOrNone(singleNode))
 	_, err := fmt.Fprint(r.to.out, "\n", text.String())
 	return err
 }

@@ -12,11 +12,12 @@ import (
 	"github.com/onced/onced/tools/internal/rawhttp"
 )
 
-// contender is a system in the comparison. Each round starts it afresh.
+// contender is a system that `onced-bench compare` measures: onced, or another one such as etcd.
+// Each round starts it afresh.
 type contender interface {
 	name() string
-	majority() bool // whether answers are on the disks of a majority
-	setting() string
+	majority() bool  // whether answers are on the disks of a majority
+	setting() string // its configuration, for the report
 	start(ctx context.Context, dir string) error
 	stop() error
 	pids() []int
@@ -27,12 +28,12 @@ type contender interface {
 }
 
 // client is one connection to a contender. Only one goroutine may use it, but any may call abort.
-//
-// create expects that a key is new, and replay that it has a value. record stores the keys for
-// replay, before anything is measured.
 type client struct {
-	create, replay, record operation
-	abort, hangUp          func()
+	create operation // stores a key, which must be new
+	replay operation // repeats the create of a key, which must have its value
+	record operation // stores a key for replay, before anything is measured
+	abort  func()    // interrupts the operation in flight
+	hangUp func()    // closes the connection
 }
 
 type oncedContender struct {
@@ -105,9 +106,9 @@ type peerOperator struct {
 	conn      peers.Conn
 	generator *generator
 	timeout   time.Duration
-	keys      uint64
-	key       []byte
-	value     []byte
+	keys      uint64 // how many were stored for replay
+	key       []byte // buffer of the current operation
+	value     []byte // likewise
 }
 
 func (o *peerOperator) create(ctx context.Context, number uint64) (outcome, error) {
@@ -150,10 +151,10 @@ func (o *peerOperator) run(ctx context.Context, number uint64) (created bool, re
 }
 
 // dialAll returns n connections, spread evenly over the contender's nodes.
-func (b *bench) dialAll(ctx context.Context, to contender, n int) ([]client, error) {
+func (b *bench) dialAll(ctx context.Context, system contender, n int) ([]client, error) {
 	var clients []client
 	for i := range n {
-		c, err := to.dial(ctx, b, i%to.nodes())
+		c, err := system.dial(ctx, b, i%system.nodes())
 		if err != nil {
 			for _, open := range clients {
 				open.hangUp()
@@ -165,9 +166,9 @@ func (b *bench) dialAll(ctx context.Context, to contender, n int) ([]client, err
 	return clients, nil
 }
 
-// replayKey returns the number of the key that a node replays in a turn. If there are several
+// replayKey returns the number of the key for replay number turn at a node. If there are several
 // nodes, it is a key that was created through another node. For example, with three nodes, node 0
-// created the keys 0, 3, 6 and so on, and replays 1, 2, 4, 5, 7 and so on.
+// created the keys 0, 3, 6 and so on. In turns 0 to 4 it replays 1, 2, 4, 5 and 7.
 func replayKey(turn, node, nodes, keys uint64) uint64 {
 	if nodes == 1 || keys < nodes {
 		return turn % keys
@@ -178,8 +179,8 @@ func replayKey(turn, node, nodes, keys uint64) uint64 {
 }
 
 // compareCell measures one kind of work at one number of connections.
-func (b *bench) compareCell(ctx context.Context, on contender, cellNumber int, work string, connections int) (cell, error) {
-	clients, err := b.dialAll(ctx, on, connections)
+func (b *bench) compareCell(ctx context.Context, system contender, cellNumber int, work string, connections int) (cell, error) {
+	clients, err := b.dialAll(ctx, system, connections)
 	if err != nil {
 		return cell{}, err
 	}
@@ -195,8 +196,8 @@ func (b *bench) compareCell(ctx context.Context, on contender, cellNumber int, w
 		// Each worker has its own range of 2^32 new keys. Those of cell 0 are the keys for replay.
 		w := &worker{operate: c.create, tally: t, number: uint64(cellNumber)<<48 | uint64(i)<<32}
 		if work == workReplay {
-			node, nodes, keys := uint64(i%on.nodes()), uint64(on.nodes()), uint64(b.options.Keys)
-			w.number = uint64(i) * keys / uint64(connections)
+			node, nodes, keys := uint64(i%system.nodes()), uint64(system.nodes()), uint64(b.options.Keys)
+			w.number = uint64(i) * keys / uint64(connections) // each worker starts at another key
 			w.operate = func(ctx context.Context, turn uint64) (outcome, error) {
 				return c.replay(ctx, replayKey(turn, node, nodes, keys))
 			}
@@ -215,12 +216,12 @@ func (b *bench) compareCell(ctx context.Context, on contender, cellNumber int, w
 }
 
 // createReplayKeysOn creates the keys for replays. With three nodes, key n goes through node n%3.
-func (b *bench) createReplayKeysOn(ctx context.Context, on contender) error {
+func (b *bench) createReplayKeysOn(ctx context.Context, system contender) error {
 	const connections = 63 // divisible by the number of nodes
 	b.recorded = make([][]byte, b.options.Keys)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	clients, err := b.dialAll(ctx, on, connections)
+	clients, err := b.dialAll(ctx, system, connections)
 	if err != nil {
 		return err
 	}

@@ -1,5 +1,9 @@
 //go:build linux
 
+// This file is the second half of `onced-bench compare`. It kills, pauses or cuts off the leader of
+// each system (a contender), and measures how long a client has to wait. Package measure does the
+// timing. It needs a measure.Target: a client, and the functions that inject and heal the fault.
+
 package main
 
 import (
@@ -21,8 +25,8 @@ type failoverContender interface {
 	// failoverSetting says when a new leader takes over, and what the client does until
 	// then. It is empty for a single node.
 	failoverSetting() string
-	// withFailoverCluster starts a cluster that is ready for one kind of fault, and passes it to run.
-	// It is independent of start. It returns errFaultUnsupported if the system cannot have that fault.
+	// withFailoverCluster starts a cluster of its own for one kind of fault, passes it to run, and
+	// stops it. It returns errFaultUnsupported if the system cannot have that fault.
 	withFailoverCluster(ctx context.Context, dir, kind string, run measureFailovers) error
 }
 
@@ -33,8 +37,9 @@ type measureFailovers func(measure.Target) error
 
 const (
 	killLeader, pauseLeader, cutOffLeader = "kill-leader", "pause-leader", "cut-off-leader"
-	// faultDuration is how long a leader stays paused or cut off. It is fixed, because a client
-	// that alternates between nodes succeeds at the others, which would end the fault too early.
+	// faultDuration is how long a leader stays paused or cut off. Without it, the fault would end
+	// when the client has successes again. That is too early for a client that alternates between
+	// nodes: it succeeds at the others while it still fails at the old leader.
 	faultDuration = 20 * time.Second
 )
 
@@ -131,11 +136,11 @@ func (o *oncedContender) withFailoverCluster(ctx context.Context, dir, kind stri
 	if err := c.Start(ctx, o.flags...); err != nil {
 		return err
 	}
-	call, stop, err := measure.GoClient(c)
+	call, stopClient, err := measure.GoClient(c)
 	if err != nil {
 		return err
 	}
-	return errors.Join(run(measure.TargetOf(c, kind, call)), stop())
+	return errors.Join(run(measure.TargetOf(c, kind, call)), stopClient())
 }
 
 func (p *peerContender) failoverSetting() string { return p.peer.Failover }
@@ -143,7 +148,7 @@ func (p *peerContender) failoverSetting() string { return p.peer.Failover }
 func (p *peerContender) withFailoverCluster(ctx context.Context, dir, kind string, run measureFailovers) (err error) {
 	var network *netns.Network
 	var hosts *peers.Hosts
-	if kind == cutOffLeader {
+	if kind == cutOffLeader { // links can only be cut if each node has a network namespace
 		if !p.peer.OnHosts {
 			return errFaultUnsupported
 		}
@@ -172,12 +177,12 @@ func (p *peerContender) withFailoverCluster(ctx context.Context, dir, kind strin
 			return rootCause(err)
 		}},
 		Calm:   system.AwaitCalm,
-		Strike: func(ctx context.Context) (measure.Struck, error) { return strikePeer(ctx, system, network, kind) },
+		Strike: func(ctx context.Context) (measure.Struck, error) { return injectAtLeader(ctx, system, network, kind) },
 	})
 }
 
-// strikePeer injects a fault at the leader of another system.
-func strikePeer(ctx context.Context, system *peers.System, network *netns.Network, kind string) (measure.Struck, error) {
+// injectAtLeader injects a fault at the leader of a system other than onced. The result heals it.
+func injectAtLeader(ctx context.Context, system *peers.System, network *netns.Network, kind string) (measure.Struck, error) {
 	leader, err := system.Leader(ctx)
 	if err != nil {
 		return measure.Struck{}, err
@@ -187,11 +192,11 @@ func strikePeer(ctx context.Context, system *peers.System, network *netns.Networ
 		cut, err := network.Cut(ctx, netns.Both(host, network.Others(host)...)...)
 		return measure.Struck{Heal: cut.Heal}, err
 	}
-	strike := system.Kill
+	inject := system.Kill
 	if kind == pauseLeader {
-		strike = system.Pause
+		inject = system.Pause
 	}
-	undo, err := strike(leader)
+	undo, err := inject(leader)
 	return measure.Struck{Heal: func(context.Context) error { return undo() }}, err
 }
 

@@ -15,7 +15,7 @@ import (
 
 // scaleCommand compares the cost of operations with few stored keys and with many. It fills one
 // cluster in steps, called levels: by default to 10,000, 1 million and 10 million keys. At each
-// level it runs the same measurements, which scaleRun.level lists.
+// level it runs the same measurements, which measureLevel lists.
 type scaleCommand struct {
 	clusterOptions
 	Keys            []uint64      `default:"10000,1000000,10000000" help:"Numbers of stored keys to measure with, in rising order. Each is a level."`
@@ -37,9 +37,9 @@ const (
 	expiryShare   = 4               // the measured time of one turn of expiry is 1/4 of --duration
 	shortTTL      = 2 * time.Second // retention of keys that expire during the measurement
 	expiryWarmup  = 2 * shortTTL    // warm-up, after which as many keys expire as are created
-	settledFor    = 3 * time.Second // without a compaction, to count as settled
+	settledFor    = 3 * time.Second // nodes count as settled after this long without a compaction
 	settleTimeout = 10 * time.Minute
-	sweepTimeout  = 2 * time.Minute
+	sweepTimeout  = 2 * time.Minute // for the deletion of expired keys
 )
 
 func (s *scaleCommand) check() error {
@@ -79,10 +79,12 @@ func (s *scaleCommand) Run(ctx context.Context, to streams) error {
 	})
 }
 
+// scaleRun is one run of the command. Most of its methods are steps of measureLevel, and write
+// their figures into the level.
 type scaleRun struct {
 	*scaleCommand
 	cluster *localCluster
-	driver  *driver
+	driver  *driver // puts load on the cluster, and checks the answers
 	to      streams
 	nodes   int // number of nodes so far, for the names of new ones
 	levels  []scaleLevel
@@ -91,21 +93,21 @@ type scaleRun struct {
 // measure measures all levels, until one fails.
 func (r *scaleRun) measure(ctx context.Context) error {
 	for _, keys := range r.Keys {
-		l, err := r.level(ctx, keys)
+		level, err := r.measureLevel(ctx, keys)
 		if err != nil {
 			return fmt.Errorf("measure with %d keys: %w", keys, err)
 		}
-		r.levels = append(r.levels, l)
+		r.levels = append(r.levels, level)
 	}
 	return nil
 }
 
-// level fills the cluster up to keys and runs all measurements.
-func (r *scaleRun) level(ctx context.Context, keys uint64) (scaleLevel, error) {
-	l := scaleLevel{Keys: keys, Failures: map[string]int64{}}
+// measureLevel fills the cluster up to keys and runs all measurements.
+func (r *scaleRun) measureLevel(ctx context.Context, keys uint64) (scaleLevel, error) {
+	level := scaleLevel{Keys: keys, Failures: map[string]int64{}}
 	snapshots, err := r.snapshots(ctx)
 	if err != nil {
-		return l, err
+		return level, err
 	}
 	steps := []struct {
 		name string
@@ -126,38 +128,39 @@ func (r *scaleRun) level(ctx context.Context, keys uint64) (scaleLevel, error) {
 	}
 	for _, step := range steps {
 		fmt.Fprintf(r.to.progress, "%s keys: %s\n", withCommas(float64(keys)), step.name)
-		if step.name == "restarts" { // a restart resets the counters
+		if step.name == "restarts" { // count the snapshots now: a restart resets the metrics
 			after, err := r.snapshots(ctx)
 			if err != nil {
-				return l, err
+				return level, err
 			}
-			l.setSnapshots(snapshots, after)
+			level.setSnapshots(snapshots, after)
 		}
-		if err := errors.Join(step.do(ctx, &l), ctx.Err()); err != nil {
-			return l, fmt.Errorf("%s: %w", step.name, err)
+		if err := errors.Join(step.do(ctx, &level), ctx.Err()); err != nil {
+			return level, fmt.Errorf("%s: %w", step.name, err)
 		}
 	}
-	return l, nil
+	return level, nil
 }
 
+// failed returns an error if operations failed at any level.
 func (r *scaleRun) failed() error {
 	var errs []error
-	for _, l := range r.levels {
-		failures := maps.Clone(l.Failures)
-		for _, slow := range []outcome{unsent, late} { // these are no errors: the table shows them
+	for _, level := range r.levels {
+		failures := maps.Clone(level.Failures)
+		for _, slow := range []outcome{unsent, late} { // only slow, not wrong: the table shows them
 			delete(failures, string(slow))
 		}
 		if len(failures) > 0 {
-			errs = append(errs, fmt.Errorf("operations failed with %d keys: %s: %s", l.Keys, formatFailures(failures), l.FirstFailure))
+			errs = append(errs, fmt.Errorf("operations failed with %d keys: %s: %s", level.Keys, formatFailures(failures), level.FirstFailure))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-func (r *scaleRun) fill(ctx context.Context, l *scaleLevel) (err error) {
+func (r *scaleRun) fill(ctx context.Context, level *scaleLevel) (err error) {
 	// Restarted and replaced nodes may have new addresses.
 	r.driver.bench.addrs = r.cluster.addrs()
-	l.FillPerSecond, err = r.driver.fill(ctx, l.Keys, min(r.FillConnections, int(l.Keys)), r.to.progress)
+	level.FillPerSecond, err = r.driver.fill(ctx, level.Keys, min(r.FillConnections, int(level.Keys)), r.to.progress)
 	return err
 }
 
@@ -194,47 +197,47 @@ func (r *scaleRun) awaitSettled(ctx context.Context, nodes []*localNode) error {
 }
 
 // memory reads the memory of all nodes, and keeps the maximum.
-func (r *scaleRun) memory(_ context.Context, l *scaleLevel) error {
+func (r *scaleRun) memory(_ context.Context, level *scaleLevel) error {
 	const mebi = 1 << 20
 	for _, n := range r.cluster.nodes {
 		memory, err := residentOf(n.process.Process.Pid)
 		if err != nil {
 			return err
 		}
-		l.ResidentMiB = max(l.ResidentMiB, float64(memory.all)/mebi)
-		l.AnonymousMiB = max(l.AnonymousMiB, float64(memory.anonymous)/mebi)
-		l.MappedMiB = max(l.MappedMiB, float64(memory.file)/mebi)
+		level.ResidentMiB = max(level.ResidentMiB, float64(memory.all)/mebi)
+		level.AnonymousMiB = max(level.AnonymousMiB, float64(memory.anonymous)/mebi)
+		level.MappedMiB = max(level.MappedMiB, float64(memory.file)/mebi)
 	}
 	return nil
 }
 
 // disk reads the disk space of the followers, and keeps the maximum. It runs after the restarts:
 // a node that was restarted has written everything to disk.
-func (r *scaleRun) disk(ctx context.Context, l *scaleLevel) error {
+func (r *scaleRun) disk(ctx context.Context, level *scaleLevel) error {
 	leader, err := r.cluster.leader(ctx)
 	if err != nil {
 		return err
 	}
-	for _, n := range r.cluster.nodes {
-		if n == leader {
+	for _, node := range r.cluster.nodes {
+		if node == leader {
 			continue
 		}
-		m, err := n.metrics(ctx)
+		metrics, err := node.metrics(ctx)
 		if err != nil {
 			return err
 		}
-		if l.Stored = max(l.Stored, m[`onced_records{state="completed"}`]); l.Stored == 0 {
-			return fmt.Errorf("%s stores no key", n.id)
+		if level.Stored = max(level.Stored, metrics[`onced_records{state="completed"}`]); level.Stored == 0 {
+			return fmt.Errorf("%s stores no key", node.id)
 		}
-		state, errState := dirBytes(filepath.Join(n.dataDir(), "state"))
-		log, errLog := dirBytes(filepath.Join(n.dataDir(), "raft"))
+		state, errState := dirBytes(filepath.Join(node.dataDir(), "state"))
+		log, errLog := dirBytes(filepath.Join(node.dataDir(), "raft"))
 		if err := errors.Join(errState, errLog); err != nil {
 			return err
 		}
-		l.StateBytesPerKey = max(l.StateBytesPerKey, float64(state)/l.Stored)
-		l.LogMiB = max(l.LogMiB, float64(log)/(1<<20))
+		level.StateBytesPerKey = max(level.StateBytesPerKey, float64(state)/level.Stored)
+		level.LogMiB = max(level.LogMiB, float64(log)/(1<<20))
 	}
-	l.DiskPerPayload = l.StateBytesPerKey / float64(r.AnswerBytes+len("00000000-0000-4000-8000-000000000000"))
+	level.DiskPerPayload = level.StateBytesPerKey / float64(r.AnswerBytes+len("00000000-0000-4000-8000-000000000000"))
 	return nil
 }
 
@@ -244,32 +247,32 @@ func (r *scaleRun) disk(ctx context.Context, l *scaleLevel) error {
 //
 // A single stall of the disk decides the p99 of a turn. So there are many short turns, 21
 // of each kind with 5 s each by default.
-func (r *scaleRun) expiry(ctx context.Context, l *scaleLevel) (err error) {
-	without, with := newTally(time.Time{}, time.Time{}), newTally(time.Time{}, time.Time{})
-	var before float64 // records before the last turn with keys that expire
+func (r *scaleRun) expiry(ctx context.Context, level *scaleLevel) (err error) {
+	lasting, expiring := newTally(time.Time{}, time.Time{}), newTally(time.Time{}, time.Time{}) // sums of all turns
+	var recordsBefore float64                                                                   // before the last turn with keys that expire
 	for left := r.ExpiryTurns; left > 0; left-- {
 		for _, expire := range []bool{left%2 == 0, left%2 != 0} { // the order alternates
 			if !expire {
-				without.merge(r.turnWithTTL(ctx, 24*time.Hour, l))
+				lasting.merge(r.turnWithTTL(ctx, 24*time.Hour, level))
 				continue
 			}
-			if before, err = r.records(ctx); err != nil {
+			if recordsBefore, err = r.records(ctx); err != nil {
 				return err
 			}
-			with.merge(r.turnWithTTL(ctx, shortTTL, l))
+			expiring.merge(r.turnWithTTL(ctx, shortTTL, level))
 		}
 	}
-	l.WithoutExpiry.P99, l.WithExpiry.P99 = without.milliseconds(99), with.milliseconds(99)
-	l.EndingPerSecond = float64(with.operations) / (float64(r.ExpiryTurns) * r.expiryTurn().Seconds())
-	l.SweptAfterSeconds, err = r.awaitSweep(ctx, before, time.Now().Add(shortTTL))
+	level.WithoutExpiry.P99, level.WithExpiry.P99 = lasting.milliseconds(99), expiring.milliseconds(99)
+	level.EndingPerSecond = float64(expiring.operations) / (float64(r.ExpiryTurns) * r.expiryTurn().Seconds())
+	level.SweptAfterSeconds, err = r.awaitSweep(ctx, recordsBefore, time.Now().Add(shortTTL))
 	return err
 }
 
 // turnWithTTL measures one turn with keys that expire after ttl.
-func (r *scaleRun) turnWithTTL(ctx context.Context, ttl time.Duration, l *scaleLevel) *tally {
+func (r *scaleRun) turnWithTTL(ctx context.Context, ttl time.Duration, level *scaleLevel) *tally {
 	claiming := func(k *ledgerClient) operation { return k.claimWithTTL(func() time.Duration { return ttl }) }
 	t := r.driver.run(ctx, expiryWarmup, r.expiryTurn(), flow{connections: r.Connections, rate: r.ExpiryRate, operation: claiming})[0]
-	l.addFailures(t)
+	level.addFailures(t)
 	return t
 }
 
@@ -321,27 +324,27 @@ func (r *scaleRun) snapshots(ctx context.Context) (sum snapshotSums, err error) 
 
 // restarts restarts a follower, after a kill and after a graceful stop. Each time the
 // node has just received new keys, which it has yet to flush and compact.
-func (r *scaleRun) restarts(ctx context.Context, l *scaleLevel) error {
-	for _, by := range []struct {
+func (r *scaleRun) restarts(ctx context.Context, level *scaleLevel) error {
+	for _, restart := range []struct {
 		signal  syscall.Signal
 		seconds *float64
-	}{{syscall.SIGKILL, &l.KilledSeconds}, {syscall.SIGTERM, &l.RestartSeconds}} {
-		l.addFailures(r.driver.run(ctx, 0, r.Duration/turnsPerCluster, flow{connections: r.Connections, operation: creatingNew})...)
-		n, err := r.cluster.follower(ctx)
+	}{{syscall.SIGKILL, &level.KilledSeconds}, {syscall.SIGTERM, &level.RestartSeconds}} {
+		level.addFailures(r.driver.run(ctx, 0, r.Duration/turnsPerCluster, flow{connections: r.Connections, operation: creatingNew})...)
+		follower, err := r.cluster.follower(ctx)
 		if err != nil {
 			return err
 		}
-		took, err := r.cluster.restart(ctx, n, by.signal)
+		took, err := r.cluster.restart(ctx, follower, restart.signal)
 		if err != nil {
 			return err
 		}
-		*by.seconds = took.Seconds()
+		*restart.seconds = took.Seconds()
 	}
 	return nil
 }
 
 // replaceFollower replaces a follower by a new, empty node, and measures its catch-up.
-func (r *scaleRun) replaceFollower(ctx context.Context, l *scaleLevel) error {
+func (r *scaleRun) replaceFollower(ctx context.Context, level *scaleLevel) error {
 	leader, err := r.cluster.leader(ctx)
 	if err != nil {
 		return err
@@ -365,23 +368,23 @@ func (r *scaleRun) replaceFollower(ctx context.Context, l *scaleLevel) error {
 	if err := r.cluster.replace(old, added, old.process.Path, args); err != nil {
 		return err
 	}
-	return catchUp(ctx, leader, added, l)
+	return catchUp(ctx, leader, added, level)
 }
 
 // catchUp adds a node to the cluster, and notes in l how long it takes to catch up.
-func catchUp(ctx context.Context, leader, added *localNode, l *scaleLevel) error {
-	limit := time.Now().Add(readyTimeout)
+func catchUp(ctx context.Context, leader, added *localNode, level *scaleLevel) error {
+	deadline := time.Now().Add(readyTimeout)
 	for { // wait until it listens
 		if _, err := added.ask(ctx, "GET", "/livez", "", 200); err == nil {
 			break
-		} else if time.Now().After(limit) {
+		} else if time.Now().After(deadline) {
 			return fmt.Errorf("%w\n%s", err, added.logTail())
 		}
 		if err := sleepUntil(ctx, time.Now().Add(probeEvery)); err != nil {
 			return err
 		}
 	}
-	at, err := leader.metrics(ctx)
+	ofLeader, err := leader.metrics(ctx)
 	if err != nil {
 		return err
 	}
@@ -390,18 +393,18 @@ func catchUp(ctx context.Context, leader, added *localNode, l *scaleLevel) error
 	if _, err := leader.ask(ctx, "POST", "/v1/cluster/nodes", body, 201); err != nil {
 		return fmt.Errorf("%w\n%s", err, added.logTail())
 	}
-	err = added.awaitReady(ctx, func(m map[string]float64) bool { return m["onced_applied_index"] >= at["onced_applied_index"] })
+	err = added.awaitReady(ctx, func(m map[string]float64) bool { return m["onced_applied_index"] >= ofLeader["onced_applied_index"] })
 	if err != nil {
 		return err
 	}
-	l.CatchUpSeconds = time.Since(startedAt).Seconds()
+	level.CatchUpSeconds = time.Since(startedAt).Seconds()
 	m, err := added.metrics(ctx)
 	if err != nil {
 		return err
 	}
 	if m["onced_snapshot_installs"] > 0 {
-		rate := m["onced_store_bytes"] / 1e6 / l.CatchUpSeconds
-		l.CatchUpMBPerSecond = &rate
+		rate := m["onced_store_bytes"] / 1e6 / level.CatchUpSeconds
+		level.CatchUpMBPerSecond = &rate
 	}
 	runtime.GC() // so that this program's garbage does not disturb the next measurement
 	return nil

@@ -1,3 +1,6 @@
+// This file is the part of `onced-bench scale` that measures a full cluster beside a small one.
+// compareWithSmall says why.
+
 package main
 
 import (
@@ -34,35 +37,35 @@ type sideBySide struct {
 //
 // With --than it compares two builds instead: the second cluster runs the other build, and stores
 // as many keys as the first.
-func (r *scaleRun) compareWithSmall(ctx context.Context, l *scaleLevel) (err error) {
-	home := filepath.Join(filepath.Dir(r.cluster.nodes[0].dataDir()), "small")
-	if err := os.Mkdir(home, 0o700); err != nil {
+func (r *scaleRun) compareWithSmall(ctx context.Context, level *scaleLevel) (err error) {
+	dir := filepath.Join(filepath.Dir(r.cluster.nodes[0].dataDir()), "small")
+	if err := os.Mkdir(dir, 0o700); err != nil {
 		return fmt.Errorf("make directory of a small cluster: %w", err)
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(home)) }()
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	binary, keys := r.cluster.nodes[0].process.Path, r.Keys[0]
 	if r.Than != "" {
-		binary, keys = r.Than, l.Keys
+		binary, keys = r.Than, level.Keys
 	}
-	c, err := startCluster(ctx, binary, home, "", nil, r.ServeArg)
+	second, err := startCluster(ctx, binary, dir, "", nil, r.ServeArg)
 	if err != nil {
 		return fmt.Errorf("start the cluster beside it: %w", err)
 	}
-	defer func() { err = errors.Join(err, c.stop()) }()
-	small := side{newDriver(r.AnswerBytes, r.Timeout), c.nodes}
-	small.driver.bench.addrs = c.addrs()
+	defer func() { err = errors.Join(err, second.stop()) }()
+	small := side{newDriver(r.AnswerBytes, r.Timeout), second.nodes}
+	small.driver.bench.addrs = second.addrs()
 	if _, err := small.driver.fill(ctx, keys, min(r.FillConnections, int(keys)), r.to.progress); err != nil {
 		return err
 	}
-	both := &clusterPair{scaleRun: r, level: l, small: small, large: side{r.driver, r.cluster.nodes}}
-	for _, of := range []struct {
+	both := &clusterPair{scaleRun: r, level: level, small: small, full: side{r.driver, r.cluster.nodes}}
+	for _, kind := range []struct {
 		work func(*ledgerClient) operation
 		into *sideBySide
 	}{
-		{replayingAny, &l.Replays}, {replayingNewest, &l.Newest},
-		{creatingNew, &l.New}, // last, since it adds keys to the small cluster
+		{replayingAny, &level.Replays}, {replayingNewest, &level.Newest},
+		{creatingNew, &level.New}, // last, since it adds keys to the small cluster
 	} {
-		if *of.into, err = both.alternate(ctx, of.work); err != nil {
+		if *kind.into, err = both.alternate(ctx, kind.work); err != nil {
 			return err
 		}
 	}
@@ -78,8 +81,8 @@ type side struct {
 // clusterPair measures both clusters in turn at one level.
 type clusterPair struct {
 	*scaleRun
-	level        *scaleLevel
-	small, large side
+	level       *scaleLevel
+	small, full side
 }
 
 // turn is the result of one measurement.
@@ -88,29 +91,29 @@ type turn struct {
 	diskKiB        *float64 // see sideBySide
 }
 
-// alternate measures one kind of work on both clusters, alternating, in closed loops.
+// alternate measures one kind of work on both clusters, alternating, each as fast as it can.
 func (p *clusterPair) alternate(ctx context.Context, work func(*ledgerClient) operation) (s sideBySide, err error) {
-	var rates, p99s, disk, rateTo, p99To []float64
+	var rates, p99s, disk, rateRatios, p99Ratios []float64
 	for range turnsPerCluster {
 		small, err := p.measureTurn(ctx, p.small, work)
 		if err != nil {
 			return s, err
 		}
-		large, err := p.measureTurn(ctx, p.large, work)
+		full, err := p.measureTurn(ctx, p.full, work)
 		if err != nil {
 			return s, err
 		}
-		rates, p99s = append(rates, large.perSecond), append(p99s, large.p99)
+		rates, p99s = append(rates, full.perSecond), append(p99s, full.p99)
 		// If there were no operations, a failure is reported elsewhere. Only avoid a
 		// division by 0 here.
-		rateTo, p99To = append(rateTo, large.perSecond/max(small.perSecond, 1)), append(p99To, large.p99/max(small.p99, 1e-6))
-		if large.diskKiB != nil {
-			disk = append(disk, *large.diskKiB)
+		rateRatios, p99Ratios = append(rateRatios, full.perSecond/max(small.perSecond, 1)), append(p99Ratios, full.p99/max(small.p99, 1e-6))
+		if full.diskKiB != nil {
+			disk = append(disk, *full.diskKiB)
 		}
 	}
 	s = sideBySide{
 		PerSecond: spreadOf(rates).Median, P99: spreadOf(p99s).Median,
-		RateToSmall: spreadOf(rateTo).Median, P99ToSmall: spreadOf(p99To).Median,
+		RateToSmall: spreadOf(rateRatios).Median, P99ToSmall: spreadOf(p99Ratios).Median,
 	}
 	if len(disk) == turnsPerCluster {
 		median := spreadOf(disk).Median
@@ -121,20 +124,20 @@ func (p *clusterPair) alternate(ctx context.Context, work func(*ledgerClient) op
 
 // measureTurn measures one cluster once. It first waits until both have settled, so that the
 // writes of one turn do not slow the next.
-func (p *clusterPair) measureTurn(ctx context.Context, of side, work func(*ledgerClient) operation) (t turn, err error) {
-	if err := p.awaitSettled(ctx, slices.Concat(p.large.nodes, p.small.nodes)); err != nil {
+func (p *clusterPair) measureTurn(ctx context.Context, cluster side, work func(*ledgerClient) operation) (t turn, err error) {
+	if err := p.awaitSettled(ctx, slices.Concat(p.full.nodes, p.small.nodes)); err != nil {
 		return t, err
 	}
 	duration := p.Duration / turnsPerCluster
-	before, errBefore := diskReadsOf(of.nodes)
-	tally := of.driver.run(ctx, p.Warmup, duration, flow{connections: p.Connections, operation: work})[0]
-	after, errAfter := diskReadsOf(of.nodes)
+	before, errBefore := diskReadsOf(cluster.nodes)
+	tally := cluster.driver.run(ctx, p.Warmup, duration, flow{connections: p.Connections, operation: work})[0]
+	after, errAfter := diskReadsOf(cluster.nodes)
 	p.level.addFailures(tally)
 	t.perSecond, t.p99 = float64(tally.operations)/duration.Seconds(), tally.milliseconds(99)
 	// The warm-up also reads from disk, but its operations are not counted: assume the
 	// same rate.
-	if done := t.perSecond * (p.Warmup + duration).Seconds(); done > 0 && errBefore == nil && errAfter == nil {
-		each := float64(after-before) / (1 << 10) / done
+	if operations := t.perSecond * (p.Warmup + duration).Seconds(); operations > 0 && errBefore == nil && errAfter == nil {
+		each := float64(after-before) / (1 << 10) / operations
 		t.diskKiB = &each
 	}
 	return t, nil

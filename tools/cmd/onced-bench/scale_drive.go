@@ -16,7 +16,7 @@ import (
 // ledgerClient. They share the ledger, which has a digest of the first answer to every key, so
 // each replay can be checked.
 type driver struct {
-	bench       *bench
+	bench       *bench // makes the connections and requests
 	ledger      *ledger
 	workerCount atomic.Uint64 // counts workers; each gets its own range of 2^32 key numbers
 }
@@ -40,9 +40,10 @@ func (d *driver) newLedgerClient(c *rawhttp.Conn) *ledgerClient {
 type flow struct {
 	connections int
 	rate        int64
-	operation   func(*ledgerClient) operation
+	operation   func(*ledgerClient) operation // chooses what each connection does
 }
 
+// Values for flow.operation.
 var (
 	creatingNew     = func(k *ledgerClient) operation { return k.create }
 	replayingAny    = func(k *ledgerClient) operation { return k.replay }
@@ -64,6 +65,7 @@ func (d *driver) run(ctx context.Context, warmup, duration time.Duration, flows 
 	return tallies
 }
 
+// runFlow runs a worker on each connection of f, from begin until the window of t closes.
 func (d *driver) runFlow(ctx context.Context, begin time.Time, f flow, t *tally) {
 	plan := &sharedSchedule{schedule: schedule{from: begin, to: t.to, rate: f.rate}}
 	conns := d.bench.newConns(f.connections)
@@ -82,7 +84,7 @@ func (d *driver) runFlow(ctx context.Context, begin time.Time, f flow, t *tally)
 	}
 	workers.Wait()
 	if f.rate > 0 {
-		t.addUnstarted(unsent, plan.total()-plan.begun.Load())
+		t.addUnstarted(unsent, plan.total()-plan.begun.Load()) // due, but no connection was free
 	}
 }
 
@@ -90,26 +92,26 @@ func (d *driver) runFlow(ctx context.Context, begin time.Time, f flow, t *tally)
 // rate in keys per second, or 0 if there was nothing to do.
 func (d *driver) fill(ctx context.Context, keys uint64, connections int, progress io.Writer) (float64, error) {
 	const reportEvery = 15 * time.Second
-	first, startedAt := d.ledger.next.Load(), time.Now()
-	if first >= keys {
+	existing, startedAt := d.ledger.next.Load(), time.Now()
+	if existing >= keys {
 		return 0, nil
 	}
 	var left atomic.Int64
-	left.Store(int64(keys - first))
-	report := time.NewTicker(reportEvery)
-	defer report.Stop()
-	failed := d.onEachConnection(ctx, connections, func(ctx context.Context, k *ledgerClient) (more bool, err error) {
+	left.Store(int64(keys - existing))
+	ticker := time.NewTicker(reportEvery)
+	defer ticker.Stop()
+	err := d.onEachConnection(ctx, connections, func(ctx context.Context, k *ledgerClient) (more bool, err error) {
 		if left.Add(-1) < 0 {
 			return false, nil
 		}
 		select {
-		case <-report.C:
+		case <-ticker.C:
 			fmt.Fprintf(progress, "%s of %s keys\n", withCommas(float64(d.ledger.next.Load())), withCommas(float64(keys)))
 		default:
 		}
 		return true, k.createNextWithRetry(ctx)
 	})
-	return float64(keys-first) / time.Since(startedAt).Seconds(), failed
+	return float64(keys-existing) / time.Since(startedAt).Seconds(), err
 }
 
 // onEachConnection calls step on every connection until it returns false or an error.

@@ -1,3 +1,6 @@
+// This file asks the nodes that the benchmark has started, measures their processes, and restarts
+// them.
+
 package main
 
 import (
@@ -19,9 +22,6 @@ import (
 
 	"github.com/onced/onced/tools/internal/rawhttp"
 )
-
-// These functions ask the nodes that the benchmark has started, measure their processes, and
-// restart them.
 
 const (
 	probeEvery   = 20 * time.Millisecond // interval between two probes of a node that starts
@@ -157,7 +157,7 @@ func (c *localCluster) replace(old, n *localNode, binary string, args []string) 
 	return nil
 }
 
-// awaitReady waits until the node is ready. If enough is set, it must also return true
+// awaitReady waits until the node is ready. If caughtUp is set, it must also return true
 // for the node's metrics.
 func (n *localNode) awaitReady(ctx context.Context, caughtUp func(map[string]float64) bool) error {
 	limit := time.Now().Add(startTimeout)

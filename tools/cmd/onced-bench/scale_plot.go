@@ -28,7 +28,7 @@ type curve struct {
 
 // plotScale draws throughput, latency, memory and restart times over the number of keys.
 func plotScale(w io.Writer, levels []scaleLevel) error {
-	over := func(name string, colour color.Color, value func(scaleLevel) float64) curve {
+	curveOf := func(name string, colour color.Color, value func(scaleLevel) float64) curve {
 		c := curve{name: name, colour: colour}
 		for _, l := range levels {
 			c.points = append(c.points, plotter.XY{X: float64(l.Keys), Y: value(l)})
@@ -36,26 +36,26 @@ func plotScale(w io.Writer, levels []scaleLevel) error {
 		return c
 	}
 	var panels [][]*plot.Plot
-	for _, p := range []struct {
+	for _, spec := range []struct {
 		label  string
 		curves []curve
 	}{
 		{"operations/s", []curve{
-			over("new keys", blue, func(l scaleLevel) float64 { return l.New.PerSecond }),
-			over("replays of the newest", orange, func(l scaleLevel) float64 { return l.Newest.PerSecond }),
-			over("replays of any key", green, func(l scaleLevel) float64 { return l.Replays.PerSecond })}},
+			curveOf("new keys", blue, func(l scaleLevel) float64 { return l.New.PerSecond }),
+			curveOf("replays of the newest", orange, func(l scaleLevel) float64 { return l.Newest.PerSecond }),
+			curveOf("replays of any key", green, func(l scaleLevel) float64 { return l.Replays.PerSecond })}},
 		{"p99, ms", []curve{
-			over("new keys", blue, func(l scaleLevel) float64 { return l.New.P99 }),
-			over("replays of the newest", orange, func(l scaleLevel) float64 { return l.Newest.P99 }),
-			over("replays of any key", green, func(l scaleLevel) float64 { return l.Replays.P99 })}},
+			curveOf("new keys", blue, func(l scaleLevel) float64 { return l.New.P99 }),
+			curveOf("replays of the newest", orange, func(l scaleLevel) float64 { return l.Newest.P99 }),
+			curveOf("replays of any key", green, func(l scaleLevel) float64 { return l.Replays.P99 })}},
 		{"resident, MiB", []curve{
-			over("all", blue, func(l scaleLevel) float64 { return l.ResidentMiB }),
-			over("anonymous", orange, func(l scaleLevel) float64 { return l.AnonymousMiB })}},
+			curveOf("all", blue, func(l scaleLevel) float64 { return l.ResidentMiB }),
+			curveOf("anonymous", orange, func(l scaleLevel) float64 { return l.AnonymousMiB })}},
 		{"to ready, s", []curve{
-			over("restart", blue, func(l scaleLevel) float64 { return l.RestartSeconds }),
-			over("after kill -9", red, func(l scaleLevel) float64 { return l.KilledSeconds })}},
+			curveOf("restart", blue, func(l scaleLevel) float64 { return l.RestartSeconds }),
+			curveOf("after kill -9", red, func(l scaleLevel) float64 { return l.KilledSeconds })}},
 	} {
-		drawn, err := panel(p.label, p.curves...)
+		drawn, err := panel(spec.label, spec.curves...)
 		if err != nil {
 			return err
 		}

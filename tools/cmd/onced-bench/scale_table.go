@@ -16,7 +16,7 @@ import (
 // nodes are the maximum over all nodes.
 type scaleLevel struct {
 	Keys   uint64  `json:"keys"`
-	Stored float64 `json:"stored"` // Keys, and those that the measurements added: for bytes per key
+	Stored float64 `json:"stored"` // Keys, plus those that the measurements have added
 
 	FillPerSecond float64 `json:"fill_keys_per_second"` // 0 if there was nothing to fill
 
@@ -80,16 +80,18 @@ func (l *scaleLevel) addFailures(tallies ...*tally) {
 	}
 }
 
-// scaleRow is one figure at all levels.
+// scaleRow is a row of the table: one figure at all levels.
 type scaleRow struct {
 	name   string
 	value  func(*scaleLevel) *float64 // nil if it was not measured
-	digits int
-	target string // empty if there is none
-	met    func(value float64) bool
+	digits int                        // after the decimal point
+	target string                     // the project's goal for this figure; empty if there is none
+	met    func(value float64) bool   // whether a value meets the target
 }
 
-const flatWithin = 1.2 // allowed ratio to a small cluster; for throughput its reciprocal
+// flatWithin says when a cost counts as flat: the p99 is at most 1.2 times that of a small cluster,
+// and the throughput at least 1/1.2 of it.
+const flatWithin = 1.2
 
 func atMost(most float64) func(float64) bool { return func(v float64) bool { return v <= most } }
 
@@ -143,8 +145,8 @@ func scaleRows() []scaleRow {
 		})
 }
 
-// report prints the levels, and draws the plot. With --than, both clusters hold as many keys, and
-// run different builds of onced.
+// report prints the levels, and draws the plot. With --than it prints how two builds of onced
+// compare instead, and draws nothing.
 func (s *scaleCommand) report(to streams, levels []scaleLevel) error {
 	if s.JSON {
 		for _, l := range levels {

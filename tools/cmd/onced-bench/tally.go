@@ -10,8 +10,8 @@ import (
 // longestLatency is the limit of the histogram. A longer latency is recorded as this one.
 const longestLatency = time.Hour
 
-// tally counts the operations of one measurement. Only operations that end after the start of
-// its window count, but failures count at any time.
+// tally counts the operations of one measurement. Its window is the time after the warm-up. Successes
+// that end before the window are ignored. Failures count at any time.
 //
 // All connections share one histogram, as one for each would not fit into the CPU's
 // caches. The lock is held for about ten nanoseconds per operation.
@@ -22,7 +22,7 @@ type tally struct {
 	latency      *hdrhistogram.Histogram // microseconds
 	operations   int64                   // successes in the window
 	failures     map[string]int64
-	firstFailure error
+	firstFailure error // but the first wrong answer replaces any other failure
 }
 
 func newTally(from, to time.Time) *tally {
@@ -104,8 +104,9 @@ func (s schedule) due(n int64) time.Time {
 func (s schedule) total() int64 {
 	length := int64(s.to.Sub(s.from))
 	second := int64(time.Second)
-	n := length / second * s.rate
-	// Round up: an operation that is due exactly at the end does not count.
+	n := length / second * s.rate // in the whole seconds
+	// Add those of the last fraction of a second, rounded up. At a rate of 50, 30 ms have two
+	// operations, due at 0 and 20 ms. So have 40 ms: one that is due exactly at the end does not count.
 	part := length % second * s.rate
 	n += (part + second - 1) / second
 	return n

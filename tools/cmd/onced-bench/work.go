@@ -1,3 +1,6 @@
+// This file has the operations of the load. A generator makes their keys and values, an operator
+// sends them over one connection and checks the answers, and an outcome says how each ended.
+
 package main
 
 import (
@@ -50,12 +53,12 @@ func mix(n uint64) uint64 {
 }
 
 // appendKey appends the idempotency key of a request: a version 4 UUID.
-func (m *generator) appendKey(b []byte, number uint64) []byte {
+func (g *generator) appendKey(b []byte, number uint64) []byte {
 	var id [16]byte
-	binary.BigEndian.PutUint64(id[:8], mix(mix(number)^m.seed))
-	binary.BigEndian.PutUint64(id[8:], mix(number+m.seed))
-	id[6] = id[6]&0x0f | 0x40
-	id[8] = id[8]&0x3f | 0x80
+	binary.BigEndian.PutUint64(id[:8], mix(mix(number)^g.seed))
+	binary.BigEndian.PutUint64(id[8:], mix(number+g.seed))
+	id[6] = id[6]&0x0f | 0x40 // version
+	id[8] = id[8]&0x3f | 0x80 // variant
 	b = hex.AppendEncode(b, id[:4])
 	for _, part := range [][]byte{id[4:6], id[6:8], id[8:10], id[10:]} {
 		b = append(b, '-')
@@ -66,18 +69,18 @@ func (m *generator) appendKey(b []byte, number uint64) []byte {
 
 // text returns the random characters in the value of a request. It leaves room for overhead bytes
 // of JSON around them.
-func (m *generator) text(number uint64, overhead int) []byte {
-	h := mix(number ^ m.seed>>1)
-	length := m.min + int(h%uint64(m.max-m.min+1)) - overhead
-	start := int(h>>32) % (len(m.padding) - length)
-	return m.padding[start : start+length]
+func (g *generator) text(number uint64, overhead int) []byte {
+	h := mix(number ^ g.seed>>1) // chooses a piece of the padding
+	length := g.min + int(h%uint64(g.max-g.min+1)) - overhead
+	start := int(h>>32) % (len(g.padding) - length)
+	return g.padding[start : start+length]
 }
 
 // appendData appends the value of a request: a JSON object of min to max bytes.
-func (m *generator) appendData(b []byte, number uint64) []byte {
+func (g *generator) appendData(b []byte, number uint64) []byte {
 	const before, after = `{"note":"`, `"}`
 	b = append(b, before...)
-	b = append(b, m.text(number, len(before)+len(after))...)
+	b = append(b, g.text(number, len(before)+len(after))...)
 	return append(b, after...)
 }
 
@@ -96,7 +99,7 @@ const (
 	// Operations start at a fixed rate, and no connection was free for this one.
 	unsent outcome = "unsent"
 
-	// A refused completion that came after the key may have expired.
+	// A completion was refused, but came so late that the key may have expired.
 	late outcome = "late"
 )
 
@@ -215,6 +218,7 @@ func (o *operator) postCharge(ctx context.Context, number uint64) (rawhttp.Answe
 	return a, o.body, err
 }
 
+// postCreate sends POST /create to a node.
 func (o *operator) postCreate(ctx context.Context, number uint64) (rawhttp.Answer, []byte, error) {
 	o.body = append(o.body[:0], `{"idempotencyKey":"`...)
 	o.body = o.generator.appendKey(o.body, number)
@@ -235,7 +239,8 @@ func (o *operator) claim(ctx context.Context, number uint64) (outcome, error) {
 	return o.claimAndComplete(ctx, number)
 }
 
-// claimAndComplete claims a new key and completes it. o.body has the body of the claim.
+// claimAndComplete claims a new key, and completes it under the fence (the claim's number) that it
+// got. The caller has put the body of the claim into o.body.
 func (o *operator) claimAndComplete(ctx context.Context, number uint64) (outcome, error) {
 	o.granted = false
 	o.keyRequest(number, "/claim")

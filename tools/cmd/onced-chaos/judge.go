@@ -16,45 +16,45 @@ import (
 // verdict. A broken promise is a finding, and makes the error errInvalid.
 func judge(ctx context.Context, h *history.History, dir string, to streams) error {
 	fmt.Fprintf(to.progress, "judging %d calls\n", len(h.Calls))
-	v := check.Judge(ctx, h, check.Options{})
-	if err := report.Write(dir, h, v); err != nil {
+	verdict := check.Judge(ctx, h, check.Options{})
+	if err := report.Write(dir, h, verdict); err != nil {
 		return err
 	}
-	printVerdict(to.out, h, v, dir)
-	switch v.Outcome {
+	printVerdict(to.out, h, verdict, dir)
+	switch verdict.Outcome {
 	case check.Valid:
 		return nil
 	case check.Invalid:
-		return fmt.Errorf("%w: %d findings, see %s", errInvalid, len(v.Findings), dir)
+		return fmt.Errorf("%w: %d findings, see %s", errInvalid, len(verdict.Findings), dir)
 	}
-	return fmt.Errorf("inconclusive: %s", strings.Join(v.Reasons, "; "))
+	return fmt.Errorf("inconclusive: %s", strings.Join(verdict.Reasons, "; "))
 }
 
-func printVerdict(w io.Writer, h *history.History, v *check.Verdict, dir string) {
-	withEvidence := 0
+func printVerdict(w io.Writer, h *history.History, verdict *check.Verdict, dir string) {
+	withEvidence := 0 // faults for which something shows that they had an effect
 	for _, f := range h.Faults {
 		if f.Evidence != "" {
 			withEvidence++
 		}
 	}
 	fmt.Fprintf(w, "%s: %d calls on %d keys, %d not answered; %d faults, %d of them with evidence; longest time without a success %v; seed %d\n",
-		v.Outcome, v.Calls.All, v.Keys, v.Calls.Unanswered, len(h.Faults), withEvidence, v.Availability.Longest.Length(), h.Run.Seed)
-	for i, f := range v.Findings {
+		verdict.Outcome, verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered, len(h.Faults), withEvidence, verdict.Availability.Longest.Length(), h.Run.Seed)
+	for i, f := range verdict.Findings {
 		if i == 5 {
-			fmt.Fprintf(w, "  and %d more\n", len(v.Findings)-i)
+			fmt.Fprintf(w, "  and %d more\n", len(verdict.Findings)-i)
 			break
 		}
 		fmt.Fprintf(w, "  %s: %s (%s)\n", f.Rule, f.What, f.Key)
 		printEvidence(w, f)
 	}
-	for _, why := range v.Reasons {
+	for _, why := range verdict.Reasons {
 		fmt.Fprintf(w, "  %s\n", why)
 	}
 	fmt.Fprintf(w, "report: %s\n", filepath.Join(dir, report.Page))
 }
 
-// printEvidence prints the calls and effects of a finding, since the output may be all
-// that is kept of a run.
+// printEvidence prints the calls that prove a finding, and the work that was done for them (their
+// effects). The report has them too, but the output may be all that is kept of a run.
 func printEvidence(w io.Writer, f check.Finding) {
 	const maxLines = 20
 	var lines []string

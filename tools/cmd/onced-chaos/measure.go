@@ -30,6 +30,7 @@ type measureCommand struct {
 	PowerCuts powerCutsCommand `cmd:"" help:"How many acknowledged answers are lost when all nodes lose power, compared with nodes that do not sync their log. Needs root."`
 }
 
+// clusterOptions are the flags that all these commands share.
 type clusterOptions struct {
 	Loopback    bool     `help:"Run the nodes on loopback, without hosts and disks of their own: needs no root, and cannot cut links or power. Without root it is so in any case."`
 	Onced       string   `placeholder:"FILE" help:"The onced to measure. Default: it is built from the source in the working directory."`
@@ -37,7 +38,7 @@ type clusterOptions struct {
 	Flags       []string `placeholder:"FLAG" sep:"none" help:"A further flag for every node, as --flags=--ttl=1m; may be given several times."`
 	JSON        bool     `name:"json" help:"Print the figures as JSON."`
 
-	syncTime time.Duration // see fault.Options
+	syncTime time.Duration // how long a sync takes in the faults that slow disks
 	// prepare runs before the nodes start, unless it is nil. It may add to Flags.
 	prepare measurement
 }
@@ -101,9 +102,9 @@ const measuredDisk = 16 << 30
 // logTails returns an error with the last log lines of each node.
 func logTails(c *fault.Cluster) error {
 	var all []error
-	for _, m := range c.Nodes {
-		tail, err := m.Said(max(0, m.LogSize()-2000))
-		all = append(all, fmt.Errorf("%s said last: %s", m.Name(), tail), err)
+	for _, node := range c.Nodes {
+		tail, err := node.Said(max(0, node.LogSize()-2000))
+		all = append(all, fmt.Errorf("%s said last: %s", node.Name(), tail), err)
 	}
 	return errors.Join(all...)
 }
@@ -111,7 +112,7 @@ func logTails(c *fault.Cluster) error {
 // checkFaultKinds returns an error if one of these kinds of faults cannot be measured here.
 func (opts *clusterOptions) checkFaultKinds(kinds []string) error {
 	opts.Loopback = opts.Loopback || os.Geteuid() != 0
-	all := fault.Strikes(opts.Loopback)
+	all := fault.Strikes(opts.Loopback) // the kinds that can be measured
 	for _, kind := range kinds {
 		if !slices.Contains(all, kind) {
 			return fmt.Errorf("the fault %q cannot be made here: there are %s", kind, strings.Join(all, ", "))
@@ -123,9 +124,11 @@ func (opts *clusterOptions) checkFaultKinds(kinds []string) error {
 	return fault.Installed(kinds)
 }
 
-// withUsers calls do on a fresh cluster that is prepared for one kind of fault. It first starts a
-// service, and the chosen users of the cluster, such as "gateway", "python" or "haproxy". root is
-// the repository's directory. It may be empty if only "gateway" is chosen.
+// withUsers calls do on a fresh cluster that is prepared for one kind of fault.
+//
+// Users are the programs that call the cluster, such as "gateway", "python" or "haproxy". It starts
+// the chosen ones, and a service for the gateways to forward to. root is the repository's
+// directory. It may be empty if only "gateway" is chosen.
 func (opts clusterOptions) withUsers(ctx context.Context, kind, root string, chosen []string, to streams, do func(*fault.Cluster, *measure.Users) error) (err error) {
 	service, stop := "", func() error { return nil }
 	defer func() { err = errors.Join(err, stop()) }()
@@ -141,7 +144,7 @@ func (opts clusterOptions) withUsers(ctx context.Context, kind, root string, cho
 		return nil
 	}
 	return opts.withCluster(ctx, opts.Onced, "", []string{kind}, to, func(ctx context.Context, c *fault.Cluster) (err error) {
-		if kind == "loading-node" {
+		if kind == "loading-node" { // the node needs keys to load
 			if err := c.StoreKeys(ctx); err != nil {
 				return err
 			}
@@ -165,45 +168,45 @@ type failoverCommand struct {
 	SyncTime time.Duration `default:"350ms" help:"How long a sync takes in slow-syncs and slow-follower."`
 }
 
-func (m *failoverCommand) Run(ctx context.Context, to streams) (err error) {
-	if m.Tries < 1 || m.SyncTime <= 0 || m.Every <= 0 {
+func (cmd *failoverCommand) Run(ctx context.Context, to streams) (err error) {
+	if cmd.Tries < 1 || cmd.SyncTime <= 0 || cmd.Every <= 0 {
 		return errors.New("--tries is at least 1, and --every and --sync-time more than 0")
 	}
 	tags := ""
-	if m.Memory > 0 {
-		if m.Onced != "" {
+	if cmd.Memory > 0 {
+		if cmd.Onced != "" {
 			return errors.New("--memory needs a build of its own: leave out --onced")
 		}
-		tags = "resident"
+		tags = "resident" // this build holds ONCED_RESIDENT bytes of additional memory
 	}
-	if err := m.checkFaultKinds(m.Faults); err != nil {
+	if err := cmd.checkFaultKinds(cmd.Faults); err != nil {
 		return err
 	}
-	if len(m.Faults) == 0 {
-		m.Faults = fault.Strikes(m.Loopback)
+	if len(cmd.Faults) == 0 {
+		cmd.Faults = fault.Strikes(cmd.Loopback)
 	}
-	if m.Onced == "" { // once for all clusters
+	if cmd.Onced == "" { // once for all clusters
 		scratch, err := os.MkdirTemp("", "onced-measure-")
 		if err != nil {
 			return fmt.Errorf("make directory: %w", err)
 		}
 		defer os.RemoveAll(scratch)
-		m.Onced = filepath.Join(scratch, "onced")
+		cmd.Onced = filepath.Join(scratch, "onced")
 		fmt.Fprintln(to.progress, strings.TrimSpace("building onced "+tags))
-		if err := product.Build(ctx, m.Onced, tags); err != nil {
+		if err := product.Build(ctx, cmd.Onced, tags); err != nil {
 			return err
 		}
 	}
-	if m.Memory > 0 {
-		os.Setenv("ONCED_RESIDENT", strconv.Itoa(m.Memory<<20))
+	if cmd.Memory > 0 {
+		os.Setenv("ONCED_RESIDENT", strconv.Itoa(cmd.Memory<<20))
 	}
-	m.syncTime = m.SyncTime
-	figures := measure.NewFailover(m.RaftProfile)
-	for _, kind := range m.Faults {
-		err = m.withUsers(ctx, kind, "", []string{"gateway"}, to, func(c *fault.Cluster, users *measure.Users) error {
+	cmd.syncTime = cmd.SyncTime
+	figures := measure.NewFailover(cmd.RaftProfile)
+	for _, kind := range cmd.Faults {
+		err = cmd.withUsers(ctx, kind, "", []string{"gateway"}, to, func(c *fault.Cluster, users *measure.Users) error {
 			target := measure.TargetOf(c, kind, users.Clients()...)
-			target.Every = m.Every
-			result, err := target.Lose(ctx, kind, m.Tries, to.progress)
+			target.Every = cmd.Every
+			result, err := target.Lose(ctx, kind, cmd.Tries, to.progress) // injects the fault, and times the calls
 			if err == nil {
 				figures.Faults = append(figures.Faults, result)
 			}
@@ -214,7 +217,7 @@ func (m *failoverCommand) Run(ctx context.Context, to streams) (err error) {
 		}
 	}
 	if len(figures.Faults) > 0 {
-		err = errors.Join(err, measure.Write(to.out, figures, m.JSON))
+		err = errors.Join(err, measure.Write(to.out, figures, cmd.JSON))
 	}
 	return err
 }
@@ -228,24 +231,25 @@ type clientsCommand struct {
 	Only  []string      `default:"gateway,go,node,python,haproxy" enum:"gateway,go,node,python,haproxy" placeholder:"CLIENT" help:"Clients: gateway (onced gateway), go, node, python, haproxy. Node.js, Python and HAProxy must be installed."`
 }
 
-func (m *clientsCommand) Run(ctx context.Context, to streams) (err error) {
-	if m.Tries < 1 || m.Every <= 0 {
+func (cmd *clientsCommand) Run(ctx context.Context, to streams) (err error) {
+	if cmd.Tries < 1 || cmd.Every <= 0 {
 		return errors.New("--tries is at least 1, and --every more than 0")
 	}
-	if err := measure.Installed(m.Only); err != nil {
+	if err := measure.Installed(cmd.Only); err != nil {
 		return err
 	}
-	m.Loopback = m.Loopback || slices.Contains(fault.Strikes(true), m.Fault)
-	if err := m.checkFaultKinds([]string{m.Fault}); err != nil {
+	// Stay on loopback if the fault can be made there.
+	cmd.Loopback = cmd.Loopback || slices.Contains(fault.Strikes(true), cmd.Fault)
+	if err := cmd.checkFaultKinds([]string{cmd.Fault}); err != nil {
 		return err
 	}
 	root, err := product.Root(ctx)
 	if err != nil {
 		return err
 	}
-	return m.withUsers(ctx, m.Fault, root, m.Only, to, func(c *fault.Cluster, users *measure.Users) error {
-		figures, err := measure.ClientsOf(ctx, c, m.Fault, m.Tries, m.Every, users.All, to.progress)
-		return errors.Join(err, measure.Write(to.out, figures, m.JSON))
+	return cmd.withUsers(ctx, cmd.Fault, root, cmd.Only, to, func(c *fault.Cluster, users *measure.Users) error {
+		figures, err := measure.ClientsOf(ctx, c, cmd.Fault, cmd.Tries, cmd.Every, users.All, to.progress)
+		return errors.Join(err, measure.Write(to.out, figures, cmd.JSON))
 	})
 }
 
@@ -255,16 +259,16 @@ type rollingCommand struct {
 	Rounds int `default:"5" help:"How often every node is restarted."`
 }
 
-func (m *rollingCommand) Run(ctx context.Context, to streams) error {
-	if m.Rounds < 1 {
+func (cmd *rollingCommand) Run(ctx context.Context, to streams) error {
+	if cmd.Rounds < 1 {
 		return errors.New("--rounds is at least 1")
 	}
-	return m.withCluster(ctx, m.Onced, "", []string{"rolling-restart"}, to, func(ctx context.Context, c *fault.Cluster) error {
-		figures, err := measure.RollingOf(ctx, c, m.Rounds, to.progress)
+	return cmd.withCluster(ctx, cmd.Onced, "", []string{"rolling-restart"}, to, func(ctx context.Context, c *fault.Cluster) error {
+		figures, err := measure.RollingOf(ctx, c, cmd.Rounds, to.progress)
 		if err != nil {
 			return err
 		}
-		return measure.Write(to.out, figures, m.JSON)
+		return measure.Write(to.out, figures, cmd.JSON)
 	})
 }
 
@@ -275,14 +279,14 @@ type recoveryCommand struct {
 	Tries int   `default:"5" help:"How often all nodes are killed, for each number of keys."`
 }
 
-func (m *recoveryCommand) Run(ctx context.Context, to streams) error {
-	if m.Tries < 1 || slices.ContainsFunc(m.Keys, func(n int) bool { return n < 1 }) {
+func (cmd *recoveryCommand) Run(ctx context.Context, to streams) error {
+	if cmd.Tries < 1 || slices.ContainsFunc(cmd.Keys, func(n int) bool { return n < 1 }) {
 		return errors.New("--keys and --tries are at least 1")
 	}
 	var figures measure.Recovery
-	for _, keys := range m.Keys {
-		err := m.withCluster(ctx, m.Onced, "", []string{"kill-all"}, to, func(ctx context.Context, c *fault.Cluster) error {
-			size, err := measure.RecoveryOf(ctx, c, keys, m.Tries, to.progress)
+	for _, keys := range cmd.Keys {
+		err := cmd.withCluster(ctx, cmd.Onced, "", []string{"kill-all"}, to, func(ctx context.Context, c *fault.Cluster) error {
+			size, err := measure.RecoveryOf(ctx, c, keys, cmd.Tries, to.progress)
 			figures.Sizes = append(figures.Sizes, size)
 			return err
 		})
@@ -290,7 +294,7 @@ func (m *recoveryCommand) Run(ctx context.Context, to streams) error {
 			return err
 		}
 	}
-	return measure.Write(to.out, &figures, m.JSON)
+	return measure.Write(to.out, &figures, cmd.JSON)
 }
 
 // powerCutsCommand cuts the power of all nodes, and counts the acknowledged answers that are lost.
@@ -304,32 +308,32 @@ type powerCutsCommand struct {
 }
 
 // Run prints the figures. It returns an error if an answer was lost, or if the control lost none.
-func (m *powerCutsCommand) Run(ctx context.Context, to streams) error {
+func (cmd *powerCutsCommand) Run(ctx context.Context, to streams) error {
 	switch {
-	case m.Cuts < 1 || m.ControlCuts < 1:
+	case cmd.Cuts < 1 || cmd.ControlCuts < 1:
 		return errors.New("--cuts and --control-cuts are at least 1")
-	case m.Loopback || os.Geteuid() != 0:
+	case cmd.Loopback || os.Geteuid() != 0:
 		return errors.New("the power can be cut of nodes with disks of their own only: as root, and not with --loopback")
 	}
-	for m.Seed == 0 {
-		m.Seed = rand.Uint64()
+	for cmd.Seed == 0 {
+		cmd.Seed = rand.Uint64()
 	}
 	var figures measure.PowerCuts
 	cut := func(binary, tags string, cuts int, into *measure.Cuts) error {
-		return m.withCluster(ctx, binary, tags, []string{"power-cut-all"}, to, func(ctx context.Context, c *fault.Cluster) (err error) {
-			*into, err = measure.CutsOf(ctx, c, cuts, m.Seed, tags != "", to.progress)
+		return cmd.withCluster(ctx, binary, tags, []string{"power-cut-all"}, to, func(ctx context.Context, c *fault.Cluster) (err error) {
+			*into, err = measure.CutsOf(ctx, c, cuts, cmd.Seed, tags != "", to.progress)
 			return err
 		})
 	}
 	// Run the control first: without it, the other measurement would prove nothing.
-	if err := cut("", "nosync", m.ControlCuts, &figures.Control); err != nil {
+	if err := cut("", "nosync", cmd.ControlCuts, &figures.Control); err != nil {
 		return fmt.Errorf("control: %w", err)
 	}
-	err := cut(m.Onced, "", m.Cuts, &figures.Synced)
-	if err != nil && figures.Synced.Lost == 0 {
+	err := cut(cmd.Onced, "", cmd.Cuts, &figures.Synced)
+	if err != nil && figures.Synced.Lost == 0 { // a loss is printed even after an error
 		return err
 	}
-	if err := errors.Join(err, measure.Write(to.out, &figures, m.JSON)); err != nil {
+	if err := errors.Join(err, measure.Write(to.out, &figures, cmd.JSON)); err != nil {
 		return err
 	}
 	verdict := figures.Verdict()

@@ -24,7 +24,8 @@ import (
 	"github.com/onced/onced/tools/internal/product"
 )
 
-// runCommand runs a cluster under load and faults, and judges the history.
+// runCommand runs a cluster of real processes under load and faults. It records every call, answer
+// and fault in a history, and then judges that against onced's promises.
 type runCommand struct {
 	Duration time.Duration `default:"60s" help:"How long the load and the faults last at least: they go on until each kind of fault was made."`
 	Seed     uint64        `help:"Decides the load and the order of faults. Default: a random one, which is told."`
@@ -91,31 +92,31 @@ func (r *runCommand) runCluster(ctx context.Context, logs string, progress io.Wr
 	if err := os.WriteFile(config, []byte(load.NodeConfig()), 0o600); err != nil {
 		return nil, fmt.Errorf("write configuration: %w", err)
 	}
-	c, err := fault.New(ctx, fault.Options{Binary: binary, Dir: logs, Loopback: r.Loopback, DiskSize: diskSize, TLS: r.TLS, Names: fault.NeedNames(r.Faults)})
+	cluster, err := fault.New(ctx, fault.Options{Binary: binary, Dir: logs, Loopback: r.Loopback, DiskSize: diskSize, TLS: r.TLS, Names: fault.NeedNames(r.Faults)})
 	if err != nil {
 		return nil, err
 	}
 	defer func() {
-		err = errors.Join(err, c.Stop(context.WithoutCancel(ctx)))
-		for _, m := range c.Nodes {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(logs, m.ID))) // its data, if it has no disk of its own
+		err = errors.Join(err, cluster.Stop(context.WithoutCancel(ctx)))
+		for _, node := range cluster.Nodes {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(logs, node.ID))) // its data, if it has no disk of its own
 		}
 	}()
-	upstream, err := c.Listen(ctx)
+	upstream, err := cluster.Listen(ctx) // for the service behind the gateways, which runs in this process
 	if err != nil {
 		return nil, fmt.Errorf("listen for the upstream: %w", err)
 	}
 	defer upstream.Close()
-	run := &activeRun{runCommand: r, cluster: c, progress: progress}
+	run := &activeRun{runCommand: r, cluster: cluster, progress: progress}
 	kinds, err := run.chooseKinds()
 	if err != nil {
 		return nil, err
 	}
 	fmt.Fprintf(progress, "starting %d nodes%s, seed %d: %d kinds of faults take about %d min\n",
-		len(c.Nodes), map[bool]string{true: " on loopback"}[r.Loopback], r.Seed, len(kinds), r.minutes(len(kinds)))
+		len(cluster.Nodes), map[bool]string{true: " on loopback"}[r.Loopback], r.Seed, len(kinds), r.minutes(len(kinds)))
 	flags := append([]string{"--config", config, "--upstream", "http://" + upstream.Addr().String(), "--ttl", r.TTL.String(), "--unique", "email"}, fault.ShortLog...)
 	flags = append(flags, r.Flags...)
-	if err := c.Start(ctx, flags...); err != nil {
+	if err := cluster.Start(ctx, flags...); err != nil {
 		return nil, err
 	}
 	return run.record(ctx, upstream, kinds)
@@ -131,6 +132,8 @@ func (r *runCommand) minutes(kinds int) int {
 // MiB. Only what is written takes space on the machine.
 const diskSize = 2 << 30
 
+// activeRun is a run whose cluster exists. It drives the clients and the faults, and writes both
+// into the history.
 type activeRun struct {
 	*runCommand
 	cluster   *fault.Cluster
@@ -141,13 +144,14 @@ type activeRun struct {
 	failures  []string // what went wrong apart from the calls, such as a node that crashed
 }
 
+// clock returns the time since the start, which is how the history tells time.
 func (r *activeRun) clock() history.Nano { return history.Span(time.Since(r.startedAt)) }
 
 // nodes returns the addresses for the clients. A node that came back under a new id keeps
 // its first id here.
 func (r *activeRun) nodes() (nodes []load.Node) {
-	for _, m := range r.cluster.Nodes {
-		nodes = append(nodes, load.Node{ID: m.ID, API: m.API(), Gateway: m.Gateway()})
+	for _, node := range r.cluster.Nodes {
+		nodes = append(nodes, load.Node{ID: node.ID, API: node.API(), Gateway: node.Gateway()})
 	}
 	return nodes
 }
@@ -192,10 +196,10 @@ func (r *activeRun) terminate(ctx context.Context) {
 	defer cancel()
 	var wg sync.WaitGroup
 	problems := make([]string, len(r.cluster.Nodes))
-	for i, m := range r.cluster.Nodes {
+	for i, node := range r.cluster.Nodes {
 		wg.Go(func() {
-			if status, err := m.Terminate(ctx); err != nil || status != 0 {
-				problems[i] = fmt.Sprintf("%s did not stop as it should: status %d, %v", m.Name(), status, err)
+			if status, err := node.Terminate(ctx); err != nil || status != 0 {
+				problems[i] = fmt.Sprintf("%s did not stop as it should: status %d, %v", node.Name(), status, err)
 			}
 		})
 	}
@@ -207,17 +211,17 @@ func (r *activeRun) terminate(ctx context.Context) {
 	}
 }
 
-// findCrashes looks for nodes that crashed. A node that exits on purpose logs the reason in
-// another form.
+// findCrashes looks for nodes that crashed. It searches their logs for what Go's runtime
+// prints then. A node that exits on purpose logs the reason in another form.
 func (r *activeRun) findCrashes() error {
-	for _, m := range r.cluster.Nodes {
-		log, err := os.ReadFile(m.Log)
+	for _, node := range r.cluster.Nodes {
+		log, err := os.ReadFile(node.Log)
 		if err != nil {
-			return fmt.Errorf("read log of %s: %w", m.ID, err)
+			return fmt.Errorf("read log of %s: %w", node.ID, err)
 		}
 		for _, sign := range []string{"\npanic: ", "\nfatal error: ", "\nSIG"} {
 			if at := bytes.Index(log, []byte(sign)); at >= 0 {
-				r.fail("%s fell over: %.200s", m.ID, log[at+1:])
+				r.fail("%s fell over: %.200s", node.ID, log[at+1:])
 			}
 		}
 	}
@@ -244,7 +248,8 @@ func (r *activeRun) chooseKinds() ([]string, error) {
 	return r.Faults, nil
 }
 
-// underLoad runs the load and the faults. It returns the time at which the load ended.
+// underLoad injects the faults while the clients work, heals the cluster, and then stops the clients.
+// Meanwhile it records changes of leader and prints progress. It returns the time of the stop.
 func (r *activeRun) underLoad(ctx context.Context, kinds []string) history.Nano {
 	loading, endLoad := context.WithCancel(ctx)
 	defer endLoad()
@@ -281,7 +286,7 @@ func (r *activeRun) injectFaults(ctx context.Context, kinds []string) error {
 		_ = sleep(ctx, time.Until(until)) // if ctx ends, the caller gives the run up
 		return nil
 	}
-	unproven := slices.Clone(kinds)
+	unproven := slices.Clone(kinds) // those without evidence so far
 	for round := range uint64(1 + maxRepeats) {
 		plan, err := fault.NewPlanner(r.Seed+round, unproven)
 		if err != nil {

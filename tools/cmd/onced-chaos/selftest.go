@@ -15,8 +15,11 @@ import (
 	"github.com/onced/onced/tools/chaos/solo"
 )
 
-// selftestCommand plants bugs in a valid history, and checks that the judge finds each.
-// A bug is an edit of the history, which one of the judge's rules must report (see package plant).
+// selftestCommand tests the judge, which checks a history (the calls and answers of a run) against
+// onced's promises. It plants bugs in a valid history, and checks that the judge finds each.
+//
+// A bug (a plant.Fault) is an edit of the history, which one particular rule of the judge must
+// report. A bug that does not fit this history stays pending, and is tried in the next.
 type selftestCommand struct {
 	History  string        `placeholder:"FILE" help:"A valid history to plant in. Default: some are made, with a node in this process, until each fault had its place."`
 	Duration time.Duration `default:"8s" help:"How long the load runs to record one history. Not used with --history."`
@@ -60,11 +63,11 @@ type plantResult struct {
 	fatal   error         // an error that no other history can resolve
 }
 
-func (t plantResult) err() error {
-	if t.fatal == nil && len(t.pending) > 0 {
-		return fmt.Errorf("%w: %w", errInvalid, errors.Join(t.reasons...))
+func (r plantResult) err() error {
+	if r.fatal == nil && len(r.pending) > 0 {
+		return fmt.Errorf("%w: %w", errInvalid, errors.Join(r.reasons...))
 	}
-	return t.fatal
+	return r.fatal
 }
 
 // Reasons to try a bug in another history.
@@ -74,14 +77,14 @@ var (
 )
 
 // plantAll plants each bug in h, one at a time, and prints the verdicts.
-func plantAll(ctx context.Context, out io.Writer, h *history.History, faults []plant.Fault) (t plantResult) {
+func plantAll(ctx context.Context, out io.Writer, h *history.History, faults []plant.Fault) (result plantResult) {
 	options := check.Options{MinCalls: selftestCalls}
 	baseline := check.Judge(ctx, h, options)
 	fmt.Fprintf(out, "%-12s nothing planted, %d calls on %d keys\n", baseline.Outcome, baseline.Calls.All, baseline.Keys)
 	if baseline.Outcome != check.Valid {
 		printVerdict(out, h, baseline, "")
-		t.fatal = fmt.Errorf("%w: the judge finds fault with a history as it should be, or the history is no good", errInvalid)
-		return t
+		result.fatal = fmt.Errorf("%w: the judge finds fault with a history as it should be, or the history is no good", errInvalid)
+		return result
 	}
 	var missed []error
 	for _, f := range faults {
@@ -90,16 +93,16 @@ func plantAll(ctx context.Context, out io.Writer, h *history.History, faults []p
 		case err == nil:
 			fmt.Fprintf(out, "%-12s %s\n", check.Invalid, f.Name)
 		case errors.Is(err, errNoPlace) || errors.Is(err, errOtherRule):
-			t.pending, t.reasons = append(t.pending, f), append(t.reasons, fmt.Errorf("%s: %w", f.Name, err))
+			result.pending, result.reasons = append(result.pending, f), append(result.reasons, fmt.Errorf("%s: %w", f.Name, err))
 		default:
 			fmt.Fprintf(out, "%-12s %s: %v\n", "MISSED", f.Name, err)
 			missed = append(missed, fmt.Errorf("%s: %w", f.Name, err))
 		}
 	}
 	if len(missed) > 0 {
-		t.fatal = fmt.Errorf("%w: the judge misses what is wrong: %w", errInvalid, errors.Join(missed...))
+		result.fatal = fmt.Errorf("%w: the judge misses what is wrong: %w", errInvalid, errors.Join(missed...))
 	}
-	return t
+	return result
 }
 
 // plantAndJudge plants f, and returns an error unless f's rule finds it.

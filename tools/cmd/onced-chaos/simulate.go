@@ -38,7 +38,7 @@ type simulateCommand struct {
 	Source    string `default:"." type:"existingdir" help:"The repository."`
 }
 
-func (c *simulateCommand) Run(ctx context.Context, s streams) error {
+func (c *simulateCommand) Run(ctx context.Context, to streams) error {
 	if c.Faults < 0 || c.RunFaults < 1 || c.Jobs < 0 {
 		return errors.New("--faults, --run-faults and --jobs: use 0, 1 and 0 at least")
 	}
@@ -47,17 +47,17 @@ func (c *simulateCommand) Run(ctx context.Context, s streams) error {
 		return fmt.Errorf("make a directory for the program: %w", err)
 	}
 	defer os.RemoveAll(dir)
-	program, err := c.build(ctx, dir, s.progress)
+	program, err := c.build(ctx, dir, to.progress)
 	if err != nil {
 		return err
 	}
-	all := &simulations{simulateCommand: c, out: s.out, runProgram: nativeRunner(program)}
+	all := &simulations{simulateCommand: c, out: to.out, runProgram: nativeRunner(program)}
 	if !c.Native {
-		m, err := newWasmRunner(ctx, program)
+		wasm, err := newWasmRunner(ctx, program)
 		if err != nil {
 			return err
 		}
-		all.runProgram = m.run
+		all.runProgram = wasm.run
 	}
 	return all.run(ctx)
 }
@@ -91,14 +91,14 @@ type simulations struct {
 	*simulateCommand
 	runProgram runner
 
-	mu        sync.Mutex
+	mu        sync.Mutex // guards all that follows
 	out       io.Writer
 	started   uint64 // runs started so far
 	injected  int    // faults injected
 	effective int    // of these, faults that were seen to have an effect
-	keys      int
-	undecided int   // of these, keys with too many calls to search for a legal order of them
-	firstErr  error // of the first run that failed
+	keys      int    // keys that the clients used
+	undecided int    // of these, keys with too many calls to search for a legal order of them
+	firstErr  error  // of the first run that failed
 }
 
 // run runs seeds until enough faults had an effect, or until one fails.
@@ -161,7 +161,7 @@ func (s *simulations) runSeed(ctx context.Context, seed uint64) {
 	defer s.mu.Unlock()
 	text := strings.TrimSuffix(printed.String(), "PASS\n")
 	_, _ = io.WriteString(s.out, text)
-	var effective, injected, undecided, keys int
+	var effective, injected, undecided, keys int // they stay 0 if the run printed no summary
 	if at := strings.LastIndex(text, "seed "); at >= 0 {
 		var n uint64
 		_, _ = fmt.Sscanf(text[at:], "seed %d: %d of %d faults had an effect, %d of %d keys", &n, &effective, &injected, &undecided, &keys)
@@ -188,6 +188,7 @@ func (s *simulations) replayCommand(seed uint64) string {
 	return command + " --trace"
 }
 
+// arguments returns the flags with which the test binary runs one seed.
 func (c *simulateCommand) arguments(seed uint64) []string {
 	return []string{
 		"-test.run=^TestACluster$", "-test.timeout=0", "-seed=" + strconv.FormatUint(seed, 10),
@@ -216,21 +217,23 @@ func newWasmRunner(ctx context.Context, program string) (*wasmRunner, error) {
 		return nil, fmt.Errorf("read the simulation: %w", err)
 	}
 	r := wazero.NewRuntime(ctx)
-	m := &wasmRunner{runtime: r}
+	w := &wasmRunner{runtime: r}
 	if _, err := wasi_snapshot_preview1.Instantiate(ctx, r); err != nil {
 		return nil, errors.Join(fmt.Errorf("start the machine: %w", err), r.Close(ctx))
 	}
-	if m.program, err = r.CompileModule(ctx, code); err != nil {
+	if w.program, err = r.CompileModule(ctx, code); err != nil {
 		return nil, errors.Join(fmt.Errorf("compile the simulation: %w", err), r.Close(ctx))
 	}
-	return m, nil
+	return w, nil
 }
 
 // epoch is the start time of every run, in nanoseconds. The simulated time does not
 // depend on it.
 const epoch = 1_700_000_000_000_000_000
 
-func (m *wasmRunner) run(ctx context.Context, seed uint64, args []string, out io.Writer) error {
+// run is a runner. The module gets a clock that advances only when it is read or when the module
+// sleeps, and random numbers from the seed.
+func (w *wasmRunner) run(ctx context.Context, seed uint64, args []string, out io.Writer) error {
 	now := int64(epoch)
 	tick := func() int64 { now += 1000; return now } // each reading of a clock takes a microsecond
 	var key [32]byte
@@ -244,7 +247,7 @@ func (m *wasmRunner) run(ctx context.Context, seed uint64, args []string, out io
 		WithNanotime(tick, sys.ClockResolution(1)).
 		WithWalltime(func() (int64, int32) { n := tick(); return n / 1e9, int32(n % 1e9) }, sys.ClockResolution(1)).
 		WithNanosleep(func(n int64) { now += n })
-	mod, err := m.runtime.InstantiateModule(ctx, m.program, cfg)
+	mod, err := w.runtime.InstantiateModule(ctx, w.program, cfg)
 	if mod != nil {
 		defer mod.Close(ctx)
 	}

@@ -18,7 +18,8 @@ import (
 )
 
 // statusClient asks the nodes who leads during a run, and whether their states are equal at its
-// end. It writes the leaders and the state hashes into the history. Its requests are not recorded.
+// end. It writes the leaders and the state hashes into the history, the record of the run that is
+// judged later. Its own requests are not recorded there.
 type statusClient struct{ http *http.Client }
 
 const statusTimeout = 2 * time.Second
@@ -90,7 +91,7 @@ const watchEvery = 100 * time.Millisecond
 // watch records each change of leader until ctx ends. It believes the node with the
 // highest term.
 func (c *statusClient) watch(ctx context.Context, nodes []load.Node, to *history.Writer, clock func() history.Nano) {
-	last := history.Leader{Node: "nobody was asked"}
+	last := history.Leader{Node: "nobody was asked"} // no node has this id, so the first result is recorded
 	for ctx.Err() == nil {
 		answers := make([]clusterStatus, len(nodes))
 		var wg sync.WaitGroup
@@ -102,18 +103,19 @@ func (c *statusClient) watch(ctx context.Context, nodes []load.Node, to *history
 			})
 		}
 		wg.Wait()
-		now := history.Leader{At: clock()}
+		current := history.Leader{At: clock()}
 		for _, a := range answers {
-			if a.Term > now.Term || a.Term == now.Term && a.Leader != "" {
-				now.Term = a.Term
+			// Within one term, a node that knows the leader overrides one that does not.
+			if a.Term > current.Term || a.Term == current.Term && a.Leader != "" {
+				current.Term = a.Term
 				// A node that has lost its disk joins again under a new id: n1 as n1.1. In the
 				// history it stays n1.
-				now.Node, _, _ = strings.Cut(a.Leader, ".")
+				current.Node, _, _ = strings.Cut(a.Leader, ".")
 			}
 		}
-		if (now.Node != last.Node || now.Term != last.Term) && ctx.Err() == nil {
-			last = now
-			to.Leader(&now)
+		if (current.Node != last.Node || current.Term != last.Term) && ctx.Err() == nil {
+			last = current
+			to.Leader(&current)
 		}
 		if sleep(ctx, watchEvery) != nil {
 			return
@@ -146,14 +148,14 @@ func (c *statusClient) awaitEqualIndexes(ctx context.Context, nodes []load.Node,
 			})
 		}
 		wg.Wait()
-		same := true
+		allEqual := true
 		for _, s := range states {
 			if s != nil {
 				to.State(s)
 			}
-			same = same && s != nil && states[0] != nil && s.Index == states[0].Index
+			allEqual = allEqual && s != nil && states[0] != nil && s.Index == states[0].Index
 		}
-		if same {
+		if allEqual {
 			return nil
 		}
 		if sleep(ctx, probeEvery) != nil {

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// A charge takes milliseconds, so a kill of the service would seldom hit one. The demo slows them:
+// The demo can kill the payment service in the middle of its charges. A charge takes milliseconds,
+// so a kill would seldom hit one. The demo therefore slows them first:
 //
 //	0.0 s  the user presses s. New orders get a card for which the processor takes a second
 //	0.6 s  every customer waits for such a charge. The service is killed
@@ -20,7 +21,8 @@ const (
 // crash is a kill of the payment service. Its fields are guarded by demo.mu.
 type crash struct {
 	killed, restarted bool
-	lost, found       int // orders through onced that the kill cut off, and those of them answered since
+	cutOff            int // orders through onced whose answer the kill destroys
+	answered          int // those of them that have an answer by now
 	twice             int // orders without onced that were charged twice because of it
 }
 
@@ -53,17 +55,20 @@ func (d *demo) crashService() error {
 	return nil
 }
 
+// mayCrashLocked reports whether there is a leader, and the last crash is over: the service runs
+// again, and all orders that were cut off have their answers.
 func (d *demo) mayCrashLocked() bool {
-	return d.leaderLocked() != nil && (d.crash == nil || d.crash.restarted && d.crash.found == d.crash.lost)
+	return d.leaderLocked() != nil && (d.crash == nil || d.crash.restarted && d.crash.answered == d.crash.cutOff)
 }
 
-// catchLocked reports whether the kill will cut off an order that begins now, and counts it.
-func (c *crash) catchLocked(throughOnced bool) bool {
+// cutsOffLocked reports whether the kill will cut off an order that begins now, and counts it.
+// That holds between the press of s and the kill. c is nil before the first crash.
+func (c *crash) cutsOffLocked(throughOnced bool) bool {
 	if c == nil || c.killed {
 		return false
 	}
 	if throughOnced {
-		c.lost++
+		c.cutOff++
 	}
 	return true
 }
@@ -71,7 +76,7 @@ func (c *crash) catchLocked(throughOnced bool) bool {
 // answeredLocked counts the answer to an order that was cut off.
 func (c *crash) answeredLocked(throughOnced, twice bool) {
 	if throughOnced {
-		c.found++
+		c.answered++
 	} else if twice {
 		c.twice++
 	}
@@ -79,6 +84,6 @@ func (c *crash) answeredLocked(throughOnced, twice bool) {
 
 // headline describes the crash in two sentences, and what it has done without onced.
 func (c *crash) headline() (headline, detail string) {
-	return fmt.Sprintf("The service was killed. onced found %d of %d lost answers.", c.found, c.lost),
+	return fmt.Sprintf("The service was killed. onced found %d of %d lost answers.", c.answered, c.cutOff),
 		fmt.Sprintf("It asked the service what became of each charge. Without onced, %d of these customers paid twice.", c.twice)
 }

@@ -16,14 +16,14 @@ import (
 // demo is what the terminal and the browser show: the state of three nodes, what happened to them,
 // and the orders of customers who pay through onced beside those who pay without it.
 type demo struct {
-	stage *stage
+	stage *stage // the processes
 
 	mu      sync.Mutex // guards all that follows
 	nodes   []*node
 	term    uint64 // of the last leader that was shown
 	events  []*event
-	with    row // the orders through onced
-	without row
+	with    row    // the orders through onced
+	without row    // the orders that go directly to the payment service
 	crash   *crash // the service's last crash, or nil
 }
 
@@ -56,16 +56,21 @@ type leadership struct {
 
 // event is a line below the table, and a mark in the chart.
 type event struct {
-	at         time.Time
-	kind       string // lost (a node), leader, back (a node), crash (the service), or failed (a start)
-	text       string
-	headline   string // for kind lost
-	noMajority bool   // for kind lost: too few nodes were left to elect a leader
-	mark       string // its label in the chart
-	refused    int    // requests through onced that failed while this was the latest event
-	after      *event // for kind leader: the last loss of a node before the election
-	waited     int    // for kind leader: the orders that had no answer at the election
-	crash      *crash // for kind crash
+	at      time.Time
+	kind    string // lost (a node), leader, back (a node), crash (the service), or failed (a start)
+	text    string // its line
+	mark    string // its label in the chart
+	refused int    // requests through onced that failed while this was the latest event
+
+	// For kind lost.
+	headline   string
+	noMajority bool // too few nodes were left to elect a leader
+
+	// For kind leader.
+	after  *event // the last loss of a node before the election
+	waited int    // the orders that had no answer at the election
+
+	crash *crash // for kind crash
 }
 
 const maxEvents = 100
@@ -91,7 +96,7 @@ func (d *demo) watch(ctx context.Context, n *node) {
 		if err == nil {
 			err = json.Unmarshal(a.Body, &view)
 		}
-		d.hear(n, view, err)
+		d.update(n, view, err)
 		select {
 		case <-time.After(watchInterval):
 		case <-ctx.Done():
@@ -99,8 +104,9 @@ func (d *demo) watch(ctx context.Context, n *node) {
 	}
 }
 
-// hear updates the demo from a node's answer.
-func (d *demo) hear(n *node, view leadership, err error) {
+// update takes a node's answer, or the error instead of it. It notes an event if the node has ended
+// or is back, and one for each new leader.
+func (d *demo) update(n *node, view leadership, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
@@ -115,16 +121,16 @@ func (d *demo) hear(n *node, view leadership, err error) {
 		return
 	}
 	n.view = view
-	for _, c := range slices.Backward(view.Changes) {
-		if c.Leader == "" || c.Term <= d.term {
+	for _, change := range slices.Backward(view.Changes) {
+		if change.Leader == "" || change.Term <= d.term {
 			continue
 		}
 		if d.term > 0 { // the first leader is no event
-			e := &event{at: c.At, kind: "leader", text: c.Leader + " leads", mark: c.Leader + " leads"}
-			e.after, e.waited = d.lastLossLocked(), d.with.waitingAt(c.At)
+			e := &event{at: change.At, kind: "leader", text: change.Leader + " leads", mark: change.Leader + " leads"}
+			e.after, e.waited = d.lastLossLocked(), d.with.waitingAt(change.At)
 			d.noteLocked(e)
 		}
-		d.term = c.Term
+		d.term = change.Term
 	}
 }
 
@@ -139,6 +145,7 @@ func (d *demo) countLocked(state nodeState) (count int) {
 
 func (d *demo) hasMajorityLocked() bool { return d.countLocked(running) > len(d.nodes)/2 }
 
+// noteLocked adds an event. Events are kept in order of time, the latest maxEvents of them.
 func (d *demo) noteLocked(e *event) {
 	e.noMajority = !d.hasMajorityLocked()
 	d.events = append(d.events, e)
@@ -211,7 +218,7 @@ func (d *demo) signalLeader(signal syscall.Signal, state nodeState) error {
 func (d *demo) restart() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	start := false
+	anyKilled := false
 	for _, n := range d.nodes {
 		switch n.state {
 		case paused:
@@ -220,10 +227,10 @@ func (d *demo) restart() error {
 			}
 			n.state = starting
 		case killed:
-			n.state, start = starting, true
+			n.state, anyKilled = starting, true
 		}
 	}
-	if start {
+	if anyKilled {
 		go func() {
 			if err := d.stage.up(context.Background()); err != nil { // it ends with the stage at the latest
 				d.mu.Lock()

@@ -58,23 +58,23 @@ func run(ctx context.Context, o options) (err error) {
 	d := newDemo(stage)
 	page := d.servePage()
 	defer page.Close()
+	// This context outlives a signal, so that the last orders can finish and be counted.
 	watching, stopWatching := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopWatching()
 	for _, n := range d.nodes {
 		go d.watch(watching, n)
 	}
-	finish := d.openShop(watching)
+	closeShop := d.openShop(watching)
 	screen, closeScreen := openScreen(d)
 	d.showUntilEnd(ctx, o, screen)
-	finish()
+	closeShop()
 	verdict, err := d.audit(watching)
 	closeScreen()
 	fmt.Println(verdict)
 	return err
 }
 
-// showUntilEnd refreshes the screen, and kills, pauses or restarts a node when the user presses a
-// key.
+// showUntilEnd refreshes the screen, and runs the action of each key that the user presses.
 func (d *demo) showUntilEnd(ctx context.Context, o options, screen *screen) {
 	refresh := time.NewTicker(updateInterval)
 	defer refresh.Stop()

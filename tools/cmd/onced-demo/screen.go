@@ -19,11 +19,11 @@ type screen struct {
 
 // openScreen returns the screen, and a function that restores the terminal and prints the last
 // table.
-func openScreen(d *demo) (s *screen, close func()) {
+func openScreen(d *demo) (s *screen, restore func()) {
 	s = &screen{demo: d}
-	before, err := stty(os.Stdin, "-g")
-	_, alsoErr := stty(os.Stdout, "-g")
-	if s.terminal = err == nil && alsoErr == nil; !s.terminal {
+	before, err := stty(os.Stdin, "-g") // the settings to restore
+	_, errOut := stty(os.Stdout, "-g")
+	if s.terminal = err == nil && errOut == nil; !s.terminal {
 		fmt.Printf("See it live at http://%s\n\n", d.stage.addr(0))
 		return s, func() { s.draw(); fmt.Printf("\n%s\n", strings.Join(table(d.view()), "\n")) }
 	}
@@ -64,7 +64,7 @@ func (s *screen) draw() {
 	}
 	events := s.demo.view().Events
 	for ; s.printed < len(events); s.printed++ {
-		fmt.Println(line(events[s.printed]))
+		fmt.Println(eventLine(events[s.printed]))
 	}
 }
 
@@ -76,7 +76,7 @@ func (s *screen) lines() []string {
 		leader = "--"
 	}
 	headline := v.Headline
-	if v.Detail == restartNodes {
+	if v.Detail == restartNodes { // the page has a button for that, the terminal a key
 		headline += " Press r."
 	}
 	lines := []string{
@@ -85,7 +85,7 @@ func (s *screen) lines() []string {
 	}
 	lines = append(append(lines, table(v)...), "")
 	for _, e := range v.Events[max(0, len(v.Events)-10):] {
-		lines = append(lines, line(e))
+		lines = append(lines, eventLine(e))
 	}
 	return lines
 }
@@ -98,6 +98,6 @@ func table(v view) []string {
 	return lines
 }
 
-func line(e eventView) string {
+func eventLine(e eventView) string {
 	return time.UnixMilli(e.At).Format("15:04:05.00") + "  " + e.Text
 }

@@ -1,3 +1,7 @@
+// This file has the customers of the demo, and the audit. Customers send orders to a payment service,
+// half of them through onced. The service charges their cards at a processor. The audit asks the
+// processor how often each order was charged.
+
 package main
 
 import (
@@ -13,8 +17,6 @@ import (
 	"github.com/onced/onced/tools/internal/rawhttp"
 )
 
-// This file has the customers, who place orders, and the audit, which counts their charges.
-
 const (
 	customers      = 10                     // that order through onced, and as many without it
 	orderInterval  = 250 * time.Millisecond // from a customer's order to the next, on average
@@ -26,15 +28,16 @@ const (
 // row is a row of the display. There are two: one counts the orders that go through onced, the
 // other those that go directly to the payment service. It is guarded by demo.mu.
 type row struct {
-	name         string
-	begun        int // orders; those under way included
-	answered     int
-	again, twice int // orders that were sent again after their answer; orders charged twice
-	lost         int // known after the audit
-	longest      time.Duration
-	pending      map[int]time.Time // when orders that have no answer yet were sent
-	recent       []span            // of the last second
-	bars         []bar
+	name     string
+	begun    int // orders; those under way included
+	answered int
+	again    int               // orders that were sent again after their answer
+	twice    int               // orders that were charged twice
+	lost     int               // orders without a charge or without an answer; set by audit
+	longest  time.Duration     // the longest wait for an answer
+	pending  map[int]time.Time // by number: when the orders without an answer were sent
+	recent   []span            // the orders that were answered in the last second
+	bars     []bar
 }
 
 // span is the time from an order to its answer.
@@ -91,8 +94,8 @@ func (d *demo) openShop(ctx context.Context) (closeShop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var shopping sync.WaitGroup
 	for range customers {
-		shopping.Go(func() { d.shop(ctx, closing, &d.with, gateways) })
-		shopping.Go(func() { d.shop(ctx, closing, &d.without, []string{d.stage.addr(servicePort)}) })
+		shopping.Go(func() { d.runCustomer(ctx, closing, &d.with, gateways) })
+		shopping.Go(func() { d.runCustomer(ctx, closing, &d.without, []string{d.stage.addr(servicePort)}) })
 	}
 	return func() {
 		close(closing)
@@ -102,8 +105,8 @@ func (d *demo) openShop(ctx context.Context) (closeShop func()) {
 	}
 }
 
-// shop runs one customer, who places orders until closing is closed.
-func (d *demo) shop(ctx context.Context, closing <-chan struct{}, r *row, addrs []string) {
+// runCustomer runs one customer, who places orders until closing is closed.
+func (d *demo) runCustomer(ctx context.Context, closing <-chan struct{}, r *row, addrs []string) {
 	var conns []*rawhttp.Conn
 	for i := range addrs {
 		c := rawhttp.New(addrs, i, requestTimeout) // to addrs[i], or to the next if it cannot connect
@@ -127,9 +130,9 @@ func (d *demo) order(ctx context.Context, r *row, conns []*rawhttp.Conn) {
 	d.mu.Lock()
 	r.begun++
 	number, crash := r.begun, d.crash
-	card, cutOff := orderName(r, number), crash.catchLocked(r == &d.with)
+	card, cutOff := orderName(r, number), crash.cutsOffLocked(r == &d.with)
 	d.mu.Unlock()
-	if cutOff {
+	if cutOff { // the service is about to be killed: make the charge slow, so that the kill hits it
 		card = slowCard + card
 	}
 	first := d.send(ctx, r, number, card, conns)
@@ -184,7 +187,7 @@ func (d *demo) send(ctx context.Context, r *row, number int, card string, conns 
 			charge = charged.ID
 			break
 		}
-		d.refused(r)
+		d.countRefusal(r)
 		select {
 		case <-time.After(refusedWait):
 		case <-ctx.Done():
@@ -205,8 +208,8 @@ func (d *demo) send(ctx context.Context, r *row, number int, card string, conns 
 	return charge
 }
 
-// refused adds a failed request to the latest event, whose line shows their number.
-func (d *demo) refused(r *row) {
+// countRefusal adds a failed request to the latest event, whose line shows their number.
+func (d *demo) countRefusal(r *row) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if n := len(d.events); n > 0 && r == &d.with {
@@ -214,8 +217,8 @@ func (d *demo) refused(r *row) {
 	}
 }
 
-// orderName is the key of an order, and the card that pays it. So the list of the card processor,
-// which the payment service calls, says what was charged for which order.
+// orderName is both the idempotency key of an order and the name of the card that pays it. So the
+// card processor's list of charges says how often each order was charged.
 func orderName(r *row, number int) string {
 	return fmt.Sprintf("%s-%d", strings.ReplaceAll(r.name, " ", "-"), number)
 }

@@ -17,9 +17,9 @@ import (
 	"time"
 )
 
-// stage has the processes of the demo: the payments example, its processor, and what
-// scripts/cluster starts, which is three nodes and three gateways. They are in one process group,
-// and have their files in one directory.
+// stage has the processes of the demo: a payment service, the card processor that it calls, and
+// three nodes and three gateways, which scripts/cluster starts. They are in one process group, and
+// have their files in one directory.
 //
 // The cleaner is a shell process that waits until the demo ends, even by a crash. Then it kills the
 // group and removes the directory.
@@ -47,7 +47,9 @@ const (
 const (
 	startTimeout = time.Minute
 	// prefillTime is how long new nodes fill their log files in advance, which delays commits.
-	prefillTime   = 1500 * time.Millisecond
+	prefillTime = 1500 * time.Millisecond
+	// cleanerScript gets the process group as $1 and the directory as $2. Its read returns when the
+	// demo closes the cleaner's stdin, or dies.
 	cleanerScript = `trap '' HUP INT TERM
 read -r _
 kill -KILL -- "-$1" 2>/dev/null
@@ -61,7 +63,7 @@ func startStage(ctx context.Context) (s *stage, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("find this program: %w", err)
 	}
-	s = &stage{root: filepath.Dir(filepath.Dir(program))}
+	s = &stage{root: filepath.Dir(filepath.Dir(program))} // the program is in bin/
 	if err := s.takePorts(); err != nil {
 		return nil, err
 	}

@@ -8,7 +8,8 @@ import (
 // updateInterval is how often terminal and browser are updated.
 const updateInterval = 40 * time.Millisecond
 
-// view is everything that is shown, at one moment. Times are in Unix milliseconds.
+// view is everything that the demo shows, at one moment. The terminal draws it, and the browser gets
+// it as JSON. Times are in Unix milliseconds.
 type view struct {
 	Now       int64       `json:"now"`
 	BarLength int64       `json:"bar_length"`
@@ -96,7 +97,7 @@ func (e *event) effect() string {
 		waited = fmt.Sprint(e.waited, " orders")
 	}
 	refused := e.refused
-	if e.after != nil {
+	if e.after != nil { // add those between the loss of the old leader and this election
 		refused += e.after.refused
 	}
 	if refused > 0 {
@@ -110,11 +111,11 @@ const restartNodes = "Restart the nodes."
 
 // headlineLocked describes the last failover or crash in two sentences.
 func (d *demo) headlineLocked(leader *node) (headline, detail string) {
-	lost := d.lastLossLocked()
-	var next *event // the election of the next leader
+	loss := d.lastLossLocked() // when a node was last killed or paused; nil if none was
+	var election *event        // of the leader after that loss
 	for _, e := range d.events {
-		if e.after == lost {
-			next = e
+		if e.after == loss {
+			election = e
 		}
 	}
 	detail = restartNodes
@@ -124,16 +125,16 @@ func (d *demo) headlineLocked(leader *node) (headline, detail string) {
 	switch {
 	case leader != nil && len(d.events) > 0 && d.events[len(d.events)-1].crash != nil:
 		return d.events[len(d.events)-1].crash.headline()
-	case lost == nil:
+	case loss == nil:
 		return "Kill the leader, or the service. Nobody is charged twice.", "Press a red button, and watch."
-	case next != nil && leader != nil && lost.noMajority:
-		return fmt.Sprintf("A majority is back. %s leads.", leader.id), next.effect() + "."
-	case next != nil && leader != nil:
-		return fmt.Sprintf("%s. %s took over in %.2f s.", lost.headline, leader.id, next.at.Sub(lost.at).Seconds()), next.effect() + "."
+	case election != nil && leader != nil && loss.noMajority:
+		return fmt.Sprintf("A majority is back. %s leads.", leader.id), election.effect() + "."
+	case election != nil && leader != nil:
+		return fmt.Sprintf("%s. %s took over in %.2f s.", loss.headline, leader.id, election.at.Sub(loss.at).Seconds()), election.effect() + "."
 	case leader != nil:
-		return fmt.Sprintf("%s. %s leads.", lost.headline, leader.id), ""
+		return fmt.Sprintf("%s. %s leads.", loss.headline, leader.id), ""
 	case d.hasMajorityLocked():
-		return lost.headline + ". Another takes over.", "New orders wait for it."
+		return loss.headline + ". Another takes over.", "New orders wait for it."
 	default:
 		return "Two nodes are gone. New orders wait.", detail
 	}

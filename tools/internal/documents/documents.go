@@ -24,6 +24,7 @@ func Commands(t testing.TB, scripts ...string) []Command {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// Group 1 is the script. Group 2 is its arguments, up to the line's end, a backquote or a comment.
 	call := regexp.MustCompile("(?m)(?:^|`)(" + strings.Join(scripts, "|") + ")( [^`#\n]*)?(?:$|`|#)")
 	var all []Command
 	for _, name := range append(names, "../../../README.md", "../../chaos/DESIGN.md") {

@@ -1,3 +1,5 @@
+// This file runs etcd for the comparison: three nodes, and a transaction that creates a key.
+
 package peers
 
 import (
@@ -21,37 +23,37 @@ func findEtcd(ctx context.Context, t Tools) (string, error) {
 
 // startEtcd starts three nodes of etcd. Throughput is measured with connections to one
 // node each, and failover with a client that knows all three.
-func startEtcd(_ context.Context, s *System, file, dir string) error {
+func startEtcd(_ context.Context, s *System, binary, dir string) error {
 	const nodes = 3
-	ports, err := freePorts(2 * nodes)
+	ports, err := freePorts(2 * nodes) // first those for clients, then those for peers
 	if err != nil {
 		return err
 	}
-	var cluster, peers, clients []string
+	var cluster, peerURLs, clientAddrs []string
 	for i := range nodes {
 		ip := "127.0.0.1"
 		if s.hosts != nil {
 			ip = s.hosts.IPs[i]
 		}
-		peers = append(peers, fmt.Sprintf("http://%s:%d", ip, ports[nodes+i]))
-		cluster = append(cluster, fmt.Sprintf("e%d=%s", i+1, peers[i]))
-		clients = append(clients, fmt.Sprintf("%s:%d", ip, ports[i]))
+		peerURLs = append(peerURLs, fmt.Sprintf("http://%s:%d", ip, ports[nodes+i]))
+		cluster = append(cluster, fmt.Sprintf("e%d=%s", i+1, peerURLs[i]))
+		clientAddrs = append(clientAddrs, fmt.Sprintf("%s:%d", ip, ports[i]))
 	}
 	for i := range nodes {
 		name := fmt.Sprintf("e%d", i+1)
-		if err := s.run(name, dir, program{file: file, stop: syscall.SIGTERM, args: []string{
+		if err := s.run(name, dir, program{file: binary, stop: syscall.SIGTERM, args: []string{
 			"--name", name, "--data-dir", filepath.Join(dir, name), "--log-level", "warn",
-			"--listen-client-urls", "http://" + clients[i], "--advertise-client-urls", "http://" + clients[i],
-			"--listen-peer-urls", peers[i], "--initial-advertise-peer-urls", peers[i],
+			"--listen-client-urls", "http://" + clientAddrs[i], "--advertise-client-urls", "http://" + clientAddrs[i],
+			"--listen-peer-urls", peerURLs[i], "--initial-advertise-peer-urls", peerURLs[i],
 			"--initial-cluster", strings.Join(cluster, ","), "--initial-cluster-state", "new",
 		}}); err != nil {
 			return err
 		}
 	}
-	s.connect = func(_ context.Context, node int) (Conn, error) { return s.connectEtcd(clients[node : node+1]) }
+	s.connect = func(_ context.Context, node int) (Conn, error) { return s.connectEtcd(clientAddrs[node : node+1]) }
 	s.failover = failover{
-		connect: func(context.Context) (Conn, error) { return s.connectEtcd(clients) },
-		leader:  func(ctx context.Context) (int, error) { return s.etcdLeader(ctx, clients) },
+		connect: func(context.Context) (Conn, error) { return s.connectEtcd(clientAddrs) },
+		leader:  func(ctx context.Context) (int, error) { return s.etcdLeader(ctx, clientAddrs) },
 	}
 	return nil
 }
@@ -75,7 +77,7 @@ func (s *System) connectEtcd(endpoints []string) (Conn, error) {
 
 // etcdLeader returns the index of the endpoint that reports itself as leader. It need not look for
 // nodes that lag behind: a node of etcd answers a create once it has applied it, and all before it.
-// So after AwaitCalm every node has caught up.
+// System.AwaitCalm has sent a create to every node before it calls this.
 func (s *System) etcdLeader(ctx context.Context, endpoints []string) (int, error) {
 	client, err := clientv3.New(s.etcdConfig(endpoints))
 	if err != nil {

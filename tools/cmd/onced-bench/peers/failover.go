@@ -12,8 +12,8 @@ type failover struct {
 	// connect returns a connection that knows all nodes, and retries as far as the
 	// system's own client library can.
 	connect func(context.Context) (Conn, error)
-	// leader returns the index of the leader. It returns an error if another node lags
-	// behind although it accepts creates.
+	// leader returns the index of the leader. It returns an error while another node lags
+	// behind: without the leader there would be no majority.
 	leader func(context.Context) (int, error)
 }
 
@@ -26,7 +26,7 @@ func (s *System) AwaitCalm(ctx context.Context) error {
 	if err := s.awaitReady(ctx); err != nil {
 		return err
 	}
-	return s.await(ctx, 0, func(ctx context.Context) error { // an error names node 0
+	return s.await(ctx, 0, func(ctx context.Context) error { // 0 only chooses whose name and log an error shows
 		_, err := s.failover.leader(ctx)
 		return err
 	})

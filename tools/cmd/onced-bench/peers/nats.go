@@ -1,3 +1,5 @@
+// This file runs NATS for the comparison: three nodes of JetStream, with a key-value bucket.
+
 package peers
 
 import (
@@ -23,9 +25,9 @@ func findNATS(ctx context.Context, t Tools) (string, error) {
 
 // startNATS starts three servers. onced is compared with their key-value store, in which only one
 // client can create a key.
-func startNATS(_ context.Context, s *System, file, dir string) error {
+func startNATS(_ context.Context, s *System, binary, dir string) error {
 	const nodes = 3
-	ports, err := freePorts(2 * nodes)
+	ports, err := freePorts(2 * nodes) // first those for clients, then those for routes between the nodes
 	if err != nil {
 		return err
 	}
@@ -44,7 +46,7 @@ func startNATS(_ context.Context, s *System, file, dir string) error {
 		if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
 			return fmt.Errorf("write configuration: %w", err)
 		}
-		if err := s.run(name, dir, program{file: file, stop: syscall.SIGTERM, args: []string{"--config", config}}); err != nil {
+		if err := s.run(name, dir, program{file: binary, stop: syscall.SIGTERM, args: []string{"--config", config}}); err != nil {
 			return err
 		}
 	}
@@ -55,7 +57,7 @@ func startNATS(_ context.Context, s *System, file, dir string) error {
 	s.failover = failover{
 		connect: func(ctx context.Context) (Conn, error) {
 			c, err := connectNATS(ctx, all, nats.MaxReconnects(-1))
-			return persistentNATS{c}, err
+			return retryingNATS{c}, err
 		},
 		leader: func(ctx context.Context) (int, error) { return natsLeader(ctx, all) },
 	}
@@ -109,11 +111,12 @@ func (c natsConn) Create(ctx context.Context, key string, value []byte) ([]byte,
 	return entry.Value(), false, nil
 }
 
-// persistentNATS publishes a new key until a leader accepts it. The bucket's own Create
-// gives up after two retries.
-type persistentNATS struct{ natsConn }
+// retryingNATS is the connection for failover. The bucket's own Create gives up after two retries.
+// This one publishes to the bucket's stream directly, and retries until a leader accepts the key.
+// Expecting the sequence number 0 means that the key must be new.
+type retryingNATS struct{ natsConn }
 
-func (c persistentNATS) Create(ctx context.Context, key string, value []byte) ([]byte, bool, error) {
+func (c retryingNATS) Create(ctx context.Context, key string, value []byte) ([]byte, bool, error) {
 	m := &nats.Msg{Subject: "$KV." + natsBucket + "." + key, Data: value}
 	if _, err := c.stream.PublishMsg(ctx, m, jetstream.WithExpectLastSequencePerSubject(0), jetstream.WithRetryAttempts(math.MaxInt)); err != nil {
 		return nil, false, fmt.Errorf("create key: %w", err)
@@ -146,5 +149,5 @@ func natsLeader(ctx context.Context, urls string) (int, error) {
 	if _, err := fmt.Sscanf(cluster.Leader, "j%d", &leader); err != nil {
 		return 0, fmt.Errorf("%q leads: %w", cluster.Leader, err)
 	}
-	return leader - 1, nil
+	return leader - 1, nil // j1 is node 0
 }

@@ -81,6 +81,7 @@ type Conn interface {
 
 // System is a running peer.
 type System struct {
+	// The peer's start function fills in nodes, connect and failover.
 	hosts    *Hosts // nil on loopback
 	nodes    []*server
 	connect  func(ctx context.Context, node int) (Conn, error)
@@ -97,7 +98,7 @@ func (p Peer) Start(ctx context.Context, program, dir string) (*System, error) {
 // Hosts are network namespaces, one for each node, so that links between nodes can be cut.
 type Hosts struct {
 	IPs   []string
-	Start []func(*exec.Cmd) error
+	Start []func(*exec.Cmd) error // for each node: starts a process in its namespace
 	// Dial connects to a node as a client.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
@@ -178,7 +179,8 @@ func (s *System) awaitReady(ctx context.Context) error {
 	return nil
 }
 
-// await repeats try until it succeeds, a server ends, or 30 s have passed.
+// await repeats try until it succeeds, a server ends, or 30 s have passed. node is the one whose
+// name and log the error shows.
 func (s *System) await(ctx context.Context, node int, try func(context.Context) error) error {
 	limit, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()

@@ -1,3 +1,5 @@
+// This file runs Redis for the comparison: one server, and a client of a few lines.
+
 package peers
 
 import (
@@ -21,12 +23,12 @@ func findRedis(ctx context.Context, t Tools) (string, error) {
 }
 
 // startRedis starts a single Redis. Like onced, it syncs its log before it answers.
-func startRedis(_ context.Context, s *System, file, dir string) error {
+func startRedis(_ context.Context, s *System, binary, dir string) error {
 	ports, err := freePorts(1)
 	if err != nil {
 		return err
 	}
-	if err := s.run("redis", dir, program{file: file, stop: syscall.SIGTERM, args: []string{
+	if err := s.run("redis", dir, program{file: binary, stop: syscall.SIGTERM, args: []string{
 		"--bind", "127.0.0.1", "--port", strconv.Itoa(ports[0]), "--dir", dir,
 		"--appendonly", "yes", "--appendfsync", "always", "--save", "", "--maxclients", "5000",
 	}}); err != nil {

@@ -21,9 +21,9 @@ const (
 type server struct {
 	name    string
 	dir     string
-	log     string // file
+	log     string // path of the file with its output
 	program program
-	launch  func(*exec.Cmd) error
+	launch  func(*exec.Cmd) error // starts the process, here or in a network namespace
 	process *exec.Cmd
 	exited  chan struct{}
 	waitErr error
@@ -114,7 +114,7 @@ func (s *System) Stop() error {
 	}
 	limit := time.NewTimer(stopTimeout)
 	defer limit.Stop()
-	expired := false
+	expired := false // from then on, servers are killed without waiting
 	for _, n := range s.nodes {
 		if !expired {
 			select {
@@ -130,11 +130,11 @@ func (s *System) Stop() error {
 	return errors.Join(errs...)
 }
 
-func (n *server) logTail() []byte { return LastWords(n.log) }
+func (n *server) logTail() []byte { return LogTail(n.log) }
 
-// LastWords returns the last lines of a log for an error message, 2 KiB at most. If it
+// LogTail returns the last lines of a log for an error message, 2 KiB at most. If it
 // cannot read the file it returns that error.
-func LastWords(file string) []byte {
+func LogTail(file string) []byte {
 	tail, err := os.ReadFile(file)
 	if err != nil {
 		return []byte(err.Error())

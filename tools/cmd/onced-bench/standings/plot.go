@@ -1,3 +1,5 @@
+// This file draws the comparison of several systems as one PNG: see WritePlot.
+
 package standings
 
 import (
@@ -18,14 +20,14 @@ var colours = []color.RGBA{
 	{0x00, 0x72, 0xb2, 0xff}, {0xd5, 0x5e, 0x00, 0xff}, {0x00, 0x9e, 0x73, 0xff}, {0xcc, 0x79, 0xa7, 0xff}, {0x80, 0x60, 0x40, 0xff},
 }
 
-// measure is one quantity. It has a column of panels.
-type measure struct {
+// quantity is one of the figures of a Row. It has a column of panels in the plot.
+type quantity struct {
 	label string
-	log   bool // for values of different orders of magnitude, none of them 0
+	log   bool // a logarithmic scale: for values of different orders of magnitude, none of them 0
 	of    func(Row) Spread
 }
 
-var measures = []measure{
+var quantities = []quantity{
 	{"operations/s", false, func(r Row) Spread { return r.PerSecond }},
 	{"times the reference", false, func(r Row) Spread { return r.Ratio }},
 	{"p50, ms", true, func(r Row) Spread { return r.P50 }},
@@ -55,8 +57,8 @@ func WritePlot(w io.Writer, rows []Row) error {
 	var grid [][]*plot.Plot
 	for _, work := range works {
 		var panels []*plot.Plot
-		for _, m := range measures {
-			p, err := panel(rows, work, m, systems, connections)
+		for _, q := range quantities {
+			p, err := panel(rows, work, q, systems, connections)
 			if err != nil {
 				return err
 			}
@@ -72,10 +74,10 @@ func WritePlot(w io.Writer, rows []Row) error {
 
 // drawGrid draws the panels. All rows have the same number.
 func drawGrid(w io.Writer, grid [][]*plot.Plot) error {
-	img := vgimg.New(vg.Length(len(measures))*4.5*vg.Inch, vg.Length(max(1, len(grid)))*4*vg.Inch)
+	img := vgimg.New(vg.Length(len(quantities))*4.5*vg.Inch, vg.Length(max(1, len(grid)))*4*vg.Inch)
 	if len(grid) > 0 {
 		tiles := draw.Tiles{
-			Rows: len(grid), Cols: len(measures), PadX: vg.Points(14), PadY: vg.Points(14),
+			Rows: len(grid), Cols: len(quantities), PadX: vg.Points(14), PadY: vg.Points(14),
 			PadTop: vg.Points(6), PadBottom: vg.Points(4), PadLeft: vg.Points(4), PadRight: vg.Points(10),
 		}
 		for i, canvases := range plot.Align(grid, tiles, draw.New(img)) {
@@ -96,13 +98,13 @@ type points struct {
 
 // panel draws one quantity for one kind of work. The numbers of connections are equally
 // spaced.
-func panel(rows []Row, work string, m measure, systems []string, connections []int) (*plot.Plot, error) {
+func panel(rows []Row, work string, q quantity, systems []string, connections []int) (*plot.Plot, error) {
 	p := plot.New()
-	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = work+": "+m.label, "connections", m.label
+	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = work+": "+q.label, "connections", q.label
 	p.Legend.Top, p.Legend.Left = true, true
 	p.Add(plotter.NewGrid())
 	for i, system := range systems {
-		drawn := pointsOf(rows, work, system, m, connections, 0.04*float64(i)) // so that bars do not hide each other
+		drawn := pointsOf(rows, work, system, q, connections, 0.04*float64(i)) // so that bars do not hide each other
 		if len(drawn.XYs) == 0 {
 			continue
 		}
@@ -124,7 +126,7 @@ func panel(rows []Row, work string, m measure, systems []string, connections []i
 		names = append(names, strconv.Itoa(n))
 	}
 	p.NominalX(names...)
-	if m.log && p.Y.Min > 0 && p.Y.Min < p.Y.Max {
+	if q.log && p.Y.Min > 0 && p.Y.Min < p.Y.Max {
 		p.Y.Scale, p.Y.Tick.Marker = plot.LogScale{}, plot.LogTicks{Prec: -1}
 	} else {
 		p.Y.Min = 0
@@ -133,10 +135,10 @@ func panel(rows []Row, work string, m measure, systems []string, connections []i
 }
 
 // pointsOf returns the points of one system, moved to the right by shift.
-func pointsOf(rows []Row, work, system string, m measure, connections []int, shift float64) (drawn points) {
+func pointsOf(rows []Row, work, system string, q quantity, connections []int, shift float64) (drawn points) {
 	for _, r := range rows {
-		s := m.of(r)
-		if r.Work != work || r.System != system || s.Rounds == 0 || m.log && s.Least <= 0 {
+		s := q.of(r)
+		if r.Work != work || r.System != system || s.Rounds == 0 || q.log && s.Least <= 0 {
 			continue
 		}
 		x := float64(slices.Index(connections, r.Connections)) + shift

@@ -80,44 +80,45 @@ func Summarize(cells []Cell, reference string) []Row {
 	return rows
 }
 
-// rowOf fills in r. It returns false if there are no cells for it.
+// rowOf summarizes the cells that have the system, work and connections of r, and returns r with
+// the figures. It returns false if there are no such cells.
 func rowOf(cells []Cell, reference string, r Row) (Row, bool) {
-	var mine []Cell
+	var own []Cell
 	var ratios []float64
-	base := make(map[int]float64) // by round
+	referenceRate := make(map[int]float64) // by round
 	for _, c := range cells {
 		if c.Work != r.Work || c.Connections != r.Connections {
 			continue
 		}
 		if c.System == reference {
-			base[c.Round] = c.PerSecond
+			referenceRate[c.Round] = c.PerSecond
 		}
 		if c.System == r.System {
-			mine = append(mine, c)
+			own = append(own, c)
 		}
 	}
-	for _, c := range mine {
-		if base[c.Round] > 0 {
-			ratios = append(ratios, c.PerSecond/base[c.Round])
+	for _, c := range own {
+		if referenceRate[c.Round] > 0 {
+			ratios = append(ratios, c.PerSecond/referenceRate[c.Round])
 		}
 	}
-	over := func(value func(Cell) *float64) Spread {
+	spread := func(value func(Cell) *float64) Spread {
 		var values []float64
-		for _, c := range mine {
+		for _, c := range own {
 			if v := value(c); v != nil {
 				values = append(values, *v)
 			}
 		}
 		return SpreadOf(values)
 	}
-	r.PerSecond = over(func(c Cell) *float64 { return &c.PerSecond })
-	r.P50 = over(func(c Cell) *float64 { return &c.P50 })
-	r.P99 = over(func(c Cell) *float64 { return &c.P99 })
-	r.P999 = over(func(c Cell) *float64 { return &c.P999 })
-	r.ServerCPU = over(func(c Cell) *float64 { return c.ServerCPU })
-	r.ClientCPU = over(func(c Cell) *float64 { return c.ClientCPU })
+	r.PerSecond = spread(func(c Cell) *float64 { return &c.PerSecond })
+	r.P50 = spread(func(c Cell) *float64 { return &c.P50 })
+	r.P99 = spread(func(c Cell) *float64 { return &c.P99 })
+	r.P999 = spread(func(c Cell) *float64 { return &c.P999 })
+	r.ServerCPU = spread(func(c Cell) *float64 { return c.ServerCPU })
+	r.ClientCPU = spread(func(c Cell) *float64 { return c.ClientCPU })
 	r.Ratio = SpreadOf(ratios)
-	return r, len(mine) > 0
+	return r, len(own) > 0
 }
 
 // WriteTable writes a line for each row, with the median, minimum and maximum of the
