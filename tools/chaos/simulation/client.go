@@ -62,6 +62,29 @@ type request struct {
 	command *fsm.Command
 }
 
+// toHTTP returns r as a server on host would receive it.
+func (r request) toHTTP(ctx context.Context, host string) (*http.Request, error) {
+	var body []byte
+	if r.body != nil {
+		body, _ = json.Marshal(r.body) // cannot fail: it has only maps and strings
+	}
+	req, err := http.NewRequestWithContext(ctx, r.method, "http://"+host+r.path, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	req.RequestURI = r.path
+	if r.body != nil {
+		req.Header.Set("Content-Type", "application/json")
+	}
+	if r.key != "" {
+		req.Header.Set("Idempotency-Key", r.key)
+	}
+	if r.prefer != "" {
+		req.Header.Set("Prefer", r.prefer)
+	}
+	return req, nil
+}
+
 // keyPath returns the path of a key in the Key API. verb, such as claim, may be empty.
 func keyPath(key, verb string) string {
 	p := "/v1/keys/" + url.PathEscape(key)
@@ -80,24 +103,10 @@ func (w *world) send(h *host, r request) *answer {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), clientTimeout)
 	defer cancel()
-	var body []byte
-	if r.body != nil {
-		body, _ = json.Marshal(r.body) // cannot fail: it has only maps and strings
-	}
-	req, err := http.NewRequestWithContext(ctx, r.method, "http://"+h.name+r.path, bytes.NewReader(body))
+	req, err := r.toHTTP(ctx, h.name)
 	if err != nil {
 		w.violate("the client cannot make a request: %v", err)
 		return nil
-	}
-	req.RequestURI = r.path
-	if r.body != nil {
-		req.Header.Set("Content-Type", "application/json")
-	}
-	if r.key != "" {
-		req.Header.Set("Idempotency-Key", r.key)
-	}
-	if r.prefer != "" {
-		req.Header.Set("Prefer", r.prefer)
 	}
 	rec := &recorder{header: http.Header{}}
 	handled, aborted := make(chan struct{}), false
@@ -127,14 +136,13 @@ func (w *world) send(h *host, r request) *answer {
 	case <-ctx.Done():
 		return nil
 	}
-	select {
-	case <-proc.dead: // it died before the answer could be sent
-		return nil
-	default:
-	}
-	if aborted {
+	if isClosed(proc.dead) || aborted { // the answer would not have left the node
 		return nil
 	}
+	return w.parseAnswer(rec)
+}
+
+func (w *world) parseAnswer(rec *recorder) *answer {
 	a := &answer{status: rec.status, header: rec.header, body: rec.body.Bytes(), replayed: rec.header.Get("Idempotent-Replayed") == "true"}
 	if strings.HasPrefix(a.header.Get("Content-Type"), "application/problem+json") {
 		var problem struct {

@@ -3,9 +3,7 @@ package simulation
 import (
 	"errors"
 	"io"
-	"io/fs"
 	"maps"
-	"path"
 	"slices"
 	"sync"
 	"time"
@@ -53,7 +51,7 @@ type trouble struct {
 var errDisk = errors.New("input/output error")
 
 func newDisk(d *dice) *disk {
-	return &disk{dice: d, mark: nil, stable: map[string][]byte{}, files: map[string][]byte{}, stores: map[string]*store{}}
+	return &disk{dice: d, stable: map[string][]byte{}, files: map[string][]byte{}, stores: map[string]*store{}}
 }
 
 // entries is raft's log. It has no gaps.
@@ -121,6 +119,16 @@ func (d *disk) setTrouble(change func(*trouble)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	change(&d.trouble)
+}
+
+// heal ends the fault of the disk.
+func (d *disk) heal() {
+	d.setTrouble(func(t *trouble) {
+		if t.stallEnded != nil && !isClosed(t.stallEnded) {
+			close(t.stallEnded)
+		}
+		*t = (trouble{})
+	})
 }
 
 // Save implements peer.Keeper. It stores the node's identity.
@@ -211,36 +219,4 @@ func (s stable) Get(key []byte) ([]byte, error) {
 		return nil, errNotFound
 	}
 	return slices.Clone(value), nil
-}
-
-// nameIn returns the last element of a path, and whether the path is directly in dir.
-func nameIn(dir, file string) (string, bool) { return path.Base(file), path.Dir(file) == dir }
-
-// names returns the sorted names of everything in dir.
-func (d *disk) names(dir string) []string {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	var names []string
-	for file := range d.files {
-		if name, in := nameIn(dir, file); in {
-			names = append(names, name)
-		}
-	}
-	for file := range d.stores {
-		if name, in := nameIn(dir, file); in {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
-}
-
-func (d *disk) readFile(file string) ([]byte, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	data, ok := d.files[file]
-	if !ok {
-		return nil, fs.ErrNotExist
-	}
-	return slices.Clone(data), nil
 }

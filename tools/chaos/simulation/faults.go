@@ -6,13 +6,8 @@ package simulation
 import (
 	"context"
 	"fmt"
-	"net/http"
-	"slices"
-	"strings"
 	"sync"
 	"time"
-
-	"github.com/onced/onced/cluster"
 )
 
 // kind is one kind of fault. inject starts it, holds it for a while and heals it before
@@ -155,71 +150,71 @@ func (l *lane) wrongClock(f *Fault, h *host, ahead time.Duration, rate float64) 
 
 // linkFaults are the faults of links and clocks.
 var linkFaults = []kind{
-	{"isolate", 10, func(l *lane, f *Fault) {
+	{name: "isolate", weight: 10, inject: func(l *lane, f *Fault) {
 		h := l.pickHost()
 		f.Target = h.name
 		l.cut(&rule{from: h.name, cut: true, fault: f}, &rule{to: h.name, cut: true, fault: f})
-	}, false},
-	{"deafen", 6, func(l *lane, f *Fault) {
+	}},
+	{name: "deafen", weight: 6, inject: func(l *lane, f *Fault) {
 		h := l.pickHost()
 		f.Target = h.name
 		l.cut(&rule{to: h.name, cut: true, fault: f})
-	}, false},
-	{"mute", 6, func(l *lane, f *Fault) {
+	}},
+	{name: "mute", weight: 6, inject: func(l *lane, f *Fault) {
 		h := l.pickHost()
 		f.Target = h.name
 		l.cut(&rule{from: h.name, cut: true, fault: f})
-	}, false},
-	{"cut-link", 8, func(l *lane, f *Fault) {
+	}},
+	{name: "cut-link", weight: 8, inject: func(l *lane, f *Fault) {
 		a, b := l.twoHosts()
 		f.Target = a + "-" + b
 		l.cut(&rule{from: a, to: b, cut: true, fault: f}, &rule{from: b, to: a, cut: true, fault: f})
-	}, false},
-	{"close-port", 6, func(l *lane, f *Fault) {
+	}},
+	{name: "close-port", weight: 6, absent: true, inject: func(l *lane, f *Fault) {
 		f.Target = l.pickHost().name
 		defer l.net.closePort("", f.Target, f)()
 		l.hold(50*time.Millisecond, 2500*time.Millisecond)
-	}, true},
-	{"delay", 10, func(l *lane, f *Fault) {
+	}},
+	{name: "delay", weight: 10, inject: func(l *lane, f *Fault) {
 		l.applyRules(100*time.Millisecond, time.Second, &rule{maxDelay: l.dice.between(5*time.Millisecond, maxFaultDelay), fault: f})
-	}, false},
-	{"delay-link", 8, func(l *lane, f *Fault) {
+	}},
+	{name: "delay-link", weight: 8, inject: func(l *lane, f *Fault) {
 		a, b := l.twoHosts()
 		f.Target = a + ">" + b
 		l.applyRules(100*time.Millisecond, time.Second, &rule{from: a, to: b, maxDelay: l.dice.between(5*time.Millisecond, maxFaultDelay), fault: f})
-	}, false},
-	{"lose", 10, func(l *lane, f *Fault) {
+	}},
+	{name: "lose", weight: 10, inject: func(l *lane, f *Fault) {
 		l.applyRules(100*time.Millisecond, time.Second, &rule{lose: 0.02 + 0.3*l.dice.float(), fault: f})
-	}, false},
-	{"double", 10, func(l *lane, f *Fault) {
+	}},
+	{name: "double", weight: 10, inject: func(l *lane, f *Fault) {
 		l.applyRules(100*time.Millisecond, time.Second, &rule{double: 0.5, maxDelay: 20 * time.Millisecond, fault: f})
-	}, false},
-	{"spoil", 6, func(l *lane, f *Fault) {
+	}},
+	{name: "spoil", weight: 6, inject: func(l *lane, f *Fault) {
 		l.applyRules(100*time.Millisecond, 500*time.Millisecond, &rule{spoil: 0.3, fault: f})
-	}, false},
-	{"reset", 10, func(l *lane, f *Fault) {
+	}},
+	{name: "reset", weight: 10, inject: func(l *lane, f *Fault) {
 		a, b := l.twoHosts()
 		f.Target = a + "-" + b
 		f.effects.Add(int64(l.net.reset(func(from, to string) bool { return from == a && to == b || from == b && to == a })))
-	}, false},
-	{"clock-step", 8, func(l *lane, f *Fault) {
+	}},
+	{name: "clock-step", weight: 8, inject: func(l *lane, f *Fault) {
 		h := l.wrongClockHost()
 		by := []time.Duration{-time.Hour, -time.Second, time.Second, time.Hour, 25 * time.Hour}[l.dice.below(5)]
 		l.wrongClock(f, h, by, 0)
-	}, false},
-	{"clock-drift", 5, func(l *lane, f *Fault) {
+	}},
+	{name: "clock-drift", weight: 5, inject: func(l *lane, f *Fault) {
 		h := l.wrongClockHost()
 		l.wrongClock(f, h, 0, 2*l.dice.float()-1)
-	}, false},
+	}},
 }
 
 // nodeFaults are the faults of processes, disks and membership.
 var nodeFaults = []kind{
-	{"kill", 14, func(l *lane, f *Fault) { l.crashAndRestart(f, false, l.pickHost()) }, true},
-	{"power-cut", 12, func(l *lane, f *Fault) { l.crashAndRestart(f, true, l.pickHost()) }, true},
-	{"kill-all", 3, func(l *lane, f *Fault) { l.crashAndRestart(f, false, l.all()...) }, true},
-	{"power-cut-all", 5, func(l *lane, f *Fault) { l.crashAndRestart(f, true, l.all()...) }, true},
-	{"stop", 6, func(l *lane, f *Fault) {
+	{name: "kill", weight: 14, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, false, l.pickHost()) }},
+	{name: "power-cut", weight: 12, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, true, l.pickHost()) }},
+	{name: "kill-all", weight: 3, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, false, l.all()...) }},
+	{name: "power-cut-all", weight: 5, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, true, l.all()...) }},
+	{name: "stop", weight: 6, absent: true, inject: func(l *lane, f *Fault) {
 		h := l.pickHost()
 		f.Target = h.name
 		if h.up() == nil {
@@ -231,21 +226,21 @@ var nodeFaults = []kind{
 		}
 		l.hold(0, time.Second)
 		l.restart(h)
-	}, true},
-	{"stall-disk", 12, func(l *lane, f *Fault) {
+	}},
+	{name: "stall-disk", weight: 12, absent: true, inject: func(l *lane, f *Fault) {
 		l.onDisk(f, func(t *trouble) { t.stall, t.stallEnded = f, make(chan struct{}) }, 100*time.Millisecond, 3*time.Second)
-	}, true},
-	{"slow-disk", 10, func(l *lane, f *Fault) {
+	}},
+	{name: "slow-disk", weight: 10, inject: func(l *lane, f *Fault) {
 		l.onDisk(f, func(t *trouble) { t.randomDelay, t.delayFault = 60*time.Millisecond, f }, 100*time.Millisecond, time.Second)
-	}, false},
-	{"slow-disks", 4, func(l *lane, f *Fault) {
+	}},
+	{name: "slow-disks", weight: 4, absent: true, inject: func(l *lane, f *Fault) {
 		delay := l.dice.between(100*time.Millisecond, time.Second)
 		f.Target = "all by " + delay.String()
 		heal := l.slowDisks(delay, f, l.all()...)
 		l.hold(500*time.Millisecond, 3*time.Second)
 		heal()
-	}, true},
-	{"slow-load", 6, func(l *lane, f *Fault) {
+	}},
+	{name: "slow-load", weight: 6, absent: true, inject: func(l *lane, f *Fault) {
 		h, load := l.pickHost(), l.dice.between(100*time.Millisecond, 4*time.Second)
 		f.Target = h.name
 		h.kill()
@@ -254,12 +249,12 @@ var nodeFaults = []kind{
 		}
 		f.noteEffect()
 		l.hold(0, load) // the next fault may come while it loads
-	}, true},
-	{"fail-disk", 8, func(l *lane, f *Fault) {
+	}},
+	{name: "fail-disk", weight: 8, absent: true, inject: func(l *lane, f *Fault) {
 		h := l.onDisk(f, func(t *trouble) { t.failing = f }, 100*time.Millisecond, 600*time.Millisecond)
 		l.restart(h)
-	}, true},
-	{"transfer", 10, func(l *lane, f *Fault) {
+	}},
+	{name: "transfer", weight: 10, inject: func(l *lane, f *Fault) {
 		h := l.pickHost()
 		before := l.raftChecks.leading()
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
@@ -270,9 +265,9 @@ var nodeFaults = []kind{
 		if f.Target = l.raftChecks.leading(); f.Target != before {
 			f.noteEffect()
 		}
-	}, false},
-	{"lose-disk", 2, func(l *lane, f *Fault) { l.replace(f, func(*host) { f.noteEffect() }) }, true},
-	{"rot", 3, func(l *lane, f *Fault) { l.replace(f, nil) }, true},
+	}},
+	{name: "lose-disk", weight: 2, absent: true, inject: func(l *lane, f *Fault) { l.replace(f, l.loseDisk) }},
+	{name: "rot", weight: 3, absent: true, inject: func(l *lane, f *Fault) { l.replace(f, l.rotDisk) }},
 }
 
 // crashAndRestart kills processes, or cuts their power, and restarts them after a while.
@@ -332,157 +327,4 @@ func (w *world) slowDisks(delay time.Duration, f *Fault, hosts ...*host) (heal f
 			d.heal()
 		}
 	}
-}
-
-// heal ends the fault of the disk.
-func (d *disk) heal() {
-	d.setTrouble(func(t *trouble) {
-		if t.stallEnded != nil && !isClosed(t.stallEnded) {
-			close(t.stallEnded)
-		}
-		*t = (trouble{})
-	})
-}
-
-const adminTimeout = 40 * time.Second
-
-// replace gives a host an empty disk, restarts its node, and then calls lose. If lose is nil,
-// replace flips a bit in the log on the old disk instead. A node with an empty disk must not become
-// ready, and one with a damaged disk must never serve the damaged entry. At the end the node is
-// removed, and a host with a new name and an empty disk takes its place.
-func (l *lane) replace(f *Fault, lose func(*host)) {
-	place := l.dice.below(nodes)
-	old := l.host(place)
-	f.Target = old.name
-	if !l.awaitStableCluster() {
-		return
-	}
-	old.kill()
-	if lose == nil {
-		if !old.disk.flipBitInLog() {
-			l.restart(old)
-			return
-		}
-		l.mu.Lock()
-		l.damagedDisks[old.name] = true
-		l.mu.Unlock()
-		if err := old.start(); err == nil {
-			// The damaged entry may be older than the last snapshot, or may be noticed
-			// only when it is read. It must never be served.
-			l.hold(200*time.Millisecond, time.Second)
-		} else {
-			f.noteEffect()
-			l.trace.add("%v", err)
-		}
-	} else {
-		old.disk = newDisk(old.disk.dice)
-		if err := old.start(); err != nil {
-			l.violate("%v", err)
-			return
-		}
-		l.hold(500*time.Millisecond, 2*time.Second)
-		if p := old.up(); p != nil {
-			if err := p.node.Ready(); err == nil {
-				l.violate("%s lost its disk, and serves", old.name)
-			}
-		}
-		lose(old)
-	}
-	old.kill()
-	l.takePlace(place, old)
-}
-
-// awaitStableCluster waits until every node has applied the same list of nodes, and all vote. It
-// returns false if that takes too long. Only then may a disk be lost permanently: before
-// that, the lost node may be the only one that knows the last change of that list, or one
-// of only two voters.
-func (l *lane) awaitStableCluster() bool {
-	for range 100 {
-		if l.allReady() && l.sameNodeLists() && l.allVote() {
-			return true
-		}
-		time.Sleep(50 * time.Millisecond)
-	}
-	return false
-}
-
-// sameNodeLists reports whether every node lists exactly the current hosts, in the same order.
-func (l *lane) sameNodeLists() bool {
-	first := ""
-	for _, h := range l.all() {
-		p := h.up()
-		if p == nil {
-			return false
-		}
-		names := ""
-		for _, m := range p.node.Meta().Nodes {
-			names += m.Id + " "
-		}
-		if first == "" {
-			first = names
-		}
-		if names != first {
-			return false
-		}
-	}
-	for _, h := range l.all() {
-		if !strings.Contains(first, h.name+" ") {
-			return false
-		}
-	}
-	return strings.Count(first, " ") == nodes
-}
-
-// allVote reports whether every node sees a cluster of the full size, with only voters.
-func (l *lane) allVote() bool {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	for _, h := range l.all() {
-		p := h.up()
-		if p == nil {
-			return false
-		}
-		status, err := p.node.Status(ctx)
-		if err != nil || len(status.Nodes) != nodes || slices.ContainsFunc(status.Nodes, func(s cluster.NodeStatus) bool { return !s.Voter }) {
-			return false
-		}
-	}
-	return true
-}
-
-// takePlace removes old from the cluster and adds a new host at its position.
-func (l *lane) takePlace(place int, old *host) {
-	others := []*host{l.host((place + 1) % nodes), l.host((place + 2) % nodes)}
-	l.mu.Lock()
-	next := l.newHost(others[0].addr)
-	l.mu.Unlock()
-	if err := next.start(); err != nil {
-		l.violate("%v", err)
-		return
-	}
-	l.admin("remove "+old.name, others, request{method: http.MethodDelete, path: "/v1/cluster/nodes/" + old.name}, 200, 204, 404)
-	l.admin("add "+next.name, others, request{method: http.MethodPost, path: "/v1/cluster/nodes",
-		body: map[string]any{"id": next.name, "raft_addr": next.addr, "voter": true}}, 200, 201, 204)
-	l.mu.Lock()
-	l.hosts[place] = next
-	l.mu.Unlock()
-	l.trace.add("%s takes the place of %s", next.name, old.name)
-}
-
-// admin sends an operator's request to the hosts in turn, until one answers with a status in
-// success. After adminTimeout it reports a violation.
-func (l *lane) admin(what string, hosts []*host, r request, success ...int) {
-	lastAnswer := ""
-	for startedAt, i := time.Now(), 0; time.Since(startedAt) < adminTimeout; i++ {
-		if a := l.send(hosts[i%len(hosts)], r); a != nil {
-			for _, status := range success {
-				if a.status == status {
-					return
-				}
-			}
-			lastAnswer = fmt.Sprintf("%d %s", a.status, a.body)
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
-	l.violate("%s: not done in %v: %s", what, adminTimeout, lastAnswer)
 }

@@ -120,7 +120,7 @@ func (c *call) history(id uint64) *history.Call {
 	out := &history.Call{
 		ID: id, Client: c.client, Node: c.node, Kind: historyKinds[c.verb], Key: c.key, Fingerprint: c.variant, AttemptID: c.attempt,
 		Lease: history.Span(c.lease), TTL: history.Span(c.ttl), Fence: c.fence, Sent: digest(c.sent),
-		Begin: history.Span(c.begin), End: history.Span(c.end), Final: c.client == clients, Purchase: c.purchase, Allow: c.allow,
+		Begin: history.Span(c.begin), End: history.Span(c.end), Final: c.client == readBackClient, Purchase: c.purchase, Allow: c.allow,
 	}
 	switch c.verb {
 	case "claim":

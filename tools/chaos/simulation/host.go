@@ -4,21 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
-	"net"
 	"net/http"
 	"sync"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/raft"
-
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster"
-	"github.com/onced/onced/cluster/logstore"
-	"github.com/onced/onced/cluster/peer"
-	"github.com/onced/onced/cluster/raftfix"
-	"github.com/onced/onced/cluster/state"
 )
 
 // host is a simulated machine: a disk, a clock, and the process that runs on it.
@@ -82,67 +73,6 @@ func (c *wallClock) set(ahead time.Duration, rate float64, f *Fault) {
 	c.ahead, c.rate, c.since, c.fault = ahead, rate, time.Now(), f
 }
 
-// platform implements cluster.Platform, through which a node reaches its disk and the network. It
-// gives the node of one process the simulated ones.
-type platform struct {
-	*disk
-	process *process
-}
-
-var _ cluster.Platform = platform{}
-
-// Dir implements cluster.Platform.
-func (pl platform) Dir(nodeID string) (*peer.Dir, error) {
-	pl.mu.Lock()
-	saved := pl.identity
-	pl.mu.Unlock()
-	return peer.NewDir(pl.process.host.name, nodeID, saved, pl.disk)
-}
-
-// State implements cluster.Platform.
-func (pl platform) State(o state.Options) (*state.State, error) {
-	o.Disk = stores{pl.disk}
-	return state.Open("state", o)
-}
-
-// Log implements cluster.Platform.
-func (pl platform) Log(o logstore.Options) (*logstore.Store, error) {
-	onStore := func(e *raft.Log) { // raftChecks compares what the hosts have stored
-		if !isClosed(pl.process.dead) {
-			pl.process.host.world.raftChecks.stored(pl.process.host.name, e)
-		}
-	}
-	return logstore.New(logStore{pl.disk, onStore}, markFile{pl.disk}, o)
-}
-
-// Stable implements cluster.Platform.
-func (pl platform) Stable() (cluster.StableStore, error) { return stable{pl.disk}, nil }
-
-// DiskFree implements cluster.Platform.
-func (pl platform) DiskFree() *int64 { return nil }
-
-// Listen implements cluster.Platform.
-func (pl platform) Listen() func(string) (net.Listener, error) {
-	return func(addr string) (net.Listener, error) {
-		p := pl.process
-		p.port = p.host.world.net.listen(p.host.name, addr, p.dead)
-		return p.port, nil
-	}
-}
-
-// Dial implements cluster.Platform.
-func (pl platform) Dial() func(context.Context, string) (net.Conn, error) {
-	return func(ctx context.Context, addr string) (net.Conn, error) {
-		p := pl.process
-		return p.host.world.net.dial(ctx, p.host.name, addr, p.dead)
-	}
-}
-
-// RaftTransport implements cluster.Platform.
-func (pl platform) RaftTransport(layer raft.StreamLayer, _ hclog.Logger) raftfix.Carrier {
-	return newRaftTransport(pl.process.host, pl.process.port, layer)
-}
-
 // start starts a process on the host's disk, unless one is up. Only one goroutine at a time may
 // call it.
 //
@@ -179,12 +109,12 @@ func (h *host) startLoading(extra time.Duration) error {
 	}
 	proc.node = node
 	proc.handler = api.New(api.Config{
-		Cluster: w.plantedBug.wrap(node), Unique: []string{"email"}, TTL: longTTL, Log: w.log, NewID: w.newID,
+		Cluster: w.o.Plant.wrap(node), Unique: []string{"email"}, TTL: longTTL, Log: w.log, NewID: w.newID,
 	})
 	h.mu.Lock()
 	h.process = proc
 	h.mu.Unlock()
-	w.running.Go(func() { proc.watch() })
+	w.running.Go(proc.watch)
 	return nil
 }
 
@@ -215,13 +145,12 @@ func (h *host) crash(powerCut bool) (died bool, lost, broken int) {
 	if p == nil {
 		return false, 0, 0
 	}
-	lost, broken, died = p.die(powerCut)
-	return died, lost, broken
+	return p.die(powerCut)
 }
 
 // die cuts a process off from its disk, its port and its connections at this instant. Its node is
 // then closed in the background. Only the first call has an effect, and returns died = true.
-func (p *process) die(powerCut bool) (lost, broken int, died bool) {
+func (p *process) die(powerCut bool) (died bool, lost, broken int) {
 	p.dying.Do(func() {
 		died = true
 		h := p.host
@@ -241,7 +170,7 @@ func (p *process) die(powerCut bool) (lost, broken int, died bool) {
 			p.close()
 		})
 	})
-	return lost, broken, died
+	return died, lost, broken
 }
 
 // admitRequest counts a new request. It returns false if the process takes no more.
@@ -275,5 +204,3 @@ func (h *host) stop() error {
 
 // close closes the node and waits for its goroutines.
 func (p *process) close() { p.closing.Do(func() { _ = p.node.Close() }) }
-
-func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }

@@ -136,7 +136,6 @@ type grant struct {
 	*call
 	leaseEnd time.Duration // the earliest time at which its lease may end
 	ended    time.Duration // the earliest time at which its holder may have ended it, or never
-	failed   bool          // it was ended by fail, which keeps the record
 }
 
 const never = time.Duration(1<<63 - 1)
@@ -145,7 +144,7 @@ const never = time.Duration(1<<63 - 1)
 func grants(calls []*call) (all []*grant) {
 	byFence := map[uint64]*grant{}
 	for _, c := range calls {
-		if c.verb == "claim" && c.ok() && c.answer.status == 201 {
+		if c.granted() {
 			g := byFence[c.record.Fence]
 			if g == nil {
 				g = &grant{call: c, ended: never}
@@ -163,12 +162,8 @@ func grants(calls []*call) (all []*grant) {
 		switch {
 		case c.verb == "renew" && c.ok():
 			g.leaseEnd = max(g.leaseEnd, c.begin+c.lease)
-		case c.verb == "fail" && c.begin < g.ended:
-			g.ended, g.failed = c.begin, true
-		case (c.verb == "complete" || c.verb == "release") && c.begin < g.ended:
-			g.ended, g.failed = c.begin, false
-		case c.verb == "complete" || c.verb == "release":
-			g.failed = false
+		case c.verb == "complete" || c.verb == "release" || c.verb == "fail":
+			g.ended = min(g.ended, c.begin)
 		}
 	}
 	slices.SortFunc(all, func(a, b *grant) int { return cmp.Compare(a.record.Fence, b.record.Fence) })
@@ -188,31 +183,33 @@ func earliestGrant(calls []*call, c *call) time.Duration {
 	return first
 }
 
-// judgeGrants checks that a claim is granted only after the lease of the one before has ended,
-// unless the holder has ended that claim itself. With the policy block, the record must have
-// expired, too.
+// judgeGrants checks that no two attempts get the same fence. It also checks that a claim is granted
+// only after the lease of the one before has ended, unless the holder has ended that claim itself.
+// With the policy block, the record must have expired, too.
 func (w *world) judgeGrants(key string, calls []*call) {
 	all := grants(calls)
 	for _, c := range calls {
-		if c.verb == "claim" && c.ok() && c.answer.status == 201 && !c.record.Repeated {
-			for _, g := range all {
-				if g.record.Fence == c.record.Fence && g.call != c && !g.record.Repeated && (c.attempt == "" || c.attempt != g.attempt) {
-					w.violate("one fence for two: %v; %v", g.call, c)
-				}
+		if !c.granted() || c.record.Repeated {
+			continue
+		}
+		for _, g := range all {
+			sameAttempt := g.call == c || c.attempt != "" && c.attempt == g.attempt
+			if g.record.Fence == c.record.Fence && !g.record.Repeated && !sameAttempt {
+				w.violate("one fence for two: %v; %v", g.call, c)
 			}
 		}
 	}
-	for i, g := range all {
-		if i+1 == len(all) {
-			break
-		}
-		next := all[i+1]
+	for i := 1; i < len(all); i++ {
+		g, next := all[i-1], all[i]
 		if g.ended < next.end {
 			continue // its holder has ended it, or tried to
 		}
-		tooSoon, blocked := next.end < g.leaseEnd-earlyMargin, g.block && next.end < g.leaseEnd+g.ttl-earlyMargin
+		tooSoon := next.end < g.leaseEnd-earlyMargin
+		blocked := g.block && next.end < g.leaseEnd+g.ttl-earlyMargin
+		// A jump of cluster time can end a lease or a short ttl early, but not longTTL.
+		excusable := tooSoon || blocked && g.ttl < longTTL
 		switch {
-		case (tooSoon || blocked && g.ttl < longTTL) && w.timeMayStandStill(span{g.begin, next.end}):
+		case excusable && w.timeMayStandStill(span{g.begin, next.end}):
 			w.excused++
 		case tooSoon:
 			w.violate("%s was granted again before its lease ended at %.6f: %v; %v", key, g.leaseEnd.Seconds(), g.call, next.call)
@@ -273,7 +270,10 @@ func (w *world) judgeResponses(key string, calls []*call) {
 			w.violate("a response that nobody sent: %v", c)
 			continue
 		}
-		sightings = append(sightings, sighting{body, sender.begin, c.end, sender.begin + sender.ttl - earlyMargin, sender.ttl < longTTL, c})
+		sightings = append(sightings, sighting{
+			body: body, sentAt: sender.begin, from: c.end, till: sender.begin + sender.ttl - earlyMargin,
+			short: sender.ttl < longTTL, call: c,
+		})
 	}
 	slices.SortStableFunc(sightings, func(a, b sighting) int { return cmp.Compare(a.from, b.from) })
 	for _, c := range calls {
@@ -321,7 +321,7 @@ func (c *call) agrees(body string, fence uint64) bool {
 func (w *world) judgeFences() {
 	var all []*call
 	for _, c := range w.calls {
-		if c.verb == "claim" && c.ok() && c.answer.status == 201 && !c.record.Repeated {
+		if c.granted() && !c.record.Repeated {
 			all = append(all, c)
 		}
 	}

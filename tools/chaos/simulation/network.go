@@ -1,55 +1,11 @@
 package simulation
 
 import (
-	"math/rand/v2"
+	"cmp"
+	"slices"
 	"sync"
 	"time"
 )
-
-// dice is the source of all random numbers, seeded. Goroutines may share it: under
-// WebAssembly they draw in the same order in every run.
-type dice struct {
-	mu sync.Mutex
-	r  *rand.Rand
-}
-
-func newDice(seed, stream uint64) *dice { return &dice{r: rand.New(rand.NewPCG(seed, stream))} }
-
-func (d *dice) float() float64 {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.r.Float64()
-}
-
-func (d *dice) happens(p float64) bool { return p > 0 && d.float() < p }
-
-func (d *dice) below(n int) int {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.r.IntN(n)
-}
-
-// between returns a random duration in [low, high).
-func (d *dice) between(low, high time.Duration) time.Duration {
-	return low + time.Duration(d.float()*float64(high-low))
-}
-
-// rule is what a fault does to traffic from one host to another. An empty name means any
-// host.
-type rule struct {
-	from, to string
-	cut      bool          // nothing gets through
-	closes   bool          // each connection that is dialled this way is accepted and closed, as by a proxy
-	maxDelay time.Duration // longest extra delay
-	lose     float64       // share of raft's messages that are lost
-	double   float64       // share of them that arrive twice
-	spoil    float64       // share of them with a flipped bit in an entry
-	fault    *Fault        // counts the effects
-}
-
-func (r *rule) matches(from, to string) bool {
-	return (r.from == "" || r.from == from) && (r.to == "" || r.to == to)
-}
 
 // network is the simulated network between the hosts. A fault adds rules to it, and removes them
 // when it heals. Connections (stream.go) and raft's messages (transport.go) ask it what the current
@@ -72,6 +28,23 @@ func newNetwork(d *dice) *network {
 	return &network{dice: d, changed: make(chan struct{}), ports: map[string]*port{}, conns: map[*pipe]struct{}{}}
 }
 
+// rule is what a fault does to traffic from one host to another. An empty name means any
+// host.
+type rule struct {
+	from, to string
+	cut      bool          // nothing gets through
+	closes   bool          // each connection that is dialled this way is accepted and closed, as by a proxy
+	maxDelay time.Duration // longest extra delay
+	lose     float64       // share of raft's messages that are lost
+	double   float64       // share of them that arrive twice
+	spoil    float64       // share of them with a flipped bit in an entry
+	fault    *Fault        // counts the effects
+}
+
+func (r *rule) matches(from, to string) bool {
+	return (r.from == "" || r.from == from) && (r.to == "" || r.to == to)
+}
+
 // add adds rules and returns what removes them.
 func (n *network) add(rules ...*rule) (remove func()) {
 	n.mu.Lock()
@@ -81,17 +54,7 @@ func (n *network) add(rules ...*rule) (remove func()) {
 	return func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		kept := n.rules[:0:0]
-		for _, r := range n.rules {
-			ended := false
-			for _, e := range rules {
-				ended = ended || r == e
-			}
-			if !ended {
-				kept = append(kept, r)
-			}
-		}
-		n.rules = kept
+		n.rules = slices.DeleteFunc(n.rules, func(r *rule) bool { return slices.Contains(rules, r) })
 		n.changeLocked()
 	}
 }
@@ -102,31 +65,38 @@ func (n *network) changeLocked() {
 	n.changed = make(chan struct{})
 }
 
-// isCut reports whether all traffic from one host to another is dropped. The channel is
-// closed when the rules change.
-func (n *network) isCut(from, to string) (bool, <-chan struct{}) {
+// findRule returns the first rule from one host to another for which wanted is true, or nil.
+// changed is closed when the rules change.
+func (n *network) findRule(from, to string, wanted func(*rule) bool) (found *rule, changed <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, r := range n.rules {
-		if r.cut && r.matches(from, to) {
-			r.fault.noteEffect()
-			return true, n.changed
+		if wanted(r) && r.matches(from, to) {
+			return r, n.changed
 		}
 	}
-	return false, n.changed
+	return nil, n.changed
+}
+
+func (r *rule) cuts() bool { return r.cut }
+
+// isCut reports whether all traffic from one host to another is dropped, and counts that as an
+// effect of the fault. The channel is closed when the rules change.
+func (n *network) isCut(from, to string) (bool, <-chan struct{}) {
+	r, changed := n.findRule(from, to, (*rule).cuts)
+	if r != nil {
+		r.fault.noteEffect()
+	}
+	return r != nil, changed
 }
 
 // isClosing reports whether the connections that one host dials to another are closed at once.
 func (n *network) isClosing(from, to string) bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, r := range n.rules {
-		if r.closes && r.matches(from, to) {
-			r.fault.noteEffect()
-			return true
-		}
+	r, _ := n.findRule(from, to, func(r *rule) bool { return r.closes })
+	if r != nil {
+		r.fault.noteEffect()
 	}
-	return false
+	return r != nil
 }
 
 // closePort ends the connections dialled from one host ("": any) to another, and closes new ones
@@ -180,12 +150,8 @@ func (n *network) fate(from, to string) fate {
 
 // spoiler returns the fault that flips bits between two hosts.
 func (n *network) spoiler(from, to string) *Fault {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, r := range n.rules {
-		if r.spoil > 0 && r.matches(from, to) {
-			return r.fault
-		}
+	if r, _ := n.findRule(from, to, func(r *rule) bool { return r.spoil > 0 }); r != nil {
+		return r.fault
 	}
 	return nil
 }
@@ -204,7 +170,7 @@ func (n *network) resetPipes(broken func(*pipe) bool) int {
 		}
 	}
 	n.mu.Unlock()
-	sortPipes(all)
+	slices.SortFunc(all, func(a, b *pipe) int { return cmp.Compare(a.serial, b.serial) }) // the same order in every run
 	for _, c := range all {
 		c.kill()
 	}

@@ -32,15 +32,13 @@ const (
 // Plants are all bugs.
 var Plants = []Plant{LyingDisk, EarlyAnswer, AnyFence, NewIdentity, ShortLease, StaleRead}
 
-type planted struct{ bug Plant }
-
 // wrap puts the bug between the HTTP handlers and the node. LyingDisk is in the disk instead.
-func (p planted) wrap(n *cluster.Node) api.Cluster {
-	switch p.bug {
+func (p Plant) wrap(n *cluster.Node) api.Cluster {
+	switch p {
 	case EarlyAnswer, AnyFence, StaleRead:
-		return buggyWrites{n, p.bug}
+		return buggyWrites{n, p}
 	case NewIdentity, ShortLease:
-		return buggyBegin{n, p.bug}
+		return buggyBegin{n, p}
 	}
 	return n
 }

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"path"
 	"slices"
 	"time"
 
@@ -25,8 +27,24 @@ var _ state.Disk = stores{}
 // MakeDir implements state.Disk: directories are only names here.
 func (s stores) MakeDir(string) error { return nil }
 
-// Names implements state.Disk.
-func (s stores) Names(dir string) ([]string, error) { return s.names(dir), nil }
+// Names implements state.Disk. It returns the sorted names of everything in dir.
+func (s stores) Names(dir string) ([]string, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var names []string
+	for file := range s.files {
+		if path.Dir(file) == dir {
+			names = append(names, path.Base(file))
+		}
+	}
+	for file := range s.stores {
+		if path.Dir(file) == dir {
+			names = append(names, path.Base(file))
+		}
+	}
+	slices.Sort(names)
+	return names, nil
+}
 
 // Remove implements state.Disk.
 func (s stores) Remove(path string) error {
@@ -38,7 +56,15 @@ func (s stores) Remove(path string) error {
 }
 
 // ReadFile implements state.Disk.
-func (s stores) ReadFile(path string) ([]byte, error) { return s.readFile(path) }
+func (s stores) ReadFile(file string) ([]byte, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	data, ok := s.files[file]
+	if !ok {
+		return nil, fs.ErrNotExist
+	}
+	return slices.Clone(data), nil
+}
 
 // WriteFile implements state.Disk.
 func (s stores) WriteFile(path string, data []byte) error {

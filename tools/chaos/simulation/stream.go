@@ -5,7 +5,6 @@
 package simulation
 
 import (
-	"cmp"
 	"context"
 	"io"
 	"net"
@@ -166,10 +165,6 @@ func (n *network) pipe(from, to string) (near, far *pipe) {
 	return near, far
 }
 
-func sortPipes(all []*pipe) {
-	slices.SortFunc(all, func(a, b *pipe) int { return cmp.Compare(a.serial, b.serial) })
-}
-
 func (c *pipe) signal() {
 	select {
 	case c.wake <- struct{}{}:
@@ -203,7 +198,8 @@ func (c *pipe) Read(b []byte) (int, error) {
 // readable returns how long to wait before looking again: 0 if there is something to read. changed
 // is closed when a link is cut or healed.
 func (c *pipe) readable() (wait time.Duration, changed <-chan struct{}, err error) {
-	cut, changed := c.net.isCutQuietly(c.remote, c.local)
+	// Not isCut: a cut has an effect only on what is sent, so a reader must not count one.
+	cutBy, changed := c.net.findRule(c.remote, c.local, (*rule).cuts)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
@@ -219,7 +215,7 @@ func (c *pipe) readable() (wait time.Duration, changed <-chan struct{}, err erro
 		return 0, nil, net.ErrClosed
 	case c.broken:
 		return 0, nil, errReset
-	case cut:
+	case cutBy != nil:
 		return wait, changed, nil
 	case len(c.received) > 0:
 		return min(wait, max(0, c.received[0].at.Sub(now))), changed, nil
@@ -320,16 +316,3 @@ func (c *pipe) SetReadDeadline(t time.Time) error {
 
 // SetWriteDeadline implements net.Conn.
 func (c *pipe) SetWriteDeadline(time.Time) error { return nil }
-
-// isCutQuietly is isCut for a reader. It does not count as an effect of the cut, which affects only
-// what is sent.
-func (n *network) isCutQuietly(from, to string) (bool, <-chan struct{}) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, r := range n.rules {
-		if r.cut && r.matches(from, to) {
-			return true, n.changed
-		}
-	}
-	return false, n.changed
-}

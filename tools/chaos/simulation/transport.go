@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -108,11 +109,9 @@ func (t *raftTransport) connect(target raft.ServerAddress) error {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	select {
-	case <-t.closed:
+	if isClosed(t.closed) {
 		_ = c.Close()
 		return errClosed
-	default:
 	}
 	if _, isOpen := t.dialled[target]; isOpen {
 		_ = c.Close()
@@ -328,13 +327,8 @@ func (t *raftTransport) Close() error {
 	t.once.Do(func() { close(t.closed) })
 	_ = t.layer.Close()
 	t.mu.Lock()
-	var all []net.Conn
-	for _, c := range t.dialled {
-		all = append(all, c)
-	}
-	for c := range t.accepted {
-		all = append(all, c)
-	}
+	all := slices.Collect(maps.Values(t.dialled))
+	all = slices.AppendSeq(all, maps.Keys(t.accepted))
 	t.mu.Unlock()
 	for _, c := range all {
 		_ = c.Close()

@@ -45,6 +45,14 @@ type call struct {
 
 func (c *call) ok() bool { return c.answer != nil && c.answer.status/100 == 2 }
 
+// granted reports whether c is a claim that was granted.
+func (c *call) granted() bool {
+	return c.verb == "claim" && c.ok() && c.answer.status == http.StatusCreated
+}
+
+// decided reports whether c has an answer, and one that is no reason to retry.
+func (c *call) decided() bool { return c.answer != nil && !c.is("unavailable") }
+
 // is reports whether the answer is the error of this type.
 func (c *call) is(problem string) bool { return c.answer != nil && c.answer.problem == problem }
 
@@ -189,7 +197,7 @@ func (c *client) create(n int64) {
 	r := request{method: http.MethodPost, path: "/create", key: key, body: map[string]any{"data": data}}
 	for range 3 {
 		call := c.do(&call{verb: "create", key: key, variant: variant}, r)
-		if call.answer != nil && !call.is("unavailable") || isClosed(c.stop) {
+		if call.decided() || isClosed(c.stop) {
 			return
 		}
 		c.pause(5*time.Millisecond, 50*time.Millisecond)
@@ -231,7 +239,7 @@ func (c *client) claimAndWork(n int64) {
 		again := *claim
 		got = c.do(&again, r) // the same attempt, often at another node
 	}
-	if got.ok() && got.answer.status == http.StatusCreated {
+	if got.granted() {
 		c.work(got)
 	}
 }
@@ -259,7 +267,7 @@ func (c *client) buy(n int64) {
 		again.allow, body["allow_same"] = operation, operation
 		got = c.do(&again, r)
 	}
-	if got.ok() && got.answer.status == http.StatusCreated {
+	if got.granted() {
 		c.work(got)
 	}
 }
@@ -274,7 +282,7 @@ func (c *client) checkOut() {
 		body := map[string]any{"fingerprint": claim.variant, "lease": millis(lease), "ttl": longTTL.String(), "on_lapse": claim.policy()}
 		c.do(claim, request{method: http.MethodPost, path: keyPath(key, "claim"), body: body, prefer: "wait=1"})
 		switch {
-		case !claim.ok() || claim.answer.status != http.StatusCreated:
+		case !claim.granted():
 		case c.dice.happens(0.5):
 			claim.workEnd = "nothing"
 		default:
@@ -326,7 +334,7 @@ func (c *client) complete(claim *call) {
 	}
 	for range 3 {
 		done := c.write(claim, "complete", body(sent), sent)
-		if done.answer != nil && !done.is("unavailable") || isClosed(c.stop) {
+		if done.decided() || isClosed(c.stop) {
 			break
 		}
 	}
@@ -378,6 +386,9 @@ func (c *client) read(n int64) {
 	c.do(get, request{method: http.MethodGet, path: path})
 }
 
+// readBackClient is the id of the client of readBack. The others have 0 to clients-1.
+const readBackClient = clients
+
 // readBack reads every key after all faults are healed, and repeats every create. What
 // was acknowledged must still be there.
 func (w *world) readBack() {
@@ -388,12 +399,12 @@ func (w *world) readBack() {
 			last = max(last, n)
 		}
 	}
-	reader := &client{world: w, id: clients, dice: newDice(w.o.Seed, 2000), stop: make(chan struct{})}
+	reader := &client{world: w, id: readBackClient, dice: newDice(w.o.Seed, 2000), stop: make(chan struct{})}
 	for n := range last + 1 {
 		key := fmt.Sprintf("k%d", n)
 		_, ttl, _ := keySettings(n)
 		get := reader.do(&call{verb: "get", key: key, ttl: ttl}, request{method: http.MethodGet, path: keyPath(key, "")})
-		if get.answer == nil || get.is("unavailable") {
+		if !get.decided() {
 			w.violate("with all well again %s does not answer for %s", get.node, key)
 			return
 		}

@@ -13,12 +13,11 @@ import (
 	"fmt"
 	"hash"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/tools/chaos/history"
@@ -37,6 +36,30 @@ const (
 	// maxFaultDelay is the longest delay that a fault adds to a message.
 	maxFaultDelay = 300 * time.Millisecond
 )
+
+// Run runs a cluster through the faults that the seed gives, and judges it. Call it in a
+// testing/synctest bubble, which provides the simulated time.
+func Run(o Options) *Report {
+	w := newWorld(o)
+	stopClients := func() {}
+	if w.startCluster() {
+		stopClients = w.startClients()
+		w.injectAll()
+		w.heal()
+	}
+	stopClients()
+	if len(w.violations) == 0 {
+		w.readBack()
+		w.compareStates()
+	}
+	for _, h := range w.all() {
+		h.kill()
+	}
+	w.net.running.Wait()
+	w.running.Wait()
+	w.judge()
+	return w.report()
+}
 
 // Options describe a run.
 type Options struct {
@@ -131,7 +154,6 @@ type world struct {
 	start      time.Time
 	trace      *trace
 	log        *slog.Logger
-	plantedBug planted
 	net        *network
 	raftChecks *raftChecks
 	peers      []cluster.Peer // the nodes that form the cluster
@@ -154,7 +176,7 @@ type world struct {
 func newWorld(o Options) *world {
 	start := time.Now()
 	w := &world{
-		o: o, start: start, log: quiet(), plantedBug: planted{o.Plant},
+		o: o, start: start, log: slog.New(slog.DiscardHandler),
 		trace: &trace{start: start, onLine: o.OnLine, sum: sha256.New()},
 		net:   newNetwork(newDice(o.Seed, 1)), damagedDisks: map[string]bool{}, loads: map[string][]span{},
 	}
@@ -211,7 +233,7 @@ func (w *world) host(i int) *host {
 func (w *world) all() []*host {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return append([]*host(nil), w.hosts...)
+	return slices.Clone(w.hosts)
 }
 
 func (w *world) violate(format string, args ...any) {
@@ -260,99 +282,6 @@ func (w *world) timeMayStandStill(s span) bool {
 	return false
 }
 
-// entryID identifies a log entry. Raft promises that no two entries have the same index and term.
-type entryID struct{ index, term uint64 }
-
-// raftChecks checks two promises of Raft during the run: one leader per term, and one entry for
-// each index and term.
-type raftChecks struct {
-	world *world
-
-	mu       sync.Mutex
-	entries  map[entryID][32]byte // the SHA-256 of their data
-	leaders  map[uint64]string    // by term
-	term     uint64               // the latest that had a leader
-	leader   string               // of that term
-	installs int                  // snapshots sent
-}
-
-// stored checks an entry that a host writes to its log.
-func (c *raftChecks) stored(host string, e *raft.Log) {
-	sum := sha256.Sum256(e.Data)
-	at := entryID{e.Index, e.Term}
-	c.mu.Lock()
-	known, ok := c.entries[at]
-	c.entries[at] = sum
-	c.mu.Unlock()
-	if ok && known != sum {
-		c.world.violate("entry %d of term %d is another on %s than elsewhere", e.Index, e.Term, host)
-	}
-}
-
-// seen checks a message between two hosts. Only a leader sends entries and snapshots.
-func (c *raftChecks) seen(m message) {
-	var term uint64
-	switch r := m.request.(type) {
-	case *raft.AppendEntriesRequest:
-		term = r.Term
-	case *raft.InstallSnapshotRequest:
-		term = r.Term
-		c.mu.Lock()
-		c.installs++
-		c.mu.Unlock()
-		c.world.trace.add("%s sends %s a snapshot up to %d", m.from, m.to, r.LastLogIndex)
-	default:
-		return
-	}
-	c.mu.Lock()
-	known, ok := c.leaders[term]
-	if !ok {
-		c.leaders[term] = m.from
-	}
-	newer := term > c.term
-	if newer {
-		c.term, c.leader = term, m.from
-	}
-	c.mu.Unlock()
-	if newer {
-		c.world.trace.add("%s leads in term %d", m.from, term)
-	}
-	if ok && known != m.from {
-		c.world.violate("both %s and %s lead in term %d", known, m.from, term)
-	}
-}
-
-// leading returns the host that became leader last.
-func (c *raftChecks) leading() string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.leader
-}
-
-// Run runs a cluster through the faults that the seed gives, and judges it. Call it in a
-// testing/synctest bubble, which provides the simulated time.
-func Run(o Options) *Report {
-	w := newWorld(o)
-	stopClients := func() {}
-	if w.startCluster() {
-		stopClients = w.startClients()
-		w.injectAll()
-		w.heal()
-	}
-	stopClients()
-	if len(w.violations) == 0 {
-		w.readBack()
-		w.compareStates()
-	}
-	for _, h := range w.all() {
-		h.kill()
-	}
-	w.net.running.Wait()
-	w.running.Wait()
-	w.judge()
-	return w.report()
-}
-
 func (w *world) report() *Report {
 	r := &Report{
 		Seed: w.o.Seed, Tried: len(w.faults), Effective: map[string]int{}, Calls: len(w.calls), Simulated: time.Since(w.start),
@@ -365,7 +294,7 @@ func (w *world) report() *Report {
 		}
 	}
 	for _, c := range w.calls {
-		if c.answer != nil && c.answer.status/100 == 2 {
+		if c.ok() {
 			r.Acked++
 		}
 	}

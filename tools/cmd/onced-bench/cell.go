@@ -46,9 +46,7 @@ type cell struct {
 }
 
 // runCell measures one kind of work at one number of connections.
-//
-// Each new key is made from a number that no other has: cellNumber<<48 | connection<<32 | counter.
-// cellNumber must be at least 1, because the keys for replays use 0.
+// cellNumber must be at least 1, and differ for each cell of a run.
 func (b *bench) runCell(ctx context.Context, cellNumber int, work string, connections int) (cell, error) {
 	begin := time.Now()
 	warmedUp := begin.Add(b.options.Warmup)
@@ -60,14 +58,10 @@ func (b *bench) runCell(ctx context.Context, cellNumber int, work string, connec
 	var workers sync.WaitGroup
 	for i, c := range conns {
 		o := b.newOperator(c)
-		w := &worker{operate: o.operation(work), tally: counts, number: uint64(cellNumber)<<48 | uint64(i)<<32}
+		w := &worker{operate: o.operation(work), tally: counts, number: firstKeyNumber(cellNumber, i)}
 		workers.Go(func() {
 			defer c.HangUp()
-			if plan.rate > 0 {
-				w.openLoop(ctx, plan)
-			} else {
-				w.closedLoop(ctx)
-			}
+			w.run(ctx, plan)
 		})
 	}
 	spent, err := b.observe(ctx, counts.from, counts.to)
@@ -79,6 +73,12 @@ func (b *bench) runCell(ctx context.Context, cellNumber int, work string, connec
 		counts.addUnstarted(unsent, plan.total()-plan.begun.Load())
 	}
 	return b.report(work, connections, counts, spent), nil
+}
+
+// firstKeyNumber returns where a connection's own range of 2^32 key numbers begins, so that every
+// new key of a run is unique. The ranges of cell 0 are left to the keys for replays.
+func firstKeyNumber(cellNumber, connection int) uint64 {
+	return uint64(cellNumber)<<48 | uint64(connection)<<32
 }
 
 // report makes a cell from the tally, and from the CPU time that was spent meanwhile.
@@ -128,6 +128,16 @@ type worker struct {
 	operate operation // sends one request and checks its answer
 	tally   *tally
 	number  uint64 // of the next operation; it decides the key
+}
+
+// run runs operations until the measurement is over: by the plan if that has a rate, and otherwise
+// as fast as it can.
+func (w *worker) run(ctx context.Context, plan *sharedSchedule) {
+	if plan.rate > 0 {
+		w.openLoop(ctx, plan)
+	} else {
+		w.closedLoop(ctx)
+	}
 }
 
 // closedLoop starts each operation when the last has ended. It runs at least one, even if the
@@ -198,7 +208,7 @@ func sleepUntil(ctx context.Context, at time.Time) error {
 
 // createReplayKeys creates the keys for replays and keeps the answers.
 func (b *bench) createReplayKeys(ctx context.Context) error {
-	const connections = 64
+	const connections, attempts = 64, 20
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	conns := b.newConns(min(connections, b.options.Keys))
@@ -215,7 +225,7 @@ func (b *bench) createReplayKeys(ctx context.Context) error {
 				if number >= int64(b.options.Keys) {
 					return
 				}
-				if err := o.createWithRetry(ctx, uint64(number)); err != nil {
+				if err := createWithRetry(ctx, uint64(number), attempts, o.record); err != nil {
 					cancel(err)
 					return
 				}
@@ -226,13 +236,14 @@ func (b *bench) createReplayKeys(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// createWithRetry creates a key for replays. It tries up to 20 times, unless an answer is wrong.
-func (o *operator) createWithRetry(ctx context.Context, number uint64) error {
-	const attempts, pause = 20, 250 * time.Millisecond
+// createWithRetry creates one key. It repeats create until that succeeds, an answer is wrong, or the
+// attempts are used up.
+func createWithRetry(ctx context.Context, number uint64, attempts int, create operation) error {
+	const pause = 250 * time.Millisecond
 	var detail error
 	for range attempts {
 		var result outcome
-		if result, detail = o.record(ctx, number); result == done {
+		if result, detail = create(ctx, number); result == done {
 			return nil
 		}
 		if result == wrong {

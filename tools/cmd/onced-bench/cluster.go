@@ -53,7 +53,7 @@ func startCluster(ctx context.Context, binary, dir, upstream string, file *cert.
 		if err := file.Create(path); err != nil {
 			return nil, err
 		}
-		flags = append(flags[:len(flags):len(flags)], "--tls", path)
+		flags = append(slices.Clip(flags), "--tls", path)
 	}
 	addrs, err := loopback.Free(3 * clusterSize) // first those for HTTP, then for raft, then for gateways
 	if err != nil {
@@ -150,8 +150,7 @@ func (c *localCluster) createToken(ctx context.Context, role string) (string, er
 	command := exec.CommandContext(ctx, n.process.Path, "token", "create", "bench", "--role", role, "--addr", n.httpAddr, "--tls", filepath.Join(filepath.Dir(n.log), clusterFileName))
 	command.Env = []string{}
 	token, err := command.Output()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		err = fmt.Errorf("%w: %s", err, exit.Stderr)
 	}
 	if err != nil {

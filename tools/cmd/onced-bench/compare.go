@@ -52,35 +52,33 @@ func (c *compareCommand) load() loadOptions {
 }
 
 func (c *compareCommand) check() error {
-	load := c.load()
-	errs := []error{load.check()}
-	if c.Rounds < 0 || c.Rounds > maxRepeats {
-		errs = append(errs, fmt.Errorf("--rounds %d is not within 0 and %d", c.Rounds, maxRepeats))
-	}
-	if c.Kills < 0 || c.Kills > maxRepeats {
-		errs = append(errs, fmt.Errorf("--kills %d is not within 0 and %d", c.Kills, maxRepeats))
-	}
+	var b bounds
+	b.within("--rounds", int64(c.Rounds), 0, maxRepeats)
+	b.within("--kills", int64(c.Kills), 0, maxRepeats)
 	if c.Rounds+c.Kills == 0 {
-		errs = append(errs, errors.New("--rounds and --kills are both 0: there is nothing to measure"))
+		b.refuse("--rounds and --kills are both 0: there is nothing to measure")
 	}
-	if c.Shared < 0 || c.Shared > maxShared {
-		errs = append(errs, fmt.Errorf("--shared %d is not within 0 and %d", c.Shared, maxShared))
+	b.within("--shared", int64(c.Shared), 0, maxShared)
+	canShare := func(name string) bool {
+		peer, err := peers.Find(name)
+		return err == nil && peer.Shared
 	}
-	if c.Shared > 0 && !slices.ContainsFunc(c.Systems, func(name string) bool { p, err := peers.Find(name); return err == nil && p.Shared }) {
-		errs = append(errs, errors.New("--shared is for etcd and nats, and --systems has neither"))
+	if c.Shared > 0 && !slices.ContainsFunc(c.Systems, canShare) {
+		b.refuse("--shared is for etcd and nats, and --systems has neither")
 	}
 	if len(c.Systems) == 0 {
-		errs = append(errs, errors.New("no systems"))
+		b.refuse("no systems")
 	}
 	for i, name := range c.Systems {
 		if _, err := peers.Find(name); err != nil && name != oncedName {
-			errs = append(errs, fmt.Errorf("--systems: %w", err))
+			b.refuse("--systems: %w", err)
 		}
 		if slices.Contains(c.Systems[:i], name) {
-			errs = append(errs, fmt.Errorf("--systems: %s is there twice", name))
+			b.refuse("--systems: %s is there twice", name)
 		}
 	}
-	return errors.Join(errs...)
+	load := c.load()
+	return errors.Join(load.check(), b.err())
 }
 
 // Run measures every system in every round, and prints and plots the result. Then it

@@ -57,7 +57,7 @@ func (o *oncedContender) start(ctx context.Context, dir string) (err error) {
 func (o *oncedContender) dial(_ context.Context, b *bench, node int) (client, error) {
 	c := rawhttp.New(o.cluster.addrs()[node:node+1], 0, b.options.Timeout)
 	operator := b.newOperator(c)
-	return client{operator.create, operator.replay, operator.record, c.Abort, c.HangUp}, nil
+	return client{create: operator.create, replay: operator.replay, record: operator.record, abort: c.Abort, hangUp: c.HangUp}, nil
 }
 
 // peerContender is a system other than onced, such as etcd. Package peers runs it.
@@ -98,7 +98,8 @@ func (p *peerContender) dial(ctx context.Context, b *bench, node int) (client, e
 		return client{}, err
 	}
 	o := &peerOperator{conn: c, generator: b.generator, timeout: b.options.Timeout, keys: uint64(b.options.Keys)}
-	return client{o.create, o.replay, o.record, func() {}, c.Close}, nil // the context of each operation aborts it
+	// abort has nothing to do: the context of each operation interrupts it.
+	return client{create: o.create, replay: o.replay, record: o.record, abort: func() {}, hangUp: c.Close}, nil
 }
 
 // peerOperator runs operations on one connection to a system other than onced.
@@ -174,8 +175,9 @@ func replayKey(turn, node, nodes, keys uint64) uint64 {
 		return turn % keys
 	}
 	others := nodes - 1
-	groups := keys / nodes
-	return turn/others%groups*nodes + (node+1+turn%others)%nodes
+	group := turn / others % (keys / nodes) // a group has one key of each node
+	creator := (node + 1 + turn%others) % nodes
+	return group*nodes + creator
 }
 
 // compareCell measures one kind of work at one number of connections.
@@ -193,8 +195,7 @@ func (b *bench) compareCell(ctx context.Context, system contender, cellNumber in
 	t := newTally(from, from.Add(b.options.Duration))
 	var workers sync.WaitGroup
 	for i, c := range clients {
-		// Each worker has its own range of 2^32 new keys. Those of cell 0 are the keys for replay.
-		w := &worker{operate: c.create, tally: t, number: uint64(cellNumber)<<48 | uint64(i)<<32}
+		w := &worker{operate: c.create, tally: t, number: firstKeyNumber(cellNumber, i)}
 		if work == workReplay {
 			node, nodes, keys := uint64(i%system.nodes()), uint64(system.nodes()), uint64(b.options.Keys)
 			w.number = uint64(i) * keys / uint64(connections) // each worker starts at another key

@@ -171,16 +171,17 @@ func (r *scaleRun) settle(ctx context.Context, _ *scaleLevel) error {
 // awaitSettled waits until none of the nodes has compacted or changed its size for 3 s.
 func (r *scaleRun) awaitSettled(ctx context.Context, nodes []*localNode) error {
 	limit := time.Now().Add(settleTimeout)
-	var last [2]float64 // compactions and bytes, summed over the nodes
+	type storeSums struct{ compactions, bytes float64 } // over all nodes
+	var last storeSums
 	for since := time.Now(); time.Since(since) < settledFor; {
-		var now [2]float64
+		var now storeSums
 		for _, n := range nodes {
 			m, err := n.metrics(ctx)
 			if err != nil {
 				return err
 			}
-			now[0] += m["onced_store_compactions"]
-			now[1] += m["onced_store_bytes"]
+			now.compactions += m["onced_store_compactions"]
+			now.bytes += m["onced_store_bytes"]
 		}
 		if now != last {
 			last, since = now, time.Now()
@@ -251,7 +252,8 @@ func (r *scaleRun) expiry(ctx context.Context, level *scaleLevel) (err error) {
 	lasting, expiring := newTally(time.Time{}, time.Time{}), newTally(time.Time{}, time.Time{}) // sums of all turns
 	var recordsBefore float64                                                                   // before the last turn with keys that expire
 	for left := r.ExpiryTurns; left > 0; left-- {
-		for _, expire := range []bool{left%2 == 0, left%2 != 0} { // the order alternates
+		expiringFirst := left%2 == 0 // the order alternates
+		for _, expire := range []bool{expiringFirst, !expiringFirst} {
 			if !expire {
 				lasting.merge(r.turnWithTTL(ctx, 24*time.Hour, level))
 				continue

@@ -45,22 +45,12 @@ func (c *ledgerClient) createNumber(ctx context.Context, number uint64, isRetry 
 // createNextWithRetry creates the next key of the ledger. It tries up to 40 times, unless an
 // answer is wrong.
 func (c *ledgerClient) createNextWithRetry(ctx context.Context) error {
-	const attempts, pause = 40, 250 * time.Millisecond
-	number := c.ledger.take()
-	var detail error
-	for i := range attempts {
-		var result outcome
-		if result, detail = c.createNumber(ctx, number, i > 0); result == done {
-			return nil
-		}
-		if result == wrong {
-			break
-		}
-		if err := sleepUntil(ctx, time.Now().Add(pause)); err != nil {
-			return err
-		}
-	}
-	return fmt.Errorf("create key %d: %w", number, detail)
+	const attempts = 40
+	tries := 0
+	return createWithRetry(ctx, c.ledger.take(), attempts, func(ctx context.Context, number uint64) (outcome, error) {
+		tries++
+		return c.createNumber(ctx, number, tries > 1)
+	})
 }
 
 // replay repeats the request of a random key of the ledger.
@@ -110,7 +100,8 @@ func (c *ledgerClient) claimWithTTL(ttl func() time.Duration) operation {
 		begun := time.Now().Round(0) // use the wall clock, like the nodes: it also advances while the machine is suspended
 		result, detail := c.claimAndComplete(ctx, claimedKeysBase|number)
 		took := time.Since(begun)
-		if refused := result == "409" || result == "503"; refused && c.granted && took >= lasts {
+		completionRefused := c.granted && (result == "409" || result == "503")
+		if completionRefused && took >= lasts {
 			return late, fmt.Errorf("after %s, for a key that lasts %s: %w", took, lasts, detail)
 		}
 		return result, detail

@@ -75,11 +75,7 @@ func (d *driver) runFlow(ctx context.Context, begin time.Time, f flow, t *tally)
 		w := &worker{operate: f.operation(d.newLedgerClient(c)), tally: t, number: d.workerCount.Add(1) << 32}
 		workers.Go(func() {
 			defer c.HangUp()
-			if f.rate > 0 {
-				w.openLoop(ctx, plan)
-			} else {
-				w.closedLoop(ctx)
-			}
+			w.run(ctx, plan)
 		})
 	}
 	workers.Wait()

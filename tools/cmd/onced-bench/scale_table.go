@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -107,64 +106,71 @@ func flatRows(work string, of func(*scaleLevel) *sideBySide) []scaleRow {
 	}
 }
 
+// scaleRows returns all rows of the table, from top to bottom. An indented name continues the row
+// above it.
 func scaleRows() []scaleRow {
-	of := func(get func(*scaleLevel) float64) func(*scaleLevel) *float64 {
-		return func(l *scaleLevel) *float64 { v := get(l); return &v }
+	rows := []scaleRow{{"filling, keys/s", func(l *scaleLevel) *float64 { return &l.FillPerSecond }, 0, "", nil}}
+	rows = append(rows, flatRows("new keys", func(l *scaleLevel) *sideBySide { return &l.New })...)
+	rows = append(rows, flatRows("replays of any key", func(l *scaleLevel) *sideBySide { return &l.Replays })...)
+	rows = append(rows, scaleRow{"  read from disk, KiB each", func(l *scaleLevel) *float64 { return l.Replays.DiskKiB }, 2, "", nil})
+	rows = append(rows, flatRows("replays of the newest", func(l *scaleLevel) *sideBySide { return &l.Newest })...)
+	return append(rows, []scaleRow{
+		{"resident, MiB a node", func(l *scaleLevel) *float64 { return &l.ResidentMiB }, 0, "at most 1,024", atMost(1024)},
+		{"  anonymous", func(l *scaleLevel) *float64 { return &l.AnonymousMiB }, 0, "", nil},
+		{"  of files", func(l *scaleLevel) *float64 { return &l.MappedMiB }, 0, "", nil},
+		{"state on disk, bytes/key", func(l *scaleLevel) *float64 { return &l.StateBytesPerKey }, 0, "", nil},
+		{"  times key and response", func(l *scaleLevel) *float64 { return &l.DiskPerPayload }, 2, "at most 2.5", atMost(2.5)},
+		{"log on disk, MiB", func(l *scaleLevel) *float64 { return &l.LogMiB }, 0, "", nil},
+		{"snapshots", func(l *scaleLevel) *float64 { return &l.Snapshots }, 0, "", nil},
+		{"  mean s", func(l *scaleLevel) *float64 { return l.SnapshotSeconds }, 3, "", nil},
+		{"  mean MiB written", func(l *scaleLevel) *float64 { return l.SnapshotMiB }, 1, "", nil},
+		{"new node caught up, s", func(l *scaleLevel) *float64 { return &l.CatchUpSeconds }, 2, "", nil},
+		{"  by snapshot, MB/s", func(l *scaleLevel) *float64 { return l.CatchUpMBPerSecond }, 1, "", nil},
+		{"restart to ready, s", func(l *scaleLevel) *float64 { return &l.RestartSeconds }, 2, "at most 5", atMost(5)},
+		{"  after kill -9, s", func(l *scaleLevel) *float64 { return &l.KilledSeconds }, 2, "at most 5", atMost(5)},
+		{"claimed and completed, p99 ms, nothing ends", func(l *scaleLevel) *float64 { return &l.WithoutExpiry.P99 }, 2, "", nil},
+		{"  p99 ms, as many end as come", func(l *scaleLevel) *float64 { return &l.WithExpiry.P99 }, 2, "", nil},
+		{"  times that without", expiryRatio, 2, "at most 1.2", atMost(flatWithin)},
+		{"  as many a second", func(l *scaleLevel) *float64 { return &l.EndingPerSecond }, 0, "", nil},
+		{"  last gone after, s", func(l *scaleLevel) *float64 { return &l.SweptAfterSeconds }, 2, "at most 2", atMost(2)},
+	}...)
+}
+
+// expiryRatio is 1.1 if a claim and its completion take 10 % longer while other keys expire.
+func expiryRatio(l *scaleLevel) *float64 {
+	if l.WithoutExpiry.P99 == 0 || l.WithExpiry.P99 == 0 {
+		return nil
 	}
-	// expiryRatio is 1.1 if a claim and its completion take 10 % longer while other keys expire.
-	expiryRatio := func(l *scaleLevel) *float64 {
-		if l.WithoutExpiry.P99 == 0 || l.WithExpiry.P99 == 0 {
-			return nil
-		}
-		return new(l.WithExpiry.P99 / l.WithoutExpiry.P99)
-	}
-	return slices.Concat([]scaleRow{
-		{"filling, keys/s", of(func(l *scaleLevel) float64 { return l.FillPerSecond }), 0, "", nil},
-	}, flatRows("new keys", func(l *scaleLevel) *sideBySide { return &l.New }),
-		flatRows("replays of any key", func(l *scaleLevel) *sideBySide { return &l.Replays }), []scaleRow{
-			{"  read from disk, KiB each", func(l *scaleLevel) *float64 { return l.Replays.DiskKiB }, 2, "", nil},
-		}, flatRows("replays of the newest", func(l *scaleLevel) *sideBySide { return &l.Newest }), []scaleRow{
-			{"resident, MiB a node", of(func(l *scaleLevel) float64 { return l.ResidentMiB }), 0, "at most 1,024", atMost(1024)},
-			{"  anonymous", of(func(l *scaleLevel) float64 { return l.AnonymousMiB }), 0, "", nil},
-			{"  of files", of(func(l *scaleLevel) float64 { return l.MappedMiB }), 0, "", nil},
-			{"state on disk, bytes/key", of(func(l *scaleLevel) float64 { return l.StateBytesPerKey }), 0, "", nil},
-			{"  times key and response", of(func(l *scaleLevel) float64 { return l.DiskPerPayload }), 2, "at most 2.5", atMost(2.5)},
-			{"log on disk, MiB", of(func(l *scaleLevel) float64 { return l.LogMiB }), 0, "", nil},
-			{"snapshots", of(func(l *scaleLevel) float64 { return l.Snapshots }), 0, "", nil},
-			{"  mean s", func(l *scaleLevel) *float64 { return l.SnapshotSeconds }, 3, "", nil},
-			{"  mean MiB written", func(l *scaleLevel) *float64 { return l.SnapshotMiB }, 1, "", nil},
-			{"new node caught up, s", of(func(l *scaleLevel) float64 { return l.CatchUpSeconds }), 2, "", nil},
-			{"  by snapshot, MB/s", func(l *scaleLevel) *float64 { return l.CatchUpMBPerSecond }, 1, "", nil},
-			{"restart to ready, s", of(func(l *scaleLevel) float64 { return l.RestartSeconds }), 2, "at most 5", atMost(5)},
-			{"  after kill -9, s", of(func(l *scaleLevel) float64 { return l.KilledSeconds }), 2, "at most 5", atMost(5)},
-			{"claimed and completed, p99 ms, nothing ends", of(func(l *scaleLevel) float64 { return l.WithoutExpiry.P99 }), 2, "", nil},
-			{"  p99 ms, as many end as come", of(func(l *scaleLevel) float64 { return l.WithExpiry.P99 }), 2, "", nil},
-			{"  times that without", expiryRatio, 2, "at most 1.2", atMost(flatWithin)},
-			{"  as many a second", of(func(l *scaleLevel) float64 { return l.EndingPerSecond }), 0, "", nil},
-			{"  last gone after, s", of(func(l *scaleLevel) float64 { return l.SweptAfterSeconds }), 2, "at most 2", atMost(2)},
-		})
+	return new(l.WithExpiry.P99 / l.WithoutExpiry.P99)
 }
 
 // report prints the levels, and draws the plot. With --than it prints how two builds of onced
 // compare instead, and draws nothing.
 func (s *scaleCommand) report(to streams, levels []scaleLevel) error {
-	if s.JSON {
-		for _, l := range levels {
-			if err := json.NewEncoder(to.out).Encode(l); err != nil {
-				return fmt.Errorf("print result: %w", err)
-			}
-		}
-	} else if s.Than != "" {
-		if err := writeBuildComparison(to.out, levels); err != nil {
-			return fmt.Errorf("print result: %w", err)
-		}
-	} else if err := writeScaleTable(to.out, levels); err != nil {
+	write := writeScaleTable
+	switch {
+	case s.JSON:
+		write = writeScaleJSON
+	case s.Than != "":
+		write = writeBuildComparison
+	}
+	if err := write(to.out, levels); err != nil {
 		return fmt.Errorf("print result: %w", err)
 	}
 	if s.Plot == "" || s.Than != "" {
 		return nil
 	}
 	return writeFile(s.Plot, func(w io.Writer) error { return plotScale(w, levels) })
+}
+
+// writeScaleJSON writes a line for each level.
+func writeScaleJSON(w io.Writer, levels []scaleLevel) error {
+	for _, l := range levels {
+		if err := json.NewEncoder(w).Encode(l); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // writeScaleTable writes a row for each figure and a column for each level.

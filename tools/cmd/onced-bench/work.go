@@ -271,8 +271,9 @@ func (o *operator) claimAndComplete(ctx context.Context, number uint64) (outcome
 	if a.Status != 200 {
 		return outcomeOfStatus(a)
 	}
-	if kept, found := fenceOf(a.Body); !found || kept != fence ||
-		!bytes.Contains(a.Body, []byte(`"state":"completed"`)) || !bytes.Contains(a.Body, text) {
+	answeredFence, found := fenceOf(a.Body)
+	completed := bytes.Contains(a.Body, []byte(`"state":"completed"`)) && bytes.Contains(a.Body, text)
+	if !found || answeredFence != fence || !completed {
 		return wrong, fmt.Errorf("complete with fence %d answered %.200q", fence, a.Body)
 	}
 	return done, nil
@@ -309,7 +310,8 @@ func checkCreated(a rawhttp.Answer, data []byte) (outcome, error) {
 	if found && len(body) > idLen {
 		body, found = bytes.CutPrefix(body[idLen:], []byte(between))
 	}
-	if !found || len(body) != len(data)+1 || !bytes.HasPrefix(body, data) || body[len(data)] != '}' {
+	body, closed := bytes.CutSuffix(body, []byte("}"))
+	if !found || !closed || !bytes.Equal(body, data) {
 		return wrong, fmt.Errorf("create with data %.200q answered %.200q", data, a.Body)
 	}
 	return done, nil

@@ -9,7 +9,7 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// checkCommand judges the history of an earlier run.
+// checkCommand judges the history of an earlier run: the record of every call and its answer.
 type checkCommand struct {
 	History string `arg:"" help:"The history, history.ndjson in the directory of a run."`
 	Out     string `placeholder:"DIR" help:"Where the report is written. Default: beside the history."`
@@ -17,12 +17,7 @@ type checkCommand struct {
 
 // Run judges the history and writes the report.
 func (c *checkCommand) Run(ctx context.Context, to streams) error {
-	file, err := os.Open(c.History)
-	if err != nil {
-		return fmt.Errorf("open history: %w", err)
-	}
-	defer file.Close()
-	h, err := history.Read(file)
+	h, err := readHistory(c.History)
 	if err != nil {
 		return err
 	}
@@ -33,4 +28,13 @@ func (c *checkCommand) Run(ctx context.Context, to streams) error {
 		return fmt.Errorf("make directory: %w", err)
 	}
 	return judge(ctx, h, c.Out, to)
+}
+
+func readHistory(name string) (*history.History, error) {
+	file, err := os.Open(name)
+	if err != nil {
+		return nil, fmt.Errorf("open history: %w", err)
+	}
+	defer file.Close()
+	return history.Read(file)
 }

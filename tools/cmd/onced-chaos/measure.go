@@ -64,9 +64,7 @@ func (opts *clusterOptions) withCluster(ctx context.Context, binary, tags string
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(scratch)) }()
 	if binary == "" {
-		binary = filepath.Join(scratch, "onced")
-		fmt.Fprintln(to.progress, strings.TrimSpace("building onced "+tags))
-		if err := product.Build(ctx, binary, tags); err != nil {
+		if binary, err = buildOnced(ctx, scratch, tags, to.progress); err != nil {
 			return err
 		}
 	}
@@ -191,9 +189,7 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) (err error) {
 			return fmt.Errorf("make directory: %w", err)
 		}
 		defer os.RemoveAll(scratch)
-		cmd.Onced = filepath.Join(scratch, "onced")
-		fmt.Fprintln(to.progress, strings.TrimSpace("building onced "+tags))
-		if err := product.Build(ctx, cmd.Onced, tags); err != nil {
+		if cmd.Onced, err = buildOnced(ctx, scratch, tags, to.progress); err != nil {
 			return err
 		}
 	}

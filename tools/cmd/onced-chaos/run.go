@@ -78,9 +78,7 @@ func (r *runCommand) runCluster(ctx context.Context, logs string, progress io.Wr
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(scratch)) }()
 	if r.Onced == "" {
-		r.Onced = filepath.Join(scratch, "onced")
-		fmt.Fprintln(progress, "building onced")
-		if err := product.Build(ctx, r.Onced, ""); err != nil {
+		if r.Onced, err = buildOnced(ctx, scratch, "", progress); err != nil {
 			return nil, err
 		}
 	}
@@ -112,8 +110,12 @@ func (r *runCommand) runCluster(ctx context.Context, logs string, progress io.Wr
 	if err != nil {
 		return nil, err
 	}
+	where := ""
+	if r.Loopback {
+		where = " on loopback"
+	}
 	fmt.Fprintf(progress, "starting %d nodes%s, seed %d: %d kinds of faults take about %d min\n",
-		len(cluster.Nodes), map[bool]string{true: " on loopback"}[r.Loopback], r.Seed, len(kinds), r.minutes(len(kinds)))
+		len(cluster.Nodes), where, r.Seed, len(kinds), r.minutes(len(kinds)))
 	flags := append([]string{"--config", config, "--upstream", "http://" + upstream.Addr().String(), "--ttl", r.TTL.String(), "--unique", "email"}, fault.ShortLog...)
 	flags = append(flags, r.Flags...)
 	if err := cluster.Start(ctx, flags...); err != nil {
@@ -122,10 +124,18 @@ func (r *runCommand) runCluster(ctx context.Context, logs string, progress io.Wr
 	return run.record(ctx, upstream, kinds)
 }
 
+// buildOnced builds onced from source into dir, and returns its path.
+func buildOnced(ctx context.Context, dir, tags string, progress io.Writer) (string, error) {
+	binary := filepath.Join(dir, "onced")
+	fmt.Fprintln(progress, strings.TrimSpace("building onced "+tags))
+	return binary, product.Build(ctx, binary, tags)
+}
+
 // minutes estimates the duration of a run: about 6 s for each kind of fault, and 20 s to
 // read everything back.
 func (r *runCommand) minutes(kinds int) int {
-	return int(math.Ceil((max(r.Duration, time.Duration(kinds)*6*time.Second) + 20*time.Second).Minutes()))
+	underLoad := max(r.Duration, time.Duration(kinds)*6*time.Second)
+	return int(math.Ceil((underLoad + 20*time.Second).Minutes()))
 }
 
 // diskSize is the size of each node's disk in bytes. A log has several segments of 64

@@ -124,15 +124,6 @@ func plantAndJudge(ctx context.Context, h *history.History, f plant.Fault, o che
 	return nil
 }
 
-func readHistory(name string) (*history.History, error) {
-	file, err := os.Open(name)
-	if err != nil {
-		return nil, fmt.Errorf("open history: %w", err)
-	}
-	defer file.Close()
-	return history.Read(file)
-}
-
 // makeHistory records a history of a node in this process.
 func makeHistory(ctx context.Context, seed uint64, load time.Duration) (h *history.History, err error) {
 	dir, err := os.MkdirTemp("", "onced-chaos-")

@@ -16,7 +16,6 @@ import (
 
 	"github.com/onced/onced/tools/chaos/fault"
 	"github.com/onced/onced/tools/chaos/shop"
-	"github.com/onced/onced/tools/internal/product"
 )
 
 // shopCommand tests the gateway with simulated shops: customers buy again and again while nodes,
@@ -44,11 +43,9 @@ func (c *shopCommand) Run(ctx context.Context, to streams) error {
 	return errors.Join(err, os.RemoveAll(dir))
 }
 
-func (c *shopCommand) runAll(ctx context.Context, dir string, to streams) error {
+func (c *shopCommand) runAll(ctx context.Context, dir string, to streams) (err error) {
 	if c.Onced == "" {
-		c.Onced = filepath.Join(dir, "onced")
-		fmt.Fprintln(to.progress, "building onced")
-		if err := product.Build(ctx, c.Onced, ""); err != nil {
+		if c.Onced, err = buildOnced(ctx, dir, "", to.progress); err != nil {
 			return err
 		}
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -138,7 +139,8 @@ func (s *simulations) run(ctx context.Context) error {
 func (s *simulations) nextSeed(ctx context.Context) (seed uint64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.firstErr != nil || ctx.Err() != nil || s.started > 0 && s.effective >= s.Faults {
+	enough := s.started > 0 && s.effective >= s.Faults
+	if enough || s.firstErr != nil || ctx.Err() != nil {
 		return 0, false
 	}
 	s.started++
@@ -237,9 +239,7 @@ func (w *wasmRunner) run(ctx context.Context, seed uint64, args []string, out io
 	now := int64(epoch)
 	tick := func() int64 { now += 1000; return now } // each reading of a clock takes a microsecond
 	var key [32]byte
-	for i := range 8 {
-		key[i] = byte(seed >> (8 * i))
-	}
+	binary.LittleEndian.PutUint64(key[:], seed)
 	// There is enough memory, so collect garbage less often: that saves much time.
 	cfg := wazero.NewModuleConfig().WithName("").WithEnv("GOGC", "400").WithStdout(out).WithStderr(out).
 		WithArgs(append([]string{"simulation"}, args...)...).
@@ -251,8 +251,7 @@ func (w *wasmRunner) run(ctx context.Context, seed uint64, args []string, out io
 	if mod != nil {
 		defer mod.Close(ctx)
 	}
-	var exit *sys.ExitError
-	if errors.As(err, &exit) && exit.ExitCode() == 0 {
+	if exit, ok := errors.AsType[*sys.ExitError](err); ok && exit.ExitCode() == 0 {
 		return nil
 	}
 	return err

@@ -51,15 +51,12 @@ type clusterStatus struct {
 	Term   uint64 `json:"term"`
 }
 
+// get decodes the JSON at url. A status other than 2xx is an error.
 func (c *statusClient) get(ctx context.Context, url string, into any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return fmt.Errorf("build request: %w", err)
 	}
-	return c.do(req, into)
-}
-
-func (c *statusClient) do(req *http.Request, into any) error {
 	res, err := c.http.Do(req)
 	if err != nil {
 		return fmt.Errorf("ask node: %w", err)
@@ -71,18 +68,11 @@ func (c *statusClient) do(req *http.Request, into any) error {
 		return fmt.Errorf("read answer: %w", err)
 	case res.StatusCode/100 != 2:
 		return fmt.Errorf("%s %s: status %d: %.200s", req.Method, req.URL.Path, res.StatusCode, body)
-	case into == nil:
-		return nil
 	}
 	if err := json.Unmarshal(body, into); err != nil {
 		return fmt.Errorf("decode answer: %w", err)
 	}
 	return nil
-}
-
-func (c *statusClient) cluster(ctx context.Context, base string) (s clusterStatus, err error) {
-	err = c.get(ctx, base+"/v1/cluster", &s)
-	return s, err
 }
 
 // watchEvery is how often watch asks who leads.
@@ -99,7 +89,7 @@ func (c *statusClient) watch(ctx context.Context, nodes []load.Node, to *history
 			wg.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, 4*watchEvery)
 				defer cancel()
-				answers[i], _ = c.cluster(ctx, n.API) // no answer counts as no leader
+				_ = c.get(ctx, n.API+"/v1/cluster", &answers[i]) // no answer counts as no leader
 			})
 		}
 		wg.Wait()

@@ -58,7 +58,8 @@ func (d *demo) crashService() error {
 // mayCrashLocked reports whether there is a leader, and the last crash is over: the service runs
 // again, and all orders that were cut off have their answers.
 func (d *demo) mayCrashLocked() bool {
-	return d.leaderLocked() != nil && (d.crash == nil || d.crash.restarted && d.crash.answered == d.crash.cutOff)
+	over := d.crash == nil || d.crash.restarted && d.crash.answered == d.crash.cutOff
+	return d.leaderLocked() != nil && over
 }
 
 // cutsOffLocked reports whether the kill will cut off an order that begins now, and counts it.

@@ -39,8 +39,9 @@ func (d *demo) servePage() *http.Server {
 func (d *demo) fromOwnPage(next http.Handler) http.Handler {
 	port := d.stage.base
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		known := r.Host == fmt.Sprint("127.0.0.1:", port) || r.Host == fmt.Sprint("localhost:", port)
-		if !known || r.Method != http.MethodGet && r.Header.Get("Origin") != "http://"+r.Host {
+		knownHost := r.Host == fmt.Sprint("127.0.0.1:", port) || r.Host == fmt.Sprint("localhost:", port)
+		foreignPress := r.Method != http.MethodGet && r.Header.Get("Origin") != "http://"+r.Host
+		if !knownHost || foreignPress {
 			http.Error(w, "only the page of this demo may ask", http.StatusForbidden)
 			return
 		}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -71,10 +72,7 @@ func (s *screen) draw() {
 // lines is what the terminal shows.
 func (s *screen) lines() []string {
 	v := s.demo.view()
-	leader := v.Leader
-	if leader == "" {
-		leader = "--"
-	}
+	leader := cmp.Or(v.Leader, "--")
 	headline := v.Headline
 	if v.Detail == restartNodes { // the page has a button for that, the terminal a key
 		headline += " Press r."

@@ -100,19 +100,25 @@ func startStage(ctx context.Context) (s *stage, err error) {
 func (s *stage) takePorts() error {
 	const first, last = 8100, 9800
 	for s.base = first; s.base < last; s.base += 20 {
-		free := true
-		for i := portsUsed - 1; i >= 0 && free; i-- {
-			l, err := net.Listen("tcp", s.addr(i))
-			if free = err == nil; free && i > 0 {
-				l.Close()
-			}
-			s.page = l
-		}
-		if free {
+		if s.page = s.tryPorts(); s.page != nil {
 			return nil
 		}
 	}
 	return fmt.Errorf("there are no %d free ports in a row from %d to %d", portsUsed, first, last)
+}
+
+// tryPorts returns a listener on the port s.base, or nil if one of the stage's ports is in use.
+func (s *stage) tryPorts() net.Listener {
+	for port := portsUsed - 1; ; port-- {
+		l, err := net.Listen("tcp", s.addr(port))
+		if err != nil {
+			return nil
+		}
+		if port == 0 {
+			return l
+		}
+		l.Close()
+	}
 }
 
 func (s *stage) addr(port int) string { return fmt.Sprintf("127.0.0.1:%d", s.base+port) }

@@ -146,71 +146,77 @@ func (c *Conn) Abort() {
 // read reads one answer. closeAfter reports whether the server closes the connection after it.
 func (c *Conn) read() (a Answer, closeAfter bool, err error) {
 	for range maxHeads {
-		a, length, closeAfter, err := c.readHead()
+		h, err := c.readHead()
 		if err != nil {
 			return Answer{}, false, err
 		}
-		if a.Status < 200 {
-			continue
+		if h.Status < 200 {
+			continue // an interim answer
 		}
-		if length < 0 {
-			return Answer{}, false, fmt.Errorf("%w: status %d without Content-Length", ErrProtocol, a.Status)
+		if h.length < 0 {
+			return Answer{}, false, fmt.Errorf("%w: status %d without Content-Length", ErrProtocol, h.Status)
 		}
-		if cap(c.body) < length {
-			c.body = make([]byte, length)
+		if cap(c.body) < h.length {
+			c.body = make([]byte, h.length)
 		}
-		a.Body = c.body[:length]
-		if _, err := io.ReadFull(c.reader, a.Body); err != nil {
-			return Answer{}, false, fmt.Errorf("read body of %d bytes: %w", length, err)
+		h.Body = c.body[:h.length]
+		if _, err := io.ReadFull(c.reader, h.Body); err != nil {
+			return Answer{}, false, fmt.Errorf("read body of %d bytes: %w", h.length, err)
 		}
 		if extra := c.reader.Buffered(); extra > 0 {
 			return Answer{}, false, fmt.Errorf("%w: %d bytes after its end", ErrProtocol, extra)
 		}
-		return a, closeAfter, nil
+		return h.Answer, h.closeAfter, nil
 	}
 	return Answer{}, false, fmt.Errorf("%w: more than %d interim answers", ErrProtocol, maxHeads-1)
 }
 
-// readHead reads the status line and the headers. length is -1 if they do not tell it.
-func (c *Conn) readHead() (a Answer, length int, closeAfter bool, err error) {
+// head is what the status line and the headers of an answer say.
+type head struct {
+	Answer          // without Body
+	length     int  // of the body; -1 if they do not tell it
+	closeAfter bool // Connection: close
+}
+
+func (c *Conn) readHead() (h head, err error) {
 	line, err := c.readLine()
 	if err != nil {
-		return a, 0, false, err
+		return h, err
 	}
-	if a.Status, err = parseStatus(line); err != nil {
-		return a, 0, false, err
+	if h.Status, err = parseStatus(line); err != nil {
+		return h, err
 	}
-	length = -1
-	if a.Status < 200 || a.Status == 204 || a.Status == 304 {
-		length = 0
+	h.length = -1
+	if h.Status < 200 || h.Status == 204 || h.Status == 304 {
+		h.length = 0
 	}
 	for range maxHeaders {
 		if line, err = c.readLine(); err != nil {
-			return a, 0, false, err
+			return h, err
 		}
 		if len(line) == 0 {
-			return a, length, closeAfter, nil
+			return h, nil
 		}
 		name, value, found := bytes.Cut(line, []byte(":"))
 		if !found {
-			return a, 0, false, fmt.Errorf("%w: header line %.40q", ErrProtocol, line)
+			return h, fmt.Errorf("%w: header line %.40q", ErrProtocol, line)
 		}
 		value = bytes.TrimSpace(value)
 		// Compare the length first: that rules out nearly every other header.
 		switch {
 		case len(name) == len("Content-Length") && bytes.EqualFold(name, []byte("Content-Length")):
-			if length, err = parseLength(value, length); err != nil {
-				return a, 0, false, err
+			if h.length, err = parseLength(value, h.length); err != nil {
+				return h, err
 			}
 		case len(name) == len("Idempotent-Replayed") && bytes.EqualFold(name, []byte("Idempotent-Replayed")):
-			a.Replayed = string(value) == "true"
+			h.Replayed = string(value) == "true"
 		case len(name) == len("Connection") && bytes.EqualFold(name, []byte("Connection")):
-			closeAfter = closeAfter || bytes.EqualFold(value, []byte("close"))
+			h.closeAfter = h.closeAfter || bytes.EqualFold(value, []byte("close"))
 		case len(name) == len("Transfer-Encoding") && bytes.EqualFold(name, []byte("Transfer-Encoding")):
-			return a, 0, false, fmt.Errorf("%w: Transfer-Encoding %.40q", ErrProtocol, value)
+			return h, fmt.Errorf("%w: Transfer-Encoding %.40q", ErrProtocol, value)
 		}
 	}
-	return a, 0, false, fmt.Errorf("%w: more than %d header lines", ErrProtocol, maxHeaders)
+	return h, fmt.Errorf("%w: more than %d header lines", ErrProtocol, maxHeaders)
 }
 
 // readLine reads a header line without its line end. The result is valid until the next
@@ -228,13 +234,10 @@ func (c *Conn) readLine() ([]byte, error) {
 
 // parseStatus reads "HTTP/1.1 201 Created".
 func parseStatus(line []byte) (int, error) {
-	const prefix = "HTTP/1.1 "
-	if len(line) < len(prefix)+3 || string(line[:len(prefix)]) != prefix ||
-		(len(line) > len(prefix)+3 && line[len(prefix)+3] != ' ') {
-		return 0, fmt.Errorf("%w: status line %.40q", ErrProtocol, line)
-	}
-	status, err := strconv.Atoi(string(line[len(prefix) : len(prefix)+3]))
-	if err != nil || status < 100 {
+	rest, found := bytes.CutPrefix(line, []byte("HTTP/1.1 "))
+	code, _, _ := bytes.Cut(rest, []byte(" "))
+	status, err := strconv.Atoi(string(code))
+	if !found || len(code) != 3 || err != nil || status < 100 {
 		return 0, fmt.Errorf("%w: status line %.40q", ErrProtocol, line)
 	}
 	return status, nil

@@ -116,13 +116,6 @@ func Version(ctx context.Context, program string) (string, error) {
 
 // lastLine returns the last line of a command's output.
 func lastLine(output []byte) string {
-	end := len(output)
-	for end > 0 && output[end-1] == '\n' {
-		end--
-	}
-	begin := end
-	for begin > 0 && output[begin-1] != '\n' {
-		begin--
-	}
-	return string(output[begin:end])
+	text := strings.TrimRight(string(output), "\n")
+	return text[strings.LastIndexByte(text, '\n')+1:]
 }

@@ -1,0 +1,76 @@
+package simulation
+
+import (
+	"context"
+	"net"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/logstore"
+	"github.com/onced/onced/cluster/peer"
+	"github.com/onced/onced/cluster/raftfix"
+	"github.com/onced/onced/cluster/state"
+)
+
+// platform implements cluster.Platform, through which a node reaches its disk and the network. It
+// gives the node of one process the simulated ones.
+type platform struct {
+	*disk
+	process *process
+}
+
+var _ cluster.Platform = platform{}
+
+// Dir implements cluster.Platform.
+func (pl platform) Dir(nodeID string) (*peer.Dir, error) {
+	pl.mu.Lock()
+	saved := pl.identity
+	pl.mu.Unlock()
+	return peer.NewDir(pl.process.host.name, nodeID, saved, pl.disk)
+}
+
+// State implements cluster.Platform.
+func (pl platform) State(o state.Options) (*state.State, error) {
+	o.Disk = stores{pl.disk}
+	return state.Open("state", o)
+}
+
+// Log implements cluster.Platform.
+func (pl platform) Log(o logstore.Options) (*logstore.Store, error) {
+	onStore := func(e *raft.Log) { // raftChecks compares what the hosts have stored
+		if !isClosed(pl.process.dead) {
+			pl.process.host.world.raftChecks.stored(pl.process.host.name, e)
+		}
+	}
+	return logstore.New(logStore{pl.disk, onStore}, markFile{pl.disk}, o)
+}
+
+// Stable implements cluster.Platform.
+func (pl platform) Stable() (cluster.StableStore, error) { return stable{pl.disk}, nil }
+
+// DiskFree implements cluster.Platform.
+func (pl platform) DiskFree() *int64 { return nil }
+
+// Listen implements cluster.Platform.
+func (pl platform) Listen() func(string) (net.Listener, error) {
+	return func(addr string) (net.Listener, error) {
+		p := pl.process
+		p.port = p.host.world.net.listen(p.host.name, addr, p.dead)
+		return p.port, nil
+	}
+}
+
+// Dial implements cluster.Platform.
+func (pl platform) Dial() func(context.Context, string) (net.Conn, error) {
+	return func(ctx context.Context, addr string) (net.Conn, error) {
+		p := pl.process
+		return p.host.world.net.dial(ctx, p.host.name, addr, p.dead)
+	}
+}
+
+// RaftTransport implements cluster.Platform.
+func (pl platform) RaftTransport(layer raft.StreamLayer, _ hclog.Logger) raftfix.Carrier {
+	return newRaftTransport(pl.process.host, pl.process.port, layer)
+}
