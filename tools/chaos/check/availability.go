@@ -52,7 +52,7 @@ func availability(h *history.History) Availability {
 	}
 	a := Availability{Longest: longest(gaps, 0, end)}
 	for _, f := range h.Faults {
-		a.PerFault = append(a.PerFault, longest(gaps, f.Begin, min(f.End, history.Never-aftermath)+aftermath))
+		a.PerFault = append(a.PerFault, longest(gaps, f.Begin, endOf(f.End, aftermath)))
 	}
 	return a
 }

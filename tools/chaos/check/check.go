@@ -160,6 +160,41 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	return v
 }
 
+// keyHistory is the part of the history that concerns one key.
+type keyHistory struct {
+	key     history.Key
+	calls   []*history.Call
+	effects []*history.Effect
+}
+
+func byKey(h *history.History) []*keyHistory {
+	index := map[history.Key]*keyHistory{}
+	var all []*keyHistory
+	at := func(k history.Key) *keyHistory {
+		if index[k] == nil {
+			index[k] = &keyHistory{key: k}
+			all = append(all, index[k])
+		}
+		return index[k]
+	}
+	for _, c := range h.Calls {
+		k := at(c.Of())
+		k.calls = append(k.calls, c)
+	}
+	for _, e := range h.Effects {
+		k := at(e.Of())
+		k.effects = append(k.effects, e)
+	}
+	for _, k := range all {
+		slices.SortStableFunc(k.calls, func(a, b *history.Call) int { return cmp.Compare(a.Begin, b.Begin) })
+		slices.SortStableFunc(k.effects, func(a, b *history.Effect) int { return cmp.Compare(a.Begin, b.Begin) })
+	}
+	slices.SortFunc(all, func(a, b *keyHistory) int {
+		return cmp.Or(cmp.Compare(a.key.Namespace, b.key.Namespace), cmp.Compare(a.key.Key, b.key.Key))
+	})
+	return all
+}
+
 func (n *Counts) count(c *history.Call) {
 	n.All++
 	switch {
@@ -205,9 +240,10 @@ func (j *judgement) doubts(ctx context.Context, v *Verdict) (why []string) {
 		doubt("the check of %d keys took too long", j.undecided)
 	}
 	for _, kind := range j.h.Run.Faults {
-		if !slices.ContainsFunc(j.h.Faults, func(f *history.Fault) bool {
+		hadEffect := slices.ContainsFunc(j.h.Faults, func(f *history.Fault) bool {
 			return f.Evidence != "" && slices.Contains(strings.Split(f.Kind, "+"), kind)
-		}) {
+		})
+		if !hadEffect {
 			doubt("nothing shows that the fault %s had an effect", kind)
 		}
 	}

@@ -1,7 +1,6 @@
 package check
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"hash/maphash"
@@ -66,41 +65,6 @@ func (j *judgement) reportIllegal(m model, k *keyHistory) {
 		}
 	}
 	j.addFinding(ruleLinearizable, k.key, fmt.Sprintf("no order of these %d operations explains their answers", len(ops)), calls, effects)
-}
-
-// keyHistory is the part of the history that concerns one key.
-type keyHistory struct {
-	key     history.Key
-	calls   []*history.Call
-	effects []*history.Effect
-}
-
-func byKey(h *history.History) []*keyHistory {
-	index := map[history.Key]*keyHistory{}
-	var all []*keyHistory
-	at := func(k history.Key) *keyHistory {
-		if index[k] == nil {
-			index[k] = &keyHistory{key: k}
-			all = append(all, index[k])
-		}
-		return index[k]
-	}
-	for _, c := range h.Calls {
-		k := at(c.Of())
-		k.calls = append(k.calls, c)
-	}
-	for _, e := range h.Effects {
-		k := at(e.Of())
-		k.effects = append(k.effects, e)
-	}
-	for _, k := range all {
-		slices.SortStableFunc(k.calls, func(a, b *history.Call) int { return cmp.Compare(a.Begin, b.Begin) })
-		slices.SortStableFunc(k.effects, func(a, b *history.Effect) int { return cmp.Compare(a.Begin, b.Begin) })
-	}
-	slices.SortFunc(all, func(a, b *keyHistory) int {
-		return cmp.Or(cmp.Compare(a.key.Namespace, b.key.Namespace), cmp.Compare(a.key.Key, b.key.Key))
-	})
-	return all
 }
 
 // bounds limit the search for an order of one key's operations.

@@ -223,8 +223,8 @@ func (m model) step(s state, o *operation) []state {
 	for _, b := range m.reachable(s, o) {
 		if o.result == unanswered {
 			next = append(next, m.ifTookEffect(b, o)...)
-		} else if n, ok := m.answer(b, o); ok {
-			next = append(next, n...)
+		} else {
+			next = append(next, m.answer(b, o)...)
 		}
 	}
 	if o.result == unanswered {
@@ -239,7 +239,7 @@ func (m model) step(s state, o *operation) []state {
 }
 
 // answer returns the states that o leads to from b, and whether b allows o's answer.
-func (m model) answer(b state, o *operation) ([]state, bool) {
+func (m model) answer(b state, o *operation) []state {
 	switch o.kind {
 	case history.Claim:
 		return m.claim(b, o)
@@ -263,7 +263,15 @@ func (m model) answer(b state, o *operation) ([]state, bool) {
 			}
 		}
 	}
-	return next, len(next) > 0
+	return next
+}
+
+// onlyIf returns s as the only next state if the answer is allowed, and otherwise no state.
+func onlyIf(s state, allowed bool) []state {
+	if !allowed {
+		return nil
+	}
+	return []state{s}
 }
 
 // hasFence reports whether b's fence is f. If no client has seen the fence yet, it is f
@@ -281,7 +289,7 @@ func (b state) matches(o *operation) bool {
 
 // claim checks in the same order as the state machine: another request, completed, the
 // same attempt, expired or unknown, in flight.
-func (m model) claim(b state, o *operation) ([]state, bool) {
+func (m model) claim(b state, o *operation) []state {
 	switch o.result {
 	case keyReused:
 		return m.reused(b, o)
@@ -289,28 +297,29 @@ func (m model) claim(b state, o *operation) ([]state, bool) {
 		return m.replay(b, o)
 	case inProgress:
 		same := o.attemptID != "" && b.attemptID == o.attemptID
-		return []state{b}, b.phase == claimed && b.matches(o) && !same
+		return onlyIf(b, b.phase == claimed && b.matches(o) && !same)
 	case outcomeUnknown:
-		return []state{b}, b.phase == unknown && b.matches(o) && b.policy == history.Block
+		return onlyIf(b, b.phase == unknown && b.matches(o) && b.policy == history.Block)
 	case granted:
 		return m.grant(b, o)
 	}
-	return nil, false
+	return nil
 }
 
 // reused allows the answer key-reused if the key belongs to another request, or did before
 // it was forgotten.
-func (m model) reused(b state, o *operation) ([]state, bool) {
+func (m model) reused(b state, o *operation) []state {
 	for line := range strings.Lines(b.forgottenAnswers) {
 		if !strings.HasPrefix(line, forgottenPrefix(o.surface, o.fingerprint)) {
-			return []state{b}, true
+			return []state{b}
 		}
 	}
-	return []state{b}, b.phase != free && !b.matches(o) && !(b.released && o.kind == history.Claim)
+	freeForRequest := b.phase == free || b.released && o.kind == history.Claim
+	return onlyIf(b, !freeForRequest && !b.matches(o))
 }
 
 // replay allows a replay of the key's response, or of a forgotten one.
-func (m model) replay(b state, o *operation) ([]state, bool) {
+func (m model) replay(b state, o *operation) []state {
 	if b.phase == completed && b.matches(o) {
 		n, ok := b, true
 		if o.answerFence != 0 {
@@ -318,37 +327,45 @@ func (m model) replay(b state, o *operation) ([]state, bool) {
 		}
 		n.digest = cmp.Or(n.digest, o.digest)
 		if ok && n.digest == o.digest {
-			return []state{n}, true
+			return []state{n}
 		}
 	}
 	request := forgottenPrefix(o.surface, o.fingerprint)
-	return []state{b}, strings.Contains(b.forgottenAnswers, request+o.digest+"\n") || strings.Contains(b.forgottenAnswers, request+"\n")
+	forgotten := strings.Contains(b.forgottenAnswers, request+o.digest+"\n")
+	forgottenUnseen := strings.Contains(b.forgottenAnswers, request+"\n") // its digest may be any
+	return onlyIf(b, forgotten || forgottenUnseen)
 }
 
-func (m model) grant(b state, o *operation) ([]state, bool) {
+func (m model) grant(b state, o *operation) []state {
 	switch {
 	case b.phase == claimed && b.matches(o):
 		// The holder gets its own grant again: the same call, whose node sent the command
 		// twice, or another call of the same attempt, whose answer is marked repeated.
-		if o.repeated != (b.holder != o.call.ID) || o.repeated && (o.attemptID == "" || o.attemptID != b.attemptID) {
-			return nil, false
+		sameCall := b.holder == o.call.ID
+		sameAttempt := o.attemptID != "" && o.attemptID == b.attemptID
+		allowed := sameCall && !o.repeated || !sameCall && sameAttempt && o.repeated
+		if !allowed {
+			return nil
 		}
 		n, ok := hasFence(b, o.answerFence)
 		n.unseenEnds, n.unseenDigest = o.unseenEnds, o.unseenDigest
-		return []state{n}, ok && o.attempt == b.attempt
+		return onlyIf(n, ok && o.attempt == b.attempt)
 	case !m.grantable(b, o) || o.repeated || o.answerFence <= b.highestFence || o.attempt != nextAttempt(b):
-		return nil, false
+		return nil
 	}
 	n := m.granted(b, o)
 	n.fence, n.highestFence = o.answerFence, o.answerFence
-	return []state{n}, true
+	return []state{n}
 }
 
 // grantable reports whether o gets the key. An unknown outcome blocks the key, except under
 // the policy Retry, and except for the call that held the claim: its node sends the command
 // again only while it has no answer, so the work has not begun.
 func (m model) grantable(b state, o *operation) bool {
-	return b.phase == free || b.released || b.phase == unknown && b.matches(o) && (b.policy == history.Retry || b.holder == o.call.ID)
+	if b.phase == free || b.released {
+		return true
+	}
+	return b.phase == unknown && b.matches(o) && (b.policy == history.Retry || b.holder == o.call.ID)
 }
 
 func nextAttempt(b state) int {
@@ -372,22 +389,23 @@ func (m model) granted(b state, o *operation) state {
 	return n
 }
 
-func (m model) create(b state, o *operation) ([]state, bool) {
+func (m model) create(b state, o *operation) []state {
 	switch o.result {
 	case keyReused:
 		return m.reused(b, o)
 	case replayed:
 		return m.replay(b, o)
 	case created:
-		if b.phase == completed && b.holder == o.call.ID && b.matches(o) && (b.digest == "" || b.digest == o.digest) {
+		createdByThisCall := b.phase == completed && b.holder == o.call.ID && b.matches(o)
+		if createdByThisCall && (b.digest == "" || b.digest == o.digest) {
 			b.digest = o.digest
-			return []state{b}, true
+			return []state{b}
 		}
 		n := m.created(b, o)
 		n.digest = o.digest
-		return []state{n}, b.phase == free
+		return onlyIf(n, b.phase == free)
 	}
-	return nil, false
+	return nil
 }
 
 func (m model) created(b state, o *operation) state {
@@ -396,19 +414,19 @@ func (m model) created(b state, o *operation) state {
 	return n
 }
 
-func (m model) get(b state, o *operation) ([]state, bool) {
+func (m model) get(b state, o *operation) []state {
 	if o.result == absent {
-		return []state{b}, b.phase == free
+		return onlyIf(b, b.phase == free)
 	}
 	n, ok := hasFence(b, o.answerFence)
 	if o.result != found || !ok || b.phase == free || b.phase != phaseNames[o.state] || b.attempt != o.attempt {
-		return nil, false
+		return nil
 	}
 	if n.phase == completed {
 		n.digest = cmp.Or(n.digest, o.digest)
-		return []state{n}, n.digest == o.digest
+		return onlyIf(n, n.digest == o.digest)
 	}
-	return []state{n}, true
+	return []state{n}
 }
 
 // writes returns the states that a write (any call but a claim, create or read) may lead to, and the

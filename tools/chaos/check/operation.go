@@ -228,7 +228,8 @@ func gatewayOperations(c *history.Call, e *history.Effect) []*operation {
 
 // heldClaim reports whether the gateway's answer shows that the request held the claim.
 func heldClaim(c *history.Call) bool {
-	return c.Answer.Status == 504 || c.Is("upstream-unreachable") || c.Is("upstream-failed") || c.Answer.Problem == "" && !c.Answer.Replayed
+	fromUpstream := c.Answer.Problem == "" && !c.Answer.Replayed
+	return fromUpstream || c.Answer.Status == 504 || c.Is("upstream-unreachable") || c.Is("upstream-failed")
 }
 
 // mayBeGrantedTwice reports whether an answered claim or create may also have caused a grant that
@@ -245,7 +246,8 @@ func (o *operation) mayBeGrantedTwice(margin history.Nano, byOperator bool) bool
 		lasts = o.ttl
 	}
 	answered := o.result != unanswered && o.result != ignored
-	return answered && (o.kind == history.Claim || o.kind == history.Create) && (byOperator || o.end-o.begin >= lasts-margin)
+	firstMayHaveEnded := byOperator || o.end-o.begin >= lasts-margin
+	return answered && (o.kind == history.Claim || o.kind == history.Create) && firstMayHaveEnded
 }
 
 // secondGrant returns that unseen grant: o without its answer.

@@ -91,8 +91,7 @@ func (j *judgement) oneRun() {
 func (j *judgement) purchases() {
 	type purchase struct{ namespace, name string }
 	made := map[purchase]*history.Effect{}
-	effects := slices.SortedStableFunc(slices.Values(j.h.Effects), func(a, b *history.Effect) int { return cmp.Compare(a.Fence, b.Fence) })
-	for _, e := range effects {
+	for _, e := range sortedByFence(j.h.Effects) {
 		c := j.byID[e.Call]
 		if c == nil || c.Purchase == "" || e.Result == history.Declined {
 			continue
@@ -104,6 +103,10 @@ func (j *judgement) purchases() {
 		}
 		made[at] = e
 	}
+}
+
+func sortedByFence(effects []*history.Effect) []*history.Effect {
+	return slices.SortedStableFunc(slices.Values(effects), func(a, b *history.Effect) int { return cmp.Compare(a.Fence, b.Fence) })
 }
 
 // cancellations applies ruleCancelled, with both policies. Work that was declined did nothing. But
@@ -162,8 +165,7 @@ func (j *judgement) callsOf(effects ...*history.Effect) (calls []*history.Call) 
 // between them, or somebody let the key run again. Grants are ordered by fence, and not by the time
 // of their work, since the first request may have been delayed.
 func (j *judgement) blockOnce(k *keyHistory) {
-	effects := slices.Clone(k.effects)
-	slices.SortStableFunc(effects, func(a, b *history.Effect) int { return cmp.Compare(a.Fence, b.Fence) })
+	effects := sortedByFence(k.effects)
 	for i, second := range effects {
 		if second.Policy != history.Block {
 			continue
@@ -191,7 +193,8 @@ func (j *judgement) blockOnce(k *keyHistory) {
 // moments.
 func mayRunAgain(k *keyHistory, from, to history.Nano) bool {
 	return slices.ContainsFunc(k.calls, func(c *history.Call) bool {
-		return (c.Kind == history.Forget || c.Kind == history.Release || c.Kind == history.Resolve && c.Retry) && mayTakeEffect(c, from, to)
+		frees := c.Kind == history.Forget || c.Kind == history.Release || c.Kind == history.Resolve && c.Retry
+		return frees && mayTakeEffect(c, from, to)
 	})
 }
 
@@ -262,6 +265,12 @@ func mayBeForgotten(k *keyHistory, from, to history.Nano) bool {
 	return slices.ContainsFunc(k.calls, func(c *history.Call) bool { return c.Kind == history.Forget && mayTakeEffect(c, from, to) })
 }
 
+// mayBeGone reports whether a record that was made at one moment may have expired, or been
+// forgotten, by a later one.
+func (j *judgement) mayBeGone(k *keyHistory, made, ttl, by history.Nano) bool {
+	return by+j.Margin >= endOf(made, ttl) || mayBeForgotten(k, made, by)
+}
+
 // sameBytes applies ruleSameBytes. A key may only have two different responses if the record of one
 // had ended, by expiry or by an operator, before the other was recorded.
 //
@@ -277,17 +286,16 @@ func (j *judgement) sameBytes(k *keyHistory) {
 		}
 	}
 	// follows reports whether b's response may be newer: recorded after a's record had ended.
-	follows := func(a, b sighting) bool {
-		from, to := made[a.digest], b.call.End
-		return to+j.Margin >= endOf(from, ttl) || mayBeForgotten(k, from, to)
-	}
+	follows := func(a, b sighting) bool { return j.mayBeGone(k, made[a.digest], ttl, b.call.End) }
 	// outdated reports whether b may come from a node that did not know the newer response yet.
 	outdated := func(b sighting) bool {
-		return b.call.Kind == history.GetLocal && !b.call.Final || b.call.Answer.Replayed && mayBeForgotten(k, made[b.digest], b.call.End)
+		mayLag := b.call.Kind == history.GetLocal && !b.call.Final
+		return mayLag || b.call.Answer.Replayed && mayBeForgotten(k, made[b.digest], b.call.End)
 	}
 	for i, b := range all {
 		for _, a := range all[:i] { // its call began before that of b
-			if a.digest == b.digest || follows(a, b) || follows(b, a) && (a.call.End >= b.call.Begin || outdated(b)) {
+			overlap := a.call.End >= b.call.Begin
+			if a.digest == b.digest || follows(a, b) || follows(b, a) && (overlap || outdated(b)) {
 				continue
 			}
 			j.addFinding(ruleSameBytes, k.key, "two answers differ within the retention", []*history.Call{a.call, b.call}, nil)
@@ -300,9 +308,7 @@ func (j *judgement) sameBytes(k *keyHistory) {
 // show a record or a lease that must still have been there.
 func (j *judgement) notEarly(k *keyHistory) {
 	for i, c := range k.calls {
-		freed := c.Is("key-unknown") || c.Answer != nil && !c.Answer.Repeated && !c.Answer.Replayed && c.Answer.Problem == "" &&
-			(c.Kind == history.Create || c.Kind == history.Claim && c.Answer.Status == 201)
-		if !freed || c.Kind == history.GetLocal {
+		if !foundKeyFree(c) || c.Kind == history.GetLocal {
 			continue
 		}
 		j.examined[ruleNotEarly]++
@@ -314,6 +320,20 @@ func (j *judgement) notEarly(k *keyHistory) {
 	}
 }
 
+// foundKeyFree reports whether the answer to c shows that no record or lease held the key.
+func foundKeyFree(c *history.Call) bool {
+	if c.Answer == nil || c.Answer.Problem != "" {
+		return c.Is("key-unknown")
+	}
+	created := c.Kind == history.Create && !c.Answer.Repeated
+	return (created || isNewGrant(c)) && !c.Answer.Replayed
+}
+
+// isNewGrant reports whether c was granted a claim that its attempt did not have yet.
+func isNewGrant(c *history.Call) bool {
+	return c.Kind == history.Claim && c.Answer != nil && c.Answer.Status == 201 && !c.Answer.Repeated
+}
+
 // endedEarly reports whether the record or lease that before shows had ended too early, by the time
 // that c found the key free. It records that as a finding.
 func (j *judgement) endedEarly(k *keyHistory, before, c *history.Call) bool {
@@ -321,14 +341,15 @@ func (j *judgement) endedEarly(k *keyHistory, before, c *history.Call) bool {
 		return false
 	}
 	a, ttl := before.Answer, shortestTTL(k)
-	completed := a.Digest != "" && before.Kind != history.Resource && (before.Kind != history.Gateway || before.Answer.Replayed)
+	firstAtGateway := before.Kind == history.Gateway && !a.Replayed // it does not show that it was recorded
+	completed := a.Digest != "" && before.Kind != history.Resource && !firstAtGateway
+	withinLease := isNewGrant(before) && c.End+j.Margin < before.Begin+before.Lease
 	made := recordedAt(k, a.Digest)
 	switch {
-	case completed && c.End+j.Margin < endOf(made, ttl) && !mayBeForgotten(k, made, c.End):
+	case completed && !j.mayBeGone(k, made, ttl, c.End):
 		j.addFinding(ruleNotEarly, k.key, fmt.Sprintf("a record ended within %v of a retention of %v", c.End-made, ttl), []*history.Call{before, c}, nil)
 		return true
-	case before.Kind == history.Claim && a.Status == 201 && !a.Repeated && !c.Is("key-unknown") &&
-		c.End+j.Margin < before.Begin+before.Lease && !mayHaveEndedClaim(k, before, c):
+	case withinLease && !c.Is("key-unknown") && !mayHaveEndedClaim(k, before, c):
 		j.addFinding(ruleNotEarly, k.key, fmt.Sprintf("a lease of %v ended within %v", before.Lease, c.End-before.Begin), []*history.Call{before, c}, nil)
 		return true
 	}
@@ -358,7 +379,8 @@ func (j *judgement) notLost(k *keyHistory) {
 	}
 	made := recordedAt(k, last.digest)
 	for _, c := range k.calls {
-		if !c.Final || c.Answer == nil || c.Kind == history.Resource || c.Ambiguous() || c.Is("key-reused") || c.End+j.Margin >= endOf(made, ttl) || mayBeForgotten(k, made, c.End) {
+		readsBack := c.Final && c.Kind != history.Resource && !c.Ambiguous() && !c.Is("key-reused")
+		if !readsBack || j.mayBeGone(k, made, ttl, c.End) {
 			continue
 		}
 		j.examined[ruleNotLost]++
@@ -408,7 +430,7 @@ type grantSpan struct {
 func (j *judgement) fences() {
 	var all []grantSpan
 	for _, c := range j.h.Calls {
-		if c.Kind == history.Claim && c.OK() && c.Answer.Status == 201 && !c.Answer.Repeated {
+		if isNewGrant(c) {
 			all = append(all, grantSpan{c, nil, c.Answer.Fence, c.Begin, c.End})
 		}
 	}
@@ -507,7 +529,7 @@ func (j *judgement) resources() {
 	}
 	for _, c := range j.h.Calls {
 		m := made[c.Resource]
-		if c.Kind != history.Resource || c.Answer == nil || c.Ambiguous() || m == nil || m.End > c.Begin {
+		if c.Kind != history.Resource || c.Ambiguous() || m == nil || m.End > c.Begin {
 			continue
 		}
 		j.examined[ruleResources]++

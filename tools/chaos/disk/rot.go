@@ -3,6 +3,7 @@
 package disk
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -109,9 +110,7 @@ func usedPart(path string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	for len(data) > 0 && data[len(data)-1] == 0 {
-		data = data[:len(data)-1]
-	}
+	data = bytes.TrimRight(data, "\x00")
 	if len(data) == 0 {
 		return 0, fmt.Errorf("%s holds nothing", path)
 	}

@@ -24,16 +24,12 @@ type Stall struct {
 // Freeze blocks every write to the disk until End is called or atMost has passed. A
 // process that is blocked by it cannot be killed.
 func (d *Disk) Freeze(atMost time.Duration) (*Stall, error) {
-	return d.stall(atMost, 0, atMost)
+	return d.Slow(atMost, 0, atMost)
 }
 
 // Slow blocks writes for the time frozen, lets them through for the time open, and so on,
 // until End is called or atMost has passed.
 func (d *Disk) Slow(frozen, open, atMost time.Duration) (*Stall, error) {
-	return d.stall(frozen, open, atMost)
-}
-
-func (d *Disk) stall(frozen, open, atMost time.Duration) (*Stall, error) {
 	s := &Stall{dir: d.Dir, stop: make(chan struct{}), done: make(chan struct{})}
 	begun := time.Now()
 	if err := s.freeze(); err != nil {
@@ -48,13 +44,13 @@ func (s *Stall) run(frozenAt time.Time, frozen, open, atMost time.Duration) {
 	defer close(s.done)
 	end := time.NewTimer(atMost)
 	defer end.Stop()
-	for ended := false; !ended; {
-		ended = s.wait(frozen, end.C)
+	for {
+		ended := s.wait(frozen, end.C)
 		if s.err = s.thaw(); s.err != nil {
 			return
 		}
 		s.frozenFor += time.Since(frozenAt)
-		if ended = ended || s.wait(open, end.C); ended {
+		if ended || s.wait(open, end.C) {
 			return
 		}
 		frozenAt = time.Now()

@@ -22,52 +22,48 @@ type kind struct {
 
 // catalogue has every fault by its name, which is also its name on the command line.
 // Duplicated packets and limited bandwidth are not covered.
-var catalogue map[string]kind
+var catalogue = map[string]kind{
+	"kill-node":       {run: killNode, minority: true},
+	"kill-leader":     {run: killLeader, minority: true},
+	"kill-all":        {run: killAll},
+	"pause-leader":    {run: pauseLeader, minority: true},
+	"pause-follower":  {run: pauseFollower, minority: true},
+	"rolling-restart": {run: rollingRestart, minority: true},
+	"transfer-leader": {run: transferLeader, minority: true},
+	"parked-request":  {run: parkedRequest, minority: true},
+	"pause-kill":      {run: pauseKill},
+	"snapshot-kill":   {run: snapshotKill},
 
-func init() {
-	catalogue = map[string]kind{
-		"kill-node":       {run: killNode, minority: true},
-		"kill-leader":     {run: killLeader, minority: true},
-		"kill-all":        {run: killAll},
-		"pause-leader":    {run: pauseLeader, minority: true},
-		"pause-follower":  {run: pauseFollower, minority: true},
-		"rolling-restart": {run: rollingRestart, minority: true},
-		"transfer-leader": {run: transferLeader, minority: true},
-		"parked-request":  {run: parkedRequest, minority: true},
-		"pause-kill":      {run: pauseKill},
-		"snapshot-kill":   {run: snapshotKill},
+	"partition-node":                 {run: partitionNode, hosts: true, minority: true},
+	"partition-leader":               {run: partitionLeader, hosts: true, minority: true},
+	"partition-clients-reach-leader": {run: partitionPeers, hosts: true, minority: true},
+	"partition-bridge":               {run: partitionBridge, hosts: true, minority: true},
+	"partition-one-way-in":           {run: partitionDeaf, hosts: true, minority: true},
+	"partition-one-way-out":          {run: partitionMute, hosts: true, minority: true},
+	"part-kill":                      {run: partitionKill, hosts: true},
+	"remove-cut-off-node":            {run: removeCutOff, hosts: true},
+	"loss":                           {run: loss, hosts: true, ambient: true},
+	"delay":                          {run: delay, hosts: true, ambient: true},
+	"reorder":                        {run: reorder, hosts: true, ambient: true},
 
-		"partition-node":                 {run: partitionNode, hosts: true, minority: true},
-		"partition-leader":               {run: partitionLeader, hosts: true, minority: true},
-		"partition-clients-reach-leader": {run: partitionPeers, hosts: true, minority: true},
-		"partition-bridge":               {run: partitionBridge, hosts: true, minority: true},
-		"partition-one-way-in":           {run: partitionDeaf, hosts: true, minority: true},
-		"partition-one-way-out":          {run: partitionMute, hosts: true, minority: true},
-		"part-kill":                      {run: partitionKill, hosts: true},
-		"remove-cut-off-node":            {run: removeCutOff, hosts: true},
-		"loss":                           {run: loss, hosts: true, ambient: true},
-		"delay":                          {run: delay, hosts: true, ambient: true},
-		"reorder":                        {run: reorder, hosts: true, ambient: true},
+	"cut-off-follower":         {run: fromStrike(cutOffFollower), hosts: true, minority: true},
+	"leader-hangs-up":          {run: fromStrike(leaderHangsUpUntilReplaced), hosts: true, minority: true},
+	"kill-leader-behind-proxy": {run: fromStrike(killBehindProxy), hosts: true, minority: true},
+	"kill-leader-no-dns":       {run: fromStrike(killWhileDNSFails(100)), hosts: true, names: true, minority: true},
+	"slow-syncs":               {run: fromStrike(anySlowSyncs), disks: true, strace: true},
+	"loading-node":             {run: storeAndLoad, hosts: true, strace: true},
 
-		"cut-off-follower":         {run: fromStrike(cutOffFollower), hosts: true, minority: true},
-		"leader-hangs-up":          {run: fromStrike(leaderHangsUpUntilReplaced), hosts: true, minority: true},
-		"kill-leader-behind-proxy": {run: fromStrike(killBehindProxy), hosts: true, minority: true},
-		"kill-leader-no-dns":       {run: fromStrike(killWhileDNSFails(100)), hosts: true, names: true, minority: true},
-		"slow-syncs":               {run: fromStrike(anySlowSyncs), disks: true, strace: true},
-		"loading-node":             {run: storeAndLoad, hosts: true, strace: true},
+	"clock-step":  {run: clockStep, ambient: true},
+	"clock-drift": {run: clockDrift, ambient: true},
 
-		"clock-step":  {run: clockStep, ambient: true},
-		"clock-drift": {run: clockDrift, ambient: true},
-
-		"disk-full":         {run: diskFull, disks: true, minority: true},
-		"disk-stall":        {run: diskStall, disks: true, minority: true},
-		"disk-slow":         {run: diskSlow, disks: true, ambient: true},
-		"power-cut-node":    {run: powerCutNode, disks: true, minority: true},
-		"power-cut-all":     {run: powerCutAll, disks: true},
-		"wipe-follower":     {run: wipeFollower},
-		"truncate-follower": {run: truncateFollower},
-		"bitflip-follower":  {run: bitflipFollower},
-	}
+	"disk-full":         {run: diskFull, disks: true, minority: true},
+	"disk-stall":        {run: diskStall, disks: true, minority: true},
+	"disk-slow":         {run: diskSlow, disks: true, ambient: true},
+	"power-cut-node":    {run: powerCutNode, disks: true, minority: true},
+	"power-cut-all":     {run: powerCutAll, disks: true},
+	"wipe-follower":     {run: wipeFollower},
+	"truncate-follower": {run: truncateFollower},
+	"bitflip-follower":  {run: bitflipFollower},
 }
 
 // Kinds returns the names of all faults.
@@ -81,7 +77,9 @@ func (c *Cluster) Kinds() []string {
 // supports reports whether the cluster supports k. Its nodes have both hosts and disks of their own,
 // or neither.
 func (c *Cluster) supports(k kind) bool {
-	return (c.net != nil || !k.hosts && !k.disks) && (c.names != nil || !k.names)
+	lacksHosts := (k.hosts || k.disks) && c.net == nil
+	lacksNames := k.names && c.names == nil
+	return !lacksHosts && !lacksNames
 }
 
 // anyNeeds reports whether need is true for one of the named faults or strikes (strike.go). Without

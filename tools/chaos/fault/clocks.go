@@ -36,8 +36,7 @@ func clockDrift(ctx context.Context, f *injection) error {
 func (f *injection) skew(ctx context.Context, offset func(since time.Duration) time.Duration) error {
 	m := f.randomNode()
 	f.affects(m)
-	first := m
-	f.onHeal(func(context.Context) error { return setClock(first, 0) })
+	f.resetClockOnHeal(m)
 	began := time.Now()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -46,7 +45,7 @@ func (f *injection) skew(ctx context.Context, offset func(since time.Duration) t
 		if next := f.runningNode(m); seen == 0 && next != m {
 			m = next
 			f.affects(m)
-			f.onHeal(func(context.Context) error { return setClock(next, 0) })
+			f.resetClockOnHeal(m)
 		}
 		if err := setClock(m, offset(since)); err != nil {
 			return err
@@ -64,6 +63,10 @@ func (f *injection) skew(ctx context.Context, offset func(since time.Duration) t
 		f.addEvidence("the clock of %s was off by %.3fs, by its own word", m.Name(), seen)
 	}
 	return nil
+}
+
+func (f *injection) resetClockOnHeal(m *Node) {
+	f.onHeal(func(context.Context) error { return setClock(m, 0) })
 }
 
 // runningNode returns m if it runs, otherwise the first node that does.

@@ -10,6 +10,7 @@
 package fault
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,12 +84,8 @@ const (
 
 // New prepares a cluster but starts no node. If it fails, it leaves nothing behind.
 func New(ctx context.Context, o Options) (c *Cluster, err error) {
-	if o.Nodes == 0 {
-		o.Nodes = 3
-	}
-	if o.DiskSize == 0 {
-		o.DiskSize = 2 << 30 // a log segment takes 64 MiB at once, and each change of leader may begin one
-	}
+	o.Nodes = cmp.Or(o.Nodes, 3)
+	o.DiskSize = cmp.Or(o.DiskSize, 2<<30) // a log segment takes 64 MiB at once, and each change of leader may begin one
 	c = &Cluster{options: o}
 	partial := c // the returns below set c to nil
 	defer func() {
@@ -217,9 +214,9 @@ func (c *Cluster) Start(ctx context.Context, flags ...string) error {
 		m.Flags = flags
 		switch {
 		case c.File != nil:
-			m.Flags = append(flags[:len(flags):len(flags)], "--tls", c.filePath())
+			m.Flags = append(slices.Clip(flags), "--tls", c.filePath())
 		case c.net != nil:
-			m.Flags = append(flags[:len(flags):len(flags)], "--insecure")
+			m.Flags = append(slices.Clip(flags), "--insecure")
 		}
 		if c.names != nil {
 			m.Flags = append(m.Flags, "--http-names", nameOf(m.Host))
@@ -369,15 +366,6 @@ func (c *Cluster) nodeNamed(id string) *Node {
 }
 
 // others returns all nodes except the given ones.
-func (c *Cluster) others(some ...*Node) (rest []*Node) {
-next:
-	for _, m := range c.Nodes {
-		for _, s := range some {
-			if m == s {
-				continue next
-			}
-		}
-		rest = append(rest, m)
-	}
-	return rest
+func (c *Cluster) others(except ...*Node) []*Node {
+	return slices.DeleteFunc(slices.Clone(c.Nodes), func(m *Node) bool { return slices.Contains(except, m) })
 }

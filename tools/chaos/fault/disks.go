@@ -4,24 +4,13 @@ package fault
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/onced/onced/tools/chaos/disk"
 )
-
-// wipeData empties the data directory of a node that is not up.
-func (m *Node) wipeData() error {
-	_, err := disk.Wipe(m.DataDir)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
-	return err
-}
 
 // noSpace is what a node logs on ENOSPC.
 const noSpace = "no space left on device"
@@ -144,13 +133,8 @@ func powerCutAll(ctx context.Context, f *injection) error {
 // wipeFollower deletes all data of a follower. Its peers must then refuse it, so it
 // returns under a new id.
 func wipeFollower(ctx context.Context, f *injection) error {
-	m, _, err := f.randomFollower(ctx)
+	m, err := f.killFollowerToReplace(ctx)
 	if err != nil {
-		return err
-	}
-	f.affects(m)
-	f.onHeal(func(ctx context.Context) error { return f.replace(ctx, m) })
-	if err := m.Kill(ctx); err != nil {
 		return err
 	}
 	removed, err := disk.Wipe(m.DataDir)
@@ -173,6 +157,17 @@ func wipeFollower(ctx context.Context, f *injection) error {
 		f.addEvidence("its peers refused it")
 	}
 	return err
+}
+
+// killFollowerToReplace kills a random follower. When the fault ends, an empty node replaces it.
+func (f *injection) killFollowerToReplace(ctx context.Context) (*Node, error) {
+	m, _, err := f.randomFollower(ctx)
+	if err != nil {
+		return nil, err
+	}
+	f.affects(m)
+	f.onHeal(func(ctx context.Context) error { return f.replace(ctx, m) })
+	return m, m.Kill(ctx)
 }
 
 // vitalFiles match the files that a node cannot rebuild.
@@ -198,13 +193,8 @@ func bitflipFollower(ctx context.Context, f *injection) error {
 // or carry on if it does not read the damaged part. If it served wrong data, the clients'
 // history shows it. It is then replaced, like a node that has lost its disk.
 func (f *injection) damage(ctx context.Context, do func(path string) (string, error)) error {
-	m, _, err := f.randomFollower(ctx)
+	m, err := f.killFollowerToReplace(ctx)
 	if err != nil {
-		return err
-	}
-	f.affects(m)
-	f.onHeal(func(ctx context.Context) error { return f.replace(ctx, m) })
-	if err := m.Kill(ctx); err != nil {
 		return err
 	}
 	path, err := disk.Pick(f.chance, m.DataDir, vitalFiles...)

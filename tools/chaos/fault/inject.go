@@ -8,12 +8,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/onced/onced/internal/tests/netns"
+	"github.com/onced/onced/tools/chaos/disk"
 	"github.com/onced/onced/tools/chaos/node"
 )
 
@@ -256,7 +258,7 @@ func (f *injection) replace(ctx context.Context, m *Node) error {
 	if err != nil && statusOf(err) != http.StatusNotFound { // an earlier request may have removed it
 		return fmt.Errorf("remove %s: %w", old, err)
 	}
-	if err := m.wipeData(); err != nil {
+	if _, err := disk.Wipe(m.DataDir); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	m.replacements++
@@ -297,8 +299,7 @@ func (f *injection) votes(ctx context.Context, id string) bool {
 
 // statusOf returns the HTTP status of a refused request, or 0.
 func statusOf(err error) int {
-	var refused *node.Refusal
-	if errors.As(err, &refused) {
+	if refused, ok := errors.AsType[*node.Refusal](err); ok {
 		return refused.Status
 	}
 	return 0

@@ -48,8 +48,7 @@ func NewPlanner(seed uint64, kinds []string) (*Planner, error) {
 			return nil, fmt.Errorf("plan: there is no fault %q", k)
 		}
 	}
-	sorted := slices.Clone(kinds)
-	slices.Sort(sorted)
+	sorted := slices.Sorted(slices.Values(kinds))
 	return &Planner{chance: rand.New(rand.NewPCG(seed, 0)), kinds: slices.Compact(sorted)}, nil
 }
 

@@ -135,14 +135,10 @@ func parkedRequest(ctx context.Context, f *injection) error {
 		return err
 	}
 	path := fmt.Sprintf("/v1/keys/parked-%x", f.chance.Uint64())
-	type answer struct {
-		body []byte
-		err  error
-	}
-	parked := make(chan answer, 1)
+	parked := make(chan error, 1) // receives the result of the read
 	go func() {
-		body, err := m.Call(ctx, http.MethodGet, path, "")
-		parked <- answer{body, err}
+		_, err := m.Call(ctx, http.MethodGet, path, "")
+		parked <- err
 	}()
 	err = f.awaitNewLeader(ctx, m)
 	if err == nil {
@@ -155,12 +151,12 @@ func parkedRequest(ctx context.Context, f *injection) error {
 	if resumed := m.Resume(); err == nil {
 		err = resumed
 	}
-	a := <-parked // the node bounds the time that a request takes
+	readErr := <-parked // the node bounds the time that a request takes
 	if err != nil {
 		return err
 	}
 	f.addEvidence("a read was parked in %s for %v after another node took a claim", m.Name(), time.Since(began).Round(10*time.Millisecond))
-	if status := statusOf(a.err); status == http.StatusNotFound {
+	if statusOf(readErr) == http.StatusNotFound {
 		return fmt.Errorf("%s did not see a claim that was granted before it went on", m.Name())
 	}
 	return nil

@@ -133,7 +133,9 @@ func (f *injection) awaitInstall(ctx context.Context, m, killed *Node, arriving 
 		installs = n
 		return err == nil && n > 0
 	})
-	if now := f.reignOf(bound, f.others(killed)).Leader; !arriving || installs == 0 || now == nil || now == killed {
+	leader := f.reignOf(bound, f.others(killed)).Leader
+	replaced := leader != nil && leader != killed
+	if !arriving || installs == 0 || !replaced {
 		f.evidence = nil
 		return ctx.Err()
 	}

@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/onced/onced/internal/tests/netns"
@@ -35,15 +34,15 @@ var strikes = []strike{
 		_, err := f.cut(ctx, netns.Both(m.Host, f.net.Everyone(m.Host)...)...)
 		return err
 	}},
-	{"cut-off-leader", cutOffLeader, 2 * time.Second, kind{hosts: true}},
-	{"cut-off-follower", cutOffFollower, 2 * time.Second, kind{hosts: true}},
-	{"leader-hangs-up", leaderHangsUp, 2 * time.Second, kind{hosts: true}},
-	{"kill-leader-behind-proxy", killBehindProxy, 0, kind{hosts: true}},
-	{"kill-leader-no-dns", killWhileDNSFails(100), 2 * time.Second, kind{hosts: true, names: true}},
-	{"kill-leader-lossy-dns", killWhileDNSFails(50), 2 * time.Second, kind{hosts: true, names: true}},
-	{"slow-syncs", slowSyncs, 5 * time.Second, kind{disks: true, strace: true}},
-	{"slow-follower", slowFollower, 5 * time.Second, kind{disks: true, strace: true}},
-	{"loading-node", loadingNode, 0, kind{hosts: true, strace: true}},
+	{name: "cut-off-leader", inject: cutOffLeader, lasts: 2 * time.Second, needs: kind{hosts: true}},
+	{name: "cut-off-follower", inject: cutOffFollower, lasts: 2 * time.Second, needs: kind{hosts: true}},
+	{name: "leader-hangs-up", inject: leaderHangsUp, lasts: 2 * time.Second, needs: kind{hosts: true}},
+	{name: "kill-leader-behind-proxy", inject: killBehindProxy, needs: kind{hosts: true}},
+	{name: "kill-leader-no-dns", inject: killWhileDNSFails(100), lasts: 2 * time.Second, needs: kind{hosts: true, names: true}},
+	{name: "kill-leader-lossy-dns", inject: killWhileDNSFails(50), lasts: 2 * time.Second, needs: kind{hosts: true, names: true}},
+	{name: "slow-syncs", inject: slowSyncs, lasts: 5 * time.Second, needs: kind{disks: true, strace: true}},
+	{name: "slow-follower", inject: slowFollower, lasts: 5 * time.Second, needs: kind{disks: true, strace: true}},
+	{name: "loading-node", inject: loadingNode, needs: kind{hosts: true, strace: true}},
 }
 
 func strikeNamed(name string) (strike, bool) {
@@ -116,13 +115,7 @@ func (s *Struck) Evidence() string { return strings.Join(s.injection.evidence, "
 
 // KillAll kills every node at once; Heal starts them again.
 func (c *Cluster) KillAll(ctx context.Context) error {
-	errs := make([]error, len(c.Nodes))
-	var killing sync.WaitGroup
-	for i, m := range c.Nodes {
-		killing.Go(func() { errs[i] = m.Kill(ctx) })
-	}
-	killing.Wait()
-	return errors.Join(errs...)
+	return (&injection{Cluster: c}).kill(ctx, c.Nodes...)
 }
 
 // AwaitCalm waits until every node is ready and names the same leader, and until that

@@ -2,7 +2,6 @@ package history
 
 import (
 	"bufio"
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -184,7 +183,7 @@ func (r *reader) readLine(b []byte) error {
 	if err := json.Unmarshal(b, &l, json.RejectUnknownMembers(true)); err != nil {
 		return err
 	}
-	if n := l.fieldsSet(); n != 1 || bytes.Equal(b, []byte("null")) {
+	if n := l.fieldsSet(); n != 1 {
 		return fmt.Errorf("it has %d fields, not one", n)
 	}
 	if (l.Run != nil) != (r.lines == 1) {
@@ -256,7 +255,8 @@ func checkEffect(e *Effect) error {
 const maxNano Nano = 1 << 60
 
 func checkSpan(begin, end Nano) error {
-	if begin < 0 || begin > maxNano || end < begin || end > maxNano && end != Never {
+	endsTooLate := end > maxNano && end != Never
+	if begin < 0 || begin > maxNano || end < begin || endsTooLate {
 		return fmt.Errorf("it begins at %d and ends at %d, which no run does", begin, end)
 	}
 	return nil

@@ -143,7 +143,11 @@ func (c *Call) Is(slug string) bool { return c.Answer != nil && c.Answer.Problem
 // Ambiguous reports whether the outcome is unknown: there was no answer, or one that
 // leaves open whether the call took effect.
 func (c *Call) Ambiguous() bool {
-	return c.Answer == nil || c.Is("unavailable") || c.Is("internal") || c.Answer.Status >= 500 && c.Answer.Problem == "" && c.Kind != Gateway
+	if c.Answer == nil || c.Is("unavailable") || c.Is("internal") {
+		return true
+	}
+	// A 5xx without a problem type is definite only at the gateway: there it is the upstream's answer.
+	return c.Answer.Status >= 500 && c.Answer.Problem == "" && c.Kind != Gateway
 }
 
 // OK reports whether the call was answered with success.

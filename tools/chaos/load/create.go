@@ -69,7 +69,7 @@ func (s *script) newData(email, variant string) string {
 }
 
 // create returns a call that creates the resource. fingerprint is the variant of data.
-func (s *script) create(data, fingerprint, email string) func(Node) (*history.Call, request) {
+func (s *script) create(data, fingerprint, email string) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Create, node)
 		c.Fingerprint, c.Unique = fingerprint, email

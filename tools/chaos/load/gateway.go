@@ -73,7 +73,7 @@ func (s *script) credential() string {
 
 // post returns a POST through the gateway of a node. fingerprint is in the body. mood says how the
 // service should misbehave, or is empty.
-func (s *script) post(fingerprint, mood string) func(Node) (*history.Call, request) {
+func (s *script) post(fingerprint, mood string) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Gateway, node)
 		c.Fingerprint, c.Policy, c.Lease = fingerprint, s.policy, history.Span(s.lease)

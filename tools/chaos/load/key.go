@@ -45,7 +45,7 @@ func (s *script) playKey() {
 }
 
 // claim returns a call that claims the key. wait is sent as "Prefer: wait".
-func (s *script) claim(fingerprint, attempt string, wait time.Duration) func(Node) (*history.Call, request) {
+func (s *script) claim(fingerprint, attempt string, wait time.Duration) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Claim, node)
 		c.Fingerprint, c.AttemptID, c.Policy, c.Lease, c.Wait = fingerprint, attempt, s.policy, history.Span(s.lease), history.Span(wait)
@@ -83,7 +83,7 @@ func (s *script) work(name string) {
 	case d < 60:
 		for range 1 + s.chance.below(3) {
 			s.sleep(s.lease / 3)
-			s.callWithRetries(s.renew(fence))
+			s.callWithRetries(s.write(history.Renew, fence, nil))
 		}
 		s.complete(fence)
 	case d < 72: // late: the lease has expired, and another worker may have the claim
@@ -91,9 +91,9 @@ func (s *script) work(name string) {
 		s.complete(fence)
 	case d < 82: // the worker has died
 	case d < 90:
-		s.callWithRetries(s.release(fence))
+		s.callWithRetries(s.write(history.Release, fence, nil))
 	default:
-		s.callWithRetries(s.fail(fence))
+		s.callWithRetries(s.write(history.Fail, fence, nil))
 		if s.chance.withPercent(30) {
 			s.complete(fence)
 		}
@@ -122,24 +122,12 @@ func (s *script) complete(fence uint64) {
 		s.callWithRetries(s.write(history.Complete, fence, &other))
 	}
 	if s.chance.withPercent(5) {
-		s.callWithRetries(s.release(fence))
+		s.callWithRetries(s.write(history.Release, fence, nil))
 	}
 }
 
-func (s *script) renew(fence uint64) func(Node) (*history.Call, request) {
-	return s.write(history.Renew, fence, nil)
-}
-
-func (s *script) release(fence uint64) func(Node) (*history.Call, request) {
-	return s.write(history.Release, fence, nil)
-}
-
-func (s *script) fail(fence uint64) func(Node) (*history.Call, request) {
-	return s.write(history.Fail, fence, nil)
-}
-
 // write returns a call that needs the fence of a claim.
-func (s *script) write(kind history.Kind, fence uint64, response *recordedAnswer) func(Node) (*history.Call, request) {
+func (s *script) write(kind history.Kind, fence uint64, response *recordedAnswer) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(kind, node)
 		c.Fence = fence

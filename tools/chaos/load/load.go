@@ -5,6 +5,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -50,18 +51,10 @@ type Config struct {
 }
 
 func (c Config) withDefaults() Config {
-	if c.Scripts == 0 {
-		c.Scripts = 24
-	}
-	if c.Pause == 0 {
-		c.Pause = 40 * time.Millisecond
-	}
-	if c.Timeout == 0 {
-		c.Timeout = 3 * time.Second
-	}
-	if c.Keep == 0 {
-		c.Keep = 1000
-	}
+	c.Scripts = cmp.Or(c.Scripts, 24)
+	c.Pause = cmp.Or(c.Pause, 40*time.Millisecond)
+	c.Timeout = cmp.Or(c.Timeout, 3*time.Second)
+	c.Keep = cmp.Or(c.Keep, 1000)
 	return c
 }
 
@@ -104,16 +97,12 @@ func (l *Load) Calls() (made, answered uint64) { return l.callsMade.Load(), l.ca
 // Run works until ctx ends. It returns when every client has its last answer or has timed
 // out.
 func (l *Load) Run(ctx context.Context) {
-	var wg sync.WaitGroup
-	for worker := range l.cfg.Scripts {
-		wg.Go(func() {
-			chance := rand.New(rand.NewPCG(l.cfg.Seed, uint64(worker)+2))
-			for ctx.Err() == nil {
-				l.play(ctx, worker, chance)
-			}
-		})
-	}
-	wg.Wait()
+	concurrently(l.cfg.Scripts, func(worker int) {
+		chance := rand.New(rand.NewPCG(l.cfg.Seed, uint64(worker)+2))
+		for ctx.Err() == nil {
+			l.play(ctx, worker, chance)
+		}
+	})
 }
 
 // Keys returns how many keys have been used so far: one for each script.

@@ -49,7 +49,7 @@ func (s *script) playCheckout() {
 			s.recordWork(c, history.Broken) // the worker dies
 		default:
 			s.recordWork(c, history.Declined)
-			s.callWithRetries(s.release(c.Answer.Fence))
+			s.callWithRetries(s.write(history.Release, c.Answer.Fence, nil))
 		}
 	}
 	s.callWithRetries(s.cancel(""))
@@ -60,7 +60,7 @@ func (s *script) playCheckout() {
 	}
 }
 
-func (s *script) buy(purchase, allow string) func(Node) (*history.Call, request) {
+func (s *script) buy(purchase, allow string) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Claim, node)
 		c.Fingerprint, c.Policy, c.Lease, c.Purchase, c.Allow = "a", s.policy, history.Span(s.lease), purchase, allow
@@ -84,7 +84,7 @@ func (s *script) charge(c *history.Call) {
 		declined := s.response(s.chance.uint64())
 		declined.Status = http.StatusPaymentRequired
 		if s.chance.withPercent(50) {
-			s.callWithRetries(s.release(fence))
+			s.callWithRetries(s.write(history.Release, fence, nil))
 		} else {
 			s.callWithRetries(s.write(history.Complete, fence, &declined))
 		}
@@ -98,7 +98,7 @@ func (s *script) charge(c *history.Call) {
 	}
 }
 
-func (s *script) cancel(purchase string) func(Node) (*history.Call, request) {
+func (s *script) cancel(purchase string) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Cancel, node)
 		c.Purchase = purchase

@@ -56,7 +56,7 @@ func (s *script) readBack(turn int) {
 	}
 }
 
-func (s *script) resource(id string) func(Node) (*history.Call, request) {
+func (s *script) resource(id string) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Resource, node)
 		c.Resource = id
@@ -65,7 +65,7 @@ func (s *script) resource(id string) func(Node) (*history.Call, request) {
 }
 
 // final marks a call as part of the read-back: the checker knows that no fault was active.
-func final(build func(Node) (*history.Call, request)) func(Node) (*history.Call, request) {
+func final(build callBuilder) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c, r := build(node)
 		c.Final = true

@@ -41,19 +41,18 @@ type script struct {
 	tenant string
 }
 
+// callBuilder prepares a call to a node: its entry for the history, and the request to send.
+type callBuilder func(Node) (*history.Call, request)
+
 // pause waits between two calls of a client, or until the load ends.
 func (s *script) pause() { s.sleep(s.chance.around(s.cfg.Pause)) }
 
 func (s *script) sleep(d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(d):
 	case <-s.ctx.Done():
 	}
 }
-
-func (s *script) stopped() bool { return s.ctx.Err() != nil }
 
 // concurrently runs do n times at once and waits.
 func concurrently(n int, do func(i int)) {
@@ -73,11 +72,10 @@ func shouldRetry(c *history.Call) bool {
 
 // callWithRetries makes a call at a random node, and repeats it at the next ones as long as
 // shouldRetry says so. It calls build for each try, since each is a call of its own in the history.
-func (s *script) callWithRetries(build func(node Node) (*history.Call, request)) *history.Call {
+func (s *script) callWithRetries(build callBuilder) *history.Call {
 	for try, node := 0, s.anyNode(); ; try, node = try+1, node+1 {
-		c, r := build(s.cfg.Nodes[node%len(s.cfg.Nodes)])
-		s.exchange(s.ctx, c, r)
-		if !shouldRetry(c) || try+1 == maxTries || s.stopped() {
+		c := s.callAt(s.cfg.Nodes[node%len(s.cfg.Nodes)], build)
+		if !shouldRetry(c) || try+1 == maxTries || s.ctx.Err() != nil {
 			return c
 		}
 		s.pause()
@@ -85,7 +83,7 @@ func (s *script) callWithRetries(build func(node Node) (*history.Call, request))
 }
 
 // callAt makes a call at one node, once.
-func (s *script) callAt(node Node, build func(node Node) (*history.Call, request)) *history.Call {
+func (s *script) callAt(node Node, build callBuilder) *history.Call {
 	c, r := build(node)
 	s.exchange(s.ctx, c, r)
 	return c
@@ -135,7 +133,7 @@ func encode(v any) []byte {
 }
 
 // get returns a call that reads the record.
-func (s *script) get(kind history.Kind) func(Node) (*history.Call, request) {
+func (s *script) get(kind history.Kind) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		u := s.keyURL(node, "")
 		if kind == history.GetLocal {
@@ -173,7 +171,7 @@ func (s *script) resolveOrForget() {
 	}
 }
 
-func (s *script) resolve(fence uint64, retry bool) func(Node) (*history.Call, request) {
+func (s *script) resolve(fence uint64, retry bool) callBuilder {
 	sent := s.response(s.chance.uint64())
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Resolve, node)
@@ -188,7 +186,7 @@ func (s *script) resolve(fence uint64, retry bool) func(Node) (*history.Call, re
 	}
 }
 
-func (s *script) forget(fence uint64, force bool) func(Node) (*history.Call, request) {
+func (s *script) forget(fence uint64, force bool) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Forget, node)
 		c.Fence, c.Force = fence, force

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/onced/onced/gateway"
@@ -70,15 +71,13 @@ const (
 // Upstream is the service behind the gateways. It records every request that reaches it
 // as an effect in the history.
 type Upstream struct {
-	history *history.Writer
-	clock   func() history.Nano
-	server  *http.Server
-	served  sync.WaitGroup
-	closing context.Context
-	close   context.CancelFunc
-
-	mu    sync.Mutex
-	count int
+	history  *history.Writer
+	clock    func() history.Nano
+	server   *http.Server
+	served   sync.WaitGroup
+	closing  context.Context
+	close    context.CancelFunc
+	requests atomic.Int64 // their number makes each response differ from all others
 }
 
 // StartUpstream serves on the listener until Close.
@@ -106,10 +105,7 @@ func (u *Upstream) Close() {
 func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	begin := u.clock()
 	_, _ = io.Copy(io.Discard, r.Body)
-	u.mu.Lock()
-	u.count++
-	count := u.count
-	u.mu.Unlock()
+	count := int(u.requests.Add(1))
 	e := &history.Effect{
 		Where: "upstream", Namespace: gatewayNamespace(tenantOf(r)), Key: unquoted(r.Header.Get("Idempotency-Key")),
 		Policy: strings.Split(r.URL.Path, "/")[1], Begin: begin, Result: history.Answered,
@@ -154,10 +150,8 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // sleep waits for d or until Close.
 func (u *Upstream) sleep(d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(d):
 	case <-u.closing.Done():
 	}
 }

@@ -162,7 +162,7 @@ func (t Target) runTrial(ctx context.Context, s *stream) (l trial, err error) {
 	lasts := max(t.Lasts, l.Lasts)
 	bound, cancel := context.WithTimeout(ctx, lasts+healAfter)
 	defer cancel()
-	_ = s.awaitSuccesses(bound, s.now()+lasts, s.allClients()...) // on a timeout the failures show it
+	_ = s.awaitSuccesses(bound, s.now()+lasts) // on a timeout the failures show it
 	l.outage = window{begin, s.now()}
 	if err := l.Heal(context.WithoutCancel(ctx)); err != nil {
 		return l, err
@@ -177,14 +177,7 @@ func (s *stream) awaitCalm(ctx context.Context, cluster func(context.Context) er
 	if err := cluster(ctx); err != nil {
 		return err
 	}
-	return s.awaitSuccesses(ctx, s.now(), s.allClients()...)
-}
-
-func (s *stream) allClients() (clients []int) {
-	for i := range s.clients {
-		clients = append(clients, i)
-	}
-	return clients
+	return s.awaitSuccesses(ctx, s.now())
 }
 
 // Print writes a table.

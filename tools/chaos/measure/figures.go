@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -118,10 +119,7 @@ func (f Failures) Total() (n int) {
 
 // String returns the total and the causes, the most frequent first.
 func (f Failures) String() string {
-	kinds := make([]string, 0, len(f))
-	for what := range f {
-		kinds = append(kinds, what)
-	}
+	kinds := slices.Collect(maps.Keys(f))
 	slices.SortFunc(kinds, func(a, b string) int { return cmp.Or(cmp.Compare(f[b], f[a]), strings.Compare(a, b)) })
 	for i, what := range kinds {
 		kinds[i] = fmt.Sprintf("%d %s", f[what], what)

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -72,13 +73,9 @@ func clientsOf(nodes []*fault.Node) (clients []Client) {
 // balanced returns a client that behaves like a load balancer: it uses the nodes in turn,
 // and tries the next one if a connection is refused.
 func balanced(nodes []*fault.Node) Client {
-	var mu sync.Mutex
-	turn := 0
+	var turn atomic.Int64
 	return func(ctx context.Context, key string) (err error) {
-		mu.Lock()
-		turn++
-		first := turn
-		mu.Unlock()
+		first := int(turn.Add(1))
 		for i := range nodes {
 			err = create(ctx, nodes[(first+i)%len(nodes)], key)
 			if !errors.Is(err, syscall.ECONNREFUSED) {
@@ -105,8 +102,9 @@ func startStream(ctx context.Context, name string, every, timeout time.Duration,
 // run makes the calls of one client. If this process was delayed, calls are late, but
 // none is left out.
 func (s *stream) run(ctx context.Context, client int, name string) {
+	offset := time.Duration(client) * s.every / time.Duration(len(s.clients)) // the clients take turns
 	for n := 1; ; n++ {
-		due := time.Duration(n)*s.every + time.Duration(client)*s.every/time.Duration(len(s.clients)) // the clients take turns
+		due := time.Duration(n)*s.every + offset
 		select {
 		case <-time.After(due - s.now()):
 			s.running.Go(func() { s.call(ctx, client, fmt.Sprintf("%s-%d-%d", name, client, n), due) })
@@ -164,14 +162,14 @@ func (s *stream) callsOf(clients ...int) []call {
 	return slices.DeleteFunc(slices.Clone(s.calls), func(c call) bool { return !slices.Contains(clients, c.client) })
 }
 
-// awaitSuccesses waits until each of the clients has had 10 successes with calls due after since,
+// awaitSuccesses waits until every client has had 10 successes with calls due after since,
 // and no earlier call is in flight.
-func (s *stream) awaitSuccesses(ctx context.Context, since time.Duration, clients ...int) error {
+func (s *stream) awaitSuccesses(ctx context.Context, since time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, calmWithin)
 	defer cancel()
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
-	for !s.allSucceed(since, clients) {
+	for !s.allSucceed(since) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -181,7 +179,7 @@ func (s *stream) awaitSuccesses(ctx context.Context, since time.Duration, client
 	return nil
 }
 
-func (s *stream) allSucceed(since time.Duration, clients []int) bool {
+func (s *stream) allSucceed(since time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	successes := map[int]int{}
@@ -193,7 +191,7 @@ func (s *stream) allSucceed(since time.Duration, clients []int) bool {
 			successes[c.client]++
 		}
 	}
-	for _, c := range clients {
+	for c := range s.clients {
 		if successes[c] < calmSuccesses {
 			return false
 		}

@@ -248,8 +248,7 @@ func GoClient(cluster *fault.Cluster) (_ Client, stop func() error, _ error) {
 	}
 	return func(ctx context.Context, key string) error {
 		err := c.Do(ctx, key, func(context.Context, client.Claim) error { return nil })
-		var known *client.Error
-		if errors.As(err, &known) {
+		if known, ok := errors.AsType[*client.Error](err); ok {
 			return Failure(known.Code())
 		}
 		return err

@@ -213,20 +213,6 @@ func (n *Node) Terminate(ctx context.Context) (status int, err error) {
 	return p.cmd.ProcessState.ExitCode(), nil
 }
 
-// AwaitExit waits until the process has ended, and returns its exit status.
-func (n *Node) AwaitExit(ctx context.Context) (status int, err error) {
-	n.mu.Lock()
-	p := n.process
-	n.mu.Unlock()
-	if p == nil {
-		return 0, fmt.Errorf("wait for %s: %w", n.Name(), ErrNotUp)
-	}
-	if err := p.await(ctx, n.Name()); err != nil {
-		return 0, err
-	}
-	return p.cmd.ProcessState.ExitCode(), nil
-}
-
 func (p *process) await(ctx context.Context, id string) error {
 	select {
 	case <-p.exited:
@@ -337,7 +323,8 @@ func (n *Node) Metric(ctx context.Context, name string) (sum float64, err error)
 	found := false
 	for line := range strings.Lines(string(body)) {
 		rest, ok := strings.CutPrefix(strings.TrimSpace(line), name)
-		if !ok || rest == "" || rest[0] != ' ' && rest[0] != '{' {
+		nameEnds := strings.HasPrefix(rest, " ") || strings.HasPrefix(rest, "{")
+		if !ok || !nameEnds {
 			continue
 		}
 		value, err := strconv.ParseFloat(rest[strings.LastIndexByte(rest, ' ')+1:], 64)

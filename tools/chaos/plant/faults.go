@@ -67,12 +67,17 @@ func sendTwice(p *planter) bool {
 // ran, since a client may allow a second purchase after the refusal.
 func buyTwice(p *planter) bool {
 	for _, e := range p.Effects {
-		if first := p.call(e.Call); first.Purchase == "" || e.Result == history.Declined {
+		first := p.call(e.Call)
+		if first.Purchase == "" || e.Result == history.Declined {
 			continue
-		} else if i := slices.IndexFunc(p.Calls, func(c *history.Call) bool {
+		}
+		i := slices.IndexFunc(p.Calls, func(c *history.Call) bool {
+			underOtherKey := c.Purchase == first.Purchase && c.Key != first.Key
+			refused := c.Allow == "" && c.Answer != nil && c.Answer.Operation != ""
 			ran := slices.ContainsFunc(p.Effects, func(x *history.Effect) bool { return x.Of() == c.Of() })
-			return c.Purchase == first.Purchase && c.Key != first.Key && c.Allow == "" && c.Answer != nil && c.Answer.Operation != "" && !ran
-		}); i >= 0 {
+			return underOtherKey && refused && !ran
+		})
+		if i >= 0 {
 			p.grant(p.Calls[i])
 			return true
 		}
@@ -98,9 +103,19 @@ func runCancelled(p *planter) bool {
 
 // grant turns c into a claim that was granted, and worked on.
 func (p *planter) grant(c *history.Call) {
-	c.Answer = &history.Answer{Status: 201, Fence: p.highestFence() + 1, Attempt: 1, State: "claimed"}
+	c.Answer = p.newGrant(1)
+	p.addWork(c, c.Answer.Fence)
+}
+
+// newGrant returns an answer that grants a claim with a new fence.
+func (p *planter) newGrant(attempt int) *history.Answer {
+	return &history.Answer{Status: 201, State: "claimed", Fence: p.highestFence() + 1, Attempt: attempt}
+}
+
+// addWork records that the client of c did the work.
+func (p *planter) addWork(c *history.Call, fence uint64) {
 	p.Effects = append(p.Effects, &history.Effect{
-		Call: c.ID, Where: "worker", Namespace: c.Namespace, Key: c.Key, Policy: c.Policy, Fence: c.Answer.Fence, Attempt: 1,
+		Call: c.ID, Where: "worker", Namespace: c.Namespace, Key: c.Key, Policy: c.Policy, Fence: fence, Attempt: 1,
 		Begin: c.End, End: c.End, Result: history.Answered,
 	})
 }
@@ -109,17 +124,12 @@ func (p *planter) grant(c *history.Call) {
 func runUnclaimed(p *planter) bool {
 	return p.change(
 		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Claim && c.Is("in-progress") },
-		func(_ *keyHistory, c *history.Call) {
-			p.Effects = append(p.Effects, &history.Effect{
-				Call: c.ID, Where: "worker", Namespace: c.Namespace, Key: c.Key, Policy: c.Policy, Fence: 1 << 40, Attempt: 1,
-				Begin: c.End, End: c.End, Result: history.Answered,
-			})
-		})
+		func(_ *keyHistory, c *history.Call) { p.addWork(c, 1<<40) })
 }
 
 func answerUnrun(p *planter) bool {
 	return p.change(
-		func(_ *keyHistory, c *history.Call) bool { return firstRun(c) && p.effectOf(c) != nil },
+		func(_ *keyHistory, c *history.Call) bool { return firstRun(c) && p.hasEffect(c) },
 		func(_ *keyHistory, c *history.Call) {
 			p.Effects = slices.DeleteFunc(p.Effects, func(e *history.Effect) bool { return e.Call == c.ID })
 		})
@@ -135,8 +145,9 @@ func firstRun(c *history.Call) bool {
 func runBlocked(p *planter) bool {
 	return p.change(
 		func(k *keyHistory, c *history.Call) bool {
+			replay := c.Kind == history.Claim && c.Answer.Status == 200 && mustReplay(k, c)
 			released := slices.ContainsFunc(k.calls, func(x *history.Call) bool { return x.Kind == history.Release })
-			return c.Kind == history.Claim && c.Policy == history.Block && c.Answer.Status == 200 && len(k.effects) > 0 && mustReplay(k, c) && !released
+			return replay && c.Policy == history.Block && len(k.effects) > 0 && !released
 		},
 		func(_ *keyHistory, c *history.Call) { p.grant(c) })
 }
@@ -201,13 +212,11 @@ func endEarly(p *planter) bool {
 
 // lapseEarly grants a claim during the lease of another.
 func lapseEarly(p *planter) bool {
-	return p.change(
-		func(k *keyHistory, c *history.Call) bool {
-			return c.Kind == history.Claim && c.Is("in-progress") && heldDuring(k, c)
-		},
-		func(_ *keyHistory, c *history.Call) {
-			c.Answer = &history.Answer{Status: 201, State: "claimed", Fence: p.highestFence() + 1, Attempt: 2}
-		})
+	return p.change(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(2) })
+}
+
+func refusedDuringLease(k *keyHistory, c *history.Call) bool {
+	return c.Kind == history.Claim && c.Is("in-progress") && heldDuring(k, c)
 }
 
 // heldDuring reports whether another claim was certainly held during all of c: its lease had
@@ -217,7 +226,8 @@ func heldDuring(k *keyHistory, c *history.Call) bool {
 	for _, x := range k.calls {
 		switch x.Kind {
 		case history.Claim:
-			held = held || x.OK() && x.Answer.Status == 201 && !x.Answer.Repeated && x.End < c.Begin && c.End+margin < x.Begin+x.Lease
+			leaseCovers := x.End < c.Begin && c.End+margin < x.Begin+x.Lease
+			held = held || isNewGrant(x) && leaseCovers
 		case history.Complete, history.Release, history.Fail:
 			if x.OK() && x.Begin <= c.End {
 				return false
@@ -228,17 +238,18 @@ func heldDuring(k *keyHistory, c *history.Call) bool {
 }
 
 func isNewGrant(c *history.Call) bool {
-	return c.Kind == history.Claim && c.Answer.Status == 201 && !c.Answer.Repeated
+	return c.Kind == history.Claim && c.Answer != nil && c.Answer.Status == 201 && !c.Answer.Repeated
 }
 
 func fenceBack(p *planter) bool {
 	var all []*history.Call
-	p.change(func(_ *keyHistory, c *history.Call) bool {
-		if isNewGrant(c) {
-			all = append(all, c)
+	for _, k := range p.keys {
+		for _, c := range k.calls {
+			if isNewGrant(c) {
+				all = append(all, c)
+			}
 		}
-		return false
-	}, nil)
+	}
 	for _, later := range all {
 		for _, earlier := range all {
 			if earlier.End < later.Begin && earlier.Answer.Fence > 1 {
@@ -366,13 +377,7 @@ func staleRead(p *planter) bool {
 }
 
 func grantInFlight(p *planter) bool {
-	return p.change(
-		func(k *keyHistory, c *history.Call) bool {
-			return c.Kind == history.Claim && c.Is("in-progress") && heldDuring(k, c)
-		},
-		func(_ *keyHistory, c *history.Call) {
-			c.Answer = &history.Answer{Status: 201, State: "claimed", Fence: p.highestFence() + 1, Attempt: 1}
-		})
+	return p.change(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(1) })
 }
 
 // forgetUnknown grants a claim on a key whose outcome is unknown.
@@ -381,7 +386,5 @@ func forgetUnknown(p *planter) bool {
 		func(k *keyHistory, c *history.Call) bool {
 			return c.Is("outcome-unknown") && c.Kind == history.Claim && c.End+margin < k.calls[0].Begin+c.TTL
 		},
-		func(_ *keyHistory, c *history.Call) {
-			c.Answer = &history.Answer{Status: 201, State: "claimed", Fence: p.highestFence() + 1, Attempt: 1}
-		})
+		func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(1) })
 }

@@ -60,7 +60,9 @@ func newPlanter(h *history.History) *planter {
 			p.keys = append(p.keys, k)
 		}
 		k.calls = append(k.calls, c)
-		unfit[c.Of()] = unfit[c.Of()] || c.Ambiguous() || c.Kind == history.Forget || c.Kind == history.Resolve || c.Purchase != ""
+		if c.Ambiguous() || c.Kind == history.Forget || c.Kind == history.Resolve || c.Purchase != "" {
+			unfit[c.Of()] = true
+		}
 	}
 	for _, e := range h.Effects {
 		if k := index[e.Of()]; k != nil {
@@ -87,22 +89,18 @@ func (p *planter) change(fits func(*keyHistory, *history.Call) bool, plant func(
 	return false
 }
 
-// earlierSameAnswer returns an earlier call that got the same response as c, and shows that it was
-// recorded: the first answer through a gateway does not. It returns nil if there is none, or if
-// the record may have expired before c returned.
-func (k *keyHistory) earlierSameAnswer(c *history.Call) *history.Call {
-	for _, x := range k.calls {
-		if x != c && x.Answer != nil && !firstRun(x) && x.Answer.Digest == c.Answer.Digest && x.End < c.Begin && c.End+margin < k.calls[0].Begin+c.TTL {
-			return x
-		}
-	}
-	return nil
-}
-
 // mustReplay reports whether c replayed an earlier response that cannot have expired. So any other
 // answer to c is a bug.
 func mustReplay(k *keyHistory, c *history.Call) bool {
-	return c.Answer.Digest != "" && k.earlierSameAnswer(c) != nil
+	mayHaveExpired := c.End+margin >= k.calls[0].Begin+c.TTL
+	if c.Answer.Digest == "" || mayHaveExpired {
+		return false
+	}
+	return slices.ContainsFunc(k.calls, func(x *history.Call) bool {
+		// The first answer through a gateway does not show that the response was recorded.
+		showsRecord := x.Answer != nil && !firstRun(x)
+		return x != c && showsRecord && x.Answer.Digest == c.Answer.Digest && x.End < c.Begin
+	})
 }
 
 func (p *planter) highestFence() (fence uint64) {
@@ -119,11 +117,6 @@ func (p *planter) call(id uint64) *history.Call {
 	return p.Calls[i]
 }
 
-func (p *planter) effectOf(c *history.Call) *history.Effect {
-	for _, e := range p.Effects {
-		if e.Call == c.ID {
-			return e
-		}
-	}
-	return nil
+func (p *planter) hasEffect(c *history.Call) bool {
+	return slices.ContainsFunc(p.Effects, func(e *history.Effect) bool { return e.Call == c.ID })
 }

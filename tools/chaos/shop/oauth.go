@@ -119,7 +119,8 @@ func (s *oauth) mistakes(o *order, f facts) (all []string) {
 	}
 	for _, got := range o.forgerAnswers {
 		harmless := got == noAnswer || strings.HasPrefix(got, unauthorized) || strings.HasPrefix(got, "503")
-		check(s.settled && !harmless || got == sold || got == declined || got == failed, "a forged token got %s", got)
+		replayed := got == sold || got == declined || got == failed
+		check(replayed || s.settled && !harmless, "a forged token got %s", got)
 	}
 	check(o.finalAnswer == "", "it has no answer")
 	check(s.settled && o.finalAnswer == failed, "its answer is an error, although the service can say what became of it")

@@ -66,7 +66,7 @@ func (o *order) newKey() { o.key = fmt.Sprintf("order-%d-%d", o.Order, len(o.can
 // customer then gives up after the third refusal.
 func (c *customer) pay(ctx context.Context, o *order) {
 	allow := ""
-	for refusals := 0; ctx.Err() == nil; pause(ctx, randomTime(100*time.Millisecond, 500*time.Millisecond)) {
+	for refusals := 0; ctx.Err() == nil; {
 		switch a := c.send(ctx, o, o.path, allow); {
 		case a.got == sold, a.got == declined, a.got == failed && o.path == "/charges":
 			o.finalAnswer = a.got
@@ -81,6 +81,7 @@ func (c *customer) pay(ctx context.Context, o *order) {
 		case c.settled && happens(25):
 			c.cancel(ctx, o)
 		}
+		pause(ctx, randomTime(100*time.Millisecond, 500*time.Millisecond))
 	}
 }
 
@@ -147,12 +148,13 @@ func (c *customer) send(ctx context.Context, o *order, path, allow string) answe
 // forge has a stranger use the customer's name in a token with a wrong signature. The stranger asks
 // for the receipt, sends the same purchase under another key, and cancels the key.
 func (c *customer) forge(ctx context.Context, o *order) {
-	tries := [][2]string{{o.path, o.key}, {o.path, o.key + "-forged"}}
+	type forgery struct{ path, key string }
+	tries := []forgery{{o.path, o.key}, {o.path, o.key + "-forged"}}
 	if c.settled {
-		tries = append(tries, [2]string{rules.CancelPath, o.key})
+		tries = append(tries, forgery{rules.CancelPath, o.key})
 	}
 	for _, t := range tries {
-		got := c.try(ctx, o, t[0], t[1], issueToken(c.name, time.Now().Add(tokenLife), "a guess"), "").got
+		got := c.try(ctx, o, t.path, t.key, issueToken(c.name, time.Now().Add(tokenLife), "a guess"), "").got
 		o.events[len(o.events)-1] += " (forged)"
 		o.forgerAnswers = append(o.forgerAnswers, got)
 		if got != noAnswer {

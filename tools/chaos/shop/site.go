@@ -55,12 +55,13 @@ func (s *site) open(ctx context.Context, settings, backend string) error {
 	if err = errors.Join(err, os.WriteFile(file, []byte(settings), 0o600)); err != nil {
 		return err
 	}
+	service := addrs[0]
 	s.gateways = addrs[1:]
-	err = s.start(ctx, "service", addrs[0], append(slices.Clone(s.Service), s.Name, addrs[0], backend))
+	err = s.start(ctx, "service", service, append(slices.Clone(s.Service), s.Name, service, backend))
 	for _, addr := range s.gateways {
 		if err == nil {
 			err = s.start(ctx, "gateway", addr, append([]string{s.onced(), "gateway", "--listen", addr, "--nodes", strings.Join(nodes, ","),
-				"--upstream", "http://" + addrs[0], "--service", "shop", "--gateway-lease", gatewayLease.String(), "--config", file}, s.Flags...))
+				"--upstream", "http://" + service, "--service", "shop", "--gateway-lease", gatewayLease.String(), "--config", file}, s.Flags...))
 		}
 	}
 	return err
@@ -75,10 +76,11 @@ func (s *site) start(ctx context.Context, kind, addr string, command []string) e
 	if err := v.Start(); err != nil {
 		return err
 	}
-	for end := time.Now().Add(overtime); v.Up() && time.Now().Before(end) && ctx.Err() == nil; pause(ctx, 20*time.Millisecond) {
+	for end := time.Now().Add(overtime); v.Up() && time.Now().Before(end) && ctx.Err() == nil; {
 		if conn, err := net.Dial("tcp", addr); err == nil {
 			return conn.Close()
 		}
+		pause(ctx, 20*time.Millisecond)
 	}
 	said, err := v.Said(0)
 	return errors.Join(fmt.Errorf("the %s does not listen: %s", kind, strings.TrimSpace(said)), err, ctx.Err())
@@ -130,7 +132,8 @@ const restored = "the cluster restored from a backup"
 // which would hide mistakes of the cluster.
 func (s *site) restoreOften(ctx, open context.Context) error {
 	var backups []string
-	for pause(open, s.Length/4); open.Err() == nil; pause(open, randomTime(5*time.Second, 20*time.Second)) {
+	pause(open, s.Length/4)
+	for open.Err() == nil {
 		backups = append(backups, filepath.Join(s.Dir, fmt.Sprint("backup-", len(backups))))
 		if err := s.backUp(ctx, backups[len(backups)-1]); err != nil {
 			return err
@@ -144,6 +147,7 @@ func (s *site) restoreOften(ctx, open context.Context) error {
 			return err
 		}
 		s.tally(restored)
+		pause(open, randomTime(5*time.Second, 20*time.Second))
 	}
 	return nil
 }

@@ -59,7 +59,8 @@ func Run(ctx context.Context, cfg Config) (h *history.History, err error) {
 	loading, cancel := context.WithCancel(ctx)
 	go func() {
 		defer cancel()
-		for until := time.Now().Add(cfg.Duration); ctx.Err() == nil && (time.Now().Before(until) || l.Keys() < cfg.MinKeys); {
+		until := time.Now().Add(cfg.Duration)
+		for ctx.Err() == nil && (time.Now().Before(until) || l.Keys() < cfg.MinKeys) {
 			time.Sleep(20 * time.Millisecond)
 		}
 	}()
@@ -101,27 +102,28 @@ func start(ctx context.Context, dir string, to *history.Writer, clock func() his
 	if err != nil {
 		return n, err
 	}
+	apiListener, gatewayListener, upstreamListener, raftListener := listeners[0], listeners[1], listeners[2], listeners[3]
 	// The node opens its raft address itself: find a free port for it.
-	raft := listeners[3].Addr().String()
-	if err := listeners[3].Close(); err != nil {
+	raft := raftListener.Addr().String()
+	if err := raftListener.Close(); err != nil {
 		return n, fmt.Errorf("free port: %w", err)
 	}
-	n.upstream = load.StartUpstream(listeners[2], to, clock)
+	n.upstream = load.StartUpstream(upstreamListener, to, clock)
 	n.node, err = cluster.Open(ctx, cluster.Config{
-		NodeID: nodeID, DataDir: filepath.Join(dir, nodeID), RaftAddr: raft, HTTPAddr: listeners[0].Addr().String(), Log: log,
+		NodeID: nodeID, DataDir: filepath.Join(dir, nodeID), RaftAddr: raft, HTTPAddr: apiListener.Addr().String(), Log: log,
 	})
 	if err != nil {
 		return n, fmt.Errorf("open node: %w", err)
 	}
 	handler := api.New(api.Config{Cluster: n.node, TTL: ttl, Unique: []string{"email"}, Log: log})
-	n.api = serve(listeners[0], api.NewHTTPServer(handler))
+	n.api = serve(apiListener, api.NewHTTPServer(handler))
 	n.proxy, err = gateway.New(gateway.Config{
-		Cluster: n.node, Upstreams: []*url.URL{{Scheme: "http", Host: listeners[2].Addr().String()}}, Routes: load.Routes(), Log: log,
+		Cluster: n.node, Upstreams: []*url.URL{{Scheme: "http", Host: upstreamListener.Addr().String()}}, Routes: load.Routes(), Log: log,
 	})
 	if err != nil {
 		return n, fmt.Errorf("make gateway: %w", err)
 	}
-	n.gateway = serve(listeners[1], gateway.NewHTTPServer(n.proxy, log))
+	n.gateway = serve(gatewayListener, gateway.NewHTTPServer(n.proxy, log))
 	return n, n.awaitReady(ctx)
 }
 
