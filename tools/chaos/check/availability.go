@@ -32,37 +32,38 @@ func Succeeded(c *history.Call) bool {
 	return c.Answer.Status < 500 || c.Kind == history.Gateway && c.Answer.Problem == ""
 }
 
+// availability finds the gaps between successes, from the start of the run until the load ended.
 func availability(h *history.History) Availability {
 	end := h.Run.Load
 	if h.End != nil {
 		end = h.End.LoadEnded
 	}
-	var moments []history.Nano
+	var successes []history.Nano
 	for _, c := range h.Calls {
-		if !c.Final && Succeeded(c) && c.End <= end { // c.Final: it was sent after all faults
-			moments = append(moments, c.End)
+		if !c.Final && Succeeded(c) && c.End <= end { // a Final call was sent after the load
+			successes = append(successes, c.End)
 		}
 	}
-	slices.Sort(moments)
+	slices.Sort(successes)
 	var gaps []Gap
 	last := history.Nano(0)
-	for _, at := range append(moments, end) {
+	for _, at := range append(successes, end) {
 		gaps = append(gaps, Gap{last, at})
 		last = at
 	}
-	a := Availability{Longest: longest(gaps, 0, end)}
+	result := Availability{Longest: longest(gaps, 0, end)}
 	for _, f := range h.Faults {
-		a.PerFault = append(a.PerFault, longest(gaps, f.Begin, endOf(f.End, aftermath)))
+		result.PerFault = append(result.PerFault, longest(gaps, f.Begin, endOf(f.End, aftermath)))
 	}
-	return a
+	return result
 }
 
 // longest returns the longest gap that overlaps the time between from and to.
-func longest(gaps []Gap, from, to history.Nano) (g Gap) {
-	for _, x := range gaps {
-		if x.End >= from && x.Begin <= to && x.Length() > g.Length() {
-			g = x
+func longest(gaps []Gap, from, to history.Nano) (found Gap) {
+	for _, gap := range gaps {
+		if gap.End >= from && gap.Begin <= to && gap.Length() > found.Length() {
+			found = gap
 		}
 	}
-	return g
+	return found
 }

@@ -1,5 +1,6 @@
 // Package check judges a history. It compares the calls on each key with a model of what
-// onced promises, and the whole history with rules that name what went wrong.
+// onced promises (model.go, linear.go), and the whole history with rules that name what went
+// wrong (rules.go).
 //
 // It uses nothing but the history, and knows nothing of the implementation.
 package check
@@ -62,7 +63,7 @@ type Finding struct {
 
 // Rule is one rule and how often it was applied.
 type Rule struct {
-	Name, Says string
+	Name, Says string // Says is the rule as a sentence
 	// Examined is how many calls, effects, fences or hashes the rule was applied to. With 0 it proves
 	// nothing.
 	Examined int
@@ -101,10 +102,10 @@ type judgement struct {
 	h         *history.History
 	keys      []*keyHistory
 	byID      map[uint64]*history.Call
-	examined  map[string]int
-	found     map[string]int
+	examined  map[string]int // by rule
+	found     map[string]int // by rule; also counts findings that are not kept
 	findings  []Finding
-	undecided int // keys
+	undecided int // keys whose search was given up
 }
 
 // Judge judges a history. If ctx ends first, the verdict is inconclusive.
@@ -117,29 +118,29 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	for _, c := range h.Calls {
 		j.byID[c.ID] = c
 	}
-	j.oneRun()
+	j.checkOneRun()
 	for _, k := range j.keys {
-		j.blockOnce(k) // with the policy block, work runs once
+		j.checkBlockOnce(k)
 	}
-	// The rules below look at one key each. But whether a purchase is refused depends on other
-	// keys. So keys with purchases are left out, as are keys that a client tried to cancel. j.purchases
-	// and j.cancellations judge those from the whole history.
+	// The model and the rules for single keys cannot judge a purchase, since other keys decide
+	// whether it is refused. So they skip keys with purchases, and keys that a client tried to cancel.
+	// checkPurchases and checkCancellations judge those from the whole history.
 	j.keys = slices.DeleteFunc(j.keys, func(k *keyHistory) bool {
 		return slices.ContainsFunc(k.calls, func(c *history.Call) bool { return c.Purchase != "" || c.Kind == history.Cancel })
 	})
-	j.purchases()
-	j.cancellations()
+	j.checkPurchases()
+	j.checkCancellations()
 	for _, k := range j.keys {
-		j.sameBytes(k)
-		j.notEarly(k)
-		j.notLost(k)
-		j.localReads(k)
+		j.checkSameBytes(k)
+		j.checkNotEarly(k)
+		j.checkNotLost(k)
+		j.checkLocalReads(k)
 	}
-	j.fences()
-	j.namespaces()
-	j.resources()
-	j.hashes()
-	j.linearizable(ctx)
+	j.checkFences()
+	j.checkNamespaces()
+	j.checkResources()
+	j.checkHashes()
+	j.checkLinearizable(ctx)
 	v := &Verdict{Findings: j.findings, Keys: len(j.keys), Undecided: j.undecided, Availability: availability(h)}
 	for _, r := range allRules {
 		v.Rules = append(v.Rules, Rule{r.name, r.says, j.examined[r.name], j.found[r.name]})
@@ -167,10 +168,11 @@ type keyHistory struct {
 	effects []*history.Effect
 }
 
+// byKey splits h by key. The calls and effects of each key are ordered by their begin.
 func byKey(h *history.History) []*keyHistory {
 	index := map[history.Key]*keyHistory{}
 	var all []*keyHistory
-	at := func(k history.Key) *keyHistory {
+	historyOf := func(k history.Key) *keyHistory {
 		if index[k] == nil {
 			index[k] = &keyHistory{key: k}
 			all = append(all, index[k])
@@ -178,11 +180,11 @@ func byKey(h *history.History) []*keyHistory {
 		return index[k]
 	}
 	for _, c := range h.Calls {
-		k := at(c.Of())
+		k := historyOf(c.Of())
 		k.calls = append(k.calls, c)
 	}
 	for _, e := range h.Effects {
-		k := at(e.Of())
+		k := historyOf(e.Of())
 		k.effects = append(k.effects, e)
 	}
 	for _, k := range all {
@@ -260,7 +262,7 @@ func (j *judgement) doubts(ctx context.Context, v *Verdict) (why []string) {
 	return why
 }
 
-// lastCall returns the last call of the read-back at a node.
+// lastCall returns the last call to a node during the read-back, which follows the load.
 func lastCall(calls []*history.Call, node string) (last *history.Call) {
 	for _, c := range calls {
 		if c.Final && c.Node == node && (last == nil || c.Begin > last.Begin) {

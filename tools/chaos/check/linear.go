@@ -15,13 +15,14 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// linearizable checks, for each key, that its operations can be put in an order that explains all
-// answers: porcupine searches for one that the model allows. Keys are independent, so each is a
-// search of its own. A key whose search takes too long is counted as undecided, not as a finding.
-func (j *judgement) linearizable(ctx context.Context) {
+// checkLinearizable checks that the operations on each key have an order that explains all their
+// answers. The library porcupine searches for an order that the model (model.go) allows. Keys are
+// independent, so their searches run in parallel. A key whose search takes too long is counted as
+// undecided, not as a finding.
+func (j *judgement) checkLinearizable(ctx context.Context) {
 	m := model{j.Margin}
 	results := make([]porcupine.CheckResult, len(j.keys))
-	slots := make(chan struct{}, runtime.GOMAXPROCS(0))
+	slots := make(chan struct{}, runtime.GOMAXPROCS(0)) // holds one value for each running search
 	var wg sync.WaitGroup
 	checked := 0
 	for ; checked < len(j.keys) && ctx.Err() == nil; checked++ {
@@ -77,17 +78,17 @@ func (o Options) bounds() bounds { return bounds{o.KeyTimeout, o.KeySteps} }
 
 // verdict returns porcupine's result for one key, or Unknown if the search reached a
 // limit.
-func (m model) verdict(ops []*operation, b bounds) porcupine.CheckResult {
+func (m model) verdict(ops []*operation, limits bounds) porcupine.CheckResult {
 	all := make([]porcupine.Operation, len(ops))
 	for i, op := range ops {
 		all[i] = porcupine.Operation{ClientId: i, Input: op, Call: int64(op.begin), Return: int64(op.end)}
 	}
 	steps := 0 // no lock: porcupine uses one goroutine for each partition, and there is only one
-	result := porcupine.CheckOperationsTimeout(m.porcupineModel(&steps, b.steps), all, b.timeout)
+	result := porcupine.CheckOperationsTimeout(m.porcupineModel(&steps, limits.steps), all, limits.timeout)
 	if result == porcupine.Unknown {
 		return result // that goroutine may still be running
 	}
-	if b.steps > 0 && steps > b.steps {
+	if limits.steps > 0 && steps > limits.steps {
 		return porcupine.Unknown
 	}
 	return result
@@ -96,16 +97,17 @@ func (m model) verdict(ops []*operation, b bounds) porcupine.CheckResult {
 // porcupineModel returns m in porcupine's form. The operation is the input, and contains its
 // output.
 //
-// Porcupine cannot limit its steps, so the model counts them in *steps. It also counts comparisons,
-// which grow with the square of the possible states. After maxSteps it allows no step and calls all
-// states equal. That soon ends the search, whose result the caller must then ignore.
+// Porcupine has no limit on steps, so the model enforces one. It counts its steps in *steps, and
+// also its comparisons of states, which grow with the square of the possible states. Past maxSteps
+// it allows no step and calls all states equal. That soon ends the search, with a result that the
+// caller must ignore.
 func (m model) porcupineModel(steps *int, maxSteps int) porcupine.Model {
-	spent := func() bool { *steps++; return maxSteps > 0 && *steps > maxSteps }
+	overLimit := func() bool { *steps++; return maxSteps > 0 && *steps > maxSteps }
 	seed := maphash.MakeSeed()
 	nondeterministic := porcupine.NondeterministicModel{
 		Init: func() []any { return []any{state{}} },
 		Step: func(s, in, _ any) []any {
-			if spent() {
+			if overLimit() {
 				return nil
 			}
 			states := m.step(s.(state), in.(*operation))
@@ -115,18 +117,18 @@ func (m model) porcupineModel(steps *int, maxSteps int) porcupine.Model {
 			}
 			return next
 		},
-		Equal: func(a, b any) bool { return spent() || a.(state) == b.(state) },
+		Equal: func(a, b any) bool { return overLimit() || a.(state) == b.(state) },
 		Hash:  func(s any) uint64 { return maphash.Comparable(seed, s.(state)) },
 	}
 	return nondeterministic.ToModel()
 }
 
-// shrink returns a minimal illegal part of an illegal history. First it finds the
-// shortest illegal prefix, in which operations that have not returned count as
-// unanswered. Then it leaves out all read-only operations that are not needed. The other
-// ones must stay: without them, a legal history may become illegal.
-func (m model) shrink(ops []*operation, b bounds) []*operation {
-	illegal := func(ops []*operation) bool { return m.verdict(ops, b) == porcupine.Illegal }
+// shrink returns a minimal illegal part of an illegal history, for the report. First it finds the
+// shortest illegal prefix. Then it drops operations one by one, as long as the rest stays illegal.
+// It drops only those that no other answer can depend on. Without a write, for example, even a legal
+// history may become illegal.
+func (m model) shrink(ops []*operation, limits bounds) []*operation {
+	illegal := func(ops []*operation) bool { return m.verdict(ops, limits) == porcupine.Illegal }
 	ends := make([]history.Nano, 0, len(ops))
 	for _, op := range ops {
 		ends = append(ends, op.end)
@@ -154,17 +156,17 @@ func unansweredAtEnd(ops []*operation, i int) bool {
 	return ops[i].result == unanswered && !slices.ContainsFunc(ops, func(op *operation) bool { return op != ops[i] && op.end > ops[i].begin })
 }
 
-// knownAt returns what was known of ops at a moment.
+// knownAt returns ops as they were known at a moment. Operations in flight count as unanswered.
 func knownAt(ops []*operation, at history.Nano) []*operation {
 	var known []*operation
 	for _, op := range ops {
 		switch {
-		case op.begin > at:
-		case op.end > at && op.readOnly():
+		case op.begin > at: // not begun
+		case op.end > at && op.readOnly(): // without its answer it shows nothing
 		case op.end > at && op.result != unanswered:
-			open := *op
-			open.result, open.end = unanswered, history.Never
-			known = append(known, &open)
+			pending := *op
+			pending.result, pending.end = unanswered, history.Never
+			known = append(known, &pending)
 		default:
 			known = append(known, op)
 		}

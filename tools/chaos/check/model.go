@@ -9,6 +9,12 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
+// This file is the model of one key: which answers onced may give in a state, and which states
+// follow. linear.go searches with it for an order of the operations (operation.go) on each key.
+// Read state first, and then step.
+
+// phase is the main part of a state. A key is free if it has no record, and unknown if its claim
+// ended without a response.
 type phase uint8
 
 const (
@@ -36,7 +42,7 @@ var phaseNames = map[string]phase{"claimed": claimed, "unknown": unknown, "compl
 // invalid.
 type state struct {
 	phase       phase
-	surface     history.Kind // how the key was used: Create, Claim or Gateway
+	surface     history.Kind // which API used the key: Create, Claim or Gateway
 	fingerprint string
 	attemptID   string
 	policy      string
@@ -60,7 +66,7 @@ type state struct {
 	// earliest time of the last expiry that no client observed. A call that follows the
 	// expiry cannot have ended before that.
 	deadline, expiredAt history.Nano
-	highestFence        uint64
+	highestFence        uint64 // of those that clients have seen on this key
 	// resent is the last call that was granted the key but got no answer. Its node may
 	// send the command again, and so be granted the key again.
 	resent *operation
@@ -91,56 +97,57 @@ func forgottenPrefix(surface history.Kind, fingerprint string) string {
 	return fmt.Sprintf("%s %q ", surface, fingerprint)
 }
 
-// model says which states can follow which. In its methods, o is an operation, b the state before
-// it, and n the next state. margin is how far the clocks of a majority may differ. Nothing may
-// expire earlier than that allows: with 200 ms, a lease of 1 s lasts at least 800 ms.
+// model says which states can follow which. In its methods, s is the state before the operation op.
+//
+// margin is how far the clocks of a majority may differ. Nothing may expire earlier than that
+// allows: with 200 ms, a lease of 1 s lasts at least 800 ms.
 type model struct{ margin history.Nano }
 
 // maxResent bounds the search: a command that is sent again is granted the key at most
 // three times between two operations.
 const maxResent = 3
 
-// reachable returns s and all states that it may have reached by the end of o without any
+// reachable returns s and all states that it may have reached by the end of op without any
 // observed call: the lease or record expired, and a command that was sent again was
 // granted the key.
-func (m model) reachable(s state, o *operation) []state {
-	all := m.withUnseenEnds(s, o)
-	for next, times := all, 0; len(next) > 0 && times < maxResent; times++ {
-		from := next
-		next = nil
-		for _, b := range from {
-			if b.resent == nil || b.expiredAt > b.resent.sentUntil() {
+func (m model) reachable(s state, op *operation) []state {
+	all := m.withUnseenEnds(s, op)
+	for added, times := all, 0; len(added) > 0 && times < maxResent; times++ {
+		from := added
+		added = nil
+		for _, earlier := range from {
+			if earlier.resent == nil || earlier.expiredAt > earlier.resent.sentUntil() {
 				continue
 			}
-			for _, again := range m.ifTookEffect(b, b.resent) {
-				next = append(next, m.withUnseenEnds(again, o)...)
+			for _, again := range m.ifTookEffect(earlier, earlier.resent) {
+				added = append(added, m.withUnseenEnds(again, op)...)
 			}
 		}
-		next = slices.DeleteFunc(next, func(b state) bool {
-			return slices.ContainsFunc(all, func(a state) bool { return a.covers(b) })
+		added = slices.DeleteFunc(added, func(candidate state) bool {
+			return slices.ContainsFunc(all, func(known state) bool { return known.covers(candidate) })
 		})
-		all = append(all, next...)
+		all = append(all, added...)
 	}
 	return all
 }
 
-// covers reports whether everything that can follow b can also follow a. They may differ
-// only in their times, and a's must not be later.
-func (a state) covers(b state) bool {
-	if a.expiredAt > b.expiredAt || a.grantedAt > b.grantedAt || a.deadline > b.deadline {
+// covers reports whether everything that can follow other can also follow s. They may differ
+// only in their times, and those of s must not be later.
+func (s state) covers(other state) bool {
+	if s.expiredAt > other.expiredAt || s.grantedAt > other.grantedAt || s.deadline > other.deadline {
 		return false
 	}
-	a.expiredAt, a.grantedAt, a.deadline = b.expiredAt, b.grantedAt, b.deadline
-	return a == b
+	s.expiredAt, s.grantedAt, s.deadline = other.expiredAt, other.grantedAt, other.deadline
+	return s == other
 }
 
-// withUnseenEnds returns s and all states that it may have reached by the end of o without any
+// withUnseenEnds returns s and all states that it may have reached by the end of op without any
 // client: the lease or the record expired, or the node that holds the claim ended it.
-func (m model) withUnseenEnds(s state, o *operation) []state {
+func (m model) withUnseenEnds(s state, op *operation) []state {
 	all := []state{s}
-	add := func(b state) {
-		if b.expiredAt <= o.end {
-			all = append(all, b)
+	add := func(next state) {
+		if next.expiredAt <= op.end {
+			all = append(all, next)
 		}
 	}
 	if s.phase == claimed || s.phase == unknown {
@@ -168,10 +175,10 @@ func (m model) expired(s state, at history.Nano) state {
 func (m model) endedByNode(s state, add func(state)) {
 	if s.unseenEnds&mayRelease != 0 {
 		// A node releases a grant that it could not deliver. That did no work, even if its lease has expired.
-		for _, b := range s.afterRelease(s.attempt > 1, s.grantedAt) {
-			add(b)
-			if b.released {
-				add(m.expired(b, b.deadline))
+		for _, next := range s.afterRelease(s.attempt > 1, s.grantedAt) {
+			add(next)
+			if next.released {
+				add(m.expired(next, next.deadline))
 			}
 		}
 	}
@@ -180,10 +187,10 @@ func (m model) endedByNode(s state, add func(state)) {
 		add(m.expired(s, s.grantedAt+s.ttl))
 	}
 	if s.unseenEnds&mayFail != 0 && s.phase == claimed {
-		b := s
-		b.phase, b.unseenEnds, b.holder = unknown, s.unseenEnds&^mayFail, 0
-		b.deadline = max(s.expiredAt, s.grantedAt) + s.ttl
-		add(b)
+		next := s
+		next.phase, next.unseenEnds, next.holder = unknown, s.unseenEnds&^mayFail, 0
+		next.deadline = max(s.expiredAt, s.grantedAt) + s.ttl
+		add(next)
 		add(m.expired(s, s.grantedAt+s.ttl))
 	}
 }
@@ -213,53 +220,53 @@ func (s state) completedWith(digest string, at history.Nano) state {
 	return s
 }
 
-// step returns every state that o can lead to from s. It returns none if o's answer is
+// step returns every state that op can lead to from s. It returns none if op's answer is
 // impossible.
-func (m model) step(s state, o *operation) []state {
-	if s.expiredAt > o.end {
+func (m model) step(s state, op *operation) []state {
+	if s.expiredAt > op.end {
 		return nil
 	}
 	var next []state
-	for _, b := range m.reachable(s, o) {
-		if o.result == unanswered {
-			next = append(next, m.ifTookEffect(b, o)...)
+	for _, before := range m.reachable(s, op) {
+		if op.result == unanswered {
+			next = append(next, m.ifTookEffect(before, op)...)
 		} else {
-			next = append(next, m.answer(b, o)...)
+			next = append(next, m.ifAnswered(before, op)...)
 		}
 	}
-	if o.result == unanswered {
+	if op.result == unanswered {
 		next = append(next, s)
 	}
 	for i := range next {
-		if r := next[i].resent; r != nil && r.sentUntil() < o.begin {
-			next[i].resent = nil
+		if resent := next[i].resent; resent != nil && resent.sentUntil() < op.begin {
+			next[i].resent = nil // its node has stopped sending it
 		}
 	}
 	return next
 }
 
-// answer returns the states that o leads to from b, and whether b allows o's answer.
-func (m model) answer(b state, o *operation) []state {
-	switch o.kind {
+// ifAnswered returns the states that op leads to from s, or none if s does not allow its answer.
+func (m model) ifAnswered(s state, op *operation) []state {
+	switch op.kind {
 	case history.Claim:
-		return m.claim(b, o)
+		return m.claim(s, op)
 	case history.Create:
-		return m.create(b, o)
+		return m.create(s, op)
 	case history.Get:
-		return m.get(b, o)
+		return m.get(s, op)
 	}
 	var next []state
-	if all, r := m.writes(b, o); r == o.result {
+	if all, want := m.write(s, op); want == op.result {
 		next = all
 	}
-	if b.fence == 0 && b.phase != free && o.fence > b.highestFence {
-		// The record's fence has not been seen, so it may also be another one than o's.
-		other := b
+	if s.fence == 0 && s.phase != free && op.fence > s.highestFence {
+		// The record's fence has not been seen, so it may also be another one than op's.
+		other := s
 		other.fence = otherFence
-		if all, r := m.writes(other, o); r == o.result {
-			for _, n := range all {
-				n.fence = 0
-				next = append(next, n)
+		if all, want := m.write(other, op); want == op.result {
+			for _, after := range all {
+				after.fence = 0
+				next = append(next, after)
 			}
 		}
 	}
@@ -274,272 +281,273 @@ func onlyIf(s state, allowed bool) []state {
 	return []state{s}
 }
 
-// hasFence reports whether b's fence is f. If no client has seen the fence yet, it is f
-// from now on.
-func hasFence(b state, f uint64) (state, bool) {
-	if b.fence == 0 && f > b.highestFence {
-		b.fence, b.highestFence = f, f
+// withFence reports whether s has this fence. If no client has seen the fence of s yet, any new one
+// fits, and the returned state has it.
+func withFence(s state, fence uint64) (state, bool) {
+	if s.fence == 0 && fence > s.highestFence {
+		s.fence, s.highestFence = fence, fence
 	}
-	return b, b.fence == f
+	return s, s.fence == fence
 }
 
-func (b state) matches(o *operation) bool {
-	return b.surface == o.surface && b.fingerprint == o.fingerprint
+// matches reports whether op is the same request as the one in the record.
+func (s state) matches(op *operation) bool {
+	return s.surface == op.surface && s.fingerprint == op.fingerprint
 }
 
-// claim checks in the same order as the state machine: another request, completed, the
-// same attempt, expired or unknown, in flight.
-func (m model) claim(b state, o *operation) []state {
-	switch o.result {
+// claim returns the states that the answer to a claim leads to.
+func (m model) claim(s state, op *operation) []state {
+	switch op.result {
 	case keyReused:
-		return m.reused(b, o)
+		return m.reused(s, op)
 	case replayed:
-		return m.replay(b, o)
+		return m.replay(s, op)
 	case inProgress:
-		same := o.attemptID != "" && b.attemptID == o.attemptID
-		return onlyIf(b, b.phase == claimed && b.matches(o) && !same)
+		sameAttempt := op.attemptID != "" && s.attemptID == op.attemptID
+		return onlyIf(s, s.phase == claimed && s.matches(op) && !sameAttempt)
 	case outcomeUnknown:
-		return onlyIf(b, b.phase == unknown && b.matches(o) && b.policy == history.Block)
+		return onlyIf(s, s.phase == unknown && s.matches(op) && s.policy == history.Block)
 	case granted:
-		return m.grant(b, o)
+		return m.grant(s, op)
 	}
 	return nil
 }
 
 // reused allows the answer key-reused if the key belongs to another request, or did before
 // it was forgotten.
-func (m model) reused(b state, o *operation) []state {
-	for line := range strings.Lines(b.forgottenAnswers) {
-		if !strings.HasPrefix(line, forgottenPrefix(o.surface, o.fingerprint)) {
-			return []state{b}
+func (m model) reused(s state, op *operation) []state {
+	for line := range strings.Lines(s.forgottenAnswers) {
+		if !strings.HasPrefix(line, forgottenPrefix(op.surface, op.fingerprint)) {
+			return []state{s}
 		}
 	}
-	freeForRequest := b.phase == free || b.released && o.kind == history.Claim
-	return onlyIf(b, !freeForRequest && !b.matches(o))
+	freeForRequest := s.phase == free || s.released && op.kind == history.Claim
+	return onlyIf(s, !freeForRequest && !s.matches(op))
 }
 
 // replay allows a replay of the key's response, or of a forgotten one.
-func (m model) replay(b state, o *operation) []state {
-	if b.phase == completed && b.matches(o) {
-		n, ok := b, true
-		if o.answerFence != 0 {
-			n, ok = hasFence(b, o.answerFence)
+func (m model) replay(s state, op *operation) []state {
+	if s.phase == completed && s.matches(op) {
+		next, ok := s, true
+		if op.answerFence != 0 {
+			next, ok = withFence(s, op.answerFence)
 		}
-		n.digest = cmp.Or(n.digest, o.digest)
-		if ok && n.digest == o.digest {
-			return []state{n}
+		next.digest = cmp.Or(next.digest, op.digest)
+		if ok && next.digest == op.digest {
+			return []state{next}
 		}
 	}
-	request := forgottenPrefix(o.surface, o.fingerprint)
-	forgotten := strings.Contains(b.forgottenAnswers, request+o.digest+"\n")
-	forgottenUnseen := strings.Contains(b.forgottenAnswers, request+"\n") // its digest may be any
-	return onlyIf(b, forgotten || forgottenUnseen)
+	request := forgottenPrefix(op.surface, op.fingerprint)
+	forgotten := strings.Contains(s.forgottenAnswers, request+op.digest+"\n")
+	forgottenUnseen := strings.Contains(s.forgottenAnswers, request+"\n") // its digest may be any
+	return onlyIf(s, forgotten || forgottenUnseen)
 }
 
-func (m model) grant(b state, o *operation) []state {
+// grant allows a grant to the holder of the claim, or a new grant with a higher fence.
+func (m model) grant(s state, op *operation) []state {
 	switch {
-	case b.phase == claimed && b.matches(o):
+	case s.phase == claimed && s.matches(op):
 		// The holder gets its own grant again: the same call, whose node sent the command
 		// twice, or another call of the same attempt, whose answer is marked repeated.
-		sameCall := b.holder == o.call.ID
-		sameAttempt := o.attemptID != "" && o.attemptID == b.attemptID
-		allowed := sameCall && !o.repeated || !sameCall && sameAttempt && o.repeated
+		sameCall := s.holder == op.call.ID
+		sameAttempt := op.attemptID != "" && op.attemptID == s.attemptID
+		allowed := sameCall && !op.repeated || !sameCall && sameAttempt && op.repeated
 		if !allowed {
 			return nil
 		}
-		n, ok := hasFence(b, o.answerFence)
-		n.unseenEnds, n.unseenDigest = o.unseenEnds, o.unseenDigest
-		return onlyIf(n, ok && o.attempt == b.attempt)
-	case !m.grantable(b, o) || o.repeated || o.answerFence <= b.highestFence || o.attempt != nextAttempt(b):
+		next, ok := withFence(s, op.answerFence)
+		next.unseenEnds, next.unseenDigest = op.unseenEnds, op.unseenDigest
+		return onlyIf(next, ok && op.attempt == s.attempt)
+	case !m.grantable(s, op) || op.repeated || op.answerFence <= s.highestFence || op.attempt != nextAttempt(s):
 		return nil
 	}
-	n := m.granted(b, o)
-	n.fence, n.highestFence = o.answerFence, o.answerFence
-	return []state{n}
+	next := m.afterGrant(s, op)
+	next.fence, next.highestFence = op.answerFence, op.answerFence
+	return []state{next}
 }
 
-// grantable reports whether o gets the key. An unknown outcome blocks the key, except under
+// grantable reports whether op gets the key. An unknown outcome blocks the key, except under
 // the policy Retry, and except for the call that held the claim: its node sends the command
 // again only while it has no answer, so the work has not begun.
-func (m model) grantable(b state, o *operation) bool {
-	if b.phase == free || b.released {
+func (m model) grantable(s state, op *operation) bool {
+	if s.phase == free || s.released {
 		return true
 	}
-	return b.phase == unknown && b.matches(o) && (b.policy == history.Retry || b.holder == o.call.ID)
+	return s.phase == unknown && s.matches(op) && (s.policy == history.Retry || s.holder == op.call.ID)
 }
 
-func nextAttempt(b state) int {
-	if b.phase == free {
+func nextAttempt(s state) int {
+	if s.phase == free {
 		return 1
 	}
-	return b.attempt + 1
+	return s.attempt + 1
 }
 
-// granted returns b after a grant whose fence no client has seen.
-func (m model) granted(b state, o *operation) state {
-	n := b.absent()
-	n.phase, n.surface, n.fingerprint, n.attemptID, n.policy = claimed, o.surface, o.fingerprint, o.attemptID, o.policy
-	n.attempt, n.lease, n.ttl = nextAttempt(b), o.lease, o.ttl
-	n.holder, n.unseenEnds, n.unseenDigest = o.call.ID, o.unseenEnds, o.unseenDigest
-	n.grantedAt = max(o.begin, b.expiredAt)
-	n.deadline = n.grantedAt + o.lease
-	if o.result == unanswered {
-		n.resent = o
+// afterGrant returns s after a grant whose fence no client has seen.
+func (m model) afterGrant(s state, op *operation) state {
+	next := s.absent()
+	next.phase, next.surface, next.fingerprint, next.attemptID, next.policy = claimed, op.surface, op.fingerprint, op.attemptID, op.policy
+	next.attempt, next.lease, next.ttl = nextAttempt(s), op.lease, op.ttl
+	next.holder, next.unseenEnds, next.unseenDigest = op.call.ID, op.unseenEnds, op.unseenDigest
+	next.grantedAt = max(op.begin, s.expiredAt)
+	next.deadline = next.grantedAt + op.lease
+	if op.result == unanswered {
+		next.resent = op
 	}
-	return n
+	return next
 }
 
-func (m model) create(b state, o *operation) []state {
-	switch o.result {
+func (m model) create(s state, op *operation) []state {
+	switch op.result {
 	case keyReused:
-		return m.reused(b, o)
+		return m.reused(s, op)
 	case replayed:
-		return m.replay(b, o)
+		return m.replay(s, op)
 	case created:
-		createdByThisCall := b.phase == completed && b.holder == o.call.ID && b.matches(o)
-		if createdByThisCall && (b.digest == "" || b.digest == o.digest) {
-			b.digest = o.digest
-			return []state{b}
+		createdByThisCall := s.phase == completed && s.holder == op.call.ID && s.matches(op)
+		if createdByThisCall && (s.digest == "" || s.digest == op.digest) {
+			s.digest = op.digest
+			return []state{s}
 		}
-		n := m.created(b, o)
-		n.digest = o.digest
-		return onlyIf(n, b.phase == free)
+		next := m.afterCreate(s, op)
+		next.digest = op.digest
+		return onlyIf(next, s.phase == free)
 	}
 	return nil
 }
 
-func (m model) created(b state, o *operation) state {
-	n := m.granted(b, o).completedWith("", o.begin)
-	n.holder = o.call.ID
-	return n
+func (m model) afterCreate(s state, op *operation) state {
+	next := m.afterGrant(s, op).completedWith("", op.begin)
+	next.holder = op.call.ID
+	return next
 }
 
-func (m model) get(b state, o *operation) []state {
-	if o.result == absent {
-		return onlyIf(b, b.phase == free)
+func (m model) get(s state, op *operation) []state {
+	if op.result == absent {
+		return onlyIf(s, s.phase == free)
 	}
-	n, ok := hasFence(b, o.answerFence)
-	if o.result != found || !ok || b.phase == free || b.phase != phaseNames[o.state] || b.attempt != o.attempt {
+	next, ok := withFence(s, op.answerFence)
+	if op.result != found || !ok || s.phase == free || s.phase != phaseNames[op.state] || s.attempt != op.attempt {
 		return nil
 	}
-	if n.phase == completed {
-		n.digest = cmp.Or(n.digest, o.digest)
-		return onlyIf(n, n.digest == o.digest)
+	if next.phase == completed {
+		next.digest = cmp.Or(next.digest, op.digest)
+		return onlyIf(next, next.digest == op.digest)
 	}
-	return []state{n}
+	return []state{next}
 }
 
-// writes returns the states that a write (any call but a claim, create or read) may lead to, and the
+// write returns the states that a write (any call but a claim, create or read) may lead to, and the
 // result that it must have.
-func (m model) writes(b state, o *operation) ([]state, result) {
-	n, current := hasFence(b, o.fence)
-	byOperator := o.kind == history.Resolve || o.kind == history.Forget
-	current = current && b.phase != free && (byOperator || !b.released)
+func (m model) write(s state, op *operation) ([]state, result) {
+	fenced, fenceIsCurrent := withFence(s, op.fence)
+	byOperator := op.kind == history.Resolve || op.kind == history.Forget
+	fenceIsCurrent = fenceIsCurrent && s.phase != free && (byOperator || !s.released)
 	switch {
-	case o.kind != history.Release:
-		n, r := m.write(b, n, current, o)
-		return []state{n}, r
-	case !current:
-		return []state{b}, done
-	case b.phase == completed:
-		return []state{b}, stale
+	case op.kind != history.Release:
+		next, want := m.writeExceptRelease(s, fenced, fenceIsCurrent, op)
+		return []state{next}, want
+	case !fenceIsCurrent:
+		return []state{s}, done
+	case s.phase == completed:
+		return []state{s}, stale
 	}
-	return n.afterRelease(b.attempt > 1 || b.phase == unknown, o.begin), done
+	return fenced.afterRelease(s.attempt > 1 || s.phase == unknown, op.begin), done
 }
 
-// write handles every write but a release, and so has one next state. n is b with o's fence, and
-// current says whether that is the fence of the record.
-func (m model) write(b, n state, current bool, o *operation) (state, result) {
-	now := max(o.begin, b.expiredAt)
-	switch o.kind {
+// writeExceptRelease handles the writes that have one next state. next begins as s with op's fence
+// (withFence). fenceIsCurrent says whether that is the fence of the record.
+func (m model) writeExceptRelease(s, next state, fenceIsCurrent bool, op *operation) (state, result) {
+	now := max(op.begin, s.expiredAt)
+	switch op.kind {
 	case history.Renew:
-		if !current || b.phase != claimed {
-			return b, stale
+		if !fenceIsCurrent || s.phase != claimed {
+			return s, stale
 		}
-		n.deadline = max(n.deadline, now+o.lease)
-		n.unseenEnds &^= mayRelease // its client has the grant, so the node does not release it
-		return n, done
+		next.deadline = max(next.deadline, now+op.lease)
+		next.unseenEnds &^= mayRelease // its client has the grant, so the node does not release it
+		return next, done
 	case history.Complete:
-		return m.complete(b, n, current, o)
+		return m.complete(s, next, fenceIsCurrent, op)
 	case history.Note:
-		if !current || b.phase == completed {
-			return b, stale
+		if !fenceIsCurrent || s.phase == completed {
+			return s, stale
 		}
-		return n, done
+		return next, done
 	case history.Fail:
-		if !current || b.phase == completed {
-			return b, stale
+		if !fenceIsCurrent || s.phase == completed {
+			return s, stale
 		}
-		if b.phase == claimed {
-			n.phase, n.deadline = unknown, now+b.ttl
+		if s.phase == claimed {
+			next.phase, next.deadline = unknown, now+s.ttl
 		}
-		n.holder, n.unseenEnds, n.unseenDigest = 0, 0, ""
-		return n, done
+		next.holder, next.unseenEnds, next.unseenDigest = 0, 0, ""
+		return next, done
 	case history.Resolve:
-		return m.resolve(b, n, current, o)
+		return m.resolve(s, next, fenceIsCurrent, op)
 	case history.Forget:
 		switch {
-		case b.phase == free:
-			return b, absent
-		case !current:
-			return b, stale
-		case b.phase == claimed && !o.force:
-			return n, inProgress
+		case s.phase == free:
+			return s, absent
+		case !fenceIsCurrent:
+			return s, stale
+		case s.phase == claimed && !op.force:
+			return next, inProgress
 		}
-		return n.forgotten(), done
+		return next.forgotten(), done
 	}
-	panic(fmt.Sprintf("the model knows no %s", o.kind))
+	panic(fmt.Sprintf("the model knows no %s", op.kind))
 }
 
 // complete is accepted as long as the fence is current, even after the lease has expired.
-func (m model) complete(b, n state, current bool, o *operation) (state, result) {
+func (m model) complete(s, next state, fenceIsCurrent bool, op *operation) (state, result) {
 	switch {
-	case !current, o.result == done && o.digest != o.sent:
-		return b, stale
-	case b.phase != completed:
-		return n.completedWith(o.sent, o.begin), done
-	case b.digest == "" || b.digest == o.sent:
-		n.digest = o.sent
-		return n, done
+	case !fenceIsCurrent, op.result == done && op.digest != op.sent:
+		return s, stale
+	case s.phase != completed:
+		return next.completedWith(op.sent, op.begin), done
+	case s.digest == "" || s.digest == op.sent:
+		next.digest = op.sent
+		return next, done
 	}
-	return b, stale
+	return s, stale
 }
 
-func (m model) resolve(b, n state, current bool, o *operation) (state, result) {
+func (m model) resolve(s, next state, fenceIsCurrent bool, op *operation) (state, result) {
 	switch {
-	case b.phase == free:
-		return b, absent
-	case !current:
-		return b, stale
-	case b.phase == claimed:
-		return n, inProgress
-	case !o.retry:
-		return m.complete(b, n, current, o)
-	case b.phase == completed:
-		return b, stale
+	case s.phase == free:
+		return s, absent
+	case !fenceIsCurrent:
+		return s, stale
+	case s.phase == claimed:
+		return next, inProgress
+	case !op.retry:
+		return m.complete(s, next, fenceIsCurrent, op)
+	case s.phase == completed:
+		return s, stale
 	}
-	return n.absent(), done
+	return next.absent(), done
 }
 
-// ifTookEffect returns the states that an unanswered operation may have led to from b, apart
-// from b itself.
-func (m model) ifTookEffect(b state, o *operation) []state {
-	switch o.kind {
+// ifTookEffect returns the states that an unanswered operation may have led to from s, apart
+// from s itself.
+func (m model) ifTookEffect(s state, op *operation) []state {
+	switch op.kind {
 	case history.Claim:
-		if m.grantable(b, o) {
-			return []state{m.granted(b, o)}
+		if m.grantable(s, op) {
+			return []state{m.afterGrant(s, op)}
 		}
 		return nil
 	case history.Create:
-		if b.phase == free {
-			return []state{m.created(b, o)}
+		if s.phase == free {
+			return []state{m.afterCreate(s, op)}
 		}
 		return nil
 	}
-	definite := *o
-	definite.result, definite.digest = done, o.sent
-	if all, r := m.writes(b, &definite); r == done {
-		return slices.DeleteFunc(all, func(n state) bool { return n == b })
+	definite := *op
+	definite.result, definite.digest = done, op.sent
+	if all, want := m.write(s, &definite); want == done {
+		return slices.DeleteFunc(all, func(next state) bool { return next == s })
 	}
 	return nil
 }

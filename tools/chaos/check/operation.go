@@ -19,6 +19,7 @@ import (
 // result is the outcome of an operation in the model.
 type result uint8
 
+// The comments name the kinds of calls that can have each result.
 const (
 	unanswered     result = iota // it may or may not take effect
 	granted                      // claim
@@ -43,7 +44,7 @@ type operation struct {
 	end   history.Nano // Never if it may take effect at any time
 
 	// What was sent.
-	surface     history.Kind // Create, Claim or Gateway
+	surface     history.Kind // which API was used: Create, Claim or Gateway
 	fingerprint string
 	attemptID   string
 	policy      string
@@ -80,12 +81,14 @@ const (
 
 // sentUntil returns the latest time at which a node may send the command: the end of the call, but
 // at most 45 s after it began. That is more than --max-wait and --request-timeout together.
-func (o *operation) sentUntil() history.Nano { return min(o.end, o.begin+history.Span(45*time.Second)) }
+func (op *operation) sentUntil() history.Nano {
+	return min(op.end, op.begin+history.Span(45*time.Second))
+}
 
 // readOnly reports whether the operation, as answered, changes nothing. If a history has a valid
 // order, it still has one without this operation.
-func (o *operation) readOnly() bool {
-	switch o.result {
+func (op *operation) readOnly() bool {
+	switch op.result {
 	case replayed, inProgress, keyReused, outcomeUnknown, stale, absent, found:
 		return true
 	}
@@ -93,9 +96,9 @@ func (o *operation) readOnly() bool {
 }
 
 // operations returns the operations on one key, ordered by begin.
-func operations(calls []*history.Call, effects []*history.Effect, o Options) (all []*operation) {
+func operations(calls []*history.Call, effects []*history.Effect, options Options) (all []*operation) {
 	var secondGrants []*operation
-	byOperator := slices.ContainsFunc(calls, func(c *history.Call) bool { return c.Kind == history.Forget || c.Kind == history.Resolve })
+	operatorActs := slices.ContainsFunc(calls, func(c *history.Call) bool { return c.Kind == history.Forget || c.Kind == history.Resolve })
 	atUpstream := map[uint64]*history.Effect{} // the first effect of each call
 	for _, e := range effects {
 		if e.Where == upstream && atUpstream[e.Call] == nil {
@@ -115,7 +118,7 @@ func operations(calls []*history.Call, effects []*history.Effect, o Options) (al
 			if op.result != ignored {
 				all = append(all, op)
 			}
-			if op.mayBeGrantedTwice(o.Margin, byOperator) {
+			if op.mayBeGrantedTwice(options.Margin, operatorActs) {
 				secondGrants = append(secondGrants, op.secondGrant())
 			}
 		}
@@ -155,7 +158,7 @@ func answeredOperation(c *history.Call) *operation {
 		op.end, op.result = c.End, resultOf(c)
 		op.answerFence, op.attempt, op.digest, op.state, op.repeated = a.Fence, a.Attempt, a.Digest, a.State, a.Repeated
 	case c.Failure == Unsent, c.Kind == history.Get, c.Kind == history.Renew, c.Kind == history.Note:
-		op.result = ignored
+		op.result = ignored // without an answer, these explain no other answer
 	case c.Kind == history.Claim: // the node releases a grant that it cannot deliver
 		op.unseenEnds = mayRelease
 	}
@@ -186,39 +189,39 @@ func resultOf(c *history.Call) result {
 	return done
 }
 
-// gatewayOperations splits a request to the gateway into the claim and its end. e is its effect at
-// the upstream, or nil. It says which claim was granted, and when:
+// gatewayOperations splits a request to the gateway into the claim and its end. effect is the
+// request as the upstream saw it, or nil. It says which claim was granted, and when:
 //
 //	 0 ms   the request is sent
 //	10 ms   it reaches the upstream with fence 7   so fence 7 was granted between 0 and 10 ms
 //	30 ms   the client gets the answer             so it was completed between 10 and 30 ms
-func gatewayOperations(c *history.Call, e *history.Effect) []*operation {
+func gatewayOperations(c *history.Call, effect *history.Effect) []*operation {
 	claim := sentOperation(c)
 	switch {
-	case e == nil && c.Failure == Unsent:
+	case effect == nil && c.Failure == Unsent:
 		return nil
-	case e == nil && !c.Ambiguous() && !heldClaim(c): // a replay, or a refusal
+	case effect == nil && !c.Ambiguous() && !heldClaim(c): // a replay, or a refusal
 		return []*operation{answeredOperation(c)}
-	case e == nil: // if the claim was granted, the node releases it, or records an unknown outcome
+	case effect == nil: // if the claim was granted, the node releases it, or records an unknown outcome
 		claim.unseenEnds = mayRelease | mayFail
 		return []*operation{claim}
 	}
-	claim.result, claim.begin, claim.end = granted, min(c.Begin, e.Begin), e.Begin
-	claim.answerFence, claim.attempt = e.Fence, e.Attempt
-	end := &operation{call: c, begin: e.Begin, end: max(e.Begin, c.End), surface: history.Gateway, fence: e.Fence, result: done}
+	claim.result, claim.begin, claim.end = granted, min(c.Begin, effect.Begin), effect.Begin
+	claim.answerFence, claim.attempt = effect.Fence, effect.Attempt
+	end := &operation{call: c, begin: effect.Begin, end: max(effect.Begin, c.End), surface: history.Gateway, fence: effect.Fence, result: done}
 	gotAnswer := c.Answer != nil && c.Answer.Problem == "" // of the upstream
 	switch {
-	case e.Result == history.Answered && gotAnswer && !c.Answer.Replayed:
-		end.kind, end.sent, end.digest, end.state = history.Complete, e.Digest, c.Answer.Digest, "completed"
+	case effect.Result == history.Answered && gotAnswer && !c.Answer.Replayed:
+		end.kind, end.sent, end.digest, end.state = history.Complete, effect.Digest, c.Answer.Digest, "completed"
 		return []*operation{claim, end}
-	case e.Result == history.Declined && gotAnswer:
+	case effect.Result == history.Declined && gotAnswer:
 		end.kind = history.Release
 		return []*operation{claim, end}
 	// In the other cases the client has not seen how the claim ended. The node records what the
 	// upstream has answered, if that has arrived, and otherwise an unknown outcome.
-	case e.Result == history.Answered:
-		claim.unseenEnds, claim.unseenDigest = mayComplete|mayFail, e.Digest
-	case e.Result == history.Declined:
+	case effect.Result == history.Answered:
+		claim.unseenEnds, claim.unseenDigest = mayComplete|mayFail, effect.Digest
+	case effect.Result == history.Declined:
 		claim.unseenEnds = mayRelease | mayFail
 	default:
 		claim.unseenEnds = mayFail
@@ -240,19 +243,19 @@ func heldClaim(c *history.Call) bool {
 //
 // So the call must have taken about as long as the lease, or for a create as the ttl. Any time is
 // enough if an operator may have ended the first grant.
-func (o *operation) mayBeGrantedTwice(margin history.Nano, byOperator bool) bool {
-	lasts := o.lease
-	if o.kind == history.Create {
-		lasts = o.ttl
+func (op *operation) mayBeGrantedTwice(margin history.Nano, operatorActs bool) bool {
+	grantLasts := op.lease
+	if op.kind == history.Create {
+		grantLasts = op.ttl
 	}
-	answered := o.result != unanswered && o.result != ignored
-	firstMayHaveEnded := byOperator || o.end-o.begin >= lasts-margin
-	return answered && (o.kind == history.Claim || o.kind == history.Create) && firstMayHaveEnded
+	answered := op.result != unanswered && op.result != ignored
+	firstMayHaveEnded := operatorActs || op.end-op.begin >= grantLasts-margin
+	return answered && (op.kind == history.Claim || op.kind == history.Create) && firstMayHaveEnded
 }
 
-// secondGrant returns that unseen grant: o without its answer.
-func (o *operation) secondGrant() *operation {
-	again := *o
+// secondGrant returns that unseen grant: op without its answer.
+func (op *operation) secondGrant() *operation {
+	again := *op
 	again.result, again.unseenEnds, again.answerFence, again.attempt, again.digest = unanswered, 0, 0, 0, ""
 	return &again
 }

@@ -12,9 +12,11 @@ import (
 
 // The rules for the whole history. Unlike the model, each of them names what went wrong.
 //
-// The history has what clients saw: a call with its times and its answer, and each effect, which is
-// work that was done for a claim. Often it is unknown when something happened within a call. A rule
-// then assumes the times that excuse the cluster, so that each finding is a broken promise.
+// The history has each call with its times and its answer, and each effect: work that was done
+// under a claim. A digest is the hash of a response. Final calls read the keys back after the load.
+//
+// Often it is unknown when something happened within a call. A rule then assumes the times that
+// excuse the cluster, so that each finding is a broken promise.
 const (
 	ruleLinearizable = "linearizable"
 	ruleOneRun       = "one-run-per-claim"
@@ -32,6 +34,7 @@ const (
 	ruleCancelled    = "cancelled-never-runs"
 )
 
+// allRules states each rule for the report. The words in parentheses say what Rule.Examined counts.
 var allRules = []struct{ name, says string }{
 	{ruleLinearizable, "the calls on each key have an order in which the model gives the same answers (calls)"},
 	{ruleOneRun, "work is done at most once for each claim granted, and for none that was not (effects)"},
@@ -49,8 +52,9 @@ var allRules = []struct{ name, says string }{
 	{ruleCancelled, "no key is cancelled whose work began, and none begins after that (cancellations)"},
 }
 
-// oneRun applies ruleOneRun.
-func (j *judgement) oneRun() {
+// checkOneRun applies ruleOneRun: each effect needs a grant of its own. And if a gateway answers as
+// if it had run a request, there must be an effect.
+func (j *judgement) checkOneRun() {
 	type grant struct {
 		history.Key
 		fence uint64
@@ -60,10 +64,10 @@ func (j *judgement) oneRun() {
 	for _, e := range j.h.Effects {
 		j.examined[ruleOneRun]++
 		c := j.byID[e.Call]
-		at := grant{e.Of(), e.Fence}
+		granted := grant{e.Of(), e.Fence}
 		switch {
-		case byGrant[at] != nil:
-			j.addFinding(ruleOneRun, e.Of(), fmt.Sprintf("the claim with fence %d ran twice", e.Fence), j.callsOf(byGrant[at], e), []*history.Effect{byGrant[at], e})
+		case byGrant[granted] != nil:
+			j.addFinding(ruleOneRun, e.Of(), fmt.Sprintf("the claim with fence %d ran twice", e.Fence), j.callsOf(byGrant[granted], e), []*history.Effect{byGrant[granted], e})
 		case e.Where == upstream && byCall[e.Call] != nil:
 			j.addFinding(ruleOneRun, e.Of(), "one request reached the upstream twice", j.callsOf(e), []*history.Effect{byCall[e.Call], e})
 		case c == nil || c.Of() != e.Of() || c.Kind != history.Claim && c.Kind != history.Gateway:
@@ -73,7 +77,7 @@ func (j *judgement) oneRun() {
 		case c.End < e.Begin && c.Kind == history.Gateway:
 			j.addFinding(ruleOneRun, e.Of(), "work was done after its request was answered", j.callsOf(e), []*history.Effect{e})
 		}
-		byGrant[at], byCall[e.Call] = e, e
+		byGrant[granted], byCall[e.Call] = e, e
 	}
 	for _, c := range j.h.Calls {
 		if c.Kind != history.Gateway || c.Answer == nil || c.Answer.Problem != "" || c.Answer.Replayed {
@@ -86,9 +90,11 @@ func (j *judgement) oneRun() {
 	}
 }
 
-// purchases applies rulePurchases. Only work that was declined leaves no charge.
+// checkPurchases applies rulePurchases: one purchase must not be charged under two keys, unless its
+// client allowed that. All work counts as a charge, except work that was declined.
+//
 // The load lets no purchase run again after a charge, and none expires within a run.
-func (j *judgement) purchases() {
+func (j *judgement) checkPurchases() {
 	type purchase struct{ namespace, name string }
 	made := map[purchase]*history.Effect{}
 	for _, e := range sortedByFence(j.h.Effects) {
@@ -97,11 +103,11 @@ func (j *judgement) purchases() {
 			continue
 		}
 		j.examined[rulePurchases]++
-		at := purchase{c.Namespace, c.Purchase}
-		if first := made[at]; first != nil && first.Of() != e.Of() && !j.bothAllowed(first, e) {
+		bought := purchase{c.Namespace, c.Purchase}
+		if first := made[bought]; first != nil && first.Of() != e.Of() && !j.bothAllowed(first, e) {
 			j.addFinding(rulePurchases, e.Of(), "it was purchased a second time, under another key", j.callsOf(first, e), []*history.Effect{first, e})
 		}
-		made[at] = e
+		made[bought] = e
 	}
 }
 
@@ -109,15 +115,15 @@ func sortedByFence(effects []*history.Effect) []*history.Effect {
 	return slices.SortedStableFunc(slices.Values(effects), func(a, b *history.Effect) int { return cmp.Compare(a.Fence, b.Fence) })
 }
 
-// cancellations applies ruleCancelled, with both policies. Work that was declined did nothing. But
-// it says nothing about an earlier attempt:
+// checkCancellations applies ruleCancelled, with both policies: a cancelled key must have no effect.
+// Work that was declined does not count, but it says nothing about an earlier attempt:
 //
 //	attempt 1 begins its work, and dies
 //	attempt 2 is declined, and releases the key
 //	the key is cancelled: that is a finding
 //
 // The load lets no operator free a key that it cancels, and none expires within a run.
-func (j *judgement) cancellations() {
+func (j *judgement) checkCancellations() {
 	begun := map[history.Key]*history.Effect{}
 	for _, e := range j.h.Effects {
 		if e.Result != history.Declined {
@@ -161,10 +167,10 @@ func (j *judgement) callsOf(effects ...*history.Effect) (calls []*history.Call) 
 	return calls
 }
 
-// blockOnce applies ruleBlockOnce: if the work of two grants was done, the record must have ended
+// checkBlockOnce applies ruleBlockOnce: if the work of two grants was done, the record must have ended
 // between them, or somebody let the key run again. Grants are ordered by fence, and not by the time
 // of their work, since the first request may have been delayed.
-func (j *judgement) blockOnce(k *keyHistory) {
+func (j *judgement) checkBlockOnce(k *keyHistory) {
 	effects := sortedByFence(k.effects)
 	for i, second := range effects {
 		if second.Policy != history.Block {
@@ -271,12 +277,12 @@ func (j *judgement) mayBeGone(k *keyHistory, made, ttl, by history.Nano) bool {
 	return by+j.Margin >= endOf(made, ttl) || mayBeForgotten(k, made, by)
 }
 
-// sameBytes applies ruleSameBytes. A key may only have two different responses if the record of one
-// had ended, by expiry or by an operator, before the other was recorded.
+// checkSameBytes applies ruleSameBytes. A key may only have two different responses if the record
+// of one had ended, by expiry or by an operator, before the other was recorded.
 //
 // Usually the later call sees the newer response. It may see the older one if both calls were in
 // flight at the same time, or if it was answered by a node that did not know the newer one yet.
-func (j *judgement) sameBytes(k *keyHistory) {
+func (j *judgement) checkSameBytes(k *keyHistory) {
 	all, ttl := sightings(k), shortestTTL(k)
 	j.examined[ruleSameBytes] += len(all)
 	made := map[string]history.Nano{}
@@ -285,28 +291,28 @@ func (j *judgement) sameBytes(k *keyHistory) {
 			made[s.digest] = recordedAt(k, s.digest)
 		}
 	}
-	// follows reports whether b's response may be newer: recorded after a's record had ended.
-	follows := func(a, b sighting) bool { return j.mayBeGone(k, made[a.digest], ttl, b.call.End) }
-	// outdated reports whether b may come from a node that did not know the newer response yet.
-	outdated := func(b sighting) bool {
-		mayLag := b.call.Kind == history.GetLocal && !b.call.Final
-		return mayLag || b.call.Answer.Replayed && mayBeForgotten(k, made[b.digest], b.call.End)
+	// mayReplace reports whether b's response may have been recorded after a's record had ended.
+	mayReplace := func(a, b sighting) bool { return j.mayBeGone(k, made[a.digest], ttl, b.call.End) }
+	// outdated reports whether later may come from a node that did not know the newer response yet.
+	outdated := func(later sighting) bool {
+		mayLag := later.call.Kind == history.GetLocal && !later.call.Final
+		return mayLag || later.call.Answer.Replayed && mayBeForgotten(k, made[later.digest], later.call.End)
 	}
-	for i, b := range all {
-		for _, a := range all[:i] { // its call began before that of b
-			overlap := a.call.End >= b.call.Begin
-			if a.digest == b.digest || follows(a, b) || follows(b, a) && (overlap || outdated(b)) {
+	for i, later := range all {
+		for _, earlier := range all[:i] {
+			overlap := earlier.call.End >= later.call.Begin
+			if earlier.digest == later.digest || mayReplace(earlier, later) || mayReplace(later, earlier) && (overlap || outdated(later)) {
 				continue
 			}
-			j.addFinding(ruleSameBytes, k.key, "two answers differ within the retention", []*history.Call{a.call, b.call}, nil)
+			j.addFinding(ruleSameBytes, k.key, "two answers differ within the retention", []*history.Call{earlier.call, later.call}, nil)
 			return
 		}
 	}
 }
 
-// notEarly applies ruleNotEarly: if an answer shows that the key was free, no earlier answer may
+// checkNotEarly applies ruleNotEarly: if an answer shows that the key was free, no earlier answer may
 // show a record or a lease that must still have been there.
-func (j *judgement) notEarly(k *keyHistory) {
+func (j *judgement) checkNotEarly(k *keyHistory) {
 	for i, c := range k.calls {
 		if !foundKeyFree(c) || c.Kind == history.GetLocal {
 			continue
@@ -365,9 +371,9 @@ func mayHaveEndedClaim(k *keyHistory, granted, c *history.Call) bool {
 	})
 }
 
-// notLost applies ruleNotLost: every node must still return an acknowledged response that
+// checkNotLost applies ruleNotLost: every node must still return an acknowledged response that
 // cannot have expired.
-func (j *judgement) notLost(k *keyHistory) {
+func (j *judgement) checkNotLost(k *keyHistory) {
 	last, ttl := sighting{}, shortestTTL(k)
 	for _, s := range sightings(k) {
 		if !s.call.Final && (last.call == nil || s.call.End > last.call.End) {
@@ -391,9 +397,9 @@ func (j *judgement) notLost(k *keyHistory) {
 	}
 }
 
-// localReads applies ruleLocalReads: a node's local state may be old, but must have
+// checkLocalReads applies ruleLocalReads: a node's local state may be old, but must have
 // existed.
-func (j *judgement) localReads(k *keyHistory) {
+func (j *judgement) checkLocalReads(k *keyHistory) {
 	responses := map[string]bool{}
 	unseen := false // a response that no client has seen may have been recorded
 	for _, c := range k.calls {
@@ -425,9 +431,9 @@ type grantSpan struct {
 	begin, end history.Nano
 }
 
-// fences applies ruleFences: if a claim was granted after another one had been, whatever their
+// checkFences applies ruleFences: if a claim was granted after another one had been, whatever their
 // keys, its fence must be higher.
-func (j *judgement) fences() {
+func (j *judgement) checkFences() {
 	var all []grantSpan
 	for _, c := range j.h.Calls {
 		if isNewGrant(c) {
@@ -442,12 +448,13 @@ func (j *judgement) fences() {
 		}
 	}
 	j.examined[ruleFences] += len(all)
-	j.fencesOnce(all)
+	j.checkFencesDiffer(all)
+	// Go through the grants by their begin, and keep the highest fence of those that ended before.
 	ended := slices.Clone(all)
 	slices.SortFunc(ended, func(a, b grantSpan) int { return cmp.Compare(a.end, b.end) })
 	slices.SortFunc(all, func(a, b grantSpan) int { return cmp.Compare(a.begin, b.begin) })
 	next := 0
-	var highest grantSpan // among those that ended before g began
+	var highest grantSpan
 	for _, g := range all {
 		for ; next < len(ended) && ended[next].end < g.begin; next++ {
 			if ended[next].fence > highest.fence {
@@ -460,8 +467,8 @@ func (j *judgement) fences() {
 	}
 }
 
-// fencesOnce finds fences that two claims got.
-func (j *judgement) fencesOnce(all []grantSpan) {
+// checkFencesDiffer finds fences that two claims got.
+func (j *judgement) checkFencesDiffer(all []grantSpan) {
 	byFence := map[uint64]grantSpan{}
 	for _, g := range all {
 		if other, taken := byFence[g.fence]; taken {
@@ -481,8 +488,9 @@ func (j *judgement) addFenceFinding(what string, a, b grantSpan) {
 	j.addFinding(ruleFences, b.call.Of(), what, []*history.Call{a.call, b.call}, effects)
 }
 
-// namespaces applies ruleNamespaces.
-func (j *judgement) namespaces() {
+// checkNamespaces applies ruleNamespaces: a response must have been made for the key that gets it.
+// Its body names that key (Owner), and so does the call that sent or caused it.
+func (j *judgement) checkNamespaces() {
 	made := map[string]*history.Call{}
 	for _, c := range j.h.Calls {
 		if c.Sent != "" {
@@ -499,17 +507,18 @@ func (j *judgement) namespaces() {
 			continue
 		}
 		j.examined[ruleNamespaces]++
-		switch m := made[c.Answer.Digest]; {
+		switch maker := made[c.Answer.Digest]; {
 		case c.Answer.Owner != "" && c.Answer.Owner != c.Of().String():
 			j.addFinding(ruleNamespaces, c.Of(), "it was answered with the response of "+c.Answer.Owner, []*history.Call{c}, nil)
-		case m != nil && m.Of() != c.Of():
-			j.addFinding(ruleNamespaces, c.Of(), "it was answered with the response of "+m.Of().String(), []*history.Call{m, c}, nil)
+		case maker != nil && maker.Of() != c.Of():
+			j.addFinding(ruleNamespaces, c.Of(), "it was answered with the response of "+maker.Of().String(), []*history.Call{maker, c}, nil)
 		}
 	}
 }
 
-// resources applies ruleResources and ruleUnique.
-func (j *judgement) resources() {
+// checkResources applies ruleUnique, and then ruleResources: a read that begins after a resource was
+// created must return it unchanged.
+func (j *judgement) checkResources() {
 	made := map[string]*history.Call{}
 	unique := map[history.Key]*history.Call{} // namespace and value
 	for _, c := range j.h.Calls {
@@ -521,45 +530,45 @@ func (j *judgement) resources() {
 		if c.Unique == "" {
 			continue
 		}
-		at := history.Key{Namespace: c.Namespace, Key: c.Unique}
-		if other := unique[at]; other != nil && other.Answer.Resource != c.Answer.Resource {
+		value := history.Key{Namespace: c.Namespace, Key: c.Unique}
+		if other := unique[value]; other != nil && other.Answer.Resource != c.Answer.Resource {
 			j.addFinding(ruleUnique, c.Of(), "two resources have the same unique value", []*history.Call{other, c}, nil)
 		}
-		unique[at] = c
+		unique[value] = c
 	}
 	for _, c := range j.h.Calls {
-		m := made[c.Resource]
-		if c.Kind != history.Resource || c.Ambiguous() || m == nil || m.End > c.Begin {
+		maker := made[c.Resource]
+		if c.Kind != history.Resource || c.Ambiguous() || maker == nil || maker.End > c.Begin {
 			continue
 		}
 		j.examined[ruleResources]++
-		if c.Answer.Status != 200 || c.Answer.Digest != m.Answer.Digest {
-			j.addFinding(ruleResources, c.Of(), "a created resource is gone, or changed, at "+c.Node, []*history.Call{m, c}, nil)
+		if c.Answer.Status != 200 || c.Answer.Digest != maker.Answer.Digest {
+			j.addFinding(ruleResources, c.Of(), "a created resource is gone, or changed, at "+c.Node, []*history.Call{maker, c}, nil)
 		}
 	}
 }
 
-// hashes applies ruleHashes.
-func (j *judgement) hashes() {
-	at := map[uint64]*history.State{}
+// checkHashes applies ruleHashes: nodes at the same log index must have the same hash of their state.
+func (j *judgement) checkHashes() {
+	byIndex := map[uint64]*history.State{}
 	for _, s := range j.h.States {
 		j.examined[ruleHashes]++
-		if other := at[s.Index]; other != nil && other.Hash != s.Hash {
+		if other := byIndex[s.Index]; other != nil && other.Hash != s.Hash {
 			j.addFinding(ruleHashes, history.Key{}, fmt.Sprintf("%s and %s have applied %d entries and hold different state", other.Node, s.Node, s.Index), nil, nil)
 		}
-		at[s.Index] = s
+		byIndex[s.Index] = s
 	}
 }
 
 // statesComparable reports whether all nodes were seen at the same applied index.
 func (j *judgement) statesComparable() bool {
-	at := map[uint64]map[string]bool{}
+	byIndex := map[uint64]map[string]bool{}
 	for _, s := range j.h.States {
-		if at[s.Index] == nil {
-			at[s.Index] = map[string]bool{}
+		if byIndex[s.Index] == nil {
+			byIndex[s.Index] = map[string]bool{}
 		}
-		at[s.Index][s.Node] = true
-		if len(at[s.Index]) == len(j.h.Run.Nodes) {
+		byIndex[s.Index][s.Node] = true
+		if len(byIndex[s.Index]) == len(j.h.Run.Nodes) {
 			return true
 		}
 	}

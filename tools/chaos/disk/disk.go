@@ -133,8 +133,8 @@ func remove(ctx context.Context, root string) error {
 }
 
 func mounted(dir string) bool {
-	var at, above unix.Stat_t
-	return unix.Stat(dir, &at) == nil && unix.Stat(filepath.Dir(dir), &above) == nil && at.Dev != above.Dev
+	var own, parent unix.Stat_t
+	return unix.Stat(dir, &own) == nil && unix.Stat(filepath.Dir(dir), &parent) == nil && own.Dev != parent.Dev
 }
 
 // unmount retries for 5 s: the kernel closes the files of a killed process shortly after
@@ -243,8 +243,8 @@ func (d *Disk) Free() error {
 	return nil
 }
 
-// ownPrefix returns the prefix of this process's directories: its id, and its start time,
-// since ids are reused.
+// ownPrefix returns the prefix of this process's directories. It has the process id, and also the
+// start time, since ids are reused.
 func ownPrefix() (string, error) {
 	started, err := startTimeOf(os.Getpid())
 	if err != nil {
@@ -268,6 +268,7 @@ func startTimeOf(pid int) (string, error) {
 	return fields[startTime], nil
 }
 
+// rootName matches the directory of a disk, and captures the id and start time of its process.
 var rootName = regexp.MustCompile(`^onced-disk-(\d+)-(\d+)-\d+$`)
 
 // removeLeftovers removes the disks of processes that have ended.
@@ -277,15 +278,15 @@ func removeLeftovers(ctx context.Context) error {
 		return fmt.Errorf("look for disks left behind: %w", err)
 	}
 	for _, e := range entries {
-		m := rootName.FindStringSubmatch(e.Name())
-		if m == nil {
+		match := rootName.FindStringSubmatch(e.Name())
+		if match == nil {
 			continue
 		}
-		pid, err := strconv.Atoi(m[1])
+		pid, err := strconv.Atoi(match[1])
 		if err != nil {
 			continue
 		}
-		if started, err := startTimeOf(pid); err == nil && started == m[2] {
+		if started, err := startTimeOf(pid); err == nil && started == match[2] { // the owner still runs
 			continue
 		}
 		if err := remove(ctx, filepath.Join(os.TempDir(), e.Name())); err != nil {

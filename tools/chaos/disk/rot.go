@@ -12,6 +12,9 @@ import (
 	"slices"
 )
 
+// This file damages data: it wipes a directory, truncates a file, or flips a bit. It needs no Disk,
+// and no root.
+
 // Wipe removes everything in dir and returns how many bytes that was.
 func Wipe(dir string) (removed int64, err error) {
 	entries, err := os.ReadDir(dir)

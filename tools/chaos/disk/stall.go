@@ -12,8 +12,8 @@ import (
 // system (FIFREEZE), so that writes wait.
 type Stall struct {
 	dir  string
-	stop chan struct{}
-	once sync.Once
+	stop chan struct{} // closed by End
+	once sync.Once     // closes stop
 	done chan struct{} // closed when the disk works again
 
 	// Written before done is closed.
@@ -27,30 +27,30 @@ func (d *Disk) Freeze(atMost time.Duration) (*Stall, error) {
 	return d.Slow(atMost, 0, atMost)
 }
 
-// Slow blocks writes for the time frozen, lets them through for the time open, and so on,
+// Slow blocks writes for frozenTime, lets them through for openTime, and so on,
 // until End is called or atMost has passed.
-func (d *Disk) Slow(frozen, open, atMost time.Duration) (*Stall, error) {
+func (d *Disk) Slow(frozenTime, openTime, atMost time.Duration) (*Stall, error) {
 	s := &Stall{dir: d.Dir, stop: make(chan struct{}), done: make(chan struct{})}
 	begun := time.Now()
 	if err := s.freeze(); err != nil {
 		return nil, err
 	}
-	go s.run(begun, frozen, open, atMost)
+	go s.run(begun, frozenTime, openTime, atMost)
 	return s, nil
 }
 
 // run starts with a frozen disk and always thaws it before it returns.
-func (s *Stall) run(frozenAt time.Time, frozen, open, atMost time.Duration) {
+func (s *Stall) run(frozenAt time.Time, frozenTime, openTime, atMost time.Duration) {
 	defer close(s.done)
 	end := time.NewTimer(atMost)
 	defer end.Stop()
 	for {
-		ended := s.wait(frozen, end.C)
+		ended := s.wait(frozenTime, end.C)
 		if s.err = s.thaw(); s.err != nil {
 			return
 		}
 		s.frozenFor += time.Since(frozenAt)
-		if ended || s.wait(open, end.C) {
+		if ended || s.wait(openTime, end.C) {
 			return
 		}
 		frozenAt = time.Now()

@@ -8,20 +8,24 @@ import (
 	"slices"
 )
 
-// kind is one kind of fault.
+// kind is one kind of fault: how to inject it, what it needs, and what may run beside it.
 type kind struct {
 	run func(context.Context, *injection) error
-	// Whether the nodes need hosts, or disks, of their own.
-	hosts, disks bool
-	// names: the nodes must know each other by DNS names. strace: that program must be installed.
-	names, strace bool
-	// minority: it breaks less than a majority, so an ambient fault may run at the same
-	// time. ambient: it delays or misleads nodes, but breaks none.
-	minority, ambient bool
+
+	hosts  bool // each node needs a network namespace of its own
+	disks  bool // each node needs a disk of its own
+	names  bool // the nodes must know each other by DNS names
+	strace bool // that program must be installed
+
+	// A minority fault and an ambient fault may run at the same time (plan.go).
+	minority bool // it breaks less than a majority of the nodes
+	ambient  bool // it delays or misleads nodes, but breaks none
 }
 
 // catalogue has every fault by its name, which is also its name on the command line.
 // Duplicated packets and limited bandwidth are not covered.
+//
+// Each fault ends by itself. fromStrike adapts a strike: a fault that would stay until it is healed.
 var catalogue = map[string]kind{
 	"kill-node":       {run: killNode, minority: true},
 	"kill-leader":     {run: killLeader, minority: true},
@@ -82,8 +86,8 @@ func (c *Cluster) supports(k kind) bool {
 	return !lacksHosts && !lacksNames
 }
 
-// anyNeeds reports whether need is true for one of the named faults or strikes (strike.go). Without
-// names it returns true.
+// anyNeeds reports whether need is true for one of the named faults or strikes (strike.go). An empty
+// list stands for all faults, so it returns true.
 func anyNeeds(names []string, need func(kind) bool) bool {
 	return len(names) == 0 || slices.ContainsFunc(names, func(name string) bool {
 		s, _ := strikeNamed(name)

@@ -11,6 +11,8 @@ import (
 	"github.com/onced/onced/tools/chaos/node"
 )
 
+// This file has the faults of clocks. They change the wall clock of one node, not its timers.
+
 // clockStep shifts the clock of one node by up to 25 hours, ahead or back.
 func clockStep(ctx context.Context, f *injection) error {
 	offset := time.Minute + time.Duration(f.chance.Int64N(int64(25*time.Hour)))
@@ -30,28 +32,30 @@ func clockDrift(ctx context.Context, f *injection) error {
 	return f.skew(ctx, func(since time.Duration) time.Duration { return time.Duration(rate * float64(since)) })
 }
 
-// skew keeps the clock of a node wrong until the fault ends. offset gives the error for each time
-// since the start. The evidence is the skew that the node itself reports. If another fault kills or
-// pauses the node before it has reported any, skew continues with a node that runs.
+// skew keeps the clock of a random node wrong for f.hold. Every 10 ms it sets the clock's error to
+// offset(time since the start).
+//
+// Every 100 ms it asks the node for its skew, as evidence that the fault had an effect. If another
+// fault kills or pauses the node before it has reported any, skew continues with a node that runs.
 func (f *injection) skew(ctx context.Context, offset func(since time.Duration) time.Duration) error {
-	m := f.randomNode()
-	f.affects(m)
-	f.resetClockOnHeal(m)
+	victim := f.randomNode()
+	f.affects(victim)
+	f.resetClockOnHeal(victim)
 	began := time.Now()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	seen := 0.0
-	for n, since := 1, time.Duration(0); since < f.hold; n, since = n+1, time.Since(began) {
-		if next := f.runningNode(m); seen == 0 && next != m {
-			m = next
-			f.affects(m)
-			f.resetClockOnHeal(m)
+	reported := 0.0 // the greatest skew, in seconds
+	for ticks, since := 1, time.Duration(0); since < f.hold; ticks, since = ticks+1, time.Since(began) {
+		if next := f.runningNode(victim); reported == 0 && next != victim {
+			victim = next
+			f.affects(victim)
+			f.resetClockOnHeal(victim)
 		}
-		if err := setClock(m, offset(since)); err != nil {
+		if err := setClock(victim, offset(since)); err != nil {
 			return err
 		}
-		if n%10 == 0 {
-			seen = max(seen, reportedSkew(ctx, m, offset(time.Since(began))))
+		if ticks%10 == 0 {
+			reported = max(reported, reportedSkew(ctx, victim, offset(time.Since(began))))
 		}
 		select {
 		case <-tick.C:
@@ -59,29 +63,29 @@ func (f *injection) skew(ctx context.Context, offset func(since time.Duration) t
 			return ctx.Err()
 		}
 	}
-	if seen > 0 {
-		f.addEvidence("the clock of %s was off by %.3fs, by its own word", m.Name(), seen)
+	if reported > 0 {
+		f.addEvidence("the clock of %s was off by %.3fs, by its own word", victim.Name(), reported)
 	}
 	return nil
 }
 
-func (f *injection) resetClockOnHeal(m *Node) {
-	f.onHeal(func(context.Context) error { return setClock(m, 0) })
+func (f *injection) resetClockOnHeal(n *Node) {
+	f.onHeal(func(context.Context) error { return setClock(n, 0) })
 }
 
-// runningNode returns m if it runs, otherwise the first node that does.
-func (f *injection) runningNode(m *Node) *Node {
-	for _, candidate := range append([]*Node{m}, f.Nodes...) {
+// runningNode returns n if it runs, otherwise the first node that does.
+func (f *injection) runningNode(n *Node) *Node {
+	for _, candidate := range append([]*Node{n}, f.Nodes...) {
 		if candidate.Up() && !candidate.Paused() {
 			return candidate
 		}
 	}
-	return m
+	return n
 }
 
 // setClock sets the clock of a node, if it is up.
-func setClock(m *Node, offset time.Duration) error {
-	if err := m.SetClock(offset); !errors.Is(err, node.ErrNotUp) {
+func setClock(n *Node, offset time.Duration) error {
+	if err := n.SetClock(offset); !errors.Is(err, node.ErrNotUp) {
 		return err
 	}
 	return nil
@@ -89,10 +93,10 @@ func setClock(m *Node, offset time.Duration) error {
 
 // reportedSkew returns the skew that a node reports, in seconds, or 0 if it differs from want by
 // more than half of want.
-func reportedSkew(ctx context.Context, m *Node, want time.Duration) float64 {
+func reportedSkew(ctx context.Context, n *Node, want time.Duration) float64 {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin/4)
 	defer cancel()
-	seen, err := m.Metric(ctx, "onced_clock_skew_seconds")
+	seen, err := n.Metric(ctx, "onced_clock_skew_seconds")
 	if err != nil || math.Abs(seen-want.Seconds()) > math.Abs(want.Seconds())/2 {
 		return 0
 	}

@@ -4,7 +4,7 @@
 // Every fault must show evidence of its effect, and is healed completely before the next
 // one. The same seed gives the same faults.
 //
-// As root, each node has a host and a disk of its own (packages netns and disk).
+// As root, each node has a host (a network namespace) and a disk of its own: see netns and disk.
 // Otherwise all nodes are processes on loopback, and there are no faults of links and
 // disks.
 package fault
@@ -53,7 +53,7 @@ type Cluster struct {
 	net     *netns.Network // nil on loopback
 	names   *nameServer    // nil without Options.Names
 	client  *http.Client
-	// File is the cluster file, with which the nodes trust each other; nil without TLS.
+	// File holds the certificates with which the nodes trust each other. It is nil without TLS.
 	File *cert.File
 }
 
@@ -68,12 +68,13 @@ type Node struct {
 }
 
 // API returns the base URL of the node's API.
-func (m *Node) API() string { return m.Scheme + "://" + m.HTTPAddr }
+func (n *Node) API() string { return n.Scheme + "://" + n.HTTPAddr }
 
 // Gateway returns the base URL of the node's gateway.
-func (m *Node) Gateway() string { return "http://" + m.GatewayAddr }
+func (n *Node) Gateway() string { return "http://" + n.GatewayAddr }
 
 const (
+	// readyWithin bounds a wait for the cluster, such as for a leader.
 	readyWithin = 60 * time.Second
 	pollEvery   = 20 * time.Millisecond
 	// answerWithin bounds one request to a node.
@@ -120,15 +121,15 @@ func New(ctx context.Context, o Options) (c *Cluster, err error) {
 	}
 	var peers []string
 	for i := range o.Nodes {
-		m, err := c.newNode(ctx, i, addrs)
+		n, err := c.newNode(ctx, i, addrs)
 		if err != nil {
 			return nil, fmt.Errorf("lay out node %d: %w", i+1, err)
 		}
-		c.Nodes = append(c.Nodes, m)
-		peers = append(peers, m.ID+"="+m.RaftAddr)
+		c.Nodes = append(c.Nodes, n)
+		peers = append(peers, n.ID+"="+n.RaftAddr)
 	}
-	for _, m := range c.Nodes {
-		m.Peers = strings.Join(peers, ",")
+	for _, n := range c.Nodes {
+		n.Peers = strings.Join(peers, ",")
 	}
 	return c, nil
 }
@@ -138,32 +139,32 @@ func (c *Cluster) filePath() string { return filepath.Join(c.options.Dir, "onced
 // addrsPerNode counts the addresses of the API, of raft and of the gateway.
 const addrsPerNode = 3
 
-// newNode prepares node i, with a host and a disk of its own. On loopback it has neither, and its
+// newNode prepares a node, with a host and a disk of its own. On loopback it has neither, and its
 // addresses are from addrs.
-func (c *Cluster) newNode(ctx context.Context, i int, addrs []string) (*Node, error) {
-	id := fmt.Sprintf("n%d", i+1)
+func (c *Cluster) newNode(ctx context.Context, index int, addrs []string) (*Node, error) {
+	id := fmt.Sprintf("n%d", index+1)
 	cfg := node.Config{ID: id, Binary: c.options.Binary, Log: filepath.Join(c.options.Dir, id+".log"), Client: c.client, Scheme: "http"}
 	if c.File != nil {
 		cfg.Scheme = "https"
 	}
-	m := &Node{}
+	n := &Node{}
 	if c.net == nil {
-		own := addrs[i*addrsPerNode:]
+		own := addrs[index*addrsPerNode:]
 		cfg.HTTPAddr, cfg.RaftAddr, cfg.GatewayAddr = own[0], own[1], own[2]
 		cfg.DataDir = filepath.Join(c.options.Dir, id, "data")
-		m.Node = node.New(cfg)
-		return m, os.MkdirAll(filepath.Dir(cfg.DataDir), 0o700)
+		n.Node = node.New(cfg)
+		return n, os.MkdirAll(filepath.Dir(cfg.DataDir), 0o700)
 	}
 	d, err := disk.New(ctx, c.options.DiskSize)
 	if err != nil {
 		return nil, err
 	}
-	m.Host, m.Disk = c.net.Hosts[i], d
-	cfg.HTTPAddr, cfg.RaftAddr, cfg.GatewayAddr = m.Host.At(httpPort), c.ByName(m.Host.At(raftPort)), m.Host.At(gatewayPort)
+	n.Host, n.Disk = c.net.Hosts[index], d
+	cfg.HTTPAddr, cfg.RaftAddr, cfg.GatewayAddr = n.Host.At(httpPort), c.ByName(n.Host.At(raftPort)), n.Host.At(gatewayPort)
 	cfg.DataDir = filepath.Join(d.Dir, "data")
-	cfg.Launch = m.Host.Start
-	m.Node = node.New(cfg)
-	return m, nil
+	cfg.Launch = n.Host.Start
+	n.Node = node.New(cfg)
+	return n, nil
 }
 
 // ByName returns addr with the name of its host, if the cluster uses names. Only processes on the
@@ -210,21 +211,21 @@ func (c *Cluster) DialContext(ctx context.Context, network, addr string) (net.Co
 // --upstream is a flag.
 func (c *Cluster) Start(ctx context.Context, flags ...string) error {
 	gateways := strings.Contains(strings.Join(flags, " "), "--upstream")
-	for _, m := range c.Nodes {
-		m.Flags = flags
+	for _, n := range c.Nodes {
+		n.Flags = flags
 		switch {
 		case c.File != nil:
-			m.Flags = append(slices.Clip(flags), "--tls", c.filePath())
+			n.Flags = append(slices.Clip(flags), "--tls", c.filePath())
 		case c.net != nil:
-			m.Flags = append(slices.Clip(flags), "--insecure")
+			n.Flags = append(slices.Clip(flags), "--insecure")
 		}
 		if c.names != nil {
-			m.Flags = append(m.Flags, "--http-names", nameOf(m.Host))
+			n.Flags = append(n.Flags, "--http-names", nameOf(n.Host))
 		}
 		if !gateways {
-			m.GatewayAddr = ""
+			n.GatewayAddr = ""
 		}
-		if err := m.Start(); err != nil {
+		if err := n.Start(); err != nil {
 			return err
 		}
 	}
@@ -241,12 +242,12 @@ func (c *Cluster) Start(ctx context.Context, flags ...string) error {
 
 // Heal resumes paused nodes, starts those that are down, and waits until all are ready.
 func (c *Cluster) Heal(ctx context.Context) error {
-	for _, m := range c.Nodes {
-		if err := m.Resume(); err != nil {
+	for _, n := range c.Nodes {
+		if err := n.Resume(); err != nil {
 			return fmt.Errorf("heal: %w", err)
 		}
-		if !m.Up() {
-			if err := m.Start(); err != nil {
+		if !n.Up() {
+			if err := n.Start(); err != nil {
 				return fmt.Errorf("heal: %w", err)
 			}
 		}
@@ -258,16 +259,16 @@ func (c *Cluster) Heal(ctx context.Context) error {
 // at any time, and more than once.
 func (c *Cluster) Stop(ctx context.Context) error {
 	var errs []error
-	for _, m := range c.Nodes {
-		errs = append(errs, m.Resume(), m.Kill(ctx))
+	for _, n := range c.Nodes {
+		errs = append(errs, n.Resume(), n.Kill(ctx))
 	}
 	if c.client != nil {
 		c.client.CloseIdleConnections()
 	}
-	for _, m := range c.Nodes {
-		if m.Disk != nil {
-			errs = append(errs, m.Disk.Remove(ctx))
-			m.Disk = nil
+	for _, n := range c.Nodes {
+		if n.Disk != nil {
+			errs = append(errs, n.Disk.Remove(ctx))
+			n.Disk = nil
 		}
 	}
 	if c.names != nil {
@@ -285,10 +286,10 @@ func (c *Cluster) Stop(ctx context.Context) error {
 func (c *Cluster) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
-	for _, m := range c.Nodes {
-		err := await(ctx, m.Name()+" to be ready", func() bool { return !m.Up() || c.ready(ctx, m) })
-		if err == nil && !m.Up() {
-			err = fmt.Errorf("%s has ended: see %s", m.Name(), filepath.Base(m.Log))
+	for _, n := range c.Nodes {
+		err := await(ctx, n.Name()+" to be ready", func() bool { return !n.Up() || c.ready(ctx, n) })
+		if err == nil && !n.Up() {
+			err = fmt.Errorf("%s has ended: see %s", n.Name(), filepath.Base(n.Log))
 		}
 		if err != nil {
 			return err
@@ -297,10 +298,10 @@ func (c *Cluster) awaitReady(ctx context.Context) error {
 	return nil
 }
 
-func (c *Cluster) ready(ctx context.Context, m *Node) bool {
+func (c *Cluster) ready(ctx context.Context, n *Node) bool {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
-	return m.Ready(ctx)
+	return n.Ready(ctx)
 }
 
 // await polls ok until it returns true or ctx ends.
@@ -317,49 +318,49 @@ func await(ctx context.Context, what string, ok func() bool) error {
 	return nil
 }
 
-// Reign is a leader and its term, as the nodes report them.
-type Reign struct {
+// Leadership is a leader and its term, as the nodes report them.
+type Leadership struct {
 	Leader *Node // nil if none is known
 	Term   uint64
 }
 
-func (r Reign) String() string {
-	if r.Leader == nil {
-		return fmt.Sprintf("nobody in term %d", r.Term)
+func (l Leadership) String() string {
+	if l.Leader == nil {
+		return fmt.Sprintf("nobody in term %d", l.Term)
 	}
-	return fmt.Sprintf("%s in term %d", r.Leader.Name(), r.Term)
+	return fmt.Sprintf("%s in term %d", l.Leader.Name(), l.Term)
 }
 
-// Reign asks all running nodes at once. The highest term wins.
-func (c *Cluster) Reign(ctx context.Context) Reign { return c.reignOf(ctx, c.Nodes) }
+// Leadership asks all running nodes at once who leads. The answer with the highest term wins.
+func (c *Cluster) Leadership(ctx context.Context) Leadership { return c.leadershipOf(ctx, c.Nodes) }
 
-// reignOf asks only the given nodes.
-func (c *Cluster) reignOf(ctx context.Context, nodes []*Node) (r Reign) {
+// leadershipOf asks only the given nodes.
+func (c *Cluster) leadershipOf(ctx context.Context, nodes []*Node) (l Leadership) {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
 	var mu sync.Mutex
 	var asking sync.WaitGroup
-	for _, m := range nodes {
-		if !m.Up() || m.Paused() {
+	for _, n := range nodes {
+		if !n.Up() || n.Paused() {
 			continue
 		}
 		asking.Go(func() {
-			v, err := m.View(ctx)
+			v, err := n.View(ctx)
 			mu.Lock()
 			defer mu.Unlock()
-			if err == nil && v.Leader != "" && v.Term >= r.Term {
-				r = Reign{c.nodeNamed(v.Leader), v.Term}
+			if err == nil && v.Leader != "" && v.Term >= l.Term {
+				l = Leadership{c.nodeNamed(v.Leader), v.Term}
 			}
 		})
 	}
 	asking.Wait()
-	return r
+	return l
 }
 
 func (c *Cluster) nodeNamed(id string) *Node {
-	for _, m := range c.Nodes {
-		if m.Name() == id {
-			return m
+	for _, n := range c.Nodes {
+		if n.Name() == id {
+			return n
 		}
 	}
 	return nil
@@ -367,5 +368,5 @@ func (c *Cluster) nodeNamed(id string) *Node {
 
 // others returns all nodes except the given ones.
 func (c *Cluster) others(except ...*Node) []*Node {
-	return slices.DeleteFunc(slices.Clone(c.Nodes), func(m *Node) bool { return slices.Contains(except, m) })
+	return slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return slices.Contains(except, n) })
 }

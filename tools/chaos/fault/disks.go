@@ -12,55 +12,55 @@ import (
 	"github.com/onced/onced/tools/chaos/disk"
 )
 
+// This file has the faults of disks and files. Inject (inject.go) runs each, and heals it when it
+// returns. f.hold is about how long a fault lasts. Its evidence shows that it had an effect.
+
 // noSpace is what a node logs on ENOSPC.
 const noSpace = "no space left on device"
 
-// This file has the faults of disks and files. Inject runs them, and heals them when they return.
-
-// diskFull fills the disk of a node and restarts the node. A running node can write on
-// for a while, since its log segment has its space already. A start needs new space, and
-// the node exits. It is started again when there is space.
+// diskFull fills the disk of a node and restarts the node. The restart is needed because a running
+// node can write on for a while, into its preallocated log segment. A start needs new space, so the
+// node exits. It is started again when there is space.
 func diskFull(ctx context.Context, f *injection) error {
-	m := f.randomNode()
-	f.affects(m)
-	from := m.LogSize()
-	f.onHeal(func(context.Context) error { return m.Disk.Free() })
-	taken, err := m.Disk.Fill()
+	n := f.randomNode()
+	f.affects(n)
+	logOffset := n.LogSize()
+	f.onHeal(func(context.Context) error { return n.Disk.Free() })
+	taken, err := n.Disk.Fill()
 	if err != nil {
 		return err
 	}
 	if err := wait(ctx, f.hold/2); err != nil {
 		return err
 	}
-	if err := m.Kill(ctx); err != nil {
+	if err := n.Kill(ctx); err != nil {
 		return err
 	}
-	if err := m.Start(); err != nil {
+	if err := n.Start(); err != nil {
 		return err
 	}
 	if err := wait(ctx, f.hold/2); err != nil {
 		return err
 	}
-	said, err := m.Said(from)
-	if strings.Contains(said, noSpace) {
-		f.addEvidence("the last %d bytes of %s were taken, and it said: %s", taken, m.Name(), noSpace)
+	logged, err := n.Said(logOffset)
+	if strings.Contains(logged, noSpace) {
+		f.addEvidence("the last %d bytes of %s were taken, and it said: %s", taken, n.Name(), noSpace)
 	}
 	return err
 }
 
-// diskStall makes the leader's disk hang for up to 8 s. The process would exit after 10
-// s.
+// diskStall makes the leader's disk hang for up to 8 s. After 10 s the process would exit.
 func diskStall(ctx context.Context, f *injection) error {
-	m, err := f.awaitLeader(ctx)
+	leader, err := f.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	f.affects(m)
-	stall, err := m.Disk.Freeze(8 * time.Second)
-	if err := f.trackStall(m, stall, err); err != nil {
+	f.affects(leader)
+	stall, err := leader.Disk.Freeze(8 * time.Second)
+	if err := f.trackStall(leader, stall, err); err != nil {
 		return err
 	}
-	if err := f.awaitNewLeader(ctx, m); err != nil {
+	if err := f.awaitNewLeader(ctx, leader); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold/2)
@@ -68,23 +68,24 @@ func diskStall(ctx context.Context, f *injection) error {
 
 // diskSlow makes a node's disk hang for 60 ms out of every 80 ms.
 func diskSlow(ctx context.Context, f *injection) error {
-	m := f.randomNode()
-	f.affects(m)
-	stall, err := m.Disk.Slow(60*time.Millisecond, 20*time.Millisecond, f.hold)
-	if err := f.trackStall(m, stall, err); err != nil {
+	n := f.randomNode()
+	f.affects(n)
+	stall, err := n.Disk.Slow(60*time.Millisecond, 20*time.Millisecond, f.hold)
+	if err := f.trackStall(n, stall, err); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
 }
 
-// trackStall ends the stall s when the fault ends. If s could not begin, it returns err.
-func (f *injection) trackStall(m *Node, s *disk.Stall, err error) error {
+// trackStall takes the results of Freeze or Slow. It returns their error, or arranges for the stall
+// to end with the fault.
+func (f *injection) trackStall(n *Node, stall *disk.Stall, err error) error {
 	if err != nil {
 		return err
 	}
 	f.onHeal(func(context.Context) error {
-		held, err := s.End()
-		f.addEvidence("the disk of %s hung for %v in all", m.Name(), held.Round(10*time.Millisecond))
+		held, err := stall.End()
+		f.addEvidence("the disk of %s hung for %v in all", n.Name(), held.Round(10*time.Millisecond))
 		return err
 	})
 	return nil
@@ -96,17 +97,17 @@ func (f *injection) crash(ctx context.Context, nodes ...*Node) error {
 	if f.net == nil {
 		return f.kill(ctx, nodes...)
 	}
-	for _, m := range nodes {
-		if err := m.Disk.CutPower(); err != nil {
+	for _, n := range nodes {
+		if err := n.Disk.CutPower(); err != nil {
 			return err
 		}
 		f.onHeal(func(ctx context.Context) error {
-			if err := m.Kill(ctx); err != nil { // it is still up if the kill below failed
+			if err := n.Kill(ctx); err != nil { // it is still up if the kill below failed
 				return err
 			}
-			lost, err := m.Disk.Restore(ctx)
+			lost, err := n.Disk.Restore(ctx)
 			if lost > 0 {
-				f.addEvidence("%s lost %d bytes that it had not synced", m.Name(), lost)
+				f.addEvidence("%s lost %d bytes that it had not synced", n.Name(), lost)
 			}
 			return err
 		})
@@ -116,9 +117,9 @@ func (f *injection) crash(ctx context.Context, nodes ...*Node) error {
 
 // powerCutNode cuts the power of one node.
 func powerCutNode(ctx context.Context, f *injection) error {
-	m := f.randomNode()
-	f.affects(m)
-	if err := f.crash(ctx, m); err != nil {
+	n := f.randomNode()
+	f.affects(n)
+	if err := f.crash(ctx, n); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold/2)
@@ -133,27 +134,27 @@ func powerCutAll(ctx context.Context, f *injection) error {
 // wipeFollower deletes all data of a follower. Its peers must then refuse it, so it
 // returns under a new id.
 func wipeFollower(ctx context.Context, f *injection) error {
-	m, err := f.killFollowerToReplace(ctx)
+	follower, err := f.killFollowerToReplace(ctx)
 	if err != nil {
 		return err
 	}
-	removed, err := disk.Wipe(m.DataDir)
+	removed, err := disk.Wipe(follower.DataDir)
 	if err != nil {
 		return err
 	}
-	from := m.LogSize()
-	if err := m.Start(); err != nil {
+	logOffset := follower.LogSize()
+	if err := follower.Start(); err != nil {
 		return err
 	}
 	if err := wait(ctx, f.hold); err != nil {
 		return err
 	}
-	if f.ready(ctx, m) {
-		return fmt.Errorf("%s lost its disk and is ready", m.Name())
+	if f.ready(ctx, follower) {
+		return fmt.Errorf("%s lost its disk and is ready", follower.Name())
 	}
-	f.addEvidence("%d bytes of %s were wiped", removed, m.Name())
-	said, err := m.Said(from)
-	if strings.Contains(said, "refuse") {
+	f.addEvidence("%d bytes of %s were wiped", removed, follower.Name())
+	logged, err := follower.Said(logOffset)
+	if strings.Contains(logged, "refuse") {
 		f.addEvidence("its peers refused it")
 	}
 	return err
@@ -161,13 +162,13 @@ func wipeFollower(ctx context.Context, f *injection) error {
 
 // killFollowerToReplace kills a random follower. When the fault ends, an empty node replaces it.
 func (f *injection) killFollowerToReplace(ctx context.Context) (*Node, error) {
-	m, _, err := f.randomFollower(ctx)
+	follower, _, err := f.randomFollower(ctx)
 	if err != nil {
 		return nil, err
 	}
-	f.affects(m)
-	f.onHeal(func(ctx context.Context) error { return f.replace(ctx, m) })
-	return m, m.Kill(ctx)
+	f.affects(follower)
+	f.onHeal(func(ctx context.Context) error { return f.replace(ctx, follower) })
+	return follower, follower.Kill(ctx)
 }
 
 // vitalFiles match the files that a node cannot rebuild.
@@ -189,36 +190,38 @@ func bitflipFollower(ctx context.Context, f *injection) error {
 	})
 }
 
-// damage damages a file of a follower that is down, and starts the follower. It may exit,
-// or carry on if it does not read the damaged part. If it served wrong data, the clients'
-// history shows it. It is then replaced, like a node that has lost its disk.
-func (f *injection) damage(ctx context.Context, do func(path string) (string, error)) error {
-	m, err := f.killFollowerToReplace(ctx)
+// damage kills a follower, corrupts one of its files, and starts it again. corrupt returns what it
+// did, in words.
+//
+// The follower may exit, or carry on if it does not read the damaged part. If it serves wrong data,
+// the clients' history shows it. In the end it is replaced, like a node that has lost its disk.
+func (f *injection) damage(ctx context.Context, corrupt func(path string) (string, error)) error {
+	follower, err := f.killFollowerToReplace(ctx)
 	if err != nil {
 		return err
 	}
-	path, err := disk.Pick(f.chance, m.DataDir, vitalFiles...)
+	path, err := disk.Pick(f.chance, follower.DataDir, vitalFiles...)
 	if err != nil {
 		return err
 	}
-	what, err := do(path)
+	what, err := corrupt(path)
 	if err != nil {
 		return err
 	}
-	from := m.LogSize()
-	if err := m.Start(); err != nil {
+	logOffset := follower.LogSize()
+	if err := follower.Start(); err != nil {
 		return err
 	}
 	if err := wait(ctx, f.hold); err != nil {
 		return err
 	}
-	f.addEvidence("%s of %s %s", filepath.Base(path), m.Name(), what)
-	if m.Up() {
+	f.addEvidence("%s of %s %s", filepath.Base(path), follower.Name(), what)
+	if follower.Up() {
 		f.addEvidence("it carries on")
 		return nil
 	}
-	said, err := m.Said(from)
-	if _, reason, found := strings.Cut(said, "onced: "); found {
+	logged, err := follower.Said(logOffset)
+	if _, reason, found := strings.Cut(logged, "onced: "); found {
 		f.addEvidence("it ended: %s", strings.TrimSpace(reason))
 	}
 	return err

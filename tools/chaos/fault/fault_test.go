@@ -144,7 +144,7 @@ func TestANodeWhoseClockIsAYearOffSpeaksTLSWithTheOthers(t *testing.T) {
 		t.Skip("takes long")
 	}
 	l := startLab(t, true)
-	reign := l.Reign(t.Context())
+	reign := l.Leadership(t.Context())
 	wrong := l.Nodes[slices.IndexFunc(l.Nodes, func(m *Node) bool { return m != reign.Leader })]
 	if err := wrong.SetClock(365 * 24 * time.Hour); err != nil {
 		t.Fatal(err)

@@ -21,8 +21,11 @@ import (
 	"github.com/onced/onced/internal/tests/netns"
 )
 
-// The faults in this file leave a part half dead: it still answers, but does not do its work. Each
-// is a strike (strike.go): it puts the fault in place, and returns.
+// The faults in this file leave a part half dead: it still answers, but does not do its work.
+//
+// Each function gets the current leader, puts its fault in place, and returns (a strike, see
+// strike.go). It registers how to undo the fault with f.onHeal. With f.addEvidence it records what
+// shows that the fault had an effect.
 
 // cutOffLeader cuts the leader off from its peers. Clients still reach it.
 func cutOffLeader(ctx context.Context, f *injection, leader *Node) error {
@@ -34,9 +37,9 @@ func cutOffFollower(ctx context.Context, f *injection, leader *Node) error {
 	return f.cutOff(ctx, f.followers(leader)[0])
 }
 
-func (f *injection) cutOff(ctx context.Context, m *Node) error {
-	f.affects(m)
-	_, err := f.cut(ctx, netns.Both(m.Host, f.net.Others(m.Host)...)...)
+func (f *injection) cutOff(ctx context.Context, n *Node) error {
+	f.affects(n)
+	_, err := f.cut(ctx, netns.Both(n.Host, f.net.Others(n.Host)...)...)
 	return err
 }
 
@@ -69,16 +72,17 @@ func killBehindProxy(ctx context.Context, f *injection, leader *Node) error {
 	return f.kill(ctx, leader)
 }
 
-func (f *injection) hangUp(ctx context.Context, m *Node, resetExisting bool) error {
-	f.affects(m)
-	port, err := m.Host.HangUpOn(ctx, raftPort, resetExisting)
+// hangUp makes the raft port of n accept connections and close them at once.
+func (f *injection) hangUp(ctx context.Context, n *Node, resetExisting bool) error {
+	f.affects(n)
+	port, err := n.Host.HangUpOn(ctx, raftPort, resetExisting)
 	if err != nil {
 		return err
 	}
 	f.onHeal(func(ctx context.Context) error {
 		closed, err := port.Heal(ctx)
 		if closed > 0 {
-			f.addEvidence("%d connections to %s were accepted and closed", closed, m.Name())
+			f.addEvidence("%d connections to %s were accepted and closed", closed, n.Name())
 		}
 		return err
 	})
@@ -88,8 +92,8 @@ func (f *injection) hangUp(ctx context.Context, m *Node, resetExisting bool) err
 // slowSyncs makes every sync of every node slow. The leader is the last to become slow, and the
 // first to recover, so there is never a faster majority that should replace it.
 func slowSyncs(_ context.Context, f *injection, leader *Node) error {
-	for _, m := range append(f.others(leader), leader) {
-		if err := f.delaySyncs(m); err != nil {
+	for _, n := range append(f.others(leader), leader) {
+		if err := f.delaySyncs(n); err != nil {
 			return err
 		}
 	}
@@ -114,16 +118,16 @@ func anySlowSyncs(ctx context.Context, f *injection, leader *Node) error {
 	return slowSyncs(ctx, f, leader)
 }
 
-func (f *injection) delaySyncs(m *Node) error {
-	f.affects(m)
+func (f *injection) delaySyncs(n *Node) error {
+	f.affects(n)
 	by := cmp.Or(f.options.SyncTime, 350*time.Millisecond)
-	d, err := m.Delay("fsync,fdatasync", by)
+	d, err := n.Delay("fsync,fdatasync", by)
 	if err != nil {
 		return err
 	}
 	f.onHeal(func(context.Context) error {
 		if syncs := d.End(); syncs > 0 {
-			f.addEvidence("%d syncs of %s took %v", syncs, m.Name(), by)
+			f.addEvidence("%d syncs of %s took %v", syncs, n.Name(), by)
 		}
 		return nil
 	})
@@ -139,13 +143,15 @@ func killWhileDNSFails(percent int64) func(context.Context, *injection, *Node) e
 	}
 }
 
-// slowRead is added to each read of a node's tables, so that a small store loads like a large one:
-// 250 reads take 15 s.
+// slowRead is added to each read of a node's tables, the files with its keys. So a small store
+// loads like a large one: 250 reads take 15 s.
 const slowRead = 60 * time.Millisecond
 
-// loadingNode kills the leader while the follower with the longer log is still loading its keys.
-// That follower restarts with slow reads. The leader commits an entry with it alone, and is killed.
-// The other follower must get that entry, and lead.
+// loadingNode kills the leader while the follower with the longer log is still loading its keys:
+//
+//  1. One follower, the loader, restarts with slow reads.
+//  2. The leader commits an entry with the loader alone, and is killed.
+//  3. The other follower is behind. It must get that entry from the loader, and lead.
 func loadingNode(ctx context.Context, f *injection, leader *Node) error {
 	rest := f.followers(leader)
 	loader, behind := rest[0], rest[1]
@@ -165,30 +171,30 @@ func loadingNode(ctx context.Context, f *injection, leader *Node) error {
 	return f.kill(ctx, leader)
 }
 
-// restartSlowly kills m and starts it with slow reads. It returns when m follows a leader again.
-func (f *injection) restartSlowly(ctx context.Context, m *Node) error {
-	if err := m.Kill(ctx); err != nil {
+// restartSlowly kills n and starts it with slow reads. It returns when n follows a leader again.
+func (f *injection) restartSlowly(ctx context.Context, n *Node) error {
+	if err := n.Kill(ctx); err != nil {
 		return err
 	}
-	tables, _ := m.tables()
-	if err := errors.Join(m.Start(), m.Pause()); err != nil { // so that it reads nothing before strace attaches
+	tables, _ := n.tables()
+	if err := errors.Join(n.Start(), n.Pause()); err != nil { // so that it reads nothing before strace attaches
 		return err
 	}
-	delay, err := m.Delay("pread64", slowRead, tables...)
+	delay, err := n.Delay("pread64", slowRead, tables...)
 	f.onHeal(func(ctx context.Context) error {
-		if m.loading(ctx) {
-			f.addEvidence("%s was loading its keys to the end", m.Name())
+		if n.loading(ctx) {
+			f.addEvidence("%s was loading its keys to the end", n.Name())
 		}
 		delay.End()
 		return nil
 	})
-	if err := errors.Join(err, m.Resume()); err != nil {
+	if err := errors.Join(err, n.Resume()); err != nil {
 		return err
 	}
 	bound, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
-	return await(bound, m.Name()+" to follow a leader", func() bool {
-		v, err := m.View(bound)
+	return await(bound, n.Name()+" to follow a leader", func() bool {
+		v, err := n.View(bound)
 		return err == nil && v.Leader != ""
 	})
 }
@@ -205,21 +211,21 @@ func storeAndLoad(ctx context.Context, f *injection) error {
 // take some 250 reads. The rest of a start takes far fewer. If a node has less, StoreKeys creates
 // keys, and restarts each node, which then writes them to its tables.
 func (c *Cluster) StoreKeys(ctx context.Context) error {
-	if !slices.ContainsFunc(c.Nodes, func(m *Node) bool { _, size := m.tables(); return size < 8e6 }) {
+	if !slices.ContainsFunc(c.Nodes, func(n *Node) bool { _, size := n.tables(); return size < 8e6 }) {
 		return nil
 	}
-	const workers, each = 8, 36
+	const workers, keysEach = 8, 36
 	var storing sync.WaitGroup
 	for w := range workers {
 		storing.Go(func() {
-			for range each {
+			for range keysEach {
 				_ = c.Nodes[w%len(c.Nodes)].storeKey(ctx) // one that fails only leaves fewer keys
 			}
 		})
 	}
 	storing.Wait()
-	for _, m := range c.Nodes {
-		if _, err := m.Terminate(ctx); err != nil {
+	for _, n := range c.Nodes {
+		if _, err := n.Terminate(ctx); err != nil {
 			return err
 		}
 		if err := c.Heal(ctx); err != nil {
@@ -230,9 +236,9 @@ func (c *Cluster) StoreKeys(ctx context.Context) error {
 }
 
 // storeKey completes a new key with 32 KB that do not compress well.
-func (m *Node) storeKey(ctx context.Context) error {
+func (n *Node) storeKey(ctx context.Context) error {
 	path := "/v1/keys/" + rand.Text()
-	answer, err := m.Call(ctx, http.MethodPost, path+"/claim", `{"fingerprint":"stored","ttl":"1h"}`)
+	answer, err := n.Call(ctx, http.MethodPost, path+"/claim", `{"fingerprint":"stored","ttl":"1h"}`)
 	if err != nil {
 		return err
 	}
@@ -242,14 +248,14 @@ func (m *Node) storeKey(ctx context.Context) error {
 	}
 	noise := make([]byte, 24<<10)
 	rand.Read(noise)
-	_, err = m.Call(ctx, http.MethodPost, path+"/complete",
+	_, err = n.Call(ctx, http.MethodPost, path+"/complete",
 		fmt.Sprintf(`{"fence":%s,"response":{"status":200,"body":%q}}`, claim.Fence, base64.StdEncoding.EncodeToString(noise)))
 	return err
 }
 
 // tables returns the files with the node's keys, and their size in bytes.
-func (m *Node) tables() (files []string, size int64) {
-	files, _ = filepath.Glob(filepath.Join(m.DataDir, "state/*/*.sst")) // the pattern is valid
+func (n *Node) tables() (files []string, size int64) {
+	files, _ = filepath.Glob(filepath.Join(n.DataDir, "state/*/*.sst")) // the pattern is valid
 	for _, file := range files {
 		if info, err := os.Stat(file); err == nil {
 			size += info.Size()
@@ -259,9 +265,9 @@ func (m *Node) tables() (files []string, size int64) {
 }
 
 // loading reports whether the node says that it is loading its keys.
-func (m *Node) loading(ctx context.Context) bool {
+func (n *Node) loading(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
-	_, err := m.Call(ctx, http.MethodGet, "/readyz", "")
+	_, err := n.Call(ctx, http.MethodGet, "/readyz", "")
 	return err != nil && strings.Contains(err.Error(), "loading its keys")
 }

@@ -19,6 +19,8 @@ import (
 	"github.com/onced/onced/tools/chaos/node"
 )
 
+// This file injects the faults of one Step (plan.go), and has what many faults share.
+
 // healWithin bounds the healing of a step.
 const healWithin = 90 * time.Second
 
@@ -41,11 +43,11 @@ type Event struct {
 // A test whose faults had no effect proves nothing. So each fault also collects evidence: a process
 // that was killed, packets that were dropped, or a new leader.
 func (c *Cluster) Inject(ctx context.Context, start time.Time, step Step) Event {
-	e := Event{Kind: step.String(), Begin: time.Since(start)}
-	before := c.Reign(ctx)
+	event := Event{Kind: step.String(), Begin: time.Since(start)}
+	before := c.Leadership(ctx)
 	faults := make([]*injection, len(step.Kinds))
 	errs := make([]error, len(step.Kinds))
-	var doing sync.WaitGroup
+	var running sync.WaitGroup
 	for i, kind := range step.Kinds {
 		f := &injection{Cluster: c, chance: rand.New(rand.NewPCG(step.Seed, uint64(i))), hold: step.Hold, before: before}
 		faults[i] = f
@@ -54,51 +56,52 @@ func (c *Cluster) Inject(ctx context.Context, start time.Time, step Step) Event 
 			errs[i] = fmt.Errorf("there is no fault %s here", kind)
 			continue
 		}
-		doing.Go(func() { errs[i] = k.run(ctx, f) })
+		running.Go(func() { errs[i] = k.run(ctx, f) })
 	}
-	doing.Wait()
+	running.Wait()
 	healing, cancel := context.WithTimeout(context.WithoutCancel(ctx), healWithin)
 	defer cancel()
 	for _, f := range faults {
 		errs = append(errs, f.heal(healing))
 	}
 	errs = append(errs, c.Heal(healing))
-	after := c.Reign(healing)
+	after := c.Leadership(healing)
 	var evidence []string
 	for _, f := range faults {
-		e.Nodes = append(e.Nodes, f.nodes...)
+		event.Nodes = append(event.Nodes, f.nodes...)
 		if len(f.evidence) > 0 {
 			evidence = append(evidence, strings.Join(f.evidence, ", "))
 		}
 	}
-	slices.Sort(e.Nodes)
-	e.Nodes = slices.Compact(e.Nodes)
-	e.End, e.Err = time.Since(start), errors.Join(errs...)
-	if len(evidence) == len(faults) && e.Err == nil {
-		e.Evidence = strings.Join(evidence, "; ")
+	slices.Sort(event.Nodes)
+	event.Nodes = slices.Compact(event.Nodes)
+	event.End, event.Err = time.Since(start), errors.Join(errs...)
+	if len(evidence) == len(faults) && event.Err == nil {
+		event.Evidence = strings.Join(evidence, "; ")
 		if after.Term > before.Term {
-			e.Evidence += fmt.Sprintf("; %v led before, %v after", before, after)
+			event.Evidence += fmt.Sprintf("; %v led before, %v after", before, after)
 		}
 	}
-	return e
+	return event
 }
 
-// injection is one fault in progress.
+// injection is one fault in progress. The function of a fault breaks something, registers how to undo
+// that (onHeal), and records what shows its effect (addEvidence).
 type injection struct {
 	*Cluster
 	chance *rand.Rand
 	hold   time.Duration // about how long the fault lasts
-	before Reign         // who led before the fault
+	before Leadership    // who led before the fault
 
-	nodes    []string
+	nodes    []string // names of the affected nodes
 	evidence []string
 	undo     []func(context.Context) error // called last to first
 }
 
 // affects adds nodes to Event.Nodes.
 func (f *injection) affects(nodes ...*Node) {
-	for _, m := range nodes {
-		f.nodes = append(f.nodes, m.Name())
+	for _, n := range nodes {
+		f.nodes = append(f.nodes, n.Name())
 	}
 }
 
@@ -132,22 +135,22 @@ func wait(ctx context.Context, d time.Duration) error {
 func (f *injection) randomNode() *Node { return f.Nodes[f.chance.IntN(len(f.Nodes))] }
 
 func (c *Cluster) awaitLeader(ctx context.Context) (*Node, error) {
-	r, err := c.awaitReign(ctx)
-	return r.Leader, err
+	current, err := c.awaitLeadership(ctx)
+	return current.Leader, err
 }
 
-func (c *Cluster) awaitReign(ctx context.Context) (r Reign, err error) {
+func (c *Cluster) awaitLeadership(ctx context.Context) (current Leadership, err error) {
 	ctx, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
 	err = await(ctx, "a leader", func() bool {
-		r = c.Reign(ctx)
-		return r.Leader != nil
+		current = c.Leadership(ctx)
+		return current.Leader != nil
 	})
-	return r, err
+	return current, err
 }
 
 // randomFollower returns a random follower, and the leader.
-func (f *injection) randomFollower(ctx context.Context) (m, leader *Node, err error) {
+func (f *injection) randomFollower(ctx context.Context) (follower, leader *Node, err error) {
 	leader, err = f.awaitLeader(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -156,19 +159,18 @@ func (f *injection) randomFollower(ctx context.Context) (m, leader *Node, err er
 	return rest[f.chance.IntN(len(rest))], leader, nil
 }
 
-// awaitNewLeader waits until nodes other than old name one of themselves as leader, and
-// records that as evidence. After 20 s without one it returns without evidence and
-// without an error.
+// awaitNewLeader waits until the other nodes report a leader other than old, and records that as
+// evidence. After 20 s without one it returns without evidence and without an error.
 func (f *injection) awaitNewLeader(ctx context.Context, old *Node) error {
 	bound, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	began := time.Now()
 	_ = await(bound, "a new leader", func() bool { // on a timeout there is no evidence
-		r := f.reignOf(bound, f.others(old))
-		if r.Leader == nil || r.Leader == old {
+		current := f.leadershipOf(bound, f.others(old))
+		if current.Leader == nil || current.Leader == old {
 			return false
 		}
-		f.addEvidence("%v leads %v later", r, time.Since(began).Round(10*time.Millisecond))
+		f.addEvidence("%v leads %v later", current, time.Since(began).Round(10*time.Millisecond))
 		return true
 	})
 	return ctx.Err()
@@ -179,37 +181,39 @@ func (f *injection) kill(ctx context.Context, nodes ...*Node) error {
 	errs := make([]error, len(nodes))
 	pids := make([]int, len(nodes))
 	var killing sync.WaitGroup
-	for i, m := range nodes {
-		pids[i] = m.PID()
-		killing.Go(func() { errs[i] = m.Kill(ctx) })
+	for i, n := range nodes {
+		pids[i] = n.PID()
+		killing.Go(func() { errs[i] = n.Kill(ctx) })
 	}
 	killing.Wait()
-	for i, m := range nodes {
+	for i, n := range nodes {
 		if errs[i] == nil && pids[i] != 0 {
-			f.addEvidence("%s, process %d, was killed", m.Name(), pids[i])
+			f.addEvidence("%s, process %d, was killed", n.Name(), pids[i])
 		}
 	}
 	return errors.Join(errs...)
 }
 
 // pause pauses a node until the fault ends.
-func (f *injection) pause(m *Node) error {
+func (f *injection) pause(n *Node) error {
 	began := time.Now()
-	if err := m.Pause(); err != nil {
+	if err := n.Pause(); err != nil {
 		return err
 	}
 	f.onHeal(func(context.Context) error {
-		if m.Paused() {
-			f.addEvidence("%s stood still for %v", m.Name(), time.Since(began).Round(10*time.Millisecond))
+		if n.Paused() {
+			f.addEvidence("%s stood still for %v", n.Name(), time.Since(began).Round(10*time.Millisecond))
 		}
-		return m.Resume()
+		return n.Resume()
 	})
 	return nil
 }
 
-// trackLinkFault heals t when the fault ends, or earlier if heal is called. The packets that t
-// affected are evidence, and what describes their fate. If t could not begin, it returns err.
-func (f *injection) trackLinkFault(what string, t *netns.Trouble, err error) (heal func(context.Context) error, _ error) {
+// trackLinkFault takes the results of a call such as netns.Network.Cut. It returns their error, or
+// arranges for the links to be healed when the fault ends. Calling heal does that earlier.
+//
+// The count of affected packets is evidence. what completes its sentence: "12 packets were stopped".
+func (f *injection) trackLinkFault(what string, trouble *netns.Trouble, err error) (heal func(context.Context) error, _ error) {
 	if err != nil {
 		return nil, err
 	}
@@ -219,11 +223,11 @@ func (f *injection) trackLinkFault(what string, t *netns.Trouble, err error) (he
 			return nil
 		}
 		healed = true
-		packets, err := t.Packets(ctx)
+		packets, err := trouble.Packets(ctx)
 		if packets > 0 {
 			f.addEvidence("%d packets %s", packets, what)
 		}
-		return errors.Join(err, t.Heal(ctx))
+		return errors.Join(err, trouble.Heal(ctx))
 	}
 	f.onHeal(heal)
 	return heal, nil
@@ -234,9 +238,9 @@ func (f *injection) trackLinkFault(what string, t *netns.Trouble, err error) (he
 func (f *injection) callAny(ctx context.Context, method, path, body string, nodes ...*Node) (err error) {
 	err = errors.New("no node was asked")
 	for range 3 {
-		for _, m := range nodes {
+		for _, n := range nodes {
 			bound, cancel := context.WithTimeout(ctx, 15*time.Second)
-			_, err = m.Call(bound, method, path, body)
+			_, err = n.Call(bound, method, path, body)
 			cancel()
 			if err == nil {
 				return nil
@@ -246,27 +250,27 @@ func (f *injection) callAny(ctx context.Context, method, path, body string, node
 	return err
 }
 
-// replace removes m from the cluster and adds it again, empty and under a new id.
+// replace removes n from the cluster and adds it again, empty and under a new id.
 // Operators do the same with a node that has lost its disk.
-func (f *injection) replace(ctx context.Context, m *Node) error {
-	rest := f.others(m)
-	old := m.Name()
-	if err := m.Kill(ctx); err != nil {
+func (f *injection) replace(ctx context.Context, n *Node) error {
+	rest := f.others(n)
+	old := n.Name()
+	if err := n.Kill(ctx); err != nil {
 		return err
 	}
 	err := f.callAny(ctx, http.MethodDelete, "/v1/cluster/nodes/"+old, "", rest...)
 	if err != nil && statusOf(err) != http.StatusNotFound { // an earlier request may have removed it
 		return fmt.Errorf("remove %s: %w", old, err)
 	}
-	if _, err := disk.Wipe(m.DataDir); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if _, err := disk.Wipe(n.DataDir); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	m.replacements++
-	id := fmt.Sprintf("%s.%d", m.ID, m.replacements)
-	if err := errors.Join(m.Rename(id, rest[0].RaftAddr), m.Start()); err != nil {
+	n.replacements++
+	id := fmt.Sprintf("%s.%d", n.ID, n.replacements)
+	if err := errors.Join(n.Rename(id, rest[0].RaftAddr), n.Start()); err != nil {
 		return err
 	}
-	body := fmt.Sprintf(`{"id":%q,"raft_addr":%q}`, id, m.RaftAddr)
+	body := fmt.Sprintf(`{"id":%q,"raft_addr":%q}`, id, n.RaftAddr)
 	err = await(ctx, id+" to be added", func() bool {
 		return f.callAny(ctx, http.MethodPost, "/v1/cluster/nodes", body, rest...) == nil
 	})
@@ -289,9 +293,9 @@ func (f *injection) votes(ctx context.Context, id string) bool {
 		return false
 	}
 	v, _ := leader.View(ctx)
-	for _, n := range v.Nodes {
-		if n.ID == id {
-			return n.Voter
+	for _, listed := range v.Nodes {
+		if listed.ID == id {
+			return listed.Voter
 		}
 	}
 	return false

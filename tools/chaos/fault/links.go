@@ -13,36 +13,38 @@ import (
 	"github.com/onced/onced/internal/tests/netns"
 )
 
-// This file has the faults of the network. Each disturbs some links, and waits. After it returns,
-// Inject heals the links. The packets that it affected show that it worked.
+// This file has the faults of the network. A link is one direction between two hosts. Each fault
+// disturbs some links, and waits for about f.hold. After it returns, Inject (inject.go) heals the
+// links. The count of affected packets is the evidence that the fault had an effect.
 
 // cut drops all packets on links until heal is called, or the fault ends.
 func (f *injection) cut(ctx context.Context, links ...netns.Link) (heal func(context.Context) error, err error) {
-	t, err := f.net.Cut(ctx, links...)
-	return f.trackLinkFault("were stopped", t, err)
+	trouble, err := f.net.Cut(ctx, links...)
+	return f.trackLinkFault("were stopped", trouble, err)
 }
 
 // partitionNode cuts a node off from its peers and the clients.
 func partitionNode(ctx context.Context, f *injection) error {
-	m := f.randomNode()
-	f.affects(m)
-	if _, err := f.cut(ctx, netns.Both(m.Host, f.net.Everyone(m.Host)...)...); err != nil {
+	n := f.randomNode()
+	f.affects(n)
+	if _, err := f.cut(ctx, netns.Both(n.Host, f.net.Everyone(n.Host)...)...); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
 }
 
-// cutLeaderLinks cuts links of the leader and waits until another node leads.
-func (f *injection) cutLeaderLinks(ctx context.Context, links func(leader *netns.Host, others []*netns.Host) []netns.Link) error {
-	m, err := f.awaitLeader(ctx)
+// cutLeaderLinks cuts the links that choose returns for the leader, and waits until another node
+// leads.
+func (f *injection) cutLeaderLinks(ctx context.Context, choose func(leader *netns.Host, others []*netns.Host) []netns.Link) error {
+	victim, err := f.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	f.affects(m)
-	if _, err := f.cut(ctx, links(m.Host, f.net.Others(m.Host))...); err != nil {
+	f.affects(victim)
+	if _, err := f.cut(ctx, choose(victim.Host, f.net.Others(victim.Host))...); err != nil {
 		return err
 	}
-	if err := f.awaitNewLeader(ctx, m); err != nil {
+	if err := f.awaitNewLeader(ctx, victim); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold/2)
@@ -50,26 +52,26 @@ func (f *injection) cutLeaderLinks(ctx context.Context, links func(leader *netns
 
 // partitionLeader cuts the leader off from its peers and the clients.
 func partitionLeader(ctx context.Context, f *injection) error {
-	return f.cutLeaderLinks(ctx, func(m *netns.Host, _ []*netns.Host) []netns.Link {
-		return netns.Both(m, f.net.Everyone(m)...)
+	return f.cutLeaderLinks(ctx, func(leader *netns.Host, _ []*netns.Host) []netns.Link {
+		return netns.Both(leader, f.net.Everyone(leader)...)
 	})
 }
 
 // partitionPeers cuts the leader off from its peers. Clients still reach it.
 func partitionPeers(ctx context.Context, f *injection) error {
-	return f.cutLeaderLinks(ctx, func(m *netns.Host, others []*netns.Host) []netns.Link { return netns.Both(m, others...) })
+	return f.cutLeaderLinks(ctx, func(leader *netns.Host, others []*netns.Host) []netns.Link { return netns.Both(leader, others...) })
 }
 
 // partitionDeaf drops the packets from the peers to the leader, but not those to the
 // peers.
 func partitionDeaf(ctx context.Context, f *injection) error {
-	return f.cutLeaderLinks(ctx, func(m *netns.Host, others []*netns.Host) []netns.Link { return netns.Into(m, others...) })
+	return f.cutLeaderLinks(ctx, func(leader *netns.Host, others []*netns.Host) []netns.Link { return netns.Into(leader, others...) })
 }
 
 // partitionMute drops the packets from the leader to its peers, but not those to the
 // leader.
 func partitionMute(ctx context.Context, f *injection) error {
-	return f.cutLeaderLinks(ctx, func(m *netns.Host, others []*netns.Host) []netns.Link { return netns.OutOf(m, others...) })
+	return f.cutLeaderLinks(ctx, func(leader *netns.Host, others []*netns.Host) []netns.Link { return netns.OutOf(leader, others...) })
 }
 
 // partitionBridge leaves one node, the bridge, connected to all. The others cannot reach
@@ -84,8 +86,6 @@ func partitionBridge(ctx context.Context, f *injection) error {
 			links = append(links, netns.Both(a.Host, b.Host)...)
 		}
 	}
-	// Followers send each other nothing, so while the bridge leads the cut would drop no
-	// packet. After a transfer, another node asks for votes across the cut.
 	if _, err := f.cut(ctx, links...); err != nil {
 		return err
 	}
@@ -93,6 +93,8 @@ func partitionBridge(ctx context.Context, f *injection) error {
 	if err != nil {
 		return err
 	}
+	// Followers send each other nothing, so while the bridge leads the cut would drop no
+	// packet. After a transfer, another node asks for votes across the cut.
 	to := bridge
 	if leader == bridge {
 		to = rest[0]
@@ -104,8 +106,8 @@ func partitionBridge(ctx context.Context, f *injection) error {
 
 // peerLinks returns all links between nodes.
 func (f *injection) peerLinks() (links []netns.Link) {
-	for _, m := range f.Nodes {
-		links = append(links, netns.Into(m.Host, f.net.Others(m.Host)...)...)
+	for _, n := range f.Nodes {
+		links = append(links, netns.Into(n.Host, f.net.Others(n.Host)...)...)
 	}
 	return links
 }
@@ -114,8 +116,8 @@ func (f *injection) peerLinks() (links []netns.Link) {
 func loss(ctx context.Context, f *injection) error {
 	f.affects(f.Nodes...)
 	share := 0.02 + 0.2*f.chance.Float64()
-	t, err := f.net.Lose(ctx, share, f.peerLinks()...)
-	if _, err := f.trackLinkFault(fmt.Sprintf("were lost, one of %.0f", 1/share), t, err); err != nil {
+	trouble, err := f.net.Lose(ctx, share, f.peerLinks()...)
+	if _, err := f.trackLinkFault(fmt.Sprintf("were lost, one of %.0f", 1/share), trouble, err); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
@@ -141,8 +143,8 @@ func reorder(ctx context.Context, f *injection) error {
 
 func (f *injection) delayLinks(ctx context.Context, what string, by func() time.Duration) error {
 	f.affects(f.Nodes...)
-	t, err := f.net.Delay(ctx, by, f.peerLinks()...)
-	if _, err := f.trackLinkFault(what, t, err); err != nil {
+	trouble, err := f.net.Delay(ctx, by, f.peerLinks()...)
+	if _, err := f.trackLinkFault(what, trouble, err); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
@@ -176,18 +178,18 @@ func partitionKill(ctx context.Context, f *injection) error {
 // removeCutOff removes a node from the cluster while it is cut off. Reconnected, it still
 // believes that it is in the cluster, and must not disturb the others.
 func removeCutOff(ctx context.Context, f *injection) error {
-	m, _, err := f.randomFollower(ctx)
+	follower, _, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.affects(m)
-	heal, err := f.cut(ctx, netns.Both(m.Host, f.net.Everyone(m.Host)...)...)
+	f.affects(follower)
+	heal, err := f.cut(ctx, netns.Both(follower.Host, f.net.Everyone(follower.Host)...)...)
 	if err != nil {
 		return err
 	}
-	f.onHeal(func(ctx context.Context) error { return f.replace(ctx, m) })
-	old := m.Name()
-	if err := f.callAny(ctx, http.MethodDelete, "/v1/cluster/nodes/"+old, "", f.others(m)...); err != nil {
+	f.onHeal(func(ctx context.Context) error { return f.replace(ctx, follower) })
+	old := follower.Name()
+	if err := f.callAny(ctx, http.MethodDelete, "/v1/cluster/nodes/"+old, "", f.others(follower)...); err != nil {
 		return err
 	}
 	f.addEvidence("%s was removed while cut off", old)

@@ -19,17 +19,19 @@ import (
 	"github.com/onced/onced/internal/tests/netns"
 )
 
-// nameServer answers for the hosts of a cluster, such as h1.onced.test, and can lose answers.
+// nameServer is a DNS server for the hosts of a cluster, such as h1.onced.test. Faults make it lose
+// answers. Each host is a network namespace.
 //
-// Programs ask the servers in /etc/resolv.conf. No host has a route out of the cluster's network,
-// so each gets these addresses on its own loopback device, and this server listens there.
+// Programs send their queries to the addresses in /etc/resolv.conf, which no host can reach: it has
+// no route out of the cluster's network. So each host gets these addresses on its own loopback
+// device, and this server listens there.
 type nameServer struct {
 	addrs   map[string]netip.Addr // by name, with a final dot
 	conns   []*net.UDPConn
 	serving sync.WaitGroup
 
 	losePercent atomic.Int64
-	lost        atomic.Int64
+	lost        atomic.Int64 // how many answers the current fault has lost
 }
 
 func nameOf(h *netns.Host) string { return h.Name + ".onced.test" }
@@ -81,19 +83,19 @@ func (s *nameServer) serve(conn *net.UDPConn) {
 }
 
 func (s *nameServer) answer(query []byte) ([]byte, error) {
-	var m dnsmessage.Message
-	if err := m.Unpack(query); err != nil || len(m.Questions) != 1 {
+	var msg dnsmessage.Message
+	if err := msg.Unpack(query); err != nil || len(msg.Questions) != 1 {
 		return nil, errors.New("malformed query")
 	}
-	m.Response, m.Authoritative, m.RecursionAvailable, m.Additionals = true, true, true, nil
-	q := m.Questions[0]
-	switch addr, known := s.addrs[q.Name.String()]; {
+	msg.Response, msg.Authoritative, msg.RecursionAvailable, msg.Additionals = true, true, true, nil
+	question := msg.Questions[0]
+	switch addr, known := s.addrs[question.Name.String()]; {
 	case !known:
-		m.RCode = dnsmessage.RCodeNameError
-	case q.Type == dnsmessage.TypeA:
-		m.Answers = []dnsmessage.Resource{{Header: dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class}, Body: &dnsmessage.AResource{A: addr.As4()}}}
+		msg.RCode = dnsmessage.RCodeNameError
+	case question.Type == dnsmessage.TypeA:
+		msg.Answers = []dnsmessage.Resource{{Header: dnsmessage.ResourceHeader{Name: question.Name, Class: question.Class}, Body: &dnsmessage.AResource{A: addr.As4()}}}
 	}
-	return m.Pack()
+	return msg.Pack()
 }
 
 func (s *nameServer) close() error {

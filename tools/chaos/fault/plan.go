@@ -54,14 +54,14 @@ func NewPlanner(seed uint64, kinds []string) (*Planner, error) {
 
 // Next returns the next step.
 func (p *Planner) Next() Step {
-	s := Step{Kinds: []string{p.deal()}}
-	if second := p.companions(s.Kinds[0]); len(second) > 0 && p.chance.Float64() < mixedShare {
-		s.Kinds = append(s.Kinds, second[p.chance.IntN(len(second))])
+	step := Step{Kinds: []string{p.deal()}}
+	if companions := p.companions(step.Kinds[0]); len(companions) > 0 && p.chance.Float64() < mixedShare {
+		step.Kinds = append(step.Kinds, companions[p.chance.IntN(len(companions))])
 	}
-	s.Seed = p.chance.Uint64()
-	s.Hold = minHold + time.Duration(p.chance.Int64N(int64(maxHold-minHold)))
-	s.Pause = minPause + time.Duration(p.chance.Int64N(int64(maxPause-minPause)))
-	return s
+	step.Seed = p.chance.Uint64()
+	step.Hold = minHold + time.Duration(p.chance.Int64N(int64(maxHold-minHold)))
+	step.Pause = minPause + time.Duration(p.chance.Int64N(int64(maxPause-minPause)))
+	return step
 }
 
 func (p *Planner) deal() string {
@@ -81,9 +81,9 @@ func (p *Planner) companions(first string) (all []string) {
 	if !catalogue[first].minority {
 		return nil
 	}
-	for _, k := range p.kinds {
-		if catalogue[k].ambient && !(catalogue[first].disks && catalogue[k].disks) {
-			all = append(all, k)
+	for _, name := range p.kinds {
+		if catalogue[name].ambient && !(catalogue[first].disks && catalogue[name].disks) {
+			all = append(all, name)
 		}
 	}
 	return all

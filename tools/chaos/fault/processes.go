@@ -9,13 +9,14 @@ import (
 	"time"
 )
 
-// Each function below is one fault of processes, and lasts about as long as f.hold. Inject runs it,
-// and undoes it when it returns: dead nodes are started, and paused ones resume.
+// Each function below is one fault of processes, and lasts about as long as f.hold. Inject
+// (inject.go) runs it, and undoes it when it returns: dead nodes are started, and paused ones resume.
+// f.affects and f.addEvidence record for the report which nodes were hit, and what shows it.
 
 func killNode(ctx context.Context, f *injection) error {
-	m := f.randomNode()
-	f.affects(m)
-	if err := f.kill(ctx, m); err != nil {
+	n := f.randomNode()
+	f.affects(n)
+	if err := f.kill(ctx, n); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
@@ -25,21 +26,21 @@ func killNode(ctx context.Context, f *injection) error {
 // times.
 func killLeader(ctx context.Context, f *injection) error {
 	for range 3 {
-		m, err := f.awaitLeader(ctx)
+		leader, err := f.awaitLeader(ctx)
 		if err != nil {
 			return err
 		}
-		f.affects(m)
-		if err := f.kill(ctx, m); err != nil {
+		f.affects(leader)
+		if err := f.kill(ctx, leader); err != nil {
 			return err
 		}
-		if err := f.awaitNewLeader(ctx, m); err != nil {
+		if err := f.awaitNewLeader(ctx, leader); err != nil {
 			return err
 		}
 		if err := wait(ctx, f.hold/4); err != nil {
 			return err
 		}
-		if err := m.Start(); err != nil {
+		if err := leader.Start(); err != nil {
 			return err
 		}
 		if err := f.awaitReady(ctx); err != nil {
@@ -60,27 +61,27 @@ func killAll(ctx context.Context, f *injection) error {
 // pauseLeader pauses the leader until another node leads, and then for f.hold. When it resumes, it
 // still believes that it leads.
 func pauseLeader(ctx context.Context, f *injection) error {
-	m, err := f.awaitLeader(ctx)
+	leader, err := f.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	f.affects(m)
-	if err := f.pause(m); err != nil {
+	f.affects(leader)
+	if err := f.pause(leader); err != nil {
 		return err
 	}
-	if err := f.awaitNewLeader(ctx, m); err != nil {
+	if err := f.awaitNewLeader(ctx, leader); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
 }
 
 func pauseFollower(ctx context.Context, f *injection) error {
-	m, _, err := f.randomFollower(ctx)
+	follower, _, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.affects(m)
-	if err := f.pause(m); err != nil {
+	f.affects(follower)
+	if err := f.pause(follower); err != nil {
 		return err
 	}
 	return wait(ctx, f.hold)
@@ -88,17 +89,17 @@ func pauseFollower(ctx context.Context, f *injection) error {
 
 // rollingRestart restarts one node after the other with SIGTERM, as an operator does.
 func rollingRestart(ctx context.Context, f *injection) error {
-	for _, m := range f.Nodes {
-		f.affects(m)
-		status, err := m.Terminate(ctx)
+	for _, n := range f.Nodes {
+		f.affects(n)
+		status, err := n.Terminate(ctx)
 		if err != nil {
 			return err
 		}
 		if status != 0 {
-			return fmt.Errorf("%s stopped with status %d", m.Name(), status)
+			return fmt.Errorf("%s stopped with status %d", n.Name(), status)
 		}
-		f.addEvidence("%s stopped with status 0", m.Name())
-		if err := m.Start(); err != nil {
+		f.addEvidence("%s stopped with status 0", n.Name())
+		if err := n.Start(); err != nil {
 			return err
 		}
 		if err := f.awaitReady(ctx); err != nil {
@@ -110,12 +111,12 @@ func rollingRestart(ctx context.Context, f *injection) error {
 
 // transferLeader transfers leadership to a random follower.
 func transferLeader(ctx context.Context, f *injection) error {
-	m, leader, err := f.randomFollower(ctx)
+	follower, leader, err := f.randomFollower(ctx)
 	if err != nil {
 		return err
 	}
-	f.affects(leader, m)
-	if err := f.callAny(ctx, http.MethodPost, "/v1/cluster/transfer", fmt.Sprintf(`{"to":%q}`, m.Name()), leader); err != nil {
+	f.affects(leader, follower)
+	if err := f.callAny(ctx, http.MethodPost, "/v1/cluster/transfer", fmt.Sprintf(`{"to":%q}`, follower.Name()), leader); err != nil {
 		return err
 	}
 	return f.awaitNewLeader(ctx, leader)
@@ -125,22 +126,23 @@ func transferLeader(ctx context.Context, f *injection) error {
 // kernel. Another node grants a claim on that key. Then the old leader resumes, and its answer must
 // include the claim.
 func parkedRequest(ctx context.Context, f *injection) error {
-	m, err := f.awaitLeader(ctx)
+	leader, err := f.awaitLeader(ctx)
 	if err != nil {
 		return err
 	}
-	f.affects(m)
-	rest := f.others(m)
-	if err := f.pause(m); err != nil {
+	f.affects(leader)
+	rest := f.others(leader)
+	if err := f.pause(leader); err != nil {
 		return err
 	}
 	path := fmt.Sprintf("/v1/keys/parked-%x", f.chance.Uint64())
 	parked := make(chan error, 1) // receives the result of the read
 	go func() {
-		_, err := m.Call(ctx, http.MethodGet, path, "")
+		_, err := leader.Call(ctx, http.MethodGet, path, "")
 		parked <- err
 	}()
-	err = f.awaitNewLeader(ctx, m)
+	// After an error, too, the leader must resume and the read must end.
+	err = f.awaitNewLeader(ctx, leader)
 	if err == nil {
 		err = f.callAny(ctx, http.MethodPost, path+"/claim", `{"lease":"1s","ttl":"10s"}`, rest...)
 	}
@@ -148,16 +150,16 @@ func parkedRequest(ctx context.Context, f *injection) error {
 	if err == nil {
 		err = wait(ctx, f.hold/2)
 	}
-	if resumed := m.Resume(); err == nil {
-		err = resumed
+	if resumeErr := leader.Resume(); err == nil {
+		err = resumeErr
 	}
 	readErr := <-parked // the node bounds the time that a request takes
 	if err != nil {
 		return err
 	}
-	f.addEvidence("a read was parked in %s for %v after another node took a claim", m.Name(), time.Since(began).Round(10*time.Millisecond))
+	f.addEvidence("a read was parked in %s for %v after another node took a claim", leader.Name(), time.Since(began).Round(10*time.Millisecond))
 	if statusOf(readErr) == http.StatusNotFound {
-		return fmt.Errorf("%s did not see a claim that was granted before it went on", m.Name())
+		return fmt.Errorf("%s did not see a claim that was granted before it went on", leader.Name())
 	}
 	return nil
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 )
 
+// This file has one fault, snapshotKill: the leader dies while it sends a snapshot.
+
 // ShortLog are flags that make nodes keep a short log. A node that misses some seconds of
 // load then needs a snapshot to catch up.
 var ShortLog = []string{"--snapshot-entries=256", "--snapshot-interval=1s", "--trailing-entries=256"}
@@ -48,7 +50,7 @@ func snapshotKill(ctx context.Context, f *injection) error {
 	defer cancel()
 	err = await(shortened, "logs to be shortened", func() bool { return f.oldestEntry(shortened, f.others(behind)) > applied+1 })
 	if err != nil { // no snapshot will be needed
-		f.evidence = nil
+		f.evidence = nil // so the fault does not count
 		return ctx.Err()
 	}
 	leader, err := f.awaitLeader(ctx)
@@ -72,8 +74,8 @@ func snapshotKill(ctx context.Context, f *injection) error {
 // oldestEntry returns the index of the oldest log entry that any of the nodes still has, or 0 if
 // one of them does not answer.
 func (f *injection) oldestEntry(ctx context.Context, nodes []*Node) (first float64) {
-	for i, m := range nodes {
-		index, err := m.Metric(ctx, "onced_log_first_index")
+	for i, n := range nodes {
+		index, err := n.Metric(ctx, "onced_log_first_index")
 		if err != nil {
 			return 0
 		}
@@ -86,9 +88,9 @@ func (f *injection) oldestEntry(ctx context.Context, nodes []*Node) (first float
 
 // startAndAwaitSnapshot starts a node and waits until a snapshot begins to arrive. It returns
 // false if none does in time.
-func (f *injection) startAndAwaitSnapshot(ctx context.Context, m *Node) (arriving bool, err error) {
-	before := stateDirs(m)
-	if err := m.Start(); err != nil {
+func (f *injection) startAndAwaitSnapshot(ctx context.Context, n *Node) (arriving bool, err error) {
+	before := stateDirs(n)
+	if err := n.Start(); err != nil {
 		return false, err
 	}
 	bound, cancel := context.WithTimeout(ctx, installedWithin)
@@ -96,7 +98,7 @@ func (f *injection) startAndAwaitSnapshot(ctx context.Context, m *Node) (arrivin
 	tick := time.NewTicker(arrivalPollEvery)
 	defer tick.Stop()
 	for {
-		if slices.ContainsFunc(stateDirs(m), func(name string) bool { return !slices.Contains(before, name) }) {
+		if slices.ContainsFunc(stateDirs(n), func(name string) bool { return !slices.Contains(before, name) }) {
 			return true, nil
 		}
 		select {
@@ -109,8 +111,8 @@ func (f *injection) startAndAwaitSnapshot(ctx context.Context, m *Node) (arrivin
 
 // stateDirs returns the directories with a node's state. Each snapshot that arrives adds
 // one.
-func stateDirs(m *Node) (names []string) {
-	entries, err := os.ReadDir(filepath.Join(m.DataDir, "state"))
+func stateDirs(n *Node) (names []string) {
+	entries, err := os.ReadDir(filepath.Join(n.DataDir, "state"))
 	if err != nil {
 		return nil // the caller looks again
 	}
@@ -122,23 +124,23 @@ func stateDirs(m *Node) (names []string) {
 	return names
 }
 
-// awaitInstall waits until a node reports that it has installed a snapshot. This is evidence only if
-// a snapshot was arriving when the leader was killed, and another node leads now.
-func (f *injection) awaitInstall(ctx context.Context, m, killed *Node, arriving bool) error {
+// awaitInstall waits until the follower reports that it has installed a snapshot. This is evidence
+// only if a snapshot was arriving when the leader was killed, and another node leads now.
+func (f *injection) awaitInstall(ctx context.Context, follower, killed *Node, arriving bool) error {
 	bound, cancel := context.WithTimeout(ctx, installedWithin)
 	defer cancel()
 	installs := 0.0
 	_ = await(bound, "a snapshot to be installed", func() bool { // on a timeout installs is 0
-		n, err := m.Metric(bound, "onced_snapshot_installs")
-		installs = n
-		return err == nil && n > 0
+		count, err := follower.Metric(bound, "onced_snapshot_installs")
+		installs = count
+		return err == nil && count > 0
 	})
-	leader := f.reignOf(bound, f.others(killed)).Leader
+	leader := f.leadershipOf(bound, f.others(killed)).Leader
 	replaced := leader != nil && leader != killed
 	if !arriving || installs == 0 || !replaced {
-		f.evidence = nil
+		f.evidence = nil // so the fault does not count
 		return ctx.Err()
 	}
-	f.addEvidence("a snapshot was arriving at %s then, and it says that it installed %v", m.Name(), installs)
+	f.addEvidence("a snapshot was arriving at %s then, and it says that it installed %v", follower.Name(), installs)
 	return nil
 }

@@ -14,8 +14,9 @@ import (
 	"github.com/onced/onced/internal/tests/netns"
 )
 
-// strike is a fault that stays until its caller heals it, whereas a fault of the catalogue ends by
-// itself. Package measure uses strikes to time how long clients wait.
+// strike is a fault that stays until its caller heals it. Package measure uses strikes to time how
+// long clients wait: it calls Cluster.Strike, watches the clients, and calls Struck.Heal. In contrast,
+// the faults of catalogue.go end by themselves.
 type strike struct {
 	name   string
 	inject func(ctx context.Context, f *injection, leader *Node) error
@@ -25,13 +26,13 @@ type strike struct {
 }
 
 var strikes = []strike{
-	{name: "kill-leader", inject: func(ctx context.Context, _ *injection, m *Node) error { return m.Kill(ctx) }},
-	{name: "restart-leader", inject: func(ctx context.Context, _ *injection, m *Node) error { // as a supervisor does
-		return errors.Join(m.Kill(ctx), m.Start())
+	{name: "kill-leader", inject: func(ctx context.Context, _ *injection, leader *Node) error { return leader.Kill(ctx) }},
+	{name: "restart-leader", inject: func(ctx context.Context, _ *injection, leader *Node) error { // as a supervisor does
+		return errors.Join(leader.Kill(ctx), leader.Start())
 	}},
-	{name: "pause-leader", inject: func(_ context.Context, _ *injection, m *Node) error { return m.Pause() }},
-	{name: "partition-leader", needs: kind{hosts: true}, inject: func(ctx context.Context, f *injection, m *Node) error {
-		_, err := f.cut(ctx, netns.Both(m.Host, f.net.Everyone(m.Host)...)...)
+	{name: "pause-leader", inject: func(_ context.Context, _ *injection, leader *Node) error { return leader.Pause() }},
+	{name: "partition-leader", needs: kind{hosts: true}, inject: func(ctx context.Context, f *injection, leader *Node) error {
+		_, err := f.cut(ctx, netns.Both(leader.Host, f.net.Everyone(leader.Host)...)...)
 		return err
 	}},
 	{name: "cut-off-leader", inject: cutOffLeader, lasts: 2 * time.Second, needs: kind{hosts: true}},
@@ -63,7 +64,7 @@ func Strikes(loopback bool) (names []string) {
 	return names
 }
 
-// fromStrike makes a fault of the catalogue from a strike: it lasts two thirds of f.hold.
+// fromStrike turns a strike into a fault that ends by itself, after two thirds of f.hold.
 func fromStrike(inject func(context.Context, *injection, *Node) error) func(context.Context, *injection) error {
 	return func(ctx context.Context, f *injection) error {
 		leader, err := f.awaitLeader(ctx)
@@ -77,30 +78,30 @@ func fromStrike(inject func(context.Context, *injection, *Node) error) func(cont
 	}
 }
 
-// Struck is a fault that lasts until Heal.
+// Struck is a strike that is in place. It lasts until Heal.
 type Struck struct {
 	// Lasts is how long the fault should stay at least.
 	Lasts time.Duration
 	// Before says who led before the fault.
-	Before    Reign
+	Before    Leadership
 	injection *injection
 }
 
 // Strike injects one of Strikes and leaves it in place.
 func (c *Cluster) Strike(ctx context.Context, name string) (*Struck, error) {
-	kind, known := strikeNamed(name)
-	if !known || !c.supports(kind.needs) {
+	chosen, known := strikeNamed(name)
+	if !known || !c.supports(chosen.needs) {
 		return nil, fmt.Errorf("strike: there is no %s here", name)
 	}
-	before, err := c.awaitReign(ctx)
+	before, err := c.awaitLeadership(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("strike: %w", err)
 	}
-	s := &Struck{kind.lasts, before, &injection{Cluster: c, chance: rand.New(rand.NewPCG(rand.Uint64(), 0))}}
-	if err := kind.inject(ctx, s.injection, before.Leader); err != nil {
-		return nil, errors.Join(fmt.Errorf("%s: %w", name, err), s.injection.heal(context.WithoutCancel(ctx)))
+	struck := &Struck{chosen.lasts, before, &injection{Cluster: c, chance: rand.New(rand.NewPCG(rand.Uint64(), 0))}}
+	if err := chosen.inject(ctx, struck.injection, before.Leader); err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", name, err), struck.injection.heal(context.WithoutCancel(ctx)))
 	}
-	return s, nil
+	return struck, nil
 }
 
 // Heal ends the fault and waits until all nodes are ready.
@@ -132,20 +133,20 @@ func (c *Cluster) AwaitCalm(ctx context.Context) error {
 func (c *Cluster) calm(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
-	leader := c.Reign(ctx).Leader
+	leader := c.Leadership(ctx).Leader
 	if leader == nil {
 		return false
 	}
-	for _, m := range c.Nodes {
-		v, err := m.View(ctx)
+	for _, n := range c.Nodes {
+		v, err := n.View(ctx)
 		if err != nil || v.Leader != leader.Name() {
 			return false
 		}
-		if m != leader {
+		if n != leader {
 			continue
 		}
-		for _, n := range v.Nodes {
-			if !n.Healthy {
+		for _, listed := range v.Nodes {
+			if !listed.Healthy {
 				return false
 			}
 		}

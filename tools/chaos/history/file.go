@@ -10,6 +10,9 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
+// This file writes and reads a history as a file with one JSON object per line. The first line
+// describes the run, and the last one marks it as finished.
+
 // maxLine is the longest line of a history, in bytes.
 const maxLine = 1 << 20
 
@@ -151,7 +154,7 @@ func Read(from io.Reader) (*History, error) {
 		r.lines++
 		err := r.readLine(scanner.Bytes())
 		if errors.Is(err, io.ErrUnexpectedEOF) && r.lines > 1 && !scanner.Scan() {
-			r.read.Cut = true
+			r.history.Cut = true
 			break
 		}
 		if err != nil {
@@ -166,17 +169,18 @@ func Read(from io.Reader) (*History, error) {
 	case r.lines == 0:
 		return nil, fmt.Errorf("%w: it is empty", ErrMalformed)
 	}
-	return &r.read, nil
+	return &r.history, nil
 }
 
+// reader builds a History line by line, and checks each line.
 type reader struct {
-	read  History
-	lines int
-	ids   map[uint64]bool
+	history History
+	lines   int
+	ids     map[uint64]bool // of the calls so far
 }
 
 func (r *reader) readLine(b []byte) error {
-	if r.read.End != nil {
+	if r.history.End != nil {
 		return errors.New("it comes after the end")
 	}
 	var l line
@@ -191,27 +195,27 @@ func (r *reader) readLine(b []byte) error {
 	}
 	switch {
 	case l.Run != nil:
-		r.read.Run = *l.Run
+		r.history.Run = *l.Run
 		if l.Run.Format != Format {
 			return fmt.Errorf("its format is %d, not %d", l.Run.Format, Format)
 		}
 	case l.Call != nil:
-		r.read.Calls = append(r.read.Calls, l.Call)
+		r.history.Calls = append(r.history.Calls, l.Call)
 		return r.checkCall(l.Call)
 	case l.Effect != nil:
-		r.read.Effects = append(r.read.Effects, l.Effect)
+		r.history.Effects = append(r.history.Effects, l.Effect)
 		return checkEffect(l.Effect)
 	case l.Fault != nil:
-		r.read.Faults = append(r.read.Faults, l.Fault)
+		r.history.Faults = append(r.history.Faults, l.Fault)
 		return checkSpan(l.Fault.Begin, l.Fault.End)
 	case l.Leader != nil:
-		r.read.Leaders = append(r.read.Leaders, l.Leader)
+		r.history.Leaders = append(r.history.Leaders, l.Leader)
 	case l.State != nil:
-		r.read.States = append(r.read.States, l.State)
+		r.history.States = append(r.history.States, l.State)
 	case l.End != nil:
-		r.read.End = l.End
-		if l.End.Calls != len(r.read.Calls) {
-			return fmt.Errorf("%d calls were written and %d are here", l.End.Calls, len(r.read.Calls))
+		r.history.End = l.End
+		if l.End.Calls != len(r.history.Calls) {
+			return fmt.Errorf("%d calls were written and %d are here", l.End.Calls, len(r.history.Calls))
 		}
 	}
 	return nil
@@ -254,6 +258,7 @@ func checkEffect(e *Effect) error {
 // maxNano bounds times and durations at 36 years, so that sums of a few do not overflow.
 const maxNano Nano = 1 << 60
 
+// checkSpan checks the times of a call, effect or fault. end may be Never.
 func checkSpan(begin, end Nano) error {
 	endsTooLate := end > maxNano && end != Never
 	if begin < 0 || begin > maxNano || end < begin || endsTooLate {

@@ -1,6 +1,7 @@
 // Package history records a run: every call of every client with its answer, the work
-// done by the upstream and the workers, the faults, the leaders, and the final state of
-// each node. The verdict on a run depends on this record alone.
+// done by workers and by the upstream (the service behind the gateways), the faults, the
+// leaders, and the final state of each node. The verdict on a run (package check) depends
+// on this record alone.
 //
 // The file has one JSON object per line, written as things happen. If the tool crashes,
 // the file is still readable, but it has no last line.
@@ -86,13 +87,13 @@ type Call struct {
 	Policy      string `json:"policy,omitempty"`
 	Lease       Nano   `json:"lease_ns,omitzero"`
 	TTL         Nano   `json:"ttl_ns,omitzero"`
-	// Fence is the fencing token that was sent.
+	// Fence is the fencing token that was sent: the number of the claim that the call is about.
 	Fence uint64 `json:"fence,omitzero"`
-	// Sent is the digest of the response that complete or resolve sends.
+	// Sent is the digest (a short hash) of the response that complete or resolve sends.
 	Sent   string `json:"sent,omitempty"`
-	Retry  bool   `json:"retry,omitzero"` // resolve
-	Force  bool   `json:"force,omitzero"` // forget
-	Wait   Nano   `json:"wait_ns,omitzero"`
+	Retry  bool   `json:"retry,omitzero"`   // for resolve: let the key run again
+	Force  bool   `json:"force,omitzero"`   // for forget: even if the key is claimed
+	Wait   Nano   `json:"wait_ns,omitzero"` // sent as "Prefer: wait"
 	Unique string `json:"unique,omitempty"` // value of the unique field, for create
 	// Resource is the id that was asked for.
 	Resource string `json:"resource,omitempty"`
@@ -101,7 +102,8 @@ type Call struct {
 	// Answer.Operation.
 	Purchase string `json:"purchase,omitempty"`
 	Allow    string `json:"allow,omitempty"`
-	// Final marks the read-back, after the load and all faults have ended.
+	// Final marks a call of the read-back, which looks at the keys again after the load and all
+	// faults have ended.
 	Final bool `json:"final,omitzero"`
 
 	Begin Nano `json:"begin_ns"`
@@ -137,7 +139,7 @@ type Answer struct {
 // Of returns the key of the call, with its namespace.
 func (c *Call) Of() Key { return Key{c.Namespace, c.Key} }
 
-// Is reports whether the answer is this problem.
+// Is reports whether the answer is a problem of this type, such as "in-progress".
 func (c *Call) Is(slug string) bool { return c.Answer != nil && c.Answer.Problem == slug }
 
 // Ambiguous reports whether the outcome is unknown: there was no answer, or one that
@@ -209,7 +211,7 @@ type State struct {
 
 // Run describes a run.
 type Run struct {
-	Format  int       `json:"format"` // Format
+	Format  int       `json:"format"` // set by NewWriter
 	Seed    uint64    `json:"seed"`
 	Started time.Time `json:"started"`
 	Nodes   []string  `json:"nodes"`

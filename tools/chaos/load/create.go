@@ -15,7 +15,7 @@ import (
 // expired. All calls are recorded in the history, which is checked after the load.
 func (s *script) playCreate() {
 	s.kind, s.ttl = history.Create, s.cfg.TTL
-	email := ""
+	email := "" // the value of the unique field, if there is one
 	if s.chance.withPercent(50) {
 		email = s.email(s.chance)
 	}
@@ -23,7 +23,7 @@ func (s *script) playCreate() {
 		s.pad = strings.Repeat("x", 2000)
 	}
 	s.data = s.newData(email, "a")
-	var first *history.Call
+	var first *history.Call // the last try of the first client
 	concurrently(1+s.chance.below(3), func(i int) {
 		if i == 2 && s.chance.withPercent(50) {
 			s.callWithRetries(s.create(s.newData(email, "b"), "b", email))
@@ -39,24 +39,24 @@ func (s *script) playCreate() {
 	}
 	for range 1 + s.chance.below(3) {
 		s.pause()
-		switch d := s.chance.below(10); {
-		case d < 5:
+		switch roll := s.chance.below(10); {
+		case roll < 5:
 			s.callAt(s.cfg.Nodes[s.anyNode()], s.create(s.data, "a", email))
-		case d < 6:
+		case roll < 6:
 			s.callAt(s.cfg.Nodes[s.anyNode()], s.create(s.newData(email, "b"), "b", email))
 		default:
 			s.readOnce()
 		}
 	}
-	switch d := s.chance.below(100); {
-	case d < 5: // again after an operator has forgotten the record, or tried to resolve it
+	switch roll := s.chance.below(100); {
+	case roll < 5: // again after an operator has forgotten the record, or tried to resolve it
 		s.resolveOrForget()
 		s.callWithRetries(s.create(s.data, "a", email))
-	case d < 8: // again after the record has expired
+	case roll < 8: // again after the record has expired
 		s.sleep(s.cfg.TTL + s.chance.around(time.Second))
 		s.callWithRetries(s.create(s.data, "a", email))
 	}
-	s.rememberScript(s)
+	s.rememberScript(s) // its key may be read again at the end
 }
 
 // newData returns the body of a create. Data of another variant is another request.

@@ -24,6 +24,9 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
+// This file sends one call over HTTP, and reduces its response to a history.Answer. Of a recorded
+// response the history keeps only a hash (Digest), and the key that its body names (ownerIn).
+
 const (
 	// These headers are for Upstream, the simulated service behind the gateway. It records the call's
 	// id from callHeader. moodHeader tells it how to misbehave, such as by answering 500.
@@ -49,12 +52,12 @@ func (l *Load) exchange(ctx context.Context, c *history.Call, r request) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.cfg.Timeout+time.Duration(c.Wait))
 	defer cancel()
 	c.ID = l.callsMade.Add(1)
-	var sent atomic.Bool
+	var sent atomic.Bool // without a connection, nothing can have been sent
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { sent.Store(true) }})
 	c.Begin = l.cfg.Clock()
-	a, err := l.send(ctx, c, r)
+	answer, err := l.send(ctx, c, r)
 	if err == nil {
-		c.End, c.Answer = l.cfg.Clock(), a
+		c.End, c.Answer = l.cfg.Clock(), answer
 		l.callsAnswered.Add(1)
 	} else {
 		c.End, c.Failure = history.Never, err.Error()
@@ -83,7 +86,7 @@ func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.A
 	if c.Wait > 0 {
 		req.Header.Set("Prefer", fmt.Sprintf("wait=%d", int(time.Duration(c.Wait)/time.Second)))
 	}
-	if c.ID%2 == 0 { // as a caller that knows other nodes
+	if c.ID%2 == 0 { // every second call says that its client could ask other nodes
 		req.Header.Set(rules.FailoverHeader, rules.FailoverDefault)
 	}
 	req.Header.Set(callHeader, strconv.FormatUint(c.ID, 10))
@@ -163,6 +166,7 @@ type recordedAnswer struct {
 	BodyBase64 *string             `json:"body_base64,omitempty"`
 }
 
+// readRecord fills in a from a record of the Key API.
 func readRecord(a *history.Answer, body []byte) error {
 	var r record
 	if err := json.Unmarshal(body, &r); err != nil {
@@ -172,29 +176,30 @@ func readRecord(a *history.Answer, body []byte) error {
 	if r.Response == nil {
 		return nil
 	}
-	var bytes []byte
+	var responseBody []byte
 	switch {
 	case r.Response.Body != nil:
-		bytes = []byte(*r.Response.Body)
+		responseBody = []byte(*r.Response.Body)
 	case r.Response.BodyBase64 != nil:
 		var err error
-		if bytes, err = base64.StdEncoding.DecodeString(*r.Response.BodyBase64); err != nil {
+		if responseBody, err = base64.StdEncoding.DecodeString(*r.Response.BodyBase64); err != nil {
 			return fmt.Errorf("read recorded body: %w", err)
 		}
 	}
-	a.Digest, a.Owner = Digest(r.Response.Status, r.Response.Headers, bytes), ownerIn(bytes)
+	a.Digest, a.Owner = Digest(r.Response.Status, r.Response.Headers, responseBody), ownerIn(responseBody)
 	if r.Response.Status == http.StatusConflict {
 		var refusal struct {
 			Operation string `json:"operation"`
 		}
-		_ = json.Unmarshal(bytes, &refusal) // it may be the response of a worker
+		_ = json.Unmarshal(responseBody, &refusal) // it may be the response of a worker
 		// The operation is that of the earlier purchase that this claim would repeat.
 		a.Operation = refusal.Operation
 	}
 	return nil
 }
 
-// problemIn returns the slug of a problem from onced, and the resource that it names.
+// problemIn returns the type of a problem from onced, such as "in-progress", and the resource that
+// it names. For other answers both are empty.
 func problemIn(header http.Header, body []byte) (slug, resource string) {
 	if !strings.HasPrefix(header.Get("Content-Type"), "application/problem+json") {
 		return "", ""

@@ -9,7 +9,8 @@ import (
 )
 
 // playGateway sends requests of one to three tenants through the gateways, all under the same key.
-// As each tenant has its own namespace, none may get the answer of another.
+// As each tenant has its own namespace, none may get the answer of another. The policy says whether
+// a request with an unknown outcome may run again. It selects the route (upstream.go).
 func (s *script) playGateway() {
 	policy := []string{history.Retry, history.Block}[s.chance.below(2)]
 	concurrently(1+s.chance.below(3), func(i int) {
@@ -27,14 +28,14 @@ func (s *script) playGateway() {
 // different nodes, and sometimes resolve an unknown outcome as an operator does.
 func (s *script) playTenant() {
 	mood := "" // how the service behind the gateway misbehaves; empty: it does not
-	switch d := s.chance.below(100); {
-	case d < 8:
+	switch roll := s.chance.below(100); {
+	case roll < 8:
 		mood = moodSlow
-	case d < 14:
+	case roll < 14:
 		mood = moodBroken
-	case d < 20:
+	case roll < 20:
 		mood = moodDeclines
-	case d < 26:
+	case roll < 26:
 		mood = moodFails
 	}
 	// Up to three clients send the request at the same time. Each repeats it at the next nodes

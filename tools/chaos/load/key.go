@@ -36,7 +36,7 @@ func (s *script) playKey() {
 		s.resolveOrForget() // as an operator does
 		s.work("w4")
 	}
-	if s.ttl < time.Minute && s.chance.withPercent(50) {
+	if s.ttl < time.Minute && s.chance.withPercent(50) { // the record expires, and the key is new again
 		s.sleep(s.ttl + s.chance.around(500*time.Millisecond))
 		s.readOnce()
 		s.work("w5")
@@ -76,21 +76,21 @@ func (s *script) work(name string) {
 	}
 	fence := c.Answer.Fence
 	s.recordWork(c, history.Answered)
-	switch d := s.chance.below(100); {
-	case d < 45:
+	switch roll := s.chance.below(100); {
+	case roll < 45: // the work is quick
 		s.pause()
 		s.complete(fence)
-	case d < 60:
+	case roll < 60: // the work takes long, so the lease is renewed
 		for range 1 + s.chance.below(3) {
 			s.sleep(s.lease / 3)
 			s.callWithRetries(s.write(history.Renew, fence, nil))
 		}
 		s.complete(fence)
-	case d < 72: // late: the lease has expired, and another worker may have the claim
+	case roll < 72: // late: the lease has expired, and another worker may have the claim
 		s.sleep(s.lease + s.chance.around(300*time.Millisecond))
 		s.complete(fence)
-	case d < 82: // the worker has died
-	case d < 90:
+	case roll < 82: // the worker has died
+	case roll < 90:
 		s.callWithRetries(s.write(history.Release, fence, nil))
 	default:
 		s.callWithRetries(s.write(history.Fail, fence, nil))
@@ -126,7 +126,8 @@ func (s *script) complete(fence uint64) {
 	}
 }
 
-// write returns a call that needs the fence of a claim.
+// write returns a renew, complete, release or fail: the calls that need the fence of a claim.
+// response is nil except for complete.
 func (s *script) write(kind history.Kind, fence uint64, response *recordedAnswer) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(kind, node)

@@ -31,7 +31,7 @@ type Config struct {
 	Nodes []Node
 	// Dial connects to a node.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// File is the cluster file, needed if an API is https.
+	// File holds the certificates of the cluster. It is needed if an API is https.
 	File    *cert.File
 	History *history.Writer
 	// Clock returns the time for the history.
@@ -63,16 +63,16 @@ type Load struct {
 	cfg           Config
 	http          *http.Client
 	callsMade     atomic.Uint64 // also the id of the last call
-	keys          atomic.Uint64
+	keysUsed      atomic.Uint64
 	callsAnswered atomic.Uint64
 
-	mu             sync.Mutex
-	sampledScripts []*script // a sample of the finished scripts, whose keys are read at the end
-	resources      []resource
-	scriptsSeen    int // how many scripts were offered to sampledScripts
-	resourcesSeen  int // how many resources were offered to resources
-	chance         *rand.Rand
-	emails         []string
+	mu               sync.Mutex // guards the fields below
+	sampledScripts   []*script  // a sample of the finished scripts, whose keys are read at the end
+	sampledResources []resource // the same for created resources
+	scriptsSeen      int        // how many scripts were offered to sampledScripts
+	resourcesSeen    int        // how many resources were offered to sampledResources
+	chance           *rand.Rand
+	emails           []string // up to 200 values of the unique field that were used
 }
 
 type resource struct{ id, key string }
@@ -106,7 +106,7 @@ func (l *Load) Run(ctx context.Context) {
 }
 
 // Keys returns how many keys have been used so far: one for each script.
-func (l *Load) Keys() int { return int(l.keys.Load()) }
+func (l *Load) Keys() int { return int(l.keysUsed.Load()) }
 
 // Close ends the clients' connections.
 func (l *Load) Close() { l.http.CloseIdleConnections() }
@@ -115,16 +115,16 @@ func (l *Load) Close() { l.http.CloseIdleConnections() }
 // namespaces. Of 100 scripts, 22 create a resource, 8 make a purchase, 5 cancel a checkout, 37 use
 // the Key API in other ways and 28 the gateway.
 func (l *Load) play(ctx context.Context, worker int, chance *rand.Rand) {
-	n := l.keys.Add(1)
+	n := l.keysUsed.Add(1)
 	s := &script{Load: l, ctx: ctx, chance: &dice{rand: rand.New(rand.NewPCG(chance.Uint64(), n))}, client: worker, key: keyName(n)}
-	switch d := chance.IntN(100); {
-	case d < 22:
+	switch roll := chance.IntN(100); {
+	case roll < 22:
 		s.playCreate()
-	case d < 30:
+	case roll < 30:
 		s.playPurchase()
-	case d < 35:
+	case roll < 35:
 		s.playCheckout()
-	case d < 72 || l.cfg.Nodes[0].Gateway == "":
+	case roll < 72 || l.cfg.Nodes[0].Gateway == "":
 		s.playKey()
 	default:
 		s.playGateway()
@@ -151,18 +151,19 @@ func (l *Load) rememberResource(id, key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.resourcesSeen++
-	l.resources = reservoirSample(l.resources, resource{id, key}, l.resourcesSeen, l.cfg.Keep, l.chance)
+	l.sampledResources = reservoirSample(l.sampledResources, resource{id, key}, l.resourcesSeen, l.cfg.Keep, l.chance)
 }
 
-// reservoirSample offers next to the sample kept. All items seen have the same chance to be in it.
-func reservoirSample[T any](kept []T, next T, seen, most int, chance *rand.Rand) []T {
-	if len(kept) < most {
-		return append(kept, next)
+// reservoirSample offers next, which is item number seen, to a sample of at most size items. All
+// items seen have the same chance to be in it.
+func reservoirSample[T any](sample []T, next T, seen, size int, chance *rand.Rand) []T {
+	if len(sample) < size {
+		return append(sample, next)
 	}
-	if i := chance.IntN(seen); i < most {
-		kept[i] = next
+	if i := chance.IntN(seen); i < size {
+		sample[i] = next
 	}
-	return kept
+	return sample
 }
 
 // email returns the value of a unique field. In 40 % of all cases it was used before.

@@ -18,7 +18,7 @@ func (s *script) playPurchase() {
 	concurrently(2+s.chance.below(2), func(i int) {
 		tab := *s
 		tab.key = fmt.Sprintf("%s-tab%d", purchase, i)
-		allow := ""
+		allow := "" // the earlier purchase that the customer knowingly repeats
 		for range 3 {
 			if s.chance.withPercent(20) {
 				tab.callWithRetries(tab.cancel(purchase))
@@ -28,7 +28,7 @@ func (s *script) playPurchase() {
 			case c.Answer == nil:
 			case c.Answer.Status == http.StatusCreated:
 				tab.charge(c)
-			case s.chance.withPercent(30):
+			case s.chance.withPercent(30): // a refusal names the earlier purchase
 				allow = c.Answer.Operation
 			}
 			tab.pause()
@@ -60,6 +60,8 @@ func (s *script) playCheckout() {
 	}
 }
 
+// buy returns a claim that names its purchase. onced refuses it if another key has made the same
+// purchase, unless allow is the id of that one.
 func (s *script) buy(purchase, allow string) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Claim, node)
@@ -98,6 +100,8 @@ func (s *script) charge(c *history.Call) {
 	}
 }
 
+// cancel returns a call that keeps the request of the key from running. purchase is only noted in
+// the history.
 func (s *script) cancel(purchase string) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Cancel, node)

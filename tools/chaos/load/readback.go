@@ -7,17 +7,18 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// ReadBack reads at every node what the load has left, and then creates a new key at each
-// node. It reads only the keys in l.sampledScripts, a random sample if there were many. Call it when
-// the load has ended, the faults are healed, and all nodes have applied the same log.
+// ReadBack shows whether anything was lost. At every node it reads a random sample of the keys and
+// resources that the load has used, and then creates a new key. Call it when the load has ended, the
+// faults are healed, and all nodes have applied the same log.
 func (l *Load) ReadBack(ctx context.Context) {
 	l.mu.Lock()
-	known, resources := l.sampledScripts, l.resources
+	scripts, resources := l.sampledScripts, l.sampledResources
 	l.mu.Unlock()
 	const clients = 4
 	concurrently(clients, func(client int) {
-		for i := client; i < len(known) && ctx.Err() == nil; i += clients {
-			s := *known[i]
+		// Each client takes every fourth item.
+		for i := client; i < len(scripts) && ctx.Err() == nil; i += clients {
+			s := *scripts[i]
 			s.ctx, s.client = ctx, client
 			s.readBack(i)
 		}
@@ -29,14 +30,15 @@ func (l *Load) ReadBack(ctx context.Context) {
 		}
 	})
 	for i, node := range l.cfg.Nodes {
-		s := script{Load: l, ctx: ctx, chance: &dice{rand: l.chance}, kind: history.Create, key: keyName(l.keys.Add(1)), client: i, ttl: l.cfg.TTL}
+		s := script{Load: l, ctx: ctx, chance: &dice{rand: l.chance}, kind: history.Create, key: keyName(l.keysUsed.Add(1)), client: i, ttl: l.cfg.TTL}
 		s.data = s.newData("", "a")
 		s.callAt(node, final(s.create(s.data, "a", "")))
 	}
 }
 
-// readBack reads one key from the local state of every node, and consistently at the node that turn
-// selects. If the key is completed, it repeats the original request (fingerprint "a") there.
+// readBack reads the key from the local state of every node. Then it reads it consistently at one
+// node, which turn selects. If the key is completed, it repeats the original request (fingerprint
+// "a") there, which should be replayed.
 func (s *script) readBack(turn int) {
 	for _, node := range s.cfg.Nodes {
 		s.callAt(node, final(s.get(history.GetLocal)))

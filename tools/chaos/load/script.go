@@ -31,14 +31,14 @@ type script struct {
 	client int
 	key    string
 
-	// At the end of the load a sample of the keys is read back, by repeating their requests from these:
-	kind   history.Kind
-	data   string // body of a create
-	pad    string // filler in data
-	policy string // on_lapse of the claims: history.Retry or history.Block
+	// These describe the request of the key. ReadBack repeats it from them at the end of the run.
+	kind   history.Kind // Create, Claim or Gateway; Resource in ReadBack
+	data   string       // body of a create
+	pad    string       // filler in data
+	policy string       // on_lapse of the claims: history.Retry or history.Block
 	lease  time.Duration
 	ttl    time.Duration
-	tenant string
+	tenant string // the caller at the gateway
 }
 
 // callBuilder prepares a call to a node: its entry for the history, and the request to send.
@@ -102,6 +102,7 @@ func (s *script) namespace() string {
 	return apiNamespace
 }
 
+// owner returns "namespace/key". Each response contains it, so that an answer for another key is seen.
 func (s *script) owner() string { return history.Key{Namespace: s.namespace(), Key: s.key}.String() }
 
 // keyURL returns the URL of a call to the Key API. For a key of the gateway it names the
@@ -117,7 +118,7 @@ func (s *script) keyURL(node Node, call string) string {
 	return u
 }
 
-func query(u, parameters string) string {
+func withQuery(u, parameters string) string {
 	if strings.Contains(u, "?") {
 		return u + "&" + parameters
 	}
@@ -137,7 +138,7 @@ func (s *script) get(kind history.Kind) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		u := s.keyURL(node, "")
 		if kind == history.GetLocal {
-			u = query(u, "consistency=local")
+			u = withQuery(u, "consistency=local")
 		}
 		return s.newCall(kind, node), request{method: http.MethodGet, url: u}
 	}
@@ -159,15 +160,15 @@ func (s *script) resolveOrForget() {
 		return
 	}
 	fence := seen.Answer.Fence
-	switch d := s.chance.below(10); {
-	case seen.Answer.State == "unknown" && d < 4:
+	switch roll := s.chance.below(10); {
+	case seen.Answer.State == "unknown" && roll < 4:
 		s.callWithRetries(s.resolve(fence, false))
-	case seen.Answer.State == "unknown" && d < 7:
+	case seen.Answer.State == "unknown" && roll < 7:
 		s.callWithRetries(s.resolve(fence, true))
 	case s.chance.withPercent(85):
-		s.callWithRetries(s.forget(fence, d%2 == 0))
+		s.callWithRetries(s.forget(fence, roll%2 == 0))
 	default:
-		s.callWithRetries(s.resolve(fence, d%2 == 0)) // mostly of records that are not unknown
+		s.callWithRetries(s.resolve(fence, roll%2 == 0)) // mostly of records that are not unknown
 	}
 }
 
@@ -190,7 +191,7 @@ func (s *script) forget(fence uint64, force bool) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Forget, node)
 		c.Fence, c.Force = fence, force
-		u := query(s.keyURL(node, ""), fmt.Sprintf("fence=%d&force=%t", fence, force))
+		u := withQuery(s.keyURL(node, ""), fmt.Sprintf("fence=%d&force=%t", fence, force))
 		return c, request{method: http.MethodDelete, url: u}
 	}
 }

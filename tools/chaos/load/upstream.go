@@ -19,6 +19,8 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
+// This file has the service behind the gateways (Upstream), and the routes that lead to it.
+
 // The gateway has a route for each on-lapse policy. Requests to /block/… block their key if the
 // outcome is unknown. Requests to /retry/… may run again.
 const (
@@ -47,7 +49,8 @@ func NodeConfig() string {
 	return b
 }
 
-// gatewayNamespace returns the namespace of a tenant's keys at the gateway.
+// gatewayNamespace returns the namespace of a tenant's keys, as the gateway derives it from the
+// Authorization header.
 func gatewayNamespace(tenant string) string {
 	sum := sha256.Sum256([]byte("Bearer " + tenant))
 	return "authorization:" + hex.EncodeToString(sum[:16])
@@ -75,7 +78,7 @@ type Upstream struct {
 	clock    func() history.Nano
 	server   *http.Server
 	served   sync.WaitGroup
-	closing  context.Context
+	closing  context.Context // ends at Close, and cuts slow requests short
 	close    context.CancelFunc
 	requests atomic.Int64 // their number makes each response differ from all others
 }
@@ -106,13 +109,13 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	begin := u.clock()
 	_, _ = io.Copy(io.Discard, r.Body)
 	count := int(u.requests.Add(1))
-	e := &history.Effect{
+	effect := &history.Effect{
 		Where: "upstream", Namespace: gatewayNamespace(tenantOf(r)), Key: unquoted(r.Header.Get("Idempotency-Key")),
 		Policy: strings.Split(r.URL.Path, "/")[1], Begin: begin, Result: history.Answered,
 	}
-	e.Call, _ = strconv.ParseUint(r.Header.Get(callHeader), 10, 64)
-	e.Fence, _ = strconv.ParseUint(r.Header.Get("Onced-Fence"), 10, 64)
-	e.Attempt, _ = strconv.Atoi(r.Header.Get("Onced-Attempt"))
+	effect.Call, _ = strconv.ParseUint(r.Header.Get(callHeader), 10, 64)
+	effect.Fence, _ = strconv.ParseUint(r.Header.Get("Onced-Fence"), 10, 64)
+	effect.Attempt, _ = strconv.Atoi(r.Header.Get("Onced-Attempt"))
 	mood := r.Header.Get(moodHeader)
 	if mood == moodSlow {
 		u.sleep(3 * retryLease / 2)
@@ -120,17 +123,17 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	status := http.StatusCreated
 	switch mood {
 	case moodDeclines:
-		e.Result = history.Declined
+		effect.Result = history.Declined
 		w.Header().Set("Retry-After", "1")
 		status = http.StatusServiceUnavailable
 	case moodFails:
 		status = http.StatusInternalServerError
-		if e.Policy == history.Retry { // on such a route, the gateway releases the key after a 500
-			e.Result = history.Declined
+		if effect.Policy == history.Retry { // on such a route, the gateway releases the key after a 500
+			effect.Result = history.Declined
 		}
 	case moodBroken:
-		e.Result, e.End = history.Broken, u.clock()
-		u.history.Effect(e)
+		effect.Result, effect.End = history.Broken, u.clock()
+		u.history.Effect(effect)
 		w.Header().Set("Content-Length", "1000")
 		w.WriteHeader(http.StatusOK)
 		_, _ = io.WriteString(w, "half of it")
@@ -138,12 +141,12 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("ETag", fmt.Sprintf("%q", strconv.Itoa(count)))
-	body, _ := json.Marshal(map[string]any{"owner": e.Of().String(), "fence": e.Fence, "count": count})
-	if e.Result == history.Answered {
-		e.Digest = Digest(status, w.Header(), body)
+	body, _ := json.Marshal(map[string]any{"owner": effect.Of().String(), "fence": effect.Fence, "count": count})
+	if effect.Result == history.Answered {
+		effect.Digest = Digest(status, w.Header(), body)
 	}
-	e.End = u.clock()
-	u.history.Effect(e)
+	effect.End = u.clock()
+	u.history.Effect(effect)
 	w.WriteHeader(status)
 	_, _ = w.Write(body)
 }

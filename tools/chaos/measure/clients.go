@@ -11,7 +11,8 @@ import (
 	"github.com/onced/onced/tools/chaos/fault"
 )
 
-// Clients is how long each client waits for an answer during a fault.
+// Clients is the result of a measurement that compares ways to use onced (User): how long each
+// waits for an answer during a fault.
 type Clients struct {
 	Fault   string   `json:"fault"`
 	Tries   int      `json:"tries"`
@@ -27,31 +28,32 @@ type Waited struct {
 	Failures Failures `json:"failures"`     // among those calls
 }
 
-// ClientsOf injects one kind of fault, tries times. Meanwhile each user starts a call at the
-// interval every.
+// ClientsOf measures Clients. It injects one kind of fault, tries times. Meanwhile each user keeps
+// starting calls, and every is the time between two of them.
 func ClientsOf(ctx context.Context, c *fault.Cluster, kind string, tries int, every time.Duration, users []User, progress io.Writer) (*Clients, error) {
-	t := TargetOf(c, kind)
-	t.Every = every
+	target := TargetOf(c, kind)
+	target.Every = every
 	result := &Clients{Fault: kind, Tries: tries}
 	for _, u := range users {
-		t.Clients = append(t.Clients, u.Call)
+		target.Clients = append(target.Clients, u.Call)
 		result.Clients = append(result.Clients, Waited{Client: u.Name, Failures: Failures{}})
 	}
-	longest, all := make([][]time.Duration, len(users)), make([][]time.Duration, len(users))
-	err := t.runTrials(ctx, "clients", tries, func(s *stream, l trial) {
+	// For each user: the longest wait of each try, and the waits of all calls so far.
+	longestWaits, allWaits := make([][]time.Duration, len(users)), make([][]time.Duration, len(users))
+	err := target.runTrials(ctx, "clients", tries, func(recorded *stream, try trial) {
 		for i := range result.Clients {
-			w, calls := &result.Clients[i], s.callsOf(i) // the user's calls since the first try
-			wait := Summarize(waits(calls, l.outage)).Worst
-			made, failures := countCalls(calls, l.untilHealthy)
-			longest[i] = append(longest[i], time.Duration(wait))
-			all[i] = waits(calls, window{0, l.untilHealthy.end})
-			w.Calls += made
-			w.Failures.add(failures)
-			fmt.Fprintf(progress, "%s %d of %d: %s waited %v, failures: %v\n", kind, len(longest[i]), tries, w.Client, wait, failures)
+			user, calls := &result.Clients[i], recorded.callsOf(i) // the user's calls since the first try
+			wait := Summarize(waits(calls, try.outage)).Worst
+			made, failures := countCalls(calls, try.untilHealthy)
+			longestWaits[i] = append(longestWaits[i], time.Duration(wait))
+			allWaits[i] = waits(calls, window{0, try.untilHealthy.end})
+			user.Calls += made
+			user.Failures.add(failures)
+			fmt.Fprintf(progress, "%s %d of %d: %s waited %v, failures: %v\n", kind, len(longestWaits[i]), tries, user.Client, wait, failures)
 		}
 	})
 	for i := range result.Clients {
-		result.Clients[i].Usual, result.Clients[i].Longest = Summarize(all[i]).Median, Summarize(longest[i])
+		result.Clients[i].Usual, result.Clients[i].Longest = Summarize(allWaits[i]).Median, Summarize(longestWaits[i])
 	}
 	return result, err
 }

@@ -14,6 +14,10 @@ import (
 	"github.com/onced/onced/tools/chaos/fault"
 )
 
+// This file measures what clients see while a fault lasts. The clients call steadily (stream.go). One
+// try waits for a healthy cluster, injects the fault, and heals it when the clients have successes
+// again. Target.Lose runs many tries and summarizes them.
+
 // Failover is how long the clients of gateways wait during each kind of fault, and which failures
 // they see. Each gateway knows all nodes.
 type Failover struct {
@@ -60,8 +64,8 @@ type Target struct {
 
 // Struck is a fault that is in place.
 type Struck struct {
-	// Lasts is how long it stays at least. It also stays until every client has successes again,
-	// but at most healAfter longer.
+	// Lasts is how long it stays at least. After that it is healed when every client has successes
+	// again, or after healAfter.
 	Lasts time.Duration
 	// Heal ends it.
 	Heal func(context.Context) error
@@ -83,12 +87,12 @@ func TargetOf(c *fault.Cluster, kind string, clients ...Client) Target {
 			if err != nil {
 				return Struck{}, err
 			}
-			var after fault.Reign
+			var after fault.Leadership
 			return Struck{
 				Lasts: struck.Lasts,
 				Heal: func(ctx context.Context) error {
 					err := struck.Heal(ctx)
-					after = c.Reign(ctx)
+					after = c.Leadership(ctx)
 					return err
 				},
 				Report: func() (int, string) {
@@ -101,80 +105,80 @@ func TargetOf(c *fault.Cluster, kind string, clients ...Client) Target {
 
 // Lose injects the fault under load, tries times, and summarizes what clients see.
 func (t Target) Lose(ctx context.Context, kind string, tries int, progress io.Writer) (Fault, error) {
-	sum := Fault{Kind: kind, Failures: Failures{}}
+	result := Fault{Kind: kind, Failures: Failures{}}
 	var longest, gaps []time.Duration
-	err := t.runTrials(ctx, kind, tries, func(s *stream, l trial) {
+	err := t.runTrials(ctx, kind, tries, func(s *stream, outcome trial) {
 		var wait, gap time.Duration
 		failures := Failures{}
 		for i := range t.Clients {
 			calls := s.callsOf(i)
-			wait = max(wait, time.Duration(Summarize(waits(calls, l.outage)).Worst))
-			gap = max(gap, longestGap(calls, l.outage))
-			made, own := countCalls(calls, l.untilHealthy)
-			sum.Calls += made
-			failures.add(own)
+			wait = max(wait, time.Duration(Summarize(waits(calls, outcome.outage)).Worst))
+			gap = max(gap, longestGap(calls, outcome.outage))
+			made, failed := countCalls(calls, outcome.untilHealthy)
+			result.Calls += made
+			failures.add(failed)
 		}
 		longest, gaps = append(longest, wait), append(gaps, gap)
-		sum.Failures.add(failures)
+		result.Failures.add(failures)
 		line := fmt.Sprintf("%s %d of %d: waited %v, %v without a success, failures: %v", kind, len(gaps), tries, Span(wait), Span(gap), failures)
-		if l.Report != nil {
-			elections, evidence := l.Report()
-			sum.Elections = cmp.Or(sum.Elections, new(int))
-			*sum.Elections += elections
+		if outcome.Report != nil {
+			elections, evidence := outcome.Report()
+			result.Elections = cmp.Or(result.Elections, new(int))
+			*result.Elections += elections
 			line += strings.TrimSuffix(fmt.Sprintf(", elections: %d; %s", elections, evidence), "; ")
 		}
 		fmt.Fprintln(progress, line)
 	})
-	sum.Wait, sum.Gap = Summarize(longest), Summarize(gaps)
-	return sum, err
+	result.Wait, result.Gap = Summarize(longest), Summarize(gaps)
+	return result, err
 }
 
-// trial is the fault of one try, and the times from its injection.
+// trial is one try: its fault, and two stretches of time that begin with the injection.
 type trial struct {
 	Struck
-	outage       window // until it is healed
+	outage       window // until the fault is healed
 	untilHealthy window // until the cluster is healthy again
 }
 
-// runTrials injects the fault tries times, and calls judge after each. Meanwhile the clients make
+// runTrials injects the fault tries times, and calls evaluate after each. Meanwhile the clients make
 // calls, which the stream records.
-func (t Target) runTrials(ctx context.Context, name string, tries int, judge func(*stream, trial)) error {
+func (t Target) runTrials(ctx context.Context, name string, tries int, evaluate func(*stream, trial)) error {
 	s := startStream(ctx, name, cmp.Or(t.Every, defaultEvery), t.Timeout, t.Clients...)
 	defer s.stop()
 	for try := range tries {
-		l, err := t.runTrial(ctx, s)
+		outcome, err := t.runTrial(ctx, s)
 		if err != nil {
 			return fmt.Errorf("%s, try %d: %w", name, try+1, err)
 		}
-		judge(s, l)
+		evaluate(s, outcome)
 	}
 	return nil
 }
 
-func (t Target) runTrial(ctx context.Context, s *stream) (l trial, err error) {
+func (t Target) runTrial(ctx context.Context, s *stream) (outcome trial, err error) {
 	if err := s.awaitCalm(ctx, t.Calm); err != nil {
-		return l, err
+		return outcome, err
 	}
 	begin := s.now()
-	if l.Struck, err = t.Strike(ctx); err != nil {
-		return l, err
+	if outcome.Struck, err = t.Strike(ctx); err != nil {
+		return outcome, err
 	}
-	lasts := max(t.Lasts, l.Lasts)
+	lasts := max(t.Lasts, outcome.Lasts)
 	bound, cancel := context.WithTimeout(ctx, lasts+healAfter)
 	defer cancel()
 	_ = s.awaitSuccesses(bound, s.now()+lasts) // on a timeout the failures show it
-	l.outage = window{begin, s.now()}
-	if err := l.Heal(context.WithoutCancel(ctx)); err != nil {
-		return l, err
+	outcome.outage = window{begin, s.now()}
+	if err := outcome.Heal(context.WithoutCancel(ctx)); err != nil {
+		return outcome, err
 	}
 	err = s.awaitCalm(ctx, t.Calm)
-	l.untilHealthy = window{begin, s.now()}
-	return l, err
+	outcome.untilHealthy = window{begin, s.now()}
+	return outcome, err
 }
 
 // awaitCalm waits until the cluster is healthy and every client has successes.
-func (s *stream) awaitCalm(ctx context.Context, cluster func(context.Context) error) error {
-	if err := cluster(ctx); err != nil {
+func (s *stream) awaitCalm(ctx context.Context, clusterCalm func(context.Context) error) error {
+	if err := clusterCalm(ctx); err != nil {
 		return err
 	}
 	return s.awaitSuccesses(ctx, s.now())

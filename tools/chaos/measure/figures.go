@@ -32,8 +32,8 @@ type Figure struct {
 	Worst  Span `json:"worst"`
 }
 
-// Summarize returns the figure of times. Each figure is a measured value (nearest rank), or 0 if
-// there is none.
+// Summarize returns the median, 90th percentile and maximum of times. Each is one of the measured
+// values (nearest rank). Without times, all are 0.
 func Summarize(times []time.Duration) Figure {
 	if len(times) == 0 {
 		return Figure{}
@@ -119,15 +119,15 @@ func (f Failures) Total() (n int) {
 
 // String returns the total and the causes, the most frequent first.
 func (f Failures) String() string {
-	kinds := slices.Collect(maps.Keys(f))
-	slices.SortFunc(kinds, func(a, b string) int { return cmp.Or(cmp.Compare(f[b], f[a]), strings.Compare(a, b)) })
-	for i, what := range kinds {
-		kinds[i] = fmt.Sprintf("%d %s", f[what], what)
+	causes := slices.Collect(maps.Keys(f))
+	slices.SortFunc(causes, func(a, b string) int { return cmp.Or(cmp.Compare(f[b], f[a]), strings.Compare(a, b)) })
+	for i, cause := range causes {
+		causes[i] = fmt.Sprintf("%d %s", f[cause], cause)
 	}
-	if len(kinds) == 0 {
+	if len(causes) == 0 {
 		return "0"
 	}
-	return fmt.Sprintf("%d (%s)", f.Total(), strings.Join(kinds, ", "))
+	return fmt.Sprintf("%d (%s)", f.Total(), strings.Join(causes, ", "))
 }
 
 // table writes rows in aligned columns.

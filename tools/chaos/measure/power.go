@@ -16,9 +16,9 @@ import (
 	"github.com/onced/onced/tools/chaos/fault"
 )
 
-// PowerCuts is what is lost when the power of all nodes is cut at once. Control is the
-// same for nodes that do not sync their log: it must lose something, or the test shows
-// nothing.
+// PowerCuts says how many acknowledged answers are lost when all nodes lose power at once. Synced is
+// the result for onced, which must lose none. Control is the result for a build that does not sync its
+// log. That one must lose some, or the test shows nothing.
 type PowerCuts struct {
 	Synced  Cuts `json:"synced"`
 	Control Cuts `json:"not_synced"`
@@ -56,9 +56,11 @@ func (p *PowerCuts) Verdict() error {
 }
 
 const (
-	cutClients = 4   // for each node
-	cutAfter   = 100 // acknowledged answers since the last cut
-	readers    = 16
+	clientsPerNode = 4
+	// acksPerCut is how many answers must be acknowledged before the next cut.
+	acksPerCut = 100
+	// readers is how many goroutines read the answers back.
+	readers = 16
 	// sampleSize is how many of the earlier answers are read again after a cut.
 	sampleSize = 200
 )
@@ -75,10 +77,12 @@ type powerTest struct {
 	Cuts
 }
 
-// CutsOf repeatedly cuts the power of all nodes under load. The cluster must have disks
-// of its own. After each cut it reads the answers since the last cut, and a sample of the
-// earlier ones, from every node. At the end it reads all of them. control says that the nodes do
-// not sync: if they have lost answers and then fail, the run ends early without an error.
+// CutsOf repeatedly cuts the power of all nodes under load. The cluster must have disks of its own.
+// After each cut it reads the answers since the last cut, and a sample of the earlier ones, from every
+// node. At the end it reads all of them.
+//
+// control says that the nodes do not sync. If they have lost answers and then fail, the run ends early
+// without an error.
 func CutsOf(ctx context.Context, c *fault.Cluster, cuts int, seed uint64, control bool, progress io.Writer) (Cuts, error) {
 	p := &powerTest{Cluster: c, chance: rand.New(rand.NewPCG(seed, 0)), lost: map[string]bool{}}
 	for p.Cuts.Cuts < cuts {
@@ -129,23 +133,23 @@ func (p *powerTest) sample() (some []acked) {
 
 // loadAndCut has clients create keys, and cuts the power when enough are acknowledged.
 // Each client stops at its first failure after that.
-func (p *powerTest) loadAndCut(ctx context.Context) (batch []acked, e fault.Event, err error) {
+func (p *powerTest) loadAndCut(ctx context.Context) (batch []acked, event fault.Event, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var mu sync.Mutex
-	var cutting atomic.Bool
+	var mu sync.Mutex       // guards batch
+	var cutting atomic.Bool // set just before the cut
 	var loading sync.WaitGroup
-	enough := make(chan struct{})
-	for i := range cutClients * len(p.Nodes) {
-		m := p.Nodes[i%len(p.Nodes)]
+	enough := make(chan struct{}) // closed when batch has acksPerCut answers
+	for i := range clientsPerNode * len(p.Nodes) {
+		n := p.Nodes[i%len(p.Nodes)]
 		loading.Go(func() {
-			for n := 0; ctx.Err() == nil; n++ {
-				key := fmt.Sprintf("cut-%d-%d-%d", p.Cuts.Cuts, i, n)
-				answer, err := answerTo(ctx, m, key)
+			for serial := 0; ctx.Err() == nil; serial++ {
+				key := fmt.Sprintf("cut-%d-%d-%d", p.Cuts.Cuts, i, serial)
+				answer, err := answerTo(ctx, n, key)
 				switch {
 				case err == nil:
 					mu.Lock()
-					if batch = append(batch, acked{key, answer}); len(batch) == cutAfter {
+					if batch = append(batch, acked{key, answer}); len(batch) == acksPerCut {
 						close(enough)
 					}
 					mu.Unlock()
@@ -155,27 +159,27 @@ func (p *powerTest) loadAndCut(ctx context.Context) (batch []acked, e fault.Even
 			}
 		})
 	}
-	bound, unbound := context.WithTimeout(ctx, calmWithin)
-	defer unbound()
+	bound, cancelBound := context.WithTimeout(ctx, calmWithin)
+	defer cancelBound()
 	select {
 	case <-enough:
 		cutting.Store(true)
-		e = p.Inject(ctx, time.Now(), fault.Step{Kinds: []string{"power-cut-all"}})
-		err = e.Err
+		event = p.Inject(ctx, time.Now(), fault.Step{Kinds: []string{"power-cut-all"}})
+		err = event.Err
 	case <-bound.Done():
-		err = fmt.Errorf("wait for %d answers: %w", cutAfter, bound.Err())
+		err = fmt.Errorf("wait for %d answers: %w", acksPerCut, bound.Err())
 	}
 	cancel()
 	loading.Wait()
-	return batch, e, err
+	return batch, event, err
 }
 
 // answerTo creates a resource under the key through a node, and returns the answer, with the id of
 // the resource. If the key is used already, that is the recorded answer.
-func answerTo(ctx context.Context, m *fault.Node, key string) (string, error) {
+func answerTo(ctx context.Context, n *fault.Node, key string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, callWithin)
 	defer cancel()
-	answer, err := m.Call(ctx, http.MethodPost, "/create", createBody(key))
+	answer, err := n.Call(ctx, http.MethodPost, "/create", createBody(key))
 	return string(answer), err
 }
 
@@ -184,24 +188,24 @@ func answerTo(ctx context.Context, m *fault.Node, key string) (string, error) {
 func (p *powerTest) readBack(ctx context.Context, answers []acked) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	var mu sync.Mutex
-	var next atomic.Int64
+	var mu sync.Mutex     // guards the counts in p
+	var next atomic.Int64 // numbers the reads: one for each answer and node
 	var reading sync.WaitGroup
 	for range readers {
 		reading.Go(func() {
 			for ctx.Err() == nil {
-				n := int(next.Add(1)) - 1
-				if n >= len(answers)*len(p.Nodes) {
+				i := int(next.Add(1)) - 1
+				if i >= len(answers)*len(p.Nodes) {
 					return
 				}
-				m, want := p.Nodes[n%len(p.Nodes)], answers[n/len(p.Nodes)]
-				got, err := answerTo(ctx, m, want.key)
+				n, want := p.Nodes[i%len(p.Nodes)], answers[i/len(p.Nodes)]
+				got, err := answerTo(ctx, n, want.key)
 				if err != nil {
-					cancel(fmt.Errorf("read %s back from %s: %w", want.key, m.Name(), err))
+					cancel(fmt.Errorf("read %s back from %s: %w", want.key, n.Name(), err))
 					return
 				}
 				mu.Lock()
-				p.count(want, got, m.Name())
+				p.count(want, got, n.Name())
 				mu.Unlock()
 			}
 		})

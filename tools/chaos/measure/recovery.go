@@ -29,8 +29,8 @@ type Size struct {
 }
 
 const (
-	fillClients = 64 // for each node
-	probeEvery  = 5 * time.Millisecond
+	fillClients = 64                   // how many clients create the keys, for each node
+	probeEvery  = 5 * time.Millisecond // how often a failed call is repeated
 )
 
 // RecoveryOf fills an empty cluster with keys. Then it kills and restarts all nodes, as often as
@@ -47,12 +47,12 @@ func RecoveryOf(ctx context.Context, c *fault.Cluster, keys, tries int, progress
 		if err := c.KillAll(ctx); err != nil {
 			return Size{}, err
 		}
-		f, r, err := timeRestart(ctx, c, fmt.Sprintf("back-%d", try))
+		untilAnswer, untilReady, err := timeRestart(ctx, c, fmt.Sprintf("back-%d", try))
 		if err != nil {
 			return Size{}, fmt.Errorf("come back with %d keys: %w", keys, err)
 		}
-		fmt.Fprintf(progress, "%d keys, %d of %d: first answer after %v, all ready after %v\n", keys, try+1, tries, Span(f), Span(r))
-		first, ready = append(first, f), append(ready, r)
+		fmt.Fprintf(progress, "%d keys, %d of %d: first answer after %v, all ready after %v\n", keys, try+1, tries, Span(untilAnswer), Span(untilReady))
+		first, ready = append(first, untilAnswer), append(ready, untilReady)
 	}
 	return Size{keys, Summarize(first), Summarize(ready)}, nil
 }
@@ -64,14 +64,14 @@ func fill(ctx context.Context, c *fault.Cluster, keys int, progress io.Writer) e
 	var next, made atomic.Int64
 	var filling sync.WaitGroup
 	for worker := range fillClients * len(c.Nodes) {
-		m := c.Nodes[worker%len(c.Nodes)]
+		n := c.Nodes[worker%len(c.Nodes)]
 		filling.Go(func() {
 			for ctx.Err() == nil {
-				n := next.Add(1)
-				if n > int64(keys) {
+				serial := next.Add(1)
+				if serial > int64(keys) {
 					return
 				}
-				if err := createUntilDone(ctx, m, fmt.Sprintf("fill-%d", n)); err != nil {
+				if err := createUntilDone(ctx, n, fmt.Sprintf("fill-%d", serial)); err != nil {
 					cancel(err)
 					return
 				}
@@ -86,13 +86,13 @@ func fill(ctx context.Context, c *fault.Cluster, keys int, progress io.Writer) e
 }
 
 // createUntilDone creates a key. It repeats the call until it succeeds, for up to a minute.
-func createUntilDone(ctx context.Context, m *fault.Node, key string) error {
+func createUntilDone(ctx context.Context, n *fault.Node, key string) error {
 	ctx, cancel := context.WithTimeout(ctx, calmWithin)
 	defer cancel()
 	tick := time.NewTicker(probeEvery)
 	defer tick.Stop()
 	for {
-		err := create(ctx, m, key)
+		err := create(ctx, n, key)
 		if err == nil {
 			return nil
 		}
@@ -110,11 +110,11 @@ func timeRestart(ctx context.Context, c *fault.Cluster, key string) (first, read
 	asking, stopAsking := context.WithCancel(ctx)
 	defer stopAsking()
 	began := time.Now()
-	answers := make(chan time.Duration, len(c.Nodes))
+	answers := make(chan time.Duration, len(c.Nodes)) // when each client had its answer
 	var clients sync.WaitGroup
-	for i, m := range c.Nodes {
+	for i, n := range c.Nodes {
 		clients.Go(func() {
-			if createUntilDone(asking, m, fmt.Sprintf("%s-%d", key, i)) == nil {
+			if createUntilDone(asking, n, fmt.Sprintf("%s-%d", key, i)) == nil {
 				answers <- time.Since(began)
 			}
 		})

@@ -59,36 +59,36 @@ func RollingOf(ctx context.Context, c *fault.Cluster, rounds int, progress io.Wr
 // stopWithin is more than a graceful stop may take.
 const stopWithin = 35 * time.Second
 
-// restart restarts node i, and counts what clients see until the cluster is calm again.
+// restart restarts node i, and counts what clients see until the cluster is healthy again.
 func (r *Rolling) restart(ctx context.Context, s *stream, c *fault.Cluster, i int) error {
 	if err := s.awaitCalm(ctx, c.AwaitCalm); err != nil {
 		return err
 	}
-	m := c.Nodes[i]
+	n := c.Nodes[i]
 	begin := s.now()
 	stopping, cancel := context.WithTimeout(ctx, stopWithin)
 	defer cancel()
-	switch status, err := m.Terminate(stopping); {
+	switch status, err := n.Terminate(stopping); {
 	case err != nil:
 		return err
 	case status != 0:
 		return fmt.Errorf("it stopped with status %d", status)
 	}
-	if err := m.Start(); err != nil {
+	if err := n.Start(); err != nil {
 		return err
 	}
 	if err := s.awaitCalm(ctx, c.AwaitCalm); err != nil {
 		return err
 	}
-	w := window{begin, s.now()}
+	during := window{begin, s.now()}
 	var others []int
 	for j := range c.Nodes {
 		if j != i {
 			others = append(others, j)
 		}
 	}
-	r.Others.add(s.callsOf(others...), w)
-	r.Balanced.add(s.callsOf(len(c.Nodes)), w)
+	r.Others.add(s.callsOf(others...), during)
+	r.Balanced.add(s.callsOf(len(c.Nodes)), during)
 	r.Restarts++
 	return nil
 }

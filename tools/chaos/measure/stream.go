@@ -27,8 +27,9 @@ const (
 	// calmSuccesses is how many calls of each client must succeed before the load counts
 	// as undisturbed.
 	calmSuccesses = 10
-	calmWithin    = 60 * time.Second
-	pollEvery     = 5 * time.Millisecond
+	// calmWithin bounds a wait for the cluster or its clients to work.
+	calmWithin = 60 * time.Second
+	pollEvery  = 5 * time.Millisecond
 )
 
 // stream is a light, steady load that shows how long an outage lasts: the longest time between two
@@ -43,7 +44,7 @@ type stream struct {
 	running sync.WaitGroup
 
 	mu       sync.Mutex
-	calls    []call
+	calls    []call                   // those that have ended, in that order
 	inFlight []map[time.Duration]bool // calls in flight of each client, by when they were due
 }
 
@@ -55,8 +56,8 @@ type Failure string
 
 func (f Failure) Error() string { return string(f) }
 
-func create(ctx context.Context, m *fault.Node, key string) error {
-	_, err := m.Call(ctx, http.MethodPost, "/create", createBody(key))
+func create(ctx context.Context, n *fault.Node, key string) error {
+	_, err := n.Call(ctx, http.MethodPost, "/create", createBody(key))
 	return err
 }
 
@@ -64,8 +65,8 @@ func createBody(key string) string { return fmt.Sprintf(`{"idempotencyKey":%q,"d
 
 // clientsOf returns one client for each node, which uses that node only.
 func clientsOf(nodes []*fault.Node) (clients []Client) {
-	for _, m := range nodes {
-		clients = append(clients, func(ctx context.Context, key string) error { return create(ctx, m, key) })
+	for _, n := range nodes {
+		clients = append(clients, func(ctx context.Context, key string) error { return create(ctx, n, key) })
 	}
 	return clients
 }
@@ -99,15 +100,15 @@ func startStream(ctx context.Context, name string, every, timeout time.Duration,
 	return s
 }
 
-// run makes the calls of one client. If this process was delayed, calls are late, but
-// none is left out.
+// run makes the calls of one client. Each is due at a fixed time. If this process was delayed, calls
+// are late, but none is left out.
 func (s *stream) run(ctx context.Context, client int, name string) {
 	offset := time.Duration(client) * s.every / time.Duration(len(s.clients)) // the clients take turns
-	for n := 1; ; n++ {
-		due := time.Duration(n)*s.every + offset
+	for serial := 1; ; serial++ {
+		due := time.Duration(serial)*s.every + offset
 		select {
 		case <-time.After(due - s.now()):
-			s.running.Go(func() { s.call(ctx, client, fmt.Sprintf("%s-%d-%d", name, client, n), due) })
+			s.running.Go(func() { s.call(ctx, client, fmt.Sprintf("%s-%d-%d", name, client, serial), due) })
 		case <-ctx.Done():
 			return
 		}
@@ -179,6 +180,7 @@ func (s *stream) awaitSuccesses(ctx context.Context, since time.Duration) error 
 	return nil
 }
 
+// allSucceed reports whether the condition of awaitSuccesses holds.
 func (s *stream) allSucceed(since time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

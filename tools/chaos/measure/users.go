@@ -38,14 +38,14 @@ type Users struct {
 
 	cluster *fault.Cluster
 	root    string // of the repository
-	service string // URL
+	service string // URL of the upstream of all gateways
 	dir     string // for logs and installed files
 	running []*exec.Cmd
-	stopGo  func() error // nil without the client for Go
+	stopGo  func() error // shuts down the client for Go; nil without one
 }
 
-// kinds has a function for each kind of user, which starts it.
-var kinds = map[string]func(*Users, context.Context) error{
+// starters has a function for each kind of user, which starts it.
+var starters = map[string]func(*Users, context.Context) error{
 	"gateway": (*Users).addGateways, "haproxy": (*Users).addHAProxy, "go": (*Users).addGo, "node": (*Users).addNode, "python": (*Users).addPython,
 }
 
@@ -74,7 +74,7 @@ func StartUsers(ctx context.Context, c *fault.Cluster, root, service string, cho
 	}
 	u := &Users{cluster: c, root: root, service: service, dir: dir}
 	for _, kind := range chosen {
-		if err := kinds[kind](u, ctx); err != nil {
+		if err := starters[kind](u, ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("start %s: %w", kind, err), u.Stop())
 		}
 	}
@@ -115,13 +115,13 @@ func Serve(ctx context.Context, c *fault.Cluster) (url string, stop func() error
 	return "http://" + c.ByName(listener.Addr().String()), s.Close, nil
 }
 
-// apis returns the API addresses of all nodes, beginning with node first. They may be DNS names
-// that only processes on the cluster's hosts can look up.
-func (u *Users) apis(first int) (addrs []string) {
-	for _, m := range u.cluster.Nodes {
-		addrs = append(addrs, u.cluster.ByName(m.HTTPAddr))
+// apis returns the API addresses of all nodes, rotated so that the node with index start comes first.
+// They may be DNS names that only processes on the cluster's hosts can look up.
+func (u *Users) apis(start int) (addrs []string) {
+	for _, n := range u.cluster.Nodes {
+		addrs = append(addrs, u.cluster.ByName(n.HTTPAddr))
 	}
-	return slices.Concat(addrs[first:], addrs[:first])
+	return slices.Concat(addrs[start:], addrs[:start])
 }
 
 // run starts a process and waits until it listens on addrs. Its log is in dir.
@@ -147,8 +147,8 @@ func (u *Users) run(ctx context.Context, cmd *exec.Cmd, addrs ...string) error {
 				break
 			}
 			if ctx.Err() != nil {
-				said, _ := os.ReadFile(log.Name())
-				return fmt.Errorf("%w\n%s", err, said)
+				output, _ := os.ReadFile(log.Name())
+				return fmt.Errorf("%w\n%s", err, output)
 			}
 			time.Sleep(pollEvery)
 		}
@@ -163,16 +163,16 @@ func (u *Users) addGateways(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for i, m := range u.cluster.Nodes {
+	for i, n := range u.cluster.Nodes {
 		addr := addrs[i]
-		cmd := exec.Command(m.Binary, "gateway", "--nodes", strings.Join(u.apis(i), ","), "--insecure", "--listen", addr, "--upstream", u.service)
+		cmd := exec.Command(n.Binary, "gateway", "--nodes", strings.Join(u.apis(i), ","), "--insecure", "--listen", addr, "--upstream", u.service)
 		if os.Getenv("ONCED_RESIDENT") != "" { // the extra memory that this asks for is meant for nodes only
 			cmd.Env = append(os.Environ(), "ONCED_RESIDENT=1")
 		}
 		if err := u.run(ctx, cmd, addr); err != nil {
 			return err
 		}
-		u.All = append(u.All, User{"onced gateway near " + m.ID, u.post("http://"+addr+"/charges", "")})
+		u.All = append(u.All, User{"onced gateway near " + n.ID, u.post("http://"+addr+"/charges", "")})
 	}
 	return nil
 }
@@ -187,9 +187,9 @@ func (u *Users) addHAProxy(ctx context.Context) error {
 	gateway, api := addrs[0], addrs[1]
 	cmd := exec.Command("haproxy", "-db", "-f", filepath.Join(u.root, "deploy/haproxy/haproxy.cfg"))
 	cmd.Env = append(os.Environ(), "ONCED_GATEWAY_BIND="+gateway, "ONCED_API_BIND="+api)
-	for i, m := range u.cluster.Nodes {
-		_, gatewayPort, _ := net.SplitHostPort(m.GatewayAddr)
-		host, apiPort, _ := net.SplitHostPort(m.HTTPAddr)
+	for i, n := range u.cluster.Nodes {
+		_, gatewayPort, _ := net.SplitHostPort(n.GatewayAddr)
+		host, apiPort, _ := net.SplitHostPort(n.HTTPAddr)
 		cmd.Env = append(cmd.Env, fmt.Sprintf("ONCED_N%d_HOST=%s", i+1, host),
 			fmt.Sprintf("ONCED_N%d_GATEWAY_PORT=%s", i+1, gatewayPort), fmt.Sprintf("ONCED_N%d_API_PORT=%s", i+1, apiPort))
 	}
@@ -234,8 +234,8 @@ func (u *Users) post(url, body string) Client {
 // while the cluster still runs: it waits for the releases of calls that were broken off.
 func GoClient(cluster *fault.Cluster) (_ Client, stop func() error, _ error) {
 	cfg := client.Config{HTTPClient: &http.Client{Transport: &http.Transport{DialContext: cluster.DialContext, MaxIdleConnsPerHost: 64}}}
-	for _, m := range cluster.Nodes {
-		cfg.Nodes = append(cfg.Nodes, m.HTTPAddr)
+	for _, n := range cluster.Nodes {
+		cfg.Nodes = append(cfg.Nodes, n.HTTPAddr)
 	}
 	c, err := client.New(cfg)
 	if err != nil {
@@ -275,8 +275,8 @@ func (u *Users) addNode(ctx context.Context) error {
 	for _, args := range [][]string{{"ci"}, {"run", "prepack"}} {
 		cmd := exec.CommandContext(ctx, "npm", args...)
 		cmd.Dir = source
-		if said, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("npm %s: %w\n%s", strings.Join(args, " "), err, said)
+		if output, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("npm %s: %w\n%s", strings.Join(args, " "), err, output)
 		}
 	}
 	modules := filepath.Join(u.dir, "node_modules")
@@ -318,9 +318,9 @@ func (u *Users) addWorker(ctx context.Context, name, interpreter, file string, s
 
 // worker is the process of a client in another language.
 type worker struct {
-	mu       sync.Mutex // guards in and ended
-	in       io.Writer
-	outcomes map[string]chan string // by key
+	mu       sync.Mutex             // guards in and outcomes
+	in       io.Writer              // its standard input
+	outcomes map[string]chan string // for each key in flight; read sends its one outcome
 }
 
 func (w *worker) call(ctx context.Context, key string) error {

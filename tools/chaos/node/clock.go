@@ -63,25 +63,26 @@ func openClock(pid int) (*clock, error) {
 	if err != nil {
 		return nil, err
 	}
-	entry, err := timeFunction(image)
+	gettimeAt, err := timeFunction(image)
 	if err != nil {
 		return nil, err
 	}
-	// The end of the image is unused: the new code goes there.
-	body := len(image) - len(shiftedGettime) - 8
-	if body < 0 || bytes.Count(image[body:], []byte{0}) != len(image)-body {
+	// The end of the image must be unused (all zeros). The new code goes there, and the 8 bytes of
+	// the offset after it.
+	codeAt := len(image) - len(shiftedGettime) - 8
+	if codeAt < 0 || bytes.Count(image[codeAt:], []byte{0}) != len(image)-codeAt {
 		return nil, errors.New("the vDSO has no room")
 	}
-	if err := c.write(base+int64(body), shiftedGettime); err != nil {
+	if err := c.write(base+int64(codeAt), shiftedGettime); err != nil {
 		return nil, err
 	}
 	c.offsetAddr = base + int64(len(image)-8)
 	// The old function becomes a jump. A thread that is already past its start finishes
 	// the old code.
-	jump := bytes.Clone(image[entry : entry+8])
-	jump[0] = 0xe9
-	binary.LittleEndian.PutUint32(jump[1:], uint32(int32(body-(entry+5))))
-	return c, c.write(base+int64(entry), jump)
+	jump := bytes.Clone(image[gettimeAt : gettimeAt+8])
+	jump[0] = 0xe9 // jmp, 5 bytes long. The distance counts from its end
+	binary.LittleEndian.PutUint32(jump[1:], uint32(int32(codeAt-(gettimeAt+5))))
+	return c, c.write(base+int64(gettimeAt), jump)
 }
 
 // image reads the vDSO of a process and returns its address and content.

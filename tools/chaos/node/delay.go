@@ -16,7 +16,7 @@ import (
 type Delay struct {
 	strace  *exec.Cmd
 	ended   chan struct{} // closed when strace has closed its output
-	delayed int           // written before ended is closed
+	delayed int           // how many calls were delayed; read it only after ended is closed
 }
 
 // Delay slows down the listed system calls, such as "fsync,fdatasync", by the given time,
@@ -35,13 +35,14 @@ func (n *Node) Delay(calls string, by time.Duration, files ...string) (*Delay, e
 	if err != nil {
 		return nil, fmt.Errorf("delay %s of %s: %w", calls, n.Name(), err)
 	}
-	lines, last := bufio.NewScanner(output), ""
-	for !strings.Contains(last, " attached") {
+	// Wait until strace has attached. After that, it prints a line for each call.
+	lines, lastLine := bufio.NewScanner(output), ""
+	for !strings.Contains(lastLine, " attached") {
 		if !lines.Scan() {
-			_ = d.strace.Wait() // last says why it ended
-			return nil, fmt.Errorf("delay %s of %s: %s", calls, n.Name(), last)
+			_ = d.strace.Wait() // lastLine says why it ended
+			return nil, fmt.Errorf("delay %s of %s: %s", calls, n.Name(), lastLine)
 		}
-		last = lines.Text()
+		lastLine = lines.Text()
 	}
 	go func() {
 		defer close(d.ended)

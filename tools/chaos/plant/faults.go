@@ -8,9 +8,11 @@ import (
 )
 
 // Faults returns all bugs that can be planted. Each function below changes a history of calls and
-// of the work done for them, until it looks like that of a service with this bug. Most look for the
-// first call that fits, and change its answer. Each function returns false if the history has no
-// suitable place.
+// effects (the work done for them), until it looks like that of a service with this bug. It returns
+// false if the history has no suitable place.
+//
+// Most use changeFirstFit: its first function picks a call, and its second changes it. mustReplay
+// picks calls that have only one correct answer. A digest is the hash of a response.
 func Faults() []Fault {
 	return []Fault{
 		{"a claim runs twice", "one-run-per-claim", runTwice},
@@ -52,6 +54,7 @@ func runTwice(p *planter) bool {
 	return true
 }
 
+// sendTwice repeats a request at the upstream, under a new fence.
 func sendTwice(p *planter) bool {
 	i := slices.IndexFunc(p.Effects, func(e *history.Effect) bool { return e.Where == "upstream" })
 	if i < 0 {
@@ -122,28 +125,29 @@ func (p *planter) addWork(c *history.Call, fence uint64) {
 
 // runUnclaimed adds work for a claim that was refused. No claim ever had its fence.
 func runUnclaimed(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Claim && c.Is("in-progress") },
 		func(_ *keyHistory, c *history.Call) { p.addWork(c, 1<<40) })
 }
 
+// answerUnrun removes the work of a request that was answered.
 func answerUnrun(p *planter) bool {
-	return p.change(
-		func(_ *keyHistory, c *history.Call) bool { return firstRun(c) && p.hasEffect(c) },
+	return p.changeFirstFit(
+		func(_ *keyHistory, c *history.Call) bool { return ranAtGateway(c) && p.hasEffect(c) },
 		func(_ *keyHistory, c *history.Call) {
 			p.Effects = slices.DeleteFunc(p.Effects, func(e *history.Effect) bool { return e.Call == c.ID })
 		})
 }
 
-// firstRun reports whether c ran the request, so that its answer is no replay.
-func firstRun(c *history.Call) bool {
+// ranAtGateway reports whether c ran the request through a gateway, so that its answer is no replay.
+func ranAtGateway(c *history.Call) bool {
 	return c.Kind == history.Gateway && c.Answer.Problem == "" && !c.Answer.Replayed && c.Answer.Digest != ""
 }
 
 // runBlocked turns a replay into a second run under a claim of its own. A key that was released
 // may run again, so it does not suit this bug.
 func runBlocked(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool {
 			replay := c.Kind == history.Claim && c.Answer.Status == 200 && mustReplay(k, c)
 			released := slices.ContainsFunc(k.calls, func(x *history.Call) bool { return x.Kind == history.Release })
@@ -161,19 +165,21 @@ func corrupted(digest string) string {
 }
 
 func changeReplay(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool { return c.Answer.Replayed && mustReplay(k, c) },
 		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
 }
 
+// changeFirst changes the answer of a request that ran.
 func changeFirst(p *planter) bool {
-	return p.change(
-		func(_ *keyHistory, c *history.Call) bool { return firstRun(c) },
+	return p.changeFirstFit(
+		func(_ *keyHistory, c *history.Call) bool { return ranAtGateway(c) },
 		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
 }
 
+// changeRecord changes the response that a complete returns.
 func changeRecord(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Complete && c.OK() },
 		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
 }
@@ -182,7 +188,7 @@ func keyUnknown() *history.Answer { return &history.Answer{Status: 404, Problem:
 
 // loseAnswer makes all reads of one key after the end of the load (Final) find nothing.
 func loseAnswer(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool { return c.Final && c.Kind == history.Get && mustReplay(k, c) },
 		func(k *keyHistory, _ *history.Call) {
 			for _, c := range k.calls {
@@ -193,16 +199,18 @@ func loseAnswer(p *planter) bool {
 		})
 }
 
+// loseOnNode makes one node find nothing in its local state after the end of the load.
 func loseOnNode(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool {
 			return c.Final && c.Kind == history.GetLocal && mustReplay(k, c)
 		},
 		func(_ *keyHistory, c *history.Call) { c.Answer = keyUnknown() })
 }
 
+// endEarly makes a read find nothing while the record must still exist.
 func endEarly(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool {
 			forgotten := slices.ContainsFunc(k.calls, func(x *history.Call) bool { return x.Kind == history.Forget })
 			return !c.Final && c.Kind == history.Get && mustReplay(k, c) && !forgotten
@@ -212,7 +220,7 @@ func endEarly(p *planter) bool {
 
 // lapseEarly grants a claim during the lease of another.
 func lapseEarly(p *planter) bool {
-	return p.change(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(2) })
+	return p.changeFirstFit(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(2) })
 }
 
 func refusedDuringLease(k *keyHistory, c *history.Call) bool {
@@ -241,6 +249,7 @@ func isNewGrant(c *history.Call) bool {
 	return c.Kind == history.Claim && c.Answer != nil && c.Answer.Status == 201 && !c.Answer.Repeated
 }
 
+// fenceBack gives a grant a lower fence than an earlier grant had.
 func fenceBack(p *planter) bool {
 	var all []*history.Call
 	for _, k := range p.keys {
@@ -261,9 +270,10 @@ func fenceBack(p *planter) bool {
 	return false
 }
 
+// fenceTwice gives the fence of the first grant to a grant on another key.
 func fenceTwice(p *planter) bool {
 	var first *history.Call
-	return p.change(func(_ *keyHistory, c *history.Call) bool {
+	return p.changeFirstFit(func(_ *keyHistory, c *history.Call) bool {
 		if isNewGrant(c) && first == nil {
 			first = c
 		}
@@ -279,10 +289,10 @@ func crossKeys(p *planter) bool { return cross(p, false) }
 
 func cross(p *planter, sameName bool) bool {
 	for _, from := range p.Calls {
-		if from.Answer == nil || !firstRun(from) {
+		if from.Answer == nil || !ranAtGateway(from) {
 			continue
 		}
-		found := p.change(
+		found := p.changeFirstFit(
 			func(_ *keyHistory, c *history.Call) bool {
 				return c.Kind == history.Gateway && c.Answer.Replayed && c.Of() != from.Of() && (c.Key == from.Key) == sameName
 			},
@@ -300,17 +310,18 @@ func cross(p *planter, sameName bool) bool {
 }
 
 func loseResource(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Resource && c.OK() },
 		func(_ *keyHistory, c *history.Call) { c.Answer = &history.Answer{Status: 404, Problem: "not-found"} })
 }
 
+// uniqueTwice gives the unique value of the first resource to another one.
 func uniqueTwice(p *planter) bool {
 	var first *history.Call
 	made := func(c *history.Call) bool {
 		return c.Kind == history.Create && c.Answer.Status == 201 && c.Unique != ""
 	}
-	return p.change(func(_ *keyHistory, c *history.Call) bool {
+	return p.changeFirstFit(func(_ *keyHistory, c *history.Call) bool {
 		if made(c) && first == nil {
 			first = c
 		}
@@ -318,6 +329,7 @@ func uniqueTwice(p *planter) bool {
 	}, func(_ *keyHistory, c *history.Call) { c.Unique = first.Unique })
 }
 
+// diverge adds a node with another hash at the same log index.
 func diverge(p *planter) bool {
 	if len(p.States) == 0 {
 		return false
@@ -328,8 +340,9 @@ func diverge(p *planter) bool {
 	return true
 }
 
+// inventLocally makes a read of a node's own state return a response that nobody sent.
 func inventLocally(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(_ *keyHistory, c *history.Call) bool {
 			return c.Kind == history.GetLocal && c.Answer.State == "completed" && !c.Final
 		},
@@ -337,15 +350,16 @@ func inventLocally(p *planter) bool {
 }
 
 func acceptStale(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Complete && c.Is("stale-fence") },
 		func(_ *keyHistory, c *history.Call) {
 			c.Answer = &history.Answer{Status: 200, State: "completed", Fence: c.Fence, Attempt: 1, Digest: c.Sent}
 		})
 }
 
+// ignoreFingerprint replays a response to another request under the same key, instead of refusing it.
 func ignoreFingerprint(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool { return c.Is("key-reused") && answerBefore(k, c) != nil },
 		func(k *keyHistory, c *history.Call) {
 			a := *answerBefore(k, c).Answer
@@ -367,7 +381,7 @@ func answerBefore(k *keyHistory, c *history.Call) *history.Call {
 
 // staleRead makes a read return the claim after the key was completed.
 func staleRead(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool {
 			return c.Kind == history.Get && c.Answer.State == "completed" && mustReplay(k, c)
 		},
@@ -376,13 +390,14 @@ func staleRead(p *planter) bool {
 		})
 }
 
+// grantInFlight is like lapseEarly, but the grant claims to be the first attempt.
 func grantInFlight(p *planter) bool {
-	return p.change(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(1) })
+	return p.changeFirstFit(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(1) })
 }
 
 // forgetUnknown grants a claim on a key whose outcome is unknown.
 func forgetUnknown(p *planter) bool {
-	return p.change(
+	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool {
 			return c.Is("outcome-unknown") && c.Kind == history.Claim && c.End+margin < k.calls[0].Begin+c.TTL
 		},

@@ -35,7 +35,7 @@ func (f Fault) In(h *history.History) (*history.History, bool, error) {
 // planter finds places for bugs in a history.
 type planter struct {
 	*history.History
-	keys []*keyHistory
+	keys []*keyHistory // those that may be changed
 }
 
 // keyHistory is the history of one key that may be changed: all its calls have a definite answer,
@@ -46,7 +46,7 @@ type keyHistory struct {
 	effects []*history.Effect
 }
 
-// margin is more than any two clocks differ: 300 ms.
+// margin is 300 ms, in nanoseconds: more than any two clocks differ.
 const margin = 300_000_000
 
 func newPlanter(h *history.History) *planter {
@@ -76,8 +76,8 @@ func newPlanter(h *history.History) *planter {
 	return p
 }
 
-// change calls plant with the first answered call that fits, and reports whether there is one.
-func (p *planter) change(fits func(*keyHistory, *history.Call) bool, plant func(*keyHistory, *history.Call)) bool {
+// changeFirstFit calls plant with the first answered call that fits, and reports whether there is one.
+func (p *planter) changeFirstFit(fits func(*keyHistory, *history.Call) bool, plant func(*keyHistory, *history.Call)) bool {
 	for _, k := range p.keys {
 		for _, c := range k.calls {
 			if c.Answer != nil && fits(k, c) {
@@ -98,7 +98,7 @@ func mustReplay(k *keyHistory, c *history.Call) bool {
 	}
 	return slices.ContainsFunc(k.calls, func(x *history.Call) bool {
 		// The first answer through a gateway does not show that the response was recorded.
-		showsRecord := x.Answer != nil && !firstRun(x)
+		showsRecord := x.Answer != nil && !ranAtGateway(x)
 		return x != c && showsRecord && x.Answer.Digest == c.Answer.Digest && x.End < c.Begin
 	})
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// plotTo draws throughput, latency and failures over time as a PNG. Faults are grey
-// bands, and a strip shows the leader.
+// plotTo draws a run as a PNG with three panels: throughput, latency and failures over time. Faults
+// are grey bands. A coloured strip in the first panel shows which node leads.
 func plotTo(w io.Writer, h *history.History) error {
 	s := seriesOf(h)
 	throughput, err := s.panel(h, "answers/s", line{s.points(func(i int) float64 { return s.answers[i] }), answersColour, ""})
@@ -34,7 +34,7 @@ func plotTo(w io.Writer, h *history.History) error {
 	if err != nil {
 		return err
 	}
-	failures, err := s.panel(h, "failures/s", line{s.points(func(i int) float64 { return s.fails[i] }), failedColour, ""})
+	failures, err := s.panel(h, "failures/s", line{s.points(func(i int) float64 { return s.failures[i] }), failedColour, ""})
 	if err != nil {
 		return err
 	}
@@ -55,12 +55,12 @@ func plotTo(w io.Writer, h *history.History) error {
 const maxSlots = 600
 
 var (
-	answersColour = color.RGBA{0x1f, 0x4e, 0x8c, 0xff}
-	p50Colour     = color.RGBA{0x2e, 0x7d, 0x32, 0xff}
-	p99Colour     = color.RGBA{0xe0, 0x7b, 0x00, 0xff}
-	failedColour  = color.RGBA{0xc6, 0x28, 0x28, 0xff}
-	bandColour    = color.NRGBA{0x40, 0x40, 0x40, 0x30}
-	idleColour    = color.RGBA{0xd0, 0xd0, 0xd0, 0xff}
+	answersColour  = color.RGBA{0x1f, 0x4e, 0x8c, 0xff}
+	p50Colour      = color.RGBA{0x2e, 0x7d, 0x32, 0xff}
+	p99Colour      = color.RGBA{0xe0, 0x7b, 0x00, 0xff}
+	failedColour   = color.RGBA{0xc6, 0x28, 0x28, 0xff}
+	bandColour     = color.NRGBA{0x40, 0x40, 0x40, 0x30}
+	noLeaderColour = color.RGBA{0xd0, 0xd0, 0xd0, 0xff}
 
 	// nodeColours are the colours of the leaders, by the position of the node.
 	nodeColours = []color.RGBA{
@@ -73,15 +73,15 @@ func colourOf(h *history.History, node string) color.RGBA {
 	if i := slices.Index(h.Run.Nodes, node); i >= 0 {
 		return nodeColours[i%len(nodeColours)]
 	}
-	return idleColour
+	return noLeaderColour
 }
 
 // series is a history in time slots of equal length.
 type series struct {
-	slot           history.Nano
-	end            history.Nano
-	answers, fails []float64 // per second
-	latencies      [][]history.Nano
+	slot              history.Nano     // the length of a slot
+	end               history.Nano     // of the run
+	answers, failures []float64        // per second, in each slot
+	latencies         [][]history.Nano // of the successes in each slot
 }
 
 func seriesOf(h *history.History) *series {
@@ -99,14 +99,14 @@ func seriesOf(h *history.History) *series {
 		s.slot = s.end / maxSlots
 	}
 	n := int(s.end/s.slot) + 1
-	s.answers, s.fails, s.latencies = make([]float64, n), make([]float64, n), make([][]history.Nano, n)
+	s.answers, s.failures, s.latencies = make([]float64, n), make([]float64, n), make([][]history.Nano, n)
 	perSecond := float64(time.Second) / float64(s.slot)
 	for _, c := range h.Calls {
 		switch {
 		case c.Answer == nil:
-			s.fails[c.Begin/s.slot] += perSecond
+			s.failures[c.Begin/s.slot] += perSecond
 		case !check.Succeeded(c):
-			s.fails[c.End/s.slot] += perSecond
+			s.failures[c.End/s.slot] += perSecond
 		default:
 			s.answers[c.End/s.slot] += perSecond
 			s.latencies[c.End/s.slot] = append(s.latencies[c.End/s.slot], c.End-c.Begin)
@@ -137,6 +137,7 @@ func (s *series) quantile(q float64) func(int) float64 {
 	}
 }
 
+// line is one curve of a panel. If it has a name, it is in the legend.
 type line struct {
 	points plotter.XYs
 	colour color.Color
@@ -191,12 +192,13 @@ func (l leaders) Plot(c draw.Canvas, p *plot.Plot) {
 	}
 }
 
+// fill draws a rectangle between two times and two heights, at least half a point wide.
 func fill(c draw.Canvas, p *plot.Plot, from, to history.Nano, colour color.Color, low, high vg.Length) {
-	x, _ := p.Transforms(&c)
-	at := func(n history.Nano) vg.Length {
-		return min(max(x(time.Duration(n).Seconds()), c.Min.X), c.Max.X)
+	toX, _ := p.Transforms(&c)
+	xOf := func(n history.Nano) vg.Length {
+		return min(max(toX(time.Duration(n).Seconds()), c.Min.X), c.Max.X)
 	}
-	left, right := at(from), at(to)
+	left, right := xOf(from), xOf(to)
 	right = max(right, left+vg.Points(0.5))
 	c.FillPolygon(colour, []vg.Point{{X: left, Y: low}, {X: right, Y: low}, {X: right, Y: high}, {X: left, Y: high}})
 }

@@ -58,17 +58,17 @@ func Write(dir string, h *history.History, v *check.Verdict) error {
 	if err := os.WriteFile(filepath.Join(dir, Plot), plot.Bytes(), 0o600); err != nil {
 		return fmt.Errorf("write plot: %w", err)
 	}
-	seen := view{History: h, Verdict: v, Took: v.Took, Plot: template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(plot.Bytes()))}
+	content := view{History: h, Verdict: v, Took: v.Took, Plot: template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(plot.Bytes()))}
 	for i, f := range h.Faults {
-		seen.Faults = append(seen.Faults, faultRow{f, v.Availability.PerFault[i]})
+		content.Faults = append(content.Faults, faultRow{f, v.Availability.PerFault[i]})
 	}
 	for i, l := range h.Leaders {
 		if i > 0 && l.Term > h.Leaders[i-1].Term {
-			seen.Terms++
+			content.Terms++
 		}
 	}
 	var html bytes.Buffer
-	if err := page.Execute(&html, seen); err != nil {
+	if err := page.Execute(&html, content); err != nil {
 		return fmt.Errorf("make page: %w", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, Page), html.Bytes(), 0o600); err != nil {
@@ -77,6 +77,7 @@ func Write(dir string, h *history.History, v *check.Verdict) error {
 	return writeFindings(filepath.Join(dir, Findings), h, v)
 }
 
+// writeFindings writes two files for each violation: a description, and the part of the history.
 func writeFindings(dir string, h *history.History, v *check.Verdict) error {
 	if err := os.RemoveAll(dir); err != nil {
 		return fmt.Errorf("remove earlier findings: %w", err)
@@ -102,22 +103,22 @@ func writeFindings(dir string, h *history.History, v *check.Verdict) error {
 // excerpt returns the part of h that shows f: the whole history of its key, which can be judged by
 // itself. If f is about no key, the nodes disagree, and the part is the final state of each.
 func excerpt(h *history.History, f check.Finding) *history.History {
-	p := &history.History{Run: h.Run, Faults: h.Faults, Leaders: h.Leaders}
+	part := &history.History{Run: h.Run, Faults: h.Faults, Leaders: h.Leaders}
 	if f.Key == (history.Key{}) {
-		p.States = h.States
-		return p
+		part.States = h.States
+		return part
 	}
 	for _, c := range h.Calls {
 		if c.Of() == f.Key {
-			p.Calls = append(p.Calls, c)
+			part.Calls = append(part.Calls, c)
 		}
 	}
 	for _, e := range h.Effects {
 		if e.Of() == f.Key {
-			p.Effects = append(p.Effects, e)
+			part.Effects = append(part.Effects, e)
 		}
 	}
-	return p
+	return part
 }
 
 func writeHistory(name string, h *history.History) (err error) {
@@ -131,12 +132,12 @@ func writeHistory(name string, h *history.History) (err error) {
 
 // describe returns f as text, with a line for each call and effect that shows it.
 func describe(h *history.History, f check.Finding) string {
-	b := fmt.Sprintf("rule  %s\nkey   %s\nseed  %d\n\n%s\n\n", f.Rule, f.Key, h.Run.Seed, f.What)
+	text := fmt.Sprintf("rule  %s\nkey   %s\nseed  %d\n\n%s\n\n", f.Rule, f.Key, h.Run.Seed, f.What)
 	for _, c := range f.Calls {
-		b += c.Line() + "\n"
+		text += c.Line() + "\n"
 	}
 	for _, e := range f.Effects {
-		b += e.Line() + "\n"
+		text += e.Line() + "\n"
 	}
-	return b
+	return text
 }

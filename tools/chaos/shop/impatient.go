@@ -33,13 +33,15 @@ type impatient struct {
 // become unknown.
 const gatewayTimeout = 2 * time.Second
 
+// planImpatient returns what Run (shop.go) needs to run this shop.
 func planImpatient(at *site) plan {
 	s := &impatient{site: at}
 	return plan{
 		customers: 32, buy: func(ctx context.Context, _ int) { s.buy(ctx) }, judge: s.judge,
 		mustHappen: map[string]int{
 			"a node killed": 1, "a gateway killed": 1, "a service killed": 1, "a gateway paused": 1,
-			sold: 1, failed: 1, declined: 1, refused: 1, cancelled: 1, completed: 1, blocked: 1,
+			// Answers that customers must have got (request.go):
+			sold: 1, failed: 1, declined: 1, samePurchase: 1, cancelled: 1, completed: 1, blocked: 1,
 		},
 		backend: &s.processor, serviceDown: 2 * gatewayLease,
 		settings: `
@@ -56,20 +58,20 @@ routes:
 
 // judge compares what the customers were told with what was charged.
 func (s *impatient) judge() (summary string, wrong []string) {
-	for _, b := range s.sales {
-		charges := s.chargesFor(b.purchase)
-		say := func(format string, args ...any) {
-			wrong = append(wrong, fmt.Sprintf("%s: %s\n  charges: %v\n  %s", b.purchase, fmt.Sprintf(format, args...), charges, strings.Join(b.events, "\n  ")))
+	for _, sale := range s.sales {
+		charges := s.chargesFor(sale.purchase)
+		report := func(format string, args ...any) {
+			wrong = append(wrong, fmt.Sprintf("%s: %s\n  charges: %v\n  %s", sale.purchase, fmt.Sprintf(format, args...), charges, strings.Join(sale.events, "\n  ")))
 		}
-		if len(charges) > 1+b.allowed {
-			say("it was charged %d times, and a further time was allowed %d times", len(charges), b.allowed)
+		if len(charges) > 1+sale.allowed {
+			report("it was charged %d times, and a further time was allowed %d times", len(charges), sale.allowed)
 		}
-		if b.paid && len(charges) == 0 {
-			say("the customer got a success, and nothing was charged")
+		if sale.paid && len(charges) == 0 {
+			report("the customer got a success, and nothing was charged")
 		}
-		for _, key := range b.cancelled {
+		for _, key := range sale.cancelled {
 			if slices.ContainsFunc(charges, func(c charge) bool { return c.Key == key }) {
-				say("%s was cancelled, and charged", key)
+				report("%s was cancelled, and charged", key)
 			}
 		}
 	}

@@ -13,6 +13,9 @@ import (
 	"time"
 )
 
+// This file has the service of the impatient shop (impatient.go), and the card processor that it
+// calls. The service is a process that gets killed. The processor is in the process of the test.
+
 // purchase is what a customer wants to pay for.
 type purchase struct {
 	Customer string `json:"customer"`
@@ -38,7 +41,7 @@ type processor struct {
 	sum      int // how many charges there are
 }
 
-// ServeHTTP implements http.Handler.
+// ServeHTTP records one charge.
 func (p *processor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var c charge
 	if err := json.NewDecoder(r.Body).Decode(&c); err != nil {
@@ -54,10 +57,10 @@ func (p *processor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.sum++
 }
 
-func (p *processor) chargesFor(b purchase) []charge {
+func (p *processor) chargesFor(bought purchase) []charge {
 	p.charging.Lock()
 	defer p.charging.Unlock()
-	return slices.Clone(p.charges[b])
+	return slices.Clone(p.charges[bought])
 }
 
 func (p *processor) total() int {
@@ -66,9 +69,9 @@ func (p *processor) total() int {
 	return p.sum
 }
 
-// impatientService charges every request that reaches it: it knows nothing of keys, operations and
-// fences. cards is the URL of the processor.
-func impatientService(cards string) http.Handler {
+// impatientService knows nothing of idempotency: a request that comes twice is charged twice. At
+// random it declines the card, is busy or slow, or fails after it has charged the card.
+func impatientService(processorURL string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
 		c := charge{Key: r.Header.Get("Idempotency-Key")}
@@ -77,29 +80,29 @@ func impatientService(cards string) http.Handler {
 			return
 		}
 		switch {
-		case happens(5):
+		case withPercent(5):
 			w.WriteHeader(http.StatusPaymentRequired)
 			return
-		case happens(3):
+		case withPercent(3):
 			w.Header().Set("Retry-After", "1")
 			w.WriteHeader(http.StatusServiceUnavailable)
 			return
-		case happens(3):
+		case withPercent(3):
 			time.Sleep(randomTime(gatewayTimeout, 2*gatewayTimeout)) // the gateway has given up, and the card is charged all the same
 		default:
 			time.Sleep(randomTime(0, 100*time.Millisecond))
 		}
 		text, _ := json.Marshal(c) // these values can always be encoded
-		res, err := http.Post(cards, "application/json", bytes.NewReader(text))
+		res, err := http.Post(processorURL, "application/json", bytes.NewReader(text))
 		if err != nil {
 			panic(http.ErrAbortHandler)
 		}
 		res.Body.Close()
 		time.Sleep(randomTime(0, 50*time.Millisecond))
 		switch {
-		case happens(10):
+		case withPercent(10):
 			w.WriteHeader(http.StatusInternalServerError)
-		case happens(3):
+		case withPercent(3):
 			panic(http.ErrAbortHandler)
 		default:
 			w.WriteHeader(http.StatusCreated)

@@ -37,7 +37,7 @@ type oauth struct {
 
 const (
 	tokenLife = 4 * time.Second
-	tryLength = 2 * time.Second
+	tryLength = 2 * time.Second // how long a customer waits for an answer
 
 	// Events that the summary of a run counts, beside the answers in request.go.
 	renewed   = "a charged order sent again with another token"
@@ -61,6 +61,7 @@ routes:
   - {path: /retried, on-lapse: retry}
 `
 
+// planOAuth returns what Run (shop.go) needs to run this shop.
 func planOAuth(at *site, settled bool) plan {
 	s := &oauth{site: at, settled: settled}
 	for i := range s.customers {
@@ -82,6 +83,7 @@ func planOAuth(at *site, settled bool) plan {
 	return p
 }
 
+// judge compares what the customers were told with what was charged.
 func (s *oauth) judge() (summary string, wrong []string) {
 	var orders, charges, twice, unanswered int
 	for _, c := range s.customers {

@@ -10,7 +10,11 @@ import (
 )
 
 // Books are the database of the OAuth shop, and its card processor. They are in the process of the
-// test. The service calls their methods with package rpc, and each call is one transaction.
+// test, so they outlive the service. The service calls their methods with package rpc. Each call is
+// one transaction, and returns the row of its attempt in result.
+//
+// A request calls Begin, Charge and Finish. If its answer is lost, the gateway may ask what became of
+// it. The service then calls Refuse, so that a late attempt cannot begin after it has said "nothing".
 type Books struct {
 	mu    sync.Mutex
 	rows  map[string]*Row // by operation
@@ -20,19 +24,19 @@ type Books struct {
 // Attempt is a request that has reached the service, or the gateway's question about one.
 type Attempt struct {
 	Operation, Key string
-	Fence          uint64
+	Fence          uint64 // higher for each later attempt
 	Purchase       purchase
 }
 
 // Row is what is known of an operation: all attempts that have the same Onced-Operation.
 type Row struct {
-	Open    bool // the work has begun. Until then, attempts up to refusedFence are refused
+	Open    bool // the work has begun
 	Status  int  // the processor's answer; 0 until it was asked
 	Receipt string
 
-	refusedFence uint64
+	refusedFence uint64 // attempts up to this fence may not begin the work
 	purchase     purchase
-	booked       bool
+	booked       bool // Finish has booked the charge
 }
 
 // facts are what really happened to an order.
@@ -80,7 +84,7 @@ func (b *Books) Charge(a Attempt, result *Row) error {
 	return b.transact(a, result, func(row *Row, f *facts) {
 		switch {
 		case row.Status != 0:
-		case happens(5):
+		case withPercent(5):
 			row.Status = http.StatusPaymentRequired
 		default:
 			row.Status, row.Receipt = http.StatusCreated, fmt.Sprintf(`{"receipt":"%s, charge %d"}`, row.purchase, len(f.charges)+1)

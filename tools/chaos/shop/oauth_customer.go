@@ -12,15 +12,19 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// customer buys one order after another. All customers number their orders alike, so they use the
-// same keys.
+// customer is a customer of the OAuth shop (oauth.go), and buys one order after another. All customers
+// number their orders alike, so they use the same keys. request.go lists the answers that they can
+// get, such as sold and declined.
+//
+// In the settled shop, the service says what became of a lost answer, keys can be cancelled, and the
+// cluster is sometimes restored from an older backup.
 type customer struct {
 	*oauth
 	name         string
 	token        string
-	expires      time.Time
+	expires      time.Time // of the token
 	orders       []*order
-	seenRestores int64
+	seenRestores int64 // how many restores had begun at the last order
 }
 
 // order is a purchase, and what its customer was told.
@@ -34,7 +38,7 @@ type order struct {
 	receipts      []string
 	cancelled     []string // keys
 	forgerAnswers []string // what the forger got
-	events        []string
+	events        []string // a line for each request, for the report
 }
 
 func (c *customer) buy(ctx context.Context) {
@@ -44,18 +48,18 @@ func (c *customer) buy(ctx context.Context) {
 	}
 	o := &order{purchase: purchase{Customer: c.name, Order: len(c.orders), Amount: 1 + rand.IntN(10_000)}, path: "/charges", began: time.Now()}
 	o.newKey()
-	if happens(30) {
+	if withPercent(30) {
 		o.path = "/retried"
 	}
 	c.orders = append(c.orders, o)
-	if happens(3) { // the forger guesses the next order
+	if withPercent(3) { // the forger guesses the next order
 		c.forge(ctx, o)
 	}
-	if c.settled && happens(3) { // the request is still in a queue
+	if c.settled && withPercent(3) { // the request is still in a queue
 		c.cancel(ctx, o)
 	}
 	c.pay(ctx, o)
-	if happens(5) {
+	if withPercent(5) {
 		c.forge(ctx, o)
 	}
 }
@@ -65,23 +69,23 @@ func (o *order) newKey() { o.key = fmt.Sprintf("order-%d-%d", o.Order, len(o.can
 // pay sends an order until it has an answer. Unless the shop is settled, that may never come: the
 // customer then gives up after the third refusal.
 func (c *customer) pay(ctx context.Context, o *order) {
-	allow := ""
+	allow := "" // the id of an earlier purchase that this one may repeat
 	for refusals := 0; ctx.Err() == nil; {
 		switch a := c.send(ctx, o, o.path, allow); {
 		case a.got == sold, a.got == declined, a.got == failed && o.path == "/charges":
 			o.finalAnswer = a.got
 			return
-		case !c.settled && (a.got == changed || a.got == blocked):
+		case !c.settled && (a.got == credentialChanged || a.got == blocked):
 			if refusals++; refusals == 3 {
 				o.finalAnswer = a.got
 				return
 			}
-		case a.got == refused && len(o.cancelled) > 0: // a restore has brought back a key that was cancelled since
+		case a.got == samePurchase && len(o.cancelled) > 0: // a restore has brought back a key that was cancelled since
 			allow = a.operation
-		case c.settled && happens(25):
+		case c.settled && withPercent(25):
 			c.cancel(ctx, o)
 		}
-		pause(ctx, randomTime(100*time.Millisecond, 500*time.Millisecond))
+		sleep(ctx, randomTime(100*time.Millisecond, 500*time.Millisecond))
 	}
 }
 
@@ -96,7 +100,8 @@ func (c *customer) cancel(ctx context.Context, o *order) (got string) {
 	}
 	o.cancelled = append(o.cancelled, o.key)
 	// A queued request comes late. A restore forgets cancellations, so skip this if one has begun.
-	if happens(50) && c.maintenance.TryRLock() {
+	// The read lock keeps the next restore from beginning meanwhile.
+	if withPercent(50) && c.maintenance.TryRLock() {
 		if c.restores.Load() == restores {
 			c.send(ctx, o, o.path, "")
 		}
@@ -106,8 +111,9 @@ func (c *customer) cancel(ctx context.Context, o *order) (got string) {
 	return got
 }
 
-// revisit has the app lose the receipts of the last orders, which a restored cluster may not know
-// either. It tries to cancel each, and then sends it again.
+// revisit runs after a restore, when the cluster may no longer know the last three orders. The
+// customer acts as if the receipts were lost too: it tries to cancel each paid order, and then sends
+// it again.
 func (c *customer) revisit(ctx context.Context) {
 	for _, o := range c.orders[max(0, len(c.orders)-3):] {
 		for try := 0; try < 20 && o.finalAnswer == sold; try++ {
@@ -116,7 +122,7 @@ func (c *customer) revisit(ctx context.Context) {
 				c.send(ctx, o, o.path, "")
 				break
 			}
-			pause(ctx, 500*time.Millisecond)
+			sleep(ctx, 500*time.Millisecond)
 		}
 	}
 }
@@ -124,7 +130,7 @@ func (c *customer) revisit(ctx context.Context) {
 // send makes one try with the customer's token. It renews an expired token, except one time in
 // five, as if the customer's clock were behind.
 func (c *customer) send(ctx context.Context, o *order, path, allow string) answer {
-	if c.token == "" || time.Now().After(c.expires) && !happens(20) {
+	if c.token == "" || time.Now().After(c.expires) && !withPercent(20) {
 		c.expires = time.Now().Add(tokenLife).Truncate(time.Second)
 		c.token = issueToken(c.name, c.expires, tokenSecret)
 	}
@@ -163,6 +169,7 @@ func (c *customer) forge(ctx context.Context, o *order) {
 	}
 }
 
+// try sends one request for an order, and notes it in the order's events.
 func (c *customer) try(ctx context.Context, o *order, path, key, token, allow string) answer {
 	var body any = o.purchase
 	if path == rules.CancelPath {

@@ -17,6 +17,8 @@ import (
 	"time"
 )
 
+// This file has the service of the OAuth shop (oauth.go), and the access tokens that it checks.
+
 // tokenSecret is shared by the service and the issuer of tokens, whose part the customers play.
 const tokenSecret = "the secret of a shop that exists in tests"
 
@@ -59,7 +61,9 @@ func authenticated(next func(w http.ResponseWriter, r *http.Request, subject str
 	}
 }
 
-// oauthService follows docs/ledger.md. Its rows are in Books, which outlives it.
+// oauthService charges cards. It keeps a row for each operation, as docs/ledger.md describes, so it
+// can tell what became of a request. Its rows are in Books, which outlive it. settled says whether
+// the gateways ask it that (outcome).
 type oauthService struct {
 	books   *rpc.Client
 	settled bool
@@ -70,59 +74,62 @@ func newOAuthService(backend string, settled bool) (http.Handler, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to the books: %w", err)
 	}
-	s, m := &oauthService{books, settled}, http.NewServeMux()
-	m.Handle("GET /me", authenticated(func(w http.ResponseWriter, _ *http.Request, subject string) {
+	s, mux := &oauthService{books, settled}, http.NewServeMux()
+	mux.Handle("GET /me", authenticated(func(w http.ResponseWriter, _ *http.Request, subject string) {
 		w.Header().Set("Content-Type", "application/json")
 		fmt.Fprintf(w, `{"id":%q}`, subject)
 	}))
-	m.Handle("POST /charges", authenticated(s.charge))
-	m.Handle("POST /retried", authenticated(s.charge))
-	m.HandleFunc("POST /charges/outcome", s.outcome)
-	return m, nil
+	mux.Handle("POST /charges", authenticated(s.charge))
+	mux.Handle("POST /retried", authenticated(s.charge))
+	mux.HandleFunc("POST /charges/outcome", s.outcome)
+	return mux, nil
 }
 
+// charge begins the work, charges the card and books the charge. At random it is busy, fails after
+// the charge, or answers too late.
 func (s *oauthService) charge(w http.ResponseWriter, r *http.Request, subject string) {
-	a := attemptOf(r)
-	if err := json.NewDecoder(r.Body).Decode(&a.Purchase); err != nil || a.Purchase.Customer != subject {
+	attempt := attemptOf(r)
+	if err := json.NewDecoder(r.Body).Decode(&attempt.Purchase); err != nil || attempt.Purchase.Customer != subject {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
 	// Without settle, /charges knows nothing of operations: it charges every request.
 	if !s.settled && r.URL.Path == "/charges" {
-		a.Operation = rand.Text()
+		attempt.Operation = rand.Text()
 	}
 	time.Sleep(randomTime(0, 50*time.Millisecond))
-	if happens(3) || !s.call("Begin", a).Open { // busy, or this attempt was refused
+	if withPercent(3) || !s.call("Begin", attempt).Open { // busy, or this attempt was refused
 		w.Header().Set("Retry-After", "1")
 		w.WriteHeader(http.StatusServiceUnavailable)
 		return
 	}
 	time.Sleep(randomTime(0, 100*time.Millisecond))
-	s.call("Charge", a)
+	s.call("Charge", attempt)
 	switch {
-	case happens(10):
+	case withPercent(10):
 		w.WriteHeader(http.StatusInternalServerError)
 		return
-	case happens(5):
+	case withPercent(5):
 		time.Sleep(3 * time.Second)
 	default:
 		time.Sleep(randomTime(0, 100*time.Millisecond))
 	}
-	row := s.call("Finish", a)
+	row := s.call("Finish", attempt)
 	w.WriteHeader(row.Status)
 	_, _ = io.WriteString(w, row.Receipt)
 }
 
 // outcome tells the gateway what became of an attempt whose answer was lost (the setting settle).
+// If the work has not begun, it makes sure that this attempt never does. Otherwise it finishes it.
 func (s *oauthService) outcome(w http.ResponseWriter, r *http.Request) {
-	a := attemptOf(r)
+	attempt := attemptOf(r)
 	w.Header().Set("Onced-Fence", r.Header.Get("Onced-Fence"))
-	if !s.call("Refuse", a).Open {
+	if !s.call("Refuse", attempt).Open {
 		w.Header().Set("Onced-Outcome", "none")
 		return
 	}
-	s.call("Charge", a)
-	row := s.call("Finish", a)
+	s.call("Charge", attempt)
+	row := s.call("Finish", attempt)
 	w.Header().Set("Onced-Outcome", strconv.Itoa(row.Status))
 	_, _ = io.WriteString(w, row.Receipt)
 }
@@ -133,8 +140,8 @@ func attemptOf(r *http.Request) Attempt {
 }
 
 // call calls a method of Books. If that fails, the request gets no answer.
-func (s *oauthService) call(method string, a Attempt) (row Row) {
-	if err := s.books.Call("Books."+method, a, &row); err != nil {
+func (s *oauthService) call(method string, attempt Attempt) (row Row) {
+	if err := s.books.Call("Books."+method, attempt, &row); err != nil {
 		panic(err)
 	}
 	return row

@@ -19,16 +19,16 @@ import (
 // What a customer learns from an answer: mostly its status and problem type. The summary of a run
 // counts these.
 const (
-	noAnswer     = "no answer"
-	sold         = "201"
-	unauthorized = "401"
-	declined     = "402"
-	failed       = "500"
-	refused      = "409 same-request"
-	blocked      = "409 outcome-unknown"
-	completed    = "409 completed"
-	changed      = "409 credential-changed"
-	cancelled    = "cancelled"
+	noAnswer          = "no answer"
+	sold              = "201"
+	unauthorized      = "401"
+	declined          = "402"
+	failed            = "500"
+	samePurchase      = "409 same-request"
+	blocked           = "409 outcome-unknown"
+	completed         = "409 completed"
+	credentialChanged = "409 credential-changed"
+	cancelled         = "cancelled"
 )
 
 // cancellation is the body of a request to rules.CancelPath.
@@ -36,7 +36,7 @@ var cancellation = map[string]string{"method": http.MethodPost, "path": "/charge
 
 // answer is what a customer got.
 type answer struct {
-	got       string
+	got       string // one of the constants above, or another status and problem type
 	operation string // of an earlier request for the same purchase, if this one was refused for that
 	body      string
 }
@@ -57,7 +57,7 @@ func (s *site) post(ctx context.Context, path string, body any, timeout time.Dur
 			r.Header.Set(header[i], header[i+1])
 		}
 	}
-	if happens(50) {
+	if withPercent(50) {
 		r.Header.Set("Prefer", "wait=2")
 	}
 	res, err := http.DefaultClient.Do(r)
@@ -68,15 +68,15 @@ func (s *site) post(ctx context.Context, path string, body any, timeout time.Dur
 	if text, err = io.ReadAll(res.Body); err != nil {
 		return answer{got: noAnswer}
 	}
-	var said struct{ Type, State, Operation string }
-	_ = json.Unmarshal(text, &said) // not every answer has a body
-	if res.StatusCode == http.StatusOK && said.State == cancelled {
+	var fields struct{ Type, State, Operation string }
+	_ = json.Unmarshal(text, &fields) // not every answer has a body
+	if res.StatusCode == http.StatusOK && fields.State == cancelled {
 		return answer{got: cancelled}
 	}
-	return answer{strings.TrimSpace(fmt.Sprint(res.StatusCode, " ", strings.TrimPrefix(said.Type, rules.ProblemType))), said.Operation, string(text)}
+	return answer{strings.TrimSpace(fmt.Sprint(res.StatusCode, " ", strings.TrimPrefix(fields.Type, rules.ProblemType))), fields.Operation, string(text)}
 }
 
-// event describes a request for the report. It was sent at sent, and its purchase began at began.
-func event(began, sent time.Time, request, got string) string {
-	return fmt.Sprintf("%v to %v: %s: %s", sent.Sub(began).Round(time.Millisecond), time.Since(began).Round(time.Millisecond), request, got)
+// event describes a request for the report. Its times count from the begin of the purchase.
+func event(purchaseBegan, sentAt time.Time, request, got string) string {
+	return fmt.Sprintf("%v to %v: %s: %s", sentAt.Sub(purchaseBegan).Round(time.Millisecond), time.Since(purchaseBegan).Round(time.Millisecond), request, got)
 }

@@ -65,13 +65,14 @@ type plan struct {
 	buy func(ctx context.Context, i int)
 	// judge returns a summary, and describes each purchase that went wrong.
 	judge func() (summary string, wrong []string)
-	// mustHappen has the least count of some events (site.tally). Otherwise the run has shown nothing.
+	// mustHappen says how often some events (site.tally) must happen at least. With fewer, the run
+	// has shown nothing.
 	mustHappen map[string]int
 
 	backend     http.Handler  // what outlives the service, such as the card processor
 	settings    string        // of the gateways, in YAML
 	serviceDown time.Duration // how long the service stays killed or paused at most
-	restores    bool
+	restores    bool          // whether the cluster is restored from backups during the run
 }
 
 // Serve runs the service of a shop at addr until the process dies. backend is the address of
@@ -111,7 +112,11 @@ func Run(ctx context.Context, c Config, out io.Writer) error {
 	return s.report(p, out)
 }
 
-// runCustomers returns when the last customer has left, and late requests have arrived.
+// runCustomers lets the customers buy while faults are injected. It returns when the last customer
+// has left, and late requests have arrived.
+//
+// A run ends in two steps. When the context open ends, no new purchase or fault begins. When buying
+// ends, the customers give up on the purchases in flight.
 func (s *site) runCustomers(ctx context.Context, p plan) error {
 	buying, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
@@ -128,25 +133,25 @@ func (s *site) runCustomers(ctx context.Context, p plan) error {
 	all.Go(func() { s.injectFaults(open, "node", 2*gatewayLease) })
 	all.Go(func() { s.injectFaults(open, "gateway", 2*gatewayLease) })
 	all.Go(func() { s.injectFaults(open, "service", p.serviceDown) })
-	var broken error
+	var restoreErr error
 	if p.restores {
 		all.Go(func() {
-			if broken = s.restoreOften(buying, open); broken != nil {
-				giveUp(broken)
+			if restoreErr = s.restoreOften(buying, open); restoreErr != nil {
+				giveUp(restoreErr)
 			}
 		})
 	}
-	pause(open, s.Length)
+	sleep(open, s.Length)
 	for end := time.Now().Add(overtime); s.missing(p) != "" && time.Now().Before(end) && open.Err() == nil; {
-		pause(open, 200*time.Millisecond)
+		sleep(open, 200*time.Millisecond)
 	}
 	closeDoors()
 	defer time.AfterFunc(overtime, func() { giveUp(nil) }).Stop()
 	all.Wait()
-	if broken == nil {
-		pause(ctx, lateWithin)
+	if restoreErr == nil {
+		sleep(ctx, lateWithin)
 	}
-	return errors.Join(broken, ctx.Err())
+	return errors.Join(restoreErr, ctx.Err())
 }
 
 // missing returns something that has not happened often enough, or "".
@@ -179,12 +184,12 @@ func (s *site) report(p plan, out io.Writer) error {
 	return nil
 }
 
-// happens returns true with a probability of percent.
-func happens(percent int) bool { return rand.IntN(100) < percent }
+// withPercent returns true with a probability of percent.
+func withPercent(percent int) bool { return rand.IntN(100) < percent }
 
 func randomTime(least, most time.Duration) time.Duration { return least + rand.N(most-least) }
 
-func pause(ctx context.Context, d time.Duration) {
+func sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-time.After(d):
 	case <-ctx.Done():

@@ -36,6 +36,7 @@ type site struct {
 	count map[string]int // how often each thing happened
 }
 
+// tally counts an event for the report.
 func (s *site) tally(what string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -46,9 +47,9 @@ func (s *site) tally(what string) {
 func (s *site) open(ctx context.Context, settings, backend string) error {
 	s.processes = map[string][]*node.Node{}
 	var nodes []string
-	for _, m := range s.Cluster.Nodes {
-		nodes = append(nodes, m.HTTPAddr)
-		s.processes["node"] = append(s.processes["node"], m.Node)
+	for _, n := range s.Cluster.Nodes {
+		nodes = append(nodes, n.HTTPAddr)
+		s.processes["node"] = append(s.processes["node"], n.Node)
 	}
 	file := filepath.Join(s.Dir, "gateway.yaml")
 	addrs, err := loopback.Free(3)
@@ -71,37 +72,37 @@ func (s *site) onced() string { return s.Cluster.Nodes[0].Binary }
 
 // start starts a process, and waits until it listens at addr.
 func (s *site) start(ctx context.Context, kind, addr string, command []string) error {
-	v := node.New(node.Config{ID: kind + " " + addr, Binary: command[0], Args: command[1:], Log: filepath.Join(s.Dir, kind+".log")})
-	s.processes[kind] = append(s.processes[kind], v)
-	if err := v.Start(); err != nil {
+	process := node.New(node.Config{ID: kind + " " + addr, Binary: command[0], Args: command[1:], Log: filepath.Join(s.Dir, kind+".log")})
+	s.processes[kind] = append(s.processes[kind], process)
+	if err := process.Start(); err != nil {
 		return err
 	}
-	for end := time.Now().Add(overtime); v.Up() && time.Now().Before(end) && ctx.Err() == nil; {
+	for end := time.Now().Add(overtime); process.Up() && time.Now().Before(end) && ctx.Err() == nil; {
 		if conn, err := net.Dial("tcp", addr); err == nil {
 			return conn.Close()
 		}
-		pause(ctx, 20*time.Millisecond)
+		sleep(ctx, 20*time.Millisecond)
 	}
-	said, err := v.Said(0)
-	return errors.Join(fmt.Errorf("the %s does not listen: %s", kind, strings.TrimSpace(said)), err, ctx.Err())
+	output, err := process.Said(0)
+	return errors.Join(fmt.Errorf("the %s does not listen: %s", kind, strings.TrimSpace(output)), err, ctx.Err())
 }
 
 // close ends the processes that open has started.
 func (s *site) close() {
-	for _, v := range slices.Concat(s.processes["gateway"], s.processes["service"]) {
-		_ = v.Kill(context.Background()) // nobody needs it any more
+	for _, process := range slices.Concat(s.processes["gateway"], s.processes["service"]) {
+		_ = process.Kill(context.Background()) // nobody needs it any more
 	}
 }
 
-// injectFaults kills random processes of a kind, one at a time, and starts each again within down.
+// injectFaults kills random processes of a kind, one at a time, and starts each again within maxDown.
 // Every third time it pauses the process instead.
-func (s *site) injectFaults(ctx context.Context, kind string, down time.Duration) {
+func (s *site) injectFaults(ctx context.Context, kind string, maxDown time.Duration) {
 	for i := 0; ; i++ {
-		pause(ctx, randomTime(500*time.Millisecond, 3*time.Second))
+		sleep(ctx, randomTime(500*time.Millisecond, 3*time.Second))
 		if ctx.Err() != nil {
 			return
 		}
-		if err := s.injectFault(ctx, kind, i%3 == 1, randomTime(0, down)); err != nil {
+		if err := s.injectFault(ctx, kind, i%3 == 1, randomTime(0, maxDown)); err != nil {
 			s.tally(err.Error())
 		}
 	}
@@ -112,42 +113,44 @@ func (s *site) injectFault(ctx context.Context, kind string, onlyPause bool, len
 		s.maintenance.RLock()
 		defer s.maintenance.RUnlock()
 	}
-	v := s.processes[kind][rand.IntN(len(s.processes[kind]))]
-	how, strike, back := "killed", func() error { return v.Kill(context.WithoutCancel(ctx)) }, v.Start
+	process := s.processes[kind][rand.IntN(len(s.processes[kind]))]
+	how, inject, heal := "killed", func() error { return process.Kill(context.WithoutCancel(ctx)) }, process.Start
 	if onlyPause {
-		how, strike, back = "paused", v.Pause, v.Resume
+		how, inject, heal = "paused", process.Pause, process.Resume
 	}
-	if err := strike(); err != nil {
+	if err := inject(); err != nil {
 		return err
 	}
 	s.tally("a " + kind + " " + how)
-	pause(ctx, length)
-	return back()
+	sleep(ctx, length)
+	return heal()
 }
 
 const restored = "the cluster restored from a backup"
 
-// restoreOften takes backups until open ends, and restores one a few seconds after each. The first
-// quarter of a run has no restore: after a restore the service is asked about every cancellation,
-// which would hide mistakes of the cluster.
+// restoreOften repeatedly takes a backup, and restores the cluster a few seconds later. When open
+// ends, it finishes its round and returns.
+//
+// The first quarter of a run has no restore. After a restore the service is asked about every
+// cancellation, which would hide mistakes of the cluster.
 func (s *site) restoreOften(ctx, open context.Context) error {
 	var backups []string
-	pause(open, s.Length/4)
+	sleep(open, s.Length/4)
 	for open.Err() == nil {
 		backups = append(backups, filepath.Join(s.Dir, fmt.Sprint("backup-", len(backups))))
 		if err := s.backUp(ctx, backups[len(backups)-1]); err != nil {
 			return err
 		}
-		pause(open, randomTime(time.Second, 4*time.Second))
+		sleep(open, randomTime(time.Second, 4*time.Second))
 		age := 0
-		if happens(25) { // from before an earlier restore
+		if withPercent(25) { // from before an earlier restore
 			age = rand.IntN(len(backups))
 		}
 		if err := s.restore(ctx, backups[len(backups)-1-age]); err != nil {
 			return err
 		}
 		s.tally(restored)
-		pause(open, randomTime(5*time.Second, 20*time.Second))
+		sleep(open, randomTime(5*time.Second, 20*time.Second))
 	}
 	return nil
 }
@@ -162,37 +165,38 @@ func (s *site) backUp(ctx context.Context, file string) (err error) {
 		if err = s.command(ctx, "backup", "--addr", s.Cluster.Nodes[0].HTTPAddr, file); err == nil {
 			return nil
 		}
-		pause(ctx, time.Second)
+		sleep(ctx, time.Second)
 	}
 	return err
 }
 
-// restore follows docs/runbook.md, but kills the processes, and tells no customer to give up.
+// restore replaces the data of all nodes by a backup, as docs/runbook.md describes. Unlike an
+// operator, it kills the processes, and tells no customer to give up.
 func (s *site) restore(ctx context.Context, file string) error {
 	s.maintenance.Lock()
 	defer s.maintenance.Unlock()
 	s.restores.Add(1)
 	var err error
-	for _, v := range slices.Concat(s.processes["gateway"], s.processes["node"]) {
-		err = errors.Join(err, v.Kill(ctx))
+	for _, process := range slices.Concat(s.processes["gateway"], s.processes["node"]) {
+		err = errors.Join(err, process.Kill(ctx))
 	}
-	for _, v := range s.processes["node"] {
-		err = errors.Join(err, os.RemoveAll(v.DataDir), s.command(ctx, "restore", file, "--node-id", v.Name(), "--data-dir", v.DataDir))
+	for _, process := range s.processes["node"] {
+		err = errors.Join(err, os.RemoveAll(process.DataDir), s.command(ctx, "restore", file, "--node-id", process.Name(), "--data-dir", process.DataDir))
 	}
 	if err != nil {
 		return err
 	}
 	err = s.Cluster.Heal(ctx)
-	for _, v := range s.processes["gateway"] {
-		err = errors.Join(err, v.Start())
+	for _, process := range s.processes["gateway"] {
+		err = errors.Join(err, process.Start())
 	}
 	return err
 }
 
 // command runs onced.
 func (s *site) command(ctx context.Context, args ...string) error {
-	if said, err := exec.CommandContext(ctx, s.onced(), args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("onced %s: %w: %s", args[0], err, said)
+	if output, err := exec.CommandContext(ctx, s.onced(), args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("onced %s: %w: %s", args[0], err, output)
 	}
 	return nil
 }

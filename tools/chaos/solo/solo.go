@@ -1,5 +1,5 @@
-// Package solo records a short, real history without a cluster: one node in this process,
-// with its API and gateway on sockets, under the load of package load.
+// Package solo quickly records a real history of calls and answers, without faults. It runs one
+// node in this process, with its API and gateway on sockets, under the clients of package load.
 package solo
 
 import (
@@ -50,44 +50,44 @@ func Run(ctx context.Context, cfg Config) (h *history.History, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, n.stop()) }()
-	l := load.New(load.Config{
+	clients := load.New(load.Config{
 		Nodes:   []load.Node{{ID: nodeID, API: n.api.url(), Gateway: n.gateway.url()}},
 		Dial:    new(net.Dialer).DialContext,
 		History: writer, Clock: clock, Seed: cfg.Seed, TTL: ttl, Pause: 10 * time.Millisecond,
 	})
-	defer l.Close()
+	defer clients.Close()
 	loading, cancel := context.WithCancel(ctx)
-	go func() {
+	go func() { // ends the load
 		defer cancel()
 		until := time.Now().Add(cfg.Duration)
-		for ctx.Err() == nil && (time.Now().Before(until) || l.Keys() < cfg.MinKeys) {
+		for ctx.Err() == nil && (time.Now().Before(until) || clients.Keys() < cfg.MinKeys) {
 			time.Sleep(20 * time.Millisecond)
 		}
 	}()
-	l.Run(loading)
-	ended := clock()
-	l.ReadBack(ctx)
+	clients.Run(loading)
+	loadEnded := clock()
+	clients.ReadBack(ctx)
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	hash, err := n.node.Hash()
+	hash, err := n.cluster.Hash()
 	if err != nil {
 		return nil, fmt.Errorf("hash state: %w", err)
 	}
-	writer.State(&history.State{Node: nodeID, Index: n.node.Meta().GetAppliedIndex(), Hash: fmt.Sprintf("%x", hash)})
+	writer.State(&history.State{Node: nodeID, Index: n.cluster.Meta().GetAppliedIndex(), Hash: fmt.Sprintf("%x", hash)})
 	n.upstream.Close()
-	return writer.Finish(history.End{At: clock(), LoadEnded: ended})
+	return writer.Finish(history.End{At: clock(), LoadEnded: loadEnded})
 }
 
 const nodeID = "n1"
 
 // node is the node with its servers and its upstream.
 type node struct {
-	node     *cluster.Node
+	cluster  *cluster.Node
 	proxy    *gateway.Gateway
 	upstream *load.Upstream
 	api      *server
-	gateway  *server
+	gateway  *server // serves proxy
 }
 
 func start(ctx context.Context, dir string, to *history.Writer, clock func() history.Nano) (n *node, err error) {
@@ -109,16 +109,16 @@ func start(ctx context.Context, dir string, to *history.Writer, clock func() his
 		return n, fmt.Errorf("free port: %w", err)
 	}
 	n.upstream = load.StartUpstream(upstreamListener, to, clock)
-	n.node, err = cluster.Open(ctx, cluster.Config{
+	n.cluster, err = cluster.Open(ctx, cluster.Config{
 		NodeID: nodeID, DataDir: filepath.Join(dir, nodeID), RaftAddr: raft, HTTPAddr: apiListener.Addr().String(), Log: log,
 	})
 	if err != nil {
 		return n, fmt.Errorf("open node: %w", err)
 	}
-	handler := api.New(api.Config{Cluster: n.node, TTL: ttl, Unique: []string{"email"}, Log: log})
+	handler := api.New(api.Config{Cluster: n.cluster, TTL: ttl, Unique: []string{"email"}, Log: log})
 	n.api = serve(apiListener, api.NewHTTPServer(handler))
 	n.proxy, err = gateway.New(gateway.Config{
-		Cluster: n.node, Upstreams: []*url.URL{{Scheme: "http", Host: upstreamListener.Addr().String()}}, Routes: load.Routes(), Log: log,
+		Cluster: n.cluster, Upstreams: []*url.URL{{Scheme: "http", Host: upstreamListener.Addr().String()}}, Routes: load.Routes(), Log: log,
 	})
 	if err != nil {
 		return n, fmt.Errorf("make gateway: %w", err)
@@ -141,7 +141,7 @@ func listen(count int) (all []net.Listener, err error) {
 func (n *node) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
-	for err := n.node.Ready(); err != nil; err = n.node.Ready() {
+	for err := n.cluster.Ready(); err != nil; err = n.cluster.Ready() {
 		select {
 		case <-time.After(time.Millisecond):
 		case <-ctx.Done():
@@ -164,8 +164,8 @@ func (n *node) stop() error {
 	if n.upstream != nil {
 		n.upstream.Close()
 	}
-	if n.node != nil {
-		errs = append(errs, n.node.Close())
+	if n.cluster != nil {
+		errs = append(errs, n.cluster.Close())
 	}
 	return errors.Join(errs...)
 }
