@@ -23,136 +23,6 @@ import (
 
 // This file reads the JSON bodies of requests. Handlers use the type fields.
 
-const (
-	jsonType = "application/json"
-	formType = "application/x-www-form-urlencoded"
-)
-
-// checkMediaType accepts JSON in UTF-8, and a body without a type. If form is true, it also accepts
-// the type that curl -d sends.
-func checkMediaType(h http.Header, form bool) error {
-	if encoding := h["Content-Encoding"]; len(encoding) > 1 || len(encoding) == 1 && !strings.EqualFold(encoding[0], "identity") {
-		return wire.UnsupportedMediaType.With("send the body without Content-Encoding")
-	}
-	lines := h["Content-Type"]
-	switch {
-	case len(lines) == 0, len(lines) == 1 && lines[0] == jsonType:
-		return nil
-	case len(lines) > 1:
-		return wire.UnsupportedMediaType.With("Content-Type is sent more than once: send one")
-	}
-	name, parameters, err := mime.ParseMediaType(lines[0])
-	if err != nil || name != jsonType && (!form || name != formType) {
-		return wire.UnsupportedMediaType
-	}
-	for parameter, value := range parameters {
-		if parameter != "charset" || !strings.EqualFold(value, "utf-8") {
-			return wire.UnsupportedMediaType
-		}
-	}
-	return nil
-}
-
-// maxDepth is how deep arrays and objects may be nested.
-const maxDepth = 64
-
-// jsonText returns a body without its byte order mark. It refuses a body that is not valid UTF-8,
-// or is nested too deeply.
-func jsonText(b []byte) ([]byte, error) {
-	text, mistake := wire.JSONText(b)
-	if mistake != "" {
-		return nil, rules.BadRequest.With("the body " + mistake)
-	}
-	if !utf8.Valid(text) {
-		return nil, rules.BadRequest.With(fmt.Sprintf("the body is not valid UTF-8 (at byte %d): save it as UTF-8", bytes.IndexRune(text, utf8.RuneError)))
-	}
-	return text, checkDepth(text)
-}
-
-// checkDepth refuses JSON that is nested deeper than maxDepth. Most bodies have no more brackets
-// than that in total, and need no closer look.
-func checkDepth(b []byte) error {
-	if bytes.Count(b, []byte("["))+bytes.Count(b, []byte("{")) <= maxDepth {
-		return nil
-	}
-	depth, quoted := 0, false
-	for i := 0; i < len(b); i++ {
-		switch c := b[i]; {
-		case quoted:
-			switch c {
-			case '\\':
-				i++
-			case '"':
-				quoted = false
-			}
-		case c == '"':
-			quoted = true
-		case c == '[', c == '{':
-			if depth++; depth > maxDepth {
-				return rules.BadRequest.With("the JSON is nested deeper than 64 levels")
-			}
-		case c == ']', c == '}':
-			depth--
-		}
-	}
-	return nil
-}
-
-// parseObject returns the fields of the JSON object b, as they were sent. Their values are parts
-// of b. An empty b counts as {}. name is the name of the object in errors.
-func parseObject(b []byte, name string) (all map[string]jsontext.Value, err error) {
-	if len(b) == 0 {
-		return nil, nil
-	}
-	d := decoders.Get().(*jsontext.Decoder)
-	defer decoders.Put(d)
-	d.Reset(bytes.NewBuffer(b), jsontext.AllowInvalidUTF8(true)) // for half of a surrogate pair, such as "\ud83d"
-	if kind := d.PeekKind(); kind != '{' && kind != 0 {
-		return nil, rules.BadRequest.With(name + " is not a JSON object: send {…}")
-	}
-	all = map[string]jsontext.Value{}
-	_, err = d.ReadToken()
-	for err == nil && d.PeekKind() == '"' {
-		var token jsontext.Token
-		token, err = d.ReadToken()
-		field := token.String()
-		var value jsontext.Value
-		if err == nil {
-			value, err = d.ReadValue()
-		}
-		end := int(d.InputOffset())
-		all[field] = b[end-len(value) : end]
-	}
-	if err == nil {
-		_, err = d.ReadToken()
-	}
-	if err != nil {
-		return nil, malformed(name, err)
-	}
-	if len(bytes.TrimLeft(b[d.InputOffset():], " \t\r\n")) > 0 {
-		return nil, rules.BadRequest.With(name + " is followed by more bytes: send one JSON value")
-	}
-	return all, nil
-}
-
-// decoders are reused, as their tables are expensive.
-var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
-
-func malformed(name string, err error) error {
-	return rules.BadRequest.With(name + " " + wire.JSONMistake(err))
-}
-
-// wrong returns the error for a field or query parameter that is missing or wrong. use says what
-// to send instead.
-func wrong(field, use string) error {
-	return rules.BadRequest.With(field + ": " + use)
-}
-
-// wrongValue is wrong with the value that was sent, which is JSON or text.
-func wrongValue[V ~string | ~[]byte](field string, v V, use string) error {
-	return wrong(field, fmt.Sprintf("got %.40s: %s", v, use))
-}
-
 // fields reads the fields of a body one by one. It keeps the first error, which end returns:
 //
 //	f := s.readFields(x, false)
@@ -298,6 +168,136 @@ func (f *fields) duration(name string, from, to, otherwise time.Duration) int64 
 		f.fail(wrongValue(name, v, fmt.Sprintf(`use a duration from %v to %v, as "30s"`, from, to)))
 	}
 	return d.Milliseconds()
+}
+
+const (
+	jsonType = "application/json"
+	formType = "application/x-www-form-urlencoded"
+)
+
+// checkMediaType accepts JSON in UTF-8, and a body without a type. If form is true, it also accepts
+// the type that curl -d sends.
+func checkMediaType(h http.Header, form bool) error {
+	if encoding := h["Content-Encoding"]; len(encoding) > 1 || len(encoding) == 1 && !strings.EqualFold(encoding[0], "identity") {
+		return wire.UnsupportedMediaType.With("send the body without Content-Encoding")
+	}
+	lines := h["Content-Type"]
+	switch {
+	case len(lines) == 0, len(lines) == 1 && lines[0] == jsonType:
+		return nil
+	case len(lines) > 1:
+		return wire.UnsupportedMediaType.With("Content-Type is sent more than once: send one")
+	}
+	name, parameters, err := mime.ParseMediaType(lines[0])
+	if err != nil || name != jsonType && (!form || name != formType) {
+		return wire.UnsupportedMediaType
+	}
+	for parameter, value := range parameters {
+		if parameter != "charset" || !strings.EqualFold(value, "utf-8") {
+			return wire.UnsupportedMediaType
+		}
+	}
+	return nil
+}
+
+// maxDepth is how deep arrays and objects may be nested.
+const maxDepth = 64
+
+// jsonText returns a body without its byte order mark. It refuses a body that is not valid UTF-8,
+// or is nested too deeply.
+func jsonText(b []byte) ([]byte, error) {
+	text, mistake := wire.JSONText(b)
+	if mistake != "" {
+		return nil, rules.BadRequest.With("the body " + mistake)
+	}
+	if !utf8.Valid(text) {
+		return nil, rules.BadRequest.With(fmt.Sprintf("the body is not valid UTF-8 (at byte %d): save it as UTF-8", bytes.IndexRune(text, utf8.RuneError)))
+	}
+	return text, checkDepth(text)
+}
+
+// checkDepth refuses JSON that is nested deeper than maxDepth. Most bodies have no more brackets
+// than that in total, and need no closer look.
+func checkDepth(b []byte) error {
+	if bytes.Count(b, []byte("["))+bytes.Count(b, []byte("{")) <= maxDepth {
+		return nil
+	}
+	depth, quoted := 0, false
+	for i := 0; i < len(b); i++ {
+		switch c := b[i]; {
+		case quoted:
+			switch c {
+			case '\\':
+				i++
+			case '"':
+				quoted = false
+			}
+		case c == '"':
+			quoted = true
+		case c == '[', c == '{':
+			if depth++; depth > maxDepth {
+				return rules.BadRequest.With("the JSON is nested deeper than 64 levels")
+			}
+		case c == ']', c == '}':
+			depth--
+		}
+	}
+	return nil
+}
+
+// parseObject returns the fields of the JSON object b, as they were sent. Their values are parts
+// of b. An empty b counts as {}. name is the name of the object in errors.
+func parseObject(b []byte, name string) (all map[string]jsontext.Value, err error) {
+	if len(b) == 0 {
+		return nil, nil
+	}
+	d := decoders.Get().(*jsontext.Decoder)
+	defer decoders.Put(d)
+	d.Reset(bytes.NewBuffer(b), jsontext.AllowInvalidUTF8(true)) // for half of a surrogate pair, such as "\ud83d"
+	if kind := d.PeekKind(); kind != '{' && kind != 0 {
+		return nil, rules.BadRequest.With(name + " is not a JSON object: send {…}")
+	}
+	all = map[string]jsontext.Value{}
+	_, err = d.ReadToken()
+	for err == nil && d.PeekKind() == '"' {
+		var token jsontext.Token
+		token, err = d.ReadToken()
+		field := token.String()
+		var value jsontext.Value
+		if err == nil {
+			value, err = d.ReadValue()
+		}
+		end := int(d.InputOffset())
+		all[field] = b[end-len(value) : end]
+	}
+	if err == nil {
+		_, err = d.ReadToken()
+	}
+	if err != nil {
+		return nil, malformed(name, err)
+	}
+	if len(bytes.TrimLeft(b[d.InputOffset():], " \t\r\n")) > 0 {
+		return nil, rules.BadRequest.With(name + " is followed by more bytes: send one JSON value")
+	}
+	return all, nil
+}
+
+// decoders are reused, as their tables are expensive.
+var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
+
+func malformed(name string, err error) error {
+	return rules.BadRequest.With(name + " " + wire.JSONMistake(err))
+}
+
+// wrong returns the error for a field or query parameter that is missing or wrong. use says what
+// to send instead.
+func wrong(field, use string) error {
+	return rules.BadRequest.With(field + ": " + use)
+}
+
+// wrongValue is wrong with the value that was sent, which is JSON or text.
+func wrongValue[V ~string | ~[]byte](field string, v V, use string) error {
+	return wrong(field, fmt.Sprintf("got %.40s: %s", v, use))
 }
 
 // sendValue encodes v as JSON, and sends it.

@@ -2,7 +2,6 @@ package api
 
 import (
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -221,54 +220,6 @@ func (s *server) cancel(x *exchange) error {
 	return x.sendRecord(o.Record)
 }
 
-// resolve serves POST /v1/keys/{key}/resolve. It settles an unknown outcome: an operator sends the
-// response, or lets the next claim run.
-func (s *server) resolve(x *exchange) error {
-	f := s.readFields(x, false)
-	c := &fsm.Command{
-		Kind: fsm.Kind_RESOLVE, Namespace: x.namespace, Key: x.key,
-		Fence: f.fence(), Response: s.response(f), Retry: f.flag("retry", false),
-	}
-	if err := f.end(); err != nil {
-		return err
-	}
-	if c.Retry == (c.Response != nil) {
-		return rules.BadRequest.With(`send either "response" or "retry": true`)
-	}
-	fenceSent := c.Fence != 0
-	if err := s.fillFence(x, c); err != nil {
-		return err
-	}
-	record, err := s.write(x, c)
-	if !fenceSent && errors.Is(err, rules.StaleFence) {
-		return rules.StaleFence.With("the key is completed, or changed just now: nothing was changed. `onced key forget` removes a completed key, and a retry then runs again")
-	}
-	if err != nil {
-		return err
-	}
-	if c.Retry {
-		return x.finish(nil)
-	}
-	return x.sendRecord(record)
-}
-
-// fillFence sets the fence of c to that of the current record, unless the client has sent one. If
-// another attempt claims the key before c is applied, c changes nothing.
-func (s *server) fillFence(x *exchange, c *fsm.Command) error {
-	if c.Fence != 0 {
-		return nil
-	}
-	if err := s.cluster.Barrier(x.context()); err != nil {
-		return fmt.Errorf("catch up: %w", err)
-	}
-	record, err := s.readRecord(x)
-	if err != nil {
-		return err
-	}
-	c.Fence = record.Fence
-	return nil
-}
-
 // readRecord returns the record as of the last log entry that this node has applied.
 func (s *server) readRecord(x *exchange) (*fsm.Record, error) {
 	record, err := s.cluster.Lookup(x.namespace, x.key)
@@ -327,26 +278,4 @@ func (s *server) showRecord(x *exchange, record *fsm.Record) error {
 		return err
 	}
 	return x.sendValue(http.StatusOK, view)
-}
-
-// forgetKey serves DELETE /v1/keys/{key}. It removes the record, so a retry runs again.
-func (s *server) forgetKey(x *exchange) error {
-	if x.r.ContentLength != 0 {
-		return rules.BadRequest.With("a DELETE has no body: send the fence as ?fence=")
-	}
-	c := &fsm.Command{Kind: fsm.Kind_FORGET, Namespace: x.namespace, Key: x.key}
-	var err error
-	if x.query.Has("fence") { // refuse an empty one: a shell variable may have been unset
-		if c.Fence, err = asNumber("fence", x.query.Get("fence"), 1, maxFence); err != nil {
-			return err
-		}
-	}
-	if c.Force, err = x.flag("force"); err != nil {
-		return err
-	}
-	if err := s.fillFence(x, c); err != nil {
-		return err
-	}
-	_, err = s.write(x, c)
-	return x.finish(err)
 }

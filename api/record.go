@@ -19,92 +19,6 @@ import (
 
 // This file converts JSON: a response that a client sends, and the records that the API shows.
 
-// strict makes json.Unmarshal refuse unknown fields, and null.
-var strict = json.JoinOptions(json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFromFunc(func(d *jsontext.Decoder, _ any) error {
-	if d.PeekKind() == 'n' {
-		return errors.New("it is null")
-	}
-	return errors.ErrUnsupported
-})))
-
-// response returns the field "response" of a request, or nil. It keeps only the headers that every
-// node records at the cluster's feature level (fsm/level.go). So even during an upgrade a response
-// has the same digest, whichever node it is sent to.
-func (s *server) response(f *fields) *fsm.Response {
-	v := f.take("response")
-	if v == nil {
-		return nil
-	}
-	response, err := parseResponse(v, s.cluster.Meta().FeatureLevel)
-	f.fail(err)
-	return response
-}
-
-func parseResponse(v jsontext.Value, level uint32) (*fsm.Response, error) {
-	var sent responseView
-	err := json.Unmarshal(v, &sent, strict)
-	switch at, semantic := errors.AsType[*json.SemanticError](err); {
-	case semantic:
-		return nil, wrong("response"+strings.ReplaceAll(string(at.JSONPointer), "/", "."),
-			`use an object as {"status":200,"headers":{"Content-Type":["text/plain"]},"body":"…"}, with body_base64 or body_dropped instead of body`)
-	case err != nil:
-		return nil, malformed("response", err)
-	case sent.Status < 200 || sent.Status > 599:
-		return nil, wrong("response.status", "send a whole number from 200 to 599")
-	case sent.Text != nil && sent.Bytes != nil, sent.Dropped && (sent.Text != nil || sent.Bytes != nil):
-		return nil, wrong("response", "send one of body, body_base64 and body_dropped")
-	case sent.Digest != "":
-		return nil, wrong("response.digest", "leave it out: the node computes it")
-	}
-	headers, err := keptHeaders(sent.Headers, level)
-	switch {
-	case err != nil:
-		return nil, err
-	case sent.Dropped:
-		return fsm.NewDroppedResponse(sent.Status, headers), nil
-	case sent.Text != nil:
-		return fsm.NewResponse(sent.Status, headers, []byte(*sent.Text)), nil
-	}
-	return fsm.NewResponse(sent.Status, headers, sent.Bytes), nil
-}
-
-// The limits for the headers of a response. Reading a record loads all its headers into memory.
-const (
-	maxHeaders     = 256
-	maxHeaderBytes = 64 << 10
-)
-
-// keptHeaders returns the headers that are recorded. They are sorted, so that equal responses have
-// equal digests.
-func keptHeaders(sent map[string][]string, level uint32) (kept []*fsm.Header, err error) {
-	const field = "response.headers"
-	size, seen := 0, map[string]bool{}
-	for name, values := range sent {
-		if !httpguts.ValidHeaderFieldName(name) {
-			return nil, wrong(field, fmt.Sprintf("%.40q is not a valid header name", name))
-		}
-		name = http.CanonicalHeaderKey(name)
-		if seen[name] {
-			return nil, wrong(field, name+" is named twice: give it one array of values")
-		}
-		seen[name] = true
-		for _, value := range values {
-			if !httpguts.ValidHeaderFieldValue(value) {
-				return nil, wrong(field, "a value has a byte that headers cannot have")
-			}
-			if rules.KeptHeaderAt(name, level) {
-				kept = append(kept, &fsm.Header{Name: name, Value: strings.Trim(value, " \t")})
-				size += len(name) + len(value)
-			}
-		}
-	}
-	if len(kept) > maxHeaders || size > maxHeaderBytes {
-		return nil, wrong(field, fmt.Sprintf("use at most %d values with %d bytes in total", maxHeaders, maxHeaderBytes))
-	}
-	slices.SortStableFunc(kept, func(a, b *fsm.Header) int { return strings.Compare(a.Name, b.Name) })
-	return kept, nil
-}
-
 // Record is what the API shows about a key.
 type Record struct {
 	Key            string        `json:"key"`
@@ -223,4 +137,90 @@ func (x *exchange) sendRecord(r *fsm.Record) error {
 // viewOf returns what the API shows about the requested key, without the later requests.
 func (x *exchange) viewOf(r *fsm.Record) (Record, error) {
 	return viewOfRecord(fsm.Key{Namespace: x.namespace, Key: x.key}, r)
+}
+
+// strict makes json.Unmarshal refuse unknown fields, and null.
+var strict = json.JoinOptions(json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFromFunc(func(d *jsontext.Decoder, _ any) error {
+	if d.PeekKind() == 'n' {
+		return errors.New("it is null")
+	}
+	return errors.ErrUnsupported
+})))
+
+// response returns the field "response" of a request, or nil. It keeps only the headers that every
+// node records at the cluster's feature level (fsm/level.go). So even during an upgrade a response
+// has the same digest, whichever node it is sent to.
+func (s *server) response(f *fields) *fsm.Response {
+	v := f.take("response")
+	if v == nil {
+		return nil
+	}
+	response, err := parseResponse(v, s.cluster.Meta().FeatureLevel)
+	f.fail(err)
+	return response
+}
+
+func parseResponse(v jsontext.Value, level uint32) (*fsm.Response, error) {
+	var sent responseView
+	err := json.Unmarshal(v, &sent, strict)
+	switch at, semantic := errors.AsType[*json.SemanticError](err); {
+	case semantic:
+		return nil, wrong("response"+strings.ReplaceAll(string(at.JSONPointer), "/", "."),
+			`use an object as {"status":200,"headers":{"Content-Type":["text/plain"]},"body":"…"}, with body_base64 or body_dropped instead of body`)
+	case err != nil:
+		return nil, malformed("response", err)
+	case sent.Status < 200 || sent.Status > 599:
+		return nil, wrong("response.status", "send a whole number from 200 to 599")
+	case sent.Text != nil && sent.Bytes != nil, sent.Dropped && (sent.Text != nil || sent.Bytes != nil):
+		return nil, wrong("response", "send one of body, body_base64 and body_dropped")
+	case sent.Digest != "":
+		return nil, wrong("response.digest", "leave it out: the node computes it")
+	}
+	headers, err := keptHeaders(sent.Headers, level)
+	switch {
+	case err != nil:
+		return nil, err
+	case sent.Dropped:
+		return fsm.NewDroppedResponse(sent.Status, headers), nil
+	case sent.Text != nil:
+		return fsm.NewResponse(sent.Status, headers, []byte(*sent.Text)), nil
+	}
+	return fsm.NewResponse(sent.Status, headers, sent.Bytes), nil
+}
+
+// The limits for the headers of a response. Reading a record loads all its headers into memory.
+const (
+	maxHeaders     = 256
+	maxHeaderBytes = 64 << 10
+)
+
+// keptHeaders returns the headers that are recorded. They are sorted, so that equal responses have
+// equal digests.
+func keptHeaders(sent map[string][]string, level uint32) (kept []*fsm.Header, err error) {
+	const field = "response.headers"
+	size, seen := 0, map[string]bool{}
+	for name, values := range sent {
+		if !httpguts.ValidHeaderFieldName(name) {
+			return nil, wrong(field, fmt.Sprintf("%.40q is not a valid header name", name))
+		}
+		name = http.CanonicalHeaderKey(name)
+		if seen[name] {
+			return nil, wrong(field, name+" is named twice: give it one array of values")
+		}
+		seen[name] = true
+		for _, value := range values {
+			if !httpguts.ValidHeaderFieldValue(value) {
+				return nil, wrong(field, "a value has a byte that headers cannot have")
+			}
+			if rules.KeptHeaderAt(name, level) {
+				kept = append(kept, &fsm.Header{Name: name, Value: strings.Trim(value, " \t")})
+				size += len(name) + len(value)
+			}
+		}
+	}
+	if len(kept) > maxHeaders || size > maxHeaderBytes {
+		return nil, wrong(field, fmt.Sprintf("use at most %d values with %d bytes in total", maxHeaders, maxHeaderBytes))
+	}
+	slices.SortStableFunc(kept, func(a, b *fsm.Header) int { return strings.Compare(a.Name, b.Name) })
+	return kept, nil
 }

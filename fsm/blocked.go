@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
-	"strings"
 )
 
 // A key is blocked if the outcome of its work is unknown, and the work must not be repeated. From
@@ -147,38 +146,4 @@ func (t *transaction) listOlderBlocked() error {
 		left -= 1<<10 + len(rec.Response.GetBody())
 	}
 	return nil
-}
-
-// note stores what the service last answered when it was asked for the outcome of a claim.
-func (t *transaction) note(s slot, c *Command) (*Outcome, error) {
-	if s.rec.State == State_COMPLETED {
-		return stale(), nil
-	}
-	s.rec.Note = &Note{Text: truncate(c.Note), Time: t.meta.Time}
-	return &Outcome{Code: Code_OK, Record: s.rec}, t.save(s)
-}
-
-// maxText is how many bytes are stored of each text in an Origin or a Note.
-const maxText = 1024
-
-// The limits of Origin.Repeat: the request headers that are sent again when the service is asked for
-// the outcome. Their values are never cut, as half a value could name another tenant.
-const (
-	MaxRepeated      = 16 // headers
-	MaxRepeatedValue = maxText
-)
-
-// truncated returns x with texts of at most maxText bytes.
-func (x *Origin) truncated() *Origin {
-	if x == nil {
-		return nil
-	}
-	return &Origin{Route: truncate(x.Route), Method: truncate(x.Method), Path: truncate(x.Path), Node: truncate(x.Node), Settles: x.Settles, Repeat: x.Repeat}
-}
-
-func truncate(s string) string {
-	if len(s) <= maxText {
-		return s
-	}
-	return strings.ToValidUTF8(s[:maxText], "") // drops half a character at the end
 }

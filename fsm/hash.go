@@ -10,48 +10,6 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
-// Progress is called repeatedly during a long task. If it returns an error, the task fails with it.
-type Progress func(percent int) error
-
-// Report calls p, unless it is nil.
-func (p Progress) Report(percent int) error {
-	if p == nil {
-		return nil
-	}
-	return p(percent)
-}
-
-// keysPerReport is how many keys Verify reads between two reports of its progress.
-const keysPerReport = 256
-
-// Verify reads everything that is stored, and returns ErrCorrupt if a value is not as it was
-// written. It does not notice a missing key, nor check the due index and the table of blocked keys,
-// which have no values.
-func (m *Machine) Verify(progress Progress) error {
-	all := m.store.Scan(nil, nil)
-	if w, ok := m.store.(store.Walker); ok {
-		all = w.Walk()
-	}
-	// A record counts twice, as it also has an entry in the due index. A resource counts once.
-	meta := m.meta.Load()
-	keys, counted, total := 0, int64(0), 2*(meta.Claimed+meta.Completed+meta.Unknown)+meta.Resources
-	for p, err := range all {
-		if err == nil {
-			_, err = openStored(p)
-		}
-		if err == nil && (p.Key[0] == tableRecord || p.Key[0] == tableDue || p.Key[0] == tableResource) {
-			counted++
-		}
-		if keys++; err == nil && keys%keysPerReport == 0 {
-			err = progress.Report(int(100 * counted / max(total, counted, 1)))
-		}
-		if err != nil {
-			return fmt.Errorf("verify state: %w", err)
-		}
-	}
-	return nil
-}
-
 // Hash returns the SHA-256 of the decoded state. It is equal on all nodes that have applied the
 // same entries, even if they compress or store them in different ways. So operators and tests can
 // check that the nodes agree (GET /v1/cluster/state). Hash leaves out what only raft needs: the
@@ -208,4 +166,46 @@ func (d *digest) body(plain func() ([]byte, error), stored []byte) {
 	}
 	d.add(err == nil, len(b))
 	d.Write(b)
+}
+
+// Progress is called repeatedly during a long task. If it returns an error, the task fails with it.
+type Progress func(percent int) error
+
+// Report calls p, unless it is nil.
+func (p Progress) Report(percent int) error {
+	if p == nil {
+		return nil
+	}
+	return p(percent)
+}
+
+// keysPerReport is how many keys Verify reads between two reports of its progress.
+const keysPerReport = 256
+
+// Verify reads everything that is stored, and returns ErrCorrupt if a value is not as it was
+// written. It does not notice a missing key, nor check the due index and the table of blocked keys,
+// which have no values.
+func (m *Machine) Verify(progress Progress) error {
+	all := m.store.Scan(nil, nil)
+	if w, ok := m.store.(store.Walker); ok {
+		all = w.Walk()
+	}
+	// A record counts twice, as it also has an entry in the due index. A resource counts once.
+	meta := m.meta.Load()
+	keys, counted, total := 0, int64(0), 2*(meta.Claimed+meta.Completed+meta.Unknown)+meta.Resources
+	for p, err := range all {
+		if err == nil {
+			_, err = openStored(p)
+		}
+		if err == nil && (p.Key[0] == tableRecord || p.Key[0] == tableDue || p.Key[0] == tableResource) {
+			counted++
+		}
+		if keys++; err == nil && keys%keysPerReport == 0 {
+			err = progress.Report(int(100 * counted / max(total, counted, 1)))
+		}
+		if err != nil {
+			return fmt.Errorf("verify state: %w", err)
+		}
+	}
+	return nil
 }

@@ -22,59 +22,6 @@ func (t *transaction) bind(c *Command) *Outcome {
 	return refused("the cluster is bound already")
 }
 
-// fenceSkip is what skipFences adds if the clock is wrong. At a million grants a second, a cluster
-// needs 12 days for as many. There is room for thousands of such restores.
-const fenceSkip = 1 << 40
-
-// skipFences raises the fence of a restored cluster. Since the backup was taken, the original cluster
-// has granted more fences, and so may other clusters restored from that backup. New fences must be
-// higher than all of those, or a service would take an old attempt for the newer one.
-//
-// The new fence is the time of the entry in seconds, times 2^20. In January 2027, at 1,800,000,000
-// s, that is 1,887,436,800,000,000. Clusters that were restored in an earlier second are below it,
-// as none grants a million fences a second. These numbers stay below 2^53 until 2242. If a wrong
-// clock gives a number that is not above the old fence, the old fence grows by fenceSkip instead.
-func (t *transaction) skipFences() {
-	if t.meta.Fence == 0 { // a new cluster
-		return
-	}
-	if now := uint64(t.meta.Time/1000) << 20; now > t.meta.Fence {
-		t.meta.Fence = now
-	} else {
-		t.meta.Fence += fenceSkip
-	}
-}
-
-// RestoredAt returns when the cluster was last restored from a backup, in ms of cluster time, or 0.
-// The time is not stored, but derived from the fence (see skipFences). So the result is never too
-// early, and moves a second later with each million grants.
-func (x *Meta) RestoredAt() int64 {
-	if x.Fence < fenceSkip {
-		return 0
-	}
-	return int64(x.Fence>>20+1) * 1000
-}
-
-// Reseat turns a restored backup into the state of a new cluster before its first entry. It forgets
-// the log, the nodes and the cluster that the state comes from, and keeps everything else. Do not
-// call Apply at the same time.
-func (m *Machine) Reseat() error {
-	t := &transaction{batch: m.store.Batch(), meta: proto.CloneOf(m.meta.Load()), scratch: &m.scratch}
-	defer t.batch.Discard()
-	if t.meta.Fence > maxFence-2*fenceSkip {
-		return fmt.Errorf("reseat machine: its fence %d is too close to the highest possible one", t.meta.Fence)
-	}
-	t.meta.AppliedIndex, t.meta.AppliedTerm = 0, 0
-	t.meta.Configuration, t.meta.ConfigurationIndex = nil, 0
-	t.meta.ClusterId, t.meta.Nodes = nil, nil
-	t.meta.Fence = max(t.meta.Fence, 1) // tells skipFences that there was a cluster before
-	if err := t.commit(); err != nil {
-		return fmt.Errorf("reseat machine: %w", err)
-	}
-	m.meta.Store(t.meta)
-	return nil
-}
-
 // admit adds a node, or gives a known one a new address. A node is known by its id and its
 // incarnation, random bytes that are made with its data directory. So a node that has lost its
 // directory counts as another one. It cannot take the place of the old one, whose votes and log
@@ -166,4 +113,57 @@ func SameNodes(a, b []*Node) bool {
 	return slices.EqualFunc(a, b, func(a, b *Node) bool {
 		return a.Id == b.Id && a.RaftAddr == b.RaftAddr && bytes.Equal(a.Incarnation, b.Incarnation)
 	})
+}
+
+// fenceSkip is what skipFences adds if the clock is wrong. At a million grants a second, a cluster
+// needs 12 days for as many. There is room for thousands of such restores.
+const fenceSkip = 1 << 40
+
+// skipFences raises the fence of a restored cluster. Since the backup was taken, the original cluster
+// has granted more fences, and so may other clusters restored from that backup. New fences must be
+// higher than all of those, or a service would take an old attempt for the newer one.
+//
+// The new fence is the time of the entry in seconds, times 2^20. In January 2027, at 1,800,000,000
+// s, that is 1,887,436,800,000,000. Clusters that were restored in an earlier second are below it,
+// as none grants a million fences a second. These numbers stay below 2^53 until 2242. If a wrong
+// clock gives a number that is not above the old fence, the old fence grows by fenceSkip instead.
+func (t *transaction) skipFences() {
+	if t.meta.Fence == 0 { // a new cluster
+		return
+	}
+	if now := uint64(t.meta.Time/1000) << 20; now > t.meta.Fence {
+		t.meta.Fence = now
+	} else {
+		t.meta.Fence += fenceSkip
+	}
+}
+
+// RestoredAt returns when the cluster was last restored from a backup, in ms of cluster time, or 0.
+// The time is not stored, but derived from the fence (see skipFences). So the result is never too
+// early, and moves a second later with each million grants.
+func (x *Meta) RestoredAt() int64 {
+	if x.Fence < fenceSkip {
+		return 0
+	}
+	return int64(x.Fence>>20+1) * 1000
+}
+
+// Reseat turns a restored backup into the state of a new cluster before its first entry. It forgets
+// the log, the nodes and the cluster that the state comes from, and keeps everything else. Do not
+// call Apply at the same time.
+func (m *Machine) Reseat() error {
+	t := &transaction{batch: m.store.Batch(), meta: proto.CloneOf(m.meta.Load()), scratch: &m.scratch}
+	defer t.batch.Discard()
+	if t.meta.Fence > maxFence-2*fenceSkip {
+		return fmt.Errorf("reseat machine: its fence %d is too close to the highest possible one", t.meta.Fence)
+	}
+	t.meta.AppliedIndex, t.meta.AppliedTerm = 0, 0
+	t.meta.Configuration, t.meta.ConfigurationIndex = nil, 0
+	t.meta.ClusterId, t.meta.Nodes = nil, nil
+	t.meta.Fence = max(t.meta.Fence, 1) // tells skipFences that there was a cluster before
+	if err := t.commit(); err != nil {
+		return fmt.Errorf("reseat machine: %w", err)
+	}
+	m.meta.Store(t.meta)
+	return nil
 }

@@ -1,6 +1,182 @@
 package fsm
 
-import "github.com/onced/onced/fsm/store"
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/onced/onced/fsm/store"
+)
+
+// The first byte of a key in the store names its table. Each comment reads "rest of the key: value".
+// On disk, the tables from 'o' on are kept in generations (store/generation.go). The letters from
+// 'v' on are reserved for package store.
+const (
+	tableTokens   = 'a' // Tokens
+	tableBlocked  = 'b' // namespace, key of a blocked record: nothing
+	tableDue      = 'd' // time, store key of what expires then: nothing
+	tableMeta     = 'm' // Meta
+	tableResource = 'o' // namespace, id: Resource
+	tablePurchase = 'p' // namespace, Purchase.id: SameRequests
+	tableRecord   = 'r' // namespace, key: Record
+	tableSubject  = 's' // Subject.id, key, and except in the first entry a fingerprint: SubjectEntry
+	tableDone     = 't' // request id: Done
+	tableUnique   = 'u' // namespace, field, value: resource id
+)
+
+var (
+	metaKey   = []byte{tableMeta}
+	tokensKey = []byte{tableTokens}
+)
+
+// appendName appends the key of a record or a resource. A NUL ends the namespace, so the keys of
+// "shop" are not among those of "shop2".
+func appendName(b []byte, table byte, namespace, name string) []byte {
+	b = append(slices.Grow(b, 2+len(namespace)+len(name)), table)
+	b = append(b, namespace...)
+	b = append(b, 0)
+	return append(b, name...)
+}
+
+// splitName is the inverse of appendName.
+func splitName(key []byte) (namespace, name string, ok bool) {
+	for i := 1; i < len(key); i++ {
+		if key[i] == 0 {
+			return string(key[1:i]), string(key[i+1:]), true
+		}
+	}
+	return "", "", false
+}
+
+// appendBlockedKey appends the key that a record has in the table of blocked keys.
+func appendBlockedKey(b, record []byte) []byte {
+	return append(append(b, tableBlocked), record[1:]...)
+}
+
+func appendDoneKey(b, requestID []byte) []byte {
+	return append(append(b, tableDone), requestID...)
+}
+
+func appendPurchaseKey(b []byte, namespace string, id []byte) []byte {
+	return append(appendName(b, tablePurchase, namespace, ""), id...)
+}
+
+// appendFirstEntryKey appends the store key of the first entry for a subject and a key (subject.go).
+func appendFirstEntryKey(b, subject []byte, key string) []byte {
+	return append(append(append(b, tableSubject), subject...), key...)
+}
+
+// otherEntryKey returns the store key of a further entry. first is the store key of the first one.
+func otherEntryKey(first, fingerprint []byte) []byte {
+	return slices.Concat(first, []byte{0}, fingerprint)
+}
+
+func appendUniqueKey(b []byte, namespace string, u *Unique) []byte {
+	b = appendName(b, tableUnique, namespace, u.Field)
+	b = append(b, 0)
+	return append(b, u.Value...)
+}
+
+// appendDueKey appends the key that says in the due index (tableDue) when target expires. Times are
+// never negative, so their bytes sort like the numbers.
+func appendDueKey(b []byte, at int64, target []byte) []byte {
+	b = append(b, tableDue)
+	b = binary.BigEndian.AppendUint64(b, uint64(at))
+	return append(b, target...)
+}
+
+// splitDueKey is the inverse of appendDueKey. target is a part of key.
+func splitDueKey(key []byte) (at int64, target []byte, ok bool) {
+	if len(key) < 1+8+2 {
+		return 0, nil, false
+	}
+	return int64(binary.BigEndian.Uint64(key[1:])), key[9:], true
+}
+
+// message is what the generated types have in common.
+type message interface {
+	SizeVT() int
+	MarshalToSizedBufferVT([]byte) (int, error)
+	UnmarshalVT([]byte) error
+}
+
+// appendValue appends what is stored for m under key: a sealed value (store.Seal) with m as its
+// payload. A log entry is encoded the same way, with an empty key.
+func appendValue(b, key []byte, m message) []byte {
+	start := len(b)
+	b = append(b, make([]byte, store.HeaderSize+m.SizeVT())...)
+	if _, err := m.MarshalToSizedBufferVT(b[start+store.HeaderSize:]); err != nil {
+		panic(err) // no message has a field that cannot be encoded
+	}
+	store.Seal(b[start:], key)
+	return b
+}
+
+// readStored returns what is stored under key, or nil. T is the type that the table of key has.
+func readStored[T any](from store.Reader, key []byte) (*T, error) {
+	value, err := from.Get(key)
+	if err != nil || value == nil {
+		return nil, err
+	}
+	return openAs[T](Pair{Key: key, Value: value})
+}
+
+// openAs is openStored for a table whose type is known.
+func openAs[T any](p Pair) (*T, error) {
+	x, err := openStored(p)
+	if err != nil {
+		return nil, err
+	}
+	return x.(*T), nil
+}
+
+// openStored checks and decodes a stored value of any table, and returns its message. For tableUnique
+// it returns the resource id as bytes. For tableDue and tableBlocked, which have no values, nil.
+func openStored(p Pair) (any, error) {
+	if len(p.Key) == 0 {
+		return nil, store.Corrupt(p.Key, "a key is empty")
+	}
+	var m message
+	switch p.Key[0] {
+	case tableMeta:
+		m = new(Meta)
+	case tableTokens:
+		m = new(Tokens)
+	case tableRecord:
+		m = new(Record)
+	case tableResource:
+		m = new(Resource)
+	case tableDone:
+		m = new(Done)
+	case tablePurchase:
+		m = new(SameRequests)
+	case tableSubject:
+		m = new(SubjectEntry)
+	case tableUnique:
+		return store.Unseal(p)
+	case tableDue, tableBlocked:
+		return nil, nil
+	default:
+		return nil, store.Corrupt(p.Key, "there is no such table")
+	}
+	payload, err := store.Unseal(p)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.UnmarshalVT(payload); err != nil {
+		return nil, store.Corrupt(p.Key, err.Error())
+	}
+	switch x := m.(type) {
+	case *Record:
+		if x.State <= State_ABSENT || x.State > State_UNKNOWN {
+			return nil, store.Corrupt(p.Key, "a record is in no state")
+		}
+	case *Done:
+		if x.Outcome == nil {
+			return nil, store.Corrupt(p.Key, "a remembered command has no outcome")
+		}
+	}
+	return m, nil
+}
 
 // The state of a machine is in a store.Store. These are aliases for types of that package.
 type (

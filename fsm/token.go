@@ -9,6 +9,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// A token has an id, a name, a role, and a secret, of which only the digest is stored. Rotation
+// adds a new secret. The old one stays valid for a while, the overlap, so that callers can switch
+// to the new one without being refused.
+
 const (
 	// maxTokens is how many tokens there may be. They are stored as one value, so each change
 	// writes all of them.
@@ -16,10 +20,6 @@ const (
 	// maxSecrets is how many secrets of a token may be valid at once.
 	maxSecrets = 8
 )
-
-// A token has an id, a name, a role, and a secret, of which only the digest is stored. Rotation
-// adds a new secret. The old one stays valid for a while, the overlap, so that callers can switch
-// to the new one without being refused.
 
 // tokenPrefix is the beginning of what the holder of a token sends: onced_ID_SECRET.
 const tokenPrefix = "onced_"

@@ -25,6 +25,16 @@ const (
 	digestSize      = 32
 )
 
+// maxText is how many bytes are stored of each text in an Origin or a Note.
+const maxText = 1024
+
+// The limits of Origin.Repeat: the request headers that are sent again when the service is asked for
+// the outcome. Their values are never cut, as half a value could name another tenant.
+const (
+	MaxRepeated      = 16 // headers
+	MaxRepeatedValue = maxText
+)
+
 // mistake says what is wrong with c, or returns "". The API and the gateway have checked all of it
 // before, with better messages. This check protects the state from their bugs.
 func (c *Command) mistake() string {
@@ -215,4 +225,19 @@ func isKey(s string) bool {
 func isResourceID(s string) bool {
 	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
 	return s != "" && len(s) <= maxResourceID && strings.Trim(s, allowed) == ""
+}
+
+// truncated returns x with texts of at most maxText bytes.
+func (x *Origin) truncated() *Origin {
+	if x == nil {
+		return nil
+	}
+	return &Origin{Route: truncate(x.Route), Method: truncate(x.Method), Path: truncate(x.Path), Node: truncate(x.Node), Settles: x.Settles, Repeat: x.Repeat}
+}
+
+func truncate(s string) string {
+	if len(s) <= maxText {
+		return s
+	}
+	return strings.ToValidUTF8(s[:maxText], "") // drops half a character at the end
 }

@@ -3,10 +3,8 @@
 package store
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -304,74 +302,4 @@ func (s *generations) victim() (least *generation) {
 		return nil
 	}
 	return least
-}
-
-// moveKeys moves some keys of the victim to the current generation, in b. The next batch continues
-// where this one stopped. It skips the keys in writes, which this batch moves or deletes anyway.
-func (w *pebbleBatch) moveKeys(b *pebble.Batch, writes map[string][]byte, c *changes) (err error) {
-	g := c.victim
-	if g == nil {
-		return nil
-	}
-	from, to := g.bounds()
-	if g.moveFrom != nil {
-		from = g.moveFrom
-	}
-	it, err := w.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: to})
-	if err != nil {
-		return err
-	}
-	defer it.Close()
-	// c.moved and b already contain what the batch writes.
-	most, size := 2*len(c.moved)+len(c.added)+extraKeys, 2*b.Len()+extraBytes
-	for ok := it.First(); ok; ok = it.Next() {
-		if len(c.moved) >= most || b.Len() >= size {
-			g.moveFrom = bytes.Clone(it.Key())
-			return nil
-		}
-		key := string(it.Key()[prefixSize:])
-		if _, written := writes[key]; written {
-			continue
-		}
-		value, err := it.ValueAndErr()
-		if err != nil {
-			return err
-		}
-		if err := w.moveKey(b, key, removal{w.generations.hash([]byte(key)), location{g, len(key) + len(value)}}, value, c); err != nil {
-			return err
-		}
-	}
-	if err := it.Error(); err != nil {
-		return err
-	}
-	if left := g.keys - c.removedFrom(g); left != 0 {
-		return Corrupt(generationPrefix(tableGeneration, g.number), fmt.Sprintf("its generation has %d keys less than there were", left))
-	}
-	return nil
-}
-
-// removedFrom returns how many keys leave g.
-func (c *changes) removedFrom(g *generation) (n int) {
-	for _, k := range c.removed {
-		if k.generation == g {
-			n++
-		}
-	}
-	return n
-}
-
-// moveKey moves a key to the current generation, in b, and gives it this value.
-func (w *pebbleBatch) moveKey(b *pebble.Batch, key string, k removal, value []byte, c *changes) error {
-	c.moved = append(c.moved, k.hash)
-	c.writtenBytes += len(key) + len(value)
-	if err := w.removeKey(b, key, k, c); err != nil {
-		return err
-	}
-	return writeTo(b, w.generations.current(), key, value)
-}
-
-// removeKey deletes a key from its generation, in b.
-func (w *pebbleBatch) removeKey(b *pebble.Batch, key string, k removal, c *changes) error {
-	c.removed = append(c.removed, k)
-	return writeTo(b, k.generation, key, nil)
 }

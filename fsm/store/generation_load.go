@@ -36,20 +36,6 @@ var errStopped = errors.New("the store is closed")
 // maxLoading is how many generations are read at the same time.
 const maxLoading = 8
 
-// forEach calls do for each generation, for up to most of them at the same time.
-func forEach(all []*generation, most int, do func(i int, g *generation)) {
-	var running sync.WaitGroup
-	free := make(chan struct{}, most)
-	for i, g := range all {
-		free <- struct{}{}
-		running.Go(func() {
-			do(i, g)
-			<-free
-		})
-	}
-	running.Wait()
-}
-
 // startLoading starts to load the store. A read-only store is not loaded until somebody waits for
 // it, as Walk does not need the index.
 func (p *Pebble) startLoading(readOnly bool, failed func(error)) {
@@ -220,4 +206,18 @@ func (p *Pebble) loadGeneration(g *generation, index *hashFiller) error {
 		g.size += len(key) + value.Len()
 	}
 	return it.Error()
+}
+
+// forEach calls do for each generation, for up to most of them at the same time.
+func forEach(all []*generation, most int, do func(i int, g *generation)) {
+	var running sync.WaitGroup
+	free := make(chan struct{}, most)
+	for i, g := range all {
+		free <- struct{}{}
+		running.Go(func() {
+			do(i, g)
+			<-free
+		})
+	}
+	running.Wait()
 }

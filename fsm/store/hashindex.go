@@ -5,18 +5,6 @@ import (
 	"sync"
 )
 
-const (
-	// hashShards is the number of tables in an index. Each grows by itself, so no write waits long.
-	hashShards    = 1 << hashShardBits
-	hashShardBits = 12
-	// minSlots is the size of the smallest table that is not empty.
-	minSlots = 8
-	// A slot has 5 bytes: a "mark", which is 28 bits of the hash, and a tag of 12 bits.
-	slotSize = 5
-	markBits = 28
-	maxTags  = 1 << (8*slotSize - markBits)
-)
-
 // hashIndex maps hashes of keys to tags. A tag says where the key is stored: it is the low 12
 // bits of its generation's number (generation.go). The index takes 7 to 13 bytes for each key,
 // without a pointer that the garbage collector would follow. The zero value is empty.
@@ -28,6 +16,18 @@ type hashIndex struct {
 	shards  [hashShards]hashShard
 	filling [fillParts]sync.Mutex // one for each part: see hashFiller
 }
+
+const (
+	// hashShards is the number of tables in an index. Each grows by itself, so no write waits long.
+	hashShards    = 1 << hashShardBits
+	hashShardBits = 12
+	// minSlots is the size of the smallest table that is not empty.
+	minSlots = 8
+	// A slot has 5 bytes: a "mark", which is 28 bits of the hash, and a tag of 12 bits.
+	slotSize = 5
+	markBits = 28
+	maxTags  = 1 << (8*slotSize - markBits)
+)
 
 // hashShard is a hash table with open addressing and linear probing: an entry is in its home slot,
 // or in the first free one after that. The size is a power of two. A free slot has the mark 0.
@@ -61,61 +61,6 @@ func (x *hashIndex) add(h uint64, tag uint16) {
 		t.grow()
 	}
 	t.add(mark, tag)
-}
-
-const (
-	fillPartBits = 8
-	fillParts    = 1 << fillPartBits
-	fillAtOnce   = 4096
-)
-
-// hashFiller adds many hashes to an index. Several fillers may work at the same time, but nothing
-// else may use the index until all are flushed.
-//
-// An index of 100 million keys has 700 MiB, and each add in a random place would wait for the
-// memory. So a filler collects hashes by the part of the index that they belong in, 3 MiB of it, and
-// adds 4,096 to a part at once.
-type hashFiller struct {
-	index *hashIndex
-	parts [fillParts][]uint64 // hashes, with their tags in the bits after the mark, which are not compared
-}
-
-func (f *hashFiller) add(h uint64, tag uint16) {
-	i := h >> (64 - fillPartBits)
-	f.parts[i] = append(f.parts[i], h&^((maxTags-1)<<markBits)|uint64(tag)<<markBits)
-	if len(f.parts[i]) == fillAtOnce {
-		f.flushPart(int(i))
-	}
-}
-
-func (f *hashFiller) flush() {
-	for i := range f.parts {
-		f.flushPart(i)
-	}
-}
-
-func (f *hashFiller) flushPart(i int) {
-	f.index.filling[i].Lock()
-	defer f.index.filling[i].Unlock()
-	f.index.prefetch(f.parts[i])
-	for _, h := range f.parts[i] {
-		f.index.add(h, uint16(h>>markBits%maxTags))
-	}
-	f.parts[i] = f.parts[i][:0]
-}
-
-// prefetch makes the processor load the slots of all these hashes at the same time. Otherwise each
-// add would wait for its own. The sum only keeps the compiler from leaving out the reads.
-//
-//go:noinline
-func (x *hashIndex) prefetch(hashes []uint64) (sum uint16) {
-	for _, h := range hashes {
-		t, mark := x.locate(h)
-		if len(t.slots) > 0 {
-			sum += t.tag(t.home(mark))
-		}
-	}
-	return sum
 }
 
 // remove removes one entry with this hash and tag.
@@ -180,4 +125,59 @@ func (t *hashShard) clear(gap int) {
 	}
 	t.set(gap, 0, 0)
 	t.used--
+}
+
+const (
+	fillPartBits = 8
+	fillParts    = 1 << fillPartBits
+	fillAtOnce   = 4096
+)
+
+// hashFiller adds many hashes to an index. Several fillers may work at the same time, but nothing
+// else may use the index until all are flushed.
+//
+// An index of 100 million keys has 700 MiB, and each add in a random place would wait for the
+// memory. So a filler collects hashes by the part of the index that they belong in, 3 MiB of it, and
+// adds 4,096 to a part at once.
+type hashFiller struct {
+	index *hashIndex
+	parts [fillParts][]uint64 // hashes, with their tags in the bits after the mark, which are not compared
+}
+
+func (f *hashFiller) add(h uint64, tag uint16) {
+	i := h >> (64 - fillPartBits)
+	f.parts[i] = append(f.parts[i], h&^((maxTags-1)<<markBits)|uint64(tag)<<markBits)
+	if len(f.parts[i]) == fillAtOnce {
+		f.flushPart(int(i))
+	}
+}
+
+func (f *hashFiller) flush() {
+	for i := range f.parts {
+		f.flushPart(i)
+	}
+}
+
+func (f *hashFiller) flushPart(i int) {
+	f.index.filling[i].Lock()
+	defer f.index.filling[i].Unlock()
+	f.index.prefetch(f.parts[i])
+	for _, h := range f.parts[i] {
+		f.index.add(h, uint16(h>>markBits%maxTags))
+	}
+	f.parts[i] = f.parts[i][:0]
+}
+
+// prefetch makes the processor load the slots of all these hashes at the same time. Otherwise each
+// add would wait for its own. The sum only keeps the compiler from leaving out the reads.
+//
+//go:noinline
+func (x *hashIndex) prefetch(hashes []uint64) (sum uint16) {
+	for _, h := range hashes {
+		t, mark := x.locate(h)
+		if len(t.slots) > 0 {
+			sum += t.tag(t.home(mark))
+		}
+	}
+	return sum
 }

@@ -12,6 +12,20 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
+// pacing slows down the store's flushes and compactions, which otherwise take a processor for
+// tenths of a second while requests wait. On one processor with 64 clients, the slowest 1 % of new
+// keys take 33 ms without pacing, and 17 ms with it. It costs 5 % of the throughput.
+//
+// It wraps the files. After each 32 KiB that a flush writes, or that a compaction writes or reads,
+// it calls a function that may sleep for some milliseconds (PebbleOptions.Pace). All flushes share
+// one such function, and all compactions another, so more of them at once are not faster. There is
+// no pause if writes would soon have to wait for the work.
+type pacing struct {
+	db    atomic.Pointer[pebble.DB]
+	hurry atomic.Bool // the store is about to be closed, which waits for the work
+	lanes map[vfs.DiskWriteCategory]*lane
+}
+
 // The categories of the files that are written in the background, as Pebble names them
 // (getDiskWriteCategoryForCompaction).
 const (
@@ -31,20 +45,6 @@ const (
 	// urgentEvery is how many bytes of work are done between two checks of whether it is urgent.
 	urgentEvery = 1 << 20
 )
-
-// pacing slows down the store's flushes and compactions, which otherwise take a processor for
-// tenths of a second while requests wait. On one processor with 64 clients, the slowest 1 % of new
-// keys take 33 ms without pacing, and 17 ms with it. It costs 5 % of the throughput.
-//
-// It wraps the files. After each 32 KiB that a flush writes, or that a compaction writes or reads,
-// it calls a function that may sleep for some milliseconds (PebbleOptions.Pace). All flushes share
-// one such function, and all compactions another, so more of them at once are not faster. There is
-// no pause if writes would soon have to wait for the work.
-type pacing struct {
-	db    atomic.Pointer[pebble.DB]
-	hurry atomic.Bool // the store is about to be closed, which waits for the work
-	lanes map[vfs.DiskWriteCategory]*lane
-}
 
 // lane is the work that shares a pause: all flushes, or all compactions.
 type lane struct {

@@ -22,6 +22,34 @@ import (
 	"github.com/onced/onced/fsm/store/rowfile"
 )
 
+// Pebble is a Store on disk, without a write-ahead log. A crash can lose batches that were
+// committed after the last Sync: whole batches, the newest first. Raft's log still has their
+// entries.
+//
+// Most keys are stored in generations: groups of keys that were written at about the same time. An
+// index in memory names the generation of a key. It is built after each start (loading).
+type Pebble struct {
+	db          *pebble.DB
+	generations generations
+	fs          vfs.FS
+	dir         string
+	tables      sstable.WriterOptions // for the table files of importRowFile
+	events      *pebbleEvents
+	pacing      *pacing
+	loading     loading
+	indexing    indexing
+	writing     sync.Mutex // held while a batch is committed; indexing takes it to act between two
+
+	formats  formats
+	readOnly bool
+}
+
+var (
+	_ Store   = (*Pebble)(nil)
+	_ Indexed = (*Pebble)(nil)
+	_ Walker  = (*Pebble)(nil)
+)
+
 // PebbleOptions are the settings of a Pebble. A zero field gets the default that is named there.
 type PebbleOptions struct {
 	// FS holds the files. Default: the disk, with files 0600 and directories 0700.
@@ -59,34 +87,6 @@ type PebbleOptions struct {
 	hash    func(key []byte) uint64
 	formats formats
 }
-
-// Pebble is a Store on disk, without a write-ahead log. A crash can lose batches that were
-// committed after the last Sync: whole batches, the newest first. Raft's log still has their
-// entries.
-//
-// Most keys are stored in generations: groups of keys that were written at about the same time. An
-// index in memory names the generation of a key. It is built after each start (loading).
-type Pebble struct {
-	db          *pebble.DB
-	generations generations
-	fs          vfs.FS
-	dir         string
-	tables      sstable.WriterOptions // for the table files of importRowFile
-	events      *pebbleEvents
-	pacing      *pacing
-	loading     loading
-	indexing    indexing
-	writing     sync.Mutex // held while a batch is committed; indexing takes it to act between two
-
-	formats  formats
-	readOnly bool
-}
-
-var (
-	_ Store   = (*Pebble)(nil)
-	_ Indexed = (*Pebble)(nil)
-	_ Walker  = (*Pebble)(nil)
-)
 
 // OpenPebble opens the store in dir, or creates it.
 func OpenPebble(dir string, o PebbleOptions) (*Pebble, error) {
@@ -145,94 +145,6 @@ func (p *Pebble) open(o PebbleOptions) (err error) {
 	}
 	p.startLoading(o.ReadOnly, p.events.fatal)
 	return nil
-}
-
-// seed returns the secret of the hash of keys: 16 random bytes of this store. A new store
-// writes it before anything else. Clients choose keys: if they knew the seed, they could send many
-// keys with the same hash, and each look-up would go through all of them.
-func (p *Pebble) seed(o PebbleOptions) (seed [2]uint64, err error) {
-	key := []byte{tableSeed}
-	value, err := p.get(key)
-	if value == nil && err == nil {
-		value, err = p.newSeed(o)
-	}
-	if err != nil {
-		return seed, err
-	}
-	if len(value) != 16+8 || binary.BigEndian.Uint64(value[16:]) != xxhash.Sum64(value[:16]) {
-		return seed, Corrupt(key, "the seed of the hash is not as it was written")
-	}
-	return [2]uint64{binary.BigEndian.Uint64(value), binary.BigEndian.Uint64(value[8:])}, nil
-}
-
-func (p *Pebble) newSeed(o PebbleOptions) ([]byte, error) {
-	for other, err := range scanRange(p.db, nil, nil) {
-		return nil, cmp.Or(err, anotherVersion(other.Key)) // a new store is empty
-	}
-	var seed [16]byte
-	if o.Seed != nil {
-		seed = o.Seed()
-	}
-	value := binary.BigEndian.AppendUint64(seed[:], xxhash.Sum64(seed[:]))
-	if o.ReadOnly {
-		return value, nil
-	}
-	return value, p.db.Set([]byte{tableSeed}, value, pebble.NoSync)
-}
-
-// firstError shortens an error that Pebble joined from one for each bad file: it returns the first,
-// and how many more there are.
-func firstError(err error) error {
-	var joined interface{ Unwrap() []error }
-	if !errors.As(err, &joined) || len(joined.Unwrap()) < 2 {
-		return err
-	}
-	all := joined.Unwrap()
-	return fmt.Errorf("%w (and %d more)", all[0], len(all)-1)
-}
-
-func (o PebbleOptions) pebble(events *pebbleEvents) *pebble.Options {
-	o.CacheBytes = cmp.Or(o.CacheBytes, 128<<20)
-	o.MemTableBytes = cmp.Or(o.MemTableBytes, uint64(o.CacheBytes/4))
-	p := &pebble.Options{
-		FS:           o.FS,
-		ReadOnly:     o.ReadOnly,
-		DisableWAL:   true,
-		CacheSize:    o.CacheBytes,
-		MemTableSize: o.MemTableBytes,
-		// For a new store. An existing one keeps its version until SetLevel raises it.
-		FormatMajorVersion: o.formats.at(1),
-		// Waiting memtables and L0 absorb a burst. Writes wait only if compactions are far behind.
-		MemTableStopWritesThreshold: 4,
-		L0CompactionThreshold:       4,
-		L0StopWritesThreshold:       24,
-		LBaseMaxBytes:               256 << 20,
-		CompactionConcurrencyRange:  func() (int, int) { return 1, 2 },
-		Logger:                      events,
-		EventListener:               events.listener(),
-	}
-	p.Experimental.SpanPolicyFunc = splitTables
-	// With this setting compactions open tables with vfs.SequentialReadsOption, and other reads of
-	// tables do not. So pacedFS.Open recognises compactions.
-	p.Local.ReadaheadConfig = objstorageprovider.NewReadaheadConfig()
-	p.Local.ReadaheadConfig.Set(objstorageprovider.FadviseSequential, objstorageprovider.SysReadahead)
-	// Do not compact tables only because they have many tombstones. Pebble does so to speed up
-	// scans over deleted keys, but scans of the due index start after the deleted ones
-	// (Machine.dueFrom). While as many keys expired as came, these compactions took half a second
-	// to two seconds of a processor after each flush.
-	p.Experimental.TombstoneDenseCompactionThreshold = -1
-	for i := range p.Levels {
-		p.TargetFileSizes[i] = 16 << 20 // several for a generation
-		l := &p.Levels[i]
-		// One index block for each table. It is half as large as with Pebble's blocks of 4 KiB, so
-		// the cache can hold all index blocks, and a look-up reads only the block that has the key.
-		l.BlockSize, l.IndexBlockSize = 8<<10, 256<<10
-		l.FilterPolicy, l.FilterType = bloom.FilterPolicy(10), pebble.TableFilter
-		if i == len(p.Levels)-1 {
-			l.FilterPolicy = pebble.NoFilterPolicy // DB.Get does not use it there
-		}
-	}
-	return p
 }
 
 // Get implements Store.
@@ -377,4 +289,92 @@ func (p *Pebble) Close() error {
 		return fmt.Errorf("close store: %w", err)
 	}
 	return nil
+}
+
+// seed returns the secret of the hash of keys: 16 random bytes of this store. A new store
+// writes it before anything else. Clients choose keys: if they knew the seed, they could send many
+// keys with the same hash, and each look-up would go through all of them.
+func (p *Pebble) seed(o PebbleOptions) (seed [2]uint64, err error) {
+	key := []byte{tableSeed}
+	value, err := p.get(key)
+	if value == nil && err == nil {
+		value, err = p.newSeed(o)
+	}
+	if err != nil {
+		return seed, err
+	}
+	if len(value) != 16+8 || binary.BigEndian.Uint64(value[16:]) != xxhash.Sum64(value[:16]) {
+		return seed, Corrupt(key, "the seed of the hash is not as it was written")
+	}
+	return [2]uint64{binary.BigEndian.Uint64(value), binary.BigEndian.Uint64(value[8:])}, nil
+}
+
+func (p *Pebble) newSeed(o PebbleOptions) ([]byte, error) {
+	for other, err := range scanRange(p.db, nil, nil) {
+		return nil, cmp.Or(err, anotherVersion(other.Key)) // a new store is empty
+	}
+	var seed [16]byte
+	if o.Seed != nil {
+		seed = o.Seed()
+	}
+	value := binary.BigEndian.AppendUint64(seed[:], xxhash.Sum64(seed[:]))
+	if o.ReadOnly {
+		return value, nil
+	}
+	return value, p.db.Set([]byte{tableSeed}, value, pebble.NoSync)
+}
+
+// firstError shortens an error that Pebble joined from one for each bad file: it returns the first,
+// and how many more there are.
+func firstError(err error) error {
+	var joined interface{ Unwrap() []error }
+	if !errors.As(err, &joined) || len(joined.Unwrap()) < 2 {
+		return err
+	}
+	all := joined.Unwrap()
+	return fmt.Errorf("%w (and %d more)", all[0], len(all)-1)
+}
+
+func (o PebbleOptions) pebble(events *pebbleEvents) *pebble.Options {
+	o.CacheBytes = cmp.Or(o.CacheBytes, 128<<20)
+	o.MemTableBytes = cmp.Or(o.MemTableBytes, uint64(o.CacheBytes/4))
+	p := &pebble.Options{
+		FS:           o.FS,
+		ReadOnly:     o.ReadOnly,
+		DisableWAL:   true,
+		CacheSize:    o.CacheBytes,
+		MemTableSize: o.MemTableBytes,
+		// For a new store. An existing one keeps its version until SetLevel raises it.
+		FormatMajorVersion: o.formats.at(1),
+		// Waiting memtables and L0 absorb a burst. Writes wait only if compactions are far behind.
+		MemTableStopWritesThreshold: 4,
+		L0CompactionThreshold:       4,
+		L0StopWritesThreshold:       24,
+		LBaseMaxBytes:               256 << 20,
+		CompactionConcurrencyRange:  func() (int, int) { return 1, 2 },
+		Logger:                      events,
+		EventListener:               events.listener(),
+	}
+	p.Experimental.SpanPolicyFunc = splitTables
+	// With this setting compactions open tables with vfs.SequentialReadsOption, and other reads of
+	// tables do not. So pacedFS.Open recognises compactions.
+	p.Local.ReadaheadConfig = objstorageprovider.NewReadaheadConfig()
+	p.Local.ReadaheadConfig.Set(objstorageprovider.FadviseSequential, objstorageprovider.SysReadahead)
+	// Do not compact tables only because they have many tombstones. Pebble does so to speed up
+	// scans over deleted keys, but scans of the due index start after the deleted ones
+	// (Machine.dueFrom). While as many keys expired as came, these compactions took half a second
+	// to two seconds of a processor after each flush.
+	p.Experimental.TombstoneDenseCompactionThreshold = -1
+	for i := range p.Levels {
+		p.TargetFileSizes[i] = 16 << 20 // several for a generation
+		l := &p.Levels[i]
+		// One index block for each table. It is half as large as with Pebble's blocks of 4 KiB, so
+		// the cache can hold all index blocks, and a look-up reads only the block that has the key.
+		l.BlockSize, l.IndexBlockSize = 8<<10, 256<<10
+		l.FilterPolicy, l.FilterType = bloom.FilterPolicy(10), pebble.TableFilter
+		if i == len(p.Levels)-1 {
+			l.FilterPolicy = pebble.NoFilterPolicy // DB.Get does not use it there
+		}
+	}
+	return p
 }

@@ -1,0 +1,47 @@
+package fsm
+
+// doneTTL is how long applyOnce remembers that a command was applied, in ms of cluster time. No
+// copy of it takes effect after that, because its sender has given up by then (Command.NotAfter).
+const doneTTL = 5 * 60 * 1000
+
+// mustRemember reports whether c needs applyOnce: a second copy of it could do harm, and the state
+// does not show that the first was applied.
+func (t *transaction) mustRemember(c *Command) bool {
+	switch c.Kind {
+	case Kind_FORGET:
+		return true
+	case Kind_RESOLVE:
+		return c.Retry
+	case Kind_ADMIT, Kind_DISMISS, Kind_CREATE_TOKEN, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN:
+		return t.meta.FeatureLevel >= CopiesLevel && len(c.RequestId) == requestIDSize
+	}
+	return false
+}
+
+// applyOnce applies c, unless another copy was applied within doneTTL. Then it returns the outcome
+// of that copy. A node sends a copy if it gets no answer.
+//
+// For example, a node sends the command that creates a token, and gets no answer. Another operator
+// revokes the token. The node sends the command again: it is answered OK, and the token stays
+// revoked.
+func (t *transaction) applyOnce(c *Command) (*Outcome, error) {
+	key := appendDoneKey(nil, c.RequestId)
+	before, err := readStored[Done](t.batch, key)
+	switch {
+	case err != nil:
+		return nil, err
+	case before != nil && before.ExpiresAt > t.meta.Time:
+		return before.Outcome, nil
+	}
+	o, err := t.run(c)
+	if err != nil || o.Code != Code_OK {
+		return o, err
+	}
+	if before != nil { // expired, and not removed yet
+		t.clearDue(before.ExpiresAt, key)
+	}
+	d := &Done{Outcome: done(), ExpiresAt: t.meta.Time + doneTTL}
+	t.put(key, d)
+	t.setDue(d.ExpiresAt, key)
+	return d.Outcome, nil
+}
