@@ -23,7 +23,7 @@ import (
 func (s *server) create(x *exchange) error {
 	f := s.readFields(x, true)
 	inBody, data := f.take("idempotencyKey"), f.take("data")
-	f.known = []string{"idempotencyKey, and put what you want to store under data"} // for the error about other fields
+	f.known = []string{"idempotencyKey, and put what you want to store under data"} // ends the error "the body has no field …: use"
 	err := f.end()
 	if err == nil {
 		x.key, err = createKey(x.r.Header, inBody)
@@ -60,9 +60,9 @@ var keyRequired = []byte(`"Idempotency key is required"`)
 // createKey returns the key from the header or the body, or from both if they agree.
 func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 	key, err := rules.ParseKey(h, rules.KeyHeader)
-	missing := errors.Is(err, rules.KeyMissing)
+	noHeader := errors.Is(err, rules.KeyMissing)
 	if inBody == nil || inBody.Kind() == 'n' {
-		if missing {
+		if noHeader {
 			err = rules.KeyMissing.With(`send the header Idempotency-Key, or the field "idempotencyKey"`).WithField("error", keyRequired)
 		}
 		return key, err
@@ -71,14 +71,14 @@ func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 	if mistake != nil {
 		return "", mistake
 	}
-	if mistake, invalid := errors.AsType[*rules.Problem](rules.CheckKey(bodyKey)); invalid {
-		p := rules.KeyInvalid.With("idempotencyKey: " + mistake.Detail)
+	if why, invalid := errors.AsType[*rules.Problem](rules.CheckKey(bodyKey)); invalid {
+		p := rules.KeyInvalid.With("idempotencyKey: " + why.Detail)
 		if bodyKey == "" {
 			p = p.WithField("error", keyRequired)
 		}
 		return "", p
 	}
-	if missing {
+	if noHeader {
 		return bodyKey, nil
 	}
 	if err == nil && key != bodyKey {

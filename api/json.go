@@ -21,7 +21,7 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// This file reads the JSON bodies of requests. Handlers use the type fields.
+// This file reads the JSON bodies of requests, and words the errors about them.
 
 // fields reads the fields of a body one by one. It keeps the first error, which end returns:
 //
@@ -258,7 +258,7 @@ func parseObject(b []byte, name string) (all map[string]jsontext.Value, err erro
 		return nil, rules.BadRequest.With(name + " is not a JSON object: send {…}")
 	}
 	all = map[string]jsontext.Value{}
-	_, err = d.ReadToken()
+	_, err = d.ReadToken() // {
 	for err == nil && d.PeekKind() == '"' {
 		var token jsontext.Token
 		token, err = d.ReadToken()
@@ -271,7 +271,7 @@ func parseObject(b []byte, name string) (all map[string]jsontext.Value, err erro
 		all[field] = b[end-len(value) : end]
 	}
 	if err == nil {
-		_, err = d.ReadToken()
+		_, err = d.ReadToken() // }
 	}
 	if err != nil {
 		return nil, malformed(name, err)

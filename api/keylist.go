@@ -15,7 +15,7 @@ import (
 )
 
 // listKeys serves GET /v1/keys: the keys of one namespace. Operators can also list the blocked keys
-// of all namespaces (state=blocked), or find one key in all of them (key).
+// of all namespaces (listBlocked), or find one key in all of them (findKey).
 func (s *server) listKeys(x *exchange) error {
 	limit, err := x.limit()
 	if err != nil {
@@ -56,7 +56,7 @@ func (s *server) sendKeys(x *exchange, keys []fsm.Held, more, all bool) error {
 	views, last := make([]Record, len(keys)), ""
 	for i, k := range keys {
 		var err error
-		if views[i], err = s.viewOf(k); err != nil {
+		if views[i], err = s.viewWithLater(k); err != nil {
 			return err
 		}
 		last = k.Key.Key
@@ -108,7 +108,7 @@ func (x *exchange) allNamespaces() (bool, error) {
 var operationOrHash = regexp.MustCompile(`^[0-9a-f]{8}([0-9a-f]{24})?$`)
 
 // findKey serves GET /v1/keys?all_namespaces=true&key=…: the records of one key in all namespaces.
-// key may also be an operation (fsm.Key.Operation), or the hash that logs show (fsm.Key.Hash).
+// key may also be a hash of the key: its operation id (32 hex digits), or the 8 that logs show.
 func (s *server) findKey(x *exchange, key string, limit int) error {
 	after, err := parseCursor(x.query.Get("after"))
 	if err != nil {

@@ -63,7 +63,7 @@ func (s *server) claim(x *exchange) error {
 // outcomeUnknown returns the error for a claim of a key whose outcome is unknown. It may have:
 //
 //	lapsed_at   when the holder's lease expired. It may still run, and record its response
-//	fence       if the caller is that holder. It never got its grant, so it can release the key
+//	fence       if the caller is that holder, and missed its grant. With this it can release the key
 func outcomeUnknown(c *fsm.Command, r *fsm.Record) error {
 	p := rules.OutcomeUnknown
 	if !r.Failed {
@@ -81,9 +81,8 @@ const defaultSameWithin = 10 * time.Minute
 // same reads the fields that protect a customer from buying twice. Without them it returns nil.
 //
 // The field "same" identifies the purchase. A claim is a duplicate if an earlier one in its
-// namespace has the same purchase under another key. The earlier one counts until it has a response,
-// and then for same_within, unless that is a 4xx. A duplicate is granted with a warning, or refused
-// (same_then). If "same" is "", the purchase is not known, and nothing is compared.
+// namespace has the same purchase under another key. fsm/same.go has the rules, and an example. If
+// "same" is "", the purchase is not known, and nothing is compared.
 func (f *fields) same(ttl time.Duration) *fsm.Same {
 	sent := len(f.sent)
 	_, named := f.sent["same"]
@@ -195,8 +194,8 @@ func fenced(kind fsm.Kind, answer func(*exchange, *fsm.Record) error) handler {
 // cancel serves POST /v1/keys/{key}/cancel. Until the ttl ends, the request of the key cannot run.
 // If it may have begun, the key cannot be cancelled.
 //
-// After a restore, a key without a record may have run, so the call fails and names a fence. The
-// caller may cancel again with that fence, if the request has not run and cannot run any more.
+// After a restore from a backup, a key without a record may have run. So the call fails, and names a
+// fence. Once the caller has made sure that the request never runs, it cancels again with that fence.
 func (s *server) cancel(x *exchange) error {
 	f := s.readFields(x, false)
 	c := &fsm.Command{
@@ -273,7 +272,7 @@ func (s *server) showKeyLocally(x *exchange) error {
 
 // showRecord sends a record with the later requests for the same purchase.
 func (s *server) showRecord(x *exchange, record *fsm.Record) error {
-	view, err := s.viewOf(fsm.Held{Key: fsm.Key{Namespace: x.namespace, Key: x.key}, Record: record})
+	view, err := s.viewWithLater(fsm.Held{Key: fsm.Key{Namespace: x.namespace, Key: x.key}, Record: record})
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,9 @@ import (
 	"github.com/onced/onced/wire"
 )
 
+// This file has the calls by which an operator changes a key. Each may name a fence, the number of
+// the claim that it is meant for. If the key was claimed again since, the call changes nothing.
+
 // resolve serves POST /v1/keys/{key}/resolve. It settles an unknown outcome: an operator sends the
 // response, or lets the next claim run.
 func (s *server) resolve(x *exchange) error {
@@ -85,8 +88,7 @@ func (s *server) forgetKey(x *exchange) error {
 	return x.finish(err)
 }
 
-// fillFence sets the fence of c to that of the current record, unless the client has sent one. If
-// another attempt claims the key before c is applied, c changes nothing.
+// fillFence sets the fence of c to that of the current record, unless the client has sent one.
 func (s *server) fillFence(x *exchange, c *fsm.Command) error {
 	if c.Fence != 0 {
 		return nil

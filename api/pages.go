@@ -10,6 +10,8 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
+// This file has the routes that need no token: the web page, the OpenAPI document, and the probes.
+
 //go:embed openapi.yaml
 var openAPI []byte
 

@@ -17,7 +17,8 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// This file converts JSON: a response that a client sends, and the records that the API shows.
+// This file has the JSON of a key's record as the API shows it (viewOfRecord), and of the response
+// that a client sends to be recorded (parseResponse).
 
 // Record is what the API shows about a key.
 type Record struct {
@@ -45,7 +46,7 @@ type Record struct {
 	Response       *responseView `json:"response,omitempty"`
 }
 
-// sameView is what the API shows about another request for the same purchase.
+// sameView shows another key under which the same purchase was sent (fsm/same.go).
 type sameView struct {
 	Key       string `json:"key"`
 	Operation string `json:"operation"`
@@ -110,8 +111,8 @@ func viewOfRecord(k fsm.Key, r *fsm.Record) (Record, error) {
 	return v, nil
 }
 
-// viewOf returns what the API shows about a stored key, with the later requests for the same purchase.
-func (s *server) viewOf(k fsm.Held) (Record, error) {
+// viewWithLater is viewOfRecord with the later requests for the same purchase.
+func (s *server) viewWithLater(k fsm.Held) (Record, error) {
 	view, err := viewOfRecord(k.Key, k.Record)
 	if err != nil {
 		return view, err

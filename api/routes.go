@@ -12,7 +12,7 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// handler answers a request. If it returns an error, server.refuse sends that to the client.
+// handler answers a request, which the exchange holds. If it returns an error, the client gets that.
 type handler = func(*server, *exchange) error
 
 // method is one method of a route. Methods for Anyone, such as GET /livez, need no token. They are
@@ -33,8 +33,9 @@ type route struct {
 // ServeHTTP is never called. It lets mux return a route as the handler of a path.
 func (*route) ServeHTTP(http.ResponseWriter, *http.Request) {}
 
-// routes returns all routes. Those with a variable are tried in this order, so the busiest come
-// first. The methods of a path stand together. HEAD is served wherever GET is.
+// routes lists every call of the API: its method and path, the role that may make it, its handler,
+// and its query parameters. Routes with a variable are tried in this order, so the busiest come first.
+// The methods of a path stand together. HEAD is served wherever GET is.
 func routes() (all []*route) {
 	add := func(name, path string, access fsm.Role, handle handler, query ...string) {
 		if len(all) == 0 || all[len(all)-1].path != path {

@@ -11,6 +11,8 @@ import (
 	"github.com/onced/onced/wire"
 )
 
+// This file identifies callers by their tokens, and serves /v1/tokens, where operators manage these.
+
 // DefaultNamespace is the namespace of callers without a credential.
 const DefaultNamespace = "default"
 

@@ -7,8 +7,9 @@ import (
 )
 
 // A key is blocked if the outcome of its work is unknown, and the work must not be repeated. From
-// feature level 2 on (SpellingLevel, see level.go), such keys are also in a table of their own. So
-// they can be listed without a search of all records.
+// feature level 2 on (SpellingLevel, see level.go), such keys are also in a table of their own, so
+// that Machine.Blocked need not search all records. Keys that were blocked before that upgrade are
+// added a thousand records at a time, by each EXPIRE command (listOlderBlocked).
 
 // Held is a key with its record.
 type Held struct {
@@ -39,13 +40,13 @@ func (t *transaction) setBlocked(s slot, blocked bool) error {
 
 // listBlocked adds the key of a record to the table of blocked keys, or removes it. It does nothing
 // if that was done before.
-func (t *transaction) listBlocked(record []byte, blocked bool) error {
-	t.keyBuffer = appendBlockedKey(t.keyBuffer[:0], record)
+func (t *transaction) listBlocked(recordKey []byte, blocked bool) error {
+	t.keyBuffer = appendBlockedKey(t.keyBuffer[:0], recordKey)
 	listed, err := t.batch.Get(t.keyBuffer)
 	switch {
 	case err != nil:
 		return err
-	case blocked == (listed != nil): // listOlderBlocked may not have reached the key yet
+	case blocked == (listed != nil): // nothing to do, as when listOlderBlocked has not reached the key yet
 		return nil
 	case blocked:
 		t.meta.Blocked++
@@ -67,18 +68,18 @@ const maxOverdue = 1000
 // keys may be missing.
 func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 	now, from := m.meta.Load().Time, append(appendName(nil, tableRecord, after.Namespace, after.Key), 0)
-	add := func(record []byte) error {
-		rec, err := readStored[Record](m.store, record)
+	addIfBlocked := func(recordKey []byte) error {
+		rec, err := readStored[Record](m.store, recordKey)
 		if rec.asOf(now).blocked() {
-			namespace, key, _ := splitName(record)
+			namespace, key, _ := splitName(recordKey)
 			held = append(held, Held{Key{namespace, key}, rec})
 		}
 		return err
 	}
-	overdue := 0 // keys whose lease has just expired are not in the table yet
+	overdue := 0 // first the keys whose lease has just expired: they are not in the table yet
 	for p, err := range m.store.Scan(*m.dueFrom.Load(), dueUntil(now)) {
-		if _, record, _ := splitDueKey(p.Key); err == nil && bytes.Compare(record, from) >= 0 && record[0] == tableRecord {
-			err = add(record)
+		if _, recordKey, _ := splitDueKey(p.Key); err == nil && bytes.Compare(recordKey, from) >= 0 && recordKey[0] == tableRecord {
+			err = addIfBlocked(recordKey)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("list blocked keys: %w", err)
@@ -87,10 +88,10 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 			break
 		}
 	}
-	most := len(held) + limit
+	most := len(held) + limit // then up to limit keys from the table
 	for p, err := range m.store.Scan(appendBlockedKey(nil, from), []byte{tableBlocked + 1}) {
 		if err == nil {
-			err = add(append([]byte{tableRecord}, p.Key[1:]...))
+			err = addIfBlocked(append([]byte{tableRecord}, p.Key[1:]...))
 		}
 		if err != nil {
 			return nil, fmt.Errorf("list blocked keys: %w", err)

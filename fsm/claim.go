@@ -5,10 +5,13 @@ import (
 	"cmp"
 )
 
-// claim decides who may run under a key. Clients rely on the order of the cases: for example, a key
-// that is reused for another request gives KEY_REUSED, also while the first request is in flight.
+// claim decides who may run under a key. s has the key's record, or none. Clients rely on the order
+// of the cases: for example, a key that is reused for another request gives KEY_REUSED, also while
+// the first request is in flight.
 //
 // A node that gets no answer sends its command again, with the same request id. That is a "copy".
+// A grant can still be refused: the request may have run under another access token (subject.go),
+// or may repeat a purchase (same.go).
 func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	rec, now := s.rec, t.meta.Time
 	isCopy := rec != nil && bytes.Equal(rec.RequestId, c.RequestId)
@@ -43,8 +46,8 @@ func (t *transaction) takeOver(s slot, c *Command) (*Outcome, error) {
 	return &Outcome{Code: Code_GRANTED, Record: s.rec}, t.save(s)
 }
 
-// ReusedBy reports whether c uses the key of x for another request. It returns false for a
-// cancelled key, which is cancelled for every request.
+// ReusedBy reports whether c uses the key of x for another request: one with another fingerprint, or
+// through another API (Surface). It returns false for a cancelled key, which is so for every request.
 func (x *Record) ReusedBy(c *Command) bool {
 	same := bytes.Equal(x.Fingerprint, c.Fingerprint) || len(x.FormerFingerprint) > 0 && bytes.Equal(x.FormerFingerprint, c.Fingerprint)
 	return x.Withheld != Withheld_AS_CANCELLED && (x.Surface != c.Surface || !same)
@@ -125,8 +128,8 @@ func (t *transaction) nextFence() uint64 {
 	return t.meta.Fence
 }
 
-// withRequestRecord applies c, a claim or a cancellation, to the record of its request. It looks
-// in the former namespace first: the one that the request had before the upgrade to SpellingLevel.
+// withRequestRecord applies c, a claim or a cancellation, to the record of its request. It looks in
+// the former namespace first: the one that the request had below SpellingLevel (level.go).
 //
 // Below that level, the credentials "Bearer t" and "bearer  t" gave two namespaces. From it on they
 // give one. A gateway that has not yet learned of the level would still use the old namespace, and

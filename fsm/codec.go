@@ -9,9 +9,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// This file encodes and decodes the entries of the raft log, and the keys and values of the store.
-// Entries and values begin with a version and a digest. A node stops if one is corrupt, or if the
-// log has something that it does not know.
+// This file encodes and decodes the entries of the raft log. A node stops if an entry is corrupt, or
+// has something that it does not know.
 
 // ErrUndecodable marks a log entry that this binary does not understand. The node must stop: if it
 // skipped the entry, its state would differ from that of its peers, and nobody would notice.
@@ -157,8 +156,8 @@ func (c *Command) onlyKnown() bool {
 	for _, u := range c.Uniques {
 		known = known && len(u.unknownFields) == 0
 	}
-	for _, m := range c.Nodes {
-		known = known && len(m.unknownFields) == 0
+	for _, node := range c.Nodes {
+		known = known && len(node.unknownFields) == 0
 	}
 	if c.Origin != nil {
 		known = known && len(c.Origin.unknownFields) == 0

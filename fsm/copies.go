@@ -1,7 +1,11 @@
 package fsm
 
-// doneTTL is how long applyOnce remembers that a command was applied, in ms of cluster time. No
-// copy of it takes effect after that, because its sender has given up by then (Command.NotAfter).
+// A node that gets no answer sends its command again, with the same request id. That is a "copy".
+// Most commands see from the state that they were applied before. The others are remembered by
+// their request id (tableDone).
+
+// doneTTL is how long a command is remembered, in ms of cluster time. No copy of it takes effect
+// after that, because its sender has given up by then (Command.NotAfter).
 const doneTTL = 5 * 60 * 1000
 
 // mustRemember reports whether c needs applyOnce: a second copy of it could do harm, and the state
@@ -19,7 +23,7 @@ func (t *transaction) mustRemember(c *Command) bool {
 }
 
 // applyOnce applies c, unless another copy was applied within doneTTL. Then it returns the outcome
-// of that copy. A node sends a copy if it gets no answer.
+// of that copy.
 //
 // For example, a node sends the command that creates a token, and gets no answer. Another operator
 // revokes the token. The node sends the command again: it is answered OK, and the token stays

@@ -7,8 +7,11 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
-// The due index (tableDue) lists leases, records and remembered commands by the time at which they
-// expire. An entry is "due" once that time has come.
+// The due index (tableDue) lists leases, records and remembered commands (copies.go) by the time at
+// which they expire. An entry is "due" once that time has come. The leader asks Machine.Due whether
+// one is, and then puts an EXPIRE command into the log, which every node applies with expire.
+//
+// Scanning over deleted entries is slow. So scans start at dueFrom, before which all are deleted.
 
 // expire handles up to c.Limit due entries, the earliest first: claims become unknown, and all else
 // is removed. It may run late, because claims and reads check the expiry time themselves. After an
@@ -26,9 +29,8 @@ func (t *transaction) expire(c *Command) (*Outcome, error) {
 	return &Outcome{Code: Code_OK, Count: uint32(len(due))}, t.listOlderBlocked()
 }
 
-// dueKeys returns the first keys of the due index that are due now, up to limit. It advances dueFrom
-// past them, so that the next search need not scan deleted entries, which is slow. If no more keys
-// are due, dueFrom becomes the start of the current millisecond: more may become due in it.
+// dueKeys returns up to limit keys that are due now, and advances dueFrom past them. If that is all
+// of them, dueFrom becomes the start of the current millisecond: more may become due in it.
 func (t *transaction) dueKeys(limit int) (keys [][]byte, err error) {
 	next := appendDueKey(nil, t.meta.Time, nil)
 	for p, err := range t.batch.Scan(*t.dueFrom, dueUntil(t.meta.Time)) {
@@ -57,7 +59,7 @@ func (t *transaction) sweep(key []byte) error {
 	switch target[0] {
 	case tableRecord:
 		return t.sweepRecord(at, target)
-	case tableDone: // the remembered outcome of a command, for copies with the same request id
+	case tableDone:
 		d, err := readStored[Done](t.batch, target)
 		if err != nil {
 			return err
@@ -88,9 +90,7 @@ func (t *transaction) sweepRecord(at int64, target []byte) error {
 }
 
 // Due reports whether an EXPIRE command would have anything to do at the time now. since is when
-// the first entry became due, in milliseconds of cluster time.
-//
-// Due also advances dueFrom, where searches start, past the entries that were deleted.
+// the first entry became due, in milliseconds of cluster time. Due also advances dueFrom.
 func (m *Machine) Due(now int64) (since int64, due bool, err error) {
 	// Load Meta.Time before reading the store. Entries that are added during the search are due no
 	// earlier than Meta.Time. So dueFrom may advance up to that time without skipping one.

@@ -12,6 +12,10 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
+// This file serves `onced key find`, which looks for a key whose namespace is not known. The store
+// indexes each record under two search terms (termsOf). Find asks it for the records that may have
+// a term, and then checks each of them (Sought.matches).
+
 // Sought says which records Find returns: those that match any of its fields, in any namespace.
 type Sought struct {
 	Keys        []string // whole keys
@@ -66,8 +70,8 @@ func (s Sought) matches(stored []byte) bool {
 // Find returns the records that are sought, as Lookup would return them, ordered by namespace and
 // key, and whether there are more. after is the last key of the page before.
 //
-// Records that the store has not indexed are read one by one. Below CallerLevel there is no index.
-// If ctx ends, Find stops early, without an error.
+// Records that the store has not indexed are read one by one. Below CallerLevel (level.go) there is
+// no index. If ctx ends, Find stops early, without an error.
 func (m *Machine) Find(ctx context.Context, sought Sought, after Key, limit int) (found []Held, more bool, err error) {
 	from, to := []byte{tableRecord}, []byte{tableRecord + 1}
 	if after != (Key{}) {

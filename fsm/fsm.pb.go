@@ -2288,7 +2288,7 @@ func (x *Resource) GetKey() string {
 	return ""
 }
 
-// Done is the remembered outcome of a command (see applyOnce in write.go).
+// Done is the remembered outcome of a command (see applyOnce in copies.go).
 type Done struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcome       *Outcome               `protobuf:"bytes,1,opt,name=outcome,proto3" json:"outcome,omitempty"`

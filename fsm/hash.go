@@ -10,6 +10,8 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
+// This file has the two checks that read the whole state: Hash and Verify.
+
 // Hash returns the SHA-256 of the decoded state. It is equal on all nodes that have applied the
 // same entries, even if they compress or store them in different ways. So operators and tests can
 // check that the nodes agree (GET /v1/cluster/state). Hash leaves out what only raft needs: the
@@ -103,9 +105,9 @@ func (d *digest) stored(decoded any) {
 
 func (d *digest) meta(x *Meta) {
 	d.add(x.Time, x.Fence, x.FeatureLevel, x.ClusterId, len(x.Nodes))
-	for _, m := range x.Nodes {
-		d.add(m.Id, m.RaftAddr, m.Incarnation)
-		if m.Voter {
+	for _, node := range x.Nodes {
+		d.add(node.Id, node.RaftAddr, node.Incarnation)
+		if node.Voter {
 			d.add("voter")
 		}
 	}

@@ -2,8 +2,8 @@ package fsm
 
 import "bytes"
 
-// With the policy RETRY, a key is granted again although an attempt may have done the work. If a
-// later attempt does nothing, the first may still have run. So the key is marked "may have run":
+// With the policy on_lapse: RETRY, a key is granted again although an attempt may have done the work.
+// If a later attempt does nothing, the first may still have run. So the key is marked "may have run":
 //
 //	12:00:00  attempt 1 charges the card, and its process dies
 //	12:00:15  its lease expires. The key is marked
@@ -15,7 +15,7 @@ import "bytes"
 // only with the record: after the ttl, by RESOLVE with retry, or by FORGET.
 
 // MayHaveRun reports whether an attempt before the current one may have done the work. Records from
-// below CallerLevel have no mark, and show it by their number of attempts.
+// below CallerLevel (level.go) have no mark, and show it by their number of attempts.
 func (x *Record) MayHaveRun() bool {
 	return x.GetMarked() || x.GetAttempt() > 1 && x.OnLapse == OnLapse_RETRY
 }

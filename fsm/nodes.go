@@ -8,6 +8,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// The state has a table of the cluster's nodes (Meta.Nodes). BIND fills it, and ADMIT and DISMISS
+// change it. A backup is restored as a new cluster: Reseat empties the table, and the next BIND
+// raises the fence, the number that each granted claim gets (skipFences).
+
 // bind names the cluster and its first nodes. That happens once: a copy of the command changes
 // nothing, and any other is refused.
 func (t *transaction) bind(c *Command) *Outcome {
@@ -87,8 +91,7 @@ func Foresee(meta *Meta, term uint64, data []byte) (*Meta, error) {
 	return next, nil
 }
 
-// Bound reports whether BIND was applied: the entry that names a new cluster and its nodes. No
-// command of a client is accepted before.
+// Bound reports whether BIND was applied. No command of a client is accepted before.
 func (x *Meta) Bound() bool { return len(x.ClusterId) > 0 }
 
 // Node returns the node with that id, or nil.
@@ -101,11 +104,11 @@ func (x *Meta) Node(id string) *Node {
 
 // OtherNodes returns all nodes except the one with that id.
 func (x *Meta) OtherNodes(id string) []*Node {
-	return slices.DeleteFunc(slices.Clone(x.Nodes), func(m *Node) bool { return m.Id == id })
+	return slices.DeleteFunc(slices.Clone(x.Nodes), func(n *Node) bool { return n.Id == id })
 }
 
 func (x *Meta) nodeIndex(id string) int {
-	return slices.IndexFunc(x.Nodes, func(m *Node) bool { return m.Id == id })
+	return slices.IndexFunc(x.Nodes, func(n *Node) bool { return n.Id == id })
 }
 
 // SameNodes compares two tables of nodes. It does not matter who votes.

@@ -5,8 +5,11 @@ import (
 	"fmt"
 )
 
-// read returns the record as of this place in the log. It leaves out the response, because every
-// node has all outcomes of an entry in memory at once.
+// There are two ways to read. The command READ goes through the log. The methods of Machine read this
+// node's own state, which may lag behind the leader.
+
+// read applies READ: it returns the record as of this place in the log. It leaves out the response,
+// because every node has all outcomes of an entry in memory at once.
 //
 // Without a key, the command only marks a place in the log. A node that must give an up-to-date
 // answer commits it first: once it has applied it, its own state has all that was committed before.

@@ -7,6 +7,9 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
+// A Record is what is stored about a key: it is CLAIMED, COMPLETED or UNKNOWN. This file reads and
+// saves records, and has their changes of state.
+
 // slot is the record of one key in a transaction. A command reads a slot, changes its rec, and
 // calls save. save compares was with rec, and updates the counters of Meta and the indexes.
 type slot struct {
@@ -91,8 +94,8 @@ func (t *transaction) count(s State, by int64) {
 	}
 }
 
-// setDue adds an entry to the due index. A search for what is due starts at dueFrom, so the new
-// entry must not be before it.
+// setDue adds an entry to the due index. Searches start at dueFrom, so that moves back if the new
+// entry is before it.
 func (t *transaction) setDue(at int64, target []byte) {
 	t.dueKey = appendDueKey(t.dueKey[:0], at, target)
 	if bytes.Compare(t.dueKey, *t.dueFrom) < 0 {
@@ -106,7 +109,7 @@ func (t *transaction) clearDue(at int64, target []byte) {
 	t.batch.Delete(t.dueKey)
 }
 
-// fillBody adds the body that is stored with the resource of rec, if it has one.
+// fillBody adds the body to a record of POST /create, which stores it with the resource.
 func fillBody(from store.Reader, namespace string, rec *Record) error {
 	if rec == nil || rec.ResourceId == "" {
 		return nil

@@ -7,9 +7,11 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
+// This file says how the state is laid out in a store.Store, an ordered map from bytes to bytes.
+//
 // The first byte of a key in the store names its table. Each comment reads "rest of the key: value".
-// On disk, the tables from 'o' on are kept in generations (store/generation.go). The letters from
-// 'v' on are reserved for package store.
+// So the record of the key k1 in the namespace shop is stored under "rshop\x00k1". On disk, the
+// tables from 'o' on are grouped by age (store/generation.go). Package store reserves those from 'v' on.
 const (
 	tableTokens   = 'a' // Tokens
 	tableBlocked  = 'b' // namespace, key of a blocked record: nothing
@@ -47,7 +49,7 @@ func splitName(key []byte) (namespace, name string, ok bool) {
 	return "", "", false
 }
 
-// appendBlockedKey appends the key that a record has in the table of blocked keys.
+// appendBlockedKey appends the key in tableBlocked for a key in tableRecord.
 func appendBlockedKey(b, record []byte) []byte {
 	return append(append(b, tableBlocked), record[1:]...)
 }
@@ -99,8 +101,8 @@ type message interface {
 	UnmarshalVT([]byte) error
 }
 
-// appendValue appends what is stored for m under key: a sealed value (store.Seal) with m as its
-// payload. A log entry is encoded the same way, with an empty key.
+// appendValue appends what is stored for m under key: a version, a digest (store.Seal), and m
+// itself. A log entry is encoded the same way, with an empty key.
 func appendValue(b, key []byte, m message) []byte {
 	start := len(b)
 	b = append(b, make([]byte, store.HeaderSize+m.SizeVT())...)
@@ -178,7 +180,7 @@ func openStored(p Pair) (any, error) {
 	return m, nil
 }
 
-// The state of a machine is in a store.Store. These are aliases for types of that package.
+// Aliases for types of package store.
 type (
 	Store = store.Store
 	Batch = store.Batch

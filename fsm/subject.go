@@ -8,13 +8,15 @@ import (
 	"strings"
 )
 
-// If the namespace is a hash of an access token, a retry with a renewed token has another
-// namespace, and finds no record. So a claim can name the subject of its token (Command.Subject),
-// which stays the same. Nobody has verified it, and anyone can forge one. So a subject can get a
-// request refused, but never gets it the recorded response of another token.
+// This file keeps a request from running twice when its caller renews an access token.
 //
-// A record "counts" while its request may have had an effect. Such a record has an entry
-// for its subject, key and fingerprint, which names its namespace. Every grant checks the entry:
+// The namespace may be a hash of the token. Then a retry with a renewed token has another namespace,
+// and finds no record. So a claim can name the subject of its token (Command.Subject), which stays
+// the same. Anyone can forge a subject. So it can get a request refused, but never gets it the
+// recorded response of another token.
+//
+// A record "counts" while its request may have had an effect. tableSubject then has an entry that
+// maps its subject, key and fingerprint to its namespace. Every grant checks the entry:
 //
 //	12:00:00  token 1 claims k. The entry of (subject, k, fingerprint) names the namespace of token 1
 //	12:00:02  token 2 claims k: CREDENTIAL_CHANGED, as the record of token 1 is claimed
@@ -25,8 +27,11 @@ import (
 // victim: it would have to guess the body too.
 //
 // A cancellation has no fingerprint, and must know whether the subject and key have any entry. A
-// scan would visit every generation of the store. So the first entry is stored under subject and
-// key alone, and counts the others. Most keys have only that one.
+// scan would be slow. So the first entry is stored without the fingerprint in its key, and counts
+// the others. Most keys have only that one:
+//
+//	subject, k        fingerprint A, namespace of token 1, 1 other
+//	subject, k, B     namespace of token 2
 
 const (
 	// SubjectSize is the length of Subject.Id in bytes.
@@ -58,7 +63,7 @@ func (x *Record) counts() bool {
 }
 
 // subjectOfGrant returns the subject of the record that c is granted. old is the record that it
-// replaces, or nil.
+// replaces, or nil. The fingerprints of its requests are kept in Earlier, as they may have run.
 func subjectOfGrant(c *Command, old *Record) *Subject {
 	if old.GetSubject() == nil {
 		return c.Subject
@@ -118,7 +123,7 @@ func (t *transaction) underOtherToken(s slot, namespace string) (*Outcome, error
 	return &Outcome{Code: Code_CREDENTIAL_CHANGED, Record: &Record{State: rec.State, Released: rec.Released}}, nil
 }
 
-// entries describes the entries that lead to a record. It is zero if there are none.
+// entries describes the entries that a record has in tableSubject. It is zero if there are none.
 type entries struct {
 	subject      []byte
 	fingerprints [][]byte
@@ -187,6 +192,7 @@ func (e entryPlace) namespace() string {
 	return e.other.GetNamespace()
 }
 
+// setEntry stores the entry: as the first one if it is that, or if it is new and that place is free.
 func (t *transaction) setEntry(e entryPlace, namespace string) {
 	if e.isFirst() || e.first.Namespace == "" && e.other == nil {
 		e.first.Namespace, e.first.Fingerprint = namespace, e.fingerprint

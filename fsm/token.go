@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A token has an id, a name, a role, and a secret, of which only the digest is stored. Rotation
-// adds a new secret. The old one stays valid for a while, the overlap, so that callers can switch
-// to the new one without being refused.
+// Callers of the API authenticate with tokens. A token has an id, a name, a role, and a secret, of
+// which only the digest is stored. Rotation adds a new secret. The old one stays valid for a while,
+// the overlap, so that callers can switch to the new one without being refused.
 
 const (
 	// maxTokens is how many tokens there may be. They are stored as one value, so each change
@@ -156,6 +156,7 @@ func (t *transaction) setTokens(all []*Token) *Outcome {
 	return done()
 }
 
+// mistakeInToken is the part of Command.mistake (validate.go) for commands about tokens.
 func (c *Command) mistakeInToken() string {
 	token := c.Token
 	switch {

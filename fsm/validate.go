@@ -143,7 +143,7 @@ func (c *Command) mistakeInCreate() string {
 	return c.Response.mistake()
 }
 
-// mistakeInWrite checks the commands that have a fence.
+// mistakeInWrite checks the commands that change a record after its claim (write.go).
 func (c *Command) mistakeInWrite() string {
 	switch {
 	case c.Fence > maxFence:
@@ -200,13 +200,13 @@ func (c *Command) mistakeInBind() string {
 	return ""
 }
 
-func (m *Node) mistake() string {
+func (n *Node) mistake() string {
 	switch {
-	case m.Id == "" || len(m.Id) > maxNodeID:
+	case n.Id == "" || len(n.Id) > maxNodeID:
 		return "a node's id is not 1 to 64 bytes"
-	case m.RaftAddr == "" || len(m.RaftAddr) > maxName:
+	case n.RaftAddr == "" || len(n.RaftAddr) > maxName:
 		return "a node's address is not 1 to 255 bytes"
-	case len(m.Incarnation) != incarnationSize:
+	case len(n.Incarnation) != incarnationSize:
 		return "a node's incarnation is not 16 bytes"
 	}
 	return ""

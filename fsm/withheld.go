@@ -49,9 +49,10 @@ const restoreDoubt = 24 * 60 * 60 * 1000
 //	12:40  the cluster is restored from the backup. It has no record of k
 //	12:41  CANCEL of k is answered OUTCOME_UNKNOWN, with the cluster's fence
 //
-// The service is then asked for the outcome, with that fence. Suppose it has not run the request,
-// and refuses it from now on. Then a second CANCEL names the fence, and succeeds. The fence must be
-// a recent one of the restored cluster: only those are certainly above that of the lost attempt.
+// A fence is the number of a claim, higher than all before. The service is asked for the outcome,
+// with that fence. Suppose it has not run the request, and refuses it from now on. Then a
+// second CANCEL names the fence, and succeeds. The fence must be a recent one of the restored
+// cluster: only those are certainly above that of the lost attempt.
 func (t *transaction) lostInRestore(c *Command) bool {
 	restoredAt := t.meta.RestoredAt()
 	if t.meta.FeatureLevel < CallerLevel || restoredAt == 0 || t.meta.Time >= restoredAt+max(restoreDoubt, c.Ttl) {

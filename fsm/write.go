@@ -55,9 +55,10 @@ func (t *transaction) complete(s slot, c *Command) (*Outcome, error) {
 	return stale(), nil
 }
 
-// release frees the key. It removes the record, unless the request may have run (mark.go). With
-// c.Unanswered, a node releases a grant that it could not deliver. Then the claim stays if another
-// request of the same attempt is known to have received the grant.
+// release frees the key. It removes the record, unless the request may have run (mark.go).
+//
+// With c.Unanswered, a node releases a grant that it could not deliver. The claim stays if the client
+// got the grant in another way, which Record.Answered or Record.Failed shows.
 func (t *transaction) release(s slot, c *Command) (*Outcome, error) {
 	if s.rec.State == State_COMPLETED || c.Unanswered && (s.rec.Answered || s.rec.Failed) {
 		return stale(), nil
@@ -66,7 +67,7 @@ func (t *transaction) release(s slot, c *Command) (*Outcome, error) {
 	case t.meta.FeatureLevel >= CallerLevel && s.rec.needsMark(c, t.meta.Time):
 		s.rec.becomeReleased(t.meta.Time)
 		return done(), t.save(s)
-	case s.rec.MayHaveRun() && s.rec.listing().purchase != "": // below CallerLevel only a purchase is remembered
+	case s.rec.MayHaveRun() && s.rec.listing().purchase != "": // below CallerLevel the record stays only for its purchase (same.go)
 		_, err := t.fail(s, c)
 		return done(), err
 	}

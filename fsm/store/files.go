@@ -11,7 +11,7 @@ import (
 )
 
 // privateFS lets only the owner use files and directories. Pebble asks for 0666 and 0755, and has
-// no setting for that. Without a write-ahead log it creates files in no other way than these.
+// no setting for that. Without a write-ahead log, it creates them only by the methods below.
 type privateFS struct{ vfs.FS }
 
 func (fs privateFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {

@@ -32,8 +32,8 @@ import (
 //
 //	below 'o'         a key that is in no generation: there are few of them, or they come in order
 //	'v' number …      about the index file of the generation with that number (see indexing)
-//	'w'               the seed of the hash
-//	'x', 'y'          what earlier releases stored about row files (see importRowFiles)
+//	'w'               the secret of the hash (see Pebble.seed)
+//	'x', 'y'          left by releases up to 0.1.0 (see release010.go)
 //	'z' number key    a key of the generation with that number
 const (
 	firstInGeneration = 'o'
@@ -67,7 +67,7 @@ func inGeneration(key []byte) bool { return len(key) > 0 && key[0] >= firstInGen
 // If you need both locks, take moving before mu. mu is never held while a batch is committed.
 type generations struct {
 	mu     sync.RWMutex
-	index  hashIndex     // a key's tag is the low bits of its generation's number
+	index  hashIndex     // from the hash of a key to the tag of its generation
 	all    []*generation // those with keys, ascending; the last is the current one
 	moves  uint64        // grows before and after each commit that moves keys
 	moving sync.RWMutex  // held while a batch that moves keys is committed
@@ -93,6 +93,7 @@ type generation struct {
 	file atomic.Pointer[indexFile] // nil if it has no index file that can be used
 }
 
+// tag stands for g in the index: the low 12 bits of its number.
 func (g *generation) tag() uint16 { return uint16(g.number % maxTags) }
 
 // bounds returns the range of its keys in Pebble.
@@ -160,19 +161,19 @@ type location struct {
 	size int // bytes of key and value
 }
 
-// removal is a key that leaves its generation.
-type removal struct {
+// removedKey is a key that leaves its generation.
+type removedKey struct {
 	hash uint64
 	location
 }
 
 // changes are what a batch does to the generations.
 type changes struct {
-	victim        *generation // the sparse one that is being emptied (see victim), or nil
-	added, moved  []uint64    // hashes of keys that come to the current one: new, or from an older one
-	removed       []removal   // deleted keys, and all that moved
-	writtenBytes  int         // to the current generation
-	replacedBytes int         // of keys and values in it that are overwritten
+	victim        *generation  // the sparse one that is being emptied (see victim), or nil
+	added, moved  []uint64     // hashes of keys that come to the current one: new, or from an older one
+	removed       []removedKey // deleted keys, and all that moved
+	writtenBytes  int          // to the current generation
+	replacedBytes int          // of keys and values in it that are overwritten
 }
 
 // commit calls write, which commits the batch, and applies c to the index. The order matters: see
@@ -290,13 +291,13 @@ const (
 // file system works like that (Rosenblum and Ousterhout, 1991).
 func (s *generations) victim() (least *generation) {
 	older := s.all[:len(s.all)-1]
-	needed, fewest := 0.0, 0.0
+	needed, leastFill := 0.0, 0.0 // in full generations
 	for _, g := range older {
-		full := max(float64(g.keys)/float64(s.maxKeys), float64(g.size)/float64(s.maxBytes))
-		if least == nil || full < fewest {
-			least, fewest = g, full
+		fill := max(float64(g.keys)/float64(s.maxKeys), float64(g.size)/float64(s.maxBytes))
+		if least == nil || fill < leastFill {
+			least, leastFill = g, fill
 		}
-		needed += min(full, 1)
+		needed += min(fill, 1)
 	}
 	if len(older) <= s.spare+int(2*needed) {
 		return nil

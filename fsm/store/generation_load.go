@@ -85,9 +85,9 @@ func (p *Pebble) Loading() (read, all int) {
 	return int(p.loading.read.Load()), int(p.loading.total.Load())
 }
 
-// load imports row files, finds all generations, and adds their keys to the index.
+// load imports what release 0.1.0 has left, finds all generations, and adds their keys to the index.
 func (p *Pebble) load() error {
-	if p.loading.stop.Load() { // a read-only store is closed that nobody has waited for
+	if p.loading.stop.Load() { // as when a read-only store is closed before its first read
 		return errStopped
 	}
 	for other, err := range scanRange(p.db, []byte{firstInGeneration}, []byte{tableIndex}) {
@@ -102,6 +102,7 @@ func (p *Pebble) load() error {
 	all := p.generations.all
 	p.loading.total.Add(int64(len(all)))
 	failed := make([]error, len(all))
+	// Each goroutine borrows a filler, which collects hashes and adds them to the index in bulk.
 	fillers := make(chan *hashFiller, min(runtime.GOMAXPROCS(0), maxLoading))
 	for range cap(fillers) {
 		fillers <- &hashFiller{index: &p.generations.index}
@@ -182,7 +183,7 @@ func (p *Pebble) loadGeneration(g *generation, index *hashFiller) error {
 	if p.loading.stop.Load() {
 		return errStopped
 	}
-	if g.tracked {
+	if g.tracked { // it may have an index file
 		err := p.loadIndexFile(g, index)
 		if err == nil {
 			return nil

@@ -9,9 +9,14 @@ import (
 // bits of its generation's number (generation.go). The index takes 7 to 13 bytes for each key,
 // without a pointer that the garbage collector would follow. The zero value is empty.
 //
-// It compares 40 of the 64 bits of a hash. With 100 million keys, one new key in 11,000 agrees with
-// a stored one in these bits, and costs a read. For two such keys find returns the tags of both. A
-// tag that was added twice is there twice.
+// It uses 40 of the 64 bits of a hash:
+//
+//	12 bits   choose one of 4,096 hash tables, the shards
+//	24 bits   are ignored
+//	28 bits   are the "mark", which a slot of that table stores beside the tag
+//
+// With 100 million keys, one new key in 11,000 agrees with a stored one in these bits, and costs a
+// read. For two such keys find returns the tags of both. A tag that was added twice is there twice.
 type hashIndex struct {
 	shards  [hashShards]hashShard
 	filling [fillParts]sync.Mutex // one for each part: see hashFiller
@@ -23,7 +28,7 @@ const (
 	hashShardBits = 12
 	// minSlots is the size of the smallest table that is not empty.
 	minSlots = 8
-	// A slot has 5 bytes: a "mark", which is 28 bits of the hash, and a tag of 12 bits.
+	// A slot is a little-endian number of 5 bytes: the mark in its low 28 bits, and the tag above.
 	slotSize = 5
 	markBits = 28
 	maxTags  = 1 << (8*slotSize - markBits)
@@ -141,7 +146,7 @@ const (
 // adds 4,096 to a part at once.
 type hashFiller struct {
 	index *hashIndex
-	parts [fillParts][]uint64 // hashes, with their tags in the bits after the mark, which are not compared
+	parts [fillParts][]uint64 // hashes, each with its tag in 12 of the ignored bits
 }
 
 func (f *hashFiller) add(h uint64, tag uint16) {

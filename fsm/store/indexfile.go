@@ -13,8 +13,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// indexFile describes the index file of a full generation (see indexing). The file is written once,
-// and is a sequence of pages. For 131,072 keys with two search terms (Terms) each:
+// indexFile describes the index file of a full generation, a group of keys that were written at about
+// the same time. With the file, a start and a search need not read these keys (see indexing). It is
+// written once, and is a sequence of pages. For 131,072 keys with two search terms (Terms) each:
 //
 //	page 0          1 MiB       the hash of each key: all that a start reads
 //	page 1          some 40 KiB the first key of each run. A run is 256 keys in a row, or fewer if large
@@ -25,7 +26,7 @@ import (
 // The file has no header. This description is stored in Pebble, with the digest of each page. So a
 // page that is damaged, cut short, or of another generation, store or time is never used.
 type indexFile struct {
-	keys, size int // as in generation
+	keys, size int // how many keys it lists, and their bytes with those of their values
 	pages      []page
 }
 
@@ -115,7 +116,7 @@ func (x *indexFile) length() int {
 	return last.offset + last.length
 }
 
-// numbers returns x as it is stored in Pebble.
+// numbers returns x as it is stored in Pebble: version, keys, size, and length and digest of each page.
 func (x *indexFile) numbers() []uint64 {
 	all := []uint64{indexVersion, uint64(x.keys), uint64(x.size)}
 	for _, p := range x.pages {

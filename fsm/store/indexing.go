@@ -16,11 +16,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// indexing writes an index file for each full generation (generation.go), in the background. With
-// that file, a start and a search need not read the keys of the generation.
+// indexing writes index files in the background: one for each full generation, a group of keys that
+// were written at about the same time (generation.go). The file has the hashes of these keys, so a
+// start and a search need not read the keys themselves.
 //
 // A full generation never gets another key, but it loses some. So each batch that removes keys also
-// stores their hashes, in a "removal". For example, table 'v' of Pebble has this for generation 7:
+// stores their hashes, in a "removal". Its key in Pebble has the number of keys before it. For
+// example, generation 7 has these keys, which begin with 'v' (tableIndex):
 //
 //	'v' 7            the description of its file (indexFile), with 131,072 keys
 //	'v' 7 131,072    a removal: 40 hashes, and the bytes of these keys and their values
@@ -188,8 +190,8 @@ func (p *Pebble) addKeys(w *indexWriter, it *pebble.Iterator) error {
 	return it.Error()
 }
 
-// trackRemovals adds to b a removal for each tracked generation that loses keys.
-func trackRemovals(b *pebble.Batch, removed []removal) error {
+// trackRemovals adds to b a removal for each generation that loses keys, and may have a file.
+func trackRemovals(b *pebble.Batch, removed []removedKey) error {
 	numbers := map[*generation][]uint64{} // each removal: the bytes removed, then the hashes
 	for _, k := range removed {
 		if !k.tracked {
@@ -232,7 +234,7 @@ func (p *Pebble) loadIndexFile(g *generation, index *hashFiller) error {
 		numbers, err := unsealNumbers(pair)
 		switch {
 		case err != nil:
-		case len(pair.Key) == prefixSize:
+		case len(pair.Key) == prefixSize: // the description, which comes before the removals
 			file, err = parseIndexFile(numbers)
 		case file == nil:
 			err = fs.ErrNotExist // the process ended while the file was written
@@ -295,7 +297,7 @@ func (p *Pebble) linkIndexFiles(dir string) error {
 	return nil
 }
 
-// sealNumbers returns a sealed value with these numbers, of 8 bytes each.
+// sealNumbers returns a value with a digest (see Seal) and these numbers, of 8 bytes each.
 func sealNumbers(key []byte, numbers []uint64) []byte {
 	value := make([]byte, HeaderSize, HeaderSize+8*len(numbers))
 	for _, n := range numbers {

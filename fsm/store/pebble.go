@@ -33,7 +33,7 @@ type Pebble struct {
 	generations generations
 	fs          vfs.FS
 	dir         string
-	tables      sstable.WriterOptions // for the table files of importRowFile
+	tables      sstable.WriterOptions // for the sstables of importRowFile
 	events      *pebbleEvents
 	pacing      *pacing
 	loading     loading
@@ -65,11 +65,10 @@ type PebbleOptions struct {
 	GenerationKeys, GenerationBytes int
 	// ReadOnly opens an existing store without writing to it.
 	ReadOnly bool
-	// Pace makes background work pause, so that requests get the processor. It is called once each
-	// for flushes, compactions and indexing. That work then calls pause about every half millisecond,
-	// and pause may sleep for some milliseconds. n measures the work, in bytes that a flush writes in
-	// the same time. Flushes and compactions do not pause after Hurry, nor if writes would soon have
-	// to wait for them. nil: nothing sleeps.
+	// Pace returns a function that background work calls about every half millisecond. It may sleep
+	// for some milliseconds, so that requests get the processor. n measures the work, in bytes that a
+	// flush writes in the same time. Flushes, compactions and indexing each get their own function.
+	// The first two do not pause after Hurry, nor if writes would soon wait. nil: nothing sleeps.
 	Pace func() (pause func(n int64))
 	// Seed returns random bytes for a new store (see Pebble.seed). nil: zeros.
 	Seed func() [16]byte
@@ -335,10 +334,11 @@ func firstError(err error) error {
 	return fmt.Errorf("%w (and %d more)", all[0], len(all)-1)
 }
 
+// pebble returns the options for the library.
 func (o PebbleOptions) pebble(events *pebbleEvents) *pebble.Options {
 	o.CacheBytes = cmp.Or(o.CacheBytes, 128<<20)
 	o.MemTableBytes = cmp.Or(o.MemTableBytes, uint64(o.CacheBytes/4))
-	p := &pebble.Options{
+	options := &pebble.Options{
 		FS:           o.FS,
 		ReadOnly:     o.ReadOnly,
 		DisableWAL:   true,
@@ -355,26 +355,25 @@ func (o PebbleOptions) pebble(events *pebbleEvents) *pebble.Options {
 		Logger:                      events,
 		EventListener:               events.listener(),
 	}
-	p.Experimental.SpanPolicyFunc = splitTables
+	options.Experimental.SpanPolicyFunc = splitTables
 	// With this setting compactions open tables with vfs.SequentialReadsOption, and other reads of
 	// tables do not. So pacedFS.Open recognises compactions.
-	p.Local.ReadaheadConfig = objstorageprovider.NewReadaheadConfig()
-	p.Local.ReadaheadConfig.Set(objstorageprovider.FadviseSequential, objstorageprovider.SysReadahead)
+	options.Local.ReadaheadConfig = objstorageprovider.NewReadaheadConfig()
+	options.Local.ReadaheadConfig.Set(objstorageprovider.FadviseSequential, objstorageprovider.SysReadahead)
 	// Do not compact tables only because they have many tombstones. Pebble does so to speed up
-	// scans over deleted keys, but scans of the due index start after the deleted ones
-	// (Machine.dueFrom). While as many keys expired as came, these compactions took half a second
-	// to two seconds of a processor after each flush.
-	p.Experimental.TombstoneDenseCompactionThreshold = -1
-	for i := range p.Levels {
-		p.TargetFileSizes[i] = 16 << 20 // several for a generation
-		l := &p.Levels[i]
+	// scans over deleted keys, but scans for expired keys start after those (fsm.Machine.dueFrom).
+	// While as many keys expired as came, these compactions took 0.5 to 2 s after each flush.
+	options.Experimental.TombstoneDenseCompactionThreshold = -1
+	for i := range options.Levels {
+		options.TargetFileSizes[i] = 16 << 20 // several for a generation
+		l := &options.Levels[i]
 		// One index block for each table. It is half as large as with Pebble's blocks of 4 KiB, so
 		// the cache can hold all index blocks, and a look-up reads only the block that has the key.
 		l.BlockSize, l.IndexBlockSize = 8<<10, 256<<10
 		l.FilterPolicy, l.FilterType = bloom.FilterPolicy(10), pebble.TableFilter
-		if i == len(p.Levels)-1 {
+		if i == len(options.Levels)-1 {
 			l.FilterPolicy = pebble.NoFilterPolicy // DB.Get does not use it there
 		}
 	}
-	return p
+	return options
 }

@@ -15,6 +15,9 @@ import (
 // written at about the same time, and only the current generation grows (see generation.go). So a
 // key of generation 1 that is written to again moves: one Pebble batch deletes it there and sets it
 // in the current one.
+//
+// The functions below fill two things side by side: b, the batch for Pebble, and c, the changes that
+// the index in memory needs when b is committed.
 
 // Batch implements Store. The batch keeps its writes in memory (newOverlay) until it is committed.
 func (p *Pebble) Batch() Batch {
@@ -111,11 +114,11 @@ func (w *pebbleBatch) writeInGeneration(b *pebble.Batch, key string, value []byt
 	h, current := w.generations.hash([]byte(key)), w.generations.current()
 	switch {
 	case value == nil:
-		return w.removeKey(b, key, removal{h, at}, c)
+		return w.removeKey(b, key, removedKey{h, at}, c)
 	case at.generation == nil:
 		c.added = append(c.added, h)
 	case at.generation != current:
-		return w.moveKey(b, key, removal{h, at}, value, c)
+		return w.moveKey(b, key, removedKey{h, at}, value, c)
 	}
 	c.writtenBytes += len(key) + len(value)
 	c.replacedBytes += at.size
@@ -138,10 +141,10 @@ func (w *pebbleBatch) moveKeys(b *pebble.Batch, writes map[string][]byte, c *cha
 		return err
 	}
 	defer it.Close()
-	// c.moved and b already contain what the batch writes.
-	most, size := 2*len(c.moved)+len(c.added)+extraKeys, 2*b.Len()+extraBytes
+	// Move as much again as the batch writes, which is already in c and b, plus the extras.
+	maxMoved, maxLen := 2*len(c.moved)+len(c.added)+extraKeys, 2*b.Len()+extraBytes
 	for ok := it.First(); ok; ok = it.Next() {
-		if len(c.moved) >= most || b.Len() >= size {
+		if len(c.moved) >= maxMoved || b.Len() >= maxLen {
 			g.moveFrom = bytes.Clone(it.Key())
 			return nil
 		}
@@ -153,7 +156,7 @@ func (w *pebbleBatch) moveKeys(b *pebble.Batch, writes map[string][]byte, c *cha
 		if err != nil {
 			return err
 		}
-		if err := w.moveKey(b, key, removal{w.generations.hash([]byte(key)), location{g, len(key) + len(value)}}, value, c); err != nil {
+		if err := w.moveKey(b, key, removedKey{w.generations.hash([]byte(key)), location{g, len(key) + len(value)}}, value, c); err != nil {
 			return err
 		}
 	}
@@ -177,7 +180,7 @@ func (c *changes) removedFrom(g *generation) (n int) {
 }
 
 // moveKey moves a key to the current generation, in b, and gives it this value.
-func (w *pebbleBatch) moveKey(b *pebble.Batch, key string, k removal, value []byte, c *changes) error {
+func (w *pebbleBatch) moveKey(b *pebble.Batch, key string, k removedKey, value []byte, c *changes) error {
 	c.moved = append(c.moved, k.hash)
 	c.writtenBytes += len(key) + len(value)
 	if err := w.removeKey(b, key, k, c); err != nil {
@@ -187,7 +190,7 @@ func (w *pebbleBatch) moveKey(b *pebble.Batch, key string, k removal, value []by
 }
 
 // removeKey deletes a key from its generation, in b.
-func (w *pebbleBatch) removeKey(b *pebble.Batch, key string, k removal, c *changes) error {
+func (w *pebbleBatch) removeKey(b *pebble.Batch, key string, k removedKey, c *changes) error {
 	c.removed = append(c.removed, k)
 	return writeTo(b, k.generation, key, nil)
 }

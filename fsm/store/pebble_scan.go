@@ -35,8 +35,8 @@ func (p *Pebble) Scan(from, to []byte) iter.Seq2[Pair, error] {
 // maxSearching is how many index files are read at the same time. They are seldom in memory.
 const maxSearching = 16
 
-// Search implements Indexed. It reads only the ranges of keys that the index files name for the
-// terms. A generation without such a file, usually only the current one, is read in full.
+// Search implements Indexed. It reads only the spans, or ranges of keys, that the index files name
+// for the terms. A generation without such a file, usually only the current one, is read in full.
 func (p *Pebble) Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		if err := p.loading.wait(); err != nil {
@@ -84,9 +84,8 @@ func (p *Pebble) spansWith(hashes []uint64, g *generation, file *indexFile) []sp
 // Walk yields each key once, from one consistent view, generation after generation. That is faster
 // than Scan, and enough to check whether all that is stored can be read.
 //
-// Walk does not wait until the store is loaded. But earlier releases moved some keys to row files,
-// beside Pebble, and loading imports and deletes these. Walk fails if that happens meanwhile. So
-// call it once the store is loaded, or if it is read-only.
+// Call it once the store is loaded, or if it is read-only: Walk does not wait for that. It also reads
+// the row files of older releases (release010.go), and fails if loading deletes one meanwhile.
 func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		snapshot := p.db.NewSnapshot()
@@ -96,7 +95,7 @@ func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 			return err
 		}
 		for _, err := range scanRange(snapshot, []byte{tableIndex}, []byte{tableIndex + 1}) {
-			if err != nil { // a start needs these too
+			if err != nil { // these keys are not yielded, but a start must be able to read them
 				return err
 			}
 		}
@@ -105,11 +104,11 @@ func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 			parts = append(parts, p.rows(snapshot, m, false))
 		}
 		parts = append(parts, scanRange(snapshot, []byte{tableGeneration}, nil))
-		return yieldAll(func(p Pair) bool {
-			if len(p.Key) > 0 && p.Key[0] == tableGeneration {
-				p.Key = p.Key[min(len(p.Key), prefixSize):]
+		return yieldAll(func(pair Pair) bool {
+			if len(pair.Key) > 0 && pair.Key[0] == tableGeneration {
+				pair.Key = pair.Key[min(len(pair.Key), prefixSize):]
 			}
-			return yield(p)
+			return yield(pair)
 		}, parts...)
 	})
 }
@@ -196,8 +195,8 @@ func scanGenerations(r pebble.Reader, all []*generation, spans [][]span, limits 
 	return sequence(func(yield func(Pair) bool) error {
 		// One cursor for each generation that has more keys, sorted by its next key.
 		var waiting []*cursor
-		enqueue := func(c *cursor, more bool) error {
-			if more || c.nextSpan() {
+		enqueue := func(c *cursor, atKey bool) error {
+			if atKey || c.nextSpan() {
 				at, _ := slices.BinarySearchFunc(waiting, c, func(a, b *cursor) int {
 					return bytes.Compare(a.Key()[prefixSize:], b.Key()[prefixSize:])
 				})

@@ -24,12 +24,12 @@ import (
 // moved old generations out of Pebble, each into a row file. The first start of a newer release
 // moves them back (importRowFiles). Pebble had two kinds of keys about row files:
 //
-//	'x' number reference    a row that has been deleted
-//	'y' number              the mark of the file: its number of rows, the number of keys that had
-//	                        come to the generation, and the file's digest, sealed (see Seal)
+//	'x' number reference    a deleted row: the number of its generation, and its place in the file
+//	'y' number              the "mark" of a file: how many rows it has (4 bytes), how many keys the
+//	                        generation ever got (4), and the file's digest (8), sealed (see Seal)
 const (
 	rowsSuffix   = ".rows"
-	importSuffix = ".back" // of Pebble's table files that are not ingested yet
+	importSuffix = ".back" // of sstables that Pebble has not ingested yet
 )
 
 func (p *Pebble) rowsPath(number uint32) string {
@@ -80,12 +80,12 @@ func (p *Pebble) rows(r pebble.Reader, m rowsMark, byKey bool) iter.Seq2[Pair, e
 			return storeError("read row file", err)
 		}
 		deleted := map[uint32]bool{}
-		for p, err := range scanRange(r, generationPrefix(tableDeletedRow, m.number), generationPrefix(tableDeletedRow, m.number+1)) {
+		for pair, err := range scanRange(r, generationPrefix(tableDeletedRow, m.number), generationPrefix(tableDeletedRow, m.number+1)) {
 			if err != nil {
 				return err
 			}
 			// The zeros keep Uint32 from panicking if the key is damaged and too short.
-			deleted[binary.BigEndian.Uint32(append(slices.Clone(p.Key[prefixSize:]), 0, 0, 0, 0))] = true
+			deleted[binary.BigEndian.Uint32(append(slices.Clone(pair.Key[prefixSize:]), 0, 0, 0, 0))] = true
 		}
 		live = slices.DeleteFunc(live, func(ref uint32) bool { return deleted[ref] })
 		if len(live)+len(deleted) != int(f.Rows) {
@@ -126,8 +126,8 @@ func (p *Pebble) importRowFiles() error {
 	return p.removeStrays()
 }
 
-// importRowFile writes three of Pebble's table files: two delete all keys 'x' and 'y' about the row
-// file, and one has its rows. A single file would overlap the keys of other generations.
+// importRowFile writes three sstables for Pebble: two delete all keys 'x' and 'y' about the row file,
+// and one has its rows. A single sstable would overlap the keys of other generations.
 //
 // Pebble ingests the three in one step, and then the row file is deleted. Before that step the
 // store is as the old release left it, and after it the row file is no longer needed. So the
@@ -179,7 +179,7 @@ func (p *Pebble) copyRows(w *sstable.Writer, m rowsMark) error {
 	return nil
 }
 
-// removeStrays deletes what a killed process has left: row files that are imported, and table files
+// removeStrays deletes what a killed process has left: row files that are imported, and sstables
 // that were not ingested.
 func (p *Pebble) removeStrays() error {
 	names, err := p.fs.List(p.dir)

@@ -150,17 +150,17 @@ func (f *File) setBlocks(starts []byte, n int, end uint32) error {
 func (f *File) References() ([]uint32, error) {
 	refs, named := make([]uint32, 0, f.Rows), make([]bool, f.rowBlocks*blockRows)
 	for block := f.rowBlocks; block < len(f.blocks)-1; block++ {
-		packed, err := f.read(block)
+		steps, err := f.read(block)
 		if err != nil {
 			return nil, err
 		}
-		for ref := int64(0); len(packed) > 0; {
-			step, size := binary.Varint(packed)
+		for ref := int64(0); len(steps) > 0; {
+			step, size := binary.Varint(steps)
 			if ref += step; size <= 0 || ref < 0 || ref >= int64(len(named)) || named[ref] {
 				return nil, f.corrupt("a reference points outside the file, or repeats another")
 			}
 			named[ref] = true
-			refs, packed = append(refs, uint32(ref)), packed[size:]
+			refs, steps = append(refs, uint32(ref)), steps[size:]
 		}
 	}
 	if len(refs) != int(f.Rows) {
