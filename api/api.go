@@ -152,9 +152,7 @@ func (c Config) withDefaults() Config {
 	c.MaxInFlight = cmp.Or(c.MaxInFlight, 4096)
 	c.MaxWaiters = cmp.Or(c.MaxWaiters, 1024)
 	c.Log = cmp.Or(c.Log, slog.Default())
-	if c.Metrics == nil {
-		c.Metrics = prometheus.NewRegistry()
-	}
+	c.Metrics = cmp.Or(c.Metrics, prometheus.NewRegistry())
 	if c.NewID == nil {
 		c.NewID = func() string { return uuid.Must(uuid.NewV7()).String() }
 	}

@@ -21,7 +21,7 @@ import (
 // resource and the response are written by one log entry. So after a crash either all of them are
 // there, or the retry creates the resource.
 func (s *server) create(x *exchange) error {
-	f := s.readFields(x, true)
+	f := s.readFields(x, formType)
 	inBody, data := f.take("idempotencyKey"), f.take("data")
 	f.known = []string{"idempotencyKey, and put what you want to store under data"} // ends the error "the body has no field …: use"
 	err := f.end()

@@ -25,7 +25,7 @@ import (
 
 // fields reads the fields of a body one by one. It keeps the first error, which end returns:
 //
-//	f := s.readFields(x, false)
+//	f := s.readFields(x)
 //	id, voter := f.text("id", ""), f.flag("voter", true)
 //	if err := f.end(); err != nil {
 //		return err // such as: the body has no field "vote": use id, voter
@@ -36,10 +36,10 @@ type fields struct {
 	err   error
 }
 
-// readFields returns the fields of a body, which may be empty. With form, the body may have the
-// media type that curl -d sends.
-func (s *server) readFields(x *exchange, form bool) *fields {
-	if err := checkMediaType(x.r.Header, form); err != nil {
+// readFields returns the fields of a JSON body, which may be empty. Its Content-Type may also be one
+// of otherTypes.
+func (s *server) readFields(x *exchange, otherTypes ...string) *fields {
+	if err := checkMediaType(x.r.Header, otherTypes); err != nil {
 		return &fields{err: err}
 	}
 	body, err := rules.ReadBody(x.ResponseWriter, x.r, s.cfg.MaxBody)
@@ -172,12 +172,11 @@ func (f *fields) duration(name string, from, to, otherwise time.Duration) int64 
 
 const (
 	jsonType = "application/json"
-	formType = "application/x-www-form-urlencoded"
+	formType = "application/x-www-form-urlencoded" // what curl -d sends, even with JSON
 )
 
-// checkMediaType accepts JSON in UTF-8, and a body without a type. If form is true, it also accepts
-// the type that curl -d sends.
-func checkMediaType(h http.Header, form bool) error {
+// checkMediaType accepts JSON or one of otherTypes, in UTF-8, and a body without a type.
+func checkMediaType(h http.Header, otherTypes []string) error {
 	if encoding := h["Content-Encoding"]; len(encoding) > 1 || len(encoding) == 1 && !strings.EqualFold(encoding[0], "identity") {
 		return wire.UnsupportedMediaType.With("send the body without Content-Encoding")
 	}
@@ -189,7 +188,7 @@ func checkMediaType(h http.Header, form bool) error {
 		return wire.UnsupportedMediaType.With("Content-Type is sent more than once: send one")
 	}
 	name, parameters, err := mime.ParseMediaType(lines[0])
-	if err != nil || name != jsonType && (!form || name != formType) {
+	if err != nil || name != jsonType && !slices.Contains(otherTypes, name) {
 		return wire.UnsupportedMediaType
 	}
 	for parameter, value := range parameters {

@@ -35,7 +35,8 @@ func (s *server) listKeys(x *exchange) error {
 	case x.query.Has("key"):
 		return wrong("key", "use it with all_namespaces=true, or leave it out: GET /v1/keys/{key} returns one key")
 	}
-	q := fsm.ListQuery{Prefix: x.query.Get("prefix"), After: x.query.Get("after"), Limit: limit, State: fsm.State(fsm.State_value[strings.ToUpper(state)])}
+	q := fsm.ListQuery{Prefix: x.query.Get("prefix"), After: x.query.Get("after"), Limit: limit}
+	q.State = fsm.State(fsm.State_value[strings.ToUpper(state)]) // ABSENT if there is no such state
 	if state != "" && (q.State == fsm.State_ABSENT || lower(q.State) != state) {
 		return wrongValue("state", state, "use claimed, completed, cancelled, unknown or blocked")
 	}

@@ -20,7 +20,7 @@ import (
 // claim serves POST /v1/keys/{key}/claim. It answers with a grant, with the recorded response, or
 // with an error such as in-progress.
 func (s *server) claim(x *exchange) error {
-	f := s.readFields(x, false)
+	f := s.readFields(x)
 	// These headers say what the claim is for. Operators see it if the outcome is unknown. They are
 	// not in the body, because nodes of release 0.1.0 refuse unknown fields.
 	header := func(name string) string { return strings.ToValidUTF8(x.r.Header.Get(name), "") }
@@ -48,7 +48,7 @@ func (s *server) claim(x *exchange) error {
 		return s.grant(x, o)
 	case fsm.Code_REPLAY, fsm.Code_SAME_REQUEST:
 		wire.Retention(o).Mark(x.Header())
-		view, err := x.viewOf(o.Record)
+		view, err := viewOfRecord(fsm.Key{Namespace: x.namespace, Key: x.key}, o.Record)
 		if err != nil {
 			return err
 		}
@@ -84,7 +84,7 @@ const defaultSameWithin = 10 * time.Minute
 // namespace has the same purchase under another key. fsm/same.go has the rules, and an example. If
 // "same" is "", the purchase is not known, and nothing is compared.
 func (f *fields) same(ttl time.Duration) *fsm.Same {
-	sent := len(f.sent)
+	unread := len(f.sent)
 	_, named := f.sent["same"]
 	purchase := f.text("same", "")
 	same := &fsm.Same{
@@ -93,7 +93,7 @@ func (f *fields) same(ttl time.Duration) *fsm.Same {
 		Allow:  f.text("allow_same", ""), // to buy twice on purpose: the operation that the refusal named
 	}
 	switch {
-	case len(f.sent) == sent: // reading a field removes it, so none of these was sent
+	case len(f.sent) == unread: // reading a field removes it, so none of these was sent
 		return nil
 	case !named:
 		f.fail(wrong("same", "send what identifies the purchase, best a hash, or leave out same_within, same_then and allow_same"))
@@ -159,7 +159,7 @@ func (s *server) write(x *exchange, c *fsm.Command) (*fsm.Record, error) {
 // the fence that it got with the claim. answer sends the changed record.
 func fenced(kind fsm.Kind, answer func(*exchange, *fsm.Record) error) handler {
 	return func(s *server, x *exchange) error {
-		f := s.readFields(x, false)
+		f := s.readFields(x)
 		c := &fsm.Command{Kind: kind, Namespace: x.namespace, Key: x.key, Fence: f.fence()}
 		switch kind {
 		case fsm.Kind_RENEW:
@@ -197,7 +197,7 @@ func fenced(kind fsm.Kind, answer func(*exchange, *fsm.Record) error) handler {
 // After a restore from a backup, a key without a record may have run. So the call fails, and names a
 // fence. Once the caller has made sure that the request never runs, it cancels again with that fence.
 func (s *server) cancel(x *exchange) error {
-	f := s.readFields(x, false)
+	f := s.readFields(x)
 	c := &fsm.Command{
 		Kind: fsm.Kind_CANCEL, Namespace: x.namespace, Key: x.key, Surface: fsm.Surface_SURFACE_KEYS,
 		Ttl: f.duration("ttl", minTTL, maxTTL, s.cfg.TTL), Fence: f.fence(),
@@ -219,6 +219,53 @@ func (s *server) cancel(x *exchange) error {
 	return x.sendRecord(o.Record)
 }
 
+// getKey serves GET /v1/keys/{key}. With ?consistency=local the answer may be out of date.
+func (s *server) getKey(x *exchange) (err error) {
+	var record *fsm.Record
+	switch consistency := x.query.Get("consistency"); consistency {
+	case "", "linearizable":
+		record, err = s.latestRecord(x)
+	case "local":
+		record, err = s.localRecord(x)
+	default:
+		err = wrongValue("consistency", consistency, "use linearizable or local")
+	}
+	if err != nil {
+		return err
+	}
+	view, err := s.viewWithLater(fsm.Held{Key: fsm.Key{Namespace: x.namespace, Key: x.key}, Record: record})
+	if err != nil {
+		return err
+	}
+	return x.sendValue(http.StatusOK, view)
+}
+
+// latestRecord returns the record with all that was committed before the call. It does not expire
+// leases by this node's clock, because a renewal that came in time may still be being committed. One
+// read would then show the key as unknown, and the next as claimed, with the same fence.
+func (s *server) latestRecord(x *exchange) (*fsm.Record, error) {
+	if err := s.cluster.Barrier(x.context()); err != nil {
+		return nil, fmt.Errorf("catch up: %w", err)
+	}
+	return s.readRecord(x)
+}
+
+// localRecord returns the record in this node's own state. The last log entry may be old, so it uses
+// this node's clock to expire the record and its lease.
+func (s *server) localRecord(x *exchange) (*fsm.Record, error) {
+	record, err := s.readRecord(x)
+	if err != nil {
+		return nil, err
+	}
+	switch now := s.cluster.Now(); {
+	case record.ExpiresAt != 0 && record.ExpiresAt <= now:
+		return nil, wire.KeyUnknown
+	case record.State == fsm.State_CLAIMED && record.LeaseExpiresAt <= now:
+		record.State, record.ExpiresAt = fsm.State_UNKNOWN, record.LeaseExpiresAt+record.Ttl
+	}
+	return record, nil
+}
+
 // readRecord returns the record as of the last log entry that this node has applied.
 func (s *server) readRecord(x *exchange) (*fsm.Record, error) {
 	record, err := s.cluster.Lookup(x.namespace, x.key)
@@ -229,52 +276,4 @@ func (s *server) readRecord(x *exchange) (*fsm.Record, error) {
 		return nil, wire.KeyUnknown
 	}
 	return record, nil
-}
-
-// getKey serves GET /v1/keys/{key}. With ?consistency=local the answer may be out of date.
-func (s *server) getKey(x *exchange) error {
-	switch consistency := x.query.Get("consistency"); consistency {
-	case "", "linearizable":
-		return linearizable((*server).showKey)(s, x)
-	case "local":
-		return s.showKeyLocally(x)
-	default:
-		return wrongValue("consistency", consistency, "use linearizable or local")
-	}
-}
-
-// showKey sends the record as of the last applied entry. It does not expire leases by this node's
-// clock, because a renewal that came in time may still be being committed. One read would then show
-// the key as unknown, and the next as claimed, with the same fence.
-func (s *server) showKey(x *exchange) error {
-	record, err := s.readRecord(x)
-	if err != nil {
-		return err
-	}
-	return s.showRecord(x, record)
-}
-
-// showKeyLocally sends the record in this node's own state. The last log entry may be old, so it
-// uses this node's clock to expire the record and its lease.
-func (s *server) showKeyLocally(x *exchange) error {
-	record, err := s.readRecord(x)
-	if err != nil {
-		return err
-	}
-	switch now := s.cluster.Now(); {
-	case record.ExpiresAt != 0 && record.ExpiresAt <= now:
-		return wire.KeyUnknown
-	case record.State == fsm.State_CLAIMED && record.LeaseExpiresAt <= now:
-		record.State, record.ExpiresAt = fsm.State_UNKNOWN, record.LeaseExpiresAt+record.Ttl
-	}
-	return s.showRecord(x, record)
-}
-
-// showRecord sends a record with the later requests for the same purchase.
-func (s *server) showRecord(x *exchange, record *fsm.Record) error {
-	view, err := s.viewWithLater(fsm.Held{Key: fsm.Key{Namespace: x.namespace, Key: x.key}, Record: record})
-	if err != nil {
-		return err
-	}
-	return x.sendValue(http.StatusOK, view)
 }

@@ -15,7 +15,7 @@ import (
 // resolve serves POST /v1/keys/{key}/resolve. It settles an unknown outcome: an operator sends the
 // response, or lets the next claim run.
 func (s *server) resolve(x *exchange) error {
-	f := s.readFields(x, false)
+	f := s.readFields(x)
 	c := &fsm.Command{
 		Kind: fsm.Kind_RESOLVE, Namespace: x.namespace, Key: x.key,
 		Fence: f.fence(), Response: s.response(f), Retry: f.flag("retry", false),
@@ -46,7 +46,7 @@ func (s *server) resolve(x *exchange) error {
 // erase serves POST /v1/keys/{key}/erase. It removes the headers and the body of the response. The
 // key stays, so a retry gets 410, and does not run.
 func (s *server) erase(x *exchange) error {
-	f := s.readFields(x, false)
+	f := s.readFields(x)
 	c := &fsm.Command{Kind: fsm.Kind_ERASE, Namespace: x.namespace, Key: x.key, Fence: f.fence()}
 	if err := f.end(); err != nil {
 		return err
@@ -93,10 +93,7 @@ func (s *server) fillFence(x *exchange, c *fsm.Command) error {
 	if c.Fence != 0 {
 		return nil
 	}
-	if err := s.cluster.Barrier(x.context()); err != nil {
-		return fmt.Errorf("catch up: %w", err)
-	}
-	record, err := s.readRecord(x)
+	record, err := s.latestRecord(x)
 	if err != nil {
 		return err
 	}

@@ -51,7 +51,7 @@ func (s *server) getState(x *exchange) error {
 
 // addNode serves POST /v1/cluster/nodes.
 func (s *server) addNode(x *exchange) error {
-	f := s.readFields(x, false)
+	f := s.readFields(x)
 	id, addr, voter := f.text("id", ""), f.text("raft_addr", ""), f.flag("voter", true)
 	err := f.end()
 	switch {
@@ -76,7 +76,7 @@ func (s *server) removeNode(x *exchange) error {
 
 // transfer serves POST /v1/cluster/transfer, which makes another node the leader.
 func (s *server) transfer(x *exchange) error {
-	f := s.readFields(x, false)
+	f := s.readFields(x)
 	x.target = f.text("to", "")
 	if err := f.end(); err != nil {
 		return err
@@ -86,7 +86,7 @@ func (s *server) transfer(x *exchange) error {
 
 // bootstrap serves POST /v1/cluster/bootstrap, which forms the cluster that this node waits for.
 func (s *server) bootstrap(x *exchange) error {
-	if err := s.readFields(x, false).end(); err != nil {
+	if err := s.readFields(x).end(); err != nil {
 		return err
 	}
 	return x.finish(s.cluster.Bootstrap(x.context()))
@@ -94,7 +94,7 @@ func (s *server) bootstrap(x *exchange) error {
 
 // hearGateway serves POST /v1/cluster/gateways: a gateway reports its settings, for the status.
 func (s *server) hearGateway(x *exchange) error {
-	f := s.readFields(x, false)
+	f := s.readFields(x)
 	g := cluster.Gateway{
 		Name: f.text("name", ""), Service: f.text("service", ""), Version: f.text("version", ""),
 		Settings: f.text("settings_digest", ""), Upstream: f.text("upstream_digest", ""), ServiceToken: x.caller.Service != "",
@@ -163,7 +163,7 @@ func (x *exchange) progress() fsm.Progress {
 
 // noteBackup serves POST /v1/backup/stored: the caller has checked a backup, and stored it.
 func (s *server) noteBackup(x *exchange) error {
-	if err := s.readFields(x, false).end(); err != nil {
+	if err := s.readFields(x).end(); err != nil {
 		return err
 	}
 	s.cluster.NoteBackup()

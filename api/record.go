@@ -128,16 +128,11 @@ func (s *server) viewWithLater(k fsm.Held) (Record, error) {
 }
 
 func (x *exchange) sendRecord(r *fsm.Record) error {
-	view, err := x.viewOf(r)
+	view, err := viewOfRecord(fsm.Key{Namespace: x.namespace, Key: x.key}, r)
 	if err != nil {
 		return err
 	}
 	return x.sendValue(http.StatusOK, view)
-}
-
-// viewOf returns what the API shows about the requested key, without the later requests.
-func (x *exchange) viewOf(r *fsm.Record) (Record, error) {
-	return viewOfRecord(fsm.Key{Namespace: x.namespace, Key: x.key}, r)
 }
 
 // strict makes json.Unmarshal refuse unknown fields, and null.

@@ -64,7 +64,7 @@ func (x *exchange) otherService() error {
 
 // createToken serves POST /v1/tokens.
 func (s *server) createToken(x *exchange) error {
-	f := s.readFields(x, false)
+	f := s.readFields(x)
 	name, role := f.text("name", ""), f.text("role", "client")
 	var service *string // an empty one is refused: a shell variable may have been unset
 	if v := f.take("service"); v != nil {
@@ -104,7 +104,7 @@ func (s *server) createToken(x *exchange) error {
 
 // rotateToken serves POST /v1/tokens/{name}/rotate.
 func (s *server) rotateToken(x *exchange) error {
-	f := s.readFields(x, false)
+	f := s.readFields(x)
 	c := &fsm.Command{Kind: fsm.Kind_ROTATE_TOKEN, Ttl: f.duration("overlap", 0, 720*time.Hour, 24*time.Hour)}
 	if err := f.end(); err != nil {
 		return err

@@ -49,8 +49,9 @@ func (t *transaction) takeOver(s slot, c *Command) (*Outcome, error) {
 // ReusedBy reports whether c uses the key of x for another request: one with another fingerprint, or
 // through another API (Surface). It returns false for a cancelled key, which is so for every request.
 func (x *Record) ReusedBy(c *Command) bool {
-	same := bytes.Equal(x.Fingerprint, c.Fingerprint) || len(x.FormerFingerprint) > 0 && bytes.Equal(x.FormerFingerprint, c.Fingerprint)
-	return x.Withheld != Withheld_AS_CANCELLED && (x.Surface != c.Surface || !same)
+	isFormer := len(x.FormerFingerprint) > 0 && bytes.Equal(x.FormerFingerprint, c.Fingerprint)
+	isRetry := x.Surface == c.Surface && (bytes.Equal(x.Fingerprint, c.Fingerprint) || isFormer)
+	return !isRetry && x.Withheld != Withheld_AS_CANCELLED
 }
 
 // smallResponse is the size up to which an outcome includes the response. Every node has all
@@ -93,22 +94,22 @@ func (t *transaction) answerUnknown(s slot) (*Outcome, error) {
 // nil.
 func (t *transaction) grant(c *Command, old *Record) *Record {
 	rec := &Record{
-		State:          State_CLAIMED,
-		Surface:        c.Surface,
-		Fingerprint:    c.Fingerprint,
-		Fence:          t.nextFence(),
-		Attempt:        1,
-		AttemptId:      c.AttemptId,
-		RequestId:      c.RequestId,
-		OnLapse:        c.OnLapse,
-		Ttl:            c.Ttl,
-		Lease:          c.Lease,
-		CreatedAt:      t.meta.Time,
-		LeaseExpiresAt: t.meta.Time + c.Lease,
-		Origin:         c.Origin.truncated(),
-		Subject:        subjectOfGrant(c, old),
+		State:             State_CLAIMED,
+		Surface:           c.Surface,
+		Fingerprint:       c.Fingerprint,
+		FormerFingerprint: c.FormerFingerprint,
+		Fence:             t.nextFence(),
+		Attempt:           1,
+		AttemptId:         c.AttemptId,
+		RequestId:         c.RequestId,
+		OnLapse:           c.OnLapse,
+		Ttl:               c.Ttl,
+		Lease:             c.Lease,
+		CreatedAt:         t.meta.Time,
+		LeaseExpiresAt:    t.meta.Time + c.Lease,
+		Origin:            c.Origin.truncated(),
+		Subject:           subjectOfGrant(c, old),
 	}
-	rec.FormerFingerprint = c.FormerFingerprint
 	if old != nil {
 		rec.Attempt = old.Attempt + 1
 		rec.CreatedAt = old.CreatedAt
@@ -161,9 +162,8 @@ func (c *Command) Place(o *Outcome) Key {
 
 // Places returns all keys that the outcome of c can be about.
 func (c *Command) Places() []Key {
-	places := []Key{c.Place(nil)}
-	if c.FormerNamespace != "" {
-		places = append(places, c.Place(&Outcome{Former: true}))
+	if c.FormerNamespace == "" {
+		return []Key{{c.Namespace, c.Key}}
 	}
-	return places
+	return []Key{{c.Namespace, c.Key}, {c.FormerNamespace, c.Key}}
 }

@@ -50,7 +50,8 @@ func (t *transaction) createFresh(s slot, c *Command) (*Outcome, error) {
 	case old.Key != c.Key || old.Encoding != c.Response.Encoding || !bytes.Equal(old.Body, c.Response.Body):
 		return refused("another resource has this id"), nil
 	}
-	s.rec = t.completedRecord(c, withoutBody(c.Response))
+	r := c.Response // recorded without its body, which is stored with the resource
+	s.rec = t.completedRecord(c, &Response{Status: r.Status, Headers: r.Headers, Encoding: r.Encoding, Size: r.Size, Digest: r.Digest})
 	s.rec.ResourceId = c.ResourceId
 	if err := t.save(s); err != nil {
 		return nil, err
@@ -62,22 +63,17 @@ func (t *transaction) createFresh(s slot, c *Command) (*Outcome, error) {
 // completedRecord returns the record of a request that gets its response at once, without a claim.
 func (t *transaction) completedRecord(c *Command, response *Response) *Record {
 	rec := &Record{
-		Surface:     c.Surface,
-		Fingerprint: c.Fingerprint,
-		Fence:       t.nextFence(),
-		Attempt:     1,
-		RequestId:   c.RequestId,
-		Ttl:         c.Ttl,
-		CreatedAt:   t.meta.Time,
+		Surface:           c.Surface,
+		Fingerprint:       c.Fingerprint,
+		FormerFingerprint: c.FormerFingerprint,
+		Fence:             t.nextFence(),
+		Attempt:           1,
+		RequestId:         c.RequestId,
+		Ttl:               c.Ttl,
+		CreatedAt:         t.meta.Time,
 	}
-	rec.FormerFingerprint = c.FormerFingerprint
 	rec.becomeCompleted(t.meta, response)
 	return rec
-}
-
-// withoutBody returns r without the body, which is stored with the resource.
-func withoutBody(r *Response) *Response {
-	return &Response{Status: r.Status, Headers: r.Headers, Encoding: r.Encoding, Size: r.Size, Digest: r.Digest}
 }
 
 // duplicateOf returns the id of another resource that has a unique value of c, or "". The resource

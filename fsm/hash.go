@@ -199,14 +199,16 @@ func (m *Machine) Verify(progress Progress) error {
 		if err == nil {
 			_, err = openStored(p)
 		}
-		if err == nil && (p.Key[0] == tableRecord || p.Key[0] == tableDue || p.Key[0] == tableResource) {
-			counted++
-		}
-		if keys++; err == nil && keys%keysPerReport == 0 {
-			err = progress.Report(int(100 * counted / max(total, counted, 1)))
-		}
 		if err != nil {
 			return fmt.Errorf("verify state: %w", err)
+		}
+		if table := p.Key[0]; table == tableRecord || table == tableDue || table == tableResource {
+			counted++
+		}
+		if keys++; keys%keysPerReport == 0 {
+			if err := progress.Report(int(100 * counted / max(total, counted, 1))); err != nil {
+				return fmt.Errorf("verify state: %w", err)
+			}
 		}
 	}
 	return nil

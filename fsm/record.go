@@ -137,9 +137,6 @@ func (x *Record) dueAt() int64 {
 // expired reports whether the record counts as absent at now, removed or not.
 func (x *Record) expired(now int64) bool { return x.State != State_CLAIMED && x.ExpiresAt <= now }
 
-// lapsed reports whether the lease of the claim has expired at now, recorded or not.
-func (x *Record) lapsed(now int64) bool { return x.State == State_CLAIMED && x.LeaseExpiresAt <= now }
-
 // inFlight reports whether the record is claimed, with a lease that has not expired.
 func (x *Record) inFlight(now int64) bool { return x.State == State_CLAIMED && x.LeaseExpiresAt > now }
 
@@ -179,7 +176,7 @@ func (x *Record) asOf(now int64) *Record {
 	if x == nil || x.expired(now) {
 		return nil
 	}
-	if x.lapsed(now) {
+	if x.State == State_CLAIMED && x.LeaseExpiresAt <= now {
 		x.becomeUnknown(now)
 	}
 	return x

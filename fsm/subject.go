@@ -59,7 +59,8 @@ func (x *Record) counts() bool {
 		return true
 	}
 	status := x.Response.GetStatus()
-	return !isRefusal(status, CallerLevel) && !(x.Subject.GetExpired() && (status == 200 || status/100 == 3))
+	tokenRefused := x.Subject.GetExpired() && (status == 200 || status/100 == 3)
+	return !isRefusal(status, CallerLevel) && !tokenRefused
 }
 
 // subjectOfGrant returns the subject of the record that c is granted. old is the record that it

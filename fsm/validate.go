@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -137,10 +138,7 @@ func (c *Command) mistakeInCreate() string {
 			return "a unique field is a name without NUL and 32 bytes"
 		}
 	}
-	if wrong := c.mistakeInCommon(); wrong != "" {
-		return wrong
-	}
-	return c.Response.mistake()
+	return cmp.Or(c.mistakeInCommon(), c.Response.mistake())
 }
 
 // mistakeInWrite checks the commands that change a record after its claim (write.go).

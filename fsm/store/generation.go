@@ -146,13 +146,18 @@ func (s *generations) movedSince(moves uint64) bool {
 	return s.moves != moves
 }
 
-// snapshot returns all generations, and calls take under the same lock. If take makes a snapshot of
-// Pebble, no other generation has keys in that.
-func (s *generations) snapshot(take func()) []*generation {
+// list returns all generations.
+func (s *generations) list() []*generation {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	take()
 	return slices.Clone(s.all)
+}
+
+// snapshot returns a snapshot of db, and all generations that can have keys in it.
+func (s *generations) snapshot(db *pebble.DB) (*pebble.Snapshot, []*generation) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return db.NewSnapshot(), slices.Clone(s.all)
 }
 
 // location says where a key is stored. The generation is nil if the key is in none, or not stored.
@@ -183,23 +188,19 @@ func (s *generations) commit(c changes, write func() error) error {
 		s.moving.Lock()
 		defer s.moving.Unlock()
 	}
-	s.withLock(func() { s.addKeysLocked(c) })
+	s.addKeys(c)
 	if err := write(); err != nil {
 		return err
 	}
 	if len(c.removed) > 0 {
-		s.withLock(func() { s.removeKeysLocked(c) })
+		s.removeKeys(c)
 	}
 	return nil
 }
 
-func (s *generations) withLock(do func()) {
+func (s *generations) addKeys(c changes) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	do()
-}
-
-func (s *generations) addKeysLocked(c changes) {
 	g := s.current()
 	for _, hashes := range [][]uint64{c.added, c.moved} {
 		for _, h := range hashes {
@@ -215,7 +216,9 @@ func (s *generations) addKeysLocked(c changes) {
 	}
 }
 
-func (s *generations) removeKeysLocked(c changes) {
+func (s *generations) removeKeys(c changes) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	for _, k := range c.removed {
 		s.index.remove(k.hash, k.tag())
 		k.generation.size -= k.location.size
@@ -232,12 +235,12 @@ func (s *generations) removeKeysLocked(c changes) {
 // that are empty. It reports whether it has done either.
 func (s *generations) rotate(b *pebble.Batch) (changed bool, err error) {
 	if g := s.current(); s.addedKeys >= s.maxKeys || s.addedKeys > 0 && s.addedBytes >= s.maxBytes {
-		s.withLock(func() {
-			s.startLocked(g.number + 1)
-			if g.keys == 0 {
-				s.dropLocked(g)
-			}
-		})
+		s.mu.Lock()
+		s.startLocked(g.number + 1)
+		if g.keys == 0 {
+			s.dropLocked(g)
+		}
+		s.mu.Unlock()
 		changed = true
 	}
 	for _, g := range s.empty {

@@ -38,7 +38,7 @@ const maxLoading = 8
 
 // startLoading starts to load the store. A read-only store is not loaded until somebody waits for
 // it, as Walk does not need the index.
-func (p *Pebble) startLoading(readOnly bool, failed func(error)) {
+func (p *Pebble) startLoading() {
 	l := &p.loading
 	l.done = make(chan struct{})
 	l.start = sync.OnceFunc(func() {
@@ -47,12 +47,12 @@ func (p *Pebble) startLoading(readOnly bool, failed func(error)) {
 			if err := p.load(); err != nil {
 				l.err = fmt.Errorf("load store: %w", err)
 				if !l.stop.Load() {
-					failed(l.err)
+					p.events.fatal(l.err)
 				}
 			}
 		}()
 	})
-	if !readOnly {
+	if !p.readOnly {
 		l.start()
 	}
 }
@@ -143,8 +143,10 @@ func (p *Pebble) findGenerations() error {
 	if err != nil {
 		return err
 	}
+	numbers := slices.Concat(withKeys, tracked)
+	slices.Sort(numbers)
 	next, s := uint32(1), &p.generations
-	for _, number := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(withKeys, tracked)))) {
+	for _, number := range slices.Compact(numbers) {
 		s.startLocked(number)
 		_, s.current().tracked = slices.BinarySearch(tracked, number)
 		next = number + 1
@@ -190,9 +192,8 @@ func (p *Pebble) loadGeneration(g *generation, index *hashFiller) error {
 		}
 		p.warnOfIndexFile(g, err)
 	}
-	o := new(pebble.IterOptions)
-	o.LowerBound, o.UpperBound = g.bounds()
-	it, err := p.db.NewIter(o)
+	from, to := g.bounds()
+	it, err := p.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: to})
 	if err != nil {
 		return err
 	}

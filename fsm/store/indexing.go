@@ -85,8 +85,12 @@ func (x *indexing) cancel() {
 
 // indexAll deletes the files of generations that were dropped, and writes those that are missing.
 func (p *Pebble) indexAll(terms Terms) error {
-	all := p.generations.snapshot(func() {})
-	if err := p.removeIndexFilesExcept(all); err != nil {
+	all := p.generations.list()
+	keep := make(map[string]bool, len(all))
+	for _, g := range all {
+		keep[indexName(g.number)] = true
+	}
+	if err := p.removeFiles(func(name string) bool { return strings.HasSuffix(name, indexSuffix) && !keep[name] }); err != nil {
 		return err
 	}
 	// The newest first, as they stay longest.
@@ -110,20 +114,6 @@ func (p *Pebble) indexAll(terms Terms) error {
 		p.events.log.Info("all index files are written", "generations", len(missing))
 	}
 	return nil
-}
-
-func (p *Pebble) removeIndexFilesExcept(all []*generation) error {
-	keep := make(map[string]bool, len(all))
-	for _, g := range all {
-		keep[indexName(g.number)] = true
-	}
-	names, err := p.fs.List(p.dir)
-	for _, name := range names {
-		if err == nil && strings.HasSuffix(name, indexSuffix) && !keep[name] {
-			err = p.fs.Remove(p.fs.PathJoin(p.dir, name))
-		}
-	}
-	return err
 }
 
 // index writes the index file of g, which is full. Batches go on meanwhile.
@@ -286,7 +276,7 @@ func (p *Pebble) warnOfIndexFile(g *generation, why error) {
 // linkIndexFiles adds the index files to a checkpoint in dir. A file that was rewritten after the
 // checkpoint fails its digests there, and is not used.
 func (p *Pebble) linkIndexFiles(dir string) error {
-	for _, g := range p.generations.snapshot(func() {}) {
+	for _, g := range p.generations.list() {
 		if g.file.Load() == nil {
 			continue
 		}

@@ -55,15 +55,11 @@ type lane struct {
 	urgent    bool  // what isUrgent returned
 }
 
-// newPacing returns a pacing whose pauses are those of PebbleOptions.Pace, or that only yields if
-// pace is nil.
+// newPacing returns a pacing that gets its pauses from pace (PebbleOptions.Pace).
 func newPacing(pace func() func(int64)) *pacing {
 	p := &pacing{lanes: map[vfs.DiskWriteCategory]*lane{}}
 	for _, c := range []vfs.DiskWriteCategory{flushCategory, compactionCategory} {
-		p.lanes[c] = &lane{pacing: p, unchecked: urgentEvery, pause: func(int64) { runtime.Gosched() }}
-		if pace != nil {
-			p.lanes[c].pause = pace()
-		}
+		p.lanes[c] = &lane{pacing: p, unchecked: urgentEvery, pause: pace()}
 	}
 	return p
 }
@@ -114,11 +110,8 @@ func (fs pacedFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error)
 // nothing while it only finds deleted keys.
 func (fs pacedFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
 	f, err := fs.FS.Open(name, options...)
-	if !slices.Contains(options, vfs.SequentialReadsOption) {
+	if err != nil || !slices.Contains(options, vfs.SequentialReadsOption) {
 		return f, err
-	}
-	if err != nil {
-		return nil, err
 	}
 	return &pacedFile{File: f, lane: fs.pacing.lanes[compactionCategory]}, nil
 }

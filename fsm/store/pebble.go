@@ -89,20 +89,18 @@ type PebbleOptions struct {
 
 // OpenPebble opens the store in dir, or creates it.
 func OpenPebble(dir string, o PebbleOptions) (*Pebble, error) {
-	events := &pebbleEvents{log: o.Log, onFatal: o.OnFatal, haltReason: make(chan error, 1), failed: make(chan struct{})}
-	if events.log == nil {
-		events.log = slog.New(slog.DiscardHandler)
-	}
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	if o.FS == nil {
 		o.FS = privateFS{vfs.Default}
 	}
+	if o.Pace == nil {
+		o.Pace = func() func(int64) { return func(int64) { runtime.Gosched() } }
+	}
+	events := &pebbleEvents{log: o.Log, onFatal: o.OnFatal, haltReason: make(chan error, 1), failed: make(chan struct{})}
 	pacing := newPacing(o.Pace)
 	o.FS = pacedFS{o.FS, pacing}
 	p := &Pebble{fs: o.FS, dir: dir, events: events, pacing: pacing}
-	p.indexing.wake, p.indexing.pause = make(chan struct{}, 1), func(int64) { runtime.Gosched() }
-	if o.Pace != nil {
-		p.indexing.pause = o.Pace()
-	}
+	p.indexing.wake, p.indexing.pause = make(chan struct{}, 1), o.Pace()
 	done := make(chan error, 1)
 	go func() { done <- p.open(o) }()
 	select {
@@ -135,14 +133,14 @@ func (p *Pebble) open(o PebbleOptions) (err error) {
 	p.generations.maxKeys, p.generations.maxBytes = cmp.Or(o.GenerationKeys, defaultGenerationKeys), cmp.Or(o.GenerationBytes, defaultGenerationBytes)
 	p.generations.spare = cmp.Or(o.SpareGenerations, spareGenerations)
 	seed, err := p.seed(o)
-	if p.generations.hash = o.hash; o.hash == nil {
-		p.generations.hash = func(key []byte) uint64 { return siphash.Hash(seed[0], seed[1], key) }
-	}
 	if err != nil {
 		p.Hurry()
 		return errors.Join(err, p.db.Close())
 	}
-	p.startLoading(o.ReadOnly, p.events.fatal)
+	if p.generations.hash = o.hash; o.hash == nil {
+		p.generations.hash = func(key []byte) uint64 { return siphash.Hash(seed[0], seed[1], key) }
+	}
+	p.startLoading()
 	return nil
 }
 
@@ -249,12 +247,23 @@ func (p *Pebble) Checkpoint(dir string) error {
 	return nil
 }
 
+// removeFiles deletes the files of the store whose names match.
+func (p *Pebble) removeFiles(match func(name string) bool) error {
+	names, err := p.fs.List(p.dir)
+	for _, name := range names {
+		if err == nil && match(name) {
+			err = p.fs.Remove(p.fs.PathJoin(p.dir, name))
+		}
+	}
+	return err
+}
+
 // Size returns the bytes that the store takes on disk. Index files count once it has loaded.
 func (p *Pebble) Size() int64 {
 	size := int64(p.db.Metrics().DiskSpaceUsage())
 	select {
 	case <-p.loading.done:
-		for _, g := range p.generations.snapshot(func() {}) {
+		for _, g := range p.generations.list() {
 			size += int64(g.file.Load().length())
 		}
 	default:

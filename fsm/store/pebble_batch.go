@@ -76,8 +76,11 @@ func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
 		w.indexing.wakeUp()
 	}
 	c := changes{victim: w.generations.victim()}
-	if err := w.writeAll(b, writes, &c); err != nil {
-		return err
+	// In key order, Pebble finds the place of each key in its memtable from that of the key before.
+	for _, key := range slices.Sorted(maps.Keys(writes)) {
+		if err := w.writeKey(b, key, writes[key], &c); err != nil {
+			return err
+		}
 	}
 	if err := w.moveKeys(b, writes, &c); err != nil {
 		return err
@@ -89,24 +92,11 @@ func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
 	return w.generations.commit(c, func() error { return b.Commit(pebble.NoSync) })
 }
 
-func (w *pebbleBatch) writeAll(b *pebble.Batch, writes map[string][]byte, c *changes) error {
-	// In key order, Pebble finds the place of each key in its memtable from that of the key before.
-	for _, key := range slices.Sorted(maps.Keys(writes)) {
-		var err error
-		if inGeneration([]byte(key)) {
-			err = w.writeInGeneration(b, key, writes[key], c)
-		} else {
-			err = writeTo(b, nil, key, writes[key])
-		}
-		if err != nil {
-			return err
-		}
+// writeKey writes a key, or deletes it if value is nil.
+func (w *pebbleBatch) writeKey(b *pebble.Batch, key string, value []byte, c *changes) error {
+	if !inGeneration([]byte(key)) {
+		return writeTo(b, nil, key, value)
 	}
-	return nil
-}
-
-// writeInGeneration writes or, with a nil value, deletes a key that belongs in a generation.
-func (w *pebbleBatch) writeInGeneration(b *pebble.Batch, key string, value []byte, c *changes) error {
 	at, err := w.locate(key)
 	if err != nil || at.generation == nil && value == nil {
 		return err
@@ -156,27 +146,24 @@ func (w *pebbleBatch) moveKeys(b *pebble.Batch, writes map[string][]byte, c *cha
 		if err != nil {
 			return err
 		}
-		if err := w.moveKey(b, key, removedKey{w.generations.hash([]byte(key)), location{g, len(key) + len(value)}}, value, c); err != nil {
+		k := removedKey{w.generations.hash([]byte(key)), location{g, len(key) + len(value)}}
+		if err := w.moveKey(b, key, k, value, c); err != nil {
 			return err
 		}
 	}
 	if err := it.Error(); err != nil {
 		return err
 	}
-	if left := g.keys - c.removedFrom(g); left != 0 {
+	left := g.keys // now that all were visited, all must be in c.removed
+	for _, k := range c.removed {
+		if k.generation == g {
+			left--
+		}
+	}
+	if left != 0 {
 		return Corrupt(generationPrefix(tableGeneration, g.number), fmt.Sprintf("its generation has %d keys less than there were", left))
 	}
 	return nil
-}
-
-// removedFrom returns how many keys leave g.
-func (c *changes) removedFrom(g *generation) (n int) {
-	for _, k := range c.removed {
-		if k.generation == g {
-			n++
-		}
-	}
-	return n
 }
 
 // moveKey moves a key to the current generation, in b, and gives it this value.
@@ -228,7 +215,7 @@ func splitTables(from []byte) (policy pebble.SpanPolicy, until []byte, err error
 	case len(from) == 0 || from[0] == 0xff:
 		return policy, nil, nil
 	case from[0] == tableGeneration && len(from) >= prefixSize:
-		return policy, appendGenerationKey(nil, generationNumber(from)+1, nil), nil
+		return policy, generationPrefix(tableGeneration, generationNumber(from)+1), nil
 	}
 	return policy, []byte{from[0] + 1}, nil
 }

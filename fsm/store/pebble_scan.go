@@ -24,8 +24,7 @@ func (p *Pebble) Scan(from, to []byte) iter.Seq2[Pair, error] {
 		if err := p.loading.wait(); err != nil {
 			return err
 		}
-		var snapshot *pebble.Snapshot
-		all := p.generations.snapshot(func() { snapshot = p.db.NewSnapshot() })
+		snapshot, all := p.generations.snapshot(p.db)
 		defer snapshot.Close()
 		spans := slices.Repeat([][]span{allKeys}, len(all))
 		return yieldAll(yield, scanRange(snapshot, from, first), scanGenerations(snapshot, all, spans, span{from, to}))
@@ -45,11 +44,10 @@ func (p *Pebble) Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error] 
 		// A file that is newer than the snapshot may lack a key that has moved since. So the files
 		// are chosen first.
 		files := map[*generation]*indexFile{}
-		for _, g := range p.generations.snapshot(func() {}) {
+		for _, g := range p.generations.list() {
 			files[g] = g.file.Load()
 		}
-		var snapshot *pebble.Snapshot
-		all := p.generations.snapshot(func() { snapshot = p.db.NewSnapshot() })
+		snapshot, all := p.generations.snapshot(p.db)
 		defer snapshot.Close()
 		hashes := make([]uint64, len(terms))
 		for i, term := range terms {

@@ -52,11 +52,11 @@ func rowsMarks(r pebble.Reader) (marks []rowsMark, err error) {
 			return nil, anotherVersion(p.Key)
 		}
 		mark, err := Unseal(p)
-		if err == nil && len(mark) != 4+4+8 {
-			err = Corrupt(p.Key, "it is too long or too short")
-		}
 		if err != nil {
 			return nil, err
+		}
+		if len(mark) != 4+4+8 {
+			return nil, Corrupt(p.Key, "it is too long or too short")
 		}
 		marks = append(marks, rowsMark{generationNumber(p.Key), binary.BigEndian.Uint32(mark), binary.BigEndian.Uint64(mark[8:])})
 	}
@@ -123,7 +123,10 @@ func (p *Pebble) importRowFiles() error {
 	for left, err := range scanRange(p.db, []byte{tableDeletedRow}, []byte{tableGeneration}) {
 		return cmp.Or(err, Corrupt(left.Key, "it is about a row file that is missing"))
 	}
-	return p.removeStrays()
+	// A killed process may have left row files that are imported, and sstables that were not ingested.
+	return p.removeFiles(func(name string) bool {
+		return strings.HasSuffix(name, rowsSuffix) || strings.HasSuffix(name, importSuffix)
+	})
 }
 
 // importRowFile writes three sstables for Pebble: two delete all keys 'x' and 'y' about the row file,
@@ -177,16 +180,4 @@ func (p *Pebble) copyRows(w *sstable.Writer, m rowsMark) error {
 		}
 	}
 	return nil
-}
-
-// removeStrays deletes what a killed process has left: row files that are imported, and sstables
-// that were not ingested.
-func (p *Pebble) removeStrays() error {
-	names, err := p.fs.List(p.dir)
-	for _, name := range names {
-		if err == nil && (strings.HasSuffix(name, rowsSuffix) || strings.HasSuffix(name, importSuffix)) {
-			err = p.fs.Remove(p.fs.PathJoin(p.dir, name))
-		}
-	}
-	return err
 }

@@ -173,10 +173,8 @@ func (f *File) References() ([]uint32, error) {
 // all its rows that are read one after the other.
 func (f *File) Row(ref uint32) (key, value []byte, err error) {
 	rows, err := f.read(int(ref / blockRows))
-	for i := ref % blockRows; err == nil; i-- { // skip the rows before it in its block
-		if key, value, rows, err = f.row(rows); i == 0 {
-			break
-		}
+	for i := uint32(0); i <= ref%blockRows && err == nil; i++ { // skips the rows before it in its block
+		key, value, rows, err = f.row(rows)
 	}
 	return key, value, err
 }
