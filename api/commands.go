@@ -200,5 +200,9 @@ func (s *server) sendMessage(x *exchange, m interface{ MarshalVT() ([]byte, erro
 		return fmt.Errorf("encode answer: %w", err)
 	}
 	s.setClusterHeader(x)
+	if x.r.Proto == link.Protocol { // a link would drop the headers that send adds
+		_, _ = x.Write(body) // the gateway may have disconnected
+		return nil
+	}
 	return x.send(http.StatusOK, wire.CommandType, body)
 }

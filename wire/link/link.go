@@ -27,7 +27,7 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// Protocol is the value of the header Upgrade.
+// Protocol is the value of the header Upgrade, and the Proto of each request that a link carries.
 const Protocol = "onced-link/1"
 
 const (

@@ -48,7 +48,7 @@ func Accept(w http.ResponseWriter, r *http.Request) bool {
 		return false
 	}
 	template := r.Clone(context.Background())
-	template.Method = http.MethodPost
+	template.Method, template.Proto = http.MethodPost, Protocol
 	template.Header.Del("Upgrade")
 	template.Header.Del("Connection")
 	go func() {

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"context"
 	"io"
-	"maps"
 	"net"
 	"net/http"
 	"sync"
@@ -21,7 +20,7 @@ type session struct {
 	server   *Server
 	conn     net.Conn
 	w        *frames.Writer
-	template *http.Request // each command is a copy of it: the upgrade request, as a POST
+	template *http.Request // the upgrade request, as a POST; each worker has a copy
 	turn     chan struct{} // a lock, held while a piece waits to be queued, so long answers take turns
 
 	// Workers are kept until the link ends, as a new goroutine would have to grow its stack for each
@@ -35,10 +34,11 @@ type session struct {
 	usedAt   time.Time                     // of the last answer or ping
 }
 
-// job is a request for a worker.
+// job is a command for a worker.
 type job struct {
-	id uint64
-	r  *http.Request
+	Request
+	id  uint64
+	ctx context.Context // ends if the gateway cancels the command
 }
 
 // timedConn limits each write to wire.WriteTimeout, as for any other client of the node.
@@ -144,32 +144,41 @@ func (l *session) start(f frames.Frame) error {
 	l.inFlight[f.ID] = cancel
 	l.mu.Unlock()
 
-	r := l.template.WithContext(ctx)
-	r.Header, r.Body, r.ContentLength = maps.Clone(r.Header), io.NopCloser(bytes.NewReader(body)), int64(len(body))
-	if failover {
-		r.Header[rules.FailoverHeader] = []string{rules.FailoverDefault}
-	}
-	if prefer != "" {
-		r.Header["Prefer"] = []string{prefer}
-	}
+	j := job{Request{Failover: failover, Prefer: prefer, Body: body}, f.ID, ctx}
 	select {
-	case l.jobs <- job{f.ID, r}:
+	case l.jobs <- j:
 	default:
 		if l.started < maxInFlight {
 			l.started++
 			l.workers.Go(l.work)
 		}
-		l.jobs <- job{f.ID, r}
+		l.jobs <- j
 	}
 	return nil
 }
 
+// work runs one job after another. To save allocations, they all use the same request and
+// answerWriter. So the handler must not keep either after it returns.
 func (l *session) work() {
 	w := &answerWriter{to: l, header: http.Header{}}
+	r, body := l.template.Clone(context.Background()), new(bytes.Reader)
+	r.Body = io.NopCloser(body)
+	failover := []string{rules.FailoverDefault}
 	for j := range l.jobs {
+		*r = *r.WithContext(j.ctx)
+		body.Reset(j.Body)
+		r.ContentLength = body.Size()
+		if j.Failover {
+			r.Header[rules.FailoverHeader] = failover
+		}
+		if j.Prefer != "" {
+			r.Header["Prefer"] = []string{j.Prefer}
+		}
 		w.id, w.begun, w.unsent = j.id, false, w.unsent[:0]
+		l.answer(w, r)
 		clear(w.header)
-		l.answer(w, j.r)
+		delete(r.Header, rules.FailoverHeader)
+		delete(r.Header, "Prefer")
 		l.mu.Lock()
 		l.inFlight[j.id]()
 		delete(l.inFlight, j.id)
