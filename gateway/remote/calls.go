@@ -63,10 +63,8 @@ func (c *Cluster) Begin(ctx context.Context, m *fsm.Command, wait time.Duration)
 // n1 notices that the gateway has disconnected, and tries to release the claim. The cluster ignores
 // that if it has repeated the grant to n2 before.
 func (c *Cluster) claim(ctx context.Context, m *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
-	var s search
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout+wait+grace)
-	defer cancel()
-	if _, err := c.awaitNode(ctx, &s); err != nil { // until a node has answered, c.Now is not known
+	s := newSearch(c.cfg.Timeout + wait + grace)
+	if _, err := c.awaitNode(ctx, s); err != nil { // until a node has answered, c.Now is not known
 		return nil, err
 	}
 	if len(m.Same.GetPurchase()) == 0 && c.Meta().FeatureLevel < fsm.PurchaseLevel {
@@ -77,7 +75,7 @@ func (c *Cluster) claim(ctx context.Context, m *fsm.Command, wait time.Duration)
 		m.Origin.Node = c.host
 	}
 	m.NotAfter = c.Now() + (c.cfg.Timeout + wait).Milliseconds()
-	o, err := c.run(ctx, &s, m, wait)
+	o, err := c.run(ctx, s, m, wait)
 	if o.GetCode() == fsm.Code_OUTCOME_UNKNOWN && o.Record.GetAttemptId() == m.AttemptId {
 		// An earlier try was granted, and its lease expired before another node answered. So the
 		// cluster does not know what became of the request. This gateway does: it never ran.
@@ -140,10 +138,8 @@ func (c *Cluster) releaseLost(m *fsm.Command, inUse uint64) {
 // Propose runs a command that is no CLAIM or CANCEL. After cluster.ErrUnavailable, it may have been
 // applied.
 func (c *Cluster) Propose(ctx context.Context, m *fsm.Command) (*fsm.Outcome, error) {
-	var s search
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout+grace)
-	defer cancel()
-	o, err := c.run(ctx, &s, m, 0)
+	s := newSearch(c.cfg.Timeout + grace)
+	o, err := c.run(ctx, s, m, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -190,11 +186,9 @@ func (c *Cluster) run(ctx context.Context, s *search, m *fsm.Command, wait time.
 // node, which may lag behind the others. The error is cluster.ErrConflict if nodes cannot list
 // these keys yet, during an upgrade.
 func (c *Cluster) Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.Held, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
-	defer cancel()
 	var keys []wire.HeldKey
 	from := url.Values{"after_namespace": {after.Namespace}, "after_key": {after.Key}, "limit": {strconv.Itoa(limit)}}
-	err := c.ask(ctx, new(search), &question{method: http.MethodGet, path: "/v1/blocked?" + from.Encode(), decode: func(body []byte) error {
+	err := c.ask(ctx, newSearch(c.cfg.Timeout), &question{method: http.MethodGet, path: "/v1/blocked?" + from.Encode(), decode: func(body []byte) error {
 		return json.Unmarshal(body, &keys)
 	}})
 	if err != nil {
@@ -222,11 +216,9 @@ func (c *Cluster) Authenticate(ctx context.Context, text string) (*fsm.Token, er
 	if known, ok := c.tokens.Load(digest); ok && time.Now().Before(known.(cachedToken).until) {
 		return known.(cachedToken).token, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
-	defer cancel()
 	token := new(fsm.Token)
 	q := &question{method: http.MethodGet, path: "/v1/holder", header: [2]string{wire.TokenHeader, text}, decode: token.UnmarshalVT}
-	if err := c.ask(ctx, new(search), q); err != nil {
+	if err := c.ask(ctx, newSearch(c.cfg.Timeout), q); err != nil {
 		return nil, err
 	}
 	if token.Id == "" {
@@ -246,12 +238,17 @@ func (c *Cluster) Authenticate(ctx context.Context, text string) (*fsm.Token, er
 // If it is a claim that may have run, the gateway releases it (releaseLost). After a 503, n1 does
 // that too, but it forgets to if it restarts.
 type search struct {
+	// deadline is when the call gives up. It is not in a context, which would make each replay slower.
+	deadline time.Time
+
 	failed    []*node // the nodes that have failed in this round
 	round     int
 	lastError string // why the last one failed
 
 	mayHaveRun bool // the command may have run, or may still run
 }
+
+func newSearch(timeout time.Duration) *search { return &search{deadline: time.Now().Add(timeout)} }
 
 // firstUsable returns the first node that accepts commands and has not failed in this round, or nil.
 // Its fallback is a node that is cut off or answers 503, because nodes replay recorded answers even
@@ -273,7 +270,7 @@ func (c *Cluster) firstUsable(s *search) (fallback *node) {
 }
 
 // awaitNode returns the node to try next. If there is none, it waits for the next round, but no
-// longer than Timeout.
+// longer than Timeout, and not beyond s.deadline.
 //
 // The first pause between two rounds is 3 to 6 ms, as a new leader is elected within milliseconds.
 // Each further one is twice as long, up to 48 to 96 ms. It does not get longer, since a node that
@@ -283,7 +280,7 @@ func (c *Cluster) awaitNode(ctx context.Context, s *search) (*node, error) {
 	if n := c.firstUsable(s); n != nil { // the usual case needs no timer
 		return n, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, min(c.cfg.Timeout, time.Until(s.deadline)))
 	defer cancel()
 	for {
 		if n := c.firstUsable(s); n != nil {
@@ -311,15 +308,21 @@ func (e *noAnswer) Error() string {
 func (e *noAnswer) Is(target error) bool { return target == cluster.ErrUnavailable }
 
 // ask sends q to one node after another, until one answers. It must be safe to send q twice. If
-// every node would give the same error, ask returns it at once. If no node answers before ctx ends,
-// the error is a *noAnswer.
+// every node would give the same error, ask returns it at once. If no node answers before
+// s.deadline, or before ctx ends, the error is a *noAnswer.
 func (c *Cluster) ask(ctx context.Context, s *search, q *question) error {
 	for {
 		n, err := c.awaitNode(ctx, s)
 		if err != nil {
 			return err
 		}
-		suspicion := time.AfterFunc(suspectAfter, n.checkSoon)
+		// Most answers are quick, so the timer for the deadline only starts once the node is suspect.
+		expired := make(chan struct{})
+		q.deadline, q.expired = s.deadline, expired
+		suspicion := time.AfterFunc(min(suspectAfter, time.Until(s.deadline)), func() {
+			n.checkSoon()
+			time.AfterFunc(time.Until(s.deadline), func() { close(expired) })
+		})
 		err = n.ask(ctx, q)
 		suspicion.Stop()
 		if err == nil {
@@ -343,7 +346,8 @@ func (s *search) noteFailure(ctx context.Context, n *node, err error) error {
 		if !errors.As(err, new(*pool.Unsent)) {
 			s.mayHaveRun = true
 		}
-		if ctx.Err() == nil && n.fault.Load() == nil { // otherwise watch has noted the fault already
+		gaveUp := ctx.Err() != nil || !time.Now().Before(s.deadline)
+		if !gaveUp && n.fault.Load() == nil { // otherwise watch has noted the fault already
 			n.setFault(err)
 		}
 		return nil

@@ -263,6 +263,10 @@ type question struct {
 	// waitUntil is until when the node may wait for another attempt, or zero. If a node dies while
 	// it waits, the next one only waits for the rest of that time.
 	waitUntil time.Time
+	// deadline ends a try, and expired is closed then. A link uses the channel, and HTTP the time.
+	// Only checkReady leaves them zero.
+	deadline time.Time
+	expired  <-chan struct{}
 	// decode gets the body of a 200. It is not called for a 204.
 	decode func(body []byte) error
 	sentAt time.Time // when the last try was sent
@@ -307,11 +311,17 @@ func (n *node) ask(ctx context.Context, q *question) error {
 // request.
 func (n *node) send(ctx context.Context, q *question) (link.Answer, error) {
 	a, failover := n.cluster.access.Load(), len(*n.cluster.nodes.Load()) > 1
-	if l := n.link.Load(); l != nil && l.access == a && q.method == http.MethodPost {
-		answer, err := l.Do(ctx, link.Request{Failover: failover, Prefer: q.header[1], Body: q.body})
+	timelyCommand := q.method == http.MethodPost && q.sentAt.Before(q.deadline) // a late one fails below, unsent
+	if l := n.link.Load(); l != nil && l.access == a && timelyCommand {
+		answer, err := l.Do(ctx, link.Request{Failover: failover, Prefer: q.header[1], Body: q.body, Expired: q.expired})
 		if !errors.Is(err, link.ErrUnsent) {
 			return answer, err
 		}
+	}
+	if !q.deadline.IsZero() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, q.deadline)
+		defer cancel()
 	}
 	r, err := http.NewRequestWithContext(ctx, q.method, n.url(a, q.path), bytes.NewReader(q.body))
 	if err != nil {

@@ -56,7 +56,7 @@ func (c *Client) Do(ctx context.Context, r Request) (a Answer, err error) {
 	if size > maxPayload {
 		return a, ErrUnsent
 	}
-	b, err := c.call(ctx, kindCommand, append(appendHead(make([]byte, 0, size), 0, r.Failover, r.Prefer), r.Body...))
+	b, err := c.call(ctx, r.Expired, kindCommand, append(appendHead(make([]byte, 0, size), 0, r.Failover, r.Prefer), r.Body...))
 	if err == nil {
 		a.Status, a.CutOff, a.Cluster, a.Body, err = cutHead(b)
 	}
@@ -65,7 +65,7 @@ func (c *Client) Do(ctx context.Context, r Request) (a Answer, err error) {
 
 // Ping returns nil if frames get to the node and back.
 func (c *Client) Ping(ctx context.Context) error {
-	_, err := c.call(ctx, kindPing, nil)
+	_, err := c.call(ctx, nil, kindPing, nil)
 	return err
 }
 
@@ -85,7 +85,8 @@ func (c *Client) Check(ctx context.Context, timeout time.Duration) error {
 	return err
 }
 
-func (c *Client) call(ctx context.Context, kind frames.Kind, payload []byte) ([]byte, error) {
+// call sends a frame, and waits for its answer until ctx ends or expired is closed.
+func (c *Client) call(ctx context.Context, expired <-chan struct{}, kind frames.Kind, payload []byte) ([]byte, error) {
 	answer := make(chan []byte, 1)
 	c.mu.Lock()
 	c.lastID++
@@ -104,6 +105,8 @@ func (c *Client) call(ctx context.Context, kind frames.Kind, payload []byte) ([]
 			return nil, errBroken
 		}
 		return b, nil
+	case <-expired:
+		return nil, context.DeadlineExceeded
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

@@ -58,6 +58,8 @@ type Request struct {
 	Failover bool   // the request has rules.FailoverHeader
 	Prefer   string // the header Prefer, or ""
 	Body     []byte
+	// Expired is not sent. Closing it ends Client.Do like the deadline of a context. It may be nil.
+	Expired <-chan struct{}
 }
 
 // Answer is what a gateway needs of the answer to a request.
