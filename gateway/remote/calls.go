@@ -1,3 +1,5 @@
+// This file has the calls of a gateway, and how they are repeated at another node.
+
 package remote
 
 import (
@@ -347,7 +349,7 @@ func (s *search) noteFailure(ctx context.Context, n *node, err error) error {
 			s.mayHaveRun = true
 		}
 		gaveUp := ctx.Err() != nil || !time.Now().Before(s.deadline)
-		if !gaveUp && n.fault.Load() == nil { // otherwise watch has noted the fault already
+		if !gaveUp && n.fault.Load() == nil { // a fault that watch has noted stays
 			n.setFault(err)
 		}
 		return nil

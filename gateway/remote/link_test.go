@@ -32,6 +32,7 @@ func TestOverALink(t *testing.T) {
 	t.Run("another cluster", TestNodesOfAnotherClusterAreLeftOut)
 	if !testing.Short() {
 		t.Run("503", TestAClaimIsTakenBackAfterA503)
+		t.Run("deadline", TestACommandEndsAtItsDeadline)
 		t.Run("wait", TestTheNextNodeWaitsForWhatIsLeft)
 		t.Run("silent node", TestWhatWaitsAtASilentNodeGoesOnElsewhere)
 	}

@@ -1,3 +1,5 @@
+// This file finds the nodes, watches whether they are ready, and sends one request to one node.
+
 package remote
 
 import (

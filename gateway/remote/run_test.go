@@ -190,6 +190,24 @@ func TestAClaimThatWasGivenUpIsTakenBack(t *testing.T) {
 	eventually(t, "the claim to be taken back", func() bool { return nodes[0].record("k") == nil })
 }
 
+// TestACommandEndsAtItsDeadline: the node passes every check, but never answers the command.
+func TestACommandEndsAtItsDeadline(t *testing.T) {
+	t.Parallel()
+	nodes := startNodes(t, 1, nil)
+	c := connect(t, nodes, func(cfg *Config) { cfg.Timeout = 100 * time.Millisecond })
+	eventually(t, "the node to be ready", func() bool { return c.Ready() == nil })
+	nodes[0].runThen(func() {})
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	_, err := c.Propose(ctx, &fsm.Command{Kind: fsm.Kind_READ, Namespace: "default", Key: "k"})
+	if ctx.Err() != nil {
+		t.Error("only the context of the caller has ended the command")
+	}
+	if err != nil { // on a busy machine, the link may fail a check, and the command be sent again
+		wantsUnavailable(t, err, "")
+	}
+}
+
 // TestAClaimIsTakenBackAfterA503: a node without a majority answers 503, and restarts before it
 // could release the claim, which is committed after all.
 func TestAClaimIsTakenBackAfterA503(t *testing.T) {

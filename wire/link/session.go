@@ -168,6 +168,8 @@ func (l *session) work() {
 		*r = *r.WithContext(j.ctx)
 		body.Reset(j.Body)
 		r.ContentLength = body.Size()
+		delete(r.Header, rules.FailoverHeader)
+		delete(r.Header, "Prefer")
 		if j.Failover {
 			r.Header[rules.FailoverHeader] = failover
 		}
@@ -175,12 +177,10 @@ func (l *session) work() {
 			r.Header["Prefer"] = []string{j.Prefer}
 		}
 		w.id, w.begun, w.unsent = j.id, false, w.unsent[:0]
-		l.answer(w, r)
 		clear(w.header)
-		delete(r.Header, rules.FailoverHeader)
-		delete(r.Header, "Prefer")
+		l.answer(w, r)
 		l.mu.Lock()
-		l.inFlight[j.id]()
+		l.inFlight[j.id]() // cancels j.ctx, as net/http does after a request
 		delete(l.inFlight, j.id)
 		l.usedAt = time.Now()
 		l.mu.Unlock()
@@ -188,17 +188,18 @@ func (l *session) work() {
 }
 
 // answer runs the handler. If that panics, the answer is 500, which says that the command may have
-// run. Only if a part of the answer is written, the link is closed. The API has logged the cause.
+// run. If the answer has already begun, the link is closed instead. The API has logged the cause.
 func (l *session) answer(w *answerWriter, r *http.Request) {
 	defer func() {
-		status := http.StatusOK
-		if recover() != nil {
-			if status = http.StatusInternalServerError; w.begun {
-				l.conn.Close()
-				return
-			}
+		switch {
+		case recover() == nil:
+			w.WriteHeader(http.StatusOK)
+		case w.begun:
+			l.conn.Close()
+			return
+		default:
+			w.WriteHeader(http.StatusInternalServerError)
 		}
-		w.WriteHeader(status)
 		_ = l.w.SendWhenRoom(maxQueued, kindAnswer, w.id, w.unsent) // it fails if the link has ended
 	}()
 	l.server.Handler.ServeHTTP(w, r)
@@ -232,7 +233,8 @@ func (w *answerWriter) Write(b []byte) (int, error) {
 	w.WriteHeader(http.StatusOK)
 	for rest := b; ; {
 		n := min(len(rest), maxPayload-len(w.unsent))
-		if w.unsent, rest = append(w.unsent, rest[:n]...), rest[n:]; len(rest) == 0 {
+		w.unsent, rest = append(w.unsent, rest[:n]...), rest[n:]
+		if len(rest) == 0 {
 			return len(b), nil
 		}
 		if err := w.to.sendPiece(w.id, w.unsent); err != nil {
