@@ -48,7 +48,7 @@ type Cluster interface {
 	Lookup(namespace, key string) (*fsm.Record, error)
 	// SameLater returns the later duplicates of rec: other keys with which the same purchase was sent.
 	SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error)
-	List(namespace string, q fsm.ListQuery) ([]fsm.Listed, bool, error)
+	List(namespace string, q fsm.ListQuery) ([]fsm.Held, bool, error)
 	// Blocked returns up to limit blocked keys of all namespaces: their outcome is unknown, and
 	// nobody may claim them until it is settled. after is the last key of the previous page. During
 	// an upgrade from 0.1.0 the error is cluster.ErrConflict.

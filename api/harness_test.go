@@ -187,7 +187,7 @@ func (n *node) Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit
 	return n.machine.Find(ctx, sought, after, limit)
 }
 
-func (n *node) List(namespace string, q fsm.ListQuery) ([]fsm.Listed, bool, error) {
+func (n *node) List(namespace string, q fsm.ListQuery) ([]fsm.Held, bool, error) {
 	return n.machine.List(namespace, q)
 }
 

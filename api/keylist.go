@@ -40,13 +40,9 @@ func (s *server) listKeys(x *exchange) error {
 	if state != "" && (q.State == fsm.State_ABSENT || lower(q.State) != state) {
 		return wrongValue("state", state, "use claimed, completed, cancelled, unknown or blocked")
 	}
-	listed, more, err := s.cluster.List(x.namespace, q)
+	keys, more, err := s.cluster.List(x.namespace, q)
 	if err != nil {
 		return fmt.Errorf("list keys: %w", err)
-	}
-	keys := make([]fsm.Held, len(listed))
-	for i, l := range listed {
-		keys[i] = fsm.Held{Key: fsm.Key{Namespace: x.namespace, Key: l.Key}, Record: l.Record}
 	}
 	return s.sendKeys(x, keys, more, false)
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"net/http"
 	"strconv"
 	"time"
@@ -68,12 +69,9 @@ var surfaceNames = map[fsm.Surface]string{
 
 // claimed counts the outcome of a claim or a create.
 func (m *metrics) claimed(surface fsm.Surface, o *fsm.Outcome, err error) {
-	outcome := outcomeNames[o.GetCode()]
-	switch {
-	case err != nil: // even if the store is full
+	outcome := cmp.Or(outcomeNames[o.GetCode()], "other")
+	if err != nil { // even if the store is full
 		outcome = "unavailable"
-	case outcome == "":
-		outcome = "other"
 	}
 	m.claims.WithLabelValues(surfaceNames[surface], outcome).Inc()
 }

@@ -23,19 +23,20 @@ import (
 //
 //	"onced-backup 1\n"
 //	length  4 bytes, big endian, of the head
-//	head    JSON backupHead
-//	state   head.Size bytes, as a snapshot is streamed between nodes
+//	head    JSON BackupInfo
+//	state   head.StateSize bytes, as a snapshot is streamed between nodes
 //	sum     SHA-256 of everything before it
 const backupMagic = "onced-backup 1\n"
 
-type backupHead struct {
-	ClusterID string    `json:"cluster_id"`
-	Index     uint64    `json:"index"`
-	Term      uint64    `json:"term"`
-	Time      time.Time `json:"cluster_time"`
-	Size      int64     `json:"size"`
-	// Tokens are the names of the access tokens in the state.
-	Tokens []string `json:"tokens,omitempty"`
+// BackupInfo describes a backup.
+type BackupInfo struct {
+	Size      int64     `json:"-"`            // bytes of the file
+	ClusterID string    `json:"cluster_id"`   // the cluster that it was taken from
+	Index     uint64    `json:"index"`        // the last log entry in it
+	Term      uint64    `json:"term"`         // of that entry
+	Time      time.Time `json:"cluster_time"` // cluster time then
+	StateSize int64     `json:"size"`
+	Tokens    []string  `json:"tokens,omitempty"` // their names: after a restore, these are valid, and no others
 	// Backups of releases up to 0.3.0 have neither of these.
 	Records      *Records `json:"records,omitempty"`
 	FeatureLevel uint32   `json:"feature_level,omitempty"`
@@ -68,9 +69,9 @@ func writeBackup(s *state.State, w io.Writer, progress fsm.Progress) error {
 	for _, t := range c.Tokens {
 		tokens = append(tokens, t.Name)
 	}
-	head, err := json.Marshal(backupHead{
+	head, err := json.Marshal(BackupInfo{
 		ClusterID: clusterIDString(c.Meta.ClusterId), Index: c.Meta.AppliedIndex, Term: c.Meta.AppliedTerm,
-		Time: time.UnixMilli(c.Meta.Time).UTC(), Size: c.Size, Tokens: tokens,
+		Time: time.UnixMilli(c.Meta.Time).UTC(), StateSize: c.Size, Tokens: tokens,
 		Records: new(RecordsOf(c.Meta)), FeatureLevel: c.Meta.FeatureLevel,
 	})
 	if err != nil {
@@ -85,17 +86,6 @@ func writeBackup(s *state.State, w io.Writer, progress fsm.Progress) error {
 		return fmt.Errorf("write backup: %w", err)
 	}
 	return nil
-}
-
-// BackupInfo describes a backup.
-type BackupInfo struct {
-	ClusterID string    // the cluster that it was taken from
-	Index     uint64    // the last log entry in it
-	Term      uint64    // of that entry
-	Time      time.Time // cluster time then
-	Size      int64     // bytes of the file
-	Tokens    []string  // names of its tokens: after a restore, these are valid, and no others
-	Records   *Records  // nil if the backup does not say
 }
 
 const stateDir = "state" // in the data directory
@@ -164,20 +154,16 @@ func openBackup(file io.Reader) (*backupReader, error) {
 		return nil, errBackupDamaged
 	}
 	text, err := io.ReadAll(io.LimitReader(summed, int64(binary.BigEndian.Uint32(length))))
-	var head backupHead
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("read backup: %w", err)
-	case json.Unmarshal(text, &head) != nil:
+	case json.Unmarshal(text, &b.info) != nil:
 		return nil, errBackupDamaged
-	case head.FeatureLevel > fsm.FeatureLevel:
-		return nil, fmt.Errorf("it is of a later release, with feature level %d, and this one has %d: use the release that made it", head.FeatureLevel, fsm.FeatureLevel)
+	case b.info.FeatureLevel > fsm.FeatureLevel:
+		return nil, fmt.Errorf("it is of a later release, with feature level %d, and this one has %d: use the release that made it", b.info.FeatureLevel, fsm.FeatureLevel)
 	}
-	b.state = io.LimitReader(summed, head.Size)
-	b.info = BackupInfo{
-		ClusterID: head.ClusterID, Index: head.Index, Term: head.Term, Time: head.Time, Tokens: head.Tokens, Records: head.Records,
-		Size: int64(len(start)+len(text)+sha256.Size) + head.Size,
-	}
+	b.state = io.LimitReader(summed, b.info.StateSize)
+	b.info.Size = int64(len(start)+len(text)+sha256.Size) + b.info.StateSize
 	return b, nil
 }
 

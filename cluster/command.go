@@ -49,10 +49,7 @@ func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
 	if n.ready.checkRemoved() != nil {
 		return nil
 	}
-	o, err := n.local.answer(c)
-	if err != nil {
-		return nil // Begin reports it
-	}
+	o, _ := n.local.answer(c) // nil after an error, which Begin reports
 	return n.met.count(o)
 }
 

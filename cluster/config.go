@@ -77,11 +77,9 @@ func (c Config) withDefaults() Config {
 	c.TrailingLogs = cmp.Or(c.TrailingLogs, 65536)
 	c.CacheBytes = cmp.Or(c.CacheBytes, 128<<20)
 	c.Log = cmp.Or(c.Log, slog.Default())
+	c.Platform = cmp.Or(c.Platform, defaultPlatform(c))
 	if c.Clock == nil {
 		c.Clock = time.Now
-	}
-	if c.Platform == nil {
-		c.Platform = defaultPlatform(c)
 	}
 	return c
 }

@@ -133,7 +133,7 @@ func (f *failover) isDead(leader string) bool {
 		if answer, err := f.pinger.ping(ctx, leader, ping{}); err == nil {
 			return answer.Role != "" && answer.Role != raft.Leader.String() // earlier releases send no role
 		}
-		f.sleep(2 * time.Millisecond) // the process is just ending or starting, or cannot be reached
+		sleep(f.context, 2*time.Millisecond) // the process is just ending or starting, or cannot be reached
 	}
 	return false
 }

@@ -97,7 +97,6 @@ type timedVotes struct {
 	health *health
 }
 
-// SetAll implements raftfix.StableStore.
 func (s timedVotes) SetAll(values map[string][]byte) error {
 	startedAt := time.Now()
 	s.health.votingAt.Store(&startedAt)

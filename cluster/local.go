@@ -110,9 +110,6 @@ func (u *unapplied) note(entry *raft.Log) error {
 	}
 	time, withdrawn, err := fsm.ReadWithdrawn(entry.Data)
 	u.time = max(u.time, time)
-	if u.keys == nil {
-		u.keys, u.tokens = map[fsm.Key]bool{}, map[string]bool{}
-	}
 	for _, key := range withdrawn.Keys {
 		u.keys[key] = true
 	}

@@ -45,7 +45,7 @@ func (a *admin) announceAddress() {
 		}
 		a.log.Warn(fmt.Sprintf("this node's address is not the one that the cluster knows, and could not be changed there. If that stays so, run `onced node add %s %s` on a running node; "+
 			"if all nodes have moved, start each with the new addresses of all in --peers", a.cfg.NodeID, addr), "known", known, "error", err)
-		if !a.sleep(pause) {
+		if !sleep(a.context, pause) {
 			return
 		}
 	}

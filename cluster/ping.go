@@ -61,7 +61,6 @@ type pinger struct {
 
 const pingTimeout = 500 * time.Millisecond
 
-// ping sends one ping and returns the answer.
 func (p *pinger) ping(ctx context.Context, id string, question ping) (answer pong, _ error) {
 	question.From = p.cfg.NodeID
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)

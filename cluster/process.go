@@ -41,6 +41,15 @@ func (p *process) spawn(f func()) {
 	}
 }
 
+// repeat calls f in the background, at once and then at this interval, until the node stops.
+func (p *process) repeat(interval time.Duration, f func()) {
+	p.spawn(func() {
+		for range every(p.context, interval) {
+			f()
+		}
+	})
+}
+
 // fail reports an error after which this node must stop. The other nodes continue the service.
 func (p *process) fail(err error) {
 	p.drain() // first, so that the node is not ready once err can be read
@@ -50,12 +59,12 @@ func (p *process) fail(err error) {
 	}
 }
 
-// sleep waits for d. It returns false if the node stops first.
-func (p *process) sleep(d time.Duration) bool {
+// sleep waits for d. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true
-	case <-p.context.Done():
+	case <-ctx.Done():
 		return false
 	}
 }

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"sync/atomic"
-	"time"
 
 	"github.com/onced/onced/cluster/state"
 )
@@ -18,15 +17,8 @@ type quota struct {
 	full       atomic.Bool // the store has reached Config.MaxStore
 }
 
-// watch measures the store and the free space every second. Requests use the last result, because
-// measuring may take long if the disk hangs.
-func (q *quota) watch() {
-	for range every(q.context, time.Second) {
-		q.measure()
-	}
-}
-
-// measure notes the free space, the size of the store, and whether it has reached its limit.
+// measure notes the free space, the size of the store, and whether it has reached its limit. It runs
+// every second. Requests use the last result, because measuring may take long if the disk hangs.
 func (q *quota) measure() {
 	q.diskFree.Store(q.cfg.Platform.DiskFree())
 	size := q.state.Size()

@@ -103,7 +103,6 @@ func (l *raftLeader) follow(p *process, r *raft.Raft) {
 	}
 }
 
-// raftConfig returns raft's settings.
 func raftConfig(c Config, logger hclog.Logger) *raft.Config {
 	rc := raft.DefaultConfig()
 	raftfix.Configure(rc)

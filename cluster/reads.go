@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 )
 
@@ -25,30 +26,36 @@ func (n *Node) readable() error {
 	return nil
 }
 
+func read[T any](n *Node, f func(*fsm.Machine) (T, error)) (got T, err error) {
+	if err := n.readable(); err != nil {
+		return got, err
+	}
+	return state.Read(n.state, f)
+}
+
+func readPage[T any](n *Node, f func(*fsm.Machine) ([]T, bool, error)) (page []T, more bool, err error) {
+	page, err = read(n, func(m *fsm.Machine) (page []T, err error) {
+		page, more, err = f(m)
+		return page, err
+	})
+	return page, more, err
+}
+
 // Lookup returns the record of a key as this node has it, or nil.
 func (n *Node) Lookup(namespace, key string) (*fsm.Record, error) {
-	if err := n.readable(); err != nil {
-		return nil, err
-	}
-	return n.state.Lookup(namespace, key)
+	return read(n, func(m *fsm.Machine) (*fsm.Record, error) { return m.Lookup(namespace, key) })
 }
 
 // SameLater returns the keys of later requests for the same purchase as rec. There are some if a
 // client repeated its purchase under a new key, for example after its app had restarted.
 func (n *Node) SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error) {
-	if err := n.readable(); err != nil {
-		return nil, err
-	}
-	return n.state.SameLater(namespace, rec)
+	return read(n, func(m *fsm.Machine) ([]fsm.Key, error) { return m.SameLater(namespace, rec) })
 }
 
 // Find returns a page of the records that match sought, ordered by namespace and key, and whether
 // there are more. after is the last key of the page before. It stops early if ctx ends.
 func (n *Node) Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit int) ([]fsm.Held, bool, error) {
-	if err := n.readable(); err != nil {
-		return nil, false, err
-	}
-	found, more, err := n.state.Find(ctx, sought, after, limit)
+	found, more, err := readPage(n, func(m *fsm.Machine) ([]fsm.Held, bool, error) { return m.Find(ctx, sought, after, limit) })
 	return found, more, cmp.Or(err, ctx.Err())
 }
 
@@ -71,27 +78,18 @@ func (n *Node) Blocked(_ context.Context, after fsm.Key, limit int) ([]fsm.Held,
 }
 
 // List returns a page of records, sorted by key, and whether there are more.
-func (n *Node) List(namespace string, q fsm.ListQuery) ([]fsm.Listed, bool, error) {
-	if err := n.readable(); err != nil {
-		return nil, false, err
-	}
-	return n.state.Records(namespace, q)
+func (n *Node) List(namespace string, q fsm.ListQuery) ([]fsm.Held, bool, error) {
+	return readPage(n, func(m *fsm.Machine) ([]fsm.Held, bool, error) { return m.List(namespace, q) })
 }
 
 // Resource returns a resource as this node has it, or nil.
 func (n *Node) Resource(namespace, id string) (*fsm.Resource, error) {
-	if err := n.readable(); err != nil {
-		return nil, err
-	}
-	return n.state.Resource(namespace, id)
+	return read(n, func(m *fsm.Machine) (*fsm.Resource, error) { return m.Resource(namespace, id) })
 }
 
 // Resources returns a page of resources, sorted by id, and whether there are more.
 func (n *Node) Resources(namespace, after string, limit int) ([]fsm.ListedResource, bool, error) {
-	if err := n.readable(); err != nil {
-		return nil, false, err
-	}
-	return n.state.Resources(namespace, after, limit)
+	return readPage(n, func(m *fsm.Machine) ([]fsm.ListedResource, bool, error) { return m.Resources(namespace, after, limit) })
 }
 
 // Meta returns what the state machine stores about the cluster, such as its nodes.

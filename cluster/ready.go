@@ -125,11 +125,9 @@ func (r *readiness) err() error {
 // it still belongs to the cluster. Raft never tells a node that it was removed.
 const askPeersAfter = 3 * pingInterval
 
-func (n *Node) watchRemoval() {
-	for range every(n.context, checkInterval) {
-		if n.ready.noLeaderFor(askPeersAfter) && !n.ready.removed.Load() {
-			_ = n.peers.CheckPeers(n.context) // if a peer says that this node was removed, this calls noteRemoved
-		}
+func (n *Node) askIfRemoved() {
+	if n.ready.noLeaderFor(askPeersAfter) && !n.ready.removed.Load() {
+		_ = n.peers.CheckPeers(n.context) // if a peer says that this node was removed, this calls noteRemoved
 	}
 }
 

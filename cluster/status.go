@@ -92,7 +92,6 @@ type Records struct {
 	Resources int64 `json:"resources"`
 }
 
-// RecordsOf returns the counts of m.
 func RecordsOf(m *fsm.Meta) Records {
 	return Records{m.GetClaimed(), m.GetCompleted(), m.GetUnknown(), m.GetResources()}
 }
@@ -100,15 +99,12 @@ func RecordsOf(m *fsm.Meta) Records {
 // Stamp is a time in Unix milliseconds. In JSON it is a string such as "2026-03-01T10:00:00.000Z".
 type Stamp int64
 
-// Time returns t for package time.
 func (t Stamp) Time() time.Time { return time.UnixMilli(int64(t)).UTC() }
 
 func (t Stamp) String() string { return t.Time().Format("2006-01-02T15:04:05.000Z07:00") }
 
-// MarshalJSON implements json.Marshaler.
 func (t Stamp) MarshalJSON() ([]byte, error) { return []byte(`"` + t.String() + `"`), nil }
 
-// UnmarshalJSON implements json.Unmarshaler.
 func (t *Stamp) UnmarshalJSON(b []byte) error {
 	var at time.Time
 	err := at.UnmarshalJSON(b)

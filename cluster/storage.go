@@ -31,9 +31,6 @@ type storage struct {
 // close after an error too.
 func (s *storage) open(stateOptions state.Options, logOptions logstore.Options, visit func(*raft.Log) error) (err error) {
 	platform := s.cfg.Platform
-	if platform == nil {
-		return errors.New("open node: the platform has no data directory for it")
-	}
 	if s.dir, err = platform.Dir(s.cfg.NodeID); err != nil {
 		return err
 	}
@@ -112,7 +109,6 @@ func (s *storage) checkStarted(stable raft.StableStore) error {
 	return nil
 }
 
-// markStarted marks the data directory as used by raft.
 func (s *storage) markStarted() error {
 	if s.marked {
 		return nil

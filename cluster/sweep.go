@@ -33,12 +33,7 @@ const (
 //	12 ms        30 s        12 ms: half of it
 //	12 ms        60 s        none
 func (d *duties) keepSweeping(ctx context.Context) {
-	for pause := checkInterval; ; {
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return
-		}
+	for pause := checkInterval; sleep(ctx, pause); {
 		now, ok := d.clock.stamp()
 		dueSince, due, err := d.state.Due(now)
 		pause = checkInterval

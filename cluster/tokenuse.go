@@ -44,7 +44,6 @@ type tokenUses struct {
 	TokenUses
 }
 
-// exchangeUsesEvery is how often a node exchanges its uses with the others.
 const exchangeUsesEvery = time.Minute
 
 // note records that t was used with one of its secrets. The first of t.Secrets is the current one.
@@ -78,5 +77,4 @@ func (u *tokenUses) merge(reported TokenUses) TokenUses {
 	return TokenUses{u.Since, maps.Clone(last), maps.Clone(old)}
 }
 
-// known returns the uses that this node knows of.
 func (u *tokenUses) known() TokenUses { return u.merge(TokenUses{}) }

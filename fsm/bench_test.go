@@ -136,7 +136,7 @@ func BenchmarkDecode(b *testing.B) {
 			b.Fatal(err)
 		}
 		for _, c := range commands {
-			if _, err := decodeCommand(c); err != nil {
+			if _, err := CheckCommand(c); err != nil {
 				b.Fatal(err)
 			}
 		}

@@ -71,8 +71,7 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 	addIfBlocked := func(recordKey []byte) error {
 		rec, err := readStored[Record](m.store, recordKey)
 		if rec.asOf(now).blocked() {
-			namespace, key, _ := splitName(recordKey)
-			held = append(held, Held{Key{namespace, key}, rec})
+			held = append(held, Held{splitName(recordKey), rec})
 		}
 		return err
 	}

@@ -25,15 +25,6 @@ func EncodeEntry(time int64, commands [][]byte) []byte {
 	return appendValue(make([]byte, 0, store.HeaderSize+e.SizeVT()), nil, e)
 }
 
-// CheckEntry returns an error unless data has the digest that it was encoded with. It decodes
-// nothing.
-func CheckEntry(data []byte) error {
-	if _, err := store.Unseal(Pair{Value: data}); err != nil {
-		return fmt.Errorf("check entry of %d bytes: %w", len(data), ErrCorrupt)
-	}
-	return nil
-}
-
 // The field numbers of Entry. decodeEntry parses them by hand, so that commands are not copied.
 const (
 	entryTime     protowire.Number = 1
@@ -42,8 +33,8 @@ const (
 
 // decodeEntry is the inverse of EncodeEntry. The commands are parts of data.
 func decodeEntry(data []byte) (time int64, commands [][]byte, err error) {
-	if err := CheckEntry(data); err != nil {
-		return 0, nil, err
+	if _, err := store.Unseal(Pair{Value: data}); err != nil {
+		return 0, nil, fmt.Errorf("check entry of %d bytes: %w", len(data), ErrCorrupt)
 	}
 	for b := data[store.HeaderSize:]; len(b) > 0; {
 		number, kind, n := protowire.ConsumeTag(b)
@@ -93,7 +84,7 @@ func ReadWithdrawn(data []byte) (time int64, w Withdrawn, err error) {
 		if !mayBeOfKind(b, Kind_FORGET, Kind_ERASE, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN) {
 			continue
 		}
-		c, err := decodeCommand(b)
+		c, err := CheckCommand(b)
 		if err != nil {
 			return 0, w, err
 		}
@@ -118,9 +109,10 @@ func mayBeOfKind(command []byte, kinds ...Kind) bool {
 	return n < 0 || slices.Contains(kinds, Kind(got))
 }
 
-// decodeCommand refuses a command with anything that this binary does not know. A newer binary
-// would act on it, and the states of the two nodes would differ.
-func decodeCommand(b []byte) (*Command, error) {
+// CheckCommand decodes a command. It returns ErrUndecodable for anything that this binary does not
+// know: a newer one would act on it, and the states of the two nodes would differ. Check each command
+// that others have encoded before it goes into the log: there it would stop every node.
+func CheckCommand(b []byte) (*Command, error) {
 	c := new(Command)
 	if err := c.UnmarshalVT(b); err != nil {
 		return nil, fmt.Errorf("decode command: %w: %w", ErrUndecodable, err)
@@ -135,11 +127,6 @@ func decodeCommand(b []byte) (*Command, error) {
 	}
 	return c, nil
 }
-
-// CheckCommand decodes a command. It returns ErrUndecodable if this binary would not apply it.
-// Check each command that others have encoded before it goes into the log: there it would stop
-// every node.
-func CheckCommand(b []byte) (*Command, error) { return decodeCommand(b) }
 
 // onlyKnown reports whether this binary knows every field and every enumerated value in c, and in
 // the messages that c contains.

@@ -43,16 +43,16 @@ func TestAFlippedBitOfAnEntryIsFound(t *testing.T) {
 	for i := range len(data) * 8 {
 		bad := bytes.Clone(data)
 		bad[i/8] ^= 1 << (i % 8)
-		if err := CheckEntry(bad); !errors.Is(err, ErrCorrupt) {
-			t.Fatalf("with bit %d flipped CheckEntry says %v", i, err)
+		if _, _, err := decodeEntry(bad); !errors.Is(err, ErrCorrupt) {
+			t.Fatalf("with bit %d flipped decodeEntry says %v", i, err)
 		}
 	}
 	for n := range len(data) {
-		if err := CheckEntry(data[:n]); !errors.Is(err, ErrCorrupt) {
-			t.Fatalf("cut to %d bytes CheckEntry says %v", n, err)
+		if _, _, err := decodeEntry(data[:n]); !errors.Is(err, ErrCorrupt) {
+			t.Fatalf("cut to %d bytes decodeEntry says %v", n, err)
 		}
 	}
-	if err := CheckEntry(data); err != nil {
+	if _, _, err := decodeEntry(data); err != nil {
 		t.Error(err)
 	}
 }

@@ -12,10 +12,9 @@ import (
 // completed record with the response.
 func (t *transaction) create(c *Command) (*Outcome, error) {
 	s, err := t.slot(c.Namespace, c.Key)
-	if err != nil {
-		return nil, err
-	}
 	switch {
+	case err != nil:
+		return nil, err
 	case s.rec == nil:
 		return t.createFresh(s, c)
 	case s.rec.ReusedBy(c):

@@ -75,8 +75,8 @@ func (t *transaction) sweep(key []byte) error {
 }
 
 func (t *transaction) sweepRecord(at int64, target []byte) error {
-	namespace, key, _ := splitName(target)
-	s, err := t.slot(namespace, key)
+	name := splitName(target)
+	s, err := t.slot(name.Namespace, name.Key)
 	switch {
 	case err != nil:
 		return err

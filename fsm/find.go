@@ -97,9 +97,9 @@ func (m *Machine) Find(ctx context.Context, sought Sought, after Key, limit int)
 			if !page.add(rec.Response.GetSize()) {
 				return found, true, nil
 			}
-			namespace, key, _ := splitName(p.Key)
-			found = append(found, Held{Key{namespace, key}, rec})
-			err = fillBody(m.store, namespace, rec)
+			key := splitName(p.Key)
+			found = append(found, Held{key, rec})
+			err = fillBody(m.store, key.Namespace, rec)
 		}
 		if err != nil {
 			return nil, false, fmt.Errorf("find records: %w", err)

@@ -20,8 +20,8 @@ func FuzzEntry(f *testing.F) {
 	f.Add(entry(f, start, bindCommand(), claim("A"), complete(1, "x"), create("B", "id", key("k2")), expire(9)))
 	f.Add(append(EncodeEntry(start, nil), unknown...))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if err := CheckEntry(data); err != nil && !errors.Is(err, ErrCorrupt) {
-			t.Fatalf("CheckEntry says %v", err)
+		if _, _, err := decodeEntry(data); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrUndecodable) {
+			t.Fatalf("decodeEntry says %v", err)
 		}
 		if len(data) < store.HeaderSize {
 			return
@@ -63,7 +63,7 @@ func FuzzCommand(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		c, err := decodeCommand(data)
+		c, err := CheckCommand(data)
 		runtime.ReadMemStats(&after)
 		// An element takes two bytes at least, and a struct of some 100.
 		if got, most := after.TotalAlloc-before.TotalAlloc, uint64(1<<20+200*len(data)); got > most {
@@ -71,11 +71,11 @@ func FuzzCommand(f *testing.F) {
 		}
 		if err != nil {
 			if !errors.Is(err, ErrUndecodable) {
-				t.Errorf("decodeCommand says %v", err)
+				t.Errorf("CheckCommand says %v", err)
 			}
 			return
 		}
-		again, err := decodeCommand(encode(t, c))
+		again, err := CheckCommand(encode(t, c))
 		if err != nil || !bytes.Equal(encode(t, again), encode(t, c)) {
 			t.Errorf("%v comes back as %v, %v", c, again, err)
 		}

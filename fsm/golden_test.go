@@ -88,7 +88,7 @@ func TestGoldenCommands(t *testing.T) {
 	for _, c := range goldenCommands() {
 		kinds[c.Kind] = true
 		frozen := golden(t, "command-"+strings.ToLower(c.Kind.String()), encode(t, c))
-		got, err := decodeCommand(frozen)
+		got, err := CheckCommand(frozen)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -105,12 +105,12 @@ func TestGoldenCommands(t *testing.T) {
 
 func TestGoldenFieldsOfLevel2(t *testing.T) {
 	c := claim("A", surface(Surface_SURFACE_GATEWAY), level(2), former("old"))
-	got, err := decodeCommand(golden(t, "command-claim-level-2", encode(t, c)))
+	got, err := CheckCommand(golden(t, "command-claim-level-2", encode(t, c)))
 	if err != nil || got.FormerNamespace != "old" || got.Level != 2 {
 		t.Errorf("it is decoded to %v, %v", got, err)
 	}
 	c = claim("A", func(c *Command) { c.Origin = charge })
-	got, err = decodeCommand(golden(t, "command-claim-origin", encode(t, c)))
+	got, err = CheckCommand(golden(t, "command-claim-origin", encode(t, c)))
 	if o := got.GetOrigin(); err != nil || o.GetRoute() != charge.Route || o.Method != charge.Method || o.Path != charge.Path || o.Node != charge.Node || !o.Settles {
 		t.Errorf("it is decoded to %v, %v", got, err)
 	}
@@ -118,7 +118,7 @@ func TestGoldenFieldsOfLevel2(t *testing.T) {
 
 func TestGoldenPurchases(t *testing.T) {
 	second := claim("B", key("k2"), sameAs("p", 5000, true), allowing("k"))
-	got, err := decodeCommand(golden(t, "command-claim-same", encode(t, second)))
+	got, err := CheckCommand(golden(t, "command-claim-same", encode(t, second)))
 	if err != nil || !got.Same.Refuse || got.Same.Within != 5000 || got.Same.Allow != second.Same.Allow || len(got.Same.Purchase) != digestSize {
 		t.Errorf("it is decoded to %v, %v", got, err)
 	}
@@ -147,7 +147,7 @@ func TestGoldenCallers(t *testing.T) {
 	r := newCallerRig(t)
 	first := claim("A", token(1), func(c *Command) { c.Origin = &Origin{Repeat: []*Header{{Name: "Host", Value: "one.example"}}} })
 	for name, c := range map[string]*Command{"claim-subject": first, "release-may-have-run": release(1, token(1), mayHaveRun)} {
-		if got, err := decodeCommand(golden(t, "command-"+name, encode(t, c))); err != nil || !got.NeedsCallerLevel() {
+		if got, err := CheckCommand(golden(t, "command-"+name, encode(t, c))); err != nil || !got.NeedsCallerLevel() {
 			t.Errorf("it is decoded to %v, %v", got, err)
 		}
 	}

@@ -103,13 +103,6 @@ func (m *Machine) setStoreLevel(level uint32) error {
 // Meta returns the Meta as of the last Apply. It must not be changed.
 func (m *Machine) Meta() *Meta { return m.meta.Load() }
 
-// LastIncluded returns index and term of the last entry that the state contains. After a snapshot that
-// may be an entry of raft's own, such as a no-op.
-func (m *Machine) LastIncluded() (index, term uint64) {
-	meta := m.meta.Load()
-	return meta.AppliedIndex, meta.AppliedTerm
-}
-
 // Apply applies entries, in the order of the log, in one batch of the store. It skips those that
 // have been applied before. After an error the state cannot be trusted, and the node must stop.
 func (m *Machine) Apply(entries []LogEntry) (Applied, error) {
@@ -185,7 +178,7 @@ func (t *transaction) apply(e LogEntry) ([]*Outcome, error) {
 		t.meta.Time = min(max(t.meta.Time, time), maxTime)
 		outcomes = make([]*Outcome, len(commands))
 		for i, b := range commands {
-			c, err := decodeCommand(b)
+			c, err := CheckCommand(b)
 			if err != nil {
 				return nil, err
 			}

@@ -77,7 +77,7 @@ func Foresee(meta *Meta, term uint64, data []byte) (*Meta, error) {
 	}
 	t := &transaction{meta: next, term: term}
 	for _, b := range commands {
-		c, err := decodeCommand(b)
+		c, err := CheckCommand(b)
 		if err != nil {
 			return nil, err
 		}

@@ -62,12 +62,6 @@ type ListQuery struct {
 	Limit  int    // the maximum number of records
 }
 
-// Listed is a record in a list.
-type Listed struct {
-	Key    string
-	Record *Record
-}
-
 // ListedResource is a resource in a list.
 type ListedResource struct {
 	ID       string
@@ -80,7 +74,7 @@ const maxPage = 8 << 20
 
 // List returns records of a namespace in the order of their keys, as Lookup would return them, and
 // whether there are more.
-func (m *Machine) List(namespace string, q ListQuery) (listed []Listed, more bool, err error) {
+func (m *Machine) List(namespace string, q ListQuery) (listed []Held, more bool, err error) {
 	page, now := page{limit: q.Limit}, m.meta.Load().Time
 	for p, err := range m.store.Scan(nameRange(tableRecord, namespace, q.Prefix, q.After)) {
 		var rec *Record
@@ -91,8 +85,7 @@ func (m *Machine) List(namespace string, q ListQuery) (listed []Listed, more boo
 			if !page.add(rec.Response.GetSize()) {
 				return listed, true, nil
 			}
-			_, name, _ := splitName(p.Key)
-			listed = append(listed, Listed{name, rec})
+			listed = append(listed, Held{splitName(p.Key), rec})
 			err = fillBody(m.store, namespace, rec)
 		}
 		if err != nil {
@@ -117,8 +110,7 @@ func (m *Machine) Resources(namespace, after string, limit int) (listed []Listed
 		if !page.add(resource.Size) {
 			return listed, true, nil
 		}
-		_, id, _ := splitName(p.Key)
-		listed = append(listed, ListedResource{id, resource})
+		listed = append(listed, ListedResource{splitName(p.Key).Key, resource})
 	}
 	return listed, false, nil
 }

@@ -99,7 +99,7 @@ func TestList(t *testing.T) {
 			}
 			var keys []string
 			for _, l := range got {
-				keys = append(keys, l.Key)
+				keys = append(keys, l.Key.Key)
 			}
 			if strings.Join(keys, " ") != test.want || more != test.more {
 				t.Errorf("listed are %v, more: %t; want %s, %t", keys, more, test.want, test.more)
@@ -120,7 +120,7 @@ func TestListShowsWhatLookupDoes(t *testing.T) {
 	}
 	var all []string
 	for _, l := range got {
-		all = append(all, l.Key+" "+strings.Join(briefRecord(l.Record), " "))
+		all = append(all, l.Key.Key+" "+strings.Join(briefRecord(l.Record), " "))
 	}
 	want := `created completed fence=2 attempt=1 ends@2000 201:{"id":"id"}, lapsed unknown fence=1 attempt=1 ends@11000`
 	if s := strings.Join(all, ", "); s != want {
@@ -137,14 +137,14 @@ func TestListsEndBeforeTheyGrowTooLarge(t *testing.T) {
 	}
 	var keys, ids []string
 	for more := true; more; {
-		var listed []Listed
+		var listed []Held
 		var err error
 		listed, more, err = r.List("ns", ListQuery{Limit: 10, After: last(keys)})
 		if err != nil || len(listed) == 0 || len(listed) > 2 {
 			t.Fatalf("a page has %d records, %v", len(listed), err)
 		}
 		for _, l := range listed {
-			keys = append(keys, l.Key)
+			keys = append(keys, l.Key.Key)
 		}
 	}
 	for more := true; more; {

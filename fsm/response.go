@@ -90,9 +90,8 @@ func plain(body []byte, encoding BodyEncoding, size int64) ([]byte, error) {
 			return nil, errors.New("decompress body: it is shorter than its size")
 		}
 		return b, nil
-	default:
-		return nil, fmt.Errorf("decompress body: encoding %d is unknown", encoding)
 	}
+	return nil, fmt.Errorf("decompress body: encoding %d is unknown", encoding)
 }
 
 // The compressor and the decompressor have tables of some megabytes, so they are made at first use.

@@ -346,8 +346,8 @@ func (r *rig) recount() {
 			rec := decoded.(*Record)
 			due[string(appendDueKey(nil, rec.dueAt(), key))] = true
 			if at := rec.listing(); at.purchase != "" {
-				namespace, name, _ := splitName(key)
-				same[string(appendPurchaseKey(nil, namespace, rec.Purchase.Id))+name] = fmt.Sprint(at.fence, at.endedAt)
+				name := splitName(key)
+				same[string(appendPurchaseKey(nil, name.Namespace, rec.Purchase.Id))+name.Key] = fmt.Sprint(at.fence, at.endedAt)
 			}
 			switch rec.State {
 			case State_CLAIMED:

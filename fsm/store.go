@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"bytes"
 	"encoding/binary"
 	"slices"
 
@@ -40,13 +41,9 @@ func appendName(b []byte, table byte, namespace, name string) []byte {
 }
 
 // splitName is the inverse of appendName.
-func splitName(key []byte) (namespace, name string, ok bool) {
-	for i := 1; i < len(key); i++ {
-		if key[i] == 0 {
-			return string(key[1:i]), string(key[i+1:]), true
-		}
-	}
-	return "", "", false
+func splitName(key []byte) Key {
+	namespace, name, _ := bytes.Cut(key[1:], []byte{0})
+	return Key{string(namespace), string(name)}
 }
 
 // appendBlockedKey appends the key in tableBlocked for a key in tableRecord.

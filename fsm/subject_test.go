@@ -38,12 +38,12 @@ func (r *rig) recountEntries() {
 	}
 	for p := range r.store.Scan([]byte{tableRecord}, []byte{tableRecord + 1}) {
 		rec, _ := openAs[Record](p)
-		namespace, key, _ := splitName(p.Key)
+		name := splitName(p.Key)
 		for _, fingerprint := range rec.entries().fingerprints {
-			if e, _ := t.findEntry(rec.Subject.Id, key, fingerprint); e.namespace() == namespace {
+			if e, _ := t.findEntry(rec.Subject.Id, name.Key, fingerprint); e.namespace() == name.Namespace {
 				found++
 			} else if !rec.expired(r.Meta().Time) {
-				r.Errorf("the entry of %s in %s names %q", key, namespace, e.namespace())
+				r.Errorf("the entry of %s in %s names %q", name.Key, name.Namespace, e.namespace())
 			}
 		}
 	}

@@ -131,7 +131,7 @@ func TestInvalidTokensAreRefused(t *testing.T) {
 	} {
 		refuses(t, name, c)
 	}
-	_, err := decodeCommand(encode(t, token(func(x *Token) { x.Role = Role_GATEWAY + 1 })))
+	_, err := CheckCommand(encode(t, token(func(x *Token) { x.Role = Role_GATEWAY + 1 })))
 	if !errors.Is(err, ErrUndecodable) {
 		t.Errorf("a role of a later release: %v", err)
 	}

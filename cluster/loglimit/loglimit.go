@@ -19,7 +19,6 @@ type Limiter struct {
 	last map[string]time.Time
 }
 
-// New returns a Limiter with the interval every.
 func New(every time.Duration) *Limiter {
 	return &Limiter{every: every, last: map[string]time.Time{}}
 }

@@ -167,7 +167,7 @@ func TestSealCutShort(t *testing.T) {
 	m, err := openMark(dir, false)
 	check(t, err)
 	check(t, m.lower(index-1))
-	check(t, m.Close())
+	check(t, m.file.Close())
 
 	s = mustOpen(t, dir, "wal", small(t))
 	wantEntries(t, s, 1, index-1)
@@ -204,7 +204,7 @@ func memoryStore(t *testing.T, b raft.LogStore, o Options) *Store {
 	t.Helper()
 	m, err := openMark(t.TempDir(), false)
 	check(t, err)
-	t.Cleanup(func() { check(t, m.Close()) })
+	t.Cleanup(func() { check(t, m.file.Close()) })
 	closing, ok := b.(Backend)
 	if !ok {
 		closing = memory{b.(*raft.InmemStore)}

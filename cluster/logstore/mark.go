@@ -104,5 +104,3 @@ func (m *mark) set(index uint64) error {
 	}
 	return nil
 }
-
-func (m *mark) Close() error { return m.file.Close() }

@@ -41,7 +41,7 @@ func Open(dir string, o Options) (*Store, error) {
 		return err
 	})
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open log %s: %w", dir, err), m.Close())
+		return nil, errors.Join(fmt.Errorf("open log %s: %w", dir, err), m.file.Close())
 	}
 	s, err := newStore(b, m, o)
 	if err != nil {

@@ -4,6 +4,7 @@ package logstore
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -50,9 +51,7 @@ func openWAL(dir string, o Options) (Backend, error) {
 	if o.SegmentBytes > maxSegmentBytes {
 		return nil, fmt.Errorf("a file of %d bytes is too long, at most %d", o.SegmentBytes, maxSegmentBytes)
 	}
-	if o.FS == nil {
-		o.FS = fs.New()
-	}
+	o.FS = cmp.Or[types.VFS](o.FS, fs.New())
 	files, err := newZeroedFS(privateFS{o.FS}, dir, o.SegmentBytes)
 	if err != nil {
 		return nil, err

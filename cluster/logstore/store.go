@@ -119,7 +119,7 @@ func newStore(b Backend, m *mark, o Options) (*Store, error) {
 		return err
 	})
 	if err != nil {
-		return nil, errors.Join(err, b.Close(), m.Close())
+		return nil, errors.Join(err, b.Close(), m.file.Close())
 	}
 	return &Store{disk: b, mark: m, opts: o}, nil
 }
@@ -421,7 +421,7 @@ func (s *Store) Verify(from uint64, see func(*raft.Log) error) error {
 func (s *Store) Close() error {
 	s.closed.Store(true)
 	defer s.deferred.running.Wait()
-	if err := errors.Join(s.disk.Close(), s.mark.Close()); err != nil {
+	if err := errors.Join(s.disk.Close(), s.mark.file.Close()); err != nil {
 		return fmt.Errorf("close log: %w", err)
 	}
 	return nil

@@ -178,10 +178,16 @@ func (t *Transport) DialCommands(ctx context.Context, id string) (net.Conn, erro
 	if !ok {
 		return nil, fmt.Errorf("dial %s for commands: it is not a node of this cluster", id)
 	}
-	c, err := t.dial(ctx, forCommands, peer)
+	return t.dialLogged(ctx, forCommands, peer)
+}
+
+// dialLogged is dial, and logs it if the peer refuses this node. An operator may have to act then, and
+// raft's own errors only have the level INFO.
+func (t *Transport) dialLogged(ctx context.Context, why purpose, peer node) (net.Conn, error) {
+	c, err := t.dial(ctx, why, peer)
 	if err != nil {
 		t.logRefused(peer, err)
-		return nil, fmt.Errorf("dial %s for commands: %w", id, err)
+		return nil, fmt.Errorf("dial %s for %v: %w", peer.ID, why, err)
 	}
 	return c, nil
 }

@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 
 	"github.com/onced/onced/cluster/durable"
 )
@@ -172,8 +173,8 @@ func takeLock(path string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open data directory %s: it cannot be written: %w: give it to this user, or name another with --data-dir", path, withoutPath(err))
 	}
-	held, err := flock(f)
-	if held {
+	err = flock(f)
+	if errors.Is(err, syscall.EAGAIN) {
 		err := fmt.Errorf("data directory %s is in use by %s: stop that one, or name another directory with --data-dir", path, lockHolder(f))
 		return nil, errors.Join(err, f.Close())
 	}

@@ -3,16 +3,9 @@
 package peer
 
 import (
-	"errors"
 	"os"
 	"syscall"
 )
 
-// flock locks f. held is true if another process has locked it.
-func flock(f *os.File) (held bool, err error) {
-	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-	if errors.Is(err, syscall.EWOULDBLOCK) {
-		return true, nil
-	}
-	return false, err
-}
+// flock locks f. The error is EAGAIN if another process has locked it.
+func flock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }

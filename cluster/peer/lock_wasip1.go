@@ -6,4 +6,4 @@ import (
 )
 
 // flock fails: the simulation (tools/chaos) is built for wasip1, which has no file locks.
-func flock(*os.File) (held bool, err error) { return false, errors.ErrUnsupported }
+func flock(*os.File) error { return errors.ErrUnsupported }

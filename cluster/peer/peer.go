@@ -232,11 +232,3 @@ func rosterOf(cluster []byte, index uint64, nodes []*fsm.Node) (roster, error) {
 	}
 	return r, nil
 }
-
-func (r roster) fsmNodes() []*fsm.Node {
-	nodes := make([]*fsm.Node, len(r.Nodes))
-	for i, n := range r.Nodes {
-		nodes[i] = &fsm.Node{Id: n.ID, RaftAddr: n.Addr, Incarnation: n.Incarnation.bytes()}
-	}
-	return nodes
-}

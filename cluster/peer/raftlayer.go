@@ -70,14 +70,7 @@ func (r *raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net
 	if !ok {
 		return nil, fmt.Errorf("dial %s for raft: no node of this cluster has that address", address)
 	}
-	c, err := r.t.dial(ctx, forRaft, peer)
-	if err != nil {
-		// If the peer refuses this node, an operator may have to act. So log that here, as raft's
-		// own errors only have the level INFO.
-		r.t.logRefused(peer, err)
-		return nil, fmt.Errorf("dial %s for raft: %w", peer.ID, err)
-	}
-	return c, nil
+	return r.t.dialLogged(ctx, forRaft, peer)
 }
 
 // advertised is a net.Addr that is spelled as it was configured.

@@ -145,9 +145,7 @@ func readAnswer(r io.Reader) (a answer, err error) {
 		return answer{}, errors.New("answer has the wrong length")
 	case !ValidID(a.ID) || a.Incarnation == tag{}:
 		return answer{}, errors.New("answer does not say who answers")
-	}
-	// The reason will be logged, and the acceptor must not control the log.
-	if a.Reason != oneLine(a.Reason) {
+	case a.Reason != oneLine(a.Reason): // it will be logged, and the acceptor must not control the log
 		return answer{}, errors.New("answer has a reason that is not text")
 	}
 	return a, nil

@@ -418,7 +418,7 @@ func TestDamageIsNotSent(t *testing.T) {
 	check(t, err)
 	defer s.Close()
 	s.ApplyBatch(journal(t, 1, 50))
-	flipValue(t, s.live.data.(*fsm.Pebble))
+	flipValue(t, s.live.data)
 	if _, err := s.Copy(nil); !errors.Is(err, fsm.ErrCorrupt) {
 		t.Errorf("error %v", err)
 	}

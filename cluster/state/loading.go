@@ -41,7 +41,7 @@ func (st *store) waitLoaded() bool {
 // AwaitLoaded waits until the state can be read. It returns ErrLoading if that takes longer than
 // loadTimeout.
 func (s *State) AwaitLoaded() error {
-	_, err := read(s, func(*fsm.Machine) (any, error) { return nil, nil }) // every read waits for that
+	_, err := Read(s, func(*fsm.Machine) (any, error) { return nil, nil }) // every read waits for that
 	return err
 }
 

@@ -7,6 +7,7 @@
 package state
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -21,7 +22,6 @@ import (
 
 var errClosed = errors.New("state is closed")
 
-// Options are the settings of a State.
 type Options struct {
 	// Disk keeps the stores. nil: Pebble databases in the file system.
 	Disk Disk
@@ -109,16 +109,8 @@ var (
 // Open opens the state in dir, or creates it. The parent of dir must exist. Open removes
 // what a killed process has left there.
 func Open(dir string, o Options) (*State, error) {
-	if o.Disk == nil {
-		o.Disk = defaultDisk()
-	}
-	s := &State{dir: dir, disk: o.Disk, opts: o}
-	if s.disk == nil {
-		return nil, errors.New("open state: the platform has no disk for it")
-	}
-	if s.opts.Log == nil {
-		s.opts.Log = slog.New(slog.DiscardHandler)
-	}
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	s := &State{dir: dir, disk: cmp.Or(o.Disk, defaultDisk()), opts: o}
 	if err := s.disk.MakeDir(dir); err != nil {
 		return nil, fmt.Errorf("open state: %w", err)
 	}
@@ -188,12 +180,8 @@ func (s *State) Applied() uint64 { return s.applied.Load().index }
 // LastIncluded returns index and term of the last entry that the state contains, including raft's own.
 // It returns 0 once the state is closed.
 func (s *State) LastIncluded() (index, term uint64) {
-	live, err := s.acquire()
-	if err != nil {
-		return 0, 0
-	}
-	defer live.release()
-	return live.machine.LastIncluded()
+	meta := s.Meta()
+	return meta.AppliedIndex, meta.AppliedTerm
 }
 
 func (s *State) noteApplied(m *fsm.Meta) {
@@ -277,13 +265,10 @@ func (s *State) apply(entries []fsm.LogEntry, fromRaft bool) (fsm.Applied, error
 	}
 	defer live.release()
 	applied, err := live.machine.Apply(entries)
-	if err != nil {
-		return fsm.Applied{}, err
-	}
-	if fromRaft {
+	if err == nil && fromRaft {
 		s.noteApplied(live.machine.Meta())
 	}
-	return applied, nil
+	return applied, err
 }
 
 // fail reports the first error after which the node must stop. errClosed is no such error.

@@ -221,15 +221,17 @@ func testReads(t *testing.T, s *State) {
 	if rec.GetState() != fsm.State_COMPLETED || len(rec.Response.Body) == 0 {
 		t.Errorf("the record is %v", rec)
 	}
-	listed, more, err := s.Records("default", fsm.ListQuery{Limit: 3})
+	machine, err := Read(s, func(m *fsm.Machine) (*fsm.Machine, error) { return m, nil })
+	check(t, err)
+	listed, more, err := machine.List("default", fsm.ListQuery{Limit: 3})
 	if err != nil || len(listed) != 3 || !more {
 		t.Errorf("%d records, more %v, error %v", len(listed), more, err)
 	}
-	resource, err := s.Resource("default", "r4")
+	resource, err := machine.Resource("default", "r4")
 	if err != nil || resource == nil {
 		t.Errorf("the resource is %v, %v", resource, err)
 	}
-	resources, more, err := s.Resources("default", "", 9)
+	resources, more, err := machine.Resources("default", "", 9)
 	if err != nil || len(resources) != 2 || more {
 		t.Errorf("%d resources, more %v, error %v", len(resources), more, err)
 	}

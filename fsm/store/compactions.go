@@ -39,7 +39,6 @@ func (c *compactions) startWaiting() {
 	}
 }
 
-// TrySchedule implements pebble.CompactionScheduler.
 func (c *compactions) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 	if !c.open.Load() {
 		return false, nil

@@ -146,7 +146,6 @@ func (s *generations) movedSince(moves uint64) bool {
 	return s.moves != moves
 }
 
-// list returns all generations.
 func (s *generations) list() []*generation {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

@@ -52,7 +52,6 @@ const (
 	filesPerFlush = 16
 )
 
-// StartIndexing implements Indexed.
 func (p *Pebble) StartIndexing(terms Terms) {
 	if p.readOnly {
 		return

@@ -25,13 +25,11 @@ func NewMem() *Mem {
 	return m
 }
 
-// Get implements Store.
 func (m *Mem) Get(key []byte) ([]byte, error) {
 	p, _ := m.tree.Load().Get(Pair{Key: key})
 	return bytes.Clone(p.Value), nil
 }
 
-// Scan implements Store.
 func (m *Mem) Scan(from, to []byte) iter.Seq2[Pair, error] {
 	return func(yield func(Pair, error) bool) {
 		// A tree is locked while it is scanned. So scan a copy, which costs nothing.
@@ -41,7 +39,6 @@ func (m *Mem) Scan(from, to []byte) iter.Seq2[Pair, error] {
 	}
 }
 
-// Batch implements Store.
 func (m *Mem) Batch() Batch {
 	// The batch keeps its writes in memory, and this function commits them. There is only one batch
 	// at a time, so nobody else changes the tree.
@@ -62,7 +59,6 @@ func (m *Mem) Batch() Batch {
 // Sync implements Store. There is nothing to make durable.
 func (m *Mem) Sync() error { return nil }
 
-// Close implements Store.
 func (m *Mem) Close() error { return nil }
 
 // Copy returns a store with all that is committed now. It costs nothing, as no data is copied.

@@ -95,7 +95,6 @@ type pacedFS struct {
 	pacing *pacing
 }
 
-// Create implements vfs.FS.
 func (fs pacedFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := fs.FS.Create(name, c)
 	l := fs.pacing.lanes[c]

@@ -90,9 +90,7 @@ type PebbleOptions struct {
 // OpenPebble opens the store in dir, or creates it.
 func OpenPebble(dir string, o PebbleOptions) (*Pebble, error) {
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	if o.FS == nil {
-		o.FS = privateFS{vfs.Default}
-	}
+	o.FS = cmp.Or[vfs.FS](o.FS, privateFS{vfs.Default})
 	if o.Pace == nil {
 		o.Pace = func() func(int64) { return func(int64) { runtime.Gosched() } }
 	}
@@ -144,7 +142,6 @@ func (p *Pebble) open(o PebbleOptions) (err error) {
 	return nil
 }
 
-// Get implements Store.
 func (p *Pebble) Get(key []byte) ([]byte, error) {
 	value, _, err := p.find(key)
 	return value, err

@@ -33,7 +33,6 @@ type pebbleBatch struct {
 	locations map[string]location
 }
 
-// Get implements Store.
 func (w *pebbleBatch) Get(key []byte) ([]byte, error) {
 	value, at, err := w.find(key)
 	if at.generation != nil {

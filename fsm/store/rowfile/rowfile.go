@@ -83,7 +83,6 @@ func Open(fs vfs.FS, path string) (*File, error) {
 	return f, nil
 }
 
-// Close closes the file.
 func (f *File) Close() error { return f.file.Close() }
 
 func (f *File) corrupt(what string) error {
