@@ -104,7 +104,7 @@ func (c *Conn) Write(b []byte) (int, error) {
 }
 
 // CloseWrite tells the client that it has received everything: it ends TLS or, in plain text, this
-// half of the TCP connection.
+// half of the TCP connection. Close does not call it, as it waits if the client reads nothing.
 func (c *Conn) CloseWrite() error {
 	if secure := c.secure.Load(); secure != nil {
 		return secure.CloseWrite()
@@ -114,10 +114,6 @@ func (c *Conn) CloseWrite() error {
 	}
 	return errors.ErrUnsupported
 }
-
-// Close closes the connection at once. It does not call CloseWrite, which waits if the client reads
-// nothing.
-func (c *Conn) Close() error { return c.Conn.Close() }
 
 // ConnectionState returns the state of TLS, or the zero value for plain text.
 func (c *Conn) ConnectionState() tls.ConnectionState {
@@ -142,8 +138,9 @@ func (k *Keeper) DialPeer(ctx context.Context, dial func(context.Context) (net.C
 		return c, nil
 	}
 	_ = raw.Close()
+	speaksPlain := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.As(err, new(tls.RecordHeaderError))
 	switch {
-	case !speaksPlain(err):
+	case !speaksPlain:
 		return nil, fmt.Errorf("shake hands: %w", err)
 	case !k.cfg.Migration:
 		return nil, fmt.Errorf("it closes TLS connections: was it started with --tls? (%w)", err)
@@ -153,11 +150,6 @@ func (k *Keeper) DialPeer(ctx context.Context, dial func(context.Context) (net.C
 	}
 	k.metrics.plain.WithLabelValues("peer").Inc()
 	return k.PeerConn(raw), nil
-}
-
-// speaksPlain reports whether a handshake failed as it does if the other node has no TLS.
-func speaksPlain(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.As(err, new(tls.RecordHeaderError))
 }
 
 // CheckPeer returns an error if the certificate of the peer is not that of node id.

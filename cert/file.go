@@ -37,7 +37,6 @@ type authority struct {
 }
 
 const (
-	// lifetime is how long an authority is valid.
 	lifetime = 10 * 365 * 24 * time.Hour
 	// An authority is valid from a day before it is made, as the clocks of other hosts may be
 	// behind.
@@ -206,7 +205,6 @@ func (f *File) Rotate(now time.Time) (*File, error) {
 	return &File{[]authority{first, next}}, err
 }
 
-// secretPrefix is the beginning of every operator's secret.
 const secretPrefix = "onced_operator_"
 
 // Secret returns the secret by which commands with the file authenticate as an operator. It is

@@ -247,12 +247,9 @@ func (k *Keeper) IsOperator(conn *tls.ConnectionState, secret string) bool {
 	if k == nil || k.issuer.Load() == nil || conn == nil || conn.ServerName != ClusterName {
 		return false
 	}
-	for _, known := range k.issuer.Load().operators {
-		if subtle.ConstantTimeCompare(known, []byte(secret)) == 1 {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(k.issuer.Load().operators, func(known []byte) bool {
+		return subtle.ConstantTimeCompare(known, []byte(secret)) == 1
+	})
 }
 
 // clientTLS returns the TLS settings for clients. They get Config.Cert, if there is one. Only

@@ -35,7 +35,6 @@ func (f *File) ClientConfig() *tls.Config {
 	}
 }
 
-// signed reports whether an authority of the file signed c.
 func (f *File) signed(c *x509.Certificate) bool {
 	return slices.ContainsFunc(f.authorities, func(a authority) bool { return c.CheckSignatureFrom(a.cert) == nil })
 }

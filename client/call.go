@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -212,7 +211,6 @@ func (c *Client) sendAuthorized(ctx context.Context, n *node, q *request) (*answ
 	return c.send(ctx, n, q, newer)
 }
 
-// send sends q to n, and reads the answer.
 func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*answer, *Error) {
 	target := n.base + q.path
 	if len(q.query) > 0 {
@@ -235,7 +233,7 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
 	if q.wait > 0 {
-		req.Header.Set("Prefer", "wait="+strconv.Itoa(int(q.wait/time.Second)))
+		req.Header.Set("Prefer", rules.FormatWait(q.wait))
 	}
 	if len(c.nodes) > 1 {
 		req.Header.Set(rules.FailoverHeader, rules.FailoverDefault)

@@ -215,14 +215,12 @@ func tokenOf(token, path string) (string, error) {
 	return token, nil
 }
 
-// warnPlainText warns if the token is sent in plain text to another host.
 func (c *Client) warnPlainText() {
 	for _, n := range c.nodes {
 		u, err := url.Parse(n.base)
-		if err != nil || u.Scheme != "http" || u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback() {
-			continue
+		if err == nil && u.Scheme == "http" && u.Hostname() != "localhost" && !net.ParseIP(u.Hostname()).IsLoopback() {
+			slog.Warn("onced: the token is sent in plain text: set RootCAs to the output of `onced cert ca`, or Insecure on a network that you trust", "node", n.base)
+			return
 		}
-		slog.Warn("onced: the token is sent in plain text: set RootCAs to the output of `onced cert ca`, or Insecure on a network that you trust", "node", n.base)
-		return
 	}
 }

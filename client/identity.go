@@ -129,10 +129,7 @@ func fingerprintOf(r *http.Request, media string, content ...[]byte) string {
 // Values of the same name keep their order, which may have a meaning.
 func queryPairs(raw string) [][2]string {
 	var pairs [][2]string
-	for part := range strings.SplitSeq(raw, "&") {
-		if part == "" {
-			continue
-		}
+	for part := range strings.FieldsFuncSeq(raw, func(r rune) bool { return r == '&' }) {
 		name, value, _ := strings.Cut(part, "=")
 		pairs = append(pairs, [2]string{unescaped(name), unescaped(value)})
 	}

@@ -133,9 +133,7 @@ const reclaimPause = 250 * time.Millisecond
 // another attempt holds the key, the error is ErrInProgress, after Wait. Other errors are
 // ErrKeyReused, ErrOutcomeUnknown, ErrUnavailable and the rest of this package's.
 func (c *Client) Claim(ctx context.Context, key string, o ClaimOptions) (*ClaimResult, error) {
-	if o.AttemptID == "" {
-		o.AttemptID = rand.Text()
-	}
+	o.AttemptID = cmp.Or(o.AttemptID, rand.Text())
 	body := claimBody(&o)
 	for _, text := range []string{o.Route, o.Method, o.Path} {
 		if !httpguts.ValidHeaderFieldValue(text) {
@@ -214,7 +212,7 @@ func (c *Client) claimOnce(ctx context.Context, key string, o *ClaimOptions, bod
 	err := c.callOnKey(ctx, key, q, func(a *answer) (err error) {
 		result.Waited = a.header.Get("Preference-Applied") != ""
 		if a.status == http.StatusCreated {
-			result.Claim, err = parseGrant(a.body)
+			result.Claim, err = parseGrant(a.body, key, o.AttemptID)
 			return err
 		}
 		if a.status != http.StatusOK {
@@ -230,9 +228,6 @@ func (c *Client) claimOnce(ctx context.Context, key string, o *ClaimOptions, bod
 	})
 	if err != nil {
 		return nil, err
-	}
-	if result.Claim != nil {
-		result.Claim.Key, result.Claim.AttemptID = key, o.AttemptID
 	}
 	return result, nil
 }

@@ -53,7 +53,7 @@ func FuzzAnswers(f *testing.F) {
 	f.Add(503, []byte(`{"type":"urn:onced:unavailable","retryable":true,"original_status":3}`))
 	f.Add(500, []byte(`[`))
 	f.Fuzz(func(t *testing.T, status int, body []byte) {
-		if claim, err := parseGrant(body); err == nil && (claim.Fence == 0 || claim.Attempt < 1) {
+		if claim, err := parseGrant(body, "", ""); err == nil && (claim.Fence == 0 || claim.Attempt < 1) {
 			t.Errorf("a claim without a fence: %+v", claim)
 		}
 		record, err := parseRecord(body)

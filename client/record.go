@@ -123,11 +123,10 @@ func (b *responseBody) decode() (*Response, error) {
 	case b.Body != nil:
 		r.Body = []byte(*b.Body)
 	case b.BodyBase64 != nil:
-		body, err := base64.StdEncoding.DecodeString(*b.BodyBase64)
-		if err != nil {
+		var err error
+		if r.Body, err = base64.StdEncoding.DecodeString(*b.BodyBase64); err != nil {
 			return nil, fmt.Errorf("decode the body of its response: %w", err)
 		}
-		r.Body = body
 	default:
 		return nil, errors.New("its response has no body")
 	}
@@ -197,7 +196,7 @@ func parsePage(b []byte) (*Page, error) {
 	return p, nil
 }
 
-func parseGrant(b []byte) (*Claim, error) {
+func parseGrant(b []byte, key, attemptID string) (*Claim, error) {
 	var body struct {
 		recordBody
 		Repeated bool `json:"repeated"`
@@ -208,7 +207,7 @@ func parseGrant(b []byte) (*Claim, error) {
 	if body.State != Claimed || body.Fence == 0 || body.Attempt < 1 {
 		return nil, errors.New("it is not a grant")
 	}
-	return &Claim{Fence: body.Fence, Attempt: body.Attempt, LeaseExpiresAt: body.LeaseExpiresAt, Repeated: body.Repeated, SameAs: body.SameAs, MayHaveRun: body.MayHaveRun}, nil
+	return &Claim{Key: key, AttemptID: attemptID, Fence: body.Fence, Attempt: body.Attempt, LeaseExpiresAt: body.LeaseExpiresAt, Repeated: body.Repeated, SameAs: body.SameAs, MayHaveRun: body.MayHaveRun}, nil
 }
 
 // notKept returns what is recorded for a response that cannot be kept: only its status. From that,

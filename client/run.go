@@ -67,7 +67,7 @@ func (k *keyed) run() {
 	returned := make(chan struct{}) // closed when the handler has returned
 	go func() {
 		defer close(returned)
-		m.callHandler(answer, k.handlerRequest(ctx))
+		k.callHandler(ctx, answer)
 	}()
 	defer func() {
 		body.Close()
@@ -180,14 +180,6 @@ func (k *keyed) stream(start []byte, rest io.Reader, meaning rules.Meaning) {
 	}
 }
 
-func (k *keyed) handlerRequest(ctx context.Context) *http.Request {
-	r := k.r.WithContext(ctx)
-	r.Body = io.NopCloser(bytes.NewReader(k.body))
-	r.ContentLength = int64(len(k.body))
-	r.TransferEncoding = nil
-	return r
-}
-
 // judge returns what the handler's answer means for retries. It removes rules.OutcomeHeader from h,
 // and logs the headers that a replay will lack.
 func (k *keyed) judge(status int, h http.Header) rules.Meaning {
@@ -210,7 +202,11 @@ func (k *keyed) judge(status int, h http.Header) rules.Meaning {
 
 // callHandler calls the handler, and closes the pipe of its response. It closes it with an error if
 // the response is incomplete, or comes after the timeout.
-func (m *middleware) callHandler(answer *capture, r *http.Request) {
+func (k *keyed) callHandler(ctx context.Context, answer *capture) {
+	m, r := k.m, k.r.WithContext(ctx)
+	r.Body = io.NopCloser(bytes.NewReader(k.body))
+	r.ContentLength = int64(len(k.body))
+	r.TransferEncoding = nil
 	end := errUnfinished
 	defer func() { // also if the handler panics, or calls runtime.Goexit
 		if cause := recover(); cause != nil && cause != http.ErrAbortHandler {
@@ -362,9 +358,6 @@ func (c *capture) toRecord(body []byte) *Response {
 // escapeInvalid percent-encodes the bytes of a header value that are not UTF-8, as the Key API takes
 // only JSON. So a replay still has its Location or Content-Disposition: /März in Latin-1 is /M%E4rz.
 func escapeInvalid(value string) string {
-	if utf8.ValidString(value) {
-		return value
-	}
 	var escaped []byte
 	for value != "" {
 		r, size := utf8.DecodeRuneInString(value)

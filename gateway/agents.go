@@ -27,9 +27,6 @@ type protocol struct {
 	body     func(status int, code, detail string) map[string]string
 }
 
-// errorsProblem is the default of Settings.Errors: errors are application/problem+json (RFC 9457).
-const errorsProblem = "problem"
-
 // errorsACP selects ACP (see protocol). Besides the errors, it changes which keys are valid
 // (parseKey), what a retry must repeat (fingerprint), and who may send a key (findNamespace).
 const errorsACP = "acp"

@@ -61,7 +61,7 @@ func TestAgentsSeeNoOtherConflict(t *testing.T) {
 
 func TestARetryIsReplayedAfterItsRouteHasChangedToACP(t *testing.T) {
 	t.Parallel()
-	errors := errorsProblem // of the first gateway
+	errors := "problem" // of the first gateway
 	g := startRig(t, 2, func(c *Config) {
 		c.Default.Errors, c.Default.Namespace, errors = errors, "shared", errorsACP
 	})

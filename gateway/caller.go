@@ -73,12 +73,6 @@ func newCallers(cfg Config, routes []*route) *callers {
 	return c
 }
 
-func (c *callers) close() {
-	for _, p := range c.pools {
-		p.Close()
-	}
-}
-
 // callerOf returns a hash of the id of the caller of x, or the error for the client.
 func (g *Gateway) callerOf(x *exchange) (string, error) {
 	r, err := g.callerRequest(x)

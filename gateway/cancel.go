@@ -57,7 +57,11 @@ func (g *Gateway) cancelKey(x *exchange) error {
 		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
 	if x.subject != nil {
-		g.warnOfRenewedTokens(x)
+		// A cancellation with a JWT only holds for that JWT. The gateway checks no credential of a
+		// cancellation. If it held for the subject, anyone could cancel another's keys.
+		g.cancelWarning.Do(func() {
+			wire.Traced(g.log, x.r).Warn("a cancellation has a JWT: a late request with another token of that caller can still run. Set caller-url, or a namespace from a header that a proxy sets", "route", x.routeName())
+		})
 	}
 	done, err := g.perNamespace.Take(x.key.Namespace) // limits the requests in flight
 	if err != nil {

@@ -124,7 +124,7 @@ type Gateway struct {
 	unusableLog   loglimit.Throttle // for unusable answers about unknown outcomes (settle.go)
 	callerLog     loglimit.Throttle // for questions to caller-url that fail
 	renewedLog    loglimit.Throttle // for retries with a renewed token
-	cancelWarning sync.Once         // see warnOfRenewedTokens
+	cancelWarning sync.Once         // for cancellations with a JWT
 
 	// serving is cancelled by Shutdown. Tasks.Context is cancelled later, by Close.
 	serving     context.Context
@@ -194,7 +194,9 @@ func (g *Gateway) Shutdown(ctx context.Context, server *http.Server) error {
 func (g *Gateway) Close() {
 	g.Tasks.Close()
 	g.upstreams.close()
-	g.callers.close()
+	for _, p := range g.callers.pools {
+		p.Close()
+	}
 }
 
 // pseudonym returns the name of this gateway in the header Via (RFC 9110, section 7.6.3), such as

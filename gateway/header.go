@@ -26,7 +26,6 @@ var hopByHop = []string{
 	"Te", "Trailer", "Transfer-Encoding", "Upgrade",
 }
 
-// removeHopByHop removes the headers that must not be forwarded.
 func removeHopByHop(h http.Header) {
 	for name := range strings.SplitSeq(strings.Join(h["Connection"], ","), ",") {
 		h.Del(textproto.TrimString(name))
@@ -83,8 +82,8 @@ func (g *Gateway) prepareHeader(h http.Header, in *http.Request) {
 		switch http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-")) {
 		case operationHeader, fenceHeader, attemptHeader, sameAsHeader, rules.OutcomeHeader, allowSameHeader:
 			delete(h, name)
-		case wire.TokenHeader:
-			if g.takesTokens() {
+		case wire.TokenHeader: // if any route takes the namespace from it, the service must not see it
+			if slices.ContainsFunc(g.routes, func(r *route) bool { return r.namespace.byToken() }) {
 				delete(h, name)
 			}
 		}
@@ -176,7 +175,8 @@ func (g *Gateway) headersToRecord(rt *route, h http.Header) []*fsm.Header {
 		if neverKept(name) {
 			continue
 		}
-		if !rules.KeptHeader(name) && !rt.kept[name] {
+		listed := slices.ContainsFunc(rt.KeepHeaders, func(own string) bool { return http.CanonicalHeaderKey(own) == name })
+		if !rules.KeptHeader(name) && !listed {
 			if rt.dropped.IsNews(name) {
 				g.log.Warn("a header of the service's answers is missing in replays: if clients need it, name it in keep-headers", "route", rt.Path, "header", name)
 			}

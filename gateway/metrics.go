@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"net/http"
 	"time"
 
@@ -10,11 +11,10 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// outcome is the value of the label "outcome" in the metrics: what the client got.
+// outcome is the value of the label "outcome" in the metrics: what the client got, or "" so far.
 type outcome string
 
 const (
-	none     outcome = ""         // not known yet
 	first    outcome = "first"    // the answer of the service, which was recorded
 	replayed outcome = "replayed" // a recorded answer
 	notKept  outcome = "not-kept" // an answer whose body was not recorded; its retries get an error
@@ -25,7 +25,6 @@ const (
 	credentialChanged outcome = "credential-changed" // a retry with a renewed token was refused
 )
 
-// outcomes are the outcomes for errors, by their slug.
 var outcomes = map[string]outcome{
 	rules.InProgress.Slug:        "in-progress",
 	rules.CredentialChanged.Slug: credentialChanged,
@@ -85,9 +84,7 @@ func newMetrics(to prometheus.Registerer) *metrics {
 // observe counts an exchange that took this long. No label may contain anything that a client can
 // choose: each new value costs memory.
 func (m *metrics) observe(x *exchange, took time.Duration) {
-	if x.outcome == none {
-		x.outcome = failed
-	}
+	x.outcome = cmp.Or(x.outcome, failed)
 	m.requests.WithLabelValues(x.routeName(), string(x.outcome)).Inc()
 	if x.upstreamTook > 0 {
 		m.upstream.WithLabelValues(x.routeName()).Observe(x.upstreamTook.Seconds())

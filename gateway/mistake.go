@@ -63,7 +63,7 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 		all.Add(wrong != "", "cors-origins", "cors-origins %q: %s", origin, wrong)
 	}
 	all.Add(s.Wait != 0 && (s.Wait < time.Second || s.Wait > time.Hour), "wait", "wait %v: use 1s to 1h", s.Wait)
-	all.Add(s.Errors != "" && s.Errors != errorsProblem && protocols[s.Errors] == nil, "errors", "errors %q: use problem, acp or ucp", s.Errors)
+	all.Add(s.Errors != "" && s.Errors != "problem" && protocols[s.Errors] == nil, "errors", "errors %q: use problem, acp or ucp", s.Errors)
 	namespace, err := parseNamespace(s.Namespace)
 	all.Check("namespace", err)
 	all.Add(err == nil && s.Errors == "ucp" && !namespace.separatesSigners(), "errors namespace",

@@ -123,7 +123,6 @@ func parseNamespace(setting string) (sources, error) {
 	return list, nil
 }
 
-// index returns the place of the source of this kind, or -1.
 func (list sources) index(kind string) int {
 	return slices.IndexFunc(list, func(s source) bool { return s.kind == kind })
 }
@@ -252,12 +251,6 @@ func (list sources) separatesSigners() bool {
 
 // byToken reports whether the namespace is that of a token of the cluster, sent as Onced-Token.
 func (list sources) byToken() bool { return len(list) == 1 && list[0].kind == "token" }
-
-// takesTokens reports whether any route takes the namespace from a token. Then the header
-// Onced-Token is for the gateway, and the service must not see it.
-func (g *Gateway) takesTokens() bool {
-	return slices.ContainsFunc(g.routes, func(r *route) bool { return r.namespace.byToken() })
-}
 
 // tokenNamespace returns the namespace of the caller's token.
 func (g *Gateway) tokenNamespace(x *exchange) (string, error) {

@@ -142,10 +142,9 @@ func (r Route) methods() []string {
 type route struct {
 	Route
 	onLapse   fsm.OnLapse
-	namespace sources         // the parts of a request that say whose key it is
-	kept      map[string]bool // KeepHeaders, with canonical names
-	dropped   *rules.Dropped  // the headers that the log has named as missing in replays
-	repeated  []string        // RepeatedHeaders, if the route sets settle (settle_repeat.go)
+	namespace sources        // the parts of a request that say whose key it is
+	dropped   *rules.Dropped // the headers that the log has named as missing in replays
+	repeated  []string       // RepeatedHeaders, if the route sets settle (settle_repeat.go)
 	// ignoresInArrays: a path of Ignore has a number or a *.
 	ignoresInArrays bool
 	// These count and log requests that lack a protection (unprotected.go).
@@ -165,7 +164,7 @@ func newRoutes(cfg Config) []*route {
 // newRoute returns r with the settings of d for what it leaves out.
 func newRoute(r Route, d Settings) *route {
 	r.Settings = r.withDefaults(d)
-	one := &route{Route: r, onLapse: fsm.OnLapse_BLOCK, kept: map[string]bool{}, dropped: new(rules.Dropped)}
+	one := &route{Route: r, onLapse: fsm.OnLapse_BLOCK, dropped: new(rules.Dropped)}
 	if r.OnLapse == "retry" {
 		one.onLapse = fsm.OnLapse_RETRY
 		if r.Lease == Defaults.Default.Lease {
@@ -174,9 +173,6 @@ func newRoute(r Route, d Settings) *route {
 	}
 	one.namespace, _ = parseNamespace(r.Namespace) // Mistakes has reported an error
 	one.ignoresInArrays = slices.ContainsFunc(r.Ignore, intoArray.MatchString)
-	for _, name := range r.KeepHeaders {
-		one.kept[http.CanonicalHeaderKey(name)] = true
-	}
 	if r.Settles() {
 		one.repeated = r.RepeatedHeaders()
 	}

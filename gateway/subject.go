@@ -12,7 +12,6 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/rules"
-	"github.com/onced/onced/wire"
 )
 
 // By default a key belongs to a hash of Authorization (namespace.go). So a retry with a renewed token
@@ -77,13 +76,4 @@ func textOf(value jsontext.Value) string {
 		return string(value)
 	}
 	return ""
-}
-
-// warnOfRenewedTokens logs once that a cancellation with a JWT only holds for that JWT. The gateway
-// checks no credential of a cancellation. If it held for the subject, anyone could cancel another's
-// keys.
-func (g *Gateway) warnOfRenewedTokens(x *exchange) {
-	g.cancelWarning.Do(func() {
-		wire.Traced(g.log, x.r).Warn("a cancellation has a JWT: a late request with another token of that caller can still run. Set caller-url, or a namespace from a header that a proxy sets", "route", x.routeName())
-	})
 }

@@ -44,7 +44,6 @@ func (m *metrics) initGaps(rt *route) {
 	}
 }
 
-// noteUnprotected counts a request that lacks a protection.
 func (g *Gateway) noteUnprotected(x *exchange, why *gap) {
 	if why == nil {
 		return

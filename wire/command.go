@@ -31,6 +31,10 @@ const (
 	// so that `onced cert rotate` cuts off no gateway. This is a header, as nodes of release 0.2.0
 	// refuse unknown JSON fields.
 	AuthoritiesHeader = "Onced-Authorities"
+	// ProgressHeader reports the progress of a backup. Before it sends the first byte, the node checks
+	// all keys, which can take minutes. If the request has this header with the value "true", the node
+	// meanwhile sends an interim answer (102) each second, with the percentage in this header.
+	ProgressHeader = "Onced-Progress"
 )
 
 // HeldKey is a blocked key in the answer to GET /v1/blocked: nobody may claim it until its unknown

@@ -19,11 +19,7 @@ const MaxHeader = 16 << 10
 // at once. Further clients wait until one is closed. Otherwise connections could use up the open
 // files that the process may have, and the store needs some.
 func Listener(l net.Listener, limit int, secure SecurePort) net.Listener {
-	l = &limitListener{Listener: l, open: make(chan struct{}, limit), closed: make(chan struct{})}
-	if secure == nil {
-		return l
-	}
-	return &secureListener{l, secure}
+	return &limitListener{Listener: l, secure: secure, open: make(chan struct{}, limit), closed: make(chan struct{})}
 }
 
 // limitListener is like netutil.LimitListener, but its connections keep the method CloseWrite.
@@ -31,6 +27,7 @@ func Listener(l net.Listener, limit int, secure SecurePort) net.Listener {
 // answer. httputil.ReverseProxy needs it to half-close an upgraded connection.
 type limitListener struct {
 	net.Listener
+	secure    SecurePort
 	open      chan struct{} // has an element for each open connection
 	closed    chan struct{}
 	closeOnce sync.Once
@@ -48,7 +45,13 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		<-l.open
 		return nil, err
 	}
-	return &limitedConn{c.(*net.TCPConn), sync.OnceFunc(func() { <-l.open })}, nil
+	limited := &limitedConn{c.(*net.TCPConn), sync.OnceFunc(func() { <-l.open })}
+	if l.secure == nil {
+		return limited, nil
+	}
+	secure := &secureConn{Conn: l.secure(limited)}
+	secure.handshakeOnce = sync.OnceValue(secure.handshake) // it comes later, as a slow client must not hold up others
+	return secure, nil
 }
 
 func (l *limitListener) Close() error {
@@ -71,29 +74,11 @@ func (c *limitedConn) Close() error {
 type SecurePort func(net.Conn) *cert.Conn
 
 const (
-	// handshakeTimeout is how long a client may take for the TLS handshake.
 	handshakeTimeout = 5 * time.Second
 	// closeTimeout is how long a client may take for the last bytes before its connection is
 	// closed.
 	closeTimeout = time.Second
 )
-
-type secureListener struct {
-	net.Listener
-	secure SecurePort
-}
-
-// Accept waits for the next connection. The handshake comes later, as a slow client must not hold
-// up others.
-func (l *secureListener) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	c := &secureConn{Conn: l.secure(conn)}
-	c.handshakeOnce = sync.OnceValue(c.handshake)
-	return c, nil
-}
 
 // secureConn is a connection whose handshake begins when net/http first uses it. As it has the
 // method ConnectionState, net/http sets Request.TLS, even for plain text: then HandshakeComplete is

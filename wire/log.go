@@ -20,7 +20,6 @@ type Audit struct {
 	refusals loglimit.Throttle
 }
 
-// maxRefusalsLogged is how many refusals are logged a second.
 const maxRefusalsLogged = 10
 
 func NewAudit(log *slog.Logger) *Audit {

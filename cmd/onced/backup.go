@@ -72,7 +72,7 @@ func (c *backupCmd) fromDataDir(s *session, progress *progress) error {
 	})
 	defer copying.Wait() // until it has removed its temporary files
 	defer cancel()       // BackupStopped then returns, even if nobody reads the pipe
-	return c.write(s, progress.ofBackup(r))
+	return c.write(s, io.TeeReader(r, progress))
 }
 
 func (c *backupCmd) fromNode(s *session, progress *progress) error {
@@ -87,7 +87,7 @@ func (c *backupCmd) fromNode(s *session, progress *progress) error {
 		return err
 	}
 	defer res.Body.Close()
-	if err := c.write(s, &timeoutReader{from: progress.ofBackup(res.Body), ctx: ctx, timer: idleTimer, timeout: c.Timeout}); err != nil {
+	if err := c.write(s, &timeoutReader{from: io.TeeReader(res.Body, progress), ctx: ctx, timer: idleTimer, timeout: c.Timeout}); err != nil {
 		return err
 	}
 	if c.Report == nil || *c.Report {
@@ -146,7 +146,7 @@ func readBackup(s *session, file string, read func(io.Reader) (cluster.BackupInf
 		_, err := io.Copy(w, from)
 		w.CloseWithError(err)
 	}()
-	b, err := read(newProgress(s.stderr).ofBackup(r))
+	b, err := read(io.TeeReader(r, newProgress(s.stderr)))
 	if err != nil {
 		return b, fmt.Errorf("%s: %w", name, err)
 	}

@@ -19,11 +19,13 @@ const progressEvery = 5 * time.Second
 
 // progress prints how far a backup is.
 type progress struct {
-	to        io.Writer
-	printedAt time.Time
+	to         io.Writer
+	printedAt  time.Time
+	start      []byte // the first bytes of the backup, until its header is complete
+	read, size int64
 }
 
-func newProgress(to io.Writer) *progress { return &progress{to, time.Now()} }
+func newProgress(to io.Writer) *progress { return &progress{to: to, printedAt: time.Now()} }
 
 func (p *progress) printf(format string, args ...any) {
 	if time.Since(p.printedAt) >= progressEvery {
@@ -46,24 +48,13 @@ func (p *progress) ofNode(ctx context.Context, alive func()) context.Context {
 	}})
 }
 
-// ofBackup wraps backup in a reader that prints how much of it was read.
-func (p *progress) ofBackup(backup io.Reader) io.Reader {
-	return io.TeeReader(backup, &backupProgress{progress: p})
-}
-
-// backupProgress counts the bytes of a backup. The backup's header has the total size.
-type backupProgress struct {
-	*progress
-	start      []byte // the first bytes, until the header is complete
-	read, size int64
-}
-
-func (b *backupProgress) Write(p []byte) (int, error) {
-	if b.size == 0 && b.read < cluster.MaxBackupHead {
-		b.start = append(b.start, p...)
-		b.size = cluster.BackupSize(bytes.NewReader(b.start))
+// Write prints how much of a backup has passed. The backup's header has the total size.
+func (p *progress) Write(b []byte) (int, error) {
+	if p.size == 0 && p.read < cluster.MaxBackupHead {
+		p.start = append(p.start, b...)
+		p.size = cluster.BackupSize(bytes.NewReader(p.start))
 	}
-	b.read += int64(len(p))
-	b.printf("Reading the backup: %d of %d MiB", b.read>>20, b.size>>20)
-	return len(p), nil
+	p.read += int64(len(b))
+	p.printf("Reading the backup: %d of %d MiB", p.read>>20, p.size>>20)
+	return len(b), nil
 }

@@ -49,8 +49,7 @@ func (c *certCACmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.stdout.Write(f.Trusted())
-	return err
+	return s.printf("%s", f.Trusted())
 }
 
 // fileAndNodes has the flags of commands that read the cluster file, and ask the nodes which one they

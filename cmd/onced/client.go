@@ -116,7 +116,6 @@ func (t *target) send(ctx context.Context, method, path string, query url.Values
 	return res, err
 }
 
-// nodeRequest is a request to a node, with its credentials.
 type nodeRequest struct {
 	method, path string
 	body         []byte

@@ -83,14 +83,12 @@ func parseFileOnly(command, path string) (*cli, error) {
 	return c, err
 }
 
-// configPrintCmd has all flags of onced serve.
 type configPrintCmd struct{ serveCmd }
 
 // Run prints the settings in force as a YAML file, with warnings as comments. It fails if serve
 // would not start.
 func (c *configPrintCmd) Run(s *session) error { return c.printSettings(s.stdout, c.mistakes()) }
 
-// configGatewayCmd has all flags of onced gateway.
 type configGatewayCmd struct{ gatewayCmd }
 
 func (c *configGatewayCmd) Run(s *session) error { return c.printSettings(s.stdout, c.mistakes()) }

@@ -39,7 +39,6 @@ type keyCmd struct {
 	Erase       keyEraseCmd       `cmd:"" help:"Delete the headers and body of a key's response. The key stays: a retry gets 410, and does not run."`
 }
 
-// oneKey has the flags of commands for a single key.
 type oneKey struct {
 	target
 	Key   string `arg:"" optional:"" help:"The idempotency key."`
@@ -370,5 +369,4 @@ func readArgument(text string, stdin io.Reader) (body []byte, err error) {
 	return body, nil
 }
 
-// object is a JSON object.
 type object map[string]any

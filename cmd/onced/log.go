@@ -37,7 +37,6 @@ const (
 	flushTimeout = time.Second
 )
 
-// droppedLines counts the lines that are missing in the log.
 var droppedLines = prometheus.NewCounter(prometheus.CounterOpts{
 	Name: "onced_log_lines_dropped_total", Help: "Lines that are missing in the log, because it was not read, or could not be written.",
 })

@@ -153,19 +153,11 @@ var errInterrupted = errors.New("interrupted")
 // interruptible runs f, which takes no context. It gives up a second after ctx has ended, so that a
 // signal stops the process also while it reads a huge file of settings, or waits for a pipe.
 func interruptible(ctx context.Context, f func() error) error {
-	done := make(chan error, 1)
+	done := make(chan error, 2)
 	go func() { done <- f() }()
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-	}
-	select {
-	case err := <-done:
-		return err
-	case <-time.After(time.Second):
-		return errInterrupted
-	}
+	giveUp := func() { done <- errInterrupted }
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(time.Second, giveUp) })()
+	return <-done
 }
 
 // serves reports whether the command line starts a node or a gateway.
@@ -223,15 +215,12 @@ func parse(c *cli, args []string, stdout io.Writer) (*kong.Context, error) {
 // otherCommands returns a pattern for the fields of cli that kong can skip: all except the command
 // that args begin with, if there is one. Building the whole parser takes longer than most commands.
 func otherCommands(args []string) (others []string) {
-	named := false
 	for field := range reflect.TypeFor[cli]().Fields() {
-		if len(args) > 0 && args[0] == strings.ToLower(field.Name) {
-			named = true
-		} else {
+		if len(args) == 0 || args[0] != strings.ToLower(field.Name) {
 			others = append(others, field.Name)
 		}
 	}
-	if !named {
+	if len(others) == reflect.TypeFor[cli]().NumField() {
 		return nil
 	}
 	return []string{`^cli\.(` + strings.Join(others, "|") + `)$`}
@@ -263,9 +252,8 @@ func completeFlags(k *kong.Kong) error {
 
 // explainUsage adds "see: onced COMMAND --help" to a mistake on the command line.
 func explainUsage(err error) error {
-	var parse *kong.ParseError
-	var file *fs.PathError
-	if !errors.As(err, &parse) || errors.As(err, &file) {
+	parse, ok := errors.AsType[*kong.ParseError](err)
+	if !ok || errors.As(err, new(*fs.PathError)) {
 		return err
 	}
 	command := "onced"

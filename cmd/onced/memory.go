@@ -43,7 +43,6 @@ func percentFor(live uint64) int {
 	return max(minPercent, int(100*maxGarbage/max(live, minHeap)))
 }
 
-// minCache and maxCache are the limits for the size of the store's caches.
 const minCache, maxCache = 8 << 20, 128 << 20
 
 // memory is the memory limit of the process, in bytes, or 0 without one. It comes from the cgroup

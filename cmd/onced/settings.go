@@ -74,7 +74,6 @@ func newFlagSet(flags []*kong.Flag, inherits bool) flagSet {
 // fromFlag is the origin of values on the command line.
 var fromFlag = config.Origin{Source: "flag"}
 
-// find returns the flag with this name or alias, or nil.
 func (s *flagSet) find(name string) *kong.Flag {
 	for _, flag := range s.flags {
 		if flag.Name == name || slices.Contains(flag.Aliases, name) {

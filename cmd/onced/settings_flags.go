@@ -51,7 +51,6 @@ type (
 
 func (*serveCmd) Help() string { return settingsHelp }
 
-// settingsHelp is the help of all commands with these settings.
 const settingsHelp = "Every flag --some-name is also the variable ONCED_SOME_NAME and the setting some-name of the YAML file. The command line overrides the environment, which overrides the file. docs/reference.md also lists flags that are rarely needed."
 
 // sharedFlags are the flags that onced serve and onced gateway have in common.

@@ -117,8 +117,7 @@ func (c *settleCheckCmd) Run(s *session) error {
 	for _, line := range t.toCount {
 		fmt.Fprintln(s.stdout, line)
 	}
-	_, err = fmt.Fprintln(s.stdout, "left to you: a crash. Kill your service in the middle of a request, start it again, and retry through the gateway: there must be one charge and one booking")
-	return err
+	return s.printf("left to you: a crash. Kill your service in the middle of a request, start it again, and retry through the gateway: there must be one charge and one booking\n")
 }
 
 // expect notes how many charges the user should find for the current operation, such as "one".

@@ -80,7 +80,6 @@ func (t *target) status(ctx context.Context, path string) (answer json.RawMessag
 	return answer, s, nil
 }
 
-// clusterFault returns what is wrong with the cluster, or nil.
 func clusterFault(s cluster.ClusterStatus) error {
 	var missing []string
 	for _, n := range s.Nodes {
@@ -99,7 +98,6 @@ func clusterFault(s cluster.ClusterStatus) error {
 	return nil
 }
 
-// storeFault returns an error that names the nodes whose store has reached its limit, or nil.
 func storeFault(nodes []cluster.NodeStatus) error {
 	var full []string
 	for _, n := range nodes {
@@ -164,16 +162,14 @@ func statusWarnings(s cluster.ClusterStatus) (warnings []string) {
 	}
 	// A missing --service is only a warning. Gateways beside their services each have their own
 	// upstream, so nothing proves that two of them serve the same service.
-	if slices.ContainsFunc(s.Gateways, func(g cluster.Gateway) bool { return g.Service != "" }) {
-		var unnamed []string
-		for _, g := range s.Gateways {
-			if g.Service == "" {
-				unnamed = append(unnamed, g.Name)
-			}
+	var unnamed []string
+	for _, g := range s.Gateways {
+		if g.Service == "" {
+			unnamed = append(unnamed, g.Name)
 		}
-		if len(unnamed) > 0 {
-			warnings = append(warnings, "other gateways have a --service, and these have none: "+strings.Join(unnamed, ", ")+". If they serve the same service, a retry may run again")
-		}
+	}
+	if len(unnamed) > 0 && len(unnamed) < len(s.Gateways) {
+		warnings = append(warnings, "other gateways have a --service, and these have none: "+strings.Join(unnamed, ", ")+". If they serve the same service, a retry may run again")
 	}
 	return warnings
 }

@@ -23,7 +23,6 @@ type tokenCmd struct {
 	List   tokenListCmd   `cmd:"" help:"Show the tokens, without their secrets."`
 }
 
-// oneToken has the flags of commands for a single token.
 type oneToken struct {
 	target `json:"-"`
 	Name   string `arg:"" json:"name" help:"Name of the token."`
@@ -96,7 +95,6 @@ func (c *tokenListCmd) Run(s *session) error {
 	return err
 }
 
-// orElse returns t as text. If t is 0, it returns none, such as "never".
 func orElse(t cluster.Stamp, none string) string {
 	if t == 0 {
 		return none

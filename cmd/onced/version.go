@@ -30,7 +30,6 @@ func builtWith() string {
 	return built
 }
 
-// buildInfo returns a metric that shows which release runs.
 func buildInfo() prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "onced_build_info", Help: "Always 1: its labels are the release, the commit and Go's version.",

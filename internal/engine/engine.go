@@ -29,8 +29,7 @@ import (
 
 const (
 	// CommitFor is how long Commit goes on trying in the background.
-	CommitFor = 5 * time.Minute
-	// commitPause is the pause between two tries.
+	CommitFor   = 5 * time.Minute
 	commitPause = time.Second
 )
 

@@ -140,7 +140,7 @@ func PreferredWait(h http.Header, limit time.Duration) (wait time.Duration, pref
 	return 0, false
 }
 
-// FormatWait returns the value of Preference-Applied for a wait.
+// FormatWait returns the value of Prefer or Preference-Applied for a wait.
 func FormatWait(wait time.Duration) string {
 	return "wait=" + strconv.Itoa(int(wait/time.Second))
 }
