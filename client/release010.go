@@ -66,6 +66,37 @@ func (t *task) eachClaim(do func(*Claim) error) error {
 	return errors.Join(do(t.twin.claim), do(t.claim))
 }
 
+// settleWithTwin is settleKey for a key with a twin. If one of the two is completed, the other gets
+// its response, and Settle is not asked.
+func (t *task) settleWithTwin(ctx context.Context) (err error) {
+	var unknown []*Record  // of the two records, those with an unknown outcome
+	var response *Response // that of a completed one
+	for _, key := range []string{t.key, t.twin.key} {
+		switch record, err := t.recordToSettle(ctx, key); {
+		case err != nil:
+			return err
+		case record.State == Unknown:
+			unknown = append(unknown, record)
+		case record.State == Completed:
+			response = record.Response
+		}
+	}
+	if unknown == nil {
+		return nil
+	}
+	meaning := rules.Final
+	if response == nil {
+		if meaning, response, err = t.askSettle(ctx, unknown[0]); err != nil {
+			return err
+		}
+	}
+	attempt := t.attemptOf(unknown[0])
+	if len(unknown) > 1 {
+		attempt.twin.claim = unknown[1].lastClaim()
+	}
+	return attempt.commitSettled(ctx, meaning, response)
+}
+
 // formerFingerprint returns the fingerprint that release 0.1.0 gives a request.
 func (m *middleware) formerFingerprint(r *http.Request, body []byte) string {
 	if m.cfg.Fingerprint != nil {

@@ -62,8 +62,7 @@ func (t *task) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool)
 }
 
 // settleKey reads the record, asks Settle, and records what it says. It returns nil if the outcome
-// is no longer unknown. A key may have a twin (release010.go). If one of the two is completed, the
-// other gets its response, and Settle is not asked.
+// is no longer unknown.
 func (t *task) settleKey(ctx context.Context) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil { // a panic here would end the process
@@ -75,42 +74,30 @@ func (t *task) settleKey(ctx context.Context) (err error) {
 		return errStillBusy
 	}
 	defer unmark()
-	keys := []string{t.key}
-	if t.twin.key != "" {
-		keys = append(keys, t.twin.key)
+	if t.twin.key != "" { // the request has a second key: see release010.go
+		return t.settleWithTwin(ctx)
 	}
-	var unknown []*Record  // the records with an unknown outcome
-	var response *Response // that of a completed one
-	for _, key := range keys {
-		switch record, err := t.c.Get(ctx, key, Linearizable); {
-		case errors.Is(err, ErrKeyUnknown):
-		case err != nil:
-			return err
-		case record.State == Unknown && record.OnLapse == Retry: // a claim would be granted, so only a cancellation gets here
-			return errRetried
-		case record.State == Unknown:
-			unknown = append(unknown, record)
-		case record.State == Completed:
-			response = record.Response
-		}
-	}
-	if unknown == nil {
-		return nil
-	}
-	meaning := rules.Final
-	if response == nil {
-		if meaning, response, err = t.askSettle(ctx, unknown[0]); err != nil {
-			return err
-		}
-	}
-	attempt := &task{c: t.c, log: t.log, claim: unknown[0].lastClaim()} // it commits with the fence of the last attempt
-	if len(unknown) > 1 {
-		attempt.twin.claim = unknown[1].lastClaim()
-	}
-	if _, err := attempt.commit(ctx, meaning, response); !errors.Is(err, ErrStaleFence) {
+	record, err := t.recordToSettle(ctx, t.key)
+	if err != nil || record.State != Unknown {
 		return err
 	}
-	return nil // somebody else has settled the key first
+	meaning, response, err := t.askSettle(ctx, record)
+	if err != nil {
+		return err
+	}
+	return t.attemptOf(record).commitSettled(ctx, meaning, response)
+}
+
+// recordToSettle returns the record of a key, or an empty one if there is none.
+func (t *task) recordToSettle(ctx context.Context, key string) (*Record, error) {
+	record, err := t.c.Get(ctx, key, Linearizable)
+	switch {
+	case errors.Is(err, ErrKeyUnknown):
+		return &Record{}, nil
+	case err == nil && record.State == Unknown && record.OnLapse == Retry: // a claim would be granted, so only a cancellation gets here
+		return nil, errRetried
+	}
+	return record, err
 }
 
 // askSettle asks Settle about the last attempt of a record. It returns Final and the response, or
@@ -142,6 +129,19 @@ func (t *task) askSettle(ctx context.Context, record *Record) (rules.Meaning, *R
 
 func (r *Record) lastClaim() *Claim {
 	return &Claim{Key: r.Key, Fence: r.Fence, Attempt: r.Attempt, MayHaveRun: r.MayHaveRun}
+}
+
+// attemptOf returns a task that commits with the fence of a record's last attempt.
+func (t *task) attemptOf(record *Record) *task {
+	return &task{c: t.c, log: t.log, claim: record.lastClaim()}
+}
+
+// commitSettled is commit, but succeeds too if somebody else has settled the key first.
+func (t *task) commitSettled(ctx context.Context, meaning rules.Meaning, response *Response) error {
+	if _, err := t.commit(ctx, meaning, response); !errors.Is(err, ErrStaleFence) {
+		return err
+	}
+	return nil
 }
 
 // visitBlocked calls visit for each blocked key of this Route, whichever process had claimed it.

@@ -4,8 +4,11 @@ package fsm
 
 import "github.com/onced/onced/fsm/store"
 
-// PebbleOptions are for the store on disk. The simulation, which is built for wasip1, has no such store.
-type PebbleOptions = store.PebbleOptions
+// Aliases for the store on disk. The simulation, which is built for wasip1, has no such store.
+type (
+	Pebble        = store.Pebble
+	PebbleOptions = store.PebbleOptions
+)
 
 // OpenPebble opens the store in dir, or creates it.
-func OpenPebble(dir string, o PebbleOptions) (*store.Pebble, error) { return store.OpenPebble(dir, o) }
+func OpenPebble(dir string, o PebbleOptions) (*Pebble, error) { return store.OpenPebble(dir, o) }

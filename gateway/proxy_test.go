@@ -246,7 +246,7 @@ func TestBodiesThatArePassedThroughStream(t *testing.T) {
 // awaitRest waits until the first gateway can use a connection to its upstream again.
 func (g *rig) awaitRest() {
 	g.t.Helper()
-	eventually(g.t, "a connection to have rested", func() bool { return peek(g.gateways[0].upstreams.all[0].pool, "idle") > 0 })
+	eventually(g.t, "a connection to have rested", func() bool { return g.gateways[0].upstreams.all[0].pool.Idle() > 0 })
 }
 
 // loseUpstream gives all gateways an upstream that refuses connections. It has a new pool, as the old

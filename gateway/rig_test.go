@@ -257,7 +257,7 @@ func (g *rig) wantsState(key string, state fsm.State) *fsm.Record {
 // awaitWaiter waits until a request to the first gateway waits for another attempt.
 func (g *rig) awaitWaiter() {
 	g.t.Helper()
-	eventually(g.t, "a request to wait", func() bool { return peek(&g.gateways[0].waiters, "all") == 1 })
+	eventually(g.t, "a request to wait", func() bool { return g.gateways[0].waiters.InFlight() == 1 })
 }
 
 // hit is one request as it reached the upstream.

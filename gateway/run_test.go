@@ -369,7 +369,7 @@ func TestWhoRunsDoesNotWait(t *testing.T) {
 	var client sync.WaitGroup
 	client.Go(func() { g.send(0, post("/held", "k", "", "Prefer", "wait=10")).wants(200) })
 	g.upstream.awaitHeld()
-	if n := peek(&g.gateways[0].waiters, "all"); n != 0 {
+	if n := g.gateways[0].waiters.InFlight(); n != 0 {
 		t.Errorf("%d wait, while one runs", n)
 	}
 	g.upstream.open()

@@ -288,7 +288,7 @@ func TestAnOldAnswerDoesNotFreeANewAttempt(t *testing.T) {
 	}
 	answered()
 	eventually(t, "the old answer to be taken in", func() bool {
-		return peek(g.gateways[0].engine, "questions") == 0
+		return g.gateways[0].engine.Inquiries() == 0
 	})
 	if rec := g.wantsState("k", fsm.State_CLAIMED); rec.Fence <= old.Fence {
 		t.Errorf("the fence is %d, after %d", rec.Fence, old.Fence)
@@ -406,7 +406,7 @@ func TestManyRetriesCostTheServiceOneQuestionAtATime(t *testing.T) {
 	for range 30 {
 		all.Go(func() { g.send(0, withWait(c)).wants(201).replay().wantsHeader("Preference-Applied", "wait=30") })
 	}
-	eventually(t, "all to wait", func() bool { return peek(&g.gateways[0].waiters, "all") == 30 })
+	eventually(t, "all to wait", func() bool { return g.gateways[0].waiters.InFlight() == 30 })
 	service.answerWith(nil)
 	all.Wait()
 	service.wantsRuns(1)

@@ -150,7 +150,7 @@ func TestNothingIsSentOnAConnectionThatHasEnded(t *testing.T) {
 		g.send(0, post("/x", key, "x")).wants(201).first().wantsBody("ok")
 		// net/http may close it itself, if it was slow to finish the request.
 		eventually(t, "the connection to have ended and rested", func() bool {
-			return last.Load().ended.Load() && peek(service, "idle") > 0 || last.Load().open.Err() != nil
+			return last.Load().ended.Load() && service.Idle() > 0 || last.Load().open.Err() != nil
 		})
 	}
 }
@@ -199,7 +199,7 @@ func TestAClientThatHangsUpLeavesTheUpstreamReachable(t *testing.T) {
 	if err := get(t.Context(), "/"); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the connection to have rested", func() bool { return peek(us.all[0].pool, "idle") > 0 })
+	eventually(t, "the connection to have rested", func() bool { return us.all[0].pool.Idle() > 0 })
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() { <-arrived; cancel() }()
 	if err := get(ctx, "/slow"); !errors.Is(err, context.Canceled) {

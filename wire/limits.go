@@ -42,6 +42,13 @@ func (l *Limiter[K]) Take(k K) (done func(), err error) {
 	}, nil
 }
 
+// InFlight returns how many requests are in flight, for all K together. Only tests call it.
+func (l *Limiter[K]) InFlight() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.all
+}
+
 const (
 	// IdleTimeout is how long an unused connection of a client stays open. Load balancers close
 	// theirs after a minute. This time is longer, as we must not close a connection while a load

@@ -21,7 +21,8 @@ const (
 	// The pause after a question equals the time since the first question about this attempt, so it
 	// doubles: 100 ms, 100 ms, 200 ms, 400 ms. The longest is 5 minutes, or 1 s if a client waits.
 	shortestPause, longestPauseForClient, longestPause = 100 * time.Millisecond, time.Second, 5 * time.Minute
-	watchEvery                                         = 5 * time.Second
+	// watchEvery is how often Watch looks for blocked keys.
+	watchEvery = 5 * time.Second
 )
 
 // UnknownAttempt is an attempt whose outcome is unknown.
@@ -162,4 +163,12 @@ func (e *Engine) Sweep(ctx context.Context, list func(ctx context.Context, visit
 		return ctx.Err() == nil
 	})
 	await(0)
+}
+
+// Inquiries returns how many attempts the engine remembers to have asked about. It forgets one when
+// its outcome is known, or 10 minutes after the last question. Only tests call it.
+func (e *Engine) Inquiries() int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return len(e.questions)
 }

@@ -36,6 +36,7 @@ import (
 	"github.com/onced/onced/internal/hosts"
 )
 
+// maxIdle is how many idle connections a pool keeps.
 const maxIdle = 512
 
 // Pool keeps HTTP/1.1 connections to one server. With HTTP/2 we could not prove that a request was
@@ -207,6 +208,9 @@ func (p *Pool) takeIdle() *connection {
 		}
 	}
 }
+
+// Idle returns how many connections have rested. Only tests call it.
+func (p *Pool) Idle() int { return len(p.idle) }
 
 // Close closes all idle connections. The pool can still be used.
 func (p *Pool) Close() {

@@ -78,9 +78,9 @@ func TestASlowAnswerEndsOneIdleConnection(t *testing.T) {
 		answered.Go(func() { p.post(t, server.URL+path) })
 	}
 	answered.Wait()
-	for began := time.Now(); len(p.idle) < 2; time.Sleep(time.Millisecond) {
+	for began := time.Now(); p.Idle() < 2; time.Sleep(time.Millisecond) {
 		if time.Since(began) > 5*time.Second {
-			t.Fatalf("of 3 connections, %d are left", len(p.idle))
+			t.Fatalf("of 3 connections, %d are left", p.Idle())
 		}
 	}
 }
