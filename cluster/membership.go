@@ -82,7 +82,7 @@ func (ms *membership) add(ctx context.Context, req adminRequest) error {
 	}
 	meta := ms.state.Meta()
 	if !bytes.Equal(hello.ClusterID, meta.ClusterId) { // it does not know yet that it belongs to the cluster
-		if err := ms.admit(ctx, node, meta); err != nil {
+		if err := ms.notifyAdded(ctx, node, meta); err != nil {
 			return err
 		}
 	}
@@ -95,9 +95,9 @@ func (ms *membership) add(ctx context.Context, req adminRequest) error {
 	return ms.awaitChange(ctx, ms.raft.AddNonvoter(raft.ServerID(req.ID), raft.ServerAddress(req.Addr), 0, adminTimeout))
 }
 
-// admit tells a node that it now belongs to the cluster. If it refuses, admit takes it out of the
+// notifyAdded tells a node that it now belongs to the cluster. If it refuses, it is taken out of the
 // table again. If it does not answer, the outcome is unknown, and the request can be repeated.
-func (ms *membership) admit(ctx context.Context, node *fsm.Node, meta *fsm.Meta) error {
+func (ms *membership) notifyAdded(ctx context.Context, node *fsm.Node, meta *fsm.Meta) error {
 	err := ms.peers.Admit(ctx, node.RaftAddr, meta.ClusterId, meta.Nodes)
 	switch {
 	case err == nil:

@@ -100,9 +100,11 @@ func (m *Machine) Due(now int64) (since int64, due bool, err error) {
 		if err != nil {
 			return 0, false, fmt.Errorf("look for what is due: %w", err)
 		}
-		if since, _, due = splitDueKey(first.Key); !due {
+		at, _, ok := splitDueKey(first.Key)
+		if !ok {
 			return 0, false, fmt.Errorf("look for what is due: %w", store.Corrupt(first.Key, "its key is too short"))
 		}
+		since, due = at, true
 		if bytes.Compare(first.Key, next) < 0 {
 			next = bytes.Clone(first.Key)
 		}

@@ -48,16 +48,17 @@ func fromCGI(name string) string {
 
 // futileMistakes checks the settings that routes and the gateway have. namespace is s.Namespace, parsed.
 func (s Settings) futileMistakes(namespace sources) config.Mistakes {
+	const allowStar, noStar = true, false
 	var f futile
 	if s.KeyField != "" {
-		f.addPath("key-field", s.KeyField, false)
+		f.addPath("key-field", s.KeyField, noStar)
 	}
 	for _, path := range s.Ignore {
-		f.addPath("ignore", path, true)
+		f.addPath("ignore", path, allowStar)
 	}
 	for _, path := range s.CallerID {
 		if !strings.HasPrefix(path, "header:") {
-			f.addPath("caller-id", path, false)
+			f.addPath("caller-id", path, noStar)
 		}
 	}
 	for _, path := range s.Same {
@@ -65,10 +66,10 @@ func (s Settings) futileMistakes(namespace sources) config.Mistakes {
 			f.add(name == "" || strings.ContainsAny(name, "?=& "), "same", "same %q: give only the name of the parameter, as in query:dry_run", path)
 			continue
 		}
-		f.addPath("same", path, true)
-		within := func(other string) bool { return other == path || strings.HasPrefix(other, path+".") }
-		f.add(within(s.KeyField), "same key-field", "same %q: it holds the key, so requests with other keys are never the same: name what identifies the purchase", path)
-		f.add(slices.ContainsFunc(s.Ignore, within), "same ignore", "same %q: ignore says that it changes from try to try, so duplicates would differ in it: name only fields that stay", path)
+		f.addPath("same", path, allowStar)
+		insidePath := func(other string) bool { return other == path || strings.HasPrefix(other, path+".") }
+		f.add(insidePath(s.KeyField), "same key-field", "same %q: it holds the key, so requests with other keys are never the same: name what identifies the purchase", path)
+		f.add(slices.ContainsFunc(s.Ignore, insidePath), "same ignore", "same %q: ignore says that it changes from try to try, so duplicates would differ in it: name only fields that stay", path)
 	}
 	f.add(len(s.Same) > 0 && s.Key == KeyOptional, "same key", "same: requests without a key are never compared, so a double click may charge twice: same needs key: required")
 

@@ -53,17 +53,18 @@ func HiddenRoutes(routes []Route) (all []Hidden) {
 				continue
 			}
 			// A route that names no methods is meant for POST. It may lose PATCH to a route above.
-			meant := func(method string) bool {
-				return above.takes(method) && (len(r.Methods) > 0 || method == http.MethodPost)
+			losesMethod := func(method string) bool {
+				meant := len(r.Methods) > 0 || method == http.MethodPost
+				return meant && above.takes(method)
 			}
-			if wider < 0 && slices.ContainsFunc(ownMethods, meant) && above.matchesAll(own.samples) {
+			if wider < 0 && slices.ContainsFunc(ownMethods, losesMethod) && above.matchesAll(own.samples) {
 				wider = j
 			}
 		}
 		if len(ownMethods) == 0 {
-			all = append(all, Hidden{i, twin, true})
+			all = append(all, Hidden{Route: i, By: twin, Twin: true})
 		} else if wider >= 0 {
-			all = append(all, Hidden{i, wider, false})
+			all = append(all, Hidden{Route: i, By: wider})
 		}
 	}
 	return all
@@ -87,16 +88,16 @@ func shapeOf(r Route) *shape {
 		return nil
 	}
 	s := &shape{pattern: regexp.MustCompile(pattern), methods: r.methods(), literals: braces.Split(r.Path, -1)}
-	for i := range s.samples {
+	for i, long := range [2]bool{false, true} {
 		s.samples[i] = braces.ReplaceAllStringFunc(r.Path, func(variable string) string {
-			_, own, given := strings.Cut(variable[1:len(variable)-1], ":")
+			_, expr, given := strings.Cut(variable[1:len(variable)-1], ":")
 			if !given {
 				return anySegment
 			}
-			if empty, _ := regexp.MatchString("^(?:"+own+")$", ""); empty && i == 0 {
+			if mayBeEmpty, _ := regexp.MatchString("^(?:"+expr+")$", ""); !long && mayBeEmpty {
 				return ""
 			}
-			if parsed, err := syntax.Parse(own, syntax.Perl); i == 1 && (err != nil || takesSlash(parsed)) {
+			if parsed, err := syntax.Parse(expr, syntax.Perl); long && (err != nil || takesSlash(parsed)) {
 				return "/" + strings.Repeat(anySegment+"/", 3)
 			}
 			return anySegment

@@ -35,7 +35,7 @@ func (t *Transport) dial(ctx context.Context, why purpose, want node) (*conn, er
 		return t.dialAt(ctx, why, want)
 	}
 	places := []string{want.Addr, listed}
-	if first, _ := t.listedFirst.Load(want.ID); first == true {
+	if listedFirst, _ := t.listedFirst.Load(want.ID); listedFirst == true {
 		slices.Reverse(places)
 	}
 	failures := map[string]error{}
@@ -43,12 +43,12 @@ func (t *Transport) dial(ctx context.Context, why purpose, want node) (*conn, er
 		place := want
 		place.Addr = addr
 		c, err := t.dialAt(ctx, why, place)
-		// The next dial begins with this address if it has worked, and otherwise with the other one.
-		// An address that does not answer may use up the whole timeout.
-		t.listedFirst.Store(want.ID, (addr == listed) == (err == nil))
 		if err == nil {
+			t.listedFirst.Store(want.ID, addr == listed) // the next dial begins with this address
 			return c, nil
 		}
+		// A failing address may use up the whole timeout, so the next dial begins with the other one.
+		t.listedFirst.Store(want.ID, addr != listed)
 		if addr == listed {
 			t.logRefused(place, err)
 		}

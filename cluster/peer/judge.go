@@ -127,10 +127,11 @@ func replaced(id, addr string) verdict {
 // judge decides whether this node accepts a connection, given the dialer's preface.
 func judge(self local, dialer preface) verdict {
 	otherDirectory := dialer.WantIncarnation != tag{} && dialer.WantIncarnation != self.incarnation
+	asksItself := dialer.Purpose == forHello && dialer.Incarnation == self.incarnation // a node may ask who is at its own address
 	switch {
 	case dialer.WantID != "" && dialer.WantID != self.id:
 		return refuse(CodeWrongNode, "this is %s, not %s: correct the address of %[2]s", self.id, dialer.WantID)
-	case dialer.ID == self.id && (dialer.Purpose != forHello || dialer.Incarnation != self.incarnation): // a node may ask who is at its own address
+	case dialer.ID == self.id && !asksItself:
 		return refuse(CodeSameID, "the node that answers at %s is %s itself: two nodes were started with one id, or one address was given to two", self.addr, self.id)
 	// The clusters are compared before the data directories. Nodes of two clusters never know each
 	// other's directories, and this is no reason to remove one of them.
@@ -196,7 +197,9 @@ func judgeHello(self local, dialer preface) verdict {
 	switch {
 	case self.roster.formed():
 		return judgeDialer(self, dialer)
-	case self.joining(), self.addable() && dialer.Cluster != tag{}, self.addrOf(dialer.ID) != "":
+	case self.joining(), // any node may be about to add this one
+		self.addable() && dialer.Cluster != tag{}, // it waits for Bootstrap, but a running cluster may add it instead
+		self.addrOf(dialer.ID) != "":              // the dialer is in its list of peers
 		return verdict{}
 	}
 	return refuse(CodeUnknownNode, "%s was started with a list of peers that does not name %s: give all nodes of a new cluster the same --peers, or start a node that is to be added with --join", self.id, dialer.ID)

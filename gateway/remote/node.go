@@ -211,7 +211,7 @@ func (n *node) checkReady(ctx context.Context) {
 	// If the node could be dialled, and nothing was sent, TLS has failed.
 	tlsFailed := errors.As(err, new(*pool.Unsent)) && (op == nil || op.Op != "dial")
 	switch {
-	case tlsFailed || refused != nil && (refused.status == http.StatusUnauthorized || refused.status == http.StatusForbidden):
+	case tlsFailed, refused != nil && wire.Refused(refused.status):
 		n.cluster.RenewAccess()
 	case refused == nil || refused.status >= http.StatusInternalServerError:
 		n.checkSoon()

@@ -56,7 +56,9 @@ func (s *script) playTenant() {
 			s.readOnce()
 		}
 	}
-	if mood == moodBroken && s.chance.withPercent(60) || s.chance.withPercent(4) {
+	// An operator steps in: often if the outcome is probably unknown, and now and then without a reason.
+	resolvesUnknown := mood == moodBroken && s.chance.withPercent(60)
+	if resolvesUnknown || s.chance.withPercent(4) {
 		s.resolveOrForget()
 		s.callWithRetries(s.post("a", ""))
 	}

@@ -70,11 +70,11 @@ type acked struct{ key, answer string }
 
 // powerTest is a cluster whose power is cut, and what it has acknowledged.
 type powerTest struct {
-	*fault.Cluster
-	chance *rand.Rand
-	all    []acked
-	lost   map[string]bool // by key
-	Cuts
+	cluster *fault.Cluster
+	chance  *rand.Rand
+	all     []acked
+	lost    map[string]bool // by key
+	Cuts                    // the result so far. Its counters are used directly: p.Acked, p.Lost and so on
 }
 
 // CutsOf repeatedly cuts the power of all nodes under load. The cluster must have disks of its own.
@@ -84,7 +84,7 @@ type powerTest struct {
 // control says that the nodes do not sync. If they have lost answers and then fail, the run ends early
 // without an error.
 func CutsOf(ctx context.Context, c *fault.Cluster, cuts int, seed uint64, control bool, progress io.Writer) (Cuts, error) {
-	p := &powerTest{Cluster: c, chance: rand.New(rand.NewPCG(seed, 0)), lost: map[string]bool{}}
+	p := &powerTest{cluster: c, chance: rand.New(rand.NewPCG(seed, 0)), lost: map[string]bool{}}
 	for p.Cuts.Cuts < cuts {
 		if err := p.cut(ctx, progress, cuts); err != nil {
 			if control && ctx.Err() == nil && p.Lost > 0 {
@@ -140,8 +140,8 @@ func (p *powerTest) loadAndCut(ctx context.Context) (batch []acked, event fault.
 	var cutting atomic.Bool // set just before the cut
 	var loading sync.WaitGroup
 	enough := make(chan struct{}) // closed when batch has acksPerCut answers
-	for i := range clientsPerNode * len(p.Nodes) {
-		n := p.Nodes[i%len(p.Nodes)]
+	for i := range clientsPerNode * len(p.cluster.Nodes) {
+		n := p.cluster.Nodes[i%len(p.cluster.Nodes)]
 		loading.Go(func() {
 			for serial := 0; ctx.Err() == nil; serial++ {
 				key := fmt.Sprintf("cut-%d-%d-%d", p.Cuts.Cuts, i, serial)
@@ -164,7 +164,7 @@ func (p *powerTest) loadAndCut(ctx context.Context) (batch []acked, event fault.
 	select {
 	case <-enough:
 		cutting.Store(true)
-		event = p.Inject(ctx, time.Now(), fault.Step{Kinds: []string{"power-cut-all"}})
+		event = p.cluster.Inject(ctx, time.Now(), fault.Step{Kinds: []string{"power-cut-all"}})
 		err = event.Err
 	case <-bound.Done():
 		err = fmt.Errorf("wait for %d answers: %w", acksPerCut, bound.Err())
@@ -195,10 +195,10 @@ func (p *powerTest) readBack(ctx context.Context, answers []acked) error {
 		reading.Go(func() {
 			for ctx.Err() == nil {
 				i := int(next.Add(1)) - 1
-				if i >= len(answers)*len(p.Nodes) {
+				if i >= len(answers)*len(p.cluster.Nodes) {
 					return
 				}
-				n, want := p.Nodes[i%len(p.Nodes)], answers[i/len(p.Nodes)]
+				n, want := p.cluster.Nodes[i%len(p.cluster.Nodes)], answers[i/len(p.cluster.Nodes)]
 				got, err := answerTo(ctx, n, want.key)
 				if err != nil {
 					cancel(fmt.Errorf("read %s back from %s: %w", want.key, n.Name(), err))

@@ -102,7 +102,8 @@ func (s *site) injectFaults(ctx context.Context, kind string, maxDown time.Durat
 		if ctx.Err() != nil {
 			return
 		}
-		if err := s.injectFault(ctx, kind, i%3 == 1, randomTime(0, maxDown)); err != nil {
+		onlyPause := i%3 == 1
+		if err := s.injectFault(ctx, kind, onlyPause, randomTime(0, maxDown)); err != nil {
 			s.tally(err.Error())
 		}
 	}
@@ -128,20 +129,20 @@ func (s *site) injectFault(ctx context.Context, kind string, onlyPause bool, len
 
 const restored = "the cluster restored from a backup"
 
-// restoreOften repeatedly takes a backup, and restores the cluster a few seconds later. When open
-// ends, it finishes its round and returns.
+// restoreOften repeatedly takes a backup, and restores the cluster a few seconds later. The context
+// whileOpen ends when the shop closes. restoreOften then finishes its round and returns.
 //
 // The first quarter of a run has no restore. After a restore the service is asked about every
 // cancellation, which would hide mistakes of the cluster.
-func (s *site) restoreOften(ctx, open context.Context) error {
+func (s *site) restoreOften(ctx, whileOpen context.Context) error {
 	var backups []string
-	sleep(open, s.Length/4)
-	for open.Err() == nil {
+	sleep(whileOpen, s.Length/4)
+	for whileOpen.Err() == nil {
 		backups = append(backups, filepath.Join(s.Dir, fmt.Sprint("backup-", len(backups))))
 		if err := s.backUp(ctx, backups[len(backups)-1]); err != nil {
 			return err
 		}
-		sleep(open, randomTime(time.Second, 4*time.Second))
+		sleep(whileOpen, randomTime(time.Second, 4*time.Second))
 		age := 0
 		if withPercent(25) { // from before an earlier restore
 			age = rand.IntN(len(backups))
@@ -150,7 +151,7 @@ func (s *site) restoreOften(ctx, open context.Context) error {
 			return err
 		}
 		s.tally(restored)
-		sleep(open, randomTime(5*time.Second, 20*time.Second))
+		sleep(whileOpen, randomTime(5*time.Second, 20*time.Second))
 	}
 	return nil
 }

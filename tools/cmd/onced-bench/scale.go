@@ -252,7 +252,9 @@ func (r *scaleRun) expiry(ctx context.Context, level *scaleLevel) (err error) {
 	lasting, expiring := newTally(time.Time{}, time.Time{}), newTally(time.Time{}, time.Time{}) // sums of all turns
 	var recordsBefore float64                                                                   // before the last turn with keys that expire
 	for left := r.ExpiryTurns; left > 0; left-- {
-		expiringFirst := left%2 == 0 // the order alternates
+		// The order alternates. The very last turn has keys that expire, so that awaitSweep can time
+		// their deletion.
+		expiringFirst := left%2 == 0
 		for _, expire := range []bool{expiringFirst, !expiringFirst} {
 			if !expire {
 				lasting.merge(r.turnWithTTL(ctx, 24*time.Hour, level))
@@ -331,7 +333,9 @@ func (r *scaleRun) restarts(ctx context.Context, level *scaleLevel) error {
 		signal  syscall.Signal
 		seconds *float64
 	}{{syscall.SIGKILL, &level.KilledSeconds}, {syscall.SIGTERM, &level.RestartSeconds}} {
-		level.addFailures(r.driver.run(ctx, 0, r.Duration/turnsPerCluster, flow{connections: r.Connections, operation: creatingNew})...)
+		const noWarmup = 0
+		oneTurn := r.Duration / turnsPerCluster
+		level.addFailures(r.driver.run(ctx, noWarmup, oneTurn, flow{connections: r.Connections, operation: creatingNew})...)
 		follower, err := r.cluster.follower(ctx)
 		if err != nil {
 			return err
