@@ -21,7 +21,8 @@ import (
 )
 
 // This file runs the handler of a request whose key the middleware has claimed. The handler writes
-// into a pipe (capture), so that keyed.run can record its response before the client gets it.
+// into a pipe (capture), so that keyed.run can record its response before the client gets it. keyed
+// (middleware.go) is the request. It embeds a task (task.go), which has claim, hold, commit and log.
 
 type claimContextKey struct{}
 
@@ -41,12 +42,12 @@ func ClaimFromContext(ctx context.Context) (Claim, bool) {
 // run calls the handler under the claim, records the outcome, and only then answers the client:
 //
 //	the handler's response            what is recorded          what the client gets
-//	up to MaxResponse                 the response              the response, all at once
-//	longer, or an event stream        its status alone          the response, while it is written
+//	up to MaxResponse                 the response (Final)      the response, all at once
+//	longer, or an event stream        its status alone (Final)  the response, while it is written
 //	says that a retry may run, such   nothing: the key is       the response
-//	as 503 with Retry-After           released
+//	as 503 with Retry-After           released (NothingDone)
 //	incomplete, too late, or with     that the outcome is       504
-//	a status in cfg.Unknown           unknown
+//	a status in cfg.Unknown           unknown (Unknown)
 //
 // The client also gets 504 if the cluster does not confirm the record. If a long response breaks
 // off, the client's connection is closed. A key is released only when the handler has returned.
@@ -93,21 +94,21 @@ func (k *keyed) run() {
 	// Record the outcome. If a retry may run and the response is not whole, stream does that later.
 	var kept time.Duration // how long the record is kept
 	switch {
-	case errors.Is(err, errOverran) && m.cfg.Settle != nil:
+	case errors.Is(err, errOverran) && m.cfg.Settle != nil: // too late, and the service is asked what it did
 		defer func() {
 			<-returned // Settle must not be asked while the handler runs
 			_, _ = k.record(rules.Unknown, nil, err)
 		}()
-	case err != nil:
+	case err != nil: // any other unknown outcome
 		_, _ = k.record(rules.Unknown, nil, err)
 		stopRenewing()
-	case whole:
+	case whole: // Final or NothingDone
 		kept, err = k.record(meaning, answer.toRecord(buffered), nil)
 		if meaning == rules.NothingDone { // nothing is recorded, and if this failed, the key becomes free later
 			err = nil
 		}
 		stopRenewing()
-	case meaning == rules.Final: // the handler still runs, so its claim is renewed even if this fails
+	case meaning == rules.Final: // long or a stream: the handler still runs, so its claim is renewed even if this fails
 		kept, err = k.record(rules.Final, notKept(answer.status), nil)
 	}
 	if err != nil {
@@ -132,7 +133,7 @@ func (k *keyed) refuseAsUnknown(err error) {
 	k.w.Header().Set("Connection", "close") // this connection stays busy until the handler returns
 	p := rules.OutcomeUnknown.With("the request began and its outcome is not recorded: it may have had its effect")
 	p.Status = http.StatusGatewayTimeout
-	if k.c.engine.Uncertain(err) {
+	if k.c.engine.Uncertain(err) { // the cluster may still record the answer
 		p = p.UntilRecorded()
 	}
 	k.m.refuse(k.w, k.r, p)
@@ -142,7 +143,7 @@ func (k *keyed) refuseAsUnknown(err error) {
 // sendHeader sends the handler's status and headers. If the answer is recorded, it adds the key and
 // how long that is kept.
 func (k *keyed) sendHeader(answer *capture, meaning rules.Meaning, kept time.Duration) {
-	h, pages := k.w.Header(), k.m.pages(k.r)
+	h, pages := k.w.Header(), k.m.pages(k.r) // pages sets the CORS headers for web pages
 	clear(h)
 	maps.Copy(h, answer.sent)
 	if meaning == rules.Final { // the same CORS headers as in its replays
@@ -184,11 +185,11 @@ func (k *keyed) stream(start []byte, rest io.Reader, meaning rules.Meaning) {
 // and logs the headers that a replay will lack.
 func (k *keyed) judge(status int, h http.Header) rules.Meaning {
 	cfg := &k.m.cfg
-	answers := *k.answers
+	answers := *k.answers // the rules for what a status means
 	answers.MayHaveRun = k.claim.MayHaveRun
 	meaning := answers.MeaningOf(status, h)
 	k.mayHaveRun = answers.MayHaveRunAnyway(status, h)
-	if said, ok := rules.TakeOutcome(h); !ok && k.m.dropped.IsNews(rules.OutcomeHeader) {
+	if said, ok := rules.TakeOutcome(h); !ok && k.m.dropped.IsNews(rules.OutcomeHeader) { // IsNews is true once for a name
 		cfg.Log.Warn("the header Onced-Outcome of an answer has no effect: use none or pending", "value", said)
 	}
 	for name := range h {

@@ -24,7 +24,7 @@ type task struct {
 	opts ClaimOptions
 	// otherFingerprints returns further fingerprints that the same request may have. It may be nil.
 	otherFingerprints func() []string
-	// settle is Settle of the configuration, or nil.
+	// settle asks the service what became of an unknown outcome. It is Settle of the configuration, or nil.
 	settle work
 	// answers says what the responses of settle mean. It is nil for [Do], whose responses are all
 	// final.
@@ -37,7 +37,7 @@ type task struct {
 
 	claim     *Claim    // once it is granted
 	claimedAt time.Time // when we asked for it
-	// sameAs is the earlier request for the same purchase, if the recorded answer has one.
+	// sameAs is the earlier request with another key that the recorded one duplicates (see Same), or nil.
 	sameAs *SameRequest
 	// mayHaveRun: the work may have been done, even if the key is released.
 	mayHaveRun bool
@@ -57,7 +57,7 @@ func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, er
 	}
 	opts.Wait = wait
 	result, err := claimKey(ctx, t.key, opts)
-	if mayBeGranted(err) {
+	if mayBeGranted(err) { // no clear answer came
 		t.releaseLater()
 	}
 	switch {
@@ -77,7 +77,7 @@ func (t *task) claimKey(ctx context.Context, key string, opts ClaimOptions) (*Cl
 	result, err := t.c.Claim(ctx, key, opts)
 	// The error has an ownFence if our own earlier try was granted, and its lease expired before we
 	// learned of that. Nothing has run, so release the key, and claim it again. Give up if the release
-	// has failed, but may still take effect.
+	// got no clear answer (mayBeGranted tests for that), as it may still take effect.
 	if e, ok := errors.AsType[*Error](err); ok && e.ownFence != 0 {
 		if err = t.c.Release(ctx, key, e.ownFence); !mayBeGranted(err) {
 			result, err = t.c.Claim(ctx, key, opts)
@@ -128,9 +128,9 @@ func (t *task) hold(ctx context.Context, lost func(error)) (stopRenewing func(),
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), t.opts.Lease)
 		defer cancel()
 		_, _ = t.commit(ctx, rules.NothingDone, nil) // if this fails, the lease expires
-		return nil, unanswered("the claim was lost before the work began", err, false)
+		return nil, unanswered("the claim was lost before the work began", err, false /* ambiguous */)
 	}
-	unmark, _ := t.c.markBusy(t.key)
+	unmark, _ := t.c.markBusy(t.key) // so that Settle is not asked about work that runs here
 	return sync.OnceFunc(func() { stop(); unmark() }), nil
 }
 
@@ -144,7 +144,6 @@ func (t *task) Lease() (length, left time.Duration) {
 	return t.opts.Lease, t.opts.Lease - time.Since(t.claimedAt)
 }
 
-// Renew implements engine.Keys.
 func (t *task) Renew(ctx context.Context) error {
 	return t.eachClaim(func(c *Claim) error {
 		_, err := t.c.Renew(ctx, c.Key, c.Fence, t.opts.Lease)
@@ -157,7 +156,7 @@ func (t *task) Renew(ctx context.Context) error {
 // refuses the response, commit records only its status.
 func (t *task) commit(ctx context.Context, meaning rules.Meaning, response *Response) (kept time.Duration, err error) {
 	return engine.Commit(ctx, t.c.engine, func(ctx context.Context) (kept time.Duration, err error) {
-		err = t.eachClaim(func(c *Claim) error {
+		err = t.eachClaim(func(c *Claim) error { // that of the twin, if any, and t.claim
 			switch meaning {
 			case rules.NothingDone:
 				return t.c.release(ctx, c.Key, c.Fence, t.mayHaveRun)

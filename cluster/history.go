@@ -82,21 +82,21 @@ func (h *leaderHistory) noteElected(term uint64) {
 	h.lastLeader, h.lostAt = h.cfg.NodeID, time.Time{}
 }
 
-// noteLost is called while this node knows no living leader, and notes when the last one was lost. v is
-// what this node knows now, and dead is the last leader that it found dead. Nothing is noted if the
-// leader is only transferring leadership.
+// noteLost notes when the last leader was lost. It is called while this node knows no living one.
+// v.Leader is the leader that raft still knows, if any, and v.Heard when a leader was last heard.
+// dead is the last leader that this node found dead. During a transfer of leadership no case applies.
 func (h *leaderHistory) noteLost(v election.View, dead election.Probe) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.lastLeader == h.cfg.NodeID && v.Leader != "" && v.Leader != h.lastLeader {
-		// This node's successor is lost before it has announced itself here.
+		// This node led, then another did. That one is lost before its first ping (setFromLeader).
 		h.lastLeader, h.lostAt = v.Leader, time.Time{}
 	}
-	foundDead := v.Heard.Before(dead.At) && (dead.Term == v.Term || dead.Leader == h.lastLeader)
+	foundDead := v.Heard.Before(dead.At) && (dead.Term == v.Term || dead.Leader == h.lastLeader) // dead is not outdated
 	switch {
 	case !h.lostAt.IsZero(): // already noted
 	case foundDead:
-		h.lastLeader, h.lostAt = dead.Leader, dead.At // a leader may die before it has announced itself here
+		h.lastLeader, h.lostAt = dead.Leader, dead.At // it may have died before its first ping
 	case h.lastLeader == h.cfg.NodeID: // it has just lost its majority
 		h.lostAt = time.Now()
 	case time.Since(v.Heard) >= TimeoutsOf(h.cfg.Profile).Heartbeat: // it has fallen silent

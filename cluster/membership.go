@@ -27,7 +27,7 @@ import (
 // The table also has each node's incarnation, which identifies its data directory. So a node that
 // comes back with an empty disk is not taken for the old one.
 type membership struct {
-	*process
+	*process  // has cfg, log, context and backOff
 	raft      *consensus
 	state     *state.State
 	peers     *peer.Transport
@@ -59,8 +59,8 @@ func (ms *membership) change(ctx context.Context, change func() error) error {
 
 // add adds a node, or gives a known one a new address, in steps that can be repeated:
 //
-//   - The node table gets the node. From then on the others let it in.
-//   - The node learns that it belongs to the cluster.
+//   - The node table gets the node (ADMIT). From then on the others let it in.
+//   - The node learns that it belongs to the cluster (notifyAdded).
 //   - It says which log commands it knows (its feature level). If it is too old, it is taken out again.
 //   - Raft begins to send it entries.
 //
@@ -128,7 +128,7 @@ func (ms *membership) whoIs(ctx context.Context, req adminRequest) (peer.Hello, 
 // checked before anything is committed. Otherwise a node that cannot come, or that has the
 // address of another, would stay in the table.
 func mayAdd(meta *fsm.Meta, req adminRequest, hello peer.Hello) error {
-	if !meta.Bound() {
+	if !meta.Bound() { // the cluster has not finished forming
 		return fmt.Errorf("%w: %w", ErrConflict, errNotBound)
 	}
 	if hello.NodeID != req.ID {
@@ -190,7 +190,7 @@ func (ms *membership) awaitVote(ctx context.Context, id string) error {
 	defer cancel()
 	awaits := func(s raft.Server) bool { return string(s.ID) == id }
 	for tries := 0; slices.ContainsFunc(ms.awaitingVote(), awaits); tries++ {
-		if ms.backOff(waiting, tries, nil) == nil {
+		if ms.backOff(waiting, tries, nil) == nil { // there is time left
 			continue
 		}
 		if _, err := ms.pinger.awaitPong(ctx, id); err != nil && ctx.Err() == nil {
@@ -215,7 +215,7 @@ func (ms *membership) commitNode(ctx context.Context, kind fsm.Kind, node *fsm.N
 func (ms *membership) remove(ctx context.Context, req adminRequest) error {
 	id, node := req.ID, ms.state.Meta().Node(req.ID)
 	_, inRaft := ms.raft.server(id)
-	replaced := len(req.Incarnation) > 0 && node != nil && !bytes.Equal(req.Incarnation, node.Incarnation)
+	replaced := len(req.Incarnation) > 0 && node != nil && !bytes.Equal(req.Incarnation, node.Incarnation) // a repeated removal finds a new node with this id
 	switch {
 	case node == nil && !inRaft, replaced:
 		return fmt.Errorf("%w: %s", ErrUnknownNode, id)
@@ -226,7 +226,7 @@ func (ms *membership) remove(ctx context.Context, req adminRequest) error {
 	case id == ms.cfg.NodeID:
 		// A removed node learns nothing more, not even that its removal was committed. So this one
 		// makes another the leader. After errNotLeader, runOnLeader sends that one the request.
-		if err := changeError(ms.transfers.toVoter(ctx, "")); err != nil {
+		if err := changeError(ms.transfers.toVoter(ctx, "")); err != nil { // "": no particular one
 			return err
 		}
 		return errNotLeader

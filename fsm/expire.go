@@ -15,7 +15,7 @@ import (
 
 // expire handles up to c.Limit due entries, the earliest first: claims become unknown, and all else
 // is removed. It may run late, because claims and reads check the expiry time themselves. After an
-// upgrade, each call also continues to fill the table of blocked keys (listOlderBlocked).
+// upgrade, each call also continues to fill the table of blocked keys (blocked.go).
 func (t *transaction) expire(c *Command) (*Outcome, error) {
 	due, err := t.dueKeys(int(c.Limit))
 	if err != nil {
@@ -50,7 +50,7 @@ func (t *transaction) dueKeys(limit int) (keys [][]byte, err error) {
 // dueUntil returns the end of the part of the due index that is due at now.
 func dueUntil(now int64) []byte { return appendDueKey(nil, now+1, nil) }
 
-// sweep expires what one key of the due index names.
+// sweep expires what one key of the due index names. That key is a time and the target's store key.
 func (t *transaction) sweep(key []byte) error {
 	at, target, ok := splitDueKey(key)
 	if !ok {
@@ -59,7 +59,7 @@ func (t *transaction) sweep(key []byte) error {
 	switch target[0] {
 	case tableRecord:
 		return t.sweepRecord(at, target)
-	case tableDone:
+	case tableDone: // a remembered command
 		d, err := readStored[Done](t.batch, target)
 		if err != nil {
 			return err
@@ -76,7 +76,7 @@ func (t *transaction) sweep(key []byte) error {
 
 func (t *transaction) sweepRecord(at int64, target []byte) error {
 	name := splitName(target)
-	s, err := t.slot(name.Namespace, name.Key)
+	s, err := t.slot(name.Namespace, name.Key) // s.was describes the stored record, even if it has expired
 	switch {
 	case err != nil:
 		return err

@@ -91,8 +91,8 @@ func (m *Machine) load() error {
 // setStoreLevel tells the store which feature level the cluster has reached, as its file format may
 // depend on that.
 func (m *Machine) setStoreLevel(level uint32) error {
-	if s, ok := m.store.(store.Indexed); ok && level >= CallerLevel {
-		s.StartIndexing(termsOf)
+	if s, ok := m.store.(store.Indexed); ok && level >= CallerLevel { // level.go lists the levels
+		s.StartIndexing(termsOf) // index files, for the search for keys (find.go)
 	}
 	if s, ok := m.store.(store.Leveled); ok {
 		return s.SetLevel(level)
@@ -204,13 +204,14 @@ func (t *transaction) checkAndRun(c *Command) (*Outcome, error) {
 	if reason := c.mistake(); reason != "" {
 		return refused(reason), nil
 	}
-	if t.mustRemember(c) {
+	if t.mustRemember(c) { // a second copy of c could do harm (copies.go)
 		return t.applyOnce(c)
 	}
 	return t.run(c)
 }
 
-// run applies a valid command.
+// run applies a valid command. withRequestRecord and withFence read the record of its key, and pass
+// it on. withFence also checks the fence. scopeSubject ties the caller's identity to its service.
 func (t *transaction) run(c *Command) (*Outcome, error) {
 	switch c.Kind {
 	case Kind_CLAIM:

@@ -15,17 +15,17 @@ import (
 // off, and nothing else would say so. `onced config check` calls them mistakes. A start only warns,
 // as an upgrade must not stop a gateway.
 
-// futile collects such mistakes. Its add is config.Mistakes.Add, and marks each as Tolerated.
 type futile struct{ config.Mistakes }
 
+// add notes a mistake if bad is true. names are the settings that it is about, separated by spaces.
 func (f *futile) add(bad bool, names, format string, args ...any) {
-	f.Add(bad, names, format, args...).Tolerated = true
+	f.Add(bad, names, format, args...).Tolerated = true // a start only warns
 }
 
-// addPath checks the path of a JSON field, such as items.*.sku.
+// addPath checks the path of a JSON field. allowStar permits a *, as in items.*.sku.
 func (f *futile) addPath(setting, path string, allowStar bool) {
 	why := wire.PathMistake(path, allowStar)
-	f.add(why != "" && !emptyName(path), setting, "%s %q: %s", setting, path, why) // Mistakes reports an empty name
+	f.add(why != "" && !emptyName(path), setting, "%s %q: %s", setting, path, why) // mistake.go reports an empty name
 }
 
 // changingHeaders are headers whose value changes between a request and its retry.
@@ -61,7 +61,7 @@ func (s Settings) futileMistakes(namespace sources) config.Mistakes {
 			f.addPath("caller-id", path, noStar)
 		}
 	}
-	for _, path := range s.Same {
+	for _, path := range s.Same { // the fields that identify a purchase, to find it under another key (same.go)
 		if name, ok := strings.CutPrefix(path, queryPrefix); ok {
 			f.add(name == "" || strings.ContainsAny(name, "?=& "), "same", "same %q: give only the name of the parameter, as in query:dry_run", path)
 			continue

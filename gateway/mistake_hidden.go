@@ -14,8 +14,9 @@ import (
 //	- path: /orders/{id}       key: off
 //	- path: /orders/checkout   key: required   never applies, and a retry charges again
 //
-// To find that, we make two sample paths from each route, with anySegment for its variables. If a
-// route above matches both samples, we take it to match all paths of the route.
+// To find that, we make a short and a long sample path from each route. With S for anySegment,
+// /{id}/files{rest:.*} gives /S/files and /S/files/S/S/S/. If a route above matches both samples, we
+// take it to match all paths of the route.
 
 // anySegment stands for every segment of a path. It has all characters that a segment can have, and
 // one that no route can spell. So only a variable that accepts every segment matches it.
@@ -45,7 +46,7 @@ func HiddenRoutes(routes []Route) (all []Hidden) {
 			if above == nil {
 				continue
 			}
-			if above.pattern.String() == own.pattern.String() {
+			if above.pattern.String() == own.pattern.String() { // the same path
 				n := len(ownMethods)
 				if ownMethods = slices.DeleteFunc(ownMethods, above.takes); len(ownMethods) < n {
 					twin = j
@@ -75,7 +76,7 @@ type shape struct {
 	pattern  *regexp.Regexp
 	methods  []string
 	literals []string  // the path without its variables
-	samples  [2]string // the path with the shortest values of its variables, and with the longest
+	samples  [2]string // the short sample path, and the long one
 }
 
 // braces matches a variable in a path: {id} or {id:[0-9]{1,9}}.
@@ -91,7 +92,7 @@ func shapeOf(r Route) *shape {
 	for i, long := range [2]bool{false, true} {
 		s.samples[i] = braces.ReplaceAllStringFunc(r.Path, func(variable string) string {
 			_, expr, given := strings.Cut(variable[1:len(variable)-1], ":")
-			if !given {
+			if !given { // {id} has no regular expression
 				return anySegment
 			}
 			if mayBeEmpty, _ := regexp.MatchString("^(?:"+expr+")$", ""); !long && mayBeEmpty {

@@ -15,7 +15,7 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// This file is only for keys that a gateway of an older release has claimed, or claims at the same
+// This file is for keys that a gateway of an older release has claimed, or claims at the same
 // moment during an upgrade. A retry must find them, although that release derives another namespace
 // (whose key it is) or another fingerprint (the hash of the request):
 //
@@ -23,13 +23,15 @@ import (
 //	0.1.0     takes "bearer  t" and "Bearer t" for two callers    namespace
 //	0.1.0     rounds numbers, and compares multipart by bytes     fingerprint
 //	0.3.0     does not follow the paths of ignore into arrays     fingerprint
+//
+// At SpellingLevel no node runs 0.1.0 any more, and at CallerLevel none runs 0.3.0 (fsm/level.go).
 
 // claimAsRelease010 claims a key as release 0.1.0 does. It is used while a node may still run that
 // release. The answer OUTDATED says that all nodes have been upgraded meanwhile.
 func (g *Gateway) claimAsRelease010(ctx context.Context, x *exchange, c *fsm.Command, until time.Time) (*fsm.Outcome, error) {
 	own := c.Namespace
 	defer func() { c.Namespace = own }()
-	c.Namespace = cmp.Or(x.formerNamespace, own)
+	c.Namespace = cmp.Or(x.formerNamespace, own) // see sources.formerNamespace
 	return g.claimWithFingerprints(ctx, x, c, until, x.route.formerFingerprint)
 }
 
@@ -37,7 +39,7 @@ func (g *Gateway) claimAsRelease010(ctx context.Context, x *exchange, c *fsm.Com
 // returns the fingerprint of the route, and those that older releases give the same request, in the
 // order in which to try them.
 func (g *Gateway) addFormerNames(x *exchange, c *fsm.Command) []fingerprinter {
-	c.Level, c.FormerNamespace = fsm.SpellingLevel, x.formerNamespace
+	c.Level, c.FormerNamespace = fsm.SpellingLevel, x.formerNamespace // with Level, c is not answered OUTDATED
 	all := []fingerprinter{x.route.fingerprint}
 	if x.route.ignoresInArrays {
 		// A gateway of 0.3.0 may get the retry, so the record must have the fingerprint of 0.3.0. Until
@@ -52,7 +54,7 @@ func (g *Gateway) addFormerNames(x *exchange, c *fsm.Command) []fingerprinter {
 			c.FormerFingerprint = as030.fingerprint(x.r, x.body)
 		}
 	}
-	if x.route.Errors == errorsACP { // the key may have been claimed before the route got this setting
+	if x.route.Errors == errorsACP { // this protocol (agents.go) changes the fingerprint, and the key may be older than the setting
 		withoutACP := *x.route
 		withoutACP.Errors = ""
 		all = append(all, withoutACP.fingerprint)
@@ -77,7 +79,7 @@ func (rt *route) formerFingerprint(r *http.Request, body []byte) []byte {
 		media = mime.FormatMediaType(name, parameters)
 	}
 	if isJSON(name) && (*rt.Canonical || len(rt.Ignore) > 0) {
-		text, err := strip(body, rt.Ignore, false, json.JoinOptions(jsontext.AllowInvalidUTF8(false), jsontext.PreserveRawStrings(false)))
+		text, err := strip(body, rt.Ignore, false /* intoArrays */, json.JoinOptions(jsontext.AllowInvalidUTF8(false), jsontext.PreserveRawStrings(false)))
 		if err == nil {
 			text, err = jsontext.AppendFormat(nil, text, jsontext.ReorderRawObjects(true), jsontext.CanonicalizeRawFloats(true))
 		}

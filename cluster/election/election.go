@@ -49,7 +49,7 @@ type Election struct {
 
 	term            uint64    // the latest one
 	electingAt      time.Time // when it began; zero once it has had a leader
-	dead            Probe     // the last leader that was found dead
+	dead            Probe     // the last leader that was found dead, and when
 	leaderlessSince time.Time // zero while there is a living leader
 	grantedAt       time.Time // when this node last granted a pre-vote
 	aheadSince      time.Time // since when every candidate has had a shorter log than this node, or zero
@@ -58,8 +58,8 @@ type Election struct {
 	rounds int       // how many it has begun
 	askAt  time.Time // the next round begins no earlier
 
-	link     link     // as a follower (reach.go)
-	transfer transfer // as the leader (reach.go)
+	link     link     // as a follower: whether its pings reach the leader (reach.go)
+	transfer transfer // as the leader: when it may transfer leadership (reach.go)
 }
 
 // New returns the Election of the node id, whose raft starts in a term.
@@ -67,7 +67,7 @@ func New(id string, term uint64, heartbeat time.Duration) *Election {
 	return &Election{id: id, term: term, heartbeat: heartbeat}
 }
 
-// Step returns what the node must do after an event.
+// Step returns what the node must do after an event. v is what the node and its raft know now.
 func (e *Election) Step(now time.Time, v View, event Event) (actions []Action) {
 	if dead, ok := event.(FoundDead); ok {
 		e.dead = Probe(dead)
@@ -78,10 +78,10 @@ func (e *Election) Step(now time.Time, v View, event Event) (actions []Action) {
 		if event.Peer == v.Leader {
 			actions = append(actions, Probe{v.Leader, v.Term, now})
 		}
-	case Asked:
+	case Asked: // a candidate asks for a pre-vote, as in the example above
 		e.noteCandidate(now, v, event.Position)
 		actions = append(actions, Answer{e.answer(now, v, event)})
-	case RaftAsked:
+	case RaftAsked: // the same in one of raft's own elections
 		e.noteCandidate(now, v, event.Log)
 		answer := Granted
 		if e.electing(now, v) { // raft would grant it even while it stands itself
@@ -90,16 +90,16 @@ func (e *Election) Step(now time.Time, v View, event Event) (actions []Action) {
 		actions = append(actions, Answer{answer})
 	case Answered:
 		e.count(now, event)
-	case Pinged:
+	case Pinged: // a ping to the leader has ended
 		e.link.note(now, event)
-	case Transferred:
+	case Transferred: // a transfer of leadership has ended
 		e.transfer = transfer{notBefore: now.Add(transferPause)}
 	}
 	switch {
 	case v.Leader == e.id:
-		return append(actions, e.lead(now, v)...)
+		return append(actions, e.lead(now, v)...) // it gives up the lead if a majority cannot reach it
 	case e.Leaderless(now, v):
-		return append(actions, e.campaign(now, v)...)
+		return append(actions, e.campaign(now, v)...) // round.go
 	}
 	return append(actions, e.link.ping(now)...)
 }
@@ -126,7 +126,7 @@ func (e *Election) Next(now time.Time, v View) time.Duration {
 	leaderless := e.Leaderless(now, v)
 	silentIn := v.Heard.Add(e.heartbeat).Sub(now) // until the leader counts as silent
 	switch {
-	case e.round != nil, leaderless && now.Sub(e.leaderlessSince) < eagerTime:
+	case e.round != nil, leaderless && now.Sub(e.leaderlessSince) < eagerTime: // it asks for pre-votes, or has only just lost the leader
 		return askInterval
 	case leaderless:
 		return max(e.askAt.Sub(now), pingInterval/4)
@@ -146,7 +146,7 @@ func (e *Election) Leaderless(now time.Time, v View) bool {
 		return false
 	}
 	dead := e.dead.Leader == v.Leader && e.dead.Term == v.Term && v.Heard.Before(e.dead.At)
-	silent := now.Sub(v.Heard) >= e.heartbeat && !v.Busy
+	silent := now.Sub(v.Heard) >= e.heartbeat && !v.Busy // if raft is busy, a heartbeat may wait in its queue
 	return v.Leader == "" || dead || silent
 }
 
@@ -203,7 +203,7 @@ func (e *Election) answer(now time.Time, v View, c Asked) PreVote {
 	winsTie := v.Log == c.Position && e.id < c.From
 	switch {
 	case (longerLog || winsTie) && v.Fitness == Fit && slices.Contains(v.Voters, e.id):
-		return Better
+		return Better // a refusal: this node will stand itself
 	case longerLog:
 		return Refused
 	}

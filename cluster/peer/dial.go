@@ -14,7 +14,7 @@ import (
 // the cluster's node table. It connects, and says who it is and whom it expects (the preface). Both
 // ends are named by id and incarnation, a random number that identifies a data directory.
 
-// Hello is what a node says about itself when a peer asks.
+// Hello is what a node says about itself when a peer asks: the exported part of the message hello.
 type Hello struct {
 	NodeID      string
 	Incarnation []byte
@@ -61,8 +61,8 @@ func (t *Transport) dial(ctx context.Context, why purpose, want node) (*conn, er
 }
 
 // listedElsewhere returns the address of want in Config.Peers, if that differs from want.Addr.
-// Otherwise it returns "". It also does for an admission (join.go), which must reach the node at its
-// new address in the table.
+// Otherwise it returns "". It also returns "" if want has no incarnation by which to recognise the
+// node, and for an admission (join.go), which must reach the node at its new address in the table.
 func (t *Transport) listedElsewhere(why purpose, want node) string {
 	if want.Incarnation == (tag{}) || why == forAdmit {
 		return ""
@@ -75,7 +75,6 @@ func (t *Transport) listedElsewhere(why purpose, want node) string {
 	return ""
 }
 
-// dialAt tries one address.
 func (t *Transport) dialAt(ctx context.Context, why purpose, want node) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.cfg.prefaceTimeout)
 	defer cancel()
@@ -98,7 +97,7 @@ func (t *Transport) dialAt(ctx context.Context, why purpose, want node) (*conn, 
 var errClosed = errors.New("the peer connections were closed")
 
 // track makes the transport close c when it closes itself, or when the node at the other end is
-// removed. It fails if that has already happened.
+// removed. It fails if the transport is closed, or if c is for raft or commands and that node is gone.
 func (t *Transport) track(c *conn, why purpose) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -124,10 +124,10 @@ func replaced(id, addr string) verdict {
 	return refuse(CodeReplaced, "this cluster knows %s by another data directory: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start this one empty, with --join %[2]s, and add it", id, addr)
 }
 
-// judge decides whether this node accepts a connection, given the dialer's preface.
+// judge decides whether this node accepts a connection. In the dialer's preface, tag{} means "none".
 func judge(self local, dialer preface) verdict {
-	otherDirectory := dialer.WantIncarnation != tag{} && dialer.WantIncarnation != self.incarnation
-	asksItself := dialer.Purpose == forHello && dialer.Incarnation == self.incarnation // a node may ask who is at its own address
+	otherDirectory := dialer.WantIncarnation != tag{} && dialer.WantIncarnation != self.incarnation // than the dialer expects here
+	asksItself := dialer.Purpose == forHello && dialer.Incarnation == self.incarnation              // a node may ask who is at its own address
 	switch {
 	case dialer.WantID != "" && dialer.WantID != self.id:
 		return refuse(CodeWrongNode, "this is %s, not %s: correct the address of %[2]s", self.id, dialer.WantID)
@@ -137,7 +137,7 @@ func judge(self local, dialer preface) verdict {
 	// other's directories, and this is no reason to remove one of them.
 	case dialer.Cluster != tag{} && self.roster.formed() && dialer.Cluster != self.roster.Cluster:
 		return refuse(CodeOtherCluster, "%s belongs to cluster %s and %s to cluster %s: correct the addresses, or start the one that does not belong here with its own data directory", self.id, self.roster.Cluster, dialer.ID, dialer.Cluster)
-	case otherDirectory && self.roster.formed() && dialer.Cluster == self.roster.Cluster && dialer.Index < self.roster.Index:
+	case otherDirectory && self.roster.formed() && dialer.Cluster == self.roster.Cluster && dialer.Index < self.roster.Index: // the dialer has an older roster
 		return refuse(CodeNotReady, "%s has yet to learn that %s was replaced", dialer.ID, self.id)
 	case otherDirectory:
 		return refuse(CodeReplaced, "%s runs on another data directory than %s knows it by: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start it empty, with --join %[3]s, and add it", self.id, dialer.ID, joinVia(self, dialer))
@@ -213,7 +213,7 @@ func judgeAdmitter(self local, dialer preface) verdict {
 		return refuse(CodeNotFormed, "%s belongs to no cluster itself", dialer.ID)
 	case dialer.WantID == "" || dialer.WantIncarnation == tag{}:
 		return refuse(CodeWrongNode, "%s did not say which node and data directory it admits", dialer.ID)
-	case self.addable(), self.joined:
+	case self.addable(), self.joined: // if it has joined, the dialer may be repeating its offer
 		return verdict{}
 	}
 	return refuse(CodeNotJoining, "%s does not wait to be added: start it empty, with --join %s", self.id, joinVia(self, dialer))

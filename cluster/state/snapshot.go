@@ -16,7 +16,7 @@ import (
 // Raft takes snapshots so that it can delete old log entries. Here the state is on disk anyway, so
 // taking a snapshot only syncs it. The state is copied and sent only if a follower needs deleted
 // entries. The follower unpacks the copy beside its own state and checks it (sink). Then Restore
-// replaces its state with the copy.
+// replaces its state with the copy. "live" is the store in use, which acquire keeps open (state.go).
 
 // currentID is the snapshot id that stands for this node's own state.
 const currentID = "current"
@@ -63,11 +63,11 @@ func (p *snapshot) Release() {}
 // with entry 10 would miss entry 11 at the next start.
 func (s *State) advanceTo(index, term uint64) error {
 	nothing := fsm.LogEntry{Index: index, Term: term, Data: fsm.EncodeEntry(0, nil)}
-	_, err := s.apply([]fsm.LogEntry{nothing}, false) // does nothing if the state is already there
+	_, err := s.apply([]fsm.LogEntry{nothing}, false /* fromRaft */) // does nothing if the state is already there
 	return err
 }
 
-// sync writes the state to disk, and raises live.synced.
+// sync writes the state to disk, and notes in live.synced how far it is there now.
 func (s *State) sync() error {
 	live, err := s.acquire()
 	if err != nil {
@@ -78,7 +78,7 @@ func (s *State) sync() error {
 	if err := live.data.Sync(); err != nil {
 		return err
 	}
-	for {
+	for { // synced must never go back, even if another sync overtakes this one
 		before := live.synced.Load()
 		if before.AppliedIndex >= meta.AppliedIndex || live.synced.CompareAndSwap(before, meta) {
 			return nil
@@ -169,7 +169,7 @@ func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 	if err != nil {
 		return Copy{}, errors.Join(err, s.disk.Remove(dir))
 	}
-	pause := s.throttle()
+	pause := s.throttle() // leaves processor time for requests
 	c.Content = &countingReader{ReadCloser: c.Content, onRead: func(int64) { pause() }}
 	return c, nil
 }
@@ -293,7 +293,7 @@ func (k *sink) Close() error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("receive snapshot: %w", err), k.state.disk.Remove(k.dir()))
 	}
-	k.meta.ID = k.dir()
+	k.meta.ID = k.dir() // raft passes this id to Open
 	k.state.mu.Lock()
 	defer k.state.mu.Unlock()
 	k.state.received = k

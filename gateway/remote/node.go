@@ -1,4 +1,5 @@
 // This file finds the nodes, watches whether they are ready, and sends one request to one node.
+// Commands share one connection to a node, its link (link.go). Without a link, each is an HTTP request.
 
 package remote
 
@@ -184,11 +185,11 @@ func (n *node) checkReady(ctx context.Context) {
 	switch {
 	case ctx.Err() != nil:
 		return
-	case err == nil:
+	case err == nil: // the node is ready
 		n.answerTime = time.Since(q.sentAt)
 		n.cluster.clock.update(o.Time, q.sentAt)
 		if n.cutOff.Load() {
-			n.checkSoon()
+			n.checkSoon() // to notice soon when it is back with its peers
 		} else {
 			signal(n.foundReady)
 		}
@@ -204,16 +205,16 @@ func (n *node) checkReady(ctx context.Context) {
 	if refused != nil && refused.cluster != "" { // a cluster gets a new id if it is restored
 		n.cluster.switchCluster(refused.cluster)
 	}
-	if within.Err() != nil && n.cluster.Ready() == nil {
-		n.pool.Cut() // the commands that wait here should try another node
+	if within.Err() != nil && n.cluster.Ready() == nil { // the check timed out, and another node is ready
+		n.pool.Cut() // closes all connections, so that the commands that wait here try that node
 	}
 	op, _ := errors.AsType[*net.OpError](err)
 	// If the node could be dialled, and nothing was sent, TLS has failed.
 	tlsFailed := errors.As(err, new(*pool.Unsent)) && (op == nil || op.Op != "dial")
 	switch {
-	case tlsFailed, refused != nil && wire.Refused(refused.status):
-		n.cluster.RenewAccess()
-	case refused == nil || refused.status >= http.StatusInternalServerError:
+	case tlsFailed, refused != nil && wire.Refused(refused.status): // 401 or 403
+		n.cluster.RenewAccess() // reads the cluster file and the token again
+	case refused == nil || refused.status >= http.StatusInternalServerError: // this may pass in a moment
 		n.checkSoon()
 	}
 }
@@ -236,7 +237,7 @@ func (n *node) setFault(err error) {
 // setCutOff notes whether the node is cut off from its peers, and logs a change.
 func (n *node) setCutOff(cutOff bool) {
 	switch {
-	case !n.cutOff.CompareAndSwap(!cutOff, cutOff):
+	case !n.cutOff.CompareAndSwap(!cutOff, cutOff): // no change
 	case cutOff:
 		n.retireLink()
 		n.cluster.log.Warn("a node of the cluster hears no leader, and is asked last", "address", n.addr)
@@ -309,12 +310,12 @@ func (n *node) ask(ctx context.Context, q *question) error {
 	return nil
 }
 
-// send sends q over the link if it is a command that the link takes, and otherwise as an HTTP
-// request.
+// send sends a command over the link. It uses an HTTP request for any other q, if there is no link,
+// or if the link could not send q. With several nodes, it asks for failover (rules.FailoverHeader).
 func (n *node) send(ctx context.Context, q *question) (link.Answer, error) {
 	a, failover := n.cluster.access.Load(), len(*n.cluster.nodes.Load()) > 1
 	timelyCommand := q.method == http.MethodPost && q.sentAt.Before(q.deadline) // a late one fails below, unsent
-	if l := n.link.Load(); l != nil && l.access == a && timelyCommand {
+	if l := n.link.Load(); l != nil && l.access == a && timelyCommand {         // a link with outdated credentials is not used
 		answer, err := l.Do(ctx, link.Request{Failover: failover, Prefer: q.header[1], Body: q.body, Expired: q.expired})
 		if !errors.Is(err, link.ErrUnsent) {
 			return answer, err
@@ -349,7 +350,6 @@ func (n *node) send(ctx context.Context, q *question) (link.Answer, error) {
 	return link.Answer{Status: res.StatusCode, CutOff: res.Header.Get(rules.CutOffHeader) != "", Cluster: res.Header.Get(wire.ClusterHeader), Body: body}, nil
 }
 
-// url returns the URL of a path at the node.
 func (n *node) url(a *access, path string) string {
 	if a.tls != nil {
 		return "https://" + n.addr + path

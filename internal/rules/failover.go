@@ -8,8 +8,10 @@ const (
 	// FailoverDefault asks for 503.
 	FailoverDefault = "503"
 	// FailoverProxy asks for 425. HAProxy decides by the status alone whether to try another node,
-	// and 503 will not do, as the service may send it too. A 425 of the service must not be retried
-	// either. So the node sends it as 503 with "Onced-Failover: 425", and HAProxy restores the status.
+	// and must not repeat a request that the service has answered, with 503 or with 425:
+	//
+	//	the node is cut off       it sends 425                             HAProxy tries another node
+	//	the service answers 425   it sends 503 and "Onced-Failover: 425"   HAProxy passes on 425
 	FailoverProxy = "425"
 	// CutOffHeader is in every answer to such a caller while the node is cut off, even in a replay.
 	// The caller should ask this node last.

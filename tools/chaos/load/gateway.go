@@ -8,13 +8,16 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
+// This file has the script for keys that go through the gateways. A script (script.go) is what
+// several clients do with one key. Its fields kind, policy, tenant, ttl and lease describe the request.
+
 // playGateway sends requests of one to three tenants through the gateways, all under the same key.
 // As each tenant has its own namespace, none may get the answer of another. The policy says whether
 // a request with an unknown outcome may run again. It selects the route (upstream.go).
 func (s *script) playGateway() {
 	policy := []string{history.Retry, history.Block}[s.chance.below(2)]
 	concurrently(1+s.chance.below(3), func(i int) {
-		tenant := *s
+		tenant := *s // a script of its own for each tenant
 		tenant.kind, tenant.policy, tenant.tenant = history.Gateway, policy, fmt.Sprintf("tenant-%d", i)
 		tenant.ttl, tenant.lease = blockTTL, blockLease
 		if policy == history.Retry {
@@ -74,8 +77,8 @@ func (s *script) credential() string {
 	return []string{"Bearer ", "bearer ", "BEARER  "}[s.chance.below(3)] + s.tenant
 }
 
-// post returns a POST through the gateway of a node. fingerprint is in the body. mood says how the
-// service should misbehave, or is empty.
+// post returns a POST through the gateway of a node. fingerprint goes into the body, so "a" and "b"
+// are two different requests. mood says how the service should misbehave (upstream.go), or is empty.
 func (s *script) post(fingerprint, mood string) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Gateway, node)

@@ -108,7 +108,7 @@ func (p *powerTest) cut(ctx context.Context, progress io.Writer, cuts int) error
 	if err != nil {
 		return err
 	}
-	if event.Evidence != "" {
+	if event.Evidence != "" { // the cut destroyed bytes that were not synced
 		p.Unsynced++
 	}
 	earlier := p.sample()

@@ -21,9 +21,11 @@ import (
 	"github.com/onced/onced/tools/chaos/node"
 )
 
-// site has the processes of a shop. It kills and pauses them, and restores the cluster from backups.
+// site has the processes of a shop: the nodes, two gateways, and the service behind them. It kills
+// and pauses them, and restores the cluster from backups. Each process is a node.Node, whatever
+// program it runs.
 type site struct {
-	Config
+	Config                            // has Name, Cluster, Dir, Service, Flags and Length (shop.go)
 	gateways  []string                // addresses
 	processes map[string][]*node.Node // by kind: node, gateway or service
 
@@ -43,7 +45,8 @@ func (s *site) tally(what string) {
 	s.count[what]++
 }
 
-// open starts the service and two gateways.
+// open starts the service and two gateways. The nodes run already. settings is the content of the
+// gateways' YAML file. backend is the address of a server in this process, which the service calls.
 func (s *site) open(ctx context.Context, settings, backend string) error {
 	s.processes = map[string][]*node.Node{}
 	var nodes []string
@@ -83,7 +86,7 @@ func (s *site) start(ctx context.Context, kind, addr string, command []string) e
 		}
 		sleep(ctx, 20*time.Millisecond)
 	}
-	output, err := process.Said(0)
+	output, err := process.Said(0) // its log, from the start
 	return errors.Join(fmt.Errorf("the %s does not listen: %s", kind, strings.TrimSpace(output)), err, ctx.Err())
 }
 
@@ -133,7 +136,7 @@ const restored = "the cluster restored from a backup"
 // whileOpen ends when the shop closes. restoreOften then finishes its round and returns.
 //
 // The first quarter of a run has no restore. After a restore the service is asked about every
-// cancellation, which would hide mistakes of the cluster.
+// cancellation. Its answers would hide a cluster that handles cancellations wrongly by itself.
 func (s *site) restoreOften(ctx, whileOpen context.Context) error {
 	var backups []string
 	sleep(whileOpen, s.Length/4)

@@ -42,8 +42,15 @@ func Check(ctx context.Context, r *Report) {
 }
 
 // margin returns how much too early a lease or a record may have expired in this run. That is
-// earlyMargin, plus the longest time for which the cluster's clock may have stood still. It may do
-// so when one host's clock is slow while another host is absent (see timeMayStandStill).
+// earlyMargin, plus the longest time for which cluster time may have stood still. It may do so when
+// one host's clock is slow while another host is absent (see timeMayStandStill). It jumps ahead
+// afterwards, and that ends leases early. For example:
+//
+//	 8 s           the last write before the two faults begins
+//	10 s to 20 s   the clock of n2 is slow
+//	15 s to 25 s   n3 is down
+//
+// Cluster time may have stood still from 8 s to 25 s, so the margin is 17 s plus earlyMargin.
 func (w *world) margin() time.Duration {
 	longestStop := time.Duration(0)
 	for _, slow := range w.slowClocks {
@@ -61,7 +68,7 @@ func (w *world) margin() time.Duration {
 func (w *world) lastWriteBefore(t time.Duration) time.Duration {
 	since := time.Duration(0)
 	for _, c := range w.calls {
-		if c.end < t && c.ok() && (c.answer.status == 201 || c.verb == "complete") {
+		if c.end < t && c.ok() && (c.answer.status == 201 || c.verb == "complete") { // only calls that certainly wrote an entry
 			since = max(since, c.begin)
 		}
 	}
@@ -73,7 +80,7 @@ func (w *world) history() *history.History {
 	h := &history.History{Run: history.Run{Format: history.Format, Seed: w.o.Seed, TTL: history.Span(longTTL)}}
 	for i, c := range w.calls {
 		h.Calls = append(h.Calls, c.history(uint64(i+1)))
-		if c.workEnd != "" {
+		if c.workEnd != "" { // a granted claim: workEnd says how its client meant to end it
 			h.Effects = append(h.Effects, c.effect(uint64(i+1)))
 		}
 	}
@@ -115,7 +122,8 @@ var historyKinds = map[string]history.Kind{
 	"release": history.Release, "fail": history.Fail, "get": history.Get, "local": history.GetLocal, "note": history.Note, "cancel": history.Cancel,
 }
 
-// history converts c, and its answer if it has one.
+// history converts c, and its answer if it has one. c.answer is the HTTP answer, and c.record its
+// decoded body. The fields of history.Call and history.Answer are explained where they are declared.
 func (c *call) history(id uint64) *history.Call {
 	out := &history.Call{
 		ID: id, Client: c.client, Node: c.node, Kind: historyKinds[c.verb], Key: c.key, Fingerprint: c.variant, AttemptID: c.attempt,

@@ -87,7 +87,7 @@ type Report struct {
 	// Lines are the trace: everything that happened, in order. Trace is its digest.
 	Trace string
 	Lines []string
-	// Violations are the broken promises.
+	// Violations are the broken promises. Run finds some, and Check (history.go) adds its own.
 	Violations []string
 	// Excused counts leases and records that ended early, but are no violation, because one clock
 	// was slow while another node was absent: no majority of the clocks was right.
@@ -96,10 +96,12 @@ type Report struct {
 	// have ended in it.
 	History *history.History
 	Margin  time.Duration
+	// The fields below are set by Check, which judges History with package check.
+
 	// Examined is how many calls and effects the rules of package check were applied to.
 	Examined int
-	// Keys counts the keys of the history. For the Undecided ones the search for an order
-	// was given up, so that only the rules have judged them.
+	// Keys counts the keys of the history. For each, Check searches for an order of its calls that
+	// explains all answers. For the Undecided ones it gave up, so that only the rules have judged them.
 	Keys, Undecided int
 }
 
@@ -208,6 +210,8 @@ func (t logPrinter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+// newHost returns a host with an empty disk. join is the address of a node of the cluster that it
+// joins, or "" if it is one of the first hosts.
 func (w *world) newHost(join string) *host {
 	w.hostsMade++
 	name := fmt.Sprintf("n%d", w.hostsMade)
@@ -220,7 +224,7 @@ func (w *world) newHost(join string) *host {
 
 // correctClock makes the host's clock right, within maxClockError.
 func (h *host) correctClock() {
-	h.clock.set(h.world.net.dice.between(-maxClockError, maxClockError), 0, nil)
+	h.clock.set(h.world.net.dice.between(-maxClockError, maxClockError), 0, nil) // no drift, and no fault
 }
 
 // host returns the host at position i.

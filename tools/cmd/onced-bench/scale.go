@@ -80,14 +80,15 @@ func (s *scaleCommand) Run(ctx context.Context, to streams) error {
 }
 
 // scaleRun is one run of the command. Most of its methods are steps of measureLevel, and write
-// their figures into the level.
+// their figures into the level. A turn is a short measurement, which alternates with those that it
+// is compared with.
 type scaleRun struct {
-	*scaleCommand
-	cluster *localCluster
-	driver  *driver // puts load on the cluster, and checks the answers
-	to      streams
-	nodes   int // number of nodes so far, for the names of new ones
-	levels  []scaleLevel
+	*scaleCommand // the flags: r.Keys, r.Duration and so on
+	cluster       *localCluster
+	driver        *driver // puts load on the cluster, and checks the answers
+	to            streams
+	nodes         int // number of nodes so far, for the names of new ones
+	levels        []scaleLevel
 }
 
 // measure measures all levels, until one fails.
@@ -164,6 +165,7 @@ func (r *scaleRun) fill(ctx context.Context, level *scaleLevel) (err error) {
 	return err
 }
 
+// settle waits until the stores are at rest. It has nothing to do with settling an unknown outcome.
 func (r *scaleRun) settle(ctx context.Context, _ *scaleLevel) error {
 	return r.awaitSettled(ctx, r.cluster.nodes)
 }
@@ -238,6 +240,7 @@ func (r *scaleRun) disk(ctx context.Context, level *scaleLevel) error {
 		level.StateBytesPerKey = max(level.StateBytesPerKey, float64(state)/level.Stored)
 		level.LogMiB = max(level.LogMiB, float64(log)/(1<<20))
 	}
+	// The payload of a key is its response and the key itself, a UUID.
 	level.DiskPerPayload = level.StateBytesPerKey / float64(r.AnswerBytes+len("00000000-0000-4000-8000-000000000000"))
 	return nil
 }
@@ -377,7 +380,7 @@ func (r *scaleRun) replaceFollower(ctx context.Context, level *scaleLevel) error
 	return catchUp(ctx, leader, added, level)
 }
 
-// catchUp adds a node to the cluster, and notes in l how long it takes to catch up.
+// catchUp adds a node to the cluster, and notes in level how long it takes to catch up.
 func catchUp(ctx context.Context, leader, added *localNode, level *scaleLevel) error {
 	deadline := time.Now().Add(readyTimeout)
 	for { // wait until it listens
