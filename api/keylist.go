@@ -44,7 +44,7 @@ func (s *server) listKeys(x *exchange) error {
 	if err != nil {
 		return fmt.Errorf("list keys: %w", err)
 	}
-	return s.sendKeys(x, keys, more, false)
+	return s.sendKeys(x, keys, more, all)
 }
 
 // sendKeys sends a page of keys. If all is true, they are of all namespaces, and the cursor "next"

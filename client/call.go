@@ -32,6 +32,8 @@ const (
 	// for avoidFor. After that time, a single call tries it in its usual turn. If the node still
 	// fails, the time doubles, up to longestAvoid.
 	avoidFor, longestAvoid = 5 * time.Second, 5 * time.Minute
+	// These are the values of Error.Ambiguous, for a try that failed.
+	hadNoEffect, mayHaveHadEffect = false, true
 )
 
 // request is one call of the Key API.
@@ -68,49 +70,49 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 	ctx, cancel := c.withDefaultTimeout(ctx, 0)
 	defer cancel()
 	order := c.order()
-	ready := make([]time.Time, len(order)) // when each node may be asked again, by its Retry-After
-	var last *Error
+	notBefore := make([]time.Time, len(order)) // when each node may be asked again, by its Retry-After
+	var lastErr *Error
 	ambiguous := false        // some try may have had its effect
 	oversized, pauses := 0, 0 // the answers that were too long, and the pauses so far
 	waitUntil := c.now().Add(q.wait)
 	for tries := 0; ; tries++ {
 		i := tries % len(order)
 		// If the previous node of this round gave no answer or is cut off, this one may work at once.
-		previousIsDown := i > 0 && (last.Status == 0 || order[i-1].cutOff.Load())
+		previousIsDown := i > 0 && (lastErr.Status == 0 || order[i-1].cutOff.Load())
 		var backoff time.Duration
 		if tries > 0 && !previousIsDown {
 			backoff = min(maxPause, firstPause<<min(pauses, 10))
 			pauses++
 		}
-		if c.pause(ctx, backoff, ready[i]) != nil {
-			if last == nil {
-				return unanswered("no node was asked", context.Cause(ctx), false)
+		if c.pause(ctx, backoff, notBefore[i]) != nil {
+			if lastErr == nil {
+				return unanswered("no node was asked", context.Cause(ctx), hadNoEffect)
 			}
 			if err := ctx.Err(); err != nil {
-				last.causes = append(last.causes, err)
+				lastErr.causes = append(lastErr.causes, err)
 			}
-			return last
+			return lastErr
 		}
 		if tries > 0 { // if a node has died while it waited, the next one waits for what is left, in whole seconds
 			q.wait = max(0, waitUntil.Sub(c.now())+waitSlack).Truncate(time.Second)
 		}
-		last = c.try(ctx, order[i], q, c.tryTimeout(q, tries), decode)
-		if last == nil {
+		lastErr = c.try(ctx, order[i], q, c.tryTimeout(q, tries), decode)
+		if lastErr == nil {
 			return nil
 		}
-		ambiguous = ambiguous || last.Ambiguous
-		last.Ambiguous = ambiguous
-		if errors.Is(last, errOversized) {
+		ambiguous = ambiguous || lastErr.Ambiguous
+		lastErr.Ambiguous = ambiguous
+		if errors.Is(lastErr, errOversized) {
 			oversized++
 		}
-		if !last.worthRetrying() || oversized == len(order) {
-			return last
+		if !lastErr.worthRetrying() || oversized == len(order) {
+			return lastErr
 		}
 		// Obey Retry-After, except the 1 s of a node without a leader. The header cannot say less,
 		// but the cluster may have a leader within milliseconds.
-		noLeader := last.Status == http.StatusServiceUnavailable && last.Is(ErrUnavailable)
-		if !noLeader || last.RetryAfter > time.Second {
-			ready[i] = c.now().Add(last.RetryAfter)
+		noLeader := lastErr.Status == http.StatusServiceUnavailable && lastErr.Is(ErrUnavailable)
+		if !noLeader || lastErr.RetryAfter > time.Second {
+			notBefore[i] = c.now().Add(lastErr.RetryAfter)
 		}
 	}
 }
@@ -127,11 +129,11 @@ func (c *Client) order() []*node {
 	return order
 }
 
-// pause waits for a random time up to limit, and at least until ready. It fails at once if ctx
+// pause waits for a random time up to limit, and at least until notBefore. It fails at once if ctx
 // would end during the pause.
-func (c *Client) pause(ctx context.Context, limit time.Duration, ready time.Time) error {
+func (c *Client) pause(ctx context.Context, limit time.Duration, notBefore time.Time) error {
 	now := c.now()
-	d := max(time.Duration(c.jitter()*float64(limit)), ready.Sub(now))
+	d := max(time.Duration(c.jitter()*float64(limit)), notBefore.Sub(now))
 	if deadline, ok := ctx.Deadline(); ok && now.Add(d).After(deadline) {
 		return context.DeadlineExceeded
 	}
@@ -174,7 +176,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 			err = decode(a)
 		}
 		if err != nil {
-			failed = unanswered("the answer is malformed", err, true)
+			failed = unanswered("the answer is malformed", err, mayHaveHadEffect)
 			failed.Status = a.status
 		}
 		return failed
@@ -189,7 +191,9 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 // refusedByOlderNode reports whether a node refused q because its release does not know the call, or a
 // field of the body. In every release, the detail for an unknown field begins with "the body has".
 func (e *Error) refusedByOlderNode(q *request) bool {
-	return e.Is(ErrBadRequest) && strings.HasPrefix(e.Detail, "the body has ") || e.Is(ErrNotFound) && strings.HasSuffix(q.path, "/cancel")
+	unknownField := e.Is(ErrBadRequest) && strings.HasPrefix(e.Detail, "the body has ")
+	unknownCall := e.Is(ErrNotFound) && strings.HasSuffix(q.path, "/cancel")
+	return unknownField || unknownCall
 }
 
 // sendAuthorized sends q. If the node refuses the token, and the token file has another one, it
@@ -269,9 +273,9 @@ func (c *Client) read(resp *http.Response) (*answer, *Error) {
 	body, err := io.ReadAll(io.LimitReader(resp.Body, limit+1))
 	switch {
 	case err != nil:
-		return nil, unanswered("the answer is incomplete", err, true)
+		return nil, unanswered("the answer is incomplete", err, mayHaveHadEffect)
 	case ok && int64(len(body)) > limit:
-		e := unanswered("a node answered", errOversized, true)
+		e := unanswered("a node answered", errOversized, mayHaveHadEffect)
 		e.Status = resp.StatusCode
 		return nil, e
 	case !ok:

@@ -32,9 +32,11 @@ func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	case rec.inFlight(now):
 		return &Outcome{Code: Code_IN_FLIGHT, Record: rec}, nil
 	// From here on, the lease has expired, or the attempt has reported an unknown outcome (Failed).
+	case rec.OnLapse == OnLapse_RETRY:
+		return t.grantUnlessOtherToken(s, c, t.takeOver)
 	// A copy shows that its node never got the grant. Unless the grant has reached the client in
 	// another way (Answered), the work has not begun.
-	case rec.OnLapse == OnLapse_RETRY, isCopy && !rec.Failed && !rec.Answered:
+	case isCopy && !rec.Failed && !rec.Answered:
 		return t.grantUnlessOtherToken(s, c, t.takeOver)
 	}
 	return t.answerUnknown(s)
@@ -49,9 +51,12 @@ func (t *transaction) takeOver(s slot, c *Command) (*Outcome, error) {
 // ReusedBy reports whether c uses the key of x for another request: one with another fingerprint, or
 // through another API (Surface). It returns false for a cancelled key, which is so for every request.
 func (x *Record) ReusedBy(c *Command) bool {
+	if x.Withheld == Withheld_AS_CANCELLED { // a cancellation holds for every request under the key
+		return false
+	}
 	isFormer := len(x.FormerFingerprint) > 0 && bytes.Equal(x.FormerFingerprint, c.Fingerprint)
 	isRetry := x.Surface == c.Surface && (bytes.Equal(x.Fingerprint, c.Fingerprint) || isFormer)
-	return !isRetry && x.Withheld != Withheld_AS_CANCELLED
+	return !isRetry
 }
 
 // smallResponse is the size up to which an outcome includes the response. Every node has all

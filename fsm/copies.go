@@ -30,19 +30,19 @@ func (t *transaction) mustRemember(c *Command) bool {
 // revoked.
 func (t *transaction) applyOnce(c *Command) (*Outcome, error) {
 	key := appendDoneKey(nil, c.RequestId)
-	before, err := readStored[Done](t.batch, key)
+	remembered, err := readStored[Done](t.batch, key)
 	switch {
 	case err != nil:
 		return nil, err
-	case before != nil && before.ExpiresAt > t.meta.Time:
-		return before.Outcome, nil
+	case remembered != nil && remembered.ExpiresAt > t.meta.Time:
+		return remembered.Outcome, nil
 	}
 	o, err := t.run(c)
 	if err != nil || o.Code != Code_OK {
 		return o, err
 	}
-	if before != nil { // expired, and not removed yet
-		t.clearDue(before.ExpiresAt, key)
+	if remembered != nil { // expired, and not removed yet
+		t.clearDue(remembered.ExpiresAt, key)
 	}
 	d := &Done{Outcome: done(), ExpiresAt: t.meta.Time + doneTTL}
 	t.put(key, d)

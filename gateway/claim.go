@@ -72,7 +72,7 @@ func (a *attempt) explain(err error) error {
 		return err
 	}
 	unknownSince := a.Record.GetExpiresAt() - a.Record.GetTtl() // the record is kept for a ttl from then
-	if _, asked := a.UnknownAttempt(a.Context); asked {
+	if _, mayAsk := a.UnknownAttempt(a.Context); mayAsk {
 		p = p.With("the request began, and its outcome is not known yet").UntilSettled()
 	} else if !a.Record.GetFailed() && a.cluster.Now()-unknownSince < (a.settings.Timeout+engine.CommitFor).Milliseconds() {
 		p = p.UntilRecorded()
@@ -207,7 +207,8 @@ func (a *attempt) UnknownAttempt(context.Context) (engine.UnknownAttempt, bool) 
 			earlier.settings = x.route // the route has another pattern now
 		}
 	}
-	return engine.UnknownAttempt{Key: a.Key, Fence: a.Record.GetFence(), Ask: earlier.settle}, origin.GetSettles() && earlier.settings != nil && earlier.settings.Settles()
+	mayAsk := origin.GetSettles() && earlier.settings != nil && earlier.settings.Settles()
+	return engine.UnknownAttempt{Key: a.Key, Fence: a.Record.GetFence(), Ask: earlier.settle}, mayAsk
 }
 
 // Lease implements engine.Keys.

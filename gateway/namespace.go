@@ -234,9 +234,11 @@ func (s source) namesCaller() bool {
 // namesCaller reports whether r says who its caller is.
 func (list sources) namesCaller(r *http.Request) bool {
 	return slices.ContainsFunc(list, func(s source) bool {
+		if s.kind == "token" || s.kind == CallerNamespace {
+			return true // findNamespace has refused a request without a valid token or a known caller
+		}
 		value, err := s.read(r)
-		// Without a valid token or a known caller, findNamespace has already refused the request.
-		return s.kind == "token" || s.kind == CallerNamespace || s.namesCaller() && err == nil && value != ""
+		return s.namesCaller() && err == nil && value != ""
 	})
 }
 

@@ -65,7 +65,8 @@ func (us *upstreams) pick(tried []*upstream) *upstream {
 	for _, healthyOnly := range []bool{true, false} {
 		for i := range us.all {
 			u := us.all[(start+i)%len(us.all)]
-			if slices.Contains(tried, u) || healthyOnly && (u.unhealthy.Load() || u.outage.Until.Load() > now) {
+			down := u.unhealthy.Load() || u.outage.Until.Load() > now
+			if slices.Contains(tried, u) || healthyOnly && down {
 				continue
 			}
 			if best == nil || u.pool.Busy.Load() < best.pool.Busy.Load() {

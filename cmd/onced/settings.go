@@ -43,7 +43,7 @@ type sources struct {
 // BeforeResolve reads the environment and the file. Kong calls it after it has parsed the command
 // line.
 func (c *sources) BeforeResolve(ctx *kong.Context) error {
-	c.flagSet = newFlagSet(ctx.Selected().Flags, false)
+	c.flagSet = newFlagSet(ctx.Selected().Flags)
 	c.noteArguments(ctx.Args)
 	for _, p := range ctx.Path {
 		if p.Flag != nil {
@@ -67,8 +67,8 @@ type flagSet struct {
 	inherits bool
 }
 
-func newFlagSet(flags []*kong.Flag, inherits bool) flagSet {
-	return flagSet{flags, map[string]config.Origin{}, map[string]string{}, inherits}
+func newFlagSet(flags []*kong.Flag) flagSet {
+	return flagSet{flags: flags, origins: map[string]config.Origin{}, given: map[string]string{}}
 }
 
 // fromFlag is the origin of values on the command line.
@@ -260,7 +260,8 @@ func (c *sources) readRoutes(list *yaml.Node) {
 			continue
 		}
 		r := &fileRoute{line: item.Line}
-		r.flagSet = newFlagSet(flagsOf(&r.Route), true)
+		r.flagSet = newFlagSet(flagsOf(&r.Route))
+		r.flagSet.inherits = true
 		if seen := c.readSettings(&r.flagSet, item, "routes: "); !seen["path"] {
 			c.wrongAt(item.Line, "routes: a route has no path")
 		}
@@ -316,7 +317,7 @@ func textOf(flag *kong.Flag, value *yaml.Node) (string, error) {
 		list  []string
 		pairs map[string]string
 	)
-	several := (flag.IsSlice() || flag.Tag.Has("list")) && !slices.ContainsFunc(value.Content, isNull)
+	takesList := (flag.IsSlice() || flag.Tag.Has("list")) && !slices.ContainsFunc(value.Content, isNull)
 	switch {
 	case isNull(value):
 		return "", errors.New("it has no value")
@@ -324,9 +325,9 @@ func textOf(flag *kong.Flag, value *yaml.Node) (string, error) {
 		return strconv.FormatBool(yes), nil
 	case value.Decode(&text) == nil:
 		return text, nil
-	case several && value.Decode(&list) == nil:
+	case takesList && value.Decode(&list) == nil:
 		return kong.JoinEscaped(list, ','), nil
-	case several && flag.Tag.Type == peersType && value.Decode(&pairs) == nil:
+	case takesList && flag.Tag.Type == peersType && value.Decode(&pairs) == nil:
 		for _, name := range slices.Sorted(maps.Keys(pairs)) {
 			list = append(list, name+"="+pairs[name])
 		}

@@ -35,8 +35,8 @@ type nodeLink struct {
 func (n *node) keepLink(ctx context.Context) {
 	defer n.retireLink()
 	var pause time.Duration
-	var notBefore time.Time
-	for logged := false; ; {
+	var nextTryAt time.Time
+	for failureLogged := false; ; {
 		select {
 		case <-n.foundReady:
 		case <-ctx.Done():
@@ -45,18 +45,19 @@ func (n *node) keepLink(ctx context.Context) {
 		l := n.link.Load()
 		works := l != nil && l.access == n.cluster.access.Load() && l.Check(ctx, pingTimeout) == nil
 		if works {
-			pause, logged = 0, false
+			pause, failureLogged = 0, false
 		}
 		// A link is replaced at the same age as other connections, so certificates are checked again.
-		if works && time.Since(l.openedAt) < n.pool.Lifetime || time.Now().Before(notBefore) {
+		keep := works && time.Since(l.openedAt) < n.pool.Lifetime
+		if keep || time.Now().Before(nextTryAt) {
 			continue
 		}
-		if err := n.replaceLink(ctx); err != nil && !works && !logged && ctx.Err() == nil {
-			logged = true
+		if err := n.replaceLink(ctx); err != nil && !works && !failureLogged && ctx.Err() == nil {
+			failureLogged = true
 			n.cluster.log.Info("commands cannot share a connection to a node, so each is an HTTP request, which is slower", "address", n.addr, "err", explain(err))
 		}
 		pause = min(2*pause+time.Second, maxLinkPause)
-		notBefore = time.Now().Add(pause)
+		nextTryAt = time.Now().Add(pause)
 	}
 }
 

@@ -90,7 +90,8 @@ func (c *Client) call(ctx context.Context, expired <-chan struct{}, kind frames.
 	answer := make(chan []byte, 1)
 	c.mu.Lock()
 	c.lastID++
-	id, full := c.lastID, kind == kindCommand && len(c.pending) >= maxInFlight
+	id := c.lastID
+	full := kind == kindCommand && len(c.pending) >= maxInFlight
 	if c.retired || full || ctx.Err() != nil || c.w.Send(kind, id, payload) != nil {
 		c.mu.Unlock()
 		return nil, ErrUnsent
@@ -138,9 +139,9 @@ func (c *Client) read(r *bufio.Reader) {
 			c.Retire()
 			continue
 		}
-		b := f.Payload
+		soFar := f.Payload
 		if before := pieces[f.ID]; before != nil {
-			b = append(before, b...)
+			soFar = append(before, soFar...)
 			delete(pieces, f.ID)
 		}
 		c.mu.Lock()
@@ -150,15 +151,15 @@ func (c *Client) read(r *bufio.Reader) {
 		}
 		c.mu.Unlock()
 		switch {
-		case !asked, f.Kind != kindAnswer && f.Kind != kindPiece:
+		case !asked, f.Kind != kindAnswer && f.Kind != kindPiece: // an unknown id or kind
 			return
 		case answer == nil: // the caller has given up
 		case f.Kind == kindAnswer:
-			answer <- b
-		case len(b) > MaxAnswer:
+			answer <- soFar
+		case len(soFar) > MaxAnswer:
 			return
 		default:
-			pieces[f.ID] = b
+			pieces[f.ID] = soFar
 		}
 	}
 }

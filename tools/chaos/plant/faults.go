@@ -281,27 +281,34 @@ func fenceTwice(p *planter) bool {
 	}, func(_ *keyHistory, c *history.Call) { c.Answer.Fence = first.Answer.Fence })
 }
 
-// crossNamespaces gives a replay the response of another tenant's key with the same name.
-func crossNamespaces(p *planter) bool { return cross(p, true) }
+// crossNamespaces gives a replay the response of another tenant's key with the same name. The body
+// of a response says for which namespace and key it was made (Owner), so the mix-up is visible.
+func crossNamespaces(p *planter) bool {
+	return p.replayForeign(
+		func(replay, from *history.Call) bool { return replay.Key == from.Key },
+		func(replay, from *history.Answer) { replay.Digest, replay.Owner = from.Digest, from.Owner })
+}
 
-// crossKeys gives a replay the response of another key, without its Owner.
-func crossKeys(p *planter) bool { return cross(p, false) }
+// crossKeys gives a replay the response of a key with another name. It leaves Owner empty, so only
+// the digest shows the mix-up.
+func crossKeys(p *planter) bool {
+	return p.replayForeign(
+		func(replay, from *history.Call) bool { return replay.Key != from.Key },
+		func(replay, from *history.Answer) { replay.Digest, replay.Owner = from.Digest, "" })
+}
 
-func cross(p *planter, sameName bool) bool {
+// replayForeign looks for two calls through a gateway: from ran its request, and replay got a recorded
+// response under another key or namespace. It changes the answer of the first pair that fits.
+func (p *planter) replayForeign(fits func(replay, from *history.Call) bool, change func(replay, from *history.Answer)) bool {
 	for _, from := range p.Calls {
 		if from.Answer == nil || !ranAtGateway(from) {
 			continue
 		}
 		found := p.changeFirstFit(
 			func(_ *keyHistory, c *history.Call) bool {
-				return c.Kind == history.Gateway && c.Answer.Replayed && c.Of() != from.Of() && (c.Key == from.Key) == sameName
+				return c.Kind == history.Gateway && c.Answer.Replayed && c.Of() != from.Of() && fits(c, from)
 			},
-			func(_ *keyHistory, c *history.Call) {
-				c.Answer.Digest, c.Answer.Owner = from.Answer.Digest, from.Answer.Owner
-				if !sameName {
-					c.Answer.Owner = ""
-				}
-			})
+			func(_ *keyHistory, c *history.Call) { change(c.Answer, from.Answer) })
 		if found {
 			return true
 		}
