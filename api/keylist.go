@@ -14,8 +14,8 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// listKeys serves GET /v1/keys: the keys of one namespace. Operators can also list the blocked keys
-// of all namespaces (listBlocked), or find one key in all of them (findKey).
+// listKeys serves GET /v1/keys: the keys of one namespace. Blocked keys have a list of their own. With
+// all_namespaces=true, operators can list all blocked keys, or find one key in all namespaces.
 func (s *server) listKeys(x *exchange) error {
 	limit, err := x.limit()
 	if err != nil {
@@ -36,8 +36,8 @@ func (s *server) listKeys(x *exchange) error {
 		return wrong("key", "use it with all_namespaces=true, or leave it out: GET /v1/keys/{key} returns one key")
 	}
 	q := fsm.ListQuery{Prefix: x.query.Get("prefix"), After: x.query.Get("after"), Limit: limit}
-	q.State = fsm.State(fsm.State_value[strings.ToUpper(state)]) // ABSENT if there is no such state
-	if state != "" && (q.State == fsm.State_ABSENT || lower(q.State) != state) {
+	q.State = fsm.State(fsm.State_value[strings.ToUpper(state)])                 // ABSENT if there is no such state
+	if state != "" && (q.State == fsm.State_ABSENT || lower(q.State) != state) { // only lower case is valid
 		return wrongValue("state", state, "use claimed, completed, cancelled, unknown or blocked")
 	}
 	keys, more, err := s.cluster.List(x.namespace, q)
@@ -53,7 +53,7 @@ func (s *server) sendKeys(x *exchange, keys []fsm.Held, more, all bool) error {
 	views, last := make([]Record, len(keys)), ""
 	for i, k := range keys {
 		var err error
-		if views[i], err = s.viewWithLater(k); err != nil {
+		if views[i], err = s.viewWithLater(k); err != nil { // with the keys that repeated its purchase
 			return err
 		}
 		last = k.Key.Key
@@ -82,7 +82,6 @@ func newPage(name string, elements any, more bool, last string) map[string]any {
 	return page
 }
 
-// limit returns the value of ?limit=, the maximum number of elements on a page.
 func (x *exchange) limit() (int, error) {
 	n, err := asNumber("limit", cmp.Or(x.query.Get("limit"), "100"), 1, 1000)
 	return int(n), err
@@ -112,7 +111,7 @@ func (s *server) findKey(x *exchange, key string, limit int) error {
 		return err
 	}
 	var sought fsm.Sought
-	sought.Keys, sought.AfterCaller = rules.StoredForms(key)
+	sought.Keys, sought.AfterCaller = rules.StoredForms(key) // gateway and middleware may store it in other forms
 	if operationOrHash.MatchString(key) {
 		sought.Operation = key
 	}
@@ -121,7 +120,7 @@ func (s *server) findKey(x *exchange, key string, limit int) error {
 	if err != nil {
 		return fmt.Errorf("find key: %w", err)
 	}
-	return s.sendKeys(x, found, more, true)
+	return s.sendKeys(x, found, more, true) // true: of all namespaces
 }
 
 // listBlocked serves GET /v1/keys?state=blocked: the keys that nobody may claim until their unknown
@@ -138,7 +137,7 @@ func (s *server) listBlocked(x *exchange, all bool, limit int) error {
 			return err
 		}
 	}
-	keys, err := s.cluster.Blocked(x.context(), after, limit+1)
+	keys, err := s.cluster.Blocked(x.context(), after, limit+1) // one more shows whether a page follows
 	if err != nil {
 		return fmt.Errorf("list blocked keys: %w", err)
 	}

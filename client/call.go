@@ -36,7 +36,7 @@ const (
 	hadNoEffect, mayHaveHadEffect = false, true
 )
 
-// request is one call of the Key API.
+// request is one call of the Key API. The functions below name it q.
 type request struct {
 	method string
 	path   string // escaped, without the node
@@ -71,9 +71,9 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 	defer cancel()
 	order := c.order()
 	notBefore := make([]time.Time, len(order)) // when each node may be asked again, by its Retry-After
-	var lastErr *Error
-	ambiguous := false        // some try may have had its effect
-	oversized, pauses := 0, 0 // the answers that were too long, and the pauses so far
+	var lastErr *Error                         // of the previous try; its Status is 0 if the node gave no answer
+	ambiguous := false                         // some try may have had its effect
+	oversized, pauses := 0, 0                  // the answers that were too long, and the pauses so far
 	waitUntil := c.now().Add(q.wait)
 	for tries := 0; ; tries++ {
 		i := tries % len(order)
@@ -84,7 +84,7 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 			backoff = min(maxPause, firstPause<<min(pauses, 10))
 			pauses++
 		}
-		if c.pause(ctx, backoff, notBefore[i]) != nil {
+		if c.pause(ctx, backoff, notBefore[i]) != nil { // ctx has ended, or would end during the pause
 			if lastErr == nil {
 				return unanswered("no node was asked", context.Cause(ctx), hadNoEffect)
 			}
@@ -101,11 +101,11 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 			return nil
 		}
 		ambiguous = ambiguous || lastErr.Ambiguous
-		lastErr.Ambiguous = ambiguous
+		lastErr.Ambiguous = ambiguous // the error speaks for all tries
 		if errors.Is(lastErr, errOversized) {
 			oversized++
 		}
-		if !lastErr.worthRetrying() || oversized == len(order) {
+		if !lastErr.worthRetrying() || oversized == len(order) { // a too long answer is tried as often as there are nodes
 			return lastErr
 		}
 		// Obey Retry-After, except the 1 s of a node without a leader. The header cannot say less,
@@ -152,11 +152,12 @@ func (c *Client) tryTimeout(q *request, tries int) time.Duration {
 	return min(c.nodeTimeout, max(q.lease/3, shortestTry)<<min(tries, 10))
 }
 
-// try asks one node once. The node must answer within limit plus q.wait.
+// try asks one node once, which must answer within limit plus q.wait. n.outage says until when calls
+// ask the node last (avoidFor): Fail begins such a time, and End ends it.
 func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Duration, decode func(*answer) error) *Error {
 	tryCtx, cancel := context.WithTimeout(ctx, limit+q.wait)
 	defer cancel()
-	if n.outage.Until.Load() > 0 { // extend an expired outage, so that only this call probes the node
+	if n.outage.Until.Load() > 0 { // it failed before: assume that it still does, so that only this call probes it
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	}
 	a, failed := c.sendAuthorized(tryCtx, n, q)
@@ -170,7 +171,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 	default:
 		n.outage.End()
 	}
-	if failed == nil {
+	if failed == nil { // a 2xx: it must have the wanted status, and decode must accept it
 		err := fmt.Errorf("its status is %d, not %d", a.status, q.want)
 		if q.want == 0 || q.want == a.status {
 			err = decode(a)
@@ -224,7 +225,7 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 	if err != nil {
 		return nil, badArgument(fmt.Errorf("the request cannot be built: %w", err))
 	}
-	lastAddresses.Refresh(req.URL.Hostname())
+	lastAddresses.Refresh(req.URL.Hostname()) // keeps the node's IP addresses fresh, in case the name server fails
 	for name, values := range q.header {
 		if values[0] != "" {
 			req.Header[name] = values

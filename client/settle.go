@@ -42,8 +42,8 @@ func (c *Client) markBusy(key string) (unmark func(), ok bool) {
 	return func() { c.busyKeys.Delete(key) }, true
 }
 
-// UnknownAttempt implements engine.Keys. The engine calls the result's Ask to settle the key, and
-// repeats that while it fails. Without Settle, the second result is false.
+// UnknownAttempt implements engine.Keys for a task: one call of Do, or one request (task.go). The
+// engine calls the result's Ask until that has settled the key. Without Settle, the second result is false.
 func (t *task) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	ask := func(question context.Context) (*rules.Answer, error) {
 		// Several calls may wait for this one call of Settle. So its context has the values of the
@@ -56,7 +56,7 @@ func (t *task) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool)
 		if err != nil && !errors.Is(err, context.Canceled) {
 			t.log("outcome is still unknown", err)
 		}
-		return nil, err
+		return nil, err // no answer: the caller gets the recorded one when it claims again
 	}
 	return engine.UnknownAttempt{Key: t.key, Finish: t.finishSettle, Ask: ask}, t.settle != nil
 }
@@ -74,7 +74,7 @@ func (t *task) settleKey(ctx context.Context) (err error) {
 		return errStillBusy
 	}
 	defer unmark()
-	if t.twin.key != "" { // the request has a second key: see release010.go
+	if t.twin.key != "" { // release 0.1.0 knows the request under a second key (release010.go)
 		return t.settleWithTwin(ctx)
 	}
 	record, err := t.recordToSettle(ctx, t.key)
@@ -88,13 +88,14 @@ func (t *task) settleKey(ctx context.Context) (err error) {
 	return t.attemptOf(record).commitSettled(ctx, meaning, response)
 }
 
-// recordToSettle returns the record of a key, or an empty one if there is none.
+// recordToSettle returns the record of a key, or an empty one if there is none. It refuses an unknown
+// outcome under OnLapse Retry. That blocks no claim, so only a cancellation of the key asks about it.
 func (t *task) recordToSettle(ctx context.Context, key string) (*Record, error) {
 	record, err := t.c.Get(ctx, key, Linearizable)
 	switch {
 	case errors.Is(err, ErrKeyUnknown):
 		return &Record{}, nil
-	case err == nil && record.State == Unknown && record.OnLapse == Retry: // a claim would be granted, so only a cancellation gets here
+	case err == nil && record.State == Unknown && record.OnLapse == Retry:
 		return nil, errRetried
 	}
 	return record, err
@@ -103,7 +104,7 @@ func (t *task) recordToSettle(ctx context.Context, key string) (*Record, error) 
 // askSettle asks Settle about the last attempt of a record. It returns Final and the response, or
 // NothingDone. The error says why the outcome is still unknown.
 func (t *task) askSettle(ctx context.Context, record *Record) (rules.Meaning, *Response, error) {
-	if t.opts.Route != "" && record.Route != t.opts.Route { // Settle would wrongly say that nothing was done
+	if t.opts.Route != "" && record.Route != t.opts.Route { // another service's attempt: Settle would wrongly say that nothing was done
 		return rules.Unknown, nil, errOtherRoute
 	}
 	response, err := t.settle(ctx, *record.lastClaim())
@@ -118,8 +119,8 @@ func (t *task) askSettle(ctx context.Context, record *Record) (rules.Meaning, *R
 		return rules.Final, response, nil
 	}
 	// The status means what it would have meant as the first answer.
-	answers := *t.answers
-	answers.MayHaveRun = record.MayHaveRun
+	answers := *t.answers                  // the rules for statuses
+	answers.MayHaveRun = record.MayHaveRun // an attempt before this one may have done the work
 	meaning := answers.MeaningOfOutcome(response.Status, response.Header)
 	if meaning == rules.Unknown {
 		err = errUnknownStatus
@@ -144,12 +145,12 @@ func (t *task) commitSettled(ctx context.Context, meaning rules.Meaning, respons
 	return nil
 }
 
-// visitBlocked calls visit for each blocked key of this Route, whichever process had claimed it.
+// visitBlocked calls visit for each blocked key of MiddlewareConfig.Route, whichever process had claimed it.
 func (m *middleware) visitBlocked(ctx context.Context, visit func(engine.UnknownAttempt) bool) {
 	o := ListOptions{State: Blocked, Limit: 1000}
 	for {
 		page, err := m.c.List(ctx, o)
-		if err != nil { // Watch calls again in 5 s
+		if err != nil { // the engine's Watch calls visitBlocked again in 5 s
 			return
 		}
 		for _, r := range page.Records {

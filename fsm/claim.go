@@ -10,14 +10,14 @@ import (
 // the first request is in flight.
 //
 // A node that gets no answer sends its command again, with the same request id. That is a "copy".
-// A grant can still be refused: the request may have run under another access token (subject.go),
-// or may repeat a purchase (same.go).
+// Two checks can still refuse a new grant: grantUnlessOtherToken if the request may have run under
+// another access token (subject.go), and grantUnlessDuplicate if it repeats a purchase (same.go).
 func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	rec, now := s.rec, t.meta.Time
 	isCopy := rec != nil && bytes.Equal(rec.RequestId, c.RequestId)
 	outdated := c.Surface == Surface_SURFACE_GATEWAY && c.Level < SpellingLevel && t.meta.FeatureLevel >= SpellingLevel
 	switch {
-	case outdated && !isCopy: // see withRequestRecord. A copy was granted before the upgrade
+	case outdated && !isCopy: // an upgrade: see withRequestRecord. A copy was granted before it
 		return &Outcome{Code: Code_OUTDATED}, nil
 	case rec == nil:
 		return t.grantUnlessOtherToken(s, c, t.grantUnlessDuplicate)
@@ -42,14 +42,13 @@ func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	return t.answerUnknown(s)
 }
 
-// takeOver grants c the next attempt of a key.
 func (t *transaction) takeOver(s slot, c *Command) (*Outcome, error) {
 	s.rec = t.grant(c, s.rec)
 	return &Outcome{Code: Code_GRANTED, Record: s.rec}, t.save(s)
 }
 
-// ReusedBy reports whether c uses the key of x for another request: one with another fingerprint, or
-// through another API (Surface). It returns false for a cancelled key, which is so for every request.
+// ReusedBy reports whether c uses the key of x for another request: one through another API (Surface),
+// or with another fingerprint. FormerFingerprint is the one that release 0.3.0 gives the same request.
 func (x *Record) ReusedBy(c *Command) bool {
 	if x.Withheld == Withheld_AS_CANCELLED { // a cancellation holds for every request under the key
 		return false
@@ -95,8 +94,8 @@ func (t *transaction) answerUnknown(s slot) (*Outcome, error) {
 	return o, t.save(s)
 }
 
-// grant returns the record of a claim that is granted to c. old is the one that it replaces, or
-// nil.
+// grant returns the record of a claim that is granted to c. old is the one that it replaces, or nil.
+// fsm.proto explains each field. Marked says that an earlier attempt may have run (mark.go).
 func (t *transaction) grant(c *Command, old *Record) *Record {
 	rec := &Record{
 		State:             State_CLAIMED,
@@ -135,9 +134,9 @@ func (t *transaction) nextFence() uint64 {
 }
 
 // withRequestRecord applies c, a claim or a cancellation, to the record of its request. It looks in
-// the former namespace first: the one that the request had below SpellingLevel (level.go).
+// c.FormerNamespace first: the namespace that release 0.1.0 gave the request, if that is another.
 //
-// Below that level, the credentials "Bearer t" and "bearer  t" gave two namespaces. From it on they
+// In 0.1.0, "Bearer t" and "bearer  t" gave two namespaces. From SpellingLevel on (level.go) they
 // give one. A gateway that has not yet learned of the level would still use the old namespace, and
 // the request could run twice. So claim answers it OUTDATED, and it claims again by the new rules.
 func (t *transaction) withRequestRecord(c *Command, apply func(slot, *Command) (*Outcome, error)) (*Outcome, error) {

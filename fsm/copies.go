@@ -1,8 +1,8 @@
 package fsm
 
 // A node that gets no answer sends its command again, with the same request id. That is a "copy".
-// Most commands see from the state that they were applied before. The others are remembered by
-// their request id (tableDone).
+// Most commands see from the state that they were applied before. For the others, tableDone has an
+// entry (Done) under the request id, with the outcome.
 
 // doneTTL is how long a command is remembered, in ms of cluster time. No copy of it takes effect
 // after that, because its sender has given up by then (Command.NotAfter).
@@ -15,15 +15,15 @@ func (t *transaction) mustRemember(c *Command) bool {
 	case Kind_FORGET:
 		return true
 	case Kind_RESOLVE:
-		return c.Retry
+		return c.Retry // it frees the key. Otherwise it records a response, which the state shows
 	case Kind_ADMIT, Kind_DISMISS, Kind_CREATE_TOKEN, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN:
-		return t.meta.FeatureLevel >= CopiesLevel && len(c.RequestId) == requestIDSize
+		return t.meta.FeatureLevel >= CopiesLevel && len(c.RequestId) == requestIDSize // since release 0.3.0 (level.go)
 	}
 	return false
 }
 
-// applyOnce applies c, unless another copy was applied within doneTTL. Then it returns the outcome
-// of that copy.
+// applyOnce applies c, unless another copy succeeded within doneTTL. Then it returns the outcome of
+// that copy, which is a plain OK. A copy that failed is not remembered.
 //
 // For example, a node sends the command that creates a token, and gets no answer. Another operator
 // revokes the token. The node sends the command again: it is answered OK, and the token stays
@@ -46,6 +46,6 @@ func (t *transaction) applyOnce(c *Command) (*Outcome, error) {
 	}
 	d := &Done{Outcome: done(), ExpiresAt: t.meta.Time + doneTTL}
 	t.put(key, d)
-	t.setDue(d.ExpiresAt, key)
+	t.setDue(d.ExpiresAt, key) // so EXPIRE removes the entry (expire.go)
 	return d.Outcome, nil
 }

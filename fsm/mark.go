@@ -14,20 +14,21 @@ import "bytes"
 // Three things set the mark: an expired lease, a FAIL, and a RELEASE with may_have_run. It is removed
 // only with the record: after the ttl, by RESOLVE with retry, or by FORGET.
 
-// MayHaveRun reports whether an attempt before the current one may have done the work. Records from
-// below CallerLevel (level.go) have no mark, and show it by their number of attempts.
+// MayHaveRun reports whether an attempt before the current one may have done the work. Releases up to
+// 0.3.0 stored no mark. In their records, a second attempt under RETRY shows the same.
 func (x *Record) MayHaveRun() bool {
 	return x.GetMarked() || x.GetAttempt() > 1 && x.OnLapse == OnLapse_RETRY
 }
 
-// needsMark reports whether the record must stay, marked, after c, a RELEASE. An expired lease does
-// not count if the grant never reached the client (c.Unanswered): then no work was done.
+// needsMark reports whether c, a RELEASE, must mark the record instead of removing it. It must if the
+// lease was lost, if c says that this attempt may have run, or if an earlier one may have. A lost lease
+// does not count if the grant never reached the client (c.Unanswered): then no work was done.
 func (x *Record) needsMark(c *Command, now int64) bool {
 	leaseLost := x.OnLapse == OnLapse_RETRY && !x.inFlight(now) && !c.Unanswered
 	return leaseLost || c.MayHaveRun || x.MayHaveRun()
 }
 
-// becomeReleased frees a key that may have run. The record becomes UNKNOWN, as after a FAIL.
+// becomeReleased frees a marked key. The record stays, UNKNOWN as after a FAIL, but blocks no claim.
 func (x *Record) becomeReleased(now int64) {
 	if x.State == State_CLAIMED {
 		x.becomeUnknown(now)
@@ -43,8 +44,8 @@ func (x *Record) becomeReleased(now int64) {
 // released key is free for any request: a webhook that was answered 500 may come again with another
 // timestamp in its body.
 //
-// The record must still protect the earlier request. So c must be for the same purchase (same.go),
-// and the record must have room for one more earlier fingerprint (subject.go).
+// The record must go on protecting the earlier request, under other keys and other tokens. So c must name
+// the same purchase (same.go), and Subject.Earlier must have room for the old fingerprint (subject.go).
 func (x *Record) freeFor(c *Command) bool {
 	return x.Released && bytes.Equal(x.Purchase.GetId(), c.Same.GetPurchase()) && len(x.Subject.GetEarlier()) < maxEarlier
 }

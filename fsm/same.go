@@ -37,8 +37,8 @@ import (
 // Refused requests are not in the list, so it only gets long if duplicates are granted.
 const maxSame = 16
 
-// SameAs returns the key of the earlier request for the same purchase, or the zero Key. namespace
-// is that of x.
+// SameAs returns the key of the earlier request for the same purchase, or the zero Key. A record does
+// not know its namespace, so the caller gives it.
 func (x *Record) SameAs(namespace string) Key {
 	if x.GetPurchase().GetSameAs() == "" {
 		return Key{}
@@ -52,7 +52,7 @@ func (x *Record) SameAs(namespace string) Key {
 func (t *transaction) claimCompleted(s slot, c *Command) (*Outcome, error) {
 	switch {
 	case s.rec.Withheld != Withheld_AS_SAME: // not a refused duplicate: replay it
-	case c.Same.GetAllow() == s.rec.SameAs(s.namespace).Operation():
+	case c.Same.GetAllow() == s.rec.SameAs(s.namespace).Operation(): // a second purchase on purpose
 		return t.grantUnlessOtherToken(s, c, t.grantUnlessDuplicate)
 	case bytes.Equal(s.rec.RequestId, c.RequestId): // a copy of the claim that was refused
 		return &Outcome{Code: Code_SAME_REQUEST, Record: s.rec}, nil
@@ -68,8 +68,8 @@ func (t *transaction) grantUnlessDuplicate(s slot, c *Command) (*Outcome, error)
 		return nil, err
 	}
 	if earlier != nil && c.Same.Refuse && c.Same.Allow != earlier.Key.Operation() {
-		s.rec = t.completedRecord(c, sameResponse(earlier))
-		s.rec.Withheld = Withheld_AS_SAME
+		s.rec = t.completedRecord(c, sameResponse(earlier)) // the refusal is the key's recorded response
+		s.rec.Withheld = Withheld_AS_SAME                   // Withheld says why a completed request has not run
 		s.rec.Purchase = &Purchase{SameAs: earlier.Key.Key}
 		return &Outcome{Code: Code_SAME_REQUEST, Record: s.rec}, t.save(s)
 	}
@@ -80,9 +80,9 @@ func (t *transaction) grantUnlessDuplicate(s slot, c *Command) (*Outcome, error)
 	return &Outcome{Code: Code_GRANTED, Record: s.rec}, t.save(s)
 }
 
-// findEarlier returns the latest earlier request that makes c a duplicate, or nil. A client that
-// names this request in Same.Allow also overrides all earlier ones. Otherwise it would be refused
-// again for each.
+// findEarlier returns the latest request that makes c a duplicate, or nil. It skips c's own key, and
+// requests that ended Within ago or earlier. A client that names the result in Same.Allow also overrides
+// all earlier ones. Otherwise it would be refused again for each.
 func (t *transaction) findEarlier(s slot, c *Command) (*Held, error) {
 	if len(c.Same.GetPurchase()) == 0 {
 		return nil, nil
@@ -110,9 +110,9 @@ func (t *transaction) findEarlier(s slot, c *Command) (*Held, error) {
 // listing is the entry of a record in the list of its purchase. It is empty if the record is in
 // none.
 type listing struct {
-	purchase string
-	fence    uint64
-	endedAt  int64 // 0 while it runs, or if its outcome is unknown
+	purchase string // its hash
+	fence    uint64 // of the first grant for the purchase under this key; it orders the list
+	endedAt  int64  // 0 while it runs, or if its outcome is unknown
 }
 
 func (x *Record) listing() listing {
@@ -122,12 +122,12 @@ func (x *Record) listing() listing {
 	return listing{string(x.Purchase.Id), x.Purchase.Fence, x.CompletedAt}
 }
 
-// updateListing replaces the stored listing of the record, s.was.listing, by entry.
+// updateListing replaces s.was.listing, the listing of the record as it is stored, by entry.
 func (t *transaction) updateListing(s slot, entry listing) error {
 	if s.was.listing == entry {
 		return nil
 	}
-	if was := s.was.listing.purchase; was != "" && was != entry.purchase {
+	if was := s.was.listing.purchase; was != "" && was != entry.purchase { // it leaves that list
 		if err := t.setListing(s, listing{purchase: was}); err != nil {
 			return err
 		}

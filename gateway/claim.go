@@ -14,14 +14,14 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// attempt is one attempt to run the request of a key. First it must claim the key in the cluster. A
-// claim lasts for a lease, and has a number, its fence, by which the cluster refuses stale attempts.
+// attempt is one attempt to run the request of a key. First it must claim the key in the cluster.
 //
 // attempt implements engine.Keys: package engine decides when to claim the key and to renew the
-// lease, and attempt sends these commands.
+// lease, and calls Claim, UnknownAttempt, Lease and Renew. So a claim takes this way:
+// claim, runEngine, package engine, Claim, claimKey, claimWithFingerprints, the cluster.
 type attempt struct {
-	*Gateway
-	fsm.Held           // the key, and its record: that of our claim, or of the attempt that blocks ours
+	*Gateway           // gives a.cluster, and a.Context, which ends when the gateway closes
+	fsm.Held           // gives a.Key and a.Record: the record of our claim, or of the attempt that blocks ours
 	settings *route    // of the request
 	request  *exchange // nil once the claim is granted: background work must not keep the request in memory
 	log      *slog.Logger
@@ -30,7 +30,7 @@ type attempt struct {
 // claim claims the key, and then runs the request. If the request has run before, claim sends the
 // recorded answer instead.
 func (g *Gateway) claim(x *exchange) error {
-	if !g.Begin() { // Close waits for End
+	if !g.Begin() { // counts this request as a task (engine.Tasks): Close waits for End
 		return rules.Unavailable.With("this node is stopping: nothing was claimed, repeat the request at another")
 	}
 	defer g.End()
@@ -41,7 +41,7 @@ func (g *Gateway) claim(x *exchange) error {
 		return a.explain(err)
 	case answer != nil && answer.Replayed:
 		return g.sendRecorded(x, answer, replayed)
-	case answer != nil: // the same purchase was made under another key, and the route refuses that
+	case answer != nil: // a recorded refusal: the request repeats a purchase under another key (same.go)
 		return g.sendRecorded(x, answer, "refused")
 	}
 	return (&run{attempt: a, exchange: x}).run()
@@ -59,9 +59,9 @@ func (a *attempt) answers() rules.Answers {
 
 // explain returns the error for the client whose claim failed with err. If an earlier attempt left
 // its outcome unknown, the error tells the client to retry in two cases:
-//   - The service is being asked what became of that attempt.
-//   - Its lease expired only recently, perhaps because the cluster had no majority. The attempt
-//     may still run, or its answer may still be recorded.
+//   - UntilSettled: the service is being asked what became of that attempt.
+//   - UntilRecorded: it reported no failure, and its lease expired only recently, perhaps because the
+//     cluster had no majority. It may still run (Timeout), or still record its answer (CommitFor).
 func (a *attempt) explain(err error) error {
 	if errors.Is(err, rules.CredentialChanged) {
 		wire.WarnThrottled(&a.renewedLog, a.log, "a request came again with a renewed token, and was refused: with caller-url this retry would have got its answer",
@@ -80,11 +80,12 @@ func (a *attempt) explain(err error) error {
 	return a.request.withNamespace(p)
 }
 
-// runEngine has the engine claim the key of x, or cancel it if k is a cancellation. It goes on if
-// the client disconnects: a request that has arrived runs.
+// runEngine has the engine claim the key of x, or cancel it if k is a cancellation (cancel.go). It
+// returns the recorded answer, or nil if the claim is granted. A request that has arrived runs,
+// so it goes on if the client disconnects.
 //
 // If another attempt holds the key, it waits for x.wait. If the service is asked about an unknown
-// outcome, it waits at least 10 s. If too many requests wait already, it does not wait at all.
+// outcome, it waits at least settleTime, 10 s. If too many requests wait already, it does not wait.
 func (g *Gateway) runEngine(x *exchange, k engine.Keys) (*rules.Answer, error) {
 	wait, preferred := x.wait(g.cfg.MaxWait)
 	settleWait := max(wait, g.settleTime)
@@ -116,7 +117,7 @@ func (x *exchange) wait(limit time.Duration) (wait time.Duration, preferred bool
 
 // sendRecorded sends a recorded answer, and sets the outcome of x.
 func (g *Gateway) sendRecorded(x *exchange, answer *rules.Answer, as outcome) error {
-	if p := answer.Refusal(); p != nil && x.w.protocol != nil { // it is recorded as a problem, and agents expect an error of their protocol
+	if p := answer.Refusal(); p != nil && x.w.protocol != nil { // the caller sends p in the form that agents expect (agents.go)
 		return p
 	}
 	g.countBuffered(x, int64(len(answer.Body)))
@@ -127,7 +128,7 @@ func (g *Gateway) sendRecorded(x *exchange, answer *rules.Answer, as outcome) er
 	return nil
 }
 
-// Claim implements engine.Keys.
+// Claim claims the key once. It returns the recorded answer, or nil if the claim is granted.
 func (a *attempt) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
 	o, err := a.claimKey(ctx, a.request, wait)
 	if err != nil {
@@ -144,7 +145,7 @@ func (a *attempt) Claim(ctx context.Context, wait time.Duration) (*rules.Answer,
 	return nil, wire.ProblemOfOutcome(o)
 }
 
-// claimKey builds the command CLAIM for x, and sends it to the cluster.
+// claimKey builds the command CLAIM for x, and sends it. fsm/fsm.proto explains each field.
 func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration) (*fsm.Outcome, error) {
 	repeat, err := g.headersToRepeat(x)
 	if err != nil {
@@ -153,25 +154,26 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 	c := &fsm.Command{
 		Kind: fsm.Kind_CLAIM, Namespace: x.key.Namespace, Key: x.key.Key, Surface: fsm.Surface_SURFACE_GATEWAY, OnLapse: x.route.onLapse,
 		Lease: x.route.Lease.Milliseconds(), Ttl: x.route.TTL.Milliseconds(),
-		Origin: &fsm.Origin{Route: x.routeName(), Method: x.r.Method, Path: x.r.URL.EscapedPath(), Settles: x.route.Settles(), Repeat: repeat},
-		Same:   x.route.same(x.r, x.body), Subject: x.subject,
+		Origin:  &fsm.Origin{Route: x.routeName(), Method: x.r.Method, Path: x.r.URL.EscapedPath(), Settles: x.route.Settles(), Repeat: repeat},
+		Same:    x.route.same(x.r, x.body), // what is bought, to find it under other keys (same.go)
+		Subject: x.subject,                 // the user in the JWT, to find the request under other tokens (subject.go)
 	}
 	if c.Same.GetPurchase() == nil {
-		g.noteUnprotected(x, x.route.noPurchase)
+		g.noteUnprotected(x, x.route.noPurchase) // it warns only if the route has the setting same
 	}
 	until := time.Now().Add(wait)
-	if g.cluster.Meta().FeatureLevel < fsm.SpellingLevel { // a node may still run release 0.1.0
+	if g.cluster.Meta().FeatureLevel < fsm.SpellingLevel { // a node may still run release 0.1.0: see oldreleases.go
 		if o, err := g.claimAsRelease010(ctx, x, c, until); o.GetCode() != fsm.Code_OUTDATED {
 			return o, err
 		}
 	}
-	return g.claimWithFingerprints(ctx, x, c, until, g.addFormerNames(x, c)...)
+	return g.claimWithFingerprints(ctx, x, c, until, g.addFormerNames(x, c)...) // the route's fingerprint, and older ones
 }
 
 // fingerprinter returns a fingerprint: the hash by which a retry is told from another request.
 type fingerprinter func(*http.Request, []byte) []byte
 
-// claimWithFingerprints sends the claim c, and sets x.key to where the cluster keeps the key.
+// claimWithFingerprints sends the claim c. It updates x.key, as the record may be in an older namespace.
 //
 // The answer KEY_REUSED means that the key is stored with another fingerprint. It may still be the
 // same request, hashed by an older release, or redirected from /orders to /orders/. So then each
@@ -191,9 +193,9 @@ func (g *Gateway) claimWithFingerprints(ctx context.Context, x *exchange, c *fsm
 	return o, nil
 }
 
-// UnknownAttempt implements engine.Keys. It returns how to ask the service what became of the attempt
-// in a.Record, and whether it may be asked. A service that does not know that attempt would wrongly
-// say that nothing was done. Two rules prevent that:
+// UnknownAttempt returns how to ask the service what became of the attempt in a.Record, and whether it
+// may be asked. A service that does not know that attempt would wrongly say that nothing was done. Two
+// rules prevent that. They use the record's Origin, which has the route and request of that attempt:
 //
 //   - It is only asked if the route already had the setting settle when that attempt ran.
 //   - It is asked at the settle path of that attempt's route. This request may have another route:
@@ -211,12 +213,10 @@ func (a *attempt) UnknownAttempt(context.Context) (engine.UnknownAttempt, bool) 
 	return engine.UnknownAttempt{Key: a.Key, Fence: a.Record.GetFence(), Ask: earlier.settle}, mayAsk
 }
 
-// Lease implements engine.Keys.
 func (a *attempt) Lease() (length, left time.Duration) {
 	return a.settings.Lease, time.Duration(a.Record.LeaseExpiresAt-a.cluster.Now()) * time.Millisecond
 }
 
-// Renew implements engine.Keys.
 func (a *attempt) Renew(ctx context.Context) error {
 	_, err := a.propose(ctx, &fsm.Command{Kind: fsm.Kind_RENEW, Lease: a.settings.Lease.Milliseconds()})
 	return err

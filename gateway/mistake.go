@@ -19,7 +19,7 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// Mistakes validates the settings, and returns everything that is wrong with them.
+// Mistakes returns everything that is wrong with the settings, also what is futile (mistake_futile.go).
 //
 // Each check is all.Add(isWrong, names, message...). names lists the settings at fault, and the
 // message begins with the first of them. A mistake stops the gateway from starting. If the check ends
@@ -38,7 +38,7 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 		name = http.CanonicalHeaderKey(name)
 		all.Add(neverKept(name), "keep-headers", "keep-headers: %s is never kept: it is a credential, or applies to a single answer only", name)
 	}
-	for _, path := range s.Ignore {
+	for _, path := range s.Ignore { // the second argument of PathMistake says whether a path may have a *
 		all.Add(emptyName(path), "ignore", "ignore: field %q: a name in it is empty: %s", path, wire.PathMistake(path, true))
 	}
 	all.Add(s.KeyHeader != "" && !httpguts.ValidHeaderFieldName(s.KeyHeader), "key-header", "key-header: %q is not a valid header name", s.KeyHeader)
@@ -63,7 +63,7 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 		all.Add(wrong != "", "cors-origins", "cors-origins %q: %s", origin, wrong)
 	}
 	all.Add(s.Wait != 0 && (s.Wait < time.Second || s.Wait > time.Hour), "wait", "wait %v: use 1s to 1h", s.Wait)
-	all.Add(s.Errors != "" && s.Errors != "problem" && protocols[s.Errors] == nil, "errors", "errors %q: use problem, acp or ucp", s.Errors)
+	all.Add(s.Errors != "" && s.Errors != "problem" && protocols[s.Errors] == nil, "errors", "errors %q: use problem, acp or ucp", s.Errors) // see agents.go
 	namespace, err := parseNamespace(s.Namespace)
 	all.Check("namespace", err)
 	all.Add(err == nil && s.Errors == "ucp" && !namespace.separatesSigners(), "errors namespace",
@@ -73,11 +73,10 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 	return slices.Concat(all, s.settleMistakes(), s.purchaseMistakes(), s.callerMistakes(namespace), s.futileMistakes(namespace))
 }
 
-// maxBody is the upper limit of MaxRequest and MaxResponse.
 const maxBody = 16 << 20
 
-// settleMistakes checks the settings by which the gateway asks the service what became of a request
-// with an unknown outcome.
+// settleMistakes checks the settings of "the question": the request by which the gateway asks the
+// service what became of a request with an unknown outcome (settle.go).
 func (s Settings) settleMistakes() (all config.Mistakes) {
 	if s.Settles() {
 		all.Add(s.Settle[0] != '/', "settle", "settle %q: begin it with /", s.Settle)
@@ -105,7 +104,7 @@ func (s Settings) settleMistakes() (all config.Mistakes) {
 	return all
 }
 
-// callerMistakes checks the settings that recognise a caller whose token was renewed.
+// callerMistakes checks the settings that recognise a caller whose token was renewed (caller.go).
 func (s Settings) callerMistakes(namespace sources) (all config.Mistakes) {
 	if s.CallerURL != "" {
 		target, err := url.Parse(s.CallerURL)
@@ -161,8 +160,8 @@ func (s Settings) unused(routes ...Settings) (all config.Mistakes) {
 	return all
 }
 
-// purchaseMistakes checks the settings that find the same purchase under another key, and the one
-// that lets clients cancel a request.
+// purchaseMistakes checks the settings that find the same purchase under another key (same.go), and
+// the one that lets clients cancel a request (cancel.go).
 func (s Settings) purchaseMistakes() (all config.Mistakes) {
 	for _, path := range s.Same {
 		all.Add(emptyName(path), "same", "same: field %q: a name in it is empty: %s", path, wire.PathMistake(path, true))
@@ -200,9 +199,9 @@ func (r Route) Mistakes(d Settings) config.Mistakes {
 	default:
 		c := neverSent.FindString(variable.ReplaceAllString(r.Path, ""))
 		all.Add(c != "", "path", "path %q: %q cannot be in a path as it is sent: percent-encode it", r.Path, c)
-		matchesAll, _ := regexp.MatchString(pattern, "/any/other-path/7")
+		matchesAll, _ := regexp.MatchString(pattern, "/any/other-path/7") // only a pattern for all paths matches this
 		all.Add(r.cancels() && matchesAll, "cancel", "cancel: %s", cancelsEverywhere).Tolerated = true
-		right := withBraces(r.Path)
+		right := withBraces(r.Path) // it differs for the style of other routers, such as /orders/:id
 		all.Add(right != r.Path, "path", "path %q matches only that text: write %q", r.Path, right).Tolerated = true
 	}
 	for _, m := range r.Methods {

@@ -27,10 +27,10 @@ import (
 // defaultNamespace is the namespace of callers that send no credential, and of shared routes.
 const defaultNamespace = "default"
 
-// findNamespace sets the namespace of x.key. If that is made from a JWT, it also sets x.subject.
+// findNamespace sets the namespace of x.key. It begins with the name of the service, if there is one.
 func (g *Gateway) findNamespace(x *exchange) (err error) {
-	// The protocol ACP (agents.go) requires Authorization, also in signed requests. We check that here:
-	// if the service does not, or a proxy removes the header, all agents would share their keys.
+	// The Agentic Commerce Protocol (agents.go) requires Authorization, also in signed requests. If the
+	// service does not check that, or a proxy removes the header, all agents would share their keys.
 	if x.route.Errors == errorsACP && !x.route.namespace.separatesSigners() && x.r.Header.Get("Authorization") == "" {
 		x.w.Header().Set("WWW-Authenticate", "Bearer")
 		return wire.Unauthenticated.With("send the header Authorization: it says whose key this is")
@@ -63,9 +63,9 @@ func (g *Gateway) sourcesNamespace(x *exchange) (string, error) {
 		}
 	}
 	if x.route.refusesRenewedTokens() {
-		x.subject = g.subjectOf(x.route.namespace, values)
+		x.subject = g.subjectOf(x.route.namespace, values) // the user in a JWT, who outlasts the token (subject.go)
 	}
-	if former := x.route.namespace.formerNamespace(values); former != "" { // see oldreleases.go
+	if former := x.route.namespace.formerNamespace(values); former != "" { // that of release 0.1.0 (oldreleases.go)
 		x.formerNamespace = wire.ServiceNamespace(g.cfg.Service, former)
 	}
 	return x.route.namespace.namespaceFor(values), nil
@@ -74,7 +74,6 @@ func (g *Gateway) sourcesNamespace(x *exchange) (string, error) {
 // sources are the parts of a request that its namespace is made from. Their order does not matter.
 type sources []source
 
-// source is one part of a request, such as a header.
 type source struct {
 	kind     string // caller, authorization, header, cookie, host, method, path, query, token or shared
 	name     string // of the header or cookie
@@ -231,7 +230,7 @@ func (s source) namesCaller() bool {
 	return slices.Contains([]string{CallerNamespace, "authorization", "header", "cookie", "token"}, s.kind)
 }
 
-// namesCaller reports whether r says who its caller is.
+// namesCaller reports whether r has a value for a source that can tell callers apart.
 func (list sources) namesCaller(r *http.Request) bool {
 	return slices.ContainsFunc(list, func(s source) bool {
 		if s.kind == "token" || s.kind == CallerNamespace {
@@ -254,7 +253,6 @@ func (list sources) separatesSigners() bool {
 // byToken reports whether the namespace is that of a token of the cluster, sent as Onced-Token.
 func (list sources) byToken() bool { return len(list) == 1 && list[0].kind == "token" }
 
-// tokenNamespace returns the namespace of the caller's token.
 func (g *Gateway) tokenNamespace(x *exchange) (string, error) {
 	err := error(wire.Unauthenticated)
 	var token *fsm.Token

@@ -19,9 +19,7 @@ import (
 // healthEvery is how often HealthPath is requested, and how long an upstream may take to answer.
 const healthEvery = 2 * time.Second
 
-// upstreams are the instances of the service behind the gateway. Each request goes to the one with
-// the fewest requests in flight, and to another one only if nothing of it was sent to the first:
-// otherwise it might run twice.
+// upstreams are the instances of the service behind the gateway.
 type upstreams struct {
 	all        []*upstream
 	ownHost    bool          // send the upstream's host name instead of the client's
@@ -56,8 +54,8 @@ func (us *upstreams) close() {
 	}
 }
 
-// pick returns the upstream with the fewest requests in flight. It prefers those that are healthy
-// and reachable, and leaves out tried.
+// pick returns the upstream with the fewest requests in flight, or nil if all were tried. The first
+// pass leaves out those that are down. If it finds none, the second pass takes them too.
 func (us *upstreams) pick(tried []*upstream) *upstream {
 	now := us.now().UnixNano()
 	var best *upstream
@@ -98,8 +96,8 @@ var errUnreachable = errors.New("no upstream could be reached")
 // errNoAnswer: what the upstream sent is no final answer to the request.
 var errNoAnswer = errors.New("the upstream answered with a status below 200, or switched to a protocol that nobody asked for")
 
-// send sends a request to one upstream. Only if nothing was sent to that one, it tries the next.
-// errUnreachable means that nothing was sent to any. After another error, the request may have run.
+// send sends a request to one upstream. It tries the next only if nothing was sent: otherwise the
+// request might run twice. After any error but errUnreachable, the request may have run.
 func (us *upstreams) send(r *http.Request) (*http.Response, error) {
 	var tried []*upstream
 	causes, target := []error{errUnreachable}, r.URL

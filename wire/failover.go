@@ -7,9 +7,9 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// WithFailover serves callers that can try another node, and say so with rules.FailoverHeader. If
-// this node is cut off from its peers, which cutOff reports, it gives up on their requests early.
-// next does not see the header.
+// WithFailover serves callers that can try another node, and say so with rules.FailoverHeader. While
+// this node is cut off from its peers, which cutOff reports, it gives up on their requests after 1 s
+// instead of 10 s, and answers 503. next does not see the header.
 func WithFailover(next http.Handler, cutOff func() bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		values := r.Header[rules.FailoverHeader]
@@ -23,12 +23,13 @@ func WithFailover(next http.Handler, cutOff func() bool) http.Handler {
 	})
 }
 
-// failoverWriter marks the answers of a node that is cut off.
+// failoverWriter marks the answers of a node that is cut off. HAProxy tries another node after a 425,
+// but not after a 503. So for HAProxy, giving up is sent as 425, and a 425 of the service as 503.
 type failoverWriter struct {
 	http.ResponseWriter
-	failover cluster.Failover
+	failover cluster.Failover // through the context, it ends the wait, and notes that it did
 	cutOff   func() bool
-	forProxy bool // the caller is a proxy that tries another node after a 425: see rules.FailoverProxy
+	forProxy bool // the caller is HAProxy: see rules.FailoverProxy
 }
 
 func (w *failoverWriter) WriteHeader(status int) {
@@ -42,7 +43,7 @@ func (w *failoverWriter) WriteHeader(status int) {
 		status = http.StatusTooEarly
 	case status == http.StatusTooEarly: // the service's own 425 must not make the proxy retry
 		status = http.StatusServiceUnavailable
-		w.Header().Set(rules.FailoverHeader, rules.FailoverProxy)
+		w.Header().Set(rules.FailoverHeader, rules.FailoverProxy) // by this, HAProxy restores the 425
 	}
 	w.ResponseWriter.WriteHeader(status)
 }

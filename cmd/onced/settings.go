@@ -26,18 +26,17 @@ import (
 // setting is a flag of kong, the library that parses the command line. settings_flags.go declares
 // them, and checks their values.
 
-// sources reads the settings of serve and gateway, and remembers where each came from, for messages
-// about mistakes. The command line overrides the environment, which overrides the YAML file. kong
-// reads the command line, and BeforeResolve the rest.
+// sources remembers where each setting came from, for messages about mistakes. The command line
+// overrides the environment, which overrides the YAML file.
 type sources struct {
-	flagSet
+	flagSet // gives flags, origins, find and set
 	// environ is os.Environ, or returns nothing for config check.
 	environ func() []string
 
 	file   string          // "" if there is none
 	empty  bool            // the file sets nothing
 	routes []*fileRoute    // the gateway's routes, which only the file can have
-	wrong  config.Mistakes // unreadable values, and unknown names
+	wrong  config.Mistakes // unreadable values, and unknown names. Add(true, "", …) adds one without a condition
 }
 
 // BeforeResolve reads the environment and the file. Kong calls it after it has parsed the command
@@ -61,7 +60,7 @@ func (c *sources) BeforeResolve(ctx *kong.Context) error {
 type flagSet struct {
 	flags   []*kong.Flag
 	origins map[string]config.Origin // by the name of the flag; a flag with its default is missing
-	given   map[string]string        // the texts, by the name or alias that was used: see noteGiven
+	given   map[string]string        // the texts, by the name or alias that was used (settings_aliases.go)
 	// inherits is true for a route: a flag that it does not set has the gateway's value.
 	// An empty value or 0 would count as not set, so it is refused.
 	inherits bool
@@ -83,8 +82,8 @@ func (s *flagSet) find(name string) *kong.Flag {
 	return nil
 }
 
-// set sets a flag, unless it already has a value: sources are read in the order of their
-// precedence.
+// set parses text as kong would, and sets the flag to it. A flag that has a value already keeps it, as
+// sources are read in the order of their precedence. A wrong text is an error even then.
 func (s *flagSet) set(flag *kong.Flag, text string, at config.Origin) error {
 	value := reflect.New(flag.Target.Type()).Elem()
 	if flag.IsSlice() && s.inherits {
@@ -171,7 +170,7 @@ func (c *sources) judge(all config.Mistakes) (warnings []error, err error) {
 	var errs []error
 	for _, m := range all {
 		switch {
-		case m.Hint:
+		case m.Hint: // only `onced config check` prints hints
 		case m.Tolerated:
 			warnings = append(warnings, m)
 		default:
@@ -225,7 +224,6 @@ func (c *sources) readFile(path string) error {
 	return nil
 }
 
-// at returns the origin of a value in this line of the file.
 func (c *sources) at(line int) config.Origin {
 	return config.Origin{Source: fmt.Sprintf("%s, line %d", c.file, line), Line: line}
 }
@@ -236,10 +234,10 @@ func (c *sources) wrongAt(line int, format string, args ...any) {
 
 var yamlError = regexp.MustCompile(`(?s)^yaml: (?:line (\d+): )?(.*)`)
 
-// lineOf returns the line of a YAML error. yaml.v3 gives no line for some errors, and one too low
+// lineOf returns line and text of a YAML error. yaml.v3 gives no line for some errors, and one too low
 // for others. So lineOf searches for the shortest beginning of the file that has the same error.
 func lineOf(raw []byte, err error) (line int, text string) {
-	match := yamlError.FindStringSubmatch(err.Error())
+	match := yamlError.FindStringSubmatch(err.Error()) // 1: the line that yaml.v3 names, or ""; 2: the text
 	lines := bytes.SplitAfter(bytes.TrimSuffix(raw, []byte("\n")), []byte("\n"))
 	line, _ = strconv.Atoi(match[1])
 	line = min(max(line, 1), len(lines))
@@ -288,7 +286,7 @@ func (c *sources) readSettings(to *flagSet, settings *yaml.Node, place string) (
 		switch {
 		case seen[setting]:
 			c.wrongAt(name.Line, "%s%s is set twice", place, name.Value)
-		case setting == routesSetting && to == &c.flagSet:
+		case setting == routesSetting && to == &c.flagSet: // at the top of the file, not within a route
 			c.origins[routesSetting] = at
 			c.readRoutes(value)
 		case flag == nil, setting == "config", setting == "help", name.Kind != yaml.ScalarNode:

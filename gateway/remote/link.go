@@ -24,19 +24,19 @@ const (
 	maxLinkPause = time.Minute
 )
 
-// nodeLink is a link to a node.
 type nodeLink struct {
 	*link.Client
 	access   *access // its requests have these credentials
 	openedAt time.Time
 }
 
-// keepLink checks the link each time that watch finds the node ready, and opens a new one if needed.
+// keepLink pings the link each time that watch (node.go) finds the node ready. It opens a new one if
+// there is none, if it is dead or too old, or if the credentials have changed.
 func (n *node) keepLink(ctx context.Context) {
 	defer n.retireLink()
-	var pause time.Duration
+	var pause time.Duration // between two tries to open a link; a link that works resets it
 	var nextTryAt time.Time
-	for failureLogged := false; ; {
+	for failureLogged := false; ; { // one line in the log, until a link works again
 		select {
 		case <-n.foundReady:
 		case <-ctx.Done():

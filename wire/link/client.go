@@ -13,7 +13,7 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// Client is the gateway's end of a link.
+// Client is the gateway's end of a link. link.go has the protocol.
 type Client struct {
 	w *frames.Writer
 	// close closes the connection in the background: with TLS that may take seconds.
@@ -23,7 +23,7 @@ type Client struct {
 	mu      sync.Mutex
 	lastID  uint64
 	pending map[uint64]chan []byte // unanswered requests by id; a nil channel if the caller has given up
-	waiting int                    // callers that wait for an answer
+	waiting int                    // callers that wait for an answer; unlike pending, without those that gave up
 	retired bool                   // it takes no new requests
 }
 
@@ -56,7 +56,7 @@ func (c *Client) Do(ctx context.Context, r Request) (a Answer, err error) {
 	if size > maxPayload {
 		return a, ErrUnsent
 	}
-	b, err := c.call(ctx, r.Expired, kindCommand, append(appendHead(make([]byte, 0, size), 0, r.Failover, r.Prefer), r.Body...))
+	b, err := c.call(ctx, r.Expired, kindCommand, append(appendHead(make([]byte, 0, size), 0, r.Failover, r.Prefer), r.Body...)) // 0: a request has no status
 	if err == nil {
 		a.Status, a.CutOff, a.Cluster, a.Body, err = cutHead(b)
 	}
@@ -126,9 +126,10 @@ func (c *Client) leave(id uint64) {
 	}
 }
 
-// read hands out answers until the connection ends, or the node breaks the protocol.
+// read hands out answers until the connection ends, or the node breaks the protocol. A long answer
+// comes as several frames: some of kindPiece, and the last of kindAnswer.
 func (c *Client) read(r *bufio.Reader) {
-	pieces := map[uint64][]byte{}
+	pieces := map[uint64][]byte{} // the beginnings of answers, by request id
 	for {
 		f, err := frames.Read(r, maxFrame)
 		if err != nil {
@@ -156,7 +157,7 @@ func (c *Client) read(r *bufio.Reader) {
 		case answer == nil: // the caller has given up
 		case f.Kind == kindAnswer:
 			answer <- soFar
-		case len(soFar) > MaxAnswer:
+		case len(soFar) > MaxAnswer: // here and below, f is a piece
 			return
 		default:
 			pieces[f.ID] = soFar

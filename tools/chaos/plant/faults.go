@@ -11,8 +11,18 @@ import (
 // effects (the work done for them), until it looks like that of a service with this bug. It returns
 // false if the history has no suitable place.
 //
-// Most use changeFirstFit: its first function picks a call, and its second changes it. mustReplay
-// picks calls that have only one correct answer. A digest is the hash of a response.
+// Each entry has the name of the bug, the rule of package check that must find it, and its function.
+//
+// Most functions use changeFirstFit (plant.go): its first argument picks a call c, and its second
+// changes it. k has all calls and effects of the key of c. They also use these terms:
+//
+//	mustReplay(k, c)   c got a recorded response, and any other answer would be wrong
+//	c.Of()             the key of c, with its namespace
+//	c.Is("…")          c was refused with this problem
+//	c.Final            c read the key again, after the load and all faults had ended
+//	Digest             the hash of a response
+//	margin             more than any two clocks differ
+//	201, 200           the status of a claim that was granted, and of one that got a recorded response
 func Faults() []Fault {
 	return []Fault{
 		{"a claim runs twice", "one-run-per-claim", runTwice},
@@ -66,8 +76,9 @@ func sendTwice(p *planter) bool {
 	return true
 }
 
-// buyTwice runs a purchase under a second key, for which it was refused. It picks a key that never
-// ran, since a client may allow a second purchase after the refusal.
+// buyTwice runs a purchase under a second key, for which it was refused as a duplicate. Such a
+// refusal names the first purchase in Answer.Operation. The client may then send the call again with
+// Allow, and buy a second time on purpose. So buyTwice picks a key that never ran.
 func buyTwice(p *planter) bool {
 	for _, e := range p.Effects {
 		first := p.call(e.Call)
@@ -402,7 +413,7 @@ func grantInFlight(p *planter) bool {
 	return p.changeFirstFit(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(1) })
 }
 
-// forgetUnknown grants a claim on a key whose outcome is unknown.
+// forgetUnknown grants a claim on a key whose outcome is unknown, and whose record cannot have expired.
 func forgetUnknown(p *planter) bool {
 	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool {
