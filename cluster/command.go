@@ -221,7 +221,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 	for tries := 0; ; tries++ {
 		leader, changed := cm.raft.leader.get()
 		if cm.ready.removed.Load() {
-			return result{}, &unavailable{maybeApplied, true}
+			return result{}, &unavailable{maybeApplied: maybeApplied, removed: true}
 		}
 		if leader != lastLeader {
 			lastLeader, tries = leader, 0

@@ -62,9 +62,10 @@ func (s Sought) terms() (terms [][]byte) {
 // matches reports whether the record with this key in the store is sought.
 func (s Sought) matches(stored []byte) bool {
 	namespace, key, _ := bytes.Cut(stored[1:], []byte{0})
-	return slices.ContainsFunc(s.Keys, func(k string) bool { return k == string(key) }) ||
-		len(key) > callerLength && string(key[callerLength:]) == s.AfterCaller ||
-		s.Operation != "" && strings.HasPrefix(Key{string(namespace), string(key)}.Operation(), s.Operation)
+	byKey := slices.ContainsFunc(s.Keys, func(k string) bool { return k == string(key) })
+	afterCaller := len(key) > callerLength && string(key[callerLength:]) == s.AfterCaller
+	byOperation := s.Operation != "" && strings.HasPrefix(Key{string(namespace), string(key)}.Operation(), s.Operation)
+	return byKey || afterCaller || byOperation
 }
 
 // Find returns the records that are sought, as Lookup would return them, ordered by namespace and
@@ -87,23 +88,23 @@ func (m *Machine) Find(ctx context.Context, sought Sought, after Key, limit int)
 			break
 		}
 		var rec *Record
-		if err == nil {
-			if !sought.matches(p.Key) {
-				continue
-			}
+		if err == nil && sought.matches(p.Key) {
 			rec, err = openAs[Record](p)
-		}
-		if rec = rec.asOf(now); rec != nil {
-			if !page.add(rec.Response.GetSize()) {
-				return found, true, nil
-			}
-			key := splitName(p.Key)
-			found = append(found, Held{key, rec})
-			err = fillBody(m.store, key.Namespace, rec)
 		}
 		if err != nil {
 			return nil, false, fmt.Errorf("find records: %w", err)
 		}
+		if rec = rec.asOf(now); rec == nil { // not sought, or expired
+			continue
+		}
+		if !page.add(rec.Response.GetSize()) {
+			return found, true, nil
+		}
+		key := splitName(p.Key)
+		if err := fillBody(m.store, key.Namespace, rec); err != nil {
+			return nil, false, fmt.Errorf("find records: %w", err)
+		}
+		found = append(found, Held{key, rec})
 	}
 	return found, false, nil
 }

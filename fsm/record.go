@@ -59,9 +59,9 @@ func (t *transaction) save(s slot) error {
 	is := s.rec.indexed()
 	t.count(s.was.state, -1)
 	t.count(is.state, +1)
-	// Requests that wait for the key are woken when its claim ends, or its record.
-	if s.was.state == State_CLAIMED && is.state != State_CLAIMED || is.state == State_ABSENT {
-		t.changed = append(t.changed, Key{s.namespace, s.key})
+	claimEnds := s.was.state == State_CLAIMED && is.state != State_CLAIMED
+	if claimEnds || is.state == State_ABSENT {
+		t.changed = append(t.changed, Key{s.namespace, s.key}) // wakes the requests that wait for the key
 	}
 	if s.was.due != is.due && s.was.state != State_ABSENT {
 		t.clearDue(s.was.due, t.recordKey)

@@ -58,7 +58,8 @@ func (t *transaction) lostInRestore(c *Command) bool {
 	if t.meta.FeatureLevel < CallerLevel || restoredAt == 0 || t.meta.Time >= restoredAt+max(restoreDoubt, c.Ttl) {
 		return false
 	}
-	return c.Fence > t.meta.Fence || c.Fence+recentFences < t.meta.Fence
+	namesRecentFence := c.Fence <= t.meta.Fence && t.meta.Fence <= c.Fence+recentFences
+	return !namesRecentFence
 }
 
 // recentFences is how many fences the cluster may grant while the service is asked. At 10,000

@@ -273,7 +273,7 @@ func parseIdentity(data []byte) (id identity, err error) {
 		return identity{}, fmt.Errorf("%q is not a node id", id.NodeID)
 	case id.Incarnation == tag{}:
 		return identity{}, errors.New("it has no incarnation")
-	case !validSeed(id.Seed) || id.Seed != "" && id.Joined:
+	case !validSeed(id.Seed), id.Joined && id.Seed != "": // a node that joins gets its content from the leader
 		return identity{}, errors.New("its seed is none that it can have")
 	case !id.formed() && (len(id.Nodes) > 0 || id.Index > 0 || id.Joined):
 		return identity{}, errors.New("it has a roster and no cluster id")

@@ -49,8 +49,11 @@ type NodeTable interface {
 // node was replaced, Dial updates the table from the log, and tries again.
 func (p PendingNodes) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	c, err := p.StreamLayer.Dial(address, timeout)
-	if err == nil || p.Table.Knows(string(address)) && !errors.As(err, new(*peer.Refusal)) {
-		return c, err
+	if err == nil {
+		return c, nil
+	}
+	if refused := errors.As(err, new(*peer.Refusal)); !refused && p.Table.Knows(string(address)) {
+		return c, err // a known node is unreachable
 	}
 	current, logErr := p.update(address)
 	if logErr != nil {
@@ -80,7 +83,8 @@ func (p PendingNodes) update(address raft.ServerAddress) (raft.ServerAddress, er
 	_, nodes := p.Table.Roster()
 	for _, server := range servers {
 		for _, node := range nodes {
-			if server.Address == address && node.Id == string(server.ID) && (changedAt > 0 || node.RaftAddr != string(address)) {
+			isSought := server.Address == address && node.Id == string(server.ID)
+			if moved := node.RaftAddr != string(address); isSought && (moved || changedAt > 0) {
 				return raft.ServerAddress(node.RaftAddr), nil
 			}
 		}

@@ -21,7 +21,8 @@ import (
 func nameFlags(flags []*kong.Flag, isGateway bool) {
 	for _, flag := range flags {
 		name := strings.TrimPrefix(flag.Name, "gateway-")
-		if flag.Tag.Prefix != "" && (name == "ttl" || (isGateway && name != "lease")) {
+		inGateway, inServe := isGateway && name != "lease", !isGateway && name == "ttl"
+		if flag.Tag.Prefix != "" && (inGateway || inServe) {
 			flag.Aliases = append(flag.Aliases, flag.Name)
 			flag.Name = name
 		}

@@ -112,7 +112,9 @@ func (c *Cluster) releaseLost(m *fsm.Command, inUse uint64) {
 		done := true
 		for _, place := range places {
 			o, err := c.Propose(ctx, &fsm.Command{Kind: fsm.Kind_READ, Namespace: place.Namespace, Key: place.Key})
-			if rec := o.GetRecord(); err == nil && rec.GetAttemptId() == attempt && rec.GetFence() != inUse && rec.GetState() != fsm.State_COMPLETED {
+			rec := o.GetRecord()
+			grantedToUs := err == nil && rec.GetAttemptId() == attempt
+			if grantedToUs && rec.GetFence() != inUse && rec.GetState() != fsm.State_COMPLETED {
 				_, err = c.Propose(ctx, &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: place.Namespace, Key: place.Key, Fence: rec.Fence})
 			}
 			done = done && err == nil && o.Time > notAfter
@@ -264,7 +266,8 @@ func (c *Cluster) firstUsable(s *search) (fallback *node) {
 		if f == nil && !n.cutOff.Load() {
 			return n
 		}
-		if fallback == nil && (f == nil || f.status == http.StatusServiceUnavailable) && c.access.Load().clusterHeader != "" {
+		mayReplay := f == nil || f.status == http.StatusServiceUnavailable
+		if fallback == nil && mayReplay && c.access.Load().clusterHeader != "" {
 			fallback = n
 		}
 	}

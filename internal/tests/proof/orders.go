@@ -216,9 +216,11 @@ func (p *Proof) wantsOneChargeAndBookingEach() {
 	p.t.Helper()
 	charged, booked := p.paid()
 	for n := 1; n <= int(p.orders.Load()); n++ {
-		if c, b := charged[n], booked[n]; len(c) != 1 || len(b) != 1 || b[0] != c[0] ||
-			!strings.HasPrefix(p.answer[n], "201 ") || !strings.Contains(p.answer[n], `"id":"`+c[0]+`"`) {
-			p.t.Errorf("order %d is charged as %s, booked as %s, and answered %s", n, c, b, p.answer[n])
+		c, b, answer := charged[n], booked[n], p.answer[n]
+		paidOnce := len(c) == 1 && len(b) == 1 && b[0] == c[0]
+		hasReceipt := paidOnce && strings.HasPrefix(answer, "201 ") && strings.Contains(answer, `"id":"`+c[0]+`"`)
+		if !hasReceipt {
+			p.t.Errorf("order %d is charged as %s, booked as %s, and answered %s", n, c, b, answer)
 		}
 	}
 	if p.t.Failed() {

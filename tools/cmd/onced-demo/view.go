@@ -106,6 +106,8 @@ func (e *event) effect() string {
 	return waited + " waited, " + failed
 }
 
+const noMajorityHeadline = "Two nodes are gone. New orders wait."
+
 // restartNodes is the detail that points to the restart button. The terminal names its key instead.
 const restartNodes = "Restart the nodes."
 
@@ -118,13 +120,13 @@ func (d *demo) headlineLocked(leader *node) (headline, detail string) {
 			election = e
 		}
 	}
-	detail = restartNodes
-	if d.countLocked(starting) > 0 {
-		detail = "They are starting."
+	var justCrashed *crash // set if the latest event is a crash of the service
+	if len(d.events) > 0 {
+		justCrashed = d.events[len(d.events)-1].crash
 	}
 	switch {
-	case leader != nil && len(d.events) > 0 && d.events[len(d.events)-1].crash != nil:
-		return d.events[len(d.events)-1].crash.headline()
+	case leader != nil && justCrashed != nil:
+		return justCrashed.headline()
 	case loss == nil:
 		return "Kill the leader, or the service. Nobody is charged twice.", "Press a red button, and watch."
 	case election != nil && leader != nil && loss.noMajority:
@@ -135,7 +137,9 @@ func (d *demo) headlineLocked(leader *node) (headline, detail string) {
 		return fmt.Sprintf("%s. %s leads.", loss.headline, leader.id), ""
 	case d.hasMajorityLocked():
 		return loss.headline + ". Another takes over.", "New orders wait for it."
+	case d.countLocked(starting) > 0:
+		return noMajorityHeadline, "They are starting."
 	default:
-		return "Two nodes are gone. New orders wait.", detail
+		return noMajorityHeadline, restartNodes
 	}
 }
