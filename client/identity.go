@@ -89,8 +89,9 @@ func (m *middleware) fingerprint(r *http.Request, body []byte) string {
 	return hashHex(RequestFingerprint(r, body))
 }
 
-// sameOf returns what the cluster needs to find the same purchase under another key. The hash
-// includes the caller's namespace, as the cluster itself does not tell the middleware's callers apart.
+// sameOf returns what the cluster needs to find a duplicate under another key. MiddlewareConfig.Same
+// names the purchase, such as "customer 7, order 12". Its hash includes the caller's namespace: in the
+// cluster, all callers share one, and their keys differ by a prefix (rules.MiddlewareKey).
 func (m *middleware) sameOf(r *http.Request, body []byte, namespace string) *Same {
 	if m.cfg.Same == nil {
 		return nil
@@ -110,7 +111,6 @@ func sentPath(r *http.Request) string {
 	return r.URL.EscapedPath()
 }
 
-// fingerprintOf hashes method, path, query, media type and content of a request.
 func fingerprintOf(r *http.Request, media string, content ...[]byte) string {
 	d := rules.NewDigest().Add([]byte(r.Method)).Add([]byte(sentPath(r)))
 	pairs := queryPairs(r.URL.RawQuery)

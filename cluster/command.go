@@ -18,6 +18,8 @@ import (
 //	commit     finds the leader, and repeats the command until its outcome is certain
 //	send       gives it to the proposer of this node, or to that of the leader (link.go, serve.go)
 //	proposer   packs commands into one log entry, which every node applies (package fsm)
+//
+// fsm/fsm.proto explains the fields of commands and outcomes, and fsm/level.go the feature levels.
 
 // Begin runs a CLAIM, a CREATE or a CANCEL. Most retries are answered from this node's own state
 // (local.go), everything else goes through the log.
@@ -32,7 +34,7 @@ import (
 func (n *Node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
 	ctx, stop := n.committer.untilCutOff(ctx)
 	defer stop()
-	if c.Same != nil && len(c.Same.Purchase) == 0 { // no purchase to compare with earlier ones (same.go)
+	if c.Same != nil && len(c.Same.Purchase) == 0 { // c asks for a check for duplicates (same.go), but has nothing to compare
 		n.duplicates.count(c, "not-compared")
 		c.Same = nil
 	}
@@ -54,7 +56,7 @@ func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
 }
 
 func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
-	// Both are set once, before the first commit, so that no change of the key is missed.
+	// If c may wait, both are set once, before the first commit, so that no change of the key is missed.
 	var timeout <-chan time.Time
 	var changed <-chan struct{}
 	for ; ; c.RequestId = nil { // each try is a new request
@@ -70,7 +72,7 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 		if wait > 0 && changed == nil {
 			var stopWaiting func()
 			timeout = time.After(wait)
-			changed, stopWaiting = n.waiters.wait(c.Places()...)
+			changed, stopWaiting = n.waiters.wait(c.Places()...) // the key, in each namespace that may have its record
 			defer stopWaiting()
 		}
 		r, err := n.committer.commit(ctx, c)
@@ -78,12 +80,11 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 			n.committer.abandon(c, err)
 			return nil, err
 		}
-		// A large response is not part of the outcome.
-		if r.outcome.Code == fsm.Code_REPLAY && r.outcome.Record.Response == nil {
+		if r.outcome.Code == fsm.Code_REPLAY && r.outcome.Record.Response == nil { // it was too large
 			if o, err := n.replay(ctx, c, r); o != nil || err != nil {
 				return n.met.count(o), err
 			}
-			continue
+			continue // the record is gone
 		}
 		if r.outcome.Code != fsm.Code_IN_FLIGHT || wait <= 0 {
 			return n.met.count(r.outcome), nil
@@ -96,7 +97,7 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		o := r.outcome // its time tells the client how long the claim still lasts
+		o := r.outcome // still IN_FLIGHT. The current time tells the client how long the claim still lasts
 		return &fsm.Outcome{Code: o.Code, Record: o.Record, Time: max(o.Time, n.Now()), Former: o.Former}, nil
 	}
 }
@@ -152,13 +153,13 @@ func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
 // After a FORGET or an ERASE, Propose waits until no reachable node replays the response. If
 // another node still may, an ERASE returns ErrConflict.
 func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
-	if !c.Unanswered { // the release of an unused grant has no caller that could try another node
+	if !c.Unanswered { // Unanswered marks the release of an unused grant: no caller could try another node
 		var stop func()
 		ctx, stop = n.committer.untilCutOff(ctx)
 		defer stop()
 	}
 	r, err := n.committer.commit(ctx, c)
-	if c.Withdraws() && r.outcome.GetCode() == fsm.Code_OK {
+	if c.Withdraws() && r.outcome.GetCode() == fsm.Code_OK { // a FORGET or an ERASE
 		ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 		defer cancel()
 		behind, err := n.committer.awaitAllApplied(ctx)
@@ -178,15 +179,15 @@ func (n *Node) Barrier(ctx context.Context) error { return n.committer.barrier(c
 
 // committer gets commands into the log, on whichever node leads. It has no state of its own.
 type committer struct {
-	*process
-	raft    *consensus
-	state   *state.State
-	clock   *clock
-	ready   *readiness
-	waiters *waiters
-	links   *links
-	pinger  *pinger
-	cutOff  func() bool // Node.CutOff
+	*process // cfg and met
+	raft     *consensus
+	state    *state.State
+	clock    *clock
+	ready    *readiness
+	waiters  *waiters
+	links    *links
+	pinger   *pinger
+	cutOff   func() bool // Node.CutOff
 }
 
 // commit sends c to the leader until there is a final outcome, and returns it with the index of its
@@ -204,8 +205,9 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 	}
 	defer restore()
 	if c.Kind == fsm.Kind_CLAIM {
-		defer func(given *fsm.Origin) { c.Origin = given }(c.Origin) // the caller may send c again, at a higher level
-		// Use the higher feature level: a gateway (c.Level) may know of a raise before this node does.
+		// The origin says where a claim came from. At level 1 setOrigin drops it, so it is put back for
+		// a later try. A gateway (c.Level) may know of a higher level before this node does.
+		defer func(given *fsm.Origin) { c.Origin = given }(c.Origin)
 		setOrigin(c, cm.cfg.NodeID, max(c.Level, cm.state.Meta().FeatureLevel))
 	}
 	if len(c.RequestId) == 0 {
@@ -228,7 +230,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 		}
 		r := result{verdict: notApplied} // while there is no leader
 		if leader != "" {
-			if encoded == nil || c.Term < cm.raft.term() { // a command has no effect in a later term
+			if encoded == nil || c.Term < cm.raft.term() { // a copy with an old term would have no effect (encode)
 				if encoded, err = cm.encode(ctx, c); err != nil {
 					return result{}, err
 				}

@@ -13,14 +13,14 @@ import (
 // health measures this node, so that package election can judge whether it is fit to lead. Above all
 // it times the syncs of the disk. Slow syncs also lengthen raft's election timeout (noteSync).
 //
-// An append to the log counts as one sync, and storing a vote as two. During an upgrade (below
-// fsm.CallerLevel) a vote takes up to six, so the disk may seem three times as slow as it is.
+// An append to the log counts as one sync, and storing a vote as two. During an upgrade (below feature
+// level 6, fsm/level.go) a vote takes up to six, so the disk may seem three times as slow as it is.
 type health struct {
-	*process
-	raft   *consensus
-	state  *state.State
-	logs   *logstore.Store
-	pinger *pinger
+	*process // cfg, and draining, which ends when the node begins to stop
+	raft     *consensus
+	state    *state.State
+	logs     *logstore.Store
+	pinger   *pinger
 
 	votingAt     atomic.Pointer[time.Time] // when the current write of a vote began, or nil
 	mu           sync.Mutex
@@ -36,7 +36,7 @@ func (h *health) fitness() election.Fitness {
 	last, _ := h.logs.LastIndex()
 	own.Unapplied = last - min(h.state.Applied(), last)
 	own.Leads = h.raft.running.Load() && h.raft.leads()
-	if own.Leads && own.Writing > election.MaxWrite {
+	if own.Leads && own.Writing > election.MaxWrite { // a slow leader compares itself with the others
 		own.Peers = h.reports()
 	}
 	return own.Fitness()
@@ -74,8 +74,8 @@ func (h *health) syncTimes() (last, recent time.Duration) {
 // maxSync is the longest sync that an election allows for.
 const maxSync = 2500 * time.Millisecond
 
-// noteSync notes how long a sync took, and gives raft's elections the time for four such syncs: the
-// candidate's vote, and then the voters'. With syncs of 500 ms, raft would otherwise give up each
+// noteSync notes how long a sync took, and gives raft's elections the time for four such syncs: two for
+// the candidate's vote, and two for the voters'. With syncs of 500 ms, raft would otherwise give up each
 // election after 400 to 800 ms, before a vote can arrive.
 func (h *health) noteSync(took time.Duration) {
 	h.mu.Lock()

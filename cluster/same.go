@@ -8,15 +8,15 @@ import (
 )
 
 // duplicates counts and logs purchases that a customer has sent again under another key, for example
-// from a second tab. The state machine finds them (fsm/same.go).
+// from a second tab. A claim names its purchase in Same, and the state machine compares it (fsm/same.go).
 type duplicates struct {
-	*process
+	*process // log and met
 	throttle loglimit.Throttle
 }
 
 func (d *duplicates) count(c *fsm.Command, result string) {
 	route := ""
-	if c.Surface == fsm.Surface_SURFACE_GATEWAY { // other clients can make up any number of routes
+	if c.Surface == fsm.Surface_SURFACE_GATEWAY { // c came from a gateway. Other clients can make up any number of routes
 		route = c.GetOrigin().GetRoute()
 	}
 	d.met.samePurchases.WithLabelValues(route, result).Inc()
@@ -25,10 +25,10 @@ func (d *duplicates) count(c *fsm.Command, result string) {
 // note counts and logs c if it is a duplicate. Its result is "refused", "allowed" if the client
 // asked for a second purchase, or "warned" if it was granted without that.
 func (d *duplicates) note(c *fsm.Command, o *fsm.Outcome) {
-	place := c.Place(o)
+	place := c.Place(o) // the key, with the namespace in which its record is
 	earlier, result := o.Record.SameAs(place.Namespace), ""
 	switch {
-	case earlier == fsm.Key{}, o.Repeated, o.Record.GetAttempt() > 1: // no duplicate, or counted before
+	case earlier == fsm.Key{}, o.Repeated, o.Record.GetAttempt() > 1: // no duplicate, or its first grant was counted
 		return
 	case o.Code == fsm.Code_SAME_REQUEST:
 		result = "refused"

@@ -19,12 +19,12 @@ import (
 // Sought says which records Find returns: those that match any of its fields, in any namespace.
 type Sought struct {
 	Keys        []string // whole keys
-	AfterCaller string   // a key of the Go middleware without its prefix (see callerLength)
-	Operation   string   // a Key.Operation, or its beginning, Key.Hash
+	AfterCaller string   // a key of the Go middleware without the caller's hash, such as ".order-7"
+	Operation   string   // a Key.Operation, or Key.Hash: its first 8 hex digits
 }
 
 // The Go middleware prefixes each key with a hash of the caller. callerLength is the length of that
-// hash. A '.' or a '#' follows it.
+// hash. A '.' or a '#' follows it (rules.MiddlewareKey).
 const callerLength = 43
 
 func withoutCaller(key []byte) []byte {
@@ -59,7 +59,7 @@ func (s Sought) terms() (terms [][]byte) {
 	return terms
 }
 
-// matches reports whether the record with this key in the store is sought.
+// matches reports whether a record is sought. stored is its key in the store: table, namespace, NUL, key.
 func (s Sought) matches(stored []byte) bool {
 	namespace, key, _ := bytes.Cut(stored[1:], []byte{0})
 	byKey := slices.ContainsFunc(s.Keys, func(k string) bool { return k == string(key) })

@@ -25,8 +25,8 @@ type indexed struct {
 	state   State
 	due     int64   // its time in the due index: when its lease or the record expires (expire.go)
 	blocked bool    // the key belongs in the table of blocked keys (blocked.go)
-	listing listing // its place in the list of requests for one purchase (same.go)
-	entries entries // its entries under the subject of the caller's token (subject.go)
+	listing listing // its place among the requests that buy the same thing: one purchase (same.go)
+	entries entries // its entries under the subject, the user that the caller's JWT names (subject.go)
 }
 
 func (x *Record) indexed() indexed {
@@ -94,8 +94,7 @@ func (t *transaction) count(s State, by int64) {
 	}
 }
 
-// setDue adds an entry to the due index. Searches start at dueFrom, so that moves back if the new
-// entry is before it.
+// setDue adds an entry to the due index. Searches start at t.dueFrom, which must not be after it.
 func (t *transaction) setDue(at int64, target []byte) {
 	t.dueKey = appendDueKey(t.dueKey[:0], at, target)
 	if bytes.Compare(t.dueKey, *t.dueFrom) < 0 {
@@ -147,7 +146,8 @@ func (x *Record) becomeUnknown(now int64) {
 	x.ExpiresAt = now + x.Ttl
 }
 
-// becomeCompleted stores the response, whether or not the lease has expired.
+// becomeCompleted stores the response, whether or not the lease has expired. It clears the fields
+// that describe an unfinished claim: fsm.proto explains them.
 func (x *Record) becomeCompleted(meta *Meta, response *Response) {
 	x.State = State_COMPLETED
 	x.Failed, x.Answered, x.Released = false, false, false
@@ -156,8 +156,8 @@ func (x *Record) becomeCompleted(meta *Meta, response *Response) {
 	x.CompletedAt = meta.Time
 	x.ExpiresAt = meta.Time + x.Ttl
 	x.Response = response
-	// A refused request leaves the list of its purchase: the customer may try another card, under
-	// another key. It stays if an earlier attempt may have run, as the 4xx may mean "exists already".
+	// A request that the service refused leaves the list of its purchase: the customer may try another
+	// card, under another key. It stays if an earlier attempt may have run: the 4xx may mean "exists already".
 	if x.Purchase != nil && isRefusal(response.Status, meta.FeatureLevel) && !x.MayHaveRun() {
 		x.Purchase.Id, x.Purchase.Fence = nil, 0
 	}
@@ -165,7 +165,7 @@ func (x *Record) becomeCompleted(meta *Meta, response *Response) {
 
 // isRefusal reports whether a recorded status says that the request had no effect. That is a 4xx,
 // except one that asks for a retry, such as 429: those are recorded only for a service that sends
-// them after its work. Below CallerLevel every 4xx is a refusal.
+// them after its work. Below feature level 6 (level.go) every 4xx is a refusal.
 func isRefusal(status int32, level uint32) bool {
 	return status/100 == 4 && (level < CallerLevel || !slices.Contains([]int32{408, 421, 425, 429}, status))
 }

@@ -6,15 +6,15 @@ import (
 )
 
 // A request is withheld if onced answers it without running it: its key was cancelled, or it is a
-// duplicate, as the same purchase was made under another key (same.go). Its record is completed,
-// and the response is a 409 of onced's own.
+// duplicate of one under another key, such as the same order from a second tab (a "purchase" in
+// same.go). Its record is completed, and the response is a 409 of onced's own.
 
 // cancel keeps the request of a key from running until the ttl ends, unless it may have begun. A
 // missing record does not prove that it has not: the request may have run under another token
 // (subject.go), or its record may have been lost in a restore (lostInRestore).
 //
-// A refused duplicate can be cancelled, too. Otherwise a late retry that allows the second purchase
-// (Same.Allow) would still run it.
+// A refused duplicate (AS_SAME) has not run here either, so cancel treats it like a missing record.
+// If it stayed, a late retry that allows the second purchase (Same.Allow) would still run it.
 func (t *transaction) cancel(s slot, c *Command) (*Outcome, error) {
 	if o, err := t.anyUnderOtherToken(s, c); o != nil || err != nil {
 		return o, err
@@ -52,7 +52,7 @@ const restoreDoubt = 24 * 60 * 60 * 1000
 // A fence is the number of a claim, higher than all before. The service is asked for the outcome,
 // with that fence. Suppose it has not run the request, and refuses it from now on. Then a
 // second CANCEL names the fence, and succeeds. The fence must be a recent one of the restored
-// cluster: only those are certainly above that of the lost attempt.
+// cluster: only those are certainly above that of the lost attempt. The check needs feature level 6.
 func (t *transaction) lostInRestore(c *Command) bool {
 	restoredAt := t.meta.RestoredAt()
 	if t.meta.FeatureLevel < CallerLevel || restoredAt == 0 || t.meta.Time >= restoredAt+max(restoreDoubt, c.Ttl) {

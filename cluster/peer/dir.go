@@ -31,9 +31,10 @@ type identity struct {
 	Version     int    `json:"version"`
 	NodeID      string `json:"node_id"`
 	Incarnation tag    `json:"incarnation"` // random, so peers notice if the directory is replaced
-	// Seed is the SHA-256, in hex, of the backup that the directory began with, or "".
+	// Seed is the SHA-256, in hex, of the backup that the directory began with, or "" (seed.go).
 	Seed string `json:"seed,omitempty"`
-	// roster has the cluster's id and its nodes. It is empty until the node belongs to a cluster.
+	// roster adds Cluster (its id), Nodes, and their log Index. It is empty until the node belongs to a
+	// cluster: then formed is true.
 	roster
 	// Joined is set if a running cluster admitted the node, and not if the node helped to form it.
 	Joined bool `json:"joined"`
@@ -230,7 +231,7 @@ func loadIdentity(path, nodeID string) (identity, error) {
 }
 
 // createIdentity gives an empty directory its identity. It refuses a directory that has data but
-// no identity. With a new incarnation, the node would count as one that has never voted.
+// no identity. With a new Incarnation, peers would take the node for one that has never voted.
 func createIdentity(path, nodeID string) (identity, error) {
 	entries, err := os.ReadDir(path)
 	if err != nil {
@@ -280,7 +281,7 @@ func parseIdentity(data []byte) (id identity, err error) {
 	case !id.formed():
 		return id, nil
 	}
-	if err := id.check(); err != nil {
+	if err := id.check(); err != nil { // checks the roster
 		return identity{}, err
 	}
 	return id, id.checkNamedIn(id.roster)
@@ -321,7 +322,7 @@ func (d *Dir) identity() identity {
 }
 
 // bind stores r, the roster of the node's first cluster. From then on the directory belongs to
-// that cluster permanently. bind refuses a roster that does not name this directory.
+// that cluster permanently. bind refuses a roster that lacks this node id and incarnation.
 func (d *Dir) bind(r roster, joined bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

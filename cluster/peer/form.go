@@ -22,7 +22,7 @@ func (t *Transport) Form(ctx context.Context) error {
 	if t.localState().joining() {
 		return t.awaitAdmission(ctx)
 	}
-	if err := t.formRounds(ctx, false); err != nil {
+	if err := t.formRounds(ctx, false); err != nil { // false: no operator has called Bootstrap
 		return fmt.Errorf("form the cluster: %w", err)
 	}
 	return nil
@@ -91,11 +91,11 @@ func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
 		t.logLimited(slog.LevelWarn, "held", awaitingBootstrap)
 		return nil
 	}
-	if first, err := t.bind(c.roster, false); err != nil || !first {
+	if first, err := t.bind(c.roster, false); err != nil || !first { // false: it forms the cluster, and has not joined
 		return err
 	}
 	content := "it holds no keys, so requests that an earlier cluster answered run again"
-	if self.seed != "" { // the checksum of the backup that was restored
+	if self.seed != "" { // the checksum of the backup that was restored (seed.go)
 		content = "it begins with a backup, so requests that were answered after that run again"
 	}
 	t.log.Info("a new cluster is formed: "+content, "cluster", c.roster.Cluster, "members", names(c.roster.list()))
@@ -117,7 +117,6 @@ func (t *Transport) Bootstrap(ctx context.Context) error {
 	return t.WhyNotFormed()
 }
 
-// meetAll asks every other node of the list who it is.
 func (t *Transport) meetAll(ctx context.Context, self local) []meeting {
 	var meetings []meeting
 	for _, p := range self.list {
@@ -183,12 +182,12 @@ func sameCluster(self local, m meeting, earlier roster) error {
 	return ownRefusal(self, CodeOtherCluster, "%s has formed cluster %s and another node of the list cluster %s: stop all nodes, delete the data directories of those that are new, and start them together", m.peer.ID, m.hello.Cluster, earlier.Cluster)
 }
 
-// ownRefusal returns a Refusal in which this node refuses a peer.
 func ownRefusal(self local, code Code, format string, args ...any) error {
 	return &Refusal{Code: code, Reason: fmt.Sprintf(format, args...), By: self.id}
 }
 
-// compatible returns an error if this node cannot be in one cluster with the peer that it met.
+// compatible returns an error if this node cannot be in one cluster with the peer that it met. A peer
+// without a cluster reports its --peers (List). One with a cluster reports the roster (Nodes, list).
 func compatible(self local, m meeting) error {
 	theirs := m.hello
 	if !theirs.formed() {
@@ -208,7 +207,7 @@ func compatible(self local, m meeting) error {
 		return ownRefusal(self, CodeReplaced, "%s", replaced(self.id, m.peer.Addr).Reason)
 	case difference(self.list, theirs.list()) != "":
 		return ownRefusal(self, CodeListDiffers, "%s has formed a cluster of another list of peers (%s): start this node with the same --peers", m.peer.ID, difference(self.list, theirs.list()))
-	case form(theirs.Seed, theirs.Nodes).Cluster != theirs.Cluster:
+	case form(theirs.Seed, theirs.Nodes).Cluster != theirs.Cluster: // form computes the id from the nodes
 		return ownRefusal(self, CodeOtherCluster, "the nodes that %s reports do not match the id of its cluster %s: check its data directory", m.peer.ID, theirs.Cluster)
 	}
 	return checkSeed(self, m)

@@ -30,10 +30,10 @@ import (
 // from the log, up to raft's latest configuration. That is safe: before a leader changes the
 // configuration, it has applied all earlier changes of the nodes. So they are committed.
 type PendingNodes struct {
-	raft.StreamLayer
-	Log   raft.LogStore
-	Meta  func() *fsm.Meta // of the replicated state, as applied
-	Table NodeTable
+	raft.StreamLayer // makes the connections
+	Log              raft.LogStore
+	Meta             func() *fsm.Meta // of the replicated state, as applied
+	Table            NodeTable
 }
 
 // NodeTable is where connections look nodes up.
@@ -45,8 +45,8 @@ type NodeTable interface {
 	SetNodes(clusterID []byte, nodes []*fsm.Node, index uint64)
 }
 
-// Dial connects to the server that raft has at address. If the table has no node there, or the
-// node was replaced, Dial updates the table from the log, and tries again.
+// Dial connects to the server that raft has at address. If the table has no node there, or the node
+// refuses the connection (it may be a new one), Dial updates the table from the log, and tries again.
 func (p PendingNodes) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	c, err := p.StreamLayer.Dial(address, timeout)
 	if err == nil {
@@ -65,8 +65,8 @@ func (p PendingNodes) Dial(address raft.ServerAddress, timeout time.Duration) (n
 	return p.StreamLayer.Dial(current, timeout)
 }
 
-// update brings the table up to date with the log. address is raft's address of a server. update
-// returns that server's address in the table, or "" if another dial would be no different.
+// update brings the table up to date with the log, and returns the table's address for the server that
+// raft has at address. It returns "" if there is none, or if the log changes no node and the two are equal.
 func (p PendingNodes) update(address raft.ServerAddress) (raft.ServerAddress, error) {
 	meta := p.Meta()
 	servers, until, err := p.configuration(meta)

@@ -12,7 +12,8 @@ import (
 )
 
 // This file corrects raft's elections. Methods of Transport handle the requests that this node sends.
-// Methods of filter handle those that it receives. If these return false, the filter must end.
+// Methods of filter, which sits between the peers and raft, handle those that it receives. Their result
+// is not a vote: false means that the filter has closed, or cannot write the term, and must end.
 
 // maxPool is how many idle connections to a peer raft's own transport keeps.
 const maxPool = 3
@@ -33,11 +34,11 @@ func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *
 
 // RequestPreVote asks whether a vote would be granted, if this node may stand for election.
 //
-// It ignores a granted pre-vote if this node has meanwhile promised its vote to another. Otherwise
+// It ignores a granted pre-vote if this node has meanwhile granted its own to another. Otherwise
 // both would stand in the same term, and the next election would come 400 to 800 ms later:
 //
 //	400 ms  raft's own timeout happens to end on n3, which asks n2 for a pre-vote
-//	401 ms  n2 finds the leader silent too, gets the promise of n3, and stands (Stand)
+//	401 ms  n2 finds the leader silent too, gets the pre-vote of n3, and stands (Stand)
 //	402 ms  n3 gets the pre-vote of n2
 func (t *Transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	if !t.node.Candidate.MayStand() {
@@ -66,7 +67,6 @@ func retryBroken(send func() error) error {
 	return err
 }
 
-// isBroken reports whether err says that the connection was closed.
 func isBroken(err error) bool {
 	broken := []error{io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.EPIPE, syscall.ECONNRESET}
 	return slices.ContainsFunc(broken, func(target error) bool { return errors.Is(err, target) })
@@ -97,7 +97,6 @@ func (f *filter) voterAlias(candidate []byte) []byte {
 	return candidate
 }
 
-// isVoter reports whether a server is a voter in raft's latest configuration.
 func isVoter(r *raft.Raft, id raft.ServerID) bool {
 	return slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id && s.Suffrage == raft.Voter })
 }
@@ -177,8 +176,8 @@ func (f *filter) heartbeatFromNobody(term uint64) bool {
 // vote lets raft answer a peer's request for this node's vote, but sends the answer only when the
 // vote is on disk.
 //
-// It first waits until raft has handled all earlier messages. One of them may begin a new term, and
-// have entries. Terms would take that term for part of the vote, and delay its write (terms.go).
+// While setAsked is on, Terms delays the write of a new term, to write it with the vote (terms.go). So
+// raft must first handle all earlier messages: one may bring a new term with entries, and that cannot wait.
 func (f *filter) vote(rpc raft.RPC) bool {
 	if !f.heartbeatFromNobody(0) {
 		return false

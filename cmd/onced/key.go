@@ -22,7 +22,7 @@ import (
 
 // keyCmd has a command for each call of the Key API. The library kong makes flags of the fields of
 // a command's struct, and calls its Run. Most commands send that struct as the JSON body of the call,
-// and print the answer. docs/concepts.md explains claim, lease, fence and settle.
+// and print the answer. docs/concepts.md explains claim, lease, fence and settle; fsm/same.go purchases.
 type keyCmd struct {
 	Claim       keyClaimCmd       `cmd:"" help:"Claim a key: the right to run its request. If the key has its answer, this prints the record, with exit status 3: the request has run, or was cancelled or refused."`
 	Renew       keyRenewCmd       `cmd:"" help:"Extend the lease of a claim."`
@@ -40,9 +40,9 @@ type keyCmd struct {
 }
 
 type oneKey struct {
-	target
-	Key   string `arg:"" optional:"" help:"The idempotency key."`
-	Named string `name:"key" placeholder:"KEY" help:"The key, if it begins with a hyphen: --key=-x7."`
+	target        // the nodes to ask: it adds Addr, and the methods call, show and showAnswer (client.go)
+	Key    string `arg:"" optional:"" help:"The idempotency key."`
+	Named  string `name:"key" placeholder:"KEY" help:"The key, if it begins with a hyphen: --key=-x7."`
 }
 
 // Validate checks that the key is given once.
@@ -68,7 +68,6 @@ func (n *inNamespace) query() url.Values {
 	return query
 }
 
-// namespaceHint says where to look for a key that was not found.
 const namespaceHint = "if it is in another namespace, as keys behind a gateway are, name that with --namespace; `onced key find` looks in all"
 
 // hint adds namespaceHint to err if there is no such key in the caller's own namespace.
@@ -137,7 +136,7 @@ type keyCompleteCmd struct {
 }
 
 func (c *keyCompleteCmd) Run(s *session) error {
-	response, err := c.toJSON(s)
+	response, err := c.toJSON(s) // of the flags in response
 	if err != nil {
 		return err
 	}
@@ -163,7 +162,7 @@ type decision struct {
 	Retry bool `help:"Let the next claim run the request, instead of recording a response."`
 }
 
-// toBody returns the body of the call that settles a key.
+// toBody returns the body of the call that settles a key: either a retry, or a response.
 func (d *decision) toBody(s *session) (object, error) {
 	switch response, err := d.toJSON(s); {
 	case d.Retry && (d.Status != 0 || len(d.Header) > 0 || d.Body != ""):
@@ -185,7 +184,7 @@ type keyResolveCmd struct {
 }
 
 func (c *keyResolveCmd) Run(s *session) error {
-	body, err := c.toBody(s)
+	body, err := c.toBody(s) // of the flags in decision
 	if err != nil {
 		return err
 	}
@@ -226,7 +225,7 @@ func (c *keyFindCmd) Run(s *session) error {
 		RestoredAt time.Time `json:"restored_at"`
 	}
 	switch {
-	case err != nil || json.Unmarshal(answer, &page) != nil || page.Keys == nil || len(page.Keys) > 0: // no hint
+	case err != nil || json.Unmarshal(answer, &page) != nil || page.Keys == nil || len(page.Keys) > 0: // anything but an empty list
 	case page.RestoredAt.IsZero():
 		fmt.Fprintln(s.stderr, "No namespace has this key: it has expired, or was never used.")
 	default:

@@ -13,8 +13,8 @@ import (
 // This file keeps the old names of renamed settings working: gateway-settle for settle and the like,
 // and key-member for key-field.
 
-// nameFlags removes the prefix gateway- from flags, and keeps the old names as aliases. The settings
-// that a route has too are declared with that prefix (Tag.Prefix).
+// nameFlags renames flags such as --gateway-settle to --settle, and keeps the old names as aliases.
+// That concerns the defaults for routes (gateway.Config.Default), to which kong adds the Tag.Prefix gateway-.
 //   - In onced gateway, all of them lose it except --gateway-lease. ONCED_LEASE is a setting of
 //     nodes, which may share the gateway's environment.
 //   - In onced serve, only --gateway-ttl loses it, as it applies to keys of the API too.

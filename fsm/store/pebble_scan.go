@@ -13,8 +13,8 @@ import (
 // Scan implements Store: it yields the pairs in [from, to) in the order of their keys.
 //
 // Most keys are in generations, groups of keys that were written at about the same time. Each
-// generation has its own range in Pebble. So Scan has one iterator for each, and always yields the
-// smallest of their next keys. Keys below firstInGeneration are in no generation.
+// generation has its own range in Pebble (generation.go). So Scan has one iterator for each, and
+// always yields the smallest of their next keys. Keys below firstInGeneration are in no generation.
 func (p *Pebble) Scan(from, to []byte) iter.Seq2[Pair, error] {
 	first := []byte{firstInGeneration}
 	if to != nil && bytes.Compare(to, first) <= 0 {
@@ -72,7 +72,7 @@ func (p *Pebble) spansWith(hashes []uint64, g *generation, file *indexFile) []sp
 			return spans
 		}
 	}
-	if g.file.CompareAndSwap(file, nil) {
+	if g.file.CompareAndSwap(file, nil) { // the file cannot be read: drop it, and have a new one written
 		p.warnOfIndexFile(g, err)
 		p.indexing.wakeUp()
 	}
@@ -88,23 +88,23 @@ func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		snapshot := p.db.NewSnapshot()
 		defer snapshot.Close()
-		marks, err := rowsMarks(snapshot)
+		marks, err := rowsMarks(snapshot) // one for each row file
 		if err != nil {
 			return err
 		}
 		for _, err := range scanRange(snapshot, []byte{tableIndex}, []byte{tableIndex + 1}) {
-			if err != nil { // these keys are not yielded, but a start must be able to read them
+			if err != nil { // these keys describe index files. They are not yielded, but a start must read them
 				return err
 			}
 		}
 		parts := []iter.Seq2[Pair, error]{scanRange(snapshot, nil, []byte{firstInGeneration})}
 		for _, m := range marks {
-			parts = append(parts, p.rows(snapshot, m, false))
+			parts = append(parts, p.rows(snapshot, m, false)) // not sorted by key, which is faster
 		}
 		parts = append(parts, scanRange(snapshot, []byte{tableGeneration}, nil))
 		return yieldAll(func(pair Pair) bool {
 			if len(pair.Key) > 0 && pair.Key[0] == tableGeneration {
-				pair.Key = pair.Key[min(len(pair.Key), prefixSize):]
+				pair.Key = pair.Key[min(len(pair.Key), prefixSize):] // without the table and the generation's number
 			}
 			return yield(pair)
 		}, parts...)
@@ -137,7 +137,7 @@ func yieldAll(yield func(Pair) bool, parts ...iter.Seq2[Pair, error]) error {
 	return nil
 }
 
-// scanRange yields Pebble's keys in [from, to).
+// scanRange yields Pebble's keys in [from, to). If to is nil, there is no upper bound.
 func scanRange(r pebble.Reader, from, to []byte) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		if to != nil && bytes.Compare(from, to) >= 0 {
@@ -191,7 +191,8 @@ func (c *cursor) nextSpan() bool {
 // spans[i], as far as they are within limits.
 func scanGenerations(r pebble.Reader, all []*generation, spans [][]span, limits span) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
-		// One cursor for each generation that has more keys, sorted by its next key.
+		// waiting has a cursor for each generation that has more keys, sorted by its next key. enqueue
+		// inserts c. If c is not at a key, it first moves it to its next span, or drops it if there is none.
 		var waiting []*cursor
 		enqueue := func(c *cursor, atKey bool) error {
 			if atKey || c.nextSpan() {

@@ -1,4 +1,5 @@
-// This file has the calls of a gateway, and how they are repeated at another node.
+// This file has the calls of a gateway, and how they are repeated at another node. fsm/fsm.proto
+// explains the fields of a command, and fsm/level.go the feature levels.
 
 package remote
 
@@ -70,11 +71,11 @@ func (c *Cluster) claim(ctx context.Context, m *fsm.Command, wait time.Duration)
 		return nil, err
 	}
 	if len(m.Same.GetPurchase()) == 0 && c.Meta().FeatureLevel < fsm.PurchaseLevel {
-		m.Same = nil // there is no purchase to compare, and an older node would refuse the claim
+		m.Same = nil // it names nothing to find duplicates by, and an older node would refuse the claim
 	}
 	m.AttemptId = rand.Text()
 	if m.Origin != nil {
-		m.Origin.Node = c.host
+		m.Origin.Node = c.host // operators see it if the outcome is unknown
 	}
 	m.NotAfter = c.Now() + (c.cfg.Timeout + wait).Milliseconds()
 	o, err := c.run(ctx, s, m, wait)
@@ -101,7 +102,7 @@ func (c *Cluster) claim(ctx context.Context, m *fsm.Command, wait time.Duration)
 // inUse is the fence of a grant that did arrive, from another node, or 0. That one is not released.
 func (c *Cluster) releaseLost(m *fsm.Command, inUse uint64) {
 	places, attempt, notAfter := m.Places(), m.AttemptId, m.NotAfter
-	// release tries once in each namespace that m may claim in. It reports whether no grant can follow.
+	// release tries each place once: the key, in each namespace that may have it. True: no grant can follow.
 	release := func(ctx context.Context) bool {
 		select {
 		case c.releasing <- struct{}{}:
@@ -131,7 +132,7 @@ func (c *Cluster) releaseLost(m *fsm.Command, inUse uint64) {
 			case <-ctx.Done():
 			}
 		}
-		if c.Context.Err() != nil {
+		if c.Context.Err() != nil { // Close was called
 			ctx, cancel := context.WithTimeout(context.Background(), lastTryTimeout)
 			defer cancel()
 			release(ctx)
@@ -157,10 +158,10 @@ func (c *Cluster) Propose(ctx context.Context, m *fsm.Command) (*fsm.Outcome, er
 	return o, nil
 }
 
-// run sends m to one node after another, until one returns the outcome.
+// run sends m as an HTTP request (a question) until a node returns the outcome: see ask.
 func (c *Cluster) run(ctx context.Context, s *search, m *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
 	if c.Meta().FeatureLevel < fsm.CallerLevel { // an older node would refuse the command
-		defer m.OmitCallerFields()()
+		defer m.OmitCallerFields()() // omits them now, and puts them back on return
 	}
 	body, err := m.MarshalVT()
 	if err != nil {
@@ -303,7 +304,7 @@ func (c *Cluster) awaitNode(ctx context.Context, s *search) (*node, error) {
 	}
 }
 
-// noAnswer says that no node has answered in time.
+// noAnswer says that no node has answered in time. It matches cluster.ErrUnavailable.
 type noAnswer struct{ why string }
 
 func (e *noAnswer) Error() string {

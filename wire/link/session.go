@@ -15,7 +15,8 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// session is the node's end of a link.
+// session is the node's end of a link: one connection that carries many commands of a gateway (link.go).
+// read gives each command to a worker, which runs the HTTP handler. A long answer goes back in pieces.
 type session struct {
 	server   *Server
 	conn     net.Conn
@@ -34,7 +35,6 @@ type session struct {
 	usedAt   time.Time                     // of the last answer or ping
 }
 
-// job is a command for a worker.
 type job struct {
 	Request
 	id  uint64
@@ -73,7 +73,7 @@ func (s *Server) serve(conn net.Conn, from io.Reader, template *http.Request) {
 // before it got kindClosing. The gateway closes the link sooner, unless it hangs.
 const closeAfter = time.Second
 
-// awaitEnd returns when open has ended, or the link has been unused for too long.
+// awaitEnd returns when open ends or the link is idle for too long. It tells the gateway if the node stops.
 func (l *session) awaitEnd(open context.Context) {
 	stopping, idle := l.server.stopping.Done(), wire.IdleTimeout
 	for {
@@ -82,7 +82,7 @@ func (l *session) awaitEnd(open context.Context) {
 			return
 		case <-stopping:
 			_ = l.w.Send(kindClosing, 0, nil) // it fails if the link has ended
-			stopping, idle = nil, closeAfter
+			stopping, idle = nil, closeAfter  // a nil channel never fires again
 		case <-time.After(idle):
 			l.mu.Lock()
 			unused := len(l.inFlight) == 0 && time.Since(l.usedAt) >= idle
@@ -147,7 +147,7 @@ func (l *session) start(f frames.Frame) error {
 	j := job{Request{Failover: failover, Prefer: prefer, Body: body}, f.ID, ctx}
 	select {
 	case l.jobs <- j:
-	default:
+	default: // no worker is idle
 		if l.started < maxInFlight {
 			l.started++
 			l.workers.Go(l.work)
@@ -193,7 +193,7 @@ func (l *session) answer(w *answerWriter, r *http.Request) {
 	defer func() {
 		switch {
 		case recover() == nil:
-			w.WriteHeader(http.StatusOK)
+			w.WriteHeader(http.StatusOK) // unless the handler has set a status
 		case w.begun:
 			l.conn.Close()
 			return

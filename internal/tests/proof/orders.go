@@ -12,6 +12,10 @@ import (
 	"github.com/onced/onced/internal/tests/process"
 )
 
+// This file has the clients of the shop, and the checks at the end. For each order, the card processor
+// must have one charge, and the shop one booking: its own row about that charge. Order n has the
+// amount n, by which both lists name it.
+
 // order plays the client of order n. It sends the order to the gateways in turn until it has got two
 // answers. Every fifth client sends it only once, and never retries.
 func (p *Proof) order(n int) {
@@ -20,9 +24,10 @@ func (p *Proof) order(n int) {
 		return
 	}
 	for range 2 {
-		p.killBefore("answered", p.sendUntilAnswered(n))
+		p.killBefore("answered", p.sendUntilAnswered(n)) // kills a process, if one is due at this step
 	}
-	// Some also repeat the purchase under a new key, and cancel another key before they use it.
+	// Some also send the same order under a new key, and cancel another key before they use it.
+	// Both requests must be refused.
 	if n%5 == 1 {
 		cancelled := fmt.Sprint("cancelled-", n)
 		p.wantsAnswer(n, "/charges", fmt.Sprint("again-", n), orderBody(n), "same-request")
@@ -37,7 +42,7 @@ func orderBody(n int) string {
 
 // sendUntilAnswered returns the gateway that gave the final answer.
 func (p *Proof) sendUntilAnswered(n int) (gateway int) {
-	gateway = int(p.sent.Load())
+	gateway = int(p.sent.Load()) // any number that varies, so that orders begin at different gateways
 	err := p.retry(func() error {
 		gateway = (gateway + 1) % len(p.gateways)
 		return p.send(gateway, n)
@@ -86,7 +91,7 @@ func (p *Proof) send(gateway, n int) error {
 		return err
 	}
 	answer := fmt.Sprintf("%d %s", res.StatusCode, body)
-	if res.Header.Get("Idempotency-TTL") == "" {
+	if res.Header.Get("Idempotency-TTL") == "" { // only recorded answers have it
 		return fmt.Errorf("answered %s", answer)
 	}
 	p.mu.Lock()
@@ -188,7 +193,7 @@ func (p *Proof) wantsAllSettled() {
 	}
 }
 
-// recordedKeys returns the keys in the customer's namespace.
+// recordedKeys returns the keys in the customer's namespace. It learns that from the record of order 1.
 func (p *Proof) recordedKeys() map[string]bool {
 	type page struct {
 		Keys []struct{ Namespace, Key string }

@@ -3,6 +3,10 @@
 // wrong (rules.go).
 //
 // It uses nothing but the history, and knows nothing of the implementation.
+//
+// A history has calls, the requests of clients with their answers, and effects, the work that was
+// done under a claim. A call may name a purchase: what it buys. onced refuses it if another key has
+// made the same purchase.
 package check
 
 import (
@@ -21,7 +25,8 @@ type Options struct {
 	// Margin is how far the clocks of a majority may differ, and so how much earlier than promised
 	// a record or a lease may expire. Default 200 ms.
 	Margin history.Nano
-	// KeyTimeout bounds the search on one key. Default 20 s.
+	// KeyTimeout bounds the search on one key, for an order of its calls that the model allows.
+	// Default 20 s.
 	KeyTimeout time.Duration
 	// KeySteps also bounds that search, by the steps and comparisons of the model. The
 	// verdict then depends on the history alone, not on the speed of the machine.
@@ -98,7 +103,7 @@ type Counts struct {
 
 // judgement collects a Verdict.
 type judgement struct {
-	Options
+	Options   // Margin, KeyTimeout, KeySteps and MinCalls
 	h         *history.History
 	keys      []*keyHistory
 	byID      map[uint64]*history.Call
@@ -118,7 +123,7 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	for _, c := range h.Calls {
 		j.byID[c.ID] = c
 	}
-	j.checkOneRun()
+	j.checkOneRun() // each check adds its findings to j
 	for _, k := range j.keys {
 		j.checkBlockOnce(k)
 	}
@@ -221,7 +226,7 @@ func (j *judgement) addFinding(rule string, key history.Key, what string, calls 
 	j.findings = append(j.findings, Finding{rule, key, what, calls, effects})
 }
 
-// doubts returns the reasons why a history without a finding is still not valid.
+// doubts returns the reasons why a history without a finding is only inconclusive.
 func (j *judgement) doubts(ctx context.Context, v *Verdict) (why []string) {
 	doubt := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
 	switch {
@@ -243,7 +248,7 @@ func (j *judgement) doubts(ctx context.Context, v *Verdict) (why []string) {
 	}
 	for _, kind := range j.h.Run.Faults {
 		hadEffect := slices.ContainsFunc(j.h.Faults, func(f *history.Fault) bool {
-			return f.Evidence != "" && slices.Contains(strings.Split(f.Kind, "+"), kind)
+			return f.Evidence != "" && slices.Contains(strings.Split(f.Kind, "+"), kind) // "a+b": two faults at once
 		})
 		if !hadEffect {
 			doubt("nothing shows that the fault %s had an effect", kind)

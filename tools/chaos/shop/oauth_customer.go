@@ -16,10 +16,13 @@ import (
 // number their orders alike, so they use the same keys. request.go lists the answers that they can
 // get, such as sold and declined.
 //
-// In the settled shop, the service says what became of a lost answer, keys can be cancelled, and the
-// cluster is sometimes restored from an older backup.
+// The shop has two variants. In the settled one (oauth.settled), the service says what became of a lost
+// answer, keys can be cancelled, and the cluster is sometimes restored from an older backup.
+//
+// An order goes to one of two paths. After a lost answer, /charges blocks its key, while /retried lets
+// the next try run. The forger is a stranger who pretends to be the customer (forge).
 type customer struct {
-	*oauth
+	*oauth       // the shop: settled, books, and from its site restores, maintenance, tally and post
 	name         string
 	token        string
 	expires      time.Time // of the token
@@ -29,18 +32,19 @@ type customer struct {
 
 // order is a purchase, and what its customer was told.
 type order struct {
-	purchase
+	purchase  // the body of its requests: Customer, Order (its number) and Amount
 	path, key string
 	began     time.Time
 	token     string // of its first try
 
 	finalAnswer   string // the answer with which the customer stopped; empty if there was none
 	receipts      []string
-	cancelled     []string // keys
+	cancelled     []string // its earlier keys, which were cancelled
 	forgerAnswers []string // what the forger got
 	events        []string // a line for each request, for the report
 }
 
+// buy places the customer's next order.
 func (c *customer) buy(ctx context.Context) {
 	if n := c.restores.Load(); n != c.seenRestores {
 		c.seenRestores = n
@@ -55,7 +59,7 @@ func (c *customer) buy(ctx context.Context) {
 	if withPercent(3) { // the forger guesses the next order
 		c.forge(ctx, o)
 	}
-	if c.settled && withPercent(3) { // the request is still in a queue
+	if c.settled && withPercent(3) { // cancel before the first try, as if that were still in a queue
 		c.cancel(ctx, o)
 	}
 	c.pay(ctx, o)
@@ -72,7 +76,7 @@ func (c *customer) pay(ctx context.Context, o *order) {
 	allow := "" // the id of an earlier purchase that this one may repeat
 	for refusals := 0; ctx.Err() == nil; {
 		switch a := c.send(ctx, o, o.path, allow); {
-		case a.got == sold, a.got == declined, a.got == failed && o.path == "/charges":
+		case a.got == sold, a.got == declined, a.got == failed && o.path == "/charges": // at /retried, a 500 is not final
 			o.finalAnswer = a.got
 			return
 		case !c.settled && (a.got == credentialChanged || a.got == blocked):
@@ -99,8 +103,9 @@ func (c *customer) cancel(ctx context.Context, o *order) (got string) {
 		return got
 	}
 	o.cancelled = append(o.cancelled, o.key)
-	// A queued request comes late. A restore forgets cancellations, so skip this if one has begun.
-	// The read lock keeps the next restore from beginning meanwhile.
+	// Send the request under the cancelled key, as if it had waited in a queue: it must not run. A
+	// restore forgets cancellations, so skip this if one has begun. The read lock keeps the next
+	// restore from beginning meanwhile.
 	if withPercent(50) && c.maintenance.TryRLock() {
 		if c.restores.Load() == restores {
 			c.send(ctx, o, o.path, "")
@@ -138,7 +143,7 @@ func (c *customer) send(ctx context.Context, o *order, path, allow string) answe
 		o.token = c.token
 	}
 	if path == o.path && o.token != c.token && len(c.books.factsOf(o.purchase).charges) > 0 {
-		c.tally(renewed)
+		c.tally(renewed) // the case that this shop exists to test: a retry of a charged order, with a new token
 	}
 	a := c.try(ctx, o, path, o.key, c.token, allow)
 	c.tally(a.got)

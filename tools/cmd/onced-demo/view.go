@@ -76,6 +76,7 @@ func (d *demo) view() view {
 	return v
 }
 
+// String returns the line that is shown for an event (demo.go).
 func (e *event) String() string {
 	if e.crash != nil {
 		headline, _ := e.crash.headline()
@@ -87,7 +88,7 @@ func (e *event) String() string {
 	return e.text + ". " + e.effect()
 }
 
-// effect says what customers noticed of a new leader.
+// effect says what customers noticed of the election e, such as "3 orders waited, none failed".
 func (e *event) effect() string {
 	waited, failed := "No order", "none failed"
 	switch {
@@ -111,12 +112,12 @@ const noMajorityHeadline = "Two nodes are gone. New orders wait."
 // restartNodes is the detail that points to the restart button. The terminal names its key instead.
 const restartNodes = "Restart the nodes."
 
-// headlineLocked describes the last failover or crash in two sentences.
+// headlineLocked describes the last failover or crash in two sentences. leader is nil if there is none.
 func (d *demo) headlineLocked(leader *node) (headline, detail string) {
 	loss := d.lastLossLocked() // when a node was last killed or paused; nil if none was
 	var election *event        // of the leader after that loss
 	for _, e := range d.events {
-		if e.after == loss {
+		if e.after == loss { // only an election sets after: to the loss that came before it
 			election = e
 		}
 	}
