@@ -162,7 +162,7 @@ func (r *Response) mistake() string {
 		return "there is no response"
 	case r.Status < 100 || r.Status > 999:
 		return "the status is not of three digits"
-	case len(r.Digest) != digestSize && !(r.BodyDropped && len(r.Digest) == 0):
+	case len(r.Digest) == 0 && !r.BodyDropped, len(r.Digest) != 0 && len(r.Digest) != digestSize:
 		return "the digest is not 32 bytes"
 	case r.Size < 0:
 		return "the size is negative"

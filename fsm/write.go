@@ -60,10 +60,11 @@ func (t *transaction) complete(s slot, c *Command) (*Outcome, error) {
 // With c.Unanswered, a node releases a grant that it could not deliver. The claim stays if the client
 // got the grant in another way, which Record.Answered or Record.Failed shows.
 func (t *transaction) release(s slot, c *Command) (*Outcome, error) {
-	if s.rec.State == State_COMPLETED || c.Unanswered && (s.rec.Answered || s.rec.Failed) {
-		return stale(), nil
-	}
 	switch {
+	case s.rec.State == State_COMPLETED:
+		return stale(), nil
+	case c.Unanswered && (s.rec.Answered || s.rec.Failed):
+		return stale(), nil
 	case t.meta.FeatureLevel >= CallerLevel && s.rec.needsMark(c, t.meta.Time):
 		s.rec.becomeReleased(t.meta.Time)
 		return done(), t.save(s)

@@ -25,7 +25,7 @@ func (g *Gateway) bufferBody(x *exchange, limit int64) error {
 		return rules.ProblemOfBody(x.w, over)
 	}
 	defer g.limitBodyTime(x)()
-	b, err := io.ReadAll(&countedReader{io.LimitReader(x.r.Body, limit+1), g, x, true})
+	b, err := io.ReadAll(&countedReader{Reader: io.LimitReader(x.r.Body, limit+1), g: g, x: x, failWhenFull: true})
 	switch {
 	case errors.Is(err, buffersFull):
 		return err
@@ -74,7 +74,7 @@ var buffersFull = rules.Overloaded.With("this node's memory for requests and ans
 // long, it returns one byte more than limit. MaxBuffered does not apply, since the work is done:
 // new requests are refused instead.
 func (g *Gateway) readAnswer(x *exchange, body io.Reader, limit int64) ([]byte, error) {
-	return io.ReadAll(&countedReader{io.LimitReader(body, limit+1), g, x, false})
+	return io.ReadAll(&countedReader{Reader: io.LimitReader(body, limit+1), g: g, x: x})
 }
 
 // countBuffered counts size bytes until releaseBuffers. It returns false if MaxBuffered is reached.
@@ -83,17 +83,17 @@ func (g *Gateway) countBuffered(x *exchange, size int64) bool {
 	return g.buffered.Add(size) < g.cfg.MaxBuffered
 }
 
-// countedReader counts what it reads as buffered. If it is limited, it fails at MaxBuffered.
+// countedReader counts what it reads as buffered. With failWhenFull, it fails at MaxBuffered.
 type countedReader struct {
 	io.Reader
-	g       *Gateway
-	x       *exchange
-	limited bool
+	g            *Gateway
+	x            *exchange
+	failWhenFull bool
 }
 
 func (r *countedReader) Read(b []byte) (int, error) {
 	n, err := r.Reader.Read(b)
-	if !r.g.countBuffered(r.x, int64(n)) && r.limited {
+	if hasRoom := r.g.countBuffered(r.x, int64(n)); !hasRoom && r.failWhenFull {
 		return n, buffersFull
 	}
 	return n, err

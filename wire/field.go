@@ -120,20 +120,21 @@ var bracketsToDots = strings.NewReplacer("[", ".", "]", "")
 func FindFormField(form []byte, path string) jsontext.Value {
 	type pair struct{ name, value string }
 	var found []pair
-	steps, single := strings.Split(path, "."), false // single: the only match has exactly this name
+	steps := strings.Split(path, ".")
+	matches := func(step, given string) bool { return step == given || step == "*" }
 	for name, value := range Parameters(string(form)) {
 		name = bracketsToDots.Replace(name)
 		given := strings.SplitN(name, ".", len(steps)+1)
-		if len(given) < len(steps) || !slices.EqualFunc(steps, given[:len(steps)], func(step, s string) bool { return step == s || step == "*" }) {
+		if len(given) < len(steps) || !slices.EqualFunc(steps, given[:len(steps)], matches) {
 			continue
 		}
 		blankForStar := value == "" && name != path && len(given) == len(steps)
 		if blankForStar || !utf8.ValidString(name+value) {
 			return nil
 		}
-		found, single = append(found, pair{name, value}), found == nil && name == path
+		found = append(found, pair{name, value})
 	}
-	if single {
+	if len(found) == 1 && found[0].name == path {
 		return AppendString(nil, found[0].value)
 	}
 	slices.SortStableFunc(found, func(a, b pair) int { return strings.Compare(a.name, b.name) })

@@ -64,7 +64,8 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 	case fsm.Code_REPLAY: // only a CANCEL gets here: the request has completed. For a claim, this is a success
 		return rules.CompletedWith(int(o.Record.GetResponse().GetStatus()))
 	case fsm.Code_CREDENTIAL_CHANGED:
-		if state := o.Record.GetState(); state == fsm.State_CLAIMED || state == fsm.State_UNKNOWN && !o.Record.Released { // nobody settles a released key
+		mayBeSettled := o.Record.GetState() == fsm.State_UNKNOWN && !o.Record.Released // nobody settles a released key (fsm/mark.go)
+		if o.Record.GetState() == fsm.State_CLAIMED || mayBeSettled {
 			return rules.CredentialChanged.WithRetry("the request may have run under an earlier token, and its outcome is not known yet: do not use a new key, but send the same request again later")
 		}
 		return rules.CredentialChanged

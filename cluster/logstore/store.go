@@ -168,10 +168,10 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 		*log = found
 	case !errors.Is(err, raft.ErrLogNotFound):
 		return s.fail(fmt.Errorf("read log entry %d: %w", index, err))
-	case !s.entryBeforeLog(index, log):
-		return err
+	case s.entryBeforeLog(index, log):
+		return nil
 	}
-	return nil
+	return err
 }
 
 func (s *Store) read(index uint64, log *raft.Log) error {
@@ -191,7 +191,8 @@ func (s *Store) entryBeforeLog(index uint64, log *raft.Log) bool {
 	}
 	included, term := s.lastIncluded()
 	first, err := s.FirstIndex()
-	if err != nil || index == 0 || index != included || first > 0 && first != index+1 {
+	rightBefore := first == 0 || first == index+1 // first is 0 if the log is empty
+	if err != nil || index == 0 || index != included || !rightBefore {
 		return false
 	}
 	*log = raft.Log{Index: index, Term: term, Type: raft.LogNoop}

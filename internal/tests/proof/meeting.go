@@ -46,11 +46,12 @@ func (p *Proof) meet(first finisher) {
 	close(m.cut)
 	question := receive(p, ctx, m.calls, "the question's call of the processor")
 	p.meeting.Store(nil)
-	if first != theAttempt {
+	switch first {
+	case theQuestion:
 		close(question)
-	}
-	if first == theQuestion {
 		receive(p, ctx, p.outcome(m.operation), "the answer to the question")
+	case both:
+		close(question)
 	}
 	close(attempt)
 	answer := receive(p, ctx, m.answer, "the answer to the attempt")

@@ -65,12 +65,13 @@ func (j *judgement) checkOneRun() {
 		j.examined[ruleOneRun]++
 		c := j.byID[e.Call]
 		granted := grant{e.Of(), e.Fence}
+		asked := c != nil && c.Of() == e.Of() && (c.Kind == history.Claim || c.Kind == history.Gateway)
 		switch {
 		case byGrant[granted] != nil:
 			j.addFinding(ruleOneRun, e.Of(), fmt.Sprintf("the claim with fence %d ran twice", e.Fence), j.callsOf(byGrant[granted], e), []*history.Effect{byGrant[granted], e})
 		case e.Where == upstream && byCall[e.Call] != nil:
 			j.addFinding(ruleOneRun, e.Of(), "one request reached the upstream twice", j.callsOf(e), []*history.Effect{byCall[e.Call], e})
-		case c == nil || c.Of() != e.Of() || c.Kind != history.Claim && c.Kind != history.Gateway:
+		case !asked:
 			j.addFinding(ruleOneRun, e.Of(), "work was done that no call asked for", j.callsOf(e), []*history.Effect{e})
 		case c.Kind == history.Claim && (c.Answer == nil || c.Answer.Fence != e.Fence):
 			j.addFinding(ruleOneRun, e.Of(), "work was done without a claim granted", j.callsOf(e), []*history.Effect{e})
@@ -154,8 +155,9 @@ func (j *judgement) bothAllowed(first, second *history.Effect) bool {
 	}
 	sum := sha256.Sum256([]byte(cmp.Or(second.Namespace, "default") + "\x00" + second.Key))
 	operation := hex.EncodeToString(sum[:16]) // the id by which a refusal names a key
-	return second.Attempt > 1 && j.byID[first.Call].Allow != "" &&
-		slices.ContainsFunc(j.h.Calls, func(c *history.Call) bool { return c.Allow == operation })
+	grantedAgain := second.Attempt > 1
+	allowsBesideSecond := func(c *history.Call) bool { return c.Allow == operation }
+	return grantedAgain && j.byID[first.Call].Allow != "" && slices.ContainsFunc(j.h.Calls, allowsBesideSecond)
 }
 
 func (j *judgement) callsOf(effects ...*history.Effect) (calls []*history.Call) {
@@ -188,7 +190,8 @@ func (j *judgement) checkBlockOnce(k *keyHistory) {
 		if c := j.byID[first.Call]; c != nil {
 			ttl, granted = c.TTL, min(granted, c.Begin)
 		}
-		if second.Begin+j.Margin >= endOf(granted, ttl) || mayRunAgain(k, granted, second.Begin) {
+		mayHaveExpired := second.Begin+j.Margin >= endOf(granted, ttl)
+		if mayHaveExpired || mayRunAgain(k, granted, second.Begin) {
 			continue
 		}
 		j.addFinding(ruleBlockOnce, k.key, "it ran twice, and nothing let it run again", j.callsOf(first, second), []*history.Effect{first, second})
@@ -300,8 +303,14 @@ func (j *judgement) checkSameBytes(k *keyHistory) {
 	}
 	for i, later := range all {
 		for _, earlier := range all[:i] {
+			if earlier.digest == later.digest {
+				continue
+			}
+			if mayReplace(earlier, later) { // the later call saw the newer response
+				continue
+			}
 			overlap := earlier.call.End >= later.call.Begin
-			if earlier.digest == later.digest || mayReplace(earlier, later) || mayReplace(later, earlier) && (overlap || outdated(later)) {
+			if mayReplace(later, earlier) && (overlap || outdated(later)) { // it saw the older one, and may do so
 				continue
 			}
 			j.addFinding(ruleSameBytes, k.key, "two answers differ within the retention", []*history.Call{earlier.call, later.call}, nil)
@@ -328,11 +337,17 @@ func (j *judgement) checkNotEarly(k *keyHistory) {
 
 // foundKeyFree reports whether the answer to c shows that no record or lease held the key.
 func foundKeyFree(c *history.Call) bool {
-	if c.Answer == nil || c.Answer.Problem != "" {
+	switch {
+	case c.Answer == nil:
+		return false
+	case c.Answer.Problem != "":
 		return c.Is("key-unknown")
+	case c.Answer.Replayed:
+		return false
+	case c.Kind == history.Create:
+		return !c.Answer.Repeated
 	}
-	created := c.Kind == history.Create && !c.Answer.Repeated
-	return (created || isNewGrant(c)) && !c.Answer.Replayed
+	return isNewGrant(c)
 }
 
 // isNewGrant reports whether c was granted a claim that its attempt did not have yet.
@@ -343,7 +358,11 @@ func isNewGrant(c *history.Call) bool {
 // endedEarly reports whether the record or lease that before shows had ended too early, by the time
 // that c found the key free. It records that as a finding.
 func (j *judgement) endedEarly(k *keyHistory, before, c *history.Call) bool {
-	if before.Answer == nil || before.Answer.Problem != "" && before.Answer.Problem != "duplicate-resource" {
+	if before.Answer == nil {
+		return false
+	}
+	// Of all problems, only duplicate-resource is a response that is recorded.
+	if before.Answer.Problem != "" && before.Answer.Problem != "duplicate-resource" {
 		return false
 	}
 	a, ttl := before.Answer, shortestTTL(k)

@@ -53,7 +53,7 @@ func (f *injection) followers(leader *Node) []*Node {
 // leaderHangsUp closes every connection that a peer makes to the leader, as a broken sidecar does.
 // The leader's own connections work, so its followers still hear it.
 func leaderHangsUp(ctx context.Context, f *injection, leader *Node) error {
-	return f.hangUp(ctx, leader, true)
+	return f.hangUp(ctx, leader, allConnections)
 }
 
 func leaderHangsUpUntilReplaced(ctx context.Context, f *injection, leader *Node) error {
@@ -66,13 +66,17 @@ func leaderHangsUpUntilReplaced(ctx context.Context, f *injection, leader *Node)
 // killBehindProxy kills a leader whose port still accepts connections, as it does behind a TCP
 // proxy. So no dial is refused.
 func killBehindProxy(ctx context.Context, f *injection, leader *Node) error {
-	if err := f.hangUp(ctx, leader, false); err != nil {
+	if err := f.hangUp(ctx, leader, onlyNewConnections); err != nil {
 		return err
 	}
 	return f.kill(ctx, leader)
 }
 
-// hangUp makes the raft port of n accept connections and close them at once.
+// The values of hangUp's argument resetExisting.
+const onlyNewConnections, allConnections = false, true
+
+// hangUp makes the raft port of n accept connections and close them at once. With resetExisting,
+// it also resets those that are open.
 func (f *injection) hangUp(ctx context.Context, n *Node, resetExisting bool) error {
 	f.affects(n)
 	port, err := n.Host.HangUpOn(ctx, raftPort, resetExisting)

@@ -159,16 +159,20 @@ func (s *script) resolveOrForget() {
 	if !seen.OK() {
 		return
 	}
-	fence := seen.Answer.Fence
-	switch roll := s.chance.below(10); {
-	case seen.Answer.State == "unknown" && roll < 4:
-		s.callWithRetries(s.resolve(fence, false))
-	case seen.Answer.State == "unknown" && roll < 7:
-		s.callWithRetries(s.resolve(fence, true))
+	const withResponse, withRetry = false, true
+	fence, unknown := seen.Answer.Fence, seen.Answer.State == "unknown"
+	roll := s.chance.below(10)
+	switch {
+	case unknown && roll < 4:
+		s.callWithRetries(s.resolve(fence, withResponse))
+	case unknown && roll < 7:
+		s.callWithRetries(s.resolve(fence, withRetry))
 	case s.chance.withPercent(85):
-		s.callWithRetries(s.forget(fence, roll%2 == 0))
-	default:
-		s.callWithRetries(s.resolve(fence, roll%2 == 0)) // mostly of records that are not unknown
+		force := roll%2 == 0
+		s.callWithRetries(s.forget(fence, force))
+	default: // mostly for records that are not unknown
+		retry := roll%2 == 0
+		s.callWithRetries(s.resolve(fence, retry))
 	}
 }
 

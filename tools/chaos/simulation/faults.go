@@ -210,10 +210,10 @@ var linkFaults = []kind{
 
 // nodeFaults are the faults of processes, disks and membership.
 var nodeFaults = []kind{
-	{name: "kill", weight: 14, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, false, l.pickHost()) }},
-	{name: "power-cut", weight: 12, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, true, l.pickHost()) }},
-	{name: "kill-all", weight: 3, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, false, l.all()...) }},
-	{name: "power-cut-all", weight: 5, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, true, l.all()...) }},
+	{name: "kill", weight: 14, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, byKill, l.pickHost()) }},
+	{name: "power-cut", weight: 12, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, byPowerCut, l.pickHost()) }},
+	{name: "kill-all", weight: 3, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, byKill, l.all()...) }},
+	{name: "power-cut-all", weight: 5, absent: true, inject: func(l *lane, f *Fault) { l.crashAndRestart(f, byPowerCut, l.all()...) }},
 	{name: "stop", weight: 6, absent: true, inject: func(l *lane, f *Fault) {
 		h := l.pickHost()
 		f.Target = h.name
@@ -270,14 +270,15 @@ var nodeFaults = []kind{
 	{name: "rot", weight: 3, absent: true, inject: func(l *lane, f *Fault) { l.replace(f, l.rotDisk) }},
 }
 
+// The values of crashAndRestart's argument powerCut.
+const byKill, byPowerCut = false, true
+
 // crashAndRestart kills processes, or cuts their power, and restarts them after a while.
 func (l *lane) crashAndRestart(f *Fault, powerCut bool, hosts ...*host) {
-	sum := 0
 	for _, h := range hosts {
 		crashed, lost, broken := h.crash(powerCut)
 		if crashed {
 			f.noteEffect()
-			sum += lost
 			l.trace.add("%s is down: %d writes lost, %d ends of connections", h.name, lost, broken)
 		}
 		f.Target += h.name
