@@ -13,10 +13,10 @@ import (
 // local decides what a node can decide from its own state, without the leader: retries of completed
 // requests, and tokens. It also does so while there is no majority.
 type local struct {
-	*process
+	*process  // has the settings (cfg) and the metrics (met)
 	state     *state.State
 	clock     *clock
-	unapplied unapplied // never changes
+	unapplied unapplied // set at the start, and never changed
 }
 
 // answer answers a retry from this node's state, or returns nil if c must go through the log. The state
@@ -26,7 +26,7 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL {
 		return nil, nil
 	}
-	if found, err := l.inFormerNamespace(c); found || err != nil {
+	if found, err := l.inFormerNamespace(c); found || err != nil { // release 0.1.0 stored the key elsewhere (upgrade.go)
 		return nil, err
 	}
 	// An unapplied entry may forget the key. Check before the lookup: it may be applied at any moment.
@@ -37,19 +37,20 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if err != nil {
 		return nil, fmt.Errorf("look up key: %w", err)
 	}
-	if rec == nil || rec.State != fsm.State_COMPLETED || rec.Withheld == fsm.Withheld_AS_SAME { // a refused request may run later
+	// AS_SAME: it was refused as the duplicate of another key's request, and may still run (fsm/same.go).
+	if rec == nil || rec.State != fsm.State_COMPLETED || rec.Withheld == fsm.Withheld_AS_SAME {
 		return nil, nil
 	}
 	now, ok := l.latest()
 	if !ok || rec.ExpiresAt <= now+l.cfg.MaxClockSkew.Milliseconds() {
 		return nil, nil
 	}
-	shown := now // the client computes from it how long the record is kept
+	shown := now // the client computes from it how long the record is kept, so prefer cluster time
 	if l.clock.isAnnounced() {
 		shown = l.clock.now()
 	}
-	reused := rec.ReusedBy(c) // the key was first used for another request, or in another API
-	if reused && hasOldFingerprint(c) {
+	reused := rec.ReusedBy(c)           // the key was first used for another request, or in another API
+	if reused && hasOldFingerprint(c) { // by the rules of release 0.1.0: c may be a retry all the same
 		return nil, nil
 	}
 	l.met.localReplays.Inc()

@@ -16,7 +16,7 @@ import (
 // recorded response of another token.
 //
 // A record "counts" while its request may have had an effect. tableSubject then has an entry that
-// maps its subject, key and fingerprint to its namespace. Every grant checks the entry:
+// maps its subject, key and fingerprint (a hash of the request) to its namespace. Every grant checks it:
 //
 //	12:00:00  token 1 claims k. The entry of (subject, k, fingerprint) names the namespace of token 1
 //	12:00:02  token 2 claims k: CREDENTIAL_CHANGED, as the record of token 1 is claimed
@@ -36,7 +36,7 @@ import (
 const (
 	// SubjectSize is the length of Subject.Id in bytes.
 	SubjectSize = 16
-	// maxEarlier is how many other requests a record remembers beside its own (see freeFor).
+	// maxEarlier is how many other requests a record remembers in Subject.Earlier: see subjectOfGrant.
 	maxEarlier = 64
 )
 
@@ -55,16 +55,17 @@ func (c *Command) scopeSubject() *Command {
 // refused it. If the token had expired, a 200 or a redirect is a refusal too: that is how GraphQL
 // servers and login pages refuse a token.
 func (x *Record) counts() bool {
-	if x.State != State_COMPLETED || x.MayHaveRun() {
+	if x.State != State_COMPLETED || x.MayHaveRun() { // MayHaveRun: an earlier attempt may have (mark.go)
 		return true
 	}
 	status := x.Response.GetStatus()
 	tokenRefused := x.Subject.GetExpired() && (status == 200 || status/100 == 3)
-	return !isRefusal(status, CallerLevel) && !tokenRefused
+	return !isRefusal(status, CallerLevel) && !tokenRefused // most 4xx are refusals; subjects exist only from that feature level on
 }
 
 // subjectOfGrant returns the subject of the record that c is granted. old is the record that it
-// replaces, or nil. The fingerprints of its requests are kept in Earlier, as they may have run.
+// replaces, or nil. A released key may be granted to another request (freeFor). If request A may have
+// run, and B is granted its key, Earlier becomes [A]. The record then has an entry for each of the two.
 func subjectOfGrant(c *Command, old *Record) *Subject {
 	if old.GetSubject() == nil {
 		return c.Subject
@@ -138,10 +139,10 @@ func (x *Record) entries() entries {
 	return entries{x.Subject.Id, append(slices.Clip(x.Subject.Earlier), x.Fingerprint), x.Fence}
 }
 
-// updateEntries stores the given entries for s, in place of its old ones.
+// updateEntries stores next, in place of the entries that the stored record of s has (s.was).
 func (t *transaction) updateEntries(s slot, next entries) error {
 	was := s.was.entries
-	if was.fence == next.fence {
+	if was.fence == next.fence { // the same grant has the same entries; 0 stands for none
 		return nil
 	}
 	for _, fingerprint := range was.fingerprints {

@@ -26,7 +26,7 @@ const (
 	digestSize      = 32
 )
 
-// maxText is how many bytes are stored of each text in an Origin or a Note.
+// maxText is how many bytes are stored of each text in an Origin (where a claim comes from) or a Note.
 const maxText = 1024
 
 // The limits of Origin.Repeat: the request headers that are sent again when the service is asked for
@@ -37,7 +37,8 @@ const (
 )
 
 // mistake says what is wrong with c, or returns "". The API and the gateway have checked all of it
-// before, with better messages. This check protects the state from their bugs.
+// before, with better messages. This check protects the state from their bugs. fsm.proto explains
+// each kind of command, and each field.
 func (c *Command) mistake() string {
 	switch c.Kind {
 	case Kind_EXPIRE, Kind_FEATURE_LEVEL:
@@ -47,9 +48,9 @@ func (c *Command) mistake() string {
 			return ""
 		}
 		return c.mistakeInName()
-	case Kind_BIND:
+	case Kind_BIND: // names the cluster and its first nodes
 		return c.mistakeInBind()
-	case Kind_ADMIT, Kind_DISMISS:
+	case Kind_ADMIT, Kind_DISMISS: // add and remove a node
 		if len(c.Nodes) != 1 {
 			return "it names not one node"
 		}
@@ -60,7 +61,7 @@ func (c *Command) mistake() string {
 	case Kind_CREATE_TOKEN, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN:
 		return c.mistakeInToken()
 	}
-	if len(c.RequestId) != requestIDSize {
+	if len(c.RequestId) != requestIDSize { // all remaining kinds change the record of a key
 		return "the request id is not 16 bytes"
 	}
 	if wrong := c.mistakeInName(); wrong != "" {
@@ -89,13 +90,13 @@ func (c *Command) mistakeInName() string {
 
 func (c *Command) mistakeInClaim() string {
 	switch {
-	case c.Surface != Surface_SURFACE_KEYS && c.Surface != Surface_SURFACE_GATEWAY:
+	case c.Surface != Surface_SURFACE_KEYS && c.Surface != Surface_SURFACE_GATEWAY: // the API that the key is used with
 		return "a claim is of the key API or the gateway"
 	case c.Lease < minLease || c.Lease > maxLease:
 		return "the lease is not 100 ms to 1 h"
 	case len(c.AttemptId) > maxName:
 		return "the attempt id is longer than 255 bytes"
-	case c.Same != nil && len(c.Same.Purchase) != digestSize && len(c.Same.Purchase) != 0:
+	case c.Same != nil && len(c.Same.Purchase) != digestSize && len(c.Same.Purchase) != 0: // a hash of what is bought, if known (same.go)
 		return "the purchase is not 32 bytes"
 	case c.Same != nil && (c.Same.Within < 0 || c.Same.Within > c.Ttl):
 		return "a request for the same purchase counts for longer than the ttl"
@@ -110,13 +111,13 @@ func tooLongToRepeat(h *Header) bool { return len(h.Name) > maxName || len(h.Val
 // mistakeInCommon checks what CLAIM, CREATE and CANCEL have in common.
 func (c *Command) mistakeInCommon() string {
 	switch {
-	case len(c.Fingerprint) > maxName, len(c.FormerFingerprint) > maxName:
+	case len(c.Fingerprint) > maxName, len(c.FormerFingerprint) > maxName: // Former…: as an older release computes it
 		return "the fingerprint is longer than 255 bytes"
 	case c.Ttl < minTTL || c.Ttl > maxTTL:
 		return "the ttl is not 1 s to 720 h"
 	case c.FormerNamespace != "" && !isNamespace(c.FormerNamespace):
 		return "the former namespace is not 1 to 255 bytes without NUL"
-	case c.Subject != nil && (len(c.Subject.Id) != SubjectSize || len(c.Subject.Earlier) > 0):
+	case c.Subject != nil && (len(c.Subject.Id) != SubjectSize || len(c.Subject.Earlier) > 0): // whom a JWT names; only records have Earlier (subject.go)
 		return "the subject is not an id of 16 bytes"
 	}
 	return ""
@@ -148,7 +149,7 @@ func (c *Command) mistakeInWrite() string {
 		return "the fence is not below 2^53"
 	case c.Kind == Kind_RENEW && c.Lease != 0 && (c.Lease < minLease || c.Lease > maxLease):
 		return "the lease is not 100 ms to 1 h"
-	case c.Kind == Kind_RESOLVE && c.Retry != (c.Response == nil):
+	case c.Kind == Kind_RESOLVE && c.Retry != (c.Response == nil): // it needs exactly one of the two
 		return "it resolves to a response or to a retry"
 	case c.Kind == Kind_COMPLETE, c.Kind == Kind_RESOLVE && !c.Retry:
 		return c.Response.mistake()
@@ -162,7 +163,7 @@ func (r *Response) mistake() string {
 		return "there is no response"
 	case r.Status < 100 || r.Status > 999:
 		return "the status is not of three digits"
-	case len(r.Digest) == 0 && !r.BodyDropped, len(r.Digest) != 0 && len(r.Digest) != digestSize:
+	case len(r.Digest) == 0 && !r.BodyDropped, len(r.Digest) != 0 && len(r.Digest) != digestSize: // only a dropped body may lack one
 		return "the digest is not 32 bytes"
 	case r.Size < 0:
 		return "the size is negative"

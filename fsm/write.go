@@ -2,15 +2,14 @@ package fsm
 
 import "cmp"
 
-// These commands change a record after the claim. Each granted claim has a number, its fence, which
-// is higher than all before. A command names the fence of its claim. If another claim has replaced
-// that one, the command changes nothing.
+// These commands change a record after the claim. Each names the fence of its claim. If another claim
+// has replaced that one, the command changes nothing. A slot is the key's record in a transaction.
 
 // withFence applies c if the record of its key still has the fence that c names. A released record
 // (mark.go) has no holder, so only commands of operators are applied to it.
 func (t *transaction) withFence(c *Command, apply func(slot, *Command) (*Outcome, error)) (*Outcome, error) {
 	s, err := t.slot(c.Namespace, c.Key)
-	byOperator := c.Kind == Kind_RESOLVE || c.Withdraws()
+	byOperator := c.Kind == Kind_RESOLVE || c.Withdraws() // Withdraws: FORGET or ERASE
 	switch {
 	case err != nil:
 		return nil, err
@@ -19,7 +18,7 @@ func (t *transaction) withFence(c *Command, apply func(slot, *Command) (*Outcome
 	case s.rec == nil && byOperator:
 		return &Outcome{Code: Code_NOT_FOUND}, nil
 	case c.Kind == Kind_RELEASE && c.Fence != 0 && c.Fence <= t.meta.Fence:
-		return done(), nil // the claim with this fence is gone already
+		return done(), nil // this fence was granted once, and its claim is gone already
 	}
 	return stale(), nil
 }
@@ -32,10 +31,10 @@ func (t *transaction) renew(s slot, c *Command) (*Outcome, error) {
 	}
 	o := &Outcome{Code: Code_OK, Record: s.rec}
 	until := t.meta.Time + cmp.Or(c.Lease, s.rec.Lease)
-	if until <= s.rec.LeaseExpiresAt && s.rec.Answered {
+	if until <= s.rec.LeaseExpiresAt && s.rec.Answered { // nothing would change
 		return o, nil
 	}
-	s.rec.Answered = true // only a holder that has received the grant can renew it
+	s.rec.Answered = true // it means that the grant has reached its holder, as a renewal proves
 	s.rec.LeaseExpiresAt = max(until, s.rec.LeaseExpiresAt)
 	return o, t.save(s)
 }
@@ -50,12 +49,14 @@ func (t *transaction) complete(s slot, c *Command) (*Outcome, error) {
 		s.rec.becomeCompleted(t.meta, c.Response)
 		return o, t.save(s)
 	case s.rec.Response.same(c.Response):
-		return o, fillBody(t.batch, s.namespace, s.rec)
+		return o, fillBody(t.batch, s.namespace, s.rec) // the body of a resource is stored apart from the record
 	}
 	return stale(), nil
 }
 
-// release frees the key. It removes the record, unless the request may have run (mark.go).
+// release frees the key, and usually removes the record. If an attempt may have run, the record stays
+// with a mark (mark.go). Marks need the feature level CallerLevel (level.go). Below it, such a record
+// stays only if it names a purchase, so that a duplicate under another key is noticed (same.go).
 //
 // With c.Unanswered, a node releases a grant that it could not deliver. The claim stays if the client
 // got the grant in another way, which Record.Answered or Record.Failed shows.
@@ -68,7 +69,7 @@ func (t *transaction) release(s slot, c *Command) (*Outcome, error) {
 	case t.meta.FeatureLevel >= CallerLevel && s.rec.needsMark(c, t.meta.Time):
 		s.rec.becomeReleased(t.meta.Time)
 		return done(), t.save(s)
-	case s.rec.MayHaveRun() && s.rec.listing().purchase != "": // below CallerLevel the record stays only for its purchase (same.go)
+	case s.rec.MayHaveRun() && s.rec.listing().purchase != "": // only below CallerLevel
 		_, err := t.fail(s, c)
 		return done(), err
 	}

@@ -43,7 +43,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	request.Method = strings.ToUpper(request.Method) // "post" can only mean POST, as serve refuses a key with "post"
 	x.r = request
 	g.setRoute(x, g.routeOf(x.r))
-	x.w.protocol, x.w.echoed = nil, nil // ACP and UCP define no cancellations, so errors have the default form
+	x.w.protocol, x.w.echoed = nil, nil // the protocols of agents (agents.go) define no cancellations, so errors have the default form
 	if x.route == nil || !x.route.cancels() {
 		return rules.BadRequest.With("the route of this request does not let clients cancel keys: nothing was cancelled, and the request may run")
 	}
@@ -56,9 +56,9 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	if !x.route.namespace.namesCaller(x.r) {
 		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
-	if x.subject != nil {
-		// A cancellation with a JWT only holds for that JWT. The gateway checks no credential of a
-		// cancellation. If it held for the subject, anyone could cancel another's keys.
+	if x.subject != nil { // the credential is a JWT, and the subject is the user that it names (subject.go)
+		// The cancellation holds only for that JWT, not for other tokens of its user. The gateway checks
+		// no signature, so otherwise anyone could cancel the keys of another user.
 		g.cancelWarning.Do(func() {
 			wire.Traced(g.log, x.r).Warn("a cancellation has a JWT: a late request with another token of that caller can still run. Set caller-url, or a namespace from a header that a proxy sets", "route", x.routeName())
 		})
@@ -73,7 +73,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	}
 	defer g.End()
 	c := &cancellation{attempt: g.newAttempt(x)}
-	cancelled, err := g.runEngine(x, c)
+	cancelled, err := g.runEngine(x, c) // calls c.Claim, and c.UnknownAttempt if an outcome is unknown
 	if err != nil {
 		return c.explain(err)
 	}
@@ -87,7 +87,7 @@ const maxCancellationBody = 16 << 10
 // allowCancellation answers the preflight by which a browser asks whether a page may send the
 // cancellation. The service cannot answer it, as it does not know this path.
 func (g *Gateway) allowCancellation(x *exchange) {
-	for _, r := range g.routes {
+	for _, r := range g.routes { // a preflight has no body to name a route, so allow the origins of all that cancel
 		if r.cancels() {
 			x.w.pages.Listed = append(slices.Clone(x.w.pages.Listed), r.CORSOrigins...)
 		}
@@ -104,7 +104,7 @@ func (g *Gateway) allowCancellation(x *exchange) {
 // cancellation is an attempt that cancels the key instead of claiming it. Like a retry, it waits
 // for an attempt that holds the key, and the service is asked about an unknown outcome.
 type cancellation struct {
-	*attempt
+	*attempt // brings the Gateway with its cluster, the request, its route (settings), and key and record (Held)
 	// restoredFence is usually 0. But after a restore from a backup, a key without a record may have
 	// had an attempt whose record is lost. Then it is a fence (the number of a claim) above all lost ones.
 	restoredFence uint64
@@ -134,7 +134,7 @@ func (c *cancellation) command() *fsm.Command {
 	x := c.request
 	return &fsm.Command{
 		Kind: fsm.Kind_CANCEL, Surface: fsm.Surface_SURFACE_GATEWAY, Key: x.key.Key, Ttl: x.route.TTL.Milliseconds(),
-		Namespace: x.key.Namespace, FormerNamespace: x.formerNamespace, Subject: x.subject,
+		Namespace: x.key.Namespace, FormerNamespace: x.formerNamespace, Subject: x.subject, // the former one is that of release 0.1.0
 	}
 }
 
@@ -148,7 +148,7 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 	if c.restoredFence == 0 {
 		return c.attempt.UnknownAttempt(ctx)
 	}
-	repeat, err := c.headersToRepeat(c.request) // the cancellation's headers stand for those of the request
+	repeat, err := c.headersToRepeat(c.request) // those of settle-repeat; the cancellation's stand for the request's
 	headerMissing := err != nil || slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
 	lost, command := *c.attempt, c.command()
 	lost.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Repeat: repeat}}
@@ -156,13 +156,13 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 	ask := func(ctx context.Context) (*rules.Answer, error) {
 		found := lost.ask(ctx)
 		switch found.outcome {
-		case "none":
+		case "none": // cancel again: the fence now says that the service has done nothing
 			_, err := lost.cluster.Begin(ctx, command, 0)
 			return nil, err
 		case "done":
 			c.ranWith.Store(found.settlement.Response.Status)
 			return nil, nil
-		case "ignored", "unanswered":
+		case "ignored", "unanswered": // see finding (settle.go)
 			lost.logUnusableAnswer(lost.log.With("route", lost.settings.Path, "service", found.text), found)
 		}
 		return nil, errors.New(found.text)

@@ -22,7 +22,7 @@ type Route struct {
 }
 
 // Settings say how a request with a key is treated. What a route leaves out is taken from the
-// gateway's own settings.
+// gateway's own settings. Each field is explained by its help tag.
 //
 // All gateways of a service should have the same settings, so onced status compares digests of
 // their JSON. During an upgrade, two releases must get the same digest. So never change the JSON name
@@ -92,23 +92,23 @@ func (s Settings) withDefaults(d Settings) Settings {
 	case s.KeyField != "":
 		d.KeyHeader = ""
 	}
-	if s.CallerURL != "" && d.Namespace == Defaults.Default.Namespace {
+	if s.CallerURL != "" && d.Namespace == Defaults.Default.Namespace { // the gateway has the built-in default
 		d.Namespace = CallerNamespace
 	}
 	if s.OnLapse == "retry" { // a retry runs anyway, so nobody needs to be asked
 		d.Settle = ""
 	}
-	if s.OnLapse == "retry" || s.Settle == SettleOff {
+	if s.OnLapse == "retry" || s.Settle == SettleOff { // the statuses of Unknown need a service that is asked
 		d.Unknown = nil
 	}
-	d.SameWithin = min(d.SameWithin, cmp.Or(s.TTL, d.TTL)) // no record is kept for longer
-	// If s has a status in one of its lists, the lists of d do not apply to that status.
+	d.SameWithin = min(d.SameWithin, cmp.Or(s.TTL, d.TTL)) // an earlier request is remembered for the ttl at most
+	// The route's lists override d's: with 404 in s.Recorded, 404 is dropped from d.NotRecorded.
 	listed := slices.Concat(s.NotRecorded, s.Recorded, s.Unknown)
 	d.NotRecorded, d.Recorded, d.Unknown = without(d.NotRecorded, listed), without(d.Recorded, listed), without(d.Unknown, listed)
 	cancelIsOwn := s.cancels()
 	fillZero(&s, d)
 	if !cancelIsOwn && s.cancelMistake() != "" { // d lets clients cancel keys, but this route cannot
-		s.Cancel = new(bool)
+		s.Cancel = new(bool) // false
 	}
 	return s
 }
@@ -143,11 +143,11 @@ type route struct {
 	Route
 	onLapse   fsm.OnLapse
 	namespace sources        // the parts of a request that say whose key it is
-	dropped   *rules.Dropped // the headers that the log has named as missing in replays
-	repeated  []string       // RepeatedHeaders, if the route sets settle (settle_repeat.go)
+	dropped   *rules.Dropped // response headers that replays lack, and that were logged for it
+	repeated  []string       // request headers that are sent again when the service is asked (settle_repeat.go)
 	// ignoresInArrays: a path of Ignore has a number or a *.
 	ignoresInArrays bool
-	// These count and log requests that lack a protection (unprotected.go).
+	// These count and log requests without a credential, a key, or the fields of Same (unprotected.go).
 	noCredential, noKey, noPurchase *gap
 }
 

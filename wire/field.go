@@ -37,7 +37,7 @@ func FindField(text jsontext.Value, path string) jsontext.Value {
 		return v
 	}
 	if i := slices.Index(names, name); i >= 0 {
-		if found := descend(values[i]); found != nil {
+		if found := descend(values[i]); found != nil { // otherwise the loop below tries names with dots
 			return found
 		}
 	} else if name == "*" {
@@ -52,7 +52,7 @@ func FindField(text jsontext.Value, path string) jsontext.Value {
 		if dotted == path {
 			return values[i]
 		}
-		if rest, ok := strings.CutPrefix(path, dotted+"."); ok && dotted != name {
+		if rest, ok := strings.CutPrefix(path, dotted+"."); ok && dotted != name { // name itself was tried above
 			return FindField(values[i], rest)
 		}
 	}
@@ -123,12 +123,12 @@ func FindFormField(form []byte, path string) jsontext.Value {
 	steps := strings.Split(path, ".")
 	matches := func(step, given string) bool { return step == given || step == "*" }
 	for name, value := range Parameters(string(form)) {
-		name = bracketsToDots.Replace(name)
-		given := strings.SplitN(name, ".", len(steps)+1)
+		name = bracketsToDots.Replace(name)              // items[0][sku] becomes items.0.sku
+		given := strings.SplitN(name, ".", len(steps)+1) // one more than steps if the name goes deeper than the path
 		if len(given) < len(steps) || !slices.EqualFunc(steps, given[:len(steps)], matches) {
 			continue
 		}
-		blankForStar := value == "" && name != path && len(given) == len(steps)
+		blankForStar := value == "" && name != path && len(given) == len(steps) // as long as the path, but different: a * has matched
 		if blankForStar || !utf8.ValidString(name+value) {
 			return nil
 		}

@@ -63,7 +63,7 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 		return &p
 	case fsm.Code_REPLAY: // only a CANCEL gets here: the request has completed. For a claim, this is a success
 		return rules.CompletedWith(int(o.Record.GetResponse().GetStatus()))
-	case fsm.Code_CREDENTIAL_CHANGED:
+	case fsm.Code_CREDENTIAL_CHANGED: // o.Record, if any, has the state of the request under the earlier token
 		mayBeSettled := o.Record.GetState() == fsm.State_UNKNOWN && !o.Record.Released // nobody settles a released key (fsm/mark.go)
 		if o.Record.GetState() == fsm.State_CLAIMED || mayBeSettled {
 			return rules.CredentialChanged.WithRetry("the request may have run under an earlier token, and its outcome is not known yet: do not use a new key, but send the same request again later")
@@ -72,7 +72,7 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 	case fsm.Code_KEY_REUSED:
 		return rules.KeyReused
 	case fsm.Code_OUTCOME_UNKNOWN:
-		if o.RestoredFence != 0 {
+		if o.RestoredFence != 0 { // the record may have been lost when a backup was restored
 			return rules.LostInRestore
 		}
 		return rules.OutcomeUnknown

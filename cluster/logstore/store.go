@@ -67,9 +67,8 @@ func (o Options) withDefaults() Options {
 // maxRecent bounds the bytes of the entries in Store.recent. It is more than MaxEntry.
 const maxRecent = 64 << 20
 
-// Store is raft's log, a raft.LogStore. StoreLogs gives each entry a digest, and GetLog checks it. After the first
-// corrupt entry or failed write, the log has failed: nothing more is written, and the node must
-// stop.
+// Store is raft's log, a raft.LogStore. StoreLogs gives each entry a digest, and GetLog checks it. After
+// a corrupt entry or a failed write, the log has failed: nothing more is written, and the node must stop.
 type Store struct {
 	disk Backend
 	mark *mark
@@ -168,7 +167,7 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 		*log = found
 	case !errors.Is(err, raft.ErrLogNotFound):
 		return s.fail(fmt.Errorf("read log entry %d: %w", index, err))
-	case s.entryBeforeLog(index, log):
+	case s.entryBeforeLog(index, log): // not stored, but made up
 		return nil
 	}
 	return err
@@ -205,18 +204,18 @@ func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{l
 // refused with ErrCorrupt if it does not match. Then the log has not failed, because what it
 // holds is intact.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
-	background := s.opts.Deferred && mayDefer(logs)
+	background := s.opts.Deferred && mayDefer(logs) // only this leader's own commands, so ask before they get a digest
 	for _, log := range logs {
 		if len(log.Data) > MaxEntry {
 			return fmt.Errorf("store log entry %d: %d bytes are more than %d", log.Index, len(log.Data), MaxEntry)
 		}
-		if len(log.Extensions) == 0 {
+		if len(log.Extensions) == 0 { // the digest is kept there
 			addDigest(log)
 		} else if err := verify(log, log.Index); err != nil {
 			return fmt.Errorf("store log entry %d: refused as received: %w", log.Index, err)
 		}
 	}
-	if err := s.awaitAppend(); err != nil {
+	if err := s.awaitAppend(); err != nil { // an earlier append may still run in the background
 		return err
 	}
 	if background {
@@ -269,7 +268,7 @@ func (s *Store) DeleteRange(from, to uint64) error {
 	if err := s.awaitAppend(); err != nil {
 		return err
 	}
-	if last, err := s.LastIndex(); err == nil && to < last {
+	if last, err := s.LastIndex(); err == nil && to < last { // old entries go in steps; each step skips those that are gone
 		for end := from + deletedAtOnce; end < to; end += deletedAtOnce {
 			if err := s.deleteWatched(from, end); err != nil {
 				return err
@@ -304,7 +303,7 @@ func (s *Store) deleteOnDisk(from, to uint64) error {
 	from, to = max(from, first), min(to, last)
 	if to < last && s.opts.NeededFrom != nil {
 		if index, needed := s.opts.NeededFrom(); needed {
-			to = min(to, max(index, 1)-1)
+			to = min(to, max(index, 1)-1) // stop before index; max keeps 0 from wrapping around
 		}
 	}
 	if last == 0 || from > to {
@@ -314,7 +313,7 @@ func (s *Store) deleteOnDisk(from, to uint64) error {
 	case to < last: // the end stays
 	case from == first: // the log becomes empty
 		err = s.mark.lower(0)
-	default:
+	default: // the end is cut off
 		err = s.mark.lower(from - 1)
 	}
 	if err != nil {

@@ -22,7 +22,8 @@ import (
 
 // A generation is a group of keys that were written at about the same time. Releases up to 0.1.0
 // moved old generations out of Pebble, each into a row file. The first start of a newer release
-// moves them back (importRowFiles). Pebble had two kinds of keys about row files:
+// moves them back (importRowFiles), under keys 'z' (tableGeneration). Pebble had two kinds of keys
+// about row files, tableDeletedRow and tableRowFile:
 //
 //	'x' number reference    a deleted row: the number of its generation, and its place in the file
 //	'y' number              the "mark" of a file: how many rows it has (4 bytes), how many keys the
@@ -44,7 +45,7 @@ type rowsMark struct {
 
 // rowsMarks returns the marks of all row files.
 func rowsMarks(r pebble.Reader) (marks []rowsMark, err error) {
-	for p, err := range scanRange(r, []byte{tableRowFile}, []byte{tableGeneration}) {
+	for p, err := range scanRange(r, []byte{tableRowFile}, []byte{tableGeneration}) { // all keys 'y'
 		if err != nil {
 			return nil, err
 		}
@@ -63,8 +64,8 @@ func rowsMarks(r pebble.Reader) (marks []rowsMark, err error) {
 	return marks, nil
 }
 
-// rows yields the rows of a row file that have not been deleted: in the order of their keys, or in
-// that of the file, which is faster.
+// rows yields the rows of a row file that have not been deleted. With byKey they come in the order of
+// their keys. Otherwise they come in that of the file, which is faster.
 func (p *Pebble) rows(r pebble.Reader, m rowsMark, byKey bool) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		f, err := rowfile.Open(p.fs, p.rowsPath(m.number))
@@ -75,7 +76,7 @@ func (p *Pebble) rows(r pebble.Reader, m rowsMark, byKey bool) iter.Seq2[Pair, e
 		if f.Number != m.number || f.Rows != m.rows || f.Digest != m.digest {
 			return Corrupt([]byte{tableRowFile}, "the row file is not that of its generation")
 		}
-		live, err := f.References()
+		live, err := f.References() // the place of each row, in the order of the keys
 		if err != nil {
 			return storeError("read row file", err)
 		}
@@ -120,7 +121,7 @@ func (p *Pebble) importRowFiles() error {
 		}
 		p.loading.read.Add(1)
 	}
-	for left, err := range scanRange(p.db, []byte{tableDeletedRow}, []byte{tableGeneration}) {
+	for left, err := range scanRange(p.db, []byte{tableDeletedRow}, []byte{tableGeneration}) { // no key 'x' or 'y' may be left
 		return cmp.Or(err, Corrupt(left.Key, "it is about a row file that is missing"))
 	}
 	// A killed process may have left row files that are imported, and sstables that were not ingested.
@@ -137,7 +138,7 @@ func (p *Pebble) importRowFiles() error {
 // process may be killed at any time.
 func (p *Pebble) importRowFile(m rowsMark) error {
 	from, to := generationPrefix(tableGeneration, m.number), generationPrefix(tableGeneration, m.number+1)
-	for _, err := range scanRange(p.db, from, to) {
+	for _, err := range scanRange(p.db, from, to) { // Pebble must have no key of this generation yet
 		return cmp.Or(err, Corrupt(from, "its generation has a row file"))
 	}
 	var paths []string
@@ -167,7 +168,7 @@ func (p *Pebble) importRowFile(m rowsMark) error {
 
 func (p *Pebble) copyRows(w *sstable.Writer, m rowsMark) error {
 	var key []byte
-	for row, err := range p.rows(p.db, m, true) {
+	for row, err := range p.rows(p.db, m, true) { // by key, as an sstable needs them
 		if p.loading.stop.Load() {
 			return errStopped
 		}

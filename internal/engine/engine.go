@@ -4,7 +4,7 @@
 //
 // A request goes through these steps. The numbers are those of a lease of 15 s.
 //
-//  1. Claim claims the key. If another attempt holds it, Claim waits for as long as the client
+//  1. Engine.Claim claims the key. If another attempt holds it, Claim waits for as long as the client
 //     allowed. If the request has already run, Claim returns the recorded answer. If an earlier
 //     attempt left its outcome unknown, Claim asks the service what became of it, and then claims
 //     the key again.
@@ -51,7 +51,7 @@ type Keys interface {
 
 // Engine is the state that all requests of one client or gateway share.
 type Engine struct {
-	*Tasks
+	*Tasks // runs background work (Go) under Context, until Close
 	// Uncertain reports whether a command that failed with err may have been committed all the
 	// same, or may succeed if it is sent again.
 	Uncertain func(err error) bool
@@ -83,8 +83,8 @@ func (e *Engine) Claim(ctx context.Context, k Keys, wait, settleWait time.Durati
 		if !ok {
 			return nil, err
 		}
-		attempt.Finish = attempt.Finish && first // only one question may outlast the deadline
-		if _, unsettled := e.Await(ctx, attempt, startedAt.Add(settleWait)); unsettled != nil {
+		attempt.Finish = attempt.Finish && first                                                // Finish lets Await pass its deadline: allow that only once
+		if _, unsettled := e.Await(ctx, attempt, startedAt.Add(settleWait)); unsettled != nil { // asks the service (settle.go)
 			return nil, fmt.Errorf("%w: %w", err, unsettled)
 		}
 	}
@@ -151,7 +151,7 @@ func Hold(ctx context.Context, k Keys, lost func(error)) (end func(), err error)
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // renewals outlive the caller's ctx
 	ended := make(chan struct{})
-	// Most work ends before the first renewal is due, and then needs no goroutine.
+	// The first renewal is due when 10 s of 15 s are left. Most work ends before, and needs no goroutine.
 	renewals := time.AfterFunc(time.Until(expiresAt)-length*2/3, func() {
 		defer close(ended)
 		expiry := time.AfterFunc(time.Until(expiresAt), func() { lost(ErrLeaseExpired) })
@@ -169,7 +169,7 @@ func Hold(ctx context.Context, k Keys, lost func(error)) (end func(), err error)
 	})
 	return func() {
 		cancel()
-		if renewals.Stop() {
+		if renewals.Stop() { // the renewals never began
 			close(ended)
 		}
 		<-ended

@@ -11,10 +11,21 @@ import (
 
 // meeting is a race between an attempt and the gateway's question about its outcome. The gateway's
 // connection is cut while the attempt waits for the card processor. So the gateway asks, and the
-// service calls the processor again. Now both are about to book the order: meet picks the first.
+// service calls the processor again. Now both are about to write the order into the service's
+// database, and meet picks the first.
+//
+// The relays between the processes (relay.go) call detach and hold while Proof.meeting is set:
+//
+//  1. detach passes the gateway's request, the attempt, on to the service.
+//  2. The service calls the processor. hold keeps back the answer, and sends meet a channel.
+//  3. meet closes cut. detach aborts the gateway's connection, but the attempt goes on.
+//  4. The gateway asks. The service calls the processor again, and hold keeps back that answer too.
+//  5. meet closes the two channels in the chosen order. Each lets one answer through.
+//
+// Whichever is first, the client must get the answer that the attempt got.
 type meeting struct {
 	ctx       context.Context
-	operation string
+	operation string             // the name of the order's key, from the header Onced-Operation
 	calls     chan chan struct{} // for each answer of the processor: close it to deliver that answer
 	cut       chan struct{}      // closed when the gateway's connection is to be cut
 	answer    chan string        // the service's answer to the attempt
@@ -45,7 +56,7 @@ func (p *Proof) meet(first finisher) {
 	attempt := receive(p, ctx, m.calls, "the attempt's call of the processor")
 	close(m.cut)
 	question := receive(p, ctx, m.calls, "the question's call of the processor")
-	p.meeting.Store(nil)
+	p.meeting.Store(nil) // later calls of the processor are not held
 	switch first {
 	case theQuestion:
 		close(question)
@@ -60,7 +71,7 @@ func (p *Proof) meet(first finisher) {
 	}
 	receive(p, ctx, p.outcome(m.operation), "the answer to the question")
 	client.Wait()
-	if answer != p.answer[n] {
+	if answer != p.answer[n] { // what the client got for order n
 		p.t.Errorf("when %s finished first, the attempt was answered %s, and the client %s", first, answer, p.answer[n])
 	}
 }
@@ -74,7 +85,8 @@ func receive[T any](p *Proof, ctx context.Context, from chan T, what string) (va
 	return value
 }
 
-// detach delivers the first attempt over a connection of its own, and later cuts that of the gateway.
+// detach delivers the first attempt over a connection of its own. It then waits for cut, and aborts
+// the handler of r, which closes the gateway's connection. For later requests it does nothing.
 func (m *meeting) detach(r *http.Request, service string) {
 	m.detached.Do(func() {
 		m.operation = r.Header.Get("Onced-Operation")

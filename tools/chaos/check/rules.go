@@ -14,6 +14,14 @@ import (
 //
 // The history has each call with its times and its answer, and each effect: work that was done
 // under a claim. A digest is the hash of a response. Final calls read the keys back after the load.
+// The upstream is the service behind the gateway. A purchase is what a client buys, perhaps under
+// several keys. Of() is the key of a call or effect, with its namespace. Package history explains
+// all fields.
+//
+// Each check below applies one rule, and counts in j.examined what it has looked at. A check with a
+// keyHistory runs once for each key, whose calls are ordered by their begin. ruleLinearizable has no
+// check here: linear.go applies it, with the model. j.Margin is how much earlier than promised a
+// record or a lease may expire, because clocks differ.
 //
 // Often it is unknown when something happened within a call. A rule then assumes the times that
 // excuse the cluster, so that each finding is a broken promise.
@@ -149,6 +157,8 @@ func (j *judgement) checkCancellations() {
 //	k is granted fence 1, and the answer is lost
 //	l allows a purchase beside k, and is granted fence 2
 //	k's claim is sent again, and is granted fence 3 as attempt 2
+//
+// Here first is the effect of l, and second that of k.
 func (j *judgement) bothAllowed(first, second *history.Effect) bool {
 	if j.byID[second.Call].Allow != "" {
 		return true
@@ -186,6 +196,7 @@ func (j *judgement) checkBlockOnce(k *keyHistory) {
 		if first.Policy != history.Block || first.Fence == second.Fence || first.Result == history.Declined {
 			continue
 		}
+		// granted is the earliest moment at which the first claim may have been granted.
 		ttl, granted := history.Nano(0), first.Begin
 		if c := j.byID[first.Call]; c != nil {
 			ttl, granted = c.TTL, min(granted, c.Begin)
@@ -419,8 +430,8 @@ func (j *judgement) checkNotLost(k *keyHistory) {
 // checkLocalReads applies ruleLocalReads: a node's local state may be old, but must have
 // existed.
 func (j *judgement) checkLocalReads(k *keyHistory) {
-	responses := map[string]bool{}
-	unseen := false // a response that no client has seen may have been recorded
+	responses := map[string]bool{} // the digests of all that may have been recorded
+	unseen := false                // a response that no client has seen may have been recorded
 	for _, c := range k.calls {
 		if c.Answer != nil && c.Kind != history.GetLocal {
 			responses[c.Answer.Digest] = true

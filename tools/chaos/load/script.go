@@ -25,7 +25,7 @@ const maxTries = 4
 // This file has the steps that all kinds of keys share: make a call, repeat it at other nodes, read
 // the record, and resolve or forget it as an operator does.
 type script struct {
-	*Load
+	*Load  // has the settings (cfg), and exchange, which sends a call and adds it to the history
 	ctx    context.Context
 	chance *dice
 	client int
@@ -153,7 +153,9 @@ func (s *script) readOnce() *history.Call {
 	return s.callAt(s.cfg.Nodes[s.anyNode()], s.get(kind))
 }
 
-// resolveOrForget acts as an operator: it reads the record, and then resolves or forgets it.
+// resolveOrForget acts as an operator: it reads the record, and then resolves or forgets it. Of the
+// unknown records, 40 % are resolved with a response, and 30 % by allowing a retry. The rest are
+// treated like records in any other state: 85 % are forgotten, and 15 % resolved all the same.
 func (s *script) resolveOrForget() {
 	seen := s.callWithRetries(s.get(history.Get))
 	if !seen.OK() {
@@ -176,6 +178,8 @@ func (s *script) resolveOrForget() {
 	}
 }
 
+// resolve returns a call that settles an unknown outcome. With retry it lets the key run again.
+// Otherwise it records a new response.
 func (s *script) resolve(fence uint64, retry bool) callBuilder {
 	sent := s.response(s.chance.uint64())
 	return func(node Node) (*history.Call, request) {
@@ -191,6 +195,7 @@ func (s *script) resolve(fence uint64, retry bool) callBuilder {
 	}
 }
 
+// forget returns a call that removes the record. With force it does so even while the key is claimed.
 func (s *script) forget(fence uint64, force bool) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Forget, node)

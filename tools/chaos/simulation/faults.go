@@ -18,16 +18,17 @@ type kind struct {
 	weight int // kinds with a greater weight are chosen more often
 	inject func(*lane, *Fault)
 	// absent says that a node is unavailable for the whole fault. That time goes into
-	// world.absences, because the judge excuses some early expiries during it.
+	// world.absences, because the judge excuses some early expiries during it. Faults that cut links
+	// do not set it: lane.cut records their time.
 	absent bool
 }
 
 // lane injects one fault after the other. Two lanes run at the same time, one with linkFaults and
 // one with nodeFaults, so that a process may be killed while a link is cut.
 type lane struct {
-	*world
-	dice  *dice // decides only the plan: which fault, where, for how long
-	kinds []kind
+	*world       // the run: its options (o), hosts, network (net), trace and mutex
+	dice   *dice // decides only the plan: which fault, where, for how long
+	kinds  []kind
 }
 
 // hold lets the current fault last for a random time.
@@ -36,12 +37,12 @@ func (l *lane) hold(least, most time.Duration) { time.Sleep(l.dice.between(least
 // injectAll runs both lanes, which share the faults of the run. They stop early at a violation.
 func (w *world) injectAll() {
 	lanes := []*lane{
-		{w, newDice(w.o.Seed, 10), linkFaults},
+		{w, newDice(w.o.Seed, 10), linkFaults}, // 10 and 11 give each lane other numbers from one seed
 		{w, newDice(w.o.Seed, 11), nodeFaults},
 	}
 	var running sync.WaitGroup
 	for i, l := range lanes {
-		share := (w.o.Faults + i) / len(lanes)
+		share := (w.o.Faults + i) / len(lanes) // of 101 faults, 50 and 51
 		running.Go(func() {
 			for range share {
 				if w.violated() {
@@ -148,7 +149,9 @@ func (l *lane) wrongClock(f *Fault, h *host, ahead time.Duration, rate float64) 
 	}
 }
 
-// linkFaults are the faults of links and clocks.
+// linkFaults are the faults of links and clocks. A rule says what happens to the traffic from one host
+// to another, and an empty name means any host. Its fields lose, double and spoil are the shares of
+// raft's messages that are lost, arrive twice, or get a flipped bit.
 var linkFaults = []kind{
 	{name: "isolate", weight: 10, inject: func(l *lane, f *Fault) {
 		h := l.pickHost()
@@ -172,7 +175,7 @@ var linkFaults = []kind{
 	}},
 	{name: "close-port", weight: 6, absent: true, inject: func(l *lane, f *Fault) {
 		f.Target = l.pickHost().name
-		defer l.net.closePort("", f.Target, f)()
+		defer l.net.closePort("", f.Target, f)() // closed to all hosts, until the fault ends
 		l.hold(50*time.Millisecond, 2500*time.Millisecond)
 	}},
 	{name: "delay", weight: 10, inject: func(l *lane, f *Fault) {
@@ -290,15 +293,16 @@ func (l *lane) crashAndRestart(f *Fault, powerCut bool, hosts ...*host) {
 	}
 }
 
-// restart starts a host that is down. Its disk is undamaged, so it must start.
+// restart starts a host, unless it is up. Its disk is undamaged, so it must start.
 func (l *lane) restart(h *host) {
 	if err := h.start(); err != nil {
 		l.violate("%v", err)
 	}
 }
 
-// onDisk applies a fault to a host's disk for a while. If the process has exited because
-// of it, onDisk restarts it.
+// onDisk picks a host, and lets apply set the trouble of its disk: a stall, a delay or a failing
+// write. It heals the disk after a time between least and most, and returns the host. If the process
+// has exited because of the fault, onDisk restarts it.
 func (l *lane) onDisk(f *Fault, apply func(*trouble), least, most time.Duration) *host {
 	h := l.pickHost()
 	f.Target = h.name
