@@ -108,7 +108,8 @@ func (c *Command) mistakeInClaim() string {
 
 func tooLongToRepeat(h *Header) bool { return len(h.Name) > maxName || len(h.Value) > MaxRepeatedValue }
 
-// mistakeInCommon checks what CLAIM, CREATE and CANCEL have in common.
+// mistakeInCommon checks what CLAIM, CREATE and CANCEL have in common. A subject is the user that a
+// JWT names. Its field Earlier is only for records.
 func (c *Command) mistakeInCommon() string {
 	switch {
 	case len(c.Fingerprint) > maxName, len(c.FormerFingerprint) > maxName: // Former…: as an older release computes it
@@ -117,7 +118,7 @@ func (c *Command) mistakeInCommon() string {
 		return "the ttl is not 1 s to 720 h"
 	case c.FormerNamespace != "" && !isNamespace(c.FormerNamespace):
 		return "the former namespace is not 1 to 255 bytes without NUL"
-	case c.Subject != nil && (len(c.Subject.Id) != SubjectSize || len(c.Subject.Earlier) > 0): // whom a JWT names; only records have Earlier (subject.go)
+	case c.Subject != nil && (len(c.Subject.Id) != SubjectSize || len(c.Subject.Earlier) > 0): // see subject.go
 		return "the subject is not an id of 16 bytes"
 	}
 	return ""

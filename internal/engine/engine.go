@@ -83,8 +83,9 @@ func (e *Engine) Claim(ctx context.Context, k Keys, wait, settleWait time.Durati
 		if !ok {
 			return nil, err
 		}
-		attempt.Finish = attempt.Finish && first                                                // Finish lets Await pass its deadline: allow that only once
-		if _, unsettled := e.Await(ctx, attempt, startedAt.Add(settleWait)); unsettled != nil { // asks the service (settle.go)
+		attempt.Finish = attempt.Finish && first // Finish lets Await pass its deadline: allow that only once
+		// Await asks the service (settle.go). If that settles the outcome, claim again.
+		if _, unsettled := e.Await(ctx, attempt, startedAt.Add(settleWait)); unsettled != nil {
 			return nil, fmt.Errorf("%w: %w", err, unsettled)
 		}
 	}
