@@ -93,11 +93,14 @@ func (g *Gateway) findBodyKey(x *exchange) (string, error) {
 	} else if err == nil {
 		key, err = jsonKey(x.body, path)
 	}
-	if err == nil && !declaredJSON {
+	if declaredJSON {
+		return key, err
+	}
+	if err == nil {
 		_, err = x.route.namespace.read(x.r) // does the request say whose key it is?
 	}
 	countsAsNoKey := errors.Is(err, rules.TooLarge) || errors.Is(err, rules.KeyInvalid) || errors.Is(err, rules.NamespaceRequired)
-	if countsAsNoKey && !declaredJSON && x.route.Key != KeyRequired {
+	if countsAsNoKey && x.route.Key != KeyRequired {
 		logPassed(err)
 		x.w.Header().Del("Connection") // bufferBody has set it to "close"
 		return "", missing
@@ -153,7 +156,8 @@ func jsonKey(body []byte, path string) (string, error) {
 
 // keyOf returns the key in the value of the field at path. A path with * leads to no key.
 func keyOf(value jsontext.Value, path string) (string, error) {
-	if len(value) == 0 || value.Kind() == 'n' || value.Kind() == '[' && strings.Contains(path, "*") { // n: null
+	isNull, isListOfMatches := value.Kind() == 'n', value.Kind() == '[' && strings.Contains(path, "*")
+	if len(value) == 0 || isNull || isListOfMatches {
 		return "", rules.KeyMissing.With("send the key as the field " + path + " of the body")
 	}
 	key := string(value)

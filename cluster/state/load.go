@@ -70,9 +70,9 @@ func (s *State) InitCluster(configuration raft.Configuration) error {
 	if !loaded {
 		return fmt.Errorf("found cluster: %w: the content that was restored is missing", fsm.ErrCorrupt)
 	}
-	_, err := s.apply([]fsm.LogEntry{{
-		Index: foundingIndex, Term: foundingTerm, Configuration: raft.EncodeConfiguration(configuration),
-	}}, true)
+	entry := fsm.LogEntry{Index: foundingIndex, Term: foundingTerm, Configuration: raft.EncodeConfiguration(configuration)}
+	const asIfFromRaft = true // so that it counts for Applied
+	_, err := s.apply([]fsm.LogEntry{entry}, asIfFromRaft)
 	if err == nil {
 		err = s.sync()
 	}

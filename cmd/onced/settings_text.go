@@ -34,8 +34,8 @@ func (s *flagSet) textMistakes(place string) (all config.Mistakes) {
 		if !set || flag.Name == "config" {
 			continue
 		}
-		warnIf := func(bad bool, format string, args ...any) *config.Mistake {
-			m := all.Add(bad, "", "%s%s "+format, append([]any{place, flag.Name}, args...)...)
+		warn := func(format string, args ...any) *config.Mistake {
+			m := all.Add(true, "", "%s%s "+format, append([]any{place, flag.Name}, args...)...) // true: always add it
 			m.Tolerated = true
 			if at != fromFlag {
 				m.At = at
@@ -49,14 +49,15 @@ func (s *flagSet) textMistakes(place string) (all config.Mistakes) {
 			}
 			switch {
 			case found != "" && flag.Name == "data-dir":
-				warnIf(true, "%q: %s is not filled in, so the node uses a directory of that very name: write the value, and move the directory if a node has run with it", text, found)
+				warn("%q: %s is not filled in, so the node uses a directory of that very name: write the value, and move the directory if a node has run with it", text, found)
 			case found != "":
-				warnIf(true, "%q: %s is not filled in, as onced expands no variables: write the value", text, found)
+				warn("%q: %s is not filled in, as onced expands no variables: write the value", text, found)
 			case odd != "":
-				warnIf(true, "%+q has %s: remove it", text, odd)
+				warn("%+q has %s: remove it", text, odd)
 			case flag.Tag.Type == pathType && flag.Name != "data-dir" && text != "":
-				_, err := os.Stat(text)
-				warnIf(errors.Is(err, fs.ErrNotExist), "%s: there is no such file on this host, and a start fails without it", printablePath(text)).Hint = true
+				if _, err := os.Stat(text); errors.Is(err, fs.ErrNotExist) {
+					warn("%s: there is no such file on this host, and a start fails without it", printablePath(text)).Hint = true
+				}
 			}
 		}
 	}
@@ -102,7 +103,8 @@ func (c *sources) explainCharacters(raw []byte, from int) {
 	c.wrong = slices.Clip(c.wrong[:from])
 	for i, line := range strings.Split(strings.TrimPrefix(string(raw), "\ufeff"), "\n") {
 		line, _, _ = strings.Cut(line, "#")
-		if indent := line[:len(line)-len(strings.TrimLeft(line, " \t-"))]; strings.Contains(indent, "\t") && strings.TrimSpace(line) != "" {
+		indent := line[:len(line)-len(strings.TrimLeft(line, " \t-"))]
+		if strings.Contains(indent, "\t") && strings.TrimSpace(line) != "" {
 			c.wrongAt(i+1, "it is indented with a tab: YAML takes only spaces")
 		} else if odd := oddCharacter(line); odd != "" {
 			c.wrongAt(i+1, "it has %s: type a plain space instead, or nothing", odd)

@@ -90,8 +90,8 @@ func (p *Pebble) load() error {
 	if p.loading.stop.Load() { // as when a read-only store is closed before its first read
 		return errStopped
 	}
-	for other, err := range scanRange(p.db, []byte{firstInGeneration}, []byte{tableIndex}) {
-		return cmp.Or(err, anotherVersion(other.Key)) // this version keeps such keys only in generations
+	for stray, err := range scanRange(p.db, []byte{firstInGeneration}, []byte{tableIndex}) {
+		return cmp.Or(err, anotherVersion(stray.Key)) // this version keeps such keys only in generations
 	}
 	if err := p.importRowFiles(); err != nil {
 		return err
@@ -181,12 +181,12 @@ func (p *Pebble) generationsIn(table byte, shortest int) (numbers []uint32, err 
 }
 
 // loadGeneration adds the keys of a generation to the index.
-func (p *Pebble) loadGeneration(g *generation, index *hashFiller) error {
+func (p *Pebble) loadGeneration(g *generation, filler *hashFiller) error {
 	if p.loading.stop.Load() {
 		return errStopped
 	}
 	if g.tracked { // it may have an index file
-		err := p.loadIndexFile(g, index)
+		err := p.loadIndexFile(g, filler)
 		if err == nil {
 			return nil
 		}
@@ -203,7 +203,7 @@ func (p *Pebble) loadGeneration(g *generation, index *hashFiller) error {
 			return errStopped
 		}
 		key, value := it.Key()[prefixSize:], it.LazyValue()
-		index.add(p.generations.hash(key), g.tag())
+		filler.add(p.generations.hash(key), g.tag())
 		g.keys++
 		g.size += len(key) + value.Len()
 	}

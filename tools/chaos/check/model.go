@@ -175,7 +175,8 @@ func (m model) expired(s state, at history.Nano) state {
 func (m model) endedByNode(s state, add func(state)) {
 	if s.unseenEnds&mayRelease != 0 {
 		// A node releases a grant that it could not deliver. That did no work, even if its lease has expired.
-		for _, next := range s.afterRelease(s.attempt > 1, s.grantedAt) {
+		earlierMayHaveRun := s.attempt > 1
+		for _, next := range s.afterRelease(earlierMayHaveRun, s.grantedAt) {
 			add(next)
 			if next.released {
 				add(m.expired(next, next.deadline))
@@ -351,15 +352,19 @@ func (m model) grant(s state, op *operation) []state {
 		// twice, or another call of the same attempt, whose answer is marked repeated.
 		sameCall := s.holder == op.call.ID
 		sameAttempt := op.attemptID != "" && op.attemptID == s.attemptID
-		allowed := sameCall && !op.repeated || !sameCall && sameAttempt && op.repeated
-		if !allowed {
+		if !sameCall && !sameAttempt {
+			return nil
+		}
+		if mustBeRepeated := !sameCall; op.repeated != mustBeRepeated {
 			return nil
 		}
 		next, ok := withFence(s, op.answerFence)
 		next.unseenEnds, next.unseenDigest = op.unseenEnds, op.unseenDigest
 		return onlyIf(next, ok && op.attempt == s.attempt)
-	case !m.grantable(s, op) || op.repeated || op.answerFence <= s.highestFence || op.attempt != nextAttempt(s):
+	case !m.grantable(s, op):
 		return nil
+	case op.repeated, op.answerFence <= s.highestFence, op.attempt != nextAttempt(s):
+		return nil // the answer is not that of a new grant
 	}
 	next := m.afterGrant(s, op)
 	next.fence, next.highestFence = op.answerFence, op.answerFence
@@ -426,8 +431,11 @@ func (m model) get(s state, op *operation) []state {
 	if op.result == absent {
 		return onlyIf(s, s.phase == free)
 	}
-	next, ok := withFence(s, op.answerFence)
-	if op.result != found || !ok || s.phase == free || s.phase != phaseNames[op.state] || s.attempt != op.attempt {
+	if op.result != found || s.phase == free {
+		return nil
+	}
+	next, sameFence := withFence(s, op.answerFence)
+	if !sameFence || s.phase != phaseNames[op.state] || s.attempt != op.attempt {
 		return nil
 	}
 	if next.phase == completed {
@@ -442,7 +450,12 @@ func (m model) get(s state, op *operation) []state {
 func (m model) write(s state, op *operation) ([]state, result) {
 	fenced, fenceIsCurrent := withFence(s, op.fence)
 	byOperator := op.kind == history.Resolve || op.kind == history.Forget
-	fenceIsCurrent = fenceIsCurrent && s.phase != free && (byOperator || !s.released)
+	if s.phase == free {
+		fenceIsCurrent = false
+	}
+	if s.released && !byOperator { // only an operator can still use the fence of a released claim
+		fenceIsCurrent = false
+	}
 	switch {
 	case op.kind != history.Release:
 		next, want := m.writeExceptRelease(s, fenced, fenceIsCurrent, op)
@@ -452,7 +465,8 @@ func (m model) write(s state, op *operation) ([]state, result) {
 	case s.phase == completed:
 		return []state{s}, stale
 	}
-	return fenced.afterRelease(s.attempt > 1 || s.phase == unknown, op.begin), done
+	mayHaveRun := s.attempt > 1 || s.phase == unknown
+	return fenced.afterRelease(mayHaveRun, op.begin), done
 }
 
 // writeExceptRelease handles the writes that have one next state. next begins as s with op's fence

@@ -82,7 +82,8 @@ func (p *Planner) companions(first string) (all []string) {
 		return nil
 	}
 	for _, name := range p.kinds {
-		if catalogue[name].ambient && !(catalogue[first].disks && catalogue[name].disks) {
+		bothNeedDisks := catalogue[first].disks && catalogue[name].disks
+		if catalogue[name].ambient && !bothNeedDisks {
 			all = append(all, name)
 		}
 	}

@@ -57,9 +57,10 @@ func strikeNamed(name string) (strike, bool) {
 // Strikes returns the kinds that Strike supports, in a fixed order. On loopback there are fewer.
 func Strikes(loopback bool) (names []string) {
 	for _, s := range strikes {
-		if !loopback || !s.needs.hosts && !s.needs.disks {
-			names = append(names, s.name)
+		if loopback && (s.needs.hosts || s.needs.disks) {
+			continue
 		}
+		names = append(names, s.name)
 	}
 	return names
 }
@@ -97,7 +98,10 @@ func (c *Cluster) Strike(ctx context.Context, name string) (*Struck, error) {
 	if err != nil {
 		return nil, fmt.Errorf("strike: %w", err)
 	}
-	struck := &Struck{chosen.lasts, before, &injection{Cluster: c, chance: rand.New(rand.NewPCG(rand.Uint64(), 0))}}
+	struck := &Struck{
+		Lasts: chosen.lasts, Before: before,
+		injection: &injection{Cluster: c, chance: rand.New(rand.NewPCG(rand.Uint64(), 0))},
+	}
 	if err := chosen.inject(ctx, struck.injection, before.Leader); err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", name, err), struck.injection.heal(context.WithoutCancel(ctx)))
 	}
@@ -108,7 +112,9 @@ func (c *Cluster) Strike(ctx context.Context, name string) (*Struck, error) {
 func (s *Struck) Heal(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healWithin)
 	defer cancel()
-	return errors.Join(s.injection.heal(ctx), s.injection.Heal(ctx))
+	undoErr := s.injection.heal(ctx)            // undoes what the strike has registered, such as a cut link
+	restartErr := s.injection.Cluster.Heal(ctx) // resumes paused nodes, and starts dead ones
+	return errors.Join(undoErr, restartErr)
 }
 
 // Evidence says what shows that the fault had an effect. Call it after Heal.

@@ -31,8 +31,9 @@ func (l *Load) ReadBack(ctx context.Context) {
 	})
 	for i, node := range l.cfg.Nodes {
 		s := script{Load: l, ctx: ctx, chance: &dice{rand: l.chance}, kind: history.Create, key: keyName(l.keysUsed.Add(1)), client: i, ttl: l.cfg.TTL}
-		s.data = s.newData("", "a")
-		s.callAt(node, final(s.create(s.data, "a", "")))
+		const variant, noEmail = "a", ""
+		s.data = s.newData(noEmail, variant)
+		s.callAt(node, final(s.create(s.data, variant, noEmail)))
 	}
 }
 
@@ -48,13 +49,14 @@ func (s *script) readBack(turn int) {
 	if c.Answer == nil || c.Answer.State != "completed" {
 		return
 	}
+	const original, noEmail, noAttemptID, noWait, noMood = "a", "", "", 0, ""
 	switch s.kind {
 	case history.Create:
-		s.callAt(node, final(s.create(s.data, "a", "")))
+		s.callAt(node, final(s.create(s.data, original, noEmail)))
 	case history.Claim:
-		s.callAt(node, final(s.claim("a", "", 0)))
+		s.callAt(node, final(s.claim(original, noAttemptID, noWait)))
 	case history.Gateway:
-		s.callAt(node, final(s.post("a", "")))
+		s.callAt(node, final(s.post(original, noMood)))
 	}
 }
 

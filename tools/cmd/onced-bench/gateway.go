@@ -59,7 +59,7 @@ func (g *gatewayCommand) Run(ctx context.Context, to streams) (err error) {
 		return err
 	}
 	if g.TLS {
-		if g.file, err = cert.New(time.Now()); err != nil {
+		if g.clusterOptions.file, err = cert.New(time.Now()); err != nil {
 			return err
 		}
 	}
@@ -67,7 +67,7 @@ func (g *gatewayCommand) Run(ctx context.Context, to streams) (err error) {
 	if g.CallerURL {
 		flags = []string{"--gateway-caller-url", callerPath}
 	}
-	g.ServeArg = append(g.ServeArg, flags...)
+	g.clusterOptions.ServeArg = append(g.clusterOptions.ServeArg, flags...) // for the gateways in the nodes
 	service, err := startUpstream(ctx)
 	if err != nil {
 		return err
@@ -80,7 +80,8 @@ func (g *gatewayCommand) Run(ctx context.Context, to streams) (err error) {
 		}
 		defer func() { err = errors.Join(err, beside.stop()) }()
 		m := newComparison(options, g.Rounds, service.addr, beside.gateways(), c.gateways(), to.progress)
-		m.gateways, m.through.pids = g.Gateways, append(c.pids(), beside.pids()...)
+		m.gateways = g.Gateways
+		m.through.pids = append(c.pids(), beside.pids()...) // their processor time is measured
 		if g.JWT || g.CallerURL {
 			m.through.token = sampleJWT()
 		}
@@ -208,7 +209,7 @@ func (s *series) add(results []cell, path int) {
 		s.ofNode = append(s.ofNode, c.PerSecond/results[other].PerSecond)
 	}
 	if c.ServerCPU != nil {
-		s.cpu = append(s.cpu, 1000**c.ServerCPU)
+		s.cpu = append(s.cpu, 1000*(*c.ServerCPU)) // from seconds for 1,000 requests to µs for one
 	}
 }
 

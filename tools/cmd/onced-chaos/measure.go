@@ -46,6 +46,9 @@ type clusterOptions struct {
 // measurement measures something on a running cluster.
 type measurement func(context.Context, *fault.Cluster) error
 
+// noTags are the build tags of the usual onced.
+const noTags = ""
+
 // withCluster starts a fresh cluster, calls do, and removes the cluster. faults are the kinds that
 // do will inject. If binary is empty, it builds onced with the build tags. An error contains the
 // last log lines of each node, since nothing else is kept.
@@ -141,7 +144,7 @@ func (opts clusterOptions) withUsers(ctx context.Context, kind, root string, cho
 		}
 		return nil
 	}
-	return opts.withCluster(ctx, opts.Onced, "", []string{kind}, to, func(ctx context.Context, c *fault.Cluster) (err error) {
+	return opts.withCluster(ctx, opts.Onced, noTags, []string{kind}, to, func(ctx context.Context, c *fault.Cluster) (err error) {
 		if kind == "loading-node" { // the node needs keys to load
 			if err := c.StoreKeys(ctx); err != nil {
 				return err
@@ -170,7 +173,7 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) (err error) {
 	if cmd.Tries < 1 || cmd.SyncTime <= 0 || cmd.Every <= 0 {
 		return errors.New("--tries is at least 1, and --every and --sync-time more than 0")
 	}
-	tags := ""
+	tags := noTags
 	if cmd.Memory > 0 {
 		if cmd.Onced != "" {
 			return errors.New("--memory needs a build of its own: leave out --onced")
@@ -199,7 +202,8 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) (err error) {
 	cmd.syncTime = cmd.SyncTime
 	figures := measure.NewFailover(cmd.RaftProfile)
 	for _, kind := range cmd.Faults {
-		err = cmd.withUsers(ctx, kind, "", []string{"gateway"}, to, func(c *fault.Cluster, users *measure.Users) error {
+		const noRoot = "" // gateways need no file of the repository
+		err = cmd.withUsers(ctx, kind, noRoot, []string{"gateway"}, to, func(c *fault.Cluster, users *measure.Users) error {
 			target := measure.TargetOf(c, kind, users.Clients()...)
 			target.Every = cmd.Every
 			result, err := target.Lose(ctx, kind, cmd.Tries, to.progress) // injects the fault, and times the calls
@@ -235,7 +239,8 @@ func (cmd *clientsCommand) Run(ctx context.Context, to streams) (err error) {
 		return err
 	}
 	// Stay on loopback if the fault can be made there.
-	cmd.Loopback = cmd.Loopback || slices.Contains(fault.Strikes(true), cmd.Fault)
+	const onLoopback = true
+	cmd.Loopback = cmd.Loopback || slices.Contains(fault.Strikes(onLoopback), cmd.Fault)
 	if err := cmd.checkFaultKinds([]string{cmd.Fault}); err != nil {
 		return err
 	}
@@ -259,7 +264,7 @@ func (cmd *rollingCommand) Run(ctx context.Context, to streams) error {
 	if cmd.Rounds < 1 {
 		return errors.New("--rounds is at least 1")
 	}
-	return cmd.withCluster(ctx, cmd.Onced, "", []string{"rolling-restart"}, to, func(ctx context.Context, c *fault.Cluster) error {
+	return cmd.withCluster(ctx, cmd.Onced, noTags, []string{"rolling-restart"}, to, func(ctx context.Context, c *fault.Cluster) error {
 		figures, err := measure.RollingOf(ctx, c, cmd.Rounds, to.progress)
 		if err != nil {
 			return err
@@ -281,7 +286,7 @@ func (cmd *recoveryCommand) Run(ctx context.Context, to streams) error {
 	}
 	var figures measure.Recovery
 	for _, keys := range cmd.Keys {
-		err := cmd.withCluster(ctx, cmd.Onced, "", []string{"kill-all"}, to, func(ctx context.Context, c *fault.Cluster) error {
+		err := cmd.withCluster(ctx, cmd.Onced, noTags, []string{"kill-all"}, to, func(ctx context.Context, c *fault.Cluster) error {
 			size, err := measure.RecoveryOf(ctx, c, keys, cmd.Tries, to.progress)
 			figures.Sizes = append(figures.Sizes, size)
 			return err
@@ -317,15 +322,17 @@ func (cmd *powerCutsCommand) Run(ctx context.Context, to streams) error {
 	var figures measure.PowerCuts
 	cut := func(binary, tags string, cuts int, into *measure.Cuts) error {
 		return cmd.withCluster(ctx, binary, tags, []string{"power-cut-all"}, to, func(ctx context.Context, c *fault.Cluster) (err error) {
-			*into, err = measure.CutsOf(ctx, c, cuts, cmd.Seed, tags != "", to.progress)
+			isControl := tags != noTags
+			*into, err = measure.CutsOf(ctx, c, cuts, cmd.Seed, isControl, to.progress)
 			return err
 		})
 	}
 	// Run the control first: without it, the other measurement would prove nothing.
-	if err := cut("", "nosync", cmd.ControlCuts, &figures.Control); err != nil {
+	const fromSource = "" // no binary: withCluster builds one
+	if err := cut(fromSource, "nosync", cmd.ControlCuts, &figures.Control); err != nil {
 		return fmt.Errorf("control: %w", err)
 	}
-	err := cut(cmd.Onced, "", cmd.Cuts, &figures.Synced)
+	err := cut(cmd.Onced, noTags, cmd.Cuts, &figures.Synced)
 	if err != nil && figures.Synced.Lost == 0 { // a loss is printed even after an error
 		return err
 	}
