@@ -229,9 +229,9 @@ func (m *middleware) newTask(key string, opts ClaimOptions) *task {
 	}}
 }
 
-// keyed is a request with a key. Its task claims the key in the cluster.
+// keyed is a request with a key.
 type keyed struct {
-	*task
+	*task  // claims the key in the cluster (task.go). It has c, key, twin, claimTimeout and log
 	m      *middleware
 	w      http.ResponseWriter
 	r      *http.Request
@@ -239,8 +239,8 @@ type keyed struct {
 	rawKey string          // the key as it was sent
 	wait   time.Duration   // how long the client allows to wait for another attempt, by Prefer: wait
 	body   []byte
-	// signpostFor are the keys in the cluster under which a cancellation would wrongly look for r.
-	// Usually there are none: see signpost.go.
+	// signpostFor is empty unless cfg.Namespace gives a cancellation another namespace than r. It has
+	// the keys that such a cancellation would use. A signpost warns it off (signpost.go).
 	signpostFor []string
 }
 
@@ -262,7 +262,7 @@ func (m *middleware) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		m.next.ServeHTTP(w, r)
 		return
 	}
-	if !m.c.engine.Begin() {
+	if !m.c.engine.Begin() { // the client is shutting down
 		m.refuse(w, r, k.explain(shutDown()))
 		return
 	}
@@ -276,7 +276,7 @@ func (m *middleware) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if p, ok := errors.AsType[*rules.Problem](answer.Send(w, r, k.rawKey, m.pages(r))); ok {
 			m.refuse(w, r, p) // the body was not kept, and Send has sent nothing
 		}
-	default:
+	default: // the claim is granted
 		k.run()
 	}
 }
@@ -295,7 +295,7 @@ func (m *middleware) parse(w http.ResponseWriter, r *http.Request) (*keyed, *rul
 		}
 		return nil, refusal
 	}
-	namespace, asSent := m.namespaceOf(r)
+	namespace, asSent := m.namespaceOf(r) // they differ only if Authorization has an unusual spelling
 	if namespace == "" {
 		return nil, rules.NamespaceRequired.With("send a credential: a cookie alone does not say whose key this is")
 	}
@@ -309,8 +309,8 @@ func (m *middleware) parse(w http.ResponseWriter, r *http.Request) (*keyed, *rul
 		Route: m.cfg.Route, Method: r.Method, Path: sentPath(r), Same: m.sameOf(r, body, namespace),
 	}))
 	k.body, k.signpostFor = body, m.keysOfCancellations(r, key, k.key)
-	// Release 0.1.0 may know the request under another key or fingerprint. And a redirect may have
-	// added or removed the last slash of its path.
+	// Release 0.1.0 may know the request under another key, its twin, or under another fingerprint
+	// (release010.go). And a redirect may have added or removed the last slash of its path.
 	k.twin = twinOf(namespace, asSent, key)
 	k.otherFingerprints = func() []string {
 		return []string{m.formerFingerprint(r, body), m.fingerprint(rules.OtherSlash(r), body)}
@@ -322,7 +322,7 @@ func (m *middleware) parse(w http.ResponseWriter, r *http.Request) (*keyed, *rul
 func (m *middleware) refuse(w http.ResponseWriter, r *http.Request, p *rules.Problem) {
 	m.pages(r).Allow(w.Header())
 	if m.cfg.Settle != nil && p.Is(rules.OutcomeUnknown) && !p.Retryable {
-		p = p.UntilSettled()
+		p = p.UntilSettled() // asks the client to retry
 	}
 	p.ForCallers().Write(w)
 }
@@ -344,7 +344,7 @@ var refusals = []*rules.Problem{
 	rules.Unavailable.With("the key could not be claimed in time: the request was not run, repeat it with the same key"),
 }
 
-// explain returns the answer to a request whose claim was not granted.
+// explain returns the answer to a request whose claim was not granted, or whose cancellation failed.
 func (k *keyed) explain(err error) *rules.Problem {
 	k.markWait(k.w.Header())
 	e := new(Error)
@@ -352,7 +352,7 @@ func (k *keyed) explain(err error) *rules.Problem {
 	if e.Is(ErrCompleted) {
 		return rules.CompletedWith(e.OriginalStatus)
 	}
-	if e.RestoredFence != 0 {
+	if e.RestoredFence != 0 { // a cancellation, whose key may have been lost in a restore of the cluster
 		return rules.LostInRestore
 	}
 	// Any error that is not in refusals is the service's fault: its token or its settings.
@@ -362,7 +362,7 @@ func (k *keyed) explain(err error) *rules.Problem {
 	}
 	// Soon after its lease has expired, an earlier attempt may still run, or still be recorded.
 	if !e.lapsedAt.IsZero() && k.c.now().Sub(e.lapsedAt) < k.m.cfg.HandlerTimeout+engine.CommitFor {
-		p = *p.UntilRecorded()
+		p = *p.UntilRecorded() // asks the client to retry
 	}
 	if p.Retryable {
 		p.RetryAfter = max(p.RetryAfter, int64((e.RetryAfter+time.Second-1)/time.Second))

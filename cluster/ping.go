@@ -19,16 +19,16 @@ type ping struct {
 	Changes []LeaderChange `json:"changes,omitempty"`
 	// Gateways asks for the gateways that have reported to the peer.
 	Gateways bool `json:"gateways,omitempty"`
-	// Uses are the uses of tokens that the sender knows of. The peer answers with its own.
+	// Uses says when each token was last used, as far as the sender knows. The peer answers likewise.
 	Uses *TokenUses `json:"uses,omitempty"`
-	// Candidacy asks for a pre-vote.
+	// Candidacy asks for a pre-vote: would the peer vote for the sender in the next term?
 	Candidacy *election.Candidacy `json:"candidacy,omitempty"`
 }
 
 // pong is the answer to a ping.
 type pong struct {
-	Wall     int64  `json:"wall"` // this node's wall clock, ms
-	Applied  uint64 `json:"applied"`
+	Wall     int64  `json:"wall"`    // this node's wall clock, ms
+	Applied  uint64 `json:"applied"` // the index of the last log entry that it has applied
 	HTTPAddr string `json:"http_addr"`
 	Settings string `json:"settings"` // a digest of Config.Settings
 	Ready    bool   `json:"ready"`
@@ -41,21 +41,21 @@ type pong struct {
 	// Role is the state of the node's raft, such as Leader. Earlier releases do not send it.
 	Role    string           `json:"role,omitempty"`
 	PreVote election.PreVote `json:"pre_vote,omitempty"` // the answer to ping.Candidacy
-	// The next three are for election.Report. Releases up to 0.3.0 do not send them, and count as
-	// fit and fast.
-	Fitness    election.Fitness `json:"fitness,omitempty"`
-	Sync       int64            `json:"sync_ms,omitempty"`
+	// The next three help to choose the leader (election.Report). Releases up to 0.3.0 do not send
+	// them, and count as fit and fast.
+	Fitness    election.Fitness `json:"fitness,omitempty"`      // how well the node could lead
+	Sync       int64            `json:"sync_ms,omitempty"`      // how long a sync of its disk has taken recently
 	CutOffFrom string           `json:"cut_off_from,omitempty"` // a leader that the node hears, but does not reach
 	// Gateways are those that have reported to the node, if the ping asks for them.
-	Gateways []reportedGateway `json:"gateways,omitempty"`
-	Uses     *TokenUses        `json:"uses,omitempty"`
-	Condition
+	Gateways  []reportedGateway `json:"gateways,omitempty"`
+	Uses      *TokenUses        `json:"uses,omitempty"`
+	Condition                   // figures for operators, such as the release and the free disk space
 }
 
 // pinger sends pings, and remembers the last answer of each peer.
 type pinger struct {
-	*process
-	links    *links
+	*process          // cfg, and backOff
+	links    *links   // the connections to the peers
 	contacts sync.Map // the last contact with each peer, by node id
 }
 
@@ -89,7 +89,7 @@ func (p *pinger) awaitPong(ctx context.Context, id string) (pong, error) {
 type contact struct {
 	httpAddr string // for clients
 	applied  uint64
-	report   election.Report // without its age
+	report   election.Report // its Age is not set: see at
 	at       time.Time       // with a monotonic clock
 }
 

@@ -11,13 +11,13 @@ import (
 // During an upgrade, some nodes run an older release. They would stop at a command or field that
 // they do not know. So the cluster has a feature level, a number that says what all its nodes know
 // (fsm/level.go), and new commands and fields wait for the level that adds them. Once the cluster has
-// this release's level, and the keys of 0.1.0 have expired, this file has no effect.
+// this release's level, and the keys of 0.1.0 have expired, only checkRelease has an effect.
 
 // raiseLevel raises the cluster's feature level to the highest that every node supports. From then
 // on, a binary that does not support it refuses to start. It returns false if it must be called
 // again.
 func (d *duties) raiseLevel(ctx context.Context, nodes []*fsm.Node) bool {
-	current, level := d.state.Meta().FeatureLevel, fsm.FeatureLevel
+	current, level := d.state.Meta().FeatureLevel, fsm.FeatureLevel // level begins as this node's, and sinks to the lowest
 	for _, node := range nodes {
 		if node.Id == d.cfg.NodeID || level <= current {
 			continue
@@ -41,7 +41,7 @@ func (cm *committer) fitToLevel(ctx context.Context, c *fsm.Command) (restore fu
 	if err := cm.awaitLevel(ctx, c.NeededLevel()); err != nil {
 		return nil, err
 	}
-	if c.NeedsCallerLevel() {
+	if c.NeedsCallerLevel() { // c has optional fields of level 6
 		if err := cm.learnLevel(ctx, fsm.CallerLevel); err != nil {
 			return nil, err
 		}
@@ -89,9 +89,9 @@ func (cm *committer) awaitLevel(ctx context.Context, level uint32) error {
 	return nil
 }
 
-// setOrigin sets which node took a claim, unless the claim already names one. Operators see it if
-// the outcome is unknown. Nodes of 0.1.0 would stop at an origin, so there is none below
-// fsm.SpellingLevel.
+// setOrigin notes in c.Origin which node took a claim, unless it already names one. Operators see
+// that if the outcome is unknown. Nodes of 0.1.0 would stop at this field, so it is cleared below
+// fsm.SpellingLevel, the level of release 0.2.0.
 func setOrigin(c *fsm.Command, node string, level uint32) {
 	if level < fsm.SpellingLevel {
 		c.Origin = nil
@@ -103,8 +103,9 @@ func setOrigin(c *fsm.Command, node string, level uint32) {
 	c.Origin.Node = cmp.Or(c.Origin.Node, node)
 }
 
-// inFormerNamespace reports whether c's key has a record in the namespace that release 0.1.0 gave
-// it. Then only the log can answer c.
+// inFormerNamespace reports whether c's key has a record in c.FormerNamespace. That is the namespace
+// that release 0.1.0 gave the request, if it differs: 0.1.0 took "bearer t" for another caller than
+// "Bearer t". Then this node cannot answer c from its own state, and c must go through the log.
 func (l *local) inFormerNamespace(c *fsm.Command) (bool, error) {
 	if c.FormerNamespace == "" {
 		return false, nil
@@ -113,13 +114,14 @@ func (l *local) inFormerNamespace(c *fsm.Command) (bool, error) {
 	return rec != nil, err
 }
 
-// hasOldFingerprint reports whether a gateway made c's fingerprint by the rules of 0.1.0. If that
-// differs from the record's, c may still be a retry, and only the log can answer it.
+// hasOldFingerprint reports whether c comes from a gateway (Surface) that hashed the request by the
+// rules of 0.1.0 (Level). If that fingerprint differs from the record's, c may still be a retry, and
+// must go through the log.
 func hasOldFingerprint(c *fsm.Command) bool {
 	return c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel
 }
 
-// checkRelease takes a new node out of the table again if its release is too old for the cluster.
+// checkRelease removes a node that was just added, if its release is too old for the cluster.
 // It would stop at the first entry that it does not understand. This cannot be checked earlier:
 // only nodes of the cluster answer pings.
 func (ms *membership) checkRelease(ctx context.Context, node *fsm.Node) error {

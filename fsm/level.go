@@ -3,6 +3,7 @@ package fsm
 // A node stops at a command or field in the log that it does not know. So each release says which
 // feature level it supports, and the leader raises the level of the cluster once all nodes support
 // a higher one. New commands and fields are not used until then. Afterwards no node can downgrade.
+// A level is named after one of its features. fsm.proto explains each command and field.
 //
 //	level  name           release     adds
 //	1                     0.1.0       claims, creates and nodes
@@ -10,10 +11,11 @@ package fsm
 //	                                  the table of blocked keys, origins of claims, notes and tokens
 //	3      HeadersLevel   0.3.0       more recorded headers (internal/rules/headers.go)
 //	4      CopiesLevel    0.3.0       a copy of a command about tokens or nodes has no effect
-//	5      PurchaseLevel  0.3.0       purchases (same.go) and cancellations
-//	6      CallerLevel    unreleased  the mark "may have run" (mark.go), subjects (subject.go),
-//	                                  lostInRestore, Origin.Repeat, Command.FormerFingerprint, ERASE,
-//	                                  Token.Service, and index files (store/indexing.go)
+//	5      PurchaseLevel  0.3.0       noticing one purchase under two keys (same.go), and CANCEL
+//	6      CallerLevel    unreleased  recognizing a caller whose token was renewed (subject.go),
+//	                                  the mark "may have run" (mark.go), index files (store/indexing.go),
+//	                                  no CANCEL of a key that a restore may have lost (withheld.go),
+//	                                  ERASE, Origin.Repeat, Command.FormerFingerprint and Token.Service
 const (
 	SpellingLevel uint32 = 2
 	HeadersLevel  uint32 = 3
@@ -39,7 +41,7 @@ func (c *Command) NeededLevel() uint32 {
 	return 0
 }
 
-// NeedsCallerLevel reports whether c has fields of CallerLevel.
+// NeedsCallerLevel reports whether c has fields of CallerLevel that it can be sent without.
 func (c *Command) NeedsCallerLevel() bool {
 	return c.Subject != nil || c.MayHaveRun || len(c.Origin.GetRepeat()) > 0 || len(c.FormerFingerprint) > 0
 }

@@ -13,17 +13,18 @@ import (
 // The first byte of a key in the store names its table. Each comment reads "rest of the key: value".
 // So the record of the key k1 in the namespace shop is stored under "rshop\x00k1". On disk, the
 // tables from 'o' on are grouped by age (store/generation.go). Package store reserves those from 'v' on.
+// The values with capital letters are messages of fsm.proto.
 const (
 	tableTokens   = 'a' // Tokens
 	tableBlocked  = 'b' // namespace, key of a blocked record: nothing
 	tableDue      = 'd' // time, store key of what expires then: nothing
 	tableMeta     = 'm' // Meta
-	tableResource = 'o' // namespace, id: Resource
-	tablePurchase = 'p' // namespace, Purchase.id: SameRequests
+	tableResource = 'o' // namespace, id: Resource, which POST /create has made
+	tablePurchase = 'p' // namespace, hash of a purchase: SameRequests, its requests under all keys (same.go)
 	tableRecord   = 'r' // namespace, key: Record
-	tableSubject  = 's' // Subject.id, key, and except in the first entry a fingerprint: SubjectEntry
-	tableDone     = 't' // request id: Done
-	tableUnique   = 'u' // namespace, field, value: resource id
+	tableSubject  = 's' // id of a caller, key, perhaps a fingerprint: SubjectEntry, which leads to a record (subject.go)
+	tableDone     = 't' // request id of a command: Done, its outcome for copies of it (copies.go)
+	tableUnique   = 'u' // namespace, field of --unique, hash of its value: resource id
 )
 
 var (
@@ -59,12 +60,12 @@ func appendPurchaseKey(b []byte, namespace string, id []byte) []byte {
 	return append(appendName(b, tablePurchase, namespace, ""), id...)
 }
 
-// appendFirstEntryKey appends the store key of the first entry for a subject and a key (subject.go).
+// appendFirstEntryKey appends the store key of the first SubjectEntry of a caller (subject) and a key.
 func appendFirstEntryKey(b, subject []byte, key string) []byte {
 	return append(append(append(b, tableSubject), subject...), key...)
 }
 
-// otherEntryKey returns the store key of a further entry. first is the store key of the first one.
+// otherEntryKey returns the store key of a further one: that of the first, and a fingerprint.
 func otherEntryKey(first, fingerprint []byte) []byte {
 	return slices.Concat(first, []byte{0}, fingerprint)
 }
@@ -177,7 +178,6 @@ func openStored(p Pair) (any, error) {
 	return m, nil
 }
 
-// Aliases for types of package store.
 type (
 	Store = store.Store
 	Batch = store.Batch

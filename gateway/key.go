@@ -154,7 +154,7 @@ func jsonKey(body []byte, path string) (string, error) {
 	return keyOf(wire.FindField(text, path), path)
 }
 
-// keyOf returns the key in the value of the field at path. A path with * leads to no key.
+// keyOf returns the key in the value of the field at path. A path with * finds a list, so no key.
 func keyOf(value jsontext.Value, path string) (string, error) {
 	isNull, isListOfMatches := value.Kind() == 'n', value.Kind() == '[' && strings.Contains(path, "*")
 	if len(value) == 0 || isNull || isListOfMatches {

@@ -24,13 +24,14 @@ import (
 
 // An unknown outcome blocks its key until it is settled: until the cluster has recorded whether the
 // work was done. With the setting settle, the gateway finds that out by a question to the service.
+// In the methods of attempt (claim.go), a.Key and a.Record are the blocked key and its record.
 
 // settle asks the service what became of the attempt, and records what it says. For example, a
 // gateway died while it waited for the answer to POST /charges, which has the setting settle:
 // /charges/outcome. Another gateway sends POST /charges/outcome with Onced-Operation and
-// Onced-Fence of that attempt. The answer has one of these headers:
+// Onced-Fence of that attempt. The service answers 200, with one of these headers:
 //
-//	Onced-Outcome: 201       it was done. The answer is recorded, and every retry gets it
+//	Onced-Outcome: 201       it was done. The answer is recorded as a 201, and every retry gets it
 //	Onced-Outcome: none      nothing was done. The key is released, and the next retry runs
 //	Onced-Outcome: pending   it is not known yet. The gateway asks again later
 //
@@ -41,7 +42,8 @@ import (
 // says why the outcome is still unknown.
 func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
 	found := a.ask(ctx)
-	// If the outcome is still unknown, store the reason as a note for operators.
+	// Commit the settlement. Without one, store the reason as a note for operators. a.Context is that
+	// of the gateway, so the commit goes on after ctx has ended.
 	o, err := a.propose(a.Context, cmp.Or(found.settlement, &fsm.Command{Kind: fsm.Kind_NOTE, Note: found.text}))
 	log := a.log.With("route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash(), "attempt", a.Record.Attempt, "service", found.text)
 	switch {
@@ -104,7 +106,7 @@ func (g *Gateway) visitBlocked(ctx context.Context, visit func(engine.UnknownAtt
 			}
 			route := g.routeThatRan(held.Record.GetOrigin())
 			if route == nil || held.Record.Surface != fsm.Surface_SURFACE_GATEWAY {
-				continue
+				continue // this gateway lacks the route, or the key was not claimed through a gateway
 			}
 			a := &attempt{Gateway: g, Held: held, settings: route, log: g.log}
 			if unknown, ok := a.UnknownAttempt(ctx); ok && !visit(unknown) {
@@ -118,7 +120,7 @@ func (g *Gateway) visitBlocked(ctx context.Context, visit func(engine.UnknownAtt
 	}
 }
 
-// routeThatRan returns the route of an earlier attempt, or nil if this gateway does not have it.
+// routeThatRan returns the route that the record of an attempt names, or nil if this gateway lacks it.
 func (g *Gateway) routeThatRan(from *fsm.Origin) *route {
 	for _, r := range g.routes {
 		if r.Path == from.GetRoute() && slices.Contains(r.methods(), from.GetMethod()) {
@@ -129,8 +131,8 @@ func (g *Gateway) routeThatRan(from *fsm.Origin) *route {
 }
 
 // serves reports whether a namespace belongs to the service behind this gateway: payments/default
-// belongs to payments. If this service has no name, namespaces that may belong to a named one do
-// not count.
+// belongs to payments. A service without a name has all namespaces that do not begin with a valid
+// service name and a slash.
 func (c Config) serves(namespace string) bool {
 	service, _, named := strings.Cut(namespace, "/")
 	if c.Service == "" {
@@ -139,7 +141,7 @@ func (c Config) serves(namespace string) bool {
 	return named && service == c.Service
 }
 
-// ask asks the service once what became of the attempt.
+// ask asks the service once. It repeats the headers of the request that settle-repeat names.
 func (a *attempt) ask(ctx context.Context) (f finding) {
 	defer func() { a.met.questions.WithLabelValues(a.settings.Path, f.outcome).Inc() }()
 	header, err := a.settings.QuestionHeader()
@@ -199,10 +201,10 @@ func (a *attempt) judge(res *http.Response) finding {
 }
 
 // responseOf returns the response that the client should have got. res is the service's answer to
-// the question, whose status judge has replaced by that in Onced-Outcome.
+// the question, with the status from Onced-Outcome instead of 200.
 func (a *attempt) responseOf(res *http.Response) (*fsm.Response, error) {
 	removeHopByHop(res.Header)
-	dropped := fsm.NewDroppedResponse(res.StatusCode, a.headersToRecord(a.settings, res.Header))
+	dropped := fsm.NewDroppedResponse(res.StatusCode, a.headersToRecord(a.settings, res.Header)) // the response without its body
 	if rules.IsEventStream(res.Header) {
 		return dropped, nil
 	}

@@ -33,7 +33,7 @@ func load(dir string, stream io.Reader) error {
 	if err := s.disk.MakeDir(dir); err != nil {
 		return err
 	}
-	c := current{Store: 1, Installed: foundingIndex} // as if a leader had sent it as a snapshot
+	c := current{Store: 1, Installed: foundingIndex} // for the file CURRENT: store 1 is in use, as if it came from a leader's snapshot
 	if err := s.disk.Unpack(stream, s.storeDir(c.Store)); err != nil {
 		return err
 	}

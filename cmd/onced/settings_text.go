@@ -36,8 +36,8 @@ func (s *flagSet) textMistakes(place string) (all config.Mistakes) {
 		}
 		warn := func(format string, args ...any) *config.Mistake {
 			m := all.Add(true, "", "%s%s "+format, append([]any{place, flag.Name}, args...)...) // true: always add it
-			m.Tolerated = true
-			if at != fromFlag {
+			m.Tolerated = true                                                                  // the process still starts
+			if at != fromFlag {                                                                 // it was set by a variable or in a file
 				m.At = at
 			}
 			return m

@@ -18,6 +18,7 @@ import (
 // loading builds the index in memory after a store was opened. The index maps each key to its
 // generation, a group of keys that were written at about the same time (generation.go). It is filled
 // from the index file of each generation (see indexing) or, without a usable file, from its keys.
+// A generation is "tracked" if it has or had such a file. Pebble then has data on it in tableIndex.
 //
 // Without the whole index, a stored key could be taken for a new one, and its request would run
 // again. So reads of keys in generations wait, and so do all writes.
@@ -90,8 +91,8 @@ func (p *Pebble) load() error {
 	if p.loading.stop.Load() { // as when a read-only store is closed before its first read
 		return errStopped
 	}
-	for stray, err := range scanRange(p.db, []byte{firstInGeneration}, []byte{tableIndex}) {
-		return cmp.Or(err, anotherVersion(stray.Key)) // this version keeps such keys only in generations
+	for stray, err := range scanRange(p.db, []byte{firstInGeneration}, []byte{tableIndex}) { // must be empty
+		return cmp.Or(err, anotherVersion(stray.Key)) // this version keeps these tables only inside generations
 	}
 	if err := p.importRowFiles(); err != nil {
 		return err
@@ -119,8 +120,8 @@ func (p *Pebble) load() error {
 	if err := cmp.Or(failed...); err != nil {
 		return err
 	}
-	for _, g := range slices.Clone(all[:len(all)-1]) {
-		if g.keys == 0 { // it is empty, but the process ended before its index data was deleted
+	for _, g := range slices.Clone(all[:len(all)-1]) { // all but the current one
+		if g.keys == 0 { // it lost its keys, and the process ended before its data in tableIndex was deleted
 			p.generations.dropLocked(g)
 		}
 	}
@@ -132,8 +133,8 @@ func anotherVersion(key []byte) error {
 	return fmt.Errorf("it was written by another version: there is a key in table %q", key[:min(1, len(key))])
 }
 
-// findGenerations adds each generation that has keys or index data in Pebble. The last one becomes
-// the current one. If it may have an index file, which would lack new keys, a new one is started.
+// findGenerations adds each generation that has keys or is tracked. The last one gets the new keys:
+// it is the current one. If it is tracked, its index file would lack them, so another is started.
 func (p *Pebble) findGenerations() error {
 	withKeys, err := p.generationsIn(tableGeneration, prefixSize+1)
 	if err != nil {
@@ -210,10 +211,9 @@ func (p *Pebble) loadGeneration(g *generation, filler *hashFiller) error {
 	return it.Error()
 }
 
-// forEach calls do for each generation, for up to most of them at the same time.
-func forEach(all []*generation, most int, do func(i int, g *generation)) {
+func forEach(all []*generation, atOnce int, do func(i int, g *generation)) {
 	var running sync.WaitGroup
-	free := make(chan struct{}, most)
+	free := make(chan struct{}, atOnce)
 	for i, g := range all {
 		free <- struct{}{}
 		running.Go(func() {

@@ -1,6 +1,10 @@
 // Package proof tests that a shop behind onced charges and books each order once, whichever process
 // dies. It runs three nodes, two gateways, the shop and the card processor of examples/payments.
 // All messages between them pass through the test, which holds them while it kills a process.
+// A charge is the processor's record that it took the money. A booking is the shop's record of that.
+//
+// Start at Proof.Run. relay.go passes the messages on, orders.go has the clients and the checks, and
+// meeting.go has one race. "The service" is the shop.
 //
 // A shop serves POST /charges with {"order", "amount", "card"}, and answers 201 with the processor's
 // "id". It serves POST /charges/outcome, and lists "charge" and "amount" at GET /bookings. Order 7
@@ -61,8 +65,8 @@ type Shop struct {
 	Rounds   int           // how often everything is killed before each step
 }
 
-// victim is a group of programs, which are killed in turn. Before the next one is killed, the last
-// one must run again, and some clients must get answers. Otherwise a few orders would never be
+// victim is a group of programs, such as the nodes, which are killed in turn. Before the next kill,
+// the last one must run again, and 4 answers must arrive. Otherwise a few orders would never be
 // finished.
 type victim struct {
 	name       string
@@ -85,12 +89,12 @@ type Proof struct {
 	nodes              []node
 	gateways           []*Program
 	restarts           sync.WaitGroup
-	orders             atomic.Int64 // the number of the last order
-	sent               atomic.Int64 // counts messages while losing is set, to choose which are lost
-	losing             atomic.Bool  // some requests and answers are lost
-	meeting            atomic.Pointer[meeting]
-	gatewayByOperation sync.Map // the index of the gateway that sent it last
-	outcomes           sync.Map // by operation: closed when onced has learned the outcome
+	orders             atomic.Int64            // the number of the last order
+	sent               atomic.Int64            // counts messages while losing is set, to choose which are lost
+	losing             atomic.Bool             // some requests and answers are lost
+	meeting            atomic.Pointer[meeting] // the race that meet is staging
+	gatewayByOperation sync.Map                // by Onced-Operation: the index of the gateway that sent it last
+	outcomes           sync.Map                // by operation: closed when onced has learned the outcome
 
 	mu      sync.Mutex
 	victims []*victim
@@ -119,8 +123,8 @@ func New(t *testing.T, payments string) *Proof {
 	return p
 }
 
-// Before reports that the shop is about to commit a step: begun, done or refused. It returns after
-// the kill that is due.
+// Before tells the test that a step of this operation is about to be committed, such as the shop's
+// begun, done or refused. If a kill is due before that step, Before returns after it.
 func (p *Proof) Before(step, operation string) { p.killBefore(step, p.gatewayOf(operation)) }
 
 // Run tests the shop.
@@ -130,6 +134,7 @@ func (p *Proof) Run(shop Shop) {
 	p.start(append(p.cluster(), shop.Service, p.processor))
 	backup := filepath.Join(p.dir, "backup")
 	p.command("backup", backup, "--addr", p.nodes[0].HTTP)
+	// An attempt and the gateway's question about it race to book one order. Try each winner.
 	for _, first := range []finisher{theAttempt, theQuestion, both} {
 		p.meet(first)
 	}
@@ -139,12 +144,13 @@ func (p *Proof) Run(shop Shop) {
 
 	// The backup knows none of the keys. So each retry reaches the shop, which must know its answer.
 	p.restore(backup)
-	for n := int(p.orders.Load()); n > 0; n -= 10 {
+	for n := int(p.orders.Load()); n > 0; n -= 10 { // every tenth order
 		p.sendUntilAnswered(n)
 	}
 	p.wantsOneChargeAndBookingEach()
 }
 
+// layOut prepares the nodes and gateways, and starts the relays in front of nodes and shop.
 func (p *Proof) layOut() {
 	cluster, addrs := process.NewCluster(p.t, 3), loopback.FreeFor(p.t, 2)
 	for _, n := range cluster {
@@ -258,7 +264,7 @@ func (p *Proof) killBefore(step string, gateway int) (killed string) {
 		if v.down || p.answers < v.minAnswers || len(v.steps) == 0 || v.steps[0] != step {
 			continue
 		}
-		i := len(v.steps) // another node each time
+		i := len(v.steps) // it shrinks with each kill, so the programs take turns
 		if v.name == "gateway" {
 			i = gateway
 		}
@@ -295,6 +301,7 @@ func (p *Proof) hasKillsLeft() bool {
 	return i >= 0 && !p.t.Failed()
 }
 
+// gatewayOf returns the index of the gateway that last sent an operation to the shop, or 0.
 func (p *Proof) gatewayOf(operation string) int {
 	i, _ := p.gatewayByOperation.Load(operation)
 	gateway, _ := i.(int)

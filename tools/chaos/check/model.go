@@ -11,7 +11,14 @@ import (
 
 // This file is the model of one key: which answers onced may give in a state, and which states
 // follow. linear.go searches with it for an order of the operations (operation.go) on each key.
-// Read state first, and then step.
+// Read state first, and then step, which calls the rest:
+//
+//	reachable      what may have happened to the key before the operation, seen by no client
+//	ifAnswered     an operation with an answer: claim, create, get, or write for all other calls
+//	ifTookEffect   an operation without an answer
+//
+// An operation has what was sent: op.fence, and op.sent, the digest of a response to record. It
+// also has what was answered: op.result, op.answerFence, and op.digest, that of the response shown.
 
 // phase is the main part of a state. A key is free if it has no record, and unknown if its claim
 // ended without a response.
@@ -28,7 +35,7 @@ var phaseNames = map[string]phase{"claimed": claimed, "unknown": unknown, "compl
 
 // state is one possible state of a key, as far as clients can observe it.
 //
-// The judge goes through the calls in all orders that their times allow, and keeps every
+// The checker goes through the calls in all orders that their times allow, and keeps every
 // state that is possible after each. A call without an answer may or may not have taken
 // effect, so it adds states. An answer removes the states in which onced would not give
 // it:
@@ -45,13 +52,13 @@ type state struct {
 	surface     history.Kind // which API used the key: Create, Claim or Gateway
 	fingerprint string
 	attemptID   string
-	policy      string
+	policy      string // on_lapse: history.Retry or history.Block
 	fence       uint64 // 0 if no client has seen it yet
 	attempt     int
 	lease, ttl  history.Nano
 	digest      string // "" if no client has seen the response yet
 	// released says that the last claim was released, and the record only stays because an attempt
-	// may have run. The key is free for any claim.
+	// may have run. So the phase is unknown, but any claim is granted.
 	released bool
 	// holder is the id of the call that holds the claim.
 	holder uint64
@@ -70,8 +77,9 @@ type state struct {
 	// resent is the last call that was granted the key but got no answer. Its node may
 	// send the command again, and so be granted the key again.
 	resent *operation
-	// forgottenAnswers has a line "surface fingerprint digest" for each response that was forgotten.
-	// A node that is cut off may replay it until it reconnects.
+	// forgottenAnswers has a line "surface fingerprint digest" for each response that an operator
+	// has removed (onced key forget). A node that is cut off may replay it until it reconnects.
+	// It is a string so that states can be compared with ==.
 	forgottenAnswers string
 }
 
@@ -112,12 +120,13 @@ const maxResent = 3
 // granted the key.
 func (m model) reachable(s state, op *operation) []state {
 	all := m.withUnseenEnds(s, op)
+	// Each round grants the resent command once more, in the states that the last round has added.
 	for added, times := all, 0; len(added) > 0 && times < maxResent; times++ {
 		from := added
 		added = nil
 		for _, earlier := range from {
 			if earlier.resent == nil || earlier.expiredAt > earlier.resent.sentUntil() {
-				continue
+				continue // no command is sent again, or no longer by the time of this state
 			}
 			for _, again := range m.ifTookEffect(earlier, earlier.resent) {
 				added = append(added, m.withUnseenEnds(again, op)...)
@@ -214,6 +223,7 @@ func (s state) afterRelease(mayHaveRun bool, at history.Nano) []state {
 	return []state{s.absent()}
 }
 
+// completedWith returns s after a response with this digest was recorded, not before at.
 func (s state) completedWith(digest string, at history.Nano) state {
 	s.phase, s.digest, s.released = completed, digest, false
 	s.unseenEnds, s.unseenDigest, s.holder = 0, "", 0
@@ -225,7 +235,7 @@ func (s state) completedWith(digest string, at history.Nano) state {
 // impossible.
 func (m model) step(s state, op *operation) []state {
 	if s.expiredAt > op.end {
-		return nil
+		return nil // s needs an expiry that cannot have happened before op ended
 	}
 	var next []state
 	for _, before := range m.reachable(s, op) {
@@ -236,7 +246,7 @@ func (m model) step(s state, op *operation) []state {
 		}
 	}
 	if op.result == unanswered {
-		next = append(next, s)
+		next = append(next, s) // it may have had no effect
 	}
 	for i := range next {
 		if resent := next[i].resent; resent != nil && resent.sentUntil() < op.begin {
@@ -256,12 +266,14 @@ func (m model) ifAnswered(s state, op *operation) []state {
 	case history.Get:
 		return m.get(s, op)
 	}
+	// All other calls are writes. Their answer must be the one that the model wants.
 	var next []state
 	if all, want := m.write(s, op); want == op.result {
 		next = all
 	}
 	if s.fence == 0 && s.phase != free && op.fence > s.highestFence {
-		// The record's fence has not been seen, so it may also be another one than op's.
+		// No client has seen the record's fence, and the lines above took it to be op's. It may also
+		// be another one, which then stays unseen.
 		other := s
 		other.fence = otherFence
 		if all, want := m.write(other, op); want == op.result {
@@ -319,7 +331,7 @@ func (m model) claim(s state, op *operation) []state {
 func (m model) reused(s state, op *operation) []state {
 	for line := range strings.Lines(s.forgottenAnswers) {
 		if !strings.HasPrefix(line, forgottenPrefix(op.surface, op.fingerprint)) {
-			return []state{s}
+			return []state{s} // a node that is cut off may still have this record of another request
 		}
 	}
 	freeForRequest := s.phase == free || s.released && op.kind == history.Claim
@@ -402,6 +414,8 @@ func (m model) afterGrant(s state, op *operation) state {
 	return next
 }
 
+// create returns the states that the answer to POST /create leads to. A copy of the call may already
+// have created the resource, unseen.
 func (m model) create(s state, op *operation) []state {
 	switch op.result {
 	case keyReused:
@@ -421,12 +435,14 @@ func (m model) create(s state, op *operation) []state {
 	return nil
 }
 
+// afterCreate returns s after a create, which claims and completes the key in one step.
 func (m model) afterCreate(s state, op *operation) state {
 	next := m.afterGrant(s, op).completedWith("", op.begin)
 	next.holder = op.call.ID
 	return next
 }
 
+// get allows the answer to a read if it shows the record of s.
 func (m model) get(s state, op *operation) []state {
 	if op.result == absent {
 		return onlyIf(s, s.phase == free)
@@ -460,7 +476,7 @@ func (m model) write(s state, op *operation) ([]state, result) {
 	case op.kind != history.Release:
 		next, want := m.writeExceptRelease(s, fenced, fenceIsCurrent, op)
 		return []state{next}, want
-	case !fenceIsCurrent:
+	case !fenceIsCurrent: // a release with a stale fence succeeds, and changes nothing
 		return []state{s}, done
 	case s.phase == completed:
 		return []state{s}, stale
@@ -516,17 +532,19 @@ func (m model) writeExceptRelease(s, next state, fenceIsCurrent bool, op *operat
 // complete is accepted as long as the fence is current, even after the lease has expired.
 func (m model) complete(s, next state, fenceIsCurrent bool, op *operation) (state, result) {
 	switch {
-	case !fenceIsCurrent, op.result == done && op.digest != op.sent:
+	case !fenceIsCurrent, op.result == done && op.digest != op.sent: // a success must show what was sent
 		return s, stale
 	case s.phase != completed:
 		return next.completedWith(op.sent, op.begin), done
-	case s.digest == "" || s.digest == op.sent:
+	case s.digest == "" || s.digest == op.sent: // the same response again
 		next.digest = op.sent
 		return next, done
 	}
 	return s, stale
 }
 
+// resolve is an operator's decision on an unknown outcome: a response to record, or with op.retry
+// the removal of the record.
 func (m model) resolve(s, next state, fenceIsCurrent bool, op *operation) (state, result) {
 	switch {
 	case s.phase == free:
@@ -558,7 +576,7 @@ func (m model) ifTookEffect(s state, op *operation) []state {
 		}
 		return nil
 	}
-	definite := *op
+	definite := *op // the write, as if it had been answered with a success
 	definite.result, definite.digest = done, op.sent
 	if all, want := m.write(s, &definite); want == done {
 		return slices.DeleteFunc(all, func(next state) bool { return next == s })

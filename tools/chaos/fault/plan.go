@@ -74,9 +74,10 @@ func (p *Planner) deal() string {
 	return k
 }
 
-// companions returns the kinds that may run at the same time as first. They are ambient: they slow
-// or mislead nodes, as delayed packets do, but stop none. A fault that stops a majority runs alone.
-// Two disk faults never run together.
+// companions returns the kinds that may run at the same time as first. Only a minority fault has
+// any: one that breaks less than a majority of the nodes. Its companions are the ambient faults,
+// which slow or mislead nodes, as delayed packets do, but stop none. Two disk faults never run
+// together.
 func (p *Planner) companions(first string) (all []string) {
 	if !catalogue[first].minority {
 		return nil

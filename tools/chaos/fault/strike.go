@@ -18,11 +18,13 @@ import (
 // long clients wait: it calls Cluster.Strike, watches the clients, and calls Struck.Heal. In contrast,
 // the faults of catalogue.go end by themselves.
 type strike struct {
-	name   string
+	name string
+	// inject breaks something, and returns. f is the fault in progress (inject.go).
 	inject func(ctx context.Context, f *injection, leader *Node) error
 	// lasts is how long the fault should stay at least, even if clients have successes again.
 	lasts time.Duration
-	needs kind // only hosts, disks, names and strace are set
+	// needs says what the cluster must have for it: only hosts, disks, names and strace are set.
+	needs kind
 }
 
 var strikes = []strike{
@@ -54,7 +56,8 @@ func strikeNamed(name string) (strike, bool) {
 	return strikes[i], true
 }
 
-// Strikes returns the kinds that Strike supports, in a fixed order. On loopback there are fewer.
+// Strikes returns the names that Strike accepts, in a fixed order. On loopback there are fewer, as
+// nodes have no hosts and disks of their own.
 func Strikes(loopback bool) (names []string) {
 	for _, s := range strikes {
 		if loopback && (s.needs.hosts || s.needs.disks) {
@@ -65,7 +68,8 @@ func Strikes(loopback bool) (names []string) {
 	return names
 }
 
-// fromStrike turns a strike into a fault that ends by itself, after two thirds of f.hold.
+// fromStrike turns a strike into a fault of catalogue.go. That ends by itself, after two thirds of
+// the time that the plan has chosen for it (f.hold).
 func fromStrike(inject func(context.Context, *injection, *Node) error) func(context.Context, *injection) error {
 	return func(ctx context.Context, f *injection) error {
 		leader, err := f.awaitLeader(ctx)
@@ -136,6 +140,7 @@ func (c *Cluster) AwaitCalm(ctx context.Context) error {
 	return await(ctx, "nodes to agree on a healthy cluster", func() bool { return c.calm(ctx) })
 }
 
+// calm checks the conditions of AwaitCalm once, apart from readiness.
 func (c *Cluster) calm(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
@@ -144,7 +149,7 @@ func (c *Cluster) calm(ctx context.Context) bool {
 		return false
 	}
 	for _, n := range c.Nodes {
-		v, err := n.View(ctx)
+		v, err := n.View(ctx) // what this node says about the cluster
 		if err != nil || v.Leader != leader.Name() {
 			return false
 		}

@@ -11,6 +11,7 @@ import (
 // resources that the load has used, and then creates a new key. Call it when the load has ended, the
 // faults are healed, and all nodes have applied the same log.
 func (l *Load) ReadBack(ctx context.Context) {
+	// A script (script.go) is the key and the request of one client, and makes its calls.
 	l.mu.Lock()
 	scripts, resources := l.sampledScripts, l.sampledResources
 	l.mu.Unlock()
@@ -29,7 +30,7 @@ func (l *Load) ReadBack(ctx context.Context) {
 			}
 		}
 	})
-	for i, node := range l.cfg.Nodes {
+	for i, node := range l.cfg.Nodes { // each node must still accept a new key
 		s := script{Load: l, ctx: ctx, chance: &dice{rand: l.chance}, kind: history.Create, key: keyName(l.keysUsed.Add(1)), client: i, ttl: l.cfg.TTL}
 		const variant, noEmail = "a", ""
 		s.data = s.newData(noEmail, variant)
@@ -60,6 +61,7 @@ func (s *script) readBack(turn int) {
 	}
 }
 
+// resource returns a call that reads a resource.
 func (s *script) resource(id string) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Resource, node)

@@ -18,12 +18,14 @@ const maxRounds = 100
 
 // gatewayCommand measures what the gateway costs. It calls one small service in three ways: directly,
 // through `onced gateway` processes ("beside" the service), and through the gateways in the nodes.
-// Both kinds of gateway get new keys ("first run") and replays, which makes five paths.
+// Both kinds of gateway get new keys ("first run") and replays, which makes five paths. One
+// measurement of a path at one number of connections is a cell (cell.go).
 //
 // Each round measures all paths one after another. So a machine that gets slower during the run
 // hardly changes their difference. A single failed request ends the command.
 type gatewayCommand struct {
-	clusterOptions
+	clusterOptions // local.go: the flags of the nodes, and withCluster
+
 	Connections []int         `default:"1,64" help:"Connections, each with one request at a time."`
 	Gateways    int           `default:"3" help:"Gateways of each kind that the connections are spread over, 1 to 3. Each beside the service prefers another node."`
 	Rounds      int           `default:"6" help:"How often every path is measured. Each round starts with the next node, so a single connection uses the nodes in turn."`
@@ -109,11 +111,11 @@ func sampleJWT() string {
 
 // The paths to the service, in the order in which each round measures them.
 const (
-	direct = iota // the reference for the others
-	firstRunBeside
-	firstRun // in a node
-	replayedBeside
-	replayed
+	direct         = iota // no gateway: the reference for the others
+	firstRunBeside        // new keys, through a gateway beside the service
+	firstRun              // new keys, through a gateway in a node
+	replayedBeside        // replays, beside the service
+	replayed              // replays, in a node
 )
 
 var paths = []string{
@@ -127,7 +129,7 @@ var inNodePath = map[int]int{firstRunBeside: firstRun, replayedBeside: replayed}
 type comparison struct {
 	connections     []int
 	rounds          int
-	direct, through *bench   // without and with a gateway
+	direct, through *bench   // they make the load (load.go): without a gateway, and with one
 	beside, inNodes []string // addresses of gateways, in the order of their nodes
 	gateways        int      // how many of each kind a round uses
 	progress        io.Writer
@@ -168,7 +170,7 @@ func (m *comparison) run(ctx context.Context) ([]row, error) {
 	if err := m.through.createReplayKeys(ctx); err != nil {
 		return nil, fmt.Errorf("record keys to replay: %w", err)
 	}
-	measured := make([][]series, len(m.connections))
+	measured := make([][]series, len(m.connections)) // by the index in m.connections, and by path
 	for round := range m.rounds {
 		fmt.Fprintf(m.progress, "round %d of %d\n", round+1, m.rounds)
 		for i, connections := range m.connections {
