@@ -144,7 +144,7 @@ func (s *server) dispatch(x *exchange, route *route, variable string) error {
 	}
 	x.access = m.access
 	badKey := x.readPath(variable) // returned below: an unknown caller gets 401 first
-	if m.access == Anyone || x.route == "/metrics" && s.cfg.OpenMetrics {
+	if m.access == Anyone || (x.route == "/metrics" && s.cfg.OpenMetrics) {
 		return m.handle(s, x)
 	}
 	if err := s.checkHost(x.r); err != nil {
@@ -191,9 +191,11 @@ func (s *server) dispatch(x *exchange, route *route, variable string) error {
 // key.
 func (s *server) checkHost(r *http.Request) error {
 	name := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), ".")
-	_, notAddr := netip.ParseAddr(name)
+	_, err := netip.ParseAddr(name)
+	isIP := err == nil
+	isOwn := slices.ContainsFunc(s.cfg.Names, func(own string) bool { return strings.EqualFold(own, name) })
 	secure := r.TLS != nil && r.TLS.HandshakeComplete // a port may accept both HTTP and HTTPS
-	if s.cfg.Names == nil || secure || name == "" || notAddr == nil || slices.ContainsFunc(s.cfg.Names, func(known string) bool { return strings.EqualFold(known, name) }) {
+	if s.cfg.Names == nil || secure || name == "" || isIP || isOwn {
 		return nil
 	}
 	return wire.Forbidden.With(fmt.Sprintf("%.100q is not a name of this node, so a web page may have sent this request: use the node's address, or start it with --http-names %[1]s", name))

@@ -87,7 +87,7 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 			break
 		}
 	}
-	most := len(held) + limit // then up to limit keys from the table
+	enough := len(held) + limit // then up to limit keys from the table
 	for p, err := range m.store.Scan(appendBlockedKey(nil, from), []byte{tableBlocked + 1}) {
 		if err == nil {
 			err = addIfBlocked(append([]byte{tableRecord}, p.Key[1:]...))
@@ -95,7 +95,7 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("list blocked keys: %w", err)
 		}
-		if len(held) >= most {
+		if len(held) >= enough {
 			break
 		}
 	}

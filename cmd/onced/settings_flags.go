@@ -173,7 +173,8 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 // every key.
 func (c *serveCmd) checkAddr(flag, addr string) error {
 	beyond, err := isBeyondLoopback(flag, addr)
-	if !beyond || err != nil || c.Insecure || c.TLS != "" || (c.GatewayTLS && flag == "--gateway-addr") {
+	hasTLS := c.TLS != "" || (c.GatewayTLS && flag == "--gateway-addr")
+	if err != nil || !beyond || hasTLS || c.Insecure {
 		return err
 	}
 	return fmt.Errorf("%s %s can be reached by other hosts, and anyone there could read and write every key: make a cluster file with `onced cert init` and give it to every node with --tls, or use 127.0.0.1, or --insecure on a network that you trust", flag, addr)
@@ -324,9 +325,9 @@ func parseUpstream(raw string) (*url.URL, error) {
 	return u, nil
 }
 
-func (c *sharedFlags) gatewayConfig(of gateway.Cluster, audit *wire.Audit, log *slog.Logger, metrics prometheus.Registerer) gateway.Config {
+func (c *sharedFlags) gatewayConfig(nodes gateway.Cluster, audit *wire.Audit, log *slog.Logger, metrics prometheus.Registerer) gateway.Config {
 	cfg := c.gatewaySettings
-	cfg.Cluster, cfg.Routes, cfg.Audit, cfg.Log, cfg.Metrics = of, c.gatewayRoutes(), audit, log, metrics
+	cfg.Cluster, cfg.Routes, cfg.Audit, cfg.Log, cfg.Metrics = nodes, c.gatewayRoutes(), audit, log, metrics
 	for _, raw := range c.Upstream {
 		if u, err := parseUpstream(raw); err == nil { // invalid ones were already reported
 			cfg.Upstreams = append(cfg.Upstreams, u)

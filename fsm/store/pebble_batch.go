@@ -97,11 +97,13 @@ func (w *pebbleBatch) writeKey(b *pebble.Batch, key string, value []byte, c *cha
 		return writeTo(b, nil, key, value)
 	}
 	at, err := w.locate(key)
-	if err != nil || at.generation == nil && value == nil {
+	if err != nil {
 		return err
 	}
 	h, current := w.generations.hash([]byte(key)), w.generations.current()
 	switch {
+	case value == nil && at.generation == nil:
+		return nil
 	case value == nil:
 		return w.removeKey(b, key, removedKey{h, at}, c)
 	case at.generation == nil:

@@ -187,7 +187,8 @@ func (c *clock) update(ms int64, asked time.Time) {
 	for {
 		offset := c.offset.Load()
 		fits := offset >= least && offset <= most
-		if offset != 0 && (fits || tooSlow) || c.offset.CompareAndSwap(offset, most) {
+		keep := offset != 0 && (fits || tooSlow)
+		if keep || c.offset.CompareAndSwap(offset, most) {
 			return
 		}
 	}

@@ -121,8 +121,10 @@ func (p *Pool) Send(r *http.Request) (*http.Response, error) {
 		switch {
 		case r.Context().Err() != nil:
 			return nil, err // net/http may still be writing it
-		case reused && again != nil && (!sent || IsSafe(r.Method) && again == r):
+		case reused && !sent && again != nil:
 			c, r = nil, again
+		case reused && IsSafe(r.Method) && again == r:
+			c = nil
 		case sent:
 			return nil, err
 		default:

@@ -135,7 +135,7 @@ func (w *world) judgeCreates(key string, calls []*call, owners map[string]string
 type grant struct {
 	*call
 	leaseEnd time.Duration // the earliest time at which its lease may end
-	ended    time.Duration // the earliest time at which its holder may have ended it, or never
+	givenUp  time.Duration // the earliest time at which its holder may have ended it, or never
 }
 
 const never = time.Duration(1<<63 - 1)
@@ -147,7 +147,7 @@ func grants(calls []*call) (all []*grant) {
 		if c.granted() {
 			g := byFence[c.record.Fence]
 			if g == nil {
-				g = &grant{call: c, ended: never}
+				g = &grant{call: c, givenUp: never}
 				byFence[c.record.Fence] = g
 				all = append(all, g)
 			}
@@ -163,7 +163,7 @@ func grants(calls []*call) (all []*grant) {
 		case c.verb == "renew" && c.ok():
 			g.leaseEnd = max(g.leaseEnd, c.begin+c.lease)
 		case c.verb == "complete" || c.verb == "release" || c.verb == "fail":
-			g.ended = min(g.ended, c.begin)
+			g.givenUp = min(g.givenUp, c.begin)
 		}
 	}
 	slices.SortFunc(all, func(a, b *grant) int { return cmp.Compare(a.record.Fence, b.record.Fence) })
@@ -183,11 +183,15 @@ func earliestGrant(calls []*call, c *call) time.Duration {
 	return first
 }
 
-// judgeGrants checks that no two attempts get the same fence. It also checks that a claim is granted
-// only after the lease of the one before has ended, unless the holder has ended that claim itself.
-// With the policy block, the record must have expired, too.
+// judgeGrants checks that one attempt at a time holds the key.
 func (w *world) judgeGrants(key string, calls []*call) {
 	all := grants(calls)
+	w.judgeSharedFences(calls, all)
+	w.judgeTakeovers(key, all)
+}
+
+// judgeSharedFences checks that no two attempts get the same fence.
+func (w *world) judgeSharedFences(calls []*call, all []*grant) {
 	for _, c := range calls {
 		if !c.granted() || c.record.Repeated {
 			continue
@@ -199,9 +203,15 @@ func (w *world) judgeGrants(key string, calls []*call) {
 			}
 		}
 	}
+}
+
+// judgeTakeovers checks that a claim is granted only after the lease of the one before has ended,
+// unless the holder has ended that claim itself. With the policy block, the record must have
+// expired, too.
+func (w *world) judgeTakeovers(key string, all []*grant) {
 	for i := 1; i < len(all); i++ {
 		g, next := all[i-1], all[i]
-		if g.ended < next.end {
+		if g.givenUp < next.end {
 			continue // its holder has ended it, or tried to
 		}
 		tooSoon := next.end < g.leaseEnd-earlyMargin
@@ -309,7 +319,11 @@ func (c *call) agrees(body string, fence uint64) bool {
 	case "local":
 		return true // this node may lag behind
 	case "complete":
-		return sameResponse && c.sent == body || c.is("stale-fence") && (c.sent != body || c.fence != fence)
+		if sameResponse && c.sent == body {
+			return true
+		}
+		isRepeat := c.sent == body && c.fence == fence // of the complete that recorded body
+		return c.is("stale-fence") && !isRepeat
 	case "release":
 		return c.answer.status == 204 || c.is("stale-fence")
 	}

@@ -57,6 +57,15 @@ const (
 
 func newRow(name string) row { return row{name: name, pending: map[int]time.Time{}} }
 
+// currentBar returns the bar for this moment. If it has to add one, it drops the oldest beyond maxBars.
+func (r *row) currentBar() *bar {
+	slot := time.Now().UnixMilli() / barLength.Milliseconds()
+	if n := len(r.bars); n == 0 || r.bars[n-1].Slot != slot {
+		r.bars = append(r.bars[max(0, n-maxBars):], bar{Slot: slot})
+	}
+	return &r.bars[len(r.bars)-1]
+}
+
 // waitingAt returns how many orders had been sent and had no answer at that time, which was
 // less than a second ago.
 func (r *row) waitingAt(at time.Time) int {
@@ -127,10 +136,11 @@ func (d *demo) runCustomer(ctx context.Context, closing <-chan struct{}, r *row,
 // order places an order. Every third one is sent again after it was answered, as if the customer
 // had missed the answer. If the second answer names another charge, the customer was charged twice.
 func (d *demo) order(ctx context.Context, r *row, conns []*rawhttp.Conn) {
+	throughOnced := r == &d.with
 	d.mu.Lock()
 	r.begun++
 	number, crash := r.begun, d.crash
-	card, cutOff := orderName(r, number), crash.cutsOffLocked(r == &d.with)
+	card, cutOff := orderName(r, number), crash.cutsOffLocked(throughOnced)
 	d.mu.Unlock()
 	if cutOff { // the service is about to be killed: make the charge slow, so that the kill hits it
 		card = slowCard + card
@@ -150,12 +160,7 @@ func (d *demo) order(ctx context.Context, r *row, conns []*rawhttp.Conn) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	now := time.Now()
-	slot := now.UnixMilli() / barLength.Milliseconds()
-	if n := len(r.bars); n == 0 || r.bars[n-1].Slot != slot {
-		r.bars = append(r.bars[max(0, n-maxBars):], bar{Slot: slot})
-	}
-	b := &r.bars[len(r.bars)-1]
+	b := r.currentBar()
 	b.Orders++
 	r.answered++
 	if number%againEvery == 0 {
@@ -166,7 +171,7 @@ func (d *demo) order(ctx context.Context, r *row, conns []*rawhttp.Conn) {
 		b.Twice++
 	}
 	if cutOff {
-		crash.answeredLocked(r == &d.with, twice)
+		crash.answeredLocked(throughOnced, twice)
 	}
 }
 
