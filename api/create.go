@@ -21,9 +21,10 @@ import (
 // resource and the response are written by one log entry. So after a crash either all of them are
 // there, or the retry creates the resource.
 func (s *server) create(x *exchange) error {
-	f := s.readFields(x, formType)
+	f := s.readFields(x, formType) // the body is JSON, even if its Content-Type says form
 	inBody, data := f.take("idempotencyKey"), f.take("data")
-	f.known = []string{"idempotencyKey, and put what you want to store under data"} // ends the error "the body has no field …: use"
+	// For any other field, f.end returns "the body has no field …: use ", followed by f.known.
+	f.known = []string{"idempotencyKey, and put what you want to store under data"}
 	err := f.end()
 	if err == nil {
 		x.key, err = createKey(x.r.Header, inBody)
@@ -31,14 +32,14 @@ func (s *server) create(x *exchange) error {
 	switch {
 	case err != nil:
 		return err
-	case data == nil || data.Kind() == 'n':
+	case data == nil || data.Kind() == 'n': // 'n' is the kind of null
 		return wrong("data", "send any JSON value except null")
 	}
 	c, err := s.createCommand(x, data)
 	if err != nil {
 		return err
 	}
-	o, err := s.begin(x.context(), x, c)
+	o, err := s.begin(x.context(), x, c) // the cluster applies c
 	if err != nil {
 		return err
 	}
@@ -51,7 +52,7 @@ func (s *server) create(x *exchange) error {
 	}
 	// The answer's Idempotency-Key repeats the request's header, or otherwise the key in its body.
 	echo := cmp.Or(x.r.Header.Get(rules.KeyHeader), rules.FormatKey(x.key))
-	return answer.Send(x, x.r, echo, rules.Pages{})
+	return answer.Send(x, x.r, echo, rules.Pages{}) // no CORS: pages of other origins may not read it
 }
 
 // keyRequired is the field "error" of the answer if a request has no key, or an empty one in its body.
@@ -103,7 +104,7 @@ func (s *server) createCommand(x *exchange, data jsontext.Value) (*fsm.Command, 
 	}
 	fingerprint := sha256.Sum256(canonical)
 	c := &fsm.Command{
-		Kind: fsm.Kind_CREATE, Namespace: x.namespace, Key: x.key, Surface: fsm.Surface_SURFACE_CREATE,
+		Kind: fsm.Kind_CREATE, Namespace: x.namespace, Key: x.key, Surface: fsm.Surface_SURFACE_CREATE, // the API that the key is used with
 		Fingerprint: fingerprint[:], Ttl: s.cfg.TTL.Milliseconds(),
 	}
 	if x.replay = s.cluster.Replay(c); x.replay != nil {
@@ -128,7 +129,7 @@ func (s *server) uniquesOf(data jsontext.Value) (uniques []*fsm.Unique, err erro
 	numbers := wire.Exact
 	// During an upgrade some nodes may still run release 0.1.0, which rounds long numbers. Until
 	// the upgrade is complete all nodes round, so that all compute the same hash of a value.
-	if s.cluster.Meta().FeatureLevel < fsm.SpellingLevel {
+	if s.cluster.Meta().FeatureLevel < fsm.SpellingLevel { // the level of release 0.2.0 (fsm/level.go)
 		numbers = wire.Rounded
 	}
 	all, err := parseObject(data, "data")
@@ -137,7 +138,7 @@ func (s *server) uniquesOf(data jsontext.Value) (uniques []*fsm.Unique, err erro
 	}
 	for _, field := range s.cfg.Unique {
 		v := all[field]
-		if v == nil && strings.Contains(field, ".") {
+		if v == nil && strings.Contains(field, ".") { // a path, such as cards.0.id
 			v = wire.FindField(data, field)
 		}
 		if v == nil || v.Kind() == 'n' {

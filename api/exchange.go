@@ -26,7 +26,7 @@ type exchange struct {
 	r         *http.Request
 	route     string     // the path of the route, such as /v1/keys/{key}
 	caller    *fsm.Token // nil until it is known
-	access    fsm.Role   // who may call this; operators may call everything
+	access    fsm.Role   // the role that the route needs; operators may call everything
 	target    string     // the node, token or resource that the path or the body names
 	namespace string
 	key       string        // the log shows its hash; "" if there is none
@@ -36,8 +36,7 @@ type exchange struct {
 	replay    *fsm.Outcome  // the answer to a retry, if the handler has found it already
 }
 
-// WriteHeader implements http.ResponseWriter. The client has x.timeout to read the header and a
-// short body.
+// WriteHeader gives the client x.timeout to read the header and a short body.
 func (x *exchange) WriteHeader(status int) {
 	x.status = status
 	_ = wire.BoundWrite(x.ResponseWriter, x.timeout) // the client may have disconnected
@@ -118,7 +117,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x.route = route.path
 	defer func() {
 		s.met.observe(x.route, r.Method, x.status, time.Since(startedAt))
-		if wire.Refused(x.status) || x.access == Operator || x.query.Has("namespace") {
+		if wire.Refused(x.status) || x.access == Operator || x.query.Has("namespace") { // 401, 403, and acts of operators
 			s.cfg.Audit.Write(r, x.caller.GetName(), x.route, x.audited(), x.status)
 		}
 	}()
@@ -132,7 +131,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// dispatch checks the request and its caller, and runs the handler.
+// dispatch checks the request and its caller, and runs the handler. variable is from the path, such as {key}.
 func (s *server) dispatch(x *exchange, route *route, variable string) error {
 	if len(route.methods) == 0 {
 		return wire.NotFound
@@ -143,8 +142,8 @@ func (s *server) dispatch(x *exchange, route *route, variable string) error {
 		return wire.MethodNotAllowed
 	}
 	x.access = m.access
-	badKey := x.readPath(variable) // returned below: an unknown caller gets 401 first
-	if m.access == Anyone || (x.route == "/metrics" && s.cfg.OpenMetrics) {
+	badKey := x.readPath(variable)                                          // returned below: an unknown caller gets 401 first
+	if m.access == Anyone || (x.route == "/metrics" && s.cfg.OpenMetrics) { // no token is needed
 		return m.handle(s, x)
 	}
 	if err := s.checkHost(x.r); err != nil {
@@ -175,8 +174,8 @@ func (s *server) dispatch(x *exchange, route *route, variable string) error {
 	if badKey != nil {
 		return badKey
 	}
-	// A node that has just joined has an empty state, and does not know yet which features the
-	// cluster uses.
+	// A write waits on a node that has just joined: its state is empty, so it does not know yet which
+	// features the cluster uses.
 	if x.r.Method == http.MethodPost && !strings.HasPrefix(x.route, "/v1/cluster") {
 		if err := s.cluster.AwaitState(x.r.Context()); err != nil {
 			return err
@@ -185,10 +184,10 @@ func (s *server) dispatch(x *exchange, route *route, variable string) error {
 	return m.handle(s, x)
 }
 
-// checkHost refuses a request in plain text whose Host is not a name of this node. It prevents DNS
-// rebinding: a browser loads a page from rebind.example, and then that name is changed to
-// 127.0.0.1. For the browser, the node now has the same origin as the page, which could read every
-// key.
+// checkHost refuses a request in plain text whose Host is neither an IP address nor one of
+// Config.Names. If that list is nil, all names are allowed. This prevents DNS rebinding: a browser
+// loads a page from rebind.example, and then that name is changed to 127.0.0.1. For the browser, the
+// node now has the same origin as the page, which could read every key.
 func (s *server) checkHost(r *http.Request) error {
 	name := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), ".")
 	_, err := netip.ParseAddr(name)

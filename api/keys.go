@@ -16,13 +16,14 @@ import (
 // In the Key API, a caller claims a key, does the work itself, and completes the key with the
 // response. Later claims of the key get the recorded response. A granted claim has a number, its
 // fence. The caller sends it with every later call, to show that it still holds the claim.
+// Each write becomes an fsm.Command (fsm/fsm.proto). Its Surface names the API that the key is used with.
 
 // claim serves POST /v1/keys/{key}/claim. It answers with a grant, with the recorded response, or
 // with an error such as in-progress.
 func (s *server) claim(x *exchange) error {
 	f := s.readFields(x)
-	// These headers say what the claim is for. Operators see it if the outcome is unknown. They are
-	// not in the body, because nodes of release 0.1.0 refuse unknown fields.
+	// The Origin says what the claim is for. Operators see it if the outcome is unknown. It comes in
+	// headers, because nodes of release 0.1.0 refuse unknown fields.
 	header := func(name string) string { return strings.ToValidUTF8(x.r.Header.Get(name), "") }
 	c := &fsm.Command{
 		Kind: fsm.Kind_CLAIM, Namespace: x.namespace, Key: x.key, Surface: fsm.Surface_SURFACE_KEYS,
@@ -32,10 +33,10 @@ func (s *server) claim(x *exchange) error {
 		Ttl:         f.duration("ttl", minTTL, maxTTL, s.cfg.TTL),
 		Origin:      &fsm.Origin{Route: header("Onced-Route"), Method: header("Onced-Method"), Path: header("Onced-Path")},
 	}
-	if f.choice("on_lapse", "retry", "block") {
+	if f.choice("on_lapse", "retry", "block") { // true for the second choice
 		c.OnLapse = fsm.OnLapse_BLOCK
 	}
-	c.Same = f.same(time.Duration(c.Ttl) * time.Millisecond)
+	c.Same = f.same(time.Duration(c.Ttl) * time.Millisecond) // the guard against buying twice
 	if err := f.end(); err != nil {
 		return err
 	}
@@ -47,7 +48,7 @@ func (s *server) claim(x *exchange) error {
 	case fsm.Code_GRANTED:
 		return s.grant(x, o)
 	case fsm.Code_REPLAY, fsm.Code_SAME_REQUEST:
-		wire.Retention(o).Mark(x.Header())
+		wire.Retention(o).Mark(x.Header()) // says how long the response is still kept
 		view, err := viewOfRecord(fsm.Key{Namespace: x.namespace, Key: x.key}, o.Record)
 		if err != nil {
 			return err
@@ -66,7 +67,7 @@ func (s *server) claim(x *exchange) error {
 //	fence       if the caller is that holder, and missed its grant. With this it can release the key
 func outcomeUnknown(c *fsm.Command, r *fsm.Record) error {
 	p := rules.OutcomeUnknown
-	if !r.Failed {
+	if !r.Failed { // the holder did not call fail, so its lease expired, one ttl before the record does
 		at, _ := stamp(r.ExpiresAt - r.Ttl).MarshalJSON() // which never fails
 		p = p.WithField("lapsed_at", at)
 	}
@@ -80,17 +81,17 @@ const defaultSameWithin = 10 * time.Minute
 
 // same reads the fields that protect a customer from buying twice. Without them it returns nil.
 //
-// The field "same" identifies the purchase. A claim is a duplicate if an earlier one in its
-// namespace has the same purchase under another key. fsm/same.go has the rules, and an example. If
-// "same" is "", the purchase is not known, and nothing is compared.
+// The field "same" identifies what is bought, the purchase, such as by a hash of the cart. A claim is a
+// duplicate if an earlier one in its namespace has the same purchase under another key. fsm/same.go
+// has the rules, and an example. If "same" is "", the purchase is not known, and nothing is compared.
 func (f *fields) same(ttl time.Duration) *fsm.Same {
 	unread := len(f.sent)
 	_, named := f.sent["same"]
 	purchase := f.text("same", "")
 	same := &fsm.Same{
 		Within: f.duration("same_within", time.Millisecond, maxTTL, min(defaultSameWithin, ttl)),
-		Refuse: f.choice("same_then", "warn", "refuse"),
-		Allow:  f.text("allow_same", ""), // to buy twice on purpose: the operation that the refusal named
+		Refuse: f.choice("same_then", "warn", "refuse"), // true for "refuse"
+		Allow:  f.text("allow_same", ""),                // to buy twice on purpose: the operation that the refusal named
 	}
 	switch {
 	case len(f.sent) == unread: // reading a field removes it, so none of these was sent
@@ -111,11 +112,11 @@ func (s *server) grant(x *exchange, o *fsm.Outcome) error {
 	expires, _ := stamp(o.Record.GetLeaseExpiresAt()).MarshalJSON() // which never fails
 	body := fmt.Appendf(nil, `{"state":"claimed","fence":%d,"attempt":%d,"lease_expires_at":%s,"repeated":%t`,
 		o.Record.GetFence(), o.Record.GetAttempt(), expires, o.Repeated)
-	if earlier := viewOfSame(o.Record.SameAs(x.namespace)); earlier != nil {
+	if earlier := viewOfSame(o.Record.SameAs(x.namespace)); earlier != nil { // a duplicate purchase that was not refused
 		field, _ := rules.EncodeJSON(earlier) // strings can always be encoded
 		body = fmt.Appendf(body, `,"same_as":%s`, field)
 	}
-	if o.Record.MayHaveRun() {
+	if o.Record.MayHaveRun() { // an earlier attempt may have done the work
 		body = append(body, `,"may_have_run":true`...)
 	}
 	body = append(body, '}')

@@ -28,10 +28,10 @@ import (
 // the method and path that its body names. That request has not passed your router: it has no
 // r.PathValue, and no prefix is stripped. If Namespace needs the path, read it from r.RequestURI.
 //
-// Namespace must give a request and its cancellation the same result. If it does not, a cancellation
-// that comes after the request gets 500. This check needs a CancelHandler in every process that has
-// the Middleware. It misses a value that your own code has copied from the path into the context:
-// return an error from Namespace if that value is missing.
+// Namespace must give a request and its cancellation the same result. The Middleware checks that, but
+// only in a process that also has a CancelHandler. If they differ, a cancellation that comes after the
+// request gets 500. The check misses a value that your own code has copied from the path into the
+// context: return an error from Namespace if that value is missing.
 //
 // In three cases the answer is 200 although the request may have run:
 //   - The cancellation has other credentials than the request, and so another namespace.
@@ -47,7 +47,7 @@ func CancelHandler(c *Client, cfg MiddlewareConfig) http.Handler {
 	}
 	ownNamespace := cfg.Namespace != nil
 	if ownNamespace {
-		needsSignposts.Store(true)
+		needsSignposts.Store(true) // turns on the check of Namespace: see signpost.go
 	}
 	cfg.setDefaults()
 	if cfg.OnLapse == Retry || slices.ContainsFunc(cfg.NotRecorded, func(status int) bool { return status >= http.StatusInternalServerError }) {
@@ -80,18 +80,18 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 	if !slices.Contains(m.cfg.Methods, request.Method) {
 		return rules.BadRequest.With("the key has no effect on a request with this method: nothing was cancelled, and the request may run")
 	}
-	namespace, asSent := m.namespaceOf(request)
+	namespace, asSent := m.namespaceOf(request) // they differ only for odd spellings, such as "bearer  t"
 	if namespace == "" || namespace == sharedNamespace {
 		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
 	t := &cancellation{task: m.newTask(rules.MiddlewareKey(namespace, key), ClaimOptions{TTL: m.cfg.TTL, Route: m.cfg.Route, Method: request.Method})}
 	t.twin = twinOf(namespace, asSent, key) // the key under which release 0.1.0 may know the request
-	k := m.newKeyed(w, r, header, t.task)
-	if !m.c.engine.Begin() {
+	k := m.newKeyed(w, r, header, t.task)   // knows how long the client waits, and turns errors into answers
+	if !m.c.engine.Begin() {                // false once the client shuts down
 		return k.explain(shutDown()).ForCancellation()
 	}
 	defer m.c.engine.End()
-	if _, err := m.c.engine.Claim(k.ctx, t, k.wait, k.settleWait()); err != nil {
+	if _, err := m.c.engine.Claim(k.ctx, t, k.wait, k.settleWait()); err != nil { // calls t.Claim, which cancels
 		return k.explain(err).ForCancellation()
 	}
 	if ownNamespace {
@@ -107,7 +107,7 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 // cancellation is a task whose Claim cancels the key instead of claiming it. So the engine treats it
 // like a retry: it waits for an attempt that holds the key, and asks Settle about an unknown outcome.
 type cancellation struct {
-	*task
+	*task                  // task.go: the client c, the key with its twin and opts, and the application's settle
 	left     time.Duration // for how long the key stays cancelled
 	restored bool          // the cluster was restored from a backup, which may lack the key's record
 }

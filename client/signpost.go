@@ -45,12 +45,11 @@ var logRoutedOnce sync.Once
 // request, whose own TTL only begins when it is completed.
 const signpostTTL = 720 * time.Hour
 
-// signpostOf returns the key of the signpost for a key in the cluster.
 func signpostOf(key string) string { return "signpost:" + hashHex(key) }
 
-// keysOfCancellations returns the keys in the cluster under which a cancellation may look for r. Such
-// a key is made of the namespace and of key, which the client has sent. The result leaves out own,
-// the one that r really has. A cancellation may name the path with or without its query.
+// keysOfCancellations returns the wrong keys in the cluster under which a cancellation may look for r.
+// A key in the cluster is made of a namespace and of key, which the client has sent. own is the right
+// one. There may be two wrong ones, as a cancellation may name the path with or without its query.
 func (m *middleware) keysOfCancellations(r *http.Request, key, own string) (others []string) {
 	if !needsSignposts.Load() {
 		return nil
@@ -91,8 +90,9 @@ func (c withoutRouter) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// Claim implements engine.Keys. After a grant it leaves the request's signposts. If that fails, or
-// the key was cancelled there, it releases the claim.
+// Claim claims the key of the request k (middleware.go). It returns a recorded answer, or nil for a
+// grant. After a grant it writes a signpost for each of keysOfCancellations. If that fails, or one of
+// these keys is cancelled, it releases the claim.
 func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
 	answer, err := k.task.Claim(ctx, wait)
 	if answer != nil || err != nil {
@@ -101,7 +101,7 @@ func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, e
 	for _, key := range k.signpostFor {
 		logRoutedOnce.Do(func() { k.m.cfg.Log.Error(routedNamespaceMessage) })
 		if answer, err = k.leaveSignpost(ctx, key); answer != nil || err != nil {
-			_, _ = k.record(rules.NothingDone, nil, nil) // it logs a failure
+			_, _ = k.record(rules.NothingDone, nil, nil) // releases the claim, and logs a failure
 			break
 		}
 	}
@@ -114,13 +114,13 @@ func (k *keyed) leaveSignpost(ctx context.Context, key string) (*rules.Answer, e
 	ctx, cancel := context.WithTimeout(ctx, k.claimTimeout)
 	defer cancel()
 	signpost, err := k.c.Claim(ctx, signpostOf(key), ClaimOptions{TTL: signpostTTL, OnLapse: Retry})
-	if err == nil && signpost.Claim != nil {
+	if err == nil && signpost.Claim != nil { // granted: there is no signpost yet
 		_, err = k.c.Complete(ctx, signpost.Claim.Key, signpost.Claim.Fence, &Response{Status: http.StatusNoContent})
 	}
 	if err != nil && !errors.Is(err, ErrInProgress) { // ErrInProgress: another request has written it
 		return nil, err
 	}
-	record, err := k.c.Get(ctx, key, Linearizable)
+	record, err := k.c.Get(ctx, key, Linearizable) // now look for a cancellation
 	switch {
 	case errors.Is(err, ErrKeyUnknown):
 		return nil, nil

@@ -52,7 +52,7 @@ func (n *Node) Bootstrap(ctx context.Context) error {
 
 // admin takes an operator's request to the leader, and carries it out if this node leads.
 type admin struct {
-	*process
+	*process   // has cfg, context and backOff
 	raft       *consensus
 	ready      *readiness
 	peers      *peer.Transport
@@ -69,9 +69,9 @@ type adminRequest struct {
 	ID    string `json:"id,omitempty"`
 	Addr  string `json:"addr,omitempty"`
 	Voter bool   `json:"voter,omitempty"`
-	// Incarnation identifies the data directory of the node to remove. It is set only when the removal
-	// is repeated after a leader was lost. That leader may have removed the node, and the repeat must
-	// not remove a new node with the same id.
+	// Incarnation tells nodes with the same id apart: it identifies a data directory. It is set only when
+	// a removal is repeated after a leader was lost. That leader may have removed the node, and the repeat
+	// must not remove a new node with the same id.
 	Incarnation []byte `json:"incarnation,omitempty"`
 	target      []byte // becomes Incarnation if the removal is repeated
 }
@@ -97,7 +97,7 @@ var adminKinds = map[string]error{
 var errNotLeader = errors.New("another node leads")
 
 // errLeaderLost: the leader was lost, and may have done what was asked. runOnLeader then asks the next
-// leader. It compares the pointer, so other errors of type unavailable do not have this effect.
+// leader. It does so only for this very value, not for other errors of type unavailable.
 var errLeaderLost error = &unavailable{maybeApplied: true}
 
 func answerOf(err error) adminAnswer {
@@ -130,12 +130,12 @@ func (a adminAnswer) err() error {
 func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
 	defer cancel()
-	maybeDone := false
+	maybeDone := false // a leader was lost while it had req
 	for tries := 0; ; tries++ {
-		leader, changed := a.raft.leader.get()
+		leader, changed := a.raft.leader.get() // changed is closed when the leader changes
 		if err := a.ready.checkRemoved(); err != nil {
 			if req.Op == "remove" && req.ID == a.cfg.NodeID {
-				return nil // the request has succeeded
+				return nil // this node asked for its own removal, which has succeeded
 			}
 			return err
 		}
@@ -160,7 +160,7 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 			maybeDone, req.Incarnation = true, req.target
 		case maybeDone && req.Op == "remove" && errors.Is(err, ErrUnknownNode):
 			return nil // the lost leader had removed it
-		case !errors.Is(err, errNotLeader):
+		case !errors.Is(err, errNotLeader): // success, or an error that another try would not mend
 			return err
 		}
 		if a.backOff(ctx, tries, changed) != nil {

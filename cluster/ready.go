@@ -101,7 +101,6 @@ func (r *readiness) checkRemoved() error {
 	return nil
 }
 
-// noLeaderFor reports whether no leader was heard for longer than d.
 func (r *readiness) noLeaderFor(d time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -133,7 +132,7 @@ func (n *Node) askIfRemoved() {
 
 // noteRemoved is called when a peer says that this node was removed. The node then refuses everything,
 // and wakes all requests that wait. It serves again if it hears a leader later, as the peer may be
-// wrong: one of an earlier release says the same of a new node, until it has applied its addition.
+// wrong: a peer of an earlier release says "removed" of a new node that it does not know yet.
 func (n *Node) noteRemoved(by *peer.Refusal) {
 	if !n.ready.removed.Swap(true) {
 		n.log.Warn("this node was removed from its cluster, and refuses all requests", "by the word of", by.By)
@@ -144,9 +143,9 @@ func (n *Node) noteRemoved(by *peer.Refusal) {
 // Ready returns why this node should not be sent requests, or nil.
 func (n *Node) Ready() error {
 	if !n.raft.running.Load() {
-		return cmp.Or(n.peers.WhyNotFormed(), errNotCaughtUp) // formed, and raft is about to start
+		return cmp.Or(n.peers.WhyNotFormed(), errNotCaughtUp) // the latter if the cluster is formed, and raft is about to start
 	}
-	if loads, read, all := n.state.Loading(); loads {
+	if loads, read, all := n.state.Loading(); loads { // the store loads its keys in groups, the generations
 		return fmt.Errorf("this node is loading its keys: %d of %d generations are done", read, all)
 	}
 	if n.draining.Err() != nil {
@@ -165,7 +164,7 @@ func (n *Node) Ready() error {
 	if leader, since := n.failover.cutOffFrom(); since >= maxCutOff {
 		return fmt.Errorf("this node hears the leader, %s, but cannot connect to it", leader)
 	}
-	if !n.state.Meta().Bound() {
+	if !n.state.Meta().Bound() { // the command BIND, which names a new cluster and its nodes, is not applied yet
 		return errNotBound
 	}
 	return nil
@@ -174,8 +173,8 @@ func (n *Node) Ready() error {
 var errNotBound = errors.New("not every node of the list has started yet: the first start needs all of them")
 
 // AwaitState returns once this node has the cluster's state. A new node's state is empty, which looks
-// like that of the oldest release (upgrade.go). So it would omit newer fields from its commands, such
-// as the origin of a claim.
+// like that of a cluster that runs the oldest release (upgrade.go). So the node would omit newer fields
+// from its commands, such as the route and path of a claim.
 func (n *Node) AwaitState(ctx context.Context) error {
 	hasState := func() bool { return n.ready.hasState.Load() && n.state.Meta().Bound() }
 	if hasState() {

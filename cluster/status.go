@@ -20,13 +20,13 @@ type ClusterStatus struct {
 	Term         uint64       `json:"term"`
 	Nodes        []NodeStatus `json:"nodes"`
 	ClusterTime  Stamp        `json:"cluster_time"`  // this node's estimate
-	FeatureLevel uint32       `json:"feature_level"` // what all nodes understand
+	FeatureLevel uint32       `json:"feature_level"` // what all nodes understand (fsm/level.go)
 	Node         string       `json:"node"`          // the id of the answering node
 	Version      string       `json:"version"`       // its release
 	Records      Records      `json:"records"`
 	// Gateways are those that reported to any node recently, sorted by name.
 	Gateways []Gateway `json:"gateways"`
-	// EndingTokens are secrets that are in use, and will soon be refused.
+	// EndingTokens are tokens of callers whose secret is in use, and will soon expire (tokenuse.go).
 	EndingTokens []EndingToken `json:"ending_tokens,omitempty"`
 }
 
@@ -131,9 +131,9 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	s.Nodes = make([]NodeStatus, len(servers))
 	gateways := make([][]reportedGateway, len(servers))
 	question := ping{Gateways: true}
-	hasExpiringSecret := func(t *fsm.Token) bool { return len(t.Secrets) > 1 || t.ExpiresAt != 0 }
+	hasExpiringSecret := func(t *fsm.Token) bool { return len(t.Secrets) > 1 || t.ExpiresAt != 0 } // a rotated token has two
 	if slices.ContainsFunc(n.state.Tokens(), hasExpiringSecret) {
-		question.Uses = new(n.uses.known()) // a secret that expires may be in use at another node
+		question.Uses = new(n.uses.known()) // exchange when each secret was last used: that may be at another node
 	}
 	var asking sync.WaitGroup
 	for i, srv := range servers {
@@ -143,7 +143,7 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	s.Gateways, s.EndingTokens = latestReports(gateways), endingSecrets(n.Tokens(), n.uses.known(), n.Now())
 	for i, g := range s.Gateways {
 		if len(g.Authorities) > 0 { // gateways without TLS, and those of 0.2.0, do not say
-			s.Gateways[i].Missing = n.cfg.Certificates.UntrustedAuthority(g.Authorities)
+			s.Gateways[i].Missing = n.cfg.Certificates.UntrustedAuthority(g.Authorities) // one of ours that it does not trust
 		}
 	}
 	return s, nil
@@ -168,7 +168,7 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (
 			n.uses.merge(*answer.Uses)
 		}
 	}
-	if n.clock.isAnnounced() && answer.Wall != 0 {
+	if n.clock.isAnnounced() && answer.Wall != 0 { // both cluster time and the peer's wall clock are known
 		// The peer read its clock about half a round trip ago.
 		s.ClockAhead = new(answer.Wall + time.Since(asked).Milliseconds()/2 - n.Now())
 	}

@@ -23,10 +23,10 @@ func (x *Record) blocked() bool {
 	return x != nil && x.State == State_UNKNOWN && x.OnLapse == OnLapse_BLOCK
 }
 
-// setBlocked adds the key of s to the table of blocked keys, or removes it. A newly blocked key also
-// goes into Applied.Blocked. s must be the last slot that was read, as t.recordKey has its key.
+// setBlocked adds the key of s (record.go) to the table of blocked keys, or removes it. A newly blocked
+// key also goes into Applied.Blocked. s must be the last slot that was read, as t.recordKey has its key.
 func (t *transaction) setBlocked(s slot, blocked bool) error {
-	if s.was.blocked == blocked {
+	if s.was.blocked == blocked { // as it was stored before this command
 		return nil
 	}
 	if blocked {
@@ -58,8 +58,8 @@ func (t *transaction) listBlocked(recordKey []byte, blocked bool) error {
 	return nil
 }
 
-// maxOverdue is how many entries of the due index (expire.go) Blocked searches for leases that have
-// just expired. There are more only while the EXPIRE commands are far behind.
+// maxOverdue is how many entries of the due index, which says what expires when (expire.go), Blocked
+// searches for expired leases. There are more only while the EXPIRE commands are far behind.
 const maxOverdue = 1000
 
 // Blocked returns up to limit blocked keys, ordered by namespace and key. after is the last key of
@@ -67,7 +67,8 @@ const maxOverdue = 1000
 // expired by then, even if no EXPIRE has recorded it. Until Meta.ListsBlocked returns true, some
 // keys may be missing.
 func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
-	now, from := m.meta.Load().Time, append(appendName(nil, tableRecord, after.Namespace, after.Key), 0)
+	now := m.meta.Load().Time
+	from := append(appendName(nil, tableRecord, after.Namespace, after.Key), 0) // the lowest record key of this page
 	addIfBlocked := func(recordKey []byte) error {
 		rec, err := readStored[Record](m.store, recordKey)
 		if rec.asOf(now).blocked() {
@@ -75,7 +76,9 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 		}
 		return err
 	}
-	overdue := 0 // first the keys whose lease has just expired: they are not in the table yet
+	// First the keys whose lease has just expired: they are not in the table yet. The due index is
+	// ordered by time, so it also has keys of earlier pages, and things that are no records.
+	overdue := 0
 	for p, err := range m.store.Scan(*m.dueFrom.Load(), dueUntil(now)) {
 		if _, recordKey, _ := splitDueKey(p.Key); err == nil && bytes.Compare(recordKey, from) >= 0 && recordKey[0] == tableRecord {
 			err = addIfBlocked(recordKey)
@@ -90,7 +93,7 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 	enough := len(held) + limit // then up to limit keys from the table
 	for p, err := range m.store.Scan(appendBlockedKey(nil, from), []byte{tableBlocked + 1}) {
 		if err == nil {
-			err = addIfBlocked(append([]byte{tableRecord}, p.Key[1:]...))
+			err = addIfBlocked(append([]byte{tableRecord}, p.Key[1:]...)) // the same name, in the table of records
 		}
 		if err != nil {
 			return nil, fmt.Errorf("list blocked keys: %w", err)
@@ -115,7 +118,7 @@ func (x *Meta) ListsBlocked() bool {
 // level is reached, listOlderBlocked begins to add them.
 func (t *transaction) raiseLevel(level uint32) {
 	if t.meta.FeatureLevel < SpellingLevel && level >= SpellingLevel && t.meta.Unknown > 0 {
-		t.meta.UnlistedFrom = []byte{tableRecord}
+		t.meta.UnlistedFrom = []byte{tableRecord} // where its search continues: at the first record
 	}
 	t.meta.FeatureLevel = max(t.meta.FeatureLevel, level)
 }

@@ -11,16 +11,15 @@ import (
 // needs no claim: one batch writes the resource, the values of its unique fields (--unique), and the
 // completed record with the response.
 func (t *transaction) create(c *Command) (*Outcome, error) {
-	s, err := t.slot(c.Namespace, c.Key)
+	s, err := t.slot(c.Namespace, c.Key) // s.rec is the key's record, or nil
 	switch {
 	case err != nil:
 		return nil, err
 	case s.rec == nil:
 		return t.createFresh(s, c)
-	case s.rec.ReusedBy(c):
+	case s.rec.ReusedBy(c): // with other data, or through another API
 		return &Outcome{Code: Code_KEY_REUSED}, nil
-	// A record of the resource API is always completed.
-	case !bytes.Equal(s.rec.RequestId, c.RequestId):
+	case !bytes.Equal(s.rec.RequestId, c.RequestId): // a client's retry. A create's record is always completed
 		return t.replay(s)
 	}
 	// c itself made this record: its node got no answer, and sent the command again.
@@ -36,7 +35,7 @@ func (t *transaction) createFresh(s slot, c *Command) (*Outcome, error) {
 	}
 	if owner != "" {
 		s.rec = t.completedRecord(c, duplicateResponse(owner))
-		return &Outcome{Code: Code_CREATED, Record: s.rec}, t.save(s)
+		return &Outcome{Code: Code_CREATED, Record: s.rec}, t.save(s) // the record is created, but no resource
 	}
 	// The resource exists already if c was applied before, and that record has since expired.
 	t.keyBuffer = appendName(t.keyBuffer[:0], tableResource, c.Namespace, c.ResourceId)
@@ -55,19 +54,19 @@ func (t *transaction) createFresh(s slot, c *Command) (*Outcome, error) {
 	if err := t.save(s); err != nil {
 		return nil, err
 	}
-	s.rec.Response = c.Response
+	s.rec.Response = c.Response // the outcome has the body
 	return &Outcome{Code: Code_CREATED, Record: s.rec}, nil
 }
 
 // completedRecord returns the record of a request that gets its response at once, without a claim.
 func (t *transaction) completedRecord(c *Command, response *Response) *Record {
 	rec := &Record{
-		Surface:           c.Surface,
-		Fingerprint:       c.Fingerprint,
-		FormerFingerprint: c.FormerFingerprint,
+		Surface:           c.Surface,           // the API that the key is used with
+		Fingerprint:       c.Fingerprint,       // a hash that tells a retry from another request
+		FormerFingerprint: c.FormerFingerprint, // that of a gateway of release 0.3.0, if it differs
 		Fence:             t.nextFence(),
 		Attempt:           1,
-		RequestId:         c.RequestId,
+		RequestId:         c.RequestId, // identifies the command, and its copies
 		Ttl:               c.Ttl,
 		CreatedAt:         t.meta.Time,
 	}
@@ -112,7 +111,7 @@ func (t *transaction) addResource(c *Command) {
 	for _, u := range c.Uniques {
 		t.keyBuffer = appendUniqueKey(t.keyBuffer[:0], c.Namespace, u)
 		t.value = append(append(t.value[:0], make([]byte, store.HeaderSize)...), c.ResourceId...)
-		store.Seal(t.value, t.keyBuffer)
+		store.Seal(t.value, t.keyBuffer) // fills in the header before the id, with a checksum
 		t.batch.Set(t.keyBuffer, t.value)
 	}
 }

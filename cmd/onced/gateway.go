@@ -32,9 +32,9 @@ import (
 type gatewayCmd struct {
 	Nodes       []string `group:"Cluster:" placeholder:"HOST:PORT" help:"API address (--http-addr) of each node, the nearest first."`
 	credentials `group:"Cluster:"`
-	Listen      string `group:"Gateway:" default:"127.0.0.1:9001" aliases:"gateway-addr" help:"Address for clients."`
-	MetricsAddr string `group:"Gateway:" placeholder:"HOST:PORT" help:"Address for /metrics, /livez and /readyz, in plain text and without a token. Default: they are not served."`
-	sharedFlags `group:"Process:"`
+	Listen      string             `group:"Gateway:" default:"127.0.0.1:9001" aliases:"gateway-addr" help:"Address for clients."`
+	MetricsAddr string             `group:"Gateway:" placeholder:"HOST:PORT" help:"Address for /metrics, /livez and /readyz, in plain text and without a token. Default: they are not served."`
+	sharedFlags `group:"Process:"` // settings_flags.go: all other settings, such as Upstream, Service and routes
 }
 
 func (*gatewayCmd) Help() string { return settingsHelp }
@@ -42,7 +42,7 @@ func (*gatewayCmd) Help() string { return settingsHelp }
 // mistakes returns everything that is wrong with the settings. Add(isWrong, setting, message) notes
 // a mistake if isWrong is true. One that is Tolerated is only a warning: the gateway starts.
 func (c *gatewayCmd) mistakes() config.Mistakes {
-	m := slices.Concat(c.wrong, c.sharedMistakes())
+	m := slices.Concat(c.wrong, c.sharedMistakes()) // c.wrong has the values that could not be read
 	m.Add(len(c.Nodes) == 0, "nodes", "--nodes is missing: name the cluster, such as --nodes n1:8001,n2:8001,n3:8001. To try the gateway, run `onced serve` and add --nodes 127.0.0.1:8001")
 	for _, addr := range c.Nodes {
 		_, err := isBeyondLoopback("--nodes", addr)
@@ -62,7 +62,7 @@ func (c *gatewayCmd) mistakes() config.Mistakes {
 	checkServiceNamed := func(s gateway.Settings) *config.Mistake {
 		return m.Add(c.Service == "" && s.Settles(), "settle", "--service is missing: where the service is asked what became of requests (settle), give it a name, such as --service payments. Without names, one service could be asked about another's requests, and their work would be done again")
 	}
-	checkServiceNamed(c.Default)
+	checkServiceNamed(c.Default) // the settings that routes inherit
 	for _, r := range c.routes {
 		checkServiceNamed(r.Settings).At = r.origins["settle"] // for the message, such as "onced.yaml, line 3"
 	}
@@ -133,7 +133,7 @@ func (c *gatewayCmd) connect(log *slog.Logger, metrics prometheus.Registerer) (*
 	if err != nil {
 		return nil, err
 	}
-	nodes := target{reach: reach{Addr: c.Nodes}, credentials: c.credentials, Insecure: c.Insecure}
+	nodes := target{reach: reach{Addr: c.Nodes}, credentials: c.credentials, Insecure: c.Insecure} // only for its warning
 	if warning := nodes.plainTextWarning(); warning != "" {
 		log.Warn(warning)
 	}
@@ -150,7 +150,7 @@ func (c *gatewayCmd) reportSettings(ctx context.Context, g cluster.Gateway, rene
 	errs := make([]error, len(c.Nodes))
 	var sending sync.WaitGroup
 	for i, addr := range c.Nodes {
-		// The timeout is the interval of reports: then the next one is due.
+		// A target is the HTTP client of onced's commands. Its timeout is 10 s: then the next report is due.
 		node := target{reach: reach{[]string{addr}, cluster.GatewayReports}, credentials: c.credentials}
 		sending.Go(func() {
 			errs[i] = node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, g, nil)
@@ -161,13 +161,12 @@ func (c *gatewayCmd) reportSettings(ctx context.Context, g cluster.Gateway, rene
 		})
 	}
 	sending.Wait()
-	if slices.Contains(errs, nil) {
+	if slices.Contains(errs, nil) { // at least one node has accepted it
 		renew()
 	}
 	return errors.Join(errs...)
 }
 
-// processName returns a name for the process that listens at addr: host name and port.
 func processName(addr net.Addr) string {
 	host, port, _ := net.SplitHostPort(addr.String())
 	if name, err := os.Hostname(); err == nil {
@@ -239,7 +238,7 @@ func (c *sharedFlags) startGateway(port net.Listener, cfg gateway.Config, name s
 		s.served <- s.server.Serve(port)
 	}()
 	self := cluster.Gateway{Name: name, Service: c.Service, Version: version, Settings: rules.HashHex(c.requestSettings(), 4), Upstream: upstreamDigest(cfg.Upstreams)}
-	g.Go(func() {
+	g.Go(func() { // g.Context ends when the gateway closes
 		for g.Context.Err() == nil {
 			if err := reportSettings(g.Context, self); err != nil {
 				s.log.Debug("the settings of the gateway were not reported to every node", "error", err)

@@ -24,6 +24,9 @@ import (
 // This file declares the flags of serve and gateway, checks their values, and builds the Config of
 // each package from them. A check is a call of Add(isWrong, settings, message), which notes a mistake
 // if isWrong is true. A mistake prevents the start, unless it is marked as Tolerated.
+//
+// Many fields are embedded. Those of a node, such as c.DataDir, are in cluster.Config. Those of a gateway
+// are in gateway.Config, where c.Default has the settings that routes inherit.
 
 // serveCmd has the flags of onced serve.
 type serveCmd struct {
@@ -69,7 +72,7 @@ type sharedFlags struct {
 	gatewaySettings `group:"Gateway:"`
 	GatewayTLS      bool `hidden:"" group:"Gateway:" name:"gateway-tls" help:"Use TLS on the gateway's port, with --http-cert or a certificate of the cluster."`
 
-	sources `kong:"-"`
+	sources `kong:"-"` // settings.go: c.routes of the file, c.origins (where each value was set), c.find (a flag by name)
 }
 
 const (
@@ -77,8 +80,8 @@ const (
 	maxDrainDelay = 15 * time.Second
 )
 
-// AfterApply sets the default that depends on another setting. Kong calls it once all have their
-// values.
+// AfterApply gives the namespace another default if caller-url is set. Kong, the library that parses
+// the flags, calls it once all have their values.
 func (c *sharedFlags) AfterApply() error {
 	if _, set := c.origins[c.find("gateway-namespace").Name]; !set && c.Default.CallerURL != "" {
 		c.Default.Namespace = gateway.CallerNamespace
@@ -96,7 +99,7 @@ func (c *serveCmd) mistakes() config.Mistakes {
 	m.Add(c.TrailingLogs < 1 || c.TrailingLogs > 1<<20, "trailing-entries", "--trailing-entries %d: use 1 to 1048576", c.TrailingLogs)
 	m.Add(c.SnapshotInterval < 100*time.Millisecond || c.SnapshotInterval > time.Hour, "snapshot-interval", "--snapshot-interval %v: use 100ms to 1h", c.SnapshotInterval)
 	for _, name := range c.Unique {
-		if why := wire.PathMistake(name, false); strings.Count(name, "[") != strings.Count(name, "]") {
+		if why := wire.PathMistake(name, false /* allowStar */); strings.Count(name, "[") != strings.Count(name, "]") {
 			m.Add(true, "unique", "--unique %q is taken as a single name: for a list write email,phone", name).Tolerated = true
 		} else {
 			m.Add(why != "", "unique", "--unique %q: %s", name, why).Tolerated = true
@@ -160,13 +163,13 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 	// Package gateway names a setting as a route does: "timeout 0s: …". Name the flag instead:
 	// "--gateway-timeout 0s: …" in onced serve, and "--timeout 0s: …" in onced gateway.
 	for _, wrong := range append(c.Default.Mistakes(), c.Default.SharedMistakes(c.gatewayRoutes())...) {
-		first := wrong.Names[0]
+		first := wrong.Names[0] // "timeout": the message begins with it, and only lacks the prefix
 		for i, name := range wrong.Names {
 			wrong.Names[i] = c.find("gateway-" + name).Name
 		}
 		m.Add(true, strings.Join(wrong.Names, " "), "--%s%w", strings.TrimSuffix(wrong.Names[0], first), wrong).Tolerated = wrong.Tolerated
 	}
-	return slices.Concat(m, c.textMistakes("--"), c.keyMemberMistakes(""), c.routeMistakes())
+	return slices.Concat(m, c.textMistakes("--"), c.keyMemberMistakes(""), c.routeMistakes()) // the arguments are prefixes of messages
 }
 
 // checkAddr refuses an address that other hosts can reach without TLS: they could read and write
@@ -206,8 +209,7 @@ func (c *serveCmd) clusterConfig(certificates *cert.Keeper, log *slog.Logger, me
 	return node
 }
 
-// sharedSettings returns the settings that decide what a retry gets, as a text. They should be the
-// same on every node.
+// sharedSettings returns, as a text, the settings that all nodes should share: they decide what a retry gets.
 func (c *serveCmd) sharedSettings() string {
 	settings := fmt.Sprintf("ttl=%v lease=%v unique=%q", c.Default.TTL, c.Lease, slices.Sorted(slices.Values(c.Unique)))
 	if c.GatewayAddr == "" {
@@ -253,7 +255,7 @@ func flagsOf(r *gateway.Route) []*kong.Flag {
 	flags := kong.Must(r, append(valueMappers(), kong.NoDefaultHelp())...).Model.Flags
 	for _, flag := range flags {
 		tidyFlag(flag)
-		addKeyMember(flag)
+		addKeyMember(flag) // key-member is the old name of key-field
 	}
 	return flags
 }
@@ -301,7 +303,7 @@ func (c *sharedFlags) routeMistakes() (all config.Mistakes) {
 		place := "route " + r.Path + ": "
 		all = slices.Concat(all, r.textMistakes(place), r.keyMemberMistakes(place))
 	}
-	for _, hidden := range gateway.HiddenRoutes(c.gatewayRoutes()) { // an earlier route takes their requests
+	for _, hidden := range gateway.HiddenRoutes(c.gatewayRoutes()) { // an earlier route takes their requests; a Twin has the same path and methods
 		r, by := c.routes[hidden.Route], c.routes[hidden.By]
 		all.Add(hidden.Twin, "", "route %s: it never matches, the one in line %d has its path and methods", r.Path, by.line).At = c.at(r.line)
 		m := all.Add(!hidden.Twin, "", "route %s: its settings do not apply, as %s in line %d matches its requests first: move it above that route", r.Path, by.Path, by.line)

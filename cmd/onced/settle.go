@@ -45,6 +45,7 @@ type settleCheckCmd struct {
 
 // The check plays the gateway (see docs/ledger.md). It sends requests, which do work, and questions
 // about their outcome. Both carry an operation (the work's id) and a fence (the attempt's number).
+// The work is a charge of a card, and its booking: the row that the service stores about that charge.
 //
 // It first asks about an attempt with firstFence. If the service answers that nothing was done, it
 // must refuse that attempt when it arrives after all, and run the next one, with nextFence.
@@ -70,18 +71,18 @@ type sample struct {
 
 // settleCheck is one run of `onced settle check`.
 type settleCheck struct {
-	*settleCheckCmd
-	client    *http.Client
-	askURL    *url.URL    // where the questions go
-	workURL   *url.URL    // where the requests go
-	askHeader http.Header // for questions: --settle-header, and those of --settle-repeat
-	request   sample
-	failing   *sample        // nil without --failing-header and --failing-body
-	step      string         // what is sent now, for errors
-	ran       *serviceAnswer // the service's answer to the attempt that ran
-	askTook   time.Duration  // how long a question takes
-	slow      bool           // requests take long enough to ask about them meanwhile
-	toCount   []string       // a line for each operation, from expect
+	*settleCheckCmd // the flags. Operation is the current one: see nextOperation
+	client          *http.Client
+	askURL          *url.URL    // where the questions go
+	workURL         *url.URL    // where the requests go
+	askHeader       http.Header // for questions: --settle-header, and those of --settle-repeat
+	request         sample
+	failing         *sample        // nil without --failing-header and --failing-body
+	step            string         // what is sent now, for errors
+	ran             *serviceAnswer // the service's answer to the attempt that ran
+	askTook         time.Duration  // how long a question takes
+	slow            bool           // requests take long enough to ask about them meanwhile
+	toCount         []string       // a line for each operation, from expect
 }
 
 // errCredential ends the check, since a refused request shows nothing about the rules.
@@ -381,7 +382,7 @@ func (t *settleCheck) askWhileRunning(ctx context.Context) (string, error) {
 			askedDuringWork++
 		}
 	}
-	if t.slow = askedDuringWork > 1; !t.slow {
+	if t.slow = askedDuringWork > 1; !t.slow { // two of the three are needed
 		return fmt.Sprintf("not tried: a question about a request that the service works on, since it answers in %v. Have it take a second, such as by a slow card processor", t.ran.took.Round(time.Millisecond)), nil
 	}
 	return "ok: asked about requests that it works on, the service does not say that nothing was done", nil

@@ -52,6 +52,7 @@ const (
 	filesPerFlush = 16
 )
 
+// StartIndexing implements Indexed. terms gives the words by which Search finds a key.
 func (p *Pebble) StartIndexing(terms Terms) {
 	if p.readOnly {
 		return
@@ -92,7 +93,7 @@ func (p *Pebble) indexAll(terms Terms) error {
 	if err := p.removeFiles(func(name string) bool { return strings.HasSuffix(name, indexSuffix) && !keep[name] }); err != nil {
 		return err
 	}
-	// The newest first, as they stay longest.
+	// The last of all is the current one, which gets no file. Write the newest first, as they stay longest.
 	missing := slices.DeleteFunc(all[:len(all)-1], func(g *generation) bool { return g.file.Load() != nil })
 	slices.Reverse(missing)
 	many := len(missing) >= filesPerFlush
@@ -151,7 +152,7 @@ func (p *Pebble) beginIndex(g *generation) (it *pebble.Iterator, keys int, err e
 	if g.keys == 0 {
 		return nil, 0, nil
 	}
-	if g.tracked {
+	if g.tracked { // batches already store removals for g
 		from, to := g.indexBounds()
 		if err := p.db.DeleteRange(from, to, pebble.NoSync); err != nil {
 			return nil, 0, err
@@ -222,7 +223,7 @@ func (p *Pebble) loadIndexFile(g *generation, index *hashFiller) error {
 		}
 		numbers, err := unsealNumbers(pair)
 		switch {
-		case err != nil:
+		case err != nil: // returned below
 		case len(pair.Key) == prefixSize: // the description, which comes before the removals
 			file, err = parseIndexFile(numbers)
 		case file == nil:

@@ -27,7 +27,7 @@ func (p *Pebble) Batch() Batch {
 
 // pebbleBatch reads the store for a batch, and commits the batch's writes to it.
 type pebbleBatch struct {
-	*Pebble
+	*Pebble // has db, generations, loading, writing and indexing
 	// locations says where the keys are that the batch has read. As it is the only writer, they are
 	// still there when it commits.
 	locations map[string]location
@@ -41,7 +41,6 @@ func (w *pebbleBatch) Get(key []byte) ([]byte, error) {
 	return value, err
 }
 
-// locate returns where a key is stored.
 func (w *pebbleBatch) locate(key string) (location, error) {
 	if at, ok := w.locations[key]; ok {
 		return at, nil
@@ -62,7 +61,7 @@ func (w *pebbleBatch) commit(writes map[string][]byte) error {
 // write commits writes in one Pebble batch, b. It also starts a new generation if the current one
 // is full, and moves some keys of the victim, an old generation that has few keys left.
 func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
-	if err := w.loading.wait(); err != nil {
+	if err := w.loading.wait(); err != nil { // until the index in memory is complete
 		return err
 	}
 	w.writing.Lock()
@@ -72,7 +71,7 @@ func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
 		return err
 	}
 	if changed {
-		w.indexing.wakeUp()
+		w.indexing.wakeUp() // there may be an index file to write or to delete
 	}
 	c := changes{victim: w.generations.victim()}
 	// In key order, Pebble finds the place of each key in its memtable from that of the key before.
@@ -84,7 +83,7 @@ func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
 	if err := w.moveKeys(b, writes, &c); err != nil {
 		return err
 	}
-	if err := trackRemovals(b, c.removed); err != nil {
+	if err := trackRemovals(b, c.removed); err != nil { // for the index files (indexing.go)
 		return err
 	}
 	// No sync: after a crash, the node applies what is missing again from raft's log.
@@ -102,13 +101,13 @@ func (w *pebbleBatch) writeKey(b *pebble.Batch, key string, value []byte, c *cha
 	}
 	h, current := w.generations.hash([]byte(key)), w.generations.current()
 	switch {
-	case value == nil && at.generation == nil:
+	case value == nil && at.generation == nil: // there is nothing to delete
 		return nil
 	case value == nil:
 		return w.removeKey(b, key, removedKey{h, at}, c)
-	case at.generation == nil:
+	case at.generation == nil: // a new key
 		c.added = append(c.added, h)
-	case at.generation != current:
+	case at.generation != current: // a key of an older generation
 		return w.moveKey(b, key, removedKey{h, at}, value, c)
 	}
 	c.writtenBytes += len(key) + len(value)
@@ -132,7 +131,8 @@ func (w *pebbleBatch) moveKeys(b *pebble.Batch, writes map[string][]byte, c *cha
 		return err
 	}
 	defer it.Close()
-	// Move as much again as the batch writes, which is already in c and b, plus the extras.
+	// Move as many keys as the batch has written, plus extraKeys, and likewise for bytes. If it has
+	// added 10 keys and moved 5, another 15 + 64 may move: c.moved then has 84.
 	maxMoved, maxLen := 2*len(c.moved)+len(c.added)+extraKeys, 2*b.Len()+extraBytes
 	for ok := it.First(); ok; ok = it.Next() {
 		if len(c.moved) >= maxMoved || b.Len() >= maxLen {
@@ -177,7 +177,6 @@ func (w *pebbleBatch) moveKey(b *pebble.Batch, key string, k removedKey, value [
 	return writeTo(b, w.generations.current(), key, value)
 }
 
-// removeKey deletes a key from its generation, in b.
 func (w *pebbleBatch) removeKey(b *pebble.Batch, key string, k removedKey, c *changes) error {
 	c.removed = append(c.removed, k)
 	return writeTo(b, k.generation, key, nil)

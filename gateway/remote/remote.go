@@ -66,7 +66,7 @@ type Config struct {
 
 // Cluster is a cluster that is reached over the network. It implements gateway.Cluster.
 type Cluster struct {
-	*engine.Tasks
+	*engine.Tasks // has Go, which starts a goroutine that Close waits for
 
 	// Set by New, and not changed later.
 	cfg Config
@@ -76,7 +76,7 @@ type Cluster struct {
 	host string
 	met  metrics
 
-	releasing chan struct{} // a semaphore of releasesAtOnce, for releaseLost
+	releasing chan struct{} // a semaphore for releaseLost, which releases claims whose answer never came
 
 	clock  clock
 	tokens sync.Map                // a cache for Authenticate: the digest of a token -> cachedToken
@@ -137,7 +137,7 @@ func (c *Cluster) Close() {
 func (c *Cluster) Ready() error {
 	var faults []string
 	for _, n := range *c.nodes.Load() {
-		f := n.fault.Load()
+		f := n.fault.Load() // why the node takes no commands, or nil
 		if f == nil {
 			return nil
 		}
@@ -175,11 +175,10 @@ type clock struct {
 // maxAnswerAge is the longest round trip that still updates the clock: 1 s.
 const maxAnswerAge = checkInterval
 
-// at returns cluster time at t.
 func (c *clock) at(t time.Time) int64 { return c.offset.Load() + t.Sub(c.startedAt).Milliseconds() }
 
 // update takes the cluster time ms of an answer that has just arrived. The question was sent at
-// asked.
+// asked. The true offset is between least and most.
 func (c *clock) update(ms int64, asked time.Time) {
 	most := ms - asked.Sub(c.startedAt).Milliseconds()   // if the node read its clock when the question was sent
 	least := ms - time.Since(c.startedAt).Milliseconds() // if it did so when the answer arrived
@@ -268,7 +267,7 @@ func (c *Cluster) checkCluster(clusterHeader string) error {
 	defer c.mu.Unlock()
 	a := *c.access.Load()
 	switch {
-	case a.clusterHeader == "":
+	case a.clusterHeader == "": // the first answer
 	case !bytes.Equal(a.meta.ClusterId, meta.ClusterId):
 		return fmt.Errorf("it belongs to the cluster %s, and the nodes that answered before to %s", wire.FormatClusterID(meta.ClusterId), wire.FormatClusterID(a.meta.ClusterId))
 	case a.meta.FeatureLevel >= meta.FeatureLevel: // levels never fall: this node has not caught up

@@ -80,14 +80,14 @@ type Unsent struct {
 
 func (e *Unsent) Unwrap() error { return e.error }
 
-// Send sends r. It tries once more, on a new connection, if a used connection failed, and either
-// nothing was sent, or r has a safe method and no body.
+// Send sends r. If a connection fails that was used before, Send tries once more on a new one,
+// provided that this cannot do the work twice. An *Unsent error says that nothing was sent.
 func (p *Pool) Send(r *http.Request) (*http.Response, error) {
 	c := p.takeIdle()
 	for { // at most twice
 		reused := c != nil
 		if !reused {
-			// Start the timer before connecting: a server with one worker delays the handshake too.
+			// An idle connection may hold the server's only worker, and delay the handshake too: start the timer first.
 			defer time.AfterFunc(p.CloseIdleAfter, func() {
 				if idle := p.takeIdle(); idle != nil {
 					idle.client.Close()
@@ -121,9 +121,9 @@ func (p *Pool) Send(r *http.Request) (*http.Response, error) {
 		switch {
 		case r.Context().Err() != nil:
 			return nil, err // net/http may still be writing it
-		case reused && !sent && again != nil:
+		case reused && !sent && again != nil: // the server has seen nothing of it
 			c, r = nil, again
-		case reused && IsSafe(r.Method) && again == r:
+		case reused && IsSafe(r.Method) && again == r: // such as a GET without a body: it may arrive twice
 			c = nil
 		case sent:
 			return nil, err
@@ -268,7 +268,7 @@ var errIdleEnded = errors.New("the server has closed the idle connection")
 // then, net/http (go1.26, persistConn.roundTrip) drops the answer. So Write reports no error: Read
 // returns the answer, or an error.
 func (c *connection) Write(b []byte) (int, error) {
-	if c.reused.Load() && isReadable(c.Conn) {
+	if c.reused.Load() && isReadable(c.Conn) { // before a request, there is only the end of the connection to read
 		return 0, errIdleEnded // so nothing counts as sent, not even the close_notify of crypto/tls
 	}
 	c.reused.Store(false)

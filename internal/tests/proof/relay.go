@@ -10,9 +10,19 @@ import (
 	"net/http/httptest"
 )
 
-// The programs talk through relays: proxies in the test that call killBefore at each step.
-// toNode, toService and toProcessor each start one, and return its address.
+// The programs talk through relays: proxies in the test that can hold a message.
+//
+//	gateway --toNode--> node
+//	gateway --toService--> service --toProcessor--> card processor
+//
+// Each of these functions starts a relay, and returns its address. It gives relay two hooks: one
+// runs before a request is delivered, the other before its answer is. The hooks call p.killBefore
+// with the step that comes next, such as "arrive" (steps in proof.go lists them). If a kill is due
+// there, it kills a process and returns which: "gateway" or "service", for example.
+//
+// gateway is the index of the gateway that uses the relay. A hook drops a message by a panic.
 
+// toNode relays the commands of a gateway to the node at this address.
 func (p *Proof) toNode(gateway int, node string) string {
 	killBefore := func(step string, r *http.Request) {
 		if r.URL.Path == "/v1/commands" {
@@ -22,8 +32,10 @@ func (p *Proof) toNode(gateway int, node string) string {
 	return p.relay(node, func(r *http.Request) { killBefore("command", r) }, func(r *http.Request, _ http.Header) { killBefore("commit", r) })
 }
 
-// toService sometimes loses a request or an answer, or has a proxy answer 502, so that onced has to
-// ask. If its gateway dies, a request arrives only after the service was asked about it.
+// toService relays the charges of a gateway, and its questions about their outcome. While p.losing is
+// set, one in 8 requests and answers of charges is dropped, and one becomes a 502. So the gateway has
+// to ask. If the gateway is killed before a charge arrives, the charge is held until the service has
+// answered a question about it: it is a late attempt.
 func (p *Proof) toService(gateway int) string {
 	maybeLose := func() {
 		if !p.losing.Load() {
@@ -45,6 +57,7 @@ func (p *Proof) toService(gateway int) string {
 		case "/charges":
 			p.gatewayByOperation.Store(operation, gateway)
 			if m := p.meeting.Load(); m != nil {
+				// The test stages a race between this charge and the question about it (meeting.go).
 				m.detach(r, p.shop.Service.addr)
 			}
 			if p.killBefore("arrive", gateway) == "gateway" {
@@ -76,9 +89,9 @@ func (p *Proof) toProcessor() string {
 		}
 	}, func(r *http.Request, _ http.Header) {
 		if m := p.meeting.Load(); m != nil {
-			m.hold()
+			m.hold() // the staged race decides who gets its answer first (meeting.go)
 		}
-		p.Before("charged", r.Header.Get("Idempotency-Key"))
+		p.Before("charged", r.Header.Get("Idempotency-Key")) // killBefore, with the gateway of this operation
 	})
 }
 

@@ -3,6 +3,10 @@
 // A claim that is granted has a fence, a number higher than all before it, and lasts for its lease.
 // Its holder ends it with complete, release or fail. If the lease expires first, the key is granted
 // again, or with the policy block it stays blocked until its record expires.
+//
+// The type call (workload.go) is a request with its answer. It was sent at begin, and answered at
+// end. c.fence is the fence that it sent, and c.record what the answer said. c.record.Repeated marks
+// a grant that the same attempt has asked for before. The verb "local" is a get that may be outdated.
 
 package simulation
 
@@ -49,6 +53,7 @@ func (w *world) judge() {
 		case 'p': // a purchase or checkout, which package check judges
 			continue
 		}
+		// All other keys are those of the Key API.
 		w.judgeGrants(key, calls)
 		w.judgeResponses(key, calls)
 		w.judgeNotes(key, calls)
@@ -133,9 +138,9 @@ func (w *world) judgeCreates(key string, calls []*call, owners map[string]string
 
 // grant is a granted claim, and what its holder did with it.
 type grant struct {
-	*call
+	*call                  // the first claim that was answered with this fence
 	leaseEnd time.Duration // the earliest time at which its lease may end
-	givenUp  time.Duration // the earliest time at which its holder may have ended it, or never
+	givenUp  time.Duration // when its holder first sent complete, release or fail; otherwise never
 }
 
 const never = time.Duration(1<<63 - 1)
@@ -214,6 +219,7 @@ func (w *world) judgeTakeovers(key string, all []*grant) {
 		if g.givenUp < next.end {
 			continue // its holder has ended it, or tried to
 		}
+		// next was granted at next.end at the latest, when its answer arrived.
 		tooSoon := next.end < g.leaseEnd-earlyMargin
 		blocked := g.block && next.end < g.leaseEnd+g.ttl-earlyMargin
 		// A jump of cluster time can end a lease or a short ttl early, but not longTTL.

@@ -36,18 +36,18 @@ type sideBySide struct {
 // level. Both are measured in turns of some seconds: small, full, small, full.
 //
 // With --than it compares two builds instead: the second cluster runs the other build, and stores
-// as many keys as the first.
+// as many keys as the full one. The code still calls it small.
 func (r *scaleRun) compareWithSmall(ctx context.Context, level *scaleLevel) (err error) {
 	dir := filepath.Join(filepath.Dir(r.cluster.nodes[0].dataDir()), "small")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return fmt.Errorf("make directory of a small cluster: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	binary, keys := r.cluster.nodes[0].process.Path, r.Keys[0]
+	binary, keys := r.cluster.nodes[0].process.Path, r.Keys[0] // the same build, with the keys of the first level
 	if r.Than != "" {
 		binary, keys = r.Than, level.Keys
 	}
-	second, err := startCluster(ctx, binary, dir, "", nil, r.ServeArg)
+	second, err := startCluster(ctx, binary, dir, "", nil, r.ServeArg) // without a gateway, and without TLS
 	if err != nil {
 		return fmt.Errorf("start the cluster beside it: %w", err)
 	}
@@ -80,7 +80,7 @@ type side struct {
 
 // clusterPair measures both clusters in turn at one level.
 type clusterPair struct {
-	*scaleRun
+	*scaleRun   // also has the flags of the command, such as Duration, Warmup and Connections
 	level       *scaleLevel
 	small, full side
 }
@@ -122,8 +122,9 @@ func (p *clusterPair) alternate(ctx context.Context, work func(*ledgerClient) op
 	return s, ctx.Err()
 }
 
-// measureTurn measures one cluster once. It first waits until both have settled, so that the
-// writes of one turn do not slow the next.
+// measureTurn measures one cluster once. It first waits until the stores of both have stopped
+// compacting, so that the writes of one turn do not slow the next. work chooses what each connection
+// does (scale_drive.go).
 func (p *clusterPair) measureTurn(ctx context.Context, cluster side, work func(*ledgerClient) operation) (t turn, err error) {
 	if err := p.awaitSettled(ctx, slices.Concat(p.full.nodes, p.small.nodes)); err != nil {
 		return t, err

@@ -26,7 +26,8 @@ const (
 )
 
 // row is a row of the display. There are two: one counts the orders that go through onced, the
-// other those that go directly to the payment service. It is guarded by demo.mu.
+// other those that go directly to the payment service: demo.with and demo.without. It is guarded by
+// demo.mu.
 type row struct {
 	name     string
 	begun    int // orders; those under way included
@@ -135,6 +136,9 @@ func (d *demo) runCustomer(ctx context.Context, closing <-chan struct{}, r *row,
 
 // order places an order. Every third one is sent again after it was answered, as if the customer
 // had missed the answer. If the second answer names another charge, the customer was charged twice.
+//
+// An order is "cut off" if it begins after the user has asked to kill the payment service, and before
+// the kill (crash.go). Its card is charged, but the answer is lost, and send repeats the order.
 func (d *demo) order(ctx context.Context, r *row, conns []*rawhttp.Conn) {
 	throughOnced := r == &d.with
 	d.mu.Lock()
