@@ -16,7 +16,7 @@ import (
 
 // The calls in this file are for gateways that run next to their service, and not in a node.
 // Package gateway/remote makes them. A gateway sends the commands of package fsm itself, encoded as
-// protocol buffers, and gets their outcomes back.
+// protocol buffers, and gets their outcomes back. fsm/fsm.proto explains each field of a command.
 
 // command serves POST /v1/commands: it runs a command of the state machine on a key.
 func (s *server) command(x *exchange) error {
@@ -28,6 +28,7 @@ func (s *server) command(x *exchange) error {
 		return err
 	}
 	x.namespace, x.key = c.Namespace, c.Key
+	// FormerNamespace is a second place to look for the key: where an older release has stored it.
 	if !x.caller.Reaches(c.Namespace) || c.FormerNamespace != "" && !x.caller.Reaches(c.FormerNamespace) {
 		return x.otherService()
 	}
@@ -84,11 +85,14 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 //
 // A node of an older release stops when it finds an unknown field in the log. readCommand and
 // package cluster check that every node knows a newer field, but only in the commands that use it.
-// So other commands must not have it. Origin and Same belong in a claim, FormerNamespace and
-// Subject in a claim or a cancellation, and Note in a note.
+// So other commands must not have it.
 func gatewayMaySend(c *fsm.Command) bool {
-	hasClaimFields := c.Origin != nil || c.Same != nil || (c.FormerNamespace != "" || c.Subject != nil) && c.Kind != fsm.Kind_CANCEL
-	if c.Token != nil || hasClaimFields && c.Kind != fsm.Kind_CLAIM || c.Note != "" && c.Kind != fsm.Kind_NOTE {
+	isClaim, isCancel := c.Kind == fsm.Kind_CLAIM, c.Kind == fsm.Kind_CANCEL
+	switch {
+	case c.Token != nil, // only operators change tokens
+		(c.Origin != nil || c.Same != nil) && !isClaim,
+		(c.FormerNamespace != "" || c.Subject != nil) && !isClaim && !isCancel,
+		c.Note != "" && c.Kind != fsm.Kind_NOTE:
 		return false
 	}
 	switch c.Kind {
@@ -110,8 +114,8 @@ func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 	if c.NotAfter != 0 && left <= 0 {
 		return rules.Unavailable.With("the command has arrived too late: nothing was claimed")
 	}
-	if c.Same == nil { // a claim that names a purchase needs Begin, which counts it in the metrics
-		x.replay = s.cluster.Replay(c)
+	if c.Same == nil { // Same asks to look for duplicates under other keys, which only cluster.Begin counts
+		x.replay = s.cluster.Replay(c) // if there is one, s.begin returns it
 	}
 	if x.replay == nil && c.NotAfter != 0 { // a replay needs no timers
 		var cancel context.CancelFunc

@@ -34,7 +34,7 @@ func (rt *route) fingerprint(r *http.Request, body []byte) []byte {
 		}
 		contentType = cmp.Or(mime.FormatMediaType(mediaName, parameters), contentType)
 	}
-	if rt.Errors == errorsACP && kind == wholeBody { // ACP (agents.go): bodies are JSON, whatever Content-Type says
+	if rt.Errors == errorsACP && kind == wholeBody { // in this protocol for shopping agents (agents.go), every body is JSON
 		contentType, mediaName = "application/json", "application/json"
 	}
 	if isJSON(mediaName) || rt.KeyField != "" { // a route that reads the key from the body expects JSON, whatever the type
@@ -107,7 +107,7 @@ func (rt *route) comparedBody(body []byte) []byte {
 
 // strip returns a JSON value without the fields at these paths, such as sent_at or items.*.trace. An
 // element of an array becomes null, so that the others keep their places. If intoArrays is false,
-// paths lead only into objects, and * is a plain name.
+// paths lead only into objects, and * is a plain name, as in older releases.
 func strip(value jsontext.Value, paths []string, intoArrays bool, options json.Options) (jsontext.Value, error) {
 	// child removes the ignored parts of a field or an element. It returns nil if the whole is ignored.
 	child := func(name string, v jsontext.Value) jsontext.Value {

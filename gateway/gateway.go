@@ -123,7 +123,7 @@ type Gateway struct {
 
 	unusableLog   loglimit.Throttle // for unusable answers about unknown outcomes (settle.go)
 	callerLog     loglimit.Throttle // for questions to caller-url that fail
-	renewedLog    loglimit.Throttle // for retries with a renewed token
+	renewedLog    loglimit.Throttle // for retries with a renewed access token
 	cancelWarning sync.Once         // for cancellations with a JWT
 
 	// serving is cancelled by Shutdown. Tasks.Context is cancelled later, by Close.
@@ -149,8 +149,8 @@ func New(cfg Config) (*Gateway, error) {
 	g.engine = engine.New(g.Tasks, func(err error) bool { return errors.Is(err, cluster.ErrUnavailable) })
 	g.pass = g.newPass()
 	for _, r := range routes {
-		g.met.initGaps(r)
-		if r.refusesRenewedTokens() { // an alert only sees the increase of a counter that existed before
+		g.met.initGaps(r) // counters begin at 0, as an alert only sees the increase of one that existed
+		if r.refusesRenewedTokens() {
 			g.met.requests.WithLabelValues(r.Path, string(credentialChanged))
 		}
 	}

@@ -21,7 +21,7 @@ import (
 // the upstream, an instance of the service, at most once. The outcome is recorded in the cluster,
 // and only then the client gets its answer.
 type run struct {
-	*attempt
+	*attempt // has the Gateway, the Key, and the Record of the claim
 	exchange *exchange
 	// ctx ends when the route's Timeout is over, or when the gateway closes. It survives the
 	// client's disconnect, since retries need the answer. An event stream is the exception, as it
@@ -55,8 +55,9 @@ func (r *run) run() error {
 	return r.handleAnswer(res, stopRenewing)
 }
 
-// detached returns a context that survives the client's disconnect. It also turns off failover, by
-// which a node that is cut off from its peers gives up early: no other node could record this outcome.
+// detached returns a context that survives the client's disconnect. A node that is cut off from its
+// peers usually gives up early, so that the client tries another (failover). Not with this context,
+// as only this node has the outcome.
 func (r *run) detached() context.Context {
 	return cluster.WithoutFailover(context.WithoutCancel(r.exchange.r.Context()))
 }
@@ -74,7 +75,7 @@ func (r *run) upstreamRequest() *http.Request {
 	h.Set(operationHeader, x.key.Operation())
 	h.Set(fenceHeader, strconv.FormatUint(r.Record.Fence, 10))
 	h.Set(attemptHeader, strconv.FormatUint(uint64(r.Record.Attempt), 10))
-	if earlier := r.Record.SameAs(r.Key.Namespace); earlier != (fsm.Key{}) {
+	if earlier := r.Record.SameAs(r.Key.Namespace); earlier != (fsm.Key{}) { // a duplicate under a new key (same.go)
 		h.Set(sameAsHeader, earlier.Operation())
 	}
 	if upgrade != "" {
@@ -87,61 +88,34 @@ func (r *run) upstreamRequest() *http.Request {
 }
 
 // handleAnswer records the answer of the upstream by its rules.Meaning, and sends it to the client.
-//
-// Most final answers are read into memory, recorded, and then sent. If the body is longer than
-// MaxResponse, or an event stream, or if the connection changes to another protocol, only status
-// and headers are recorded. Then the body is streamed to the client, as are answers after which a
-// retry may run.
 func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	x := r.exchange
-	switched, upgrade := res.StatusCode == http.StatusSwitchingProtocols, upgradeType(res.Header)
-	answers := r.answers()
-	meaning, mayHaveRun := answers.MeaningOf(res.StatusCode, res.Header), answers.MayHaveRunAnyway(res.StatusCode, res.Header)
-	// A request that came back to a gateway of this service was refused there, so nothing has run.
-	if res.StatusCode == http.StatusLoopDetected && viaContains(res.Header, r.pseudonym()) {
-		meaning, mayHaveRun = rules.NothingDone, false
-	}
+	upgrade := upgradeType(res.Header)
+	meaning, mayHaveRun := r.meaningOf(res)
 	if meaning == rules.Unknown {
 		res.Body.Close() // handleUnknown may ask the service, which may serve one connection at a time
 		return r.handleUnknown(fmt.Errorf("it answered %d", res.StatusCode))
 	}
-	if said, ok := rules.TakeOutcome(res.Header); !ok && x.route.dropped.IsNews(rules.OutcomeHeader) {
+	if said, ok := rules.TakeOutcome(res.Header); !ok && x.route.dropped.IsNews(rules.OutcomeHeader) { // once for each route
 		r.log.Warn("the header Onced-Outcome of an answer has no effect: use none or pending", "route", x.routeName(), "value", said)
 	}
 	removeHopByHop(res.Header)
-	streamed := meaning == rules.NothingDone || switched || rules.IsEventStream(res.Header) || res.ContentLength > x.route.MaxResponse
+
 	var body []byte
-	if !streamed {
-		var err error
-		if body, err = r.readAnswer(x, res.Body, x.route.MaxResponse); err != nil {
-			return r.handleUnknown(fmt.Errorf("read the upstream's answer: %w", err))
-		}
-		streamed = int64(len(body)) > x.route.MaxResponse
-	}
-	// The client may take longer than Timeout to read a streamed body, so stop the timer. If the
-	// timer has already fired, r.ctx has ended, and the rest of the body cannot be read.
-	if streamed && !r.timer.Stop() && meaning == rules.Final {
-		return r.handleUnknown(errTooSlow)
-	}
-	command, result := &fsm.Command{Kind: fsm.Kind_COMPLETE}, first
-	switch {
-	case meaning == rules.NothingDone:
-		command.Kind, command.MayHaveRun, result = fsm.Kind_RELEASE, mayHaveRun, released
-	case streamed:
-		command.Response, result = fsm.NewDroppedResponse(res.StatusCode, r.headersToRecord(x.route, res.Header)), notKept
-	default:
-		command.Response = fsm.NewResponse(res.StatusCode, r.headersToRecord(x.route, res.Header), body)
-	}
-	o, err := r.commit(command)
-	if err != nil && meaning == rules.Final { // otherwise nothing is recorded, and the key becomes free later
+	var whole bool // body is all of it; otherwise the rest is streamed
+	var err error
+	if meaning == rules.NothingDone {
+		r.timer.Stop() // the client may take longer than Timeout to read a stream
+		// If this fails, the key becomes free later.
+		_, _ = r.commit(&fsm.Command{Kind: fsm.Kind_RELEASE, MayHaveRun: mayHaveRun})
+		x.outcome = released
+	} else if body, whole, err = r.readBody(res); err != nil {
+		return r.handleUnknown(err)
+	} else if err := r.complete(res, body, whole); err != nil {
 		return err
 	}
-	x.outcome = result
-	if meaning == rules.Final {
-		x.w.Header().Set(rules.KeyHeader, x.rawKey)
-		wire.Retention(o).Mark(x.w.Header())
-	}
-	if !streamed {
+
+	if whole {
 		r.setHeader(res, int64(len(body)), meaning)
 		x.w.WriteHeader(res.StatusCode)
 		_, _ = x.w.Write(body) // the client may have disconnected
@@ -150,6 +124,57 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	stopRenewing() // the claim has ended, and the stream may last for hours
 	r.setHeader(res, res.ContentLength, meaning)
 	r.stream(res, body, upgrade)
+	return nil
+}
+
+// meaningOf returns what res means for retries. With on-lapse: retry, a 500 counts as NothingDone,
+// so that a retry runs, although the work may have been done. mayHaveRun says so.
+func (r *run) meaningOf(res *http.Response) (meaning rules.Meaning, mayHaveRun bool) {
+	// A request that came back to a gateway of this service was refused there, so nothing has run.
+	if res.StatusCode == http.StatusLoopDetected && viaContains(res.Header, r.pseudonym()) {
+		return rules.NothingDone, false
+	}
+	answers := r.answers()
+	return answers.MeaningOf(res.StatusCode, res.Header), answers.MayHaveRunAnyway(res.StatusCode, res.Header)
+}
+
+// readBody reads the body of a final answer. It is not read whole if it is longer than MaxResponse
+// or an event stream, or if the connection changes to another protocol.
+func (r *run) readBody(res *http.Response) (body []byte, whole bool, err error) {
+	limit := r.exchange.route.MaxResponse
+	endless := res.StatusCode == http.StatusSwitchingProtocols || rules.IsEventStream(res.Header)
+	if !endless && res.ContentLength <= limit {
+		if body, err = r.readAnswer(r.exchange, res.Body, limit); err != nil {
+			return nil, false, fmt.Errorf("read the upstream's answer: %w", err)
+		}
+		if int64(len(body)) <= limit {
+			return body, true, nil
+		}
+	}
+	// The client may take longer than Timeout to read the rest, so stop the timer. If it has already
+	// fired, r.ctx has ended, and the rest cannot be read.
+	if !r.timer.Stop() {
+		return nil, false, errTooSlow
+	}
+	return body, false, nil
+}
+
+// complete records a final answer. Without the whole body, it records only status and headers.
+func (r *run) complete(res *http.Response, body []byte, whole bool) error {
+	x, headers := r.exchange, r.headersToRecord(r.exchange.route, res.Header)
+	c, result := &fsm.Command{Kind: fsm.Kind_COMPLETE}, first // the outcome for the metrics
+	if whole {
+		c.Response = fsm.NewResponse(res.StatusCode, headers, body)
+	} else {
+		c.Response, result = fsm.NewDroppedResponse(res.StatusCode, headers), notKept
+	}
+	o, err := r.commit(c)
+	if err != nil {
+		return err
+	}
+	x.outcome = result
+	x.w.Header().Set(rules.KeyHeader, x.rawKey)
+	wire.Retention(o).Mark(x.w.Header())
 	return nil
 }
 

@@ -11,8 +11,9 @@ import (
 )
 
 // With 100 million keys, a snapshot takes minutes: the leader checks its copy, sends it, and the
-// other node checks what it has received. This file reports the progress of that work, slows it
-// down while there are requests, and keeps the log entries that the other node needs afterwards.
+// other node checks what it has received. The copy is one of the store, by hard links. This file
+// reports the progress of that work, slows it down while there are requests, and keeps the log
+// entries that the other node needs afterwards.
 
 const logProgressEvery = 10 * time.Second
 

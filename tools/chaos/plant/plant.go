@@ -1,5 +1,6 @@
 // Package plant changes a valid history as if the service had a bug, to show that the checks find
 // it. For example, it changes one byte of a replayed answer. The rule same-bytes must fail then.
+// faults.go lists the bugs.
 package plant
 
 import (
@@ -39,8 +40,8 @@ type planter struct {
 }
 
 // keyHistory is the history of one key that may be changed: all its calls have a definite answer,
-// and no operator resolved or forgot it. Keys of purchases are left out too: other rules judge
-// them.
+// and no operator resolved or forgot it. Keys that are compared with others, to find the same
+// purchase under a new key, are left out too: other rules judge them.
 type keyHistory struct {
 	calls   []*history.Call
 	effects []*history.Effect

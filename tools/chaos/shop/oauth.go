@@ -15,18 +15,21 @@ import (
 // up on a try after 2 s, and renews the token before the next. So many retries have another token
 // than the request that was charged. Now and then a forger writes a customer's name into a token.
 //
-// Orders go to /charges, which blocks a key after a lost answer, or to /retried, which has on-lapse:
-// retry. At the end it must hold that
+// For each order the service charges a card, and then stores a booking. Orders go to /charges, which
+// blocks a key after a lost answer, or to /retried, which has on-lapse: retry. There a request may run
+// again, and the service itself avoids a second charge, by Onced-Operation. At the end it must hold that
 //
 //   - no order was charged twice, and each receipt names the charge and booking of its order;
 //   - no key was cancelled whose work began, before or after that;
 //   - the forger got no replay;
-//   - each order has an answer, unless it got credential-changed or is blocked.
+//   - each order has a finalAnswer: sold, declined or failed. Or the customer gave up, because it got
+//     credential-changed or is blocked. The summary counts these as "without an answer".
 //
-// If settled is set, the gateways have settledSettings: among other things, they ask the service
-// what became of a lost answer (settle). Then it must also hold that
+// If settled is set, the gateways have settledSettings, and the cluster is also restored from backups.
+// The gateways ask the service who the caller is (caller-url), and what became of a lost answer
+// (settle). They refuse an order that comes again under a new key (same). Then it must also hold that
 //
-//   - each order has an answer, and a receipt if it was charged;
+//   - each order is sold or declined: no customer gives up, and none ends with failed;
 //   - the forger got nothing but 401 or 503.
 type oauth struct {
 	*site
