@@ -9,13 +9,19 @@ import (
 
 // abandon cleans up after Node.Begin has failed with cause. The client will not run its request, but
 // the claim c may have been granted, and would hold the key for nothing. So abandon releases that
-// grant in the background. The state machine refuses this if a retry has received the same grant.
+// grant in the background.
+//
+// Meanwhile the client may repeat its claim at another node, with the same attempt id. It then gets
+// the same grant, and runs. The log decides this race:
+//
+//	the repeat is first    the record is marked Answered, and a RELEASE with Unanswered is refused
+//	the RELEASE is first   the key is free, and the repeat gets a new grant
 func (cm *committer) abandon(c *fsm.Command, cause error) {
 	failure, ok := errors.AsType[*unavailable](cause)
 	if c.Kind != fsm.Kind_CLAIM || !ok || !failure.maybeApplied {
 		return
 	}
-	requestID, places := c.RequestId, c.Places() // the key, in each namespace that may have its record
+	requestID, places := c.RequestId, c.Places() // the key in its namespace, and in the one that an older release used
 	cm.spawn(func() {
 		for tries := 0; cm.context.Err() == nil; tries++ {
 			places = slices.DeleteFunc(places, func(place fsm.Key) bool { return cm.releaseUnused(requestID, place) })

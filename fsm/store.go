@@ -10,21 +10,23 @@ import (
 
 // This file says how the state is laid out in a store.Store, an ordered map from bytes to bytes.
 //
-// The first byte of a key in the store names its table. Each comment reads "rest of the key: value".
-// So the record of the key k1 in the namespace shop is stored under "rshop\x00k1". On disk, the
-// tables from 'o' on are grouped by age (store/generation.go). Package store reserves those from 'v' on.
-// The values with capital letters are messages of fsm.proto.
+// The first byte of a key in the store names its table. So the record of the key k1 in the namespace
+// shop is stored under "rshop\x00k1". Each comment says what a table is for, and then "rest of the
+// key → value". The values with capital letters are messages of fsm.proto.
+//
+// The letter decides how a table is kept on disk (store/generation.go). Tables with many keys in no
+// order take one from 'o' to 'u', and are grouped by age. Others take one below 'o'.
 const (
-	tableTokens   = 'a' // Tokens
-	tableBlocked  = 'b' // namespace, key of a blocked record: nothing
-	tableDue      = 'd' // time, store key of what expires then: nothing
-	tableMeta     = 'm' // Meta
-	tableResource = 'o' // namespace, id: Resource, which POST /create has made
-	tablePurchase = 'p' // namespace, hash of a purchase: SameRequests, its requests under all keys (same.go)
-	tableRecord   = 'r' // namespace, key: Record
-	tableSubject  = 's' // id of a caller, key, perhaps a fingerprint: SubjectEntry, which leads to a record (subject.go)
-	tableDone     = 't' // request id of a command: Done, its outcome for copies of it (copies.go)
-	tableUnique   = 'u' // namespace, field of --unique, hash of its value: resource id
+	tableTokens   = 'a' // all access tokens: nothing → Tokens
+	tableBlocked  = 'b' // lists the blocked keys: namespace, key → nothing
+	tableDue      = 'd' // lists what expires next: time, its key in the store → nothing
+	tableMeta     = 'm' // time, nodes and counters of the cluster: nothing → Meta
+	tableResource = 'o' // what POST /create has made: namespace, id → Resource
+	tablePurchase = 'p' // finds one order that was sent under two keys (same.go): namespace, its hash → SameRequests
+	tableRecord   = 'r' // what became of each key: namespace, key → Record
+	tableSubject  = 's' // finds a record after its caller has renewed a JWT (subject.go): caller, key → SubjectEntry
+	tableDone     = 't' // answers a command that is sent twice (copies.go): request id → Done
+	tableUnique   = 'u' // enforces --unique: namespace, field, hash of its value → resource id
 )
 
 var (
@@ -60,12 +62,13 @@ func appendPurchaseKey(b []byte, namespace string, id []byte) []byte {
 	return append(appendName(b, tablePurchase, namespace, ""), id...)
 }
 
-// appendFirstEntryKey appends the store key of the first SubjectEntry of a caller (subject) and a key.
+// appendFirstEntryKey appends the key in tableSubject for the first request of a caller (the subject
+// of a JWT) under key. If the caller uses key for other requests too, these get an otherEntryKey.
 func appendFirstEntryKey(b, subject []byte, key string) []byte {
 	return append(append(append(b, tableSubject), subject...), key...)
 }
 
-// otherEntryKey returns the store key of a further one: that of the first, and a fingerprint.
+// otherEntryKey returns the key of the first entry, followed by the hash of another request.
 func otherEntryKey(first, fingerprint []byte) []byte {
 	return slices.Concat(first, []byte{0}, fingerprint)
 }

@@ -4,5 +4,5 @@ package logstore
 
 import "github.com/hashicorp/raft-wal/types"
 
-// syncData syncs f. On Linux it uses fdatasync, which leaves out the time of the last change.
+// syncData syncs all of f, as only Linux has fdatasync.
 func syncData(f types.WritableFile) error { return f.Sync() }

@@ -6,21 +6,12 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"sync"
 	"time"
 )
 
 // This file is the dialing side of a Transport. The dialer looks a peer up in its roster, its copy of
 // the cluster's node table. It connects, and says who it is and whom it expects (the preface). Both
 // ends are named by id and incarnation, a random number that identifies a data directory.
-
-// Hello is what a node says about itself when a peer asks: the exported part of the message hello.
-type Hello struct {
-	NodeID      string
-	Incarnation []byte
-	ClusterID   []byte // nil: it belongs to none
-	Joining     bool   // it waits to be admitted
-}
 
 // dial connects to the node want, and waits to be accepted. If it refuses, the error is a *Refusal.
 // An empty id or incarnation in want matches any.
@@ -132,7 +123,7 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 	}
 	if refused := reply.refusal(); refused != nil {
 		// A peer refuses a hello for these reasons only if its roster is at least as new as this
-		// node's. So this node was removed.
+		// node's. So this node was removed, unless a stranger answers at the peer's address.
 		removed := refused.Code == CodeUnknownNode || refused.Code == CodeReplaced
 		if removed && why == forHello && self.roster.formed() && reply.Incarnation == want.Incarnation {
 			t.cfg.OnRemoved(refused)
@@ -189,112 +180,4 @@ func (t *Transport) dialLogged(ctx context.Context, why purpose, peer node) (net
 		return nil, fmt.Errorf("dial %s for %v: %w", peer.ID, why, err)
 	}
 	return c, nil
-}
-
-// Hello asks the node at addr who it is.
-func (t *Transport) Hello(ctx context.Context, addr string) (Hello, error) {
-	h, err := t.askHello(ctx, node{Addr: addr})
-	if err != nil {
-		return Hello{}, fmt.Errorf("ask who is at %s: %w", addr, err)
-	}
-	return Hello{NodeID: h.NodeID, Incarnation: h.Incarnation.bytes(), ClusterID: h.Cluster.bytes(), Joining: h.Joining}, nil
-}
-
-func (t *Transport) askHello(ctx context.Context, want node) (hello, error) {
-	c, err := t.dial(ctx, forHello, want)
-	if err != nil {
-		return hello{}, err
-	}
-	defer c.Close()
-	defer context.AfterFunc(ctx, c.interrupt)()
-	data, err := readMessage(c)
-	if err != nil {
-		return hello{}, err
-	}
-	return parseHello(data)
-}
-
-// describeSelf returns this node's answer to a hello.
-//
-// A node that waits for Bootstrap may still form a cluster, or be added to one. It calls itself
-// Joining only if the asker has a cluster, and so may add it. An asker without one would refuse to
-// form a cluster with a node that is Joining.
-func (t *Transport) describeSelf(askerHasCluster bool) hello {
-	self := t.localState()
-	h := hello{NodeID: self.id, Incarnation: self.incarnation, Joining: self.joining() || askerHasCluster && self.addable(), Seed: self.seed, roster: self.roster}
-	if !self.roster.formed() {
-		h.List = self.list
-	}
-	return h
-}
-
-// CheckPeers asks every other node whether it has stored the same cluster as this
-// node. The error says which have not, or do not answer. If a peer answers that this node
-// was removed, Config.OnRemoved is called.
-func (t *Transport) CheckPeers(ctx context.Context) error {
-	self := t.localState()
-	if !self.roster.formed() {
-		return errors.New("this node belongs to no cluster yet")
-	}
-	return errors.Join(t.askOthers(ctx, self)...)
-}
-
-// askOthers asks every other node of the roster whether it has stored the same cluster. A nil
-// error means yes.
-func (t *Transport) askOthers(ctx context.Context, self local) []error {
-	others := slices.DeleteFunc(slices.Clone(self.roster.Nodes), func(peer node) bool { return peer.ID == self.id })
-	answers := make([]error, len(others))
-	var asking sync.WaitGroup
-	for i, peer := range others {
-		asking.Go(func() { answers[i] = t.checkFormed(ctx, peer) })
-	}
-	asking.Wait()
-	return answers
-}
-
-// checkFormed returns nil if peer answers that it has stored the same cluster as this node.
-func (t *Transport) checkFormed(ctx context.Context, peer node) error {
-	h, err := t.askHello(ctx, peer)
-	if err != nil {
-		t.logRefused(peer, err)
-		return fmt.Errorf("%s: %w", peer.ID, err)
-	}
-	if cluster := t.localState().roster.Cluster; h.Cluster != cluster {
-		return fmt.Errorf("%s: it has not stored cluster %s yet", peer.ID, cluster)
-	}
-	return nil
-}
-
-// CheckPlace returns an error if this node's data directory is in the wrong place: at the
-// addresses of most peers, nodes answer that they belong to another cluster. Waiting does not
-// help then. It returns nil once a node of the same cluster answers, or when ctx ends.
-func (t *Transport) CheckPlace(ctx context.Context) error {
-	for {
-		self := t.localState()
-		if len(self.roster.Nodes) < 2 {
-			return nil
-		}
-		answers := t.askOthers(ctx, self)
-		if ctx.Err() != nil || slices.Contains(answers, nil) {
-			return nil
-		}
-		if err := misplaced(self, answers); err != nil {
-			return err
-		}
-		sleep(ctx, t.cfg.pause())
-	}
-}
-
-// misplaced returns the error of CheckPlace, given the answers of the other nodes.
-func misplaced(self local, answers []error) error {
-	elsewhere, reason := 0, ""
-	for _, err := range answers {
-		if r, ok := errors.AsType[*Refusal](err); ok && r.Code == CodeOtherCluster {
-			elsewhere, reason = elsewhere+1, r.Reason
-		}
-	}
-	if 2*elsewhere <= len(self.roster.Nodes) {
-		return nil
-	}
-	return fmt.Errorf("its data directory is of another cluster than most nodes at its peers' addresses (%s): name this node's directory in their cluster with --data-dir", reason)
 }

@@ -83,7 +83,7 @@ func (t *Transport) receiveAdmission(c *conn, dialer preface) {
 	self := t.localState()
 	v := judgeAdmission(self, dialer, table)
 	if v.Code == accepted {
-		if first, err := t.bind(table, true); err != nil { // true: it has joined, and not formed the cluster
+		if first, err := t.bind(table, true); err != nil { // stores it; true: this node joins, and is no founder
 			t.log.Error("cannot store the admission to a cluster", "error", err)
 			v = refuse(CodeNotReady, "%s cannot store its admission: see its log", self.id)
 		} else if first {

@@ -57,7 +57,7 @@ for _ in {1..50}; do rm -rf "$2" && exit; sleep 0.1; done
 exit 1`
 )
 
-// startStage starts everything. After an error nothing is left.
+// startStage starts everything. After an error no process or file is left.
 func startStage(ctx context.Context) (s *stage, err error) {
 	program, err := os.Executable()
 	if err != nil {
@@ -83,7 +83,7 @@ func startStage(ctx context.Context) (s *stage, err error) {
 	if err != nil {
 		return nil, errors.Join(err, processor.Process.Kill(), os.RemoveAll(s.dir))
 	}
-	if s.service, err = s.start(); err == nil {
+	if s.service, err = s.start(); err == nil { // without arguments, it is the payment service
 		err = errors.Join(s.awaitPort(ctx, servicePort), s.awaitPort(ctx, processorPort), s.up(ctx))
 	}
 	if err != nil {

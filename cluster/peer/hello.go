@@ -1,0 +1,129 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+)
+
+// A hello is a short connection on which one node asks another who it is, and to which cluster it
+// belongs. Nodes use it to form a cluster (form.go), to add a node (join.go), and to check that they
+// still belong to theirs (CheckPeers). A node's roster is its copy of the cluster's node table.
+
+// Hello is what a node says about itself when a peer asks: the exported part of the message hello.
+type Hello struct {
+	NodeID      string
+	Incarnation []byte
+	ClusterID   []byte // nil: it belongs to none
+	Joining     bool   // it waits to be admitted
+}
+
+// Hello asks the node at addr who it is.
+func (t *Transport) Hello(ctx context.Context, addr string) (Hello, error) {
+	h, err := t.askHello(ctx, node{Addr: addr})
+	if err != nil {
+		return Hello{}, fmt.Errorf("ask who is at %s: %w", addr, err)
+	}
+	return Hello{NodeID: h.NodeID, Incarnation: h.Incarnation.bytes(), ClusterID: h.Cluster.bytes(), Joining: h.Joining}, nil
+}
+
+func (t *Transport) askHello(ctx context.Context, want node) (hello, error) {
+	c, err := t.dial(ctx, forHello, want)
+	if err != nil {
+		return hello{}, err
+	}
+	defer c.Close()
+	defer context.AfterFunc(ctx, c.interrupt)()
+	data, err := readMessage(c)
+	if err != nil {
+		return hello{}, err
+	}
+	return parseHello(data)
+}
+
+// describeSelf returns this node's answer to a hello.
+//
+// A node that was started with --join is always Joining. One that waits for Bootstrap (addable) may
+// still form a cluster, or be added to one. It is Joining only for an asker that has a cluster, and so
+// may add it. An asker without one would refuse to form a cluster with a node that is Joining.
+func (t *Transport) describeSelf(askerHasCluster bool) hello {
+	self := t.localState()
+	h := hello{NodeID: self.id, Incarnation: self.incarnation, Joining: self.joining() || askerHasCluster && self.addable(), Seed: self.seed, roster: self.roster}
+	if !self.roster.formed() {
+		h.List = self.list // its --peers: nodes form a cluster only if their lists agree
+	}
+	return h
+}
+
+// CheckPeers asks every other node whether it has stored the same cluster as this
+// node. The error says which have not, or do not answer. If a peer answers that this node
+// was removed, Config.OnRemoved is called.
+func (t *Transport) CheckPeers(ctx context.Context) error {
+	self := t.localState()
+	if !self.roster.formed() {
+		return errors.New("this node belongs to no cluster yet")
+	}
+	return errors.Join(t.askOthers(ctx, self)...)
+}
+
+// askOthers asks every other node of the roster whether it has stored the same cluster. A nil
+// error means yes.
+func (t *Transport) askOthers(ctx context.Context, self local) []error {
+	others := slices.DeleteFunc(slices.Clone(self.roster.Nodes), func(peer node) bool { return peer.ID == self.id })
+	answers := make([]error, len(others))
+	var asking sync.WaitGroup
+	for i, peer := range others {
+		asking.Go(func() { answers[i] = t.checkFormed(ctx, peer) })
+	}
+	asking.Wait()
+	return answers
+}
+
+// checkFormed returns nil if peer answers that it has stored the same cluster as this node.
+func (t *Transport) checkFormed(ctx context.Context, peer node) error {
+	h, err := t.askHello(ctx, peer)
+	if err != nil {
+		t.logRefused(peer, err)
+		return fmt.Errorf("%s: %w", peer.ID, err)
+	}
+	if cluster := t.localState().roster.Cluster; h.Cluster != cluster {
+		return fmt.Errorf("%s: it has not stored cluster %s yet", peer.ID, cluster)
+	}
+	return nil
+}
+
+// CheckPlace returns an error if this node's data directory is in the wrong place: at the
+// addresses of most peers, nodes answer that they belong to another cluster. Waiting does not
+// help then. It returns nil once a node of the same cluster answers, or when ctx ends.
+func (t *Transport) CheckPlace(ctx context.Context) error {
+	for {
+		self := t.localState()
+		if len(self.roster.Nodes) < 2 {
+			return nil
+		}
+		answers := t.askOthers(ctx, self)
+		if ctx.Err() != nil || slices.Contains(answers, nil) {
+			return nil
+		}
+		if err := misplaced(self, answers); err != nil {
+			return err
+		}
+		sleep(ctx, t.cfg.pause())
+	}
+}
+
+// misplaced returns the error of CheckPlace, given the answers of the other nodes.
+func misplaced(self local, answers []error) error {
+	elsewhere, reason := 0, ""
+	for _, err := range answers {
+		if r, ok := errors.AsType[*Refusal](err); ok && r.Code == CodeOtherCluster {
+			elsewhere, reason = elsewhere+1, r.Reason
+		}
+	}
+	if 2*elsewhere <= len(self.roster.Nodes) {
+		return nil
+	}
+	return fmt.Errorf("its data directory is of another cluster than most nodes at its peers' addresses (%s): name this node's directory in their cluster with --data-dir", reason)
+}
