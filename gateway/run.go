@@ -1,11 +1,9 @@
 package gateway
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"strconv"
 	"time"
@@ -28,7 +26,7 @@ type run struct {
 	// is not recorded.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	timer  *time.Timer // cancels ctx with errTooSlow
+	timer  *time.Timer // cancels ctx with errTooSlow. A stream uses it again, for each piece (stream.go)
 	sentAt time.Time   // when the request was sent to the upstream
 }
 
@@ -101,29 +99,32 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	}
 	removeHopByHop(res.Header)
 
-	var body []byte
-	var whole bool // body is all of it; otherwise the rest is streamed
-	var err error
-	if meaning == rules.NothingDone {
-		r.timer.Stop() // the client may take longer than Timeout to read a stream
-		// If this fails, the key becomes free later.
-		_, _ = r.commit(&fsm.Command{Kind: fsm.Kind_RELEASE, MayHaveRun: mayHaveRun})
+	if meaning == rules.NothingDone { // the answer is not recorded, so the client gets it as it comes
+		r.timer.Stop()
+		_, _ = r.commit(&fsm.Command{Kind: fsm.Kind_RELEASE, MayHaveRun: mayHaveRun}) // if it fails, the key becomes free later
 		x.outcome = released
-	} else if body, whole, err = r.readBody(res); err != nil {
-		return r.handleUnknown(err)
-	} else if err := r.complete(res, body, whole); err != nil {
-		return err
-	}
-
-	if whole {
-		r.setHeader(res, int64(len(body)), meaning)
-		x.w.WriteHeader(res.StatusCode)
-		_, _ = x.w.Write(body) // the client may have disconnected
+		stopRenewing()
+		r.setHeader(res, res.ContentLength, meaning)
+		r.stream(res, nil, upgrade)
 		return nil
 	}
-	stopRenewing() // the claim has ended, and the stream may last for hours
-	r.setHeader(res, res.ContentLength, meaning)
-	r.stream(res, body, upgrade)
+
+	body, whole, err := r.readBody(res)
+	if err != nil {
+		return r.handleUnknown(err)
+	}
+	if err := r.complete(res, body, whole); err != nil {
+		return err
+	}
+	if !whole {
+		stopRenewing() // the claim has ended, and the stream may last for hours
+		r.setHeader(res, res.ContentLength, meaning)
+		r.stream(res, body, upgrade)
+		return nil
+	}
+	r.setHeader(res, int64(len(body)), meaning)
+	x.w.WriteHeader(res.StatusCode)
+	_, _ = x.w.Write(body) // the client may have disconnected
 	return nil
 }
 
@@ -178,23 +179,6 @@ func (r *run) complete(res *http.Response, body []byte, whole bool) error {
 	return nil
 }
 
-// stream streams the body of res to the client. read is the part that was already read. After a 101
-// it connects the client with the upstream, which has switched to the protocol upgrade.
-func (r *run) stream(res *http.Response, read []byte, upgrade string) {
-	x := r.exchange
-	res.Header = http.Header{} // setHeader has copied it, and r.pass would add it again
-	if res.StatusCode == http.StatusSwitchingProtocols {
-		res.Header.Set("Connection", "Upgrade")
-		res.Header.Set("Upgrade", upgrade)
-		// A client that sends nothing and does not close must not keep the gateway from stopping.
-		defer context.AfterFunc(r.ctx, func() { _ = http.NewResponseController(x.w).SetReadDeadline(time.Unix(1, 0)) })()
-	} else {
-		defer r.prepareStream(res, read)()
-	}
-	// r.pass finds the answer in the context. It sends no request, and only streams the body.
-	r.pass.ServeHTTP(x.w, x.r.WithContext(context.WithValue(r.ctx, answerKey{}, res)))
-}
-
 // setHeader copies the header of the upstream's answer to the client's. Headers that the gateway
 // has already set stay. size is that of the body, or -1 if it is unknown.
 func (r *run) setHeader(res *http.Response, size int64, meaning rules.Meaning) {
@@ -221,59 +205,6 @@ func (r *run) setHeader(res *http.Response, size int64, meaning rules.Meaning) {
 	}
 }
 
-// prepareStream puts read back before the body of res, and sets its time limits. There is none for the
-// whole. But each piece must come from the upstream within the route's Timeout, and the client must
-// read it within writeTimeout.
-//
-// The upstream may pause an event stream for any time. The stream ends when the client has
-// disconnected. Call end after the body.
-func (r *run) prepareStream(res *http.Response, read []byte) (end func()) {
-	x := r.exchange
-	releaseRequest := func() { // once read is sent: the rest may take hours
-		x.body = nil
-		r.releaseBuffers(x)
-	}
-	stream := &streamedBody{Reader: io.MultiReader(bytes.NewReader(read), atEOF(releaseRequest), res.Body), timer: r.timer, pieceTimeout: x.route.Timeout}
-	res.Body = stream
-	if rules.IsEventStream(x.w.Header()) {
-		stream.pieceTimeout = 0
-		return x.w.endWhenGone(x.r.Context(), x.route.Timeout, func() { r.cancel(context.Canceled) })
-	}
-	return func() {}
-}
-
-// streamedBody is the body of an answer that goes to the client piece by piece.
-type streamedBody struct {
-	io.Reader
-	timer        *time.Timer   // runs only while we wait for the upstream
-	pieceTimeout time.Duration // the limit for one piece; 0 means none
-}
-
-func (s *streamedBody) Read(b []byte) (int, error) {
-	if s.pieceTimeout > 0 {
-		s.timer.Reset(s.pieceTimeout)
-		defer s.timer.Stop()
-	}
-	return s.Reader.Read(b)
-}
-
-// Close reads the rest if the client has disconnected, so that the upstream can finish its work.
-func (s *streamedBody) Close() error {
-	if s.pieceTimeout > 0 {
-		s.timer.Reset(s.pieceTimeout)
-		_, _ = io.Copy(io.Discard, s.Reader)
-	}
-	return nil
-}
-
-// atEOF is an empty reader for an io.MultiReader. It is called once all before it has been read.
-type atEOF func()
-
-func (f atEOF) Read([]byte) (int, error) {
-	f()
-	return 0, io.EOF
-}
-
 // handleUnknown answers the client if the upstream did not say whether the work was done: it gave
 // no answer, or one such as 408. If nothing was sent to the upstream, the key is released. Otherwise
 // handleUnknown records that the outcome is unknown. If the route has the setting settle, it then
@@ -295,9 +226,9 @@ func (r *run) handleUnknown(err error) error {
 	if !x.route.Settles() {
 		return r.unknownError(didNotSay)
 	}
-	unknown, _ := r.UnknownAttempt(r.ctx)
-	wait, _ := x.wait(r.cfg.MaxWait)
-	answer, err := r.engine.Await(r.Gateway.Context, unknown, time.Now().Add(max(r.settleTime, wait)))
+	lost, _ := r.UnknownAttempt(r.ctx) // it may be asked about, as it ran on this route
+	wait, _ := x.wait(r.cfg.MaxWait)   // the client's Prefer: wait, or else the route's
+	answer, err := r.engine.Await(r.Gateway.Context, lost, time.Now().Add(max(r.settleTime, wait)))
 	switch {
 	case err != nil:
 		return r.unknownError(didNotSay)
