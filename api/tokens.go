@@ -186,7 +186,6 @@ func (s *server) listTokens(x *exchange) error {
 	return x.sendValue(http.StatusOK, all)
 }
 
-// Token is what the API shows about a token.
 type Token struct {
 	Name      string `json:"name"`
 	Role      string `json:"role"`

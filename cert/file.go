@@ -108,7 +108,6 @@ func Parse(data []byte) (*File, error) {
 	return f, nil
 }
 
-// Encode returns the file's content.
 func (f *File) Encode() ([]byte, error) {
 	out := bytes.NewBufferString(fileHead)
 	for _, a := range f.authorities {

@@ -25,7 +25,6 @@ type ping struct {
 	Candidacy *election.Candidacy `json:"candidacy,omitempty"`
 }
 
-// pong is the answer to a ping.
 type pong struct {
 	Wall     int64  `json:"wall"`    // this node's wall clock, ms
 	Applied  uint64 `json:"applied"` // the index of the last log entry that it has applied

@@ -27,7 +27,6 @@ type consensus struct {
 	appliedOwnTerm atomic.Bool
 }
 
-// ifRunning returns raft, or nil before it runs.
 func (c *consensus) ifRunning() *raft.Raft {
 	if c.running.Load() {
 		return c.Raft

@@ -30,7 +30,6 @@ type ClusterStatus struct {
 	EndingTokens []EndingToken `json:"ending_tokens,omitempty"`
 }
 
-// NodeStatus is one node of the cluster.
 type NodeStatus struct {
 	ID       string `json:"id"`
 	RaftAddr string `json:"raft_addr"`

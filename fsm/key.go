@@ -7,7 +7,6 @@ import (
 	"strings"
 )
 
-// Key is a key in its namespace.
 type Key struct{ Namespace, Key string }
 
 // Operation returns the id of the work behind k. The service gets it in the header Onced-Operation:

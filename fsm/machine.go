@@ -42,7 +42,6 @@ type LogEntry struct {
 	Configuration []byte
 }
 
-// Applied is the result of Apply.
 type Applied struct {
 	// Outcomes has, for each entry, the outcomes of its commands. They are nil for a configuration,
 	// and for an entry that had been applied before.

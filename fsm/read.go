@@ -62,7 +62,6 @@ type ListQuery struct {
 	Limit  int    // the maximum number of records
 }
 
-// ListedResource is a resource in a list.
 type ListedResource struct {
 	ID       string
 	Resource *Resource

@@ -15,7 +15,7 @@ import (
 type outcome string
 
 const (
-	first    outcome = "first"    // the answer of the service, which was recorded
+	firstRun outcome = "first"    // the answer of the service, which was recorded
 	replayed outcome = "replayed" // a recorded answer
 	notKept  outcome = "not-kept" // an answer whose body was not recorded; its retries get an error
 	released outcome = "released" // an answer after which the key is free again
@@ -88,7 +88,7 @@ func (m *metrics) observe(x *exchange, took time.Duration) {
 	m.requests.WithLabelValues(x.routeName(), string(x.outcome)).Inc()
 	if x.upstreamTook > 0 {
 		m.upstream.WithLabelValues(x.routeName()).Observe(x.upstreamTook.Seconds())
-		if x.outcome == first {
+		if x.outcome == firstRun {
 			m.added.WithLabelValues(x.routeName()).Observe((took - x.upstreamTook).Seconds())
 		}
 	}

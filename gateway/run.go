@@ -163,7 +163,7 @@ func (r *run) readBody(res *http.Response) (body []byte, whole bool, err error) 
 // complete records a final answer. Without the whole body, it records only status and headers.
 func (r *run) complete(res *http.Response, body []byte, whole bool) error {
 	x, headers := r.exchange, r.headersToRecord(r.exchange.route, res.Header)
-	c, result := &fsm.Command{Kind: fsm.Kind_COMPLETE}, first // the outcome for the metrics
+	c, result := &fsm.Command{Kind: fsm.Kind_COMPLETE}, firstRun // the outcome for the metrics
 	if whole {
 		c.Response = fsm.NewResponse(res.StatusCode, headers, body)
 	} else {
@@ -233,7 +233,7 @@ func (r *run) handleUnknown(err error) error {
 	case err != nil:
 		return r.unknownError(didNotSay)
 	case answer != nil:
-		return r.sendRecorded(x, answer, first)
+		return r.sendRecorded(x, answer, firstRun)
 	}
 	x.outcome = released // the service did nothing, or the key was settled in another way
 	return wire.UpstreamFailed.WithRetry("the service failed, and has said since that nothing was done, or somebody else has settled the key: send the request again with the same key")

@@ -84,7 +84,6 @@ type (
 	Transferred struct{}
 )
 
-// Action is something that a node must do.
 type Action interface{ action() }
 
 type (

@@ -94,7 +94,6 @@ func (r roster) node(id string) (node, bool) {
 	return node{}, false
 }
 
-// at returns the node with this address.
 func (r roster) at(addr string) (node, bool) {
 	for _, n := range r.Nodes {
 		if n.Addr == addr {

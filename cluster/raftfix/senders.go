@@ -35,7 +35,6 @@ type Sender struct {
 	lastNumber map[uint64]uint64 // the highest Connection.Number so far, by Connection.Process
 }
 
-// Of returns the sender with a node id.
 func (s *Senders) Of(id string) *Sender {
 	sender, _ := s.byID.LoadOrStore(id, &Sender{lastNumber: map[uint64]uint64{}})
 	return sender.(*Sender)

@@ -31,7 +31,6 @@ const (
 
 var errStream = errors.New("snapshot stream is damaged")
 
-// fileStream is the stream of the files in dir.
 type fileStream struct {
 	*io.PipeReader
 	dir   string

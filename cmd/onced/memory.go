@@ -73,7 +73,6 @@ func (m memory) limitHeap() {
 	}
 }
 
-// cache returns the size of the store's caches.
 func (m memory) cache() int64 {
 	if m == 0 {
 		return maxCache

@@ -28,7 +28,6 @@ import (
 // Many fields are embedded. Those of a node, such as c.DataDir, are in cluster.Config. Those of a gateway
 // are in gateway.Config, where c.Default has the settings that routes inherit.
 
-// serveCmd has the flags of onced serve.
 type serveCmd struct {
 	nodeSettings `group:"Cluster:"`
 	Names        []string `hidden:"" group:"Node:" name:"http-names" placeholder:"NAME" help:"More host names under which clients reach this node, such as that of a proxy. A node knows localhost and the names in its other settings. Without TLS it refuses other names, since a web page could use them: always on loopback, and elsewhere only if this is set."`

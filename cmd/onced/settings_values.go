@@ -147,7 +147,6 @@ func parseStatuses(text string) (all []int, err error) {
 	return all, nil
 }
 
-// formatStatuses is the inverse of parseStatuses.
 func formatStatuses(all []int) (items []string) {
 	for len(all) > 0 {
 		class := fmt.Sprint(all[0]/100, "xx")

@@ -266,7 +266,6 @@ func appendGenerationKey(b []byte, number uint32, key []byte) []byte {
 	return append(b, key...)
 }
 
-// generationNumber is the inverse of generationPrefix.
 func generationNumber(key []byte) uint32 {
 	var number [prefixSize - 1]byte
 	copy(number[:], key[1:])

@@ -18,7 +18,6 @@ type Mem struct {
 
 var _ Store = (*Mem)(nil)
 
-// NewMem returns an empty store.
 func NewMem() *Mem {
 	m := &Mem{}
 	m.tree.Store(btree.NewBTreeG(func(a, b Pair) bool { return bytes.Compare(a.Key, b.Key) < 0 }))

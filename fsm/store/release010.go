@@ -37,13 +37,11 @@ func (p *Pebble) rowsPath(number uint32) string {
 	return p.fs.PathJoin(p.dir, fmt.Sprintf("generation-%010d%s", number, rowsSuffix))
 }
 
-// rowsMark is the mark of a row file.
 type rowsMark struct {
 	number, rows uint32
 	digest       uint64
 }
 
-// rowsMarks returns the marks of all row files.
 func rowsMarks(r pebble.Reader) (marks []rowsMark, err error) {
 	for p, err := range scanRange(r, []byte{tableRowFile}, []byte{tableGeneration}) { // all keys 'y'
 		if err != nil {

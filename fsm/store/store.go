@@ -37,7 +37,6 @@ type Reader interface {
 	Scan(from, to []byte) iter.Seq2[Pair, error]
 }
 
-// Pair is a key of a Store with its value.
 type Pair struct{ Key, Value []byte }
 
 // Walker is a Store that can visit all its keys faster than by a Scan.

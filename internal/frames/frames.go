@@ -17,7 +17,6 @@ import (
 // Kind says what a frame is for. Each protocol has its own kinds.
 type Kind byte
 
-// Frame is one message.
 type Frame struct {
 	Kind    Kind
 	ID      uint64

@@ -61,7 +61,6 @@ type Pool struct {
 	idle chan *connection // those that have rested; some may have ended since
 }
 
-// New returns a pool without connections.
 func New(idleTimeout time.Duration) *Pool {
 	return &Pool{
 		IdleTimeout: idleTimeout, DialTimeout: 3 * time.Second,

@@ -35,7 +35,6 @@ func ParseKey(h http.Header, name string) (string, error) {
 	return key, nil
 }
 
-// CheckKey returns KeyInvalid if key is not valid.
 func CheckKey(key string) error {
 	switch {
 	case key == "":

@@ -183,7 +183,6 @@ func (p *Problem) Whole() []byte {
 		p.Status, http.StatusText(p.Status), ProblemMedia, len(body), body)
 }
 
-// JSON returns the body of p.
 func (p *Problem) JSON() []byte {
 	return fmt.Appendf(nil, `{"type":"%s%s","title":%s,"status":%d,"detail":%s,"retryable":%t%s}`,
 		ProblemType, p.Slug, quoted(p.Title), p.Status, quoted(p.Detail), p.Retryable, p.fields)
