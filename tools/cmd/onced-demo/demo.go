@@ -67,8 +67,8 @@ type event struct {
 	noMajority bool // too few nodes were left to elect a leader
 
 	// For kind leader.
-	after  *event // the last loss of a node before the election
-	waited int    // the orders that had no answer at the election
+	precedingLoss *event // the last loss of a node before the election
+	waited        int    // the orders that had no answer at the election
 
 	crash *crash // for kind crash
 }
@@ -127,7 +127,7 @@ func (d *demo) update(n *node, view leadership, err error) {
 		}
 		if d.term > 0 { // the first leader is no event
 			e := &event{at: change.At, kind: "leader", text: change.Leader + " leads", mark: change.Leader + " leads"}
-			e.after, e.waited = d.lastLossLocked(), d.with.waitingAt(change.At)
+			e.precedingLoss, e.waited = d.lastLossLocked(), d.with.waitingAt(change.At)
 			d.noteLocked(e)
 		}
 		d.term = change.Term

@@ -97,9 +97,9 @@ func (e *event) effect() string {
 	case e.waited > 1:
 		waited = fmt.Sprint(e.waited, " orders")
 	}
-	refused := e.refused
-	if e.after != nil { // add those between the loss of the old leader and this election
-		refused += e.after.refused
+	refused := e.refused        // requests that failed from this election until the next event
+	if e.precedingLoss != nil { // add those between the loss of the old leader and this election
+		refused += e.precedingLoss.refused
 	}
 	if refused > 0 {
 		failed = fmt.Sprintf("%d refused and sent again", refused)
@@ -117,7 +117,7 @@ func (d *demo) headlineLocked(leader *node) (headline, detail string) {
 	loss := d.lastLossLocked() // when a node was last killed or paused; nil if none was
 	var election *event        // of the leader after that loss
 	for _, e := range d.events {
-		if e.after == loss { // only an election sets after: to the loss that came before it
+		if e.kind == "leader" && e.precedingLoss == loss {
 			election = e
 		}
 	}
