@@ -20,7 +20,11 @@ import (
 //	n1 12:00:05   n2 11:00:05 (an hour slow)   n3 down       stamp 12:00:05
 //
 // The other nodes compute nothing. They take the time that the leader announces ten times a
-// second, and let it run on in between.
+// second, and let it run on in between. So there are three ways to read the time:
+//
+//	stamp    for a log entry; only the leader can
+//	now      by the last announcement, which may have been delayed
+//	latest   by the least delayed of the recent ones; for checks that something has not expired
 type clock struct {
 	wall func() time.Time // this host's clock, which may be wrong, and may jump
 	self string
@@ -88,7 +92,7 @@ func (c *clock) setPeer(peer string, ms int64, asked time.Time) {
 	defer c.mu.Unlock()
 	estimate, ok := c.peers[peer]
 	if !ok {
-		estimate = c.leaderTimeLocked()
+		estimate = c.leaderTimeLocked() // the first guess: the peer's clock is right
 	}
 	now := time.Now()
 	estimate = estimate.advanced()
@@ -142,7 +146,7 @@ func (c *clock) stamp() (int64, bool) {
 			times = append(times, c.wall().UnixMilli())
 			answered++
 		} else if r, ok := c.peers[id]; ok {
-			if time.Since(r.at) <= readingTimeout {
+			if time.Since(r.at) <= readingTimeout { // otherwise it has answered, but counts as silent now
 				times = append(times, r.now())
 			}
 			answered++
@@ -157,7 +161,7 @@ func (c *clock) stamp() (int64, bool) {
 			times = append(times, ms)
 		}
 	}
-	if len(times) < majority {
+	if len(times) < majority { // too many are silent, and no cluster time is known to stand in for them
 		return 0, false
 	}
 	slices.Sort(times)
