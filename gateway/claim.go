@@ -165,9 +165,10 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 	if g.cluster.Meta().FeatureLevel < fsm.SpellingLevel { // a node may still run release 0.1.0: see oldreleases.go
 		if o, err := g.claimAsRelease010(ctx, x, c, until); o.GetCode() != fsm.Code_OUTDATED {
 			return o, err
-		}
+		} // OUTDATED: all nodes have been upgraded meanwhile
 	}
-	return g.claimWithFingerprints(ctx, x, c, until, g.addFormerNames(x, c)...) // the route's fingerprint, and older ones
+	fingerprints := g.addFormerNames(x, c) // sets c.FormerNamespace, and returns today's fingerprint and older ones
+	return g.claimWithFingerprints(ctx, x, c, until, fingerprints...)
 }
 
 // fingerprinter returns a fingerprint: the hash by which a retry is told from another request.
@@ -185,7 +186,8 @@ func (g *Gateway) claimWithFingerprints(ctx context.Context, x *exchange, c *fsm
 			if o, err = g.cluster.Begin(ctx, c, time.Until(until)); err != nil {
 				return nil, err
 			}
-			if x.key = c.Place(o); o.Code != fsm.Code_KEY_REUSED {
+			x.key = c.Place(o)
+			if o.Code != fsm.Code_KEY_REUSED {
 				return o, nil
 			}
 		}
@@ -201,9 +203,9 @@ func (g *Gateway) claimWithFingerprints(ctx context.Context, x *exchange, c *fsm
 //   - It is asked at the settle path of that attempt's route. This request may have another route:
 //     a retry may come to /refunds after a redirect to /refunds/, and a cancellation names any path.
 func (a *attempt) UnknownAttempt(context.Context) (engine.UnknownAttempt, bool) {
-	earlier, origin := *a, a.Record.GetOrigin()
+	earlier, origin := *a, a.Record.GetOrigin() // earlier stands for the attempt in the record
 	earlier.request = nil
-	if x := a.request; x != nil {
+	if x := a.request; x != nil { // without a request, a.settings is already the route of that attempt
 		earlier.settings = a.routeThatRan(origin)
 		if earlier.settings == nil && x.r.Method == origin.GetMethod() && x.r.URL.EscapedPath() == origin.GetPath() {
 			earlier.settings = x.route // the route has another pattern now

@@ -12,9 +12,9 @@ import (
 )
 
 // This file commits batches to Pebble. Most keys are in generations, groups of keys that were
-// written at about the same time, and only the current generation grows (see generation.go). So a
-// key of generation 1 that is written to again moves: one Pebble batch deletes it there and sets it
-// in the current one.
+// written at about the same time. Only the current one grows, so that Pebble need not rewrite the
+// files of the others (see generation.go). So a key of generation 1 that is written to again moves:
+// one Pebble batch deletes it there and sets it in the current one.
 //
 // The functions below fill two things side by side: b, the batch for Pebble, and c, the changes that
 // the index in memory needs when b is committed.
@@ -110,7 +110,7 @@ func (w *pebbleBatch) writeKey(b *pebble.Batch, key string, value []byte, c *cha
 	case at.generation != current: // a key of an older generation
 		return w.moveKey(b, key, removedKey{h, at}, value, c)
 	}
-	c.writtenBytes += len(key) + len(value)
+	c.writtenBytes += len(key) + len(value) // the key is new, or already in the current generation
 	c.replacedBytes += at.size
 	return writeTo(b, current, key, value)
 }
@@ -131,9 +131,9 @@ func (w *pebbleBatch) moveKeys(b *pebble.Batch, writes map[string][]byte, c *cha
 		return err
 	}
 	defer it.Close()
-	// Move as many keys as the batch has written, plus extraKeys, and likewise for bytes. If it has
-	// added 10 keys and moved 5, another 15 + 64 may move: c.moved then has 84.
-	maxMoved, maxLen := 2*len(c.moved)+len(c.added)+extraKeys, 2*b.Len()+extraBytes
+	// Move as many more keys as the batch has written, plus extraKeys, and likewise for bytes.
+	maxMoved := len(c.moved) + (len(c.added) + len(c.moved) + extraKeys)
+	maxLen := b.Len() + (b.Len() + extraBytes)
 	for ok := it.First(); ok; ok = it.Next() {
 		if len(c.moved) >= maxMoved || b.Len() >= maxLen {
 			g.moveFrom = bytes.Clone(it.Key())
@@ -212,7 +212,7 @@ func writeTo(b *pebble.Batch, g *generation, key string, value []byte) error {
 // end of one table and the start of the next, new keys would belong in the middle of it.
 func splitTables(from []byte) (policy pebble.SpanPolicy, until []byte, err error) {
 	switch {
-	case len(from) == 0 || from[0] == 0xff:
+	case len(from) == 0 || from[0] == 0xff: // no table comes after 0xff
 		return policy, nil, nil
 	case from[0] == tableGeneration && len(from) >= prefixSize:
 		return policy, generationPrefix(tableGeneration, generationNumber(from)+1), nil

@@ -123,13 +123,15 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	for _, c := range h.Calls {
 		j.byID[c.ID] = c
 	}
-	j.checkOneRun() // each check adds its findings to j
+	// Each check adds its findings to j. The first two see all keys.
+	j.checkOneRun() // no grant and no request did the work twice
 	for _, k := range j.keys {
-		j.checkBlockOnce(k)
+		j.checkBlockOnce(k) // a key ran again only if it had expired, or was allowed to
 	}
 	// The model and the rules for single keys cannot judge a purchase, since other keys decide
 	// whether it is refused. So they skip keys with purchases, and keys that a client tried to cancel.
-	// checkPurchases and checkCancellations judge those from the whole history.
+	// checkPurchases and checkCancellations judge those from j.h, the whole history. From here on,
+	// j.keys has only the other keys.
 	j.keys = slices.DeleteFunc(j.keys, func(k *keyHistory) bool {
 		return slices.ContainsFunc(k.calls, func(c *history.Call) bool { return c.Purchase != "" || c.Kind == history.Cancel })
 	})
