@@ -16,8 +16,8 @@ import (
 )
 
 // This file guards [CancelHandler] against a MiddlewareConfig.Namespace that depends on the router.
-// A cancellation is not routed like its request. So it may get another namespace, find no record
-// there, and wrongly say that the request never ran:
+// A client that gives up on a request may cancel its key. The cancellation names the request's path,
+// but reaches another handler. So it may get another namespace, and wrongly say that nothing ran:
 //
 //	POST /accounts/7/charges   r.PathValue("account") is "7"   namespace "user 3, account 7"
 //	its cancellation           r.PathValue("account") is ""    namespace "user 3, account "
@@ -48,9 +48,9 @@ const signpostTTL = 720 * time.Hour
 func signpostOf(key string) string { return "signpost:" + hashHex(key) }
 
 // keysOfCancellations returns the wrong keys in the cluster under which a cancellation may look for r.
-// A key in the cluster is made of a namespace and of key, which the client has sent. own is the right
-// one. There may be two wrong ones, as a cancellation may name the path with or without its query.
-func (m *middleware) keysOfCancellations(r *http.Request, key, own string) (others []string) {
+// A key in the cluster is made of a namespace and of clientKey. There may be two wrong ones, as a
+// cancellation may name the path with or without its query.
+func (m *middleware) keysOfCancellations(r *http.Request, clientKey, rightKey string) (wrongKeys []string) {
 	if !needsSignposts.Load() {
 		return nil
 	}
@@ -66,11 +66,12 @@ func (m *middleware) keysOfCancellations(r *http.Request, key, own string) (othe
 			Header: r.Header, Host: r.Host, RemoteAddr: r.RemoteAddr, TLS: r.TLS, Body: http.NoBody,
 		}
 		namespace, _ := m.namespaceOf(unrouted.WithContext(withoutRouter{r.Context()}))
-		if other := rules.MiddlewareKey(namespace, key); namespace != "" && namespace != sharedNamespace && other != own {
-			others = append(others, other)
+		mayCancel := namespace != "" && namespace != sharedNamespace // CancelHandler refuses the others
+		if key := rules.MiddlewareKey(namespace, clientKey); mayCancel && key != rightKey {
+			wrongKeys = append(wrongKeys, key)
 		}
 	}
-	return slices.Compact(others)
+	return slices.Compact(wrongKeys)
 }
 
 // routers are packages that keep the variables of a path in the request's context.
@@ -98,9 +99,9 @@ func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, e
 	if answer != nil || err != nil {
 		return answer, err
 	}
-	for _, key := range k.signpostFor {
+	for _, wrongKey := range k.signpostFor { // the result of keysOfCancellations
 		logRoutedOnce.Do(func() { k.m.cfg.Log.Error(routedNamespaceMessage) })
-		if answer, err = k.leaveSignpost(ctx, key); answer != nil || err != nil {
+		if answer, err = k.leaveSignpost(ctx, wrongKey); answer != nil || err != nil {
 			_, _ = k.record(rules.NothingDone, nil, nil) // releases the claim, and logs a failure
 			break
 		}
