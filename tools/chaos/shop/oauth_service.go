@@ -87,13 +87,17 @@ func newOAuthService(backend string, settled bool) (http.Handler, error) {
 
 // charge begins the work, charges the card and books the charge. At random it is busy, fails after
 // the charge, or answers too late.
+//
+// Each step is a call of Books (oauth_books.go), and takes effect once for an operation, however often
+// it is called. It returns the operation's row, whose Open says that the work has begun.
 func (s *oauthService) charge(w http.ResponseWriter, r *http.Request, subject string) {
 	attempt := attemptOf(r)
 	if err := json.NewDecoder(r.Body).Decode(&attempt.Purchase); err != nil || attempt.Purchase.Customer != subject {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
-	// Without settle, /charges knows nothing of operations: it charges every request.
+	// Without settle, /charges knows nothing of operations: it charges every request. /retried always
+	// knows them, as the gateway may run a request there again (on-lapse: retry).
 	if !s.settled && r.URL.Path == "/charges" {
 		attempt.Operation = rand.Text()
 	}
@@ -124,7 +128,7 @@ func (s *oauthService) charge(w http.ResponseWriter, r *http.Request, subject st
 func (s *oauthService) outcome(w http.ResponseWriter, r *http.Request) {
 	attempt := attemptOf(r)
 	w.Header().Set("Onced-Fence", r.Header.Get("Onced-Fence"))
-	if !s.call("Refuse", attempt).Open {
+	if !s.call("Refuse", attempt).Open { // it had not begun, and now it never will
 		w.Header().Set("Onced-Outcome", "none")
 		return
 	}

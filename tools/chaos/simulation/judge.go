@@ -26,8 +26,9 @@ const earlyMargin = 2*maxClockError + maxFaultDelay + 20*time.Millisecond
 // judge checks all calls, key by key. The times of calls are simulated. So it knows exactly which
 // call was answered before another began, and when leases end.
 //
-// Leases may end early if cluster time jumped (timeMayStandStill). judge does not report what can
-// be due to that, but counts it in w.excused.
+// Some faults make cluster time stand still, and then jump ahead (timeMayStandStill). A lease that
+// was granted meanwhile ends early. judge does not report what can be due to that, but counts it in
+// w.excused.
 func (w *world) judge() {
 	if len(w.violations) > 0 {
 		return // the run may have been cut short
@@ -195,7 +196,8 @@ func (w *world) judgeGrants(key string, calls []*call) {
 	w.judgeTakeovers(key, all)
 }
 
-// judgeSharedFences checks that no two attempts get the same fence.
+// judgeSharedFences checks that no two attempts get the same fence. It compares only new grants: one
+// that says Repeated has the fence of an earlier one. Calls without an attempt id are each an attempt.
 func (w *world) judgeSharedFences(calls []*call, all []*grant) {
 	for _, c := range calls {
 		if !c.granted() || c.record.Repeated {
@@ -222,7 +224,7 @@ func (w *world) judgeTakeovers(key string, all []*grant) {
 		// next was granted at next.end at the latest, when its answer arrived.
 		tooSoon := next.end < g.leaseEnd-earlyMargin
 		blocked := g.block && next.end < g.leaseEnd+g.ttl-earlyMargin
-		// A jump of cluster time can end a lease or a short ttl early, but not longTTL.
+		// A jump of cluster time can end a lease or a short ttl early, but not longTTL, which outlasts the run.
 		excusable := tooSoon || blocked && g.ttl < longTTL
 		switch {
 		case excusable && w.timeMayStandStill(span{g.begin, next.end}):
