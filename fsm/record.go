@@ -20,13 +20,13 @@ type slot struct {
 	was indexed
 }
 
-// indexed is what counters and indexes know about a record. If there is none, it is zero.
+// indexed is what counters and indexes know about a record. Without a record, it is zero.
 type indexed struct {
 	state   State
 	due     int64   // its time in the due index: when its lease or the record expires (expire.go)
 	blocked bool    // the key belongs in the table of blocked keys (blocked.go)
-	listing listing // its place among the requests that buy the same thing: one purchase (same.go)
-	entries entries // its entries under the subject, the user that the caller's JWT names (subject.go)
+	listing listing // its entry in the list of all requests for the same purchase (same.go)
+	entries entries // the index entries that find it after its caller has renewed a JWT (subject.go)
 }
 
 func (x *Record) indexed() indexed {
@@ -94,7 +94,8 @@ func (t *transaction) count(s State, by int64) {
 	}
 }
 
-// setDue adds an entry to the due index. Searches start at t.dueFrom, which must not be after it.
+// setDue adds target, a key of the store, to the due index. The next scan for expired keys starts at
+// t.dueFrom. If the new entry sorts before that, t.dueFrom moves back, or the scan would miss it.
 func (t *transaction) setDue(at int64, target []byte) {
 	t.dueKey = appendDueKey(t.dueKey[:0], at, target)
 	if bytes.Compare(t.dueKey, *t.dueFrom) < 0 {
@@ -108,7 +109,7 @@ func (t *transaction) clearDue(at int64, target []byte) {
 	t.batch.Delete(t.dueKey)
 }
 
-// fillBody adds the body to a record of POST /create, which stores it with the resource.
+// fillBody copies the body from the resource into rec. A record of POST /create is stored without it.
 func fillBody(from store.Reader, namespace string, rec *Record) error {
 	if rec == nil || rec.ResourceId == "" {
 		return nil
@@ -125,7 +126,6 @@ func fillBody(from store.Reader, namespace string, rec *Record) error {
 	return nil
 }
 
-// dueAt returns when the lease of a claim expires, or otherwise the record.
 func (x *Record) dueAt() int64 {
 	if x.State == State_CLAIMED {
 		return x.LeaseExpiresAt
@@ -136,7 +136,6 @@ func (x *Record) dueAt() int64 {
 // expired reports whether the record counts as absent at now, removed or not.
 func (x *Record) expired(now int64) bool { return x.State != State_CLAIMED && x.ExpiresAt <= now }
 
-// inFlight reports whether the record is claimed, with a lease that has not expired.
 func (x *Record) inFlight(now int64) bool { return x.State == State_CLAIMED && x.LeaseExpiresAt > now }
 
 // becomeUnknown is for a claim whose lease has expired, or whose holder does not know the outcome.
@@ -156,8 +155,9 @@ func (x *Record) becomeCompleted(meta *Meta, response *Response) {
 	x.CompletedAt = meta.Time
 	x.ExpiresAt = meta.Time + x.Ttl
 	x.Response = response
-	// A request that the service refused leaves the list of its purchase: the customer may try another
-	// card, under another key. It stays if an earlier attempt may have run: the 4xx may mean "exists already".
+	// A refused request bought nothing, so the customer may try another card under another key. Clearing
+	// Id takes it off the list of its purchase (same.go). It stays listed if an earlier attempt may have
+	// run: the 4xx may then mean "exists already".
 	if x.Purchase != nil && isRefusal(response.Status, meta.FeatureLevel) && !x.MayHaveRun() {
 		x.Purchase.Id, x.Purchase.Fence = nil, 0
 	}

@@ -34,8 +34,7 @@ func AnswerOf(o *fsm.Outcome) (*rules.Answer, error) {
 	return a, nil
 }
 
-// Retention returns an Answer with only two fields set: how long the record of o is still kept, and
-// whether this is a replay.
+// Retention returns an Answer that only says how long o's record is still kept, and whether it is a replay.
 func Retention(o *fsm.Outcome) *rules.Answer {
 	return &rules.Answer{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond, Replayed: o.Code == fsm.Code_REPLAY}
 }
@@ -54,7 +53,6 @@ func retryAfter(r *fsm.Record, now int64) int64 {
 	return max(1, min((now-startedAt)/1000, left))
 }
 
-// ProblemOfOutcome returns the problem for an outcome that is not a success.
 func ProblemOfOutcome(o *fsm.Outcome) error {
 	switch o.Code {
 	case fsm.Code_IN_FLIGHT:
@@ -63,8 +61,10 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 		return &p
 	case fsm.Code_REPLAY: // only a CANCEL gets here: the request has completed. For a claim, this is a success
 		return rules.CompletedWith(int(o.Record.GetResponse().GetStatus()))
-	case fsm.Code_CREDENTIAL_CHANGED: // o.Record, if any, has the state of the request under the earlier token
-		mayBeSettled := o.Record.GetState() == fsm.State_UNKNOWN && !o.Record.Released // nobody settles a released key (fsm/mark.go)
+	case fsm.Code_CREDENTIAL_CHANGED: // the caller has sent this key before, with another token (fsm/subject.go)
+		// o.Record, if any, has the state of that request. A retry helps only while its outcome is open.
+		// A released key is UNKNOWN too, but the service is no longer asked about it (fsm/mark.go).
+		mayBeSettled := o.Record.GetState() == fsm.State_UNKNOWN && !o.Record.Released
 		if o.Record.GetState() == fsm.State_CLAIMED || mayBeSettled {
 			return rules.CredentialChanged.WithRetry("the request may have run under an earlier token, and its outcome is not known yet: do not use a new key, but send the same request again later")
 		}
@@ -91,7 +91,7 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 // ProblemOfCancel is ProblemOfOutcome for a CANCEL: its texts are for a client that cancels a key.
 func ProblemOfCancel(o *fsm.Outcome) error {
 	err := ProblemOfOutcome(o)
-	if o.Code == fsm.Code_OUTCOME_UNKNOWN && o.Record != nil && o.Record.OnLapse == fsm.OnLapse_RETRY {
+	if o.Code == fsm.Code_OUTCOME_UNKNOWN && o.Record != nil && o.Record.OnLapse == fsm.OnLapse_RETRY { // a retry is not blocked
 		return rules.OutcomeUnknown.With("an attempt of the request may have done the work: nothing was cancelled. Send the request again for its answer")
 	}
 	if p, ok := errors.AsType[*rules.Problem](err); ok {

@@ -102,8 +102,9 @@ func (t *Transport) track(c *conn, why purpose) error {
 	return nil
 }
 
-// introduce says who dials, and waits to be accepted. For a hello or an admission the
-// deadline stays set, because it covers the whole exchange.
+// introduce sends the preface, and waits to be accepted. Connections for raft and commands stay open, so
+// their deadline is then cleared. The others keep it, as they end after one exchange: a hello asks a
+// peer who it is (hello.go), and an admission offers to add it to the cluster (join.go).
 func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want node) error {
 	deadline, _ := ctx.Deadline()
 	_ = c.SetDeadline(deadline)
@@ -123,7 +124,7 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 	}
 	if refused := reply.refusal(); refused != nil {
 		// A peer refuses a hello for these reasons only if its roster is at least as new as this
-		// node's. So this node was removed, unless a stranger answers at the peer's address.
+		// node's. So this node was removed. The incarnation shows that the peer said so, and no stranger.
 		removed := refused.Code == CodeUnknownNode || refused.Code == CodeReplaced
 		if removed && why == forHello && self.roster.formed() && reply.Incarnation == want.Incarnation {
 			t.cfg.OnRemoved(refused)
@@ -147,7 +148,6 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 	return nil
 }
 
-// refusal returns nil if a accepts.
 func (a answer) refusal() *Refusal {
 	if a.Code == accepted {
 		return nil

@@ -8,9 +8,8 @@ import (
 )
 
 // After a start, the store loads its index of keys into memory, which can take seconds. Meanwhile a
-// read waits for a moment and then fails, and log entries wait until the end.
+// read waits up to 1 s and then fails. Log entries are applied only after the index is loaded.
 
-// ErrLoading is the error of a read while the store is loading.
 var ErrLoading = errors.New("this node is still loading its keys")
 
 func (st *store) isLoaded() bool {
@@ -25,7 +24,6 @@ func (st *store) isLoaded() bool {
 // loadTimeout is how long a read waits. A small store loads in less.
 const loadTimeout = time.Second
 
-// waitLoaded reports whether the store is loaded within loadTimeout.
 func (st *store) waitLoaded() bool {
 	if st.isLoaded() {
 		return true
@@ -45,7 +43,7 @@ func (s *State) AwaitLoaded() error {
 	return err
 }
 
-// Loading reports whether the state is loading, and how many of all parts of the index it has read.
+// Loading reports whether the state is loading, how many parts of the index it has read, and their total.
 func (s *State) Loading() (loads bool, read, all int) {
 	live, err := s.acquire()
 	if err != nil {
@@ -75,7 +73,9 @@ func (s *State) lockLoaded() error {
 		select {
 		case <-loaded:
 		case <-s.opts.Closed:
-			s.entriesDropped.Store(true) // raft may count the entries as applied all the same
+			// The node is stopping, so the caller's entries are not applied. Raft may still count them
+			// as applied. The flag prevents later entries and snapshots, which would hide this gap.
+			s.entriesDropped.Store(true)
 			return errClosed
 		}
 	}

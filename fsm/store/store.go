@@ -46,7 +46,7 @@ type Walker interface {
 	Walk() iter.Seq2[Pair, error]
 }
 
-// Terms returns the search terms of a key, for Indexed. They are valid until the next call.
+// Terms returns the words by which Search finds a key, such as its hash. They are valid until the next call.
 type Terms func(key []byte) [][]byte
 
 // Indexed is a Store that can keep an index on disk, which makes its starts and searches fast.
@@ -55,13 +55,13 @@ type Indexed interface {
 	// an index cannot use the store afterwards. Only the first call has an effect. terms must give
 	// the same results after each start, and is called by one goroutine.
 	StartIndexing(terms Terms)
-	// Search is a Scan that may skip keys that have none of these terms. It is only for keys whose
-	// first byte, which names their table, is 'o' or higher.
+	// Search is a Scan that may skip keys that have none of these terms. It is only for keys whose first
+	// byte, the name of their table, is 'o' or higher. Lower tables have no index (generation.go).
 	Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error]
 }
 
-// Leveled is a Store that moves to a newer file format only once all nodes run a release that
-// supports it. Until then a node can go back to the older release.
+// Leveled is a Store whose file format follows the cluster's feature level (fsm/level.go). It moves to a
+// newer format only once all nodes support that. Until then a node can go back to the older release.
 type Leveled interface{ SetLevel(level uint32) error }
 
 // Batch is a set of writes that take effect together. Get and Scan see them on top of the store.

@@ -10,7 +10,8 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// The rules for the whole history. Unlike the model, each of them names what went wrong.
+// The rules for the whole history. The model (model.go) can only say that no order of the calls on a
+// key explains their answers. Each rule here names what went wrong.
 //
 // The history has each call with its times and its answer, and each effect: work that was done
 // under a claim. A digest is the hash of a response. Final calls read the keys back after the load.
@@ -102,7 +103,8 @@ func (j *judgement) checkOneRun() {
 // checkPurchases applies rulePurchases: one purchase must not be charged under two keys, unless its
 // client allowed that. All work counts as a charge, except work that was declined.
 //
-// The load lets no purchase run again after a charge, and none expires within a run.
+// The check need not excuse a purchase that was freed or has expired. The test's clients (package
+// load) free none after a charge, and none expires within a run.
 func (j *judgement) checkPurchases() {
 	type purchase struct{ namespace, name string }
 	made := map[purchase]*history.Effect{}
@@ -131,7 +133,8 @@ func sortedByFence(effects []*history.Effect) []*history.Effect {
 //	attempt 2 is declined, and releases the key
 //	the key is cancelled: that is a finding
 //
-// The load lets no operator free a key that it cancels, and none expires within a run.
+// The check need not excuse a key that was freed or has expired. The test's clients never forget or
+// resolve a key that they cancel, and none expires within a run.
 func (j *judgement) checkCancellations() {
 	begun := map[history.Key]*history.Effect{}
 	for _, e := range j.h.Effects {
@@ -150,21 +153,21 @@ func (j *judgement) checkCancellations() {
 	}
 }
 
-// bothAllowed reports whether a client wanted both purchases. Usually the call with the higher fence
-// allowed a purchase beside the other. But a claim whose answer was lost is granted again, with a
-// new fence:
+// bothAllowed reports whether a client wanted both purchases. It shows that with Call.Allow, which names
+// the earlier purchase. second has the higher fence, so usually its call has Allow. But a claim whose
+// answer was lost is granted again with a new fence, and that can reverse the order. With keys k and l:
 //
 //	k is granted fence 1, and the answer is lost
-//	l allows a purchase beside k, and is granted fence 2
+//	l names k in Allow, and is granted fence 2
 //	k's claim is sent again, and is granted fence 3 as attempt 2
 //
-// Here first is the effect of l, and second that of k.
+// Here first is the effect of l, and second that of k. So the Allow is on the call of first.
 func (j *judgement) bothAllowed(first, second *history.Effect) bool {
 	if j.byID[second.Call].Allow != "" {
 		return true
 	}
 	sum := sha256.Sum256([]byte(cmp.Or(second.Namespace, "default") + "\x00" + second.Key))
-	operation := hex.EncodeToString(sum[:16]) // the id by which a refusal names a key
+	operation := hex.EncodeToString(sum[:16]) // as fsm.Key.Operation: the id by which Allow names second's key
 	grantedAgain := second.Attempt > 1
 	allowsBesideSecond := func(c *history.Call) bool { return c.Allow == operation }
 	return grantedAgain && j.byID[first.Call].Allow != "" && slices.ContainsFunc(j.h.Calls, allowsBesideSecond)
@@ -299,7 +302,7 @@ func (j *judgement) mayBeGone(k *keyHistory, made, ttl, by history.Nano) bool {
 func (j *judgement) checkSameBytes(k *keyHistory) {
 	all, ttl := sightings(k), shortestTTL(k)
 	j.examined[ruleSameBytes] += len(all)
-	made := map[string]history.Nano{}
+	made := map[string]history.Nano{} // by digest: the earliest moment at which it may have been recorded
 	for _, s := range all {
 		if _, ok := made[s.digest]; !ok {
 			made[s.digest] = recordedAt(k, s.digest)
@@ -308,6 +311,7 @@ func (j *judgement) checkSameBytes(k *keyHistory) {
 	// mayReplace reports whether b's response may have been recorded after a's record had ended.
 	mayReplace := func(a, b sighting) bool { return j.mayBeGone(k, made[a.digest], ttl, b.call.End) }
 	// outdated reports whether later may come from a node that did not know the newer response yet.
+	// A local read may lag. And a node that is cut off misses a forget, and replays the old response.
 	outdated := func(later sighting) bool {
 		mayLag := later.call.Kind == history.GetLocal && !later.call.Final
 		return mayLag || later.call.Answer.Replayed && mayBeForgotten(k, made[later.digest], later.call.End)
@@ -377,7 +381,7 @@ func (j *judgement) endedEarly(k *keyHistory, before, c *history.Call) bool {
 		return false
 	}
 	a, ttl := before.Answer, shortestTTL(k)
-	firstAtGateway := before.Kind == history.Gateway && !a.Replayed // it does not show that it was recorded
+	firstAtGateway := before.Kind == history.Gateway && !a.Replayed // the gateway may have failed to record it
 	completed := a.Digest != "" && before.Kind != history.Resource && !firstAtGateway
 	withinLease := isNewGrant(before) && c.End+j.Margin < before.Begin+before.Lease
 	made := recordedAt(k, a.Digest)
@@ -415,6 +419,7 @@ func (j *judgement) checkNotLost(k *keyHistory) {
 	}
 	made := recordedAt(k, last.digest)
 	for _, c := range k.calls {
+		// A resource is left to checkResources. An ambiguous answer and key-reused show no response.
 		readsBack := c.Final && c.Kind != history.Resource && !c.Ambiguous() && !c.Is("key-reused")
 		if !readsBack || j.mayBeGone(k, made, ttl, c.End) {
 			continue
@@ -470,6 +475,8 @@ func (j *judgement) checkFences() {
 			all = append(all, grantSpan{c, nil, c.Answer.Fence, c.Begin, c.End})
 		}
 	}
+	// A gateway's client sees no grant. So take the fence from the first request of the call that
+	// reached the upstream. It was granted between the begin of the call and that of the work.
 	seen := map[uint64]bool{}
 	for _, e := range j.h.Effects {
 		if c := j.byID[e.Call]; c != nil && e.Where == upstream && !seen[e.Call] {
