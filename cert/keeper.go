@@ -61,8 +61,7 @@ type Keeper struct {
 	distrustLoggedAt atomic.Int64 // when reportDistrust last wrote to the log, in Unix seconds
 }
 
-// watchedFile is the cluster file, or Config.Cert with its key. It is read every 10 s, and used if
-// it has changed.
+// watchedFile is the cluster file, or Config.Cert with its key. It is read every 10 s, and used if changed.
 type watchedFile struct {
 	name     string // of the file, in logs and metrics
 	read     func() ([]byte, error)
@@ -72,8 +71,7 @@ type watchedFile struct {
 	warnedAt time.Time // when the log last said that it expires soon
 }
 
-// Open reads the files of cfg. It fails if one of them cannot be used. Close stops what Open has
-// started.
+// Open reads the files of cfg, and watches them until Close. It fails if one of them cannot be used.
 func Open(cfg Config) (*Keeper, error) {
 	cfg.checkInterval = cmp.Or(cfg.checkInterval, 10*time.Second)
 	if cfg.now == nil {
@@ -191,7 +189,7 @@ func (k *Keeper) readConfigured() ([]byte, error) {
 }
 
 func (k *Keeper) useConfigured(both []byte) error {
-	c, err := tls.X509KeyPair(both, both)
+	c, err := tls.X509KeyPair(both, both) // it picks the certificates and the key out of the joined PEM
 	if err != nil {
 		return fmt.Errorf("certificate %s with key %s: %w", k.cfg.Cert, k.cfg.Key, err)
 	}
@@ -215,8 +213,8 @@ func (k *Keeper) UntrustedAuthority(trusted []string) string {
 		return ""
 	}
 	f := k.issuer.Load().file
-	needed := f.authorities[:1]
-	if f.Step() == Introduced {
+	needed := f.authorities[:1] // the one that signs now
+	if f.Step() == Introduced { // the second one is new, and will sign after the next step
 		needed = f.authorities
 	}
 	for _, a := range needed {

@@ -11,7 +11,7 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// outcome is the value of the label "outcome" in the metrics: what the client got, or "" so far.
+// outcome is the value of the label "outcome" in the metrics: what the client got. "" means not yet known.
 type outcome string
 
 const (
@@ -50,8 +50,8 @@ type metrics struct {
 	requests  *prometheus.CounterVec   // by route and outcome
 	upstream  *prometheus.HistogramVec // by route
 	added     *prometheus.HistogramVec // by route: the time that the gateway itself took
-	questions *prometheus.CounterVec   // by route and answer
-	callers   *prometheus.CounterVec   // by route and answer
+	questions *prometheus.CounterVec   // by route and answer: questions about unknown outcomes (settle.go)
+	callers   *prometheus.CounterVec   // by route and answer: questions about who the caller is (caller.go)
 
 	unprotected *prometheus.CounterVec // by route and reason
 }

@@ -16,15 +16,16 @@ import (
 // Raft takes snapshots so that it can delete old log entries. Here the state is on disk anyway, so
 // taking a snapshot only syncs it. The state is copied and sent only if a follower needs deleted
 // entries. The follower unpacks the copy beside its own state and checks it (sink). Then Restore
-// replaces its state with the copy. "live" is the store in use, which acquire keeps open (state.go).
+// replaces its state with the copy.
+// Below, "live" is the store in use. acquire keeps it open until release (state.go).
 
 // currentID is the snapshot id that stands for this node's own state.
 const currentID = "current"
 
 // Snapshot implements raft.FSM. It does nothing but check the state.
 func (s *State) Snapshot() (raft.FSMSnapshot, error) {
-	// When the node stops, or the state has failed, raft may count entries as applied that are
-	// not in the state.
+	// A stopping node or a failed state drops entries, but raft counts them as applied. After a
+	// snapshot raft could delete them from the log, so none may be taken.
 	if err := s.checkComplete(); err != nil {
 		return nil, err
 	}
@@ -38,7 +39,7 @@ type snapshot struct{ state *State }
 // log up to the snapshot's index afterwards.
 func (p *snapshot) Persist(to raft.SnapshotSink) error {
 	own := to.(*sink)
-	own.local = true
+	own.local = true // tells sink.Close that no data will arrive
 	startedAt, before := time.Now(), p.state.Flushed()
 	err := p.state.advanceTo(own.meta.Index, own.meta.Term)
 	if err == nil {
@@ -67,14 +68,14 @@ func (s *State) advanceTo(index, term uint64) error {
 	return err
 }
 
-// sync writes the state to disk, and notes in live.synced how far it is there now.
+// sync writes the state to disk, and notes in live.synced the last entry that is certain to be there.
 func (s *State) sync() error {
 	live, err := s.acquire()
 	if err != nil {
 		return err
 	}
 	defer live.release()
-	meta := live.machine.Meta()
+	meta := live.machine.Meta() // before Sync, which may miss entries that are applied later
 	if err := live.data.Sync(); err != nil {
 		return err
 	}
@@ -158,13 +159,13 @@ func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 		return Copy{}, err
 	}
 	defer live.release()
-	if !live.waitLoaded() { // after a start; a copy would block until the keys are loaded
+	if !live.waitLoaded() { // waits 1 s at most; Checkpoint would block until the keys are loaded
 		return Copy{}, ErrLoading
 	}
 	dir := filepath.Join(s.dir, fmt.Sprintf("sending-%06d", s.lastNumber.Add(1)))
 	c, err := live.copyTo(s.disk, dir, s.checking(progress))
 	if errors.Is(err, fsm.ErrCorrupt) {
-		s.fail(err) // the copy has the same files, by hard links
+		s.fail(err) // the live store is damaged too: the copy has hard links to its files
 	}
 	if err != nil {
 		return Copy{}, errors.Join(err, s.disk.Remove(dir))
@@ -174,7 +175,6 @@ func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 	return c, nil
 }
 
-// copyTo copies the store to dir, and checks the copy.
 func (st *store) copyTo(disk Disk, dir string, progress fsm.Progress) (c Copy, err error) {
 	if err := st.data.Checkpoint(dir); err != nil {
 		return c, err
@@ -285,7 +285,7 @@ func (k *sink) Close() error {
 	if k.stream == nil {
 		return errors.New("receive snapshot: no data arrived")
 	}
-	defer k.state.receiving.Store(nil)
+	defer k.state.receiving.Store(nil) // clears the progress that show has published
 	err := k.end(nil)
 	if err == nil {
 		err = k.check()

@@ -61,7 +61,6 @@ func pack(dir string) (io.ReadCloser, int64, error) {
 	return s, size, nil
 }
 
-// Close ends the stream, and removes dir.
 func (s *fileStream) Close() error {
 	s.PipeReader.Close() // it never fails
 	<-s.ended

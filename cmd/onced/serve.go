@@ -41,7 +41,7 @@ func (c *serveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if err := timers.Coarsen(s.ctx); err != nil {
+	if err := timers.Coarsen(s.ctx); err != nil { // on Linux it may execute this program again, from main
 		log.Info("timers cannot be made coarser, so the node uses more processor time", "error", err)
 	}
 	memory := c.applyMemoryLimit(log)
@@ -75,11 +75,14 @@ func (c *serveCmd) Run(s *session) error {
 	}
 	audit := wire.NewAudit(newLogger(s.stderr, "json", slog.LevelInfo).With("node", c.NodeID))
 	handler := api.New(c.apiConfig(node, certificates, audit, log, metrics))
+	// link adds connections that carry many commands of a gateway. WithFailover answers 503 early while
+	// this node is cut off, if the caller can try another node.
 	server := link.NewServer(api.NewHTTPServer(wire.WithFailover(handler, node.CutOff)))
 	// What net/http logs itself only matters for debugging, such as clients that disconnect.
 	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
 	proxy := &gatewayServer{} // without --gateway-addr it stays empty, and does nothing
 	if gatewayListener != nil {
+		// A gateway reports itself for `onced status`. This one needs no HTTP call for that.
 		report := func(_ context.Context, g cluster.Gateway) error { node.HearGateway(g); return nil }
 		port := wire.Listener(gatewayListener, c.maxConnections(), securePort(certificates, "gateway", c.GatewayTLS))
 		if proxy, err = c.startGateway(port, c.gatewayConfig(node, audit, log, metrics), c.NodeID, report); err != nil {
@@ -158,13 +161,12 @@ func (c *serveCmd) serve(ctx context.Context, server *link.Server, proxy *gatewa
 // gateway, and to the service.
 func (c *serveCmd) maxConnections() int {
 	if c.GatewayAddr != "" {
-		return shareOfFiles(6)
+		return shareOfFiles(6) // a third of that half
 	}
 	return shareOfFiles(2)
 }
 
-// closeNode closes the node. It gives up after closeTimeout, as a disk may hang. Then the process
-// ends without it.
+// closeNode gives up after closeTimeout, as a disk may hang. The process then ends with the node open.
 func closeNode(node *cluster.Node) error {
 	closed := make(chan error, 1)
 	go func() { closed <- node.Close() }()
@@ -176,9 +178,9 @@ func closeNode(node *cluster.Node) error {
 	}
 }
 
-// drain makes the node unready, and transfers its leadership. Once --drain-delay is over too, the
-// node refuses new connections, and finishes the requests in flight. If time runs out, that is only
-// logged: the stop still succeeds.
+// drain makes the node unready, and transfers its leadership. --drain-delay runs meanwhile. After both,
+// the node refuses new connections, and finishes the requests in flight. If time runs out, that is
+// only logged: the stop still succeeds.
 func (c *serveCmd) drain(ctx context.Context, server *link.Server, proxy *gatewayServer, node *cluster.Node, log *slog.Logger) {
 	untilCutOff, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()

@@ -27,7 +27,7 @@ import (
 // entries.
 //
 // Most keys are stored in generations: groups of keys that were written at about the same time. An
-// index in memory names the generation of a key. It is built after each start (loading).
+// index in memory names the generation of a key (generation.go). It is built after each start.
 type Pebble struct {
 	db          *pebble.DB
 	generations generations
@@ -36,9 +36,9 @@ type Pebble struct {
 	tables      sstable.WriterOptions // for the sstables of importRowFile
 	events      *pebbleEvents
 	pacing      *pacing
-	loading     loading
-	indexing    indexing
-	writing     sync.Mutex // held while a batch is committed; indexing takes it to act between two
+	loading     loading    // builds the index in memory
+	indexing    indexing   // writes index files, which make the next loading fast
+	writing     sync.Mutex // held during a commit; indexing takes it to run between two commits
 
 	formats  formats
 	readOnly bool
@@ -65,10 +65,11 @@ type PebbleOptions struct {
 	GenerationKeys, GenerationBytes int
 	// ReadOnly opens an existing store without writing to it.
 	ReadOnly bool
-	// Pace returns a function that background work calls about every half millisecond. It may sleep
-	// for some milliseconds, so that requests get the processor. n measures the work, in bytes that a
-	// flush writes in the same time. Flushes, compactions and indexing each get their own function.
-	// The first two do not pause after Hurry, nor if writes would soon wait. nil: nothing sleeps.
+	// Pace makes three pause functions: for flushes, for compactions and for indexing. Each is called
+	// after about half a millisecond of work. It may sleep for some milliseconds, so that requests get
+	// the processor. n is the work done: 32 KiB means as much work as flushing 32 KiB.
+	// Flushes and compactions do not pause after Hurry, or if writes would soon have to wait for them.
+	// If Pace is nil, nothing sleeps.
 	Pace func() (pause func(n int64))
 	// Seed returns random bytes for a new store (see Pebble.seed). nil: zeros.
 	Seed func() [16]byte
@@ -79,7 +80,8 @@ type PebbleOptions struct {
 	// store, and should only make the process end. nil: panic.
 	OnFatal func(error)
 
-	// SpareGenerations is how many generations there may be, however few keys they have. Default 8.
+	// SpareGenerations is how many old generations may exist besides twice the number that their keys
+	// would fill. If there are more, the keys of the emptiest are moved out. Default 8.
 	SpareGenerations int
 
 	// For tests: another hash, which collides more often, and other versions of Pebble's files.
@@ -158,7 +160,7 @@ func (p *Pebble) find(key []byte) ([]byte, location, error) {
 	}
 	h := p.generations.hash(key)
 	for {
-		var room [4]*generation
+		var room [4]*generation                           // saves an allocation
 		found, moves := p.generations.lookup(room[:0], h) // mostly one, or none for a new key
 		for _, g := range found {
 			if value, err := p.get(appendGenerationKey(nil, g.number, key)); value != nil || err != nil {
@@ -172,7 +174,7 @@ func (p *Pebble) find(key []byte) ([]byte, location, error) {
 	}
 }
 
-// get returns a copy of the value that Pebble has under key, or nil.
+// get returns a copy of the value that db has under exactly this key, or nil. It ignores generations.
 func (p *Pebble) get(key []byte) ([]byte, error) {
 	value, held, err := p.db.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {
@@ -316,7 +318,7 @@ func (p *Pebble) seed(o PebbleOptions) (seed [2]uint64, err error) {
 
 func (p *Pebble) newSeed(o PebbleOptions) ([]byte, error) {
 	for other, err := range scanRange(p.db, nil, nil) {
-		return nil, cmp.Or(err, anotherVersion(other.Key)) // a new store is empty
+		return nil, cmp.Or(err, anotherVersion(other.Key)) // a store without a seed must be empty
 	}
 	var seed [16]byte
 	if o.Seed != nil {
@@ -340,7 +342,6 @@ func firstError(err error) error {
 	return fmt.Errorf("%w (and %d more)", all[0], len(all)-1)
 }
 
-// pebble returns the options for the library.
 func (o PebbleOptions) pebble(events *pebbleEvents) *pebble.Options {
 	o.CacheBytes = cmp.Or(o.CacheBytes, 128<<20)
 	o.MemTableBytes = cmp.Or(o.MemTableBytes, uint64(o.CacheBytes/4))
@@ -362,23 +363,23 @@ func (o PebbleOptions) pebble(events *pebbleEvents) *pebble.Options {
 		EventListener:               events.listener(),
 	}
 	options.Experimental.SpanPolicyFunc = splitTables
-	// With this setting compactions open tables with vfs.SequentialReadsOption, and other reads of
-	// tables do not. So pacedFS.Open recognises compactions.
+	// The next two lines make compactions open tables with vfs.SequentialReadsOption. Other reads of
+	// tables do not use that option. So pacedFS.Open can recognise compactions, and pace them.
 	options.Local.ReadaheadConfig = objstorageprovider.NewReadaheadConfig()
 	options.Local.ReadaheadConfig.Set(objstorageprovider.FadviseSequential, objstorageprovider.SysReadahead)
 	// Do not compact tables only because they have many tombstones. Pebble does so to speed up
 	// scans over deleted keys, but scans for expired keys start after those (fsm.Machine.dueFrom).
-	// While as many keys expired as came, these compactions took 0.5 to 2 s after each flush.
+	// When keys expire as fast as new ones arrive, these compactions take 0.5 to 2 s after each flush.
 	options.Experimental.TombstoneDenseCompactionThreshold = -1
 	for i := range options.Levels {
-		options.TargetFileSizes[i] = 16 << 20 // several for a generation
+		options.TargetFileSizes[i] = 16 << 20 // a full generation spans several files
 		l := &options.Levels[i]
-		// One index block for each table. It is half as large as with Pebble's blocks of 4 KiB, so
-		// the cache can hold all index blocks, and a look-up reads only the block that has the key.
+		// Each sstable gets one index block. Data blocks of 8 KiB, not Pebble's 4 KiB, halve its size.
+		// So the cache can hold all index blocks, and a look-up reads only the block that has the key.
 		l.BlockSize, l.IndexBlockSize = 8<<10, 256<<10
 		l.FilterPolicy, l.FilterType = bloom.FilterPolicy(10), pebble.TableFilter
 		if i == len(options.Levels)-1 {
-			l.FilterPolicy = pebble.NoFilterPolicy // DB.Get does not use it there
+			l.FilterPolicy = pebble.NoFilterPolicy // DB.Get uses no filter in the last level
 		}
 	}
 	return options

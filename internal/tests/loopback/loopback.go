@@ -16,8 +16,9 @@ import (
 // and no listener on port 0, takes one before its node has started, or while that restarts.
 const firstPort, lastPort = 12000, 31999
 
-// reserved holds a UDP socket for each port that this process has handed out, by its address. It
-// does not disturb TCP, and shows other processes that the port is taken.
+// reserved holds a UDP socket for each port that this process has handed out, by its address. The
+// socket is a lock: another process that uses this package cannot bind the same UDP port, and picks
+// another. The TCP port of that number stays free for the caller.
 var reserved sync.Map
 
 // Ports reserves n consecutive free ports until the process ends, and returns the first.
@@ -41,7 +42,8 @@ func reserve(port, n int) error {
 		return err
 	}
 	reserved.Store(addr(port), socket)
-	// Dial, and do not listen: a process that is being forked would keep a listener open for a moment.
+	// The TCP port is free if it refuses a connection. A trial listener would be a worse test: a child
+	// process that is forked meanwhile inherits it, and keeps the port busy until its exec.
 	c, err := net.DialTimeout("tcp", addr(port), 10*time.Second)
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):

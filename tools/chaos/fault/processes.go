@@ -165,8 +165,10 @@ func parkedRequest(ctx context.Context, f *injection) error {
 }
 
 // pauseKill pauses a follower until it lags behind, crashes the leader, and resumes the follower.
-// It and the other nodes must elect a leader that has every committed entry. On loopback, crash
-// kills the process. Otherwise it cuts the power of the host.
+// The remaining nodes must elect a leader that has every committed entry.
+//
+// The crash is a power cut, which loses unsynced writes. With --loopback, nodes have no disks of their
+// own, so the leader is only killed.
 func pauseKill(ctx context.Context, f *injection) error {
 	behind, leader, err := f.randomFollower(ctx)
 	if err != nil {
