@@ -22,7 +22,7 @@ type twin struct {
 	claim *Claim // once both keys are granted
 }
 
-// twinOf returns the twin of a key. namespace and asSent are the results of namespaceOf.
+// twinOf returns the twin of a key. namespace is the caller for "Bearer t", and asSent for "bearer  t".
 func twinOf(namespace, asSent, key string) twin {
 	if asSent == "" || asSent == namespace {
 		return twin{}
@@ -43,7 +43,7 @@ func (t *task) claimWithTwin(ctx context.Context, key string, opts ClaimOptions)
 	if err != nil || first.Claim == nil {
 		return first, err
 	}
-	opts.Wait = 0
+	opts.Wait = 0 // the wait was for the twin, whose lease now runs without being renewed
 	result, err := t.claimKey(ctx, key, opts)
 	if err == nil && result.Claim != nil {
 		t.twin.claim = first.Claim
@@ -52,7 +52,7 @@ func (t *task) claimWithTwin(ctx context.Context, key string, opts ClaimOptions)
 		return result, nil
 	}
 	releaseErr := t.c.Release(ctx, t.twin.key, first.Claim.Fence)
-	if releaseErr != nil && !mayBeGranted(err) { // if mayBeGranted, task.Claim calls releaseLater
+	if releaseErr != nil && !mayBeGranted(err) { // if mayBeGranted, task.Claim calls releaseLater itself
 		t.releaseLater()
 	}
 	return result, err
@@ -90,9 +90,9 @@ func (t *task) settleWithTwin(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	attempt := t.attemptOf(unknown[0])
+	attempt := t.attemptOf(unknown[0]) // a task that commits under the fence of that record
 	if len(unknown) > 1 {
-		attempt.twin.claim = unknown[1].lastClaim()
+		attempt.twin.claim = unknown[1].lastClaim() // both are unknown, so commit to both
 	}
 	return attempt.commitSettled(ctx, meaning, response)
 }

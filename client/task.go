@@ -22,14 +22,13 @@ type task struct {
 	key  string // in the cluster
 	twin twin   // usually zero: a second key, under which release 0.1.0 knows the request (release010.go)
 	opts ClaimOptions
-	// otherFingerprints returns further fingerprints that the same request may have. It may be nil.
+	// otherFingerprints may be nil. It returns the fingerprint of 0.1.0, and that for /a/ instead of /a.
 	otherFingerprints func() []string
 	// settle asks the service what became of an unknown outcome. It is Settle of the configuration, or nil.
 	settle work
-	// answers says what the responses of settle mean. It is nil for [Do], whose responses are all
-	// final.
+	// answers says what the responses of settle mean. It is nil for [Do], whose responses are all final.
 	answers *rules.Answers
-	// finishSettle lets one call of Settle finish, however short the wait is. [Do] sets it.
+	// finishSettle waits for the first call of settle, even past the time allowed for waiting. [Do] sets it.
 	finishSettle bool
 	// claimTimeout is how long a claim may take, not counting waits. 0: until the context ends.
 	claimTimeout time.Duration
@@ -37,9 +36,9 @@ type task struct {
 
 	claim     *Claim    // once it is granted
 	claimedAt time.Time // when we asked for it
-	// sameAs is the earlier request with another key that the recorded one duplicates (see Same), or nil.
+	// sameAs comes with a replay: the earlier request for the same purchase under another key, or nil.
 	sameAs *SameRequest
-	// mayHaveRun: the work may have been done, even if the key is released.
+	// mayHaveRun: a release marks the key "may have run", as after a 500 with OnLapse Retry.
 	mayHaveRun bool
 }
 
@@ -75,9 +74,10 @@ func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, er
 // fingerprints.
 func (t *task) claimKey(ctx context.Context, key string, opts ClaimOptions) (*ClaimResult, error) {
 	result, err := t.c.Claim(ctx, key, opts)
-	// The error has an ownFence if our own earlier try was granted, and its lease expired before we
-	// learned of that. Nothing has run, so release the key, and claim it again. Give up if the release
-	// got no clear answer (mayBeGranted tests for that), as it may still take effect.
+	// ownFence is set if we blocked the key ourselves: an earlier try was granted, its answer was lost,
+	// and its lease expired. Nothing has run, so release the key, and claim it again.
+	// Give up if the release got no clear answer, as it may still take effect. Despite its name,
+	// mayBeGranted tests that for any call.
 	if e, ok := errors.AsType[*Error](err); ok && e.ownFence != 0 {
 		if err = t.c.Release(ctx, key, e.ownFence); !mayBeGranted(err) {
 			result, err = t.c.Claim(ctx, key, opts)

@@ -26,7 +26,7 @@ type ClusterStatus struct {
 	Records      Records      `json:"records"`
 	// Gateways are those that reported to any node recently, sorted by name.
 	Gateways []Gateway `json:"gateways"`
-	// EndingTokens are tokens of callers whose secret is in use, and will soon expire (tokenuse.go).
+	// EndingTokens warn of API tokens: a caller still uses a secret that will soon expire (endingSecrets).
 	EndingTokens []EndingToken `json:"ending_tokens,omitempty"`
 }
 
@@ -132,7 +132,7 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	question := ping{Gateways: true}
 	hasExpiringSecret := func(t *fsm.Token) bool { return len(t.Secrets) > 1 || t.ExpiresAt != 0 } // a rotated token has two
 	if slices.ContainsFunc(n.state.Tokens(), hasExpiringSecret) {
-		question.Uses = new(n.uses.known()) // exchange when each secret was last used: that may be at another node
+		question.Uses = new(n.uses.known()) // for EndingTokens: all nodes exchange when secrets were last used
 	}
 	var asking sync.WaitGroup
 	for i, srv := range servers {
@@ -141,8 +141,8 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	asking.Wait()
 	s.Gateways, s.EndingTokens = latestReports(gateways), endingSecrets(n.Tokens(), n.uses.known(), n.Now())
 	for i, g := range s.Gateways {
-		if len(g.Authorities) > 0 { // gateways without TLS, and those of 0.2.0, do not say
-			s.Gateways[i].Missing = n.cfg.Certificates.UntrustedAuthority(g.Authorities) // one of ours that it does not trust
+		if len(g.Authorities) > 0 { // the CAs that it trusts; gateways without TLS, or of 0.2.0, report none
+			s.Gateways[i].Missing = n.cfg.Certificates.UntrustedAuthority(g.Authorities) // a CA that it lacks
 		}
 	}
 	return s, nil
@@ -179,7 +179,7 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (
 	return s, answer.Gateways
 }
 
-// Leadership returns who leads, and the last changes.
+// Leadership returns the leader that this node knows, and the last changes of leader.
 func (n *Node) Leadership() Leadership {
 	l := Leadership{Node: n.cfg.NodeID, Changes: n.history.get()}
 	if !n.raft.running.Load() {
@@ -187,7 +187,7 @@ func (n *Node) Leadership() Leadership {
 	}
 	l.Term = n.raft.term()
 	if n.failover.leaderless() {
-		l.Changes = n.history.underWay(l.Term)
+		l.Changes = n.history.underWay(l.Term) // also lists the election that is going on
 	} else {
 		_, id := n.raft.LeaderWithID()
 		l.Leader = string(id)

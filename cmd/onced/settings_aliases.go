@@ -14,14 +14,14 @@ import (
 // and key-member for key-field.
 
 // nameFlags renames flags such as --gateway-settle to --settle, and keeps the old names as aliases.
-// That concerns the defaults for routes (gateway.Config.Default), to which kong adds the Tag.Prefix gateway-.
-//   - In onced gateway, all of them lose it except --gateway-lease. ONCED_LEASE is a setting of
-//     nodes, which may share the gateway's environment.
-//   - In onced serve, only --gateway-ttl loses it, as it applies to keys of the API too.
+// Only the defaults for routes (gateway.Config.Default) are renamed. Their Tag.Prefix is "gateway-".
+//   - onced gateway renames all but --gateway-lease. As --lease it would read ONCED_LEASE, which is a
+//     setting of nodes, and a node may share the gateway's environment.
+//   - onced serve renames only --gateway-ttl, as that applies to keys of the API too.
 func nameFlags(flags []*kong.Flag, isGateway bool) {
 	for _, flag := range flags {
 		name := strings.TrimPrefix(flag.Name, "gateway-")
-		inGateway, inServe := isGateway && name != "lease", !isGateway && name == "ttl"
+		inGateway, inServe := isGateway && name != "lease", !isGateway && name == "ttl" // where it is renamed
 		if flag.Tag.Prefix != "" && (inGateway || inServe) {
 			flag.Aliases = append(flag.Aliases, flag.Name)
 			flag.Name = name
@@ -67,6 +67,6 @@ func (s *flagSet) keyMemberMistakes(place string) (all config.Mistakes) {
 	field, hasField := s.given["key-field"]
 	member, hasMember := s.given["key-member"]
 	m := all.Add(hasField && hasMember && field != member, "", "%skey-field is %q, and %q under its old name key-member: leave out one of them", place, field, member)
-	m.At = cmp.Or(s.origins["key-field"], s.origins["gateway-key-field"])
+	m.At = cmp.Or(s.origins["key-field"], s.origins["gateway-key-field"]) // harmless if Add added nothing
 	return all
 }

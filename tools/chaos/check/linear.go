@@ -19,8 +19,11 @@ import (
 // answers. The library porcupine searches for an order that the model (model.go) allows. Keys are
 // independent, so their searches run in parallel. A key whose search takes too long is counted as
 // undecided, not as a finding.
+//
+// The operations come from the calls of clients, and from effects: the work that was seen to run
+// under a claim. A call through a gateway can be two operations, the claim and its end.
 func (j *judgement) checkLinearizable(ctx context.Context) {
-	m := model{j.Margin}
+	m := model{j.Margin} // how far clocks may differ
 	results := make([]porcupine.CheckResult, len(j.keys))
 	slots := make(chan struct{}, runtime.GOMAXPROCS(0)) // holds one value for each running search
 	var wg sync.WaitGroup
@@ -48,7 +51,7 @@ func (j *judgement) checkLinearizable(ctx context.Context) {
 
 // reportIllegal reports a key whose answers no order of its operations explains.
 func (j *judgement) reportIllegal(m model, k *keyHistory) {
-	if j.found[ruleLinearizable] >= maxFindings {
+	if j.found[ruleLinearizable] >= maxFindings { // this one is only counted, so skip the slow shrink
 		j.found[ruleLinearizable]++
 		return
 	}
@@ -125,8 +128,9 @@ func (m model) porcupineModel(steps *int, maxSteps int) porcupine.Model {
 
 // shrink returns a minimal illegal part of an illegal history, for the report. First it finds the
 // shortest illegal prefix. Then it drops operations one by one, as long as the rest stays illegal.
-// It drops only those that no other answer can depend on. Without a write, for example, even a legal
-// history may become illegal.
+//
+// It drops only those that no other answer can depend on. Dropping others could invent a bug: "claim,
+// complete, replay" is legal, but without the complete, nothing explains the replay.
 func (m model) shrink(ops []*operation, limits bounds) []*operation {
 	illegal := func(ops []*operation) bool { return m.verdict(ops, limits) == porcupine.Illegal }
 	ends := make([]history.Nano, 0, len(ops))

@@ -91,14 +91,15 @@ func (p *planter) changeFirstFit(fits func(*keyHistory, *history.Call) bool, pla
 }
 
 // mustReplay reports whether c replayed an earlier response that cannot have expired. So any other
-// answer to c is a bug.
+// answer to c is a bug. The TTL is counted from the key's first call, the earliest that it can begin.
 func mustReplay(k *keyHistory, c *history.Call) bool {
 	mayHaveExpired := c.End+margin >= k.calls[0].Begin+c.TTL
 	if c.Answer.Digest == "" || mayHaveExpired {
 		return false
 	}
 	return slices.ContainsFunc(k.calls, func(x *history.Call) bool {
-		// The first answer through a gateway does not show that the response was recorded.
+		// x must show that the response was recorded before c began. The call that ran the request
+		// through a gateway does not: a gateway also passes on answers after which it releases the key.
 		showsRecord := x.Answer != nil && !ranAtGateway(x)
 		return x != c && showsRecord && x.Answer.Digest == c.Answer.Digest && x.End < c.Begin
 	})

@@ -11,7 +11,9 @@ import (
 
 // ledgerClient is one connection of a benchmark with millions of keys. The ledger numbers the keys,
 // and keeps a digest of the first answer to each. So when the client repeats a request, it can
-// check that the answer is the same. Only one goroutine may use it.
+// check that the answer is the same. Only one goroutine may use a ledgerClient.
+//
+// This ledger is a table in memory (scale_ledger.go), not the ledger that a service keeps for settling.
 type ledgerClient struct {
 	*operator // builds and sends the requests
 	ledger    *ledger
@@ -66,8 +68,8 @@ func (c *ledgerClient) replayNewest(ctx context.Context, _ uint64) (outcome, err
 	return c.replayOf(ctx, newestKeys)
 }
 
-// replayOf repeats the request of a random key among the last newest that were created. It checks
-// that the answer is the first one, byte for byte.
+// replayOf repeats the request of a random key, and checks that the answer is the same as the first,
+// byte for byte. With newest = 10,000 it picks among the 10,000 keys that were created last.
 func (c *ledgerClient) replayOf(ctx context.Context, newest uint64) (outcome, error) {
 	number, found := c.ledger.pick(c.random, newest)
 	if !found {
@@ -86,8 +88,8 @@ func (c *ledgerClient) replayOf(ctx context.Context, newest uint64) (outcome, er
 // claimedKeysBase is the first key number that claimWithTTL uses. The ledger's numbers are lower.
 const claimedKeysBase = uint64(1) << 62
 
-// claimWithTTL returns an operation that claims and completes a key with this ttl, or 1 s if that
-// is more. So keys can expire while the benchmark runs. They are not in the ledger.
+// claimWithTTL returns an operation that claims and completes a key. The key lasts for ttl(), but at
+// least 1 s. So keys can expire while the benchmark runs. They are not in the ledger.
 //
 // If the operation takes longer than the ttl, the key may have expired before the completion. A
 // refused completion then counts as late, not as an error.
@@ -100,7 +102,7 @@ func (c *ledgerClient) claimWithTTL(ttl func() time.Duration) operation {
 		begun := time.Now().Round(0) // use the wall clock, like the nodes: it also advances while the machine is suspended
 		result, detail := c.claimAndComplete(ctx, claimedKeysBase|number)
 		took := time.Since(begun)
-		completionRefused := c.granted && (result == "409" || result == "503")
+		completionRefused := c.granted && (result == "409" || result == "503") // granted: the claim succeeded
 		if completionRefused && took >= lasts {
 			return late, fmt.Errorf("after %s, for a key that lasts %s: %w", took, lasts, detail)
 		}
