@@ -83,20 +83,20 @@ func (k *keyed) run() {
 		meaning = k.judge(answer.status, answer.sent)
 	}
 	if meaning == rules.Unknown {
-		_, err = io.Copy(io.Discard, body) // Settle must not be asked while the handler runs
+		_, err = io.Copy(io.Discard, body) // wait for the handler to end, before cfg.Settle is asked what it did
 		err = cmp.Or(err, errUnknownStatus)
 	}
-	// From here on the timeout no longer closes the pipe, so a handler that a slow client delays can
-	// still write its whole response. Its context ends all the same. callHandler then reports
-	// errOverran, and a response without Content-Length is cut off.
+	// From here on the timeout no longer closes the pipe: a slow client may delay the handler's writes.
+	// The handler's context still expires. If the handler returns after that, callHandler reports errOverran
+	// and stream aborts the connection. Only Content-Length can then show the client that it got everything.
 	stopTimeout()
 
-	// Record the outcome. If a retry may run and the response is not whole, stream does that later.
+	// Record the outcome. NothingDone with a body still to come has no case here: stream releases that key.
 	var kept time.Duration // how long the record is kept
 	switch {
-	case errors.Is(err, errOverran) && m.cfg.Settle != nil: // too late, and the service is asked what it did
+	case errors.Is(err, errOverran) && m.cfg.Settle != nil: // timed out: send 504 now, and record later
 		defer func() {
-			<-returned // Settle must not be asked while the handler runs
+			<-returned // once the outcome is Unknown, cfg.Settle is asked: the handler must have ended
 			_, _ = k.record(rules.Unknown, nil, err)
 		}()
 	case err != nil: // any other unknown outcome
@@ -185,10 +185,10 @@ func (k *keyed) stream(start []byte, rest io.Reader, meaning rules.Meaning) {
 // and logs the headers that a replay will lack.
 func (k *keyed) judge(status int, h http.Header) rules.Meaning {
 	cfg := &k.m.cfg
-	answers := *k.answers // the rules for what a status means
-	answers.MayHaveRun = k.claim.MayHaveRun
+	answers := *k.answers                   // the rules for what a status means
+	answers.MayHaveRun = k.claim.MayHaveRun // an earlier attempt may have done the work
 	meaning := answers.MeaningOf(status, h)
-	k.mayHaveRun = answers.MayHaveRunAnyway(status, h)
+	k.mayHaveRun = answers.MayHaveRunAnyway(status, h)                                    // this attempt may have: a release reports that
 	if said, ok := rules.TakeOutcome(h); !ok && k.m.dropped.IsNews(rules.OutcomeHeader) { // IsNews is true once for a name
 		cfg.Log.Warn("the header Onced-Outcome of an answer has no effect: use none or pending", "value", said)
 	}

@@ -8,11 +8,11 @@ import (
 // There are two ways to read. The command READ goes through the log. The methods of Machine read this
 // node's own state, which may lag behind the leader.
 
-// read applies READ: it returns the record as of this place in the log. It leaves out the response,
-// because every node has all outcomes of an entry in memory at once.
+// read applies READ: it returns the record as of this place in the log. It leaves out the response
+// to save memory: one entry can have many commands, and every node holds all their outcomes at once.
 //
-// Without a key, the command only marks a place in the log. A node that must give an up-to-date
-// answer commits it first: once it has applied it, its own state has all that was committed before.
+// Without a key, the command is a barrier. To give an up-to-date answer, a node commits one and waits
+// until it has applied it. Its own state then has all that was committed before.
 func (t *transaction) read(c *Command) (*Outcome, error) {
 	if c.Key == "" {
 		return done(), nil
@@ -37,7 +37,7 @@ func (m *Machine) Lookup(namespace, key string) (*Record, error) {
 	rec, err := readStored[Record](m.store, appendName(nil, tableRecord, namespace, key))
 	if err == nil {
 		rec = rec.asOf(now)
-		err = fillBody(m.store, namespace, rec)
+		err = fillBody(m.store, namespace, rec) // POST /create stores the body with its resource
 	}
 	if err != nil {
 		return nil, fmt.Errorf("look up record: %w", err)
@@ -54,9 +54,8 @@ func (m *Machine) Resource(namespace, id string) (*Resource, error) {
 	return resource, nil
 }
 
-// ListQuery says which records List returns.
 type ListQuery struct {
-	State  State  // only records in this state; ABSENT selects all
+	State  State  // only records that users see in this state (Record.Shown); ABSENT selects all
 	Prefix string // only keys that begin with it
 	After  string // the last key of the page before
 	Limit  int    // the maximum number of records
@@ -136,7 +135,7 @@ func nameRange(table byte, namespace, prefix, after string) (from, to []byte) {
 	from = appendName(nil, table, namespace, prefix)
 	to = append(bytes.Clone(from), 0xff) // no byte of a name is 0xff
 	if after >= prefix && after != "" {
-		from = append(appendName(nil, table, namespace, after), 0)
+		from = append(appendName(nil, table, namespace, after), 0) // the smallest key greater than after
 	}
 	if bytes.Compare(from, to) > 0 {
 		from = to

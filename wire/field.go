@@ -26,7 +26,7 @@ import (
 // This needs no quotes in a YAML list, unlike items[0].sku.
 
 // FindField returns the value at a path in a JSON text, or nil. If one of the values for a * is
-// Blank, it returns nil.
+// Blank, it returns nil. For a.b it first looks for b inside a, and then for a field named "a.b".
 func FindField(text jsontext.Value, path string) jsontext.Value {
 	names, values := childrenOf(text)
 	name, rest, deeper := strings.Cut(path, ".")
@@ -81,7 +81,7 @@ func childrenOf(text jsontext.Value) (names []string, values []jsontext.Value) {
 // listOf returns the values as a JSON array, or nil if there are none.
 func listOf(values []jsontext.Value) (list jsontext.Value) {
 	for _, v := range values {
-		list = append(append(list, ','), v...)
+		list = append(append(list, ','), v...) // the first comma becomes the [
 	}
 	if list == nil {
 		return nil
@@ -128,7 +128,8 @@ func FindFormField(form []byte, path string) jsontext.Value {
 		if len(given) < len(steps) || !slices.EqualFunc(steps, given[:len(steps)], matches) {
 			continue
 		}
-		blankForStar := value == "" && name != path && len(given) == len(steps) // as long as the path, but different: a * has matched
+		// A name that has as many steps as the path, but differs from it, has matched by a *.
+		blankForStar := value == "" && name != path && len(given) == len(steps)
 		if blankForStar || !utf8.ValidString(name+value) {
 			return nil
 		}

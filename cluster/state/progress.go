@@ -10,10 +10,10 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// With 100 million keys, a snapshot takes minutes: the leader checks its copy, sends it, and the
-// other node checks what it has received. The copy is one of the store, by hard links. This file
-// reports the progress of that work, slows it down while there are requests, and keeps the log
-// entries that the other node needs afterwards.
+// To send a snapshot, the leader copies its store by hard links, checks all keys of the copy, and
+// sends it. The other node checks what it has received. With 100 million keys, that takes minutes.
+// This file reports the progress of that work, and slows it down while there are requests. It also
+// says which log entries must be kept, because the other node needs them afterwards.
 
 const logProgressEvery = 10 * time.Second
 
@@ -104,7 +104,7 @@ type sendings struct {
 
 const keepFactor = 3
 
-// begin starts a snapshot. Call active whenever it makes progress, which keeps it on the list.
+// begin notes when sending starts. Call active at each progress: only that puts the snapshot on the list.
 func (list *sendings) begin(index uint64) (active func()) {
 	s := &sending{index: index, startedAt: time.Now()}
 	return func() {
@@ -134,7 +134,7 @@ func (s *State) NeededFrom() (index uint64, needed bool) {
 
 // copyForNode is Copy for a snapshot that is sent. It logs the progress, and adds it to sendings.
 func (s *State) copyForNode() (Copy, error) {
-	index, _ := s.LastIncluded() // the copy has at least that
+	index, _ := s.LastIncluded() // the copy is made later, so it includes at least this entry
 	active, log := s.sendings.begin(index), s.progressLog()
 	c, err := s.Copy(func(percent int) error {
 		active()
@@ -152,10 +152,9 @@ func (s *State) copyForNode() (Copy, error) {
 	return c, nil
 }
 
-// countingReader calls onRead after each read, with the bytes so far.
 type countingReader struct {
 	io.ReadCloser
-	onRead func(int64)
+	onRead func(int64) // called after each read, with the bytes so far
 	read   int64
 }
 

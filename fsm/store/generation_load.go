@@ -16,19 +16,20 @@ import (
 )
 
 // loading builds the index in memory after a store was opened. The index maps each key to its
-// generation, a group of keys that were written at about the same time (generation.go). It is filled
-// from the index file of each generation (see indexing) or, without a usable file, from its keys.
-// A generation is "tracked" if it has or had such a file. Pebble then has data on it in tableIndex.
+// generation, a group of keys that were written at about the same time (generation.go).
+//
+// A full generation gets an index file on disk, with the hashes of its keys (see indexing). Loading
+// reads that file or, without a usable one, the keys. A generation that has or had a file is "tracked":
+// Pebble's keys in tableIndex describe the file, and list the keys that the generation has lost since.
 //
 // Without the whole index, a stored key could be taken for a new one, and its request would run
 // again. So reads of keys in generations wait, and so do all writes.
 type loading struct {
-	start func()        // does not wait; only the first call has an effect
-	done  chan struct{} // closed at the end, when err is set
-	err   error
-	stop  atomic.Bool // set by cancel
-	// How many generations have been read, and how many there are.
-	read, total atomic.Int64
+	start       func()        // does not wait; only the first call has an effect
+	done        chan struct{} // closed at the end, when err is set
+	err         error
+	stop        atomic.Bool  // set by cancel
+	read, total atomic.Int64 // how many generations have been read, and how many there are
 }
 
 // errStopped is the error for callers that are waiting when the store is closed.
@@ -69,7 +70,6 @@ func (l *loading) wait() error {
 	return l.err
 }
 
-// cancel stops the loading and waits for its end.
 func (l *loading) cancel() {
 	l.stop.Store(true)
 	_ = l.wait()
@@ -91,8 +91,9 @@ func (p *Pebble) load() error {
 	if p.loading.stop.Load() { // as when a read-only store is closed before its first read
 		return errStopped
 	}
-	for stray, err := range scanRange(p.db, []byte{firstInGeneration}, []byte{tableIndex}) { // must be empty
-		return cmp.Or(err, anotherVersion(stray.Key)) // this version keeps these tables only inside generations
+	// This version stores the tables 'o' to 'u' inside generations, under 'z'. So this range must be empty.
+	for stray, err := range scanRange(p.db, []byte{firstInGeneration}, []byte{tableIndex}) {
+		return cmp.Or(err, anotherVersion(stray.Key))
 	}
 	if err := p.importRowFiles(); err != nil {
 		return err
@@ -121,7 +122,7 @@ func (p *Pebble) load() error {
 		return err
 	}
 	for _, g := range slices.Clone(all[:len(all)-1]) { // all but the current one
-		if g.keys == 0 { // it lost its keys, and the process ended before its data in tableIndex was deleted
+		if g.keys == 0 { // only its entries in tableIndex are left: the process ended before it deleted them
 			p.generations.dropLocked(g)
 		}
 	}
@@ -133,8 +134,8 @@ func anotherVersion(key []byte) error {
 	return fmt.Errorf("it was written by another version: there is a key in table %q", key[:min(1, len(key))])
 }
 
-// findGenerations adds each generation that has keys or is tracked. The last one gets the new keys:
-// it is the current one. If it is tracked, its index file would lack them, so another is started.
+// findGenerations fills p.generations.all with those that have keys or are tracked. New keys go into
+// the last one, the current one. If that is tracked, its file would lack them, so an empty one is added.
 func (p *Pebble) findGenerations() error {
 	withKeys, err := p.generationsIn(tableGeneration, prefixSize+1)
 	if err != nil {
@@ -148,7 +149,7 @@ func (p *Pebble) findGenerations() error {
 	slices.Sort(numbers)
 	next, s := uint32(1), &p.generations
 	for _, number := range slices.Compact(numbers) {
-		s.startLocked(number)
+		s.startLocked(number) // appends it, so current() returns it
 		_, s.current().tracked = slices.BinarySearch(tracked, number)
 		next = number + 1
 	}
@@ -181,7 +182,6 @@ func (p *Pebble) generationsIn(table byte, shortest int) (numbers []uint32, err 
 	return numbers, it.Error()
 }
 
-// loadGeneration adds the keys of a generation to the index.
 func (p *Pebble) loadGeneration(g *generation, filler *hashFiller) error {
 	if p.loading.stop.Load() {
 		return errStopped

@@ -26,23 +26,24 @@ func (p *Pebble) Scan(from, to []byte) iter.Seq2[Pair, error] {
 		}
 		snapshot, all := p.generations.snapshot(p.db)
 		defer snapshot.Close()
-		spans := slices.Repeat([][]span{allKeys}, len(all))
+		spans := slices.Repeat([][]span{allKeys}, len(all)) // read all of each generation
 		return yieldAll(yield, scanRange(snapshot, from, first), scanGenerations(snapshot, all, spans, span{from, to}))
 	})
 }
 
-// maxSearching is how many index files are read at the same time. They are seldom in memory.
-const maxSearching = 16
+const maxSearching = 16 // how many index files are read at the same time: they are seldom in memory
 
-// Search implements Indexed. It reads only the spans, or ranges of keys, that the index files name
-// for the terms. A generation without such a file, usually only the current one, is read in full.
+// Search implements Indexed: it is a Scan that may skip keys that have none of the terms. A term is
+// derived from a key, such as 4 bytes of its hash (termsOf in package fsm). The index file of a
+// generation (see indexing) names the spans, or ranges of keys, that may have a term. Only those are
+// read. A generation without such a file, usually only the current one, is read in full.
 func (p *Pebble) Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		if err := p.loading.wait(); err != nil {
 			return err
 		}
-		// A file that is newer than the snapshot may lack a key that has moved since. So the files
-		// are chosen first.
+		// Choose the files before the snapshot. Otherwise a key could move out of generation 1 after the
+		// snapshot, and a new file of 1 would lack it. The snapshot has it only in 1, so it would be missed.
 		files := map[*generation]*indexFile{}
 		for _, g := range p.generations.list() {
 			files[g] = g.file.Load()
@@ -59,7 +60,7 @@ func (p *Pebble) Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error] 
 	})
 }
 
-// spansWith returns the parts of g that may have a term with one of these hashes. file may be nil.
+// spansWith returns the spans of g that may have a term with one of these hashes. file may be nil.
 func (p *Pebble) spansWith(hashes []uint64, g *generation, file *indexFile) []span {
 	if file == nil {
 		return allKeys
@@ -93,7 +94,7 @@ func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 			return err
 		}
 		for _, err := range scanRange(snapshot, []byte{tableIndex}, []byte{tableIndex + 1}) {
-			if err != nil { // these keys describe index files. They are not yielded, but a start must read them
+			if err != nil { // these keys describe index files. A start needs them, so they are checked
 				return err
 			}
 		}
