@@ -16,7 +16,7 @@ import (
 // In the Key API, a caller claims a key, does the work itself, and completes the key with the
 // response. Later claims of the key get the recorded response. A granted claim has a number, its
 // fence. The caller sends it with every later call, to show that it still holds the claim.
-// Each write becomes an fsm.Command (fsm/fsm.proto). Its Surface names the API that the key is used with.
+// Each write becomes an fsm.Command (fsm/fsm.proto). Its Surface says which API made it: here, the Key API.
 
 // claim serves POST /v1/keys/{key}/claim. It answers with a grant, with the recorded response, or
 // with an error such as in-progress.
@@ -40,7 +40,7 @@ func (s *server) claim(x *exchange) error {
 	if err := f.end(); err != nil {
 		return err
 	}
-	o, err := s.begin(x.context(), x, c)
+	o, err := s.begin(x.context(), x, c) // runs c. With Prefer: wait, it waits while the key is held
 	if err != nil {
 		return err
 	}
@@ -61,13 +61,13 @@ func (s *server) claim(x *exchange) error {
 	return wire.ProblemOfOutcome(o)
 }
 
-// outcomeUnknown returns the error for a claim of a key whose outcome is unknown. It may have:
+// outcomeUnknown returns the error for a claim of a key whose outcome is unknown. Its optional fields:
 //
-//	lapsed_at   when the holder's lease expired. It may still run, and record its response
-//	fence       if the caller is that holder, and missed its grant. With this it can release the key
+//	lapsed_at   when the lease expired. The holder may still be working, and may record its response
+//	fence       only for the holder (same attempt id). If its grant got lost, it needs this to release the key
 func outcomeUnknown(c *fsm.Command, r *fsm.Record) error {
 	p := rules.OutcomeUnknown
-	if !r.Failed { // the holder did not call fail, so its lease expired, one ttl before the record does
+	if !r.Failed { // the holder did not call fail, so its lease expired. The record expires one ttl later
 		at, _ := stamp(r.ExpiresAt - r.Ttl).MarshalJSON() // which never fails
 		p = p.WithField("lapsed_at", at)
 	}
@@ -123,16 +123,15 @@ func (s *server) grant(x *exchange, o *fsm.Outcome) error {
 	if !x.clientClosed() {
 		return x.sendJSON(http.StatusCreated, body)
 	}
-	// The client has closed its sending side. It may still read.
-	if x.sendIfConnected(http.StatusCreated, body) {
+	if x.sendIfConnected(http.StatusCreated, body) { // a client that closed only its sending side still reads
 		return nil
 	}
 	return s.releaseUnreceived(x, o)
 }
 
 // releaseUnreceived releases a claim whose client has disconnected. Otherwise it would block the
-// key, although nothing runs. If another request with the same attempt id has received the claim
-// too, it stays.
+// key, although nothing runs. A retry with the same attempt id may have received the claim meanwhile.
+// Unanswered tells the state machine to keep the claim in that case (fsm/write.go).
 func (s *server) releaseUnreceived(x *exchange, o *fsm.Outcome) error {
 	x.status = statusHungUp
 	if _, err := s.cluster.Propose(x.context(), &fsm.Command{
@@ -168,7 +167,7 @@ func fenced(kind fsm.Kind, answer func(*exchange, *fsm.Record) error) handler {
 		case fsm.Kind_RELEASE:
 			switch said := x.r.Header.Get(rules.MayHaveRunHeader); said {
 			case "true", "false", "":
-				c.MayHaveRun = said == "true"
+				c.MayHaveRun = said == "true" // the next holder is then warned: see may_have_run in grant
 			default:
 				return wrongValue(rules.MayHaveRunHeader, said, "use true or false")
 			}
@@ -234,6 +233,7 @@ func (s *server) getKey(x *exchange) (err error) {
 	if err != nil {
 		return err
 	}
+	// The view also lists later requests for the same purchase.
 	view, err := s.viewWithLater(fsm.Held{Key: fsm.Key{Namespace: x.namespace, Key: x.key}, Record: record})
 	if err != nil {
 		return err

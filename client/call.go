@@ -48,15 +48,13 @@ type request struct {
 	header http.Header   // besides the usual ones
 }
 
-// answer is a successful answer (2xx) with its whole body.
 type answer struct {
-	status int
+	status int // always 2xx
 	header http.Header
 	body   []byte
 }
 
-// errOversized is the cause if an answer is longer than MaxResponseBytes.
-var errOversized = errors.New("the answer is too long")
+var errOversized = errors.New("the answer is too long") // longer than MaxResponseBytes
 
 // call sends q to one node after another. It ends when a node gives an answer that decode accepts,
 // or an error that every node would give, such as ErrKeyReused, or when ctx ends. The error is an
@@ -65,7 +63,7 @@ var errOversized = errors.New("the answer is too long")
 // Sending q again is safe. Nodes recognise a repeated claim by its attempt id, and refuse other
 // writes with an old fence. Cancelling a key twice changes nothing.
 //
-// No request carries an Idempotency-Key header, because net/http would resend it by itself.
+// No request carries an Idempotency-Key header: net/http resends a request with that header by itself.
 func (c *Client) call(ctx context.Context, q *request, decode func(*answer) error) error {
 	ctx, cancel := c.withDefaultTimeout(ctx, 0)
 	defer cancel()
@@ -93,7 +91,7 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 			}
 			return lastErr
 		}
-		if tries > 0 { // if a node has died while it waited, the next one waits for what is left, in whole seconds
+		if tries > 0 { // all tries share q.wait: if a node dies after 4 s of 10 s, the next may wait 6 s
 			q.wait = max(0, waitUntil.Sub(c.now())+waitSlack).Truncate(time.Second)
 		}
 		lastErr = c.try(ctx, order[i], q, c.tryTimeout(q, tries), decode)
@@ -108,7 +106,7 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 		if !lastErr.worthRetrying() || oversized == len(order) { // a too long answer is tried as often as there are nodes
 			return lastErr
 		}
-		// Obey Retry-After, except the 1 s of a node without a leader. The header cannot say less,
+		// Obey Retry-After, except the 1 s of a node without a leader. The header counts whole seconds,
 		// but the cluster may have a leader within milliseconds.
 		noLeader := lastErr.Status == http.StatusServiceUnavailable && lastErr.Is(ErrUnavailable)
 		if !noLeader || lastErr.RetryAfter > time.Second {
@@ -157,7 +155,8 @@ func (c *Client) tryTimeout(q *request, tries int) time.Duration {
 func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Duration, decode func(*answer) error) *Error {
 	tryCtx, cancel := context.WithTimeout(ctx, limit+q.wait)
 	defer cancel()
-	if n.outage.Until.Load() > 0 { // it failed before: assume that it still does, so that only this call probes it
+	// If n failed before and that time is over, begin the next now. Other calls avoid n while this one tests it.
+	if n.outage.Until.Load() > 0 {
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	}
 	a, failed := c.sendAuthorized(tryCtx, n, q)
@@ -166,7 +165,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		if ctx.Err() == nil { // if the caller's context has ended, the node is not to blame
 			n.outage.Fail(c.now(), avoidFor, longestAvoid)
 		}
-	case n.cutOff.Load():
+	case n.cutOff.Load(): // its answer says that it cannot reach its peers
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	default:
 		n.outage.End()
@@ -240,7 +239,7 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 	if q.wait > 0 {
 		req.Header.Set("Prefer", rules.FormatWait(q.wait))
 	}
-	if len(c.nodes) > 1 {
+	if len(c.nodes) > 1 { // we can ask another node, so one that is cut off should give up after 1 s, not 10 s
 		req.Header.Set(rules.FailoverHeader, rules.FailoverDefault)
 	}
 	req.Header.Set("Accept", "application/json, "+rules.ProblemMedia)

@@ -13,8 +13,7 @@ type Leadership struct {
 	Node   string `json:"node"`   // the one that was asked
 	Leader string `json:"leader"` // "" while no living leader is known
 	Term   uint64 `json:"term"`
-	// Changes are the last changes of leader, the latest first. While there is no leader, the
-	// first one is under way.
+	// Changes has the latest change of leader first. While there is no leader, that one is under way.
 	Changes []LeaderChange `json:"changes"`
 }
 
@@ -44,7 +43,7 @@ type leaderHistory struct {
 	mu         sync.Mutex
 	changes    []LeaderChange // the latest first
 	lastLeader string         // the last leader that this node heard, or was
-	lostAt     time.Time      // when it was lost; zero while it leads
+	lostAt     time.Time      // when lastLeader was lost; zero while it still leads
 }
 
 func (h *leaderHistory) get() []LeaderChange {
@@ -68,7 +67,7 @@ func (h *leaderHistory) setFromLeader(leader string, changes []LeaderChange) {
 func (h *leaderHistory) withChangeLocked(c LeaderChange, now time.Time) []LeaderChange {
 	c.Previous = h.lastLeader
 	if !h.lostAt.IsZero() {
-		c.Lost = Stamp(now.Add(-time.Since(h.lostAt)).UnixMilli())
+		c.Lost = Stamp(now.Add(-time.Since(h.lostAt)).UnixMilli()) // lostAt is by time.Now, not cfg.Clock
 	}
 	return append([]LeaderChange{c}, h.changes[:min(len(h.changes), maxLeaderChanges-1)]...)
 }
@@ -82,24 +81,26 @@ func (h *leaderHistory) noteElected(term uint64) {
 	h.lastLeader, h.lostAt = h.cfg.NodeID, time.Time{}
 }
 
-// noteLost notes when the last leader was lost. It is called while this node knows no living one.
+// noteLost sets lostAt, once for each lost leader. failover.step calls it while no living leader is known.
 // v.Leader is the leader that raft still knows, if any, and v.Heard when a leader was last heard.
-// dead is the last leader that this node found dead. During a transfer of leadership no case applies.
+// dead says which leader this node last found dead, and when. It may be left from an earlier failure.
+// A leader that transfers leadership is not lost: no case of the switch applies, and lostAt stays zero.
 func (h *leaderHistory) noteLost(v election.View, dead election.Probe) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.lastLeader == h.cfg.NodeID && v.Leader != "" && v.Leader != h.lastLeader {
-		// This node led, then another did. That one is lost before its first ping (setFromLeader).
+		// v.Leader took over from this node, but was lost before a ping of it could update lastLeader.
 		h.lastLeader, h.lostAt = v.Leader, time.Time{}
 	}
-	foundDead := v.Heard.Before(dead.At) && (dead.Term == v.Term || dead.Leader == h.lastLeader) // dead is not outdated
+	// dead counts only if no leader was heard since, and if it is about this term or about lastLeader.
+	foundDead := v.Heard.Before(dead.At) && (dead.Term == v.Term || dead.Leader == h.lastLeader)
 	switch {
 	case !h.lostAt.IsZero(): // already noted
 	case foundDead:
-		h.lastLeader, h.lostAt = dead.Leader, dead.At // it may have died before its first ping
-	case h.lastLeader == h.cfg.NodeID: // it has just lost its majority
+		h.lastLeader, h.lostAt = dead.Leader, dead.At // they differ if it died before its first ping
+	case h.lastLeader == h.cfg.NodeID: // this node led, and has just lost its majority
 		h.lostAt = time.Now()
-	case time.Since(v.Heard) >= TimeoutsOf(h.cfg.Profile).Heartbeat: // it has fallen silent
+	case time.Since(v.Heard) >= TimeoutsOf(h.cfg.Profile).Heartbeat: // the leader has fallen silent
 		h.lostAt = v.Heard
 	}
 }

@@ -29,7 +29,8 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if found, err := l.inFormerNamespace(c); found || err != nil { // release 0.1.0 stored the key elsewhere (upgrade.go)
 		return nil, err
 	}
-	// An unapplied entry may forget the key. Check before the lookup: it may be applied at any moment.
+	// After a restart, an entry that forgets the key may still be unapplied (see type unapplied). Check
+	// that first: if it were applied between lookup and check, the forgotten record would be replayed.
 	if l.unapplied.keys[fsm.Key{Namespace: c.Namespace, Key: c.Key}] && l.behindLog() {
 		return nil, nil
 	}
@@ -45,12 +46,12 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if !ok || rec.ExpiresAt <= now+l.cfg.MaxClockSkew.Milliseconds() {
 		return nil, nil
 	}
-	shown := now // the client computes from it how long the record is kept, so prefer cluster time
+	shown := now // tells the client how long the record is kept. now may be ahead, so prefer cluster time
 	if l.clock.isAnnounced() {
 		shown = l.clock.now()
 	}
 	reused := rec.ReusedBy(c)           // the key was first used for another request, or in another API
-	if reused && hasOldFingerprint(c) { // by the rules of release 0.1.0: c may be a retry all the same
+	if reused && hasOldFingerprint(c) { // release 0.1.0 hashes differently, so c may still be a retry
 		return nil, nil
 	}
 	l.met.localReplays.Inc()
@@ -74,7 +75,7 @@ func (l *local) latest() (int64, bool) {
 // authenticate returns the token with this secret, if this node is sure that it is valid:
 // it has not expired by any clock, and no unapplied entry changes it. Otherwise it returns nil.
 func (l *local) authenticate(secret string) *fsm.Token {
-	behind := l.behindLog() // checked before the lookup, as the log may be applied at any moment
+	behind := l.behindLog() // before the lookup, for the same reason as in answer
 	now, ok := l.latest()
 	if !ok {
 		now = math.MaxInt64 // only tokens that never expire are accepted
@@ -103,13 +104,12 @@ type unapplied struct {
 	time      int64 // the latest cluster time in them, in ms
 }
 
-// note adds the next entry.
 func (u *unapplied) note(entry *raft.Log) error {
 	u.lastIndex = entry.Index
 	if entry.Type != raft.LogCommand {
 		return nil
 	}
-	time, withdrawn, err := fsm.ReadWithdrawn(entry.Data)
+	time, withdrawn, err := fsm.ReadWithdrawn(entry.Data) // withdrawn: the keys and tokens that it invalidates
 	u.time = max(u.time, time)
 	for _, key := range withdrawn.Keys {
 		u.keys[key] = true

@@ -10,8 +10,8 @@ import (
 
 // During an upgrade, some nodes run an older release. They would stop at a command or field that
 // they do not know. So the cluster has a feature level, a number that says what all its nodes know
-// (fsm/level.go), and new commands and fields wait for the level that adds them. Once the cluster has
-// this release's level, and the keys of 0.1.0 have expired, only checkRelease has an effect.
+// (fsm/level.go), and new commands and fields wait for the level that adds them. Most of this file matters
+// only during an upgrade, or while keys of release 0.1.0 exist. checkRelease guards every new node.
 
 // raiseLevel raises the cluster's feature level to the highest that every node supports. From then
 // on, a binary that does not support it refuses to start. It returns false if it must be called
@@ -41,7 +41,7 @@ func (cm *committer) fitToLevel(ctx context.Context, c *fsm.Command) (restore fu
 	if err := cm.awaitLevel(ctx, c.NeededLevel()); err != nil {
 		return nil, err
 	}
-	if c.NeedsCallerLevel() { // c has optional fields of level 6
+	if c.NeedsCallerLevel() { // c has optional fields that are new in fsm.CallerLevel
 		if err := cm.learnLevel(ctx, fsm.CallerLevel); err != nil {
 			return nil, err
 		}
@@ -65,9 +65,9 @@ func (cm *committer) learnLevel(ctx context.Context, level uint32) error {
 	return nil
 }
 
-// awaitLevel returns once the cluster has a level. The leader raises it soon after the last node is
-// upgraded. ErrConflict: a node does not support the level, or does not answer. Below the level,
-// each call costs a commit, and returns ErrUnavailable if there is no majority.
+// awaitLevel waits until the cluster has reached level. If all nodes support it, the leader raises it soon.
+// If a node does not support it, or does not answer, awaitLevel returns ErrConflict instead of waiting.
+// Below level, each call commits an empty entry (learnLevel). Without a majority it returns ErrUnavailable.
 func (cm *committer) awaitLevel(ctx context.Context, level uint32) error {
 	if err := cm.learnLevel(ctx, level); err != nil {
 		return err
@@ -114,9 +114,9 @@ func (l *local) inFormerNamespace(c *fsm.Command) (bool, error) {
 	return rec != nil, err
 }
 
-// hasOldFingerprint reports whether c comes from a gateway (Surface) that hashed the request by the
-// rules of 0.1.0 (Level). If that fingerprint differs from the record's, c may still be a retry, and
-// must go through the log.
+// hasOldFingerprint reports whether a gateway hashed c's request by the rules of 0.1.0. A gateway that uses
+// the newer rules says so in c.Level. An old fingerprint may differ from the record's although c is a
+// retry, so c must then go through the log.
 func hasOldFingerprint(c *fsm.Command) bool {
 	return c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel
 }

@@ -32,8 +32,7 @@ type upstream struct {
 	url       *url.URL
 	pool      *pool.Pool
 	unhealthy atomic.Bool // by the last health check
-	// outage is a pause after the upstream could not be reached. Until it ends, other upstreams get
-	// the requests.
+	// outage is a pause after the upstream could not be reached. Meanwhile the others get the requests.
 	outage engine.Outage
 }
 

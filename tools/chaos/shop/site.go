@@ -135,8 +135,9 @@ const restored = "the cluster restored from a backup"
 // restoreOften repeatedly takes a backup, and restores the cluster a few seconds later. The context
 // whileOpen ends when the shop closes. restoreOften then finishes its round and returns.
 //
-// The first quarter of a run has no restore. After a restore the service is asked about every
-// cancellation. Its answers would hide a cluster that handles cancellations wrongly by itself.
+// The first quarter of a run has no restore, so that it tests how the cluster alone decides whether
+// a customer may cancel a key. After a restore, a key without a record may have run. So the service
+// is asked about every cancellation, and its answers would hide a wrong decision of the cluster.
 func (s *site) restoreOften(ctx, whileOpen context.Context) error {
 	var backups []string
 	sleep(whileOpen, s.Length/4)
@@ -147,7 +148,7 @@ func (s *site) restoreOften(ctx, whileOpen context.Context) error {
 		}
 		sleep(whileOpen, randomTime(time.Second, 4*time.Second))
 		age := 0
-		if withPercent(25) { // from before an earlier restore
+		if withPercent(25) { // take any backup, perhaps one from before an earlier restore
 			age = rand.IntN(len(backups))
 		}
 		if err := s.restore(ctx, backups[len(backups)-1-age]); err != nil {
@@ -174,8 +175,9 @@ func (s *site) backUp(ctx context.Context, file string) (err error) {
 	return err
 }
 
-// restore replaces the data of all nodes by a backup, as docs/runbook.md describes. Unlike an
-// operator, it kills the processes, and tells no customer to give up.
+// restore replaces the data of all nodes by a backup, as docs/runbook.md describes. It differs in
+// two ways. It kills the processes instead of stopping them. And customers go on retrying their open
+// requests: the runbook allows that if the gateways can ask the service what it has done (settle).
 func (s *site) restore(ctx context.Context, file string) error {
 	s.maintenance.Lock()
 	defer s.maintenance.Unlock()

@@ -166,7 +166,7 @@ type world struct {
 	hosts        []*host // the machines; one that has lost its disk is replaced by a new one
 	hostsMade    int     // hosts so far, replaced ones included
 	faults       []*Fault
-	damagedDisks map[string]bool   // hosts whose disks were damaged: they may answer with "internal"
+	damagedDisks map[string]bool   // hosts whose disks were damaged: they may answer the error "internal"
 	loads        map[string][]span // when the store of each host was loading its keys
 	absences     []span            // when a node was down, cut off or being replaced
 	slowClocks   []span            // when a clock was behind or losing time
@@ -265,7 +265,8 @@ func (w *world) recordSpan(into *[]span, f func()) {
 }
 
 // timeMayStandStill reports whether cluster time may have been late during s, because one clock was
-// slow while another node was absent.
+// slow while another node was absent. A lease or record that ended early is then excused (Report.Excused).
+// The slow clock must overlap both s and the absence. The absence need not overlap s.
 //
 // The leader stamps log entries with the latest time that a majority of the clocks has reached. For
 // an absent node it counts cluster time as last announced. But a leader that has heard no
@@ -273,6 +274,7 @@ func (w *world) recordSpan(into *[]span, f func()) {
 //
 //	n1 12:00:05   n2 11:00:05 (an hour slow)   n3 down, last entry 11:30:00   stamp 11:30:00
 //
+// Here the leader counts 11:30:00 for n3. That is the middle of the three times, so it is the stamp.
 // When n3 returns, cluster time jumps ahead by half an hour, and leases granted before that expire
 // early.
 func (w *world) timeMayStandStill(s span) bool {
