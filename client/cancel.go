@@ -80,13 +80,13 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 	if !slices.Contains(m.cfg.Methods, request.Method) {
 		return rules.BadRequest.With("the key has no effect on a request with this method: nothing was cancelled, and the request may run")
 	}
-	namespace, asSent := m.namespaceOf(request) // they differ only for odd spellings, such as "bearer  t"
+	namespace, asSent := m.namespaceOf(request) // asSent differs if Authorization is spelled oddly: "bearer  t"
 	if namespace == "" || namespace == sharedNamespace {
 		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
 	t := &cancellation{task: m.newTask(rules.MiddlewareKey(namespace, key), ClaimOptions{TTL: m.cfg.TTL, Route: m.cfg.Route, Method: request.Method})}
-	t.twin = twinOf(namespace, asSent, key) // the key under which release 0.1.0 may know the request
-	k := m.newKeyed(w, r, header, t.task)   // knows how long the client waits, and turns errors into answers
+	t.twin = twinOf(namespace, asSent, key) // its key in release 0.1.0, if that differs (release010.go)
+	k := m.newKeyed(w, r, header, t.task)   // k has the client's Prefer: wait, and turns errors into answers
 	if !m.c.engine.Begin() {                // false once the client shuts down
 		return k.explain(shutDown()).ForCancellation()
 	}
@@ -95,7 +95,7 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 		return k.explain(err).ForCancellation()
 	}
 	if ownNamespace {
-		if p := k.followSignpost(); p != nil {
+		if p := k.followSignpost(); p != nil { // the request may have run in another namespace
 			return p
 		}
 	}
@@ -107,12 +107,12 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request, ownNamespace
 // cancellation is a task whose Claim cancels the key instead of claiming it. So the engine treats it
 // like a retry: it waits for an attempt that holds the key, and asks Settle about an unknown outcome.
 type cancellation struct {
-	*task                  // task.go: the client c, the key with its twin and opts, and the application's settle
+	*task                  // the key, and all that is needed to claim and settle it (task.go)
 	left     time.Duration // for how long the key stays cancelled
 	restored bool          // the cluster was restored from a backup, which may lack the key's record
 }
 
-// Claim implements engine.Keys: it cancels the key.
+// Claim implements engine.Keys. It cancels the key, and then its twin (release010.go) if it has one.
 func (t *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.claimTimeout+wait)
 	defer cancel()
@@ -123,15 +123,15 @@ func (t *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.An
 	return nil, err
 }
 
-// cancelKey cancels a key. After a restore the cluster refuses that for a key without a record, as
-// its request may have run. If Settle says that it has not, a second call cancels it all the same.
+// cancelKey cancels a key. After a restore from a backup, the cluster refuses that for a key without
+// a record, as its request may have run. cancelKey then asks the application's Settle.
 func (t *cancellation) cancelKey(ctx context.Context, key string, wait time.Duration) error {
 	o := CancelOptions{TTL: t.opts.TTL, Wait: wait}
 	record, err := t.c.Cancel(ctx, key, o)
 	if e, ok := errors.AsType[*Error](err); ok && e.RestoredFence != 0 {
 		t.restored = true
 		if err = t.askAfterRestore(ctx, e); err == nil {
-			o.Fence = e.RestoredFence
+			o.Fence = e.RestoredFence // nothing was done: with this fence, the cluster cancels the key
 			record, err = t.c.Cancel(ctx, key, o)
 		}
 	}
@@ -159,7 +159,7 @@ func (t *cancellation) askAfterRestore(ctx context.Context, unknown *Error) erro
 	return unknown
 }
 
-// UnknownAttempt implements engine.Keys. After a restore there is no record to settle.
+// UnknownAttempt implements engine.Keys. If a restore may have lost the record, there is none to settle.
 func (t *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	attempt, ok := t.task.UnknownAttempt(ctx)
 	return attempt, ok && !t.restored

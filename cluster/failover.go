@@ -31,7 +31,6 @@ type failover struct {
 	warnings *loglimit.Limiter
 }
 
-// start prepares for the first event.
 func (f *failover) start() {
 	f.election = election.New(f.cfg.NodeID, f.raft.term(), TimeoutsOf(f.cfg.Profile).Heartbeat)
 	f.tick, f.warnings = time.NewTimer(0), loglimit.New(time.Minute)
@@ -54,9 +53,9 @@ func (f *failover) run() {
 	}
 }
 
-// stepResult is what the election says after an event. To only ask for it, step with a Tick.
+// stepResult is the state of the election after an event. To just read it, call step with a Tick.
 type stepResult struct {
-	answer     election.PreVote // if the event was a candidate's request
+	answer     election.PreVote // whether this node would vote for a candidate, if one has asked
 	leaderless bool             // this node knows no living leader
 	mayStand   bool             // this node may stand for election
 }
@@ -99,17 +98,17 @@ func (f *failover) view() election.View {
 
 func (f *failover) act(action election.Action) {
 	switch a := action.(type) {
-	case election.Probe:
+	case election.Probe: // is the leader dead?
 		if f.isDead(a.Leader) {
 			f.step(election.FoundDead(a))
 		}
-	case election.Ask:
+	case election.Ask: // would this voter vote for us? The question travels in a ping
 		answer, _ := f.pinger.ping(f.context, a.To, ping{Candidacy: &a.Candidacy}) // an error counts as a refusal
 		f.step(election.Answered{From: a.To, Round: a.Round, PreVote: answer.PreVote})
 	case election.Stand:
 		f.log.Info("no leader: standing for election", "term", a.Term+1)
 		f.raft.trans.Stand(a.Term)
-	case election.Ping:
+	case election.Ping: // can we send commands to the leader?
 		f.step(election.Pinged{Leader: a.Leader, Reached: f.reaches(a.Leader)})
 	case election.Transfer:
 		f.log.Warn("most nodes cannot connect to this one: giving up the lead. Check what is in front of its address, and its limit of open files", "address", f.cfg.RaftAdvertise)
@@ -121,8 +120,8 @@ func (f *failover) act(action election.Action) {
 }
 
 // isDead reports whether the leader is dead: nothing listens at its address any more, or the node
-// there says that it does not lead. A peer.Refusal proves nothing: the leader also refuses a
-// follower that has yet to apply a change of nodes.
+// there says that it does not lead. A connection that is made but not accepted (peer.Refusal) proves
+// nothing: a living leader also refuses a follower that has yet to apply a change of nodes.
 func (f *failover) isDead(leader string) bool {
 	ctx, cancel := context.WithTimeout(f.context, dyingTime)
 	defer cancel()
@@ -156,8 +155,8 @@ func (f *failover) reaches(leader string) bool {
 // leaderless reports whether this node knows no living leader.
 func (f *failover) leaderless() bool { return f.step(election.Tick{}).leaderless }
 
-// cutOffFrom returns the leader that this node hears but cannot send commands to, and for how long,
-// or "".
+// cutOffFrom returns the leader that this node hears but cannot send commands to, and for how long.
+// It returns "" if there is none, or if that has lasted only briefly (Election.CutOffFrom).
 func (f *failover) cutOffFrom() (leader string, since time.Duration) {
 	if !f.raft.running.Load() {
 		return "", 0
@@ -167,7 +166,8 @@ func (f *failover) cutOffFrom() (leader string, since time.Duration) {
 	return f.election.CutOffFrom()
 }
 
-// CanLead, MayStand and MayGrant implement raftfix.Candidate.
+// CanLead, MayStand and MayGrant implement raftfix.Candidate. Through them, raft's transport asks
+// whether this node can lead, may stand for election, and may grant another node a pre-vote.
 func (f *failover) CanLead() bool  { return f.health.fitness().CanLead() }
 func (f *failover) MayStand() bool { return f.step(election.Tick{}).mayStand }
 

@@ -19,8 +19,8 @@ import (
 // Sought says which records Find returns: those that match any of its fields, in any namespace.
 type Sought struct {
 	Keys        []string // whole keys
-	AfterCaller string   // a key of the Go middleware without the caller's hash, such as ".order-7"
-	Operation   string   // a Key.Operation, or Key.Hash: its first 8 hex digits
+	AfterCaller string   // ".order-7" finds "<hash>.order-7", a key of the Go middleware, for any caller
+	Operation   string   // a whole Key.Operation, or only its first 8 hex digits (Key.Hash)
 }
 
 // The Go middleware prefixes each key with a hash of the caller. callerLength is the length of that
@@ -36,6 +36,7 @@ func withoutCaller(key []byte) []byte {
 
 // termsOf returns the search terms under which the store indexes a record: its key without the
 // caller's hash, and the 4 bytes of its Key.Hash. If you change them, raise store.indexVersion.
+// stored is the record's key in the store: a byte for the table, the namespace, NUL, and the key.
 func termsOf(stored []byte) [][]byte {
 	if stored[0] != tableRecord {
 		return nil
@@ -59,7 +60,7 @@ func (s Sought) terms() (terms [][]byte) {
 	return terms
 }
 
-// matches reports whether a record is sought. stored is its key in the store: table, namespace, NUL, key.
+// matches reports whether a record is sought. stored is the same as for termsOf.
 func (s Sought) matches(stored []byte) bool {
 	namespace, key, _ := bytes.Cut(stored[1:], []byte{0})
 	byKey := slices.ContainsFunc(s.Keys, func(k string) bool { return k == string(key) })
@@ -71,12 +72,12 @@ func (s Sought) matches(stored []byte) bool {
 // Find returns the records that are sought, as Lookup would return them, ordered by namespace and
 // key, and whether there are more. after is the last key of the page before.
 //
-// Records that the store has not indexed are read one by one. Below CallerLevel (level.go) there is
-// no index. If ctx ends, Find stops early, without an error.
+// Records that the store has not indexed are read one by one. It indexes none until the cluster has
+// the feature level CallerLevel (level.go). If ctx ends, Find stops early, without an error.
 func (m *Machine) Find(ctx context.Context, sought Sought, after Key, limit int) (found []Held, more bool, err error) {
 	from, to := []byte{tableRecord}, []byte{tableRecord + 1}
 	if after != (Key{}) {
-		from = append(appendName(nil, tableRecord, after.Namespace, after.Key), 0)
+		from = append(appendName(nil, tableRecord, after.Namespace, after.Key), 0) // the next possible key
 	}
 	candidates := m.store.Scan(from, to)
 	if s, ok := m.store.(store.Indexed); ok {
@@ -97,7 +98,7 @@ func (m *Machine) Find(ctx context.Context, sought Sought, after Key, limit int)
 		if rec = rec.asOf(now); rec == nil { // not sought, or expired
 			continue
 		}
-		if !page.add(rec.Response.GetSize()) {
+		if !page.add(rec.Response.GetSize()) { // the page is full
 			return found, true, nil
 		}
 		key := splitName(p.Key)

@@ -99,7 +99,6 @@ func (r *countedReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// releaseBuffers counts the bodies of x as no longer buffered.
 func (g *Gateway) releaseBuffers(x *exchange) {
 	g.buffered.Add(-x.bufferedBytes)
 	x.bufferedBytes = 0

@@ -25,16 +25,16 @@ func (rt *route) fingerprint(r *http.Request, body []byte) []byte {
 	kind := byte(wholeBody)
 	contentType, mediaName, parameters := mediaType(r.Header)
 	if mediaName != "" { // normalize Content-Type
-		if sum, ok := rules.DigestOfParts(mediaName, parameters["boundary"], body); ok {
+		if sum, ok := rules.DigestOfParts(mediaName, parameters["boundary"], body); ok { // a multipart body
 			kind, body = byParts, sum
-			delete(parameters, "boundary")
+			delete(parameters, "boundary") // a retry may use another one
 		}
 		if charset, ok := parameters["charset"]; ok {
 			parameters["charset"] = strings.ToLower(charset)
 		}
 		contentType = cmp.Or(mime.FormatMediaType(mediaName, parameters), contentType)
 	}
-	if rt.Errors == errorsACP && kind == wholeBody { // in this protocol for shopping agents (agents.go), every body is JSON
+	if rt.Errors == errorsACP && kind == wholeBody { // the Agentic Commerce Protocol (agents.go) has only JSON
 		contentType, mediaName = "application/json", "application/json"
 	}
 	if isJSON(mediaName) || rt.KeyField != "" { // a route that reads the key from the body expects JSON, whatever the type
@@ -94,20 +94,20 @@ func (rt *route) comparedBody(body []byte) []byte {
 	if !*rt.Canonical && len(rt.Ignore) == 0 {
 		return body
 	}
-	text, _ := wire.JSONText(body) // drops a byte order mark. UTF-16 fails below
+	text, _ := wire.JSONText(body) // drops a byte order mark. For UTF-16, text is nil and err is set below
 	text, err := strip(text, rt.Ignore, rt.ignoresInArrays, json.JoinOptions(jsontext.AllowInvalidUTF8(true), jsontext.PreserveRawStrings(true)))
 	if err == nil {
 		text, err = wire.AppendCanonical(nil, text, wire.Exact)
 	}
 	if err != nil {
-		return body
+		return body // not valid JSON: compare it byte by byte
 	}
 	return text
 }
 
 // strip returns a JSON value without the fields at these paths, such as sent_at or items.*.trace. An
 // element of an array becomes null, so that the others keep their places. If intoArrays is false,
-// paths lead only into objects, and * is a plain name, as in older releases.
+// paths lead only into objects, and * is a plain name, as in release 0.3.0 (oldreleases.go).
 func strip(value jsontext.Value, paths []string, intoArrays bool, options json.Options) (jsontext.Value, error) {
 	// child removes the ignored parts of a field or an element. It returns nil if the whole is ignored.
 	child := func(name string, v jsontext.Value) jsontext.Value {
@@ -149,5 +149,5 @@ func strip(value jsontext.Value, paths []string, intoArrays bool, options json.O
 	return value, nil
 }
 
-// intoArray matches a path that may lead into an array: one of its names is a number or *.
+// intoArray matches an ignored path that may lead into an array, such as items.0 or items.*.trace.
 var intoArray = regexp.MustCompile(`(^|\.)(\d+|\*)(\.|$)`)

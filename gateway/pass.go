@@ -18,8 +18,8 @@ import (
 )
 
 // passThrough forwards a request without a key as any reverse proxy does: bodies are streamed in
-// both directions, and nothing is recorded. If the client seems to have disconnected, the request
-// goes on for a grace period.
+// both directions, and nothing is recorded. A client that closes its sending side may still read
+// the answer. So the request goes on, until nothing was written to the client for gracePeriod.
 func (g *Gateway) passThrough(x *exchange) error {
 	x.outcome = passed
 	gracePeriod := g.fallback.Timeout // a POST may do work that its client counts on
@@ -31,7 +31,7 @@ func (g *Gateway) passThrough(x *exchange) error {
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(x.r.Context()))
 	defer cancel()
-	defer x.w.endWhenGone(x.r.Context(), gracePeriod, cancel)()
+	defer x.w.endWhenGone(x.r.Context(), gracePeriod, cancel)() // watches from now until we return
 	r := x.r.WithContext(ctx)
 	if x.body != nil { // it was read to look for a key
 		x.attachBody(r)
@@ -40,7 +40,8 @@ func (g *Gateway) passThrough(x *exchange) error {
 		r.Body = x.w.upload
 	}
 	g.pass.ServeHTTP(x.w, r)
-	if x.w.upload != nil && !x.w.upload.ended.Load() && x.w.status != 0 { // there is no status after a switch of protocols
+	// The status stays 0 after a switch of protocols, such as to WebSocket: there is no upload to end.
+	if x.w.upload != nil && !x.w.upload.ended.Load() && x.w.status != 0 {
 		g.endUpload(x)
 	}
 	return nil
@@ -57,14 +58,14 @@ func (g *Gateway) endUpload(x *exchange) {
 	// in the past. If net/http had to interrupt it, it would also clear the deadline that we set below.
 	control := http.NewResponseController(x.w)
 	_ = control.SetReadDeadline(time.Unix(1, 0))
-	x.w.upload.reading.Lock()
+	x.w.upload.reading.Lock() // waits until the interrupted read has returned
 	defer x.w.upload.reading.Unlock()
 	_ = control.SetReadDeadline(time.Now().Add(g.bodyTimeout))
-	x.w.closeGently()
+	x.w.closeGently() // closing at once would reset the connection, and might lose the answer
 }
 
-// newPass returns the proxy for requests that are passed through. It also streams those answers to
-// requests with a key that are not kept.
+// newPass returns the proxy for requests that are passed through. If a request has a key but its
+// answer is not recorded, this proxy also streams that answer (see answerKey).
 func (g *Gateway) newPass() http.Handler {
 	return &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
@@ -77,7 +78,7 @@ func (g *Gateway) newPass() http.Handler {
 				}
 			}
 			g.prepareHeader(p.Out.Header, p.In)
-			p.Out.URL.Host = p.In.Host // ReverseProxy needs a host, and send replaces it
+			p.Out.URL.Host = p.In.Host // ReverseProxy needs a host, and upstreams.send replaces it
 			p.Out.Host = p.In.Host
 		},
 		Transport:     passTransport{g.upstreams, g.serving},
@@ -88,8 +89,7 @@ func (g *Gateway) newPass() http.Handler {
 	}
 }
 
-// passFailed answers the client if the upstream gave no answer to a request that was passed
-// through.
+// passFailed answers the client if the upstream gave no answer to a request that was passed through.
 func (g *Gateway) passFailed(w http.ResponseWriter, r *http.Request, err error) {
 	if r.Context().Err() == nil {
 		wire.Traced(g.log, r).Warn("upstream gave no answer to a request passed through", "method", r.Method, "err", err)
