@@ -21,8 +21,8 @@ import (
 //
 //   - It is not applied: see Await.
 //   - No peer learns that it is committed: see DurableCommit.
-//   - Messages of peers wait before they reach raft: see WaitDurable. Raft's answer to a message
-//     says that its whole log is on disk.
+//   - Messages of peers wait before they reach raft: see WaitDurable. Otherwise raft's answer could
+//     tell a peer that this node has stored the entry.
 //
 // One append is deferred at a time. Whatever else changes the log waits for it.
 type deferred struct {
@@ -41,10 +41,9 @@ type pendingAppend struct {
 func (p *pendingAppend) first() uint64 { return p.logs[0].Index }
 func (p *pendingAppend) last() uint64  { return p.logs[len(p.logs)-1].Index }
 
-// mayDefer reports whether logs are commands that this node proposes as the leader. The leader's
-// StoreLogs adds a digest to the extensions of each entry, so an entry that already has one came
-// from another leader. Raft's own entries, such as configurations, take effect inside raft, where
-// nothing could wait for the disk.
+// mayDefer reports whether logs are new commands of this node as the leader. Two kinds are not deferred:
+//   - Entries received from a leader. They have Extensions, where its StoreLogs put their checksum.
+//   - Raft's own entries, such as configurations. They take effect inside raft, which cannot call Await.
 func mayDefer(logs []*raft.Log) bool {
 	for _, log := range logs {
 		if log.Type != raft.LogCommand || len(log.Extensions) != 0 {
@@ -64,7 +63,7 @@ func (d *deferred) get(index uint64, log *raft.Log) bool {
 	return true
 }
 
-// appendInBackground starts to append logs, and returns.
+// appendInBackground starts to append logs, and returns. The caller must call awaitAppend first.
 func (s *Store) appendInBackground(logs []*raft.Log) {
 	p := &pendingAppend{logs: logs, done: make(chan struct{})}
 	s.deferred.inFlight.Store(p)

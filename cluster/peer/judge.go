@@ -77,7 +77,7 @@ type local struct {
 	list            []Peer // Config.Peers
 	joinAddr        string // Config.Join
 	joined          bool   // a running cluster admitted the node
-	awaitsBootstrap bool   // it forms no new cluster before Bootstrap is called
+	awaitsBootstrap bool   // it forms no new cluster before `onced node bootstrap`
 }
 
 // joining reports whether l was started with --join, and still waits to be admitted.
@@ -125,9 +125,10 @@ func replaced(id, addr string) verdict {
 }
 
 // judge decides whether this node accepts a connection. In the dialer's preface, tag{} means "none".
+// Index is the log index of a roster: the side with the higher one has the newer roster.
 func judge(self local, dialer preface) verdict {
-	otherDirectory := dialer.WantIncarnation != tag{} && dialer.WantIncarnation != self.incarnation // than the dialer expects here
-	asksItself := dialer.Purpose == forHello && dialer.Incarnation == self.incarnation              // a node may ask who is at its own address
+	otherDirectory := dialer.WantIncarnation != tag{} && dialer.WantIncarnation != self.incarnation // it expects another directory
+	asksItself := dialer.Purpose == forHello && dialer.Incarnation == self.incarnation              // a hello to its own address
 	switch {
 	case dialer.WantID != "" && dialer.WantID != self.id:
 		return refuse(CodeWrongNode, "this is %s, not %s: correct the address of %[2]s", self.id, dialer.WantID)
@@ -157,8 +158,7 @@ func joinVia(self local, dialer preface) string {
 	return cmp.Or(self.addrOf(dialer.ID), "<address of a running node>")
 }
 
-// judgeFromCluster judges connections for raft and for commands, which only the cluster's nodes
-// make.
+// judgeFromCluster judges connections for raft and for commands. Only the cluster's nodes make them.
 func judgeFromCluster(self local, dialer preface) verdict {
 	switch {
 	case !self.roster.formed():
@@ -178,7 +178,7 @@ func judgeDialer(self local, dialer preface) verdict {
 	switch {
 	case known && listed.Incarnation == dialer.Incarnation:
 		return verdict{}
-	case newer && dialer.Purpose == forCommands:
+	case newer && dialer.Purpose == forCommands: // unlike raft, commands can wait until this node catches up
 		return refuse(CodeNotReady, "%s has yet to learn that %s was added", self.id, dialer.ID)
 	case newer:
 		// This node has yet to apply the entry that admitted the dialer. The dialer may even be the
@@ -192,7 +192,7 @@ func judgeDialer(self local, dialer preface) verdict {
 	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`", dialer.ID, self.addr)
 }
 
-// judgeHello decides whether this node tells the dialer who it is.
+// judgeHello decides whether this node answers a hello: the question who is at this address.
 func judgeHello(self local, dialer preface) verdict {
 	switch {
 	case self.roster.formed():

@@ -45,10 +45,10 @@ type settleCheckCmd struct {
 
 // The check plays the gateway (see docs/ledger.md). It sends requests, which do work, and questions
 // about their outcome. Both carry an operation (the work's id) and a fence (the attempt's number).
-// The work is a charge of a card, and its booking: the row that the service stores about that charge.
+// Its messages take a payment as the example: a card is charged, and a row is stored (the booking).
 //
-// It first asks about an attempt with firstFence. If the service answers that nothing was done, it
-// must refuse that attempt when it arrives after all, and run the next one, with nextFence.
+// The check first asks about fence 2, which it has not sent yet. The service must answer "none".
+// Then the check sends fence 2, as if it were delayed: the service must refuse it. Fence 3 must run.
 const (
 	firstFence = 2
 	nextFence  = 3
@@ -78,11 +78,11 @@ type settleCheck struct {
 	askHeader       http.Header // for questions: --settle-header, and those of --settle-repeat
 	request         sample
 	failing         *sample        // nil without --failing-header and --failing-body
-	step            string         // what is sent now, for errors
+	step            string         // the name of the current step of Run, for errors
 	ran             *serviceAnswer // the service's answer to the attempt that ran
 	askTook         time.Duration  // how long a question takes
 	slow            bool           // requests take long enough to ask about them meanwhile
-	toCount         []string       // a line for each operation, from expect
+	toCount         []string       // for each operation, how many charges the user should find
 }
 
 // errCredential ends the check, since a refused request shows nothing about the rules.
@@ -175,7 +175,7 @@ func (c *settleCheckCmd) newCheck(s *session) (*settleCheck, error) {
 // repeatHeaders gives the request Host and X-Forwarded-…, as the gateway does. Then it copies the
 // headers of --settle-repeat from the request to the questions.
 func (t *settleCheck) repeatHeaders() error {
-	settings := gateway.Defaults.Default
+	settings := gateway.Defaults.Default // a made-up route, so that the gateway's own code checks the flags
 	settings.Settle, settings.SettleRepeat, settings.SettleHeader, settings.SettleHeaderFile = "/", t.SettleRepeat, t.SettleHeader, t.SettleHeaderFile
 	if err := settings.Mistakes().Err(); err != nil {
 		return fmt.Errorf("--%w", err)
@@ -376,8 +376,8 @@ func (t *settleCheck) askWhileRunning(ctx context.Context) (string, error) {
 		} else {
 			t.expect("one")
 		}
-		// "pending" proves that the service was at work. A service that makes the question wait
-		// for the request cannot say so: there, only the time shows it.
+		// Did the question arrive during the work? "pending" proves it. Some services hold the question
+		// until the work ends instead. Then the proof is that the request ended well after it was asked.
 		if a.outcome == "pending" || ran.at.Sub(asked) > t.askTook+clearlyLater {
 			askedDuringWork++
 		}
@@ -401,10 +401,10 @@ func (t *settleCheck) askAfterHangUp(ctx context.Context) (string, error) {
 	t.expect("at most one")
 	switch _, err := t.run(cut, t.request, firstFence); {
 	case err == nil:
-		return untried, nil
+		return untried, nil // the answer came before the hang-up
 	case errors.Is(err, errCredential):
 		return "", err
-	}
+	} // any other error counts as the hang-up
 	// The service needs time to notice, and to roll back. So ask again, as the gateway would.
 	a, err := t.ask(ctx, firstFence)
 	for tries := 0; err == nil && a.outcome == "pending" && tries < 3; tries++ {

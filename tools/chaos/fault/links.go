@@ -14,8 +14,10 @@ import (
 )
 
 // This file has the faults of the network. A link is one direction between two hosts. Each fault
-// disturbs some links, and waits for about f.hold. After it returns, Inject (inject.go) heals the
-// links. The count of affected packets is the evidence that the fault had an effect.
+// disturbs some links, and waits for about f.hold, the time that it should last. After it returns,
+// Inject (inject.go) heals the links.
+//
+// The count of affected packets is the evidence that the fault had an effect.
 
 // cut drops all packets on links until heal is called, or the fault ends.
 func (f *injection) cut(ctx context.Context, links ...netns.Link) (heal func(context.Context) error, err error) {
@@ -93,8 +95,10 @@ func partitionBridge(ctx context.Context, f *injection) error {
 	if err != nil {
 		return err
 	}
-	// Followers send each other nothing, so while the bridge leads the cut would drop no
-	// packet. After a transfer, another node asks for votes across the cut.
+	// Followers send each other nothing, so while the bridge leads the cut would drop no packet.
+	// So the bridge transfers leadership to another node, which asks for votes across the cut.
+	// If another node leads, its heartbeats already run into the cut. It transfers to the bridge,
+	// the only node that it still reaches.
 	to := bridge
 	if leader == bridge {
 		to = rest[0]

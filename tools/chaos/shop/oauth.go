@@ -13,7 +13,8 @@ import (
 
 // oauth is a shop whose access tokens expire after 4 s. A customer makes one key for an order, gives
 // up on a try after 2 s, and renews the token before the next. So many retries have another token
-// than the request that was charged. Now and then a forger writes a customer's name into a token.
+// than the request that was charged. Now and then a forger writes a customer's name into a token, and
+// tries to get that customer's recorded response with it.
 //
 // For each order the service charges a card, and then stores a booking. Orders go to /charges, which
 // blocks a key after a lost answer, or to /retried, which has on-lapse: retry. There a request may run
@@ -22,8 +23,9 @@ import (
 //   - no order was charged twice, and each receipt names the charge and booking of its order;
 //   - no key was cancelled whose work began, before or after that;
 //   - the forger got no replay;
-//   - each order has a finalAnswer: sold, declined or failed. Or the customer gave up, because it got
-//     credential-changed or is blocked. The summary counts these as "without an answer".
+//   - each order has a finalAnswer. That is usually the service's: sold (201), declined (402) or
+//     failed (500). It may also be a refusal of the gateway: credential-changed, or a blocked key. The
+//     customer gives up after three of those, and the summary counts the order as "without an answer".
 //
 // If settled is set, the gateways have settledSettings, and the cluster is also restored from backups.
 // The gateways ask the service who the caller is (caller-url), and what became of a lost answer
@@ -127,7 +129,7 @@ func (s *oauth) mistakes(o *order, f facts) (all []string) {
 		replayed := got == sold || got == declined || got == failed
 		check(replayed || s.settled && !harmless, "a forged token got %s", got)
 	}
-	check(o.finalAnswer == "", "it has no answer")
+	check(o.finalAnswer == "", "it has no answer") // a customer who gave up has the refusal as finalAnswer
 	check(s.settled && o.finalAnswer == failed, "its answer is an error, although the service can say what became of it")
 	return all
 }

@@ -41,12 +41,14 @@ func Check(ctx context.Context, r *Report) {
 	}
 }
 
-// margin returns how much too early a lease or a record may have expired in this run. That is
-// earlyMargin, plus the longest time for which cluster time may have stood still. It may do so when
-// one host's clock is slow while another host is absent (see timeMayStandStill). It jumps ahead
-// afterwards, and that ends leases early. For example:
+// margin returns how much too early a lease or a record may have expired in this run.
 //
-//	 8 s           the last write before the two faults begins
+// Both expire by cluster time: the highest time that the clocks of a majority have reached. Small
+// errors of the clocks are always allowed for (earlyMargin, 340 ms). But cluster time may also stand
+// still, when one host's clock is slow while another host is absent (see timeMayStandStill). It jumps
+// ahead afterwards, and that ends leases early. So the longest such stop is added. For example:
+//
+//	 8 s           a client begins the last write that is answered before the faults
 //	10 s to 20 s   the clock of n2 is slow
 //	15 s to 25 s   n3 is down
 //
@@ -88,6 +90,8 @@ func (w *world) history() *history.History {
 }
 
 // effect returns the work that a client did under the granted claim c. id is that of the call.
+// The work begins when the claim is answered. Its end is not recorded, so End is Never. The result is
+// Broken (no complete answer), unless the client meant to complete or to release the claim.
 func (c *call) effect(id uint64) *history.Effect {
 	e := &history.Effect{
 		Call: id, Where: "worker", Key: c.key, Policy: c.policy(), Fence: c.record.Fence, Attempt: c.record.Attempt,
