@@ -22,10 +22,10 @@ func (rt *route) same(r *http.Request, body []byte) *fsm.Same {
 		return nil
 	}
 	return &fsm.Same{
-		Purchase: rt.purchase(r, body),
+		Purchase: rt.purchase(r, body), // if it is nil, the cluster compares nothing
 		Within:   min(cmp.Or(rt.SameWithin, defaultSameWithin), rt.TTL).Milliseconds(),
 		Refuse:   rt.SameThen == "refuse",
-		Allow:    r.Header.Get(allowSameHeader),
+		Allow:    r.Header.Get(allowSameHeader), // set if the client wants a second purchase
 	}
 }
 
@@ -39,9 +39,9 @@ const queryPrefix = "query:"
 // customer. It is also nil if the body is compressed, or is neither a form nor JSON in UTF-8. A
 // metric counts the requests that are not compared for one of these reasons.
 //
-// A parameter of the query that is missing adds nothing to the hash. So /orders differs from
-// /orders?dry_run, and its hash is the same as before query:dry_run was added to the setting. If the
-// setting names only parameters, and all are missing, the hash is nil.
+// Unlike a field, a query parameter may be missing: it then adds nothing to the hash. So adding
+// query:dry_run to the setting changes the hash of /orders?dry_run, but not that of /orders.
+// If the setting names only parameters, and all are missing, the hash is nil.
 func (rt *route) purchase(r *http.Request, body []byte) []byte {
 	d := rules.NewDigest().Add([]byte(r.Method)).Add([]byte(r.URL.EscapedPath()))
 	found := false
@@ -61,7 +61,7 @@ func (rt *route) purchase(r *http.Request, body []byte) []byte {
 		case r.Header.Get("Content-Encoding") != "": // compressed, so value stays blank
 		case isForm(r.Header, body):
 			value = wire.FindFormField(body, path)
-		case mistake == "":
+		case mistake == "": // JSON in UTF-8
 			value = wire.FindField(text, path)
 		}
 		if wire.Blank(value) {

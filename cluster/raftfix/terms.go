@@ -20,8 +20,7 @@ type StableStore interface {
 	SetAll(values map[string][]byte) error
 }
 
-// Terms is raft's stable store, which keeps its term and its vote. It makes elections faster: it
-// writes a vote to disk in one commit instead of three.
+// Terms wraps a StableStore to make elections faster. It writes a vote in one commit instead of three.
 //
 // Raft writes a vote as three keys, one after the other. Terms holds the first two back:
 //
@@ -35,8 +34,8 @@ type StableStore interface {
 //   - The term of a vote is never on disk without its candidate. Otherwise a node that voted for n1
 //     in term 4 could believe after a crash that it did so in term 5.
 //   - A term is on disk before a peer learns of it, and before an entry is stored in it. So Flush
-//     comes before each request for a vote, each answer to one, and raft's next message. Guard
-//     checks the rule for entries.
+//     is called before this node asks for a vote or answers such a request, and before raft gets a
+//     message from a peer (filter.pass). Guard checks the rule for entries.
 type Terms struct {
 	StableStore
 	raft func() *raft.Raft
@@ -104,7 +103,6 @@ func (t *Terms) GetUint64(key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(value), nil
 }
 
-// setAsked notes whether raft is answering a request for this node's vote.
 func (t *Terms) setAsked(asked bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -136,9 +134,9 @@ func (t *Terms) flushLocked() error {
 	return nil
 }
 
-// Guard wraps the log for raft. While raft's term is held back, the log stores no entry, and calls
-// fail instead. Otherwise a crash would put this node back in the old term, and it would let the old
-// leader delete an entry that the new one has committed.
+// Guard wraps the log for raft. While raft's term is held back, storing an entry is a bug: the log
+// refuses it, and passes the error to fail. Suppose it stored an entry of term 5 while the disk says
+// term 4. After a crash, this node would let the leader of term 4 delete it, even if it was committed.
 func (t *Terms) Guard(log *logstore.Store, fail func(error)) raft.LogStore {
 	return guardedLog{log, t, fail}
 }

@@ -54,7 +54,7 @@ func (c *gatewayCmd) mistakes() config.Mistakes {
 	beyond, err := isBeyondLoopback("--listen", c.Listen)
 	m.Check("listen", err)
 	m.Add(beyond && !c.Insecure && !c.speaksTLS(), "listen", "--listen %s can be reached by other hosts, in plain text: use 127.0.0.1, or --http-cert and --http-key, or --insecure on a network that you trust", c.Listen).
-		Tolerated = c.TLS != "" // --tls is only for the nodes, but earlier releases accepted it here
+		Tolerated = c.TLS != "" // --tls does not protect this port, but earlier releases started with it
 	if c.MetricsAddr != "" {
 		_, err := isBeyondLoopback("--metrics-addr", c.MetricsAddr)
 		m.Check("metrics-addr", err)
@@ -64,7 +64,7 @@ func (c *gatewayCmd) mistakes() config.Mistakes {
 	}
 	checkServiceNamed(c.Default) // the settings that routes inherit
 	for _, r := range c.routes {
-		checkServiceNamed(r.Settings).At = r.origins["settle"] // for the message, such as "onced.yaml, line 3"
+		checkServiceNamed(r.Settings).At = r.origins["settle"] // where it was set: "onced.yaml, line 3"
 	}
 	m.Add(c.GatewayTLS && c.HTTPCert == "", "gateway-tls", "--gateway-tls needs --http-cert and --http-key")
 	return m
@@ -141,16 +141,16 @@ func (c *gatewayCmd) connect(log *slog.Logger, metrics prometheus.Registerer) (*
 }
 
 // reportSettings sends the digest of this gateway's settings to the cluster. `onced status` warns
-// if gateways of one service differ. Every node gets it: a node that has been removed and still
-// runs would not pass it on.
+// if gateways of one service differ. It goes to every node, as any single one may have been removed
+// from the cluster. Such a node may still answer, but does not pass the report on.
 //
-// A report also tests new credentials, as it reads the token and the cluster file again. If a node
-// accepts them, renew switches all requests to them. So a replaced file takes effect only if it works.
+// Each node.call reads the token and the cluster file (--tls) again, so a report also tests new ones.
+// Only if a node accepts them, renew makes the gateway use them for its other calls to the cluster.
 func (c *gatewayCmd) reportSettings(ctx context.Context, g cluster.Gateway, renew func()) error {
 	errs := make([]error, len(c.Nodes))
 	var sending sync.WaitGroup
 	for i, addr := range c.Nodes {
-		// A target is the HTTP client of onced's commands. Its timeout is 10 s: then the next report is due.
+		// A client (client.go) for this one node. Its timeout is GatewayReports, the 10 s between reports.
 		node := target{reach: reach{[]string{addr}, cluster.GatewayReports}, credentials: c.credentials}
 		sending.Go(func() {
 			errs[i] = node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, g, nil)
@@ -228,9 +228,9 @@ func (c *sharedFlags) startGateway(port net.Listener, cfg gateway.Config, name s
 	if err != nil {
 		return nil, err
 	}
-	cutOff := func() bool { return false } // only a node can be cut off from its peers
+	cutOff := func() bool { return false } // a gateway in a process of its own has no peers to lose
 	if node, ok := cfg.Cluster.(*cluster.Node); ok {
-		cutOff = node.CutOff
+		cutOff = node.CutOff // WithFailover then gives up early for callers that can try another node
 	}
 	s := &gatewayServer{gateway: g, server: gateway.NewHTTPServer(wire.WithFailover(g, cutOff), cfg.Log), served: make(chan error, 1), longest: c.longestRequest(), log: cfg.Log}
 	go func() {

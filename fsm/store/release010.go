@@ -21,13 +21,15 @@ import (
 )
 
 // A generation is a group of keys that were written at about the same time. Releases up to 0.1.0
-// moved old generations out of Pebble, each into a row file. The first start of a newer release
-// moves them back (importRowFiles), under keys 'z' (tableGeneration). Pebble had two kinds of keys
-// about row files, tableDeletedRow and tableRowFile:
+// moved old generations out of Pebble, each into a row file. A row is a key with its value. The first
+// start of a newer release moves the rows back (importRowFiles). Pebble's keys begin with the letter
+// of a table and the number of a generation:
 //
-//	'x' number reference    a deleted row: the number of its generation, and its place in the file
-//	'y' number              the "mark" of a file: how many rows it has (4 bytes), how many keys the
-//	                        generation ever got (4), and the file's digest (8), sealed (see Seal)
+//	'x' number reference  tableDeletedRow: the row at this place of the file counts as deleted
+//	'y' number            tableRowFile: the "mark" that says that the file exists. Its value has the
+//	                      number of rows (4 bytes), of keys that the generation ever got (4), and the
+//	                      file's digest (8). A checksum comes first (see Seal)
+//	'z' number key        tableGeneration: a row in Pebble. The import writes these
 const (
 	rowsSuffix   = ".rows"
 	importSuffix = ".back" // of sstables that Pebble has not ingested yet
@@ -37,7 +39,7 @@ func (p *Pebble) rowsPath(number uint32) string {
 	return p.fs.PathJoin(p.dir, fmt.Sprintf("generation-%010d%s", number, rowsSuffix))
 }
 
-type rowsMark struct {
+type rowsMark struct { // what a key 'y' says about its row file
 	number, rows uint32
 	digest       uint64
 }
@@ -129,7 +131,7 @@ func (p *Pebble) importRowFiles() error {
 }
 
 // importRowFile writes three sstables for Pebble: two delete all keys 'x' and 'y' about the row file,
-// and one has its rows. A single sstable would overlap the keys of other generations.
+// and one has its rows. A single sstable would span 'x' to 'z', and overlap other generations.
 //
 // Pebble ingests the three in one step, and then the row file is deleted. Before that step the
 // store is as the old release left it, and after it the row file is no longer needed. So the

@@ -2,8 +2,8 @@
 // may have reached the server.
 //
 // A server may close a connection between two requests, for example when it replaces a worker. A
-// request that is on its way at that moment is lost. We cannot prove that, as the server might also
-// have crashed while it worked on the request. Three rules make that rare:
+// request that is on its way at that moment is lost. Its outcome is unknown, as a server that crashes
+// while it works on the request looks the same to us. Three rules make such losses rare:
 //
 //   - After an answer, a connection gets no request for 20 ms: it rests. Servers often close a
 //     connection right after an answer, and then we see that before the next request. Of 2,400
@@ -13,9 +13,9 @@
 //   - We count the bytes that are written. If a request fails before the first one, it is sent
 //     again on another connection.
 //
-// A server with one worker may serve one connection at a time, and leave the others waiting. So if
-// a request on a new connection has no answer after 50 ms, an idle connection is closed. And a
-// connection that is 10 s old gets no new requests, however busy it is.
+// A server with one worker may serve one connection until it closes, while the others wait. Two rules
+// free that worker. If a request on a new connection has no answer after 50 ms, an idle connection is
+// closed. And a connection that is always busy is closed between two requests once it is 10 s old.
 package pool
 
 import (
@@ -86,7 +86,7 @@ func (p *Pool) Send(r *http.Request) (*http.Response, error) {
 	for { // at most twice
 		reused := c != nil
 		if !reused {
-			// An idle connection may hold the server's only worker, and delay the handshake too: start the timer first.
+			// Free the server's only worker (see the top). Start before connect: TLS needs the worker too.
 			defer time.AfterFunc(p.CloseIdleAfter, func() {
 				if idle := p.takeIdle(); idle != nil {
 					idle.client.Close()
@@ -267,8 +267,8 @@ var errIdleEnded = errors.New("the server has closed the idle connection")
 // then, net/http (go1.26, persistConn.roundTrip) drops the answer. So Write reports no error: Read
 // returns the answer, or an error.
 func (c *connection) Write(b []byte) (int, error) {
-	if c.reused.Load() && isReadable(c.Conn) { // before a request, there is only the end of the connection to read
-		return 0, errIdleEnded // so nothing counts as sent, not even the close_notify of crypto/tls
+	if c.reused.Load() && isReadable(c.Conn) { // no answer is due, so the server has closed it
+		return 0, errIdleEnded // reused stays set, so the close_notify of TLS is not counted either
 	}
 	c.reused.Store(false)
 	c.written.Add(int64(len(b)))
@@ -282,9 +282,9 @@ func (c *connection) Write(b []byte) (int, error) {
 // ErrCutOff means that an answer may be incomplete (RFC 9112, section 9.8).
 var ErrCutOff = errors.New("the connection ended without close_notify: some of the answer may be missing")
 
-// Read implements net.Conn. After a proper end of TLS, crypto/tls reads no further. So an EOF means
-// that the connection was cut, and Read returns ErrCutOff. With io.EOF, crypto/tls (go1.26) would
-// let half an answer without a length look whole.
+// Read turns an EOF under TLS into ErrCutOff. A server ends TLS with the message close_notify, and
+// crypto/tls reads nothing after it. So an EOF here means that the connection was cut. crypto/tls
+// (go1.26) would pass io.EOF on, and half an answer without Content-Length would look whole.
 func (c *connection) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if errors.Is(err, io.EOF) && c.secure.Load() {
@@ -293,8 +293,7 @@ func (c *connection) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Close implements net.Conn. After it, Write returns errors. Otherwise net/http would go on with an
-// upload that nobody reads.
+// Close also makes Write return errors. Otherwise net/http would go on with an upload that nobody reads.
 func (c *connection) Close() error {
 	c.httpEnded.Store(true)
 	c.end()

@@ -28,7 +28,6 @@ type Answers struct {
 // Clients do not get it.
 const OutcomeHeader = "Onced-Outcome"
 
-// says reports whether an answer has this word in OutcomeHeader.
 func says(h http.Header, word string) bool { return strings.EqualFold(h.Get(OutcomeHeader), word) }
 
 // TakeOutcome removes OutcomeHeader from the answer to a request, and returns its value. ok is
@@ -88,6 +87,7 @@ func (a Answers) MeaningOf(status int, h http.Header) Meaning {
 
 // MayHaveRunAnyway reports whether the work may have been done although the answer means
 // NothingDone, as after a 500 with Retry. The key is then marked "may have run" when it is released.
+// A retry still runs, but the key cannot be cancelled, and its purchase still counts (fsm/mark.go).
 func (a Answers) MayHaveRunAnyway(status int, h http.Header) bool {
 	return a.Retry && status >= http.StatusInternalServerError && !says(h, "none")
 }
@@ -96,9 +96,9 @@ func (a Answers) MayHaveRunAnyway(status int, h http.Header) bool {
 // header because nodes up to version 0.3.0 refuse unknown JSON fields.
 const MayHaveRunHeader = "Onced-May-Have-Run"
 
-// MeaningOfOutcome returns the meaning of a status that the service names when it is asked what
-// became of a request. The list Unknown does not apply: if the service says that it had answered
-// 500, it would say so again.
+// MeaningOfOutcome is MeaningOf for settling: the service was asked what became of a request, and has
+// named the status of its answer. The list Unknown does not apply. With 500 in that list, we would
+// ask again and again, and hear 500 each time.
 func (a Answers) MeaningOfOutcome(status int, h http.Header) Meaning {
 	a.Unknown = nil
 	return a.MeaningOf(status, h)
