@@ -26,9 +26,9 @@ import (
 // The fingerprint is part of the entry so that a forged token cannot occupy the next key of its
 // victim: it would have to guess the body too.
 //
-// A cancellation has no fingerprint, and must know whether the subject and key have any entry. A
-// scan would be slow. So the first entry is stored without the fingerprint in its key, and counts
-// the others. Most keys have only that one:
+// A cancellation (cancel.go) blocks a key that has not run. It has no fingerprint, and must know whether
+// the subject and key have any entry. A scan would be slow. So the first entry is stored under subject
+// and key alone, and holds the number of the others. Most keys have only that one. With two requests:
 //
 //	subject, k        fingerprint A, namespace of token 1, 1 other
 //	subject, k, B     namespace of token 2
@@ -60,12 +60,12 @@ func (x *Record) counts() bool {
 	}
 	status := x.Response.GetStatus()
 	tokenRefused := x.Subject.GetExpired() && (status == 200 || status/100 == 3)
-	return !isRefusal(status, CallerLevel) && !tokenRefused // most 4xx are refusals; subjects exist only from that feature level on
+	return !isRefusal(status, CallerLevel) && !tokenRefused // most 4xx are refusals; CallerLevel is the first feature level with subjects
 }
 
 // subjectOfGrant returns the subject of the record that c is granted. old is the record that it
-// replaces, or nil. A released key may be granted to another request (freeFor). If request A may have
-// run, and B is granted its key, Earlier becomes [A]. The record then has an entry for each of the two.
+// replaces, or nil. Suppose request A may have run, its key is released, and request B is granted it
+// (freeFor). Earlier then holds A's fingerprint, so the record has entries for both A and B.
 func subjectOfGrant(c *Command, old *Record) *Subject {
 	if old.GetSubject() == nil {
 		return c.Subject
@@ -104,8 +104,8 @@ func (t *transaction) anyUnderOtherToken(s slot, c *Command) (*Outcome, error) {
 	if o, err := t.underOtherToken(s, first.Namespace); o != nil || err != nil {
 		return o, err
 	}
-	// The other entries cannot be read without their fingerprints, so assume that they count. But if
-	// the record of s has entries, these may be its own. Then cancel answers from that record.
+	// The other entries cannot be read without their fingerprints, so assume that another token has them.
+	// But if the caller's record (s.rec) has entries, they may be those. Then cancel answers from s.rec.
 	if first.Others > 0 && (s.rec == nil || s.rec.entries().subject == nil) {
 		return &Outcome{Code: Code_CREDENTIAL_CHANGED}, nil
 	}
@@ -150,7 +150,7 @@ func (t *transaction) updateEntries(s slot, next entries) error {
 		if err != nil {
 			return err
 		}
-		if e.namespace() == s.namespace { // otherwise the record had expired, and another has the entry
+		if e.namespace() == s.namespace { // otherwise this record expired, and another token took the entry
 			t.deleteEntry(e)
 		}
 	}

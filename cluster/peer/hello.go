@@ -15,7 +15,7 @@ import (
 // Hello is what a node says about itself when a peer asks: the exported part of the message hello.
 type Hello struct {
 	NodeID      string
-	Incarnation []byte
+	Incarnation []byte // a random number that identifies its data directory
 	ClusterID   []byte // nil: it belongs to none
 	Joining     bool   // it waits to be admitted
 }
@@ -45,9 +45,9 @@ func (t *Transport) askHello(ctx context.Context, want node) (hello, error) {
 
 // describeSelf returns this node's answer to a hello.
 //
-// A node that was started with --join is always Joining. One that waits for Bootstrap (addable) may
-// still form a cluster, or be added to one. It is Joining only for an asker that has a cluster, and so
-// may add it. An asker without one would refuse to form a cluster with a node that is Joining.
+// A node that was started with --join is Joining until it is admitted. A node that waits for
+// `onced node bootstrap` can either be added to a cluster or form one. It says Joining to an asker with a
+// cluster, which may add it. It does not say so to other askers: they would refuse to form one with it.
 func (t *Transport) describeSelf(askerHasCluster bool) hello {
 	self := t.localState()
 	h := hello{NodeID: self.id, Incarnation: self.incarnation, Joining: self.joining() || askerHasCluster && self.addable(), Seed: self.seed, roster: self.roster}

@@ -61,13 +61,14 @@ func (l *lane) rotDisk(f *Fault, h *host) (replace bool) {
 	}
 	// The damaged entry may be older than the last snapshot, or may be noticed only when it is read.
 	l.hold(200*time.Millisecond, time.Second)
-	return true
+	return true // the disk is damaged, whether the node has noticed or not
 }
 
 // awaitStableCluster waits until every node has applied the same list of nodes, and all vote. It
-// returns false if that takes too long. Only then may a disk be lost permanently: before
-// that, the lost node may be the only one that knows the last change of that list, or one
-// of only two voters.
+// returns false if that takes too long.
+//
+// Only a stable cluster may lose a disk permanently. In any other, the lost node may be the only
+// one that knows the last change of that list, or one of only two voters.
 func (l *lane) awaitStableCluster() bool {
 	for range 100 {
 		if l.allReady() && l.sameNodeLists() && l.allVote() {
@@ -121,7 +122,7 @@ func (l *lane) allVote() bool {
 func (l *lane) takePlace(place int, old *host) {
 	others := []*host{l.host((place + 1) % nodes), l.host((place + 2) % nodes)}
 	l.mu.Lock()
-	next := l.newHost(others[0].addr)
+	next := l.newHost(others[0].addr) // the address at which it joins the cluster
 	l.mu.Unlock()
 	if err := next.start(); err != nil {
 		l.violate("%v", err)
