@@ -70,7 +70,7 @@ var surfaceNames = map[fsm.Surface]string{
 // claimed counts the outcome of a claim or a create.
 func (m *metrics) claimed(surface fsm.Surface, o *fsm.Outcome, err error) {
 	outcome := cmp.Or(outcomeNames[o.GetCode()], "other")
-	if err != nil { // even if the store is full
+	if err != nil { // every error counts as "unavailable", also that of a full store
 		outcome = "unavailable"
 	}
 	m.claims.WithLabelValues(surfaceNames[surface], outcome).Inc()

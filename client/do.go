@@ -166,7 +166,7 @@ func (c *Client) once(ctx context.Context, key string, options []DoOptions, fn w
 	case o.OnLapse == Retry && o.Settle != nil:
 		return nil, newError(ErrBadRequest, settleWithRetry)
 	}
-	if !c.engine.Begin() {
+	if !c.engine.Begin() { // counts this call as running. It fails once the client has shut down
 		return nil, shutDown()
 	}
 	defer c.engine.End()
@@ -174,15 +174,15 @@ func (c *Client) once(ctx context.Context, key string, options []DoOptions, fn w
 	t := &task{c: c, key: key, settle: o.Settle, finishSettle: true, log: func(string, error) {}, opts: ClaimOptions{
 		Fingerprint: o.Fingerprint, AttemptID: rand.Text(), Lease: o.Lease, TTL: o.TTL, OnLapse: cmp.Or(o.OnLapse, Block), Same: o.Same,
 	}}
-	// engine.Claim waits for another call that does the work. If an earlier call left its outcome
-	// unknown, it calls Settle, and then claims again.
+	// engine.Claim waits for another call that does the work (first o.Wait). If an earlier call left its
+	// outcome unknown, it waits for Settle (second o.Wait), and then claims again.
 	answer, err := c.engine.Claim(ctx, t, o.Wait, o.Wait)
 	switch {
 	case errors.Is(err, ErrOutcomeUnknown):
 		return nil, o.withAdvice(key, err)
 	case err != nil:
 		return nil, err
-	case answer != nil:
+	case answer != nil: // the key has its response. nil means that t holds the claim
 		return replayed(answer, t.sameAs)
 	}
 	return t.perform(ctx, &o, fn)
@@ -249,8 +249,8 @@ func (o *DoOptions) unknownError(key string, causes ...error) error {
 	return o.withAdvice(key, e)
 }
 
-// withAdvice adds to an ErrOutcomeUnknown which key it is, and what to do. With Settle, that is to
-// call again.
+// withAdvice adds the key and the next step to the text of err, which must be an ErrOutcomeUnknown.
+// With Settle, another call may succeed, so it also marks err as Retryable.
 func (o *DoOptions) withAdvice(key string, err error) error {
 	e, _ := errors.AsType[*Error](err)
 	todo := "find out whether the work was done, and run `onced key resolve`"

@@ -15,13 +15,14 @@ import (
 func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	rec, now := s.rec, t.meta.Time
 	isCopy := rec != nil && bytes.Equal(rec.RequestId, c.RequestId)
+	// A gateway still follows the rules of 0.1.0, but the cluster was upgraded: see withRequestRecord.
 	outdated := c.Surface == Surface_SURFACE_GATEWAY && c.Level < SpellingLevel && t.meta.FeatureLevel >= SpellingLevel
 	switch {
-	case outdated && !isCopy: // an upgrade: see withRequestRecord. A copy was granted before it
+	case outdated && !isCopy: // a copy may pass: its original was granted before the upgrade
 		return &Outcome{Code: Code_OUTDATED}, nil
 	case rec == nil:
 		return t.grantUnlessOtherToken(s, c, t.grantUnlessDuplicate)
-	case rec.ReusedBy(c) && !rec.freeFor(c):
+	case rec.ReusedBy(c) && !rec.freeFor(c): // a released key may be free for another request (mark.go)
 		return &Outcome{Code: Code_KEY_REUSED}, nil
 	case rec.State == State_COMPLETED:
 		return t.claimCompleted(s, c)
@@ -34,8 +35,8 @@ func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	// From here on, the lease has expired, or the attempt has reported an unknown outcome (Failed).
 	case rec.OnLapse == OnLapse_RETRY:
 		return t.grantUnlessOtherToken(s, c, t.takeOver)
-	// A copy shows that its node never got the grant. Unless the grant has reached the client in
-	// another way (Answered), the work has not begun.
+	// A copy shows that its node never got the grant. So the work has not begun, and may be granted again.
+	// But Answered and Failed prove that the client got the grant another way, such as by grantAgain.
 	case isCopy && !rec.Failed && !rec.Answered:
 		return t.grantUnlessOtherToken(s, c, t.takeOver)
 	}
@@ -133,8 +134,8 @@ func (t *transaction) nextFence() uint64 {
 	return t.meta.Fence
 }
 
-// withRequestRecord applies c, a claim or a cancellation, to the record of its request. It looks in
-// c.FormerNamespace first: the namespace that release 0.1.0 gave the request, if that is another.
+// withRequestRecord applies c, a claim or a cancellation, to the record of its request. It looks first in
+// c.FormerNamespace, which is set if release 0.1.0 gave the request another namespace than c.Namespace.
 //
 // In 0.1.0, "Bearer t" and "bearer  t" gave two namespaces. From SpellingLevel on (level.go) they
 // give one. A gateway that has not yet learned of the level would still use the old namespace, and
@@ -150,7 +151,7 @@ func (t *transaction) withRequestRecord(c *Command, apply func(slot, *Command) (
 	}
 	o, err := apply(s, c)
 	if err == nil {
-		o.Former = s.namespace != c.Namespace && o.Code != Code_OUTDATED // OUTDATED is about no record
+		o.Former = s.namespace != c.Namespace && o.Code != Code_OUTDATED // OUTDATED refers to no record
 	}
 	return o, err
 }

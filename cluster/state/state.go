@@ -77,7 +77,7 @@ type State struct {
 	// batchStartedAt is when the current batch began, or nil.
 	batchStartedAt atomic.Pointer[time.Time]
 
-	lastNumber atomic.Uint64         // the highest number of a directory so far
+	lastNumber atomic.Uint64         // the highest number so far of a store or a "sending-" directory
 	installs   atomic.Uint64         // what Installs returns
 	failure    atomic.Pointer[error] // the error that OnFatal got
 	// entriesDropped is set if raft counts entries as applied that were not, because the node is
@@ -96,7 +96,7 @@ type store struct {
 	number  uint64
 	data    Store
 	machine *fsm.Machine
-	// synced says how far the store is certain to be on disk: it is the machine's Meta as of then.
+	// synced is the machine's Meta at the last sync. Entries up to its AppliedIndex are certainly on disk.
 	synced atomic.Pointer[fsm.Meta]
 	users  sync.WaitGroup // calls that have acquired the store and not released it
 }
@@ -249,8 +249,8 @@ func convert(logs []*raft.Log) []fsm.LogEntry {
 	return entries
 }
 
-// apply applies entries. fromRaft is true if raft has passed them to the state machine: only these
-// count for Applied. If the store is still loading its list of keys, apply waits for that.
+// apply applies entries, once the store has loaded its list of keys (loading.go). fromRaft is false
+// for entries that must not change Applied, such as the empty one that advanceTo makes up.
 func (s *State) apply(entries []fsm.LogEntry, fromRaft bool) (fsm.Applied, error) {
 	if err := s.lockLoaded(); err != nil {
 		return fsm.Applied{}, err

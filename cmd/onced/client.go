@@ -47,8 +47,7 @@ func (t *target) plainTextWarning() string {
 	return ""
 }
 
-// credentials identify this process to a node, and the node to this process. Their method read
-// returns the file of --tls, and the token.
+// credentials identify this process to a node, and the node to it. read loads the TLS file and the token.
 type credentials struct {
 	TLS string `name:"tls" type:"path" env:"ONCED_TLS" help:"Connect over TLS (ONCED_TLS). With the cluster file you are an operator. The output of onced cert ca is enough to use a token." placeholder:"FILE"`
 	// There is no flag for the token itself, as `ps` would show it.
@@ -67,7 +66,7 @@ type problem struct {
 	Title  string `json:"title"`
 	Status int    `json:"status"`
 	Detail string `json:"detail"`
-	cutOff bool   // the node is cut off from its peers
+	cutOff bool   // the node is cut off from its peers. Set only for a nodeRequest with failover
 }
 
 func (p *problem) Error() string {
@@ -78,7 +77,7 @@ func (p *problem) Error() string {
 	return fmt.Sprintf("%s: %s (%d)", kind, cmp.Or(p.Detail, p.Title), p.Status)
 }
 
-// directClient returns an HTTP client that follows no redirects. file is the cluster file, or nil.
+// directClient returns an HTTP client that follows no redirects. file is that of --tls, or nil.
 func directClient(file *cert.File) *http.Client {
 	transport := &http.Transport{DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, DisableKeepAlives: true, DisableCompression: true}
 	return &http.Client{Transport: file.Operator(transport), CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
@@ -204,7 +203,7 @@ func (t *target) sendTo(ctx context.Context, c *http.Client, addr string, r node
 	if r.body != nil {
 		req.Header.Set("Content-Type", "application/json")
 	}
-	if r.file != nil {
+	if r.file != nil { // tell the node which certificate authorities we trust
 		req.Header.Set(wire.AuthoritiesHeader, strings.Join(r.file.Fingerprints(), ","))
 	}
 	if r.token != "" {
