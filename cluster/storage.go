@@ -13,8 +13,8 @@ import (
 	"github.com/onced/onced/cluster/state"
 )
 
-// storage is what a node keeps on its platform: its identity, the state, raft's log, and raft's term
-// and vote. open sets the stores.
+// storage is what a node keeps on disk: its identity (dir), the replicated state, raft's log, and raft's
+// term and vote (stable). open gets these stores from Config.Platform.
 type storage struct {
 	cfg    Config
 	dir    *peer.Dir
@@ -22,8 +22,8 @@ type storage struct {
 	logs   *logstore.Store
 	stable StableStore
 	opened []io.Closer // the stores above, in the order of opening
-	// marked is true once Platform.MarkStarted was called. It belongs to the goroutine that starts
-	// raft, and then to the one that applies entries.
+	// marked is true once Platform.MarkStarted was called (checkStarted says why). It needs no lock: first
+	// only the goroutine that starts raft uses it, and then only the one that applies entries.
 	marked bool
 }
 
@@ -123,9 +123,9 @@ func (s *storage) markStarted() error {
 // roomForLog is how much disk space must be free for the log to grow beyond its usual size.
 const roomForLog = 5 << 30
 
-// neededIfRoom returns the index from which the log is kept for a node that is getting a snapshot.
-// That is what neededFrom says, unless the disk might fill up, which would stop this node. free is
-// nil if the free space is unknown.
+// neededIfRoom returns the first log entry to keep for another node, which needs the entries after the
+// snapshot that it is getting. neededFrom names that entry. If free is below roomForLog, nothing is kept
+// for that node, because a full disk would stop this one. free is nil if the free space is unknown.
 func neededIfRoom(neededFrom func() (uint64, bool), free *int64, log *slog.Logger) (index uint64, needed bool) {
 	if index, needed = neededFrom(); needed && free != nil && *free < roomForLog {
 		log.Warn("the log is not kept for the node that gets a snapshot, as less than 5 GiB are free: if that node does not catch up, give this one more disk space", "free_bytes", *free)

@@ -9,8 +9,8 @@ import (
 // Authenticate returns the access token with this secret, or nil if there is no valid one. It reads
 // only this node's own state.
 //
-// A token that is certainly valid (local.authenticate) is accepted even if the node is not ready. For
-// any other, the node must be ready, or it returns Ready's error. It then goes by cluster time.
+// A node that is not ready may have an old state or clock. It accepts only tokens that are certainly valid
+// (local.go), and returns Ready's error for all others. A ready node checks their expiry by cluster time.
 func (n *Node) Authenticate(_ context.Context, secret string) (*fsm.Token, error) {
 	token := n.local.authenticate(secret)
 	if token == nil {
@@ -20,7 +20,7 @@ func (n *Node) Authenticate(_ context.Context, secret string) (*fsm.Token, error
 		token = n.state.Authenticate(secret, n.Now())
 	}
 	if token != nil {
-		n.uses.note(token, secret, n.Now())
+		n.uses.note(token, secret, n.Now()) // for ExchangeTokenUses
 	}
 	return token, nil
 }
@@ -29,8 +29,8 @@ func (n *Node) Authenticate(_ context.Context, secret string) (*fsm.Token, error
 func (n *Node) Tokens() []*fsm.Token { return n.state.Tokens() }
 
 // ChangeToken runs a command on tokens. It returns once every reachable node has applied it, so
-// that a revoked token is refused everywhere. It returns ErrConflict if a node runs a release
-// without tokens, or may do so and does not answer.
+// that a revoked token is refused everywhere. It returns ErrConflict if some node may not know tokens
+// yet: it runs an older release, or it is unreachable and its release is unknown.
 func (n *Node) ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()

@@ -14,15 +14,15 @@ import (
 // (run.go). Gateway.pass does the copying: it is the httputil.ReverseProxy for requests without a key,
 // and knows how to flush, and to switch protocols.
 
-// stream streams the body of res to the client. read is the part that was already read. After a 101
-// it connects the client with the upstream, which has switched to the protocol upgrade.
+// stream sends the body of res to the client. read is the part that was already read. After a 101 it
+// connects the client with the upstream instead. upgrade names their new protocol, such as "websocket".
 func (r *run) stream(res *http.Response, read []byte, upgrade string) {
 	x := r.exchange
-	res.Header = http.Header{} // setHeader has copied it, and r.pass would add it again
+	res.Header = http.Header{} // the headers are already in x.w, and r.pass would add them again
 	if res.StatusCode == http.StatusSwitchingProtocols {
 		res.Header.Set("Connection", "Upgrade")
 		res.Header.Set("Upgrade", upgrade)
-		// A client that sends nothing and does not close must not keep the gateway from stopping.
+		// When r.ctx ends, a past deadline ends the read. A silent client would otherwise block a shutdown.
 		defer context.AfterFunc(r.ctx, func() { _ = http.NewResponseController(x.w).SetReadDeadline(time.Unix(1, 0)) })()
 	} else {
 		defer r.prepareStream(res, read)()
@@ -31,15 +31,15 @@ func (r *run) stream(res *http.Response, read []byte, upgrade string) {
 	r.pass.ServeHTTP(x.w, x.r.WithContext(context.WithValue(r.ctx, answerKey{}, res)))
 }
 
-// prepareStream puts read back before the body of res, and sets its time limits. There is none for the
-// whole. But each piece must come from the upstream within the route's Timeout, and the client must
+// prepareStream makes res.Body return the bytes in read first, and then the rest. The whole body has no
+// time limit. But each piece must come from the upstream within the route's Timeout, and the client must
 // read it within writeTimeout.
 //
-// The upstream may pause an event stream for any time. The stream ends when the client has
-// disconnected. Call end after the body.
+// Server-sent events are the exception: the upstream may pause them for any time. Such a stream ends when
+// the client has disconnected. Call end after the body is sent.
 func (r *run) prepareStream(res *http.Response, read []byte) (end func()) {
 	x := r.exchange
-	releaseRequest := func() { // once read is sent: the rest may take hours
+	releaseRequest := func() { // frees the buffers before the rest is streamed, which may take hours
 		x.body = nil
 		r.releaseBuffers(x)
 	}
@@ -55,7 +55,7 @@ func (r *run) prepareStream(res *http.Response, read []byte) (end func()) {
 // streamedBody is the body of an answer that goes to the client piece by piece.
 type streamedBody struct {
 	io.Reader
-	timer        *time.Timer   // runs only while we wait for the upstream
+	timer        *time.Timer   // cancels the request to the upstream; runs only while we wait for it
 	pieceTimeout time.Duration // the limit for one piece; 0 means none
 }
 
@@ -76,7 +76,7 @@ func (s *streamedBody) Close() error {
 	return nil
 }
 
-// atEOF is an empty reader for an io.MultiReader. It is called once all before it has been read.
+// atEOF is a function that acts as an empty reader. An io.MultiReader calls it after the readers before it.
 type atEOF func()
 
 func (f atEOF) Read([]byte) (int, error) {

@@ -13,8 +13,12 @@ import (
 // test, so they outlive the service. The service calls their methods with package rpc. Each call is
 // one transaction, and returns the row of its attempt in result.
 //
-// A request calls Begin, Charge and Finish. If its answer is lost, the gateway may ask what became of
-// it. The service then calls Refuse, so that a late attempt cannot begin after it has said "nothing".
+// For a request, the service calls Begin, Charge (the processor takes the money) and Finish (the shop
+// books the charge: it writes it into its own records). The service may be killed between any two.
+//
+// If an answer is lost, the gateway may ask what became of the request. The service then calls Refuse
+// before it says "nothing was done". For example, the attempt with fence 7 is delayed, and the gateway
+// asks about it. After Refuse, Begin does nothing for fence 7. A retry with fence 8 may still begin.
 type Books struct {
 	mu    sync.Mutex
 	rows  map[string]*Row // by operation
@@ -39,7 +43,8 @@ type Row struct {
 	booked       bool // Finish has booked the charge
 }
 
-// facts are what really happened to an order.
+// facts are what really happened to an order (a purchase), under all of its keys. The test compares
+// them with the answers that its customer got.
 type facts struct {
 	begun             []string // keys whose work began
 	charges, bookings []string // receipts
@@ -56,7 +61,7 @@ func (b *Books) transact(a Attempt, result *Row, do func(*Row, *facts)) error {
 		b.rows[a.Operation] = new(Row)
 	}
 	row := b.rows[a.Operation]
-	if !row.Open {
+	if !row.Open { // once the work has begun, keep its purchase: the gateway's question names none
 		row.purchase = a.Purchase
 	}
 	f := b.facts[row.purchase]
@@ -83,8 +88,8 @@ func (b *Books) Refuse(a Attempt, result *Row) error {
 func (b *Books) Charge(a Attempt, result *Row) error {
 	return b.transact(a, result, func(row *Row, f *facts) {
 		switch {
-		case row.Status != 0:
-		case withPercent(5):
+		case row.Status != 0: // a repeated call gets the first answer
+		case withPercent(5): // 5% of the charges are declined, at random
 			row.Status = http.StatusPaymentRequired
 		default:
 			row.Status, row.Receipt = http.StatusCreated, fmt.Sprintf(`{"receipt":"%s, charge %d"}`, row.purchase, len(f.charges)+1)

@@ -22,8 +22,9 @@ import (
 
 // failoverContender is the part of a contender that measures its failover.
 type failoverContender interface {
-	// failoverSetting says when a new leader takes over, and what the client does until
-	// then. It is empty for a single node.
+	// failoverSetting returns a text that is printed below the tables. It names the settings that decide
+	// when a new leader takes over, and what the client does until then. It is empty for a system with a
+	// single node, which is not measured.
 	failoverSetting() string
 	// withFailoverCluster starts a cluster of its own for one kind of fault, passes it to run, and
 	// stops it. It returns errFaultUnsupported if the system cannot have that fault.
@@ -89,7 +90,7 @@ func (r *compareRun) failoversOf(ctx context.Context, kind string) error {
 		switch {
 		case ctx.Err() != nil:
 			return errors.Join(ctx.Err(), err)
-		case errors.Is(err, errFaultUnsupported):
+		case errors.Is(err, errFaultUnsupported): // the system gets no row in this table
 		case err != nil && system.name() == oncedName:
 			return err
 		case err != nil:
@@ -117,6 +118,7 @@ func (r *compareRun) failover(ctx context.Context, system contender, kind string
 		if kind != killLeader {
 			t.Lasts = faultDuration
 		}
+		// Lose injects the fault Kills times, while the client sends requests.
 		result, err = t.Lose(ctx, system.name(), r.command.Kills, r.to.progress)
 		return err
 	})
@@ -143,13 +145,14 @@ func (o *oncedContender) withFailoverCluster(ctx context.Context, dir, kind stri
 	return errors.Join(run(measure.TargetOf(c, kind, call)), stopClient())
 }
 
+// A peerContender is a system that onced is compared with. Here "peer" does not mean a node of a cluster.
 func (p *peerContender) failoverSetting() string { return p.peer.Failover }
 
 func (p *peerContender) withFailoverCluster(ctx context.Context, dir, kind string, run measureFailovers) (err error) {
 	var network *netns.Network
 	var hosts *peers.Hosts
 	if kind == cutOffLeader { // links can only be cut if each node has a network namespace
-		if !p.peer.OnHosts {
+		if !p.peer.OnHosts { // its nodes cannot be started in namespaces
 			return errFaultUnsupported
 		}
 		if network, err = netns.New(ctx, 3); err != nil {
@@ -176,7 +179,7 @@ func (p *peerContender) withFailoverCluster(ctx context.Context, dir, kind strin
 			_, _, err := conn.Create(ctx, key, []byte(`{"data":1}`))
 			return rootCause(err)
 		}},
-		Calm:   system.AwaitCalm,
+		Calm:   system.AwaitCalm, // waits until the cluster is healthy
 		Strike: func(ctx context.Context) (measure.Struck, error) { return injectAtLeader(ctx, system, network, kind) },
 	})
 }
