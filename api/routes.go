@@ -51,7 +51,7 @@ func routes() (all []*route) {
 	const key = "/v1/keys/{key}"
 	add("POST", "/create", Client, (*server).create)
 	add("POST", "/v1/commands", Gateway, (*server).command)
-	add("GET", "/v1/commands", Gateway, (*server).getReadyForCommands)
+	add("GET", "/v1/commands", Gateway, (*server).getReadyForCommands) // is this node ready for them?
 	add("POST", key+"/claim", Client, (*server).claim)
 	add("POST", key+"/complete", Client, fenced(fsm.Kind_COMPLETE, (*exchange).sendRecord))
 	add("POST", key+"/renew", Client, fenced(fsm.Kind_RENEW, func(x *exchange, r *fsm.Record) error {
@@ -70,15 +70,15 @@ func routes() (all []*route) {
 	add("GET", "/v1/cluster", Monitor, (*server).getCluster)
 	add("GET", "/v1/cluster/state", Monitor, (*server).getState)
 	add("GET", "/v1/cluster/leader", Monitor, (*server).getLeader)
-	add("GET", "/v1/cluster/tls", Monitor, (*server).getCluster)
+	add("GET", "/v1/cluster/tls", Monitor, (*server).getCluster) // this and the next: paths of release 0.2.0
 	add("GET", "/v1/cluster/gateways", Monitor, (*server).getCluster)
-	add("POST", "/v1/cluster/gateways", Gateway, (*server).hearGateway)
+	add("POST", "/v1/cluster/gateways", Gateway, (*server).hearGateway) // a gateway reports its settings
 	add("POST", "/v1/cluster/nodes", Operator, (*server).addNode)
 	add("DELETE", "/v1/cluster/nodes/{id}", Operator, (*server).removeNode)
 	add("POST", "/v1/cluster/transfer", Operator, (*server).transfer)
 	add("POST", "/v1/cluster/bootstrap", Operator, (*server).bootstrap)
 	add("GET", "/v1/blocked", Gateway, (*server).blocked, "after_namespace", "after_key", "limit")
-	add("GET", "/v1/holder", Gateway, (*server).getHolder)
+	add("GET", "/v1/holder", Gateway, (*server).getHolder) // whose token did a gateway's caller send?
 	add("GET", "/v1/tokens", Operator, linearizable((*server).listTokens))
 	add("POST", "/v1/tokens", Operator, (*server).createToken)
 	add("DELETE", "/v1/tokens/{name}", Operator, linearizable((*server).revokeToken))
@@ -114,7 +114,7 @@ type router struct {
 func newRouter() router {
 	all := router{mux.NewRouter().UseEncodedPath().SkipClean(true), map[string]*route{}}
 	for _, r := range routes() {
-		if strings.Contains(r.path, "{") { // it also matches an empty key, which then gets a clear error
+		if strings.Contains(r.path, "{") { // {key:[^/]*} matches an empty key too, which gets a clear error
 			all.varying.Path(strings.Replace(r.path, "}", ":[^/]*}", 1)).Handler(r)
 		} else {
 			all.fixed[r.path] = r
@@ -133,7 +133,7 @@ func (all router) find(r *http.Request) (found *route, variable string) {
 	if !all.varying.Match(r, &match) {
 		return &route{path: "none"}, ""
 	}
-	for _, variable = range match.Vars { // there is one
+	for _, variable = range match.Vars { // takes the only value of the map
 	}
 	return match.Handler.(*route), variable
 }

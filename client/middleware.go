@@ -231,7 +231,7 @@ func (m *middleware) newTask(key string, opts ClaimOptions) *task {
 
 // keyed is a request with a key.
 type keyed struct {
-	*task  // claims the key in the cluster (task.go). It has c, key, twin, claimTimeout and log
+	*task  // claims the key in the cluster (task.go). The fields c, key and log come from it
 	m      *middleware
 	w      http.ResponseWriter
 	r      *http.Request
@@ -239,8 +239,8 @@ type keyed struct {
 	rawKey string          // the key as it was sent
 	wait   time.Duration   // how long the client allows to wait for another attempt, by Prefer: wait
 	body   []byte
-	// signpostFor is empty unless cfg.Namespace gives a cancellation another namespace than r. It has
-	// the keys that such a cancellation would use. A signpost warns it off (signpost.go).
+	// signpostFor has the wrong keys under which [CancelHandler] would look for r, if cfg.Namespace depends
+	// on the router. Each gets a signpost: a record that says "the key is elsewhere" (signpost.go).
 	signpostFor []string
 }
 
@@ -309,9 +309,9 @@ func (m *middleware) parse(w http.ResponseWriter, r *http.Request) (*keyed, *rul
 		Route: m.cfg.Route, Method: r.Method, Path: sentPath(r), Same: m.sameOf(r, body, namespace),
 	}))
 	k.body, k.signpostFor = body, m.keysOfCancellations(r, key, k.key)
-	// Release 0.1.0 may know the request under another key, its twin, or under another fingerprint
-	// (release010.go). And a redirect may have added or removed the last slash of its path.
-	k.twin = twinOf(namespace, asSent, key)
+	k.twin = twinOf(namespace, asSent, key) // the key that release 0.1.0 uses, if it differs (release010.go)
+	// The record may have another fingerprint for the same request: that of release 0.1.0, or that of
+	// the path before a redirect added or removed its last slash. Neither means that the key is reused.
 	k.otherFingerprints = func() []string {
 		return []string{m.formerFingerprint(r, body), m.fingerprint(rules.OtherSlash(r), body)}
 	}
@@ -348,7 +348,7 @@ var refusals = []*rules.Problem{
 func (k *keyed) explain(err error) *rules.Problem {
 	k.markWait(k.w.Header())
 	e := new(Error)
-	_ = errors.As(err, &e) // any other error is an internal one
+	_ = errors.As(err, &e) // if err is no *Error, e stays empty and matches nothing below
 	if e.Is(ErrCompleted) {
 		return rules.CompletedWith(e.OriginalStatus)
 	}
@@ -360,7 +360,7 @@ func (k *keyed) explain(err error) *rules.Problem {
 	if i := slices.IndexFunc(refusals, func(p *rules.Problem) bool { return e.Is(p) }); i >= 0 {
 		p = *refusals[i]
 	}
-	// Soon after its lease has expired, an earlier attempt may still run, or still be recorded.
+	// An attempt that lost its lease may still run for HandlerTimeout, and then try to record for CommitFor.
 	if !e.lapsedAt.IsZero() && k.c.now().Sub(e.lapsedAt) < k.m.cfg.HandlerTimeout+engine.CommitFor {
 		p = *p.UntilRecorded() // asks the client to retry
 	}

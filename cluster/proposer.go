@@ -42,7 +42,7 @@ type proposal struct {
 // hops between goroutines and processes. It waits for three fifths of the commands that are queued
 // or were just answered:
 //
-//	50 answered, 10 queued   sent once 36 are queued
+//	50 answered, 10 queued   sent once (50 + 10) * 3/5 = 36 are queued
 //
 // It waits for at most half as long as the last entry took, and at most 5 ms. If it waited for
 // fewer commands, there would be more entries. If it waited for more, the disks would be idle for
@@ -50,7 +50,7 @@ type proposal struct {
 type proposer struct {
 	context context.Context // of the node
 	raft    *raft.Raft
-	stamp   func() (ms int64, ok bool) // the time for the next entry
+	stamp   func() (ms int64, ok bool) // cluster time for the next entry (clock.go)
 	met     *metrics
 
 	wake        chan struct{} // depth 1: there may be something to send
@@ -60,7 +60,7 @@ type proposer struct {
 	mu          sync.Mutex
 	queue       []proposal
 	queuedBytes int  // bytes of the commands in queue
-	open        bool // this node leads, and knows the time
+	open        bool // this node leads, and a majority of the voters has sent it their time
 	wanted      int  // the next entry waits until so many commands are queued; 0: it does not wait
 }
 
@@ -70,8 +70,8 @@ func newProposer(ctx context.Context, r *raft.Raft, stamp func() (int64, bool), 
 	return p
 }
 
-// propose queues a command. It answers the command at once if this node may not propose it: it
-// does not lead, or has not heard a majority of clocks yet, or too much is queued.
+// propose queues a command. If the proposer is not open, or the queue is full, it answers the
+// command at once as not applied.
 func (p *proposer) propose(pr proposal) {
 	p.mu.Lock()
 	if !p.open || len(p.queue) >= maxProposals || p.queuedBytes >= maxQueuedBytes {
@@ -107,7 +107,7 @@ func (p *proposer) setOpen(open bool) {
 func (p *proposer) run() {
 	defer p.gatherTimer.Stop()
 	defer p.setOpen(false)
-	for p.context.Err() == nil { // it ends even if there is something to send
+	for p.context.Err() == nil { // checked here too, as select may pick wake although the node stops
 		select {
 		case <-p.context.Done():
 		case <-p.wake:
@@ -149,7 +149,7 @@ func (p *proposer) nextBatch() []proposal {
 // answered in the background, so that the next entry can be sent.
 func (p *proposer) proposeBatch(batch []proposal) {
 	now, ok := p.stamp()
-	if !ok { // a majority of the clocks is unknown, so this node cannot lead yet
+	if !ok { // no majority has sent its time in this term, so the entry cannot be stamped
 		p.wg.Go(func() { answerBatch(batch, nil, raft.ErrNotLeader) })
 		signal(p.wake)
 		return

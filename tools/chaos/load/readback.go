@@ -11,7 +11,8 @@ import (
 // resources that the load has used, and then creates a new key. Call it when the load has ended, the
 // faults are healed, and all nodes have applied the same log.
 func (l *Load) ReadBack(ctx context.Context) {
-	// A script (script.go) is the key and the request of one client, and makes its calls.
+	// A script (script.go) holds one key and its request, and makes the calls for it. Copies of the
+	// sampled scripts make the calls here, with the context and the client number of the read-back.
 	l.mu.Lock()
 	scripts, resources := l.sampledScripts, l.sampledResources
 	l.mu.Unlock()
@@ -39,8 +40,11 @@ func (l *Load) ReadBack(ctx context.Context) {
 }
 
 // readBack reads the key from the local state of every node. Then it reads it consistently at one
-// node, which turn selects. If the key is completed, it repeats the original request (fingerprint
-// "a") there, which should be replayed.
+// node: with three nodes, turn 4 selects the second. If the key is completed, it repeats the
+// original request there, which should be replayed.
+//
+// The load makes different requests for one key by putting a variant, such as "a" or "b", into them.
+// The original is "a". A mood would tell the service to misbehave (upstream.go).
 func (s *script) readBack(turn int) {
 	for _, node := range s.cfg.Nodes {
 		s.callAt(node, final(s.get(history.GetLocal)))

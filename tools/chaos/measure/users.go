@@ -26,7 +26,7 @@ import (
 )
 
 // User is one way to use a cluster, such as through HAProxy or with the client for Python. All
-// users are measured alike, while nodes fail. Call does work under a new key.
+// users are measured alike, while nodes fail. Call sends one request, under the new key that it is given.
 type User struct {
 	Name string
 	Call Client
@@ -166,7 +166,9 @@ func (u *Users) addGateways(ctx context.Context) error {
 	for i, n := range u.cluster.Nodes {
 		addr := addrs[i]
 		cmd := exec.Command(n.Binary, "gateway", "--nodes", strings.Join(u.apis(i), ","), "--insecure", "--listen", addr, "--upstream", u.service)
-		if os.Getenv("ONCED_RESIDENT") != "" { // the extra memory that this asks for is meant for nodes only
+		// A test build of onced holds ONCED_RESIDENT bytes of extra memory, like a node with many keys
+		// (cmd/onced/resident.go). Only the nodes should do that, so a gateway gets a single byte.
+		if os.Getenv("ONCED_RESIDENT") != "" {
 			cmd.Env = append(os.Environ(), "ONCED_RESIDENT=1")
 		}
 		if err := u.run(ctx, cmd, addr); err != nil {
