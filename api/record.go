@@ -140,7 +140,7 @@ var strict = json.JoinOptions(json.RejectUnknownMembers(true), json.WithUnmarsha
 	if d.PeekKind() == 'n' {
 		return errors.New("it is null")
 	}
-	return errors.ErrUnsupported
+	return errors.ErrUnsupported // tells package json to decode the value in the usual way
 })))
 
 // response returns the field "response" of a request, or nil. It keeps only the headers that every

@@ -19,14 +19,14 @@ const (
 	// caughtUpLag is the lag at which a node has caught up.
 	caughtUpLag = time.Second
 	// maxCutOff is how long a node stays ready while it hears the leader but cannot send it commands.
-	// If most nodes cannot, that leader is replaced sooner (election/reach.go).
+	// If most nodes cannot send any, the leader is replaced before that time (election/reach.go).
 	maxCutOff = 2 * time.Second
 )
 
 // readiness judges whether this node should be sent requests. The node is ready once it has
 // caught up with the leader. It stays ready through elections, until it stops, is removed, or
-// is more than maxLag behind. A node that hears no leader is behind: it may be cut off. Node.Ready
-// also checks that its commands reach the leader.
+// is more than maxLag behind. Hearing no leader for maxLag counts as behind, as the node may be cut off.
+// Node.Ready also checks that its commands reach the leader.
 //
 // The lag is a time, not a number of entries. The node remembers how far the leader was at one
 // moment, the goal, and measures how long it takes to get there:
@@ -42,7 +42,7 @@ type readiness struct {
 	caughtUp    bool
 	leaderIndex uint64    // the last entry that the leader had applied at heardAt
 	heardAt     time.Time // the leader's last announcement
-	goal        uint64    // an earlier leaderIndex
+	goal        uint64    // an earlier leaderIndex, which stays until this node has applied it
 	goalSetAt   time.Time
 }
 
@@ -60,7 +60,7 @@ func (r *readiness) setLeaderApplied(index uint64) {
 	defer r.mu.Unlock()
 	now, applied := time.Now(), r.applied()
 	if r.checkLagLocked(applied) != nil {
-		r.caughtUp = false
+		r.caughtUp = false // it fell behind, and must catch up again
 	}
 	reachedGoal := applied >= r.goal
 	inTime := r.goal > 0 && reachedGoal && now.Sub(r.goalSetAt) <= caughtUpLag
@@ -69,7 +69,7 @@ func (r *readiness) setLeaderApplied(index uint64) {
 	}
 	r.leaderIndex, r.heardAt = index, now
 	r.removed.Store(false)
-	r.caughtUp = r.caughtUp || inTime || index > 0 && applied >= index
+	r.caughtUp = r.caughtUp || inTime || index > 0 && applied >= index // a new leader announces 0 at first
 	if r.caughtUp {
 		r.hasState.Store(true) // it stays true if the node falls behind again
 	}
@@ -143,7 +143,7 @@ func (n *Node) noteRemoved(by *peer.Refusal) {
 // Ready returns why this node should not be sent requests, or nil.
 func (n *Node) Ready() error {
 	if !n.raft.running.Load() {
-		return cmp.Or(n.peers.WhyNotFormed(), errNotCaughtUp) // the latter if the cluster is formed, and raft is about to start
+		return cmp.Or(n.peers.WhyNotFormed(), errNotCaughtUp) // WhyNotFormed is nil if raft is about to start
 	}
 	if loads, read, all := n.state.Loading(); loads { // the store loads its keys in groups, the generations
 		return fmt.Errorf("this node is loading its keys: %d of %d generations are done", read, all)
@@ -172,9 +172,9 @@ func (n *Node) Ready() error {
 
 var errNotBound = errors.New("not every node of the list has started yet: the first start needs all of them")
 
-// AwaitState returns once this node has the cluster's state. A new node's state is empty, which looks
-// like that of a cluster that runs the oldest release (upgrade.go). So the node would omit newer fields
-// from its commands, such as the route and path of a claim.
+// AwaitState returns once this node has the cluster's state. Until then, a new node sees the feature level
+// of the oldest release (upgrade.go). If it built commands at that level, it would omit newer fields,
+// such as the route and path of a claim.
 func (n *Node) AwaitState(ctx context.Context) error {
 	hasState := func() bool { return n.ready.hasState.Load() && n.state.Meta().Bound() }
 	if hasState() {

@@ -49,9 +49,9 @@ func (t *transfers) serve(ctx context.Context, to string) error {
 	return fmt.Errorf("%w: %s", ErrUnknownNode, to)
 }
 
-// toVoter transfers leadership to a voter: the one with the id to, or if that is "", the
-// one that has applied most. The voter must have answered since the call, and have applied what
-// this node had applied at the call. The error is errNotLeader if this node no longer leads.
+// toVoter transfers leadership to the voter with the id to. If to is "", it tries every voter that has
+// caught up, beginning with the one that has applied most. The error is errNotLeader if this node no
+// longer leads.
 func (t *transfers) toVoter(ctx context.Context, to string) error {
 	targets, err := t.awaitTargets(ctx, to)
 	if err != nil {
@@ -59,13 +59,13 @@ func (t *transfers) toVoter(ctx context.Context, to string) error {
 	}
 	err = t.toFirst(ctx, targets)
 	if to == "" && errors.Is(err, errNotLeader) {
-		return nil // another node was elected a moment later
+		return nil // this node lost the lead during the transfer, and any successor will do
 	}
 	return err
 }
 
 // toFirst transfers leadership to the first of the targets that takes it. On a busy machine, raft may
-// give up on a target before that has won its election.
+// report a failure although the target's election goes on. So it stops once this node no longer leads.
 func (t *transfers) toFirst(ctx context.Context, targets []raft.Server) (err error) {
 	for _, target := range targets {
 		err = t.raft.trans.Transfer(ctx, target, t.context.Done())
@@ -98,7 +98,8 @@ func (t *transfers) awaitSuccessor(ctx context.Context, to string) error {
 	}
 }
 
-// awaitTargets waits until there are fit targets, and returns them.
+// awaitTargets waits until a voter has caught up: it has answered a ping since this call began, and has
+// applied all that this node had applied then. It returns all such voters, or only to if that is not "".
 func (t *transfers) awaitTargets(ctx context.Context, to string) ([]raft.Server, error) {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
@@ -119,9 +120,9 @@ func (t *transfers) awaitTargets(ctx context.Context, to string) ([]raft.Server,
 
 // fitTargets returns the fit voters, sorted by how much they have applied, the most first. A fit one
 // has answered a ping after since, has applied the entry at index, and can lead. If to is not "", only
-// that voter counts. If none is fit, the error says why the most promising one is not.
+// that voter counts. If none is fit, the error is that of the voter that came closest.
 func (t *transfers) fitTargets(to string, since time.Time, index uint64) (fit []raft.Server, err error) {
-	// The later its reason stands here, the more promising a voter is.
+	// From worst to closest. If n2 is unreachable and n3 only lags, the error is errTargetBehind.
 	reasons := []error{errNoTarget, raftfix.ErrTransferFailed, raftfix.ErrUnreachable, errTargetBehind}
 	closest := 0
 	for _, target := range t.targets() {
@@ -131,7 +132,7 @@ func (t *transfers) fitTargets(to string, since time.Time, index uint64) (fit []
 		last := t.pinger.contact(string(target.ID))
 		err := t.raft.trans.CheckTransfer(target.ID)
 		switch {
-		case err != nil:
+		case err != nil: // a recent transfer to it failed, or raft cannot reach it
 		case last.at.Before(since):
 			err = raftfix.ErrUnreachable
 		case last.applied < index, !last.report.Fitness.CanLead():
@@ -149,8 +150,7 @@ func (t *transfers) fitTargets(to string, since time.Time, index uint64) (fit []
 	return fit, nil
 }
 
-// targets returns the other voters.
-func (t *transfers) targets() []raft.Server {
+func (t *transfers) targets() []raft.Server { // the other voters
 	return slices.DeleteFunc(slices.Clone(t.raft.servers()), func(s raft.Server) bool {
 		return s.Suffrage != raft.Voter || string(s.ID) == t.cfg.NodeID
 	})

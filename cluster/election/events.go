@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// This file has the input of Election.Step, a View and an Event, and its output, the Actions. A pre-vote
-// is a node's word that it would vote for a candidate, before that starts an election.
+// Election.Step takes a View and an Event, and returns Actions. election.go shows them in an example.
+// Before a candidate starts an election ("stands"), it asks each voter for a pre-vote: "would you elect me?"
 
 // View is what a node knows at the moment of an event.
 type View struct {
@@ -16,7 +16,7 @@ type View struct {
 	Busy    bool      // raft has messages waiting, and one may be a heartbeat
 	Log     Position  // the end of the log
 	Voters  []string
-	Fitness Fitness
+	Fitness Fitness       // how well this node could lead
 	Sync    time.Duration // how long the current or the last sync of the disk has taken
 	Peers   []Report      // one for each other voter; needed only from a leader
 }
@@ -35,7 +35,7 @@ func (p Position) compare(q Position) int {
 
 // Candidacy is what a candidate for the next term offers. Nodes send it as JSON.
 type Candidacy struct {
-	Term uint64 `json:"term"` // the current one
+	Term uint64 `json:"term"` // the current term, not the one that it would stand in
 	Position
 }
 
@@ -51,8 +51,7 @@ const (
 	Better
 )
 
-// Event is something that has happened to a node.
-type Event interface{ event() }
+type Event interface{ event() } // what has happened to this node
 
 type (
 	// Tick says that time has passed. It is due after Election.Next.
@@ -61,18 +60,18 @@ type (
 	Disconnected struct{ Peer string }
 	// FoundDead says that a Probe has found the leader dead.
 	FoundDead Probe
-	// Asked is a candidate's request for a pre-vote. The first action is the Answer.
+	// Asked is a candidate's request for a pre-vote. The first action that Step returns is the Answer.
 	Asked struct {
 		From string
 		Candidacy
 	}
-	// RaftAsked says that a candidate has asked raft for its own kind of pre-vote. The first
-	// action is the Answer. Granted leaves the decision to raft.
+	// RaftAsked is like Asked, but for the pre-votes that the raft library collects in its own elections.
+	// Here the Answer is only a veto: after Granted, raft still decides by its own rules.
 	RaftAsked struct{ Log Position }
 	// Answered is the result of an Ask.
 	Answered struct {
 		From    string
-		Round   int
+		Round   int // copied from the Ask, so that a late answer to an earlier round is ignored
 		PreVote PreVote
 	}
 	// Pinged is the result of a Ping.
@@ -84,19 +83,19 @@ type (
 	Transferred struct{}
 )
 
-type Action interface{ action() }
+type Action interface{ action() } // what package cluster must do for this node
 
 type (
 	// Probe finds out whether the leader of a term is dead. If it is, FoundDead follows.
 	Probe struct {
 		Leader string
 		Term   uint64
-		At     time.Time // a leader that is heard after this time lives
+		At     time.Time // the leader is not dead if it was heard after this time
 	}
 	// Ask asks a voter for its pre-vote. Answered must follow.
 	Ask struct {
 		To    string
-		Round int
+		Round int // counts this candidate's tries to get a majority (round.go)
 		Candidacy
 	}
 	// Answer answers Asked or RaftAsked.

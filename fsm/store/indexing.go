@@ -17,25 +17,25 @@ import (
 )
 
 // indexing writes index files in the background: one for each full generation, a group of keys that
-// were written at about the same time (generation.go). The file has the hashes of these keys, so a
-// start and a search need not read the keys themselves.
+// were written at about the same time (generation.go). The file has the hashes of these keys, so
+// opening the store and searching it need not read the keys themselves.
 //
 // A full generation never gets another key, but it loses some. So each batch that removes keys also
-// stores their hashes, in a "removal". Its key in Pebble has the number of keys before it. For
-// example, generation 7 has these keys, which begin with 'v' (tableIndex):
+// stores their hashes, in a "removal". A removal is filed under the generation's key count before that
+// batch, so a gap shows. For example, Pebble has these rows for generation 7 ('v' is tableIndex):
 //
 //	'v' 7            the description of its file (indexFile), with 131,072 keys
 //	'v' 7 131,072    a removal: 40 hashes, and the bytes of these keys and their values
 //	'v' 7 131,032    a removal: 2 hashes. So the generation has 131,030 keys now
 //
-// A start adds the hashes of the file to the index in memory, except those of the removals.
+// When the store opens, it adds the file's hashes to the index in memory, except those of the removals.
 // If anything is missing or does not add up, it reads the keys, and the file is written again.
 //
 // A file could only lack a key if one were added to its generation later. That cannot happen:
 //
-//   - A generation with a key 'v' never becomes the current one again (findGenerations).
+//   - A generation with a 'v' row never becomes the current one again (findGenerations).
 //   - A crash loses the newest batches first. So if it loses a key, it loses the description too.
-//   - Releases without index files refuse to load a store that has a key 'v'.
+//   - Releases without index files refuse to load a store that has a 'v' row.
 type indexing struct {
 	start   sync.Once
 	running sync.WaitGroup
@@ -104,7 +104,7 @@ func (p *Pebble) indexAll(terms Terms) error {
 		if err := p.index(g, terms); err != nil {
 			return fmt.Errorf("generation %d: %w", g.number, err)
 		}
-		if many && (len(missing)-1-i)%filesPerFlush == 0 {
+		if many && (len(missing)-1-i)%filesPerFlush == 0 { // counted from the end, so the last file is flushed
 			if err := p.flush(); err != nil {
 				return err
 			}
@@ -144,8 +144,8 @@ func (p *Pebble) index(g *generation, terms Terms) error {
 }
 
 // beginIndex returns an iterator over the keys of g, and their number, or nil if g was dropped. It
-// runs between two batches, and makes all later ones store removals for g. It deletes the description
-// and the removals of an earlier file.
+// runs between two batches: the iterator sees the earlier ones, and all later ones store removals for g.
+// It deletes the description and the removals of an earlier file.
 func (p *Pebble) beginIndex(g *generation) (it *pebble.Iterator, keys int, err error) {
 	p.writing.Lock()
 	defer p.writing.Unlock()
@@ -173,7 +173,7 @@ func (p *Pebble) addKeys(w *indexWriter, it *pebble.Iterator) error {
 		key, value := it.Key()[prefixSize:], it.LazyValue()
 		w.add(key, len(key)+value.Len())
 		if keys, size = keys+1, size+value.Len(); keys >= pacedKeys || size >= pacedValueBytes {
-			p.indexing.pause(pacedBytes)
+			p.indexing.pause(pacedBytes) // pause counts work in bytes flushed: this is half a millisecond
 			keys, size = 0, 0
 		}
 	}
@@ -184,7 +184,7 @@ func (p *Pebble) addKeys(w *indexWriter, it *pebble.Iterator) error {
 func trackRemovals(b *pebble.Batch, removed []removedKey) error {
 	numbers := map[*generation][]uint64{} // each removal: the bytes removed, then the hashes
 	for _, k := range removed {
-		if !k.tracked {
+		if !k.tracked { // its generation has no file, and none was begun
 			continue
 		}
 		if numbers[k.generation] == nil {

@@ -35,6 +35,9 @@ const (
 
 	accept = 1 // NF_ACCEPT
 
+	// Sizes of headers, in bytes. A message is a netlink header (size 4, type 2, flags 2, sequence 4, port 4),
+	// a queue header (family 1, version 1, queue number 2), and attributes. An attribute is a header
+	// (size 2, type 2) and a value. Messages and attributes are padded to a multiple of 4 bytes.
 	netlinkHead, queueHead, attrHead = 16, 4, 4
 
 	// queueLength is how many packets may wait for a host. More are dropped.
@@ -81,6 +84,8 @@ func (h *Host) openQueue(delay func() time.Duration) (q *queue, err error) {
 	return q, nil
 }
 
+// configure binds the socket to the kernel's queue with q.number, and sets that queue's length. It asks
+// the kernel to report only the ids and other metadata of packets, without their contents.
 func (q *queue) configure() error {
 	wake := unix.NsecToTimeval((100 * time.Millisecond).Nanoseconds())
 	err := errors.Join(
@@ -111,9 +116,10 @@ func (q *queue) configure() error {
 func attribute(kind uint16, value []byte) []byte {
 	b := binary.NativeEndian.AppendUint16(nil, uint16(attrHead+len(value)))
 	b = append(binary.NativeEndian.AppendUint16(b, kind), value...)
-	return append(b, make([]byte, -len(b)&3)...)
+	return append(b, make([]byte, -len(b)&3)...) // up to a multiple of 4: 9 bytes get 3 more
 }
 
+// send sends the kernel a message about this queue, with one attribute.
 func (q *queue) send(kind, flags uint16, attr []byte) error {
 	b := binary.NativeEndian.AppendUint32(nil, uint32(netlinkHead+queueHead+len(attr)))
 	b = binary.NativeEndian.AppendUint16(b, kind)
@@ -124,7 +130,8 @@ func (q *queue) send(kind, flags uint16, attr []byte) error {
 	return unix.Sendto(q.fd, append(b, attr...), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
 }
 
-// acknowledged reads the kernel's answer to a configuration.
+// acknowledged reads the kernel's answer to a configuration. Netlink reports success as an error
+// message with the code 0.
 func (q *queue) acknowledged() error {
 	b := make([]byte, 4096)
 	n, _, err := unix.Recvfrom(q.fd, b, 0)
@@ -152,7 +159,7 @@ func packetIDs(b []byte) (ids []uint32) {
 				ids = append(ids, id)
 			}
 		}
-		b = b[min((size+3)&^3, len(b)):]
+		b = b[min((size+3)&^3, len(b)):] // skip the message and its padding
 	}
 	return ids
 }
