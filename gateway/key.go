@@ -31,8 +31,8 @@ func (g *Gateway) findKey(x *exchange) (keyed bool, err error) {
 	return err == nil, err
 }
 
-// findCancelledKey finds the key that a cancellation names. If the route has its keys in the body,
-// the body takes precedence over the header: a library may add a key of its own to every POST.
+// findCancelledKey finds the key that a client wants to cancel (cancel.go). If the route has its keys in the
+// body, the body takes precedence over the header: a library may add a key of its own to every POST.
 func (x *exchange) findCancelledKey() (err error) {
 	if x.route.KeyField != "" {
 		x.key.Key, err = jsonKey(x.body, x.route.KeyField)
@@ -64,8 +64,8 @@ func (rt *route) parseKey(h http.Header) (key, sent string, err error) {
 // Clients often send JSON with another Content-Type: fetch says text/plain, curl -d says it is a
 // form, and others say nothing. So findBodyKey also searches a body that begins with "{".
 //
-// If the route does not require a key, and the body is not declared as JSON, three errors count as
-// "no key", so the request is passed through: a body too long, an invalid key, and no namespace.
+// A body that is not declared as JSON may not be meant to have a key. If keys are optional, its request is
+// passed through with a warning, instead of refused, for a body too long, an invalid key, or no namespace.
 func (g *Gateway) findBodyKey(x *exchange) (string, error) {
 	path := x.route.KeyField
 	missing := rules.KeyMissing.With("send JSON or a form with the key as its field " + path)
@@ -141,8 +141,8 @@ type rewoundBody struct {
 // jsonKey returns the key from the field of the JSON body at path. The error is rules.KeyMissing
 // if there is none, and otherwise rules.KeyInvalid.
 func jsonKey(body []byte, path string) (string, error) {
-	text, mistake := wire.JSONText(body)
-	_, err := jsontext.AppendFormat(nil, text, jsontext.AllowInvalidUTF8(true))
+	text, mistake := wire.JSONText(body)                                        // mistake says what is wrong with the body, or is ""
+	_, err := jsontext.AppendFormat(nil, text, jsontext.AllowInvalidUTF8(true)) // only checks the JSON
 	if mistake == "" && len(text) > 0 && err != nil {
 		mistake = wire.JSONMistake(err)
 	}

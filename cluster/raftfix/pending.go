@@ -26,9 +26,9 @@ import (
 //	n1 dies before n2 has the next entry, which changes it in raft's configuration
 //	n2 needs the vote of n3, and raft asks for it at the old address
 //
-// Nothing is applied until there is a leader again. So PendingNodes reads changes of the nodes
-// from the log, up to raft's latest configuration. That is safe: before a leader changes the
-// configuration, it has applied all earlier changes of the nodes. So they are committed.
+// Nothing is applied until there is a leader again. So PendingNodes reads changes of the nodes from the
+// log, up to raft's latest configuration. Those changes are committed, so no new leader can undo them:
+// a leader changes the configuration only after it has applied all earlier changes of the nodes.
 type PendingNodes struct {
 	raft.StreamLayer // makes the connections
 	Log              raft.LogStore
@@ -65,8 +65,8 @@ func (p PendingNodes) Dial(address raft.ServerAddress, timeout time.Duration) (n
 	return p.StreamLayer.Dial(current, timeout)
 }
 
-// update brings the table up to date with the log, and returns the table's address for the server that
-// raft has at address. It returns "" if there is none, or if the log changes no node and the two are equal.
+// update brings the table up to date with the log, and returns where the table has raft's server at address.
+// It returns "" if a second dial is useless: the server is unknown, or neither address nor table has changed.
 func (p PendingNodes) update(address raft.ServerAddress) (raft.ServerAddress, error) {
 	meta := p.Meta()
 	servers, until, err := p.configuration(meta)
@@ -108,8 +108,8 @@ func (p PendingNodes) configuration(meta *fsm.Meta) ([]raft.Server, uint64, erro
 	return raft.DecodeConfiguration(meta.Configuration).Servers, 0, nil
 }
 
-// foresee returns meta as it will be before the entry until is applied, and the index of the last
-// entry that changes the nodes, or 0.
+// foresee predicts meta from the unapplied entries whose index is below until. changedAt is the index of
+// the last of them that changes the nodes, or 0.
 func (p PendingNodes) foresee(meta *fsm.Meta, until uint64) (_ *fsm.Meta, changedAt uint64, err error) {
 	for index := meta.AppliedIndex + 1; index < until; index++ {
 		var entry raft.Log

@@ -15,21 +15,21 @@ const snapshotSilence = 8 * time.Second
 
 var errSilent = errors.New("the leader that sends the snapshot has fallen silent")
 
-// install forwards a leader's snapshot to raft, if raft needs it. It waits for raft's answer,
-// because later messages are checked against the new state. It returns false if the filter must end.
+// install forwards a leader's snapshot to raft, if raft needs it. It waits for raft's answer, because later
+// messages are checked against the new state. It returns false if the filter (filter.go) must stop.
 //
 // Raft's installSnapshot reads the snapshot on its main loop. If the leader has lost its power or
 // its network, raft would wait there for minutes, and this node would neither vote nor stand for
 // election. So raft reads from a pipe, which fails after snapshotSilence without data.
 func (f *filter) install(rpc raft.RPC, sent *raft.InstallSnapshotRequest) bool {
 	if r := f.node.Raft(); r != nil && sent.Term < r.CurrentTerm() {
-		// Raft would refuse it too, but first read all of it on its main loop.
+		// The sender is deposed. Raft would refuse it too, but first read all of it on its main loop.
 		go decline(rpc, &raft.InstallSnapshotResponse{Term: r.CurrentTerm()}, nil)
 		return true
 	}
 	if included, _ := f.node.LastIncluded(); sent.LastLogIndex <= included {
-		// Raft would still install it, and the state would go back in time.
-		err := f.checkDiverged(sent.Term, sent.LastLogIndex, sent.LastLogTerm, nil)
+		// The state includes this snapshot already. Raft would install it, and go back in time.
+		err := f.checkDiverged(sent.Term, sent.LastLogIndex, sent.LastLogTerm, nil) // an error if they conflict
 		go decline(rpc, &raft.InstallSnapshotResponse{Term: sent.Term, Success: true}, err)
 		return true
 	}
@@ -69,7 +69,7 @@ func feed(to *io.PipeWriter, from io.Reader, silence time.Duration) {
 	defer silent.Stop()
 	for piece := make([]byte, 128<<10); ; {
 		n, err := from.Read(piece)
-		silent.Stop()
+		silent.Stop() // Write waits for raft, and that time is not the leader's silence
 		_, _ = to.Write(piece[:n])
 		if err != nil {
 			to.CloseWithError(err)

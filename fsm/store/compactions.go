@@ -8,10 +8,10 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// compactions is Pebble's scheduler, but starts nothing before the store is open. Pebble's Open
-// waits for the compactions that it has started (cockroachdb/pebble#5420), and these often pause,
-// so that requests get the processor (PebbleOptions.Pace). Without this type, a node that was
-// killed under load took 25 s to start instead of 1 s.
+// compactions wraps Pebble's scheduler, and refuses all compactions until the store is open.
+// Pebble's Open waits for those that it has started (cockroachdb/pebble#5420). Ours are slow, because
+// they pause to leave the processor to requests (PebbleOptions.Pace). Without this type, a node that
+// was killed under load takes 25 s to start instead of 1 s.
 type compactions struct {
 	*pebble.ConcurrencyLimitScheduler
 	open atomic.Bool
@@ -46,6 +46,6 @@ func (c *compactions) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 	return c.ConcurrencyLimitScheduler.TrySchedule()
 }
 
-// UpdateGetAllowedWithoutPermission implements pebble.CompactionScheduler. Flushes call it, with
-// locks held that startWaiting needs.
+// UpdateGetAllowedWithoutPermission is how Pebble tells its scheduler that a flush has ended. Pebble then
+// holds locks that startWaiting needs, so that runs in a goroutine.
 func (c *compactions) UpdateGetAllowedWithoutPermission() { go c.startWaiting() }

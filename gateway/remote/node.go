@@ -62,8 +62,8 @@ type node struct {
 	link atomic.Pointer[nodeLink]
 	// fault says why the node gets no commands; nil if it does.
 	fault atomic.Pointer[fault]
-	// cutOff is true if the node's last answer said that it is cut off from its peers. It is then
-	// asked last. This is no fault, as it would make the gateway unready during a slow election.
+	// cutOff is true if the node last said that it is cut off from its peers. It is then asked last, but has
+	// no fault: in a slow election all nodes may say so, and faults on all would make the gateway unready.
 	cutOff atomic.Bool
 	// answerTime is how long the node's last answer to watch took. Only watch uses it.
 	answerTime time.Duration
@@ -150,7 +150,7 @@ func (c *Cluster) newNode(addr string) *node {
 		checkNow: make(chan struct{}, 1), foundReady: make(chan struct{}, 1),
 	}
 	// Package pool is careful with servers that serve few connections, or close them between two
-	// requests. Nodes do neither, so these precautions are off.
+	// requests. Nodes do neither, so RestFor and CloseIdleAfter are off, and Lifetime is longer.
 	n.pool.DialTimeout, n.pool.RestFor, n.pool.CloseIdleAfter, n.pool.Lifetime = dialTimeout, 0, math.MaxInt64, time.Minute
 	n.pool.TLS = func() *tls.Config { return c.access.Load().tls }
 	n.fault.Store(&fault{why: "it has not answered yet"})
@@ -202,7 +202,7 @@ func (n *node) checkReady(ctx context.Context) {
 		return // it is busy, but it works
 	}
 	n.setFault(err)
-	if refused != nil && refused.cluster != "" { // a cluster gets a new id if it is restored
+	if refused != nil && refused.cluster != "" { // it names another cluster, perhaps ours after a restore
 		n.cluster.switchCluster(refused.cluster)
 	}
 	if within.Err() != nil && n.cluster.Ready() == nil { // the check timed out, and another node is ready
@@ -263,8 +263,8 @@ type question struct {
 	path   string    // with the query
 	header [2]string // name and value of one more header, or empty. A command has only Prefer
 	body   []byte
-	// waitUntil is until when the node may wait for another attempt, or zero. If a node dies while
-	// it waits, the next one only waits for the rest of that time.
+	// waitUntil limits how long the node may wait while another attempt holds the key; zero: no wait.
+	// If a node dies while it waits, the next one only waits for the rest of that time.
 	waitUntil time.Time
 	// deadline ends a try, and expired is closed then. A link uses the channel, and HTTP the time.
 	// Only checkReady leaves them zero.
@@ -310,11 +310,11 @@ func (n *node) ask(ctx context.Context, q *question) error {
 	return nil
 }
 
-// send sends a command over the link. It uses an HTTP request for any other q, if there is no link,
-// or if the link could not send q. With several nodes, it asks for failover (rules.FailoverHeader).
+// send sends a command (a POST) over the link. Other questions use HTTP, as do commands that no link can send.
+// With several nodes it sets failover: a node that is cut off then answers 503 after 1 s instead of 10 s.
 func (n *node) send(ctx context.Context, q *question) (link.Answer, error) {
 	a, failover := n.cluster.access.Load(), len(*n.cluster.nodes.Load()) > 1
-	timelyCommand := q.method == http.MethodPost && q.sentAt.Before(q.deadline) // a late one fails below, by its deadline
+	timelyCommand := q.method == http.MethodPost && q.sentAt.Before(q.deadline) // a late one fails at once in HTTP, below
 	if l := n.link.Load(); l != nil && l.access == a && timelyCommand {         // a link with outdated credentials is not used
 		answer, err := l.Do(ctx, link.Request{Failover: failover, Prefer: q.header[1], Body: q.body, Expired: q.expired})
 		if !errors.Is(err, link.ErrUnsent) {
