@@ -12,16 +12,16 @@ import (
 // grant in the background.
 //
 // Meanwhile the client may repeat its claim at another node, with the same attempt id. It then gets
-// the same grant, and runs. The log decides this race:
+// the same grant and runs, so the grant must stay. The order in the log decides this race:
 //
-//	the repeat is first    the record is marked Answered, and a RELEASE with Unanswered is refused
+//	the repeat is first    it sets Answered in the record, so our RELEASE ("only if Unanswered") is refused
 //	the RELEASE is first   the key is free, and the repeat gets a new grant
 func (cm *committer) abandon(c *fsm.Command, cause error) {
 	failure, ok := errors.AsType[*unavailable](cause)
 	if c.Kind != fsm.Kind_CLAIM || !ok || !failure.maybeApplied {
 		return
 	}
-	requestID, places := c.RequestId, c.Places() // the key in its namespace, and in the one that an older release used
+	requestID, places := c.RequestId, c.Places() // the record may also be in c.FormerNamespace
 	cm.spawn(func() {
 		for tries := 0; cm.context.Err() == nil; tries++ {
 			places = slices.DeleteFunc(places, func(place fsm.Key) bool { return cm.releaseUnused(requestID, place) })
@@ -34,8 +34,8 @@ func (cm *committer) abandon(c *fsm.Command, cause error) {
 }
 
 // releaseUnused tries once to release the grant of a request, even if its lease has expired. It returns
-// true once there is nothing left to release. It reads the record through the log, so it sees the
-// effect of the claim, however often that was sent.
+// true once there is nothing left to release. A local read could miss a claim that is still on its way.
+// So it sends a READ through the log, which comes after every copy of the claim that takes effect.
 func (cm *committer) releaseUnused(requestID []byte, place fsm.Key) bool {
 	r, err := cm.commit(cm.context, &fsm.Command{Kind: fsm.Kind_READ, Namespace: place.Namespace, Key: place.Key})
 	if err != nil {

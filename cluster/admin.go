@@ -69,11 +69,11 @@ type adminRequest struct {
 	ID    string `json:"id,omitempty"`
 	Addr  string `json:"addr,omitempty"`
 	Voter bool   `json:"voter,omitempty"`
-	// Incarnation tells nodes with the same id apart: it identifies a data directory. It is set only when
-	// a removal is repeated after a leader was lost. That leader may have removed the node, and the repeat
-	// must not remove a new node with the same id.
+	// Incarnation identifies the data directory of the node to remove. The first try leaves it empty.
+	// If the leader is lost, it may have removed the node, and a new node may have taken the id since.
+	// So later tries set Incarnation, and the next leader spares a node that has another one.
 	Incarnation []byte `json:"incarnation,omitempty"`
-	target      []byte // becomes Incarnation if the removal is repeated
+	target      []byte // not sent: the node's incarnation when RemoveNode began, for later tries
 }
 
 // adminAnswer is the leader's answer: its error, if any, as kind and text.
@@ -83,21 +83,21 @@ type adminAnswer struct {
 	Lost bool   `json:"lost,omitempty"` // the error is errLeaderLost
 }
 
-// adminKinds has the kinds of error that the asking node must tell apart.
+// adminKinds names the errors that cross the network: answerOf encodes them, and err decodes them.
 var adminKinds = map[string]error{
-	"moved":       errNotLeader,
+	"moved":       errNotLeader, // leadership has moved; unrelated to the Op "move"
 	"unavailable": ErrUnavailable,
 	"unknown":     ErrUnknownNode,
 	"invalid":     ErrInvalidNode,
 	"conflict":    ErrConflict,
-	"kept":        errOldAddressWorks,
+	"kept":        errOldAddressWorks, // the Op "move" was refused (moved.go)
 }
 
 // errNotLeader: nothing was done, because another node leads, or is about to.
 var errNotLeader = errors.New("another node leads")
 
 // errLeaderLost: the leader was lost, and may have done what was asked. runOnLeader then asks the next
-// leader. It does so only for this very value, not for other errors of type unavailable.
+// leader. Any other *unavailable, such as a timeout, ends the request, even if its fields are the same.
 var errLeaderLost error = &unavailable{maybeApplied: true}
 
 func answerOf(err error) adminAnswer {
@@ -140,7 +140,7 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 			return err
 		}
 		if leader == "" {
-			// Ask the others in turn. This node may hear no leader because its address has changed.
+			// A leader may exist, but still send to this node's old address. So try each other node in turn.
 			_, nodes := a.peers.Roster()
 			others := slices.DeleteFunc(nodes, func(node *fsm.Node) bool { return node.Id == a.cfg.NodeID })
 			if len(others) > 0 {

@@ -12,7 +12,7 @@ import (
 // A backup becomes the state of a new cluster in two steps. `onced restore` calls Load for each node.
 // Once these nodes have started and found each other, each calls InitCluster.
 
-// Index and term of the first entry of every cluster, which has raft's configuration.
+// Index and term of the first entry of every cluster. It has raft's configuration: the list of nodes.
 const (
 	foundingIndex = 1
 	foundingTerm  = 1
@@ -33,7 +33,7 @@ func load(dir string, stream io.Reader) error {
 	if err := s.disk.MakeDir(dir); err != nil {
 		return err
 	}
-	c := current{Store: 1, Installed: foundingIndex} // for the file CURRENT: store 1 is in use, as if it came from a leader's snapshot
+	c := current{Store: 1, Installed: foundingIndex} // the backup counts as a snapshot at entry 1
 	if err := s.disk.Unpack(stream, s.storeDir(c.Store)); err != nil {
 		return err
 	}
@@ -50,16 +50,16 @@ func load(dir string, stream io.Reader) error {
 	if err != nil {
 		return err
 	}
-	return s.writeCurrent(c)
+	return s.writeCurrent(c) // the file CURRENT names the store that the node will open
 }
 
 // InitCluster completes a state that Load has made, once the new cluster has formed. It applies
 // the configuration of the new cluster as entry 1. If the state has applied an entry already, it
 // changes nothing.
 //
-// Each of the first nodes does that, and none has entry 1 in its log. So a node that is added later
-// must get a snapshot, and with it the restored content. If entry 1 were in the log, raft would
-// send that node only the log, which lacks the content.
+// Entry 1 goes straight into the state of each node, and never into a log. The reason is that no log
+// entry has the restored keys. If the log began at 1, a node that is added later would get only the log,
+// and miss those keys. As it begins at 2, raft must send that node a snapshot, which has them.
 func (s *State) InitCluster(configuration raft.Configuration) error {
 	if s.Applied() > 0 {
 		return nil
@@ -71,7 +71,7 @@ func (s *State) InitCluster(configuration raft.Configuration) error {
 		return fmt.Errorf("found cluster: %w: the content that was restored is missing", fsm.ErrCorrupt)
 	}
 	entry := fsm.LogEntry{Index: foundingIndex, Term: foundingTerm, Configuration: raft.EncodeConfiguration(configuration)}
-	const asIfFromRaft = true // so that it counts for Applied
+	const asIfFromRaft = true // Applied counts only such entries, and must return 1 from now on
 	_, err := s.apply([]fsm.LogEntry{entry}, asIfFromRaft)
 	if err == nil {
 		err = s.sync()

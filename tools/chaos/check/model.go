@@ -58,7 +58,7 @@ type state struct {
 	lease, ttl  history.Nano
 	digest      string // "" if no client has seen the response yet
 	// released says that the last claim was released, and the record only stays because an attempt
-	// may have run. So the phase is unknown, but any claim is granted.
+	// may have run (afterRelease). So the phase is unknown, but any claim is granted.
 	released bool
 	// holder is the id of the call that holds the claim.
 	holder uint64
@@ -69,13 +69,17 @@ type state struct {
 	unseenDigest string
 	grantedAt    history.Nano // earliest time of the grant
 
-	// deadline is the earliest time at which the lease, or the record, may expire. expiredAt is the
-	// earliest time of the last expiry that no client observed. A call that follows the
-	// expiry cannot have ended before that.
+	// deadline is the earliest time at which the lease, or the record, may expire on exact clocks.
+	//
+	// expiredAt is the earliest time of the last expiry that this state assumes. For example, a
+	// claim is sent at 5 s with a lease of 1 s, so deadline is 6 s. With a margin of 200 ms, the
+	// state "the lease has expired" gets an expiredAt of 5.8 s. It cannot explain a call that ended
+	// at 5.7 s. Whatever follows the expiry happens at 5.8 s or later: hence max(s.expiredAt, ...).
 	deadline, expiredAt history.Nano
 	highestFence        uint64 // of those that clients have seen on this key
-	// resent is the last call that was granted the key but got no answer. Its node may
-	// send the command again, and so be granted the key again.
+	// resent is the last call that was granted the key but got no answer. Its node may not have
+	// learned of the grant, and may send the command to the leader again, until sentUntil. If the
+	// lease or the record has expired by then, that copy is granted the key again.
 	resent *operation
 	// forgottenAnswers has a line "surface fingerprint digest" for each response that an operator
 	// has removed (onced key forget). A node that is cut off may replay it until it reconnects.
@@ -83,7 +87,8 @@ type state struct {
 	forgottenAnswers string
 }
 
-// otherFence stands for an unseen fence that differs from the one in a request.
+// otherFence stands for a fence that no client has seen, and that differs from the one in a
+// request. ifAnswered uses it to try the case that the request's fence is stale.
 const otherFence = 1<<64 - 1
 
 // absent returns s without a record.
@@ -141,7 +146,8 @@ func (m model) reachable(s state, op *operation) []state {
 }
 
 // covers reports whether everything that can follow other can also follow s. They may differ
-// only in their times, and those of s must not be later.
+// only in their times, and those of s must not be later. All times are lower bounds, so an earlier
+// one allows more. The search can then drop other.
 func (s state) covers(other state) bool {
 	if s.expiredAt > other.expiredAt || s.grantedAt > other.grantedAt || s.deadline > other.deadline {
 		return false
@@ -164,7 +170,7 @@ func (m model) withUnseenEnds(s state, op *operation) []state {
 	}
 	if s.phase == claimed {
 		s.phase, s.expiredAt = unknown, max(s.expiredAt, s.deadline-m.margin) // the lease has expired
-		s.deadline += s.ttl
+		s.deadline += s.ttl                                                   // from here on, that of the record
 		add(s)
 	}
 	if s.phase == unknown || s.phase == completed {
@@ -272,8 +278,8 @@ func (m model) ifAnswered(s state, op *operation) []state {
 		next = all
 	}
 	if s.fence == 0 && s.phase != free && op.fence > s.highestFence {
-		// No client has seen the record's fence, and the lines above took it to be op's. It may also
-		// be another one, which then stays unseen.
+		// The record's fence is unknown, because its grant got no answer. m.write above assumed that
+		// it is op.fence (withFence). Now try the other case: it differs, and remains unknown.
 		other := s
 		other.fence = otherFence
 		if all, want := m.write(other, op); want == op.result {
@@ -331,7 +337,8 @@ func (m model) claim(s state, op *operation) []state {
 func (m model) reused(s state, op *operation) []state {
 	for line := range strings.Lines(s.forgottenAnswers) {
 		if !strings.HasPrefix(line, forgottenPrefix(op.surface, op.fingerprint)) {
-			return []state{s} // a node that is cut off may still have this record of another request
+			// The forgotten response was for another request. A node that is cut off may still have it.
+			return []state{s}
 		}
 	}
 	freeForRequest := s.phase == free || s.released && op.kind == history.Claim
@@ -485,8 +492,9 @@ func (m model) write(s state, op *operation) ([]state, result) {
 	return fenced.afterRelease(mayHaveRun, op.begin), done
 }
 
-// writeExceptRelease handles the writes that have one next state. next begins as s with op's fence
-// (withFence). fenceIsCurrent says whether that is the fence of the record.
+// writeExceptRelease handles the writes that have one next state. fenceIsCurrent says whether op has
+// the fence of the record. next is a copy of s. If the fence of s was unknown, next assumes that it
+// is op's (withFence). A write with a stale fence returns s, and so drops that assumption.
 func (m model) writeExceptRelease(s, next state, fenceIsCurrent bool, op *operation) (state, result) {
 	now := max(op.begin, s.expiredAt)
 	switch op.kind {

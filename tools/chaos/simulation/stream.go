@@ -1,6 +1,7 @@
 // The simulated hosts talk over connections that behave like TCP: dial connects to a port, and each
 // end of the connection is a pipe. A rule of the network can delay or cut the link between two
-// hosts.
+// hosts (network.go). Of the fate that the network draws for a message, only the delay applies
+// here: TCP repeats what is lost.
 
 package simulation
 
@@ -135,8 +136,8 @@ type pipe struct {
 	net           *network
 	local, remote string // the hosts of this end and of the far end
 	far           *pipe
-	serial        uint64
-	accepted      bool // this is not the end that has dialled
+	serial        uint64 // sorts the pipes, so that every run resets them in the same order
+	accepted      bool   // true at the listener's end
 
 	mu        sync.Mutex
 	received  []segment     // what the far end has written
@@ -198,7 +199,8 @@ func (c *pipe) Read(b []byte) (int, error) {
 // readable returns how long to wait before looking again: 0 if there is something to read. changed
 // is closed when a link is cut or healed.
 func (c *pipe) readable() (wait time.Duration, changed <-chan struct{}, err error) {
-	// Not isCut: a cut has an effect only on what is sent, so a reader must not count one.
+	// isCut would also count an effect of the fault. A reader that merely waits is no proof of one,
+	// so it looks the rule up itself. Write does the counting.
 	cutBy, changed := c.net.findRule(c.remote, c.local, (*rule).cuts)
 	c.mu.Lock()
 	defer c.mu.Unlock()
