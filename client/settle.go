@@ -42,12 +42,13 @@ func (c *Client) markBusy(key string) (unmark func(), ok bool) {
 	return func() { c.busyKeys.Delete(key) }, true
 }
 
-// UnknownAttempt implements engine.Keys for a task: one call of Do, or one request (task.go). The
-// engine calls the result's Ask until that has settled the key. Without Settle, the second result is false.
+// UnknownAttempt gives the engine a function, Ask, that asks Settle once about the task's key. The engine
+// repeats Ask until the key is settled. The second result is false if the application has no Settle.
+// A task is one call of Do, or one request (task.go). The method is part of engine.Keys.
 func (t *task) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	ask := func(question context.Context) (*rules.Answer, error) {
-		// Several calls may wait for this one call of Settle. So its context has the values of the
-		// first caller's, but takes deadline and cancellation from question, the engine's context.
+		// Several callers may wait for this call of Settle, so it must not end when the first gives up.
+		// Only the values come from that caller's ctx. The engine's question decides when it ends.
 		deadline, _ := question.Deadline()
 		ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline)
 		defer cancel()
@@ -85,11 +86,11 @@ func (t *task) settleKey(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return t.attemptOf(record).commitSettled(ctx, meaning, response)
+	return t.attemptOf(record).commitSettled(ctx, meaning, response) // with the last attempt's fence
 }
 
-// recordToSettle returns the record of a key, or an empty one if there is none. It refuses an unknown
-// outcome under OnLapse Retry. That blocks no claim, so only a cancellation of the key asks about it.
+// recordToSettle returns the record of a key, or an empty one if there is none. An unknown outcome under
+// OnLapse Retry is an error. Only CancelHandler meets that case, as a retry just claims such a key again.
 func (t *task) recordToSettle(ctx context.Context, key string) (*Record, error) {
 	record, err := t.c.Get(ctx, key, Linearizable)
 	switch {
@@ -132,12 +133,11 @@ func (r *Record) lastClaim() *Claim {
 	return &Claim{Key: r.Key, Fence: r.Fence, Attempt: r.Attempt, MayHaveRun: r.MayHaveRun}
 }
 
-// attemptOf returns a task that commits with the fence of a record's last attempt.
 func (t *task) attemptOf(record *Record) *task {
 	return &task{c: t.c, log: t.log, claim: record.lastClaim()}
 }
 
-// commitSettled is commit, but succeeds too if somebody else has settled the key first.
+// commitSettled records what Settle said. A stale fence is no error: somebody else settled the key first.
 func (t *task) commitSettled(ctx context.Context, meaning rules.Meaning, response *Response) error {
 	if _, err := t.commit(ctx, meaning, response); !errors.Is(err, ErrStaleFence) {
 		return err

@@ -72,7 +72,7 @@ func (d directory) DiskFree() *int64 {
 	return new(int64(disk.Bavail) * int64(disk.Bsize))
 }
 
-func (directory) Listen() func(addr string) (net.Listener, error) { return nil }
+func (directory) Listen() func(addr string) (net.Listener, error) { return nil } // nil: plain TCP
 
 func (directory) Dial() func(ctx context.Context, addr string) (net.Conn, error) { return nil }
 

@@ -16,8 +16,8 @@
 //
 // A pre-vote says "I would vote for you", and a candidate stands only with a majority of them. So a
 // healthy leader stays if only one follower cannot reach it, because the others refuse. And two
-// candidates do not split the votes: a node refuses one with a shorter log. If it is Fit itself, it
-// also refuses one with an equal log and a higher id.
+// candidates do not split the votes: a node refuses one with a shorter log. If it could serve at
+// once (Fit, in fitness.go), it also refuses one with an equal log and a higher id.
 //
 // Nodes of 0.2.0 and earlier grant no pre-votes. Raft's own elections still take place, so without
 // a majority here there is a leader a little later.
@@ -31,12 +31,13 @@ import (
 const (
 	// grantTime is how long a node does not stand after it has granted a pre-vote.
 	grantTime = 100 * time.Millisecond
-	// reluctantTime is how long a Reluctant node leaves the election to the others.
+	// reluctantTime is how long a node that lags or is stopping (Reluctant) lets the others stand first.
 	reluctantTime = 200 * time.Millisecond
 	// neededTime is how long a CannotApply node with the longest log waits before it stands (MayStand).
 	neededTime = 300 * time.Millisecond
-	// A node does not disturb the election of a new term for electionTime plus electionSyncs syncs. In
-	// that time the candidate, and then the voters, write a vote of two syncs each.
+	// When a new term begins, a node gives its election time to finish: it neither stands nor grants
+	// pre-votes. It waits for electionTime plus electionSyncs disk syncs: 250 ms if a sync takes 10 ms.
+	// In that time the candidate, and then the voters, write a vote of two syncs each.
 	electionTime  = 200 * time.Millisecond
 	electionSyncs = 5
 )
@@ -81,7 +82,7 @@ func (e *Election) Step(now time.Time, v View, event Event) (actions []Action) {
 	case Asked: // a candidate asks for a pre-vote, as in the example above
 		e.noteCandidate(now, v, event.Position)
 		actions = append(actions, Answer{e.answer(now, v, event)})
-	case RaftAsked: // the same in one of raft's own elections
+	case RaftAsked: // a candidate asks for a pre-vote in one of raft's own elections
 		e.noteCandidate(now, v, event.Log)
 		answer := Granted
 		if e.electing(now, v) { // raft would grant it even while it stands itself
@@ -104,7 +105,6 @@ func (e *Election) Step(now time.Time, v View, event Event) (actions []Action) {
 	return append(actions, e.link.ping(now)...)
 }
 
-// observe notes what has changed since the last event.
 func (e *Election) observe(now time.Time, v View) {
 	if v.Term != e.term {
 		e.term, e.electingAt = v.Term, now
@@ -130,7 +130,7 @@ func (e *Election) Next(now time.Time, v View) time.Duration {
 		return askInterval
 	case leaderless:
 		return max(e.askAt.Sub(now), pingInterval/4)
-	case v.Leader == e.id, silentIn <= 0: // this node leads, or its raft is busy
+	case v.Leader == e.id, silentIn <= 0: // it leads, or a heartbeat may wait in raft's queue (Leaderless)
 		return pingInterval / 4
 	case e.link.sentAt.IsZero(): // no ping to the leader is in flight
 		return min(silentIn, e.link.pingAt.Sub(now))
@@ -184,7 +184,7 @@ func (e *Election) electing(now time.Time, v View) bool {
 	return now.Sub(e.electingAt) < electionTime+electionSyncs*v.Sync
 }
 
-// noteCandidate notes whether a candidate lacks entries that this node has.
+// noteCandidate sets aheadSince if a candidate lacks entries that this node has. Otherwise it clears it.
 func (e *Election) noteCandidate(now time.Time, v View, log Position) {
 	switch {
 	case v.Log.compare(log) <= 0:

@@ -46,7 +46,8 @@ type Options struct {
 	// Deferred lets StoreLogs return before a leader's entry is on disk. The caller must keep the
 	// rules in deferred.go.
 	Deferred bool
-	// NeededFrom returns the first entry that must stay when raft deletes old ones. It may be nil.
+	// NeededFrom returns the first entry that must stay when raft deletes old ones. A peer that is
+	// receiving a snapshot will need the entries after it. It may be nil.
 	NeededFrom func() (index uint64, needed bool)
 	// OnAppend is called after each successful append. It may be nil.
 	OnAppend func(took time.Duration)
@@ -83,15 +84,13 @@ type Store struct {
 	failure  atomic.Pointer[error] // why the log has failed, or nil
 	closed   atomic.Bool
 	deferred deferred // the append that runs in the background
-	// lastIncluded returns the last entry in the replicated state: see SetLastIncluded. It may be nil.
-	lastIncluded func() (index, term uint64)
-	// appendStartedAt is when the current append began, or nil.
-	appendStartedAt atomic.Pointer[time.Time]
+
+	lastIncluded    func() (index, term uint64) // see SetLastIncluded; may be nil
+	appendStartedAt atomic.Pointer[time.Time]   // nil while no append runs
 }
 
 var _ raft.MonotonicLogStore = (*Store)(nil)
 
-// Backend stores the entries.
 type Backend interface {
 	raft.LogStore
 	io.Closer
@@ -167,7 +166,7 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 		*log = found
 	case !errors.Is(err, raft.ErrLogNotFound):
 		return s.fail(fmt.Errorf("read log entry %d: %w", index, err))
-	case s.entryBeforeLog(index, log): // not stored, but made up
+	case s.entryBeforeLog(index, log): // raft needs the term of an entry that a snapshot replaced
 		return nil
 	}
 	return err
@@ -204,7 +203,8 @@ func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{l
 // refused with ErrCorrupt if it does not match. Then the log has not failed, because what it
 // holds is intact.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
-	background := s.opts.Deferred && mayDefer(logs) // only this leader's own commands, so ask before they get a digest
+	// Decide first: mayDefer recognizes this leader's own commands by their missing digest.
+	background := s.opts.Deferred && mayDefer(logs)
 	for _, log := range logs {
 		if len(log.Data) > MaxEntry {
 			return fmt.Errorf("store log entry %d: %d bytes are more than %d", log.Index, len(log.Data), MaxEntry)
@@ -268,9 +268,9 @@ func (s *Store) DeleteRange(from, to uint64) error {
 	if err := s.awaitAppend(); err != nil {
 		return err
 	}
-	if last, err := s.LastIndex(); err == nil && to < last { // old entries go in steps; each step skips those that are gone
+	if last, err := s.LastIndex(); err == nil && to < last { // old entries are deleted in steps
 		for end := from + deletedAtOnce; end < to; end += deletedAtOnce {
-			if err := s.deleteWatched(from, end); err != nil {
+			if err := s.deleteWatched(from, end); err != nil { // it skips what earlier steps deleted
 				return err
 			}
 		}
@@ -299,7 +299,7 @@ func (s *Store) deleteOnDisk(from, to uint64) error {
 	if err != nil {
 		return err
 	}
-	// Forget deletes from entry 0, and so does raft once the log is empty.
+	// The range may exceed the log: Forget passes 0 as from, and so does raft once the log is empty.
 	from, to = max(from, first), min(to, last)
 	if to < last && s.opts.NeededFrom != nil {
 		if index, needed := s.opts.NeededFrom(); needed {

@@ -12,8 +12,8 @@ import (
 )
 
 // This file corrects raft's elections. Methods of Transport handle the requests that this node sends.
-// Methods of filter, which sits between the peers and raft, handle those that it receives. Their result
-// is not a vote: false means that the filter has closed, or cannot write the term, and must end.
+// Methods of filter (filter.go) handle those that it receives, before raft gets them. They return false
+// if the filter must end, because it was closed or cannot write the term. False is not a refused vote.
 
 // maxPool is how many idle connections to a peer raft's own transport keeps.
 const maxPool = 3
@@ -51,7 +51,6 @@ func (t *Transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, re
 	return err
 }
 
-// TimeoutNow tells a peer to stand for election.
 func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
 	return retryBroken(func() error { return t.Carrier.TimeoutNow(id, addr, req, resp) })
 }
@@ -144,8 +143,8 @@ func (f *filter) stand(term uint64) bool {
 		return false
 	}
 	r := f.node.Raft()
-	// A candidate ignores TimeoutNow, so make it a follower first. If it already stands because of
-	// TimeoutNow, it stays a candidate, and its election goes on.
+	// Raft ignores TimeoutNow while it is a candidate, so a heartbeat makes it a follower first. That
+	// does not end a candidacy that an earlier TimeoutNow began: its election goes on, and stand returns.
 	if r.State() == raft.Candidate && r.CurrentTerm() == term && !f.heartbeatFromNobody(term) {
 		return false
 	}
@@ -176,8 +175,9 @@ func (f *filter) heartbeatFromNobody(term uint64) bool {
 // vote lets raft answer a peer's request for this node's vote, but sends the answer only when the
 // vote is on disk.
 //
-// While setAsked is on, Terms delays the write of a new term, to write it with the vote (terms.go). So
-// raft must first handle all earlier messages: one may bring a new term with entries, and that cannot wait.
+// After setAsked(true), a new term stays in memory, to be written together with the vote (terms.go).
+// An earlier message may bring a new term and entries, and that term must be on disk before them.
+// So vote first waits until raft has handled all earlier messages.
 func (f *filter) vote(rpc raft.RPC) bool {
 	if !f.heartbeatFromNobody(0) {
 		return false

@@ -29,11 +29,15 @@ import (
 	"github.com/onced/onced/internal/tests/process"
 )
 
-// ReportsTo is the variable with the URL to which the tests of examples/payments report each commit.
+// ReportsTo names an environment variable with a URL. The test program of examples/payments calls that
+// URL before each database commit, so that the test can kill a process at this point.
 const ReportsTo = "PAYMENTS_TEST_REPORTS_TO"
 
 // steps are the steps of a charge. The last three are those of the gateway's question: it asks the
 // shop what became of a charge whose answer was lost. The test kills a process before each step.
+//
+// The relays see the steps that are messages. A commit in a database is no message, so the shop and
+// the processor announce it to the test (ReportsTo, Proof.Before), and wait for the reply.
 var steps = []string{
 	"command",  // a node gets a command of the gateway: to claim the key, or to record the answer
 	"commit",   // the gateway learns that it is committed
@@ -46,7 +50,7 @@ var steps = []string{
 	"answer",   // the gateway gets the answer
 	"answered", // the client has the answer, and sends the request again
 	"ask",      // the service gets the question
-	"refused",  // and commits that it refuses the attempt
+	"refused",  // and, if the attempt has not arrived, commits that it will refuse it
 	"tell",     // the gateway gets the answer to the question
 }
 
@@ -65,9 +69,9 @@ type Shop struct {
 	Rounds   int           // how often everything is killed before each step
 }
 
-// victim is a group of programs, such as the nodes, which are killed in turn. Before the next kill,
-// the last one must run again, and 4 answers must arrive. Otherwise a few orders would never be
-// finished.
+// victim is a group of programs, such as the nodes, which are killed in turn. After a kill, the group
+// is spared until that program runs again, and clients have then got 4 more answers. Otherwise a few
+// orders would never be finished.
 type victim struct {
 	name       string
 	programs   []Killable
@@ -134,7 +138,8 @@ func (p *Proof) Run(shop Shop) {
 	p.start(append(p.cluster(), shop.Service, p.processor))
 	backup := filepath.Join(p.dir, "backup")
 	p.command("backup", backup, "--addr", p.nodes[0].HTTP)
-	// An attempt and the gateway's question about it race to book one order. Try each winner.
+	// The shop can book an order while it serves the request, or while it answers the gateway's question
+	// about that request. Let the two race (meeting.go): each finishes first once, and then both together.
 	for _, first := range []finisher{theAttempt, theQuestion, both} {
 		p.meet(first)
 	}
