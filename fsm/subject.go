@@ -26,9 +26,9 @@ import (
 // The fingerprint is part of the entry so that a forged token cannot occupy the next key of its
 // victim: it would have to guess the body too.
 //
-// A cancellation (cancel.go) blocks a key that has not run. It has no fingerprint, and must know whether
-// the subject and key have any entry. A scan would be slow. So the first entry is stored under subject
-// and key alone, and holds the number of the others. Most keys have only that one. With two requests:
+// A cancellation (withheld.go) keeps a key's request from running. It has no fingerprint, and must know
+// whether the subject and key have any entry. A scan would be slow. So the first entry is stored under
+// subject and key alone, and holds the number of the others. Most keys have only that one. This has two:
 //
 //	subject, k        fingerprint A, namespace of token 1, 1 other
 //	subject, k, B     namespace of token 2
