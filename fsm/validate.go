@@ -12,7 +12,7 @@ const (
 	maxResourceID = 64
 	maxNodeID     = 64
 	maxUniques    = 64
-	maxFence      = 1<<53 - 1
+	maxFence      = 1<<53 - 1 // the largest number that every JSON parser reads exactly
 
 	minLease = 100
 	maxLease = 60 * 60 * 1000
@@ -108,17 +108,17 @@ func (c *Command) mistakeInClaim() string {
 
 func tooLongToRepeat(h *Header) bool { return len(h.Name) > maxName || len(h.Value) > MaxRepeatedValue }
 
-// mistakeInCommon checks what CLAIM, CREATE and CANCEL have in common. A subject is the user that a
-// JWT names. Its field Earlier is only for records.
+// mistakeInCommon checks what CLAIM, CREATE and CANCEL have in common. The former fingerprint and
+// namespace are those that an older release gives the same request.
 func (c *Command) mistakeInCommon() string {
 	switch {
-	case len(c.Fingerprint) > maxName, len(c.FormerFingerprint) > maxName: // Former…: as an older release computes it
+	case len(c.Fingerprint) > maxName, len(c.FormerFingerprint) > maxName:
 		return "the fingerprint is longer than 255 bytes"
 	case c.Ttl < minTTL || c.Ttl > maxTTL:
 		return "the ttl is not 1 s to 720 h"
 	case c.FormerNamespace != "" && !isNamespace(c.FormerNamespace):
 		return "the former namespace is not 1 to 255 bytes without NUL"
-	case c.Subject != nil && (len(c.Subject.Id) != SubjectSize || len(c.Subject.Earlier) > 0): // see subject.go
+	case c.Subject != nil && (len(c.Subject.Id) != SubjectSize || len(c.Subject.Earlier) > 0): // only records have Earlier (subject.go)
 		return "the subject is not an id of 16 bytes"
 	}
 	return ""

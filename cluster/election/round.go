@@ -20,8 +20,8 @@ const (
 )
 
 // round is a candidate's try to get a majority of pre-votes, which say that a voter would elect it. It
-// asks every other voter, and asks again after a refusal. With a majority it stands for election. It
-// gives up if a voter is the Better candidate, or after a quarter of the heartbeat timeout.
+// asks every other voter, and asks again after a refusal. With a majority it has raft begin an election
+// (Stand). It gives up after a quarter of the heartbeat timeout, or if a voter will stand itself (Better).
 type round struct {
 	Candidacy
 	startedAt  time.Time
@@ -51,7 +51,7 @@ func (e *Election) campaign(now time.Time, v View) (actions []Action) {
 	}
 	r := e.round
 	switch {
-	case r.won(now, v.Leader):
+	case r.won(now, v.Leader): // v.Leader is the lost leader, if raft still remembers it
 		e.round, e.askAt = nil, now.Add(standTime)
 		return []Action{Stand{r.Term}}
 	case now.Sub(r.startedAt) >= e.heartbeat/4:
@@ -96,7 +96,7 @@ func (e *Election) count(now time.Time, a Answered) {
 	r := e.round
 	at := slices.IndexFunc(r.missing, func(other voter) bool { return other.id == a.From })
 	switch {
-	case at < 0:
+	case at < 0: // no answer of this voter is missing
 	case a.PreVote == Better:
 		e.endRound(now)
 	case a.PreVote == Granted:

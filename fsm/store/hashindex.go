@@ -89,7 +89,7 @@ func (t *hashShard) mark(at int) uint32 {
 	return binary.LittleEndian.Uint32(t.slots[at*slotSize:]) % (1 << markBits)
 }
 func (t *hashShard) tag(at int) uint16 {
-	return binary.LittleEndian.Uint16(t.slots[at*slotSize+3:]) >> 4
+	return binary.LittleEndian.Uint16(t.slots[at*slotSize+3:]) >> 4 // bits 28 to 39 of the slot
 }
 
 func (t *hashShard) set(at int, mark uint32, tag uint16) {
@@ -141,9 +141,9 @@ const (
 // hashFiller adds many hashes to an index. Several fillers may work at the same time, but nothing
 // else may use the index until all are flushed.
 //
-// An index of 100 million keys has 700 MiB, and each add in a random place would wait for the
-// memory. So a filler collects hashes by the part of the index that they belong in, 3 MiB of it, and
-// adds 4,096 to a part at once.
+// An index of 100 million keys has 700 MiB, so each add in a random place would miss the CPU's cache.
+// A filler therefore divides the index into 256 parts, each of 16 shards and about 3 MiB. It collects
+// the hashes for each part, and adds 4,096 of them at once.
 type hashFiller struct {
 	index *hashIndex
 	parts [fillParts][]uint64 // hashes, each with its tag in 12 of the ignored bits

@@ -63,8 +63,8 @@ func (c *Cluster) Begin(ctx context.Context, m *fsm.Command, wait time.Duration)
 // id, so they get the same grant. For example, n1 grants the claim, but its connection breaks. The
 // gateway then sends the claim to n2, and gets the same grant.
 //
-// n1 notices that the gateway has disconnected, and tries to release the claim. The cluster ignores
-// that if it has repeated the grant to n2 before.
+// Meanwhile n1 notices that the gateway has disconnected, and tries to release the claim. The cluster
+// ignores that release if it has already repeated the grant through n2.
 func (c *Cluster) claim(ctx context.Context, m *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
 	s := newSearch(c.cfg.Timeout + wait + grace)
 	if _, err := c.awaitNode(ctx, s); err != nil { // until a node has answered, c.Now is not known
@@ -80,8 +80,8 @@ func (c *Cluster) claim(ctx context.Context, m *fsm.Command, wait time.Duration)
 	m.NotAfter = c.Now() + (c.cfg.Timeout + wait).Milliseconds()
 	o, err := c.run(ctx, s, m, wait)
 	if o.GetCode() == fsm.Code_OUTCOME_UNKNOWN && o.Record.GetAttemptId() == m.AttemptId {
-		// An earlier try was granted, and its lease expired before another node answered. So the
-		// cluster does not know what became of the request. This gateway does: it never ran.
+		// An earlier try was granted, and its lease expired before another node answered. The service
+		// never got the request, so the key must not stay unknown: mayHaveRun gets it released below.
 		o, err, s.mayHaveRun = nil, &noAnswer{"the claim has expired on its way"}, true
 	}
 	if s.mayHaveRun && m.Kind == fsm.Kind_CLAIM {
@@ -101,8 +101,8 @@ func (c *Cluster) claim(ctx context.Context, m *fsm.Command, wait time.Duration)
 //
 // inUse is the fence of a grant that did arrive, from another node, or 0. That one is not released.
 func (c *Cluster) releaseLost(m *fsm.Command, inUse uint64) {
-	places, attempt, notAfter := m.Places(), m.AttemptId, m.NotAfter
-	// release tries each place once: the key, in each namespace that may have it. True: no grant can follow.
+	places, attempt, notAfter := m.Places(), m.AttemptId, m.NotAfter // places: the key in each possible namespace
+	// release tries each place once. It returns true if all succeeded, and no grant can follow.
 	release := func(ctx context.Context) bool {
 		select {
 		case c.releasing <- struct{}{}:
@@ -158,7 +158,7 @@ func (c *Cluster) Propose(ctx context.Context, m *fsm.Command) (*fsm.Outcome, er
 	return o, nil
 }
 
-// run sends m as an HTTP request (a question) until a node returns the outcome: see ask.
+// run sends m to one node after another (ask), until one returns the outcome.
 func (c *Cluster) run(ctx context.Context, s *search, m *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
 	if c.Meta().FeatureLevel < fsm.CallerLevel { // an older node would refuse the command
 		defer m.OmitCallerFields()() // omits them now, and puts them back on return
@@ -240,8 +240,8 @@ func (c *Cluster) Authenticate(ctx context.Context, text string) (*fsm.Token, er
 //	n1 answers 503                the command may still run. If n1 is cut off, this takes 1 s
 //	the connection to n1 breaks   the command may have run
 //
-// If it is a claim that may have run, the gateway releases it (releaseLost). After a 503, n1 does
-// that too, but it forgets to if it restarts.
+// A command has "run" if the cluster has applied it. The gateway releases a claim that may have run
+// (releaseLost). After a 503, n1 releases it too, but a restart of n1 would lose that release.
 type search struct {
 	// deadline is when the call gives up. It is not in a context, which would make each replay slower.
 	deadline time.Time
@@ -256,8 +256,8 @@ type search struct {
 func newSearch(timeout time.Duration) *search { return &search{deadline: time.Now().Add(timeout)} }
 
 // firstUsable returns the first node that accepts commands and has not failed in this round, or nil.
-// Its fallback is a node that is cut off or answers 503, because nodes replay recorded answers even
-// without a majority. There is no fallback until some node has named its cluster.
+// If there is none, a node that is cut off or answers 503 will do: it replays recorded answers even
+// without a majority. This fallback is used only after some node has said which cluster it belongs to.
 func (c *Cluster) firstUsable(s *search) (fallback *node) {
 	for _, n := range *c.nodes.Load() {
 		if slices.Contains(s.failed, n) {

@@ -190,7 +190,8 @@ func resultOf(c *history.Call) result {
 }
 
 // gatewayOperations splits a request to the gateway into the claim and its end. effect is the
-// request as the upstream saw it, or nil. It says which claim was granted, and when:
+// request as the upstream saw it, or nil. The claim's end is the complete or release that follows
+// it. The effect shows which claim was granted, and when:
 //
 //	 0 ms   the request is sent
 //	10 ms   it reaches the upstream with fence 7   so fence 7 was granted between 0 and 10 ms
@@ -241,8 +242,9 @@ func heldClaim(c *history.Call) bool {
 //	0.0 s   the first copy is granted the key for 1 s, and the answer is lost
 //	1.1 s   the lease has expired, so the second copy is granted the key again
 //
-// So the call must have taken about as long as the lease, or for a create as the ttl. Any time is
-// enough if an operator may have ended the first grant.
+// The client sees only the grant at 1.1 s. That needs a call that took about as long as the lease,
+// or for a create as long as the ttl. margin is how much shorter it may be. If an operator may have
+// ended the first grant (operatorActs), a call of any length can be granted twice.
 func (op *operation) mayBeGrantedTwice(margin history.Nano, operatorActs bool) bool {
 	grantLasts := op.lease
 	if op.kind == history.Create {
@@ -253,7 +255,8 @@ func (op *operation) mayBeGrantedTwice(margin history.Nano, operatorActs bool) b
 	return answered && (op.kind == history.Claim || op.kind == history.Create) && firstMayHaveEnded
 }
 
-// secondGrant returns that unseen grant: op without its answer.
+// secondGrant returns the extra grant that the client has not seen: op without its answer. It may
+// take effect before op does, like the grant at 0.0 s above.
 func (op *operation) secondGrant() *operation {
 	again := *op
 	again.result, again.unseenEnds, again.answerFence, again.attempt, again.digest = unanswered, 0, 0, 0, ""
