@@ -13,10 +13,10 @@ const (
 	sweepLimit = 250
 	// minSweepShare is the least share of the time that is spent sweeping, while there is a backlog.
 	minSweepShare = 0.25
-	// urgentBacklog is the age of the backlog at which sweeping takes all the time.
+	// urgentBacklog is how long the oldest record must have been due for sweeping to take all the time.
 	urgentBacklog = time.Minute
-	// maxSweepPause caps the pause. An entry may be slow only because it waited for an election or a
-	// disk.
+	// maxSweepPause caps the pause, which grows with the time that an entry took. Otherwise an entry that
+	// waited 5 s for an election or a disk would stop the sweep for 15 s.
 	maxSweepPause = time.Second
 	// minSweepInterval is the least pause after an entry that left nothing to sweep. It is short, so
 	// that keys that expire all the time go in small entries: a large one delays all nodes at once.
@@ -25,8 +25,8 @@ const (
 
 // keepSweeping clears away expired records and leases, by proposing EXPIRE entries, while this node leads.
 //
-// They have no effect, whether they were swept or not. So a sweep pauses after each entry, to leave the
-// log to others. The longer the oldest record has been due (the backlog), the shorter the pause:
+// They count as expired even before they are swept, so there is no hurry. A sweep pauses after each entry, to
+// leave the log to requests. The longer the oldest record has been due (the backlog), the shorter the pause:
 //
 //	entry took   due for     pause
 //	12 ms        up to 15 s  36 ms: a quarter of the time is for sweeping

@@ -24,10 +24,10 @@ import (
 //	0.1.0     rounds numbers, and compares multipart by bytes     fingerprint
 //	0.3.0     does not follow the paths of ignore into arrays     fingerprint
 //
-// At SpellingLevel no node runs 0.1.0 any more, and at CallerLevel none runs 0.3.0 (fsm/level.go).
+// The feature level (fsm/level.go) is SpellingLevel once no node runs 0.1.0, CallerLevel once none runs 0.3.0.
 
 // claimAsRelease010 claims a key as release 0.1.0 does. It is used while a node may still run that
-// release. The answer OUTDATED says that all nodes have been upgraded meanwhile.
+// release. If all nodes have been upgraded meanwhile, they answer OUTDATED, and the caller claims anew.
 func (g *Gateway) claimAsRelease010(ctx context.Context, x *exchange, c *fsm.Command, until time.Time) (*fsm.Outcome, error) {
 	own := c.Namespace
 	defer func() { c.Namespace = own }()
@@ -39,12 +39,12 @@ func (g *Gateway) claimAsRelease010(ctx context.Context, x *exchange, c *fsm.Com
 // returns the fingerprint of the route, and those that older releases give the same request, in the
 // order in which to try them.
 func (g *Gateway) addFormerNames(x *exchange, c *fsm.Command) []fingerprinter {
-	c.Level, c.FormerNamespace = fsm.SpellingLevel, x.formerNamespace // with Level, c is not answered OUTDATED
+	c.Level, c.FormerNamespace = fsm.SpellingLevel, x.formerNamespace // a lower Level would get OUTDATED
 	all := []fingerprinter{x.route.fingerprint}
 	if x.route.ignoresInArrays {
-		// A gateway of 0.3.0 may get the retry, so the record must have the fingerprint of 0.3.0. Until
-		// all nodes support fsm.CallerLevel, a record holds only one: the first that is tried. From
-		// then on it holds both.
+		// A gateway of 0.3.0 may get the retry, so a new record must have the fingerprint of 0.3.0.
+		// Below fsm.CallerLevel a record holds only the first fingerprint that is tried, so that of
+		// 0.3.0 goes first. From that level on, the claim carries both, and the record holds both.
 		as030 := *x.route
 		as030.ignoresInArrays = false
 		all = append(all, as030.fingerprint)
@@ -54,7 +54,7 @@ func (g *Gateway) addFormerNames(x *exchange, c *fsm.Command) []fingerprinter {
 			c.FormerFingerprint = as030.fingerprint(x.r, x.body)
 		}
 	}
-	if x.route.Errors == errorsACP { // this protocol (agents.go) changes the fingerprint, and the key may be older than the setting
+	if x.route.Errors == errorsACP { // ACP (agents.go) has its own fingerprint, but the key may predate the setting
 		withoutACP := *x.route
 		withoutACP.Errors = ""
 		all = append(all, withoutACP.fingerprint)
@@ -62,8 +62,8 @@ func (g *Gateway) addFormerNames(x *exchange, c *fsm.Command) []fingerprinter {
 	return append(all, x.route.formerFingerprint)
 }
 
-// formerNamespace returns the namespace that release 0.1.0 gives the values of these sources, or ""
-// if that is the same as today. That release knows only one source.
+// formerNamespace returns the namespace of release 0.1.0, or "" if it is today's. values has a value for each
+// source of the namespace, such as a header. 0.1.0 knows only one source, and hashes its value as it was sent.
 func (list sources) formerNamespace(values []string) string {
 	if i := onlyValue(values); i >= 0 && list[i].normalized(values[i]) != values[i] {
 		return hashed(list[i].String(), values[i])
@@ -71,8 +71,8 @@ func (list sources) formerNamespace(values []string) string {
 	return ""
 }
 
-// formerFingerprint returns the fingerprint that release 0.1.0 would use. The input of its hash
-// begins with a 0, so it never equals one of today.
+// formerFingerprint returns the fingerprint that release 0.1.0 would use. It never equals one of
+// today, because only here does the input of the hash begin with a 0 byte.
 func (rt *route) formerFingerprint(r *http.Request, body []byte) []byte {
 	media, name, parameters := mediaType(r.Header)
 	if name != "" {

@@ -14,7 +14,7 @@ const (
 	// CannotApply is loading its keys, or the disk of its state hangs. It votes and stores entries.
 	// It leads only to send entries that no other node has (see Election.MayStand).
 	CannotApply
-	// CannotWrite has a log disk that hangs. It never stands.
+	// CannotWrite has a log disk that hangs. It never stands for election.
 	CannotWrite
 )
 
@@ -66,7 +66,7 @@ type Report struct {
 //	in 2 ms and 400 ms                    it stays, until its write has taken 1.2 s
 //	in 2 ms, and the third node is down   it stays: nobody could be elected without it
 //
-// A node that does not lead has nothing to lose by waiting until its write has ended.
+// A follower is CannotWrite whenever a write exceeds MaxWrite, as that causes no election.
 func (h Health) Fitness() Fitness {
 	switch {
 	case h.Writing > MaxWrite && (!h.Leads || h.hasFasterMajority()):
@@ -79,9 +79,9 @@ func (h Health) Fitness() Fitness {
 	return Fit
 }
 
-// hasFasterMajority reports whether a majority of the voters has much faster disks than this node,
-// and one of them can lead. It counts only the part of this node's write that came before each report
-// (Writing - Age), because all disks may have become slow since.
+// hasFasterMajority reports whether a majority of the voters has much faster disks, and one of them can lead.
+// All disks may have become slow since a peer reported. So only the time before its report counts: with
+// a write of 600 ms and a report that is 450 ms old, the peer must sync in less than 150 ms / fasterBy.
 func (h Health) hasFasterMajority() bool {
 	faster, successor := 0, false
 	for _, p := range h.Peers {

@@ -137,8 +137,8 @@ func answerOf(kind history.Kind, status int, header http.Header, body []byte) (*
 	return a, readRecord(a, body)
 }
 
-// resourceDigest returns the digest that the answer to the create had. GET returns the
-// same body, and Location follows from the id.
+// resourceDigest turns the answer to GET /resources/ID into the digest of the 201 that created the
+// resource, so that the two can be compared. The body is the same, and Location follows from the id.
 func resourceDigest(header http.Header, body []byte) string {
 	var made struct {
 		ID string `json:"id"`
@@ -191,8 +191,9 @@ func readRecord(a *history.Answer, body []byte) error {
 		var refusal struct {
 			Operation string `json:"operation"`
 		}
-		_ = json.Unmarshal(responseBody, &refusal) // it may be the response of a worker
-		// The operation is that of the earlier purchase that this claim would repeat.
+		// onced records a 409 if the same purchase was made under another key, and names that key's
+		// operation in the body. A 409 that a holder of the claim has recorded may have any body.
+		_ = json.Unmarshal(responseBody, &refusal)
 		a.Operation = refusal.Operation
 	}
 	return nil
@@ -215,8 +216,9 @@ func problemIn(header http.Header, body []byte) (slug, resource string) {
 	return slug, p.Resource
 }
 
-// ownerIn returns the key for which a response was made. Every response of the load names
-// it.
+// ownerIn returns the "namespace/key" for which a response was made. The load writes it into every
+// body, so that an answer for another key is noticed. A created resource has it inside "data", and
+// other responses at the top. So one of the two fields is empty.
 func ownerIn(body []byte) string {
 	var b struct {
 		Owner string `json:"owner"`
