@@ -200,8 +200,8 @@ func (s *server) checkHost(r *http.Request) error {
 	return wire.Forbidden.With(fmt.Sprintf("%.100q is not a name of this node, so a web page may have sent this request: use the node's address, or start it with --http-names %[1]s", name))
 }
 
-// checkOrigin refuses requests from pages of another origin. s.origins would allow a GET, as the
-// page cannot see the answer. But a GET can be expensive: a backup reads the whole state, and each
+// checkOrigin refuses requests from pages of another origin. net/http's check (s.origins) allows a GET, as
+// the page cannot see the answer. But a GET can be expensive: a backup reads the whole state, and each
 // read that must be up to date adds an entry to raft's log. So a GET is checked like a POST.
 func (s *server) checkOrigin(r *http.Request) error {
 	if r.Method == http.MethodGet || r.Method == http.MethodHead {
@@ -298,7 +298,7 @@ func (s *server) refuse(x *exchange, err error) {
 		// rest is missing.
 		panic(http.ErrAbortHandler)
 	}
-	x.timeout += readTimeout // net/http may first read the rest of the request
+	x.timeout += readTimeout // net/http may read the rest of the request before it sends the answer
 	if p.Status == http.StatusUnauthorized {
 		x.Header().Set("WWW-Authenticate", "Bearer")
 	}
@@ -319,7 +319,7 @@ func (s *server) logFailure(x *exchange, p *rules.Problem, err error) {
 		if !ok {
 			return
 		}
-		attrs = append(attrs, "unlogged", missed)
+		attrs = append(attrs, "unlogged", missed) // how many were skipped since the last line
 	}
 	if !errors.As(err, new(*rules.Problem)) {
 		attrs = append(attrs, "err", err)

@@ -57,12 +57,11 @@ func (s *server) identify(r *http.Request) (*fsm.Token, error) {
 	return &fsm.Token{Namespace: DefaultNamespace, Role: Operator}, nil
 }
 
-// otherService is the answer to a gateway that has the token of another service.
 func (x *exchange) otherService() error {
 	return wire.Forbidden.With(fmt.Sprintf("the token is only for gateways with --service %s", x.caller.Service))
 }
 
-// createToken serves POST /v1/tokens.
+// createToken serves POST /v1/tokens. f keeps mistakes in the body's fields, for f.end to report.
 func (s *server) createToken(x *exchange) error {
 	f := s.readFields(x)
 	name, role := f.text("name", ""), f.text("role", "client")
@@ -171,7 +170,7 @@ func (s *server) changeToken(x *exchange, c *fsm.Command) error {
 // Tokens is the answer of GET /v1/tokens.
 type Tokens struct {
 	Tokens []Token `json:"tokens"`
-	// UsesSince is the time since which all uses are known, or 0 if a node did not report its own.
+	// UsesSince says since when uses of tokens (LastUsedAt) are known. It is 0 if a node did not report.
 	UsesSince stamp `json:"uses_since,omitzero"`
 }
 

@@ -24,8 +24,8 @@ const (
 	// for: nodes of other clusters refuse it. In an answer to a gateway, it names the node's own
 	// cluster and its feature level (fsm/level.go).
 	ClusterHeader = "Onced-Cluster"
-	// ServiceHeader has the name of a gateway's service, which may be empty. It keeps a gateway with
-	// the token of another service from becoming ready. Gateways up to release 0.3.0 do not send it.
+	// ServiceHeader has the name of a gateway's service, or "". If the gateway's token is for another service,
+	// the node answers 403, so the gateway does not become ready. Gateways up to 0.3.0 do not send it.
 	ServiceHeader = "Onced-Service"
 	// AuthoritiesHeader has the fingerprints of the certificate authorities that the sender trusts,
 	// so that `onced cert rotate` cuts off no gateway. This is a header, as nodes of release 0.2.0

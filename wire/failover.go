@@ -23,11 +23,12 @@ func WithFailover(next http.Handler, cutOff func() bool) http.Handler {
 	})
 }
 
-// failoverWriter marks the answers of a node that is cut off. HAProxy tries another node after a 425,
-// but not after a 503. So for HAProxy, giving up is sent as 425, and a 425 of the service as 503.
+// failoverWriter adds rules.CutOffHeader to the answers of a node that is cut off.
+// For HAProxy it also swaps two statuses. HAProxy tries another node after a 425, but not after a 503,
+// which may be the service's answer. So giving up is sent as 425, and a 425 of the service as 503.
 type failoverWriter struct {
 	http.ResponseWriter
-	failover cluster.Failover // through the context, it ends the wait, and notes that it did
+	failover cluster.Failover // the cluster finds it in the context, and notes there if it gave up
 	cutOff   func() bool
 	forProxy bool // the caller is HAProxy: see rules.FailoverProxy
 }
@@ -43,7 +44,7 @@ func (w *failoverWriter) WriteHeader(status int) {
 		status = http.StatusTooEarly
 	case status == http.StatusTooEarly: // the service's own 425 must not make the proxy retry
 		status = http.StatusServiceUnavailable
-		w.Header().Set(rules.FailoverHeader, rules.FailoverProxy) // by this, HAProxy restores the 425
+		w.Header().Set(rules.FailoverHeader, rules.FailoverProxy) // tells HAProxy to send the client 425
 	}
 	w.ResponseWriter.WriteHeader(status)
 }

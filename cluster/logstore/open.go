@@ -79,8 +79,8 @@ func openMark(dir string, bolt bool) (*mark, error) {
 		return nil, err
 	}
 	m.file = f
-	// Sync the mark. Entries are deleted from the end of the log only after a lower mark is on
-	// disk, and a process may have been killed between its write and its sync.
+	// Sync the mark: the last process may have lowered it, and died before its sync. Otherwise we might
+	// delete entries from the log's end, and a power cut bring back the higher mark: they would look lost.
 	if err := errors.Join(m.decode(f), f.Sync()); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}

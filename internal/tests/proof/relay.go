@@ -15,10 +15,10 @@ import (
 //	gateway --toNode--> node
 //	gateway --toService--> service --toProcessor--> card processor
 //
-// Each of these functions starts a relay, and returns its address. It gives relay two hooks: one
-// runs before a request is delivered, the other before its answer is. The hooks call p.killBefore
-// with the step that comes next, such as "arrive" (steps in proof.go lists them). If a kill is due
-// there, it kills a process and returns which: "gateway" or "service", for example.
+// toNode, toService and toProcessor each start a relay, and return its address. They pass two hooks to
+// p.relay: one runs before a request is delivered, the other before its answer is. The hooks call
+// p.killBefore with the step that comes next, such as "arrive" (steps in proof.go lists them). If a kill
+// is due there, killBefore kills a process and returns which: "gateway" or "service", for example.
 //
 // gateway is the index of the gateway that uses the relay. A hook drops a message by a panic.
 
@@ -32,10 +32,14 @@ func (p *Proof) toNode(gateway int, node string) string {
 	return p.relay(node, func(r *http.Request) { killBefore("command", r) }, func(r *http.Request, _ http.Header) { killBefore("commit", r) })
 }
 
-// toService relays the charges of a gateway, and its questions about their outcome. While p.losing is
-// set, one in 8 requests and answers of charges is dropped, and one becomes a 502. So the gateway has
-// to ask. If the gateway is killed before a charge arrives, the charge is held until the service has
-// answered a question about it: it is a late attempt.
+// toService relays the charges of a gateway, and its questions about their outcome.
+//
+// While p.losing is set, the requests and answers of charges are counted together. Of every 8, one is
+// dropped, and one becomes a 502. The gateway then has to ask the service for the outcome.
+//
+// If the gateway is killed just before a charge arrives, the relay holds the charge. It delivers it once
+// the service has answered a question about it with something other than "pending". So the service
+// gets a request whose outcome it has reported already.
 func (p *Proof) toService(gateway int) string {
 	maybeLose := func() {
 		if !p.losing.Load() {
@@ -80,7 +84,8 @@ func (p *Proof) toService(gateway int) string {
 }
 
 // toProcessor relays the service's calls to the card processor. If the service is killed before a
-// call, that call arrives only after the service was asked about the order, and has called again.
+// call, the relay holds that call until the restarted service has reported the order's outcome. So the
+// processor gets a late call from a dead process.
 func (p *Proof) toProcessor() string {
 	return p.relay(p.processor.addr, func(r *http.Request) {
 		operation := r.Header.Get("Idempotency-Key")

@@ -25,7 +25,7 @@ func (s *script) playPurchase() {
 			}
 			c := tab.callWithRetries(tab.buy(purchase, allow))
 			switch {
-			case c.Answer == nil:
+			case c.Answer == nil: // no answer
 			case c.Answer.Status == http.StatusCreated:
 				tab.charge(c)
 			case s.chance.withPercent(30): // a refusal names the earlier purchase
@@ -37,14 +37,15 @@ func (s *script) playPurchase() {
 }
 
 // playCheckout has a customer try one key a few times, with the policy retry or block, and then
-// cancel it. So a later attempt is often declined after an earlier one has died.
+// cancel it. In each granted attempt, the worker dies or the card is declined. So the cancellation often
+// meets this case: attempt 1 died and may have charged, and attempt 2 was declined and released the key.
 func (s *script) playCheckout() {
 	s.kind, s.ttl, s.lease = history.Claim, time.Hour, 400*time.Millisecond
 	s.policy = []string{history.Retry, history.Retry, history.Block}[s.chance.below(3)]
 	for range 1 + s.chance.below(3) {
-		c := s.callWithRetries(s.claim("a", "", time.Second))
+		c := s.callWithRetries(s.claim("a", "", time.Second)) // fingerprint "a", no attempt id, wait 1 s
 		switch {
-		case c.Answer == nil || c.Answer.Status != http.StatusCreated:
+		case c.Answer == nil || c.Answer.Status != http.StatusCreated: // not granted
 		case s.chance.withPercent(50):
 			s.recordWork(c, history.Broken) // the worker dies
 		default:
@@ -61,7 +62,7 @@ func (s *script) playCheckout() {
 }
 
 // buy returns a claim that names its purchase. onced refuses it if another key has made the same
-// purchase, unless allow is the id of that one.
+// purchase, unless allow is the operation of that other key.
 func (s *script) buy(purchase, allow string) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(history.Claim, node)
@@ -93,8 +94,8 @@ func (s *script) charge(c *history.Call) {
 		return
 	}
 	s.recordWork(c, history.Answered)
-	s.sleep(s.chance.around(s.lease))
-	if s.chance.withPercent(70) { // otherwise the worker has died
+	s.sleep(s.chance.around(s.lease)) // so the lease sometimes expires first
+	if s.chance.withPercent(70) {     // otherwise the worker has died
 		charged := s.response(s.chance.uint64())
 		s.callWithRetries(s.write(history.Complete, fence, &charged))
 	}

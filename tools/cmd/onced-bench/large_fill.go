@@ -42,7 +42,10 @@ func fillNode(ctx context.Context, workDir, dir string, keys uint64, to streams)
 		return err
 	}
 	return peer.CreateSeeded(dir, "n1", "state", func(state string) (seed [sha256.Size]byte, err error) {
-		// This is what state.Load makes of a backup, without a second copy of the keys.
+		// This is what state.Load makes of a backup, without a second copy of the keys. The steps run
+		// in this order: Reseat forgets the log and the cluster that fillTo made up. Checkpoint links
+		// the store's files into store-000001. CURRENT names that store as the live one.
+		// There is no backup to take a seed from, so the seed is a constant.
 		return sha256.Sum256(nil), errors.Join(m.Reseat(), os.Mkdir(state, 0o700), store.Checkpoint(filepath.Join(state, "store-000001")),
 			os.WriteFile(filepath.Join(state, "CURRENT"), []byte(`{"store":1,"installed":1}`), 0o600))
 	})
@@ -50,7 +53,8 @@ func fillNode(ctx context.Context, workDir, dir string, keys uint64, to streams)
 
 var fillGenerator = newGenerator(1, byteRange{minValue, minValue})
 
-// filledKey returns key number n of a filled store.
+// filledKey returns key number n of a filled store. Its namespace looks like one that a gateway makes
+// of an access token. Keys 0 to 3 share one, keys 4 to 7 the next, and so on.
 func filledKey(n uint64) fsm.Key {
 	token := n / keysPerToken
 	return fsm.Key{Namespace: fmt.Sprintf("authorization:%016x%016x", mix(token), mix(^token)), Key: string(fillGenerator.appendKey(nil, n))}
@@ -59,7 +63,7 @@ func filledKey(n uint64) fsm.Key {
 // fillTo claims and completes keys until m has that many.
 func fillTo(ctx context.Context, m *fsm.Machine, keys uint64, to streams) error {
 	id := make([]byte, 16)
-	if len(m.Meta().ClusterId) == 0 {
+	if len(m.Meta().ClusterId) == 0 { // the store is new or reseated: make up a cluster of one node
 		err := applyAll(m, &fsm.Command{Kind: fsm.Kind_BIND, ClusterId: id, Nodes: []*fsm.Node{{Id: "n1", RaftAddr: "127.0.0.1:1", Incarnation: id}}},
 			&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.PurchaseLevel})
 		if err != nil {
@@ -69,6 +73,8 @@ func fillTo(ctx context.Context, m *fsm.Machine, keys uint64, to streams) error 
 	response := fsm.NewResponse(201, nil, []byte(`{"status":"paid"}`))
 	for n := uint64(m.Meta().Completed); n < keys && ctx.Err() == nil; {
 		var commands []*fsm.Command
+		// A claim and its COMPLETE share a log entry, so the fence must be predicted: each grant
+		// gets the next number.
 		for fence, end := m.Meta().Fence+1, min(n+fillBatch, keys); n < end; n, fence = n+1, fence+1 {
 			k, id := filledKey(n), binary.BigEndian.AppendUint64(make([]byte, 8, 16), n)
 			commands = append(commands,
