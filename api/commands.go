@@ -83,9 +83,9 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 // gatewayMaySend reports whether a gateway may send c. It may claim, settle and read keys, but only an
 // operator may resolve, erase or forget one.
 //
-// A node of an older release stops when it finds an unknown field in the log. readCommand and
-// package cluster check that every node knows a newer field, but only in the commands that use it.
-// So other commands must not have it.
+// It also refuses a field in a command that does not use it, such as Subject in a RENEW. A node of an
+// older release stops when it finds an unknown field in the log. readCommand and package cluster
+// prevent that, but they look for a newer field only in the commands that use it.
 func gatewayMaySend(c *fsm.Command) bool {
 	isClaim, isCancel := c.Kind == fsm.Kind_CLAIM, c.Kind == fsm.Kind_CANCEL
 	switch {
@@ -114,8 +114,8 @@ func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 	if c.NotAfter != 0 && left <= 0 {
 		return rules.Unavailable.With("the command has arrived too late: nothing was claimed")
 	}
-	if c.Same == nil { // Same asks to look for duplicates under other keys, which only cluster.Begin counts
-		x.replay = s.cluster.Replay(c) // if there is one, s.begin returns it
+	if c.Same == nil { // with Same (a check for duplicates), c must go through cluster.Begin, which counts them
+		x.replay = s.cluster.Replay(c) // if this node has the answer, s.begin returns it without the leader
 	}
 	if x.replay == nil && c.NotAfter != 0 { // a replay needs no timers
 		var cancel context.CancelFunc

@@ -20,9 +20,9 @@ func (x *Record) MayHaveRun() bool {
 	return x.GetMarked() || x.GetAttempt() > 1 && x.OnLapse == OnLapse_RETRY
 }
 
-// needsMark reports whether c, a RELEASE, must mark the record instead of removing it. It must if the
-// lease was lost, if c says that this attempt may have run, or if an earlier one may have. A lost lease
-// does not count if the grant never reached the client (c.Unanswered): then no work was done.
+// needsMark reports whether c, a RELEASE, must mark the record instead of removing it. It must if this
+// attempt or an earlier one may have run. Under RETRY, that includes an attempt that has lost its lease,
+// unless its grant never reached the client (c.Unanswered): then no work was done.
 func (x *Record) needsMark(c *Command, now int64) bool {
 	leaseLost := x.OnLapse == OnLapse_RETRY && !x.inFlight(now) && !c.Unanswered
 	return leaseLost || c.MayHaveRun || x.MayHaveRun()
@@ -40,12 +40,12 @@ func (x *Record) becomeReleased(now int64) {
 	}
 }
 
-// freeFor reports whether c may claim the key although its request differs from that of x. A
-// released key is free for any request: a webhook that was answered 500 may come again with another
-// timestamp in its body.
+// freeFor reports whether c may claim a released key although its request differs from that of x. For
+// example, a webhook that was answered 500 may come again with another timestamp in its body.
 //
-// The record must go on protecting the earlier request, under other keys and other tokens. So c must name
-// the same purchase (same.go), and Subject.Earlier must have room for the old fingerprint (subject.go).
+// The earlier request may have run, so the new record must still stop its duplicates. To stop one under
+// another key, c must name the same purchase (same.go). To stop one under a renewed access token, the
+// record keeps the old fingerprint in Subject.Earlier (subject.go), which must have room for it.
 func (x *Record) freeFor(c *Command) bool {
 	return x.Released && bytes.Equal(x.Purchase.GetId(), c.Same.GetPurchase()) && len(x.Subject.GetEarlier()) < maxEarlier
 }

@@ -9,12 +9,12 @@ import (
 // duplicate of one under another key, such as the same order from a second tab (a "purchase" in
 // same.go). Its record is completed, and the response is a 409 of onced's own.
 
-// cancel keeps the request of a key from running until the ttl ends, unless it may have begun. A
-// missing record does not prove that it has not: the request may have run under another token
-// (subject.go), or its record may have been lost in a restore (lostInRestore).
+// cancel records a 409 for a key, so that its request cannot run until the ttl ends. It does so only if
+// the request has not begun. Even a request without a record may have: under an earlier access token of
+// its caller (subject.go), or before a restore lost its record (lostInRestore).
 //
-// A refused duplicate (AS_SAME) has not run here either, so cancel treats it like a missing record.
-// If it stayed, a late retry that allows the second purchase (Same.Allow) would still run it.
+// The record of a refused duplicate (AS_SAME) counts as missing, and is replaced. Otherwise a late
+// retry that allows the second purchase (Same.Allow) would still run the request.
 func (t *transaction) cancel(s slot, c *Command) (*Outcome, error) {
 	if o, err := t.anyUnderOtherToken(s, c); o != nil || err != nil {
 		return o, err
@@ -49,10 +49,10 @@ const restoreDoubt = 24 * 60 * 60 * 1000
 //	12:40  the cluster is restored from the backup. It has no record of k
 //	12:41  CANCEL of k is answered OUTCOME_UNKNOWN, with the cluster's fence
 //
-// A fence is the number of a claim, higher than all before. The service is asked for the outcome,
-// with that fence. Suppose it has not run the request, and refuses it from now on. Then a
-// second CANCEL names the fence, and succeeds. The fence must be a recent one of the restored
-// cluster: only those are certainly above that of the lost attempt. The check needs feature level 6.
+// The sender then asks the service for the outcome, with that fence. If the service has not run k, it
+// refuses attempts up to that fence from now on. A second CANCEL names the fence, and succeeds.
+// It must name a recent fence of the restored cluster: only those are certainly above that of the lost
+// attempt (skipFences). Below CallerLevel (level.go), lostInRestore always returns false.
 func (t *transaction) lostInRestore(c *Command) bool {
 	restoredAt := t.meta.RestoredAt()
 	if t.meta.FeatureLevel < CallerLevel || restoredAt == 0 || t.meta.Time >= restoredAt+max(restoreDoubt, c.Ttl) {

@@ -29,14 +29,14 @@ import (
 // sources remembers where each setting came from, for messages about mistakes. The command line
 // overrides the environment, which overrides the YAML file.
 type sources struct {
-	flagSet // gives flags, origins, find and set
-	// environ is os.Environ, or returns nothing for config check.
+	flagSet // the flags of the command, and the origin of each value
+	// environ lists the variables; nil means os.Environ. `onced config check` sets one that lists none.
 	environ func() []string
 
 	file   string          // "" if there is none
 	empty  bool            // the file sets nothing
 	routes []*fileRoute    // the gateway's routes, which only the file can have
-	wrong  config.Mistakes // unreadable values, and unknown names. Add(true, "", …) adds one without a condition
+	wrong  config.Mistakes // unreadable values, and unknown names
 }
 
 // BeforeResolve reads the environment and the file. Kong calls it after it has parsed the command
@@ -210,7 +210,7 @@ func (c *sources) readFile(path string) error {
 		} else if !isNull(root) {
 			c.wrongAt(root.Line, "it must be a map of flag names to values")
 		}
-		err = decoder.Decode(&more) // it should find the end of the file
+		err = decoder.Decode(&more) // io.EOF, unless the file has a second document
 	}
 	switch {
 	case err == nil:
@@ -279,7 +279,7 @@ func (c *sources) readSettings(to *flagSet, settings *yaml.Node, place string) (
 		if flag != nil {
 			setting = flag.Name // name.Value may be an alias
 			if strings.HasSuffix(name.Value, "key-member") {
-				setting = "key-member" // the old name of key-field: both may be set, if they agree
+				setting = "key-member" // key-field's old name counts apart: both may be set, if they agree
 			}
 		}
 		at := c.at(name.Line)

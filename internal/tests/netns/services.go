@@ -16,7 +16,7 @@ import (
 type HangUp struct {
 	host     *Host
 	listener net.Listener
-	rules    string // for iptables-restore, with %[1]s for -I or -D
+	rules    string // for iptables-restore. change replaces %[1]s by -I (insert) or -D (delete)
 	closed   atomic.Int64
 }
 
@@ -28,6 +28,8 @@ func (h *Host) HangUpOn(ctx context.Context, port int, existing bool) (*HangUp, 
 		return nil, err
 	}
 	u := &HangUp{host: h, listener: l}
+	// The first rule redirects each new connection to l. The second answers all packets for the port
+	// with a reset. It hits only the connections that were open before, as new ones have l's port by then.
 	u.rules = fmt.Sprintf("*nat\n%%[1]s PREROUTING -p tcp --syn --dport %d -j REDIRECT --to-ports %d\nCOMMIT\n", port, l.Addr().(*net.TCPAddr).Port)
 	if existing {
 		u.rules += fmt.Sprintf("*filter\n%%[1]s INPUT -p tcp --dport %d -j REJECT --reject-with tcp-reset\nCOMMIT\n", port)
@@ -59,7 +61,8 @@ func (u *HangUp) Heal(ctx context.Context) (closed int64, err error) {
 	return u.closed.Load(), err
 }
 
-// ListenUDP listens at any address inside the host. It adds that to the host's loopback device.
+// ListenUDP listens inside the host, even at an address that the host does not have. For that it
+// adds the address to the host's loopback device.
 func (h *Host) ListenUDP(ctx context.Context, at netip.AddrPort) (conn *net.UDPConn, err error) {
 	if !at.Addr().IsLoopback() {
 		if err := h.ip(ctx, fmt.Sprintf("addr replace %s dev lo", at.Addr())); err != nil {
