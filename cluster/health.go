@@ -13,8 +13,8 @@ import (
 // health measures this node, so that package election can judge whether it is fit to lead. Above all
 // it times the syncs of the disk. Slow syncs also lengthen raft's election timeout (noteSync).
 //
-// An append to the log counts as one sync, and storing a vote as two. During an upgrade (below feature
-// level 6, fsm/level.go) a vote takes up to six, so the disk may seem three times as slow as it is.
+// A log append takes one sync. Storing a vote takes two, so its time is halved. Below feature level 6
+// (fsm/level.go) a vote is up to three such writes, so the disk may seem three times as slow as it is.
 type health struct {
 	*process // cfg, and draining, which ends when the node begins to stop
 	raft     *consensus
@@ -25,11 +25,11 @@ type health struct {
 	votingAt     atomic.Pointer[time.Time] // when the current write of a vote began, or nil
 	mu           sync.Mutex
 	lastSync     time.Duration
-	recentSync   time.Duration // a peak that halves with each sync, because slow disks are uneven
+	recentSync   time.Duration // the recent peak, as slow disks are uneven: 800, 5, 5 ms give 800, 400, 200
 	extraTimeout time.Duration // what was added to raft's election timeout
 }
 
-// fitness returns what package election makes of this node's health.
+// fitness returns how well this node could lead. Package election judges that from these measurements.
 func (h *health) fitness() election.Fitness {
 	own := election.Health{Draining: h.draining.Err() != nil, Applying: h.state.Stalled(), Writing: h.writing()}
 	own.Loading, _, _ = h.state.Loading()
@@ -55,7 +55,7 @@ func (h *health) reports() (all []election.Report) {
 	return all
 }
 
-// writing returns how long the sync in progress has taken, or 0. For a vote that is half of its time.
+// writing returns how long the sync in progress has taken, or 0. A vote has two syncs: half its time counts.
 func (h *health) writing() time.Duration {
 	if startedAt := h.votingAt.Load(); startedAt != nil {
 		return max(h.logs.Stalled(), time.Since(*startedAt)/2)
@@ -71,7 +71,7 @@ func (h *health) syncTimes() (last, recent time.Duration) {
 	return max(current, h.lastSync), max(current, h.recentSync)
 }
 
-// maxSync is the longest sync that an election allows for.
+// maxSync caps the noted time of a sync, so that the election timeout grows by at most 10 s.
 const maxSync = 2500 * time.Millisecond
 
 // noteSync notes how long a sync took, and gives raft's elections the time for four such syncs: two for

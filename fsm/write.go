@@ -5,8 +5,8 @@ import "cmp"
 // These commands change a record after the claim. Each names the fence of its claim. If another claim
 // has replaced that one, the command changes nothing. A slot is the key's record in a transaction.
 
-// withFence applies c if the record of its key still has the fence that c names. A released record
-// (mark.go) has no holder, so only commands of operators are applied to it.
+// withFence applies c if the record of its key still has the fence that c names. A record can outlast its
+// RELEASE (see release). It then has no holder, so only commands of operators are applied to it.
 func (t *transaction) withFence(c *Command, apply func(slot, *Command) (*Outcome, error)) (*Outcome, error) {
 	s, err := t.slot(c.Namespace, c.Key)
 	byOperator := c.Kind == Kind_RESOLVE || c.Withdraws() // Withdraws: FORGET or ERASE
@@ -18,7 +18,7 @@ func (t *transaction) withFence(c *Command, apply func(slot, *Command) (*Outcome
 	case s.rec == nil && byOperator:
 		return &Outcome{Code: Code_NOT_FOUND}, nil
 	case c.Kind == Kind_RELEASE && c.Fence != 0 && c.Fence <= t.meta.Fence:
-		return done(), nil // this fence was granted once, and its claim is gone already
+		return done(), nil // meta.Fence is the highest granted, so this claim is gone: nothing to free
 	}
 	return stale(), nil
 }
@@ -34,7 +34,7 @@ func (t *transaction) renew(s slot, c *Command) (*Outcome, error) {
 	if until <= s.rec.LeaseExpiresAt && s.rec.Answered { // nothing would change
 		return o, nil
 	}
-	s.rec.Answered = true // it means that the grant has reached its holder, as a renewal proves
+	s.rec.Answered = true // Answered means that the grant has reached its holder. A renewal proves that
 	s.rec.LeaseExpiresAt = max(until, s.rec.LeaseExpiresAt)
 	return o, t.save(s)
 }
@@ -54,12 +54,12 @@ func (t *transaction) complete(s slot, c *Command) (*Outcome, error) {
 	return stale(), nil
 }
 
-// release frees the key, and usually removes the record. If an attempt may have run, the record stays
-// with a mark (mark.go). Marks need the feature level CallerLevel (level.go). Below it, such a record
-// stays only if it names a purchase, so that a duplicate under another key is noticed (same.go).
+// release frees the key, and usually removes the record. But if this attempt or an earlier one may have
+// done the work, the record stays, marked "may have run" (mark.go). Below CallerLevel (level.go) it stays
+// only if it names a purchase, and without a mark. So a duplicate under another key is noticed (same.go).
 //
-// With c.Unanswered, a node releases a grant that it could not deliver. The claim stays if the client
-// got the grant in another way, which Record.Answered or Record.Failed shows.
+// With c.Unanswered, a node releases a grant that it could not deliver. A retry of the client may have got
+// the same grant, though. If Record.Answered or Record.Failed shows that, the claim stays.
 func (t *transaction) release(s slot, c *Command) (*Outcome, error) {
 	switch {
 	case s.rec.State == State_COMPLETED:
@@ -69,7 +69,7 @@ func (t *transaction) release(s slot, c *Command) (*Outcome, error) {
 	case t.meta.FeatureLevel >= CallerLevel && s.rec.needsMark(c, t.meta.Time):
 		s.rec.becomeReleased(t.meta.Time)
 		return done(), t.save(s)
-	case s.rec.MayHaveRun() && s.rec.listing().purchase != "": // only below CallerLevel
+	case s.rec.MayHaveRun() && s.rec.listing().purchase != "": // only below the feature level CallerLevel
 		_, err := t.fail(s, c)
 		return done(), err
 	}
@@ -125,7 +125,7 @@ func (t *transaction) forget(s slot, c *Command) (*Outcome, error) {
 
 // erase drops the headers and the body of a response, and its digest, from which a short body could
 // be guessed. The record stays until it expires, with the status, so the request does not run again.
-// A 409 of onced's own (withheld.go) has no data of the service, and is not erased.
+// The 409 of a cancelled or duplicate request (withheld.go) has no data of the service, and is not erased.
 func (t *transaction) erase(s slot, _ *Command) (*Outcome, error) {
 	o := &Outcome{Code: Code_OK, Record: s.rec}
 	switch {

@@ -9,8 +9,8 @@ import (
 	"sync"
 )
 
-// Server is an HTTP server whose connections can become links. net/http does not track hijacked
-// connections, so Server has its own Shutdown and Close, which also end the links.
+// Server is an HTTP server whose connections can become links, each for many commands at once (link.go).
+// net/http does not track hijacked connections, so Server has its own Shutdown and Close to end the links.
 type Server struct {
 	*http.Server
 
@@ -21,7 +21,7 @@ type Server struct {
 
 type serverKey struct{}
 
-// NewServer returns a Server for s, whose BaseContext it sets.
+// NewServer wraps s. It sets s.BaseContext, so that Accept finds the Server in the context of a request.
 func NewServer(s *http.Server) *Server {
 	server := &Server{Server: s}
 	server.stopping, server.stop = context.WithCancel(context.Background())
@@ -41,20 +41,20 @@ func Accept(w http.ResponseWriter, r *http.Request) bool {
 	if s == nil || !asks || r.Method != http.MethodGet || !r.ProtoAtLeast(1, 1) || s.stopping.Err() != nil {
 		return false
 	}
-	s.links.Add(1) // while http.Server.Shutdown still waits for this request
+	s.links.Add(1) // before Hijack: until then http.Server.Shutdown waits, so Shutdown cannot miss the link
 	conn, buffered, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		s.links.Done()
 		return false
 	}
-	template := r.Clone(context.Background())
+	template := r.Clone(context.Background()) // each command on the link is handled as a copy of this request
 	template.Method, template.Proto = http.MethodPost, Protocol
 	template.Header.Del("Upgrade")
 	template.Header.Del("Connection")
 	go func() {
 		defer s.links.Done()
 		conn := timedConn{conn}
-		// If this fails, so does the first read.
+		// The error can be ignored: if this write fails, so does the first read in serve.
 		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+Protocol+"\r\n\r\n")
 		s.serve(conn, buffered, template)
 	}()

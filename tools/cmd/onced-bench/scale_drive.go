@@ -12,17 +12,17 @@ import (
 	"github.com/onced/onced/tools/internal/rawhttp"
 )
 
-// driver puts load on a cluster for the commands scale and large. Each of its connections is a
-// ledgerClient. They share the ledger, which has a digest of the first answer to every key, so
-// each replay can be checked.
+// driver puts load on a cluster for the commands scale and large. It checks each replay against its
+// ledger, a table in memory with a digest of the first answer to every key (scale_ledger.go). That is not
+// the ledger of a service in docs/ledger.md. Each connection has a ledgerClient, and all share the table.
 type driver struct {
 	bench       *bench // makes the connections and requests
 	ledger      *ledger
-	workerCount atomic.Uint64 // counts workers; each gets its own range of 2^32 key numbers
+	workerCount atomic.Uint64 // worker n numbers its operations from n<<32, so no two share a number
 }
 
-// newDriver returns a driver for keys whose answers have answerBytes bytes: an id, and the data of
-// the request.
+// newDriver returns a driver for keys whose answers have answerBytes bytes. An answer is an id and the
+// data of the request, in JSON. So each request gets as much data as the id and the JSON leave room for.
 func newDriver(answerBytes int, timeout time.Duration) *driver {
 	value := answerBytes - len(`{"id":"00000000-0000-0000-0000-000000000000","data":}`)
 	return &driver{
@@ -110,7 +110,8 @@ func (d *driver) fill(ctx context.Context, keys uint64, connections int, progres
 	return float64(keys-existing) / time.Since(startedAt).Seconds(), err
 }
 
-// onEachConnection calls step on every connection until it returns false or an error.
+// onEachConnection opens connections, and calls step in a loop on each. A loop ends when step returns
+// false. The first error aborts all connections, and is returned.
 func (d *driver) onEachConnection(ctx context.Context, connections int, step func(context.Context, *ledgerClient) (bool, error)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
