@@ -31,12 +31,12 @@ type duties struct {
 	blockedLogs loglimit.Throttle
 }
 
-// start begins what the leader does in its term. The returned function ends that and waits.
+// start runs the duties for one term. The returned function stops them, and waits until they have ended.
 func (d *duties) start() (stop func()) {
 	ctx, cancel := context.WithCancel(d.context)
 	var running sync.WaitGroup
 	d.clock.startTerm()
-	running.Go(func() { d.timekeeper.run(ctx) })
+	running.Go(func() { d.timekeeper.run(ctx) }) // keeps cluster time, and opens the proposer for commands
 	running.Go(func() {
 		// First commit an entry without effect. Once it is applied, so is everything of earlier terms.
 		// Raft's own first entry would not do, as the state does not count it (State.Applied).
@@ -49,32 +49,32 @@ func (d *duties) start() (stop func()) {
 		d.logAllBlocked()
 		running.Go(func() { d.keepSweeping(ctx) })
 		for range every(ctx, checkInterval) {
-			if !d.state.Meta().Bound() {
+			if !d.state.Meta().Bound() { // the cluster is new: BIND is not applied yet
 				d.bind(ctx)
 			}
 			if d.state.Meta().Bound() {
-				d.raiseLevel(ctx, d.state.Meta().Nodes)
+				d.raiseLevel(ctx, d.state.Meta().Nodes) // the feature level, after an upgrade (upgrade.go)
 			}
 		}
 	})
 	running.Go(func() {
 		for range every(ctx, checkInterval) {
-			d.membership.promote(ctx) // it may wait for another change of nodes
+			d.membership.promote(ctx) // gives new nodes their vote. It may block, so it has its own goroutine
 		}
 	})
 	return func() {
 		cancel()
-		d.raft.proposer.setOpen(false) // answers the queued commands at once
+		d.raft.proposer.setOpen(false) // refuses the queued commands, so that no duty waits for one
 		running.Wait()
 		d.raft.appliedOwnTerm.Store(false)
 		d.raft.proposer.setOpen(false) // the timekeeper may have opened it again
 	}
 }
 
-// bind proposes BIND, the entry that gives a new cluster its id and its list of nodes, but only once
-// every node has stored that list. Clients' commands are refused until then, so a node that loses its
-// disk meanwhile loses nothing that was acknowledged. The feature level (upgrade.go) is raised first,
-// so that it holds for the first request too.
+// bind proposes BIND, the entry that gives a new cluster its id and its list of nodes. It does nothing until
+// every node has stored that list. Clients' commands are refused before BIND, so a node that loses its disk
+// meanwhile loses nothing that was acknowledged. The feature level (upgrade.go) is raised before BIND, so
+// that it already holds for the first request.
 func (d *duties) bind(ctx context.Context) {
 	clusterID, nodes := d.peers.Roster()
 	if d.peers.CheckPeers(ctx) != nil || !d.raiseLevel(ctx, nodes) {

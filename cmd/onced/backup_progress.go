@@ -17,12 +17,12 @@ import (
 // progressEvery is the time between two lines of progress. A backup that takes less prints none.
 const progressEvery = 5 * time.Second
 
-// progress prints how far a backup is.
+// progress prints how far a backup is: first the check of its keys (checked), then its bytes (Write).
 type progress struct {
 	to         io.Writer
 	printedAt  time.Time
 	start      []byte // the first bytes of the backup, until its header is complete
-	read, size int64
+	read, size int64  // bytes so far, and in all; size is 0 until the header is complete
 }
 
 func newProgress(to io.Writer) *progress { return &progress{to: to, printedAt: time.Now()} }
@@ -36,8 +36,8 @@ func (p *progress) printf(format string, args ...any) {
 
 func (p *progress) checked(percent any) { p.printf("Checking the keys: %v %%", percent) }
 
-// ofNode returns a context for the request, which prints the progress that the node reports. alive
-// is called with each report.
+// ofNode returns a context for the request for a backup. While the node checks its keys, it sends interim
+// answers (102) with a percentage. For each, the context prints that, and calls alive to extend the timeout.
 func (p *progress) ofNode(ctx context.Context, alive func()) context.Context {
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(status int, h textproto.MIMEHeader) error {
 		if status == http.StatusProcessing {
@@ -48,7 +48,7 @@ func (p *progress) ofNode(ctx context.Context, alive func()) context.Context {
 	}})
 }
 
-// Write prints how much of a backup has passed. The backup's header has the total size.
+// Write gets a copy of the backup's bytes, and prints how many were read. The total is in the backup's header.
 func (p *progress) Write(b []byte) (int, error) {
 	if p.size == 0 && p.read < cluster.MaxBackupHead {
 		p.start = append(p.start, b...)

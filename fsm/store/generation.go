@@ -25,10 +25,10 @@ import (
 // A key of generation 1 that is written to again moves to generation 3. Once generation 1 has no
 // keys left, it is dropped with one range deletion. If only few are left, they are moved too.
 //
-// An index in memory says which generation has a key, by the hash of the key. A start builds it
-// (see loading), mostly from files that are written for the full generations (see indexing).
+// An index in memory says which generation has a key, by the hash of the key. It is built at each start
+// (generation_load.go), mostly from the index files of the full generations (indexing.go).
 //
-// Keys in Pebble:
+// A key's first byte names its table (fsm/store.go). Tables from 'o' on go into generations. Pebble has:
 //
 //	below 'o'         a key that is in no generation: there are few of them, or they come in order
 //	'v' number …      about the index file of the generation with that number (see indexing)
@@ -36,7 +36,7 @@ import (
 //	'x', 'y'          left by releases up to 0.1.0 (see release010.go)
 //	'z' number key    a key of the generation with that number
 const (
-	firstInGeneration = 'o'
+	firstInGeneration = 'o' // so the record "r…" in generation 3 is Pebble's key 'z' 3 "r…"
 	tableIndex        = 'v'
 	tableSeed         = 'w'
 	tableDeletedRow   = 'x'
@@ -55,9 +55,9 @@ func inGeneration(key []byte) bool { return len(key) > 0 && key[0] >= firstInGen
 // the key. So commit works in this order:
 //
 //	lock moving
-//	    lock mu: the index has the key in 3 as well, and moves is 41
+//	    lock mu: the index has the key in 3 as well, and the counter moves goes from 40 to 41
 //	    commit the batch
-//	    lock mu: the index no longer has the key in 1, and moves is 42
+//	    lock mu: the index no longer has the key in 1, and moves goes to 42
 //	unlock moving
 //
 // If a reader finds the key in none of the generations that lookup named, it calls movedSince. That
@@ -76,11 +76,11 @@ type generations struct {
 	// Once the store is loaded, Pebble.writing guards the fields below, and those of a generation
 	// except its number and its file.
 	//
-	// maxKeys and maxBytes say when the current generation is full. spare is how many generations
-	// there may be, however few keys they have.
+	// maxKeys and maxBytes say when the current generation is full. spare is how many older generations
+	// are tolerated even if they are almost empty (see victim).
 	maxKeys, maxBytes, spare int
 	addedKeys, addedBytes    int           // what was added to the current generation, deleted or not
-	empty                    []*generation // the next batch deletes their ranges
+	empty                    []*generation // dropped from all; the next batch deletes their ranges
 }
 
 type generation struct {
@@ -93,7 +93,7 @@ type generation struct {
 	file atomic.Pointer[indexFile] // nil if it has no index file that can be used
 }
 
-// tag stands for g in the index: the low 12 bits of its number.
+// tag returns what the index stores instead of g's number: the low 12 bits of that number.
 func (g *generation) tag() uint16 { return uint16(g.number % maxTags) }
 
 // bounds returns the range of its keys in Pebble.
@@ -286,10 +286,10 @@ const (
 // stays, each generation keeps 131 of its 131,072 keys, and is never dropped. And there are only
 // 4,096 tags.
 //
-// So once all keys would fit into half as many generations, not counting spare ones, the least full
-// one is emptied. For example, 20 generations that are a tenth full would fit into 2. With 8 spare
-// ones up to 8 + 2*2 = 12 are fine, so one of the 20 is emptied. The cleaner of a log-structured
-// file system works like that (Rosenblum and Ousterhout, 1991).
+// So the older generations have a limit: spare, plus twice as many as their keys need. Above it, the least
+// full one is emptied. For example, the keys of 20 generations that are a tenth full need 2. The limit is
+// 8 + 2*2 = 12, so one of the 20 is emptied. The cleaner of a log-structured file system works like that
+// (Rosenblum and Ousterhout, 1991).
 func (s *generations) victim() (least *generation) {
 	older := s.all[:len(s.all)-1]
 	needed, leastFill := 0.0, 0.0 // in full generations

@@ -63,7 +63,7 @@ func tenantOf(r *http.Request) string {
 	return authorization[strings.LastIndexByte(authorization, ' ')+1:]
 }
 
-// Moods of the upstream. The client chooses one for each request.
+// A mood says how the upstream misbehaves. The client names it in moodHeader. Without one, the answer is 201.
 const (
 	moodSlow     = "slow"     // takes longer than the lease of /retry, which must be renewed
 	moodBroken   = "broken"   // breaks off in the middle of the answer
@@ -71,8 +71,9 @@ const (
 	moodFails    = "fails"    // 500, which is recorded unless the route retries
 )
 
-// Upstream is the service behind the gateways. It records every request that reaches it
-// as an effect in the history.
+// Upstream is the service behind the gateways. It records every request that reaches it as an effect:
+// work that was done under a claim. Effects go into the history, the record of the run that is checked
+// afterwards. So the check can see whether a request ran twice.
 type Upstream struct {
 	history  *history.Writer
 	clock    func() history.Nano
@@ -141,6 +142,7 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("ETag", fmt.Sprintf("%q", strconv.Itoa(count)))
+	// owner names the namespace and key that this answer was made for.
 	body, _ := json.Marshal(map[string]any{"owner": effect.Of().String(), "fence": effect.Fence, "count": count})
 	if effect.Result == history.Answered {
 		effect.Digest = Digest(status, w.Header(), body)

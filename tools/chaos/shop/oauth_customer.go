@@ -22,7 +22,9 @@ import (
 // An order goes to one of two paths. After a lost answer, /charges blocks its key, while /retried lets
 // the next try run. The forger is a stranger who pretends to be the customer (forge).
 type customer struct {
-	*oauth       // the shop: settled, books, and from its site restores, maintenance, tally and post
+	// The shop. The fields settled and books come from it. It embeds a site, which has restores (how many
+	// have begun), maintenance (a lock that a restore holds), tally (counts an event) and post.
+	*oauth
 	name         string
 	token        string
 	expires      time.Time // of the token
@@ -70,10 +72,11 @@ func (c *customer) buy(ctx context.Context) {
 
 func (o *order) newKey() { o.key = fmt.Sprintf("order-%d-%d", o.Order, len(o.cancelled)) }
 
-// pay sends an order until it has an answer. Unless the shop is settled, that may never come: the
-// customer then gives up after the third refusal.
+// pay sends an order until it has a final answer. In the settled shop, the customer sometimes cancels the
+// key between two tries. In the other shop, a final answer may never come: the key stays blocked, or
+// refuses the renewed token. The customer then gives up after the third refusal.
 func (c *customer) pay(ctx context.Context, o *order) {
-	allow := "" // the id of an earlier purchase that this one may repeat
+	allow := "" // for Onced-Allow-Same: the operation of an earlier purchase that this one may repeat
 	for refusals := 0; ctx.Err() == nil; {
 		switch a := c.send(ctx, o, o.path, allow); {
 		case a.got == sold, a.got == declined, a.got == failed && o.path == "/charges": // at /retried, a 500 is not final
@@ -84,7 +87,9 @@ func (c *customer) pay(ctx context.Context, o *order) {
 				o.finalAnswer = a.got
 				return
 			}
-		case a.got == samePurchase && len(o.cancelled) > 0: // a restore has brought back a key that was cancelled since
+		case a.got == samePurchase && len(o.cancelled) > 0:
+			// A restore has brought back an earlier key of this order, without its cancellation. So the
+			// gateway takes the new key for a duplicate. The next try says that the repetition is meant.
 			allow = a.operation
 		case c.settled && withPercent(25):
 			c.cancel(ctx, o)
@@ -95,8 +100,9 @@ func (c *customer) pay(ctx context.Context, o *order) {
 
 // cancel tries to cancel the key of an order. If that works, the order gets a new key.
 //
-// The cancellation always names /charges, since /retried has no cancel. Keys belong to callers, not
-// to paths, so it also finds a key of /retried. It must not mistake that for one that never ran.
+// The body of the cancellation always names /charges, since only that route has the setting cancel. Keys
+// belong to callers, not to paths, so the gateway also finds a key that was used at /retried. If the work
+// of that key has begun, the gateway must not cancel it.
 func (c *customer) cancel(ctx context.Context, o *order) (got string) {
 	restores := c.restores.Load()
 	if got = c.send(ctx, o, rules.CancelPath, "").got; got != cancelled {
@@ -118,7 +124,8 @@ func (c *customer) cancel(ctx context.Context, o *order) (got string) {
 
 // revisit runs after a restore, when the cluster may no longer know the last three orders. The
 // customer acts as if the receipts were lost too: it tries to cancel each paid order, and then sends
-// it again.
+// it again. The cancellation must be refused (409), and the order must not be charged twice. A cancellation
+// that succeeds stays in order.cancelled, where the check at the end of the run finds it (oauth.go).
 func (c *customer) revisit(ctx context.Context) {
 	for _, o := range c.orders[max(0, len(c.orders)-3):] {
 		for try := 0; try < 20 && o.finalAnswer == sold; try++ {
