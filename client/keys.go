@@ -151,9 +151,9 @@ func (c *Client) Claim(ctx context.Context, key string, o ClaimOptions) (*ClaimR
 // whileInProgress calls try until the error is no longer ErrInProgress, or wait is over. try gets
 // how long the node should wait.
 //
-// Each try waits for at most a third of the lease: 10 s of 30 s. The reason is that a node may grant
-// the claim, and its answer be lost. We must then ask another node before the lease expires, or the
-// key is blocked although nothing has run.
+// The first try does not wait: usually the key is free, and a wait would only delay noticing a dead node.
+// Later tries wait for at most a third of the lease: 10 s of 30 s. If the answer with a grant is lost, we
+// must ask another node before the lease expires. Otherwise the key is blocked although nothing has run.
 func (c *Client) whileInProgress(ctx context.Context, wait, lease time.Duration, try func(context.Context, time.Duration) error) error {
 	ctx, cancel := c.withDefaultTimeout(ctx, max(0, wait))
 	defer cancel()
@@ -167,14 +167,14 @@ func (c *Client) whileInProgress(ctx context.Context, wait, lease time.Duration,
 	longest := min(30*time.Second, cmp.Or(lease, 30*time.Second)/3)
 	for tries := 1; ; tries++ {
 		nodeWait := max(0, min(until.Sub(c.now()), longest)+waitSlack).Truncate(time.Second) // Prefer takes whole seconds
-		if tries == 1 {                                                                      // usually the key is free, and a wait would only delay noticing a dead node
+		if tries == 1 {
 			nodeWait = 0
 		}
 		err := try(ctx, nodeWait)
 		if !errors.Is(err, ErrInProgress) || !c.now().Before(until) {
 			return err
 		}
-		if tries > 1 && c.pause(ctx, reclaimPause, time.Time{}) != nil {
+		if tries > 1 && c.pause(ctx, reclaimPause, time.Time{}) != nil { // no pause before the first wait
 			return err
 		}
 	}

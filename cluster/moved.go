@@ -51,8 +51,8 @@ func (a *admin) announceAddress() {
 	}
 }
 
-// knownAddr returns the address at which other nodes look for this node, or "" if it was removed. Both
-// the node table and raft have one. If only one of them is outdated, knownAddr returns that one.
+// knownAddr returns the address at which other nodes look for this node, or "" if it was removed.
+// It returns RaftAdvertise only if neither the node table nor raft has another address.
 func (a *admin) knownAddr() string {
 	_, nodes := a.peers.Roster()
 	for _, node := range nodes {
@@ -60,13 +60,13 @@ func (a *admin) knownAddr() string {
 			return node.RaftAddr
 		}
 	}
-	// If a leader was lost in the middle of the change, raft may still have the old address.
+	// A move changes the table first, and then raft. Its leader may have been lost in between.
 	self, _ := a.raft.server(a.cfg.NodeID)
 	return string(self.Address)
 }
 
-// move changes the address of a node, on the leader. It refuses if the same data directory (Incarnation)
-// still answers at the old address, because other nodes may be unable to reach the new one.
+// move changes the address of a node, on the leader. It refuses if that very node still answers at the
+// old address: this one is known to work, while other nodes may be unable to reach the new one.
 func (ms *membership) move(ctx context.Context, req adminRequest) error {
 	node := ms.state.Meta().Node(req.ID)
 	if node == nil {
@@ -77,8 +77,8 @@ func (ms *membership) move(ctx context.Context, req adminRequest) error {
 			return errOldAddressWorks
 		}
 	}
-	req.Voter = node.Voter || slices.Contains(ms.raft.voters(), req.ID)
-	return ms.add(ctx, req)
+	req.Voter = node.Voter || slices.Contains(ms.raft.voters(), req.ID) // a voter stays one
+	return ms.add(ctx, req)                                             // add also changes an address
 }
 
 // isUnspecified reports whether addr is a wildcard address, such as 0.0.0.0:7001.

@@ -118,18 +118,18 @@ func SameNodes(a, b []*Node) bool {
 	})
 }
 
-// fenceSkip is what skipFences adds if the clock is wrong. At a million grants a second, a cluster
-// needs 12 days for as many. There is room for thousands of such restores.
+// fenceSkip is what skipFences adds if the clock is wrong. It covers the grants since the backup: at a
+// million a second, those of 12 days. Thousands of such skips fit below maxFence.
 const fenceSkip = 1 << 40
 
 // skipFences raises the fence of a restored cluster. Since the backup was taken, the original cluster
 // has granted more fences, and so may other clusters restored from that backup. New fences must be
 // higher than all of those, or a service would take an old attempt for the newer one.
 //
-// The new fence is the time of the entry in seconds, times 2^20. In January 2027, at 1,800,000,000
-// s, that is 1,887,436,800,000,000. Clusters that were restored in an earlier second are below it,
-// as none grants a million fences a second. These numbers stay below 2^53 until 2242. If a wrong
-// clock gives a number that is not above the old fence, the old fence grows by fenceSkip instead.
+// The new fence is the Unix time in seconds times 2^20: 1,887,436,800,000,000 at 1,800,000,000 s.
+// It grows by a million each second, faster than any cluster grants. So it is above the fences of clusters
+// restored in an earlier second. Until 2242 it stays below 2^53, so JavaScript reads it exactly. If a
+// wrong clock gives a number that is not above the old fence, the old fence grows by fenceSkip instead.
 func (t *transaction) skipFences() {
 	if t.meta.Fence == 0 { // a new cluster
 		return
@@ -145,10 +145,10 @@ func (t *transaction) skipFences() {
 // The time is not stored, but derived from the fence (see skipFences). So the result is never too
 // early, and moves a second later with each million grants.
 func (x *Meta) RestoredAt() int64 {
-	if x.Fence < fenceSkip {
+	if x.Fence < fenceSkip { // grants alone do not get this far, so there was no restore
 		return 0
 	}
-	return int64(x.Fence>>20+1) * 1000
+	return int64(x.Fence>>20+1) * 1000 // the end of the second that skipFences used
 }
 
 // Reseat turns a restored backup into the state of a new cluster before its first entry. It forgets

@@ -24,9 +24,9 @@ func (rt *route) refusesRenewedTokens() bool {
 	return rt.Key != KeyOff && rt.RenewedToken != "run" && slices.ContainsFunc(rt.namespace, source.isAuthorization)
 }
 
-// subjectOf returns the subject of a request, or nil if it has no JWT with one. list has the parts of
-// the request that make its namespace, and values their values. The subject is a hash of the service
-// and these values, with the JWT's issuer and subject in place of the JWT.
+// subjectOf returns the subject of a request, or nil if it has no JWT with one. list names what makes the
+// namespace, such as Authorization and a tenant header. values[i] is the request's value of list[i].
+// The id hashes the service and these values, but of the JWT only iss and sub, which a renewal keeps.
 func (g *Gateway) subjectOf(list sources, values []string) *fsm.Subject {
 	claims, ok := readJWT(values[slices.IndexFunc(list, source.isAuthorization)])
 	if !ok {
@@ -38,7 +38,7 @@ func (g *Gateway) subjectOf(list sources, values []string) *fsm.Subject {
 			d.Add([]byte(s.String())).Add([]byte(s.normalized(values[i])))
 		}
 	}
-	expiresAt, err := strconv.ParseFloat(string(claims.ExpiresAt), 64)
+	expiresAt, err := strconv.ParseFloat(string(claims.ExpiresAt), 64) // used by counts in fsm/subject.go
 	return &fsm.Subject{Id: d.Sum(nil)[:fsm.SubjectSize], Expired: err == nil && expiresAt*1000 <= float64(time.Now().UnixMilli())}
 }
 
@@ -72,7 +72,7 @@ func textOf(value jsontext.Value) string {
 			return string(text)
 		}
 		return string(value) // unquoting would make different invalid texts equal
-	case '0':
+	case '0': // any number
 		return string(value)
 	}
 	return ""

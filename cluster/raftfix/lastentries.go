@@ -29,18 +29,18 @@ func (t *Transport) LogEnd() election.Position {
 // (election.Election.MayStand). It passes them on, and falls silent, so that another node is elected:
 //
 //   - It sends no heartbeats.
-//   - It sends a peer entries until the peer has one of this term. t.sentLast then notes the term.
+//   - It sends a peer entries until the peer has one of this term, and so has all earlier ones.
 //   - It tells raft that this last message has failed, although it was stored. Otherwise raft would
 //     commit the entries, and block on the state machine, which cannot apply them now.
 func (t *Transport) sendLastEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if term, _ := t.sentLast.Load(id); term == req.Term || len(req.Entries) == 0 { // an empty message would count as a heartbeat
-		return errStalled
+	if term, _ := t.sentLast.Load(id); term == req.Term || len(req.Entries) == 0 {
+		return errStalled // the peer has all it needs, or the empty message would count as a heartbeat
 	}
-	req.Entries = fitting(req.Entries)
-	req.LeaderCommitIndex = 0 // the next leader says what is committed
+	req.Entries = fitting(req.Entries) // as many as fit into one message
+	req.LeaderCommitIndex = 0          // the next leader says what is committed
 	err := t.Carrier.AppendEntries(id, addr, req, resp)
 	if last := req.Entries[len(req.Entries)-1]; err == nil && resp.Success && last.Term == req.Term {
-		t.sentLast.Store(id, req.Term)
+		t.sentLast.Store(id, req.Term) // send this peer nothing more in this term
 		return errStalled
 	}
 	return err

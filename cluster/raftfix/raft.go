@@ -9,10 +9,10 @@ import (
 
 // Configure sets those of raft's settings that have a pitfall, or that this package relies on.
 func Configure(c *raft.Config) {
-	c.MaxAppendEntries = maxBatch
-	c.BatchApplyCh = false     // with it, futures may never be answered at shutdown (hashicorp/raft#498)
-	c.ShutdownOnRemove = false // a removed node must stay up to say so
-	c.NoLegacyTelemetry = true // the legacy metrics have another name for each peer
+	c.MaxAppendEntries = maxBatch // the filter counts raft's batches by this size: see maxStep
+	c.BatchApplyCh = false        // with it, futures may never be answered at shutdown (hashicorp/raft#498)
+	c.ShutdownOnRemove = false    // a removed node must stay up to say so
+	c.NoLegacyTelemetry = true    // the legacy metrics have another name for each peer
 }
 
 // ErrStopped is the error of Await if the node stops first.
@@ -35,8 +35,8 @@ func Await(ctx context.Context, f raft.Future, stopped <-chan struct{}) error {
 
 // Bootstrap is raft.BootstrapCluster, but also completes a bootstrap that was interrupted. Raft
 // saves term 1, and then the first entry. If the process is killed in between, raft finds the
-// term at the next start, and refuses to bootstrap an existing cluster. It is safe to begin
-// again, because nobody has voted in term 1: a node without an entry does not know whom to ask.
+// term at the next start, and refuses to bootstrap. So Bootstrap hides that term. No vote is lost by
+// that: the first election is in term 2. If the log has an entry, raft still refuses.
 func Bootstrap(c *raft.Config, logs raft.LogStore, stable raft.StableStore, snaps raft.SnapshotStore, t raft.Transport, servers raft.Configuration) error {
 	return raft.BootstrapCluster(c, logs, hideFirstTerm{stable}, snaps, t, servers)
 }
@@ -47,7 +47,7 @@ type hideFirstTerm struct{ raft.StableStore }
 func (s hideFirstTerm) GetUint64(key []byte) (uint64, error) {
 	value, err := s.StableStore.GetUint64(key)
 	if value == 1 {
-		value = 0
+		value = 0 // the term is the only number that BootstrapCluster reads
 	}
 	return value, err
 }

@@ -12,7 +12,7 @@ import (
 
 // MiddlewareKey returns the key under which the Go middleware stores a key of a namespace:
 // hash(namespace).key, or hash(namespace)#hash(key) if that would be too long. The separators
-// differ, so two different pairs never get the same key.
+// differ, so a short key that equals the hash of a long one is still stored under another key.
 func MiddlewareKey(namespace, key string) string {
 	return base64Hash(namespace) + middlewareSuffix(key)
 }
@@ -35,8 +35,8 @@ func base64Hash(s string) string {
 // HashedKey returns the key under which a gateway stores a text that is no valid key.
 func HashedKey(text string) string { return "hash:" + HashHex(text, 16) }
 
-// StoredForms returns the forms in which the cluster may store a key that a client sent, to search
-// for it. afterCaller is the end of the middleware's form, such as ".order-7": the caller is unknown.
+// StoredForms returns what to search for, given a key as a client sent it. keys are whole stored keys.
+// The middleware's form begins with an unknown caller's hash, so afterCaller is only its end: ".order-7".
 func StoredForms(key string) (keys []string, afterCaller string) {
 	keys = []string{key, HashedKey(key)}
 	if bare, quoted := unquote(key); quoted { // a header may have the key in quotes

@@ -17,9 +17,11 @@ type kind struct {
 	name   string
 	weight int // kinds with a greater weight are chosen more often
 	inject func(*lane, *Fault)
-	// absent says that a node is unavailable for the whole fault. That time goes into
-	// world.absences, because the judge excuses some early expiries during it. Faults that cut links
-	// do not set it: lane.cut records their time.
+	// absent says that a node is unavailable for the whole fault. That time goes into world.absences.
+	// If another node's clock is slow meanwhile, cluster time may stand still and then jump ahead. So
+	// the checks allow leases to expire early then (timeMayStandStill).
+	//
+	// Faults that cut links do not set it: lane.cut records their time.
 	absent bool
 }
 
@@ -100,9 +102,10 @@ func (l *lane) pickHost() *host {
 	return l.host(chosen)
 }
 
-// wrongClockHost returns the host whose clock may be wrong. It is the same one throughout a run:
-// a leader may still count an old reading of a clock that has been set right, and a
-// second wrong clock beside it would leave no majority.
+// wrongClockHost returns the host whose clock may be wrong. It is the same one throughout a run,
+// because cluster time needs a majority of right clocks. Suppose n1's clock is set right, and n2's
+// goes wrong just after. The leader may still use its old reading of n1 (readingLifetime), and would
+// see two wrong clocks of three.
 func (l *lane) wrongClockHost() *host { return l.host(int(l.o.Seed % nodes)) }
 
 // twoHosts returns the names of two different hosts, in random order.
@@ -243,6 +246,7 @@ var nodeFaults = []kind{
 		l.hold(500*time.Millisecond, 3*time.Second)
 		heal()
 	}},
+	// A node restarts, and its store is slow to load its keys.
 	{name: "slow-load", weight: 6, absent: true, inject: func(l *lane, f *Fault) {
 		h, load := l.pickHost(), l.dice.between(100*time.Millisecond, 4*time.Second)
 		f.Target = h.name
@@ -269,6 +273,7 @@ var nodeFaults = []kind{
 			f.noteEffect()
 		}
 	}},
+	// A node gets an empty disk, or a flipped bit in its log. A new node then replaces it, if need be.
 	{name: "lose-disk", weight: 2, absent: true, inject: func(l *lane, f *Fault) { l.replace(f, l.loseDisk) }},
 	{name: "rot", weight: 3, absent: true, inject: func(l *lane, f *Fault) { l.replace(f, l.rotDisk) }},
 }
