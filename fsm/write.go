@@ -18,7 +18,7 @@ func (t *transaction) withFence(c *Command, apply func(slot, *Command) (*Outcome
 	case s.rec == nil && byOperator:
 		return &Outcome{Code: Code_NOT_FOUND}, nil
 	case c.Kind == Kind_RELEASE && c.Fence != 0 && c.Fence <= t.meta.Fence:
-		return done(), nil // meta.Fence is the highest granted, so this claim is gone: nothing to free
+		return done(), nil // new claims get fences above meta.Fence, so this is an old one, gone already
 	}
 	return stale(), nil
 }
