@@ -46,7 +46,7 @@ func (n *Node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 }
 
 // Replay answers a retry from this node's own state, or returns nil. Begin does that too. Call
-// Replay first only to avoid computing the other fields of c, if that takes long.
+// Replay first only to skip work that a replay does not need, such as making the response of a CREATE.
 func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
 	if n.ready.checkRemoved() != nil {
 		return nil
@@ -56,7 +56,7 @@ func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
 }
 
 func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
-	// If c may wait, both are set once, before the first commit, so that no change of the key is missed.
+	// If c may wait, it subscribes to its key before the first commit, so that it misses no change.
 	var timeout <-chan time.Time
 	var changed <-chan struct{}
 	for ; ; c.RequestId = nil { // each try is a new request
@@ -80,7 +80,7 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 			n.committer.abandon(c, err)
 			return nil, err
 		}
-		if r.outcome.Code == fsm.Code_REPLAY && r.outcome.Record.Response == nil { // it was too large
+		if r.outcome.Code == fsm.Code_REPLAY && r.outcome.Record.Response == nil { // too large for an outcome
 			if o, err := n.replay(ctx, c, r); o != nil || err != nil {
 				return n.met.count(o), err
 			}
@@ -102,9 +102,8 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 	}
 }
 
-// replay returns r with its response, which is too large to be part of an outcome. It reads the
-// response from this node's own state. It returns nil if the record has expired or was
-// forgotten since. Then c must begin again.
+// replay reads the response of r from this node's own state, as it is too large for an outcome.
+// It returns nil if the record has expired or was forgotten since. Then c must begin again.
 func (n *Node) replay(ctx context.Context, c *fsm.Command, r result) (*fsm.Outcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()
@@ -128,8 +127,7 @@ func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
 	if !n.quota.full.Load() {
 		return nil
 	}
-	// This node may not have applied the entry yet that made the record.
-	if err := n.Barrier(ctx); err != nil {
+	if err := n.Barrier(ctx); err != nil { // the record may be in an entry that is not applied here yet
 		return err
 	}
 	for _, place := range c.Places() { // usually one; its record may have an older namespace
@@ -153,7 +151,9 @@ func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
 // After a FORGET or an ERASE, Propose waits until no reachable node replays the response. If
 // another node still may, an ERASE returns ErrConflict.
 func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
-	if !c.Unanswered { // Unanswered marks the release of an unused grant: no caller could try another node
+	// A node that is cut off gives up early, so that the caller can try another. But the release of an
+	// undelivered grant (Unanswered) has no caller who could.
+	if !c.Unanswered {
 		var stop func()
 		ctx, stop = n.committer.untilCutOff(ctx)
 		defer stop()
@@ -205,8 +205,9 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 	}
 	defer restore()
 	if c.Kind == fsm.Kind_CLAIM {
-		// The origin says where a claim came from. At level 1 setOrigin drops it, so it is put back for
-		// a later try. A gateway (c.Level) may know of a higher level before this node does.
+		// The origin says where a claim came from. Below feature level 2 setOrigin drops it. It is put
+		// back afterwards, as the caller may send c again. c.Level is the level that the gateway has
+		// seen, which may be ahead of this node's.
 		defer func(given *fsm.Origin) { c.Origin = given }(c.Origin)
 		setOrigin(c, cm.cfg.NodeID, max(c.Level, cm.state.Meta().FeatureLevel))
 	}
@@ -242,8 +243,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 			maybeApplied = true
 		case r.verdict != applied: // nothing was done
 		case r.outcome.Code == fsm.Code_TOO_LATE, r.outcome.Code == fsm.Code_NOT_BOUND:
-			// Send c again. Its NotAfter was too early, or another leader was elected
-			// meanwhile, or the cluster is still forming.
+			// Send c again: NotAfter was too early, the term has changed, or the cluster is still forming.
 			encoded = nil
 		case maybeApplied && maybeSettledBefore(c, r.outcome):
 			return result{}, &unavailable{maybeApplied: true}

@@ -16,19 +16,19 @@ type duplicates struct {
 
 func (d *duplicates) count(c *fsm.Command, result string) {
 	route := ""
-	if c.Surface == fsm.Surface_SURFACE_GATEWAY { // c came from a gateway. Other clients can make up any number of routes
+	if c.Surface == fsm.Surface_SURFACE_GATEWAY { // other clients could make up routes, each a new time series
 		route = c.GetOrigin().GetRoute()
 	}
 	d.met.samePurchases.WithLabelValues(route, result).Inc()
 }
 
-// note counts and logs c if it is a duplicate. Its result is "refused", "allowed" if the client
-// asked for a second purchase, or "warned" if it was granted without that.
+// note counts and logs c if it is a duplicate. The label result is "refused" if c was refused. If c was
+// granted, it is "allowed" if the client asked for a second purchase, and otherwise "warned".
 func (d *duplicates) note(c *fsm.Command, o *fsm.Outcome) {
 	place := c.Place(o) // the key, with the namespace in which its record is
 	earlier, result := o.Record.SameAs(place.Namespace), ""
 	switch {
-	case earlier == fsm.Key{}, o.Repeated, o.Record.GetAttempt() > 1: // no duplicate, or its first grant was counted
+	case earlier == fsm.Key{}, o.Repeated, o.Record.GetAttempt() > 1: // no duplicate, or not the key's first grant
 		return
 	case o.Code == fsm.Code_SAME_REQUEST:
 		result = "refused"

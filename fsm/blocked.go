@@ -23,8 +23,8 @@ func (x *Record) blocked() bool {
 	return x != nil && x.State == State_UNKNOWN && x.OnLapse == OnLapse_BLOCK
 }
 
-// setBlocked adds the key of s (record.go) to the table of blocked keys, or removes it. A newly blocked
-// key also goes into Applied.Blocked. s must be the last slot that was read, as t.recordKey has its key.
+// setBlocked adds a key to the table of blocked keys, or removes it. A newly blocked key also goes into
+// Applied.Blocked. s is the key's record, and must be the last one read: t.recordKey then names it.
 func (t *transaction) setBlocked(s slot, blocked bool) error {
 	if s.was.blocked == blocked { // as it was stored before this command
 		return nil
@@ -38,15 +38,14 @@ func (t *transaction) setBlocked(s slot, blocked bool) error {
 	return t.listBlocked(t.recordKey, blocked)
 }
 
-// listBlocked adds the key of a record to the table of blocked keys, or removes it. It does nothing
-// if that was done before.
+// listBlocked makes the table list the key if blocked is true, and otherwise not. It may be repeated.
 func (t *transaction) listBlocked(recordKey []byte, blocked bool) error {
 	t.keyBuffer = appendBlockedKey(t.keyBuffer[:0], recordKey)
 	listed, err := t.batch.Get(t.keyBuffer)
 	switch {
 	case err != nil:
 		return err
-	case blocked == (listed != nil): // nothing to do, as when listOlderBlocked has not reached the key yet
+	case blocked == (listed != nil): // for example, a key is settled before listOlderBlocked has added it
 		return nil
 	case blocked:
 		t.meta.Blocked++
@@ -58,8 +57,8 @@ func (t *transaction) listBlocked(recordKey []byte, blocked bool) error {
 	return nil
 }
 
-// maxOverdue is how many entries of the due index, which says what expires when (expire.go), Blocked
-// searches for expired leases. There are more only while the EXPIRE commands are far behind.
+// maxOverdue limits the search of Blocked for expired leases. It counts entries of the due index, which
+// lists what expires when (expire.go). More are due only while the EXPIRE commands are far behind.
 const maxOverdue = 1000
 
 // Blocked returns up to limit blocked keys, ordered by namespace and key. after is the last key of
@@ -68,7 +67,7 @@ const maxOverdue = 1000
 // keys may be missing.
 func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 	now := m.meta.Load().Time
-	from := append(appendName(nil, tableRecord, after.Namespace, after.Key), 0) // the lowest record key of this page
+	from := append(appendName(nil, tableRecord, after.Namespace, after.Key), 0) // the 0 makes it sort just above after
 	addIfBlocked := func(recordKey []byte) error {
 		rec, err := readStored[Record](m.store, recordKey)
 		if rec.asOf(now).blocked() {
@@ -77,7 +76,7 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 		return err
 	}
 	// First the keys whose lease has just expired: they are not in the table yet. The due index is
-	// ordered by time, so it also has keys of earlier pages, and things that are no records.
+	// ordered by time, not by key. So skip the keys of earlier pages, and entries that are not records.
 	overdue := 0
 	for p, err := range m.store.Scan(*m.dueFrom.Load(), dueUntil(now)) {
 		if _, recordKey, _ := splitDueKey(p.Key); err == nil && bytes.Compare(recordKey, from) >= 0 && recordKey[0] == tableRecord {

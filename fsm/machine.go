@@ -28,9 +28,9 @@ type Machine struct {
 	meta    atomic.Pointer[Meta]
 	tokens  atomic.Pointer[tokenSet]
 	scratch scratch // buffers of Apply
-	// dueFrom is where the next scan of the due index (expire.go) starts. All entries before it are
-	// deleted, and an LSM store scans slowly over deleted entries. It is a key of the index and not
-	// a time, as a million records can expire in the same millisecond. Its bytes are never changed.
+	// dueFrom is where the next scan of the due index starts, which lists what expires when (expire.go).
+	// The entries before it are deleted, and an LSM store would scan slowly over them. It is a key of the
+	// index, not a time, as a million records can expire in one millisecond. Its bytes are never changed.
 	dueFrom atomic.Pointer[[]byte]
 }
 
@@ -69,7 +69,7 @@ func (m *Machine) load() error {
 		return err
 	}
 	if meta == nil {
-		for first, err := range m.store.Scan(nil, nil) {
+		for first, err := range m.store.Scan(nil, nil) { // without a Meta, the store must be empty
 			return cmp.Or(err, store.Corrupt(first.Key, "there is no meta beside it"))
 		}
 		meta = new(Meta)
@@ -133,7 +133,7 @@ func (m *Machine) Apply(entries []LogEntry) (Applied, error) {
 	}
 	m.meta.Store(t.meta)
 	m.tokens.Store(t.tokens)
-	if t.dueFrom != dueFrom { // if it is unchanged, Due may have stored a later one meanwhile
+	if t.dueFrom != dueFrom { // otherwise leave it: Machine.Due may have advanced it meanwhile
 		m.dueFrom.Store(t.dueFrom)
 	}
 	if t.meta.FeatureLevel > committed.FeatureLevel {
@@ -209,8 +209,8 @@ func (t *transaction) checkAndRun(c *Command) (*Outcome, error) {
 	return t.run(c)
 }
 
-// run applies a valid command. withRequestRecord and withFence read the record of its key, and pass
-// it on. withFence also checks the fence. scopeSubject ties the caller's identity to its service.
+// run applies a valid command. withRequestRecord and withFence pass the record of its key to a handler.
+// withFence also checks the fence. scopeSubject keeps apart the JWT users of different services.
 func (t *transaction) run(c *Command) (*Outcome, error) {
 	switch c.Kind {
 	case Kind_CLAIM:
@@ -265,7 +265,7 @@ func needsBinding(c *Command) bool {
 	case Kind_BIND, Kind_FEATURE_LEVEL, Kind_EXPIRE:
 		return false
 	case Kind_READ:
-		return c.Key != ""
+		return c.Key != "" // without a key it is only a barrier
 	}
 	return true
 }

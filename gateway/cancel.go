@@ -19,8 +19,8 @@ import (
 // cancelKey lets a client cancel a key: while it is cancelled, no request with that key runs.
 //
 // The client sends a POST to rules.CancelPath, with the key and the credentials of the request to
-// cancel. The body names that request: {"method":"POST","path":"/charges"}. From then on x stands
-// for it, so that x gets the same route and the same namespace (whose key it is).
+// cancel. The body names that request: {"method":"POST","path":"/charges"}. cancelKey replaces x.r
+// by it. So the cancellation gets the same route and the same namespace as the request.
 func (g *Gateway) cancelKey(x *exchange) error {
 	switch x.r.Method {
 	case http.MethodOptions:
@@ -40,7 +40,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	if err != nil {
 		return err
 	}
-	request.Method = strings.ToUpper(request.Method) // "post" can only mean POST, as serve refuses a key with "post"
+	request.Method = strings.ToUpper(request.Method) // a keyed request with the method "post" never runs
 	x.r = request
 	g.setRoute(x, g.routeOf(x.r))
 	x.w.protocol, x.w.echoed = nil, nil // the protocols of agents (agents.go) define no cancellations, so errors have the default form
@@ -104,12 +104,10 @@ func (g *Gateway) allowCancellation(x *exchange) {
 // cancellation is an attempt that cancels the key instead of claiming it. Like a retry, it waits
 // for an attempt that holds the key, and the service is asked about an unknown outcome.
 type cancellation struct {
-	*attempt // brings the Gateway with its cluster, the request, its route (settings), and key and record (Held)
-	// restoredFence is usually 0. But after a restore from a backup, a key without a record may have
-	// had an attempt whose record is lost. Then it is a fence (the number of a claim) above all lost ones.
-	restoredFence uint64
-	// ranWith is the status that the service gave such a lost attempt, once it has said so, or 0.
-	ranWith atomic.Int32
+	*attempt // see claim.go
+
+	restoredFence uint64       // 0 unless the key's record may be lost in a restore: see UnknownAttempt
+	ranWith       atomic.Int32 // the status that the service reports for the lost attempt, or 0
 }
 
 // Claim implements engine.Keys: it cancels the key. Only Left is set in the answer: how much longer
@@ -141,14 +139,18 @@ func (c *cancellation) command() *fsm.Command {
 // UnknownAttempt implements engine.Keys. It returns how to ask the service what became of an earlier
 // attempt, and whether that is possible.
 //
-// After a restore that attempt has no record, so we make one up with restoredFence. If the service
-// says that nothing was done, the key is cancelled. If it says that the work was done, nothing is
-// recorded, and the next Claim reports ranWith.
+// After a restore from a backup, a key without a record may have run all the same. Then:
+//
+//  1. The cluster refuses the CANCEL, and names restoredFence, a fence above all lost ones.
+//  2. We make up a record with that fence, and ask the service about it.
+//  3. If nothing was done, a second CANCEL names the fence as proof, and succeeds.
+//  4. If the work was done, nothing is recorded. The next Claim reports its status (ranWith).
 func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
 	if c.restoredFence == 0 {
 		return c.attempt.UnknownAttempt(ctx)
 	}
-	repeat, err := c.headersToRepeat(c.request) // those of settle-repeat; the cancellation's stand for the request's
+	// The request's headers for the question (settle-repeat) are lost too, so use the cancellation's.
+	repeat, err := c.headersToRepeat(c.request)
 	headerMissing := err != nil || slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
 	lost, command := *c.attempt, c.command()
 	lost.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Repeat: repeat}}
@@ -156,22 +158,21 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 	ask := func(ctx context.Context) (*rules.Answer, error) {
 		found := lost.ask(ctx)
 		switch found.outcome {
-		case "none": // cancel again: the fence now says that the service has done nothing
+		case "none": // step 3
 			_, err := lost.cluster.Begin(ctx, command, 0)
 			return nil, err
-		case "done":
+		case "done": // step 4
 			c.ranWith.Store(found.settlement.Response.Status)
 			return nil, nil
-		case "ignored", "unanswered": // see finding (settle.go)
+		case "ignored", "unanswered": // the service gave no usable answer (finding, in settle.go)
 			lost.logUnusableAnswer(lost.log.With("route", lost.settings.Path, "service", found.text), found)
 		}
 		return nil, errors.New(found.text)
 	}
-	hasJWT := command.Subject != nil // under an earlier JWT, the service knows the request by another operation id
+	hasJWT := command.Subject != nil // do not ask: an earlier JWT gave the request another operation id
 	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && !headerMissing && !hasJWT
 }
 
-// explain returns the error for the client.
 func (c *cancellation) explain(err error) error {
 	if c.restoredFence == 0 || !errors.Is(err, rules.OutcomeUnknown) {
 		return c.attempt.explain(err)

@@ -22,8 +22,9 @@ import (
 )
 
 // This file declares the flags of serve and gateway, checks their values, and builds the Config of
-// each package from them. A check is a call of Add(isWrong, settings, message), which notes a mistake
-// if isWrong is true. A mistake prevents the start, unless it is marked as Tolerated.
+// each package from them. A check is a call of Add(isWrong, names, message), which notes a mistake if
+// isWrong is true. names are the flags concerned, separated by spaces. A mistake prevents the start.
+// A Tolerated one only warns: earlier releases accepted the value, and an upgrade must not stop a node.
 //
 // Many fields are embedded. Those of a node, such as c.DataDir, are in cluster.Config. Those of a gateway
 // are in gateway.Config, where c.Default has the settings that routes inherit.
@@ -88,7 +89,7 @@ func (c *sharedFlags) AfterApply() error {
 	return nil
 }
 
-// mistakes returns everything that is wrong with the settings. c.wrong has the unreadable ones.
+// mistakes returns everything that is wrong with the settings, beginning with errors of parsing (c.wrong).
 func (c *serveCmd) mistakes() config.Mistakes {
 	m := slices.Concat(c.wrong, c.sharedMistakes(), c.tlsMistakes(), c.clusterConfig(nil, nil, nil).Mistakes())
 	m.Add(c.Lease < 100*time.Millisecond || c.Lease > time.Hour, "lease", "--lease %v: use 100ms to 1h", c.Lease)
@@ -109,7 +110,7 @@ func (c *serveCmd) mistakes() config.Mistakes {
 		m.Add(strings.ContainsAny(name, ":/* "), "http-names", "--http-names %s: use plain names, such as onced.example", name)
 	}
 	m.Add(len(c.Unique) > 64, "unique", "--unique: %d names, at most 64", len(c.Unique))
-	meant := cleanPath(c.DataDir) // without quotes and ~
+	meant := cleanPath(c.DataDir) // differs only if asPath kept quotes or ~, as that directory is in use
 	m.Add(c.DataDir != meant, "data-dir", "--data-dir %q is taken literally, and a directory of that name is in use: to use %s, stop the node, move the directory there and correct the setting", c.DataDir, meant).Tolerated = true
 	m.Check("http-addr", c.checkAddr("--http-addr", c.HTTPAddr))
 	m.Check("raft-addr", c.checkAddr("--raft-addr", c.RaftAddr))
@@ -159,12 +160,12 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 	m.Add(c.IdleTimeout < time.Millisecond, "upstream-idle-timeout", "--upstream-idle-timeout %v: use at least 1ms", c.IdleTimeout)
 	m.Add(c.MaxBuffered < 1<<20, "gateway-max-buffered", "--gateway-max-buffered %d: use at least 1MiB", c.MaxBuffered)
 	m.Add(c.MaxWaitersPerKey < 1, "max-waiters-per-key", "--max-waiters-per-key %d: use at least 1", c.MaxWaitersPerKey)
-	// Package gateway names a setting as a route does: "timeout 0s: …". Name the flag instead:
-	// "--gateway-timeout 0s: …" in onced serve, and "--timeout 0s: …" in onced gateway.
+	// The messages of package gateway begin with a setting: "timeout 0s: …". Put the rest of the flag's
+	// name before it: "--gateway-" in onced serve, and "--" in onced gateway.
 	for _, wrong := range append(c.Default.Mistakes(), c.Default.SharedMistakes(c.gatewayRoutes())...) {
-		first := wrong.Names[0] // "timeout": the message begins with it, and only lacks the prefix
+		first := wrong.Names[0] // "timeout"
 		for i, name := range wrong.Names {
-			wrong.Names[i] = c.find("gateway-" + name).Name
+			wrong.Names[i] = c.find("gateway-" + name).Name // find also knows aliases, so this may be "timeout"
 		}
 		m.Add(true, strings.Join(wrong.Names, " "), "--%s%w", strings.TrimSuffix(wrong.Names[0], first), wrong).Tolerated = wrong.Tolerated
 	}
@@ -182,8 +183,7 @@ func (c *serveCmd) checkAddr(flag, addr string) error {
 	return fmt.Errorf("%s %s can be reached by other hosts, and anyone there could read and write every key: make a cluster file with `onced cert init` and give it to every node with --tls, or use 127.0.0.1, or --insecure on a network that you trust", flag, addr)
 }
 
-// usualPort has the port that error messages suggest for each flag.
-var usualPort = map[string]string{
+var usualPort = map[string]string{ // suggested in error messages
 	"--nodes": "8001", "--http-addr": "8001", "--raft-addr": "7001", "--gateway-addr": "9001", "--listen": "9001", "--metrics-addr": "9101",
 }
 
@@ -273,7 +273,7 @@ func (c *sharedFlags) requestSettings() string {
 	if !*defaults.Cancel { // release 0.1.0 does not know this setting
 		defaults.Cancel = nil
 	}
-	// In JSON, an empty list and none would differ.
+	// Turn empty lists into nil. They mean the same, but JSON would write [] for one and null for the other.
 	defaults.KeepHeaders, defaults.Ignore = append([]string(nil), defaults.KeepHeaders...), append([]string(nil), defaults.Ignore...)
 	defaults.NotRecorded = append([]int(nil), defaults.NotRecorded...)
 	text, _ := json.Marshal([]any{defaults, c.gatewayRoutes()}) // these values can always be encoded
