@@ -68,7 +68,7 @@ func (p *pinger) ping(ctx context.Context, id string, question ping) (answer pon
 		return pong{}, err
 	}
 	report := election.Report{Fitness: answer.Fitness, Sync: time.Duration(answer.Sync) * time.Millisecond, CutOff: answer.CutOffFrom == p.cfg.NodeID}
-	p.contacts.Store(id, contact{answer.HTTPAddr, answer.Applied, report, time.Now()})
+	p.contacts.Store(id, contact{answer.HTTPAddr, answer.Role, answer.Applied, report, time.Now()})
 	return answer, nil
 }
 
@@ -87,6 +87,7 @@ func (p *pinger) awaitPong(ctx context.Context, id string) (pong, error) {
 // contact is what a peer said when it last answered.
 type contact struct {
 	httpAddr string // for clients
+	role     string
 	applied  uint64
 	report   election.Report // its Age is not set: see at
 	at       time.Time       // with a monotonic clock

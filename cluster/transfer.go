@@ -137,6 +137,8 @@ func (t *transfers) fitTargets(to string, since time.Time, index uint64) (fit []
 			err = raftfix.ErrUnreachable
 		case last.applied < index, !last.report.Fitness.CanLead():
 			err = errTargetBehind
+		case last.role == raft.Candidate.String(): // it has just lost an election, and its raft would ignore the transfer
+			err = errTargetBehind
 		default:
 			fit = append(fit, target)
 		}

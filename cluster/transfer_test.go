@@ -235,3 +235,27 @@ func TestAFollowerTransfersNothing(t *testing.T) {
 		return errors.Is(changeError(c.nodes[c.follower()].transfers.toVoter(t.Context(), "")), errNotLeader)
 	})
 }
+
+// If two nodes stand in the same term, the loser follows the winner. But its raft stays a candidate
+// for an election timeout, and would ignore a transfer.
+func TestLeadershipIsNotTransferredToACandidate(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2, nil)
+	n, other := c.nodes[0], c.peers[1].ID
+	p := &pinger{process: n.process, links: n.transfers.pinger.links} // no later ping changes its contacts
+	tr := &transfers{process: n.process, raft: n.raft, state: n.state, pinger: p}
+	eventually(t, "the other node to be a target", func() bool {
+		_, err := p.ping(t.Context(), other, ping{})
+		fit, _ := tr.fitTargets(other, time.Time{}, 0)
+		return err == nil && len(fit) == 1
+	})
+	last := p.contact(other)
+	if last.role == "" {
+		t.Error("a contact has no role")
+	}
+	last.role = raft.Candidate.String()
+	p.contacts.Store(other, last)
+	if fit, err := tr.fitTargets(other, time.Time{}, 0); err == nil {
+		t.Errorf("a candidate is a target: %v", fit)
+	}
+}
