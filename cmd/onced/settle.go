@@ -402,9 +402,9 @@ func (t *settleCheck) askAfterHangUp(ctx context.Context) (string, error) {
 	switch _, err := t.run(cut, t.request, firstFence); {
 	case err == nil:
 		return untried, nil // the answer came before the hang-up
-	case errors.Is(err, errCredential):
+	case errors.Is(err, errCredential), cut.Err() == nil: // it failed before the hang-up
 		return "", err
-	} // any other error counts as the hang-up
+	}
 	// The service needs time to notice, and to roll back. So ask again, as the gateway would.
 	a, err := t.ask(ctx, firstFence)
 	for tries := 0; err == nil && a.outcome == "pending" && tries < 3; tries++ {

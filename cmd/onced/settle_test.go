@@ -73,6 +73,8 @@ func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	s.requests++
 	switch {
+	case s.fault == "hangs up" && s.requests >= 6: // before the check hangs up
+		panic(http.ErrAbortHandler)
 	case s.expiresAfter > 0 && s.requests > s.expiresAfter:
 		w.WriteHeader(http.StatusUnauthorized)
 		return
@@ -168,6 +170,7 @@ func TestSettleCheckSaysWhichPromiseIsBroken(t *testing.T) {
 		"body":          {"ooo", "to the request:  `charged`\n  to the question: ``"},
 		"type":          {"ooo", `sent Content-Type "text/plain; charset=utf-8", and not "text/x"`},
 		"begins unseen": {"oooo", "then answered that request with 201: if it dies at such a moment, the work is done twice"},
+		"hangs up":      {"ooooo", "a request that was cut off (POST /charges): 127.0.0.1:"},
 		"rolls back":    {"ooooow", "did its work and then failed (500), the service says that nothing was done: with unknown: [500] the work is done twice"},
 	} {
 		t.Run(fault, func(t *testing.T) {
