@@ -83,7 +83,7 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 // gatewayMaySend reports whether a gateway may send c. It may claim, settle and read keys, but only an
 // operator may resolve, erase or forget one.
 //
-// It also refuses a field in a command that does not use it, such as Subject in a RENEW. A node of an
+// It also refuses newer fields in commands that do not use them, such as Subject in a RENEW. A node of an
 // older release stops when it finds an unknown field in the log. readCommand and package cluster
 // prevent that, but they look for a newer field only in the commands that use it.
 func gatewayMaySend(c *fsm.Command) bool {

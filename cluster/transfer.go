@@ -119,8 +119,8 @@ func (t *transfers) awaitTargets(ctx context.Context, to string) ([]raft.Server,
 }
 
 // fitTargets returns the fit voters, sorted by how much they have applied, the most first. A fit one
-// has answered a ping after since, has applied the entry at index, and can lead. If to is not "", only
-// that voter counts. If none is fit, the error is that of the voter that came closest.
+// has answered a ping after since, has applied the entry at index, can lead, and is no candidate. If to
+// is not "", only that voter counts. If none is fit, the error is that of the voter that came closest.
 func (t *transfers) fitTargets(to string, since time.Time, index uint64) (fit []raft.Server, err error) {
 	// From worst to closest. If n2 is unreachable and n3 only lags, the error is errTargetBehind.
 	reasons := []error{errNoTarget, raftfix.ErrTransferFailed, raftfix.ErrUnreachable, errTargetBehind}

@@ -24,7 +24,7 @@ const (
 	tableResource = 'o' // what POST /create has made: namespace, id → Resource
 	tablePurchase = 'p' // finds one order that was sent under two keys (same.go): namespace, its hash → SameRequests
 	tableRecord   = 'r' // what became of each key: namespace, key → Record
-	tableSubject  = 's' // finds a record after its caller has renewed a JWT (subject.go): caller, key → SubjectEntry
+	tableSubject  = 's' // finds a record after its caller has renewed a JWT (subject.go): caller, key, perhaps a fingerprint → SubjectEntry
 	tableDone     = 't' // answers a command that is sent twice (copies.go): request id → Done
 	tableUnique   = 'u' // enforces --unique: namespace, field, hash of its value → resource id
 )

@@ -55,8 +55,9 @@ func (t *transaction) complete(s slot, c *Command) (*Outcome, error) {
 }
 
 // release frees the key, and usually removes the record. But if this attempt or an earlier one may have
-// done the work, the record stays, marked "may have run" (mark.go). Below CallerLevel (level.go) it stays
-// only if it names a purchase, and without a mark. So a duplicate under another key is noticed (same.go).
+// done the work, the record stays, marked "may have run" (mark.go). Below CallerLevel (level.go) there
+// are no marks. It then stays only if an earlier attempt may have run, and it names a purchase. So a
+// duplicate under another key is noticed (same.go).
 //
 // With c.Unanswered, a node releases a grant that it could not deliver. A retry of the client may have got
 // the same grant, though. If Record.Answered or Record.Failed shows that, the claim stays.

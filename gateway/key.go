@@ -147,8 +147,8 @@ func jsonKey(body []byte, path string) (string, error) {
 		mistake = wire.JSONMistake(err)
 	}
 	if mistake != "" {
-		// We must refuse this, and not pass it through: the service's own parser may accept the
-		// body, and every retry would run.
+		// This is not KeyMissing, which may pass the request through: the service's own parser may accept
+		// the body, and every retry would run. findBodyKey makes an exception if it is not declared as JSON.
 		return "", rules.KeyInvalid.With("the body " + mistake + "; the key could not be looked for")
 	}
 	return keyOf(wire.FindField(text, path), path)

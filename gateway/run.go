@@ -100,7 +100,7 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	removeHopByHop(res.Header)
 
 	if meaning == rules.NothingDone { // the answer is not recorded, so the client gets it as it comes
-		r.timer.Stop()
+		r.timer.Stop()                                                                // the client may take longer than Timeout to read a stream
 		_, _ = r.commit(&fsm.Command{Kind: fsm.Kind_RELEASE, MayHaveRun: mayHaveRun}) // if it fails, the key becomes free later
 		x.outcome = released
 		stopRenewing()

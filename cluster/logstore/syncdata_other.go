@@ -4,5 +4,5 @@ package logstore
 
 import "github.com/hashicorp/raft-wal/types"
 
-// syncData syncs all of f, as only Linux has fdatasync.
+// syncData syncs all of f. Only on Linux does it use fdatasync.
 func syncData(f types.WritableFile) error { return f.Sync() }

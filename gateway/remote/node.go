@@ -314,7 +314,7 @@ func (n *node) ask(ctx context.Context, q *question) error {
 // With several nodes it sets failover: a node that is cut off then answers 503 after 1 s instead of 10 s.
 func (n *node) send(ctx context.Context, q *question) (link.Answer, error) {
 	a, failover := n.cluster.access.Load(), len(*n.cluster.nodes.Load()) > 1
-	timelyCommand := q.method == http.MethodPost && q.sentAt.Before(q.deadline) // a late one fails at once in HTTP, below
+	timelyCommand := q.method == http.MethodPost && q.sentAt.Before(q.deadline) // a late one fails in HTTP, but may still be sent
 	if l := n.link.Load(); l != nil && l.access == a && timelyCommand {         // a link with outdated credentials is not used
 		answer, err := l.Do(ctx, link.Request{Failover: failover, Prefer: q.header[1], Body: q.body, Expired: q.expired})
 		if !errors.Is(err, link.ErrUnsent) {
