@@ -114,7 +114,7 @@ func appendValue(b, key []byte, m message) []byte {
 	return b
 }
 
-// readStored returns what is stored under key, or nil. T is the type that the table of key has.
+// readStored returns the value stored under key, or nil. T is the type of the values in its table.
 func readStored[T any](from store.Reader, key []byte) (*T, error) {
 	value, err := from.Get(key)
 	if err != nil || value == nil {

@@ -171,7 +171,7 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 	return g.claimWithFingerprints(ctx, x, c, until, fingerprints...)
 }
 
-// fingerprinter returns a fingerprint: the hash by which a retry is told from another request.
+// fingerprinter returns a fingerprint: the hash that distinguishes a retry from another request.
 type fingerprinter func(*http.Request, []byte) []byte
 
 // claimWithFingerprints sends the claim c. It updates x.key, as the record may be in an older namespace.

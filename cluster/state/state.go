@@ -137,7 +137,7 @@ func (s *State) openStore(number uint64) (*store, error) {
 		return nil, err
 	}
 	opened := &store{number: number, data: data, machine: machine}
-	opened.synced.Store(machine.Meta()) // what was read at opening is on disk
+	opened.synced.Store(machine.Meta()) // the state that was just opened is on disk
 	return opened, nil
 }
 
