@@ -32,7 +32,7 @@ func (g *Gateway) bufferBody(x *exchange, limit int64) error {
 	case err != nil:
 		return rules.ProblemOfBody(x.w, err)
 	case int64(len(b)) > limit:
-		x.r.Body = rewoundBody{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // put back what was read: findBodyKey may still forward the request
+		x.r.Body = rewoundBody{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // put back what was read: findUndeclaredKey may still forward the request
 		x.w.closeGently()                                                              // the client is still sending, and must not lose the answer
 		return rules.ProblemOfBody(x.w, over)
 	}

@@ -60,52 +60,55 @@ func (rt *route) parseKey(h http.Header) (key, sent string, err error) {
 
 // findBodyKey returns the key from a field of the body, JSON or a form, and keeps the body in
 // memory. The error is rules.KeyMissing if there is no key.
-//
-// Clients often send JSON with another Content-Type: fetch says text/plain, curl -d says it is a
-// form, and others say nothing. So findBodyKey also searches a body that begins with "{".
-//
-// A body that is not declared as JSON may not be meant to have a key. If keys are optional, its request is
-// passed through with a warning, instead of refused, for a body too long, an invalid key, or no namespace.
 func (g *Gateway) findBodyKey(x *exchange) (string, error) {
-	path := x.route.KeyField
-	missing := rules.KeyMissing.With("send JSON or a form with the key as its field " + path)
-	logPassed := func(why error) {
-		if x.route.Key != KeyRequired {
-			wire.Traced(g.log, x.r).Warn("a request that may have a key in its body is passed through without one", "route", x.routeName(), "method", x.r.Method, "err", why)
-		}
-	}
 	if encoding := x.r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
-		err := rules.KeyMissing.With("send the body without Content-Encoding: the key is its field " + path)
-		logPassed(err)
+		err := rules.KeyMissing.With("send the body without Content-Encoding: the key is its field " + x.route.KeyField)
+		g.warnIfPassed(x, err)
 		return "", err
 	}
-	_, media, _ := mediaType(x.r.Header)
-	declaredJSON := isJSON(media)
-	if !declaredJSON && media != formMedia {
+	if _, media, _ := mediaType(x.r.Header); !isJSON(media) {
+		return g.findUndeclaredKey(x, media == formMedia)
+	}
+	return g.readBodyKey(x)
+}
+
+// findUndeclaredKey is findBodyKey for a body that is not declared as JSON. Clients often send JSON
+// like that: fetch says text/plain, curl -d says it is a form, and others say nothing. So it searches
+// a form, and any body that begins with "{".
+func (g *Gateway) findUndeclaredKey(x *exchange, declaredForm bool) (string, error) {
+	missing := rules.KeyMissing.With("send JSON or a form with the key as its field " + x.route.KeyField)
+	if !declaredForm {
 		if isObject, err := g.beginsObject(x); err != nil || !isObject {
 			return "", cmp.Or(err, error(missing))
 		}
 	}
-	err := g.bufferBody(x, x.route.MaxRequest)
-	var key string
-	if err == nil && isForm(x.r.Header, x.body) {
-		key, err = keyOf(wire.FindFormField(x.body, path), path)
-	} else if err == nil {
-		key, err = jsonKey(x.body, path)
-	}
-	if declaredJSON {
-		return key, err
-	}
+	key, err := g.readBodyKey(x)
 	if err == nil {
 		_, err = x.route.namespace.read(x.r) // does the request say whose key it is?
 	}
-	countsAsNoKey := errors.Is(err, rules.TooLarge) || errors.Is(err, rules.KeyInvalid) || errors.Is(err, rules.NamespaceRequired)
-	if countsAsNoKey && x.route.Key != KeyRequired {
-		logPassed(err)
-		x.w.Header().Del("Connection") // bufferBody has set it to "close"
+	// Such a body may not be meant to have a key. So where keys are optional, these errors only mean "no key".
+	if x.route.Key != KeyRequired && (errors.Is(err, rules.TooLarge) || errors.Is(err, rules.KeyInvalid) || errors.Is(err, rules.NamespaceRequired)) {
+		g.warnIfPassed(x, err)
+		x.w.Header().Del("Connection") // bufferBody has set it to "close" if the body was too long
 		return "", missing
 	}
 	return key, err
+}
+
+func (g *Gateway) readBodyKey(x *exchange) (string, error) {
+	if err := g.bufferBody(x, x.route.MaxRequest); err != nil {
+		return "", err
+	}
+	if isForm(x.r.Header, x.body) {
+		return keyOf(wire.FindFormField(x.body, x.route.KeyField), x.route.KeyField)
+	}
+	return jsonKey(x.body, x.route.KeyField)
+}
+
+func (g *Gateway) warnIfPassed(x *exchange, why error) {
+	if x.route.Key != KeyRequired { // otherwise the request is refused
+		wire.Traced(g.log, x.r).Warn("a request that may have a key in its body is passed through without one", "route", x.routeName(), "method", x.r.Method, "err", why)
+	}
 }
 
 // beginsObject reports whether the body begins like a JSON object. The body can still be read from
@@ -148,7 +151,7 @@ func jsonKey(body []byte, path string) (string, error) {
 	}
 	if mistake != "" {
 		// This is not KeyMissing, which may pass the request through: the service's own parser may accept
-		// the body, and every retry would run. findBodyKey makes an exception if it is not declared as JSON.
+		// the body, and every retry would run. findUndeclaredKey makes an exception.
 		return "", rules.KeyInvalid.With("the body " + mistake + "; the key could not be looked for")
 	}
 	return keyOf(wire.FindField(text, path), path)
