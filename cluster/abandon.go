@@ -14,8 +14,9 @@ import (
 // Meanwhile the client may repeat its claim at another node, with the same attempt id. It then gets
 // the same grant and runs, so the grant must stay. The order in the log decides this race:
 //
-//	the repeat is first    it sets Answered in the record, so our RELEASE ("only if Unanswered") is refused
-//	the RELEASE is first   the key is free, and the repeat gets a new grant
+//	c, repeat, RELEASE   the repeat marks the grant as received (Answered), so our RELEASE is refused
+//	c, RELEASE, repeat   the key is free, and the repeat gets a new grant
+//	repeat, c            the record has the request id that the other node made up, so we leave it alone
 func (cm *committer) abandon(c *fsm.Command, cause error) {
 	failure, ok := errors.AsType[*unavailable](cause)
 	if c.Kind != fsm.Kind_CLAIM || !ok || !failure.maybeApplied {

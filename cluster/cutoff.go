@@ -18,17 +18,12 @@ import (
 // Without a majority anywhere, the caller spends 1 s at each node in turn, until it times out. A
 // node whose commits are only slow is not cut off, and keeps the command.
 //
-// The attempt id tells the cluster that both claims are from the same caller. The claim at n1 may have
-// been applied, so n1 tries to release it once it is connected again (abandon.go). That never takes
-// away the grant that the caller got from n2:
+// The claim at n1 may have been applied before the links were lost. The attempt id then gets the caller
+// the same grant from n2. Once n1 is connected again, it releases its claim only if nobody got that
+// grant: abandon.go explains why that is safe.
 //
-//   - If n1's claim came first, n2 repeated that grant. The record is then marked as answered, and
-//     the state machine refuses the release.
-//   - If n2's claim came first, the record has n2's request id, and n1 leaves it alone.
-//   - If n1's release came before n2's claim, n2 made a new grant with a higher fence.
-//
-// If a proxy repeats the request at the gateway of n2, it has another attempt id. If n1's claim was
-// applied, that request finds the key in flight, until n1 is back or the lease ends.
+// A retry with another attempt id does not get that grant. It finds the key in flight, until n1 is back
+// or the lease ends. That happens if a proxy repeats a request at the gateway of another node.
 
 // failoverAfter is how long a command waits at least before the node sends its caller elsewhere.
 // Most elections are over by then.
