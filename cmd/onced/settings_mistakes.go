@@ -1,0 +1,173 @@
+package main
+
+import (
+	"fmt"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/wire"
+)
+
+// This file checks the values of the flags in settings_flags.go. Add(isWrong, names, message) notes a mistake
+// if isWrong is true. names are the flags concerned, separated by spaces. A mistake prevents the start.
+// A Tolerated one only warns: earlier releases accepted the value, and an upgrade must not stop a node.
+
+const maxBody, maxDrainDelay = 16 << 20, 15 * time.Second
+
+// mistakes returns everything that is wrong with the settings, beginning with errors of parsing (c.wrong).
+func (c *serveCmd) mistakes() config.Mistakes {
+	m := slices.Concat(c.wrong, c.sharedMistakes(), c.tlsMistakes(), c.clusterConfig(nil, nil, nil).Mistakes())
+	m.Add(c.Lease < 100*time.Millisecond || c.Lease > time.Hour, "lease", "--lease %v: use 100ms to 1h", c.Lease)
+	m.Add(c.MaxBody < 1<<10 || c.MaxBody > maxBody, "max-body", "--max-body %d: use 1KiB to 16MiB", c.MaxBody)
+	m.Add(c.MaxStore != 0 && c.MaxStore < 64<<20, "max-store", "--max-store %d: use 0 for no limit, or at least 64MiB", c.MaxStore)
+	m.Add(c.SnapshotEntries < 1 || c.SnapshotEntries > 1<<20, "snapshot-entries", "--snapshot-entries %d: use 1 to 1048576", c.SnapshotEntries)
+	m.Add(c.TrailingLogs < 1 || c.TrailingLogs > 1<<20, "trailing-entries", "--trailing-entries %d: use 1 to 1048576", c.TrailingLogs)
+	m.Add(c.SnapshotInterval < 100*time.Millisecond || c.SnapshotInterval > time.Hour, "snapshot-interval", "--snapshot-interval %v: use 100ms to 1h", c.SnapshotInterval)
+	for _, name := range c.Unique {
+		if why := wire.PathMistake(name, false /* allowStar */); strings.Count(name, "[") != strings.Count(name, "]") {
+			m.Add(true, "unique", "--unique %q is taken as a single name: for a list write email,phone", name).Tolerated = true
+		} else {
+			m.Add(why != "", "unique", "--unique %q: %s", name, why).Tolerated = true
+		}
+	}
+	m.Add(slices.ContainsFunc(c.Unique, func(name string) bool { return strings.Contains(name, "\x00") }), "unique", "--unique: a name has a NUL, leave it out")
+	for _, name := range c.Names {
+		m.Add(strings.ContainsAny(name, ":/* "), "http-names", "--http-names %s: use plain names, such as onced.example", name)
+	}
+	m.Add(len(c.Unique) > 64, "unique", "--unique: %d names, at most 64", len(c.Unique))
+	meant := cleanPath(c.DataDir) // differs if the user wrote ~/data, and an earlier release made a directory named ~
+	m.Add(c.DataDir != meant, "data-dir", "--data-dir %q is taken literally, and a directory of that name is in use: to use %s, stop the node, move the directory there and correct the setting", c.DataDir, meant).Tolerated = true
+	m.Check("http-addr", c.checkAddr("--http-addr", c.HTTPAddr))
+	m.Check("raft-addr", c.checkAddr("--raft-addr", c.RaftAddr))
+	m.Add(c.HTTPAddr == c.RaftAddr, "http-addr", "--http-addr and --raft-addr are both %s: clients and nodes need a port each", c.HTTPAddr)
+	m.Add(len(c.Peers) == 0 && c.Join == "" && strings.HasPrefix(c.origins["peers"].Source, "environment"), "peers", "--peers is empty: a new node then forms a cluster of its own").Tolerated = true
+	m.Add(c.GatewayAddr == "" && len(c.Upstream)+len(c.routes) > 0, "upstream "+routesSetting, "--upstream and routes are for the gateway: set its address with --gateway-addr")
+	if c.GatewayAddr != "" {
+		m.Check("gateway-addr", c.checkAddr("--gateway-addr", c.GatewayAddr))
+		m.Add(len(c.Upstream) == 0, "gateway-addr", "--gateway-addr needs --upstream: the URL of the service behind the gateway")
+	}
+	return m
+}
+
+// tlsMistakes returns everything that is wrong with the TLS settings. It does not read the files,
+// as settings may be checked on another host.
+func (c *serveCmd) tlsMistakes() (m config.Mistakes) {
+	m.Add(c.TLS != "" && c.Insecure, "insecure tls", "--insecure cannot be used with --tls: leave it out, and give --tls-migration while the cluster changes over")
+	m.Add(c.TLSMigration && c.TLS == "", "tls-migration", "--tls-migration needs --tls: the cluster file")
+	m.Add(c.OpenMetrics && c.TLS == "", "open-metrics", "--open-metrics has no effect without --tls: /metrics asks for no token then")
+	m.Add(c.HTTPCert != "" && c.TLS == "" && !c.GatewayTLS, "http-cert", "--http-cert has no effect without --tls or --gateway-tls")
+	m.Add(c.GatewayTLS && c.TLS == "" && c.HTTPCert == "", "gateway-tls", "--gateway-tls needs a certificate: --tls, or --http-cert and --http-key")
+	m.Add(c.GatewayTLS && c.GatewayAddr == "", "gateway-tls", "--gateway-tls has no effect without --gateway-addr")
+	return m
+}
+
+func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
+	m.Add(c.MaxWait < time.Second || c.MaxWait > time.Hour, "max-wait", "--max-wait %v: use 1s to 1h", c.MaxWait)
+	m.Add(c.MaxInFlight < 1, "max-in-hand", "--max-in-hand %d: use at least 1", c.MaxInFlight)
+	m.Add(c.MaxInFlightPerNamespace < 0, "max-in-hand-per-namespace", "--max-in-hand-per-namespace %d: use 0 for no limit, or at least 1", c.MaxInFlightPerNamespace)
+	m.Add(c.MaxWaiters < 1, "max-waiters", "--max-waiters %d: use at least 1", c.MaxWaiters)
+	m.Add(c.DrainDelay < 0 || c.DrainDelay > maxDrainDelay, "drain-delay", "--drain-delay %v: use 0s to 15s", c.DrainDelay)
+	m.Add(c.ReqTimeout < 100*time.Millisecond || c.ReqTimeout > 5*time.Minute, "request-timeout", "--request-timeout %v: use 100ms to 5m", c.ReqTimeout)
+	m.Add((c.HTTPCert == "") != (c.HTTPKey == ""), "http-cert http-key", "--http-cert and --http-key go together")
+	m.Add(c.Service != "" && !wire.IsService(c.Service), "service", "--service %q: use 1 to %d letters, digits, '-', '_' or '.'", c.Service, wire.MaxService)
+	for _, raw := range c.Upstream {
+		u, err := parseUpstream(raw)
+		m.Check("upstream", err)
+		if err == nil && u.Port() != "" {
+			_, err = net.LookupPort("tcp", u.Port())
+			m.Add(err != nil, "upstream", "--upstream %s: there is no port %s, use 1 to 65535", raw, u.Port()).Tolerated = true
+		}
+	}
+	m.Add(c.HealthPath != "" && c.HealthPath[0] != '/', "upstream-health", "--upstream-health %q: begin it with /", c.HealthPath)
+	m.Add(strings.ContainsAny(c.HealthPath, "?#"), "upstream-health", "--upstream-health %q: leave out the query", c.HealthPath)
+	m.Add(c.ThirdParty && (c.Default.Settles() || slices.ContainsFunc(c.gatewayRoutes(), gateway.Route.Settles)),
+		"third-party", "--third-party leaves out the header Onced-Operation, by which settle asks about a request: leave out one of them")
+	m.Add(c.IdleTimeout < time.Millisecond, "upstream-idle-timeout", "--upstream-idle-timeout %v: use at least 1ms", c.IdleTimeout)
+	m.Add(c.MaxBuffered < 1<<20, "gateway-max-buffered", "--gateway-max-buffered %d: use at least 1MiB", c.MaxBuffered)
+	m.Add(c.MaxWaitersPerKey < 1, "max-waiters-per-key", "--max-waiters-per-key %d: use at least 1", c.MaxWaitersPerKey)
+	// Package gateway says "timeout 0s: …". That flag is --gateway-timeout in onced serve, and --timeout in
+	// onced gateway. c.find returns it as this command names it, and the message gets the missing prefix.
+	for _, wrong := range append(c.Default.Mistakes(), c.Default.SharedMistakes(c.gatewayRoutes())...) {
+		var flags []string
+		for _, name := range wrong.Names {
+			flags = append(flags, c.find("gateway-"+name).Name)
+		}
+		prefix := strings.TrimSuffix(flags[0], wrong.Names[0]) // "gateway-" or ""
+		m.Add(true, strings.Join(flags, " "), "--%s%w", prefix, wrong).Tolerated = wrong.Tolerated
+	}
+	// textMistakes finds placeholders and invisible characters, and keyMemberMistakes a conflict with an old name.
+	return slices.Concat(m, c.textMistakes("--"), c.keyMemberMistakes(""), c.routeMistakes()) // their messages begin with the argument
+}
+
+// checkAddr refuses an address that other hosts can reach without TLS: they could read and write
+// every key.
+func (c *serveCmd) checkAddr(flag, addr string) error {
+	beyond, err := isBeyondLoopback(flag, addr)
+	hasTLS := c.TLS != "" || (c.GatewayTLS && flag == "--gateway-addr")
+	if err != nil || !beyond || hasTLS || c.Insecure {
+		return err
+	}
+	return fmt.Errorf("%s %s can be reached by other hosts, and anyone there could read and write every key: make a cluster file with `onced cert init` and give it to every node with --tls, or use 127.0.0.1, or --insecure on a network that you trust", flag, addr)
+}
+
+var usualPort = map[string]string{ // suggested in error messages
+	"--nodes": "8001", "--http-addr": "8001", "--raft-addr": "7001", "--gateway-addr": "9001", "--listen": "9001", "--metrics-addr": "9101",
+}
+
+// isBeyondLoopback reports whether addr is anything but a loopback address. flag is for errors.
+func isBeyondLoopback(flag, addr string) (bool, error) {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return false, fmt.Errorf("%s %q is not host:port, such as 127.0.0.1:%s", flag, addr, usualPort[flag])
+	}
+	if _, err := net.LookupPort("tcp", port); err != nil {
+		return false, fmt.Errorf("%s %q has no valid port", flag, addr)
+	}
+	return host != "localhost" && !net.ParseIP(host).IsLoopback(), nil
+}
+
+// routeMistakes returns everything that is wrong with the routes. It leaves out mistakes in values
+// that a route inherits from the gateway's own settings: sharedMistakes reports those.
+func (c *sharedFlags) routeMistakes() (all config.Mistakes) {
+	for _, r := range c.routes {
+		for _, wrong := range r.Mistakes(c.Default) {
+			firstSet := slices.IndexFunc(wrong.Names, func(name string) bool { return r.origins[name] != config.Origin{} })
+			if firstSet >= 0 {
+				m := all.Add(true, "", "route %s: %w", r.Path, wrong)
+				m.At, m.Tolerated = r.origins[wrong.Names[firstSet]], wrong.Tolerated
+			}
+		}
+		place := "route " + r.Path + ": "
+		all = slices.Concat(all, r.textMistakes(place), r.keyMemberMistakes(place))
+	}
+	for _, hidden := range gateway.HiddenRoutes(c.gatewayRoutes()) { // an earlier route takes their requests; a Twin has the same path and methods
+		r, by := c.routes[hidden.Route], c.routes[hidden.By]
+		if hidden.Twin {
+			all.Add(true, "", "route %s: it never matches, the one in line %d has its path and methods", r.Path, by.line).At = c.at(r.line)
+			continue
+		}
+		m := all.Add(true, "", "route %s: its settings do not apply, as %s in line %d matches its requests first: move it above that route", r.Path, by.Path, by.line)
+		m.At, m.Tolerated = c.at(r.line), true
+	}
+	return all
+}
+
+func parseUpstream(raw string) (*url.URL, error) {
+	u, err := url.Parse(raw)
+	switch {
+	case err != nil && strings.Contains(raw, "://"):
+		return nil, fmt.Errorf("--upstream %q is not a URL, such as http://127.0.0.1:9900", raw)
+	case err != nil, u.Scheme != "http" && u.Scheme != "https": // for example 127.0.0.1:9900
+		return nil, fmt.Errorf("--upstream %q: begin it with http:// or https://", raw)
+	case u.Hostname() == "":
+		return nil, fmt.Errorf("--upstream %q names no host", raw)
+	case u.User != nil || u.RawQuery != "" || u.Fragment != "" || u.ForceQuery:
+		return nil, fmt.Errorf("--upstream %q: leave user, query and fragment out", u.Redacted())
+	}
+	return u, nil
+}
