@@ -83,9 +83,19 @@ const SettleOff = "off"
 const retryLease = 15 * time.Second
 
 // withDefaults fills the zero fields of s, a route's settings, from d, the gateway's. An empty list
-// is not zero. A field of d is left out if it contradicts s: a route with key-header does not get
-// the gateway's key-field.
+// is not zero.
 func (s Settings) withDefaults(d Settings) Settings {
+	merged := s
+	fillZero(&merged, inherited(d, s))
+	if !s.cancels() && merged.cancelMistake() != "" { // a route does not inherit cancel if that is unsafe, as with key off
+		merged.Cancel = new(false)
+	}
+	return merged
+}
+
+// inherited returns d, the gateway's settings, without what contradicts s, those of a route. For example,
+// a route with key-header does not inherit key-field.
+func inherited(d, s Settings) Settings {
 	switch {
 	case s.KeyHeader != "":
 		d.KeyField = ""
@@ -105,12 +115,7 @@ func (s Settings) withDefaults(d Settings) Settings {
 	// The route's lists override d's: with 404 in s.Recorded, 404 is dropped from d.NotRecorded.
 	listed := slices.Concat(s.NotRecorded, s.Recorded, s.Unknown)
 	d.NotRecorded, d.Recorded, d.Unknown = without(d.NotRecorded, listed), without(d.Recorded, listed), without(d.Unknown, listed)
-	cancelIsOwn := s.cancels()
-	fillZero(&s, d)
-	if !cancelIsOwn && s.cancelMistake() != "" { // d lets clients cancel keys, but this route cannot
-		s.Cancel = new(bool) // false
-	}
-	return s
+	return d
 }
 
 // fillZero sets each field of s that is zero to that of d.
@@ -145,9 +150,9 @@ type route struct {
 	namespace sources        // the parts of a request that say whose key it is
 	dropped   *rules.Dropped // response headers that replays lack, and that were logged for it
 	repeated  []string       // request headers that are sent again when the service is asked (settle_repeat.go)
-	// ignoresInArrays: a path of Ignore has a number or a *.
+	// ignoresInArrays says that fingerprints must look into arrays, as Ignore has a path such as items.*.id.
 	ignoresInArrays bool
-	// These count and log requests without a credential, a key, or the fields of Same (unprotected.go).
+	// A gap counts and logs requests that lack a credential, a key, or the fields of Same. unprotected.go sets them.
 	noCredential, noKey, noPurchase *gap
 }
 
