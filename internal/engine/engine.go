@@ -83,7 +83,7 @@ func (e *Engine) Claim(ctx context.Context, k Keys, wait, settleWait time.Durati
 		if !ok {
 			return nil, err
 		}
-		attempt.Finish = attempt.Finish && first // Finish lets Await pass its deadline: allow that only once
+		attempt.PastDeadline = attempt.PastDeadline && first // k may let Await take longer than settleWait, but only once
 		// Await asks the service (settle.go). If that settles the outcome, claim again.
 		if _, unsettled := e.Await(ctx, attempt, startedAt.Add(settleWait)); unsettled != nil {
 			return nil, fmt.Errorf("%w: %w", err, unsettled)
@@ -134,39 +134,18 @@ var ErrLeaseExpired = errors.New("the lease of the claim expired: no node has re
 // fails, the work must not begin.
 func Hold(ctx context.Context, k Keys, lost func(error)) (end func(), err error) {
 	length, left := k.Lease()
-	expiresAt := time.Now().Add(left)
-	renew := func() error {
-		sentAt := time.Now()
-		ctx, cancel := context.WithTimeout(ctx, length)
-		defer cancel()
-		if err := k.Renew(ctx); err != nil {
-			return err
-		}
-		expiresAt = sentAt.Add(length)
-		return nil
-	}
+	l := &lease{keys: k, length: length, expiresAt: time.Now().Add(left)}
 	if left < length*2/3 {
-		if err := renew(); err != nil {
+		if err := l.renew(ctx); err != nil {
 			return nil, err
 		}
 	}
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // renewals outlive the caller's ctx
+	held, cancel := context.WithCancel(context.WithoutCancel(ctx)) // renewals outlive the caller's ctx
 	ended := make(chan struct{})
 	// The first renewal is due when 10 s of 15 s are left. Most work ends before, and needs no goroutine.
-	renewals := time.AfterFunc(time.Until(expiresAt)-length*2/3, func() {
+	renewals := time.AfterFunc(time.Until(l.expiresAt)-length*2/3, func() {
 		defer close(ended)
-		expiry := time.AfterFunc(time.Until(expiresAt), func() { lost(ErrLeaseExpired) })
-		defer expiry.Stop()
-		for next := time.Now(); Sleep(ctx, time.Until(next)); {
-			next = time.Now().Add(length / 3) // the next renewal is due even if this one takes long
-			switch err := renew(); {
-			case err == nil:
-				expiry.Reset(time.Until(expiresAt))
-			case errors.Is(err, rules.StaleFence):
-				lost(err)
-				return
-			}
-		}
+		l.keep(held, lost)
 	})
 	return func() {
 		cancel()
@@ -175,4 +154,37 @@ func Hold(ctx context.Context, k Keys, lost func(error)) (end func(), err error)
 		}
 		<-ended
 	}, nil
+}
+
+type lease struct {
+	keys      Keys
+	length    time.Duration
+	expiresAt time.Time
+}
+
+func (l *lease) renew(ctx context.Context) error {
+	sentAt := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, l.length)
+	defer cancel()
+	err := l.keys.Renew(ctx)
+	if err == nil {
+		l.expiresAt = sentAt.Add(l.length)
+	}
+	return err
+}
+
+// keep renews the lease now, and then after each third of its length, until ctx ends.
+func (l *lease) keep(ctx context.Context, lost func(error)) {
+	expiry := time.AfterFunc(time.Until(l.expiresAt), func() { lost(ErrLeaseExpired) })
+	defer expiry.Stop()
+	for next := time.Now(); Sleep(ctx, time.Until(next)); {
+		next = time.Now().Add(l.length / 3) // the next renewal is due even if this one takes long
+		switch err := l.renew(ctx); {
+		case err == nil:
+			expiry.Reset(time.Until(l.expiresAt))
+		case errors.Is(err, rules.StaleFence):
+			lost(err)
+			return
+		}
+	}
 }

@@ -29,9 +29,9 @@ const (
 type UnknownAttempt struct {
 	Key   any    // identifies the key in this process
 	Fence uint64 // the number of the attempt's claim, or 0 if it is not known
-	// Finish makes Await wait for the first question to end, even past the deadline. A short-lived
+	// PastDeadline makes Await wait for the first question to end, even past the deadline. A short-lived
 	// process needs that: it exits when its call returns, which would abort the question.
-	Finish bool
+	PastDeadline bool
 	// Ask asks the service once, and records what it says. The error says why the outcome is still
 	// unknown. The answer is what the client should have got, if the service knows that.
 	Ask func(context.Context) (*rules.Answer, error)
@@ -110,7 +110,7 @@ func (e *Engine) askLater(a UnknownAttempt, q *question, pause time.Duration) {
 // is still unknown.
 func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time) (*rules.Answer, error) {
 	wait := time.Until(deadline)
-	if a.Finish {
+	if a.PastDeadline {
 		wait = max(wait, longestPauseForClient+questionTimeout)
 	}
 	var unsettled error // why the last question left the outcome unknown
