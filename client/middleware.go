@@ -78,11 +78,12 @@ type MiddlewareConfig struct {
 	// SettleContext ends the background calls of Settle. Default: they end with
 	// [Client.Shutdown], or with the process.
 	SettleContext context.Context
-	// NotRecorded are further statuses, 300 to 599, after which a retry runs. After 307, 308, 401,
-	// 421, 425, 429, and 503 with Retry-After a retry always runs. With OnLapse Retry it also runs
-	// after every other 5xx, every 4xx with Retry-After, and a 409 to a later attempt. Recorded are
-	// exceptions from all of these: retries get the recorded answer.
+	// Most answers are recorded, and retries get them. These are not recorded, so a retry runs:
 	//
+	//   - 307, 308, 401, 421, 425, 429, and 503 with Retry-After
+	//   - with OnLapse Retry: every other 5xx, every 4xx with Retry-After, and a 409 to a later attempt
+	//
+	// NotRecorded adds statuses to that list, 300 to 599. Recorded takes statuses off it.
 	// A handler overrides all that with the header Onced-Outcome, which the client does not get. With
 	// the value "none" a retry runs, and with "pending" the outcome is unknown.
 	NotRecorded, Recorded []int
@@ -239,8 +240,8 @@ type keyed struct {
 	rawKey string          // the key as it was sent
 	wait   time.Duration   // how long the client allows to wait for another attempt, by Prefer: wait
 	body   []byte
-	// signpostFor has the wrong keys under which [CancelHandler] would look for r, if cfg.Namespace depends
-	// on the router. Each gets a signpost: a record that says "the key is elsewhere" (signpost.go).
+	// A client can cancel r by its key ([CancelHandler]). If cfg.Namespace reads a variable of r's path, that
+	// handler looks under other keys: signpostFor. Each gets a record that says "the key is elsewhere" (signpost.go).
 	signpostFor []string
 }
 

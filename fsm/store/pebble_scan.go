@@ -42,8 +42,8 @@ func (p *Pebble) Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error] 
 		if err := p.loading.wait(); err != nil {
 			return err
 		}
-		// Choose the files before the snapshot. Otherwise a key could move out of generation 1 after the
-		// snapshot, and a new file of 1 would lack it. The snapshot has it only in 1, so it would be missed.
+		// Choose the files before the snapshot. A key that is written again moves to the current generation.
+		// A file from after that would lack the key, although the snapshot has it only in its old generation.
 		files := map[*generation]*indexFile{}
 		for _, g := range p.generations.list() {
 			files[g] = g.file.Load()
@@ -83,13 +83,14 @@ func (p *Pebble) spansWith(hashes []uint64, g *generation, file *indexFile) []sp
 // Walk yields each key once, from one consistent view, generation after generation. That is faster
 // than Scan, and enough to check whether all that is stored can be read.
 //
-// Call it once the store is loaded, or if it is read-only: Walk does not wait for that. It also reads
-// the row files of older releases (release010.go), and fails if loading deletes one meanwhile.
+// Keys are in three places: outside of generations, in generations, and in "row files", in which
+// releases up to 0.1.0 kept them (release010.go). A start moves those into generations, and deletes the
+// files. So call Walk once the store is loaded, or if it is read-only: it does not wait for that.
 func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		snapshot := p.db.NewSnapshot()
 		defer snapshot.Close()
-		marks, err := rowsMarks(snapshot) // one for each row file
+		marks, err := rowsMarks(snapshot) // a mark names a row file
 		if err != nil {
 			return err
 		}
