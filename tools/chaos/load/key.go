@@ -19,7 +19,7 @@ func (s *script) playKey() {
 		s.ttl = time.Duration(1+s.chance.below(3)) * time.Second
 	}
 	concurrently(1+s.chance.below(3), func(i int) {
-		if i == 2 && s.chance.withPercent(40) {
+		if i == 2 && s.chance.withPercent(40) { // only the third, so that two workers still compete
 			s.callWithRetries(s.claim("b", "", 0)) // another request under the same key
 			return
 		}

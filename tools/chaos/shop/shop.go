@@ -120,30 +120,30 @@ func Run(ctx context.Context, c Config, out io.Writer) error {
 func (s *site) runCustomers(ctx context.Context, p plan) error {
 	buying, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
-	open, closeDoors := context.WithCancel(buying)
+	doorsOpen, closeDoors := context.WithCancel(buying)
 	defer closeDoors()
 	var all sync.WaitGroup
 	for i := range p.customers {
 		all.Go(func() {
-			for open.Err() == nil {
+			for doorsOpen.Err() == nil {
 				p.buy(buying, i)
 			}
 		})
 	}
-	all.Go(func() { s.injectFaults(open, "node", 2*gatewayLease) })
-	all.Go(func() { s.injectFaults(open, "gateway", 2*gatewayLease) })
-	all.Go(func() { s.injectFaults(open, "service", p.serviceDown) })
+	all.Go(func() { s.injectFaults(doorsOpen, "node", 2*gatewayLease) })
+	all.Go(func() { s.injectFaults(doorsOpen, "gateway", 2*gatewayLease) })
+	all.Go(func() { s.injectFaults(doorsOpen, "service", p.serviceDown) })
 	var restoreErr error
 	if p.restores {
 		all.Go(func() {
-			if restoreErr = s.restoreOften(buying, open); restoreErr != nil {
+			if restoreErr = s.restoreOften(buying, doorsOpen); restoreErr != nil {
 				giveUp(restoreErr)
 			}
 		})
 	}
-	sleep(open, s.Length)
-	for end := time.Now().Add(overtime); s.missing(p) != "" && time.Now().Before(end) && open.Err() == nil; {
-		sleep(open, 200*time.Millisecond)
+	sleep(doorsOpen, s.Length)
+	for end := time.Now().Add(overtime); s.missing(p) != "" && time.Now().Before(end) && doorsOpen.Err() == nil; {
+		sleep(doorsOpen, 200*time.Millisecond)
 	}
 	closeDoors()
 	defer time.AfterFunc(overtime, func() { giveUp(nil) }).Stop()

@@ -327,7 +327,7 @@ func without(kinds, those []string) []string {
 	return slices.DeleteFunc(kinds, func(kind string) bool { return slices.Contains(those, kind) })
 }
 
-// inject runs a step and reports whether there is evidence of an effect. After an error
+// inject runs a step and reports whether there is evidence of an effect. If it returns an error,
 // the cluster is still broken, and no further fault may be injected.
 func (r *activeRun) inject(ctx context.Context, step fault.Step) (effective bool, err error) {
 	if sleep(ctx, step.Pause) != nil {
