@@ -156,8 +156,7 @@ func switches(r *http.Request, res *http.Response) bool {
 func (g *Gateway) checkHealth() {
 	for _, u := range g.upstreams.all {
 		g.Go(func() {
-			tick := time.NewTicker(healthEvery)
-			defer tick.Stop()
+			tick := time.Tick(healthEvery)
 			for g.Context.Err() == nil {
 				healthy := g.isHealthy(u)
 				if healthy {
@@ -167,7 +166,7 @@ func (g *Gateway) checkHealth() {
 					g.log.Info("health of upstream changed", "upstream", u.url.Redacted(), "healthy", healthy)
 				}
 				select {
-				case <-tick.C:
+				case <-tick:
 				case <-g.Context.Done():
 				}
 			}
