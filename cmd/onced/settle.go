@@ -232,13 +232,12 @@ func (t *settleCheck) ask(ctx context.Context, fence int) (*serviceAnswer, error
 	if err != nil {
 		return nil, err
 	}
-	if wire.Refused(a.status) {
+	switch {
+	case wire.Refused(a.status):
 		return nil, fmt.Errorf("the service answered the question with %d: the gateway does not send your token with it. Let POST %s pass without one, or check a secret there, and give it with --settle-header and --settle-header-file", a.status, t.askURL.Path)
-	}
-	if a.status == http.StatusBadRequest || a.status/100 == 3 {
+	case a.status == http.StatusBadRequest, a.status/100 == 3:
 		return nil, fmt.Errorf("the service answered the question with %d, not 200. %s", a.status, repeatHint)
-	}
-	if a.status != http.StatusOK {
+	case a.status != http.StatusOK:
 		return nil, fmt.Errorf("the service answered the question with %d: answer POST %s with 200, whatever became of the request, and give the URL of the service, not of its gateway. Another status does not count, since anything in front of the service may send it", a.status, t.askURL.Path)
 	}
 	if got := strings.Join(a.header.Values("Onced-Fence"), ", "); got != strconv.Itoa(fence) {
