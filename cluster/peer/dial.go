@@ -122,14 +122,14 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 	if err != nil {
 		return fmt.Errorf("wait to be accepted: %w", err)
 	}
-	if refused := reply.refusal(); refused != nil {
+	if reply.Code != accepted {
 		// A peer refuses a hello for these reasons only if its roster is at least as new as this
 		// node's. So this node was removed. The incarnation shows that the peer said so, and no stranger.
-		removed := refused.Code == CodeUnknownNode || refused.Code == CodeReplaced
+		removed := reply.Code == CodeUnknownNode || reply.Code == CodeReplaced
 		if removed && why == forHello && self.roster.formed() && reply.Incarnation == want.Incarnation {
-			t.cfg.OnRemoved(refused)
+			t.cfg.OnRemoved(reply.refusal())
 		}
-		return refused
+		return reply.refusal()
 	}
 	otherID := want.ID != "" && reply.ID != want.ID
 	otherDirectory := want.Incarnation != tag{} && reply.Incarnation != want.Incarnation
@@ -149,9 +149,6 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 }
 
 func (a answer) refusal() *Refusal {
-	if a.Code == accepted {
-		return nil
-	}
 	return &Refusal{Code: a.Code, Reason: a.Reason, By: a.ID}
 }
 

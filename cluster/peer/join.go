@@ -63,8 +63,8 @@ func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, no
 	if err != nil {
 		return fmt.Errorf("wait for the answer: %w", err)
 	}
-	if refused := a.refusal(); refused != nil {
-		return refused
+	if a.Code != accepted {
+		return a.refusal()
 	}
 	return nil
 }
