@@ -106,13 +106,12 @@ func (k *Keeper) Close() {
 }
 
 func (k *Keeper) watch() {
-	ticks := time.NewTicker(k.cfg.checkInterval)
-	defer ticks.Stop()
+	ticks := time.Tick(k.cfg.checkInterval)
 	for {
 		select {
 		case <-k.stop:
 			return
-		case <-ticks.C:
+		case <-ticks:
 		}
 		for _, w := range k.files {
 			k.reload(w)

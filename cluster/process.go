@@ -88,11 +88,10 @@ func (p *process) backOff(ctx context.Context, tries int, changed <-chan struct{
 //	for range every(ctx, time.Second) { … }
 func every(ctx context.Context, interval time.Duration) func(yield func() bool) {
 	return func(yield func() bool) {
-		tick := time.NewTicker(interval)
-		defer tick.Stop()
+		tick := time.Tick(interval)
 		for ctx.Err() == nil && yield() {
 			select {
-			case <-tick.C:
+			case <-tick:
 			case <-ctx.Done():
 			}
 		}

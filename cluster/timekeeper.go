@@ -33,8 +33,7 @@ type timekeeper struct {
 // A node that cannot lead keeps the proposer closed. It was elected only to send the others the
 // entries that they lack (election.Election.MayStand), so it must not add new ones.
 func (k *timekeeper) run(ctx context.Context) {
-	tick := time.NewTicker(pingInterval)
-	defer tick.Stop()
+	tick := time.Tick(pingInterval)
 	k.pingServers(ctx)
 	for open := false; ; {
 		if _, knowsTime := k.clock.stamp(); knowsTime && !open && k.health.fitness().CanLead() {
@@ -45,7 +44,7 @@ func (k *timekeeper) run(ctx context.Context) {
 		}
 		select {
 		case <-k.clockUpdated:
-		case <-tick.C:
+		case <-tick:
 			k.pingServers(ctx)
 		case <-ctx.Done():
 			return

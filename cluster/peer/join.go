@@ -24,14 +24,13 @@ func (t *Transport) awaitAdmission(ctx context.Context) error {
 	}
 	why := fmt.Sprintf("waiting to be added to the cluster of %s: on a running node, `onced node add %s %s`", self.joinAddr, self.id, addr)
 	t.setWhyNotFormed(why)
-	again := time.NewTicker(time.Minute)
-	defer again.Stop()
+	again := time.Tick(time.Minute)
 	for {
 		t.log.Info(why)
 		select {
 		case <-t.formed:
 			return nil
-		case <-again.C:
+		case <-again:
 		case <-ctx.Done():
 			return fmt.Errorf("wait to be added: %w", ctx.Err())
 		}
