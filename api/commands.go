@@ -48,7 +48,7 @@ func (s *server) command(x *exchange) error {
 
 // checkCluster refuses a request that is meant for another cluster.
 func (s *server) checkCluster(x *exchange) error {
-	want, here := x.r.Header.Get(wire.ClusterHeader), wire.FormatClusterID(s.cluster.Meta().ClusterId)
+	want, here := x.r.Header.Get(wire.ClusterHeader), cluster.FormatID(s.cluster.Meta().ClusterId)
 	if want != "" && want != here {
 		s.setClusterHeader(x)
 		return wire.Conflict.With(fmt.Sprintf("this node belongs to the cluster %q, and the request is for %.40q", here, want))

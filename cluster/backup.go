@@ -70,7 +70,7 @@ func writeBackup(s *state.State, w io.Writer, progress fsm.Progress) error {
 		tokens = append(tokens, t.Name)
 	}
 	head, err := json.Marshal(BackupInfo{
-		ClusterID: clusterIDString(c.Meta.ClusterId), Index: c.Meta.AppliedIndex, Term: c.Meta.AppliedTerm,
+		ClusterID: FormatID(c.Meta.ClusterId), Index: c.Meta.AppliedIndex, Term: c.Meta.AppliedTerm,
 		Time: time.UnixMilli(c.Meta.Time).UTC(), StateSize: c.Size, Tokens: tokens,
 		Records: new(RecordsOf(c.Meta)), FeatureLevel: c.Meta.FeatureLevel,
 	})

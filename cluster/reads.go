@@ -104,8 +104,8 @@ func (n *Node) Hash() (sum [32]byte, err error) {
 	return n.state.Hash()
 }
 
-// clusterIDString returns the id as a UUID, or "" if there is none.
-func clusterIDString(id []byte) string {
+// FormatID returns the id of a cluster as a UUID, or "" if there is none.
+func FormatID(id []byte) string {
 	u, err := uuid.FromBytes(id)
 	if err != nil {
 		return ""

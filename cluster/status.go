@@ -118,7 +118,7 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	}
 	meta := n.state.Meta()
 	s := ClusterStatus{
-		ClusterID: clusterIDString(meta.ClusterId), Nodes: []NodeStatus{}, ClusterTime: Stamp(n.Now()), FeatureLevel: meta.FeatureLevel,
+		ClusterID: FormatID(meta.ClusterId), Nodes: []NodeStatus{}, ClusterTime: Stamp(n.Now()), FeatureLevel: meta.FeatureLevel,
 		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: RecordsOf(meta), Gateways: []Gateway{},
 	}
 	if !n.raft.running.Load() {

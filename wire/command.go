@@ -50,16 +50,7 @@ const levelParameter = "; level="
 // FormatCluster returns the value of ClusterHeader in the answers of a node with Meta m, such as
 // "0198c0de-0000-7000-8000-000000000001; level=5".
 func FormatCluster(m *fsm.Meta) string {
-	return FormatClusterID(m.ClusterId) + levelParameter + strconv.FormatUint(uint64(m.FeatureLevel), 10)
-}
-
-// FormatClusterID returns the value of ClusterHeader in requests: the id alone.
-func FormatClusterID(id []byte) string {
-	u, err := uuid.FromBytes(id)
-	if err != nil {
-		return "" // the cluster is not formed yet
-	}
-	return u.String()
+	return cluster.FormatID(m.ClusterId) + levelParameter + strconv.FormatUint(uint64(m.FeatureLevel), 10)
 }
 
 // ParseCluster is the inverse of FormatCluster. It ignores parameters after the level, which a

@@ -27,6 +27,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/onced/onced/cert"
+	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
@@ -222,7 +223,7 @@ func (c *Cluster) setAccess(a access) {
 		a.header["Authorization"] = []string{"Bearer " + token}
 	}
 	if a.clusterHeader != "" {
-		a.header[wire.ClusterHeader] = []string{wire.FormatClusterID(a.meta.ClusterId)}
+		a.header[wire.ClusterHeader] = []string{cluster.FormatID(a.meta.ClusterId)}
 	}
 	a.failoverHeader = a.header.Clone()
 	a.failoverHeader.Set(rules.FailoverHeader, rules.FailoverDefault)
@@ -269,7 +270,7 @@ func (c *Cluster) checkCluster(clusterHeader string) error {
 	switch {
 	case a.clusterHeader == "": // the first answer
 	case !bytes.Equal(a.meta.ClusterId, meta.ClusterId):
-		return fmt.Errorf("it belongs to the cluster %s, and the nodes that answered before to %s", wire.FormatClusterID(meta.ClusterId), wire.FormatClusterID(a.meta.ClusterId))
+		return fmt.Errorf("it belongs to the cluster %s, and the nodes that answered before to %s", cluster.FormatID(meta.ClusterId), cluster.FormatID(a.meta.ClusterId))
 	case a.meta.FeatureLevel >= meta.FeatureLevel: // levels never fall: this node has not caught up
 		return nil
 	}
@@ -290,7 +291,7 @@ func (c *Cluster) switchCluster(clusterHeader string) {
 	}) {
 		return
 	}
-	c.log.Warn("all nodes belong to another cluster now: the gateway uses that one", "cluster", wire.FormatClusterID(meta.ClusterId))
+	c.log.Warn("all nodes belong to another cluster now: the gateway uses that one", "cluster", cluster.FormatID(meta.ClusterId))
 	a := *c.access.Load()
 	a.clusterHeader, a.meta = clusterHeader, meta
 	c.setAccess(a)
