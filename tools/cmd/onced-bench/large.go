@@ -218,7 +218,8 @@ func (r *largeRun) newKeys(ctx context.Context) error {
 
 // measureClaimsDuring measures claims, first alone and then while work runs.
 func (r *largeRun) measureClaimsDuring(ctx context.Context, what string, work func() error) error {
-	alone, err := r.runClaims(ctx, claimRate, r.Duration)
+	aloneUntil := time.Now().Add(r.Duration)
+	alone, err := r.claimWhile(ctx, func() bool { return time.Now().Before(aloneUntil) })
 	if err != nil {
 		return err
 	}
@@ -229,17 +230,27 @@ func (r *largeRun) measureClaimsDuring(ctx context.Context, what string, work fu
 		took = time.Since(startedAt)
 		ended <- err
 	}()
-	meanwhile := newTally(startedAt, startedAt)
-	for err == nil && len(ended) == 0 {
-		var t *tally
-		t, err = r.runClaims(ctx, claimRate, r.Duration/largeTurns)
-		meanwhile.merge(t)
-	}
+	meanwhile, err := r.claimWhile(ctx, func() bool { return len(ended) == 0 })
 	if err = errors.Join(err, <-ended); err != nil {
 		return err
 	}
 	r.printf("%s: %.0f s; p99 of claims: %.1f ms, and %.1f ms before", what, took.Seconds(), meanwhile.milliseconds(99), alone.milliseconds(99))
 	return nil
+}
+
+// claimWhile runs claims in turns, while more returns true. Each turn opens new connections, so only
+// turns of the same length can be compared.
+func (r *largeRun) claimWhile(ctx context.Context, more func() bool) (*tally, error) {
+	all := newTally(time.Now(), time.Now())
+	for more() && ctx.Err() == nil {
+		t, err := r.runClaims(ctx, claimRate, r.Duration/largeTurns)
+		if err != nil {
+			return nil, err
+		}
+		fmt.Fprintf(r.to.progress, "claims: p50 %.1f ms, p99 %.1f ms\n", t.milliseconds(50), t.milliseconds(99))
+		all.merge(t)
+	}
+	return all, ctx.Err()
 }
 
 func (r *largeRun) backup(ctx context.Context) error {
