@@ -25,7 +25,7 @@ import (
 
 const (
 	probeEvery   = 20 * time.Millisecond // interval between two probes of a node that starts
-	startTimeout = 15 * time.Minute      // generous: a slow start is a result, not a failure
+	startTimeout = 2 * time.Hour         // a slow start is a result, not a failure: 100 million keys take long to copy
 )
 
 // probeClient sends single requests while the load runs. It keeps no connections, since another
