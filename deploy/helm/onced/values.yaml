@@ -15,7 +15,7 @@ priorityClassName: ""
 
 # The nodes
 
-# An existing Secret with the member onced.pem, from `onced cert init`.
+# An existing Secret with the entry onced.pem, from `onced cert init`.
 clusterSecret: onced-cluster
 
 # For the first install of all: --set bootstrap=$(date +%s). This allows a new, empty cluster for 15 minutes, so the
@@ -72,7 +72,7 @@ gateway:
   healthPath: /healthz # a path of your service that answers 200
   volumes: [] # for your container
   serviceAccountName: ""
-  # An existing Secret with the members onced-ca.pem and token, mounted at /etc/onced. Default: SERVICE-onced.
+  # An existing Secret with the entries onced-ca.pem and token, mounted at /etc/onced. Default: SERVICE-onced.
   secret: ""
   # From another namespace: onced-0.onced-peers.NAMESPACE:8001, …
   nodes: ["onced-0.onced-peers:8001", "onced-1.onced-peers:8001", "onced-2.onced-peers:8001"]
