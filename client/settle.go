@@ -59,7 +59,7 @@ func (t *task) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool)
 		}
 		return nil, err // no answer: the caller gets the recorded one when it claims again
 	}
-	return engine.UnknownAttempt{Key: t.key, PastDeadline: t.finishSettle, Ask: ask}, t.settle != nil
+	return engine.UnknownAttempt{Key: t.key, PastDeadline: t.pastDeadline, Ask: ask}, t.settle != nil
 }
 
 // settleKey reads the record, asks Settle, and records what it says. It returns nil if the outcome

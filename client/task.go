@@ -28,8 +28,8 @@ type task struct {
 	settle work
 	// answers says what the responses of settle mean. It is nil for [Do], whose responses are all final.
 	answers *rules.Answers
-	// finishSettle waits for the first call of settle, even past the time allowed for waiting. [Do] sets it.
-	finishSettle bool
+	// pastDeadline waits for the first call of settle, even past the time allowed for waiting. [Do] sets it.
+	pastDeadline bool
 	// claimTimeout is how long a claim may take, not counting waits. 0: until the context ends.
 	claimTimeout time.Duration
 	log          func(message string, err error)

@@ -24,7 +24,7 @@ import (
 
 // This file reads the settings of serve and gateway from the environment and the YAML file. Each
 // setting is a flag of kong, the library that parses the command line. settings_flags.go declares
-// them, and checks their values.
+// them, and settings_mistakes.go checks their values.
 
 // sources remembers where each setting came from, for messages about mistakes. The command line
 // overrides the environment, which overrides the YAML file.

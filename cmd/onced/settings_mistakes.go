@@ -40,7 +40,7 @@ func (c *serveCmd) mistakes() config.Mistakes {
 		m.Add(strings.ContainsAny(name, ":/* "), "http-names", "--http-names %s: use plain names, such as onced.example", name)
 	}
 	m.Add(len(c.Unique) > 64, "unique", "--unique: %d names, at most 64", len(c.Unique))
-	meant := cleanPath(c.DataDir) // differs if the user wrote ~/data, and an earlier release made a directory named ~
+	meant := cleanPath(c.DataDir) // differs if the setting has ~ or quotes, and an earlier release made a directory with them
 	m.Add(c.DataDir != meant, "data-dir", "--data-dir %q is taken literally, and a directory of that name is in use: to use %s, stop the node, move the directory there and correct the setting", c.DataDir, meant).Tolerated = true
 	m.Check("http-addr", c.checkAddr("--http-addr", c.HTTPAddr))
 	m.Check("raft-addr", c.checkAddr("--raft-addr", c.RaftAddr))
