@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"bytes"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -13,7 +12,7 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/rules"
-	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/inprocess"
 )
 
 // tenants starts a service that has a database for each host and X-Tenant. It charges and then
@@ -85,18 +84,11 @@ func TestACancellationHasItsKeyWhereTheRequestHasIt(t *testing.T) {
 // from the backup.
 func (g *rig) restored(backup *bytes.Buffer) *rig {
 	g.t.Helper()
-	cfg, dir := g.gateways[0].cfg, g.t.TempDir()
-	if _, err := cluster.Restore(dir, "n1", backup); err != nil {
+	cfg, nodes := g.gateways[0].cfg, inprocess.Configs(g.t, 1)
+	if _, err := cluster.Restore(nodes[0].DataDir, "n1", backup); err != nil {
 		g.t.Fatal(err)
 	}
-	node, err := cluster.Open(g.t.Context(), cluster.Config{
-		NodeID: "n1", RaftAddr: loopback.FreeFor(g.t, 1)[0], DataDir: dir, HTTPAddr: "127.0.0.1:1", Log: slog.New(slog.DiscardHandler), RequestTimeout: patience,
-	})
-	if err != nil {
-		g.t.Fatal(err)
-	}
-	g.t.Cleanup(func() { _ = node.Close() })
-	eventually(g.t, "the node to be ready", func() bool { return node.Ready() == nil })
+	node := inprocess.Start(g.t, nodes)[0]
 	cfg.Cluster = node
 	gateway, err := New(cfg)
 	if err != nil {

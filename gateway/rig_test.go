@@ -18,7 +18,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/inprocess"
 )
 
 // patience is the time limit of every wait in these tests. A test that reaches it has failed.
@@ -46,7 +46,7 @@ func startRig(t testing.TB, n int, tune func(*Config)) *rig {
 	}}
 	t.Cleanup(g.client.CloseIdleConnections)
 	log := slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelError}))
-	g.startNodes(n, log)
+	g.nodes = inprocess.Start(t, inprocess.Configs(t, n))
 	for _, node := range g.nodes {
 		cfg := Config{Cluster: node, Upstreams: []*url.URL{g.upstream.url}, Log: log}
 		if tune != nil {
@@ -63,33 +63,6 @@ func startRig(t testing.TB, n int, tune func(*Config)) *rig {
 		t.Cleanup(func() { server.Close(); gateway.Close() })
 	}
 	return g
-}
-
-func (g *rig) startNodes(n int, log *slog.Logger) {
-	g.t.Helper()
-	var peers []cluster.Peer
-	for i, addr := range loopback.FreeFor(g.t, n) {
-		peers = append(peers, cluster.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: addr})
-	}
-	for _, p := range peers {
-		cfg := cluster.Config{NodeID: p.ID, RaftAddr: p.Addr, DataDir: g.t.TempDir(), HTTPAddr: "127.0.0.1:1", Log: log, RequestTimeout: patience}
-		if n > 1 {
-			cfg.Peers = peers
-		}
-		node, err := cluster.Open(g.t.Context(), cfg)
-		if err != nil {
-			g.t.Fatal(err)
-		}
-		g.nodes = append(g.nodes, node)
-		g.t.Cleanup(func() {
-			if err := node.Close(); err != nil {
-				g.t.Errorf("close node: %v", err)
-			}
-		})
-	}
-	for _, node := range g.nodes {
-		eventually(g.t, "a node to be ready", func() bool { return node.Ready() == nil })
-	}
 }
 
 type testWriter struct{ t testing.TB }

@@ -19,9 +19,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -52,7 +52,7 @@ func startShop(t *testing.T, protocol string) *shop {
 			s.block = block
 		}
 	}
-	s.cluster = watchedCluster{startNode(t), s.waits}
+	s.cluster = watchedCluster{inprocess.Start(t, inprocess.Configs(t, 1))[0], s.waits}
 	s.configure(s.block)
 	return s
 }
@@ -82,26 +82,6 @@ func (s *shop) openGateway(to gateway.Cluster) {
 	server.Start()
 	s.t.Cleanup(func() { server.Close(); g.Close() })
 	s.url = server.URL
-}
-
-// startNode starts a cluster of one node in this process.
-func startNode(t *testing.T) *cluster.Node {
-	t.Helper()
-	node, err := cluster.Open(t.Context(), cluster.Config{
-		NodeID: "n1", RaftAddr: loopback.FreeFor(t, 1)[0], HTTPAddr: "127.0.0.1:1", DataDir: t.TempDir(), Log: slog.New(slog.DiscardHandler), RequestTimeout: 10 * time.Second,
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = node.Close() })
-	deadline := time.Now().Add(time.Minute)
-	for node.Ready() != nil {
-		if time.Now().After(deadline) {
-			t.Fatal("the node is not ready")
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
-	return node
 }
 
 // watchedCluster tells when a request would wait for another one.

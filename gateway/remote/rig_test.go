@@ -3,7 +3,6 @@ package remote
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -17,6 +16,7 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/wire"
 	"github.com/onced/onced/wire/link"
@@ -55,23 +55,13 @@ func (w testWriter) Write(b []byte) (int, error) {
 // startNodes starts a cluster of n nodes, and waits until each is ready. tune may be nil.
 func startNodes(t testing.TB, n int, tune func(*testNode)) []*testNode {
 	t.Helper()
-	addrs := loopback.FreeFor(t, 2*n)
-	var peers []cluster.Peer
-	for i := range n {
-		peers = append(peers, cluster.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: addrs[i]})
-	}
-	all := make([]*testNode, n)
-	for i, p := range peers {
-		m := &testNode{t: t, addr: addrs[n+i], api: api.Config{
+	addrs, all := loopback.FreeFor(t, n), make([]*testNode, n)
+	for i, cfg := range inprocess.Configs(t, n) {
+		cfg.HTTPAddr = addrs[i]
+		m := &testNode{t: t, addr: addrs[i], cfg: cfg, api: api.Config{
 			TTL: 24 * time.Hour, Lease: 30 * time.Second, MaxBody: 1 << 20, MaxWait: 30 * time.Second, MaxInFlight: 4096, MaxWaiters: 1024,
 			IsOperator: (*cert.Keeper)(nil).IsOperator,
-		}, cfg: cluster.Config{
-			NodeID: p.ID, RaftAddr: p.Addr, DataDir: t.TempDir(), HTTPAddr: addrs[n+i], RequestTimeout: patience,
-			Log: slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelError})),
 		}}
-		if n > 1 {
-			m.cfg.Peers = peers
-		}
 		if tune != nil {
 			tune(m)
 		}
@@ -87,10 +77,7 @@ func startNodes(t testing.TB, n int, tune func(*testNode)) []*testNode {
 
 func (m *testNode) start() {
 	m.t.Helper()
-	node, err := cluster.Open(context.Background(), m.cfg)
-	if err != nil {
-		m.t.Fatal(err)
-	}
+	node := inprocess.Open(m.t, m.cfg)
 	cfg := m.api
 	cfg.Cluster, cfg.Log = node, m.cfg.Log
 	handler := wire.WithFailover(api.New(cfg), node.CutOff)
@@ -123,15 +110,13 @@ func (m *testNode) kill() {
 	}
 	m.server.Close()
 	<-m.served
-	if err := m.node.Close(); err != nil {
-		m.t.Errorf("close node: %v", err)
-	}
+	inprocess.Close(m.t, m.node)
 	m.node = nil
 }
 
 func (m *testNode) awaitReady() {
 	m.t.Helper()
-	eventually(m.t, "a node to be ready", func() bool { return m.node.Ready() == nil })
+	inprocess.AwaitReady(m.t, m.node)
 }
 
 // put sets between. nil removes it.
