@@ -1,7 +1,6 @@
 package store
 
 import (
-	"context"
 	"errors"
 	"sync/atomic"
 	"testing"
@@ -37,8 +36,6 @@ func TestOpenWaitsForNoCompaction(t *testing.T) {
 	check(t, s.Close())
 	rewrite(t, fs, "db", 5)
 
-	bounded, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
 	var kinds atomic.Int64
 	open, compacting := make(chan struct{}), make(chan struct{}, 1)
 	openPebble(t, "db", PebbleOptions{FS: fs, Pace: func() func(int64) {
@@ -48,7 +45,7 @@ func TestOpenWaitsForNoCompaction(t *testing.T) {
 		return func(int64) {
 			select {
 			case <-open:
-			case <-bounded.Done(): // or both would wait for ever
+			case <-time.After(30 * time.Second): // or both would wait for ever
 				t.Error("the store waits for a compaction before it is open")
 			}
 			select {
