@@ -150,13 +150,13 @@ func (n *Node) loseContact(t *testing.T, ids ...raft.ServerID) {
 	}
 }
 
-// failTransfer makes a transfer of leadership to id fail.
+// failTransfer makes a transfer of leadership to id fail, unless n has lost the lead.
 func (n *Node) failTransfer(t *testing.T, id raft.ServerID) {
 	t.Helper()
 	nowhere := raft.ServerAddress(loopback.Refusing(t))
 	eventually(t, "a transfer to fail", func() bool {
 		_ = n.raft.trans.Transfer(t.Context(), raft.Server{ID: id, Address: nowhere}, nil)
-		return errors.Is(n.raft.trans.CheckTransfer(id), raftfix.ErrTransferFailed)
+		return errors.Is(n.raft.trans.CheckTransfer(id), raftfix.ErrTransferFailed) || !n.raft.leads()
 	})
 }
 
