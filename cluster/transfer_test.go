@@ -37,18 +37,21 @@ func startWithHungFollower(t *testing.T) (c *testCluster, hung int, disk *hangin
 // in raft, and would never end once the leader has stepped down.
 func TestALeaderWhoseTransferFailedTakesEntriesWhenItLeadsAgain(t *testing.T) {
 	c, target, disk := startWithHungFollower(t)
-	at := c.leader()
-	leader, other := c.nodes[at], 3-at-target
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
-	// Transfer would wait until the target has caught up.
-	hanging := slices.DeleteFunc(leader.transfers.targets(), func(s raft.Server) bool { return string(s.ID) != c.peers[target].ID })
-	for _, try := range []string{"first", "second"} {
-		if err := leader.transfers.toFirst(ctx, hanging); !errors.Is(changeError(err), ErrConflict) {
-			t.Errorf("the %s transfer to a node that hangs: %v, want ErrConflict", try, err)
+	var at int
+	c.inOneTerm(func(leader int) error {
+		at = leader
+		transfers := c.nodes[at].transfers
+		// Transfer would wait until the target has caught up.
+		hanging := slices.DeleteFunc(transfers.targets(), func(s raft.Server) bool { return string(s.ID) != c.peers[target].ID })
+		for _, try := range []string{"first", "second"} {
+			if err := transfers.toFirst(within(t, testTimeout), hanging); !errors.Is(changeError(err), ErrConflict) {
+				return fmt.Errorf("the %s transfer to a node that hangs: %v, want ErrConflict", try, err)
+			}
 		}
-	}
+		return nil
+	})
 
+	leader, other := c.nodes[at], 3-at-target
 	c.stop(other) // now there is no majority
 	eventually(t, "the leader to step down", func() bool { return leader.raft.State() != raft.Leader })
 	disk.thaw()
