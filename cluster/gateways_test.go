@@ -15,10 +15,10 @@ func TestEveryNodeKnowsTheGatewaysOfAll(t *testing.T) {
 	c.nodes[2].HearGateway(other)
 	namesake := Gateway{Name: other.Name, Service: "shop", ServiceToken: true, Settings: "bb"}
 	c.nodes[2].HearGateway(namesake)
-	for i, n := range c.nodes {
-		got, err := n.Status(t.Context())
-		if want := []Gateway{one, other, namesake}; err != nil || !reflect.DeepEqual(got.Gateways, want) {
-			t.Errorf("node %d knows %v (%v), want %v", i+1, got.Gateways, err, want)
+	for i := range c.nodes {
+		got := c.fullStatus(i)
+		if want := []Gateway{one, other, namesake}; !reflect.DeepEqual(got.Gateways, want) {
+			t.Errorf("node %d knows %v, want %v", i+1, got.Gateways, want)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -209,6 +210,20 @@ func (c *testCluster) transferTo(to int) {
 		_ = c.nodes[to].Transfer(ctx, c.peers[to].ID)
 		return c.leader() == to
 	})
+}
+
+// fullStatus returns a status from node i for which every node has answered. It lacks what a node
+// knows if that one misses its ping.
+func (c *testCluster) fullStatus(i int) (s ClusterStatus) {
+	c.t.Helper()
+	eventually(c.t, "all nodes to answer within the time of a ping", func() bool {
+		var err error
+		if s, err = c.nodes[i].Status(c.t.Context()); err != nil {
+			c.t.Fatal(err)
+		}
+		return !slices.ContainsFunc(s.Nodes, func(n NodeStatus) bool { return n.TLS == "unknown" })
+	})
+	return s
 }
 
 // agree waits until the live nodes have applied the same entries and checks

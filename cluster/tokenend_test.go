@@ -48,8 +48,8 @@ func TestEveryNodeKnowsThatAnOldSecretIsInUse(t *testing.T) {
 		if token, err := c.nodes[2].Authenticate(t.Context(), fsm.TokenText("a", secret)); token == nil {
 			t.Fatalf("%s is refused (%v)", secret, err)
 		}
-		if s, err := c.nodes[0].Status(t.Context()); err != nil || len(s.EndingTokens) != wantEnding {
-			t.Errorf("after a use of %s, %v are ending (%v), want %d", secret, s.EndingTokens, err, wantEnding)
+		if s := c.fullStatus(0); len(s.EndingTokens) != wantEnding {
+			t.Errorf("after a use of %s, %v are ending, want %d", secret, s.EndingTokens, wantEnding)
 		}
 	}
 	rotate := func(secret string) {
