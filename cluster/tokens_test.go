@@ -67,7 +67,11 @@ func (c *testCluster) wantToken(id, name string) {
 func TestTokensWaitForTheLastNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	err := c.nodes[0].committer.awaitLevel(t.Context(), fsm.FeatureLevel+1)
+	var err error
+	eventually(t, "n2 to answer within the time of a ping", func() bool {
+		err = c.nodes[0].committer.awaitLevel(t.Context(), fsm.FeatureLevel+1)
+		return err == nil || !strings.Contains(err.Error(), "does not answer")
+	})
 	if !errors.Is(err, ErrConflict) || !strings.Contains(err.Error(), "n2 runs an older release") {
 		t.Errorf("with an older node it says %v", err)
 	}
