@@ -130,10 +130,13 @@ func TestARemovalThatIsMadeAgainIsOfTheSameNode(t *testing.T) {
 		}
 	})
 	c := startCluster(t, 3, nil)
-	another := adminRequest{Op: "remove", ID: c.peers[c.follower()].ID, Incarnation: []byte("first")}
-	if err := c.nodes[c.leader()].admin.serve(t.Context(), another); !errors.Is(err, ErrUnknownNode) || len(c.nodes[c.leader()].raft.servers()) != 3 {
-		t.Errorf("a node that came after the one that is meant: %v", err)
-	}
+	c.inOneTerm(func(leader int) error {
+		another := adminRequest{Op: "remove", ID: c.peers[(leader+1)%3].ID, Incarnation: []byte("first")}
+		if err := c.nodes[leader].admin.serve(t.Context(), another); !errors.Is(err, ErrUnknownNode) || len(c.nodes[leader].raft.servers()) != 3 {
+			return fmt.Errorf("a node that came after the one that is meant: %v", err)
+		}
+		return nil
+	})
 }
 
 // hasPending reports whether the peer has a request to answer.

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -94,10 +95,12 @@ func TestAClusterOfOneIsToldItsAddress(t *testing.T) {
 func TestAnAddressAtWhichANodeStillAnswersStays(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	leader, asked := c.nodes[c.leader()], c.peers[c.follower()]
-	err := leader.admin.serve(t.Context(), adminRequest{Op: "move", ID: asked.ID, Addr: loopback.Refusing(t)})
-	if answer := answerOf(err); !errors.Is(answer.err(), errOldAddressWorks) {
-		t.Errorf("%v, want %v", answer.err(), errOldAddressWorks)
-	}
+	c.inOneTerm(func(leader int) error {
+		err := c.nodes[leader].admin.serve(t.Context(), adminRequest{Op: "move", ID: c.peers[(leader+1)%3].ID, Addr: loopback.Refusing(t)})
+		if answer := answerOf(err); !errors.Is(answer.err(), errOldAddressWorks) {
+			return fmt.Errorf("%v, want %v", answer.err(), errOldAddressWorks)
+		}
+		return nil
+	})
 	c.awaitAddresses()
 }
