@@ -249,8 +249,7 @@ func TestExpiredRecordsAreSweptEvenASingleOne(t *testing.T) {
 func TestACommandWaitsForALeaderAndOutlivesItsLoss(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	lost := c.leader()
-	follower := c.follower()
+	lost, follower := c.leaderAndFollower()
 	var wg sync.WaitGroup
 	stop := make(chan struct{})
 	for w := range 4 {

@@ -201,6 +201,14 @@ func (c *testCluster) follower() int {
 	return -1
 }
 
+// leaderAndFollower returns two different nodes, also if there is an election meanwhile. All nodes
+// must be up.
+func (c *testCluster) leaderAndFollower() (leader, follower int) {
+	c.t.Helper()
+	leader = c.leader()
+	return leader, (leader + 1) % len(c.nodes)
+}
+
 // transferTo transfers leadership to node to.
 func (c *testCluster) transferTo(to int) {
 	c.t.Helper()

@@ -149,7 +149,7 @@ func (l *link) hasPending() bool {
 func TestAChangeThatWaitsForAnotherIsMadeByTheNextLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	leader, by := c.leader(), c.follower()
+	leader, by := c.leaderAndFollower()
 	c.nodes[leader].membership.changing <- struct{}{} // never ends
 	link := c.nodes[by].links.to(c.peers[leader].ID)
 	asked := make(chan error, 1)

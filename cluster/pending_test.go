@@ -140,7 +140,7 @@ func TestAVoterGetsTheVoteOfANodeWhoseAdmissionItHasOnlyStored(t *testing.T) {
 func TestAVoterGetsTheVoteOfANodeThatHasMovedHalfway(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	lost, moved := c.leader(), c.follower()
+	lost, moved := c.leaderAndFollower()
 	voter := 3 - lost - moved
 	c.move(moved)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

@@ -66,7 +66,7 @@ func TestACommandOverAConnectionThatWasLeftIsNotProposed(t *testing.T) {
 func TestACopyForWhoLedBeforeChangesNothing(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	leader, sender := c.leader(), c.follower()
+	leader, sender := c.leaderAndFollower()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	claim := claimOf("late", "", time.Hour, fsm.OnLapse_BLOCK)

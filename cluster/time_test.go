@@ -88,7 +88,7 @@ func TestARecordEndsOnceAMajorityOfClocksHasPassedItsTime(t *testing.T) {
 func TestTimeGoesOnWhileOneClockIsAnHourBehindAndAnotherVoterIsAway(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	away, behind := c.leader(), c.follower()
+	away, behind := c.leaderAndFollower()
 	c.skews[behind].Store(int64(-time.Hour))
 	c.stop(away)
 	other := 3 - away - behind
