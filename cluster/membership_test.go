@@ -149,13 +149,23 @@ func (l *link) hasPending() bool {
 func TestAChangeThatWaitsForAnotherIsMadeByTheNextLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, nil)
-	leader, by := c.leaderAndFollower()
-	c.nodes[leader].membership.changing <- struct{}{} // never ends
-	link := c.nodes[by].links.to(c.peers[leader].ID)
 	asked := make(chan error, 1)
-	go func() { asked <- c.nodes[by].AddNode(t.Context(), c.peers[by].ID, c.peers[by].Addr, true) }()
-	eventually(t, "the leader to be asked", link.hasPending)
-	c.stop(leader)
+	eventually(t, "a change to wait at the leader", func() bool {
+		leader, by := c.leaderAndFollower()
+		c.nodes[leader].membership.changing <- struct{}{} // does not end while it leads
+		link := c.nodes[by].links.to(c.peers[leader].ID)
+		go func() { asked <- c.nodes[by].AddNode(t.Context(), c.peers[by].ID, c.peers[by].Addr, true) }()
+		eventually(t, "the leader to be asked", func() bool { return link.hasPending() || len(asked) > 0 })
+		if len(asked) > 0 { // another node was elected, and was asked instead
+			if err := <-asked; err != nil {
+				t.Fatal(err)
+			}
+			<-c.nodes[leader].membership.changing
+			return false
+		}
+		c.stop(leader)
+		return true
+	})
 	if err := <-asked; err != nil {
 		t.Error(err)
 	}
