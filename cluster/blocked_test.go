@@ -78,6 +78,9 @@ func TestANewLeaderLogsTheBlockedKeys(t *testing.T) {
 	next := c.follower()
 	c.transferTo(next)
 	eventually(t, "the new leader to log it", func() bool {
+		if c.leader() != next { // it logs only once it has applied an entry of its own term
+			c.transferTo(next)
+		}
 		return slices.ContainsFunc(log.lines("key="+key.Hash()), func(line string) bool { return strings.Contains(line, "node="+c.peers[next].ID+" ") })
 	})
 }
