@@ -136,9 +136,9 @@ func TestALeaderWhoseLogDiskHangsIsReplacedAndNothingIsLost(t *testing.T) {
 		c.begin(others[k%2], claimOf(fmt.Sprintf("during-%d", k), "", time.Minute, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED)
 	}
 	c.complete(others[1], "contested", c.read(others[1], "contested").Fence, "by its owner")
-	if c.nodes[others[0]].raft.State() != raft.Leader && c.nodes[others[1]].raft.State() != raft.Leader {
-		t.Error("neither of the others leads")
-	}
+	eventually(t, "one of the others to lead", func() bool {
+		return c.nodes[others[0]].raft.State() == raft.Leader || c.nodes[others[1]].raft.State() == raft.Leader
+	})
 
 	disk.thaw()
 	a := <-hung
