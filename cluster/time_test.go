@@ -163,9 +163,10 @@ func TestANewLeaderGrantsNothingBeforeItHasHeardAMajorityOfClocks(t *testing.T) 
 	c.transferTo((at + 1) % 3)
 	n := c.nodes[at]
 	reconnect := n.links.cut()
-	if err := c.nodes[(at+1)%3].raft.LeadershipTransferToServer(raft.ServerID(c.peers[at].ID), raft.ServerAddress(c.peers[at].Addr)).Error(); err != nil {
-		t.Fatal(err)
-	}
+	eventually(t, "leadership to move", func() bool {
+		leader := c.leader()
+		return leader == at || c.nodes[leader].raft.LeadershipTransferToServer(raft.ServerID(c.peers[at].ID), raft.ServerAddress(c.peers[at].Addr)).Error() == nil
+	})
 	if o, err := n.Begin(within(t, 2*time.Second), claimOf("k", "", time.Minute, fsm.OnLapse_RETRY), 0); !errors.Is(err, ErrUnavailable) {
 		t.Errorf("a claim before a majority of clocks is known: %v %v, want ErrUnavailable", o.GetCode(), err)
 	}
