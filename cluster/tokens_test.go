@@ -164,7 +164,12 @@ func TestAnEraseNamesTheNodeThatMayStillReplay(t *testing.T) {
 	}
 	eventually(t, "all nodes to erase", func() bool { return erase() == nil })
 	c.stop(2)
-	if err := erase(); !errors.Is(err, ErrConflict) || !strings.Contains(err.Error(), "but n3 may replay it") {
+	var err error
+	eventually(t, "n2 to answer within the time of a ping", func() bool {
+		err = erase()
+		return err == nil || !strings.Contains(err.Error(), "but n2 ")
+	})
+	if !errors.Is(err, ErrConflict) || !strings.Contains(err.Error(), "but n3 may replay it") {
 		t.Errorf("while n3 is down: %v", err)
 	}
 }
