@@ -45,6 +45,9 @@ func TestEveryNodeKnowsThatAnOldSecretIsInUse(t *testing.T) {
 	c.changeToken(0, tokenOf("a", "shop"))
 	use := func(secret string, wantEnding int) {
 		t.Helper()
+		if err := c.nodes[2].Barrier(t.Context()); err != nil { // a change does not wait for a node that misses its ping
+			t.Fatal(err)
+		}
 		if token, err := c.nodes[2].Authenticate(t.Context(), fsm.TokenText("a", secret)); token == nil {
 			t.Fatalf("%s is refused (%v)", secret, err)
 		}
