@@ -68,23 +68,25 @@ func TestALeaderWhoseLogWriteHangsFallsSilent(t *testing.T) {
 
 // Otherwise they would apply an entry that the leader loses in a power cut.
 func TestPeersAreToldOfNoCommitThatItsLeaderDoesNotHold(t *testing.T) {
-	_, own := raft.NewInmemTransport("leader")
-	_, peer := raft.NewInmemTransport("peer")
-	own.Connect("peer", peer)
-	tr := NewTransport(own, Node{Candidate: fixed{}, Log: hangingLog{durable: 6}, Terms: newTerms(notRunning), LastIncluded: nothing, Raft: notRunning})
-	defer tr.Close()
-	committed := make(chan uint64, 1)
-	go func() {
-		rpc := <-peer.Consumer()
-		committed <- rpc.Command.(*raft.AppendEntriesRequest).LeaderCommitIndex
-		rpc.Respond(&raft.AppendEntriesResponse{}, nil)
-	}()
-	if err := tr.AppendEntries("peer", "peer", &raft.AppendEntriesRequest{LeaderCommitIndex: 7}, &raft.AppendEntriesResponse{}); err != nil {
-		t.Fatal(err)
-	}
-	if got := <-committed; got != 6 {
-		t.Errorf("the peer got commit %d, and 6 entries are on disk", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		_, own := raft.NewInmemTransport("leader")
+		_, peer := raft.NewInmemTransport("peer")
+		own.Connect("peer", peer)
+		tr := NewTransport(own, Node{Candidate: fixed{}, Log: hangingLog{durable: 6}, Terms: newTerms(notRunning), LastIncluded: nothing, Raft: notRunning})
+		defer tr.Close()
+		committed := make(chan uint64, 1)
+		go func() {
+			rpc := <-peer.Consumer()
+			committed <- rpc.Command.(*raft.AppendEntriesRequest).LeaderCommitIndex
+			rpc.Respond(&raft.AppendEntriesResponse{}, nil)
+		}()
+		if err := tr.AppendEntries("peer", "peer", &raft.AppendEntriesRequest{LeaderCommitIndex: 7}, &raft.AppendEntriesResponse{}); err != nil {
+			t.Fatal(err)
+		}
+		if got := <-committed; got != 6 {
+			t.Errorf("the peer got commit %d, and 6 entries are on disk", got)
+		}
+	})
 }
 
 // Raft's answer would vouch for the whole log.
