@@ -66,12 +66,13 @@ func TestASlowAnswerEndsOneIdleConnection(t *testing.T) {
 	t.Cleanup(p.Cut)
 	var come, answered sync.WaitGroup
 	come.Add(3)
-	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		come.Done()
 		come.Wait()
 		if r.URL.Path == "/slow" {
 			time.Sleep(2 * p.CloseIdleAfter)
 		}
+		fmt.Fprint(w, "ok") // with a body, a connection is not idle before Send has returned
 	}))
 	t.Cleanup(server.Close)
 	for _, path := range []string{"/", "/", "/slow"} {
