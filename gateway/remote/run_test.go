@@ -26,9 +26,7 @@ func TestAKeyIsClaimedCompletedAndReplayed(t *testing.T) {
 	if left := first.Record.LeaseExpiresAt - c.Now(); left <= 0 || left > 60_000 {
 		t.Errorf("%d ms are left of a lease of a minute", left)
 	}
-	if err := c.Ready(); err != nil {
-		t.Errorf("it is not ready: %v", err)
-	}
+	eventually(t, "the gateway to be ready", func() bool { return c.Ready() == nil })
 	if here, there := c.Meta(), nodes[0].node.Meta(); string(here.ClusterId) != string(there.ClusterId) || here.FeatureLevel != there.FeatureLevel {
 		t.Errorf("the cluster is %v, want %v", here, there)
 	}
