@@ -212,7 +212,7 @@ func TestAClaimIsTakenBackAfterA503(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1, nil)
 	c := connect(t, nodes, func(cfg *Config) { cfg.Timeout = time.Second })
-	c.begin(t, "first", fsm.Code_GRANTED)
+	eventually(t, "the node to be ready", func() bool { return c.Ready() == nil })
 	claimed := false
 	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 		if r.Method != http.MethodPost {
