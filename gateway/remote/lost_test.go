@@ -153,7 +153,9 @@ func TestWhatWaitsAtASilentNodeGoesOnElsewhere(t *testing.T) {
 	eventually(t, "the near node to be asked again", func() bool { return near.fault.Load() == nil })
 	var back atomic.Bool
 	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
-		back.Store(back.Load() || r.Method == http.MethodPost)
+		if r.Method == http.MethodPost {
+			back.Store(true)
+		}
 		handler.ServeHTTP(w, r)
 	})
 	c.begin(t, "after", fsm.Code_GRANTED)
