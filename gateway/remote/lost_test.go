@@ -204,6 +204,7 @@ func TestWithoutANodeTheErrorSaysWhy(t *testing.T) {
 	wantsUnavailable(t, err, "upgrade the nodes first")
 	nodes[0].put(nil)
 	eventually(t, "the node to be ready once it is upgraded", func() bool { return c.Ready() == nil })
+	c.cfg.Timeout = patience // the short limit is for the calls that no node answers
 	c.begin(t, "k", fsm.Code_GRANTED)
 }
 
