@@ -76,6 +76,7 @@ func TestAHandlerOutOfTime(t *testing.T) {
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, limit)
 		s.post("late-returns", "a").refused(504, client.ErrOutcomeUnknown)
 		s.post("late-returns", "a").refused(409, client.ErrOutcomeUnknown)
+		eventually(t, "the handler to begin", func() bool { return s.runs.Load() > 0 }) // the 504 does not wait for it
 		s.ran(1)
 	})
 	t.Run("that answers", func(t *testing.T) {
@@ -85,6 +86,7 @@ func TestAHandlerOutOfTime(t *testing.T) {
 		}, limit)
 		s.post("late-answers", "a").refused(504, client.ErrOutcomeUnknown)
 		s.post("late-answers", "a").refused(409, client.ErrOutcomeUnknown)
+		eventually(t, "the handler to begin", func() bool { return s.runs.Load() > 0 }) // the 504 does not wait for it
 		s.ran(1)
 	})
 	t.Run("with a large response", func(t *testing.T) {
