@@ -401,9 +401,7 @@ func TestAClaimThatWasNotLearntOfIsGivenBack(t *testing.T) {
 		cfg.ClaimTimeout, cfg.Lease = 500*time.Millisecond, 30*time.Second
 	})
 	s.post("back", "a").refused(503, client.ErrUnavailable)
-	if lost.Load() == 0 {
-		t.Fatal("no claim was cut off")
-	}
+	eventually(t, "the answer to a claim to be lost", func() bool { return lost.Load() > 0 }) // it may come after the 503
 	answering.Store(true)
 	// If the claim was not released, this would fail until the lease expires, and find the key
 	// blocked after that.
