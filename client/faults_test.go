@@ -447,7 +447,11 @@ func TestANodeIsTrustedByRootCAs(t *testing.T) {
 		trusted *x509.CertPool
 		ok      bool
 	}{{s.Listener.Addr().String(), trusted, true}, {s.URL, trusted, true}, {s.URL, x509.NewCertPool(), false}, {s.URL, nil, false}} {
-		c, err := client.New(client.Config{Nodes: []string{test.node}, RootCAs: test.trusted, Timeout: time.Second})
+		cfg := client.Config{Nodes: []string{test.node}, RootCAs: test.trusted}
+		if !test.ok { // the client tries until its time is over
+			cfg.Timeout = time.Second
+		}
+		c, err := client.New(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
