@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/onced/onced/client"
 )
@@ -45,7 +44,7 @@ func TestARunningRequestCannotBeCancelled(t *testing.T) {
 // canceller returns a function that cancels keys of the services in this file.
 func canceller(t *testing.T) func(key string, header ...string) *got {
 	t.Helper()
-	server := httptest.NewServer(client.CancelHandler(dial(t, shared()), client.MiddlewareConfig{ClaimTimeout: time.Second}))
+	server := httptest.NewServer(client.CancelHandler(dial(t, shared()), client.MiddlewareConfig{}))
 	t.Cleanup(server.Close)
 	at := &service{t: t, http: server}
 	return func(key string, header ...string) *got {
