@@ -108,6 +108,7 @@ func TestAnUpstreamThatNeverAnswersIsGivenUp(t *testing.T) {
 	g.send(0, post("/held", "k", "x")).wantsProblem(504, "outcome-unknown")
 	g.wantsState("k", fsm.State_UNKNOWN)
 	g.send(0, post("/held", "k", "x")).wantsProblem(409, "outcome-unknown").wantsHeader("Retry-After")
+	g.upstream.awaitHeld() // the gateway may give up before the upstream has read the request
 	g.upstream.wantsHits(1)
 }
 
