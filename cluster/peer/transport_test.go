@@ -95,7 +95,7 @@ func TestRaftDialsByAddressAndAccepts(t *testing.T) {
 	s := formedSite(t)
 	n1, n2 := s.nodes["n1"], s.nodes["n2"]
 	dialer := n1.t.RaftLayer()
-	_, err := dialer.Dial(raft.ServerAddress(n2.addr), time.Second)
+	_, err := dialer.Dial(raft.ServerAddress(n2.addr), testTimeout)
 	wantRefusal(t, err, CodeNotReady, "n2")
 
 	layer := n2.t.RaftLayer()
@@ -114,20 +114,20 @@ func TestRaftDialsByAddressAndAccepts(t *testing.T) {
 			c.Close()
 		}
 	}()
-	c, err := dialer.Dial(raft.ServerAddress(n2.addr), time.Second)
+	c, err := dialer.Dial(raft.ServerAddress(n2.addr), testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	wantEcho(t, c, "raft")
 	c.Close()
-	_, err = dialer.Dial(raft.ServerAddress(s.machine("elsewhere").addr), time.Second)
+	_, err = dialer.Dial(raft.ServerAddress(s.machine("elsewhere").addr), testTimeout)
 	wantError(t, err, "no node of this cluster has that address")
 
 	if err := layer.Close(); err != nil {
 		t.Fatal(err)
 	}
 	<-served
-	_, err = dialer.Dial(raft.ServerAddress(n2.addr), time.Second)
+	_, err = dialer.Dial(raft.ServerAddress(n2.addr), testTimeout)
 	wantRefusal(t, err, CodeNotReady, "n2")
 }
 
@@ -136,11 +136,11 @@ func TestNodeWithoutItsDataNeitherDialsNorAnswersForRaft(t *testing.T) {
 	n1, n2 := s.nodes["n1"], s.nodes["n2"]
 	n1.t.RaftLayer()
 	n2.restartEmpty().t.RaftLayer()
-	_, err := n1.t.RaftLayer().Dial(raft.ServerAddress(n2.addr), time.Second)
+	_, err := n1.t.RaftLayer().Dial(raft.ServerAddress(n2.addr), testTimeout)
 	wantRefusal(t, err, CodeReplaced, "n2")
 	n1.says("a peer refuses this node", "peer=n2", "n2 runs on another data directory than n1 knows it by: is its volume mounted?", "remove the node with `onced node remove n2`", "--join "+n1.addr)
 	n2.says("refused a peer", "peer=n1", "for=raft")
-	_, err = n2.t.RaftLayer().Dial(raft.ServerAddress(n1.addr), time.Second)
+	_, err = n2.t.RaftLayer().Dial(raft.ServerAddress(n1.addr), testTimeout)
 	wantError(t, err, "no node of this cluster")
 
 	cluster, _ := n1.t.Roster()
@@ -394,7 +394,7 @@ func TestCloseEndsEveryConnectionAndWaits(t *testing.T) {
 		close(ended)
 	})
 	layer := n2.t.RaftLayer()
-	raftConn, err := n1.t.RaftLayer().Dial(raft.ServerAddress(n2.addr), time.Second)
+	raftConn, err := n1.t.RaftLayer().Dial(raft.ServerAddress(n2.addr), testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
