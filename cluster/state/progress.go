@@ -29,12 +29,12 @@ func (s *State) progressLog() func(step, done string) {
 }
 
 const (
-	workSlice = time.Millisecond       // work and pauses of this length alternate while the node is busy
-	busyFor   = 100 * time.Millisecond // the node is busy this long after it has applied an entry
+	workSlice, restSlice = 250 * time.Microsecond, time.Millisecond // they alternate while the node is busy
+	busyFor              = 100 * time.Millisecond                   // the node is busy this long after it has applied an entry
 )
 
 // throttle returns a function that work on a copy calls often. While the node has requests, it
-// sleeps half of the time. Otherwise the work would hold one of Go's processors for minutes, and
+// sleeps four fifths of the time. Otherwise the work would hold one of Go's processors for minutes, and
 // with two processors requests would wait for the other.
 func (s *State) throttle() (pause func()) {
 	index, resumedAt := s.Applied(), time.Now()
@@ -47,7 +47,7 @@ func (s *State) throttle() (pause func()) {
 			index, appliedAt = now, time.Now()
 		}
 		if time.Since(appliedAt) < busyFor {
-			time.Sleep(workSlice)
+			time.Sleep(restSlice)
 		}
 		resumedAt = time.Now()
 	}
