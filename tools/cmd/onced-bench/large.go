@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,9 +23,10 @@ import (
 // over HTTP would take hours, so fillNode writes them directly into the node's store.
 type largeCommand struct {
 	Data     string        `arg:"" type:"path" help:"Directory for the keys, which take 200 bytes each, and as much again for the new node. It is kept for the next run."`
+	JoinDir  string        `type:"path" help:"Directory for the new node, best on another disk. Default: that for the keys." placeholder:"DIR"`
 	Keys     uint64        `default:"100000000" help:"Keys that are stored."`
 	Only     []string      `enum:"restart,find,new,backup,join" default:"restart,find,new,backup,join" help:"What is measured."`
-	Duration time.Duration `default:"10s" help:"How long new keys are measured on each node, and claims before a backup or a join."`
+	Duration time.Duration `default:"10s" help:"How long new keys are measured on each node. A fifth of it is one turn of claims."`
 	Onced    string        `required:"" type:"existingfile" help:"The onced binary." placeholder:"FILE"`
 }
 
@@ -37,10 +39,12 @@ const (
 
 type largeRun struct {
 	*largeCommand
-	to      streams
-	scratch string // for logs, and the data of other nodes
-	cluster *localCluster
-	driver  *driver
+	to          streams
+	scratch     string // for logs, and the data of the empty node
+	joinScratch string // for the data of the node that joins
+	cluster     *localCluster
+	empty       *localNode // see emptyNode
+	driver      *driver
 }
 
 // Run fills the node if it has not been filled yet, and prints a line for each figure.
@@ -61,7 +65,10 @@ func (l *largeCommand) Run(ctx context.Context, to streams) (err error) {
 	if r.scratch, err = os.MkdirTemp(l.Data, "run-"); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, r.cluster.stop(), os.RemoveAll(r.scratch)) }()
+	defer func() { err = errors.Join(err, r.cluster.stop(), os.RemoveAll(r.joinScratch), os.RemoveAll(r.scratch)) }()
+	if r.joinScratch, err = os.MkdirTemp(cmp.Or(l.JoinDir, r.scratch), "join-"); err != nil {
+		return fmt.Errorf("--join-dir: %w", err)
+	}
 	if err := r.firstStart(ctx, dir); err != nil {
 		return err
 	}
@@ -194,12 +201,19 @@ func (r *largeRun) runClaims(ctx context.Context, rate int64, duration time.Dura
 	return t, t.firstFailure
 }
 
+// emptyNode returns the node that the large one is compared with. The first call starts it.
+func (r *largeRun) emptyNode(ctx context.Context) (_ *localNode, err error) {
+	if r.empty == nil {
+		if r.empty, err = r.start("empty", filepath.Join(r.scratch, "empty")); err != nil {
+			return nil, err
+		}
+	}
+	return r.empty, r.empty.awaitReady(ctx, nil)
+}
+
 // newKeys compares the rate of new keys with that of an empty node, alternating between the two.
 func (r *largeRun) newKeys(ctx context.Context) error {
-	empty, err := r.start("empty", filepath.Join(r.scratch, "empty"))
-	if err == nil {
-		err = empty.awaitReady(ctx, nil)
-	}
+	empty, err := r.emptyNode(ctx)
 	if err != nil {
 		return err
 	}
@@ -214,61 +228,6 @@ func (r *largeRun) newKeys(ctx context.Context) error {
 	}
 	r.printf("new keys a second: %s, which is %.2f of an empty node's", withCommas(keys[0]/r.Duration.Seconds()), keys[0]/keys[1])
 	return nil
-}
-
-// measureClaimsDuring measures claims, first alone and then while work runs.
-func (r *largeRun) measureClaimsDuring(ctx context.Context, what string, work func() error) error {
-	aloneUntil := time.Now().Add(r.Duration)
-	alone, err := r.claimWhile(ctx, func() bool { return time.Now().Before(aloneUntil) })
-	if err != nil {
-		return err
-	}
-	startedAt, ended := time.Now(), make(chan error, 1)
-	var took time.Duration
-	go func() {
-		err := work()
-		took = time.Since(startedAt)
-		ended <- err
-	}()
-	meanwhile, err := r.claimWhile(ctx, func() bool { return len(ended) == 0 })
-	if err = errors.Join(err, <-ended); err != nil {
-		return err
-	}
-	r.printf("%s: %.0f s; p99 of claims: %.1f ms, and %.1f ms before", what, took.Seconds(), meanwhile.milliseconds(99), alone.milliseconds(99))
-	return nil
-}
-
-// claimWhile runs claims in turns, while more returns true. Each turn opens new connections, so only
-// turns of the same length can be compared.
-func (r *largeRun) claimWhile(ctx context.Context, more func() bool) (*tally, error) {
-	all := newTally(time.Now(), time.Now())
-	for more() && ctx.Err() == nil {
-		t, err := r.runClaims(ctx, claimRate, r.Duration/largeTurns)
-		if err != nil {
-			return nil, err
-		}
-		fmt.Fprintf(r.to.progress, "claims: p50 %.1f ms, p99 %.1f ms\n", t.milliseconds(50), t.milliseconds(99))
-		all.merge(t)
-	}
-	return all, ctx.Err()
-}
-
-func (r *largeRun) backup(ctx context.Context) error {
-	c := r.command(ctx, "backup", "-") // its output is dropped
-	c.Stderr = r.to.progress
-	return r.measureClaimsDuring(ctx, "backup", c.Run)
-}
-
-// join adds a node, and removes it once it has caught up.
-func (r *largeRun) join(ctx context.Context) error {
-	leader := r.node()
-	added, err := r.start("n2", filepath.Join(r.scratch, "n2"), "--join", leader.raftAddr)
-	if err != nil {
-		return err
-	}
-	err = r.measureClaimsDuring(ctx, "a new node has caught up", func() error { return catchUp(ctx, leader, added, new(scaleLevel)) })
-	_, removeErr := leader.ask(context.WithoutCancel(ctx), "DELETE", "/v1/cluster/nodes/n2", "", 204)
-	return errors.Join(err, removeErr)
 }
 
 // memory prints the most memory that the node has had since its last start.

@@ -1,0 +1,136 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// This file measures what claims suffer while the large node's keys are copied: to a backup, or to
+// a new node.
+//
+// That can take an hour, and a machine's speed changes faster. So claims are not compared with those
+// before, but with those at an empty node, in between. For example, with turns of 2 s: the large node
+// gets claims for 16 s, then it is frozen while the empty node gets claims for 2 s, and so on.
+
+const turnsPerControl = 8 // turns at the large node for each at the empty one
+
+// claimTurn is one measurement of claims. Each opens new connections, so all must be equally long.
+type claimTurn struct {
+	*tally
+	step string // what else was going on when it ended
+}
+
+func (r *largeRun) backup(ctx context.Context) error {
+	c := r.command(ctx, "backup", "-") // its output is dropped
+	c.Stderr = r.to.progress
+	return r.measureClaimsDuring(ctx, "backup", c.Run, func() string { return "during the backup" })
+}
+
+// join adds a node, and removes it once it has caught up. In production that node has a machine of
+// its own. Here it gets the lowest priority instead, and each step is reported by itself.
+func (r *largeRun) join(ctx context.Context) error {
+	leader := r.node()
+	added, err := r.start("n2", r.joinScratch, "--join", leader.raftAddr)
+	if err != nil {
+		return err
+	}
+	if err := syscall.Setpriority(syscall.PRIO_PGRP, added.process.Process.Pid, 19); err != nil {
+		return fmt.Errorf("lower the priority of the new node: %w", err)
+	}
+	err = r.measureClaimsDuring(ctx, "a new node has caught up", func() error { return catchUp(ctx, leader, added, new(scaleLevel)) }, joinStep(ctx, added))
+	_, removeErr := leader.ask(context.WithoutCancel(ctx), "DELETE", "/v1/cluster/nodes/n2", "", 204)
+	return errors.Join(err, removeErr)
+}
+
+// joinStep returns a function that says how far a new node is. The node tells that while it is not ready.
+func joinStep(ctx context.Context, added *localNode) func() string {
+	begun := false
+	return func() string {
+		why, _ := added.ask(ctx, "GET", "/readyz", "", 503) // empty if it is ready
+		switch {
+		case strings.Contains(string(why), "receives the keys"):
+			begun = true
+			return "while the leader sends its keys"
+		case strings.Contains(string(why), "checks the keys"):
+			begun = true
+			return "while the new node checks them"
+		case begun:
+			return "while the new node applies the log"
+		}
+		return "while the leader checks its keys"
+	}
+}
+
+// measureClaimsDuring measures claims while work runs. step names the part of the work that is running.
+func (r *largeRun) measureClaimsDuring(ctx context.Context, what string, work func() error, step func() string) error {
+	empty, err := r.emptyNode(ctx)
+	if err != nil {
+		return err
+	}
+	others := slices.DeleteFunc(slices.Clone(r.cluster.nodes), func(n *localNode) bool { return n == empty })
+	startedAt, ended := time.Now(), make(chan error, 1)
+	go func() { ended <- work() }()
+	var turns, controls []claimTurn
+	var paused time.Duration
+	for turns == nil || len(ended) == 0 {
+		t, err := r.claimsAt(ctx, r.node(), empty)
+		if err != nil {
+			return err
+		}
+		turns = append(turns, claimTurn{t, step()})
+		fmt.Fprintf(r.to.progress, "%s: p99 %.1f ms\n", turns[len(turns)-1].step, t.milliseconds(99))
+		if len(turns)%turnsPerControl == 1 {
+			pausedAt := time.Now()
+			if t, err = r.claimsAt(ctx, empty, others...); err != nil {
+				return err
+			}
+			controls, paused = append(controls, claimTurn{tally: t}), paused+time.Since(pausedAt)
+			fmt.Fprintf(r.to.progress, "at the empty node: p99 %.1f ms\n", t.milliseconds(99))
+		}
+	}
+	if err := <-ended; err != nil {
+		return err
+	}
+	r.printf("%s: %.0f s; p99 of claims: %s", what, (time.Since(startedAt) - paused).Seconds(), describeTurns(turns))
+	r.printf("  at an empty node that does nothing else: %s", describeTurns(controls))
+	for len(turns) > 0 {
+		n := 1
+		for n < len(turns) && turns[n].step == turns[0].step {
+			n++
+		}
+		r.printf("  %s: %s", turns[0].step, describeTurns(turns[:n]))
+		turns = turns[n:]
+	}
+	return nil
+}
+
+// claimsAt runs one turn of claims at n. Meanwhile the processes of frozen stand still.
+func (r *largeRun) claimsAt(ctx context.Context, n *localNode, frozen ...*localNode) (*tally, error) {
+	for _, f := range frozen {
+		if err := f.process.Process.Signal(syscall.SIGSTOP); err != nil {
+			return nil, fmt.Errorf("freeze %s: %w\n%s", f.id, err, f.logTail())
+		}
+		defer f.process.Process.Signal(syscall.SIGCONT)
+	}
+	r.driver.bench.addrs = []string{n.httpAddr}
+	t, err := r.runClaims(ctx, claimRate, r.Duration/largeTurns)
+	return t, cmp.Or(ctx.Err(), err)
+}
+
+// describeTurns gives the p99 of all claims, and that of the median turn. One stall of the machine
+// can decide the first, but not the second.
+func describeTurns(turns []claimTurn) string {
+	all := newTally(time.Now(), time.Now())
+	var each []float64
+	for _, t := range turns {
+		all.merge(t.tally)
+		each = append(each, t.milliseconds(99))
+	}
+	return fmt.Sprintf("%.1f ms in all, %.1f ms in the median of %d turns", all.milliseconds(99), spreadOf(each).Median, len(turns))
+}
