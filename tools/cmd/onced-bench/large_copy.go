@@ -110,7 +110,7 @@ func (r *largeRun) measureClaimsDuring(ctx context.Context, what string, work fu
 	return nil
 }
 
-// claimsAt runs one turn of claims at n. Meanwhile the processes of frozen stand still.
+// claimsAt runs one turn of claims at n. The nodes in frozen are paused meanwhile, by SIGSTOP.
 func (r *largeRun) claimsAt(ctx context.Context, n *localNode, frozen ...*localNode) (*tally, error) {
 	for _, f := range frozen {
 		if err := f.process.Process.Signal(syscall.SIGSTOP); err != nil {
