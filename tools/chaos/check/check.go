@@ -28,9 +28,8 @@ type Options struct {
 	// KeyTimeout bounds the search on one key, for an order of its calls that the model allows.
 	// Default 20 s.
 	KeyTimeout time.Duration
-	// KeySteps also bounds that search, by the steps and comparisons of the model. The
-	// verdict then depends on the history alone, not on the speed of the machine.
-	// Default: no bound.
+	// KeySteps also bounds that search, by the steps of the model. The verdict then depends on the
+	// history alone, not on the speed of the machine. Default: no bound.
 	KeySteps int
 	// MinCalls is how many calls must be answered for a verdict of valid. Default 500.
 	MinCalls int

@@ -74,7 +74,7 @@ func (j *judgement) reportIllegal(m model, k *keyHistory) {
 // bounds limit the search for an order of one key's operations.
 type bounds struct {
 	timeout time.Duration
-	steps   int // steps and comparisons of the model; 0: no limit
+	steps   int // steps of the model; 0: no limit
 }
 
 func (o Options) bounds() bounds { return bounds{o.KeyTimeout, o.KeySteps} }
@@ -97,33 +97,28 @@ func (m model) verdict(ops []*operation, limits bounds) porcupine.CheckResult {
 	return result
 }
 
-// porcupineModel returns m in porcupine's form. The operation is the input, and contains its
-// output.
+// porcupineModel returns m in porcupine's form. Its state is a stateSet. The operation is the input,
+// and contains its output.
 //
-// Porcupine has no limit on steps, so the model enforces one. It counts its steps in *steps, and
-// also its comparisons of states, which grow with the square of the possible states. Past maxSteps
-// it allows no step and calls all states equal. That soon ends the search, with a result that the
-// caller must ignore.
+// Porcupine has no limit on steps, so the model enforces one. It counts in *steps the groups of states
+// before and after each operation, and allows nothing past maxSteps. That soon ends the search,
+// with a result that the caller must ignore.
 func (m model) porcupineModel(steps *int, maxSteps int) porcupine.Model {
-	overLimit := func() bool { *steps++; return maxSteps > 0 && *steps > maxSteps }
 	seed := maphash.MakeSeed()
-	nondeterministic := porcupine.NondeterministicModel{
-		Init: func() []any { return []any{state{}} },
-		Step: func(s, in, _ any) []any {
-			if overLimit() {
-				return nil
+	return porcupine.Model{
+		Init: func() any { return setOf(state{}) },
+		Step: func(in, op, _ any) (bool, any) {
+			if maxSteps > 0 && *steps > maxSteps {
+				return false, nil
 			}
-			states := m.step(s.(state), in.(*operation))
-			next := make([]any, len(states))
-			for i := range states {
-				next[i] = states[i]
-			}
-			return next
+			before := in.(stateSet)
+			after := m.step(before, op.(*operation))
+			*steps += len(before) + len(after)
+			return len(after) > 0, after
 		},
-		Equal: func(a, b any) bool { return overLimit() || a.(state) == b.(state) },
-		Hash:  func(s any) uint64 { return maphash.Comparable(seed, s.(state)) },
+		Equal: func(a, b any) bool { return a.(stateSet).equal(b.(stateSet)) },
+		Hash:  func(set any) uint64 { return set.(stateSet).hash(seed) },
 	}
-	return nondeterministic.ToModel()
 }
 
 // shrink returns a minimal illegal part of an illegal history, for the report. First it finds the

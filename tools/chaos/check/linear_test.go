@@ -49,3 +49,31 @@ func TestStepsThatSufficeChangeNothing(t *testing.T) {
 		t.Errorf("the search said %s, want %s", got, porcupine.Ok)
 	}
 }
+
+// Clients retry one key while the cluster has no leader. Few of them get an answer, and each of the
+// others may have been granted the key several times. That must not make a run inconclusive.
+func TestAKeyThatIsRetriedThroughAnOutageIsJudged(t *testing.T) {
+	s := newStory()
+	s.ttl = ms(6000)
+	s.request(0, 0, "", false)
+	slow := s.request(1, 0, "", false)
+	s.request(1, 0, "", false)
+	s.work(s.request(1145, 0, "", false), 1346, 1, upstream, history.Answered, "lost")
+	s.work(slow, 5928, 2, upstream, history.Answered, "d")
+	s.h.Effects[0].Attempt, s.h.Effects[1].Attempt = 2, 3
+	s.request(1180, 0, "", false)
+	s.request(3020, 0, "", false)
+	for _, begin := range []int{4170, 4180, 5240} {
+		s.request(begin, 5935, "", false).Answer = &history.Answer{Status: 409, Problem: "in-progress"}
+	}
+	for _, begin := range []int{5990, 6000, 6010} {
+		s.request(begin, begin+1, "d", true)
+	}
+	s.refused(history.Resolve, 7490, 7510, "stale-fence").Fence = 2
+
+	o := Options{KeyTimeout: 24 * time.Hour, KeySteps: 20_000}.withDefaults()
+	k := byKey(&s.h)[0]
+	if got := (model{o.Margin}).verdict(operations(k.calls, k.effects, o), o.bounds()); got != porcupine.Ok {
+		t.Errorf("the search said %s, want %s", got, porcupine.Ok)
+	}
+}

@@ -32,7 +32,7 @@ func TestTheStateMachineIsValid(t *testing.T) {
 	undecided := 0
 	for seed := range *histories {
 		h := play(t, uint64(seed))
-		v := Judge(t.Context(), h, Options{KeyTimeout: 24 * time.Hour, KeySteps: 300_000, MinCalls: 1})
+		v := Judge(t.Context(), h, Options{KeyTimeout: 24 * time.Hour, KeySteps: 40_000, MinCalls: 1})
 		undecided += v.Undecided
 		for _, f := range v.Findings {
 			t.Errorf("seed %d: %s: %s", seed, f.Rule, f.What)

@@ -120,40 +120,38 @@ type model struct{ margin history.Nano }
 // three times between two operations.
 const maxResent = 3
 
-// reachable returns s and all states that it may have reached by the end of op without any
-// observed call: the lease or record expired, and a command that was sent again was
-// granted the key.
-func (m model) reachable(s state, op *operation) []state {
-	all := m.withUnseenEnds(s, op)
+// reachable returns the states of from, and all that they may have reached by the end of op without
+// any observed call: the lease or record expired, and a command that was sent again was granted
+// the key.
+func (m model) reachable(from stateSet, op *operation) stateSet {
+	reached := stateSet{}
+	var added []state
+	reach := func(s state) {
+		for _, next := range m.withUnseenEnds(s, op) {
+			if reached.add(next) {
+				added = append(added, next)
+			}
+		}
+	}
+	for s := range from.all {
+		if s.expiredAt <= op.end { // or else s needs an expiry that cannot have happened before op ended
+			reach(s)
+		}
+	}
 	// Each round grants the resent command once more, in the states that the last round has added.
-	for added, times := all, 0; len(added) > 0 && times < maxResent; times++ {
-		from := added
+	for range maxResent {
+		round := added
 		added = nil
-		for _, earlier := range from {
+		for _, earlier := range round {
 			if earlier.resent == nil || earlier.expiredAt > earlier.resent.sentUntil() {
 				continue // no command is sent again, or no longer by the time of this state
 			}
 			for _, again := range m.ifTookEffect(earlier, earlier.resent) {
-				added = append(added, m.withUnseenEnds(again, op)...)
+				reach(again)
 			}
 		}
-		added = slices.DeleteFunc(added, func(candidate state) bool {
-			return slices.ContainsFunc(all, func(known state) bool { return known.covers(candidate) })
-		})
-		all = append(all, added...)
 	}
-	return all
-}
-
-// covers reports whether everything that can follow other can also follow s. They may differ
-// only in their times, and those of s must not be later. All times are lower bounds, so an earlier
-// one allows more. The search can then drop other.
-func (s state) covers(other state) bool {
-	if s.expiredAt > other.expiredAt || s.grantedAt > other.grantedAt || s.deadline > other.deadline {
-		return false
-	}
-	s.expiredAt, s.grantedAt, s.deadline = other.expiredAt, other.grantedAt, other.deadline
-	return s == other
+	return reached
 }
 
 // withUnseenEnds returns s and all states that it may have reached by the end of op without any
@@ -237,26 +235,28 @@ func (s state) completedWith(digest string, at history.Nano) state {
 	return s
 }
 
-// step returns every state that op can lead to from s. It returns none if op's answer is
+// step returns every state that op can lead to from one of these. It returns none if op's answer is
 // impossible.
-func (m model) step(s state, op *operation) []state {
-	if s.expiredAt > op.end {
-		return nil // s needs an expiry that cannot have happened before op ended
-	}
-	var next []state
-	for _, before := range m.reachable(s, op) {
-		if op.result == unanswered {
-			next = append(next, m.ifTookEffect(before, op)...)
-		} else {
-			next = append(next, m.ifAnswered(before, op)...)
+func (m model) step(from stateSet, op *operation) stateSet {
+	next := stateSet{}
+	keep := func(states ...state) {
+		for _, s := range states {
+			if s.resent != nil && s.resent.sentUntil() < op.begin {
+				s.resent = nil // its node has stopped sending it
+			}
+			next.add(s)
 		}
 	}
-	if op.result == unanswered {
-		next = append(next, s) // it may have had no effect
+	for before := range m.reachable(from, op).all {
+		if op.result == unanswered {
+			keep(m.ifTookEffect(before, op)...)
+		} else {
+			keep(m.ifAnswered(before, op)...)
+		}
 	}
-	for i := range next {
-		if resent := next[i].resent; resent != nil && resent.sentUntil() < op.begin {
-			next[i].resent = nil // its node has stopped sending it
+	for s := range from.all {
+		if op.result == unanswered && s.expiredAt <= op.end {
+			keep(s) // it may have had no effect
 		}
 	}
 	return next

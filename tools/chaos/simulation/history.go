@@ -19,7 +19,7 @@ import (
 // all answers. The search can take very long if many calls have no answer. If it is given up, the
 // key is still judged by the rules, which need no search. A limit in seconds would give another
 // result on another machine.
-const keySteps = 500_000
+const keySteps = 60_000
 
 // Check judges the history of a run by the rules and the model of package check, which
 // know nothing of the simulation. The verdict depends on the history alone, not on the
