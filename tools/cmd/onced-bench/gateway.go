@@ -109,7 +109,7 @@ func sampleJWT() string {
 		"." + encode(strings.Repeat("s", 256))
 }
 
-// The paths to the service, in the order in which each round measures them.
+// The paths to the service.
 const (
 	direct         = iota // no gateway: the reference for the others
 	firstRunBeside        // new keys, through a gateway beside the service
@@ -120,6 +120,13 @@ const (
 
 var paths = []string{
 	direct: "direct", firstRunBeside: "beside, first run", firstRun: "gateway, first run", replayedBeside: "beside, replay", replayed: "gateway, replay",
+}
+
+// orders has the order of the paths in even and in odd rounds. After first runs the nodes still write
+// in the background, which slows the next path. So the two kinds of gateway take turns at going first.
+var orders = [2][]int{
+	{direct, firstRunBeside, firstRun, replayedBeside, replayed},
+	{direct, firstRun, firstRunBeside, replayed, replayedBeside},
 }
 
 // inNodePath maps each path through a gateway beside the service to the same path in a node.
@@ -174,7 +181,7 @@ func (m *comparison) run(ctx context.Context) ([]row, error) {
 	for round := range m.rounds {
 		fmt.Fprintf(m.progress, "round %d of %d\n", round+1, m.rounds)
 		for i, connections := range m.connections {
-			results, err := m.round(ctx, connections)
+			results, err := m.round(ctx, orders[round%2], connections)
 			if err != nil {
 				return nil, err
 			}
@@ -229,10 +236,10 @@ func (s *series) row(connections, path int) row {
 }
 
 // round measures each path once at one number of connections.
-func (m *comparison) round(ctx context.Context, connections int) ([]cell, error) {
+func (m *comparison) round(ctx context.Context, order []int, connections int) ([]cell, error) {
 	results := make([]cell, len(paths))
-	for path, name := range paths {
-		b, work := m.through, workNew
+	for _, path := range order {
+		name, b, work := paths[path], m.through, workNew
 		switch path {
 		case direct:
 			b = m.direct
