@@ -35,8 +35,8 @@ var phaseNames = map[string]phase{"claimed": claimed, "unknown": unknown, "compl
 
 // state is one possible state of a key, as far as clients can observe it.
 //
-// The checker goes through the calls in all orders that their times allow, and keeps every
-// state that is possible after each. A call without an answer may or may not have taken
+// The checker goes through the calls in all orders that their times allow, and keeps the
+// possible states after each (stateSet). A call without an answer may or may not have taken
 // effect, so it adds states. An answer removes the states in which onced would not give
 // it:
 //
@@ -235,8 +235,8 @@ func (s state) completedWith(digest string, at history.Nano) state {
 	return s
 }
 
-// step returns every state that op can lead to from one of these. It returns none if op's answer is
-// impossible.
+// step returns every state that op can lead to from a state in from. It returns none if op's answer
+// is impossible.
 func (m model) step(from stateSet, op *operation) stateSet {
 	next := stateSet{}
 	keep := func(states ...state) {
