@@ -28,7 +28,7 @@ type gatewayCommand struct {
 
 	Connections []int         `default:"1,64" help:"Connections, each with one request at a time."`
 	Gateways    int           `default:"3" help:"Gateways of each kind that the connections are spread over, 1 to 3. Each beside the service prefers another node."`
-	Rounds      int           `default:"6" help:"How often every path is measured. Each round starts with the next node, so a single connection uses the nodes in turn."`
+	Rounds      int           `default:"6" help:"How often every path is measured. Each round starts with the next node, and swaps which kind of gateway goes first. Six rounds have each combination once."`
 	Duration    time.Duration `default:"3s" help:"Measured time of each turn."`
 	Warmup      time.Duration `default:"500ms" help:"Time before it, with load and without measurement."`
 	Timeout     time.Duration `default:"15s" help:"After which a request's connection is given up."`
