@@ -168,6 +168,7 @@ type server struct {
 	met            *metrics
 	unavailableLog loglimit.Throttle    // limits the log lines about answers 503
 	perNamespace   wire.Limiter[string] // claims, creates and cancellations in flight, by namespace
+	name           atomic.Pointer[clusterName]
 
 	inFlight, waiters atomic.Int64 // all requests, and those with Prefer: wait
 

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net/http"
@@ -48,7 +49,7 @@ func (s *server) command(x *exchange) error {
 
 // checkCluster refuses a request that is meant for another cluster.
 func (s *server) checkCluster(x *exchange) error {
-	want, here := x.r.Header.Get(wire.ClusterHeader), cluster.FormatID(s.cluster.Meta().ClusterId)
+	want, here := x.r.Header.Get(wire.ClusterHeader), s.clusterName().id
 	if want != "" && want != here {
 		s.setClusterHeader(x)
 		return wire.Conflict.With(fmt.Sprintf("this node belongs to the cluster %q, and the request is for %.40q", here, want))
@@ -130,6 +131,9 @@ func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 		x.namespace = c.Place(o).Namespace // the claim may be in c.FormerNamespace
 		return s.releaseUnreceived(x, o)
 	}
+	if x.replay.GetCode() == fsm.Code_REPLAY && x.onLink() {
+		o.Record = wire.ForAnswer(o.Record)
+	}
 	return s.sendMessage(x, o)
 }
 
@@ -195,7 +199,24 @@ func (s *server) blocked(x *exchange) error {
 }
 
 func (s *server) setClusterHeader(x *exchange) {
-	x.Header()[wire.ClusterHeader] = []string{wire.FormatCluster(s.cluster.Meta())}
+	x.Header()[wire.ClusterHeader] = s.clusterName().header
+}
+
+// clusterName is how requests and answers name the cluster that meta describes.
+type clusterName struct {
+	meta   *fsm.Meta
+	id     string
+	header []string // the value of wire.ClusterHeader
+}
+
+// clusterName formats the name only when it has changed, as each command needs it twice.
+func (s *server) clusterName() *clusterName {
+	name, now := s.name.Load(), s.cluster.Meta()
+	if name == nil || name.meta.FeatureLevel != now.FeatureLevel || !bytes.Equal(name.meta.ClusterId, now.ClusterId) {
+		name = &clusterName{now, cluster.FormatID(now.ClusterId), []string{wire.FormatCluster(now)}}
+		s.name.Store(name)
+	}
+	return name
 }
 
 func (s *server) sendMessage(x *exchange, m interface{ MarshalVT() ([]byte, error) }) error {
@@ -204,7 +225,7 @@ func (s *server) sendMessage(x *exchange, m interface{ MarshalVT() ([]byte, erro
 		return fmt.Errorf("encode answer: %w", err)
 	}
 	s.setClusterHeader(x)
-	if x.r.Proto == link.Protocol { // a link would drop the headers that send adds
+	if x.onLink() { // a link would drop the headers that send adds
 		_, _ = x.Write(body) // the gateway may have disconnected
 		return nil
 	}

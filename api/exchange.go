@@ -17,6 +17,7 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
+	"github.com/onced/onced/wire/link"
 )
 
 // exchange is one request and its answer. ServeHTTP makes it, dispatch checks the request and runs
@@ -39,7 +40,9 @@ type exchange struct {
 // WriteHeader gives the client x.timeout to read the header and a short body.
 func (x *exchange) WriteHeader(status int) {
 	x.status = status
-	_ = wire.BoundWrite(x.ResponseWriter, x.timeout) // the client may have disconnected
+	if !x.onLink() { // a link limits its own writes
+		_ = wire.BoundWrite(x.ResponseWriter, x.timeout) // the client may have disconnected
+	}
 	x.ResponseWriter.WriteHeader(status)
 }
 
@@ -53,6 +56,9 @@ func (x *exchange) Write(b []byte) (int, error) {
 	}
 	return x.ResponseWriter.Write(b)
 }
+
+// onLink reports whether the request is a command that came over a gateway's link.
+func (x *exchange) onLink() bool { return x.r.Proto == link.Protocol }
 
 // bufferedBytes is the size of net/http's buffer. A part that fits in it is sent with the header.
 const bufferedBytes = 2 << 10

@@ -34,6 +34,11 @@ func AnswerOf(o *fsm.Outcome) (*rules.Answer, error) {
 	return a, nil
 }
 
+// ForAnswer returns only those fields of r that AnswerOf reads. A gateway needs no others for a replay.
+func ForAnswer(r *fsm.Record) *fsm.Record {
+	return &fsm.Record{ExpiresAt: r.ExpiresAt, Response: r.Response}
+}
+
 // Retention returns an Answer that only says how long o's record is still kept, and whether it is a replay.
 func Retention(o *fsm.Outcome) *rules.Answer {
 	return &rules.Answer{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond, Replayed: o.Code == fsm.Code_REPLAY}

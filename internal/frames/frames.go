@@ -34,8 +34,8 @@ func AppendHeader(b []byte, kind Kind, id uint64, size int) []byte {
 
 // Read reads one frame whose length is at most limit. The caller owns the payload.
 func Read(r *bufio.Reader, limit uint32) (Frame, error) {
-	var head [headerSize]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
+	head, err := r.Peek(headerSize)
+	if err != nil {
 		return Frame{}, err
 	}
 	length := binary.BigEndian.Uint32(head[:4])
@@ -43,6 +43,7 @@ func Read(r *bufio.Reader, limit uint32) (Frame, error) {
 		return Frame{}, fmt.Errorf("read frame: length %d is out of range", length)
 	}
 	f := Frame{Kind: Kind(head[4]), ID: binary.BigEndian.Uint64(head[5:])}
+	_, _ = r.Discard(headerSize) // it cannot fail after Peek
 	// Allocate no faster than the payload arrives, so that a length alone costs no memory.
 	for have, all := 0, int(length)-9; have < all; have = len(f.Payload) {
 		f.Payload = append(f.Payload, make([]byte, min(all-have, max(64<<10, have)))...)

@@ -4,8 +4,8 @@
 //
 // The gateway sends GET /v1/commands with "Upgrade: onced-link/1". After the answer 101, both sides
 // send frames (package frames). A link only carries requests: the node runs each through its HTTP
-// handler, in a goroutine of its own, with the headers of that first request. So a token is checked,
-// and a request is limited, counted and audited, as without a link. For example:
+// handler, with the headers of that first request. So a token is checked, and a request is limited,
+// counted and audited, as without a link. One that waits holds up no other. For example:
 //
 //	gateway   command 1    a claim that waits for another attempt
 //	gateway   command 2    a retry, whose recorded response has 80 KiB

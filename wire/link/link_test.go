@@ -134,6 +134,23 @@ func TestTheHandlerLearnsThatNobodyWaits(t *testing.T) {
 	})
 }
 
+// A worker uses one context for many commands.
+func TestACancellationHitsNoLaterCommand(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		c := NewClient(r.conn)
+		ctx, cancel := context.WithCancel(t.Context())
+		begin(ctx, c, "wait")
+		cancel()
+		synctest.Wait()
+		for range 5 { // more than there are workers
+			begin(t.Context(), c, "wait")
+		}
+		if started, cancelled := r.started.Load(), r.cancelled.Load(); started != 6 || cancelled != 1 {
+			t.Errorf("%d commands have started and %d are cancelled, want 6 and 1", started, cancelled)
+		}
+	})
+}
+
 func TestWhatDoesNotFitIsNotSent(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		c := NewClient(r.conn)

@@ -16,29 +16,25 @@ import (
 )
 
 // session is the node's end of a link: one connection that carries many commands of a gateway (link.go).
-// read gives each command to a worker, which runs the HTTP handler. A long answer goes back in pieces.
+// Each worker reads a command, and runs the HTTP handler (crew.go). A long answer goes back in pieces.
 type session struct {
-	server   *Server
-	conn     net.Conn
-	w        *frames.Writer
-	template *http.Request // the upgrade request, as a POST; each worker has a copy
-	turn     chan struct{} // a lock, held while a piece waits to be queued, so long answers take turns
-
-	// Workers are kept until the link ends, as a new goroutine would have to grow its stack for each
-	// command. started counts them; only the goroutine in read uses it.
-	jobs    chan job
-	workers sync.WaitGroup
-	started int
+	server    *Server
+	conn      net.Conn
+	from      *bufio.Reader // for the worker whose turn it is
+	w         *frames.Writer
+	crew      crew
+	template  *http.Request // the upgrade request, as a POST; each worker has a copy
+	pieceLock chan struct{} // held while a piece waits to be queued, so that long answers alternate
 
 	mu       sync.Mutex
 	inFlight map[uint64]context.CancelFunc // by the id of the command
+	room     sync.Cond                     // a command has left inFlight
 	usedAt   time.Time                     // of the last answer or ping
 }
 
 type job struct {
 	Request
-	id  uint64
-	ctx context.Context // ends if the gateway cancels the command
+	id uint64
 }
 
 // timedConn limits each write to wire.WriteTimeout, as for any other client of the node.
@@ -52,21 +48,19 @@ func (c timedConn) Write(b []byte) (int, error) {
 // serve runs the requests of a link, and returns when the link and all of them have ended.
 func (s *Server) serve(conn net.Conn, from io.Reader, template *http.Request) {
 	l := &session{
-		server: s, conn: conn, w: frames.NewWriter(conn), template: template, turn: make(chan struct{}, 1),
-		jobs: make(chan job), inFlight: map[uint64]context.CancelFunc{}, usedAt: time.Now(),
+		server: s, conn: conn, w: frames.NewWriter(conn), template: template, pieceLock: make(chan struct{}, 1),
+		from: bufio.NewReaderSize(from, 64<<10), inFlight: map[uint64]context.CancelFunc{}, usedAt: time.Now(),
 	}
+	l.room.L = &l.mu
 	open, end := context.WithCancel(s.closed)
 	go func() {
 		l.awaitEnd(open)
 		conn.Close()
 		l.cancelAll()
 	}()
-	l.read(bufio.NewReaderSize(from, 64<<10))
-	l.cancelAll()
+	l.crew.run(l.work)
 	end()
 	l.w.Stop()
-	close(l.jobs)
-	l.workers.Wait()
 }
 
 // closeAfter is how long a stopping node keeps an idle link, for commands that the gateway sent
@@ -102,16 +96,34 @@ func (l *session) cancelAll() {
 	}
 }
 
-// read handles frames until the connection ends, or the gateway breaks the protocol.
-func (l *session) read(r *bufio.Reader) {
+// next waits for its turn, and reads the next command. It returns false if the link has ended.
+// cancel is called if the gateway cancels the command, or the link ends while it runs.
+func (l *session) next(cancel context.CancelFunc) (job, bool) {
+	if !l.crew.awaitTurn() {
+		return job{}, false
+	}
+	j, err := l.read(cancel)
+	if err != nil {
+		l.crew.dismiss()
+		l.cancelAll()
+		l.conn.Close() // so that no worker waits to write
+		return job{}, false
+	}
+	l.crew.endTurn()
+	return j, true
+}
+
+// read handles frames until one is a command. It fails if the connection ends, or the gateway breaks
+// the protocol.
+func (l *session) read(cancel context.CancelFunc) (job, error) {
 	for {
-		f, err := frames.Read(r, maxFrame)
+		f, err := frames.Read(l.from, maxFrame)
 		if err != nil {
-			return
+			return job{}, err
 		}
 		switch f.Kind {
 		case kindCommand:
-			err = l.start(f)
+			return l.admit(f, cancel)
 		case kindPing:
 			l.mu.Lock()
 			l.usedAt = time.Now()
@@ -127,45 +139,48 @@ func (l *session) read(r *bufio.Reader) {
 			err = errMalformed
 		}
 		if err != nil {
-			return
+			return job{}, err
 		}
 	}
 }
 
-// start hands a command to a worker. If all maxInFlight are busy, it waits for one.
-func (l *session) start(f frames.Frame) error {
+// admit decodes a command, and notes that it is in flight. If maxInFlight commands are in flight,
+// it waits for one to end.
+func (l *session) admit(f frames.Frame, cancel context.CancelFunc) (job, error) {
 	_, failover, prefer, body, err := cutHead(f.Payload)
 	l.mu.Lock()
+	defer l.mu.Unlock()
 	if err != nil || l.inFlight[f.ID] != nil {
-		l.mu.Unlock()
-		return errMalformed
+		return job{}, errMalformed
 	}
-	ctx, cancel := context.WithCancel(context.Background())
+	for len(l.inFlight) >= maxInFlight {
+		l.room.Wait()
+	}
 	l.inFlight[f.ID] = cancel
-	l.mu.Unlock()
-
-	j := job{Request{Failover: failover, Prefer: prefer, Body: body}, f.ID, ctx}
-	select {
-	case l.jobs <- j:
-	default: // no worker is idle
-		if l.started < maxInFlight {
-			l.started++
-			l.workers.Go(l.work)
-		}
-		l.jobs <- j
-	}
-	return nil
+	return job{Request{Failover: failover, Prefer: prefer, Body: body}, f.ID}, nil
 }
 
-// work runs one job after another. To save allocations, they all use the same request and
-// answerWriter. So the handler must not keep either after it returns.
+// work is the loop of a worker.
 func (l *session) work() {
+	for l.workUntilCancelled() {
+	}
+}
+
+// workUntilCancelled runs one job after another. To save allocations, they all use the same request,
+// context and answerWriter. So the handler must not keep these after it returns. It returns true after a
+// cancellation, so that work makes a new context, and false if the link has ended.
+func (l *session) workUntilCancelled() bool {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
 	w := &answerWriter{to: l, header: http.Header{}}
-	r, body := l.template.Clone(context.Background()), new(bytes.Reader)
+	r, body := l.template.Clone(ctx), new(bytes.Reader)
 	r.Body = io.NopCloser(body)
 	failover := []string{rules.FailoverDefault}
-	for j := range l.jobs {
-		*r = *r.WithContext(j.ctx)
+	for ctx.Err() == nil {
+		j, ok := l.next(cancel)
+		if !ok {
+			return false
+		}
 		body.Reset(j.Body)
 		r.ContentLength = body.Size()
 		delete(r.Header, rules.FailoverHeader)
@@ -180,11 +195,12 @@ func (l *session) work() {
 		clear(w.header)
 		l.answer(w, r)
 		l.mu.Lock()
-		l.inFlight[j.id]() // cancels j.ctx, as net/http does after a request
 		delete(l.inFlight, j.id)
 		l.usedAt = time.Now()
 		l.mu.Unlock()
+		l.room.Signal()
 	}
+	return true
 }
 
 // answer runs the handler. If that panics, the answer is 500, which says that the command may have
@@ -206,8 +222,8 @@ func (l *session) answer(w *answerWriter, r *http.Request) {
 }
 
 func (l *session) sendPiece(id uint64, b []byte) error {
-	l.turn <- struct{}{}
-	defer func() { <-l.turn }()
+	l.pieceLock <- struct{}{}
+	defer func() { <-l.pieceLock }()
 	return l.w.SendWhenRoom(maxQueuedPieces, kindPiece, id, b)
 }
 
