@@ -227,7 +227,7 @@ func (c *keyFindCmd) Run(s *session) error {
 	switch {
 	case err != nil || json.Unmarshal(answer, &page) != nil || page.Keys == nil || len(page.Keys) > 0: // anything but an empty list
 	case page.RestoredAt.IsZero():
-		fmt.Fprintln(s.stderr, "No namespace has this key: it has expired, or was never used.")
+		fmt.Fprintln(s.stderr, "No namespace has this key. Its request may have run all the same: the key may have expired, or have been forgotten. Ask the service.")
 	default:
 		fmt.Fprintf(s.stderr, "No namespace has this key. Its request may have run all the same: the cluster was restored from a backup at about %s. Ask the service.\n", page.RestoredAt.Format(time.RFC3339))
 	}

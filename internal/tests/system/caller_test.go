@@ -83,6 +83,9 @@ func TestAfterARestoreNothingIsTakenForNeverRun(t *testing.T) {
 		out, said, err := operate(t, nil, args...)
 		return out + said, err
 	}
+	if out, _ := command("key", "find", "k", "--addr", addr); !strings.Contains(out, "may have run") || strings.Contains(out, "restored") {
+		t.Errorf("before the restore, key find says %s", out)
+	}
 	if out, err := command("backup", "--addr", addr, backup); err != nil {
 		t.Fatal(out)
 	}
