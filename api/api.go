@@ -159,7 +159,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// server serves the API. After New, only its counters change.
+// server serves the API. After New, only its counters and name change.
 type server struct {
 	cfg            Config
 	cluster        Cluster

@@ -49,12 +49,15 @@ func (s *server) command(x *exchange) error {
 
 // checkCluster refuses a request that is meant for another cluster.
 func (s *server) checkCluster(x *exchange) error {
-	want, here := x.r.Header.Get(wire.ClusterHeader), s.clusterName().id
-	if want != "" && want != here {
-		s.setClusterHeader(x)
-		return wire.Conflict.With(fmt.Sprintf("this node belongs to the cluster %q, and the request is for %.40q", here, want))
+	want, here := x.r.Header.Get(wire.ClusterHeader), s.clusterName()
+	if want == "" || want == here.id {
+		return nil
 	}
-	return nil
+	s.setClusterHeader(x)
+	if !here.meta.Bound() {
+		return wire.Conflict.With("this node does not know its cluster yet: it is still starting, or waits to join one")
+	}
+	return wire.Conflict.With(fmt.Sprintf("this node belongs to the cluster %q, and the request is for %.40q", here.id, want))
 }
 
 // readCommand decodes and checks the command in the body. It clears the request id and the term,

@@ -97,6 +97,19 @@ func TestACommandThatNoGatewayMaySendIsRefused(t *testing.T) {
 	}
 }
 
+func TestAStartingNodeDoesNotSayThatItBelongsToAnotherCluster(t *testing.T) {
+	s := newService(t)
+	empty, err := fsm.Open(fsm.NewMem())
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.node.machine = empty
+	p := s.send("GET", "/v1/commands", "", wire.ClusterHeader, "0198c0de-0000-7000-8000-000000000001").wantsProblem(409, "conflict")
+	if !strings.Contains(p["detail"].(string), "still starting") {
+		t.Errorf("the problem is %v", p)
+	}
+}
+
 func TestAClaimThatAnOlderNodeDoesNotKnowWaitsForTheUpgrade(t *testing.T) {
 	s := newService(t)
 	s.node.machine = newNodeAt(t, fsm.SpellingLevel-1).machine
