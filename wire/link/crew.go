@@ -7,7 +7,7 @@ import "sync"
 //
 // Suppose 20 replays arrive in one write. The first worker is usually back before the second gets a
 // processor, so it runs all 20, on a stack that is in the processor's cache. If the fifth waits for
-// the disk, the second worker goes on with the sixth, and wakes a third. A channel cannot do this:
+// the disk, the second worker continues with the sixth, and wakes a third. A channel cannot do this:
 // it would wake 20 workers.
 //
 // Workers are kept until the link ends, as a new goroutine would have to grow its stack.
