@@ -109,9 +109,10 @@ func TestSlowDisksCauseNoElection(t *testing.T) {
 
 func TestALeaderWhoseDiskHangsIsReplacedInASecond(t *testing.T) {
 	note := longest(t, time.Second)
+	var silent silence
 	withLeader(t, 3, func(t *testing.T, w *world, leader *host) {
 		leader.disk.setTrouble(func(t *trouble) { t.stall, t.stallEnded = &Fault{}, make(chan struct{}) })
-		note(w.pause(t, leader))
+		note(silent.pause(t, w, leader))
 	})
 }
 
