@@ -206,7 +206,7 @@ func (t *settleCheck) repeatHeaders() error {
 }
 
 // repeatHint says what to do if the question does not reach the tenant of the request.
-const repeatHint = "If the service needs headers of the request, such as Host, X-Forwarded-Proto or a tenant header, name them in settle-repeat, here and in the route"
+const repeatHint = "If the service needs headers of the request, such as Host, X-Forwarded-Proto or a tenant header, pass each with --header and name it in --settle-repeat. Name it in the route's settle-repeat too, unless the payment preset already repeats it"
 
 // nextOperation continues with an operation that the service has not seen: a hash of the last one.
 func (t *settleCheck) nextOperation() { t.Operation = fsm.Key{Namespace: t.Operation}.Operation() }
