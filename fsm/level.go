@@ -20,6 +20,7 @@ package fsm
 //	                                  a duplicate can wait for the earlier request (same.go),
 //	                                  a record in the own namespace comes before one in the former (claim.go),
 //	                                  a NOTE with an Origin requests an outcome check (ask.go)
+//	8      DeleteLevel    0.6.0       DELETE_RESOURCE
 const (
 	SpellingLevel uint32 = 2
 	HeadersLevel  uint32 = 3
@@ -27,9 +28,10 @@ const (
 	PurchaseLevel uint32 = 5
 	CallerLevel   uint32 = 6
 	PaymentLevel  uint32 = 7
+	DeleteLevel   uint32 = 8
 
 	// FeatureLevel is the highest level that this binary supports.
-	FeatureLevel = PaymentLevel
+	FeatureLevel = DeleteLevel
 )
 
 // NeededLevel returns the level below which c must not be sent. It does not count fields that a
