@@ -17,7 +17,7 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 60s # a node stops within 30 s
   healthcheck:
-    test: [CMD, onced, status]
+    test: [CMD, onced, ready]
     interval: 5s
     start_period: 60s
 
@@ -26,20 +26,19 @@ x-node-environment: &node-environment
   ONCED_RAFT_ADDR: ":7001"
   ONCED_HTTP_ADDR: ":8001"
   ONCED_INSECURE: "true"
-  ONCED_ADDR: n1:8001,n2:8001,n3:8001 # for commands such as `onced status`
 
 services:
   n1:
     <<: *node
-    environment: {<<: *node-environment, ONCED_NODE_ID: n1, ONCED_RAFT_ADVERTISE: "n1:7001"}
+    environment: {<<: *node-environment, ONCED_NODE_ID: n1, ONCED_RAFT_ADVERTISE: "n1:7001", ONCED_ADDR: "n1:8001"}
     volumes: ["n1:/data"]
   n2:
     <<: *node
-    environment: {<<: *node-environment, ONCED_NODE_ID: n2, ONCED_RAFT_ADVERTISE: "n2:7001"}
+    environment: {<<: *node-environment, ONCED_NODE_ID: n2, ONCED_RAFT_ADVERTISE: "n2:7001", ONCED_ADDR: "n2:8001"}
     volumes: ["n2:/data"]
   n3:
     <<: *node
-    environment: {<<: *node-environment, ONCED_NODE_ID: n3, ONCED_RAFT_ADVERTISE: "n3:7001"}
+    environment: {<<: *node-environment, ONCED_NODE_ID: n3, ONCED_RAFT_ADVERTISE: "n3:7001", ONCED_ADDR: "n3:8001"}
     volumes: ["n3:/data"]
 
   gateway:

@@ -58,8 +58,9 @@ func TestTheComposeFileReplaysAResponseAfterANodeDies(t *testing.T) {
 	for _, name := range nodes {
 		start(name)
 	}
+	health := func(name string) error { return run(c.command(name, c.services[name].Healthcheck.Test[2:])) } // after "CMD onced"
 	for _, name := range nodes {
-		check(t, process.Eventually(func() error { return run(c.command(name, c.services[name].Healthcheck.Test[2:])) })) // after "CMD onced"
+		check(t, process.Eventually(func() error { return health(name) }))
 	}
 	start("gateway")
 
@@ -81,6 +82,10 @@ func TestTheComposeFileReplaysAResponseAfterANodeDies(t *testing.T) {
 	check(t, process.Eventually(charge))
 	running["n1"].Kill()
 	check(t, process.Eventually(charge))
+	check(t, process.Eventually(func() error { return health("n2") }))
+	if health("n1") == nil {
+		t.Error("the health check of the dead node succeeds")
+	}
 	for _, name := range nodes {
 		if files, err := os.ReadDir(filepath.Join(c.volumes, name)); len(files) == 0 {
 			t.Errorf("the volume of %s is empty: %v", name, err)
