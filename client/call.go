@@ -36,7 +36,7 @@ const (
 	hadNoEffect, mayHaveHadEffect = false, true
 )
 
-// request is one call of the Key API. The functions below name it q.
+// request is one call of the API. The functions below name it q.
 type request struct {
 	method string
 	path   string // escaped, without the node
@@ -46,12 +46,15 @@ type request struct {
 	lease  time.Duration // of the claim, or 0; it limits how long a node may take
 	want   int           // the status of the answer, or 0 for any 2xx
 	header http.Header   // besides the usual ones
+	avoid  string        // the URL of a node to ask after the others, or ""
+	hangs  int           // how many tries were given up because their node hung
 }
 
 type answer struct {
 	status int // always 2xx
 	header http.Header
 	body   []byte
+	node   string // the URL of the node that sent it
 }
 
 var errOversized = errors.New("the response is too long") // longer than MaxResponseBytes
@@ -60,14 +63,14 @@ var errOversized = errors.New("the response is too long") // longer than MaxResp
 // or an error that every node would give, such as ErrKeyReused, or when ctx ends. The error is an
 // *Error.
 //
-// Sending q again is safe. Nodes recognise a repeated claim by its attempt id, and refuse other
-// writes with an old fence. Cancelling a key twice changes nothing.
+// Sending q again is safe. Nodes recognise a repeated create by its key and a repeated claim by its
+// attempt id, and refuse other writes with an old fence. Cancelling or deleting twice changes nothing.
 //
 // No request carries an Idempotency-Key header: net/http resends a request with that header by itself.
 func (c *Client) call(ctx context.Context, q *request, decode func(*answer) error) error {
 	ctx, cancel := c.withDefaultTimeout(ctx, 0)
 	defer cancel()
-	order := c.order()
+	order := c.order(q.avoid)
 	notBefore := make([]time.Time, len(order)) // when each node may be asked again, by its Retry-After
 	var lastErr *Error                         // of the previous try; its Status is 0 if the node gave no answer
 	ambiguous := false                         // some try may have had its effect
@@ -115,16 +118,25 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 	}
 }
 
-// order returns the nodes in the order in which this call asks them. Each call begins with the next
-// node. Nodes that recently gave no answer, or were cut off, come last.
-func (c *Client) order() []*node {
+// order returns the nodes in the order in which a call asks them. The working nodes take turns to be
+// first, so each gets the same share. If the call avoids a node, it begins with the node after that
+// one. Nodes that recently gave no answer, or were cut off, come last.
+func (c *Client) order(avoid string) []*node {
 	now := c.now().UnixNano()
-	begin := c.next.Add(1) % uint64(len(c.nodes))
-	order := slices.Concat(c.nodes[begin:], c.nodes[:begin])
-	slices.SortStableFunc(order, func(a, b *node) int { // all nodes without an outage are equal
-		return cmp.Compare(max(a.outage.Until.Load(), now), max(b.outage.Until.Load(), now))
-	})
-	return order
+	var up, down []*node
+	for _, n := range c.nodes {
+		if n.outage.Until.Load() > now {
+			down = append(down, n)
+		} else {
+			up = append(up, n)
+		}
+	}
+	slices.SortStableFunc(down, func(a, b *node) int { return cmp.Compare(a.outage.Until.Load(), b.outage.Until.Load()) })
+	begin := 1 + slices.IndexFunc(up, func(n *node) bool { return n.base == avoid })
+	if begin == 0 && len(up) > 0 {
+		begin = int(c.next.Add(1) % uint64(len(up)))
+	}
+	return slices.Concat(up[begin:], up[:begin], down)
 }
 
 // pause waits for a random time up to limit, and at least until notBefore. It fails at once if ctx
@@ -155,6 +167,14 @@ func (c *Client) tryTimeout(q *request, tries int) time.Duration {
 func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Duration, decode func(*answer) error) *Error {
 	tryCtx, cancel := context.WithTimeout(ctx, limit+q.wait)
 	defer cancel()
+	// The check can err, for example if HTTPClient has no connection to spare for a probe. So a call
+	// trusts it only as many times as there are nodes.
+	if len(c.nodes) > 1 && q.hangs < len(c.nodes) && limit+q.wait > probeAfter+headStart {
+		watched, giveUp := context.WithCancelCause(tryCtx)
+		defer giveUp(nil)
+		defer time.AfterFunc(probeAfter, func() { c.watch(watched, n, giveUp) }).Stop()
+		tryCtx = watched
+	}
 	// If n failed before and that time is over, begin the next now. Other calls avoid n while this one tests it.
 	if n.outage.Until.Load() > 0 {
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
@@ -162,6 +182,9 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 	a, failed := c.sendAuthorized(tryCtx, n, q)
 	switch {
 	case failed != nil && failed.Status == 0: // no answer
+		if context.Cause(tryCtx) == errHangs {
+			q.hangs++
+		}
 		if ctx.Err() == nil { // if the caller's context has ended, the node is not to blame
 			n.outage.Fail(c.now(), avoidFor, longestAvoid)
 		}
@@ -171,6 +194,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		n.outage.End()
 	}
 	if failed == nil { // a 2xx: it must have the wanted status, and decode must accept it
+		a.node = n.base
 		err := fmt.Errorf("its status is %d, not %d", a.status, q.want)
 		if q.want == 0 || q.want == a.status {
 			err = decode(a)
@@ -192,7 +216,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 // field of the body. In every release, the detail for an unknown field begins with "the body has".
 func (e *Error) refusedByOlderNode(q *request) bool {
 	unknownField := e.Is(ErrBadRequest) && strings.HasPrefix(e.Detail, "the body has ")
-	unknownCall := e.Is(ErrNotFound) && strings.HasSuffix(q.path, "/cancel")
+	unknownCall := e.Status == http.StatusMethodNotAllowed && e.Code() != ""
 	return unknownField || unknownCall
 }
 
@@ -248,6 +272,7 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 		return nil, transportError(err)
 	}
 	defer resp.Body.Close()
+	n.heard()
 	n.cutOff.Store(resp.Header.Get(rules.CutOffHeader) != "")
 	return c.read(resp)
 }
@@ -281,5 +306,5 @@ func (c *Client) read(resp *http.Response) (*answer, *Error) {
 	case !ok:
 		return nil, parseProblem(resp.StatusCode, resp.Header, body, c.now())
 	}
-	return &answer{resp.StatusCode, resp.Header, body}, nil
+	return &answer{status: resp.StatusCode, header: resp.Header, body: body}, nil
 }

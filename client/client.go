@@ -44,7 +44,7 @@ type Config struct {
 	// Timeout limits a call whose context has no deadline, with all its tries. Default 30 s.
 	Timeout time.Duration
 	// NodeTimeout is how long one node may take to answer before the next one is asked. Default
-	// 5 s.
+	// 5 s. A node that hangs is given up within 1 s, whatever this value is.
 	NodeTimeout time.Duration
 	// MaxResponseBytes is the longest answer that is read; a longer one is an error. Default
 	// 32 MiB.
@@ -60,7 +60,7 @@ type Config struct {
 	MaxAnswer int64
 }
 
-// Client calls the Key API of a cluster. Goroutines may share it. There is nothing to close but
+// Client calls the nodes of a cluster. Goroutines may share it. There is nothing to close but
 // idle connections.
 type Client struct {
 	// Set by New, and not changed later.
@@ -90,6 +90,11 @@ type node struct {
 	outage engine.Outage
 	// cutOff is true if the node's last answer said that it is cut off from its peers.
 	cutOff atomic.Bool
+	// These tell whether the node hangs (hang.go).
+	heardAt   atomic.Pointer[time.Time] // when it last responded, or nil
+	checking  sync.Mutex                // held during a check; guards the next two fields
+	checkedAt time.Time                 // when the last check ended
+	hung      bool                      // its result
 }
 
 // New returns a client. The error names everything that is wrong with the configuration. New

@@ -1,5 +1,8 @@
-// Package client is the Go client for onced's Key API. It also provides a middleware that makes any
+// Package client is the Go client for onced. It also provides a middleware that makes any
 // http.Handler idempotent.
+//
+// [Client.CreateResource] stores a JSON value in the cluster, once per key. Other calls get, list
+// and delete such resources.
 //
 // [Do] runs a piece of work, such as a job or a queue message, once per key. It claims the key,
 // renews the claim while the work runs, and records the result. Every later call with the same key
@@ -11,10 +14,10 @@
 // [Ledger] is for a service that runs behind the onced gateway. It keeps a row for each request in
 // PostgreSQL, so that the request takes effect exactly once even if the service crashes.
 //
-// A [Client] knows all nodes of the cluster. If a node is unreachable or unavailable, a call fails
-// over to the next node until its context ends. Failing over is safe, because a call that reaches
-// the cluster twice takes effect only once. Call [Client.Shutdown] before the process exits: it
-// waits until pending outcomes are recorded.
+// A [Client] knows all nodes of the cluster. Calls are spread over them. If a node is unreachable,
+// is unavailable or hangs, a call fails over to the next node until its context ends. Failing over is
+// safe, because a call that reaches the cluster twice takes effect only once. Call [Client.Shutdown]
+// before the process exits: it waits until pending outcomes are recorded.
 //
 // # Middleware guarantees
 //

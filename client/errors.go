@@ -32,14 +32,14 @@ type Error struct {
 	// OriginalDigest is set too if it is known.
 	OriginalStatus int
 	OriginalDigest string
-	// Operation, State and CreatedAt describe the earlier request, with ErrSameRequest. Key is that
-	// of the earlier request; only [Do] sets it.
+	// Operation, State and CreatedAt describe the earlier request, with ErrSameRequest. [Do] then
+	// sets Key to the key of that request. [Client.CreateResource] sets Key to its own key in every error.
 	Key       string
 	Operation string
 	State     State
 	CreatedAt time.Time
 	// Ambiguous: the call may have had its effect, in this or in an earlier try. You may repeat it:
-	// a claim with the same AttemptID, any other call with the same fence.
+	// a create with the same Key, a claim with the same AttemptID, any other call with the same fence.
 	Ambiguous bool
 	// RestoredFence is set if Cancel fails with ErrOutcomeUnknown because the cluster was restored
 	// from a backup. See CancelOptions.Fence.
@@ -67,7 +67,7 @@ func (c Code) Error() string { return string(c) }
 const (
 	// ErrInProgress: an attempt holds the key.
 	ErrInProgress Code = "in-progress"
-	// ErrKeyReused: the key was claimed with another fingerprint.
+	// ErrKeyReused: the key was used with other data, or claimed with another fingerprint.
 	ErrKeyReused Code = "key-reused"
 	// ErrKeyMissing: a key is required.
 	ErrKeyMissing Code = "key-missing"
@@ -91,7 +91,7 @@ const (
 	ErrOverloaded Code = "overloaded"
 	// ErrKeyUnknown: there is no record of the key.
 	ErrKeyUnknown Code = "key-unknown"
-	// ErrNotFound: the node has no such route.
+	// ErrNotFound: there is no such resource, or the node has no such route.
 	ErrNotFound Code = "not-found"
 	// ErrBadRequest: an argument was refused; Detail says which.
 	ErrBadRequest Code = "bad-request"

@@ -17,6 +17,26 @@ import (
 	"github.com/onced/onced/client"
 )
 
+// A retry with the same key gets the same resource, from whichever node.
+func ExampleClient_CreateResource() {
+	ctx := context.Background()
+	c, err := client.New(client.Config{Nodes: []string{"127.0.0.1:8001", "127.0.0.1:8002", "127.0.0.1:8003"}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for range 2 {
+		created, err := c.CreateResource(ctx, map[string]string{"name": "Ada"}, client.CreateOptions{Key: "signup-7"})
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(string(created.Data), created.Replayed) // false, then true with the same created.ID
+	}
+	c.CloseIdleConnections()
+	// Output:
+	// {"name":"Ada"} false
+	// {"name":"Ada"} true
+}
+
 // Mail is a message from a queue.
 type Mail struct{ ID string }
 

@@ -468,12 +468,16 @@ func (c *Client) callOnKey(ctx context.Context, key string, q *request, decode f
 	if decode == nil {
 		q.want, decode = http.StatusNoContent, func(*answer) error { return nil }
 	}
-	segment := url.PathEscape(key)
-	if strings.Trim(segment, ".") == "" { // "." and ".." would change the path
-		segment = strings.ReplaceAll(segment, ".", "%2E")
-	}
-	q.path = "/v1/keys/" + segment + q.path
+	q.path = "/v1/keys/" + pathSegment(key) + q.path
 	return c.call(ctx, q, decode)
+}
+
+// pathSegment escapes a key or an id.
+func pathSegment(name string) string {
+	if strings.Trim(name, ".") == "" { // "." and ".." would change the path
+		return strings.ReplaceAll(name, ".", "%2E")
+	}
+	return url.PathEscape(name)
 }
 
 // duration returns d in the API's format, or "" for 0.

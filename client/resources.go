@@ -1,0 +1,175 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"github.com/google/uuid"
+
+	"github.com/onced/onced/internal/rules"
+)
+
+// Resource is a JSON value that the cluster stores under an id. It stays until it is deleted, also
+// after the key that created it has expired.
+type Resource struct {
+	ID   string          `json:"id"`
+	Data json.RawMessage `json:"data"`
+}
+
+// CreateOptions are the options of CreateResource. All are optional.
+type CreateOptions struct {
+	// Key is the idempotency key, 1 to 255 bytes of visible ASCII. Default: a new UUID.
+	Key string
+	// AvoidNode is the CreateResult.Node of an earlier call. That node gets this call only if the
+	// others fail. Use it to check that another node gives the same response.
+	AvoidNode string
+}
+
+// CreateResult is the response to CreateResource.
+type CreateResult struct {
+	Resource
+	// Key is the idempotency key, given or generated.
+	Key string
+	// Replayed is true if an earlier request created the resource. That request may be an earlier
+	// try of this call, whose response was lost.
+	Replayed bool
+	// Node is the URL of the node that responded, such as "http://127.0.0.1:8002".
+	Node string
+	// Body is the body of the response. While the key lives, every node sends the same bytes.
+	Body []byte
+}
+
+// CreateResource stores the JSON encoding of data as a new resource, once per key. Until the key
+// expires, a call with the same key and data gets the original response, even if the resource has
+// been deleted.
+//
+// The error is an [*Error] whose Key is set. If it is Ambiguous, the resource may have been created:
+// call again with that key. ErrKeyReused means that the key was used with other data.
+// ErrDuplicateResource means that the resource Error.ResourceID has the same value in a unique field.
+func (c *Client) CreateResource(ctx context.Context, data any, o CreateOptions) (*CreateResult, error) {
+	if o.Key == "" {
+		o.Key = uuid.NewString()
+	}
+	result, err := c.create(ctx, data, o)
+	if e, ok := errors.AsType[*Error](err); ok {
+		e.Key = o.Key
+	}
+	return result, err
+}
+
+func (c *Client) create(ctx context.Context, data any, o CreateOptions) (result *CreateResult, err error) {
+	if err := checkKey(o.Key); err != nil {
+		return nil, err
+	}
+	body, err := rules.EncodeJSON(map[string]any{"idempotencyKey": o.Key, "data": data})
+	if err != nil {
+		return nil, badArgument(fmt.Errorf("data cannot be encoded as JSON: %w", err))
+	}
+	q := &request{method: http.MethodPost, path: "/create", body: body, want: http.StatusCreated, avoid: o.AvoidNode}
+	err = c.call(ctx, q, func(a *answer) error {
+		resource, err := parseResource(a.body)
+		if err == nil {
+			result = &CreateResult{*resource, o.Key, a.header.Get(rules.ReplayedHeader) != "", a.node, a.body}
+		}
+		return err
+	})
+	return result, err
+}
+
+// GetResource returns a resource, or ErrNotFound. It sees every write that was acknowledged before.
+func (c *Client) GetResource(ctx context.Context, id string) (resource *Resource, err error) {
+	err = c.callOnResource(ctx, id, &request{method: http.MethodGet, want: http.StatusOK}, func(a *answer) (err error) {
+		resource, err = parseResource(a.body)
+		return err
+	})
+	return resource, err
+}
+
+// DeleteResource deletes a resource, and frees its unique values. It also succeeds if there is no
+// such resource. The error is ErrConflict while a node runs a release that cannot delete.
+func (c *Client) DeleteResource(ctx context.Context, id string) error {
+	return c.callOnResource(ctx, id, &request{method: http.MethodDelete, want: http.StatusNoContent}, func(*answer) error { return nil })
+}
+
+// ListResourcesOptions are the options of ListResources. All are optional.
+type ListResourcesOptions struct {
+	Limit int    // 1 to 1000, default 100; a page of large resources may be shorter
+	After string // ResourcePage.Next of the previous page
+}
+
+// ResourcePage is a page of resources, ordered by id.
+type ResourcePage struct {
+	Resources []Resource `json:"resources"`
+	// Next is the ListResourcesOptions.After of the next page, or "" on the last page.
+	Next string `json:"next"`
+}
+
+// ListResources returns a page of resources. [Client.Resources] reads all pages.
+func (c *Client) ListResources(ctx context.Context, o ListResourcesOptions) (*ResourcePage, error) {
+	q := &request{method: http.MethodGet, path: "/resources", query: url.Values{}, want: http.StatusOK}
+	if o.Limit != 0 {
+		q.query.Set("limit", strconv.Itoa(o.Limit))
+	}
+	if o.After != "" {
+		q.query.Set("after", o.After)
+	}
+	var page ResourcePage
+	err := c.call(ctx, q, func(a *answer) error {
+		page = ResourcePage{}
+		if err := json.Unmarshal(a.body, &page); err != nil || page.Resources != nil {
+			return err
+		}
+		return errors.New(`it has no "resources"`)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &page, nil
+}
+
+// Resources iterates over all resources, ordered by id. It ends after an error. It is not a
+// snapshot: a resource that is created or deleted meanwhile may or may not appear.
+func (c *Client) Resources(ctx context.Context) iter.Seq2[Resource, error] {
+	return func(yield func(Resource, error) bool) {
+		for after := ""; ; {
+			page, err := c.ListResources(ctx, ListResourcesOptions{After: after})
+			if err != nil {
+				yield(Resource{}, err)
+				return
+			}
+			for _, resource := range page.Resources {
+				if !yield(resource, nil) {
+					return
+				}
+			}
+			if after = page.Next; after == "" {
+				return
+			}
+		}
+	}
+}
+
+func (c *Client) callOnResource(ctx context.Context, id string, q *request, decode func(*answer) error) error {
+	if id == "" {
+		return newError(ErrBadRequest, "the id is empty: pass the ID that CreateResource returned")
+	}
+	q.path = "/resources/" + pathSegment(id)
+	return c.call(ctx, q, decode)
+}
+
+func parseResource(body []byte) (*Resource, error) {
+	var r Resource
+	if err := json.Unmarshal(body, &r); err != nil {
+		return nil, err
+	}
+	if r.ID == "" || r.Data == nil {
+		return nil, errors.New(`it has no "id" or no "data"`)
+	}
+	return &r, nil
+}

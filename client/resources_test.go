@@ -1,0 +1,233 @@
+package client_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/process"
+)
+
+func (c *caller) created(data any, o client.CreateOptions) *client.CreateResult {
+	c.t.Helper()
+	result, err := c.c.CreateResource(c.ctx, data, o)
+	c.ok("create", err)
+	return result
+}
+
+// inFront returns the URL of a server that passes requests to handle. next forwards one to the shared node.
+func inFront(t *testing.T, handle func(w http.ResponseWriter, r *http.Request, next http.Handler)) string {
+	target, err := url.Parse(shared()[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	next := httputil.NewSingleHostReverseProxy(target)
+	next.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) }
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { handle(w, r, next) }))
+	t.Cleanup(s.Close)
+	return s.URL
+}
+
+func TestResourcesOnThreeNodes(t *testing.T) {
+	t.Parallel()
+	nodes := process.StartCluster(t, 3, "--unique", "email")
+	// Without a NodeTimeout to speak of, only the probes can get a call away from a paused node.
+	c := &caller{t, patient(t), dial(t, nodes.URLs(), func(cfg *client.Config) { cfg.NodeTimeout = time.Hour })}
+	ada := map[string]any{"email": "ada@example.com", "n": uint64(1<<64 - 1)}
+
+	first := c.created(ada, client.CreateOptions{Key: `a,"b"`})
+	again := c.created(ada, client.CreateOptions{Key: first.Key, AvoidNode: first.Node})
+	if !again.Replayed || again.Node == first.Node || again.ID != first.ID || !bytes.Equal(again.Body, first.Body) {
+		t.Errorf("the original is %+v, and the retry %+v", first, again)
+	}
+	got, err := c.c.GetResource(c.ctx, first.ID)
+	if c.ok("get", err); got.ID != first.ID || string(got.Data) != `{"email":"ada@example.com","n":18446744073709551615}` {
+		t.Errorf("the resource is %s: %s", got.ID, got.Data)
+	}
+	_, err = c.c.CreateResource(c.ctx, "other", client.CreateOptions{Key: first.Key})
+	c.refused("other data", err, client.ErrKeyReused)
+	_, err = c.c.CreateResource(c.ctx, ada, client.CreateOptions{})
+	if e := c.refused("the same email", err, client.ErrDuplicateResource); e.ResourceID != first.ID || uuid.Validate(e.Key) != nil {
+		t.Errorf("the error is %#v", e)
+	}
+
+	ids, served := []string{first.ID}, map[string]bool{}
+	create := func(times int) {
+		for i := range times {
+			result := c.created(i, client.CreateOptions{})
+			ids, served[result.Node] = append(ids, result.ID), true
+		}
+	}
+	if create(105); len(served) != 3 {
+		t.Errorf("only these nodes got calls: %v", served)
+	}
+	leader, err := leaderID(c.ctx, nodes.URLs()[0])
+	c.ok("find the leader", err)
+	paused := nodes[max(0, slices.IndexFunc(nodes, func(n *process.Node) bool { return n.ID == leader }))]
+	c.ok("pause", paused.Cmd.Process.Signal(syscall.SIGSTOP))
+	var all sync.WaitGroup
+	more := make([]string, 9)
+	for i := range more { // three of them begin at the paused node
+		all.Go(func() {
+			began := time.Now()
+			result, err := c.c.CreateResource(c.ctx, i, client.CreateOptions{})
+			if err != nil {
+				t.Errorf("while the leader is paused: %v", err)
+				return
+			}
+			more[i] = result.ID
+			t.Logf("while the leader is paused: %v", time.Since(began))
+		})
+	}
+	all.Wait()
+	paused.Kill()
+	ids = append(ids, more...)
+	create(4)
+
+	var listed []string
+	for resource, err := range c.c.Resources(c.ctx) {
+		c.ok("list all", err)
+		listed = append(listed, resource.ID)
+	}
+	if slices.Sort(ids); !slices.Equal(listed, ids) {
+		t.Errorf("%d resources were created, and %d others are listed", len(ids), len(listed))
+	}
+	page, err := c.c.ListResources(c.ctx, client.ListResourcesOptions{Limit: 2, After: ids[0]})
+	if c.ok("list", err); len(page.Resources) != 2 || page.Resources[0].ID != ids[1] || page.Next == "" {
+		t.Errorf("the page is %+v", page)
+	}
+}
+
+func TestACreateKeepsItsKeyWhenTheResponseIsLost(t *testing.T) {
+	var lose atomic.Int64 // so many responses
+	node := inFront(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if lose.Add(-1) >= 0 {
+			next.ServeHTTP(httptest.NewRecorder(), r)
+			panic(http.ErrAbortHandler)
+		}
+		next.ServeHTTP(w, r)
+	})
+	c := &caller{t, patient(t), dial(t, []string{node})}
+	lose.Store(2)
+	if result := c.created(1, client.CreateOptions{}); !result.Replayed || uuid.Validate(result.Key) != nil {
+		t.Errorf("the result is %+v", result)
+	}
+
+	ctx, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	mute := inFront(t, func(_ http.ResponseWriter, r *http.Request, next http.Handler) {
+		next.ServeHTTP(httptest.NewRecorder(), r)
+		cancel()
+		panic(http.ErrAbortHandler)
+	})
+	_, err := dial(t, []string{mute}).CreateResource(ctx, 2, client.CreateOptions{})
+	e := c.refused("no response", err, client.ErrUnavailable)
+	if !e.Ambiguous || !c.created(2, client.CreateOptions{Key: e.Key}).Replayed {
+		t.Errorf("the error does not lead to the resource: %#v", e)
+	}
+}
+
+func TestResourceArgumentsThatAreRefused(t *testing.T) {
+	c := newCaller(t)
+	_, err := c.c.CreateResource(c.ctx, 1, client.CreateOptions{Key: "two words"})
+	c.refused("a key with a space", err, client.ErrKeyInvalid)
+	for _, data := range []any{nil, make(chan int)} {
+		_, err = c.c.CreateResource(c.ctx, data, client.CreateOptions{})
+		c.refused("data that is no JSON value", err, client.ErrBadRequest)
+	}
+	c.refused("an empty id", c.c.DeleteResource(c.ctx, ""), client.ErrBadRequest)
+	for _, id := range []string{"none", "..", "a/b?c"} {
+		_, err = c.c.GetResource(c.ctx, id)
+		if e := c.refused(id, err, client.ErrNotFound); !strings.Contains(e.Detail, "resource") {
+			t.Errorf("%s: %v", id, err)
+		}
+	}
+	for _, err = range c.c.Resources(canceled()) {
+	}
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("a listing that cannot begin ends with %v", err)
+	}
+}
+
+func canceled() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}
+
+// TestASlowClusterGetsEachRequestOnce holds all creates until five probes have been made.
+func TestASlowClusterGetsEachRequestOnce(t *testing.T) {
+	t.Parallel()
+	for name, probeTakes := range map[string]time.Duration{"slow commits": 50 * time.Millisecond, "a slow network": 600 * time.Millisecond} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var creates, probes atomic.Int64
+			var wire sync.Mutex // delivers the probes in order, however busy the machine is
+			release := make(chan struct{})
+			slow := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.URL.Path == "/livez" {
+					wire.Lock()
+					defer wire.Unlock()
+					time.Sleep(probeTakes)
+					if probes.Add(1) == 5 {
+						close(release)
+					}
+				} else {
+					body, _ := io.ReadAll(r.Body)
+					r.Body = io.NopCloser(bytes.NewReader(body))
+					creates.Add(1)
+					select {
+					case <-release:
+					case <-r.Context().Done():
+					}
+				}
+				next.ServeHTTP(w, r)
+			}
+			urls := []string{inFront(t, slow), inFront(t, slow)}
+			c := dial(t, urls, func(cfg *client.Config) { cfg.NodeTimeout = time.Hour })
+			var all sync.WaitGroup
+			for range 20 {
+				all.Go(func() {
+					if _, err := c.CreateResource(patient(t), 1, client.CreateOptions{AvoidNode: urls[1]}); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			if all.Wait(); creates.Load() != 20 || probes.Load() >= 20 {
+				t.Errorf("20 calls made %d requests and %d probes", creates.Load(), probes.Load())
+			}
+		})
+	}
+}
+
+func TestTheWorkingNodesGetEqualShares(t *testing.T) {
+	pass := func(w http.ResponseWriter, r *http.Request, next http.Handler) { next.ServeHTTP(w, r) }
+	dead := inFront(t, func(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) })
+	urls := []string{inFront(t, pass), dead, inFront(t, pass)}
+	c := &caller{t, patient(t), dial(t, urls)}
+	now := time.Now()
+	c.c.SetClock(func() time.Time { return now })
+	c.created(1, client.CreateOptions{AvoidNode: urls[0]}) // finds the dead node
+	shares := map[string]int{}
+	for range 6 {
+		shares[c.created(1, client.CreateOptions{}).Node]++
+	}
+	if shares[urls[0]] != 3 || shares[urls[2]] != 3 {
+		t.Errorf("the shares are %v", shares)
+	}
+}
