@@ -89,13 +89,13 @@ func (a Answers) MeaningOf(status int, h http.Header) Meaning {
 }
 
 // MayHaveRunAnyway reports whether the work may have been done although the answer means
-// NothingDone, as after a 500 with Retry. The key is then marked "may have run" when it is released.
+// NothingDone, as after a 500 with Retry. The key is then flagged "may have run" when it is released.
 // A retry still runs, but the key cannot be cancelled, and its purchase still counts (fsm/mark.go).
 func (a Answers) MayHaveRunAnyway(status int, h http.Header) bool {
 	return a.Retry && status >= http.StatusInternalServerError && !says(h, "none")
 }
 
-// MayHaveRunHeader is "true" in POST /v1/keys/{key}/release to mark the key "may have run". It is a
+// MayHaveRunHeader is "true" in POST /v1/keys/{key}/release to flag the key "may have run". It is a
 // header because nodes up to version 0.3.0 refuse unknown JSON fields. Clients get it from Annotate.
 const MayHaveRunHeader = "Onced-May-Have-Run"
 
