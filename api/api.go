@@ -57,6 +57,7 @@ type Cluster interface {
 	// there are more. after is the last key of the previous page.
 	Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit int) ([]fsm.Held, bool, error)
 	Resource(namespace, id string) (*fsm.Resource, error)
+	UniqueFields(namespace string) ([]string, error)
 	Resources(namespace, after string, limit int) ([]fsm.ListedResource, bool, error)
 	Meta() *fsm.Meta
 	Hash() ([32]byte, error) // of the whole state

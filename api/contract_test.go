@@ -30,7 +30,7 @@ func TestWrongMethodsAreToldTheRightOnes(t *testing.T) {
 	s := newService(t)
 	for path, allow := range map[string]string{
 		"/create": "POST", "/v1/keys/k/claim": "POST", "/v1/keys/k/complete": "POST", "/v1/keys/k/renew": "POST", "/v1/keys/k/release": "POST", "/v1/keys/k/fail": "POST", "/v1/keys/k/cancel": "POST", "/v1/keys/k/resolve": "POST",
-		"/v1/keys": "GET, HEAD", "/v1/keys/k": "DELETE, GET, HEAD", "/resources": "GET, HEAD", "/resources/x": "GET, HEAD",
+		"/v1/keys": "GET, HEAD", "/v1/keys/k": "DELETE, GET, HEAD", "/resources": "GET, HEAD", "/resources/x": "DELETE, GET, HEAD",
 		"/v1/cluster": "GET, HEAD", "/v1/cluster/state": "GET, HEAD", "/v1/cluster/nodes": "POST", "/v1/cluster/nodes/n1": "DELETE", "/v1/cluster/transfer": "POST", "/v1/cluster/bootstrap": "POST", "/v1/backup": "GET, HEAD",
 		"/livez": "GET, HEAD", "/readyz": "GET, HEAD", "/metrics": "GET, HEAD", "/openapi.yaml": "GET, HEAD", "/ui/": "GET, HEAD",
 	} {
@@ -171,6 +171,7 @@ func (s *service) every(visit func(*answer)) {
 		{"GET", "/v1/keys?prefix=secret-key", ""},
 		{"GET", "/resources", ""},
 		{"GET", "/resources/x", ""},
+		{"DELETE", "/resources/x", ""},
 		{"GET", "/v1/cluster", ""},
 		{"POST", "/v1/cluster/nodes", `{"id":"n4","raft_addr":"127.0.0.1:7004"}`},
 		{"DELETE", "/v1/cluster/nodes/n4", ""},
@@ -346,6 +347,7 @@ func TestRoles(t *testing.T) {
 		{"GET", "/v1/keys/k", "", 200, 200, 403},
 		{"GET", "/v1/keys", "", 200, 200, 403},
 		{"GET", "/resources", "", 200, 200, 403},
+		{"DELETE", "/resources/x", "", 204, 204, 403},
 		{"POST", "/v1/keys/k/resolve", `{"retry":true}`, 403, 409, 403},
 		{"DELETE", "/v1/keys/k", "", 403, 409, 403},
 		{"GET", "/v1/keys?namespace=b", "", 403, 200, 403},

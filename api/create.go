@@ -3,9 +3,7 @@ package api
 import (
 	"cmp"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -110,7 +108,7 @@ func (s *server) createCommand(x *exchange, data jsontext.Value) (*fsm.Command, 
 	if err := s.findReplay(x, c); err != nil || x.replay != nil {
 		return c, err
 	}
-	if c.Uniques, err = s.uniquesOf(data); err != nil {
+	if c.Uniques, err = uniquesOf(data, s.cfg.Unique, wire.Exact); err != nil {
 		return nil, err
 	}
 	c.ResourceId = s.cfg.NewID()
@@ -119,24 +117,17 @@ func (s *server) createCommand(x *exchange, data jsontext.Value) (*fsm.Command, 
 	return c, nil
 }
 
-// uniquesOf returns hashes of those fields of data that must be unique (Config.Unique). Two values
-// are equal if their canonical JSON is, with every digit of a number. A missing field, or null,
-// may occur any number of times.
-func (s *server) uniquesOf(data jsontext.Value) (uniques []*fsm.Unique, err error) {
-	if len(s.cfg.Unique) == 0 || data.Kind() != '{' {
+// uniquesOf returns hashes of the values that data has in these fields. Two values are equal if their
+// canonical JSON is. A missing field, or null, may occur any number of times.
+func uniquesOf(data jsontext.Value, fields []string, numbers wire.Numbers) (uniques []*fsm.Unique, err error) {
+	if len(fields) == 0 || data.Kind() != '{' {
 		return nil, nil
-	}
-	numbers := wire.Exact
-	// During an upgrade some nodes may still run release 0.1.0, which rounds long numbers. Until
-	// the upgrade is complete all nodes round, so that all compute the same hash of a value.
-	if s.cluster.Meta().FeatureLevel < fsm.SpellingLevel { // the level of release 0.2.0 (fsm/level.go)
-		numbers = wire.Rounded
 	}
 	all, err := parseObject(data, "data")
 	if err != nil {
 		return nil, err
 	}
-	for _, field := range s.cfg.Unique {
+	for _, field := range fields {
 		v := all[field]
 		if v == nil && strings.Contains(field, ".") { // a path, such as cards.0.id
 			v = wire.FindField(data, field)
@@ -152,41 +143,4 @@ func (s *server) uniquesOf(data jsontext.Value) (uniques []*fsm.Unique, err erro
 		uniques = append(uniques, &fsm.Unique{Field: field, Value: sum[:]})
 	}
 	return uniques, nil
-}
-
-// getResource serves GET /resources/{id}. The answer has the same body as that to its create.
-func (s *server) getResource(x *exchange) error {
-	resource, err := load(s, x, (*fsm.Resource).GetSize, func() (*fsm.Resource, error) { return s.cluster.Resource(x.namespace, x.target) })
-	if err != nil {
-		return fmt.Errorf("get resource: %w", err)
-	}
-	if resource == nil {
-		return wire.NotFound.With("there is no resource with this id")
-	}
-	body, err := resource.Plain()
-	if err != nil {
-		return fmt.Errorf("read resource: %w", err)
-	}
-	return x.sendJSON(http.StatusOK, body)
-}
-
-func (s *server) listResources(x *exchange) error {
-	limit, err := x.limit()
-	if err != nil {
-		return err
-	}
-	listed, more, err := loadPage(s, x, func(l fsm.ListedResource) int64 { return l.Resource.Size }, func() ([]fsm.ListedResource, bool, error) {
-		return s.cluster.Resources(x.namespace, x.query.Get("after"), limit)
-	})
-	if err != nil {
-		return fmt.Errorf("list resources: %w", err)
-	}
-	bodies, last := make([]json.RawMessage, len(listed)), ""
-	for i, l := range listed {
-		if bodies[i], err = l.Resource.Plain(); err != nil {
-			return fmt.Errorf("read resource: %w", err)
-		}
-		last = l.ID
-	}
-	return x.sendValue(http.StatusOK, newPage("resources", bodies, more, last))
 }

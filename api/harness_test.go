@@ -201,6 +201,10 @@ func (n *node) Resource(namespace, id string) (*fsm.Resource, error) {
 	return n.machine.Resource(namespace, id)
 }
 
+func (n *node) UniqueFields(namespace string) ([]string, error) {
+	return n.machine.UniqueFields(namespace)
+}
+
 func (n *node) Resources(namespace, after string, limit int) ([]fsm.ListedResource, bool, error) {
 	return n.machine.Resources(namespace, after, limit)
 }

@@ -145,7 +145,7 @@ paths:
       operationId: getResource
       tags: [resources]
       summary: Get a resource
-      description: The same bytes as in the response that created it. The resource remains after its key expires.
+      description: The same bytes as in the response that created it. Keys expire, and resources do not.
       responses:
         "200":
           description: The resource.
@@ -156,6 +156,23 @@ paths:
         "401": {$ref: "#/components/responses/Unauthenticated"}
         "403": {$ref: "#/components/responses/Forbidden"}
         "404": {$ref: "#/components/responses/NotFound"}
+        "500": {$ref: "#/components/responses/Internal"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    delete:
+      operationId: deleteResource
+      tags: [resources]
+      summary: Delete a resource
+      description: |
+        Frees the resource's space and its unique values, also while the store is full. Until the key of the create
+        expires, a retry of the create still gets its original response, and creates nothing. During an upgrade from a
+        release without this call, it gets 409 `conflict` until all nodes are upgraded.
+      responses:
+        "204":
+          description: The resource is deleted, or did not exist. So the call is safe to repeat.
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthenticated"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "409": {$ref: "#/components/responses/Conflict"}
         "500": {$ref: "#/components/responses/Internal"}
         "503": {$ref: "#/components/responses/Unavailable"}
   /v1/keys:

@@ -68,6 +68,7 @@ func routes() (all []*route) {
 	add("DELETE", key, Operator, (*server).forgetKey, "fence", "force", "namespace")
 	add("GET", "/resources", Client, linearizable((*server).listResources), "limit", "after")
 	add("GET", "/resources/{id}", Client, linearizable((*server).getResource))
+	add("DELETE", "/resources/{id}", Client, linearizable((*server).deleteResource))
 	add("GET", "/v1/cluster", Monitor, (*server).getCluster)
 	add("GET", "/v1/cluster/state", Monitor, (*server).getState)
 	add("GET", "/v1/cluster/leader", Monitor, (*server).getLeader)

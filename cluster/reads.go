@@ -90,6 +90,11 @@ func (n *Node) Resource(namespace, id string) (*fsm.Resource, error) {
 	return read(n, func(m *fsm.Machine) (*fsm.Resource, error) { return m.Resource(namespace, id) })
 }
 
+// UniqueFields returns the fields of which resources of a namespace have unique values.
+func (n *Node) UniqueFields(namespace string) ([]string, error) {
+	return read(n, func(m *fsm.Machine) ([]string, error) { return m.UniqueFields(namespace) })
+}
+
 // Resources returns a page of resources, sorted by id, and whether there are more.
 func (n *Node) Resources(namespace, after string, limit int) ([]fsm.ListedResource, bool, error) {
 	return readPage(n, func(m *fsm.Machine) ([]fsm.ListedResource, bool, error) { return m.Resources(namespace, after, limit) })

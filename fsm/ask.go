@@ -16,6 +16,12 @@ const CheckRequested = "an operator has requested an outcome check"
 // CheckWasRequested reports whether no gateway has reported on the check that an operator requested.
 func (x *Record) CheckWasRequested() bool { return x.GetNote().GetText() == CheckRequested }
 
+// NoteOfCheck returns the NOTE for the result of an outcome check. x is the record as it was when the check
+// began. If an operator has requested a check since, perhaps with other headers, that request stays.
+func (x *Record) NoteOfCheck(text string) *Command {
+	return &Command{Kind: Kind_NOTE, Note: text, SeenAt: max(x.GetCreatedAt(), x.GetNote().GetTime())}
+}
+
 // requestCheck adds Settles and the headers of c.Origin to the record's Origin. A stored header gets
 // another value only with c.Force: if it names another tenant, that one says "nothing was done".
 func (t *transaction) requestCheck(s slot, c *Command) (*Outcome, error) {

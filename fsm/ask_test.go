@@ -53,3 +53,24 @@ func TestAnOperatorSuppliesWhatAnOutcomeCheckLacks(t *testing.T) {
 		t.Errorf("it is sent at level %d", got)
 	}
 }
+
+func TestACheckLeavesARequestThatCameAfterItsStart(t *testing.T) {
+	r := newRigAt(t, DeleteLevel)
+	r.apply(claim("A", block, surface(Surface_SURFACE_GATEWAY), level(DeleteLevel), func(c *Command) { c.Origin = charge }), fail(1))
+	ask := note(1, "")
+	ask.Origin = &Origin{}
+	report := func(seen *Record) (stillRequested bool) {
+		c := seen.NoteOfCheck("pending")
+		c.RequestId, c.Namespace, c.Key, c.Fence = requestID("check"), "ns", "k", 1
+		return r.expect(c, Code_OK).Record.CheckWasRequested()
+	}
+	for at := range int64(2) { // the second request comes during the check for the first
+		seen := r.lookup("k")
+		if r.at(at + 1).do(ask); !report(seen) {
+			t.Errorf("request %d is overwritten by a check that began before it", at+1)
+		}
+	}
+	if report(r.lookup("k")) {
+		t.Error("the request outlasts its own check")
+	}
+}

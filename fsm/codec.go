@@ -122,7 +122,7 @@ func CheckCommand(b []byte) (*Command, error) {
 		return nil, fmt.Errorf("decode command: %w: %w", ErrUndecodable, err)
 	}
 	switch {
-	case c.Kind <= Kind_KIND_NONE || c.Kind > Kind_ERASE:
+	case c.Kind <= Kind_KIND_NONE || c.Kind > Kind_DELETE_RESOURCE:
 		return nil, fmt.Errorf("decode command: %w: kind %d", ErrUndecodable, c.Kind)
 	case !c.onlyKnown():
 		return nil, fmt.Errorf("decode command: %w: unknown field or value in %v", ErrUndecodable, c.Kind)

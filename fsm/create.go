@@ -75,38 +75,41 @@ func (t *transaction) completedRecord(c *Command, response *Response) *Record {
 }
 
 // duplicateOf returns the id of another resource that has a unique value of c, or "". The resource
-// of c itself may exist already, and does not count.
+// of c itself may exist already, and does not count. Nor does a deleted one whose value is left over.
 func (t *transaction) duplicateOf(c *Command) (string, error) {
 	for _, u := range c.Uniques {
-		t.keyBuffer = appendUniqueKey(t.keyBuffer[:0], c.Namespace, u)
-		value, err := t.batch.Get(t.keyBuffer)
+		id, err := t.ownerOf(appendUniqueKey(nil, c.Namespace, u))
 		if err != nil {
 			return "", err
 		}
-		if value == nil {
+		if id == "" || id == c.ResourceId {
 			continue
 		}
-		id, err := store.Unseal(Pair{Key: t.keyBuffer, Value: value})
-		if err != nil {
-			return "", err
-		}
-		if string(id) != c.ResourceId {
-			return string(id), nil
+		if owner, err := t.batch.Get(appendName(nil, tableResource, c.Namespace, id)); owner != nil || err != nil {
+			return id, err
 		}
 	}
 	return "", nil
 }
 
+// ownerOf returns the resource id that is stored under a key of tableUnique, or "".
+func (t *transaction) ownerOf(key []byte) (string, error) {
+	value, err := t.batch.Get(key)
+	if err != nil || value == nil {
+		return "", err
+	}
+	id, err := store.Unseal(Pair{Key: key, Value: value})
+	return string(id), err
+}
+
 // addResource stores the resource and its unique values. The buffer t.keyBuffer must hold the key of
 // the resource in the store.
 func (t *transaction) addResource(c *Command) {
-	t.put(t.keyBuffer, &Resource{
-		Body:      c.Response.Body,
-		Encoding:  c.Response.Encoding,
-		Size:      c.Response.Size,
-		CreatedAt: t.meta.Time,
-		Key:       c.Key,
-	})
+	resource := &Resource{Body: c.Response.Body, Encoding: c.Response.Encoding, Size: c.Response.Size, CreatedAt: t.meta.Time, Key: c.Key}
+	if t.meta.FeatureLevel >= DeleteLevel {
+		resource.Uniques = c.Uniques
+	}
+	t.put(t.keyBuffer, resource)
 	t.meta.Resources++
 	for _, u := range c.Uniques {
 		t.keyBuffer = appendUniqueKey(t.keyBuffer[:0], c.Namespace, u)

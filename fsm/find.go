@@ -102,10 +102,12 @@ func (m *Machine) Find(ctx context.Context, sought Sought, after Key, limit int)
 			return found, true, nil
 		}
 		key := splitName(p.Key)
-		if err := fillBody(m.store, key.Namespace, rec); err != nil {
+		if rec, err = m.withBody(key, rec); err != nil {
 			return nil, false, fmt.Errorf("find records: %w", err)
 		}
-		found = append(found, Held{key, rec})
+		if rec != nil {
+			found = append(found, Held{key, rec})
+		}
 	}
 	return found, false, nil
 }

@@ -82,6 +82,8 @@ const (
 	Kind_CANCEL Kind = 19
 	// From level 6 on: ERASE removes the headers and the body of a recorded response. The record stays.
 	Kind_ERASE Kind = 20
+	// From level 8 on: DELETE_RESOURCE removes what CREATE has stored. The key's record stays.
+	Kind_DELETE_RESOURCE Kind = 21
 )
 
 // Enum value maps for Kind.
@@ -108,29 +110,31 @@ var (
 		18: "NOTE",
 		19: "CANCEL",
 		20: "ERASE",
+		21: "DELETE_RESOURCE",
 	}
 	Kind_value = map[string]int32{
-		"KIND_NONE":     0,
-		"CLAIM":         1,
-		"RENEW":         2,
-		"COMPLETE":      3,
-		"RELEASE":       4,
-		"FAIL":          5,
-		"RESOLVE":       6,
-		"FORGET":        7,
-		"CREATE":        8,
-		"EXPIRE":        9,
-		"FEATURE_LEVEL": 10,
-		"BIND":          11,
-		"READ":          12,
-		"ADMIT":         13,
-		"DISMISS":       14,
-		"CREATE_TOKEN":  15,
-		"ROTATE_TOKEN":  16,
-		"REVOKE_TOKEN":  17,
-		"NOTE":          18,
-		"CANCEL":        19,
-		"ERASE":         20,
+		"KIND_NONE":       0,
+		"CLAIM":           1,
+		"RENEW":           2,
+		"COMPLETE":        3,
+		"RELEASE":         4,
+		"FAIL":            5,
+		"RESOLVE":         6,
+		"FORGET":          7,
+		"CREATE":          8,
+		"EXPIRE":          9,
+		"FEATURE_LEVEL":   10,
+		"BIND":            11,
+		"READ":            12,
+		"ADMIT":           13,
+		"DISMISS":         14,
+		"CREATE_TOKEN":    15,
+		"ROTATE_TOKEN":    16,
+		"REVOKE_TOKEN":    17,
+		"NOTE":            18,
+		"CANCEL":          19,
+		"ERASE":           20,
+		"DELETE_RESOURCE": 21,
 	}
 )
 
@@ -1434,9 +1438,10 @@ type Command struct {
 	Retry bool `protobuf:"varint,14,opt,name=retry,proto3" json:"retry,omitempty"`
 	// FORGET: remove the record even if it is claimed.
 	Force bool `protobuf:"varint,15,opt,name=force,proto3" json:"force,omitempty"`
-	// CREATE
-	ResourceId string    `protobuf:"bytes,16,opt,name=resource_id,json=resourceId,proto3" json:"resource_id,omitempty"`
-	Uniques    []*Unique `protobuf:"bytes,17,rep,name=uniques,proto3" json:"uniques,omitempty"`
+	// CREATE and DELETE_RESOURCE
+	ResourceId string `protobuf:"bytes,16,opt,name=resource_id,json=resourceId,proto3" json:"resource_id,omitempty"`
+	// CREATE. DELETE_RESOURCE: values that the resource may have, if it does not list them itself.
+	Uniques []*Unique `protobuf:"bytes,17,rep,name=uniques,proto3" json:"uniques,omitempty"`
 	// EXPIRE: how many records and leases it may touch.
 	Limit uint32 `protobuf:"varint,18,opt,name=limit,proto3" json:"limit,omitempty"`
 	// FEATURE_LEVEL: the new level. CLAIM of the gateway: the level whose rules its namespace and
@@ -1473,6 +1478,12 @@ type Command struct {
 	FormerFingerprint []byte `protobuf:"bytes,32,opt,name=former_fingerprint,json=formerFingerprint,proto3" json:"former_fingerprint,omitempty"`
 	// CLAIM and CANCEL, from level 7 on: ids of further subjects, which are checked but not stored.
 	OtherSubjects [][]byte `protobuf:"bytes,33,rep,name=other_subjects,json=otherSubjects,proto3" json:"other_subjects,omitempty"`
+	// COMPLETE, from level 8 on: whatever its status, this attempt bought nothing. So it makes no later
+	// request a duplicate (same.go).
+	NoPurchase bool `protobuf:"varint,34,opt,name=no_purchase,json=noPurchase,proto3" json:"no_purchase,omitempty"`
+	// NOTE, from level 8 on: the time of the record's note when the outcome check began, or of its
+	// creation if it had none (ask.go).
+	SeenAt        int64 `protobuf:"varint,35,opt,name=seen_at,json=seenAt,proto3" json:"seen_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1731,6 +1742,20 @@ func (x *Command) GetOtherSubjects() [][]byte {
 	return nil
 }
 
+func (x *Command) GetNoPurchase() bool {
+	if x != nil {
+		return x.NoPurchase
+	}
+	return false
+}
+
+func (x *Command) GetSeenAt() int64 {
+	if x != nil {
+		return x.SeenAt
+	}
+	return 0
+}
+
 // Entry is the payload of one log entry: many commands, applied in order.
 type Entry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1811,6 +1836,7 @@ type Record struct {
 	ExpiresAt int64     `protobuf:"varint,14,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
 	Response  *Response `protobuf:"bytes,15,opt,name=response,proto3" json:"response,omitempty"`
 	// The resource whose body the response has. The body is stored once, with the resource.
+	// Deleting the resource moves the body here, and clears this field.
 	ResourceId string `protobuf:"bytes,16,opt,name=resource_id,json=resourceId,proto3" json:"resource_id,omitempty"`
 	// The owner reported that it does not know the outcome. Otherwise a record is UNKNOWN because its
 	// lease expired.
@@ -2227,8 +2253,10 @@ type Resource struct {
 	Encoding  BodyEncoding           `protobuf:"varint,2,opt,name=encoding,proto3,enum=onced.fsm.v1.BodyEncoding" json:"encoding,omitempty"`
 	Size      int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
 	CreatedAt int64                  `protobuf:"varint,4,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	// The key under which it was created, for operators.
-	Key           string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
+	// The key under which it was created.
+	Key string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
+	// From level 8 on: its unique values, which are deleted with it.
+	Uniques       []*Unique `protobuf:"bytes,6,rep,name=uniques,proto3" json:"uniques,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2296,6 +2324,13 @@ func (x *Resource) GetKey() string {
 		return x.Key
 	}
 	return ""
+}
+
+func (x *Resource) GetUniques() []*Unique {
+	if x != nil {
+		return x.Uniques
+	}
+	return nil
 }
 
 // Done is the remembered outcome of a command (see applyOnce in copies.go).
@@ -2684,7 +2719,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bpurchase\x18\x01 \x01(\fR\bpurchase\x12\x16\n" +
 	"\x06within\x18\x02 \x01(\x03R\x06within\x12\x16\n" +
 	"\x06refuse\x18\x03 \x01(\bR\x06refuse\x12\x14\n" +
-	"\x05allow\x18\x04 \x01(\tR\x05allow\"\xc8\b\n" +
+	"\x05allow\x18\x04 \x01(\tR\x05allow\"\x82\t\n" +
 	"\aCommand\x12&\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x12.onced.fsm.v1.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -2725,7 +2760,10 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\fmay_have_run\x18\x1f \x01(\bR\n" +
 	"mayHaveRun\x12-\n" +
 	"\x12former_fingerprint\x18  \x01(\fR\x11formerFingerprint\x12%\n" +
-	"\x0eother_subjects\x18! \x03(\fR\rotherSubjectsJ\x04\b\x16\x10\x17\"7\n" +
+	"\x0eother_subjects\x18! \x03(\fR\rotherSubjects\x12\x1f\n" +
+	"\vno_purchase\x18\" \x01(\bR\n" +
+	"noPurchase\x12\x17\n" +
+	"\aseen_at\x18# \x01(\x03R\x06seenAtJ\x04\b\x16\x10\x17\"7\n" +
 	"\x05Entry\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x1a\n" +
 	"\bcommands\x18\x02 \x03(\fR\bcommands\"\xb4\a\n" +
@@ -2771,14 +2809,15 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vSameRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05fence\x18\x02 \x01(\x04R\x05fence\x12\x19\n" +
-	"\bended_at\x18\x03 \x01(\x03R\aendedAt\"\x9b\x01\n" +
+	"\bended_at\x18\x03 \x01(\x03R\aendedAt\"\xcb\x01\n" +
 	"\bResource\x12\x12\n" +
 	"\x04body\x18\x01 \x01(\fR\x04body\x126\n" +
 	"\bencoding\x18\x02 \x01(\x0e2\x1a.onced.fsm.v1.BodyEncodingR\bencoding\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x03R\x04size\x12\x1d\n" +
 	"\n" +
 	"created_at\x18\x04 \x01(\x03R\tcreatedAt\x12\x10\n" +
-	"\x03key\x18\x05 \x01(\tR\x03key\"\\\n" +
+	"\x03key\x18\x05 \x01(\tR\x03key\x12.\n" +
+	"\auniques\x18\x06 \x03(\v2\x14.onced.fsm.v1.UniqueR\auniques\"\\\n" +
 	"\x04Done\x12/\n" +
 	"\aoutcome\x18\x01 \x01(\v2\x15.onced.fsm.v1.OutcomeR\aoutcome\x12\x1d\n" +
 	"\n" +
@@ -2809,7 +2848,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05count\x18\x06 \x01(\rR\x05count\x12\x16\n" +
 	"\x06former\x18\a \x01(\bR\x06former\x12%\n" +
-	"\x0erestored_fence\x18\b \x01(\x04R\rrestoredFence*\x97\x02\n" +
+	"\x0erestored_fence\x18\b \x01(\x04R\rrestoredFence*\xac\x02\n" +
 	"\x04Kind\x12\r\n" +
 	"\tKIND_NONE\x10\x00\x12\t\n" +
 	"\x05CLAIM\x10\x01\x12\t\n" +
@@ -2836,7 +2875,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04NOTE\x10\x12\x12\n" +
 	"\n" +
 	"\x06CANCEL\x10\x13\x12\t\n" +
-	"\x05ERASE\x10\x14*V\n" +
+	"\x05ERASE\x10\x14\x12\x13\n" +
+	"\x0fDELETE_RESOURCE\x10\x15*V\n" +
 	"\aSurface\x12\x10\n" +
 	"\fSURFACE_NONE\x10\x00\x12\x10\n" +
 	"\fSURFACE_KEYS\x10\x01\x12\x12\n" +
@@ -2961,15 +3001,16 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	16, // 24: onced.fsm.v1.Record.subject:type_name -> onced.fsm.v1.Subject
 	25, // 25: onced.fsm.v1.SameRequests.requests:type_name -> onced.fsm.v1.SameRequest
 	5,  // 26: onced.fsm.v1.Resource.encoding:type_name -> onced.fsm.v1.BodyEncoding
-	29, // 27: onced.fsm.v1.Done.outcome:type_name -> onced.fsm.v1.Outcome
-	11, // 28: onced.fsm.v1.Meta.nodes:type_name -> onced.fsm.v1.Node
-	7,  // 29: onced.fsm.v1.Outcome.code:type_name -> onced.fsm.v1.Code
-	22, // 30: onced.fsm.v1.Outcome.record:type_name -> onced.fsm.v1.Record
-	31, // [31:31] is the sub-list for method output_type
-	31, // [31:31] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	10, // 27: onced.fsm.v1.Resource.uniques:type_name -> onced.fsm.v1.Unique
+	29, // 28: onced.fsm.v1.Done.outcome:type_name -> onced.fsm.v1.Outcome
+	11, // 29: onced.fsm.v1.Meta.nodes:type_name -> onced.fsm.v1.Node
+	7,  // 30: onced.fsm.v1.Outcome.code:type_name -> onced.fsm.v1.Code
+	22, // 31: onced.fsm.v1.Outcome.record:type_name -> onced.fsm.v1.Record
+	32, // [32:32] is the sub-list for method output_type
+	32, // [32:32] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }

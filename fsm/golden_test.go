@@ -80,6 +80,7 @@ func goldenCommands() []*Command {
 		note(7, "still running"),
 		cancel("cancel", surface(Surface_SURFACE_GATEWAY), former("old")),
 		erase(7),
+		deleteResource("0190d2c4", unique("email", "x")),
 	}
 }
 

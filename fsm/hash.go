@@ -89,6 +89,9 @@ func (d *digest) stored(decoded any) {
 	case *Resource:
 		d.body(x.Plain, x.Body)
 		d.add(x.Size, x.CreatedAt, x.Key)
+		for _, u := range x.Uniques {
+			d.add("unique", u.Field, u.Value)
+		}
 	case *Done:
 		d.add(x.Outcome.Code, x.Outcome.Time, x.ExpiresAt)
 	case *SameRequests:

@@ -20,7 +20,8 @@ package fsm
 //	                                  a duplicate can wait for the earlier request (same.go),
 //	                                  a record in the own namespace comes before one in the former (claim.go),
 //	                                  a NOTE with an Origin requests an outcome check (ask.go)
-//	8      DeleteLevel    0.6.0       DELETE_RESOURCE
+//	8      DeleteLevel    0.6.0       DELETE_RESOURCE and Resource.Uniques (delete.go), Command.NoPurchase,
+//	                                  a duplicate also waits for an outcome check (same.go), Command.SeenAt (ask.go)
 const (
 	SpellingLevel uint32 = 2
 	HeadersLevel  uint32 = 3
@@ -38,6 +39,8 @@ const (
 // sender can leave out: see OmitAbove.
 func (c *Command) NeededLevel() uint32 {
 	switch {
+	case c.Kind == Kind_DELETE_RESOURCE:
+		return DeleteLevel
 	case c.Kind == Kind_NOTE && c.Origin != nil:
 		return PaymentLevel
 	case c.Kind == Kind_ERASE, c.Token.GetService() != "":
@@ -54,6 +57,8 @@ func (c *Command) NeededLevel() uint32 {
 // without. It is 0 if c has no such fields.
 func (c *Command) OptionalLevel() uint32 {
 	switch {
+	case c.NoPurchase || c.SeenAt != 0:
+		return DeleteLevel
 	case len(c.OtherSubjects) > 0:
 		return PaymentLevel
 	case c.Subject != nil || c.MayHaveRun || len(c.Origin.GetRepeat()) > 0 || len(c.FormerFingerprint) > 0:
@@ -66,6 +71,10 @@ func (c *Command) OptionalLevel() uint32 {
 // that it had in the release of that level. restore puts the fields back.
 func (c *Command) OmitAbove(level uint32) (restore func()) {
 	others, subject, mayHaveRun, former, origin, repeat := c.OtherSubjects, c.Subject, c.MayHaveRun, c.FormerFingerprint, c.Origin, c.Origin.GetRepeat()
+	noPurchase, seenAt := c.NoPurchase, c.SeenAt
+	if level < DeleteLevel {
+		c.NoPurchase, c.SeenAt = false, 0
+	}
 	if level < PaymentLevel {
 		c.OtherSubjects = nil
 	}
@@ -76,6 +85,7 @@ func (c *Command) OmitAbove(level uint32) (restore func()) {
 		}
 	}
 	return func() {
+		c.NoPurchase, c.SeenAt = noPurchase, seenAt
 		c.OtherSubjects, c.Subject, c.MayHaveRun, c.FormerFingerprint = others, subject, mayHaveRun, former
 		if origin != nil {
 			origin.Repeat = repeat

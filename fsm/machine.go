@@ -235,6 +235,8 @@ func (t *transaction) run(c *Command) (*Outcome, error) {
 		return t.withFence(c, t.erase)
 	case Kind_CREATE:
 		return t.create(c)
+	case Kind_DELETE_RESOURCE:
+		return t.deleteResource(c)
 	case Kind_EXPIRE:
 		return t.expire(c)
 	case Kind_READ:

@@ -131,6 +131,13 @@ func (m *model) do(c *Command) string {
 		return begin(c, place, x)
 	case Kind_CREATE:
 		return m.begin(c, place, x)
+	case Kind_DELETE_RESOURCE:
+		if creator := "ns\x00" + m.resources[c.ResourceId]; m.standing(creator) == nil {
+			delete(m.records, creator)
+		}
+		delete(m.resources, c.ResourceId)
+		maps.DeleteFunc(m.uniques, func(_, id string) bool { return id == c.ResourceId })
+		return "OK"
 	case Kind_READ:
 		if x == nil {
 			return "NOT_FOUND"
@@ -198,8 +205,8 @@ func (m *model) write(c *Command, place string, x *modelRecord) string {
 		return "IN_FLIGHT" + x.String()
 	case c.Kind == Kind_ERASE && x.state != "completed":
 		return "REFUSED the key has no response yet, and may get one when it is settled: settle it first"
-	case c.Kind == Kind_ERASE && strings.HasPrefix(x.answer, " 201:id"):
-		return "REFUSED the response is a resource of POST /create, and no call deletes those"
+	case c.Kind == Kind_ERASE && m.resources[strings.TrimPrefix(x.answer, " 201:")] != "":
+		return "REFUSED the response is a resource of POST /create, so delete that first: DELETE /resources/" + strings.TrimPrefix(x.answer, " 201:")
 	case c.Kind == Kind_ERASE:
 		if x.withheld == "" {
 			x.answer = fmt.Sprintf(" %d:", x.status)

@@ -80,6 +80,53 @@ func TestADuplicateWaitsForTheEarlierRequest(t *testing.T) {
 	}
 }
 
+func TestADuplicateWaitsForAnOutcomeCheck(t *testing.T) {
+	waits := func(c *Command) {
+		c.Surface, c.Level, c.Same.Allow = Surface_SURFACE_GATEWAY, SpellingLevel, WaitForEarlier
+	}
+	settles := func(c *Command) { c.Origin = &Origin{Settles: true} }
+	for name, c := range map[string]struct {
+		level  uint32
+		first  []change
+		waits  bool
+		status int // of the first request, in the end
+		want   Code
+	}{
+		"the first card is declined": {DeleteLevel, []change{block, settles}, true, 402, Code_GRANTED},
+		"the first card is charged":  {DeleteLevel, []change{block, settles}, true, 201, Code_SAME_REQUEST},
+		"no check will come":         {DeleteLevel, []change{block}, false, 402, Code_REPLAY},
+		"beside release 0.5.0":       {PaymentLevel, []change{block, settles}, false, 402, Code_REPLAY},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRigAt(t, c.level)
+			r.apply(buy("a", c.first...), on("a", fail(1)))
+			if o := r.expect(buy("b", waits), Code_SAME_REQUEST); (o.Record == nil) != c.waits {
+				t.Errorf("the duplicate gets %s", brief(o))
+			}
+			r.do(answered("a", 1, c.status))
+			r.expect(buy("b", waits, func(c *Command) { c.RequestId = requestID("retry") }), c.want)
+		})
+	}
+}
+
+func TestAResponseThatIsNoPurchaseMakesNoDuplicate(t *testing.T) {
+	redirect := func(fence uint64, noPurchase bool) *Command {
+		c := answered("a", fence, 302)
+		c.NoPurchase = noPurchase
+		return c
+	}
+	for noPurchase, want := range map[bool]Code{true: Code_GRANTED, false: Code_SAME_REQUEST} {
+		r := newRigAt(t, DeleteLevel)
+		r.apply(buy("a"), redirect(1, noPurchase))
+		r.expect(buy("b"), want)
+		r.expect(buy("a"), Code_REPLAY)
+		r.recount()
+	}
+	r := newRigAt(t, DeleteLevel)
+	r.apply(buy("a"), on("a", fail(1)), buy("a"), redirect(2, true))
+	r.expect(buy("b"), Code_SAME_REQUEST) // the first attempt may have charged
+}
+
 func TestGoldenOtherSubjects(t *testing.T) {
 	got, err := CheckCommand(golden(t, "command-claim-other-subjects", encode(t, claim("A", as("token1", "all", "ann")))))
 	if err != nil || got.OptionalLevel() != PaymentLevel {

@@ -2,6 +2,8 @@ package fsm
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -76,6 +78,7 @@ func drawCommand(t *rapid.T, m *model, n int) *Command {
 	kind := rapid.SampledFrom([]Kind{
 		Kind_CLAIM, Kind_CLAIM, Kind_CLAIM, Kind_CREATE, Kind_CREATE, Kind_RENEW, Kind_COMPLETE, Kind_RELEASE,
 		Kind_FAIL, Kind_RESOLVE, Kind_FORGET, Kind_EXPIRE, Kind_EXPIRE, Kind_READ, Kind_FEATURE_LEVEL, Kind_NOTE, Kind_CANCEL, Kind_ERASE,
+		Kind_DELETE_RESOURCE,
 	}).Draw(t, "kind")
 	keys := []string{"a", "a", "b", "c"}
 	if kind == Kind_CREATE {
@@ -96,7 +99,7 @@ func drawCommand(t *rapid.T, m *model, n int) *Command {
 	c.Ttl = rapid.SampledFrom([]int64{1000, 1500, 2000}).Draw(t, "ttl")
 	c.Term = rapid.SampledFrom([]uint64{0, m.term, m.term, m.term + 1}).Draw(t, "term")
 	c.Fingerprint = []byte(rapid.SampledFrom([]string{"", "", "", "", "", "f"}).Draw(t, "fingerprint"))
-	if kind != Kind_CREATE {
+	if kind != Kind_CREATE && kind != Kind_DELETE_RESOURCE {
 		c.Namespace = rapid.SampledFrom([]string{"ns", "ns", "ns", "old"}).Draw(t, "namespace")
 	}
 	switch kind {
@@ -127,6 +130,13 @@ func drawCommand(t *rapid.T, m *model, n int) *Command {
 		c.Response = response(201, c.ResourceId)
 		for range rapid.IntRange(0, 2).Draw(t, "uniques") {
 			unique(rapid.SampledFrom([]string{"f", "g"}).Draw(t, "field"), rapid.SampledFrom([]string{"1", "2", "3"}).Draw(t, "value"))(c)
+		}
+	case Kind_DELETE_RESOURCE:
+		c.ResourceId = rapid.SampledFrom(append(slices.Sorted(maps.Keys(m.resources)), "none")).Draw(t, "resource")
+		for _, field := range []string{"f", "g"} { // all that it can have, as it may be from below DeleteLevel
+			for _, value := range []string{"1", "2", "3"} {
+				unique(field, value)(c)
+			}
 		}
 	case Kind_EXPIRE:
 		c.Limit = uint32(rapid.IntRange(0, 3).Draw(t, "limit"))

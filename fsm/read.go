@@ -36,13 +36,29 @@ func (m *Machine) Lookup(namespace, key string) (*Record, error) {
 	now := m.meta.Load().Time
 	rec, err := readStored[Record](m.store, appendName(nil, tableRecord, namespace, key))
 	if err == nil {
-		rec = rec.asOf(now)
-		err = fillBody(m.store, namespace, rec) // POST /create stores the body with its resource
+		rec, err = m.withBody(Key{namespace, key}, rec.asOf(now))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("look up record: %w", err)
 	}
 	return rec, nil
+}
+
+// withBody is fillBody for a reader outside of the log. The resource may have been deleted since rec was
+// read. Then the record has the body by now, or is gone too, and withBody returns nil.
+func (m *Machine) withBody(k Key, rec *Record) (*Record, error) {
+	failure := fillBody(m.store, k.Namespace, rec)
+	if failure == nil {
+		return rec, nil
+	}
+	current, err := readStored[Record](m.store, appendName(nil, tableRecord, k.Namespace, k.Key))
+	switch {
+	case err != nil || current.GetFence() != rec.Fence:
+		return nil, err
+	case current.ResourceId != "":
+		return nil, failure
+	}
+	return current, nil
 }
 
 // Resource returns the resource with this id, or nil if there is none.
@@ -83,8 +99,10 @@ func (m *Machine) List(namespace string, q ListQuery) (listed []Held, more bool,
 			if !page.add(rec.Response.GetSize()) {
 				return listed, true, nil
 			}
-			listed = append(listed, Held{splitName(p.Key), rec})
-			err = fillBody(m.store, namespace, rec)
+			key := splitName(p.Key)
+			if rec, err = m.withBody(key, rec); rec != nil {
+				listed = append(listed, Held{key, rec})
+			}
 		}
 		if err != nil {
 			return nil, false, fmt.Errorf("list records: %w", err)

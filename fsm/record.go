@@ -155,10 +155,16 @@ func (x *Record) becomeCompleted(meta *Meta, response *Response) {
 	x.CompletedAt = meta.Time
 	x.ExpiresAt = meta.Time + x.Ttl
 	x.Response = response
-	// A refused request bought nothing, so the customer may try another card under another key. Clearing
-	// Id takes it off the list of its purchase (same.go). It stays listed if an earlier attempt may have
-	// run: the 4xx may then mean "exists already".
-	if x.Purchase != nil && isRefusal(response.Status, meta.FeatureLevel) && !x.MayHaveRun() {
+	if isRefusal(response.Status, meta.FeatureLevel) {
+		x.dropPurchase()
+	}
+}
+
+// dropPurchase takes a request that bought nothing off the list of its purchase (same.go), so that the
+// customer may try another card under another key. It stays listed if an earlier attempt may have run:
+// a 4xx may then mean "exists already".
+func (x *Record) dropPurchase() {
+	if x.Purchase != nil && !x.MayHaveRun() {
 		x.Purchase.Id, x.Purchase.Fence = nil, 0
 	}
 }

@@ -37,10 +37,10 @@ import (
 // Refused requests are not in the list, so it only gets long if duplicates are granted.
 const maxSame = 16
 
-// WaitForEarlier is the Same.Allow of a gateway's claim that can wait. While the earlier request is in
-// flight, such a claim gets SAME_REQUEST without a record, and nothing is stored. The gateway sends it
+// WaitForEarlier is the Same.Allow of a gateway's claim that can wait. While the earlier request is
+// undecided, such a claim gets SAME_REQUEST without a record, and nothing is stored. The gateway sends it
 // again until the earlier request has ended: after a declined card it is granted, and after a charge
-// refused. Below PaymentLevel (level.go) this value allows nothing, and the claim is refused at once.
+// refused.
 const WaitForEarlier = "wait"
 
 // SameAs returns the key of the earlier request for the same purchase, or the zero Key. A record does
@@ -74,8 +74,7 @@ func (t *transaction) grantUnlessDuplicate(s slot, c *Command) (*Outcome, error)
 		return nil, err
 	}
 	if earlier != nil && c.Same.Refuse && c.Same.Allow != earlier.Key.Operation() {
-		canWait := c.Same.Allow == WaitForEarlier && c.Surface == Surface_SURFACE_GATEWAY && t.meta.FeatureLevel >= PaymentLevel
-		if canWait && earlier.Record.State == State_CLAIMED {
+		if c.Same.Allow == WaitForEarlier && c.Surface == Surface_SURFACE_GATEWAY && t.undecided(earlier.Record) {
 			return &Outcome{Code: Code_SAME_REQUEST}, nil
 		}
 		s.rec = t.completedRecord(c, sameResponse(earlier)) // the refusal is the key's recorded response
@@ -88,6 +87,16 @@ func (t *transaction) grantUnlessDuplicate(s slot, c *Command) (*Outcome, error)
 		s.rec.Purchase.SameAs = earlier.Key.Key
 	}
 	return &Outcome{Code: Code_GRANTED, Record: s.rec}, t.save(s)
+}
+
+// undecided reports whether a request will get its result without an operator: it is in flight, or an
+// outcome check will resolve it. Any other unknown outcome may last for the whole ttl. Its duplicate gets
+// the refusal, which tells the customer how to buy anyway.
+func (t *transaction) undecided(rec *Record) bool {
+	if rec.State == State_CLAIMED {
+		return t.meta.FeatureLevel >= PaymentLevel
+	}
+	return t.meta.FeatureLevel >= DeleteLevel && rec.blocked() && rec.Origin.GetSettles()
 }
 
 // findEarlier returns the latest request that makes c a duplicate, or nil. It skips c's own key, and

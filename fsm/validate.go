@@ -60,6 +60,8 @@ func (c *Command) mistake() string {
 		return c.Nodes[0].mistake()
 	case Kind_CREATE_TOKEN, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN:
 		return c.mistakeInToken()
+	case Kind_DELETE_RESOURCE:
+		return c.mistakeInResource()
 	}
 	if len(c.RequestId) != requestIDSize { // all remaining kinds change the record of a key
 		return "the request id is not 16 bytes"
@@ -130,19 +132,27 @@ func (c *Command) mistakeInCreate() string {
 	switch {
 	case c.Surface != Surface_SURFACE_CREATE:
 		return "a create is of the resource API"
-	case !isResourceID(c.ResourceId):
-		return "the resource id is not 1 to 64 letters, digits, '-' or '_'"
 	case len(c.Uniques) > maxUniques:
 		return "it has more than 64 unique fields"
 	case c.Response == nil || c.Response.BodyDropped:
 		return "a create has a whole response"
+	}
+	return cmp.Or(c.mistakeInResource(), c.mistakeInCommon(), c.Response.mistake())
+}
+
+func (c *Command) mistakeInResource() string {
+	switch {
+	case !isNamespace(c.Namespace):
+		return "the namespace is not 1 to 255 bytes without NUL"
+	case !isResourceID(c.ResourceId):
+		return "the resource id is not 1 to 64 letters, digits, '-' or '_'"
 	}
 	for _, u := range c.Uniques {
 		if u.Field == "" || strings.IndexByte(u.Field, 0) >= 0 || len(u.Value) != digestSize {
 			return "a unique field is a name without NUL and 32 bytes"
 		}
 	}
-	return cmp.Or(c.mistakeInCommon(), c.Response.mistake())
+	return ""
 }
 
 // mistakeInWrite checks the commands that change a record after its claim (write.go).

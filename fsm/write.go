@@ -47,6 +47,9 @@ func (t *transaction) complete(s slot, c *Command) (*Outcome, error) {
 	switch {
 	case s.rec.State != State_COMPLETED:
 		s.rec.becomeCompleted(t.meta, c.Response)
+		if c.NoPurchase {
+			s.rec.dropPurchase()
+		}
 		return o, t.save(s)
 	case s.rec.Response.same(c.Response):
 		return o, fillBody(t.batch, s.namespace, s.rec) // the body of a resource is stored apart from the record
@@ -101,6 +104,9 @@ func (t *transaction) note(s slot, c *Command) (*Outcome, error) {
 	if c.Origin != nil && t.meta.FeatureLevel >= PaymentLevel {
 		return t.requestCheck(s, c)
 	}
+	if c.SeenAt != 0 && s.rec.CheckWasRequested() && s.rec.Note.Time > c.SeenAt { // see NoteOfCheck
+		return &Outcome{Code: Code_OK, Record: s.rec}, nil
+	}
 	s.rec.Note = &Note{Text: truncate(c.Note), Time: t.meta.Time}
 	return &Outcome{Code: Code_OK, Record: s.rec}, t.save(s)
 }
@@ -138,7 +144,7 @@ func (t *transaction) erase(s slot, _ *Command) (*Outcome, error) {
 	case s.rec.State != State_COMPLETED:
 		return refused("the key has no response yet, and may get one when it is settled: settle it first"), nil
 	case s.rec.ResourceId != "":
-		return refused("the response is a resource of POST /create, and no call deletes those"), nil
+		return refused("the response is a resource of POST /create, so delete that first: DELETE /resources/" + s.rec.ResourceId), nil
 	case s.rec.Withheld != Withheld_NOT_WITHHELD:
 		return o, nil
 	}

@@ -1,0 +1,65 @@
+package api
+
+import (
+	"testing"
+	"time"
+
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/wire"
+)
+
+func TestAResourceIsDeleted(t *testing.T) {
+	s := newService(t, func(c *Config) { c.Unique = []string{"email"} })
+	create := func(key string) *answer {
+		return s.send("POST", "/create", `{"data": {"email": "a"}}`, "Idempotency-Key", key)
+	}
+	first := create("first").wants(201)
+	path := first.header.Get("Location")
+	duplicate := create("duplicate").wants(409)
+	for range 2 {
+		s.send("DELETE", path, "").wants(204)
+	}
+	for key, want := range map[string]*answer{"first": first, "duplicate": duplicate} {
+		again := create(key).wants(want.status).wantsHeader("Idempotent-Replayed", "true").wantsHeader("Location", want.header.Get("Location"))
+		if again.body != want.body {
+			t.Errorf("the retry of %s gets %s, want %s", key, again.body, want.body)
+		}
+	}
+	s.send("GET", path, "").wantsProblem(404, "not-found")
+	if got := s.send("GET", "/resources", "").wants(200).body; got != `{"resources":[]}` {
+		t.Errorf("the list is %s", got)
+	}
+	second := create("second").wants(201).header.Get("Location")
+	s.send("POST", "/v1/keys/first/erase", "").wants(200)
+	create("first").wants(410)
+	s.node.advance(24 * time.Hour)
+	s.send("DELETE", second, "").wants(204)
+	create("first").wants(201).wantsHeader("Idempotent-Replayed", "")
+}
+
+func TestADeleteRefusesWhatCannotBeAnID(t *testing.T) {
+	s := newService(t)
+	s.send("DELETE", "/resources/never-created", "").wants(204)
+	s.send("DELETE", "/resources/", "").wantsProblem(400, "bad-request")
+	s.send("DELETE", "/resources/%2Fresources%2Fx", "").wantsProblem(400, "bad-request")
+}
+
+func TestADeleteRemovesTheUniqueValuesThatAnEarlierReleaseStored(t *testing.T) {
+	const data = `{"email":"a","cards":[{"id":1.000000000000000001}],"rounded":1.000000000000000001}`
+	old := newNodeAt(t, fsm.PaymentLevel)
+	exact, _ := uniquesOf([]byte(data), []string{"email", "cards.0.id"}, wire.Exact)
+	rounded, _ := uniquesOf([]byte(data), []string{"rounded"}, wire.Rounded)
+	old.apply(&fsm.Command{
+		Kind: fsm.Kind_CREATE, Namespace: DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, ResourceId: "old",
+		Uniques: append(exact, rounded...), Response: fsm.NewResponse(201, nil, []byte(`{"id":"old","data":`+data+`}`)),
+	})
+	if fields, _ := old.UniqueFields(DefaultNamespace); len(fields) != 3 {
+		t.Fatalf("the fields %q have values", fields)
+	}
+	old.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.DeleteLevel})
+	s := newService(t, func(c *Config) { c.Cluster, c.Unique = old, []string{"phone"} })
+	s.send("DELETE", "/resources/old", "").wants(204)
+	if fields, err := old.UniqueFields(DefaultNamespace); len(fields) > 0 || err != nil {
+		t.Errorf("the fields %q still have values: %v", fields, err)
+	}
+}
