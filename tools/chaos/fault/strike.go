@@ -88,7 +88,9 @@ type Struck struct {
 	// Lasts is how long the fault should stay at least.
 	Lasts time.Duration
 	// Before says who led before the fault.
-	Before    Leadership
+	Before Leadership
+	// At is the moment just before the injection.
+	At        time.Time
 	injection *injection
 }
 
@@ -103,7 +105,7 @@ func (c *Cluster) Strike(ctx context.Context, name string) (*Struck, error) {
 		return nil, fmt.Errorf("strike: %w", err)
 	}
 	struck := &Struck{
-		Lasts: chosen.lasts, Before: before,
+		Lasts: chosen.lasts, Before: before, At: time.Now(),
 		injection: &injection{Cluster: c, chance: rand.New(rand.NewPCG(rand.Uint64(), 0))},
 	}
 	if err := chosen.inject(ctx, struck.injection, before.Leader); err != nil {

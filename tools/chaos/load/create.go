@@ -9,6 +9,10 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
+// longestAwaitedTTL is the longest retention whose end a client waits for. A longer one would keep
+// more and more clients idle.
+const longestAwaitedTTL = time.Minute
+
 // playCreate has one to three clients create one resource at the same time, under one key. The
 // third one may send variant "b" of the data instead of "a": only one variant may succeed. Then the
 // requests come again: at once, after an operator has forgotten the record, or after it has
@@ -52,7 +56,7 @@ func (s *script) playCreate() {
 	case roll < 5: // again after an operator has forgotten the record, or tried to resolve it
 		s.resolveOrForget()
 		s.callWithRetries(s.create(s.data, "a", email))
-	case roll < 8: // again after the record has expired
+	case roll < 8 && s.cfg.TTL <= longestAwaitedTTL: // again after the record has expired
 		s.sleep(s.cfg.TTL + s.chance.around(time.Second))
 		s.callWithRetries(s.create(s.data, "a", email))
 	}

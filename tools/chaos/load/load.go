@@ -48,6 +48,8 @@ type Config struct {
 	// Keep is how many keys, and how many resources, are read again at the end, to see that nothing
 	// was lost. Default 1000.
 	Keep int
+	// CreateOnly leaves out the Key API's claims and the gateway: every key is one of POST /create.
+	CreateOnly bool
 }
 
 func (c Config) withDefaults() Config {
@@ -118,7 +120,7 @@ func (l *Load) play(ctx context.Context, worker int, chance *rand.Rand) {
 	n := l.keysUsed.Add(1)
 	s := &script{Load: l, ctx: ctx, chance: &dice{rand: rand.New(rand.NewPCG(chance.Uint64(), n))}, client: worker, key: keyName(n)}
 	switch roll := chance.IntN(100); {
-	case roll < 22:
+	case roll < 22 || l.cfg.CreateOnly:
 		s.playCreate()
 	case roll < 30:
 		s.playPurchase()

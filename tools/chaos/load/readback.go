@@ -32,10 +32,8 @@ func (l *Load) ReadBack(ctx context.Context) {
 		}
 	})
 	for i, node := range l.cfg.Nodes { // each node must still accept a new key
-		s := script{Load: l, ctx: ctx, chance: &dice{rand: l.chance}, kind: history.Create, key: keyName(l.keysUsed.Add(1)), client: i, ttl: l.cfg.TTL}
-		const variant, noEmail = "a", ""
-		s.data = s.newData(noEmail, variant)
-		s.callAt(node, final(s.create(s.data, variant, noEmail)))
+		s := l.newResourceScript(ctx, i)
+		s.callAt(node, final(s.create(s.data, "a", "")))
 	}
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"path/filepath"
@@ -21,13 +22,18 @@ func judge(ctx context.Context, h *history.History, dir string, to streams) erro
 		return err
 	}
 	printVerdict(to.out, h, verdict, dir)
+	return errorOf(verdict)
+}
+
+// errorOf returns the error that gives a verdict its exit status.
+func errorOf(verdict *check.Verdict) error {
 	switch verdict.Outcome {
 	case check.Valid:
 		return nil
 	case check.Invalid:
-		return fmt.Errorf("%w: %d findings, see %s", errInvalid, len(verdict.Findings), dir)
+		return fmt.Errorf("%w: %d findings", errInvalid, len(verdict.Findings))
 	}
-	return fmt.Errorf("inconclusive: %s", strings.Join(verdict.Reasons, "; "))
+	return errors.New(string(check.Inconclusive))
 }
 
 func printVerdict(w io.Writer, h *history.History, verdict *check.Verdict, dir string) {
@@ -37,18 +43,18 @@ func printVerdict(w io.Writer, h *history.History, verdict *check.Verdict, dir s
 			withEvidence++
 		}
 	}
-	fmt.Fprintf(w, "%s: %d calls on %d keys, %d not answered; %d faults, %d of them with evidence; longest time without a success %v; seed %d\n",
-		verdict.Outcome, verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered, len(h.Faults), withEvidence, verdict.Availability.Longest.Length(), h.Run.Seed)
+	fmt.Fprintf(w, "%s: %d calls on %d keys, %d not answered; seed %d\n", verdict.Outcome, verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered, h.Run.Seed)
+	fmt.Fprintf(w, "%d faults, %d with evidence; longest time without a success: %v\n", len(h.Faults), withEvidence, verdict.Availability.Longest.Length())
 	for i, f := range verdict.Findings {
 		if i == 5 {
 			fmt.Fprintf(w, "  and %d more\n", len(verdict.Findings)-i)
 			break
 		}
-		fmt.Fprintf(w, "  %s: %s (%s)\n", f.Rule, f.What, f.Key)
+		printFolded(w, "  ", describe(f))
 		printEvidence(w, f)
 	}
 	for _, why := range verdict.Reasons {
-		fmt.Fprintf(w, "  %s\n", why)
+		printFolded(w, "  ", why)
 	}
 	fmt.Fprintf(w, "report: %s\n", filepath.Join(dir, report.Page))
 }
@@ -71,4 +77,23 @@ func printEvidence(w io.Writer, f check.Finding) {
 		}
 		fmt.Fprintf(w, "    %s\n", line)
 	}
+}
+
+func describe(f check.Finding) string { return fmt.Sprintf("%s: %s (%s)", f.Rule, f.What, f.Key) }
+
+// screenWidth is the width of a small terminal, in characters.
+const screenWidth = 80
+
+// printFolded prints prefix and text, and folds text between words so that it fits the screen.
+// Further lines are indented as far as prefix.
+func printFolded(w io.Writer, prefix, text string) {
+	line := ""
+	for word := range strings.FieldsSeq(text) {
+		if line != "" && len(prefix)+len(line)+len(" ")+len(word) > screenWidth {
+			fmt.Fprintln(w, prefix+line)
+			prefix, line = strings.Repeat(" ", len(prefix)), ""
+		}
+		line = strings.TrimPrefix(line+" "+word, " ")
+	}
+	fmt.Fprintln(w, prefix+line)
 }

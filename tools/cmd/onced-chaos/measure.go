@@ -23,11 +23,11 @@ import (
 // cluster, repeats one kind of fault, and prints what the clients saw. Package measure has the
 // measurements themselves.
 type measureCommand struct {
-	Failover  failoverCommand  `cmd:"" help:"How long the clients of gateways wait during each kind of fault, and the failures they see."`
-	Clients   clientsCommand   `cmd:"" help:"How long a request waits during one kind of fault, through onced gateway, HAProxy and each client."`
-	Rolling   rollingCommand   `cmd:"" help:"What clients see while every node is restarted, one after the other."`
-	Recovery  recoveryCommand  `cmd:"" help:"How long a cluster takes to be back when all nodes were killed, by its number of keys."`
-	PowerCuts powerCutsCommand `cmd:"" help:"How many acknowledged answers are lost when all nodes lose power, compared with nodes that do not sync their log. Needs root."`
+	Failover  measureFailoverCommand `cmd:"" help:"How long the clients of gateways wait during each kind of fault, and the failures they see."`
+	Clients   clientsCommand         `cmd:"" help:"How long a request waits during one kind of fault, through onced gateway, HAProxy and each client."`
+	Rolling   rollingCommand         `cmd:"" help:"What clients see while every node is restarted, one after the other."`
+	Recovery  recoveryCommand        `cmd:"" help:"How long a cluster takes to be back when all nodes were killed, by its number of keys."`
+	PowerCuts powerCutsCommand       `cmd:"" help:"How many acknowledged answers are lost when all nodes lose power, compared with nodes that do not sync their log. Needs root."`
 }
 
 // clusterOptions are the flags that all these commands share.
@@ -159,8 +159,8 @@ func (opts clusterOptions) withUsers(ctx context.Context, kind, root string, cho
 	})
 }
 
-// failoverCommand measures each kind of fault through gateways.
-type failoverCommand struct {
+// measureFailoverCommand measures each kind of fault through gateways.
+type measureFailoverCommand struct {
 	clusterOptions
 	Tries    int           `default:"20" help:"How often each kind of fault is made."`
 	Memory   int           `placeholder:"MIB" help:"Memory that each node holds in addition, in MiB. Linux frees it before it closes the connections of a killed node. Needs the source."`
@@ -169,7 +169,7 @@ type failoverCommand struct {
 	SyncTime time.Duration `default:"350ms" help:"How long a sync takes in slow-syncs and slow-follower."`
 }
 
-func (cmd *failoverCommand) Run(ctx context.Context, to streams) (err error) {
+func (cmd *measureFailoverCommand) Run(ctx context.Context, to streams) (err error) {
 	if cmd.Tries < 1 || cmd.SyncTime <= 0 || cmd.Every <= 0 {
 		return errors.New("--tries is at least 1, and --every and --sync-time more than 0")
 	}

@@ -29,7 +29,7 @@ import (
 type runCommand struct {
 	Duration time.Duration `default:"60s" help:"How long the load and the faults last at least: they go on until each kind of fault was made."`
 	Seed     uint64        `help:"Decides the load and the order of faults. Default: a random one, which is told."`
-	Faults   []string      `placeholder:"KIND" help:"The kinds of faults, or none. Default: all that can be made here."`
+	Faults   []string      `placeholder:"KIND" help:"The faults to inject, separated by commas, or none. Default: all that are possible here."`
 	Loopback bool          `help:"Run the nodes on loopback, without hosts and disks of their own: needs no root, and leaves fewer kinds of faults. Without root it is so in any case."`
 	Out      string        `placeholder:"DIR" help:"Where history, logs and report are kept. Default: .chaos/TIME-SEED."`
 	Onced    string        `placeholder:"FILE" help:"The onced to test. Default: it is built from the source in the working directory."`
@@ -37,6 +37,30 @@ type runCommand struct {
 	Scripts  int           `default:"24" help:"How many keys are worked on at a time."`
 	TLS      bool          `name:"tls" help:"Have the nodes speak TLS with each other and with the clients of their APIs."`
 	Flags    []string      `placeholder:"FLAG" sep:"none" help:"A further flag for every node, as --flags=--ttl=1m; may be given several times."`
+}
+
+// Help lists the faults and the other commands. kong prints it above the flags.
+func (*runCommand) Help() string {
+	var anyUser, root strings.Builder
+	for _, name := range fault.Kinds() {
+		list := &anyUser
+		if fault.NeedsRoot(name) {
+			list = &root
+		}
+		fmt.Fprintf(list, "  %-30s %s\n", name, fault.Does(name))
+	}
+	return "Exit status: 0 valid, 1 INVALID, 2 inconclusive or not run.\n\n" +
+		"For a test of leader failover that takes half a minute, run \"scripts/chaos failover\". " +
+		"The other commands are check, selftest, measure and shop. Each has its own --help.\n\n" +
+		"Faults:\n\n" + anyUser.String() + "\nFaults that need root:\n\n" + root.String()
+}
+
+// scenario is what differs between the commands run and failover.
+type scenario struct {
+	nodeFlags  []string
+	createOnly bool // as in load.Config
+	// injectFaults runs while the clients work. An error makes the run inconclusive.
+	injectFaults func(r *activeRun, ctx context.Context, kinds []string) error
 }
 
 // Run makes a run, judges it and writes the report.
@@ -52,6 +76,15 @@ func (r *runCommand) Run(ctx context.Context, to streams) error {
 			return err
 		}
 	}
+	h, err := r.record(ctx, scenario{nodeFlags: fault.ShortLog, injectFaults: (*activeRun).injectFaults}, to.progress)
+	if err != nil {
+		return err
+	}
+	return judge(ctx, h, r.Out, to)
+}
+
+// record plays a scenario, and returns its history. That is also in r.Out, with the logs.
+func (r *runCommand) record(ctx context.Context, s scenario, progress io.Writer) (*history.History, error) {
 	for r.Seed == 0 {
 		r.Seed = rand.Uint64() >> 32
 	}
@@ -60,18 +93,14 @@ func (r *runCommand) Run(ctx context.Context, to streams) error {
 	}
 	logs := filepath.Join(r.Out, "logs")
 	if err := os.MkdirAll(logs, 0o700); err != nil {
-		return fmt.Errorf("make directory: %w", err)
+		return nil, fmt.Errorf("make directory: %w", err)
 	}
-	h, err := r.runCluster(ctx, logs, to.progress)
-	if err != nil {
-		return err
-	}
-	return judge(ctx, h, r.Out, to)
+	return r.runCluster(ctx, s, logs, progress)
 }
 
 // runCluster starts a cluster, runs load and faults on it, and returns the history. It removes
 // everything but the history and the logs.
-func (r *runCommand) runCluster(ctx context.Context, logs string, progress io.Writer) (h *history.History, err error) {
+func (r *runCommand) runCluster(ctx context.Context, s scenario, logs string, progress io.Writer) (h *history.History, err error) {
 	scratch, err := os.MkdirTemp("", "onced-chaos-")
 	if err != nil {
 		return nil, fmt.Errorf("make directory: %w", err)
@@ -105,7 +134,7 @@ func (r *runCommand) runCluster(ctx context.Context, logs string, progress io.Wr
 		return nil, fmt.Errorf("listen for the upstream: %w", err)
 	}
 	defer upstream.Close()
-	run := &activeRun{runCommand: r, cluster: cluster, progress: progress}
+	run := &activeRun{runCommand: r, scenario: s, cluster: cluster, progress: progress}
 	kinds, err := run.chooseKinds()
 	if err != nil {
 		return nil, err
@@ -114,14 +143,14 @@ func (r *runCommand) runCluster(ctx context.Context, logs string, progress io.Wr
 	if r.Loopback {
 		where = " on loopback"
 	}
-	fmt.Fprintf(progress, "starting %d nodes%s, seed %d: %d kinds of faults take about %d min\n",
+	fmt.Fprintf(progress, "starting %d nodes%s, seed %d: %d kinds of faults, about %d min\n",
 		len(cluster.Nodes), where, r.Seed, len(kinds), r.minutes(len(kinds)))
-	flags := append([]string{"--config", config, "--upstream", "http://" + upstream.Addr().String(), "--ttl", r.TTL.String(), "--unique", "email"}, fault.ShortLog...)
+	flags := append([]string{"--config", config, "--upstream", "http://" + upstream.Addr().String(), "--ttl", r.TTL.String(), "--unique", "email"}, s.nodeFlags...)
 	flags = append(flags, r.Flags...)
 	if err := cluster.Start(ctx, flags...); err != nil {
 		return nil, err
 	}
-	return run.record(ctx, upstream, kinds)
+	return run.play(ctx, upstream, kinds)
 }
 
 // buildOnced builds onced from source into dir, and returns its path.
@@ -146,7 +175,9 @@ const diskSize = 2 << 30
 // into the history.
 type activeRun struct {
 	*runCommand
+	scenario  scenario
 	cluster   *fault.Cluster
+	printing  sync.Mutex // guards progress
 	progress  io.Writer
 	writer    *history.Writer
 	load      *load.Load
@@ -166,9 +197,9 @@ func (r *activeRun) nodes() (nodes []load.Node) {
 	return nodes
 }
 
-// record keeps clients working while faults are injected. When all is healed, it reads the keys
+// play keeps clients working while faults are injected. When all is healed, it reads the keys
 // back from every node, and stops the nodes. It returns the history of all calls and faults.
-func (r *activeRun) record(ctx context.Context, listener net.Listener, kinds []string) (h *history.History, err error) {
+func (r *activeRun) play(ctx context.Context, listener net.Listener, kinds []string) (h *history.History, err error) {
 	file, err := os.OpenFile(filepath.Join(r.Out, "history.ndjson"), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("create history: %w", err)
@@ -184,6 +215,7 @@ func (r *activeRun) record(ctx context.Context, listener net.Listener, kinds []s
 	upstream := load.StartUpstream(listener, r.writer, r.clock)
 	r.load = load.New(load.Config{
 		Nodes: r.nodes(), Dial: r.cluster.DialContext, File: r.cluster.File, History: r.writer, Clock: r.clock, Seed: r.Seed, Scripts: r.Scripts, TTL: r.TTL,
+		CreateOnly: r.scenario.createOnly,
 	})
 	defer r.load.Close()
 	loadEnded := r.underLoad(ctx, kinds)
@@ -271,7 +303,7 @@ func (r *activeRun) underLoad(ctx context.Context, kinds []string) history.Nano 
 	helpers.Go(func() { status.watch(watching, r.nodes(), r.writer, r.clock) })
 	helpers.Go(func() { r.showProgress(watching) })
 	clients.Go(func() { r.load.Run(loading) })
-	if err := r.injectFaults(ctx, kinds); err != nil {
+	if err := r.scenario.injectFaults(r, ctx, kinds); err != nil {
 		r.fail("%v", err)
 	}
 	if ctx.Err() == nil {
@@ -348,18 +380,30 @@ func (r *activeRun) inject(ctx context.Context, step fault.Step) (effective bool
 	return e.Evidence != "", nil
 }
 
+// printFault says that a fault has ended. Its evidence is long, and left to the report.
 func (r *activeRun) printFault(f *history.Fault) {
-	line := fmt.Sprintf("%9s  %s", f.Begin, f.Kind)
+	what := f.Kind
+	if len(f.Nodes) > 0 {
+		what += " on " + strings.Join(f.Nodes, ", ")
+	}
 	switch {
 	case f.Error != "":
-		line += " failed: " + f.Error
+		r.say("%s failed: %s", what, f.Error)
 	case f.Evidence == "":
-		line += ": nothing shows that it had an effect"
+		r.say("%s: no sign of an effect", what)
 	default:
-		line += ": " + f.Evidence
+		r.say("%s: healed after %s", what, seconds(f.End-f.Begin))
 	}
-	fmt.Fprintln(r.progress, line)
 }
+
+// say prints progress. It reads the clock under the lock, so that the times are in order.
+func (r *activeRun) say(format string, args ...any) {
+	r.printing.Lock()
+	defer r.printing.Unlock()
+	printFolded(r.progress, fmt.Sprintf("%8s  ", seconds(r.clock())), fmt.Sprintf(format, args...))
+}
+
+func seconds(n history.Nano) string { return fmt.Sprintf("%.1fs", time.Duration(n).Seconds()) }
 
 func (r *activeRun) fail(format string, args ...any) {
 	r.failures = append(r.failures, fmt.Sprintf(format, args...))
@@ -370,7 +414,7 @@ const progressEvery = 5 * time.Second
 func (r *activeRun) showProgress(ctx context.Context) {
 	for sleep(ctx, progressEvery) == nil {
 		made, answered := r.load.Calls()
-		fmt.Fprintf(r.progress, "%9s  %d calls, %d answered\n", r.clock(), made, answered)
+		r.say("%d calls, %d answered", made, answered)
 	}
 }
 
@@ -378,7 +422,7 @@ func (r *activeRun) showProgress(ctx context.Context) {
 func (r *activeRun) readBack(ctx context.Context) {
 	status := newStatusClient(r.cluster.DialContext, r.cluster.File)
 	defer status.close()
-	fmt.Fprintln(r.progress, "reading everything back")
+	r.say("reading keys back from every node")
 	if err := status.awaitEqualIndexes(ctx, r.nodes(), r.writer); err != nil {
 		r.fail("%v", err)
 		return

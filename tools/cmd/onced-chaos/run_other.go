@@ -14,3 +14,6 @@ type runCommand struct{}
 func (*runCommand) Run(context.Context, streams) error {
 	return errors.New("faults can be made on Linux only")
 }
+
+// failoverCommand works on Linux only, too.
+type failoverCommand struct{ runCommand }

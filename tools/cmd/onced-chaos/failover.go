@@ -1,0 +1,157 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/onced/onced/tools/chaos/check"
+	"github.com/onced/onced/tools/chaos/history"
+	"github.com/onced/onced/tools/chaos/load"
+	"github.com/onced/onced/tools/chaos/report"
+)
+
+// failoverCommand is a short run with one question: what happens to POST /create when the leader
+// fails? Its nodes have the default Raft settings, and free ports and data of their own. With the
+// default flags, all its output fits on a screen of 80 by 24.
+type failoverCommand struct {
+	Rounds int    `default:"3" help:"How often the leader is killed, and how often it is paused."`
+	Seed   uint64 `help:"Decides the load. Default: a random seed, which is part of the report's path."`
+	Out    string `placeholder:"DIR" help:"Where history, logs and report are kept. Default: .chaos/TIME-SEED."`
+	Onced  string `placeholder:"FILE" help:"The onced to test. Default: it is built from the source in the working directory."`
+}
+
+// leaderFaults are the faults of one round.
+var leaderFaults = []struct{ kind, label string }{{"kill-leader", "kill -9"}, {"pause-leader", "pause"}}
+
+const (
+	failoverClients = 24
+	// calmFor is how long the whole cluster works before each fault.
+	calmFor = 700 * time.Millisecond
+	// downFor is how long the old leader stays away after the failover, so that it has to catch up.
+	downFor = 700 * time.Millisecond
+	// failoverWithin bounds the wait for a write after a fault.
+	failoverWithin = 20 * time.Second
+)
+
+// Run prints a line for each fault as it happens, and then the verdict.
+func (cmd *failoverCommand) Run(ctx context.Context, to streams) error {
+	if cmd.Rounds < 1 {
+		return fmt.Errorf("--rounds is %d, and must be at least 1", cmd.Rounds)
+	}
+	// No key expires within an hour, so the read-back can demand the response of each key that it reads.
+	run := &runCommand{Loopback: true, TTL: time.Hour, Scripts: failoverClients, Seed: cmd.Seed, Out: cmd.Out, Onced: cmd.Onced}
+	for _, f := range leaderFaults {
+		run.Faults = append(run.Faults, f.kind)
+	}
+	run.Duration = time.Duration(cmd.Rounds*len(leaderFaults)) * (calmFor + downFor)
+	fmt.Fprintf(to.out, "Starting 3 nodes. %d clients send POST /create, and retry at other nodes.\n\n", failoverClients)
+	inject := func(r *activeRun, ctx context.Context, _ []string) error {
+		return r.failLeaders(ctx, cmd.Rounds, to.out)
+	}
+	h, err := run.record(ctx, scenario{createOnly: true, injectFaults: inject}, io.Discard)
+	if err != nil {
+		return err
+	}
+	verdict := check.Judge(ctx, h, check.Options{})
+	if err := report.Write(run.Out, h, verdict); err != nil {
+		return err
+	}
+	printShortVerdict(to.out, verdict, run.Out)
+	return errorOf(verdict)
+}
+
+// failLeaders kills and pauses the leader in turn, and prints a table of the failover times.
+func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer) error {
+	const row = "%7s  %-12s  %-10s  %13v\n"
+	fmt.Fprintf(out, row, "time", "fault", "new leader", "failover time")
+	for range rounds {
+		for _, f := range leaderFaults {
+			result, err := r.failLeader(ctx, f.kind)
+			if err != nil {
+				return fmt.Errorf("%s: %w", f.kind, err)
+			}
+			fmt.Fprintf(out, row, seconds(result.at), f.label+" "+result.from, result.to, result.took)
+		}
+	}
+	fmt.Fprintln(out, "\nFailover time lasts from the fault until a new key is acknowledged again.")
+	return nil
+}
+
+// failover is one change of leader.
+type failover struct {
+	from, to string
+	at, took history.Nano
+}
+
+// failLeader injects one fault into a healthy cluster, waits until writes work again, and heals it.
+func (r *activeRun) failLeader(ctx context.Context, kind string) (failover, error) {
+	if err := r.cluster.AwaitCalm(ctx); err != nil {
+		return failover{}, err
+	}
+	if err := sleep(ctx, calmFor); err != nil {
+		return failover{}, err
+	}
+	struck, err := r.cluster.Strike(ctx, kind)
+	if err != nil {
+		return failover{}, err
+	}
+	result := failover{from: struck.Before.Leader.ID, to: "unknown", at: history.Span(struck.At.Sub(r.startedAt))}
+	survivors := slices.DeleteFunc(r.nodes(), func(n load.Node) bool { return n.ID == result.from })
+	bound, cancel := context.WithTimeout(ctx, failoverWithin)
+	defer cancel()
+	acknowledged, err := r.load.FirstWrite(bound, survivors)
+	if err == nil {
+		result.took = acknowledged - result.at
+		err = sleep(ctx, downFor)
+	}
+	if leader := r.cluster.Leadership(ctx).Leader; leader != nil {
+		result.to = leader.ID
+	}
+	err = errors.Join(err, struck.Heal(ctx))
+	f := &history.Fault{Kind: kind, Nodes: []string{result.from}, Begin: result.at, End: r.clock()}
+	if err != nil {
+		f.Error = err.Error()
+	} else {
+		f.Evidence = fmt.Sprintf("%s took over, and a new key was acknowledged %v after the fault", result.to, result.took)
+	}
+	r.writer.Fault(f)
+	return result, err
+}
+
+// printShortVerdict prints at most nine lines. The report has all findings, with their evidence.
+func printShortVerdict(w io.Writer, verdict *check.Verdict, dir string) {
+	fmt.Fprintf(w, "Checked %d calls on %d keys, of which %d got no response or 503.\n\n",
+		verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered+verdict.Calls.Unavailable)
+	details := verdict.Reasons
+	switch verdict.Outcome {
+	case check.Valid:
+		fmt.Fprintln(w, "valid: the history is linearizable. No key created two resources, every retry")
+		fmt.Fprintln(w, "got the original response, and no acknowledged response was lost.")
+	case check.Invalid:
+		fmt.Fprintln(w, "INVALID: a guarantee was violated.")
+		details = nil
+		for _, f := range verdict.Findings {
+			details = append(details, describe(f))
+		}
+	case check.Inconclusive:
+		fmt.Fprintln(w, "inconclusive: no violation was found, but the run is incomplete.")
+	}
+	var folded strings.Builder
+	for _, detail := range details {
+		printFolded(&folded, "  ", detail)
+	}
+	const maxLines = 4
+	lines := slices.Collect(strings.Lines(folded.String()))
+	if len(lines) > maxLines {
+		lines = append(lines[:maxLines], "  The report has the rest.\n")
+	}
+	fmt.Fprintf(w, "%sreport: %s\n", strings.Join(lines, ""), filepath.Join(dir, report.Page))
+}

@@ -1,0 +1,121 @@
+//go:build linux
+
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"unicode/utf8"
+
+	"github.com/onced/onced/tools/chaos/check"
+	"github.com/onced/onced/tools/chaos/fault"
+	"github.com/onced/onced/tools/chaos/history"
+)
+
+// fitsWidth fails the test if a line of out is wider than the screen.
+func fitsWidth(t *testing.T, out string) {
+	t.Helper()
+	for line := range strings.SplitSeq(out, "\n") {
+		if utf8.RuneCountInString(line) > 80 {
+			t.Errorf("this line has more than 80 characters: %s", line)
+		}
+	}
+}
+
+func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long")
+	}
+	onced := oncedFile(t)
+	t.Chdir(t.TempDir())
+	out, status := called(t.Context(), "failover", "--onced", onced)
+	if status != exitValid || !strings.Contains(out, "\nvalid: ") || strings.Count(out, "\n") > 22 {
+		t.Fatalf("its exit status is %d, and it printed:\n%s", status, out)
+	}
+	fitsWidth(t, out)
+	var faults []string
+	for _, row := range regexp.MustCompile(`(?m)^ +[\d.]+s  (kill -9|pause) (n\d) +(\w+) +[\d.]+m?s$`).FindAllStringSubmatch(out, -1) {
+		faults = append(faults, row[1])
+		if row[2] == row[3] {
+			t.Errorf("the leader stayed: %s", row[0])
+		}
+	}
+	if !slices.Equal(faults, slices.Repeat([]string{"kill -9", "pause"}, 3)) {
+		t.Errorf("the table has the faults %q:\n%s", faults, out)
+	}
+	_, page, _ := strings.Cut(strings.TrimSpace(out), "report: ")
+	if _, err := os.Stat(page); err != nil {
+		t.Fatal(err)
+	}
+	h, err := readHistory(filepath.Join(filepath.Dir(page), "history.ndjson"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if i := slices.IndexFunc(h.Calls, func(c *history.Call) bool { return c.Kind == history.Claim || c.Kind == history.Gateway }); i >= 0 {
+		t.Errorf("the load is not that of POST /create: %s", h.Calls[i].Line())
+	}
+}
+
+func TestABadVerdictOfFailoverFitsTheScreenToo(t *testing.T) {
+	long := strings.Repeat("two answers differ ", 30)
+	for want, verdict := range map[int]*check.Verdict{
+		exitInvalid:      {Outcome: check.Invalid, Findings: slices.Repeat([]check.Finding{{Rule: "same-bytes", What: long}}, 20)},
+		exitInconclusive: {Outcome: check.Inconclusive, Reasons: []string{long, long}},
+	} {
+		var out strings.Builder
+		printShortVerdict(&out, verdict, "dir")
+		fitsWidth(t, out.String())
+		if said := out.String(); strings.Count(said, "\n") > 9 || !strings.Contains(said, string(verdict.Outcome)+": ") ||
+			!strings.Contains(said, "two answers differ") || !strings.HasSuffix(said, "report: dir/report.html\n") {
+			t.Errorf("it printed:\n%s", said)
+		}
+		if got := statusOf(errorOf(verdict)); got != want {
+			t.Errorf("the exit status of %s is %d, not %d", verdict.Outcome, got, want)
+		}
+	}
+}
+
+func TestTheHelpListsEveryFault(t *testing.T) {
+	out, _ := called(t.Context(), "run", "--help")
+	fitsWidth(t, out)
+	anyUser, root, _ := strings.Cut(out, "Faults that need root:")
+	for _, name := range fault.Kinds() {
+		list := anyUser
+		if fault.NeedsRoot(name) {
+			list = root
+		}
+		if fault.Does(name) == "" || !regexp.MustCompile(`(?m)^\s+`+name+` +`+regexp.QuoteMeta(fault.Does(name))+`$`).MatchString(list) {
+			t.Errorf("%s is missing, or in the wrong list", name)
+		}
+	}
+	if t.Failed() {
+		t.Log(out)
+	}
+}
+
+// The run outlasts the first progress line, which is printed while a fault is in place.
+func TestTheLinesOfARunAreShortAndInOrder(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long")
+	}
+	onced := oncedFile(t)
+	t.Chdir(t.TempDir())
+	out, status := called(t.Context(), "run", "--loopback", "--onced", onced, "--faults", "kill-leader", "--duration", "6s", "--seed", "1")
+	if status != exitValid || !strings.Contains(out, "kill-leader on n") {
+		t.Fatalf("its exit status is %d, and it printed:\n%s", status, out)
+	}
+	fitsWidth(t, out)
+	var times []float64
+	for _, line := range regexp.MustCompile(`(?m)^ +([\d.]+)s  `).FindAllStringSubmatch(out, -1) {
+		at, _ := strconv.ParseFloat(line[1], 64)
+		times = append(times, at)
+	}
+	if len(times) < 3 || !slices.IsSorted(times) {
+		t.Errorf("the times are %v:\n%s", times, out)
+	}
+}
