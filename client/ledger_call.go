@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"runtime"
 	"runtime/debug"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -174,9 +175,10 @@ func (c *ledgerCall[Tx]) serve(w http.ResponseWriter, fallback ledgerStep, run f
 		w.Header().Set(name, value)
 	}
 	// The mark tells the gateway that this response is the ledger's, and not that of a framework or a
-	// proxy. A gateway that sends no fingerprint would pass it on to the client.
+	// proxy. It names the status, which an error handler may replace. A gateway that sends no
+	// fingerprint would pass it on to the client.
 	if c.fingerprint != "" && c.oldSQL.Load() == nil {
-		w.Header().Set("Onced-Ledger", "1")
+		w.Header().Set("Onced-Ledger", strconv.Itoa(step.status))
 	}
 	w.WriteHeader(step.status)
 	_, _ = w.Write(step.body) // the client may have disconnected

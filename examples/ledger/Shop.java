@@ -20,7 +20,7 @@ public class Shop {
     /** What the provider said. A refusal is a result: id is then null. An exception leaves the outcome unknown. */
     record Charge(String id) {}
 
-    record Response(int status, String headers, byte[] body, boolean marked) {} // if marked, add "Onced-Ledger: 1"
+    record Response(int status, String headers, byte[] body, boolean marked) {} // if marked, add the header Onced-Ledger, with status as its value
 
     Response pay(String operation, String fence, String fingerprint, String order) {
         try {

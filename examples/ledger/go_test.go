@@ -196,20 +196,19 @@ func (p plan) response() (res *client.Response, err error) {
 // goCases are what Go's ledger must do besides helperCases.
 var goCases = map[string]func(*service){
 	"the ledger marks its responses for a gateway that sends a fingerprint": func(s *service) {
-		const mark = "Onced-Ledger: 1"
 		s.fingerprint = "none"
-		s.ask(4).wants(200, "", "Onced-Outcome: none", mark)
+		s.ask(4).wants(200, "", "Onced-Outcome: none", "Onced-Ledger: 200")
 		s.fingerprint = "aa"
-		s.send("/default", 4, input).wants(503, "too late", mark)
+		s.send("/default", 4, input).wants(503, "too late", "Onced-Ledger: 503")
 		s.processorAnswers(nil)
-		s.send("/default", 5, input).wants(408, "unknown", mark)
-		s.ask(5).wants(200, "", "Onced-Outcome: pending", mark)
+		s.send("/default", 5, input).wants(408, "unknown", "Onced-Ledger: 408")
+		s.ask(5).wants(200, "", "Onced-Outcome: pending", "Onced-Ledger: 200")
 		s.processorAnswers(&created)
-		s.ask(5).wants(200, createdBody, "Onced-Outcome: 201", mark)
-		s.send("/default", 6, `{"status":2}`).wants(201, createdBody, mark) // the input has changed
+		s.ask(5).wants(200, createdBody, "Onced-Outcome: 201", "Onced-Ledger: 200")
+		s.send("/default", 6, `{"status":2}`).wants(201, createdBody, "Onced-Ledger: 201") // the input has changed
 		s.fingerprint = "bb"
-		s.ask(7).wants(200, "", "Onced-Outcome: none", mark)
-		s.send("/default", 8, `{"status":2}`).wants(422, "another request", mark)
+		s.ask(7).wants(200, "", "Onced-Outcome: none", "Onced-Ledger: 200")
+		s.send("/default", 8, `{"status":2}`).wants(422, "another request", "Onced-Ledger: 422")
 		s.fingerprint = ""
 		s.send("/default", 9, input).wants(201, createdBody, "Onced-Ledger: ")
 		s.ask(9).wants(200, createdBody, "Onced-Ledger: ")
@@ -295,7 +294,7 @@ func TestGoWorksWithTheSQLOf040AndNoticesTheUpgrade(t *testing.T) {
 
 			s.db.exec(client.LedgerSQL)
 			err := process.Eventually(func() error {
-				if r := s.ask(5); r.header.Get("Onced-Ledger") != "1" || r.header.Get("Onced-Outcome") != "201" {
+				if r := s.ask(5); r.header.Get("Onced-Ledger") != "200" || r.header.Get("Onced-Outcome") != "201" {
 					return fmt.Errorf("after the upgrade the outcome check gets %d %v", r.status, r.header)
 				}
 				return nil

@@ -104,7 +104,7 @@ func TestBothReleasesServeWhileTheSQLIsUpgraded(t *testing.T) {
 				check := s.send("/charges/outcome", 5, "")
 				check.wants(200, "ch_", "Onced-Outcome: 201")
 				s.send("/charges", 6, order).wants(201, check.body)
-				if check.header.Get("Onced-Ledger") == "1" {
+				if check.header.Get("Onced-Ledger") != "" {
 					marked.Add(1)
 				}
 			}

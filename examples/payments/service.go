@@ -148,7 +148,7 @@ func (s *service) charge(w http.ResponseWriter, r *http.Request) {
 		refuse(w, http.StatusBadRequest, err)
 		return
 	}
-	mark(w, r)
+	w = marking(w, r)
 	// A request that did not come through onced is an operation of its own, and so is its retry.
 	name := cmp.Or(r.Header.Get("Onced-Operation"), rand.Text())
 	o, err := s.write(r.Context(), begin, name, fence(r), time.Now().Unix(), c.Amount, c.Card, order, fingerprint(r))
@@ -193,7 +193,7 @@ func (s *service) outcome(w http.ResponseWriter, r *http.Request) {
 		refuse(w, http.StatusBadRequest, errors.New("the header Onced-Operation is missing: only onced asks here"))
 		return
 	}
-	mark(w, r)
+	w = marking(w, r)
 	// The attempt may still arrive. If it has not begun yet, refuseUpTo makes sure that it never
 	// does.
 	o, err := s.write(r.Context(), refuseUpTo, name, fence(r))
@@ -211,8 +211,10 @@ func (s *service) outcome(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 		log.Println("an outcome is not known yet:", err)
 		w.Header().Set("Onced-Outcome", "pending") // onced asks again
+		w.WriteHeader(http.StatusOK)
 	case none:
 		w.Header().Set("Onced-Outcome", "none")
+		w.WriteHeader(http.StatusOK)
 	case other:
 		w.Header().Set("Onced-Outcome", "422")
 		refuse(w, http.StatusOK, errOtherCharge)
@@ -346,12 +348,20 @@ func fingerprint(r *http.Request) string {
 	return ""
 }
 
-// mark tells the gateway that the response comes from the row, and not from a check or a proxy before
-// it. A gateway that sends no Onced-Fingerprint would pass the mark on to the client.
-func mark(w http.ResponseWriter, r *http.Request) {
-	if r.Header.Get("Onced-Fingerprint") != "" {
-		w.Header().Set("Onced-Ledger", "1")
+// marking returns a writer that adds the mark, Onced-Ledger. It tells the gateway that the response comes
+// from the row, and with which status. A gateway that sends no Onced-Fingerprint would pass it on to the client.
+func marking(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
+	if r.Header.Get("Onced-Fingerprint") == "" {
+		return w
 	}
+	return marker{w}
+}
+
+type marker struct{ http.ResponseWriter }
+
+func (m marker) WriteHeader(status int) {
+	m.Header().Set("Onced-Ledger", strconv.Itoa(status))
+	m.ResponseWriter.WriteHeader(status)
 }
 
 func (o operation) send(w http.ResponseWriter, status int) {

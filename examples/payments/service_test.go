@@ -335,10 +335,10 @@ func TestTheServiceMarksAndComparesFingerprints(t *testing.T) {
 	const dearer = `{"amount":4500,"card":"tok_visa"}`
 	g.fingerprint = "aa"
 	marked(g.send("POST", "/charges", "op", "4", "{}"), "").wants(400, "amount")
-	marked(g.attempt("5"), "1").wants(201, charged)
+	marked(g.attempt("5"), "201").wants(201, charged)
 	g.send("POST", "/charges", "op", "6", dearer).wants(201, charged)
 	g.fingerprint = "bb"
-	marked(g.asks("7"), "1").wantsOutcome("none", "7", "")
+	marked(g.asks("7"), "200").wantsOutcome("none", "7", "")
 	g.attempt("7").wants(503, "too late")
 	g.asks("7").wantsOutcome("none", "7", "")
 	g.attempt("8").wants(201, charged)
@@ -349,7 +349,7 @@ func TestTheServiceMarksAndComparesFingerprints(t *testing.T) {
 	g.send("POST", "/charges", "op", "11", dearer).wants(422, "another charge")
 	g.asks("11").wantsOutcome("422", "11", "another charge")
 	g.fingerprint = "none"
-	marked(g.asks("12"), "1").wantsOutcome("201", "12", charged)
+	marked(g.asks("12"), "200").wantsOutcome("201", "12", charged)
 	g.fingerprint = ""
 	marked(g.attempt("13"), "").wants(201, charged)
 	g.fingerprint = "dd"

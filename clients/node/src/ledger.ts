@@ -4,7 +4,7 @@ import { type Adapter, adapterOf, inFailedTransaction, outerTransaction, type Po
 import { duration, refuseUnknown, warn } from "./config.js";
 import { errorOf } from "./errors.js";
 import { type Attempt, attemptOf, noteCall, type RequestHeaders } from "./request.js";
-import { checkAwaited, toJson } from "./result.js";
+import { checkAwaited, isError, isNetworkError, toJson } from "./result.js";
 
 export type { Pool, RequestHeaders, Transaction };
 
@@ -15,13 +15,14 @@ export type { Pool, RequestHeaders, Transaction };
  *
  * If either function throws, the outcome is unknown: the response is 408, and the gateway runs an
  * outcome check. A refusal by the payment provider, such as a declined card, is a result: return it
- * from `charge`, and have `book` respond with 402.
+ * from `charge`, and have `book` respond with 402. If `charge` returns an `Error`, `book` must respond
+ * with a 4xx status. Otherwise, or if it is a network error, that error counts as thrown.
  */
 export interface Work<Input = any, Result = any, Tx = Transaction> {
   /**
    * Does the part outside the database. It may be called again with the same operation, even
-   * concurrently, so pass the operation to the provider as the idempotency key. `book` receives
-   * whatever it returns, even an `Error`. Without `charge`, the work is a single transaction.
+   * concurrently, so pass the operation to the provider as the idempotency key. Without `charge`,
+   * the work is a single transaction.
    */
   charge?(operation: string, input: Input): Result | Promise<Result>;
   /**
@@ -157,11 +158,11 @@ export class Ledger<Tx = Transaction> {
   }
 
   /**
-   * Tells the gateway that the ledger made this response, and not a proxy or an error handler. A gateway
-   * that sends no fingerprint does not know the header, and would pass it on to clients.
+   * Tells the gateway that the ledger made this response, and with which status: an error handler may
+   * replace that. A gateway that sends no fingerprint would pass the header on to clients.
    */
   #mark({ fingerprint }: Attempt, answer: Answer): Answer {
-    if (fingerprint !== "" && this.#sql !== "0.4.0") answer.headers["Onced-Ledger"] = "1";
+    if (fingerprint !== "" && this.#sql !== "0.4.0") answer.headers["Onced-Ledger"] = String(answer.status);
     return answer;
   }
 
@@ -169,6 +170,7 @@ export class Ledger<Tx = Transaction> {
   async #finish(step: Step): Promise<Step> {
     const { work } = this.#kind(step.kind);
     const result = await work.charge?.(step.operation, JSON.parse(step.input));
+    if (isNetworkError(result)) throw result;
     checkAwaited(result);
     return this.#transaction((tx) => this.#book(tx, work, step, result), bookingTries);
   }
@@ -179,6 +181,9 @@ export class Ledger<Tx = Transaction> {
     if (!step.work) return step;
     const { status, body, headers = {}, ...unknown } = await work.book(tx, JSON.parse(input), result);
     refuseUnknown(unknown);
+    if (isError(result) && status < 400) {
+      throw new Error(`charge returned an error, so book's status ${status} is not stored: respond to a decline with 402, and throw other errors`, { cause: result });
+    }
     const json = body !== undefined && !(body instanceof Uint8Array);
     const typed = Object.keys(headers).some((name) => name.toLowerCase() === "content-type");
     const stored = json && !typed ? { "Content-Type": "application/json", ...headers } : headers;

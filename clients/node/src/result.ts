@@ -14,8 +14,25 @@ export const dropped: Response = { status: 200, body_dropped: true };
 
 /** Throws if the result of `once`'s work shows that it is not done. A returned error counts as thrown. */
 export function checkDone(result: unknown): void {
-  if (result instanceof Error || types.isNativeError(result)) throw result;
+  if (isError(result)) throw result;
   checkAwaited(result);
+}
+
+export function isError(result: unknown): result is Error {
+  return result instanceof Error || types.isNativeError(result);
+}
+
+/** Returns whether this is an error that says that no response arrived, or one that wraps such an error. */
+export function isNetworkError(result: unknown): boolean {
+  const chain = new Set<any>([result]); // the loop also visits what it adds
+  for (const link of chain) {
+    if (!isError(link)) break;
+    const { name, code, syscall } = link as NodeJS.ErrnoException;
+    // fetch fails with a TypeError, and Stripe's library with a StripeConnectionError.
+    if (syscall !== undefined || /\bTypeError|(Abort|Timeout|Connection)Error|\bE(CONN|TIMEDOUT)/.test(`${link.constructor.name} ${name} ${code}`)) return true;
+    chain.add(link.cause);
+  }
+  return false;
 }
 
 /**

@@ -16,7 +16,7 @@ from ._adapter import ABORTED, HOW_TO_RECOVER, Adapter, AsyncAdapter, LedgerUsag
 from ._config import duration, warn
 from ._psycopg import AsyncPsycopgAdapter, PsycopgAdapter
 from ._request import Attempt, attempt_of, encode_input, refuse_second_run
-from ._result import why_not_done
+from ._result import is_network_error, why_not_done
 
 # The last %s of _BEGIN and _OUTCOME is the fingerprint, which the SQL of 0.4.0 does not take.
 _BEGIN = "SELECT * FROM onced_begin(%s, %s, %s, %s, CAST(CAST(%s AS text) AS interval), %s)"
@@ -112,8 +112,7 @@ class _Core:
 
         `charge(operation, input)` does the part outside the database. It may be called again with
         the same operation, even concurrently, so send the operation to the payment provider as the
-        idempotency key. Whatever it returns is passed to `book`, even an exception object. Without
-        `charge`, the work is a single transaction.
+        idempotency key. Its result is passed to `book`. Without `charge`, the work is a single transaction.
 
         `book(tx, input, result)` writes to the database in the transaction `tx`, and must not commit
         or roll back. It returns `status, body` or `status, body, headers`. That response is committed
@@ -129,7 +128,8 @@ class _Core:
         during an outcome check, long after the request, so the input must hold all they need,
         including the user. If either raises, the outcome is unknown: the response is 408, and the
         gateway runs an outcome check. So do not raise for a declined or invalid card. Return the
-        decline from `charge`, and have `book` respond with 402.
+        decline from `charge`, and have `book` respond with 402. If `charge` returns an exception,
+        `book` must respond with a 4xx status. Otherwise, or if it is a network error, it counts as raised.
         """
         if not self._awaits and (inspect.iscoroutinefunction(charge) or inspect.iscoroutinefunction(book)):
             raise LedgerUsageError(f"work {kind} has a coroutine function, which Ledger would not await: use AsyncLedger")
@@ -211,7 +211,8 @@ class _Core:
         """Charge and book work whose row is committed as begun. The ledger has no transaction during the charge."""
         work = self._work(step.kind)
         result = await self._charge(work.charge, step) if work.charge else None
-        if not isinstance(result, BaseException) and (error := why_not_done(result)):
+        may_be_decline = isinstance(result, BaseException) and not is_network_error(result)
+        if not may_be_decline and (error := why_not_done(result)):
             raise error
         return await self._transaction(lambda tx: self._book_once(tx, work, step, result))
 
@@ -235,7 +236,12 @@ class _Core:
         booked = await self._value(work.book(tx, json.loads(step.input), result))
         if not isinstance(booked, (tuple, list)) or len(booked) not in (2, 3):
             raise TypeError(f"book must return (status, body) or (status, body, headers), not {booked!r:.80}")
-        return await self._call(tx, _ANSWER, [step.operation, *_stored(*booked)])
+        status, headers, body = _stored(*booked)
+        if isinstance(result, BaseException) and status < 400:
+            raise RuntimeError(
+                f"charge returned an exception, so book's status {status} is not stored: respond to a decline with 402, and raise other errors"
+            ) from result
+        return await self._call(tx, _ANSWER, [step.operation, status, headers, body])
 
     async def _transaction(self, run: Callable[[Any], Awaitable[_Step]], tries: int = _TRIES) -> _Step:
         try:
@@ -276,11 +282,11 @@ class _Core:
         return await result if self._awaits else result
 
     def _marked(self, attempt: Attempt, answer: Answer) -> Answer:
-        """Add the header that tells the gateway that the ledger made this response. A gateway that
-        sends no fingerprint is older than 0.5.0, and would pass the header on to clients.
+        """Add the header that tells the gateway that the ledger made this response, and with which status:
+        an error handler may replace that. A gateway that sends no fingerprint would pass it on to clients.
         """
         if attempt.fingerprint and not self._has_old_sql:
-            answer.headers["Onced-Ledger"] = "1"
+            answer.headers["Onced-Ledger"] = str(answer.status)
         return answer
 
     def _log(self, attempt: Attempt, error: Exception) -> None:

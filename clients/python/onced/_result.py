@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 import json
+import socket
+import ssl
 from concurrent import futures
 from typing import Any
 
@@ -33,6 +36,16 @@ def why_not_done(result: Any) -> BaseException | None:
         return None
     remedy = "await it in a coroutine function" if inspect.isawaitable(result) else "run it to completion"
     return TypeError(f"the function returned a {type(result).__name__}, which may not have run yet: {remedy}, and return its result")
+
+
+def is_network_error(error: BaseException) -> bool:
+    """Report whether the error says that no response arrived. HTTP libraries wrap such errors."""
+    link: BaseException | None = error
+    for _ in range(20):  # causes can form a cycle
+        if isinstance(link, (ConnectionError, TimeoutError, asyncio.TimeoutError, socket.timeout, socket.gaierror, ssl.SSLError)):
+            return True
+        link = None if link is None else link.__cause__ or link.__context__
+    return False
 
 
 def encode(result: Any) -> dict[str, Any]:

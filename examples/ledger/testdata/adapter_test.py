@@ -78,7 +78,7 @@ class Upgrade(Case):
 
         sql(onced.ledger_sql())
         answer = self.call(ledger.run, self.headers(2), 1)
-        self.assertEqual((answer.status, answer.headers.get("Onced-Ledger")), (201, "1"))
+        self.assertEqual((answer.status, answer.headers.get("Onced-Ledger")), (201, "201"))
         self.assertDone(1, 1)
 
         # The next database, such as another tenant's, may be an old one again.
@@ -108,7 +108,7 @@ class Mark(Case):
         async def fail(operation, input):
             raise TimeoutError
 
-        for fingerprint, mark in ("aa", "1"), ("none", "1"), (None, None):
+        for fingerprint in "aa", "none", None:
             self.setUp()
             failing, ledger = self.ledger(charge=fail), self.ledger()
             with self.assertLogs("onced"):
@@ -121,7 +121,7 @@ class Mark(Case):
                     self.call(ledger.outcome, self.headers(3, fingerprint)),
                 ]
             self.assertEqual([a.headers.get("Onced-Outcome", a.status) for a in answers], ["none", 503, 408, "pending", 201, "201"])
-            self.assertEqual({a.headers.get("Onced-Ledger") for a in answers}, {mark})
+            self.assertEqual([a.headers.get("Onced-Ledger") for a in answers], [fingerprint and str(a.status) for a in answers])
             self.assertNotIn("Onced-Ledger", sql("SELECT headers FROM onced_ledger"))
 
     def test_the_fingerprint_identifies_the_request(self):
@@ -141,6 +141,23 @@ class Work(Case):
             return 402, str(result)
 
         self.assertEqual(self.call(self.ledger(charge, book).run, self.headers(), 1)[:2], (b'"declined"', 402))
+
+    def test_an_exception_that_charge_returns_is_no_success_and_a_network_error_no_decline(self):
+        wrapped = ValueError("of the provider's library")
+        wrapped.__context__ = ConnectionResetError()
+        for error, status in (ValueError("500"), 201), (ValueError("500"), 303), (TimeoutError(), 402), (wrapped, 402):
+
+            async def charge(operation, input):
+                return error
+
+            async def book(tx, input, result):
+                await stack.insert(tx, "seat")
+                return status, None
+
+            self.setUp()
+            with self.assertLogs("onced"):
+                self.assertEqual(self.call(self.ledger(charge, book).run, self.headers(), 1).status, 408)
+            self.assertDone(0, 0)
 
     def test_a_charge_that_has_not_run_is_not_booked(self):
         async def charge(operation, input):

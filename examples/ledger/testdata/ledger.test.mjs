@@ -164,6 +164,17 @@ test("book gets an error that charge returns", async () => {
   assert.deepEqual([status, String(body)], [402, '"declined"']);
 });
 
+test("an error that charge returns never becomes a success, and a network error is no decline", async () => {
+  const refused = await fetch("http://127.0.0.1:0/").catch((error) => error);
+  const timeout = new DOMException("too slow", "TimeoutError");
+  const wrapped = new Error("of the provider's library", { cause: Object.assign(new Error("socket hang up"), { code: "ECONNRESET" }) });
+  for (const [error, status] of [[new Error("500"), 201], [new Error("500"), 303], [refused, 402], [timeout, 402], [wrapped, 402]]) {
+    const ledger = new Ledger(pool, { charge: () => error, book: (tx) => tx.query(insert("seat")).then(() => ({ status })) });
+    assert.deepEqual([(await ledger.run(request(), {})).status, await booked()], [408, []], String(error));
+  }
+  assert.match(logged, /charge returned an error/);
+});
+
 test("a second run in one request throws, unless it repeats a 408", async () => {
   const charge = mock.fn();
   charge.mock.mockImplementationOnce(() => Promise.reject(new Error("timeout")));
@@ -192,14 +203,14 @@ test("an input that JSON would change is refused before the charge", async () =>
 test("responses are marked only for a gateway that sends a fingerprint", async () => {
   const ledger = new Ledger(pool, { charge: (_operation, input) => assert.ok(input), book: (_tx, input) => ({ status: 201, body: input }), repeatFor: "1h" });
   const seen = ({ status, headers, body }) => [headers["Onced-Outcome"] ?? status, headers["Onced-Ledger"], status === 201 ? String(body) : ""];
-  assert.deepEqual(seen(await ledger.run(request("a"), 4200)), [201, "1", "4200"]);
-  assert.deepEqual(seen(await ledger.run(request("a", "2"), 4500)), [201, "1", "4200"]);
-  assert.deepEqual(seen(await ledger.outcome(request("a", "3", "bb"))), ["none", "1", ""]);
+  assert.deepEqual(seen(await ledger.run(request("a"), 4200)), [201, "201", "4200"]);
+  assert.deepEqual(seen(await ledger.run(request("a", "2"), 4500)), [201, "201", "4200"]);
+  assert.deepEqual(seen(await ledger.outcome(request("a", "3", "bb"))), ["none", "200", ""]);
   assert.deepEqual(seen(await ledger.run(request("a", "4", ""), 4200)), [201, undefined, "4200"]);
-  assert.deepEqual(seen(await ledger.outcome(request("a", "4", "bb"))), ["201", "1", ""]); // it may be about the attempt without a fingerprint
-  assert.deepEqual(seen(await ledger.outcome(request("a", "5", "none"))), ["201", "1", ""]);
-  assert.deepEqual(seen(await ledger.run(request("b"), 0)), [408, "1", ""]);
-  assert.deepEqual(seen(await ledger.outcome(request("b"))), ["pending", "1", ""]);
+  assert.deepEqual(seen(await ledger.outcome(request("a", "4", "bb"))), ["201", "200", ""]); // it may be about the attempt without a fingerprint
+  assert.deepEqual(seen(await ledger.outcome(request("a", "5", "none"))), ["201", "200", ""]);
+  assert.deepEqual(seen(await ledger.run(request("b"), 0)), [408, "408", ""]);
+  assert.deepEqual(seen(await ledger.outcome(request("b"))), ["pending", "200", ""]);
 });
 
 test("the SQL of 0.4.0 works unmarked, and a change of the SQL is noticed", async (t) => {
@@ -215,7 +226,7 @@ test("the SQL of 0.4.0 works unmarked, and a change of the SQL is noticed", asyn
   assert.deepEqual(await seen(), unmarked);
   assert.equal(logged.match(/of onced 0.4.0/g).length, 1);
   await empty.query(readFileSync("../../client/ledger.sql", "utf8"));
-  assert.deepEqual(await seen(), [[201, "1"], ["none", "1"]]);
+  assert.deepEqual(await seen(), [[201, "201"], ["none", "200"]]);
   await empty.query("DROP TYPE onced_step CASCADE; DROP TABLE onced_ledger CASCADE; DROP FUNCTION onced_require_answer");
   await empty.query(readFileSync("testdata/released/0.4.0/ledger.sql", "utf8"));
   assert.deepEqual(await seen(), unmarked);
