@@ -163,7 +163,7 @@ func (f *fields) duration(name string, from, to, otherwise time.Duration) int64 
 		return otherwise.Milliseconds()
 	}
 	text, _ := asString(name, v)
-	d, err := time.ParseDuration(text)
+	d, err := rules.ParseDuration(text)
 	if err != nil || d < from || d > to {
 		f.fail(wrongValue(name, v, fmt.Sprintf(`use a duration from %v to %v, as "30s"`, from, to)))
 	}

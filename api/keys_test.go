@@ -242,7 +242,7 @@ func TestFieldsOfTheKeyAPIAreChecked(t *testing.T) {
 			`{"fingerprint":1}`, `{"fingerprint":null}`, `{"fingerprint":["f"]}`, `{"fingerprint":"` + long + `"}`, "{\"fingerprint\":\"\xff\"}", `{"fingerprint":"f","fingerprint":"f"}`,
 			`{"attempt_id":1}`, `{"attempt_id":"` + long + `"}`, `{"attempt_id":null}`,
 			`{"lease":"99ms"}`, `{"lease":"1h1s"}`, `{"lease":30}`, `{"lease":""}`, `{"lease":"-30s"}`, `{"lease":null}`, `{"lease":"1e9h"}`,
-			`{"ttl":"999ms"}`, `{"ttl":"720h1s"}`, `{"ttl":86400}`, `{"ttl":"1d"}`,
+			`{"ttl":"999ms"}`, `{"ttl":"720h1s"}`, `{"ttl":86400}`, `{"ttl":"31d"}`,
 			`{"on_lapse":"maybe"}`, `{"on_lapse":""}`, `{"on_lapse":"Retry"}`, `{"on_lapse":true}`, `{"on_lapse":null}`,
 			`{"key":"k"}`, `{"fence":1}`, `{"Lease":"30s"}`, `[]`, `null`, `"claim"`, `{} {}`,
 		},
@@ -515,4 +515,12 @@ func TestPreferWait(t *testing.T) {
 			s.post("claim", "", "Prefer", "wait=1").wantsHeader("Preference-Applied", "wait=1").wantsProblem(409, "in-progress")
 		})
 	})
+}
+
+func TestADurationMayHaveDays(t *testing.T) {
+	s := newService(t)
+	s.send("POST", "/v1/keys/k/claim", `{"ttl":"3d"}`).wants(201)
+	if rec, _ := s.node.Lookup(DefaultNamespace, "k"); rec.GetTtl() != (72 * time.Hour).Milliseconds() {
+		t.Errorf("the ttl is %d ms", rec.GetTtl())
+	}
 }

@@ -76,5 +76,5 @@ func TestCancelOfAKey(t *testing.T) {
 	if got := s.send("GET", "/v1/keys/running", "").wants(200).body; !strings.Contains(got, `"body":"paid"`) {
 		t.Errorf("after that its record is %s", got)
 	}
-	s.send("POST", "/v1/keys/k/cancel", `{"ttl":"1d"}`).wantsProblem(400, "bad-request")
+	s.send("POST", "/v1/keys/k/cancel", `{"ttl":"31d"}`).wantsProblem(400, "bad-request")
 }

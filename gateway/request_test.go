@@ -23,7 +23,7 @@ func TestAKeyIsTakenFromTheHeaderOrRefused(t *testing.T) {
 	g.send(0, post("/must", "", "x")).wantsProblem(400, "key-missing")
 	g.send(0, post("/off/1", "k", "x")).wants(200).first()
 	g.send(0, post("/off/1", "k", "x")).wants(200).first()
-	for _, key := range []string{"", " ", "a b", "a,b", `a"b`, `"open`, `"a";p=1`, "\x80", strings.Repeat("k", 256)} {
+	for _, key := range []string{"", " ", "a b", "a,b", `a"b`, `"open`, `"a"p`, "\x80", strings.Repeat("k", 256)} {
 		c := post("/x", "", "x")
 		c.header["Idempotency-Key"] = []string{key}
 		g.send(0, c).wantsProblem(400, "key-invalid")

@@ -100,11 +100,6 @@ func TestDaysSizesOfKubernetesAndClassesOfStatuses(t *testing.T) {
 	if got := asYAML(c.find("gateway-not-recorded")); got != "[401, 3xx, 502]" {
 		t.Errorf("it is printed as %s", got)
 	}
-	for text, want := range map[string]time.Duration{"1d12h": 36 * time.Hour, "0.5d": 12 * time.Hour, "d": 0, "1h1d": 0, "3days": 0, "999999d": 0} {
-		if got, err := parseDuration(text); got != want || (err == nil) != (want != 0) {
-			t.Errorf("%s is %v, %v", text, got, err)
-		}
-	}
 }
 
 // TestTheWorkForRoutesGrowsWithTheirNumber counts allocations, which do not depend on the machine.

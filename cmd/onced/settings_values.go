@@ -21,6 +21,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/rules"
 )
 
 // This file parses the values of flags (durations, sizes, paths, lists), and prints them as YAML.
@@ -91,7 +92,7 @@ func (m tidied) Decode(ctx *kong.DecodeContext, target reflect.Value) error {
 func valueMappers() []kong.Option {
 	return []kong.Option{
 		mapText(pathType, asPath), mapText(sizeType, parseSize), mapText(peersType, parsePeers), mapText(statusesType, parseStatuses),
-		kong.TypeMapper(reflect.TypeFor[time.Duration](), textMapper("duration", parseDuration)),
+		kong.TypeMapper(reflect.TypeFor[time.Duration](), textMapper("duration", rules.ParseDuration)),
 	}
 }
 
@@ -113,21 +114,6 @@ func textMapper[T any](name string, read func(text string) (T, error)) kong.Mapp
 		}
 		return err
 	})
-}
-
-// days matches the days at the beginning of a duration, such as 3d or 1d12h.
-var days = regexp.MustCompile(`^(\d+(?:\.\d+)?)d`)
-
-// parseDuration is time.ParseDuration, and also takes days of 24 hours.
-func parseDuration(text string) (time.Duration, error) {
-	d, err := time.ParseDuration(days.ReplaceAllStringFunc(text, func(found string) string {
-		n, _ := strconv.ParseFloat(strings.TrimSuffix(found, "d"), 64) // if it is too large, so are the hours
-		return strconv.FormatFloat(24*n, 'f', -1, 64) + "h"
-	}))
-	if err != nil {
-		return 0, fmt.Errorf("expected duration but got %q: use a number with ms, s, m, h or d, such as 30s or 3d", text)
-	}
-	return d, nil
 }
 
 func parseStatuses(text string) (all []int, err error) {

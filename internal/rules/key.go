@@ -2,6 +2,7 @@ package rules
 
 import (
 	"net/http"
+	"regexp"
 	"strings"
 )
 
@@ -9,9 +10,9 @@ import (
 // API, such as fingerprints and attempt ids.
 const MaxKey = 255
 
-// ParseKey returns the key in the header name. It may be bare or a quoted string (RFC 9651): abc
-// and "abc" are the same key. The error is KeyMissing if there is no such header, otherwise
-// KeyInvalid.
+// ParseKey returns the key in the header name. It may be bare or a quoted string (RFC 9651): abc,
+// "abc" and "abc";v=1 are the same key. A bare key has no comma, because a proxy joins repeated headers
+// with one. The error is KeyMissing if there is no such header, otherwise KeyInvalid.
 func ParseKey(h http.Header, name string) (string, error) {
 	lines := h.Values(name)
 	switch {
@@ -24,7 +25,7 @@ func ParseKey(h http.Header, name string) (string, error) {
 	if strings.HasPrefix(key, `"`) {
 		var ok bool
 		if key, ok = unquote(key); !ok {
-			return "", KeyInvalid.With(`a quoted ` + name + ` is a string of RFC 9651 without parameters: "…" with \" and \\ as its only escapes`)
+			return "", KeyInvalid.With(`a quoted ` + name + ` is a string of RFC 9651: "…" with \" and \\ as its only escapes`)
 		}
 	} else if strings.ContainsAny(key, `,"`) {
 		return "", KeyInvalid.With(`a bare ` + name + ` has no comma and no quote: send it as a quoted string`)
@@ -47,19 +48,26 @@ func CheckKey(key string) error {
 	return nil
 }
 
-var (
-	withoutEscapes = strings.NewReplacer(`\\`, "", `\"`, "")
-	unescape       = strings.NewReplacer(`\\`, `\`, `\"`, `"`)
-)
+// parameters matches what may follow a quoted string (RFC 9651), such as ;v=1 or ;a;b="c".
+var parameters = regexp.MustCompile(`^(?:; *[a-z*][a-z0-9_.*-]*(?:=(?:%?"(?:[^"\\]|\\.)*"|[^";,\s]+))?)+$`)
 
-// unquote returns the content of a quoted string (RFC 9651). Only \" and \\ are escapes; it returns
-// false for any other quote or backslash.
+// unquote returns the content of the quoted string (RFC 9651) that s begins with, and ignores its
+// parameters. It returns false for any escape but \" and \\, and if anything else follows the string.
 func unquote(s string) (string, bool) {
-	if len(s) < 2 || s[0] != '"' || s[len(s)-1] != '"' {
-		return "", false
+	content := make([]byte, 0, len(s))
+	for i := 1; i < len(s); i++ {
+		switch rest := s[i+1:]; s[i] {
+		case '"':
+			return string(content), rest == "" || parameters.MatchString(rest)
+		case '\\':
+			if rest == "" || rest[0] != '"' && rest[0] != '\\' {
+				return "", false
+			}
+			i++
+		}
+		content = append(content, s[i])
 	}
-	s = s[1 : len(s)-1]
-	return unescape.Replace(s), !strings.ContainsAny(withoutEscapes.Replace(s), `"\`)
+	return "", false
 }
 
 // FormatKey returns key as a header value. It is quoted if it contains a comma or a quote.
