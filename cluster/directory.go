@@ -72,6 +72,10 @@ func (d directory) DiskFree() *int64 {
 	return new(int64(disk.Bavail) * int64(disk.Bsize))
 }
 
+func (d directory) Files() []string {
+	return append(logstore.Files(filepath.Join(d.path, logDir)), filepath.Join(d.path, stateDir))
+}
+
 func (directory) Listen() func(addr string) (net.Listener, error) { return nil } // nil: plain TCP
 
 func (directory) Dial() func(ctx context.Context, addr string) (net.Conn, error) { return nil }

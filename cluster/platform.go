@@ -30,6 +30,9 @@ type Platform interface {
 	MarkStarted() error
 	// DiskFree returns how many bytes are left on the disk, or nil if that is unknown.
 	DiskFree() *int64
+	// Files returns the paths without which a restart would lose what the node has acknowledged. The
+	// list changes with the log, and not all of them exist.
+	Files() []string
 
 	// Listen and Dial make the connections with peers; nil is plain TCP.
 	Listen() func(addr string) (net.Listener, error)

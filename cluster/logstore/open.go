@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/hashicorp/raft-wal/segment"
+
 	"github.com/onced/onced/cluster/durable"
 )
 
@@ -56,6 +58,19 @@ func OpenMade(dir string, o Options) (*Store, error) {
 		return nil, fmt.Errorf("open log %s: it is missing: put it back", dir)
 	}
 	return Open(dir, o)
+}
+
+// Files returns the paths of all files that the log in dir may need now. Not all of them exist.
+func Files(dir string) (paths []string) {
+	names := []string{markFile, stableFile, boltFile, segmentsFile}
+	list, _ := (&segmentList{dir: dir}).read() // a start reports a list that cannot be read
+	for _, info := range list.Segments {
+		names = append(names, segment.FileName(info))
+	}
+	for _, name := range names {
+		paths = append(paths, filepath.Join(dir, name))
+	}
+	return paths
 }
 
 // openMark opens the mark in dir, or creates it if dir holds no log yet. The mark is the first

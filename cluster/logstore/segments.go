@@ -290,9 +290,7 @@ type segmentList struct {
 	files types.VFS
 }
 
-// Load implements types.MetaStore. raft-wal calls it before it opens a segment. So Load also
-// checks the segments, and repairs or refuses those with faults that raft-wal would not notice.
-func (s *segmentList) Load(string) (types.PersistentState, error) {
+func (s *segmentList) read() (types.PersistentState, error) {
 	var state types.PersistentState
 	data, err := os.ReadFile(filepath.Join(s.dir, segmentsFile))
 	if errors.Is(err, os.ErrNotExist) {
@@ -307,6 +305,16 @@ func (s *segmentList) Load(string) (types.PersistentState, error) {
 	}
 	if err := json.Unmarshal(data[line:], &state); err != nil {
 		return state, fmt.Errorf("decode %s: %w", segmentsFile, err)
+	}
+	return state, nil
+}
+
+// Load implements types.MetaStore. raft-wal calls it before it opens a segment. So Load also
+// checks the segments, and repairs or refuses those with faults that raft-wal would not notice.
+func (s *segmentList) Load(string) (types.PersistentState, error) {
+	state, err := s.read()
+	if err != nil {
+		return state, err
 	}
 	for _, info := range state.Segments {
 		if err := s.checkLength(info); err != nil {

@@ -53,6 +53,8 @@ func (pl platform) Stable() (cluster.StableStore, error) { return stable{pl.disk
 // DiskFree implements cluster.Platform.
 func (pl platform) DiskFree() *int64 { return nil }
 
+func (pl platform) Files() []string { return nil }
+
 // Listen implements cluster.Platform.
 func (pl platform) Listen() func(string) (net.Listener, error) {
 	return func(addr string) (net.Listener, error) {
