@@ -14,12 +14,13 @@ info:
     * **Commands** (`/v1/commands`): for sidecar gateways, not for applications.
 
     **Keys.** 1 to 255 bytes of visible ASCII (0x21 to 0x7E). The header `Idempotency-Key` carries the key
-    bare or as a quoted string (RFC 9651). Both forms are the same key. A bare key has no comma and no quote.
+    bare or as a quoted string (RFC 9651). Both forms are the same key. Parameters after the string are ignored.
+    A bare key has no comma and no quote.
 
     **JSON** is strict. These get 400 `bad-request`: unknown and repeated fields, wrong types, `null` for an optional
     field, bytes after the value, invalid UTF-8, and nesting deeper than 64. An empty body means `{}`. A byte order mark
     is skipped. An unpaired surrogate (`"\ud83d"`) is kept in `data` as it was sent. Times are RFC 3339 in UTC, and
-    durations are strings such as `"30s"` or `"1h30m"`.
+    durations are strings such as `"30s"`, `"1h30m"` or `"3d"`.
 
     **Unknown query parameters** are refused too. An empty one counts as absent, except `namespace` and `fence`, which
     cannot be empty.
@@ -1772,7 +1773,7 @@ components:
                 description: Digest of its cluster file, as `onced cert status` shows it; empty without one.
                 type: string
               clock_ahead_ms:
-                description: How far its clock is ahead of cluster time, which follows the majority of the clocks. Like the fields below, it is absent if it is not known.
+                description: How far its clock is ahead of the majority of the clocks. Like the fields below, it is absent if it is not known.
                 type: integer
               version:
                 description: Its release. Nodes of 0.2.0 do not report this, or the fields below.
@@ -1808,6 +1809,10 @@ components:
                 type: integer
                 minimum: 0
         cluster_time: {$ref: "#/components/schemas/Time"}
+        cluster_time_ahead_ms:
+          description: How far cluster time is ahead of the nodes' clocks, because those were set back. Absent if it is not.
+          type: integer
+          minimum: 1
         feature_level: {type: integer, minimum: 0}
         node:
           description: The node that served this request.

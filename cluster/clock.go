@@ -19,6 +19,12 @@ import (
 //
 //	n1 12:00:05   n2 11:00:05 (an hour slow)   n3 down       stamp 12:00:05
 //
+// The log's time never goes back. If a majority of the clocks is set back, cluster time runs on from the
+// last entry, so that leases and keys still expire. It runs 1% slow, until the clocks have caught up:
+//
+//	clocks 13:00:00 (all an hour fast)   stamp 13:00:00
+//	clocks 12:01:40 (corrected)          stamp 13:01:39, and right again after 100 hours
+//
 // The other nodes compute nothing. They take the time that the leader announces ten times a
 // second, and let it run on in between. So there are three ways to read the time:
 //
@@ -34,6 +40,8 @@ type clock struct {
 	voters    []string
 	announced reading // the leader's last announcement
 	lastEntry reading // the time of the last applied log entry
+	runningOn reading // on the leader: where cluster time left the clocks; zero while it follows them
+	ahead     int64   // how far cluster time is ahead of the majority's clocks, in ms
 	// A delayed announcement shows an old time, so the most advanced one is the best. freshest[0] is
 	// the best since windowStart, and freshest[1] that of the window before. Older ones are dropped, in
 	// case one was too far ahead.
@@ -44,6 +52,14 @@ type clock struct {
 // readingTimeout is how long a reading counts, so that a wrong clock has no effect after its
 // node is lost. It is also the length of a window.
 const readingTimeout = 3 * time.Second
+
+const (
+	// maxStandstill is how far, in ms, the clocks may be behind the log before cluster time runs on without
+	// them. Up to that it waits, as the estimates of the clocks vary a little.
+	maxStandstill = 1000
+	// LargeClockStep is from which size operators are told that the majority's clocks have jumped.
+	LargeClockStep = 10 * time.Second
+)
 
 // reading says that a clock showed ms, in Unix milliseconds, at the local time at.
 type reading struct {
@@ -73,7 +89,7 @@ func newClock(self string, wall func() time.Time) *clock {
 func (c *clock) startTerm() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.peers = map[string]reading{}
+	c.peers, c.runningOn = map[string]reading{}, reading{}
 }
 
 func (c *clock) setVoters(ids []string) {
@@ -165,7 +181,41 @@ func (c *clock) stamp() (int64, bool) {
 		return 0, false
 	}
 	slices.Sort(times)
-	return times[len(times)-majority], true
+	clocks := times[len(times)-majority]
+	ms := c.runOnLocked(clocks)
+	c.ahead = ms - clocks
+	return ms, true
+}
+
+// runOnLocked returns cluster time if the majority's clocks show clocks. That is the same, unless they
+// were set back.
+func (c *clock) runOnLocked(clocks int64) int64 {
+	ms := clocks
+	if !c.runningOn.at.IsZero() {
+		ms = max(ms, c.runningOn.ms+time.Since(c.runningOn.at).Milliseconds()*99/100)
+	}
+	switch {
+	case ms < c.lastEntry.ms-maxStandstill:
+		c.runningOn = c.lastEntry.advanced()
+		return c.runningOn.ms
+	case ms == clocks: // they have caught up
+		c.runningOn = reading{}
+	}
+	return ms
+}
+
+// setAhead takes the leader's announcement of how far cluster time is ahead of the majority's clocks.
+func (c *clock) setAhead(ms int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ahead = ms
+}
+
+// aheadOfClocks returns how far cluster time is ahead of the majority's clocks.
+func (c *clock) aheadOfClocks() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return time.Duration(c.ahead) * time.Millisecond
 }
 
 // lastKnownLocked returns cluster time as it was last announced, advanced to now. Until the first
@@ -200,7 +250,7 @@ func (c *clock) isAnnounced() bool {
 	return !c.announced.at.IsZero()
 }
 
-// skew returns how far this host's clock is ahead of cluster time. It returns false until a leader
+// skew returns how far this host's clock is ahead of the majority's. It returns false until a leader
 // has announced cluster time.
 func (c *clock) skew() (time.Duration, bool) {
 	c.mu.Lock()
@@ -208,19 +258,34 @@ func (c *clock) skew() (time.Duration, bool) {
 	if c.announced.at.IsZero() {
 		return 0, false
 	}
-	return time.Duration(c.wall().UnixMilli()-c.announced.now()) * time.Millisecond, true
+	return time.Duration(c.wall().UnixMilli()-(c.announced.now()-c.ahead)) * time.Millisecond, true
 }
 
-// watch logs a warning once a minute while this node's clock is far off.
+// watch logs a warning when cluster time jumps ahead or leaves the clocks, and once a minute while
+// this node's clock is far off.
 func (c *clock) watch(p *process) {
+	var last reading // cluster time a second ago
+	var wasAhead bool
 	var warnedAt time.Time
 	for range every(p.context, time.Second) {
 		skew, ok := c.skew()
-		if !ok || skew.Abs() <= p.cfg.MaxClockSkew || time.Since(warnedAt) < time.Minute {
+		if !ok {
 			continue
 		}
-		warnedAt = time.Now()
-		p.log.Warn("this node's clock is skewed from the other nodes' clocks: check NTP. Nothing expires early, but each replay from this node needs a Raft commit until the clock is corrected",
-			"ahead", skew.Round(time.Millisecond), "allowed", p.cfg.MaxClockSkew)
+		now, ahead := reading{c.latest(), time.Now()}, c.aheadOfClocks()
+		if jump := time.Duration(now.ms-last.now()) * time.Millisecond; !last.at.IsZero() && jump > LargeClockStep {
+			p.log.Warn("cluster time has jumped ahead with the clocks of a majority of nodes: check NTP. If these clocks are wrong, keys and leases have expired early, and retries may run again",
+				"by", jump.Round(time.Second))
+		}
+		if ahead > LargeClockStep && !wasAhead {
+			p.log.Warn("cluster time is ahead of the nodes' clocks, which were set back. Keys and leases expire at their usual rate, but the times shown for them are ahead",
+				"by", ahead.Round(time.Second))
+		}
+		last, wasAhead = now, ahead > LargeClockStep
+		if skew.Abs() > p.cfg.MaxClockSkew && time.Since(warnedAt) >= time.Minute {
+			warnedAt = time.Now()
+			p.log.Warn("this node's clock is skewed from the other nodes' clocks: check NTP. Nothing expires early, but each replay from this node needs a Raft commit until the clock is corrected",
+				"ahead", skew.Round(time.Millisecond), "allowed", p.cfg.MaxClockSkew)
+		}
 	}
 }

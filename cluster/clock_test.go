@@ -232,3 +232,47 @@ func TestTimeFollowsTheLeaderAndNeverTheWallClock(t *testing.T) {
 		}
 	})
 }
+
+func TestTimeRunsOnAfterTheClocksWereSetBack(t *testing.T) {
+	for name, c := range map[string]struct {
+		before, after time.Duration // how far the clock is from true time
+		corrected     bool          // after a while, it is set right
+	}{
+		"they were ahead":  {time.Minute, 0, false},
+		"they fell behind": {0, -time.Hour, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				off := c.before
+				clock := newClock("a", func() time.Time { return time.Now().Add(off) })
+				clock.setVoters([]string{"a"})
+				commitFor := func(d time.Duration) (ms int64) {
+					for end := time.Now().Add(d); ; time.Sleep(time.Second) {
+						ms, _ = clock.stamp()
+						clock.setAnnounced(ms)
+						if clock.setApplied(ms); !time.Now().Before(end) {
+							return ms
+						}
+					}
+				}
+				first := commitFor(0)
+				off = c.after
+				commitFor(50 * time.Second)
+				clock.startTerm()
+				if passed := commitFor(50*time.Second) - first; passed != 99_000 {
+					t.Errorf("%d ms have passed in 100 s", passed)
+				}
+				if skew, _ := clock.skew(); skew != 0 || clock.aheadOfClocks() != c.before-c.after-time.Second {
+					t.Errorf("the skew is %v, and cluster time is %v ahead", skew, clock.aheadOfClocks())
+				}
+				wait := 100 * time.Minute
+				if c.corrected {
+					off, wait = 0, 0
+				}
+				if got := commitFor(wait) - time.Now().UnixMilli(); got != 0 || clock.aheadOfClocks() != 0 {
+					t.Errorf("in the end, cluster time is %d ms from true time, and %v ahead", got, clock.aheadOfClocks())
+				}
+			})
+		})
+	}
+}

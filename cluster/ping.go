@@ -12,8 +12,9 @@ import (
 // more, and the leader uses it to announce its time and progress. Node.answerPing answers it.
 type ping struct {
 	From    string `json:"from"`              // the sender's node id
-	Leader  bool   `json:"leader,omitempty"`  // the sender leads, and announces the next three
+	Leader  bool   `json:"leader,omitempty"`  // the sender leads, and announces the next four
 	Time    int64  `json:"time,omitempty"`    // the leader's cluster time, ms
+	Ahead   int64  `json:"ahead,omitempty"`   // how far that is ahead of the majority's clocks, ms
 	Applied uint64 `json:"applied,omitempty"` // by the leader
 	// Changes are the last changes of leader. Operators see them in the node's status.
 	Changes []LeaderChange `json:"changes,omitempty"`

@@ -112,6 +112,7 @@ func (n *Node) answerPing(from string, question ping) pong {
 	// Trust an announcement only if this node's raft also takes its sender for the leader.
 	if leader, _ := n.raft.leader.get(); question.Leader && leader == question.From {
 		n.clock.setAnnounced(question.Time)
+		n.clock.setAhead(question.Ahead)
 		n.ready.setLeaderApplied(question.Applied)
 		n.history.setFromLeader(question.From, question.Changes)
 	}

@@ -67,7 +67,7 @@ func (k *timekeeper) pingServers(ctx context.Context) {
 		k.clock.setAnnounced(now)
 		k.ready.setLeaderApplied(applied)
 	}
-	announcement := ping{Leader: knowsTime, Time: now, Applied: applied, Changes: k.history.get()}
+	announcement := ping{Leader: knowsTime, Time: now, Ahead: k.clock.aheadOfClocks().Milliseconds(), Applied: applied, Changes: k.history.get()}
 	for _, s := range k.raft.servers() {
 		id := string(s.ID)
 		if id == k.cfg.NodeID {
