@@ -81,6 +81,9 @@ const (
 	NeedLogin
 )
 
+// NeedsFact reports whether v calls for another fact.
+func (v Verdict) NeedsFact() bool { return v >= NeedProbe }
+
 // Decide returns what a response does to its key.
 //
 // Only the ledger knows what became of a payment, but an error may come from the code around it:
