@@ -57,16 +57,16 @@ type Engine struct {
 	Uncertain func(err error) bool
 
 	pending atomic.Int64  // outcomes that Commit still tries to record
-	slots   chan struct{} // a semaphore for questions to the service (settle.go)
+	slots   chan struct{} // a semaphore for checks to the service (settle.go)
 
 	mu sync.Mutex
-	// questions has the last question about each key: what became of its attempt? See settle.go.
-	questions map[any]*question
+	// checks has the last check about each key: what became of its attempt? See settle.go.
+	checks map[any]*check
 }
 
 // New returns an Engine that runs its background work as tasks. uncertain is Engine.Uncertain.
 func New(tasks *Tasks, uncertain func(error) bool) *Engine {
-	return &Engine{Tasks: tasks, Uncertain: uncertain, slots: make(chan struct{}, questionsAtOnce), questions: map[any]*question{}}
+	return &Engine{Tasks: tasks, Uncertain: uncertain, slots: make(chan struct{}, checksAtOnce), checks: map[any]*check{}}
 }
 
 // Claim claims a key. It returns the recorded answer, or nil if the claim was granted. If another

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -139,9 +140,9 @@ func TestWorkDoesNotBeginUnderALateGrantThatCannotBeRenewed(t *testing.T) {
 	}
 }
 
-// TestManyWhoWaitShareAQuestion: 30 retries wait for 10 s, and the service knows the outcome after
+// TestManyWhoWaitShareACheck: 30 retries wait for 10 s, and the service knows the outcome after
 // 5 s.
-func TestManyWhoWaitShareAQuestion(t *testing.T) {
+func TestManyWhoWaitShareACheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, began, asked := newEngine(t), time.Now(), 0
 		charged := &rules.Answer{Status: 201}
@@ -165,12 +166,36 @@ func TestManyWhoWaitShareAQuestion(t *testing.T) {
 			}
 		}
 		if took := time.Since(began); asked > 10 || took > 6*time.Second || e.Inquiries() != 0 {
-			t.Errorf("%d questions in %v, and %d attempts are open", asked, took, e.Inquiries())
+			t.Errorf("%d checks in %v, and %d attempts are open", asked, took, e.Inquiries())
 		}
 	})
 }
 
-func TestAnUrgentQuestionSkipsThePause(t *testing.T) {
+// TestProcessesTakeTurnsToCheck: the outcome stays unknown for a minute. Each check leaves a note, which counts for 3 s.
+func TestProcessesTakeTurnsToCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var notedAt, checks atomic.Int64
+		ask := func(context.Context) (*rules.Answer, error) {
+			notedAt.Store(time.Now().UnixMilli())
+			checks.Add(1)
+			return nil, errAway
+		}
+		for range 50 {
+			e := newEngine(t)
+			e.Go(func() {
+				e.Watch(e.Context, func(_ context.Context, visit func(UnknownAttempt) bool) {
+					visit(UnknownAttempt{Key: "k", Fence: 1, JustChecked: time.Now().UnixMilli()-notedAt.Load() < 3000, Ask: ask})
+				})
+			})
+		}
+		time.Sleep(time.Minute)
+		if n := checks.Load(); n < 10 || n > 25 {
+			t.Errorf("50 processes made %d checks", n)
+		}
+	})
+}
+
+func TestAnUrgentCheckSkipsThePause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, asked := newEngine(t), 0
 		lost := UnknownAttempt{Key: "k", Fence: 7, Ask: func(context.Context) (*rules.Answer, error) { asked++; return nil, errAway }}
@@ -179,7 +204,7 @@ func TestAnUrgentQuestionSkipsThePause(t *testing.T) {
 			e.Sweep(t.Context(), func(_ context.Context, visit func(UnknownAttempt) bool) { visit(lost) })
 		}
 		if asked != 2 {
-			t.Errorf("%d questions", asked)
+			t.Errorf("%d checks", asked)
 		}
 	})
 }

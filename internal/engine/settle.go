@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"context"
+	"math/rand/v2"
 	"time"
 
 	"github.com/onced/onced/internal/rules"
@@ -13,12 +14,12 @@ import (
 // Recording its answer settles the key. Retries of the request wait for that. Watch asks about the
 // keys that nobody retries.
 const (
-	// questionsAtOnce is how many questions may be in flight, each about another key. watchAtOnce
+	// checksAtOnce is how many checks may be in flight, each about another key. watchAtOnce
 	// is how many of them may come from Watch.
-	questionsAtOnce, watchAtOnce = 16, 8
-	// questionTimeout is how long a question may take, including the wait for one of these slots.
-	questionTimeout = 10 * time.Second
-	// The pause after a question equals the time since the first question about this attempt, so it
+	checksAtOnce, watchAtOnce = 16, 8
+	// checkTimeout is how long a check may take, including the wait for one of these slots.
+	checkTimeout = 10 * time.Second
+	// The pause after a check equals the time since the first check about this attempt, so it
 	// doubles: 100 ms, 100 ms, 200 ms, 400 ms. The longest is 5 minutes, or 1 s if a client waits.
 	shortestPause, longestPauseForClient, longestPause = 100 * time.Millisecond, time.Second, 5 * time.Minute
 	// watchEvery is how often Watch looks for blocked keys.
@@ -29,21 +30,23 @@ const (
 type UnknownAttempt struct {
 	Key   any    // identifies the key in this process
 	Fence uint64 // the number of the attempt's claim, or 0 if it is not known
-	// PastDeadline makes Await wait for the first question to end, even past the deadline. A short-lived
-	// process needs that: it exits when its call returns, which would abort the question.
+	// PastDeadline makes Await wait for the first check to end, even past the deadline. A short-lived
+	// process needs that: it exits when its call returns, which would abort the check.
 	PastDeadline bool
-	// Urgent makes Watch start a new series of questions without a pause, because an operator wants one.
+	// Urgent makes Watch start a new series of checks without a pause, because an operator wants one.
 	Urgent bool
+	// JustChecked makes Watch skip the attempt in this round: some process has checked it a moment ago.
+	JustChecked bool
 	// Ask asks the service once, and records what it says. The error says why the outcome is still
 	// unknown. The answer is what the client should have got, if the service knows that.
 	Ask func(context.Context) (*rules.Answer, error)
 }
 
-// question asks the service once what became of an attempt. While the service does not know, more
-// questions follow, each after a pause: they are a series. Only one of them is in flight at a time.
-type question struct {
+// check asks the service once what became of an attempt. While the service does not know, more
+// checks follow, each after a pause: they are a series. Only one of them is in flight at a time.
+type check struct {
 	fence     uint64    // of the attempt
-	startedAt time.Time // of the first question in the series
+	startedAt time.Time // of the first check in the series
 
 	answered   chan struct{} // closed once the fields below are set
 	answeredAt time.Time
@@ -51,17 +54,17 @@ type question struct {
 	err        error
 }
 
-// ask returns the question in flight about the attempt, or starts a new one, which is sent after
+// ask returns the check in flight about the attempt, or starts a new one, which is sent after
 // the pause. If no client waits, it starts none during the pause, and returns nil.
-func (e *Engine) ask(a UnknownAttempt, clientWaits bool) *question {
+func (e *Engine) ask(a UnknownAttempt, clientWaits bool) *check {
 	longest := longestPause
 	if clientWaits {
 		longest = longestPauseForClient
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	q, pause := &question{fence: a.Fence, startedAt: time.Now(), answered: make(chan struct{})}, time.Duration(0)
-	if last := e.questions[a.Key]; last != nil && (a.Fence == 0 || a.Fence == last.fence) {
+	c, pause := &check{fence: a.Fence, startedAt: time.Now(), answered: make(chan struct{})}, time.Duration(0)
+	if last := e.checks[a.Key]; last != nil && (a.Fence == 0 || a.Fence == last.fence) {
 		select {
 		case <-last.answered:
 		default:
@@ -74,41 +77,41 @@ func (e *Engine) ask(a UnknownAttempt, clientWaits bool) *question {
 		case pause > 0 && !clientWaits:
 			return nil
 		default:
-			q.fence, q.startedAt = last.fence, last.startedAt // q continues the series
+			c.fence, c.startedAt = last.fence, last.startedAt // c continues the series
 		}
 	}
-	e.questions[a.Key] = q
-	e.Go(func() { e.askLater(a, q, pause) })
-	return q
+	e.checks[a.Key] = c
+	e.Go(func() { e.askLater(a, c, pause) })
+	return c
 }
 
-// askLater asks q after the pause, and when there is a free slot.
-func (e *Engine) askLater(a UnknownAttempt, q *question, pause time.Duration) {
-	ctx, cancel := context.WithTimeout(e.Context, pause+questionTimeout)
+// askLater asks c after the pause, and when there is a free slot.
+func (e *Engine) askLater(a UnknownAttempt, c *check, pause time.Duration) {
+	ctx, cancel := context.WithTimeout(e.Context, pause+checkTimeout)
 	defer cancel()
 	Sleep(ctx, pause)
 	select {
 	case e.slots <- struct{}{}:
-		q.answer, q.err = a.Ask(ctx)
+		c.answer, c.err = a.Ask(ctx)
 		<-e.slots
 	case <-ctx.Done():
-		q.err = context.Cause(ctx)
+		c.err = context.Cause(ctx)
 	}
-	q.answeredAt = time.Now()
+	c.answeredAt = time.Now()
 	forget := func() {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		if e.questions[a.Key] == q { // otherwise the series goes on
-			delete(e.questions, a.Key)
+		if e.checks[a.Key] == c { // otherwise the series goes on
+			delete(e.checks, a.Key)
 		}
 	}
-	if q.err == nil {
+	if c.err == nil {
 		forget()
 	} else {
-		// Forget the series unless another question follows in time.
+		// Forget the series unless another check follows in time.
 		time.AfterFunc(2*longestPause, forget)
 	}
-	close(q.answered)
+	close(c.answered)
 }
 
 // Await asks the service about an attempt until the outcome is known, and returns the answer, if
@@ -117,15 +120,15 @@ func (e *Engine) askLater(a UnknownAttempt, q *question, pause time.Duration) {
 func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time) (*rules.Answer, error) {
 	wait := time.Until(deadline)
 	if a.PastDeadline {
-		wait = max(wait, longestPauseForClient+questionTimeout)
+		wait = max(wait, longestPauseForClient+checkTimeout)
 	}
-	var unsettled error // why the last question left the outcome unknown
+	var unsettled error // why the last check left the outcome unknown
 	for {
-		q := e.ask(a, true)
+		c := e.ask(a, true)
 		select {
-		case <-q.answered:
-			if unsettled = q.err; unsettled == nil {
-				return q.answer, nil
+		case <-c.answered:
+			if unsettled = c.err; unsettled == nil {
+				return c.answer, nil
 			}
 		case <-time.After(wait):
 			return nil, cmp.Or(unsettled, context.DeadlineExceeded)
@@ -138,22 +141,24 @@ func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time
 	}
 }
 
-// Watch asks about all attempts with an unknown outcome, every 5 s until ctx ends or Drain is
+// Watch asks about all attempts with an unknown outcome, every 4 to 5 s until ctx ends or Drain is
 // called. So they are settled even if nobody retries them. list must call visit with each of these
 // attempts, until visit returns false.
 func (e *Engine) Watch(ctx context.Context, list func(ctx context.Context, visit func(UnknownAttempt) bool)) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(e.draining, cancel)()
-	for Sleep(ctx, watchEvery) {
-		e.Sweep(ctx, list)
+	for Sleep(ctx, watchEvery-rand.N(watchEvery/5)) { // so that processes that started together take turns
+		e.Sweep(ctx, func(ctx context.Context, visit func(UnknownAttempt) bool) {
+			list(ctx, func(a UnknownAttempt) bool { return a.JustChecked && !a.Urgent || visit(a) })
+		})
 	}
 }
 
 // Sweep asks once about each attempt whose pause is over, and waits for the answers.
 func (e *Engine) Sweep(ctx context.Context, list func(ctx context.Context, visit func(UnknownAttempt) bool)) {
-	var asked []*question
-	await := func(most int) { // until at most this many questions are in flight
+	var asked []*check
+	await := func(most int) { // until at most this many checks are in flight
 		for ; len(asked) > most; asked = asked[1:] {
 			select {
 			case <-asked[0].answered:
@@ -162,8 +167,8 @@ func (e *Engine) Sweep(ctx context.Context, list func(ctx context.Context, visit
 		}
 	}
 	list(ctx, func(a UnknownAttempt) bool {
-		if q := e.ask(a, false); q != nil {
-			asked = append(asked, q)
+		if c := e.ask(a, false); c != nil {
+			asked = append(asked, c)
 			await(watchAtOnce - 1)
 		}
 		return ctx.Err() == nil
@@ -172,9 +177,9 @@ func (e *Engine) Sweep(ctx context.Context, list func(ctx context.Context, visit
 }
 
 // Inquiries returns how many attempts the engine remembers to have asked about. It forgets one when
-// its outcome is known, or 10 minutes after the last question. Only tests call it.
+// its outcome is known, or 10 minutes after the last check. Only tests call it.
 func (e *Engine) Inquiries() int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return len(e.questions)
+	return len(e.checks)
 }
