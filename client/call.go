@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/onced/onced/internal/engine"
@@ -205,19 +204,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		}
 		return failed
 	}
-	if failed.refusedByOlderNode(q) {
-		failed.Type, failed.Title = rules.ProblemType+string(ErrConflict), "Conflict with the cluster's current state"
-		failed.Detail = n.base + " runs an older release, which does not support this call: upgrade it first"
-	}
 	return failed
-}
-
-// refusedByOlderNode reports whether a node refused q because its release does not know the call, or a
-// field of the body. In every release, the detail for an unknown field begins with "the body has".
-func (e *Error) refusedByOlderNode(q *request) bool {
-	unknownField := e.Is(ErrBadRequest) && strings.HasPrefix(e.Detail, "the body has ")
-	unknownCall := e.Status == http.StatusMethodNotAllowed && e.Code() != ""
-	return unknownField || unknownCall
 }
 
 // sendAuthorized sends q. If the node refuses the token, and the token file has another one, it

@@ -86,9 +86,9 @@ func (m *middleware) cancel(w http.ResponseWriter, r *http.Request) *rules.Probl
 		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
 	t := &cancellation{task: m.newTask(rules.MiddlewareKey(namespace, key), ClaimOptions{TTL: m.cfg.TTL, Route: m.cfg.Route, Method: request.Method})}
-	t.twin = twinOf(namespace, asSent, key) // its key in release 0.1.0, if that differs (release010.go)
-	k := m.newKeyed(w, r, header, t.task)   // k has the client's Prefer: wait, and turns errors into answers
-	if !m.c.engine.Begin() {                // false once the client shuts down
+	t.formerKey = formerKeyOf(namespace, asSent, key)
+	k := m.newKeyed(w, r, header, t.task) // k has the client's Prefer: wait, and turns errors into answers
+	if !m.c.engine.Begin() {              // false once the client shuts down
 		return k.explain(shutDown()).ForCancellation()
 	}
 	defer m.c.engine.End()
@@ -111,13 +111,16 @@ type cancellation struct {
 	restored bool          // the cluster was restored from a backup, which may lack the key's record
 }
 
-// Claim implements engine.Keys. It cancels the key, and then its twin (release010.go) if it has one.
+// Claim implements engine.Keys. It cancels the key. A record under the former key may rule that out.
 func (t *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.claimTimeout+wait)
 	defer cancel()
-	err := t.cancelKey(ctx, t.key, wait)
-	if err == nil && t.twin.key != "" {
-		err = t.cancelKey(ctx, t.twin.key, wait)
+	former, err := t.formerRecord(ctx)
+	if former != nil {
+		err = t.cancelKey(ctx, t.formerKey, wait)
+	}
+	if err == nil {
+		err = t.cancelKey(ctx, t.key, wait)
 	}
 	return nil, err
 }

@@ -43,7 +43,7 @@ const sharedNamespace = "default"
 
 // namespaceOf returns whose key it is, or "" if r does not say. "bearer  t" and "Bearer t" are one
 // caller, so namespace is what cfg.Namespace returns for the usual spelling, "Bearer t". asSent is
-// what it returns for r unchanged, which release010.go needs. If cfg.Namespace refuses the usual
+// what it returns for r unchanged, which former.go needs. If cfg.Namespace refuses the usual
 // spelling, both results are asSent.
 func (m *middleware) namespaceOf(r *http.Request) (namespace, asSent string) {
 	ask := func(r *http.Request) string {

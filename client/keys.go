@@ -51,8 +51,8 @@ type ClaimOptions struct {
 	// Route, Method and Path describe the request. Operators see them in the record until it is
 	// completed.
 	Route, Method, Path string
-	// Same compares the claim with earlier ones for the same purchase. All nodes must run a release
-	// that can do this. Default: it is not compared.
+	// Same compares the claim with earlier ones for the same purchase.
+	// Default: it is not compared.
 	Same *Same
 	// Wait is how long to wait for another attempt that holds the key. Then the claim is granted,
 	// answered with that attempt's record, or fails with ErrInProgress. If ctx has a deadline, the
@@ -205,7 +205,6 @@ func claimBody(o *ClaimOptions) []byte {
 // claimOnce makes one call. wait is how long the node may wait for another attempt.
 func (c *Client) claimOnce(ctx context.Context, key string, o *ClaimOptions, body []byte, wait time.Duration) (*ClaimResult, error) {
 	result := new(ClaimResult)
-	// Route, method and path are headers, as nodes of release 0.1.0 refuse unknown JSON fields.
 	q := &request{method: http.MethodPost, path: "/claim", body: body, wait: wait, lease: o.Lease, header: http.Header{
 		"Onced-Route": {o.Route}, "Onced-Method": {o.Method}, "Onced-Path": {o.Path},
 	}}

@@ -310,8 +310,8 @@ func (m *middleware) parse(w http.ResponseWriter, r *http.Request) (*keyed, *rul
 		Route: m.cfg.Route, Method: r.Method, Path: sentPath(r), Same: m.sameOf(r, body, namespace),
 	}))
 	k.body, k.signpostFor = body, m.keysOfCancellations(r, key, k.key)
-	k.twin = twinOf(namespace, asSent, key) // the key that release 0.1.0 uses, if it differs (release010.go)
-	// The record may have another fingerprint for the same request: that of release 0.1.0, or that of
+	k.formerKey = formerKeyOf(namespace, asSent, key)
+	// The record may have another fingerprint for the same request: the former one (former.go), or that of
 	// the path before a redirect added or removed its last slash. Neither means that the key is reused.
 	k.otherFingerprints = func() []string {
 		return []string{m.formerFingerprint(r, body), m.fingerprint(rules.OtherSlash(r), body)}

@@ -233,3 +233,8 @@ func (r *ClaimResult) answer() *rules.Answer {
 	}
 	return a
 }
+
+// replayOf returns the recorded answer of a completed or cancelled record that Get has returned.
+func (c *Client) replayOf(record *Record) *rules.Answer {
+	return (&ClaimResult{Record: record, Remaining: record.ExpiresAt.Sub(c.now()), replayed: true}).answer()
+}

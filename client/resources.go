@@ -94,7 +94,12 @@ func (c *Client) GetResource(ctx context.Context, id string) (resource *Resource
 // DeleteResource deletes a resource, and frees its unique values. It also succeeds if there is no
 // such resource. The error is ErrConflict while a node runs a release that cannot delete.
 func (c *Client) DeleteResource(ctx context.Context, id string) error {
-	return c.callOnResource(ctx, id, &request{method: http.MethodDelete, want: http.StatusNoContent}, func(*answer) error { return nil })
+	err := c.callOnResource(ctx, id, &request{method: http.MethodDelete, want: http.StatusNoContent}, func(*answer) error { return nil })
+	if e, ok := errors.AsType[*Error](err); ok && e.Code() == "method-not-allowed" { // that node itself is too old
+		e.Type, e.Title = rules.ProblemType+string(ErrConflict), "Conflict with the cluster's current state"
+		e.Detail = "a node runs an older release, which cannot delete resources: upgrade all nodes first"
+	}
+	return err
 }
 
 // ListResourcesOptions are the options of ListResources. All are optional.

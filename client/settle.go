@@ -75,40 +75,34 @@ func (t *task) settleKey(ctx context.Context) (err error) {
 		return errStillBusy
 	}
 	defer unmark()
-	if t.twin.key != "" { // release 0.1.0 knows the request under a second key (release010.go)
-		return t.settleWithTwin(ctx)
-	}
-	record, err := t.recordToSettle(ctx, t.key)
-	if err != nil || record.State != Unknown {
+	record, err := t.c.Get(ctx, t.key, Linearizable)
+	switch {
+	case errors.Is(err, ErrKeyUnknown):
+		return nil
+	case err != nil || record.State != Unknown:
 		return err
+	case record.OnLapse == Retry: // only CancelHandler meets this case, as a retry just claims such a key again
+		return errRetried
 	}
-	meaning, response, err := t.askSettle(ctx, record)
+	last := &Claim{Key: record.Key, Fence: record.Fence, Attempt: record.Attempt, MayHaveRun: record.MayHaveRun}
+	meaning, response, err := t.askSettle(ctx, *last, record.Route)
 	if err != nil {
 		return err
 	}
-	return t.attemptOf(record).commitSettled(ctx, meaning, response) // with the last attempt's fence
-}
-
-// recordToSettle returns the record of a key, or an empty one if there is none. An unknown outcome under
-// OnLapse Retry is an error. Only CancelHandler meets that case, as a retry just claims such a key again.
-func (t *task) recordToSettle(ctx context.Context, key string) (*Record, error) {
-	record, err := t.c.Get(ctx, key, Linearizable)
-	switch {
-	case errors.Is(err, ErrKeyUnknown):
-		return &Record{}, nil
-	case err == nil && record.State == Unknown && record.OnLapse == Retry:
-		return nil, errRetried
+	attempt := &task{c: t.c, log: t.log, claim: last}
+	if _, err := attempt.commit(ctx, meaning, response); !errors.Is(err, ErrStaleFence) {
+		return err
 	}
-	return record, err
+	return nil // somebody else settled the key first
 }
 
-// askSettle asks Settle about the last attempt of a record. It returns Final and the response, or
+// askSettle asks Settle about an attempt that was made under route. It returns Final and the response, or
 // NothingDone. The error says why the outcome is still unknown.
-func (t *task) askSettle(ctx context.Context, record *Record) (rules.Meaning, *Response, error) {
-	if t.opts.Route != "" && record.Route != t.opts.Route { // another service's attempt: Settle would wrongly say that nothing was done
+func (t *task) askSettle(ctx context.Context, attempt Claim, route string) (rules.Meaning, *Response, error) {
+	if t.opts.Route != "" && route != t.opts.Route { // another service's attempt: Settle would wrongly say that nothing was done
 		return rules.Unknown, nil, errOtherRoute
 	}
-	response, err := t.settle(ctx, *record.lastClaim())
+	response, err := t.settle(ctx, attempt)
 	switch {
 	case saysNothingDone(err):
 		return rules.NothingDone, nil, nil
@@ -120,29 +114,13 @@ func (t *task) askSettle(ctx context.Context, record *Record) (rules.Meaning, *R
 		return rules.Final, response, nil
 	}
 	// The status means what it would have meant as the first answer.
-	answers := *t.answers                  // the rules for statuses
-	answers.MayHaveRun = record.MayHaveRun // an attempt before this one may have done the work
+	answers := *t.answers                   // the rules for statuses
+	answers.MayHaveRun = attempt.MayHaveRun // an attempt before this one may have done the work
 	meaning := answers.MeaningOfOutcome(response.Status, response.Header)
 	if meaning == rules.Unknown {
 		err = errUnknownStatus
 	}
 	return meaning, response, err
-}
-
-func (r *Record) lastClaim() *Claim {
-	return &Claim{Key: r.Key, Fence: r.Fence, Attempt: r.Attempt, MayHaveRun: r.MayHaveRun}
-}
-
-func (t *task) attemptOf(record *Record) *task {
-	return &task{c: t.c, log: t.log, claim: record.lastClaim()}
-}
-
-// commitSettled records what Settle said. A stale fence is no error: somebody else settled the key first.
-func (t *task) commitSettled(ctx context.Context, meaning rules.Meaning, response *Response) error {
-	if _, err := t.commit(ctx, meaning, response); !errors.Is(err, ErrStaleFence) {
-		return err
-	}
-	return nil
 }
 
 // visitBlocked calls visit for each blocked key of MiddlewareConfig.Route, whichever process had claimed it.

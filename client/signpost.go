@@ -148,7 +148,7 @@ func (k *keyed) leaveSignpost(ctx context.Context, key string) (*rules.Answer, e
 	case err != nil || record.State != Cancelled:
 		return nil, err
 	}
-	return (&ClaimResult{Record: record, Remaining: record.ExpiresAt.Sub(k.c.now()), replayed: true}).answer(), nil
+	return k.c.replayOf(record), nil
 }
 
 // followSignpost returns the answer to a cancellation if its request has another key in the

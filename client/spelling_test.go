@@ -1,21 +1,21 @@
 package client_test
 
 import (
+	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/rules"
 )
 
 // TestTheSameRequestIsRecognisedHoweverItIsSpelt uses the same cases as the gateway, so that both
@@ -61,7 +61,6 @@ func TestTheSameRequestIsRecognisedHoweverItIsSpelt(t *testing.T) {
 	}
 }
 
-// TestACredentialInAnotherSpellingIsOneCaller: the caller claims two keys for one run.
 func TestACredentialInAnotherSpellingIsOneCaller(t *testing.T) {
 	answer := make(chan int, 1)
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -159,26 +158,41 @@ func TestANamespaceOfTheServiceItselfMayKnowOneSpelling(t *testing.T) {
 	s.ran(1)
 }
 
-// TestAFirstClaimIsGivenBackIfTheSecondFails loses the cluster between the two claims.
-func TestAFirstClaimIsGivenBackIfTheSecondFails(t *testing.T) {
-	target, err := url.Parse(shared()[0])
-	if err != nil {
-		t.Fatal(err)
+// TestRecordsUnderTheFormerKeyCount stores records as earlier releases did for "bearer T".
+func TestRecordsUnderTheFormerKeyCount(t *testing.T) {
+	const lower = "Authorization: bearer T"
+	cfg := client.MiddlewareConfig{Route: "former", SettleContext: t.Context(), Settle: func(context.Context, client.Claim) (*client.Response, error) {
+		return nil, client.ErrNothingDone
+	}}
+	s, c := serve(t, created, func(own *client.MiddlewareConfig) { *own = cfg }), newCaller(t)
+	canceller := &service{t: t, http: httptest.NewServer(client.CancelHandler(c.c, cfg))}
+	defer canceller.http.Close()
+	cancel := func(key string) *got { return canceller.post(key, `{"method":"POST","path":"/orders"}`, lower) }
+	claim := func(key, method string) *client.Claim {
+		r := httptest.NewRequest(http.MethodPost, "/orders", nil)
+		r.Header.Set("Authorization", "bearer T")
+		namespace, err := client.AuthorizationNamespace(r)
+		c.ok("namespace", err)
+		fingerprint := rules.HashHex(client.RequestFingerprint(r, []byte("a")), sha256.Size)
+		return c.granted(rules.MiddlewareKey(namespace, key), client.ClaimOptions{Fingerprint: fingerprint, OnLapse: client.Block, Lease: time.Hour, Method: method})
 	}
-	var back atomic.Bool
-	var calls atomic.Int64
-	proxy := httputil.NewSingleHostReverseProxy(target)
-	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if back.Load() || calls.Add(1) == 1 {
-			proxy.ServeHTTP(w, r)
-			return
-		}
-		say(503, unavailable)(w, r)
-	}))
-	t.Cleanup(front.Close)
-	s := serveOn(t, dial(t, []string{front.URL}), created, func(cfg *client.MiddlewareConfig) { cfg.ClaimTimeout = 500 * time.Millisecond })
-	s.post("half", "a", "Authorization: bearer T").refused(503, client.ErrUnavailable)
-	back.Store(true)
-	s.post("half", "a", "Authorization: bearer T", "Prefer: wait=30").is(201, "order a", false)
-	s.ran(1)
+
+	old := claim("former", "")
+	s.post("former", "a", lower).refused(409, client.ErrInProgress)
+	cancel("former").refused(409, client.ErrInProgress)
+	_, err := c.c.Fail(c.ctx, old.Key, old.Fence)
+	c.ok("fail", err)
+	s.post("former", "a", lower).refused(409, client.ErrOutcomeUnknown)
+	cancel("former").refused(409, client.ErrOutcomeUnknown)
+	c.completed(old.Key, old.Fence, response(201, "of old"))
+	s.post("former", "a", lower).is(201, "of old", true)
+	s.post("former", "b", lower).refused(422, client.ErrKeyReused)
+	cancel("former").refused(409, client.ErrCompleted)
+	s.ran(0)
+
+	// A later release claimed both keys, and died. Settle has freed today's key since.
+	second := claim("both", http.MethodPost)
+	_, err = c.c.Fail(c.ctx, second.Key, second.Fence)
+	c.ok("fail", err)
+	s.post("both", "a", lower).is(201, "order a", false)
 }

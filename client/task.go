@@ -20,9 +20,10 @@ type work func(context.Context, Claim) (*Response, error)
 type task struct {
 	c    *Client
 	key  string // in the cluster
-	twin twin   // usually zero: a second key, under which release 0.1.0 knows the request (release010.go)
 	opts ClaimOptions
-	// otherFingerprints may be nil. It returns the fingerprint of 0.1.0, and that for /a/ instead of /a.
+	// formerKey is usually "". It is another key under which the request may be stored (former.go).
+	formerKey string
+	// otherFingerprints may be nil. It returns the former fingerprint, and that for /a/ instead of /a.
 	otherFingerprints func() []string
 	// settle asks the service what became of an unknown outcome. It is Settle of the configuration, or nil.
 	settle work
@@ -50,12 +51,10 @@ func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, er
 		ctx, cancel = context.WithTimeout(ctx, t.claimTimeout+wait)
 		defer cancel()
 	}
-	claimKey, opts := t.claimKey, t.opts
-	if t.twin.key != "" {
-		claimKey = t.claimWithTwin
+	if answer, err := t.replayFormer(ctx); answer != nil || err != nil {
+		return answer, err
 	}
-	opts.Wait = wait
-	result, err := claimKey(ctx, t.key, opts)
+	result, err := t.claimKey(ctx, wait)
 	if mayBeGranted(err) { // no clear answer came
 		t.releaseLater()
 	}
@@ -70,9 +69,11 @@ func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, er
 	return nil, nil
 }
 
-// claimKey claims a key. If it seems to belong to another request, claimKey also tries the other
+// claimKey claims the key. If it seems to belong to another request, claimKey also tries the other
 // fingerprints.
-func (t *task) claimKey(ctx context.Context, key string, opts ClaimOptions) (*ClaimResult, error) {
+func (t *task) claimKey(ctx context.Context, wait time.Duration) (*ClaimResult, error) {
+	key, opts := t.key, t.opts
+	opts.Wait = wait
 	result, err := t.c.Claim(ctx, key, opts)
 	// ownFence is set if we blocked the key ourselves: an earlier try was granted, its answer was lost,
 	// and its lease expired. Nothing has run, so release the key, and claim it again.
@@ -104,18 +105,12 @@ func (t *task) releaseLater() {
 	t.c.engine.Go(func() {
 		ctx, cancel := context.WithTimeout(t.c.engine.Context, old.opts.Lease)
 		defer cancel()
-		release := func(key string, opts ClaimOptions) {
-			result, err := old.claimKey(ctx, key, opts)
-			if err == nil && result.Claim != nil {
-				err = old.c.Release(ctx, key, result.Claim.Fence)
-			}
-			if err != nil && !errors.Is(err, ErrInProgress) {
-				old.log("claim may have been granted, and could not be released", err)
-			}
+		result, err := old.claimKey(ctx, old.opts.Wait)
+		if err == nil && result.Claim != nil {
+			err = old.c.Release(ctx, old.key, result.Claim.Fence)
 		}
-		release(old.key, old.opts)
-		if old.twin.key != "" { // last, so that a retry that gets the twin also gets the key
-			release(old.twin.key, twinOptions(old.opts))
+		if err != nil && !errors.Is(err, ErrInProgress) {
+			old.log("claim may have been granted, and could not be released", err)
 		}
 	})
 }
@@ -145,35 +140,31 @@ func (t *task) Lease() (length, left time.Duration) {
 }
 
 func (t *task) Renew(ctx context.Context) error {
-	return t.eachClaim(func(c *Claim) error {
-		_, err := t.c.Renew(ctx, c.Key, c.Fence, t.opts.Lease)
-		return err
-	})
+	_, err := t.c.Renew(ctx, t.claim.Key, t.claim.Fence, t.opts.Lease)
+	return err
 }
 
 // commit records the outcome, and returns how long the record is kept. Final records the response,
 // NothingDone releases the key, and Unknown records that the outcome is unknown. If the cluster
 // refuses the response, commit records only its status.
 func (t *task) commit(ctx context.Context, meaning rules.Meaning, response *Response) (kept time.Duration, err error) {
-	return engine.Commit(ctx, t.c.engine, func(ctx context.Context) (kept time.Duration, err error) {
-		err = t.eachClaim(func(c *Claim) error { // that of the twin, if any, and t.claim
-			switch meaning {
-			case rules.NothingDone:
-				return t.c.release(ctx, c.Key, c.Fence, t.mayHaveRun)
-			case rules.Unknown:
-				_, err := t.c.Fail(ctx, c.Key, c.Fence)
-				return err
-			}
-			record, err := t.c.Complete(ctx, c.Key, c.Fence, response)
-			if errors.Is(err, ErrTooLarge) || (errors.Is(err, ErrBadRequest) && response.Status >= http.StatusOK) {
-				t.log("response is recorded without its body", err)
-				record, err = t.c.Complete(ctx, c.Key, c.Fence, notKept(response.Status))
-			}
-			if err == nil {
-				kept = record.ExpiresAt.Sub(record.CompletedAt)
-			}
-			return err
-		})
-		return kept, err
+	key, fence := t.claim.Key, t.claim.Fence
+	return engine.Commit(ctx, t.c.engine, func(ctx context.Context) (time.Duration, error) {
+		switch meaning {
+		case rules.NothingDone:
+			return 0, t.c.release(ctx, key, fence, t.mayHaveRun)
+		case rules.Unknown:
+			_, err := t.c.Fail(ctx, key, fence)
+			return 0, err
+		}
+		record, err := t.c.Complete(ctx, key, fence, response)
+		if errors.Is(err, ErrTooLarge) || (errors.Is(err, ErrBadRequest) && response.Status >= http.StatusOK) {
+			t.log("response is recorded without its body", err)
+			record, err = t.c.Complete(ctx, key, fence, notKept(response.Status))
+		}
+		if err != nil {
+			return 0, err
+		}
+		return record.ExpiresAt.Sub(record.CompletedAt), nil
 	}, func(err error) { t.log("an outcome could not be recorded: the key stays unknown", err) })
 }
