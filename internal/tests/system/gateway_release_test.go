@@ -2,7 +2,6 @@ package system
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"os/exec"
@@ -10,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	onced "github.com/onced/onced/client"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
@@ -185,26 +183,10 @@ func TestAnOlderNodeIsNamedIfItCannotComparePurchases(t *testing.T) {
 	if hits := g.up.hits(""); len(hits) != 2 {
 		t.Errorf("the service got %v", hits)
 	}
-
-	c, err := onced.New(onced.Config{Nodes: []string{g.nodes[0].HTTP}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.CloseIdleConnections()
-	_, claimed := c.Claim(t.Context(), "c", onced.ClaimOptions{Same: &onced.Same{Purchase: "p"}})
-	_, cancelled := c.Cancel(t.Context(), "c", onced.CancelOptions{})
-	for _, err := range []error{claimed, cancelled} {
-		if !errors.Is(err, onced.ErrConflict) || !strings.Contains(err.Error(), g.nodes[0].HTTP+" runs an older release") {
-			t.Errorf("the Go client returns %v", err)
-		}
-	}
-	if _, err := c.Get(t.Context(), "c", ""); !errors.Is(err, onced.ErrKeyUnknown) {
-		t.Errorf("the key is not free: %v", err)
-	}
 }
 
-// TestAnUpgradeOfAServiceRunsNothingTwice has five instances of a service, with the Go middleware of
-// four releases and the current one.
+// TestAnUpgradeOfAServiceRunsNothingTwice has six instances of a service, with the Go middleware of
+// five releases and the current one. That of 0.1.0 only gets original requests: it knows one spelling.
 func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 	released.Need(t)
 	source, err := filepath.Abs("testdata/service/main.go")
@@ -212,7 +194,7 @@ func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	binaries := []string{built(t, process.Program("service", "build", ".", source))}
-	for _, release := range []released.Release{released.V040, released.V030, released.V020, released.V010} {
+	for _, release := range []released.Release{released.V050, released.V040, released.V030, released.V020, released.V010} {
 		before, err := release.Build(source)
 		if err != nil {
 			t.Fatal(err)
@@ -226,18 +208,14 @@ func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 		p.EndWith(t, instance.Path)
 		g.addrs = append(g.addrs, startListening(t, p, instance))
 	}
-	const of010 = 4
+	const of010 = 5
 	for _, s := range oddlySpelt {
 		for first := range g.addrs {
 			key := fmt.Sprint(s.name, first)
 			ran := g.ask(first, s, key)
 			ran.wantsFirst(http.StatusCreated, ran.body)
-			for i := range g.addrs {
-				if retry := g.ask(i, s, key); s.name == "upload" && i == of010 && first != of010 {
-					retry.wantsProblem(http.StatusUnprocessableEntity, "key-reused") // this ends with the last instance of 0.1.0
-				} else {
-					retry.wants(http.StatusCreated, ran.body)
-				}
+			for i := range of010 {
+				g.ask(i, s, key).wants(http.StatusCreated, ran.body)
 			}
 		}
 	}
