@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"sync"
 	"time"
 )
 
@@ -37,7 +38,8 @@ type Ledger struct {
 // Work is a kind of work, such as a charge or a refund. In is what a request asks for. It is stored
 // as JSON, and Charge and Book get it from there. They may run long after the request, from
 // [Ledger.Outcome]. So put everything they need into In, also the user. An input that JSON would
-// change, such as one with an unexported field that is set, is refused before the charge.
+// change, such as one with an unexported field that is set, is refused before the charge. To leave a
+// field out, tag it json:"-".
 //
 // An error or a panic of either is answered with 408, and the gateway runs an outcome check. A
 // charge that the provider refuses is no error: return it as a Result, and have Book respond with 402.
@@ -57,9 +59,17 @@ type Work[In, Result any] struct {
 	RepeatFor time.Duration
 }
 
+// IsFirstCharge reports whether the call of Charge that got ctx is the first for its operation. Only
+// then does a provider's "no such card" prove that nothing was charged: a repeat gets that error too
+// if a deployment has changed the provider's account, although the first call charged the card.
+func IsFirstCharge(ctx context.Context) bool { return ctx.Value(firstCharge{}) == true }
+
+type firstCharge struct{}
+
 // AddWork adds a kind of work to a ledger, and returns the function that responds to its requests.
-// Call that function outside any transaction, and once for a request: a second call panics. The name
-// is stored with each row, so keep it. AddWork panics if the name is taken, or the work is not valid.
+// Call that function outside any transaction, and once for a request: a second call panics, unless it
+// repeats one that responded with 408. The name is stored with each row, so keep it. AddWork panics if
+// the name is taken, or the work is not valid.
 func AddWork[In, Result any](l *Ledger, name string, work Work[In, Result]) func(http.ResponseWriter, *http.Request, In) {
 	return addWork(&l.state, l.newCall, name, TxWork[*sql.Tx, In, Result](work))
 }
@@ -156,10 +166,19 @@ func addWork[Tx, In, Result any](state *ledgerState, newCall func(*http.Request)
 	if _, taken := state.kinds.LoadOrStore(name, kind); taken {
 		panic(fmt.Sprintf("onced: the ledger has work named %q already", name))
 	}
+	var warnOnce sync.Once
 	return func(w http.ResponseWriter, r *http.Request, in In) {
-		if isSecondCall(r) {
+		call := newCall(r)
+		input, err := recovered(func() (storedInput, error) { return encodeInput(in) })
+		if input.warning != "" {
+			warnOnce.Do(func() { call.log.Warn("onced: "+input.warning, "work", name) })
+		}
+		allowRepeat, ok := admitCall(r, name+" "+input.json)
+		if !ok {
 			panic(fmt.Sprintf("onced: work %q is the second call of the ledger in one request, and would count as a retry of the first: put all of the request's work into one input", name))
 		}
-		newCall(r).serveRequest(w, kind, func() (string, error) { return encodeInput(in) })
+		if call.serveRequest(w, kind, input.json, err) == http.StatusRequestTimeout {
+			allowRepeat()
+		}
 	}
 }

@@ -62,7 +62,7 @@ BEGIN
   END IF;
 
   -- A step tells the service what to do next. If work is true, it goes on with kind and input.
-  -- Otherwise it commits, and sends status, headers and body.
+  -- Otherwise it commits, and sends status, headers and body. For work, see onced_begin about status.
   IF NOT EXISTS (SELECT FROM pg_type WHERE typnamespace = here AND typname = 'onced_step') THEN
     CREATE TYPE onced_step AS (
       work      boolean,
@@ -138,11 +138,11 @@ CREATE OR REPLACE FUNCTION onced__printable(value text) RETURNS text LANGUAGE sq
 $$;
 
 -- onced__guard replaces two unsafe settings for this transaction. With synchronous_commit = off, a
--- crash of PostgreSQL could lose the row of a card that was charged. Without a limit for idle
--- transactions, a frozen host could keep a row locked for hours. A limit of an hour or more counts
--- as none: Amazon RDS sets 24 hours.
+-- crash of PostgreSQL could lose the row of a card that was charged, and with local, a failover
+-- could. Without a limit for idle transactions, a frozen host could keep a row locked for hours. A
+-- limit of an hour or more counts as none: Amazon RDS sets 24 hours.
 CREATE OR REPLACE FUNCTION onced__guard() RETURNS void LANGUAGE sql AS $$
-  SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off';
+  SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') IN ('off', 'local');
   SELECT set_config('idle_in_transaction_session_timeout', '1min', true)
   FROM CAST(current_setting('idle_in_transaction_session_timeout') AS interval) idle WHERE idle = '0' OR idle >= '1 hour'
 $$;
@@ -157,6 +157,9 @@ $$;
 --
 -- repeat_for is how long the charge may be repeated, such as '23 hours' for a processor that keeps
 -- its idempotency keys for 24. With NULL it is never repeated.
+--
+-- Work has the status 201 if this call has begun the row, so that its charge is the first. Only then
+-- does a provider's "no such card" prove that nothing was charged.
 CREATE OR REPLACE FUNCTION onced_begin(operation text, fence text, kind text, input text, repeat_for interval, fingerprint text)
 RETURNS onced_step LANGUAGE plpgsql SET lock_timeout = '5s' AS $$
 #variable_conflict use_variable
@@ -185,7 +188,7 @@ BEGIN
   WHERE stored.state = 'refused' AND stored.fence < excluded.fence
   RETURNING * INTO l;
   IF FOUND THEN
-    RETURN onced__work(l);
+    RETURN ROW(true, l.operation, l.kind, l.input::text, 201, NULL, NULL)::onced_step;
   END IF;
 
   SELECT * INTO STRICT l FROM onced_ledger stored WHERE stored.operation = operation;
@@ -357,7 +360,13 @@ END $$;
 DO $$
 DECLARE
   signature regprocedure;
+  others text;
 BEGIN
+  SELECT string_agg(c.relnamespace::regnamespace::text, ', ') INTO others FROM pg_class c
+  WHERE c.relname = 'onced_ledger' AND NOT EXISTS (SELECT FROM pg_proc p WHERE p.pronamespace = c.relnamespace AND p.proname = 'onced_begin');
+  IF others IS NOT NULL THEN
+    RAISE WARNING 'these schemas have a table onced_ledger, but no functions of their own: %. Apply this file in each, or their rows are not found, and a card may be charged twice', others;
+  END IF;
   FOR signature IN
     SELECT p.oid FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
     WHERE n.nspname = current_schema() AND p.proname ~ '^onced_(begin|finish|answer|refuse|outcome|resolve|clean_up|require_answer)$'

@@ -42,25 +42,26 @@ type ledgerState struct {
 // oldSQLRecheck is how long the ledger uses the functions of 0.4.0 before it tries today's again.
 const oldSQLRecheck = 5 * time.Second
 
-// ledgerRequests has the requests of isSecondCall. All ledgers share it, as they may share one table.
+// ledgerRequests has the requests that have called a ledger, each with the work that it may repeat, or
+// "". All ledgers share it, as they may share one table.
 var ledgerRequests sync.Map
 
-// isSecondCall reports whether work was run for this request before.
+// admitCall reports whether a request may run this work: only once, or again after allowRepeat.
 //
 // A proxy may send one attempt twice, so the headers' values do not identify a request. The address
 // of a value does, and r.WithContext keeps it. Requests that no server has received are left out,
 // since a test may pass the same one again as a retry.
-func isSecondCall(r *http.Request) bool {
+func admitCall(r *http.Request, work string) (allowRepeat func(), ok bool) {
 	operation := r.Header["Onced-Operation"]
 	if len(operation) == 0 || r.Context().Value(http.ServerContextKey) == nil {
-		return false
+		return func() {}, true
 	}
 	request := weak.Make(&operation[0])
-	_, second := ledgerRequests.LoadOrStore(request, true)
+	repeatable, second := ledgerRequests.Swap(request, "")
 	if !second {
 		runtime.AddCleanup(&operation[0], ledgerRequests.Delete, any(request))
 	}
-	return second
+	return func() { ledgerRequests.CompareAndSwap(request, "", work) }, !second || repeatable == work
 }
 
 // ledgerKind is a TxWork without the types of its input and result.
@@ -80,7 +81,7 @@ func kindOf[Tx, In, Result any](name string, work TxWork[Tx, In, Result]) *ledge
 		var result Result
 		err := json.Unmarshal([]byte(step.input), &in)
 		if err == nil && work.Charge != nil {
-			result, err = work.Charge(ctx, step.operation, in)
+			result, err = work.Charge(context.WithValue(ctx, firstCharge{}, step.status == http.StatusCreated), step.operation, in)
 		}
 		return func(tx Tx) (*Response, error) {
 			var in In // decoded again, as an earlier call may have changed its copy
@@ -98,7 +99,7 @@ func kindOf[Tx, In, Result any](name string, work TxWork[Tx, In, Result]) *ledge
 type ledgerStep struct {
 	work                   bool
 	operation, kind, input string // if work is true
-	status                 int    // with header and body, if it is false
+	status                 int    // with header and body, if it is false. Work has 201 at its first charge
 	header                 map[string]string
 	body                   []byte
 }
@@ -125,13 +126,13 @@ func newLedgerCall[Tx any](state *ledgerState, adapter LedgerAdapter[Tx], log *s
 	}
 }
 
-func (c *ledgerCall[Tx]) serveRequest(w http.ResponseWriter, kind *ledgerKind[Tx], encode func() (string, error)) {
+// serveRequest runs the work, unless its input has an error. It returns the status that it has sent.
+func (c *ledgerCall[Tx]) serveRequest(w http.ResponseWriter, kind *ledgerKind[Tx], input string, inputErr error) int {
 	unknown := ledgerStep{status: http.StatusRequestTimeout, header: map[string]string{"Content-Type": "application/json"},
 		body: []byte(`{"error": "the outcome is unknown: send the request again, with the same key"}`)}
-	c.serve(w, unknown, func() (ledgerStep, error) {
-		input, err := encode()
-		if err != nil {
-			return ledgerStep{}, err
+	return c.serve(w, unknown, func() (ledgerStep, error) {
+		if inputErr != nil {
+			return ledgerStep{}, inputErr
 		}
 		begin := func(tx Tx) (ledgerStep, error) {
 			return c.queryWithFingerprint(tx, "onced_begin($1, $2, $3, $4, $5::text::interval", c.operation, c.fence, kind.name, input, kind.repeatFor)
@@ -164,8 +165,8 @@ func (c *ledgerCall[Tx]) serveOutcome(w http.ResponseWriter) {
 	})
 }
 
-// serve sends the response that run returns. After an error or a panic it sends fallback.
-func (c *ledgerCall[Tx]) serve(w http.ResponseWriter, fallback ledgerStep, run func() (ledgerStep, error)) {
+// serve sends the response that run returns, and returns its status. After an error or a panic it sends fallback.
+func (c *ledgerCall[Tx]) serve(w http.ResponseWriter, fallback ledgerStep, run func() (ledgerStep, error)) int {
 	step, err := recovered(run)
 	if err != nil {
 		c.log.Error("onced: the outcome is not known yet", "operation", c.operation, "err", err)
@@ -182,6 +183,7 @@ func (c *ledgerCall[Tx]) serve(w http.ResponseWriter, fallback ledgerStep, run f
 	}
 	w.WriteHeader(step.status)
 	_, _ = w.Write(step.body) // the client may have disconnected
+	return step.status
 }
 
 // recovered turns a panic of run into an error.

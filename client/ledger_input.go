@@ -7,19 +7,35 @@ import (
 	"reflect"
 )
 
-// encodeInput returns the JSON that the ledger stores. Charge and Book get the input from that JSON,
-// so it refuses one that comes back changed: order{Amount: 4200, discount: 200} would be charged
-// 4200, and not 4000.
-func encodeInput[In any](in In) (string, error) {
+// storedInput is the JSON that the ledger stores, and from which Charge and Book get their input.
+type storedInput struct {
+	json    string
+	warning string // about a change that JSON makes, and that is allowed
+}
+
+// encodeInput refuses an input that comes back changed from JSON: order{Amount: 4200, discount: 200}
+// would be charged 4200, and not 4000. Two changes get only a warning: a field that its author has left
+// out with json:"-", and text that is not valid UTF-8, such as a name in Latin-1.
+func encodeInput[In any](in In) (storedInput, error) {
 	value := reflect.ValueOf([1]In{in}).Index(0) // it has the type In, and no address, as in json.Marshal(in)
 	encoded, decoded, err := throughJSON(value)
 	if err != nil {
-		return "", fmt.Errorf("the input cannot be stored as JSON, and nothing was charged: %w", err)
+		return storedInput{}, fmt.Errorf("the input cannot be stored as JSON, and nothing was charged: %w", err)
 	}
-	if path, changed := changedByJSON(value, decoded, false); changed {
-		return "", fmt.Errorf(`JSON would change input%s, so nothing was charged: use exported fields without the tag json:"-", concrete types, valid UTF-8 and a MarshalJSON that has a value receiver and is not inherited, or leave the field empty`, path)
+	stored := storedInput{json: string(encoded)}
+	if path, changed := changedByJSON(value, decoded, comparison{strict: true}); changed {
+		stored.warning = fmt.Sprintf(`JSON changes input%s before Charge and Book get it: a field with the tag json:"-" is empty there, and invalid UTF-8 is replaced`, path)
+		if path, changed = changedByJSON(value, decoded, comparison{}); changed {
+			return storedInput{}, fmt.Errorf(`JSON would change input%s, so nothing was charged: use exported fields, concrete types, and a MarshalJSON that has a value receiver and is not inherited. If Charge and Book do not need a field, tag it json:"-"`, path)
+		}
 	}
-	return string(encoded), nil
+	return stored, nil
+}
+
+// comparison has the options of changedByJSON.
+type comparison struct {
+	strict bool // a field with json:"-" and invalid UTF-8 count as changes
+	inAny  bool // the value is inside an interface, where numbers come back as float64
 }
 
 // throughJSON encodes a value, and decodes it into a new one of the same type.
@@ -35,12 +51,11 @@ func throughJSON(value reflect.Value) (encoded []byte, decoded reflect.Value, er
 const maxExactInteger = 1 << 53
 
 // changedByJSON compares a value with what came back from its JSON, and returns the path of the first
-// difference, such as ".Items[2].price". inAny is true inside an interface, where numbers come back
-// as float64.
+// difference, such as ".Items[2].price".
 //
 // These are no differences: an empty slice or map for nil, a float64 for an equal integer, a map for a
 // struct inside an interface, and whatever a type with its own encoding, such as time.Time, leaves out.
-func changedByJSON(before, after reflect.Value, inAny bool) (path string, changed bool) {
+func changedByJSON(before, after reflect.Value, how comparison) (path string, changed bool) {
 	if before.Kind() != reflect.Interface && before.Kind() != reflect.Pointer && encodesItself(before) {
 		return "", after.IsZero() && !before.IsZero() && !sameJSON(before, after) // the enclosing struct has left it out
 	}
@@ -57,20 +72,21 @@ func changedByJSON(before, after reflect.Value, inAny bool) (path string, change
 			if _, after, err = throughJSON(before); err != nil {
 				return "", true
 			}
-			inAny = true
+			how.inAny = true
 		}
-		return changedByJSON(before, after, inAny)
+		return changedByJSON(before, after, how)
 	case reflect.Struct:
 		_, generated := reflect.PointerTo(before.Type()).MethodByName("ProtoReflect") // protobuf keeps caches in its messages
 		for i := range before.NumField() {
 			field := before.Type().Field(i)
-			if generated && !field.IsExported() {
+			omitted := field.Tag.Get("json") == "-"
+			if generated && !field.IsExported() || omitted && !how.strict {
 				continue
 			}
-			if !field.IsExported() && !field.Anonymous || field.Tag.Get("json") == "-" {
+			if !field.IsExported() && !field.Anonymous || omitted {
 				changed = !before.Field(i).IsZero() && after.Field(i).IsZero()
 			} else {
-				path, changed = changedByJSON(before.Field(i), after.Field(i), inAny)
+				path, changed = changedByJSON(before.Field(i), after.Field(i), how)
 			}
 			if changed {
 				return "." + field.Name + path, true
@@ -79,7 +95,7 @@ func changedByJSON(before, after reflect.Value, inAny bool) (path string, change
 		return "", false
 	case reflect.Slice, reflect.Array:
 		for i := range min(before.Len(), after.Len()) {
-			if path, changed := changedByJSON(before.Index(i), after.Index(i), inAny); changed {
+			if path, changed := changedByJSON(before.Index(i), after.Index(i), how); changed {
 				return fmt.Sprintf("[%d]%s", i, path), true
 			}
 		}
@@ -87,7 +103,7 @@ func changedByJSON(before, after reflect.Value, inAny bool) (path string, change
 	case reflect.Map:
 		for key, value := range before.Seq2() {
 			if back := after.MapIndex(key); back.IsValid() {
-				path, changed = changedByJSON(value, back, inAny)
+				path, changed = changedByJSON(value, back, how)
 			} else {
 				changed = !hasEncoder(key.Type())
 			}
@@ -96,11 +112,14 @@ func changedByJSON(before, after reflect.Value, inAny bool) (path string, change
 			}
 		}
 		return "", false
+	case reflect.String:
+		replaced := string([]rune(before.String())) // as JSON replaces each invalid byte
+		return "", after.String() != before.String() && (how.strict || after.String() != replaced)
 	case reflect.Func:
 		return "", !before.IsNil()
 	}
 	rounded := before.CanInt() && (before.Int() > maxExactInteger || before.Int() < -maxExactInteger) || before.CanUint() && before.Uint() > maxExactInteger
-	return "", !before.Equal(after) || inAny && rounded
+	return "", !before.Equal(after) || how.inAny && rounded
 }
 
 // encodesItself reports whether json.Marshal leaves the value to a method that was written for its type.

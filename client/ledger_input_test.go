@@ -41,9 +41,8 @@ func TestTheLedgerRefusesAnInputThatJSONChanges(t *testing.T) {
 		{inputOrder{inputItem: inputItem{SKU: "é"}, Items: []inputItem{}, Gift: &inputItem{}, ID: math.MaxInt64}, ""},
 		{inputOrder{At: time.Now(), Total: big.NewInt(7), Raw: json.RawMessage(`{ "a": 1 }`), Proto: used}, ""},
 		{extra([]any{4200, 1.5, "x", nil, []int(nil), time.Now(), inputItem{SKU: "a"}, &inputItem{}, json.Number("1.50")}), ""},
-		{inputOrder{inputItem: inputItem{Customer: "ann"}}, "input.inputItem.Customer,"},
+		{inputOrder{inputItem: inputItem{Customer: "ann", price: 1}}, "input.inputItem.price,"},
 		{inputOrder{Items: []inputItem{{}, {price: 1}}}, "input.Items[1].price,"},
-		{inputOrder{Gift: &inputItem{SKU: "\xff"}}, "input.Gift.SKU,"},
 		{inputOrder{Extra: map[string]any{"\xff": 1}}, `input.Extra["\xff"],`},
 		{extra(inputItem{price: 1}), `input.Extra["a"].price,`},
 		{extra([]int64{1<<53 + 1}), `input.Extra["a"][0],`},
@@ -53,8 +52,16 @@ func TestTheLedgerRefusesAnInputThatJSONChanges(t *testing.T) {
 		if (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
 			t.Errorf("%+v: got %v, want %q", tc.in, err, tc.want)
 		}
-		if want, _ := json.Marshal(tc.in); err == nil && encoded != string(want) {
+		if want, _ := json.Marshal(tc.in); err == nil && encoded != (storedInput{json: string(want)}) {
 			t.Errorf("the input is stored as %s, want %s", encoded, want)
+		}
+	}
+}
+
+func TestTheLedgerWarnsOfAnOmittedFieldAndOfInvalidText(t *testing.T) {
+	for want, in := range map[string]inputItem{"input.Customer ": {Customer: "ann"}, "input.SKU ": {SKU: "M\xfc\xdfig"}} {
+		if stored, err := encodeInput(in); err != nil || !strings.Contains(stored.warning, want) {
+			t.Errorf("got %+v and %v, want a warning about %s", stored, err, want)
 		}
 	}
 }

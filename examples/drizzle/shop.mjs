@@ -7,7 +7,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { integer, pgTable, text } from "drizzle-orm/pg-core";
 import express from "express";
 import { jwtVerify, SignJWT } from "jose";
-import { drizzleAdapter, Ledger } from "onced"; // settle
+import { drizzleAdapter, isFirstCharge, Ledger } from "onced"; // settle
 import pg from "pg";
 
 const { DATABASE_URL, JWT_SECRET, PROCESSOR_ADDR = "127.0.0.1:9901", PORT = "9900" } = process.env;
@@ -24,7 +24,7 @@ const bookings = pgTable("bookings", {
 
 const pool = new pg.Pool({ connectionString: DATABASE_URL });
 pool.on("error", (error) => console.error("an idle connection broke:", error.message));
-const db = drizzle(pool);
+const db = drizzle({ client: pool });
 const app = express();
 // Only /charges itself charges, and not /charges/ or /Charges.
 app.enable("strict routing");
@@ -55,7 +55,8 @@ async function charge(operation, { amount, card }) { // settle
   });
   if (![201, 400, 402].includes(response.status)) throw new Error(`the provider responded with ${response.status}`);
   const { id, type, error } = await response.json();
-  if (type === "idempotency_error") throw new Error(error); // an earlier request with this key may have charged
+  const aboutFirstCall = isFirstCharge() || response.headers.get("Idempotent-Replayed") === "true"; // settle
+  if (response.status === 400 && (!aboutFirstCall || type === "idempotency_error")) throw new Error(error); // an earlier call may have charged
   return response.ok ? id : null; // 402: the card was declined. 400: it is unknown or has expired
 } // settle
 

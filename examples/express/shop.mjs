@@ -4,7 +4,7 @@
 
 import express from "express";
 import { jwtVerify, SignJWT } from "jose";
-import { Ledger } from "onced"; // settle
+import { isFirstCharge, Ledger } from "onced"; // settle
 import pg from "pg";
 
 const { DATABASE_URL, JWT_SECRET, PROCESSOR_ADDR = "127.0.0.1:9901", PORT = "9900" } = process.env;
@@ -43,7 +43,8 @@ async function charge(operation, { amount, card }) { // settle
   });
   if (![201, 400, 402].includes(response.status)) throw new Error(`the provider responded with ${response.status}`);
   const { id, type, error } = await response.json();
-  if (type === "idempotency_error") throw new Error(error); // an earlier request with this key may have charged
+  const aboutFirstCall = isFirstCharge() || response.headers.get("Idempotent-Replayed") === "true"; // settle
+  if (response.status === 400 && (!aboutFirstCall || type === "idempotency_error")) throw new Error(error); // an earlier call may have charged
   return response.ok ? id : null; // 402: the card was declined. 400: it is unknown or has expired
 } // settle
 

@@ -11,7 +11,7 @@ import urllib.request
 
 import jwt
 from fastapi import Depends, FastAPI, Header, HTTPException, Request, Response
-from onced import Ledger  # settle
+from onced import Ledger, is_first_charge  # settle
 from psycopg.rows import dict_row
 from psycopg_pool import ConnectionPool
 from pydantic import BaseModel, Field
@@ -48,7 +48,8 @@ def charge(operation, order):  # settle
         with urllib.request.urlopen(request, timeout=30) as response:
             return json.load(response)["id"]
     except urllib.error.HTTPError as error:
-        if error.code == 402 or (error.code == 400 and json.load(error).get("type") != "idempotency_error"):
+        about_first_call = is_first_charge() or error.headers["Idempotent-Replayed"] == "true"  # settle
+        if error.code == 402 or (error.code == 400 and about_first_call and json.load(error).get("type") != "idempotency_error"):
             return None  # declined, or no such card
         raise  # this call or an earlier one may have charged the card
 

@@ -254,6 +254,14 @@ var goCases = map[string]func(*service){
 		s.ask(5).wants(200, createdBody, "Onced-Outcome: 201")
 		s.wantsDone(1, "default")
 	},
+	"a call that responded with 408 may be repeated": func(s *service) {
+		s.onCharge(func(string, string) *plan {
+			s.processorAnswers(&created)
+			return nil
+		})
+		s.send("/default?twice", 5, input).wants(201, createdBody)
+		s.wantsDone(2, "default")
+	},
 	"a header from the customer is encoded": func(s *service) {
 		s.processorAnswers(&plan{Status: 201, Headers: map[string]string{"Location": "/Müller\x00"}})
 		s.send("/default", 5, input).wants(201, "", "Location: /M%C3%BCller%00")
@@ -392,6 +400,7 @@ func TestTheGoShopTakesARefusalForAResult(t *testing.T) {
 	pay("b", "tok_500").wants(408, "unknown")
 	d.exec("DELETE FROM onced_ledger")
 	pay("b", "tok_visa").wants(408, "unknown") // the provider's 400 for other parameters: b has charged a card
+	shop.wantsA400AtARepeatToStayUnknown(d)
 }
 
 func TestEachOrderIsChargedAndBookedOnceWithGORMAndPgx(t *testing.T) {

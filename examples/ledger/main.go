@@ -43,7 +43,7 @@ type order struct {
 
 func main() {
 	if os.Getenv("DATABASE_URL") == "" || len(secret) == 0 {
-		log.Fatal("set DATABASE_URL and JWT_SECRET: see examples/fastapi/README.md")
+		log.Fatal("set DATABASE_URL and JWT_SECRET: see examples/README.md")
 	}
 	db, err := sql.Open("pgx", os.Getenv("DATABASE_URL"))
 	if err != nil {
@@ -135,10 +135,11 @@ func charge(ctx context.Context, operation string, o order) (string, error) {
 	if err := json.NewDecoder(res.Body).Decode(&made); err != nil {
 		return "", fmt.Errorf("the processor answered %s: %w", res.Status, err)
 	}
+	aboutFirstCall := client.IsFirstCharge(ctx) || res.Header.Get("Idempotent-Replayed") == "true"
 	switch {
 	case res.StatusCode == http.StatusCreated:
 		return made.ID, nil
-	case res.StatusCode == http.StatusPaymentRequired, res.StatusCode == http.StatusBadRequest && made.Type != "idempotency_error":
+	case res.StatusCode == http.StatusPaymentRequired, res.StatusCode == http.StatusBadRequest && aboutFirstCall && made.Type != "idempotency_error":
 		return "", nil // declined, or no such card
 	}
 	return "", fmt.Errorf("the processor answered %s", res.Status) // the card may have been charged

@@ -68,6 +68,7 @@ func TestTheShopsForNodeTakeARefusalForAResult(t *testing.T) {
 			shop.send("/charges", 5, orderWith("tok_500")).wants(408, "unknown")
 			d.exec("DELETE FROM onced_ledger")
 			shop.send("/charges", 5, orderWith("tok_visa")).wants(408, "unknown") // a 400 for other parameters, after a charge
+			shop.wantsA400AtARepeatToStayUnknown(d)
 		})
 	}
 }

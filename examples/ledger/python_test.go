@@ -99,6 +99,7 @@ func TestThePythonShopsTellRefusalsFromUnknownOutcomes(t *testing.T) {
 				shop.operation = card
 				shop.send("/charges", 1, orderWith(card)).wants(status, "error")
 			}
+			shop.wantsA400AtARepeatToStayUnknown(d)
 			// The provider has charged under this key, with other parameters. Its 400 is no refusal.
 			shop.operation = "changed"
 			shop.send("/charges", 1, orderWith("tok_fails")).wants(408, "unknown")
@@ -123,7 +124,7 @@ func TestTheDjangoExampleHasFewLinesForTheLedger(t *testing.T) {
 			}
 		}
 	}
-	if marked == 0 || marked > 15 {
-		t.Errorf("the example has %d lines for the ledger, and may have 15", marked)
+	if marked == 0 || marked > 16 {
+		t.Errorf("the example has %d lines for the ledger, and may have 16", marked)
 	}
 }

@@ -143,6 +143,20 @@ func (s *service) settleCheck(processorAddr string) string {
 	return string(out)
 }
 
+// wantsA400AtARepeatToStayUnknown charges a card, and loses the response. The provider then rejects the
+// repeat as invalid, before it looks at the key. A replayed 400, in contrast, is the first call's refusal.
+func (s *service) wantsA400AtARepeatToStayUnknown(d *database) {
+	s.operation = "rejected"
+	s.send("/charges", 1, orderWith("tok_fails")).wants(408, "unknown")
+	d.exec(`UPDATE onced_ledger SET input = input::jsonb || '{"amount": 0}' WHERE operation = 'rejected'`)
+	s.send("/charges/outcome", 1, "").wants(200, "", "Onced-Outcome: pending")
+
+	s.operation = "replayed"
+	s.send("/charges", 1, orderWith("tok_unknown")).wants(402, "declined")
+	d.exec(`UPDATE onced_ledger SET state = 'begun', status = NULL WHERE operation = 'replayed'`)
+	s.send("/charges/outcome", 1, "").wants(200, "declined", "Onced-Outcome: 402")
+}
+
 // chargesAt returns the ids of the charges that a page lists, sorted.
 func (s *service) chargesAt(url string) []string {
 	r, _ := http.NewRequest(http.MethodGet, url, nil)

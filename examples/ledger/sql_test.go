@@ -312,7 +312,7 @@ func TestTheLedgerCommitsToDisk(t *testing.T) {
 	d := newDatabase(t)
 	step(d, begin("begun", 5))
 	for _, call := range []string{begin("op", 5), ask("op", 5), "onced_finish('begun')"} {
-		for set, want := range map[string]string{"off": "on", "remote_apply": "remote_apply"} {
+		for set, want := range map[string]string{"off": "on", "local": "on", "remote_apply": "remote_apply"} {
 			tx := d.transaction(sql.LevelDefault)
 			result(tx, "SELECT set_config('synchronous_commit', $1, true)", set)
 			step(tx, call)

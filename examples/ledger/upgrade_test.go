@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/process"
@@ -15,15 +17,54 @@ import (
 	"github.com/onced/onced/internal/tests/released"
 )
 
-// released040 has the SQL of release 0.4.0, and rows that it stored. rows.sh says how they were made.
-const released040 = "testdata/released/0.4.0/"
+// Each has the SQL of a release, and rows that it stored. rows.sh says how they were made.
+const (
+	released040 = "testdata/released/0.4.0/"
+	released050 = "testdata/released/0.5.0/"
+)
 
-func TestTheRowsOf040KeepTheirMeaning(t *testing.T) {
+// An instance of an earlier release may apply its own SQL at any time, so the files come in any order.
+func TestTheRowsOfEachReleaseKeepTheirMeaning(t *testing.T) {
 	t.Parallel()
-	d := newSchema(t)
-	d.exec(read(t, released040+"ledger.sql"))
-	d.exec(read(t, released040+"rows.sql"))
-	d.exec(client.LedgerSQL)
+	sql040, sql050 := read(t, released040+"ledger.sql"), read(t, released050+"ledger.sql")
+	for _, release := range []string{released040, released050} {
+		for _, files := range [][]string{{client.LedgerSQL}, {sql050, client.LedgerSQL}, {client.LedgerSQL, sql050}, {client.LedgerSQL, sql050, sql040, client.LedgerSQL}} {
+			d := newSchema(t)
+			d.exec(read(t, release+"ledger.sql"))
+			d.exec(read(t, release+"rows.sql"))
+			for _, file := range files {
+				d.exec(file)
+			}
+			wantsReleasedRows(t, d)
+			if release == released050 {
+				wantsStep(t, d, `onced_outcome('accepted', '6', 'bb')`, `work {"amount":4200}`)
+				wantsStep(t, d, `onced_begin('accepted', '7', 'charge', '{"amount":4200}', '23 hours', 'cc')`, tooLate)
+			}
+		}
+	}
+}
+
+func TestATableWithoutFunctionsOfItsOwnGetsAWarning(t *testing.T) {
+	t.Parallel()
+	tenant, shared := newSchema(t), newSchema(t)
+	tenant.exec("CREATE TABLE onced_ledger ()")
+	config, err := pgconn.ParseConfig(shared.url(postgres.addr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var warnings string
+	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) { warnings += notice.Message }
+	conn, err := pgconn.ConnectConfig(t.Context(), config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(t.Context())
+	if err := conn.Exec(t.Context(), client.LedgerSQL).Close(); err != nil || !strings.Contains(warnings, tenant.schema) || strings.Contains(warnings, shared.schema) {
+		t.Errorf("got %v and the warnings %q, want one about %s", err, warnings, tenant.schema)
+	}
+}
+
+func wantsReleasedRows(t *testing.T, d *database) {
 	request := func(operation string, fence int, input string) string {
 		return fmt.Sprintf(`onced_begin('%s', '%d', 'charge', '%s', '23 hours', 'aa')`, operation, fence, input)
 	}
@@ -57,8 +98,8 @@ func TestTheUpgradeGivesUpBeforeRequestsDo(t *testing.T) {
 }
 
 // Shops of both releases share a database. Each order goes to one, and its outcome check and its
-// retry to the other. Meanwhile the database gets today's SQL, then that of 0.4.0 again, as when
-// an old instance that applies it restarts, and then today's.
+// retry to the other. Meanwhile the database gets today's SQL, then that of 0.4.0 and 0.5.0 again,
+// as when an old instance that applies it restarts, and then today's.
 func TestBothReleasesServeWhileTheSQLIsUpgraded(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
@@ -123,7 +164,7 @@ func TestBothReleasesServeWhileTheSQLIsUpgraded(t *testing.T) {
 		}
 	}
 	await("orders", &orders)
-	for _, file := range []string{client.LedgerSQL, read(t, released040+"ledger.sql"), client.LedgerSQL} {
+	for _, file := range []string{client.LedgerSQL, read(t, released040+"ledger.sql"), read(t, released050+"ledger.sql"), client.LedgerSQL} {
 		_, err := d.Exec(file)
 		for tries := 0; tries < 20 && err != nil && strings.Contains(err.Error(), "apply this file again"); tries++ {
 			_, err = d.Exec(file) // a busy machine has stalled a request that holds a lock

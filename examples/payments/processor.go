@@ -25,8 +25,9 @@ const processorSchema = `
 	)`
 
 // processor stands in for the payment provider. It treats an Idempotency-Key as Stripe's API v1 does:
-// a repeated request gets the first response, also if that was an error, and other parameters under
-// the same key are refused. Unlike Stripe, it never forgets a key, and has no 409 for a concurrent repeat.
+// a repeated request gets the first response, also if that was an error, with Idempotent-Replayed.
+// Other parameters under the same key are refused. Unlike Stripe, it never forgets a key, and has no 409
+// for a concurrent repeat.
 //
 //	card           charged   response
 //	tok_visa…      yes       201
@@ -55,6 +56,9 @@ func (p *processor) charge(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	first, repeated, err := p.record(r.Context(), key, c)
+	if repeated && first.Amount == c.Amount && first.Card == c.Card {
+		w.Header().Set("Idempotent-Replayed", "true")
+	}
 	switch {
 	case err != nil:
 		log.Println("a charge failed:", err)

@@ -119,6 +119,7 @@ func (s *service) routes() http.Handler {
 type operation struct {
 	name         string
 	state        string
+	first        bool // this request has begun the row, so no call has reached the provider yet
 	begun        int64
 	charge       charge
 	order        sql.NullString
@@ -247,6 +248,7 @@ func (s *service) write(ctx context.Context, statement, name string, values ...a
 	if err != nil {
 		return o, err
 	}
+	o.first = changed == 1 && statement == begin
 	if changed == 1 && statement == complete {
 		if err := book(ctx, tx, o); err != nil {
 			return o, err
@@ -318,18 +320,19 @@ func (s *service) askProcessor(ctx context.Context, o operation) (status int, an
 	switch {
 	case err != nil:
 		return 0, nil, err
-	case !isResult(res.StatusCode, answer):
+	case !isResult(res.StatusCode, answer, o.first || res.Header.Get("Idempotent-Replayed") == "true"):
 		return 0, nil, fmt.Errorf("the processor answered %s: %s", res.Status, answer)
 	}
 	return res.StatusCode, answer, nil
 }
 
 // isResult reports whether the provider's response says what became of the charge. A refusal does:
-// every repeat would get it too, so taking it for unknown would block the order for good.
-func isResult(status int, body []byte) bool {
+// every repeat would get it too, so taking it for unknown would block the order for good. But a 400 is
+// a refusal only if it is about the first call. A later one may be new, and follow a charge.
+func isResult(status int, body []byte, aboutFirstCall bool) bool {
 	if status == http.StatusBadRequest {
 		var refusal struct{ Type string }
-		return json.Unmarshal(body, &refusal) == nil && refusal.Type != idempotencyError
+		return aboutFirstCall && json.Unmarshal(body, &refusal) == nil && refusal.Type != idempotencyError
 	}
 	return status == http.StatusCreated || status == http.StatusPaymentRequired
 }

@@ -357,6 +357,15 @@ func TestTheServiceMarksAndComparesFingerprints(t *testing.T) {
 	g.wantsCharges(once)
 }
 
+func TestA400AtARepeatIsNoRefusal(t *testing.T) {
+	g := newRig(t)
+	g.begins(5, time.Now())
+	if _, err := g.service.db.Exec("UPDATE charges SET amount = 0"); err != nil { // the provider rejects this before it looks at the key
+		t.Fatal(err)
+	}
+	g.asks("5").wantsOutcome("pending", "5", "")
+}
+
 func TestAProcessorThatMayHaveForgottenTheKeyIsNotAsked(t *testing.T) {
 	g := newRig(t)
 	g.begins(5, time.Now().Add(-processorKeyLifetime-time.Minute))

@@ -12,7 +12,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import stripe
-from payments import new_ledger
+from payments import API_VERSION, errors, new_ledger
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import sessionmaker
 from stand_in import API_KEY, StandIn, error
@@ -58,6 +58,11 @@ class Payments(unittest.TestCase):
         self.assertEqual([self.pay("pm_visa").status, self.pay("pm_visa").status, self.outcome()], [201, 201, "201"])
         self.assertBooked(1)
 
+    def test_the_stand_in_refuses_an_unknown_parameter_and_another_version(self):
+        payment = {"amount": 4200, "currency": "eur", "payment_method": "pm_visa", "stripe_version": API_VERSION}
+        for wrong in {"payment_method_types": ["card"]}, {"stripe_version": "2020-08-27"}:
+            self.assertRaises(errors.InvalidRequestError, stripe.PaymentIntent.create, **payment | wrong)
+
     def test_a_decline_is_a_result(self):
         answer = self.pay("pm_declined")
         self.assertEqual((answer.status, json.loads(answer.body)), (402, {"error": "Your card was declined."}))
@@ -82,6 +87,7 @@ class Payments(unittest.TestCase):
             error(429, "invalid_request_error", "Too many requests", code="rate_limit"),
             error(403, "invalid_request_error", "The key lacks a permission"),
             error(400, "invalid_request_error", "Unknown parameter", code="parameter_unknown", param="confirm"),
+            error(400, "invalid_request_error", "No such PaymentMethod", code="resource_missing", param="payment_method"),  # another account
             error(503, "api_error", "Unavailable"),
         ):
             self.assertEqual(self.outcome(), "pending")

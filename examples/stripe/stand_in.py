@@ -14,6 +14,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, urlsplit
 
 API_KEY = "sk_test_stand_in"
+API_VERSION = "2026-12-16.endive"
+# The parameters of POST /v1/payment_intents in that version that the stand-in implements.
+PARAMETERS = ("amount", "currency", "payment_method", "allowed_payment_method_types", "confirm", "error_on_requires_action", "metadata")
 PAYMENT_METHODS = ("pm_visa", "pm_declined", "pm_used", "pm_lost", "pm_slow", "pm_processing", "pm_500_charged", "pm_500")
 
 
@@ -32,6 +35,9 @@ class StandIn(ThreadingHTTPServer):
 
     def create(self, key, parameters):
         """Return status, body, and whether they are replayed."""
+        for name in parameters:
+            if name.partition("[")[0] not in PARAMETERS:
+                return *error(400, "invalid_request_error", f"Unknown parameter {name}", code="parameter_unknown", param=name), False
         if parameters["payment_method"] not in PAYMENT_METHODS:
             return *error(400, "invalid_request_error", "No such PaymentMethod", code="resource_missing", param="payment_method"), False
         if int(parameters["amount"]) < 50:
@@ -89,6 +95,8 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _admit(self):
         refusal = self.server.refusal
+        if self.headers["Stripe-Version"] != API_VERSION:
+            refusal = error(400, "invalid_request_error", f"The stand-in knows only the API version {API_VERSION}")
         if self.headers["Authorization"] != "Bearer " + API_KEY:
             refusal = error(401, "invalid_request_error", "Invalid API key")
         if refusal:

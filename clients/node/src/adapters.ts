@@ -122,7 +122,7 @@ export function knexAdapter(knex: any): Adapter<any> {
 export function drizzleAdapter<Tx>(db: Orm<Tx>): Adapter<Tx>;
 export function drizzleAdapter(db: any): Adapter<any> {
   if (typeof db?.rollback === "function") throw outerTransaction("pass the database to drizzleAdapter, not a transaction");
-  if (!isPool(db?.session?.client)) throw errorOf("bad-request", "drizzleAdapter needs a database from drizzle-orm/node-postgres with a pg.Pool, such as drizzle(pool)");
+  if (!isPool(db?.session?.client)) throw errorOf("bad-request", "drizzleAdapter needs a database from drizzle-orm/node-postgres with a pg.Pool, such as drizzle({ client: pool })");
   // db.transaction() ends the process if its connection breaks, and its tx keeps working after the
   // commit. So the pool's adapter holds the connection, and sends BEGIN and COMMIT in place of Drizzle.
   const pool = poolAdapter(db.session.client);

@@ -1,5 +1,6 @@
 // The ledger calls the functions of ledger.sql, which holds all the rules and explains them.
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { type Adapter, adapterOf, inFailedTransaction, outerTransaction, type Pool, type Transaction } from "./adapters.js";
 import { duration, refuseUnknown, warn } from "./config.js";
 import { errorOf } from "./errors.js";
@@ -55,12 +56,24 @@ export interface Answer {
   body: Buffer;
 }
 
+const firstCharge = new AsyncLocalStorage<boolean>();
+
+/**
+ * Returns whether the running call of `charge` is the first for its operation. Only then does a
+ * provider's "no such card" prove that nothing was charged: a repeat gets that error too if a deployment
+ * has changed the provider's account, although the first call charged the card.
+ */
+export function isFirstCharge(): boolean {
+  return firstCharge.getStore() ?? false;
+}
+
 /** The type `onced_step`: either work to do, or a response to send. */
 interface Step {
   work: boolean;
   operation: string;
   kind: string;
   input: string;
+  /** Work has 201 at its first charge. */
   status: number;
   headers: string;
   /** In base64. */
@@ -103,8 +116,8 @@ export class Ledger<Tx = Transaction> {
    * transaction, with the request's own headers object.
    *
    * It throws only for a programming error, and before it does any work: an unknown kind, an input
-   * that JSON would change, an object that is not the headers, a second call for one request, or an
-   * outer transaction.
+   * that JSON would change, a second call for one request, or an outer transaction. A call that
+   * returned 408 may be repeated.
    */
   async run(headers: RequestHeaders, input: unknown, kind = "default"): Promise<Answer> {
     const { work, repeatFor } = this.#kind(kind);
@@ -169,7 +182,7 @@ export class Ledger<Tx = Transaction> {
   /** Charges and books work whose row is committed as begun. It holds no connection during the charge. */
   async #finish(step: Step): Promise<Step> {
     const { work } = this.#kind(step.kind);
-    const result = await work.charge?.(step.operation, JSON.parse(step.input));
+    const result = await firstCharge.run(step.status === 201, async () => work.charge?.(step.operation, JSON.parse(step.input)));
     if (isNetworkError(result)) throw result;
     checkAwaited(result);
     return this.#transaction((tx) => this.#book(tx, work, step, result), bookingTries);

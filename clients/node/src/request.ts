@@ -14,19 +14,16 @@ export interface Attempt {
   fingerprint: string;
 }
 
-export function attemptOf(headers: RequestHeaders): Attempt {
-  const attempt = read(headers);
-  if (attempt.operation === "" && hidesOperation(headers)) {
-    throw errorOf("bad-request", "the ledger cannot read Onced-Operation from this object, so a crash would charge twice: pass req.headers, not the request itself or its rawHeaders");
+/** Reads the headers. It also finds them in a request, which Hono keeps in `raw`, and in a list such as `rawHeaders`. */
+export function attemptOf(given: RequestHeaders): Attempt {
+  if (Array.isArray(given)) {
+    const list = given.flat();
+    return read(Object.fromEntries(list.flatMap((name, i) => (i % 2 === 0 ? [[name, list[i + 1]]] : []))));
   }
-  return attempt;
-}
-
-/** Returns whether this is a request that has an operation, or a list of its headers. Hono keeps the request in `raw`. */
-function hidesOperation(given: object): boolean {
-  if (Array.isArray(given)) return given.flat().some((part) => String(part).toLowerCase() === "onced-operation");
-  const request = given as { headers?: RequestHeaders; raw?: { headers?: RequestHeaders } };
-  return read(request.headers ?? request.raw?.headers ?? {}).operation !== "";
+  const request = given as { headers?: unknown; raw?: { headers?: unknown } };
+  const inner = request.headers ?? request.raw?.headers;
+  const attempt = read(given);
+  return attempt.operation === "" && typeof inner === "object" ? read(inner as RequestHeaders) : attempt;
 }
 
 function read(headers: RequestHeaders): Attempt {
@@ -55,7 +52,8 @@ const remembered = 1_000;
  *
  * Equal header values do not prove a second call, since a proxy may resend a request. The same headers
  * object does, unless the call repeats one that returned 408. So does other work under one fingerprint.
- * Without such proof, the call goes on as a retry, with a warning.
+ * Without such proof, the call goes on as a retry, with a warning. So does a repeat of the same work
+ * without a fingerprint: that is how a unit test simulates a retry.
  */
 export function noteCall(headers: RequestHeaders, { operation, fence, fingerprint }: Attempt, work: string): Call {
   const call = { attempt: `${operation} ${fence} ${fingerprint}`, work: createHash("sha256").update(work).digest("base64") };
@@ -63,7 +61,7 @@ export function noteCall(headers: RequestHeaders, { operation, fence, fingerprin
   const own = byHeaders.get(headers);
   const earlier = byAttempt.get(call.attempt);
   const mayFollow = (first: Call) => first.status === 408 && first.work === call.work;
-  const sameObject = own?.attempt === call.attempt && !mayFollow(own);
+  const sameObject = own?.attempt === call.attempt && !mayFollow(own) && (fingerprint !== "" || own.work !== call.work);
   const otherWork = fingerprint !== "" && (earlier ?? call).work !== call.work;
   if (sameObject || otherWork) {
     throw errorOf("bad-request", `ledger.run was called twice for one request (operation ${operation}), and the second call did nothing: put all the work of a request into one input`);

@@ -17,7 +17,7 @@ from ._errors import (
     SameRequest,
     Unavailable,
 )
-from ._ledger import Answer, AsyncLedger, Ledger, ledger_sql
+from ._ledger import Answer, AsyncLedger, Ledger, is_first_charge, ledger_sql
 from ._once import Claim, Onced
 from ._psycopg import AsyncPsycopgAdapter, PsycopgAdapter
 
@@ -42,5 +42,6 @@ __all__ = [
     "ResponseNotKept",
     "SameRequest",
     "Unavailable",
+    "is_first_charge",
     "ledger_sql",
 ]

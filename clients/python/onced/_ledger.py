@@ -9,13 +9,14 @@ import logging
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AsyncExitStack
+from contextvars import ContextVar
 from importlib import resources
 from typing import Any, NamedTuple
 
 from ._adapter import ABORTED, HOW_TO_RECOVER, Adapter, AsyncAdapter, LedgerUsageError
 from ._config import duration, warn
 from ._psycopg import AsyncPsycopgAdapter, PsycopgAdapter
-from ._request import Attempt, attempt_of, encode_input, refuse_second_run
+from ._request import Attempt, Call, attempt_of, encode_input, note_call
 from ._result import is_network_error, why_not_done
 
 # The last %s of _BEGIN and _OUTCOME is the fingerprint, which the SQL of 0.4.0 does not take.
@@ -36,6 +37,17 @@ _ADAPTERS = {"django.db": "onced.django.DjangoAdapter", "sqlalchemy": "onced.sql
 
 # The event loop keeps only weak references to its tasks.
 _tasks: set[asyncio.Task[Answer]] = set()
+
+_first_charge = ContextVar("first_charge", default=False)
+
+
+def is_first_charge() -> bool:
+    """Report whether the running call of `charge` is the first for its operation.
+
+    Only then does a provider's "no such card" prove that nothing was charged: a repeat gets that error
+    too if a deployment has changed the provider's account, although the first call charged the card.
+    """
+    return _first_charge.get()
 
 
 def ledger_sql() -> str:
@@ -58,7 +70,7 @@ class _Step(NamedTuple):
     operation: str
     kind: str
     input: str
-    status: int
+    status: int  # work has 201 at its first charge
     headers: str
     body: bytes
 
@@ -167,11 +179,11 @@ class _Core:
     def _prepare(self, headers: Mapping[str, str], input: Any, kind: str) -> Coroutine[Any, Any, Answer]:
         """Check the arguments of `run`, and return the coroutine that does the rest."""
         work, encoded, attempt = self._work(kind), encode_input(input), attempt_of(headers)
-        refuse_second_run(attempt, headers, kind, encoded)
+        call = note_call(attempt, headers, kind, encoded)
         self._warn_of_orm()
-        return self._run(attempt, kind, work, encoded)
+        return self._run(attempt, call, kind, work, encoded)
 
-    async def _run(self, attempt: Attempt, kind: str, work: _Work, input: str) -> Answer:
+    async def _run(self, attempt: Attempt, call: Call, kind: str, work: _Work, input: str) -> Answer:
         async def begin(tx: Any) -> _Step:
             values = attempt.operation, attempt.fence, kind, input, work.repeat_for, attempt.known_fingerprint
             step = await self._call_with_fingerprint(tx, _BEGIN, values)
@@ -187,6 +199,7 @@ class _Core:
             self._log(attempt, error)
             body = b'{"error": "the outcome is unknown: send the request again, with the same key"}'
             answer = Answer(body, 408, {"Content-Type": "application/json"})
+        call.status = answer.status
         return self._marked(attempt, answer)
 
     async def _outcome(self, attempt: Attempt) -> Answer:
@@ -217,12 +230,13 @@ class _Core:
         return await self._transaction(lambda tx: self._book_once(tx, work, step, result))
 
     async def _charge(self, charge: Callable[[str, Any], Any], step: _Step) -> Any:
-        returned = False
+        returned, token = False, _first_charge.set(step.status == 201)
         try:
             result = await self._value(charge(step.operation, json.loads(step.input)))
             returned = True
             return result
         finally:
+            _first_charge.reset(token)
             try:
                 await self._value(self._adapter.end_open_transaction(commit=returned))
             except Exception:  # the card may be charged, so this must not stop the booking
@@ -311,9 +325,10 @@ class Ledger(_Core):
     def run(self, headers: Mapping[str, str], input: Any, kind: str = "default") -> Answer:
         """Do the work of a request, and return its response. Pass the request's own headers object.
 
-        Call it once per request, outside any transaction. It raises only before it has charged
-        anything: LedgerUsageError for an incorrect call, and TypeError or ValueError for an input
-        that JSON cannot hold. Tuples in the input become lists.
+        Call it outside any transaction, and once per request: only a call that returned 408 may be
+        repeated. It raises only before it has charged anything: LedgerUsageError for an incorrect
+        call, and TypeError or ValueError for an input that JSON cannot hold. Tuples in the input
+        become lists, and keys become strings.
         """
         return _complete(self._prepare(headers, input, kind))
 

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import threading
 import weakref
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from ._adapter import LedgerUsageError
 from ._config import warn
 
-# The latest calls of `run`: a reference to each one's headers object, and the hash of its work.
+# The latest calls of `run`, oldest first.
 _REMEMBERED = 1000
-_runs: dict[Attempt, tuple[Callable[[], object], int]] = {}
+_calls: dict[Attempt, Call] = {}
 _lock = threading.Lock()
+
+warn_once = functools.cache(warn)
 
 
 class Attempt(NamedTuple):
@@ -29,39 +33,49 @@ class Attempt(NamedTuple):
         return None if self.fingerprint in ("", "none") else self.fingerprint
 
 
-def attempt_of(headers: Mapping[str, str]) -> Attempt:
-    lower = {name.lower(): value for name, value in headers.items()}
-    if "onced-operation" not in lower and _hides_operation(lower):
-        raise LedgerUsageError(
-            "the ledger cannot read Onced-Operation from this object, so a crash would charge twice: "
-            "pass request.headers, not request.META, a WSGI environ, an ASGI scope or the request itself"
-        )
-    return Attempt(*(lower.get(f"onced-{name}", "") for name in Attempt._fields))
+def attempt_of(headers: Mapping[str, Any]) -> Attempt:
+    """Read the headers. It also finds them in an ASGI scope, and in a WSGI environ such as Django's request.META."""
+    found = {name.lower(): value for name, value in headers.items()}
+    if isinstance(found.get("headers"), list):
+        found = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in found["headers"]}
+    elif isinstance(found.get("wsgi.multithread"), bool):  # a client cannot send a header with such a value
+        return Attempt(*(found.get(f"http_onced_{name}", "") for name in Attempt._fields))
+    elif "onced-operation" not in found and "http_onced_operation" in found:
+        raise LedgerUsageError("the ledger cannot read Onced-Operation from this object, so a crash would charge twice: pass request.headers")
+    return Attempt(*(found.get(f"onced-{name}", "") for name in Attempt._fields))
 
 
-def _hides_operation(lower: Mapping[str, object]) -> bool:
-    """Report whether this is the WSGI environ or the ASGI scope of a request that has an operation."""
-    pairs = lower.get("headers")
-    return "http_onced_operation" in lower or (isinstance(pairs, list) and any(name == b"onced-operation" for name, _ in pairs))
+@dataclass
+class Call:
+    """A call of `run`."""
+
+    headers: Callable[[], object]  # returns the headers object, while that lives
+    work: int  # a hash of the kind and the input
+    status: int | None = None  # of the response, once there is one
 
 
-def refuse_second_run(attempt: Attempt, headers: Mapping[str, str], kind: str, input: str) -> None:
-    """Raise if this request has already called the ledger.
+def note_call(attempt: Attempt, headers: Mapping[str, str], kind: str, input: str) -> Call:
+    """Record a call of `run`, or raise if its request has already had one.
 
     A request has one row. A second call would look like a retry, and get the first call's response:
     the customer would pay for two tickets and get one.
 
     Equal header values alone do not prove a second call, since a proxy may resend a request. The same
-    headers object does. So does other work under the same fingerprint, which reveals copied headers.
-    Without such proof, the call goes on as a retry, with a warning.
+    headers object does, unless the call repeats one that returned 408. So does other work under the
+    same fingerprint. Without such proof, the call goes on as a retry, with a warning. So does a repeat
+    of the same work without a fingerprint: that is how a unit test simulates a retry.
     """
+    try:
+        call = Call(weakref.ref(headers), hash((kind, input)))  # a framework's headers may keep the whole request alive
+    except TypeError:  # a dict cannot be weakly referenced
+        call = Call(lambda: headers, hash((kind, input)))
     if not attempt.operation:  # each call is an operation of its own
-        return
-    work = hash((kind, input))
+        return call
     with _lock:
-        if attempt in _runs:
-            first_headers, first_work = _runs[attempt]
-            if first_headers() is headers or (attempt.fingerprint and first_work != work):
+        first = _calls.get(attempt)
+        if first and (first.status, first.work) != (408, call.work):
+            same_object, other_work = first.headers() is headers, first.work != call.work
+            if (same_object and other_work) or (attempt.fingerprint and (same_object or other_work)):
                 raise LedgerUsageError(
                     f"run was called twice in one request (operation {attempt.operation}), and the second call did nothing. "
                     "Call it once: put all items into one input, and write them all in book"
@@ -70,25 +84,24 @@ def refuse_second_run(attempt: Attempt, headers: Mapping[str, str], kind: str, i
                 f"run got the same attempt of operation {attempt.operation} twice, and does its work only once. Either a proxy has "
                 "resent the request, or your handler calls run twice with copied headers: then put all items into one input"
             )
-        try:
-            _runs[attempt] = weakref.ref(headers), work  # a framework's headers may keep the whole request alive
-        except TypeError:  # a dict cannot be weakly referenced
-            _runs[attempt] = (lambda: headers), work
-        if len(_runs) > _REMEMBERED:
-            del _runs[next(iter(_runs))]
+        _calls[attempt] = call
+        if len(_calls) > _REMEMBERED:
+            del _calls[next(iter(_calls))]
+    return call
 
 
 def encode_input(input: Any) -> str:
-    """Return the input as JSON. Raise if `charge` and `book` would read something else back."""
+    """Return the input as JSON, whose keys are strings. Raise if that loses an entry, as in {7: 1, "7": 2}."""
     encoded = json.dumps(input, allow_nan=False, separators=(",", ":"))  # first, as it refuses cycles
     parts = [("input", input)]
     while parts:
         path, part = parts.pop()
         if isinstance(part, dict):
-            for key, value in part.items():
-                if not isinstance(key, str):
-                    raise TypeError(f"{path} has the key {key!r}, which JSON would turn into a string: use string keys")
-                parts.append((f"{path}[{key!r}]", value))
+            if not all(isinstance(key, str) for key in part):
+                if len(json.loads(json.dumps(dict.fromkeys(part)))) < len(part):
+                    raise TypeError(f"{path} has keys that JSON turns into the same string, so an entry would be lost: use string keys")
+                warn_once('the input has keys that are not strings. It is stored as JSON, so charge and book get {7: 2} as {"7": 2}')
+            parts.extend((f"{path}[{key!r}]", value) for key, value in part.items())
         elif isinstance(part, (list, tuple)):
             parts.extend((f"{path}[{i}]", value) for i, value in enumerate(part))
     return encoded

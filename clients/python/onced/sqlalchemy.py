@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from typing import Any
@@ -11,8 +12,12 @@ from typing import Any
 from sqlalchemy import event, exc, text
 
 from ._adapter import ABORTED, IDLE, STILL_USABLE, Adapter, AsyncAdapter, Guard, LedgerUsageError
+from ._request import warn_once
 
 __all__ = ["AsyncSQLAlchemyAdapter", "SQLAlchemyAdapter"]
+
+# Two connections for which this query returns the same row have the same tables and rights.
+_WHERE_AM_I = "SELECT CAST(extract(epoch FROM pg_postmaster_start_time()) AS text), current_database(), current_user, current_setting('search_path')"
 
 
 class SQLAlchemyAdapter(Adapter):
@@ -48,9 +53,17 @@ class AsyncSQLAlchemyAdapter(AsyncAdapter):
     def __init__(self, sessions: Callable[[], Any]) -> None:
         self._sessions = _factory(sessions)
 
+    def _session(self) -> Any:
+        # The ledger works in a task of its own. If an async_scoped_session makes a session for that task,
+        # the handler's remove() does not find it. So it leaves the registry when the task ends.
+        scopes, task = getattr(self._sessions, "registry", None), asyncio.current_task()
+        if task and scopes is not None and hasattr(scopes, "scopefunc") and not scopes.has():
+            task.add_done_callback(functools.partial(scopes.registry.pop, scopes.scopefunc()))  # the task is pop's default
+        return self._sessions()
+
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[Any]:
-        session = self._sessions()
+        session = self._session()
         _refuse_outer_transaction(session.sync_session)
         with ExitStack() as after_commit:
             async with session.begin():
@@ -61,7 +74,7 @@ class AsyncSQLAlchemyAdapter(AsyncAdapter):
                 await session.execute(text(STILL_USABLE))
 
     async def end_open_transaction(self, commit: bool) -> None:
-        await self._sessions().run_sync(_end_open_transaction, commit)
+        await self._session().run_sync(_end_open_transaction, commit)
 
     async def query(self, tx: Any, sql: str, values: Sequence[Any]) -> Sequence[Any]:
         return tuple((await tx.execute(*_statement(sql, values))).one())
@@ -115,6 +128,33 @@ def _guard(session: Any, after_commit: ExitStack, too_late: Callable[[], bool] =
 
     event.listen(connection, "before_cursor_execute", check)
     after_commit.callback(event.remove, connection, "before_cursor_execute", check)  # a bound Connection is used again
+    _join_binds(session, connection, after_commit)
+
+
+def _join_binds(session: Any, connection: Any, after_commit: ExitStack) -> None:
+    """Give the ledger's connection to the models that have another engine for the same database.
+
+    A session commits its connections one after the other. After a crash between two commits, an order
+    would be booked twice or never. For another database that cannot be helped, so it gets a warning.
+    """
+    get_bind = session.get_bind
+
+    @functools.cache
+    def joined(bind: Any) -> Any:
+        if bind.engine is connection.engine:
+            return bind
+        if bind.dialect.name == "postgresql" and bind.get_execution_options() == connection.engine.get_execution_options():
+            with bind.engine.connect() as other:
+                if other.execute(text(_WHERE_AM_I)).one() == connection.execute(text(_WHERE_AM_I)).one():
+                    return connection
+        warn_once(
+            f"book uses a second bind, {bind.engine.url!r}. Writes there commit apart from the ledger, so a crash "
+            "books them twice or never: write only to models of the session's default bind"
+        )
+        return bind
+
+    session.get_bind = lambda *args, **options: joined(get_bind(*args, **options))
+    after_commit.callback(delattr, session, "get_bind")
 
 
 def _statement(sql: str, values: Sequence[Any]) -> tuple[Any, dict[str, Any]]:

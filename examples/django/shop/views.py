@@ -35,7 +35,8 @@ def charge(operation, order):  # ledger
         with urllib.request.urlopen(request, timeout=30) as response:
             return json.load(response)["id"]
     except urllib.error.HTTPError as error:
-        if error.code == 402 or (error.code == 400 and json.load(error).get("type") != "idempotency_error"):
+        about_first_call = onced.is_first_charge() or error.headers["Idempotent-Replayed"] == "true"  # ledger
+        if error.code == 402 or (error.code == 400 and about_first_call and json.load(error).get("type") != "idempotency_error"):
             return None  # declined, or no such card
         raise  # this call or an earlier one may have charged the card
 

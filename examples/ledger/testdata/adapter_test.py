@@ -88,12 +88,14 @@ class Upgrade(Case):
 
 
 class Setup(Case):
-    def test_an_environ_or_a_scope_is_refused_before_the_charge(self):
+    def test_the_headers_are_found_in_an_environ_and_in_a_scope(self):
         ledger = self.ledger()
-        for wrong in {"HTTP_ONCED_OPERATION": self.operation}, {"headers": [(b"onced-operation", self.operation.encode())]}:
-            with self.assertRaisesRegex(LedgerUsageError, "pass request.headers"):
-                self.call(ledger.run, wrong, 1)
-        self.assertUntouched()
+        environ = {"HTTP_" + name.upper().replace("-", "_"): value for name, value in self.headers().items()}
+        scope = {"headers": [(name.lower().encode(), value.encode()) for name, value in self.headers(2).items()]}
+        self.assertRaisesRegex(LedgerUsageError, "pass request.headers", self.call, ledger.run, environ, 1)  # a client could send these
+        for given in environ | {"wsgi.multithread": False}, scope:
+            self.assertEqual(self.call(ledger.run, given, 1).headers["Onced-Ledger"], "201")
+        self.assertDone(1, 1)
 
     def test_a_forgotten_migration_is_named(self):
         sql("DROP TABLE onced_ledger CASCADE; DROP TYPE onced_step CASCADE; DROP FUNCTION onced_require_answer")
@@ -369,6 +371,40 @@ class SharedConnection(Case):
             self.assertEqual(self.call(ledger.outcome, self.headers()).headers["Onced-Outcome"], "201")
             self.assertDone(charges, rows)
 
+    @only("sqlalchemy", "async_sqlalchemy")
+    def test_a_second_bind_joins_the_transaction_or_gets_a_warning(self):
+        from sqlalchemy import text
+        from sqlalchemy.orm import sessionmaker
+
+        def new_sessions():
+            return sessionmaker(engine()) if NAME == "sqlalchemy" else async_sessions()
+
+        async def book(tx, input, result):
+            def transactions(session):
+                return {session.execute(text("SELECT txid_current()"), bind_arguments=bind).scalar() for bind in ({}, {"mapper": stack.model.__mapper__})}
+
+            return 201, len(transactions(tx) if NAME == "sqlalchemy" else await tx.run_sync(transactions))
+
+        second = new_sessions().kw["bind"]
+        for bind, count in (second, b"1"), (second.execution_options(schema_translate_map={None: "other"}), b"2"):
+            self.setUp()
+            sessions = new_sessions()
+            sessions.configure(binds={stack.model: bind})
+            with self.assertNoLogs("onced") if count == b"1" else self.assertLogs("onced"):
+                self.assertEqual(self.call(self.ledger(book=book, adapter=type(stack.adapter)(sessions)).run, self.headers(), 1)[:2], (count, 201))
+
+    @only("async_sqlalchemy")
+    def test_the_session_of_the_ledgers_task_is_removed(self):
+        from sqlalchemy.ext.asyncio import async_scoped_session
+
+        scoped = async_scoped_session(async_sessions(), scopefunc=asyncio.current_task)
+
+        async def book(tx, input, result):
+            return 201, tx is scoped()
+
+        self.assertEqual(self.call(self.ledger(book=book, adapter=type(stack.adapter)(scoped)).run, self.headers(), 1).body, b"true")
+        self.assertEqual(scoped.registry.registry, {})
+
 
 class Mistakes(Case):
     def test_a_second_run_in_one_request_raises(self):
@@ -387,9 +423,35 @@ class Mistakes(Case):
             self.assertIn("copied headers", logs.output[0])
             self.assertDone(1, 1)
 
+    def test_a_call_that_returned_408_may_be_repeated_and_only_its_first_charge_is_first(self):
+        async def charge(operation, input):
+            self.charges.append(onced.is_first_charge())
+            if len(self.charges) < 3:
+                raise TimeoutError
+
+        ledger, headers = self.ledger(charge), self.headers()
+        with self.assertLogs("onced"):
+            self.assertEqual(self.call(ledger.run, headers, 1).status, 408)
+            self.call(ledger.outcome, headers)
+        self.assertRaisesRegex(LedgerUsageError, "twice in one request", self.call, ledger.run, headers, 2)
+        with self.assertNoLogs("onced"):
+            self.assertEqual(self.call(ledger.run, headers, 1).status, 201)
+        self.assertEqual([*self.charges, onced.is_first_charge()], [True, False, False, False])
+
+    def test_without_a_fingerprint_a_test_may_pass_the_same_headers_as_a_retry(self):
+        ledger, headers = self.ledger(), self.headers(fingerprint=None)
+        with self.assertLogs("onced"):
+            self.assertEqual([self.call(ledger.run, headers, 1).status for _ in range(2)], [201, 201])
+        self.assertRaisesRegex(LedgerUsageError, "twice in one request", self.call, ledger.run, headers, 2)
+        self.assertDone(1, 1)
+
+    def test_integer_keys_become_strings_with_a_warning(self):
+        with self.assertLogs("onced"):
+            self.assertEqual(self.call(self.ledger().run, self.headers(), {17: 2})[:2], (b'{"17":2}', 201))
+
     def test_an_input_that_json_changes_is_refused_before_the_charge(self):
         run = self.ledger().run
-        self.assertRaisesRegex(TypeError, r"input\['items'\]\[0\] has the key 7", self.call, run, self.headers(), {"items": [{7: 2}]})
+        self.assertRaisesRegex(TypeError, r"input\['items'\]\[0\] has keys", self.call, run, self.headers(), {"items": [{7: 2, "7": 1}]})
         self.assertRaisesRegex(TypeError, "not JSON serializable", self.call, run, self.headers(), {"at": object()})
         self.assertRaises(ValueError, self.call, run, self.headers(), float("nan"))
         self.assertUntouched()

@@ -8,12 +8,12 @@ import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { pgTable, text } from "drizzle-orm/pg-core";
 import createKnex from "knex";
-import { drizzleAdapter, knexAdapter, Ledger } from "onced";
+import { drizzleAdapter, isFirstCharge, knexAdapter, Ledger } from "onced";
 import pg from "pg";
 
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL });
 const knex = createKnex({ client: "pg", connection: process.env.DATABASE_URL });
-const db = drizzle(pool, { schema: { booked: pgTable("booked", { kind: text() }) } });
+const db = drizzle({ client: pool, schema: { booked: pgTable("booked", { kind: text() }) } });
 after(() => Promise.all([pool.end(), knex.destroy()]));
 
 let logged;
@@ -116,7 +116,7 @@ test("an outer transaction is refused", async () => {
   await db.transaction(async (tx) => assert.throws(() => drizzleAdapter(tx), /outer transaction/));
   const client = await pool.connect();
   try {
-    assert.throws(() => drizzleAdapter(drizzle(client)), /with a pg.Pool/);
+    assert.throws(() => drizzleAdapter(drizzle({ client })), /with a pg.Pool/);
     for (const database of [client, knex, db, undefined]) assert.throws(() => new Ledger(database), /needs a pg.Pool/);
     assert.throws(() => knexAdapter(pool), /needs a Knex instance/);
   } finally {
@@ -195,6 +195,28 @@ test("a second run in one request throws, unless it repeats a 408", async () => 
   assert.deepEqual(both.map(({ status }) => status), ["fulfilled", "rejected"]);
 });
 
+test("without a fingerprint, a test may pass the same headers as a retry", async () => {
+  const ledger = new Ledger(pool, { book: (tx) => tx.query(insert("seat")).then(() => created) });
+  const headers = request(randomUUID(), "1", "");
+  assert.deepEqual([(await ledger.run(headers, 1)).status, (await ledger.run(headers, 1)).status], [201, 201]);
+  await assert.rejects(ledger.run(headers, 2), /twice/);
+});
+
+test("charge knows whether it is the first", async () => {
+  const seen = [];
+  const charge = async () => {
+    await pool.query("SELECT 1");
+    seen.push(isFirstCharge());
+    throw new Error("timeout");
+  };
+  const ledger = new Ledger(pool, { charge, book: () => created, repeatFor: "1h" });
+  const operation = randomUUID();
+  await ledger.run(request(operation), {});
+  await ledger.outcome(request(operation));
+  await ledger.run(request(operation, "2"), {});
+  assert.deepEqual([...seen, isFirstCharge()], [true, false, false, false]);
+});
+
 test("an input that JSON would change is refused before the charge", async () => {
   const ledger = new Ledger(pool, { charge: assert.fail, book: assert.fail });
   for (const value of [new Date(), new Map(), 1n, NaN, [undefined]]) await assert.rejects(ledger.run(request(), { value }), /in the input is/);
@@ -232,14 +254,13 @@ test("the SQL of 0.4.0 works unmarked, and a change of the SQL is noticed", asyn
   assert.deepEqual(await seen(), unmarked);
 });
 
-test("a request or its rawHeaders is refused before the charge", async () => {
+test("the headers are found in a request and in its rawHeaders", async () => {
   let charges = 0;
   const ledger = new Ledger(pool, { charge: () => charges++, book: () => created });
   const headers = request();
   const fetched = new Request("http://shop.example/", { headers });
-  for (const wrong of [{ headers }, fetched, { raw: fetched }, Object.entries(headers), Object.entries(headers).flat()]) {
-    await assert.rejects(ledger.run(wrong, {}), /pass req.headers/);
+  for (const given of [{ headers }, fetched, { raw: fetched }, Object.entries(headers), Object.entries(headers).flat(), { headers, get: (name) => headers[name] }]) {
+    assert.equal((await ledger.run(given, {})).headers["Onced-Ledger"], "201");
   }
-  assert.equal(charges, 0);
-  assert.equal((await ledger.run({ headers, get: (name) => headers[name] }, {})).status, 201); // the request of Express can be read
+  assert.equal(charges, 1);
 });

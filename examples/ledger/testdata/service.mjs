@@ -24,7 +24,7 @@ pool.on("error", console.error);
 const stacks = {
   node: async () => [pool, "query"],
   knex: async () => [knexAdapter((await import("knex")).default({ client: "pg", connection: process.env.DATABASE_URL, pool: { min: 0, max: 1 } })), "raw"],
-  drizzle: async () => [drizzleAdapter((await import("drizzle-orm/node-postgres")).drizzle(pool)), "execute"],
+  drizzle: async () => [drizzleAdapter((await import("drizzle-orm/node-postgres")).drizzle({ client: pool })), "execute"],
 };
 const [database, execute] = await stacks[process.argv[2]]();
 const ledger = new Ledger(database, { charge, book: book("default"), repeatFor: "23h" })

@@ -17,7 +17,7 @@ new Ledger(knexAdapter(knex({ client: "pg" })), {
   },
 });
 
-new Ledger(drizzleAdapter(drizzle(pool, { schema: { bookings } }))).add("charge", {
+new Ledger(drizzleAdapter(drizzle({ client: pool, schema: { bookings } }))).add("charge", {
   async book(tx) {
     // @ts-expect-error
     await tx.insert(bookings).values({ amount: "4200" });
