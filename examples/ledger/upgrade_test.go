@@ -72,7 +72,7 @@ func wantsReleasedRows(t *testing.T, d *database) {
 		{`onced_outcome('done', '5', 'aa')`, `"Location": "/7", "Onced-Fence": "5", "Onced-Outcome": "201"} \000\377`},
 		{`onced_outcome('done', '6', 'aa')`, `"Onced-Outcome": "422"`},
 		{request("done", 7, `{"order":"7", "amount":4200}`), `201 {"Location": "/7"} \000\377`},
-		{request("done", 8, `{"amount":1}`), "422 "},
+		{`onced_begin('done', '8', 'charge', '{"amount":1}', '23 hours', 'bb')`, "422 "},
 		{`onced_outcome('begun', '5', 'aa')`, `work {"amount":4200}`},
 		{request("begun", 6, `{"amount":4200}`), `work {"amount":4200}`},
 		{`onced_outcome('unrepeated', '5', 'aa')`, pending},
