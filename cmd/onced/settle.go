@@ -6,12 +6,15 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"net/http"
 	"net/url"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -35,16 +38,17 @@ type settleCheckCmd struct {
 	Header           []string      `sep:"none" help:"Header of the test request. Repeat the flag for several headers." placeholder:"NAME:VALUE"`
 	Body             string        `help:"Body of the test request. Use @FILE to read it from a file, or @- for standard input."`
 	FailingHeader    []string      `sep:"none" help:"Header that makes your test instance do the work and then respond with an error such as 500. Repeat the flag for several headers." placeholder:"NAME:VALUE"`
-	FailingBody      string        `help:"Request body that makes your test instance do the work and then respond with an error, such as a body with a special test card." placeholder:"BODY"`
+	FailingBody      string        `help:"Request body that makes your test instance do the work and then respond with an error, such as a body with a special test card. It must fail only once, so that an outcome check can finish the work." placeholder:"BODY"`
 	Operation        string        `help:"Operation ID to send in Onced-Operation. The service must not have seen it before. Default: a random ID." placeholder:"NAME"`
 	SettleHeader     string        `help:"Name of the header with a shared secret that authenticates outcome checks, as in the route's settle-header." placeholder:"NAME"`
 	SettleHeaderFile string        `type:"path" help:"File that contains the value of the header named in --settle-header." placeholder:"FILE"`
 	SettleRepeat     []string      `help:"Headers of the test request to include in outcome checks, as in the route's settle-repeat. Include Host if the route's namespace uses the host." placeholder:"NAME"`
 	NotRecorded      []int         `help:"Additional response statuses that release the key, as in the route's not-recorded." placeholder:"STATUS"`
 	Timeout          time.Duration `default:"10s" help:"Timeout for each request to the service."`
+	Wait             time.Duration `default:"30s" help:"How long outcome checks may take to finish a request that failed or was interrupted."`
 }
 
-// The check plays the gateway (see docs/ledger.md). It sends requests, which do work, and questions
+// The check plays the gateway (see docs/ledger-protocol.md). It sends requests, which do work, and questions
 // about their outcome. Both carry an operation (the work's id) and a fence (the attempt's number).
 // Its messages take a payment as the example: a card is charged, and a row is stored (the booking).
 //
@@ -234,7 +238,7 @@ func (t *settleCheck) send(ctx context.Context, method string, at *url.URL, what
 		return nil, fmt.Errorf("%s (%s %s): %w", t.step, method, at.Path, askError(ctx, at.Host, err))
 	}
 	outcome := strings.Join(res.Header.Values("Onced-Outcome"), ", ")
-	_, marked := res.Header["Onced-Ledger"]
+	_, marked := res.Header[rules.LedgerHeader]
 	return &serviceAnswer{res.StatusCode, res.Header, answer, outcome, marked, time.Now(), time.Since(sent)}, nil
 }
 
@@ -246,20 +250,54 @@ func (t *settleCheck) ask(ctx context.Context, fence int) (*serviceAnswer, error
 	if err != nil {
 		return nil, err
 	}
+	return a, t.checkUsable(a, fence)
+}
+
+// askUntilKnown repeats the outcome check, as the gateway does, until it reports the outcome of the
+// request, which has failed or was interrupted. A check may fail with a 5xx while it repeats the work.
+func (t *settleCheck) askUntilKnown(ctx context.Context, request string) (*serviceAnswer, error) {
+	end := time.Now().Add(t.Wait)
+	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
+		a, err := t.send(ctx, http.MethodPost, t.askURL, sample{header: t.askHeader}, firstFence)
+		if err != nil {
+			return nil, err
+		}
+		if a.status < http.StatusInternalServerError {
+			if err := t.checkUsable(a, firstFence); err != nil {
+				return nil, err
+			}
+			if _, err := strconv.Atoi(a.outcome); err == nil || a.outcome == "none" {
+				return a, nil
+			}
+		}
+		if !time.Now().Before(end) {
+			return nil, fmt.Errorf(`the service has not finished %s after %v, so after a crash a charged card would never be booked. The last outcome check got status %d, Onced-Outcome %q and the body %s. Look for these causes in the service's log:
+  repeat_for is not set, so the ledger never repeats the charge
+  the outcome check does not charge and book when the row is begun
+  charge or book needs the session, the user or the body, which an outcome check does not have: put them into the input
+  the test request fails every time, and not only once
+  the service needs longer: raise --wait`, request, t.Wait, a.status, a.outcome, excerpt(a.body, 0))
+		}
+		sleep(ctx, min(pause, time.Until(end)))
+	}
+}
+
+// checkUsable returns an error if the gateway would ignore this response to an outcome check.
+func (t *settleCheck) checkUsable(a *serviceAnswer, fence int) error {
 	switch exactPath := rules.SlashRedirect(t.askURL.Path, a.status, a.header); {
 	case exactPath != "":
-		return nil, fmt.Errorf("the service redirects the outcome check to a path that differs only by a trailing slash: use %s, here and in the route's settle", exactPath)
+		return fmt.Errorf("the service redirects the outcome check to a path that differs only by a trailing slash: use %s, here and in the route's settle", exactPath)
 	case wire.Refused(a.status):
-		return nil, fmt.Errorf("the service responded to the outcome check with %d: the gateway does not send the client's token in outcome checks. Allow POST %s without a token, or verify a shared secret there and pass it with --settle-header and --settle-header-file", a.status, t.askURL.Path)
+		return fmt.Errorf("the service responded to the outcome check with %d: the gateway does not send the client's token in outcome checks. Allow POST %s without a token, or verify a shared secret there and pass it with --settle-header and --settle-header-file", a.status, t.askURL.Path)
 	case a.status == http.StatusBadRequest, a.status/100 == 3:
-		return nil, fmt.Errorf("the service responded to the outcome check with %d, not 200. %s", a.status, repeatHint)
+		return fmt.Errorf("the service responded to the outcome check with %d, not 200. %s", a.status, repeatHint)
 	case a.status != http.StatusOK:
-		return nil, fmt.Errorf("the service responded to the outcome check with %d: respond to POST %s with 200 whatever the outcome is, and pass the URL of the service, not of its gateway. Other statuses are ignored, because a proxy in front of the service could have sent them", a.status, t.askURL.Path)
+		return fmt.Errorf("the service responded to the outcome check with %d: respond to POST %s with 200 whatever the outcome is, and pass the URL of the service, not of its gateway. Other statuses are ignored, because a proxy in front of the service could have sent them", a.status, t.askURL.Path)
 	}
 	if got := strings.Join(a.header.Values("Onced-Fence"), ", "); got != strconv.Itoa(fence) {
-		return nil, fmt.Errorf("the response to the outcome check has Onced-Fence %q, and not %q: copy that header from the outcome check. It proves that the response belongs to this check, and did not come from a catch-all page or a cache", got, strconv.Itoa(fence))
+		return fmt.Errorf("the response to the outcome check has Onced-Fence %q, and not %q: copy that header from the outcome check. It proves that the response belongs to this check, and did not come from a catch-all page or a cache", got, strconv.Itoa(fence))
 	}
-	return a, nil
+	return nil
 }
 
 // run sends the request itself, as an attempt with this fence.
@@ -276,10 +314,13 @@ func (t *settleCheck) run(ctx context.Context, what sample, fence int) (*service
 // keyIsFree reports whether the key is free after this answer, so that a retry runs.
 func (t *settleCheck) keyIsFree(a *serviceAnswer) bool {
 	if a.marked { // the route's lists of statuses do not apply
-		return a.status == http.StatusServiceUnavailable && a.header.Get("Retry-After") != ""
+		return rules.Decide(rules.Facts{Settles: true, Status: a.status, Header: a.header}) == rules.Release
 	}
 	return rules.Answers{NotRecorded: t.NotRecorded}.MeaningOf(a.status, a.header) == rules.NothingDone
 }
+
+// byteaAsText matches PostgreSQL's text form of the type bytea, which some drivers do not decode.
+var byteaAsText = regexp.MustCompile(`^\\x([0-9a-f]{2})*$`)
 
 func (t *settleCheck) askAboutUnseen(ctx context.Context) (string, error) {
 	a, err := t.ask(ctx, firstFence)
@@ -315,10 +356,12 @@ func (t *settleCheck) sendNextAttempt(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("the next attempt, with a higher Onced-Fence, is rejected too (%d), so the request would never run. Reject only fencing tokens up to the one in the outcome check", a.status)
 	case a.status >= http.StatusBadRequest:
 		return "", fmt.Errorf("the next attempt failed with %d: pass a request that succeeds, with --path, --body and --header", a.status)
+	case byteaAsText.Match(a.body):
+		return "", fmt.Errorf("the next attempt got the body %s, which is PostgreSQL's hex form of bytea: decode the ledger's column body before you send it", excerpt(a.body, 0))
 	}
 	t.ran, t.ranAs = a, t.Operation
 	t.expect("one")
-	return fmt.Sprintf("ok: the next attempt runs (%d)", a.status), nil
+	return fmt.Sprintf("ok: the next attempt runs (%d), with the body %s", a.status, excerpt(a.body, 0)), nil
 }
 
 func (t *settleCheck) askAboutFinished(ctx context.Context) (string, error) {
@@ -343,19 +386,21 @@ func (t *settleCheck) askAboutFinished(ctx context.Context) (string, error) {
 
 // excerpts quotes two bodies. Of long ones it quotes the part around the first difference.
 func excerpts(a, b []byte) (string, string) {
-	const around = 200 // bytes
 	same := 0
 	for same < min(len(a), len(b)) && a[same] == b[same] {
 		same++
 	}
-	quote := func(body []byte) string {
-		from, to := max(0, same-around), min(len(body), same+around)
-		if to-from == len(body) {
-			return fmt.Sprintf("%#q", body)
-		}
-		return fmt.Sprintf("%#q (bytes %d to %d of %d)", body[from:to], from, to, len(body))
+	return excerpt(a, same), excerpt(b, same)
+}
+
+// excerpt quotes the part of a body around an offset.
+func excerpt(body []byte, at int) string {
+	const around = 200 // bytes
+	from, to := max(0, at-around), min(len(body), at+around)
+	if to-from == len(body) {
+		return fmt.Sprintf("%#q", body)
 	}
-	return quote(a), quote(b)
+	return fmt.Sprintf("%#q (bytes %d to %d of %d)", body[from:to], from, to, len(body))
 }
 
 // askWhileRunning asks about three requests while the service works on them: after a quarter, a
@@ -424,30 +469,24 @@ func (t *settleCheck) askAfterHangUp(ctx context.Context) (string, error) {
 	case errors.Is(err, errCredential), cut.Err() == nil: // it failed before the hang-up
 		return "", err
 	}
-	// The service needs time to notice, and to roll back. So ask again, as the gateway would.
-	a, err := t.ask(ctx, firstFence)
-	for tries := 0; err == nil && a.outcome == "pending" && tries < 3; tries++ {
-		sleep(ctx, t.ran.took)
-		a, err = t.ask(ctx, firstFence)
-	}
+	a, err := t.askUntilKnown(ctx, "a request whose connection was closed mid-flight")
 	if err != nil {
 		return "", err
 	}
 	if a.outcome == "none" {
 		return "warning: after a request's connection was closed mid-flight, the service reports that nothing was done. That is correct only if all of the work was rolled back: if a card was charged, it is charged again", nil
 	}
-	return "ok: after a request's connection was closed mid-flight, the service does not report that nothing was done", nil
+	return fmt.Sprintf("ok: after a request's connection was closed mid-flight, the service reports its outcome (%s)", a.outcome), nil
 }
 
-// askAfterFailure asks about a request that did its work and then failed. A framework may have
-// rolled back what the service had stored about it.
+// askAfterFailure drives a request that did its work and then failed to its end. That is how a service
+// recovers from a crash: the outcome check must finish the payment, without the request's body or session.
 func (t *settleCheck) askAfterFailure(ctx context.Context) (string, error) {
 	if t.failing == nil {
-		return "not tried: an error after the work was done. Make your test instance charge a card and then fail for a special request, and describe that request with --failing-body or --failing-header", nil
+		return "not tried: an error after the work was done, so nothing shows that the service recovers from a crash. Make your test instance charge a card and then fail once for a special request, and describe that request with --failing-body or --failing-header", nil
 	}
 	t.nextOperation()
 	t.fingerprint = t.failing.fingerprint()
-	t.expect("at most one")
 	ran, err := t.run(ctx, *t.failing, firstFence)
 	if err != nil {
 		return "", err
@@ -455,17 +494,47 @@ func (t *settleCheck) askAfterFailure(ctx context.Context) (string, error) {
 	if ran.status < http.StatusBadRequest || t.keyIsFree(ran) {
 		return "", fmt.Errorf("the request of --failing-body and --failing-header got status %d: it has to do the work and then fail, with an error such as 500", ran.status)
 	}
-	a, err := t.ask(ctx, firstFence)
+	if mark := ran.header.Get(rules.LedgerHeader); ran.status >= http.StatusInternalServerError && (mark == "1" || mark == strconv.Itoa(ran.status)) {
+		return "", fmt.Errorf("the request that failed got %d with Onced-Ledger: %s. A gateway may record a marked response as final, and the charge is then never booked. After an error, the ledger must respond with 408 and Onced-Ledger: 408", ran.status, mark)
+	}
+	request := fmt.Sprintf("a request that did its work and then failed (%d)", ran.status)
+	refused := ran.status < http.StatusInternalServerError && ran.status != http.StatusRequestTimeout // such as a decline
+	var a *serviceAnswer
+	if refused {
+		a, err = t.ask(ctx, firstFence)
+	} else {
+		a, err = t.askUntilKnown(ctx, request)
+	}
 	if err != nil {
 		return "", err
 	}
 	if a.outcome == "none" {
-		return "", fmt.Errorf("for a request that did its work and then failed (%d), the service reports that nothing was done, so the work would be done twice. Commit the operation as begun before the work starts", ran.status)
+		return "", fmt.Errorf("for %s, the service reports that nothing was done, so the work would be done twice. Commit the operation as begun before the work starts", request)
 	}
-	if ran.status < http.StatusInternalServerError && ran.status != http.StatusRequestTimeout {
+	if refused {
+		t.expect("at most one")
 		return fmt.Sprintf("not tried: an error after the work was done. The request of --failing-body and --failing-header was refused with %d: it has to do the work and then fail, with an error such as 500", ran.status), nil
 	}
-	return fmt.Sprintf("ok: for a request that did its work and then failed (%d), the service does not report that nothing was done", ran.status), nil
+	result := fmt.Sprintf("for %s, the outcome check returns %s with the body %s", request, a.outcome, excerpt(a.body, 0))
+	if status, _ := strconv.Atoi(a.outcome); status >= http.StatusBadRequest {
+		return "", fmt.Errorf("%s: the customer is charged, but gets an error, and pays again. Repeat the charge with the same idempotency key, and book it. An outcome check has no session, so put the user into the input", result)
+	}
+	t.expect("one")
+	if lost := lostMembers(t.ran.body, a.body); lost != "" {
+		return fmt.Sprintf("warning: %s. It has no value for %s, unlike a request's response. If book reads the session, the order is booked for nobody: put the user into the input", result, lost), nil
+	}
+	return "ok: " + result, nil
+}
+
+// lostMembers lists the members of a JSON object that are null or "" in after, but not in before.
+func lostMembers(before, after []byte) string {
+	var was, is map[string]any
+	if json.Unmarshal(before, &was) != nil || json.Unmarshal(after, &is) != nil {
+		return ""
+	}
+	empty := func(value any) bool { return value == nil || value == "" }
+	lost := slices.DeleteFunc(slices.Sorted(maps.Keys(is)), func(name string) bool { return !empty(is[name]) || empty(was[name]) })
+	return strings.Join(lost, ", ")
 }
 
 // checkMark says whether the service marks its responses with Onced-Ledger. The gateway relies on a

@@ -31,6 +31,8 @@ type askableRow struct {
 	status      string // of the answer, once there is one
 	asked       chan struct{}
 	fingerprint string
+	failed      bool // its request did the work, and failed
+	checks      int  // since then
 }
 
 const askableBody = "charged"
@@ -116,6 +118,7 @@ func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		row.status = "201"
 	}
 	if fails {
+		row.failed = row.begun
 		status, _ := strconv.Atoi(r.Header.Get("X-Fails"))
 		w.WriteHeader(status)
 		return
@@ -136,6 +139,14 @@ func (s *askable) outcome(w http.ResponseWriter, r *http.Request, row *askableRo
 	}
 	if s.fault != "no fence" {
 		w.Header().Set("Onced-Fence", strconv.Itoa(fence))
+	}
+	if row.failed { // finish it at the third check
+		if row.checks++; row.checks == 2 {
+			w.WriteHeader(http.StatusInternalServerError)
+			return
+		} else if row.checks == 3 {
+			row.status = "201"
+		}
 	}
 	switch {
 	case row.status != "" && row.fingerprint != r.Header.Get("Onced-Fingerprint") && s.fault != "any fingerprint":

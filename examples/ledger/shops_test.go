@@ -129,7 +129,7 @@ func startPayments(t *testing.T, addr, processorAddr string, args ...string) err
 // nothing was done, and the check warns, since it cannot see the processor. This test can: had the
 // card been charged, that charge would have no booking.
 func (s *service) settleCheck(processorAddr string) string {
-	out, err := exec.Command(onced(s.t), "settle", "check", s.url+"/charges/outcome", "--path", "/charges", "--timeout", "60s",
+	out, err := exec.Command(onced(s.t), "settle", "check", s.url+"/charges/outcome", "--path", "/charges", "--timeout", "60s", "--wait", "2m",
 		"--header", "Authorization:Bearer "+s.token, "--header", "Content-Type:application/json",
 		"--body", orderWith("tok_slow"), "--failing-body", orderWith("tok_fails")).CombinedOutput()
 	s.t.Logf("onced settle check:\n%s", out)
