@@ -2,14 +2,14 @@ package wire
 
 import (
 	"net/http"
+	"strconv"
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/internal/rules"
 )
 
-// WithFailover serves callers that can try another node, and say so with rules.FailoverHeader. While
-// this node is cut off from its peers, which cutOff reports, it gives up on their requests after 1 s
-// instead of 10 s, and answers 503. next does not see the header.
+// WithFailover serves callers that can try another node or gateway: see rules.FailoverHeader. next does
+// not see that header. cutOff reports whether this node is partitioned from its peers.
 func WithFailover(next http.Handler, cutOff func() bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		values := r.Header[rules.FailoverHeader]
@@ -18,19 +18,34 @@ func WithFailover(next http.Handler, cutOff func() bool) http.Handler {
 			return
 		}
 		delete(r.Header, rules.FailoverHeader)
-		fw := &failoverWriter{ResponseWriter: w, cutOff: cutOff, forProxy: values[0] == rules.FailoverProxy}
-		next.ServeHTTP(fw, r.WithContext(fw.failover.Context(r.Context())))
+		fw := &failoverWriter{ResponseWriter: w, cutOff: cutOff, mode: values[0]}
+		switch {
+		case fw.mode == rules.FailoverClose && r.ContentLength < 0:
+			// The load balancer streams this body, so it could repeat the request only with a part of it.
+			next.ServeHTTP(w, r)
+		case fw.mode == rules.FailoverClose, fw.mode == rules.FailoverNginx:
+			next.ServeHTTP(fw, r)
+		default:
+			next.ServeHTTP(fw, r.WithContext(fw.failover.Context(r.Context())))
+		}
 	})
 }
 
-// failoverWriter adds rules.CutOffHeader to the answers of a node that is cut off.
-// For HAProxy it also swaps two statuses. HAProxy tries another node after a 425, but not after a 503,
-// which may be the service's answer. So giving up is sent as 425, and a 425 of the service as 503.
+// MarkUnsent says that the error which w is about to get leaves no trace: the service could not be
+// reached, and the key is free. So a load balancer may send the request to another gateway.
+func MarkUnsent(w http.ResponseWriter) {
+	if fw, ok := w.(*failoverWriter); ok {
+		fw.unsent = true
+	}
+}
+
+// failoverWriter writes the response to a request with rules.FailoverHeader.
 type failoverWriter struct {
 	http.ResponseWriter
+	mode     string           // the header's value
 	failover cluster.Failover // the cluster finds it in the context, and notes there if it gave up
 	cutOff   func() bool
-	forProxy bool // the caller is HAProxy: see rules.FailoverProxy
+	unsent   bool // see MarkUnsent
 }
 
 func (w *failoverWriter) WriteHeader(status int) {
@@ -38,13 +53,25 @@ func (w *failoverWriter) WriteHeader(status int) {
 	if gaveUp || w.cutOff() {
 		w.Header().Set(rules.CutOffHeader, "true")
 	}
+	var retry, substitute int // the status after which the caller tries elsewhere, and what stands in for it otherwise
+	switch w.mode {
+	case rules.FailoverProxy:
+		retry, substitute = http.StatusTooEarly, http.StatusServiceUnavailable
+	case rules.FailoverNginx:
+		retry, substitute = http.StatusBadGateway, http.StatusGatewayTimeout
+	}
 	switch {
-	case !w.forProxy:
+	case w.unsent && w.mode == rules.FailoverClose:
+		panic(http.ErrAbortHandler)
+	case retry == 0:
+	case w.unsent:
+		w.Header().Set(rules.CutOffHeader, strconv.Itoa(status))
+		status = retry
 	case gaveUp && status == http.StatusServiceUnavailable:
-		status = http.StatusTooEarly
-	case status == http.StatusTooEarly: // the service's own 425 must not make the proxy retry
-		status = http.StatusServiceUnavailable
-		w.Header().Set(rules.FailoverHeader, rules.FailoverProxy) // tells HAProxy to send the client 425
+		status = retry
+	case status == retry:
+		w.Header().Set(rules.FailoverHeader, w.mode)
+		status = substitute
 	}
 	w.ResponseWriter.WriteHeader(status)
 }

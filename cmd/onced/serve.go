@@ -73,27 +73,28 @@ func (c *serveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	stopHealth, err := c.serveHealth(s.ctx, node, metrics, log)
-	if err != nil {
-		return errors.Join(err, node.Close())
-	}
-	defer stopHealth()
 	audit := wire.NewAudit(newLogger(s.stderr, "json", slog.LevelInfo).With("node", c.NodeID))
-	handler := api.New(c.apiConfig(node, certificates, audit, log, metrics))
-	// link adds connections that carry many commands of a gateway. WithFailover answers 503 early while
-	// this node is cut off, if the caller can try another node.
-	server := link.NewServer(api.NewHTTPServer(wire.WithFailover(handler, node.CutOff)))
-	// What net/http logs itself only matters for debugging, such as clients that disconnect.
-	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
 	proxy := &gatewayServer{} // without --upstream it stays empty, and does nothing
 	if gatewayListener != nil {
 		// A gateway reports itself for `onced status`. This one needs no HTTP call for that.
 		report := func(_ context.Context, g cluster.Gateway) error { node.HearGateway(g); return nil }
 		port := wire.Listener(gatewayListener, c.maxConnections(), securePort(certificates, "gateway", c.GatewayTLS))
-		if proxy, err = c.startGateway(port, c.gatewayConfig(node, audit, log, metrics), c.NodeID, report); err != nil {
+		if proxy, err = c.startGateway(s.ctx, port, c.gatewayConfig(node, audit, log, metrics), c.NodeID, report); err != nil {
 			return errors.Join(err, node.Close())
 		}
 	}
+	stopHealth, err := c.serveHealth(s.ctx, node, proxy, metrics, log)
+	if err != nil {
+		proxy.close()
+		return errors.Join(err, node.Close())
+	}
+	defer stopHealth()
+	handler := proxy.withUpstreamCheck(api.New(c.apiConfig(node, certificates, audit, log, metrics)))
+	// link adds connections that carry many commands of a gateway. WithFailover answers 503 early while
+	// this node is cut off, if the caller can try another node.
+	server := link.NewServer(api.NewHTTPServer(wire.WithFailover(handler, node.CutOff)))
+	// What net/http logs itself only matters for debugging, such as clients that disconnect.
+	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
 	log.Info("serving", "version", version, "build", builtWith(), "node", c.NodeID, "http", listener.Addr().String(), "raft", c.RaftAddr, "data", c.DataDir)
 	apiPort := wire.Listener(listener, c.maxConnections(), securePort(certificates, "api", c.TLS != ""))
 	return c.serve(s.ctx, server, proxy, apiPort, node, log)

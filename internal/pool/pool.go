@@ -19,6 +19,7 @@
 package pool
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -188,6 +189,18 @@ func (p *Pool) connect(ctx context.Context, to *url.URL) (*connection, error) {
 		}
 	})
 	return c, c.client.Reserve()
+}
+
+// Reachable reports whether the server accepts a TCP connection.
+func (p *Pool) Reachable(ctx context.Context, to *url.URL) bool {
+	host, _ := httpguts.PunycodeHostPort(to.Hostname()) // if it fails, so does Dial
+	ctx, cancel := context.WithTimeout(ctx, p.DialTimeout)
+	defer cancel()
+	conn, err := p.Dial(ctx, "tcp", net.JoinHostPort(host, cmp.Or(to.Port(), to.Scheme)))
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil
 }
 
 // takeIdle returns a connection that has rested, or nil.

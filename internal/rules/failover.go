@@ -1,19 +1,25 @@
 package rules
 
+// A caller that can try another node or gateway says so in FailoverHeader. The value says how it wants
+// to learn that it should, since a load balancer cannot read the body of a response:
+//
+//	value   sent by             a node that is partitioned   a gateway that cannot reach its service
+//	503     libraries           503 after 1 s, not 10 s      its usual error
+//	425     HAProxy and nginx   425 after 1 s                425
+//	502     nginx               503 after 10 s               502
+//	close   nginx and Caddy     503 after 10 s               closes the connection without a response
+//
+// After 425 or 502, a load balancer repeats even a POST without a key. So any other response with that
+// status, such as the service's own, gets another one: 503 for 425, and 504 for 502. It then has
+// FailoverHeader with its real status, which HAProxy restores.
 const (
-	// FailoverHeader is sent by a caller that knows other nodes. A node that is cut off from its
-	// peers then answers 503 after 1 s instead of 10 s (cluster/cutoff.go). The value is the status
-	// that the caller wants for that answer: FailoverDefault, or FailoverProxy.
-	FailoverHeader = "Onced-Failover"
-	// FailoverDefault asks for 503.
+	FailoverHeader  = "Onced-Failover"
 	FailoverDefault = "503"
-	// FailoverProxy asks for 425. HAProxy decides by the status alone whether to try another node,
-	// and must not repeat a request that the service has answered, with 503 or with 425:
-	//
-	//	the node is cut off       it sends 425                             HAProxy tries another node
-	//	the service answers 425   it sends 503 and "Onced-Failover: 425"   HAProxy passes on 425
-	FailoverProxy = "425"
-	// CutOffHeader is in every answer to such a caller while the node is cut off, even in a replay.
-	// The caller should ask this node last.
+	FailoverProxy   = "425"
+	FailoverNginx   = "502"
+	FailoverClose   = "close"
+
+	// CutOffHeader tells such a caller to prefer others. It is "true" in every response of a node that is
+	// partitioned, even in a replay. In the 425 or 502 of a gateway, it has the real status.
 	CutOffHeader = "Onced-Cut-Off"
 )

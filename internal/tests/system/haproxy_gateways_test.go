@@ -24,6 +24,7 @@ func balanceOwn(t *testing.T, gateways, ready []string) *balancer {
 	list, _, _ := strings.Cut(string(text), "  server web-1 ")
 	for i := range gateways {
 		list += fmt.Sprintf("  server web-%d %s port %s\n", i+1, gateways[i], portOf(t, ready[i]))
+		list += fmt.Sprintf("  server web-%d-unready %s port %s backup no-check\n", i+1, gateways[i], portOf(t, ready[i]))
 	}
 	b := &balancer{gateway: freeAddr(t), log: &process.Log{}}
 	b.process = exec.Command(haproxy(t), "-db", "-f", haproxyConfig, "-f", writeFile(t, list))
