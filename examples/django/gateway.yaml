@@ -1,4 +1,4 @@
-# The configuration of the gateway in front of this shop. README.md says how to start it.
+# The configuration of the gateway in front of this shop. examples/README.md says how to start it.
 upstream: http://127.0.0.1:9900
 service: shop
 caller-url: /me                # keys are scoped by customer, so a retry may have a renewed token

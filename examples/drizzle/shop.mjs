@@ -1,4 +1,4 @@
-// A shop on Drizzle that charges and books each order once, even if it is killed. README.md says how to run it.
+// A shop on Drizzle that charges and books each order once, even if it is killed. examples/README.md says how to run it.
 //
 // The lines that exist only for crash recovery are marked "settle", after the gateway's setting.
 
@@ -11,7 +11,7 @@ import { drizzleAdapter, isFirstCharge, Ledger } from "onced"; // settle
 import pg from "pg";
 
 const { DATABASE_URL, JWT_SECRET, PROCESSOR_ADDR = "127.0.0.1:9901", PORT = "9900" } = process.env;
-if (!DATABASE_URL || !JWT_SECRET) throw new Error("set DATABASE_URL and JWT_SECRET: see README.md");
+if (!DATABASE_URL || !JWT_SECRET) throw new Error("set DATABASE_URL and JWT_SECRET: see examples/README.md");
 const secret = Buffer.from(JWT_SECRET);
 
 const bookings = pgTable("bookings", {

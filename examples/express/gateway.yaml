@@ -1,4 +1,4 @@
-# Configuration of the gateway in front of this shop. README.md says how to start it.
+# Configuration of the gateway in front of this shop. examples/README.md says how to start it.
 upstream: http://127.0.0.1:9900
 service: shop
 caller-url: /me                # scopes keys by customer, so a retry with a renewed token is still a retry

@@ -1,4 +1,4 @@
-// A shop that charges and books each order once, even if it is killed. README.md says how to run it.
+// A shop that charges and books each order once, even if it is killed. examples/README.md says how to run it.
 //
 // The lines that exist only for crash recovery are marked "settle", after the gateway's setting.
 
@@ -8,7 +8,7 @@ import { isFirstCharge, Ledger } from "onced"; // settle
 import pg from "pg";
 
 const { DATABASE_URL, JWT_SECRET, PROCESSOR_ADDR = "127.0.0.1:9901", PORT = "9900" } = process.env;
-if (!DATABASE_URL || !JWT_SECRET) throw new Error("set DATABASE_URL and JWT_SECRET: see README.md");
+if (!DATABASE_URL || !JWT_SECRET) throw new Error("set DATABASE_URL and JWT_SECRET: see examples/README.md");
 const secret = Buffer.from(JWT_SECRET);
 
 const pool = new pg.Pool({ connectionString: DATABASE_URL });

@@ -1,4 +1,4 @@
-"""A shop that charges and books each order once, even if it is killed. README.md says how to run it.
+"""A shop that charges and books each order once, even if it is killed. examples/README.md says how to run it.
 
 The lines that exist only so that the gateway can check on a lost response are marked "settle".
 """

@@ -1,4 +1,4 @@
-# Settings for the gateway in front of this shop. ../fastapi/README.md says how to start it.
+# Settings for the gateway in front of this shop. examples/README.md says how to start it.
 upstream: http://127.0.0.1:9900
 service: shop
 caller-url: /me                # a key belongs to the customer, whose token may be renewed

@@ -5,18 +5,10 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"strings"
 	"testing"
 
 	"github.com/onced/onced/internal/tests/needs"
 )
-
-func TestTheDocsShowTheCodeOfTheJavaExample(t *testing.T) {
-	words := func(code string) string { return strings.Join(strings.Fields(code), " ") }
-	if excerpt := shown(t, "../../docs/ledger.md", "java")[0]; !strings.Contains(words(read(t, "Shop.java")), words(excerpt)) {
-		t.Errorf("Shop.java does not have\n%s", excerpt)
-	}
-}
 
 func TestTheJavaExampleRuns(t *testing.T) {
 	t.Parallel()

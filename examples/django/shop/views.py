@@ -1,4 +1,4 @@
-"""A shop that charges and books each order once, even if it is killed. README.md says how to run it."""
+"""A shop that charges and books each order once, even if it is killed. examples/README.md says how to run it."""
 
 import json
 import urllib.error
