@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -169,6 +170,7 @@ func TestTheReadmeCanBePasted(t *testing.T) {
 			"ONCED_CLUSTER_DIR="+filepath.Join(dir, "cluster"), "ONCED_HTTP_BASE="+port(0), "ONCED_GATEWAY_BASE="+port(3), "ONCED_RAFT_BASE="+port(6), "ONCED_UPSTREAM="),
 		strings.NewReplacer(
 			"scripts/cluster demo", "scripts/cluster demo --for 8s --kill 3s",
+			"scripts/chaos failover", chaos(dir),
 			"scripts/cluster kill leader", "scripts/cluster logs >>"+log+"; scripts/cluster kill leader",
 			"bin/payments & payments=$!\n", ready(port(10))+"bin/payments & payments=$!\n"+ready(port(0)),
 			" & onced=$!", " --listen 127.0.0.1:"+port(4)+" 2>>"+log+" & onced=$!",
@@ -182,6 +184,9 @@ func TestTheReadmeCanBePasted(t *testing.T) {
 	}
 	if !strings.Contains(printed[demo], " leads. ") || !strings.Contains(printed[demo], "0 lost, 0 charged twice") {
 		t.Errorf("the demo printed:\n%s", printed[demo])
+	}
+	if all := strings.Join(printed, ""); !strings.Contains(all, "\nOK: ") || runtime.GOOS == "linux" && !strings.Contains(all, "\nvalid: ") {
+		t.Errorf("the load or the chaos test has no good verdict:\n%s", all)
 	}
 	logged, err := os.ReadFile(log)
 	if err != nil || !strings.Contains(string(logged), "serving gateway") {
@@ -199,6 +204,14 @@ func TestTheReadmeCanBePasted(t *testing.T) {
 	if !testing.Short() {
 		oneOrder(t, printed[others:], 2, 1)
 	}
+}
+
+// chaos returns a short form of `scripts/chaos failover`, which writes its report to dir.
+func chaos(dir string) string {
+	if runtime.GOOS != "linux" {
+		return "true"
+	}
+	return "scripts/chaos failover --rounds 1 --out " + filepath.Join(dir, "chaos")
 }
 
 // ofAStalledPeer matches the warnings that a node rightly logs if a busy machine stalls another one.

@@ -1,0 +1,110 @@
+package system
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/onced/onced/internal/tests/needs"
+)
+
+// pasteLocally runs commands on a local cluster with a directory and ports of its own.
+func pasteLocally(t *testing.T, blocks []pasted, replace ...string) []string {
+	t.Helper()
+	base := freePorts()
+	for i := range 4 {
+		replace = append(replace, fmt.Sprint(":", 8000+i), fmt.Sprint(":", base+i))
+	}
+	env := append(os.Environ(), "ONCED_CLUSTER_DIR="+filepath.Join(t.TempDir(), "a cluster"), "ONCED_UPSTREAM=",
+		fmt.Sprint("ONCED_HTTP_BASE=", base), fmt.Sprint("ONCED_RAFT_BASE=", base+4), fmt.Sprint("ONCED_GATEWAY_BASE=", base+8))
+	return paste(t, blocks, env, strings.NewReplacer(append(replace, ":9000", fmt.Sprint(":", base+8))...))
+}
+
+// statuses returns the status of each response that curl -i has printed, with a + for a replay.
+func statuses(printed string) (all []string) {
+	for _, m := range regexp.MustCompile(`(?s)HTTP/1.1 (\d+).*?\r\n\r\n`).FindAllStringSubmatch(printed, -1) {
+		if strings.Contains(strings.ToLower(m[0]), "idempotent-replayed: true") {
+			m[1] += "+"
+		}
+		all = append(all, m[1])
+	}
+	return all
+}
+
+func TestTheTutorialAndTheHTTPAPICanBePasted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the README's test starts a cluster by the script, too")
+	}
+	needs.Program(t, "haproxy", "haproxy")
+	t.Parallel()
+	tutorial := pastedFrom(t, "../../../docs/local-cluster.md")
+	last := len(tutorial) - 1 // it stops the cluster
+	blocks := slices.Concat(tutorial[:last], []pasted{{commands: "scripts/cluster up >/dev/null\n"}}, pastedFrom(t, "../../../docs/http-api.md"), tutorial[last:],
+		[]pasted{{commands: "if curl -s http://127.0.0.1:8000/livez; then exit 1; fi\ntest ! -e \"$ONCED_CLUSTER_DIR\"\n"}})
+	printed := strings.Join(pasteLocally(t, blocks, "scripts/chaos failover", "true"), "") // the README's test runs it
+	want := []string{"201", "201+", "201", "201", "409", "201", "201+", "201", "204"}
+	if got := statuses(printed); !slices.Equal(got, want) || !strings.Contains(printed, "\nOK: ") || !strings.Contains(printed, " api apis/n") {
+		t.Errorf("the responses are %v, want %v, a good verdict of the load, and HAProxy's log:\n%s", got, want, printed)
+	}
+}
+
+// The cluster has TLS here, and HAProxy gets gateways after its start, as the tutorial's has neither.
+func TestTheLoadOutlastsThreeLeaders(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the README's test kills one leader under load")
+	}
+	needs.Program(t, "haproxy", "haproxy")
+	t.Parallel()
+	printed := pasteLocally(t, []pasted{{commands: `
+out=$ONCED_CLUSTER_DIR.out
+two_more_lines() { local n; n=$(wc -l <"$out"); for _ in {1..1200}; do (($(wc -l <"$out") < n + 2)) || return 0; sleep 0.1; done; false; }
+scripts/cluster up --secure --balancer
+touch "$out"
+scripts/cluster load --for 10m --clients 2 >>"$out" & load=$!
+for _ in 1 2 3; do two_more_lines; scripts/cluster kill leader; two_more_lines; scripts/cluster up; done
+kill -INT $load
+wait $load || { cat "$out" >&2; false; }
+cat "$out"
+curl -i http://127.0.0.1:8000/create -H "Authorization: Bearer $(<"$ONCED_CLUSTER_DIR/example.token")" -d '{"idempotencyKey":"k","data":1}'
+scripts/cluster up --upstream http://127.0.0.1:8001
+curl -s http://127.0.0.1:9000/ >/dev/null
+scripts/cluster down --wipe
+`}})[0]
+	if strings.Count(printed, "\nKilled n") != 3 || !strings.Contains(printed, "\nOK: ") || !slices.Equal(statuses(printed), []string{"201"}) {
+		t.Errorf("want three kills, a good verdict, and 201 through HAProxy:\n%s", printed)
+	}
+}
+
+// Two nodes that are clusters of their own create a resource each.
+func TestTheLoadFailsIfResponsesDiffer(t *testing.T) {
+	t.Parallel()
+	raft := freePorts()
+	printed := pasteLocally(t, []pasted{{commands: fmt.Sprintf(`
+onced=%q
+"$onced" serve --data-dir "$ONCED_CLUSTER_DIR/1" --http-addr 127.0.0.1:8001 --raft-addr 127.0.0.1:%d & one=$!
+"$onced" serve --data-dir "$ONCED_CLUSTER_DIR/2" --http-addr 127.0.0.1:8002 --raft-addr 127.0.0.1:%d & two=$!
+"$onced" status --addr 127.0.0.1:8001 --wait 90s
+"$onced" status --addr 127.0.0.1:8002 --wait 90s
+go run ./examples/load --nodes 127.0.0.1:8001,127.0.0.1:8002 --for 1s --clients 1 2>&1 || echo "status $?"
+kill $one $two
+`, built(t, binary), raft, raft+1)}})[0]
+	if !regexp.MustCompile(`(?s)\nFAIL: .* and [1-9]\d* got differing responses.*the responses differ for key .*\nstatus 1\n`).MatchString(printed) {
+		t.Errorf("the load printed:\n%s", printed)
+	}
+}
+
+// Git for Windows sets core.autocrlf.
+func TestAScriptRunsInACloneWithAutoCRLF(t *testing.T) {
+	needs.Program(t, "git", "git")
+	clone := exec.Command("bash", "-ec", `cp .gitattributes "$0"; cp scripts/cluster "$0"; cd "$0"
+git init -q; git add .; rm cluster; git -c core.autocrlf=true checkout cluster; ./cluster help`, t.TempDir())
+	clone.Dir = "../../.."
+	if out, err := clone.CombinedOutput(); err != nil {
+		t.Errorf("%v: %s", err, out)
+	}
+}
