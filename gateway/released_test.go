@@ -1,0 +1,161 @@
+package gateway_test
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway"
+)
+
+// identities is a table that release 0.5.0 wrote: how its gateway names each request in the cluster.
+// If one of these values changed, a retry across the upgrade would run again.
+type identities []struct {
+	Service string
+	Default gateway.Settings
+	Routes  []gateway.Route
+	Rows    []identityRow
+}
+
+type identityRow struct {
+	Level          uint32 // of the cluster
+	Method, Target string
+	Header         http.Header
+	Body           []byte
+	Claim          claimed
+	// Tried has the former namespace and the fingerprint of each further claim, if the key is in use.
+	Tried []string
+}
+
+// claimed is the first command that a request causes. Without one, it has only the client's status.
+type claimed struct {
+	Status                                   int      `json:",omitempty"`
+	Route, Key, Namespace, FormerNamespace   string   `json:",omitempty"`
+	Fingerprint, FormerFingerprint, Purchase string   `json:",omitempty"`
+	Subject                                  string   `json:",omitempty"`
+	Expired                                  bool     `json:",omitempty"`
+	OtherSubjects                            []string `json:",omitempty"`
+}
+
+// notebook notes the commands of a gateway. It says that every key is in use by another request, so
+// the gateway tries all that it knows.
+type notebook struct {
+	gateway.Cluster
+	row *identityRow
+}
+
+func (n *notebook) Meta() *fsm.Meta { return &fsm.Meta{FeatureLevel: n.row.Level} }
+
+func (n *notebook) Now() int64 { return 0 }
+
+func (n *notebook) Begin(_ context.Context, c *fsm.Command, _ time.Duration) (*fsm.Outcome, error) {
+	text := hex.EncodeToString
+	if first := &n.row.Claim; first.Key != "" {
+		n.row.Tried = append(n.row.Tried, c.FormerNamespace+" "+text(c.Fingerprint[:8]))
+	} else {
+		*first = claimed{
+			Route: c.Origin.GetRoute(), Key: c.Key, Namespace: c.Namespace, FormerNamespace: c.FormerNamespace,
+			Fingerprint: text(c.Fingerprint), FormerFingerprint: text(c.FormerFingerprint), Purchase: text(c.Same.GetPurchase()),
+			Subject: text(c.Subject.GetId()), Expired: c.Subject.GetExpired(),
+		}
+		for _, id := range c.OtherSubjects {
+			first.OtherSubjects = append(first.OtherSubjects, text(id))
+		}
+	}
+	if c.Kind == fsm.Kind_CANCEL {
+		return &fsm.Outcome{Code: fsm.Code_IN_FLIGHT, Record: &fsm.Record{}}, io.ErrUnexpectedEOF
+	}
+	return &fsm.Outcome{Code: fsm.Code_KEY_REUSED, Former: c.FormerNamespace != ""}, nil
+}
+
+// eachRow calls visit with each row, and with a function that sends its request at a feature level.
+func (table identities) eachRow(t *testing.T, visit func(row *identityRow, send func(level uint32) identityRow)) {
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, `{"sub":"ann","id":7,"org":{"id":"acme"}}`)
+	}))
+	defer service.Close()
+	at, _ := url.Parse(service.URL)
+	for _, c := range table {
+		notes := &notebook{row: new(identityRow)}
+		g, err := gateway.New(gateway.Config{Cluster: notes, Upstreams: []*url.URL{at}, Service: c.Service, Default: c.Default, Routes: c.Routes, Log: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, row := range c.Rows {
+			visit(&c.Rows[i], func(level uint32) identityRow {
+				got := identityRow{Level: level}
+				notes.row = &got
+				r, w := httptest.NewRequest(row.Method, row.Target, bytes.NewReader(row.Body)), deadlineRecorder{httptest.NewRecorder()}
+				r.Header = row.Header.Clone()
+				if g.ServeHTTP(w, r); got.Claim.Key == "" {
+					got.Claim.Status = w.Code
+				}
+				return got
+			})
+		}
+		g.Close()
+	}
+}
+
+type deadlineRecorder struct{ *httptest.ResponseRecorder }
+
+func (deadlineRecorder) SetWriteDeadline(time.Time) error { return nil }
+
+func TestRequestsKeepTheIdentityThatRelease050GaveThem(t *testing.T) {
+	t.Parallel()
+	file, err := os.Open("testdata/released/identities-0.5.0.json.gz")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	var table identities
+	text, err := gzip.NewReader(file)
+	if err == nil {
+		err = json.NewDecoder(text).Decode(&table)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	rows, wrong := 0, 0
+	table.eachRow(t, func(row *identityRow, send func(uint32) identityRow) {
+		compare := func(got identityRow, want claimed) {
+			forgotten := slices.ContainsFunc(row.Tried, func(place string) bool { return !slices.Contains(got.Tried, place) })
+			if forgotten || !reflect.DeepEqual(got.Claim, want) {
+				t.Errorf("at level %d, %s %s %v %q\ngot  %+v, then %q\nwant %+v, then %q", got.Level, row.Method, row.Target, row.Header, row.Body, got.Claim, got.Tried, want, row.Tried)
+				if wrong++; wrong == 5 {
+					t.FailNow()
+				}
+			}
+		}
+		rows++
+		compare(send(row.Level), row.Claim)
+		if row.Level != fsm.PaymentLevel {
+			return
+		}
+		// A later level may store another second fingerprint, or store another of the subjects. It must
+		// still find each record of this one.
+		got, want := send(fsm.FeatureLevel), row.Claim
+		for _, c := range []*claimed{&got.Claim, &want} {
+			subjects := slices.DeleteFunc(append([]string{c.Subject}, c.OtherSubjects...), func(id string) bool { return id == "" })
+			slices.Sort(subjects)
+			c.FormerFingerprint, c.Subject, c.Expired, c.OtherSubjects = "", "", false, subjects
+		}
+		compare(got, want)
+	})
+	if rows != 4800 {
+		t.Errorf("the table has %d rows", rows)
+	}
+}
