@@ -183,11 +183,6 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 		g.noteUnprotected(x, x.route.noPurchase) // it warns only if the route has the setting same
 	}
 	until := time.Now().Add(wait)
-	if g.cluster.Meta().FeatureLevel < fsm.SpellingLevel { // a node may still run release 0.1.0: see oldreleases.go
-		if o, err := g.claimAsRelease010(ctx, x, c, until); o.GetCode() != fsm.Code_OUTDATED {
-			return o, err
-		} // OUTDATED: all nodes have been upgraded meanwhile
-	}
 	fingerprints := g.addFormerNames(x, c) // sets c.FormerNamespace, and returns today's fingerprint and older ones
 	o, err := g.claimWithFingerprints(ctx, x, c, until, fingerprints...)
 	// The record in the earlier namespace may be that of another route, which still uses it. It may also be

@@ -2,11 +2,8 @@ package gateway
 
 import (
 	"cmp"
-	"context"
 	"mime"
 	"net/http"
-	"slices"
-	"time"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -15,25 +12,14 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// This file is for keys that a gateway of an older release has claimed, or claims at the same
-// moment during an upgrade. A retry must find them, although that release derives another namespace
+// This file is for keys that a gateway of an older release has claimed.
+// A retry must find them, although that release derives another namespace
 // (whose key it is) or another fingerprint (the hash of the request):
 //
 //	release   what it does differently                            so a request has another
 //	0.1.0     takes "bearer  t" and "Bearer t" for two callers    namespace
 //	0.1.0     rounds numbers, and compares multipart by bytes     fingerprint
 //	0.3.0     does not follow the paths of ignore into arrays     fingerprint
-//
-// The feature level (fsm/level.go) is SpellingLevel once no node runs 0.1.0, CallerLevel once none runs 0.3.0.
-
-// claimAsRelease010 claims a key as release 0.1.0 does. It is used while a node may still run that
-// release. If all nodes have been upgraded meanwhile, they answer OUTDATED, and the caller claims anew.
-func (g *Gateway) claimAsRelease010(ctx context.Context, x *exchange, c *fsm.Command, until time.Time) (*fsm.Outcome, error) {
-	own := c.Namespace
-	defer func() { c.Namespace = own }()
-	c.Namespace = cmp.Or(x.formerNamespace, own) // see sources.formerNamespace
-	return g.claimWithFingerprints(ctx, x, c, until, x.route.formerFingerprint)
-}
 
 // addFormerNames makes the cluster also look for the key of c in a former namespace. It returns the
 // fingerprint of the route, and those that older releases and configurations give the same request,
@@ -42,15 +28,10 @@ func (g *Gateway) addFormerNames(x *exchange, c *fsm.Command) []fingerprinter {
 	c.Level, c.FormerNamespace = fsm.SpellingLevel, x.otherNamespace() // a lower Level would get OUTDATED
 	all := []fingerprinter{x.route.fingerprint}
 	if x.route.ignoresInArrays {
-		// A gateway of 0.3.0 may get the retry, so a new record must have the fingerprint of 0.3.0.
-		// Below fsm.CallerLevel a record holds only the first fingerprint that is tried, so that of
-		// 0.3.0 goes first. From that level on, the claim carries both, and the record holds both.
 		as030 := *x.route
 		as030.ignoresInArrays = false
 		all = append(all, as030.fingerprint)
-		if g.cluster.Meta().FeatureLevel < fsm.CallerLevel {
-			slices.Reverse(all)
-		} else if !x.route.hasPreset() { // which no gateway of 0.3.0 has
+		if !x.route.hasPreset() {
 			c.FormerFingerprint = as030.fingerprint(x.r, x.body)
 		}
 	}

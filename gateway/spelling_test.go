@@ -188,7 +188,7 @@ func (g *rig) complete(place fsm.Key, fence uint64, body string) {
 }
 
 func TestWhatWasClaimedBelowTheLevelIsKnown(t *testing.T) {
-	g := startRig(t, 2, secondBehind())
+	g := startRig(t, 2, nil)
 	upload := spellings(t)[10].First
 	for name, c := range map[string]call{
 		"usual":      post("/x", "usual", "x", "Authorization", "Bearer T"),
@@ -218,43 +218,6 @@ func TestWhatWasClaimedBelowTheLevelIsKnown(t *testing.T) {
 		}
 	}
 	g.upstream.wantsHits(0)
-}
-
-// behind is a node that has not yet applied the entry that raised the feature level.
-type behind struct{ Cluster }
-
-func (b behind) Meta() *fsm.Meta {
-	return &fsm.Meta{ClusterId: b.Cluster.Meta().ClusterId, FeatureLevel: fsm.SpellingLevel - 1}
-}
-
-// secondBehind makes the second node such a node.
-func secondBehind() func(*Config) {
-	started := 0
-	return func(c *Config) {
-		if started++; started == 2 {
-			c.Cluster = behind{c.Cluster}
-		}
-	}
-}
-
-func TestANodeThatIsBehindRunsNothingAgain(t *testing.T) {
-	g := startRig(t, 2, secondBehind())
-	for i, s := range spellings(t) {
-		if s.Result != "replayed" {
-			continue
-		}
-		for first := range 2 {
-			request := func(headers map[string]string, body string) call {
-				c := post("/x", fmt.Sprint("behind-", i, "-", first), body)
-				for name, value := range headers {
-					c.header.Set(name, value)
-				}
-				return c
-			}
-			one := g.send(first, request(s.First.Headers, s.First.Body)).wants(200).first()
-			g.send(1-first, request(s.Retry.Headers, s.Retry.Body)).wants(200).replay().wantsBody(one.body)
-		}
-	}
 }
 
 // FuzzUpload: a multipart body with a new boundary is the same request, and one with other content
