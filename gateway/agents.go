@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -27,13 +29,9 @@ type protocol struct {
 	body     func(status int, code, detail string) map[string]string
 }
 
-// errorsACP selects ACP (see protocol). Besides the errors, it changes which keys are valid
-// (parseKey), what a retry must repeat (fingerprint), and who may send a key (findNamespace).
-const errorsACP, errorsUCP = "acp", "ucp"
-
 var protocols = map[string]*protocol{
 	// Agentic Commerce Protocol: rfc.agentic_checkout.md, sections 3.1 and 6.4.
-	errorsACP: {
+	config.ACP: {
 		statuses: map[string]int{
 			rules.KeyReused.Slug:         http.StatusUnprocessableEntity,
 			rules.InProgress.Slug:        http.StatusConflict,
@@ -52,7 +50,7 @@ var protocols = map[string]*protocol{
 		},
 	},
 	// Universal Commerce Protocol: overview, Error Handling, and signatures.md, Replay Protection.
-	errorsUCP: {
+	config.UCP: {
 		statuses: map[string]int{
 			rules.KeyReused.Slug:         http.StatusConflict,
 			rules.InProgress.Slug:        http.StatusServiceUnavailable,
@@ -115,7 +113,7 @@ func (proto *protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
 	(&rules.Problem{Status: status, RetryAfter: after}).WriteAs(w, "application/json", body)
 }
 
-// echoedHeaders returns the headers of a request that agents expect in every answer, also in those
+// echoedHeaders returns the headers of a request that agents expect in every response, also in those
 // of the service and in replays.
 func (proto *protocol) echoedHeaders(request http.Header) http.Header {
 	if proto == nil {
@@ -133,11 +131,9 @@ func (proto *protocol) echoedHeaders(request http.Header) http.Header {
 // protocolOf returns the protocol for a request, or nil if its errors have the default form. A
 // request without a route, such as the GET by which an agent reads its order, gets the protocol of
 // a POST to the same path. Every POST has a route.
-func (g *Gateway) protocolOf(r *http.Request, route *route) *protocol {
+func (g *Gateway) protocolOf(r *http.Request, route *identity.Route) *protocol {
 	if route == nil {
-		post := *r
-		post.Method = http.MethodPost
-		route = g.routeOf(&post)
+		route = g.router.Exact(http.MethodPost, r.URL)
 	}
 	return protocols[route.Errors]
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -63,7 +64,7 @@ func TestARetryIsReplayedAfterItsRouteHasChangedToACP(t *testing.T) {
 	t.Parallel()
 	errors := "problem" // of the first gateway
 	g := startRig(t, 2, func(c *Config) {
-		c.Default.Errors, c.Default.Namespace, errors = errors, "shared", errorsACP
+		c.Default.Errors, c.Default.Namespace, errors = errors, "shared", config.ACP
 	})
 	c := post("/x", "k", "{}", "Content-Type", "application/json; charset=utf-8")
 	first := g.send(0, c).wants(200).first()

@@ -1,13 +1,12 @@
 package gateway
 
 import (
-	"cmp"
 	"fmt"
 	"html"
 	"net/http"
-	"net/url"
 	"strings"
 
+	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -28,28 +27,8 @@ func submitsForm(r *http.Request) bool {
 	if strings.HasPrefix(accept, "text/html, image/gif") { // the default of Java's HttpURLConnection
 		return false
 	}
-	_, media, _ := mediaType(r.Header)
-	return media == formMedia || media == "multipart/form-data"
-}
-
-// loginLocation returns where a browser logs in. login is the service's redirect for the identity
-// request, such as /login?next=/me. After the login the customer should return to the form instead
-// of /me, so such a parameter gets the path of the form's page: /login?next=/checkout.
-func loginLocation(login *url.URL, x *exchange) string {
-	asked, _ := url.Parse(x.route.CallerURL) // it was parsed for the identity request
-	back := x.r.URL
-	if page, err := url.Parse(x.r.Referer()); err == nil && page.Host == cmp.Or(x.r.Header.Get("X-Forwarded-Host"), x.r.Host) {
-		back = page
-	}
-	to, query := *login, login.Query()
-	for name := range query {
-		if next, err := url.Parse(query.Get(name)); err == nil && next.Path != "" && next.Path == asked.Path {
-			next.Path, next.RawPath, next.RawQuery = "/"+strings.TrimLeft(back.Path, `/\`), back.RawPath, back.RawQuery // //host would name another site
-			query.Set(name, next.String())
-			to.RawQuery = query.Encode()
-		}
-	}
-	return to.String()
+	_, media, _ := identity.MediaType(r.Header)
+	return media == identity.FormMedia || media == "multipart/form-data"
 }
 
 // adviceFor returns what a customer is told. It never says that nothing was charged, since an

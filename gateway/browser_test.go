@@ -6,11 +6,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 )
 
 // submitted is a form as a browser sends it.
 func submitted(body string, header ...string) call {
-	return post("/charges", "", body, append(header, "Content-Type", formMedia, "Accept", "text/html,application/xhtml+xml,*/*;q=0.8", "Host", "shop.example")...)
+	return post("/charges", "", body, append(header, "Content-Type", identity.FormMedia, "Accept", "text/html,application/xhtml+xml,*/*;q=0.8", "Host", "shop.example")...)
 }
 
 func (a *reply) wantsPage(status int, text string) {
@@ -23,7 +26,7 @@ func (a *reply) wantsPage(status int, text string) {
 func TestABrowserGetsErrorsAsPages(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
-		c.Default = Settings{Key: KeyRequired, KeyField: "key", Same: []string{"cart"}, SameThen: "refuse"}
+		c.Default = Settings{Key: config.KeyRequired, KeyField: "key", Same: []string{"cart"}, SameThen: "refuse"}
 	})
 	g.send(0, submitted("cart=1")).wantsPage(400, "was not processed")
 	g.send(0, submitted("cart=1&key=a")).wants(200).first()
@@ -35,7 +38,7 @@ func TestABrowserGetsErrorsAsPages(t *testing.T) {
 	lost.path = "/breaks-before"
 	g.send(0, lost).wantsPage(504, "may have been processed")
 	for _, accept := range []string{"*/*", "application/json, text/html", "text/html, image/gif, image/jpeg, *; q=.2"} {
-		g.send(0, post("/charges", "", "cart=1", "Content-Type", formMedia, "Accept", accept)).wantsProblem(400, "key-missing")
+		g.send(0, post("/charges", "", "cart=1", "Content-Type", identity.FormMedia, "Accept", accept)).wantsProblem(400, "key-missing")
 	}
 }
 
@@ -62,7 +65,7 @@ func TestABrowserIsSentToTheLogin(t *testing.T) {
 func TestARouteThatRefusesNearlyAllHasAProblem(t *testing.T) {
 	t.Parallel()
 	service := startAccounts(t)
-	g := startRig(t, 1, func(c *Config) { service.asking(c); c.Default.Key = KeyRequired })
+	g := startRig(t, 1, func(c *Config) { service.asking(c); c.Default.Key = config.KeyRequired })
 	gateway := g.gateways[0]
 	after := func(n int, want string, calls ...call) {
 		t.Helper()

@@ -10,7 +10,7 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// A request with a key and its answer are held in memory, to be hashed and recorded. The gateway
+// A request with a key and its response are held in memory, to be hashed and recorded. The gateway
 // adds up these bytes in Gateway.buffered, and refuses new bodies at Config.MaxBuffered.
 
 // bodyTimeout is how long the body of a request with a key may take to arrive.
@@ -33,7 +33,7 @@ func (g *Gateway) bufferBody(x *exchange, limit int64) error {
 		return rules.ProblemOfBody(x.w, err)
 	case int64(len(b)) > limit:
 		x.r.Body = rewoundBody{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // put back what was read: findUndeclaredKey may still forward the request
-		x.w.closeGently()                                                              // the client is still sending, and must not lose the answer
+		x.w.closeGently()                                                              // the client is still sending, and must not lose the response
 		return rules.ProblemOfBody(x.w, over)
 	}
 	x.body = b
@@ -54,7 +54,7 @@ const shortBody = 4 << 10
 //
 // A short body is a plain bytes.Reader, which net/http sends in one write with the header. A long
 // one is wrapped in an io.MultiReader, which drops its reference once it is read. So it can be freed
-// while the answer is streamed, perhaps for hours (prepareStream drops x.body too).
+// while the response is streamed, perhaps for hours (prepareStream drops x.body too).
 func (x *exchange) attachBody(r *http.Request) {
 	r.Body, r.ContentLength = http.NoBody, int64(len(x.body))
 	if len(x.body) > 0 {

@@ -13,7 +13,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
+
+	"github.com/onced/onced/gateway/config"
 )
 
 func wantsHeaders(t *testing.T, got, want http.Header) {
@@ -62,7 +63,7 @@ func TestAnotherHostGetsOnlyTheToken(t *testing.T) {
 	g := startRig(t, 1, func(c *Config) {
 		c.Upstreams, c.Log = []*url.URL{service.url}, slog.New(slog.NewTextHandler(log, nil))
 		c.Default.CallerURL, c.Default.Namespace = issuer.url.String()+"/me?fields=sub", "caller, optional-header:X-Tenant"
-		c.Routes = []Route{{Path: "/strict", Settings: Settings{CallerHeaders: []string{"Authorization"}}}, {Path: "/pay", Settings: Settings{Preset: PresetPayment}}}
+		c.Routes = []Route{{Path: "/strict", Settings: Settings{CallerHeaders: []string{"Authorization"}}}, {Path: "/pay", Settings: Settings{Preset: config.PresetPayment}}}
 	})
 	for i := range 3 {
 		n := strconv.Itoa(i)
@@ -110,21 +111,6 @@ func TestANewCookieReachesServiceAndClient(t *testing.T) {
 	pay("3", "x").wantsProblem(401, "unauthenticated").wantsHeader("Set-Cookie", "remember=; Max-Age=0")
 }
 
-func TestCookiesAreUpdatedAsABrowserWould(t *testing.T) {
-	for line, want := range map[string]string{
-		`a="x\054y"; Path=/; HttpOnly`:              `ab=2; a="x\054y"`,
-		"c=3; Path=/shop":                           "a=1; ab=2; c=3",
-		"a=3; Path=/sho":                            "a=1; ab=2",
-		"a=; Max-Age=0":                             "ab=2",
-		"a=; Expires=Thu, 01 Jan 1970 00:00:00 GMT": "ab=2",
-		"malformed":                                 "a=1; ab=2",
-	} {
-		if got := updatedCookies([]string{"a=1", "ab=2"}, []string{line}, "/shop/pay"); got != want {
-			t.Errorf("after %s: %s, want %s", line, got, want)
-		}
-	}
-}
-
 func TestWhenAnIdentityIsCached(t *testing.T) {
 	t.Parallel()
 	service := startAccounts(t)
@@ -165,19 +151,6 @@ func TestWhenAnIdentityIsCached(t *testing.T) {
 	}
 }
 
-func TestACachedIdentityEndsWithItsMaxAge(t *testing.T) {
-	q := identityRequest{x: &exchange{match: match{route: newRoute(Route{Settings: Settings{CallerURL: "/me"}}, defaults)}}, own: true}
-	lifetime := q.lifetime(http.Header{"Cache-Control": {"max-age=30"}, "Age": {"20"}})
-	c, asked := newCallers(Config{}, nil), 0
-	for _, passed := range []time.Duration{9 * time.Second, time.Second, 0} {
-		c.identify(callerKey{}, false, func() identity { asked++; return identity{lifetime: lifetime} })
-		c.recent[callerKey{}].askedAt = c.recent[callerKey{}].askedAt.Add(-passed)
-	}
-	if lifetime != 10*time.Second || asked != 2 {
-		t.Errorf("it lasts %v, and was asked for %d times", lifetime, asked)
-	}
-}
-
 func TestRequestsThatWaitGetNoCookieAndNoUncacheableID(t *testing.T) {
 	t.Parallel()
 	for control, want := range map[string]int32{"private": 1, "no-store": 4} {
@@ -211,7 +184,8 @@ func BenchmarkCachedIdentity(b *testing.B) {
 	r := httptest.NewRequest("POST", "/charges", nil)
 	r.Header = as("ann."+strings.Repeat("x", 600), "k", "Content-Type", "application/json", "Content-Length", "11", "Accept", "application/json", "Accept-Encoding", "gzip",
 		"User-Agent", "shop-sdk/1.2", "Traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "X-Forwarded-For", "192.0.2.7", "X-Forwarded-Proto", "https").header
-	x := &exchange{w: &responseWriter{ResponseWriter: httptest.NewRecorder()}, r: r, match: match{route: g.fallback}}
+	x := &exchange{w: &responseWriter{ResponseWriter: httptest.NewRecorder()}, r: r}
+	g.findRoute(x)
 	b.ReportAllocs()
 	for b.Loop() {
 		if _, err := g.callerOf(x); err != nil {

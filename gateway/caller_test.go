@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"crypto/sha256"
 	"fmt"
 	"io"
 	"log/slog"
@@ -125,7 +124,7 @@ func TestWithoutACallerNothingIsClaimed(t *testing.T) {
 		service.answerWith(answer(200, body))
 		g.send(0, as("ann.1", "k")).wantsProblem(401, "unauthenticated")
 	}
-	for _, body := range []string{`{"sub":true}`, `{"sub":{}}`, `<html>`, `{"sub":"ann","x":"` + strings.Repeat("x", maxCallerBody) + `"}`} {
+	for _, body := range []string{`{"sub":true}`, `{"sub":{}}`, `<html>`, `{"sub":"ann","x":"` + strings.Repeat("x", 64<<10) + `"}`} {
 		service.answerWith(answer(200, body))
 		g.send(0, as("ann.1", "k")).wantsProblem(503, "unavailable").wantsHeader("Retry-After", "1")
 	}
@@ -133,7 +132,7 @@ func TestWithoutACallerNothingIsClaimed(t *testing.T) {
 		service.answerWith(answer(status, `{"sub":"ann"}`))
 		g.send(0, as("ann.1", "k")).wants(want)
 	}
-	g.gateways[0].callers.timeout = 10 * time.Millisecond
+	g.gateways[0].callers.Timeout = 10 * time.Millisecond
 	service.answerWith(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	g.send(0, as("ann.1", "k")).wantsProblem(503, "unavailable")
 	if _, charges := service.seen(); charges != 0 || g.nodes[0].Meta().Fence != 0 {
@@ -141,24 +140,6 @@ func TestWithoutACallerNothingIsClaimed(t *testing.T) {
 	}
 	if !strings.Contains(log.String(), "no text or number in sub: set caller-id") || strings.Contains(log.String(), "ann.1") {
 		t.Errorf("the log is %s", log)
-	}
-}
-
-func TestTheIDOfACaller(t *testing.T) {
-	id := func(body string, fields ...string) string {
-		got, err := readCallerID(&http.Response{StatusCode: 200, Header: http.Header{"X-User": {"7"}}, Body: io.NopCloser(strings.NewReader(body))}, fields)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return got
-	}
-	seven := id(`{"sub":"7"}`)
-	if id(`{"sub":7}`) != seven || id(`{"user":{"id":"\u0037"}}`, "user.id") != seven || id(``, "header:x-user") != seven {
-		t.Error("one id has two hashes")
-	}
-	if id(`{"sub":9007199254740993}`) == id(`{"sub":9007199254740992}`) || id(`{"a":"1","b":"23"}`, "a", "b") == id(`{"a":"12","b":"3"}`, "a", "b") ||
-		id(`{"sub":"\ud800"}`) == id(`{"sub":"\ud801"}`) {
-		t.Error("two ids have one hash")
 	}
 }
 
@@ -177,19 +158,9 @@ func TestRequestsShareAQuestionUntilItIsOld(t *testing.T) {
 	if questions, charges := service.seen(); len(questions) != 1 || charges != 8 {
 		t.Errorf("%d questions, %d charges", len(questions), charges)
 	}
-	g.gateways[0].callers.ttl = 0
+	g.gateways[0].callers.TTL = 0
 	service.answerWith(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
 	g.send(0, as("ann.1", "0")).wants(401) // the token is revoked
-}
-
-func TestTheCacheOfCallersIsBounded(t *testing.T) {
-	c := newCallers(Config{}, nil)
-	for i := range 2*maxCallers + 1 {
-		c.identify(sha256.Sum256([]byte(strconv.Itoa(i))), i%2 == 0, func() identity { return identity{lifetime: callerTTL} })
-	}
-	if n := len(c.recent) + len(c.older); n != maxCallers+1 {
-		t.Errorf("it has %d callers", n)
-	}
 }
 
 func TestMistakesAboutCallers(t *testing.T) {
@@ -210,18 +181,18 @@ func TestMistakesAboutCallers(t *testing.T) {
 		"Cookie: it would be stored in plain text":             {Settle: "/outcome", SettleRepeat: []string{"cookie"}},
 		"Onced-Fence: this header is reserved":                 {Settle: "/outcome", SettleRepeat: []string{"Onced-Fence"}},
 	} {
-		if err := (Route{Path: "/charges", Settings: s}).Mistakes(defaults).Err(); err == nil || !strings.Contains(err.Error(), want) {
+		if err := (Route{Path: "/charges", Settings: s}).Validate(defaults).Err(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("the mistakes are %v, want %q", err, want)
 		}
 	}
 	everywhere := Settings{Cancel: new(true)}
-	for _, m := range slices.Concat(everywhere.withDefaults(defaults).SharedMistakes(nil)[:1], Route{Path: "/{rest:.*}", Settings: everywhere}.Mistakes(defaults)[:1]) {
+	for _, m := range slices.Concat(everywhere.WithDefaults(defaults).ValidateShared(nil)[:1], Route{Path: "/{rest:.*}", Settings: everywhere}.Validate(defaults)[:1]) {
 		if !m.Tolerated || !strings.Contains(m.Error(), "set it only on the routes") {
 			t.Errorf("cancel for all paths: %+v", m)
 		}
 	}
-	tenants := Settings{CallerURL: "/me", Namespace: "header:X-Tenant"}.withDefaults(defaults)
-	if err := tenants.SharedMistakes([]Route{{Path: "/charges", Settings: Settings{Namespace: "caller"}}}).Err(); err != nil {
+	tenants := Settings{CallerURL: "/me", Namespace: "header:X-Tenant"}.WithDefaults(defaults)
+	if err := tenants.ValidateShared([]Route{{Path: "/charges", Settings: Settings{Namespace: "caller"}}}).Err(); err != nil {
 		t.Errorf("caller-url for one route: %v", err)
 	}
 }

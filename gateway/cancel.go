@@ -44,25 +44,23 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	x.r = request
 	g.findRoute(x)
 	x.w.protocol, x.w.echoed = nil, nil // the protocols of agents (agents.go) define no cancellations, so errors have the default form
-	if x.missed != nil {
-		return rules.BadRequest.With("the path is a variant spelling of a route's path, and has a different key scope: nothing was cancelled, and the request may run. Use " + x.missed.Path)
+	if x.id.Missed != nil {
+		return rules.BadRequest.With("the path is a variant spelling of a route's path, and has a different key scope: nothing was cancelled, and the request may run. Use " + x.id.Missed.Path)
 	}
-	if x.route == nil || !x.route.cancels() {
+	if x.route == nil || !x.route.Cancels() {
 		return rules.BadRequest.With("the route of this request does not let clients cancel keys: nothing was cancelled, and the request may run")
 	}
-	if err := x.findCancelledKey(); err != nil {
+	if x.id.Key, err = x.route.CancelledKey(x.r.Header, x.body); err != nil {
 		return err
 	}
-	if err := g.findNamespace(x); err != nil {
+	x.key.Key, x.id.Cancels = x.id.Key.Stored, true
+	if err := g.identify(x); err != nil {
 		return err
 	}
-	if !x.route.namespace.namesCaller(x.r) {
+	if !x.id.NamesCaller {
 		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
-	if x.earlier.shared && !x.earlier.list.namesCaller(x.r) && !x.hasUniqueKey() {
-		x.earlier = earlier{} // anybody may have used such a key there
-	}
-	if x.subjects.jwt != nil && !x.route.hasStableNamespace() {
+	if x.id.HasJWT && !x.route.Scope.Stable() {
 		// The cancellation holds only for that JWT, not for other tokens of its user. The gateway checks
 		// no signature, so otherwise anyone could cancel the keys of another user.
 		g.cancelWarning.Do(func() {
@@ -84,7 +82,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 		return c.explain(err)
 	}
 	x.outcome = "cancelled"
-	rules.SendCancelled(x.w, x.rawKey, cancelled.Left, x.w.pages)
+	rules.SendCancelled(x.w, x.id.Key.Sent, cancelled.Left, x.w.pages)
 	return nil
 }
 
@@ -94,7 +92,7 @@ const maxCancellationBody = 16 << 10
 // cancellation. The service cannot answer it, as it does not know this path.
 func (g *Gateway) allowCancellation(x *exchange) {
 	for _, r := range g.routes { // a preflight has no body to name a route, so allow the origins of all that cancel
-		if r.cancels() {
+		if r.Cancels() {
 			x.w.pages.Listed = append(slices.Clone(x.w.pages.Listed), r.CORSOrigins...)
 		}
 	}
@@ -116,16 +114,16 @@ type cancellation struct {
 	ranWith       atomic.Int32 // the status that the service reports for the lost attempt, or 0
 }
 
-// Claim implements engine.Keys: it cancels the key. Only Left is set in the answer: how much longer
+// Claim implements engine.Keys: it cancels the key. Only Left is set in the response: how much longer
 // the key stays cancelled.
 func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
 	if status := c.ranWith.Load(); status != 0 {
 		return nil, rules.CompletedWith(int(status))
 	}
-	command := c.command()
+	command := c.request.command(fsm.Kind_CANCEL)
 	o, err := c.cluster.Begin(ctx, command, wait)
-	if o.GetCode() == fsm.Code_OK && command.Place(o).Namespace == c.request.earlier.namespace {
-		command = c.command() // that holds for one token only, so cancel in the request's own namespace too
+	if o.GetCode() == fsm.Code_OK && o.Former {
+		command = c.request.command(fsm.Kind_CANCEL) // that holds for one token only, so cancel in the request's own namespace too
 		command.FormerNamespace = ""
 		o, err = c.cluster.Begin(ctx, command, wait)
 	}
@@ -133,7 +131,7 @@ func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.An
 		return nil, fmt.Errorf("cancel key: %w", err)
 	}
 	c.Held, c.restoredFence = fsm.Held{Key: command.Place(o), Record: o.Record}, o.RestoredFence
-	if o.Code == fsm.Code_REPLAY && c.Key.Namespace == c.request.earlier.namespace && c.othersUseEarlier(c.request) {
+	if o.Code == fsm.Code_REPLAY && o.Former && !c.request.id.Former().Replayed {
 		// A completed record does not say which request it is for.
 		return nil, rules.CredentialChanged.With("this key has a response in an earlier key scope, which may be that of another request: nothing was cancelled. Send the request again, with the same key")
 	}
@@ -141,16 +139,6 @@ func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.An
 		return nil, wire.ProblemOfCancel(o)
 	}
 	return wire.Retention(o), nil
-}
-
-func (c *cancellation) command() *fsm.Command {
-	x := c.request
-	command := &fsm.Command{
-		Kind: fsm.Kind_CANCEL, Surface: fsm.Surface_SURFACE_GATEWAY, Key: x.key.Key, Ttl: x.route.TTL.Milliseconds(),
-		Namespace: x.namespace, FormerNamespace: x.otherNamespace(),
-	}
-	c.addSubjects(x, command)
-	return command
 }
 
 // UnknownAttempt implements engine.Keys. It returns how to ask the service what became of an earlier
@@ -169,7 +157,7 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 	// The request's headers for the question (settle-repeat) are lost too, so use the cancellation's.
 	repeat, err := c.headersToRepeat(c.request)
 	headerMissing := err != nil || slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
-	lost, command := *c.attempt, c.command()
+	lost, command := *c.attempt, c.request.command(fsm.Kind_CANCEL)
 	lost.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Method: c.request.r.Method, Path: c.request.r.URL.EscapedPath(), Repeat: repeat}}
 	command.Fence = c.restoredFence
 	ask := func(ctx context.Context) (*rules.Answer, error) {
@@ -186,12 +174,8 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 		}
 		return nil, errors.New(found.text)
 	}
-	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && !headerMissing && c.settings.hasStableNamespace()
+	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && !headerMissing && c.settings.Scope.Stable()
 }
-
-// hasStableNamespace reports whether a request keeps its namespace, and so its operation, when its
-// token is renewed. Otherwise the ledger may have the request under another operation.
-func (rt *route) hasStableNamespace() bool { return !slices.ContainsFunc(rt.namespace, source.isToken) }
 
 func (c *cancellation) explain(err error) error {
 	if c.restoredFence == 0 || !errors.Is(err, rules.OutcomeUnknown) {
@@ -202,34 +186,4 @@ func (c *cancellation) explain(err error) error {
 		p = p.With("the cluster was restored from a backup, and the request may have run after that backup was taken").UntilSettled()
 	}
 	return c.request.withNamespace(p)
-}
-
-func (s Settings) cancels() bool { return s.Cancel != nil && *s.Cancel }
-
-// cancelMistake says why a route with these settings cannot let clients cancel keys, or "". With
-// such settings, a client could be told that its request never runs although it has.
-func (s Settings) cancelMistake() string {
-	namespace, _ := parseNamespace(s.Namespace) // Mistakes reports the error
-	switch {
-	case s.Key == KeyOff:
-		return "with key: off, requests run regardless of their key"
-	case s.RenewedToken == "run" && slices.ContainsFunc(namespace, source.isAuthorization):
-		return "with renewed-token: run, a key looks unused under a new token, although its request has run"
-	case s.freesAfterError() != "":
-		return s.freesAfterError()
-	case !slices.ContainsFunc(namespace, source.namesCaller):
-		return "with namespace " + s.Namespace + " callers share their keys, and one could cancel the request of another"
-	}
-	return ""
-}
-
-// freesAfterError says why a key can be free although its request has run, or "".
-func (s Settings) freesAfterError() string {
-	switch {
-	case s.OnLapse == "retry":
-		return "with on-lapse: retry, a key can be claimed again after an error, although its request may have run"
-	case slices.ContainsFunc(s.NotRecorded, func(status int) bool { return status >= http.StatusInternalServerError }):
-		return "a 5xx status in not-recorded releases the key, although its request may have run"
-	}
-	return ""
 }

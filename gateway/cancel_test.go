@@ -9,11 +9,11 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-const caller = "Bearer a"
+const callerToken = "Bearer a"
 
 // charge is a request that can be cancelled, and cancelling its cancellation.
 func charge(path, key string, header ...string) call {
-	return post(path, key, "x", append(header, "Authorization", caller)...)
+	return post(path, key, "x", append(header, "Authorization", callerToken)...)
 }
 
 func cancelling(path, key string, header ...string) call {

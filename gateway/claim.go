@@ -1,16 +1,15 @@
 package gateway
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http"
-	"slices"
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
@@ -32,7 +31,7 @@ type attempt struct {
 }
 
 // claim claims the key, and then runs the request. If the request has run before, claim sends the
-// recorded answer instead.
+// recorded response instead.
 func (g *Gateway) claim(x *exchange) error {
 	if !g.Begin() { // counts this request as a task (engine.Tasks): Close waits for End
 		return rules.Unavailable.With("this node is stopping: nothing was claimed, retry at another node")
@@ -45,7 +44,7 @@ func (g *Gateway) claim(x *exchange) error {
 		return a.explain(err)
 	case answer != nil && answer.Replayed:
 		return g.sendRecorded(x, answer, replayed)
-	case answer != nil: // a recorded refusal: the request repeats a purchase under another key (same.go)
+	case answer != nil: // a recorded refusal: the request repeats a purchase under another key
 		return g.sendRecorded(x, answer, "refused")
 	}
 	return (&run{attempt: a, exchange: x}).run()
@@ -68,7 +67,7 @@ func (a *attempt) answers(marked bool) rules.Answers {
 // its outcome unknown, the error tells the client to retry in two cases:
 //   - UntilSettled: the service is being asked what became of that attempt.
 //   - UntilRecorded: it reported no failure, and its lease expired only recently, perhaps because the
-//     cluster had no majority. It may still run (Timeout), or still record its answer (CommitFor).
+//     cluster had no majority. It may still run (Timeout), or still record its response (CommitFor).
 func (a *attempt) explain(err error) error {
 	if errors.Is(err, rules.CredentialChanged) {
 		wire.WarnThrottled(&a.renewedLog, a.log, "a retry was refused, as its token or the namespace setting has changed: with caller-url, a retry with a renewed token gets its response",
@@ -88,7 +87,7 @@ func (a *attempt) explain(err error) error {
 }
 
 // runEngine has the engine claim the key of x, or cancel it if k is a cancellation (cancel.go). It
-// returns the recorded answer, or nil if the claim is granted. A request that has arrived runs,
+// returns the recorded response, or nil if the claim is granted. A request that has arrived runs,
 // so it goes on if the client disconnects.
 //
 // If another attempt holds the key, it waits for x.wait. If the service is asked about an unknown
@@ -122,7 +121,7 @@ func (x *exchange) wait(limit time.Duration) (wait time.Duration, preferred bool
 	return x.route.Wait, false
 }
 
-// sendRecorded sends a recorded answer, and sets the outcome of x.
+// sendRecorded sends a recorded response, and sets the outcome of x.
 func (g *Gateway) sendRecorded(x *exchange, answer *rules.Answer, as outcome) error {
 	if p := answer.Refusal(); p != nil && (x.w.protocol != nil || x.w.form) { // p is sent in the form for agents (agents.go) or browsers (browser.go)
 		return p
@@ -131,14 +130,14 @@ func (g *Gateway) sendRecorded(x *exchange, answer *rules.Answer, as outcome) er
 		return buffersFull // slow clients may hold their responses for long, and a refused replay loses nothing
 	}
 	g.countBuffered(x, int64(len(answer.Body)))
-	if err := answer.Send(x.w, x.r, x.rawKey, x.w.pages); err != nil {
+	if err := answer.Send(x.w, x.r, x.id.Key.Sent, x.w.pages); err != nil {
 		return err
 	}
 	x.outcome = as
 	return nil
 }
 
-// Claim claims the key once. It returns the recorded answer, or nil if the claim is granted.
+// Claim claims the key once. It returns the recorded response, or nil if the claim is granted.
 func (a *attempt) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
 	until := time.Now().Add(wait)
 	o, err := a.claimKey(ctx, a.request, wait)
@@ -158,7 +157,7 @@ func (a *attempt) Claim(ctx context.Context, wait time.Duration) (*rules.Answer,
 		a.request = nil
 		return nil, nil
 	case fsm.Code_REPLAY, fsm.Code_SAME_REQUEST:
-		if e := a.request.earlier; e.shared && a.Key.Namespace == e.namespace { // the response may be another caller's
+		if o.Former && !a.request.id.Former().Replayed { // the response may be another caller's
 			return nil, rules.CredentialChanged
 		}
 		return wire.AnswerOf(o)
@@ -166,60 +165,62 @@ func (a *attempt) Claim(ctx context.Context, wait time.Duration) (*rules.Answer,
 	return nil, wire.ProblemOfOutcome(o)
 }
 
-// claimKey builds the command CLAIM for x, and sends it. fsm/fsm.proto explains each field.
+// command returns a CLAIM or a CANCEL for x, which has the cluster look at each place of its identity.
+// fsm/fsm.proto explains each field.
+func (x *exchange) command(kind fsm.Kind) *fsm.Command {
+	c := &fsm.Command{Kind: kind, Surface: fsm.Surface_SURFACE_GATEWAY, Namespace: x.id.Namespace, Key: x.key.Key, Subject: x.id.Subject, Ttl: x.route.TTL.Milliseconds()}
+	for _, place := range x.id.Places {
+		if place.Namespace != "" {
+			c.FormerNamespace = place.Namespace
+		} else if place.Subject != c.Subject {
+			c.OtherSubjects = append(c.OtherSubjects, place.Subject.Id)
+		}
+	}
+	return c
+}
+
+// claimKey builds the command CLAIM for x, and sends it.
 func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration) (*fsm.Outcome, error) {
 	repeat, err := g.headersToRepeat(x)
 	if err != nil {
 		return nil, err
 	}
-	c := &fsm.Command{
-		Kind: fsm.Kind_CLAIM, Namespace: x.namespace, Key: x.key.Key, Surface: fsm.Surface_SURFACE_GATEWAY, OnLapse: x.route.onLapse,
-		Lease: x.route.Lease.Milliseconds(), Ttl: x.route.TTL.Milliseconds(),
-		Origin: &fsm.Origin{Route: x.routeName(), Method: x.r.Method, Path: x.r.URL.EscapedPath(), Settles: x.route.Settles(), Repeat: repeat},
-		Same:   x.route.same(x.meant, x.body, wait), // what is bought, to find it under other keys (same.go)
-	}
-	g.addSubjects(x, c) // to find the request in other namespaces (subject.go)
-	if c.Same.GetPurchase() == nil {
-		g.noteUnprotected(x, x.route.noPurchase) // it warns only if the route has the setting same
+	c, rt := x.command(fsm.Kind_CLAIM), x.route
+	c.Level = fsm.SpellingLevel // the cluster refuses a gateway that says less
+	c.OnLapse, c.Lease, c.FormerFingerprint = rt.onLapse, rt.Lease.Milliseconds(), x.id.SecondFingerprint(x.body)
+	c.Origin = &fsm.Origin{Route: rt.Path, Method: x.r.Method, Path: x.r.URL.EscapedPath(), Settles: rt.Settles(), Repeat: repeat}
+	if len(rt.Same) > 0 {
+		c.Same = &fsm.Same{
+			Purchase: x.id.Purchase(x.body), // if it is nil, the cluster compares nothing
+			Within:   min(cmp.Or(rt.SameWithin, 10*time.Minute), rt.TTL).Milliseconds(),
+			Refuse:   rt.SameThen == "refuse",
+			Allow:    x.r.Header.Get(config.AllowSameHeader), // set if the client wants a second purchase
+		}
+		if c.Same.Allow == "" && max(wait, rt.Wait) > 0 {
+			c.Same.Allow = fsm.WaitForEarlier
+		}
+		if c.Same.Purchase == nil {
+			g.noteUnprotected(x, rt.noPurchase)
+		}
 	}
 	until := time.Now().Add(wait)
-	fingerprints := g.addFormerNames(x, c) // sets c.FormerNamespace, and returns today's fingerprint and older ones
-	o, err := g.claimWithFingerprints(ctx, x, c, until, fingerprints...)
-	// The record in the earlier namespace may be that of another route, which still uses it. It may also be
-	// this purchase with a changed body, so a payment gets 422, unless a stranger may have used the key there.
-	isOwnKey := !x.earlier.shared || x.hasUniqueKey()
-	if o.GetCode() == fsm.Code_KEY_REUSED && x.key.Namespace == x.earlier.namespace && !(x.route.isPayment() && isOwnKey) {
+	o, err := g.claimWithFingerprints(ctx, x, c, until)
+	if o.GetCode() == fsm.Code_KEY_REUSED && o.Former && !x.id.Former().Reused {
 		c.FormerNamespace = ""
-		return g.claimWithFingerprints(ctx, x, c, until, fingerprints...)
+		return g.claimWithFingerprints(ctx, x, c, until)
 	}
 	return o, err
 }
 
-// fingerprinter returns a fingerprint: the hash that distinguishes a retry from another request.
-type fingerprinter func(*http.Request, []byte) []byte
-
-// claimWithFingerprints sends the claim c. It updates x.key, as the record may be in an older namespace.
-//
-// KEY_REUSED means that the key is stored with another fingerprint. It may still be the same request,
-// hashed by an older release or configuration, or redirected from /orders to /orders/. So then each
-// fingerprint is tried in turn: for the route's spelling of the path, for the path as sent, and for
-// rules.OtherSlash.
-func (g *Gateway) claimWithFingerprints(ctx context.Context, x *exchange, c *fsm.Command, until time.Time, fingerprints ...fingerprinter) (o *fsm.Outcome, err error) {
-	var tried [][]byte
-	for _, r := range []*http.Request{x.meant, x.r, rules.OtherSlash(x.r)} {
-		for _, fingerprint := range fingerprints {
-			next := fingerprint(r, x.body)
-			if slices.ContainsFunc(tried, func(other []byte) bool { return bytes.Equal(other, next) }) {
-				continue
-			}
-			c.Fingerprint, tried = next, append(tried, next)
-			if o, err = g.cluster.Begin(ctx, c, time.Until(until)); err != nil {
-				return nil, err
-			}
-			x.key = c.Place(o)
-			if o.Code != fsm.Code_KEY_REUSED {
-				return o, nil
-			}
+// claimWithFingerprints sends the claim c with each fingerprint of x, until the key is not KEY_REUSED.
+// It updates x.key, as the record may be in a former namespace.
+func (g *Gateway) claimWithFingerprints(ctx context.Context, x *exchange, c *fsm.Command, until time.Time) (o *fsm.Outcome, err error) {
+	for c.Fingerprint = range x.id.Fingerprints(x.body) {
+		if o, err = g.cluster.Begin(ctx, c, time.Until(until)); err != nil {
+			return nil, err
+		}
+		if x.key = c.Place(o); o.Code != fsm.Code_KEY_REUSED {
+			break
 		}
 	}
 	return o, nil

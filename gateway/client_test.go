@@ -64,7 +64,7 @@ func large(key string) string {
 func TestAClientThatDoesNotReadIsCutOff(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
-		c.Default.MaxResponse = maxBody
+		c.Default.MaxResponse = 16 << 20
 		c.Routes = []Route{{Path: "/large", Methods: []string{"PATCH"}, Settings: Settings{MaxResponse: 1000}}}
 	})
 	gateway := g.gateways[0]
@@ -138,7 +138,7 @@ func TestAnAnswerThatStopsHalfwayIsGivenUpAndBreaksOff(t *testing.T) {
 
 func TestAnswersThatAreHeldCountAsBuffered(t *testing.T) {
 	t.Parallel()
-	g := startRig(t, 1, func(c *Config) { c.Default.MaxResponse = maxBody; c.MaxBuffered = 4 << 20 })
+	g := startRig(t, 1, func(c *Config) { c.Default.MaxResponse = 16 << 20; c.MaxBuffered = 4 << 20 })
 	conn, _ := g.dial(0)
 	fmt.Fprint(conn, large("k"))
 	eventually(t, "the answer to be held", func() bool { return g.gateways[0].buffered.Load() > muchSize })
@@ -283,24 +283,24 @@ func TestABodyThatWasLookedIntoForAKeyIsPassedOnHoweverItCame(t *testing.T) {
 func TestUpgradesThatEndLeaveNothingInFlight(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, nil)
-	up := g.gateways[0].upstreams.all[0]
+	up := g.gateways[0].upstreams.Instances[0]
 	for _, key := range []string{"", "Idempotency-Key: k\r\n"} {
 		conn, in := g.dial(0)
 		fmt.Fprint(conn, "POST /switch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n"+key+"Content-Length: 0\r\n\r\n")
 		if res, err := http.ReadResponse(in, nil); err != nil || res.StatusCode != 101 {
 			t.Fatalf("%v, %v", res, err)
 		}
-		if n := up.pool.Busy.Load(); n != 1 {
+		if n := up.Pool.Busy.Load(); n != 1 {
 			t.Errorf("%d requests in flight at the upstream", n)
 		}
 		conn.Close()
-		eventually(t, "the upstream to have nothing in flight", func() bool { return up.pool.Busy.Load() == 0 })
+		eventually(t, "the upstream to have nothing in flight", func() bool { return up.Pool.Busy.Load() == 0 })
 	}
 	// It switches to a protocol that the client did not ask for.
 	g.send(0, post("/switch", "", "")).wantsProblem(502, "upstream-failed")
 	g.send(0, post("/switch", "unasked", "")).wantsProblem(504, "outcome-unknown")
 	g.send(0, post("/no-status", "", "")).wantsProblem(502, "upstream-failed")
-	eventually(t, "nothing to be in flight", func() bool { return g.gateways[0].inFlight.Load() == 0 && up.pool.Busy.Load() == 0 })
+	eventually(t, "nothing to be in flight", func() bool { return g.gateways[0].inFlight.Load() == 0 && up.Pool.Busy.Load() == 0 })
 }
 
 func TestAnAnswerMayPauseForLongerThanAClientMayTakeForAPiece(t *testing.T) {

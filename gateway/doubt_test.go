@@ -11,6 +11,8 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/tests/inprocess"
 )
@@ -20,7 +22,7 @@ import (
 func tenants(t *testing.T) []*url.URL {
 	var done sync.Map
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		row := r.Host + " " + r.Header.Get("X-Tenant") + " " + r.Header.Get(operationHeader)
+		row := r.Host + " " + r.Header.Get("X-Tenant") + " " + r.Header.Get(config.OperationHeader)
 		if r.URL.Path != "/outcome" {
 			done.Store(row, "201")
 			w.WriteHeader(http.StatusInternalServerError)
@@ -28,7 +30,7 @@ func tenants(t *testing.T) []*url.URL {
 		}
 		outcome, _ := done.LoadOrStore(row, "none")
 		w.Header().Set(rules.OutcomeHeader, outcome.(string))
-		w.Header().Set(fenceHeader, r.Header.Get(fenceHeader))
+		w.Header().Set(config.FenceHeader, r.Header.Get(config.FenceHeader))
 	}))
 	t.Cleanup(server.Close)
 	at, _ := url.Parse(server.URL)
@@ -52,12 +54,12 @@ func TestAQuestionReachesTheTenantOfItsRequest(t *testing.T) {
 
 	// This claim was made before the route had settle-repeat.
 	o, err := g.nodes[0].Begin(t.Context(), &fsm.Command{
-		Kind: fsm.Kind_CLAIM, Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel, Namespace: defaultNamespace, Key: "old", Lease: 1000, Ttl: 60_000,
+		Kind: fsm.Kind_CLAIM, Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel, Namespace: identity.DefaultNamespace, Key: "old", Lease: 1000, Ttl: 60_000,
 	}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &attempt{Gateway: g.gateways[0], Held: fsm.Held{Key: fsm.Key{Namespace: defaultNamespace, Key: "old"}, Record: o.Record}, settings: g.gateways[0].routes[0]}
+	a := &attempt{Gateway: g.gateways[0], Held: fsm.Held{Key: fsm.Key{Namespace: identity.DefaultNamespace, Key: "old"}, Record: o.Record}, settings: g.gateways[0].routes[0]}
 	if f := a.ask(t.Context()); f.settlement != nil || !strings.Contains(f.text, "Host was not stored") {
 		t.Errorf("the question has found %+v", f)
 	}
@@ -104,10 +106,10 @@ func TestAfterARestoreOnlyTheServiceKnowsWhatHasRun(t *testing.T) {
 	service := tenants(t)
 	before := startRig(t, 1, func(c *Config) {
 		c.Upstreams, c.Default.Cancel = service, new(true)
-		byToken := Settings{Settle: "/outcome", Unknown: []int{500}, SettleRepeat: []string{"Host", "X-Tenant"}}
-		byUser := byToken
+		ByToken := Settings{Settle: "/outcome", Unknown: []int{500}, SettleRepeat: []string{"Host", "X-Tenant"}}
+		byUser := ByToken
 		byUser.Namespace = "header:X-User"
-		c.Routes = []Route{{Path: "/settled", Settings: byUser}, {Path: "/by-token", Settings: byToken}}
+		c.Routes = []Route{{Path: "/settled", Settings: byUser}, {Path: "/by-token", Settings: ByToken}}
 	})
 	var backup bytes.Buffer
 	if err := before.nodes[0].Backup(t.Context(), &backup, nil); err != nil {

@@ -7,42 +7,39 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/caller"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
-// exchange is one request and its answer.
+// exchange is one request and its response.
 type exchange struct {
 	w     *responseWriter
 	r     *http.Request
-	match // the route
-	// key is the key in the namespace that has its record. namespace is the request's own, and the same
-	// unless the record was found in an earlier one.
-	key          fsm.Key
-	namespace    string
-	earlier      earlier
-	subjects     subjects
-	callerCached bool   // the id from caller-url is that of an earlier identity request
-	tokenName    string // of the caller's token, for the audit log
-	// rawKey is the key as the client sent it.
-	rawKey        string
+	route *route // nil if the request has none
+	// id is filled step by step: findRoute sets its Match, findKey its Key, and identify the rest.
+	id            identity.Identity
+	key           fsm.Key // in the namespace that has its record: the request's own, or a former one
+	caller        caller.Request
+	tokenName     string        // of the caller's token, for the audit log
 	body          []byte        // the request body, if it is in memory
 	bufferedBytes int64         // bytes of request and answer that count as buffered (buffers.go)
-	upstreamTook  time.Duration // from sending the request to the answer
+	upstreamTook  time.Duration // from sending the request to the response
 	outcome       outcome       // what the client got, for metrics and the access log
-
-	formerNamespace string // only for release 0.1.0 (oldreleases.go)
 }
 
 // ServeHTTP answers one request. Without a key, the request is passed through: it is only forwarded.
-// With a key it runs once, and retries get the recorded answer (claim.go). Once such a request has
+// With a key it runs once, and retries get the recorded response (claim.go). Once such a request has
 // arrived completely, it runs to its end even if the client disconnects.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	removeHTTPUpgrade(r.Header)
+	upstream.RemoveHTTPUpgrade(r.Header)
 	x := &exchange{w: &responseWriter{ResponseWriter: w, timeout: g.writeTimeout, http10: !r.ProtoAtLeast(1, 1), closeAfter: !hasClearEnd(r)}, r: r}
 	g.findRoute(x)
 	startedAt := time.Now()
-	defer func() { _ = x.w.setWriteDeadline() }() // net/http still flushes the answer after this function
+	defer func() { _ = x.w.setWriteDeadline() }() // net/http still flushes the response after this function
 	defer func() {
 		took := time.Since(startedAt)
 		g.met.observe(x, took)
@@ -67,8 +64,8 @@ func (g *Gateway) serve(x *exchange) error {
 	if g.inFlight.Add(1) > int64(g.cfg.MaxInFlight) {
 		return rules.Overloaded
 	}
-	if viaContains(x.r.Header, g.pseudonym()) {
-		// A loop: a gateway of the same service sent this request. The Via header of the answer
+	if upstream.ViaContains(x.r.Header, g.pseudonym()) {
+		// A loop: a gateway of the same service sent this request. The Via header of the response
 		// tells that gateway that nothing has run.
 		x.w.Header().Set("Via", "1.1 "+g.pseudonym())
 		return wire.LoopDetected
@@ -82,10 +79,10 @@ func (g *Gateway) serve(x *exchange) error {
 	if g.settlePaths.has(x.r.URL) {
 		return wire.NotFound.With("this path is for the gateway's outcome checks, not for clients")
 	}
-	if x.missed != nil {
-		x.missed.nearMiss.note(wire.Traced(g.log, x.r).With("method", x.r.Method, "path", x.r.URL.EscapedPath()), x.missed)
+	if missed := g.routeOf(x.id.Missed); missed != nil {
+		missed.nearMiss.note(wire.Traced(g.log, x.r).With("method", x.r.Method, "path", x.r.URL.EscapedPath()), missed)
 	}
-	if x.route == nil || x.route.Key == KeyOff {
+	if x.route == nil || x.route.Key == config.KeyOff {
 		return g.passThrough(x)
 	}
 	defer g.releaseBuffers(x)
@@ -100,7 +97,7 @@ func (g *Gateway) serve(x *exchange) error {
 	if method := strings.ToUpper(x.r.Method); method != x.r.Method {
 		return rules.BadRequest.With("methods are case-sensitive: send " + method + ", not " + x.r.Method)
 	}
-	if err := g.findNamespace(x); err != nil {
+	if err := g.identify(x); err != nil {
 		return err
 	}
 	g.noteWeakScope(x)
@@ -119,10 +116,10 @@ func (g *Gateway) serve(x *exchange) error {
 
 // findRoute sets the route of x, and with it the CORS headers and the form of errors.
 func (g *Gateway) findRoute(x *exchange) {
-	x.match = g.matchOf(x.r)
-	route := x.route
-	x.w.pages = rules.Pages{Origin: x.r.Header.Get("Origin"), Listed: cmp.Or(route, g.fallback).CORSOrigins}
-	x.w.protocol = g.protocolOf(x.r, route)
+	x.id.Match = g.router.Match(x.r)
+	x.route = g.routeOf(x.id.Route)
+	x.w.pages = rules.Pages{Origin: x.r.Header.Get("Origin"), Listed: cmp.Or(x.route, g.fallback).CORSOrigins}
+	x.w.protocol = g.protocolOf(x.r, x.id.Route)
 	x.w.echoed = x.w.protocol.echoedHeaders(x.r.Header)
 	x.w.form = submitsForm(x.r)
 }

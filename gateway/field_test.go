@@ -9,6 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 )
 
 func TestSameReadsArraysFormsAndTheQuery(t *testing.T) {
@@ -20,16 +22,16 @@ func TestSameReadsArraysFormsAndTheQuery(t *testing.T) {
 		{"flag", "?dry_run", "", order, ""},
 		{"order", "", "", order, ""},
 		{"again", "?utm=x", "", `{"items":[{"sku":"a","at":1},{"sku":"b"}],"customer":"c1"}`, "order"},
-		{"curl", "", formMedia, order, "again"},
+		{"curl", "", identity.FormMedia, order, "again"},
 		{"dry-run-again", "?a=1&dry%5Frun=true", "", order, "dry-run"},
 		{"another-item", "", "", `{"customer":"c1","items":[{"sku":"a"},{"sku":"c"}]}`, ""},
 		{"guest", "", "", `{"customer":"","items":[{"sku":"a"}]}`, ""},
 		{"another-guest", "", "", `{"customer":"","items":[{"sku":"a"}]}`, ""},
-		{"form", "", formMedia, form, ""},
-		{"form-again", "", formMedia + "; charset=UTF-8", "csrf=9&items%5B1%5D%5Bsku%5D=b&items%5B0%5D%5Bsku%5D=a&customer=c%202", "form"},
+		{"form", "", identity.FormMedia, form, ""},
+		{"form-again", "", identity.FormMedia + "; charset=UTF-8", "csrf=9&items%5B1%5D%5Bsku%5D=b&items%5B0%5D%5Bsku%5D=a&customer=c%202", "form"},
 		{"text", "", "text/plain", form, ""},
-		{"guest-form", "", formMedia, "customer=&items[0][sku]=a", ""},
-		{"another-guest-form", "", formMedia, "customer=&items[0][sku]=a", ""},
+		{"guest-form", "", identity.FormMedia, "customer=&items[0][sku]=a", ""},
+		{"another-guest-form", "", identity.FormMedia, "customer=&items[0][sku]=a", ""},
 	} {
 		g.send(0, post("/orders"+c.query, c.key, c.body, "Content-Type", c.media)).wants(200)
 		want := ""
@@ -56,11 +58,11 @@ func TestAKeyIsTakenFromAFormOrAnArray(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
 		c.Default.KeyField = "events.0.id"
-		c.Routes = []Route{{Path: "/must", Settings: Settings{Key: KeyRequired}}}
+		c.Routes = []Route{{Path: "/must", Settings: Settings{Key: config.KeyRequired}}}
 	})
 	for key, c := range map[string]call{
 		"e1":  post("/x", "", `{"events":[{"id":"e1"}]}`),
-		"e/2": post("/x", "", "n=1&events[0][id]=e%2F2", "Content-Type", formMedia),
+		"e/2": post("/x", "", "n=1&events[0][id]=e%2F2", "Content-Type", identity.FormMedia),
 	} {
 		g.send(0, c).wants(200).first().wantsHeader("Idempotency-Key", key)
 		g.send(0, c).wants(200).replay()
@@ -68,12 +70,12 @@ func TestAKeyIsTakenFromAFormOrAnArray(t *testing.T) {
 	// Where keys are optional, these forms pass unchanged.
 	const twice = "events[0][id]=a&events[0][id]=b"
 	for _, body := range []string{"", "n=1", "events[0][id]=", twice, "events[0][id]=k&file=" + strings.Repeat("x", 2<<20)} {
-		g.send(0, post("/x", "", body, "Content-Type", formMedia)).wants(200).wantsHeader("Idempotency-Key")
+		g.send(0, post("/x", "", body, "Content-Type", identity.FormMedia)).wants(200).wantsHeader("Idempotency-Key")
 		if hits := g.upstream.seen(); hits[len(hits)-1].body != body {
 			t.Errorf("of %.40q the upstream saw %.40q", body, hits[len(hits)-1].body)
 		}
 	}
-	g.send(0, post("/must", "", twice, "Content-Type", formMedia)).wantsProblem(400, "key-invalid")
+	g.send(0, post("/must", "", twice, "Content-Type", identity.FormMedia)).wantsProblem(400, "key-invalid")
 }
 
 func TestIgnoreLeadsIntoArrays(t *testing.T) {

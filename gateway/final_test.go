@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/identity"
 )
 
 // obedient starts a service that answers with the status in the request's header Status, and with
@@ -121,7 +122,7 @@ func TestAListedPageReadsEveryRecordedAnswer(t *testing.T) {
 	g.send(0, from("https://evil.example", "k", "201")).wants(201).replay().wantsHeader(allow)
 
 	g.send(0, from(page, "lost", "408")).wants(504)
-	resolve := &fsm.Command{Kind: fsm.Kind_RESOLVE, Namespace: defaultNamespace, Key: "lost", Fence: g.record("lost").Fence, Response: fsm.NewResponse(201, nil, nil)}
+	resolve := &fsm.Command{Kind: fsm.Kind_RESOLVE, Namespace: identity.DefaultNamespace, Key: "lost", Fence: g.record("lost").Fence, Response: fsm.NewResponse(201, nil, nil)}
 	if _, err := g.nodes[0].Propose(t.Context(), resolve); err != nil {
 		t.Fatal(err)
 	}

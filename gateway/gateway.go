@@ -12,12 +12,15 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/gorilla/mux"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/loglimit"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/caller"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/wire"
 )
@@ -86,10 +89,7 @@ type Config struct {
 
 // Defaults has the values of fields that are zero. The flags have the same defaults.
 var Defaults = Config{
-	Default: Settings{
-		Key: KeyOptional, OnLapse: "block", TTL: 24 * time.Hour, Lease: 5 * time.Second, Timeout: time.Minute,
-		MaxRequest: 1 << 20, MaxResponse: 512 << 10, Canonical: new(bool), Namespace: "authorization", Cancel: new(bool),
-	},
+	Default:     config.Defaults,
 	IdleTimeout: time.Second, MaxBuffered: 256 << 20, MaxWaitersPerKey: 128,
 	MaxWait: 30 * time.Second, MaxInFlight: 4096, MaxWaiters: 1024,
 }
@@ -99,21 +99,20 @@ type Gateway struct {
 	*engine.Tasks // requests with a key, and background work: Close ends them, and waits
 
 	// Set by New, and not changed later.
-	cfg            Config
-	cluster        Cluster
-	routes         []*route // the last one is fallback
-	fallback       *route   // for a POST or PATCH that matches no other
-	router         *mux.Router
-	settlePaths    settlePaths
-	serviceSubject []byte // subject.go
-	upstreams      *upstreams
-	callers        *callers
-	problems       *problems
-	pass           http.Handler // forwards what is not recorded
-	met            *metrics
-	log            *slog.Logger
+	cfg         Config
+	cluster     Cluster
+	routes      []*route // the last one is fallback
+	fallback    *route   // for a POST or PATCH that matches no other
+	router      *identity.Router
+	settlePaths settlePaths
+	upstreams   *upstream.Service
+	callers     *caller.Callers
+	problems    *problems
+	pass        http.Handler // forwards what is not recorded
+	met         *metrics
+	log         *slog.Logger
 
-	// writeTimeout is how long a client may take to read one piece of its answer.
+	// writeTimeout is how long a client may take to read one piece of its response.
 	writeTimeout time.Duration
 	// Each is a copy of the constant of the same name, which explains it. Tests shorten them.
 	bodyTimeout, goneTimeout, commitGrace, recordTimeout, settleTime time.Duration
@@ -125,7 +124,6 @@ type Gateway struct {
 	perNamespace wire.Limiter[string]  // requests with a key in flight, by namespace
 
 	unusableLog   loglimit.Throttle // for unusable answers about unknown outcomes (settle.go)
-	callerLog     loglimit.Throttle // for questions to caller-url that fail
 	renewedLog    loglimit.Throttle // for retries with a renewed access token
 	cancelWarning sync.Once         // for cancellations with a JWT
 
@@ -136,31 +134,36 @@ type Gateway struct {
 
 // New returns a gateway. Close it after use.
 func New(cfg Config) (*Gateway, error) {
-	cfg.Default = cfg.Default.withDefaults(Defaults.Default)
-	fillZero(&cfg, Defaults)
-	routes := newRoutes(cfg)
+	cfg.Default = cfg.Default.WithDefaults(Defaults.Default)
+	config.FillZero(&cfg, Defaults)
+	router := identity.NewRouter(cfg.Service, cfg.Routes, cfg.Default)
+	routes := newRoutes(router)
 	if err := checkSettleHeaders(routes); err != nil {
 		return nil, fmt.Errorf("configure gateway: %w", err)
 	}
 	g := &Gateway{
 		Tasks: engine.NewTasks(), cfg: cfg, cluster: cfg.Cluster, met: newMetrics(cfg.Metrics), log: cfg.Log,
-		routes: routes, fallback: routes[len(routes)-1], router: newRouter(routes), settlePaths: newSettlePaths(routes),
-		serviceSubject: newServiceSubject(cfg.Service), upstreams: newUpstreams(cfg), callers: newCallers(cfg, routes),
+		routes: routes, fallback: routes[len(routes)-1], router: router, settlePaths: newSettlePaths(routes),
 		writeTimeout: wire.WriteTimeout, bodyTimeout: bodyTimeout, goneTimeout: goneTimeout, commitGrace: commitGrace, recordTimeout: recordTimeout, settleTime: settleTime,
 	}
 	g.perNamespace.MostEach, g.waiters.Most, g.waiters.MostEach = cfg.MaxInFlightPerNamespace, cfg.MaxWaiters, cfg.MaxWaitersPerKey
 	g.serving, g.stopServing = context.WithCancel(g.Context)
 	g.engine = engine.New(g.Tasks, func(err error) bool { return errors.Is(err, cluster.ErrUnavailable) })
-	g.pass = g.newPass()
+	g.upstreams = upstream.New(upstream.Config{
+		URLs: cfg.Upstreams, IdleTimeout: cfg.IdleTimeout, OwnHost: cfg.UpstreamHost, ThirdParty: cfg.ThirdParty, Pseudonym: g.pseudonym,
+		HideToken: slices.ContainsFunc(routes, func(r *route) bool { return r.Scope.ByToken() }),
+	})
+	g.callers = caller.New(caller.Config{Context: g.Context, Service: g.upstreams, Requests: g.met.callers, Log: g.log}, router.Routes)
+	g.pass = g.upstreams.NewProxy(g.serving, g.log, g.passFailed)
 	g.problems = newProblems(routes)
 	for _, r := range routes {
 		g.met.initGaps(r, routes) // counters begin at 0, as an alert only sees the increase of one that existed
-		if r.Key != KeyOff && r.RenewedToken != "run" && (r.isPayment() || slices.ContainsFunc(r.namespace, source.isAuthorization)) {
+		if r.Key != config.KeyOff && r.RenewedToken != "run" && (r.IsPayment() || slices.ContainsFunc(r.Scope, config.Source.IsAuthorization)) {
 			g.met.requests.WithLabelValues(r.Path, string(credentialChanged))
 		}
 	}
 	if cfg.HealthPath != "" {
-		g.checkHealth()
+		g.upstreams.CheckHealth(g.Tasks, cfg.HealthPath, g.log)
 	}
 	// On some routes the service says what became of a request whose outcome is unknown. The
 	// gateway also asks about requests that nobody retries.
@@ -198,10 +201,8 @@ func (g *Gateway) Shutdown(ctx context.Context, server *http.Server) error {
 // outcome of these requests is unknown, which may take a second. Call Shutdown first.
 func (g *Gateway) Close() {
 	g.Tasks.Close()
-	g.upstreams.close()
-	for _, p := range g.callers.pools {
-		p.Close()
-	}
+	g.upstreams.Close()
+	g.callers.Close()
 }
 
 // pseudonym returns the name of this gateway in the header Via (RFC 9110, section 7.6.3), such as

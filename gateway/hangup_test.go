@@ -36,8 +36,8 @@ func (g *rig) secureUpstream(server *httptest.Server) {
 	if err != nil {
 		g.t.Fatal(err)
 	}
-	g.gateways[0].upstreams.all[0].url = at
-	g.gateways[0].upstreams.all[0].pool.TLS = func() *tls.Config { return server.Client().Transport.(*http.Transport).TLSClientConfig }
+	g.gateways[0].upstreams.Instances[0].URL = at
+	g.gateways[0].upstreams.Instances[0].Pool.TLS = func() *tls.Config { return server.Client().Transport.(*http.Transport).TLSClientConfig }
 }
 
 // TestATLSUpstreamThatDiesInTheMiddleOfAnAnswerWithoutLength tries an upstream that ends its

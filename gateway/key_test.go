@@ -5,13 +5,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/gateway/config"
 )
 
 func TestAKeyIsTakenFromAFieldOfTheBody(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
 		c.Routes = []Route{
-			{Path: "/must", Settings: Settings{Key: KeyRequired, KeyField: "payment.id"}},
+			{Path: "/must", Settings: Settings{Key: config.KeyRequired, KeyField: "payment.id"}},
 			{Path: "/may", Settings: Settings{KeyField: "id"}},
 		}
 	})
@@ -98,7 +100,7 @@ func TestAnEventMayHaveTextThatIsNoUnicode(t *testing.T) {
 // The time limit for the body also applies while its beginning is read.
 func TestABodyThatDoesNotComeIsNotWaitedForLong(t *testing.T) {
 	t.Parallel()
-	g := startRig(t, 1, func(c *Config) { c.Default.Key, c.Default.KeyField = KeyRequired, "id" })
+	g := startRig(t, 1, func(c *Config) { c.Default.Key, c.Default.KeyField = config.KeyRequired, "id" })
 	g.gateways[0].bodyTimeout = 50 * time.Millisecond
 	g.ask(0, "POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n").wantsProblem(408, "request-timeout")
 }
@@ -109,7 +111,7 @@ func TestAKeyInJSONThatIsNotDeclaredIsNobodysWithoutANamespace(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
 		c.Default.KeyField = "id"
-		c.Routes = []Route{{Path: "/must", Settings: Settings{Key: KeyRequired}}}
+		c.Routes = []Route{{Path: "/must", Settings: Settings{Key: config.KeyRequired}}}
 	})
 	const body = `{"id":"k"}`
 	for range 2 {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -25,9 +26,6 @@ import (
 //
 // A service that does not mark is not checked. To learn whether it marks, the gateway sends a probe:
 // an outcome check for an operation that no request has. Unlike a real check, it finishes no charge.
-
-// ledgerHeader is the mark. Clients never get it.
-const ledgerHeader = "Onced-Ledger"
 
 // probeOperation is no SHA-256 of any key. In the ledger, all probes share one row.
 var probeOperation = strings.Repeat("0", 32)
@@ -53,8 +51,8 @@ type ledgerEvidence struct {
 
 // takeMark removes the mark from the header of a response, and reports whether it was there.
 func takeMark(h http.Header) bool {
-	_, marked := h[ledgerHeader]
-	delete(h, ledgerHeader)
+	_, marked := h[config.LedgerHeader]
+	delete(h, config.LedgerHeader)
 	return marked
 }
 
@@ -70,7 +68,7 @@ func (r *run) noteResponse(status int, marked bool) {
 	}
 	unmarkedSuccess := !marked && status/100 == 2
 	e.mu.Lock()
-	if marked && !e.routeMarks && rt.spelling.isLiteral() {
+	if marked && !e.routeMarks && rt.IsLiteral() {
 		e.unmarkedAt = time.Time{} // that was an older instance of the service, or a redirect that was no success
 	}
 	if marked {
@@ -79,7 +77,7 @@ func (r *run) noteResponse(status int, marked bool) {
 		e.unmarkedAt = time.Now()
 	}
 	// Only a request that has reached the handler shows a Host that the service accepts.
-	probe := rt.isPayment() && (marked || unmarkedSuccess) && time.Since(e.probedAt) >= probeEvery
+	probe := rt.IsPayment() && (marked || unmarkedSuccess) && time.Since(e.probedAt) >= probeEvery
 	if probe {
 		e.probedAt = time.Now()
 	}
@@ -109,7 +107,7 @@ func (rt *route) problemOfProbe(found finding) string {
 	case found.outcome != "none":
 		return "the outcome check at " + rt.Settle + " fails, so a charge that a crash interrupts will not be booked. Probe result: " + found.text
 	case !found.marked && len(rt.Unknown) == 0:
-		return "the service does not send " + ledgerHeader + ", so a 500 after a charge is recorded, and the charge is never booked: upgrade ledger.sql and the onced package, or set unknown: [500, 502, 504]"
+		return "the service does not send " + config.LedgerHeader + ", so a 500 after a charge is recorded, and the charge is never booked: upgrade ledger.sql and the onced package, or set unknown: [500, 502, 504]"
 	}
 	return ""
 }
@@ -146,13 +144,13 @@ func (r *run) needsCheck(res *http.Response) bool {
 func (r *run) checkError(status int, meaning rules.Meaning) (rules.Meaning, *fsm.Command) {
 	rt, e := r.settings, r.settings.ledger
 	withoutCheck := meaning // if the check fails
-	if rt.isPayment() && status >= http.StatusInternalServerError {
+	if rt.IsPayment() && status >= http.StatusInternalServerError {
 		withoutCheck = rules.Unknown
 	}
 	e.mu.Lock()
 	marks, usable, stale := e.serviceMarks, e.probeUsable, time.Since(e.probedAt) >= probeEvery
 	e.mu.Unlock()
-	if !marks && (stale || !usable && rt.isPayment()) {
+	if !marks && (stale || !usable && rt.IsPayment()) {
 		probed := r.probe()
 		marks, usable = probed.marked, probed.usable()
 	}
@@ -192,9 +190,9 @@ func (r *run) keepsLedger(status int) bool {
 	rt, e := r.settings, r.settings.ledger
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	known := rt.isPayment() || e.routeMarks
+	known := rt.IsPayment() || e.routeMarks
 	if status/100 == 3 {
-		known = e.routeMarks && (rt.isPayment() || rt.spelling.isLiteral())
+		known = e.routeMarks && (rt.IsPayment() || rt.IsLiteral())
 	}
 	return known && rt.forSomePaths && time.Since(e.unmarkedAt) > distrustFor
 }

@@ -15,11 +15,11 @@ import (
 type outcome string
 
 const (
-	firstRun outcome = "first"    // the answer of the service, which was recorded
-	replayed outcome = "replayed" // a recorded answer
-	notKept  outcome = "not-kept" // an answer whose body was not recorded; its retries get an error
-	released outcome = "released" // an answer after which the key is free again
-	passed   outcome = "passed"   // the answer to a request that was passed through
+	firstRun outcome = "first"    // the response of the service, which was recorded
+	replayed outcome = "replayed" // a recorded response
+	notKept  outcome = "not-kept" // a response whose body was not recorded; its retries get an error
+	released outcome = "released" // a response after which the key is free again
+	passed   outcome = "passed"   // the response to a request that was passed through
 	failed   outcome = "failed"   // another error with a status of 500 or more
 
 	credentialChanged outcome = "credential-changed" // a retry with a renewed token was refused
@@ -51,7 +51,7 @@ type metrics struct {
 	upstream  *prometheus.HistogramVec // by route
 	added     *prometheus.HistogramVec // by route: the time that the gateway itself took
 	questions *prometheus.CounterVec   // by route and answer: questions about unknown outcomes (settle.go)
-	callers   *prometheus.CounterVec   // by route and answer: questions about who the caller is (caller.go)
+	callers   *prometheus.CounterVec   // by route and answer: questions about who the caller is
 
 	unprotected *prometheus.CounterVec // by route and reason
 	problems    *prometheus.GaugeVec   // by route and kind (problems.go)

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/onced/onced/gateway/config"
 )
 
 // samples returns the values of counters and gauges, and the number of observations of histograms,
@@ -36,7 +38,7 @@ func TestEachRequestIsCountedByWhatBecameOfIt(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	g := startRig(t, 1, func(c *Config) {
 		c.Metrics = registry
-		c.Routes = []Route{{Path: "/status/{code}", Settings: Settings{Key: KeyRequired}}, {Path: "/held", Settings: Settings{Timeout: time.Hour}}}
+		c.Routes = []Route{{Path: "/status/{code}", Settings: Settings{Key: config.KeyRequired}}, {Path: "/held", Settings: Settings{Timeout: time.Hour}}}
 		c.Default.MaxResponse = 1000
 	})
 	g.send(0, post("/status/200", "k", "x")).wants(200)

@@ -13,6 +13,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 )
 
 const uuid = "6f1c2a9e-77b0-4c3d-9a55-0d2b1e7c8f34"
@@ -44,7 +46,7 @@ func startPaymentsAt(t *testing.T, kind shopKind, path string, routes ...Setting
 		if err != nil {
 			t.Fatal(err)
 		}
-		g.callers.timeout = patience
+		g.callers.Timeout = patience
 		server := httptest.NewServer(g)
 		p.gateways, p.servers = append(p.gateways, g), append(p.servers, server)
 		t.Cleanup(func() { server.Close(); g.Close() })
@@ -73,13 +75,13 @@ func (p *payments) wantsCharges(order string, charges, bookings int) {
 func (p *payments) fail(order string, f fault) { p.shop.with(func() { p.shop.faults[order] = f }) }
 
 var (
-	payment        = Settings{Preset: PresetPayment}
-	settledPayment = Settings{Preset: PresetPayment, Settle: "/charges/outcome", CallerURL: "/me", Same: []string{"order"}}
+	payment        = Settings{Preset: config.PresetPayment}
+	settledPayment = Settings{Preset: config.PresetPayment, Settle: "/charges/outcome", CallerURL: "/me", Same: []string{"order"}}
 	ann1, ann2     = shopToken("opaque", "ann", 1), shopToken("opaque", "ann", 2)
 )
 
 func TestAPaymentRunsOnceWhoeverSendsIt(t *testing.T) {
-	p := startPayments(t, shopKind{}, Settings{}, Settings{Preset: PresetPayment, RenewedToken: "run"}, payment)
+	p := startPayments(t, shopKind{}, Settings{}, Settings{Preset: config.PresetPayment, RenewedToken: "run"}, payment)
 	p.send(2, buying("/charges", "a", ann1...)).wants(201)
 	p.send(2, buying("/charges", "a", ann2...)).wantsProblem(409, "credential-changed")
 	p.send(0, buying("/charges", "a", ann2...)).wantsProblem(409, "credential-changed") // a gateway that has no preset yet
@@ -147,7 +149,7 @@ func TestAddingCallerURLKeepsKeys(t *testing.T) {
 }
 
 func TestAPaymentIsFoundAfterAChangeOfIgnore(t *testing.T) {
-	ignoring := func(paths ...string) Settings { return Settings{Preset: PresetPayment, Ignore: paths} }
+	ignoring := func(paths ...string) Settings { return Settings{Preset: config.PresetPayment, Ignore: paths} }
 	p := startPayments(t, shopKind{}, ignoring("items.*.trace"), ignoring("items.*.trace", "sent_at"))
 	buy := func(token []string) call {
 		c := buying("/charges", "a", token...)
@@ -160,7 +162,7 @@ func TestAPaymentIsFoundAfterAChangeOfIgnore(t *testing.T) {
 }
 
 func TestASharedJWTBlocksNoShortKeyOfAStranger(t *testing.T) {
-	p := startPayments(t, shopKind{}, Settings{Preset: PresetPayment, CallerURL: "/me", Namespace: "caller,header:X-User", CallerHeaders: []string{"Authorization", "X-User"}})
+	p := startPayments(t, shopKind{}, Settings{Preset: config.PresetPayment, CallerURL: "/me", Namespace: "caller,header:X-User", CallerHeaders: []string{"Authorization", "X-User"}})
 	as := func(user string) []string { return append(shopToken("JWT", "app", 1), "X-User", user) }
 	p.send(0, buying("/charges", "a", as("ann")...).withKey("order-7")).wants(201)
 	p.send(0, buying("/charges", "a", as("bob")...).withKey("order-7")).wants(201).first()
@@ -176,7 +178,7 @@ func TestWithoutThePresetUsersOfOneAppMayHaveEqualKeys(t *testing.T) {
 
 func TestOnlyTheLedgersWordIsFinal(t *testing.T) {
 	withLists := settledPayment
-	withLists.NotRecorded = StatusClass(4)
+	withLists.NotRecorded = config.StatusClass(4)
 	p := startPayments(t, shopKind{ledger: "marked"}, withLists)
 	p.fail("after", failsAfter) // the first response that this gateway sees
 	p.send(0, buying("/charges", "after", ann1...)).wants(201).first().wantsBody("order after").wantsHeader("Onced-Ledger")
@@ -191,9 +193,9 @@ func TestOnlyTheLedgersWordIsFinal(t *testing.T) {
 	}
 	p.shop.with(func() {
 		request := p.shop.arrivals[0].header
-		check := p.shop.checks[slices.IndexFunc(p.shop.checks, func(h http.Header) bool { return h.Get(operationHeader) == request.Get(operationHeader) })]
-		if len(request.Get(fingerprintHeader)) != 64 || check.Get(fingerprintHeader) != request.Get(fingerprintHeader) ||
-			check.Get(methodHeader) != "POST" || check.Get(pathHeader) != "/charges" || check.Get("X-Forwarded-Proto") != "http" {
+		check := p.shop.checks[slices.IndexFunc(p.shop.checks, func(h http.Header) bool { return h.Get(config.OperationHeader) == request.Get(config.OperationHeader) })]
+		if len(request.Get(config.FingerprintHeader)) != 64 || check.Get(config.FingerprintHeader) != request.Get(config.FingerprintHeader) ||
+			check.Get(config.MethodHeader) != "POST" || check.Get(config.PathHeader) != "/charges" || check.Get("X-Forwarded-Proto") != "http" {
 			t.Errorf("the request had %v, and its outcome check %v", request, check)
 		}
 	})
@@ -219,7 +221,7 @@ func TestABrokenOutcomeCheckShowsBeforeTheFirstCrash(t *testing.T) {
 	p.send(1, buying("/charges", "a", append(ann1, "Host", "shop.example")...)).wants(201)
 	eventually(t, "the probe", func() bool { return len(p.gateways[1].Problems()) == 1 })
 	p.shop.with(func() {
-		if probe := p.shop.checks[0]; probe.Get(operationHeader) != probeOperation || probe.Get("X-Forwarded-Host") != "shop.example" {
+		if probe := p.shop.checks[0]; probe.Get(config.OperationHeader) != probeOperation || probe.Get("X-Forwarded-Host") != "shop.example" {
 			t.Errorf("the probe has %v", probe)
 		}
 	})
@@ -246,7 +248,7 @@ func TestAPathWithoutALedgerIsNotFreed(t *testing.T) {
 }
 
 func TestARecordOfAnotherRouteHidesNoPayment(t *testing.T) {
-	p := startPayments(t, shopKind{}, payment, Settings{Preset: PresetPayment, CallerURL: "/me"})
+	p := startPayments(t, shopKind{}, payment, Settings{Preset: config.PresetPayment, CallerURL: "/me"})
 	p.send(1, buying("/charges", "a", ann1...)).wants(201)
 	p.send(1, post("/payouts", "a"+uuid, `{"card":"declined"}`, ann1...)).wants(402)
 	p.send(1, buying("/charges", "a", ann1...)).wants(201).replay()
@@ -296,85 +298,16 @@ func TestANearMissGetsTheRouteWithAPreset(t *testing.T) {
 			p.send(1, check).wantsProblem(404, "not-found")
 		}
 	}
-	if !newRoute(Route{Path: "/c", Settings: Settings{Preset: PresetPayment, KeyField: "key"}}, defaults).takesMethod(http.MethodPut, nil) {
-		t.Error("a PUT with its key in the body is passed through")
-	}
 	put := buying("/charges", "put", ann1...)
 	put.method = http.MethodPut
 	p.send(1, put).wants(201).first()
 	p.send(1, put).wants(201).replay()
 }
 
-func TestWhichRouteANearMissGets(t *testing.T) {
-	routes := newRoutes(Config{Default: defaults, Routes: []Route{
-		{Path: "/orders/{id}/notes"},
-		{Path: "/orders/{id}/{action}", Settings: payment},
-		{Path: "/checkout/", Settings: payment},
-		{Path: "/checkout.json"},
-		{Path: "/files/{name}", Settings: payment},
-		{Path: "/{rest:.*}", Settings: Settings{Key: KeyOff}},
-	}})
-	g := &Gateway{routes: routes, router: newRouter(routes)}
-	for sent, want := range map[string]string{
-		"/ORDERS/aB/pay/":   "/orders/{id}/{action} /orders/aB/pay",
-		"/orders/%37/pay":   "/orders/{id}/{action} /orders/7/pay",
-		"/orders/7%2Fpay":   "/orders/{id}/{action} /orders/7/pay",
-		"/orders/7/notes":   "/orders/{id}/notes /orders/7/notes",
-		"/checkout":         "/checkout/ /checkout/",
-		"/checkout.json":    "/checkout.json /checkout.json",
-		"/checkout.refund":  "/{rest:.*} /checkout.refund",
-		"/files/a%2Fb":      "/files/{name} /files/a%2Fb",
-		"/files/a%3Bb;v=1":  "/files/{name} /files/a;b",
-		"/checkout/preview": "/{rest:.*} /checkout/preview",
-	} {
-		if m := g.matchOf(httptest.NewRequest(http.MethodPost, sent, nil)); m.route.Path+" "+m.meant.URL.EscapedPath() != want {
-			t.Errorf("%s gets %s %s, want %s", sent, m.route.Path, m.meant.URL.EscapedPath(), want)
-		}
-	}
-}
-
-func TestAPatternHidesNoNearMiss(t *testing.T) {
-	routes := newRoutes(Config{Default: defaults, Routes: []Route{
-		{Path: "/charges/{rest:.*}"},
-		{Path: "/charges", Settings: payment},
-		{Path: "/api/refunds"},
-		{Path: "/api/orders/{id}"},
-		{Path: "/api/orders/{order}/"},
-		{Path: "/carts/{id}/{action:.*}", Settings: payment},
-		{Path: "/carts/{id}"},
-		{Path: "/api/{rest:.*}", Methods: []string{"POST", "PUT"}},
-		{Path: "/{rest:.*}", Settings: payment},
-	}})
-	g := &Gateway{routes: routes, router: newRouter(routes)}
-	for sent, want := range map[string]string{
-		"/charges/":        "/charges",
-		"/charges/7":       "/charges/{rest:.*}",
-		"/api/refunds/":    "/api/{rest:.*}, and misses /api/refunds",
-		"/api/Orders/7":    "/api/{rest:.*}, and misses /api/orders/{id}",
-		"/api/orders/7/":   "/api/orders/{order}/",
-		"/api/other/":      "/api/{rest:.*}",
-		"/carts/7":         "/carts/{id}",
-		"PUT /api/refunds": "/api/{rest:.*}",
-	} {
-		path, isPut := strings.CutPrefix(sent, "PUT ")
-		r := httptest.NewRequest(http.MethodPost, path, nil)
-		if r.Header.Set("Idempotency-Key", uuid); isPut {
-			r.Method = http.MethodPut
-		}
-		m := g.matchOf(r)
-		got := m.route.Path
-		if m.missed != nil {
-			got += ", and misses " + m.missed.Path
-		}
-		if got != want {
-			t.Errorf("%s gets %s, want %s", sent, got, want)
-		}
-	}
-}
-
 func TestABlockedKeyIsCheckedAfterItsRouteHasChanged(t *testing.T) {
-	routes := newRoutes(Config{Default: defaults, Routes: []Route{{Path: "/charges{slash:/?}", Settings: Settings{Settle: "/outcome"}}}})
-	g := &Gateway{routes: routes, router: newRouter(routes), fallback: routes[1]}
+	router := identity.NewRouter("", []Route{{Path: "/charges{slash:/?}", Settings: Settings{Settle: "/outcome"}}}, defaults)
+	routes := newRoutes(router)
+	g := &Gateway{routes: routes, router: router, fallback: routes[1]}
 	for _, from := range []string{"/charges", "default"} {
 		if g.routeThatRan(&fsm.Origin{Route: from, Method: "POST", Path: "/charges"}) != routes[0] {
 			t.Errorf("a request of the route %s is not checked", from)
@@ -423,7 +356,7 @@ func TestTheFirstFormWithoutAKeyIsLogged(t *testing.T) {
 }
 
 func TestFailuresOfTheServiceNameTheService(t *testing.T) {
-	if text := new(route).problemOfProbe(finding{outcome: "pending"}); !strings.Contains(text, "service's log") {
+	if text := newRoute(Route{}, defaults).problemOfProbe(finding{outcome: "pending"}); !strings.Contains(text, "service's log") {
 		t.Errorf("after pending, the problem is %s", text)
 	}
 	p := startPayments(t, shopKind{}, settledPayment)
@@ -432,15 +365,5 @@ func TestFailuresOfTheServiceNameTheService(t *testing.T) {
 	got.wantsProblem(503, "unavailable")
 	if !strings.Contains(string(got.body), `"title":"The caller could not be identified"`) {
 		t.Errorf("without caller-url, the response is %s", got.body)
-	}
-}
-
-func TestACallerURLThatRedirectsToItselfIsLoggedWithItsTarget(t *testing.T) {
-	p := startPayments(t, shopKind{}, settledPayment)
-	g := p.gateways[0]
-	res := &http.Response{StatusCode: http.StatusMovedPermanently, Header: http.Header{"Location": {"/me/?secret"}}}
-	g.refusalOf(identityRequest{x: &exchange{match: match{route: g.routes[0]}}}, &url.URL{Path: "/me"}, res)
-	if log := p.log.String(); !strings.Contains(log, " to=/me/") || strings.Contains(log, "secret") {
-		t.Errorf("the log is %s", log)
 	}
 }

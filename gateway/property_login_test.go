@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+
+	"github.com/onced/onced/gateway/config"
 )
 
 // This file is the part of the property test (property_test.go) in which a customer has a session
@@ -42,7 +44,7 @@ func (l *strictLogin) serve(w http.ResponseWriter, r *http.Request) bool {
 // tryStrictLogin has a customer buy, switch accounts, buy again with a retry at another gateway, and
 // come back after the login has ended. Gateways 1 and 2 have the second configuration.
 func (r *trial) tryStrictLogin() {
-	if r.configs[1].resolved.namespace.index(CallerNamespace) < 0 {
+	if !r.configs[1].resolved.Scope.Has(config.CallerNamespace) {
 		return
 	}
 	login, cookie := &r.shop.login, strictCookie+"0"

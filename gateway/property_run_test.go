@@ -45,13 +45,13 @@ func (o *order) met(is func(*route) bool) bool { return slices.ContainsFunc(o.ro
 
 func (o *order) changedScope() bool {
 	return o.met(func(rt *route) bool {
-		spelledAnew := rt.namespace.index("path") >= 0 && o.path != "/charges" && (rt.hasPreset() != o.routes[0].hasPreset() || rt.Path != o.routes[0].Path)
+		spelledAnew := rt.Scope.Has("path") && o.path != "/charges" && (rt.HasPreset() != o.routes[0].HasPreset() || rt.Path != o.routes[0].Path)
 		return rt.Namespace != o.routes[0].Namespace || spelledAnew
 	})
 }
 
 func (o *order) renewedInTokenScope() bool {
-	return o.logins > 0 && o.met(func(rt *route) bool { return !rt.hasStableNamespace() })
+	return o.logins > 0 && o.met(func(rt *route) bool { return !rt.Scope.Stable() })
 }
 
 // wentBack reports whether a request went to a gateway with the first scope after one had the second.
@@ -132,7 +132,7 @@ func (r *trial) startGateway(c drawnConfig) (stop func()) {
 	if err != nil {
 		panic(err)
 	}
-	g.settleTime, g.callers.timeout = 50*time.Millisecond, patience
+	g.settleTime, g.callers.Timeout = 50*time.Millisecond, patience
 	server := httptest.NewServer(g)
 	r.gateways, r.servers, r.registries = append(r.gateways, g), append(r.servers, server), append(r.registries, registry)
 	return func() { server.Close(); g.Close() }
@@ -170,7 +170,7 @@ func (r *trial) do(o *order, gateway int, what string, c call) *reply {
 	target, _ := url.ParseRequestURI(o.path)
 	first := c.header.Get("Idempotency-Key") == o.firstKey
 	if first {
-		o.routes = append(o.routes, r.gateways[gateway].matchOf(&http.Request{Method: http.MethodPost, URL: target}).route)
+		o.routes = append(o.routes, r.gateways[gateway].routeOf(r.gateways[gateway].router.Match(&http.Request{Method: http.MethodPost, URL: target}).Route))
 	}
 	a := r.send(gateway, c)
 	charges, _ := r.shop.count(o.name)
@@ -260,7 +260,7 @@ func (r *trial) judge(o *order) {
 		o.harms = append(o.harms, notBooked)
 	}
 	for _, h := range o.harms {
-		excused := o.met(func(rt *route) bool { return !rt.isPayment() }) && r.warned(o)
+		excused := o.met(func(rt *route) bool { return !rt.IsPayment() }) && r.warned(o)
 		for _, e := range exceptions {
 			excused = excused || e.applies(r.scenario, o, h)
 		}
@@ -299,7 +299,7 @@ func (r *trial) tryStrangers() {
 	for _, tenant := range []string{"one.example", "two.example"} {
 		c := r.request(o, "k2")
 		c.header.Set("X-Forwarded-Host", tenant)
-		if a := r.do(o, 1, tenant, c); rt.namespace.index("host") >= 0 && a.header.Get(rules.ReplayedHeader) != "" && !r.counted("other-host") {
+		if a := r.do(o, 1, tenant, c); rt.Scope.Has("host") && a.header.Get(rules.ReplayedHeader) != "" && !r.counted("other-host") {
 			r.fail(o.name, "a tenant has got the response of another")
 		}
 	}

@@ -14,7 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/gateway/config"
+	report "github.com/onced/onced/internal/config"
 	"github.com/onced/onced/internal/tests/inprocess"
 )
 
@@ -63,15 +64,15 @@ func TestNoAcceptedConfigurationLosesMoney(t *testing.T) {
 // values has the values that are drawn for each setting, besides leaving it out. A setting without
 // values decides nothing about what runs, or is among the exceptions whenever it changes.
 var values = map[string][]any{
-	"Preset": {PresetPayment}, "Key": {KeyRequired, KeyOptional}, "KeyHeader": {"X-Key"}, "OnLapse": {"block", "retry"},
+	"Preset": {config.PresetPayment}, "Key": {config.KeyRequired, config.KeyOptional}, "KeyHeader": {"X-Key"}, "OnLapse": {"block", "retry"},
 	"TTL": {time.Hour}, "Lease": {time.Minute}, "Timeout": {30 * time.Second}, "MaxRequest": {int64(4096)}, "MaxResponse": {int64(4), int64(4096)},
 	"KeepHeaders": {[]string{"X-Charge"}}, "Ignore": {[]string{"sent_at"}}, "Canonical": {new(true), new(false)},
 	"Namespace": {
 		"authorization", "cookie:session", "caller", "caller,host", "caller,path", "authorization,path", "caller,query", "header:X-Tenant",
 		"caller,header:X-Tenant", "caller,optional-header:X-Account", "shared",
 	},
-	"NotRecorded": {[]int{404}, StatusClass(4), []int{408}, []int{500}, StatusClass(3)}, "Recorded": {[]int{429}, StatusClass(4)}, "Unknown": {[]int{500, 502, 504}},
-	"CORSOrigins": {[]string{"*"}}, "Settle": {"/charges/outcome", SettleOff}, "Wait": {5 * time.Second}, "Errors": {"problem"},
+	"NotRecorded": {[]int{404}, config.StatusClass(4), []int{408}, []int{500}, config.StatusClass(3)}, "Recorded": {[]int{429}, config.StatusClass(4)}, "Unknown": {[]int{500, 502, 504}},
+	"CORSOrigins": {[]string{"*"}}, "Settle": {"/charges/outcome", config.SettleOff}, "Wait": {5 * time.Second}, "Errors": {"problem"},
 	"Same": {[]string{"order"}}, "SameWithin": {time.Minute}, "SameThen": {"warn", "refuse"}, "Cancel": {new(true), new(false)},
 	"CallerURL": {"/me"}, "CallerID": {[]string{"id"}}, "CallerHeaders": {[]string{"Authorization", "Cookie"}}, "RenewedToken": {"refuse", "run"},
 	"SettleRepeat": {[]string{"X-Tenant"}, []string{"Host"}}, "KeyField": {"key"}, "SettleHeader": nil, "SettleHeaderFile": nil,
@@ -92,7 +93,7 @@ func TestThePropertyTestKnowsEverySetting(t *testing.T) {
 type drawnConfig struct {
 	route    Route
 	defaults Settings
-	warnings config.Mistakes // of onced config check
+	warnings report.Mistakes // of onced config check
 	resolved *route
 }
 
@@ -158,14 +159,14 @@ func (s *scenario) draw(to *Settings, name string) {
 
 // check reports whether a gateway starts with c, and whether c fits the service at all.
 func (s *scenario) check(c *drawnConfig) bool {
-	defaults := c.defaults.withDefaults(Defaults.Default)
-	c.warnings = slices.Concat(defaults.Mistakes(), defaults.SharedMistakes([]Route{c.route}), c.route.Mistakes(defaults))
-	if slices.ContainsFunc(c.warnings, func(m *config.Mistake) bool { return !m.Tolerated }) {
+	defaults := c.defaults.WithDefaults(Defaults.Default)
+	c.warnings = slices.Concat(defaults.Validate(), defaults.ValidateShared([]Route{c.route}), c.route.Validate(defaults))
+	if slices.ContainsFunc(c.warnings, func(m *report.Mistake) bool { return !m.Tolerated }) {
 		return false
 	}
 	c.resolved = newRoute(c.route, defaults)
 	wrongCredential := map[bool]string{true: "authorization", false: "cookie"}[s.token == "session"]
-	return c.resolved.namespace.index(wrongCredential) < 0 && (s.kind.ledger != "" || !c.resolved.Settles() && !defaults.Settles())
+	return !c.resolved.Scope.Has(wrongCredential) && (s.kind.ledger != "" || !c.resolved.Settles() && !defaults.Settles())
 }
 
 func (s *scenario) both(holds func(*route) bool) bool {
@@ -188,23 +189,23 @@ var exceptions = []struct {
 	applies  func(*scenario, *order, harm) bool
 }{
 	{"A key of fewer than 20 characters is recognised only within its scope.", func(s *scenario, o *order, h harm) bool {
-		return h != notBooked && len(o.firstKey) < 20 && o.firstRoute().isPayment() && (o.changedScope() || o.renewedInTokenScope()) && !s.followsKey(o)
+		return h != notBooked && len(o.firstKey) < 20 && o.firstRoute().IsPayment() && (o.changedScope() || o.renewedInTokenScope()) && !s.followsKey(o)
 	}},
 	{"With `renewed-token: run`, a retry in another scope runs again.", func(s *scenario, o *order, h harm) bool {
 		return h != notBooked && o.met(func(rt *route) bool { return rt.RenewedToken == "run" }) && (o.changedScope() || o.renewedInTokenScope())
 	}},
 	{"Without `preset: payment`, a retry that gets another scope runs again.", func(s *scenario, o *order, h harm) bool {
-		return h != notBooked && !o.firstRoute().isPayment() && o.changedScope() && !s.followsKey(o)
+		return h != notBooked && !o.firstRoute().IsPayment() && o.changedScope() && !s.followsKey(o)
 	}},
 	{"A cancellation stops late requests only in its own scope.", func(_ *scenario, o *order, h harm) bool {
 		return h == chargedLate && (o.changedScope() || o.renewedInTokenScope())
 	}},
 	{"Safety after a restore needs `caller-url`, `settle` and a ledger that marks its responses, and a `namespace` that has not changed since the backup.", func(s *scenario, o *order, _ harm) bool {
-		return o.restored && (s.kind.ledger != "marked" || o.path == "/payouts" || o.changedScope() || o.met(func(rt *route) bool { return !rt.Settles() || !rt.hasStableNamespace() }))
+		return o.restored && (s.kind.ledger != "marked" || o.path == "/payouts" || o.changedScope() || o.met(func(rt *route) bool { return !rt.Settles() || !rt.Scope.Stable() }))
 	}},
 	{"Put a status into `not-recorded` only if it proves that nothing was done.", func(s *scenario, o *order, _ harm) bool {
 		return o.met(func(rt *route) bool {
-			return s.kind.redirectsBuyers && slices.Contains(rt.NotRecorded, 303) && !rt.isPayment() || o.fault == failsAfter && slices.Contains(rt.NotRecorded, 500) && !rt.isPayment() || o.fault == providerFails && !rt.Settles() && !rt.isPayment() && s.kind.ledger == "unmarked" && slices.Equal(rt.NotRecorded, []int{408})
+			return s.kind.redirectsBuyers && slices.Contains(rt.NotRecorded, 303) && !rt.IsPayment() || o.fault == failsAfter && slices.Contains(rt.NotRecorded, 500) && !rt.IsPayment() || o.fault == providerFails && !rt.Settles() && !rt.IsPayment() && s.kind.ledger == "unmarked" && slices.Equal(rt.NotRecorded, []int{408})
 		})
 	}},
 	{"An interrupted charge is booked only if its route had `settle` when it ran, and still has it.", func(s *scenario, o *order, h harm) bool {
@@ -225,7 +226,7 @@ func (s *scenario) followsKey(o *order) bool {
 	first := o.firstRoute()
 	sameToken := o.logins == 0 || s.token == "JWT" && first.RenewedToken != "run"
 	byJWT := s.token == "JWT" && !o.met(func(rt *route) bool { return rt.RenewedToken == "run" })
-	return sameToken && s.token != "session" && first.namespace.index(CallerNamespace) < 0 && !o.met(func(rt *route) bool {
+	return sameToken && s.token != "session" && !first.Scope.Has(config.CallerNamespace) && !o.met(func(rt *route) bool {
 		return rt.Namespace != first.Namespace && strings.Replace(rt.Namespace, "caller", "authorization", 1) != first.Namespace
 	}) && o.routes[0].Namespace == first.Namespace && (byJWT || !o.wentBack())
 }

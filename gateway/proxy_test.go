@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/pool"
 	"github.com/onced/onced/internal/tests/loopback"
 )
@@ -27,7 +29,7 @@ func TestTheUpstreamSeesWhatWasSentAndWhoSentIt(t *testing.T) {
 			before := len(g.upstream.seen())
 			operation := ""
 			if key != "" {
-				operation = fsm.Key{Namespace: defaultNamespace, Key: key}.Operation()
+				operation = fsm.Key{Namespace: identity.DefaultNamespace, Key: key}.Operation()
 			}
 			g.send(0, post("/a%2Fb//c?x=1;y=%20&z", key, "body",
 				"Host", "shop.example.com", "Connection", "X-Mine, close", "X-Mine", "1", "Keep-Alive", "300", "Te", "trailers",
@@ -94,7 +96,7 @@ func TestARequestThatComesBackIsRefused(t *testing.T) {
 	var self url.URL
 	g := startRig(t, 1, nil)
 	self = url.URL{Scheme: "http", Host: g.servers[0].Listener.Addr().String()}
-	g.gateways[0].upstreams.all[0].url = &self
+	g.gateways[0].upstreams.Instances[0].URL = &self
 	g.send(0, post("/x", "", "x")).wantsProblem(508, "loop-detected")
 	// The gateway claims the key and sends the request, which comes back to it and is refused. That
 	// is no answer of the service, so the key is released.
@@ -183,7 +185,7 @@ func TestAnUploadThatIsNotReadEndsWithoutAReset(t *testing.T) {
 // Once the answer begins, net/http closes the client's body. That must not reach the connection to
 // the upstream, which may still check that the body has no more bytes than it announced.
 func TestABodyThatHasEndedIsNotReadAgain(t *testing.T) {
-	body := &upload{ReadCloser: io.NopCloser(strings.NewReader("x"))}
+	body := &upstream.Upload{ReadCloser: io.NopCloser(strings.NewReader("x"))}
 	if b, err := io.ReadAll(body); string(b) != "x" || err != nil {
 		t.Fatalf("%q, %v", b, err)
 	}
@@ -246,7 +248,7 @@ func TestBodiesThatArePassedThroughStream(t *testing.T) {
 // awaitRest waits until the first gateway can use a connection to its upstream again.
 func (g *rig) awaitRest() {
 	g.t.Helper()
-	eventually(g.t, "a connection to have rested", func() bool { return g.gateways[0].upstreams.all[0].pool.Idle() > 0 })
+	eventually(g.t, "a connection to have rested", func() bool { return g.gateways[0].upstreams.Instances[0].Pool.Idle() > 0 })
 }
 
 // loseUpstream gives all gateways an upstream that refuses connections. It has a new pool, as the old
@@ -254,7 +256,7 @@ func (g *rig) awaitRest() {
 func (g *rig) loseUpstream() {
 	g.t.Helper()
 	for _, gateway := range g.gateways {
-		gateway.upstreams.all[0] = &upstream{url: &url.URL{Scheme: "http", Host: loopback.Refusing(g.t)}, pool: pool.New(patience)}
+		gateway.upstreams.Instances[0] = &upstream.Instance{URL: &url.URL{Scheme: "http", Host: loopback.Refusing(g.t)}, Pool: pool.New(patience)}
 	}
 }
 
@@ -270,7 +272,7 @@ func (g *rig) replaceUpstream(h http.Handler) {
 	go func() { served <- server.Serve(l) }()
 	g.t.Cleanup(func() { server.Close(); <-served })
 	for _, gateway := range g.gateways {
-		gateway.upstreams.all[0].url = &url.URL{Scheme: "http", Host: l.Addr().String()}
+		gateway.upstreams.Instances[0].URL = &url.URL{Scheme: "http", Host: l.Addr().String()}
 	}
 }
 
@@ -284,7 +286,7 @@ func TestNoRequestIsSentTwiceOnAConnectionThatBreaks(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	g.gateways[0].upstreams.all[0].url = &url.URL{Scheme: "http", Host: l.Addr().String()}
+	g.gateways[0].upstreams.Instances[0].URL = &url.URL{Scheme: "http", Host: l.Addr().String()}
 	var mu sync.Mutex
 	var served []string
 	go serveOnceThenBreak(l, func(line string) {
@@ -354,7 +356,7 @@ func TestAnAnswerThatComesBeforeTheBodyWasReadCounts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	g.gateways[0].upstreams.all[0].url = &url.URL{Scheme: "http", Host: l.Addr().String()}
+	g.gateways[0].upstreams.Instances[0].URL = &url.URL{Scheme: "http", Host: l.Addr().String()}
 	said := strings.Repeat("no ", 10000)
 	go func() {
 		for {
@@ -384,7 +386,7 @@ func TestAnIdleConnectionThatWasClosedIsNoFailure(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	g.gateways[0].upstreams.all[0].url = &url.URL{Scheme: "http", Host: l.Addr().String()}
+	g.gateways[0].upstreams.Instances[0].URL = &url.URL{Scheme: "http", Host: l.Addr().String()}
 	closed := make(chan struct{}, 8)
 	go func() {
 		for {
@@ -411,8 +413,8 @@ func TestAnIdleConnectionThatWasClosedIsNoFailure(t *testing.T) {
 func TestWithSeveralUpstreamsOneThatIsDownIsPassedOver(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, nil)
-	down := &upstream{url: &url.URL{Scheme: "http", Host: loopback.Refusing(t)}, pool: pool.New(patience)}
-	g.gateways[0].upstreams.all = append([]*upstream{down}, g.gateways[0].upstreams.all...)
+	down := &upstream.Instance{URL: &url.URL{Scheme: "http", Host: loopback.Refusing(t)}, Pool: pool.New(patience)}
+	g.gateways[0].upstreams.Instances = append([]*upstream.Instance{down}, g.gateways[0].upstreams.Instances...)
 	for i := range 10 {
 		g.send(0, post("/x", fmt.Sprintf("k%d", i), "x")).wants(200).first()
 		g.send(0, post("/x", "", "x")).wants(200)
@@ -423,8 +425,8 @@ func TestWithSeveralUpstreamsOneThatIsDownIsPassedOver(t *testing.T) {
 func TestAnUpstreamThatIsUnwellIsAskedWhereThereIsNoOther(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) { c.HealthPath = "/status/503" })
-	u := g.gateways[0].upstreams.all[0]
-	eventually(t, "the upstream to be found unwell", u.unhealthy.Load)
+	u := g.gateways[0].upstreams.Instances[0]
+	eventually(t, "the upstream to be found unwell", u.Unhealthy.Load)
 	// It is the only upstream, so it is asked anyway.
 	g.send(0, post("/x", "k", "x")).wants(200)
 }
@@ -436,17 +438,16 @@ func TestAnUpstreamThatHangsDelaysNoOtherHealthCheck(t *testing.T) {
 	g := startRig(t, 1, nil)
 	ended := make(chan struct{})
 	t.Cleanup(func() { close(ended) })
-	hangs := &upstream{url: &url.URL{Scheme: "http", Host: "127.0.0.1"}, pool: pool.New(patience)}
-	hangs.pool.Dial = func(context.Context, string, string) (net.Conn, error) {
+	hangs := &upstream.Instance{URL: &url.URL{Scheme: "http", Host: "127.0.0.1"}, Pool: pool.New(patience)}
+	hangs.Pool.Dial = func(context.Context, string, string) (net.Conn, error) {
 		<-ended
 		return nil, net.ErrClosed
 	}
 	gateway := g.gateways[0]
-	unwell := gateway.upstreams.all[0]
-	gateway.upstreams.all = []*upstream{hangs, unwell}
-	gateway.cfg.HealthPath = "/status/503"
-	gateway.checkHealth()
-	eventually(t, "the other upstream to be found unwell", unwell.unhealthy.Load)
+	unwell := gateway.upstreams.Instances[0]
+	gateway.upstreams.Instances = []*upstream.Instance{hangs, unwell}
+	gateway.upstreams.CheckHealth(gateway.Tasks, "/status/503", gateway.log)
+	eventually(t, "the other upstream to be found unwell", unwell.Unhealthy.Load)
 }
 
 func TestAnUpgradeIsTunnelledAndNotKept(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/onced/onced/gateway/caller"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -90,8 +91,8 @@ func whyRefused(x *exchange) string {
 	if err == nil || x.route == nil {
 		return ""
 	}
-	if refusal, ok := errors.AsType[*callerRefusal](err); ok {
-		return refusal.why
+	if refusal, ok := errors.AsType[*caller.Refusal](err); ok {
+		return refusal.Why
 	}
 	switch {
 	case errors.Is(err, rules.KeyMissing) && x.w.form:

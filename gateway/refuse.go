@@ -21,7 +21,7 @@ func (g *Gateway) refuse(x *exchange, err error) {
 		g.cfg.Audit.Write(x.r, x.tokenName, x.routeName(), x.key.Hash(), p.Status)
 	}
 	if x.w.status != 0 {
-		// Part of the answer is already sent. Only closing the connection shows the client that the
+		// Part of the response is already sent. Only closing the connection shows the client that the
 		// rest is missing.
 		panic(http.ErrAbortHandler)
 	}

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/tests/inprocess"
 )
 
@@ -56,7 +58,7 @@ func startRig(t testing.TB, n int, tune func(*Config)) *rig {
 		if err != nil {
 			t.Fatal(err)
 		}
-		gateway.callers.timeout = patience
+		gateway.callers.Timeout = patience
 		server := httptest.NewUnstartedServer(gateway)
 		server.Config = NewHTTPServer(gateway, log)
 		server.Start()
@@ -207,7 +209,7 @@ func (a *reply) replay() *reply {
 // record returns the record of a key.
 func (g *rig) record(key string) *fsm.Record {
 	g.t.Helper()
-	return g.recordIn(defaultNamespace, key)
+	return g.recordIn(identity.DefaultNamespace, key)
 }
 
 func (g *rig) recordIn(namespace, key string) *fsm.Record {
@@ -399,3 +401,23 @@ func echo(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+r.Header.Get("Upgrade")+"\r\n\r\n")
 	_, _ = io.Copy(conn, buffered)
 }
+
+// lockedBuffer is a log that can be written and read at the same time.
+type lockedBuffer struct {
+	mu  sync.Mutex
+	buf bytes.Buffer
+}
+
+func (b *lockedBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.buf.Write(p)
+}
+
+func (b *lockedBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.buf.String()
+}
+
+func newRoute(r Route, d Settings) *route { return newRoutes(identity.NewRouter("", []Route{r}, d))[0] }

@@ -1,234 +1,75 @@
 package gateway
 
 import (
-	"cmp"
-	"net/http"
-	"reflect"
-	"slices"
+	"net/url"
 	"strings"
-	"time"
-
-	"github.com/gorilla/mux"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/rules"
 )
 
-// Route has the settings for requests to some path.
-type Route struct {
-	Path    string   `help:"Path pattern, such as /orders/{id}/capture or, with a regular expression, /orders/{id:[0-9]+}. The pattern is matched against the path as the client sends it, including percent-encoding. It is also the route's label in metrics."`
-	Methods []string `help:"HTTP methods that the route matches: any of POST, PATCH, PUT and DELETE. Default: POST and PATCH, and also PUT with the presets acp and ucp."`
-	Settings
-}
-
-// Settings say how a request with a key is treated. What a route leaves out is taken from the
-// gateway's own settings. Each field is explained by its help tag.
-//
-// All gateways of a service should have the same settings, so onced status compares digests of
-// their JSON. During an upgrade, two releases must get the same digest. So never change the JSON name
-// or the place of a field, and give a new one omitempty.
-type Settings struct {
-	Preset           string        `json:",omitempty" placeholder:"NAME" help:"Named set of safe defaults for a kind of route: payment, webhook, acp or ucp. A route with a preset also matches variants of its path, such as a trailing slash."`
-	Key              KeyPolicy     `default:"optional" help:"Whether requests need an idempotency key. With optional, a request without a key is forwarded unprotected. With required, it is rejected with 400. With off, keys are ignored and every request is forwarded."`
-	KeyHeader        string        `json:",omitempty" placeholder:"NAME" help:"Name of a custom request header that carries the idempotency key. Requests without that header can still use Idempotency-Key."`
-	KeyField         string        `json:"KeyMember" placeholder:"NAME" help:"Field of the JSON or form body that carries the idempotency key, instead of a header. Use dots for nested fields: payment.id, events.0.id. Alias: key-member."`
-	OnLapse          string        `default:"block" help:"How to handle a retry when the outcome of the original request is unknown, such as after a timeout or crash. With block, retries get 409 until an outcome check or an operator resolves the key. With retry, the request runs again."`
-	TTL              time.Duration `group:"Keys and limits:" default:"24h" help:"How long a key and its recorded response are kept after the request completes: 1s to 720h. A retry after that time runs as a new request."`
-	Lease            time.Duration `hidden:"" default:"5s" help:"Duration of the lease that the gateway holds on a key, and renews, while a request is in flight: 1s to 1h. If the gateway dies, the request's outcome becomes unknown when the lease expires. With on-lapse retry, the default is 15s."`
-	Timeout          time.Duration `default:"1m" help:"How long the gateway waits for the service to respond to a request that has an idempotency key: up to 1h."`
-	MaxRequest       int64         `type:"size" default:"1MiB" help:"Maximum body size of a request that has an idempotency key: up to 16MiB."`
-	MaxResponse      int64         `type:"size" default:"512KiB" help:"Maximum size of a response body that is recorded for replay: up to 16MiB. After a larger response, retries get 410 and do not run."`
-	KeepHeaders      []string      `hidden:"" placeholder:"NAME" help:"Additional response headers to record and replay, beyond the standard ones such as Content-Type and Location."`
-	Ignore           []string      `hidden:"" placeholder:"NAME" help:"Fields of a JSON body to ignore when a retry is compared with the original request, such as items.*.trace or sent_at. Implies canonical."`
-	Canonical        *bool         `hidden:"" default:"false" help:"Compare the JSON bodies of a request and its retry by content, ignoring whitespace and field order (RFC 8785, except that numbers keep their full precision)."`
-	Namespace        string        `list:"" default:"authorization" help:"Key scope: the parts of a request that keep one caller's idempotency keys separate from another's. One or more of: caller (the ID from caller-url, and the default if that is set), authorization (a hash of that header), header:NAME, cookie:NAME, host, method, path, query, token (from the Onced-Token header), shared (one scope for all callers). Prefix a source with optional- if requests may lack it."`
-	NotRecorded      []int         `type:"statuses" placeholder:"STATUS" help:"Additional response statuses, such as 404 or 4xx, that are not recorded: the key is released, so a retry runs again. This list adds to the statuses that always release the key: 307, 308, 401, 421, 425, 429, and 503 with Retry-After."`
-	Recorded         []int         `hidden:"" json:",omitempty" type:"statuses" placeholder:"STATUS" help:"Response statuses to record and replay even though they release the key by default, such as 429."`
-	Unknown          []int         `json:",omitempty" type:"statuses" placeholder:"STATUS" help:"Response statuses, such as 500, 502 and 504, that mean the outcome is unknown, so the gateway sends an outcome check instead of recording them. Requires settle. Not needed if the service marks its responses with the Onced-Ledger header."`
-	CORSOrigins      []string      `name:"cors-origins" json:",omitempty" placeholder:"ORIGIN" help:"Origins that may read replayed responses and the gateway's own errors from a browser (CORS), such as https://shop.example. Use * to allow any origin, without credentials."`
-	Settle           string        `json:",omitempty" placeholder:"PATH" help:"Path of the service's outcome check endpoint. When a request's outcome is unknown, the gateway calls this path to learn whether the request took effect. Every handler on the route must use the ledger, or store each operation itself: otherwise the check reports that nothing was done, and a retry runs again. On a route, off disables outcome checks."`
-	SettleHeader     string        `hidden:"" json:",omitempty" placeholder:"NAME" help:"Name of a header with a shared secret that authenticates the gateway's outcome checks to the service."`
-	SettleHeaderFile string        `hidden:"" json:"-" type:"path" placeholder:"FILE" help:"File that contains the value of the header named in settle-header."`
-	Wait             time.Duration `json:",omitempty" help:"How long a retry waits for the response if the original request is still in flight: 1s to 1h. A client can override it with Prefer: wait=N. By default, the retry gets 409 immediately."`
-	Errors           string        `hidden:"" json:",omitempty" placeholder:"FORM" help:"Format of the gateway's error responses: problem (RFC 9457), acp (Agentic Commerce Protocol) or ucp (Universal Commerce Protocol). Default: problem."`
-	Same             []string      `json:",omitempty" placeholder:"NAME" help:"Fields of the JSON or form body that identify a purchase, such as customer, items.*.sku and amount, or query:NAME for a query parameter. A request with the same values under a different idempotency key is a duplicate. Requests without a key are not compared."`
-	SameWithin       time.Duration `hidden:"" json:",omitempty" help:"How long after a request ends a matching request still counts as its duplicate (see same): 1s up to the ttl. Default: 10m."`
-	SameThen         string        `json:",omitempty" placeholder:"ACTION" help:"How to handle a duplicate detected by same: warn logs it and forwards it, refuse rejects it with 409. Default: warn, or refuse with the payment preset."`
-	Cancel           *bool         `json:",omitempty" default:"false" help:"Allow a client to cancel an idempotency key, so that a delayed request with that key never runs. Set it on individual routes, and set caller-url if access tokens can be refreshed."`
-	CallerURL        string        `name:"caller-url" json:",omitempty" placeholder:"PATH" help:"Path on the service, such as /me, or a full URL that returns the identity of the authenticated caller. Keys are then scoped to that identity, so a retry with a refreshed access token still gets the recorded response."`
-	CallerID         []string      `name:"caller-id" json:",omitempty" placeholder:"NAME" help:"Field of the JSON response from caller-url that holds the caller's ID, or header:NAME for a response header. The ID must be unique across the whole service. Several fields are combined into one ID. Default: sub."`
-	CallerHeaders    []string      `hidden:"" json:",omitempty" placeholder:"NAME" help:"Request headers with the credentials to send to caller-url. Default: the request's headers, including Authorization and Cookie, for a path on the service; Authorization for another host."`
-	RenewedToken     string        `hidden:"" json:",omitempty" placeholder:"ACTION" help:"How to handle a retry whose original request may have run under a different access token: refuse rejects it with 409, run runs it again. Default: refuse."`
-	SettleRepeat     []string      `json:",omitempty" placeholder:"NAME" help:"Headers of the original request to include in its outcome check, such as Host or a tenant header. Their values are stored in plaintext."`
-}
-
-// KeyPolicy says whether a request needs a key.
-type KeyPolicy string
-
-// With KeyOptional, a request without a key is passed through: it is forwarded, and nothing is
-// recorded. With KeyRequired it is refused. With KeyOff all requests are passed through, even those
-// with a key.
-const (
-	KeyOptional KeyPolicy = "optional"
-	KeyRequired KeyPolicy = "required"
-	KeyOff      KeyPolicy = "off"
+// The settings of routes are those of package config.
+type (
+	Route    = config.Route
+	Settings = config.Settings
 )
 
-// SettleOff is the value of Settle for a route that asks nobody.
-const SettleOff = "off"
-
-// retryLease replaces the default lease of 5 s in routes with on-lapse retry. The lease is how long a
-// running request holds its key, and it cannot be renewed while the cluster has no majority. If it
-// expires, a retry runs although the first try may still be working. With on-lapse block the retry
-// is refused instead, so 5 s do no harm.
-const retryLease = 15 * time.Second
-
-// withDefaults fills the zero fields of s, a route's settings, from its preset (preset.go), and then
-// from d, the gateway's settings. An empty list is not zero.
-func (s Settings) withDefaults(d Settings) Settings {
-	merged := s
-	fillZero(&merged, inherited(presets[s.Preset], s))
-	fillZero(&merged, inherited(d, merged))
-	if !s.cancels() && merged.cancelMistake() != "" { // a route does not inherit cancel if that is unsafe, as with key off
-		merged.Cancel = new(false)
-	}
-	if merged.isPayment() && len(merged.Same) > 0 {
-		merged.SameThen = cmp.Or(merged.SameThen, "refuse")
-	}
-	return merged
-}
-
-// inherited returns d, the gateway's settings, without what contradicts s, those of a route. For example,
-// a route with key-header does not inherit key-field.
-func inherited(d, s Settings) Settings {
-	switch {
-	case s.KeyHeader != "":
-		d.KeyField = ""
-	case s.KeyField != "":
-		d.KeyHeader = ""
-	}
-	if s.CallerURL != "" && d.Namespace == Defaults.Default.Namespace { // the gateway has the built-in default
-		d.Namespace = CallerNamespace
-	}
-	if s.Key == KeyOff || s.OnLapse == "retry" && d.isPayment() { // such a route is an exception to the gateway's preset
-		d.Preset = ""
-	}
-	if s.OnLapse == "retry" { // a retry runs anyway, so nobody needs to be asked
-		d.Settle = ""
-	}
-	if s.OnLapse == "retry" || s.Settle == SettleOff { // the statuses of Unknown need a service that is asked
-		d.Unknown = nil
-	}
-	d.SameWithin = min(d.SameWithin, cmp.Or(s.TTL, d.TTL)) // an earlier request is remembered for the ttl at most
-	// The route's lists override d's: with 404 in s.Recorded, 404 is dropped from d.NotRecorded.
-	listed := slices.Concat(s.NotRecorded, s.Recorded, s.Unknown)
-	d.NotRecorded, d.Recorded, d.Unknown = without(d.NotRecorded, listed), without(d.Recorded, listed), without(d.Unknown, listed)
-	return d
-}
-
-// fillZero sets each field of s that is zero to that of d.
-func fillZero[T any](s *T, d T) {
-	own, general := reflect.ValueOf(s).Elem(), reflect.ValueOf(d)
-	for i := range own.NumField() {
-		if own.Field(i).IsZero() {
-			own.Field(i).Set(general.Field(i))
-		}
-	}
-}
-
-func without(all, some []int) []int {
-	return slices.DeleteFunc(slices.Clone(all), func(n int) bool { return slices.Contains(some, n) })
-}
-
-// routableMethods are the methods that a route can have. All others are passed through.
-var routableMethods = []string{http.MethodPost, http.MethodPatch, http.MethodPut, http.MethodDelete}
-
-// methods returns the methods of the route, as a copy: gorilla/mux changes its argument.
-func (r Route) methods() []string {
-	switch {
-	case len(r.Methods) > 0:
-		return slices.Clone(r.Methods)
-	case protocols[r.Preset] != nil: // agents update carts and checkouts by PUT
-		return []string{http.MethodPost, http.MethodPut, http.MethodPatch}
-	}
-	return []string{http.MethodPost, http.MethodPatch}
-}
-
-// route is a Route in the form that requests need. Its settings include those of the gateway.
+// route is a route with what this process keeps about it.
 type route struct {
-	Route
-	onLapse   fsm.OnLapse
-	namespace sources        // the parts of a request that say whose key it is
-	dropped   *rules.Dropped // response headers that replays lack, and that were logged for it
-	spelling  routeSpelling
-	ledger    *ledgerEvidence
+	*identity.Route
+	onLapse fsm.OnLapse
+	dropped *rules.Dropped // response headers that replays lack, and that were logged for it
+	ledger  *ledgerEvidence
 	// repeated are the request headers that an outcome check repeats, and needed are those of them
 	// without which it is not sent (settle_repeat.go).
 	repeated, needed []string
-	// ignoresInArrays says that fingerprints must look into arrays, as Ignore has a path such as items.*.id.
-	ignoresInArrays bool
-	forSomePaths    bool // Route.isForSomePaths
-	gaps                 // unprotected.go
+	forSomePaths     bool // Route.IsForSomePaths
+	gaps                  // unprotected.go
 }
 
-// newRoutes returns the routes of cfg. The last one, "default", is for requests that match no
-// other.
-func newRoutes(cfg Config) []*route {
-	var all []*route
-	for _, r := range slices.Concat(cfg.Routes, []Route{{Path: "default"}}) {
-		all = append(all, newRoute(r, cfg.Default))
+func newRoutes(router *identity.Router) (all []*route) {
+	for _, r := range router.Routes {
+		one := &route{Route: r, onLapse: fsm.OnLapse_BLOCK, dropped: new(rules.Dropped), ledger: new(ledgerEvidence), forSomePaths: r.IsForSomePaths()}
+		if r.OnLapse == "retry" {
+			one.onLapse = fsm.OnLapse_RETRY
+		}
+		if r.Settles() {
+			one.repeated, one.needed = r.RepeatedHeaders(), r.NeededHeaders()
+		}
+		all = append(all, one)
 	}
 	return all
 }
 
-// newRoute returns r with the settings of d for what it leaves out.
-func newRoute(r Route, d Settings) *route {
-	r = r.resolved(d)
-	r.Recorded, r.NotRecorded = withoutClassTimeout(r.Recorded), withoutClassTimeout(r.NotRecorded)
-	one := &route{Route: r, onLapse: fsm.OnLapse_BLOCK, dropped: new(rules.Dropped), spelling: newSpelling(r), ledger: new(ledgerEvidence), forSomePaths: r.isForSomePaths()}
-	if r.OnLapse == "retry" {
-		one.onLapse = fsm.OnLapse_RETRY
-		if r.Lease == Defaults.Default.Lease {
-			one.Lease = retryLease
-		}
-	}
-	one.namespace, _ = parseNamespace(r.Namespace) // Mistakes has reported an error
-	one.ignoresInArrays = slices.ContainsFunc(r.Ignore, intoArray.MatchString)
-	if r.Settles() {
-		one.repeated, one.needed = r.RepeatedHeaders(), r.neededHeaders()
-	}
-	return one
-}
-
-// ServeHTTP does nothing. The router needs handlers, but we only ask it for the route.
-func (*route) ServeHTTP(http.ResponseWriter, *http.Request) {}
-
-// newRouter returns a router that matches paths as they were sent, since the upstream gets them
-// unchanged.
-func newRouter(routes []*route) *mux.Router {
-	m := mux.NewRouter().UseEncodedPath().SkipClean(true)
-	last := len(routes) - 1
-	for _, r := range routes[:last] {
-		m.NewRoute().Path(r.Path).Methods(r.methods()...).Handler(r)
-	}
-	m.NewRoute().Methods(routes[last].methods()...).Handler(routes[last])
-	return m
-}
-
-// routeOf returns the route that r matches letter by letter, or nil. matchOf (nearmiss.go) also finds near misses.
-//
-// Methods are case-sensitive (RFC 9110, section 9.1), but some clients send "patch", and some
-// services take that for PATCH. If we passed it through, every retry would run. So it gets the
-// route of PATCH, and serve refuses it if it has a key.
-func (g *Gateway) routeOf(r *http.Request) *route {
-	if method := strings.ToUpper(r.Method); method != r.Method {
-		meant := *r
-		meant.Method = method
-		r = &meant
-	}
-	var match mux.RouteMatch
-	if !g.router.Match(r, &match) {
+// routeOf returns the route for r, or nil if r is nil.
+func (g *Gateway) routeOf(r *identity.Route) *route {
+	if r == nil {
 		return nil
 	}
-	return match.Handler.(*route)
+	return g.routes[r.Index]
+}
+
+// settlePaths are the paths of outcome checks, tidied and in lower case. Clients get 404 there: with
+// a key they would get Onced-Operation and Onced-Fence, and the service would take them for a gateway.
+type settlePaths map[string]bool
+
+func newSettlePaths(routes []*route) settlePaths {
+	all := settlePaths{}
+	for _, r := range routes {
+		if r.Settles() {
+			all[config.PlainPath(r.Settle)] = true
+		}
+	}
+	for _, r := range routes { // a path that serves requests too must stay open: see config.OpenSettlePaths
+		if r.Key != config.KeyOff && r.Path[0] == '/' {
+			delete(all, config.PlainPath(r.Path))
+		}
+	}
+	return all
+}
+
+func (all settlePaths) has(u *url.URL) bool {
+	return len(all) > 0 && all[strings.ToLower(config.TidyPaths(u)[0])]
 }

@@ -5,12 +5,16 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
@@ -18,12 +22,12 @@ import (
 
 // run is one run of a request whose key this gateway has claimed (claim.go). The request is sent to
 // the upstream, an instance of the service, at most once. The outcome is recorded in the cluster,
-// and only then the client gets its answer.
+// and only then the client gets its response.
 type run struct {
 	*attempt // has the Gateway, the Key, and the Record of the claim
 	exchange *exchange
 	// ctx ends when the route's Timeout is over, or when the gateway closes. It survives the
-	// client's disconnect, since retries need the answer. An event stream is the exception, as it
+	// client's disconnect, since retries need the response. An event stream is the exception, as it
 	// is not recorded.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
@@ -46,7 +50,7 @@ func (r *run) run() error {
 	}
 	defer stopRenewing()
 	r.sentAt = time.Now()
-	res, err := r.upstreams.send(r.upstreamRequest())
+	res, err := r.upstreams.Send(r.upstreamRequest())
 	if err != nil {
 		return r.handleUnknown(err)
 	}
@@ -68,16 +72,16 @@ var (
 
 func (r *run) upstreamRequest() *http.Request {
 	x := r.exchange
-	h, upgrade := r.forwardedHeader(x.r), upgradeType(x.r.Header)
+	h, upgrade := r.upstreams.ForwardedHeader(x.r), upstream.UpgradeType(x.r.Header)
 	h.Del("Expect") // the client has already sent the body
-	h.Set(rules.KeyHeader, x.rawKey)
-	h.Set(operationHeader, x.key.Operation())
-	h.Set(fenceHeader, strconv.FormatUint(r.Record.Fence, 10))
-	h.Set(fingerprintHeader, hex.EncodeToString(r.Record.Fingerprint))
-	h.Set(attemptHeader, strconv.FormatUint(uint64(r.Record.Attempt), 10))
-	if earlier := r.Record.SameAs(r.Key.Namespace); earlier != (fsm.Key{}) { // a duplicate under a new key (same.go)
-		h.Set(sameAsHeader, earlier.Operation())
-		if x.r.Header.Get(allowSameHeader) != earlier.Operation() {
+	h.Set(rules.KeyHeader, x.id.Key.Sent)
+	h.Set(config.OperationHeader, x.key.Operation())
+	h.Set(config.FenceHeader, strconv.FormatUint(r.Record.Fence, 10))
+	h.Set(config.FingerprintHeader, hex.EncodeToString(r.Record.Fingerprint))
+	h.Set(config.AttemptHeader, strconv.FormatUint(uint64(r.Record.Attempt), 10))
+	if earlier := r.Record.SameAs(r.Key.Namespace); earlier != (fsm.Key{}) { // a duplicate under a new key
+		h.Set(config.SameAsHeader, earlier.Operation())
+		if x.r.Header.Get(config.AllowSameHeader) != earlier.Operation() {
 			r.noteUnprotected(x, x.route.duplicate)
 		}
 	}
@@ -90,10 +94,10 @@ func (r *run) upstreamRequest() *http.Request {
 	return out
 }
 
-// handleAnswer records the answer of the upstream by its rules.Meaning, and sends it to the client.
+// handleAnswer records the response of the upstream by its rules.Meaning, and sends it to the client.
 func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	x := r.exchange
-	upgrade := upgradeType(res.Header)
+	upgrade := upstream.UpgradeType(res.Header)
 	marked := takeMark(res.Header)
 	r.noteResponse(res.StatusCode, marked)
 	meaning, mayHaveRun := r.meaningOf(res, marked)
@@ -127,9 +131,9 @@ func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
 	if said, ok := rules.TakeOutcome(res.Header); !ok && x.route.dropped.IsNews(rules.OutcomeHeader) { // once for each route
 		r.log.Warn("the value of the response header Onced-Outcome is not recognised, and is ignored: use none or pending", "route", x.routeName(), "value", said)
 	}
-	removeHopByHop(res.Header)
+	upstream.RemoveHopByHop(res.Header)
 
-	if meaning == rules.NothingDone { // the answer is not recorded, so the client gets it as it comes
+	if meaning == rules.NothingDone { // the response is not recorded, so the client gets it as it comes
 		r.timer.Stop()                                                                // the client may take longer than Timeout to read a stream
 		_, _ = r.commit(&fsm.Command{Kind: fsm.Kind_RELEASE, MayHaveRun: mayHaveRun}) // if it fails, the key becomes free later
 		x.outcome = released
@@ -166,10 +170,10 @@ func (r *run) meaningOf(res *http.Response, marked bool) (meaning rules.Meaning,
 
 // cameBack reports whether the request came back to a gateway of this service. It was refused there, so nothing has run.
 func (r *run) cameBack(res *http.Response) bool {
-	return res.StatusCode == http.StatusLoopDetected && viaContains(res.Header, r.pseudonym())
+	return res.StatusCode == http.StatusLoopDetected && upstream.ViaContains(res.Header, r.pseudonym())
 }
 
-// readBody reads the body of a final answer. It is not read whole if it is longer than MaxResponse
+// readBody reads the body of a final response. It is not read whole if it is longer than MaxResponse
 // or an event stream, or if the connection changes to another protocol.
 func (r *run) readBody(res *http.Response) (body []byte, whole bool, err error) {
 	limit := r.exchange.route.MaxResponse
@@ -190,7 +194,7 @@ func (r *run) readBody(res *http.Response) (body []byte, whole bool, err error) 
 	return body, false, nil
 }
 
-// complete records a final answer. Without the whole body, it records only status and headers.
+// complete records a final response. Without the whole body, it records only status and headers.
 func (r *run) complete(res *http.Response, body []byte, whole bool) error {
 	x, headers := r.exchange, r.headersToRecord(r.exchange.route, res.Header)
 	c, result := &fsm.Command{Kind: fsm.Kind_COMPLETE}, firstRun // the outcome for the metrics
@@ -204,7 +208,7 @@ func (r *run) complete(res *http.Response, body []byte, whole bool) error {
 		return err
 	}
 	x.outcome = result
-	x.w.Header().Set(rules.KeyHeader, x.rawKey)
+	x.w.Header().Set(rules.KeyHeader, x.id.Key.Sent)
 	wire.Retention(o).Mark(x.w.Header())
 	return nil
 }
@@ -236,7 +240,7 @@ func (r *run) setHeader(res *http.Response, size int64, meaning rules.Meaning) {
 }
 
 // handleUnknown answers the client if the upstream did not say whether the work was done: it gave
-// no answer, or one such as 408. If nothing was sent to the upstream, the key is released. Otherwise
+// no response, or one such as 408. If nothing was sent to the upstream, the key is released. Otherwise
 // handleUnknown records that the outcome is unknown. If the route has the setting settle, it then
 // asks the service what became of the request: for 10 s, or as long as the client wants to wait.
 func (r *run) handleUnknown(err error) error {
@@ -244,7 +248,7 @@ func (r *run) handleUnknown(err error) error {
 	if cause := context.Cause(r.ctx); cause != nil {
 		err = fmt.Errorf("%w: %w", cause, err)
 	}
-	if errors.Is(err, errUnreachable) {
+	if errors.Is(err, upstream.ErrUnreachable) {
 		r.log.Warn("upstream cannot be reached", "route", x.routeName(), "err", err)
 		return r.release(wire.UpstreamUnreachable)
 	}
@@ -300,8 +304,8 @@ func (r *run) unknownError(detail string) *rules.Problem {
 const commitGrace = time.Second
 
 // commit records how the claim ended. If that fails, the client gets an error, since it must never
-// see an answer that is not stored. If the cluster has no majority, the gateway goes on trying in
-// the background, so that retries get the answer.
+// see a response that is not stored. If the cluster has no majority, the gateway goes on trying in
+// the background, so that retries get the response.
 func (r *run) commit(c *fsm.Command) (*fsm.Outcome, error) {
 	x := r.exchange
 	if !r.sentAt.IsZero() {
@@ -326,4 +330,26 @@ func (r *run) commit(c *fsm.Command) (*fsm.Outcome, error) {
 	}
 	a.logUncommitted(err)
 	return nil, r.unknownError("the outcome could not be committed")
+}
+
+// headersToRecord returns the response headers that are recorded. They are sorted, so that equal
+// responses have equal digests. It logs the headers that it drops, once for each route.
+func (g *Gateway) headersToRecord(rt *route, h http.Header) []*fsm.Header {
+	var kept []*fsm.Header
+	for _, name := range slices.Sorted(maps.Keys(h)) {
+		if config.NeverRecorded(name) {
+			continue
+		}
+		listed := slices.ContainsFunc(rt.KeepHeaders, func(own string) bool { return http.CanonicalHeaderKey(own) == name })
+		if !rules.KeptHeader(name) && !listed {
+			if rt.dropped.IsNews(name) {
+				g.log.Warn("a response header is not stored, so replays omit it: if clients need it, add it to keep-headers", "route", rt.Path, "header", name)
+			}
+			continue
+		}
+		for _, value := range h[name] {
+			kept = append(kept, &fsm.Header{Name: name, Value: value})
+		}
+	}
+	return kept
 }

@@ -2,7 +2,9 @@ package gateway
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"strconv"
 	"strings"
@@ -11,6 +13,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/identity"
 )
 
 func TestAKeyedRequestRunsOnceAndIsReplayed(t *testing.T) {
@@ -245,7 +248,7 @@ func TestAFencedOwnerNeverAnswersAsIfItWereStored(t *testing.T) {
 	go func() { done <- g.send(0, post("/held", "k", "x")) }()
 	g.upstream.awaitHeld()
 	rec := g.wantsState("k", fsm.State_CLAIMED)
-	if _, err := g.nodes[0].Propose(t.Context(), &fsm.Command{Kind: fsm.Kind_FORGET, Namespace: defaultNamespace, Key: "k", Fence: rec.Fence, Force: true}); err != nil {
+	if _, err := g.nodes[0].Propose(t.Context(), &fsm.Command{Kind: fsm.Kind_FORGET, Namespace: identity.DefaultNamespace, Key: "k", Fence: rec.Fence, Force: true}); err != nil {
 		t.Fatal(err)
 	}
 	g.upstream.open()
@@ -390,4 +393,40 @@ func TestARetryWaitsAsItsRouteSays(t *testing.T) {
 	g.upstream.open()
 	clients.Wait()
 	g.upstream.wantsHits(1)
+}
+
+func TestAnUnknownOutcomeNamesTheNamespace(t *testing.T) {
+	t.Parallel()
+	log := new(lockedBuffer)
+	g := startRig(t, 1, func(c *Config) { c.Log = slog.New(slog.NewTextHandler(log, nil)) })
+	const secret = "Bearer only-the-client-knows"
+	namespace := func(a *reply) string {
+		t.Helper()
+		var p struct{ Namespace string }
+		if err := json.Unmarshal([]byte(a.body), &p); err != nil || !strings.HasPrefix(p.Namespace, "authorization:") {
+			t.Fatalf("answer %s, %v", a.body, err)
+		}
+		return p.Namespace
+	}
+	const trace = "4bf92f3577b34da6a3ce929d0e0e4736"
+	c := post("/breaks-before", "order-7", "x", "Authorization", secret, "Traceparent", "00-"+trace+"-00f067aa0ba902b7-01")
+	name := namespace(g.send(0, c).wantsProblem(504, "outcome-unknown"))
+	if again := namespace(g.send(0, c).wantsProblem(409, "outcome-unknown")); again != name {
+		t.Errorf("the retry names %s, the first %s", again, name)
+	}
+	text := log.String()
+	if strings.Count(text, "outcome is unknown") != 1 || !strings.Contains(text, "namespace="+name+" key=") || !strings.Contains(text, "trace_id="+trace) {
+		t.Errorf("log %s", text)
+	}
+	if strings.Contains(text, "only-the-client-knows") || strings.Contains(text, "order-7") {
+		t.Errorf("the log tells a secret: %s", text)
+	}
+	rec, err := g.nodes[0].Lookup(name, "order-7")
+	if err != nil || rec == nil {
+		t.Errorf("there is no such record: %v, %v", rec, err)
+	}
+	g.send(0, post("/status/200", "order-8", "x", "Authorization", secret)).wants(200)
+	if a := g.send(0, post("/status/201", "order-8", "x", "Authorization", secret)).wantsProblem(422, "key-reused"); strings.Contains(a.body, "namespace") {
+		t.Errorf("answer %s", a.body)
+	}
 }

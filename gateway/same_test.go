@@ -6,12 +6,13 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/identity"
 )
 
 const purchase = `{"customer":"c1","order":{"id":7},"amount":42}`
 
 func operationOf(key string) string {
-	return fsm.Key{Namespace: defaultNamespace, Key: key}.Operation()
+	return fsm.Key{Namespace: identity.DefaultNamespace, Key: key}.Operation()
 }
 
 func comparing(then string) Settings {

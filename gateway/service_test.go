@@ -44,17 +44,6 @@ func TestServicesOnOneClusterShareNoKeys(t *testing.T) {
 	}
 }
 
-// One of the two gateways of this service names callers like the last release.
-func TestAServiceKeepsItsKeysWhenTheFeatureLevelRises(t *testing.T) {
-	t.Parallel()
-	behind := secondBehind()
-	g := startRig(t, 2, func(c *Config) { c.Service = "payments"; behind(c) })
-	for first, key := range []string{"ahead", "behind"} {
-		g.send(first, post("/x", key, "x", "Authorization", "bearer  a")).wants(200).first()
-		g.send(1-first, post("/x", key, "x", "Authorization", "Bearer a")).wants(200).replay()
-	}
-}
-
 func TestATokenWithALongNamespaceIsRefusedInWords(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, services("payments"))
@@ -74,7 +63,7 @@ func TestATokenWithALongNamespaceIsRefusedInWords(t *testing.T) {
 func TestARequestMayPassTheGatewaysOfTwoServices(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 2, services("orders", "payments"))
-	g.gateways[0].upstreams.all[0].url = &url.URL{Scheme: "http", Host: g.servers[1].Listener.Addr().String()}
+	g.gateways[0].upstreams.Instances[0].URL = &url.URL{Scheme: "http", Host: g.servers[1].Listener.Addr().String()}
 	g.send(0, post("/x", "k", "x")).wants(200).first()
 	g.send(0, post("/x", "k", "x")).wants(200).replay()
 	g.upstream.wantsHits(1)

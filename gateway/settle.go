@@ -17,6 +17,8 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/internal/rules"
@@ -28,18 +30,18 @@ import (
 // In the methods of attempt (claim.go), a.Key and a.Record are the blocked key and its record.
 
 // settle asks the service what became of the attempt, and records what it says. For example, a
-// gateway died while it waited for the answer to POST /charges, which has the setting settle:
+// gateway died while it waited for the response to POST /charges, which has the setting settle:
 // /charges/outcome. Another gateway sends POST /charges/outcome with Onced-Operation and
 // Onced-Fence of that attempt. The service answers 200, with one of these headers:
 //
-//	Onced-Outcome: 201       it was done. The answer is recorded as a 201, and every retry gets it
+//	Onced-Outcome: 201       it was done. The response is recorded as a 201, and every retry gets it
 //	Onced-Outcome: none      nothing was done. The key is released, and the next retry runs
 //	Onced-Outcome: pending   it is not known yet. The gateway asks again later
 //
 // The command that records this has the fence of the attempt: the number of its claim. So it changes
 // nothing if another gateway, an operator or the attempt itself was faster.
 //
-// settle returns the answer that the client should have got, or nil if there is none. The error
+// settle returns the response that the client should have got, or nil if there is none. The error
 // says why the outcome is still unknown.
 func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
 	found := a.ask(ctx)
@@ -131,7 +133,7 @@ func (g *Gateway) visitBlocked(ctx context.Context, visit func(engine.UnknownAtt
 // default route then, whose service may keep no ledger for this path.
 func (g *Gateway) routeThatRan(from *fsm.Origin) *route {
 	for _, r := range g.routes {
-		if r.Path == from.GetRoute() && slices.Contains(r.methods(), from.GetMethod()) && r.Settles() {
+		if r.Path == from.GetRoute() && slices.Contains(r.AllMethods(), from.GetMethod()) && r.Settles() {
 			return r
 		}
 	}
@@ -139,12 +141,12 @@ func (g *Gateway) routeThatRan(from *fsm.Origin) *route {
 	if err != nil {
 		return nil
 	}
-	m := g.matchOf(&http.Request{Method: from.Method, URL: target, Header: http.Header{rules.KeyHeader: {"any"}}})
-	if m.route != nil && m.route != g.fallback {
-		return m.route
+	m := g.router.Match(&http.Request{Method: from.Method, URL: target, Header: http.Header{rules.KeyHeader: {"any"}}})
+	if m.Route != nil && m.Route != g.fallback.Route {
+		return g.routeOf(m.Route)
 	}
 	if from.Route != g.fallback.Path {
-		return m.missed // if it was a near miss of a route that has lost its preset
+		return g.routeOf(m.Missed) // if it was a near miss of a route that has lost its preset
 	}
 	return nil
 }
@@ -169,7 +171,7 @@ func (a *attempt) ask(ctx context.Context) finding {
 
 // askAbout sends an outcome check about an operation, with the fence and the stored headers of a.Record.
 func (a *attempt) askAbout(ctx context.Context, operation string) finding {
-	header, err := a.settings.QuestionHeader()
+	header, err := CheckHeader(a.settings.Settings)
 	if err != nil {
 		return finding{outcome: "unanswered", text: "the outcome check could not be sent: see the gateway's log", err: err}
 	}
@@ -177,16 +179,16 @@ func (a *attempt) askAbout(ctx context.Context, operation string) finding {
 	if missing != "" && a.retryHeaders == nil {
 		return finding{outcome: "unanswered", text: "no outcome check was sent: the header " + missing + " was not stored with the request, so it might reach another tenant"}
 	}
-	header.Set(operationHeader, operation)
-	header.Set(fingerprintHeader, cmp.Or(hex.EncodeToString(a.Record.Fingerprint), "none"))
-	header.Set(methodHeader, a.Record.Origin.GetMethod())
-	header.Set(pathHeader, a.Record.Origin.GetPath())
-	header.Set(fenceHeader, strconv.FormatUint(a.Record.Fence, 10))
-	header.Set(attemptHeader, strconv.FormatUint(uint64(a.Record.Attempt), 10))
+	header.Set(config.OperationHeader, operation)
+	header.Set(config.FingerprintHeader, cmp.Or(hex.EncodeToString(a.Record.Fingerprint), "none"))
+	header.Set(config.MethodHeader, a.Record.Origin.GetMethod())
+	header.Set(config.PathHeader, a.Record.Origin.GetPath())
+	header.Set(config.FenceHeader, strconv.FormatUint(a.Record.Fence, 10))
+	header.Set(config.AttemptHeader, strconv.FormatUint(uint64(a.Record.Attempt), 10))
 	header.Set("Via", "1.1 "+a.pseudonym()) // if the question ends up at a gateway, that refuses it
 	header.Set("User-Agent", cmp.Or(header.Get("User-Agent"), "onced"))
 	r := &http.Request{Method: http.MethodPost, URL: &url.URL{Path: a.settings.Settle}, Host: header.Get("Host"), Header: header, Body: http.NoBody}
-	res, err := a.upstreams.send(r.WithContext(ctx))
+	res, err := a.upstreams.Send(r.WithContext(ctx))
 	if err != nil {
 		return finding{outcome: "unanswered", text: "no response from the service", err: err}
 	}
@@ -198,7 +200,7 @@ func (a *attempt) askAbout(ctx context.Context, operation string) finding {
 	return found
 }
 
-// judge returns what the service's answer means. The answer counts only if its status is 200 and it
+// judge returns what the service's answer means. The response counts only if its status is 200 and it
 // repeats the fence. A catch-all page, a load balancer, a cache or an older instance of the service
 // does not do both by accident.
 func (a *attempt) judge(res *http.Response) (f finding) {
@@ -206,7 +208,7 @@ func (a *attempt) judge(res *http.Response) (f finding) {
 	defer func() { f.marked = marked && f.usable() }()
 	said := strings.Join(res.Header.Values(rules.OutcomeHeader), ", ")
 	exactPath := rules.SlashRedirect(a.settings.Settle, res.StatusCode, res.Header)
-	switch fence := strings.Join(res.Header.Values(fenceHeader), ", "); {
+	switch fence := strings.Join(res.Header.Values(config.FenceHeader), ", "); {
 	case exactPath != "":
 		return finding{outcome: "ignored", text: "the service redirects to a path that differs only by a trailing slash: set settle: " + exactPath}
 	case res.StatusCode == http.StatusBadRequest, res.StatusCode/100 == 3:
@@ -242,7 +244,7 @@ func (a *attempt) judge(res *http.Response) (f finding) {
 // responseOf returns the response that the client should have got. res is the service's answer to
 // the question, with the status from Onced-Outcome instead of 200.
 func (a *attempt) responseOf(res *http.Response) (*fsm.Response, error) {
-	removeHopByHop(res.Header)
+	upstream.RemoveHopByHop(res.Header)
 	dropped := fsm.NewDroppedResponse(res.StatusCode, a.headersToRecord(a.settings, res.Header)) // the response without its body
 	if rules.IsEventStream(res.Header) {
 		return dropped, nil
@@ -261,13 +263,10 @@ func (a *attempt) responseOf(res *http.Response) (*fsm.Response, error) {
 	return fsm.NewResponse(res.StatusCode, dropped.Headers, body), nil
 }
 
-// Settles reports whether the gateway asks the service about requests of this route.
-func (s Settings) Settles() bool { return s.Settle != "" && s.Settle != SettleOff }
-
-// QuestionHeader returns the header that proves to the service that the gateway asks. It reads
+// CheckHeader returns the header that proves to the service that the gateway asks. It reads
 // SettleHeaderFile each time, so the value can be changed while the gateway runs. Errors never
 // contain the value.
-func (s Settings) QuestionHeader() (http.Header, error) {
+func CheckHeader(s Settings) (http.Header, error) {
 	h := http.Header{}
 	if s.SettleHeader == "" {
 		return h, nil
@@ -289,7 +288,7 @@ func checkSettleHeaders(routes []*route) error {
 	var errs []error
 	for _, r := range routes {
 		if r.Settles() {
-			_, err := r.QuestionHeader()
+			_, err := CheckHeader(r.Settings)
 			errs = append(errs, err)
 		}
 	}

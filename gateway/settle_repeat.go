@@ -15,40 +15,15 @@ import (
 // database, which says that nothing was done. So the claim stores the headers that the setting
 // settle-repeat names, and the question repeats them:
 //
-//	POST /charges           Host: one.shop.example   X-Tenant: 7   its answer is lost
+//	POST /charges           Host: one.shop.example   X-Tenant: 7   its response is lost
 //	POST /charges/outcome   Host: one.shop.example   X-Tenant: 7   from any gateway, at any time
-
-// RepeatedHeaders returns the canonical names of the headers that an outcome check repeats. A payment
-// route always repeats host and scheme, as Django refuses requests without them.
-func (s Settings) RepeatedHeaders() []string {
-	if s.isPayment() {
-		s.SettleRepeat = append(slices.Clip(s.SettleRepeat), "Host", "X-Forwarded-Proto")
-	}
-	return s.neededHeaders()
-}
-
-// neededHeaders returns the headers without which no outcome check is sent: those of SettleRepeat,
-// and Host if the namespace has it. With Host comes X-Forwarded-Host, which many frameworks read
-// instead. The preset adds none, so keys that were blocked before it are still checked.
-func (s Settings) neededHeaders() []string {
-	var names []string
-	for _, name := range s.SettleRepeat {
-		names = append(names, http.CanonicalHeaderKey(name))
-	}
-	namespace, _ := parseNamespace(s.Namespace) // Mistakes reports the error
-	if namespace.index("host") >= 0 || slices.Contains(names, "Host") {
-		names = append(names, "Host", "X-Forwarded-Host")
-	}
-	slices.Sort(names)
-	return slices.Compact(names)
-}
 
 // headersToRepeat returns the headers to store with the claim of x, as the service gets them.
 func (g *Gateway) headersToRepeat(x *exchange) ([]*fsm.Header, error) {
 	if len(x.route.repeated) == 0 {
 		return nil, nil
 	}
-	h := g.forwardedHeader(x.r)
+	h := g.upstreams.ForwardedHeader(x.r)
 	h.Set("Host", x.r.Host)
 	stored := make([]*fsm.Header, len(x.route.repeated))
 	for i, name := range x.route.repeated {

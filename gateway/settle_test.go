@@ -14,6 +14,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/engine"
 )
 
@@ -46,7 +48,7 @@ func TestTheFirstClientLearnsWhatTheServiceDid(t *testing.T) {
 	}
 	q := questions[0]
 	for name, want := range map[string]string{
-		"Onced-Operation": fsm.Key{Namespace: defaultNamespace, Key: "k"}.Operation(), "Onced-Fence": strconv.FormatUint(rec.Fence, 10), "Onced-Attempt": "1",
+		"Onced-Operation": fsm.Key{Namespace: identity.DefaultNamespace, Key: "k"}.Operation(), "Onced-Fence": strconv.FormatUint(rec.Fence, 10), "Onced-Attempt": "1",
 		"X-Secret": "one", "Idempotency-Key": "",
 	} {
 		if got := q.header.Get(name); got != want {
@@ -88,7 +90,7 @@ func TestTheServiceIsAskedAboutItsErrors(t *testing.T) {
 	g := startRig(t, 1, func(c *Config) {
 		service.settling(c)
 		c.Default.Unknown = []int{500}
-		c.Routes = []Route{{Path: "/unasked", Settings: Settings{Settle: SettleOff}}}
+		c.Routes = []Route{{Path: "/unasked", Settings: Settings{Settle: config.SettleOff}}}
 	})
 	g.send(0, post("/charges?how=fails-after", "after", "x")).wants(201).first()
 	g.send(0, post("/charges?how=fails-after", "after", "x")).wants(201).replay()
@@ -313,7 +315,7 @@ func TestOnlyLostAttemptsOfOwnRoutesAreAskedAbout(t *testing.T) {
 	place := 0
 	g := startRig(t, 3, func(c *Config) {
 		service.settling(c)
-		c.Routes = []Route{{Path: "/unasked", Settings: Settings{Settle: SettleOff}}}
+		c.Routes = []Route{{Path: "/unasked", Settings: Settings{Settle: config.SettleOff}}}
 		switch place++; place {
 		case 2: // a gateway from before it had settle
 			c.Default.Settle = ""
@@ -345,7 +347,7 @@ func TestOnlyLostAttemptsOfOwnRoutesAreAskedAbout(t *testing.T) {
 		g.wantsState(key, state)
 	}
 	for _, q := range service.asks()[asked:] {
-		if name := (fsm.Key{Namespace: defaultNamespace, Key: "lost"}).Operation(); q.header.Get("Onced-Operation") != name {
+		if name := (fsm.Key{Namespace: identity.DefaultNamespace, Key: "lost"}).Operation(); q.header.Get("Onced-Operation") != name {
 			t.Errorf("the service was asked about another attempt: %v", q.header)
 		}
 	}
@@ -425,7 +427,7 @@ func TestAGatewayDoesNotStartWithoutTheValueOfItsHeader(t *testing.T) {
 		} else {
 			os.Remove(file)
 		}
-		err := checkSettleHeaders(newRoutes(Config{Default: Settings{Settle: "/outcome", SettleHeader: "X-Secret", SettleHeaderFile: file}}))
+		err := checkSettleHeaders([]*route{newRoute(Route{}, Settings{Settle: "/outcome", SettleHeader: "X-Secret", SettleHeaderFile: file}.WithDefaults(defaults))})
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "a\n") {
 			t.Errorf("%q: got %v, want %s", content, err, want)
 		}

@@ -1,21 +1,20 @@
 package gateway
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
-	"io"
-	"mime/multipart"
 	"net/http/httptest"
-	"net/textproto"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 )
 
 // spelling is two requests with one key, and the result of the second. The middleware of package
@@ -129,7 +128,7 @@ func TestAKeyIsTakenFromAnotherHeader(t *testing.T) {
 	g := startRig(t, 1, func(c *Config) {
 		c.Default.KeyHeader = "X-Idempotency-Key"
 		c.Routes = []Route{
-			{Path: "/paypal", Settings: Settings{Key: KeyRequired, KeyHeader: "PayPal-Request-Id"}},
+			{Path: "/paypal", Settings: Settings{Key: config.KeyRequired, KeyHeader: "PayPal-Request-Id"}},
 			{Path: "/field", Settings: Settings{KeyField: "id"}},
 		}
 	})
@@ -162,14 +161,16 @@ func (g *rig) before(c call) (place fsm.Key, fence uint64) {
 	g.t.Helper()
 	r := httptest.NewRequest(c.method, c.path, nil)
 	r.Header, r.Host = c.header, "pay.example"
-	name, former, err := namespaceOf(g.gateways[0].fallback.namespace, r)
+	router := g.gateways[0].router
+	id, err := router.Identify(identity.Request{Match: router.Match(r)})
 	if err != nil {
 		g.t.Fatal(err)
 	}
-	place = fsm.Key{Namespace: cmp.Or(former, name), Key: c.header.Get("Idempotency-Key")}
+	place = fsm.Key{Namespace: cmp.Or(id.Former().Namespace, id.Namespace), Key: c.header.Get("Idempotency-Key")}
+	of010 := slices.Collect(id.Fingerprints([]byte(c.body)))[1]
 	o, err := g.nodes[0].Begin(g.t.Context(), &fsm.Command{
 		Kind: fsm.Kind_CLAIM, Namespace: place.Namespace, Key: place.Key, Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel,
-		Fingerprint: g.gateways[0].fallback.formerFingerprint(r, []byte(c.body)), Lease: 60_000, Ttl: 60_000, OnLapse: fsm.OnLapse_BLOCK,
+		Fingerprint: of010, Lease: 60_000, Ttl: 60_000, OnLapse: fsm.OnLapse_BLOCK,
 	}, 0)
 	if err != nil || o.Code != fsm.Code_GRANTED {
 		g.t.Fatalf("claim as before: %v, %v", o, err)
@@ -218,40 +219,4 @@ func TestWhatWasClaimedBelowTheLevelIsKnown(t *testing.T) {
 		}
 	}
 	g.upstream.wantsHits(0)
-}
-
-// FuzzUpload: a multipart body with a new boundary is the same request, and one with other content
-// is not.
-func FuzzUpload(f *testing.F) {
-	f.Add("name", "text/plain", "one", "two", "aaa", "bbb")
-	f.Add("a\r\nb", "", "\r\n--aaa", "--", "aaa", "b b")
-	f.Fuzz(func(t *testing.T, name, media, one, two, boundary, another string) {
-		fingerprint := func(boundary string, contents ...string) string {
-			var body bytes.Buffer
-			w := multipart.NewWriter(&body)
-			if w.SetBoundary(boundary) != nil || strings.Contains(one+two+name+media, boundary) {
-				t.Skip()
-			}
-			for _, content := range contents {
-				part, err := w.CreatePart(textproto.MIMEHeader{"Content-Disposition": {fmt.Sprintf("form-data; name=%q", name)}, "Content-Type": {fmt.Sprintf("%q", media)}})
-				if err != nil {
-					t.Fatal(err)
-				}
-				_, _ = io.WriteString(part, content)
-			}
-			if err := w.Close(); err != nil {
-				t.Fatal(err)
-			}
-			r := httptest.NewRequest("POST", "/", nil)
-			r.Header.Set("Content-Type", w.FormDataContentType())
-			return string(newRoute(Route{}, defaults).fingerprint(r, body.Bytes()))
-		}
-		first := fingerprint(boundary, one, two)
-		if fingerprint(another, one, two) != first {
-			t.Error("another boundary makes another request")
-		}
-		if fingerprint(another, one) == first || fingerprint(another, one+two, "") == first && two != "" || fingerprint(another, two, one) == first && one != two {
-			t.Error("other parts make the same request")
-		}
-	})
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
 )
 
 func TestAStatusSaysWhetherARetryRuns(t *testing.T) {
@@ -66,7 +67,7 @@ func TestAWebhookIsHandledOnceAndNotLost(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {
 		c.Routes = []Route{{Path: "/webhooks/stripe", Settings: Settings{
-			Key: KeyRequired, KeyField: "id", Namespace: "shared", OnLapse: "retry",
+			Key: config.KeyRequired, KeyField: "id", Namespace: "shared", OnLapse: "retry",
 			Ignore: []string{"pending_webhooks"}, NotRecorded: []int{400, 401, 403, 404, 409, 422},
 		}}}
 	})
@@ -88,7 +89,7 @@ func TestAWebhookIsHandledOnceAndNotLost(t *testing.T) {
 // TestARedirectedRequestRunsWhereItIsSent: the service redirects to a path with a trailing slash,
 // and the client follows with the same key. If it loses the answer, it begins again at either path.
 func TestARedirectedRequestRunsWhereItIsSent(t *testing.T) {
-	g := startRig(t, 2, secondBehind())
+	g := startRig(t, 2, nil)
 	g.replaceUpstream(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/orders" {
 			http.Redirect(w, r, "/orders/?a=1", http.StatusTemporaryRedirect)

@@ -7,10 +7,11 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/rules"
 )
 
-// An answer that is not recorded whole goes to the client piece by piece, after its claim has ended
+// A response that is not recorded whole goes to the client piece by piece, after its claim has ended
 // (run.go). Gateway.pass does the copying: it is the httputil.ReverseProxy for requests without a key,
 // and knows how to flush, and to switch protocols.
 
@@ -27,8 +28,8 @@ func (r *run) stream(res *http.Response, read []byte, upgrade string) {
 	} else {
 		defer r.prepareStream(res, read)()
 	}
-	// r.pass finds the answer in the context. It sends no request, and only streams the body.
-	r.pass.ServeHTTP(x.w, x.r.WithContext(context.WithValue(r.ctx, answerKey{}, res)))
+	// r.pass finds the response in the context. It sends no request, and only streams the body.
+	r.pass.ServeHTTP(x.w, x.r.WithContext(upstream.WithResponse(r.ctx, res)))
 }
 
 // prepareStream makes res.Body return the bytes in read first, and then the rest. The whole body has no
@@ -52,7 +53,7 @@ func (r *run) prepareStream(res *http.Response, read []byte) (end func()) {
 	return func() {}
 }
 
-// streamedBody is the body of an answer that goes to the client piece by piece.
+// streamedBody is the body of a response that goes to the client piece by piece.
 type streamedBody struct {
 	io.Reader
 	timer        *time.Timer   // cancels the request to the upstream; runs only while we wait for it

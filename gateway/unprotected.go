@@ -8,6 +8,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/wire"
 )
 
@@ -30,7 +32,7 @@ type gap struct {
 // initGaps sets the gaps of a route. Their counters begin at 0, so that Prometheus sees the first
 // request as an increase. all are the gateway's routes, of which the last is the default route.
 func (m *metrics) initGaps(rt *route, all []*route) {
-	if rt.Key == KeyOff {
+	if rt.Key == config.KeyOff {
 		return
 	}
 	gapIf := func(possible bool, reason, warning string) *gap {
@@ -41,32 +43,30 @@ func (m *metrics) initGaps(rt *route, all []*route) {
 	}
 	refusesRenewed := rt.RenewedToken != "run"
 	// A namespace such as shared, or [path, query], is shared on purpose.
-	rt.noCredential = gapIf(slices.ContainsFunc(rt.namespace, source.namesCaller), "no-credential",
+	rt.noCredential = gapIf(slices.ContainsFunc(rt.Scope, config.Source.NamesCaller), "no-credential",
 		"a request with a key has no credential, so it shares its keys with all other such callers, and may get their responses. "+
 			"If a proxy removes Authorization, make it forward that header, or put the header that identifies the user into namespace. If callers are meant to share their keys, set namespace: shared")
-	rt.noSubject = gapIf(!rt.hasPreset() && refusesRenewed && !rt.hasStableNamespace(), "no-subject",
+	rt.noSubject = gapIf(!rt.HasPreset() && refusesRenewed && !rt.Scope.Stable(), "no-subject",
 		"a request's token or session is not a JWT with a sub claim, so a retry runs again after that credential is renewed. Set preset: payment or caller-url. If tokens never change, set renewed-token: run")
-	rt.shortKey = gapIf(rt.isPayment() && refusesRenewed, "short-key",
+	rt.shortKey = gapIf(rt.IsPayment() && refusesRenewed, "short-key",
 		"a payment has a key of fewer than 20 characters, so its retry may charge again if its token or the namespace setting changes. UUIDs are safer")
-	rt.otherHost = gapIf(rt.namespace.index("host") >= 0 && !slices.ContainsFunc(rt.namespace, source.isForwardedHost), "other-host",
+	rt.otherHost = gapIf(rt.Scope.Has("host") && !slices.ContainsFunc(rt.Scope, func(s config.Source) bool { return s.String() == "header:x-forwarded-host" }), "other-host",
 		"X-Forwarded-Host differs from Host, which scopes the keys, so one tenant may get the response of another. Have the proxy keep Host, or put header:X-Forwarded-Host into namespace")
-	rt.noKey = gapIf(rt.Key != KeyRequired && (len(rt.Same) > 0 || rt.isPayment()), "no-key",
+	rt.noKey = gapIf(rt.Key != config.KeyRequired && (len(rt.Same) > 0 || rt.IsPayment()), "no-key",
 		"a request has no key, so a retry or a duplicate of it runs again. Set key: required once all clients send keys")
-	rt.duplicate = gapIf(rt.isPayment() && rt.SameThen == "warn", "duplicate",
+	rt.duplicate = gapIf(rt.IsPayment() && rt.SameThen == "warn", "duplicate",
 		"a duplicate purchase arrived under another key, and runs again. Set same-then: refuse once clients handle same-request")
-	rt.nearMiss = gapIf(!rt.hasPreset() && rt.forSomePaths, "near-miss",
+	rt.nearMiss = gapIf(!rt.HasPreset() && rt.forSomePaths, "near-miss",
 		"a request differs from its route in path spelling or method, and gets none of the route's protections: it may run twice, or be reported as cancelled although it has run. Give the route a preset, or add a route for this method and path")
 	rt.noLedger = gapIf(rt.Settles(), "no-ledger",
 		"a request succeeded without the ledger's header Onced-Ledger. If its handler keeps no ledger, an outcome check says that nothing was done, and a retry runs again. Send the ledger's response with its headers, or take settle off this route")
-	rt.defaultRoute = gapIf(rt == all[len(all)-1] && !rt.isPayment() && slices.ContainsFunc(all, (*route).isPayment), "default-route",
+	rt.defaultRoute = gapIf(rt == all[len(all)-1] && !rt.IsPayment() && slices.ContainsFunc(all, (*route).IsPayment), "default-route",
 		"a response of the ledger came through the default route, so its request matched no payment route, and a retry may charge again. Correct the path and methods of the payment route, or add a route for this request")
-	if len(rt.Same) > 0 { // the fields by which a second purchase under another key is found (same.go)
+	if len(rt.Same) > 0 { // the fields by which a second purchase under another key is found
 		rt.noPurchase = &gap{warning: "a request is not checked for duplicates, as a field listed in same is missing or empty in its body. " +
 			"That is expected for a guest. Otherwise check the field names: " + strings.Join(rt.Same, ", ")}
 	}
 }
-
-func (s source) isForwardedHost() bool { return s.String() == "header:x-forwarded-host" }
 
 // note counts a request with this gap, and logs it with attrs if it is the first. why may be nil.
 func (why *gap) note(log *slog.Logger, rt *route, attrs ...any) {
@@ -90,16 +90,15 @@ func (g *Gateway) noteWeakScope(x *exchange) {
 	rt, h := x.route, x.r.Header
 	scheme, _, _ := strings.Cut(h.Get("Authorization"), " ")
 	switch {
-	case !rt.namespace.namesCaller(x.r):
+	case !x.id.NamesCaller:
 		g.noteUnprotected(x, rt.noCredential)
-	case x.subjects.jwt == nil && !strings.EqualFold(scheme, "Basic") || rt.namespace.index("cookie") >= 0: // a password is not renewed
+	case !x.id.HasJWT && !strings.EqualFold(scheme, "Basic") || rt.Scope.Has("cookie"): // a password is not renewed
 		g.noteUnprotected(x, rt.noSubject)
 	}
-	if !x.hasUniqueKey() {
+	if !x.id.Key.IsUnique() {
 		g.noteUnprotected(x, rt.shortKey)
 	}
-	host := source{kind: "host"}
-	if forwarded := h.Get("X-Forwarded-Host"); forwarded != "" && !strings.EqualFold(host.normalized(forwarded), host.normalized(x.r.Host)) {
+	if forwarded := h.Get("X-Forwarded-Host"); forwarded != "" && !identity.SameHost(forwarded, x.r.Host) {
 		g.noteUnprotected(x, rt.otherHost)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/pool"
 	"github.com/onced/onced/internal/tests/loopback"
 )
@@ -25,9 +26,9 @@ func TestOneUpstreamOfFourIsEnough(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, nil)
 	us := g.gateways[0].upstreams
-	us.all[0].pool.Busy.Add(1)
+	us.Instances[0].Pool.Busy.Add(1)
 	now := time.Now()
-	us.now = func() time.Time { return now }
+	us.Now = func() time.Time { return now }
 	var mu sync.Mutex
 	dialled := map[string]int{}
 	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -37,40 +38,40 @@ func TestOneUpstreamOfFourIsEnough(t *testing.T) {
 		return new(net.Dialer).DialContext(ctx, network, addr)
 	}
 	for _, addr := range loopback.FreeFor(t, 3) {
-		down := &upstream{url: &url.URL{Scheme: "http", Host: addr}, pool: pool.New(patience)}
-		down.pool.Dial = dial
-		us.all = append(us.all, down)
+		down := &upstream.Instance{URL: &url.URL{Scheme: "http", Host: addr}, Pool: pool.New(patience)}
+		down.Pool.Dial = dial
+		us.Instances = append(us.Instances, down)
 	}
 	for i := range 60 {
 		g.send(0, post("/x", fmt.Sprintf("k%d", i), "x")).wants(200).first()
 		now = now.Add(time.Second)
 	}
 	mu.Lock()
-	for _, down := range us.all[1:] {
+	for _, down := range us.Instances[1:] {
 		// After 0, 2, 6, 14, 30 and 46 s.
-		if n := dialled[down.url.Host]; n != 6 {
+		if n := dialled[down.URL.Host]; n != 6 {
 			t.Errorf("an upstream that was down for a minute was tried %d times, want 6", n)
 		}
 	}
 	mu.Unlock()
 
 	// An upstream that is back gets requests after its pause. Its next pause is short again.
-	back := us.all[1]
-	l, err := net.Listen("tcp", back.url.Host)
+	back := us.Instances[1]
+	l, err := net.Listen("tcp", back.URL.Host)
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := &http.Server{Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})}
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(l) }()
-	now = now.Add(longestPause)
+	now = now.Add(upstream.LongestPause)
 	g.send(0, post("/x", "back", "x")).wants(200).wantsBody("")
 	server.Close()
 	<-served
-	us.close()
+	us.Close()
 	g.send(0, post("/x", "down-again", "x")).wants(200).first()
-	if pause := time.Duration(back.outage.Until.Load() - now.UnixNano()); pause != shortestPause {
-		t.Errorf("an upstream that was back is avoided for %v, want %v", pause, shortestPause)
+	if pause := time.Duration(back.Outage.Until.Load() - now.UnixNano()); pause != upstream.ShortestPause {
+		t.Errorf("an upstream that was back is avoided for %v, want %v", pause, upstream.ShortestPause)
 	}
 }
 
@@ -82,12 +83,12 @@ func TestTheNextUpstreamGetsTheSamePath(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	us := newUpstreams(Config{Upstreams: []*url.URL{at, at}, IdleTimeout: time.Minute})
-	defer us.close()
-	us.all[0].pool.Busy.Add(1) // so the other one is asked first
-	us.all[1].pool.Dial = func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("refused") }
+	us := upstream.New(upstream.Config{URLs: []*url.URL{at, at}, IdleTimeout: time.Minute})
+	defer us.Close()
+	us.Instances[0].Pool.Busy.Add(1) // so the other one is asked first
+	us.Instances[1].Pool.Dial = func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("refused") }
 	r, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "/charges", nil)
-	res, err := us.send(r)
+	res, err := us.Send(r)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -135,7 +136,7 @@ func TestNothingIsSentOnAConnectionThatHasEnded(t *testing.T) {
 		conn.Close()
 	}))
 	var last atomic.Pointer[lateConn]
-	service := g.gateways[0].upstreams.all[0].pool
+	service := g.gateways[0].upstreams.Instances[0].Pool
 	service.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 		if err != nil {
@@ -186,11 +187,11 @@ func TestAClientThatHangsUpLeavesTheUpstreamReachable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	us := newUpstreams(Config{Upstreams: []*url.URL{at}, IdleTimeout: time.Minute})
-	defer us.close()
+	us := upstream.New(upstream.Config{URLs: []*url.URL{at}, IdleTimeout: time.Minute})
+	defer us.Close()
 	get := func(ctx context.Context, path string) error {
 		r, _ := http.NewRequestWithContext(ctx, http.MethodGet, path, nil)
-		res, err := us.send(r)
+		res, err := us.Send(r)
 		if err == nil {
 			res.Body.Close()
 		}
@@ -199,30 +200,30 @@ func TestAClientThatHangsUpLeavesTheUpstreamReachable(t *testing.T) {
 	if err := get(t.Context(), "/"); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the connection to have rested", func() bool { return us.all[0].pool.Idle() > 0 })
+	eventually(t, "the connection to have rested", func() bool { return us.Instances[0].Pool.Idle() > 0 })
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() { <-arrived; cancel() }()
 	if err := get(ctx, "/slow"); !errors.Is(err, context.Canceled) {
 		t.Errorf("the cancelled request returns %v", err)
 	}
-	if us.all[0].outage.Until.Load() != 0 {
+	if us.Instances[0].Outage.Until.Load() != 0 {
 		t.Error("the upstream is avoided")
 	}
 }
 
 // TestADialThatIsCutOffHasSentNothing: so the key is free.
 func TestADialThatIsCutOffHasSentNothing(t *testing.T) {
-	us := newUpstreams(Config{Upstreams: []*url.URL{{Scheme: "http", Host: "127.0.0.1"}}, IdleTimeout: time.Minute})
-	defer us.close()
-	us.all[0].pool.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
+	us := upstream.New(upstream.Config{URLs: []*url.URL{{Scheme: "http", Host: "127.0.0.1"}}, IdleTimeout: time.Minute})
+	defer us.Close()
+	us.Instances[0].Pool.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
 	r, _ := http.NewRequestWithContext(ctx, http.MethodPost, "/", nil)
-	_, err := us.send(r)
-	if !errors.Is(err, errUnreachable) {
+	_, err := us.Send(r)
+	if !errors.Is(err, upstream.ErrUnreachable) {
 		t.Errorf("it returns %v", err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -27,18 +28,18 @@ type responseWriter struct {
 	// (hasClearEnd).
 	closeAfter bool
 	// upload is the request's body if it is streamed to the upstream, or nil.
-	upload *upload
-	// pages says which web pages may read the gateway's own answers (CORS).
+	upload *upstream.Upload
+	// pages says which web pages may read the gateway's own responses (CORS).
 	pages rules.Pages
 	// protocol decides how errors look. It is nil if they are problems (RFC 9457).
 	protocol *protocol
-	// echoed are headers of the request that every answer repeats.
+	// echoed are headers of the request that every response repeats.
 	echoed http.Header
 	// form: a browser has submitted a form, so errors are pages. login is where it logs in, if the
 	// service has said that its login has ended (browser.go).
 	form  bool
 	login string
-	// cookies are the Set-Cookie lines of the identity response (caller_cookies.go).
+	// cookies are the Set-Cookie lines of the identity response.
 	cookies []string
 	// refusal is the gateway's own error, if the client got one (refusals.go).
 	refusal error
@@ -59,7 +60,7 @@ func hasClearEnd(r *http.Request) bool {
 }
 
 // endWhenGone calls end if the client has probably disconnected. halfClosed ends when the client
-// closes its sending side. Such a client may still read the answer: only a write shows whether it
+// closes its sending side. Such a client may still read the response: only a write shows whether it
 // does. So from then on, end is called if timeout passes without a write.
 func (w *responseWriter) endWhenGone(halfClosed context.Context, timeout time.Duration, end func()) (stop func()) {
 	w.goneTimeout, w.goneTimer = timeout, time.AfterFunc(timeout, end)
@@ -68,7 +69,7 @@ func (w *responseWriter) endWhenGone(halfClosed context.Context, timeout time.Du
 	return func() { stopWatching(); w.goneTimer.Stop() }
 }
 
-// WriteHeader implements http.ResponseWriter. After a status of 1xx, except 101, the answer is
+// WriteHeader implements http.ResponseWriter. After a status of 1xx, except 101, the response is
 // still to come.
 func (w *responseWriter) WriteHeader(status int) {
 	if status >= 200 || status == http.StatusSwitchingProtocols {
@@ -78,13 +79,13 @@ func (w *responseWriter) WriteHeader(status int) {
 			w.Header()["Set-Cookie"] = slices.Concat(w.cookies, w.Header()["Set-Cookie"])
 		}
 		rules.KeepType(w.Header())
-		if w.closeAfter || w.upload != nil && !w.upload.ended.Load() {
+		if w.closeAfter || w.upload != nil && !w.upload.Ended.Load() {
 			w.Header().Set("Connection", "close")
 		}
 	} else if w.http10 {
 		return
 	}
-	_ = w.setWriteDeadline() // for an answer without a body; it fails if the client has disconnected
+	_ = w.setWriteDeadline() // for a response without a body; it fails if the client has disconnected
 	w.ResponseWriter.WriteHeader(status)
 }
 
@@ -111,8 +112,8 @@ func (w *responseWriter) FlushError() error {
 	return http.NewResponseController(w.ResponseWriter).Flush()
 }
 
-// closeGently makes net/http wait half a second between the answer and closing the connection. If
-// the client still sends, closing resets the connection, and the client may lose the answer. After
+// closeGently makes net/http wait half a second between the response and closing the connection. If
+// the client still sends, closing resets the connection, and the client may lose the response. After
 // Expect: 100-continue, net/http (go1.26) only waits if a MaxBytesReader has reached its limit. So
 // closeGently makes one reach it.
 func (w *responseWriter) closeGently() {

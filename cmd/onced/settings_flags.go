@@ -14,6 +14,7 @@ import (
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/gateway"
+	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/config"
 	"github.com/onced/onced/wire"
 )
@@ -83,7 +84,7 @@ func (c *sharedFlags) AfterApply() error {
 		}
 	}
 	if _, set := c.origins[c.find("gateway-namespace").Name]; !set && c.Default.CallerURL != "" {
-		c.Default.Namespace = gateway.CallerNamespace
+		c.Default.Namespace = routeconfig.CallerNamespace
 	}
 	return nil
 }

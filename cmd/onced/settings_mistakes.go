@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/gateway"
+	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/config"
 	"github.com/onced/onced/wire"
 )
@@ -92,7 +93,7 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 	m.Add(c.MaxWaitersPerKey < 1, "max-waiters-per-key", "--max-waiters-per-key %d: use at least 1", c.MaxWaitersPerKey)
 	// Package gateway says "timeout 0s: …". That flag is --gateway-timeout in onced serve, and --timeout in
 	// onced gateway. c.find returns it as this command names it, and the message gets the missing prefix.
-	for _, wrong := range append(c.Default.Mistakes(), c.Default.SharedMistakes(c.gatewayRoutes())...) {
+	for _, wrong := range append(c.Default.Validate(), c.Default.ValidateShared(c.gatewayRoutes())...) {
 		var flags []string
 		for _, name := range wrong.Names {
 			flags = append(flags, c.find("gateway-"+name).Name)
@@ -136,13 +137,13 @@ func isBeyondLoopback(flag, addr string) (bool, error) {
 func (c *sharedFlags) routeMistakes() (all config.Mistakes) {
 	all.Add(len(c.routes) > maxRoutes, routesSetting, "routes: there are %d, and the limit is %d, because each route adds matching time to requests: "+
 		"let one route match many paths, such as /shops/{shop}/charges", len(c.routes), maxRoutes).Tolerated = true
-	open := gateway.OpenSettlePaths(c.gatewayRoutes(), c.Default)
+	open := routeconfig.OpenSettlePaths(c.gatewayRoutes(), c.Default)
 	for i, r := range c.routes {
 		if wrong := open[i]; wrong != nil {
 			m := all.Add(true, "", "route %s: %w", r.Path, wrong)
 			m.At, m.Tolerated = c.at(r.line), wrong.Tolerated
 		}
-		for _, wrong := range r.Mistakes(c.Default) {
+		for _, wrong := range r.Validate(c.Default) {
 			firstSet := slices.IndexFunc(wrong.Names, func(name string) bool { return r.origins[name] != config.Origin{} })
 			if firstSet >= 0 {
 				m := all.Add(true, "", "route %s: %w", r.Path, wrong)
@@ -152,14 +153,14 @@ func (c *sharedFlags) routeMistakes() (all config.Mistakes) {
 		place := "route " + r.Path + ": "
 		all = append(all, slices.Concat(r.textMistakes(place), r.keyMemberMistakes(place))...)
 	}
-	for _, hidden := range gateway.HiddenRoutes(c.gatewayRoutes()) { // an earlier route takes their requests; a Twin has the same path and methods
+	for _, hidden := range routeconfig.HiddenRoutes(c.gatewayRoutes()) { // an earlier route takes their requests; a Twin has the same path and methods
 		r, by := c.routes[hidden.Route], c.routes[hidden.By]
 		if hidden.Twin {
 			all.Add(true, "", "route %s: it never matches, because the route in line %d has the same path and methods", r.Path, by.line).At = c.at(r.line)
 			continue
 		}
 		m := all.Add(true, "", "route %s: its settings do not apply, as %s in line %d matches its requests first: move it above that route", r.Path, by.Path, by.line)
-		m.At, m.Tolerated = c.at(r.line), cmp.Or(r.Preset, c.Default.Preset) != gateway.PresetPayment
+		m.At, m.Tolerated = c.at(r.line), cmp.Or(r.Preset, c.Default.Preset) != routeconfig.PresetPayment
 	}
 	return all
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/onced/onced/cluster"
-	"github.com/onced/onced/gateway"
+	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/rules"
 )
 
@@ -124,7 +124,7 @@ func parseStatuses(text string) (all []int, err error) {
 		case err != nil, isClass && (n < 3 || n > 5):
 			return nil, fmt.Errorf("%q is not a status: use a number such as 404, or 3xx, 4xx or 5xx", item)
 		case isClass:
-			all = append(all, gateway.StatusClass(n)...)
+			all = append(all, routeconfig.StatusClass(n)...)
 		default:
 			all = append(all, n)
 		}

@@ -154,7 +154,7 @@ func (c *settleCheckCmd) newCheck(s *session) (*settleCheck, error) {
 	if (c.SettleHeader == "") != (c.SettleHeaderFile == "") {
 		return nil, errors.New("--settle-header and --settle-header-file must be set together")
 	}
-	if t.askHeader, err = (gateway.Settings{SettleHeader: c.SettleHeader, SettleHeaderFile: c.SettleHeaderFile}).QuestionHeader(); err != nil {
+	if t.askHeader, err = gateway.CheckHeader(gateway.Settings{SettleHeader: c.SettleHeader, SettleHeaderFile: c.SettleHeaderFile}); err != nil {
 		return nil, err
 	}
 	if t.request.header, err = parseHeaders(c.Header); err != nil {
@@ -193,7 +193,7 @@ func (c *settleCheckCmd) newCheck(s *session) (*settleCheck, error) {
 func (t *settleCheck) repeatHeaders() error {
 	settings := gateway.Defaults.Default // a made-up route, so that the gateway's own code checks the flags
 	settings.Settle, settings.SettleRepeat, settings.SettleHeader, settings.SettleHeaderFile = "/", t.SettleRepeat, t.SettleHeader, t.SettleHeaderFile
-	if err := settings.Mistakes().Err(); err != nil {
+	if err := settings.Validate().Err(); err != nil {
 		return fmt.Errorf("--%w", err)
 	}
 	h := t.request.header

@@ -1,4 +1,4 @@
-package gateway
+package config
 
 import (
 	"net/http"
@@ -49,7 +49,7 @@ func HiddenRoutes(routes []Route) (all []Hidden) {
 		byPrefix[own.literals[0]] = append(byPrefix[own.literals[0]], i)
 		// ownMethods are those that no route above with the same path has taken. twin is the index of
 		// such a route, and wider that of a route with a wider path, or -1.
-		ownMethods, twin, wider := r.methods(), -1, -1
+		ownMethods, twin, wider := r.AllMethods(), -1, -1
 		for _, j := range candidates {
 			above := shapes[j]
 			if above.pattern.String() == own.pattern.String() { // the same path
@@ -85,18 +85,15 @@ type shape struct {
 	samples  [2]string // the short sample path, and the long one
 }
 
-// braces matches a variable in a path: {id} or {id:[0-9]{1,9}}.
-var braces = regexp.MustCompile(`\{(?:[^{}]|\{[^{}]*\})*\}`)
-
 // shapeOf returns nil if the path is not valid.
 func shapeOf(r Route) *shape {
-	pattern, err := r.pattern()
+	pattern, err := r.Pattern()
 	if err != nil {
 		return nil
 	}
-	s := &shape{pattern: regexp.MustCompile(pattern), methods: r.methods(), literals: braces.Split(r.Path, -1)}
+	s := &shape{pattern: regexp.MustCompile(pattern), methods: r.AllMethods(), literals: Braces.Split(r.Path, -1)}
 	for i, long := range [2]bool{false, true} {
-		s.samples[i] = braces.ReplaceAllStringFunc(r.Path, func(variable string) string {
+		s.samples[i] = Braces.ReplaceAllStringFunc(r.Path, func(variable string) string {
 			_, expr, given := strings.Cut(variable[1:len(variable)-1], ":")
 			if !given { // {id} has no regular expression
 				return anySegment

@@ -1,4 +1,4 @@
-package gateway
+package caller
 
 import (
 	"net/http"
@@ -19,22 +19,29 @@ import (
 
 // passCookies passes on the Set-Cookie lines of an identity response.
 func (q identityRequest) passCookies(lines []string) {
-	r := q.x.r
+	r := q.x.HTTP
 	switch {
 	case len(lines) == 0:
 	case q.withCookie:
-		q.x.w.cookies = lines
-		if cookies := updatedCookies(r.Header["Cookie"], lines, r.URL.EscapedPath()); cookies != "" {
-			r.Header.Set("Cookie", cookies)
-		} else {
-			r.Header.Del("Cookie")
-		}
+		q.x.SetCookies, q.x.forService = lines, lines
 	case q.own && !hasValue(r.Header["Cookie"]):
 		// The service gets no session beside the token, which might make it demand a CSRF token.
-		q.x.w.cookies = lines
+		q.x.SetCookies = lines
 	}
 	// Otherwise the cookies are another host's, or come from a service that did not see the client's
 	// session, and would replace it by an empty one.
+}
+
+// UpdateCookies gives the request the cookies that the service must get after the identity request.
+func (x *Request) UpdateCookies() {
+	if len(x.forService) == 0 {
+		return
+	}
+	if cookies := updatedCookies(x.HTTP.Header["Cookie"], x.forService, x.HTTP.URL.EscapedPath()); cookies != "" {
+		x.HTTP.Header.Set("Cookie", cookies)
+	} else {
+		x.HTTP.Header.Del("Cookie")
+	}
 }
 
 // updatedCookies returns the Cookie header that a browser would send to path after it got the

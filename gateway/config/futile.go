@@ -1,4 +1,4 @@
-package gateway
+package config
 
 import (
 	"net/http"
@@ -6,18 +6,18 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/onced/onced/internal/config"
+	report "github.com/onced/onced/internal/config"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
 // This file finds settings that are valid, but cannot do what their author meant: a protection is
-// off, and nothing else would say so. `onced config check` calls them mistakes. A start only warns,
+// off, and nothing else would say so. `onced config check` calls them errors. A start only warns,
 // as an upgrade must not stop a gateway.
 
-type futile struct{ config.Mistakes }
+type futile struct{ report.Mistakes }
 
-// add notes a mistake if bad is true. names are the settings that it is about, separated by spaces.
+// add notes an error if bad is true. names are the settings that it is about, separated by spaces.
 func (f *futile) add(bad bool, names, format string, args ...any) {
 	f.Add(bad, names, format, args...).Tolerated = true // a start only warns
 }
@@ -25,7 +25,7 @@ func (f *futile) add(bad bool, names, format string, args ...any) {
 // addPath checks the path of a JSON field. allowStar permits a *, as in items.*.sku.
 func (f *futile) addPath(setting, path string, allowStar bool) {
 	why := wire.PathMistake(path, allowStar)
-	f.add(why != "" && !emptyName(path), setting, "%s %q: %s", setting, path, why) // mistake.go reports an empty name
+	f.add(why != "" && !emptyName(path), setting, "%s %q: %s", setting, path, why) // validate.go reports an empty name
 }
 
 // changingHeaders are headers whose value changes between a request and its retry.
@@ -46,8 +46,8 @@ func fromCGI(name string) string {
 	return ""
 }
 
-// futileMistakes checks the settings that routes and the gateway have. namespace is s.Namespace, parsed.
-func (s Settings) futileMistakes(namespace sources) config.Mistakes {
+// futileErrors checks the settings that routes and the gateway have. namespace is s.Namespace, parsed.
+func (s Settings) futileErrors(namespace Sources) report.Mistakes {
 	const allowStar, noStar = true, false
 	var f futile
 	if s.KeyField != "" {
@@ -61,8 +61,8 @@ func (s Settings) futileMistakes(namespace sources) config.Mistakes {
 			f.addPath("caller-id", path, noStar)
 		}
 	}
-	for _, path := range s.Same { // the fields that identify a purchase, to find it under another key (same.go)
-		if name, ok := strings.CutPrefix(path, queryPrefix); ok {
+	for _, path := range s.Same { // the fields that identify a purchase, to find it under another key
+		if name, ok := strings.CutPrefix(path, QueryPrefix); ok {
 			f.add(name == "" || strings.ContainsAny(name, "?=& "), "same", "same %q: write only the name of the parameter, as in query:dry_run", path)
 			continue
 		}
@@ -71,20 +71,20 @@ func (s Settings) futileMistakes(namespace sources) config.Mistakes {
 		f.add(insidePath(s.KeyField), "same key-field", "same %q: this field contains the idempotency key, so requests with different keys never match: list the fields that identify the purchase", path)
 		f.add(slices.ContainsFunc(s.Ignore, insidePath), "same ignore", "same %q: this field is also in ignore, so it may differ between duplicates: list only stable fields", path)
 	}
-	f.add(len(s.Same) > 0 && s.Key == KeyOptional && !s.isPayment(), "same key", "same: requests without a key are never compared, so a double click may charge twice: same needs key: required")
+	f.add(len(s.Same) > 0 && s.Key == KeyOptional && !s.IsPayment(), "same key", "same: requests without a key are never compared, so a double click may charge twice: same needs key: required")
 
 	header := http.CanonicalHeaderKey(s.KeyHeader)
 	f.add(slices.Contains(neverKeys, header), "key-header", "key-header %s: it does not identify a request and its retries: use the header in which clients send their key", s.KeyHeader)
 	f.add(fromCGI(s.KeyHeader) != "", "key-header", "key-header %s: this is a CGI variable name, not a header name: write %s", s.KeyHeader, fromCGI(s.KeyHeader))
 	for _, from := range namespace {
-		if from.kind != "header" {
+		if from.Kind != "header" {
 			continue
 		}
-		name := http.CanonicalHeaderKey(from.name)
-		f.add(slices.Contains(changingHeaders, name), "namespace", "namespace header:%s: a retry may have a different value, and would run again: use a header that is stable for each caller", from.name)
-		f.add(name == rules.KeyHeader || name == header, "namespace", "namespace header:%s: this header carries the idempotency key, and does not identify the caller: remove it", from.name)
-		f.add(name == "Host", "namespace", "namespace header:%s: Host is not matched as a header: write host", from.name)
-		f.add(fromCGI(from.name) != "", "namespace", "namespace header:%s: this is a CGI variable name, not a header name: write header:%s", from.name, fromCGI(from.name))
+		name := http.CanonicalHeaderKey(from.Name)
+		f.add(slices.Contains(changingHeaders, name), "namespace", "namespace header:%s: a retry may have a different value, and would run again: use a header that is stable for each caller", from.Name)
+		f.add(name == rules.KeyHeader || name == header, "namespace", "namespace header:%s: this header carries the idempotency key, and does not identify the caller: remove it", from.Name)
+		f.add(name == "Host", "namespace", "namespace header:%s: Host is not matched as a header: write host", from.Name)
+		f.add(fromCGI(from.Name) != "", "namespace", "namespace header:%s: this is a CGI variable name, not a header name: write header:%s", from.Name, fromCGI(from.Name))
 	}
 	for _, name := range s.KeepHeaders {
 		f.add(strings.Contains(name, "*"), "keep-headers", "keep-headers %s: wildcards are not supported: list each header", name)
@@ -95,8 +95,8 @@ func (s Settings) futileMistakes(namespace sources) config.Mistakes {
 	return f.Mistakes
 }
 
-// futileMistakes checks what only a route has. merged are its settings with those of the gateway.
-func (r Route) futileMistakes(merged Settings) config.Mistakes {
+// futileErrors checks what only a route has. merged are its settings with those of the gateway.
+func (r Route) futileErrors(merged Settings) report.Mistakes {
 	var f futile
 	for _, own := range []struct {
 		name string
@@ -104,7 +104,7 @@ func (r Route) futileMistakes(merged Settings) config.Mistakes {
 	}{{"key-header", r.KeyHeader != ""}, {"key-field", r.KeyField != ""}, {"settle", r.Settles()}, {"same", len(r.Same) > 0}, {"caller-url", r.CallerURL != ""}} {
 		f.add(own.set && merged.Key == KeyOff, own.name+" key", "%s: it has no effect with key off, where every request runs: use key: required", own.name)
 	}
-	for _, written := range braces.FindAllString(r.Path, -1) {
+	for _, written := range Braces.FindAllString(r.Path, -1) {
 		right := inOurSyntax(written)
 		f.add(right != written, "path", "path %q: %s has a different meaning in a route pattern: write %s", r.Path, written, right)
 	}

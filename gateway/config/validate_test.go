@@ -1,13 +1,10 @@
-package gateway
+package config
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/json"
-	"log/slog"
+	"errors"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 )
@@ -57,7 +54,7 @@ func TestEachMistakeNamesItsSetting(t *testing.T) {
 	} {
 		name, _, _ = strings.Cut(name, "/")
 		t.Run(name, func(t *testing.T) {
-			if all := r.Mistakes(defaults); len(all) != 1 || all[0].Names[0] != name {
+			if all := r.Validate(Defaults); len(all) != 1 || all[0].Names[0] != name {
 				t.Errorf("got %v", all)
 			}
 		})
@@ -67,9 +64,9 @@ func TestEachMistakeNamesItsSetting(t *testing.T) {
 // TestANamespaceHasToSuitTheErrorsOfTheGateway is of a route that has errors from the gateway's
 // settings.
 func TestANamespaceHasToSuitTheErrorsOfTheGateway(t *testing.T) {
-	general := defaults
+	general := Defaults
 	general.Errors, general.Namespace = "ucp", "header:UCP-Agent"
-	all := Route{Path: "/", Settings: Settings{Namespace: "authorization"}}.Mistakes(general)
+	all := Route{Path: "/", Settings: Settings{Namespace: "authorization"}}.Validate(general)
 	if len(all) != 1 || !slices.Contains(all[0].Names, "namespace") || !strings.Contains(all[0].Error(), "header:UCP-Agent") {
 		t.Errorf("got %v", all)
 	}
@@ -78,10 +75,10 @@ func TestANamespaceHasToSuitTheErrorsOfTheGateway(t *testing.T) {
 // TestARouteDropsWhatItCannotTakeOver: the gateway lets clients cancel keys, and compares purchases
 // for an hour.
 func TestARouteDropsWhatItCannotTakeOver(t *testing.T) {
-	d := defaults
+	d := Defaults
 	d.Key, d.Cancel, d.Same, d.SameWithin = KeyRequired, new(true), []string{"id"}, time.Hour
 	r := Route{Path: "/hooks", Settings: Settings{OnLapse: "retry", Namespace: "shared", TTL: time.Minute}}
-	if all, s := r.Mistakes(d), r.withDefaults(d); len(all) > 0 || s.cancels() || s.SameWithin != time.Minute {
+	if all, s := r.Validate(d), r.WithDefaults(d); len(all) > 0 || s.Cancels() || s.SameWithin != time.Minute {
 		t.Errorf("got %v, and %+v", all, s)
 	}
 }
@@ -115,7 +112,7 @@ func TestPatterns(t *testing.T) {
 		"/" + strings.Repeat("a", 99): "",
 	} {
 		t.Run(path, func(t *testing.T) {
-			all := Route{Path: path}.Mistakes(defaults)
+			all := Route{Path: path}.Validate(Defaults)
 			switch {
 			case want == "" && len(all) > 0:
 				t.Errorf("got %v", all)
@@ -145,11 +142,11 @@ func TestPathsOfOtherRoutersAreExplained(t *testing.T) {
 	} {
 		t.Run(path, func(t *testing.T) {
 			r := Route{Path: path}
-			all := r.Mistakes(defaults)
+			all := r.Validate(Defaults)
 			if right == "" && len(all) > 0 || right != "" && (len(all) != 1 || !all[0].Tolerated || !strings.HasSuffix(all[0].Error(), "write \""+right+"\"")) {
 				t.Errorf("got %v, want %s", all, right)
 			}
-			if all := (Route{Path: cmp.Or(right, "/")}).Mistakes(defaults); len(all) > 0 {
+			if all := (Route{Path: cmp.Or(right, "/")}).Validate(Defaults); len(all) > 0 {
 				t.Errorf("what it says to write is wrong: %v", all)
 			}
 		})
@@ -201,72 +198,38 @@ func TestARouteThatNeverMatchesIsHidden(t *testing.T) {
 	}
 }
 
-func FuzzPattern(f *testing.F) {
-	for _, path := range []string{"/orders/{id}", "/{a:(b)}", "/{a", "/{a:[}", "é", "/{:}", "/{a:b}}{"} {
-		f.Add(path)
-	}
-	f.Fuzz(func(t *testing.T, path string) {
-		r := Route{Path: path}
-		if len(r.Mistakes(defaults)) > 0 {
-			return
+func TestNamespacesThatAreRefused(t *testing.T) {
+	for text, want := range map[string]string{
+		"": "use authorization", "moon": "use authorization", "cookie:": "use authorization", "host:x": "use authorization", "authorization,": "use authorization",
+		"authorization,shared": "use it alone", "header:X-A, optional-header:x-a": "header:x-a is listed twice",
+	} {
+		if _, err := parseNamespace(text); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v, want %s", text, err, want)
 		}
-		if len(HiddenRoutes([]Route{r, r})) != 1 {
-			t.Errorf("%q does not hide itself", path)
+	}
+}
+
+func TestMistakesInTheSettingsAreAllNamed(t *testing.T) {
+	var errs []error
+	for _, r := range []Route{
+		{Path: "x"}, {Path: "/{a"}, {Path: "/{a:[}"}, {Path: "/x", Methods: []string{"GET"}},
+		{Path: "/y", Settings: Settings{
+			Key: "perhaps", OnLapse: "shrug", TTL: 1, Lease: 1, Timeout: -1, MaxRequest: -1, MaxResponse: 1 << 40,
+			KeepHeaders: []string{"a b", "set-cookie"}, KeyHeader: "key header", KeyField: "a..b", Namespace: "header:", NotRecorded: []int{200},
+		}},
+	} {
+		for _, mistake := range r.Validate(Defaults) {
+			errs = append(errs, mistake)
 		}
-		newRouter(newRoutes(Config{Routes: []Route{r}, Default: defaults})) // does not panic
-	})
-}
-
-// lockedBuffer is a log that can be written and read at the same time.
-type lockedBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (b *lockedBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.Write(p)
-}
-
-func (b *lockedBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.String()
-}
-
-func TestAnUnknownOutcomeNamesTheNamespace(t *testing.T) {
-	t.Parallel()
-	log := new(lockedBuffer)
-	g := startRig(t, 1, func(c *Config) { c.Log = slog.New(slog.NewTextHandler(log, nil)) })
-	const secret = "Bearer only-the-client-knows"
-	namespace := func(a *reply) string {
-		t.Helper()
-		var p struct{ Namespace string }
-		if err := json.Unmarshal([]byte(a.body), &p); err != nil || !strings.HasPrefix(p.Namespace, "authorization:") {
-			t.Fatalf("answer %s, %v", a.body, err)
+	}
+	err := errors.Join(errs...)
+	for _, want := range []string{
+		`path "x"`, "/{a", "/{a:[}", `method "GET"`, `key "perhaps"`,
+		`on-lapse "shrug"`, "ttl 1ns", "lease 1ns", "timeout -1ns", "max-request -1", "max-response", `"a b"`, "Set-Cookie is never recorded",
+		`"key header" is not a valid header name`, "remove one of the two settings", `field "a..b"`, `namespace "header:"`, "not-recorded 200",
+	} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("no word of %s in: %v", want, err)
 		}
-		return p.Namespace
-	}
-	const trace = "4bf92f3577b34da6a3ce929d0e0e4736"
-	c := post("/breaks-before", "order-7", "x", "Authorization", secret, "Traceparent", "00-"+trace+"-00f067aa0ba902b7-01")
-	name := namespace(g.send(0, c).wantsProblem(504, "outcome-unknown"))
-	if again := namespace(g.send(0, c).wantsProblem(409, "outcome-unknown")); again != name {
-		t.Errorf("the retry names %s, the first %s", again, name)
-	}
-	text := log.String()
-	if strings.Count(text, "outcome is unknown") != 1 || !strings.Contains(text, "namespace="+name+" key=") || !strings.Contains(text, "trace_id="+trace) {
-		t.Errorf("log %s", text)
-	}
-	if strings.Contains(text, "only-the-client-knows") || strings.Contains(text, "order-7") {
-		t.Errorf("the log tells a secret: %s", text)
-	}
-	rec, err := g.nodes[0].Lookup(name, "order-7")
-	if err != nil || rec == nil {
-		t.Errorf("there is no such record: %v, %v", rec, err)
-	}
-	g.send(0, post("/status/200", "order-8", "x", "Authorization", secret)).wants(200)
-	if a := g.send(0, post("/status/201", "order-8", "x", "Authorization", secret)).wantsProblem(422, "key-reused"); strings.Contains(a.body, "namespace") {
-		t.Errorf("answer %s", a.body)
 	}
 }

@@ -1,8 +1,7 @@
-package gateway
+package config
 
 import (
 	"cmp"
-	"fmt"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -10,23 +9,22 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gorilla/mux"
 	"golang.org/x/net/http/httpguts"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/config"
+	report "github.com/onced/onced/internal/config"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
-// Mistakes returns everything that is wrong with the settings, also what is futile (mistake_futile.go).
+// Validate returns everything that is wrong with the settings, also what is futile (futile.go).
 //
 // Each check is all.Add(isWrong, names, message...). names lists the settings at fault, and the
-// message begins with the first of them. A mistake stops the gateway from starting. If the check ends
-// in ".Tolerated = true", the gateway only warns. The type Settings (route.go) explains each setting.
-func (s Settings) Mistakes() (all config.Mistakes) {
+// message begins with the first of them. An error stops the gateway from starting. If the check ends
+// in ".Tolerated = true", the gateway only warns. The type Settings explains each setting.
+func (s Settings) Validate() (all report.Mistakes) {
 	_, known := presets[s.Preset]
-	all.Add(s.hasPreset() && !known, "preset", "preset %q: use payment, webhook, acp or ucp", s.Preset)
+	all.Add(s.HasPreset() && !known, "preset", "preset %q: use payment, webhook, acp or ucp", s.Preset)
 	all.Add(s.Key != KeyOptional && s.Key != KeyRequired && s.Key != KeyOff, "key", "key %q: use optional, required or off", s.Key)
 	all.Add(s.OnLapse != "block" && s.OnLapse != "retry", "on-lapse", "on-lapse %q: use block or retry", s.OnLapse)
 	all.Add(s.TTL < time.Second || s.TTL > 720*time.Hour, "ttl", "ttl %v: use 1s to 720h", s.TTL)
@@ -38,7 +36,7 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 	for _, name := range s.KeepHeaders {
 		all.Add(!httpguts.ValidHeaderFieldName(name), "keep-headers", "keep-headers: %q is not a valid header name", name)
 		name = http.CanonicalHeaderKey(name)
-		all.Add(neverKept(name), "keep-headers", "keep-headers: %s is never recorded: it is a credential, or applies only to a single response", name)
+		all.Add(NeverRecorded(name), "keep-headers", "keep-headers: %s is never recorded: it is a credential, or applies only to a single response", name)
 	}
 	for _, path := range s.Ignore { // the second argument of PathMistake says whether a path may have a *
 		all.Add(emptyName(path), "ignore", "ignore: field %q: the path has an empty segment: %s", path, wire.PathMistake(path, true))
@@ -54,7 +52,7 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 			wrong := rules.StatusMistake(status)
 			all.Add(wrong != "", list.name, "%s %d: %s", list.name, status, wrong)
 		}
-		for _, other := range lists[:i] { // one mistake for each pair, as 5xx stands for 100 statuses
+		for _, other := range lists[:i] { // one error for each pair, as 5xx stands for 100 statuses
 			if j := slices.IndexFunc(list.statuses, func(status int) bool { return slices.Contains(other.statuses, status) }); j >= 0 {
 				all.Add(true, list.name, "%s %d: this status is also listed in %s", list.name, list.statuses[j], other.name)
 			}
@@ -65,21 +63,20 @@ func (s Settings) Mistakes() (all config.Mistakes) {
 		all.Add(wrong != "", "cors-origins", "cors-origins %q: %s", origin, wrong)
 	}
 	all.Add(s.Wait != 0 && (s.Wait < time.Second || s.Wait > time.Hour), "wait", "wait %v: use 1s to 1h", s.Wait)
-	all.Add(s.Errors != "" && s.Errors != "problem" && protocols[s.Errors] == nil, "errors", "errors %q: use problem, acp or ucp", s.Errors) // see agents.go
+	all.Add(s.Errors != "" && s.Errors != "problem" && !isProtocol(s.Errors), "errors", "errors %q: use problem, acp or ucp", s.Errors)
 	namespace, err := parseNamespace(s.Namespace)
 	all.Check("namespace", err)
-	all.Add(err == nil && s.Errors == errorsUCP && !namespace.separatesSigners(), "errors namespace",
+	all.Add(err == nil && s.Errors == UCP && !namespace.SeparatesSigners(), "errors namespace",
 		"errors ucp: agents that sign their requests send no Authorization header, so they would share one key scope: set namespace to something that every agent sends, such as [header:UCP-Agent, method, path]")
-	all.Add(err == nil && s.Errors == errorsACP && !namespace.separatesSigners() && !slices.ContainsFunc(namespace, func(s source) bool { return s.kind == "authorization" }),
+	all.Add(err == nil && s.Errors == ACP && !namespace.SeparatesSigners() && !slices.ContainsFunc(namespace, func(s Source) bool { return s.Kind == "authorization" }),
 		"errors namespace", "errors acp: with namespace %s all agents would share one key scope: add authorization to the namespace", s.Namespace)
-	return s.strictIfPayment(slices.Concat(all, s.settleMistakes(), s.purchaseMistakes(), s.callerMistakes(namespace), s.futileMistakes(namespace), s.moneyMistakes(namespace)))
+	return s.strictIfPayment(slices.Concat(all, s.settleErrors(), s.purchaseErrors(), s.callerErrors(namespace), s.futileErrors(namespace), s.moneyErrors(namespace)))
 }
 
 const maxBody = 16 << 20
 
-// settleMistakes checks the settings of "the question": the request by which the gateway asks the
-// service what became of a request with an unknown outcome (settle.go).
-func (s Settings) settleMistakes() (all config.Mistakes) {
+// settleErrors checks the settings of outcome checks.
+func (s Settings) settleErrors() (all report.Mistakes) {
 	if s.Settles() {
 		all.Add(s.Settle[0] != '/', "settle", "settle %q: begin it with /", s.Settle)
 		all.Add(strings.ContainsAny(s.Settle, "?#{}"), "settle", "settle %q: use a plain path, without variables or a query: the outcome check identifies the request in its headers", s.Settle)
@@ -89,7 +86,7 @@ func (s Settings) settleMistakes() (all config.Mistakes) {
 	all.Add(len(s.Unknown) > 0 && !s.Settles(), "unknown", "unknown %d: these statuses trigger an outcome check: set settle to the path of the service's outcome check endpoint", s.Unknown[:min(len(s.Unknown), 9)])
 	settleHeader := http.CanonicalHeaderKey(s.SettleHeader)
 	all.Add(settleHeader != "" && !httpguts.ValidHeaderFieldName(settleHeader), "settle-header", "settle-header: %q is not a valid header name", settleHeader)
-	all.Add(slices.Contains(hopByHop, settleHeader) || slices.Contains([]string{"Host", "Content-Length", operationHeader, fenceHeader, attemptHeader}, settleHeader),
+	all.Add(slices.Contains(HopByHop, settleHeader) || slices.Contains([]string{"Host", "Content-Length", OperationHeader, FenceHeader, AttemptHeader}, settleHeader),
 		"settle-header", "settle-header %s: this header is reserved: use another, such as Authorization", settleHeader)
 	all.Add(settleHeader != "" && s.SettleHeaderFile == "", "settle-header", "settle-header %s: set settle-header-file to the file that contains its value", settleHeader)
 	for _, repeated := range s.SettleRepeat {
@@ -98,7 +95,7 @@ func (s Settings) settleMistakes() (all config.Mistakes) {
 		secret := slices.Contains([]string{"Authorization", "Cookie", "Proxy-Authorization", wire.TokenHeader}, repeated) ||
 			slices.ContainsFunc(s.CallerHeaders, func(credential string) bool { return strings.EqualFold(credential, repeated) })
 		all.Add(secret, "settle-repeat", "settle-repeat %s: it would be stored in plain text: remove it, and authenticate outcome checks with settle-header", repeated)
-		reserved := slices.Contains(hopByHop, repeated) || strings.HasPrefix(repeated, "Onced-") || slices.Contains([]string{"Content-Length", "Expect", "Via", settleHeader}, repeated)
+		reserved := slices.Contains(HopByHop, repeated) || strings.HasPrefix(repeated, "Onced-") || slices.Contains([]string{"Content-Length", "Expect", "Via", settleHeader}, repeated)
 		all.Add(reserved && !secret, "settle-repeat", "settle-repeat %s: this header is reserved in outcome checks: remove it", repeated)
 	}
 	all.Add(len(s.RepeatedHeaders()) > fsm.MaxRepeated, "settle-repeat", "settle-repeat: %d headers, at most %d", len(s.RepeatedHeaders()), fsm.MaxRepeated)
@@ -106,8 +103,8 @@ func (s Settings) settleMistakes() (all config.Mistakes) {
 	return all
 }
 
-// callerMistakes checks the settings that recognise a caller whose token was renewed (caller.go).
-func (s Settings) callerMistakes(namespace sources) (all config.Mistakes) {
+// callerErrors checks the settings that recognise a caller whose token was renewed.
+func (s Settings) callerErrors(namespace Sources) (all report.Mistakes) {
 	if s.CallerURL != "" {
 		target, err := url.Parse(s.CallerURL)
 		isPath := err == nil && s.CallerURL[0] == '/' && target.Host == ""
@@ -116,7 +113,7 @@ func (s Settings) callerMistakes(namespace sources) (all config.Mistakes) {
 		all.Add(isURL && target.User != nil, "caller-url", "caller-url: remove the user and password: the identity request carries the caller's credentials")
 		all.Add(strings.ContainsAny(s.CallerURL, "#{} "), "caller-url", "caller-url %q: remove the fragment, variables and spaces: the URL is the same for all callers", s.CallerURL)
 	}
-	all.Add(s.CallerURL == "" && namespace.index(CallerNamespace) >= 0, "namespace", "namespace caller: set caller-url to the endpoint that returns the caller's identity, such as /me")
+	all.Add(s.CallerURL == "" && namespace.Has(CallerNamespace), "namespace", "namespace caller: set caller-url to the endpoint that returns the caller's identity, such as /me")
 	for _, field := range s.CallerID {
 		name, isHeader := strings.CutPrefix(field, "header:")
 		all.Add(isHeader && !httpguts.ValidHeaderFieldName(name), "caller-id", "caller-id: %q is not a valid header name", name)
@@ -125,33 +122,33 @@ func (s Settings) callerMistakes(namespace sources) (all config.Mistakes) {
 	for _, name := range s.CallerHeaders {
 		all.Add(!httpguts.ValidHeaderFieldName(name), "caller-headers", "caller-headers: %q is not a valid header name", name)
 		name = http.CanonicalHeaderKey(name)
-		all.Add(slices.Contains(hopByHop, name) || name == "Host" || name == "Content-Length", "caller-headers", "caller-headers %s: this header is not a credential: remove it", name)
+		all.Add(slices.Contains(HopByHop, name) || name == "Host" || name == "Content-Length", "caller-headers", "caller-headers %s: this header is not a credential: remove it", name)
 	}
 	all.Add(s.RenewedToken != "" && s.RenewedToken != "refuse" && s.RenewedToken != "run", "renewed-token", "renewed-token %q: use refuse or run", s.RenewedToken)
 	return all
 }
 
-// SharedMistakes has further checks for s, the gateway's own settings, which all routes inherit. It
+// ValidateShared has further checks for s, the gateway's own settings, which all routes inherit. It
 // reports a setting as useless only if no route uses it either.
-func (s Settings) SharedMistakes(routes []Route) config.Mistakes {
+func (s Settings) ValidateShared(routes []Route) report.Mistakes {
 	all := []Settings{s}
 	for _, r := range routes {
 		all = append(all, r.resolved(s).Settings)
 	}
-	mistakes := s.unused(all...)
+	found := s.unused(all...)
 	compares := slices.ContainsFunc(all, func(r Settings) bool { return len(r.Same) > 0 })
-	mistakes.Add(s.SameThen != "" && !compares, "same-then", "same-then has no effect without same, the fields that identify a purchase").Tolerated = true
-	mistakes.Add(s.SameWithin != 0 && !compares, "same-within", "same-within has no effect without same, the fields that identify a purchase").Tolerated = true
-	mistakes.Add(s.cancels(), "cancel", "cancel: %s", cancelsEverywhere).Tolerated = true
-	mistakes.Add(s.Settles() && s.Key != KeyOff, "settle", "settle: %s", settlesEverywhere).Tolerated = true
-	return s.strictIfPayment(mistakes)
+	found.Add(s.SameThen != "" && !compares, "same-then", "same-then has no effect without same, the fields that identify a purchase").Tolerated = true
+	found.Add(s.SameWithin != 0 && !compares, "same-within", "same-within has no effect without same, the fields that identify a purchase").Tolerated = true
+	found.Add(s.Cancels(), "cancel", "cancel: %s", cancelsEverywhere).Tolerated = true
+	found.Add(s.Settles() && s.Key != KeyOff, "settle", "settle: %s", settlesEverywhere).Tolerated = true
+	return s.strictIfPayment(found)
 }
 
 // unused reports the settings of s that have no effect in any of these routes.
-func (s Settings) unused(routes ...Settings) (all config.Mistakes) {
+func (s Settings) unused(routes ...Settings) (all report.Mistakes) {
 	asksCaller := slices.ContainsFunc(routes, func(r Settings) bool {
-		namespace, _ := parseNamespace(r.Namespace) // Mistakes reports the error
-		return namespace.index(CallerNamespace) >= 0
+		namespace := r.Sources()
+		return namespace.Has(CallerNamespace)
 	})
 	all.Add(s.CallerURL != "" && !asksCaller, "caller-url", "caller-url %s: it has no effect with namespace %s: add caller to the namespace", s.CallerURL, routes[0].Namespace)
 	all.Add(len(s.CallerID) > 0 && s.CallerURL == "" && !asksCaller, "caller-id", "caller-id: it has no effect without caller-url, and caller in the namespace")
@@ -160,9 +157,9 @@ func (s Settings) unused(routes ...Settings) (all config.Mistakes) {
 	return all
 }
 
-// purchaseMistakes checks the settings that find the same purchase under another key (same.go), and
-// the one that lets clients cancel a request (cancel.go).
-func (s Settings) purchaseMistakes() (all config.Mistakes) {
+// purchaseErrors checks the settings that find the same purchase under another key, and
+// the one that lets clients cancel a request.
+func (s Settings) purchaseErrors() (all report.Mistakes) {
 	for _, path := range s.Same {
 		all.Add(emptyName(path), "same", "same: field %q: the path has an empty segment: %s", path, wire.PathMistake(path, true))
 	}
@@ -170,32 +167,32 @@ func (s Settings) purchaseMistakes() (all config.Mistakes) {
 	all.Add(s.SameThen != "" && s.SameThen != "warn" && s.SameThen != "refuse", "same-then", "same-then %q: use warn or refuse", s.SameThen)
 	whyFree := s.freesAfterError() // why a key can be free although its request has run, or ""
 	all.Add(len(s.Same) > 0 && s.SameThen == "refuse" && whyFree != "", "same-then on-lapse not-recorded same", "same-then refuse: some duplicate purchases will not be rejected: %s", whyFree).Tolerated = true
-	all.Add(len(s.Same) > 0 && s.SameThen == "refuse" && protocols[s.Errors] != nil, "same-then errors",
+	all.Add(len(s.Same) > 0 && s.SameThen == "refuse" && isProtocol(s.Errors), "same-then errors",
 		"same-then refuse: in %s a declined card gets a 200, so the next card would be refused: use warn", s.Errors).Tolerated = true
-	why := s.cancelMistake()
-	all.Add(s.cancels() && why != "", "cancel", "cancel: cancellation is unsafe with these settings: %s", why)
+	why := s.whyCancelIsUnsafe()
+	all.Add(s.Cancels() && why != "", "cancel", "cancel: cancellation is unsafe with these settings: %s", why)
 	return all
 }
 
 // emptyName reports whether a name in the path of a field is empty, as in "payment..id".
 func emptyName(path string) bool { return slices.Contains(strings.Split(path, "."), "") }
 
-// Mistakes returns everything that is wrong with the route, including what it inherits from d, the
+// Validate returns everything that is wrong with the route, including what it inherits from d, the
 // gateway's settings.
-func (r Route) Mistakes(d Settings) config.Mistakes {
+func (r Route) Validate(d Settings) report.Mistakes {
 	merged := r.resolved(d).Settings
-	all := slices.Concat(merged.Mistakes(), r.unused(merged), r.futileMistakes(merged))
+	all := slices.Concat(merged.Validate(), r.unused(merged), r.futileErrors(merged))
 	all.Add(r.KeyHeader != "" && r.KeyField != "", "key-header", "key-header %q: key-field also sets where the key is read from: remove one of the two settings", r.KeyHeader)
 	all.Add(r.SettleHeader != "" && !merged.Settles(), "settle-header", "settle-header %s: it has no effect without settle, the path of the outcome check", r.SettleHeader)
 	all.Add(merged.Settle == r.Path && r.Path != "" && merged.Key != KeyOff, "settle path",
 		"settle %s: the service would mistake an outcome check for a real request to this route: use a separate path for outcome checks", r.Path).Tolerated = true
 	all.Add(r.SameWithin != 0 && len(merged.Same) == 0, "same-within", "same-within %v: it has no effect without same, the fields that identify a purchase", r.SameWithin)
 	all.Add(r.SameThen != "" && len(merged.Same) == 0, "same-then", "same-then %s: it has no effect without same, the fields that identify a purchase", r.SameThen)
-	all.Add(merged.isPayment() && merged.Settles() && r.Settle == "" && d.Settles(), "preset",
+	all.Add(merged.IsPayment() && merged.Settles() && r.Settle == "" && d.Settles(), "preset",
 		"preset payment: it inherits settle %s, which is set for all paths: set settle on this route, or settle: off if it keeps no ledger", d.Settle)
-	all.Add(d.hasPreset() && r.Preset != "" && r.Preset != d.Preset, "preset",
+	all.Add(d.HasPreset() && r.Preset != "" && r.Preset != d.Preset, "preset",
 		"preset %s: the route would also inherit the values of the top-level preset %s: remove that one, and set a preset on each route that needs it", r.Preset, d.Preset)
-	switch _, err := r.pattern(); {
+	switch _, err := r.Pattern(); {
 	case !strings.HasPrefix(r.Path, "/"):
 		all.Add(true, "path", "path %q: begin it with /", r.Path)
 	case err != nil:
@@ -205,27 +202,15 @@ func (r Route) Mistakes(d Settings) config.Mistakes {
 	default:
 		c := neverSent.FindString(variable.ReplaceAllString(r.Path, ""))
 		all.Add(c != "", "path", "path %q: %q cannot appear unencoded in a request path: percent-encode it", r.Path, c)
-		all.Add(r.cancels() && !r.isForSomePaths(), "cancel", "cancel: %s", cancelsEverywhere).Tolerated = true
-		all.Add(r.Settles() && !r.isForSomePaths(), "settle", "settle: %s", settlesEverywhere).Tolerated = true
+		all.Add(r.Cancels() && !r.IsForSomePaths(), "cancel", "cancel: %s", cancelsEverywhere).Tolerated = true
+		all.Add(r.Settles() && !r.IsForSomePaths(), "settle", "settle: %s", settlesEverywhere).Tolerated = true
 		right := withBraces(r.Path) // it differs for the style of other routers, such as /orders/:id
 		all.Add(right != r.Path, "path", "path %q is matched literally: write %q", r.Path, right).Tolerated = true
 	}
 	for _, m := range r.Methods {
-		all.Add(!slices.Contains(routableMethods, m), "methods", "method %q: use one or more of %s", m, strings.Join(routableMethods, ", "))
+		all.Add(!slices.Contains(RoutableMethods, m), "methods", "method %q: use one or more of %s", m, strings.Join(RoutableMethods, ", "))
 	}
 	return merged.strictIfPayment(all)
-}
-
-// pattern returns the regular expression for the path. It is the same for paths that differ only in
-// the names of their variables.
-func (r Route) pattern() (pattern string, err error) {
-	// mux panics if the path has a capturing group.
-	defer func() {
-		if cause := recover(); cause != nil {
-			err = fmt.Errorf("%v", cause)
-		}
-	}()
-	return mux.NewRouter().NewRoute().Path(r.Path).GetPathRegexp()
 }
 
 // hasQuery matches a path with a query, also if its question mark is percent-encoded.

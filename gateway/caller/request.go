@@ -1,4 +1,4 @@
-package gateway
+package caller
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/rules"
 )
 
@@ -21,37 +22,24 @@ import (
 
 // identityRequest says how the caller of x is asked for.
 type identityRequest struct {
-	x          *exchange
+	x          *Request
 	own        bool // caller-url is a path of the service
 	withCookie bool // x has cookies, and caller-url gets them
 }
 
-// callerHeaders returns the names of the headers that have a caller's credentials.
-func (s Settings) callerHeaders() []string {
-	switch {
-	case len(s.CallerHeaders) > 0:
-		return s.CallerHeaders
-	case strings.HasPrefix(s.CallerURL, "/"):
-		return authorizationAndCookie
-	}
-	return authorizationAndCookie[:1]
-}
-
-var authorizationAndCookie = []string{"Authorization", "Cookie"}
-
-func (g *Gateway) identityRequestOf(x *exchange) identityRequest {
-	q := identityRequest{x: x, own: x.route.CallerURL[0] == '/'}
-	if !hasValue(x.r.Header["Cookie"]) {
+func (c *Callers) identityRequestOf(x *Request) identityRequest {
+	q := identityRequest{x: x, own: x.Route.CallerURL[0] == '/'}
+	if !hasValue(x.HTTP.Header["Cookie"]) {
 		return q
 	}
-	q.withCookie = q.names("Cookie") || q.own && x.route.namespace.index("cookie") >= 0
-	if !q.withCookie && len(x.route.CallerHeaders) == 0 && !x.route.hasPreset() && !q.hasCredential() {
+	q.withCookie = q.names("Cookie") || q.own && x.Route.Scope.Has("cookie")
+	if !q.withCookie && len(x.Route.CallerHeaders) == 0 && !x.Route.HasPreset() && !q.hasCredential() {
 		// Up to release 0.4.0 every host got the cookies. A login that has nothing else keeps working.
 		// Presets are newer than that, and so can be strict.
 		q.withCookie = true
-		g.callers.cookieWarning.Do(func() {
-			g.log.Warn("a request without Authorization has its cookies sent to the host of caller-url. Set caller-headers: [Authorization] to withhold them, or add Cookie if that host checks your sessions",
-				"route", x.routeName(), "url", x.route.CallerURL)
+		c.cookieWarning.Do(func() {
+			c.Log.Warn("a request without Authorization has its cookies sent to the host of caller-url. Set caller-headers: [Authorization] to withhold them, or add Cookie if that host checks your sessions",
+				"route", x.Route.Path, "url", x.Route.CallerURL)
 		})
 	}
 	return q
@@ -62,21 +50,21 @@ func hasValue(lines []string) bool {
 }
 
 func (q identityRequest) hasCredential() bool {
-	if q.withCookie && len(q.x.route.CallerHeaders) == 0 {
+	if q.withCookie && len(q.x.Route.CallerHeaders) == 0 {
 		return true
 	}
-	return slices.ContainsFunc(q.x.route.callerHeaders(), func(name string) bool { return hasValue(q.x.r.Header.Values(name)) })
+	return slices.ContainsFunc(q.x.Route.CredentialHeaders(), func(name string) bool { return hasValue(q.x.HTTP.Header.Values(name)) })
 }
 
 // names reports whether caller-headers or the namespace names a header.
 func (q identityRequest) names(header string) bool {
-	for _, name := range q.x.route.callerHeaders() {
+	for _, name := range q.x.Route.CredentialHeaders() {
 		if strings.EqualFold(name, header) {
 			return true
 		}
 	}
-	for _, s := range q.x.route.namespace {
-		if (s.kind == "header" || s.kind == "authorization") && strings.EqualFold(cmp.Or(s.name, "Authorization"), header) {
+	for _, s := range q.x.Route.Scope {
+		if (s.Kind == "header" || s.Kind == "authorization") && strings.EqualFold(cmp.Or(s.Name, "Authorization"), header) {
 			return true
 		}
 	}
@@ -105,18 +93,18 @@ func (q identityRequest) use(name string) headerUse {
 			return identifying
 		}
 		return withheld
-	case !q.own, strings.EqualFold(name, q.x.route.KeyHeader):
+	case !q.own, strings.EqualFold(name, q.x.Route.KeyHeader):
 		return withheld
 	}
 	switch name {
 	case "Authorization", "Cookie": // caller-headers leaves it out
 		return withheld
 	case "Accept": // we read JSON, whatever the client reads
-		if accept := strings.Join(q.x.r.Header[name], ","); !strings.Contains(accept, "json") || strings.Contains(accept, "html") {
+		if accept := strings.Join(q.x.HTTP.Header[name], ","); !strings.Contains(accept, "json") || strings.Contains(accept, "html") {
 			return withheld
 		}
 		return identifying
-	case rules.KeyHeader, allowSameHeader, "Prefer", "Expect", "Range", "Accept-Encoding", "Dpop":
+	case rules.KeyHeader, config.AllowSameHeader, "Prefer", "Expect", "Range", "Accept-Encoding", "Dpop":
 		return withheld
 	case "Via", "X-Forwarded-For", "X-Real-Ip", "X-Amz-Cf-Id", "X-Request-Start", "X-Queue-Start":
 		return sentOnly
@@ -140,13 +128,13 @@ func (q identityRequest) use(name string) headerUse {
 	return use
 }
 
-func (g *Gateway) buildIdentityRequest(q identityRequest) (*http.Request, error) {
-	in := q.x.r
-	target, err := url.Parse(q.x.route.CallerURL)
-	if err != nil { // Mistakes has reported it
+func (c *Callers) buildIdentityRequest(q identityRequest) (*http.Request, error) {
+	in := q.x.HTTP
+	target, err := url.Parse(q.x.Route.CallerURL)
+	if err != nil { // Validate has reported it
 		return nil, err
 	}
-	h := g.forwardedHeader(in)
+	h := c.Service.ForwardedHeader(in)
 	for name := range h {
 		if q.use(name) == withheld && h[name] != nil { // a nil User-Agent keeps net/http from adding its own
 			delete(h, name)

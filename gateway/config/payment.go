@@ -1,4 +1,4 @@
-package gateway
+package config
 
 import (
 	"net/http"
@@ -6,37 +6,37 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/onced/onced/internal/config"
+	report "github.com/onced/onced/internal/config"
 )
 
 // This file finds valid settings with which a card can be charged twice, or a paid key be cancelled.
 // They worked in earlier releases, so they only warn. With preset payment they stop the start, as
 // does every other warning about the route.
 
-// strictIfPayment makes all mistakes of a payment route fatal. It adds preset to their names, so
-// that a mistake in a value that the route inherits is reported too.
-func (s Settings) strictIfPayment(all config.Mistakes) config.Mistakes {
+// strictIfPayment makes all errors of a payment route fatal. It adds preset to their names, so
+// that an error in a value that the route inherits is reported too.
+func (s Settings) strictIfPayment(all report.Mistakes) report.Mistakes {
 	for _, m := range all {
-		if s.isPayment() && m.Tolerated {
+		if s.IsPayment() && m.Tolerated {
 			m.Tolerated, m.Names = false, append(m.Names, "preset")
 		}
 	}
 	return all
 }
 
-// moneyMistakes checks the settings that routes and the gateway have. namespace is s.Namespace, parsed.
-func (s Settings) moneyMistakes(namespace sources) config.Mistakes {
+// moneyErrors checks the settings that routes and the gateway have. namespace is s.Namespace, parsed.
+func (s Settings) moneyErrors(namespace Sources) report.Mistakes {
 	var f futile
 	why := s.cancelDoubt()
-	f.add(s.cancels() && why != "" && s.cancelMistake() == "", "cancel namespace", "cancel: a paid request may be reported as cancelled: %s", why)
+	f.add(s.Cancels() && why != "" && s.whyCancelIsUnsafe() == "", "cancel namespace", "cancel: a paid request may be reported as cancelled: %s", why)
 	for _, from := range namespace {
-		unrepeated := from.kind == "header" && s.Settles() && !slices.Contains(s.RepeatedHeaders(), http.CanonicalHeaderKey(from.name))
-		f.add(unrepeated && (namesTenant.MatchString(from.name) || !namesCredential.MatchString(from.name)), "settle namespace",
-			"settle %s: the outcome check lacks the header %s. If that selects a database, the wrong database reports that nothing was done, and the card is charged twice: add it to settle-repeat, and leave it out of caller-headers", s.Settle, from.name)
+		unrepeated := from.Kind == "header" && s.Settles() && !slices.Contains(s.RepeatedHeaders(), http.CanonicalHeaderKey(from.Name))
+		f.add(unrepeated && (namesTenant.MatchString(from.Name) || !namesCredential.MatchString(from.Name)), "settle namespace",
+			"settle %s: the outcome check lacks the header %s. If that selects a database, the wrong database reports that nothing was done, and the card is charged twice: add it to settle-repeat, and leave it out of caller-headers", s.Settle, from.Name)
 	}
 	listsTimeout := slices.Contains(withoutClassTimeout(s.NotRecorded), http.StatusRequestTimeout) || slices.Contains(withoutClassTimeout(s.Recorded), http.StatusRequestTimeout)
-	f.add(listsTimeout && (s.Settles() || s.isPayment()), "not-recorded recorded settle", "not-recorded or recorded has 408, which a service uses to report an unknown outcome, so the card may be charged twice: remove it")
-	if !s.isPayment() {
+	f.add(listsTimeout && (s.Settles() || s.IsPayment()), "not-recorded recorded settle", "not-recorded or recorded has 408, which a service uses to report an unknown outcome, so the card may be charged twice: remove it")
+	if !s.IsPayment() {
 		return f.Mistakes
 	}
 	f.add(s.Key == KeyOff, "key", "key off: every retry of a payment would charge again: use required, or optional until all clients send keys")
@@ -50,21 +50,21 @@ func (s Settings) moneyMistakes(namespace sources) config.Mistakes {
 	return f.Mistakes
 }
 
-// OpenSettlePaths returns a mistake for each route whose outcome check clients can reach through another
+// OpenSettlePaths returns an error for each route whose outcome check clients can reach through another
 // route, by the index of the first. d are the gateway's settings.
-func OpenSettlePaths(routes []Route, d Settings) map[int]*config.Mistake {
+func OpenSettlePaths(routes []Route, d Settings) map[int]*report.Mistake {
 	keyed := map[string]string{} // the paths of the routes that take keys
 	for _, r := range routes {
 		if r.resolved(d).Key != KeyOff {
-			keyed[plainPath(r.Path)] = r.Path
+			keyed[PlainPath(r.Path)] = r.Path
 		}
 	}
-	all := map[int]*config.Mistake{}
+	all := map[int]*report.Mistake{}
 	for i, r := range routes {
 		s := r.resolved(d).Settings
-		if open, ok := keyed[plainPath(s.Settle)]; ok && s.Settles() && s.Settle != r.Path { // Route.Mistakes reports that
-			all[i] = new(config.Mistakes).Add(true, "settle", "settle %s: clients reach this path through the route %s, and the service would take them for a gateway: remove that route, or use a separate path for outcome checks", s.Settle, open)
-			all[i].Tolerated = !s.isPayment()
+		if open, ok := keyed[PlainPath(s.Settle)]; ok && s.Settles() && s.Settle != r.Path { // Route.Validate reports that
+			all[i] = new(report.Mistakes).Add(true, "settle", "settle %s: clients reach this path through the route %s, and the service would take them for a gateway: remove that route, or use a separate path for outcome checks", s.Settle, open)
+			all[i].Tolerated = !s.IsPayment()
 		}
 	}
 	return all
@@ -80,14 +80,14 @@ var (
 // cancelDoubt says why a cancellation may get another namespace than its request, or "". It then finds
 // no record, and cannot stop a late request.
 func (s Settings) cancelDoubt() string {
-	namespace, _ := parseNamespace(s.Namespace) // Mistakes reports the error
+	namespace := s.Sources()
 	for _, from := range namespace {
 		switch {
-		case from.optional, from.kind == "query":
+		case from.Optional, from.Kind == "query":
 			return "a cancellation without the " + strings.ReplaceAll(from.String(), ":", " ") + " of the original request is applied to another namespace: remove that source from namespace, or require it"
-		case from.kind == "path" && !s.hasPreset():
+		case from.Kind == "path" && !s.HasPreset():
 			return "a cancellation that spells the path differently is applied to another namespace: remove path from namespace, or set a preset"
-		case from.isToken() && s.isPayment():
+		case from.isToken() && s.IsPayment():
 			return "a cancellation would apply to one token only, and a delayed request with a refreshed token would still charge: set caller-url, and use namespace caller"
 		}
 	}
@@ -101,16 +101,6 @@ const (
 		"and their retries run again: set it only on the routes that the ledger tracks"
 )
 
-// isForSomePaths reports whether r is neither the default route nor a pattern for all paths.
-func (r Route) isForSomePaths() bool {
-	pattern, err := r.pattern()
-	if err != nil || !strings.HasPrefix(r.Path, "/") {
-		return false
-	}
-	matchesAll, _ := regexp.MatchString(pattern, "/any/other-path/7")
-	return !matchesAll
-}
-
 // withoutClassTimeout returns statuses without 408 if they have all of 4xx. A service sends 408 if the
 // card may have been charged, and whoever writes 4xx means errors before any work.
 func withoutClassTimeout(statuses []int) []int {
@@ -118,4 +108,32 @@ func withoutClassTimeout(statuses []int) []int {
 		return without(statuses, []int{http.StatusRequestTimeout})
 	}
 	return statuses
+}
+
+// whyCancelIsUnsafe says why a route with these settings cannot let clients cancel keys, or "". With
+// such settings, a client could be told that its request never runs although it has.
+func (s Settings) whyCancelIsUnsafe() string {
+	namespace := s.Sources()
+	switch {
+	case s.Key == KeyOff:
+		return "with key: off, requests run regardless of their key"
+	case s.RenewedToken == "run" && slices.ContainsFunc(namespace, Source.IsAuthorization):
+		return "with renewed-token: run, a key looks unused under a new token, although its request has run"
+	case s.freesAfterError() != "":
+		return s.freesAfterError()
+	case !slices.ContainsFunc(namespace, Source.NamesCaller):
+		return "with namespace " + s.Namespace + " callers share their keys, and one could cancel the request of another"
+	}
+	return ""
+}
+
+// freesAfterError says why a key can be free although its request has run, or "".
+func (s Settings) freesAfterError() string {
+	switch {
+	case s.OnLapse == "retry":
+		return "with on-lapse: retry, a key can be claimed again after an error, although its request may have run"
+	case slices.ContainsFunc(s.NotRecorded, func(status int) bool { return status >= http.StatusInternalServerError }):
+		return "a 5xx status in not-recorded releases the key, although its request may have run"
+	}
+	return ""
 }

@@ -1,9 +1,11 @@
-package gateway
+package caller
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"log/slog"
 	"net/http"
 	"slices"
 	"strconv"
@@ -11,6 +13,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/onced/onced/cluster/loglimit"
+	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/pool"
 	"github.com/onced/onced/internal/rules"
 )
@@ -30,12 +37,22 @@ const (
 	maxCallers = 50_000
 )
 
-// callers caches who callers are.
-type callers struct {
-	pools        map[string]*pool.Pool // by caller-url, if that names a host. A mere path goes to the service
-	timeout, ttl time.Duration         // callerTimeout and callerTTL. Tests set shorter times
+// Config has what identity requests need.
+type Config struct {
+	Context  context.Context // ends them
+	Service  *upstream.Service
+	Requests *prometheus.CounterVec // counts them, by route and result
+	Log      *slog.Logger
+}
 
-	worked        sync.Map  // has each *route for which caller-url has named a caller
+// Callers sends identity requests, and caches who callers are.
+type Callers struct {
+	Config
+	failureLog   loglimit.Throttle
+	pools        map[string]*pool.Pool // by caller-url, if that names a host. A mere path goes to the service
+	Timeout, TTL time.Duration         // callerTimeout and callerTTL. Tests set shorter times
+
+	worked        sync.Map  // has each *identity.Route for which caller-url has named a caller
 	cookieWarning sync.Once // for cookies that go to another host
 
 	mu sync.Mutex
@@ -49,24 +66,32 @@ type callerKey [sha256.Size]byte
 // callerEntry is an identity request that is in flight or has ended.
 type callerEntry struct {
 	askedAt  time.Time
-	answered chan struct{} // closed once identity is set
-	identity
+	answered chan struct{} // closed once result is set
+	result
 }
 
-func newCallers(cfg Config, routes []*route) *callers {
-	c := &callers{pools: map[string]*pool.Pool{}, timeout: callerTimeout, ttl: callerTTL, recent: map[callerKey]*callerEntry{}}
+// New returns the Callers for some routes. Close it after use.
+func New(cfg Config, routes []*identity.Route) *Callers {
+	c := &Callers{Config: cfg, pools: map[string]*pool.Pool{}, Timeout: callerTimeout, TTL: callerTTL, recent: map[callerKey]*callerEntry{}}
 	for _, r := range routes {
 		if r.CallerURL != "" && r.CallerURL[0] != '/' && c.pools[r.CallerURL] == nil {
-			c.pools[r.CallerURL] = pool.New(cfg.IdleTimeout)
+			c.pools[r.CallerURL] = pool.New(cfg.Service.IdleTimeout)
 		}
 	}
 	return c
 }
 
+// Close closes the idle connections to other hosts.
+func (c *Callers) Close() {
+	for _, p := range c.pools {
+		p.Close()
+	}
+}
+
 // cacheKey returns a hash of all that may change who the caller is. It runs for every request, so
 // it allocates nothing for headers of the usual size.
 func (q identityRequest) cacheKey() callerKey {
-	r, rt := q.x.r, q.x.route
+	r, rt := q.x.HTTP, q.x.Route
 	names := make([]string, 0, 32)
 	for name := range r.Header {
 		if q.use(name) == identifying {
@@ -76,7 +101,7 @@ func (q identityRequest) cacheKey() callerKey {
 	slices.Sort(names)
 	b := appendTexts(make([]byte, 0, 2048), rt.CallerID...)
 	if q.own || q.withCookie {
-		b = appendTexts(b, rt.CallerURL, r.Host, schemeOf(r))
+		b = appendTexts(b, rt.CallerURL, r.Host, upstream.SchemeOf(r))
 	} else {
 		b = appendTexts(b, rt.CallerURL)
 	}
@@ -99,7 +124,7 @@ func appendTexts(b []byte, texts ...string) []byte {
 func (q identityRequest) lifetime(h http.Header) time.Duration {
 	// An issuer's userinfo usually says no-store, and limits how often it may be asked. But the
 	// subject of a token never changes (OpenID Connect Core, section 2).
-	if id := q.x.route.CallerID; !q.own && !q.withCookie && (len(id) == 0 || len(id) == 1 && id[0] == "sub") {
+	if id := q.x.Route.CallerID; !q.own && !q.withCookie && (len(id) == 0 || len(id) == 1 && id[0] == "sub") {
 		return callerTTL
 	}
 	if q.withCookie && len(h["Set-Cookie"]) > 0 { // the next request needs the new cookie too
@@ -127,17 +152,17 @@ func (q identityRequest) lifetime(h http.Header) time.Duration {
 	return lifetime
 }
 
-// identify returns the cached identity for key, or calls ask.
+// cached returns the cached result for key, or calls ask.
 //
 // Requests with one token share an identity request that is in flight. If its response may not be
 // reused, each asks for itself, and so do later ones without waiting. Requests with cookies never
 // wait for each other: each needs the cookies that its own response sets.
-func (c *callers) identify(key callerKey, withCookie bool, ask func() identity) identity {
+func (c *Callers) cached(key callerKey, withCookie bool, ask func() result) result {
 	c.mu.Lock()
 	e := cmp.Or(c.recent[key], c.older[key])
-	known := e != nil && time.Since(e.askedAt) < c.ttl && !e.isStale()
+	known := e != nil && time.Since(e.askedAt) < c.TTL && !e.isStale()
 	if !known {
-		e = &callerEntry{askedAt: time.Now(), answered: make(chan struct{}), identity: identity{refusal: askPanicked}}
+		e = &callerEntry{askedAt: time.Now(), answered: make(chan struct{}), result: result{refusal: askPanicked}}
 		if !withCookie {
 			c.putLocked(key, e)
 		}
@@ -145,17 +170,17 @@ func (c *callers) identify(key callerKey, withCookie bool, ask func() identity) 
 	c.mu.Unlock()
 	if !known {
 		defer c.finish(key, e, withCookie)
-		e.identity = ask()
-		return e.identity
+		e.result = ask()
+		return e.result
 	}
 	<-e.answered
 	if e.refusal == nil && e.lifetime == 0 {
 		return ask()
 	}
-	return e.identity
+	return e.result
 }
 
-var askPanicked = &callerRefusal{problem: rules.Internal, why: "an internal error"}
+var askPanicked = &Refusal{problem: rules.Internal, Why: "an internal error"}
 
 // isStale reports whether e has an id whose lifetime is over.
 func (e *callerEntry) isStale() bool {
@@ -167,7 +192,7 @@ func (e *callerEntry) isStale() bool {
 	}
 }
 
-func (c *callers) putLocked(key callerKey, e *callerEntry) {
+func (c *Callers) putLocked(key callerKey, e *callerEntry) {
 	if len(c.recent) >= maxCallers {
 		c.recent, c.older = map[callerKey]*callerEntry{}, c.recent
 	}
@@ -175,7 +200,7 @@ func (c *callers) putLocked(key callerKey, e *callerEntry) {
 }
 
 // finish wakes the requests that wait for e. A refusal is not cached.
-func (c *callers) finish(key callerKey, e *callerEntry, withCookie bool) {
+func (c *Callers) finish(key callerKey, e *callerEntry, withCookie bool) {
 	defer close(e.answered)
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,0 +1,91 @@
+package config
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/onced/onced/internal/rules"
+)
+
+// HopByHop are the headers that belong to one connection (RFC 9110, section 7.6.1). Connection may
+// name more.
+var HopByHop = []string{
+	"Connection", "Proxy-Connection", "Keep-Alive", "Proxy-Authenticate", "Proxy-Authorization",
+	"Te", "Trailer", "Transfer-Encoding", "Upgrade",
+}
+
+// Headers between the gateway and the upstream. They are removed from the requests of clients.
+const (
+	// OperationHeader has an id that is the same for all attempts of a request.
+	OperationHeader = "Onced-Operation"
+	// FenceHeader has the fence: the number of the attempt's claim, higher than all before it.
+	FenceHeader = "Onced-Fence"
+	// AttemptHeader is 1 for the first attempt, and more if an earlier one may have done the work.
+	AttemptHeader = "Onced-Attempt"
+	// SameAsHeader has the operation of an earlier request for the same purchase, with another key.
+	SameAsHeader = "Onced-Same-As"
+	// FingerprintHeader has the fingerprint in hex, by which the ledger recognises a retry after a
+	// restore. It is "none" in an outcome check about a request that the cluster has no record of.
+	FingerprintHeader = "Onced-Fingerprint"
+	// MethodHeader and PathHeader name the request that an outcome check is about.
+	MethodHeader, PathHeader = "Onced-Method", "Onced-Path"
+)
+
+// AllowSameHeader is how a client asks for a second purchase on purpose. Its value is the operation
+// of the first one.
+const AllowSameHeader = "Onced-Allow-Same"
+
+// NeverRecorded reports whether a response header is never recorded, whatever keep-headers says: it is
+// a credential, or is about one exchange only. name is canonical.
+func NeverRecorded(name string) bool {
+	switch name {
+	case "Set-Cookie", "Set-Cookie2", "Authorization", "Proxy-Authorization", "Proxy-Authenticate",
+		"Authentication-Info", "Proxy-Authentication-Info", "Date", "Age", "Content-Length",
+		"Traceparent", "Tracestate", "Baggage", "X-Request-Id", "X-Correlation-Id", "X-Amzn-Trace-Id", "X-Cloud-Trace-Context",
+		rules.KeyHeader, "Idempotency-Ttl", rules.ReplayedHeader, FenceHeader, AttemptHeader, LedgerHeader, rules.OutcomeHeader:
+		return true
+	}
+	return strings.HasPrefix(name, "X-B3-") || slices.Contains(HopByHop, name)
+}
+
+// LedgerHeader is the mark. Clients never get it.
+const LedgerHeader = "Onced-Ledger"
+
+// RepeatedHeaders returns the canonical names of the headers that an outcome check repeats. A payment
+// route always repeats host and scheme, as Django refuses requests without them.
+func (s Settings) RepeatedHeaders() []string {
+	if s.IsPayment() {
+		s.SettleRepeat = append(slices.Clip(s.SettleRepeat), "Host", "X-Forwarded-Proto")
+	}
+	return s.NeededHeaders()
+}
+
+// NeededHeaders returns the headers without which no outcome check is sent: those of SettleRepeat,
+// and Host if the namespace has it. With Host comes X-Forwarded-Host, which many frameworks read
+// instead. The preset adds none, so keys that were blocked before it are still checked.
+func (s Settings) NeededHeaders() []string {
+	var names []string
+	for _, name := range s.SettleRepeat {
+		names = append(names, http.CanonicalHeaderKey(name))
+	}
+	namespace := s.Sources()
+	if namespace.Has("host") || slices.Contains(names, "Host") {
+		names = append(names, "Host", "X-Forwarded-Host")
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// CredentialHeaders returns the names of the headers that have a caller's credentials.
+func (s Settings) CredentialHeaders() []string {
+	switch {
+	case len(s.CallerHeaders) > 0:
+		return s.CallerHeaders
+	case strings.HasPrefix(s.CallerURL, "/"):
+		return authorizationAndCookie
+	}
+	return authorizationAndCookie[:1]
+}
+
+var authorizationAndCookie = []string{"Authorization", "Cookie"}

@@ -1,0 +1,61 @@
+package config
+
+import (
+	"fmt"
+	"net/url"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/gorilla/mux"
+)
+
+// Pattern returns the regular expression for the path. It is the same for paths that differ only in
+// the names of their variables.
+func (r Route) Pattern() (pattern string, err error) {
+	// mux panics if the path has a capturing group.
+	defer func() {
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("%v", cause)
+		}
+	}()
+	return mux.NewRouter().NewRoute().Path(r.Path).GetPathRegexp()
+}
+
+// Braces matches a variable in a path: {id} or {id:[0-9]{1,9}}.
+var Braces = regexp.MustCompile(`\{(?:[^{}]|\{[^{}]*\})*\}`)
+
+// IsForSomePaths reports whether r is neither the default route nor a pattern for all paths.
+func (r Route) IsForSomePaths() bool {
+	pattern, err := r.Pattern()
+	if err != nil || !strings.HasPrefix(r.Path, "/") {
+		return false
+	}
+	matchesAll, _ := regexp.MatchString(pattern, "/any/other-path/7")
+	return !matchesAll
+}
+
+// formats are the endings by which Rails, Spring and Django REST framework choose the form of a response.
+var formats = []string{".json", ".xml", ".html", ".js", ".api", ".turbo_stream"}
+
+// TidyPaths returns the paths that a lenient service may take u for, the tidiest first. They have no
+// ;parameters, needless escapes, dot segments, repeated slashes or last slash.
+func TidyPaths(u *url.URL) []string {
+	plain := u.Path
+	if strings.Contains(plain, ";") {
+		segments := strings.Split(u.EscapedPath(), "/")
+		for i, segment := range segments {
+			segments[i], _, _ = strings.Cut(segment, ";")
+		}
+		plain, _ = url.PathUnescape(strings.Join(segments, "/")) // EscapedPath is always valid
+	}
+	tidy := (&url.URL{Path: path.Clean("/" + plain)}).EscapedPath()
+	if format := path.Ext(tidy); slices.Contains(formats, strings.ToLower(format)) {
+		return []string{strings.TrimSuffix(tidy, format), tidy}
+	}
+	return []string{tidy}
+}
+
+// PlainPath returns a path of the configuration tidied, and in lower case.
+func PlainPath(p string) string { return strings.ToLower(TidyPaths(&url.URL{Path: p})[0]) }

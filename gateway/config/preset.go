@@ -1,0 +1,94 @@
+package config
+
+import (
+	"slices"
+	"time"
+)
+
+// A preset says what a route is, and supplies the values that such a route needs. The route's own
+// settings override the preset, and the preset overrides the gateway's defaults:
+//
+//	gateway   wait: 5s, ttl: 48h
+//	route     preset: payment, key: optional
+//	result    key: optional (route), wait: 30s (preset), ttl: 48h (gateway)
+//
+// A route with any preset also gets other spellings of its path, and a payment route recognises a request
+// in all namespaces (package identity). A payment route does not start if it can charge twice (payment.go).
+const (
+	PresetPayment = "payment"
+	PresetWebhook = "webhook"
+	presetOff     = "off" // for a flag that overrides the preset of the file
+	// ACP and UCP are protocols of shopping agents. Each is a preset, and a value of Settings.Errors.
+	ACP, UCP = "acp", "ucp"
+)
+
+var presets = map[string]Settings{
+	PresetPayment: {Key: KeyRequired, OnLapse: "block", Wait: 30 * time.Second, Canonical: new(true)},
+	// Senders repeat an event until it gets a 2xx, and may deliver one event to several endpoints.
+	// Stripe counts the deliveries that are left in pending_webhooks.
+	PresetWebhook: {Key: KeyRequired, Namespace: "path,query", OnLapse: "retry", Ignore: []string{"pending_webhooks"}, NotRecorded: slices.Concat(StatusClass(3), StatusClass(4))},
+	// docs/agents.md gives the reason for each value of these two.
+	ACP: {Errors: ACP, Key: KeyRequired, Canonical: new(true), Namespace: "authorization,path", NotRecorded: []int{401}},
+	UCP: {
+		Errors: UCP, Key: KeyRequired, Namespace: "header:UCP-Agent,method,path", Wait: 30 * time.Second, TTL: 48 * time.Hour,
+		NotRecorded: []int{400, 401, 403, 422, 424}, KeepHeaders: []string{"Content-Digest", "Signature", "Signature-Input"},
+	},
+}
+
+// StatusClass returns the statuses that 4xx stands for, if class is 4.
+func StatusClass(class int) []int {
+	all := make([]int, 100)
+	for i := range all {
+		all[i] = 100*class + i
+	}
+	return all
+}
+
+func isProtocol(name string) bool { return name == ACP || name == UCP }
+
+// HasPreset reports whether the settings name a preset.
+func (s Settings) HasPreset() bool { return s.Preset != "" && s.Preset != presetOff }
+
+// IsPayment reports whether the preset is payment.
+func (s Settings) IsPayment() bool { return s.Preset == PresetPayment }
+
+// FromPreset returns the values that the route's own preset supplies, also those that the route
+// overrides. d has the gateway's settings. All other fields are zero.
+func (r Route) FromPreset(d Settings) Route {
+	if !r.HasPreset() {
+		return Route{}
+	}
+	supplied := Route{Settings: inherited(presets[r.Preset], r.Settings)}
+	if isProtocol(r.Preset) {
+		supplied.Methods = r.AllMethods()
+	}
+	if !r.IsPayment() {
+		return supplied
+	}
+	merged := r.WithDefaults(d)
+	if len(merged.Same) > 0 {
+		supplied.SameThen = "refuse"
+	}
+	namespace := merged.Sources()
+	if namespace.Has(CallerNamespace) && merged.whyCancelIsUnsafe() == "" && merged.cancelDoubt() == "" && r.IsForSomePaths() {
+		supplied.Cancel = new(true)
+	}
+	return supplied
+}
+
+// resolved returns the route with all its values: its own, its preset's, and those of d, the gateway's settings.
+func (r Route) resolved(d Settings) Route {
+	FillZero(&r.Settings, r.FromPreset(d).Settings)
+	r.Settings = r.WithDefaults(d)
+	return r
+}
+
+// Effective returns the route as a gateway applies it: resolved, and with the lease and statuses that follow from that.
+func (r Route) Effective(d Settings) Route {
+	r = r.resolved(d)
+	r.Recorded, r.NotRecorded = withoutClassTimeout(r.Recorded), withoutClassTimeout(r.NotRecorded)
+	if r.OnLapse == "retry" && r.Lease == Defaults.Lease {
+		r.Lease = retryLease
+	}
+	return r
+}

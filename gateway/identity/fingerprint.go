@@ -1,0 +1,241 @@
+package identity
+
+import (
+	"cmp"
+	"iter"
+	"mime"
+	"net/http"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
+)
+
+// A fingerprint tells a retry from another request with the same key. It is a hash of method, path, sorted
+// query, media type and body. Settings and releases differ in how they hash a body, and a record keeps the
+// fingerprints of the gateway that claimed it. So a request has several.
+
+// comparison is one way to compute a fingerprint. The zero value compares bodies byte by byte.
+type comparison struct {
+	canonical  bool     // JSON is compared by its content
+	ignore     []string // without these fields
+	intoArrays bool     // a path of ignore leads into arrays, as items.*.id does
+	anyType    bool     // the body is JSON whatever its Content-Type says, as the key is read from it
+	acp        bool     // the Agentic Commerce Protocol has only JSON, so Content-Type does not count
+	release010 bool     // see fingerprintOf010
+}
+
+func comparisonOf(s config.Settings) comparison {
+	return comparison{
+		canonical: *s.Canonical || len(s.Ignore) > 0, ignore: s.Ignore, intoArrays: slices.ContainsFunc(s.Ignore, intoArray.MatchString),
+		anyType: s.KeyField != "", acp: s.Errors == config.ACP,
+	}
+}
+
+// Fingerprints yields each fingerprint by which a record may know this request. A new record gets the first.
+// The gateway asks for the next only while the key is stored with another.
+func (id *Identity) Fingerprints(body []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		own := id.Route.comparison
+		first := own.fingerprint(id.Meant, body)
+		if !yield(first) {
+			return
+		}
+		release030, release010, beforeACP, beforePreset := own, own, own, own
+		release030.intoArrays, release010.release010, beforeACP.acp = false, true, false
+		if id.Exact != nil {
+			beforePreset = id.Exact.comparison // of the route that a near miss had
+		}
+		beforeCanonical := comparison{} // and before ignore
+		seen := map[string]bool{string(first): true}
+		// The path as the route spells it, as it was sent, and as it was before a redirect from /orders to /orders/.
+		for _, r := range slices.Compact([]*http.Request{id.Meant, id.Sent, rules.OtherSlash(id.Sent)}) {
+			all := []comparison{own, release030, beforeCanonical, beforePreset, beforeACP, release010}
+			for i, c := range all {
+				if slices.ContainsFunc(all[:i], func(earlier comparison) bool { return reflect.DeepEqual(earlier, c) }) {
+					continue // saves hashing a large body again
+				}
+				next := c.fingerprint(r, body)
+				if !seen[string(next)] && !yield(next) {
+					return
+				}
+				seen[string(next)] = true
+			}
+		}
+	}
+}
+
+// SecondFingerprint returns another fingerprint that a new record stores, or nil. It is for gateways that
+// cannot compute the first. Every configuration can compare bytes, so a retry with the same bytes is found
+// after any change of preset, canonical or ignore.
+func (id *Identity) SecondFingerprint(body []byte) []byte {
+	switch c := id.Route.comparison; {
+	case c.intoArrays && !id.Route.HasPreset(): // the records of 0.4.0 and 0.5.0 have this one
+		c.intoArrays = false
+		return c.fingerprint(id.Sent, body)
+	case c.canonical || c.acp || id.Meant != id.Sent:
+		return comparison{}.fingerprint(id.Sent, body)
+	}
+	return nil
+}
+
+// fingerprint hashes a request. RequestFingerprint in package client does the same for the Go middleware, but
+// always compares JSON byte by byte. ../testdata/spellings.json has test cases for both.
+func (c comparison) fingerprint(r *http.Request, body []byte) []byte {
+	if c.release010 {
+		return c.fingerprintOf010(r, body)
+	}
+	kind := byte(wholeBody)
+	contentType, mediaName, parameters := MediaType(r.Header)
+	if mediaName != "" { // normalize Content-Type
+		if sum, ok := rules.DigestOfParts(mediaName, parameters["boundary"], body); ok { // a multipart body
+			kind, body = byParts, sum
+			delete(parameters, "boundary") // a retry may use another one
+		}
+		if charset, ok := parameters["charset"]; ok {
+			parameters["charset"] = strings.ToLower(charset)
+		}
+		contentType = cmp.Or(mime.FormatMediaType(mediaName, parameters), contentType)
+	}
+	if c.acp && kind == wholeBody {
+		contentType, mediaName = "application/json", "application/json"
+	}
+	if c.canonical && (IsJSON(mediaName) || c.anyType) {
+		body = c.canonicalBody(body)
+	}
+	d := rules.NewDigest()
+	_, _ = d.Write([]byte{kind})
+	return d.Add([]byte(r.Method)).Add([]byte(r.URL.EscapedPath())).Add([]byte(sortedQuery(r.URL.RawQuery))).
+		Add([]byte(contentType)).Add(body).Sum(nil)
+}
+
+// The input of a fingerprint's hash begins with one of these bytes. It says how the body is
+// compared: as a whole, or part by part if it is multipart. Stored fingerprints depend on the
+// values.
+const (
+	wholeBody = 2
+	byParts   = 3
+)
+
+// MediaType returns Content-Type as it was sent, and parsed. If it is malformed, name is "".
+func MediaType(h http.Header) (sent, name string, parameters map[string]string) {
+	sent = strings.Join(h.Values("Content-Type"), ", ")
+	name, parameters, err := mime.ParseMediaType(sent)
+	if err != nil {
+		return sent, "", nil
+	}
+	return sent, name, parameters
+}
+
+// sortedQuery sorts the parameters of a query. It does not decode them, since we do not know how
+// the upstream does that. Repeated parameters are sorted too: a=2&a=1 equals a=1&a=2.
+func sortedQuery(raw string) string {
+	parameters := strings.Split(raw, "&")
+	slices.Sort(parameters)
+	return strings.Join(parameters, "&")
+}
+
+// IsJSON reports whether a media type, such as application/problem+json, is JSON.
+func IsJSON(media string) bool {
+	return media == "application/json" || strings.HasSuffix(media, "+json")
+}
+
+// FormMedia is the media type of a form.
+const FormMedia = "application/x-www-form-urlencoded"
+
+// isForm reports whether a body is a form. One that begins like JSON is not, whatever its type says:
+// curl -d calls everything a form.
+func isForm(h http.Header, body []byte) bool {
+	_, media, _ := MediaType(h)
+	text, flaw := wire.JSONText(body)
+	kind := jsontext.Value(text).Kind()
+	return media == FormMedia && flaw == "" && kind != '{' && kind != '['
+}
+
+// canonicalBody returns valid JSON in canonical form, without the ignored fields.
+func (c comparison) canonicalBody(body []byte) []byte {
+	text, _ := wire.JSONText(body) // drops a byte order mark. For UTF-16, text is nil and err is set below
+	text, err := strip(text, c.ignore, c.intoArrays, json.JoinOptions(jsontext.AllowInvalidUTF8(true), jsontext.PreserveRawStrings(true)))
+	if err == nil {
+		text, err = wire.AppendCanonical(nil, text, wire.Exact)
+	}
+	if err != nil {
+		return body // not valid JSON: compare it byte by byte
+	}
+	return text
+}
+
+// strip returns a JSON value without the fields at these paths, such as sent_at or items.*.trace. An
+// element of an array becomes null, so that the others keep their places. If intoArrays is false,
+// paths lead only into objects, and * is a plain name, as in release 0.3.0.
+func strip(value jsontext.Value, paths []string, intoArrays bool, options json.Options) (jsontext.Value, error) {
+	// child removes the ignored parts of a field or an element. It returns nil if the whole is ignored.
+	child := func(name string, v jsontext.Value) jsontext.Value {
+		var inner []string // the rest of each path that leads into v
+		for _, path := range paths {
+			if path == name || intoArrays && path == "*" {
+				return nil
+			} else if rest, ok := strings.CutPrefix(path, name+"."); ok {
+				inner = append(inner, rest)
+			} else if rest, ok := strings.CutPrefix(path, "*."); ok && intoArrays {
+				inner = append(inner, rest)
+			}
+		}
+		v, _ = strip(v, inner, intoArrays, options) // it is valid, as the whole is
+		return v
+	}
+	switch {
+	case len(paths) > 0 && value.Kind() == '{':
+		var fields map[string]jsontext.Value
+		if err := json.Unmarshal(value, &fields, options); err != nil {
+			return nil, err
+		}
+		for name, field := range fields {
+			if fields[name] = child(name, field); fields[name] == nil {
+				delete(fields, name)
+			}
+		}
+		return json.Marshal(fields, options)
+	case len(paths) > 0 && value.Kind() == '[' && intoArrays:
+		var elements []jsontext.Value
+		if err := json.Unmarshal(value, &elements, options); err != nil {
+			return nil, err
+		}
+		for i, element := range elements {
+			elements[i] = child(strconv.Itoa(i), element) // nil is written as null
+		}
+		return json.Marshal(elements, options)
+	}
+	return value, nil
+}
+
+// intoArray matches an ignored path that may lead into an array, such as items.0 or items.*.trace.
+var intoArray = regexp.MustCompile(`(^|\.)(\d+|\*)(\.|$)`)
+
+// fingerprintOf010 returns the fingerprint of release 0.1.0, which rounds numbers and compares multipart bodies
+// by their bytes. It never equals one of today, because only here does the input of the hash begin with a 0 byte.
+func (c comparison) fingerprintOf010(r *http.Request, body []byte) []byte {
+	media, name, parameters := MediaType(r.Header)
+	if name != "" {
+		media = mime.FormatMediaType(name, parameters)
+	}
+	if IsJSON(name) && c.canonical {
+		text, err := strip(body, c.ignore, false /* intoArrays */, json.JoinOptions(jsontext.AllowInvalidUTF8(false), jsontext.PreserveRawStrings(false)))
+		if err == nil {
+			text, err = jsontext.AppendFormat(nil, text, jsontext.ReorderRawObjects(true), jsontext.CanonicalizeRawFloats(true))
+		}
+		if err == nil {
+			body = text
+		}
+	}
+	return rules.NewDigest().Add([]byte(r.Method)).Add([]byte(r.URL.EscapedPath())).Add([]byte(sortedQuery(r.URL.RawQuery))).
+		Add([]byte(media)).Add(body).Sum(nil)
+}

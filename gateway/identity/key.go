@@ -1,0 +1,98 @@
+package identity
+
+import (
+	"errors"
+	"net/http"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
+)
+
+// Key is a request's idempotency key.
+type Key struct {
+	Stored string // as the cluster has it
+	Sent   string // as a header has it
+}
+
+// IsUnique reports whether the key is so long that no two callers have it by chance. A UUID has 36 characters,
+// a Nano ID 21, and order-7 too few. Both forms count, as HeaderKey stores some short keys as a hash.
+func (k Key) IsUnique() bool { return min(len(k.Stored), len(k.Sent)) >= 20 }
+
+// HeaderKey returns the key in the header of a request. The error is rules.KeyMissing if there is none.
+//
+// The Agentic Commerce Protocol allows any text of up to 255 characters as a key, but the cluster stores
+// only visible ASCII. So on its routes a key such as "order 7" is stored as a hash of the text.
+func (rt *Route) HeaderKey(h http.Header) (Key, error) {
+	name := rules.KeyHeaderOf(h, rt.KeyHeader)
+	sent := h.Get(name)
+	key, err := rules.ParseKey(h, name)
+	if err != nil && rt.Errors == config.ACP && len(h.Values(name)) == 1 && sent != "" && utf8.RuneCountInString(sent) <= rules.MaxKey {
+		return Key{rules.HashedKey(sent), sent}, nil
+	}
+	return Key{key, sent}, err
+}
+
+// BodyKey returns the key in the field key-field of a form or a JSON body.
+func (rt *Route) BodyKey(h http.Header, body []byte) (Key, error) {
+	var key string
+	var err error
+	if isForm(h, body) {
+		key, err = keyOf(wire.FindFormField(body, rt.KeyField), rt.KeyField)
+	} else {
+		key, err = jsonKey(body, rt.KeyField)
+	}
+	return Key{key, rules.FormatKey(key)}, err
+}
+
+// CancelledKey returns the key that a client cancels. If the route has its keys in the body, the body takes
+// precedence over the header: a library may add a key of its own to every POST.
+func (rt *Route) CancelledKey(h http.Header, body []byte) (Key, error) {
+	if rt.KeyField != "" {
+		if key, err := rt.BodyKey(nil, body); !errors.Is(err, rules.KeyMissing) {
+			return key, err
+		}
+	}
+	return rt.HeaderKey(h)
+}
+
+// jsonKey returns the key from the field of the JSON body at path. The error is rules.KeyMissing
+// if there is none, and otherwise rules.KeyInvalid.
+func jsonKey(body []byte, path string) (string, error) {
+	text, flaw := wire.JSONText(body)                                           // flaw says what is wrong with the body, or is ""
+	_, err := jsontext.AppendFormat(nil, text, jsontext.AllowInvalidUTF8(true)) // only checks the JSON
+	if flaw == "" && len(text) > 0 && err != nil {
+		flaw = wire.JSONMistake(err)
+	}
+	if flaw != "" {
+		// This is not KeyMissing, which may pass the request through: the service's own parser may accept
+		// the body, and every retry would run.
+		return "", rules.KeyInvalid.With("the body " + flaw + ", so the key could not be read from it")
+	}
+	return keyOf(wire.FindField(text, path), path)
+}
+
+// keyOf returns the key in the value of the field at path. A path with * finds a list, so no key.
+func keyOf(value jsontext.Value, path string) (string, error) {
+	isNull, isListOfMatches := value.Kind() == 'n', value.Kind() == '[' && strings.Contains(path, "*")
+	if len(value) == 0 || isNull || isListOfMatches {
+		return "", rules.KeyMissing.With("send the key as the field " + path + " of the body")
+	}
+	key := string(value)
+	switch value.Kind() {
+	case '"':
+		unquoted, err := jsontext.AppendUnquote(nil, value)
+		if err != nil {
+			return "", rules.KeyInvalid.With("the field " + path + " is not a valid string")
+		}
+		key = string(unquoted)
+	case '0': // a number
+	default:
+		return "", rules.KeyInvalid.With("the field " + path + " is not a single string or number")
+	}
+	return key, rules.CheckKey(key)
+}

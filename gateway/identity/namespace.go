@@ -1,0 +1,150 @@
+package identity
+
+import (
+	"cmp"
+	"encoding/hex"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/internal/rules"
+)
+
+// A namespace is a key's scope. It is derived from the request. Callers with different
+// namespaces can use the same key, and never get each other's answers:
+//
+//	Authorization: Bearer t1   authorization:5f2c…, with a hash of the header
+//	Authorization: Bearer t2   authorization:d80a…
+//	no credential              default
+//	either, with caller-url    caller:91b3…, with a hash of the user's id
+
+// DefaultNamespace is the namespace of callers that send no credential, and of shared routes.
+const DefaultNamespace = "default"
+
+// scope is the sources of a namespace, with a request's value for each.
+type scope struct {
+	sources config.Sources
+	values  []string // "" where the request has none
+}
+
+// readScope reads each source from r. The source caller gets callerID.
+func readScope(sources config.Sources, r *http.Request, callerID string) (s scope, err error) {
+	s = scope{sources, make([]string, len(sources))}
+	for i, source := range sources {
+		if source.Kind == config.CallerNamespace {
+			s.values[i] = callerID
+		} else if s.values[i], err = read(source, r); err != nil {
+			return scope{}, err
+		}
+	}
+	return s, nil
+}
+
+// CheckScope returns the error for a request that lacks a part of its namespace other than the caller.
+// Such a request needs no identity request.
+func (m Match) CheckScope() error {
+	_, err := readScope(m.Route.Scope, m.Meant, "")
+	return err
+}
+
+// NamesCaller reports whether the request has a value that tells callers apart.
+func (s scope) NamesCaller() bool {
+	for i, source := range s.sources {
+		if source.NamesCaller() && s.values[i] != "" {
+			return true
+		}
+	}
+	return s.sources.ByToken()
+}
+
+// namespace returns the namespace, without the name of the service. The values are hashed, as they may be credentials.
+func (s scope) namespace() string {
+	if i := s.onlyValue(); i >= 0 {
+		return hashed(s.sources[i], normalized(s.sources[i], s.values[i]))
+	}
+	if cmp.Or(s.values...) == "" { // all are empty
+		return DefaultNamespace
+	}
+	all := rules.NewDigest()
+	for i, source := range s.sources {
+		if s.values[i] != "" {
+			all.Add([]byte(source.String())).Add([]byte(normalized(source, s.values[i])))
+		}
+	}
+	return "several:" + hex.EncodeToString(all.Sum(nil)[:16])
+}
+
+// onlyValue returns the index of the only value that is not "", or -1 if there are none or several.
+func (s scope) onlyValue() int {
+	i := slices.IndexFunc(s.values, func(value string) bool { return value != "" })
+	if cmp.Or(s.values[i+1:]...) != "" {
+		return -1
+	}
+	return i
+}
+
+// hashed returns the namespace for one source. It never equals the default one, or that of another
+// source.
+func hashed(source config.Source, value string) string {
+	return source.String() + ":" + rules.HashHex(value, 16)
+}
+
+// read returns the source's value in r. A missing value is an error, unless the source is optional.
+// Authorization may also be missing if r has no cookie: that is an anonymous caller.
+func read(s config.Source, r *http.Request) (value string, err error) {
+	switch s.Kind {
+	case "shared", "token": // a token brings its namespace: Request.TokenNamespace
+		return "", nil
+	case "method":
+		return r.Method, nil
+	case "path":
+		return cmp.Or(r.URL.EscapedPath(), "/"), nil
+	case "query":
+		return sortedQuery(r.URL.RawQuery), nil
+	case "host":
+		value = strings.ToLower(r.Host)
+	case "cookie":
+		if c, err := r.Cookie(s.Name); err == nil {
+			value = c.Value
+		}
+	default: // authorization or header
+		name := cmp.Or(s.Name, "Authorization")
+		lines := r.Header.Values(name)
+		if len(lines) > 1 {
+			return "", rules.NamespaceRequired.With(name + " is sent more than once: send one")
+		}
+		value = strings.Join(lines, "")
+	}
+	switch {
+	case value != "" || s.Optional: // nothing is missing
+	case s.Kind != "authorization":
+		err = rules.NamespaceRequired.With("send the " + strings.TrimSpace(s.Kind+" "+s.Name) + ": idempotency keys are scoped by it")
+	case len(r.Header.Values("Cookie")) > 0:
+		// One of the cookies says who the caller is, but we do not know which.
+		err = rules.NamespaceRequired.With("the request has a cookie and no Authorization, so its key scope is unknown: the operator must configure the gateway's namespace")
+	}
+	return value, err
+}
+
+// normalized returns the form of value that is hashed. It is the same for all spellings that mean the
+// same caller, such as "Bearer t" and "bearer  t".
+func normalized(s config.Source, value string) string {
+	switch {
+	case s.IsAuthorization():
+		return rules.Credential(value)
+	case s.Kind == "host":
+		// The default port of http and https means the same as none (RFC 9110, section 4.2.3). A
+		// proxy in front of the gateway may use the other scheme, so both are removed.
+		for _, port := range []string{":80", ":443", ":"} {
+			value = strings.TrimSuffix(value, port)
+		}
+	}
+	return value
+}
+
+// SameHost reports whether two values of Host give the same namespace.
+func SameHost(a, b string) bool {
+	host := config.Source{Kind: "host"}
+	return strings.EqualFold(normalized(host, a), normalized(host, b))
+}

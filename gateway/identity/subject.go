@@ -1,0 +1,125 @@
+package identity
+
+import (
+	"encoding/base64"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/internal/rules"
+)
+
+// By default a key is scoped to a hash of Authorization (namespace.go). So a retry with a renewed token
+// looks new, and would run again. To prevent that, a claim names a subject that outlasts the token, and
+// the cluster refuses the same key and request in a second namespace (fsm/subject.go). It never replays
+// the response there: anybody can name any subject. There are two kinds:
+//
+//	subject       stored by                             recognises a retry
+//	the JWT's     a route without preset payment        with a renewed JWT that has the same iss and sub
+//	the service   a payment route, if the key is long   whatever has changed: token, session or namespace
+//
+// A claim stores one of them, and has the cluster check both. So during a rolling change, gateways
+// with and without the preset find each other's requests.
+
+// addSubjects adds the subjects of a request to its Places, and chooses the one that its record stores.
+func (all *Router) addSubjects(id *Identity, own scope, before earlier) {
+	rt := id.Route
+	if rt.RenewedToken == "run" {
+		return
+	}
+	withToken, mayBeShared := own, false
+	if !slices.ContainsFunc(own.sources, config.Source.IsAuthorization) { // the subject is the one from before caller-url was set
+		withToken, mayBeShared = before.scope, before.shared
+	}
+	if jwt, sub := all.subjectOfJWT(withToken, id.Now); jwt != nil {
+		id.Places, id.HasJWT = append(id.Places, Place{Reason: RenewedJWT, Subject: jwt}), true
+		// If several callers send one app's JWT, its stored subject would block the keys of the others.
+		// It is no app's if caller-url has returned its sub.
+		if !mayBeShared || id.CallerID == CallerID(sub) {
+			id.Subject = jwt
+		}
+	}
+	if id.Key.IsUnique() && (rt.IsPayment() || !rt.HasPreset()) {
+		service := &fsm.Subject{Id: all.serviceSubject}
+		id.Places = append(id.Places, Place{Reason: UniqueKey, Subject: service})
+		// Nodes of 0.4.0 check only the stored subject. That stays the JWT's, which keys from before the preset have.
+		if rt.IsPayment() && (id.Subject == nil || id.Level >= fsm.PaymentLevel) {
+			id.Subject = service
+		}
+	}
+}
+
+// CallerID returns the value of the source caller, from the fields that caller-id names.
+func CallerID(fields ...string) string {
+	d := rules.NewDigest()
+	for _, field := range fields {
+		d.Add([]byte(field))
+	}
+	return string(d.Sum(nil))
+}
+
+func subjectID(d rules.Digest) []byte { return d.Sum(nil)[:fsm.SubjectSize] }
+
+// subjectOfJWT returns the subject of the JWT in a scope, and its claim sub. It returns nil if there is no JWT.
+// The id hashes the service and the scope's values, but of the JWT only iss and sub, which a renewal keeps.
+func (all *Router) subjectOfJWT(s scope, now time.Time) (subject *fsm.Subject, sub string) {
+	at := slices.IndexFunc(s.sources, config.Source.IsAuthorization)
+	if at < 0 {
+		return nil, ""
+	}
+	claims, ok := readJWT(s.values[at])
+	if !ok {
+		return nil, ""
+	}
+	sub = TextOf(claims.Subject)
+	d := rules.NewDigest().Add([]byte(all.service)).Add([]byte(TextOf(claims.Issuer))).Add([]byte(sub))
+	for i, source := range s.sources {
+		if !source.IsAuthorization() && s.values[i] != "" {
+			d.Add([]byte(source.String())).Add([]byte(normalized(source, s.values[i])))
+		}
+	}
+	expiresAt, err := strconv.ParseFloat(string(claims.ExpiresAt), 64) // a 200 for an expired token may be a refusal
+	return &fsm.Subject{Id: subjectID(d), Expired: err == nil && expiresAt*1000 <= float64(now.UnixMilli())}, sub
+}
+
+// jwtClaims are the fields of a JWT that the gateway reads (RFC 7519, section 4.1).
+type jwtClaims struct {
+	Issuer    jsontext.Value `json:"iss"`
+	Subject   jsontext.Value `json:"sub"`
+	ExpiresAt jsontext.Value `json:"exp"`
+}
+
+// readJWT returns the claims of the access token in an Authorization. It returns false unless that
+// is a JWT with a subject. It accepts what a lenient service may accept, such as padding.
+func readJWT(authorization string) (claims jwtClaims, ok bool) {
+	scheme, token, _ := strings.Cut(authorization, " ")
+	parts := strings.SplitN(token, ".", 4) // header, payload and signature
+	if !strings.EqualFold(scheme, "Bearer") && !strings.EqualFold(scheme, "DPoP") || len(parts) != 3 {
+		return claims, false
+	}
+	payload, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(parts[1], "="))
+	if err == nil {
+		err = json.Unmarshal(payload, &claims, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	}
+	return claims, err == nil && TextOf(claims.Subject) != ""
+}
+
+// TextOf returns the text of a JSON string, or the digits of a number. It is "" for any other value.
+func TextOf(value jsontext.Value) string {
+	switch value.Kind() {
+	case '"':
+		if text, err := jsontext.AppendUnquote(nil, value); err == nil {
+			return string(text)
+		}
+		return string(value) // unquoting would make different invalid texts equal
+	case '0': // any number
+		return string(value)
+	}
+	return ""
+}
