@@ -1,10 +1,12 @@
 package api
 
 import (
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/released"
 	"github.com/onced/onced/wire"
 )
 
@@ -61,5 +63,40 @@ func TestADeleteRemovesTheUniqueValuesThatAnEarlierReleaseStored(t *testing.T) {
 	s.send("DELETE", "/resources/old", "").wants(204)
 	if fields, err := old.UniqueFields(DefaultNamespace); len(fields) > 0 || err != nil {
 		t.Errorf("the fields %q still have values: %v", fields, err)
+	}
+}
+
+func TestTheResourcesOfEachReleaseAreDeletedWhole(t *testing.T) {
+	for release, dir := range map[string]string{"0.1.0": "", "0.2.0": "0.2.0", "0.3.0": "0.3.0", "0.4.0": "0.4.0", "0.5.0": "0.5.0"} {
+		t.Run(release, func(t *testing.T) {
+			was := released.Unpack(t, filepath.Join("../fsm/testdata/released", dir))
+			store, err := fsm.OpenPebble(filepath.Join(was.Dir, "state", "store-000001"), fsm.PebbleOptions{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer store.Close()
+			machine, err := fsm.Open(store)
+			if err != nil {
+				t.Fatal(err)
+			}
+			n := &node{machine: machine, now: machine.Meta().Time, index: machine.Meta().AppliedIndex, changed: make(chan struct{})}
+			n.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.DeleteLevel})
+			all, _, err := n.Resources(DefaultNamespace, "", 1000)
+			if fields, _ := n.UniqueFields(DefaultNamespace); err != nil || len(all) < 100 || len(fields) == 0 {
+				t.Fatalf("it has %d resources, with unique %q: %v", len(all), fields, err)
+			}
+			s := newService(t, func(c *Config) { c.Cluster = n }) // without --unique
+			for _, l := range all {
+				before, _ := n.Lookup(DefaultNamespace, l.Resource.Key) // nil if the key was forgotten
+				s.send("DELETE", "/resources/"+l.ID, "").wants(204)
+				after, err := n.Lookup(DefaultNamespace, l.Resource.Key)
+				if err != nil || after.GetResponse().String() != before.GetResponse().String() {
+					t.Fatalf("the record was %v, and is %v: %v", before, after, err)
+				}
+			}
+			if fields, err := n.UniqueFields(DefaultNamespace); err != nil || len(fields) > 0 || n.Meta().Resources > 0 {
+				t.Errorf("%d resources are left, and values of %q: %v", n.Meta().Resources, fields, err)
+			}
+		})
 	}
 }

@@ -30,6 +30,16 @@ func TestANodeGoesOnFromWhatAReleaseLeft(t *testing.T) {
 			c.wantsCallers(when)
 		}
 	})
+	t.Run("0.5.0", func(t *testing.T) {
+		c := goOnFrom(t, "0.5.0", "stored-asked", "logged-asked")
+		for _, when := range []string{"stored", "logged"} {
+			c.wantsPurchases(when)
+			c.wantsCallers(when)
+			if rec := c.read(0, when+"-asked"); !rec.CheckWasRequested() || !rec.Origin.Settles || len(rec.Origin.Repeat) == 0 {
+				t.Errorf("the key with a requested outcome check is %v", rec)
+			}
+		}
+	})
 }
 
 // wantsCallers checks what the function callers of fsm/testdata/released/0.4.0/make has left.
@@ -80,7 +90,7 @@ func (c *testCluster) wantsPurchases(when string) {
 }
 
 // goOnFrom starts a node on the data of a release, and checks what all releases have there.
-func goOnFrom(t *testing.T, release string) *testCluster {
+func goOnFrom(t *testing.T, release string, moreBlocked ...string) *testCluster {
 	was := released.Unpack(t, "../fsm/testdata/released/"+release)
 	c := newCluster(t, 1, nil)
 	c.dirs[0] = was.Dir
@@ -117,7 +127,7 @@ func goOnFrom(t *testing.T, release string) *testCluster {
 			t.Errorf("a second resource with a unique value gets %v", o.Record.Response)
 		}
 	}
-	if held, err := c.nodes[0].Blocked(t.Context(), fsm.Key{}, 10); err != nil || len(held) != 2 {
+	if held, err := c.nodes[0].Blocked(t.Context(), fsm.Key{}, 10); err != nil || len(held) != 2+len(moreBlocked) {
 		t.Errorf("%v is blocked (%v)", held, err)
 	}
 	if nodes := c.nodes[0].Meta().Nodes; len(nodes) != 1 || nodes[0].Id != "n1" {

@@ -18,6 +18,8 @@ var release010 = ofRelease(released.V010, "smallgenerations")
 
 var release020, release030, release040 = ofRelease(released.V020), ofRelease(released.V030), ofRelease(released.V040)
 
+var release050 = ofRelease(released.V050)
+
 func ofRelease(r released.Release, tags ...string) func() (string, error) {
 	return sync.OnceValues(func() (string, error) { return r.Build("./cmd/onced", tags...) })
 }
@@ -136,6 +138,7 @@ func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 	t.Run("0.2.0", func(t *testing.T) { upgradeAsDeployed(t, release020) })
 	t.Run("0.3.0", func(t *testing.T) { upgradeAsDeployed(t, release030) })
 	t.Run("0.4.0", func(t *testing.T) { upgradeAsDeployed(t, release040) })
+	t.Run("0.5.0", func(t *testing.T) { upgradeAsDeployed(t, release050) })
 }
 
 // upgradeAsDeployed upgrades the setup of deploy/: nodes with TLS, and gateways next to the service
