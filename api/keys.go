@@ -48,7 +48,7 @@ func (s *server) claim(x *exchange) error {
 	case fsm.Code_GRANTED:
 		return s.grant(x, o)
 	case fsm.Code_REPLAY, fsm.Code_SAME_REQUEST:
-		wire.Retention(o).Mark(x.Header()) // says how long the response is still kept
+		wire.Retention(o).SetReplayHeaders(x.Header()) // says how long the response is still kept
 		view, err := viewOfRecord(fsm.Key{Namespace: x.namespace, Key: x.key}, o.Record)
 		if err != nil {
 			return err

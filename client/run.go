@@ -153,7 +153,7 @@ func (k *keyed) sendHeader(answer *capture, meaning rules.Meaning, kept time.Dur
 	pages.Expose(h)
 	if kept > 0 {
 		h.Set(rules.KeyHeader, k.rawKey)
-		(&rules.Answer{Left: kept}).Mark(h)
+		(&rules.Answer{Left: kept}).SetReplayHeaders(h)
 	}
 	if answer.length >= 0 {
 		h.Set("Content-Length", strconv.FormatInt(answer.length, 10))

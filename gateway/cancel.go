@@ -161,7 +161,7 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 	lost.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Method: c.request.r.Method, Path: c.request.r.URL.EscapedPath(), Repeat: repeat}}
 	command.Fence = c.restoredFence
 	ask := func(ctx context.Context) (*rules.Answer, error) {
-		found := lost.ask(ctx)
+		found := lost.check(ctx)
 		switch found.outcome {
 		case "none": // step 3
 			_, err := lost.cluster.Begin(ctx, command, 0)
@@ -170,7 +170,7 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 			c.ranWith.Store(found.settlement.Response.Status)
 			return nil, nil
 		case "ignored", "unanswered": // the service gave no usable answer (finding, in settle.go)
-			lost.logUnusableAnswer(lost.log.With("route", lost.settings.Path, "service", found.text), found)
+			lost.logUnusableCheck(lost.log.With("route", lost.settings.Path, "service", found.text), found)
 		}
 		return nil, errors.New(found.text)
 	}

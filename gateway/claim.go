@@ -55,11 +55,8 @@ func (g *Gateway) newAttempt(x *exchange) *attempt {
 }
 
 // answers returns the rules that say which answers of the service are final, and which free the key.
-func (a *attempt) answers(marked bool) rules.Answers {
+func (a *attempt) answers() rules.Answers {
 	s := a.settings
-	if marked { // the ledger (ledger.go) knows better than any list of statuses
-		return rules.Answers{}
-	}
 	return rules.Answers{Recorded: s.Recorded, NotRecorded: s.NotRecorded, Unknown: s.Unknown, Retry: s.onLapse == fsm.OnLapse_RETRY, MayHaveRun: a.Record.MayHaveRun()}
 }
 
@@ -144,7 +141,7 @@ func (a *attempt) Claim(ctx context.Context, wait time.Duration) (*rules.Answer,
 	// A duplicate waits for the request under the other key (fsm.WaitForEarlier).
 	for pause := 20 * time.Millisecond; o.GetCode() == fsm.Code_SAME_REQUEST && o.Record == nil; pause = min(2*pause, 500*time.Millisecond) {
 		if time.Until(until) < pause || !engine.Sleep(a.serving, pause) {
-			return nil, rules.InProgress.WithRetry("the same purchase is in flight under another key: send this request again, with the same key")
+			return nil, rules.InProgress.WithRetry("the same purchase is in flight, or its outcome is being checked, under another key: send this request again, with the same key")
 		}
 		o, err = a.claimKey(ctx, a.request, time.Until(until))
 	}

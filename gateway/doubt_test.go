@@ -60,10 +60,10 @@ func TestAQuestionReachesTheTenantOfItsRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := &attempt{Gateway: g.gateways[0], Held: fsm.Held{Key: fsm.Key{Namespace: identity.DefaultNamespace, Key: "old"}, Record: o.Record}, settings: g.gateways[0].routes[0]}
-	if f := a.ask(t.Context()); f.settlement != nil || !strings.Contains(f.text, "Host was not stored") {
+	if f := a.check(t.Context()); f.settlement != nil || !strings.Contains(f.text, "Host was not stored") {
 		t.Errorf("the question has found %+v", f)
 	}
-	if f := a.judge(&http.Response{StatusCode: http.StatusMovedPermanently}); !strings.Contains(f.text, "name them in settle-repeat") {
+	if f := a.readCheck(&http.Response{StatusCode: http.StatusMovedPermanently}); !strings.Contains(f.text, "name them in settle-repeat") {
 		t.Errorf("after a redirect it has found %+v", f)
 	}
 }

@@ -157,6 +157,9 @@ func New(cfg Config) (*Gateway, error) {
 	g.pass = g.upstreams.NewProxy(g.serving, g.log, g.passFailed)
 	g.problems = newProblems(routes)
 	for _, r := range routes {
+		if r.Settles() && r.Key != config.KeyOff && !r.DeclaresLedger {
+			g.log.Warn(undeclaredLedger, "route", r.Path)
+		}
 		g.met.initGaps(r, routes) // counters begin at 0, as an alert only sees the increase of one that existed
 		if r.Key != config.KeyOff && r.RenewedToken != "run" && (r.IsPayment() || slices.ContainsFunc(r.Scope, config.Source.IsAuthorization)) {
 			g.met.requests.WithLabelValues(r.Path, string(credentialChanged))

@@ -233,20 +233,6 @@ func TestABrokenOutcomeCheckShowsBeforeTheFirstCrash(t *testing.T) {
 	p.send(0, buying("/charges", "c", ann1...)).wants(500).replay()
 }
 
-func TestAPathWithoutALedgerIsNotFreed(t *testing.T) {
-	for name, kind := range map[string]shopKind{"201": {ledger: "marked"}, "303": {ledger: "marked", redirectsBuyers: true}} {
-		t.Run(name, func(t *testing.T) {
-			p := startPaymentsAt(t, kind, "/payouts", settledPayment)
-			status := p.send(0, buying("/payouts", "a", ann1...)).first().status
-			p.send(0, buying("/payouts", "a", ann1...)).wants(status).replay()
-			eventually(t, "a warning", func() bool { return samples(t, p.registry)["onced_gateway_unprotected_total no-ledger /payouts"] == 1 })
-			p.fail("b", failsAfter)
-			p.send(0, buying("/payouts", "b", ann1...)).wants(500)
-			p.send(0, buying("/payouts", "b", ann1...)).wants(500).replay()
-		})
-	}
-}
-
 func TestARecordOfAnotherRouteHidesNoPayment(t *testing.T) {
 	p := startPayments(t, shopKind{}, payment, Settings{Preset: config.PresetPayment, CallerURL: "/me"})
 	p.send(1, buying("/charges", "a", ann1...)).wants(201)

@@ -41,24 +41,28 @@ func (l *strictLogin) serve(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// tryStrictLogin has a customer buy, switch accounts, buy again with a retry at another gateway, and
-// come back after the login has ended. Gateways 1 and 2 have the second configuration.
+// tryStrictLogin has a customer buy, switch accounts, buy again with a retry at a new gateway, and
+// come back after the login has ended. Gateway 1 has the second configuration.
 func (r *trial) tryStrictLogin() {
 	if !r.configs[1].resolved.Scope.Has(config.CallerNamespace) {
 		return
 	}
 	login, cookie := &r.shop.login, strictCookie+"0"
 	r.shop.with(func() { *login = strictLogin{rotates: r.oneIn(3), null: r.oneIn(2)} })
-	buy := func(account string, gateways ...int) (status int) {
+	buy := func(account string, tries int) (status int) {
 		r.shop.with(func() { login.account = account })
-		o := &order{name: "for-" + account, path: "/charges", card: "visa"}
+		o := &order{customer: account, name: "for-" + account, path: "/charges", card: "visa"}
 		o.firstKey = o.name + pick(r.Rand, "", "-6f1c2a9e-77b0-4c3d-9a55")
-		for _, gateway := range gateways {
+		for try := range tries {
+			if try > 0 {
+				r.restart(1)
+			}
 			c := r.request(o, o.firstKey)
 			c.header.Del("Authorization")
+			c.header.Del("X-User")
 			c.header.Set("Cookie", cookie)
 			c.header.Set("Origin", "https://shop.example")
-			a := r.do(o, gateway, "pay", c)
+			a := r.do(o, 1, "pay", c)
 			if set := a.header.Get("Set-Cookie"); strings.HasPrefix(set, strictCookie) {
 				cookie = set
 			}
@@ -70,7 +74,7 @@ func (r *trial) tryStrictLogin() {
 	if buy("home", 1) >= http.StatusBadRequest {
 		r.fail("for-home", "a customer with a valid login cannot buy")
 	}
-	buy("office", 1, 2)
+	buy("office", 2)
 	if buy("", 1) != http.StatusUnauthorized {
 		r.fail("for-", "a customer whose login has ended is not told so")
 	}

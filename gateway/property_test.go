@@ -20,13 +20,19 @@ import (
 )
 
 // This test draws a service and two configurations, and changes from one to the other while customers
-// buy (property_run_test.go). If the configuration is accepted, then on a payment route:
+// buy (property_run_test.go). Half of the scenarios have the guide's file. If the configuration is
+// accepted, then on a payment route:
 //
 //   - no order is charged twice,
 //   - none is charged although its key was cancelled,
 //   - and with the ledger, every charge is booked once.
 //
-// On other routes the same holds, or the check or a metric has warned. exceptions lists what the docs exclude.
+// On other routes the same holds, or the check or a metric has warned. exceptions lists what the docs
+// exclude. Three more properties keep a gateway from passing by refusing or replaying too much:
+//
+//   - nobody gets the response to another order, if the key scope tells the customers apart,
+//   - a retry of a finished request gets its response,
+//   - and with the guide's file, a customer who follows the client rules ends up with one order.
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "the first seed of TestNoAcceptedConfigurationLosesMoney")
@@ -104,7 +110,11 @@ type scenario struct {
 	token   string // see shopToken
 	csrf    bool   // requests have a header that looks like a second credential
 	configs [2]drawnConfig
+	byGuide bool // both configurations are the guide's
 }
+
+// guideSettings are those of the route in docs/guide.md, after its last step.
+var guideSettings = Settings{Preset: config.PresetPayment, CallerURL: "/me", CallerID: []string{"id"}, Settle: "/charges/outcome", Same: []string{"order", "amount"}}
 
 func pick[T any](r *rand.Rand, from ...T) T { return from[r.IntN(len(from))] }
 
@@ -112,9 +122,28 @@ func pick[T any](r *rand.Rand, from ...T) T { return from[r.IntN(len(from))] }
 func (s *scenario) oneIn(n int) bool { return s.IntN(n) == 0 }
 
 func drawScenario(seed uint64) *scenario {
-	s := &scenario{Rand: rand.New(rand.NewPCG(seed, 0)), seed: seed, csrf: seed%3 == 0}
-	s.kind = shopKind{ledger: pick(s.Rand, "", "unmarked", "marked", "marked"), loginRedirect: s.oneIn(2), checksCart: s.oneIn(2), redirectsBuyers: seed%2 == 0}
-	s.token = pick(s.Rand, "JWT", "JWT", "JWT without sub", "opaque", "session")
+	s := &scenario{Rand: rand.New(rand.NewPCG(seed, 0)), seed: seed}
+	s.kind = shopKind{ledger: "marked", oldMark: s.oneIn(4), loginRedirect: s.oneIn(2), checksCart: s.oneIn(2), redirectsBuyers: s.oneIn(2), ordersPerUser: true}
+	s.token, s.csrf = pick(s.Rand, "JWT", "JWT", "JWT without sub", "opaque", "session", "app"), s.oneIn(3)
+	if seed%2 == 1 {
+		s.drawConfigs()
+		return s
+	}
+	guide := drawnConfig{route: Route{Path: "/charges", Settings: guideSettings}}
+	s.configs, s.byGuide = [2]drawnConfig{guide, guide}, seed%10 != 0
+	if !s.byGuide { // the shop had no caller-url before
+		s.configs[0].route.CallerURL, s.configs[0].route.CallerID = "", nil
+		s.token = pick(s.Rand, "JWT", "opaque", "app", "app")
+	}
+	if !s.check(&s.configs[0]) || !s.check(&s.configs[1]) {
+		panic(fmt.Sprint("the guide's file is refused: ", s.configs[0].warnings, s.configs[1].warnings))
+	}
+	return s
+}
+
+// drawConfigs draws a ledger, and two accepted configurations that differ in up to two settings and the path.
+func (s *scenario) drawConfigs() {
+	s.kind.ledger = pick(s.Rand, "", "unmarked", "marked", "marked")
 	var all []string
 	for field := range reflect.TypeFor[Settings]().Fields() {
 		all = append(all, field.Name)
@@ -148,7 +177,6 @@ func drawScenario(seed uint64) *scenario {
 	s.kind.tenants = s.both(func(rt *route) bool { return strings.Contains(rt.Namespace, "X-Tenant") })
 	// With on-lapse: retry, the user has promised that the service finds what an earlier attempt did.
 	s.kind.checksCart = s.kind.checksCart || !s.both(func(rt *route) bool { return rt.OnLapse == "block" }) || s.configs[0].defaults.OnLapse == "retry"
-	return s
 }
 
 func (s *scenario) draw(to *Settings, name string) {
@@ -205,14 +233,24 @@ var exceptions = []struct {
 	}},
 	{"Put a status into `not-recorded` only if it proves that nothing was done.", func(s *scenario, o *order, _ harm) bool {
 		return o.met(func(rt *route) bool {
-			return s.kind.redirectsBuyers && slices.Contains(rt.NotRecorded, 303) && !rt.IsPayment() || o.fault == failsAfter && slices.Contains(rt.NotRecorded, 500) && !rt.IsPayment() || o.fault == providerFails && !rt.Settles() && !rt.IsPayment() && s.kind.ledger == "unmarked" && slices.Equal(rt.NotRecorded, []int{408})
+			return (s.kind.redirectsBuyers || o.fault == confirms) && slices.Contains(rt.NotRecorded, 303) && !rt.IsPayment() || o.gets500AfterCharge() && slices.Contains(rt.NotRecorded, 500) && !rt.IsPayment() || o.fault == providerFails && !rt.Settles() && !rt.IsPayment() && s.kind.ledger == "unmarked" && slices.Equal(rt.NotRecorded, []int{408})
 		})
 	}},
 	{"An interrupted charge is booked only if its route had `settle` when it ran, and still has it.", func(s *scenario, o *order, h harm) bool {
 		return h == notBooked && (o.met(func(rt *route) bool { return !rt.Settles() }) || !s.configs[1].resolved.Settles())
 	}},
 	{"If the service does not mark its responses, a 500 after a charge is recorded unless `unknown` lists it.", func(s *scenario, o *order, h harm) bool {
-		return h == notBooked && s.kind.ledger == "unmarked" && o.fault == failsAfter && len(o.firstRoute().Unknown) == 0
+		return h == notBooked && s.kind.ledger == "unmarked" && o.gets500AfterCharge() && len(o.firstRoute().Unknown) == 0
+	}},
+	{"An error that follows a charge is verified only on a route with `settle` and a ledger that marks its responses.", func(s *scenario, o *order, _ harm) bool {
+		refused := o.fault == rejectsAfter || o.fault == expiresAfter || o.fault == forbidsAfter
+		return refused && (s.kind.ledger != "marked" || o.path == "/payouts" || o.met(func(rt *route) bool { return !rt.Settles() }))
+	}},
+	{"Without `caller-url`, never respond with 401 or 403 after you have called the ledger.", func(_ *scenario, o *order, _ harm) bool {
+		return (o.fault == expiresAfter || o.fault == forbidsAfter) && !o.firstRoute().Scope.Has(config.CallerNamespace)
+	}},
+	{"The mark `1` names no status, so the gateway believes a 4xx that replaces the ledger's status and keeps the mark.", func(s *scenario, o *order, _ harm) bool {
+		return o.fault == rejectsAfter && s.kind.oldMark
 	}},
 	{"Keys that were blocked before `settle-repeat` gained a header need `onced key ask`.", func(s *scenario, o *order, h harm) bool {
 		return h == notBooked && slices.ContainsFunc(s.configs[1].resolved.needed, func(name string) bool { return !slices.Contains(o.firstRoute().repeated, name) })

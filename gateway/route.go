@@ -21,7 +21,7 @@ type route struct {
 	*identity.Route
 	onLapse fsm.OnLapse
 	dropped *rules.Dropped // response headers that replays lack, and that were logged for it
-	ledger  *ledgerEvidence
+	ledger  ledgerWatch
 	// repeated are the request headers that an outcome check repeats, and needed are those of them
 	// without which it is not sent (settle_repeat.go).
 	repeated, needed []string
@@ -31,7 +31,7 @@ type route struct {
 
 func newRoutes(router *identity.Router) (all []*route) {
 	for _, r := range router.Routes {
-		one := &route{Route: r, onLapse: fsm.OnLapse_BLOCK, dropped: new(rules.Dropped), ledger: new(ledgerEvidence), forSomePaths: r.IsForSomePaths()}
+		one := &route{Route: r, onLapse: fsm.OnLapse_BLOCK, dropped: new(rules.Dropped), forSomePaths: r.IsForSomePaths()}
 		if r.OnLapse == "retry" {
 			one.onLapse = fsm.OnLapse_RETRY
 		}

@@ -55,7 +55,7 @@ func (r *run) run() error {
 		return r.handleUnknown(err)
 	}
 	defer res.Body.Close()
-	return r.handleAnswer(res, stopRenewing)
+	return r.handleResponse(res, stopRenewing)
 }
 
 // detached returns a context that survives the client's disconnect. A node that is cut off from its
@@ -94,83 +94,77 @@ func (r *run) upstreamRequest() *http.Request {
 	return out
 }
 
-// handleAnswer records the response of the upstream by its rules.Meaning, and sends it to the client.
-func (r *run) handleAnswer(res *http.Response, stopRenewing func()) error {
-	x := r.exchange
-	upgrade := upstream.UpgradeType(res.Header)
-	marked := takeMark(res.Header)
-	r.noteResponse(res.StatusCode, marked)
-	meaning, mayHaveRun := r.meaningOf(res, marked)
-	if meaning == rules.Unknown {
-		res.Body.Close() // handleUnknown may ask the service, which may serve one connection at a time
-		return r.handleUnknown(fmt.Errorf("it responded with %d", res.StatusCode))
+// handleResponse does with the upstream's response what rules.Decide says, and sends it to the client.
+func (r *run) handleResponse(res *http.Response, stopRenewing func()) (err error) {
+	x, rt := r.exchange, r.exchange.route
+	r.watchLedger(res)
+	facts := rules.Facts{
+		Answers: r.answers(), Settles: rt.Settles(), DeclaresLedger: rt.DeclaresLedger, Payment: rt.IsPayment(), Identified: rt.Scope.Has(config.CallerNamespace),
+		Status: res.StatusCode, Header: res.Header, Looped: res.StatusCode == http.StatusLoopDetected && upstream.ViaContains(res.Header, r.pseudonym()),
 	}
-	var body []byte
-	whole, check := false, !marked && r.needsCheck(res)
-	if meaning == rules.Final || check {
-		var err error
+	var (
+		body       []byte
+		whole      bool
+		fromLedger *fsm.Command
+	)
+	verdict := rules.Decide(facts)
+	// The service may serve one connection at a time, so the body is read or closed before it is asked.
+	if verdict == rules.Record || verdict.NeedsFact() {
 		if body, whole, err = r.readBody(res); err != nil {
 			return r.handleUnknown(err)
 		}
 	}
-	if check { // only the ledger's word is final (ledger.go)
-		r.timer.Stop() // the check has its own time limit
-		var fromLedger *fsm.Command
-		switch meaning, fromLedger = r.checkError(res.StatusCode, meaning); {
-		case fromLedger != nil:
-			return r.sendFromLedger(fromLedger)
-		case meaning == rules.Unknown:
-			res.Body.Close()
-			return r.handleUnknown(fmt.Errorf("it responded with %d: %w", res.StatusCode, errNotConfirmed))
-		}
+	r.timer.Stop() // a check has its own time limit, and the client may take longer than Timeout to read a stream
+	if verdict.NeedsFact() {
+		verdict, fromLedger = r.inquire(facts, res)
 	}
-	if meaning == rules.Final && whole && !marked && r.redirectsToLogin(x, res) {
-		meaning = rules.NothingDone
+	switch verdict {
+	case rules.RecordLedgers:
+		return r.sendFromLedger(fromLedger)
+	case rules.Block:
+		res.Body.Close()
+		return r.handleUnknown(fmt.Errorf("it responded with %d, and %s is %q", res.StatusCode, rules.LedgerHeader, res.Header.Get(rules.LedgerHeader)))
 	}
-	r.answers(marked).Annotate(res.StatusCode, res.Header)
-	if said, ok := rules.TakeOutcome(res.Header); !ok && x.route.dropped.IsNews(rules.OutcomeHeader) { // once for each route
+
+	if !hasMark(res.Header) { // the ledger's response covers earlier attempts too
+		facts.Annotate(res.StatusCode, res.Header)
+	}
+	delete(res.Header, rules.LedgerHeader)
+	if said, ok := rules.TakeOutcome(res.Header); !ok && rt.dropped.IsNews(rules.OutcomeHeader) { // once for each route
 		r.log.Warn("the value of the response header Onced-Outcome is not recognised, and is ignored: use none or pending", "route", x.routeName(), "value", said)
 	}
+	upgrade := upstream.UpgradeType(res.Header)
 	upstream.RemoveHopByHop(res.Header)
-
-	if meaning == rules.NothingDone { // the response is not recorded, so the client gets it as it comes
-		r.timer.Stop()                                                                // the client may take longer than Timeout to read a stream
-		_, _ = r.commit(&fsm.Command{Kind: fsm.Kind_RELEASE, MayHaveRun: mayHaveRun}) // if it fails, the key becomes free later
+	recorded := verdict == rules.Record || verdict == rules.RecordNoPurchase
+	if !recorded {
+		_, _ = r.commit(&fsm.Command{Kind: fsm.Kind_RELEASE, MayHaveRun: verdict == rules.ReleaseInDoubt}) // if it fails, the key becomes free later
 		x.outcome = released
-		stopRenewing()
-		r.setHeader(res, res.ContentLength, meaning)
-		r.stream(res, body, upgrade)
-		return nil
-	}
-
-	if err := r.complete(res, body, whole); err != nil {
+	} else if err := r.complete(res, body, whole, verdict == rules.RecordNoPurchase); err != nil {
 		return err
 	}
-	if !whole {
-		stopRenewing() // the claim has ended, and the stream may last for hours
-		r.setHeader(res, res.ContentLength, meaning)
+	if !recorded || !whole { // the client gets the response as it comes
+		stopRenewing() // the claim has ended, and a stream may last for hours
+		r.setHeader(res, res.ContentLength, recorded)
 		r.stream(res, body, upgrade)
 		return nil
 	}
-	r.setHeader(res, int64(len(body)), meaning)
+	r.setHeader(res, int64(len(body)), recorded)
 	x.w.WriteHeader(res.StatusCode)
 	_, _ = x.w.Write(body) // the client may have disconnected
 	return nil
 }
 
-// meaningOf returns what res means for retries. With on-lapse: retry, a 500 counts as NothingDone,
-// so that a retry runs, although the work may have been done. mayHaveRun says so.
-func (r *run) meaningOf(res *http.Response, marked bool) (meaning rules.Meaning, mayHaveRun bool) {
-	if r.cameBack(res) {
-		return rules.NothingDone, false
+// sendFromLedger records the response that an outcome check has found, and sends it to the client.
+func (r *run) sendFromLedger(complete *fsm.Command) error {
+	o, err := r.commit(complete)
+	if err != nil {
+		return err
 	}
-	answers := r.answers(marked)
-	return answers.MeaningOf(res.StatusCode, res.Header), answers.MayHaveRunAnyway(res.StatusCode, res.Header)
-}
-
-// cameBack reports whether the request came back to a gateway of this service. It was refused there, so nothing has run.
-func (r *run) cameBack(res *http.Response) bool {
-	return res.StatusCode == http.StatusLoopDetected && upstream.ViaContains(res.Header, r.pseudonym())
+	answer, err := wire.AnswerOf(o)
+	if err != nil {
+		return err
+	}
+	return r.sendRecorded(r.exchange, answer, firstRun)
 }
 
 // readBody reads the body of a final response. It is not read whole if it is longer than MaxResponse
@@ -194,10 +188,10 @@ func (r *run) readBody(res *http.Response) (body []byte, whole bool, err error) 
 	return body, false, nil
 }
 
-// complete records a final response. Without the whole body, it records only status and headers.
-func (r *run) complete(res *http.Response, body []byte, whole bool) error {
+// complete records a final answer. Without the whole body, it records only status and headers.
+func (r *run) complete(res *http.Response, body []byte, whole, noPurchase bool) error {
 	x, headers := r.exchange, r.headersToRecord(r.exchange.route, res.Header)
-	c, result := &fsm.Command{Kind: fsm.Kind_COMPLETE}, firstRun // the outcome for the metrics
+	c, result := &fsm.Command{Kind: fsm.Kind_COMPLETE, NoPurchase: noPurchase}, firstRun // the outcome for the metrics
 	if whole {
 		c.Response = fsm.NewResponse(res.StatusCode, headers, body)
 	} else {
@@ -209,13 +203,13 @@ func (r *run) complete(res *http.Response, body []byte, whole bool) error {
 	}
 	x.outcome = result
 	x.w.Header().Set(rules.KeyHeader, x.id.Key.Sent)
-	wire.Retention(o).Mark(x.w.Header())
+	wire.Retention(o).SetReplayHeaders(x.w.Header())
 	return nil
 }
 
 // setHeader copies the header of the upstream's answer to the client's. Headers that the gateway
 // has already set stay. size is that of the body, or -1 if it is unknown.
-func (r *run) setHeader(res *http.Response, size int64, meaning rules.Meaning) {
+func (r *run) setHeader(res *http.Response, size int64, recorded bool) {
 	x := r.exchange
 	h := x.w.Header()
 	for name, values := range res.Header {
@@ -230,7 +224,7 @@ func (r *run) setHeader(res *http.Response, size int64, meaning rules.Meaning) {
 			h[name] = values
 		}
 	}
-	if meaning == rules.Final { // the same CORS headers as in its replays
+	if recorded { // the same CORS headers as in its replays
 		x.w.pages.Allow(h)
 	}
 	x.w.pages.Expose(h)

@@ -26,7 +26,7 @@ import (
 )
 
 // An unknown outcome blocks its key until it is settled: until the cluster has recorded whether the
-// work was done. With the setting settle, the gateway finds that out by a question to the service.
+// work was done. With the setting settle, the gateway finds that out by an outcome check to the service.
 // In the methods of attempt (claim.go), a.Key and a.Record are the blocked key and its record.
 
 // settle asks the service what became of the attempt, and records what it says. For example, a
@@ -44,10 +44,10 @@ import (
 // settle returns the response that the client should have got, or nil if there is none. The error
 // says why the outcome is still unknown.
 func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
-	found := a.ask(ctx)
+	found := a.check(ctx)
 	// Commit the settlement. Without one, store the reason as a note for operators. a.Context is that
 	// of the gateway, so the commit goes on after ctx has ended.
-	o, err := a.propose(a.Context, cmp.Or(found.settlement, &fsm.Command{Kind: fsm.Kind_NOTE, Note: found.text}))
+	o, err := a.propose(a.Context, cmp.Or(found.settlement, a.Record.NoteOfCheck(found.text)))
 	log := a.log.With("route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash(), "attempt", a.Record.Attempt, "service", found.text)
 	switch {
 	case errors.Is(err, rules.StaleFence): // it is already settled
@@ -63,7 +63,7 @@ func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
 	case found.outcome == "pending", a.Context.Err() != nil:
 		log.Debug("an outcome is still unknown")
 	default:
-		a.logUnusableAnswer(log, found)
+		a.logUnusableCheck(log, found)
 	}
 	return nil, errors.New(found.text)
 }
@@ -83,11 +83,13 @@ func (f finding) usable() bool { return f.outcome != "ignored" && f.outcome != "
 const (
 	// settleTime is the least time that a client waits while the service is asked about its request.
 	settleTime = 10 * time.Second
+	// freshNote is for how long one gateway's check of a key saves those of the others.
+	freshNote = 3 * time.Second
 	// blockedPage is how many blocked keys the cluster lists at once.
 	blockedPage = 100
 )
 
-func (g *Gateway) logUnusableAnswer(log *slog.Logger, f finding) {
+func (g *Gateway) logUnusableCheck(log *slog.Logger, f finding) {
 	wire.WarnThrottled(&g.unusableLog, log, "an outcome check returned no usable result", "err", f.err)
 }
 
@@ -116,7 +118,9 @@ func (g *Gateway) visitBlocked(ctx context.Context, visit func(engine.UnknownAtt
 				continue // this gateway lacks the route, or the key was not claimed through a gateway
 			}
 			a := &attempt{Gateway: g, Held: held, settings: route, log: g.log}
-			if unknown, ok := a.UnknownAttempt(ctx); ok && !visit(unknown) {
+			unknown, mayCheck := a.UnknownAttempt(ctx)
+			unknown.JustChecked = g.cluster.Now()-held.Record.GetNote().GetTime() < freshNote.Milliseconds()
+			if mayCheck && !visit(unknown) {
 				return
 			}
 		}
@@ -162,15 +166,15 @@ func (c Config) serves(namespace string) bool {
 	return named && service == c.Service
 }
 
-// ask runs one outcome check about the attempt.
-func (a *attempt) ask(ctx context.Context) finding {
-	found := a.askAbout(ctx, a.Key.Operation())
+// check runs one outcome check about the attempt.
+func (a *attempt) check(ctx context.Context) finding {
+	found := a.sendCheck(ctx, a.Key.Operation())
 	a.met.questions.WithLabelValues(a.settings.Path, found.outcome).Inc()
 	return found
 }
 
-// askAbout sends an outcome check about an operation, with the fence and the stored headers of a.Record.
-func (a *attempt) askAbout(ctx context.Context, operation string) finding {
+// sendCheck sends an outcome check about an operation, with the fence and the stored headers of a.Record.
+func (a *attempt) sendCheck(ctx context.Context, operation string) finding {
 	header, err := CheckHeader(a.settings.Settings)
 	if err != nil {
 		return finding{outcome: "unanswered", text: "the outcome check could not be sent: see the gateway's log", err: err}
@@ -185,7 +189,7 @@ func (a *attempt) askAbout(ctx context.Context, operation string) finding {
 	header.Set(config.PathHeader, a.Record.Origin.GetPath())
 	header.Set(config.FenceHeader, strconv.FormatUint(a.Record.Fence, 10))
 	header.Set(config.AttemptHeader, strconv.FormatUint(uint64(a.Record.Attempt), 10))
-	header.Set("Via", "1.1 "+a.pseudonym()) // if the question ends up at a gateway, that refuses it
+	header.Set("Via", "1.1 "+a.pseudonym()) // if the check ends up at a gateway, that refuses it
 	header.Set("User-Agent", cmp.Or(header.Get("User-Agent"), "onced"))
 	r := &http.Request{Method: http.MethodPost, URL: &url.URL{Path: a.settings.Settle}, Host: header.Get("Host"), Header: header, Body: http.NoBody}
 	res, err := a.upstreams.Send(r.WithContext(ctx))
@@ -193,19 +197,20 @@ func (a *attempt) askAbout(ctx context.Context, operation string) finding {
 		return finding{outcome: "unanswered", text: "no response from the service", err: err}
 	}
 	defer res.Body.Close()
-	found := a.judge(res)
+	found := a.readCheck(res)
 	if missing != "" && found.outcome == "none" { // the retry may name another tenant. A row is proof, but its absence is not
 		return finding{outcome: "ignored", text: "nothing was done for the tenant of a retry, but the header " + missing + " was not stored with the request, which may have had another"}
 	}
 	return found
 }
 
-// judge returns what the service's answer means. The response counts only if its status is 200 and it
+// readCheck returns what the service's response means. The response counts only if its status is 200 and it
 // repeats the fence. A catch-all page, a load balancer, a cache or an older instance of the service
 // does not do both by accident.
-func (a *attempt) judge(res *http.Response) (f finding) {
-	marked := takeMark(res.Header)
-	defer func() { f.marked = marked && f.usable() }()
+func (a *attempt) readCheck(res *http.Response) (f finding) {
+	marked := hasMark(res.Header) // with any value
+	delete(res.Header, rules.LedgerHeader)
+	defer func() { f.marked = marked }()
 	said := strings.Join(res.Header.Values(rules.OutcomeHeader), ", ")
 	exactPath := rules.SlashRedirect(a.settings.Settle, res.StatusCode, res.Header)
 	switch fence := strings.Join(res.Header.Values(config.FenceHeader), ", "); {
@@ -226,9 +231,13 @@ func (a *attempt) judge(res *http.Response) (f finding) {
 		return finding{outcome: "pending", text: fmt.Sprintf("the outcome is still unknown: Onced-Outcome is %q", said)}
 	}
 	res.StatusCode = status
-	// The status means what it would have meant as the first answer, with one exception. The
+	// The status means what it would have meant as the first response, with one exception. The
 	// setting unknown lists statuses after which the service is asked, and it has been asked now.
-	switch a.answers(marked).MeaningOfOutcome(status, res.Header) {
+	answers := a.answers()
+	if marked { // the ledger knows better than the route's lists of statuses
+		answers = rules.Answers{}
+	}
+	switch answers.MeaningOfOutcome(status, res.Header) {
 	case rules.NothingDone:
 		return finding{outcome: "none", text: "the service reported " + said + ", which releases the key", settlement: &fsm.Command{Kind: fsm.Kind_RELEASE}}
 	case rules.Unknown:
@@ -241,8 +250,8 @@ func (a *attempt) judge(res *http.Response) (f finding) {
 	return finding{outcome: "done", text: "the service reported " + said, settlement: &fsm.Command{Kind: fsm.Kind_COMPLETE, Response: response}}
 }
 
-// responseOf returns the response that the client should have got. res is the service's answer to
-// the question, with the status from Onced-Outcome instead of 200.
+// responseOf returns the response that the client should have got. res is the service's response to
+// the check, with the status from Onced-Outcome instead of 200.
 func (a *attempt) responseOf(res *http.Response) (*fsm.Response, error) {
 	upstream.RemoveHopByHop(res.Header)
 	dropped := fsm.NewDroppedResponse(res.StatusCode, a.headersToRecord(a.settings, res.Header)) // the response without its body

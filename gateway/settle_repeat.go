@@ -10,10 +10,10 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// After an unknown outcome, the gateway sends the service a question about the request (settle.go).
-// A service may choose its database by a header. A question without that header would go to another
+// After an unknown outcome, the gateway sends the service an outcome check about the request (settle.go).
+// A service may choose its database by a header. A check without that header would go to another
 // database, which says that nothing was done. So the claim stores the headers that the setting
-// settle-repeat names, and the question repeats them:
+// settle-repeat names, and the check repeats them:
 //
 //	POST /charges           Host: one.shop.example   X-Tenant: 7   its response is lost
 //	POST /charges/outcome   Host: one.shop.example   X-Tenant: 7   from any gateway, at any time

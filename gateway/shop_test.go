@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -38,6 +39,8 @@ type shopKind struct {
 	loginRedirect   bool   // an ended login gets a 302, not a 401
 	redirectsBuyers bool   // a handler without a ledger answers a purchase with 303
 	checksCart      bool   // the handler refuses a key that it has charged, before it calls the ledger
+	oldMark         bool   // the mark is 1, as in release 0.5.0, and not the status
+	ordersPerUser   bool   // two users may have an order of one name: it is known as ann/order1
 }
 
 // fault is what happens to the first request of an order.
@@ -45,9 +48,18 @@ type fault string
 
 const (
 	failsBefore   fault = "500 before the charge"
+	diesBefore    fault = "no response before the charge"
+	wantsTerms    fault = "303 to the terms before the charge"
 	failsAfter    fault = "500 after the charge"
 	diesAfter     fault = "no response after the charge"
 	providerFails fault = "the provider's response is lost"
+	// The code around the ledger changes its response. It keeps the mark, except in the last two.
+	errorPage500 fault = "the ledger's 408 becomes 500"
+	cutShort     fault = "the ledger's response is cut short"
+	confirms     fault = "the ledger's 201 becomes 303"
+	rejectsAfter fault = "the ledger's 201 becomes 400"
+	expiresAfter fault = "401 without the mark after the ledger"
+	forbidsAfter fault = "403 without the mark after the ledger"
 )
 
 // arrival is a request that has reached the handler.
@@ -58,10 +70,15 @@ type arrival struct {
 	booked     int
 }
 
+// row has the columns of ledger.sql.
 type row struct {
-	refused int // the highest refused fence
-	arrival int // index of the request that began it, plus 1
-	status  int // 0 until it is done
+	refused       int // the highest refused fence
+	arrival       int // index of the request that began it, plus 1
+	status        int // 0 until it is done
+	input         string
+	fingerprints  []string // that of the request that began it, and the accepted ones
+	otherFence    int      // of the last attempt that was another request
+	refusedOthers int      // the highest fence that is refused for any other fingerprint
 }
 
 func startShop(kind shopKind) *webshop {
@@ -79,6 +96,9 @@ func (s *webshop) with(f func()) {
 	f()
 }
 
+// appToken is the token of an app, which all its users send. It names the user in X-User.
+const appToken = "Bearer of-the-app"
+
 // shopToken returns the header of a user's nth login.
 func shopToken(kind, user string, n int) []string {
 	jwt := func(field string) string {
@@ -88,11 +108,19 @@ func shopToken(kind, user string, n int) []string {
 		"JWT":             {"Authorization", jwt("sub")},
 		"JWT without sub": {"Authorization", jwt("user_id")},
 		"opaque":          {"Authorization", fmt.Sprintf("Bearer %s-%d", user, n)},
+		"app":             {"Authorization", appToken, "X-User", user},
 		"session":         {"Cookie", fmt.Sprintf("session=%s-%d", user, n)},
 	}[kind]
 }
 
-func userOf(token string) string {
+func (s *webshop) userOf(r *http.Request) string {
+	token := r.Header.Get("Authorization") + r.Header.Get("Cookie")
+	switch {
+	case token == appToken:
+		return r.Header.Get("X-User")
+	case strings.HasPrefix(token, strictCookie):
+		return s.login.account
+	}
 	if parts := strings.Split(token, "."); len(parts) == 3 {
 		payload, _ := base64.RawURLEncoding.DecodeString(parts[1])
 		return strings.Split(string(payload), `"`)[3]
@@ -123,8 +151,11 @@ func (s *webshop) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case s.ended[token]:
 		w.WriteHeader(http.StatusUnauthorized)
 	case at == "/me":
-		fmt.Fprintf(w, `{"id":%q,"sub":%[1]q,"user":%q}`, userOf(token), r.Header.Get("X-User"))
+		fmt.Fprintf(w, `{"id":%q,"sub":%[1]q,"user":%q}`, s.userOf(r), r.Header.Get("X-User"))
 	default:
+		if s.ordersPerUser {
+			order.Order = s.userOf(r) + "/" + order.Order
+		}
 		s.pay(w, r, order.Order, order.Card, at == "/charges" && s.ledger != "")
 	}
 }
@@ -141,36 +172,49 @@ func (s *webshop) rowOf(r *http.Request) (_ *row, fence int) {
 	return s.rows[name], fence
 }
 
-func (s *webshop) mark(w http.ResponseWriter, r *http.Request) {
-	if s.ledger == "marked" && r.Header.Get("Onced-Fingerprint") != "" {
-		w.Header().Set("Onced-Ledger", "1")
+// fingerprint returns the fingerprint of a request or check, or "" if the ledger gets none.
+func (s *webshop) fingerprint(r *http.Request) string {
+	if s.ledger != "marked" {
+		return ""
+	}
+	return r.Header.Get("Onced-Fingerprint")
+}
+
+func (s *webshop) mark(w http.ResponseWriter, r *http.Request, status int) {
+	if s.oldMark {
+		status = 1
+	}
+	if s.fingerprint(r) != "" {
+		w.Header().Set("Onced-Ledger", strconv.Itoa(status))
 	}
 }
 
 func (s *webshop) pay(w http.ResponseWriter, r *http.Request, order, card string, withLedger bool) {
-	key, paid := r.Header.Get("Idempotency-Key"), false
-	for _, earlier := range s.arrivals {
-		paid = paid || earlier.charged && earlier.order == order && earlier.key == key
-	}
+	key := r.Header.Get("Idempotency-Key")
+	paid := s.hasCharged(order, key)
 	s.arrivals = append(s.arrivals, arrival{order: order, key: key, header: r.Header.Clone()})
 	problem := s.faults[order]
 	delete(s.faults, order)
-	if paid && s.checksCart {
+	switch {
+	case paid && s.checksCart:
 		http.Error(w, "the cart is empty", http.StatusBadRequest)
 		return
-	}
-	if problem == failsBefore {
+	case problem == failsBefore:
 		http.Error(w, "out of memory", http.StatusInternalServerError)
 		return
+	case problem == diesBefore:
+		raw(w, "")
+		return
+	case problem == wantsTerms:
+		http.Redirect(w, r, "/terms", http.StatusSeeOther)
+		return
 	}
+
 	own, fence := new(row), 1
 	if withLedger {
 		own, fence = s.rowOf(r)
 	}
-	if own.arrival == 0 && fence > own.refused {
-		own.arrival = len(s.arrivals)
-		s.arrivals[own.arrival-1].charged = card == "visa"
-	}
+	status, body := s.begin(own, fence, s.fingerprint(r), order, card), ""
 	switch {
 	case problem == failsAfter:
 		http.Error(w, "worker timeout", http.StatusInternalServerError)
@@ -178,21 +222,53 @@ func (s *webshop) pay(w http.ResponseWriter, r *http.Request, order, card string
 	case problem == diesAfter, problem == providerFails && !withLedger:
 		raw(w, "")
 		return
-	case withLedger:
-		s.mark(w, r)
-	}
-	switch {
-	case own.arrival == 0:
+	case status == http.StatusServiceUnavailable:
 		w.Header().Set("Retry-After", "1")
-		w.WriteHeader(http.StatusServiceUnavailable)
-	case problem == providerFails:
-		w.WriteHeader(http.StatusRequestTimeout)
-	case !withLedger && s.redirectsBuyers && s.finish(own) == http.StatusCreated:
-		http.Redirect(w, r, "/thanks", http.StatusSeeOther)
+	case status != 0:
+	case problem == providerFails, problem == errorPage500:
+		status = http.StatusRequestTimeout
 	default:
-		w.WriteHeader(s.finish(own))
-		fmt.Fprint(w, "order ", order)
+		status, body = s.finish(own), "order "+s.arrivals[own.arrival-1].order
 	}
+	if withLedger && problem != expiresAfter && problem != forbidsAfter {
+		s.mark(w, r, status)
+	}
+
+	switch {
+	case problem == errorPage500:
+		status = http.StatusInternalServerError
+	case problem == expiresAfter:
+		status, body = http.StatusUnauthorized, ""
+	case problem == forbidsAfter:
+		status, body = http.StatusForbidden, ""
+	case problem == cutShort:
+		w.Header().Set("Content-Length", strconv.Itoa(len(body)+1))
+	case status != http.StatusCreated:
+	case problem == rejectsAfter:
+		status, body = http.StatusBadRequest, ""
+	case problem == confirms, !withLedger && s.redirectsBuyers:
+		w.Header().Set("Location", "/thanks")
+		status = http.StatusSeeOther
+	}
+	w.WriteHeader(status)
+	fmt.Fprint(w, body)
+}
+
+// begin is onced_begin, and the charge. It returns the status that refuses the request, or 0.
+func (s *webshop) begin(own *row, fence int, fingerprint, order, card string) (refusal int) {
+	known := fingerprint != "" && slices.Contains(own.fingerprints, fingerprint)
+	switch {
+	case own.arrival == 0 && fence > own.refused:
+		own.arrival, own.input = len(s.arrivals), order+" "+card
+		s.arrivals[own.arrival-1].charged = card == "visa"
+	case own.arrival == 0, !known && fence <= own.refusedOthers:
+		return http.StatusServiceUnavailable
+	case !known && own.input != order+" "+card:
+		own.otherFence = fence
+		return http.StatusUnprocessableEntity
+	}
+	own.fingerprints = append(own.fingerprints, fingerprint)
+	return 0
 }
 
 // finish books a begun row, and returns its status.
@@ -212,11 +288,16 @@ func (s *webshop) outcome(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	own, fence := s.rowOf(r)
-	s.mark(w, r)
+	s.mark(w, r, http.StatusOK)
 	w.Header().Set("Onced-Fence", strconv.Itoa(fence))
 	switch {
 	case own.arrival == 0:
 		own.refused = max(own.refused, fence)
+		w.Header().Set("Onced-Outcome", "none")
+	case own.otherFence == fence:
+		w.Header().Set("Onced-Outcome", "422")
+	case s.fingerprint(r) != "none" && !slices.Contains(own.fingerprints, s.fingerprint(r)):
+		own.refusedOthers = max(own.refusedOthers, fence)
 		w.Header().Set("Onced-Outcome", "none")
 	case own.status == 0 && s.providerDown:
 		w.Header().Set("Onced-Outcome", "pending")
@@ -224,6 +305,11 @@ func (s *webshop) outcome(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Onced-Outcome", strconv.Itoa(s.finish(own)))
 		fmt.Fprint(w, "order ", s.arrivals[own.arrival-1].order)
 	}
+}
+
+// hasCharged reports whether a request with this key has charged the order. The caller holds s.mu.
+func (s *webshop) hasCharged(order, key string) bool {
+	return slices.ContainsFunc(s.arrivals, func(a arrival) bool { return a.charged && a.order == order && a.key == key })
 }
 
 // count returns how often an order was charged, and booked.

@@ -43,14 +43,11 @@ func NeverRecorded(name string) bool {
 	case "Set-Cookie", "Set-Cookie2", "Authorization", "Proxy-Authorization", "Proxy-Authenticate",
 		"Authentication-Info", "Proxy-Authentication-Info", "Date", "Age", "Content-Length",
 		"Traceparent", "Tracestate", "Baggage", "X-Request-Id", "X-Correlation-Id", "X-Amzn-Trace-Id", "X-Cloud-Trace-Context",
-		rules.KeyHeader, "Idempotency-Ttl", rules.ReplayedHeader, FenceHeader, AttemptHeader, LedgerHeader, rules.OutcomeHeader:
+		rules.KeyHeader, "Idempotency-Ttl", rules.ReplayedHeader, FenceHeader, AttemptHeader, rules.LedgerHeader, rules.OutcomeHeader:
 		return true
 	}
 	return strings.HasPrefix(name, "X-B3-") || slices.Contains(HopByHop, name)
 }
-
-// LedgerHeader is the mark. Clients never get it.
-const LedgerHeader = "Onced-Ledger"
 
 // RepeatedHeaders returns the canonical names of the headers that an outcome check repeats. A payment
 // route always repeats host and scheme, as Django refuses requests without them.

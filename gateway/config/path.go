@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"path"
 	"regexp"
+	"regexp/syntax"
 	"slices"
 	"strings"
 
@@ -34,6 +35,24 @@ func (r Route) IsForSomePaths() bool {
 	}
 	matchesAll, _ := regexp.MatchString(pattern, "/any/other-path/7")
 	return !matchesAll
+}
+
+// DeclaresLedger reports whether the route, as it was written, says that all its requests go through the
+// ledger. It must have its own settle, and name one handler: /orders/{id}/pay does, /api/{action} does not.
+func (r Route) DeclaresLedger() bool {
+	return r.Settles() && !strings.Contains(path.Base(Braces.ReplaceAllString(r.Path, "{}")), "{") &&
+		!slices.ContainsFunc(Braces.FindAllString(r.Path, -1), mayMatchSlash)
+}
+
+// mayMatchSlash reports whether a variable, such as {rest:.*}, may match text with a slash.
+func mayMatchSlash(variable string) bool {
+	_, pattern, _ := strings.Cut(variable[1:len(variable)-1], ":")
+	parsed, err := syntax.Parse(pattern, syntax.Perl)
+	if err != nil {
+		return true
+	}
+	program, err := syntax.Compile(parsed.Simplify())
+	return err != nil || slices.ContainsFunc(program.Inst, func(step syntax.Inst) bool { return step.MatchRune('/') })
 }
 
 // formats are the endings by which Rails, Spring and Django REST framework choose the form of a response.

@@ -27,8 +27,10 @@ type Route struct {
 	config.Route                // with all that it inherits
 	Index        int            // in Router.Routes
 	Scope        config.Sources // the parts of a request that its namespace is made from
-	spelling     routeSpelling
-	comparison   comparison
+	// DeclaresLedger is that of the route as it was written: an inherited settle declares nothing.
+	DeclaresLedger bool
+	spelling       routeSpelling
+	comparison     comparison
 }
 
 // ServeHTTP does nothing. gorilla/mux needs handlers, but we only ask it for the route.
@@ -49,9 +51,9 @@ type Router struct {
 // NewRouter returns the router of a service. defaults has the settings that routes leave out.
 func NewRouter(service string, routes []config.Route, defaults config.Settings) *Router {
 	all := &Router{service: service, serviceSubject: subjectID(rules.NewDigest().Add([]byte(service))), exact: mux.NewRouter().UseEncodedPath().SkipClean(true)}
-	for i, r := range slices.Concat(routes, []config.Route{{Path: "default"}}) {
-		r = r.Effective(defaults)
-		rt := &Route{Route: r, Index: i, Scope: r.Sources(), spelling: newSpelling(r), comparison: comparisonOf(r.Settings)}
+	for i, written := range slices.Concat(routes, []config.Route{{Path: "default"}}) {
+		r := written.Effective(defaults)
+		rt := &Route{Route: r, Index: i, Scope: r.Sources(), DeclaresLedger: written.DeclaresLedger(), spelling: newSpelling(r), comparison: comparisonOf(r.Settings)}
 		all.Routes = append(all.Routes, rt)
 		entry := all.exact.NewRoute()
 		if i < len(routes) {

@@ -51,7 +51,7 @@ func (a *Answer) Send(w http.ResponseWriter, r *http.Request, sent string, pages
 	h := w.Header()
 	a.restore(h, r.Header.Get("Origin"))
 	h.Set(KeyHeader, sent)
-	a.Mark(h)
+	a.SetReplayHeaders(h)
 	pages.Allow(h) // the recorded answer may have no CORS headers for this page
 	if BodyAllowed(a.Status) {
 		h.Set("Content-Length", strconv.Itoa(len(a.Body)))
@@ -109,8 +109,8 @@ func KeepType(h http.Header) {
 	}
 }
 
-// Mark sets the headers that say how long the record is kept, and whether this is a replay.
-func (a *Answer) Mark(h http.Header) {
+// SetReplayHeaders sets the headers that say how long the record is kept, and whether this is a replay.
+func (a *Answer) SetReplayHeaders(h http.Header) {
 	// Set directly, since Set would write the name as Idempotency-Ttl.
 	h[TTLHeader] = []string{strconv.FormatInt(int64(max(0, a.Left)/time.Second), 10)}
 	if a.Replayed {
