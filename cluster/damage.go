@@ -1,13 +1,8 @@
 package cluster
 
-import (
-	"errors"
-	"time"
+import "time"
 
-	"github.com/onced/onced/fsm"
-)
-
-// This file has the node's side of a damaged store. state/damage.go explains the mark.
+// This file has the node's side of a damaged store. state/damage.go explains the report and the mark.
 
 // checkIntact returns an error that is ErrDamaged if the store is marked as damaged. Such a node does not
 // even forward commands: it applies nothing, so its tokens and its feature level are out of date.
@@ -24,16 +19,22 @@ const scrubPause = 6 * time.Hour
 // keepScrubbing looks for damage in the store's files, until the node stops.
 func (n *Node) keepScrubbing() {
 	for pause := n.cfg.firstScrubAfter; sleep(n.context, pause); pause = scrubPause {
-		switch err := n.state.Scrub(n.context); {
-		case err == nil, n.context.Err() != nil:
-		case errors.Is(err, fsm.ErrCorrupt):
-			n.foundDamage.Store(true)
-			n.log.Error("the store is damaged", "error", err)
-		default:
+		if err := n.state.Scrub(n.context); err != nil && n.context.Err() == nil {
 			n.log.Error("the store cannot be checked for damage: check the disk", "error", err)
 		}
 	}
 }
 
-// isDamaged is what operators are told. It includes the only node of a cluster, which goes on serving.
-func (n *Node) isDamaged() bool { return n.state.Damaged() || n.foundDamage.Load() }
+// leaveToIntact transfers leadership to a voter with an intact store, if there is one. A leader with a
+// damaged store can send no snapshot, so a new or lagging node would never catch up.
+func (n *Node) leaveToIntact() {
+	if !n.raft.running.Load() {
+		return // raft asks for the snapshot again
+	}
+	for _, target := range n.transfers.targets() {
+		answer, err := n.pinger.ping(n.context, string(target.ID), ping{})
+		if err == nil && answer.Ready && !answer.StoreDamaged && n.transfers.toVoter(n.context, string(target.ID)) == nil {
+			return
+		}
+	}
+}

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
+
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 )
@@ -35,6 +37,10 @@ func (d smallGenerations) State(o state.Options) (*state.State, error) {
 	return d.directory.State(o)
 }
 
+type quietPebble struct{ pebble.Logger }
+
+func (quietPebble) Infof(string, ...any) {}
+
 // withFlippedBit starts n nodes, stops the last one, and flips a bit in its copy of the response of k4.
 func withFlippedBit(t *testing.T, n int, tune func(*Config)) (c *testCluster, victim int) {
 	c, victim = startCluster(t, n, func(cfg *Config) {
@@ -50,6 +56,14 @@ func withFlippedBit(t *testing.T, n int, tune func(*Config)) (c *testCluster, vi
 	c.agree()
 	eventually(t, "two index files", func() bool { return len(inStore("*.index")) >= 2 }) // so the first is complete
 	c.stop(victim)
+	// The tables move to the last level, as in an old store. In the first, any compaction would read them.
+	db, err := pebble.Open(inStore("")[0], &pebble.Options{DisableWAL: true, Logger: quietPebble{pebble.DefaultLogger}, TargetFileSizes: [7]int64{64 << 10, 64 << 10, 64 << 10}})
+	if err == nil {
+		err = errors.Join(db.Compact(t.Context(), []byte{0}, []byte{0xff}, false), db.Close())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 	flipped := false
 	for _, path := range inStore("*.sst") {
 		data, err := os.ReadFile(path)
@@ -120,21 +134,27 @@ func TestANodeWithADamagedStoreOnlyVotes(t *testing.T) {
 	}
 }
 
-func TestAScrubFindsDamageAndASnapshotRemovesTheMark(t *testing.T) {
-	t.Parallel()
-	c, victim := withFlippedBit(t, 3, func(cfg *Config) { cfg.firstScrubAfter, cfg.TrailingLogs = time.Millisecond, 1 })
-	c.start(victim)
-	c.restartAfterDamage(victim) // no request has read the key
-	c.stop(victim)
-	for i := range victim { // the others drop the entries that the damaged node will need
-		for range 5 {
-			c.read(i, "k1")
-		}
+// compactLog makes node i drop the entries that it has applied, so that a node that lacks them needs a snapshot.
+func (c *testCluster) compactLog(i int) {
+	c.t.Helper()
+	for range 5 {
+		c.read(i, "k1")
 	}
+	if err := errors.Join(c.nodes[i].Barrier(c.t.Context()), c.nodes[i].raft.Snapshot().Error()); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func TestASnapshotRemovesTheMark(t *testing.T) {
+	t.Parallel()
+	c, victim := withFlippedBit(t, 3, func(cfg *Config) { cfg.TrailingLogs = 1 })
+	c.start(victim)
+	c.awaitReady()
+	_, _ = c.nodes[victim].Lookup("default", "k4")
+	c.restartAfterDamage(victim)
+	c.stop(victim)
 	for i := range victim {
-		if err := errors.Join(c.nodes[i].Barrier(t.Context()), c.nodes[i].raft.Snapshot().Error()); err != nil {
-			t.Fatal(err)
-		}
+		c.compactLog(i)
 	}
 	c.start(victim)
 	c.awaitReady()
@@ -143,12 +163,52 @@ func TestAScrubFindsDamageAndASnapshotRemovesTheMark(t *testing.T) {
 	c.begin(victim, claimOf("k4", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_REPLAY)
 }
 
-func TestTheOnlyNodeReportsWhatAScrubFindsAndGoesOn(t *testing.T) {
+func TestAScrubOnlyReportsDamage(t *testing.T) {
 	t.Parallel()
-	c, only := withFlippedBit(t, 1, func(cfg *Config) { cfg.firstScrubAfter = time.Millisecond })
-	c.start(only)
-	eventually(t, "the damage in the status", func() bool { return c.nodes[only].condition().StoreDamaged })
+	for _, nodes := range []int{1, 3} {
+		c, victim := withFlippedBit(t, nodes, func(cfg *Config) { cfg.firstScrubAfter = time.Millisecond })
+		c.start(victim)
+		eventually(t, "the damage in the status", func() bool { return c.nodes[victim].condition().StoreDamaged })
+		c.restart(victim)
+		if !c.nodes[victim].condition().StoreDamaged {
+			t.Error("the restart has forgotten the damage")
+		}
+		c.awaitReady()
+		c.begin(victim, claimOf("k1", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_REPLAY)
+		c.stop(victim)
+	}
+}
+
+func TestALeaderThatCannotSendASnapshotHandsOver(t *testing.T) {
+	t.Parallel()
+	c, victim := withFlippedBit(t, 3, func(cfg *Config) { cfg.TrailingLogs = 1 })
+	c.start(victim)
 	c.awaitReady()
-	c.begin(only, claimOf("k1", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_REPLAY)
-	c.stop(only)
+	c.transferTo(victim)
+	c.stop(0)
+	c.compactLog(victim)
+	c.start(0)
+	c.awaitReady()
+	if !c.nodes[victim].condition().StoreDamaged {
+		t.Error("the leader has not reported the damage")
+	}
+	c.stop(victim)
+}
+
+func TestADamagedVoterFollowsAChangeOfNodes(t *testing.T) {
+	t.Parallel()
+	c, victim := withFlippedBit(t, 3, func(*Config) {})
+	c.start(victim)
+	c.awaitReady()
+	_, _ = c.nodes[victim].Lookup("default", "k4")
+	c.restartAfterDamage(victim)
+	c.stop(1)
+	eventually(t, "the node to be removed", func() bool { return c.nodes[0].RemoveNode(t.Context(), c.peers[1].ID) == nil })
+	c.dirs[1] = t.TempDir()
+	c.tune = func(cfg *Config) { cfg.Peers, cfg.Join = nil, c.peers[0].Addr }
+	c.start(1)
+	eventually(t, "the new node to be added", func() bool { return c.nodes[0].AddNode(t.Context(), c.peers[1].ID, c.peers[1].Addr, true) == nil })
+	eventually(t, "the new node to be ready", func() bool { return c.nodes[1].Ready() == nil })
+	c.stop(0)
+	c.begin(1, claimOf("new", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
 }

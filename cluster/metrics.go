@@ -108,7 +108,7 @@ func (n *Node) registerGauges() {
 	})
 	gauge("store_bytes", "Bytes of the state on disk.", nil, func() float64 { return float64(n.state.Size()) })
 	gauge("store_limit_bytes", "Size of the state at which this node refuses new keys (--max-store); 0 for no limit.", nil, func() float64 { return float64(n.cfg.MaxStore) })
-	gauge("store_damaged", "1 if this node has found damage in its store.", nil, func() float64 { return bit(n.isDamaged()) })
+	gauge("store_damaged", "1 if this node has found damage in its store.", nil, func() float64 { return bit(n.state.FoundDamage()) })
 	gauge("last_backup_timestamp_seconds", "When a backup was last reported to this node as stored; 0 if none was since it started.", nil, func() float64 {
 		return float64(n.lastBackup.Load()) / 1000
 	})

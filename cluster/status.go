@@ -64,7 +64,7 @@ type Condition struct {
 	// At StoreLimit the node refuses new keys. 0 is no limit.
 	StoreBytes int64 `json:"store_bytes,omitempty"`
 	StoreLimit int64 `json:"store_limit_bytes,omitempty"`
-	// StoreDamaged: the node has found damage in its store, and must be replaced.
+	// StoreDamaged: the node has found damage in its store, and must be replaced. It may still be healthy.
 	StoreDamaged bool `json:"store_damaged,omitempty"`
 	// LastBackup is when a backup was last reported to it as stored, since it started.
 	LastBackup Stamp `json:"last_backup_at,omitzero"`
@@ -77,7 +77,7 @@ type Condition struct {
 func (n *Node) condition() Condition {
 	c := Condition{
 		Version: n.cfg.Version, DiskFree: n.quota.diskFree.Load(), NewKeys: n.met.newKeys.Load(), Replays: n.met.replays.Load(),
-		StoreBytes: n.quota.storeBytes.Load(), StoreLimit: n.cfg.MaxStore, StoreDamaged: n.isDamaged(), LastBackup: Stamp(n.lastBackup.Load()),
+		StoreBytes: n.quota.storeBytes.Load(), StoreLimit: n.cfg.MaxStore, StoreDamaged: n.state.FoundDamage(), LastBackup: Stamp(n.lastBackup.Load()),
 	}
 	if meta := n.state.Meta(); meta.ListsBlocked() {
 		c.Blocked = new(meta.Blocked)

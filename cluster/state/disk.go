@@ -58,9 +58,9 @@ type Store interface {
 	Size() int64
 	Flushed() uint64
 	Compactions() int64
-	// Scrub reads all files of the store, and returns fsm.ErrCorrupt if one is damaged. It calls pause
+	// Scrub reads all files of the store, and calls found for each that is damaged. It calls pause
 	// after each read of n bytes, and ends with the error that pause returns.
-	Scrub(pause func(n int) error) error
+	Scrub(pause func(n int) error, found func(error)) error
 	// Reclaim frees the space of deleted keys, until Size is below target. It skips the files in which
 	// less than minShare of the keys are deleted.
 	Reclaim(ctx context.Context, target int64, minShare float64) error

@@ -409,7 +409,7 @@ func TestDamageIsNotInstalled(t *testing.T) {
 	}
 }
 
-// A node that finds damage in its own state must stop.
+// A node that finds damage in a copy of its own state reports it, and goes on.
 func TestDamageIsNotSent(t *testing.T) {
 	var fatal []error
 	o := options(t)
@@ -422,8 +422,8 @@ func TestDamageIsNotSent(t *testing.T) {
 	if _, err := s.Copy(nil); !errors.Is(err, fsm.ErrCorrupt) {
 		t.Errorf("error %v", err)
 	}
-	if len(fatal) != 1 {
-		t.Errorf("fatal reports: %v, want one", fatal)
+	if len(fatal) != 0 || !s.FoundDamage() {
+		t.Errorf("fatal reports: %v, found damage: %v", fatal, s.FoundDamage())
 	}
 	s.oldStores.Wait()
 	if names, _ := filepath.Glob(filepath.Join(s.dir, "*")); len(names) != 2 {

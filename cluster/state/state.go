@@ -42,6 +42,12 @@ type Options struct {
 	// OnInstall is called when a snapshot, up to the log entry at index, has replaced the
 	// state. Any key may have changed. It may be nil.
 	OnInstall func(index uint64)
+	// OnNodes is called in place of OnApply while the store is marked as damaged. meta has only the cluster's
+	// id, nodes and time, as of its AppliedIndex. It may be nil.
+	OnNodes func(meta *fsm.Meta)
+	// OnUnsendable is called when another node needs a snapshot, and the store is too damaged for that. It
+	// must not wait, and may be nil.
+	OnUnsendable func()
 	// OnFatal is called, at most once, when the state can no longer be trusted or written
 	// to, and the node must stop. It must not wait for the state. nil: panic.
 	OnFatal func(error)
@@ -101,7 +107,12 @@ type store struct {
 	number  uint64
 	data    Store
 	machine *fsm.Machine
-	damaged bool // it was marked when it was opened (damage.go)
+
+	// damage.go explains these.
+	damaged  bool // it was marked when it was opened
+	reported atomic.Bool
+	foreseen *fsm.Meta // only followNodes uses it
+
 	// synced is the machine's Meta at the last sync. Entries up to its AppliedIndex are certainly on disk.
 	synced atomic.Pointer[fsm.Meta]
 	users  sync.WaitGroup // calls that have acquired the store and not released it
@@ -139,7 +150,7 @@ func Open(dir string, o Options) (*State, error) {
 
 // openStore opens a numbered store to be the live one.
 func (s *State) openStore(number uint64) (*store, error) {
-	damaged, err := s.readMark(number)
+	damaged, reported, err := s.readDamage(number)
 	if err != nil {
 		return nil, err
 	}
@@ -149,7 +160,8 @@ func (s *State) openStore(number uint64) (*store, error) {
 	if err != nil {
 		return nil, err
 	}
-	opened := &store{number: number, data: data, machine: machine, damaged: damaged}
+	opened := &store{number: number, data: data, machine: machine, damaged: damaged, foreseen: machine.Meta()}
+	opened.reported.Store(reported)
 	opened.synced.Store(machine.Meta()) // the state that was just opened is on disk
 	return opened, nil
 }
@@ -213,6 +225,7 @@ func (s *State) ApplyBatch(logs []*raft.Log) []any {
 	// A damaged store drops the entries, and takes no snapshot, so they stay in the log. It must not block:
 	// raft would then wait for ever to install a snapshot, and no longer vote.
 	if s.Damaged() {
+		s.followNodes(logs)
 		return responses
 	}
 	if s.opts.Await != nil && len(logs) > 0 && s.opts.Await(logs[len(logs)-1].Index) != nil {

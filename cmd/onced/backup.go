@@ -88,7 +88,7 @@ func (c *backupCmd) fromNode(s *session, progress *progress) error {
 	// so until the first byte it gets ten times --timeout, and again after each report of progress.
 	idleTimer := time.AfterFunc(10*c.Timeout, func() { cancel(context.DeadlineExceeded) })
 	defer idleTimer.Stop()
-	c.onNextNode = func(addr string, err error) { // a node exits if its check finds damage
+	c.onNextNode = func(addr string, err error) { // for example, its store is damaged
 		fmt.Fprintf(s.stderr, "Warning: %s failed, so the next node is tried: %v.\n", addr, err)
 		idleTimer.Reset(10 * c.Timeout)
 	}

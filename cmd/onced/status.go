@@ -26,7 +26,7 @@ type statusCmd struct {
 }
 
 func (*statusCmd) Help() string {
-	return "The exit status is 1 if the cluster has no leader, or if a node is unreachable or not ready. With --wait, it is also 1 if the nodes belong to different clusters. Without --wait, it is also 1 if a node has reached --max-store, if gateways of the same service have different configurations, or if a gateway does not trust the current CA. Route problems that gateways report, and upcoming problems such as an expiring token, are only warnings."
+	return "The exit status is 1 if the cluster has no leader, or if a node is unreachable or not ready. With --wait, it is also 1 if the nodes belong to different clusters. Without --wait, it is also 1 if a node has reached --max-store or has found damage in its store, if gateways of the same service have different configurations, or if a gateway does not trust the current CA. Nodes with different settings for keys, route problems that gateways report, and upcoming problems such as an expiring token, are only warnings."
 }
 
 // Run prints tables of the nodes and gateways, as seen by the first node that answers.
@@ -50,14 +50,17 @@ func (c *statusCmd) Run(s *session) error {
 	} else {
 		err = printStatus(s.stdout, status)
 	}
-	fault, settingsFault := clusterFault(status), errors.Join(storeFault(status.Nodes), gatewayFault(status.Gateways))
+	fault, servingFault := clusterFault(status), errors.Join(storeFault(status), gatewayFault(status.Gateways))
+	if nodesThat(status, isOutByDamage) == "" { // otherwise clusterFault has named the damage
+		servingFault = errors.Join(servingFault, damageFault(status))
+	}
 	warnings := statusWarnings(status)
 	switch {
-	case settingsFault == nil:
-	case c.Wait > 0: // only warn: the settings may be changing, node by node
-		warnings = append(warnings, strings.Split(settingsFault.Error(), "\n")...)
+	case servingFault == nil:
+	case c.Wait > 0: // only warn: the nodes serve, and a rolling restart may be the remedy
+		warnings = append(warnings, strings.Split(servingFault.Error(), "\n")...)
 	default:
-		fault = errors.Join(fault, settingsFault)
+		fault = errors.Join(fault, servingFault)
 	}
 	for _, warning := range warnings {
 		fmt.Fprintf(s.stderr, "Warning: %s.\n", warning)
@@ -80,42 +83,84 @@ func (t *target) status(ctx context.Context, path string) (answer json.RawMessag
 	return answer, s, nil
 }
 
+// clusterFault returns an error if the cluster has no leader, or if a node does not serve.
 func clusterFault(s cluster.ClusterStatus) error {
-	var missing, damaged []string
-	for _, n := range s.Nodes {
-		if n.StoreDamaged {
-			damaged = append(damaged, n.ID)
-		}
-		if !n.Healthy {
-			missing = append(missing, n.ID)
-		}
-	}
+	missing := nodesThat(s, isMissing)
 	switch {
 	case len(s.Nodes) == 0:
 		return errors.New("the cluster has not formed yet")
+	case nodesThat(s, isOutByDamage) != "":
+		return damageFault(s)
 	case s.Leader == "":
 		return errors.New("the cluster has no leader: check that a quorum of nodes is running")
-	case len(damaged) > 0 && len(s.Nodes) == 1:
-		return fmt.Errorf("the store of %s is damaged, and no other node has a copy: keep its data directory, and see \"A store is damaged\" in docs/runbook.md", damaged[0])
-	case len(damaged) > 0:
-		return fmt.Errorf("the store of %s is damaged: replace the node, as \"A store is damaged\" in docs/runbook.md describes", strings.Join(damaged, ", "))
-	case len(missing) > 0:
-		return fmt.Errorf("missing or not ready: %s: see the last lines of its log, and \"A node is down\" in docs/runbook.md", strings.Join(missing, ", "))
+	case missing != "":
+		return fmt.Errorf("missing or not ready: %s: see the last lines of its log, and \"A node is down\" in docs/runbook.md", missing)
 	}
 	return nil
 }
 
-func storeFault(nodes []cluster.NodeStatus) error {
-	var full []string
-	for _, n := range nodes {
-		if n.StoreLimit > 0 && n.StoreBytes >= n.StoreLimit {
-			full = append(full, n.ID)
+// nodesThat lists the IDs of the nodes that match.
+func nodesThat(s cluster.ClusterStatus, match func(cluster.NodeStatus) bool) string {
+	var ids []string
+	for _, n := range s.Nodes {
+		if match(n) {
+			ids = append(ids, n.ID)
 		}
 	}
-	if len(full) == 0 {
+	return strings.Join(ids, ", ")
+}
+
+// isMissing reports whether n is down or not ready, for another reason than damage.
+func isMissing(n cluster.NodeStatus) bool { return !n.Healthy && !n.StoreDamaged }
+
+func isOutByDamage(n cluster.NodeStatus) bool { return !n.Healthy && n.StoreDamaged }
+
+// damageFault returns the next step for the damaged stores, or nil if there are none. A damaged node still
+// votes, and may have the only copy of some keys. So it may be stopped only if the others can do without it.
+func damageFault(s cluster.ClusterStatus) error {
+	damaged := nodesThat(s, func(n cluster.NodeStatus) bool { return n.StoreDamaged })
+	missing := nodesThat(s, isMissing)
+	step := "replace the node"
+	switch {
+	case damaged == "":
+		return nil
+	case missing != "":
+		step = "keep it running for its vote, and first bring back " + missing
+	case !slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return !n.StoreDamaged }):
+		step = "no node has an intact copy, so keep its data directory, and save the readable keys"
+	case s.Leader == "":
+		step = "keep it running for its vote, and first find out why the cluster has no leader"
+	case countVoters(s) == 2:
+		step = "the quorum needs both nodes, so run `onced node remove` before you stop it, and then replace the node"
+	case strings.Contains(damaged, ","):
+		step = "replace one node at a time, and let it become a voter before you stop the next"
+	}
+	return fmt.Errorf("the store of %s is damaged: %s, as \"A store is damaged\" in docs/runbook.md describes", damaged, step)
+}
+
+func countVoters(s cluster.ClusterStatus) (voters int) {
+	for _, n := range s.Nodes {
+		if n.Voter {
+			voters++
+		}
+	}
+	return voters
+}
+
+// restartAdvice says how to change a setting of the nodes without losing the quorum.
+func restartAdvice(s cluster.ClusterStatus) string {
+	if missing := nodesThat(s, isMissing); missing != "" {
+		return "one node at a time, but first bring back " + missing
+	}
+	return "one node at a time"
+}
+
+func storeFault(s cluster.ClusterStatus) error {
+	full := nodesThat(s, func(n cluster.NodeStatus) bool { return n.StoreLimit > 0 && n.StoreBytes >= n.StoreLimit })
+	if full == "" {
 		return nil
 	}
-	return fmt.Errorf("the store of %s has reached --max-store, and new keys get 507: raise the limit on one node at a time, or wait until keys expire", strings.Join(full, ", "))
+	return fmt.Errorf("the store of %s has reached --max-store, and new keys get 507: wait until keys expire, or raise the limit on %s", full, restartAdvice(s))
 }
 
 // gatewayFault returns an error that lists gateways of the same service that differ, and those with
@@ -155,6 +200,7 @@ func statusWarnings(s cluster.ClusterStatus) (warnings []string) {
 			warnings = append(warnings, fmt.Sprintf("the store of %s is at %d%% of --max-store: new keys get 507 at the limit", n.ID, int(100*used)))
 		}
 	}
+	warnings = append(warnings, settingsWarning(s)...)
 	for _, t := range s.EndingTokens {
 		ends := "expires in " + age(t.EndsAt.Time().Sub(s.ClusterTime.Time()))
 		if t.EndsAt <= s.ClusterTime {
@@ -179,6 +225,22 @@ func statusWarnings(s cluster.ClusterStatus) (warnings []string) {
 		warnings = append(warnings, "other gateways have a --service, and these have none: "+strings.Join(unnamed, ", ")+". If they serve the same service, a retry may run again")
 	}
 	return append(warnings, routeWarnings(s.Gateways)...)
+}
+
+// settingsWarning warns if the nodes differ in the settings for keys. That is no fault: they also differ
+// during a change, and if only some of them run a gateway.
+func settingsWarning(s cluster.ClusterStatus) []string {
+	var digests, groups []string
+	for _, n := range s.Nodes {
+		if digest := n.SettingsDigest; digest != "" && !slices.Contains(digests, digest) { // an unreachable node has none
+			digests = append(digests, digest)
+			groups = append(groups, nodesThat(s, func(n cluster.NodeStatus) bool { return n.SettingsDigest == digest }))
+		}
+	}
+	if len(groups) < 2 {
+		return nil
+	}
+	return []string{fmt.Sprintf("the nodes have different settings for keys (%s), so a request's result depends on its node: compare --ttl, --lease, --unique and the gateway's settings, and restart %s", strings.Join(groups, " against "), restartAdvice(s))}
 }
 
 // routeWarnings returns a warning for each problem of a service's route, however many gateways

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -229,5 +230,37 @@ func TestStatusDoesNotAdviseToReplaceTheOnlyCopy(t *testing.T) {
 	s := newStandIn(t, 200, `{"leader":"n1","nodes":[{"id":"n1","healthy":true,"store_damaged":true}]}`)
 	if _, err := s.onced(t, "", "status"); err == nil || !strings.Contains(err.Error(), "keep its data directory") {
 		t.Errorf("it says %v", err)
+	}
+}
+
+func TestStatusNeverAdvisesAStepThatEndsTheQuorum(t *testing.T) {
+	intact := cluster.NodeStatus{Voter: true, Healthy: true}
+	down := cluster.NodeStatus{Voter: true}
+	marked := cluster.NodeStatus{Voter: true, Condition: cluster.Condition{StoreDamaged: true}}
+	full := cluster.NodeStatus{Voter: true, Healthy: true, Condition: cluster.Condition{StoreBytes: 1, StoreLimit: 1}}
+	for want, nodes := range map[string][]cluster.NodeStatus{
+		"n2 is damaged: replace the node":                                      {intact, marked, intact},
+		"n2 is damaged: keep it running for its vote, and first bring back n3": {intact, marked, down},
+		"run `onced node remove` before you stop it":                           {intact, marked},
+		"n2, n3 is damaged: replace one node at a time":                        {intact, marked, marked},
+		"no node has an intact copy":                                           {marked, marked, marked},
+		"one node at a time, but first bring back n3":                          {full, full, down},
+	} {
+		for i := range nodes {
+			nodes[i].ID = "n" + string(rune('1'+i))
+		}
+		s := cluster.ClusterStatus{Leader: "n1", Nodes: nodes}
+		if err := errors.Join(clusterFault(s), storeFault(s)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("it says %v, want %s", err, want)
+		}
+	}
+}
+
+func TestStatusWarnsOfNodesWithDifferentSettings(t *testing.T) {
+	for third, want := range map[string]string{"aa": "", "": "", "bb": "the nodes have different settings for keys (n1, n2 against n3)"} {
+		addr := newStandIn(t, 200, `{"leader":"n1","nodes":[{"id":"n1","healthy":true,"settings_digest":"aa"},{"id":"n2","healthy":true,"settings_digest":"aa"},{"id":"n3","healthy":true,"settings_digest":"`+third+`"}]}`).addr()
+		if _, said, err := operate(t, nil, "status", "--addr", addr); err != nil || !strings.Contains(said, want) || (said == "") != (want == "") {
+			t.Errorf("with %q: error %v, stderr %q", third, err, said)
+		}
 	}
 }

@@ -209,10 +209,10 @@ groups:
 
       - alert: OncedStoreDamaged
         expr: onced_store_damaged == 1
-        labels: {severity: critical} # the node's log grows until it is replaced, and one copy of the keys is lost
+        labels: {severity: critical} # one copy of the keys is lost
         annotations:
           summary: "The store of {{ $labels.instance }} is damaged"
-          description: "Remove the node, and add it again with an empty data directory. Until then the node only votes in Raft, and its Raft log fills its disk."
+          description: "Run onced status, which says whether it is safe to replace the node now. A node that needs the damaged data stops serving keys, and its Raft log then fills its disk."
 
       - alert: OncedClockWrong
         expr: abs(onced_clock_skew_seconds) > 1

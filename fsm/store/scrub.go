@@ -7,33 +7,54 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"slices"
+	"syscall"
+	"unsafe"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Scrub reads every table file, the oldest first, and returns ErrCorrupt if a block does not match its
-// checksum. Nothing else reads the files of a full generation until a retry needs one of its keys.
+// Scrub reads every table file from the disk, the oldest first. Nothing else reads the files of a full
+// generation until one of its keys is retried or expires. It calls found with an ErrCorrupt for each file
+// that is missing, that the disk cannot read, or that has a block with a wrong checksum.
 //
-// It calls pause after each read of n bytes, and ends with the error that pause returns. It bypasses the
-// block cache, and holds no snapshot: compactions go on deleting files meanwhile.
-func (p *Pebble) Scrub(pause func(n int) error) error {
-	levels, err := p.db.SSTables()
+// It calls pause after each read of n bytes, and ends with the error that pause returns. It holds no
+// snapshot: compactions go on deleting files meanwhile.
+func (p *Pebble) Scrub(pause func(n int) error, found func(error)) error {
+	tables, err := p.tableFiles()
 	if err != nil {
-		return storeError("list store files", err)
+		return err
 	}
-	tables := slices.Concat(levels...)
-	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return cmp.Compare(a.BackingSSTNum, b.BackingSSTNum) })
 	for _, table := range tables {
 		path := p.fs.PathJoin(p.dir, fmt.Sprintf("%s.sst", table.BackingSSTNum))
-		if err := p.scrubFile(path, pause); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return storeError("scrub store file "+path, err)
+		err := p.scrubFile(path, pause)
+		missing := errors.Is(err, fs.ErrNotExist)
+		switch {
+		case err == nil, missing && !p.hasTable(table): // a compaction has deleted it
+		case missing, errors.Is(err, syscall.EIO), pebble.IsCorruptionError(err):
+			found(fmt.Errorf("store file %s: %w: %w", path, ErrCorrupt, err))
+		default:
+			return fmt.Errorf("scrub store file %s: %w", path, err)
 		}
 	}
 	return nil
+}
+
+// tableFiles returns the tables that the store has now, the oldest first.
+func (p *Pebble) tableFiles() ([]pebble.SSTableInfo, error) {
+	levels, err := p.db.SSTables()
+	tables := slices.Concat(levels...)
+	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return cmp.Compare(a.BackingSSTNum, b.BackingSSTNum) })
+	return tables, storeError("list store files", err)
+}
+
+func (p *Pebble) hasTable(table pebble.SSTableInfo) bool {
+	tables, _ := p.tableFiles()
+	return slices.ContainsFunc(tables, func(t pebble.SSTableInfo) bool { return t.BackingSSTNum == table.BackingSSTNum })
 }
 
 func (p *Pebble) scrubFile(path string, pause func(n int) error) error {
@@ -41,7 +62,8 @@ func (p *Pebble) scrubFile(path string, pause func(n int) error) error {
 	if err != nil {
 		return err
 	}
-	readable, err := sstable.NewSimpleReadable(pausingFile{f, pause})
+	bypassPageCache(f.Fd())
+	readable, err := sstable.NewSimpleReadable(&scrubbedFile{File: f, pause: pause, window: alignedBuffer(scrubWindow)})
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
@@ -52,12 +74,41 @@ func (p *Pebble) scrubFile(path string, pause func(n int) error) error {
 	return errors.Join(r.ValidateBlockChecksums(), r.Close())
 }
 
-type pausingFile struct {
+const (
+	scrubWindow = 256 << 10 // the bytes of one read
+	sectorSize  = 4096
+)
+
+// scrubbedFile reads whole windows, and pauses after each. Without the page cache, the offset, the length
+// and the buffer of a read must be multiples of sectorSize.
+type scrubbedFile struct {
 	vfs.File
-	pause func(n int) error
+	pause  func(n int) error
+	window []byte // what was read last
+	start  int64  // its offset in the file
 }
 
-func (f pausingFile) ReadAt(b []byte, offset int64) (int, error) {
-	n, err := f.File.ReadAt(b, offset)
-	return n, cmp.Or(err, f.pause(n))
+func (f *scrubbedFile) ReadAt(b []byte, offset int64) (n int, err error) {
+	for n < len(b) {
+		at := offset + int64(n)
+		if at < f.start || at >= f.start+int64(len(f.window)) {
+			f.start = at / scrubWindow * scrubWindow
+			read, err := f.File.ReadAt(f.window[:scrubWindow], f.start) // the last window is short, with an error
+			if f.window = f.window[:read]; at >= f.start+int64(read) {
+				return n, cmp.Or(err, io.EOF)
+			}
+			if err := f.pause(read); err != nil {
+				return n, err
+			}
+		}
+		n += copy(b[n:], f.window[at-f.start:])
+	}
+	return n, nil
+}
+
+// alignedBuffer returns an empty buffer with room for size bytes, at a multiple of sectorSize in memory.
+func alignedBuffer(size int) []byte {
+	b := make([]byte, size+sectorSize)
+	skip := -uintptr(unsafe.Pointer(&b[0])) % sectorSize
+	return b[skip:skip]
 }

@@ -180,7 +180,7 @@ func TestAFlippedBitInAStoredRecordIsNeverServed(t *testing.T) {
 	c.mustCreate(c.leader(), "later", `1`)
 }
 
-func TestABackupLeavesADamagedNodeWhichStaysOut(t *testing.T) {
+func TestABackupLeavesADamagedNodeWhichGoesOnServing(t *testing.T) {
 	t.Parallel()
 	c := startProcesses(t, 3)
 	k := c.createSome(10, 300, 0, 1, 2)
@@ -203,19 +203,17 @@ func TestABackupLeavesADamagedNodeWhichStaysOut(t *testing.T) {
 	c.eventually("a backup to begin at the damaged node", func() bool { // not if its probe is slow
 		return strings.Contains(backUp(), damaged.HTTP+" failed, so the next node is tried")
 	})
-	c.awaitExit(victim)
-
-	c.start(victim)
 	c.eventually("the status to name the damage", func() bool {
 		_, _, err := operate(t, nil, "status", "--addr", other.HTTP)
 		return err != nil && strings.Contains(err.Error(), "the store of "+damaged.ID+" is damaged")
 	})
-	if _, metrics, _ := c.get(victim, "/metrics"); !bytes.Contains(metrics, []byte("\nonced_store_damaged 1\n")) || c.ready(victim) {
-		t.Error("the node is ready, or its metrics do not show the damage")
+	if _, metrics, _ := c.get(victim, "/metrics"); !bytes.Contains(metrics, []byte("\nonced_store_damaged 1\n")) || !c.ready(victim) {
+		t.Error("the node is not ready, or its metrics do not show the damage")
 	}
-	if got, err := c.create(victim, "kept-1", k["kept-1"].data); got.status != http.StatusServiceUnavailable || !strings.Contains(got.body, "store is damaged") {
-		t.Errorf("a retry there gets %+v, %v", got, err)
+	if _, warning, err := operate(t, nil, "status", "--wait", "1m", "--addr", other.HTTP); err != nil || !strings.Contains(warning, "is damaged") {
+		t.Errorf("with --wait the status says %q, %v", warning, err)
 	}
+	c.mustCreate(victim, "later", `1`)
 	backUp()
 }
 

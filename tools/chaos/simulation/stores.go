@@ -188,7 +188,7 @@ func (o *openStore) Flushed() uint64 { return 0 }
 func (o *openStore) Compactions() int64 { return 0 }
 
 // Scrub implements state.Store.
-func (o *openStore) Scrub(func(int) error) error { return nil }
+func (o *openStore) Scrub(func(int) error, func(error)) error { return nil }
 
 // Reclaim implements state.Store.
 func (o *openStore) Reclaim(context.Context, int64, float64) error { return nil }
