@@ -40,7 +40,18 @@ type BackupInfo struct {
 	// Backups of releases up to 0.3.0 have neither of these.
 	Records      *Records `json:"records,omitempty"`
 	FeatureLevel uint32   `json:"feature_level,omitempty"`
+	// Lost is set if the backup has only the readable part of a damaged store (SalvageStopped).
+	Lost *Lost `json:"lost,omitempty"`
 }
+
+// Lost has the numbers of an fsm.Loss.
+type Lost struct {
+	Blocked   int   `json:"blocked_keys"`
+	Unnamed   int64 `json:"unnamed_keys"`
+	Resources int64 `json:"resources"`
+}
+
+func LostOf(l fsm.Loss) *Lost { return &Lost{len(l.Keys), l.Unnamed, l.Resources} }
 
 // MaxBackupHead bounds the bytes of a backup's head, which has at most 10,000 names of tokens.
 const MaxBackupHead = 4 << 20
@@ -52,14 +63,14 @@ func (n *Node) Backup(ctx context.Context, w io.Writer, progress fsm.Progress) e
 	if err := n.Barrier(ctx); err != nil {
 		return err
 	}
-	return writeBackup(n.state, w, progress)
+	return writeBackup(n.state, nil, w, progress)
 }
 
 // NoteBackup records that a backup was stored just now. Backup cannot record that itself, because
 // the receiver may fail to write what it was sent.
 func (n *Node) NoteBackup() { n.lastBackup.Store(n.Now()) }
 
-func writeBackup(s *state.State, w io.Writer, progress fsm.Progress) error {
+func writeBackup(s *state.State, lost *Lost, w io.Writer, progress fsm.Progress) error {
 	c, err := s.Copy(progress)
 	if err != nil {
 		return fmt.Errorf("back up: %w", err)
@@ -69,10 +80,14 @@ func writeBackup(s *state.State, w io.Writer, progress fsm.Progress) error {
 	for _, t := range c.Tokens {
 		tokens = append(tokens, t.Name)
 	}
+	level := c.Meta.FeatureLevel
+	if lost != nil { // earlier releases would take the retry of a lost key for another request, so they must refuse it
+		level = max(level, fsm.DeleteLevel)
+	}
 	head, err := json.Marshal(BackupInfo{
 		ClusterID: FormatID(c.Meta.ClusterId), Index: c.Meta.AppliedIndex, Term: c.Meta.AppliedTerm,
 		Time: time.UnixMilli(c.Meta.Time).UTC(), StateSize: c.Size, Tokens: tokens,
-		Records: new(RecordsOf(c.Meta)), FeatureLevel: c.Meta.FeatureLevel,
+		Records: new(RecordsOf(c.Meta)), FeatureLevel: level, Lost: lost,
 	})
 	if err != nil {
 		return fmt.Errorf("encode head: %w", err)

@@ -29,7 +29,25 @@ import (
 // It copies the node's state, applies the rest of the log to the copy, and backs that up. So the
 // backup even includes entries that were never committed. The node's own state does not change, and
 // the node can be started again.
-func BackupStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) (err error) {
+func BackupStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) error {
+	return backUpCopy(ctx, dataDir, w, progress, func(string, *logstore.Store) (*Lost, error) { return nil, nil })
+}
+
+// IsDamage reports whether BackupStopped has failed because of damage.
+func IsDamage(err error) bool { return state.IsDamage(err) }
+
+// SalvageStopped is BackupStopped for a damaged store. The backup has what is readable, and blocks the keys
+// that are lost (fsm.Salvage).
+func SalvageStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) (loss fsm.Loss, err error) {
+	err = backUpCopy(ctx, dataDir, w, progress, func(copyDir string, logs *logstore.Store) (_ *Lost, err error) {
+		loss, err = state.Salvage(ctx, copyDir, logs)
+		return LostOf(loss), err
+	})
+	return loss, err
+}
+
+// backUpCopy copies the state of a stopped node, calls repair with the copy's directory, and backs that up.
+func backUpCopy(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress, repair func(string, *logstore.Store) (*Lost, error)) (err error) {
 	if err := checkUser(dataDir); err != nil {
 		return err
 	}
@@ -51,6 +69,10 @@ func BackupStopped(ctx context.Context, dataDir string, w io.Writer, progress fs
 	if err := errors.Join(os.RemoveAll(copyDir), state.Fork(filepath.Join(dataDir, stateDir), copyDir)); err != nil {
 		return err
 	}
+	lost, err := repair(copyDir, logs)
+	if err != nil {
+		return err
+	}
 	working, fail := context.WithCancelCause(ctx) // the state calls fail if it cannot go on
 	defer fail(nil)
 	copied, err := state.Open(copyDir, state.Options{Closed: working.Done(), OnFatal: fail})
@@ -61,7 +83,7 @@ func BackupStopped(ctx context.Context, dataDir string, w io.Writer, progress fs
 	go func() {
 		err := applyRest(working, copied, logs)
 		if err == nil {
-			err = writeBackup(copied, w, progress)
+			err = writeBackup(copied, lost, w, progress)
 		}
 		written <- errors.Join(err, copied.Close())
 	}()

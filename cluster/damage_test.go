@@ -54,7 +54,12 @@ func withFlippedBit(t *testing.T, n int, tune func(*Config)) (c *testCluster, vi
 	part := c.storeRandom(0, 18, 20<<10)[4][100:132]
 	c.changeToken(0, tokenOf("a", "shop"))
 	c.agree()
-	eventually(t, "two index files", func() bool { return len(inStore("*.index")) >= 2 }) // so the first is complete
+	more := 0
+	eventually(t, "two index files", func() bool { // so the first is complete
+		more++ // a follower that applies many keys in one batch puts them into one generation
+		c.begin(0, claimOf(fmt.Sprint("more", more), "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
+		return len(inStore("*.index")) >= 2
+	})
 	c.stop(victim)
 	// The tables move to the last level, as in an old store. In the first, any compaction would read them.
 	db, err := pebble.Open(inStore("")[0], &pebble.Options{DisableWAL: true, Logger: quietPebble{pebble.DefaultLogger}, TargetFileSizes: [7]int64{64 << 10, 64 << 10, 64 << 10}})

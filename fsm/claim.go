@@ -51,7 +51,7 @@ func (t *transaction) takeOver(s slot, c *Command) (*Outcome, error) {
 // ReusedBy reports whether c uses the key of x for another request: one through another API (Surface),
 // or with another fingerprint. FormerFingerprint is the one that release 0.3.0 gives the same request.
 func (x *Record) ReusedBy(c *Command) bool {
-	if x.Withheld == Withheld_AS_CANCELLED { // a cancellation holds for every request under the key
+	if x.Withheld == Withheld_AS_CANCELLED || x.isStandIn() { // both hold for every request under the key
 		return false
 	}
 	isFormer := len(x.FormerFingerprint) > 0 && bytes.Equal(x.FormerFingerprint, c.Fingerprint)

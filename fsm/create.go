@@ -19,7 +19,9 @@ func (t *transaction) create(c *Command) (*Outcome, error) {
 		return t.createFresh(s, c)
 	case s.rec.ReusedBy(c): // with other data, or through another API
 		return &Outcome{Code: Code_KEY_REUSED}, nil
-	case !bytes.Equal(s.rec.RequestId, c.RequestId): // a client's retry. A create's record is always completed
+	case s.rec.State != State_COMPLETED: // it stands in for a lost record (salvage.go)
+		return t.answerUnknown(s)
+	case !bytes.Equal(s.rec.RequestId, c.RequestId): // a client's retry
 		return t.replay(s)
 	}
 	// c itself made this record: its node got no answer, and sent the command again.

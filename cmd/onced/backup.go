@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/durable"
+	"github.com/onced/onced/fsm"
 )
 
 const backupPath = "/v1/backup"
@@ -33,7 +35,7 @@ type backupCmd struct {
 }
 
 func (*backupCmd) Help() string {
-	return "--timeout is an idle timeout: it limits how long the node may send no data, not the duration of the backup or the time spent waiting for a slow disk or pipe. The node first verifies all keys, and during that phase the timeout is ten times as long. If a node fails before it starts sending the backup, the next node in --addr is tried."
+	return "--timeout is an idle timeout: it limits how long the node may send no data, not the duration of the backup or the time spent waiting for a slow disk or pipe. The node first verifies all keys, and during that phase the timeout is ten times as long. If a node fails before it starts sending the backup, the next node in --addr is tried. If --data-dir has a damaged store, the backup gets the readable keys, the lost ones are listed, and the exit status is 1."
 }
 
 // Run writes a backup. A regular file is created or replaced only once the backup is complete, with
@@ -66,19 +68,53 @@ func (c *backupCmd) Run(s *session) error {
 // errTerminal is the error for a backup that would pass a terminal, which turns each \n into \r\n.
 var errTerminal = errors.New("a terminal, which would corrupt the backup: use a file or a pipe, and omit the -t option of kubectl exec, docker exec or ssh")
 
+// fromDataDir backs up a stopped node. If its store is damaged, it writes what is readable, and still
+// fails, so that no script takes the file for a whole backup.
 func (c *backupCmd) fromDataDir(s *session, progress *progress) error {
+	written, damage := c.writeFrom(s, progress, cluster.BackupStopped)
+	if written || !cluster.IsDamage(damage) {
+		return damage
+	}
+	if info, err := os.Stat(c.File); c.File != "-" && err == nil && info.Mode().IsRegular() {
+		return fmt.Errorf("%w. To save the readable keys, name a file that does not exist yet", damage)
+	}
+	fmt.Fprintf(s.stderr, "Warning: the store is damaged, so the backup gets only its readable part: %s.\n", cell(damage.Error()))
+	var loss fsm.Loss
+	_, err := c.writeFrom(s, progress, func(ctx context.Context, dataDir string, w io.Writer, checked fsm.Progress) (err error) {
+		loss, err = cluster.SalvageStopped(ctx, dataDir, w, checked)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for _, k := range loss.Keys {
+		fmt.Fprintf(s.stderr, "Lost: %s --namespace=%s\n", shellQuoted(k.Key), shellQuoted(k.Namespace))
+	}
+	return fmt.Errorf("the backup was written, but it is partial. %s Before you restore it, see \"No store is intact\" in docs/runbook.md", describeLoss(cluster.LostOf(loss)))
+}
+
+// writeFrom writes the backup that take makes of the data directory. written says whether take sent any of it.
+func (c *backupCmd) writeFrom(s *session, progress *progress, take func(context.Context, string, io.Writer, fsm.Progress) error) (written bool, _ error) {
 	r, w := io.Pipe()
 	ctx, cancel := context.WithCancel(s.ctx)
 	var copying sync.WaitGroup
 	copying.Go(func() {
-		w.CloseWithError(cluster.BackupStopped(ctx, c.DataDir, w, func(percent int) error {
+		w.CloseWithError(take(ctx, c.DataDir, w, func(percent int) error {
 			progress.checked(percent)
 			return nil
 		}))
 	})
 	defer copying.Wait() // until it has removed its temporary files
-	defer cancel()       // BackupStopped then returns, even if nobody reads the pipe
-	return c.write(s, io.TeeReader(r, progress))
+	defer cancel()       // take then returns, even if nobody reads the pipe
+	backup := bufio.NewReader(io.TeeReader(r, progress))
+	if _, err := backup.Peek(1); err != nil {
+		return false, err
+	}
+	return true, c.write(s, backup)
+}
+
+func describeLoss(l *cluster.Lost) string {
+	return fmt.Sprintf("Lost with a damaged store: %d keys that are blocked after a restore, %d keys whose names are lost too, so that a retry runs again, and %d resources.", l.Blocked, l.Unnamed, l.Resources)
 }
 
 func (c *backupCmd) fromNode(s *session, progress *progress) error {
@@ -147,7 +183,11 @@ func (c *backupCmd) check(s *session) error {
 }
 
 func describeBackup(b cluster.BackupInfo) string {
-	return fmt.Sprintf("has the state of cluster %s at %s (log entry %d of term %d; %d bytes, checksum verified)", b.ClusterID, b.Time.Format(time.RFC3339), b.Index, b.Term, b.Size)
+	text := fmt.Sprintf("has the state of cluster %s at %s (log entry %d of term %d; %d bytes, checksum verified)", b.ClusterID, b.Time.Format(time.RFC3339), b.Index, b.Term, b.Size)
+	if b.Lost != nil {
+		text += "\n" + describeLoss(b.Lost)
+	}
+	return text
 }
 
 // readBackup calls read with the content of a file, or with standard input if file is "-". A signal

@@ -67,6 +67,8 @@ type PebbleOptions struct {
 	GenerationKeys, GenerationBytes int
 	// ReadOnly opens an existing store without writing to it.
 	ReadOnly bool
+	// Damaged, with ReadOnly, opens it even if tables are missing. See Readable.
+	Damaged bool
 	// Pace makes three pause functions: for flushes, for compactions and for indexing. Each is called
 	// after about half a millisecond of work. It may sleep for some milliseconds, so that requests get
 	// the processor. n is the work done: 32 KiB means as much work as flushing 32 KiB.
@@ -364,6 +366,7 @@ func (o PebbleOptions) pebble(events *pebbleEvents) *pebble.Options {
 		Logger:                      events,
 		EventListener:               events.listener(),
 	}
+	options.DisableConsistencyCheck = o.Damaged
 	options.Experimental.SpanPolicyFunc = splitTables
 	// The next two lines make compactions open tables with vfs.SequentialReadsOption. Other reads of
 	// tables do not use that option. So pacedFS.Open can recognise compactions, and pace them.

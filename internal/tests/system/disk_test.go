@@ -273,3 +273,36 @@ func TestADamagedDirectoryIsRefusedInOneLine(t *testing.T) {
 		})
 	}
 }
+
+func TestTheReadableKeysOfTheLastStoreAreSavedAndTheLostOneIsBlocked(t *testing.T) {
+	t.Parallel()
+	c := startProcesses(t, 1)
+	k := c.createSome(10, 20<<10, 0) // each has a block of its own
+	c.terminate(0)
+	dir, backup := c.nodes[0].Dir, filepath.Join(t.TempDir(), "backup")
+	k.flip(t, []string{"kept-4"}, dir, "state", "store-*", "*.sst")
+
+	_, said, err := operate(t, nil, "backup", "--data-dir", dir, backup)
+	if err == nil || !strings.Contains(err.Error(), "1 keys that are blocked") || !strings.Contains(said, "Lost: kept-4 --namespace=default") {
+		t.Fatalf("the backup says %q, %v", said, err)
+	}
+	if _, _, err := operate(t, nil, "backup", "--force", "--data-dir", dir, backup); err == nil || !strings.Contains(err.Error(), "name a file that does not exist") {
+		t.Errorf("over an existing backup: %v", err)
+	}
+	if err := os.RemoveAll(dir); err != nil {
+		t.Fatal(err)
+	}
+	if out, _, err := operate(t, nil, "restore", backup, "--data-dir", dir); err != nil || !strings.Contains(out, "and 1 resources") {
+		t.Fatalf("the restore says %q, %v", out, err)
+	}
+	c.start(0)
+	c.awaitReady()
+	if got, err := c.create(0, "kept-4", k["kept-4"].data); !strings.Contains(got.body, "outcome-unknown") {
+		t.Errorf("a retry of the lost key gets %d %.200s, %v", got.status, got.body, err)
+	}
+	if listed := c.must("key", "list", "--blocked"); !strings.Contains(listed, "kept-4") {
+		t.Errorf("the blocked keys are %s", listed)
+	}
+	delete(k, "kept-4")
+	k.stand(c, 0)
+}

@@ -1,0 +1,210 @@
+package fsm
+
+import (
+	"errors"
+	"iter"
+	"maps"
+	"slices"
+)
+
+// Salvage builds a consistent state from the readable part of a damaged one, for a cluster that has no
+// intact copy left.
+//
+// A lost record must not look like a key that never ran. The due index (expire.go) names every record, and
+// is stored in other files. So a key that it names, and whose record is lost, gets a stand-in that is
+// blocked: every request with that key gets OUTCOME_UNKNOWN, until an operator resolves it or it expires.
+//
+//	due index   k1, k2, k3
+//	readable    k1, k3        Loss.Keys is k2, which is blocked
+type Salvage struct {
+	machine *Machine
+	loss    Loss
+	lost    map[Key]bool // the keys that have got a stand-in
+	refused map[Key]bool // the keys whose response in the log was refused (see Apply)
+}
+
+// Loss is what a Salvage could not read.
+type Loss struct {
+	Keys      []Key // they are blocked
+	Unnamed   int64 // how many more keys are lost with their names: a retry runs again
+	Resources int64
+}
+
+// lostNote is the note of a stand-in, which operators see in the list of blocked keys.
+const lostNote = "the record of this key was lost with a damaged store"
+
+// isStandIn reports whether x replaces a lost record. The API and the fingerprint of its request are
+// unknown, so every request counts as a retry. All other records have a Surface.
+func (x *Record) isStandIn() bool { return x.Surface == Surface_SURFACE_NONE }
+
+// NewSalvage fills the empty store into. It ranges over readable three times.
+func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
+	s := &Salvage{machine: &Machine{store: into}, lost: map[Key]bool{}, refused: map[Key]bool{}}
+	t := &transaction{batch: into.Batch(), dueFrom: new([]byte{tableDue}), scratch: new(scratch)}
+	defer func() { t.batch.Discard() }()
+	var resources int64
+
+	// Copy all but the records, and the tables that saving a record fills.
+	err := s.pass(t, readable, func(p Pair, value any) error {
+		switch x := value.(type) {
+		case *Meta:
+			t.meta = x
+			return nil
+		case *Resource:
+			resources++
+		case *Done:
+			t.setDue(x.ExpiresAt, p.Key)
+		case nil, *Record: // nil: the due index or the table of blocked keys
+			return nil
+		}
+		t.batch.Set(p.Key, p.Value)
+		return nil
+	})
+	switch {
+	case err != nil:
+		return nil, err
+	case t.meta == nil:
+		return nil, errors.New("the cluster's time and counters cannot be read")
+	}
+	records := t.meta.Claimed + t.meta.Completed + t.meta.Unknown
+	s.loss.Resources = t.meta.Resources - resources
+	t.meta.Claimed, t.meta.Completed, t.meta.Unknown, t.meta.Blocked, t.meta.Resources = 0, 0, 0, 0, resources
+
+	// Save the records.
+	err = s.pass(t, readable, func(p Pair, value any) error {
+		rec, isRecord := value.(*Record)
+		if !isRecord {
+			return nil
+		}
+		name := splitName(p.Key)
+		if rec.ResourceId != "" { // its response is stored with the resource
+			if body, err := t.batch.Get(appendName(nil, tableResource, name.Namespace, rec.ResourceId)); body == nil {
+				return err
+			}
+		}
+		if rec.expired(t.meta.Time) { // its entry in tableSubject may be another record's by now
+			rec.Subject = nil
+		}
+		return t.replace(name, rec)
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	// Block the keys that only the due index has.
+	err = s.pass(t, readable, func(p Pair, _ any) error {
+		at, target, ok := splitDueKey(p.Key)
+		if p.Key[0] != tableDue || !ok || target[0] != tableRecord {
+			return nil
+		}
+		if rec, err := t.batch.Get(target); rec != nil || err != nil {
+			return err
+		}
+		s.lost[splitName(target)] = true
+		return t.replace(splitName(target), standIn(t.meta, at))
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.loss.Unnamed = records - (t.meta.Claimed + t.meta.Completed + t.meta.Unknown)
+	if err := t.commit(); err != nil {
+		return nil, err
+	}
+	return s, s.machine.load()
+}
+
+// salvageBatch is how many bytes a pass reads between two commits.
+const salvageBatch = 4 << 20
+
+// pass calls visit for each pair whose value is intact, and commits t.batch now and then.
+func (s *Salvage) pass(t *transaction, readable iter.Seq2[Pair, error], visit func(Pair, any) error) error {
+	read := 0
+	for p, err := range readable {
+		if err != nil {
+			return err
+		}
+		if value, err := openStored(p); err == nil {
+			if err := visit(p, value); err != nil {
+				return err
+			}
+		}
+		if read += len(p.Key) + len(p.Value); read >= salvageBatch {
+			if err := t.batch.Commit(); err != nil {
+				return err
+			}
+			t.batch, t.changed, t.blocked, read = s.machine.store.Batch(), nil, nil, 0
+		}
+	}
+	return nil
+}
+
+// replace stores rec as the record of k, with its counters and indexes.
+func (t *transaction) replace(k Key, rec *Record) error {
+	s, err := t.slot(k.Namespace, k.Key)
+	if err != nil {
+		return err
+	}
+	s.rec = rec
+	return t.save(s)
+}
+
+// standIn returns the record for a lost key. due is when the lost record or its lease was to expire. After
+// a lease the record would have stayed for its ttl, which is lost too. So the stand-in stays for restoreDoubt
+// or longer.
+func standIn(meta *Meta, due int64) *Record {
+	return &Record{
+		State: State_UNKNOWN, OnLapse: OnLapse_BLOCK, Failed: true, Fence: meta.Fence, Attempt: 1, CreatedAt: meta.Time,
+		Ttl: restoreDoubt, ExpiresAt: max(due, meta.Time+restoreDoubt), Note: &Note{Text: lostNote, Time: meta.Time},
+	}
+}
+
+// Meta returns the Meta of the salvaged state.
+func (s *Salvage) Meta() *Meta { return s.machine.Meta() }
+
+// Apply applies the next entry of the node's log. It may have another effect than it had in the cluster: a
+// stand-in refuses a claim that was granted, so later claims get other fences, and their responses are
+// refused. Finish blocks these keys too.
+func (s *Salvage) Apply(e LogEntry) error {
+	applied, err := s.machine.Apply([]LogEntry{e})
+	if err != nil || len(applied.Outcomes[0]) == 0 {
+		return err
+	}
+	_, commands, _ := decodeEntry(e.Data) // Apply has decoded the entry and its commands
+	for i, o := range applied.Outcomes[0] {
+		if o.Code != Code_STALE_FENCE && o.Code != Code_NOT_FOUND {
+			continue
+		}
+		if c, _ := CheckCommand(commands[i]); c.Kind == Kind_COMPLETE || c.Kind == Kind_RESOLVE && !c.Retry {
+			s.refused[Key{c.Namespace, c.Key}] = true
+		}
+	}
+	return nil
+}
+
+// Finish completes the state, and returns what it lacks.
+func (s *Salvage) Finish() (Loss, error) {
+	t := &transaction{batch: s.machine.store.Batch(), meta: s.Meta(), dueFrom: new([]byte{tableDue}), scratch: new(scratch)}
+	defer t.batch.Discard()
+	if len(s.lost) > 0 || s.loss.Unnamed > 0 { // otherwise each entry has had the effect that it had in the cluster
+		maps.Copy(s.lost, s.refused)
+	}
+	for _, k := range slices.SortedFunc(maps.Keys(s.lost), Key.compare) {
+		slot, err := t.slot(k.Namespace, k.Key)
+		switch {
+		case err != nil:
+			return Loss{}, err
+		case slot.rec.GetState() == State_COMPLETED, slot.rec == nil && !s.refused[k]: // the log has settled it
+			continue
+		case slot.rec == nil:
+			slot.rec = standIn(t.meta, 0)
+		case !slot.rec.blocked():
+			slot.rec.becomeUnknown(t.meta.Time)
+			slot.rec.OnLapse, slot.rec.Failed, slot.rec.Released = OnLapse_BLOCK, true, false
+		}
+		s.loss.Keys = append(s.loss.Keys, k)
+		if err := t.save(slot); err != nil {
+			return Loss{}, err
+		}
+	}
+	return s.loss, t.commit()
+}
