@@ -13,6 +13,7 @@ import (
 // A lost record must not look like a key that never ran. The due index (expire.go) names every record, and
 // is stored in other files. So a key that it names, and whose record is lost, gets a stand-in that is
 // blocked: every request with that key gets OUTCOME_UNKNOWN, until an operator resolves it or it expires.
+// The lost record's entries in tableSubject and tablePurchase stay for good, so that they lead to the stand-in.
 //
 //	due index   k1, k2, k3
 //	readable    k1, k3        Loss.Keys is k2, which is blocked

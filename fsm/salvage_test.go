@@ -71,7 +71,6 @@ func TestALostKeyIsBlockedForEveryRequest(t *testing.T) {
 	if want := []Key{{"ns", "made"}, {"ns", "open"}, {"token1", "k"}}; !slices.Equal(loss.Keys, want) || loss.Unnamed != 0 {
 		t.Errorf("the loss is %+v", loss)
 	}
-	r.recount()
 	r.at(20_000) // after the ttl, which is lost too
 	r.wants(Code_OUTCOME_UNKNOWN, claim("E", token(1)))
 	r.wants(Code_CREDENTIAL_CHANGED, claim("F", token(2)))
@@ -82,7 +81,9 @@ func TestALostKeyIsBlockedForEveryRequest(t *testing.T) {
 	r.wants(Code_OK, resolve("K", r.lookup("made").Fence, key("made"), retrying))
 	r.wants(Code_CREATED, create("L", "id-2", key("made")))
 	r.at(2 * restoreDoubt).do(expire(100))
-	r.recount()
+	if m := r.Meta(); m.Claimed+m.Completed+m.Unknown+m.Blocked != 0 {
+		t.Errorf("after all have expired, the counters are %v", m)
+	}
 }
 
 func TestASalvageCountsWhatItCannotName(t *testing.T) {

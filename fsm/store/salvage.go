@@ -19,13 +19,11 @@ import (
 // are left out too. An older value never stands in for a lost one, as Pebble's iterator fails first.
 func (p *Pebble) Readable() iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
-		tables, err := p.tableFiles()
-		if err != nil {
-			return err
-		}
 		var cuts [][]byte
-		for _, table := range tables {
-			cuts = append(cuts, table.Smallest.UserKey, append(bytes.Clone(table.Largest.UserKey), 0))
+		for _, level := range p.db.DebugCurrentVersion().Levels { // SSTables fails if a file is missing
+			for table := range level.All() {
+				cuts = append(cuts, table.Smallest().UserKey, append(bytes.Clone(table.Largest().UserKey), 0))
+			}
 		}
 		slices.SortFunc(cuts, bytes.Compare)
 		cuts = slices.CompactFunc(cuts, bytes.Equal)
