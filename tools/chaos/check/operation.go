@@ -108,7 +108,8 @@ func operations(calls []*history.Call, effects []*history.Effect, options Option
 	for _, c := range calls {
 		var ops []*operation
 		switch c.Kind {
-		case history.GetLocal, history.Resource: // weaker promises, with rules of their own
+		case history.GetLocal: // a weaker promise, with a rule of its own
+		case history.Resource, history.Delete: // they leave the key as it is (resources.go)
 		case history.Gateway:
 			ops = gatewayOperations(c, atUpstream[c.ID])
 		default:

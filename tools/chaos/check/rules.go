@@ -21,7 +21,8 @@ import (
 //
 // Each check below applies one rule, and counts in j.examined what it has looked at. A check with a
 // keyHistory runs once for each key, whose calls are ordered by their begin. ruleLinearizable has no
-// check here: linear.go applies it, with the model. j.Margin is how much earlier than promised a
+// check here: linear.go applies it, with the model. resources.go applies the rules for resources.
+// j.Margin is how much earlier than promised a
 // record or a lease may expire, because clocks differ.
 //
 // Often it is unknown when something happened within a call. A rule then assumes the times that
@@ -38,6 +39,7 @@ const (
 	ruleNamespaces   = "namespaces"
 	ruleResources    = "resources"
 	ruleUnique       = "unique-fields"
+	ruleDeleted      = "deleted-stays-deleted"
 	ruleHashes       = "equal-state"
 	rulePurchases    = "one-purchase"
 	ruleCancelled    = "cancelled-never-runs"
@@ -54,8 +56,9 @@ var allRules = []struct{ name, says string }{
 	{ruleLocalReads, "a node's own state is one that the record was in (reads)"},
 	{ruleFences, "a later claim, of whatever key, has a higher fence (grants)"},
 	{ruleNamespaces, "no answer of one key or namespace is given for another (answers)"},
-	{ruleResources, "what was created is there at the end, on every node (reads)"},
-	{ruleUnique, "no two resources have the same unique value (resources)"},
+	{ruleResources, "what was created is there, on every node, until it is deleted (reads)"},
+	{ruleUnique, "no two resources have the same unique value at the same time (resources)"},
+	{ruleDeleted, "a deleted resource is not read again, and its unique value is free (calls after a delete)"},
 	{ruleHashes, "nodes that applied as much hold the same (hashes)"},
 	{rulePurchases, "a purchase that is sent under several keys is made once, unless its client allows another (effects)"},
 	{ruleCancelled, "no key is cancelled whose work began, and none begins after that (cancellations)"},
@@ -419,8 +422,8 @@ func (j *judgement) checkNotLost(k *keyHistory) {
 	}
 	made := recordedAt(k, last.digest)
 	for _, c := range k.calls {
-		// A resource is left to checkResources. An ambiguous answer and key-reused show no response.
-		readsBack := c.Final && c.Kind != history.Resource && !c.Ambiguous() && !c.Is("key-reused")
+		// A resource is left to checkResources. An ambiguous answer, overloaded and key-reused show no response.
+		readsBack := c.Final && c.Kind != history.Resource && !c.Ambiguous() && !c.Is("overloaded") && !c.Is("key-reused")
 		if !readsBack || j.mayBeGone(k, made, ttl, c.End) {
 			continue
 		}
@@ -549,38 +552,6 @@ func (j *judgement) checkNamespaces() {
 			j.addFinding(ruleNamespaces, c.Of(), "it was answered with the response of "+c.Answer.Owner, []*history.Call{c}, nil)
 		case maker != nil && maker.Of() != c.Of():
 			j.addFinding(ruleNamespaces, c.Of(), "it was answered with the response of "+maker.Of().String(), []*history.Call{maker, c}, nil)
-		}
-	}
-}
-
-// checkResources applies ruleUnique, and then ruleResources: a read that begins after a resource was
-// created must return it unchanged.
-func (j *judgement) checkResources() {
-	made := map[string]*history.Call{}
-	unique := map[history.Key]*history.Call{} // namespace and value
-	for _, c := range j.h.Calls {
-		if c.Kind != history.Create || c.Answer == nil || c.Answer.Status != 201 {
-			continue
-		}
-		j.examined[ruleUnique]++
-		made[c.Answer.Resource] = c
-		if c.Unique == "" {
-			continue
-		}
-		value := history.Key{Namespace: c.Namespace, Key: c.Unique}
-		if other := unique[value]; other != nil && other.Answer.Resource != c.Answer.Resource {
-			j.addFinding(ruleUnique, c.Of(), "two resources have the same unique value", []*history.Call{other, c}, nil)
-		}
-		unique[value] = c
-	}
-	for _, c := range j.h.Calls {
-		maker := made[c.Resource]
-		if c.Kind != history.Resource || c.Ambiguous() || maker == nil || maker.End > c.Begin {
-			continue
-		}
-		j.examined[ruleResources]++
-		if c.Answer.Status != 200 || c.Answer.Digest != maker.Answer.Digest {
-			j.addFinding(ruleResources, c.Of(), "a created resource is gone, or changed, at "+c.Node, []*history.Call{maker, c}, nil)
 		}
 	}
 }

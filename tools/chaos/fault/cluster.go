@@ -65,6 +65,8 @@ type Node struct {
 	// replacements counts how often a fault has replaced the node by an empty one: n1 comes back as
 	// n1.1, then as n1.2. Only one fault at a time changes it.
 	replacements int
+	// mayBeDamaged is set while damagedVoter lets the node run on. It may never be ready then.
+	mayBeDamaged bool
 }
 
 // API returns the base URL of the node's API.
@@ -282,12 +284,12 @@ func (c *Cluster) Stop(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// awaitReady waits until every node reports that it is ready.
+// awaitReady waits until every node reports that it is ready, or that it is damaged if it should be.
 func (c *Cluster) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
 	for _, n := range c.Nodes {
-		err := await(ctx, n.Name()+" to be ready", func() bool { return !n.Up() || c.ready(ctx, n) })
+		err := await(ctx, n.Name()+" to be ready", func() bool { return !n.Up() || c.ready(ctx, n) || n.mayBeDamaged && n.saysDamaged(ctx) })
 		if err == nil && !n.Up() {
 			err = fmt.Errorf("%s has ended: see %s", n.Name(), filepath.Base(n.Log))
 		}

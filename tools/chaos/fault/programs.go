@@ -5,6 +5,7 @@ package fault
 import (
 	"fmt"
 	"os/exec"
+	"slices"
 	"strings"
 )
 
@@ -12,7 +13,7 @@ import (
 // nodes with hosts and disks of their own. No kinds means all.
 func Installed(kinds []string) error {
 	programs := []Program{{"ip", "iproute2"}, {"mkfs.ext4", "e2fsprogs"}}
-	if anyNeeds(kinds, func(k kind) bool { return k.hosts }) {
+	if anyNeeds(kinds, func(k kind) bool { return k.hosts }) || slices.Contains(kinds, "damaged-voter") { // it adds partitions
 		programs = append(programs, Program{"iptables-restore", "iptables"})
 	}
 	if anyNeeds(kinds, func(k kind) bool { return k.strace }) {

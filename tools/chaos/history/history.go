@@ -39,8 +39,8 @@ func (k Key) String() string { return k.Namespace + "/" + k.Key }
 // Kind is what a call asks for.
 type Kind string
 
-// The kinds of calls. Resource is GET /resources/{id}. Gateway is a request with a key to
-// a service behind the gateway.
+// The kinds of calls. Resource is GET /resources/{id}, and Delete is DELETE /resources/{id}: their Key
+// is that of the create. Gateway is a request with a key to a service behind the gateway.
 const (
 	Create   Kind = "create"
 	Claim    Kind = "claim"
@@ -53,6 +53,7 @@ const (
 	Get      Kind = "get"
 	GetLocal Kind = "get-local"
 	Resource Kind = "resource"
+	Delete   Kind = "delete"
 	Gateway  Kind = "gateway"
 	// Note stores what the upstream says about a claim whose outcome is unknown.
 	Note Kind = "note"
@@ -62,7 +63,7 @@ const (
 
 var kinds = map[Kind]bool{
 	Create: true, Claim: true, Renew: true, Complete: true, Release: true, Fail: true, Resolve: true,
-	Forget: true, Get: true, GetLocal: true, Resource: true, Gateway: true, Note: true, Cancel: true,
+	Forget: true, Get: true, GetLocal: true, Resource: true, Delete: true, Gateway: true, Note: true, Cancel: true,
 }
 
 // The policies of a claim whose lease expires: it may run again, or it blocks the key.
@@ -95,7 +96,7 @@ type Call struct {
 	Force  bool   `json:"force,omitzero"`   // for forget: even if the key is claimed
 	Wait   Nano   `json:"wait_ns,omitzero"` // sent as "Prefer: wait"
 	Unique string `json:"unique,omitempty"` // value of the unique field, for create
-	// Resource is the id that was asked for.
+	// Resource is the id to read or to delete.
 	Resource string `json:"resource,omitempty"`
 	// Purchase names what is bought, perhaps under several keys. A call is refused if it repeats an
 	// earlier purchase. To buy a second time, the client sends it again with Allow set to the refusal's

@@ -15,8 +15,8 @@ const longestAwaitedTTL = time.Minute
 
 // playCreate has one to three clients create one resource at the same time, under one key. The
 // third one may send variant "b" of the data instead of "a": only one variant may succeed. Then the
-// requests come again: at once, after an operator has forgotten the record, or after it has
-// expired. All calls are recorded in the history, which is checked after the load.
+// requests come again: at once, after the resource was deleted, after an operator has forgotten the record,
+// or after that has expired.
 func (s *script) playCreate() {
 	s.kind, s.ttl = history.Create, s.cfg.TTL
 	email := "" // the value of the unique field, if there is one
@@ -40,6 +40,9 @@ func (s *script) playCreate() {
 	})
 	if first.Answer != nil && first.Answer.Status == http.StatusCreated {
 		s.rememberResource(first.Answer.Resource, s.key)
+		if s.chance.withPercent(30) {
+			s.playDelete(first.Answer.Resource, email)
+		}
 	}
 	for range 1 + s.chance.below(3) {
 		s.pause()
@@ -61,6 +64,37 @@ func (s *script) playCreate() {
 		s.callWithRetries(s.create(s.data, "a", email))
 	}
 	s.rememberScript(s) // its key may be read again at the end
+}
+
+// playDelete deletes a resource while other clients read it, retry its create, and perhaps delete it too.
+// Then it reads the resource, and creates another one with its unique value, under a new key.
+func (s *script) playDelete(id, email string) {
+	concurrently(3+s.chance.below(2), func(i int) {
+		switch i {
+		case 1:
+			s.callAt(s.cfg.Nodes[s.anyNode()], s.resource(id))
+		case 2:
+			s.callAt(s.cfg.Nodes[s.anyNode()], s.create(s.data, "a", email))
+		default:
+			s.callWithRetries(s.deleteResource(id))
+		}
+	})
+	s.callAt(s.cfg.Nodes[s.anyNode()], s.resource(id))
+	if email != "" {
+		heir := s.newResourceScript(s.ctx, s.client)
+		heir.data = heir.newData(email, "a")
+		heir.callWithRetries(heir.create(heir.data, "a", email))
+		s.rememberScript(heir)
+	}
+}
+
+// deleteResource returns a call that deletes a resource. A release without deletes refuses it.
+func (s *script) deleteResource(id string) callBuilder {
+	return func(node Node) (*history.Call, request) {
+		c := s.newCall(history.Delete, node)
+		c.Resource = id
+		return c, request{method: http.MethodDelete, url: node.API + "/resources/" + id}
+	}
 }
 
 // newData returns the body of a create. Data of another variant is another request.

@@ -44,6 +44,7 @@ type request struct {
 	method, url string
 	header      http.Header
 	body        []byte
+	slow        bool // the client stalls before the last byte of a large body, and before it reads the response
 }
 
 // exchange sends r once, and records c in the history with its answer, or with the failure if there
@@ -71,7 +72,11 @@ func (l *Load) exchange(ctx context.Context, c *history.Call, r request) {
 func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.Answer, error) {
 	// With a plain reader net/http cannot rewind the body, and so never sends the request
 	// again by itself.
-	req, err := http.NewRequestWithContext(ctx, r.method, r.url, struct{ io.Reader }{bytes.NewReader(r.body)})
+	var sent io.Reader = struct{ io.Reader }{bytes.NewReader(r.body)}
+	if last := len(r.body) - 1; r.slow && last >= largeResponse {
+		sent = io.MultiReader(bytes.NewReader(r.body[:last]), stall{}, bytes.NewReader(r.body[last:]))
+	}
+	req, err := http.NewRequestWithContext(ctx, r.method, r.url, sent)
 	if err != nil {
 		return nil, fmt.Errorf("build request: %w", err)
 	}
@@ -95,6 +100,9 @@ func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.A
 		return nil, fmt.Errorf("send request: %w", err)
 	}
 	defer res.Body.Close()
+	if r.slow {
+		time.Sleep(stallFor)
+	}
 	body, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer+1))
 	if err != nil {
 		return nil, fmt.Errorf("read answer: %w", err)
@@ -128,7 +136,7 @@ func answerOf(kind history.Kind, status int, header http.Header, body []byte) (*
 			a.Digest, a.Owner = resourceDigest(header, body), ownerIn(body)
 		}
 		return a, nil
-	case history.Renew, history.Release, history.Forget:
+	case history.Renew, history.Release, history.Forget, history.Delete:
 		return a, nil
 	}
 	if status/100 != 2 || len(body) == 0 {

@@ -34,7 +34,7 @@ type script struct {
 	// These describe the request of the key. ReadBack repeats it from them at the end of the run.
 	kind   history.Kind // Create, Claim or Gateway; Resource in ReadBack
 	data   string       // body of a create
-	pad    string       // filler in data
+	pad    string       // filler in data, and in the responses that it records
 	policy string       // on_lapse of the claims: history.Retry or history.Block
 	lease  time.Duration
 	ttl    time.Duration
@@ -207,8 +207,8 @@ func (s *script) forget(fence uint64, force bool) callBuilder {
 
 // response returns response n of this script. Each number gives another one.
 func (s *script) response(n uint64) recordedAnswer {
-	pad := ""
-	if n%5 == 0 { // long enough to be compressed
+	pad := s.pad
+	if pad == "" && n%5 == 0 { // long enough to be compressed
 		pad = strings.Repeat("onced ", 400)
 	}
 	body := string(encode(map[string]any{"owner": s.owner(), "n": n, "pad": pad}))

@@ -68,6 +68,7 @@ const (
 	moodSlow     = "slow"     // takes longer than the lease of /retry, which must be renewed
 	moodBroken   = "broken"   // breaks off in the middle of the answer
 	moodDeclines = "declines" // 503 with Retry-After: nothing was done
+	moodLarge    = "large"    // answers with largeResponse bytes
 	moodFails    = "fails"    // 500, which is recorded unless the route retries
 )
 
@@ -143,7 +144,11 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("ETag", fmt.Sprintf("%q", strconv.Itoa(count)))
 	// owner names the namespace and key that this answer was made for.
-	body, _ := json.Marshal(map[string]any{"owner": effect.Of().String(), "fence": effect.Fence, "count": count})
+	members := map[string]any{"owner": effect.Of().String(), "fence": effect.Fence, "count": count}
+	if mood == moodLarge {
+		members["pad"] = filler(largeResponse, effect.Fence)
+	}
+	body, _ := json.Marshal(members)
 	if effect.Result == history.Answered {
 		effect.Digest = Digest(status, w.Header(), body)
 	}

@@ -43,6 +43,9 @@ func Faults() []Fault {
 		{"an answer is given for another key", "namespaces", crossKeys},
 		{"a resource is lost", "resources", loseResource},
 		{"a unique value is given twice", "unique-fields", uniqueTwice},
+		{"a deleted resource is still there", "deleted-stays-deleted", keepDeleted},
+		{"a deleted resource keeps its unique value", "deleted-stays-deleted", keepUniqueValue},
+		{"a retry creates a deleted resource again", "linearizable", createDeleted},
 		{"state differs between nodes", "equal-state", diverge},
 		{"a node makes a response up", "local-reads", inventLocally},
 		{"a stale fence is accepted", "linearizable", acceptStale},
@@ -329,22 +332,91 @@ func (p *planter) replayForeign(fits func(replay, from *history.Call) bool, chan
 
 func loseResource(p *planter) bool {
 	return p.changeFirstFit(
-		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Resource && c.OK() },
+		func(k *keyHistory, c *history.Call) bool {
+			return c.Kind == history.Resource && c.OK() && !hasDelete(k)
+		},
 		func(_ *keyHistory, c *history.Call) { c.Answer = &history.Answer{Status: 404, Problem: "not-found"} })
 }
 
-// uniqueTwice gives the unique value of the first resource to another one.
+func hasDelete(k *keyHistory) bool {
+	return slices.ContainsFunc(k.calls, func(c *history.Call) bool { return c.Kind == history.Delete })
+}
+
+// uniqueTwice gives the unique value of the first resource to another one. Neither is ever deleted.
 func uniqueTwice(p *planter) bool {
 	var first *history.Call
-	made := func(c *history.Call) bool {
-		return c.Kind == history.Create && c.Answer.Status == 201 && c.Unique != ""
-	}
-	return p.changeFirstFit(func(_ *keyHistory, c *history.Call) bool {
-		if made(c) && first == nil {
+	return p.changeFirstFit(func(k *keyHistory, c *history.Call) bool {
+		made := c.Kind == history.Create && c.Answer.Status == 201 && c.Unique != "" && !hasDelete(k)
+		if made && first == nil {
 			first = c
 		}
-		return made(c) && c.Answer.Resource != first.Answer.Resource
-	}, func(_ *keyHistory, c *history.Call) { c.Unique = first.Unique })
+		return made && c.Of() != first.Of()
+	}, func(k *keyHistory, _ *history.Call) {
+		for _, c := range k.calls {
+			c.Unique = first.Unique
+		}
+	})
+}
+
+// deletedBefore returns a create of the resource that was deleted under k before c began, or nil.
+func deletedBefore(k *keyHistory, c *history.Call) *history.Call {
+	for _, deleted := range k.calls {
+		if deleted.Kind != history.Delete || !deleted.OK() || deleted.End >= c.Begin {
+			continue
+		}
+		for _, created := range k.calls {
+			if created.Kind == history.Create && created.OK() && created.Answer.Resource == deleted.Resource {
+				return created
+			}
+		}
+	}
+	return nil
+}
+
+// keepDeleted makes a read find a resource after its delete.
+func keepDeleted(p *planter) bool {
+	return p.changeFirstFit(
+		func(k *keyHistory, c *history.Call) bool {
+			return c.Kind == history.Resource && deletedBefore(k, c) != nil
+		},
+		func(k *keyHistory, c *history.Call) {
+			c.Answer = &history.Answer{Status: 200, Digest: deletedBefore(k, c).Answer.Digest}
+		})
+}
+
+// keepUniqueValue refuses a create as the duplicate of a resource that was deleted before.
+func keepUniqueValue(p *planter) bool {
+	for _, holder := range p.keys {
+		if !hasDelete(holder) {
+			continue
+		}
+		found := p.changeFirstFit(
+			func(_ *keyHistory, c *history.Call) bool {
+				if c.Kind != history.Create || !c.OK() || c.Answer.Replayed || c.Unique == "" {
+					return false
+				}
+				deleted := deletedBefore(holder, c)
+				return deleted != nil && deleted.Unique == c.Unique
+			},
+			func(_ *keyHistory, c *history.Call) {
+				c.Answer.Status, c.Answer.Problem, c.Answer.Resource = 409, "duplicate-resource", deletedBefore(holder, c).Answer.Resource
+			})
+		if found {
+			return true
+		}
+	}
+	return false
+}
+
+// createDeleted answers a retry after a delete with a new resource.
+func createDeleted(p *planter) bool {
+	return p.changeFirstFit(
+		func(k *keyHistory, c *history.Call) bool {
+			return c.Kind == history.Create && mustReplay(k, c) && deletedBefore(k, c) != nil
+		},
+		func(_ *keyHistory, c *history.Call) {
+			c.Answer = &history.Answer{Status: 201, Digest: corrupted(c.Answer.Digest), Resource: "another"}
+		})
 }
 
 // diverge adds a node with another hash at the same log index.

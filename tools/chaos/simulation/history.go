@@ -124,6 +124,7 @@ func digest(body string) string {
 var historyKinds = map[string]history.Kind{
 	"create": history.Create, "claim": history.Claim, "renew": history.Renew, "complete": history.Complete,
 	"release": history.Release, "fail": history.Fail, "get": history.Get, "local": history.GetLocal, "note": history.Note, "cancel": history.Cancel,
+	"delete": history.Delete, "resource": history.Resource,
 }
 
 // history converts c, and its answer if it has one. c.answer is the HTTP answer, and c.record its
@@ -133,6 +134,7 @@ func (c *call) history(id uint64) *history.Call {
 		ID: id, Client: c.client, Node: c.node, Kind: historyKinds[c.verb], Key: c.key, Fingerprint: c.variant, AttemptID: c.attempt,
 		Lease: history.Span(c.lease), TTL: history.Span(c.ttl), Fence: c.fence, Sent: digest(c.sent),
 		Begin: history.Span(c.begin), End: history.Span(c.end), Final: c.client == readBackClient, Purchase: c.purchase, Allow: c.allow,
+		Unique: c.unique, Resource: c.resource,
 	}
 	switch c.verb {
 	case "claim":
@@ -150,6 +152,9 @@ func (c *call) history(id uint64) *history.Call {
 	}
 	if c.record.Response != nil {
 		out.Answer.Digest = digest(c.record.Response.Body)
+	}
+	if c.verb == "resource" && c.ok() { // it has the body of the 201
+		out.Answer.Digest = digest("201" + string(c.answer.body))
 	}
 	if c.verb == "create" && (c.ok() || c.is("duplicate-resource")) {
 		out.Answer.Digest = digest(fmt.Sprint(c.answer.status) + string(c.answer.body))

@@ -12,7 +12,6 @@ package simulation
 
 import (
 	"cmp"
-	"encoding/json"
 	"slices"
 	"strings"
 	"time"
@@ -42,14 +41,13 @@ func (w *world) judge() {
 		byKey[c.key] = append(byKey[c.key], c)
 	}
 	slices.Sort(keys)
-	owners := map[string]string{} // see judgeCreates
 	for _, key := range keys {
 		calls := byKey[key]
 		slices.SortStableFunc(calls, func(a, b *call) int { return cmp.Compare(a.begin, b.begin) })
 		w.judgeStatus(calls)
 		switch key[0] { // the workload names its keys c1, p1-0, k1 and so on
 		case 'c': // POST /create
-			w.judgeCreates(key, calls, owners)
+			w.judgeCreates(key, slices.DeleteFunc(calls, func(c *call) bool { return c.verb != "create" }))
 			continue
 		case 'p': // a purchase or checkout, which package check judges
 			continue
@@ -65,6 +63,8 @@ func (w *world) judge() {
 // allowedProblems are the errors with which each verb may be answered.
 var allowedProblems = map[string]string{
 	"create":   "unavailable key-reused duplicate-resource",
+	"delete":   "unavailable conflict", // until the nodes have agreed on their feature level
+	"resource": "unavailable not-found",
 	"claim":    "unavailable key-reused in-progress outcome-unknown",
 	"cancel":   "unavailable in-progress outcome-unknown completed",
 	"renew":    "unavailable stale-fence",
@@ -91,10 +91,9 @@ func (w *world) judgeStatus(calls []*call) {
 	}
 }
 
-// judgeCreates checks that a key has one response, for one payload, and that a unique
-// value is in one resource. The unique value is an email address. owners maps each one that was
-// seen so far to the id of its resource.
-func (w *world) judgeCreates(key string, calls []*call, owners map[string]string) {
+// judgeCreates checks that a key has one response, for one payload. Package check judges the resources
+// and their unique values.
+func (w *world) judgeCreates(key string, calls []*call) {
 	var first, duplicate *call // the first 201, and the first recorded duplicate
 	for _, c := range calls {
 		switch {
@@ -116,20 +115,6 @@ func (w *world) judgeCreates(key string, calls []*call, owners map[string]string
 	if duplicate != nil && duplicate.variant == first.variant {
 		w.violate("a key was answered both ways: %v; %v", first, duplicate)
 	}
-	var resource struct {
-		ID   string `json:"id"`
-		Data struct {
-			Email string `json:"email"`
-		} `json:"data"`
-	}
-	if err := json.Unmarshal(first.answer.body, &resource); err != nil {
-		w.violate("an answer is not JSON: %v", first)
-		return
-	}
-	if owner, taken := owners[resource.Data.Email]; taken && owner != resource.ID {
-		w.violate("%s is in two resources, %s and %s", resource.Data.Email, owner, resource.ID)
-	}
-	owners[resource.Data.Email] = resource.ID
 	for _, c := range calls {
 		if c.variant == first.variant && c.is("key-reused") {
 			w.violate("the payload of the record was called another: %v", c)

@@ -1,5 +1,5 @@
 // This file has what the simulated clients do. They use three families of keys:
-//   - c7: a resource is created with POST /create.
+//   - c7: a resource is created with POST /create, and sometimes deleted.
 //   - k7: a key of the Key API is claimed, worked on, and read.
 //   - p7-…: a purchase is claimed under several keys, or a checkout is cancelled.
 //
@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"net/http"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,7 +25,7 @@ import (
 type call struct {
 	client int
 	node   string
-	verb   string // create, claim, cancel, renew, complete, release, fail, note, get, local
+	verb   string // create, delete, resource (a read of one), claim, cancel, renew, complete, release, fail, note, get, local
 	key    string
 
 	variant string // names the payload of a create; the fingerprint of a claim
@@ -36,6 +37,8 @@ type call struct {
 	sent    string // for complete: the body of the response to record
 	// purchase names what a claim buys. allow is the id of an earlier purchase that it may repeat.
 	purchase, allow string
+	unique          string // the unique value of a create
+	resource        string // the id to delete or read
 
 	begin, end time.Duration
 	answer     *answer // nil if there was none
@@ -131,7 +134,7 @@ func (c *client) do(call *call, r request) *call {
 	call.begin = c.sinceStart(time.Now())
 	call.answer = c.send(h, r)
 	call.end = c.sinceStart(time.Now())
-	if call.ok() && call.verb != "create" && len(call.answer.body) > 0 {
+	if call.ok() && call.verb != "create" && call.verb != "resource" && len(call.answer.body) > 0 {
 		call.record = c.parseRecord(call.answer)
 	}
 	c.trace.add("%v", call)
@@ -193,14 +196,30 @@ func (c *client) create(n int64) {
 	if n%8 == 7 {
 		email = n - 1
 	}
-	data := map[string]any{"email": fmt.Sprintf("e%d@example.org", email), "of": key + variant}
-	r := request{method: http.MethodPost, path: "/create", key: key, body: map[string]any{"data": data}}
+	unique := fmt.Sprintf("e%d@example.org", email)
+	r := request{method: http.MethodPost, path: "/create", key: key, body: map[string]any{"data": map[string]any{"email": unique, "of": key + variant}}}
 	for range 3 {
-		call := c.do(&call{verb: "create", key: key, variant: variant}, r)
-		if call.decided() || isClosed(c.stop) {
+		created := c.do(&call{verb: "create", key: key, variant: variant, unique: unique}, r)
+		if created.ok() {
+			c.useResource(created)
+		}
+		if created.decided() || isClosed(c.stop) {
 			return
 		}
 		c.pause(5*time.Millisecond, 50*time.Millisecond)
+	}
+}
+
+// useResource sometimes deletes the resource that a create has returned, and sometimes reads it. A
+// client that reads back does not delete, and always reads.
+func (c *client) useResource(created *call) {
+	path := created.answer.header.Get("Location")
+	id := strings.TrimPrefix(path, "/resources/")
+	if c.id != readBackClient && c.dice.happens(0.15) {
+		c.do(&call{verb: "delete", key: created.key, resource: id}, request{method: http.MethodDelete, path: path})
+	}
+	if c.id == readBackClient || c.dice.happens(0.25) {
+		c.do(&call{verb: "resource", key: created.key, resource: id}, request{method: http.MethodGet, path: path})
 	}
 }
 

@@ -35,6 +35,7 @@ type Config struct {
 	Seed     uint64        // of the load
 	Duration time.Duration // of the load
 	MinKeys  int           // on a slow machine, the load continues until it has used this many keys
+	Bursts   bool          // the load ends with each kind of burst of large bodies
 	To       io.Writer     // receives the history as well
 }
 
@@ -65,6 +66,9 @@ func Run(ctx context.Context, cfg Config) (h *history.History, err error) {
 		}
 	}()
 	clients.Run(loading)
+	for n := 0; cfg.Bursts && n < load.BurstKinds; n++ {
+		clients.Burst(ctx, n)
+	}
 	loadEnded := clock()
 	clients.ReadBack(ctx)
 	if err := ctx.Err(); err != nil {

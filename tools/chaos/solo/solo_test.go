@@ -17,7 +17,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // read back from its file.
 func TestRealHistoryIsValid(t *testing.T) {
 	var file bytes.Buffer
-	h, err := Run(t.Context(), Config{Dir: t.TempDir(), Seed: 7, Duration: 4 * time.Second, MinKeys: 200, To: &file})
+	h, err := Run(t.Context(), Config{Dir: t.TempDir(), Seed: 7, Duration: 4 * time.Second, MinKeys: 200, Bursts: !testing.Short(), To: &file})
 	if err != nil {
 		t.Fatal(err)
 	}

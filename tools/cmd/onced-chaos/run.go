@@ -58,7 +58,7 @@ func (*runCommand) Help() string {
 // scenario is what differs between the commands run and failover.
 type scenario struct {
 	nodeFlags  []string
-	createOnly bool // as in load.Config
+	createOnly bool // only POST /create and its resources, and no large bodies
 	// injectFaults runs while the clients work. An error makes the run inconclusive.
 	injectFaults func(r *activeRun, ctx context.Context, kinds []string) error
 }
@@ -303,6 +303,9 @@ func (r *activeRun) underLoad(ctx context.Context, kinds []string) history.Nano 
 	helpers.Go(func() { status.watch(watching, r.nodes(), r.writer, r.clock) })
 	helpers.Go(func() { r.showProgress(watching) })
 	clients.Go(func() { r.load.Run(loading) })
+	if !r.scenario.createOnly {
+		clients.Go(func() { r.sendBursts(loading) })
+	}
 	if err := r.scenario.injectFaults(r, ctx, kinds); err != nil {
 		r.fail("%v", err)
 	}
@@ -317,6 +320,15 @@ func (r *activeRun) underLoad(ctx context.Context, kinds []string) history.Nano 
 	unwatch()
 	helpers.Wait()
 	return ended
+}
+
+// burstEvery is the pause between two bursts of large bodies.
+const burstEvery = 10 * time.Second
+
+func (r *activeRun) sendBursts(ctx context.Context) {
+	for n := 0; sleep(ctx, burstEvery) == nil; n++ {
+		r.load.Burst(ctx, n)
+	}
 }
 
 // injectFaults injects one fault after the other, until the time is over and each kind was injected.

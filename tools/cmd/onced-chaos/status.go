@@ -22,7 +22,8 @@ import (
 // judged later. Its own requests are not recorded there.
 type statusClient struct{ http *http.Client }
 
-const statusTimeout = 2 * time.Second
+// statusTimeout leaves a node the time to hash its whole state.
+const statusTimeout = 20 * time.Second
 
 func newStatusClient(dial func(context.Context, string, string) (net.Conn, error), file *cert.File) *statusClient {
 	return &statusClient{&http.Client{Timeout: statusTimeout, Transport: file.Operator(&http.Transport{DialContext: dial, MaxIdleConnsPerHost: 4, IdleConnTimeout: 5 * time.Second})}}
