@@ -79,9 +79,39 @@ type bounds struct {
 
 func (o Options) bounds() bounds { return bounds{o.KeyTimeout, o.KeySteps} }
 
-// verdict returns porcupine's result for one key, or Unknown if the search reached a
-// limit.
+// shortSearch bounds each search that verdict tries before the full one, in steps of the model.
+const shortSearch = 2000
+
+// verdict returns porcupine's result for one key, or Unknown if the search reached a limit.
+//
+// An outage leaves many operations that may take effect at any later time. After one wrong choice,
+// porcupine tries all their orders, and 8 of them have 40,320. But hardly any has had an effect, and an
+// order that needs none, one or two of them is also valid with the rest at its end. So those come first.
 func (m model) verdict(ops []*operation, limits bounds) porcupine.CheckResult {
+	var certain, open []*operation
+	for _, op := range ops {
+		if op.result == unanswered && op.end == history.Never {
+			open = append(open, op)
+		} else {
+			certain = append(certain, op)
+		}
+	}
+	suffice := func(some ...*operation) bool {
+		return len(some) < len(open) && m.search(slices.Concat(certain, some), bounds{limits.timeout, shortSearch}) == porcupine.Ok
+	}
+	if suffice() || slices.ContainsFunc(open, func(op *operation) bool { return suffice(op) }) {
+		return porcupine.Ok
+	}
+	for i, first := range open {
+		if slices.ContainsFunc(open[i+1:], func(second *operation) bool { return suffice(first, second) }) {
+			return porcupine.Ok
+		}
+	}
+	return m.search(ops, limits)
+}
+
+// search looks for an order of ops that explains their answers.
+func (m model) search(ops []*operation, limits bounds) porcupine.CheckResult {
 	all := make([]porcupine.Operation, len(ops))
 	for i, op := range ops {
 		all[i] = porcupine.Operation{ClientId: i, Input: op, Call: int64(op.begin), Return: int64(op.end)}

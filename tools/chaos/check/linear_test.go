@@ -77,3 +77,24 @@ func TestAKeyThatIsRetriedThroughAnOutageIsJudged(t *testing.T) {
 		t.Errorf("the search said %s, want %s", got, porcupine.Ok)
 	}
 }
+
+// The request that was sent first is granted second, so the search begins with a wrong choice. It must
+// not try every order of the refused retries before it takes that back.
+func TestAWrongFirstChoiceIsTakenBackSoon(t *testing.T) {
+	s := newStory()
+	s.ttl = ms(6000)
+	s.work(s.request(0, 0, "", false), 4450, 2, upstream, history.Declined, "")
+	s.work(s.request(1, 0, "", false), 4300, 1, upstream, history.Declined, "")
+	s.h.Effects[0].Attempt = 2
+	for i := range 9 {
+		s.request(3000+i, 3001+i, "", false).Answer = &history.Answer{Status: 503, Problem: "unavailable"}
+	}
+	s.refused(history.Get, 40_000, 40_010, "key-unknown")
+
+	o := Options{KeyTimeout: 24 * time.Hour, KeySteps: 20_000}.withDefaults()
+	k := byKey(&s.h)[0]
+	m, ops := model{o.Margin}, operations(k.calls, k.effects, o)
+	if full, got := m.search(ops, o.bounds()), m.verdict(ops, o.bounds()); full != porcupine.Unknown || got != porcupine.Ok {
+		t.Errorf("the full search said %s and the verdict is %s, want %s and %s", full, got, porcupine.Unknown, porcupine.Ok)
+	}
+}

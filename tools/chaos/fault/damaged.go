@@ -21,6 +21,10 @@ func init() {
 	catalogue["damaged-voter"] = kind{run: damagedVoter, does: "other faults while a damaged node only votes"}
 }
 
+// ErrQuorumDown says that a quorum of the nodes was running, but served nothing. A run with this error is
+// not valid, even if the same fault passes at another time.
+var ErrQuorumDown = errors.New("a quorum did not recover")
+
 // besideDamage are the faults that damagedVoter chooses from. None needs a follower that can lead or
 // apply entries.
 var besideDamage = []string{
@@ -100,8 +104,21 @@ func (f *injection) leaveDamagedWithNewNode(ctx context.Context, damaged *Node) 
 		return err
 	}
 	path := fmt.Sprintf("/v1/keys/beside-damage-%x/claim", f.chance.Uint64())
-	if err := f.callAny(ctx, http.MethodPost, path, `{"lease":"1s","ttl":"10s","attempt_id":"a"}`, fresh); err != nil {
-		return fmt.Errorf("%s and the damaged %s are a quorum, but take no write: %w", fresh.Name(), damaged.Name(), err)
+	bound, cancel := context.WithTimeout(ctx, readyWithin)
+	defer cancel()
+	var refusal error
+	err = await(bound, "a write", func() bool {
+		_, err := fresh.Call(bound, http.MethodPost, path, `{"lease":"1s","ttl":"10s","attempt_id":"a"}`)
+		if bound.Err() == nil {
+			refusal = err
+		}
+		return err == nil
+	})
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case err != nil:
+		return fmt.Errorf("%w: %s and the damaged %s took no write in %v: %v", ErrQuorumDown, fresh.Name(), damaged.Name(), readyWithin, refusal)
 	}
 	f.addEvidence("%s and %s took a write (still damaged: %t)", fresh.Name(), damaged.Name(), damaged.saysDamaged(ctx))
 	return nil

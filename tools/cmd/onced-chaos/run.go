@@ -384,6 +384,9 @@ func (r *activeRun) inject(ctx context.Context, step fault.Step) (effective bool
 	}
 	r.writer.Fault(f)
 	r.printFault(f)
+	if errors.Is(e.Err, fault.ErrQuorumDown) {
+		r.fail("%s: %v", e.Kind, e.Err)
+	}
 	if e.Err != nil {
 		if err := r.cluster.Heal(ctx); err != nil {
 			return false, fmt.Errorf("the fault %s failed, and was not healed: %w", e.Kind, err)
