@@ -48,6 +48,15 @@ type cell struct {
 // runCell measures one kind of work at one number of connections.
 // cellNumber must be at least 1, and differ for each cell of a run.
 func (b *bench) runCell(ctx context.Context, cellNumber int, work string, connections int) (cell, error) {
+	counts, spent, err := b.drive(ctx, cellNumber, work, connections)
+	if err != nil {
+		return cell{}, err
+	}
+	return b.report(work, connections, counts, spent), nil
+}
+
+// drive runs the load of a cell. It returns the results, and the CPU time that was spent on them.
+func (b *bench) drive(ctx context.Context, cellNumber int, work string, connections int) (*tally, usage, error) {
 	begin := time.Now()
 	warmedUp := begin.Add(b.options.Warmup)
 	counts := newTally(warmedUp, warmedUp.Add(b.options.Duration))
@@ -67,12 +76,12 @@ func (b *bench) runCell(ctx context.Context, cellNumber int, work string, connec
 	spent, err := b.observe(ctx, counts.from, counts.to)
 	workers.Wait()
 	if err != nil {
-		return cell{}, err
+		return nil, usage{}, err
 	}
 	if plan.rate > 0 {
 		counts.addUnstarted(unsent, plan.total()-plan.begun.Load())
 	}
-	return b.report(work, connections, counts, spent), nil
+	return counts, spent, nil
 }
 
 // firstKeyNumber returns where a connection's own range of 2^32 key numbers begins, so that every

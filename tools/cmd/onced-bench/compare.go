@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -27,20 +28,21 @@ const (
 // and package standings summarizes the rounds.
 type compareCommand struct {
 	clusterOptions
-	Systems     []string      `default:"onced,etcd,nats,postgres,redis" help:"Systems, of onced, etcd, nats, postgres and redis."`
-	Connections []int         `default:"1,16,64,256" help:"Connections, each with one operation at a time; one cell for each number."`
-	Shared      int           `default:"0" help:"For etcd and NATS: all operations share N connections to each node. With 0, concurrent operations each have their own." placeholder:"N"`
-	Rounds      int           `default:"3" help:"Rounds; each visits every system, in an order that turns. 0: only failover is measured."`
-	Kills       int           `default:"10" help:"How often the leader of onced, etcd and nats then meets each fault, to measure failover."`
-	Faults      []string      `default:"kill-leader,pause-leader,cut-off-leader" enum:"kill-leader,pause-leader,cut-off-leader" help:"The faults. The last needs root, and is not made for nats."`
-	Duration    time.Duration `default:"5s" help:"Measured time of a cell."`
-	Warmup      time.Duration `default:"1s" help:"Time before it, with load and without measurement."`
-	Timeout     time.Duration `default:"15s" help:"After which an operation is given up."`
-	ValueBytes  byteRange     `default:"300-500" help:"Size of a value, uniform in this range."`
-	Keys        int           `default:"10000" help:"Keys that replays are spread over, created beforehand."`
-	Out         string        `default:".tools/compare" help:"Where compare.png and compare.csv are written." placeholder:"DIR"`
-	Tools       string        `default:".tools" help:"Where servers that are built from source are kept." placeholder:"DIR"`
-	Install     bool          `default:"true" negatable:"" help:"Get servers that are missing: from the Go module proxy, and as root from Debian."`
+	Systems       []string      `default:"onced,etcd,nats,postgres,redis" help:"Systems, of onced, etcd, nats, postgres and redis."`
+	Connections   []int         `default:"1,16,64,256" help:"Connections, each with one operation at a time; one cell for each number."`
+	Shared        int           `default:"0" help:"For etcd and NATS: all operations share N connections to each node. With 0, concurrent operations each have their own." placeholder:"N"`
+	Rounds        int           `default:"3" help:"Rounds; each visits every system, in an order that turns. 0: only failover is measured."`
+	Kills         int           `default:"10" help:"How often the leader of onced, etcd and nats then meets each fault, to measure failover."`
+	Faults        []string      `default:"kill-leader,pause-leader,cut-off-leader" enum:"kill-leader,pause-leader,cut-off-leader" help:"The faults. The last needs root, and is not made for nats."`
+	FaultDuration time.Duration `default:"20s" help:"How long a leader stays paused or cut off at least. A client that alternates between nodes fails at the old leader for that long."`
+	Duration      time.Duration `default:"5s" help:"Measured time of a cell."`
+	Warmup        time.Duration `default:"1s" help:"Time before it, with load and without measurement."`
+	Timeout       time.Duration `default:"15s" help:"After which an operation is given up."`
+	ValueBytes    byteRange     `default:"300-500" help:"Size of a value, uniform in this range."`
+	Keys          int           `default:"10000" help:"Keys that replays are spread over, created beforehand."`
+	Out           string        `default:".tools/compare" help:"Where compare.png, compare.csv and failover.csv are written." placeholder:"DIR"`
+	Tools         string        `default:".tools" help:"Where servers that are built from source are kept." placeholder:"DIR"`
+	Install       bool          `default:"true" negatable:"" help:"Get servers that are missing: from the Go module proxy, and as root from Debian."`
 }
 
 // load returns the options of the cells.
@@ -58,6 +60,7 @@ func (c *compareCommand) check() error {
 	if c.Rounds+c.Kills == 0 {
 		b.refuse("--rounds and --kills are both 0: there is nothing to measure")
 	}
+	b.durationWithin("--fault-duration", c.FaultDuration, 0, maxDuration)
 	b.within("--shared", int64(c.Shared), 0, maxShared)
 	canShare := func(name string) bool {
 		peer, err := peers.Find(name)
@@ -124,6 +127,7 @@ type compareRun struct {
 	systems  []contender
 	leftOut  map[string]error // by name
 	measured []standings.Cell
+	outages  []standings.Failover
 }
 
 // findPrograms finds or installs the program of every system.
@@ -248,17 +252,19 @@ func (r *compareRun) report() error {
 	if err := r.describe(); err != nil {
 		return fmt.Errorf("print table: %w", err)
 	}
-	write := func(name string, content func(*os.File) error) error {
-		file, err := os.Create(filepath.Join(r.command.Out, name))
-		if err != nil {
-			return fmt.Errorf("create %s: %w", name, err)
-		}
-		return errors.Join(content(file), file.Close())
-	}
 	return errors.Join(
-		write("compare.csv", func(f *os.File) error { return standings.WriteCSV(f, r.measured) }),
-		write("compare.png", func(f *os.File) error { return standings.WritePlot(f, rows) }),
+		r.write("compare.csv", func(w io.Writer) error { return standings.WriteCSV(w, r.measured) }),
+		r.write("compare.png", func(w io.Writer) error { return standings.WritePlot(w, rows) }),
 	)
+}
+
+// write creates a file in --out.
+func (r *compareRun) write(name string, content func(io.Writer) error) error {
+	file, err := os.Create(filepath.Join(r.command.Out, name))
+	if err != nil {
+		return fmt.Errorf("create %s: %w", name, err)
+	}
+	return errors.Join(content(file), file.Close())
 }
 
 // describe prints the settings of each system, and on how many nodes its answers are
@@ -300,4 +306,22 @@ func joinOrNone(systems []string) string {
 		return "none"
 	}
 	return strings.Join(systems, ", ")
+}
+
+// chartCommand draws the failover times of a run of compare.
+type chartCommand struct {
+	File string `arg:"" optional:"" default:".tools/compare/failover.csv" help:"The failover.csv that compare has written."`
+}
+
+func (c *chartCommand) Run(to streams) error {
+	file, err := os.Open(c.File)
+	if err != nil {
+		return fmt.Errorf("%w: run compare first", err)
+	}
+	defer file.Close()
+	all, err := standings.ReadFailovers(file)
+	if err != nil {
+		return fmt.Errorf("read %s: %w", c.File, err)
+	}
+	return standings.WriteFailoverChart(to.out, all)
 }

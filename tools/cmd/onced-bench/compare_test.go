@@ -48,6 +48,10 @@ func TestCompareMeasuresRedisBesideOnced(t *testing.T) {
 			t.Errorf("%s: %v, error %v", name, info, err)
 		}
 	}
+	var chart strings.Builder
+	if err := run(t.Context(), []string{"chart", filepath.Join(dir, "out", "failover.csv")}, &chart, &chart); err != nil || !strings.Contains(chart.String(), ">onced</text>") {
+		t.Errorf("chart: %v\n%s", err, &chart)
+	}
 }
 
 func TestCompareNamesWhatIsLeftOut(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/onced/onced/tools/chaos/fault"
 	"github.com/onced/onced/tools/chaos/measure"
 	"github.com/onced/onced/tools/cmd/onced-bench/peers"
+	"github.com/onced/onced/tools/cmd/onced-bench/standings"
 )
 
 // failoverContender is the part of a contender that measures its failover.
@@ -36,19 +38,13 @@ var errFaultUnsupported = errors.New("this fault is not made for this system")
 // measureFailovers injects a fault at the leader several times, and measures what a client sees.
 type measureFailovers func(measure.Target) error
 
-const (
-	killLeader, pauseLeader, cutOffLeader = "kill-leader", "pause-leader", "cut-off-leader"
-	// faultDuration is how long a leader stays paused or cut off. Without it, the fault would end
-	// when the client has successes again. That is too early for a client that alternates between
-	// nodes: it succeeds at the others while it still fails at the old leader.
-	faultDuration = 20 * time.Second
-)
+const killLeader, pauseLeader, cutOffLeader = "kill-leader", "pause-leader", "cut-off-leader"
 
 // whatHappens completes the heading of each fault's table.
 var whatHappens = map[string]string{
 	killLeader:   "the leader's process is killed",
-	pauseLeader:  "the leader hangs for 20 s",
-	cutOffLeader: "the leader is cut off from its peers for 20 s, but not from clients",
+	pauseLeader:  "the leader hangs",
+	cutOffLeader: "the leader is cut off from its peers, but not from clients",
 }
 
 // failovers makes each fault several times in each system with several nodes, and prints what a
@@ -75,7 +71,7 @@ func (r *compareRun) failovers(ctx context.Context) error {
 			fmt.Fprintf(r.to.out, "%s: %s\n", system.name(), system.failoverSetting())
 		}
 	}
-	return nil
+	return r.write("failover.csv", func(w io.Writer) error { return standings.WriteFailovers(w, r.outages) })
 }
 
 // failoversOf prints the table of one kind of fault.
@@ -97,6 +93,9 @@ func (r *compareRun) failoversOf(ctx context.Context, kind string) error {
 			r.leaveOut(system.name(), err)
 		default:
 			results = append(results, result)
+			r.outages = append(r.outages, standings.Failover{
+				Fault: whatHappens[kind], System: system.name(), Median: time.Duration(result.Gap.Median), Worst: time.Duration(result.Gap.Worst),
+			})
 		}
 	}
 	if len(results) == 0 {
@@ -116,7 +115,7 @@ func (r *compareRun) failover(ctx context.Context, system contender, kind string
 	err = system.withFailoverCluster(ctx, dir, kind, func(t measure.Target) (err error) {
 		t.Timeout = r.command.Timeout
 		if kind != killLeader {
-			t.Lasts = faultDuration
+			t.Lasts = r.command.FaultDuration
 		}
 		// Lose injects the fault Kills times, while the client sends requests.
 		result, err = t.Lose(ctx, system.name(), r.command.Kills, r.to.progress)

@@ -6,35 +6,61 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"syscall"
 	"time"
 
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
-// largeCommand measures one node with very many keys, by default 100 million. Sending that many
-// over HTTP would take hours, so fillNode writes them directly into the node's store.
+// largeCommand measures one node with very many keys. Sending that many through a gateway would take
+// hours, so fillNode writes them directly into the node's store.
 type largeCommand struct {
-	Data     string        `arg:"" type:"path" help:"Directory for the keys, which take 200 bytes each, and as much again for the new node. It is kept for the next run."`
-	JoinDir  string        `type:"path" help:"Directory for the new node, best on another disk. Default: that for the keys." placeholder:"DIR"`
-	Keys     uint64        `default:"100000000" help:"Keys that are stored."`
-	Only     []string      `enum:"restart,find,new,backup,join" default:"restart,find,new,backup,join" help:"What is measured."`
-	Duration time.Duration `default:"10s" help:"How long new keys are measured on each node. A fifth of it is one turn of claims."`
-	Onced    string        `required:"" type:"existingfile" help:"The onced binary." placeholder:"FILE"`
+	Data    string `arg:"" type:"path" help:"Directory for the keys. Each takes its response and about 600 bytes, and as much again for the new node. The keys are kept for the next run."`
+	JoinDir string `type:"path" help:"Directory for the new node, best on another disk. Default: that for the keys." placeholder:"DIR"`
+	Keys    uint64 `default:"10000000" help:"Keys that are stored."`
+	largeOptions
+}
+
+// largeOptions are the flags that large shares with scale.
+type largeOptions struct {
+	AnswerBytes int           `default:"300" help:"Size of a stored response. It is random text, which hardly compresses."`
+	Expiring    uint64        `default:"200000" help:"Further keys, the oldest of all, which have expired when the node starts. At most as many as --keys."`
+	Only        []string      `enum:"restart,find,new,backup,join" default:"restart,find,new,backup,join" help:"What is measured besides expiry, memory and disk."`
+	Duration    time.Duration `default:"10s" help:"How long new keys are measured on each node. A fifth of it is one turn of claims."`
+	Onced       string        `required:"" type:"existingfile" help:"The onced binary." placeholder:"FILE"`
+}
+
+// scaleCommand is another name for large, with a list of sizes, and a directory that is removed again.
+type scaleCommand struct {
+	Dir  string   `help:"Where the temporary directory is made. Default: the system's place for temporary files." placeholder:"DIR"`
+	Keys []uint64 `default:"10000,1000000,10000000" help:"Numbers of stored keys."`
+	largeOptions
+}
+
+func (s *scaleCommand) Run(ctx context.Context, to streams) (err error) {
+	dir, err := os.MkdirTemp(s.Dir, "onced-bench-")
+	if err != nil {
+		return fmt.Errorf("make directory: %w", err)
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	for _, keys := range slices.Sorted(slices.Values(s.Keys)) {
+		if err := (&largeCommand{Data: dir, Keys: keys, largeOptions: s.largeOptions}).Run(ctx, to); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 const (
-	largeTurns     = 5                // how often each measurement is repeated
-	claimRate      = 1000             // claims a second during a backup, and while a node catches up
-	generationKeys = 1 << 17          // keys in one index file of the store
-	indexTimeout   = 10 * time.Second // how long to wait for the next index file
+	maxLargeKeys = 1_000_000_000
+	largeTurns   = 5                // how often each measurement is repeated
+	claimRate    = 1000             // claims a second during expiry, during a backup, and while a node catches up
+	restTimeout  = 10 * time.Minute // bounds the wait until a store is at rest, or expired keys are removed
 )
 
 type largeRun struct {
@@ -44,24 +70,20 @@ type largeRun struct {
 	joinScratch string // for the data of the node that joins
 	cluster     *localCluster
 	empty       *localNode // see emptyNode
-	driver      *driver
+	turns       int        // of claims so far; gives each its own keys
 }
 
 // Run fills the node if it has not been filled yet, and prints a line for each figure.
 func (l *largeCommand) Run(ctx context.Context, to streams) (err error) {
 	var b bounds
-	b.within("--keys", int64(l.Keys), 1, 10*maxLevel)
+	b.within("--keys", int64(l.Keys), 1, maxLargeKeys)
+	b.within("--answer-bytes", int64(l.AnswerBytes), minValue, maxValue)
 	b.durationWithin("--duration", l.Duration, 100*time.Millisecond, maxDuration)
-	if err := b.err(); err != nil {
+	if err := errors.Join(b.err(), os.MkdirAll(l.Data, 0o755)); err != nil {
 		return err
 	}
-	dir := filepath.Join(l.Data, strconv.FormatUint(l.Keys, 10))
-	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
-		if err := fillNode(ctx, filepath.Join(l.Data, "filling"), dir, l.Keys, to); err != nil {
-			return fmt.Errorf("fill: %w", err)
-		}
-	}
-	r := &largeRun{largeCommand: l, to: to, cluster: new(localCluster), driver: newDriver(100, 30*time.Second)}
+	l.Expiring = min(l.Expiring, l.Keys)
+	r := &largeRun{largeCommand: l, to: to, cluster: new(localCluster)}
 	if r.scratch, err = os.MkdirTemp(l.Data, "run-"); err != nil {
 		return err
 	}
@@ -69,12 +91,22 @@ func (l *largeCommand) Run(ctx context.Context, to streams) (err error) {
 	if r.joinScratch, err = os.MkdirTemp(cmp.Or(l.JoinDir, r.scratch), "join-"); err != nil {
 		return fmt.Errorf("--join-dir: %w", err)
 	}
+	dir := filepath.Join(r.scratch, "n1")
+	if err := l.fillNode(ctx, dir, to); err != nil {
+		return fmt.Errorf("fill: %w", err)
+	}
+	r.printf("%s payments with responses of %d bytes", withCommas(float64(l.Keys)), l.AnswerBytes)
 	if err := r.firstStart(ctx, dir); err != nil {
 		return err
 	}
+	if err := r.expiry(ctx); err != nil {
+		return fmt.Errorf("expiry: %w", err)
+	}
+	if err := r.memoryAtRest(ctx); err != nil {
+		return fmt.Errorf("memory: %w", err)
+	}
 	steps := map[string]func(context.Context) error{"restart": r.restart, "find": r.find, "new": r.newKeys, "backup": r.backup, "join": r.join}
 	for _, name := range l.Only {
-		r.driver.bench.addrs = []string{r.node().httpAddr}
 		if err := errors.Join(steps[name](ctx), ctx.Err()); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
@@ -101,35 +133,50 @@ func (r *largeRun) start(id, dir string, flags ...string) (*localNode, error) {
 	return n, nil
 }
 
-// firstStart starts the node, and waits until it has written its index files. It was filled without
-// any, like a node of release 0.3.0.
+// firstStart starts the node, with none of its files in the kernel's cache.
 func (r *largeRun) firstStart(ctx context.Context, dir string) error {
+	size, err := dirBytes(filepath.Join(dir, "state"))
+	if err = errors.Join(err, evictState(dir)); err != nil {
+		return err
+	}
+	r.printf("disk: %.2f GB, which is %d bytes a key", float64(size)/1e9, size/int64(r.Keys+r.Expiring))
 	startedAt := time.Now()
 	n, err := r.start("n1", dir)
 	if err == nil {
 		err = n.awaitReady(ctx, nil)
 	}
-	if err != nil {
-		return err
+	if err == nil {
+		r.printf("first start until ready: %.1f s", time.Since(startedAt).Seconds())
 	}
-	r.printf("first start until ready: %.1f s", time.Since(startedAt).Seconds())
-	files := 0
-	for changedAt := time.Now(); files < int(r.Keys-1)/generationKeys && time.Since(changedAt) < indexTimeout; {
-		if now, _ := filepath.Glob(filepath.Join(dir, "state", "*", "*.index")); len(now) != files {
-			files, changedAt = len(now), time.Now()
-		}
-		if err := sleepUntil(ctx, time.Now().Add(indexTimeout/50)); err != nil {
-			return err
-		}
-	}
-	size, err := dirBytes(filepath.Join(dir, "state"))
-	r.printf("%d index files after %.0f s; disk: %d bytes a key", files, time.Since(startedAt).Seconds(), size/int64(r.Keys))
 	return err
 }
 
-// evictState removes the node's state from the kernel's cache, so that it is read from the disk.
-func (r *largeRun) evictState() error {
-	paths, err := filepath.Glob(filepath.Join(r.node().dataDir(), "state", "*", "*"))
+// memoryAtRest restarts the node, and compares its memory with that of an empty node. Their caches are
+// still empty, so the difference is what grows with the keys.
+func (r *largeRun) memoryAtRest(ctx context.Context) error {
+	if err := r.node().end(syscall.SIGTERM); err != nil {
+		return err
+	}
+	if _, err := r.cluster.revive(ctx, r.node()); err != nil {
+		return err
+	}
+	empty, err := r.emptyNode(ctx)
+	if err != nil {
+		return err
+	}
+	large, errLarge := residentOf(r.node().process.Process.Pid)
+	small, errSmall := residentOf(empty.process.Process.Pid)
+	if err := errors.Join(errLarge, errSmall); err != nil {
+		return err
+	}
+	r.printf("memory after a start: %d MiB, which is %.0f bytes a key more than the %d MiB of an empty node",
+		large.all>>20, float64(large.all-small.all)/float64(r.Keys), small.all>>20)
+	return nil
+}
+
+// evictState removes a node's state from the kernel's cache, so that it is read from the disk.
+func evictState(dataDir string) error {
+	paths, err := filepath.Glob(filepath.Join(dataDir, "state", "*", "*"))
 	for _, path := range paths {
 		if f, openErr := os.Open(path); openErr == nil { // the node may have deleted the file
 			err = errors.Join(err, evict(f), f.Close())
@@ -140,10 +187,10 @@ func (r *largeRun) evictState() error {
 
 func (r *largeRun) restart(ctx context.Context) error {
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
-		if _, err := r.runClaims(ctx, claimRate, r.Duration/largeTurns); err != nil {
+		if _, err := r.runClaims(ctx, r.node(), claimRate); err != nil {
 			return err
 		}
-		if err := errors.Join(r.node().end(signal), r.evictState()); err != nil {
+		if err := errors.Join(r.node().end(signal), evictState(r.node().dataDir())); err != nil {
 			return err
 		}
 		took, err := r.cluster.revive(ctx, r.node())
@@ -170,7 +217,7 @@ func (r *largeRun) find(ctx context.Context) error {
 	for _, kind := range []string{"a key", "an operation", "a missing key"} {
 		var seconds []float64
 		for range largeTurns {
-			k := filledKey(rand.Uint64N(r.Keys))
+			k := filledKey(r.Expiring + rand.Uint64N(r.Keys))
 			sought, want := k.Key, k.Namespace
 			switch kind {
 			case "an operation":
@@ -178,7 +225,7 @@ func (r *largeRun) find(ctx context.Context) error {
 			case "a missing key":
 				sought, want = "no-"+k.Key, "No namespace has this key"
 			}
-			if err := r.evictState(); err != nil {
+			if err := evictState(r.node().dataDir()); err != nil {
 				return err
 			}
 			startedAt := time.Now()
@@ -194,10 +241,15 @@ func (r *largeRun) find(ctx context.Context) error {
 	return nil
 }
 
-// runClaims claims and completes rate new keys a second, or as many as it can if rate is 0.
-func (r *largeRun) runClaims(ctx context.Context, rate int64, duration time.Duration) (*tally, error) {
-	forADay := func(k *ledgerClient) operation { return k.claimWithTTL(func() time.Duration { return 24 * time.Hour }) }
-	t := r.driver.run(ctx, 0, duration, flow{connections: 64, rate: rate, operation: forADay})[0]
+// runClaims is one turn of claims at n. It claims and completes rate new keys a second, or as many as it
+// can if rate is 0.
+func (r *largeRun) runClaims(ctx context.Context, n *localNode, rate int64) (*tally, error) {
+	b := newBench(loadOptions{Duration: r.Duration / largeTurns, Timeout: 30 * time.Second, ValueBytes: byteRange{r.AnswerBytes, r.AnswerBytes}, Rate: rate}, []string{n.httpAddr}, nil)
+	r.turns++
+	t, _, err := b.drive(ctx, r.turns, workClaim, 64)
+	if err != nil {
+		return nil, err
+	}
 	return t, t.firstFailure
 }
 
@@ -219,8 +271,7 @@ func (r *largeRun) newKeys(ctx context.Context) error {
 	}
 	nodes, keys := [2]*localNode{r.node(), empty}, [2]float64{}
 	for turn := range 2 * largeTurns {
-		r.driver.bench.addrs = []string{nodes[turn%2].httpAddr}
-		t, err := r.runClaims(ctx, 0, r.Duration/largeTurns)
+		t, err := r.runClaims(ctx, nodes[turn%2], 0)
 		if err != nil {
 			return err
 		}
@@ -233,6 +284,6 @@ func (r *largeRun) newKeys(ctx context.Context) error {
 // memory prints the most memory that the node has had since its last start.
 func (r *largeRun) memory() error {
 	memory, err := residentOf(r.node().process.Process.Pid)
-	r.printf("memory: %d MiB, at most %d MiB", memory.all>>20, memory.peak>>20)
+	r.printf("memory: %d MiB after these measurements, at most %d MiB", memory.all>>20, memory.peak>>20)
 	return err
 }

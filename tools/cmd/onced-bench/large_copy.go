@@ -43,9 +43,32 @@ func (r *largeRun) join(ctx context.Context) error {
 	if err := syscall.Setpriority(syscall.PRIO_PGRP, added.process.Process.Pid, 19); err != nil {
 		return fmt.Errorf("lower the priority of the new node: %w", err)
 	}
-	err = r.measureClaimsDuring(ctx, "a new node has caught up", func() error { return catchUp(ctx, leader, added, new(scaleLevel)) }, joinStep(ctx, added))
+	err = r.measureClaimsDuring(ctx, "a new node has caught up", func() error { return catchUp(ctx, leader, added) }, joinStep(ctx, added))
 	_, removeErr := leader.ask(context.WithoutCancel(ctx), "DELETE", "/v1/cluster/nodes/n2", "", 204)
 	return errors.Join(err, removeErr)
+}
+
+// catchUp adds a node to the cluster, and waits until it has what the leader has now.
+func catchUp(ctx context.Context, leader, added *localNode) error {
+	for deadline := time.Now().Add(readyTimeout); ; { // until it listens
+		if _, err := added.ask(ctx, "GET", "/livez", "", 200); err == nil {
+			break
+		} else if time.Now().After(deadline) {
+			return fmt.Errorf("%w\n%s", err, added.logTail())
+		}
+		if err := sleepUntil(ctx, time.Now().Add(probeEvery)); err != nil {
+			return err
+		}
+	}
+	ofLeader, err := leader.metrics(ctx)
+	if err != nil {
+		return err
+	}
+	body := fmt.Sprintf(`{"id":%q,"raft_addr":%q}`, added.id, added.raftAddr)
+	if _, err := leader.ask(ctx, "POST", "/v1/cluster/nodes", body, 201); err != nil {
+		return fmt.Errorf("%w\n%s", err, added.logTail())
+	}
+	return added.awaitReady(ctx, func(m map[string]float64) bool { return m["onced_applied_index"] >= ofLeader["onced_applied_index"] })
 }
 
 // joinStep returns a function that says how far a new node is. The node tells that while it is not ready.
@@ -118,8 +141,7 @@ func (r *largeRun) claimsAt(ctx context.Context, n *localNode, frozen ...*localN
 		}
 		defer f.process.Process.Signal(syscall.SIGCONT)
 	}
-	r.driver.bench.addrs = []string{n.httpAddr}
-	t, err := r.runClaims(ctx, claimRate, r.Duration/largeTurns)
+	t, err := r.runClaims(ctx, n, claimRate)
 	return t, cmp.Or(ctx.Err(), err)
 }
 

@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
+	"crypto/sha512"
 	"errors"
 	"fmt"
 	"os"
@@ -15,17 +15,17 @@ import (
 )
 
 const (
-	fillBatch    = 8192 // keys in one log entry
-	keysPerToken = 4    // each token has a namespace of its own
+	fillBatch       = 8192 // keys in one log entry
+	keysPerCustomer = 4    // each customer has a namespace
 )
 
-// fillNode creates dir, the data directory of a node with that many keys. It looks as if it was
-// restored from a backup of release 0.3.0. The keys go straight into a state machine, without raft
-// and HTTP.
+// fillNode creates dir, the data directory of a node with the keys. It looks as if it was restored from
+// a backup. The keys go straight into a state machine, without raft and HTTP.
 //
-// That state machine's store stays in workDir, and dir gets hard links to its files. So a later
-// call continues from there, after an interrupt or to add more keys.
-func fillNode(ctx context.Context, workDir, dir string, keys uint64, to streams) (err error) {
+// That state machine's store stays in l.Data, and dir gets hard links to its files. So a later call
+// continues from there: at once for the same number of keys, after an interrupt, or to add more keys.
+func (l *largeCommand) fillNode(ctx context.Context, dir string, to streams) (err error) {
+	workDir := filepath.Join(l.Data, fmt.Sprintf("payments-%d-bytes-%d-expiring", l.AnswerBytes, l.Expiring))
 	store, err := fsm.OpenPebble(workDir, fsm.PebbleOptions{CacheBytes: 512 << 20})
 	if err != nil {
 		return err
@@ -35,15 +35,18 @@ func fillNode(ctx context.Context, workDir, dir string, keys uint64, to streams)
 	if err != nil {
 		return err
 	}
-	if has := uint64(m.Meta().Completed); has > keys {
-		return fmt.Errorf("%s has %d keys already: name another directory", workDir, has)
+	if has := uint64(m.Meta().Completed); has > l.Expiring+l.Keys {
+		return fmt.Errorf("%s has %d keys already: name another directory", workDir, has-l.Expiring)
 	}
-	if err := fillTo(ctx, m, keys, to); err != nil {
+	if err := errors.Join(l.fill(ctx, m, to), store.Sync()); err != nil {
+		return err
+	}
+	if err := awaitRest(ctx, workDir, l.Duration/2); err != nil {
 		return err
 	}
 	return peer.CreateSeeded(dir, "n1", "state", func(state string) (seed [sha256.Size]byte, err error) {
 		// This is what state.Load makes of a backup, without a second copy of the keys. The steps run
-		// in this order: Reseat forgets the log and the cluster that fillTo made up. Checkpoint links
+		// in this order: Reseat forgets the log and the cluster that fill made up. Checkpoint links
 		// the store's files into store-000001. CURRENT names that store as the live one.
 		// There is no backup to take a seed from, so the seed is a constant.
 		return sha256.Sum256(nil), errors.Join(m.Reseat(), os.Mkdir(state, 0o700), store.Checkpoint(filepath.Join(state, "store-000001")),
@@ -51,35 +54,76 @@ func fillNode(ctx context.Context, workDir, dir string, keys uint64, to streams)
 	})
 }
 
-var fillGenerator = newGenerator(1, byteRange{minValue, minValue})
-
-// filledKey returns key number n of a filled store. Its namespace looks like one that a gateway makes
-// of an access token. Keys 0 to 3 share one, keys 4 to 7 the next, and so on.
-func filledKey(n uint64) fsm.Key {
-	token := n / keysPerToken
-	return fsm.Key{Namespace: fmt.Sprintf("authorization:%016x%016x", mix(token), mix(^token)), Key: string(fillGenerator.appendKey(nil, n))}
+// awaitRest waits until the size of a store has stayed the same for a while. Then its compactions are
+// over, and its index files are written.
+func awaitRest(ctx context.Context, dir string, while time.Duration) error {
+	limit := time.Now().Add(restTimeout)
+	for last, since := int64(-1), time.Now(); time.Since(since) < while; {
+		size, err := dirBytes(dir)
+		if err = errors.Join(err, sleepUntil(ctx, time.Now().Add(while/10))); err != nil {
+			return err
+		}
+		if size != last {
+			last, since = size, time.Now()
+		}
+		if time.Now().After(limit) {
+			return fmt.Errorf("the store in %s still changes after %s", dir, restTimeout)
+		}
+	}
+	return nil
 }
 
-// fillTo claims and completes keys until m has that many.
-func fillTo(ctx context.Context, m *fsm.Machine, keys uint64, to streams) error {
+var fillGenerator = newGenerator(1, byteRange{minValue, minValue})
+
+// filledKey returns key number n of a filled store. Keys 0 to 3 are of one customer, keys 4 to 7 of the
+// next, and so on.
+func filledKey(n uint64) fsm.Key {
+	customer := n / keysPerCustomer
+	return fsm.Key{Namespace: fmt.Sprintf("shop/caller:%016x%016x", mix(customer), mix(^customer)), Key: string(fillGenerator.appendKey(nil, n))}
+}
+
+// paymentCommands returns the claim and the completion that a gateway with guideRoute sends for payment
+// number n. They add three entries to the index: the record, its subject, and its purchase.
+func paymentCommands(n, fence uint64, ttl time.Duration, response []byte) (claim, complete *fsm.Command) {
+	k := filledKey(n)
+	hashes := sha512.Sum512([]byte(k.Key)) // as random as the hashes of a real request
+	id := sha256.Sum256(hashes[:])
+	claim = &fsm.Command{
+		Kind: fsm.Kind_CLAIM, Namespace: k.Namespace, Key: k.Key, RequestId: id[:16], Surface: fsm.Surface_SURFACE_GATEWAY,
+		Level: fsm.SpellingLevel, Fingerprint: hashes[:32], OnLapse: fsm.OnLapse_BLOCK, Lease: 30_000, Ttl: ttl.Milliseconds(),
+		Origin:  &fsm.Origin{Route: chargePath, Method: "POST", Path: chargePath, Node: "shop-6b7f9d5c4-x2x7q", Settles: true},
+		Same:    &fsm.Same{Purchase: hashes[32:], Within: min(10*time.Minute, ttl).Milliseconds(), Refuse: true},
+		Subject: &fsm.Subject{Id: make([]byte, fsm.SubjectSize)}, // that of the service, so the same for all
+	}
+	complete = &fsm.Command{
+		Kind: fsm.Kind_COMPLETE, Namespace: k.Namespace, Key: k.Key, RequestId: id[16:], Fence: fence,
+		Response: fsm.NewResponse(201, []*fsm.Header{{Name: "Content-Type", Value: "application/json"}}, response),
+	}
+	return claim, complete
+}
+
+// fill claims and completes keys until m has l.Expiring that have expired, and then l.Keys that last.
+func (l *largeCommand) fill(ctx context.Context, m *fsm.Machine, to streams) error {
 	id := make([]byte, 16)
 	if len(m.Meta().ClusterId) == 0 { // the store is new or reseated: make up a cluster of one node
 		err := applyAll(m, &fsm.Command{Kind: fsm.Kind_BIND, ClusterId: id, Nodes: []*fsm.Node{{Id: "n1", RaftAddr: "127.0.0.1:1", Incarnation: id}}},
-			&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.PurchaseLevel})
+			&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.FeatureLevel})
 		if err != nil {
 			return err
 		}
 	}
-	response := fsm.NewResponse(201, nil, []byte(`{"status":"paid"}`))
-	for n := uint64(m.Meta().Completed); n < keys && ctx.Err() == nil; {
+	total := l.Expiring + l.Keys
+	for n := uint64(m.Meta().Completed); n < total && ctx.Err() == nil; {
 		var commands []*fsm.Command
 		// A claim and its COMPLETE share a log entry, so the fence must be predicted: each grant
 		// gets the next number.
-		for fence, end := m.Meta().Fence+1, min(n+fillBatch, keys); n < end; n, fence = n+1, fence+1 {
-			k, id := filledKey(n), binary.BigEndian.AppendUint64(make([]byte, 8, 16), n)
-			commands = append(commands,
-				&fsm.Command{Kind: fsm.Kind_CLAIM, Namespace: k.Namespace, Key: k.Key, RequestId: id, Surface: fsm.Surface_SURFACE_KEYS, Lease: 30_000, Ttl: (720 * time.Hour).Milliseconds()},
-				&fsm.Command{Kind: fsm.Kind_COMPLETE, Namespace: k.Namespace, Key: k.Key, RequestId: id, Fence: fence, Response: response})
+		for fence, end := m.Meta().Fence+1, min(n+fillBatch, total); n < end; n, fence = n+1, fence+1 {
+			ttl := 720 * time.Hour
+			if n < l.Expiring {
+				ttl = time.Second
+			}
+			claim, complete := paymentCommands(n, fence, ttl, appendRandomText(make([]byte, 0, l.AnswerBytes), l.AnswerBytes))
+			commands = append(commands, claim, complete)
 		}
 		if err := applyAll(m, commands...); err != nil {
 			return err

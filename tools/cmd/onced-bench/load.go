@@ -51,6 +51,8 @@ type bench struct {
 	charges   bool       // send requests to the service behind the gateway, not to POST /create
 	file      *cert.File // the CA and secret of a cluster that speaks TLS; nil for plain text
 	token     string     // sent with each request, or empty
+
+	responseBytes int // as in operator
 }
 
 func newBench(options loadOptions, addrs []string, pids []int) *bench {

@@ -3,9 +3,9 @@
 //
 // `load` drives a running cluster. All other commands start and remove what they need: `local`
 // drives a fresh cluster of three nodes on loopback and checks its answers, `gateway` compares a
-// service reached directly and through the gateway, `compare` puts the same load on other systems
-// and kills their leaders, `scale` measures a cluster with ever more keys in it, and `large`
-// measures one node with 100 million keys.
+// service reached directly and through the gateway, `payment` measures a sidecar with the route of the
+// guide, `compare` puts the same load on other systems and kills their leaders, `chart` draws its
+// failover times, and `large` measures one node with millions of keys.
 //
 // The client shares the machine with the servers, so it is built to be cheap. Each
 // connection has one goroutine, requests are built by hand, and only those parts of an
@@ -44,11 +44,11 @@ func main() {
 }
 
 // needsPreciseTimers reports whether the command starts operations at fixed times, where a late
-// timer would count as latency. It is also true for compare, because the servers of other systems
-// inherit the timer precision of this process.
+// timer would count as latency. It is also true for compare and payment, because the servers of
+// other systems, and other builds, inherit the timer precision of this process.
 func needsPreciseTimers(args []string) bool {
 	return slices.ContainsFunc(args, func(arg string) bool {
-		return strings.HasPrefix(arg, "--rate") || slices.Contains([]string{"compare", "large", "scale"}, arg)
+		return strings.HasPrefix(arg, "--rate") || slices.Contains([]string{"compare", "large", "payment", "scale"}, arg)
 	})
 }
 
@@ -59,8 +59,10 @@ type commands struct {
 
 	Gateway  gatewayCommand  `cmd:"" help:"Start a service and a fresh three-node cluster in front of it, and compare the service reached directly and through the gateway."`
 	Compare  compareCommand  `cmd:"" help:"Start a fresh three-node cluster, etcd, NATS, PostgreSQL and Redis, one after the other, and compare them under the same load. Then kill the leaders of the first three."`
-	Scale    scaleCommand    `cmd:"" help:"Fill a fresh three-node cluster level by level, and compare what things cost at each."`
-	Large    largeCommand    `cmd:"" help:"Fill one node with many keys through the state machine, and measure starts, searches, backups and a new node."`
+	Chart    chartCommand    `cmd:"" help:"Draw the failover times that compare has measured, as SVG on the standard output."`
+	Payment  paymentCommand  `cmd:"" help:"Measure a sidecar with the payment route of the guide, by the size of responses, and perhaps against another build."`
+	Large    largeCommand    `cmd:"" help:"Fill one node with millions of payments, and measure memory, disk, expiry, starts, searches, backups and a new node."`
+	Scale    scaleCommand    `cmd:"" hidden:"" help:"Run large in a temporary directory, for each number of keys."`
 	Upstream upstreamCommand `cmd:"" hidden:"" help:"Be the service that the gateway is measured with."`
 }
 

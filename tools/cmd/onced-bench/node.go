@@ -82,33 +82,6 @@ func parseMetrics(text []byte) map[string]float64 {
 	return all
 }
 
-// leader waits for a leader and returns it.
-func (c *localCluster) leader(ctx context.Context) (*localNode, error) {
-	limit := time.Now().Add(readyTimeout)
-	for {
-		for _, n := range c.nodes {
-			if m, err := n.metrics(ctx); err == nil && m["onced_is_leader"] == 1 {
-				return n, nil
-			}
-		}
-		if time.Now().After(limit) {
-			return nil, fmt.Errorf("no node leads after %s", readyTimeout)
-		}
-		if err := sleepUntil(ctx, time.Now().Add(probeEvery)); err != nil {
-			return nil, err
-		}
-	}
-}
-
-// follower returns a node that is not the leader.
-func (c *localCluster) follower(ctx context.Context) (*localNode, error) {
-	leader, err := c.leader(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return c.nodes[(slices.Index(c.nodes, leader)+1)%len(c.nodes)], nil
-}
-
 // end ends a node's process with SIGTERM or SIGKILL, and waits for it.
 func (n *localNode) end(with syscall.Signal) error {
 	if err := n.process.Process.Signal(with); err != nil {
@@ -127,34 +100,17 @@ func (n *localNode) end(with syscall.Signal) error {
 	return nil
 }
 
-// restart ends a node and starts it again on its data. It returns the time from the start
-// until the node is ready.
-func (c *localCluster) restart(ctx context.Context, n *localNode, with syscall.Signal) (time.Duration, error) {
-	if err := n.end(with); err != nil {
-		return 0, err
-	}
-	return c.revive(ctx, n)
-}
-
 // revive starts a node again, on its data, after its process has ended. It returns the time
 // until the node is ready.
 func (c *localCluster) revive(ctx context.Context, n *localNode) (time.Duration, error) {
 	restarted := &localNode{id: n.id, httpAddr: n.httpAddr, raftAddr: n.raftAddr, log: n.log, exited: make(chan struct{})}
 	startedAt := time.Now()
-	if err := c.replace(n, restarted, n.process.Path, n.process.Args[1:]); err != nil {
+	if err := restarted.start(n.process.Path, n.process.Args[1:]); err != nil {
 		return 0, err
 	}
+	c.nodes[slices.Index(c.nodes, n)] = restarted
 	err := restarted.awaitReady(ctx, nil)
 	return time.Since(startedAt), err
-}
-
-// replace starts n in the place of a node that has ended.
-func (c *localCluster) replace(old, n *localNode, binary string, args []string) error {
-	if err := n.start(binary, args); err != nil {
-		return err
-	}
-	c.nodes[slices.Index(c.nodes, old)] = n
-	return nil
 }
 
 // awaitReady waits until the node is ready. If caughtUp is set, it must also return true

@@ -6,6 +6,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -58,4 +59,13 @@ func formatFailures(failures map[string]int64) string {
 		parts = append(parts, fmt.Sprintf("%s:%d", kind, failures[kind]))
 	}
 	return strings.Join(parts, " ")
+}
+
+// withCommas formats a number as 10,000,000.
+func withCommas(v float64) string {
+	s := strconv.FormatInt(int64(v), 10)
+	for i := len(s) - 3; i > 0; i -= 3 {
+		s = s[:i] + "," + s[i:]
+	}
+	return s
 }

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -21,7 +22,14 @@ const (
 	// chargePath is the path of the service, which answers at once.
 	chargePath = "/charges"
 	// callerPath is where the service says who a caller is.
-	callerPath           = "/me"
+	callerPath = "/me"
+	// outcomePath is where it answers outcome checks.
+	outcomePath = "/charges/outcome"
+	// sizeHeader asks it for a response of that many bytes, as from a service with a ledger.
+	sizeHeader = "X-Response-Bytes"
+	// receiptField begins the member that fills such a response.
+	receiptField = `,"receipt":"`
+
 	upstreamStartTimeout = 10 * time.Second
 	upstreamStopTimeout  = 5 * time.Second
 	maxCharge            = 1 << 20
@@ -67,7 +75,13 @@ type charges struct{ made atomic.Int64 }
 
 func (c *charges) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == callerPath {
-		_, _ = io.WriteString(w, `{"sub":"7"}`) // the client may be gone
+		_, _ = io.WriteString(w, `{"sub":"7","id":7}`) // the client may be gone
+		return
+	}
+	if r.URL.Path == outcomePath { // no request of the load is interrupted, so this is a probe
+		w.Header().Set("Onced-Ledger", "200")
+		w.Header().Set("Onced-Fence", r.Header.Get("Onced-Fence"))
+		w.Header().Set("Onced-Outcome", "none")
 		return
 	}
 	data, err := io.ReadAll(io.LimitReader(r.Body, maxCharge))
@@ -76,6 +90,11 @@ func (c *charges) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	answer := fmt.Appendf(make([]byte, 0, len(data)+64), `{"id":"%036d","data":%s}`, c.made.Add(1), data)
+	if size, err := strconv.Atoi(r.Header.Get(sizeHeader)); err == nil && size <= maxCharge {
+		answer = append(answer[:len(answer)-len("}")], receiptField...)
+		answer = append(appendRandomText(slices.Grow(answer, max(0, size)), size-len(answer)-len(`"}`)), `"}`...)
+		w.Header().Set("Onced-Ledger", "201")
+	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Content-Length", strconv.Itoa(len(answer)))
 	w.WriteHeader(http.StatusCreated)

@@ -32,8 +32,22 @@ type generator struct {
 	padding  []byte // at least max bytes that JSON does not escape
 }
 
+// letters are 64 characters that JSON does not escape.
+const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
+
+// appendRandomText appends n letters that no other text shares, so that a store cannot compress them away.
+func appendRandomText(b []byte, n int) []byte {
+	var bits uint64
+	for i := range n {
+		if i%10 == 0 { // ten letters take 60 bits
+			bits = rand.Uint64()
+		}
+		b, bits = append(b, letters[bits%64]), bits/64
+	}
+	return b
+}
+
 func newGenerator(seed uint64, sizes byteRange) *generator {
-	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
 	random := rand.New(rand.NewPCG(seed, 0))
 	padding := make([]byte, sizes.max+64<<10)
 	for i := range padding {
@@ -98,9 +112,6 @@ const (
 
 	// Operations start at a fixed rate, and no connection was free for this one.
 	unsent outcome = "unsent"
-
-	// A completion was refused, but came so late that the key may have expired.
-	late outcome = "late"
 )
 
 // operator runs operations on one connection, and checks the answers. It writes requests into
@@ -111,15 +122,16 @@ type operator struct {
 	generator *generator
 	recorded  [][]byte // the first answers to the keys that are replayed, by number
 	charges   bool     // send requests to the service behind the gateway, not to POST /create
+	// responseBytes, unless it is 0, makes each request a payment whose response has that size (payment.go).
+	responseBytes int
 
 	credential string // a header line, or empty
 	request    []byte // the current request, with its body
 	body       []byte // of the current request
-	granted    bool   // whether the last claim was granted
 }
 
 func (b *bench) newOperator(c *rawhttp.Conn) *operator {
-	o := &operator{Conn: c, generator: b.generator, recorded: b.recorded, charges: b.charges}
+	o := &operator{Conn: c, generator: b.generator, recorded: b.recorded, charges: b.charges, responseBytes: b.responseBytes}
 	if b.token != "" {
 		o.credential = "\r\nAuthorization: Bearer " + b.token
 	}
@@ -153,7 +165,7 @@ func (o *operator) create(ctx context.Context, number uint64) (outcome, error) {
 	if a.Replayed {
 		return wrong, fmt.Errorf("a new key was answered with a replay")
 	}
-	return checkCreated(a, data)
+	return o.checkCreated(a, data)
 }
 
 // replay repeats a recorded request and checks that the answer is the recorded one.
@@ -191,7 +203,7 @@ func (o *operator) record(ctx context.Context, number uint64) (outcome, error) {
 	if a.Status != 201 {
 		return outcomeOfStatus(a)
 	}
-	result, detail := checkCreated(a, data)
+	result, detail := o.checkCreated(a, data)
 	if result == done {
 		o.recorded[number] = bytes.Clone(a.Body)
 	}
@@ -201,6 +213,9 @@ func (o *operator) record(ctx context.Context, number uint64) (outcome, error) {
 // post sends a request, and returns the answer and the value sent. The value is valid
 // until the next operation.
 func (o *operator) post(ctx context.Context, number uint64) (rawhttp.Answer, []byte, error) {
+	if o.responseBytes > 0 {
+		return o.postPayment(ctx, number)
+	}
 	if o.charges {
 		return o.postCharge(ctx, number)
 	}
@@ -233,16 +248,9 @@ func (o *operator) postCreate(ctx context.Context, number uint64) (rawhttp.Answe
 	return a, data, err
 }
 
-// claim claims a new key and completes it.
+// claim claims a new key, and completes it under the fence that it got.
 func (o *operator) claim(ctx context.Context, number uint64) (outcome, error) {
 	o.body = append(o.body[:0], `{"lease":"30s"}`...)
-	return o.claimAndComplete(ctx, number)
-}
-
-// claimAndComplete claims a new key, and completes it under the fence (the claim's number) that it
-// got. The caller has put the body of the claim into o.body.
-func (o *operator) claimAndComplete(ctx context.Context, number uint64) (outcome, error) {
-	o.granted = false
 	o.keyRequest(number, "/claim")
 	a, err := o.Exchange(ctx, o.request)
 	if err != nil {
@@ -255,7 +263,6 @@ func (o *operator) claimAndComplete(ctx context.Context, number uint64) (outcome
 	if !found || !bytes.Contains(a.Body, []byte(`"state":"claimed"`)) {
 		return wrong, fmt.Errorf("claim answered %.200q", a.Body)
 	}
-	o.granted = true
 
 	const before, after = `,"response":{"status":201,"headers":{"Content-Type":["text/plain"]},"body":"`, `"}}`
 	o.body = append(o.body[:0], `{"fence":`...)
