@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"crypto/sha512"
 	"errors"
@@ -87,16 +88,17 @@ func filledKey(n uint64) fsm.Key {
 func paymentCommands(n, fence uint64, ttl time.Duration, response []byte) (claim, complete *fsm.Command) {
 	k := filledKey(n)
 	hashes := sha512.Sum512([]byte(k.Key)) // as random as the hashes of a real request
-	id := sha256.Sum256(hashes[:])
+	id := sha512.Sum512(hashes[:])
 	claim = &fsm.Command{
 		Kind: fsm.Kind_CLAIM, Namespace: k.Namespace, Key: k.Key, RequestId: id[:16], Surface: fsm.Surface_SURFACE_GATEWAY,
 		Level: fsm.SpellingLevel, Fingerprint: hashes[:32], OnLapse: fsm.OnLapse_BLOCK, Lease: 30_000, Ttl: ttl.Milliseconds(),
-		Origin:  &fsm.Origin{Route: chargePath, Method: "POST", Path: chargePath, Node: "shop-6b7f9d5c4-x2x7q", Settles: true},
+		AttemptId: rand.Text(), FormerFingerprint: id[32:],
+		Origin:  &fsm.Origin{Route: chargePath, Method: "POST", Path: chargePath, Settles: true},
 		Same:    &fsm.Same{Purchase: hashes[32:], Within: min(10*time.Minute, ttl).Milliseconds(), Refuse: true},
 		Subject: &fsm.Subject{Id: make([]byte, fsm.SubjectSize)}, // that of the service, so the same for all
 	}
 	complete = &fsm.Command{
-		Kind: fsm.Kind_COMPLETE, Namespace: k.Namespace, Key: k.Key, RequestId: id[16:], Fence: fence,
+		Kind: fsm.Kind_COMPLETE, Namespace: k.Namespace, Key: k.Key, RequestId: id[16:32], Fence: fence,
 		Response: fsm.NewResponse(201, []*fsm.Header{{Name: "Content-Type", Value: "application/json"}}, response),
 	}
 	return claim, complete

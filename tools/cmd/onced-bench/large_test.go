@@ -122,8 +122,7 @@ func TestTheFillStoresWhatASidecarDoes(t *testing.T) {
 	wantEntries, wantBytes := storedIn(t, real)
 	entries, size := storedIn(t, filled)
 	t.Logf("a sidecar stores %d entries of %d bytes, and the fill %d of %d", wantEntries, wantBytes, entries, size)
-	// The name of the sidecar's host is part of each record.
-	if entries/payments != wantEntries/payments || size < wantBytes*92/100 || size > wantBytes*108/100 {
+	if entries/payments != wantEntries/payments || size < wantBytes*95/100 || size > wantBytes*105/100 {
 		t.Error("they differ")
 	}
 }
