@@ -33,9 +33,6 @@ func BackupStopped(ctx context.Context, dataDir string, w io.Writer, progress fs
 	return backUpCopy(ctx, dataDir, w, progress, func(string, *logstore.Store) (*Lost, error) { return nil, nil })
 }
 
-// IsDamage reports whether BackupStopped has failed because of damage.
-func IsDamage(err error) bool { return state.IsDamage(err) }
-
 // SalvageStopped is BackupStopped for a damaged store. The backup has what is readable, and blocks the keys
 // that are lost (fsm.Salvage).
 func SalvageStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) (loss fsm.Loss, err error) {

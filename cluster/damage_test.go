@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 )
@@ -37,10 +35,6 @@ func (d smallGenerations) State(o state.Options) (*state.State, error) {
 	return d.directory.State(o)
 }
 
-type quietPebble struct{ pebble.Logger }
-
-func (quietPebble) Infof(string, ...any) {}
-
 // withFlippedBit starts n nodes, stops the last one, and flips a bit in its copy of the response of k4.
 func withFlippedBit(t *testing.T, n int, tune func(*Config)) (c *testCluster, victim int) {
 	c, victim = startCluster(t, n, func(cfg *Config) {
@@ -61,14 +55,6 @@ func withFlippedBit(t *testing.T, n int, tune func(*Config)) (c *testCluster, vi
 		return len(inStore("*.index")) >= 2
 	})
 	c.stop(victim)
-	// The tables move to the last level, as in an old store. In the first, any compaction would read them.
-	db, err := pebble.Open(inStore("")[0], &pebble.Options{DisableWAL: true, Logger: quietPebble{pebble.DefaultLogger}, TargetFileSizes: [7]int64{64 << 10, 64 << 10, 64 << 10}})
-	if err == nil {
-		err = errors.Join(db.Compact(t.Context(), []byte{0}, []byte{0xff}, false), db.Close())
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
 	flipped := false
 	for _, path := range inStore("*.sst") {
 		data, err := os.ReadFile(path)

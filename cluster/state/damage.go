@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -17,10 +16,10 @@ import (
 
 // A store remembers damage by a file in its directory, so the file goes when the store is replaced.
 //
-// A check (a scrub, or the verification of a copy) only reports damage, in reportFile, and the node goes on
-// serving. Otherwise one flipped bit on each node, in keys that nobody needs, would stop the whole cluster.
+// A scrub, the verification of a copy, and a compaction only report damage, in reportFile, and the node goes
+// on serving. Otherwise one flipped bit on each node, in keys that nobody needs, would stop the whole cluster.
 //
-// A node that needs the damaged data, for a request, a log entry or a compaction, cannot go on. It marks
+// A node that needs the damaged data, for a request, a log entry or its start, cannot go on. It marks
 // the store with damagedFile, and exits. A start reads little of the store, so without the mark the node
 // would come back as healthy, perhaps lead, and exit again at the next retry of the same key.
 //
@@ -41,12 +40,6 @@ func (s *State) Damaged() bool { return s.damaged.Load() }
 // FoundDamage reports whether the store in use is marked as damaged, or has damage that was only reported.
 func (s *State) FoundDamage() bool {
 	return fromLive(s, func(live *store) bool { return live.damaged || live.reported.Load() })
-}
-
-// IsDamage reports whether err comes from data that is corrupt, or that the disk cannot read.
-func IsDamage(err error) bool {
-	failed, ok := errors.AsType[*fs.PathError](err)
-	return errors.Is(err, fsm.ErrCorrupt) || ok && failed.Op == "read" && errors.Is(failed, syscall.EIO)
 }
 
 func (s *State) inStore(number uint64, name string) string {
@@ -95,7 +88,7 @@ func (s *State) writeReport(number uint64, found string) {
 // So may a read error: network volumes can have one on all nodes at once. The first is only reported, and
 // a scrub that finds nothing withdraws the report. A read error of a store with a report marks it.
 func (s *State) failStore(number uint64, err error) {
-	if IsDamage(err) {
+	if fsm.IsDamage(err) {
 		s.marking.Do(func() {
 			_, noReport := s.disk.ReadFile(s.inStore(number, reportFile))
 			if noReport != nil && !errors.Is(err, fsm.ErrCorrupt) {

@@ -47,7 +47,7 @@ func (d directories) Open(path string, o StoreOptions) (Store, error) {
 	if o.CacheBytes > 0 {
 		settings.CacheBytes = o.CacheBytes
 	}
-	settings.ReadOnly, settings.Log, settings.OnFatal = o.ReadOnly, o.Log, o.OnFatal
+	settings.ReadOnly, settings.Log, settings.OnFatal, settings.OnDamage = o.ReadOnly, o.Log, o.OnFatal, o.OnDamage
 	settings.Seed = func() (seed [16]byte) { // for the hash of keys, so that clients cannot make them collide
 		_, _ = rand.Read(seed[:]) // it never fails
 		return seed

@@ -79,4 +79,6 @@ type StoreOptions struct {
 	Log *slog.Logger
 	// OnFatal is called, at most once, when the store has failed or is damaged. nil: panic.
 	OnFatal func(error)
+	// OnDamage, if set, gets damage that the store can go on with, instead of OnFatal.
+	OnDamage func(error)
 }

@@ -135,7 +135,7 @@ func (s *State) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		return nil, nil, fmt.Errorf("open snapshot: there is none of id %q", id)
 	}
 	c, err := s.copyForNode()
-	if IsDamage(err) && s.opts.OnUnsendable != nil {
+	if fsm.IsDamage(err) && s.opts.OnUnsendable != nil {
 		s.opts.OnUnsendable()
 	}
 	if err != nil {
@@ -167,7 +167,7 @@ func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 	}
 	dir := filepath.Join(s.dir, fmt.Sprintf("sending-%06d", s.lastNumber.Add(1)))
 	c, err := live.copyTo(s.disk, dir, s.checking(progress))
-	if IsDamage(err) {
+	if fsm.IsDamage(err) {
 		s.report(live, err) // the live store is damaged too: the copy has hard links to its files
 	}
 	if err != nil {

@@ -154,15 +154,17 @@ func (s *State) openStore(number uint64) (*store, error) {
 	if err != nil {
 		return nil, err
 	}
-	data, machine, err := openMachine(s.disk, s.storeDir(number), StoreOptions{
-		ReadOnly: damaged, Log: s.opts.Log, OnFatal: func(err error) { s.failStore(number, err) }, CacheBytes: s.opts.CacheBytes,
+	opened := &store{number: number, damaged: damaged}
+	opened.reported.Store(reported)
+	opened.data, opened.machine, err = openMachine(s.disk, s.storeDir(number), StoreOptions{
+		ReadOnly: damaged, Log: s.opts.Log, CacheBytes: s.opts.CacheBytes,
+		OnFatal: func(err error) { s.failStore(number, err) }, OnDamage: func(err error) { s.report(opened, err) },
 	})
 	if err != nil {
 		return nil, err
 	}
-	opened := &store{number: number, data: data, machine: machine, damaged: damaged, foreseen: machine.Meta()}
-	opened.reported.Store(reported)
-	opened.synced.Store(machine.Meta()) // the state that was just opened is on disk
+	opened.foreseen = opened.machine.Meta()
+	opened.synced.Store(opened.machine.Meta()) // the state that was just opened is on disk
 	return opened, nil
 }
 

@@ -72,7 +72,7 @@ var errTerminal = errors.New("a terminal, which would corrupt the backup: use a 
 // fails, so that no script takes the file for a whole backup.
 func (c *backupCmd) fromDataDir(s *session, progress *progress) error {
 	written, damage := c.writeFrom(s, progress, cluster.BackupStopped)
-	if written || !cluster.IsDamage(damage) {
+	if written || !fsm.IsDamage(damage) {
 		return damage
 	}
 	if info, err := os.Stat(c.File); c.File != "-" && err == nil && info.Mode().IsRegular() {

@@ -12,9 +12,30 @@ import (
 // Pebble's Open waits for those that it has started (cockroachdb/pebble#5420). Ours are slow, because
 // they pause to leave the processor to requests (PebbleOptions.Pace). Without this type, a node that
 // was killed under load takes 25 s to start instead of 1 s.
+//
+// After a compaction has met damage, it also refuses them until the next flush. Pebble would repeat
+// that compaction at once, and for ever.
 type compactions struct {
 	*pebble.ConcurrencyLimitScheduler
-	open atomic.Bool
+	open, failed atomic.Bool
+}
+
+// Register is how Pebble introduces itself to its scheduler.
+func (c *compactions) Register(goroutines int, db pebble.DBForCompaction) {
+	c.ConcurrencyLimitScheduler.Register(goroutines, limitedDB{db, c})
+}
+
+type limitedDB struct {
+	pebble.DBForCompaction
+	c *compactions
+}
+
+// GetAllowedWithoutPermission tells the scheduler how many compactions may run.
+func (db limitedDB) GetAllowedWithoutPermission() int {
+	if !db.c.open.Load() || db.c.failed.Load() {
+		return 0
+	}
+	return db.DBForCompaction.GetAllowedWithoutPermission()
 }
 
 // newCompactions uses the only variant of Pebble's scheduler that another package can create.
@@ -39,13 +60,9 @@ func (c *compactions) startWaiting() {
 	}
 }
 
-func (c *compactions) TrySchedule() (bool, pebble.CompactionGrantHandle) {
-	if !c.open.Load() {
-		return false, nil
-	}
-	return c.ConcurrencyLimitScheduler.TrySchedule()
-}
-
 // UpdateGetAllowedWithoutPermission is how Pebble tells its scheduler that a flush has ended. Pebble then
 // holds locks that startWaiting needs, so that runs in a goroutine.
-func (c *compactions) UpdateGetAllowedWithoutPermission() { go c.startWaiting() }
+func (c *compactions) UpdateGetAllowedWithoutPermission() {
+	c.failed.Store(false)
+	go c.startWaiting()
+}

@@ -1,7 +1,11 @@
 package store
 
 import (
+	"bytes"
+	"crypto/rand"
 	"errors"
+	"fmt"
+	"os"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -56,4 +60,37 @@ func TestOpenWaitsForNoCompaction(t *testing.T) {
 	}})
 	close(open)
 	<-compacting
+}
+
+func TestAStoreGoesOnAfterACompactionHasMetDamageUntilFlushesPileUp(t *testing.T) {
+	reports := make(chan error, 1000)
+	p := openPebble(t, t.TempDir(), PebbleOptions{OnDamage: func(err error) { reports <- err }})
+	flush := func() error { // a file from "a" to "aa", which overlaps all earlier ones
+		b := p.Batch()
+		b.Set([]byte("a"), []byte(rand.Text()))
+		b.Set([]byte("aa"), bytes.Repeat([]byte(rand.Text()), 10))
+		return errors.Join(b.Commit(), p.Sync())
+	}
+	p.events.compactions.open.Store(false)
+	check(t, flush())
+	tables, err := p.tableFiles()
+	check(t, err)
+	path := fmt.Sprintf("%s/%s.sst", p.dir, tables[0].BackingSSTNum)
+	content, err := os.ReadFile(path)
+	check(t, err)
+	content[10] ^= 1
+	check(t, os.WriteFile(path, content, 0o600))
+	check(t, errors.Join(flush(), flush()))
+	p.events.compactions.start()
+	if err := <-reports; !errors.Is(err, ErrCorrupt) {
+		t.Fatal(err)
+	}
+	<-reports // that of the compaction, after that of the block
+	flushes := 3
+	for err = nil; err == nil && flushes < 200; flushes++ {
+		err = flush()
+	}
+	if !errors.Is(err, ErrCorrupt) || flushes < maxStuck || len(reports) > 4*flushes {
+		t.Errorf("after %d flushes and %d reports: %v", flushes, len(reports), err)
+	}
 }

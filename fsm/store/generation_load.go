@@ -47,7 +47,7 @@ func (p *Pebble) startLoading() {
 		go func() {
 			defer close(l.done)
 			if err := p.load(); err != nil {
-				l.err = fmt.Errorf("load store: %w", err)
+				l.err = storeError("load store", err)
 				if !l.stop.Load() {
 					p.events.fatal(l.err)
 				}

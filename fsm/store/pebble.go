@@ -83,6 +83,9 @@ type PebbleOptions struct {
 	// be written. Any goroutine may call it, with locks of the store held. So it must not call the
 	// store, and should only make the process end. nil: panic.
 	OnFatal func(error)
+	// OnDamage, if set, is called like OnFatal for a damaged table, and the store goes on. A read that
+	// needs the damaged block fails. If a compaction needs it, writes fail after some flushes (maxStuck).
+	OnDamage func(error)
 
 	// SpareGenerations is how many old generations may exist besides twice the number that their keys
 	// would fill. If there are more, the keys of the emptiest are moved out. Default 8.
@@ -100,7 +103,7 @@ func OpenPebble(dir string, o PebbleOptions) (*Pebble, error) {
 	if o.Pace == nil {
 		o.Pace = func() func(int64) { return func(int64) { runtime.Gosched() } }
 	}
-	events := &pebbleEvents{log: o.Log, onFatal: o.OnFatal, haltReason: make(chan error, 1), failed: make(chan struct{})}
+	events := &pebbleEvents{log: o.Log, onFatal: o.OnFatal, onDamage: o.OnDamage, compactions: newCompactions(), haltReason: make(chan error, 1), failed: make(chan struct{})}
 	pacing := newPacing(o.Pace)
 	o.FS = pacedFS{o.FS, pacing}
 	p := &Pebble{fs: o.FS, dir: dir, events: events, pacing: pacing}
@@ -125,7 +128,7 @@ func (p *Pebble) open(o PebbleOptions) (err error) {
 		o.formats = pebbleFormats
 	}
 	p.formats, p.readOnly = o.formats, o.ReadOnly
-	options, compactions := o.pebble(p.events), newCompactions()
+	options, compactions := o.pebble(p.events), p.events.compactions
 	options.Experimental.CompactionScheduler = compactions
 	if p.db, err = pebble.Open(p.dir, options); err != nil {
 		return firstError(err)
@@ -196,6 +199,9 @@ func storeError(what string, err error) error {
 	switch {
 	case err == nil:
 		return nil
+	case errors.Is(err, ErrCorrupt): // marked already
+	case pebble.ExtractDataCorruptionInfo(err) != nil:
+		return fmt.Errorf("%s: %w", what, corruptFile(*pebble.ExtractDataCorruptionInfo(err)))
 	case pebble.IsCorruptionError(err) || errors.Is(err, rowfile.ErrCorrupt):
 		return fmt.Errorf("%s: %w: %w", what, ErrCorrupt, err)
 	}

@@ -52,10 +52,10 @@ func (w *pebbleBatch) locate(key string) (location, error) {
 func (w *pebbleBatch) commit(writes map[string][]byte) error {
 	b := w.db.NewBatch()
 	defer b.Close()
-	if err := w.write(b, writes); err != nil {
-		return fmt.Errorf("commit to store: %w", err)
+	if err := w.checkStuck(); err != nil {
+		return err
 	}
-	return nil
+	return storeError("commit to store", w.write(b, writes))
 }
 
 // write commits writes in one Pebble batch, b. It also starts a new generation if the current one

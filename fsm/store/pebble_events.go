@@ -22,19 +22,52 @@ type pebbleEvents struct {
 	halted     atomic.Bool
 	haltReason chan error
 	failed     chan struct{} // closed when onFatal is called: Sync stops waiting
+
+	onDamage    func(error) // see PebbleOptions.OnDamage
+	compactions *compactions
+	stuck       atomic.Pointer[error] // the last damage that a compaction has met
 }
 
 func (e *pebbleEvents) listener() *pebble.EventListener {
 	return &pebble.EventListener{
 		DataCorruption: func(i pebble.DataCorruptionInfo) {
-			e.fatal(fmt.Errorf("store file %s: %w: %w", i.Path, ErrCorrupt, i.Details))
+			if e.onDamage == nil {
+				e.fatal(corruptFile(i))
+			} else {
+				e.onDamage(corruptFile(i))
+			}
+		},
+		CompactionEnd: func(i pebble.CompactionInfo) {
+			if err := storeError("compact store", i.Err); IsDamage(err) && e.onDamage != nil {
+				e.compactions.failed.Store(true)
+				e.stuck.Store(&err)
+				e.onDamage(err)
+			}
 		},
 		// Pebble retries a failed flush or compaction at once, and for ever. Until it succeeds,
 		// nothing more becomes durable.
 		BackgroundError: func(err error) {
-			e.fatal(storeError("store cannot write out its data", err))
+			if err = storeError("store cannot write out its data", err); !IsDamage(err) || e.stuck.Load() == nil {
+				e.fatal(err)
+			}
 		},
 	}
+}
+
+func corruptFile(i pebble.DataCorruptionInfo) error {
+	return fmt.Errorf("store file %s: %w: %w", i.Path, ErrCorrupt, i.Details)
+}
+
+// maxStuck is how many flushes may pile up behind a compaction that meets damage. At 24, Pebble would block
+// all writes (L0StopWritesThreshold).
+const maxStuck = 16
+
+// checkStuck returns the damage that keeps the store from taking more writes, or nil.
+func (p *Pebble) checkStuck() error {
+	if damage := p.events.stuck.Load(); damage != nil && p.db.Metrics().Levels[0].Sublevels >= maxStuck {
+		return *damage
+	}
+	return nil
 }
 
 // fatal reports the first failure to the owner of the store.

@@ -9,7 +9,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"iter"
+	"syscall"
 )
 
 // Store holds the state of a machine: an ordered map from bytes to bytes. The writes of a batch
@@ -79,6 +81,12 @@ type Batch interface {
 // ErrCorrupt marks bytes that are not what was once written. The node must stop. Its peers continue
 // without it.
 var ErrCorrupt = errors.New("data is corrupt")
+
+// IsDamage reports whether err comes from data that is corrupt, or that the disk cannot read.
+func IsDamage(err error) bool {
+	failed, ok := errors.AsType[*fs.PathError](err)
+	return errors.Is(err, ErrCorrupt) || ok && failed.Op == "read" && errors.Is(failed, syscall.EIO)
+}
 
 // Corrupt returns ErrCorrupt for a stored value. The message names only its table, which is the first
 // byte of the key: the rest comes from a client.
