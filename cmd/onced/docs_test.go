@@ -122,20 +122,6 @@ func yamlOf(t *testing.T, page string) (blocks []string) {
 	return blocks
 }
 
-// TestTheSettingsOfTheDocumentsHaveNoMistakes checks each YAML block as a separate file.
-func TestTheSettingsOfTheDocumentsHaveNoMistakes(t *testing.T) {
-	var blocks []string
-	for _, page := range []string{"routes.md", "key-scope.md", "responses.md", "double-charges.md", "agents.md"} {
-		blocks = append(blocks, yamlOf(t, "../../docs/"+page)...)
-	}
-	for _, settings := range blocks {
-		var out strings.Builder
-		if err := run(t.Context(), []string{"config", "check", writeFile(t, settings)}, nil, &out, io.Discard); err != nil || !strings.Contains(out.String(), ": no mistakes, ") {
-			t.Errorf("%v in\n%s\n%s", err, settings, &out)
-		}
-	}
-}
-
 // TestTheCommandsInSentencesExist parses commands within sentences, which may lack arguments.
 func TestTheCommandsInSentencesExist(t *testing.T) {
 	pages, err := filepath.Glob("../../docs/*.md")

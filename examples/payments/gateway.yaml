@@ -4,11 +4,9 @@
 #   onced gateway --config examples/payments/gateway.yaml --nodes 127.0.0.1:8001
 upstream: http://127.0.0.1:9900
 service: payments
-key: required
+caller-url: /me                # keys are scoped by customer, so a retry may have a renewed token
 routes:
   - path: /charges
-    settle: /charges/outcome   # where the service says what became of a charge
-    unknown: [500, 502, 504]   # ask there after these errors, too
+    preset: payment            # requires a key, refuses duplicates, and allows cancellation
+    settle: /charges/outcome   # the endpoint for outcome checks after a lost response
     same: [order, amount]      # a charge with the same values is a duplicate, though its key is another
-    same-then: refuse
-    cancel: true               # a customer who cancels learns for certain that nothing is charged

@@ -112,6 +112,8 @@ func (s *service) routes() http.Handler {
 	mux.HandleFunc("POST /charges/outcome", s.outcome)
 	mux.Handle("GET /charges", httputil.NewSingleHostReverseProxy(s.processor))
 	mux.HandleFunc("GET /bookings", s.bookings)
+	// Names the caller for the gateway. This shop has no login, so every token is its one customer's.
+	mux.HandleFunc("GET /me", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"sub":"customer"}`) })
 	return mux
 }
 

@@ -108,10 +108,15 @@ func (r Route) futileErrors(merged Settings) report.Mistakes {
 		right := inOurSyntax(written)
 		f.add(right != written, "path", "path %q: %s has a different meaning in a route pattern: write %s", r.Path, written, right)
 	}
+	mayPay := merged.Cancels() || namesPayment.MatchString(r.Path)
+	f.Add(mayPay && merged.Key != KeyOff && !merged.HasPreset() && !merged.Sources().Stable() && merged.RenewedToken != "run", "path",
+		"keys are scoped by a token or a session. After it is renewed, a retry may charge again, and a cancellation may succeed although its request has run. Set preset: payment and caller-url").Hint = true
 	plain := variable.ReplaceAllString(r.Path, "") // the path without its variables
 	f.add(bareRegexp.MatchString(plain), "path", "path %q is matched literally: put a regular expression into a variable, as in /orders/{id:[0-9]+} or /api{rest:.*}", r.Path)
 	return f.Mistakes
 }
+
+var namesPayment = regexp.MustCompile(`(?i)charge|\bpay|checkout|refund`)
 
 // bareRegexp matches a regular expression or a glob in a path, outside of its variables.
 var bareRegexp = regexp.MustCompile(`\.[*+]|\\[dw]|\[[^]]*\][*+]|\([^)]*\|[^)]*\)|[*$]$`)

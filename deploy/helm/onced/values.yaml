@@ -100,7 +100,7 @@ gateway:
   # From another namespace: onced-0.onced-peers.NAMESPACE:8001, …
   nodes: ["onced-0.onced-peers:8001", "onced-1.onced-peers:8001", "onced-2.onced-peers:8001"]
   # The configuration of `onced gateway`, as in its YAML file.
-  # config: {routes: [{path: /charges, key: required}]}
+  # config: {routes: [{path: /charges, preset: payment}]}
   # Default: 150, plus the amount by which gateway.config raises the timeouts.
   # terminationGracePeriodSeconds: 150
   resources:
