@@ -280,6 +280,8 @@ func (c *sources) readRoutes(list *yaml.Node) {
 		if seen := c.readSettings(&r.flagSet, item, "routes: "); !seen["path"] {
 			c.wrongAt(item.Line, "routes: a route has no path")
 		}
+		// The unset flags would take 15 KB for each route.
+		r.flags = slices.Clone(slices.DeleteFunc(r.flags, func(flag *kong.Flag) bool { return !r.has(flag.Name) }))
 		if r.Path != "" { // without a path there is nothing more to check
 			c.routes = append(c.routes, r)
 		}

@@ -3,8 +3,10 @@ package main
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"maps"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -263,4 +265,24 @@ func printable(c serveCmd) serveCmd {
 	}
 	fill(reflect.ValueOf(&c).Elem())
 	return c
+}
+
+func TestARouteOfTheFileKeepsLittleMemory(t *testing.T) {
+	const routes = 1000
+	file := ofAGateway + "routes:\n"
+	for i := range routes {
+		file += fmt.Sprintf("  - {path: '/shop%d/{id}/pay', preset: payment}\n", i)
+	}
+	heap := func() int64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.GC() // empties sync.Pool too
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	before := heap()
+	parsed, err := parseFileOnly("gateway", writeFile(t, file))
+	if each := (heap() - before) / routes; err != nil || len(parsed.Gateway.routes) != routes || each > 6<<10 {
+		t.Errorf("a route keeps %d bytes, %v", each, err)
+	}
 }

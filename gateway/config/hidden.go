@@ -52,7 +52,7 @@ func HiddenRoutes(routes []Route) (all []Hidden) {
 		ownMethods, twin, wider := r.AllMethods(), -1, -1
 		for _, j := range candidates {
 			above := shapes[j]
-			if above.pattern.String() == own.pattern.String() { // the same path
+			if above.pattern == own.pattern { // the same path
 				n := len(ownMethods)
 				if ownMethods = slices.DeleteFunc(ownMethods, above.takes); len(ownMethods) < n {
 					twin = j
@@ -79,7 +79,8 @@ func HiddenRoutes(routes []Route) (all []Hidden) {
 
 // shape describes the requests that a route matches.
 type shape struct {
-	pattern  *regexp.Regexp
+	pattern  string
+	compiled *regexp.Regexp // pattern, once matchesAll has needed it: it takes kilobytes
 	methods  []string
 	literals []string  // the path without its variables
 	samples  [2]string // the short sample path, and the long one
@@ -91,7 +92,7 @@ func shapeOf(r Route) *shape {
 	if err != nil {
 		return nil
 	}
-	s := &shape{pattern: regexp.MustCompile(pattern), methods: r.AllMethods(), literals: Braces.Split(r.Path, -1)}
+	s := &shape{pattern: pattern, methods: r.AllMethods(), literals: Braces.Split(r.Path, -1)}
 	for i, long := range [2]bool{false, true} {
 		s.samples[i] = Braces.ReplaceAllStringFunc(r.Path, func(variable string) string {
 			_, expr, given := strings.Cut(variable[1:len(variable)-1], ":")
@@ -136,5 +137,8 @@ func (s *shape) matchesAll(paths [2]string) bool {
 			return false
 		}
 	}
-	return s.pattern.MatchString(paths[0]) && s.pattern.MatchString(paths[1])
+	if s.compiled == nil {
+		s.compiled = regexp.MustCompile(s.pattern)
+	}
+	return s.compiled.MatchString(paths[0]) && s.compiled.MatchString(paths[1])
 }

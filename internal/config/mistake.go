@@ -37,8 +37,9 @@ type Mistakes []*Mistake
 // Add adds a mistake if bad is true. names are separated by spaces. It returns the mistake, so that
 // the caller can set more of its fields. If bad is false, the result is in no list.
 func (all *Mistakes) Add(bad bool, names, format string, args ...any) *Mistake {
-	m := &Mistake{err: fmt.Errorf(format, args...), Names: strings.Fields(names)}
+	m := new(Mistake)
 	if bad {
+		m.err, m.Names = fmt.Errorf(format, args...), strings.Fields(names)
 		*all = append(*all, m)
 	}
 	return m
