@@ -1161,7 +1161,9 @@ type Subject struct {
 	// The token had expired when the request arrived.
 	Expired bool `protobuf:"varint,2,opt,name=expired,proto3" json:"expired,omitempty"`
 	// In a record: the fingerprints of earlier requests that had the key, and may have run.
-	Earlier       [][]byte `protobuf:"bytes,3,rep,name=earlier,proto3" json:"earlier,omitempty"`
+	Earlier [][]byte `protobuf:"bytes,3,rep,name=earlier,proto3" json:"earlier,omitempty"`
+	// From level 8 on: a hash of who the service says that the caller is, if it was asked. Up to 16 bytes.
+	Caller        []byte `protobuf:"bytes,4,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1213,6 +1215,13 @@ func (x *Subject) GetExpired() bool {
 func (x *Subject) GetEarlier() [][]byte {
 	if x != nil {
 		return x.Earlier
+	}
+	return nil
+}
+
+func (x *Subject) GetCaller() []byte {
+	if x != nil {
+		return x.Caller
 	}
 	return nil
 }
@@ -2703,11 +2712,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12\x18\n" +
 	"\asettles\x18\x05 \x01(\bR\asettles\x12,\n" +
-	"\x06repeat\x18\x06 \x03(\v2\x14.onced.fsm.v1.HeaderR\x06repeat\"M\n" +
+	"\x06repeat\x18\x06 \x03(\v2\x14.onced.fsm.v1.HeaderR\x06repeat\"e\n" +
 	"\aSubject\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x18\n" +
 	"\aexpired\x18\x02 \x01(\bR\aexpired\x12\x18\n" +
-	"\aearlier\x18\x03 \x03(\fR\aearlier\"f\n" +
+	"\aearlier\x18\x03 \x03(\fR\aearlier\x12\x16\n" +
+	"\x06caller\x18\x04 \x01(\fR\x06caller\"f\n" +
 	"\fSubjectEntry\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12\x16\n" +

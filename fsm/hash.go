@@ -159,6 +159,9 @@ func (d *digest) record(x *Record) {
 		for _, fingerprint := range x.Subject.Earlier {
 			d.add(fingerprint)
 		}
+		if len(x.Subject.Caller) > 0 {
+			d.add("caller", x.Subject.Caller)
+		}
 	}
 }
 

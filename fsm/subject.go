@@ -15,7 +15,7 @@ import (
 // the same. Anyone can forge a subject. So it can get a request refused, but never gets it the
 // recorded response of another token.
 //
-// On a payment route, all callers of a service have one subject (gateway/subject.go). Then a key with
+// On a payment route, all callers of a service have one subject (gateway/identity). Then a key with
 // one request runs once in all namespaces together. A record has one subject, but a claim can have
 // others checked too (Command.OtherSubjects): those that gateways with another configuration store.
 //
@@ -103,17 +103,26 @@ func subjectOfGrant(c *Command, old *Record) *Subject {
 	}
 	earlier := append(slices.Clone(old.Subject.Earlier), old.Fingerprint)
 	earlier = slices.DeleteFunc(earlier, func(fingerprint []byte) bool { return bytes.Equal(fingerprint, c.Fingerprint) })
-	return &Subject{Id: old.Subject.Id, Expired: c.Subject.GetExpired(), Earlier: earlier}
+	return &Subject{Id: old.Subject.Id, Expired: c.Subject.GetExpired(), Caller: c.Subject.GetCaller(), Earlier: earlier}
 }
 
 // grantUnlessOtherToken calls grant, unless the same request counts under another token.
 func (t *transaction) grantUnlessOtherToken(s slot, c *Command, grant func(slot, *Command) (*Outcome, error)) (*Outcome, error) {
 	for _, subject := range t.subjectsToCheck(cmp.Or(s.rec.GetSubject(), c.Subject), c) {
-		if rec, err := t.sameRequestElsewhere(s, subject, c); rec != nil || err != nil {
+		if rec, err := t.sameRequestElsewhere(s, subject, c); c.isOfOtherCaller(rec) {
+			c.Subject = nil // rec keeps the entry
+		} else if rec != nil || err != nil {
 			return credentialChanged(rec), err
 		}
 	}
 	return grant(s, c)
+}
+
+// isOfOtherCaller reports whether the service has named different callers for c and rec. For example, a
+// billing job has one JWT for each tenant, all with the same subject, and sends each tenant the same key.
+func (c *Command) isOfOtherCaller(rec *Record) bool {
+	ours, theirs := c.Subject.GetCaller(), rec.GetSubject().GetCaller()
+	return len(ours) > 0 && len(theirs) > 0 && !bytes.Equal(ours, theirs)
 }
 
 // sameRequestElsewhere returns the record that the request of c has for this subject in another
@@ -159,7 +168,7 @@ func (t *transaction) anyUnderOtherToken(s slot, c *Command) (*Outcome, error) {
 		if err != nil {
 			return nil, err
 		}
-		if rec, err := t.recordElsewhere(s, first.GetNamespace()); rec != nil || err != nil {
+		if rec, err := t.recordElsewhere(s, first.GetNamespace()); rec != nil && !c.isOfOtherCaller(rec) || err != nil {
 			return credentialChanged(rec), err
 		}
 		// The other entries cannot be read without their fingerprints, so assume that another token has them.

@@ -136,3 +136,14 @@ func TestEveryGrantChecksTheSubject(t *testing.T) {
 	r.expect(claim("D", token(1), fingerprint("third")), Code_GRANTED)
 	r.expect(claim("E", token(3)), Code_CREDENTIAL_CHANGED) // the first request of token 1 still may have run
 }
+
+func TestCallersThatTheServiceTellsApartShareASubject(t *testing.T) {
+	r := newRig(t)
+	r.do(&Command{Kind: Kind_FEATURE_LEVEL, Level: DeleteLevel})
+	caller := func(name string) change { return func(c *Command) { c.Subject.Caller = []byte(name) } }
+	r.expect(claim("A", token(1), caller("one")), Code_GRANTED)
+	r.expect(claim("B", token(2), caller("one")), Code_CREDENTIAL_CHANGED)
+	r.expect(claim("C", token(3), caller("two")), Code_GRANTED)
+	r.expect(claim("D", token(4)), Code_CREDENTIAL_CHANGED) // from a gateway without caller-url
+	r.expect(cancel("E", token(5), caller("three")), Code_OK)
+}

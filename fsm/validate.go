@@ -120,7 +120,7 @@ func (c *Command) mistakeInCommon() string {
 		return "the ttl is not 1 s to 720 h"
 	case c.FormerNamespace != "" && !isNamespace(c.FormerNamespace):
 		return "the former namespace is not 1 to 255 bytes without NUL"
-	case c.Subject != nil && (len(c.Subject.Id) != SubjectSize || len(c.Subject.Earlier) > 0): // only records have Earlier (subject.go)
+	case c.Subject != nil && (len(c.Subject.Id) != SubjectSize || len(c.Subject.Caller) > SubjectSize || len(c.Subject.Earlier) > 0): // only records have Earlier (subject.go)
 		return "the subject is not an id of 16 bytes"
 	case len(c.OtherSubjects) > maxOtherSubjects || slices.ContainsFunc(c.OtherSubjects, func(id []byte) bool { return len(id) != SubjectSize }):
 		return "the other subjects are not up to 4 ids of 16 bytes"

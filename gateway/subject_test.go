@@ -4,10 +4,15 @@ import (
 	"encoding/base64"
 	"fmt"
 	"log/slog"
+	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/fsm"
 )
 
 // jwt returns the nth token with these claims, as a value of Authorization.
@@ -102,4 +107,36 @@ func TestWhichSecondTokenIsRefused(t *testing.T) {
 			t.Errorf("%s: %d %s, want %d", c.name, got.status, got.body, c.want)
 		}
 	}
+}
+
+// TestOneJWTSubjectMayActForSeveralCallers: a billing job has a JWT for each tenant, all with the same sub.
+func TestOneJWTSubjectMayActForSeveralCallers(t *testing.T) {
+	t.Parallel()
+	service, started := startAccounts(t), 0
+	service.answerWith(func(w http.ResponseWriter, r *http.Request) {
+		tenant := r.Header.Get("Authorization")
+		fmt.Fprintf(w, `{"sub":%q}`, tenant[len(tenant)-1:])
+	})
+	g := startRig(t, 2, func(c *Config) {
+		service.asking(c)
+		if started++; started == 2 {
+			c.Default.CallerURL, c.Default.Namespace = "", ""
+		}
+	})
+	g.awaitNewestLevel()
+	for _, key := range []string{"bill-2026-12", "a-long-key-for-the-bill-of-2026-12"} {
+		for tenant := range 3 {
+			bill := post("/charges", key, "x", "Authorization", jwt(tenant, ann))
+			g.send(0, bill).wants(201).first()
+			g.send(0, bill).wants(201).replay()
+			g.send(1, bill).wantsProblem(409, "credential-changed") // this gateway has no caller-url yet
+		}
+	}
+}
+
+func (g *rig) awaitNewestLevel() {
+	g.t.Helper()
+	eventually(g.t, "the feature level", func() bool {
+		return !slices.ContainsFunc(g.nodes, func(n *cluster.Node) bool { return n.Meta().GetFeatureLevel() < fsm.FeatureLevel })
+	})
 }

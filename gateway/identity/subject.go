@@ -44,6 +44,9 @@ func (all *Router) addSubjects(id *Identity, own scope, before earlier) {
 		if !mayBeShared || id.CallerID == CallerID(sub) {
 			id.Subject = jwt
 		}
+		if id.CallerID != "" && id.Level >= fsm.DeleteLevel { // then records of other callers do not count
+			jwt.Caller = []byte(id.CallerID[:fsm.SubjectSize])
+		}
 	}
 	if id.Key.IsUnique() && (rt.IsPayment() || !rt.HasPreset()) {
 		service := &fsm.Subject{Id: all.serviceSubject}
