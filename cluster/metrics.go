@@ -96,7 +96,10 @@ func (n *Node) registerGauges() {
 		}
 		return float64(len(n.state.Meta().Nodes))
 	})
-	gauge("clock_skew_seconds", "How far this node's clock is ahead of cluster time.", nil, func() float64 {
+	gauge("cluster_time_ahead_seconds", "How far cluster time is ahead of the nodes' clocks, because those were set back.", nil, func() float64 {
+		return n.clock.aheadOfClocks().Seconds()
+	})
+	gauge("clock_skew_seconds", "How far this node's clock is ahead of the majority of the nodes' clocks.", nil, func() float64 {
 		skew, _ := n.clock.skew()
 		return skew.Seconds()
 	})
@@ -110,7 +113,10 @@ func (n *Node) registerGauges() {
 	gauge("store_limit_bytes", "Size of the state at which this node refuses new keys (--max-store); 0 for no limit.", nil, func() float64 { return float64(n.cfg.MaxStore) })
 	gauge("store_damaged", "1 if this node has found damage in its store.", nil, func() float64 { return bit(n.state.FoundDamage()) })
 	gauge("last_backup_timestamp_seconds", "When a backup was last reported to this node as stored; 0 if none was since it started.", nil, func() float64 {
-		return float64(n.lastBackup.Load()) / 1000
+		if at := n.lastBackup.Load(); at != 0 {
+			return float64(at)/1000 - n.clock.aheadOfClocks().Seconds() // alerts compare it with their own clock
+		}
+		return 0
 	})
 	gauge("store_compactions", "Compactions of the state that have ended since it was opened.", nil, func() float64 { return float64(n.state.Compactions()) })
 	gauge("snapshot_installs", "Snapshots installed from the leader since the start.", nil, func() float64 { return float64(n.state.Installs()) })

@@ -24,6 +24,8 @@ type ClusterStatus struct {
 	Node         string       `json:"node"`          // the id of the answering node
 	Version      string       `json:"version"`       // its release
 	Records      Records      `json:"records"`
+	// TimeAhead is how far ClusterTime is ahead of the nodes' clocks, in milliseconds, after those were set back.
+	TimeAhead int64 `json:"cluster_time_ahead_ms,omitempty"`
 	// Gateways are those that reported to any node recently, sorted by name.
 	Gateways []Gateway `json:"gateways"`
 	// EndingTokens warn of API tokens: a caller still uses a secret that will soon expire (endingSecrets).
@@ -49,7 +51,7 @@ type NodeStatus struct {
 	// ClusterFile is the digest of its cluster file, which has the certificate authorities and
 	// should be the same on all nodes; "" if it has none.
 	ClusterFile string `json:"cluster_file"`
-	// ClockAhead is how far its clock is ahead of cluster time, in milliseconds, or nil if that is
+	// ClockAhead is how far its clock is ahead of the majority's, in milliseconds, or nil if that is
 	// unknown.
 	ClockAhead *int64 `json:"clock_ahead_ms,omitempty"`
 	Condition
@@ -121,7 +123,7 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	meta := n.state.Meta()
 	s := ClusterStatus{
 		ClusterID: FormatID(meta.ClusterId), Nodes: []NodeStatus{}, ClusterTime: Stamp(n.Now()), FeatureLevel: meta.FeatureLevel,
-		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: RecordsOf(meta), Gateways: []Gateway{},
+		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: RecordsOf(meta), Gateways: []Gateway{}, TimeAhead: n.clock.aheadOfClocks().Milliseconds(),
 	}
 	if !n.raft.running.Load() {
 		return s, nil
@@ -171,7 +173,7 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (
 	}
 	if n.clock.isAnnounced() && answer.Wall != 0 { // both cluster time and the peer's wall clock are known
 		// The peer read its clock about half a round trip ago.
-		s.ClockAhead = new(answer.Wall + time.Since(asked).Milliseconds()/2 - n.Now())
+		s.ClockAhead = new(answer.Wall + time.Since(asked).Milliseconds()/2 - n.Now() + n.clock.aheadOfClocks().Milliseconds())
 	}
 	if !last.at.IsZero() {
 		s.LastContact = new(Stamp(last.at.UnixMilli()))

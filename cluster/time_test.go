@@ -3,7 +3,12 @@ package cluster
 import (
 	"context"
 	"errors"
+	"io"
+	"log/slog"
 	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -242,4 +247,55 @@ func TestAnElectionExtendsNoLease(t *testing.T) {
 	if rec := c.read(0, "k"); rec.LeaseExpiresAt != granted.Record.LeaseExpiresAt {
 		t.Errorf("the lease ends at %d after an election, %d before", rec.LeaseExpiresAt, granted.Record.LeaseExpiresAt)
 	}
+}
+
+func TestLeasesExpireAfterTheClocksWereAhead(t *testing.T) {
+	t.Parallel()
+	const year = 365 * 24 * time.Hour
+	var jumped, leftClocks atomic.Bool
+	c := startCluster(t, 3, func(cfg *Config) {
+		cfg.Log = slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+			jumped.CompareAndSwap(false, strings.HasPrefix(a.Value.String(), "cluster time has jumped ahead"))
+			leftClocks.CompareAndSwap(false, strings.HasPrefix(a.Value.String(), "cluster time is ahead"))
+			return a
+		}}))
+	})
+	// A node notices a jump only once it has looked at the time before. So the clocks go on jumping.
+	eventually(t, "the jump to be logged", func() bool {
+		for i := range 2 {
+			c.skews[i].Add(int64(time.Hour))
+		}
+		return jumped.Load()
+	})
+	for i := range 2 {
+		c.skews[i].Store(int64(year))
+	}
+	eventually(t, "an entry of next year", func() bool {
+		c.read(0, "any")
+		return time.Until(time.UnixMilli(c.nodes[0].Meta().Time)) > year-time.Hour
+	})
+	for i := range 2 {
+		c.skews[i].Store(0)
+	}
+	goesOn := func(c *testCluster, key string) {
+		t.Helper()
+		eventually(t, "a follower's status to show the step, and no skew", func() bool {
+			s := c.fullStatus(c.follower())
+			skewed := func(n NodeStatus) bool { return n.ClockAhead == nil || *n.ClockAhead < -60_000 }
+			return s.TimeAhead > (year-time.Hour).Milliseconds() && !slices.ContainsFunc(s.Nodes, skewed)
+		})
+		c.begin(0, claimOf(key, "crashes", 200*time.Millisecond, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
+		eventually(t, "the lease of "+key+" to expire", func() bool { return c.read(0, key).State == fsm.State_UNKNOWN })
+	}
+	goesOn(c, "first")
+	eventually(t, "the step back to be logged", leftClocks.Load)
+	c.transferTo(c.follower())
+	goesOn(c, "after-election")
+	file, restored := c.backUp(0), newCluster(t, 3, nil)
+	for i := range 3 {
+		restored.restore(i, file)
+		restored.start(i)
+	}
+	restored.awaitReady()
+	goesOn(restored, "after-restore")
 }

@@ -195,6 +195,9 @@ const storeWarning = 0.8
 
 // statusWarnings returns what works now, but needs a person soon.
 func statusWarnings(s cluster.ClusterStatus) (warnings []string) {
+	if ahead := time.Duration(s.TimeAhead) * time.Millisecond; ahead > cluster.LargeClockStep {
+		warnings = append(warnings, fmt.Sprintf("cluster time is %s ahead of the nodes' clocks, which were set back. Keys expire at their usual rate, but some may have expired early: see \"Clocks\" in docs/deploy.md", age(ahead)))
+	}
 	for _, n := range s.Nodes {
 		if used := float64(n.StoreBytes) / float64(n.StoreLimit); n.StoreLimit > 0 && used >= storeWarning && used < 1 {
 			warnings = append(warnings, fmt.Sprintf("the store of %s is at %d%% of --max-store: new keys get 507 at the limit", n.ID, int(100*used)))

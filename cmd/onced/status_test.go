@@ -264,3 +264,12 @@ func TestStatusWarnsOfNodesWithDifferentSettings(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusWarnsOfClocksThatWereSetBack(t *testing.T) {
+	if got := statusWarnings(cluster.ClusterStatus{TimeAhead: 55 * 24 * 3600 * 1000}); len(got) != 1 || !strings.HasPrefix(got[0], "cluster time is 55d ahead") {
+		t.Errorf("the warnings are %q", got)
+	}
+	if got := statusWarnings(cluster.ClusterStatus{TimeAhead: 1500}); len(got) > 0 {
+		t.Errorf("a small correction gives %q", got)
+	}
+}
