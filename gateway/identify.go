@@ -45,6 +45,9 @@ func (g *Gateway) callerOf(x *exchange) (string, error) {
 	if refusal == nil {
 		return id, nil
 	}
+	if refusal.Unsent {
+		wire.MarkUnsent(x.w.ResponseWriter)
+	}
 	if len(refusal.Challenges) > 0 {
 		x.w.Header()["Www-Authenticate"] = slices.Clone(refusal.Challenges)
 	}

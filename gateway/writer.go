@@ -122,6 +122,9 @@ func (w *responseWriter) closeGently() {
 
 // refuse sends one of the gateway's own errors.
 func (w *responseWriter) refuse(p *rules.Problem) {
+	if p == wire.UpstreamUnreachable {
+		wire.MarkUnsent(w.ResponseWriter)
+	}
 	w.pages.Allow(w.Header())
 	switch {
 	case w.protocol != nil:

@@ -5,14 +5,11 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"net/url"
-	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/onced/onced/gateway"
-	"github.com/onced/onced/internal/pool"
 	"github.com/onced/onced/internal/rules"
 )
 
@@ -64,7 +61,7 @@ func (s *gatewayServer) withUpstreamCheck(next http.Handler) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked := (r.URL.Path == "/readyz" || r.URL.Path == gatewayReadyPath) && r.Header.Get("Onced-Check") == "upstream"
-		if asked && !slices.ContainsFunc(s.upstreams, func(u *url.URL) bool { return pool.New(0).Reachable(r.Context(), u) }) {
+		if asked && !s.gateway.ServiceIsUp(r.Context()) {
 			rules.Unavailable.With("every upstream of this gateway is unreachable, or fails its health check").Write(w)
 			return
 		}

@@ -29,6 +29,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -51,6 +52,7 @@ type Refusal struct {
 	problem    *rules.Problem
 	Why        string   // for operators. It has nothing of the response's body
 	Challenges []string // the service's WWW-Authenticate
+	Unsent     bool     // no instance of the service could be reached
 	login      *url.URL // where the service redirects to, or nil
 }
 
@@ -140,7 +142,7 @@ func (c *Callers) askCaller(q identityRequest) result {
 		if ctx.Err() != nil {
 			err = fmt.Errorf("no complete response within %v: make that endpoint faster: %w", c.Timeout, err)
 		}
-		label, found = "failed", result{refusal: &Refusal{problem: callerUnknown, Why: "the identity request to caller-url fails: " + err.Error()}}
+		label, found = "failed", result{refusal: &Refusal{problem: callerUnknown, Unsent: errors.Is(err, upstream.ErrUnreachable), Why: "the identity request to caller-url fails: " + err.Error()}}
 		wire.WarnThrottled(&c.failureLog, wire.Traced(c.Log, x.HTTP), "the identity request to caller-url failed, so requests with a key get 503", "route", x.Route.Path, "url", x.Route.CallerURL, "err", err)
 	case found.refusal != nil:
 		label = "refused"

@@ -167,6 +167,11 @@ func switches(r *http.Request, res *http.Response) bool {
 	return res.StatusCode == http.StatusSwitchingProtocols && protocol != "" && strings.EqualFold(UpgradeType(r.Header), protocol)
 }
 
+// IsUp reports whether an upstream accepts connections, and has not failed its last health check.
+func (us *Service) IsUp(ctx context.Context) bool {
+	return slices.ContainsFunc(us.Instances, func(u *Instance) bool { return !u.Unhealthy.Load() && u.Pool.Reachable(ctx, u.URL) })
+}
+
 // CheckHealth requests path from each upstream every 2 s, in the background.
 func (us *Service) CheckHealth(tasks *engine.Tasks, path string, log *slog.Logger) {
 	for _, u := range us.Instances {
