@@ -50,8 +50,8 @@ type Cluster interface {
 	SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error)
 	List(namespace string, q fsm.ListQuery) ([]fsm.Held, bool, error)
 	// Blocked returns up to limit blocked keys of all namespaces: their outcome is unknown, and
-	// nobody may claim them until it is settled. after is the last key of the previous page. During
-	// an upgrade from 0.1.0 the error is cluster.ErrConflict.
+	// nobody may claim them until it is settled. after is the last key of the previous page. Right
+	// after an upgrade from 0.1.0 the error is cluster.ErrConflict.
 	Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.Held, error)
 	// Find returns the records that are sought, ordered by namespace and key, and whether
 	// there are more. after is the last key of the previous page.

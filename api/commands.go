@@ -34,6 +34,9 @@ func (s *server) command(x *exchange) error {
 		return x.otherService()
 	}
 	if c.Kind == fsm.Kind_CLAIM || c.Kind == fsm.Kind_CANCEL {
+		if refuseOldGateway(x) {
+			return nil
+		}
 		return s.claimForGateway(x, c)
 	}
 	c.NotAfter = 0 // this node sets its own time limit
@@ -45,6 +48,16 @@ func (s *server) command(x *exchange) error {
 		o.Record.Response = nil // the gateway already has it
 	}
 	return s.sendMessage(x, o)
+}
+
+// refuseOldGateway responds with 503 to a gateway of release 0.3.0 or older, which sends no wire.ServiceHeader.
+// It compares requests by other rules, so it could run a retry again. It may still end its claims.
+func refuseOldGateway(x *exchange) bool {
+	old := !x.onLink() && x.r.UserAgent() == "onced-gateway" && x.r.Header[wire.ServiceHeader] == nil
+	if old {
+		rules.Unavailable.With("this gateway runs release 0.3.0 or older, which the nodes no longer serve: upgrade the gateway").Write(x)
+	}
+	return old
 }
 
 // checkCluster refuses a request that is meant for another cluster.
@@ -76,9 +89,6 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 		return nil, rules.BadRequest.With("this node does not understand the command: is the gateway of a later release?")
 	case !gatewayMaySend(c):
 		return nil, rules.BadRequest.With(fmt.Sprintf("a gateway may not send the command %v of %v", c.Kind, c.Surface))
-	case (c.FormerNamespace != "" || c.Level != 0) && s.cluster.Meta().FeatureLevel < fsm.SpellingLevel:
-		// A node may still run 0.1.0, which does not know these fields: see fsm/level.go.
-		return nil, rules.Unavailable.With("this node has not yet confirmed that every node supports the command: send it again")
 	}
 	c.RequestId, c.Term = nil, 0
 	return c, nil
@@ -88,8 +98,8 @@ func (s *server) readCommand(x *exchange) (*fsm.Command, error) {
 // operator may resolve, erase or forget one.
 //
 // It also refuses newer fields in commands that do not use them, such as Subject in a RENEW. A node of an
-// older release stops when it finds an unknown field in the log. readCommand and package cluster
-// prevent that, but they look for a newer field only in the commands that use it.
+// older release stops when it finds an unknown field in the log. Package cluster
+// prevents that, but it looks for a newer field only in the commands that use it.
 func gatewayMaySend(c *fsm.Command) bool {
 	isClaim, isCancel := c.Kind == fsm.Kind_CLAIM, c.Kind == fsm.Kind_CANCEL
 	switch {
@@ -150,7 +160,7 @@ func (s *server) getReadyForCommands(x *exchange) error {
 	if sent := x.r.Header[wire.ServiceHeader]; len(sent) > 0 && x.caller.Service != "" && sent[0] != x.caller.Service {
 		return x.otherService()
 	}
-	if !s.checkReady(x) {
+	if refuseOldGateway(x) || !s.checkReady(x) {
 		return nil
 	}
 	if link.Accept(x.ResponseWriter, x.r) {

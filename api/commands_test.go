@@ -110,19 +110,6 @@ func TestAStartingNodeDoesNotSayThatItBelongsToAnotherCluster(t *testing.T) {
 	}
 }
 
-func TestAClaimThatAnOlderNodeDoesNotKnowWaitsForTheUpgrade(t *testing.T) {
-	s := newService(t)
-	s.node.machine = newNodeAt(t, fsm.SpellingLevel-1).machine
-	c := gatewayClaim()
-	c.Level = fsm.SpellingLevel
-	s.command(c).wantsProblem(503, "unavailable")
-	c.Level, c.FormerNamespace = 0, "theirs"
-	s.command(c).wantsProblem(503, "unavailable")
-	if s.node.began != 0 {
-		t.Error("it was claimed")
-	}
-}
-
 func TestAClaimWhoseGatewayHungUpIsTakenBack(t *testing.T) {
 	s := newService(t)
 	ctx, hangUp := context.WithCancel(t.Context())

@@ -203,7 +203,7 @@ paths:
           schema: {type: boolean, default: false}
         - name: key
           in: query
-          description: Find this key in all namespaces, with `all_namespaces=true`. Give it as the client sent it, or give its operation or hash. Until an upgrade from 0.3.0 is complete and the node has written its index files, the search scans all keys, which takes 1 to 2 s per million.
+          description: Find this key in all namespaces, with `all_namespaces=true`. Give it as the client sent it, or give its operation or hash. Until a node has written its index files after an upgrade, the search scans all keys, which takes 1 to 2 s per million.
           schema: {type: string}
       responses:
         "200":
@@ -649,7 +649,7 @@ paths:
       description: >-
         The key and the response's status remain until the key expires, as if its response had been too large to keep. So a retry does
         not run, and a gateway responds with 410. The call returns once every node has erased the response. 409
-        `conflict`: the key has no response yet, it belongs to a resource, or a node runs release 0.3.0 or older. Or
+        `conflict`: the key has no response yet, or it belongs to a resource. Or
         the response is erased, but a node that is down or partitioned may still have it: repeat the call later.
         The bytes stay in the nodes' files until those are compacted, so a backup taken after the call may still contain them.
       parameters:
@@ -721,7 +721,7 @@ paths:
 
         With `Connection: Upgrade` and `Upgrade: onced-link/1`, the connection becomes a **link**, which multiplexes commands
         (`wire/link`). Each command is a `POST /v1/commands` with the headers of this request, and is checked, limited and counted
-        as one. Nodes up to release 0.3.0 respond with 200. Without a link, a gateway sends HTTP requests.
+        as one. Without a link, a gateway sends HTTP requests.
       responses:
         "101":
           description: The node is ready, and the connection is now a link.
@@ -1695,7 +1695,7 @@ components:
           minLength: 1
           maxLength: 255
         version:
-          description: Its release. Gateways and nodes up to 0.3.0 do not know this field, `upstream_digest` or `differs`.
+          description: Its release.
           type: string
         upstream_digest:
           description: A digest of the gateway's upstream addresses.
@@ -1776,7 +1776,7 @@ components:
                 description: How far its clock is ahead of the majority of the clocks. Like the fields below, it is absent if it is not known.
                 type: integer
               version:
-                description: Its release. Nodes of 0.2.0 do not report this, or the fields below.
+                description: Its release.
                 type: string
               disk_free_bytes:
                 description: Free space on the disk of its data directory.

@@ -217,7 +217,7 @@ func keptHeaders(sent map[string][]string, level uint32) (kept []*fsm.Header, er
 			if !httpguts.ValidHeaderFieldValue(value) {
 				return nil, wrong(field, "a value has a byte that is not allowed in a header")
 			}
-			if rules.KeptHeaderAt(name, level) {
+			if rules.KeptHeader(name) && (name != rules.MayHaveRunHeader || level >= fsm.PaymentLevel) {
 				kept = append(kept, &fsm.Header{Name: name, Value: strings.Trim(value, " \t")})
 				size += len(name) + len(value)
 			}

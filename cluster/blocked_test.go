@@ -84,24 +84,3 @@ func TestANewLeaderLogsTheBlockedKeys(t *testing.T) {
 		return slices.ContainsFunc(log.lines("key="+key.Hash()), func(line string) bool { return strings.Contains(line, "node="+c.peers[next].ID+" ") })
 	})
 }
-
-func TestWhatAnOlderNodeDoesNotKnowStaysOutOfTheLog(t *testing.T) {
-	t.Parallel()
-	claim := claimOf("k", "", time.Minute, fsm.OnLapse_BLOCK)
-	if setOrigin(claim, "n1", fsm.SpellingLevel); claim.Origin.GetNode() != "n1" {
-		t.Errorf("a claim comes from %v", claim.Origin)
-	}
-	if setOrigin(claim, "n1", fsm.SpellingLevel-1); claim.Origin != nil {
-		t.Errorf("beside an older node a claim says %v", claim.Origin)
-	}
-	for level, c := range map[uint32]*fsm.Command{
-		0: claim, fsm.SpellingLevel: {Kind: fsm.Kind_NOTE}, fsm.PurchaseLevel: {Kind: fsm.Kind_CANCEL},
-	} {
-		if got := c.NeededLevel(); got != level {
-			t.Errorf("a %v waits for level %d, want %d", c.Kind, got, level)
-		}
-	}
-	if got := buying("k", "").NeededLevel(); got != fsm.PurchaseLevel {
-		t.Errorf("a claim for a purchase waits for level %d, want %d", got, fsm.PurchaseLevel)
-	}
-}

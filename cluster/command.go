@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -215,12 +216,9 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 		return result{}, err
 	}
 	defer restore()
-	if c.Kind == fsm.Kind_CLAIM {
-		// The origin says where a claim came from. Below feature level 2 setOrigin drops it. It is put
-		// back afterwards, as the caller may send c again. c.Level is the level that the gateway has
-		// seen, which may be ahead of this node's.
-		defer func(given *fsm.Origin) { c.Origin = given }(c.Origin)
-		setOrigin(c, cm.cfg.NodeID, max(c.Level, cm.state.Meta().FeatureLevel))
+	if c.Kind == fsm.Kind_CLAIM { // if the outcome is unknown, operators see where the claim came from
+		c.Origin = cmp.Or(c.Origin, new(fsm.Origin))
+		c.Origin.Node = cmp.Or(c.Origin.Node, cm.cfg.NodeID)
 	}
 	if len(c.RequestId) == 0 {
 		c.RequestId = make([]byte, 16)

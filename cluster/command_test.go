@@ -192,7 +192,7 @@ func TestACommandDoesNotWaitForWhoLedBefore(t *testing.T) {
 func TestAResendIsTheSameCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var answers []result
-		for _, v := range []verdict{unknown, notApplied, notLeader, unknown, applied} {
+		for _, v := range []verdict{unknown, notApplied, unknown, applied} {
 			answers = append(answers, result{verdict: v, outcome: &fsm.Outcome{Code: fsm.Code_OK}})
 		}
 		n, sent := scriptedLeader(t, results(answers...)...)
@@ -224,11 +224,11 @@ func TestAStaleFenceIsNoAnswerToACompletionThatMayHaveBeenAppliedBefore(t *testi
 	}
 	for _, c := range []sent{
 		{fsm.Kind_COMPLETE, false, []verdict{unknown}, fsm.Code_STALE_FENCE, false},
-		{fsm.Kind_COMPLETE, false, []verdict{unknown, notLeader, notApplied}, fsm.Code_STALE_FENCE, false},
+		{fsm.Kind_COMPLETE, false, []verdict{unknown, notApplied, notApplied}, fsm.Code_STALE_FENCE, false},
 		{fsm.Kind_COMPLETE, false, []verdict{unknown}, fsm.Code_OK, true},
 		{fsm.Kind_COMPLETE, false, []verdict{notApplied}, fsm.Code_STALE_FENCE, true},
 		{fsm.Kind_FAIL, false, []verdict{unknown}, fsm.Code_STALE_FENCE, false},
-		{fsm.Kind_FAIL, false, []verdict{notLeader}, fsm.Code_STALE_FENCE, true},
+		{fsm.Kind_FAIL, false, []verdict{notApplied}, fsm.Code_STALE_FENCE, true},
 		{fsm.Kind_RESOLVE, false, []verdict{unknown}, fsm.Code_STALE_FENCE, false},
 		{fsm.Kind_RESOLVE, false, []verdict{unknown}, fsm.Code_NOT_FOUND, false},
 		{fsm.Kind_RESOLVE, false, nil, fsm.Code_NOT_FOUND, true},

@@ -130,7 +130,7 @@ func (f *failover) isDead(leader string) bool {
 			return true
 		}
 		if answer, err := f.pinger.ping(ctx, leader, ping{}); err == nil {
-			return answer.Role != "" && answer.Role != raft.Leader.String() // earlier releases send no role
+			return answer.Role != raft.Leader.String()
 		}
 		sleep(f.context, 2*time.Millisecond) // the process is just ending or starting, or cannot be reached
 	}

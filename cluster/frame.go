@@ -59,8 +59,6 @@ type verdict byte
 const (
 	// applied: it was applied, and outcome says what it did.
 	applied verdict = 1
-	// notLeader: releases up to 0.2.0 send it instead of notApplied if another node leads.
-	notLeader verdict = 2
 	// notApplied: it was not applied, and can be sent again.
 	notApplied verdict = 3
 	// unknown: it may have been applied, or may still be.
@@ -94,7 +92,7 @@ func decodeResult(b []byte) (result, error) {
 		return result{verdict: unknown}, errResult
 	}
 	switch v := verdict(b[0]); v {
-	case notLeader, notApplied, unknown:
+	case notApplied, unknown:
 		return result{verdict: v}, nil
 	case applied:
 		outcome := new(fsm.Outcome)

@@ -14,7 +14,6 @@ import (
 func TestResultsSurviveTheWire(t *testing.T) {
 	for _, r := range []result{
 		{verdict: applied, index: 7, outcome: &fsm.Outcome{Code: fsm.Code_GRANTED, Record: &fsm.Record{State: fsm.State_CLAIMED, Fence: 3}, Time: 9}},
-		{verdict: notLeader},
 		{verdict: notApplied},
 		{verdict: unknown},
 	} {

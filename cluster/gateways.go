@@ -21,7 +21,7 @@ type Gateway struct {
 	// Settings is a digest of the settings that all gateways of a service should share.
 	Settings string `json:"settings_digest"`
 	// Version is its release. Upstream is a digest of the addresses at which it reaches the
-	// service. Gateways up to 0.3.0 report neither.
+	// service.
 	Version  string `json:"version,omitempty"`
 	Upstream string `json:"upstream_digest,omitempty"`
 	// Differs says how it differs from another gateway of its service, or is "".
@@ -106,7 +106,7 @@ const (
 // reportedGateway is a gateway in the answer to a ping, and how long ago it reported.
 type reportedGateway struct {
 	Gateway
-	Settings string        `json:"settings"` // Gateway.Settings, under the name that 0.2.0 knows
+	Settings string        `json:"settings"` // Gateway.Settings
 	Age      time.Duration `json:"age"`
 	// KeepsProblems is false if the node drops Gateway.Problems, as releases up to 0.4.0 do.
 	KeepsProblems bool `json:"keeps_problems,omitempty"`

@@ -13,8 +13,7 @@ import (
 // health measures this node, so that package election can judge whether it is fit to lead. Above all
 // it times the syncs of the disk. Slow syncs also lengthen raft's election timeout (noteSync).
 //
-// A log append takes one sync. Storing a vote takes two, so its time is halved. Below feature level 6
-// (fsm/level.go) a vote is up to three such writes, so the disk may seem three times as slow as it is.
+// A log append takes one sync. Storing a vote takes two, so its time is halved.
 type health struct {
 	*process // cfg, and draining, which ends when the node begins to stop
 	raft     *consensus

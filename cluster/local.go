@@ -23,11 +23,13 @@ type local struct {
 // may be outdated, so answer trusts only a completed record that does not expire within MaxClockSkew.
 // Such a record changes only if an operator forgets it.
 func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
-	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL {
+	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL || l.state.Meta().FeatureLevel < fsm.OldestLevel {
 		return nil, nil
 	}
-	if found, err := l.inFormerNamespace(c); found || err != nil { // release 0.1.0 stored the key elsewhere (upgrade.go)
-		return nil, err
+	if c.FormerNamespace != "" { // if that has a record too, the state machine chooses between the two
+		if rec, err := l.state.Lookup(c.FormerNamespace, c.Key); rec != nil || err != nil {
+			return nil, err
+		}
 	}
 	// After a restart, an entry that forgets the key may still be unapplied (see type unapplied). Check
 	// that first: if it were applied between lookup and check, the forgotten record would be replayed.
@@ -50,8 +52,9 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if l.clock.isAnnounced() {
 		shown = l.clock.now()
 	}
-	reused := rec.ReusedBy(c)           // the key was first used for another request, or in another API
-	if reused && hasOldFingerprint(c) { // release 0.1.0 hashes differently, so c may still be a retry
+	reused := rec.ReusedBy(c) // the key was first used for another request, or in another API
+	// A gateway of 0.4.0 or 0.5.0 that has just started sends a fingerprint of 0.1.0, and needs OUTDATED.
+	if reused && c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel {
 		return nil, nil
 	}
 	l.met.localReplays.Inc()

@@ -38,11 +38,10 @@ type pong struct {
 	// cluster file, which has the certificate authorities.
 	TLS  string `json:"tls,omitempty"`
 	File string `json:"cluster_file,omitempty"`
-	// Role is the state of the node's raft, such as Leader. Earlier releases do not send it.
+	// Role is the state of the node's raft, such as Leader.
 	Role    string           `json:"role,omitempty"`
 	PreVote election.PreVote `json:"pre_vote,omitempty"` // the answer to ping.Candidacy
-	// The next three help to choose the leader (election.Report). Releases up to 0.3.0 do not send
-	// them, and count as fit and fast.
+	// The next three help to choose the leader (election.Report).
 	Fitness    election.Fitness `json:"fitness,omitempty"`      // how well the node could lead
 	Sync       int64            `json:"sync_ms,omitempty"`      // how long a sync of its disk has taken recently
 	CutOffFrom string           `json:"cut_off_from,omitempty"` // a leader that the node hears, but does not reach

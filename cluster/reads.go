@@ -68,7 +68,7 @@ var errNotListed = fmt.Errorf("%w: blocked keys are listed once every node runs 
 // is the last key of the page before. A key is blocked if the outcome of its work is unknown, and
 // the work must not be repeated. It stays blocked until somebody settles the outcome.
 //
-// Nodes of older releases keep no list of blocked keys. It is built at the end of an upgrade, and
+// The data of release 0.1.0 has no list of blocked keys. It is built after the upgrade, and
 // until then Blocked returns ErrConflict.
 func (n *Node) Blocked(_ context.Context, after fsm.Key, limit int) ([]fsm.Held, error) {
 	if err := n.readable(); err != nil {

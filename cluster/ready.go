@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster/peer"
+	"github.com/onced/onced/fsm"
 )
 
 const (
@@ -37,6 +38,8 @@ type readiness struct {
 	applied  func() uint64 // the last entry that this node has applied
 	hasState atomic.Bool   // the node has caught up at least once, in this run or an earlier one
 	removed  atomic.Bool   // a peer said that this node was removed, and no leader was heard since
+
+	oldReleaseLog sync.Once
 
 	mu          sync.Mutex
 	caughtUp    bool
@@ -170,14 +173,17 @@ func (n *Node) Ready() error {
 	if !n.state.Meta().Bound() { // the command BIND, which names a new cluster and its nodes, is not applied yet
 		return errNotBound
 	}
+	if n.state.Meta().FeatureLevel < fsm.OldestLevel {
+		n.ready.oldReleaseLog.Do(func() { n.log.Warn(ErrOldRelease.Error()) })
+		return ErrOldRelease
+	}
 	return nil
 }
 
 var errNotBound = errors.New("not every initial peer has started yet: the first start needs all of them")
 
-// AwaitState returns once this node has the cluster's state. Until then, a new node sees the feature level
-// of the oldest release (upgrade.go). If it built commands at that level, it would omit newer fields,
-// such as the route and path of a claim.
+// AwaitState returns once this node has the cluster's state. Until then, a new node sees feature level 0,
+// and would leave newer headers out of the responses that it records.
 func (n *Node) AwaitState(ctx context.Context) error {
 	hasState := func() bool { return n.ready.hasState.Load() && n.state.Meta().Bound() }
 	if hasState() {

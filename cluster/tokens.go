@@ -36,9 +36,6 @@ func (n *Node) Tokens() []*fsm.Token { return n.state.Tokens() }
 // ChangeToken runs a command on tokens. It returns once every reachable node has applied it, so
 // that a revoked token is refused there. missed are the ids of the other nodes: they are down,
 // partitioned or not ready.
-//
-// It returns ErrConflict if some node may not know tokens yet: it runs an older release, or it is
-// unreachable and its release is unknown.
 func (n *Node) ChangeToken(ctx context.Context, c *fsm.Command) (o *fsm.Outcome, missed []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()
@@ -58,7 +55,7 @@ func (n *Node) ExchangeTokenUses(ctx context.Context) TokenUses {
 	}
 	for _, node := range n.state.Meta().OtherNodes(n.cfg.NodeID) {
 		answer, err := n.pinger.ping(ctx, node.Id, ping{Uses: &uses})
-		if err != nil || answer.Uses == nil { // nodes of 0.2.0 send none
+		if err != nil || answer.Uses == nil {
 			complete = false
 			continue
 		}

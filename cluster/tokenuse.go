@@ -20,7 +20,6 @@ type TokenUses struct {
 	// Last has the last uses by the id of the token.
 	Last map[string]int64 `json:"last"`
 	// Old has the last uses of secrets that a rotation has replaced. Its key is rotationOf(token).
-	// Nodes up to 0.3.0 report none.
 	Old map[string]int64 `json:"old,omitempty"`
 }
 

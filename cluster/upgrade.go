@@ -1,8 +1,8 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/onced/onced/fsm"
@@ -10,8 +10,20 @@ import (
 
 // During an upgrade, some nodes run an older release. They would stop at a command or field that
 // they do not know. So the cluster has a feature level, a number that says what all its nodes know
-// (fsm/level.go), and new commands and fields wait for the level that adds them. Most of this file matters
-// only during an upgrade, or while keys of release 0.1.0 exist. checkRelease guards every new node.
+// (fsm/level.go), and new commands and fields wait for the level that adds them.
+
+// ErrOldRelease says that the cluster is below fsm.OldestLevel, so some node may compare requests by
+// other rules than this one. This node then serves no keys. It still takes part in Raft, and can remove
+// nodes. Requests that fail for this reason also match ErrUnavailable.
+var ErrOldRelease error = oldRelease{}
+
+type oldRelease struct{}
+
+func (oldRelease) Error() string {
+	return "this node cannot serve while another may still run release 0.3.0 or older: stop all nodes, and start them all with this release. If a node is lost, remove it with `onced node remove`"
+}
+
+func (oldRelease) Is(target error) bool { return target == ErrUnavailable }
 
 // raiseLevel raises the cluster's feature level to the highest that every node supports. From then
 // on, a binary that does not support it refuses to start. It returns false if it must be called
@@ -38,7 +50,10 @@ func (d *duties) raiseLevel(ctx context.Context, nodes []*fsm.Node) bool {
 // fitToLevel makes c a command that all nodes understand: it waits for the level that c needs, and
 // omits fields that c can do without. restore puts these back, as the caller may send c again.
 func (cm *committer) fitToLevel(ctx context.Context, c *fsm.Command) (restore func(), err error) {
-	if err := cm.awaitLevel(ctx, c.NeededLevel()); err != nil {
+	switch err := cm.awaitLevel(ctx, c.NeededLevel()); {
+	case errors.Is(err, ErrConflict) && !cm.hasLevel(fsm.OldestLevel):
+		return nil, ErrOldRelease
+	case err != nil:
 		return nil, err
 	}
 	if level := c.OptionalLevel(); !cm.hasLevel(level) {
@@ -85,38 +100,6 @@ func (cm *committer) awaitLevel(ctx context.Context, level uint32) error {
 		}
 	}
 	return nil
-}
-
-// setOrigin notes in c.Origin which node took a claim, unless it already names one. Operators see
-// that if the outcome is unknown. Nodes of 0.1.0 would stop at this field, so it is cleared below
-// fsm.SpellingLevel, the level of release 0.2.0.
-func setOrigin(c *fsm.Command, node string, level uint32) {
-	if level < fsm.SpellingLevel {
-		c.Origin = nil
-		return
-	}
-	if c.Origin == nil {
-		c.Origin = new(fsm.Origin)
-	}
-	c.Origin.Node = cmp.Or(c.Origin.Node, node)
-}
-
-// inFormerNamespace reports whether c's key has a record in c.FormerNamespace. That is the namespace
-// that release 0.1.0 gave the request, if it differs: 0.1.0 took "bearer t" for another caller than
-// "Bearer t". Then this node cannot answer c from its own state, and c must go through the log.
-func (l *local) inFormerNamespace(c *fsm.Command) (bool, error) {
-	if c.FormerNamespace == "" {
-		return false, nil
-	}
-	rec, err := l.state.Lookup(c.FormerNamespace, c.Key)
-	return rec != nil, err
-}
-
-// hasOldFingerprint reports whether a gateway hashed c's request by the rules of 0.1.0. A gateway that uses
-// the newer rules says so in c.Level. An old fingerprint may differ from the record's although c is a
-// retry, so c must then go through the log.
-func hasOldFingerprint(c *fsm.Command) bool {
-	return c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel
 }
 
 // checkRelease removes a node that was just added, if its release is too old for the cluster.

@@ -31,6 +31,8 @@ const (
 	PaymentLevel  uint32 = 7
 	DeleteLevel   uint32 = 8
 
+	// OldestLevel is the lowest level at which this binary serves. Below it, it only applies the log.
+	OldestLevel = CallerLevel
 	// FeatureLevel is the highest level that this binary supports.
 	FeatureLevel = DeleteLevel
 )
@@ -43,12 +45,8 @@ func (c *Command) NeededLevel() uint32 {
 		return DeleteLevel
 	case c.Kind == Kind_NOTE && c.Origin != nil:
 		return PaymentLevel
-	case c.Kind == Kind_ERASE, c.Token.GetService() != "":
-		return CallerLevel
-	case c.Kind == Kind_CANCEL, c.Same != nil:
-		return PurchaseLevel
-	case c.Kind == Kind_NOTE, c.Kind == Kind_CREATE_TOKEN, c.Kind == Kind_ROTATE_TOKEN, c.Kind == Kind_REVOKE_TOKEN:
-		return SpellingLevel
+	case c.Key != "", c.Kind == Kind_CREATE_TOKEN, c.Kind == Kind_ROTATE_TOKEN, c.Kind == Kind_REVOKE_TOKEN:
+		return OldestLevel
 	}
 	return 0
 }
@@ -61,8 +59,6 @@ func (c *Command) OptionalLevel() uint32 {
 		return DeleteLevel
 	case len(c.OtherSubjects) > 0:
 		return PaymentLevel
-	case c.Subject != nil || c.MayHaveRun || len(c.Origin.GetRepeat()) > 0 || len(c.FormerFingerprint) > 0:
-		return CallerLevel
 	}
 	return 0
 }
@@ -70,25 +66,12 @@ func (c *Command) OptionalLevel() uint32 {
 // OmitAbove clears the optional fields that a cluster at level does not know. c then has the effect
 // that it had in the release of that level. restore puts the fields back.
 func (c *Command) OmitAbove(level uint32) (restore func()) {
-	others, subject, mayHaveRun, former, origin, repeat := c.OtherSubjects, c.Subject, c.MayHaveRun, c.FormerFingerprint, c.Origin, c.Origin.GetRepeat()
-	noPurchase, seenAt := c.NoPurchase, c.SeenAt
+	others, noPurchase, seenAt := c.OtherSubjects, c.NoPurchase, c.SeenAt
 	if level < DeleteLevel {
 		c.NoPurchase, c.SeenAt = false, 0
 	}
 	if level < PaymentLevel {
 		c.OtherSubjects = nil
 	}
-	if level < CallerLevel {
-		c.Subject, c.MayHaveRun, c.FormerFingerprint = nil, false, nil
-		if origin != nil {
-			origin.Repeat = nil
-		}
-	}
-	return func() {
-		c.NoPurchase, c.SeenAt = noPurchase, seenAt
-		c.OtherSubjects, c.Subject, c.MayHaveRun, c.FormerFingerprint = others, subject, mayHaveRun, former
-		if origin != nil {
-			origin.Repeat = repeat
-		}
-	}
+	return func() { c.OtherSubjects, c.NoPurchase, c.SeenAt = others, noPurchase, seenAt }
 }

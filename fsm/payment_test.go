@@ -133,7 +133,7 @@ func TestGoldenOtherSubjects(t *testing.T) {
 		t.Fatalf("it is decoded to %v, %v", got, err)
 	}
 	restore := got.OmitAbove(CallerLevel)
-	if got.OptionalLevel() != CallerLevel {
+	if got.OptionalLevel() > CallerLevel {
 		t.Errorf("a node of release 0.4.0 would get %v", got)
 	}
 	if restore(); len(got.OtherSubjects) != 1 {

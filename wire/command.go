@@ -25,11 +25,10 @@ const (
 	// cluster and its feature level (fsm/level.go).
 	ClusterHeader = "Onced-Cluster"
 	// ServiceHeader has the name of a gateway's service, or "". If the gateway's token is for another service,
-	// the node answers 403, so the gateway does not become ready. Gateways up to 0.3.0 do not send it.
+	// the node answers 403, so the gateway does not become ready.
 	ServiceHeader = "Onced-Service"
 	// AuthoritiesHeader has the fingerprints of the certificate authorities that the sender trusts,
-	// so that `onced cert rotate` cuts off no gateway. This is a header, as nodes of release 0.2.0
-	// refuse unknown JSON fields.
+	// so that `onced cert rotate` cuts off no gateway.
 	AuthoritiesHeader = "Onced-Authorities"
 	// ProgressHeader reports the progress of a backup. Before it sends the first byte, the node checks
 	// all keys, which can take minutes. If the request has this header with the value "true", the node

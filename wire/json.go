@@ -48,8 +48,7 @@ const (
 	// amounts never look the same.
 	Exact
 	// Rounded is like Exact, but rounds as RFC 8785 does: 1.000000000000000001 is 1. Whole numbers
-	// keep all their digits. Release 0.1.0 knows only this form. So the fields of --unique are hashed
-	// in it while a node may still run that release.
+	// keep all their digits. Release 0.1.0 hashed the fields of --unique in this form.
 	Rounded
 )
 

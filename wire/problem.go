@@ -51,6 +51,8 @@ func ProblemOf(err error) *rules.Problem {
 		return rules.Unavailable.With(cluster.ErrRemoved.Error())
 	case errors.Is(err, cluster.ErrDamaged):
 		return rules.Unavailable.With(cluster.ErrDamaged.Error())
+	case errors.Is(err, cluster.ErrOldRelease):
+		return rules.Unavailable.With(cluster.ErrOldRelease.Error())
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return rules.Unavailable
 	case errors.Is(err, cluster.ErrFull):

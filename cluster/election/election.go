@@ -19,8 +19,7 @@
 // candidates do not split the votes: a node refuses one with a shorter log. If it could serve at
 // once (Fit, in fitness.go), it also refuses one with an equal log and a higher id.
 //
-// Nodes of 0.2.0 and earlier grant no pre-votes. Raft's own elections still take place, so without
-// a majority here there is a leader a little later.
+// Raft's own elections still take place, so without a majority here there is a leader a little later.
 package election
 
 import (

@@ -43,7 +43,7 @@ type Candidacy struct {
 type PreVote int
 
 const (
-	// Refused is also the answer of a node that cannot be reached, or of an earlier release.
+	// Refused is also the answer of a node that cannot be reached.
 	Refused PreVote = iota
 	// Granted says that the node would vote for the candidate.
 	Granted

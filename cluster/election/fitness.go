@@ -3,7 +3,7 @@ package election
 import "time"
 
 // Fitness says how well a node could lead, from best to worst. Nodes send it to each other, so
-// the numbers must stay. A node of an earlier release sends none, and counts as Fit.
+// the numbers must stay.
 type Fitness int
 
 const (

@@ -22,7 +22,7 @@ import (
 type blockedPage struct {
 	Keys  []api.Record `json:"keys"`
 	Next  string       `json:"next"`
-	Total int          `json:"total"` // 0 for one namespace, and from nodes up to release 0.3.0
+	Total int          `json:"total"` // 0 for one namespace
 }
 
 // clusterNow returns cluster time. By this host's clock, a request might seem older than it is.

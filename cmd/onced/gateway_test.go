@@ -31,10 +31,3 @@ func TestAGatewayTakesANewTokenOnlyIfANodeAcceptsIt(t *testing.T) {
 		}
 	}
 }
-
-func TestAReportIsRepeatedInTheFormsOfEarlierReleases(t *testing.T) {
-	forms := reportForms(cluster.Gateway{Name: "web", Version: "0.5.0", Problems: []cluster.RouteProblem{{Route: "/pay"}}})
-	if len(forms) != 3 || forms[0].Problems == nil || forms[1].Problems != nil || forms[1].Version == "" || forms[2].Version != "" {
-		t.Errorf("the forms are %+v", forms)
-	}
-}

@@ -139,8 +139,8 @@ func (c *serveCmd) apiConfig(node *cluster.Node, certificates *cert.Keeper, audi
 	}
 }
 
-// formerLease is the default of --gateway-lease in release 0.1.0. requestSettings reports it instead
-// of today's default, so that old and new gateways report equal settings during an upgrade.
+// formerLease is what every release reports for the default of --gateway-lease. requestSettings
+// does too, so that old and new gateways report equal settings during an upgrade.
 const formerLease = 15 * time.Second
 
 // requestSettings returns the settings that decide which requests are retries, and what they get.
@@ -150,7 +150,7 @@ func (c *sharedFlags) requestSettings() string {
 	if defaults.Lease == gateway.Defaults.Default.Lease {
 		defaults.Lease = formerLease
 	}
-	if !*defaults.Cancel { // release 0.1.0 does not know this setting
+	if !*defaults.Cancel { // likewise
 		defaults.Cancel = nil
 	}
 	// Turn empty lists into nil. They mean the same, but JSON would write [] for one and null for the other.

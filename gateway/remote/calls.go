@@ -70,9 +70,6 @@ func (c *Cluster) claim(ctx context.Context, m *fsm.Command, wait time.Duration)
 	if _, err := c.awaitNode(ctx, s); err != nil { // until a node has answered, c.Now is not known
 		return nil, err
 	}
-	if len(m.Same.GetPurchase()) == 0 && c.Meta().FeatureLevel < fsm.PurchaseLevel {
-		m.Same = nil // it names nothing to find duplicates by, and an older node would refuse the claim
-	}
 	m.AttemptId = rand.Text()
 	if m.Origin != nil {
 		m.Origin.Node = c.host // operators see it if the outcome is unknown
@@ -189,7 +186,7 @@ func (c *Cluster) run(ctx context.Context, s *search, m *fsm.Command, wait time.
 // Blocked returns up to limit keys that nobody may claim until their unknown outcome is settled,
 // ordered by namespace and key. after is the last key of the page before. The answer comes from one
 // node, which may lag behind the others. The error is cluster.ErrConflict if nodes cannot list
-// these keys yet, during an upgrade.
+// these keys yet, right after an upgrade.
 func (c *Cluster) Blocked(ctx context.Context, after fsm.Key, limit int) ([]fsm.Held, error) {
 	var keys []wire.HeldKey
 	from := url.Values{"after_namespace": {after.Namespace}, "after_key": {after.Key}, "limit": {strconv.Itoa(limit)}}

@@ -93,7 +93,7 @@ func (n *node) openLink(ctx context.Context) (*nodeLink, error) {
 	if !upgraded {
 		res.Body.Close()
 		if res.StatusCode == http.StatusOK {
-			return nil, fmt.Errorf("it ignores Upgrade: %s. It runs release 0.3.0 or older, or a proxy does not pass on upgrades", link.Protocol)
+			return nil, fmt.Errorf("it ignores Upgrade: %s. A proxy may not pass on upgrades", link.Protocol)
 		}
 		return nil, fmt.Errorf("the response to Upgrade: %s is %s", link.Protocol, res.Status)
 	}

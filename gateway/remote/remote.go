@@ -260,9 +260,9 @@ func (c *Cluster) checkCluster(clusterHeader string) error {
 	if clusterHeader != "" && clusterHeader == c.access.Load().clusterHeader {
 		return nil
 	}
-	meta, err := wire.ParseCluster(clusterHeader)
+	meta, err := parseCluster(clusterHeader)
 	if err != nil {
-		return fmt.Errorf("its response is not from an onced node: %w", err)
+		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -279,12 +279,24 @@ func (c *Cluster) checkCluster(clusterHeader string) error {
 	return nil
 }
 
+// parseCluster returns the cluster that a node's response names, unless this gateway cannot use it.
+func parseCluster(clusterHeader string) (*fsm.Meta, error) {
+	meta, err := wire.ParseCluster(clusterHeader)
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("its response is not from an onced node: %w", err)
+	case meta.FeatureLevel < fsm.OldestLevel:
+		return nil, errors.New("its cluster has a node of release 0.3.0 or older: upgrade the nodes first")
+	}
+	return meta, nil
+}
+
 // switchCluster switches to another cluster if every node now names that one. This happens when
 // they were restored from a backup, as the cluster then gets a new id.
 func (c *Cluster) switchCluster(clusterHeader string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	meta, err := wire.ParseCluster(clusterHeader)
+	meta, err := parseCluster(clusterHeader)
 	if err != nil || slices.ContainsFunc(*c.nodes.Load(), func(n *node) bool {
 		f := n.fault.Load()
 		return f == nil || f.cluster != clusterHeader

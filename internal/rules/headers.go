@@ -8,49 +8,20 @@ import (
 	"sync"
 )
 
-// A cluster's feature level says what all its nodes support. Each of these levels added recorded
-// headers, though it may be named after another feature. They are copies from fsm/level.go, which
-// this package may not import. A test in api compares them.
-const firstLevel, spellingLevel, headersLevel, callerLevel, paymentLevel uint32 = 1, 2, 3, 6, 7
-
-// keptSince returns the feature level from which a response header is recorded, or 0. All headers
-// that are not listed are dropped: credentials, and those that describe only one exchange. A route
-// of the gateway can keep more, except those of neverKept (gateway/header.go).
-func keptSince(name string) uint32 {
+// KeptHeader reports whether a response header is recorded. name is canonical. All headers that are not
+// listed are dropped: credentials, and those that describe only one exchange. A route of the gateway
+// can keep more, except those of neverKept (gateway/header.go).
+func KeptHeader(name string) bool {
 	switch name {
-	case "Content-Type", "Content-Encoding", "Content-Language", "Location", "Content-Location", "Etag",
-		"Last-Modified", "Link", "Cache-Control", "Vary", "Retry-After":
-		return firstLevel
-	case "Www-Authenticate", "Allow":
-		return spellingLevel
+	case "Content-Type", "Content-Encoding", "Content-Language", "Location", "Content-Location", "Etag", "Last-Modified", "Link",
+		"Cache-Control", "Vary", "Retry-After", "Www-Authenticate", "Allow", "Operation-Location", "Preference-Applied", MayHaveRunHeader:
+		return true
 	case "X-Content-Type-Options", "Content-Security-Policy", "Content-Disposition", "X-Frame-Options", "Referrer-Policy":
-		return headersLevel // a replay needs the same protection as the original response
-	case "Operation-Location", "Preference-Applied":
-		return callerLevel
-	case MayHaveRunHeader:
-		return paymentLevel
+		return true // a replay needs the same protection as the original response
 	}
-	if strings.HasPrefix(name, crossOrigin) {
-		return spellingLevel
-	}
-	// gRPC-Web, Connect, htmx and Inertia put their results into these headers.
-	for _, prefix := range []string{"Grpc-", "Connect-", "Trailer-", "Hx-", "X-Inertia"} {
-		if strings.HasPrefix(name, prefix) {
-			return callerLevel
-		}
-	}
-	return 0
-}
-
-// KeptHeader reports whether a response header is recorded. name is canonical.
-func KeptHeader(name string) bool { return keptSince(name) > 0 }
-
-// KeptHeaderAt reports whether every node of a cluster at this feature level records a response
-// header. Nodes record no others, so that the same response has the same digest on older and newer
-// nodes.
-func KeptHeaderAt(name string, level uint32) bool {
-	since := keptSince(name)
-	return since > 0 && level >= since
+	// gRPC-Web, Connect, htmx and Inertia put their results into the headers with the last five prefixes.
+	prefixes := []string{crossOrigin, "Grpc-", "Connect-", "Trailer-", "Hx-", "X-Inertia"}
+	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }
 
 // routine are prefixes of headers that servers and frameworks add to every answer. No client

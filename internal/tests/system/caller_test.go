@@ -2,9 +2,7 @@ package system
 
 import (
 	"context"
-	"encoding/base64"
 	"errors"
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -13,66 +11,7 @@ import (
 	"testing"
 
 	onced "github.com/onced/onced/client"
-	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/tests/released"
 )
-
-// TestRenewedTokensDuringAnUpgrade has a node and a gateway of release 0.3.0 beside new ones. The old
-// node would stop at a subject, a mark or a header to repeat.
-func TestRenewedTokensDuringAnUpgrade(t *testing.T) {
-	t.Parallel()
-	released.Need(t)
-	g := &gated{up: startUpstream(t)}
-	const routes = "{service: shop, routes: [{path: /host, namespace: [authorization, host], settle: /outcome}]}"
-	g.processes = newProcesses(t, 2, g.flags(routes)...)
-	for i, program := range []func() (string, error){release030, binary} {
-		g.addrs, g.binary = append(g.addrs, freeAddr(t)), program
-		g.nodes[i].Flags = []string{"--gateway-addr", g.addrs[i]}
-		g.start(i)
-	}
-	g.awaitReady()
-	gateways := newProcesses(t, 2)
-	for i, program := range []func() (string, error){binary, release030} {
-		g.addrs, gateways.binary = append(g.addrs, freeAddr(t)), program
-		g.startGateway(gateways, i, g.addrs[2+i], "--config", writeFile(t, routes))
-	}
-	gateways.awaitReady()
-	withToken := func(n int) spelt {
-		return spelt{path: "/host", host: "shop.example", authorization: fmt.Sprintf("Bearer e30.%s.%d", base64.RawURLEncoding.EncodeToString([]byte(`{"sub":"ann"}`)), n)}
-	}
-	// everywhere sends a key of this stage to each gateway, unless it has run, and retries it at all.
-	everywhere := func(stage string) {
-		for first := range g.addrs {
-			key := fmt.Sprint(stage, first)
-			if len(g.up.hits(key)) == 0 {
-				g.ask(first, withToken(1), key).wantsFirst(http.StatusCreated, "run 1 of "+key)
-			}
-			for i := range g.addrs {
-				g.ask(i, withToken(1), key).wantsReplay(http.StatusCreated, "run 1 of "+key)
-			}
-		}
-	}
-	everywhere("during")
-	g.call(1, "POST", "/v1/keys/k/claim", "")
-	fence := g.record(1, "k").Fence
-	if a := g.call(1, "POST", "/v1/keys/k/release", fmt.Sprintf(`{"fence":%d}`, fence), "Onced-May-Have-Run", "true"); a.status != http.StatusNoContent {
-		t.Errorf("a release with a mark: %+v", a)
-	}
-	g.agree()
-
-	g.terminate(0)
-	g.start(0)
-	g.awaitReady()
-	g.eventually("the feature level to rise", func() bool { return g.level(0) >= int(fsm.CallerLevel) && g.level(1) >= int(fsm.CallerLevel) })
-	everywhere("during")
-	everywhere("after")
-	for first := range 3 { // the new gateways
-		for i := range 3 {
-			g.ask(i, withToken(2), fmt.Sprint("after", first)).wantsProblem(http.StatusConflict, "credential-changed")
-		}
-	}
-	g.agree()
-}
 
 // TestAfterARestoreNothingIsTakenForNeverRun asks the commands and the Go middleware.
 func TestAfterARestoreNothingIsTakenForNeverRun(t *testing.T) {

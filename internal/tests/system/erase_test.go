@@ -5,38 +5,18 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-
-	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/tests/released"
 )
 
-// TestErasingAndTokensOfAServiceWaitForTheUpgrade: the old node would stop at either command. Its
-// gateway, like any of its release, answers the retry with 410 afterwards.
-func TestErasingAndTokensOfAServiceWaitForTheUpgrade(t *testing.T) {
+func TestARetryOfAnErasedResponseDoesNotRun(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
-	g := &gated{up: startUpstream(t), processes: newProcesses(t, 2)}
-	g.start(0)
-	g.binary = release030
-	g.start(1)
-	g.awaitReady()
+	g := &gated{up: startUpstream(t), processes: startProcesses(t, 2)}
 	upstream := "--upstream=http://" + g.up.addr
 	g.addrs = []string{g.gatewayFor(upstream, "--service=pay").HTTP}
-	g.binary = binary
 	if r := g.send(0, "/charges", "order-1"); r.status != http.StatusCreated {
 		t.Fatalf("the payment gets %d %s (%v)", r.status, r.body, r.err)
 	}
 	erase := []string{"key", "erase", "order-1", "--namespace", "pay/default"}
 	create := []string{"token", "create", "pay", "--role", "gateway", "--service", "pay"}
-	for _, args := range [][]string{erase, create} {
-		if err := g.refusal(0, args...); err == nil || !strings.Contains(err.Error(), "n2 runs an older release") {
-			t.Errorf("%v: %v", args, err)
-		}
-	}
-	g.terminate(1)
-	g.start(1)
-	g.awaitReady()
-	g.eventually("the feature level to rise", func() bool { return g.level(0) == int(fsm.FeatureLevel) })
 	g.must(erase...)
 	if a := g.call(1, "GET", "/v1/keys/order-1?namespace=pay/default&consistency=local", ""); !strings.Contains(a.body, `"body_dropped":true`) {
 		t.Errorf("the other node has %s", a.body)

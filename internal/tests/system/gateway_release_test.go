@@ -42,14 +42,11 @@ func (g *gated) ask(i int, s spelt, key string) *reply {
 }
 
 // TestAnUpgradeRunsNothingTwice upgrades one node from a release. Another node, and a gateway next
-// to the service, run the current version all the time. A second such gateway stays at the release,
-// except for 0.1.0, which has no `onced gateway`.
+// to the service, run the current version all the time. A second such gateway stays at the release.
 func TestAnUpgradeRunsNothingTwice(t *testing.T) {
 	released.Need(t)
-	t.Run("0.1.0", func(t *testing.T) { upgradeGateway(t, ofRelease(released.V010), 1, binary) })
-	t.Run("0.2.0", func(t *testing.T) { upgradeGateway(t, release020, 2, binary, release020) })
-	t.Run("0.3.0", func(t *testing.T) { upgradeGateway(t, release030, 5, binary, release030) })
 	t.Run("0.4.0", func(t *testing.T) { upgradeGateway(t, release040, 6, binary, release040) })
+	t.Run("0.5.0", func(t *testing.T) { upgradeGateway(t, release050, 7, binary, release050) })
 }
 
 // upgradeGateway upgrades from a release with this feature level. beside has the program of each
@@ -106,13 +103,6 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int, beside
 	if got := g.level(1); got > level {
 		t.Fatalf("the feature level is %d beside a release that knows %d", got, level)
 	}
-	if level < int(fsm.PurchaseLevel) {
-		g.comparePurchases(func(call string, a answer) {
-			if a.status != http.StatusConflict || !strings.Contains(a.body, "n1 runs an older release: upgrade it first") {
-				t.Errorf("%s beside a release that does not know it: %+v", call, a)
-			}
-		})
-	}
 
 	g.terminate(0)
 	g.start(0)
@@ -123,14 +113,6 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int, beside
 			return strings.Contains(g.call(i, "GET", "/v1/keys?state=blocked&all_namespaces=true", "").body, `"key":"lost"`)
 		})
 	}
-	g.comparePurchases(func(call string, a answer) {
-		if a.status != http.StatusCreated && a.status != http.StatusOK {
-			t.Errorf("%s after the upgrade: %+v", call, a)
-		}
-	})
-	if got := g.metrics(1)[`onced_same_requests_total{result="refused",route=""}`]; got != 1 {
-		t.Errorf("%v requests were refused, want 1", got)
-	}
 	retry()
 	for key := range answers {
 		if hits := g.up.hits(key); len(hits) != 1 {
@@ -138,51 +120,6 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int, beside
 		}
 	}
 	g.agree()
-}
-
-// comparePurchases makes the calls that need every node to run release 0.3.0 or a later one.
-func (g *gated) comparePurchases(visit func(call string, a answer)) {
-	g.t.Helper()
-	for _, call := range []struct{ path, body string }{
-		{"/v1/keys/first/claim", `{"same":"p","same_then":"refuse"}`}, {"/v1/keys/second/claim", `{"same":"p","same_then":"refuse"}`}, {"/v1/keys/third/cancel", ""},
-	} {
-		var a answer
-		g.eventually("n1 to answer within the time of a ping", func() bool {
-			a = g.call(1, http.MethodPost, call.path, call.body, "Content-Type", "application/json")
-			return !strings.Contains(a.body, missedPing)
-		})
-		visit(call.path, a)
-	}
-}
-
-// TestAnOlderNodeIsNamedIfItCannotComparePurchases: nothing runs then, and no key is claimed.
-func TestAnOlderNodeIsNamedIfItCannotComparePurchases(t *testing.T) {
-	t.Parallel()
-	released.Need(t)
-	g := &gated{processes: newProcesses(t, 1), up: startUpstream(t), addrs: []string{freeAddr(t)}}
-	g.binary = release020
-	g.start(0)
-	gateways := newProcesses(t, 1)
-	g.startGateway(gateways, 0, g.addrs[0], "--config", writeFile(t, "routes: [{path: /pay, same: [customer], cancel: true}, {path: /plain}]"))
-	g.awaitReady()
-	gateways.awaitReady()
-	cause := g.nodes[0].HTTP + " refuses the command: it runs an older release, which does not support this command: upgrade it first"
-
-	pay := spelt{path: "/pay", authorization: "Bearer T", media: "application/json", body: `{"customer":7}`}
-	cancel := pay
-	cancel.path, cancel.body = "/.well-known/onced/cancel", `{"method":"POST","path":"/pay"}`
-	for _, s := range []spelt{pay, cancel} {
-		if a := g.ask(0, s, "k"); !a.is(http.StatusConflict, "conflict") || !strings.Contains(a.body, cause) {
-			t.Errorf("%s is answered %d %s, %v", s.path, a.status, a.body, a.err)
-		}
-	}
-	guest, plain := pay, pay
-	guest.body, plain.path = "{}", "/plain"
-	g.ask(0, guest, "guest").wantsFirst(http.StatusCreated, "run 1 of guest")
-	g.ask(0, plain, "k").wantsFirst(http.StatusCreated, "run 1 of k")
-	if hits := g.up.hits(""); len(hits) != 2 {
-		t.Errorf("the service got %v", hits)
-	}
 }
 
 // TestAnUpgradeOfAServiceRunsNothingTwice has six instances of a service, with the Go middleware of

@@ -27,12 +27,10 @@ func ofRelease(r released.Release, tags ...string) func() (string, error) {
 // release040WithIndexFiles has small generations, so that a few keys give it index files.
 var release040WithIndexFiles = ofRelease(released.V040, "smallgenerations")
 
-// eachRelease runs test once for each form of the store: with row files (0.1.0), without them (0.2.0
-// and 0.3.0), and with index files (0.4.0).
+// eachRelease runs test for each release that can run beside the current version.
 func eachRelease(t *testing.T, test func(t *testing.T, release func() (string, error))) {
-	t.Run("0.1.0", func(t *testing.T) { test(t, release010) })
-	t.Run("0.3.0", func(t *testing.T) { test(t, release030) })
 	t.Run("0.4.0", func(t *testing.T) { test(t, release040WithIndexFiles) })
+	t.Run("0.5.0", func(t *testing.T) { test(t, release050) })
 }
 
 // startRelease starts three nodes of a release.
@@ -130,13 +128,6 @@ func exchangeSnapshots(t *testing.T, release func() (string, error)) {
 func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
-	t.Run("0.1.0", func(t *testing.T) {
-		c := startRelease(t, release010)
-		c.upgradeUnderLoad(func() {})
-		c.agree()
-	})
-	t.Run("0.2.0", func(t *testing.T) { upgradeAsDeployed(t, release020) })
-	t.Run("0.3.0", func(t *testing.T) { upgradeAsDeployed(t, release030) })
 	t.Run("0.4.0", func(t *testing.T) { upgradeAsDeployed(t, release040) })
 	t.Run("0.5.0", func(t *testing.T) { upgradeAsDeployed(t, release050) })
 }

@@ -37,12 +37,12 @@ func copyFile(t *testing.T, from, to string) {
 	}
 }
 
-// TestAClusterChangesToTLSBehindHAProxy begins with nodes of release 0.1.0. It ends with current
+// TestAClusterChangesToTLSBehindHAProxy begins with nodes of release 0.4.0. It ends with current
 // ones that only use TLS, with a new authority. No request with a key may fail.
 func TestAClusterChangesToTLSBehindHAProxy(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
-	s := startService(t, ofRelease(released.V010))
+	s := startService(t, release040)
 	s.binary = binary
 	dir := t.TempDir()
 	first, trusted := filepath.Join(dir, "n1.pem"), filepath.Join(dir, "ca.pem")

@@ -40,7 +40,7 @@ func startTokenCluster(t *testing.T, programs ...func() (string, error)) *tokenC
 	}
 	c.awaitReady()
 	for i := range c.nodes {
-		c.eventually("the feature level to allow tokens", func() bool { return c.level(i) >= int(fsm.SpellingLevel) })
+		c.eventually("the feature level to allow tokens", func() bool { return c.level(i) >= int(fsm.OldestLevel) })
 	}
 	return &tokenCluster{c, file}
 }
@@ -60,9 +60,9 @@ func (c *tokenCluster) onced(i int, args ...string) string {
 func TestATokenIsUsedRotatedAndRevokedOnAllNodes(t *testing.T) {
 	t.Parallel()
 	t.Run("today", func(t *testing.T) { useRotateAndRevoke(t, startTokenCluster(t, binary, binary, binary)) })
-	t.Run("beside 0.2.0 and 0.4.0", func(t *testing.T) {
+	t.Run("beside 0.4.0 and 0.5.0", func(t *testing.T) {
 		released.Need(t)
-		useRotateAndRevoke(t, startTokenCluster(t, release020, binary, release040))
+		useRotateAndRevoke(t, startTokenCluster(t, release040, binary, ofRelease(released.V050)))
 	})
 }
 

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/onced/onced/internal/tests/process"
-	"github.com/onced/onced/internal/tests/released"
 )
 
 // These tests are about faults that hurt customers while every node is healthy.
@@ -45,17 +44,6 @@ func TestGatewaysOfOneServiceWithTwoNamesAreNoticed(t *testing.T) {
 	if n := c.metrics(0)["onced_gateways"]; n != 3 {
 		t.Errorf("the metric counts %v gateways", n)
 	}
-}
-
-func TestAGatewayReportsToANodeThatKnowsFewerFields(t *testing.T) {
-	t.Parallel()
-	released.Need(t)
-	c := newProcesses(t, 1)
-	c.binary = release020
-	c.start(0)
-	c.awaitReady()
-	c.binary = binary
-	c.gatewayFor("--upstream=http://" + freeAddr(t)) // it waits until the node has the report
 }
 
 func TestAnOldSecretInUseIsShown(t *testing.T) {
