@@ -32,6 +32,9 @@ type bad struct {
 func serveBad(t *testing.T, h http.HandlerFunc) *bad {
 	b := &bad{}
 	b.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/livez" { // a probe, as on a busy machine: it learns nothing, and does not count
+			panic(http.ErrAbortHandler)
+		}
 		_, _ = io.Copy(io.Discard, r.Body)
 		b.asked.Add(1)
 		h(w, r)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/internal/tests/released"
 )
 
 func (c *caller) created(data any, o client.CreateOptions) *client.CreateResult {
@@ -66,7 +67,16 @@ func TestResourcesOnThreeNodes(t *testing.T) {
 		t.Errorf("the error is %#v", e)
 	}
 
-	ids, served := []string{first.ID}, map[string]bool{}
+	for range 2 {
+		c.ok("delete", c.c.DeleteResource(c.ctx, first.ID))
+	}
+	if replay := c.created(ada, client.CreateOptions{Key: first.Key}); !bytes.Equal(replay.Body, first.Body) {
+		t.Errorf("after the delete, a retry gets %s", replay.Body)
+	}
+	_, err = c.c.GetResource(c.ctx, first.ID)
+	c.refused("a deleted resource", err, client.ErrNotFound)
+
+	ids, served := []string{c.created(ada, client.CreateOptions{}).ID}, map[string]bool{}
 	create := func(times int) {
 		for i := range times {
 			result := c.created(i, client.CreateOptions{})
@@ -113,6 +123,29 @@ func TestResourcesOnThreeNodes(t *testing.T) {
 	}
 }
 
+func TestOlderNodesCanDoAllButDelete(t *testing.T) {
+	released.Need(t)
+	t.Parallel()
+	for _, release := range []released.Release{released.V040, released.V050} {
+		binary, err := release.Build("./cmd/onced")
+		if err != nil {
+			t.Fatal(err)
+		}
+		nodes := process.NewCluster(t, 1)
+		c := &caller{t, patient(t), dial(t, nodes.URLs())}
+		c.ok("start", nodes[0].Serve(binary, "--peers", nodes.Peers()))
+		c.ok("wait", nodes[0].AwaitReady())
+		id := c.created(1, client.CreateOptions{}).ID
+		c.refused("delete", c.c.DeleteResource(c.ctx, id), client.ErrConflict)
+		_, err = c.c.GetResource(c.ctx, id)
+		c.ok("get", err)
+		page, err := c.c.ListResources(c.ctx, client.ListResourcesOptions{})
+		if c.ok("list", err); len(page.Resources) != 1 || page.Next != "" {
+			t.Errorf("the page is %+v", page)
+		}
+	}
+}
+
 func TestACreateKeepsItsKeyWhenTheResponseIsLost(t *testing.T) {
 	var lose atomic.Int64 // so many responses
 	node := inFront(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -126,6 +159,9 @@ func TestACreateKeepsItsKeyWhenTheResponseIsLost(t *testing.T) {
 	lose.Store(2)
 	if result := c.created(1, client.CreateOptions{}); !result.Replayed || uuid.Validate(result.Key) != nil {
 		t.Errorf("the result is %+v", result)
+	}
+	if result := c.created(1, client.CreateOptions{}); result.Replayed {
+		t.Errorf("a new key gets %+v", result)
 	}
 
 	ctx, cancel := context.WithCancel(c.ctx)

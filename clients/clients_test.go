@@ -3,6 +3,7 @@
 package clients
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -38,7 +39,9 @@ func TestClients(t *testing.T) {
 	if slices.Contains(named, "python") {
 		dir := t.TempDir()
 		// One pip at a time: under pyenv, each deletes files of the other.
-		steps = append(steps, func() error { return errors.Join(installPython(dir), installEditable(t.TempDir())) })
+		steps = append(steps, func() error {
+			return errors.Join(installPython(dir), installFromSource(t.TempDir()), installEditable(t.TempDir()))
+		})
 		python := language{name: "python", dir: dir, env: []string{"PYTHONPATH=" + dir}, command: []string{"python3", "worker.py"}}
 		languages = append(languages, python)
 		python.name, python.config = "asyncio", map[string]any{"asyncio": true}
@@ -59,6 +62,15 @@ func TestClients(t *testing.T) {
 		t.Run("TLS", func(t *testing.T) {
 			t.Parallel()
 			testCluster(t, secure, direct)
+		})
+		t.Run("resources", func(t *testing.T) {
+			t.Parallel()
+			testLostCreates(t, plain, direct)
+			testOlderNode(t, direct)
+		})
+		t.Run("a slow cluster", func(t *testing.T) {
+			t.Parallel()
+			testSlowCluster(t, plain, direct)
 		})
 		t.Run("Go", func(t *testing.T) {
 			t.Parallel()
@@ -110,6 +122,8 @@ func TestClients(t *testing.T) {
 			testUsualPort(t, plain, direct)
 		})
 	})
+	t.Run("resources, and a leader that hangs", func(t *testing.T) { testResources(t, languages) })
+	t.Run("a mute node", func(t *testing.T) { testMuteNode(t, secure, direct) })
 	t.Run("no leader", func(t *testing.T) { testNoLeader(t, plain, direct) })
 	for name, c := range map[string]*cluster{"plain": plain, "TLS": secure} {
 		t.Run("the leader dies, "+name, func(t *testing.T) { testLeaderDies(t, c, direct) })
@@ -139,26 +153,50 @@ func installNode(dir string) error {
 	return place(dir, "worker.mjs", installed, "LICENSE", "README.md", "ledger.sql", "dist/index.d.ts", "dist/module/index.js")
 }
 
+// packer is a Python with pip and hatchling. scripts/test clients provides one.
+var packer = cmp.Or(os.Getenv("ONCED_PYTHON_PACKER"), "python3")
+
+// pipInstall installs the Python client into dir, without the network.
+func pipInstall(dir string, what ...string) error {
+	_, err := execute("python", nil, append([]string{packer, "-m", "pip", "install", "--no-index", "--no-build-isolation", "--no-compile", "--disable-pip-version-check", "--target", dir}, what...)...)
+	return err
+}
+
 // installPython installs the sdist, which pip first turns into a wheel.
 func installPython(dir string) error {
-	out, err := execute("python", nil, "python3", "archives.py")
+	sdist, err := execute("python", nil, packer, "-m", "hatchling", "build", "--target", "sdist", "--directory", dir)
 	if err != nil {
 		return err
 	}
-	sdist, _, _ := strings.Cut(out, "\n")
-	if _, err := execute(dir, nil, "python3", "-m", "pip", "install", "--no-index", "--no-build-isolation", "--no-compile", "--disable-pip-version-check", "--target", dir, sdist); err != nil {
+	if err := pipInstall(dir, strings.TrimSpace(sdist)); err != nil {
 		return err
 	}
-	about := strings.TrimSuffix(filepath.Base(sdist), ".tar.gz") + ".dist-info"
+	return checkPython(dir)
+}
+
+// installFromSource installs the directory, as the README says.
+func installFromSource(dir string) error {
+	if err := pipInstall(dir, "."); err != nil {
+		return err
+	}
+	return checkPython(dir)
+}
+
+func checkPython(dir string) error {
+	found, err := filepath.Glob(dir + "/onced-*.dist-info")
+	if err != nil || len(found) != 1 {
+		return fmt.Errorf("pip installed %q: %w", found, err)
+	}
+	about := filepath.Base(found[0])
 	if err := checkManual(dir, about+"/METADATA", "onced/doc/clients/python/README.md"); err != nil {
 		return err
 	}
-	return place(dir, "worker.py", dir, "onced/py.typed", "onced/ledger.sql", about+"/LICENSE")
+	return place(dir, "worker.py", dir, "onced/py.typed", "onced/ledger.sql", about+"/licenses/LICENSE")
 }
 
 // installEditable makes Python use the source files directly.
 func installEditable(dir string) error {
-	if _, err := execute("python", nil, "python3", "-m", "pip", "install", "--no-index", "--no-build-isolation", "--disable-pip-version-check", "--target", dir, "--editable", "."); err != nil {
+	if err := pipInstall(dir, "--editable", "."); err != nil {
 		return err
 	}
 	here, err := filepath.Abs("python/onced/__init__.py")
@@ -635,7 +673,7 @@ func testExamples(t *testing.T, c *cluster, languages []language) {
 		if err := place(l.dir, "renamed.mjs", l.dir); err != nil {
 			t.Fatal(err)
 		}
-		if out, err := execute(l.dir, nil, "node", "renamed.mjs"); err != nil || out != strings.Repeat("true\n", 10) {
+		if out, err := execute(l.dir, nil, "node", "renamed.mjs"); err != nil || out != strings.Repeat("true\n", 12) {
 			t.Errorf("once bundled, errors have other names: %s, %v", out, err)
 		}
 		examples, err := filepath.Glob(l.dir + "/example-*")
@@ -666,7 +704,7 @@ func TestTheVersionIsThatOfTheService(t *testing.T) {
 		return string(m[1])
 	}
 	want := read("../cmd/onced/version.go", `\sversion\s*=\s*"(.*)"`)
-	for file, pattern := range map[string]string{"node/package.json": `"version": "(.*)"`, "python/METADATA": `\nVersion: (.*)\n`} {
+	for file, pattern := range map[string]string{"node/package.json": `"version": "(.*)"`, "python/pyproject.toml": `\nversion = "(.*)"\n`} {
 		if got := read(file, pattern); got != want {
 			t.Errorf("%s has version %s, and the service %s", file, got, want)
 		}

@@ -177,7 +177,7 @@ func silentNode(t *testing.T) (addr string, asked chan request) {
 			}
 			go func() {
 				defer conn.Close()
-				if r, err := http.ReadRequest(bufio.NewReader(conn)); err == nil {
+				if r, err := http.ReadRequest(bufio.NewReader(conn)); err == nil && r.URL.Path != "/livez" {
 					asked <- request{time.Now(), r.Header.Get("Prefer")}
 					time.Sleep(100 * time.Millisecond)
 				}

@@ -20,6 +20,9 @@ func testCutOffNode(t *testing.T, c *cluster, languages []language) {
 			t.Parallel()
 			var asked atomic.Int64
 			cutOff := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == "/livez" { // on a busy machine, the other node may seem to hang
+					panic(http.ErrAbortHandler)
+				}
 				asked.Add(1)
 				if got := r.Header.Get(rules.FailoverHeader); got != rules.FailoverDefault {
 					t.Errorf("a client that knows two nodes sends %s: %q", rules.FailoverHeader, got)

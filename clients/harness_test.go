@@ -240,6 +240,7 @@ type event struct {
 	Retryable                  bool
 	Key, Operation, State      string // of the earlier call, with SameRequest, and so is CreatedAt
 	CreatedAt                  time.Time
+	ResourceID                 string // with DuplicateResource
 }
 
 func (e event) String() string {

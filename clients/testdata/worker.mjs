@@ -9,6 +9,14 @@ const say = (event) => console.log(JSON.stringify(event));
 const misfits = { time: new Date(), "not a number": { sum: NaN }, set: [new Set()] };
 const awaited = new Map();
 
+/** Makes a call on resources. The name of a misfit stands for it. */
+async function ask({ method, args }, options) {
+  if (method !== "resources") return onced[method](...args.map((arg) => misfits[arg] ?? arg), options);
+  const resources = [];
+  for await (const resource of onced.resources()) resources.push(resource);
+  return { resources };
+}
+
 function begin({ id, key, options: { settle, anotherClient, ...options }, then }) {
   const client = anotherClient ? new Onced(config) : onced;
   const work = async ({ fence, attempt, signal, sameAs }) => {
@@ -32,7 +40,7 @@ function begin({ id, key, options: { settle, anotherClient, ...options }, then }
       return answer === "done" ? { settled: attempt } : undefined;
     };
   }
-  (then?.cancel ? client.cancel(key, options) : client.once(key, work, options)).then(
+  (then?.method ? ask(then, options) : then?.cancel ? client.cancel(key, options) : client.once(key, work, options)).then(
     (value) => say({ id, event: "returned", value: value ?? null }),
     ({ message, cause, ...error }) => say({ ...error, id, event: "threw", message, cause: cause?.message }),
   );

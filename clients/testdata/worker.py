@@ -1,6 +1,7 @@
 """Does work through the client as the tests say, by a line of JSON for each step, and reports each step in the same way."""
 
 import asyncio
+import dataclasses
 import datetime
 import json
 import queue
@@ -22,6 +23,20 @@ printing = threading.Lock()
 def say(**event):
     with printing:
         print(json.dumps(event), flush=True)
+
+
+def ask(method, args, options):
+    """Make a call on resources. The name of a misfit stands for it."""
+
+    async def read_all():
+        return [resource async for resource in onced.resources_async()]
+
+    if method == "resources":
+        return {"resources": [dataclasses.asdict(one) for one in (asyncio.run(read_all()) if on_loop else onced.resources())]}
+    call = getattr(onced, method.replace("R", "_r") + ("_async" if on_loop else ""))
+    result = call(*(misfits.get(str(arg), arg) for arg in args), **options)
+    result = asyncio.run(result) if on_loop else result
+    return result and dataclasses.asdict(result)
 
 
 def begin(id, key, options=None, then=None):
@@ -66,13 +81,16 @@ def begin(id, key, options=None, then=None):
     if answers[0]:
         options["settle"] = on_loop_too(settle)
     try:
-        if then and then.get("cancel"):
+        if then and then.get("method"):
+            value = ask(then["method"], then["args"], options)
+        elif then and then.get("cancel"):
             value = client.cancel(key, **options)
         else:
             value = asyncio.run(client.once_async(key, on_loop_too(work), **options)) if on_loop else client.once(key, work, **options)
         say(id=id, event="returned", value=value)
     except Exception as error:
         known = {name: getattr(error, name, None) for name in ("code", "retryable", "key", "operation", "state")}
+        known["resourceId"] = getattr(error, "resource_id", None)
         created_at = error.created_at.isoformat() if hasattr(error, "created_at") else None
         cause = error.__cause__ and str(error.__cause__)
         say(id=id, event="threw", name=type(error).__name__, message=str(error), cause=cause, createdAt=created_at, **known)

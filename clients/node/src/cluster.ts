@@ -5,12 +5,23 @@ import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Config, duration, parseNode, parseToken, readCertificates, readToken, refuseUnknown, warnIfPlainText } from "./config.js";
 import { errorOf, OncedError, refusal } from "./errors.js";
+import { Pulse, shortestWatch } from "./hang.js";
 import { Host } from "./hosts.js";
 
 /** A successful answer of a node. */
 export interface Answer {
   status: number;
   body: any;
+  replayed: boolean;
+}
+
+/** What all tries of a call share. */
+interface Call {
+  method: string;
+  path: string;
+  body?: string;
+  /** How many tries were given up because their node hung. */
+  hangs: number;
 }
 
 /** How long a node may take to answer. */
@@ -29,9 +40,9 @@ const longestOutage = 300_000;
 /**
  * A node of the cluster. After it gave no answer, calls ask it last for a while: its outage.
  *
- * For example, a node freezes, and one call waits 5 s for it in vain. For ten times as long, 50 s,
+ * For example, a node freezes, and one call waits 0.7 s for it in vain. For ten times as long, 7 s,
  * the other calls ask it last. Then one call tries it again. If it is still silent, the outage is
- * 100 s, then 200 s, and so on, up to 5 minutes. An answer ends the outage.
+ * 14 s, then 28 s, and so on, up to 5 minutes. An answer ends the outage.
  *
  * A node that is cut off from its peers says so in its answers, and gives up on a write after 1 s.
  * It counts as silent for that long.
@@ -40,10 +51,27 @@ class Node {
   /** Whether the last answer said that the node is cut off. */
   cutOff = false;
   readonly host = new Host();
+  readonly pulse = new Pulse((signal) => this.#livez(signal));
   #length = 0;
   #until = 0;
 
-  constructor(readonly url: URL) {}
+  constructor(
+    readonly url: URL,
+    private readonly agent: http.Agent,
+  ) {}
+
+  /** Begins a request. The caller ends it. */
+  request(path: string, options: http.RequestOptions): http.ClientRequest {
+    const { url, agent, host } = this;
+    const request = (url.protocol === "https:" ? https : http).request(url, { ...options, path: url.pathname.replace(/\/$/, "") + path, agent, lookup: host.lookup });
+    return request.on("error", () => {}); // after the response has begun, its reader gets the error
+  }
+
+  async #livez(signal: AbortSignal): Promise<void> {
+    const request = this.request("/livez", { signal }).on("socket", (socket) => socket.unref()); // a probe does not keep the process running
+    const [response]: http.IncomingMessage[] = await once(request.end(), "response");
+    await text(response);
+  }
 
   isOut(): boolean {
     return performance.now() < this.#until;
@@ -58,6 +86,7 @@ class Node {
   }
 
   answered(cutOff: boolean): void {
+    this.pulse.heard();
     this.cutOff = cutOff;
     if (cutOff) this.silent(1_000);
     else this.#length = this.#until = 0;
@@ -89,14 +118,12 @@ function retryAfterOf({ status, code, retryAfter }: OncedError): number {
 /** Access to the nodes of a cluster. */
 export class Cluster {
   readonly #nodes: Node[];
-  readonly #agents: { [protocol: string]: http.Agent };
   readonly #tokenFile?: string;
   readonly #timeout: number;
   #token: string;
-  /** The index of the node that the next call asks first. */
+  /** Counts calls, so that each begins with the next node. */
   #next = 0;
-  /** The index of the node that answered last. */
-  #lastAnswered = 0;
+  #lastAnswered?: Node;
 
   constructor({ nodes, caFile, token, tokenFile, insecure = false, timeout = "30s", ...unknown }: Config) {
     refuseUnknown(unknown);
@@ -104,8 +131,8 @@ export class Cluster {
     if (token !== undefined && tokenFile !== undefined) throw errorOf("bad-request", "set either token or tokenFile, not both");
     const urls = nodes.map((node) => parseNode(caFile === undefined ? "http" : "https", node));
     const ca = caFile === undefined ? undefined : readCertificates(caFile);
-    this.#nodes = urls.map((url) => new Node(url));
-    this.#agents = { "http:": new http.Agent({ keepAlive: true }), "https:": new https.Agent({ keepAlive: true, ca }) };
+    const [plain, secure] = [new http.Agent({ keepAlive: true }), new https.Agent({ keepAlive: true, ca })];
+    this.#nodes = urls.map((url) => new Node(url, url.protocol === "https:" ? secure : plain));
     this.#tokenFile = tokenFile;
     this.#token = tokenFile === undefined ? parseToken("token", token ?? "") : readToken(tokenFile);
     this.#timeout = duration("timeout", timeout);
@@ -114,15 +141,16 @@ export class Cluster {
 
   /**
    * Sends a request to one node after another. This ends with an answer, with an error that every
-   * node would give, or when time runs out. With a body it is a POST, and otherwise a GET. Sending
-   * it again is safe: nodes recognise a repeated claim by its attempt id, and refuse other writes
-   * with an old fence. To cancel a key twice changes nothing.
+   * node would give, or when time runs out. By default it is a POST with a body, and a GET without.
+   * Sending it again is safe: nodes recognise a repeated create by its key and a repeated claim by its
+   * attempt id, and refuse other writes with an old fence. To cancel or delete twice changes nothing.
    *
    * `within` is how long to try. `wait` is how long the node may wait for another call. `lease` is
    * the lease of the claim: the first node gets a third of it to answer, so that a silent node does
    * not use it up.
    */
-  async call(path: string, body?: object, { within = this.#timeout, wait = 0, lease = Infinity } = {}): Promise<Answer> {
+  async call(path: string, body?: object, { method = body ? "POST" : "GET", within = this.#timeout, wait = 0, lease = Infinity } = {}): Promise<Answer> {
+    const call: Call = { method, path, body: JSON.stringify(body), hangs: 0 };
     const started = performance.now();
     let end = started + within;
     const order = this.#order(wait);
@@ -136,7 +164,7 @@ export class Cluster {
       const node = order[tries % order.length];
       let failure: OncedError;
       try {
-        return await this.#sendAuthorized(node, path, JSON.stringify(body), limit, seconds);
+        return await this.#sendAuthorized(node, call, limit, seconds);
       } catch (error) {
         if (!(error instanceof OncedError) || !error.retryable || error.code === "in-progress") throw error;
         failure = error;
@@ -155,24 +183,24 @@ export class Cluster {
   }
 
   /**
-   * Returns the nodes in the order in which a call asks them. Each call begins with the next node.
+   * Returns the nodes in the order in which a call asks them. The working nodes take turns to be first.
    * A call with `wait` begins with the node that answered last, as a frozen node would use up the
    * whole wait.
    */
   #order(wait: number): Node[] {
-    const first = wait > 0 ? this.#lastAnswered : this.#next++;
-    const turned = this.#nodes.map((_, i, nodes) => nodes[(first + i) % nodes.length]);
-    return turned.sort((a, b) => Number(a.isOut()) - Number(b.isOut()));
+    const up = this.#nodes.filter((node) => !node.isOut());
+    const first = wait > 0 ? Math.max(0, up.indexOf(this.#lastAnswered!)) : this.#next++ % Math.max(1, up.length);
+    return [...up.slice(first), ...up.slice(0, first), ...this.#nodes.filter((node) => !up.includes(node))];
   }
 
   /**
    * Sends a request. If the token is refused, and its file has a newer one, this sends the request
    * again.
    */
-  async #sendAuthorized(node: Node, path: string, body: string | undefined, limit: number, wait: number): Promise<Answer> {
+  async #sendAuthorized(node: Node, call: Call, limit: number, wait: number): Promise<Answer> {
     const token = this.#token;
     try {
-      return await this.#send(node, path, body, limit, wait);
+      return await this.#send(node, call, limit, wait);
     } catch (error) {
       if (!(error instanceof OncedError) || error.status !== 401 || this.#tokenFile === undefined) throw error;
       try {
@@ -181,11 +209,11 @@ export class Cluster {
         // The file may be missing or empty while it is replaced.
       }
       if (this.#token === token) throw error;
-      return this.#send(node, path, body, limit, wait);
+      return this.#send(node, call, limit, wait);
     }
   }
 
-  async #send(node: Node, path: string, body: string | undefined, limit: number, wait: number): Promise<Answer> {
+  async #send(node: Node, call: Call, limit: number, wait: number): Promise<Answer> {
     const { url } = node;
     const headers: http.OutgoingHttpHeaders = { "Content-Type": "application/json" };
     if (this.#token) headers.Authorization = `Bearer ${this.#token}`;
@@ -194,34 +222,42 @@ export class Cluster {
     const started = performance.now();
     node.begin();
     node.host.refresh();
-    const request = (url.protocol === "https:" ? https : http).request(url, {
-      method: body === undefined ? "GET" : "POST",
-      path: url.pathname.replace(/\/$/, "") + path,
-      agent: this.#agents[url.protocol],
-      lookup: node.host.lookup,
-      headers,
-      signal: AbortSignal.timeout(Math.ceil(limit + wait * 1_000)),
-    });
+    const request = node.request(call.path, { method: call.method, headers, signal: AbortSignal.timeout(Math.ceil(limit + wait * 1_000)) });
+    const endWatch = limit + wait * 1_000 > shortestWatch ? this.#watch(node, call, request) : undefined;
     let status: number;
     let retryAfter: string | undefined;
     let answer: string;
     try {
-      request.on("error", () => {}); // after the response has begun, its reader gets the error
-      request.end(body);
+      request.end(call.body);
       const [response]: http.IncomingMessage[] = await once(request, "response");
       answer = await text(response);
       status = response.statusCode ?? 0;
       retryAfter = response.headers["retry-after"];
       node.answered("onced-cut-off" in response.headers);
-      this.#lastAnswered = this.#nodes.indexOf(node);
-      if (status >= 200 && status < 300) return { status, body: answer && JSON.parse(answer) };
+      this.#lastAnswered = node;
+      if (status >= 200 && status < 300) return { status, body: answer && JSON.parse(answer), replayed: "idempotent-replayed" in response.headers };
     } catch (cause) {
       node.silent(performance.now() - started);
       const { code, message } = cause as NodeJS.ErrnoException;
       const failure = errorOf("unavailable", `${url.origin} did not respond: ${message}`, { retryable: true, cause });
       failure.ambiguous = code !== "ECONNREFUSED";
       throw failure;
+    } finally {
+      endWatch?.();
     }
     throw refusal(status, retryAfter, answer);
+  }
+
+  /**
+   * Aborts a request if its node hangs, until the returned function is called. The probes can err, for
+   * example if a node accepts no more connections. So a call trusts them only as often as there are nodes.
+   */
+  #watch(node: Node, call: Call, request: http.ClientRequest): (() => void) | undefined {
+    const others = this.#nodes.filter((other) => other !== node).map((other) => other.pulse);
+    if (others.length === 0 || call.hangs > others.length) return undefined;
+    return node.pulse.watch(others, () => {
+      call.hangs++;
+      request.destroy(new Error("it hangs: other nodes respond to /livez, and it does not"));
+    });
   }
 }

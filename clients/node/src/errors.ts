@@ -20,6 +20,8 @@ export class OncedError extends Error {
   readonly retryable: boolean;
   /** How many seconds to wait before you repeat the call, or 0. */
   readonly retryAfter: number;
+  /** In an error of `createResource`, the idempotency key of that call. */
+  declare readonly key?: string;
   /** Whether the call may have had its effect, in this or in an earlier try. @internal */
   ambiguous: boolean;
 
@@ -48,9 +50,21 @@ export class OutcomeUnknown extends OncedError {
   ownFence?: number;
 }
 
-/** The key was already used with a different fingerprint. */
+/** The key was already used with different data, or with a different fingerprint. */
 export class KeyReused extends OncedError {
   override name = "KeyReused";
+}
+
+/** Another resource has the same value in a field that must be unique. Nothing was created. */
+export class DuplicateResource extends OncedError {
+  override name = "DuplicateResource";
+  /** The id of that resource. */
+  declare readonly resourceId: string;
+}
+
+/** There is no resource with this id. */
+export class NotFound extends OncedError {
+  override name = "NotFound";
 }
 
 /** The work was done, but its result was not stored: it was too large, or not JSON. */
@@ -94,8 +108,8 @@ export class Completed extends OncedError {
 }
 
 /**
- * The cluster did not respond in time, or has no quorum. `once` has not begun the work. `cancel`
- * may have cancelled the key.
+ * The cluster did not respond in time, or has no quorum. `once` has not begun the work. Any other
+ * call may have had its effect, and may be repeated.
  */
 export class Unavailable extends OncedError {
   override name = "Unavailable";
@@ -141,6 +155,8 @@ const classes: Record<string, typeof OncedError> = {
   "in-progress": InProgress,
   "outcome-unknown": OutcomeUnknown,
   "key-reused": KeyReused,
+  "duplicate-resource": DuplicateResource,
+  "not-found": NotFound,
   "response-not-kept": ResponseNotKept,
   cancelled: Cancelled,
   "same-request": SameRequest,
@@ -168,10 +184,11 @@ export function refusal(status: number, retryAfter: string | undefined, text: st
   const prefix = "urn:onced:";
   const details = { status, retryAfter: Number(retryAfter) || 0 };
   try {
-    const { type, detail, retryable, operation, state, created_at, fence } = JSON.parse(text);
+    const { type, detail, retryable, operation, state, created_at, fence, resource_id } = JSON.parse(text);
     if (type.startsWith(prefix)) {
       const error = errorOf(type.slice(prefix.length), detail, { ...details, retryable });
       if (error instanceof OutcomeUnknown) error.ownFence = fence;
+      if (error instanceof DuplicateResource) Object.assign(error, { resourceId: resource_id });
       return error instanceof SameRequest ? Object.assign(error, { operation, state, createdAt: new Date(created_at) }) : error;
     }
   } catch {

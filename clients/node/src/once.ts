@@ -4,6 +4,8 @@ import { inspect, types } from "node:util";
 import { type Answer, Cluster, nodeTimeout } from "./cluster.js";
 import { checkOptions, checkTexts, type Config, duration, refuseUnknown, warn } from "./config.js";
 import { errorOf, freesKey, InProgress, NothingDone, OncedError, OutcomeUnknown, outcomeUnknown, spend, tick } from "./errors.js";
+import { keyOf, pathSegment } from "./key.js";
+import { ResourceCalls } from "./resources.js";
 import { checkDone, decode, dropped, encode, type Response } from "./result.js";
 
 /** The options of `once`. Durations are strings such as `"30s"`. */
@@ -117,7 +119,7 @@ process.on("exit", () => {
 });
 
 /** A client of a cluster. */
-export class Onced {
+export class Onced extends ResourceCalls {
   readonly #cluster: Cluster;
   /**
    * The paths of keys whose work runs in this process. `settle` is not asked about them, even after their lease
@@ -126,7 +128,9 @@ export class Onced {
   readonly #running = new Set<string>();
 
   constructor(config: Config) {
-    this.#cluster = new Cluster(config);
+    const cluster = new Cluster(config);
+    super(cluster);
+    this.#cluster = cluster;
   }
 
   /**
@@ -411,21 +415,9 @@ function checkFunction(name: string, value: unknown): void {
   if (types.isGeneratorFunction(value)) throw errorOf("bad-request", `${name}: a generator function does nothing when it is called: pass an async function`);
 }
 
-let warnedOfKey = false;
-
-/**
- * Returns the path of a key in the API. Dots are escaped, as "." and ".." would change the path.
- * JavaScript may also give an id that is a whole number, or an object such as an ObjectId.
- */
+/** Returns the path of a key in the API. */
 function pathOf(key: unknown): string {
-  const id = typeof key === "object" ? key !== null && !Array.isArray(key) && "toString" in key : typeof key === "bigint" || Number.isSafeInteger(key);
-  const text = typeof key === "string" || id ? String(key) : "";
-  if (!/^[!-~]{1,255}$/.test(text)) throw errorOf("key-invalid", `a key is 1 to 255 characters of visible ASCII, not ${inspect(key, { depth: 0, maxStringLength: 40 })}`);
-  if (!warnedOfKey && /\b(undefined|null|NaN)\b/.test(text)) {
-    warnedOfKey = true;
-    warn(`the key ${JSON.stringify(text)} seems to be built from a missing value: all such calls share one result`);
-  }
-  return `/v1/keys/${encodeURIComponent(text).replaceAll(".", "%2E")}`;
+  return `/v1/keys/${pathSegment(keyOf(key))}`;
 }
 
 /**

@@ -1,15 +1,17 @@
 """The Python client of onced, a replicated idempotency service.
 
-Onced runs a function once per idempotency key. Ledger and AsyncLedger are for a service behind the
-gateway. The installed package has its manual in onced/doc/clients/python/README.md.
+Onced creates a resource, or runs a function, once per idempotency key. Ledger and AsyncLedger are for a
+service behind the gateway. The installed package has its manual in onced/doc/clients/python/README.md.
 """
 
 from ._adapter import Adapter, AsyncAdapter, LedgerUsageError
 from ._errors import (
     Cancelled,
     Completed,
+    DuplicateResource,
     InProgress,
     KeyReused,
+    NotFound,
     NothingDone,
     OncedError,
     OutcomeUnknown,
@@ -20,6 +22,7 @@ from ._errors import (
 from ._ledger import Answer, AsyncLedger, Ledger, is_first_charge, ledger_sql
 from ._once import Claim, Onced
 from ._psycopg import AsyncPsycopgAdapter, PsycopgAdapter
+from ._resources import Created, Resource, ResourcePage
 
 __all__ = [
     "Adapter",
@@ -30,15 +33,20 @@ __all__ = [
     "Cancelled",
     "Claim",
     "Completed",
+    "Created",
+    "DuplicateResource",
     "InProgress",
     "KeyReused",
     "Ledger",
     "LedgerUsageError",
+    "NotFound",
     "NothingDone",
     "Onced",
     "OncedError",
     "OutcomeUnknown",
     "PsycopgAdapter",
+    "Resource",
+    "ResourcePage",
     "ResponseNotKept",
     "SameRequest",
     "Unavailable",

@@ -8,15 +8,18 @@ import itertools
 import json
 import math
 import random
-import socket
 import ssl
 import time
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from ._config import Address, duration, parse_node, parse_token, read_certificates, read_token, warn_if_plain_text
 from ._errors import OncedError, error_of, refusal
+from ._exchange import Exchange
+from ._hang import SHORTEST_WATCH, Pulse
 from ._hosts import Host
+from ._step import Step
 
 # How long a node may take to answer.
 NODE_TIMEOUT = 5.0
@@ -29,23 +32,46 @@ _MIN_PAUSE, _MAX_PAUSE = 0.005, 2.0
 _LONGEST_OUTAGE = 300.0
 
 
+@dataclass(frozen=True)
+class Reply:
+    """A successful response of a node."""
+
+    status: int
+    body: Any
+    replayed: bool
+
+
+@dataclass
+class _Call:
+    """What all tries of a call share."""
+
+    method: str
+    path: str
+    body: str | None
+    hangs: int = 0  # how many tries were given up because their node hung
+
+
 class _Node:
     """A node of the cluster. After it gave no answer, calls ask it last for a while: that is its
     outage.
 
-    For example, a node freezes, and one call waits 5 s for it in vain. For ten times as long, 50 s,
+    For example, a node freezes, and one call waits 0.7 s for it in vain. For ten times as long, 7 s,
     the other calls ask it last. Then one call tries it again. If it is still silent, the outage is
-    100 s, then 200 s, and so on, up to 5 minutes. An answer ends the outage.
+    14 s, then 28 s, and so on, up to 5 minutes. An answer ends the outage.
 
     A node that is cut off from its peers says so in its answers, and gives up on a write after 1 s.
     It counts as silent for that long.
     """
 
-    def __init__(self, address: Address) -> None:
+    def __init__(self, address: Address, tls: ssl.SSLContext) -> None:
         self.address = address
-        self.host = Host(address.host, address.port)
+        self._host, self._tls = Host(address.host, address.port), tls
+        self.pulse = Pulse(lambda timeout: self.exchange(timeout).run("GET", "/livez", None, {}))
         self.cut_off = False  # whether the last answer said so
         self._length = self._until = 0.0
+
+    def exchange(self, timeout: float) -> Exchange:
+        return Exchange(self.address, self._host, self._tls, timeout)
 
     def is_out(self) -> bool:
         return time.monotonic() < self._until
@@ -58,6 +84,7 @@ class _Node:
             self._begin_outage(2 * self._length)
 
     def answered(self, cut_off: bool) -> None:
+        self.pulse.heard()
         self.cut_off = cut_off
         if cut_off:
             self.silent(1.0)
@@ -97,32 +124,34 @@ class Cluster:
         if token is not None and token_file is not None:
             raise error_of("bad-request", "token and token_file are both set: use only one")
         addresses = [parse_node("http" if ca_file is None else "https", node) for node in nodes]
-        self._tls = ssl.create_default_context() if ca_file is None else read_certificates(ca_file)
-        self._nodes = [_Node(address) for address in addresses]
+        tls = ssl.create_default_context() if ca_file is None else read_certificates(ca_file)
+        self._nodes = [_Node(address, tls) for address in addresses]
         self._token_file = token_file
         self._token = parse_token("token", token or "") if token_file is None else read_token(token_file)
         self._timeout = duration("timeout", timeout)
-        # The index of the node that the next call asks first, and of the one that answered last.
-        self._next = itertools.count(random.randrange(len(nodes)))
-        self._last_answered = 0
+        self._next = itertools.count(random.randrange(len(nodes)))  # so that each call begins with the next node
+        self._last_answered = self._nodes[0]
         if self._token and not insecure:
             warn_if_plain_text(addresses)
 
-    def call(
-        self, path: str, body: dict[str, Any] | None = None, *, within: float | None = None, wait: float = 0, lease: float = math.inf
-    ) -> tuple[int, Any]:
+    def call(self, path: str, body: dict[str, Any] | None = None, **options: Any) -> tuple[int, Any]:
+        """`request` for the Key API. With a body it is a POST without the fields that are None, and otherwise a GET."""
+        text = None if body is None else json.dumps({name: value for name, value in body.items() if value is not None})
+        reply = self.request("GET" if body is None else "POST", path, text, **options)
+        return reply.status, reply.body
+
+    def request(self, method: str, path: str, body: str | None, *, within: float | None = None, wait: float = 0, lease: float = math.inf) -> Reply:
         """Send a request to one node after another.
 
         This ends with an answer, with an error that every node would give, or when time runs out.
-        With a body it is a POST without the fields that are None, and otherwise a GET. Sending it
-        again is safe: nodes recognise a repeated claim by its attempt id, and refuse other writes
-        with an old fence. To cancel a key twice changes nothing.
+        Sending it again is safe: nodes recognise a repeated create by its key and a repeated claim by
+        its attempt id, and refuse other writes with an old fence. To cancel or delete twice changes nothing.
 
         `within` is how long to try. `wait` is how long the node may wait for another call. `lease`
         is the lease of the claim: the first node gets a third of it to answer, so that a silent
         node does not use it up.
         """
-        text = None if body is None else json.dumps({name: value for name, value in body.items() if value is not None})
+        call = _Call(method, path, body)
         started = time.monotonic()
         end = started + (self._timeout if within is None else within)
         order = self._order(wait)
@@ -136,7 +165,7 @@ class Cluster:
             seconds = max(0, round(started + wait - tried))
             node = order[tries % len(order)]
             try:
-                return self._send_authorized(node, path, text, limit, seconds)
+                return self._send_authorized(node, call, limit, seconds)
             except OncedError as error:
                 if not error.retryable or error.code == "in-progress":
                     raise
@@ -157,17 +186,22 @@ class Cluster:
     def _order(self, wait: float) -> list[_Node]:
         """Return the nodes in the order in which a call asks them.
 
-        Each call begins with the next node. A call with `wait` begins with the node that answered
+        The working nodes take turns to be first. A call with `wait` begins with the node that answered
         last, as a frozen node would use up the whole wait.
         """
-        first = (self._last_answered if wait > 0 else next(self._next)) % len(self._nodes)
-        return sorted(self._nodes[first:] + self._nodes[:first], key=_Node.is_out)
+        up = [node for node in self._nodes if not node.is_out()]
+        if wait > 0:
+            last = self._last_answered
+            first = up.index(last) if last in up else 0
+        else:
+            first = next(self._next) % max(1, len(up))
+        return up[first:] + up[:first] + [node for node in self._nodes if node not in up]
 
-    def _send_authorized(self, node: _Node, path: str, body: str | None, limit: float, wait: int) -> tuple[int, Any]:
+    def _send_authorized(self, node: _Node, call: _Call, limit: float, wait: int) -> Reply:
         """Send a request. If the token is refused and its file has a newer one, send it again."""
         token = self._token
         try:
-            return self._send(node, path, body, limit, wait)
+            return self._send(node, call, limit, wait)
         except OncedError as error:
             if error.status != 401 or self._token_file is None:
                 raise
@@ -175,10 +209,9 @@ class Cluster:
                 self._token = read_token(self._token_file) or token
             if self._token == token:
                 raise
-        return self._send(node, path, body, limit, wait)
+        return self._send(node, call, limit, wait)
 
-    def _send(self, node: _Node, path: str, body: str | None, limit: float, wait: int) -> tuple[int, Any]:
-        address = node.address
+    def _send(self, node: _Node, call: _Call, limit: float, wait: int) -> Reply:
         headers = {"Content-Type": "application/json"}
         if self._token:
             headers["Authorization"] = f"Bearer {self._token}"
@@ -188,33 +221,26 @@ class Cluster:
             headers["Onced-Failover"] = "503"
         started = time.monotonic()
         node.begin()
-        # Each request has its own connection, since forked processes would share one that is kept
-        # open.
-        connection = (
-            http.client.HTTPSConnection(address.host, address.port, timeout=limit + wait, context=self._tls)
-            if address.scheme == "https"
-            else http.client.HTTPConnection(address.host, address.port, timeout=limit + wait)
-        )
-        connected = False
+        exchange = node.exchange(limit + wait)
+        step = Step(exchange.run, call.method, call.path, call.body, headers)
+        others = [other.pulse for other in self._nodes if other is not node]
         try:
-            connection.sock = node.host.connect(limit + wait)
-            connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if address.scheme == "https":
-                connection.sock = self._tls.wrap_socket(connection.sock, server_hostname=address.host)
-            connected = True
-            with contextlib.suppress(OSError):  # a node may refuse a large body before it has read all of it
-                connection.request("GET" if body is None else "POST", address.path + path, body, headers)
-            response = connection.getresponse()
-            text = response.read().decode(errors="replace")
+            # The probes can err, for example if a node accepts no more connections. So a call trusts
+            # them only as often as there are nodes.
+            if not others or call.hangs > len(others) or limit + wait <= SHORTEST_WATCH:
+                step.run()
+            elif node.pulse.hangs_during(step.start(daemon=True), others):
+                call.hangs += 1
+                exchange.abort()
+                raise TimeoutError("it hangs: other nodes respond to /livez, and it does not")
+            response, text = step.result()
             node.answered("Onced-Cut-Off" in response.headers)
-            self._last_answered = self._nodes.index(node)
+            self._last_answered = node
             if 200 <= response.status < 300:
-                return response.status, json.loads(text) if text else None
+                return Reply(response.status, json.loads(text) if text else None, "Idempotent-Replayed" in response.headers)
         except (OSError, http.client.HTTPException, json.JSONDecodeError) as error:
             node.silent(time.monotonic() - started)
-            failure = error_of("unavailable", f"no response from {address}: {error}", retryable=True)
-            failure._ambiguous = connected
+            failure = error_of("unavailable", f"no response from {node.address}: {error}", retryable=True)
+            failure._ambiguous = exchange.connected
             raise failure from error
-        finally:
-            connection.close()
         raise refusal(response.status, response.headers["Retry-After"], text)

@@ -17,7 +17,10 @@ class OncedError(Exception):
     status: the HTTP status, or 0 if no node responded.
     retryable: whether the same call may be retried.
     retry_after: how many seconds to wait before the retry, or 0.
+    key: in an error of `create_resource`, the idempotency key of that call.
     """
+
+    key: str
 
     def __init__(self, code: str, message: str, *, status: int = 0, retryable: bool = False, retry_after: float = 0) -> None:
         super().__init__(message)
@@ -46,7 +49,17 @@ class OutcomeUnknown(OncedError):
 
 
 class KeyReused(OncedError):
-    """The key was already used with a different fingerprint."""
+    """The key was already used with different data, or with a different fingerprint."""
+
+
+class DuplicateResource(OncedError):
+    """The resource `resource_id` has the same value in a field that must be unique. Nothing was created."""
+
+    resource_id: str
+
+
+class NotFound(OncedError):
+    """There is no resource with this id."""
 
 
 class ResponseNotKept(OncedError):
@@ -80,7 +93,7 @@ class Completed(OncedError):
 
 class Unavailable(OncedError):
     """The cluster did not respond in time, or has no quorum. `once` has not begun the work.
-    `cancel` may or may not have cancelled the key.
+    Any other call may have had its effect, and may be repeated.
     """
 
 
@@ -116,6 +129,8 @@ _CLASSES = {
     "in-progress": InProgress,
     "outcome-unknown": OutcomeUnknown,
     "key-reused": KeyReused,
+    "duplicate-resource": DuplicateResource,
+    "not-found": NotFound,
     "response-not-kept": ResponseNotKept,
     "cancelled": Cancelled,
     "same-request": SameRequest,
@@ -150,6 +165,8 @@ def refusal(status: int, retry_after: str | None, text: str) -> OncedError:
             error = error_of(code, problem["detail"], status=status, retryable=problem["retryable"], retry_after=seconds)
             if isinstance(error, OutcomeUnknown):
                 error._own_fence = problem.get("fence", 0)
+            if isinstance(error, DuplicateResource):
+                error.resource_id = problem.get("resource_id", "")
             if isinstance(error, SameRequest):
                 error.operation, error.state = problem["operation"], problem["state"]
                 error.created_at = datetime.fromisoformat(problem["created_at"].replace("Z", "+00:00"))

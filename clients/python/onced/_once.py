@@ -12,7 +12,6 @@ import inspect
 import math
 import os
 import random
-import re
 import threading
 import time
 import uuid
@@ -20,11 +19,12 @@ from collections.abc import Awaitable, Callable, Sequence, ValuesView
 from concurrent import futures
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar, cast
-from urllib.parse import quote
 
 from ._cluster import NODE_TIMEOUT, Cluster
 from ._config import duration, warn
 from ._errors import InProgress, NothingDone, OncedError, OutcomeUnknown, error_of, frees_key, outcome_unknown, spend
+from ._key import check_key, path_segment
+from ._resources import ResourceCalls
 from ._result import DROPPED, decode, encode, why_not_done
 from ._step import Step
 
@@ -48,7 +48,6 @@ _uncommitted: set[tuple[Onced, str]] = set()
 # Clients and keys whose work runs in this process. `settle` is not asked about them, even after
 # their lease has expired.
 _running: set[tuple[Onced, str]] = set()
-_warned_of_key = threading.Event()
 if hasattr(os, "register_at_fork"):  # Windows has no fork
     for _keys in (_uncommitted, _running):  # a forked process has none of the threads that work on them
         os.register_at_fork(after_in_child=_keys.clear)
@@ -79,7 +78,7 @@ class Claim:
     same_as: dict[str, str] | None = None
 
 
-class Onced:
+class Onced(ResourceCalls):
     """A client of a cluster. Threads and forked processes may share it."""
 
     def __init__(
@@ -494,13 +493,9 @@ class Onced:
 
 
 def _path_of(key: str) -> str:
-    """Return the API's path for a key. Dots are escaped, as "." and ".." would change the path."""
-    if not isinstance(key, str) or not re.fullmatch("[!-~]{1,255}", key):
-        raise error_of("key-invalid", f"a key is 1 to 255 characters of visible ASCII, not {key!r:.40}")
-    if re.search(r"\bNone\b", key) and not _warned_of_key.is_set():
-        _warned_of_key.set()
-        warn(f"the key {key!r} seems to be built from a missing value: all calls with this key get the same result")
-    return f"/v1/keys/{quote(key, safe='').replace('.', '%2E')}"
+    """Return the API's path for a key."""
+    check_key(key)
+    return f"/v1/keys/{path_segment(key)}"
 
 
 def _may_succeed_later(error: OncedError) -> bool:

@@ -23,14 +23,15 @@ class Step(futures.Future[T]):
         super().__init__()
         self._call = functools.partial(call, *args, **options)
 
-    def start(self) -> Step[T]:
+    def start(self, *, daemon: bool | None = None) -> Step[T]:
         try:
-            threading.Thread(target=self._run).start()
+            threading.Thread(target=self.run, daemon=daemon).start()
         except RuntimeError:  # too many threads, or the process ends
-            self._run()
+            self.run()
         return self
 
-    def _run(self) -> None:
+    def run(self) -> None:
+        """Make the call in this thread."""
         try:
             self.set_result(self._call())
         except BaseException as error:

@@ -1,0 +1,132 @@
+import { randomUUID } from "node:crypto";
+import { inspect } from "node:util";
+import type { Cluster } from "./cluster.js";
+import { checkOptions, checkTexts, refuseUnknown } from "./config.js";
+import { errorOf, OncedError } from "./errors.js";
+import { keyOf, pathSegment } from "./key.js";
+import { toJson } from "./result.js";
+
+/** A JSON value that the cluster stores. It stays until it is deleted, also after its key has expired. */
+export interface Resource<T = any> {
+  id: string;
+  data: T;
+}
+
+/** The options of `createResource`. */
+export interface CreateOptions {
+  /** The idempotency key, 1 to 255 characters of visible ASCII. Default: a new UUID. */
+  key?: string;
+}
+
+/** The result of `createResource`. */
+export interface Created<T = any> extends Resource<T> {
+  /** The idempotency key, given or generated. */
+  key: string;
+  /**
+   * Whether an earlier request created the resource. That request may be an earlier try of this call,
+   * whose response was lost.
+   */
+  replayed: boolean;
+}
+
+/** The options of `listResources`. */
+export interface ListOptions {
+  /** 1 to 1000, default 100. A page of large resources may be shorter. */
+  limit?: number;
+  /** The `next` of the previous page. */
+  after?: string;
+}
+
+/** A page of resources, ordered by id. */
+export interface ResourcePage<T = any> {
+  resources: Resource<T>[];
+  /** The `after` of the next page. The last page has none. */
+  next?: string;
+}
+
+/** The calls of a client that work on resources. */
+export class ResourceCalls {
+  readonly #cluster: Cluster;
+
+  /** @internal */
+  constructor(cluster: Cluster) {
+    this.#cluster = cluster;
+  }
+
+  /**
+   * Stores plain JSON data as a new resource, once per key. Until the key expires, a call with the
+   * same key and data gets the original response, even if the resource has been deleted.
+   *
+   * Other data under the same key throws `KeyReused`, and a taken value of a unique field throws
+   * `DuplicateResource`. After `Unavailable` the resource may have been created: call again with
+   * `error.key`.
+   */
+  async createResource<T>(data: T, options: CreateOptions = {}): Promise<Created<T>> {
+    checkOptions(options);
+    const { key: given = randomUUID(), ...unknown } = options;
+    refuseUnknown(unknown);
+    const key = keyOf(given);
+    try {
+      checkData(data);
+      const { body, replayed } = await this.#cluster.call("/create", { idempotencyKey: key, data });
+      return { id: body.id, data: body.data, key, replayed };
+    } catch (error) {
+      throw error instanceof OncedError ? Object.assign(error, { key }) : error;
+    }
+  }
+
+  /** Returns a resource, or throws `NotFound`. It sees every write that was acknowledged before. */
+  async getResource<T = any>(id: string): Promise<Resource<T>> {
+    return (await this.#cluster.call(pathOf(id))).body;
+  }
+
+  /**
+   * Deletes a resource, and frees its unique values. It also succeeds if there is no such resource.
+   * The error has the code `conflict` while a node runs a release that cannot delete.
+   */
+  async deleteResource(id: string): Promise<void> {
+    await this.#cluster.call(pathOf(id), undefined, { method: "DELETE" }).catch((cause) => {
+      if (cause.code !== "method-not-allowed") throw cause;
+      throw errorOf("conflict", "a node runs an older release, which cannot delete resources: upgrade all nodes first", { status: cause.status, cause });
+    });
+  }
+
+  /** Returns a page of resources. {@link resources} reads all pages. */
+  async listResources<T = any>(options: ListOptions = {}): Promise<ResourcePage<T>> {
+    checkOptions(options);
+    const { limit, after, ...unknown } = options;
+    refuseUnknown(unknown);
+    checkTexts({ after });
+    const query = new URLSearchParams();
+    if (limit != null) query.set("limit", String(limit));
+    if (after) query.set("after", after);
+    return (await this.#cluster.call(`/resources?${query}`)).body;
+  }
+
+  /**
+   * Iterates over all resources, ordered by id. It is not a snapshot: a resource that is created or
+   * deleted meanwhile may or may not appear.
+   */
+  async *resources<T = any>(): AsyncGenerator<Resource<T>, void, undefined> {
+    let after: string | undefined;
+    do {
+      const page: ResourcePage<T> = await this.listResources({ after });
+      yield* page.resources;
+      after = page.next;
+    } while (after);
+  }
+}
+
+/** Refuses data that JSON would change, such as a Map, which would be stored as `{}`. */
+function checkData(data: unknown): void {
+  try {
+    toJson(data, "the data");
+  } catch (cause) {
+    throw errorOf("bad-request", (cause as Error).message, { cause });
+  }
+}
+
+function pathOf(id: unknown): string {
+  if (typeof id !== "string" || !/^[!-~]+$/.test(id)) throw errorOf("bad-request", `id: ${inspect(id, { depth: 0, maxStringLength: 40 })}: pass the id that createResource returned`);
+  return `/resources/${pathSegment(id)}`;
+}

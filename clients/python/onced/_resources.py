@@ -1,0 +1,151 @@
+"""The calls of a client that work on resources."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import uuid
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlencode
+
+from ._cluster import Cluster, Reply
+from ._errors import OncedError, error_of
+from ._key import check_key, path_segment
+from ._step import Step
+
+
+@dataclass(frozen=True)
+class Resource:
+    """A JSON value that the cluster stores. It stays until it is deleted, also after its key has expired."""
+
+    id: str
+    data: Any
+
+
+@dataclass(frozen=True)
+class Created(Resource):
+    """The result of `create_resource`.
+
+    key: the idempotency key, given or generated.
+    replayed: whether an earlier request created the resource. That request may be an earlier try of
+        this call, whose response was lost.
+    """
+
+    key: str
+    replayed: bool
+
+
+@dataclass(frozen=True)
+class ResourcePage:
+    """A page of resources, ordered by id. `next` is the `after` of the next page, or None on the last."""
+
+    resources: list[Resource]
+    next: str | None
+
+
+class ResourceCalls:
+    """The calls that work on resources. Those for asyncio run in the event loop's thread pool, and
+    cancelling one does not stop its request.
+    """
+
+    _cluster: Cluster
+
+    def create_resource(self, data: Any, *, key: str | None = None) -> Created:
+        """Store JSON data as a new resource, once per key. The default key is a new UUID.
+
+        Until the key expires, a call with the same key and data gets the original response, even if
+        the resource has been deleted.
+
+        Other data under the same key raises KeyReused, and a taken value of a unique field raises
+        DuplicateResource. After Unavailable the resource may have been created: call again with
+        `error.key`.
+        """
+        key = str(uuid.uuid4()) if key is None else key
+        check_key(key)
+        try:
+            reply = self._request("POST", "/create", _create_body(key, data))
+        except OncedError as error:
+            error.key = key
+            raise
+        return Created(reply.body["id"], reply.body["data"], key, reply.replayed)
+
+    def get_resource(self, id: str) -> Resource:
+        """Return a resource, or raise NotFound. It sees every write that was acknowledged before."""
+        body = self._request("GET", _path_of(id)).body
+        return Resource(body["id"], body["data"])
+
+    def delete_resource(self, id: str) -> None:
+        """Delete a resource, and free its unique values. This also succeeds if there is no such
+        resource. The error has the code "conflict" while a node runs a release that cannot delete.
+        """
+        try:
+            self._request("DELETE", _path_of(id))
+        except OncedError as error:
+            if error.code != "method-not-allowed":
+                raise
+            message = "a node runs an older release, which cannot delete resources: upgrade all nodes first"
+            raise error_of("conflict", message, status=error.status) from error
+
+    def list_resources(self, *, limit: int | None = None, after: str | None = None) -> ResourcePage:
+        """Return a page of resources. `resources` reads all pages.
+
+        limit: 1 to 1000, default 100. A page of large resources may be shorter.
+        after: the `next` of the previous page.
+        """
+        query = {name: value for name, value in (("limit", limit), ("after", after or None)) if value is not None}
+        body = self._request("GET", f"/resources?{urlencode(query)}").body
+        return ResourcePage([Resource(one["id"], one["data"]) for one in body["resources"]], body.get("next"))
+
+    def resources(self) -> Iterator[Resource]:
+        """Iterate over all resources, ordered by id. This is not a snapshot: a resource that is
+        created or deleted meanwhile may or may not appear.
+        """
+        after: str | None = ""
+        while after is not None:
+            page = self.list_resources(after=after)
+            yield from page.resources
+            after = page.next
+
+    async def create_resource_async(self, data: Any, *, key: str | None = None) -> Created:
+        """`create_resource` for asyncio. Pass a key if the call may be cancelled, so that you can retry it."""
+        return await asyncio.to_thread(self.create_resource, data, key=key)
+
+    async def get_resource_async(self, id: str) -> Resource:
+        """`get_resource` for asyncio."""
+        return await asyncio.to_thread(self.get_resource, id)
+
+    async def delete_resource_async(self, id: str) -> None:
+        """`delete_resource` for asyncio."""
+        await asyncio.to_thread(self.delete_resource, id)
+
+    async def list_resources_async(self, *, limit: int | None = None, after: str | None = None) -> ResourcePage:
+        """`list_resources` for asyncio."""
+        return await asyncio.to_thread(self.list_resources, limit=limit, after=after)
+
+    async def resources_async(self) -> AsyncIterator[Resource]:
+        """`resources` for `async for`."""
+        after: str | None = ""
+        while after is not None:
+            page = await self.list_resources_async(after=after)
+            for resource in page.resources:
+                yield resource
+            after = page.next
+
+    def _request(self, method: str, path: str, body: str | None = None) -> Reply:
+        return Step(self._cluster.request, method, path, body).start().result()
+
+
+def _create_body(key: str, data: Any) -> str:
+    try:
+        return json.dumps({"idempotencyKey": key, "data": data}, allow_nan=False, separators=(",", ":"))
+    except (TypeError, ValueError, RecursionError) as error:
+        raise error_of("bad-request", f"data cannot be encoded as JSON: {error}") from error
+
+
+def _path_of(id: str) -> str:
+    if not isinstance(id, str) or not re.fullmatch("[!-~]+", id):
+        raise error_of("bad-request", f"id: {id!r:.40}: pass the id that create_resource returned")
+    return f"/resources/{path_segment(id)}"

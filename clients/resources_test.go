@@ -1,0 +1,246 @@
+package clients
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/internal/tests/released"
+)
+
+// resource is what the calls on resources return: a resource, or a page of them.
+type resource struct {
+	ID, Key, Next string
+	Data          any
+	Replayed      bool
+	Resources     []resource
+}
+
+// ask begins a call such as "getResource".
+func (w *worker) ask(method string, o options, args ...any) *call {
+	return w.once("", o, outcome{"method": method, "args": append([]any{}, args...)})
+}
+
+// returns waits for the result of a call on resources.
+func (c *call) returns() (r resource) {
+	c.w.t.Helper()
+	e := c.next()
+	if err := json.Unmarshal([]byte(encode(e.Value)), &r); err != nil || e.Event != "returned" {
+		c.w.t.Fatalf("call %d: got %.300s: %s, %v", c.id, e, e.Message, err)
+	}
+	return r
+}
+
+func clusterOf(nodes process.Cluster) *cluster {
+	c := &cluster{}
+	for _, n := range nodes {
+		c.nodes = append(c.nodes, n.HTTP)
+	}
+	c.config = map[string]any{"nodes": c.nodes}
+	return c
+}
+
+// testResources has a cluster of its own, whose leader hangs at the end.
+func testResources(t *testing.T, languages []language) {
+	nodes := process.StartCluster(t, 3, "--unique", "email")
+	c := clusterOf(nodes)
+	var workers []*worker
+	var ids []string
+	for _, l := range languages {
+		workers = append(workers, l.start(t, c, nil))
+	}
+	for i, w := range workers {
+		name := languages[i].name
+		data, key := map[string]any{"email": name, "more": value["value"]}, options{"key": name + `,"1"`}
+		first := w.ask("createResource", key, data).returns()
+		again := workers[(i+1)%len(workers)].ask("createResource", key, data).returns()
+		got := w.ask("getResource", nil, first.ID).returns()
+		if first.Key != key["key"] || !again.Replayed || again.ID != first.ID || got.ID != first.ID || encode(got.Data) != encode(data) {
+			t.Errorf("%s: created %+v, then %+v, and got %+v", name, first, again, got)
+		}
+		w.ask("createResource", key, "other").wants("threw KeyReused key-reused")
+		if e := w.ask("createResource", nil, data).wants("threw DuplicateResource duplicate-resource"); e.ResourceID != first.ID || uuid.Validate(e.Key) != nil {
+			t.Errorf("%s: the error is %#v", name, e)
+		}
+		for range 2 {
+			w.ask("deleteResource", nil, first.ID).wants("returned null")
+		}
+		if replay := w.ask("createResource", key, data).returns(); replay.ID != first.ID {
+			t.Errorf("%s: after the delete, a retry gets %+v", name, replay)
+		}
+		for _, id := range []string{first.ID, "..", "a/b?c"} {
+			w.ask("getResource", nil, id).wants("threw NotFound not-found")
+		}
+		ids = append(ids, w.ask("createResource", nil, data).returns().ID) // the email is free again
+
+		w.ask("createResource", options{"key": ""}, 1).wants("threw OncedError key-invalid")
+		w.ask("createResource", nil, nil).wants("threw OncedError bad-request")
+		w.ask("createResource", nil, "not a number").wants("threw OncedError bad-request") // see the workers' misfits
+		w.ask("deleteResource", nil, "").wants("threw OncedError bad-request")
+		w.ask("listResources", options{"limit": 0}).wants("threw OncedError bad-request")
+	}
+	for len(ids) <= 100 { // more than a page
+		ids = append(ids, workers[len(ids)%len(workers)].ask("createResource", nil, 1).returns().ID)
+	}
+	slices.Sort(ids)
+	for i, w := range workers {
+		var listed []string
+		for _, r := range w.ask("resources", nil).returns().Resources {
+			listed = append(listed, r.ID)
+		}
+		page := w.ask("listResources", options{"limit": 2, "after": ids[0]}).returns()
+		if !slices.Equal(listed, ids) || len(page.Resources) != 2 || page.Resources[0].ID != ids[1] || page.Next == "" {
+			t.Errorf("%s lists %d of %d resources, and the page %+v", languages[i].name, len(listed), len(ids), page)
+		}
+	}
+
+	var status struct{ Leader string }
+	resp, err := http.Get(nodes.URLs()[0] + "/v1/cluster")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if err := json.NewDecoder(resp.Body).Decode(&status); err != nil {
+		t.Fatal(err)
+	}
+	leader := nodes[max(0, slices.IndexFunc(nodes, func(n *process.Node) bool { return n.ID == status.Leader }))]
+	if err := leader.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	createDespiteAHang(t, workers)
+}
+
+// createDespiteAHang makes six creates at once with each worker, so that some begin at each node.
+// They take 0.7 s. Those that waited for a node's timeout would take 5 s.
+func createDespiteAHang(t *testing.T, workers []*worker) {
+	began := time.Now()
+	var calls []*call
+	for i := range 6 * len(workers) {
+		calls = append(calls, workers[i/6].ask("createResource", nil, i))
+	}
+	for _, c := range calls {
+		c.returns()
+	}
+	took := time.Since(began)
+	if t.Logf("the slowest call took %v", took); took >= 5*time.Second {
+		t.Error("a call waited for the node that hangs")
+	}
+}
+
+// testMuteNode: the kernel accepts connections for a node, which never even begins the TLS handshake.
+func testMuteNode(t *testing.T, c *cluster, languages []language) {
+	mute, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mute.Close()
+	for _, l := range languages {
+		w := l.start(t, c, map[string]any{"nodes": []string{mute.Addr().String(), c.nodes[0]}})
+		w.ask("getResource", nil, "").wants("threw OncedError bad-request") // it has started
+		createDespiteAHang(t, []*worker{w})
+	}
+}
+
+// testLostCreates: a create keeps its key through its own retries, and its error has that key.
+func testLostCreates(t *testing.T, c *cluster, languages []language) {
+	for _, l := range languages {
+		node, _ := c.faulty(t, map[string]fault{"create": {answerLost, 2}})
+		w := l.start(t, c, map[string]any{"nodes": []string{node}})
+		if r := w.ask("createResource", nil, 1).returns(); !r.Replayed || uuid.Validate(r.Key) != nil {
+			t.Errorf("%s: after two lost responses it returns %+v", l.name, r)
+		}
+		if r := w.ask("createResource", nil, 1).returns(); r.Replayed {
+			t.Errorf("%s: a new key returns %+v", l.name, r)
+		}
+		node, _ = c.faulty(t, map[string]fault{"create": {answerLost, always}})
+		e := l.start(t, c, map[string]any{"nodes": []string{node}, "timeout": "2s"}).ask("createResource", nil, 2).wants("threw Unavailable unavailable")
+		if err := process.Eventually(func() error { return hasKey(c, e.Key) }); err != nil {
+			t.Errorf("%s: %v", l.name, err)
+		}
+	}
+}
+
+func hasKey(c *cluster, key string) error {
+	resp, err := http.Get("http://" + c.nodes[0] + "/v1/keys/" + key)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("the key %q is not in the cluster: %s", key, resp.Status)
+	}
+	return nil
+}
+
+// testSlowCluster holds the creates at two nodes for 1.5 s, on a network that is fast or slow.
+func testSlowCluster(t *testing.T, c *cluster, languages []language) {
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: c.nodes[0]})
+	for _, l := range languages {
+		for _, probeTakes := range []time.Duration{0, 700 * time.Millisecond} {
+			var creates atomic.Int64
+			var wire sync.Mutex // a probe that comes later is answered later, however busy the machine is
+			slow := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == "/livez" {
+					answerAt := time.Now().Add(probeTakes)
+					wire.Lock()
+					defer wire.Unlock()
+					time.Sleep(time.Until(answerAt))
+					w.WriteHeader(http.StatusOK)
+					w.(http.Flusher).Flush()
+					return
+				}
+				body, _ := io.ReadAll(r.Body)
+				r.Body = io.NopCloser(bytes.NewReader(body))
+				creates.Add(1)
+				time.Sleep(1500 * time.Millisecond)
+				proxy.ServeHTTP(w, r)
+			})
+			first, second := httptest.NewServer(slow), httptest.NewServer(slow)
+			t.Cleanup(first.Close)
+			t.Cleanup(second.Close)
+			w := l.start(t, c, map[string]any{"nodes": []string{first.URL, second.URL}})
+			began := time.Now()
+			w.ask("createResource", nil, 1).returns()
+			if took := time.Since(began); creates.Load() != 1 && took < 5*time.Second { // after 5 s, a resend is right
+				t.Errorf("%s: with probes of %v, one call made %d requests", l.name, probeTakes, creates.Load())
+			}
+		}
+	}
+}
+
+// testOlderNode: a node of the previous release can do all but delete.
+func testOlderNode(t *testing.T, languages []language) {
+	released.Need(t)
+	binary, err := released.V050.Build("./cmd/onced")
+	if err != nil {
+		t.Fatal(err)
+	}
+	nodes := process.NewCluster(t, 1)
+	if err := nodes[0].Serve(binary, "--peers", nodes.Peers()); err != nil {
+		t.Fatal(err)
+	}
+	if err := nodes[0].AwaitReady(); err != nil {
+		t.Fatal(err)
+	}
+	for _, l := range languages {
+		w := l.start(t, clusterOf(nodes), nil)
+		id := w.ask("createResource", nil, 1).returns().ID
+		w.ask("deleteResource", nil, id).wants("threw OncedError conflict")
+		w.ask("getResource", nil, id).returns()
+	}
+}
