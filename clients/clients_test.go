@@ -164,11 +164,14 @@ func pipInstall(dir string, what ...string) error {
 
 // installPython installs the sdist, which pip first turns into a wheel.
 func installPython(dir string) error {
-	sdist, err := execute("python", nil, packer, "-m", "hatchling", "build", "--target", "sdist", "--directory", dir)
-	if err != nil {
+	if _, err := execute("python", nil, packer, "-B", "-m", "hatchling", "build", "--target", "sdist", "--directory", dir); err != nil {
 		return err
 	}
-	if err := pipInstall(dir, strings.TrimSpace(sdist)); err != nil {
+	archives, err := filepath.Glob(dir + "/onced-*.tar.gz")
+	if err != nil || len(archives) != 1 {
+		return fmt.Errorf("hatchling made %q: %w", archives, err)
+	}
+	if err := pipInstall(dir, archives[0]); err != nil {
 		return err
 	}
 	return checkPython(dir)

@@ -1,5 +1,9 @@
-"""Adds the README and the pages that it leads to. They keep their paths in the repository, so that their links work."""
+"""Adds the files from outside this directory: the ledger's SQL, and the README with the pages that it
+leads to. The pages keep their paths in the repository, so that their links work.
+"""
 
+import shutil
+import tempfile
 from pathlib import Path
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
@@ -7,12 +11,15 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 PAGES = ("clients/README.md", "clients/*/README.md", "client/README.md", "client/ledger.sql", "docs/*.md")
 
 
-class Manual(BuildHookInterface):
+class Outside(BuildHookInterface):
     def initialize(self, version, build_data):
         here = Path(self.root).resolve()
-        if version == "editable" or (here / "PKG-INFO").exists():  # an sdist has the pages already
+        if version == "editable" or (here / "PKG-INFO").exists():  # an sdist has these files already
             return
         repository = here.parent.parent
-        for pattern in PAGES:
-            for page in sorted(repository.glob(pattern)):
-                build_data["force_include"][str(page)] = f"onced/doc/{page.relative_to(repository).as_posix()}"
+        files = {f"onced/doc/{page.relative_to(repository).as_posix()}": page for pattern in PAGES for page in sorted(repository.glob(pattern))}
+        if self.target_name == "sdist":  # it would keep the symbolic link, which a wheel follows
+            files["onced/ledger.sql"] = repository / "client/ledger.sql"
+        self.copies = tempfile.TemporaryDirectory()  # hatchling packs a source only once, and some are needed twice
+        for number, (target, source) in enumerate(files.items()):
+            build_data["force_include"][shutil.copyfile(source, f"{self.copies.name}/{number}")] = target
