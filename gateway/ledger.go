@@ -46,14 +46,16 @@ func (r *run) inquire(f rules.Facts, res *http.Response) (rules.Verdict, *fsm.Co
 		switch verdict := rules.Decide(f); verdict {
 		case rules.NeedProbe:
 			if f.Probe = rules.ProbeMarked; since(rt.ledger.markedProbeAt.Load()) > reuseProbeFor {
-				f.Probe = r.probe().asProbe()
+				f.Probe, _ = r.probe()
 			}
 		case rules.NeedCheck:
 			ctx, cancel := context.WithTimeout(r.Context, checkTimeout)
 			found = r.check(ctx)
 			cancel()
-			if f.Check = found.asCheck(); f.Check == rules.CheckFailed {
+			if f.Check = checkResults[found.outcome]; f.Check == rules.CheckFailed {
 				r.logUnusableCheck(r.log.With("route", rt.Path, "service", found.text), found)
+			} else if f.Check == rules.CheckNone && !found.marked {
+				f.Check = rules.CheckNoneUnmarked
 			}
 		case rules.NeedLogin:
 			if f.Login = rules.NotToLogin; r.redirectsToLogin(r.exchange, res) {
@@ -70,45 +72,26 @@ func (r *run) inquire(f rules.Facts, res *http.Response) (rules.Verdict, *fsm.Co
 	}
 }
 
-func (f finding) asProbe() rules.Probe {
-	switch {
-	case !f.usable():
-		return rules.ProbeFailed
-	case f.marked:
-		return rules.ProbeMarked
-	}
-	return rules.ProbeUnmarked
-}
-
-func (f finding) asCheck() rules.Check {
-	switch {
-	case !f.usable():
-		return rules.CheckFailed
-	case f.outcome == "done":
-		return rules.CheckDone
-	case f.outcome == "pending":
-		return rules.CheckPending
-	case f.marked:
-		return rules.CheckNone
-	}
-	return rules.CheckNoneUnmarked
-}
+// checkResults has the result for each finding.outcome.
+var checkResults = map[string]rules.Check{"done": rules.CheckDone, "pending": rules.CheckPending, "none": rules.CheckNone, "ignored": rules.CheckFailed, "unanswered": rules.CheckFailed}
 
 // probe sends a probe with the repeated headers of the attempt.
-func (a *attempt) probe() finding {
+func (a *attempt) probe() (rules.Probe, finding) {
 	ctx, cancel := context.WithTimeout(a.Context, checkTimeout)
 	defer cancel()
 	nobody := *a
 	nobody.Record = &fsm.Record{Fence: 1, Attempt: 1, Origin: a.Record.Origin}
 	found := nobody.sendCheck(ctx, probeOperation)
-	switch watch := &a.settings.ledger; found.asProbe() {
-	case rules.ProbeMarked:
-		watch.markedProbeAt.Store(time.Now().UnixMilli())
-	case rules.ProbeUnmarked:
-		watch.markedProbeAt.Store(0)
-		watch.sawMark.Store(false)
+	switch {
+	case checkResults[found.outcome] == rules.CheckFailed:
+		return rules.ProbeFailed, found
+	case found.marked:
+		a.settings.ledger.markedProbeAt.Store(time.Now().UnixMilli())
+		return rules.ProbeMarked, found
 	}
-	return found
+	a.settings.ledger.markedProbeAt.Store(0)
+	a.settings.ledger.sawMark.Store(false)
+	return rules.ProbeUnmarked, found
 }
 
 // watchLedger counts a success without the mark as unprotected, if the service marks. On a payment route
@@ -130,14 +113,14 @@ func (r *run) watchLedger(res *http.Response) {
 		return
 	}
 	r.Go(func() {
-		found := a.probe()
+		result, found := a.probe()
 		if found.outcome == "unanswered" && since(watch.probedAt.Load()) < checkTimeout { // the service may be back in a moment
 			watch.probedAt.Store(0)
 		}
 		if a.Context.Err() == nil {
 			a.setProblem(rt, "outcome-check", rt.problemOfProbe(found))
 		}
-		if !serviceMarks && found.asProbe() == rules.ProbeMarked {
+		if !serviceMarks && result == rules.ProbeMarked {
 			rt.noLedger.note(a.log, rt)
 		}
 	})

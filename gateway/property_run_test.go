@@ -147,6 +147,7 @@ func (s *scenario) run(t *testing.T, node *cluster.Node) {
 		r.payToTheEnd(o)
 	}
 	r.tryKeyAgain(pick(s.Rand, orders...))
+	r.tryTwins()
 	r.tryStrangers()
 	r.tryDoubleClick()
 	r.tryStrictLogin()
@@ -178,7 +179,7 @@ func (r *trial) newOrder(earlier []*order) *order {
 	n := len(earlier)
 	o := &order{customer: fmt.Sprint("user", n), name: fmt.Sprint("order", n), path: "/charges", card: pick(r.Rand, "visa", "visa", "visa", "declined")}
 	o.key = o.name + pick(r.Rand, "", long, long)
-	o.fault = pick(r.Rand, "", "", "", "", failsBefore, diesBefore, failsAfter, failsAfter, diesAfter, diesAfter, providerFails, providerFails,
+	o.fault = pick(r.Rand, "", "", "", "", failsBefore, failsBefore, diesBefore, diesBefore, failsAfter, failsAfter, diesAfter, diesAfter, providerFails, providerFails,
 		wantsTerms, errorPage500, cutShort, confirms, rejectsAfter, expiresAfter, forbidsAfter)
 	var like *order
 	if n > 0 {
@@ -351,6 +352,16 @@ func (r *trial) payToTheEnd(o *order) {
 	}
 	if charges, bookings := r.shop.count(o.id()); charges != 1 || bookings != 1 {
 		r.fail(o.name, fmt.Sprintf("%s ends with %d charges and %d bookings (%s)", o.id(), charges, bookings, o.fault))
+	}
+}
+
+// tryTwins has two customers send one key and body, the second after the change of the configuration.
+func (r *trial) tryTwins() {
+	for _, key := range []string{"twin", "twin-6f1c2a9e-77b0-4c3d-9a55"} {
+		for gateway, customer := range []string{"ann", "bob"} {
+			o := &order{customer: customer, name: key, path: "/charges", card: "visa", firstKey: key}
+			r.do(o, gateway, "pay", r.request(o, key))
+		}
 	}
 }
 

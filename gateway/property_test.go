@@ -133,7 +133,7 @@ func drawScenario(seed uint64) *scenario {
 	s.configs, s.byGuide = [2]drawnConfig{guide, guide}, seed%10 != 0
 	if !s.byGuide { // the shop had no caller-url before
 		s.configs[0].route.CallerURL, s.configs[0].route.CallerID = "", nil
-		s.token = pick(s.Rand, "JWT", "opaque", "app", "app")
+		s.token = []string{"JWT", "app", "opaque", "app"}[seed/10%4] // in turn, so that few seeds have each
 	}
 	if !s.check(&s.configs[0]) || !s.check(&s.configs[1]) {
 		panic(fmt.Sprint("the guide's file is refused: ", s.configs[0].warnings, s.configs[1].warnings))

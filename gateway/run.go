@@ -102,11 +102,8 @@ func (r *run) handleResponse(res *http.Response, stopRenewing func()) (err error
 		Answers: r.answers(), Settles: rt.Settles(), DeclaresLedger: rt.DeclaresLedger, Payment: rt.IsPayment(), Identified: rt.Scope.Has(config.CallerNamespace),
 		Status: res.StatusCode, Header: res.Header, Looped: res.StatusCode == http.StatusLoopDetected && upstream.ViaContains(res.Header, r.pseudonym()),
 	}
-	var (
-		body       []byte
-		whole      bool
-		fromLedger *fsm.Command
-	)
+	var body []byte
+	var whole bool
 	verdict := rules.Decide(facts)
 	// The service may serve one connection at a time, so the body is read or closed before it is asked.
 	if verdict == rules.Record || verdict.NeedsFact() {
@@ -115,9 +112,7 @@ func (r *run) handleResponse(res *http.Response, stopRenewing func()) (err error
 		}
 	}
 	r.timer.Stop() // a check has its own time limit, and the client may take longer than Timeout to read a stream
-	if verdict.NeedsFact() {
-		verdict, fromLedger = r.inquire(facts, res)
-	}
+	verdict, fromLedger := r.inquire(facts, res)
 	switch verdict {
 	case rules.RecordLedgers:
 		return r.sendFromLedger(fromLedger)
@@ -188,7 +183,7 @@ func (r *run) readBody(res *http.Response) (body []byte, whole bool, err error) 
 	return body, false, nil
 }
 
-// complete records a final answer. Without the whole body, it records only status and headers.
+// complete records a final response. Without the whole body, it records only status and headers.
 func (r *run) complete(res *http.Response, body []byte, whole, noPurchase bool) error {
 	x, headers := r.exchange, r.headersToRecord(r.exchange.route, res.Header)
 	c, result := &fsm.Command{Kind: fsm.Kind_COMPLETE, NoPurchase: noPurchase}, firstRun // the outcome for the metrics
@@ -207,7 +202,7 @@ func (r *run) complete(res *http.Response, body []byte, whole, noPurchase bool) 
 	return nil
 }
 
-// setHeader copies the header of the upstream's answer to the client's. Headers that the gateway
+// setHeader copies the header of the upstream's response to the client's. Headers that the gateway
 // has already set stay. size is that of the body, or -1 if it is unknown.
 func (r *run) setHeader(res *http.Response, size int64, recorded bool) {
 	x := r.exchange

@@ -25,14 +25,10 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// An unknown outcome blocks its key until it is settled: until the cluster has recorded whether the
-// work was done. With the setting settle, the gateway finds that out by an outcome check to the service.
-// In the methods of attempt (claim.go), a.Key and a.Record are the blocked key and its record.
-
-// settle asks the service what became of the attempt, and records what it says. For example, a
-// gateway died while it waited for the response to POST /charges, which has the setting settle:
-// /charges/outcome. Another gateway sends POST /charges/outcome with Onced-Operation and
-// Onced-Fence of that attempt. The service answers 200, with one of these headers:
+// settle asks the service what became of the attempt whose unknown outcome blocks a.Key, and records what
+// it says. Say a gateway died while it waited for the response to POST /charges, whose route has settle:
+// /charges/outcome. Another gateway sends POST /charges/outcome with Onced-Operation and Onced-Fence of
+// that attempt. The service responds with 200, and one of these headers:
 //
 //	Onced-Outcome: 201       it was done. The response is recorded as a 201, and every retry gets it
 //	Onced-Outcome: none      nothing was done. The key is released, and the next retry runs
@@ -74,11 +70,8 @@ type finding struct {
 	text       string       // for operators
 	settlement *fsm.Command // the command that settles the key; nil if the outcome is still unknown
 	err        error        // for the log: it may name hosts and files
-	marked     bool         // the response is the ledger's own (ledger.go)
+	marked     bool         // the response is the ledger's own
 }
-
-// usable reports whether the service gave a valid response.
-func (f finding) usable() bool { return f.outcome != "ignored" && f.outcome != "unanswered" }
 
 const (
 	// settleTime is the least time that a client waits while the service is asked about its request.
@@ -198,6 +191,7 @@ func (a *attempt) sendCheck(ctx context.Context, operation string) finding {
 	}
 	defer res.Body.Close()
 	found := a.readCheck(res)
+	found.marked = hasMark(res.Header)            // with any value
 	if missing != "" && found.outcome == "none" { // the retry may name another tenant. A row is proof, but its absence is not
 		return finding{outcome: "ignored", text: "nothing was done for the tenant of a retry, but the header " + missing + " was not stored with the request, which may have had another"}
 	}
@@ -207,10 +201,7 @@ func (a *attempt) sendCheck(ctx context.Context, operation string) finding {
 // readCheck returns what the service's response means. The response counts only if its status is 200 and it
 // repeats the fence. A catch-all page, a load balancer, a cache or an older instance of the service
 // does not do both by accident.
-func (a *attempt) readCheck(res *http.Response) (f finding) {
-	marked := hasMark(res.Header) // with any value
-	delete(res.Header, rules.LedgerHeader)
-	defer func() { f.marked = marked }()
+func (a *attempt) readCheck(res *http.Response) finding {
 	said := strings.Join(res.Header.Values(rules.OutcomeHeader), ", ")
 	exactPath := rules.SlashRedirect(a.settings.Settle, res.StatusCode, res.Header)
 	switch fence := strings.Join(res.Header.Values(config.FenceHeader), ", "); {
@@ -234,7 +225,7 @@ func (a *attempt) readCheck(res *http.Response) (f finding) {
 	// The status means what it would have meant as the first response, with one exception. The
 	// setting unknown lists statuses after which the service is asked, and it has been asked now.
 	answers := a.answers()
-	if marked { // the ledger knows better than the route's lists of statuses
+	if hasMark(res.Header) { // the ledger knows better than the route's lists of statuses
 		answers = rules.Answers{}
 	}
 	switch answers.MeaningOfOutcome(status, res.Header) {
