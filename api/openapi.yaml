@@ -649,7 +649,7 @@ paths:
       description: >-
         The key and the response's status remain until the key expires, as if its response had been too large to keep. So a retry does
         not run, and a gateway responds with 410. The call returns once every node has erased the response. 409
-        `conflict`: the key has no response yet, or it belongs to a resource. Or
+        `conflict`: the key has no response yet, or its resource must be deleted first. Or
         the response is erased, but a node that is down or partitioned may still have it: repeat the call later.
         The bytes stay in the nodes' files until those are compacted, so a backup taken after the call may still contain them.
       parameters:
