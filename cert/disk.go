@@ -50,7 +50,7 @@ func parseAt(path string, data []byte) (*File, error) {
 
 // ReadFile reads a file. If this process may not read it, the error says what to change.
 func ReadFile(path string) ([]byte, error) {
-	data, err := input.ReadFile(path, input.MaxSecretMiB)
+	data, err := input.ReadSecret(path)
 	switch {
 	case errors.Is(err, fs.ErrPermission):
 		info, statErr := os.Stat(path)

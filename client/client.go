@@ -208,7 +208,7 @@ func (c *Client) withDefaultTimeout(ctx context.Context, extra time.Duration) (c
 // tokenOf returns the configured token, or the one in the file.
 func tokenOf(token, path string) (string, error) {
 	if path != "" {
-		raw, err := input.ReadFile(path, input.MaxSecretMiB)
+		raw, err := input.ReadSecret(path)
 		if err != nil {
 			return "", fmt.Errorf("read token: %w", err)
 		}

@@ -271,7 +271,7 @@ func CheckHeader(s Settings) (http.Header, error) {
 	if s.SettleHeader == "" {
 		return h, nil
 	}
-	raw, err := input.ReadFile(s.SettleHeaderFile, input.MaxSecretMiB)
+	raw, err := input.ReadSecret(s.SettleHeaderFile)
 	if err != nil {
 		return nil, fmt.Errorf("read the value of %s: %w", s.SettleHeader, err)
 	}

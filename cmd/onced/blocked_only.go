@@ -1,26 +1,24 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
-
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/internal/rules"
 )
 
 // This file reads the list of `onced key resolve-many --only`. A key that is freed by mistake charges a
-// card twice, so only a whole line is a name, and nothing is guessed:
+// card twice, so nothing is guessed:
 //
 //	order-1                  names a key
 //	# order-2 was charged    a comment: # and a space
 //	#1003                    names a key, too: some shops number their orders so
-//	order-4 was charged      an error: no key has a space
+//	order-2 order-3          names two keys, if both are blocked
+//	order-4 was charged      an error: "was" is no blocked key
 //	order-5,charged          an error if order-5 is blocked, unless the whole line is a blocked key
 
 // maxOnlyMiB is enough for a million UUIDs.
@@ -44,34 +42,39 @@ func namedIn(s *session, file string, keys []api.Record) (named []api.Record, er
 	taken, number := map[int]bool{}, 0
 	for line := range strings.Lines(text) {
 		number++
-		name := strings.TrimSpace(line)
-		switch fits := byName[name]; {
-		case name == "", strings.Fields(name)[0] == "#":
-		case len(fits) > 1:
-			return nil, fmt.Errorf("line %d: %s matches %d keys: use the operation ID to select one", number, name, len(fits))
-		case len(fits) == 1:
-			if !taken[fits[0]] {
-				named, taken[fits[0]] = append(named, keys[fits[0]]), true
+		names := strings.Fields(line)
+		if len(names) == 0 || names[0] == "#" {
+			continue
+		}
+		if slices.ContainsFunc(names, func(name string) bool { return !isName(name) }) {
+			names = []string{strings.TrimSpace(line)}
+		}
+		for _, name := range names {
+			switch fits := byName[name]; {
+			case len(fits) > 1:
+				return nil, fmt.Errorf("line %d: %s matches %d keys: use the operation ID to select one", number, name, len(fits))
+			case len(fits) == 1:
+				if !taken[fits[0]] {
+					named, taken[fits[0]] = append(named, keys[fits[0]]), true
+				}
+			case rules.CheckKey(name) != nil, slices.ContainsFunc(strings.FieldsFunc(name, isSeparator), isName):
+				return nil, fmt.Errorf("line %d: %+.80q is not a single key: write one key, key hash or operation ID per line, without quotes or other columns, and begin a comment with \"# \"", number, name)
+			default:
+				fmt.Fprintf(s.stderr, "Warning: %s matches no blocked key.\n", name)
 			}
-		case rules.CheckKey(name) != nil, slices.ContainsFunc(strings.FieldsFunc(name, isSeparator), isName):
-			return nil, fmt.Errorf("line %d: %+.80q is not a single key: write one key, key hash or operation ID per line, without quotes or other columns, and begin a comment with \"# \"", number, name)
-		default:
-			fmt.Fprintf(s.stderr, "Warning: %s matches no blocked key.\n", name)
 		}
 	}
 	return named, nil
 }
 
-// readText reads a file as editors and spreadsheets save it: in UTF-8, or in UTF-16 with a byte order
-// mark, and with any line breaks. It returns UTF-8 with \n.
+// readText reads a file as input.Text, and turns all its line breaks into \n.
 func readText(s *session, file string) (string, error) {
 	raw, err := readInput(file, s.stdin, maxOnlyMiB)
 	if err != nil {
 		return "", err
 	}
-	raw, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), raw)
-	if err != nil {
-		return "", errors.New("the file is not text: save it as UTF-8")
+	if raw, err = input.Text(raw); err != nil {
+		return "", err
 	}
 	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(raw)), nil
 }

@@ -78,13 +78,14 @@ func TestBlockedKeysAreListedWithATokenThatMayNotReadTheStatus(t *testing.T) {
 	}
 }
 
-func TestOnlyAWholeLineNamesAKey(t *testing.T) {
+func TestALineNamesKeysAndNothingElse(t *testing.T) {
 	keys := []api.Record{{Key: "1", Hash: "aa"}, {Key: "2", Hash: "bb"}, {Key: "#3", Hash: "cc"}, {Key: "1,2", Hash: "dd"}}
 	for file, want := range map[string]string{
 		"":                            "",
 		" 1\t\n\n2\n1":                "1 2",
 		"\ufeff1\r\nbb\r\n":           "1 2",
 		"1\r2\r":                      "1 2",
+		"1 bb\n":                      "1 2",
 		"\xff\xfe1\x00\n\x002\x00":    "1 2",
 		"1\n# 2 was charged\n#\n#2\n": "1",
 		"#3\n1,2\n":                   "#3 1,2",
