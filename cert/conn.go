@@ -74,16 +74,22 @@ func (c *Conn) Handshake() error {
 
 // reportDistrust counts a client that does not trust this node's certificate, and logs it at most
 // once a minute. Such a client ends the handshake with an alert, which crypto/tls returns as a
-// "remote error". err is the result of any handshake, and may be nil.
+// "remote error". In TLS 1.3, OpenSSL sends that alert unencrypted, so crypto/tls fails to decrypt it,
+// and reports a bad MAC. err is the result of any handshake, and may be nil.
 func (k *Keeper) reportDistrust(c *Conn, err error) {
-	remote, ok := errors.AsType[*net.OpError](err)
-	if !ok || remote.Op != "remote error" || !strings.Contains(remote.Error(), "certificate") {
+	alert, ok := errors.AsType[*net.OpError](err)
+	if !ok {
+		return
+	}
+	encrypted := alert.Op == "remote error" && strings.Contains(alert.Error(), "certificate")
+	unencrypted := alert.Op == "local error" && strings.Contains(alert.Error(), "bad record MAC")
+	if !encrypted && !unencrypted {
 		return
 	}
 	k.metrics.refused.WithLabelValues(c.port).Inc()
 	now, last := time.Now().Unix(), k.distrustLoggedAt.Load()
 	if now-last >= 60 && k.distrustLoggedAt.CompareAndSwap(last, now) {
-		k.cfg.Log.Warn("a client rejects this node's certificate: give the client the current output of `onced cert ca`", "client", c.RemoteAddr().String(), "port", c.port, "error", remote.Err)
+		k.cfg.Log.Warn("a client rejects this node's certificate: give the client the current output of `onced cert ca`", "client", c.RemoteAddr().String(), "port", c.port, "error", alert.Err)
 	}
 }
 
