@@ -90,3 +90,20 @@ func TestTheChartKeepsOffAndReportsABackupAfterItsUpload(t *testing.T) {
 		t.Errorf("%v: %s", err, out)
 	}
 }
+
+func TestAContainerCanMountTheConfigurationByEitherName(t *testing.T) {
+	t.Parallel()
+	needPrograms(t, "helm")
+	dir := workDir(t)
+	for values, want := range map[string]int{
+		"gateway.container.volumeMounts[0].name=onced-config":                          1,
+		"gateway.container.volumeMounts[0].name=config":                                2,
+		"gateway.container.volumeMounts[0].name=config,gateway.volumes[0].name=config": 1,
+	} {
+		out, err := shell(t, dir, dir+"/none", "helm template onced deploy/helm/onced --kube-version 1.29.0 "+
+			"--set gateway.service=a,gateway.container.image=a,gateway.config.ttl=48h --set '"+values+"'")
+		if err != nil || strings.Count(out, "config, downwardAPI") != want || strings.Contains(out, "{name: config, downwardAPI") != (want == 2) {
+			t.Errorf("with %s, want %d volumes of the configuration: %v: %s", values, want, err, out)
+		}
+	}
+}

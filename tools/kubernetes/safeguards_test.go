@@ -54,6 +54,9 @@ func testSafeguards(t *testing.T, c *controlPlane) {
 	}
 	const succeeds, fails = true, false
 
+	const fresh = "helm install nodes deploy/helm/onced --create-namespace --set image.repository=mine.example/onced "
+	expect(fails, fresh, "there is no volume")
+	expect(fails, fresh+"--set restore=true", "restore=true is only for")
 	expect(succeeds, "tar -xf old.tar && helm install nodes old/ -f nodes.yaml --create-namespace && helm install service old/ -f service.yaml")
 	expect(fails, "service --set image.tag=next", "would delete the Deployment payments", "-f values.yaml")
 	expect(fails, "service -f service.yaml --set gateway.service=shop", "gateway.service is immutable")
@@ -78,7 +81,7 @@ func testSafeguards(t *testing.T, c *controlPlane) {
 
 	const fewer = "nodes -f no-config.yaml --set backup.enabled=false --set replicas="
 	expect(succeeds, fewer+"4 && kubectl -n safeguards wait --for=create pvc/data-keys-3 --timeout=100s && "+fewer+"3", "keys-3 has a volume, but no pod")
-	expect(fails, fewer+"2", "onced node remove keys-3")
+	expect(succeeds, fewer+"2", "onced node remove keys-2", "onced node remove keys-3")
 	expect(succeeds, "kubectl -n safeguards delete statefulset keys && "+fewer+"3,storage.size=2Gi", "volumes are smaller than storage.size", "patch pvc data-keys-0")
 
 	// Two copies of the chart in one release do not mistake each other for a renamed one.

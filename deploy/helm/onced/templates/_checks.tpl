@@ -1,5 +1,10 @@
 {{/* Checks that use `lookup` see nothing in `helm template`, and then pass. */}}
 
+{{/* Not empty if Helm talks to a cluster. There, even a namespace that does not exist yet has an empty list of Services. */}}
+{{- define "onced.connected" -}}
+{{- if lookup "v1" "Service" .Release.Namespace "" }}true{{ end -}}
+{{- end -}}
+
 {{/*
 Refuses settings that an environment variable of the container would silently override. It takes (list NAME CONFIG ENV), where ENV is
 the container's variables as YAML.
@@ -17,7 +22,7 @@ the container's variables as YAML.
 {{- $name := include "onced.name" . -}}
 {{- if include "onced.bootstrapUntil" . -}}
   {{- include "onced.checkInitialReplicas" . -}}
-{{- else if and .Release.IsInstall (ne (toString .Values.bootstrap) "manual") (lookup "v1" "ServiceAccount" .Release.Namespace "default") -}}
+{{- else if and .Release.IsInstall (ne (toString .Values.bootstrap) "manual") (include "onced.connected" .) -}}
   {{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) -}}
     {{- fail (printf "there is no volume data-%s-0. To create a new, empty cluster, add --set bootstrap=$(date +%%s), which is valid for 15 minutes. If a cluster existed before, restore its backup first (docs/kubernetes.md): without its idempotency keys, every retry runs again. To start the pods without forming a cluster, add --set bootstrap=manual" $name) -}}
   {{- end -}}
@@ -47,9 +52,6 @@ onced-2 is down, the update begins with that pod, which is safe, and is how a ba
   {{- $updates := and (ne $checksum (dig "metadata" "annotations" "onced/pods" "" .)) (not $.Values.update.onDelete) -}}
   {{- if and (lt $after $before) (or $updates (lt $after (sub $before 1)) (eq $after 1)) -}}
     {{- fail (printf "replicas would go from %d to %d, which can lose the quorum: remove one node at a time, keep at least two, and change no other value in the same upgrade" $before $after) -}}
-  {{- end -}}
-  {{- if and (lt $after $before) (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name $before)) -}}
-    {{- fail (printf "%s-%d has no pod but still has a volume, so it may still be a member, and stopping another node can lose the quorum. First run `onced node remove %[1]s-%[2]d` and `kubectl delete pvc data-%[1]s-%[2]d`" $name $before) -}}
   {{- end -}}
   {{- if and $.Release.IsUpgrade (include "onced.bootstrapIsFresh" $) (not (dig "status" "readyReplicas" 0 .)) -}}
     {{- fail "no node is ready, and an upgrade never forms a cluster. If the first install failed, run helm uninstall and install again. Otherwise remove the value bootstrap" -}}

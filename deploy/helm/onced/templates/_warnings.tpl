@@ -22,11 +22,13 @@ WARNING: gateway.container.restartPolicy is ignored. The service runs as a nativ
 WARNING: some volumes are smaller than storage.size. To enlarge them:
 {{ . }}
 {{ end -}}
-  {{- $next := printf "%s-%d" (include "onced.name" .) (int .Values.replicas) -}}
-  {{- if lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print "data-" $next) }}
+  {{- range $i := untilStep (int .Values.replicas) (add .Values.replicas 2 | int) 1 -}}
+    {{- $next := printf "%s-%d" (include "onced.name" $) $i -}}
+    {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (print "data-" $next) }}
 WARNING: {{ $next }} has a volume, but no pod with these values. It counts towards the quorum until you run
 `onced node remove {{ $next }}`. After that, run `kubectl delete pvc data-{{ $next }}`.
 {{ end -}}
+  {{- end -}}
 {{- end -}}
 
 {{- with $pod := include "onced.installedPod" . | fromYaml -}}

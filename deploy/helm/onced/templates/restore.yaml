@@ -1,5 +1,5 @@
 {{- if .Values.restore }}
-{{- if lookup "v1" "ServiceAccount" .Release.Namespace "default" }}
+{{- if include "onced.connected" . }}
 {{- fail "restore=true is only for `helm template`: a release that owned the volumes would delete them in its next upgrade" }}
 {{- end }}
 {{- include "onced.checkInitialReplicas" . }}
