@@ -35,7 +35,7 @@ var made string // removed at the end
 
 func build(dir string) error {
 	cmd := exec.Command(root+"/scripts/release", dir)
-	cmd.Env = append(os.Environ(), "PLATFORMS=linux/"+runtime.GOARCH)
+	cmd.Env = append(os.Environ(), "PLATFORMS=linux/"+runtime.GOARCH, "RELEASE_GO=local") // another toolchain would compile everything again
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)
 	}
