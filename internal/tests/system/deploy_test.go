@@ -121,3 +121,18 @@ func TestTheAlertsAreAboutMetricsOfTheManual(t *testing.T) {
 		}
 	}
 }
+
+func TestTheRunbookCallsTheCriticalAlertsUrgent(t *testing.T) {
+	rules, err := os.ReadFile("../../../deploy/prometheus/onced.rules.yaml")
+	runbook, err2 := os.ReadFile("../../../docs/runbook.md")
+	urgent, _, found := strings.Cut(string(runbook), "All other alerts")
+	if err != nil || err2 != nil || !found {
+		t.Fatal("the rules or the runbook's list of urgent alerts are missing", err, err2)
+	}
+	for _, alert := range strings.Split(string(rules), "- alert: ")[1:] {
+		name, _, _ := strings.Cut(alert, "\n")
+		if critical := strings.Contains(alert, "severity: critical"); critical != strings.Contains(urgent, "`"+name+"`") {
+			t.Errorf("%s: critical is %v, and the runbook says otherwise", name, critical)
+		}
+	}
+}
