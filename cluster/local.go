@@ -57,10 +57,10 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	if reused && c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel {
 		return nil, nil
 	}
-	l.met.localReplays.Inc()
 	if reused {
 		return &fsm.Outcome{Code: fsm.Code_KEY_REUSED, Time: shown}, nil
 	}
+	l.met.localReplays.Inc()
 	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: shown}, nil
 }
 
