@@ -21,7 +21,8 @@ package fsm
 //	                                  a record in the own namespace comes before one in the former (claim.go),
 //	                                  a NOTE with an Origin requests an outcome check (ask.go)
 //	8      DeleteLevel    0.6.0       DELETE_RESOURCE and Resource.Uniques (delete.go), Command.NoPurchase,
-//	                                  a duplicate also waits for an outcome check (same.go), Command.SeenAt (ask.go)
+//	                                  a duplicate also waits for an outcome check (same.go), Command.SeenAt (ask.go),
+//	                                  Subject.Caller (subject.go)
 const (
 	SpellingLevel uint32 = 2
 	HeadersLevel  uint32 = 3
@@ -55,7 +56,7 @@ func (c *Command) NeededLevel() uint32 {
 // without. It is 0 if c has no such fields.
 func (c *Command) OptionalLevel() uint32 {
 	switch {
-	case c.NoPurchase || c.SeenAt != 0:
+	case c.NoPurchase || c.SeenAt != 0 || len(c.Subject.GetCaller()) > 0:
 		return DeleteLevel
 	case len(c.OtherSubjects) > 0:
 		return PaymentLevel
@@ -66,12 +67,15 @@ func (c *Command) OptionalLevel() uint32 {
 // OmitAbove clears the optional fields that a cluster at level does not know. c then has the effect
 // that it had in the release of that level. restore puts the fields back.
 func (c *Command) OmitAbove(level uint32) (restore func()) {
-	others, noPurchase, seenAt := c.OtherSubjects, c.NoPurchase, c.SeenAt
+	subject, others, noPurchase, seenAt := c.Subject, c.OtherSubjects, c.NoPurchase, c.SeenAt
 	if level < DeleteLevel {
 		c.NoPurchase, c.SeenAt = false, 0
+		if len(subject.GetCaller()) > 0 {
+			c.Subject = &Subject{Id: subject.Id, Expired: subject.Expired}
+		}
 	}
 	if level < PaymentLevel {
 		c.OtherSubjects = nil
 	}
-	return func() { c.OtherSubjects, c.NoPurchase, c.SeenAt = others, noPurchase, seenAt }
+	return func() { c.Subject, c.OtherSubjects, c.NoPurchase, c.SeenAt = subject, others, noPurchase, seenAt }
 }
