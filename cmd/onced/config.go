@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
 
+	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/config"
 )
 
@@ -33,6 +35,9 @@ func (c *configCheckCmd) check(s *session) error {
 	if err != nil {
 		return err
 	}
+	if !slices.ContainsFunc(mistakes, func(m *config.Mistake) bool { return !m.Hint }) {
+		mistakes = append(mistakes, settings.presetHints()...)
+	}
 	settings.locate(mistakes)
 	slices.SortStableFunc(mistakes, func(a, b *config.Mistake) int { return cmp.Compare(a.At.Line, b.At.Line) })
 	wrong := 0
@@ -57,10 +62,24 @@ func (c *configCheckCmd) check(s *session) error {
 	return s.printf("%s: %s\n", c.File, found)
 }
 
+var namesPayment = regexp.MustCompile(`(?i)charge|\bpay|checkout|refund`)
+
+// presetHints advises the preset for each route that looks like a payment, and that a renewed token defeats.
+func (c *sharedFlags) presetHints() (all config.Mistakes) {
+	for _, written := range c.routes {
+		r := written.Effective(c.Default)
+		mayPay := r.Key != routeconfig.KeyOff && (r.Cancels() || namesPayment.MatchString(r.Path))
+		m := all.Add(mayPay && !r.HasPreset() && !r.Sources().Stable() && r.RenewedToken != "run", "", "route %s: keys are scoped by a token or a session. "+
+			"After it is renewed, a retry may charge again, and a cancellation may succeed although its request has run. Set preset: payment and caller-url", r.Path)
+		m.At, m.Hint = c.at(written.line), true
+	}
+	return all
+}
+
 // checkFile returns the settings and mistakes of a file, for the command that it is meant for: onced gateway
 // if it has the setting nodes, unless only onced serve accepts the file, and otherwise the command that knows
 // more of its settings. If both know them all, an upstream without gateway-addr means onced gateway.
-func checkFile(path string) (*sources, config.Mistakes, error) {
+func checkFile(path string) (*sharedFlags, config.Mistakes, error) {
 	parsed, err := parseFileOnly("gateway", path)
 	if err != nil {
 		return nil, nil, err
@@ -71,11 +90,11 @@ func checkFile(path string) (*sources, config.Mistakes, error) {
 	}
 	node := &parsed.Serve
 	if len(gateway.Nodes) > 0 && (len(gateway.wrong) == 0 || node.mistakes().Err() != nil) {
-		return &gateway.sources, gateway.mistakes(), nil
+		return &gateway.sharedFlags, gateway.mistakes(), nil
 	}
 	gatewayKnowsMore := len(gateway.origins) - len(node.origins)
 	if gatewayKnowsMore < 0 || gatewayKnowsMore == 0 && (!node.has("upstream") || node.namesGatewayAddr()) {
-		return &node.sources, node.mistakes(), nil
+		return &node.sharedFlags, node.mistakes(), nil
 	}
 	mistakes := gateway.mistakes()
 	for _, m := range mistakes {
@@ -83,7 +102,7 @@ func checkFile(path string) (*sources, config.Mistakes, error) {
 			m.Hint = true
 		}
 	}
-	return &gateway.sources, mistakes, nil
+	return &gateway.sharedFlags, mistakes, nil
 }
 
 // has reports whether a setting was given.

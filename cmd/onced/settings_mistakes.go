@@ -147,7 +147,7 @@ func (c *sharedFlags) routeMistakes() (all config.Mistakes) {
 			firstSet := slices.IndexFunc(wrong.Names, func(name string) bool { return r.origins[name] != config.Origin{} })
 			if firstSet >= 0 {
 				m := all.Add(true, "", "route %s: %w", r.Path, wrong)
-				m.At, m.Tolerated, m.Hint = r.origins[wrong.Names[firstSet]], wrong.Tolerated, wrong.Hint
+				m.At, m.Tolerated = r.origins[wrong.Names[firstSet]], wrong.Tolerated
 			}
 		}
 		place := "route " + r.Path + ": "

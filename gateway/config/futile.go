@@ -1,6 +1,7 @@
 package config
 
 import (
+	"maps"
 	"net/http"
 	"regexp"
 	"slices"
@@ -98,25 +99,18 @@ func (s Settings) futileErrors(namespace Sources) report.Mistakes {
 // futileErrors checks what only a route has. merged are its settings with those of the gateway.
 func (r Route) futileErrors(merged Settings) report.Mistakes {
 	var f futile
-	for _, own := range []struct {
-		name string
-		set  bool
-	}{{"key-header", r.KeyHeader != ""}, {"key-field", r.KeyField != ""}, {"settle", r.Settles()}, {"same", len(r.Same) > 0}, {"caller-url", r.CallerURL != ""}} {
-		f.add(own.set && merged.Key == KeyOff, own.name+" key", "%s: it has no effect with key off, where every request runs: use key: required", own.name)
+	given := map[string]bool{"key-header": r.KeyHeader != "", "key-field": r.KeyField != "", "settle": r.Settles(), "same": len(r.Same) > 0, "caller-url": r.CallerURL != ""}
+	for _, name := range slices.Sorted(maps.Keys(given)) {
+		f.add(given[name] && merged.Key == KeyOff, name+" key", "%s: it has no effect with key off, where every request runs: use key: required", name)
 	}
 	for _, written := range Braces.FindAllString(r.Path, -1) {
 		right := inOurSyntax(written)
 		f.add(right != written, "path", "path %q: %s has a different meaning in a route pattern: write %s", r.Path, written, right)
 	}
-	mayPay := merged.Cancels() || namesPayment.MatchString(r.Path)
-	f.Add(mayPay && merged.Key != KeyOff && !merged.HasPreset() && !merged.Sources().Stable() && merged.RenewedToken != "run", "path",
-		"keys are scoped by a token or a session. After it is renewed, a retry may charge again, and a cancellation may succeed although its request has run. Set preset: payment and caller-url").Hint = true
 	plain := variable.ReplaceAllString(r.Path, "") // the path without its variables
 	f.add(bareRegexp.MatchString(plain), "path", "path %q is matched literally: put a regular expression into a variable, as in /orders/{id:[0-9]+} or /api{rest:.*}", r.Path)
 	return f.Mistakes
 }
-
-var namesPayment = regexp.MustCompile(`(?i)charge|\bpay|checkout|refund`)
 
 // bareRegexp matches a regular expression or a glob in a path, outside of its variables.
 var bareRegexp = regexp.MustCompile(`\.[*+]|\\[dw]|\[[^]]*\][*+]|\([^)]*\|[^)]*\)|[*$]$`)
