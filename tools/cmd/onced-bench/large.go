@@ -20,7 +20,7 @@ import (
 // largeCommand measures one node with very many keys. Sending that many through a gateway would take
 // hours, so fillNode writes them directly into the node's store.
 type largeCommand struct {
-	Data    string `arg:"" type:"path" help:"Directory for the keys. Each takes its response and about 600 bytes, and as much again for the new node. The keys are kept for the next run."`
+	Data    string `arg:"" type:"path" help:"Directory for the keys. Each takes its response and about 750 bytes, and as much again for the new node. The keys are kept for the next run."`
 	JoinDir string `type:"path" help:"Directory for the new node, best on another disk. Default: that for the keys." placeholder:"DIR"`
 	Keys    uint64 `default:"10000000" help:"Keys that are stored."`
 	largeOptions
@@ -102,9 +102,6 @@ func (l *largeCommand) Run(ctx context.Context, to streams) (err error) {
 	if err := r.expiry(ctx); err != nil {
 		return fmt.Errorf("expiry: %w", err)
 	}
-	if err := r.memoryAtRest(ctx); err != nil {
-		return fmt.Errorf("memory: %w", err)
-	}
 	steps := map[string]func(context.Context) error{"restart": r.restart, "find": r.find, "new": r.newKeys, "backup": r.backup, "join": r.join}
 	for _, name := range l.Only {
 		if err := errors.Join(steps[name](ctx), ctx.Err()); err != nil {
@@ -133,45 +130,38 @@ func (r *largeRun) start(id, dir string, flags ...string) (*localNode, error) {
 	return n, nil
 }
 
-// firstStart starts the node, with none of its files in the kernel's cache.
+// firstStart starts the node, with none of its files in the kernel's cache. It compares the node's memory
+// with that of an empty node. Their caches are still empty, so the difference is what grows with the keys.
 func (r *largeRun) firstStart(ctx context.Context, dir string) error {
+	stored := float64(r.Keys + r.Expiring)
 	size, err := dirBytes(filepath.Join(dir, "state"))
 	if err = errors.Join(err, evictState(dir)); err != nil {
 		return err
 	}
-	r.printf("disk: %.2f GB, which is %d bytes a key", float64(size)/1e9, size/int64(r.Keys+r.Expiring))
+	r.printf("disk: %.2f GB, which is %.0f bytes a key", float64(size)/1e9, float64(size)/stored)
 	startedAt := time.Now()
 	n, err := r.start("n1", dir)
-	if err == nil {
-		err = n.awaitReady(ctx, nil)
-	}
-	if err == nil {
-		r.printf("first start until ready: %.1f s", time.Since(startedAt).Seconds())
-	}
-	return err
-}
-
-// memoryAtRest restarts the node, and compares its memory with that of an empty node. Their caches are
-// still empty, so the difference is what grows with the keys.
-func (r *largeRun) memoryAtRest(ctx context.Context) error {
-	if err := r.node().end(syscall.SIGTERM); err != nil {
+	if err != nil {
 		return err
 	}
-	if _, err := r.cluster.revive(ctx, r.node()); err != nil {
+	if err := n.awaitReady(ctx, nil); err != nil {
+		return err
+	}
+	r.printf("first start until ready: %.1f s", time.Since(startedAt).Seconds())
+	large, err := residentOf(n.process.Process.Pid)
+	if err != nil {
 		return err
 	}
 	empty, err := r.emptyNode(ctx)
 	if err != nil {
 		return err
 	}
-	large, errLarge := residentOf(r.node().process.Process.Pid)
-	small, errSmall := residentOf(empty.process.Process.Pid)
-	if err := errors.Join(errLarge, errSmall); err != nil {
-		return err
+	small, err := residentOf(empty.process.Process.Pid)
+	if err == nil {
+		r.printf("memory after a start: %d MiB, which is %.0f bytes a key more than the %d MiB of an empty node",
+			large.all>>20, float64(large.all-small.all)/stored, small.all>>20)
 	}
-	r.printf("memory after a start: %d MiB, which is %.0f bytes a key more than the %d MiB of an empty node",
-		large.all>>20, float64(large.all-small.all)/float64(r.Keys), small.all>>20)
-	return nil
+	return err
 }
 
 // evictState removes a node's state from the kernel's cache, so that it is read from the disk.

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"time"
 
 	"github.com/onced/onced/cluster/peer"
@@ -114,6 +115,7 @@ func (l *largeCommand) fill(ctx context.Context, m *fsm.Machine, to streams) err
 			return err
 		}
 	}
+	defer debug.SetGCPercent(debug.SetGCPercent(400)) // nearly all that the fill allocates is garbage at once
 	total := l.Expiring + l.Keys
 	for n := uint64(m.Meta().Completed); n < total && ctx.Err() == nil; {
 		var commands []*fsm.Command
