@@ -65,7 +65,7 @@ type Target struct {
 // Struck is a fault that is in place.
 type Struck struct {
 	// Lasts is how long it stays at least. After that it is healed when every client has successes
-	// again, or after healAfter.
+	// again, or after HealAfter.
 	Lasts time.Duration
 	// Heal ends it.
 	Heal func(context.Context) error
@@ -74,9 +74,9 @@ type Struck struct {
 	Report func() (elections int, evidence string)
 }
 
-// healAfter is how long a fault stays beyond its minimum if clients still have no successes. By
+// HealAfter is how long a fault stays beyond its minimum if clients still have no successes. By
 // then their first calls have failed.
-const healAfter = 12 * time.Second
+const HealAfter = 12 * time.Second
 
 // TargetOf returns the Target for a onced cluster. kind is one of fault.Strikes.
 func TargetOf(c *fault.Cluster, kind string, clients ...Client) Target {
@@ -164,7 +164,7 @@ func (t Target) runTrial(ctx context.Context, s *stream) (outcome trial, err err
 		return outcome, err
 	}
 	lasts := max(t.Lasts, outcome.Lasts)
-	bound, cancel := context.WithTimeout(ctx, lasts+healAfter)
+	bound, cancel := context.WithTimeout(ctx, lasts+HealAfter)
 	defer cancel()
 	_ = s.awaitSuccesses(bound, s.now()+lasts) // on a timeout the failures show it
 	outcome.outage = window{begin, s.now()}

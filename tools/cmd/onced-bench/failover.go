@@ -77,6 +77,7 @@ func (r *compareRun) failovers(ctx context.Context) error {
 // failoversOf prints the table of one kind of fault.
 func (r *compareRun) failoversOf(ctx context.Context, kind string) error {
 	var results []measure.Fault
+	limit := r.command.lasts(kind) + measure.HealAfter
 	for _, system := range r.systems {
 		if r.leftOut[system.name()] != nil || system.failoverSetting() == "" {
 			continue
@@ -95,6 +96,7 @@ func (r *compareRun) failoversOf(ctx context.Context, kind string) error {
 			results = append(results, result)
 			r.outages = append(r.outages, standings.Failover{
 				Fault: whatHappens[kind], System: system.name(), Median: time.Duration(result.Gap.Median), Worst: time.Duration(result.Gap.Worst),
+				Limit: limit,
 			})
 		}
 	}
@@ -102,7 +104,16 @@ func (r *compareRun) failoversOf(ctx context.Context, kind string) error {
 		return nil
 	}
 	fmt.Fprintf(r.to.out, "\nWhen %s. One client has 50 requests due a second.\n", whatHappens[kind])
+	fmt.Fprintf(r.to.out, "The fault is ended after %v at the latest. A longer gap means that the client did not fail over.\n", limit)
 	return measure.PrintFaults(r.to.out, "system", results)
+}
+
+// lasts returns how long a fault stays at least.
+func (c *compareCommand) lasts(kind string) time.Duration {
+	if kind == killLeader {
+		return 0
+	}
+	return c.FaultDuration
 }
 
 // failover measures one system on a fresh cluster, which it removes.
@@ -113,10 +124,7 @@ func (r *compareRun) failover(ctx context.Context, system contender, kind string
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	err = system.withFailoverCluster(ctx, dir, kind, func(t measure.Target) (err error) {
-		t.Timeout = r.command.Timeout
-		if kind != killLeader {
-			t.Lasts = r.command.FaultDuration
-		}
+		t.Timeout, t.Lasts = r.command.Timeout, r.command.lasts(kind)
 		// Lose injects the fault Kills times, while the client sends requests.
 		result, err = t.Lose(ctx, system.name(), r.command.Kills, r.to.progress)
 		return err

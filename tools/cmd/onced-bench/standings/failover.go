@@ -15,15 +15,17 @@ import (
 type Failover struct {
 	Fault, System string // Fault completes "When …"
 	Median, Worst time.Duration
+	// Limit is when the benchmark ends the fault. A time that reaches it shows no failover, only a lower bound.
+	Limit time.Duration
 }
 
-var failoverColumns = []string{"fault", "system", "median", "worst"}
+var failoverColumns = []string{"fault", "system", "median", "worst", "limit"}
 
 // WriteFailovers writes a line of CSV for each.
 func WriteFailovers(w io.Writer, all []Failover) error {
 	lines := [][]string{failoverColumns}
 	for _, f := range all {
-		lines = append(lines, []string{f.Fault, f.System, f.Median.String(), f.Worst.String()})
+		lines = append(lines, []string{f.Fault, f.System, f.Median.String(), f.Worst.String(), f.Limit.String()})
 	}
 	return csv.NewWriter(w).WriteAll(lines)
 }
@@ -40,10 +42,11 @@ func ReadFailovers(r io.Reader) (all []Failover, _ error) {
 	for i, line := range lines[1:] {
 		median, errMedian := time.ParseDuration(line[2])
 		worst, errWorst := time.ParseDuration(line[3])
-		if err := errors.Join(errMedian, errWorst); err != nil {
+		limit, errLimit := time.ParseDuration(line[4])
+		if err := errors.Join(errMedian, errWorst, errLimit); err != nil {
 			return nil, fmt.Errorf("line %d: %w", i+2, err)
 		}
-		all = append(all, Failover{line[0], line[1], median, worst})
+		all = append(all, Failover{line[0], line[1], median, worst, limit})
 	}
 	return all, nil
 }
@@ -53,7 +56,7 @@ const (
 	chartWidth = 640
 	rowHeight  = 22
 	barsLeft   = 70
-	longestBar = 400
+	longestBar = 360
 )
 
 // WriteFailoverChart writes an SVG with a bar for each median, and a paler one for the worst time. All bars
@@ -78,7 +81,7 @@ func WriteFailoverChart(w io.Writer, all []Failover) error {
 		fmt.Fprintf(&body, "<text x='12' y='%d'>%s</text>\n", y+15, html.EscapeString(f.System))
 		fmt.Fprintf(&body, "<rect x='%d' y='%d' width='%.1f' height='14' fill='%s' opacity='0.3'/>\n", barsLeft, y+4, length(f.Worst), colour)
 		fmt.Fprintf(&body, "<rect x='%d' y='%d' width='%.1f' height='14' fill='%s'/>\n", barsLeft, y+4, length(f.Median), colour)
-		fmt.Fprintf(&body, "<text x='%.1f' y='%d'>%s (worst: %s)</text>\n", barsLeft+length(f.Worst)+6, y+15, brief(f.Median), brief(f.Worst))
+		fmt.Fprintf(&body, "<text x='%.1f' y='%d'>%s (worst: %s)</text>\n", barsLeft+length(f.Worst)+6, y+15, f.brief(f.Median), f.brief(f.Worst))
 		y += rowHeight
 	}
 	_, err := fmt.Fprintf(w, `<svg xmlns='http://www.w3.org/2000/svg' width='%[1]d' height='%[2]d' viewBox='0 0 %[1]d %[2]d' role='img' font-family='sans-serif' font-size='13' fill='#1f2328'>
@@ -89,8 +92,11 @@ func WriteFailoverChart(w io.Writer, all []Failover) error {
 	return err
 }
 
-// brief formats a duration as "34 ms" or "1.2 s".
-func brief(d time.Duration) string {
+// brief formats a failover time as "34 ms", "1.2 s" or "over 22 s".
+func (f Failover) brief(d time.Duration) string {
+	if d >= f.Limit {
+		return fmt.Sprintf("over %d s", f.Limit/time.Second)
+	}
 	if d = d.Round(time.Millisecond); d < time.Second {
 		return fmt.Sprintf("%d ms", d.Milliseconds())
 	}
