@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/onced/onced/cluster/state"
@@ -189,7 +190,7 @@ func (n *Node) Barrier(ctx context.Context) error {
 	return n.committer.barrier(ctx)
 }
 
-// committer gets commands into the log, on whichever node leads. It has no state of its own.
+// committer gets commands into the log, on whichever node leads.
 type committer struct {
 	*process // cfg and met
 	raft     *consensus
@@ -199,7 +200,8 @@ type committer struct {
 	waiters  *waiters
 	links    *links
 	pinger   *pinger
-	cutOff   func() bool // Node.CutOff
+	cutOff   func() bool   // Node.CutOff
+	level    atomic.Uint32 // a feature level that the cluster has reached
 }
 
 // commit sends c to the leader until there is a final outcome, and returns it with the index of its

@@ -170,10 +170,11 @@ func (n *Node) Ready() error {
 	if leader, since := n.failover.cutOffFrom(); since >= maxCutOff {
 		return fmt.Errorf("this node receives heartbeats from the leader, %s, but cannot connect to it", leader)
 	}
-	if !n.state.Meta().Bound() { // the command BIND, which names a new cluster and its nodes, is not applied yet
+	meta := n.state.Meta()
+	if !meta.Bound() { // the command BIND, which names a new cluster and its nodes, is not applied yet
 		return errNotBound
 	}
-	if n.state.Meta().FeatureLevel < fsm.OldestLevel {
+	if meta.FeatureLevel < fsm.OldestLevel {
 		n.ready.oldReleaseLog.Do(func() { n.log.Warn(ErrOldRelease.Error()) })
 		return ErrOldRelease
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster/state"
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/frames"
 )
 
@@ -22,6 +23,7 @@ func scriptedLeader(t *testing.T, replies ...reply) (n *Node, sent func() [][]by
 	n = newNode(Config{NodeID: "self"}.withDefaults())
 	n.state = new(state.State) // it has no store
 	n.connectParts(unapplied{})
+	n.committer.level.Store(fsm.FeatureLevel)
 	n.raft.term = func() uint64 { return 7 }
 	n.clock.setAnnounced(time.Now().UnixMilli())
 	dial, far := pipes()

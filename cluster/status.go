@@ -57,8 +57,7 @@ type NodeStatus struct {
 	Condition
 }
 
-// Condition is what a node reports about itself for operators. Unknown fields are left out, and
-// nodes of 0.2.0 report none.
+// Condition is what a node reports about itself for operators. Unknown fields are left out.
 type Condition struct {
 	Version  string `json:"version,omitempty"`         // the release
 	DiskFree *int64 `json:"disk_free_bytes,omitempty"` // where the data directory is
@@ -145,7 +144,7 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	asking.Wait()
 	s.Gateways, s.EndingTokens = latestReports(gateways), endingSecrets(n.Tokens(), n.uses.known(), n.Now())
 	for i, g := range s.Gateways {
-		if len(g.Authorities) > 0 { // the CAs that it trusts; gateways without TLS, or of 0.2.0, report none
+		if len(g.Authorities) > 0 { // the CAs that it trusts; gateways without TLS report none
 			s.Gateways[i].Missing = n.cfg.Certificates.UntrustedAuthority(g.Authorities) // a CA that it lacks
 		}
 	}

@@ -66,7 +66,12 @@ func (cm *committer) fitToLevel(ctx context.Context, c *fsm.Command) (restore fu
 }
 
 func (cm *committer) hasLevel(level uint32) bool {
-	return level == 0 || cm.state.Meta().FeatureLevel >= level
+	if cm.level.Load() >= level { // levels never fall
+		return true
+	}
+	now := cm.state.Meta().FeatureLevel
+	cm.level.Store(now)
+	return now >= level
 }
 
 // learnLevel catches up with the log if the cluster seems to be below level. After a crash, this

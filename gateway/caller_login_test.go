@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/onced/onced/gateway/config"
 )
@@ -111,6 +112,86 @@ func TestANewCookieReachesServiceAndClient(t *testing.T) {
 	pay("3", "x").wantsProblem(401, "unauthenticated").wantsHeader("Set-Cookie", "remember=; Max-Age=0")
 }
 
+// TestACSRFTokenKeepsItsCookies has a login that renews its session and its CSRF token in every response.
+func TestACSRFTokenKeepsItsCookies(t *testing.T) {
+	t.Parallel()
+	const token, cookies = "0123456789abcdef", "session=for-0123; csrf=0123456789abcdef"
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/me" {
+			w.Header()["Set-Cookie"] = []string{"session=for-4567", "csrf=4567"}
+			fmt.Fprint(w, `{"sub":"ann"}`)
+		} else {
+			fmt.Fprint(w, r.Header.Get("Cookie"))
+		}
+	}))
+	t.Cleanup(service.Close)
+	at, _ := url.Parse(service.URL)
+	g := startRig(t, 1, func(c *Config) { c.Upstreams, c.Default.CallerURL = []*url.URL{at}, "/me" })
+	g.send(0, post("/charges", "header", "x", "Cookie", cookies, "X-Token", token)).wantsBody(cookies).wantsHeader("Set-Cookie", "session=for-4567", "csrf=4567")
+	g.send(0, post("/charges", "form", "token="+token, "Cookie", cookies)).wantsBody(cookies)
+	g.send(0, post("/charges", "neither", "x", "Cookie", cookies)).wantsBody("session=for-4567; csrf=4567")
+}
+
+func TestAHeaderThatFailsTheIdentityRequestIsLeftOut(t *testing.T) {
+	t.Parallel()
+	service := startAccounts(t)
+	g := startRig(t, 1, service.asking)
+	service.answerWith(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("X-Pages") != "" && r.Header.Get("X-Pages-Version") != "new" {
+			w.WriteHeader(http.StatusConflict)
+		}
+		fmt.Fprintf(w, `{"sub":"ann at %s"}`, r.Header.Get("X-Team"))
+	})
+	g.send(0, as("ann.1", "k", "X-Team", "acme", "X-Pages", "true", "X-Pages-Version", "new")).wants(201).first()
+	g.send(0, as("ann.1", "k", "X-Team", "acme", "X-Pages", "true", "X-Pages-Version", "old")).wants(201).replay()
+}
+
+func TestAnotherHostGetsCookiesOnlyIfItNeedsThem(t *testing.T) {
+	t.Parallel()
+	service, login := startAccounts(t), startAccounts(t)
+	login.answerWith(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Authorization") == "Bearer expired" {
+			w.Header().Set("WWW-Authenticate", `Bearer error="invalid_token"`)
+		}
+		if r.Header.Get("Cookie") == "" {
+			w.WriteHeader(http.StatusUnauthorized)
+			return
+		}
+		w.Header().Set("Set-Cookie", "s=of-the-other-host")
+		fmt.Fprint(w, `{"sub":"ann"}`)
+	})
+	g := startRig(t, 1, func(c *Config) { c.Upstreams, c.Default.CallerURL = []*url.URL{service.url}, login.url.String()+"/me" })
+	g.send(0, as("app.1", "k", "Cookie", "s=1")).wants(201).wantsHeader("Set-Cookie")
+	g.send(0, as("expired", "k", "Cookie", "s=1")).wants(401)
+}
+
+func TestAnIdentityRequestMayWaitAsLongAsARequest(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("it takes 6 s")
+	}
+	service := startAccounts(t)
+	g := startRig(t, 1, service.asking)
+	g.gateways[0].callers.Timeout = 0
+	service.answerWith(func(w http.ResponseWriter, _ *http.Request) {
+		time.Sleep(5500 * time.Millisecond) // behind slow charges
+		fmt.Fprint(w, `{"sub":"ann"}`)
+	})
+	g.send(0, as("ann.1", "k")).wants(201)
+}
+
+func TestAPageMayShareThePathOfOutcomeChecks(t *testing.T) {
+	t.Parallel()
+	service := startAccounts(t)
+	g := startRig(t, 1, func(c *Config) {
+		c.Upstreams, c.Routes = []*url.URL{service.url}, []Route{{Path: "/charges", Settings: Settings{Settle: "/status"}}}
+	})
+	page := post("/status", "k", "", "Authorization", "Bearer ann.1")
+	g.send(0, page).wantsProblem(404, "not-found")
+	page.method = http.MethodGet
+	g.send(0, page).wants(201)
+}
+
 func TestWhenAnIdentityIsCached(t *testing.T) {
 	t.Parallel()
 	service := startAccounts(t)
@@ -130,7 +211,8 @@ func TestWhenAnIdentityIsCached(t *testing.T) {
 		{"Cache-Control: no-store", "X: y", 2},
 		{"Cache-Control: No-Cache, private", "X: y", 2},
 		{"Cache-Control: max-age=0, private", "X: y", 2},
-		{"X: y", "Cookie: s=1", 2},
+		{"X: y", "Cookie: s=1", 1},
+		{"Vary: Cookie", "Cookie: s=1", 2},
 		{"Cache-Control: private", "Cookie: s=1", 2},
 		{"Cache-Control: private, max-age=600", "Cookie: s=1", 1},
 		{"Cache-Control: private, max-age=600", "Cookie: s=%d", 2},

@@ -76,7 +76,7 @@ func (g *Gateway) serve(x *exchange) error {
 	if x.r.URL.Path == rules.CancelPath {
 		return g.cancelKey(x)
 	}
-	if g.settlePaths.has(x.r.URL) {
+	if g.settlePaths.has(x) {
 		return wire.NotFound.With("this path is for the gateway's outcome checks, not for clients")
 	}
 	if missed := g.routeOf(x.id.Missed); missed != nil {
@@ -111,6 +111,7 @@ func (g *Gateway) serve(x *exchange) error {
 			return err
 		}
 	}
+	x.caller.UpdateCookies(x.body) // only now: the identity is that of the request as it was sent
 	return g.claim(x)
 }
 

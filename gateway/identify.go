@@ -21,7 +21,6 @@ func (g *Gateway) identify(x *exchange) (err error) {
 		r.TokenNamespace, err = g.tokenNamespace(x)
 	case x.route.Scope.Has(config.CallerNamespace):
 		r.CallerID, err = g.callerOf(x)
-		defer x.caller.UpdateCookies() // afterwards: the identity is that of the request as it was sent
 	}
 	if err != nil {
 		return err

@@ -1,12 +1,12 @@
 package gateway
 
 import (
-	"net/url"
 	"strings"
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/internal/pool"
 	"github.com/onced/onced/internal/rules"
 )
 
@@ -53,13 +53,14 @@ func (g *Gateway) routeOf(r *identity.Route) *route {
 
 // settlePaths are the paths of outcome checks, tidied and in lower case. Clients get 404 there: with
 // a key they would get Onced-Operation and Onced-Fence, and the service would take them for a gateway.
+// A page may share the path, unless its value is true, as it is with a preset.
 type settlePaths map[string]bool
 
 func newSettlePaths(routes []*route) settlePaths {
 	all := settlePaths{}
 	for _, r := range routes {
 		if r.Settles() {
-			all[config.PlainPath(r.Settle)] = true
+			all[config.PlainPath(r.Settle)] = all[config.PlainPath(r.Settle)] || r.HasPreset()
 		}
 	}
 	for _, r := range routes { // a path that serves requests too must stay open: see config.OpenSettlePaths
@@ -70,6 +71,10 @@ func newSettlePaths(routes []*route) settlePaths {
 	return all
 }
 
-func (all settlePaths) has(u *url.URL) bool {
-	return len(all) > 0 && all[strings.ToLower(config.TidyPaths(u)[0])]
+func (all settlePaths) has(x *exchange) bool {
+	if len(all) == 0 {
+		return false
+	}
+	strict, found := all[strings.ToLower(config.TidyPaths(x.r.URL)[0])]
+	return strict || found && (x.route != nil || !pool.IsSafe(x.r.Method))
 }

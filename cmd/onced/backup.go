@@ -159,11 +159,7 @@ func (c *backupCmd) discards(s *session) bool {
 
 // report tells the cluster that a backup is stored.
 func (c *backupCmd) report(s *session) error {
-	err := c.call(s.ctx, http.MethodPost, "/v1/backup/stored", nil, nil, nil)
-	if refused, ok := errors.AsType[*problem](err); ok && refused.Status == http.StatusNotFound {
-		return nil // nodes up to release 0.3.0 do not know this call
-	}
-	return err
+	return c.call(s.ctx, http.MethodPost, "/v1/backup/stored", nil, nil, nil)
 }
 
 // check verifies a backup, and prints what it contains.

@@ -27,7 +27,7 @@ type blockedPage struct {
 
 // clusterNow returns cluster time. By this host's clock, a request might seem older than it is.
 func (t *target) clusterNow(ctx context.Context) (time.Time, error) {
-	_, status, err := t.status(ctx, "/v1/cluster")
+	_, status, err := t.status(ctx)
 	return status.ClusterTime.Time(), err
 }
 

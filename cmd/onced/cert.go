@@ -64,7 +64,7 @@ type fileAndNodes struct {
 func (c *fileAndNodes) askNodes(ctx context.Context) (status cluster.ClusterStatus, err error) {
 	for _, addr := range c.Addr {
 		one := target{reach: reach{[]string{addr}, c.Timeout}, credentials: credentials{TLS: c.File}}
-		if _, status, err = one.status(ctx, "/v1/cluster/tls"); err == nil {
+		if _, status, err = one.status(ctx); err == nil {
 			break
 		}
 	}

@@ -41,7 +41,7 @@ func (c *nodeAddCmd) Run(s *session) error {
 func (c *nodeAddCmd) isNew(s *session, addr string) bool {
 	one := c.target
 	one.Addr = []string{addr}
-	_, status, err := one.status(s.ctx, "/v1/cluster")
+	_, status, err := one.status(s.ctx)
 	return err == nil && status.Node == c.ID
 }
 
@@ -89,7 +89,7 @@ func (c *nodeBootstrapCmd) Run(s *session) error {
 		}
 		last = err
 	}
-	_, status, err := c.status(s.ctx, "/v1/cluster") // too late to form a cluster, but there may be one
+	_, status, err := c.status(s.ctx) // too late to form a cluster, but there may be one
 	if err == nil && status.ClusterID != "" {
 		return nil
 	}

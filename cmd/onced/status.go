@@ -38,9 +38,9 @@ func (c *statusCmd) Run(s *session) error {
 			return err
 		}
 	}
-	answer, status, err := c.status(s.ctx, "/v1/cluster")
+	answer, status, err := c.status(s.ctx)
 	for err == nil && clusterFault(status) != nil && sleep(waiting, pollEvery) {
-		answer, status, err = c.status(s.ctx, "/v1/cluster")
+		answer, status, err = c.status(s.ctx)
 	}
 	if err != nil {
 		return err
@@ -71,10 +71,9 @@ func (c *statusCmd) Run(s *session) error {
 	return errors.Join(err, fault)
 }
 
-// status returns the cluster as a node sees it. path is /v1/cluster, or /v1/cluster/tls: only there
-// do nodes of release 0.2.0 say how they use TLS.
-func (t *target) status(ctx context.Context, path string) (answer json.RawMessage, s cluster.ClusterStatus, err error) {
-	if err := t.call(ctx, http.MethodGet, path, nil, nil, &answer); err != nil {
+// status returns the cluster as a node sees it.
+func (t *target) status(ctx context.Context) (answer json.RawMessage, s cluster.ClusterStatus, err error) {
+	if err := t.call(ctx, http.MethodGet, "/v1/cluster", nil, nil, &answer); err != nil {
 		return nil, s, err
 	}
 	if err := json.Unmarshal(answer, &s); err != nil {
@@ -166,7 +165,7 @@ func storeFault(s cluster.ClusterStatus) error {
 // gatewayFault returns an error that lists gateways of the same service that differ, and those with
 // an old cluster file, or nil.
 func gatewayFault(all []cluster.Gateway) error {
-	cluster.MarkDifferences(all) // nodes up to release 0.3.0 do not set Differs
+	cluster.MarkDifferences(all)
 	var faults []error
 	var bySettings, byService []string
 	for _, g := range all {
@@ -372,7 +371,7 @@ func (c *statusCmd) awaitReady(ctx context.Context) error {
 			}
 		}
 		one.Timeout = c.Timeout
-		_, status, err := one.status(ctx, "/v1/cluster")
+		_, status, err := one.status(ctx)
 		if err != nil {
 			return err
 		}

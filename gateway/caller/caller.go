@@ -23,21 +23,68 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/onced/onced/cluster/loglimit"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/gateway/upstream"
+	"github.com/onced/onced/internal/pool"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
 const (
-	callerTimeout = 5 * time.Second // for an identity request
-	maxCallerBody = 64 << 10
+	// otherHostTimeout limits an identity request to another host. One to the service has the route's timeout,
+	// as it may wait in the same queue as the requests themselves.
+	otherHostTimeout = 5 * time.Second
+	maxCallerBody    = 64 << 10
 )
+
+// Config has what identity requests need.
+type Config struct {
+	Context  context.Context // ends them
+	Service  *upstream.Service
+	Requests *prometheus.CounterVec // counts them, by route and result
+	Log      *slog.Logger
+}
+
+// Callers sends identity requests, and caches who callers are.
+type Callers struct {
+	Config
+	cache
+	Timeout time.Duration         // tests set it, to replace the usual time limit
+	pools   map[string]*pool.Pool // by caller-url, if that names a host. A mere path goes to the service
+
+	failureLog    loglimit.Throttle
+	worked        sync.Map  // has each *identity.Route for which caller-url has named a caller
+	cookieWarning sync.Once // for cookies that go to another host
+}
+
+// New returns the Callers for some routes. Close it after use.
+func New(cfg Config, routes []*identity.Route) *Callers {
+	c := &Callers{Config: cfg, cache: cache{TTL: callerTTL}, pools: map[string]*pool.Pool{}}
+	for _, r := range routes {
+		if r.CallerURL != "" && r.CallerURL[0] != '/' && c.pools[r.CallerURL] == nil {
+			c.pools[r.CallerURL] = pool.New(cfg.Service.IdleTimeout)
+		}
+	}
+	return c
+}
+
+// Close closes the idle connections to other hosts.
+func (c *Callers) Close() {
+	for _, p := range c.pools {
+		p.Close()
+	}
+}
 
 // result is the result of an identity request. Several requests may share it, so it has no cookies.
 type result struct {
@@ -76,26 +123,54 @@ type Request struct {
 	Cached     bool     // the id is that of an earlier identity request
 	SetCookies []string // the Set-Cookie lines for the client (cookies.go)
 	Login      string   // where a browser logs in, if the service has said that its login has ended
-	forService []string // the Set-Cookie lines that UpdateCookies applies
+
+	own        bool // caller-url is a path of the service
+	withCookie bool // the request has cookies, and caller-url gets them
 }
 
 // Identify returns the identity.CallerID of the caller of x, or why the request is refused.
 func (c *Callers) Identify(x *Request) (string, *Refusal) {
-	q := c.identityRequestOf(x)
-	var found result
-	if q.hasCredential() {
-		x.Cached = true
-		found = c.cached(q.cacheKey(), q.withCookie, func() result {
-			x.Cached = false
-			return c.askCaller(q)
+	hasCookie := hasValue(x.HTTP.Header["Cookie"])
+	x.own = x.Route.CallerURL[0] == '/'
+	x.withCookie = hasCookie && (x.names("Cookie") || x.own && x.Route.Scope.Has("cookie"))
+	found := c.find(x)
+	// Another host may be one that checks our sessions. Unless the configuration is explicit, it gets the
+	// cookies if it rejects the request without them, and does not blame the token (RFC 6750, section 3).
+	rejected := found.refusal != nil && found.refusal.problem != callerUnknown && !strings.Contains(strings.Join(found.refusal.Challenges, ""), "error=")
+	if rejected && hasCookie && !x.withCookie && len(x.Route.CallerHeaders) == 0 && !x.Route.HasPreset() {
+		c.cookieWarning.Do(func() {
+			c.Log.Warn("a request that caller-url does not accept otherwise has its cookies sent to that host. Set caller-headers: [Authorization] to withhold them, or add Cookie if that host checks your sessions",
+				"route", x.Route.Path, "url", x.Route.CallerURL)
 		})
-	} else {
-		found.refusal = c.refuseAnonymous(q)
+		x.withCookie = true
+		found = c.find(x)
 	}
 	if found.refusal != nil && found.refusal.login != nil {
 		x.Login = loginLocation(found.refusal.login, x)
 	}
 	return found.id, found.refusal
+}
+
+func (c *Callers) find(x *Request) result {
+	names := x.Route.CredentialHeaders()
+	if x.withCookie && len(x.Route.CallerHeaders) == 0 || slices.ContainsFunc(names, func(name string) bool { return hasValue(x.HTTP.Header.Values(name)) }) {
+		x.Cached = true
+		return c.cached(x.cacheKey(), x.withCookie, func() result {
+			x.Cached = false
+			return c.askCaller(x)
+		})
+	}
+	list := strings.Join(names, " or ")
+	refusal := &Refusal{
+		problem: wire.Unauthenticated.With("send your credentials in the header " + list + ": keys are scoped to their caller"),
+		Why:     "the request has no " + list + " for caller-url. Name the header with the credentials in caller-headers, and give guests a route with another namespace",
+	}
+	if x.own && x.Form { // the session cookie has expired, so ask where the login page is
+		if asked := c.askCaller(x).refusal; asked != nil {
+			refusal.login = asked.login
+		}
+	}
+	return result{refusal: refusal}
 }
 
 // RedirectsToLogin reports whether res, the response to x, leads to the login page. A login can end while
@@ -109,38 +184,33 @@ func (c *Callers) RedirectsToLogin(x *Request, res *http.Response) bool {
 	if err != nil || strings.Trim(to.Path, "/") == "" { // buyers may be sent to the home page too
 		return false
 	}
-	refusal := c.askCaller(c.identityRequestOf(x)).refusal
+	refusal := c.askCaller(x).refusal
 	return refusal != nil && refusal.login != nil && refusal.login.Host == to.Host && refusal.login.Path == to.Path
-}
-
-// refuseAnonymous returns the error for a request without credentials. A browser has none once its
-// session cookie has expired, so for a form the service is asked where its login page is.
-func (c *Callers) refuseAnonymous(q identityRequest) *Refusal {
-	names := strings.Join(q.x.Route.CredentialHeaders(), " or ")
-	refusal := &Refusal{
-		problem: wire.Unauthenticated.With("send your credentials in the header " + names + ": keys are scoped to their caller"),
-		Why:     "the request has no " + names + " for caller-url. Name the header with the credentials in caller-headers, and give guests a route with another namespace",
-	}
-	if q.own && q.x.Form {
-		if asked := c.askCaller(q).refusal; asked != nil {
-			refusal.login = asked.login
-		}
-	}
-	return refusal
 }
 
 // askCaller sends the identity request. It goes on if the client disconnects, since other requests
 // may wait for the result.
-func (c *Callers) askCaller(q identityRequest) result {
-	x := q.x
-	ctx, cancel := context.WithTimeout(c.Context, c.Timeout)
+func (c *Callers) askCaller(x *Request) result {
+	timeout := cmp.Or(c.Timeout, otherHostTimeout)
+	if x.own {
+		timeout = cmp.Or(c.Timeout, max(x.Route.Timeout, otherHostTimeout))
+	}
+	ctx, cancel := context.WithTimeout(c.Context, timeout)
 	defer cancel()
-	found, err := c.sendIdentityRequest(ctx, q)
+	found, err := c.sendIdentityRequest(ctx, x, "")
+	if errors.Is(err, errHeader) {
+		for _, name := range x.suspectHeaders() {
+			if without, _ := c.sendIdentityRequest(ctx, x, name); without.id != "" {
+				found, err = without, nil
+				break
+			}
+		}
+	}
 	label := "named"
 	switch {
 	case err != nil:
 		if ctx.Err() != nil {
-			err = fmt.Errorf("no complete response within %v: make that endpoint faster: %w", c.Timeout, err)
+			err = fmt.Errorf("no complete response within %v: make that endpoint faster: %w", timeout, err)
 		}
 		label, found = "failed", result{refusal: &Refusal{problem: callerUnknown, Unsent: errors.Is(err, upstream.ErrUnreachable), Why: "the identity request to caller-url fails: " + err.Error()}}
 		wire.WarnThrottled(&c.failureLog, wire.Traced(c.Log, x.HTTP), "the identity request to caller-url failed, so requests with a key get 503", "route", x.Route.Path, "url", x.Route.CallerURL, "err", err)
@@ -151,51 +221,52 @@ func (c *Callers) askCaller(q identityRequest) result {
 	return found
 }
 
-func (c *Callers) sendIdentityRequest(ctx context.Context, q identityRequest) (result, error) {
-	r, err := c.buildIdentityRequest(q)
+func (c *Callers) sendIdentityRequest(ctx context.Context, x *Request, without string) (result, error) {
+	r, err := c.buildIdentityRequest(x)
 	if err != nil {
 		return result{}, err
 	}
+	r.Header.Del(without)
 	send := c.Service.Send
-	if !q.own {
-		send = c.pools[q.x.Route.CallerURL].Send
+	if !x.own {
+		send = c.pools[x.Route.CallerURL].Send
 	}
 	res, err := send(r.WithContext(ctx))
 	if err != nil {
 		return result{}, err
 	}
 	defer res.Body.Close()
-	q.passCookies(res.Header["Set-Cookie"]) // whatever the status: the old cookies may be used up
-	if refusal := c.refusalOf(q, r.URL, res); refusal != nil {
+	x.takeCookies(res.Header["Set-Cookie"]) // whatever the status: the old cookies may be used up
+	if refusal := c.refusalOf(x, r.URL, res); refusal != nil {
 		_, _ = io.CopyN(io.Discard, res.Body, 4<<10) // so that the connection can be used again
 		return result{refusal: refusal}, nil
 	}
-	id, err := readCallerID(res, q.x.Route.CallerID)
-	if nobody, ok := errors.AsType[*nobodyError](err); ok {
-		if _, worked := c.worked.Load(q.x.Route); !worked {
+	id, err := readCallerID(res, x.Route.CallerID)
+	if errors.Is(err, errNobody) {
+		if _, worked := c.worked.Load(x.Route); !worked {
 			wire.WarnThrottled(&c.failureLog, c.Log, "caller-url has not identified any caller yet: either this session has expired, or caller-id is wrong and all requests with a key get 401",
-				"route", q.x.Route.Path, "url", q.x.Route.CallerURL, "err", nobody)
+				"route", x.Route.Path, "url", x.Route.CallerURL, "err", err)
 		}
-		return result{refusal: &Refusal{problem: callerRejected, Why: "caller-url returned no caller id: " + nobody.Error()}}, nil
+		return result{refusal: &Refusal{problem: callerRejected, Why: "caller-url returned no caller id: " + err.Error()}}, nil
 	}
 	if err != nil {
 		return result{}, err
 	}
-	c.worked.LoadOrStore(q.x.Route, true)
-	return result{id: id, lifetime: q.lifetime(res.Header)}, nil
+	c.worked.LoadOrStore(x.Route, true)
+	return result{id: id, lifetime: x.lifetime(res.Header)}, nil
 }
 
 // refusalOf returns the error for the client if the status says that its credentials are not valid,
 // and otherwise nil. A redirect leads to a login page, unless it leads to caller-url itself, with
 // another scheme or trailing slash.
-func (c *Callers) refusalOf(q identityRequest, asked *url.URL, res *http.Response) *Refusal {
+func (c *Callers) refusalOf(x *Request, asked *url.URL, res *http.Response) *Refusal {
 	status := res.StatusCode
 	if status != http.StatusUnauthorized && status != http.StatusForbidden && status/100 != 3 {
 		return nil
 	}
 	refusal := &Refusal{problem: callerRejected, Challenges: res.Header.Values("WWW-Authenticate"),
 		Why: fmt.Sprintf("caller-url responds with %d. Check that it accepts the same credentials as this route, and that caller-headers names them", status)}
-	if !q.own {
+	if !x.own {
 		refusal.Why += ". An issuer's userinfo rejects tokens without the scope openid, and many tokens that were issued for an API"
 	}
 	if status == http.StatusForbidden {
@@ -206,26 +277,27 @@ func (c *Callers) refusalOf(q identityRequest, asked *url.URL, res *http.Respons
 	case status/100 != 3 || err != nil || to.Host == "" && to.Path == "":
 	case to.Path != "" && strings.TrimSuffix(to.Path, "/") == strings.TrimSuffix(asked.Path, "/"):
 		refusal.Why = "caller-url redirects to itself, so requests with a key get 401: correct its trailing slash, or have the load balancer send X-Forwarded-Proto"
-		wire.WarnThrottled(&c.failureLog, c.Log, refusal.Why, "route", q.x.Route.Path, "url", q.x.Route.CallerURL, "to", (&url.URL{Scheme: to.Scheme, Host: to.Host, Path: to.Path}).String())
-	case q.own || to.Host != "": // a path on another host may be out of the browser's reach
+		wire.WarnThrottled(&c.failureLog, c.Log, refusal.Why, "route", x.Route.Path, "url", x.Route.CallerURL, "to", (&url.URL{Scheme: to.Scheme, Host: to.Host, Path: to.Path}).String())
+	case x.own || to.Host != "": // a path on another host may be out of the browser's reach
 		refusal.login = asked.ResolveReference(to)
 	}
 	return refusal
 }
 
-// nobodyError says that a successful response lacks the id. Many frameworks respond like that when
-// a login has ended: with null, {}, {"user":null} or no body.
-type nobodyError struct{ field string }
-
-func (e *nobodyError) Error() string {
-	return "its response has no text or number in " + e.field + ": set caller-id to the JSON field, or the header:NAME, that identifies the caller"
-}
+var (
+	// errNobody: many frameworks respond with null, {}, {"user":null} or no body when a login has ended.
+	errNobody = errors.New("its response has no text or number")
+	errHeader = errors.New("it must accept a GET with the headers of the client's request") // see suspectHeaders
+)
 
 // readCallerID returns a hash of the id in the response to an identity request. fields is the
 // setting caller-id. Errors say what to change, and have nothing of the response's body.
 func readCallerID(res *http.Response, fields []string) (string, error) {
-	if res.StatusCode/100 != 2 {
-		return "", fmt.Errorf("it responded with %d: it must respond to GET with 200, or with 401 if the credentials are not valid", res.StatusCode)
+	switch status := res.StatusCode; {
+	case status/100 == 4 && status != http.StatusNotFound && status != http.StatusTooManyRequests:
+		return "", fmt.Errorf("it responded with %d: %w", status, errHeader)
+	case status/100 != 2:
+		return "", fmt.Errorf("it responded with %d: it must respond to GET with 200, or with 401 if the credentials are not valid", status)
 	}
 	body, err := io.ReadAll(io.LimitReader(res.Body, maxCallerBody+1))
 	if err != nil {
@@ -247,7 +319,7 @@ func readCallerID(res *http.Response, fields []string) (string, error) {
 			return "", err
 		}
 		if id == "" {
-			return "", &nobodyError{field}
+			return "", fmt.Errorf("%w in %s: set caller-id to the JSON field, or the header:NAME, that identifies the caller", errNobody, field)
 		}
 		ids = append(ids, id)
 	}

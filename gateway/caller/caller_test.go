@@ -20,7 +20,8 @@ func requestTo(callerURL string) *Request {
 }
 
 func TestACachedIdentityEndsWithItsMaxAge(t *testing.T) {
-	q := identityRequest{x: requestTo("/me"), own: true}
+	q := requestTo("/me")
+	q.own = true
 	lifetime := q.lifetime(http.Header{"Cache-Control": {"max-age=30"}, "Age": {"20"}})
 	c, asked := New(Config{}, nil), 0
 	for _, passed := range []time.Duration{9 * time.Second, time.Second, 0} {
@@ -36,7 +37,7 @@ func TestACallerURLThatRedirectsToItselfIsLoggedWithItsTarget(t *testing.T) {
 	var logged strings.Builder
 	c := New(Config{Log: slog.New(slog.NewTextHandler(&logged, nil))}, nil)
 	res := &http.Response{StatusCode: http.StatusMovedPermanently, Header: http.Header{"Location": {"/me/?secret"}}}
-	c.refusalOf(identityRequest{x: requestTo("/me")}, &url.URL{Path: "/me"}, res)
+	c.refusalOf(requestTo("/me"), &url.URL{Path: "/me"}, res)
 	if log := logged.String(); !strings.Contains(log, " to=/me/") || strings.Contains(log, "secret") {
 		t.Errorf("the log is %s", log)
 	}
@@ -51,7 +52,7 @@ func TestCookiesAreUpdatedAsABrowserWould(t *testing.T) {
 		"a=; Expires=Thu, 01 Jan 1970 00:00:00 GMT": "ab=2",
 		"malformed":                                 "a=1; ab=2",
 	} {
-		if got := updatedCookies([]string{"a=1", "ab=2"}, []string{line}, "/shop/pay"); got != want {
+		if got := strings.Join(updatedCookies([]string{"a=1", "ab=2"}, []string{line}, "/shop/pay"), "; "); got != want {
 			t.Errorf("after %s: %s, want %s", line, got, want)
 		}
 	}

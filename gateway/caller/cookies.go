@@ -1,7 +1,9 @@
 package caller
 
 import (
+	"bytes"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -17,37 +19,54 @@ import (
 //
 // These cookies are never cached or recorded: they go only to the request that caused them.
 
-// passCookies passes on the Set-Cookie lines of an identity response.
-func (q identityRequest) passCookies(lines []string) {
-	r := q.x.HTTP
-	switch {
-	case len(lines) == 0:
-	case q.withCookie:
-		q.x.SetCookies, q.x.forService = lines, lines
-	case q.own && !hasValue(r.Header["Cookie"]):
-		// The service gets no session beside the token, which might make it demand a CSRF token.
-		q.x.SetCookies = lines
+// takeCookies keeps the Set-Cookie lines of an identity response for the client. It drops those of another
+// host, and those of a service that did not see the client's session, and would replace it by an empty one.
+func (x *Request) takeCookies(lines []string) {
+	if x.own && (x.withCookie || !hasValue(x.HTTP.Header["Cookie"])) {
+		x.SetCookies = append(x.SetCookies, lines...)
 	}
-	// Otherwise the cookies are another host's, or come from a service that did not see the client's
-	// session, and would replace it by an empty one.
 }
 
-// UpdateCookies gives the request the cookies that the service must get after the identity request.
-func (x *Request) UpdateCookies() {
-	if len(x.forService) == 0 {
+// UpdateCookies gives the request the new cookies, unless it repeats a replaced one in another header or in
+// its body. That is a CSRF token, which fits only the cookies that the client has sent. A request with
+// only a token gets no session either, which might make the service demand a CSRF token.
+func (x *Request) UpdateCookies(body []byte) {
+	if !x.withCookie || len(x.SetCookies) == 0 {
 		return
 	}
-	if cookies := updatedCookies(x.HTTP.Header["Cookie"], x.forService, x.HTTP.URL.EscapedPath()); cookies != "" {
-		x.HTTP.Header.Set("Cookie", cookies)
-	} else {
-		x.HTTP.Header.Del("Cookie")
+	h, path := x.HTTP.Header, x.HTTP.URL.EscapedPath()
+	updated := updatedCookies(h["Cookie"], x.SetCookies, path)
+	for _, pair := range updatedCookies(h["Cookie"], nil, path) {
+		if _, value, _ := strings.Cut(pair, "="); !slices.Contains(updated, pair) && repeats(h, body, value) {
+			return
+		}
+	}
+	x.applyCookies(h, path)
+}
+
+// repeats reports whether a request has the value of a cookie elsewhere too, or the token in a signed cookie.
+func repeats(h http.Header, body []byte, value string) bool {
+	const long = 16 // shorter texts may be found by chance
+	plain, _ := url.PathUnescape(value)
+	for name, lines := range h {
+		if text := strings.Join(lines, ""); name != "Cookie" && len(text) > 4 && (text == value || text == plain || len(text) >= long && strings.Contains(plain, text)) {
+			return true
+		}
+	}
+	return len(value) >= long && (bytes.Contains(body, []byte(value)) || bytes.Contains(body, []byte(url.QueryEscape(value))))
+}
+
+func (x *Request) applyCookies(h http.Header, path string) {
+	if len(x.SetCookies) > 0 {
+		if h.Set("Cookie", strings.Join(updatedCookies(h["Cookie"], x.SetCookies, path), "; ")); h.Get("Cookie") == "" {
+			h.Del("Cookie")
+		}
 	}
 }
 
-// updatedCookies returns the Cookie header that a browser would send to path after it got the
+// updatedCookies returns the cookies that a browser would send to path after it got the
 // Set-Cookie lines. Values stay as they are: net/http would drop those with quotes or backslashes.
-func updatedCookies(sent, lines []string, path string) string {
-	var pairs []string
+func updatedCookies(sent, lines []string, path string) (pairs []string) {
 	for pair := range strings.SplitSeq(strings.Join(sent, ";"), ";") {
 		if pair = strings.TrimSpace(pair); pair != "" {
 			pairs = append(pairs, pair)
@@ -57,8 +76,11 @@ func updatedCookies(sent, lines []string, path string) string {
 		pair, rest, _ := strings.Cut(line, ";")
 		name, value, named := strings.Cut(pair, "=")
 		attributes, err := http.ParseSetCookie("name=value;" + rest)
-		if !named || err != nil || !cookieReaches(attributes.Path, path) {
+		if !named || err != nil {
 			continue
+		}
+		if below := attributes.Path; strings.HasPrefix(below, "/") && path != below && !strings.HasPrefix(path, strings.TrimSuffix(below, "/")+"/") {
+			continue // RFC 6265, section 5.1.4
 		}
 		name = strings.TrimSpace(name)
 		pairs = slices.DeleteFunc(pairs, func(old string) bool { return strings.HasPrefix(old, name+"=") })
@@ -67,10 +89,5 @@ func updatedCookies(sent, lines []string, path string) string {
 			pairs = append(pairs, name+"="+strings.TrimSpace(value))
 		}
 	}
-	return strings.Join(pairs, "; ")
-}
-
-// cookieReaches reports whether a cookie with the attribute Path is sent to path (RFC 6265, section 5.1.4).
-func cookieReaches(attribute, path string) bool {
-	return !strings.HasPrefix(attribute, "/") || path == attribute || strings.HasPrefix(path, strings.TrimSuffix(attribute, "/")+"/")
+	return pairs
 }

@@ -20,50 +20,18 @@ import (
 //	/me                             all, except those about the body, the key and conditions
 //	https://issuer.example/userinfo Authorization (caller-headers), those of the namespace, User-Agent: onced
 
-// identityRequest says how the caller of x is asked for.
-type identityRequest struct {
-	x          *Request
-	own        bool // caller-url is a path of the service
-	withCookie bool // x has cookies, and caller-url gets them
-}
-
-func (c *Callers) identityRequestOf(x *Request) identityRequest {
-	q := identityRequest{x: x, own: x.Route.CallerURL[0] == '/'}
-	if !hasValue(x.HTTP.Header["Cookie"]) {
-		return q
-	}
-	q.withCookie = q.names("Cookie") || q.own && x.Route.Scope.Has("cookie")
-	if !q.withCookie && len(x.Route.CallerHeaders) == 0 && !x.Route.HasPreset() && !q.hasCredential() {
-		// Up to release 0.4.0 every host got the cookies. A login that has nothing else keeps working.
-		// Presets are newer than that, and so can be strict.
-		q.withCookie = true
-		c.cookieWarning.Do(func() {
-			c.Log.Warn("a request without Authorization has its cookies sent to the host of caller-url. Set caller-headers: [Authorization] to withhold them, or add Cookie if that host checks your sessions",
-				"route", x.Route.Path, "url", x.Route.CallerURL)
-		})
-	}
-	return q
-}
-
 func hasValue(lines []string) bool {
 	return slices.ContainsFunc(lines, func(line string) bool { return line != "" })
 }
 
-func (q identityRequest) hasCredential() bool {
-	if q.withCookie && len(q.x.Route.CallerHeaders) == 0 {
-		return true
-	}
-	return slices.ContainsFunc(q.x.Route.CredentialHeaders(), func(name string) bool { return hasValue(q.x.HTTP.Header.Values(name)) })
-}
-
 // names reports whether caller-headers or the namespace names a header.
-func (q identityRequest) names(header string) bool {
-	for _, name := range q.x.Route.CredentialHeaders() {
+func (x *Request) names(header string) bool {
+	for _, name := range x.Route.CredentialHeaders() {
 		if strings.EqualFold(name, header) {
 			return true
 		}
 	}
-	for _, s := range q.x.Route.Scope {
+	for _, s := range x.Route.Scope {
 		if (s.Kind == "header" || s.Kind == "authorization") && strings.EqualFold(cmp.Or(s.Name, "Authorization"), header) {
 			return true
 		}
@@ -84,23 +52,23 @@ const (
 )
 
 // use returns what happens to a header. name is canonical.
-func (q identityRequest) use(name string) headerUse {
+func (x *Request) use(name string) headerUse {
 	switch {
-	case q.names(name), name == "Cookie" && q.withCookie:
+	case x.names(name), name == "Cookie" && x.withCookie:
 		return identifying
 	case name == "X-Forwarded-Host", name == "X-Forwarded-Proto": // a host that checks our sessions is part of the service
-		if q.own || q.withCookie {
+		if x.own || x.withCookie {
 			return identifying
 		}
 		return withheld
-	case !q.own, strings.EqualFold(name, q.x.Route.KeyHeader):
+	case !x.own, strings.EqualFold(name, x.Route.KeyHeader):
 		return withheld
 	}
 	switch name {
 	case "Authorization", "Cookie": // caller-headers leaves it out
 		return withheld
 	case "Accept": // we read JSON, whatever the client reads
-		if accept := strings.Join(q.x.HTTP.Header[name], ","); !strings.Contains(accept, "json") || strings.Contains(accept, "html") {
+		if accept := strings.Join(x.HTTP.Header[name], ","); !strings.Contains(accept, "json") || strings.Contains(accept, "html") {
 			return withheld
 		}
 		return identifying
@@ -128,24 +96,43 @@ func (q identityRequest) use(name string) headerUse {
 	return use
 }
 
-func (c *Callers) buildIdentityRequest(q identityRequest) (*http.Request, error) {
-	in := q.x.HTTP
-	target, err := url.Parse(q.x.Route.CallerURL)
+// suspectHeaders returns the headers to leave out, one at a time, after the service has refused the
+// identity request with a status such as 400 or 409. A header that is meant for the POST may make a GET
+// fail, such as the version of a page's assets. Leaving out all at once could name another caller.
+func (x *Request) suspectHeaders() (names []string) {
+	for name := range x.HTTP.Header {
+		ofLogin := x.names(name) || slices.Contains([]string{"Cookie", "Origin", "Referer", "User-Agent"}, name) ||
+			strings.HasPrefix(name, "X-Forwarded-") || strings.HasPrefix(name, "Sec-")
+		if !ofLogin && x.use(name) == identifying {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	slices.Reverse(names) // X-… first
+	return names[:min(len(names), 12)]
+}
+
+func (c *Callers) buildIdentityRequest(x *Request) (*http.Request, error) {
+	in := x.HTTP
+	target, err := url.Parse(x.Route.CallerURL)
 	if err != nil { // Validate has reported it
 		return nil, err
 	}
 	h := c.Service.ForwardedHeader(in)
 	for name := range h {
-		if q.use(name) == withheld && h[name] != nil { // a nil User-Agent keeps net/http from adding its own
+		if x.use(name) == withheld && h[name] != nil { // a nil User-Agent keeps net/http from adding its own
 			delete(h, name)
 		}
 	}
 	for name, lines := range in.Header {
-		if q.names(name) { // even if the service does not get it, such as Onced-Token
+		if x.names(name) { // even if the service does not get it, such as Onced-Token
 			h[name] = lines
 		}
 	}
-	if !q.own && h["User-Agent"] == nil {
+	if x.withCookie {
+		x.applyCookies(h, target.EscapedPath()) // those that an earlier try has got
+	}
+	if !x.own && h["User-Agent"] == nil {
 		h.Set("User-Agent", "onced") // firewalls reject requests without one
 	}
 	return &http.Request{Method: http.MethodGet, URL: target, Host: cmp.Or(target.Host, in.Host), Header: h}, nil

@@ -19,6 +19,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/pool"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
@@ -47,14 +48,9 @@ func (c *Cluster) Begin(ctx context.Context, m *fsm.Command, wait time.Duration)
 	until := time.Now().Add(wait)
 	for {
 		o, err := c.claim(ctx, m, max(0, time.Until(until)))
-		if err != nil || o.Code != fsm.Code_IN_FLIGHT || time.Until(until) < time.Second {
+		// IN_FLIGHT comes early if the node is stopping, or too many requests wait there.
+		if err != nil || o.Code != fsm.Code_IN_FLIGHT || time.Until(until) < time.Second || !engine.Sleep(ctx, time.Second) {
 			return o, err
-		}
-		// The node did not wait: it is stopping, or too many requests wait there.
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
-			return o, nil
 		}
 	}
 }
@@ -123,11 +119,7 @@ func (c *Cluster) releaseLost(m *fsm.Command, inUse uint64) {
 		ctx, cancel := context.WithTimeout(c.Context, releaseTimeout)
 		defer cancel()
 		for !release(ctx) && ctx.Err() == nil {
-			left := time.Duration(notAfter-c.Now()) * time.Millisecond
-			select {
-			case <-time.After(max(0, left) + grace):
-			case <-ctx.Done():
-			}
+			engine.Sleep(ctx, max(0, time.Duration(notAfter-c.Now())*time.Millisecond)+grace)
 		}
 		if c.Context.Err() != nil { // Close was called
 			ctx, cancel := context.WithTimeout(context.Background(), lastTryTimeout)
@@ -173,7 +165,7 @@ func (c *Cluster) run(ctx context.Context, s *search, m *fsm.Command, wait time.
 		return nil, err
 	}
 	if wait == 0 {
-		c.met.seconds.Observe(time.Since(startedAt).Seconds())
+		c.latency.Observe(time.Since(startedAt).Seconds())
 	}
 	// A node may give these two answers from its own state. If it has just started, their time is
 	// that of its own clock, and not yet cluster time.
@@ -285,20 +277,16 @@ func (c *Cluster) awaitNode(ctx context.Context, s *search) (*node, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, min(c.cfg.Timeout, time.Until(s.deadline)))
 	defer cancel()
-	for {
+	for engine.Sleep(ctx, (3*time.Millisecond+mrand.N(3*time.Millisecond))<<min(s.round, 4)) {
+		s.failed, s.round = nil, s.round+1
 		if n := c.firstUsable(s); n != nil {
 			return n, nil
 		}
-		select {
-		case <-time.After((3*time.Millisecond + mrand.N(3*time.Millisecond)) << min(s.round, 4)):
-			s.failed, s.round = nil, s.round+1
-		case <-ctx.Done():
-			if err := c.Ready(); err != nil {
-				return nil, &noAnswer{err.Error()}
-			}
-			return nil, &noAnswer{cmp.Or(s.lastError, "the request was cancelled")}
-		}
 	}
+	if err := c.Ready(); err != nil {
+		return nil, &noAnswer{err.Error()}
+	}
+	return nil, &noAnswer{cmp.Or(s.lastError, "the request was cancelled")}
 }
 
 // noAnswer says that no node has answered in time. It matches cluster.ErrUnavailable.
@@ -334,7 +322,7 @@ func (c *Cluster) ask(ctx context.Context, s *search, q *question) error {
 		if err := s.noteFailure(ctx, n, err); err != nil {
 			return err
 		}
-		c.met.repeats.Inc()
+		c.repeats.Inc()
 	}
 }
 

@@ -92,10 +92,7 @@ func (n *node) openLink(ctx context.Context) (*nodeLink, error) {
 	conn, upgraded := res.Body.(io.ReadWriteCloser)
 	if !upgraded {
 		res.Body.Close()
-		if res.StatusCode == http.StatusOK {
-			return nil, fmt.Errorf("it ignores Upgrade: %s. A proxy may not pass on upgrades", link.Protocol)
-		}
-		return nil, fmt.Errorf("the response to Upgrade: %s is %s", link.Protocol, res.Status)
+		return nil, fmt.Errorf("a proxy may not pass on upgrades: the response to Upgrade: %s is %s", link.Protocol, res.Status)
 	}
 	l := &nodeLink{link.NewClient(conn), a, time.Now()}
 	if err := l.Check(ctx, pingTimeout); err != nil {

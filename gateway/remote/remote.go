@@ -69,13 +69,15 @@ type Config struct {
 type Cluster struct {
 	*engine.Tasks // has Go, which starts a goroutine that Close waits for
 
-	// Set by New, and not changed later.
 	cfg Config
 	log *slog.Logger
 	// host is the name of this host. Records show it to operators who must find out what became of
 	// a request.
 	host string
-	met  metrics
+
+	nodeReady *prometheus.GaugeVec // by node
+	latency   prometheus.Histogram
+	repeats   prometheus.Counter
 
 	releasing chan struct{} // a semaphore for releaseLost, which releases claims whose answer never came
 
@@ -94,35 +96,19 @@ func New(cfg Config) *Cluster {
 	if cfg.lookup == nil {
 		cfg.lookup = net.DefaultResolver.LookupHost
 	}
-	c := &Cluster{Tasks: engine.NewTasks(), cfg: cfg, log: cfg.Log, met: newMetrics(cfg.Metrics), clock: clock{startedAt: time.Now()}}
+	c := &Cluster{Tasks: engine.NewTasks(), cfg: cfg, log: cfg.Log, clock: clock{startedAt: time.Now()}}
+	auto := promauto.With(cfg.Metrics)
+	c.nodeReady = auto.NewGaugeVec(prometheus.GaugeOpts{Name: "onced_gateway_node_ready", Help: "1 while the node accepts commands from this gateway."}, []string{"node"})
+	c.repeats = auto.NewCounter(prometheus.CounterOpts{Name: "onced_gateway_command_repeats_total", Help: "Command retries after a node failed or returned an ambiguous result."})
+	c.latency = auto.NewHistogram(prometheus.HistogramOpts{
+		Name: "onced_gateway_command_seconds", Help: "Latency of a command to the cluster, including retries.", Buckets: prometheus.ExponentialBuckets(0.00025, 2, 18),
+	})
 	c.releasing = make(chan struct{}, releasesAtOnce)
 	c.host, _ = os.Hostname() // if this fails, records name the node instead
 	c.nodes.Store(new([]*node))
 	c.setAccess(access{file: cfg.File, token: cfg.Token, meta: new(fsm.Meta)})
 	c.Go(c.findNodes)
 	return c
-}
-
-type metrics struct {
-	ready   *prometheus.GaugeVec // node
-	seconds prometheus.Histogram
-	repeats prometheus.Counter
-}
-
-func newMetrics(to prometheus.Registerer) metrics {
-	auto := promauto.With(to)
-	return metrics{
-		ready: auto.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "onced_gateway_node_ready", Help: "1 while the node accepts commands from this gateway.",
-		}, []string{"node"}),
-		seconds: auto.NewHistogram(prometheus.HistogramOpts{
-			Name: "onced_gateway_command_seconds", Help: "Latency of a command to the cluster, including retries.",
-			Buckets: prometheus.ExponentialBuckets(0.00025, 2, 18),
-		}),
-		repeats: auto.NewCounter(prometheus.CounterOpts{
-			Name: "onced_gateway_command_repeats_total", Help: "Command retries after a node failed or returned an ambiguous result.",
-		}),
-	}
 }
 
 // Close ends all background work. It first releases claims that the cluster may have granted

@@ -15,8 +15,6 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// This file decides which headers of a request go to the upstream (an instance of the service).
-
 // RemoveHopByHop removes the headers that belong to one connection.
 func RemoveHopByHop(h http.Header) {
 	for name := range strings.SplitSeq(strings.Join(h["Connection"], ","), ",") {
@@ -66,24 +64,18 @@ func (us *Service) prepareHeader(h http.Header, in *http.Request) {
 	}
 	client, _, _ := net.SplitHostPort(in.RemoteAddr)
 	h.Set("X-Forwarded-For", strings.Join(append(slices.Clone(h["X-Forwarded-For"]), client), ", "))
-	setForwardedOrigin(h, in)
+	if len(h["X-Forwarded-Host"]) == 0 && in.Host != "" { // a proxy before this gateway knows better
+		h.Set("X-Forwarded-Host", in.Host)
+	}
+	if len(h["X-Forwarded-Proto"]) == 0 {
+		h.Set("X-Forwarded-Proto", SchemeOf(in))
+	}
 	if lines := h["Forwarded"]; len(lines) > 0 {
 		h["Forwarded"] = []string{strings.Join(append(slices.Clone(lines), forwarded(client, in.Host, SchemeOf(in))), ", ")}
 	}
 	h["Via"] = append(slices.Clone(h["Via"]), fmt.Sprintf("%d.%d %s", in.ProtoMajor, in.ProtoMinor, us.Pseudonym()))
 	if _, ok := h["User-Agent"]; !ok {
 		h["User-Agent"] = nil // otherwise net/http adds its own
-	}
-}
-
-// setForwardedOrigin says in h which host and scheme the client has asked for, unless a proxy before
-// this gateway has done that.
-func setForwardedOrigin(h http.Header, in *http.Request) {
-	if len(h["X-Forwarded-Host"]) == 0 && in.Host != "" {
-		h.Set("X-Forwarded-Host", in.Host)
-	}
-	if len(h["X-Forwarded-Proto"]) == 0 {
-		h.Set("X-Forwarded-Proto", SchemeOf(in))
 	}
 }
 

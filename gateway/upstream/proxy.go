@@ -2,7 +2,6 @@ package upstream
 
 import (
 	"context"
-	"errors"
 	"io"
 	"log/slog"
 	"net/http"
@@ -60,19 +59,12 @@ func (p passTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if res, ok := r.Context().Value(responseKey{}).(*http.Response); ok {
 		return res, nil
 	}
-	if r.Body != nil && r.GetBody == nil {
-		body := &resendable{ReadCloser: io.NopCloser(r.Body)}
-		r = r.WithContext(r.Context()) // a copy: a RoundTripper must not change its request
-		r.Body, r.GetBody = body, body.again
-	}
-	res, err := p.Send(r)
+	res, err := p.Send(pool.Resendable(r))
 	if err != nil {
 		return nil, err
 	}
 	res.Header.Del(rules.OutcomeHeader)
-	if res.ContentLength < 0 && len(res.TransferEncoding) == 0 { // the body ends with the connection
-		res.Body = lenientEOF{res.Body}
-	}
+	pool.AcceptCutOff(res) // nothing is recorded here
 	if pool.IsSafe(r.Method) && rules.IsEventStream(res.Header) {
 		// An event stream has no end, and browsers reconnect. So end it when the gateway shuts down.
 		stopWatching := context.AfterFunc(p.serving, func() { res.Body.Close() })
@@ -105,38 +97,6 @@ func (b *Upload) Read(p []byte) (int, error) {
 	}
 	n, err := b.ReadCloser.Read(p)
 	b.Ended.Store(err == io.EOF)
-	return n, err
-}
-
-// resendable lets a request be sent to another upstream, as long as nothing of its body was read.
-type resendable struct {
-	io.ReadCloser             // Close does nothing, as ReverseProxy closes the client's body
-	touched       atomic.Bool // some of it has been read
-}
-
-func (b *resendable) Read(p []byte) (int, error) {
-	b.touched.Store(true)
-	return b.ReadCloser.Read(p)
-}
-
-// again implements http.Request.GetBody.
-func (b *resendable) again() (io.ReadCloser, error) {
-	if b.touched.Load() {
-		return nil, errors.New("some of the body has been read")
-	}
-	return b, nil
-}
-
-// lenientEOF is the body of a response that lasts until the connection ends. If the server ends TLS
-// without close_notify, some of the response may be missing, and package pool returns ErrCutOff.
-// Nothing is recorded here, so we accept such an end, as browsers do.
-type lenientEOF struct{ io.ReadCloser }
-
-func (b lenientEOF) Read(p []byte) (int, error) {
-	n, err := b.ReadCloser.Read(p)
-	if errors.Is(err, pool.ErrCutOff) {
-		err = io.EOF
-	}
 	return n, err
 }
 

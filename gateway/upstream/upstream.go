@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"math"
 	"net/http"
 	"net/url"
 	"slices"
@@ -68,28 +69,21 @@ func (us *Service) Close() {
 	}
 }
 
-// pick returns the upstream with the fewest requests in flight, or nil if all were tried. The first
-// pass leaves out those that are down. If it finds none, the second pass takes them too.
-func (us *Service) pick(tried []*Instance) *Instance {
-	now := us.Now().UnixNano()
-	var best *Instance
-	start := int(us.turn.Add(1))
-	for _, healthyOnly := range []bool{true, false} {
-		for i := range us.Instances {
-			u := us.Instances[(start+i)%len(us.Instances)]
-			down := u.Unhealthy.Load() || u.Outage.Until.Load() > now
-			if slices.Contains(tried, u) || healthyOnly && down {
-				continue
-			}
-			if best == nil || u.Pool.Busy.Load() < best.Pool.Busy.Load() {
-				best = u
-			}
+// pick returns the upstream with the fewest requests in flight, or nil if all were tried. It takes one
+// that is down only if no other is left.
+func (us *Service) pick(tried []*Instance) (best *Instance) {
+	now, start, least := us.Now().UnixNano(), int(us.turn.Add(1)), int64(math.MaxInt64)
+	for i := range us.Instances {
+		u := us.Instances[(start+i)%len(us.Instances)]
+		load := u.Pool.Busy.Load()
+		if u.Unhealthy.Load() || u.Outage.Until.Load() > now {
+			load += math.MaxInt32
 		}
-		if best != nil {
-			return best
+		if load < least && !slices.Contains(tried, u) {
+			best, least = u, load
 		}
 	}
-	return nil
+	return best
 }
 
 // locate returns the URL on the upstream for a request to target: http://10.0.0.7:9900/api/orders
