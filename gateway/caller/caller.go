@@ -192,8 +192,8 @@ func (c *Callers) RedirectsToLogin(x *Request, res *http.Response) bool {
 // may wait for the result.
 func (c *Callers) askCaller(x *Request) result {
 	timeout := cmp.Or(c.Timeout, otherHostTimeout)
-	if x.own {
-		timeout = cmp.Or(c.Timeout, max(x.Route.Timeout, otherHostTimeout))
+	if x.own && c.Timeout == 0 {
+		timeout = max(timeout, x.Route.Timeout)
 	}
 	ctx, cancel := context.WithTimeout(c.Context, timeout)
 	defer cancel()

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -278,5 +279,22 @@ func TestALinkStaysIfItCannotBeReplaced(t *testing.T) {
 	}
 	if l := n.link.Load(); l == nil || l.Ping(t.Context()) != nil {
 		t.Error("the link is gone")
+	}
+}
+
+func TestAnUnreadyNodeIsAskedLessAndLessOften(t *testing.T) {
+	t.Parallel()
+	nodes := startNodes(t, 1, nil)
+	var checks atomic.Int32
+	nodes[0].put(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+		checks.Add(1)
+		w.WriteHeader(http.StatusServiceUnavailable)
+	})
+	startedAt := time.Now()
+	c := New(Config{Nodes: []string{nodes[0].addr}, Log: slog.New(slog.DiscardHandler)})
+	defer c.Close()
+	eventually(t, "26 checks", func() bool { return checks.Load() >= 26 })
+	if took := time.Since(startedAt); took < 2*time.Second { // 1.3 s without a growing pause
+		t.Errorf("they took only %v", took)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"testing"
 
 	"golang.org/x/sys/unix"
 
@@ -17,4 +18,18 @@ func printTimerSlack() {
 	err := timers.Coarsen(context.Background())
 	slack, errRead := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
 	fmt.Println(slack, os.Args[1:], err, errRead)
+}
+
+func TestASidecarHasCoarseTimers(t *testing.T) {
+	t.Parallel()
+	sidecar := newProcesses(t, 1)
+	sidecar.runGateway(0, startProcesses(t, 1), "--listen", freeAddr(t), "--upstream", "http://"+freeAddr(t))
+	sidecar.awaitReady()
+	slack, err := os.ReadFile(fmt.Sprintf("/proc/%d/timerslack_ns", sidecar.nodes[0].Cmd.Process.Pid))
+	if os.IsPermission(err) {
+		t.Skip("it takes CAP_SYS_NICE to read the timer slack of another process")
+	}
+	if string(slack) != "5000000\n" {
+		t.Errorf("the timer slack is %q ns, %v", slack, err)
+	}
 }
