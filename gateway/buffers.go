@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"io"
 	"net/http"
@@ -32,12 +33,25 @@ func (g *Gateway) bufferBody(x *exchange, limit int64) error {
 	case err != nil:
 		return rules.ProblemOfBody(x.w, err)
 	case int64(len(b)) > limit:
-		x.r.Body = rewoundBody{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // put back what was read: findUndeclaredKey may still forward the request
+		x.r.Body = rewoundBody{io.MultiReader(bytes.NewReader(b), x.r.Body), x.r.Body} // put back what was read: findKey may still forward the request
 		x.w.closeGently()                                                              // the client is still sending, and must not lose the response
 		return rules.ProblemOfBody(x.w, over)
 	}
 	x.body = b
 	return nil
+}
+
+// parseCost is how many bytes of memory it may take to parse one byte of a body: an object of 1 MB with
+// 75,000 fields takes some 25 MB while its fields are sorted.
+const parseCost = 32
+
+// parse calls f, which parses the body of x, once there is room: all parsers together get MaxBuffered.
+// With 128 MiB, four bodies of 1 MB are parsed at a time. f only computes, so the wait is short.
+func (g *Gateway) parse(x *exchange, f func()) {
+	size := min(parseCost*int64(len(x.body)), g.cfg.MaxBuffered)
+	_ = g.parsing.Acquire(context.Background(), size) // only a context can make it fail
+	defer g.parsing.Release(size)
+	f()
 }
 
 // limitBodyTime sets a time limit for reading the body, until lift is called.

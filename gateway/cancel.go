@@ -32,8 +32,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 		x.w.Header().Set("Allow", "POST, OPTIONS")
 		return wire.MethodNotAllowed
 	}
-	defer g.releaseBuffers(x)
-	if err := g.bufferBody(x, maxCancellationBody); err != nil {
+	if err := g.bufferBody(x, 16<<10); err != nil {
 		return err
 	}
 	request, err := rules.RequestToCancel(x.r, x.body)
@@ -53,29 +52,17 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	if x.id.Key, err = x.route.CancelledKey(x.r.Header, x.body); err != nil {
 		return err
 	}
-	x.key.Key, x.id.Cancels = x.id.Key.Stored, true
-	if err := g.identify(x); err != nil {
-		return err
-	}
+	x.id.Cancels = true
+	return g.withIdentity(x, g.cancelIdentified)
+}
+
+func (g *Gateway) cancelIdentified(x *exchange) error {
 	if !x.id.NamesCaller {
 		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
-	if x.id.HasJWT && !x.route.Scope.Stable() {
-		// The cancellation holds only for that JWT, not for other tokens of its user. The gateway checks
-		// no signature, so otherwise anyone could cancel the keys of another user.
-		g.cancelWarning.Do(func() {
-			wire.Traced(g.log, x.r).Warn("a cancellation is scoped by its JWT, so a delayed request with another token of the same caller can still run. Set caller-url, or take the namespace from a header that a proxy sets", "route", x.routeName())
-		})
+	if x.id.HasJWT {
+		g.noteUnprotected(x, x.route.cancelByJWT)
 	}
-	done, err := g.perNamespace.Take(x.key.Namespace) // limits the requests in flight
-	if err != nil {
-		return err
-	}
-	defer done()
-	if !g.Begin() { // Close waits for End
-		return rules.Unavailable.With("this node is stopping: nothing was cancelled, retry at another node")
-	}
-	defer g.End()
 	c := &cancellation{attempt: g.newAttempt(x)}
 	cancelled, err := g.runEngine(x, c) // calls c.Claim, and c.UnknownAttempt if an outcome is unknown
 	if err != nil {
@@ -86,10 +73,8 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	return nil
 }
 
-const maxCancellationBody = 16 << 10
-
-// allowCancellation answers the preflight by which a browser asks whether a page may send the
-// cancellation. The service cannot answer it, as it does not know this path.
+// allowCancellation responds to the preflight by which a browser asks whether a page may send the
+// cancellation. The service cannot, as it does not know this path.
 func (g *Gateway) allowCancellation(x *exchange) {
 	for _, r := range g.routes { // a preflight has no body to name a route, so allow the origins of all that cancel
 		if r.Cancels() {
@@ -154,7 +139,7 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 	if c.restoredFence == 0 {
 		return c.attempt.UnknownAttempt(ctx)
 	}
-	// The request's headers for the question (settle-repeat) are lost too, so use the cancellation's.
+	// The request's headers for the outcome check (settle-repeat) are lost too, so use the cancellation's.
 	repeat, err := c.headersToRepeat(c.request)
 	headerMissing := err != nil || slices.ContainsFunc(repeat, func(h *fsm.Header) bool { return h.Value == "" })
 	lost, command := *c.attempt, c.request.command(fsm.Kind_CANCEL)
@@ -169,7 +154,7 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 		case "done": // step 4
 			c.ranWith.Store(found.settlement.Response.Status)
 			return nil, nil
-		case "ignored", "unanswered": // the service gave no usable answer (finding, in settle.go)
+		case "ignored", "unanswered": // the service gave no usable response (finding, in settle.go)
 			lost.logUnusableCheck(lost.log.With("route", lost.settings.Path, "service", found.text), found)
 		}
 		return nil, errors.New(found.text)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
@@ -19,7 +20,7 @@ import (
 //
 // attempt implements engine.Keys: package engine decides when to claim the key and to renew the
 // lease, and calls Claim, UnknownAttempt, Lease and Renew. So a claim takes this way:
-// claim, runEngine, package engine, Claim, claimKey, claimWithFingerprints, the cluster.
+// claim, runEngine, package engine, Claim, claimKey, tryFingerprints, the cluster.
 type attempt struct {
 	*Gateway           // gives a.cluster, and a.Context, which ends when the gateway closes
 	fsm.Held           // gives a.Key and a.Record: the record of our claim, or of the attempt that blocks ours
@@ -33,19 +34,15 @@ type attempt struct {
 // claim claims the key, and then runs the request. If the request has run before, claim sends the
 // recorded response instead.
 func (g *Gateway) claim(x *exchange) error {
-	if !g.Begin() { // counts this request as a task (engine.Tasks): Close waits for End
-		return rules.Unavailable.With("this node is stopping: nothing was claimed, retry at another node")
-	}
-	defer g.End()
+	g.noteWeakScope(x)
 	a := g.newAttempt(x)
-	answer, err := g.runEngine(x, a)
-	switch {
+	switch recorded, err := g.runEngine(x, a); {
 	case err != nil:
 		return a.explain(err)
-	case answer != nil && answer.Replayed:
-		return g.sendRecorded(x, answer, replayed)
-	case answer != nil: // a recorded refusal: the request repeats a purchase under another key
-		return g.sendRecorded(x, answer, "refused")
+	case recorded != nil && recorded.Replayed:
+		return g.sendRecorded(x, recorded, replayed)
+	case recorded != nil: // a recorded refusal: the request repeats a purchase under another key
+		return g.sendRecorded(x, recorded, "refused")
 	}
 	return (&run{attempt: a, exchange: x}).run()
 }
@@ -54,7 +51,7 @@ func (g *Gateway) newAttempt(x *exchange) *attempt {
 	return &attempt{Gateway: g, Held: fsm.Held{Key: x.key}, settings: x.route, request: x, log: wire.Traced(g.log, x.r)}
 }
 
-// answers returns the rules that say which answers of the service are final, and which free the key.
+// answers returns the rules that say which responses of the service are final, and which free the key.
 func (a *attempt) answers() rules.Answers {
 	s := a.settings
 	return rules.Answers{Recorded: s.Recorded, NotRecorded: s.NotRecorded, Unknown: s.Unknown, Retry: s.onLapse == fsm.OnLapse_RETRY, MayHaveRun: a.Record.MayHaveRun()}
@@ -67,8 +64,7 @@ func (a *attempt) answers() rules.Answers {
 //     cluster had no majority. It may still run (Timeout), or still record its response (CommitFor).
 func (a *attempt) explain(err error) error {
 	if errors.Is(err, rules.CredentialChanged) {
-		wire.WarnThrottled(&a.renewedLog, a.log, "a retry was refused, as its token or the namespace setting has changed: with caller-url, a retry with a renewed token gets its response",
-			"route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash())
+		wire.WarnThrottled(&a.renewedLog, a.log, "a request was refused: "+a.settings.whyInOtherScope(), "route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash())
 	}
 	p, ok := errors.AsType[*rules.Problem](err)
 	if !ok || !p.Is(rules.OutcomeUnknown) {
@@ -119,15 +115,15 @@ func (x *exchange) wait(limit time.Duration) (wait time.Duration, preferred bool
 }
 
 // sendRecorded sends a recorded response, and sets the outcome of x.
-func (g *Gateway) sendRecorded(x *exchange, answer *rules.Answer, as outcome) error {
-	if p := answer.Refusal(); p != nil && (x.w.protocol != nil || x.w.form) { // p is sent in the form for agents (agents.go) or browsers (browser.go)
+func (g *Gateway) sendRecorded(x *exchange, recorded *rules.Answer, as outcome) error {
+	if p := recorded.Refusal(); p != nil && (x.w.protocol != nil || x.w.form) { // p is sent in the form for agents (agents.go) or browsers (browser.go)
 		return p
 	}
-	if answer.Replayed && len(answer.Body) > wire.SmallBody && g.buffered.Load() >= g.cfg.MaxBuffered {
+	if recorded.Replayed && len(recorded.Body) > wire.SmallBody && g.buffered.Load() >= g.cfg.MaxBuffered {
 		return buffersFull // slow clients may hold their responses for long, and a refused replay loses nothing
 	}
-	g.countBuffered(x, int64(len(answer.Body)))
-	if err := answer.Send(x.w, x.r, x.id.Key.Sent, x.w.pages); err != nil {
+	g.countBuffered(x, int64(len(recorded.Body)))
+	if err := recorded.Send(x.w, x.r, x.id.Key.Sent, x.w.pages); err != nil {
 		return err
 	}
 	x.outcome = as
@@ -184,40 +180,46 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 	}
 	c, rt := x.command(fsm.Kind_CLAIM), x.route
 	c.Level = fsm.SpellingLevel // the cluster refuses a gateway that says less
-	c.OnLapse, c.Lease, c.FormerFingerprint = rt.onLapse, rt.Lease.Milliseconds(), x.id.SecondFingerprint(x.body)
+	c.OnLapse, c.Lease = rt.onLapse, rt.Lease.Milliseconds()
 	c.Origin = &fsm.Origin{Route: rt.Path, Method: x.r.Method, Path: x.r.URL.EscapedPath(), Settles: rt.Settles(), Repeat: repeat}
+	var own identity.Fingerprint
+	var purchase []byte // if it is nil, the cluster compares nothing
+	g.parse(x, func() { own, purchase = x.id.Fingerprint(x.body), x.id.Purchase(x.body) })
 	if len(rt.Same) > 0 {
-		c.Same = &fsm.Same{
-			Purchase: x.id.Purchase(x.body), // if it is nil, the cluster compares nothing
-			Within:   min(cmp.Or(rt.SameWithin, 10*time.Minute), rt.TTL).Milliseconds(),
-			Refuse:   rt.SameThen == "refuse",
-			Allow:    x.r.Header.Get(config.AllowSameHeader), // set if the client wants a second purchase
+		allow := x.r.Header.Get(config.AllowSameHeader) // set if the client wants a second purchase
+		if allow == "" && max(wait, rt.Wait) > 0 {
+			allow = fsm.WaitForEarlier
 		}
-		if c.Same.Allow == "" && max(wait, rt.Wait) > 0 {
-			c.Same.Allow = fsm.WaitForEarlier
-		}
-		if c.Same.Purchase == nil {
-			g.noteUnprotected(x, rt.noPurchase)
-		}
+		c.Same = &fsm.Same{Purchase: purchase, Within: min(cmp.Or(rt.SameWithin, 10*time.Minute), rt.TTL).Milliseconds(), Refuse: rt.SameThen == "refuse", Allow: allow}
+	}
+	if purchase == nil {
+		g.noteUnprotected(x, rt.noPurchase)
 	}
 	until := time.Now().Add(wait)
-	o, err := g.claimWithFingerprints(ctx, x, c, until)
+	o, err := g.tryFingerprints(ctx, x, c, own, until)
 	if o.GetCode() == fsm.Code_KEY_REUSED && o.Former && !x.id.Former().Reused {
 		c.FormerNamespace = ""
-		return g.claimWithFingerprints(ctx, x, c, until)
+		return g.tryFingerprints(ctx, x, c, own, until)
 	}
 	return o, err
 }
 
-// claimWithFingerprints sends the claim c with each fingerprint of x, until the key is not KEY_REUSED.
-// It updates x.key, as the record may be in a former namespace.
-func (g *Gateway) claimWithFingerprints(ctx context.Context, x *exchange, c *fsm.Command, until time.Time) (o *fsm.Outcome, err error) {
-	for c.Fingerprint = range x.id.Fingerprints(x.body) {
+// tryFingerprints sends the claim c with each fingerprint of x, until the key is not KEY_REUSED. It
+// updates x.key, as the record may be in a former namespace.
+func (g *Gateway) tryFingerprints(ctx context.Context, x *exchange, c *fsm.Command, own identity.Fingerprint, until time.Time) (o *fsm.Outcome, err error) {
+	for i, all := 0, []identity.Fingerprint{own}; i < len(all); i++ {
+		if all[i].Reason == identity.SameEvent {
+			g.noteUnprotected(x, x.route.changedEvent)
+		}
+		c.Fingerprint, c.FormerFingerprint = all[i].Sum, all[i].Second
 		if o, err = g.cluster.Begin(ctx, c, time.Until(until)); err != nil {
 			return nil, err
 		}
 		if x.key = c.Place(o); o.Code != fsm.Code_KEY_REUSED {
 			break
+		}
+		if i == 0 {
+			g.parse(x, func() { all = append(all, x.id.OtherFingerprints(x.body, own)...) })
 		}
 	}
 	return o, nil

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"cmp"
+	"errors"
 	"net/http"
 	"strings"
 	"time"
@@ -26,12 +27,12 @@ type exchange struct {
 	caller        caller.Request
 	tokenName     string        // of the caller's token, for the audit log
 	body          []byte        // the request body, if it is in memory
-	bufferedBytes int64         // bytes of request and answer that count as buffered (buffers.go)
+	bufferedBytes int64         // bytes of request and response that count as buffered (buffers.go)
 	upstreamTook  time.Duration // from sending the request to the response
 	outcome       outcome       // what the client got, for metrics and the access log
 }
 
-// ServeHTTP answers one request. Without a key, the request is passed through: it is only forwarded.
+// ServeHTTP responds to one request. Without a key, the request is passed through: it is only forwarded.
 // With a key it runs once, and retries get the recorded response (claim.go). Once such a request has
 // arrived completely, it runs to its end even if the client disconnects.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -39,7 +40,6 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{w: &responseWriter{ResponseWriter: w, timeout: g.writeTimeout, http10: !r.ProtoAtLeast(1, 1), closeAfter: !hasClearEnd(r)}, r: r}
 	g.findRoute(x)
 	startedAt := time.Now()
-	defer func() { _ = x.w.setWriteDeadline() }() // net/http still flushes the response after this function
 	defer func() {
 		took := time.Since(startedAt)
 		g.met.observe(x, took)
@@ -47,6 +47,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if g.cfg.AccessLog {
 			g.logAccess(x, took)
 		}
+		_ = x.w.setWriteDeadline() // net/http still flushes the response after this function
 	}()
 	defer func() {
 		if wire.Panicked(recover(), x.w.status != 0, g.log, "gateway handler panicked", x.r, x.routeName()) {
@@ -59,7 +60,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// serve answers the request, or returns an error for refuse.
+// serve responds to the request, or returns an error for refuse.
 func (g *Gateway) serve(x *exchange) error {
 	if g.inFlight.Add(1) > int64(g.cfg.MaxInFlight) {
 		return rules.Overloaded
@@ -73,6 +74,7 @@ func (g *Gateway) serve(x *exchange) error {
 	if err := checkTarget(x); err != nil {
 		return err
 	}
+	defer g.releaseBuffers(x)
 	if x.r.URL.Path == rules.CancelPath {
 		return g.cancelKey(x)
 	}
@@ -85,34 +87,40 @@ func (g *Gateway) serve(x *exchange) error {
 	if x.route == nil || x.route.Key == config.KeyOff {
 		return g.passThrough(x)
 	}
-	defer g.releaseBuffers(x)
-	keyed, err := g.findKey(x)
-	if err != nil {
-		return err
-	}
-	if !keyed {
+	if err := g.findKey(x); errors.Is(err, rules.KeyMissing) && x.route.Key != config.KeyRequired {
 		g.noteUnprotected(x, x.route.noKey)
 		return g.passThrough(x)
+	} else if err != nil {
+		return err
 	}
 	if method := strings.ToUpper(x.r.Method); method != x.r.Method {
 		return rules.BadRequest.With("methods are case-sensitive: send " + method + ", not " + x.r.Method)
 	}
+	return g.withIdentity(x, g.claim)
+}
+
+// withIdentity identifies a request whose key is known, reads its body, and calls next as a task that Close waits for.
+func (g *Gateway) withIdentity(x *exchange, next func(*exchange) error) error {
+	x.key.Key = x.id.Key.Stored
 	if err := g.identify(x); err != nil {
 		return err
 	}
-	g.noteWeakScope(x)
 	done, err := g.perNamespace.Take(x.key.Namespace) // one namespace cannot use up all requests in flight
 	if err != nil {
 		return err
 	}
 	defer done()
-	if x.route.KeyField == "" { // otherwise findKey has read the body
+	if x.body == nil { // before the task begins: Close does not wait for a slow client
 		if err := g.bufferBody(x, x.route.MaxRequest); err != nil {
 			return err
 		}
 	}
 	x.caller.UpdateCookies(x.body) // only now: the identity is that of the request as it was sent
-	return g.claim(x)
+	if !g.Begin() {
+		return rules.Unavailable.With("this node is stopping: nothing was claimed or cancelled, retry at another node")
+	}
+	defer g.End()
+	return next(x)
 }
 
 // findRoute sets the route of x, and with it the CORS headers and the form of errors.
@@ -144,4 +152,33 @@ func (x *exchange) routeName() string {
 		return "none"
 	}
 	return x.route.Path
+}
+
+// refuse sends err to the client. It logs unexpected errors, and those of the cluster.
+func (g *Gateway) refuse(x *exchange, err error) {
+	p := wire.ProblemOf(err)
+	x.outcome, x.w.refusal = cmp.Or(x.outcome, outcomeOf(p)), err
+	if p.Status >= http.StatusInternalServerError && p != rules.QuotaExceeded && !errors.As(err, new(*rules.Problem)) {
+		wire.Traced(g.log, x.r).Warn("gateway request failed", "route", x.routeName(), "method", x.r.Method, "problem", p.Slug, "namespace", x.key.Namespace, "key", x.key.Hash(), "err", err)
+	}
+	if wire.Refused(p.Status) {
+		g.cfg.Audit.Write(x.r, x.tokenName, x.routeName(), x.key.Hash(), p.Status)
+	}
+	if x.w.status != 0 {
+		// Part of the response is already sent. Only closing the connection shows the client that the
+		// rest is missing.
+		panic(http.ErrAbortHandler)
+	}
+	if x.body == nil && x.r.ContentLength != 0 {
+		// The client may still be sending. net/http reads the rest of the body before it sends the
+		// answer, so the client gets time for both.
+		_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(g.bodyTimeout))
+		x.w.timeout += g.bodyTimeout
+	}
+	x.w.refuse(p)
+}
+
+// withNamespace returns p with the namespace of the key. An operator needs it to settle the key.
+func (x *exchange) withNamespace(p *rules.Problem) *rules.Problem {
+	return p.WithField("namespace", wire.AppendString(nil, x.key.Namespace))
 }

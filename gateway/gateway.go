@@ -1,3 +1,15 @@
+// Package gateway is a reverse proxy that makes any HTTP service idempotent, without a change to
+// the service. A request with a key runs once, and its retries get the recorded response.
+//
+// Start reading at (*Gateway).ServeHTTP, in exchange.go. This package has the order of steps. Below it,
+// config has the settings, identity says which record is a request's, caller asks who sent it, and upstream
+// reaches the service. docs/concepts.md explains claim, lease,
+// fence and unknown outcome. An upstream is one instance of the service, and an attempt is one run
+// of a request, under one claim.
+//
+// A request with a key reaches the upstream with Onced-Operation, which is the same for all its
+// attempts, Onced-Fence and Onced-Attempt. So the upstream can itself refuse a stale or second
+// attempt.
 package gateway
 
 import (
@@ -8,11 +20,11 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/loglimit"
@@ -107,7 +119,7 @@ type Gateway struct {
 	settlePaths settlePaths
 	upstreams   *upstream.Service
 	callers     *caller.Callers
-	problems    *problems
+	problems    problems
 	pass        http.Handler // forwards what is not recorded
 	met         *metrics
 	log         *slog.Logger
@@ -119,13 +131,13 @@ type Gateway struct {
 
 	inFlight     atomic.Int64
 	buffered     atomic.Int64          // bytes of all bodies in memory; MaxBuffered limits them
+	parsing      *semaphore.Weighted   // memory for parsing bodies: see parse
 	waiters      wire.Limiter[fsm.Key] // requests that wait for another attempt, or for its outcome
 	engine       *engine.Engine        // claims keys, keeps their leases, and records outcomes
 	perNamespace wire.Limiter[string]  // requests with a key in flight, by namespace
 
-	unusableLog   loglimit.Throttle // for unusable answers about unknown outcomes (settle.go)
-	renewedLog    loglimit.Throttle // for retries with a renewed access token
-	cancelWarning sync.Once         // for cancellations with a JWT
+	unusableLog loglimit.Throttle // for outcome checks that fail (settle.go)
+	renewedLog  loglimit.Throttle // for requests that get credential-changed
 
 	// serving is cancelled by Shutdown. Tasks.Context is cancelled later, by Close.
 	serving     context.Context
@@ -143,7 +155,7 @@ func New(cfg Config) (*Gateway, error) {
 	}
 	g := &Gateway{
 		Tasks: engine.NewTasks(), cfg: cfg, cluster: cfg.Cluster, met: newMetrics(cfg.Metrics), log: cfg.Log,
-		routes: routes, fallback: routes[len(routes)-1], router: router, settlePaths: newSettlePaths(routes),
+		routes: routes, fallback: routes[len(routes)-1], router: router, settlePaths: newSettlePaths(routes), parsing: semaphore.NewWeighted(cfg.MaxBuffered),
 		writeTimeout: wire.WriteTimeout, bodyTimeout: bodyTimeout, goneTimeout: goneTimeout, commitGrace: commitGrace, recordTimeout: recordTimeout, settleTime: settleTime,
 	}
 	g.perNamespace.MostEach, g.waiters.Most, g.waiters.MostEach = cfg.MaxInFlightPerNamespace, cfg.MaxWaiters, cfg.MaxWaitersPerKey
@@ -155,7 +167,8 @@ func New(cfg Config) (*Gateway, error) {
 	})
 	g.callers = caller.New(caller.Config{Context: g.Context, Service: g.upstreams, Requests: g.met.callers, Log: g.log}, router.Routes)
 	g.pass = g.upstreams.NewProxy(g.serving, g.log, g.passFailed)
-	g.problems = newProblems(routes)
+	g.problems.current, g.problems.changed = map[problemID]cluster.RouteProblem{}, make(chan struct{}, 1)
+	g.problems.forgetAfter.Store(int64(refusalsForgotten))
 	for _, r := range routes {
 		if r.Settles() && r.Key != config.KeyOff && !r.DeclaresLedger {
 			g.log.Warn(undeclaredLedger, "route", r.Path)

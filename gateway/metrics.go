@@ -47,38 +47,26 @@ func outcomeOf(p *rules.Problem) outcome {
 }
 
 type metrics struct {
-	requests  *prometheus.CounterVec   // by route and outcome
-	upstream  *prometheus.HistogramVec // by route
-	added     *prometheus.HistogramVec // by route: the time that the gateway itself took
-	questions *prometheus.CounterVec   // by route and answer: questions about unknown outcomes (settle.go)
-	callers   *prometheus.CounterVec   // by route and answer: questions about who the caller is
-
-	unprotected *prometheus.CounterVec // by route and reason
-	problems    *prometheus.GaugeVec   // by route and kind (problems.go)
+	requests, questions, callers, unprotected *prometheus.CounterVec
+	upstream, added                           *prometheus.HistogramVec
+	problems                                  *prometheus.GaugeVec
 }
 
 func newMetrics(to prometheus.Registerer) *metrics {
 	auto := promauto.With(to)
-	buckets := prometheus.ExponentialBuckets(0.00025, 2, 20)
+	counter := func(name, help, label string) *prometheus.CounterVec {
+		return auto.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{"route", label})
+	}
+	latency := func(name, help string) *prometheus.HistogramVec {
+		return auto.NewHistogramVec(prometheus.HistogramOpts{Name: name, Help: help, Buckets: prometheus.ExponentialBuckets(0.00025, 2, 20)}, []string{"route"})
+	}
 	return &metrics{
-		requests: auto.NewCounterVec(prometheus.CounterOpts{
-			Name: "onced_gateway_requests_total", Help: "Requests through the gateway, by route and result.",
-		}, []string{"route", "outcome"}),
-		upstream: auto.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "onced_gateway_upstream_seconds", Help: "Upstream latency of requests with an idempotency key, by route.", Buckets: buckets,
-		}, []string{"route"}),
-		added: auto.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "onced_gateway_added_seconds", Help: "Latency that the gateway adds to an original request, excluding the upstream, by route.", Buckets: buckets,
-		}, []string{"route"}),
-		questions: auto.NewCounterVec(prometheus.CounterOpts{
-			Name: "onced_gateway_questions_total", Help: "Outcome checks sent to the service, by route and result (label answer).",
-		}, []string{"route", "answer"}),
-		callers: auto.NewCounterVec(prometheus.CounterOpts{
-			Name: "onced_gateway_caller_questions_total", Help: "Identity requests to caller-url, by route and result.",
-		}, []string{"route", "answer"}),
-		unprotected: auto.NewCounterVec(prometheus.CounterOpts{
-			Name: "onced_gateway_unprotected_total", Help: "Requests that lack a protection, by route and reason.",
-		}, []string{"route", "reason"}),
+		requests:    counter("onced_gateway_requests_total", "Requests through the gateway, by route and result.", "outcome"),
+		questions:   counter("onced_gateway_questions_total", "Outcome checks sent to the service, by route and result (label answer).", "answer"),
+		callers:     counter("onced_gateway_caller_questions_total", "Identity requests to caller-url, by route and result.", "answer"),
+		unprotected: counter("onced_gateway_unprotected_total", "Requests that lack a protection, by route and reason.", "reason"),
+		upstream:    latency("onced_gateway_upstream_seconds", "Upstream latency of requests with an idempotency key, by route."),
+		added:       latency("onced_gateway_added_seconds", "Latency that the gateway adds to an original request, excluding the upstream, by route."),
 		problems: auto.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "onced_gateway_problems", Help: "Current problems, by route and kind. onced status and the gateway's log describe them.",
 		}, []string{"route", "kind"}),

@@ -21,22 +21,12 @@ type problems struct {
 	current map[problemID]cluster.RouteProblem
 	changed chan struct{} // has a value if a problem began or ended since the last receive
 
-	refusals    map[*route]*routeRefusals // not changed after newProblems (refusals.go)
-	forgetAfter atomic.Int64              // refusalsForgotten. Tests shorten it
+	forgetAfter atomic.Int64 // refusalsForgotten. Tests shorten it
 }
 
 type problemID struct {
 	route *route
 	kind  string
-}
-
-func newProblems(routes []*route) *problems {
-	p := &problems{current: map[problemID]cluster.RouteProblem{}, changed: make(chan struct{}, 1), refusals: map[*route]*routeRefusals{}}
-	p.forgetAfter.Store(int64(refusalsForgotten))
-	for _, rt := range routes {
-		p.refusals[rt] = new(routeRefusals)
-	}
-	return p
 }
 
 // setProblem sets the problem of this kind that rt has now. An empty text clears it.
@@ -45,13 +35,11 @@ func newProblems(routes []*route) *problems {
 // and how to fix it, without a final period. Holders of a monitor token can read it, so it must not
 // contain credentials or bodies. The report cuts it at cluster.MaxProblemText bytes.
 func (g *Gateway) setProblem(rt *route, kind, text string) {
-	p, id := g.problems, problemID{rt, kind}
+	p, id := &g.problems, problemID{rt, kind}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_, had := p.current[id]
-	if text == "" {
-		delete(p.current, id)
-	} else {
+	if delete(p.current, id); text != "" {
 		p.current[id] = cluster.RouteProblem{Route: rt.Path, Kind: kind, Text: text}
 	}
 	if had == (text != "") {

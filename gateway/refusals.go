@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/bits"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/onced/onced/gateway/caller"
@@ -19,7 +18,8 @@ import (
 // (problems.go). The problem ends when at most 10 of the last 20 were refused, or none for 10 minutes.
 //
 // Forms are counted apart from other requests, so that API clients do not hide a form that fails.
-// Requests that are passed through, and refusals that are part of normal retries, do not count.
+// Requests that are passed through do not count, nor do refusals that are part of normal retries, nor
+// those of strangers such as crawlers, who send neither a key nor a credential.
 const (
 	refusalWindow, refusalsBegin, refusalsEnd = 20, 18, 10
 	refusalsForgotten                         = 10 * time.Minute
@@ -27,43 +27,33 @@ const (
 
 // refusals holds which of the last requests were refused.
 type refusals struct {
-	last atomic.Uint32 // a bit for each request, 1 if it was refused. The lowest is the latest
-
-	mu     sync.Mutex  // held while last is changed
+	mu     sync.Mutex
+	last   uint32      // a bit for each request, 1 if it was refused. The lowest is the latest
 	expiry *time.Timer // ends the problem; nil if there is none
-}
-
-// routeRefusals are the refusals of one route.
-type routeRefusals struct {
-	forms, others refusals
-	keylessForm   sync.Once // the first is logged at once: a developer who tries a form does not submit it 18 times
 }
 
 // watchRefusals counts an exchange that has ended.
 func (g *Gateway) watchRefusals(x *exchange) {
-	why := whyRefused(x)
+	rt, why := x.route, whyRefused(x)
 	served := x.outcome == firstRun || x.outcome == replayed || x.outcome == notKept || x.outcome == released
-	all := g.problems.refusals[x.route]
-	if all == nil || why == "" && (!served || all.forms.last.Load()|all.others.last.Load() == 0) {
+	if why == "" && !served {
 		return
 	}
-	r, kind, what := &all.others, "refuses-requests", "requests"
+	r, kind, what := &rt.refusedOthers, "refuses-requests", "requests"
 	if x.w.form {
-		r, kind, what = &all.forms, "refuses-forms", "forms that browsers submitted"
-		if errors.Is(x.w.refusal, rules.KeyMissing) {
-			all.keylessForm.Do(func() {
-				wire.Traced(g.log, x.r).Warn("a form was refused: "+why, "route", x.route.Path, "path", x.r.URL.EscapedPath())
-			})
+		r, kind, what = &rt.refusedForms, "refuses-forms", "forms that browsers submitted"
+		if errors.Is(x.w.refusal, rules.KeyMissing) { // a developer who tries a form does not submit it 18 times
+			g.noteUnprotected(x, rt.keylessForm)
 		}
+	}
+	if x.key.Key == "" && rt.IsAnonymous(x.r.Header) {
+		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	last := r.last.Load() << 1 & (1<<refusalWindow - 1)
-	if why != "" {
-		last |= 1
+	if r.last = r.last << 1 & (1<<refusalWindow - 1); why != "" {
+		r.last |= 1
 	}
-	r.last.Store(last)
-	rt, refused := x.route, bits.OnesCount32(last)
 	end := func() {
 		if r.expiry != nil {
 			r.expiry.Stop()
@@ -71,16 +61,15 @@ func (g *Gateway) watchRefusals(x *exchange) {
 			g.setProblem(rt, kind, "")
 		}
 	}
-	switch {
+	switch refused := bits.OnesCount32(r.last); {
 	case refused <= refusalsEnd:
 		end()
 	case why != "" && (refused >= refusalsBegin || r.expiry != nil):
 		g.setProblem(rt, kind, fmt.Sprintf("the gateway refused %d of the last %d %s, so customers cannot complete them. The latest reason: %s", refused, refusalWindow, what, why))
-		wait := time.Duration(g.problems.forgetAfter.Load())
-		if r.expiry == nil {
-			r.expiry = time.AfterFunc(wait, func() { r.mu.Lock(); defer r.mu.Unlock(); end() })
+		if r.expiry != nil {
+			r.expiry.Stop()
 		}
-		r.expiry.Reset(wait)
+		r.expiry = time.AfterFunc(time.Duration(g.problems.forgetAfter.Load()), func() { r.mu.Lock(); defer r.mu.Unlock(); end() })
 	}
 }
 
@@ -96,7 +85,7 @@ func whyRefused(x *exchange) string {
 	}
 	switch {
 	case errors.Is(err, rules.KeyMissing) && x.w.form:
-		return "the form has no idempotency key. Browsers cannot send headers with a form: put the key into a hidden field and name that in key-field, or set key: optional until then"
+		return formHasNoKey
 	case errors.Is(err, rules.KeyMissing):
 		return "the request has no idempotency key. Check key-header and key-field, or set key: optional until all clients send one"
 	case errors.Is(err, rules.KeyInvalid):
@@ -107,8 +96,25 @@ func whyRefused(x *exchange) string {
 		return "the request lacks a part of the key scope (namespace: " + x.route.Namespace + "). If customers log in with cookies, set caller-url"
 	case errors.Is(err, wire.Unauthenticated), errors.Is(err, wire.Forbidden):
 		return "the request lacks valid credentials for the key scope (namespace: " + x.route.Namespace + ")"
+	case errors.Is(err, rules.CredentialChanged):
+		return x.route.whyInOtherScope()
 	case errors.Is(err, rules.TooLarge):
 		return "the body is larger than max-request"
 	}
 	return ""
+}
+
+const formHasNoKey = "the form has no idempotency key. Browsers cannot send headers with a form: put the key into a hidden field and name that in key-field, or set key: optional until then"
+
+// whyInOtherScope explains credential-changed. The gateway cannot tell a retry whose scope has changed from
+// another customer's equal request, so it names both.
+func (rt *route) whyInOtherScope() string {
+	const twoCustomers = "If two customers have the same key and body, have clients send random keys, or set renewed-token: run"
+	switch {
+	case rt.RenewedToken == "run":
+		return "its key was used before caller-url or the preset was set, perhaps by another customer. This ends when those keys expire"
+	case rt.Scope.Stable():
+		return "it has run in another key scope. " + twoCustomers + ". Otherwise it is a retry across a change of the configuration"
+	}
+	return "it has run with another token. " + twoCustomers + ". Otherwise it is a retry: with caller-url, a retry with a renewed token gets its response"
 }

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/onced/onced/fsm"
@@ -24,9 +25,10 @@ type route struct {
 	ledger  ledgerWatch
 	// repeated are the request headers that an outcome check repeats, and needed are those of them
 	// without which it is not sent (settle_repeat.go).
-	repeated, needed []string
-	forSomePaths     bool // Route.IsForSomePaths
-	gaps                  // unprotected.go
+	repeated, needed            []string
+	forSomePaths                bool // Route.IsForSomePaths
+	refusedForms, refusedOthers refusals
+	gaps                        // unprotected.go
 }
 
 func newRoutes(router *identity.Router) (all []*route) {
@@ -72,9 +74,8 @@ func newSettlePaths(routes []*route) settlePaths {
 }
 
 func (all settlePaths) has(x *exchange) bool {
-	if len(all) == 0 {
-		return false
-	}
-	strict, found := all[strings.ToLower(config.TidyPaths(x.r.URL)[0])]
-	return strict || found && (x.route != nil || !pool.IsSafe(x.r.Method))
+	return len(all) > 0 && slices.ContainsFunc(config.TidyPaths(x.r.URL), func(path string) bool {
+		strict, found := all[strings.ToLower(path)]
+		return strict || found && (x.route != nil || !pool.IsSafe(x.r.Method))
+	})
 }

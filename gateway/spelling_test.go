@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net/http/httptest"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 
@@ -167,7 +166,7 @@ func (g *rig) before(c call) (place fsm.Key, fence uint64) {
 		g.t.Fatal(err)
 	}
 	place = fsm.Key{Namespace: cmp.Or(id.Former().Namespace, id.Namespace), Key: c.header.Get("Idempotency-Key")}
-	of010 := slices.Collect(id.Fingerprints([]byte(c.body)))[1]
+	of010 := id.OtherFingerprints([]byte(c.body), id.Fingerprint([]byte(c.body)))[0].Sum
 	o, err := g.nodes[0].Begin(g.t.Context(), &fsm.Command{
 		Kind: fsm.Kind_CLAIM, Namespace: place.Namespace, Key: place.Key, Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel,
 		Fingerprint: of010, Lease: 60_000, Ttl: 60_000, OnLapse: fsm.OnLapse_BLOCK,

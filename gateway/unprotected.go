@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/wire"
@@ -21,11 +22,12 @@ import (
 // with the route's settings. Their warnings in initGaps explain them.
 type gaps struct {
 	noCredential, noSubject, shortKey, otherHost, noKey, noPurchase, duplicate, nearMiss, noLedger, defaultRoute *gap
+	sharedPassword, oldNodes, changedEvent, cancelByJWT, keylessForm                                             *gap
 }
 
 type gap struct {
 	warning string
-	count   prometheus.Counter // nil if the nodes count these requests
+	count   prometheus.Counter // nil if it is only logged
 	logged  sync.Once
 }
 
@@ -56,12 +58,22 @@ func (m *metrics) initGaps(rt *route, all []*route) {
 		"a request has no key, so a retry or a duplicate of it runs again. Set key: required once all clients send keys")
 	rt.duplicate = gapIf(rt.IsPayment() && rt.SameThen == "warn", "duplicate",
 		"a duplicate purchase arrived under another key, and runs again. Set same-then: refuse once clients handle same-request")
-	rt.nearMiss = gapIf(!rt.HasPreset() && rt.forSomePaths, "near-miss",
-		"a request differs from its route in path spelling or method, and gets none of the route's protections: it may run twice, or be reported as cancelled although it has run. Give the route a preset, or add a route for this method and path")
+	rt.nearMiss = gapIf(rt.forSomePaths, "near-miss",
+		"a request differs from its route in path spelling or method, and gets none of the route's protections: it may run twice, or be reported as cancelled although it has run. Add a route for this method and path, or give the route a preset if it has none")
 	rt.noLedger = gapIf(rt.Settles(), "no-ledger",
 		"a request succeeded without the ledger's header Onced-Ledger. If its handler keeps no ledger, an outcome check says that nothing was done, and a retry runs again. Send the ledger's response with its headers, or take settle off this route")
 	rt.defaultRoute = gapIf(rt == all[len(all)-1] && !rt.IsPayment() && slices.ContainsFunc(all, (*route).IsPayment), "default-route",
 		"a response of the ledger came through the default route, so its request matched no payment route, and a retry may charge again. Correct the path and methods of the payment route, or add a route for this request")
+	rt.sharedPassword = gapIf(slices.Equal(slices.DeleteFunc(slices.Clone(rt.Scope), func(s config.Source) bool { return !s.NamesCaller() }), config.Defaults.Sources()), "shared-password",
+		"a request has a Basic password and a cookie, and only the password scopes its key. If users share that password, one may get the response of another. Set caller-url, or add cookie:NAME of the session to namespace")
+	rt.oldNodes = gapIf(rt.IsPayment(), "old-nodes",
+		"a node runs a release that does not know preset: payment, so a retry may charge again if its token or the namespace setting changes. Upgrade all nodes")
+	rt.changedEvent = gapIf(rt.Preset == config.PresetWebhook, "changed-event",
+		"a delivery has the id of an earlier event but another body, and does not run if that event was handled. If the sender uses one id for several events, they are lost: take the key from a header or field that is unique. If a field only differs between deliveries, add it to ignore")
+	rt.keylessForm = &gap{warning: "a form was refused: " + formHasNoKey}
+	if !rt.Scope.Stable() { // the gateway checks no signature, so otherwise anyone could cancel the keys of another user
+		rt.cancelByJWT = &gap{warning: "a cancellation is scoped by its JWT, so a delayed request with another token of the same caller can still run. Set caller-url, or take the namespace from a header that a proxy sets"}
+	}
 	if len(rt.Same) > 0 { // the fields by which a second purchase under another key is found
 		rt.noPurchase = &gap{warning: "a request is not checked for duplicates, as a field listed in same is missing or empty in its body. " +
 			"That is expected for a guest. Otherwise check the field names: " + strings.Join(rt.Same, ", ")}
@@ -94,6 +106,12 @@ func (g *Gateway) noteWeakScope(x *exchange) {
 		g.noteUnprotected(x, rt.noCredential)
 	case !x.id.HasJWT && !strings.EqualFold(scheme, "Basic") || rt.Scope.Has("cookie"): // a password is not renewed
 		g.noteUnprotected(x, rt.noSubject)
+	}
+	if strings.EqualFold(scheme, "Basic") && h.Get("Cookie") != "" {
+		g.noteUnprotected(x, rt.sharedPassword)
+	}
+	if x.id.Level == fsm.CallerLevel {
+		g.noteUnprotected(x, rt.oldNodes)
 	}
 	if !x.id.Key.IsUnique() {
 		g.noteUnprotected(x, rt.shortKey)

@@ -66,8 +66,7 @@ func (s Settings) NeededHeaders() []string {
 	for _, name := range s.SettleRepeat {
 		names = append(names, http.CanonicalHeaderKey(name))
 	}
-	namespace := s.Sources()
-	if namespace.Has("host") || slices.Contains(names, "Host") {
+	if s.Sources().Has("host") || slices.Contains(names, "Host") {
 		names = append(names, "Host", "X-Forwarded-Host")
 	}
 	slices.Sort(names)

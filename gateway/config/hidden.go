@@ -3,7 +3,6 @@ package config
 import (
 	"net/http"
 	"regexp"
-	"regexp/syntax"
 	"slices"
 	"strings"
 )
@@ -102,30 +101,13 @@ func shapeOf(r Route) *shape {
 			if mayBeEmpty, _ := regexp.MatchString("^(?:"+expr+")$", ""); !long && mayBeEmpty {
 				return ""
 			}
-			if parsed, err := syntax.Parse(expr, syntax.Perl); long && (err != nil || takesSlash(parsed)) {
+			if long && mayMatchSlash(variable) {
 				return "/" + strings.Repeat(anySegment+"/", 3)
 			}
 			return anySegment
 		})
 	}
 	return s
-}
-
-// takesSlash reports whether a regular expression can match a text with a slash.
-func takesSlash(re *syntax.Regexp) bool {
-	switch re.Op {
-	case syntax.OpAnyChar, syntax.OpAnyCharNotNL:
-		return true
-	case syntax.OpLiteral:
-		return slices.Contains(re.Rune, '/')
-	case syntax.OpCharClass:
-		for span := range slices.Chunk(re.Rune, 2) {
-			if span[0] <= '/' && '/' <= span[1] {
-				return true
-			}
-		}
-	}
-	return slices.ContainsFunc(re.Sub, takesSlash)
 }
 
 func (s *shape) takes(method string) bool { return slices.Contains(s.methods, method) }

@@ -55,10 +55,14 @@ func mayMatchSlash(variable string) bool {
 	return err != nil || slices.ContainsFunc(program.Inst, func(step syntax.Inst) bool { return step.MatchRune('/') })
 }
 
-// formats are the endings by which Rails, Spring and Django REST framework choose the form of a response.
-var formats = []string{".json", ".xml", ".html", ".js", ".api", ".turbo_stream"}
+// Rails, Spring and Django REST framework choose the form of a response by a suffix: /charges.json is
+// /charges. A suffix of fileFormats may also be part of a variable, as in /files/a.pdf.
+var (
+	apiFormats  = strings.Fields(".json .xml .html .js .api .turbo_stream")
+	fileFormats = strings.Fields(".pdf .csv .txt .text .md .ics .vcf .yaml .yml .rss .atom .zip .gz .gzip .xls .xlsx .css .png .jpg .jpeg .gif .svg .webp .bmp .tiff")
+)
 
-// TidyPaths returns the paths that a lenient service may take u for, the tidiest first. They have no
+// TidyPaths returns the paths that a lenient service may take u for, the likeliest first. They have no
 // ;parameters, needless escapes, dot segments, repeated slashes or last slash.
 func TidyPaths(u *url.URL) []string {
 	plain := u.Path
@@ -70,8 +74,11 @@ func TidyPaths(u *url.URL) []string {
 		plain, _ = url.PathUnescape(strings.Join(segments, "/")) // EscapedPath is always valid
 	}
 	tidy := (&url.URL{Path: path.Clean("/" + plain)}).EscapedPath()
-	if format := path.Ext(tidy); slices.Contains(formats, strings.ToLower(format)) {
-		return []string{strings.TrimSuffix(tidy, format), tidy}
+	switch suffix := path.Ext(tidy); {
+	case slices.Contains(apiFormats, strings.ToLower(suffix)):
+		return []string{strings.TrimSuffix(tidy, suffix), tidy}
+	case slices.Contains(fileFormats, strings.ToLower(suffix)):
+		return []string{tidy, strings.TrimSuffix(tidy, suffix)}
 	}
 	return []string{tidy}
 }

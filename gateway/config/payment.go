@@ -80,8 +80,7 @@ var (
 // cancelDoubt says why a cancellation may get another namespace than its request, or "". It then finds
 // no record, and cannot stop a late request.
 func (s Settings) cancelDoubt() string {
-	namespace := s.Sources()
-	for _, from := range namespace {
+	for _, from := range s.Sources() {
 		switch {
 		case from.Optional, from.Kind == "query":
 			return "a cancellation without the " + strings.ReplaceAll(from.String(), ":", " ") + " of the original request is applied to another namespace: remove that source from namespace, or require it"

@@ -35,6 +35,9 @@ var presets = map[string]Settings{
 	},
 }
 
+// webhookTTL outlasts the three days for which Stripe delivers an event again.
+const webhookTTL = 96 * time.Hour
+
 // StatusClass returns the statuses that 4xx stands for, if class is 4.
 func StatusClass(class int) []int {
 	all := make([]int, 100)
@@ -62,6 +65,9 @@ func (r Route) FromPreset(d Settings) Route {
 	if isProtocol(r.Preset) {
 		supplied.Methods = r.AllMethods()
 	}
+	if r.Preset == PresetWebhook && r.Path != "" { // for the gateway's own preset, see Effective
+		supplied.TTL = max(webhookTTL, d.TTL)
+	}
 	if !r.IsPayment() {
 		return supplied
 	}
@@ -69,8 +75,7 @@ func (r Route) FromPreset(d Settings) Route {
 	if len(merged.Same) > 0 {
 		supplied.SameThen = "refuse"
 	}
-	namespace := merged.Sources()
-	if namespace.Has(CallerNamespace) && merged.whyCancelIsUnsafe() == "" && merged.cancelDoubt() == "" && r.IsForSomePaths() {
+	if merged.Sources().Has(CallerNamespace) && merged.whyCancelIsUnsafe() == "" && merged.cancelDoubt() == "" && r.IsForSomePaths() {
 		supplied.Cancel = new(true)
 	}
 	return supplied
@@ -85,6 +90,9 @@ func (r Route) resolved(d Settings) Route {
 
 // Effective returns the route as a gateway applies it: resolved, and with the lease and statuses that follow from that.
 func (r Route) Effective(d Settings) Route {
+	if d.Preset == PresetWebhook && d.TTL == Defaults.TTL { // not in presets, as a node's API shares the gateway's ttl
+		d.TTL = webhookTTL
+	}
 	r = r.resolved(d)
 	r.Recorded, r.NotRecorded = withoutClassTimeout(r.Recorded), withoutClassTimeout(r.NotRecorded)
 	if r.OnLapse == "retry" && r.Lease == Defaults.Lease {

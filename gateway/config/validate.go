@@ -68,7 +68,7 @@ func (s Settings) Validate() (all report.Mistakes) {
 	all.Check("namespace", err)
 	all.Add(err == nil && s.Errors == UCP && !namespace.SeparatesSigners(), "errors namespace",
 		"errors ucp: agents that sign their requests send no Authorization header, so they would share one key scope: set namespace to something that every agent sends, such as [header:UCP-Agent, method, path]")
-	all.Add(err == nil && s.Errors == ACP && !namespace.SeparatesSigners() && !slices.ContainsFunc(namespace, func(s Source) bool { return s.Kind == "authorization" }),
+	all.Add(err == nil && s.Errors == ACP && !namespace.SeparatesSigners() && !namespace.Has("authorization"),
 		"errors namespace", "errors acp: with namespace %s all agents would share one key scope: add authorization to the namespace", s.Namespace)
 	return s.strictIfPayment(slices.Concat(all, s.settleErrors(), s.purchaseErrors(), s.callerErrors(namespace), s.futileErrors(namespace), s.moneyErrors(namespace)))
 }
@@ -146,10 +146,7 @@ func (s Settings) ValidateShared(routes []Route) report.Mistakes {
 
 // unused reports the settings of s that have no effect in any of these routes.
 func (s Settings) unused(routes ...Settings) (all report.Mistakes) {
-	asksCaller := slices.ContainsFunc(routes, func(r Settings) bool {
-		namespace := r.Sources()
-		return namespace.Has(CallerNamespace)
-	})
+	asksCaller := slices.ContainsFunc(routes, func(r Settings) bool { return r.Sources().Has(CallerNamespace) })
 	all.Add(s.CallerURL != "" && !asksCaller, "caller-url", "caller-url %s: it has no effect with namespace %s: add caller to the namespace", s.CallerURL, routes[0].Namespace)
 	all.Add(len(s.CallerID) > 0 && s.CallerURL == "" && !asksCaller, "caller-id", "caller-id: it has no effect without caller-url, and caller in the namespace")
 	all.Add(len(s.CallerHeaders) > 0 && s.CallerURL == "" && !asksCaller, "caller-headers", "caller-headers: it has no effect without caller-url, and caller in the namespace")

@@ -1,11 +1,10 @@
 package identity
 
 import (
+	"bytes"
 	"cmp"
-	"iter"
 	"mime"
 	"net/http"
-	"reflect"
 	"regexp"
 	"slices"
 	"strconv"
@@ -14,6 +13,7 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
@@ -40,51 +40,71 @@ func comparisonOf(s config.Settings) comparison {
 	}
 }
 
-// Fingerprints yields each fingerprint by which a record may know this request. A new record gets the first.
-// The gateway asks for the next only while the key is stored with another.
-func (id *Identity) Fingerprints(body []byte) iter.Seq[[]byte] {
-	return func(yield func([]byte) bool) {
-		own := id.Route.comparison
-		first := own.fingerprint(id.Meant, body)
-		if !yield(first) {
-			return
-		}
-		release030, release010, beforeACP, beforePreset := own, own, own, own
-		release030.intoArrays, release010.release010, beforeACP.acp = false, true, false
-		if id.Exact != nil {
-			beforePreset = id.Exact.comparison // of the route that a near miss had
-		}
-		beforeCanonical := comparison{} // and before ignore
-		seen := map[string]bool{string(first): true}
-		// The path as the route spells it, as it was sent, and as it was before a redirect from /orders to /orders/.
-		for _, r := range slices.Compact([]*http.Request{id.Meant, id.Sent, rules.OtherSlash(id.Sent)}) {
-			all := []comparison{own, release030, beforeCanonical, beforePreset, beforeACP, release010}
-			for i, c := range all {
-				if slices.ContainsFunc(all[:i], func(earlier comparison) bool { return reflect.DeepEqual(earlier, c) }) {
-					continue // saves hashing a large body again
-				}
-				next := c.fingerprint(r, body)
-				if !seen[string(next)] && !yield(next) {
-					return
-				}
-				seen[string(next)] = true
-			}
-		}
-	}
+// Fingerprint is one way in which a record may know a request.
+type Fingerprint struct {
+	Reason Reason // why it is tried. "" for the request's own
+	Sum    []byte
+	Second []byte // a new record stores this too, if it is not nil, and is then found by either
 }
 
-// SecondFingerprint returns another fingerprint that a new record stores, or nil. It is for gateways that
-// cannot compute the first. Every configuration can compare bytes, so a retry with the same bytes is found
-// after any change of preset, canonical or ignore.
-func (id *Identity) SecondFingerprint(body []byte) []byte {
-	switch c := id.Route.comparison; {
-	case c.intoArrays && !id.Route.HasPreset(): // the records of 0.4.0 and 0.5.0 have this one
+// Fingerprint returns the request's own fingerprint, which a new record gets.
+func (id *Identity) Fingerprint(body []byte) Fingerprint {
+	c := id.Route.comparison
+	own := Fingerprint{Sum: c.fingerprint(id.Meant, body)}
+	switch {
+	case id.isEvent():
+		own.Second = id.eventFingerprint()
+	case c.intoArrays && !id.Route.HasPreset(): // as gateways of 0.4.0 and 0.5.0 do
 		c.intoArrays = false
-		return c.fingerprint(id.Sent, body)
-	case c.canonical || c.acp || id.Meant != id.Sent:
-		return comparison{}.fingerprint(id.Sent, body)
+		own.Second = c.fingerprint(id.Sent, body)
+	case c.canonical || c.acp || id.Meant != id.Sent: // every configuration can compare bytes, so this one survives a change
+		own.Second = comparison{}.fingerprint(id.Sent, body)
 	}
-	return nil
+	return own
+}
+
+// OtherFingerprints returns the fingerprints to try, in order, if the key is stored with another than own.
+func (id *Identity) OtherFingerprints(body []byte, own Fingerprint) []Fingerprint {
+	all, c := []Fingerprint{own}, id.Route.comparison
+	try := func(why Reason, c comparison, r *http.Request) {
+		sum := c.fingerprint(r, body)
+		if !slices.ContainsFunc(all, func(tried Fingerprint) bool { return bytes.Equal(tried.Sum, sum) }) {
+			all = append(all, Fingerprint{why, sum, own.Second})
+		}
+	}
+	release030, release010, beforeACP := c, c, c
+	release030.intoArrays, release010.release010, beforeACP.acp = false, true, false
+	for _, r := range slices.Compact([]*http.Request{id.Meant, id.Sent, rules.OtherSlash(id.Sent)}) {
+		if r != id.Meant {
+			try(OtherSpelling, c, r)
+		}
+		if c.intoArrays {
+			try(Release030, release030, r)
+		}
+		try(BeforeCanonical, comparison{}, r)
+		if id.Exact != nil && id.Exact != id.Route {
+			try(BeforePreset, id.Exact.comparison, r)
+		}
+		if c.acp {
+			try(BeforeACP, beforeACP, r)
+		}
+		try(Release010, release010, r)
+	}
+	if id.isEvent() {
+		all = append(all, Fingerprint{SameEvent, own.Second, own.Sum})
+	}
+	return all[1:]
+}
+
+// isEvent reports whether the key alone says what the request is. A webhook's body may count its deliveries.
+// Older nodes get the records that their own gateways write, so this waits for the feature level.
+func (id *Identity) isEvent() bool {
+	return id.Route.Preset == config.PresetWebhook && id.Level >= fsm.DeleteLevel
+}
+
+// eventFingerprint is the same for all deliveries to one endpoint, whatever their bodies are.
+func (id *Identity) eventFingerprint() []byte {
+	return rules.NewDigest().Add([]byte("event")).Add([]byte(id.Meant.URL.EscapedPath())).Add([]byte(sortedQuery(id.Meant.URL.RawQuery))).Sum(nil)
 }
 
 // fingerprint hashes a request. RequestFingerprint in package client does the same for the Go middleware, but
@@ -117,13 +137,8 @@ func (c comparison) fingerprint(r *http.Request, body []byte) []byte {
 		Add([]byte(contentType)).Add(body).Sum(nil)
 }
 
-// The input of a fingerprint's hash begins with one of these bytes. It says how the body is
-// compared: as a whole, or part by part if it is multipart. Stored fingerprints depend on the
-// values.
-const (
-	wholeBody = 2
-	byParts   = 3
-)
+// The hash begins with how the body is compared: as a whole, or part by part if it is multipart.
+const wholeBody, byParts = 2, 3
 
 // MediaType returns Content-Type as it was sent, and parsed. If it is malformed, name is "".
 func MediaType(h http.Header) (sent, name string, parameters map[string]string) {

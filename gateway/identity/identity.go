@@ -13,7 +13,7 @@
 //	   subject has used the key
 //
 // 2 and 3 are Identity.Places (earlier.go and subject.go). In 1 and 2, a record is this request's if it has
-// any of Identity.Fingerprints. In 3 only the two fingerprints that a claim stores count, and a record does
+// Identity.Fingerprint or one of Identity.OtherFingerprints. In 3 only the two fingerprints that a claim stores count, and a record does
 // not count if the service refused its request, as with 402.
 //
 // If there is no record, the request is new, and is stored in its own namespace. It can still be refused as a
@@ -42,8 +42,8 @@ type Request struct {
 	Now            time.Time
 }
 
-// Identity says where the record of a request is stored, and where else it may be. The methods Fingerprints,
-// SecondFingerprint and Purchase add what depends on the body.
+// Identity says where the record of a request is stored, and where else it may be. The methods Fingerprint,
+// OtherFingerprints and Purchase add what depends on the body.
 type Identity struct {
 	Request
 	Namespace string       // begins with the name of the service, if that has one
@@ -66,16 +66,22 @@ type Place struct {
 	Reused bool
 }
 
-// Reason says why the gateway looks at a Place.
+// Reason says why the gateway looks at a Place, or tries a Fingerprint.
 type Reason string
 
-// The reasons, in the order of the search.
+// The reasons for places, and then those that only fingerprints have.
 const (
-	BeforePreset    Reason = "before its route had a preset, this spelling of the path had another namespace"
+	BeforePreset    Reason = "before its route had a preset, this spelling of the path had another route"
 	BeforeCallerURL Reason = "before caller-url was set, the credential was the namespace"
-	Release010      Reason = "release 0.1.0 hashed the credential as it was spelled"
+	Release010      Reason = "release 0.1.0 hashed credentials and bodies differently"
 	RenewedJWT      Reason = "the request may have run with an earlier JWT of the same issuer and subject"
 	UniqueKey       Reason = "a key this long is no other caller's, so the request may have run in any namespace of the service"
+
+	OtherSpelling   Reason = "the record may have the path as it was sent, or as it was before a redirect that adds or removes its last slash"
+	Release030      Reason = "release 0.3.0 did not follow the paths of ignore into arrays"
+	BeforeCanonical Reason = "before preset, canonical or ignore was set, bodies were compared byte by byte"
+	BeforeACP       Reason = "before errors: acp was set, Content-Type counted"
+	SameEvent       Reason = "a webhook's event is identified by its id, even if its body has changed"
 )
 
 // Identify returns the identity of r, or the error for a client whose namespace cannot be told.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
 )
 
 // A namespace is a key's scope. It is derived from the request. Callers with different
@@ -147,4 +148,11 @@ func normalized(s config.Source, value string) string {
 func SameHost(a, b string) bool {
 	host := config.Source{Kind: "host"}
 	return strings.EqualFold(normalized(host, a), normalized(host, b))
+}
+
+// IsAnonymous reports whether the route's callers have credentials, but a request shows none at all.
+func (rt *Route) IsAnonymous(h http.Header) bool {
+	sent := func(name string) bool { return h.Get(name) != "" }
+	return slices.ContainsFunc(rt.Scope, config.Source.NamesCaller) && !slices.ContainsFunc(rt.Scope, func(s config.Source) bool { return sent(s.Name) }) &&
+		!slices.ContainsFunc(append([]string{"Authorization", "Cookie", wire.TokenHeader}, rt.CallerHeaders...), sent)
 }

@@ -3,11 +3,10 @@ package identity
 import (
 	"net/http"
 	"net/url"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/gorilla/mux"
 
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/rules"
@@ -24,56 +23,55 @@ import (
 
 // Route is a route of the configuration, in the form that requests need.
 type Route struct {
-	config.Route                // with all that it inherits
-	Index        int            // in Router.Routes
-	Scope        config.Sources // the parts of a request that its namespace is made from
-	// DeclaresLedger is that of the route as it was written: an inherited settle declares nothing.
-	DeclaresLedger bool
-	spelling       routeSpelling
+	config.Route                  // with all that it inherits
+	Index          int            // in Router.Routes
+	Scope          config.Sources // the parts of a request that its namespace is made from
+	DeclaresLedger bool           // as the route was written: an inherited settle declares nothing
+
 	comparison     comparison
+	methods        []string
+	exact, anyCase *regexp.Regexp // its path, as written and for any letter case. nil for the default route
+	literals       []string       // the text around the variables: "/orders/" and "/pay" for /orders/{id}/pay
+	outline        string         // the same for a route and those written for its variants, such as /orders/{id}/pay/
 }
 
-// ServeHTTP does nothing. gorilla/mux needs handlers, but we only ask it for the route.
-func (*Route) ServeHTTP(http.ResponseWriter, *http.Request) {}
-
 // IsLiteral reports whether the route is for one path, without variables.
-func (rt *Route) IsLiteral() bool { return len(rt.spelling.literals) == 1 }
+func (rt *Route) IsLiteral() bool { return len(rt.literals) == 1 }
 
 // Router has the routes of a service. It does not change after NewRouter.
 type Router struct {
-	Routes []*Route // the last one, "default", is for a POST or PATCH that matches no other
-
+	Routes         []*Route // the last one, "default", is for a POST or PATCH that matches no other
 	service        string
 	serviceSubject []byte
-	exact          *mux.Router // matches paths as they were sent, since the service gets them unchanged
 }
 
-// NewRouter returns the router of a service. defaults has the settings that routes leave out.
+// NewRouter returns the router of a service. The routes must be valid. defaults has what they leave out.
 func NewRouter(service string, routes []config.Route, defaults config.Settings) *Router {
-	all := &Router{service: service, serviceSubject: subjectID(rules.NewDigest().Add([]byte(service))), exact: mux.NewRouter().UseEncodedPath().SkipClean(true)}
+	all := &Router{service: service, serviceSubject: subjectID(rules.NewDigest().Add([]byte(service)))}
 	for i, written := range slices.Concat(routes, []config.Route{{Path: "default"}}) {
 		r := written.Effective(defaults)
-		rt := &Route{Route: r, Index: i, Scope: r.Sources(), DeclaresLedger: written.DeclaresLedger(), spelling: newSpelling(r), comparison: comparisonOf(r.Settings)}
-		all.Routes = append(all.Routes, rt)
-		entry := all.exact.NewRoute()
-		if i < len(routes) {
-			entry.Path(r.Path)
+		rt := &Route{Route: r, Index: i, Scope: r.Sources(), DeclaresLedger: written.DeclaresLedger(), comparison: comparisonOf(r.Settings), methods: r.AllMethods()}
+		if pattern, err := r.Pattern(); err == nil {
+			rt.exact, rt.anyCase = regexp.MustCompile(pattern), regexp.MustCompile("(?i)"+pattern)
+			rt.literals, rt.outline = config.Braces.Split(r.Path, -1), config.PlainPath(config.Braces.ReplaceAllString(r.Path, "*"))
 		}
-		entry.Methods(r.AllMethods()...).Handler(rt)
+		all.Routes = append(all.Routes, rt)
 	}
 	return all
 }
 
-// Exact returns the route that a request matches letter by letter, or nil.
+// Exact returns the first route that a request matches letter by letter, or nil.
 //
 // Methods are case-sensitive (RFC 9110, section 9.1), but some services take "patch" for PATCH. Passed
 // through, every retry would run. So it gets the route of PATCH, and the gateway refuses it if it has a key.
 func (all *Router) Exact(method string, target *url.URL) *Route {
-	var found mux.RouteMatch
-	if !all.exact.Match(&http.Request{Method: strings.ToUpper(method), URL: target}, &found) {
-		return nil
+	method, sent := strings.ToUpper(method), target.EscapedPath()
+	for _, rt := range all.Routes {
+		if slices.Contains(rt.methods, method) && (rt.exact == nil || rt.exact.MatchString(sent)) {
+			return rt
+		}
 	}
-	return found.Handler.(*Route)
+	return nil
 }
 
 // Match says which route a request gets. Meant and Exact differ from Sent and Route only for a near miss.
@@ -82,7 +80,7 @@ type Match struct {
 	Sent   *http.Request // as the client sent it
 	Meant  *http.Request // with the route's spelling of its path
 	Exact  *Route        // the route that Sent matches letter by letter, or nil
-	Missed *Route        // a route without a preset of which the request is a near miss, or nil
+	Missed *Route        // a route that does not take the request, although it is a near miss, or nil
 }
 
 // Match returns the first route that r matches, as it was sent or as a near miss. A pattern such as
@@ -95,24 +93,30 @@ func (all *Router) Match(r *http.Request) Match {
 		return m
 	}
 	tidied := config.TidyPaths(r.URL)
-	sent, byPattern := r.URL.EscapedPath(), exact != nil && exact.spelling.anyCase != nil
+	sent, byPattern := r.URL.EscapedPath(), exact != nil && exact.anyCase != nil
 	below := false // whether the loop has passed the route exact
 	for _, rt := range all.Routes[:len(all.Routes)-1] {
 		spelled, ok := "", false
 		if rt.Key != config.KeyOff && rt.takesMethod(method, r.Header) && (!below || rt.IsLiteral()) {
-			spelled, ok = rt.spelling.of(tidied)
+			spelled, ok = rt.spell(tidied)
 		}
 		switch {
 		case rt == exact && !(ok && rt.HasPreset()):
 			below = true
 		case !ok, below && spelled == sent: // as sent, the first route counts
-		case byPattern && strings.HasSuffix(spelled, "/") && !strings.HasSuffix(rt.Path, "/") && !exact.spelling.anyCase.MatchString(spelled):
+		case byPattern && strings.HasSuffix(spelled, "/") && !strings.HasSuffix(rt.Path, "/") && !exact.anyCase.MatchString(spelled):
 			// /orders/7 has the route /orders/{id}, and is no near miss of /orders/{id}/{action:.*}.
 		case rt.HasPreset():
 			return Match{Route: rt, Sent: r, Meant: withPath(r, spelled), Exact: exact}
-		case byPattern && (spelled == sent || exact.spelling.outline == rt.spelling.outline):
+		case byPattern && (spelled == sent || exact.outline == rt.outline):
 			// The pattern was written for this method, or for this variant.
 		case m.Missed == nil:
+			m.Missed = rt
+		}
+	}
+	// Rails takes any suffix for a format, but elsewhere /charges.refund is another handler. So that is only counted.
+	if suffix := path.Ext(sent); suffix != "" && !byPattern && m.Missed == nil {
+		if rt := all.Exact(method, withPath(r, strings.TrimSuffix(sent, suffix)).URL); rt != nil && rt.HasPreset() && rt != exact {
 			m.Missed = rt
 		}
 	}
@@ -125,38 +129,23 @@ func (rt *Route) takesMethod(method string, h http.Header) bool {
 	if method == http.MethodPut && len(rt.Methods) == 0 {
 		return h.Get(rules.KeyHeaderOf(h, rt.KeyHeader)) != "" || rt.KeyField != "" && rt.HasPreset() // the body is not read yet
 	}
-	return slices.Contains(rt.AllMethods(), method)
+	return slices.Contains(rt.methods, method)
 }
 
-// routeSpelling is how a route spells its paths. For /orders/{id}/pay, literals is "/orders/" and "/pay".
-type routeSpelling struct {
-	anyCase  *regexp.Regexp // the route's pattern, for any letter case. nil for the default route
-	literals []string       // the text around the variables
-	outline  string         // the same for a route and those written for its variants, such as /orders/{id}/pay/
-}
-
-func newSpelling(r config.Route) routeSpelling {
-	pattern, err := r.Pattern()
-	if err != nil { // Validate has reported it
-		return routeSpelling{}
-	}
-	return routeSpelling{regexp.MustCompile("(?i)" + pattern), config.Braces.Split(r.Path, -1), config.PlainPath(config.Braces.ReplaceAllString(r.Path, "*"))}
-}
-
-// of returns the route's spelling of the first path that matches, with or without a last slash. Variables
+// spell returns the route's spelling of the first path that matches, with or without a last slash. Variables
 // keep their letter case, as they may be ids: /ORDERS/aB/PAY becomes /orders/aB/pay.
-func (s routeSpelling) of(paths []string) (string, bool) {
+func (rt *Route) spell(paths []string) (string, bool) {
 	for _, p := range paths {
-		found := s.anyCase.FindStringSubmatch(p)
+		found := rt.anyCase.FindStringSubmatch(p)
 		if found == nil {
-			found = s.anyCase.FindStringSubmatch(p + "/")
+			found = rt.anyCase.FindStringSubmatch(p + "/")
 		}
 		if found == nil {
 			continue
 		}
-		spelled := s.literals[0]
+		spelled := rt.literals[0]
 		for i, value := range found[1:] {
-			spelled += value + s.literals[i+1]
+			spelled += value + rt.literals[i+1]
 		}
 		return spelled, true
 	}

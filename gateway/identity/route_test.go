@@ -28,6 +28,8 @@ func TestWhichRouteANearMissGets(t *testing.T) {
 		"/checkout":         "/checkout/ /checkout/",
 		"/checkout.json":    "/checkout.json /checkout.json",
 		"/checkout.refund":  "/{rest:.*} /checkout.refund",
+		"/checkout.PDF":     "/checkout/ /checkout/",
+		"/files/a.pdf":      "/files/{name} /files/a.pdf",
 		"/files/a%2Fb":      "/files/{name} /files/a%2Fb",
 		"/files/a%3Bb;v=1":  "/files/{name} /files/a;b",
 		"/checkout/preview": "/{rest:.*} /checkout/preview",

@@ -1,0 +1,96 @@
+package gateway
+
+import (
+	"fmt"
+	"log/slog"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
+)
+
+// atLevel makes a gateway name requests as it does in a cluster of that feature level.
+type atLevel struct {
+	Cluster
+	level uint32
+}
+
+func (c atLevel) Meta() *fsm.Meta {
+	return &fsm.Meta{ClusterId: c.Cluster.Meta().ClusterId, FeatureLevel: c.level}
+}
+
+// startWebhooks starts two gateways. The second still writes the records of release 0.5.0.
+func startWebhooks(t *testing.T) (*rig, *lockedBuffer) {
+	t.Parallel()
+	log, started := new(lockedBuffer), 0
+	g := startRig(t, 2, func(c *Config) {
+		c.Log = slog.New(slog.NewTextHandler(log, nil))
+		c.Routes = []Route{{Path: "/push", Settings: Settings{Preset: config.PresetWebhook, KeyField: "id"}}}
+		if started++; started == 2 {
+			c.Cluster = atLevel{c.Cluster, fsm.PaymentLevel}
+		}
+	})
+	g.awaitNewestLevel()
+	var handled atomic.Int32
+	g.replaceUpstream(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Crash") != "" {
+			panic(http.ErrAbortHandler)
+		}
+		fmt.Fprint(w, handled.Add(1))
+	}))
+	return g, log
+}
+
+func delivery(id string, attempt int, header ...string) call {
+	return post("/push", "", fmt.Sprintf(`{"id":%q,"deliveryAttempt":%d}`, id, attempt), append(header, "Content-Type", "application/json")...)
+}
+
+func TestAnEventIsIdentifiedByItsID(t *testing.T) {
+	g, log := startWebhooks(t)
+	g.send(0, delivery("a", 1, "Crash", "yes")).wantsProblem(504, "outcome-unknown")
+	g.send(0, delivery("a", 2, "Crash", "yes")).wantsProblem(504, "outcome-unknown")
+	g.send(0, delivery("a", 3)).wants(200).first().wantsBody("1")
+	g.send(0, delivery("a", 4)).wants(200).replay().wantsBody("1")
+	g.send(1, delivery("a", 3)).wants(200).replay().wantsBody("1")
+	g.send(0, delivery("b", 1)).wants(200).first().wantsBody("2")
+	if strings.Count(log.String(), "If the sender uses one id for several events, they are lost") != 1 {
+		t.Errorf("the log is %s", log)
+	}
+}
+
+func TestADeliveryIsReplayedAcrossTheUpgrade(t *testing.T) {
+	g, log := startWebhooks(t)
+	for first, id := range []string{"new", "old"} {
+		handled := g.send(first, delivery(id, 1)).wants(200).first()
+		g.send(1-first, delivery(id, 1)).wants(200).replay().wantsBody(handled.body)
+	}
+	if strings.Contains(log.String(), "WARN") {
+		t.Errorf("the log is %s", log)
+	}
+}
+
+func TestAnEventIsKeptWhileStripeDeliversIt(t *testing.T) {
+	const hour = time.Hour
+	webhook := Settings{Preset: config.PresetWebhook}
+	for _, c := range []struct {
+		gateway, route Settings
+		want           time.Duration
+	}{
+		{Settings{}, webhook, 96 * hour},
+		{webhook, Settings{}, 96 * hour},
+		{Settings{TTL: 48 * hour}, webhook, 96 * hour},
+		{Settings{TTL: 720 * hour}, webhook, 720 * hour},
+		{Settings{}, Settings{Preset: config.PresetWebhook, TTL: hour}, hour},
+		{Settings{Preset: config.PresetWebhook, TTL: hour}, Settings{}, hour},
+	} {
+		router := identity.NewRouter("", []Route{{Path: "/push", Settings: c.route}}, c.gateway.WithDefaults(defaults))
+		if got := router.Routes[0].TTL; got != c.want {
+			t.Errorf("with ttl %v and %v, the route has %v, want %v", c.gateway.TTL, c.route.TTL, got, c.want)
+		}
+	}
+}
