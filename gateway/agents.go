@@ -6,74 +6,30 @@ import (
 	"strings"
 
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
-// protocol is the form of the gateway's errors for agents: programs that buy on behalf of people.
-// Agents speak the Agentic Commerce Protocol (ACP) or the Universal Commerce Protocol (UCP). A
-// route chooses one in its setting Errors.
-//
-// Both define errors for idempotency keys, and they contradict each other:
-//
-//	                                          ACP   UCP
-//	the key was used with another request     422   409
-//	the first try still runs                  409   503
-//
-// A UCP agent that gets 409 takes a new key. If it got 409 while its first try still runs, it would
-// buy twice.
-type protocol struct {
-	// statuses has the status of each error that the protocol defines, by rules.Problem.Slug.
-	statuses map[string]int
-	body     func(status int, code, detail string) map[string]string
-}
+// protocol is the form of the gateway's errors for agents: programs that buy on behalf of people. It is
+// the setting errors of a route: the Agentic Commerce Protocol (ACP), the Universal Commerce Protocol (UCP),
+// or "" for problems (RFC 9457).
+type protocol string
 
-var protocols = map[string]*protocol{
-	// Agentic Commerce Protocol: rfc.agentic_checkout.md, sections 3.1 and 6.4.
-	config.ACP: {
-		statuses: map[string]int{
-			rules.KeyReused.Slug:         http.StatusUnprocessableEntity,
-			rules.InProgress.Slug:        http.StatusConflict,
-			rules.OutcomeUnknown.Slug:    http.StatusConflict,
-			rules.CredentialChanged.Slug: http.StatusConflict,
-		},
-		body: func(status int, code, detail string) map[string]string {
-			kind := "invalid_request"
-			switch {
-			case status == http.StatusServiceUnavailable, status == http.StatusTooManyRequests:
-				kind = "service_unavailable"
-			case status >= http.StatusInternalServerError:
-				kind = "processing_error"
-			}
-			return map[string]string{"type": kind, "code": code, "message": detail}
-		},
-	},
-	// Universal Commerce Protocol: overview, Error Handling, and signatures.md, Replay Protection.
-	config.UCP: {
-		statuses: map[string]int{
-			rules.KeyReused.Slug:         http.StatusConflict,
-			rules.InProgress.Slug:        http.StatusServiceUnavailable,
-			rules.OutcomeUnknown.Slug:    http.StatusServiceUnavailable,
-			rules.CredentialChanged.Slug: http.StatusServiceUnavailable,
-			rules.QuotaExceeded.Slug:     http.StatusServiceUnavailable,
-		},
-		body: func(_ int, code, detail string) map[string]string {
-			return map[string]string{"code": code, "content": detail}
-		},
-	},
-}
-
-// agentCodes are the codes that ACP defines, by the slug of the problem. UCP defines none, so its
-// agents get the same. For any other problem the code is the slug, with _ for each hyphen.
+// agentErrors has the errors that the protocols define, by the slug of the problem: ACP in rfc.agentic_checkout.md,
+// sections 3.1 and 6.4, and UCP in its overview, Error Handling, and signatures.md, Replay Protection.
 //
-// A request that may have run has the code of one in flight: the agent must not take a new key.
-var agentCodes = map[string]string{
-	rules.KeyMissing.Slug:        "idempotency_key_required",
-	rules.KeyReused.Slug:         "idempotency_conflict",
-	rules.InProgress.Slug:        "idempotency_in_flight",
-	rules.OutcomeUnknown.Slug:    "idempotency_in_flight",
-	rules.CredentialChanged.Slug: "idempotency_in_flight",
+// They contradict each other. A UCP agent that gets 409 takes a new key, so it would buy twice if it got
+// ACP's 409 while its first try still runs. A request that may have run has the code of one in flight, for
+// the same reason. UCP defines no codes, so its agents get those of ACP.
+var agentErrors = map[string]struct {
+	acp, ucp int
+	code     string
+}{
+	rules.KeyMissing.Slug:        {400, 400, "idempotency_key_required"},
+	rules.KeyReused.Slug:         {422, 409, "idempotency_conflict"},
+	rules.InProgress.Slug:        {409, 503, "idempotency_in_flight"},
+	rules.OutcomeUnknown.Slug:    {409, 503, "idempotency_in_flight"},
+	rules.CredentialChanged.Slug: {409, 503, "idempotency_in_flight"},
 }
 
 // operatorRetryAfter is the Retry-After, in seconds, if an operator must act first: settle the key,
@@ -83,12 +39,13 @@ const operatorRetryAfter = 60
 // statusOf returns the status of an error. In both protocols 503 means that the same request may be
 // sent again. To an agent, 409 and 422 always mean one of the errors that its protocol defines. So
 // other errors with these statuses get 400.
-func (proto *protocol) statusOf(p *rules.Problem) int {
-	status, defined := proto.statuses[p.Slug]
-	switch {
+func (proto protocol) statusOf(p *rules.Problem) int {
+	switch known, defined := agentErrors[p.Slug]; {
+	case defined && proto == config.ACP:
+		return known.acp
 	case defined:
-		return status
-	case p.Is(wire.Conflict): // the route needs a feature that some node gets only with its upgrade
+		return known.ucp
+	case p.Is(rules.QuotaExceeded) && proto == config.UCP, p.Is(wire.Conflict): // Conflict: some node needs its upgrade first
 		return http.StatusServiceUnavailable
 	case p.Status == http.StatusConflict, p.Status == http.StatusUnprocessableEntity:
 		return http.StatusBadRequest
@@ -99,7 +56,7 @@ func (proto *protocol) statusOf(p *rules.Problem) int {
 }
 
 // refuse sends p to the agent, with the status and the body that its protocol expects.
-func (proto *protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
+func (proto protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
 	status := proto.statusOf(p)
 	after := p.RetryAfter
 	if after == 0 && (status == http.StatusServiceUnavailable || p.Is(rules.OutcomeUnknown) || p.Is(rules.CredentialChanged)) {
@@ -108,32 +65,16 @@ func (proto *protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
 			after = 1
 		}
 	}
-	code := cmp.Or(agentCodes[p.Slug], strings.ReplaceAll(p.Slug, "-", "_"))
-	body, _ := rules.EncodeJSON(proto.body(status, code, p.Detail)) // strings can always be encoded
+	code := cmp.Or(agentErrors[p.Slug].code, strings.ReplaceAll(p.Slug, "-", "_"))
+	fields := map[string]string{"type": "invalid_request", "code": code, "message": p.Detail}
+	switch {
+	case proto == config.UCP:
+		fields = map[string]string{"code": code, "content": p.Detail}
+	case status == http.StatusServiceUnavailable, status == http.StatusTooManyRequests:
+		fields["type"] = "service_unavailable"
+	case status >= http.StatusInternalServerError:
+		fields["type"] = "processing_error"
+	}
+	body, _ := rules.EncodeJSON(fields) // strings can always be encoded
 	(&rules.Problem{Status: status, RetryAfter: after}).WriteAs(w, "application/json", body)
-}
-
-// echoedHeaders returns the headers of a request that agents expect in every response, also in those
-// of the service and in replays.
-func (proto *protocol) echoedHeaders(request http.Header) http.Header {
-	if proto == nil {
-		return nil
-	}
-	all := http.Header{}
-	for _, name := range []string{rules.KeyHeader, "Request-Id"} {
-		if lines := request[name]; len(lines) > 0 {
-			all[name] = lines
-		}
-	}
-	return all
-}
-
-// protocolOf returns the protocol for a request, or nil if its errors have the default form. A
-// request without a route, such as the GET by which an agent reads its order, gets the protocol of
-// a POST to the same path. Every POST has a route.
-func (g *Gateway) protocolOf(r *http.Request, route *identity.Route) *protocol {
-	if route == nil {
-		route = g.router.Exact(http.MethodPost, r.URL)
-	}
-	return protocols[route.Errors]
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"net/http"
 	"time"
 
@@ -26,7 +27,7 @@ func (g *Gateway) bufferBody(x *exchange, limit int64) error {
 		return rules.ProblemOfBody(x.w, over)
 	}
 	defer g.limitBodyTime(x)()
-	b, err := io.ReadAll(&countedReader{Reader: io.LimitReader(x.r.Body, limit+1), g: g, x: x, failWhenFull: true})
+	b, err := g.readCounted(x, x.r.Body, limit, g.cfg.MaxBuffered)
 	switch {
 	case errors.Is(err, buffersFull):
 		return err
@@ -88,29 +89,27 @@ var buffersFull = rules.Overloaded.With("this node's memory for requests and res
 // long, it returns one byte more than limit. MaxBuffered does not apply, since the work is done:
 // new requests are refused instead.
 func (g *Gateway) readAnswer(x *exchange, body io.Reader, limit int64) ([]byte, error) {
-	return io.ReadAll(&countedReader{Reader: io.LimitReader(body, limit+1), g: g, x: x})
+	return g.readCounted(x, body, limit, math.MaxInt64)
 }
 
-// countBuffered counts size bytes until releaseBuffers. It returns false if MaxBuffered is reached.
-func (g *Gateway) countBuffered(x *exchange, size int64) bool {
-	x.bufferedBytes += size
-	return g.buffered.Add(size) < g.cfg.MaxBuffered
+// readCounted reads up to limit+1 bytes. It fails with buffersFull once full bytes are buffered in all.
+func (g *Gateway) readCounted(x *exchange, body io.Reader, limit, full int64) ([]byte, error) {
+	return io.ReadAll(io.TeeReader(io.LimitReader(body, limit+1), writerFunc(func(b []byte) (int, error) {
+		if g.countBuffered(x, len(b)) >= full {
+			return 0, buffersFull
+		}
+		return len(b), nil
+	})))
 }
 
-// countedReader counts what it reads as buffered. With failWhenFull, it fails at MaxBuffered.
-type countedReader struct {
-	io.Reader
-	g            *Gateway
-	x            *exchange
-	failWhenFull bool
-}
+type writerFunc func([]byte) (int, error)
 
-func (r *countedReader) Read(b []byte) (int, error) {
-	n, err := r.Reader.Read(b)
-	if hasRoom := r.g.countBuffered(r.x, int64(n)); !hasRoom && r.failWhenFull {
-		return n, buffersFull
-	}
-	return n, err
+func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
+
+// countBuffered counts size bytes until releaseBuffers, and returns the gateway's total.
+func (g *Gateway) countBuffered(x *exchange, size int) int64 {
+	x.bufferedBytes += int64(size)
+	return g.buffered.Add(int64(size))
 }
 
 func (g *Gateway) releaseBuffers(x *exchange) {

@@ -42,7 +42,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	request.Method = strings.ToUpper(request.Method) // a keyed request with the method "post" never runs
 	x.r = request
 	g.findRoute(x)
-	x.w.protocol, x.w.echoed = nil, nil // the protocols of agents (agents.go) define no cancellations, so errors have the default form
+	x.w.protocol, x.w.echoed = "", nil // the protocols of agents (agents.go) define no cancellations, so errors have the default form
 	if x.id.Missed != nil {
 		return rules.BadRequest.With("the path is a variant spelling of a route's path, and has a different key scope: nothing was cancelled, and the request may run. Use " + x.id.Missed.Path)
 	}

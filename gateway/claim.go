@@ -116,13 +116,13 @@ func (x *exchange) wait(limit time.Duration) (wait time.Duration, preferred bool
 
 // sendRecorded sends a recorded response, and sets the outcome of x.
 func (g *Gateway) sendRecorded(x *exchange, recorded *rules.Answer, as outcome) error {
-	if p := recorded.Refusal(); p != nil && (x.w.protocol != nil || x.w.form) { // p is sent in the form for agents (agents.go) or browsers (browser.go)
+	if p := recorded.Refusal(); p != nil && (x.w.protocol != "" || x.w.form) { // p is sent in the form for agents (agents.go) or browsers (browser.go)
 		return p
 	}
 	if recorded.Replayed && len(recorded.Body) > wire.SmallBody && g.buffered.Load() >= g.cfg.MaxBuffered {
 		return buffersFull // slow clients may hold their responses for long, and a refused replay loses nothing
 	}
-	g.countBuffered(x, int64(len(recorded.Body)))
+	g.countBuffered(x, len(recorded.Body))
 	if err := recorded.Send(x.w, x.r, x.id.Key.Sent, x.w.pages); err != nil {
 		return err
 	}

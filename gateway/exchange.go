@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"net/http"
 	"strings"
 	"time"
@@ -128,8 +129,14 @@ func (g *Gateway) findRoute(x *exchange) {
 	x.id.Match = g.router.Match(x.r)
 	x.route = g.routeOf(x.id.Route)
 	x.w.pages = rules.Pages{Origin: x.r.Header.Get("Origin"), Listed: cmp.Or(x.route, g.fallback).CORSOrigins}
-	x.w.protocol = g.protocolOf(x.r, x.id.Route)
-	x.w.echoed = x.w.protocol.echoedHeaders(x.r.Header)
+	rt := x.id.Route
+	if rt == nil { // as for the GET by which an agent reads its order. Every POST has a route
+		rt = g.router.Exact(http.MethodPost, x.r.URL)
+	}
+	if rt.Errors == config.ACP || rt.Errors == config.UCP { // agents expect these two headers in every response
+		x.w.protocol, x.w.echoed = protocol(rt.Errors), http.Header{rules.KeyHeader: x.r.Header[rules.KeyHeader], "Request-Id": x.r.Header["Request-Id"]}
+		maps.DeleteFunc(x.w.echoed, func(_ string, lines []string) bool { return len(lines) == 0 })
+	}
 	x.w.form = submitsForm(x.r)
 }
 

@@ -31,8 +31,8 @@ type responseWriter struct {
 	upload *upstream.Upload
 	// pages says which web pages may read the gateway's own responses (CORS).
 	pages rules.Pages
-	// protocol decides how errors look. It is nil if they are problems (RFC 9457).
-	protocol *protocol
+	// protocol decides how errors look. It is "" if they are problems (RFC 9457).
+	protocol protocol
 	// echoed are headers of the request that every response repeats.
 	echoed http.Header
 	// form: a browser has submitted a form, so errors are pages. login is where it logs in, if the
@@ -127,7 +127,7 @@ func (w *responseWriter) refuse(p *rules.Problem) {
 	}
 	w.pages.Allow(w.Header())
 	switch {
-	case w.protocol != nil:
+	case w.protocol != "":
 		w.protocol.refuse(w, p)
 	case w.form:
 		w.showPage(p)

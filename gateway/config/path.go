@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"net/url"
 	"path"
@@ -10,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/gorilla/mux"
+
+	report "github.com/onced/onced/internal/config"
 )
 
 // Pattern returns the regular expression for the path. It is the same for paths that differ only in
@@ -85,3 +88,72 @@ func TidyPaths(u *url.URL) []string {
 
 // PlainPath returns a path of the configuration tidied, and in lower case.
 func PlainPath(p string) string { return strings.ToLower(TidyPaths(&url.URL{Path: p})[0]) }
+
+// pathErrors checks the path of a route, and what depends on how much it matches.
+func (r Route) pathErrors() (all report.Mistakes) {
+	plain := variable.ReplaceAllString(r.Path, "") // the path without its variables
+	switch _, err := r.Pattern(); {
+	case !strings.HasPrefix(r.Path, "/"):
+		all.Add(true, "path", "path %q: begin it with /", r.Path)
+	case err != nil:
+		all.Add(true, "path", "path %q: %w", r.Path, err)
+	case hasQuery.MatchString(plain):
+		all.Add(true, "path", "path %q: a route cannot match on a query: use the path alone, which then matches with any query", r.Path).Tolerated = !strings.Contains(plain, "?")
+	default:
+		c := neverSent.FindString(plain)
+		all.Add(c != "", "path", "path %q: %q cannot appear unencoded in a request path: percent-encode it", r.Path, c)
+		all.Warn(r.Cancels() && !r.IsForSomePaths(), "cancel", "cancel: %s", cancelsEverywhere)
+		all.Warn(r.Settles() && !r.IsForSomePaths(), "settle", "settle: %s", settlesEverywhere)
+		right := withBraces(r.Path) // it differs for the style of other routers, such as /orders/:id
+		all.Warn(right != r.Path, "path", "path %q is matched literally: write %q", r.Path, right)
+	}
+	for _, written := range Braces.FindAllString(r.Path, -1) {
+		right := inOurSyntax(written)
+		all.Warn(right != written, "path", "path %q: %s has a different meaning in a route pattern: write %s", r.Path, written, right)
+	}
+	all.Warn(bareRegexp.MatchString(plain), "path", "path %q is matched literally: put a regular expression into a variable, as in /orders/{id:[0-9]+} or /api{rest:.*}", r.Path)
+	return all
+}
+
+// hasQuery matches a path with a query, also if its question mark is percent-encoded.
+var hasQuery = regexp.MustCompile(`\?|%3[Ff].*=`)
+
+// neverSent matches a character that no request can have in its path, such as a space.
+var neverSent = regexp.MustCompile(`[^!-~]|[?#]`)
+
+// variable matches a variable in the path of a route: {id} or {id:[0-9]+}. It also matches what
+// other routers write after a slash: :id, *, <int:id> or [id].
+var variable = regexp.MustCompile(`\{(?:[^{}]|\{[^{}]*\})*\}|/(?::(\w+)|\*+(\w*)|<(?:\w+:)?(\w+)>|\[(\w+)\])`)
+
+// withBraces returns the path with all variables in our style: /orders/{id} for /orders/:id.
+func withBraces(path string) string {
+	return variable.ReplaceAllStringFunc(path, func(found string) string {
+		m := variable.FindStringSubmatch(found) // groups 1 to 4: the name in :id, *rest, <int:id> and [id]
+		switch {
+		case found[0] == '{':
+			return found
+		case found[1] == '*':
+			return "/{" + cmp.Or(m[2], "rest") + ":.*}"
+		}
+		return "/{" + m[1] + m[3] + m[4] + "}"
+	})
+}
+
+// bareRegexp matches a regular expression or a glob in a path, outside of its variables.
+var bareRegexp = regexp.MustCompile(`\.[*+]|\\[dw]|\[[^]]*\][*+]|\([^)]*\|[^)]*\)|[*$]$`)
+
+var (
+	// restVariable matches how other routers write a variable for the rest of a path: {rest...},
+	// {*rest}, {proxy+} or {rest:path}.
+	restVariable = regexp.MustCompile(`^\{(?:\*+\w*|\w+(?:\.\.\.|[+*]|:path))\}$`)
+	// typedVariable matches {id:int}, which here would match only the text "int".
+	typedVariable = regexp.MustCompile(`^\{(\w+):(?:int|long|float|decimal|str|string|alpha|slug|uuid|guid)\}$`)
+)
+
+// inOurSyntax translates another router's path variable to our syntax: {id} for {id:int}.
+func inOurSyntax(variable string) string {
+	if restVariable.MatchString(variable) {
+		return "{rest:.*}"
+	}
+	return typedVariable.ReplaceAllString(variable, "{$1}")
+}

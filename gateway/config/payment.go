@@ -25,29 +25,28 @@ func (s Settings) strictIfPayment(all report.Mistakes) report.Mistakes {
 }
 
 // moneyErrors checks the settings that routes and the gateway have. namespace is s.Namespace, parsed.
-func (s Settings) moneyErrors(namespace Sources) report.Mistakes {
-	var f futile
+func (s Settings) moneyErrors(namespace Sources) (all report.Mistakes) {
 	why := s.cancelDoubt()
-	f.add(s.Cancels() && why != "" && s.whyCancelIsUnsafe() == "", "cancel namespace", "cancel: a paid request may be reported as cancelled: %s", why)
+	all.Warn(s.Cancels() && why != "" && s.whyCancelIsUnsafe() == "", "cancel namespace", "cancel: a paid request may be reported as cancelled: %s", why)
 	for _, from := range namespace {
 		unrepeated := from.Kind == "header" && s.Settles() && !slices.Contains(s.RepeatedHeaders(), http.CanonicalHeaderKey(from.Name))
-		f.add(unrepeated && (namesTenant.MatchString(from.Name) || !namesCredential.MatchString(from.Name)), "settle namespace",
+		all.Warn(unrepeated && (namesTenant.MatchString(from.Name) || !namesCredential.MatchString(from.Name)), "settle namespace",
 			"settle %s: the outcome check lacks the header %s. If that selects a database, the wrong database reports that nothing was done, and the card is charged twice: add it to settle-repeat, and leave it out of caller-headers", s.Settle, from.Name)
 	}
 	listsTimeout := slices.Contains(withoutClassTimeout(s.NotRecorded), http.StatusRequestTimeout) || slices.Contains(withoutClassTimeout(s.Recorded), http.StatusRequestTimeout)
-	f.add(listsTimeout && (s.Settles() || s.IsPayment()), "not-recorded recorded settle", "not-recorded or recorded has 408, which a service uses to report an unknown outcome, so the card may be charged twice: remove it")
+	all.Warn(listsTimeout && (s.Settles() || s.IsPayment()), "not-recorded recorded settle", "not-recorded or recorded has 408, which a service uses to report an unknown outcome, so the card may be charged twice: remove it")
 	if !s.IsPayment() {
-		return f.Mistakes
+		return all
 	}
-	f.add(s.Key == KeyOff, "key", "key off: every retry of a payment would charge again: use required, or optional until all clients send keys")
-	f.add(s.OnLapse == "retry", "on-lapse", "on-lapse retry: the retry of a payment would charge again after a crash: use block, with settle if the service has a ledger")
+	all.Warn(s.Key == KeyOff, "key", "key off: every retry of a payment would charge again: use required, or optional until all clients send keys")
+	all.Warn(s.OnLapse == "retry", "on-lapse", "on-lapse retry: the retry of a payment would charge again after a crash: use block, with settle if the service has a ledger")
 	mayFollowCharge := func(status int) bool {
 		return status >= http.StatusInternalServerError || status/100 == 3 && status != http.StatusTemporaryRedirect && status != http.StatusPermanentRedirect
 	}
 	if i := slices.IndexFunc(s.NotRecorded, mayFollowCharge); i >= 0 {
-		f.add(true, "not-recorded", "not-recorded %d: this status may follow a charge, and the retry would charge again: remove it, and set settle so that the gateway checks the outcome", s.NotRecorded[i])
+		all.Warn(true, "not-recorded", "not-recorded %d: this status may follow a charge, and the retry would charge again: remove it, and set settle so that the gateway checks the outcome", s.NotRecorded[i])
 	}
-	return f.Mistakes
+	return all
 }
 
 // OpenSettlePaths returns an error for each route whose outcome check clients can reach through another

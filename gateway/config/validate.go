@@ -1,10 +1,9 @@
 package config
 
 import (
-	"cmp"
+	"maps"
 	"net/http"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -17,32 +16,38 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// Validate returns everything that is wrong with the settings, also what is futile (futile.go).
+// Validate returns everything that is wrong with the settings.
 //
-// Each check is all.Add(isWrong, names, message...). names lists the settings at fault, and the
-// message begins with the first of them. An error stops the gateway from starting. If the check ends
-// in ".Tolerated = true", the gateway only warns. The type Settings explains each setting.
+// Each check is all.Add(isWrong, names, message...). names lists the settings at fault, and the message begins
+// with the first of them. An error stops the gateway from starting. all.Warn is for a valid setting that cannot
+// do what its author meant. `onced config check` fails for that too, but an upgrade must not stop a gateway.
 func (s Settings) Validate() (all report.Mistakes) {
 	_, known := presets[s.Preset]
 	all.Add(s.HasPreset() && !known, "preset", "preset %q: use payment, webhook, acp or ucp", s.Preset)
 	all.Add(s.Key != KeyOptional && s.Key != KeyRequired && s.Key != KeyOff, "key", "key %q: use optional, required or off", s.Key)
 	all.Add(s.OnLapse != "block" && s.OnLapse != "retry", "on-lapse", "on-lapse %q: use block or retry", s.OnLapse)
 	all.Add(s.TTL < time.Second || s.TTL > 720*time.Hour, "ttl", "ttl %v: use 1s to 720h", s.TTL)
-	all.Add(s.TTL >= time.Second && s.TTL < time.Minute, "ttl", "ttl %v: a retry that comes later runs again, and may charge again: use longer than clients retry, such as 24h", s.TTL).Tolerated = true
+	all.Warn(s.TTL >= time.Second && s.TTL < time.Minute, "ttl", "ttl %v: a retry that comes later runs again, and may charge again: use longer than clients retry, such as 24h", s.TTL)
 	all.Add(s.Lease < time.Second || s.Lease > time.Hour, "lease", "lease %v: use 1s to 1h", s.Lease)
 	all.Add(s.Timeout < time.Millisecond || s.Timeout > time.Hour, "timeout", "timeout %v: use 1ms to 1h", s.Timeout)
 	all.Add(s.MaxRequest < 1 || s.MaxRequest > maxBody, "max-request", "max-request %d: use 1 byte to 16 MiB", s.MaxRequest)
 	all.Add(s.MaxResponse < 1 || s.MaxResponse > maxBody, "max-response", "max-response %d: use 1 byte to 16 MiB", s.MaxResponse)
 	for _, name := range s.KeepHeaders {
 		all.Add(!httpguts.ValidHeaderFieldName(name), "keep-headers", "keep-headers: %q is not a valid header name", name)
+		all.Warn(strings.Contains(name, "*"), "keep-headers", "keep-headers %s: wildcards are not supported: list each header", name)
 		name = http.CanonicalHeaderKey(name)
 		all.Add(NeverRecorded(name), "keep-headers", "keep-headers: %s is never recorded: it is a credential, or applies only to a single response", name)
 	}
-	for _, path := range s.Ignore { // the second argument of PathMistake says whether a path may have a *
-		all.Add(emptyName(path), "ignore", "ignore: field %q: the path has an empty segment: %s", path, wire.PathMistake(path, true))
+	for _, path := range s.Ignore {
+		checkField(&all, "ignore", path, true)
 	}
-	all.Add(s.KeyHeader != "" && !httpguts.ValidHeaderFieldName(s.KeyHeader), "key-header", "key-header: %q is not a valid header name", s.KeyHeader)
-	all.Add(s.KeyField != "" && emptyName(s.KeyField), "key-field", "key-field: field %q: the path has an empty segment: %s", s.KeyField, wire.PathMistake(s.KeyField, false))
+	if s.KeyField != "" {
+		checkField(&all, "key-field", s.KeyField, false)
+	}
+	keyHeader := http.CanonicalHeaderKey(s.KeyHeader)
+	all.Add(keyHeader != "" && !httpguts.ValidHeaderFieldName(keyHeader), "key-header", "key-header: %q is not a valid header name", s.KeyHeader)
+	all.Warn(slices.Contains(neverKeys, keyHeader), "key-header", "key-header %s: it does not identify a request and its retries: use the header in which clients send their key", s.KeyHeader)
+	all.Warn(fromCGI(s.KeyHeader) != "", "key-header", "key-header %s: this is a CGI variable name, not a header name: write %s", s.KeyHeader, fromCGI(s.KeyHeader))
 	lists := []struct {
 		name     string
 		statuses []int
@@ -61,16 +66,25 @@ func (s Settings) Validate() (all report.Mistakes) {
 	for _, origin := range s.CORSOrigins {
 		wrong := rules.OriginMistake(origin)
 		all.Add(wrong != "", "cors-origins", "cors-origins %q: %s", origin, wrong)
+		all.Warn(origin != "*" && strings.Contains(origin, "*"), "cors-origins", "cors-origins %s: wildcards are not supported inside an origin: list each origin", origin)
 	}
 	all.Add(s.Wait != 0 && (s.Wait < time.Second || s.Wait > time.Hour), "wait", "wait %v: use 1s to 1h", s.Wait)
 	all.Add(s.Errors != "" && s.Errors != "problem" && !isProtocol(s.Errors), "errors", "errors %q: use problem, acp or ucp", s.Errors)
 	namespace, err := parseNamespace(s.Namespace)
 	all.Check("namespace", err)
+	for _, from := range namespace {
+		if name := http.CanonicalHeaderKey(from.Name); from.Kind == "header" {
+			all.Warn(slices.Contains(changingHeaders, name), "namespace", "namespace header:%s: a retry may have a different value, and would run again: use a header that is stable for each caller", from.Name)
+			all.Warn(name == rules.KeyHeader || name == keyHeader, "namespace", "namespace header:%s: this header carries the idempotency key, and does not identify the caller: remove it", from.Name)
+			all.Warn(name == "Host", "namespace", "namespace header:%s: Host is not matched as a header: write host", from.Name)
+			all.Warn(fromCGI(from.Name) != "", "namespace", "namespace header:%s: this is a CGI variable name, not a header name: write header:%s", from.Name, fromCGI(from.Name))
+		}
+	}
 	all.Add(err == nil && s.Errors == UCP && !namespace.SeparatesSigners(), "errors namespace",
 		"errors ucp: agents that sign their requests send no Authorization header, so they would share one key scope: set namespace to something that every agent sends, such as [header:UCP-Agent, method, path]")
 	all.Add(err == nil && s.Errors == ACP && !namespace.SeparatesSigners() && !namespace.Has("authorization"),
 		"errors namespace", "errors acp: with namespace %s all agents would share one key scope: add authorization to the namespace", s.Namespace)
-	return s.strictIfPayment(slices.Concat(all, s.settleErrors(), s.purchaseErrors(), s.callerErrors(namespace), s.futileErrors(namespace), s.moneyErrors(namespace)))
+	return s.strictIfPayment(slices.Concat(all, s.settleErrors(), s.purchaseErrors(), s.callerErrors(namespace), s.moneyErrors(namespace)))
 }
 
 const maxBody = 16 << 20
@@ -115,9 +129,11 @@ func (s Settings) callerErrors(namespace Sources) (all report.Mistakes) {
 	}
 	all.Add(s.CallerURL == "" && namespace.Has(CallerNamespace), "namespace", "namespace caller: set caller-url to the endpoint that returns the caller's identity, such as /me")
 	for _, field := range s.CallerID {
-		name, isHeader := strings.CutPrefix(field, "header:")
-		all.Add(isHeader && !httpguts.ValidHeaderFieldName(name), "caller-id", "caller-id: %q is not a valid header name", name)
-		all.Add(!isHeader && emptyName(field), "caller-id", "caller-id: field %q: the path has an empty segment", field)
+		if name, isHeader := strings.CutPrefix(field, "header:"); isHeader {
+			all.Add(!httpguts.ValidHeaderFieldName(name), "caller-id", "caller-id: %q is not a valid header name", name)
+		} else {
+			checkField(&all, "caller-id", field, false)
+		}
 	}
 	for _, name := range s.CallerHeaders {
 		all.Add(!httpguts.ValidHeaderFieldName(name), "caller-headers", "caller-headers: %q is not a valid header name", name)
@@ -137,10 +153,10 @@ func (s Settings) ValidateShared(routes []Route) report.Mistakes {
 	}
 	found := s.unused(all...)
 	compares := slices.ContainsFunc(all, func(r Settings) bool { return len(r.Same) > 0 })
-	found.Add(s.SameThen != "" && !compares, "same-then", "same-then has no effect without same, the fields that identify a purchase").Tolerated = true
-	found.Add(s.SameWithin != 0 && !compares, "same-within", "same-within has no effect without same, the fields that identify a purchase").Tolerated = true
-	found.Add(s.Cancels(), "cancel", "cancel: %s", cancelsEverywhere).Tolerated = true
-	found.Add(s.Settles() && s.Key != KeyOff, "settle", "settle: %s", settlesEverywhere).Tolerated = true
+	found.Warn(s.SameThen != "" && !compares, "same-then", "same-then has no effect without same, the fields that identify a purchase")
+	found.Warn(s.SameWithin != 0 && !compares, "same-within", "same-within has no effect without same, the fields that identify a purchase")
+	found.Warn(s.Cancels(), "cancel", "cancel: %s", cancelsEverywhere)
+	found.Warn(s.Settles() && s.Key != KeyOff, "settle", "settle: %s", settlesEverywhere)
 	return s.strictIfPayment(found)
 }
 
@@ -158,51 +174,52 @@ func (s Settings) unused(routes ...Settings) (all report.Mistakes) {
 // the one that lets clients cancel a request.
 func (s Settings) purchaseErrors() (all report.Mistakes) {
 	for _, path := range s.Same {
-		all.Add(emptyName(path), "same", "same: field %q: the path has an empty segment: %s", path, wire.PathMistake(path, true))
+		if name, ok := strings.CutPrefix(path, QueryPrefix); ok {
+			all.Warn(name == "" || strings.ContainsAny(name, "?=& "), "same", "same %q: write only the name of the parameter, as in query:dry_run", path)
+			continue
+		}
+		checkField(&all, "same", path, true)
+		insidePath := func(other string) bool { return other == path || strings.HasPrefix(other, path+".") }
+		all.Warn(insidePath(s.KeyField), "same key-field", "same %q: this field contains the idempotency key, so requests with different keys never match: list the fields that identify the purchase", path)
+		all.Warn(slices.ContainsFunc(s.Ignore, insidePath), "same ignore", "same %q: this field is also in ignore, so it may differ between duplicates: list only stable fields", path)
 	}
+	all.Warn(len(s.Same) > 0 && s.Key == KeyOptional && !s.IsPayment(), "same key", "same: requests without a key are never compared, so a double click may charge twice: same needs key: required")
 	all.Add(s.SameWithin != 0 && (s.SameWithin < time.Second || s.SameWithin > s.TTL), "same-within", "same-within %v: use 1s to the ttl, which is %v", s.SameWithin, s.TTL)
 	all.Add(s.SameThen != "" && s.SameThen != "warn" && s.SameThen != "refuse", "same-then", "same-then %q: use warn or refuse", s.SameThen)
 	whyFree := s.freesAfterError() // why a key can be free although its request has run, or ""
-	all.Add(len(s.Same) > 0 && s.SameThen == "refuse" && whyFree != "", "same-then on-lapse not-recorded same", "same-then refuse: some duplicate purchases will not be rejected: %s", whyFree).Tolerated = true
-	all.Add(len(s.Same) > 0 && s.SameThen == "refuse" && isProtocol(s.Errors), "same-then errors",
-		"same-then refuse: in %s a declined card gets a 200, so the next card would be refused: use warn", s.Errors).Tolerated = true
+	all.Warn(len(s.Same) > 0 && s.SameThen == "refuse" && whyFree != "", "same-then on-lapse not-recorded same", "same-then refuse: some duplicate purchases will not be rejected: %s", whyFree)
+	all.Warn(len(s.Same) > 0 && s.SameThen == "refuse" && isProtocol(s.Errors), "same-then errors",
+		"same-then refuse: in %s a declined card gets a 200, so the next card would be refused: use warn", s.Errors)
 	why := s.whyCancelIsUnsafe()
 	all.Add(s.Cancels() && why != "", "cancel", "cancel: cancellation is unsafe with these settings: %s", why)
 	return all
 }
 
-// emptyName reports whether a name in the path of a field is empty, as in "payment..id".
-func emptyName(path string) bool { return slices.Contains(strings.Split(path, "."), "") }
+// checkField checks the path of a JSON field. allowStar permits a *, as in items.*.sku.
+func checkField(all *report.Mistakes, setting, path string, allowStar bool) {
+	why, hasEmptyName := wire.PathMistake(path, allowStar), slices.Contains(strings.Split(path, "."), "")
+	all.Add(hasEmptyName, setting, "%s: field %q: the path has an empty segment: %s", setting, path, why)
+	all.Warn(why != "" && !hasEmptyName, setting, "%s %q: %s", setting, path, why)
+}
 
 // Validate returns everything that is wrong with the route, including what it inherits from d, the
 // gateway's settings.
 func (r Route) Validate(d Settings) report.Mistakes {
 	merged := r.resolved(d).Settings
-	all := slices.Concat(merged.Validate(), r.unused(merged), r.futileErrors(merged))
+	all := slices.Concat(merged.Validate(), r.unused(merged), r.pathErrors())
 	all.Add(r.KeyHeader != "" && r.KeyField != "", "key-header", "key-header %q: key-field also sets where the key is read from: remove one of the two settings", r.KeyHeader)
 	all.Add(r.SettleHeader != "" && !merged.Settles(), "settle-header", "settle-header %s: it has no effect without settle, the path of the outcome check", r.SettleHeader)
-	all.Add(merged.Settle == r.Path && r.Path != "" && merged.Key != KeyOff, "settle path",
-		"settle %s: the service would mistake an outcome check for a real request to this route: use a separate path for outcome checks", r.Path).Tolerated = true
+	all.Warn(merged.Settle == r.Path && r.Path != "" && merged.Key != KeyOff, "settle path",
+		"settle %s: the service would mistake an outcome check for a real request to this route: use a separate path for outcome checks", r.Path)
 	all.Add(r.SameWithin != 0 && len(merged.Same) == 0, "same-within", "same-within %v: it has no effect without same, the fields that identify a purchase", r.SameWithin)
 	all.Add(r.SameThen != "" && len(merged.Same) == 0, "same-then", "same-then %s: it has no effect without same, the fields that identify a purchase", r.SameThen)
 	all.Add(merged.IsPayment() && merged.Settles() && r.Settle == "" && d.Settles(), "preset",
 		"preset payment: it inherits settle %s, which is set for all paths: set settle on this route, or settle: off if it keeps no ledger", d.Settle)
 	all.Add(d.HasPreset() && r.Preset != "" && r.Preset != d.Preset, "preset",
 		"preset %s: the route would also inherit the values of the top-level preset %s: remove that one, and set a preset on each route that needs it", r.Preset, d.Preset)
-	switch _, err := r.Pattern(); {
-	case !strings.HasPrefix(r.Path, "/"):
-		all.Add(true, "path", "path %q: begin it with /", r.Path)
-	case err != nil:
-		all.Add(true, "path", "path %q: %w", r.Path, err)
-	case hasQuery.MatchString(variable.ReplaceAllString(r.Path, "")):
-		all.Add(true, "path", "path %q: a route cannot match on a query: use the path alone, which then matches with any query", r.Path).Tolerated = !strings.Contains(variable.ReplaceAllString(r.Path, ""), "?")
-	default:
-		c := neverSent.FindString(variable.ReplaceAllString(r.Path, ""))
-		all.Add(c != "", "path", "path %q: %q cannot appear unencoded in a request path: percent-encode it", r.Path, c)
-		all.Add(r.Cancels() && !r.IsForSomePaths(), "cancel", "cancel: %s", cancelsEverywhere).Tolerated = true
-		all.Add(r.Settles() && !r.IsForSomePaths(), "settle", "settle: %s", settlesEverywhere).Tolerated = true
-		right := withBraces(r.Path) // it differs for the style of other routers, such as /orders/:id
-		all.Add(right != r.Path, "path", "path %q is matched literally: write %q", r.Path, right).Tolerated = true
+	given := map[string]bool{"key-header": r.KeyHeader != "", "key-field": r.KeyField != "", "settle": r.Settles(), "same": len(r.Same) > 0, "caller-url": r.CallerURL != ""}
+	for _, name := range slices.Sorted(maps.Keys(given)) {
+		all.Warn(given[name] && merged.Key == KeyOff, name+" key", "%s: it has no effect with key off, where every request runs: use key: required", name)
 	}
 	for _, m := range r.Methods {
 		all.Add(!slices.Contains(RoutableMethods, m), "methods", "method %q: use one or more of %s", m, strings.Join(RoutableMethods, ", "))
@@ -210,26 +227,20 @@ func (r Route) Validate(d Settings) report.Mistakes {
 	return merged.strictIfPayment(all)
 }
 
-// hasQuery matches a path with a query, also if its question mark is percent-encoded.
-var hasQuery = regexp.MustCompile(`\?|%3[Ff].*=`)
+// changingHeaders are headers whose value changes between a request and its retry.
+var changingHeaders = []string{
+	"B3", "Cf-Ray", "Date", "Dpop", "Request-Id", "Signature", "Signature-Input", "Stripe-Signature", "Traceparent", "Tracestate",
+	"X-Amz-Date", "X-Amzn-Trace-Id", "X-B3-Spanid", "X-B3-Traceid", "X-Cloud-Trace-Context", "X-Correlation-Id", "X-Request-Id",
+	"Cf-Connecting-Ip", "Forwarded", "X-Forwarded-For", "X-Real-Ip", // a phone changes its address
+}
 
-// neverSent matches a character that no request can have in its path, such as a space.
-var neverSent = regexp.MustCompile(`[^!-~]|[?#]`)
+// neverKeys are headers that cannot identify a request. Some APIs do use X-Request-Id for the key.
+var neverKeys = []string{"Authorization", "Content-Length", "Content-Type", "Cookie", "Date", "Host", "Traceparent", "User-Agent", "X-Amzn-Trace-Id"}
 
-// variable matches a variable in the path of a route: {id} or {id:[0-9]+}. It also matches what
-// other routers write after a slash: :id, *, <int:id> or [id].
-var variable = regexp.MustCompile(`\{(?:[^{}]|\{[^{}]*\})*\}|/(?::(\w+)|\*+(\w*)|<(?:\w+:)?(\w+)>|\[(\w+)\])`)
-
-// withBraces returns the path with all variables in our style: /orders/{id} for /orders/:id.
-func withBraces(path string) string {
-	return variable.ReplaceAllStringFunc(path, func(found string) string {
-		m := variable.FindStringSubmatch(found) // groups 1 to 4: the name in :id, *rest, <int:id> and [id]
-		switch {
-		case found[0] == '{':
-			return found
-		case found[1] == '*':
-			return "/{" + cmp.Or(m[2], "rest") + ":.*}"
-		}
-		return "/{" + m[1] + m[3] + m[4] + "}"
-	})
+// fromCGI returns the header that a name such as HTTP_X_TENANT stands for, or "".
+func fromCGI(name string) string {
+	if rest, ok := strings.CutPrefix(name, "HTTP_"); ok {
+		return http.CanonicalHeaderKey(strings.ReplaceAll(rest, "_", "-"))
+	}
+	return ""
 }

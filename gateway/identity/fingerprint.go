@@ -30,7 +30,7 @@ type comparison struct {
 	intoArrays bool     // a path of ignore leads into arrays, as items.*.id does
 	anyType    bool     // the body is JSON whatever its Content-Type says, as the key is read from it
 	acp        bool     // the Agentic Commerce Protocol has only JSON, so Content-Type does not count
-	release010 bool     // see fingerprintOf010
+	release010 bool     // as in release 0.1.0: numbers are rounded, and multipart bodies compared by their bytes
 }
 
 func comparisonOf(s config.Settings) comparison {
@@ -72,8 +72,8 @@ func (id *Identity) OtherFingerprints(body []byte, own Fingerprint) []Fingerprin
 			all = append(all, Fingerprint{why, sum, own.Second})
 		}
 	}
-	release030, release010, beforeACP := c, c, c
-	release030.intoArrays, release010.release010, beforeACP.acp = false, true, false
+	release030, beforeACP, release010 := c, c, comparison{canonical: c.canonical, ignore: c.ignore, release010: true}
+	release030.intoArrays, beforeACP.acp = false, false
 	for _, r := range slices.Compact([]*http.Request{id.Meant, id.Sent, rules.OtherSlash(id.Sent)}) {
 		if r != id.Meant {
 			try(OtherSpelling, c, r)
@@ -110,31 +110,30 @@ func (id *Identity) eventFingerprint() []byte {
 // fingerprint hashes a request. RequestFingerprint in package client does the same for the Go middleware, but
 // always compares JSON byte by byte. ../testdata/spellings.json has test cases for both.
 func (c comparison) fingerprint(r *http.Request, body []byte) []byte {
-	if c.release010 {
-		return c.fingerprintOf010(r, body)
-	}
-	kind := byte(wholeBody)
-	contentType, mediaName, parameters := MediaType(r.Header)
-	if mediaName != "" { // normalize Content-Type
-		if sum, ok := rules.DigestOfParts(mediaName, parameters["boundary"], body); ok { // a multipart body
+	d, kind := rules.NewDigest(), byte(wholeBody)
+	contentType, media, parameters := MediaType(r.Header)
+	if media != "" && !c.release010 {
+		if sum, ok := rules.DigestOfParts(media, parameters["boundary"], body); ok { // a multipart body
 			kind, body = byParts, sum
 			delete(parameters, "boundary") // a retry may use another one
 		}
 		if charset, ok := parameters["charset"]; ok {
 			parameters["charset"] = strings.ToLower(charset)
 		}
-		contentType = cmp.Or(mime.FormatMediaType(mediaName, parameters), contentType)
 	}
+	contentType = cmp.Or(mime.FormatMediaType(media, parameters), contentType)
 	if c.acp && kind == wholeBody {
-		contentType, mediaName = "application/json", "application/json"
+		contentType, media = "application/json", "application/json"
 	}
-	if c.canonical && (IsJSON(mediaName) || c.anyType) {
-		body = c.canonicalBody(body)
+	if c.canonical && (IsJSON(media) || c.anyType) {
+		if text, err := c.canonicalJSON(body); err == nil { // what is not valid JSON is compared byte by byte
+			body = text
+		}
 	}
-	d := rules.NewDigest()
-	_, _ = d.Write([]byte{kind})
-	return d.Add([]byte(r.Method)).Add([]byte(r.URL.EscapedPath())).Add([]byte(sortedQuery(r.URL.RawQuery))).
-		Add([]byte(contentType)).Add(body).Sum(nil)
+	if !c.release010 {
+		_, _ = d.Write([]byte{kind})
+	}
+	return d.Add([]byte(r.Method)).Add([]byte(r.URL.EscapedPath())).Add([]byte(sortedQuery(r.URL.RawQuery))).Add([]byte(contentType)).Add(body).Sum(nil)
 }
 
 // The hash begins with how the body is compared: as a whole, or part by part if it is multipart.
@@ -175,17 +174,18 @@ func isForm(h http.Header, body []byte) bool {
 	return media == FormMedia && flaw == "" && kind != '{' && kind != '['
 }
 
-// canonicalBody returns valid JSON in canonical form, without the ignored fields.
-func (c comparison) canonicalBody(body []byte) []byte {
-	text, _ := wire.JSONText(body) // drops a byte order mark. For UTF-16, text is nil and err is set below
-	text, err := strip(text, c.ignore, c.intoArrays, json.JoinOptions(jsontext.AllowInvalidUTF8(true), jsontext.PreserveRawStrings(true)))
-	if err == nil {
-		text, err = wire.AppendCanonical(nil, text, wire.Exact)
+// canonicalJSON returns a body in canonical form, without the ignored fields.
+func (c comparison) canonicalJSON(body []byte) (text []byte, err error) {
+	if !c.release010 {
+		body, _ = wire.JSONText(body) // drops a byte order mark. For UTF-16 it is nil, which is not valid
 	}
-	if err != nil {
-		return body // not valid JSON: compare it byte by byte
+	lenient := json.JoinOptions(jsontext.AllowInvalidUTF8(!c.release010), jsontext.PreserveRawStrings(!c.release010))
+	if text, err = strip(body, c.ignore, c.intoArrays, lenient); err != nil {
+		return nil, err
+	} else if c.release010 {
+		return jsontext.AppendFormat(nil, text, jsontext.ReorderRawObjects(true), jsontext.CanonicalizeRawFloats(true))
 	}
-	return text
+	return wire.AppendCanonical(nil, text, wire.Exact)
 }
 
 // strip returns a JSON value without the fields at these paths, such as sent_at or items.*.trace. An
@@ -235,22 +235,52 @@ func strip(value jsontext.Value, paths []string, intoArrays bool, options json.O
 // intoArray matches an ignored path that may lead into an array, such as items.0 or items.*.trace.
 var intoArray = regexp.MustCompile(`(^|\.)(\d+|\*)(\.|$)`)
 
-// fingerprintOf010 returns the fingerprint of release 0.1.0, which rounds numbers and compares multipart bodies
-// by their bytes. It never equals one of today, because only here does the input of the hash begin with a 0 byte.
-func (c comparison) fingerprintOf010(r *http.Request, body []byte) []byte {
-	media, name, parameters := MediaType(r.Header)
-	if name != "" {
-		media = mime.FormatMediaType(name, parameters)
-	}
-	if IsJSON(name) && c.canonical {
-		text, err := strip(body, c.ignore, false /* intoArrays */, json.JoinOptions(jsontext.AllowInvalidUTF8(false), jsontext.PreserveRawStrings(false)))
-		if err == nil {
-			text, err = jsontext.AppendFormat(nil, text, jsontext.ReorderRawObjects(true), jsontext.CanonicalizeRawFloats(true))
+// Purchase identifies what a request buys, so that the cluster finds a duplicate: the same purchase under
+// another key in the same namespace, as from a second tab. The setting same names its values.
+//
+// It is the hash of method, path and the values that identify a purchase. It is nil if a
+// field is missing, null or "": otherwise all guests, who have no customer number, would be one
+// customer. It is also nil if the body is compressed, or is neither a form nor JSON in UTF-8. A
+// metric counts the requests that are not compared for one of these reasons.
+//
+// Unlike a field, a query parameter may be missing: it then adds nothing to the hash. So adding
+// query:dry_run to the setting changes the hash of /orders?dry_run, but not that of /orders.
+// If the setting names only parameters, and all are missing, the hash is nil.
+func (id *Identity) Purchase(body []byte) []byte {
+	r := id.Meant
+	d := rules.NewDigest().Add([]byte(r.Method)).Add([]byte(r.URL.EscapedPath()))
+	found := false
+	for _, path := range id.Route.Same {
+		if parameter, ok := strings.CutPrefix(path, config.QueryPrefix); ok {
+			for name, value := range wire.Parameters(r.URL.RawQuery) {
+				if name == parameter {
+					d.Add([]byte(path)).Add([]byte(value))
+					found = true
+				}
+			}
+			continue
 		}
-		if err == nil {
-			body = text
+		text, flaw := wire.JSONText(body)
+		var value jsontext.Value
+		switch {
+		case r.Header.Get("Content-Encoding") != "": // compressed, so value stays blank
+		case isForm(r.Header, body):
+			value = wire.FindFormField(body, path)
+		case flaw == "": // JSON in UTF-8
+			value = wire.FindField(text, path)
 		}
+		if wire.Blank(value) {
+			return nil
+		}
+		content, err := wire.AppendCanonical(nil, value, wire.Exact)
+		if err != nil {
+			return nil
+		}
+		d.Add([]byte(path)).Add(content)
+		found = true
 	}
-	return rules.NewDigest().Add([]byte(r.Method)).Add([]byte(r.URL.EscapedPath())).Add([]byte(sortedQuery(r.URL.RawQuery))).
-		Add([]byte(media)).Add(body).Sum(nil)
+	if !found {
+		return nil
+	}
+	return d.Sum(nil)
 }

@@ -17,7 +17,7 @@
 // not count if the service refused its request, as with 402.
 //
 // If there is no record, the request is new, and is stored in its own namespace. It can still be refused as a
-// duplicate of a purchase under another key (purchase.go). route.go says which route a request gets.
+// duplicate of a purchase under another key (Identity.Purchase). route.go says which route a request gets.
 package identity
 
 import (

@@ -45,6 +45,11 @@ func (all *Mistakes) Add(bad bool, names, format string, args ...any) *Mistake {
 	return m
 }
 
+// Warn adds a mistake that is Tolerated, if bad is true.
+func (all *Mistakes) Warn(bad bool, names, format string, args ...any) {
+	all.Add(bad, names, format, args...).Tolerated = true
+}
+
 // Check adds err as a mistake in the setting with this name, unless err is nil.
 func (all *Mistakes) Check(name string, err error) { all.Add(err != nil, name, "%w", err) }
 
