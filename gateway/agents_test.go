@@ -51,9 +51,9 @@ func TestErrorsHaveTheFormOfTheProtocol(t *testing.T) {
 
 // TestAgentsSeeNoOtherConflict is of problems with status 409 that neither protocol defines.
 func TestAgentsSeeNoOtherConflict(t *testing.T) {
-	for name, protocol := range protocols {
+	for _, name := range []protocol{"acp", "ucp"} {
 		for p, want := range map[*rules.Problem]int{rules.StaleFence: 400, wire.Conflict: 503} {
-			if status := protocol.statusOf(p); status != want {
+			if status := name.statusOf(p); status != want {
 				t.Errorf("%s in %s has status %d", p.Slug, name, status)
 			}
 		}
