@@ -94,17 +94,18 @@ func (g *Gateway) readAnswer(x *exchange, body io.Reader, limit int64) ([]byte, 
 
 // readCounted reads up to limit+1 bytes. It fails with buffersFull once full bytes are buffered in all.
 func (g *Gateway) readCounted(x *exchange, body io.Reader, limit, full int64) ([]byte, error) {
-	return io.ReadAll(io.TeeReader(io.LimitReader(body, limit+1), writerFunc(func(b []byte) (int, error) {
-		if g.countBuffered(x, len(b)) >= full {
-			return 0, buffersFull
+	return io.ReadAll(io.LimitReader(readerFunc(func(b []byte) (int, error) {
+		n, err := body.Read(b)
+		if g.countBuffered(x, n) >= full {
+			err = buffersFull
 		}
-		return len(b), nil
-	})))
+		return n, err
+	}), limit+1))
 }
 
-type writerFunc func([]byte) (int, error)
+type readerFunc func([]byte) (int, error)
 
-func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
+func (f readerFunc) Read(b []byte) (int, error) { return f(b) }
 
 // countBuffered counts size bytes until releaseBuffers, and returns the gateway's total.
 func (g *Gateway) countBuffered(x *exchange, size int) int64 {
