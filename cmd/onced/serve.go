@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"sync"
 	"syscall"
 	"time"
@@ -41,9 +42,7 @@ func (c *serveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if err := timers.Coarsen(s.ctx); err != nil { // on Linux it may execute this program again, from main
-		log.Info("could not increase the timer slack, so the node will use more CPU", "error", err)
-	}
+	coarsenTimers(s.ctx, log, c.Config)
 	memory := c.applyMemoryLimit(log)
 	certificates, err := c.openCertificates(log, metrics)
 	if err != nil {
@@ -115,6 +114,19 @@ func (c *sharedFlags) setUpProcess(s *session, mistakes config.Mistakes) (*slog.
 	}
 	metrics.MustRegister(buildInfo(), droppedLines, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return log, metrics, nil
+}
+
+// coarsenTimers saves CPU time. On Linux it executes this program again, from main, which reads the files
+// again. So it does nothing if one of them is no regular file: a pipe would be empty the second time.
+func coarsenTimers(ctx context.Context, log *slog.Logger, files ...string) {
+	for _, file := range files {
+		if info, err := os.Stat(file); file != "" && (err != nil || !info.Mode().IsRegular()) {
+			return
+		}
+	}
+	if err := timers.Coarsen(ctx); err != nil {
+		log.Info("could not increase the timer slack, so the process will use more CPU", "error", err)
+	}
 }
 
 func listen(ctx context.Context, flag, addr string) (net.Listener, error) {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -32,4 +34,13 @@ func TestASidecarHasCoarseTimers(t *testing.T) {
 	if string(slack) != "5000000\n" {
 		t.Errorf("the timer slack is %q ns, %v", slack, err)
 	}
+}
+
+func TestAConfigurationMayComeFromAPipe(t *testing.T) {
+	t.Parallel()
+	sidecar := newProcesses(t, 1)
+	cmd := exec.Command(built(t, binary), "gateway", "--config", "/dev/stdin", "--listen", freeAddr(t), "--metrics-addr", sidecar.nodes[0].HTTP)
+	cmd.Stdin = strings.NewReader(fmt.Sprintf("nodes: [%q]\nupstream: http://%s\n", startProcesses(t, 1).nodes[0].HTTP, freeAddr(t)))
+	sidecar.launch(sidecar.nodes[0], cmd)
+	sidecar.awaitReady()
 }
