@@ -69,7 +69,12 @@ func TestARedirectBeforeTheLedgerIsNoPurchaseAtAnyGateway(t *testing.T) {
 }
 
 func TestAPatternDeclaresNoLedger(t *testing.T) {
-	p := startPaymentsAt(t, shopKind{ledger: "marked"}, "/{action}", settledPayment)
+	withUnknown := settledPayment
+	withUnknown.Unknown = []int{500}
+	p := startPaymentsAt(t, shopKind{ledger: "marked"}, "/{action}", settledPayment, withUnknown)
+	p.fail("c", failsBefore)
+	p.send(1, buying("/charges", "c", ann1...)).wantsProblem(502, "upstream-failed")
+	p.send(1, buying("/charges", "c", ann1...)).wants(201).first()
 	p.send(0, buying("/charges", "a", ann1...)).wants(201)
 	p.fail("b", failsAfter)
 	p.send(0, buying("/payouts", "b", ann1...)).wants(500).first()
