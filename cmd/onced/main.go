@@ -89,7 +89,6 @@ type cli struct {
 	Serve   serveCmd   `cmd:"" help:"Run a node, which stores idempotency keys and responses. By default it forms a single-node cluster. With --upstream URL it also runs a gateway on 127.0.0.1:9001 that protects that service."`
 	Gateway gatewayCmd `cmd:"" help:"Run a gateway: a reverse proxy, usually deployed as a sidecar, that makes a service's POST requests safe to retry. It stores its keys in an existing cluster."`
 	Status  statusCmd  `cmd:"" help:"Show the health of a cluster's nodes and gateways."`
-	Ready   readyCmd   `cmd:"" help:"Exit with status 0 if a node is ready to serve, whatever the other nodes do. Use it as a container's health check."`
 	Key     keyCmd     `cmd:"" help:"Inspect, claim, resolve and delete idempotency keys."`
 	Node    nodeCmd    `cmd:"" help:"List, add and remove nodes, and transfer leadership."`
 	Backup  backupCmd  `cmd:"" help:"Write a consistent backup of the cluster's data to a file."`
@@ -98,6 +97,7 @@ type cli struct {
 	Token   tokenCmd   `cmd:"" help:"Create, rotate, revoke and list access tokens."`
 	Settle  settleCmd  `cmd:"" help:"Test a service's outcome check endpoint, which tells the gateway whether an interrupted request took effect."`
 	Config  configCmd  `cmd:"" help:"Validate a configuration file, or print the effective configuration."`
+	Ready   readyCmd   `cmd:"" help:"Exit with status 0 if a node is ready to serve, whatever the other nodes do. Use it as a container's health check."`
 	Version versionCmd `cmd:"" help:"Print the version."`
 }
 
