@@ -175,10 +175,8 @@ type server struct {
 	inFlight, waiters atomic.Int64 // all requests, and those with Prefer: wait
 
 	// memory.go explains these.
-	requestRoom, commandRoom, responseRoom *wire.Budget
-	awaitingRoom, awaitingCommandRoom      atomic.Int64
-	hot                                    atomic.Pointer[hotKey]
-	listing                                chan struct{}
+	clientRoom, gatewayRoom *room
+	listing                 chan struct{}
 
 	writeTimeout time.Duration // shorter in tests
 }
@@ -187,7 +185,7 @@ type server struct {
 func New(cfg Config) http.Handler {
 	cfg = cfg.withDefaults()
 	s := &server{cfg: cfg, cluster: cfg.Cluster, router: newRouter(), met: newMetrics(cfg.Metrics), writeTimeout: wire.WriteTimeout}
-	s.requestRoom, s.commandRoom, s.responseRoom = wire.NewBudget(budgetBytes), wire.NewBudget(budgetBytes), wire.NewBudget(budgetBytes)
+	s.clientRoom, s.gatewayRoom = newRoom(budgetBytes, roomTimeout), newRoom(budgetBytes, gatewayRoomTimeout)
 	s.listing = make(chan struct{}, listsAtOnce)
 	s.perNamespace.MostEach = cfg.MaxInFlightPerNamespace
 	if cfg.Identify == nil {
@@ -199,11 +197,6 @@ func New(cfg Config) http.Handler {
 // begin runs a claim, a create or a cancellation. With Prefer: wait it waits for another attempt
 // that holds the key, unless too many requests wait already.
 func (s *server) begin(ctx context.Context, x *exchange, c *fsm.Command) (*fsm.Outcome, error) {
-	if x.replay == nil && x.access != Gateway && s.hotKeyOf(c) != nil { // claimForGateway has looked already
-		if err := s.findReplay(x, c); err != nil {
-			return nil, err
-		}
-	}
 	done, err := s.perNamespace.Take(x.namespace)
 	if err != nil {
 		return nil, err

@@ -36,7 +36,7 @@ type exchange struct {
 	timeout   time.Duration // for the client to read one piece of its answer
 	replay    *fsm.Outcome  // the answer to a retry, if the handler has found it already
 
-	requestBytes, responseBytes int64 // taken from the server's budgets (memory.go)
+	taken []func() // each returns what the request has taken from a budget (memory.go)
 }
 
 // WriteHeader gives the client x.timeout to read the header and a short body.
@@ -164,7 +164,7 @@ func (s *server) dispatch(x *exchange, route *route, variable string) error {
 	if s.inFlight.Add(1) > int64(s.cfg.MaxInFlight) {
 		return rules.Overloaded
 	}
-	defer s.releaseRoom(x)
+	defer x.releaseRoom()
 	caller, err := s.cfg.Identify(x.r)
 	if err != nil {
 		return err

@@ -5,7 +5,12 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/http"
+	"sync"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/semaphore"
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/rules"
@@ -13,41 +18,94 @@ import (
 )
 
 // This file limits the memory for large bodies. MaxInFlight counts only requests, and 4,000 responses
-// of 500 KB are 2 GB. So a large body takes its size from a wire.Budget until its request ends.
-//
-// There are three budgets: for the request bodies of clients, for the commands of gateways, and for
-// responses. A request takes room for its body before room for its response, so waiting cannot deadlock.
-// Commands have their own budget and queue, so that slow uploads and replays of POST /create do not keep
-// a gateway from recording a response, which would leave its key with an unknown outcome.
+// of 500 KB are 2 GB. So a body above wire.SmallBody takes its size from a budget until its request ends.
+// A request takes room for its body before room for its response, so waiting cannot deadlock.
 
 const (
 	// budgetBytes is the size of each budget. Decoding and encoding make up to five copies of a body.
 	budgetBytes = 32 << 20
-	// roomTimeout is how long a request waits for a budget, and then gets 503. It is less than
+	// roomTimeout is how long a client waits for a budget, and then gets 503. It is less than
 	// readTimeout, which keeps running while a body waits.
 	roomTimeout = 20 * time.Second
-	// commandRoomTimeout is roomTimeout for the budget of commands. After the 503 the gateway tries the
-	// next node, and by default it has 10 s for all of them.
-	commandRoomTimeout = 2 * time.Second
+	// gatewayRoomTimeout is roomTimeout for a gateway. After the 503 it tries the next node, and by
+	// default it has 10 s for all of them.
+	gatewayRoomTimeout = 2 * time.Second
 	// listsAtOnce limits the pages that are being read, each of up to 8 MiB.
 	listsAtOnce = 8
 )
 
 var errNoRoom = rules.Overloaded.With("this node's memory for large requests and responses is full: send the same request again later")
 
+// room has the budgets of clients, or those of gateways. They are apart, so that slow clients keep no
+// gateway from replaying a response, or from recording one, which would leave its outcome unknown.
+type room struct {
+	requests, responses *budget
+	timeout             time.Duration
+	waiting             atomic.Int64 // requests that wait for a budget
+}
+
+func newRoom(size int64, timeout time.Duration) *room {
+	return &room{requests: newBudget(size), responses: newBudget(size), timeout: timeout}
+}
+
+func (s *server) roomOf(x *exchange) *room {
+	if x.access == Gateway {
+		return s.gatewayRoom
+	}
+	return s.clientRoom
+}
+
+// budget is a number of bytes, of which one user gets three quarters at most. If an application uploads 40
+// documents of 1 MiB, 24 are read at a time. The others wait for that share, and 8 MiB stay free for others.
+type budget struct {
+	all       *semaphore.Weighted
+	shareSize int64
+	shares    sync.Map // user → *semaphore.Weighted. Users come from tokens, so there are few
+}
+
+// user is who has a share of a budget. Reads count apart, so that a slow export delays no replay.
+type user struct {
+	namespace, service string
+	reads              bool
+}
+
+func newBudget(size int64) *budget {
+	return &budget{all: semaphore.NewWeighted(size), shareSize: size / 4 * 3}
+}
+
+// take gives x size bytes until its end, if acquire gets them from its share and from the whole budget. A
+// body that is larger than a share takes all of that.
+func (b *budget) take(x *exchange, size int64, acquire func(*semaphore.Weighted, int64) bool) bool {
+	if size <= wire.SmallBody {
+		return true
+	}
+	size = min(size, b.shareSize)
+	found, _ := b.shares.LoadOrStore(user{x.caller.Namespace, x.caller.Service, x.r.Method == http.MethodGet}, semaphore.NewWeighted(b.shareSize))
+	share := found.(*semaphore.Weighted)
+	if !acquire(share, size) {
+		return false
+	}
+	if !acquire(b.all, size) {
+		share.Release(size)
+		return false
+	}
+	x.taken = append(x.taken, func() { b.all.Release(size); share.Release(size) })
+	return true
+}
+
+func (b *budget) tryTake(x *exchange, size int64) bool {
+	return b.take(x, size, (*semaphore.Weighted).TryAcquire)
+}
+
 // takeRoom takes size bytes from b. While the request waits for them, it does not count as in flight, so
-// that large requests cannot crowd out small ones. Up to MaxInFlight requests may wait for the
-// budget of commands, and as many for the other two.
-func (s *server) takeRoom(x *exchange, b *wire.Budget, size int64) error {
-	if b.TryTake(size) {
+// that large requests cannot crowd out small ones. Up to MaxInFlight requests may wait in each room.
+func (s *server) takeRoom(x *exchange, b *budget, size int64) error {
+	if b.tryTake(x, size) {
 		return nil
 	}
-	waiting, timeout := &s.awaitingRoom, roomTimeout
-	if b == s.commandRoom {
-		waiting, timeout = &s.awaitingCommandRoom, commandRoomTimeout
-	}
-	defer waiting.Add(-1)
-	if waiting.Add(1) > int64(s.cfg.MaxInFlight) {
+	room := s.roomOf(x)
+	defer room.waiting.Add(-1)
+	if room.waiting.Add(1) > int64(s.cfg.MaxInFlight) {
 		return errNoRoom
 	}
 	s.inFlight.Add(-1)
@@ -56,25 +114,18 @@ func (s *server) takeRoom(x *exchange, b *wire.Budget, size int64) error {
 	if x.access == Gateway { // a gateway closes its sending side only when it gives up
 		ctx = x.r.Context()
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, room.timeout)
 	defer cancel()
-	if !b.Take(ctx, size) {
+	if !b.take(x, size, func(from *semaphore.Weighted, n int64) bool { return from.Acquire(ctx, n) == nil }) {
 		return errNoRoom
 	}
 	return nil
 }
 
-// bodyRoom returns the budget for the request body of x.
-func (s *server) bodyRoom(x *exchange) *wire.Budget {
-	if x.access == Gateway {
-		return s.commandRoom
+func (x *exchange) releaseRoom() {
+	for _, release := range x.taken {
+		release()
 	}
-	return s.requestRoom
-}
-
-func (s *server) releaseRoom(x *exchange) {
-	s.bodyRoom(x).Release(x.requestBytes)
-	s.responseRoom.Release(x.responseBytes)
 }
 
 // readBody is rules.ReadBody, once there is room. A large body of unknown length counts as limit bytes.
@@ -92,11 +143,10 @@ func (s *server) readBody(x *exchange, limit int64) ([]byte, error) {
 		x.r.Body = io.NopCloser(io.MultiReader(bytes.NewReader(start), x.r.Body))
 	}
 	if size <= limit { // otherwise ReadBody refuses it unread
-		if err := s.takeRoom(x, s.bodyRoom(x), size); err != nil {
+		if err := s.takeRoom(x, s.roomOf(x).requests, size); err != nil {
 			_, _ = io.CopyN(io.Discard, x.r.Body, size) // a client that still sends would get a reset instead of the 503
 			return nil, err
 		}
-		x.requestBytes = size
 	}
 	return rules.ReadBody(x.ResponseWriter, x.r, limit)
 }
@@ -108,15 +158,13 @@ func load[T any](s *server, x *exchange, sizeOf func(T) int64, read func() (T, e
 	if err != nil {
 		return none, err
 	}
-	size := sizeOf(got)
-	if s.responseRoom.TryTake(size) {
-		x.responseBytes = size
+	size, responses := sizeOf(got), s.roomOf(x).responses
+	if responses.tryTake(x, size) {
 		return got, nil
 	}
-	if err := s.takeRoom(x, s.responseRoom, size); err != nil {
+	if err := s.takeRoom(x, responses, size); err != nil {
 		return none, err
 	}
-	x.responseBytes = size
 	return read()
 }
 
@@ -137,51 +185,12 @@ func loadPage[T any](s *server, x *exchange, sizeOf func(T) int64, read func() (
 	return page, more, err
 }
 
-// hotKey is the key of the last replay with a large response. Its next retries wait for room first, and
-// so read the response once. Otherwise a burst would begin with 4,000 reads that are dropped, and small
-// requests would wait for the CPU.
-type hotKey struct {
-	fsm.Key
-	size int64
-}
-
-// hotKeyOf returns the hotKey if c may be one of its retries, or nil.
-func (s *server) hotKeyOf(c *fsm.Command) *hotKey {
-	if hot := s.hot.Load(); hot != nil && hot.Key == (fsm.Key{Namespace: c.Namespace, Key: c.Key}) && c.Kind != fsm.Kind_CANCEL {
-		return hot
-	}
-	return nil
-}
-
-// findReplay sets x.replay if this node can answer c by itself.
-func (s *server) findReplay(x *exchange, c *fsm.Command) error {
-	if c.Same != nil { // a check for duplicates must go through cluster.Begin, which counts them
-		return nil
-	}
-	hot := s.hotKeyOf(c)
-	if hot != nil {
-		if err := s.takeRoom(x, s.responseRoom, hot.size); err != nil {
-			return err
-		}
-		x.responseBytes = hot.size
-	}
-	x.replay = s.cluster.Replay(c)
-	if hot != nil && responseSize(x.replay.GetRecord()) != hot.size { // the key has another record now, or none
-		s.hot.CompareAndSwap(hot, nil)
-		s.responseRoom.Release(hot.size)
-		x.responseBytes = 0
-	}
-	return nil
-}
-
 // loadReplay is load for the record of o, which is a replay to c and was read already.
 func (s *server) loadReplay(x *exchange, c *fsm.Command, o *fsm.Outcome) (err error) {
-	size := responseSize(o.Record)
-	if size <= wire.SmallBody || x.responseBytes > 0 {
+	if responseSize(o.Record) <= wire.SmallBody {
 		return nil
 	}
 	place, fence := c.Place(o), o.Record.GetFence()
-	s.hot.Store(&hotKey{place, size})
 	o.Record, err = load(s, x, responseSize, func() (rec *fsm.Record, err error) {
 		if rec, o.Record = o.Record, nil; rec != nil {
 			return rec, nil

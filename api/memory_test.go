@@ -74,10 +74,12 @@ func largeCalls(s *service, large string) map[string]func() *http.Request {
 	}
 }
 
-// A budget has room for two of the bodies, and four requests may be in flight.
+const littleRoom = 340 << 10
+
+// A share of a budget has room for two of the bodies, the whole budget for three, and four requests may be in flight.
 func withLittleRoom(t *testing.T) (*service, map[string]func() *http.Request) {
 	s := newService(t, func(c *Config) { c.MaxInFlight, c.MaxBody = 4, 120<<10 })
-	s.handler.(*server).requestRoom, s.handler.(*server).responseRoom = wire.NewBudget(256<<10), wire.NewBudget(256<<10)
+	s.handler.(*server).clientRoom, s.handler.(*server).gatewayRoom = newRoom(littleRoom, roomTimeout), newRoom(littleRoom, gatewayRoomTimeout)
 	return s, largeCalls(s, strings.Repeat("x", 100<<10))
 }
 
@@ -158,9 +160,9 @@ func TestClientsDoNotKeepAGatewayFromRecording(t *testing.T) {
 		defer finish()
 		s.command(complete).outcome(fsm.Code_OK)
 
-		commands := s.handler.(*server).commandRoom
-		commands.TryTake(budgetBytes)
-		time.AfterFunc(time.Second, func() { commands.Release(budgetBytes) })
+		commands := s.handler.(*server).gatewayRoom.requests.all
+		commands.TryAcquire(littleRoom)
+		time.AfterFunc(time.Second, func() { commands.Release(littleRoom) })
 		s.command(complete).outcome(fsm.Code_OK)
 	})
 }
@@ -169,7 +171,7 @@ func TestALargeCommandWaitsForMemoryOnlyBriefly(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s, _ := withLittleRoom(t)
 		complete, startedAt := s.largeComplete(), time.Now()
-		s.handler.(*server).commandRoom.TryTake(budgetBytes)
+		s.handler.(*server).gatewayRoom.requests.all.TryAcquire(littleRoom)
 		s.command(complete).wantsProblem(503, "overloaded")
 		if took := time.Since(startedAt); took != 2*time.Second {
 			t.Errorf("it has waited for %v", took)
@@ -180,16 +182,47 @@ func TestALargeCommandWaitsForMemoryOnlyBriefly(t *testing.T) {
 func TestAResponseThatIsForgottenDuringTheWaitIsNotReplayed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s, calls := withLittleRoom(t)
-		_, finish := s.burst(2, calls["command"])
-		_, finishWaiting := s.burst(2, calls["claim"]) // the first has read the response, and the second has not
+		_, finish := s.burst(2, calls["claim"])
+		_, finishWaiting := s.burst(1, calls["claim"])
 		s.send("DELETE", "/v1/keys/k", "").wants(204)
 		s.node.apply(&fsm.Command{Kind: fsm.Kind_CLAIM, Namespace: "default", Key: "k", Surface: fsm.Surface_SURFACE_KEYS, Lease: 1000, Ttl: 1000})
 		finish()
-		if all := finishWaiting(); all[0].Code != 503 || all[1].Code != 409 {
-			t.Errorf("they get %.200s and %.200s", all[0].Body, all[1].Body)
+		if all := finishWaiting(); all[0].Code != 503 {
+			t.Errorf("it gets %.200s", all[0].Body)
 		}
-		if !s.handler.(*server).responseRoom.TryTake(budgetBytes) {
+		if !s.handler.(*server).clientRoom.responses.all.TryAcquire(littleRoom) {
 			t.Error("memory was not released")
+		}
+	})
+}
+
+func TestSlowReadersDelayNoReplay(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, calls := withLittleRoom(t)
+		_, finish := s.burst(4, calls["list resources"])
+		defer finish()
+		startedAt := time.Now()
+		s.serve(calls["claim"]()).wants(200)
+		_, finishClaim := s.burst(1, calls["claim"]) // now the whole budget of clients is taken
+		defer finishClaim()
+		s.serve(calls["command"]()).wants(200)
+		if took := time.Since(startedAt); took != 0 {
+			t.Errorf("the replays have waited for %v", took)
+		}
+	})
+}
+
+func TestTheUploadsOfOneNamespaceLeaveRoomForAnother(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, calls := withLittleRoom(t)
+		token := s.send("POST", "/v1/tokens", `{"name":"other"}`).wants(201).json()["token"].(string)
+		_, finish := s.burst(5, calls["upload"])
+		defer finish()
+		upload, startedAt := calls["upload"](), time.Now()
+		upload.Header.Set("Authorization", "Bearer "+token)
+		s.serve(upload).wants(201)
+		if took := time.Since(startedAt); took != 0 {
+			t.Errorf("it has waited for %v", took)
 		}
 	})
 }

@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/onced/onced/cluster/election"
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/state"
@@ -82,11 +84,9 @@ func (h *health) noteSync(took time.Duration) {
 	h.lastSync = min(took, maxSync)
 	h.recentSync = max(h.lastSync, h.recentSync/2)
 	extra := (4 * h.lastSync).Truncate(100 * time.Millisecond)
-	if r := h.raft.ifRunning(); r != nil && extra != h.extraTimeout {
+	if h.raft.running.Load() && extra != h.extraTimeout {
 		h.extraTimeout = extra
-		config := r.ReloadableConfig()
-		config.ElectionTimeout = TimeoutsOf(h.cfg.Profile).Election + extra
-		_ = r.ReloadConfig(config) // a longer timeout is always valid
+		h.raft.reload(func(c *raft.ReloadableConfig) { c.ElectionTimeout = TimeoutsOf(h.cfg.Profile).Election + extra })
 	}
 }
 

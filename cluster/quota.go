@@ -4,13 +4,19 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/raft"
+
+	"github.com/onced/onced/cluster/logstore"
+	"github.com/onced/onced/cluster/raftfix"
 	"github.com/onced/onced/cluster/state"
 )
 
 // quota measures how much room the store has. While it is full, Node.checkRoom refuses new keys.
 type quota struct {
 	*process
+	raft  *consensus
 	state *state.State
+	logs  *logstore.Store
 
 	// Only measure changes these.
 	diskFree   atomic.Pointer[int64] // bytes; nil: unknown
@@ -18,6 +24,10 @@ type quota struct {
 	full       atomic.Bool // the store has reached Config.MaxStore
 
 	thoroughAt time.Time // when reclaim last took all files with deleted keys. Only reclaim uses it
+
+	// The end of the log when trimLog last trimmed it. Only trimLog uses these.
+	trimmedIndex uint64
+	trimmedBytes int64
 }
 
 // measure notes the free space, the size of the store, and whether it has reached its limit. It runs
@@ -51,4 +61,28 @@ func (q *quota) reclaim() {
 	if err := q.state.Reclaim(q.context, q.cfg.MaxStore/10*9, minShare); err != nil && q.context.Err() == nil {
 		q.log.Warn("the space of expired keys could not be freed", "error", err)
 	}
+}
+
+// minTrim is the size of one file of the log, which is deleted as a whole.
+const minTrim = 16 << 20
+
+// trimLog keeps raft's log below a quarter of Config.MaxStore. Raft limits only the number of entries, and
+// the log has a second copy of each response: with 300 KB each, the default is 10 GB.
+//
+// Each time the log has grown by an eighth of MaxStore, trimLog drops the entries from before that growth.
+// With a MaxStore of 8 GiB, the log then has 1 to 2 GiB. A follower that is further behind gets a snapshot.
+func (q *quota) trimLog() {
+	appended := q.logs.Appended()
+	if q.trimmedIndex == 0 { // the node has just started
+		q.trimmedIndex = q.raft.LastIndex()
+	}
+	if appended-q.trimmedBytes < max(q.cfg.MaxStore/8, minTrim) {
+		return
+	}
+	last := q.raft.LastIndex()
+	keep := min(last-min(q.trimmedIndex, last), q.cfg.TrailingLogs)
+	q.trimmedIndex, q.trimmedBytes = last, appended
+	q.raft.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = keep })
+	defer q.raft.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = q.cfg.TrailingLogs })
+	_ = raftfix.Await(q.context, q.raft.Snapshot(), nil) // raft deletes entries after a snapshot, and logs a failure
 }

@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"crypto/rand"
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -45,4 +47,25 @@ func TestAFullStoreTakesNewKeysOnceItsKeysHaveExpired(t *testing.T) {
 	}
 	c.skews[0].Store(int64(25 * time.Hour))
 	eventually(t, "room for a new key", func() bool { return begin() == nil })
+}
+
+func TestMaxStoreAlsoBoundsTheLog(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1, func(cfg *Config) { cfg.MaxStore = 8 * minTrim })
+	n, body := c.nodes[0], make([]byte, 900<<10)
+	rand.Read(body)
+	for i := range 60 { // 53 MiB, in 120 entries
+		key := fmt.Sprint("k", i)
+		c.complete(0, key, c.begin(0, claimOf(key, "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED).Record.Fence, string(body))
+		if i%20 == 19 { // it has grown by minTrim
+			eventually(t, "a snapshot", func() bool {
+				snapshots, _ := n.state.List()
+				return len(snapshots) > 0 && snapshots[0].Index+40 > n.raft.LastIndex()
+			})
+		}
+	}
+	eventually(t, "the oldest entries to go", func() bool {
+		first, _ := n.storage.logs.FirstIndex()
+		return first > 30 && n.raft.ReloadableConfig().TrailingLogs == n.cfg.TrailingLogs
+	})
 }

@@ -16,10 +16,11 @@ import (
 type consensus struct {
 	// Node.start sets the next four, and then running. Until then they must not be read.
 	*raft.Raft
-	term     func() uint64 // Raft.CurrentTerm, unless a test replaces it
-	trans    *raftfix.Transport
-	proposer *proposer
-	running  atomic.Bool
+	term      func() uint64 // Raft.CurrentTerm, unless a test replaces it
+	trans     *raftfix.Transport
+	proposer  *proposer
+	running   atomic.Bool
+	reloading sync.Mutex // see reload
 
 	leader raftLeader
 	// appliedOwnTerm is true once this node, as the leader, has applied an entry of its own term,
@@ -32,6 +33,15 @@ func (c *consensus) ifRunning() *raft.Raft {
 		return c.Raft
 	}
 	return nil
+}
+
+// reload changes a setting of raft, and keeps the others. change must leave them valid.
+func (c *consensus) reload(change func(*raft.ReloadableConfig)) {
+	c.reloading.Lock()
+	defer c.reloading.Unlock()
+	config := c.ReloadableConfig()
+	change(&config)
+	_ = c.ReloadConfig(config)
 }
 
 func (c *consensus) leads() bool { return c.State() == raft.Leader }

@@ -10,6 +10,10 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
+// SmallBody is the size up to which a body needs no memory budget. The limit on requests in flight bounds
+// such bodies: 4,096 of them are 64 MiB.
+const SmallBody = 16 << 10
+
 // Concurrent replays of one large response share its uncompressed body: 4,000 retries of 500 KB hold
 // 500 KB while their clients read, not 2 GB. The pointers are weak, so a body is freed with its last
 // replay. Each replay still reads the record, so an erased response is never served from here.

@@ -81,6 +81,7 @@ type Store struct {
 	recent      [128]atomic.Pointer[raft.Log]
 	recentBytes atomic.Int64 // the size of their data
 
+	appended atomic.Int64          // what Appended returns
 	failure  atomic.Pointer[error] // why the log has failed, or nil
 	closed   atomic.Bool
 	deferred deferred // the append that runs in the background
@@ -240,6 +241,7 @@ func (s *Store) append(logs []*raft.Log) error {
 		return s.fail(fmt.Errorf("append to log: %w", err))
 	}
 	for _, log := range logs {
+		s.appended.Add(int64(len(log.Data)))
 		s.remember(log.Index, log)
 		for old := log.Index + 1; s.recentBytes.Load() > maxRecent && old < log.Index+uint64(len(s.recent)); old++ {
 			s.remember(old, nil) // recent is a ring: the oldest entries follow the newest
@@ -248,6 +250,9 @@ func (s *Store) append(logs []*raft.Log) error {
 	s.opts.OnAppend(time.Since(startedAt))
 	return nil
 }
+
+// Appended returns the bytes of all entries that were appended since the log was opened.
+func (s *Store) Appended() int64 { return s.appended.Load() }
 
 // remember puts log into recent, in the place of the entry at index. If log is nil, it empties
 // that place.
