@@ -1787,7 +1787,7 @@ components:
                 type: integer
                 minimum: 0
               store_damaged:
-                description: The node has found damage in its store, and must be replaced. Absent otherwise.
+                description: The node has found damage in its store, and must be replaced. It may still be healthy. Absent otherwise.
                 type: boolean
               store_bytes:
                 description: Size of its store on disk.
