@@ -1,16 +1,92 @@
 package gateway
 
 import (
+	"bufio"
+	"cmp"
 	"errors"
+	"io"
 	"net/http"
+	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/caller"
 	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
+
+// This file gathers what package identity needs to know about a request: its key, and who sent it.
+
+// findKey sets the idempotency key of x, from a header or from a field of the body. The error is
+// rules.KeyMissing if there is none. To search a body, it reads it into memory.
+//
+// Clients often send JSON without saying so: fetch says text/plain, curl -d says it is a form, and others
+// say nothing. So it searches JSON, a form, and any body that begins with "{".
+func (g *Gateway) findKey(x *exchange) (err error) {
+	rt, h := x.route, x.r.Header
+	if rt.KeyField == "" {
+		x.id.Key, err = rt.HeaderKey(h)
+		return err
+	}
+	missing := func(send string, why any) error {
+		if why != nil && rt.Key != config.KeyRequired { // otherwise the request is refused
+			wire.Traced(g.log, x.r).Warn("a request that may have a key in its body is passed through without one", "route", rt.Path, "method", x.r.Method, "err", why)
+		}
+		return rules.KeyMissing.With("send " + send + " with the key as its field " + rt.KeyField)
+	}
+	if encoding := h.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
+		return missing("a body without Content-Encoding,", "it has Content-Encoding")
+	}
+	_, media, _ := identity.MediaType(h)
+	if !identity.IsJSON(media) && media != identity.FormMedia {
+		if isObject, err := g.beginsObject(x); err != nil || !isObject {
+			return cmp.Or(err, missing("JSON or a form", nil))
+		}
+	}
+	if err = g.bufferBody(x, rt.MaxRequest); err == nil {
+		g.parse(x, func() { x.id.Key, err = rt.BodyKey(h, x.body) })
+	}
+	if identity.IsJSON(media) || rt.Key == config.KeyRequired {
+		return err
+	}
+	// A body that is not declared as JSON may not be meant to have a key. So these errors only mean "no key".
+	if err = cmp.Or(err, x.id.CheckScope()); errors.Is(err, rules.TooLarge) || errors.Is(err, rules.KeyInvalid) || errors.Is(err, rules.NamespaceRequired) {
+		x.w.Header().Del("Connection") // bufferBody has set it to "close" if the body was too long
+		return missing("JSON or a form", err)
+	}
+	return err
+}
+
+// beginsObject reports whether the body begins like a JSON object. The body can still be read from
+// its beginning.
+func (g *Gateway) beginsObject(x *exchange) (bool, error) {
+	defer g.limitBodyTime(x)()
+	body := bufio.NewReader(x.r.Body)
+	x.r.Body = rewoundBody{body, x.r.Body}
+	for n := 1; ; n++ {
+		b, err := body.Peek(n)
+		switch {
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			return false, rules.ProblemOfBody(x.w, err)
+		case errors.Is(err, bufio.ErrBufferFull): // 4096 bytes of white space: the whole body will show it
+			return true, nil
+		case err != nil:
+			return false, nil
+		case strings.IndexByte("\xef\xbb\xbf \t\r\n", b[n-1]) < 0: // the bytes of a byte order mark, and white space
+			return b[n-1] == '{', nil
+		}
+	}
+}
+
+// rewoundBody is a request body that was partly read. Its Reader starts from the beginning again.
+type rewoundBody struct {
+	io.Reader
+	io.Closer
+}
 
 // identify sets the identity of x, whose key is known. It first asks what package identity cannot know:
 // the service who the caller is, or the cluster which namespace a token has.

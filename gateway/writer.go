@@ -41,7 +41,7 @@ type responseWriter struct {
 	login string
 	// cookies are the Set-Cookie lines of the identity response.
 	cookies []string
-	// refusal is the gateway's own error, if the client got one (refusals.go).
+	// refusal is the gateway's own error, if the client got one (problems.go).
 	refusal error
 	// goneTimer ends the request if its client has probably disconnected. See endWhenGone.
 	goneTimeout time.Duration

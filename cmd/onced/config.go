@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"unicode"
@@ -31,6 +32,7 @@ func (c *configCheckCmd) Run(s *session) error {
 }
 
 func (c *configCheckCmd) check(s *session) error {
+	defer debug.SetGCPercent(debug.SetGCPercent(40)) // most of what a large file takes is garbage at once
 	settings, mistakes, err := checkFile(c.File)
 	if err != nil {
 		return err
@@ -85,11 +87,14 @@ func checkFile(path string) (*sharedFlags, config.Mistakes, error) {
 		return nil, nil, err
 	}
 	gateway := &parsed.Gateway
+	if len(gateway.Nodes) > 0 && len(gateway.wrong) == 0 {
+		return &gateway.sharedFlags, gateway.mistakes(), nil
+	}
 	if parsed, err = parseFileOnly("serve", path); err != nil {
 		return nil, nil, err
 	}
 	node := &parsed.Serve
-	if len(gateway.Nodes) > 0 && (len(gateway.wrong) == 0 || node.mistakes().Err() != nil) {
+	if len(gateway.Nodes) > 0 && node.mistakes().Err() != nil {
 		return &gateway.sharedFlags, gateway.mistakes(), nil
 	}
 	gatewayKnowsMore := len(gateway.origins) - len(node.origins)

@@ -269,7 +269,8 @@ func (c *sources) readRoutes(list *yaml.Node) {
 		c.wrongAt(list.Line, "routes: there are %d, and the limit is %d", len(list.Content), maxRoutes)
 		return
 	}
-	for _, item := range list.Content {
+	for i, item := range list.Content {
+		list.Content[i] = nil // its YAML can be freed once it is read
 		if item.Kind != yaml.MappingNode {
 			c.wrongAt(item.Line, "routes: a route is a map with a path")
 			continue

@@ -58,7 +58,7 @@ func (all *Router) earlierScope(id Identity) earlier {
 func (all *Router) formerPlace(id Identity, own scope, before earlier) Place {
 	mayBeStrangers := before.shared && !id.Key.IsUnique()
 	// A cancellation leaves out a namespace without any credential: anybody may have used a short key there.
-	skip := id.Cancels && mayBeStrangers && !before.NamesCaller()
+	skip := id.Cancels && mayBeStrangers && !before.namesCaller()
 	if before.reason != "" && !skip {
 		// A cancellation has no fingerprint, so it cannot tell its record from that of a route which still
 		// has the earlier namespace.

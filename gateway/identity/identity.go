@@ -13,8 +13,12 @@
 //	   subject has used the key
 //
 // 2 and 3 are Identity.Places (earlier.go and subject.go). In 1 and 2, a record is this request's if it has
-// Identity.Fingerprint or one of Identity.OtherFingerprints. In 3 only the two fingerprints that a claim stores count, and a record does
-// not count if the service refused its request, as with 402.
+// Identity.Fingerprint or one of Identity.OtherFingerprints. In 3 only Identity.Fingerprint counts, and a
+// record does not count if the service refused its request, as with 402.
+//
+// For example, Ann sends POST /charges with a UUID and a JWT, to a route with preset: payment and caller-url.
+// The gateway looks in caller:<Ann>. Then it looks in authorization:<the JWT>, where the key would be from before
+// caller-url was set. Then it looks for the key under any other JWT of Ann's, and under any caller at all.
 //
 // If there is no record, the request is new, and is stored in its own namespace. It can still be refused as a
 // duplicate of a purchase under another key (Identity.Purchase). route.go says which route a request gets.
@@ -96,7 +100,7 @@ func (all *Router) Identify(r Request) (Identity, error) {
 	if err != nil {
 		return Identity{}, err
 	}
-	id := Identity{Request: r, Namespace: wire.ServiceNamespace(all.service, cmp.Or(r.TokenNamespace, own.namespace())), NamesCaller: own.NamesCaller()}
+	id := Identity{Request: r, Namespace: wire.ServiceNamespace(all.service, cmp.Or(r.TokenNamespace, own.namespace())), NamesCaller: own.namesCaller()}
 	if len(id.Namespace) > rules.MaxKey { // only the namespace of a token can be that long
 		return Identity{}, wire.Forbidden.With(fmt.Sprintf("the namespace of the token is too long: with the name of the service in front, it can have at most %d bytes", rules.MaxKey-len(all.service)-1))
 	}

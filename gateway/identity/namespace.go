@@ -49,8 +49,8 @@ func (m Match) CheckScope() error {
 	return err
 }
 
-// NamesCaller reports whether the request has a value that tells callers apart.
-func (s scope) NamesCaller() bool {
+// namesCaller reports whether the request has a value that tells callers apart.
+func (s scope) namesCaller() bool {
 	for i, source := range s.sources {
 		if source.NamesCaller() && s.values[i] != "" {
 			return true

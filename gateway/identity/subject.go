@@ -21,8 +21,8 @@ import (
 // the response there: anybody can name any subject. There are two kinds:
 //
 //	subject       stored by                             recognises a retry
-//	the JWT's     a route without preset payment        with a renewed JWT that has the same iss and sub
 //	the service   a payment route, if the key is long   whatever has changed: token, session or namespace
+//	the JWT's     any other request with a JWT          with a renewed JWT that has the same iss and sub
 //
 // A claim stores one of them, and has the cluster check both. So during a rolling change, gateways
 // with and without the preset find each other's requests.

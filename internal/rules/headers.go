@@ -10,7 +10,7 @@ import (
 
 // KeptHeader reports whether a response header is recorded. name is canonical. All headers that are not
 // listed are dropped: credentials, and those that describe only one exchange. A route of the gateway
-// can keep more, except those of neverKept (gateway/header.go).
+// can keep more, except those of config.NeverRecorded in the gateway.
 func KeptHeader(name string) bool {
 	switch name {
 	case "Content-Type", "Content-Encoding", "Content-Language", "Location", "Content-Location", "Etag", "Last-Modified", "Link",
