@@ -146,6 +146,53 @@ func TestAHeaderThatFailsTheIdentityRequestIsLeftOut(t *testing.T) {
 	g.send(0, as("ann.1", "k", "X-Team", "acme", "X-Pages", "true", "X-Pages-Version", "old")).wants(201).replay()
 }
 
+func TestAPassingErrorLeavesNoHeaderOut(t *testing.T) {
+	t.Parallel()
+	service := startAccounts(t)
+	g := startRig(t, 1, service.asking)
+	var asked atomic.Int32
+	service.answerWith(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", "no-store")
+		if asked.Add(1) == 2 {
+			w.WriteHeader(http.StatusLocked)
+		}
+		fmt.Fprintf(w, `{"sub":"ann at %s"}`, r.Header.Get("X-Team"))
+	})
+	g.send(0, as("ann.1", "k", "X-Team", "acme")).wants(201).first()
+	g.send(0, as("ann.1", "k", "X-Team", "acme")).wants(201).replay()
+}
+
+func TestAFullURLMayRenewTheShopsCookies(t *testing.T) {
+	t.Parallel()
+	set := []string{"s=2", "sso=2; Domain=.Shop.example", "other=2; Domain=hop.example"}
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/me" {
+			w.Header()["Set-Cookie"] = set
+			fmt.Fprint(w, `{"sub":"ann"}`)
+		} else {
+			fmt.Fprint(w, r.Header.Get("Cookie"))
+		}
+	})
+	service, login, log := httptest.NewServer(handler), httptest.NewServer(handler), new(lockedBuffer)
+	t.Cleanup(service.Close)
+	t.Cleanup(login.Close)
+	at, _ := url.Parse(service.URL)
+	g := startRig(t, 1, func(c *Config) {
+		c.Upstreams, c.Log = []*url.URL{at}, slog.New(slog.NewTextHandler(log, nil))
+		c.Default.CallerURL, c.Default.CallerHeaders = login.URL+"/me", []string{"Cookie"}
+		c.Routes = []Route{{Path: "/upstream", Settings: Settings{CallerURL: service.URL + "/me"}}}
+	})
+	pay := func(path, key, host string) *reply {
+		return g.send(0, post(path, key, "x", "Cookie", "s=1; sso=1; other=1", "Host", host))
+	}
+	pay("/upstream", "k1", "www.shop.example").wantsBody("s=2; sso=2; other=2").wantsHeader("Set-Cookie", set...)
+	pay("/charges", "k2", login.Listener.Addr().String()).wantsBody("s=2; sso=2; other=2").wantsHeader("Set-Cookie", set...)
+	pay("/charges", "k3", "www.shop.example:8443").wantsBody("s=1; other=1; sso=2").wantsHeader("Set-Cookie", set[1])
+	if !strings.Contains(log.String(), "your site's Domain") {
+		t.Errorf("the log does not say that a cookie was dropped: %s", log)
+	}
+}
+
 func TestAnotherHostGetsCookiesOnlyIfItNeedsThem(t *testing.T) {
 	t.Parallel()
 	service, login := startAccounts(t), startAccounts(t)

@@ -122,6 +122,9 @@ func (x *Request) lifetime(h http.Header) time.Duration {
 		}
 		session = session || x.withCookie && name == "Cookie"
 	}
+	if x.withCookie && !session { // it may still be one. This serves a burst, and is over before a user has switched accounts and paid
+		return 5 * time.Second
+	}
 	lifetime, allowed := callerTTL, !session
 	age, _ := strconv.ParseUint(h.Get("Age"), 10, 31) // 0 if there is none
 	for directive := range strings.SplitSeq(strings.ToLower(strings.Join(h["Cache-Control"], ",")), ",") {

@@ -63,9 +63,9 @@ type Callers struct {
 	Timeout time.Duration         // tests set it, to replace the usual time limit
 	pools   map[string]*pool.Pool // by caller-url, if that names a host. A mere path goes to the service
 
-	failureLog    loglimit.Throttle
-	worked        sync.Map  // has each *identity.Route for which caller-url has named a caller
-	cookieWarning sync.Once // for cookies that go to another host
+	failureLog, cookieLog loglimit.Throttle
+	worked                sync.Map  // has each *identity.Route for which caller-url has named a caller
+	cookieWarning         sync.Once // for cookies that go to another host
 }
 
 // New returns the Callers for some routes. Close it after use.
@@ -201,7 +201,9 @@ func (c *Callers) askCaller(x *Request) result {
 	if errors.Is(err, errHeader) {
 		for _, name := range x.suspectHeaders() {
 			if without, _ := c.sendIdentityRequest(ctx, x, name); without.id != "" {
-				found, err = without, nil
+				if found, err = c.sendIdentityRequest(ctx, x, ""); errors.Is(err, errHeader) { // or the error has passed by itself
+					found, err = without, nil
+				}
 				break
 			}
 		}
@@ -236,7 +238,7 @@ func (c *Callers) sendIdentityRequest(ctx context.Context, x *Request, without s
 		return result{}, err
 	}
 	defer res.Body.Close()
-	x.takeCookies(res.Header["Set-Cookie"]) // whatever the status: the old cookies may be used up
+	c.takeCookies(x, r.URL.Host, res.Header["Set-Cookie"]) // whatever the status: the old cookies may be used up
 	if refusal := c.refusalOf(x, r.URL, res); refusal != nil {
 		_, _ = io.CopyN(io.Discard, res.Body, 4<<10) // so that the connection can be used again
 		return result{refusal: refusal}, nil

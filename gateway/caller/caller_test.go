@@ -33,6 +33,14 @@ func TestACachedIdentityEndsWithItsMaxAge(t *testing.T) {
 	}
 }
 
+func TestATokenWithCookiesIsCachedOnlyForABurst(t *testing.T) {
+	q := requestTo("/me")
+	q.own, q.withCookie, q.HTTP = true, true, &http.Request{Header: http.Header{"Authorization": {"Bearer t"}, "Cookie": {"s=1"}}}
+	if lifetime := q.lifetime(http.Header{}); lifetime != 5*time.Second {
+		t.Errorf("it lasts %v", lifetime)
+	}
+}
+
 func TestACallerURLThatRedirectsToItselfIsLoggedWithItsTarget(t *testing.T) {
 	var logged strings.Builder
 	c := New(Config{Log: slog.New(slog.NewTextHandler(&logged, nil))}, nil)

@@ -2,11 +2,14 @@ package caller
 
 import (
 	"bytes"
+	"cmp"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/onced/onced/wire"
 )
 
 // Some logins replace a cookie whenever it is used, and treat the old one as stolen. The identity
@@ -19,11 +22,21 @@ import (
 //
 // These cookies are never cached or recorded: they go only to the request that caused them.
 
-// takeCookies keeps the Set-Cookie lines of an identity response for the client. It drops those of another
-// host, and those of a service that did not see the client's session, and would replace it by an empty one.
-func (x *Request) takeCookies(lines []string) {
-	if x.own && (x.withCookie || !hasValue(x.HTTP.Header["Cookie"])) {
-		x.SetCookies = append(x.SetCookies, lines...)
+// takeCookies keeps the Set-Cookie lines of an identity response from host for the client. It drops those of a service
+// that did not see the client's session, and would replace it by an empty one. A host that is neither the shop's nor
+// an upstream may use the shop's cookie names for its own, so its cookies count only if their Domain covers the shop.
+func (c *Callers) takeCookies(x *Request, host string, lines []string) {
+	shop := url.URL{Host: strings.ToLower(cmp.Or(x.HTTP.Header.Get("X-Forwarded-Host"), x.HTTP.Host))}
+	ours := x.own || strings.EqualFold(host, shop.Host) || slices.ContainsFunc(c.Service.URLs, func(u *url.URL) bool { return u.Host == host })
+	for _, line := range lines {
+		_, rest, _ := strings.Cut(line, ";")
+		switch cookie, err := http.ParseSetCookie("name=value;" + strings.ToLower(rest)); {
+		case !x.withCookie && (!x.own || hasValue(x.HTTP.Header["Cookie"])): // it did not see the session
+		case ours, err == nil && cookie.Domain != "" && strings.HasSuffix("."+shop.Hostname(), "."+strings.TrimPrefix(cookie.Domain, ".")):
+			x.SetCookies = append(x.SetCookies, line)
+		default:
+			wire.WarnThrottled(&c.cookieLog, c.Log, "a cookie that another host sets at caller-url is dropped. If it renews your sessions, give it your site's Domain", "route", x.Route.Path, "url", x.Route.CallerURL)
+		}
 	}
 }
 
