@@ -231,6 +231,12 @@ var exceptions = []struct {
 	{"Safety after a restore needs `caller-url`, `settle` and a ledger that marks its responses, and a `namespace` that has not changed since the backup.", func(s *scenario, o *order, _ harm) bool {
 		return o.restored && (s.kind.ledger != "marked" || o.path == "/payouts" || o.changedScope() || o.met(func(rt *route) bool { return !rt.Settles() || !rt.Scope.Stable() }))
 	}},
+	{"So if `preset`, `canonical` or `ignore` has changed since a lost request ran, and your handler rejects the retry before it calls the ledger, that error is recorded although the order is paid.", func(s *scenario, o *order, h harm) bool {
+		first := o.firstRoute()
+		return h == chargedTwice && o.restored && s.kind.checksCart && o.met(func(rt *route) bool {
+			return rt.Preset != first.Preset || *rt.Canonical != *first.Canonical || !slices.Equal(rt.Ignore, first.Ignore)
+		})
+	}},
 	{"Put a status into `not-recorded` only if it proves that nothing was done.", func(s *scenario, o *order, _ harm) bool {
 		return o.met(func(rt *route) bool {
 			return (s.kind.redirectsBuyers || o.fault == confirms) && slices.Contains(rt.NotRecorded, 303) && !rt.IsPayment() || o.gets500AfterCharge() && slices.Contains(rt.NotRecorded, 500) && !rt.IsPayment() || o.fault == providerFails && !rt.Settles() && !rt.IsPayment() && s.kind.ledger == "unmarked" && slices.Equal(rt.NotRecorded, []int{408})
