@@ -170,6 +170,28 @@ func TestAScrubOnlyReportsDamage(t *testing.T) {
 	}
 }
 
+func TestAHashOfTheStateOnlyReportsDamage(t *testing.T) {
+	t.Parallel()
+	c, victim := withFlippedBit(t, 1, func(*Config) {})
+	c.start(victim)
+	c.awaitReady()
+	if _, err := c.nodes[victim].Hash(); !errors.Is(err, fsm.ErrCorrupt) {
+		t.Fatalf("the hash of a damaged store has the error %v", err)
+	}
+	select {
+	case err := <-c.nodes[victim].Fatal():
+		t.Fatalf("the node stops with %v", err)
+	default:
+	}
+	if !c.nodes[victim].condition().StoreDamaged {
+		t.Error("the damage is not reported")
+	}
+	c.restart(victim)
+	c.awaitReady()
+	c.begin(victim, claimOf("k1", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_REPLAY)
+	c.stop(victim)
+}
+
 func TestALeaderThatCannotSendASnapshotHandsOver(t *testing.T) {
 	t.Parallel()
 	c, victim := withFlippedBit(t, 3, func(cfg *Config) { cfg.TrailingLogs = 1 })

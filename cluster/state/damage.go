@@ -16,7 +16,7 @@ import (
 
 // A store remembers damage by a file in its directory, so the file goes when the store is replaced.
 //
-// A scrub, the verification of a copy, and a compaction only report damage, in reportFile, and the node goes
+// A scrub, a hash, the verification of a copy, and a compaction only report damage, in reportFile, and the node goes
 // on serving. Otherwise one flipped bit on each node, in keys that nobody needs, would stop the whole cluster.
 //
 // A node that needs the damaged data, for a request, a log entry or its start, cannot go on. It marks

@@ -54,7 +54,21 @@ func (s *State) Due(now int64) (since int64, due bool, err error) {
 	return since, due, err
 }
 
-func (s *State) Hash() ([32]byte, error) { return Read(s, (*fsm.Machine).Hash) }
+// Hash reads all keys, and operators ask every node for it. So like a scrub, it only reports damage.
+func (s *State) Hash() (sum [32]byte, err error) {
+	live, err := s.acquire()
+	if err != nil {
+		return sum, err
+	}
+	defer live.release()
+	if err := live.awaitReadable(); err != nil {
+		return sum, err
+	}
+	if sum, err = live.machine.Hash(); fsm.IsDamage(err) {
+		s.report(live, err)
+	}
+	return sum, err
+}
 
 // Meta is empty once the state is closed.
 func (s *State) Meta() *fsm.Meta {

@@ -415,7 +415,7 @@ func TestCorruptRecordIsFatalAndNotReturned(t *testing.T) {
 		return // found at once
 	}
 	defer s.Close()
-	if _, err := s.Hash(); err == nil {
+	if _, err := Read(s, (*fsm.Machine).Hash); err == nil {
 		t.Error("damaged tables were read")
 	}
 	reports := 0
