@@ -40,9 +40,20 @@ type scaleCommand struct {
 	Dir  string   `help:"Where the temporary directory is made. Default: the system's place for temporary files." placeholder:"DIR"`
 	Keys []uint64 `default:"10000,1000000,10000000" help:"Numbers of stored keys."`
 	largeOptions
+	formerScaleFlags
+}
+
+// formerScaleFlags have no counterpart in large. Scripts may still pass them.
+type formerScaleFlags struct {
+	Connections, FillConnections, Warmup, Timeout, ExpiryRate, ExpiryTurns, Than, Plot, ServeArg string `hidden:""`
+
+	JSON bool `name:"json" hidden:""`
 }
 
 func (s *scaleCommand) Run(ctx context.Context, to streams) (err error) {
+	if s.formerScaleFlags != (formerScaleFlags{}) {
+		fmt.Fprintln(to.progress, "Warning: scale ignores --connections, --fill-connections, --warmup, --timeout, --expiry-rate, --expiry-turns, --than, --plot, --serve-arg and --json. It prints one line of text for each figure.")
+	}
 	dir, err := os.MkdirTemp(s.Dir, "onced-bench-")
 	if err != nil {
 		return fmt.Errorf("make directory: %w", err)
