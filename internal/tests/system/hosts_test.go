@@ -175,7 +175,7 @@ func (h *hosts) standIn(i int, command string) {
 			status, _ := h.ask(i, "https", "/livez")
 			return status == http.StatusOK || !h.nodes[i].Up()
 		})
-	case fmt.Sprintf("skopeo copy --all oci-archive:onced_%s_image.tar docker://registry.example/onced:%[1]s", version(h.t)): // the name that scripts/release gives it
+	case "skopeo copy --all oci-archive:onced_VERSION_image.tar docker://registry.example/onced:VERSION": // the name that scripts/release gives it
 	default:
 		h.t.Errorf("no stand-in for %s", command)
 	}
