@@ -58,7 +58,7 @@ func (w *failoverWriter) WriteHeader(status int) {
 	case rules.FailoverProxy:
 		retry, substitute = http.StatusTooEarly, http.StatusServiceUnavailable
 	case rules.FailoverNginx:
-		retry, substitute = http.StatusBadGateway, http.StatusGatewayTimeout
+		retry, substitute = http.StatusTooManyRequests, http.StatusServiceUnavailable
 	}
 	switch {
 	case w.unsent && w.mode == rules.FailoverClose:

@@ -6,20 +6,20 @@ package rules
 //	value   sent by             a node that is partitioned   a gateway that cannot reach its service
 //	503     libraries           503 after 1 s, not 10 s      its usual error
 //	425     HAProxy and nginx   425 after 1 s                425
-//	502     nginx               503 after 10 s               502
+//	429     nginx               503 after 10 s               429
 //	close   nginx and Caddy     503 after 10 s               closes the connection without a response
 //
-// After 425 or 502, a load balancer repeats even a POST without a key. So any other response with that
-// status, such as the service's own, gets another one: 503 for 425, and 504 for 502. It then has
-// FailoverHeader with its real status, which HAProxy restores.
+// After 425 or 429, a load balancer repeats even a POST without a key. So any other response with that
+// status, such as the service's own, gets 503. It then has FailoverHeader with its real status, which HAProxy
+// restores. An older gateway passes on the service's own 429, after which nothing was done either.
 const (
 	FailoverHeader  = "Onced-Failover"
 	FailoverDefault = "503"
 	FailoverProxy   = "425"
-	FailoverNginx   = "502"
+	FailoverNginx   = "429"
 	FailoverClose   = "close"
 
 	// CutOffHeader tells such a caller to prefer others. It is "true" in every response of a node that is
-	// partitioned, even in a replay. In the 425 or 502 of a gateway, it has the real status.
+	// partitioned, even in a replay. In the 425 or 429 of a gateway, it has the real status.
 	CutOffHeader = "Onced-Cut-Off"
 )

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/released"
 )
 
 // instance is an instance of a shop. It counts how often each order arrives, at any instance.
@@ -35,7 +37,7 @@ func (i *instance) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	case "/crash":
 		panic(http.ErrAbortHandler)
-	case "/425", "/502":
+	case "/425", "/429", "/502":
 		fmt.Sscanf(r.URL.Path, "/%d", &status)
 	}
 	w.WriteHeader(status)
@@ -78,7 +80,7 @@ func TestADeadInstanceOfTheServiceFailsNoPayment(t *testing.T) {
 			for n := range 6 {
 				s.wants(http.StatusCreated, "/login", fmt.Sprint("login-", n), false)
 				s.wants(http.StatusCreated, "/form", fmt.Sprint("key=form-", n), false)
-				for _, path := range []string{"/crash", "/425", "/502"} { // none may pass for "nothing was sent"
+				for _, path := range []string{"/crash", "/425", "/429", "/502"} { // none may pass for "nothing was sent"
 					order := fmt.Sprint(path, n)
 					if status, _ := s.post(path, order, false); s.ran(order) != 1 || status < http.StatusTooEarly {
 						t.Errorf("%s got %d, and ran %d times", order, status, s.ran(order))
@@ -90,6 +92,9 @@ func TestADeadInstanceOfTheServiceFailsNoPayment(t *testing.T) {
 			instances[2].Close()
 			if status, _ := s.post("/charges", "late", true); status != http.StatusBadGateway {
 				t.Errorf("without any instance, a payment gets %d", status)
+			}
+			if status, _ := s.post("/login", "late", false); name == "nginx" && status != http.StatusBadGateway {
+				t.Errorf("without any instance, a request without a key gets %d", status)
 			}
 			if name == "HAProxy" {
 				await(t, "HAProxy to notice", func() bool { return strings.Contains(ha.log.String(), "Running on backup") })
@@ -104,6 +109,31 @@ func TestADeadInstanceOfTheServiceFailsNoPayment(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestNginxRepeatsNoWriteBesideOlderGateways has one upgraded sidecar, whose instance is down.
+func TestNginxRepeatsNoWriteBesideOlderGateways(t *testing.T) {
+	t.Parallel()
+	released.Need(t)
+	nodes, sidecars, orders := startProcesses(t, 1), newProcesses(t, 3), new(sync.Map)
+	var gateways []string
+	for i := range sidecars.nodes {
+		service := startInstance(t, orders)
+		if gateways = append(gateways, freeAddr(t)); i == 0 {
+			service.Close()
+		} else {
+			sidecars.binary = release050
+		}
+		sidecars.runGateway(i, nodes, "--listen", gateways[i], "--upstream", service.URL)
+	}
+	sidecars.awaitReady()
+	s := &shoppers{t, startNginx(t, gateways), orders}
+	for n := range 6 {
+		order := fmt.Sprint("crash-", n)
+		if status, _ := s.post("/crash", order, false); status != http.StatusBadGateway || s.ran(order) != 1 {
+			t.Errorf("%s got %d, and ran %d times", order, status, s.ran(order))
+		}
 	}
 }
 
