@@ -88,7 +88,7 @@ func TestTheMetricsAreThoseOfTheManual(t *testing.T) {
 			}
 			source = append(source, text...)
 		}
-		declared := regexp.MustCompile(`Name: "(onced_[a-z_]+)"`).FindAllStringSubmatch(string(source), -1)
+		declared := regexp.MustCompile(`(?:Name: |: +(?:counter|latency)\()"(onced_[a-z_]+)"`).FindAllStringSubmatch(string(source), -1)
 		if len(declared) < 3 {
 			t.Errorf("%s declares only %d metrics", dir, len(declared))
 		}
