@@ -27,7 +27,7 @@ type attempt struct {
 	settings *route    // of the request
 	request  *exchange // nil once the claim is granted: background work must not keep the request in memory
 	log      *slog.Logger
-	// retryHeaders are the repeated headers (settle_repeat.go) of a retry that waits for this attempt's outcome.
+	// retryHeaders are the repeated headers (settle.go) of a retry that waits for this attempt's outcome.
 	retryHeaders []*fsm.Header
 }
 
@@ -54,7 +54,7 @@ func (g *Gateway) newAttempt(x *exchange) *attempt {
 // answers returns the rules that say which responses of the service are final, and which free the key.
 func (a *attempt) answers() rules.Answers {
 	s := a.settings
-	return rules.Answers{Recorded: s.Recorded, NotRecorded: s.NotRecorded, Unknown: s.Unknown, Retry: s.onLapse == fsm.OnLapse_RETRY, MayHaveRun: a.Record.MayHaveRun()}
+	return rules.Answers{Recorded: s.Recorded, NotRecorded: s.NotRecorded, Unknown: s.Unknown, Retry: s.OnLapse == "retry", MayHaveRun: a.Record.MayHaveRun()}
 }
 
 // explain returns the error for the client whose claim failed with err. If an earlier attempt left
@@ -180,7 +180,10 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 	}
 	c, rt := x.command(fsm.Kind_CLAIM), x.route
 	c.Level = fsm.SpellingLevel // the cluster refuses a gateway that says less
-	c.OnLapse, c.Lease = rt.onLapse, rt.Lease.Milliseconds()
+	c.OnLapse, c.Lease = fsm.OnLapse_BLOCK, rt.Lease.Milliseconds()
+	if rt.OnLapse == "retry" {
+		c.OnLapse = fsm.OnLapse_RETRY
+	}
 	c.Origin = &fsm.Origin{Route: rt.Path, Method: x.r.Method, Path: x.r.URL.EscapedPath(), Settles: rt.Settles(), Repeat: repeat}
 	var own identity.Fingerprint
 	var purchase []byte // if it is nil, the cluster compares nothing

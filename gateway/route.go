@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/pool"
@@ -20,23 +19,18 @@ type (
 // route is a route with what this process keeps about it.
 type route struct {
 	*identity.Route
-	onLapse fsm.OnLapse
 	dropped *rules.Dropped // response headers that replays lack, and that were logged for it
 	ledger  ledgerWatch
 	// repeated are the request headers that an outcome check repeats, and needed are those of them
-	// without which it is not sent (settle_repeat.go).
+	// without which it is not sent (settle.go).
 	repeated, needed            []string
-	forSomePaths                bool // Route.IsForSomePaths
 	refusedForms, refusedOthers refusals
 	gaps                        // unprotected.go
 }
 
 func newRoutes(router *identity.Router) (all []*route) {
 	for _, r := range router.Routes {
-		one := &route{Route: r, onLapse: fsm.OnLapse_BLOCK, dropped: new(rules.Dropped), forSomePaths: r.IsForSomePaths()}
-		if r.OnLapse == "retry" {
-			one.onLapse = fsm.OnLapse_RETRY
-		}
+		one := &route{Route: r, dropped: new(rules.Dropped)}
 		if r.Settles() {
 			one.repeated, one.needed = r.RepeatedHeaders(), r.NeededHeaders()
 		}

@@ -31,7 +31,7 @@ type run struct {
 	// is not recorded.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	timer  *time.Timer // cancels ctx with errTooSlow. A stream uses it again, for each piece (stream.go)
+	timer  *time.Timer // cancels ctx with errTooSlow. A stream uses it again, for each piece (pass.go)
 	sentAt time.Time   // when the request was sent to the upstream
 }
 
@@ -277,7 +277,7 @@ func (r *run) unknownError(detail string) *rules.Problem {
 	p := x.withNamespace(rules.OutcomeUnknown.With(detail))
 	p.Status = http.StatusGatewayTimeout
 	switch {
-	case x.route.onLapse == fsm.OnLapse_RETRY:
+	case x.route.OnLapse == "retry":
 		p.Detail += "; a retry may run the request again"
 		p.Retryable = true
 	case x.route.Settles():

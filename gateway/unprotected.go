@@ -58,7 +58,7 @@ func (m *metrics) initGaps(rt *route, all []*route) {
 		"a request has no key, so a retry or a duplicate of it runs again. Set key: required once all clients send keys")
 	rt.duplicate = gapIf(rt.IsPayment() && rt.SameThen == "warn", "duplicate",
 		"a duplicate purchase arrived under another key, and runs again. Set same-then: refuse once clients handle same-request")
-	rt.nearMiss = gapIf(rt.forSomePaths, "near-miss",
+	rt.nearMiss = gapIf(rt.IsForSomePaths(), "near-miss",
 		"a request differs from its route in path spelling or method, and gets none of the route's protections: it may run twice, or be reported as cancelled although it has run. Add a route for this method and path, or give the route a preset if it has none")
 	rt.noLedger = gapIf(rt.Settles(), "no-ledger",
 		"a request succeeded without the ledger's header Onced-Ledger. If its handler keeps no ledger, an outcome check says that nothing was done, and a retry runs again. Send the ledger's response with its headers, or take settle off this route")

@@ -199,3 +199,17 @@ var (
 	notInBody    = regexp.MustCompile(`^(?:headers?|cookie|path|query):`)                      // such as header:X-Id
 	hasPattern   = regexp.MustCompile(`\[(?:\?|-\d|\d*:)|\.-\d|\*\*|[^.\[]\*|\*[^.\]]|\$\.\.`) // such as a[?(…)], a[-1], a[0:2], ** or id*
 )
+
+// TextOf returns the text of a JSON string, or the digits of a number. It is "" for any other value.
+func TextOf(value jsontext.Value) string {
+	switch value.Kind() {
+	case '"':
+		if text, err := jsontext.AppendUnquote(nil, value); err == nil {
+			return string(text)
+		}
+		return string(value) // unquoting would make different invalid texts equal
+	case '0': // any number
+		return string(value)
+	}
+	return ""
+}

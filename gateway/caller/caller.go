@@ -338,7 +338,7 @@ func idInBody(body []byte, field string) (string, error) {
 	case len(value) == 0 && len(bytes.TrimSpace(body)) > 0 && !json.Valid(body):
 		return "", errors.New("its response is not JSON: use a path that returns JSON, or set caller-id to header:NAME")
 	}
-	return identity.TextOf(value), nil
+	return wire.TextOf(value), nil
 }
 
 // loginLocation returns where a browser logs in. login is the service's redirect for the identity

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/go-json-experiment/json"
@@ -180,56 +179,12 @@ func (c comparison) canonicalJSON(body []byte) (text []byte, err error) {
 		body, _ = wire.JSONText(body) // drops a byte order mark. For UTF-16 it is nil, which is not valid
 	}
 	lenient := json.JoinOptions(jsontext.AllowInvalidUTF8(!c.release010), jsontext.PreserveRawStrings(!c.release010))
-	if text, err = strip(body, c.ignore, c.intoArrays, lenient); err != nil {
+	if text, err = wire.StripFields(body, c.ignore, c.intoArrays, lenient); err != nil {
 		return nil, err
 	} else if c.release010 {
 		return jsontext.AppendFormat(nil, text, jsontext.ReorderRawObjects(true), jsontext.CanonicalizeRawFloats(true))
 	}
 	return wire.AppendCanonical(nil, text, wire.Exact)
-}
-
-// strip returns a JSON value without the fields at these paths, such as sent_at or items.*.trace. An
-// element of an array becomes null, so that the others keep their places. If intoArrays is false,
-// paths lead only into objects, and * is a plain name, as in release 0.3.0.
-func strip(value jsontext.Value, paths []string, intoArrays bool, options json.Options) (jsontext.Value, error) {
-	// child removes the ignored parts of a field or an element. It returns nil if the whole is ignored.
-	child := func(name string, v jsontext.Value) jsontext.Value {
-		var inner []string // the rest of each path that leads into v
-		for _, path := range paths {
-			if path == name || intoArrays && path == "*" {
-				return nil
-			} else if rest, ok := strings.CutPrefix(path, name+"."); ok {
-				inner = append(inner, rest)
-			} else if rest, ok := strings.CutPrefix(path, "*."); ok && intoArrays {
-				inner = append(inner, rest)
-			}
-		}
-		v, _ = strip(v, inner, intoArrays, options) // it is valid, as the whole is
-		return v
-	}
-	switch {
-	case len(paths) > 0 && value.Kind() == '{':
-		var fields map[string]jsontext.Value
-		if err := json.Unmarshal(value, &fields, options); err != nil {
-			return nil, err
-		}
-		for name, field := range fields {
-			if fields[name] = child(name, field); fields[name] == nil {
-				delete(fields, name)
-			}
-		}
-		return json.Marshal(fields, options)
-	case len(paths) > 0 && value.Kind() == '[' && intoArrays:
-		var elements []jsontext.Value
-		if err := json.Unmarshal(value, &elements, options); err != nil {
-			return nil, err
-		}
-		for i, element := range elements {
-			elements[i] = child(strconv.Itoa(i), element) // nil is written as null
-		}
-		return json.Marshal(elements, options)
-	}
-	return value, nil
 }
 
 // intoArray matches an ignored path that may lead into an array, such as items.0 or items.*.trace.

@@ -13,6 +13,7 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
 )
 
 // By default a key is scoped to a hash of Authorization (namespace.go). So a retry with a renewed token
@@ -80,8 +81,8 @@ func (all *Router) subjectOfJWT(s scope, now time.Time) (subject *fsm.Subject, s
 	if !ok {
 		return nil, ""
 	}
-	sub = TextOf(claims.Subject)
-	d := rules.NewDigest().Add([]byte(all.service)).Add([]byte(TextOf(claims.Issuer))).Add([]byte(sub))
+	sub = wire.TextOf(claims.Subject)
+	d := rules.NewDigest().Add([]byte(all.service)).Add([]byte(wire.TextOf(claims.Issuer))).Add([]byte(sub))
 	for i, source := range s.sources {
 		if !source.IsAuthorization() && s.values[i] != "" {
 			d.Add([]byte(source.String())).Add([]byte(normalized(source, s.values[i])))
@@ -110,19 +111,5 @@ func readJWT(authorization string) (claims jwtClaims, ok bool) {
 	if err == nil {
 		err = json.Unmarshal(payload, &claims, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 	}
-	return claims, err == nil && TextOf(claims.Subject) != ""
-}
-
-// TextOf returns the text of a JSON string, or the digits of a number. It is "" for any other value.
-func TextOf(value jsontext.Value) string {
-	switch value.Kind() {
-	case '"':
-		if text, err := jsontext.AppendUnquote(nil, value); err == nil {
-			return string(text)
-		}
-		return string(value) // unquoting would make different invalid texts equal
-	case '0': // any number
-		return string(value)
-	}
-	return ""
+	return claims, err == nil && wire.TextOf(claims.Subject) != ""
 }
