@@ -129,7 +129,7 @@ func read(s config.Source, r *http.Request) (value string, err error) {
 }
 
 // normalized returns the form of value that is hashed. It is the same for all spellings that mean the
-// same caller, such as "Bearer t" and "bearer  t".
+// same caller: "bearer  t" becomes "Bearer t".
 func normalized(s config.Source, value string) string {
 	switch {
 	case s.IsAuthorization():

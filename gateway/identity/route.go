@@ -14,12 +14,13 @@ import (
 
 // Frameworks send many spellings of a path to one handler. A route for /charges matches none of these:
 //
-//	/charges/   //charges   /Charges   /%63harges   /charges;jsessionid=1   /charges.json
+//	/charges/   //charges   /Charges   /%63harges   /charges;jsessionid=1   /charges.json   /charges.pdf
 //
-// Such a near miss would get the default route, where a second tab charges again. So a route with a
-// preset takes its near misses, and also a PUT with a key if it lists no methods. The service gets
-// the path as it was sent. Fingerprint, namespace and purchase use the route's spelling. A route
-// without a preset keeps matching only what it says, and its near misses are counted and logged.
+// The suffix may be that of any common format, such as .xml, .html, .csv or .png. Such a near miss would get
+// the default route, where a second tab charges again. So a route with a preset takes its near misses, and
+// also a PUT with a key if it lists no methods. The service gets the path as it was sent. Fingerprint,
+// namespace and purchase use the route's spelling. A route without a preset keeps matching only what it says,
+// and its near misses are counted and logged.
 
 // Route is a route of the configuration, in the form that requests need.
 type Route struct {
@@ -114,7 +115,7 @@ func (all *Router) Match(r *http.Request) Match {
 			m.Missed = rt
 		}
 	}
-	// Rails takes any suffix for a format, but elsewhere /charges.refund is another handler. So that is only counted.
+	// A suffix that is no common format is only counted. Rails takes /charges.refund for /charges, and others do not.
 	if suffix := path.Ext(sent); suffix != "" && !byPattern && m.Missed == nil {
 		if rt := all.Exact(method, withPath(r, strings.TrimSuffix(sent, suffix)).URL); rt != nil && rt.HasPreset() && rt != exact {
 			m.Missed = rt
