@@ -154,7 +154,7 @@ func installNode(dir string) error {
 }
 
 // packer is a Python with pip and hatchling. scripts/test clients provides one.
-var packer = cmp.Or(os.Getenv("ONCED_PYTHON_PACKER"), "python3")
+var packer = cmp.Or(os.Getenv("PYTHON_PACKER"), "python3")
 
 // pipInstall installs the Python client into dir, without the network.
 func pipInstall(dir string, what ...string) error {
