@@ -56,7 +56,7 @@ func TestEraseSaysThatALaterBackupStillHasTheText(t *testing.T) {
 	if err := json.Unmarshal([]byte(c.must("key", "claim", "order-1")), &claim); err != nil {
 		t.Fatal(err)
 	}
-	c.must("key", "complete", "order-1", "--fence", claim.Fence.String(), "--status", "200", "--body", text)
+	c.must("key", "complete", "order-1", "--fence", claim.Fence.String(), "--status", "200", "--body="+text)
 	c.must("backup", "-") // a backup writes the store's memory to its files
 	_, note, err := operate(t, nil, "key", "erase", "order-1", "--addr", c.nodes[0].HTTP)
 	if err != nil || !strings.Contains(note, "even after the erase, still contain them") {
