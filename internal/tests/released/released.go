@@ -29,6 +29,7 @@ const (
 	V030 Release = "edd973022f8e98717e05987698f6d7f72903b17e"
 	V040 Release = "9b18b41340a475c3558c77d9a69e20d41d416499"
 	V050 Release = "4668e5bf7d9dcecd4e060a9b56d2ce7deb2136d4"
+	V060 Release = "34cd9b12269e0fae90f465abec50490be96884e0"
 )
 
 // Need ends a test that builds releases, if the tests are to be short or the history is missing.
