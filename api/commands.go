@@ -10,9 +10,9 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
-	"github.com/onced/onced/wire/link"
 )
 
 // The calls in this file are for gateways that run next to their service, and not in a node.
@@ -163,7 +163,7 @@ func (s *server) getReadyForCommands(x *exchange) error {
 	if refuseOldGateway(x) || !s.checkReady(x) {
 		return nil
 	}
-	if link.Accept(x.ResponseWriter, x.r) {
+	if link.Accept(x.ResponseWriter, x.r, wire.ClusterHeader) {
 		x.status = http.StatusSwitchingProtocols
 		return nil
 	}

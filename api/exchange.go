@@ -15,9 +15,9 @@ import (
 	"unicode/utf8"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
-	"github.com/onced/onced/wire/link"
 )
 
 // exchange is one request and its answer. ServeHTTP makes it, dispatch checks the request and runs

@@ -720,7 +720,7 @@ paths:
         A gateway names its service in the header `Onced-Service`. If its token is for another service, the response is 403.
 
         With `Connection: Upgrade` and `Upgrade: onced-link/1`, the connection becomes a **link**, which multiplexes commands
-        (`wire/link`). Each command is a `POST /v1/commands` with the headers of this request, and is checked, limited and counted
+        (`internal/link`). Each command is a `POST /v1/commands` with the headers of this request, and is checked, limited and counted
         as one. Without a link, a gateway sends HTTP requests.
       responses:
         "101":

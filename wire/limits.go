@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"sync"
 	"time"
+
+	"github.com/onced/onced/internal/rules"
 )
 
 // Limiter limits how many requests are in flight at once: Most in all, and MostEach for each K,
@@ -50,13 +52,8 @@ func (l *Limiter[K]) InFlight() int {
 }
 
 const (
-	// IdleTimeout is how long an unused connection of a client stays open. Load balancers close
-	// theirs after a minute. This time is longer, as we must not close a connection while a load
-	// balancer sends a request on it.
-	IdleTimeout = 75 * time.Second
-	// WriteTimeout is how long a client may take to read a piece of its answer. Otherwise a client
-	// that does not read would hold memory, and count as a request in flight, for ever.
-	WriteTimeout = 30 * time.Second
+	// IdleTimeout and WriteTimeout limit the connections of clients.
+	IdleTimeout, WriteTimeout = rules.IdleTimeout, rules.WriteTimeout
 	// Piece is how much of an answer is written at once.
 	Piece = 32 << 10
 )

@@ -20,9 +20,9 @@ import (
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/timers"
 	"github.com/onced/onced/wire"
-	"github.com/onced/onced/wire/link"
 )
 
 // This file runs `onced serve`. settings_flags.go declares serveCmd, its flags.

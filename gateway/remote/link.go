@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/onced/onced/wire/link"
+	"github.com/onced/onced/internal/link"
 )
 
 // A healthy node gets its commands over a link: one connection that they all share (package link).

@@ -20,8 +20,8 @@ import (
 
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/wire"
-	"github.com/onced/onced/wire/link"
 )
 
 // TestOverALink runs tests again with commands that share a connection.

@@ -16,10 +16,10 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/wire"
-	"github.com/onced/onced/wire/link"
 )
 
 var _ gateway.Cluster = (*Cluster)(nil)

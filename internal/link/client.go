@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/internal/frames"
 )
 
@@ -28,8 +27,8 @@ type Client struct {
 	retired bool                   // it takes no new requests
 }
 
-// MaxAnswer is the size of the longest answer of a node, in bytes.
-const MaxAnswer = cluster.MaxCommand + 64<<10
+// MaxAnswer is the size of the longest answer of a node, in bytes: that of a frame between nodes (cluster/frame.go).
+const MaxAnswer = 40 << 20
 
 // ErrUnsent says that the link did not take a request: it is too long, too many are in flight, or
 // the link is retired. Send an HTTP request instead.
@@ -59,7 +58,7 @@ func (c *Client) Do(ctx context.Context, r Request) (a Answer, err error) {
 	}
 	b, err := c.call(ctx, r.Expired, kindCommand, append(appendHead(make([]byte, 0, size), 0, r.Failover, r.Prefer), r.Body...)) // 0: a request has no status
 	if err == nil {
-		a.Status, a.CutOff, a.Cluster, a.Body, err = cutHead(b)
+		a.Status, a.CutOff, a.Headers, a.Body, err = cutHead(b)
 	}
 	return a, err
 }

@@ -33,8 +33,9 @@ func NewServer(s *http.Server) *Server {
 }
 
 // Accept turns the connection of r into a link, if r asks for that and came to a Server. It reports
-// whether it has taken the connection. If not, answer r as usual. Authenticate r first.
-func Accept(w http.ResponseWriter, r *http.Request) bool {
+// whether it has taken the connection. If not, answer r as usual. Authenticate r first. Answers carry
+// only the named headers, whose values must fit into 255 bytes together.
+func Accept(w http.ResponseWriter, r *http.Request, headers ...string) bool {
 	s, _ := r.Context().Value(serverKey{}).(*Server)
 	// A proxy that does not support upgrades may pass on Upgrade, but not Connection.
 	asks := r.Header.Get("Upgrade") == Protocol && strings.EqualFold(r.Header.Get("Connection"), "Upgrade")
@@ -56,7 +57,7 @@ func Accept(w http.ResponseWriter, r *http.Request) bool {
 		conn := timedConn{conn}
 		// The error can be ignored: if this write fails, so does the first read in serve.
 		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+Protocol+"\r\n\r\n")
-		s.serve(conn, buffered, template)
+		s.serve(conn, buffered, template, headers)
 	}()
 	return true
 }

@@ -7,12 +7,12 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/onced/onced/internal/frames"
 	"github.com/onced/onced/internal/rules"
-	"github.com/onced/onced/wire"
 )
 
 // session is the node's end of a link: one connection that carries many commands of a gateway (link.go).
@@ -24,6 +24,7 @@ type session struct {
 	w         *frames.Writer
 	crew      crew
 	template  *http.Request // the upgrade request, as a POST; each worker has a copy
+	headers   []string      // the names of the headers that answers carry
 	pieceLock chan struct{} // held while a piece waits to be queued, so that long answers alternate
 
 	mu       sync.Mutex
@@ -37,18 +38,18 @@ type job struct {
 	id uint64
 }
 
-// timedConn limits each write to wire.WriteTimeout, as for any other client of the node.
+// timedConn limits each write to rules.WriteTimeout, as for any other client of the node.
 type timedConn struct{ net.Conn }
 
 func (c timedConn) Write(b []byte) (int, error) {
-	_ = c.SetWriteDeadline(time.Now().Add(wire.WriteTimeout)) // if it fails, so does Write
+	_ = c.SetWriteDeadline(time.Now().Add(rules.WriteTimeout)) // if it fails, so does Write
 	return c.Conn.Write(b)
 }
 
 // serve runs the requests of a link, and returns when the link and all of them have ended.
-func (s *Server) serve(conn net.Conn, from io.Reader, template *http.Request) {
+func (s *Server) serve(conn net.Conn, from io.Reader, template *http.Request, headers []string) {
 	l := &session{
-		server: s, conn: conn, w: frames.NewWriter(conn), template: template, pieceLock: make(chan struct{}, 1),
+		server: s, conn: conn, w: frames.NewWriter(conn), template: template, headers: headers, pieceLock: make(chan struct{}, 1),
 		from: bufio.NewReaderSize(from, 64<<10), inFlight: map[uint64]context.CancelFunc{}, usedAt: time.Now(),
 	}
 	l.room.L = &l.mu
@@ -69,7 +70,7 @@ const closeAfter = time.Second
 
 // awaitEnd returns when open ends or the link is idle for too long. It tells the gateway if the node stops.
 func (l *session) awaitEnd(open context.Context) {
-	stopping, idle := l.server.stopping.Done(), wire.IdleTimeout
+	stopping, idle := l.server.stopping.Done(), rules.IdleTimeout
 	for {
 		select {
 		case <-open.Done():
@@ -247,7 +248,11 @@ func (w *answerWriter) Header() http.Header { return w.header }
 func (w *answerWriter) WriteHeader(status int) {
 	if !w.begun {
 		w.begun = true
-		w.unsent = appendHead(w.unsent, status, w.header[rules.CutOffHeader] != nil, w.header.Get(wire.ClusterHeader))
+		values := make([]string, 0, 2)
+		for _, name := range w.to.headers {
+			values = append(values, w.header.Get(name))
+		}
+		w.unsent = appendHead(w.unsent, status, w.header[rules.CutOffHeader] != nil, strings.Join(values, "\n"))
 	}
 }
 

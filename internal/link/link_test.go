@@ -17,7 +17,6 @@ import (
 
 	"github.com/onced/onced/internal/frames"
 	"github.com/onced/onced/internal/rules"
-	"github.com/onced/onced/wire"
 )
 
 // rig is a link in memory. Its handler waits if the body is "wait", sends 8 MiB if it is "long",
@@ -31,7 +30,7 @@ type rig struct {
 
 const longAnswer = 8 << 20
 
-var piece [wire.Piece]byte
+var piece [maxPayload]byte
 
 // inBubble runs test with a clock of its own. It fails if a goroutine of the link is left over.
 func inBubble(t *testing.T, test func(*testing.T, *rig)) {
@@ -41,7 +40,7 @@ func inBubble(t *testing.T, test func(*testing.T, *rig)) {
 		var node net.Conn
 		r.conn, node = net.Pipe()
 		r.server.links.Go(func() {
-			r.server.serve(timedConn{node}, node, &http.Request{Header: http.Header{"Authorization": {"Bearer t"}}})
+			r.server.serve(timedConn{node}, node, &http.Request{Header: http.Header{"Authorization": {"Bearer t"}}}, []string{"Echo"})
 		})
 		defer r.conn.Close()
 		test(t, r)
@@ -64,15 +63,15 @@ func (r *rig) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	case "abort":
 		panic(http.ErrAbortHandler)
 	case "long":
-		for range longAnswer / wire.Piece {
+		for range longAnswer / maxPayload {
 			if _, err := w.Write(piece[:]); err != nil {
 				return
 			}
-			r.written.Add(wire.Piece)
+			r.written.Add(maxPayload)
 		}
 		return
 	}
-	w.Header().Set(wire.ClusterHeader, req.Header.Get("Authorization")+req.Header.Get("Prefer"))
+	w.Header().Set("Echo", req.Header.Get("Authorization")+req.Header.Get("Prefer"))
 	if req.Header.Get(rules.FailoverHeader) != "" {
 		w.Header().Set(rules.CutOffHeader, "true")
 		w.WriteHeader(http.StatusServiceUnavailable)
@@ -101,14 +100,14 @@ func TestARequestThatWaitsHoldsUpNoOther(t *testing.T) {
 		c := NewClient(r.conn)
 		waiting := begin(t.Context(), c, "wait")
 		a, err := c.Do(t.Context(), Request{Failover: true, Prefer: "wait=3", Body: []byte("one")})
-		if err != nil || a.Status != 503 || !a.CutOff || a.Cluster != "Bearer twait=3" || string(a.Body) != "one" {
+		if err != nil || a.Status != 503 || !a.CutOff || a.Headers != "Bearer twait=3" || string(a.Body) != "one" {
 			t.Errorf("the answer is %+v, %v", a, err)
 		}
 		a, err = c.Do(t.Context(), Request{Body: []byte("two")})
-		if err != nil || a.Status != 200 || a.CutOff || a.Cluster != "Bearer t" || string(a.Body) != "two" {
+		if err != nil || a.Status != 200 || a.CutOff || a.Headers != "Bearer t" || string(a.Body) != "two" {
 			t.Errorf("the next one, without headers of its own, is %+v, %v", a, err)
 		}
-		time.Sleep(10 * wire.IdleTimeout)
+		time.Sleep(10 * rules.IdleTimeout)
 		close(r.release)
 		if err := <-waiting; err != nil {
 			t.Error(err)
@@ -203,7 +202,7 @@ func TestAGatewayThatDoesNotReadCostsBoundedMemoryAndTime(t *testing.T) {
 		}
 		startedAt := time.Now()
 		r.server.links.Wait()
-		if took := time.Since(startedAt); took != wire.WriteTimeout {
+		if took := time.Since(startedAt); took != rules.WriteTimeout {
 			t.Errorf("the link has ended after %v", took)
 		}
 		sending.Wait()
@@ -255,12 +254,12 @@ func TestALinkLastsAsLongAsItIsPinged(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		c := NewClient(r.conn)
 		for range 5 {
-			time.Sleep(wire.IdleTimeout - time.Second)
+			time.Sleep(rules.IdleTimeout - time.Second)
 			if err := c.Ping(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		time.Sleep(2 * wire.IdleTimeout)
+		time.Sleep(2 * rules.IdleTimeout)
 		if c.Ping(t.Context()) == nil {
 			t.Error("an unused link stays open")
 		}

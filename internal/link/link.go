@@ -67,14 +67,14 @@ type Request struct {
 type Answer struct {
 	Status  int
 	CutOff  bool   // the answer has rules.CutOffHeader
-	Cluster string // wire.ClusterHeader, or ""
+	Headers string // the values of the headers that were named to Accept, one on each line
 	Body    []byte
 }
 
 var errMalformed = errors.New("a frame of the link is malformed")
 
 // appendHead encodes what comes before a body: status (2 bytes), flag (1), length of header (1), and
-// header. For a Request these are 0, Failover and Prefer; for an Answer, Status, CutOff and Cluster.
+// header. For a Request these are 0, Failover and Prefer; for an Answer, Status, CutOff and Headers.
 func appendHead(b []byte, status int, flag bool, header string) []byte {
 	b = append(binary.BigEndian.AppendUint16(b, uint16(status)), 0, byte(len(header)))
 	if flag {
