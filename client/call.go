@@ -62,6 +62,9 @@ var errOversized = errors.New("the response is too long") // longer than MaxResp
 // or an error that every node would give, such as ErrKeyReused, or when ctx ends. The error is an
 // *Error.
 //
+// Some refusals say nothing about the other nodes, such as the 404 of a proxy whose node is down. After
+// one of those, each other node gets one try.
+//
 // Sending q again is safe. Nodes recognise a repeated create by its key and a repeated claim by its
 // attempt id, and refuse other writes with an old fence. Cancelling or deleting twice changes nothing.
 //
@@ -72,13 +75,19 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 	order := c.order(q.avoid)
 	notBefore := make([]time.Time, len(order)) // when each node may be asked again, by its Retry-After
 	var lastErr *Error                         // of the previous try; its Status is 0 if the node gave no answer
-	ambiguous := false                         // some try may have had its effect
-	oversized, pauses := 0, 0                  // the answers that were too long, and the pauses so far
+	var failed failures
+	oversized, pauses := 0, 0 // the answers that were too long, and the pauses so far
 	waitUntil := c.now().Add(q.wait)
 	for tries := 0; ; tries++ {
 		i := tries % len(order)
+		if order[i] == failed.localAt { // all others have had their try
+			return failed.report(ctx)
+		}
+		if failed.local != nil && order[i].base == failed.localAt.base { // the address is listed twice
+			continue
+		}
 		// If the previous node of this round gave no answer or is cut off, this one may work at once.
-		previousIsDown := i > 0 && (lastErr.Status == 0 || order[i-1].cutOff.Load())
+		previousIsDown := failed.local != nil || i > 0 && (lastErr.Status == 0 || order[i-1].cutOff.Load())
 		var backoff time.Duration
 		if tries > 0 && !previousIsDown {
 			backoff = min(maxPause, firstPause<<min(pauses, 10))
@@ -88,10 +97,7 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 			if lastErr == nil {
 				return unanswered("no node was contacted", context.Cause(ctx), hadNoEffect)
 			}
-			if err := ctx.Err(); err != nil {
-				lastErr.causes = append(lastErr.causes, err)
-			}
-			return lastErr
+			return failed.report(ctx)
 		}
 		if tries > 0 { // all tries share q.wait: if a node dies after 4 s of 10 s, the next may wait 6 s
 			q.wait = max(0, waitUntil.Sub(c.now())+waitSlack).Truncate(time.Second)
@@ -100,12 +106,12 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 		if lastErr == nil {
 			return nil
 		}
-		ambiguous = ambiguous || lastErr.Ambiguous
-		lastErr.Ambiguous = ambiguous // the error speaks for all tries
+		failed.add(lastErr, order[i])
 		if errors.Is(lastErr, errOversized) {
 			oversized++
 		}
-		if !lastErr.worthRetrying() || oversized == len(order) { // a too long answer is tried as often as there are nodes
+		final := !lastErr.worthRetrying() && !lastErr.isLocal()
+		if final || oversized == len(order) { // a too long answer is tried as often as there are nodes
 			return lastErr
 		}
 		// Obey Retry-After, except the 1 s of a node without a leader. The header counts whole seconds,
@@ -115,6 +121,42 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 			notBefore[i] = c.now().Add(lastErr.RetryAfter)
 		}
 	}
+}
+
+// failures collects the errors of a call's tries, and chooses the one to report.
+type failures struct {
+	last    *Error
+	said    *Error // the last one that onced itself sent
+	local   *Error // the first one that isLocal
+	localAt *node  // where local came from
+}
+
+// add notes the error of a try at n. From then on, e.Ambiguous covers the earlier tries too.
+func (f *failures) add(e *Error, n *node) {
+	e.Ambiguous = e.Ambiguous || f.last != nil && f.last.Ambiguous
+	f.last = e
+	if e.fromOnced {
+		f.said = e
+	} else if e.Status != 0 {
+		e.Detail = n.base + ": " + e.Detail
+	}
+	if e.isLocal() && f.local == nil {
+		f.local, f.localAt = e, n
+	}
+}
+
+// report returns the error of a call that has run out of nodes or time. If two nodes are down, the
+// third one's "no quorum" explains more than the "connection refused" that happened to come last.
+func (f *failures) report(ctx context.Context) *Error {
+	e := cmp.Or(f.local, f.said, f.last)
+	e.Ambiguous = f.last.Ambiguous
+	if e != f.last && e != f.local {
+		e.causes = append(e.causes, f.last) // so an overloaded node and a silent one are also ErrUnavailable
+	}
+	if err := ctx.Err(); err != nil {
+		e.causes = append(e.causes, err)
+	}
+	return e
 }
 
 // order returns the nodes in the order in which a call asks them. The working nodes take turns to be

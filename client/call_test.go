@@ -42,6 +42,7 @@ func claim(t *testing.T, jitter float64, left time.Duration, nodes ...string) er
 	t.Cleanup(cancel)
 	deadline, _ := ctx.Deadline()
 	c.now = func() time.Time { return deadline.Add(-left) }
+	c.next.Store(0) // the second node is asked first
 	c.jitter = func() float64 { return jitter }
 	_, err = c.Claim(ctx, "k", ClaimOptions{})
 	return err
@@ -50,7 +51,7 @@ func claim(t *testing.T, jitter float64, left time.Duration, nodes ...string) er
 func TestAnotherNodeIsAskedAtOnceWhenOneIsDead(t *testing.T) {
 	s := httptest.NewServer(nil)
 	s.Close()
-	// A new client asks the second node first. Any pause would be longer than a minute.
+	// Any pause would be longer than a minute.
 	if err := claim(t, 1e6, time.Minute, startClaims(t, 0), s.URL, s.URL); err != nil {
 		t.Errorf("there was a pause: %v", err)
 	}

@@ -137,6 +137,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	c.http = httpClient(cfg.HTTPClient, cfg.RootCAs)
 	c.token.Store(&token)
+	c.next.Store(uint64(mathrand.Uint32())) // otherwise programs that make one call would all ask the same node
 	if token != "" && !cfg.Insecure {
 		c.warnPlainText()
 	}

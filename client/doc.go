@@ -1,7 +1,7 @@
 // Package client is the Go client for onced. It also provides a middleware that makes any
 // http.Handler idempotent.
 //
-// [Client.CreateResource] stores a JSON value in the cluster, once per key. Other calls get, list
+// [Client.CreateResource] stores a JSON value in the cluster, once per key. Other calls get, find, list
 // and delete such resources.
 //
 // [Do] runs a piece of work, such as a job or a queue message, once per key. It claims the key,
@@ -74,5 +74,6 @@
 // from repeating the work.
 //
 // The middleware cannot stop a handler that ignores its context. A replay does not include cookies,
-// trailers, or headers that the cluster is not configured to record.
+// trailers, or headers that the cluster is not configured to record. For a request with a key, the
+// methods of [net/http.ResponseController] return an error, so a handler cannot change its deadlines.
 package client

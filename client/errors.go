@@ -17,7 +17,7 @@ import (
 type Error struct {
 	// Type is "urn:onced:" and a code, such as "urn:onced:key-reused". If no node answered, the
 	// code is that of ErrUnavailable. An answer may also come from a proxy. Then 429 and 5xx have
-	// that code too, and all others have the type "about:blank".
+	// that code too, and all others have the type "about:blank". Detail then names the address.
 	Type   string
 	Title  string
 	Status int // 0 if no node answered
@@ -45,7 +45,8 @@ type Error struct {
 	// from a backup. See CancelOptions.Fence.
 	RestoredFence uint64
 
-	causes []error // why there was no answer
+	causes    []error // why there was no answer
+	fromOnced bool    // a node sent this problem
 
 	// Only with ErrOutcomeUnknown:
 	lapsedAt time.Time // when the lease expired; zero if the attempt itself reported "unknown"
@@ -87,7 +88,7 @@ const (
 	// ErrUnavailable: there was no answer in time, or the cluster has no majority. If Ambiguous is
 	// set, the call may have had its effect all the same.
 	ErrUnavailable Code = "unavailable"
-	// ErrOverloaded: the nodes have too many requests in flight; nothing was done.
+	// ErrOverloaded: the nodes have too many requests in flight. Unless Ambiguous is set, nothing was done.
 	ErrOverloaded Code = "overloaded"
 	// ErrKeyUnknown: there is no record of the key.
 	ErrKeyUnknown Code = "key-unknown"
@@ -174,10 +175,19 @@ func unanswered(what string, cause error, ambiguous bool) *Error {
 // holds the key: only waiting helps then.
 func (e *Error) worthRetrying() bool { return e.Retryable && !e.Is(ErrInProgress) }
 
+// isLocal reports whether e is a refusal that its address would repeat, but another node may not give:
+// it comes from another program, or from a node that is too old for the call.
+func (e *Error) isLocal() bool { return e.Code() == "" || e.cannotFind() }
+
+// cannotFind reports whether e is the response to FindResource of a release up to 0.6.0.
+func (e *Error) cannotFind() bool {
+	return e.Is(ErrBadRequest) && (strings.Contains(e.Detail, `"unique" is not known`) || strings.Contains(e.Detail, `"value" is not known`))
+}
+
 // mayBeGranted reports whether a claim may have been granted although it failed with err.
 func mayBeGranted(err error) bool {
 	e, ok := errors.AsType[*Error](err)
-	return ok && e.Ambiguous && e.worthRetrying()
+	return ok && e.Ambiguous && (e.worthRetrying() || e.isLocal())
 }
 
 // problemBody is the JSON of a problem. Fields that are one word, such as "title", go into the
@@ -209,6 +219,7 @@ func parseProblem(status int, h http.Header, body []byte, now time.Time) *Error 
 		// An overloaded node refuses a request before it does anything. A node without a majority
 		// may already have written the command to its log.
 		e.Ambiguous = e.Is(ErrUnavailable) || e.Is(ErrInternal)
+		e.fromOnced = true
 		return e
 	}
 	e.Type, e.Title = "about:blank", http.StatusText(status)

@@ -26,3 +26,6 @@ func ServeExamples(addr func() string) {
 		return dial(ctx, network, to)
 	}
 }
+
+// BeginAtFirstNode makes the next call begin at the first of the nodes that work.
+func (c *Client) BeginAtFirstNode() { c.next.Store(1<<64 - 1) }

@@ -209,7 +209,7 @@ func (c *Client) claimOnce(ctx context.Context, key string, o *ClaimOptions, bod
 		"Onced-Route": {o.Route}, "Onced-Method": {o.Method}, "Onced-Path": {o.Path},
 	}}
 	err := c.callOnKey(ctx, key, q, func(a *answer) (err error) {
-		result.Waited = a.header.Get("Preference-Applied") != ""
+		*result = ClaimResult{Waited: a.header.Get("Preference-Applied") != ""} // nothing stays of a malformed response
 		if a.status == http.StatusCreated {
 			result.Claim, err = parseGrant(a.body, key, o.AttemptID)
 			return err
@@ -237,7 +237,13 @@ func (c *Client) Renew(ctx context.Context, key string, fence uint64, lease time
 	var body recordBody
 	q := writeRequest("/renew", fenceBody{Fence: fence, Lease: duration(lease)})
 	q.want, q.lease = http.StatusOK, lease
-	err := c.callOnKey(ctx, key, q, func(a *answer) error { return json.Unmarshal(a.body, &body) })
+	err := c.callOnKey(ctx, key, q, func(a *answer) error {
+		body = recordBody{}
+		if err := json.Unmarshal(a.body, &body); err != nil || !body.LeaseExpiresAt.IsZero() {
+			return err
+		}
+		return errors.New(`it has no "lease_expires_at"`)
+	})
 	return body.LeaseExpiresAt, err
 }
 
@@ -372,7 +378,7 @@ type Page struct {
 
 // List returns a page of records.
 func (c *Client) List(ctx context.Context, o ListOptions) (*Page, error) {
-	q := &request{method: http.MethodGet, path: "/v1/keys", query: url.Values{}}
+	q := &request{method: http.MethodGet, path: "/v1/keys", query: url.Values{}, want: http.StatusOK}
 	for name, value := range map[string]string{"state": string(o.State), "prefix": o.Prefix, "after": o.After} {
 		if value != "" {
 			q.query.Set(name, value)

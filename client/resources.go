@@ -8,6 +8,7 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 
 	"github.com/google/uuid"
@@ -91,15 +92,52 @@ func (c *Client) GetResource(ctx context.Context, id string) (resource *Resource
 	return resource, err
 }
 
+// FindResource returns the resource that has this value in a unique field, or ErrNotFound. It sees
+// every write that was acknowledged before. Values are compared exactly. If no resource has the string,
+// the number with that spelling counts. Resources from before the field was unique are not found.
+//
+// The error is ErrBadRequest if the field is not unique (the nodes' --unique), and ErrConflict if only
+// nodes of a release that cannot find resources responded.
+func (c *Client) FindResource(ctx context.Context, field, value string) (*Resource, error) {
+	if field == "" {
+		return nil, newError(ErrBadRequest, `the field is empty: pass one of the nodes' --unique, such as "email"`)
+	}
+	q := &request{method: http.MethodGet, path: "/resources", query: url.Values{"unique": {field}, "value": {value}}, want: http.StatusOK}
+	var page *ResourcePage
+	err := c.call(ctx, q, func(a *answer) (err error) {
+		if page, err = parseResourcePage(a.body); err == nil && (len(page.Resources) > 1 || page.Next != "") {
+			return errors.New("it lists several resources")
+		}
+		return err
+	})
+	if e, ok := errors.AsType[*Error](err); ok && e.cannotFind() {
+		e.blameRelease("find")
+	}
+	if err != nil {
+		return nil, err
+	}
+	if len(page.Resources) == 0 {
+		e := newError(ErrNotFound, fmt.Sprintf("no resource has this value in the field %q", field))
+		e.Title, e.Status = http.StatusText(http.StatusNotFound), http.StatusNotFound // as for GetResource
+		return nil, e
+	}
+	return &page.Resources[0], nil
+}
+
 // DeleteResource deletes a resource, and frees its unique values. It also succeeds if there is no
 // such resource. The error is ErrConflict while a node runs a release that cannot delete.
 func (c *Client) DeleteResource(ctx context.Context, id string) error {
 	err := c.callOnResource(ctx, id, &request{method: http.MethodDelete, want: http.StatusNoContent}, func(*answer) error { return nil })
 	if e, ok := errors.AsType[*Error](err); ok && e.Code() == "method-not-allowed" { // that node itself is too old
-		e.Type, e.Title = rules.ProblemType+string(ErrConflict), "Conflict with the cluster's current state"
-		e.Detail = "a node runs an older release, which cannot delete resources: upgrade all nodes first"
+		e.blameRelease("delete")
 	}
 	return err
+}
+
+// blameRelease turns the refusal of a node that does not know a call into ErrConflict.
+func (e *Error) blameRelease(verb string) {
+	e.Type, e.Title = rules.ProblemType+string(ErrConflict), "Conflict with the cluster's current state"
+	e.Detail = "a node runs an older release, which cannot " + verb + " resources: upgrade all nodes first"
 }
 
 // ListResourcesOptions are the options of ListResources. All are optional.
@@ -124,18 +162,12 @@ func (c *Client) ListResources(ctx context.Context, o ListResourcesOptions) (*Re
 	if o.After != "" {
 		q.query.Set("after", o.After)
 	}
-	var page ResourcePage
-	err := c.call(ctx, q, func(a *answer) error {
-		page = ResourcePage{}
-		if err := json.Unmarshal(a.body, &page); err != nil || page.Resources != nil {
-			return err
-		}
-		return errors.New(`it has no "resources"`)
+	var page *ResourcePage
+	err := c.call(ctx, q, func(a *answer) (err error) {
+		page, err = parseResourcePage(a.body)
+		return err
 	})
-	if err != nil {
-		return nil, err
-	}
-	return &page, nil
+	return page, err
 }
 
 // Resources iterates over all resources, ordered by id. It ends after an error. It is not a
@@ -173,8 +205,21 @@ func parseResource(body []byte) (*Resource, error) {
 	if err := json.Unmarshal(body, &r); err != nil {
 		return nil, err
 	}
-	if r.ID == "" || r.Data == nil {
+	if r.incomplete() {
 		return nil, errors.New(`it has no "id" or no "data"`)
 	}
 	return &r, nil
 }
+
+func parseResourcePage(body []byte) (*ResourcePage, error) {
+	var page ResourcePage
+	if err := json.Unmarshal(body, &page); err != nil {
+		return nil, err
+	}
+	if page.Resources == nil || slices.ContainsFunc(page.Resources, Resource.incomplete) {
+		return nil, errors.New(`it has no "resources", each with "id" and "data"`)
+	}
+	return &page, nil
+}
+
+func (r Resource) incomplete() bool { return r.ID == "" || r.Data == nil }

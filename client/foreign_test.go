@@ -1,0 +1,115 @@
+package client_test
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/loopback"
+)
+
+// Every call goes first to an address that leads to another program.
+func TestOnlyOncedIsBelieved(t *testing.T) {
+	for name, h := range map[string]http.HandlerFunc{
+		"200":         say(200, `{"status":"ok"}`),
+		"201":         say(201, `{"id":"7"}`),
+		"other lists": say(200, `{"resources":[{"name":"pods"}],"keys":[{"kty":"RSA"}]}`),
+		"202":         say(202, `{"resources":[],"keys":[]}`),
+		"302":         say(302, "", "Location: /login"),
+		"401":         say(401, "log in"),
+		"404":         say(404, "no such page"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			other, ctx, key, calls := serveBad(t, h), patient(t), rand.Text(), int64(0)
+			c := &caller{t, ctx, dial(t, []string{other.URL, shared()[0]})}
+			next := func() *caller {
+				calls++
+				c.c.BeginAtFirstNode()
+				return c
+			}
+			id := next().created(1, client.CreateOptions{}).ID
+			if got, err := next().c.GetResource(ctx, id); err != nil || string(got.Data) != "1" {
+				t.Errorf("get: %+v, %v", got, err)
+			}
+			if page, err := next().c.ListResources(ctx, client.ListResourcesOptions{}); err != nil || len(page.Resources) == 0 || page.Resources[0].ID == "" {
+				t.Errorf("list resources: %+v, %v", page, err)
+			}
+			c.ok("delete", next().c.DeleteResource(ctx, id))
+			_, err := next().c.GetResource(ctx, id)
+			c.refused("get after the delete", err, client.ErrNotFound)
+
+			fence := next().granted(key, client.ClaimOptions{}).Fence
+			if until, err := next().c.Renew(ctx, key, fence, time.Minute); err != nil || until.IsZero() {
+				t.Errorf("renew: %v, %v", until, err)
+			}
+			if page, err := next().c.List(ctx, client.ListOptions{Prefix: key}); err != nil || len(page.Records) != 1 {
+				t.Errorf("list keys: %+v, %v", page, err)
+			}
+			c.ok("release", next().c.Release(ctx, key, fence))
+			if record, err := next().c.Cancel(ctx, key, client.CancelOptions{}); err != nil || record.State != client.Cancelled {
+				t.Errorf("cancel: %+v, %v", record, err)
+			}
+			if n := other.asked.Load(); n < calls {
+				t.Errorf("the other program got %d of %d calls", n, calls)
+			}
+		})
+	}
+}
+
+func TestAForeignRefusalIsReportedWithItsAddress(t *testing.T) {
+	for ambiguous, h := range map[bool]http.HandlerFunc{false: say(403, "no"), true: breakOff} {
+		proxy, other := serveBad(t, say(404, "no such page")), serveBad(t, h)
+		c := dial(t, []string{proxy.URL, other.URL, loopback.Refusing(t)})
+		c.BeginAtFirstNode()
+		_, err := c.CreateResource(patient(t), 1, client.CreateOptions{})
+		e, ok := errors.AsType[*client.Error](err)
+		if !ok || e.Type != "about:blank" || e.Status != 404 || e.Retryable || e.Ambiguous != ambiguous || !strings.Contains(e.Error(), proxy.URL) {
+			t.Errorf("the error is %#v", err)
+		}
+		if a, b := proxy.asked.Load(), other.asked.Load(); a != 1 || b != 1 {
+			t.Errorf("the addresses got %d and %d requests", a, b)
+		}
+	}
+}
+
+// The call ends during its second try at the only node that runs.
+func TestTheErrorIsWhatANodeLastSaid(t *testing.T) {
+	for _, problem := range []string{unavailable, overloaded} {
+		ctx, cancel := context.WithCancel(patient(t))
+		defer cancel()
+		var responded atomic.Bool
+		node := serveBad(t, func(w http.ResponseWriter, r *http.Request) {
+			if responded.Swap(true) {
+				cancel()
+				panic(http.ErrAbortHandler)
+			}
+			say(503, problem)(w, r)
+		})
+		_, err := dial(t, []string{node.URL, loopback.Refusing(t), serveBad(t, say(429, "")).URL}).CreateResource(ctx, 1, client.CreateOptions{})
+		e, ok := errors.AsType[*client.Error](err)
+		if !ok || e.Detail != "d" || !e.Ambiguous || !errors.Is(err, client.ErrUnavailable) || !errors.Is(err, context.Canceled) {
+			t.Errorf("the error is %#v", err)
+		}
+	}
+}
+
+// By chance, 90 clients miss one of three nodes less than once in 10^15 runs.
+func TestNewClientsBeginAtAnyNode(t *testing.T) {
+	nodes := []*bad{serveBad(t, say(204, "")), serveBad(t, say(204, "")), serveBad(t, say(204, ""))}
+	for range 90 {
+		if err := dial(t, []string{nodes[0].URL, nodes[1].URL, nodes[2].URL}).Release(patient(t), "k", 1); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i, n := range nodes {
+		if n.asked.Load() == 0 {
+			t.Errorf("node %d got no call", i+1)
+		}
+	}
+}
