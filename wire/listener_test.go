@@ -46,13 +46,16 @@ func TestOneConnectionTooManyWaits(t *testing.T) {
 	if status, _ := ask(t, first, plainGet); status != 404 {
 		t.Fatal(status)
 	}
-	_ = second.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
+	if _, err := io.WriteString(second, plainGet); err != nil {
+		t.Fatal(err)
+	}
+	_ = second.SetReadDeadline(time.Now().Add(200 * time.Millisecond))
 	if _, err := second.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("while one is open, another gets %v", err)
+		t.Fatalf("while one connection is open, a read of the second one ends with the error %v, want a timeout", err)
 	}
 	first.Close()
 	_ = second.SetReadDeadline(time.Now().Add(30 * time.Second))
-	if status, _ := ask(t, second, plainGet); status != 404 {
+	if status, _ := ask(t, second, ""); status != 404 { // its request is already sent
 		t.Errorf("after it the other gets %d", status)
 	}
 }

@@ -35,7 +35,7 @@ func (m *testNode) createToken(name string, role fsm.Role) string {
 
 // startSecure starts a node that uses TLS and refuses callers without a token. It also returns the
 // output of `onced cert ca`.
-func startSecure(t *testing.T, tune ...func(*testNode)) (*testNode, *cert.File) {
+func startSecure(t *testing.T, via transport, tune ...func(*testNode)) (*testNode, *cert.File) {
 	t.Helper()
 	file, err := cert.New(time.Now())
 	if err != nil {
@@ -53,7 +53,7 @@ func startSecure(t *testing.T, tune ...func(*testNode)) (*testNode, *cert.File) 
 	if err != nil {
 		t.Fatal(err)
 	}
-	nodes := startNodes(t, 1, func(m *testNode) {
+	nodes := startNodes(t, 1, via, func(m *testNode) {
 		keeper, err := cert.Open(cert.Config{File: path, Node: m.cfg.NodeID, Log: testLog(t)})
 		if err != nil {
 			t.Fatal(err)
@@ -70,7 +70,7 @@ func startSecure(t *testing.T, tune ...func(*testNode)) (*testNode, *cert.File) 
 
 func TestAGatewayNeedsAToken(t *testing.T) {
 	t.Parallel()
-	node, trusted := startSecure(t)
+	node, trusted := startSecure(t, viaRequests)
 	shop, beside := node.createToken("shop", fsm.Role_CLIENT), node.createToken("beside", fsm.Role_GATEWAY)
 	var renewed atomic.Pointer[string]
 	renewed.Store(&shop)
@@ -104,7 +104,7 @@ func TestAGatewayNeedsAToken(t *testing.T) {
 
 func TestCredentialsAreKeptWhileNodesAreNotReady(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaRequests, nil)
 	var checks, renewed atomic.Int64
 	nodes[0].put(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 		checks.Add(1)
@@ -122,7 +122,7 @@ func TestCredentialsAreKeptWhileNodesAreNotReady(t *testing.T) {
 // TestANodeThatRefusesTheTokenIsAskedOnceASecond: a revoked token stays in the file for a while.
 func TestANodeThatRefusesTheTokenIsAskedOnceASecond(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaRequests, nil)
 	const old, renewed = "onced_old_1", "onced_new_1"
 	var token atomic.Pointer[string]
 	token.Store(new(old))
@@ -153,8 +153,8 @@ func TestANodeThatRefusesTheTokenIsAskedOnceASecond(t *testing.T) {
 
 func TestPlainTextAndTLSAreToldApart(t *testing.T) {
 	t.Parallel()
-	secure, trusted := startSecure(t)
-	plain := startNodes(t, 1, nil)
+	secure, trusted := startSecure(t, viaRequests)
+	plain := startNodes(t, 1, viaRequests, nil)
 	inPlain := connect(t, []*testNode{secure}, nil)
 	eventually(t, "the port to ask for TLS", func() bool { return strings.Contains(inPlain.Ready().Error(), "this port speaks TLS") })
 	overTLS := connect(t, plain, func(cfg *Config) { cfg.File = trusted })
@@ -189,7 +189,7 @@ func TestANameStandsForAllItsAddresses(t *testing.T) {
 
 func TestANodeIsFoundByItsName(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaRequests, nil)
 	c := connect(t, nodes, func(cfg *Config) {
 		_, port, _ := net.SplitHostPort(nodes[0].addr)
 		cfg.Nodes = []string{net.JoinHostPort("nodes.test", port), nodes[0].addr}

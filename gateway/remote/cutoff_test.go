@@ -28,9 +28,9 @@ type island struct {
 
 const islandID = "on-the-island"
 
-func startIsland(t *testing.T) *island {
+func startIsland(t *testing.T, via transport) *island {
 	s := new(island)
-	s.nodes = startNodes(t, 3, func(m *testNode) {
+	s.nodes = startNodes(t, 3, via, func(m *testNode) {
 		if m.cfg.NodeID == "n1" {
 			m.cfg.NodeID, m.cfg.Peers[0].ID = islandID, islandID
 		}
@@ -120,7 +120,7 @@ func TestAGatewayInANodeThatIsCutOffWaitsToRecordAnOutcome(t *testing.T) {
 		t.Skip("it waits for a timeout")
 	}
 	t.Parallel()
-	s := startIsland(t)
+	s := startIsland(t, viaRequests)
 	node := s.nodes[0].node
 	charge, reconnect := s.charger(t, node, node.CutOff)
 	first := make(chan string, 1)
@@ -151,24 +151,21 @@ func TestAGatewayBesideItsServiceRecordsAnOutcomeAtANodeThatIsNotCutOff(t *testi
 		t.Skip("it waits for a timeout")
 	}
 	t.Parallel()
-	for _, name := range []string{"Requests", "Link"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := startIsland(t)
-			c := connect(t, s.nodes, nil)
-			charge, _ := s.charger(t, c, func() bool { return false })
-			eventually(t, "the first node to be preferred", func() bool {
-				n := c.firstUsable(new(search))
-				return n != nil && n.addr == s.nodes[0].addr
-			})
-			for _, want := range []string{"200 run 1, replayed: ", "200 run 1, replayed: true"} {
-				if got := charge("k"); got != want {
-					t.Errorf("the answer is %s, want %s", got, want)
-				}
-			}
-			if rec := s.nodes[1].record("k"); rec.GetState() != fsm.State_COMPLETED {
-				t.Errorf("the majority has the record %v", rec)
-			}
+	eachTransport(t, func(t *testing.T, via transport) {
+		s := startIsland(t, via)
+		c := connect(t, s.nodes, nil)
+		charge, _ := s.charger(t, c, func() bool { return false })
+		eventually(t, "the first node to be preferred", func() bool {
+			n := c.firstUsable(new(search))
+			return n != nil && n.addr == s.nodes[0].addr
 		})
-	}
+		for _, want := range []string{"200 run 1, replayed: ", "200 run 1, replayed: true"} {
+			if got := charge("k"); got != want {
+				t.Errorf("the answer is %s, want %s", got, want)
+			}
+		}
+		if rec := s.nodes[1].record("k"); rec.GetState() != fsm.State_COMPLETED {
+			t.Errorf("the majority has the record %v", rec)
+		}
+	})
 }

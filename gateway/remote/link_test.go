@@ -24,21 +24,6 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// TestOverALink runs tests again with commands that share a connection.
-func TestOverALink(t *testing.T) {
-	t.Parallel()
-	t.Run("commands", TestAKeyIsClaimedCompletedAndReplayed)
-	t.Run("lost answer", TestAGrantWhoseAnswerWasLostIsGivenAgain)
-	t.Run("given up", TestAClaimThatWasGivenUpIsTakenBack)
-	t.Run("another cluster", TestNodesOfAnotherClusterAreLeftOut)
-	if !testing.Short() {
-		t.Run("503", TestAClaimIsTakenBackAfterA503)
-		t.Run("deadline", TestACommandEndsAtItsDeadline)
-		t.Run("wait", TestTheNextNodeWaitsForWhatIsLeft)
-		t.Run("silent node", TestWhatWaitsAtASilentNodeGoesOnElsewhere)
-	}
-}
-
 // overLink calls send until none of its commands has reached m as an HTTP request of its own. The
 // gateway gives a link up when the feature level rises, or a busy machine delays a check.
 func (c *Cluster) overLink(t *testing.T, m *testNode, send func()) {
@@ -96,7 +81,7 @@ func answered(t *testing.T, metrics *prometheus.Registry, status int) float64 {
 func TestEachCommandOnALinkIsCheckedAndCounted(t *testing.T) {
 	t.Parallel()
 	metrics, audit := prometheus.NewRegistry(), new(lines)
-	node, trusted := startSecure(t, func(m *testNode) {
+	node, trusted := startSecure(t, viaLink, func(m *testNode) {
 		m.api.Metrics, m.api.Audit = metrics, wire.NewAudit(slog.New(slog.NewTextHandler(audit, nil)))
 	})
 	var token atomic.Pointer[string]
@@ -142,7 +127,7 @@ func TestEachCommandOnALinkIsCheckedAndCounted(t *testing.T) {
 
 func TestLongCommandsGoPastTheLinkAndLongAnswersOverIt(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaLink, nil)
 	c := connect(t, nodes, nil)
 	body := make([]byte, 1<<20)
 	rand.Read(body)
@@ -196,7 +181,7 @@ func (c lossy) Write(b []byte) (int, error) {
 
 func TestNoCommandFailsBehindAProxyThatPassesNoLink(t *testing.T) {
 	t.Parallel()
-	node := startNodes(t, 1, nil)[0]
+	node := startNodes(t, 1, viaLink, nil)[0]
 	for name, tc := range map[string]struct {
 		upgrade    func(http.ResponseWriter, *http.Request) bool
 		dropFrames bool
@@ -234,7 +219,7 @@ func TestACommandOnALinkThatIsLostInSilenceIsSentAgain(t *testing.T) {
 	}
 	t.Parallel()
 	var drops atomic.Bool
-	c, _ := behind(t, startNodes(t, 1, nil)[0], &drops, nil)
+	c, _ := behind(t, startNodes(t, 1, viaLink, nil)[0], &drops, nil)
 	c.awaitLink(t)
 	drops.Store(true)
 	c.begin(t, "k", fsm.Code_GRANTED)
@@ -244,7 +229,7 @@ func TestACommandOnALinkThatIsLostInSilenceIsSentAgain(t *testing.T) {
 
 func TestANodeThatStopsAnswersWhatIsOnItsLinks(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaLink, nil)
 	c := connect(t, nodes, nil)
 	l, arrived, stopped := c.awaitLink(t), make(chan struct{}), make(chan error, 1)
 	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
@@ -266,7 +251,7 @@ func TestANodeThatStopsAnswersWhatIsOnItsLinks(t *testing.T) {
 
 func TestALinkStaysIfItCannotBeReplaced(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaLink, nil)
 	c := connect(t, nodes, nil)
 	n := &node{cluster: c, endpoint: endpoint{nodes[0].addr, nodes[0].addr}, pool: (*c.nodes.Load())[0].pool} // nothing watches it
 	defer n.retireLink()
@@ -284,7 +269,7 @@ func TestALinkStaysIfItCannotBeReplaced(t *testing.T) {
 
 func TestAnUnreadyNodeIsAskedLessAndLessOften(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaRequests, nil)
 	var checks atomic.Int32
 	nodes[0].put(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 		checks.Add(1)

@@ -101,70 +101,74 @@ func (l *load) end() {
 
 func TestNoRequestFailsWhileEachNodeIsLostInTurn(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 3, nil)
-	l := startLoad(t, connect(t, nodes, nil), 8)
-	l.goOn(50)
-	for _, m := range append([]*testNode{leader(t, nodes)}, nodes...) {
-		m.kill()
+	eachTransport(t, func(t *testing.T, via transport) {
+		nodes := startNodes(t, 3, via, nil)
+		l := startLoad(t, connect(t, nodes, nil), 8)
 		l.goOn(50)
-		m.start()
-		m.awaitReady()
-	}
-	l.goOn(50)
-	l.end()
+		for _, m := range append([]*testNode{leader(t, nodes)}, nodes...) {
+			m.kill()
+			l.goOn(50)
+			m.start()
+			m.awaitReady()
+		}
+		l.goOn(50)
+		l.end()
+	})
 }
 
 // TestWhatWaitsAtASilentNodeGoesOnElsewhere: the node accepts connections, and answers nothing.
 func TestWhatWaitsAtASilentNodeGoesOnElsewhere(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 3, nil)
-	c := connect(t, nodes, nil)
-	c.begin(t, "before", fsm.Code_GRANTED)
-	eventually(t, "the other nodes to be known", func() bool {
-		for _, n := range *c.nodes.Load() {
-			if n.fault.Load() != nil {
-				return false
+	eachTransport(t, func(t *testing.T, via transport) {
+		nodes := startNodes(t, 3, via, nil)
+		c := connect(t, nodes, nil)
+		c.begin(t, "before", fsm.Code_GRANTED)
+		eventually(t, "the other nodes to be known", func() bool {
+			for _, n := range *c.nodes.Load() {
+				if n.fault.Load() != nil {
+					return false
+				}
 			}
+			return true
+		})
+		silent := make(chan struct{})
+		var asked atomic.Int64
+		nodes[0].put(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
+			if r.Method == http.MethodPost {
+				asked.Add(1)
+			}
+			select {
+			case <-silent:
+			case <-r.Context().Done():
+			}
+		})
+		c.begin(t, "k", fsm.Code_GRANTED)
+		if asked.Load() != 1 {
+			t.Errorf("%d commands have gone to the silent node, want 1", asked.Load())
 		}
-		return true
-	})
-	silent := make(chan struct{})
-	var asked atomic.Int64
-	nodes[0].put(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
-		if r.Method == http.MethodPost {
-			asked.Add(1)
-		}
-		select {
-		case <-silent:
-		case <-r.Context().Done():
-		}
-	})
-	c.begin(t, "k", fsm.Code_GRANTED)
-	if asked.Load() != 1 {
-		t.Errorf("%d commands have gone to the silent node, want 1", asked.Load())
-	}
-	nodes[0].put(nil)
-	close(silent)
-	near := (*c.nodes.Load())[0]
-	eventually(t, "the near node to be asked again", func() bool { return near.fault.Load() == nil })
-	var back atomic.Bool
-	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
-		if r.Method == http.MethodPost {
-			back.Store(true)
-		}
-		handler.ServeHTTP(w, r)
-	})
-	keys := 0
-	eventually(t, "a command to go to the near node", func() bool { // on a busy machine it may miss another check
-		keys++
-		c.begin(t, fmt.Sprint("after-", keys), fsm.Code_GRANTED)
-		return back.Load()
+		nodes[0].put(nil)
+		close(silent)
+		near := (*c.nodes.Load())[0]
+		eventually(t, "the near node to be asked again", func() bool { return near.fault.Load() == nil })
+		var back atomic.Bool
+		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
+			if r.Method == http.MethodPost {
+				back.Store(true)
+			}
+			handler.ServeHTTP(w, r)
+		})
+		keys := 0
+		eventually(t, "a command to go to the near node", func() bool { // on a busy machine it may miss another check
+			keys++
+			c.begin(t, fmt.Sprint("after-", keys), fsm.Code_GRANTED)
+			return back.Load()
+		})
 	})
 }
 
 func TestANodeThatWasQuickIsGivenUpSooner(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaRequests, nil)
 	c := connect(t, nodes, nil)
 	c.begin(t, "k", fsm.Code_GRANTED) // now the node is known
 	nodes[0].put(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) { <-r.Context().Done() })
@@ -181,7 +185,7 @@ func TestANodeThatWasQuickIsGivenUpSooner(t *testing.T) {
 // ready.
 func TestANodeThatIsNotReadyIsBetterThanNone(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaRequests, nil)
 	c := connect(t, nodes, nil)
 	c.propose(t, fsm.Kind_COMPLETE, "k", c.begin(t, "k", fsm.Code_GRANTED))
 	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
@@ -197,7 +201,7 @@ func TestANodeThatIsNotReadyIsBetterThanNone(t *testing.T) {
 
 func TestWithoutANodeTheErrorSaysWhy(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaRequests, nil)
 	// Nodes of the first release do not have this path.
 	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 		r.URL.Path = "/v1/no-such-path"
@@ -223,26 +227,28 @@ func TestWithoutANodeTheErrorSaysWhy(t *testing.T) {
 
 func TestNodesOfAnotherClusterAreLeftOut(t *testing.T) {
 	t.Parallel()
-	ours, theirs := startNodes(t, 1, nil), startNodes(t, 1, nil)
-	c := connect(t, ours, nil)
-	c.begin(t, "k", fsm.Code_GRANTED)
-	c.setNodes([]endpoint{{theirs[0].addr, theirs[0].addr}, {ours[0].addr, ours[0].addr}})
-	c.begin(t, "k", fsm.Code_IN_FLIGHT)
-	other := (*c.nodes.Load())[0]
-	eventually(t, "the other node to be known for what it is", func() bool {
-		f := other.fault.Load()
-		return f != nil && strings.Contains(f.why, "belongs to the cluster")
+	eachTransport(t, func(t *testing.T, via transport) {
+		ours, theirs := startNodes(t, 1, via, nil), startNodes(t, 1, via, nil)
+		c := connect(t, ours, nil)
+		c.begin(t, "k", fsm.Code_GRANTED)
+		c.setNodes([]endpoint{{theirs[0].addr, theirs[0].addr}, {ours[0].addr, ours[0].addr}})
+		c.begin(t, "k", fsm.Code_IN_FLIGHT)
+		other := (*c.nodes.Load())[0]
+		eventually(t, "the other node to be known for what it is", func() bool {
+			f := other.fault.Load()
+			return f != nil && strings.Contains(f.why, "belongs to the cluster")
+		})
+		c.begin(t, "k", fsm.Code_IN_FLIGHT)
+		c.setNodes([]endpoint{{theirs[0].addr, theirs[0].addr}}) // as after a restore
+		c.begin(t, "k", fsm.Code_GRANTED)
 	})
-	c.begin(t, "k", fsm.Code_IN_FLIGHT)
-	c.setNodes([]endpoint{{theirs[0].addr, theirs[0].addr}}) // as after a restore
-	c.begin(t, "k", fsm.Code_GRANTED)
 }
 
 // TestLostClaimsLeaveRoomForReplays: without a majority every claim gets 503, and the read by which
 // the gateway looks for its grant waits at the node.
 func TestLostClaimsLeaveRoomForReplays(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaRequests, nil)
 	c := connect(t, nodes, nil)
 	c.begin(t, "before", fsm.Code_GRANTED)
 	var reads atomic.Int64

@@ -24,7 +24,7 @@ func byNames(m *testNode, names ...string) func(*Config) {
 // An ingress has one address for all names, and no backend for the first.
 func TestRequestsAndLinksHaveTheConfiguredNameAsHost(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, nil)
+	nodes := startNodes(t, 1, viaLink, nil)
 	nodes[0].put(func(w http.ResponseWriter, r *http.Request, api http.Handler) {
 		if host, _, _ := net.SplitHostPort(r.Host); host != "n2.test" {
 			http.NotFound(w, r)
@@ -38,6 +38,6 @@ func TestRequestsAndLinksHaveTheConfiguredNameAsHost(t *testing.T) {
 
 func TestANodeThatRefusesTheNameIsReachedByItsAddress(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, func(m *testNode) { m.api.Names = []string{"localhost"} })
+	nodes := startNodes(t, 1, viaRequests, func(m *testNode) { m.api.Names = []string{"localhost"} })
 	connect(t, nodes, byNames(nodes[0], "unlisted.test")).begin(t, "k", fsm.Code_GRANTED)
 }

@@ -27,9 +27,28 @@ var _ gateway.Cluster = (*Cluster)(nil)
 // patience is the time limit of every wait in these tests. A test that reaches it has failed.
 const patience = 30 * time.Second
 
+// transport is how a gateway's commands reach the nodes of a test.
+type transport string
+
+const (
+	viaLink     transport = "link"     // they share a connection, as in production
+	viaRequests transport = "requests" // each is an HTTP request, as behind a proxy that passes no link
+)
+
+// eachTransport runs test once with each transport, in parallel.
+func eachTransport(t *testing.T, test func(*testing.T, transport)) {
+	for _, via := range []transport{viaLink, viaRequests} {
+		t.Run(string(via), func(t *testing.T) {
+			t.Parallel()
+			test(t, via)
+		})
+	}
+}
+
 // testNode is a node of a cluster, in this process. Its API has its own port.
 type testNode struct {
 	t      testing.TB
+	via    transport
 	cfg    cluster.Config
 	api    api.Config
 	secure wire.SecurePort
@@ -53,12 +72,12 @@ func (w testWriter) Write(b []byte) (int, error) {
 }
 
 // startNodes starts a cluster of n nodes, and waits until each is ready. tune may be nil.
-func startNodes(t testing.TB, n int, tune func(*testNode)) []*testNode {
+func startNodes(t testing.TB, n int, via transport, tune func(*testNode)) []*testNode {
 	t.Helper()
 	addrs, all := loopback.FreeFor(t, n), make([]*testNode, n)
 	for i, cfg := range inprocess.Configs(t, n) {
 		cfg.HTTPAddr = addrs[i]
-		m := &testNode{t: t, addr: addrs[i], cfg: cfg, api: api.Config{
+		m := &testNode{t: t, via: via, addr: addrs[i], cfg: cfg, api: api.Config{
 			TTL: 24 * time.Hour, Lease: 30 * time.Second, MaxBody: 1 << 20, MaxWait: 30 * time.Second, MaxInFlight: 4096, MaxWaiters: 1024,
 			IsOperator: (*cert.Keeper)(nil).IsOperator,
 		}}
@@ -87,7 +106,7 @@ func (m *testNode) start() {
 	}
 	m.node, m.served = node, make(chan struct{})
 	m.server = link.NewServer(api.NewHTTPServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !withLinks(m.t) {
+		if m.via == viaRequests {
 			r.Header.Del("Upgrade")
 		}
 		if f := m.between.Load(); f != nil {
@@ -166,17 +185,13 @@ func connect(t testing.TB, nodes []*testNode, tune func(*Config)) *Cluster {
 	}
 	c := New(cfg)
 	t.Cleanup(c.Close)
-	if withLinks(t) && len(nodes) > 0 {
+	if len(nodes) > 0 && nodes[0].via == viaLink {
 		// A link is replaced when the level rises.
 		eventually(t, "the feature level to rise", func() bool { return c.Meta().FeatureLevel == fsm.FeatureLevel })
 		c.awaitLink(t)
 	}
 	return c
 }
-
-// withLinks reports whether the nodes of a test accept links: they do if its name has "Link". In
-// other tests each command is an HTTP request.
-func withLinks(t testing.TB) bool { return strings.Contains(t.Name(), "Link") }
 
 // awaitLink waits until commands to the first node use a link.
 func (c *Cluster) awaitLink(t testing.TB) (l *nodeLink) {
