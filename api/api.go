@@ -57,8 +57,11 @@ type Cluster interface {
 	// there are more. after is the last key of the previous page.
 	Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit int) ([]fsm.Held, bool, error)
 	Resource(namespace, id string) (*fsm.Resource, error)
+	// IndexedResource returns the resource that the index names for a unique value, or nil.
+	IndexedResource(namespace string, u *fsm.Unique) (*fsm.Resource, error)
 	UniqueFields(namespace string) ([]string, error)
 	Resources(namespace, after string, limit int) ([]fsm.ListedResource, bool, error)
+	AllResources(after fsm.Key, limit int) ([]fsm.ListedResource, bool, error) // of all namespaces
 	Meta() *fsm.Meta
 	Hash() ([32]byte, error) // of the whole state
 	// Now returns an estimate of cluster time, in milliseconds.

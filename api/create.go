@@ -135,12 +135,18 @@ func uniquesOf(data jsontext.Value, fields []string, numbers wire.Numbers) (uniq
 		if v == nil || v.Kind() == 'n' {
 			continue
 		}
-		canonical, err := wire.AppendCanonical(nil, v, numbers)
+		unique, err := uniqueOf(field, v, numbers)
 		if err != nil {
 			return nil, malformed("data", err)
 		}
-		sum := sha256.Sum256(canonical)
-		uniques = append(uniques, &fsm.Unique{Field: field, Value: sum[:]})
+		uniques = append(uniques, unique)
 	}
 	return uniques, nil
+}
+
+// uniqueOf returns the index entry for one value of a unique field.
+func uniqueOf(field string, value jsontext.Value, numbers wire.Numbers) (*fsm.Unique, error) {
+	canonical, err := wire.AppendCanonical(nil, value, numbers)
+	sum := sha256.Sum256(canonical)
+	return &fsm.Unique{Field: field, Value: sum[:]}, err
 }

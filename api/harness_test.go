@@ -201,6 +201,14 @@ func (n *node) Resource(namespace, id string) (*fsm.Resource, error) {
 	return n.machine.Resource(namespace, id)
 }
 
+func (n *node) IndexedResource(namespace string, u *fsm.Unique) (*fsm.Resource, error) {
+	return n.machine.IndexedResource(namespace, u)
+}
+
+func (n *node) AllResources(after fsm.Key, limit int) ([]fsm.ListedResource, bool, error) {
+	return n.machine.AllResources(after, limit)
+}
+
 func (n *node) UniqueFields(namespace string) ([]string, error) {
 	return n.machine.UniqueFields(namespace)
 }

@@ -50,7 +50,7 @@ func (s *server) listKeys(x *exchange) error {
 }
 
 // sendKeys sends a page of keys. If all is true, they are of all namespaces, and the cursor "next"
-// includes the namespace: "orders%2Fshop/a" is the key a in the namespace orders/shop.
+// includes the namespace.
 func (s *server) sendKeys(x *exchange, keys []fsm.Held, more, all bool) error {
 	views, last := make([]Record, len(keys)), ""
 	for i, k := range keys {
@@ -60,10 +60,13 @@ func (s *server) sendKeys(x *exchange, keys []fsm.Held, more, all bool) error {
 		}
 		last = k.Key.Key
 		if all {
-			last = url.PathEscape(k.Key.Namespace) + "/" + k.Key.Key
+			last = formatCursor(k.Key.Namespace, k.Key.Key)
 		}
 	}
-	page := newPage("keys", views, more, last)
+	page := map[string]any{"keys": views}
+	if more && last != "" {
+		page["next"] = last
+	}
 	if all && x.query.Get("state") == "blocked" {
 		page["total"] = s.cluster.Meta().GetBlocked()
 	}
@@ -72,16 +75,6 @@ func (s *server) sendKeys(x *exchange, keys []fsm.Held, more, all bool) error {
 		page["restored_at"] = stamp(at)
 	}
 	return x.sendValue(http.StatusOK, page)
-}
-
-// newPage returns a page of a list: {"NAME":[…],"next":"…"}. If there are more elements, next is the
-// last id, and the next page begins after it.
-func newPage(name string, elements any, more bool, last string) map[string]any {
-	page := map[string]any{name: elements}
-	if more && last != "" {
-		page["next"] = last
-	}
-	return page
 }
 
 func (x *exchange) limit() (int, error) {
@@ -96,9 +89,11 @@ func (x *exchange) allNamespaces() (bool, error) {
 	case !all || err != nil:
 		return false, err
 	case x.caller.Role != Operator:
-		return false, wire.Forbidden.With("only an operator may list the keys of all namespaces: leave the query parameter all_namespaces out")
-	case x.query.Has("namespace") || x.query.Get("prefix") != "":
-		return false, wrong("all_namespaces", "leave out namespace and prefix, or all_namespaces")
+		return false, wire.Forbidden.With("only an operator may list all namespaces: leave the query parameter all_namespaces out")
+	case x.query.Has("namespace"):
+		return false, wrong("all_namespaces", "leave out namespace, or all_namespaces")
+	case x.query.Get("prefix") != "":
+		return false, wrong("all_namespaces", "leave out prefix, or all_namespaces")
 	}
 	return true, nil
 }
@@ -162,8 +157,11 @@ func cursorBefore(prefix string) string {
 	return prefix[:last] + string([]byte{prefix[last] - 1, 0xff})
 }
 
-// parseCursor parses ?after= in a list of all namespaces: "orders%2Fshop/a", as sendKeys has sent
-// it, or "" for the first page.
+// formatCursor returns "next" for a list of all namespaces: "orders%2Fshop/a" is the key or resource a
+// in the namespace orders/shop.
+func formatCursor(namespace, name string) string { return url.PathEscape(namespace) + "/" + name }
+
+// parseCursor parses ?after= in a list of all namespaces: a result of formatCursor, or "" for the first page.
 func parseCursor(s string) (fsm.Key, error) {
 	namespace, key, ok := strings.Cut(s, "/")
 	namespace, err := url.PathUnescape(namespace)

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"net/http"
 	"strings"
 	"testing"
@@ -68,9 +69,12 @@ func TestANamespaceIsTakenWhereOperatorsNeedItAndIsChecked(t *testing.T) {
 		"GET /v1/keys": "", "GET /v1/keys/k": "", "POST /v1/keys/k/resolve": `{"retry":true}`, "POST /v1/keys/k/cancel": "", "DELETE /v1/keys/k": "",
 		"POST /v1/keys/k/erase": "",
 		"POST /v1/keys/k/ask":   "",
+		"POST /create":          `{"idempotencyKey":"c","data":1}`, "GET /resources": "", "GET /resources/x": "", "DELETE /resources/x": "",
 	}
+	withoutRecord := map[string]int{"GET /v1/keys": 200, "POST /create": 201, "GET /resources": 200, "DELETE /resources/x": 204} // otherwise 404
 	eachCall(func(method, path string, m method) {
-		body, takes := calls[strings.Replace(method, "HEAD", "GET", 1)+" "+path]
+		call := strings.Replace(method, "HEAD", "GET", 1) + " " + path
+		body, takes := calls[call]
 		t.Run(method+" "+path, func(t *testing.T) {
 			s.t = t
 			if !takes {
@@ -83,7 +87,7 @@ func TestANamespaceIsTakenWhereOperatorsNeedItAndIsChecked(t *testing.T) {
 			if path == "/v1/keys/k/cancel" { // the key has no record yet
 				s.send(method, path+"?namespace=new", body).wants(200)
 			} else {
-				s.send(method, path+"?namespace=no%20one%27s", body).wants(map[bool]int{true: 200, false: 404}[path == "/v1/keys"])
+				s.send(method, path+"?namespace=no%20one%27s", body).wants(cmp.Or(withoutRecord[call], 404))
 			}
 			defer func() { role = Operator }()
 			for _, role = range []fsm.Role{Client, Monitor} {

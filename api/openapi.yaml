@@ -22,8 +22,8 @@ info:
     is skipped. An unpaired surrogate (`"\ud83d"`) is kept in `data` as it was sent. Times are RFC 3339 in UTC, and
     durations are strings such as `"30s"`, `"1h30m"` or `"3d"`.
 
-    **Unknown query parameters** are refused too. An empty value counts as absent, except for `namespace`, `key` and `fence`, which
-    cannot be empty.
+    **Unknown query parameters** are refused too. An empty value counts as absent, except for `namespace`, `key`, `fence` and
+    `unique`, which cannot be empty, and for `value`.
 
     **Errors** are problem details (RFC 9457). `retryable` says whether you can send the same request again, unchanged.
 
@@ -70,6 +70,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/Key"
         - $ref: "#/components/parameters/Prefer"
+        - $ref: "#/components/parameters/Namespace"
       requestBody:
         required: true
         content:
@@ -113,10 +114,28 @@ paths:
     get:
       operationId: listResources
       tags: [resources]
-      summary: List resources, sorted by id
+      summary: List resources sorted by id, or find one by a unique value
       parameters:
         - $ref: "#/components/parameters/Limit"
         - $ref: "#/components/parameters/After"
+        - name: unique
+          in: query
+          description: |
+            A unique field, such as `email`. The page then has the one resource with `value` in this field, or none. Resources
+            from before the field was unique are not found. A field that is neither in `--unique` nor in the namespace's index
+            gets 400, which names those that are. Not with `after` or `all_namespaces`.
+          schema: {type: string, minLength: 1}
+        - name: value
+          in: query
+          description: |
+            The string to find, with `unique`. It may be empty. If no resource has this string, the number with this spelling
+            counts. Send `+` as `%2B`.
+          schema: {type: string}
+        - $ref: "#/components/parameters/Namespace"
+        - name: all_namespaces
+          in: query
+          description: List the resources of all namespaces, sorted by namespace and id. Only for operators, and not with `namespace`.
+          schema: {type: boolean, default: false}
       responses:
         "200":
           description: A page of resources.
@@ -147,6 +166,8 @@ paths:
       tags: [resources]
       summary: Get a resource
       description: The same bytes as in the response that created it. Keys expire, and resources do not.
+      parameters:
+        - $ref: "#/components/parameters/Namespace"
       responses:
         "200":
           description: The resource.
@@ -167,6 +188,8 @@ paths:
         Frees the resource's space and its unique values, also while the store is full. Until the key of the create
         expires, a retry of the create still gets its original response, and creates nothing. During an upgrade from a
         release without this call, it gets 409 `conflict` until all nodes are upgraded.
+      parameters:
+        - $ref: "#/components/parameters/Namespace"
       responses:
         "204":
           description: The resource is deleted, or did not exist. So the call is safe to repeat.
@@ -1477,7 +1500,10 @@ components:
       properties:
         id: {type: string}
         data:
-          description: As it was sent, byte for byte.
+          description: As it was sent, byte for byte. A page omits the whitespace between tokens.
+        namespace:
+          description: Only in a list with `all_namespaces=true`.
+          type: string
     State:
       description: A `cancelled` key has a response, too, which is a 409.
       type: string

@@ -1,16 +1,16 @@
 package api
 
 import (
-	"encoding/json"
 	"fmt"
 	"net/http"
 
+	"github.com/go-json-experiment/json/jsontext"
+
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
-// This file reads and deletes the resources that POST /create has stored.
+// This file gets and lists the resources that POST /create has stored.
 
 // getResource serves GET /resources/{id}. The answer has the same body as that to its create.
 func (s *server) getResource(x *exchange) error {
@@ -32,72 +32,101 @@ func (s *server) loadResource(x *exchange) (*fsm.Resource, error) {
 	return load(s, x, (*fsm.Resource).GetSize, func() (*fsm.Resource, error) { return s.cluster.Resource(x.namespace, x.target) })
 }
 
-func (s *server) listResources(x *exchange) error {
-	limit, err := x.limit()
-	if err != nil {
-		return err
-	}
-	listed, more, err := loadPage(s, x, func(l fsm.ListedResource) int64 { return l.Resource.Size }, func() ([]fsm.ListedResource, bool, error) {
-		return s.cluster.Resources(x.namespace, x.query.Get("after"), limit)
-	})
-	if err != nil {
-		return fmt.Errorf("list resources: %w", err)
-	}
-	bodies, last := make([]json.RawMessage, len(listed)), ""
-	for i, l := range listed {
-		if bodies[i], err = l.Resource.Plain(); err != nil {
-			return fmt.Errorf("read resource: %w", err)
-		}
-		last = l.ID
-	}
-	return x.sendValue(http.StatusOK, newPage("resources", bodies, more, last))
-}
-
-// deleteResource serves DELETE /resources/{id}. It responds with 204 whether or not the resource exists,
-// so a client that got no response can repeat the call.
-func (s *server) deleteResource(x *exchange) error {
-	resource, err := s.loadResource(x)
-	if err != nil {
-		return fmt.Errorf("get resource: %w", err)
-	}
-	c := &fsm.Command{Kind: fsm.Kind_DELETE_RESOURCE, Namespace: x.namespace, ResourceId: x.target}
-	if resource != nil && len(resource.Uniques) == 0 { // an earlier release may have stored it
-		if c.Uniques, err = s.possibleUniques(x.namespace, resource); err != nil {
-			return fmt.Errorf("find unique values of resource: %w", err)
-		}
-	}
-	o, err := s.cluster.Propose(x.context(), c)
-	switch {
-	case err != nil:
-		return fmt.Errorf("delete resource: %w", err)
-	case o.Code == fsm.Code_REFUSED:
-		return rules.BadRequest.With(fmt.Sprintf(`got %.70q: %s. Use the field "id" of the resource`, x.target, o.Reason))
-	case o.Code != fsm.Code_OK:
-		return wire.ProblemOfOutcome(o)
-	}
-	return x.finish(nil)
-}
-
-// possibleUniques returns each unique value that the create of a resource can have stored: for every field
-// that was ever unique, and also with long numbers rounded, as the first release hashed them.
-func (s *server) possibleUniques(namespace string, resource *fsm.Resource) (all []*fsm.Unique, _ error) {
-	fields, err := s.cluster.UniqueFields(namespace)
-	if err != nil || len(fields) == 0 {
-		return nil, err
-	}
+// dataOf returns the field "data" of a resource, as its create sent it.
+func dataOf(resource *fsm.Resource) (jsontext.Value, error) {
 	body, err := resource.Plain()
 	if err != nil {
 		return nil, err
 	}
 	members, err := parseObject(body, "the resource")
+	return members["data"], err
+}
+
+// listResources serves GET /resources: those of one namespace, or for an operator those of all.
+func (s *server) listResources(x *exchange) error {
+	limit, err := x.limit()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	for _, field := range fields {
-		for _, numbers := range []wire.Numbers{wire.Exact, wire.Rounded} {
-			uniques, _ := uniquesOf(members["data"], []string{field}, numbers) // a value that has no hash was never stored
-			all = append(all, uniques...)
+	all, err := x.allNamespaces()
+	if err != nil {
+		return err
+	}
+	if x.query.Has("unique") || x.query.Has("value") {
+		if all {
+			return wrong("all_namespaces", "a value is unique only within a namespace: name that with namespace")
+		}
+		return s.findResource(x)
+	}
+	read := func() ([]fsm.ListedResource, bool, error) {
+		return s.cluster.Resources(x.namespace, x.query.Get("after"), limit)
+	}
+	if all {
+		after, err := parseCursor(x.query.Get("after"))
+		if err != nil {
+			return err
+		}
+		read = func() ([]fsm.ListedResource, bool, error) { return s.cluster.AllResources(after, limit) }
+	}
+	listed, more, err := loadPage(s, x, func(l fsm.ListedResource) int64 { return l.Resource.Size }, read)
+	if err != nil {
+		return fmt.Errorf("list resources: %w", err)
+	}
+	return resourcePage{listed: listed, more: more, allNamespaces: all}.send(x)
+}
+
+// resourcePage is a response of GET /resources.
+type resourcePage struct {
+	listed        []fsm.ListedResource
+	more          bool // another page follows
+	allNamespaces bool // the items and the cursor carry the namespace
+}
+
+// send joins the stored bodies, which were validated at their create. encoding/json would parse each again.
+func (p resourcePage) send(x *exchange) error {
+	size := int64(128) // for the brackets and the cursor
+	for _, l := range p.listed {
+		size += l.Resource.Size + 1
+	}
+	page := append(make([]byte, 0, size), '{')
+	if p.more {
+		last := p.listed[len(p.listed)-1]
+		next := last.ID
+		if p.allNamespaces {
+			next = formatCursor(last.Namespace, last.ID)
+		}
+		page = fmt.Appendf(page, `"next":%s,`, wire.AppendString(nil, next))
+	}
+	page = append(page, `"resources":[`...)
+	for i, l := range p.listed {
+		body, err := l.Resource.Plain()
+		if err != nil {
+			return fmt.Errorf("read resource: %w", err)
+		}
+		if i > 0 {
+			page = append(page, ',')
+		}
+		page = appendCompact(page, body)
+		if p.allNamespaces { // in place of the closing brace
+			page = fmt.Appendf(page[:len(page)-1], `,"namespace":%s}`, wire.AppendString(nil, l.Namespace))
 		}
 	}
-	return all, nil
+	return x.sendJSON(http.StatusOK, append(page, "]}"...))
+}
+
+// appendCompact appends valid JSON without the white space between its tokens.
+func appendCompact(b, json []byte) []byte {
+	copied := 0
+	for i := 0; i < len(json); i++ {
+		if json[i] <= ' ' {
+			b, copied = append(b, json[copied:i]...), i+1
+		} else if json[i] == '"' {
+			for i++; json[i] != '"'; i++ { // to the end of the string
+				if json[i] == '\\' {
+					i++
+				}
+			}
+		}
+	}
+	return append(b, json[copied:]...)
 }

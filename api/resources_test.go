@@ -1,7 +1,12 @@
 package api
 
 import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"net/url"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -9,6 +14,45 @@ import (
 	"github.com/onced/onced/internal/tests/released"
 	"github.com/onced/onced/wire"
 )
+
+func TestAPageIsCompactJSON(t *testing.T) {
+	s := newService(t)
+	id := s.store("", "{ \"a b\": [1.0,\r\n\t\"<\\\" \\\\\" ] }")
+	s.store("", "2")
+	want := `{"next":"` + id + `","resources":[{"id":"` + id + `","data":{"a b":[1.0,"<\" \\"]}}]}`
+	if got := s.send("GET", "/resources?limit=1", "").wants(200).body; got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
+	}
+	for _, text := range []string{` 1 `, `""`, `[ "\\" , " \" " ]`, `{"é \ud83d" : { } }`} {
+		var want bytes.Buffer
+		if got, err := appendCompact(nil, []byte(text)), json.Compact(&want, []byte(text)); err != nil || string(got) != want.String() {
+			t.Errorf("%s becomes %s, want %s (%v)", text, got, &want, err)
+		}
+	}
+}
+
+func TestOnlyAnOperatorListsTheResourcesOfAllNamespaces(t *testing.T) {
+	s := newService(t)
+	var want, got []string
+	for _, namespace := range []string{`a"%`, "a/b", "a/b", "a/b2", "default"} {
+		want = append(want, namespace+" "+s.store("?namespace="+url.QueryEscape(namespace), "1"))
+	}
+	next := ""
+	for range 3 {
+		page := s.send("GET", "/resources?all_namespaces=true&limit=2&after="+url.QueryEscape(next), "").wants(200).json()
+		for _, item := range page["resources"].([]any) {
+			got = append(got, fmt.Sprint(item.(map[string]any)["namespace"], " ", item.(map[string]any)["id"]))
+		}
+		next, _ = page["next"].(string)
+	}
+	if !slices.Equal(got, want) || next != "" {
+		t.Errorf("it lists %q and then %q, want %q", got, next, want)
+	}
+	s.send("GET", "/resources?all_namespaces=true&after=an-id", "").wantsProblem(400, "bad-request")
+	s.send("GET", "/resources?all_namespaces=true&namespace=a", "").wantsProblem(400, "bad-request")
+	shop := s.send("POST", "/v1/tokens", `{"name":"shop"}`).secret(201)
+	s.as(shop, "GET", "/resources?all_namespaces=true", "").wantsProblem(403, "forbidden")
+}
 
 func TestAResourceIsDeleted(t *testing.T) {
 	s := newService(t, func(c *Config) { c.Unique = []string{"email"} })

@@ -49,7 +49,7 @@ func routes() (all []*route) {
 		r.allow = strings.Join(slices.Sorted(maps.Keys(r.methods)), ", ")
 	}
 	const key = "/v1/keys/{key}"
-	add("POST", "/create", Client, (*server).create)
+	add("POST", "/create", Client, (*server).create, "namespace")
 	add("POST", "/v1/commands", Gateway, (*server).command)
 	add("GET", "/v1/commands", Gateway, (*server).getReadyForCommands) // is this node ready for them?
 	add("POST", key+"/claim", Client, (*server).claim)
@@ -66,9 +66,9 @@ func routes() (all []*route) {
 	add("GET", "/v1/keys", Client, linearizable((*server).listKeys), "state", "prefix", "limit", "after", "namespace", "all_namespaces", "key")
 	add("GET", key, Client, (*server).getKey, "consistency", "namespace")
 	add("DELETE", key, Operator, (*server).forgetKey, "fence", "force", "namespace")
-	add("GET", "/resources", Client, linearizable((*server).listResources), "limit", "after")
-	add("GET", "/resources/{id}", Client, linearizable((*server).getResource))
-	add("DELETE", "/resources/{id}", Client, linearizable((*server).deleteResource))
+	add("GET", "/resources", Client, linearizable((*server).listResources), "limit", "after", "unique", "value", "namespace", "all_namespaces")
+	add("GET", "/resources/{id}", Client, linearizable((*server).getResource), "namespace")
+	add("DELETE", "/resources/{id}", Client, linearizable((*server).deleteResource), "namespace")
 	add("GET", "/v1/cluster", Monitor, (*server).getCluster)
 	add("GET", "/v1/cluster/state", Monitor, (*server).getState)
 	add("GET", "/v1/cluster/leader", Monitor, (*server).getLeader)

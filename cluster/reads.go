@@ -90,6 +90,11 @@ func (n *Node) Resource(namespace, id string) (*fsm.Resource, error) {
 	return read(n, func(m *fsm.Machine) (*fsm.Resource, error) { return m.Resource(namespace, id) })
 }
 
+// IndexedResource returns the resource that the index names for a unique value, or nil.
+func (n *Node) IndexedResource(namespace string, u *fsm.Unique) (*fsm.Resource, error) {
+	return read(n, func(m *fsm.Machine) (*fsm.Resource, error) { return m.IndexedResource(namespace, u) })
+}
+
 // UniqueFields returns the fields of which resources of a namespace have unique values.
 func (n *Node) UniqueFields(namespace string) ([]string, error) {
 	return read(n, func(m *fsm.Machine) ([]string, error) { return m.UniqueFields(namespace) })
@@ -98,6 +103,11 @@ func (n *Node) UniqueFields(namespace string) ([]string, error) {
 // Resources returns a page of resources, sorted by id, and whether there are more.
 func (n *Node) Resources(namespace, after string, limit int) ([]fsm.ListedResource, bool, error) {
 	return readPage(n, func(m *fsm.Machine) ([]fsm.ListedResource, bool, error) { return m.Resources(namespace, after, limit) })
+}
+
+// AllResources is Resources for all namespaces, sorted by namespace and id.
+func (n *Node) AllResources(after fsm.Key, limit int) ([]fsm.ListedResource, bool, error) {
+	return readPage(n, func(m *fsm.Machine) ([]fsm.ListedResource, bool, error) { return m.AllResources(after, limit) })
 }
 
 // Meta returns what the state machine stores about the cluster, such as its nodes.

@@ -3,6 +3,8 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // There are two ways to read. The command READ goes through the log. The methods of Machine read this
@@ -70,6 +72,21 @@ func (m *Machine) Resource(namespace, id string) (*Resource, error) {
 	return resource, nil
 }
 
+// IndexedResource returns the resource that the index names for a unique value. It returns nil if there
+// is no entry, or the entry has outlived its resource.
+func (m *Machine) IndexedResource(namespace string, u *Unique) (*Resource, error) {
+	key := appendUniqueKey(nil, namespace, u)
+	sealed, err := m.store.Get(key)
+	if err != nil || sealed == nil {
+		return nil, err
+	}
+	id, err := store.Unseal(Pair{Key: key, Value: sealed})
+	if err != nil {
+		return nil, fmt.Errorf("look up unique value: %w", err)
+	}
+	return m.Resource(namespace, string(id))
+}
+
 type ListQuery struct {
 	State  State  // only records that users see in this state (Record.Shown); ABSENT selects all
 	Prefix string // only keys that begin with it
@@ -78,8 +95,9 @@ type ListQuery struct {
 }
 
 type ListedResource struct {
-	ID       string
-	Resource *Resource
+	Namespace string
+	ID        string
+	Resource  *Resource
 }
 
 // maxPage is how many bytes of uncompressed bodies a list may have. It ends before the element that
@@ -114,8 +132,19 @@ func (m *Machine) List(namespace string, q ListQuery) (listed []Held, more bool,
 // Resources returns up to limit resources of a namespace, ordered by id, and whether there are
 // more. after is the last id of the page before.
 func (m *Machine) Resources(namespace, after string, limit int) (listed []ListedResource, more bool, err error) {
+	from, to := nameRange(tableResource, namespace, "", after)
+	return m.resourcesIn(from, to, limit)
+}
+
+// AllResources is Resources for all namespaces, ordered by namespace and id. after.Key is an id.
+func (m *Machine) AllResources(after Key, limit int) (listed []ListedResource, more bool, err error) {
+	from, _ := nameRange(tableResource, after.Namespace, "", after.Key)
+	return m.resourcesIn(from, []byte{tableResource + 1}, limit)
+}
+
+func (m *Machine) resourcesIn(from, to []byte, limit int) (listed []ListedResource, more bool, err error) {
 	page := page{limit: limit}
-	for p, err := range m.store.Scan(nameRange(tableResource, namespace, "", after)) {
+	for p, err := range m.store.Scan(from, to) {
 		var resource *Resource
 		if err == nil {
 			resource, err = openAs[Resource](p)
@@ -126,7 +155,8 @@ func (m *Machine) Resources(namespace, after string, limit int) (listed []Listed
 		if !page.add(resource.Size) {
 			return listed, true, nil
 		}
-		listed = append(listed, ListedResource{splitName(p.Key).Key, resource})
+		name := splitName(p.Key)
+		listed = append(listed, ListedResource{name.Namespace, name.Key, resource})
 	}
 	return listed, false, nil
 }
