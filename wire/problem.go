@@ -42,11 +42,17 @@ var (
 	Conflict = &rules.Problem{Slug: "conflict", Title: "Conflict with the cluster's current state", Status: http.StatusConflict}
 )
 
+// ErrGatewayRefused says that the nodes respond to a gateway with 401 or 403. Such an error also matches
+// cluster.ErrUnavailable, as the client can only retry.
+var ErrGatewayRefused = errors.New("the cluster does not accept this gateway's token or the name by which it calls the nodes: the gateway's log has the cause. Send the same request again, with the same key")
+
 // ProblemOf returns the problem to answer with after err. For an unknown error that is Internal.
 func ProblemOf(err error) *rules.Problem {
 	switch p, ok := errors.AsType[*rules.Problem](err); {
 	case ok:
 		return p
+	case errors.Is(err, ErrGatewayRefused):
+		return rules.Unavailable.With(ErrGatewayRefused.Error())
 	case errors.Is(err, cluster.ErrRemoved):
 		return rules.Unavailable.With(cluster.ErrRemoved.Error())
 	case errors.Is(err, cluster.ErrDamaged):
