@@ -170,8 +170,8 @@ func New(cfg Config) (*Gateway, error) {
 	g.problems.current, g.problems.changed = map[problemID]cluster.RouteProblem{}, make(chan struct{}, 1)
 	g.problems.forgetAfter.Store(int64(refusalsForgotten))
 	for _, r := range routes {
-		if r.Settles() && r.Key != config.KeyOff && !r.DeclaresLedger && !slices.Contains(r.Unknown, http.StatusInternalServerError) {
-			g.log.Warn(undeclaredLedger, "route", r.Path)
+		if warning := LedgerWarning(r.Settings, r.DeclaresLedger); warning != "" {
+			g.log.Warn(warning, "route", r.Path)
 		}
 		g.met.initGaps(r, routes) // counters begin at 0, as an alert only sees the increase of one that existed
 		if r.Key != config.KeyOff && r.RenewedToken != "run" && (r.IsPayment() || slices.ContainsFunc(r.Scope, config.Source.IsAuthorization)) {

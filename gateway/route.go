@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"net/http"
 	"slices"
 	"strings"
 
@@ -45,6 +46,15 @@ func (g *Gateway) routeOf(r *identity.Route) *route {
 		return nil
 	}
 	return g.routes[r.Index]
+}
+
+// LedgerWarning returns the warning for a route that records a 500 although its outcome check finds that
+// nothing was done, or "". s are the settings in force.
+func LedgerWarning(s Settings, declaresLedger bool) string {
+	if s.Settles() && s.Key != config.KeyOff && !declaresLedger && !slices.Contains(s.Unknown, http.StatusInternalServerError) {
+		return undeclaredLedger
+	}
+	return ""
 }
 
 // settlePaths are the paths of outcome checks, tidied and in lower case. Clients get 404 there: with

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/onced/onced/gateway"
 	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/config"
 )
@@ -25,8 +26,8 @@ type configCheckCmd struct {
 	File string `arg:"" help:"Configuration file of onced serve or onced gateway. The command is detected from the settings in the file."`
 }
 
-// Run prints a line for each mistake and hint, and fails if there are mistakes. It ignores the
-// environment and other flags.
+// Run prints a line for each mistake, warning and hint, and fails if there are mistakes. It ignores
+// the environment and other flags.
 func (c *configCheckCmd) Run(s *session) error {
 	return interruptible(s.ctx, func() error { return c.check(s) })
 }
@@ -37,17 +38,22 @@ func (c *configCheckCmd) check(s *session) error {
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(mistakes, func(m *config.Mistake) bool { return !m.Hint }) {
+	if !slices.ContainsFunc(mistakes, (*config.Mistake).Fails) {
 		mistakes = append(mistakes, settings.presetHints()...)
 	}
-	settings.locate(mistakes)
+	if _, fatal := settings.judge(mistakes); fatal == nil { // or nothing is in force. judge also adds the lines
+		mistakes = slices.Concat(mistakes, settings.notInForce(), settings.gatewayWarnings())
+	}
 	slices.SortStableFunc(mistakes, func(a, b *config.Mistake) int { return cmp.Compare(a.At.Line, b.At.Line) })
 	wrong := 0
 	for _, m := range mistakes {
 		m.At.Source = cmp.Or(m.At.Source, printablePath(c.File)) // a missing setting has no line
-		if m.Hint {
+		switch {
+		case m.Advice:
+			m.At.Source += ": warning"
+		case m.Hint:
 			m.At.Source += ": hint"
-		} else {
+		default:
 			wrong++
 		}
 		if _, err := fmt.Fprintln(s.stdout, oneLine(m)); err != nil {
@@ -62,6 +68,17 @@ func (c *configCheckCmd) check(s *session) error {
 		found = "it sets nothing, so a node would start with the defaults"
 	}
 	return s.printf("%s: %s\n", c.File, found)
+}
+
+// gatewayWarnings returns what a running gateway would log about its routes.
+func (c *sharedFlags) gatewayWarnings() (all config.Mistakes) {
+	for r := range c.appliedRoutes {
+		warning := gateway.LedgerWarning(r.inForce.Settings, r.DeclaresLedger())
+		all.Advise(warning != "", "", "route %s: %s", r.Path, warning).At = r.place()
+		all.Advise(r.inForce.Key != routeconfig.KeyOff && r.inForce.FallsBackToCookies(), "", "route %s: caller-url %s gets your users' cookies if it rejects a request without them, as after a token has expired. "+
+			"Set caller-headers: [Authorization] to withhold them, or add Cookie if that host checks your sessions", r.Path, r.inForce.CallerURL).At = r.place()
+	}
+	return all
 }
 
 var namesPayment = regexp.MustCompile(`(?i)charge|\bpay|checkout|refund`)
@@ -94,7 +111,7 @@ func checkFile(path string) (*sharedFlags, config.Mistakes, error) {
 		return nil, nil, err
 	}
 	node := &parsed.Serve
-	if len(gateway.Nodes) > 0 && node.mistakes().Err() != nil {
+	if len(gateway.Nodes) > 0 && slices.ContainsFunc(node.mistakes(), func(m *config.Mistake) bool { return !m.Advice }) {
 		return &gateway.sharedFlags, gateway.mistakes(), nil
 	}
 	gatewayKnowsMore := len(gateway.origins) - len(node.origins)
@@ -131,54 +148,6 @@ func parseFileOnly(command, path string) (*cli, error) {
 	c.Serve.environ, c.Gateway.environ = none, none
 	_, err := parse(c, []string{command, "--config=" + path}, io.Discard)
 	return c, err
-}
-
-type configPrintCmd struct{ serveCmd }
-
-// Run prints the settings in force as a YAML file, with warnings as comments. It fails if serve
-// would not start.
-func (c *configPrintCmd) Run(s *session) error { return c.printSettings(s.stdout, c.mistakes()) }
-
-type configGatewayCmd struct{ gatewayCmd }
-
-func (c *configGatewayCmd) Run(s *session) error { return c.printSettings(s.stdout, c.mistakes()) }
-
-// printSettings prints a line for each setting, with its origin, then the routes, and then the
-// warnings. If a mistake would prevent the start, it prints nothing and returns the error.
-func (c *sharedFlags) printSettings(w io.Writer, all config.Mistakes) error {
-	warnings, err := c.judge(all)
-	if err != nil {
-		return err
-	}
-	var out strings.Builder
-	line := func(name, value string, from config.Origin) { fmt.Fprintf(&out, "%-47s # %s\n", name+": "+value, from) }
-	for _, flag := range c.flags {
-		if flag.Name != "config" && flag.Name != "help" {
-			line(flag.Name, asYAML(flag), c.origins[flag.Name])
-		}
-	}
-	if len(c.routes) > 0 {
-		line(routesSetting, "", c.origins[routesSetting])
-	}
-	for _, r := range c.routes {
-		indent := "  - "
-		for _, flag := range r.flags {
-			if at, set := r.origins[flag.Name]; set {
-				line(indent+flag.Name, asYAML(flag), at)
-				indent = "    "
-			}
-		}
-		for _, flag := range presetFlags(r.Route, c.Default) {
-			if _, overridden := r.origins[flag.Name]; !overridden {
-				line(indent+flag.Name, asYAML(flag), fromPreset(r.Preset))
-			}
-		}
-	}
-	for _, warning := range warnings {
-		fmt.Fprintln(&out, "# Warning:", oneLine(warning))
-	}
-	_, err = io.WriteString(w, out.String())
-	return err
 }
 
 // printablePath returns a path for a message, quoted if it has a control character.

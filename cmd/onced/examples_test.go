@@ -17,7 +17,7 @@ import (
 	"github.com/onced/onced/gateway/identity"
 )
 
-// exampleConfigurations returns each configuration with routes that we ship, by the file that has it:
+// exampleConfigurations returns each configuration of a gateway that we ship, by the file that has it:
 // YAML files, YAML blocks of pages, and gateway.config in Helm values, also in a comment.
 func exampleConfigurations(t *testing.T) map[string][]string {
 	all := map[string][]string{}
@@ -36,13 +36,14 @@ func exampleConfigurations(t *testing.T) map[string][]string {
 		}
 		for _, match := range found {
 			var values struct {
-				Routes  []any
-				Gateway struct{ Config map[string]any }
+				Routes   []any
+				Upstream any
+				Gateway  struct{ Config map[string]any }
 			}
 			err := yaml.Unmarshal(match[1], &values)
 			if values.Gateway.Config["routes"] != nil {
 				match[1], err = yaml.Marshal(values.Gateway.Config)
-			} else if values.Routes == nil && (err == nil || !strings.Contains(string(match[1]), "routes:")) {
+			} else if values.Routes == nil && values.Upstream == nil && (err == nil || !strings.Contains(string(match[1]), "routes:")) {
 				continue
 			}
 			if err != nil {
@@ -60,7 +61,7 @@ func exampleConfigurations(t *testing.T) map[string][]string {
 	return all
 }
 
-// TestEveryExampleConfigurationIsSafe: it has no error and no hint, and on each route that takes keys,
+// TestEveryExampleConfigurationIsSafe: it has no error, warning or hint, and on each route that takes keys,
 // the retry of a client whose token was renewed finds its request.
 func TestEveryExampleConfigurationIsSafe(t *testing.T) {
 	all := exampleConfigurations(t)
@@ -78,7 +79,7 @@ func TestEveryExampleConfigurationIsSafe(t *testing.T) {
 			text, _ := yaml.Marshal(settings)
 			path := writeFile(t, string(text))
 			var out strings.Builder
-			if err := run(t.Context(), []string{"config", "check", path}, nil, &out, io.Discard); err != nil || strings.Contains(out.String(), "hint: route") {
+			if err := run(t.Context(), []string{"config", "check", path}, nil, &out, io.Discard); err != nil || strings.Contains(out.String(), "hint: route") || strings.Contains(out.String(), ": warning: ") {
 				t.Errorf("%s: %v in\n%s\n%s", file, err, example, &out)
 				continue
 			}

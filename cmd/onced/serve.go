@@ -109,6 +109,9 @@ func (c *sharedFlags) setUpProcess(s *session, mistakes config.Mistakes) (*slog.
 	}
 	tuneGC()
 	log, metrics := newLogger(s.stderr, c.LogFormat, c.LogLevel), prometheus.NewRegistry()
+	for _, w := range c.notInForce() {
+		warnings = append(warnings, w)
+	}
 	for _, w := range warnings {
 		log.Warn("configuration warning", "error", w)
 	}

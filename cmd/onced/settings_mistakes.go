@@ -36,6 +36,8 @@ func (c *serveCmd) mistakes() config.Mistakes {
 		} else {
 			m.Add(why != "", "unique", "--unique %q: %s", name, why).Tolerated = true
 		}
+		inner, prefixed := strings.CutPrefix(name, "data.")
+		m.Advise(prefixed, "unique", "--unique %s: paths begin inside the data of POST /create, so this one matches only if that has another field named data: you probably mean %s", name, inner)
 	}
 	m.Add(slices.ContainsFunc(c.Unique, func(name string) bool { return strings.Contains(name, "\x00") }), "unique", "--unique: a field name contains a NUL character: remove it")
 	for _, name := range c.Names {

@@ -14,9 +14,7 @@ import (
 // flagsOf returns the settings of a route as flags that write to r.
 func flagsOf(r *gateway.Route) (flags []*kong.Flag) {
 	for _, model := range routeFlags() {
-		flag, value := *model.flag, *model.flag.Value
-		flag.Value, value.Flag, value.Target = &value, &flag, reflect.ValueOf(r).Elem().FieldByIndex(model.field)
-		flags = append(flags, &flag)
+		flags = append(flags, model.of(r))
 	}
 	return flags
 }
@@ -33,6 +31,27 @@ func fromPreset(name string) config.Origin { return config.Origin{Source: "prese
 type routeFlag struct {
 	flag  *kong.Flag
 	field []int
+}
+
+// in returns the setting's field in r.
+func (s routeFlag) in(r *gateway.Route) reflect.Value {
+	return reflect.ValueOf(r).Elem().FieldByIndex(s.field)
+}
+
+// of returns the setting as a flag that writes to r.
+func (s routeFlag) of(r *gateway.Route) *kong.Flag {
+	flag, value := *s.flag, *s.flag.Value
+	flag.Value, value.Flag, value.Target = &value, &flag, s.in(r)
+	return &flag
+}
+
+// text returns the setting's value in r, as in the YAML file.
+func (s routeFlag) text(r *gateway.Route) string { return asYAML(s.of(r)) }
+
+// equal reports whether two routes have the same value. The order of a list does not count.
+func (s routeFlag) equal(a, b *gateway.Route) bool {
+	sorted := func(r *gateway.Route) []string { return slices.Sorted(slices.Values(textsOf(s.of(r)))) }
+	return slices.Equal(sorted(a), sorted(b))
 }
 
 // routeFlags has kong build the flags once for all routes, as that takes a millisecond each time.

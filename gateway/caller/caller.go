@@ -137,7 +137,7 @@ func (c *Callers) Identify(x *Request) (string, *Refusal) {
 	// Another host may be one that checks our sessions. Unless the configuration is explicit, it gets the
 	// cookies if it rejects the request without them, and does not blame the token (RFC 6750, section 3).
 	rejected := found.refusal != nil && found.refusal.problem != callerUnknown && !strings.Contains(strings.Join(found.refusal.Challenges, ""), "error=")
-	if rejected && hasCookie && !x.withCookie && len(x.Route.CallerHeaders) == 0 && !x.Route.HasPreset() {
+	if rejected && hasCookie && !x.withCookie && x.Route.FallsBackToCookies() {
 		c.cookieWarning.Do(func() {
 			c.Log.Warn("a request that caller-url does not accept otherwise has its cookies sent to that host. Set caller-headers: [Authorization] to withhold them, or add Cookie if that host checks your sessions",
 				"route", x.Route.Path, "url", x.Route.CallerURL)

@@ -95,14 +95,8 @@ func (s Settings) WithDefaults(d Settings) Settings {
 }
 
 // inherited returns d, the gateway's settings, without what contradicts s, those of a route. For example,
-// a route with key-header does not inherit key-field.
+// a route with on-lapse retry does not inherit settle.
 func inherited(d, s Settings) Settings {
-	switch {
-	case s.KeyHeader != "":
-		d.KeyField = ""
-	case s.KeyField != "":
-		d.KeyHeader = ""
-	}
 	if s.CallerURL != "" && d.Namespace == Defaults.Namespace { // the gateway has the built-in default
 		d.Namespace = CallerNamespace
 	}
@@ -116,6 +110,17 @@ func inherited(d, s Settings) Settings {
 		d.Unknown = nil
 	}
 	d.SameWithin = min(d.SameWithin, cmp.Or(s.TTL, d.TTL)) // an earlier request is remembered for the ttl at most
+	return withoutRestated(d, s)
+}
+
+// withoutRestated returns d without what s states under another name: where the key is, and what a status means.
+func withoutRestated(d, s Settings) Settings {
+	switch {
+	case s.KeyHeader != "":
+		d.KeyField = ""
+	case s.KeyField != "":
+		d.KeyHeader = ""
+	}
 	// The route's lists override d's: with 404 in s.Recorded, 404 is dropped from d.NotRecorded.
 	listed := slices.Concat(s.NotRecorded, s.Recorded, s.Unknown)
 	d.NotRecorded, d.Recorded, d.Unknown = without(d.NotRecorded, listed), without(d.Recorded, listed), without(d.Unknown, listed)
@@ -161,6 +166,9 @@ func (s Settings) Settles() bool { return s.Settle != "" && s.Settle != SettleOf
 
 // Cancels reports whether clients may cancel their keys.
 func (s Settings) Cancels() bool { return s.Cancel != nil && *s.Cancel }
+
+// ComparesContent reports whether JSON bodies are compared by their content. Fields can only be ignored that way.
+func (s Settings) ComparesContent() bool { return *s.Canonical || len(s.Ignore) > 0 }
 
 // QueryPrefix begins an entry of Settings.Same that names a parameter of the query.
 const QueryPrefix = "query:"

@@ -19,6 +19,9 @@ type Mistake struct {
 	// Hint is set if the value may be right on the host that the settings are meant for.
 	// `onced config check` prints a hint, but does not fail. A starting process does not print it.
 	Hint bool
+	// Advice is set if the value is valid, but probably does not do what was meant. A starting process
+	// warns, and `onced config check` prints a warning, but does not fail.
+	Advice bool
 	// At is where the wrong value was set, once that is known.
 	At Origin
 }
@@ -49,6 +52,16 @@ func (all *Mistakes) Add(bad bool, names, format string, args ...any) *Mistake {
 func (all *Mistakes) Warn(bad bool, names, format string, args ...any) {
 	all.Add(bad, names, format, args...).Tolerated = true
 }
+
+// Advise adds a mistake that is only Advice, if bad is true. It returns the mistake, as Add does.
+func (all *Mistakes) Advise(bad bool, names, format string, args ...any) *Mistake {
+	m := all.Add(bad, names, format, args...)
+	m.Tolerated, m.Advice = true, true
+	return m
+}
+
+// Fails reports whether `onced config check` fails for the mistake.
+func (m *Mistake) Fails() bool { return !m.Hint && !m.Advice }
 
 // Check adds err as a mistake in the setting with this name, unless err is nil.
 func (all *Mistakes) Check(name string, err error) { all.Add(err != nil, name, "%w", err) }

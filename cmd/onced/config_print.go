@@ -1,0 +1,101 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	routeconfig "github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/internal/config"
+)
+
+// This file has `onced config print` and `onced config gateway`. Their output is a configuration file with
+// the same meaning, and scripts read it. So what a route inherits is shown only in comments, as name = value:
+// as a line of the route, an inherited settle would declare a ledger, and a search for "ttl:" would find it.
+
+type configPrintCmd struct{ serveCmd }
+
+// Run prints the settings in force as a YAML file, with warnings as comments. It fails if serve
+// would not start.
+func (c *configPrintCmd) Run(s *session) error { return c.printSettings(s.stdout, c.mistakes()) }
+
+type configGatewayCmd struct{ gatewayCmd }
+
+func (c *configGatewayCmd) Run(s *session) error { return c.printSettings(s.stdout, c.mistakes()) }
+
+// printSettings prints a line for each setting, with its origin, then the routes, what is in force on each, and the
+// warnings. If a mistake would prevent the start, it prints nothing and returns the error.
+func (c *sharedFlags) printSettings(w io.Writer, all config.Mistakes) error {
+	warnings, err := c.judge(all)
+	if err != nil {
+		return err
+	}
+	var out strings.Builder
+	for _, flag := range c.flags {
+		if flag.Name != "config" && flag.Name != "help" {
+			printLine(&out, flag.Name+": "+asYAML(flag), c.origins[flag.Name])
+		}
+	}
+	if len(c.routes) > 0 {
+		printLine(&out, routesSetting+": ", c.origins[routesSetting])
+	}
+	for _, r := range c.routes {
+		c.apply(r).printYAML(&out)
+	}
+	for r := range c.appliedRoutes {
+		r.printInForce(&out)
+	}
+	for _, m := range c.notInForce() {
+		at := m.At
+		m.At = config.Origin{} // it goes at the end of the line, like every origin
+		printLine(&out, "# Not in force on "+oneLine(m), at)
+	}
+	for _, warning := range warnings {
+		fmt.Fprintln(&out, "# Warning:", oneLine(warning))
+	}
+	_, err = io.WriteString(w, out.String())
+	return err
+}
+
+func printLine(out *strings.Builder, text string, from config.Origin) {
+	fmt.Fprintf(out, "%-47s # %s\n", text, from)
+}
+
+// printYAML prints the route's own lines. A route with a preset also gets those of the preset, and what
+// follows from both. Any other route stays as it was written, so that its digest (requestSettings) stays too.
+func (r *appliedRoute) printYAML(out *strings.Builder) {
+	indent, printed := "  - ", map[string]bool{}
+	line := func(name, value string, from config.Origin) {
+		if !printed[name] {
+			printLine(out, indent+name+": "+value, from)
+			indent, printed[name] = "    ", true
+		}
+	}
+	for _, flag := range r.flags {
+		line(flag.Name, asYAML(flag), r.origins[flag.Name])
+	}
+	if !r.HasPreset() {
+		return
+	}
+	for _, flag := range presetFlags(r.Route, r.top.Default) {
+		line(flag.Name, asYAML(flag), fromPreset(r.Preset))
+	}
+	for _, s := range routeFlags() {
+		name := s.flag.Name // with a line for methods, the route would no longer take a PUT that has a key
+		if !printed[name] && name != "methods" && !s.equal(&r.written, &r.inForce) && r.canState(s, &r.inForce) {
+			line(name, s.text(&r.inForce), r.source(s))
+		}
+	}
+}
+
+// printInForce prints, as comments, each setting that has a value on the route.
+func (r *appliedRoute) printInForce(out *strings.Builder) {
+	printLine(out, "# In force on route "+printablePath(r.Path), r.place())
+	for _, s := range routeFlags() {
+		name := s.flag.Name
+		matters := r.inForce.Key != routeconfig.KeyOff || name == "key" || name == "methods"
+		if matters && name != "path" && !s.in(&r.inForce).IsZero() {
+			printLine(out, "#   "+name+" = "+s.text(&r.inForce), r.source(s))
+		}
+	}
+}
