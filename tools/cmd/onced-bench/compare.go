@@ -17,6 +17,7 @@ import (
 
 const (
 	oncedName  = "onced"
+	plainName  = "onced-http" // onced without its library
 	maxRepeats = 100
 	maxShared  = 64
 )
@@ -24,13 +25,13 @@ const (
 // compareCommand puts the same load on onced and on other systems, and then kills their leaders.
 //
 // In each round, every system is started afresh and measured in several cells. A cell is one kind
-// of work at one number of connections, such as replays at 64. Package peers runs the other systems,
+// of work at one number of callers, such as replays at 64. Package peers runs the other systems,
 // and package standings summarizes the rounds.
 type compareCommand struct {
 	clusterOptions
-	Systems       []string      `default:"onced,etcd,nats,postgres,redis" help:"Systems, of onced, etcd, nats, postgres and redis."`
-	Connections   []int         `default:"1,16,64,256" help:"Connections, each with one operation at a time; one cell for each number."`
-	Shared        int           `default:"0" help:"For etcd and NATS: all operations share N connections to each node. With 0, concurrent operations each have their own." placeholder:"N"`
+	Systems       []string      `default:"onced,onced-http,etcd,nats,postgres,redis" help:"Systems, of onced, etcd, nats, postgres and redis, each through its own Go library; and onced-http, which is onced through a minimal HTTP client."`
+	Connections   []int         `default:"1,16,64,256" help:"Callers, each with one operation at a time; one cell for each number."`
+	Shared        int           `default:"1" help:"For etcd and NATS: all operations share N connections to each node. With 0, concurrent operations each have their own." placeholder:"N"`
 	Rounds        int           `default:"3" help:"Rounds; each visits every system, in an order that turns. 0: only failover is measured."`
 	Kills         int           `default:"10" help:"How often the leader of onced, etcd and nats then meets each fault, to measure failover."`
 	Faults        []string      `default:"kill-leader,pause-leader,cut-off-leader" enum:"kill-leader,pause-leader,cut-off-leader" help:"The faults. The last needs root, and is not made for nats."`
@@ -66,14 +67,14 @@ func (c *compareCommand) check() error {
 		peer, err := peers.Find(name)
 		return err == nil && peer.Shared
 	}
-	if c.Shared > 0 && !slices.ContainsFunc(c.Systems, canShare) {
+	if c.Shared > 1 && !slices.ContainsFunc(c.Systems, canShare) {
 		b.refuse("--shared is for etcd and nats, and --systems has neither")
 	}
 	if len(c.Systems) == 0 {
 		b.refuse("no systems")
 	}
 	for i, name := range c.Systems {
-		if _, err := peers.Find(name); err != nil && name != oncedName {
+		if _, err := peers.Find(name); err != nil && name != oncedName && name != plainName {
 			b.refuse("--systems: %w", err)
 		}
 		if slices.Contains(c.Systems[:i], name) {
@@ -133,12 +134,12 @@ type compareRun struct {
 // findPrograms finds or installs the program of every system.
 func (r *compareRun) findPrograms(ctx context.Context) error {
 	for _, name := range r.command.Systems {
-		if name == oncedName {
+		if name == oncedName || name == plainName {
 			program, err := r.command.binary(ctx, r.dir)
 			if err != nil {
 				return err
 			}
-			r.systems = append(r.systems, &oncedContender{program: program, flags: r.command.ServeArg})
+			r.systems = append(r.systems, &oncedContender{program: program, flags: r.command.ServeArg, plain: name == plainName})
 			continue
 		}
 		peer, err := peers.Find(name)
@@ -170,7 +171,7 @@ func (r *compareRun) findPeer(ctx context.Context, peer peers.Peer) (*peerConten
 	if err != nil {
 		version = err.Error()
 	}
-	system := &peerContender{peer: peer, program: program, version: version}
+	system := &peerContender{peer: peer, program: program, version: version, shared: 1}
 	if peer.Shared {
 		system.shared = r.command.Shared
 	}

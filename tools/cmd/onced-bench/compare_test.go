@@ -25,12 +25,12 @@ func TestCompareMeasuresRedisBesideOnced(t *testing.T) {
 		t.Skip("this test needs Redis")
 	}
 	needs.Program(t, "redis-server", "redis-server")
-	out, progress, dir, err := compareBriefly(t, t.Context(), "onced,redis")
+	out, progress, dir, err := compareBriefly(t, t.Context(), "onced,onced-http,redis")
 	if err != nil {
 		t.Fatalf("%v\n%s", err, progress)
 	}
-	if strings.Count(out, "\nnew ") != 2 || strings.Count(out, "\nreplay ") != 2 ||
-		!strings.Contains(out, "durable on a majority of three nodes: onced; on one node only: redis\n") {
+	if strings.Count(out, "\nnew ") != 3 || strings.Count(out, "\nreplay ") != 3 ||
+		!strings.Contains(out, "durable on a majority of three nodes: onced, onced-http; on one node only: redis\n") {
 		t.Errorf("table:\n%s", out)
 	}
 	if !strings.Contains(out, "(Redis server v=") {

@@ -28,7 +28,7 @@ func (p *peerContender) nodes() int     { return p.system.Nodes() }
 
 func (p *peerContender) setting() string {
 	setting := p.peer.Setting
-	if p.shared > 0 {
+	if p.peer.Shared && p.shared > 0 {
 		setting += fmt.Sprintf("; %d connections a node, which all operations share", p.shared)
 	}
 	return setting + " (" + p.version + ")"
@@ -48,13 +48,18 @@ func (p *peerContender) dial(ctx context.Context, b *bench, node int) (client, e
 	if err != nil {
 		return client{}, err
 	}
-	o := &peerOperator{conn: c, generator: b.generator, timeout: b.options.Timeout, keys: uint64(b.options.Keys)}
-	// abort has nothing to do: the context of each operation interrupts it.
-	return client{create: o.create, replay: o.replay, record: o.record, abort: func() {}, hangUp: c.Close}, nil
+	return b.callerOf(c), nil
 }
 
-// peerOperator runs operations on one connection to a system other than onced.
-type peerOperator struct {
+// callerOf returns one caller of a library.
+func (b *bench) callerOf(c peers.Conn) client {
+	o := &libraryOperator{conn: c, generator: b.generator, timeout: b.options.Timeout, keys: uint64(b.options.Keys)}
+	// abort has nothing to do: the context of each operation interrupts it.
+	return client{create: o.create, replay: o.replay, record: o.record, abort: func() {}, hangUp: c.Close}
+}
+
+// libraryOperator runs the operations of one caller through a system's library.
+type libraryOperator struct {
 	conn      peers.Conn
 	generator *generator
 	timeout   time.Duration
@@ -63,7 +68,7 @@ type peerOperator struct {
 	value     []byte // likewise
 }
 
-func (o *peerOperator) create(ctx context.Context, number uint64) (outcome, error) {
+func (o *libraryOperator) create(ctx context.Context, number uint64) (outcome, error) {
 	created, result, err := o.run(ctx, number)
 	if result == done && !created {
 		return wrong, errors.New("a new key had a value")
@@ -71,7 +76,7 @@ func (o *peerOperator) create(ctx context.Context, number uint64) (outcome, erro
 	return result, err
 }
 
-func (o *peerOperator) replay(ctx context.Context, number uint64) (outcome, error) {
+func (o *libraryOperator) replay(ctx context.Context, number uint64) (outcome, error) {
 	created, result, err := o.run(ctx, number%o.keys)
 	if result == done && created {
 		return wrong, errors.New("a recorded key had no value")
@@ -79,13 +84,13 @@ func (o *peerOperator) replay(ctx context.Context, number uint64) (outcome, erro
 	return result, err
 }
 
-func (o *peerOperator) record(ctx context.Context, number uint64) (outcome, error) {
+func (o *libraryOperator) record(ctx context.Context, number uint64) (outcome, error) {
 	_, result, err := o.run(ctx, number)
 	return result, err
 }
 
 // run creates key number and checks that it has the right value.
-func (o *peerOperator) run(ctx context.Context, number uint64) (created bool, result outcome, err error) {
+func (o *libraryOperator) run(ctx context.Context, number uint64) (created bool, result outcome, err error) {
 	ctx, cancel := context.WithTimeout(ctx, o.timeout)
 	defer cancel()
 	o.key = o.generator.appendKey(o.key[:0], number)

@@ -133,6 +133,9 @@ func (r *compareRun) failover(ctx context.Context, system contender, kind string
 }
 
 func (o *oncedContender) failoverSetting() string {
+	if o.plain { // that client does not fail over
+		return ""
+	}
 	return "--raft-profile lan; package client with all nodes, which claims and completes each key"
 }
 

@@ -21,13 +21,17 @@ import (
 const (
 	readyTimeout    = 30 * time.Second
 	readyProbeEvery = 100 * time.Millisecond // interval between two probes
+
+	// poolSize is the most connections of a pool. The libraries' defaults, 4 for PostgreSQL and 20 for
+	// Redis on two CPUs, would let few writes share a disk sync.
+	poolSize = 64
 )
 
 // Peer is a system to compare with.
 type Peer struct {
 	Name     string
 	Majority bool   // whether an answered create is on the disks of a majority of nodes
-	Shared   bool   // whether many goroutines may use one connection at once
+	Shared   bool   // whether its library sends concurrent operations on one connection; if not, it has a pool
 	Setting  string // the configuration, and how a create works
 	Failover string // when a new leader takes over, and what the client does until then; empty for one node
 	OnHosts  bool   // whether StartOn can run each node in a network namespace
@@ -48,10 +52,10 @@ var All = []Peer{
 		Failover: "election timeout 4 to 9 s, heartbeats every second; nats.go with all URLs, which publishes again every 250 ms while nobody takes it",
 	}, {
 		Name: "postgres", install: findPostgres, start: startPostgres,
-		Setting: "PostgreSQL, one node, synchronous_commit on; INSERT … ON CONFLICT DO NOTHING RETURNING, and SELECT on a conflict",
+		Setting: "PostgreSQL, one node, synchronous_commit on; one pgxpool; INSERT … ON CONFLICT DO NOTHING RETURNING, and SELECT on a conflict",
 	}, {
 		Name: "redis", install: findRedis, start: startRedis,
-		Setting: "Redis, one node, appendfsync always; SET NX GET",
+		Setting: "Redis, one node, appendfsync always; one client of go-redis; SET NX GET",
 	},
 }
 
@@ -69,8 +73,8 @@ func (p Peer) Install(ctx context.Context, tools Tools) (string, error) {
 	return p.install(ctx, tools)
 }
 
-// Conn is a connection to one node. Only one goroutine may use it, unless the peer is
-// Shared.
+// Conn is a client of the system's own Go library for one node: a connection, or a pool of them.
+// Goroutines may share it.
 type Conn interface {
 	// Create stores value under key unless the key has a value. It returns the value that
 	// the key then has, and whether it was created now.
@@ -119,7 +123,7 @@ func (p Peer) StartOn(ctx context.Context, program, dir string, hosts *Hosts) (*
 func (s *System) Nodes() int { return len(s.nodes) }
 
 // Share makes Connect use only n connections to each node, in turn. They stay open until
-// Stop. The peer must be Shared, and there must be no connection yet.
+// Stop. There must be no connection yet.
 func (s *System) Share(n int) {
 	s.shared = make(map[int]*sharedConns)
 	for node := range s.nodes {

@@ -16,6 +16,7 @@ import (
 	"syscall"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 const (
@@ -24,8 +25,6 @@ const (
 	postgresInsert = `INSERT INTO idempotency_keys (idempotency_key, response_data) VALUES ($1, $2)
 		ON CONFLICT DO NOTHING RETURNING response_data`
 	postgresSelect = `SELECT response_data FROM idempotency_keys WHERE idempotency_key = $1`
-
-	postgresConnections = 4100 // more than any run needs
 )
 
 func findPostgres(ctx context.Context, t Tools) (string, error) {
@@ -85,7 +84,7 @@ func startPostgres(ctx context.Context, s *System, binary, dir string) error {
 	args := []string{"-D", data, "-p", strconv.Itoa(ports[0])}
 	for _, setting := range []string{
 		"listen_addresses=127.0.0.1", "unix_socket_directories=", "fsync=on", "synchronous_commit=on",
-		fmt.Sprintf("max_connections=%d", postgresConnections), "shared_buffers=256MB",
+		"shared_buffers=256MB",
 	} {
 		args = append(args, "-c", setting)
 	}
@@ -114,16 +113,16 @@ func (s *System) createTable(ctx context.Context, url string) error {
 }
 
 func connectPostgres(ctx context.Context, url string) (Conn, error) {
-	client, err := pgx.Connect(ctx, url)
+	client, err := pgxpool.New(ctx, fmt.Sprintf("%s&pool_max_conns=%d", url, poolSize))
 	if err != nil {
 		return nil, fmt.Errorf("connect to PostgreSQL: %w", err)
 	}
 	return postgresConn{client}, nil
 }
 
-type postgresConn struct{ client *pgx.Conn }
+type postgresConn struct{ client *pgxpool.Pool }
 
-func (c postgresConn) Close() { _ = c.client.Close(context.Background()) } // no operation is in flight
+func (c postgresConn) Close() { c.client.Close() }
 
 // Create stores value unless the key exists. It returns the stored value, without the spaces that
 // PostgreSQL adds to JSONB, and whether the key was new.

@@ -124,7 +124,7 @@ func rowOf(cells []Cell, reference string, r Row) (Row, bool) {
 // WriteTable writes a line for each row, with the median, minimum and maximum of the
 // rounds.
 func WriteTable(w io.Writer, rows []Row) error {
-	const format = "%-7s %11s  %-9s %22s %18s %20s %20s %22s %22s %17s\n"
+	const format = "%-7s %11s  %-10s %22s %18s %20s %20s %22s %22s %17s\n"
 	if _, err := fmt.Fprintf(w, format, "work", "connections", "system", "ops/s", "p50 ms", "p99 ms", "p99.9 ms",
 		"server CPU", "client CPU", "to onced"); err != nil {
 		return err
