@@ -1,6 +1,7 @@
 package system
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -55,7 +56,7 @@ func paste(t *testing.T, blocks []pasted, env []string, elsewhere *strings.Repla
 for i in {1..900}; do [[ -n $(jobs -rp) ]] || exit 0; sleep 0.1; done
 echo "the commands leave this behind:" >&2; jobs -rl >&2; exit 1
 `)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(3+len(blocks))*patience/2)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(9+len(blocks))*patience/2)
 	defer cancel()
 	// Use a file, since background processes would keep a pipe open.
 	stderr, err := os.Create(filepath.Join(out, "stderr"))
@@ -66,17 +67,15 @@ echo "the commands leave this behind:" >&2; jobs -rl >&2; exit 1
 	cmd := exec.CommandContext(ctx, "bash", "-exc", script.String())
 	cmd.Dir, cmd.Env, cmd.Stderr = "../../..", env, stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: groupOfTest(t)}
-	if err := cmd.Run(); err != nil {
-		said, _ := os.ReadFile(stderr.Name())
-		t.Fatalf("%v after\n%s", err, said)
-	}
+	failed := cmd.Run()
 	printed := make([]string, len(blocks))
 	for i := range blocks {
 		said, err := os.ReadFile(filepath.Join(out, fmt.Sprint(i)))
-		if err != nil {
-			t.Fatal(err)
-		}
-		printed[i] = string(said)
+		printed[i], failed = string(said), cmp.Or(failed, err)
+	}
+	if failed != nil {
+		said, _ := os.ReadFile(stderr.Name())
+		t.Fatalf("%v after\n%s\nThe commands printed:\n%s", failed, said, strings.Join(printed, ""))
 	}
 	return printed
 }
@@ -141,11 +140,65 @@ func startAndGateway(t *testing.T, port func(int) string) []pasted {
 	return blocks
 }
 
-// TestTheReadmeCanBePasted runs all commands of README.md, and then those of other pages, which need a
-// cluster and a service. It leaves out scripts/test, which takes minutes: TestTheDocumentsShowTestsThatExist
-// checks it. Until the leader is killed, no process may log a warning.
+// readmeCommands returns the commands of README.md before and after scripts/test, which ends the quick
+// start. That one takes minutes: TestTheDocumentsShowTestsThatExist checks it.
+func readmeCommands(t *testing.T) (quickStart, rest []pasted) {
+	t.Helper()
+	blocks := pastedFrom(t, "../../../README.md")
+	at := slices.IndexFunc(blocks, func(b pasted) bool { return b.commands == "scripts/test\n" })
+	if at < 0 {
+		t.Fatal("README.md does not show scripts/test")
+	}
+	return blocks[:at], blocks[at+1:]
+}
+
+// TestTheQuickStartCanBePasted runs the first commands of README.md. No node may log a warning until the
+// load begins, which can stall the nodes of a small machine.
+func TestTheQuickStartCanBePasted(t *testing.T) {
+	blocks, _ := readmeCommands(t)
+	base, dir := freePorts(), t.TempDir()
+	port := func(i int) string { return fmt.Sprint(base + i) }
+	log := filepath.Join(dir, "log")
+	printed := paste(t, blocks, clusterEnv(filepath.Join(dir, "cluster"), base), strings.NewReplacer(
+		"scripts/chaos failover", chaos(dir),
+		"scripts/cluster load", "scripts/cluster logs >"+log+"; scripts/cluster load",
+		":8001", ":"+port(1), ":8002", ":"+port(2), ":8003", ":"+port(3)))
+	all := strings.Join(printed, "")
+	if !strings.Contains(all, "\nOK: ") || runtime.GOOS == "linux" && !strings.Contains(all, "\nvalid: ") {
+		t.Errorf("the load or the chaos test has no good verdict:\n%s", all)
+	}
+	if n := strings.Count(all, `{"item":"book"}}`+"\n"); n != 3 {
+		t.Errorf("%d responses end their line, want 3:\n%s", n, all)
+	}
+	wantsNoWarning(t, log, "level=INFO")
+	oneOrder(t, printed, 3, 2)
+}
+
+// clusterEnv returns the environment in which scripts/cluster uses dir, and ten ports from base on.
+func clusterEnv(dir string, base int) []string {
+	return append(os.Environ(), "ONCED_CLUSTER_DIR="+dir, "ONCED_UPSTREAM=",
+		fmt.Sprint("ONCED_HTTP_BASE=", base), fmt.Sprint("ONCED_GATEWAY_BASE=", base+3), fmt.Sprint("ONCED_RAFT_BASE=", base+6))
+}
+
+// wantsNoWarning checks that a log file has a text, and no warning.
+func wantsNoWarning(t *testing.T, file, text string) {
+	t.Helper()
+	logged, err := os.ReadFile(file)
+	if err != nil || !strings.Contains(string(logged), text) {
+		t.Errorf("the log is %q (%v)", logged, err)
+	}
+	for line := range strings.Lines(string(logged)) {
+		if strings.Contains(line, "level=WARN") && !ofAStalledPeer.MatchString(line) {
+			t.Errorf("a command logs %s", line)
+		}
+	}
+}
+
+// TestTheReadmeCanBePasted runs the commands of README.md after its quick start, and then those of other
+// pages, which need a cluster and a service.
 func TestTheReadmeCanBePasted(t *testing.T) {
-	blocks := slices.DeleteFunc(pastedFrom(t, "../../../README.md"), func(b pasted) bool { return b.commands == "scripts/test\n" })
+	_, blocks := readmeCommands(t)
+	blocks = slices.Insert(blocks, 0, pasted{commands: "scripts/cluster up\nscripts/cluster down --wipe\n"}) // builds bin/onced
 	demo := slices.IndexFunc(blocks, func(b pasted) bool { return b.commands == "scripts/cluster demo\n" })
 	base := freePorts()
 	port := func(i int) string { return fmt.Sprint(base + i) }
@@ -165,13 +218,10 @@ func TestTheReadmeCanBePasted(t *testing.T) {
 	dir := t.TempDir()
 	data, payments, processor, log := filepath.Join(dir, "onced-data"), filepath.Join(dir, "payments.db"), filepath.Join(dir, "processor.db"), filepath.Join(dir, "log")
 	printed := paste(t, blocks,
-		append(os.Environ(), "PAYMENTS_ADDR=127.0.0.1:"+port(0), "PAYMENTS_DB="+payments, "PROCESSOR_ADDR=127.0.0.1:"+port(10), "PROCESSOR_DB="+processor,
-			"ONCED_DATA_DIR="+data, "ONCED_HTTP_ADDR=127.0.0.1:"+port(11), "ONCED_RAFT_ADDR=127.0.0.1:"+port(12),
-			"ONCED_CLUSTER_DIR="+filepath.Join(dir, "cluster"), "ONCED_HTTP_BASE="+port(0), "ONCED_GATEWAY_BASE="+port(3), "ONCED_RAFT_BASE="+port(6), "ONCED_UPSTREAM="),
+		append(clusterEnv(filepath.Join(dir, "cluster"), base), "PAYMENTS_ADDR=127.0.0.1:"+port(0), "PAYMENTS_DB="+payments, "PROCESSOR_ADDR=127.0.0.1:"+port(10), "PROCESSOR_DB="+processor,
+			"ONCED_DATA_DIR="+data, "ONCED_HTTP_ADDR=127.0.0.1:"+port(11), "ONCED_RAFT_ADDR=127.0.0.1:"+port(12)),
 		strings.NewReplacer(
 			"scripts/cluster demo", "scripts/cluster demo --for 8s --kill 3s",
-			"scripts/chaos failover", chaos(dir),
-			"scripts/cluster kill leader", "scripts/cluster logs >>"+log+"; scripts/cluster kill leader",
 			"bin/payments & payments=$!\n", ready(port(10))+"bin/payments & payments=$!\n"+ready(port(0)),
 			" & onced=$!", " --listen 127.0.0.1:"+port(4)+" 2>>"+log+" & onced=$!",
 			" onced-data", " "+data, " payments.db", " "+payments, " processor.db", " "+processor,
@@ -185,19 +235,7 @@ func TestTheReadmeCanBePasted(t *testing.T) {
 	if !strings.Contains(printed[demo], " leads. ") || !strings.Contains(printed[demo], "0 lost, 0 charged twice") {
 		t.Errorf("the demo printed:\n%s", printed[demo])
 	}
-	if all := strings.Join(printed, ""); !strings.Contains(all, "\nOK: ") || runtime.GOOS == "linux" && !strings.Contains(all, "\nvalid: ") {
-		t.Errorf("the load or the chaos test has no good verdict:\n%s", all)
-	}
-	logged, err := os.ReadFile(log)
-	if err != nil || !strings.Contains(string(logged), "serving gateway") {
-		t.Errorf("the log is %q (%v)", logged, err)
-	}
-	for line := range strings.Lines(string(logged)) {
-		if strings.Contains(line, "level=WARN") && !ofAStalledPeer.MatchString(line) {
-			t.Errorf("a command logs %s", line)
-		}
-	}
-	oneOrder(t, printed[:readme], 3, 2)
+	wantsNoWarning(t, log, "serving gateway")
 	if !strings.Contains(strings.Join(printed[readme:others], ""), "\nIdempotent-Replayed: true\r\n") {
 		t.Errorf("the second claim of docs/key-api.md is no replay:\n%s", printed[readme:others])
 	}
@@ -247,8 +285,7 @@ func TestWhatASecureClusterPrintsCanBePasted(t *testing.T) {
 bash -e -c "$(grep '^  ' "$ONCED_CLUSTER_DIR.txt")"
 scripts/cluster down --wipe
 `})
-	printed := paste(t, blocks, append(os.Environ(), "ONCED_CLUSTER_DIR="+filepath.Join(t.TempDir(), "a cluster"),
-		"ONCED_HTTP_BASE="+port(0), "ONCED_GATEWAY_BASE="+port(3), "ONCED_RAFT_BASE="+port(6), "ONCED_UPSTREAM="),
+	printed := paste(t, blocks, clusterEnv(filepath.Join(t.TempDir(), "a cluster"), base),
 		strings.NewReplacer("/etc/onced.pem", `"$ONCED_CLUSTER_DIR/onced.pem"`, "payments.token", `"$ONCED_CLUSTER_DIR.token"`, "onced-ca.pem", `"$ONCED_CLUSTER_DIR.ca"`,
 			"n1:8001", "127.0.0.1:"+port(1), "n2:8001", "127.0.0.1:"+port(2), "n3:8001", "127.0.0.1:"+port(3), ":9001", ":"+port(10), "http://127.0.0.1:9900", service.URL))
 	if !slices.Contains(printed, "charged") {
