@@ -30,16 +30,41 @@ func TestANodeGoesOnFromWhatAReleaseLeft(t *testing.T) {
 			c.wantsCallers(when)
 		}
 	})
-	t.Run("0.5.0", func(t *testing.T) {
-		c := goOnFrom(t, "0.5.0", "stored-asked", "logged-asked")
-		for _, when := range []string{"stored", "logged"} {
-			c.wantsPurchases(when)
-			c.wantsCallers(when)
-			if rec := c.read(0, when+"-asked"); !rec.CheckWasRequested() || !rec.Origin.Settles || len(rec.Origin.Repeat) == 0 {
-				t.Errorf("the key with a requested outcome check is %v", rec)
+	for _, release := range []string{"0.5.0", "0.6.0"} {
+		t.Run(release, func(t *testing.T) {
+			c := goOnFrom(t, release, "stored-asked", "logged-asked")
+			for _, when := range []string{"stored", "logged"} {
+				c.wantsPurchases(when)
+				c.wantsCallers(when)
+				if rec := c.read(0, when+"-asked"); !rec.CheckWasRequested() || !rec.Origin.Settles || len(rec.Origin.Repeat) == 0 {
+					t.Errorf("the key with a requested outcome check is %v", rec)
+				}
+				if release != "0.5.0" {
+					c.wantsDeleted(when)
+				}
 			}
-		}
-	})
+		})
+	}
+}
+
+// wantsDeleted checks what the function deleted of fsm/testdata/released/0.6.0/make has left.
+func (c *testCluster) wantsDeleted(when string) {
+	email := when + "-deleted@example.com"
+	if rec := c.read(0, when+"-deleted"); !bytes.Contains(rec.GetResponse().GetBody(), []byte(email)) {
+		c.t.Errorf("the key of a deleted resource is %v", rec)
+	}
+	if got := c.signUp("successor-"+when, email); got.Status != http.StatusCreated {
+		c.t.Errorf("a resource with the unique value of a deleted one gets %v", got)
+	}
+}
+
+// signUp creates a resource with a unique email, and returns the response.
+func (c *testCluster) signUp(key, email string) *fsm.Response {
+	value := sha256.Sum256(fmt.Appendf(nil, "%q", email))
+	return c.propose(0, &fsm.Command{
+		Kind: fsm.Kind_CREATE, Namespace: "default", Key: key, Surface: fsm.Surface_SURFACE_CREATE, Ttl: 60000,
+		ResourceId: key, Response: fsm.NewResponse(201, nil, nil), Uniques: []*fsm.Unique{{Field: "email", Value: value[:]}},
+	}, fsm.Code_CREATED).Record.Response
 }
 
 // wantsCallers checks what the function callers of fsm/testdata/released/0.4.0/make has left.
@@ -118,13 +143,8 @@ func goOnFrom(t *testing.T, release string, moreBlocked ...string) *testCluster 
 				t.Errorf("the token %s is for the service %q", name, got.GetService())
 			}
 		}
-		email := sha256.Sum256(fmt.Appendf(nil, "%q", when+"-created@example.com"))
-		o = c.propose(0, &fsm.Command{
-			Kind: fsm.Kind_CREATE, Namespace: "default", Key: "another-" + when, Surface: fsm.Surface_SURFACE_CREATE, Ttl: 60000,
-			ResourceId: "another", Response: fsm.NewResponse(201, nil, nil), Uniques: []*fsm.Unique{{Field: "email", Value: email[:]}},
-		}, fsm.Code_CREATED)
-		if o.Record.Response.Status != http.StatusConflict {
-			t.Errorf("a second resource with a unique value gets %v", o.Record.Response)
+		if got := c.signUp("another-"+when, when+"-created@example.com"); got.Status != http.StatusConflict {
+			t.Errorf("a second resource with a unique value gets %v", got)
 		}
 	}
 	if held, err := c.nodes[0].Blocked(t.Context(), fsm.Key{}, 10); err != nil || len(held) != 2+len(moreBlocked) {

@@ -21,13 +21,14 @@ import (
 const (
 	released040 = "testdata/released/0.4.0/"
 	released050 = "testdata/released/0.5.0/"
+	released060 = "testdata/released/0.6.0/"
 )
 
 // An instance of an earlier release may apply its own SQL at any time, so the files come in any order.
 func TestTheRowsOfEachReleaseKeepTheirMeaning(t *testing.T) {
 	t.Parallel()
 	sql040, sql050 := read(t, released040+"ledger.sql"), read(t, released050+"ledger.sql")
-	for _, release := range []string{released040, released050} {
+	for _, release := range []string{released040, released050, released060} {
 		for _, files := range [][]string{{client.LedgerSQL}, {sql050, client.LedgerSQL}, {client.LedgerSQL, sql050}, {client.LedgerSQL, sql050, sql040, client.LedgerSQL}} {
 			d := newSchema(t)
 			d.exec(read(t, release+"ledger.sql"))
@@ -36,7 +37,7 @@ func TestTheRowsOfEachReleaseKeepTheirMeaning(t *testing.T) {
 				d.exec(file)
 			}
 			wantsReleasedRows(t, d)
-			if release == released050 {
+			if release != released040 {
 				wantsStep(t, d, `onced_outcome('accepted', '6', 'bb')`, `work {"amount":4200}`)
 				wantsStep(t, d, `onced_begin('accepted', '7', 'charge', '{"amount":4200}', '23 hours', 'cc')`, tooLate)
 			}

@@ -47,6 +47,7 @@ func TestAnUpgradeRunsNothingTwice(t *testing.T) {
 	released.Need(t)
 	t.Run("0.4.0", func(t *testing.T) { upgradeGateway(t, release040, 6, binary, release040) })
 	t.Run("0.5.0", func(t *testing.T) { upgradeGateway(t, release050, 7, binary, release050) })
+	t.Run("0.6.0", func(t *testing.T) { upgradeGateway(t, release060, 8, binary, release060) })
 }
 
 // upgradeGateway upgrades from a release with this feature level. beside has the program of each
@@ -122,8 +123,8 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int, beside
 	g.agree()
 }
 
-// TestAnUpgradeOfAServiceRunsNothingTwice has six instances of a service, with the Go middleware of
-// five releases and the current one. That of 0.1.0 only gets original requests: it knows one spelling.
+// TestAnUpgradeOfAServiceRunsNothingTwice has seven instances of a service, with the Go middleware of
+// six releases and the current one. That of 0.1.0 only gets original requests: it knows one spelling.
 func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 	released.Need(t)
 	source, err := filepath.Abs("testdata/service/main.go")
@@ -131,7 +132,7 @@ func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	binaries := []string{built(t, process.Program("service", "build", ".", source))}
-	for _, release := range []released.Release{released.V050, released.V040, released.V030, released.V020, released.V010} {
+	for _, release := range []released.Release{released.V060, released.V050, released.V040, released.V030, released.V020, released.V010} {
 		before, err := release.Build(source)
 		if err != nil {
 			t.Fatal(err)
@@ -145,7 +146,7 @@ func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 		p.EndWith(t, instance.Path)
 		g.addrs = append(g.addrs, startListening(t, p, instance))
 	}
-	const of010 = 5
+	const of010 = 6
 	for _, s := range oddlySpelt {
 		for first := range g.addrs {
 			key := fmt.Sprint(s.name, first)

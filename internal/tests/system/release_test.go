@@ -18,7 +18,7 @@ var release010 = ofRelease(released.V010, "smallgenerations")
 
 var release020, release030, release040 = ofRelease(released.V020), ofRelease(released.V030), ofRelease(released.V040)
 
-var release050 = ofRelease(released.V050)
+var release050, release060 = ofRelease(released.V050), ofRelease(released.V060)
 
 func ofRelease(r released.Release, tags ...string) func() (string, error) {
 	return sync.OnceValues(func() (string, error) { return r.Build("./cmd/onced", tags...) })
@@ -31,6 +31,7 @@ var release040WithIndexFiles = ofRelease(released.V040, "smallgenerations")
 func eachRelease(t *testing.T, test func(t *testing.T, release func() (string, error))) {
 	t.Run("0.4.0", func(t *testing.T) { test(t, release040WithIndexFiles) })
 	t.Run("0.5.0", func(t *testing.T) { test(t, release050) })
+	t.Run("0.6.0", func(t *testing.T) { test(t, release060) })
 }
 
 // startRelease starts three nodes of a release.
@@ -38,7 +39,7 @@ func startRelease(t *testing.T, release func() (string, error), flags ...string)
 	t.Helper()
 	c := newProcesses(t, 3, flags...)
 	c.binary = release
-	c.client = &http.Client{Timeout: client.Timeout, Transport: &http.Transport{}} // upgradeUnderLoad closes its connections
+	c.client = &http.Client{Timeout: client.Timeout, Transport: &http.Transport{}} // replaceUnderLoad closes its connections
 	for i := range c.nodes {
 		c.start(i)
 	}
@@ -130,6 +131,7 @@ func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 	released.Need(t)
 	t.Run("0.4.0", func(t *testing.T) { upgradeAsDeployed(t, release040) })
 	t.Run("0.5.0", func(t *testing.T) { upgradeAsDeployed(t, release050) })
+	t.Run("0.6.0", func(t *testing.T) { upgradeAsDeployed(t, release060) })
 }
 
 // upgradeAsDeployed upgrades the setup of deploy/: nodes with TLS, and gateways next to the service
@@ -167,7 +169,7 @@ func upgradeAsDeployed(t *testing.T, release func() (string, error)) {
 	load := g.post(4)
 	endLoad := sync.OnceFunc(func() { g.endPosts(load) })
 	defer endLoad()
-	c.upgradeUnderLoad(sendAndRetry)
+	c.replaceUnderLoad(smallGenerations, sendAndRetry)
 	for i := range c.nodes {
 		c.eventually("the feature level to rise", func() bool { return c.level(i) == int(fsm.FeatureLevel) })
 	}
@@ -186,19 +188,17 @@ func upgradeAsDeployed(t *testing.T, release func() (string, error)) {
 	c.agree()
 }
 
-// upgradeUnderLoad upgrades one node after another, and calls check after each.
-func (c *processes) upgradeUnderLoad(check func()) {
+// replaceUnderLoad restarts one node after another with a program, and calls check after each.
+func (c *processes) replaceUnderLoad(program func() (string, error), check func()) {
 	// Build first. Otherwise the load runs during the build, and all its keys must be retried.
-	if _, err := smallGenerations(); err != nil {
-		c.t.Fatal(err)
-	}
+	built(c.t, program)
 	k := c.createSome(200, 300, 0, 1, 2)
 	for i := range c.nodes {
 		// A node that stops waits 5 s for a connection that was opened and never used.
 		c.client.CloseIdleConnections()
 		under := c.load(2, c.others(i)...)
 		under.awaitMore(50)
-		c.replace(i, smallGenerations)
+		c.replace(i, program)
 		under.awaitMore(50)
 		under.end()
 		under.noFailures()
