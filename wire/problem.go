@@ -44,7 +44,7 @@ var (
 
 // ErrGatewayRefused says that the nodes respond to a gateway with 401 or 403. Such an error also matches
 // cluster.ErrUnavailable, as the client can only retry.
-var ErrGatewayRefused = errors.New("the cluster does not accept this gateway's token or the name by which it calls the nodes: the gateway's log has the cause. Send the same request again, with the same key")
+var ErrGatewayRefused = errors.New("the nodes refuse this gateway")
 
 // ProblemOf returns the problem to answer with after err. For an unknown error that is Internal.
 func ProblemOf(err error) *rules.Problem {
@@ -52,7 +52,7 @@ func ProblemOf(err error) *rules.Problem {
 	case ok:
 		return p
 	case errors.Is(err, ErrGatewayRefused):
-		return rules.Unavailable.With(ErrGatewayRefused.Error())
+		return rules.Unavailable.With("the cluster refuses this gateway, usually because of the gateway's own token, and the gateway's log has the cause: send the same request again, with the same key")
 	case errors.Is(err, cluster.ErrRemoved):
 		return rules.Unavailable.With(cluster.ErrRemoved.Error())
 	case errors.Is(err, cluster.ErrDamaged):
