@@ -1,0 +1,69 @@
+package client_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/internal/tests/released"
+)
+
+// startRelease starts a cluster of one node of an earlier release.
+func startRelease(t *testing.T, release released.Release, flags ...string) process.Cluster {
+	t.Helper()
+	released.Need(t)
+	nodes := process.NewCluster(t, 1)
+	binary, err := release.Build("./cmd/onced")
+	if err == nil {
+		err = nodes[0].Serve(binary, append(flags, "--peers", nodes.Peers())...)
+	}
+	if err == nil {
+		err = nodes[0].AwaitReady()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return nodes
+}
+
+func TestAResourceIsFoundByAUniqueValue(t *testing.T) {
+	t.Parallel()
+	node := process.StartCluster(t, 1, "--unique", "email").URLs()[0]
+	c := &caller{t, patient(t), dial(t, []string{node})}
+	ids := map[string]string{}
+	for value, stored := range map[string]any{"ann+a&b@example.com": "ann+a&b@example.com", "": "", "7": 7} {
+		ids[value] = c.created(map[string]any{"email": stored}, client.CreateOptions{}).ID
+	}
+	findsAll := func(t *testing.T, urls ...string) {
+		t.Helper()
+		c := dial(t, urls)
+		for value, id := range ids {
+			c.BeginAtFirstNode()
+			if got, err := c.FindResource(patient(t), "email", value); err != nil || got.ID != id {
+				t.Errorf("%q: %+v, %v", value, got, err)
+			}
+		}
+	}
+	findsAll(t, node)
+	findsAll(t, serveBad(t, say(200, `{"resources":[{"id":"a","data":1},{"id":"b","data":2}]}`)).URL, node)
+	_, err := c.c.FindResource(c.ctx, "email", "bob@example.com")
+	c.refused("another value", err, client.ErrNotFound)
+	for _, field := range []string{"name", ""} {
+		_, err = c.c.FindResource(c.ctx, field, "Ann")
+		if e := c.refused("a field that is not unique", err, client.ErrBadRequest); !strings.Contains(e.Detail, "email") {
+			t.Errorf("%q: %v", field, e)
+		}
+	}
+
+	t.Run("beside 0.6.0", func(t *testing.T) {
+		old := startRelease(t, released.V060, "--unique", "email").URLs()
+		c := &caller{t, patient(t), dial(t, old)}
+		c.created(map[string]any{"email": "eve@example.com"}, client.CreateOptions{})
+		for range 40 { // the node names either of the two parameters
+			_, err := c.c.FindResource(c.ctx, "email", "bob@example.com")
+			c.refused("find", err, client.ErrConflict)
+		}
+		findsAll(t, old[0], node)
+	})
+}
