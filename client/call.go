@@ -63,7 +63,8 @@ var errOversized = errors.New("the response is too long") // longer than MaxResp
 // *Error.
 //
 // Some refusals say nothing about the other nodes, such as the 404 of a proxy whose node is down. After
-// one of those, each other node gets one try.
+// one of those, each other node gets one try. The call goes on beyond that only if a node has sent an
+// error that is worth retrying, as during an election.
 //
 // Sending q again is safe. Nodes recognise a repeated create by its key and a repeated claim by its
 // attempt id, and refuse other writes with an old fence. Cancelling or deleting twice changes nothing.
@@ -80,14 +81,14 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 	waitUntil := c.now().Add(q.wait)
 	for tries := 0; ; tries++ {
 		i := tries % len(order)
-		if order[i] == failed.localAt { // all others have had their try
+		if order[i] == failed.localAt && failed.said == nil { // all others have had their try
 			return failed.report(ctx)
 		}
-		if failed.local != nil && order[i].base == failed.localAt.base { // the address is listed twice
+		if failed.local != nil && order[i] != failed.localAt && order[i].base == failed.localAt.base { // the address is listed twice
 			continue
 		}
-		// If the previous node of this round gave no answer or is cut off, this one may work at once.
-		previousIsDown := failed.local != nil || i > 0 && (lastErr.Status == 0 || order[i-1].cutOff.Load())
+		// If the previous node of this round gave no answer of use or is cut off, this one may work at once.
+		previousIsDown := i > 0 && (lastErr.Status == 0 || lastErr.isLocal() || order[i-1].cutOff.Load())
 		var backoff time.Duration
 		if tries > 0 && !previousIsDown {
 			backoff = min(maxPause, firstPause<<min(pauses, 10))
@@ -126,7 +127,7 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 // failures collects the errors of a call's tries, and chooses the one to report.
 type failures struct {
 	last    *Error
-	said    *Error // the last one that onced itself sent
+	said    *Error // the last one that onced itself sent, and that is worth retrying
 	local   *Error // the first one that isLocal
 	localAt *node  // where local came from
 }
@@ -135,9 +136,10 @@ type failures struct {
 func (f *failures) add(e *Error, n *node) {
 	e.Ambiguous = e.Ambiguous || f.last != nil && f.last.Ambiguous
 	f.last = e
-	if e.fromOnced {
+	if e.fromOnced && e.worthRetrying() {
 		f.said = e
-	} else if e.Status != 0 {
+	}
+	if !e.fromOnced && e.Status != 0 {
 		e.Detail = n.base + ": " + e.Detail
 	}
 	if e.isLocal() && f.local == nil {
@@ -148,9 +150,9 @@ func (f *failures) add(e *Error, n *node) {
 // report returns the error of a call that has run out of nodes or time. If two nodes are down, the
 // third one's "no quorum" explains more than the "connection refused" that happened to come last.
 func (f *failures) report(ctx context.Context) *Error {
-	e := cmp.Or(f.local, f.said, f.last)
+	e := cmp.Or(f.said, f.local, f.last)
 	e.Ambiguous = f.last.Ambiguous
-	if e != f.last && e != f.local {
+	if e == f.said && f.last.Status == 0 {
 		e.causes = append(e.causes, f.last) // so an overloaded node and a silent one are also ErrUnavailable
 	}
 	if err := ctx.Err(); err != nil {

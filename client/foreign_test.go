@@ -78,7 +78,7 @@ func TestAForeignRefusalIsReportedWithItsAddress(t *testing.T) {
 	}
 }
 
-// The call ends during its second try at the only node that runs.
+// The call ends during its second try at the only node that runs. A proxy's 404 does not end it sooner.
 func TestTheErrorIsWhatANodeLastSaid(t *testing.T) {
 	for _, problem := range []string{unavailable, overloaded} {
 		ctx, cancel := context.WithCancel(patient(t))
@@ -91,7 +91,9 @@ func TestTheErrorIsWhatANodeLastSaid(t *testing.T) {
 			}
 			say(503, problem)(w, r)
 		})
-		_, err := dial(t, []string{node.URL, loopback.Refusing(t), serveBad(t, say(429, "")).URL}).CreateResource(ctx, 1, client.CreateOptions{})
+		c := dial(t, []string{serveBad(t, say(404, "")).URL, node.URL, loopback.Refusing(t)})
+		c.BeginAtFirstNode()
+		_, err := c.CreateResource(ctx, 1, client.CreateOptions{})
 		e, ok := errors.AsType[*client.Error](err)
 		if !ok || e.Detail != "d" || !e.Ambiguous || !errors.Is(err, client.ErrUnavailable) || !errors.Is(err, context.Canceled) {
 			t.Errorf("the error is %#v", err)
