@@ -14,11 +14,12 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/rules"
 )
 
 // This file sends one call to the cluster. call goes round the nodes, try asks one of them and notes
-// whether it is down, and send makes the HTTP request.
+// whether it is down, and send makes the HTTP request, or uses a link (link.go).
 
 const (
 	// The pause between two tries of a call is random, up to a limit that doubles from
@@ -271,6 +272,11 @@ func (c *Client) sendAuthorized(ctx context.Context, n *node, q *request) (*answ
 }
 
 func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*answer, *Error) {
+	if q.path == createPath {
+		if a, failed := c.sendOnLink(ctx, n, q, token); a != nil || failed != nil {
+			return a, failed
+		}
+	}
 	target := n.base + q.path
 	if len(q.query) > 0 {
 		target += "?" + q.query.Encode()
@@ -298,6 +304,10 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 		req.Header.Set(rules.FailoverHeader, rules.FailoverDefault)
 	}
 	req.Header.Set("Accept", "application/json, "+rules.ProblemMedia)
+	wantsLink := q.path == createPath && c.mayLink && c.creating.Load() > 1 && n.link.Load() == nil
+	if wantsLink {
+		req.Header.Set(link.OfferHeader, link.Protocol)
+	}
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, transportError(err)
@@ -305,6 +315,9 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 	defer resp.Body.Close()
 	n.heard()
 	n.cutOff.Store(resp.Header.Get(rules.CutOffHeader) != "")
+	if wantsLink && resp.Header.Get(link.OfferHeader) == link.Protocol {
+		c.acceptLinkOffer(n, token)
+	}
 	return c.read(resp)
 }
 
@@ -321,21 +334,26 @@ func transportError(err error) *Error {
 
 // read reads the whole answer, so that its connection can be reused.
 func (c *Client) read(resp *http.Response) (*answer, *Error) {
-	ok := resp.StatusCode/100 == 2
 	limit := c.maxResponse
-	if !ok {
+	if resp.StatusCode/100 != 2 {
 		limit = maxProblem
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, limit+1))
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, unanswered("the response is incomplete", err, mayHaveHadEffect)
-	case ok && int64(len(body)) > limit:
-		e := unanswered("a node responded", errOversized, mayHaveHadEffect)
-		e.Status = resp.StatusCode
-		return nil, e
-	case !ok:
-		return nil, parseProblem(resp.StatusCode, resp.Header, body, c.now())
 	}
-	return &answer{status: resp.StatusCode, header: resp.Header, body: body}, nil
+	return c.answerOf(resp.StatusCode, resp.Header, body)
+}
+
+// answerOf returns a response as an answer if it is a 2xx, and otherwise as an error.
+func (c *Client) answerOf(status int, header http.Header, body []byte) (*answer, *Error) {
+	switch {
+	case status/100 != 2:
+		return nil, parseProblem(status, header, body, c.now())
+	case int64(len(body)) > c.maxResponse:
+		e := unanswered("a node responded", errOversized, mayHaveHadEffect)
+		e.Status = status
+		return nil, e
+	}
+	return &answer{status: status, header: header, body: body}, nil
 }

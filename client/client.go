@@ -39,7 +39,8 @@ type Config struct {
 	RootCAs *x509.CertPool
 	// HTTPClient sends the requests. Its CheckRedirect is ignored: a redirect is an error. Default:
 	// a client that uses no proxy, keeps connections open to each node, and uses a node's last
-	// address while its name cannot be looked up.
+	// address while its name cannot be looked up. Only with the default do concurrent creates share
+	// one connection to each node, which is faster.
 	HTTPClient *http.Client
 	// Timeout limits a call whose context has no deadline, with all its tries. Default 30 s.
 	Timeout time.Duration
@@ -67,9 +68,11 @@ type Client struct {
 	nodes       []*node
 	tokenFile   string // the file with the token, or ""
 	http        *http.Client
+	mayLink     bool // the program has set no HTTPClient, which must see every request
 	timeout     time.Duration
 	nodeTimeout time.Duration
 	maxResponse int64
+	linkIdle    time.Duration // another in tests
 	now         func() time.Time
 	jitter      func() float64 // in [0, 1)
 
@@ -77,8 +80,9 @@ type Client struct {
 	// Settle, to find out what became of work with an unknown outcome.
 	engine *engine.Engine
 
-	token atomic.Pointer[string]
-	next  atomic.Uint64 // the node that the next call asks first
+	token    atomic.Pointer[string]
+	next     atomic.Uint64 // the node that the next call asks first
+	creating atomic.Int64  // calls of CreateResource in flight
 	// cancelHandlers has the *middleware of each CancelHandler with this client (signpost.go).
 	cancelHandlers sync.Map
 	busyKeys       sync.Map // keys whose work runs in this process, or is being settled
@@ -86,6 +90,8 @@ type Client struct {
 
 type node struct {
 	base string // without a trailing slash
+	// link carries the creates, or is nil (link.go).
+	link atomic.Pointer[nodeLink]
 	// outage says until when the node is asked last, because it gave no answer or is cut off.
 	outage engine.Outage
 	// cutOff is true if the node's last answer said that it is cut off from its peers.
@@ -107,6 +113,8 @@ func New(cfg Config) (*Client, error) {
 		now:         time.Now,
 		jitter:      mathrand.Float64,
 		tokenFile:   cfg.TokenFile,
+		mayLink:     cfg.HTTPClient == nil,
+		linkIdle:    linkIdle,
 	}
 	var errs []error
 	if len(cfg.Nodes) == 0 {
@@ -196,7 +204,12 @@ func httpClient(given *http.Client, trusted *x509.CertPool) *http.Client {
 }
 
 // CloseIdleConnections closes the connections that are not in use. The client can still be used.
-func (c *Client) CloseIdleConnections() { c.http.CloseIdleConnections() }
+func (c *Client) CloseIdleConnections() {
+	for _, n := range c.nodes {
+		n.retireLink(n.link.Load())
+	}
+	c.http.CloseIdleConnections()
+}
 
 // withDefaultTimeout returns ctx if it has a deadline. Otherwise it adds one: Timeout plus extra.
 func (c *Client) withDefaultTimeout(ctx context.Context, extra time.Duration) (context.Context, context.CancelFunc) {

@@ -72,7 +72,9 @@ func (c *Client) create(ctx context.Context, data any, o CreateOptions) (result 
 	if err != nil {
 		return nil, badArgument(fmt.Errorf("data cannot be encoded as JSON: %w", err))
 	}
-	q := &request{method: http.MethodPost, path: "/create", body: body, want: http.StatusCreated, avoid: o.AvoidNode}
+	c.creating.Add(1)
+	defer c.creating.Add(-1)
+	q := &request{method: http.MethodPost, path: createPath, body: body, want: http.StatusCreated, avoid: o.AvoidNode}
 	err = c.call(ctx, q, func(a *answer) error {
 		resource, err := parseResource(a.body)
 		if err == nil {

@@ -180,6 +180,13 @@ func (c *Client) Retire() {
 	}
 }
 
+// Retired reports whether the link takes no more requests.
+func (c *Client) Retired() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.retired
+}
+
 // Close closes the link. Requests in flight fail.
 func (c *Client) Close() {
 	c.mu.Lock()

@@ -18,6 +18,9 @@
 //
 // A link is never needed. If there is none, or it does not take a command, the gateway sends an HTTP
 // request.
+//
+// Package client takes the gateway's part in the same way: it upgrades GET /create, and each of its
+// commands is a POST /create.
 package link
 
 import (
@@ -29,6 +32,10 @@ import (
 
 // Protocol is the value of the header Upgrade, and the Proto of each request that a link carries.
 const Protocol = "onced-link/1"
+
+// OfferHeader has the value Protocol. In a create, it asks whether the node would accept a link. In the
+// response, it says yes.
+const OfferHeader = "Onced-Link"
 
 const (
 	kindCommand frames.Kind = 1 // from the gateway: an encoded Request
@@ -54,7 +61,7 @@ const (
 	maxQueued, maxQueuedPieces = 1 << 20, 128 << 10
 )
 
-// Request is what differs between one POST /v1/commands and the next.
+// Request is what differs between one POST and the next.
 type Request struct {
 	Failover bool   // the request has rules.FailoverHeader
 	Prefer   string // the header Prefer, or ""

@@ -32,14 +32,18 @@ func NewServer(s *http.Server) *Server {
 	return server
 }
 
+// Asked reports whether r asks for a link. A proxy that does not support upgrades may pass on Upgrade,
+// but not Connection.
+func Asked(r *http.Request) bool {
+	return r.Method == http.MethodGet && r.ProtoAtLeast(1, 1) && r.Header.Get("Upgrade") == Protocol && strings.EqualFold(r.Header.Get("Connection"), "Upgrade")
+}
+
 // Accept turns the connection of r into a link, if r asks for that and came to a Server. It reports
 // whether it has taken the connection. If not, answer r as usual. Authenticate r first. Answers carry
 // only the named headers, whose values must fit into 255 bytes together.
 func Accept(w http.ResponseWriter, r *http.Request, headers ...string) bool {
 	s, _ := r.Context().Value(serverKey{}).(*Server)
-	// A proxy that does not support upgrades may pass on Upgrade, but not Connection.
-	asks := r.Header.Get("Upgrade") == Protocol && strings.EqualFold(r.Header.Get("Connection"), "Upgrade")
-	if s == nil || !asks || r.Method != http.MethodGet || !r.ProtoAtLeast(1, 1) || s.stopping.Err() != nil {
+	if s == nil || !Asked(r) || s.stopping.Err() != nil {
 		return false
 	}
 	s.links.Add(1) // before Hijack: until then http.Server.Shutdown waits, so Shutdown cannot miss the link

@@ -1,0 +1,144 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/link"
+	"github.com/onced/onced/internal/rules"
+)
+
+// This file lets the creates for a node share one connection, a link (package link). The creates of
+// 64 callers then take a few writes instead of 64 HTTP requests.
+//
+//	a create overlaps another   its HTTP request has link.OfferHeader
+//	its 201 has the header too  a link is opened in the background; no call waits for that
+//	later creates               use the link, unless they are too long for it (32 KiB)
+//	a fault, or a new token     the link closes after the creates in flight, and all begins again
+//
+// So only a node that has just accepted the token, and offers a link, is asked for an upgrade. An older
+// node, a load balancer or a program's test server sees nothing but creates.
+
+const (
+	createPath = "/create"
+	// linkIdle is how long a link stays unused before it closes, at least. It may take twice as long,
+	// which is still less than rules.IdleTimeout: a node must not close a link while a create is sent.
+	linkIdle = 15 * time.Second
+	// linkOpenTimeout limits an upgrade. After one that failed, the next waits for linkRetryPause.
+	linkOpenTimeout, linkRetryPause = 5 * time.Second, 30 * time.Second
+)
+
+// nodeLink is a link from the moment that it is offered.
+type nodeLink struct {
+	token  string                      // the node checks it for each create
+	retire context.CancelFunc          // ends keepLink
+	open   atomic.Pointer[link.Client] // nil until it is open
+	host   string                      // the node's name; set before open
+	used   atomic.Bool                 // since keepLink last looked
+}
+
+// sendOnLink sends a create over n's link. It returns nil, nil if nothing was sent.
+func (c *Client) sendOnLink(ctx context.Context, n *node, q *request, token string) (*answer, *Error) {
+	l := n.link.Load()
+	if l == nil || l.open.Load() == nil {
+		return nil, nil
+	}
+	open := l.open.Load()
+	if l.token != token || open.Retired() {
+		n.retireLink(l)
+		return nil, nil
+	}
+	l.used.Store(true)
+	lastAddresses.Refresh(l.host)
+	a, err := open.Do(ctx, link.Request{Failover: len(c.nodes) > 1, Body: q.body})
+	if errors.Is(err, link.ErrUnsent) {
+		return nil, nil
+	}
+	// A new connection may do better: a firewall may have dropped this one, or the address may lead to
+	// several nodes.
+	if err != nil || a.Status == http.StatusServiceUnavailable {
+		n.retireLink(l)
+	}
+	if err != nil {
+		return nil, transportError(cmp.Or(context.Cause(ctx), err))
+	}
+	n.heard()
+	n.cutOff.Store(a.CutOff)
+	var header http.Header
+	if replayed, retryAfter, _ := strings.Cut(a.Headers, "\n"); replayed != "" || retryAfter != "" { // as in api/link.go
+		header = http.Header{rules.ReplayedHeader: {replayed}, "Retry-After": {retryAfter}}
+	}
+	return c.answerOf(a.Status, header, a.Body)
+}
+
+// acceptLinkOffer begins to open a link to n, unless another call has.
+func (c *Client) acceptLinkOffer(n *node, token string) {
+	ctx, retire := context.WithCancel(context.Background())
+	if l := (&nodeLink{token: token, retire: retire}); n.link.CompareAndSwap(nil, l) {
+		go c.keepLink(ctx, n, l)
+	} else {
+		retire()
+	}
+}
+
+// keepLink opens l, and keeps it until it is idle or retired.
+func (c *Client) keepLink(ctx context.Context, n *node, l *nodeLink) {
+	defer n.retireLink(l)
+	open := c.openLink(ctx, n, l)
+	if open == nil {
+		engine.Sleep(ctx, linkRetryPause) // l stays in n.link, so that no other is opened
+		return
+	}
+	defer open.Retire()
+	l.open.Store(open)
+	for engine.Sleep(ctx, c.linkIdle) {
+		if !l.used.Swap(false) {
+			return
+		}
+	}
+}
+
+// openLink returns nil if that fails. The reason does not matter, as creates work without a link.
+func (c *Client) openLink(ctx context.Context, n *node, l *nodeLink) *link.Client {
+	ctx, cancel := context.WithTimeout(ctx, linkOpenTimeout)
+	defer cancel() // it does not close an upgraded connection
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+createPath, nil)
+	if err != nil {
+		return nil
+	}
+	l.host = req.URL.Hostname()
+	req.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {link.Protocol}, "Content-Type": {"application/json"}}
+	if l.token != "" {
+		req.Header.Set("Authorization", "Bearer "+l.token)
+	}
+	resp, err := c.http.Do(req)
+	if err != nil {
+		return nil
+	}
+	conn, upgraded := resp.Body.(io.ReadWriteCloser)
+	if !upgraded {
+		resp.Body.Close()
+		return nil
+	}
+	open := link.NewClient(conn)
+	if open.Ping(ctx) != nil { // a proxy may pass on the upgrade, but not the frames
+		open.Close()
+		return nil
+	}
+	return open
+}
+
+// retireLink keeps later creates off l, which may be nil.
+func (n *node) retireLink(l *nodeLink) {
+	if l != nil {
+		n.link.CompareAndSwap(l, nil)
+		l.retire()
+	}
+}
