@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -18,10 +19,11 @@ import (
 )
 
 // exampleConfigurations returns each configuration of a gateway that we ship, by the file that has it:
-// YAML files, YAML blocks of pages, and gateway.config in Helm values, also in a comment.
+// YAML files, YAML blocks and here-documents of pages, and gateway.config in Helm values, also in a comment.
 func exampleConfigurations(t *testing.T) map[string][]string {
 	all := map[string][]string{}
 	block, comment := regexp.MustCompile("(?ms)^ *```yaml\n(.*?)^ *```$"), regexp.MustCompile(`(?m)# config: (.*)$`)
+	hereDocument := regexp.MustCompile(`(?ms)\.yaml <<'END'\n(.*?)^END$`)
 	visit := func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && (entry.Name() == "node_modules" || entry.Name() == "templates") {
 			return fs.SkipDir
@@ -30,7 +32,7 @@ func exampleConfigurations(t *testing.T) map[string][]string {
 			return err
 		}
 		text, err := os.ReadFile(path)
-		found := append(block.FindAllSubmatch(text, -1), comment.FindAllSubmatch(text, -1)...)
+		found := slices.Concat(block.FindAllSubmatch(text, -1), comment.FindAllSubmatch(text, -1), hereDocument.FindAllSubmatch(text, -1))
 		if strings.HasSuffix(path, ".yaml") {
 			found = append(found, [][]byte{nil, text})
 		}

@@ -160,8 +160,12 @@ func (r *appliedRoute) remedy(s routeFlag) string {
 		return "set it only on the routes that need it"
 	case isNearest:
 		return fmt.Sprintf("write %s, or remove the line", s.text(&r.inForce))
+	case name == "namespace" && r.scopedByCallerURL():
+		return fmt.Sprintf("set namespace on the route, with caller and without authorization if its callers renew their tokens, or to %s to change nothing", s.text(&r.inForce))
+	case r.canState(s, &r.written):
+		return fmt.Sprintf("set %s on the route, to %s, or to %s to change nothing", name, s.text(&r.written), s.text(&r.inForce))
 	}
-	return fmt.Sprintf("set %s on the route, where %s changes nothing", name, s.text(&r.inForce))
+	return fmt.Sprintf("set %s on the route, to %s to change nothing", name, s.text(&r.inForce))
 }
 
 // canState reports whether the route could have its own line with the value that s has in from: the value

@@ -86,7 +86,7 @@ func warnedAtStart(t *testing.T, c *sharedFlags, all config.Mistakes) string {
 // In each file, [[before|after]] marks the change that the warning asks for.
 func TestAWarningAboutALineEndsWithItsRemedy(t *testing.T) {
 	for file, want := range map[string]string{
-		"wait: 5s\nroutes: [{path: /a, preset: payment[[|, wait: 30s]]}]":                                  "route /a: wait 5s does not apply, as the route has wait 30s (preset payment): set wait on the route, where 30s changes nothing",
+		"wait: 5s\nroutes: [{path: /a, preset: payment[[|, wait: 30s]]}]":                                  "route /a: wait 5s does not apply, as the route has wait 30s (preset payment): set wait on the route, to 5s, or to 30s to change nothing",
 		"cancel: false\nroutes: [{path: /a, preset: payment, caller-url: /me[[|, cancel: false]]}]":        "the route has cancel true (preset payment)",
 		"caller-url: /me\ncaller-id: id\nroutes: [{path: /a, preset: acp[[|, namespace: 'caller,path']]}]": "caller-url /me does not apply, as the route has namespace",
 		"namespace: authorization\nroutes: [{path: /a, caller-url: /me[[|, namespace: caller]]}]":          "namespace caller (follows from caller-url /me)",
