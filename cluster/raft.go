@@ -103,7 +103,11 @@ func (l *raftLeader) follow(p *process, r *raft.Raft) {
 			last = string(id)
 			l.set(last)
 			p.met.leaderChanges.Inc()
-			p.log.Debug("leader changed", "leader", last)
+			if last != "" {
+				p.log.Info("leader elected", "leader", last, "term", r.CurrentTerm())
+			} else {
+				p.log.Debug("leader lost")
+			}
 		}
 		select {
 		case <-seen:
