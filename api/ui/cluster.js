@@ -15,6 +15,7 @@ const serviceOf = g => g.service || "(no name)";
 const troubled = g => [...new Set(g.problems?.map(p => p.route))].join(", "); // the routes that have a problem
 const lastBackup = () => Math.max(0, ...last.cluster.nodes.map(n => Date.parse(n.last_backup_at) || 0)); // 0 if none is known
 const changes = () => leaders?.changes ?? [];
+const lastFailover = () => changes()[0]?.previous ? changes()[0] : undefined; // the first election is none
 
 // describeChange says how a node became the leader.
 function describeChange({ leader, at, previous, lost }) {
@@ -100,7 +101,7 @@ function showCluster() {
   showWork();
   showGateways(c);
   showNodes(c);
-  put(at("changes"), changes().map(change => make("li", {}, describeChange(change))));
+  put(at("changes"), changes().filter(change => change !== lastFailover()).map(change => make("li", {}, describeChange(change))));
   put(at("cluster"), [...pairs({
     Keys: `${number(c.records.completed)} completed, ${number(c.records.claimed)} in flight, ${number(c.records.unknown)} with an unknown outcome`,
     Resources: c.records.resources ? number(c.records.resources) : "", "Last backup": lastBackup() ? duration(now() - lastBackup()) + " ago" : "none reported",

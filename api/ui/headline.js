@@ -12,6 +12,14 @@ function spare() {
 const canLose = () => spare() > 0 ? "The cluster tolerates " + plural(spare(), "node failure.", "node failures.")
   : "The cluster accepts writes, but loses quorum if " + (last.cluster.nodes.length > 1 ? "another node fails." : "its only node fails.");
 
+// makeRoom says what helps a full store. Waiting frees only the space of keys.
+function makeRoom() {
+  const { resources, completed, claimed, unknown } = last.cluster.records;
+  if (!resources) return "Raise max-store one node at a time, or wait until keys expire.";
+  return "The store holds " + plural(resources, "resource", "resources") + " and " + plural(completed + claimed + unknown, "key", "keys") +
+    ". Resources never expire: raise max-store one node at a time, or delete resources whose keys have expired.";
+}
+
 // problems returns what needs an operator's action, the most urgent first. Each has a colour, a title, and what to do.
 function problems() {
   const all = [], say = (colour, title, ...detail) => all.push({ colour, title, detail });
@@ -30,7 +38,7 @@ function problems() {
   if (!leader) say("bad", "No leader" + (changes()[0]?.lost ? " since " + clock(changes()[0].lost) : ""),
     "Completed requests are still replayed. New requests wait " + (spare() < 0 ? "for a quorum, and get 503 when they time out." : "until a leader is elected."));
   const full = ids(n => n.store_bytes >= n.store_limit_bytes);
-  if (full) say("bad", "The store is full", "New keys get 507 at " + full + ". Raise max-store one node at a time, or wait until keys expire.");
+  if (full) say("bad", "The store is full", "New keys get 507 at " + full + ". " + makeRoom());
   const differing = (gateways ?? []).filter(g => g.differs);
   if (differing.length) say("bad", "Gateway configurations differ", "A retry may be charged twice if it reaches another gateway of " + [...new Set(differing.map(serviceOf))].join(" and ") +
     ". Unless a rollout is in progress, compare the configurations with ", code("onced config gateway"), ".");
@@ -48,7 +56,8 @@ function problems() {
   if (failing.length) say("bad", ids(n => !n.healthy) + (failing.length > 1 ? " are " : " is ") + (failing.every(isDown) ? "down" : "not ready"), leader ? canLose() : "The last lines of each node's log give the cause.");
 
   const filling = ids(n => n.store_bytes >= limits.storeShare * n.store_limit_bytes);
-  if (filling && !full) say("wait", "The store is almost full", "New keys get 507 once the store reaches max-store. Raise max-store on " + filling + ".");
+  if (filling && !full) say("wait", "The store is almost full", "New keys get 507 once the store reaches max-store. Raise max-store on " + filling +
+    (last.cluster.records.resources ? ", or delete resources, which never expire." : "."));
   const distrusting = (gateways ?? []).filter(g => g.missing_authority);
   if (distrusting.length) say("wait", plural(distrusting.length, "gateway", "gateways") + " will be unable to connect", "The cluster has a new CA. Replace each gateway's CA file with the current output of ", code("onced cert ca"), ".");
   const unnamed = (gateways ?? []).filter(g => !g.service && !g.differs);
@@ -71,6 +80,8 @@ function showHeadline() {
   const { colour, title, detail } = first ?? { colour: "", title: last.cluster.leader + " is the leader", detail: ["No action is needed. " + canLose()] };
   put(at("now"), [span(colour, title)]);
   put(at("detail"), [make("p", {}, ...detail)]);
+  at("failover").hidden = Boolean(silent) || !lastFailover(); // a silent node's last word may be outdated
+  put(at("failover"), lastFailover() ? [span("", describeChange(lastFailover()))] : []);
   put(at("also"), others.map(p => make("li", { className: p.colour }, make("b", {}, p.title), make("p", {}, ...p.detail))));
   document.title = visible(title) + " · onced";
 }

@@ -179,7 +179,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	})
 	b.looksRight("healthy")
 	c.kill(2)
-	b.await(`/^n3 became unreachable at \d\d:\d\d:\d\d\. n[12] became leader \d+\.\d\d s later\.$/.test(at("changes").firstChild.textContent)`)
+	b.await(`/^n3 became unreachable at \d\d:\d\d:\d\d\. n[12] became leader \d+\.\d\d s later\.$/.test(at("failover").textContent) && at("failover").checkVisibility()`)
 	b.await(`at("now").textContent === "n3 is down" && at("nodes").tBodies[0].textContent.startsWith("n3")`)
 	b.looksRight("missing")
 	c.kill(1)
@@ -248,6 +248,7 @@ func TestTheHeadlineIsWhatNeedsAPerson(t *testing.T) {
 	b.await(`last.cluster.gateways.push({name: "old", service: "", settings_digest: ""}), show(), at("also").textContent.includes("no service name")`)
 	b.await(`last.cluster.nodes[0].store_bytes = 0.9 * 2 ** 30, show(), at("also").textContent.includes("The store is almost full")`)
 	b.await(`last.cluster.nodes[0].store_bytes = 2 ** 30, show(), at("now").textContent === "The store is full"`)
+	b.await(`last.cluster.nodes[0].store_bytes = 2 ** 30, last.cluster.records.resources = 7, show(), /holds 7 resources.*delete resources/.test(at("detail").textContent)`)
 
 	c.terminate(0)
 	c.nodes[0].Dir += "-restored"
