@@ -98,6 +98,48 @@ kill $one $two
 	}
 }
 
+// With set -m, restart is a job as in a terminal, where Ctrl-C signals the job's process group.
+func TestCtrlCInARestartReachesNoNode(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it starts a cluster")
+	}
+	t.Parallel()
+	printed := pasteLocally(t, []pasted{{commands: fmt.Sprintf(`
+export ONCED_CLUSTER_BINARY=%q
+trap 'scripts/cluster down --wipe' EXIT
+scripts/cluster up
+set -m; scripts/cluster restart leader & job=$!; set +m
+wait $job
+if kill -INT -- -$job; then echo "a node is in the job's process group" >&2; exit 1; fi
+scripts/cluster logs
+`, built(t, binary))}})[0]
+	if !regexp.MustCompile(`level=INFO msg="leader elected".* leader=n\d term=[1-9]`).MatchString(printed) {
+		t.Errorf("no log names the leader:\n%s", printed)
+	}
+}
+
+// The copies have no sources beside them, so a script that did its work would fail.
+func TestHelpOnlyPrintsTheUsage(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "scripts")
+	if err := os.CopyFS(dir, os.DirFS("../../../scripts")); err != nil {
+		t.Fatal(err)
+	}
+	commands := []string{"manifests", "manifests out", "mutants", "mutants --check", "picture", "release", "release out"}
+	for name := range strings.FieldsSeq("up load down status kill pause resume restart logs demo") {
+		commands = append(commands, "cluster "+name)
+	}
+	for _, command := range commands {
+		for _, flag := range []string{"-h", "--help"} {
+			args := strings.Fields("scripts/" + command + " " + flag)
+			script := exec.Command("bash", args...)
+			script.Dir = filepath.Dir(dir)
+			if out, err := script.CombinedOutput(); err != nil || !strings.Contains(string(out), args[0]+" ") {
+				t.Errorf("%s: %v: %s", args, err, out)
+			}
+		}
+	}
+}
+
 // Git for Windows sets core.autocrlf.
 func TestAScriptRunsInACloneWithAutoCRLF(t *testing.T) {
 	needs.Program(t, "git", "git")
