@@ -86,6 +86,7 @@ type Verdict struct {
 	// Undecided is the number of keys whose search was given up.
 	Undecided int
 	Calls     Counts
+	Expired   Expiries
 	// Availability says how long the clients had no success.
 	Availability Availability
 	Took         time.Duration
@@ -109,6 +110,7 @@ type judgement struct {
 	examined  map[string]int // by rule
 	found     map[string]int // by rule; also counts findings that are not kept
 	findings  []Finding
+	expired   Expiries
 	undecided int // keys whose search was given up
 }
 
@@ -139,6 +141,7 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	for _, k := range j.keys {
 		j.checkSameBytes(k)
 		j.checkNotEarly(k)
+		j.checkStaysExpired(k)
 		j.checkNotLost(k)
 		j.checkLocalReads(k)
 	}
@@ -147,7 +150,7 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	j.checkResources()
 	j.checkHashes()
 	j.checkLinearizable(ctx)
-	v := &Verdict{Findings: j.findings, Keys: len(j.keys), Undecided: j.undecided, Availability: availability(h)}
+	v := &Verdict{Findings: j.findings, Keys: len(j.keys), Undecided: j.undecided, Expired: j.expired, Availability: availability(h)}
 	for _, r := range allRules {
 		v.Rules = append(v.Rules, Rule{r.name, r.says, j.examined[r.name], j.found[r.name]})
 	}
@@ -246,6 +249,9 @@ func (j *judgement) doubts(ctx context.Context, v *Verdict) (why []string) {
 	}
 	if j.undecided > 0 {
 		doubt("the check of %d keys took too long", j.undecided)
+	}
+	if j.h.Run.TestsExpiry && j.expired.AcrossLeaders == 0 {
+		doubt("no key was seen to expire across a change of leader")
 	}
 	for _, kind := range j.h.Run.Faults {
 		hadEffect := slices.ContainsFunc(j.h.Faults, func(f *history.Fault) bool {

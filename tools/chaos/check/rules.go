@@ -21,8 +21,8 @@ import (
 //
 // Each check below applies one rule, and counts in j.examined what it has looked at. A check with a
 // keyHistory runs once for each key, whose calls are ordered by their begin. ruleLinearizable has no
-// check here: linear.go applies it, with the model. resources.go applies the rules for resources.
-// j.Margin is how much earlier than promised a
+// check here: linear.go applies it, with the model. resources.go applies the rules for resources,
+// and expiry.go ruleStaysExpired. j.Margin is how much earlier than promised a
 // record or a lease may expire, because clocks differ.
 //
 // Often it is unknown when something happened within a call. A rule then assumes the times that
@@ -33,6 +33,7 @@ const (
 	ruleBlockOnce    = "block-runs-once"
 	ruleSameBytes    = "same-bytes"
 	ruleNotEarly     = "nothing-ends-early"
+	ruleStaysExpired = "expired-stays-expired"
 	ruleNotLost      = "nothing-lost"
 	ruleLocalReads   = "local-reads"
 	ruleFences       = "fences-grow"
@@ -52,6 +53,7 @@ var allRules = []struct{ name, says string }{
 	{ruleBlockOnce, "where the policy is block, work is done once until the record ends, or an operator lets it run again (effects)"},
 	{ruleSameBytes, "every answer for a key within its retention has the same bytes (answers)"},
 	{ruleNotEarly, "no lease and no record ends before its time (answers that show that one ended)"},
+	{ruleStaysExpired, "a key of POST /create that has expired does not come back (answers after an expiry)"},
 	{ruleNotLost, "what was acknowledged is there at the end, on every node (answers read back)"},
 	{ruleLocalReads, "a node's own state is one that the record was in (reads)"},
 	{ruleFences, "a later claim, of whatever key, has a higher fence (grants)"},
@@ -344,9 +346,15 @@ func (j *judgement) checkNotEarly(k *keyHistory) {
 		if !foundKeyFree(c) || c.Kind == history.GetLocal {
 			continue
 		}
+		wasHeld := func(before *history.Call) bool {
+			return before.End < c.Begin && (showsResponse(before) || isNewGrant(before))
+		}
+		if !slices.ContainsFunc(k.calls[:i], wasHeld) {
+			continue // a new key
+		}
 		j.examined[ruleNotEarly]++
 		for _, before := range k.calls[:i] {
-			if before.End < c.Begin && j.endedEarly(k, before, c) {
+			if wasHeld(before) && j.endedEarly(k, before, c) {
 				break
 			}
 		}
@@ -373,23 +381,24 @@ func isNewGrant(c *history.Call) bool {
 	return c.Kind == history.Claim && c.Answer != nil && c.Answer.Status == 201 && !c.Answer.Repeated
 }
 
+// showsResponse reports whether the answer to c shows that the key had a recorded response.
+func showsResponse(c *history.Call) bool {
+	// Of all problems, only duplicate-resource is a response that is recorded.
+	if c.Answer == nil || c.Answer.Problem != "" && !c.Is("duplicate-resource") {
+		return false
+	}
+	firstAtGateway := c.Kind == history.Gateway && !c.Answer.Replayed // the gateway may have failed to record it
+	return c.Answer.Digest != "" && c.Kind != history.Resource && !firstAtGateway
+}
+
 // endedEarly reports whether the record or lease that before shows had ended too early, by the time
 // that c found the key free. It records that as a finding.
 func (j *judgement) endedEarly(k *keyHistory, before, c *history.Call) bool {
-	if before.Answer == nil {
-		return false
-	}
-	// Of all problems, only duplicate-resource is a response that is recorded.
-	if before.Answer.Problem != "" && before.Answer.Problem != "duplicate-resource" {
-		return false
-	}
 	a, ttl := before.Answer, shortestTTL(k)
-	firstAtGateway := before.Kind == history.Gateway && !a.Replayed // the gateway may have failed to record it
-	completed := a.Digest != "" && before.Kind != history.Resource && !firstAtGateway
 	withinLease := isNewGrant(before) && c.End+j.Margin < before.Begin+before.Lease
 	made := recordedAt(k, a.Digest)
 	switch {
-	case completed && !j.mayBeGone(k, made, ttl, c.End):
+	case showsResponse(before) && !j.mayBeGone(k, made, ttl, c.End):
 		j.addFinding(ruleNotEarly, k.key, fmt.Sprintf("a record ended within %v of a retention of %v", c.End-made, ttl), []*history.Call{before, c}, nil)
 		return true
 	case withinLease && !c.Is("key-unknown") && !mayHaveEndedClaim(k, before, c):

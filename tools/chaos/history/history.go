@@ -219,8 +219,10 @@ type Run struct {
 	Faults  []string  `json:"faults,omitempty"` // the kinds that were requested
 	// TTL is the retention of records that set none themselves.
 	TTL  Nano   `json:"ttl_ns"`
-	Load Nano   `json:"load_ns"` // planned duration of the load
+	Load Nano   `json:"load_ns"` // the least duration of the load; End.LoadEnded has the real one
 	Host string `json:"host,omitempty"`
+	// TestsExpiry makes the run inconclusive unless a key expires across a change of leader.
+	TestsExpiry bool `json:"tests_expiry,omitzero"`
 }
 
 // Format is the version of the file format.

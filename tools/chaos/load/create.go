@@ -59,7 +59,7 @@ func (s *script) playCreate() {
 	case roll < 5: // again after an operator has forgotten the record, or tried to resolve it
 		s.resolveOrForget()
 		s.callWithRetries(s.create(s.data, "a", email))
-	case roll < 8 && s.cfg.TTL <= longestAwaitedTTL: // again after the record has expired
+	case roll < 8 && s.cfg.TTL <= longestAwaitedTTL && !s.cfg.CreateOnly: // again after the record has expired
 		s.sleep(s.cfg.TTL + s.chance.around(time.Second))
 		s.callWithRetries(s.create(s.data, "a", email))
 	}

@@ -45,10 +45,10 @@ type Config struct {
 	Timeout time.Duration
 	// TTL is the retention that the nodes were started with.
 	TTL time.Duration
-	// Keep is how many keys, and how many resources, are read again at the end, to see that nothing
-	// was lost. Default 1000.
-	Keep int
+	// KeepKeys is how many keys are read again at the end, to see that nothing was lost. Default 1000.
+	KeepKeys int
 	// CreateOnly leaves out the Key API's claims and the gateway: every key is one of POST /create.
+	// No worker then idles until a key expires: FollowKeys tests expiry.
 	CreateOnly bool
 }
 
@@ -56,7 +56,7 @@ func (c Config) withDefaults() Config {
 	c.Scripts = cmp.Or(c.Scripts, 24)
 	c.Pause = cmp.Or(c.Pause, 40*time.Millisecond)
 	c.Timeout = cmp.Or(c.Timeout, 3*time.Second)
-	c.Keep = cmp.Or(c.Keep, 1000)
+	c.KeepKeys = cmp.Or(c.KeepKeys, 1000)
 	return c
 }
 
@@ -146,14 +146,17 @@ func (l *Load) rememberScript(s *script) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.scriptsSeen++
-	l.sampledScripts = reservoirSample(l.sampledScripts, s, l.scriptsSeen, l.cfg.Keep, l.chance)
+	l.sampledScripts = reservoirSample(l.sampledScripts, s, l.scriptsSeen, l.cfg.KeepKeys, l.chance)
 }
+
+// keepResources is how many resources are read again at the end.
+const keepResources = 1000
 
 func (l *Load) rememberResource(id, key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.resourcesSeen++
-	l.sampledResources = reservoirSample(l.sampledResources, resource{id, key}, l.resourcesSeen, l.cfg.Keep, l.chance)
+	l.sampledResources = reservoirSample(l.sampledResources, resource{id, key}, l.resourcesSeen, keepResources, l.chance)
 }
 
 // reservoirSample offers next, which is item number seen, to a sample of at most size items. All

@@ -35,6 +35,7 @@ func (l *Load) FirstWrite(ctx context.Context, nodes []Node) (history.Nano, erro
 			case acknowledged <- c.End:
 			default:
 			}
+			l.rememberResource(c.Answer.Resource, s.key)
 			l.rememberScript(s)
 		})
 		select {

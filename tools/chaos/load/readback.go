@@ -16,9 +16,9 @@ func (l *Load) ReadBack(ctx context.Context) {
 	l.mu.Lock()
 	scripts, resources := l.sampledScripts, l.sampledResources
 	l.mu.Unlock()
-	const clients = 4
+	const clients = 16
 	concurrently(clients, func(client int) {
-		// Each client takes every fourth item.
+		// Each client takes every 16th item.
 		for i := client; i < len(scripts) && ctx.Err() == nil; i += clients {
 			s := *scripts[i]
 			s.ctx, s.client = ctx, client
@@ -39,7 +39,8 @@ func (l *Load) ReadBack(ctx context.Context) {
 
 // readBack reads the key from the local state of every node. Then it reads it consistently at one
 // node: with three nodes, turn 4 selects the second. If the key is completed, it repeats the
-// original request there, which should be replayed.
+// original request there, which should be replayed. If the key of a create has expired, the next node
+// must agree.
 //
 // The load makes different requests for one key by putting a variant, such as "a" or "b", into them.
 // The original is "a". A mood would tell the service to misbehave (upstream.go).
@@ -49,6 +50,9 @@ func (s *script) readBack(turn int) {
 	}
 	node := s.cfg.Nodes[turn%len(s.cfg.Nodes)]
 	c := s.callAt(node, final(s.get(history.Get)))
+	if s.kind == history.Create && c.Is("key-unknown") {
+		s.callAt(s.cfg.Nodes[(turn+1)%len(s.cfg.Nodes)], final(s.get(history.Get)))
+	}
 	if c.Answer == nil || c.Answer.State != "completed" {
 		return
 	}

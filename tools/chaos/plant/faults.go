@@ -36,6 +36,7 @@ func Faults() []Fault {
 		{"an acknowledged response is lost on all nodes", "nothing-lost", loseAnswer},
 		{"an acknowledged response is lost on one node", "nothing-lost", loseOnNode},
 		{"a record ends early", "nothing-ends-early", endEarly},
+		{"an expired key comes back", "expired-stays-expired", reviveExpired},
 		{"a lease ends early", "nothing-ends-early", lapseEarly},
 		{"a fence goes back", "fences-grow", fenceBack},
 		{"a fence is granted twice", "fences-grow", fenceTwice},
@@ -230,6 +231,19 @@ func endEarly(p *planter) bool {
 			return !c.Final && c.Kind == history.Get && mustReplay(k, c) && !forgotten
 		},
 		func(_ *keyHistory, c *history.Call) { c.Answer = keyUnknown() })
+}
+
+// reviveExpired lets a read find the response of a create, after another read found the key expired.
+func reviveExpired(p *planter) bool {
+	foundFree := func(c *history.Call) bool { return c.Kind == history.Get && c.Is("key-unknown") }
+	return p.changeFirstFit(
+		func(k *keyHistory, c *history.Call) bool {
+			seenExpired := slices.ContainsFunc(k.calls, func(x *history.Call) bool { return foundFree(x) && x.End < c.Begin })
+			return k.calls[0].Kind == history.Create && k.calls[0].OK() && foundFree(c) && seenExpired
+		},
+		func(k *keyHistory, c *history.Call) {
+			c.Answer = &history.Answer{Status: 200, State: "completed", Attempt: 1, Digest: k.calls[0].Answer.Digest}
+		})
 }
 
 // lapseEarly grants a claim during the lease of another.

@@ -18,14 +18,16 @@ import (
 )
 
 // plotTo draws a run as a PNG with three panels: throughput, latency and failures over time. Faults
-// are grey bands. A coloured strip in the first panel shows which node leads.
+// are grey bands. A coloured strip in the first panel shows which node leads, and the phases are
+// named above it.
 func plotTo(w io.Writer, h *history.History) error {
 	s := seriesOf(h)
 	throughput, err := s.panel(h, "answers/s", line{s.points(func(i int) float64 { return s.answers[i] }), answersColour, ""})
 	if err != nil {
 		return err
 	}
-	throughput.Add(leaders{h, s.end})
+	throughput.Add(leaders{h, s.end}, phaseNames(phasesOf(h)))
+	throughput.Y.Max *= 1.4 // room for the legend
 	for _, n := range h.Run.Nodes {
 		throughput.Legend.Add(n+" leads", swatch{colourOf(h, n)})
 	}
@@ -34,14 +36,14 @@ func plotTo(w io.Writer, h *history.History) error {
 	if err != nil {
 		return err
 	}
-	failures, err := s.panel(h, "failures/s", line{s.points(func(i int) float64 { return s.failures[i] }), failedColour, ""})
+	failures, err := s.panel(h, "failed tries/s", line{s.points(func(i int) float64 { return s.failures[i] }), failedColour, ""})
 	if err != nil {
 		return err
 	}
 	failures.X.Label.Text = "seconds since the run began; grey: a fault"
 	panels := [][]*plot.Plot{{throughput}, {latency}, {failures}}
 	img := vgimg.New(11*vg.Inch, 7*vg.Inch)
-	tiles := draw.Tiles{Rows: len(panels), Cols: 1, PadY: vg.Points(8), PadTop: vg.Points(6), PadBottom: vg.Points(4), PadLeft: vg.Points(4), PadRight: vg.Points(10)}
+	tiles := draw.Tiles{Rows: len(panels), Cols: 1, PadY: vg.Points(8), PadTop: vg.Points(22), PadBottom: vg.Points(4), PadLeft: vg.Points(4), PadRight: vg.Points(10)}
 	for i, canvas := range plot.Align(panels, tiles, draw.New(img)) {
 		panels[i][0].Draw(canvas[0])
 	}
@@ -148,7 +150,7 @@ func (s *series) panel(h *history.History, label string, lines ...line) (*plot.P
 	p := plot.New()
 	p.Y.Label.Text = label
 	p.Legend.Top = true
-	p.Add(bands{h.Faults}, plotter.NewGrid())
+	p.Add(bands{h.Faults}, plotter.NewGrid(), phaseBorders(phasesOf(h)))
 	for _, l := range lines {
 		drawn, err := plotter.NewLine(l.points)
 		if err != nil {
@@ -172,6 +174,39 @@ type bands struct{ faults []*history.Fault }
 func (b bands) Plot(c draw.Canvas, p *plot.Plot) {
 	for _, f := range b.faults {
 		fill(c, p, f.Begin, f.End, bandColour, c.Min.Y, c.Max.Y)
+	}
+}
+
+// phaseBorders draws a dashed line between two phases.
+type phaseBorders []phase
+
+// Plot implements plot.Plotter.
+func (all phaseBorders) Plot(c draw.Canvas, p *plot.Plot) {
+	toX, _ := p.Transforms(&c)
+	dashed := draw.LineStyle{Color: color.Black, Width: vg.Points(1), Dashes: []vg.Length{4, 3}}
+	for _, phase := range all {
+		if x := toX(time.Duration(phase.Begin).Seconds()); phase.Begin > 0 {
+			c.StrokeLine2(dashed, x, c.Min.Y, x, c.Max.Y)
+		}
+	}
+}
+
+// phaseNames writes the name of each phase above a panel. A short phase has no room for its name, except
+// the last one, whose name extends to the left.
+type phaseNames []phase
+
+// Plot implements plot.Plotter.
+func (all phaseNames) Plot(c draw.Canvas, p *plot.Plot) {
+	toX, _ := p.Transforms(&c)
+	style := p.Legend.TextStyle
+	taken := c.Max.X // the names to the right begin here
+	for i, phase := range slices.Backward(all) {
+		left, right := toX(time.Duration(phase.Begin).Seconds()), toX(time.Duration(phase.End).Seconds())
+		width := style.Width(phase.Name + " ")
+		if x := min((left+right-width)/2, taken-width); x >= left || i == len(all)-1 {
+			c.FillText(style, vg.Point{X: x, Y: c.Max.Y + vg.Points(6)}, phase.Name)
+			taken = x
+		}
 	}
 }
 

@@ -37,6 +37,7 @@ var page = template.Must(template.New("page.html").Funcs(template.FuncMap{
 type view struct {
 	History *history.History
 	Verdict *check.Verdict
+	Phases  []phase
 	Faults  []faultRow
 	Plot    template.URL
 	Terms   int // elections that were observed
@@ -58,7 +59,7 @@ func Write(dir string, h *history.History, v *check.Verdict) error {
 	if err := os.WriteFile(filepath.Join(dir, Plot), plot.Bytes(), 0o600); err != nil {
 		return fmt.Errorf("write plot: %w", err)
 	}
-	content := view{History: h, Verdict: v, Took: v.Took, Plot: template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(plot.Bytes()))}
+	content := view{History: h, Verdict: v, Phases: phasesOf(h), Took: v.Took, Plot: template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(plot.Bytes()))}
 	for i, f := range h.Faults {
 		content.Faults = append(content.Faults, faultRow{f, v.Availability.PerFault[i]})
 	}

@@ -50,12 +50,13 @@ func TestReport(t *testing.T) {
 		t.Fatal(err)
 	}
 	page := read(t, dir, Page)
-	for _, want := range []string{"<h1>INVALID</h1>", "same-bytes", "kill", "nothing: it is not counted", "&lt;b&gt;it died", "Seed 42", "data:image/png;base64,"} {
+	for _, want := range []string{"<h1>INVALID</h1>", "same-bytes", "kill", "nothing: it is not counted", "&lt;b&gt;it died", "Seed 42", "data:image/png;base64,",
+		"load for 8s", "one try, not one call", `load and faults<td class="n">0s<td class="n">6s`, `read-back<td class="n">8s<td class="n">9s`} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page does not have %q", want)
 		}
 	}
-	for _, never := range []string{"http://", "https://", "<script", "<b>it died", "ZgotmplZ"} {
+	for _, never := range []string{"http://", "https://", "<script", "<b>it died", "ZgotmplZ", "one-purchase"} {
 		if strings.Contains(page, never) {
 			t.Errorf("the page has %q", never)
 		}

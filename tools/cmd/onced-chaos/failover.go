@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/onced/onced/tools/chaos/check"
@@ -18,9 +19,9 @@ import (
 	"github.com/onced/onced/tools/chaos/report"
 )
 
-// failoverCommand is a short run with one question: what happens to POST /create when the leader
-// fails? Its nodes have the default Raft settings, and free ports and data of their own. With the
-// default flags, all its output fits on a screen of 80 by 24.
+// failoverCommand is a short run with one question: what happens to POST /create, and to the expiry
+// of its keys, when the leader fails? Its nodes have the default Raft settings, and free ports and data
+// of their own. With the default flags, all its output fits on a screen of 80 by 24.
 type failoverCommand struct {
 	Rounds int    `default:"3" help:"How often the leader is killed, and how often it is paused."`
 	Seed   uint64 `help:"Decides the load. Default: a random seed, which is part of the report's path."`
@@ -33,6 +34,10 @@ var leaderFaults = []struct{ kind, label string }{{"kill-leader", "kill -9"}, {"
 
 const (
 	failoverClients = 24
+	// failoverTTL lets a key live through about two changes of leader. It exceeds a pause, which takes
+	// under 2 s. After a longer one, a node may wake with a create whose key has expired, and create a
+	// second resource. The guarantees allow that, and so does the checker.
+	failoverTTL = 6 * time.Second
 	// calmFor is how long the whole cluster works before each fault.
 	calmFor = 700 * time.Millisecond
 	// downFor is how long the old leader stays away after the failover, so that it has to catch up.
@@ -46,17 +51,18 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) error {
 	if cmd.Rounds < 1 {
 		return fmt.Errorf("--rounds is %d, and must be at least 1", cmd.Rounds)
 	}
-	// No key expires within an hour, so the read-back can demand the response of each key that it reads.
-	run := &runCommand{Loopback: true, TTL: time.Hour, Scripts: failoverClients, Seed: cmd.Seed, Out: cmd.Out, Onced: cmd.Onced}
+	run := &runCommand{Loopback: true, TTL: failoverTTL, Scripts: failoverClients, Seed: cmd.Seed, Out: cmd.Out, Onced: cmd.Onced}
 	for _, f := range leaderFaults {
 		run.Faults = append(run.Faults, f.kind)
 	}
 	run.Duration = time.Duration(cmd.Rounds*len(leaderFaults)) * (calmFor + downFor)
-	fmt.Fprintf(to.out, "Starting 3 nodes. %d clients send POST /create, and retry at other nodes.\n\n", failoverClients)
+	fmt.Fprintf(to.out, "Starting 3 nodes. %d clients send POST /create, and retry at other nodes.\n", failoverClients)
+	fmt.Fprintf(to.out, "Keys expire after %v.\n\n", failoverTTL)
 	inject := func(r *activeRun, ctx context.Context, _ []string) error {
 		return r.failLeaders(ctx, cmd.Rounds, to.out)
 	}
-	h, err := run.record(ctx, scenario{createOnly: true, injectFaults: inject}, io.Discard)
+	// Most keys have expired by the read-back, so it reads few. A lost write shows as a missing resource.
+	h, err := run.record(ctx, scenario{createOnly: true, testsExpiry: true, keepKeys: 200, injectFaults: inject}, io.Discard)
 	if err != nil {
 		return err
 	}
@@ -69,7 +75,14 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) error {
 }
 
 // failLeaders kills and pauses the leader in turn, and prints a table of the failover times.
+// Meanwhile it follows keys past their expiry, so it returns a TTL after the last fault.
 func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer) error {
+	var following sync.WaitGroup
+	defer following.Wait()
+	faultsOver := make(chan struct{})
+	defer close(faultsOver)
+	following.Go(func() { r.load.FollowKeys(ctx, faultsOver) })
+
 	const row = "%7s  %-12s  %-10s  %13v\n"
 	fmt.Fprintf(out, row, "time", "fault", "new leader", "failover time")
 	for range rounds {
@@ -79,9 +92,13 @@ func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer) 
 				return fmt.Errorf("%s: %w", f.kind, err)
 			}
 			fmt.Fprintf(out, row, seconds(result.at), f.label+" "+result.from, result.to, result.took)
+			if f.kind == "pause-leader" && result.away >= history.Span(failoverTTL) {
+				fmt.Fprintf(out, "Warning: that pause took %v, longer than the TTL. Is the machine busy?\n", result.away)
+			}
 		}
 	}
 	fmt.Fprintln(out, "\nFailover time lasts from the fault until a new key is acknowledged again.")
+	fmt.Fprintln(out, "Waiting for keys to expire, and then reading keys and resources back.")
 	return nil
 }
 
@@ -89,6 +106,7 @@ func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer) 
 type failover struct {
 	from, to string
 	at, took history.Nano
+	away     history.Nano // how long the old leader was dead or paused
 }
 
 // failLeader injects one fault into a healthy cluster, waits until writes work again, and heals it.
@@ -115,6 +133,7 @@ func (r *activeRun) failLeader(ctx context.Context, kind string) (failover, erro
 	if leader := r.cluster.Leadership(ctx).Leader; leader != nil {
 		result.to = leader.ID
 	}
+	result.away = r.clock() - result.at
 	err = errors.Join(err, struck.Heal(ctx))
 	f := &history.Fault{Kind: kind, Nodes: []string{result.from}, Begin: result.at, End: r.clock()}
 	if err != nil {
@@ -128,13 +147,15 @@ func (r *activeRun) failLeader(ctx context.Context, kind string) (failover, erro
 
 // printShortVerdict prints at most nine lines. The report has all findings, with their evidence.
 func printShortVerdict(w io.Writer, verdict *check.Verdict, dir string) {
-	fmt.Fprintf(w, "Checked %d calls on %d keys, of which %d got no response or 503.\n\n",
+	fmt.Fprintf(w, "Checked %d tries on %d keys, of which %d got no response or 503.\n",
 		verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered+verdict.Calls.Unavailable)
+	fmt.Fprintf(w, "Saw %d keys expire, %d of them across a change of leader.\n\n", verdict.Expired.Keys, verdict.Expired.AcrossLeaders)
 	details := verdict.Reasons
 	switch verdict.Outcome {
 	case check.Valid:
-		fmt.Fprintln(w, "valid: the history is linearizable. No key created two resources, every retry")
-		fmt.Fprintln(w, "got the original response, and no acknowledged response was lost.")
+		fmt.Fprintln(w, "valid: the history is linearizable. Within its TTL, no key created two resources")
+		fmt.Fprintln(w, "and every retry got the original response. No key expired early or came back,")
+		fmt.Fprintln(w, "and no acknowledged resource was lost.")
 	case check.Invalid:
 		fmt.Fprintln(w, "INVALID: a guarantee was violated.")
 		details = nil
@@ -148,7 +169,7 @@ func printShortVerdict(w io.Writer, verdict *check.Verdict, dir string) {
 	for _, detail := range details {
 		printFolded(&folded, "  ", detail)
 	}
-	const maxLines = 4
+	const maxLines = 3
 	lines := slices.Collect(strings.Lines(folded.String()))
 	if len(lines) > maxLines {
 		lines = append(lines[:maxLines], "  The report has the rest.\n")

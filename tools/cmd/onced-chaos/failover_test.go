@@ -38,6 +38,9 @@ func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
 		t.Fatalf("its exit status is %d, and it printed:\n%s", status, out)
 	}
 	fitsWidth(t, out)
+	if !regexp.MustCompile(`\nSaw [1-9]\d* keys expire, [1-9]\d* of them across`).MatchString(out) {
+		t.Errorf("no key expired across a change of leader:\n%s", out)
+	}
 	var faults []string
 	for _, row := range regexp.MustCompile(`(?m)^ +[\d.]+s  (kill -9|pause) (n\d) +(\w+) +[\d.]+m?s$`).FindAllStringSubmatch(out, -1) {
 		faults = append(faults, row[1])

@@ -57,8 +57,10 @@ func (*runCommand) Help() string {
 
 // scenario is what differs between the commands run and failover.
 type scenario struct {
-	nodeFlags  []string
-	createOnly bool // only POST /create and its resources, and no large bodies
+	nodeFlags   []string
+	createOnly  bool // only POST /create and its resources, and no large bodies
+	testsExpiry bool // see history.Run
+	keepKeys    int  // see load.Config
 	// injectFaults runs while the clients work. An error makes the run inconclusive.
 	injectFaults func(r *activeRun, ctx context.Context, kinds []string) error
 }
@@ -206,6 +208,7 @@ func (r *activeRun) play(ctx context.Context, listener net.Listener, kinds []str
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 	header := history.Run{Seed: r.Seed, Started: time.Now().UTC(), Faults: kinds, TTL: history.Span(r.TTL), Load: history.Span(r.Duration)}
+	header.TestsExpiry = r.scenario.testsExpiry
 	header.Host, _ = os.Hostname()
 	for _, n := range r.nodes() {
 		header.Nodes = append(header.Nodes, n.ID)
@@ -215,7 +218,7 @@ func (r *activeRun) play(ctx context.Context, listener net.Listener, kinds []str
 	upstream := load.StartUpstream(listener, r.writer, r.clock)
 	r.load = load.New(load.Config{
 		Nodes: r.nodes(), Dial: r.cluster.DialContext, File: r.cluster.File, History: r.writer, Clock: r.clock, Seed: r.Seed, Scripts: r.Scripts, TTL: r.TTL,
-		CreateOnly: r.scenario.createOnly,
+		CreateOnly: r.scenario.createOnly, KeepKeys: r.scenario.keepKeys,
 	})
 	defer r.load.Close()
 	loadEnded := r.underLoad(ctx, kinds)

@@ -90,7 +90,10 @@ func (c *statusClient) watch(ctx context.Context, nodes []load.Node, to *history
 			wg.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, 4*watchEvery)
 				defer cancel()
-				_ = c.get(ctx, n.API+"/v1/cluster", &answers[i]) // no answer counts as no leader
+				// The first does not wait for a paused peer, but early releases lack it.
+				if c.get(ctx, n.API+"/v1/cluster/leader", &answers[i]) != nil {
+					_ = c.get(ctx, n.API+"/v1/cluster", &answers[i]) // no answer counts as no leader
+				}
 			})
 		}
 		wg.Wait()
