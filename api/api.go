@@ -40,8 +40,8 @@ type Cluster interface {
 	Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
 	// AwaitState waits until a node that has just joined has the cluster's state.
 	AwaitState(ctx context.Context) error
-	// Barrier waits until this node has applied everything that was committed before the call.
-	Barrier(ctx context.Context) error
+	// ReadBarrier waits until this node has applied everything that was committed before the call.
+	ReadBarrier(ctx context.Context) error
 
 	// The next group of methods reads this node's own state, which may lag behind the leader.
 

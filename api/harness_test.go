@@ -169,7 +169,7 @@ func (n *node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error
 
 func (n *node) AwaitState(context.Context) error { return nil }
 
-func (n *node) Barrier(ctx context.Context) error {
+func (n *node) ReadBarrier(ctx context.Context) error {
 	_, err := n.Propose(ctx, &fsm.Command{Kind: fsm.Kind_READ})
 	if n.afterBarrier != nil {
 		n.afterBarrier()

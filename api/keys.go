@@ -246,7 +246,7 @@ func (s *server) getKey(x *exchange) error {
 // leases by this node's clock, because a renewal that came in time may still be being committed. One
 // read would then show the key as unknown, and the next as claimed, with the same fence.
 func (s *server) latestRecord(x *exchange) (*fsm.Record, error) {
-	if err := s.cluster.Barrier(x.context()); err != nil {
+	if err := s.cluster.ReadBarrier(x.context()); err != nil {
 		return nil, fmt.Errorf("catch up: %w", err)
 	}
 	return s.readRecord(x)
@@ -268,7 +268,7 @@ func (s *server) localRecord(x *exchange) (*fsm.Record, error) {
 	return record, nil
 }
 
-// readRecord returns the record as of the last log entry that this node has applied.
+// readRecord returns the record as this node has it.
 func (s *server) readRecord(x *exchange) (*fsm.Record, error) {
 	record, err := s.cluster.Lookup(x.namespace, x.key)
 	if err != nil {

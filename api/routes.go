@@ -99,7 +99,7 @@ func routes() (all []*route) {
 // committed before the request.
 func linearizable(handle handler) handler {
 	return func(s *server, x *exchange) error {
-		if err := s.cluster.Barrier(x.context()); err != nil {
+		if err := s.cluster.ReadBarrier(x.context()); err != nil {
 			return fmt.Errorf("catch up: %w", err)
 		}
 		return handle(s, x)

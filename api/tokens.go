@@ -82,7 +82,7 @@ func (s *server) confirmOperator(x *exchange) error {
 		return err
 	}
 	x.r.Body = io.NopCloser(bytes.NewReader(body))
-	if err := s.cluster.Barrier(x.context()); err != nil {
+	if err := s.cluster.ReadBarrier(x.context()); err != nil {
 		return fmt.Errorf("check token: %w", err)
 	}
 	_, err = s.cfg.Identify(x.r)

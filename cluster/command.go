@@ -130,7 +130,7 @@ func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
 	if !n.quota.full.Load() {
 		return nil
 	}
-	if err := n.Barrier(ctx); err != nil { // the record may be in an entry that is not applied here yet
+	if err := n.ReadBarrier(ctx); err != nil { // the record may be in an entry that is not applied here yet
 		return err
 	}
 	for _, place := range c.Places() { // usually one; its record may have an older namespace
@@ -180,7 +180,8 @@ func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error
 	return r.outcome, err
 }
 
-// Barrier returns once this node has applied everything that was committed before the call.
+// Barrier is ReadBarrier, and also waits until its own entry is applied. The stored state then has the
+// current time, which a backup needs.
 func (n *Node) Barrier(ctx context.Context) error {
 	if err := n.checkIntact(); err != nil {
 		return err

@@ -12,8 +12,34 @@ import (
 )
 
 // The methods below read this node's own copy of the state, which may lag behind the leader's.
-// After a Barrier it has everything that was committed before the Barrier. A removed node no longer
-// gets changes. So all reads fail there, except Meta and Hash.
+// A removed node no longer gets changes. So all reads fail there, except Meta and Hash.
+
+// ReadBarrier makes the reads after it linearizable. It commits a READ, and waits until this node has
+// applied the entries before that one. Suppose the READ is in entry 8:
+//
+//   - Entry 8 was made after the call began. So whatever was committed before the call is in 1 to 7.
+//   - A follower learns that 7 is committed from the message that brings it 8. Of the commit of 8 it
+//     learns only with entry 9, or from raft's commit timer, 20 to 40 ms later.
+//   - On a quiet cluster, entry 7 may be hours old. So reads expire keys and leases by the time of 8,
+//     as if they were its first command.
+func (n *Node) ReadBarrier(ctx context.Context) error {
+	if err := n.checkIntact(); err != nil {
+		return err
+	}
+	ctx, stop := n.committer.untilCutOff(ctx)
+	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
+	defer cancel()
+	r, err := n.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_READ})
+	if err != nil {
+		return err
+	}
+	if n.waiters.awaitEntry(ctx, r.index-1) != nil {
+		return &unavailable{}
+	}
+	n.state.AdvanceReads(r.outcome.Time)
+	return nil
+}
 
 // readable returns why reads are refused, or nil.
 func (n *Node) readable() error {

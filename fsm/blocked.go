@@ -66,7 +66,7 @@ const maxOverdue = 1000
 // expired by then, even if no EXPIRE has recorded it. Until Meta.ListsBlocked returns true, some
 // keys may be missing.
 func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
-	now := m.meta.Load().Time
+	now := m.readTime()
 	from := append(appendName(nil, tableRecord, after.Namespace, after.Key), 0) // the 0 makes it sort just above after
 	addIfBlocked := func(recordKey []byte) error {
 		rec, err := readStored[Record](m.store, recordKey)

@@ -83,7 +83,7 @@ func (m *Machine) Find(ctx context.Context, sought Sought, after Key, limit int)
 	if s, ok := m.store.(store.Indexed); ok {
 		candidates = s.Search(sought.terms(), from, to)
 	}
-	page, now := page{limit: limit}, m.meta.Load().Time
+	page, now := page{limit: limit}, m.readTime()
 	for p, err := range candidates {
 		if ctx.Err() != nil {
 			break

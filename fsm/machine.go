@@ -32,6 +32,8 @@ type Machine struct {
 	// The entries before it are deleted, and an LSM store would scan slowly over them. It is a key of the
 	// index, not a time, as a million records can expire in one millisecond. Its bytes are never changed.
 	dueFrom atomic.Pointer[[]byte]
+	// barrierTime is the latest time that AdvanceReads got. It is not replicated, and Apply never uses it.
+	barrierTime atomic.Int64
 }
 
 // LogEntry is one entry of the raft log. It has either Data (see EncodeEntry) or Configuration (the

@@ -14,7 +14,7 @@ import (
 // to save memory: one entry can have many commands, and every node holds all their outcomes at once.
 //
 // Without a key, the command is a barrier. To give an up-to-date answer, a node commits one and waits
-// until it has applied it. Its own state then has all that was committed before.
+// until it has applied the entries before it. Its own state then has all that was committed before.
 func (t *transaction) read(c *Command) (*Outcome, error) {
 	if c.Key == "" {
 		return done(), nil
@@ -31,11 +31,21 @@ func (t *transaction) read(c *Command) (*Outcome, error) {
 	return &Outcome{Code: Code_OK, Record: rec}, nil
 }
 
-// Lookup returns the record of a key as of the last entry that this node has applied, or nil if
-// there is none or it had expired by then. If the lease of a claim had expired, the record's state
-// is UNKNOWN.
+// AdvanceReads lets reads expire keys and leases by the time of a committed entry, before that entry
+// is applied. All entries before it must be applied, as one of them may renew a lease.
+func (m *Machine) AdvanceReads(time int64) {
+	for was := m.barrierTime.Load(); was < time; was = m.barrierTime.Load() {
+		m.barrierTime.CompareAndSwap(was, time)
+	}
+}
+
+// readTime is the time of the last applied entry, or that of AdvanceReads if it is later.
+func (m *Machine) readTime() int64 { return max(m.meta.Load().Time, m.barrierTime.Load()) }
+
+// Lookup returns the record of a key as this node has it, or nil if there is none or it had expired
+// at readTime. If the lease of a claim had expired, the record's state is UNKNOWN.
 func (m *Machine) Lookup(namespace, key string) (*Record, error) {
-	now := m.meta.Load().Time
+	now := m.readTime()
 	rec, err := readStored[Record](m.store, appendName(nil, tableRecord, namespace, key))
 	if err == nil {
 		rec, err = m.withBody(Key{namespace, key}, rec.asOf(now))
@@ -107,7 +117,7 @@ const maxPage = 8 << 20
 // List returns records of a namespace in the order of their keys, as Lookup would return them, and
 // whether there are more.
 func (m *Machine) List(namespace string, q ListQuery) (listed []Held, more bool, err error) {
-	page, now := page{limit: q.Limit}, m.meta.Load().Time
+	page, now := page{limit: q.Limit}, m.readTime()
 	for p, err := range m.store.Scan(nameRange(tableRecord, namespace, q.Prefix, q.After)) {
 		var rec *Record
 		if err == nil {

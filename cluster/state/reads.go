@@ -32,6 +32,13 @@ func fromLive[T any](s *State, f func(*store) T) (got T) {
 	return got
 }
 
+func (s *State) AdvanceReads(time int64) {
+	if live, err := s.acquire(); err == nil {
+		defer live.release()
+		live.machine.AdvanceReads(time)
+	}
+}
+
 // lookupsAtOnce limits the records that are being read. Each may have a large response, and on a slow
 // disk every request in flight would hold a buffer for one.
 const lookupsAtOnce = 64
