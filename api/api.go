@@ -38,6 +38,8 @@ type Cluster interface {
 	// Propose runs any other command. If it returns cluster.ErrUnavailable, the command may have
 	// been applied.
 	Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
+	// CheckHeadroom returns cluster.ErrOverLimit or cluster.ErrDiskLow if the store must not grow.
+	CheckHeadroom() error
 	// AwaitState waits until a node that has just joined has the cluster's state.
 	AwaitState(ctx context.Context) error
 	// ReadBarrier waits until this node has applied everything that was committed before the call.
@@ -57,6 +59,7 @@ type Cluster interface {
 	// there are more. after is the last key of the previous page.
 	Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit int) ([]fsm.Held, bool, error)
 	Resource(namespace, id string) (*fsm.Resource, error)
+	NamespaceOfResource(id string) (string, error) // "" if no namespace has it
 	// IndexedResource returns the resource that the index names for a unique value, or nil.
 	IndexedResource(namespace string, u *fsm.Unique) (*fsm.Resource, error)
 	UniqueFields(namespace string) ([]string, error)
@@ -139,8 +142,7 @@ type Config struct {
 	Closed bool
 	// Metrics gets the metrics of the API, and is what GET /metrics shows. Default: a new registry.
 	Metrics *prometheus.Registry
-	// Audit gets a line for each call that only operators may make or that has ?namespace=, and for
-	// each answer 401 or 403. Default: none.
+	// Audit gets a line for each action of an operator, and for each response 401 or 403. Default: none.
 	Audit *wire.Audit
 	// Log gets errors that are not the client's fault. Default slog.Default().
 	Log *slog.Logger

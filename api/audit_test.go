@@ -44,6 +44,7 @@ func TestTheAuditLogSaysWhoDidWhat(t *testing.T) {
 	audit()
 	s.as(shop, "POST", "/v1/keys/secret/claim", "").wants(201)
 	s.as(shop, "GET", "/v1/keys?prefix=secret", "").wants(200)
+	s.as(shop, "DELETE", "/resources/r", "").wants(204)
 	s.send("GET", "/readyz", "").wants(200)
 	if lines := audit(); len(lines) != 0 {
 		t.Errorf("a client's calls are in it: %v", lines)
@@ -60,6 +61,9 @@ func TestTheAuditLogSaysWhoDidWhat(t *testing.T) {
 		{operatorSecret, "POST", "/v1/cluster/nodes", `{"id":"n4","raft_addr":"h:1"}`, "operator", "/v1/cluster/nodes", "n4", 201.0},
 		{operatorSecret, "DELETE", "/v1/cluster/nodes/n4", ``, "operator", "/v1/cluster/nodes/{id}", "n4", 204.0},
 		{operatorSecret, "GET", "/v1/backup", ``, "operator", "/v1/backup", "", 200.0},
+		{operatorSecret, "DELETE", "/resources/r", ``, "operator", "/resources/{id}", "r", 204.0},
+		{operatorSecret, "DELETE", "/resources/r?namespace=shop", ``, "operator", "/resources/{id}", "r", 204.0},
+		{operatorSecret, "GET", "/resources?all_namespaces=true", ``, "operator", "/resources", "", 200.0},
 		{shop, "GET", "/v1/backup", ``, "shop", "/v1/backup", "", 403.0},
 		{shop + "x", "GET", "/v1/keys/secret", ``, "", "/v1/keys/{key}", fsm.Key{Key: "secret"}.Hash(), 401.0},
 	} {

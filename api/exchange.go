@@ -125,7 +125,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x.route = route.path
 	defer func() {
 		s.met.observe(x.route, r.Method, x.status, time.Since(startedAt))
-		if wire.Refused(x.status) || x.access == Operator || x.query.Has("namespace") { // 401, 403, and acts of operators
+		if wire.Refused(x.status) || x.isOperatorAction() {
 			s.cfg.Audit.Write(r, x.caller.GetName(), x.route, x.audited(), x.status)
 		}
 	}()
@@ -281,6 +281,14 @@ func (x *exchange) readPath(variable string) error {
 	return rules.CheckKey(text)
 }
 
+// isOperatorAction reports whether a call that was allowed belongs in the audit log.
+func (x *exchange) isOperatorAction() bool {
+	exportsAll := x.route == "/resources" && x.query.Get("all_namespaces") == "true"
+	// Without TLS, every application is an operator without a name. Its deletes are ordinary traffic.
+	deletes := x.r.Method == http.MethodDelete && x.caller.GetRole() == Operator && x.caller.GetName() != ""
+	return x.access == Operator || x.query.Has("namespace") || exportsAll || deletes
+}
+
 // audited returns what the call is about, for the audit log: the hash of a key, or a node, token or
 // resource.
 func (x *exchange) audited() string {
@@ -302,7 +310,7 @@ func (s *server) refuse(x *exchange, err error) {
 	if errors.Is(p, wire.KeyUnknown) && strings.HasPrefix(x.key, `"`) {
 		p = p.With(p.Detail + ": the quotes around a key in the header Idempotency-Key are not part of the key, so leave them out here")
 	}
-	if p.Status >= http.StatusInternalServerError && p != rules.QuotaExceeded { // the node logs a full store once
+	if p.Status >= http.StatusInternalServerError && !p.Is(rules.QuotaExceeded) { // the node logs a full store once
 		s.logFailure(x, p, err)
 	}
 	if x.status != 0 {

@@ -201,6 +201,12 @@ func (n *node) Resource(namespace, id string) (*fsm.Resource, error) {
 	return n.machine.Resource(namespace, id)
 }
 
+func (n *node) CheckHeadroom() error { return nil } // its store is in memory
+
+func (n *node) NamespaceOfResource(id string) (string, error) {
+	return n.machine.NamespaceOfResource(id)
+}
+
 func (n *node) IndexedResource(namespace string, u *fsm.Unique) (*fsm.Resource, error) {
 	return n.machine.IndexedResource(namespace, u)
 }

@@ -159,6 +159,7 @@ paths:
     parameters:
       - name: id
         in: path
+        description: The field `id` of the resource. A UUID means the same in upper case, and without hyphens.
         required: true
         schema: {type: string}
     get:
@@ -185,9 +186,13 @@ paths:
       tags: [resources]
       summary: Delete a resource
       description: |
-        Frees the resource's space and its unique values, also while the store is full. Until the key of the create
+        Frees the resource's unique values at once, and its disk space at a later compaction. Until the key of the create
         expires, a retry of the create still gets its original response, and creates nothing. During an upgrade from a
         release without this call, it gets 409 `conflict` until all nodes are upgraded.
+
+        Two mistakes get 400, and delete nothing. One is the live idempotency key of a resource in place of its id, unless that
+        key is a UUIDv7: the error has the id as `resource_id`. The other is an operator's call without `namespace`, for a
+        resource of another namespace.
       parameters:
         - $ref: "#/components/parameters/Namespace"
       responses:
@@ -199,6 +204,12 @@ paths:
         "409": {$ref: "#/components/responses/Conflict"}
         "500": {$ref: "#/components/responses/Internal"}
         "503": {$ref: "#/components/responses/Unavailable"}
+        "507":
+          description: |
+            `quota-exceeded`: the key of the create still lives, and there is no room to keep the response for its retries. The store
+            is a tenth over `--max-store`, or the disk is nearly full. Nothing was deleted. `detail` says when the key expires.
+          content:
+            application/problem+json: {schema: {$ref: "#/components/schemas/Problem"}}
   /v1/keys:
     get:
       operationId: listKeys
@@ -1915,7 +1926,7 @@ components:
           description: With a missing or empty key on `/create`, and as an object with `same-request` and `cancelled`.
           type: [string, object]
         resource_id:
-          description: "With `duplicate-resource`: the id of the existing resource."
+          description: "With `duplicate-resource`, and with the 400 to a delete by key: the id of the existing resource."
           type: string
         original_status:
           description: "With `response-not-kept` and `completed`: the status of the response."

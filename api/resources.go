@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"github.com/go-json-experiment/json/jsontext"
+	"github.com/google/uuid"
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/wire"
@@ -29,8 +30,18 @@ func (s *server) getResource(x *exchange) error {
 }
 
 func (s *server) loadResource(x *exchange) (*fsm.Resource, error) {
-	return load(s, x, (*fsm.Resource).GetSize, func() (*fsm.Resource, error) { return s.cluster.Resource(x.namespace, x.target) })
+	return load(s, x, (*fsm.Resource).GetSize, func() (*fsm.Resource, error) { return s.cluster.Resource(x.namespace, storedID(x.target)) })
 }
+
+// storedID returns a UUID as ids are stored: in lower case, with hyphens. It leaves other names as they are.
+func storedID(name string) string {
+	if id, err := uuid.Parse(name); err == nil && len(name) <= uuidLength { // not in braces, and no URN
+		return id.String()
+	}
+	return name
+}
+
+const uuidLength = 36
 
 // dataOf returns the field "data" of a resource, as its create sent it.
 func dataOf(resource *fsm.Resource) (jsontext.Value, error) {
@@ -59,7 +70,7 @@ func (s *server) listResources(x *exchange) error {
 		return s.findResource(x)
 	}
 	read := func() ([]fsm.ListedResource, bool, error) {
-		return s.cluster.Resources(x.namespace, x.query.Get("after"), limit)
+		return s.cluster.Resources(x.namespace, storedID(x.query.Get("after")), limit)
 	}
 	if all {
 		after, err := parseCursor(x.query.Get("after"))

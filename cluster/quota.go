@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"sync/atomic"
 	"time"
 
@@ -43,6 +44,33 @@ func (q *quota) measure() {
 	case wasFull && !full:
 		q.log.Info("the store has room for new keys again")
 	}
+}
+
+// The errors of CheckHeadroom.
+var (
+	ErrOverLimit = errors.New("the store is a tenth or more over --max-store")
+	ErrDiskLow   = errors.New("the node's disk is nearly full")
+)
+
+// compactionRoom is the size of one generation of the store, which a compaction may write anew.
+const compactionRoom = 256 << 20
+
+// CheckHeadroom returns nil if a write may grow the store although that is full, as a delete does that
+// copies a resource. With a MaxStore of 10 GiB, new keys stop at 10 GiB, and such writes at 11 GiB.
+//
+// They also stop if the disk could not take what is still in memory, and a compaction. With the default
+// cache that is 384 MiB. A smaller store needs only as much free space as it has itself.
+//
+// It measures anew: a delete is a short request, and a second of them can copy hundreds of MiB.
+func (n *Node) CheckHeadroom() error {
+	size := n.state.Size()
+	if free := n.cfg.Platform.DiskFree(); free != nil && *free < min(n.cfg.CacheBytes+compactionRoom, size) {
+		return ErrDiskLow
+	}
+	if limit := n.cfg.MaxStore; limit > 0 && size-limit >= limit/10 {
+		return ErrOverLimit
+	}
+	return nil
 }
 
 // reclaim frees the space of expired keys while the store is full, down to 90% of its limit. It runs every

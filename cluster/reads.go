@@ -116,6 +116,11 @@ func (n *Node) Resource(namespace, id string) (*fsm.Resource, error) {
 	return read(n, func(m *fsm.Machine) (*fsm.Resource, error) { return m.Resource(namespace, id) })
 }
 
+// NamespaceOfResource returns the namespace that has a resource with this id, or "".
+func (n *Node) NamespaceOfResource(id string) (string, error) {
+	return read(n, func(m *fsm.Machine) (string, error) { return m.NamespaceOfResource(id) })
+}
+
 // IndexedResource returns the resource that the index names for a unique value, or nil.
 func (n *Node) IndexedResource(namespace string, u *fsm.Unique) (*fsm.Resource, error) {
 	return read(n, func(m *fsm.Machine) (*fsm.Resource, error) { return m.IndexedResource(namespace, u) })

@@ -1,10 +1,6 @@
 package fsm
 
-import (
-	"bytes"
-	"fmt"
-	"slices"
-)
+import "slices"
 
 // Keys expire, and resources do not: only DELETE_RESOURCE removes one. While the key lives, a retry of
 // the create must still get its response, whose body is stored with the resource. So that body moves to
@@ -62,21 +58,6 @@ func (t *transaction) detachRecord(c *Command, key string) error {
 // UniqueFields returns the fields of which a namespace has unique values, whatever --unique says today.
 // A resource from below DeleteLevel does not list its values, so the sender of DELETE_RESOURCE computes
 // them for these fields. It takes one seek for each field.
-func (m *Machine) UniqueFields(namespace string) (fields []string, _ error) {
-	prefix := appendName(nil, tableUnique, namespace, "")
-	end := append(bytes.Clone(prefix[:len(prefix)-1]), 1) // 1 comes after the NUL that ends a name
-	for next := prefix; next != nil; {
-		from := next
-		next = nil
-		for first, err := range m.store.Scan(from, end) {
-			if err != nil {
-				return nil, fmt.Errorf("list unique fields: %w", err)
-			}
-			field, _, _ := bytes.Cut(first.Key[len(prefix):], []byte{0})
-			fields = append(fields, string(field))
-			next = slices.Concat(prefix, field, []byte{1})
-			break
-		}
-	}
-	return fields, nil
+func (m *Machine) UniqueFields(namespace string) ([]string, error) {
+	return m.namesUnder(appendName(nil, tableUnique, namespace, ""))
 }

@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+	"slices"
 
 	"github.com/onced/onced/fsm/store"
 )
@@ -80,6 +81,18 @@ func (m *Machine) Resource(namespace, id string) (*Resource, error) {
 		return nil, fmt.Errorf("look up resource: %w", err)
 	}
 	return resource, nil
+}
+
+// NamespaceOfResource returns the namespace that has a resource with this id, or "". It takes one seek
+// and one look-up for each namespace with resources.
+func (m *Machine) NamespaceOfResource(id string) (string, error) {
+	namespaces, err := m.namesUnder([]byte{tableResource})
+	for _, namespace := range namespaces {
+		if resource, err := m.Resource(namespace, id); resource != nil || err != nil {
+			return namespace, err
+		}
+	}
+	return "", err
 }
 
 // IndexedResource returns the resource that the index names for a unique value. It returns nil if there
@@ -199,4 +212,24 @@ func nameRange(table byte, namespace, prefix, after string) (from, to []byte) {
 		from = to
 	}
 	return from, to
+}
+
+// namesUnder returns the distinct names that follow prefix in the keys of the store, each up to its NUL.
+func (m *Machine) namesUnder(prefix []byte) (names []string, _ error) {
+	end := bytes.Clone(prefix)
+	end[len(end)-1]++
+	for next := prefix; next != nil; {
+		from := next
+		next = nil
+		for first, err := range m.store.Scan(from, end) {
+			if err != nil {
+				return nil, fmt.Errorf("list names: %w", err)
+			}
+			name, _, _ := bytes.Cut(first.Key[len(prefix):], []byte{0})
+			names = append(names, string(name))
+			next = slices.Concat(prefix, name, []byte{1}) // 1 comes after the NUL
+			break
+		}
+	}
+	return names, nil
 }
