@@ -33,6 +33,8 @@ type target struct {
 	// onNextNode is set by a command whose requests any node can repeat. If a node fails before it has
 	// responded, the next one of --addr is asked, and onNextNode gets the error.
 	onNextNode func(addr string, err error)
+	// replayed is set by call: its response was that to an earlier request with the same key.
+	replayed bool
 }
 
 // plainTextWarning returns a warning if the token would be sent in plain text, over a network. It
@@ -66,11 +68,12 @@ type reach struct {
 
 // problem is an error answer of the API.
 type problem struct {
-	Type   string `json:"type"`
-	Title  string `json:"title"`
-	Status int    `json:"status"`
-	Detail string `json:"detail"`
-	cutOff bool   // the node is cut off from its peers. Set only for a nodeRequest with failover
+	Type       string `json:"type"`
+	Title      string `json:"title"`
+	Status     int    `json:"status"`
+	Detail     string `json:"detail"`
+	ResourceID string `json:"resource_id"` // the resource that has the unique value already
+	cutOff     bool   // the node is cut off from its peers. Set only for a nodeRequest with failover
 }
 
 func (p *problem) Error() string {
@@ -94,14 +97,14 @@ func (t *target) send(ctx context.Context, method, path string, query url.Values
 	if len(t.Addr) == 0 {
 		return nil, errors.New("--addr is empty: set it to host:port")
 	}
-	var encoded []byte
-	if body != nil {
+	encoded, isEncoded := body.(json.RawMessage) // json.Marshal would change its white space and escapes
+	if body != nil && !isEncoded {
 		var err error
 		if encoded, err = json.Marshal(body); err != nil {
 			return nil, fmt.Errorf("encode request: %w", err)
 		}
 	}
-	repeatable := method == http.MethodGet || (method == http.MethodPost && repeatableCall.MatchString(path))
+	repeatable := method == http.MethodGet || repeatableCall.MatchString(method+" "+path)
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
@@ -127,8 +130,8 @@ type nodeRequest struct {
 	failover     bool // a node that is cut off should give up early: see rules.FailoverHeader
 }
 
-// repeatableCall matches the paths to which a POST may be sent twice.
-var repeatableCall = regexp.MustCompile(`^/v1/keys/[^/]+/(claim|renew|complete|release|fail|cancel)$`)
+// repeatableCall matches the writes that may be sent twice.
+var repeatableCall = regexp.MustCompile(`^(POST /v1/keys/[^/]+/(claim|renew|complete|release|fail|cancel)|POST /create|DELETE /resources/.+)$`)
 
 // probeTimeout is how long a node may take to say whether it is ready.
 const probeTimeout = time.Second
@@ -173,7 +176,7 @@ func (t *target) sendToBest(ctx context.Context, c *http.Client, r nodeRequest) 
 			continue
 		}
 		p, refused := errors.AsType[*problem](err)
-		failed := errors.Is(err, errHungUp) || refused && p.Status >= http.StatusInternalServerError
+		failed := errors.Is(err, errHungUp) || refused && p.Status >= http.StatusInternalServerError && p.Status != http.StatusInsufficientStorage // all nodes store each write
 		if failed && t.onNextNode != nil && i < len(t.Addr)-1 {
 			t.onNextNode(addr, err)
 			continue
@@ -277,6 +280,7 @@ func (t *target) call(ctx context.Context, method, path string, query url.Values
 		return err
 	}
 	defer res.Body.Close()
+	t.replayed = res.Header.Get(rules.ReplayedHeader) == "true"
 	if out == nil || res.StatusCode == http.StatusNoContent {
 		return nil
 	}

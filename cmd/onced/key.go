@@ -42,13 +42,17 @@ type keyCmd struct {
 }
 
 type oneKey struct {
-	target        // the nodes to ask: it adds Addr, and the methods call, show and showAnswer (client.go)
-	Key    string `arg:"" optional:"" help:"The idempotency key."`
-	Named  string `name:"key" placeholder:"KEY" help:"Alternative to the <key> argument, for a key that begins with a hyphen: --key=-x7."`
+	target // the nodes to ask: it adds Addr, and the methods call, show and showAnswer (client.go)
+	keyArgument
+}
+
+type keyArgument struct {
+	Key   string `arg:"" optional:"" help:"The idempotency key."`
+	Named string `name:"key" placeholder:"KEY" help:"Alternative to the <key> argument, for a key that begins with a hyphen: --key=-x7."`
 }
 
 // Validate checks that the key is given once.
-func (k *oneKey) Validate() error {
+func (k *keyArgument) Validate() error {
 	if (k.Key == "") == (k.Named == "") {
 		return errors.New(`expected "<key>", or --key=KEY if it begins with a hyphen`)
 	}

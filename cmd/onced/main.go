@@ -86,19 +86,20 @@ func report(err error, stderr io.Writer) int {
 // cli is the whole command line. The flags of serve and gateway can also be set by the environment
 // (ONCED_…) and by a YAML file.
 type cli struct {
-	Serve   serveCmd   `cmd:"" help:"Run a node, which stores idempotency keys and responses. By default it forms a single-node cluster. With --upstream URL it also runs a gateway on 127.0.0.1:9001 that protects that service."`
-	Gateway gatewayCmd `cmd:"" help:"Run a gateway: a reverse proxy, usually deployed as a sidecar, that makes a service's POST requests safe to retry. It stores its keys in an existing cluster."`
-	Status  statusCmd  `cmd:"" help:"Show the health of a cluster's nodes and gateways."`
-	Key     keyCmd     `cmd:"" help:"Inspect, claim, resolve and delete idempotency keys."`
-	Node    nodeCmd    `cmd:"" help:"List, add and remove nodes, and transfer leadership."`
-	Backup  backupCmd  `cmd:"" help:"Write a consistent backup of the cluster's data to a file."`
-	Restore restoreCmd `cmd:"" help:"Restore a backup into an empty data directory, before the node's first start."`
-	Cert    certCmd    `cmd:"" help:"Create and rotate the cluster's certificate authority (CA)."`
-	Token   tokenCmd   `cmd:"" help:"Create, rotate, revoke and list access tokens."`
-	Settle  settleCmd  `cmd:"" help:"Test a service's outcome check endpoint, which tells the gateway whether an interrupted request took effect."`
-	Config  configCmd  `cmd:"" help:"Validate a configuration file, or print the effective configuration."`
-	Ready   readyCmd   `cmd:"" help:"Exit with status 0 if a node is ready to serve, even if a minority of nodes is down. Use it as a container's health check."`
-	Version versionCmd `cmd:"" help:"Print the version."`
+	Serve    serveCmd    `cmd:"" help:"Run a node, which stores idempotency keys and responses. By default it forms a single-node cluster. With --upstream URL it also runs a gateway on 127.0.0.1:9001 that protects that service."`
+	Gateway  gatewayCmd  `cmd:"" help:"Run a gateway: a reverse proxy, usually deployed as a sidecar, that makes a service's POST requests safe to retry. It stores its keys in an existing cluster."`
+	Status   statusCmd   `cmd:"" help:"Show the health of a cluster's nodes and gateways."`
+	Key      keyCmd      `cmd:"" help:"Inspect, claim, resolve and delete idempotency keys."`
+	Resource resourceCmd `cmd:"" help:"Create, get, find, list and delete resources, the JSON documents of POST /create."`
+	Node     nodeCmd     `cmd:"" help:"List, add and remove nodes, and transfer leadership."`
+	Backup   backupCmd   `cmd:"" help:"Write a consistent backup of the cluster's data to a file."`
+	Restore  restoreCmd  `cmd:"" help:"Restore a backup into an empty data directory, before the node's first start."`
+	Cert     certCmd     `cmd:"" help:"Create and rotate the cluster's certificate authority (CA)."`
+	Token    tokenCmd    `cmd:"" help:"Create, rotate, revoke and list access tokens."`
+	Settle   settleCmd   `cmd:"" help:"Test a service's outcome check endpoint, which tells the gateway whether an interrupted request took effect."`
+	Config   configCmd   `cmd:"" help:"Validate a configuration file, or print the effective configuration."`
+	Ready    readyCmd    `cmd:"" help:"Exit with status 0 if a node is ready to serve, even if a minority of nodes is down. Use it as a container's health check."`
+	Version  versionCmd  `cmd:"" help:"Print the version."`
 }
 
 // session is what the process gives to a command.

@@ -1,0 +1,206 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
+)
+
+// resourceCmd has a command for each call of the Resource API.
+type resourceCmd struct {
+	Create resourceCreateCmd `cmd:"" help:"Create a resource, once for each idempotency key, and print it."`
+	Get    resourceGetCmd    `cmd:"" help:"Print a resource."`
+	Find   resourceFindCmd   `cmd:"" help:"Print the resource that has a value in a unique field. If there is none, exit with status 1."`
+	List   resourceListCmd   `cmd:"" help:"Print all resources, one JSON object on each line. The output is no snapshot: it may miss resources that are created meanwhile."`
+	Delete resourceDeleteCmd `cmd:"" help:"Delete a resource. If there is none with this ID, say so, and exit with status 0."`
+}
+
+// resourceTarget has the flags that all of these commands share.
+type resourceTarget struct {
+	target
+	Namespace string `nonempty:"" placeholder:"NAME" help:"Namespace of the resources, for operators. Default: the namespace of your own credentials."`
+}
+
+// ask makes a call in the namespace. Every call on resources is safe to repeat at the next node.
+func (t *resourceTarget) ask(s *session, method, path string, query url.Values, body any) (response json.RawMessage, err error) {
+	t.onNextNode = func(addr string, err error) {
+		fmt.Fprintf(s.stderr, "Warning: trying the next node after %s: %v.\n", addr, err)
+	}
+	if t.Namespace != "" {
+		query.Set("namespace", t.Namespace)
+	}
+	err = t.call(s.ctx, method, path, query, body, &response)
+	return response, err
+}
+
+type resourcePage struct {
+	Resources []json.RawMessage
+	Next      string
+}
+
+func (t *resourceTarget) page(s *session, query url.Values) (page resourcePage, _ error) {
+	response, err := t.ask(s, http.MethodGet, "/resources", query, nil)
+	if err == nil && (json.Unmarshal(response, &page) != nil || page.Resources == nil) {
+		err = foreignResponse(response)
+	}
+	return page, err
+}
+
+// where names the namespace in which nothing was found.
+func (t *resourceTarget) where() string {
+	if t.Namespace != "" {
+		return fmt.Sprintf("in the namespace %q", t.Namespace)
+	}
+	return "in the namespace of your credentials (an operator selects another with --namespace)"
+}
+
+func foreignResponse(body []byte) error {
+	return fmt.Errorf("the response %.60q is not from a node: check --addr", body)
+}
+
+func printResource(s *session, response json.RawMessage) error {
+	var resource struct{ ID, Data json.RawMessage }
+	if json.Unmarshal(response, &resource) != nil || resource.ID == nil || resource.Data == nil {
+		return foreignResponse(response)
+	}
+	return printJSON(s.stdout, response)
+}
+
+type resourceCreateCmd struct {
+	resourceTarget
+	keyArgument
+	Data string `required:"" placeholder:"JSON" help:"The JSON value to store. Use @FILE to read it from a file, or @- for standard input."`
+}
+
+func (c *resourceCreateCmd) Run(s *session) error {
+	data, err := readArgument(c.Data, s.stdin)
+	if err != nil {
+		return err
+	}
+	data, mistake := wire.JSONText(data)
+	if mistake != "" {
+		return errors.New("--data " + mistake)
+	}
+	if err := json.Unmarshal(data, new(json.RawMessage)); err != nil {
+		return fmt.Errorf(`--data %.40q is not JSON (%w): pass one value, such as '{"email":"ann@example.com"}', or @FILE`, data, err)
+	}
+	body := fmt.Appendf(nil, `{"idempotencyKey":%s,"data":%s}`, wire.AppendString(nil, c.Key), data)
+	response, err := c.ask(s, http.MethodPost, "/create", url.Values{}, json.RawMessage(body))
+	if p, ok := errors.AsType[*problem](err); ok && p.ResourceID != "" {
+		return fmt.Errorf("%w: its ID is %s", err, p.ResourceID)
+	}
+	if err != nil {
+		return err
+	}
+	if c.replayed {
+		fmt.Fprintln(s.stderr, "Note: this is the response to an earlier request with this key. No new resource was created.")
+	}
+	return printResource(s, response)
+}
+
+type oneResource struct {
+	resourceTarget
+	ID string `arg:"" nonempty:"" help:"ID of the resource: its field id, not its idempotency key."`
+}
+
+func (r *oneResource) request(s *session, method string) (json.RawMessage, error) {
+	return r.ask(s, method, "/resources/"+url.PathEscape(r.ID), url.Values{}, nil)
+}
+
+func isNotFound(err error) bool {
+	p, ok := errors.AsType[*problem](err)
+	return ok && p.Type == rules.ProblemType+wire.NotFound.Slug
+}
+
+type resourceGetCmd struct{ oneResource }
+
+func (c *resourceGetCmd) Run(s *session) error {
+	response, err := c.request(s, http.MethodGet)
+	if isNotFound(err) {
+		return fmt.Errorf("not-found: there is no resource %q %s", c.ID, c.where())
+	}
+	if err != nil {
+		return err
+	}
+	return printResource(s, response)
+}
+
+type resourceDeleteCmd struct{ oneResource }
+
+// Run reads the resource first, because 204 does not say whether there was one. It sends the delete in
+// either case: the node explains if the ID is a key, or belongs to another namespace.
+func (c *resourceDeleteCmd) Run(s *session) error {
+	_, err := c.request(s, http.MethodGet)
+	missing := isNotFound(err)
+	if err != nil && !missing {
+		return err
+	}
+	switch response, err := c.request(s, http.MethodDelete); {
+	case err != nil:
+		return err
+	case response != nil:
+		return foreignResponse(response)
+	case missing:
+		fmt.Fprintf(s.stderr, "Nothing was deleted: there is no resource %q %s.\n", c.ID, c.where())
+	}
+	return nil
+}
+
+type resourceFindCmd struct {
+	resourceTarget
+	Field string `arg:"" nonempty:"" help:"A field of the nodes' --unique, such as email."`
+	Value string `arg:"" help:"The exact string to find, or else the number with this spelling. Put -- before a value that begins with a hyphen."`
+}
+
+func (c *resourceFindCmd) Run(s *session) error {
+	page, err := c.page(s, url.Values{"unique": {c.Field}, "value": {c.Value}})
+	if err != nil {
+		return err
+	}
+	if len(page.Resources) == 0 {
+		return fmt.Errorf("not-found: no resource has %s %q %s. Resources from before the field was unique are not found", c.Field, c.Value, c.where())
+	}
+	return printResource(s, page.Resources[0])
+}
+
+type resourceListCmd struct {
+	resourceTarget
+	AllNamespaces bool `help:"List the resources of all namespaces, each with its field namespace. For operators."`
+}
+
+func (c *resourceListCmd) Run(s *session) error {
+	query, where := url.Values{"limit": {"1000"}}, c.where()
+	if c.AllNamespaces {
+		if c.Namespace != "" {
+			return errors.New("--all-namespaces and --namespace are mutually exclusive: pass only one")
+		}
+		query.Set("all_namespaces", "true")
+		where = "in any namespace"
+	}
+	for printed := 0; ; {
+		page, err := c.page(s, query)
+		if err != nil && printed > 0 {
+			return fmt.Errorf("the list is incomplete after %d resources: %w", printed, err)
+		}
+		if err != nil {
+			return err
+		}
+		for _, resource := range page.Resources { // a page has no line breaks
+			if err := s.printf("%s\n", resource); err != nil {
+				return err
+			}
+		}
+		if printed += len(page.Resources); printed == 0 {
+			fmt.Fprintf(s.stderr, "There are no resources %s.\n", where)
+		}
+		if page.Next == "" {
+			return nil
+		}
+		query.Set("after", page.Next)
+	}
+}

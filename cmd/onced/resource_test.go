@@ -1,0 +1,120 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/onced/onced/api"
+	"github.com/onced/onced/internal/tests/inprocess"
+)
+
+// resourceRig runs `onced resource` against a real node with --unique email.
+type resourceRig struct {
+	*testing.T
+	api  http.Handler
+	addr string
+}
+
+func newResourceRig(t *testing.T) *resourceRig {
+	r := &resourceRig{T: t, api: api.New(api.Config{Cluster: inprocess.Start(t, inprocess.Configs(t, 1))[0], Unique: []string{"email"}})}
+	r.addr = r.listen(r.api.ServeHTTP)
+	return r
+}
+
+func (r *resourceRig) listen(handler http.HandlerFunc) string {
+	server := httptest.NewServer(handler)
+	r.Cleanup(server.Close)
+	return server.Listener.Addr().String()
+}
+
+func (r *resourceRig) run(line string) (stdout, stderr string, err error) {
+	stdin := strings.NewReader("\ufeff{\n  \"email\": \"ann+shop@example.com\", \"n\": 9007199254740993, \"s\": \"<&>\"\n}\n")
+	return operate(r.T, stdin, strings.Fields("resource "+line+" --addr "+r.addr)...)
+}
+
+// succeeds returns the command's output. Its stderr must have note, or be empty if that is "".
+func (r *resourceRig) succeeds(line, note string) string {
+	r.Helper()
+	stdout, stderr, err := r.run(line)
+	if err != nil || !strings.Contains(stderr, note) || note == "" && stderr != "" {
+		r.Fatalf("%s: error %v, stderr %q, want %q", line, err, stderr, note)
+	}
+	return stdout
+}
+
+func (r *resourceRig) fails(line, want string) {
+	r.Helper()
+	if _, _, err := r.run(line); err == nil || !strings.Contains(err.Error(), want) {
+		r.Errorf("%s: error %v, want %q", line, err, want)
+	}
+}
+
+func TestAResourceIsManagedByCommands(t *testing.T) {
+	r := newResourceRig(t)
+	const shop = " --namespace shop"
+	created := r.succeeds("create signup-1 --data @-"+shop, "")
+	var resource struct{ ID string }
+	if err := json.Unmarshal([]byte(created), &resource); err != nil {
+		t.Fatal(err)
+	}
+	id := resource.ID
+	for line, note := range map[string]string{"create --key=signup-1 --data @-": "No new resource", "get " + id: "", "find email ann+shop@example.com": ""} {
+		if got := r.succeeds(line+shop, note); got != created {
+			t.Errorf("%s prints %s, want %s", line, got, created)
+		}
+	}
+	for line, want := range map[string]string{
+		"create signup-2 --data @-" + shop: id, "create signup-1 --data 1" + shop: "key-reused", "create k --data ann": "not JSON", "create --data 1": "<key>",
+		"get " + id: "--namespace", "find email bob" + shop: `"shop"`, "find name ann": "fields: email",
+		"delete signup-1" + shop: id, "delete " + id: `"shop"`, "list --namespace=": "is empty", "list --all-namespaces" + shop: "only one",
+	} {
+		r.fails(line, want)
+	}
+	r.succeeds("list", "no resources")
+	want := `{"id":"` + id + `","data":{"email":"ann+shop@example.com","n":9007199254740993,"s":"<&>"},"namespace":"shop"}` + "\n"
+	if got := r.succeeds("list --all-namespaces", ""); got != want {
+		t.Errorf("got  %swant %s", got, want)
+	}
+	r.succeeds("delete "+id+shop, "")
+	r.succeeds("delete "+id+shop, "Nothing was deleted")
+}
+
+func TestAListOfResourcesHasAllPagesOrFails(t *testing.T) {
+	r := newResourceRig(t)
+	const count = 1001
+	var creates sync.WaitGroup
+	for i := range count {
+		creates.Go(func() {
+			r.api.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("POST", "/create", strings.NewReader(fmt.Sprintf(`{"idempotencyKey":"%d","data":1}`, i))))
+		})
+	}
+	creates.Wait()
+	dying := r.listen(func(w http.ResponseWriter, req *http.Request) {
+		if req.URL.Query().Has("after") {
+			panic(http.ErrAbortHandler)
+		}
+		r.api.ServeHTTP(w, req)
+	})
+	r.addr = dying + "," + r.addr
+	for _, line := range []string{"list", "list --all-namespaces"} {
+		lines := slices.Sorted(strings.Lines(r.succeeds(line, "next node")))
+		if len(lines) != count || len(slices.Compact(lines)) != count {
+			t.Errorf("%s prints %d lines, want %d different ones", line, len(lines), count)
+		}
+	}
+	r.addr = dying
+	r.fails("list", "incomplete after 1000")
+}
+
+func TestResourceCommandsBelieveNoOtherProgram(t *testing.T) {
+	r := &resourceRig{T: t, addr: newStandIn(t, 200, `{"ok":true}`).addr()}
+	for _, line := range []string{"create k --data 1", "get x", "find email a", "list", "delete x"} {
+		r.fails(line, "not from a node")
+	}
+}
