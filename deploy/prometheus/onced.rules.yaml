@@ -105,14 +105,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A store of {{ $labels.job }} is at {{ $value | humanizePercentage }} of --max-store"
-          description: "At the limit, new keys get 507. Raise --max-store one node at a time, or shorten the TTL."
+          description: "At the limit, new keys get 507. Raise --max-store one node at a time, shorten the TTL, or delete resources, which never expire (onced_resources)."
 
       - alert: OncedStoreFull
         expr: max by (job) (onced_store_bytes / (onced_store_limit_bytes > 0)) >= 1
         labels: {severity: critical}
         annotations:
           summary: "A store of {{ $labels.job }} has reached --max-store"
-          description: "New keys get 507 until you raise --max-store, or existing keys expire."
+          description: "New keys get 507 until you raise --max-store, or there is room again. Keys expire, but resources (onced_resources) stay until you delete them."
 
       # A restart causes errors for seconds, and they count for 3 minutes. Probes are left out: they use GET.
       - alert: OncedNodeRefuses
