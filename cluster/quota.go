@@ -52,19 +52,18 @@ var (
 	ErrDiskLow   = errors.New("the node's disk is nearly full")
 )
 
-// compactionRoom is the size of one generation of the store, which a compaction may write anew.
-const compactionRoom = 256 << 20
+// diskReserve is the free space for what the store still has in memory, up to 128 MiB, and for the
+// compaction of one generation, 256 MiB.
+const diskReserve = 384 << 20
 
 // CheckHeadroom returns nil if a write may grow the store although that is full, as a delete does that
 // copies a resource. With a MaxStore of 10 GiB, new keys stop at 10 GiB, and such writes at 11 GiB.
-//
-// They also stop if the disk could not take what is still in memory, and a compaction. With the default
-// cache that is 384 MiB. A smaller store needs only as much free space as it has itself.
+// They also stop if less than diskReserve is free. For a small store, half its own size is enough.
 //
 // It measures anew: a delete is a short request, and a second of them can copy hundreds of MiB.
 func (n *Node) CheckHeadroom() error {
 	size := n.state.Size()
-	if free := n.cfg.Platform.DiskFree(); free != nil && *free < min(n.cfg.CacheBytes+compactionRoom, size) {
+	if free := n.cfg.Platform.DiskFree(); free != nil && *free < min(diskReserve, size/2) {
 		return ErrDiskLow
 	}
 	if limit := n.cfg.MaxStore; limit > 0 && size-limit >= limit/10 {

@@ -91,10 +91,10 @@ func TestHeadroomEndsATenthOverTheLimitOrWithTheDisk(t *testing.T) {
 		}
 	}
 	c.storeRandom(0, 20, 100<<10)
-	c.restart(0) // the keys are in files now
+	c.restart(0)                // the keys are in files now
 	const size = 20 * 100 << 10 // random bytes, which do not compress
 	wants("without a limit", nil)
-	free.Store(size / 2)
+	free.Store(size / 4)
 	wants("with a nearly full disk", ErrDiskLow)
 	free.Store(10 << 20)
 

@@ -90,8 +90,8 @@ type cli struct {
 	Gateway  gatewayCmd  `cmd:"" help:"Run a gateway: a reverse proxy, usually deployed as a sidecar, that makes a service's POST requests safe to retry. It stores its keys in an existing cluster."`
 	Status   statusCmd   `cmd:"" help:"Show the health of a cluster's nodes and gateways."`
 	Key      keyCmd      `cmd:"" help:"Inspect, claim, resolve and delete idempotency keys."`
-	Resource resourceCmd `cmd:"" help:"Create, get, find, list and delete resources, the JSON documents of POST /create."`
 	Node     nodeCmd     `cmd:"" help:"List, add and remove nodes, and transfer leadership."`
+	Resource resourceCmd `cmd:"" help:"Create, get, find, list and delete resources, the JSON documents of POST /create."`
 	Backup   backupCmd   `cmd:"" help:"Write a consistent backup of the cluster's data to a file."`
 	Restore  restoreCmd  `cmd:"" help:"Restore a backup into an empty data directory, before the node's first start."`
 	Cert     certCmd     `cmd:"" help:"Create and rotate the cluster's certificate authority (CA)."`

@@ -45,12 +45,12 @@ func functions(t *testing.T) map[string]bool {
 	return names
 }
 
-func TestTheLifeOfAClaimNamesFunctionsThatExist(t *testing.T) {
+func TestThePathOfACreateNamesFunctionsThatExist(t *testing.T) {
 	design, err := os.ReadFile("../../../cluster/DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, life, _ := strings.Cut(string(design), "## Life of a claim")
+	_, life, _ := strings.Cut(string(design), "## Path of POST /create")
 	life, _, _ = strings.Cut(life, "\n## ")
 	exist := functions(t)
 	named := regexp.MustCompile("`(\\(\\*[A-Za-z]+\\)\\.[A-Za-z]+|answerLocally|contest)`").FindAllStringSubmatch(life, -1)
