@@ -40,18 +40,18 @@ type BackupInfo struct {
 	// Backups of releases up to 0.3.0 have neither of these.
 	Records      *Records `json:"records,omitempty"`
 	FeatureLevel uint32   `json:"feature_level,omitempty"`
-	// Lost is set if the backup has only the readable part of a damaged store (SalvageStopped).
+	// Lost is set if the backup has only the readable part of a damaged data directory (SalvageStopped).
 	Lost *Lost `json:"lost,omitempty"`
 }
 
-// Lost has the numbers of an fsm.Loss.
+// Lost sums up a Damage.
 type Lost struct {
 	Blocked   int   `json:"blocked_keys"`
 	Unnamed   int64 `json:"unnamed_keys"`
 	Resources int64 `json:"resources"`
+	// LaterWrites is set if the node's log may have had entries after BackupInfo.Index.
+	LaterWrites bool `json:"later_writes,omitempty"`
 }
-
-func LostOf(l fsm.Loss) *Lost { return &Lost{len(l.Keys), l.Unnamed, l.Resources} }
 
 // MaxBackupHead bounds the bytes of a backup's head, which has at most 10,000 names of tokens.
 const MaxBackupHead = 4 << 20

@@ -13,101 +13,183 @@ import (
 	"os/user"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"syscall"
+	"time"
 
-	"github.com/hashicorp/raft"
-
-	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 )
 
+// ErrPartial is the error of BackupStopped for a data directory that needs SalvageStopped.
+var ErrPartial = errors.New("a backup would be partial")
+
 // BackupStopped writes a backup of the data directory of a node that is not running. It is for a
 // cluster that has lost its majority.
 //
 // It copies the node's state, applies the rest of the log to the copy, and backs that up. So the
-// backup even includes entries that were never committed. The node's own state does not change, and
+// backup even includes entries that were never committed. The node's store and log do not change, and
 // the node can be started again.
 func BackupStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) error {
-	return backUpCopy(ctx, dataDir, w, progress, func(string, *logstore.Store) (*Lost, error) { return nil, nil })
+	return (&stoppedBackup{dataDir: dataDir, out: w, progress: progress}).run(ctx)
 }
 
-// SalvageStopped is BackupStopped for a damaged store. The backup has what is readable, and blocks the keys
-// that are lost (fsm.Salvage).
-func SalvageStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) (loss fsm.Loss, err error) {
-	err = backUpCopy(ctx, dataDir, w, progress, func(copyDir string, logs *logstore.Store) (_ *Lost, err error) {
-		loss, err = state.Salvage(ctx, copyDir, logs)
-		return LostOf(loss), err
-	})
-	return loss, err
+// SalvageStopped is BackupStopped for a directory that may be damaged. The backup has what is readable, and
+// blocks the keys that the store has lost (fsm.Salvage).
+func SalvageStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) (Damage, error) {
+	b := &stoppedBackup{dataDir: dataDir, out: w, progress: progress, mayBePartial: true}
+	if err := b.run(ctx); err != nil {
+		return Damage{}, err
+	}
+	return b.damage, nil
 }
 
-// backUpCopy copies the state of a stopped node, calls repair with the copy's directory, and backs that up.
-func backUpCopy(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress, repair func(string, *logstore.Store) (*Lost, error)) (err error) {
-	if err := checkUser(dataDir); err != nil {
+// Damage says what a backup of a stopped node lacks, and why.
+type Damage struct {
+	Store error    // names the store's damaged files, or is nil
+	Loss  fsm.Loss // what was lost with them
+	Log   error    // says why entries at the end of the log may be lost, or is nil
+	// The last entry in the backup.
+	Index uint64
+	Time  time.Time
+}
+
+// Lost returns nil if the backup is complete.
+func (d Damage) Lost() *Lost {
+	if d.Store == nil && d.Log == nil {
+		return nil
+	}
+	return &Lost{len(d.Loss.Keys), d.Loss.Unnamed, d.Loss.Resources, d.Log != nil}
+}
+
+// forkDir is the directory in stateDir with the copy. If it is left behind, the node's next start removes it.
+const forkDir = "whole"
+
+var errNothingLeft = errors.New("its store is empty according to its MANIFEST, and no keys can be read from its Raft log")
+
+type stoppedBackup struct {
+	dataDir      string
+	out          io.Writer
+	progress     fsm.Progress
+	mayBePartial bool
+
+	begun    bool // out has got bytes, so there can be no second attempt
+	damage   Damage
+	manifest error // of fsm.CheckManifest
+}
+
+func (b *stoppedBackup) Write(p []byte) (int, error) {
+	b.begun = true
+	return b.out.Write(p)
+}
+
+// run backs up the store as it is. If that meets damage, a second attempt salvages the store.
+func (b *stoppedBackup) run(ctx context.Context) (err error) {
+	if err := checkUser(b.dataDir); err != nil {
 		return err
 	}
-	dir, err := peer.OpenMadeDir(dataDir)
+	lock, err := peer.LockStopped(b.dataDir)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, dir.Close()) }()
-	if dir.ClusterID() == nil {
-		return fmt.Errorf("back up %s: its node was never part of a cluster, so it has no keys of its own", dataDir)
+	defer func() { err = errors.Join(err, lock.Close()) }()
+	if err = b.attempt(ctx); fsm.IsDamage(err) && !b.begun {
+		if !b.mayBePartial {
+			return fmt.Errorf("%w: %w", ErrPartial, b.explain(err))
+		}
+		b.damage.Store = b.explain(err)
+		err = b.attempt(ctx)
 	}
-	logs, err := logstore.OpenMade(filepath.Join(dataDir, logDir), logstore.Options{})
-	if err != nil {
+	if errors.Is(err, errNothingLeft) || errors.Is(err, fsm.ErrNoMeta) || fsm.IsDamage(err) && !b.begun {
+		why := withCause(forkError{err}, cmp.Or(b.damage.Log, b.damage.Store))
+		return fmt.Errorf("the data directory %s cannot be saved: %w. Keep the directory, and see \"No store is intact\" in docs/runbook.md", b.dataDir, why)
+	}
+	return err
+}
+
+// explain adds a damaged manifest to damage, which it has probably caused.
+func (b *stoppedBackup) explain(damage error) error { return forkError{withCause(damage, b.manifest)} }
+
+// withCause adds cause to err, unless it is nil, or err says it already.
+func withCause(err, cause error) error {
+	if cause == nil || strings.Contains(err.Error(), cause.Error()) {
 		return err
 	}
-	defer func() { err = errors.Join(err, logs.Close()) }()
-	copyDir := filepath.Join(dataDir, stateDir, "whole")
-	defer os.RemoveAll(copyDir) // if this fails, the node's next start removes it
-	if err := errors.Join(os.RemoveAll(copyDir), state.Fork(filepath.Join(dataDir, stateDir), copyDir)); err != nil {
+	return fmt.Errorf("%w, because %w", err, cause)
+}
+
+// forkError names the node's own files in place of their copies, which are gone when the operator reads it.
+type forkError struct{ error }
+
+func (e forkError) Error() string {
+	return strings.ReplaceAll(e.error.Error(), filepath.Join(stateDir, forkDir), stateDir)
+}
+
+func (e forkError) Unwrap() error { return e.error }
+
+// attempt backs up a new copy of the state, and removes the copy.
+func (b *stoppedBackup) attempt(ctx context.Context) (err error) {
+	dir := filepath.Join(b.dataDir, stateDir, forkDir)
+	if err := os.RemoveAll(dir); err != nil {
 		return err
 	}
-	lost, err := repair(copyDir, logs)
-	if err != nil {
+	defer os.RemoveAll(dir)
+	fork, err := state.NewFork(filepath.Dir(dir), dir, filepath.Join(b.dataDir, logDir))
+	if err = cmp.Or(ctx.Err(), err); err != nil {
 		return err
 	}
-	working, fail := context.WithCancelCause(ctx) // the state calls fail if it cannot go on
+	working, fail := context.WithCancelCause(ctx) // a store calls fail if it cannot go on
 	defer fail(nil)
-	copied, err := state.Open(copyDir, state.Options{Closed: working.Done(), OnFatal: fail})
+	closed := make(chan error, 1)
+	go func() { closed <- b.writeFork(working, fail, fork) }()
+	select {
+	case err = <-closed:
+	case <-working.Done():
+		// The next attempt needs the store's lock. But after other failures, such as a full disk, a store may
+		// never return.
+		if fsm.IsDamage(context.Cause(working)) {
+			<-closed
+		}
+	}
+	return cmp.Or(ctx.Err(), context.Cause(working), err)
+}
+
+func (b *stoppedBackup) writeFork(ctx context.Context, fail func(error), fork *state.Fork) (err error) {
+	b.manifest, b.damage.Log = fsm.CheckManifest(fork.StoreDir()), nil
+	salvaged := b.damage.Store != nil
+	if salvaged {
+		b.damage.Loss, err = fork.Salvage(ctx, fail)
+	} else {
+		err = fsm.CheckTables(fork.StoreDir()) // before compactions begin, which would make the result depend on timing
+	}
+	if err = cmp.Or(ctx.Err(), err); err != nil {
+		return err
+	}
+	copied, err := state.Open(filepath.Dir(fork.StoreDir()), state.Options{Closed: ctx.Done(), OnFatal: fail})
 	if err != nil {
 		return err
 	}
-	written := make(chan error, 1)
-	go func() {
-		err := applyRest(working, copied, logs)
-		if err == nil {
-			err = writeBackup(copied, lost, w, progress)
+	defer func() { err = errors.Join(err, copied.Close()) }()
+	copied.Hurry()
+	copied.ApplyBatch(nil) // applies nothing, but waits until the store has read its keys
+	if !salvaged {
+		if err := fork.CatchUp(ctx, copied); err != nil {
+			return err
 		}
-		written <- errors.Join(err, copied.Close())
-	}()
-	select {
-	case err = <-written:
-	case <-working.Done(): // a state that has failed may never return
 	}
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	return cmp.Or(context.Cause(working), err)
-}
-
-// applyRest applies the entries of logs that s does not contain yet.
-func applyRest(ctx context.Context, s *state.State, logs *logstore.Store) error {
-	if err := s.CheckLog(logs); err != nil {
-		return err
-	}
-	s.ApplyBatch(nil) // applies nothing, but waits until s has read its keys
-	applied := s.Applied()
-	err := logs.Verify(applied+1, func(entry *raft.Log) error { // called for each entry
-		if entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration {
-			s.Apply(entry)
+	meta := copied.Meta()
+	b.damage.Index, b.damage.Time = meta.AppliedIndex, time.UnixMilli(meta.Time).UTC()
+	if fork.LogDamage != nil {
+		b.damage.Log = b.explain(fork.LogDamage)
+		if meta.Fence == 0 { // no key was ever claimed
+			return errNothingLeft
 		}
-		return ctx.Err() // set if the entry could not be applied
-	})
-	return cmp.Or(err, ctx.Err())
+		if !b.mayBePartial {
+			return fmt.Errorf("%w: %v", ErrPartial, b.damage.Log)
+		}
+	}
+	return writeBackup(copied, b.damage.Lost(), b, b.progress)
 }
 
 // checkUser refuses to run as another user than the node does: root would leave files that the

@@ -106,6 +106,7 @@ func TestABackupOfADirectoryIsWholeOrFails(t *testing.T) {
 func TestADirectoryIsBackedUpAsItsUserAndWithItsLog(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, nil)
+	c.begin(0, createOf("key", "id", "a@example.com"), 0, fsm.Code_CREATED)
 	c.stop(0)
 	refuses := func(why string) {
 		t.Helper()
@@ -117,7 +118,14 @@ func TestADirectoryIsBackedUpAsItsUserAndWithItsLog(t *testing.T) {
 	if err := os.Rename(log, kept); err != nil {
 		t.Fatal(err)
 	}
-	refuses("it is missing: put it back")
+	refuses("a backup would be partial: the end of the Raft log is unknown")
+	if d, err := SalvageStopped(t.Context(), c.dirs[0], io.Discard, nil); err != nil || d.Log == nil || d.Store != nil {
+		t.Errorf("without the log, the damage is %+v, %v", d, err)
+	}
+	if err := os.RemoveAll(filepath.Join(c.dirs[0], stateDir, "store-000001")); err != nil {
+		t.Fatal(err)
+	}
+	refuses("cannot be saved: its store is empty")
 	if err := os.Rename(kept, log); err != nil {
 		t.Fatal(err)
 	}

@@ -20,7 +20,7 @@ func (p *process) watchFiles() {
 			if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 				present = append(present, path)
 			} else if slices.Contains(seen, path) && slices.Contains(p.cfg.Platform.Files(), path) { // the log may just have dropped it
-				p.fail(fmt.Errorf("%s was removed while the node ran, so its writes are no longer durable: keep cleaners and deployments away from the data directory, and replace this node, or restore a backup if it was the only one", path))
+				p.fail(fmt.Errorf("%s was removed while the node ran, so its writes are no longer durable: keep cleaners and deployments away from the data directory, and replace this node, or if it was the only one, see \"No store is intact\" in docs/runbook.md", path))
 			}
 		}
 		seen = present

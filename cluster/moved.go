@@ -43,8 +43,8 @@ func (a *admin) announceAddress() {
 			a.log.Info(fmt.Sprintf("the cluster reaches this node at another address than it was started with. To change that, run `onced node add %s %s` on a running node", a.cfg.NodeID, addr), "known", known)
 			return
 		}
-		a.log.Warn(fmt.Sprintf("this node's address differs from its registered address, which could not be updated. If this persists, run `onced node add %s %s` on a running node; "+
-			"if all nodes have moved, start each with the new addresses of all in --peers", a.cfg.NodeID, addr), "known", known, "error", err)
+		a.log.Warn(fmt.Sprintf("this node's address differs from its registered address, which could not be updated. If the cluster has no leader, restart the other nodes with the current addresses of all nodes in --peers, including %s=%s. "+
+			"If it has a leader and this persists, run `onced node add %[1]s %[2]s` on a running node", a.cfg.NodeID, addr), "known", known, "error", err)
 		if !sleep(a.context, pause) {
 			return
 		}

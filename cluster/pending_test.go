@@ -20,7 +20,7 @@ type stored func(term uint64) raft.Log
 // and had not yet told it that they are committed.
 func (c *testCluster) store(i int, entries ...stored) {
 	c.t.Helper()
-	logs, err := logstore.OpenMade(filepath.Join(c.dirs[i], logDir), logstore.Options{})
+	logs, err := logstore.Open(filepath.Join(c.dirs[i], logDir), logstore.Options{})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -50,7 +50,7 @@ func (c *testCluster) store(i int, entries ...stored) {
 // cutLog deletes what the log of a stopped node has after an entry.
 func (c *testCluster) cutLog(i int, index uint64) {
 	c.t.Helper()
-	logs, err := logstore.OpenMade(filepath.Join(c.dirs[i], logDir), logstore.Options{})
+	logs, err := logstore.Open(filepath.Join(c.dirs[i], logDir), logstore.Options{})
 	if err != nil {
 		return // the node runs, or never has
 	}

@@ -1,10 +1,13 @@
 package fsm
 
 import (
+	"bytes"
 	"errors"
 	"iter"
 	"maps"
 	"slices"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // Salvage builds a consistent state from the readable part of a damaged one, for a cluster that has no
@@ -22,6 +25,7 @@ type Salvage struct {
 	loss    Loss
 	lost    map[Key]bool // the keys that have got a stand-in
 	refused map[Key]bool // the keys whose response in the log was refused (see Apply)
+	gaps    []IDRange    // where the last pass could not read resources
 }
 
 // Loss is what a Salvage could not read.
@@ -29,7 +33,14 @@ type Loss struct {
 	Keys      []Key // they are blocked
 	Unnamed   int64 // how many more keys are lost with their names: a retry runs again
 	Resources int64
+	// ResourceIDs are the lost resources that a readable record names. If they are fewer than Resources, the
+	// others are in ResourceRanges.
+	ResourceIDs    []Key
+	ResourceRanges []IDRange
 }
+
+// IDRange is the resources from First to Last, in the order of namespace and id. A zero Key is no bound.
+type IDRange struct{ First, Last Key }
 
 // lostNote is the note of a stand-in, which operators see in the list of blocked keys.
 const lostNote = "the record of this key was lost with a damaged store"
@@ -37,6 +48,9 @@ const lostNote = "the record of this key was lost with a damaged store"
 // isStandIn reports whether x replaces a lost record. The API and the fingerprint of its request are
 // unknown, so every request counts as a retry. All other records have a Surface.
 func (x *Record) isStandIn() bool { return x.Surface == Surface_SURFACE_NONE }
+
+// ErrNoMeta ends a salvage. Without the Meta, nobody knows where the log continues, or how much is lost.
+var ErrNoMeta = errors.New("the table file with the store's log index and counters cannot be read")
 
 // NewSalvage fills the empty store into. It ranges over readable three times.
 func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
@@ -53,6 +67,12 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 			return nil
 		case *Resource:
 			resources++
+			name := splitName(p.Key)
+			for _, u := range x.Uniques { // their entries in tableUnique may be lost
+				key, owner := appendUniqueKey(nil, name.Namespace, u), append(make([]byte, store.HeaderSize), name.Key...)
+				store.Seal(owner, key)
+				t.batch.Set(key, owner)
+			}
 		case *Done:
 			t.setDue(x.ExpiresAt, p.Key)
 		case nil, *Record: // nil: the due index or the table of blocked keys
@@ -65,7 +85,7 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 	case err != nil:
 		return nil, err
 	case t.meta == nil:
-		return nil, errors.New("the cluster's time and counters cannot be read")
+		return nil, ErrNoMeta
 	}
 	records := t.meta.Claimed + t.meta.Completed + t.meta.Unknown
 	s.loss.Resources = t.meta.Resources - resources
@@ -80,6 +100,7 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 		name := splitName(p.Key)
 		if rec.ResourceId != "" { // its response is stored with the resource
 			if body, err := t.batch.Get(appendName(nil, tableResource, name.Namespace, rec.ResourceId)); body == nil {
+				s.loss.ResourceIDs = append(s.loss.ResourceIDs, Key{name.Namespace, rec.ResourceId})
 				return err
 			}
 		}
@@ -108,6 +129,9 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 		return nil, err
 	}
 	s.loss.Unnamed = records - (t.meta.Claimed + t.meta.Completed + t.meta.Unknown)
+	if int64(len(s.loss.ResourceIDs)) < s.loss.Resources {
+		s.loss.ResourceRanges = s.gaps
+	}
 	if err := t.commit(); err != nil {
 		return nil, err
 	}
@@ -120,14 +144,19 @@ const salvageBatch = 4 << 20
 // pass calls visit for each pair whose value is intact, and commits t.batch now and then.
 func (s *Salvage) pass(t *transaction, readable iter.Seq2[Pair, error], visit func(Pair, any) error) error {
 	read := 0
+	s.gaps = nil
 	for p, err := range readable {
+		if gap, ok := errors.AsType[*store.Gap](err); ok {
+			s.noteGap(gap.From, gap.To)
+			continue
+		}
 		if err != nil {
 			return err
 		}
-		if value, err := openStored(p); err == nil {
-			if err := visit(p, value); err != nil {
-				return err
-			}
+		if value, err := openStored(p); err != nil {
+			s.noteGap(p.Key, p.Key)
+		} else if err := visit(p, value); err != nil {
+			return err
 		}
 		if read += len(p.Key) + len(p.Value); read >= salvageBatch {
 			if err := t.batch.Commit(); err != nil {
@@ -137,6 +166,26 @@ func (s *Salvage) pass(t *transaction, readable iter.Seq2[Pair, error], visit fu
 		}
 	}
 	return nil
+}
+
+// noteGap notes which resources lie between two keys of the store. A nil to is no bound.
+func (s *Salvage) noteGap(from, to []byte) {
+	table := []byte{tableResource}
+	if bytes.Compare(from, []byte{tableResource + 1}) >= 0 || to != nil && bytes.Compare(to, table) <= 0 {
+		return
+	}
+	bound := func(key []byte) Key {
+		if !bytes.HasPrefix(key, table) {
+			return Key{}
+		}
+		return splitName(bytes.TrimSuffix(key, []byte{0})) // a NUL at the end means "just after"
+	}
+	gap := IDRange{bound(from), bound(to)}
+	if last := len(s.gaps) - 1; last >= 0 && s.gaps[last].Last == gap.First && gap.First != (Key{}) {
+		s.gaps[last].Last = gap.Last
+	} else {
+		s.gaps = append(s.gaps, gap)
+	}
 }
 
 // replace stores rec as the record of k, with its counters and indexes.

@@ -59,7 +59,7 @@ func inTables(tables ...byte) func(Pair) bool {
 func TestASalvageRebuildsLostIndexes(t *testing.T) {
 	r := withKeysToLose(t)
 	before := r.hash()
-	loss := r.salvaged(inTables(tableDue, tableBlocked, tableSubject, tablePurchase))
+	loss := r.salvaged(inTables(tableDue, tableBlocked, tableSubject, tablePurchase, tableUnique))
 	if len(loss.Keys) > 0 || loss.Unnamed != 0 || loss.Resources != 0 || r.hash() != before {
 		t.Errorf("the loss is %+v, or the state differs", loss)
 	}
@@ -89,7 +89,7 @@ func TestALostKeyIsBlockedForEveryRequest(t *testing.T) {
 func TestASalvageCountsWhatItCannotName(t *testing.T) {
 	r := withKeysToLose(t)
 	loss := r.salvaged(func(p Pair) bool { return p.Key[0] == tableResource || bytes.HasSuffix(p.Key, []byte("\x00open")) })
-	if !slices.Equal(loss.Keys, []Key{{"ns", "made"}}) || loss.Unnamed != 1 || loss.Resources != 1 {
+	if !slices.Equal(loss.Keys, []Key{{"ns", "made"}}) || loss.Unnamed != 1 || loss.Resources != 1 || !slices.Equal(loss.ResourceIDs, []Key{{"ns", "id-1"}}) {
 		t.Errorf("the loss is %+v", loss)
 	}
 	r.recount()

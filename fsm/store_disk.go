@@ -12,3 +12,10 @@ type (
 
 // OpenPebble opens the store in dir, or creates it.
 func OpenPebble(dir string, o PebbleOptions) (*Pebble, error) { return store.OpenPebble(dir, o) }
+
+// For the backup of a stopped node. Package store describes them.
+
+func OpenDamaged(dir string) (*Pebble, error) { return store.OpenDamaged(dir) }
+func CheckTables(dir string) error            { return store.CheckTables(dir) }
+func CheckManifest(dir string) error          { return store.CheckManifest(dir) }
+func IsEnvironmental(err error) bool          { return store.IsEnvironmental(err) }

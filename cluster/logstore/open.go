@@ -52,14 +52,6 @@ func Open(dir string, o Options) (*Store, error) {
 	return s, nil
 }
 
-// OpenMade opens an existing log. It does not create one.
-func OpenMade(dir string, o Options) (*Store, error) {
-	if !exists(dir, markFile) {
-		return nil, fmt.Errorf("open log %s: it is missing: put it back", dir)
-	}
-	return Open(dir, o)
-}
-
 // Files returns the paths of all files that the log in dir may need now. Not all of them exist.
 func Files(dir string) (paths []string) {
 	names := []string{markFile, stableFile, boltFile, segmentsFile}

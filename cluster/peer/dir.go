@@ -108,20 +108,18 @@ func OpenDir(path, nodeID string) (*Dir, error) {
 	return &Dir{path: path, keep: fileKeeper{path, lock}, id: id}, nil
 }
 
-// OpenMadeDir opens an existing data directory, whichever node it belongs to.
-func OpenMadeDir(path string) (*Dir, error) {
-	data, err := os.ReadFile(filepath.Join(path, identityName))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("open data directory %s: it has no %s: name the directory of a node", path, identityName)
-	}
+// LockStopped keeps other processes out of the data directory of a stopped node, for a backup. That needs no
+// identity, so a missing or damaged one is no error.
+func LockStopped(path string) (io.Closer, error) {
+	lock, err := takeLock(path)
 	if err != nil {
-		return nil, fmt.Errorf("open data directory %s: %w", path, withoutPath(err))
+		return nil, err
 	}
-	id, err := parseIdentity(data)
-	if err != nil {
-		return nil, fmt.Errorf("open data directory %s: %s is damaged: %w", path, identityName, err)
+	data, _ := os.ReadFile(filepath.Join(path, identityName))
+	if id, err := parseIdentity(data); err == nil && !id.formed() {
+		return nil, errors.Join(fmt.Errorf("back up %s: its node was never part of a cluster, so it has no keys of its own", path), lock.Close())
 	}
-	return OpenDir(path, id.NodeID)
+	return lock, nil
 }
 
 // makePrivate creates path if it is missing, and lets only its owner enter. If the directory

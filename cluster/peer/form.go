@@ -246,7 +246,7 @@ func (t *Transport) setWhyNotFormed(reason string) {
 func (l local) whyRefused(r *Refusal) string {
 	switch {
 	case l.awaitsBootstrap && r.Code == CodeReplaced:
-		return fmt.Sprintf("its cluster knows %s by another data directory: is its volume mounted? If that is lost, run `onced node remove %[1]s` on a running node, and then `onced node add %[1]s %s`", l.id, l.addr)
+		return fmt.Sprintf("its cluster knows %s by another data directory: is its volume mounted? If that is lost, run `onced node remove %[1]s` on a running node, and then `onced node add %[1]s %s`"+withoutQuorum, l.id, l.addr)
 	case l.awaitsBootstrap && r.Code == CodeUnknownNode:
 		return fmt.Sprintf("the peers do not know %s. If they are a running cluster, run `onced node add %[1]s %s` on one of them; if not, start all nodes with the same --peers", l.id, l.addr)
 	}

@@ -6,12 +6,8 @@ package state
 
 import (
 	"crypto/rand"
-	"fmt"
 	"io"
-	"io/fs"
 	"os"
-	"path/filepath"
-	"slices"
 
 	"github.com/onced/onced/cluster/durable"
 	"github.com/onced/onced/fsm"
@@ -62,39 +58,3 @@ func (d directories) Open(path string, o StoreOptions) (Store, error) {
 func (directories) Pack(path string) (io.ReadCloser, int64, error) { return pack(path) }
 
 func (directories) Unpack(r io.Reader, path string) error { return unpack(r, path) }
-
-// Fork copies the state in the directory source to target, which may be inside source. No process
-// may use the state meanwhile. Files that never change are hard-linked instead of copied: Pebble's
-// tables (.sst), the index of keys (.index), and the row files of release 0.1.0 (.rows).
-func Fork(source, target string) error {
-	err := filepath.WalkDir(source, func(path string, e fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		if path == target {
-			return fs.SkipDir
-		}
-		name, err := filepath.Rel(source, path)
-		if err != nil {
-			return err
-		}
-		into := filepath.Join(target, name)
-		switch {
-		case e.Name() == damagedFile: // a backup checks every key itself, and the damage may be in none
-			return nil
-		case e.IsDir():
-			return os.MkdirAll(into, 0o700)
-		case slices.Contains([]string{".sst", ".index", ".rows"}, filepath.Ext(path)):
-			return os.Link(path, into)
-		}
-		data, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
-		return os.WriteFile(into, data, 0o600)
-	})
-	if err != nil {
-		return fmt.Errorf("copy state: %w", err)
-	}
-	return nil
-}

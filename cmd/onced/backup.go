@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -14,12 +13,10 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/durable"
-	"github.com/onced/onced/fsm"
 )
 
 const backupPath = "/v1/backup"
@@ -35,7 +32,7 @@ type backupCmd struct {
 }
 
 func (*backupCmd) Help() string {
-	return "--timeout is an idle timeout: it limits how long the node may send no data, not the duration of the backup or the time spent waiting for a slow disk or pipe. The node first verifies all keys, and during that phase the timeout is ten times as long. If a node fails before it starts sending the backup, the next node in --addr is tried. If --data-dir has a damaged store, the backup gets the readable keys, the lost ones are listed, and the exit status is 1."
+	return "--timeout is an idle timeout: it limits how long the node may send no data, not the duration of the backup or the time spent waiting for a slow disk or pipe. The node first verifies all keys, and during that phase the timeout is ten times as long. If a node fails before it starts sending the backup, the next node in --addr is tried. If --data-dir has a damaged store or Raft log, the backup gets what is readable, the command prints what is or may be lost, and the exit status is 1."
 }
 
 // Run writes a backup. A regular file is created or replaced only once the backup is complete, with
@@ -67,55 +64,6 @@ func (c *backupCmd) Run(s *session) error {
 
 // errTerminal is the error for a backup that would pass a terminal, which turns each \n into \r\n.
 var errTerminal = errors.New("a terminal, which would corrupt the backup: use a file or a pipe, and omit the -t option of kubectl exec, docker exec or ssh")
-
-// fromDataDir backs up a stopped node. If its store is damaged, it writes what is readable, and still
-// fails, so that no script takes the file for a whole backup.
-func (c *backupCmd) fromDataDir(s *session, progress *progress) error {
-	written, damage := c.writeFrom(s, progress, cluster.BackupStopped)
-	if written || !fsm.IsDamage(damage) {
-		return damage
-	}
-	if info, err := os.Stat(c.File); c.File != "-" && err == nil && info.Mode().IsRegular() {
-		return fmt.Errorf("%w. To save the readable keys, name a file that does not exist yet", damage)
-	}
-	fmt.Fprintf(s.stderr, "Warning: the store is damaged, so the backup gets only its readable part: %s.\n", cell(damage.Error()))
-	var loss fsm.Loss
-	_, err := c.writeFrom(s, progress, func(ctx context.Context, dataDir string, w io.Writer, checked fsm.Progress) (err error) {
-		loss, err = cluster.SalvageStopped(ctx, dataDir, w, checked)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	for _, k := range loss.Keys {
-		fmt.Fprintf(s.stderr, "Lost: %s --namespace=%s\n", shellQuoted(k.Key), shellQuoted(k.Namespace))
-	}
-	return fmt.Errorf("the backup was written, but it is partial. %s Before you restore it, see \"No store is intact\" in docs/runbook.md", describeLoss(cluster.LostOf(loss)))
-}
-
-// writeFrom writes the backup that take makes of the data directory. written says whether take sent any of it.
-func (c *backupCmd) writeFrom(s *session, progress *progress, take func(context.Context, string, io.Writer, fsm.Progress) error) (written bool, _ error) {
-	r, w := io.Pipe()
-	ctx, cancel := context.WithCancel(s.ctx)
-	var copying sync.WaitGroup
-	copying.Go(func() {
-		w.CloseWithError(take(ctx, c.DataDir, w, func(percent int) error {
-			progress.checked(percent)
-			return nil
-		}))
-	})
-	defer copying.Wait() // until it has removed its temporary files
-	defer cancel()       // take then returns, even if nobody reads the pipe
-	backup := bufio.NewReader(io.TeeReader(r, progress))
-	if _, err := backup.Peek(1); err != nil {
-		return false, err
-	}
-	return true, c.write(s, backup)
-}
-
-func describeLoss(l *cluster.Lost) string {
-	return fmt.Sprintf("Lost with a damaged store: %d keys that are blocked after a restore, %d keys whose names are lost too, so that a retry runs again, and %d resources.", l.Blocked, l.Unnamed, l.Resources)
-}
 
 func (c *backupCmd) fromNode(s *session, progress *progress) error {
 	ctx, cancel := context.WithCancelCause(s.ctx)
@@ -181,7 +129,7 @@ func (c *backupCmd) check(s *session) error {
 func describeBackup(b cluster.BackupInfo) string {
 	text := fmt.Sprintf("has the state of cluster %s at %s (log entry %d of term %d; %d bytes, checksum verified)", b.ClusterID, b.Time.Format(time.RFC3339), b.Index, b.Term, b.Size)
 	if b.Lost != nil {
-		text += "\n" + describeLoss(b.Lost)
+		text += "\n" + describeLoss(b.Lost, b.Index, b.Time)
 	}
 	return text
 }

@@ -159,7 +159,11 @@ func storeFault(s cluster.ClusterStatus) error {
 	if full == "" {
 		return nil
 	}
-	return fmt.Errorf("the store of %s has reached --max-store, and new keys get 507: wait until keys expire, or raise the limit on %s", full, restartAdvice(s))
+	free := "wait until keys expire"
+	if r := s.Records; r.Resources > 0 {
+		free = fmt.Sprintf("it has %d keys, which expire, and %d resources, which do not. Delete resources whose keys have expired", r.Claimed+r.Completed+r.Unknown, r.Resources)
+	}
+	return fmt.Errorf("the store of %s has reached --max-store, and new keys get 507: %s, or raise the limit on %s", full, free, restartAdvice(s))
 }
 
 // gatewayFault returns an error that lists gateways of the same service that differ, and those with

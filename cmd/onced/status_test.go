@@ -194,6 +194,7 @@ func TestStatusSaysWhatWillHurt(t *testing.T) {
 		{store("79"), "", ""},
 		{store("80"), "the store of n1 is at 80% of --max-store", ""},
 		{store("100"), "", "the store of n1 has reached --max-store, and new keys get 507"},
+		{`"records":{"resources":7},` + store("100"), "", "0 keys, which expire, and 7 resources, which do not. Delete resources"},
 		{token("old", "15"), "the old secret of the token shop was used 2s ago, and expires in 5h", ""},
 		{token("current", "10"), "the token shop was used 2s ago, and has expired", ""},
 	} {

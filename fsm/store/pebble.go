@@ -67,7 +67,7 @@ type PebbleOptions struct {
 	GenerationKeys, GenerationBytes int
 	// ReadOnly opens an existing store without writing to it.
 	ReadOnly bool
-	// Damaged, with ReadOnly, opens it even if tables are missing. See Readable.
+	// Damaged, with ReadOnly, opens it even if tables are missing. Only Readable can read it then.
 	Damaged bool
 	// Pace makes three pause functions: for flushes, for compactions and for indexing. Each is called
 	// after about half a millisecond of work. It may sleep for some milliseconds, so that requests get
@@ -312,6 +312,9 @@ func (p *Pebble) Close() error {
 // writes it before anything else. Clients choose keys: if they knew the seed, they could send many
 // keys with the same hash, and each look-up would go through all of them.
 func (p *Pebble) seed(o PebbleOptions) (seed [2]uint64, err error) {
+	if o.Damaged { // Readable hashes no key, and the seed's file may be the damaged one
+		return seed, nil
+	}
 	key := []byte{tableSeed}
 	value, err := p.get(key)
 	if value == nil && err == nil {

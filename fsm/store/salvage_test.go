@@ -21,6 +21,9 @@ func TestReadableLeavesOutOnlyWhatIsLost(t *testing.T) {
 	damaged := openPebble(t, dir, PebbleOptions{FS: fs, ReadOnly: true, Damaged: true, OnFatal: func(error) {}})
 	keys := map[string]bool{}
 	for pair, err := range damaged.Readable() {
+		if _, isGap := err.(*Gap); isGap {
+			continue
+		}
 		check(t, err)
 		if keys[string(pair.Key)] || len(pair.Value) != 20<<10 {
 			t.Errorf("%q comes twice, or with %d bytes", pair.Key, len(pair.Value))

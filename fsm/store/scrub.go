@@ -33,15 +33,27 @@ func (p *Pebble) Scrub(pause func(n int) error, found func(error)) error {
 		path := p.fs.PathJoin(p.dir, fmt.Sprintf("%s.sst", table.BackingSSTNum))
 		err := p.scrubFile(path, pause)
 		missing := errors.Is(err, fs.ErrNotExist)
+		_, failedCall := errors.AsType[syscall.Errno](err)
 		switch {
 		case err == nil, missing && !p.hasTable(table): // a compaction has deleted it
-		case missing, errors.Is(err, syscall.EIO), pebble.IsCorruptionError(err):
+		case missing, failedCall && !IsEnvironmental(err), pebble.IsCorruptionError(err):
 			found(fmt.Errorf("store file %s: %w: %w", path, ErrCorrupt, err))
 		default:
 			return fmt.Errorf("scrub store file %s: %w", path, err)
 		}
 	}
 	return nil
+}
+
+// IsEnvironmental reports whether a system call has failed although the file may be intact: because of a full
+// or read-only disk, a permission, a lock, a limit of the process, or an unsupported call. The errors of a
+// failing disk are harder to list: a direct read gets the device's own, such as ENODATA or EILSEQ, not EIO.
+func IsEnvironmental(err error) bool {
+	errno, _ := errors.AsType[syscall.Errno](err)
+	return slices.Contains([]syscall.Errno{
+		syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EACCES, syscall.EPERM, syscall.EAGAIN, syscall.ENOLCK,
+		syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.EFBIG, syscall.EINVAL, syscall.EOPNOTSUPP,
+	}, errno)
 }
 
 // tableFiles returns the tables that the store has now, the oldest first.

@@ -77,7 +77,7 @@ func (fs failingFS) Open(name string, options ...vfs.OpenOption) (vfs.File, erro
 type failingFile struct{ vfs.File }
 
 func (failingFile) ReadAt([]byte, int64) (int, error) {
-	return 0, &os.PathError{Op: "read", Err: syscall.EIO}
+	return 0, &os.PathError{Op: "read", Err: syscall.EILSEQ} // a direct read gets the device's own error
 }
 
 // withTables returns a store on disk whose keys r0 to r39 are in four files or more, and the paths of those.

@@ -82,6 +82,12 @@ type Batch interface {
 // without it.
 var ErrCorrupt = errors.New("data is corrupt")
 
+// Gap is the error of Pebble.Readable for the keys in [From, To) that it cannot read. Keys in that range that
+// were written at another time may be readable, as each generation has its own files. A nil To is no bound.
+type Gap struct{ From, To []byte }
+
+func (*Gap) Error() string { return "a range of keys cannot be read" }
+
 // IsDamage reports whether err comes from data that is corrupt, or that the disk cannot read.
 func IsDamage(err error) bool {
 	failed, ok := errors.AsType[*fs.PathError](err)

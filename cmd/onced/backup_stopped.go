@@ -1,0 +1,96 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/fsm"
+)
+
+// fromDataDir backs up a stopped node. If its files are damaged, it writes what is readable, and still
+// fails, so that no script takes the file for a whole backup. A partial backup never replaces a file.
+func (c *backupCmd) fromDataDir(s *session, progress *progress) error {
+	if info, err := os.Stat(c.File); c.File != "-" && err == nil && info.Mode().IsRegular() {
+		if err = c.writeFrom(s, progress, cluster.BackupStopped); errors.Is(err, cluster.ErrPartial) {
+			return fmt.Errorf("%w. To save the readable keys, name a file that does not exist yet", err)
+		}
+		return err
+	}
+	var damage cluster.Damage
+	err := c.writeFrom(s, progress, func(ctx context.Context, dataDir string, w io.Writer, checked fsm.Progress) (err error) {
+		damage, err = cluster.SalvageStopped(ctx, dataDir, w, checked)
+		return err
+	})
+	if err != nil || damage.Lost() == nil {
+		return err
+	}
+	printDamage(s.stderr, damage)
+	return fmt.Errorf("the backup was written, but it is partial. %s Keep the data directories of all nodes. Before you restore it, see \"No store is intact\" in docs/runbook.md",
+		describeLoss(damage.Lost(), damage.Index, damage.Time))
+}
+
+// writeFrom writes the backup that take makes of the data directory.
+func (c *backupCmd) writeFrom(s *session, progress *progress, take func(context.Context, string, io.Writer, fsm.Progress) error) error {
+	r, w := io.Pipe()
+	ctx, cancel := context.WithCancel(s.ctx)
+	var copying sync.WaitGroup
+	copying.Go(func() {
+		w.CloseWithError(take(ctx, c.DataDir, w, func(percent int) error {
+			progress.checked(percent)
+			return nil
+		}))
+	})
+	defer copying.Wait() // until it has removed its temporary files
+	defer r.Close()
+	defer cancel()
+	backup := bufio.NewReader(io.TeeReader(r, progress))
+	if _, err := backup.Peek(1); err != nil {
+		return err
+	}
+	return c.write(s, backup)
+}
+
+func printDamage(w io.Writer, d cluster.Damage) {
+	if d.Store != nil {
+		fmt.Fprintf(w, "Warning: the store is damaged, so the backup gets only its readable part: %s.\n", cell(d.Store.Error()))
+		fmt.Fprintln(w, "Warning: access tokens may be lost. `onced backup --check` lists those that were saved.")
+	}
+	if d.Log != nil {
+		fmt.Fprintf(w, "Warning: %s.\n", cell(d.Log.Error()))
+	}
+	name := func(k fsm.Key, ifZero string) string {
+		if k == (fsm.Key{}) {
+			return ifZero
+		}
+		return shellQuoted(k.Key) + " --namespace=" + shellQuoted(k.Namespace)
+	}
+	for _, k := range d.Loss.Keys {
+		fmt.Fprintf(w, "Lost: %s\n", name(k, ""))
+	}
+	for _, id := range d.Loss.ResourceIDs {
+		fmt.Fprintf(w, "Lost resource: %s\n", name(id, ""))
+	}
+	for _, r := range d.Loss.ResourceRanges {
+		fmt.Fprintf(w, "Resources may be lost from %s to %s\n", name(r.First, "the first"), name(r.Last, "the last"))
+	}
+}
+
+// describeLoss says what a backup lacks. index and at are those of its last log entry.
+func describeLoss(l *cluster.Lost, index uint64, at time.Time) string {
+	var parts []string
+	if *l != (cluster.Lost{LaterWrites: true}) {
+		parts = append(parts, fmt.Sprintf("Lost with a damaged store: %d keys that are blocked after a restore, %d keys whose names are lost too, so that a retry runs again, and %d resources.", l.Blocked, l.Unnamed, l.Resources))
+	}
+	if l.LaterWrites {
+		parts = append(parts, fmt.Sprintf("Any writes after log entry %d, at %s, are lost: retries of later keys run again, later resources are gone, and later deletions are undone.", index, at.Format(time.RFC3339Nano)))
+	}
+	return strings.Join(parts, " ")
+}

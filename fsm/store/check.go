@@ -1,0 +1,87 @@
+//go:build !wasip1
+
+package store
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2/record"
+)
+
+// This file names the damaged files of a store that is not open.
+
+const manifestMarker = "marker.manifest.*"
+
+// OpenDamaged opens the store in dir for Readable. Any failure is an ErrCorrupt, unless it IsEnvironmental.
+func OpenDamaged(dir string) (*Pebble, error) {
+	p, err := OpenPebble(dir, PebbleOptions{ReadOnly: true, Damaged: true, OnFatal: func(error) {}}) // reads return the failure too
+	if err != nil && !IsEnvironmental(err) {
+		err = fmt.Errorf("%w: %w", ErrCorrupt, cmp.Or(CheckManifest(dir), err))
+	}
+	return p, err
+}
+
+// CheckTables reads all table files, and returns an ErrCorrupt with those that are damaged or missing. Unlike
+// a read of all keys, it covers the Bloom filters, which only a lookup needs.
+func CheckTables(dir string) error {
+	if markers, _ := fs.Glob(os.DirFS(dir), manifestMarker); len(markers) == 0 {
+		return nil // it opens as an empty store, and the Raft log may still have everything
+	}
+	p, err := OpenDamaged(dir)
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	var found []string
+	for _, level := range p.db.DebugCurrentVersion().Levels { // SSTables fails if a file is missing
+		for table := range level.All() {
+			name := fmt.Sprintf("%s.sst", table.TableBacking.DiskFileNum)
+			switch err := p.scrubFile(filepath.Join(dir, name), func(int) error { return nil }); {
+			case IsEnvironmental(err):
+				return err
+			case errors.Is(err, fs.ErrNotExist):
+				found = append(found, name+" is in the MANIFEST but missing")
+			case err != nil:
+				found = append(found, name+" is damaged")
+			}
+		}
+	}
+	if len(found) > 0 {
+		return fmt.Errorf("%w: in %s, %s", ErrCorrupt, dir, strings.Join(found, ", "))
+	}
+	return nil
+}
+
+// CheckManifest returns what is wrong with Pebble's list of table files, or with the two empty files whose
+// names give its format and its number. Pebble reads the list up to the first damage, and silently opens an
+// older or empty store. A crash can leave a partial last record too, so the error only explains a loss that
+// was found otherwise.
+func CheckManifest(dir string) error {
+	var markers []string
+	for _, pattern := range []string{"marker.format-version.*", manifestMarker} {
+		if markers, _ = fs.Glob(os.DirFS(dir), pattern); len(markers) == 0 {
+			return fmt.Errorf("%s is missing", filepath.Join(dir, pattern))
+		}
+	}
+	path := filepath.Join(dir, filepath.Ext(slices.Max(markers))[1:]) // marker.manifest.000002.MANIFEST-000017
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for records := record.NewReader(f, 0); err == nil; {
+		_, err = records.Next()
+	}
+	if err != io.EOF {
+		return fmt.Errorf("%s is damaged", path)
+	}
+	return nil
+}
