@@ -152,7 +152,10 @@ func (b *stoppedBackup) attempt(ctx context.Context) (err error) {
 			<-closed
 		}
 	}
-	return cmp.Or(ctx.Err(), context.Cause(working), err)
+	if err = cmp.Or(ctx.Err(), context.Cause(working), err); err != nil {
+		return forkError{err}
+	}
+	return nil
 }
 
 func (b *stoppedBackup) writeFork(ctx context.Context, fail func(error), fork *state.Fork) (err error) {
