@@ -497,23 +497,16 @@ func (t *settleCheck) askAfterFailure(ctx context.Context) (string, error) {
 	if mark := ran.header.Get(rules.LedgerHeader); ran.status >= http.StatusInternalServerError && (mark == "1" || mark == strconv.Itoa(ran.status)) {
 		return "", fmt.Errorf("the request that failed got %d with Onced-Ledger: %s. A gateway may record a marked response as final, and the charge is then never booked. After an error, the ledger must respond with 408 and Onced-Ledger: 408", ran.status, mark)
 	}
-	request := fmt.Sprintf("a request that did its work and then failed (%d)", ran.status)
-	refused := ran.status < http.StatusInternalServerError && ran.status != http.StatusRequestTimeout // such as a decline
-	var a *serviceAnswer
-	if refused {
-		a, err = t.ask(ctx, firstFence)
-	} else {
-		a, err = t.askUntilKnown(ctx, request)
+	if ran.status < http.StatusInternalServerError && ran.status != http.StatusRequestTimeout {
+		return "", fmt.Errorf("the request of --failing-body and --failing-header got the final status %d. If it has charged the card, the customer takes that for a decline, and pays again: respond with 408 after any error of the payment provider that is not a definite refusal. If the card was really declined, pass a request that does the work and then fails", ran.status)
 	}
+	request := fmt.Sprintf("a request that did its work and then failed (%d)", ran.status)
+	a, err := t.askUntilKnown(ctx, request)
 	if err != nil {
 		return "", err
 	}
 	if a.outcome == "none" {
 		return "", fmt.Errorf("for %s, the service reports that nothing was done, so the work would be done twice. Commit the operation as begun before the work starts", request)
-	}
-	if refused {
-		t.expect("at most one")
-		return fmt.Sprintf("not tried: an error after the work was done. The request of --failing-body and --failing-header was refused with %d: it has to do the work and then fail, with an error such as 500", ran.status), nil
 	}
 	result := fmt.Sprintf("for %s, the outcome check returns %s with the body %s", request, a.outcome, excerpt(a.body, 0))
 	if status, _ := strconv.Atoi(a.outcome); status >= http.StatusBadRequest {

@@ -255,8 +255,8 @@ func TestSettleCheckSaysWhatItCannotTry(t *testing.T) {
 	if err != nil {
 		t.Error(err)
 	}
-	if out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 402"); err != nil || !strings.Contains(out, "was refused with 402") {
-		t.Errorf("a declined card: %v\n%s", err, out)
+	if out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 402"); err == nil || !strings.Contains(err.Error(), "got the final status 402") {
+		t.Errorf("an error that passes for a decline: %v\n%s", err, out)
 	}
 	if _, err := runSettleCheck(t, server, "--failing-body", "x"); err == nil || !strings.Contains(err.Error(), "got status 201: it has to do the work and then fail") {
 		t.Errorf("a request that does not fail: %v", err)
