@@ -63,8 +63,7 @@ func (r *run) inquire(f rules.Facts, res *http.Response) (rules.Verdict, *fsm.Co
 			}
 		default:
 			// A handler without a ledger responds to every purchase by form with a redirect.
-			recorded := verdict == rules.Record || verdict == rules.RecordNoPurchase
-			if recorded && f.Status/100 == 3 && f.Check == rules.CheckNone && !(f.DeclaresLedger && rt.ledger.sawMark.Load()) {
+			if verdict.Records() && f.Status/100 == 3 && f.Check == rules.CheckNone && !(f.DeclaresLedger && rt.ledger.sawMark.Load()) {
 				rt.noLedger.note(r.log, rt)
 			}
 			return verdict, found.settlement

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"bytes"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -106,7 +107,7 @@ func (r *run) handleResponse(res *http.Response, stopRenewing func()) (err error
 	var whole bool
 	verdict := rules.Decide(facts)
 	// The service may serve one connection at a time, so the body is read or closed before it is asked.
-	if verdict == rules.Record || verdict.NeedsFact() {
+	if verdict.Records() || verdict.NeedsFact() {
 		if body, whole, err = r.readBody(res); err != nil {
 			return r.handleUnknown(err)
 		}
@@ -130,7 +131,7 @@ func (r *run) handleResponse(res *http.Response, stopRenewing func()) (err error
 	}
 	upgrade := upstream.UpgradeType(res.Header)
 	upstream.RemoveHopByHop(res.Header)
-	recorded := verdict == rules.Record || verdict == rules.RecordNoPurchase
+	recorded := verdict.Records()
 	if !recorded {
 		_, _ = r.commit(&fsm.Command{Kind: fsm.Kind_RELEASE, MayHaveRun: verdict == rules.ReleaseInDoubt}) // if it fails, the key becomes free later
 		x.outcome = released
@@ -258,8 +259,31 @@ func (r *run) handleUnknown(err error) error {
 	case answer != nil:
 		return r.sendRecorded(x, answer, firstRun)
 	}
-	x.outcome = released // the service did nothing, or the key was settled in another way
-	return wire.UpstreamFailed.WithRetry("the service failed, and an outcome check has since confirmed that nothing was done, or the key was resolved elsewhere: send the request again with the same key")
+	return r.sendSettled()
+}
+
+// sendSettled responds after the key was settled without a response for this gateway. Either nothing
+// was done, or another gateway or an operator was faster, and may have recorded that the order is paid.
+func (r *run) sendSettled() error {
+	const unread = "the key was resolved, but the result could not be read"
+	x, ctx := r.exchange, r.Gateway.Context
+	// Read first: a claim would take a free key from the client's retry.
+	o, err := r.cluster.Propose(ctx, &fsm.Command{Kind: fsm.Kind_READ, Namespace: r.Key.Namespace, Key: r.Key.Key})
+	if err != nil {
+		return r.unknownError(unread)
+	}
+	if now := o.Record; now.GetState() != fsm.State_COMPLETED || now.Withheld != fsm.Withheld_NOT_WITHHELD || !bytes.Equal(now.Fingerprint, r.Record.Fingerprint) {
+		x.outcome = released
+		return wire.UpstreamFailed.WithRetry("the service failed, and an outcome check or an operator has since confirmed that nothing was done: send the request again with the same key")
+	}
+	retry := r.newAttempt(x) // a READ omits the response, so get it as a retry does
+	switch recorded, err := retry.Claim(ctx, 0); {
+	case recorded != nil:
+		return r.sendRecorded(x, recorded, replayed)
+	case err == nil: // granted: the record has just expired, or was forgotten
+		_, _ = retry.propose(ctx, &fsm.Command{Kind: fsm.Kind_RELEASE}) // if it fails, an outcome check follows
+	}
+	return r.unknownError(unread)
 }
 
 // release releases the key, and returns p. Call it only if nothing was sent to the upstream.

@@ -44,6 +44,13 @@ func (a *attempt) settle(ctx context.Context) (*rules.Answer, error) {
 	// Commit the settlement. Without one, store the reason as a note for operators. a.Context is that
 	// of the gateway, so the commit goes on after ctx has ended.
 	o, err := a.propose(a.Context, cmp.Or(found.settlement, a.Record.NoteOfCheck(found.text)))
+	if err == nil && found.settlement == nil {
+		// A retry may wait for 30 s. Meanwhile an operator may request a check, and supply its headers.
+		// Only a check that begins with the current record fulfils that request (fsm/ask.go).
+		if a.Record = o.Record; a.Record.CheckWasRequested() && ctx.Err() == nil {
+			return a.settle(ctx)
+		}
+	}
 	log := a.log.With("route", a.settings.Path, "namespace", a.Key.Namespace, "key", a.Key.Hash(), "attempt", a.Record.Attempt, "service", found.text)
 	switch {
 	case errors.Is(err, rules.StaleFence): // it is already settled
@@ -78,6 +85,8 @@ const (
 	settleTime = 10 * time.Second
 	// freshNote is for how long one gateway's check of a key saves those of the others.
 	freshNote = 3 * time.Second
+	// noResponse is the note of a check that saves no others: another gateway's instance may be up.
+	noResponse = "no response from the service"
 	// blockedPage is how many blocked keys the cluster lists at once.
 	blockedPage = 100
 )
@@ -112,7 +121,8 @@ func (g *Gateway) visitBlocked(ctx context.Context, visit func(engine.UnknownAtt
 			}
 			a := &attempt{Gateway: g, Held: held, settings: route, log: g.log}
 			unknown, mayCheck := a.UnknownAttempt(ctx)
-			unknown.JustChecked = g.cluster.Now()-held.Record.GetNote().GetTime() < freshNote.Milliseconds()
+			note := held.Record.GetNote()
+			unknown.JustChecked = note.GetText() != noResponse && g.cluster.Now()-note.GetTime() < freshNote.Milliseconds()
 			if mayCheck && !visit(unknown) {
 				return
 			}
@@ -187,7 +197,7 @@ func (a *attempt) sendCheck(ctx context.Context, operation string) finding {
 	r := &http.Request{Method: http.MethodPost, URL: &url.URL{Path: a.settings.Settle}, Host: header.Get("Host"), Header: header, Body: http.NoBody}
 	res, err := a.upstreams.Send(r.WithContext(ctx))
 	if err != nil {
-		return finding{outcome: "unanswered", text: "no response from the service", err: err}
+		return finding{outcome: "unanswered", text: noResponse, err: err}
 	}
 	defer res.Body.Close()
 	found := a.readCheck(res)

@@ -3,6 +3,8 @@ package gateway
 import (
 	"context"
 	"net/http"
+	"net/http/httptest"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -303,6 +305,63 @@ func TestAnOldAnswerDoesNotFreeANewAttempt(t *testing.T) {
 	if n := len(service.asks()); n != 2 {
 		t.Errorf("%d questions", n)
 	}
+}
+
+// The instance of gateway 0 responds to nothing after the charge. That of gateway 1 shares its ledger.
+func TestAnotherGatewaySettlesWhatADeadInstanceLeft(t *testing.T) {
+	t.Parallel()
+	service := startLedger(t)
+	dead := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/charges" {
+			service.work(httptest.NewRecorder(), r)
+		}
+		panic(http.ErrAbortHandler)
+	}))
+	t.Cleanup(dead.Close)
+	instances := []*url.URL{{Scheme: "http", Host: dead.Listener.Addr().String()}, service.url}
+	g := startRig(t, 2, func(c *Config) {
+		service.settling(c)
+		c.Upstreams, instances = instances[:1], instances[1:]
+	})
+	waiting := make(chan *reply, 1)
+	go func() { waiting <- g.send(0, withWait(post("/charges", "k", "x"))) }()
+	eventually(t, "the note of gateway 0", func() bool {
+		rec, _ := g.nodes[1].Lookup(identity.DefaultNamespace, "k")
+		return rec.GetNote() != nil || rec.GetState() == fsm.State_COMPLETED
+	})
+	g.gateways[1].visitBlocked(t.Context(), func(a engine.UnknownAttempt) bool {
+		if a.JustChecked {
+			t.Error("a check without a response keeps the other gateway from checking")
+		}
+		return true
+	})
+	g.sweep(1)
+	if paid := (<-waiting).wants(201).replay(); !strings.HasSuffix(paid.body, " run 1") {
+		t.Errorf("the response is %.20q…", paid.body)
+	}
+	service.wantsRuns(1)
+}
+
+func TestAnOperatorsCheckIsMadeWhileAClientWaits(t *testing.T) {
+	t.Parallel()
+	service := startLedger(t)
+	g := startRig(t, 1, service.settling)
+	service.answerWith(func(w http.ResponseWriter, r *http.Request) bool {
+		return says("pending"+r.Header.Get("X-Tenant"))(w, r)
+	})
+	waiting := make(chan *reply, 1)
+	go func() { waiting <- g.send(0, withWait(post("/charges?how=lost-after", "k", "x"))) }()
+	eventually(t, "two checks", func() bool { return len(service.asks()) > 1 })
+	o, err := g.nodes[0].Propose(t.Context(), &fsm.Command{
+		Kind: fsm.Kind_NOTE, Namespace: identity.DefaultNamespace, Key: "k", Fence: g.record("k").GetFence(), Note: fsm.CheckRequested,
+		Origin: &fsm.Origin{Repeat: []*fsm.Header{{Name: "X-Tenant", Value: "7"}}},
+	})
+	if err != nil || o.Code != fsm.Code_OK {
+		t.Fatalf("%v, %v", o, err)
+	}
+	eventually(t, "the result for that tenant", func() bool { return strings.Contains(g.record("k").GetNote().GetText(), "pending7") })
+	service.answerWith(nil)
+	(<-waiting).wants(201)
 }
 
 // sweep makes gateway i look for blocked keys that nobody retries.

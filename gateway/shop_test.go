@@ -57,6 +57,7 @@ const (
 	errorPage500 fault = "the ledger's 408 becomes 500"
 	cutShort     fault = "the ledger's response is cut short"
 	confirms     fault = "the ledger's 201 becomes 303"
+	backToForm   fault = "the ledger's 402 becomes 303"
 	rejectsAfter fault = "the ledger's 201 becomes 400"
 	expiresAfter fault = "401 without the mark after the ledger"
 	forbidsAfter fault = "403 without the mark after the ledger"
@@ -243,6 +244,9 @@ func (s *webshop) pay(w http.ResponseWriter, r *http.Request, order, card string
 		status, body = http.StatusForbidden, ""
 	case problem == cutShort:
 		w.Header().Set("Content-Length", strconv.Itoa(len(body)+1))
+	case problem == backToForm && status == http.StatusPaymentRequired:
+		w.Header().Set("Location", "/checkout")
+		status = http.StatusSeeOther
 	case status != http.StatusCreated:
 	case problem == rejectsAfter:
 		status, body = http.StatusBadRequest, ""

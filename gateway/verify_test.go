@@ -68,6 +68,17 @@ func TestARedirectBeforeTheLedgerIsNoPurchaseAtAnyGateway(t *testing.T) {
 	}
 }
 
+func TestADeclineThatIsSentAsARedirectIsNoPurchase(t *testing.T) {
+	p := startPayments(t, shopKind{ledger: "marked"}, settledPayment)
+	p.fail("a", backToForm)
+	declined := buying("/charges", "a", ann1...)
+	declined.body = `{"order": "a", "card": "declined"}`
+	p.send(0, declined).wants(303).first()
+	p.send(0, declined).wants(303).replay()
+	p.send(0, buying("/charges", "a", ann1...).withKey("second-card")).wants(201).first()
+	p.wantsCharges("a", 1, 1)
+}
+
 func TestAPatternDeclaresNoLedger(t *testing.T) {
 	withUnknown := settledPayment
 	withUnknown.Unknown = []int{500}

@@ -81,6 +81,9 @@ const (
 	NeedLogin
 )
 
+// Records reports whether v records the response itself.
+func (v Verdict) Records() bool { return v == Record || v == RecordNoPurchase }
+
 // NeedsFact reports whether v calls for another fact.
 func (v Verdict) NeedsFact() bool { return v >= NeedProbe }
 
@@ -106,7 +109,11 @@ func Decide(f Facts) Verdict {
 	case mark == "408": // whatever an error handler has made of the status
 		return Block
 	case marked && (!f.Settles || markCounts(mark, f.Status, f.Header)): // the ledger knows better than the route's lists of statuses
-		return verdictOf[Answers{}.MeaningOf(f.Status, f.Header)]
+		verdict := verdictOf[Answers{}.MeaningOf(f.Status, f.Header)]
+		if verdict == Record && hidesDecline(mark, f.Status, f.Header) {
+			return RecordNoPurchase
+		}
+		return verdict
 	case !f.Settles, SaysOutcome(f.Header), f.MeaningOf(f.Status, f.Header) == Unknown:
 		return f.unverified()
 	case marked: // the status is not the ledger's. The mark makes a probe needless
@@ -192,6 +199,13 @@ func markCounts(mark string, status int, h http.Header) bool {
 		return success || status/100 == 4 && ledgerStores(status)
 	}
 	return false
+}
+
+// hidesDecline reports whether a status that looks like a purchase, such as 303, stands for the ledger's
+// final 4xx. The cluster sees only the status.
+func hidesDecline(mark string, status int, h http.Header) bool {
+	chosen, _ := strconv.Atoi(mark)
+	return chosen/100 == 4 && status < http.StatusBadRequest && markCounts(mark, status, h)
 }
 
 // ledgerStores reports whether onced_answer in ledger.sql accepts a status: a final one below 500.

@@ -105,6 +105,8 @@ func byTheTables(f Facts) (_ Verdict, verified bool) {
 		return Release, false
 	case mark == "408":
 		return Block, false
+	case counts && mark == "400" && f.Status < 400 && Answers{}.MeaningOf(f.Status, f.Header) == Final:
+		return RecordNoPurchase, false
 	case counts, mark != "" && !f.Settles:
 		return verdictOf[Answers{}.MeaningOf(f.Status, f.Header)], false
 	case !f.Settles, f.Header.Get(OutcomeHeader) != "", plain == Block:
