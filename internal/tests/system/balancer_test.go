@@ -57,31 +57,22 @@ func startServer(t *testing.T, cmd *exec.Cmd, log *process.Log, addrs ...string)
 
 // configured writes the configuration from deploy/ to a file, with the addresses of this test: a
 // gateway's instead of 127.0.0.1:9001 and so on, and a free one for clients.
-func configured(t *testing.T, path string, gateways []string, before, after string) (file, addr string) {
+func configured(t *testing.T, path string, gateways []string, before, after string, edits ...string) (file, addr string) {
 	t.Helper()
-	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
 	addr = freeAddr(t)
-	replace := []string{":9000", ":" + portOf(t, addr)}
+	replace := append([]string{":9000", ":" + portOf(t, addr)}, edits...)
 	for i, gateway := range gateways {
 		replace = append(replace, fmt.Sprintf("127.0.0.1:900%d", i+1), gateway)
 	}
-	for i := 0; i < len(replace); i += 2 {
-		if !strings.Contains(string(text), replace[i]) {
-			t.Fatalf("%s does not name %s", path, replace[i])
-		}
-	}
 	file = filepath.Join(t.TempDir(), filepath.Base(path))
-	if err := os.WriteFile(file, []byte(before+strings.NewReplacer(replace...).Replace(string(text))+after), 0o644); err != nil {
+	if err := os.WriteFile(file, []byte(before+edited(t, path, replace...)+after), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	return file, addr
 }
 
 // startNginx returns the address for clients.
-func startNginx(t *testing.T, gateways []string) string {
+func startNginx(t *testing.T, gateways []string, edits ...string) string {
 	t.Helper()
 	program := installed(t, "nginx", "nginx-light")
 	user := ""
@@ -90,16 +81,16 @@ func startNginx(t *testing.T, gateways []string) string {
 	}
 	file, addr := configured(t, "../../../deploy/nginx/onced.conf", gateways,
 		user+"pid nginx.pid; daemon off; error_log stderr; events {} http { access_log off;\n"+
-			"client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;\n", "}\n")
+			"client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;\n", "}\n", edits...)
 	startServer(t, exec.Command(program, "-p", filepath.Dir(file), "-e", "stderr", "-c", file), &process.Log{}, addr)
 	return addr
 }
 
 // startCaddy returns the address for clients.
-func startCaddy(t *testing.T, gateways []string) string {
+func startCaddy(t *testing.T, gateways []string, edits ...string) string {
 	t.Helper()
 	program := installed(t, "caddy", "caddy (2.11.2 or newer, which scripts/test installs)")
-	file, addr := configured(t, "../../../deploy/caddy/Caddyfile", gateways, "{\n\tadmin off\n}\n", "")
+	file, addr := configured(t, "../../../deploy/caddy/Caddyfile", gateways, "{\n\tadmin off\n}\n", "", edits...)
 	cmd := exec.Command(program, "run", "--adapter", "caddyfile", "--config", file)
 	cmd.Env = append(os.Environ(), "HOME="+filepath.Dir(file), "XDG_CONFIG_HOME=", "XDG_DATA_HOME=") // Caddy writes files there
 	startServer(t, cmd, &process.Log{}, addr)

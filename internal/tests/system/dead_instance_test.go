@@ -50,17 +50,18 @@ func TestADeadInstanceOfTheServiceFailsNoPayment(t *testing.T) {
 	haproxy(t)
 	nodes := startProcesses(t, 1)
 	var ha *balancer
+	listed := []string{"^(/charges)", "^(/charges|/account)"}
 	for name, start := range map[string]func(t *testing.T, gateways, ready []string) string{
 		"HAProxy": func(t *testing.T, gateways, ready []string) string {
-			ha = balanceOwn(t, gateways, ready)
+			ha = balanceOwn(t, gateways, ready, listed...)
 			return ha.gateway
 		},
-		"nginx": func(t *testing.T, gateways, _ []string) string { return startNginx(t, gateways) },
-		"Caddy": func(t *testing.T, gateways, _ []string) string { return startCaddy(t, gateways) },
+		"nginx": func(t *testing.T, gateways, _ []string) string { return startNginx(t, gateways, listed...) },
+		"Caddy": func(t *testing.T, gateways, _ []string) string { return startCaddy(t, gateways, listed...) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			sidecars, orders := newProcesses(t, 3), new(sync.Map)
-			config := writeFile(t, `{gateway-lease: 1m, routes: [{path: /account, caller-url: /me}, {path: /form, key-field: key}]}`)
+			config := writeFile(t, `{gateway-lease: 1m, cors-origins: ["https://shop.example"], routes: [{path: /account, caller-url: /me}, {path: /form, key-field: key}]}`)
 			var instances []*instance
 			var gateways, ready []string
 			for i, p := range sidecars.nodes {
@@ -88,20 +89,26 @@ func TestADeadInstanceOfTheServiceFailsNoPayment(t *testing.T) {
 				}
 			}
 
+			large := strings.Repeat("{env.HOME} \\{ \xff\x00", 2000) // the last try must send the same bytes
+			if status, _, body := sendOnce(t, http.MethodPost, "http://"+s.addr+"/charges", "large", strings.NewReader(large)); body != large {
+				t.Errorf("a large payment gets %d %.200s", status, body)
+			}
+
 			instances[1].Close()
 			instances[2].Close()
-			if status, _ := s.post("/charges", "late", true); status != http.StatusBadGateway {
-				t.Errorf("without any instance, a payment gets %d", status)
-			}
-			if status, _ := s.post("/login", "late", false); name == "nginx" && status != http.StatusBadGateway {
-				t.Errorf("without any instance, a request without a key gets %d", status)
-			}
+			s.wantsUnreachable(http.MethodPost, "/charges", "late")
+			s.wantsUnreachable(http.MethodPost, "/refunds", "late")
+			s.wantsUnreachable(http.MethodPost, "/login", "")
+			s.wantsUnreachable(http.MethodGet, "/cart", "")
 			if name == "HAProxy" {
 				await(t, "HAProxy to notice", func() bool { return strings.Contains(ha.log.String(), "Running on backup") })
 			}
 			for n := range 6 {
 				s.wants(http.StatusCreated, "/charges", fmt.Sprint("early-", n), true)
 				s.wants(http.StatusCreated, "/form", fmt.Sprint("key=form-", n), false)
+			}
+			if status, _, body := sendOnce(t, http.MethodPost, "http://"+s.addr+"/charges", "large", strings.NewReader(large)); body != large {
+				t.Errorf("the retry of a large payment gets %d %.200s", status, body)
 			}
 			for i := range sidecars.nodes {
 				if !sidecars.ready(i) {
@@ -174,6 +181,15 @@ func (s *shoppers) wants(status int, path, order string, keyed bool) {
 	s.t.Helper()
 	if got, body := s.post(path, order, keyed); got != status || body != order || s.ran(order) != 1 {
 		s.t.Errorf("%s at %s got %d %.200s, and ran %d times", order, path, got, body, s.ran(order))
+	}
+}
+
+// wantsUnreachable expects the gateway's own error, in a form that a page of another origin may read.
+func (s *shoppers) wantsUnreachable(method, path, key string) {
+	s.t.Helper()
+	status, header, body := sendOnce(s.t, method, "http://"+s.addr+path, key, strings.NewReader(key))
+	if status != http.StatusBadGateway || !strings.Contains(body, "upstream-unreachable") || header.Get("Access-Control-Allow-Origin") == "" {
+		s.t.Errorf("without any instance, %s %s gets %d %v %.200s", method, path, status, header, body)
 	}
 }
 

@@ -2,20 +2,18 @@ package system
 
 import (
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/onced/onced/internal/tests/process"
 )
 
 // balanceOwn runs HAProxy with gateways.cfg. Each gateway has an address for clients and one for
-// /readyz.
-func balanceOwn(t *testing.T, gateways, ready []string) *balancer {
+// /readyz. edits change haproxy.cfg.
+func balanceOwn(t *testing.T, gateways, ready []string, edits ...string) *balancer {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(filepath.Dir(haproxyConfig), "gateways.cfg"))
 	if err != nil {
@@ -27,7 +25,7 @@ func balanceOwn(t *testing.T, gateways, ready []string) *balancer {
 		list += fmt.Sprintf("  server web-%d-unready %s port %s backup no-check\n", i+1, gateways[i], portOf(t, ready[i]))
 	}
 	b := &balancer{gateway: freeAddr(t), log: &process.Log{}}
-	b.process = exec.Command(haproxy(t), "-db", "-f", haproxyConfig, "-f", writeFile(t, list))
+	b.process = exec.Command(haproxy(t), "-db", "-f", writeFile(t, edited(t, haproxyConfig, edits...)), "-f", writeFile(t, list))
 	b.process.Env = append(os.Environ(), "ONCED_OWN_GATEWAYS=1", "ONCED_GATEWAY_BIND="+b.gateway)
 	startServer(t, b.process, b.log, b.gateway)
 	return b
@@ -59,26 +57,5 @@ func TestHAProxyServesFiveGatewaysOfOneNode(t *testing.T) {
 	await(t, "HAProxy to see that the gateway is down", func() bool { return strings.Contains(s.log.String(), "Server gateways/web-5 is DOWN") })
 	if strings.Contains(s.log.String(), "apis/") {
 		t.Error("HAProxy checks nodes that nobody has named")
-	}
-}
-
-func TestHAProxyRepeatsOnlyRequestsWithAKeyAtItsOwnGateways(t *testing.T) {
-	var requests atomic.Int64
-	gateways := []string{dying(t, true, &requests), dying(t, true, &requests)}
-	b := balanceOwn(t, gateways, gateways)
-	for header, repeats := range map[string]bool{"Idempotency-Key": true, "X-Other": false} {
-		requests.Store(0)
-		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+b.gateway+"/charges", strings.NewReader("{}"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.Header.Set(header, "k")
-		r.GetBody, r.Close = nil, true // otherwise net/http may resend it by itself
-		if res, err := client.Do(r); err == nil {
-			res.Body.Close()
-		}
-		if n := requests.Load(); n == 0 || n > 1 != repeats {
-			t.Errorf("with %s it was sent %d times", header, n)
-		}
 	}
 }

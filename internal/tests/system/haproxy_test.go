@@ -70,7 +70,7 @@ func TestTheHAProxyConfigurationNeedsNoSettings(t *testing.T) {
 func dying(t *testing.T, ready bool, requests *atomic.Int64) string {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/readyz" || r.URL.Path == "/livez" {
+		if strings.HasSuffix(r.URL.Path, "/readyz") || r.URL.Path == "/livez" {
 			if r.URL.Path == "/readyz" && !ready {
 				w.WriteHeader(http.StatusServiceUnavailable)
 			}
@@ -103,7 +103,7 @@ func TestWhatHAProxySendsAgainWhenANodeDiesOfIt(t *testing.T) {
 }
 
 func testWhatHAProxySendsAgain(t *testing.T, ready bool) {
-	const once, again = 1, 10 // the first try and nine retries
+	const once, atGateways, again = 1, 4, 10 // tries
 	var requests atomic.Int64
 	var nodes []string
 	for range 3 {
@@ -118,15 +118,16 @@ func testWhatHAProxySendsAgain(t *testing.T, ready bool) {
 		body                  io.Reader
 		want                  int64
 	}{
-		"POST with a key":                   {b.gateway, "POST", "/charges", "k", strings.NewReader(`{}`), again},
-		"PATCH with a key":                  {b.gateway, "PATCH", "/charges/1", "k", strings.NewReader(`{}`), again},
-		"a key and no body":                 {b.gateway, "POST", "/charges", "k", nil, again},
-		"a key and much of a body":          {b.gateway, "POST", "/charges", "k", strings.NewReader(strings.Repeat("x", 40<<10)), again},
-		"a key and a body in chunks":        {b.gateway, "POST", "/charges", "k", io.MultiReader(strings.NewReader(`{`), strings.NewReader(`}`)), again},
+		"POST with a key":                   {b.gateway, "POST", "/charges", "k", strings.NewReader(`{}`), atGateways},
+		"PATCH with a key":                  {b.gateway, "PATCH", "/charges", "k", strings.NewReader(`{}`), atGateways},
+		"a key and no body":                 {b.gateway, "POST", "/charges", "k", nil, atGateways},
+		"a key and much of a body":          {b.gateway, "POST", "/charges", "k", strings.NewReader(strings.Repeat("x", 40<<10)), atGateways},
+		"a key and a body in chunks":        {b.gateway, "POST", "/charges", "k", io.MultiReader(strings.NewReader(`{`), strings.NewReader(`}`)), atGateways},
 		"a key and more than can be held":   {b.gateway, "POST", "/charges", "k", strings.NewReader(strings.Repeat("x", 100<<10)), once},
+		"a key on an unlisted path":         {b.gateway, "PATCH", "/charges/1", "k", strings.NewReader(`{}`), once},
 		"POST without a key":                {b.gateway, "POST", "/charges", "", strings.NewReader(`{}`), once},
-		"PUT with a key that onced ignores": {b.gateway, "PUT", "/charges/1", "k", strings.NewReader(`{}`), once},
-		"GET":                               {b.gateway, "GET", "/charges", "", nil, again},
+		"PUT with a key that onced ignores": {b.gateway, "PUT", "/charges", "k", strings.NewReader(`{}`), once},
+		"GET":                               {b.gateway, "GET", "/charges", "", nil, atGateways},
 		"create":                            {b.api, "POST", "/create", "", strings.NewReader(`{}`), again},
 		"claim":                             {b.api, "POST", "/v1/keys/k%2F1/claim", "", strings.NewReader(`{}`), again},
 		"complete":                          {b.api, "POST", "/v1/keys/k/complete", "", strings.NewReader(`{}`), again},
