@@ -5,8 +5,10 @@ import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Config, duration, parseNode, parseToken, readCertificates, readToken, refuseUnknown, warnIfPlainText } from "./config.js";
 import { errorOf, OncedError, refusal } from "./errors.js";
+import { Failures } from "./failures.js";
 import { Pulse, shortestWatch } from "./hang.js";
 import { Host } from "./hosts.js";
+import { isSuccess } from "./success.js";
 
 /** A successful answer of a node. */
 export interface Answer {
@@ -45,7 +47,7 @@ const longestOutage = 300_000;
  * 14 s, then 28 s, and so on, up to 5 minutes. An answer ends the outage.
  *
  * A node that is cut off from its peers says so in its answers, and gives up on a write after 1 s.
- * It counts as silent for that long.
+ * It counts as silent for that long. A response from another program counts as no answer.
  */
 class Node {
   /** Whether the last answer said that the node is cut off. */
@@ -115,14 +117,30 @@ function retryAfterOf({ status, code, retryAfter }: OncedError): number {
   return status === 503 && code === "unavailable" && retryAfter <= 1 ? 0 : retryAfter;
 }
 
+/** Returns the same type of error as a request that `AbortSignal.timeout` has ended. */
+function timedOut(): Error {
+  const message = "the request timed out";
+  return Object.assign(new Error(message, { cause: new DOMException(message, "TimeoutError") }), { name: "AbortError", code: "ABORT_ERR" });
+}
+
+function interpret({ method, path }: Call, url: URL, { statusCode: status = 0, headers }: http.IncomingMessage, answer: string): Answer | OncedError {
+  try {
+    const body = answer && JSON.parse(answer);
+    if (isSuccess(method, path, status, body)) return { status, body, replayed: "idempotent-replayed" in headers };
+  } catch {
+    // It is not JSON.
+  }
+  return refusal(status, headers["retry-after"], answer, url.origin);
+}
+
 /** Access to the nodes of a cluster. */
 export class Cluster {
   readonly #nodes: Node[];
   readonly #tokenFile?: string;
   readonly #timeout: number;
   #token: string;
-  /** Counts calls, so that each begins with the next node. */
-  #next = 0;
+  /** Counts calls, so that each begins with the next node. It starts at random, as many clients make only one call. */
+  #next: number;
   #lastAnswered?: Node;
 
   constructor({ nodes, caFile, token, tokenFile, insecure = false, timeout = "30s", ...unknown }: Config) {
@@ -133,6 +151,7 @@ export class Cluster {
     const ca = caFile === undefined ? undefined : readCertificates(caFile);
     const [plain, secure] = [new http.Agent({ keepAlive: true }), new https.Agent({ keepAlive: true, ca })];
     this.#nodes = urls.map((url) => new Node(url, url.protocol === "https:" ? secure : plain));
+    this.#next = Math.floor(Math.random() * urls.length);
     this.#tokenFile = tokenFile;
     this.#token = tokenFile === undefined ? parseToken("token", token ?? "") : readToken(tokenFile);
     this.#timeout = duration("timeout", timeout);
@@ -155,7 +174,7 @@ export class Cluster {
     let end = started + within;
     const order = this.#order(wait);
     const ready = order.map(() => 0); // when each node may be asked again, by its Retry-After
-    let ambiguous = false; // whether this or an earlier try may have had its effect
+    const failures = new Failures(order.length);
     for (let tries = 0, pauses = 0; ; ) {
       const tried = performance.now();
       // The time doubles with each try, as all nodes may be slow.
@@ -166,10 +185,10 @@ export class Cluster {
       try {
         return await this.#sendAuthorized(node, call, limit, seconds);
       } catch (error) {
-        if (!(error instanceof OncedError) || !error.retryable || error.code === "in-progress") throw error;
+        if (!(error instanceof OncedError)) throw error;
         failure = error;
-        ambiguous = failure.ambiguous ||= ambiguous;
       }
+      failures.add(failure);
       const now = performance.now();
       end += Math.max(0, now - tried - limit); // do not count the time that the node waited for another call
       ready[tries % order.length] = now + retryAfterOf(failure) * 1_000;
@@ -177,7 +196,7 @@ export class Cluster {
       const other = (failure.status === 0 || node.cutOff) && tries % order.length > 0; // the next node may work
       const longest = other ? 0 : Math.min(maxPause, minPause * 2 ** pauses++);
       const pause = Math.max(Math.random() * longest, ready[tries % order.length] - now);
-      if (now + pause > end) throw failure;
+      if (now + pause > end) throw failures.report(failure);
       await sleep(pause);
     }
   }
@@ -222,20 +241,16 @@ export class Cluster {
     const started = performance.now();
     node.begin();
     node.host.refresh();
-    const request = node.request(call.path, { method: call.method, headers, signal: AbortSignal.timeout(Math.ceil(limit + wait * 1_000)) });
+    const request = node.request(call.path, { method: call.method, headers });
+    // AbortSignal.timeout costs more CPU, and its timer lives on after the response.
+    const timer = setTimeout(() => request.destroy(timedOut()), Math.ceil(limit + wait * 1_000)).unref();
     const endWatch = limit + wait * 1_000 > shortestWatch ? this.#watch(node, call, request) : undefined;
-    let status: number;
-    let retryAfter: string | undefined;
+    let response: http.IncomingMessage;
     let answer: string;
     try {
       request.end(call.body);
-      const [response]: http.IncomingMessage[] = await once(request, "response");
+      [response] = await once(request, "response");
       answer = await text(response);
-      status = response.statusCode ?? 0;
-      retryAfter = response.headers["retry-after"];
-      node.answered("onced-cut-off" in response.headers);
-      this.#lastAnswered = node;
-      if (status >= 200 && status < 300) return { status, body: answer && JSON.parse(answer), replayed: "idempotent-replayed" in response.headers };
     } catch (cause) {
       node.silent(performance.now() - started);
       const { code, message } = cause as NodeJS.ErrnoException;
@@ -243,9 +258,18 @@ export class Cluster {
       failure.ambiguous = code !== "ECONNREFUSED";
       throw failure;
     } finally {
+      clearTimeout(timer);
       endWatch?.();
     }
-    throw refusal(status, retryAfter, answer);
+    const result = interpret(call, url, response, answer);
+    if (result instanceof OncedError && !result.fromNode) {
+      node.silent(performance.now() - started);
+    } else {
+      node.answered("onced-cut-off" in response.headers);
+      this.#lastAnswered = node;
+    }
+    if (result instanceof OncedError) throw result;
+    return result;
   }
 
   /**

@@ -24,6 +24,8 @@ export class OncedError extends Error {
   declare readonly key?: string;
   /** Whether the call may have had its effect, in this or in an earlier try. @internal */
   ambiguous: boolean;
+  /** Whether this is the response of an onced node. @internal */
+  fromNode = false;
 
   constructor(code: string, message: string, details: Details = {}) {
     super(message, { cause: details.cause });
@@ -62,7 +64,7 @@ export class DuplicateResource extends OncedError {
   declare readonly resourceId: string;
 }
 
-/** There is no resource with this id. */
+/** There is no resource with this id, or with this unique value. */
 export class NotFound extends OncedError {
   override name = "NotFound";
 }
@@ -179,14 +181,20 @@ export function outcomeUnknown(key: string, message: string, details?: Details, 
   return errorOf("outcome-unknown", `key ${JSON.stringify(key)}: ${message}; ${todo}`, { ...details, retryable: nextCall !== undefined });
 }
 
-/** Returns the error for an answer other than 2xx. `text` is its body, which may be anything. */
-export function refusal(status: number, retryAfter: string | undefined, text: string): OncedError {
+/** Returns whether a node has refused a query parameter that its release does not know. */
+export function isFromOlderNode({ code, message }: OncedError): boolean {
+  return code === "bad-request" && /^the query parameter "\w+" is not known/.test(message);
+}
+
+/** Returns the error for a response from `address` that is no success. `text` is its body, which may be anything. */
+export function refusal(status: number, retryAfter: string | undefined, text: string, address = ""): OncedError {
   const prefix = "urn:onced:";
   const details = { status, retryAfter: Number(retryAfter) || 0 };
   try {
     const { type, detail, retryable, operation, state, created_at, fence, resource_id } = JSON.parse(text);
     if (type.startsWith(prefix)) {
       const error = errorOf(type.slice(prefix.length), detail, { ...details, retryable });
+      error.fromNode = true;
       if (error instanceof OutcomeUnknown) error.ownFence = fence;
       if (error instanceof DuplicateResource) Object.assign(error, { resourceId: resource_id });
       return error instanceof SameRequest ? Object.assign(error, { operation, state, createdAt: new Date(created_at) }) : error;
@@ -194,6 +202,6 @@ export function refusal(status: number, retryAfter: string | undefined, text: st
   } catch {
     // It is not from onced, perhaps from a proxy.
   }
-  const retryable = status === 429 || status >= 500;
-  return errorOf(retryable ? "unavailable" : "", `the response has status ${status} and is not from an onced node: check the address, and any proxy in between`, { ...details, retryable });
+  const retryable = (status >= 200 && status < 300) || status === 429 || status >= 500;
+  return errorOf(retryable ? "unavailable" : "", `${address}: the response has status ${status} and is not from an onced node: check the address, and any proxy in between`, { ...details, retryable });
 }

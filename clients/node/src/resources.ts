@@ -1,8 +1,8 @@
 import { randomUUID } from "node:crypto";
 import { inspect } from "node:util";
 import type { Cluster } from "./cluster.js";
-import { checkOptions, checkTexts, refuseUnknown } from "./config.js";
-import { errorOf, OncedError } from "./errors.js";
+import { checkOptions, checkTexts, refuseUnknown, warn } from "./config.js";
+import { errorOf, isFromOlderNode, OncedError } from "./errors.js";
 import { keyOf, pathSegment } from "./key.js";
 import { toJson } from "./result.js";
 
@@ -81,13 +81,32 @@ export class ResourceCalls {
   }
 
   /**
+   * Returns the resource that has this value in a field that the nodes' `--unique` names, or throws
+   * `NotFound`. It sees every write that was acknowledged before.
+   *
+   * Values are compared exactly. If no resource has the string `"42"`, the number 42 counts. A resource
+   * from before the field was unique is not found. The error has the code `bad-request` if the field is
+   * not unique, and `conflict` if only nodes of a release that cannot find respond.
+   */
+  async findResource<T = any>(field: string, value: string): Promise<Resource<T>> {
+    if (typeof field !== "string" || field === "") throw errorOf("bad-request", `field: ${inspect(field)}: pass a field that the nodes' --unique names, such as "email"`);
+    if (typeof value !== "string" || /\p{Surrogate}/u.test(value)) {
+      throw errorOf("bad-request", `value: ${inspect(value, { depth: 0, maxStringLength: 40 })}: pass a string of valid Unicode, also for a number`);
+    }
+    const { body } = await this.#cluster.call(`/resources?${new URLSearchParams({ unique: field, value })}`).catch((cause) => {
+      throw isFromOlderNode(cause) ? olderRelease("find", cause) : cause;
+    });
+    if (body.resources.length === 0) throw errorOf("not-found", `there is no resource with this value in ${JSON.stringify(field)}`, { status: 404 });
+    return body.resources[0];
+  }
+
+  /**
    * Deletes a resource, and frees its unique values. It also succeeds if there is no such resource.
    * The error has the code `conflict` while a node runs a release that cannot delete.
    */
   async deleteResource(id: string): Promise<void> {
     await this.#cluster.call(pathOf(id), undefined, { method: "DELETE" }).catch((cause) => {
-      if (cause.code !== "method-not-allowed") throw cause;
-      throw errorOf("conflict", "a node runs an older release, which cannot delete resources: upgrade all nodes first", { status: cause.status, cause });
+      throw cause.code === "method-not-allowed" ? olderRelease("delete", cause) : cause;
     });
   }
 
@@ -105,9 +124,15 @@ export class ResourceCalls {
 
   /**
    * Iterates over all resources, ordered by id. It is not a snapshot: a resource that is created or
-   * deleted meanwhile may or may not appear.
+   * deleted meanwhile may or may not appear. There are no filters: see {@link findResource}.
    */
-  async *resources<T = any>(): AsyncGenerator<Resource<T>, void, undefined> {
+  resources<T = any>(): AsyncGenerator<Resource<T>, void, undefined>;
+  async *resources<T = any>(options?: { limit?: unknown }): AsyncGenerator<Resource<T>, void, undefined> {
+    // JavaScript may pass a filter. If that were ignored, a loop that deletes one user would delete all.
+    checkOptions(options ?? {});
+    const { limit, ...unknown } = options ?? {};
+    refuseUnknown(unknown);
+    if (limit != null) warn("resources() ignores limit, and yields every resource: use listResources for one page");
     let after: string | undefined;
     do {
       const page: ResourcePage<T> = await this.listResources({ after });
@@ -115,6 +140,10 @@ export class ResourceCalls {
       after = page.next;
     } while (after);
   }
+}
+
+function olderRelease(verb: string, cause: OncedError): OncedError {
+  return errorOf("conflict", `a node runs an older release, which cannot ${verb} resources: upgrade all nodes first`, { status: cause.status, cause });
 }
 
 /** Refuses data that JSON would change, such as a Map, which would be stored as `{}`. */

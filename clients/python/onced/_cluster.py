@@ -16,10 +16,12 @@ from typing import Any
 
 from ._config import Address, duration, parse_node, parse_token, read_certificates, read_token, warn_if_plain_text
 from ._errors import OncedError, error_of, refusal
-from ._exchange import Exchange
+from ._exchange import Exchange, StaleConnection
+from ._failures import Failures
 from ._hang import SHORTEST_WATCH, Pulse
-from ._hosts import Host
+from ._pool import Pool
 from ._step import Step
+from ._success import is_success
 
 # How long a node may take to answer.
 NODE_TIMEOUT = 5.0
@@ -49,6 +51,7 @@ class _Call:
     path: str
     body: str | None
     hangs: int = 0  # how many tries were given up because their node hung
+    reuse: bool = True  # whether a try may take an idle connection
 
 
 class _Node:
@@ -60,18 +63,16 @@ class _Node:
     14 s, then 28 s, and so on, up to 5 minutes. An answer ends the outage.
 
     A node that is cut off from its peers says so in its answers, and gives up on a write after 1 s.
-    It counts as silent for that long.
+    It counts as silent for that long. A response from another program counts as no answer.
     """
 
     def __init__(self, address: Address, tls: ssl.SSLContext) -> None:
         self.address = address
-        self._host, self._tls = Host(address.host, address.port), tls
-        self.pulse = Pulse(lambda timeout: self.exchange(timeout).run("GET", "/livez", None, {}))
+        self.pool = pool = Pool(address, tls)
+        # Probes are compared by their speed, so each of them connects.
+        self.pulse = Pulse(lambda timeout: Exchange(pool, timeout, reuse=False).run("GET", "/livez", None, {}))
         self.cut_off = False  # whether the last answer said so
         self._length = self._until = 0.0
-
-    def exchange(self, timeout: float) -> Exchange:
-        return Exchange(self.address, self._host, self._tls, timeout)
 
     def is_out(self) -> bool:
         return time.monotonic() < self._until
@@ -95,6 +96,7 @@ class _Node:
         """Call this if there was no answer. `waited` is how long the request took. If several
         requests failed at the same time, only the first one counts.
         """
+        self.pool.clear()  # its other connections may be dead too, or lead to the wrong program
         if self._length == 0:
             self._begin_outage(10 * waited)
 
@@ -111,6 +113,14 @@ def _retry_after(error: OncedError) -> float:
     """
     leaderless = error.status == 503 and error.code == "unavailable" and error.retry_after <= 1
     return 0 if leaderless else error.retry_after
+
+
+def _interpret(call: _Call, address: Address, response: http.client.HTTPResponse, text: str) -> Reply | OncedError:
+    with contextlib.suppress(json.JSONDecodeError):
+        body = json.loads(text) if text else None
+        if is_success(call.method, call.path, response.status, body):
+            return Reply(response.status, body, "Idempotent-Replayed" in response.headers)
+    return refusal(response.status, response.headers["Retry-After"], text, str(address))
 
 
 class Cluster:
@@ -157,7 +167,7 @@ class Cluster:
         order = self._order(wait)
         ready = [0.0] * len(order)  # when each node may be asked again, by its Retry-After
         tries = pauses = 0
-        ambiguous = False  # whether this or an earlier try may have had its effect
+        failures = Failures(len(order))
         while True:
             tried = time.monotonic()
             # The time doubles with each try, as all nodes may be slow.
@@ -166,21 +176,24 @@ class Cluster:
             node = order[tries % len(order)]
             try:
                 return self._send_authorized(node, call, limit, seconds)
+            except StaleConnection:  # the node is not to blame: ask it again, on a new connection
+                failures.ambiguous, call.reuse = True, False
+                continue
             except OncedError as error:
-                if not error.retryable or error.code == "in-progress":
-                    raise
-                ambiguous = error._ambiguous = error._ambiguous or ambiguous
+                failure = error
+            finally:
                 now = time.monotonic()
                 end += min(seconds, max(0, now - tried - limit))  # do not count the time that the node waited for another call
-                ready[tries % len(order)] = now + _retry_after(error)
-                tries += 1
-                pause = 0.0  # do not pause if the last node gave no answer or is cut off, as the next one may work
-                if (error.status and not node.cut_off) or tries % len(order) == 0:
-                    pause = random.random() * min(_MAX_PAUSE, _MIN_PAUSE * 2 ** min(pauses, 10))
-                    pauses += 1
-                pause = max(pause, ready[tries % len(order)] - now)
-                if now + pause > end:
-                    raise
+            failures.add(failure)
+            ready[tries % len(order)] = now + _retry_after(failure)
+            tries += 1
+            pause = 0.0  # do not pause if the last node gave no answer or is cut off, as the next one may work
+            if (failure.status and not node.cut_off) or tries % len(order) == 0:
+                pause = random.random() * min(_MAX_PAUSE, _MIN_PAUSE * 2 ** min(pauses, 10))
+                pauses += 1
+            pause = max(pause, ready[tries % len(order)] - now)
+            if now + pause > end:
+                raise failures.report(failure)
             time.sleep(pause)
 
     def _order(self, wait: float) -> list[_Node]:
@@ -221,7 +234,7 @@ class Cluster:
             headers["Onced-Failover"] = "503"
         started = time.monotonic()
         node.begin()
-        exchange = node.exchange(limit + wait)
+        exchange = Exchange(node.pool, limit + wait, reuse=call.reuse)
         step = Step(exchange.run, call.method, call.path, call.body, headers)
         others = [other.pulse for other in self._nodes if other is not node]
         try:
@@ -234,13 +247,17 @@ class Cluster:
                 exchange.abort()
                 raise TimeoutError("it hangs: other nodes respond to /livez, and it does not")
             response, text = step.result()
-            node.answered("Onced-Cut-Off" in response.headers)
-            self._last_answered = node
-            if 200 <= response.status < 300:
-                return Reply(response.status, json.loads(text) if text else None, "Idempotent-Replayed" in response.headers)
-        except (OSError, http.client.HTTPException, json.JSONDecodeError) as error:
+        except (OSError, http.client.HTTPException) as error:
             node.silent(time.monotonic() - started)
             failure = error_of("unavailable", f"no response from {node.address}: {error}", retryable=True)
             failure._ambiguous = exchange.connected
             raise failure from error
-        raise refusal(response.status, response.headers["Retry-After"], text)
+        result = _interpret(call, node.address, response, text)
+        if isinstance(result, Reply) or result._from_node:
+            node.answered("Onced-Cut-Off" in response.headers)
+            self._last_answered = node
+        else:
+            node.silent(time.monotonic() - started)
+        if isinstance(result, OncedError):
+            raise result
+        return result

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import time
 from datetime import datetime
 from typing import Any
@@ -30,6 +31,7 @@ class OncedError(Exception):
         self.retry_after = retry_after
         # Whether the call may have had its effect, in this or in an earlier try.
         self._ambiguous = code in ("unavailable", "internal") and status != 429
+        self._from_node = False  # whether this is the response of an onced node
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Support pickling, which would otherwise call the constructor with only the message."""
@@ -59,7 +61,7 @@ class DuplicateResource(OncedError):
 
 
 class NotFound(OncedError):
-    """There is no resource with this id."""
+    """There is no resource with this id, or with this unique value."""
 
 
 class ResponseNotKept(OncedError):
@@ -154,8 +156,13 @@ def outcome_unknown(key: str, message: str, next_call: str = "", *, status: int 
     return error_of("outcome-unknown", f"key {json.dumps(key)}: {message}; {todo}", status=status, retryable=next_call != "")
 
 
-def refusal(status: int, retry_after: str | None, text: str) -> OncedError:
-    """Return the error for an answer other than 2xx. `text` is its body, which may be anything."""
+def is_from_older_node(error: OncedError) -> bool:
+    """Return whether a node has refused a query parameter that its release does not know."""
+    return error.code == "bad-request" and re.match(r'the query parameter "\w+" is not known', str(error)) is not None
+
+
+def refusal(status: int, retry_after: str | None, text: str, address: str = "") -> OncedError:
+    """Return the error for a response from `address` that is no success. `text` is its body, which may be anything."""
     prefix = "urn:onced:"
     seconds = float(retry_after) if retry_after and retry_after.isdecimal() else 0
     try:
@@ -163,6 +170,7 @@ def refusal(status: int, retry_after: str | None, text: str) -> OncedError:
         if problem["type"].startswith(prefix):
             code = problem["type"].removeprefix(prefix)
             error = error_of(code, problem["detail"], status=status, retryable=problem["retryable"], retry_after=seconds)
+            error._from_node = True
             if isinstance(error, OutcomeUnknown):
                 error._own_fence = problem.get("fence", 0)
             if isinstance(error, DuplicateResource):
@@ -173,6 +181,6 @@ def refusal(status: int, retry_after: str | None, text: str) -> OncedError:
             return error
     except (ValueError, TypeError, LookupError, AttributeError):
         pass  # it is not from onced, perhaps from a proxy
-    retryable = status == 429 or status >= 500
-    message = f"the response with status {status} did not come from an onced node: check the address and any proxy"
+    retryable = 200 <= status < 300 or status == 429 or status >= 500
+    message = f"{address}: the response with status {status} did not come from an onced node: check the address and any proxy"
     return error_of("unavailable" if retryable else "", message, status=status, retryable=retryable, retry_after=seconds)

@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import re
 import threading
+import uuid
 from urllib.parse import quote
 
 from ._config import warn
 from ._errors import error_of
 
 _warned_of_key = threading.Event()
+
+
+def text_of(name: str | uuid.UUID) -> str:
+    """Return a UUID in its usual spelling, and anything else as it is."""
+    return str(name) if isinstance(name, uuid.UUID) else name
 
 
 def check_key(key: str) -> None:

@@ -23,7 +23,7 @@ from typing import Any, Literal, TypeVar, cast
 from ._cluster import NODE_TIMEOUT, Cluster
 from ._config import duration, warn
 from ._errors import InProgress, NothingDone, OncedError, OutcomeUnknown, error_of, frees_key, outcome_unknown, spend
-from ._key import check_key, path_segment
+from ._key import check_key, path_segment, text_of
 from ._resources import ResourceCalls
 from ._result import DROPPED, decode, encode, why_not_done
 from ._step import Step
@@ -114,7 +114,7 @@ class Onced(ResourceCalls):
 
     def once(
         self,
-        key: str,
+        key: str | uuid.UUID,
         work: Callable[[Claim], T],
         *,
         fingerprint: str = "",
@@ -172,6 +172,7 @@ class Onced(ResourceCalls):
             raise error_of("bad-request", f'on_lapse: {on_lapse!r}: use "block" or "retry"')
         if settle is not None and on_lapse == "retry":
             raise error_of("bad-request", 'settle is never called with on_lapse="retry": use only one of them')
+        key = text_of(key)
         path = _path_of(key)
         body = {
             "fingerprint": fingerprint,
@@ -237,7 +238,7 @@ class Onced(ResourceCalls):
             if unused and claimed:
                 claimed.add_done_callback(lambda claimed: Step(self._release_unused, key, path, body, lease_time, claimed).start())
 
-    async def once_async(self, key: str, work: Callable[[Claim], Awaitable[T]], **options: Any) -> T:
+    async def once_async(self, key: str | uuid.UUID, work: Callable[[Claim], Awaitable[T]], **options: Any) -> T:
         """`once` for a coroutine function, which runs on the current event loop. Cancelling this call
         does not cancel the work.
         """
@@ -287,7 +288,7 @@ class Onced(ResourceCalls):
         executor.shutdown(wait=False)  # the thread ends with the call
         return await result
 
-    def cancel(self, key: str, *, ttl: str | None = None, wait: str = "30s") -> None:
+    def cancel(self, key: str | uuid.UUID, *, ttl: str | None = None, wait: str = "30s") -> None:
         """Prevent the work of a key from running until `ttl` ends.
 
         Until then `once` raises Cancelled, so it is safe to use a new key for the same purchase.
@@ -302,6 +303,7 @@ class Onced(ResourceCalls):
         wait: how long to wait for a call that is in flight.
         """
         _check_texts(ttl=ttl)
+        key = text_of(key)
         done = threading.Event()
         try:
             Step(self._acquire, key, f"{_path_of(key)}/cancel", {"ttl": ttl}, duration("wait", wait), done).start().result()

@@ -12,8 +12,8 @@ from typing import Any
 from urllib.parse import urlencode
 
 from ._cluster import Cluster, Reply
-from ._errors import OncedError, error_of
-from ._key import check_key, path_segment
+from ._errors import OncedError, error_of, is_from_older_node
+from ._key import check_key, path_segment, text_of
 from ._step import Step
 
 
@@ -53,7 +53,7 @@ class ResourceCalls:
 
     _cluster: Cluster
 
-    def create_resource(self, data: Any, *, key: str | None = None) -> Created:
+    def create_resource(self, data: Any, *, key: str | uuid.UUID | None = None) -> Created:
         """Store JSON data as a new resource, once per key. The default key is a new UUID.
 
         Until the key expires, a call with the same key and data gets the original response, even if
@@ -63,7 +63,7 @@ class ResourceCalls:
         DuplicateResource. After Unavailable the resource may have been created: call again with
         `error.key`.
         """
-        key = str(uuid.uuid4()) if key is None else key
+        key = text_of(uuid.uuid4() if key is None else key)
         check_key(key)
         try:
             reply = self._request("POST", "/create", _create_body(key, data))
@@ -72,12 +72,35 @@ class ResourceCalls:
             raise
         return Created(reply.body["id"], reply.body["data"], key, reply.replayed)
 
-    def get_resource(self, id: str) -> Resource:
+    def get_resource(self, id: str | uuid.UUID) -> Resource:
         """Return a resource, or raise NotFound. It sees every write that was acknowledged before."""
         body = self._request("GET", _path_of(id)).body
         return Resource(body["id"], body["data"])
 
-    def delete_resource(self, id: str) -> None:
+    def find_resource(self, field: str, value: str | uuid.UUID) -> Resource:
+        """Return the resource that has this value in a field that the nodes' --unique names, or raise
+        NotFound. It sees every write that was acknowledged before.
+
+        Values are compared exactly. If no resource has the string "42", the number 42 counts. A resource
+        from before the field was unique is not found. The error has the code "bad-request" if the field
+        is not unique, and "conflict" if only nodes of a release that cannot find respond.
+        """
+        value = text_of(value)
+        if not _is_unicode(field) or not field:
+            raise error_of("bad-request", f'field: {field!r:.40}: pass a field that --unique names, such as "email"')
+        if not _is_unicode(value):
+            raise error_of("bad-request", f"value: {value!r:.40}: pass a string of valid Unicode, also for a number")
+        try:
+            found = self._request("GET", "/resources?" + urlencode({"unique": field, "value": value})).body["resources"]
+        except OncedError as error:
+            if not is_from_older_node(error):
+                raise
+            raise _older_release("find", error) from error
+        if not found:
+            raise error_of("not-found", f"there is no resource with this value in {json.dumps(field)}", status=404)
+        return Resource(found[0]["id"], found[0]["data"])
+
+    def delete_resource(self, id: str | uuid.UUID) -> None:
         """Delete a resource, and free its unique values. This also succeeds if there is no such
         resource. The error has the code "conflict" while a node runs a release that cannot delete.
         """
@@ -86,10 +109,9 @@ class ResourceCalls:
         except OncedError as error:
             if error.code != "method-not-allowed":
                 raise
-            message = "a node runs an older release, which cannot delete resources: upgrade all nodes first"
-            raise error_of("conflict", message, status=error.status) from error
+            raise _older_release("delete", error) from error
 
-    def list_resources(self, *, limit: int | None = None, after: str | None = None) -> ResourcePage:
+    def list_resources(self, *, limit: int | None = None, after: str | uuid.UUID | None = None) -> ResourcePage:
         """Return a page of resources. `resources` reads all pages.
 
         limit: 1 to 1000, default 100. A page of large resources may be shorter.
@@ -109,19 +131,23 @@ class ResourceCalls:
             yield from page.resources
             after = page.next
 
-    async def create_resource_async(self, data: Any, *, key: str | None = None) -> Created:
+    async def create_resource_async(self, data: Any, *, key: str | uuid.UUID | None = None) -> Created:
         """`create_resource` for asyncio. Pass a key if the call may be cancelled, so that you can retry it."""
         return await asyncio.to_thread(self.create_resource, data, key=key)
 
-    async def get_resource_async(self, id: str) -> Resource:
+    async def get_resource_async(self, id: str | uuid.UUID) -> Resource:
         """`get_resource` for asyncio."""
         return await asyncio.to_thread(self.get_resource, id)
 
-    async def delete_resource_async(self, id: str) -> None:
+    async def find_resource_async(self, field: str, value: str | uuid.UUID) -> Resource:
+        """`find_resource` for asyncio."""
+        return await asyncio.to_thread(self.find_resource, field, value)
+
+    async def delete_resource_async(self, id: str | uuid.UUID) -> None:
         """`delete_resource` for asyncio."""
         await asyncio.to_thread(self.delete_resource, id)
 
-    async def list_resources_async(self, *, limit: int | None = None, after: str | None = None) -> ResourcePage:
+    async def list_resources_async(self, *, limit: int | None = None, after: str | uuid.UUID | None = None) -> ResourcePage:
         """`list_resources` for asyncio."""
         return await asyncio.to_thread(self.list_resources, limit=limit, after=after)
 
@@ -138,6 +164,14 @@ class ResourceCalls:
         return Step(self._cluster.request, method, path, body).start().result()
 
 
+def _older_release(verb: str, error: OncedError) -> OncedError:
+    return error_of("conflict", f"a node runs an older release, which cannot {verb} resources: upgrade all nodes first", status=error.status)
+
+
+def _is_unicode(text: object) -> bool:
+    return isinstance(text, str) and not re.search(r"[\ud800-\udfff]", text)
+
+
 def _create_body(key: str, data: Any) -> str:
     try:
         return json.dumps({"idempotencyKey": key, "data": data}, allow_nan=False, separators=(",", ":"))
@@ -145,7 +179,8 @@ def _create_body(key: str, data: Any) -> str:
         raise error_of("bad-request", f"data cannot be encoded as JSON: {error}") from error
 
 
-def _path_of(id: str) -> str:
+def _path_of(id: str | uuid.UUID) -> str:
+    id = text_of(id)
     if not isinstance(id, str) or not re.fullmatch("[!-~]+", id):
         raise error_of("bad-request", f"id: {id!r:.40}: pass the id that create_resource returned")
     return f"/resources/{path_segment(id)}"
