@@ -67,7 +67,17 @@ func TestClients(t *testing.T) {
 			t.Parallel()
 			testLostCreates(t, plain, direct)
 			testOlderNode(t, direct)
+			testFindAtOlderNode(t, direct)
 		})
+		for _, l := range direct {
+			t.Run("other programs, "+l.name, func(t *testing.T) {
+				t.Parallel()
+				testForeignSuccess(t, plain, l)
+				testForeignRefusal(t, plain, l)
+				testLastWords(t, plain, l)
+				testFirstNode(t, plain, l)
+			})
+		}
 		t.Run("a slow cluster", func(t *testing.T) {
 			t.Parallel()
 			testSlowCluster(t, plain, direct)
@@ -123,6 +133,8 @@ func TestClients(t *testing.T) {
 		})
 	})
 	t.Run("resources, and a leader that hangs", func(t *testing.T) { testResources(t, languages) })
+	t.Run("sign-ups", func(t *testing.T) { testSignUps(t, direct) })
+	t.Run("kept connections", func(t *testing.T) { testKeptConnections(t, plain, secure, direct) })
 	t.Run("a mute node", func(t *testing.T) { testMuteNode(t, secure, direct) })
 	t.Run("no leader", func(t *testing.T) { testNoLeader(t, plain, direct) })
 	for name, c := range map[string]*cluster{"plain": plain, "TLS": secure} {
@@ -528,7 +540,7 @@ func testLostClaims(t *testing.T, c *cluster, languages []language) {
 			if out, err := execute("testdata", l.env, "python3", "interrupted.py", slow, c.nodes[1]); err != nil || out != "free\nfree\nfree\nfree\n" {
 				t.Errorf("after the time of their jobs was over the keys are %q, %v", out, err)
 			}
-			if out, err := execute("testdata", l.env, append([]string{"python3", "lookups.py"}, c.nodes...)...); err != nil || out != "lost\ngiven up\n" {
+			if out, err := execute("testdata", l.env, "python3", "lookups.py", c.withoutKeepAlive(t), c.withoutKeepAlive(t), c.withoutKeepAlive(t)); err != nil || out != "lost\ngiven up\n" {
 				t.Errorf("while lookups take long the claim is %q, %v", out, err)
 			}
 			lossy, _ := c.faulty(t, map[string]fault{"renew": {requestLost, always}})
@@ -549,6 +561,20 @@ func testCallersCode(t *testing.T, c *cluster, languages []language) {
 		}
 		if out, err := execute(l.dir, l.env, append([]string{l.command[0], program}, c.nodes...)...); err != nil || out != "ok\n" {
 			t.Errorf("%s: %q, %v", l.name, out, err)
+		}
+	}
+}
+
+// testKeptConnections tests Python's connection pool. Node uses that of its standard library.
+func testKeptConnections(t *testing.T, plain, secure *cluster, languages []language) {
+	for _, l := range languages {
+		if l.name != "python" {
+			continue
+		}
+		for _, args := range [][]string{{plain.nodes[0]}, {secure.nodes[0], secure.dir + "/ca.pem", secure.dir + "/example.token"}} {
+			if _, err := execute("testdata", l.env, append([]string{"python3", "connections.py"}, args...)...); err != nil {
+				t.Error(err)
+			}
 		}
 	}
 }

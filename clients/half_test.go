@@ -3,8 +3,6 @@ package clients
 import (
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -47,13 +45,7 @@ func testCutOffNode(t *testing.T, c *cluster, languages []language) {
 
 // testNames: the name server stops answering, or a search domain hides its SERVFAIL. Each request needs a new connection.
 func testNames(t *testing.T, c *cluster, languages []language) {
-	node := httptest.NewUnstartedServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-		r.SetURL(&url.URL{Scheme: "http", Host: c.nodes[0]})
-	}})
-	node.Config.SetKeepAlivesEnabled(false)
-	node.Start()
-	defer node.Close()
-	addr := strings.Replace(node.Listener.Addr().String(), "127.0.0.1", "localhost", 1)
+	addr := strings.Replace(c.withoutKeepAlive(t), "127.0.0.1", "localhost", 1)
 	for _, l := range languages {
 		for name, want := range map[string]string{"names": "works\nfails\nhangs\n", "domains": "kept\ndropped\n"} {
 			script := name + map[string]string{"node": ".mjs", "python": ".py"}[l.name]

@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -104,9 +105,10 @@ type fault struct {
 const (
 	requestLost = iota
 	answerLost
-	answerLate // by lateness
-	answerHeld // until the client gives up the try
-	notFound   // by a proxy that is being reloaded
+	answerLate     // by lateness
+	answerHeld     // until the client gives up the try
+	notFound       // by a proxy that is being reloaded
+	anotherProgram // responds with 200 and 201 in turn
 )
 
 const lateness = 500 * time.Millisecond
@@ -118,6 +120,7 @@ const always = math.MaxInt
 // mend is called.
 func (c *cluster) faulty(t *testing.T, faults map[string]fault) (addr string, mend func()) {
 	var mu sync.Mutex
+	var foreign atomic.Int64
 	has := func(r *http.Request, kind int) bool {
 		mu.Lock()
 		defer mu.Unlock()
@@ -149,6 +152,11 @@ func (c *cluster) faulty(t *testing.T, faults map[string]fault) (addr string, me
 		if has(r, requestLost) {
 			panic(http.ErrAbortHandler)
 		}
+		if has(r, anotherProgram) {
+			w.WriteHeader(http.StatusOK + int(foreign.Add(1)%2))
+			_, _ = io.WriteString(w, `{"status":"ok"}`)
+			return
+		}
 		if has(r, notFound) {
 			http.NotFound(w, r)
 			return
@@ -161,6 +169,17 @@ func (c *cluster) faulty(t *testing.T, faults map[string]fault) (addr string, me
 		defer mu.Unlock()
 		clear(faults)
 	}
+}
+
+// withoutKeepAlive returns the address of a proxy for a node, where each request needs a new connection.
+func (c *cluster) withoutKeepAlive(t *testing.T) string {
+	s := httptest.NewUnstartedServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+		r.SetURL(&url.URL{Scheme: "http", Host: c.nodes[0]})
+	}})
+	s.Config.SetKeepAlivesEnabled(false)
+	s.Start()
+	t.Cleanup(s.Close)
+	return s.Listener.Addr().String()
 }
 
 // leaderless returns the address of a proxy for a node. It refuses the first request of each call

@@ -17,6 +17,7 @@ func testReleased(t *testing.T, c *cluster, languages []language) {
 	t.Run("0.3.0", func(t *testing.T) { shareResults(t, c, languages, released.V030) })
 	t.Run("0.4.0", func(t *testing.T) { shareResults(t, c, languages, released.V040) })
 	t.Run("0.5.0", func(t *testing.T) { shareResults(t, c, languages, released.V050) })
+	t.Run("0.6.0", func(t *testing.T) { shareResults(t, c, languages, released.V060) })
 }
 
 func shareResults(t *testing.T, c *cluster, languages []language, release released.Release) {

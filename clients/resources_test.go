@@ -65,6 +65,7 @@ func testResources(t *testing.T, languages []language) {
 		workers = append(workers, l.start(t, c, nil))
 	}
 	for i, w := range workers {
+		testFind(t, w)
 		name := languages[i].name
 		data, key := map[string]any{"email": name, "more": value["value"]}, options{"key": name + `,"1"`}
 		first := w.ask("createResource", key, data).returns()
@@ -109,6 +110,13 @@ func testResources(t *testing.T, languages []language) {
 		}
 	}
 
+	if err := leaderOf(t, nodes).Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	createDespiteAHang(t, workers)
+}
+
+func leaderOf(t *testing.T, nodes process.Cluster) *process.Node {
 	var status struct{ Leader string }
 	resp, err := http.Get(nodes.URLs()[0] + "/v1/cluster")
 	if err != nil {
@@ -118,11 +126,22 @@ func testResources(t *testing.T, languages []language) {
 	if err := json.NewDecoder(resp.Body).Decode(&status); err != nil {
 		t.Fatal(err)
 	}
-	leader := nodes[max(0, slices.IndexFunc(nodes, func(n *process.Node) bool { return n.ID == status.Leader }))]
-	if err := leader.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
+	return nodes[max(0, slices.IndexFunc(nodes, func(n *process.Node) bool { return n.ID == status.Leader }))]
+}
+
+// testFind leaves no resource behind.
+func testFind(t *testing.T, w *worker) {
+	for text, email := range map[string]any{"a+b&c=%20 ü😀?#@example.com": "a+b&c=%20 ü😀?#@example.com", "42": 42, "": ""} {
+		user := w.ask("createResource", nil, map[string]any{"email": email}).returns()
+		if found := w.ask("findResource", nil, "email", text).returns(); found.ID != user.ID || encode(found.Data) != encode(user.Data) {
+			t.Errorf("created %+v, and found %+v", user, found)
+		}
+		w.ask("findResource", nil, "email", text+"x").wants("threw NotFound not-found")
+		w.ask("deleteResource", nil, user.ID).wants("returned null")
 	}
-	createDespiteAHang(t, workers)
+	for _, args := range [][]any{{"name", "a"}, {"", "a"}, {nil, "a"}, {"email", nil}, {"email", 42}} {
+		w.ask("findResource", nil, args...).wants("threw OncedError bad-request")
+	}
 }
 
 // createDespiteAHang makes six creates at once with each worker, so that some begin at each node.
@@ -223,20 +242,40 @@ func testSlowCluster(t *testing.T, c *cluster, languages []language) {
 	}
 }
 
-// testOlderNode: a node of the previous release can do all but delete.
-func testOlderNode(t *testing.T, languages []language) {
+// startOlderNode starts a cluster of one node.
+func startOlderNode(t *testing.T, release released.Release) process.Cluster {
 	released.Need(t)
-	binary, err := released.V050.Build("./cmd/onced")
+	binary, err := release.Build("./cmd/onced")
 	if err != nil {
 		t.Fatal(err)
 	}
 	nodes := process.NewCluster(t, 1)
-	if err := nodes[0].Serve(binary, "--peers", nodes.Peers()); err != nil {
+	if err := nodes[0].Serve(binary, "--peers", nodes.Peers(), "--unique", "email"); err != nil {
 		t.Fatal(err)
 	}
 	if err := nodes[0].AwaitReady(); err != nil {
 		t.Fatal(err)
 	}
+	return nodes
+}
+
+// testFindAtOlderNode: a node of 0.6.0 cannot find, so the call goes on to one that can.
+func testFindAtOlderNode(t *testing.T, languages []language) {
+	older, newer := startOlderNode(t, released.V060), process.StartCluster(t, 1, "--unique", "email")
+	for _, l := range languages {
+		w := l.start(t, clusterOf(older), nil)
+		w.ask("createResource", nil, map[string]any{"email": l.name}).returns()
+		w.ask("findResource", nil, "email", "nobody").wants("threw OncedError conflict")
+		w = l.start(t, clusterOf(slices.Concat(older, newer)), nil)
+		for range 2 { // one begins at each node
+			w.ask("findResource", nil, "email", "nobody").wants("threw NotFound not-found")
+		}
+	}
+}
+
+// testOlderNode: a node of 0.5.0 cannot delete.
+func testOlderNode(t *testing.T, languages []language) {
+	nodes := startOlderNode(t, released.V050)
 	for _, l := range languages {
 		w := l.start(t, clusterOf(nodes), nil)
 		id := w.ask("createResource", nil, 1).returns().ID

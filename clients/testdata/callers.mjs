@@ -1,5 +1,7 @@
 // Calls the client as JavaScript may, whatever the types say, and from inside of other work.
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:net";
 import { NothingDone, Onced } from "onced";
 
 const onced = new Onced({ nodes: process.argv.slice(2) });
@@ -46,4 +48,15 @@ for (const work of [() => mail().catch((cause) => { throw new NothingDone("nor h
   await assert.rejects(onced.once(key, work), NothingDone, String(work));
   assert.equal(await next(key), "free", String(work));
 }
+
+for (const filter of [{ email: "a@example.com" }, { after: "a" }, "a@example.com", () => true]) await assert.rejects(onced.resources(filter).next(), { code: "bad-request" });
+await onced.resources({ limit: 1000 }).next();
+assert.match(warnings.join(), /ignores limit/);
+
+// A timeout has the same cause as with an AbortSignal.
+const mute = createServer((socket) => socket.unref()).listen(0, "127.0.0.1");
+await once(mute, "listening");
+const { name, cause } = await new Onced({ nodes: [`127.0.0.1:${mute.address().port}`], timeout: "1ms" }).getResource("a").catch((error) => error);
+assert.deepEqual([name, cause.name, cause.code, cause.cause.name], ["Unavailable", "AbortError", "ABORT_ERR", "TimeoutError"]);
+mute.close();
 console.log("ok");

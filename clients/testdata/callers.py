@@ -5,6 +5,7 @@ import itertools
 import logging.handlers
 import pickle
 import sys
+import uuid
 import warnings
 from concurrent import futures
 
@@ -98,4 +99,14 @@ for n, work in enumerate([nor_has_this, lambda claim: NothingDone(), lambda clai
     key = next(keys)
     assert outcome(onced.once, key, work) == "NothingDone", n
     assert outcome(onced.once, key, free) == "free", n
+
+# A UUID means the same as its string.
+key = uuid.uuid4()
+user = onced.create_resource(1, key=key)
+assert user.key == str(key) and onced.get_resource(uuid.UUID(user.id)).id == user.id
+onced.delete_resource(uuid.UUID(user.id))
+assert outcome(onced.get_resource, user.id) == "not-found"
+key = uuid.uuid4()
+assert onced.once(key, lambda claim: claim.key) == onced.once(str(key), free) == str(key)
+assert outcome(onced.cancel, key) == "completed"
 print("ok")
