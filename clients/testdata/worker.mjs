@@ -20,9 +20,10 @@ async function ask({ method, args }, options) {
 function begin({ id, key, options: { settle, anotherClient, ...options }, then }) {
   const client = anotherClient ? new Onced(config) : onced;
   const work = async ({ fence, attempt, signal, sameAs }) => {
-    signal.addEventListener("abort", () => say({ id, event: "lost" }));
+    signal.onabort = () => say({ id, event: "lost" });
     say({ id, event: "began", fence, attempt, sameAs: sameAs?.operation });
     const outcome = then ?? (await new Promise((resolve) => awaited.set(id, resolve)));
+    signal.onabort = null; // after the work, a renewal may cross the completion, and be refused
     if (outcome.nothingDone) throw new NothingDone("nothing done");
     if (outcome.fail) throw new Error("it broke");
     return outcome.misfit ? misfits[outcome.misfit] : outcome.value;

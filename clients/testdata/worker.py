@@ -44,14 +44,18 @@ def begin(id, key, options=None, then=None):
     if then is not None:
         awaited[id].put(then)
 
+    finished = threading.Event()  # after the work, a renewal may cross the completion, and be refused
+
     def report_loss(claim):
         claim.lost.wait()
-        say(id=id, event="lost")
+        if not finished.is_set():
+            say(id=id, event="lost")
 
     def work(claim):
         threading.Thread(target=report_loss, args=(claim,), daemon=True).start()
         say(id=id, event="began", fence=claim.fence, attempt=claim.attempt, sameAs=claim.same_as and claim.same_as["operation"])
         outcome = awaited[id].get()
+        finished.set()
         if outcome.get("nothingDone"):
             raise NothingDone("nothing done")
         if outcome.get("fail"):
