@@ -48,6 +48,7 @@ func (s *server) create(x *exchange) error {
 	if err != nil {
 		return err
 	}
+	offerLink(x)
 	// The answer's Idempotency-Key repeats the request's header, or otherwise the key in its body.
 	echo := cmp.Or(x.r.Header.Get(rules.KeyHeader), rules.FormatKey(x.key))
 	return answer.Send(x, x.r, echo, rules.Pages{}) // no CORS: pages of other origins may not read it

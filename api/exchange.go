@@ -59,7 +59,7 @@ func (x *exchange) Write(b []byte) (int, error) {
 	return x.ResponseWriter.Write(b)
 }
 
-// onLink reports whether the request is a command that came over a gateway's link.
+// onLink reports whether the request came over a link.
 func (x *exchange) onLink() bool { return x.r.Proto == link.Protocol }
 
 // bufferedBytes is the size of net/http's buffer. A part that fits in it is sent with the header.
@@ -144,7 +144,7 @@ func (s *server) dispatch(x *exchange, route *route, variable string) error {
 	if len(route.methods) == 0 {
 		return wire.NotFound
 	}
-	m, ok := route.methods[x.r.Method]
+	m, ok := route.methodFor(x.r)
 	if !ok {
 		x.Header().Set("Allow", route.allow)
 		return wire.MethodNotAllowed

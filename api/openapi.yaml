@@ -67,6 +67,9 @@ paths:
         gets the identical response with `Idempotent-Replayed: true`. With other data it gets 422 `key-reused`. The order
         of fields, whitespace and string escapes do not matter, but numbers are compared as they are written: `1.0` is
         not `1`.
+
+        The header `Onced-Link`, and `GET /create` with `Upgrade: onced-link/1`, let the Go library send concurrent creates
+        over one connection. Both are internal to onced. Each create is still checked, limited and counted as this call.
       parameters:
         - $ref: "#/components/parameters/Key"
         - $ref: "#/components/parameters/Prefer"
