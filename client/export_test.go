@@ -29,3 +29,22 @@ func ServeExamples(addr func() string) {
 
 // BeginAtFirstNode makes the next call begin at the first of the nodes that work.
 func (c *Client) BeginAtFirstNode() { c.next.Store(1<<64 - 1) }
+
+// NeverPause makes a call end where it would pause before another try.
+func (c *Client) NeverPause() { c.jitter = func() float64 { return 1e9 } }
+
+// SetLinkIdle replaces linkIdle. Call it before the first call.
+func (c *Client) SetLinkIdle(d time.Duration) { c.linkIdle = d }
+
+// Links returns how many nodes have offered a link that is not retired, and whether all have an open one.
+func (c *Client) Links() (offered int, allOpen bool) {
+	allOpen = true
+	for _, n := range c.nodes {
+		l := n.link.Load()
+		if l != nil {
+			offered++
+		}
+		allOpen = allOpen && l != nil && l.open.Load() != nil && !l.open.Load().Retired()
+	}
+	return offered, allOpen
+}

@@ -44,11 +44,12 @@ func inFront(t *testing.T, handle func(w http.ResponseWriter, r *http.Request, n
 	return s.URL
 }
 
-func TestResourcesOnThreeNodes(t *testing.T) {
-	t.Parallel()
+func TestResourcesOnThreeNodes(t *testing.T) { onBothPaths(t, testResourcesOnThreeNodes) }
+
+func testResourcesOnThreeNodes(t *testing.T, p createPath) {
 	nodes := process.StartCluster(t, 3, "--unique", "email")
 	// Without a NodeTimeout to speak of, only the probes can get a call away from a paused node.
-	c := &caller{t, patient(t), dial(t, nodes.URLs(), func(cfg *client.Config) { cfg.NodeTimeout = time.Hour })}
+	c := p.dial(t, nodes.URLs(), noNodeTimeout)
 	ada := map[string]any{"email": "ada@example.com", "n": uint64(1<<64 - 1)}
 
 	first := c.created(ada, client.CreateOptions{Key: `a,"b"`})
@@ -178,8 +179,10 @@ func TestACreateKeepsItsKeyWhenTheResponseIsLost(t *testing.T) {
 	}
 }
 
-func TestResourceArgumentsThatAreRefused(t *testing.T) {
-	c := newCaller(t)
+func TestResourceArgumentsThatAreRefused(t *testing.T) { onBothPaths(t, testRefusedArguments) }
+
+func testRefusedArguments(t *testing.T, p createPath) {
+	c := p.dial(t, shared())
 	_, err := c.c.CreateResource(c.ctx, 1, client.CreateOptions{Key: "two words"})
 	c.refused("a key with a space", err, client.ErrKeyInvalid)
 	for _, data := range []any{nil, make(chan int)} {

@@ -67,6 +67,7 @@ scripts/cluster up --secure --balancer
 touch "$out"
 scripts/cluster load --for 10m --clients 2 >>"$out" & load=$!
 for _ in 1 2 3; do two_more_lines; scripts/cluster kill leader; two_more_lines; scripts/cluster up; done
+scripts/cluster pause leader; two_more_lines; scripts/cluster resume
 kill -INT $load
 wait $load || { cat "$out" >&2; false; }
 cat "$out"
