@@ -284,9 +284,23 @@ func (c *Cluster) awaitNode(ctx context.Context, s *search) (*node, error) {
 		}
 	}
 	if err := c.Ready(); err != nil {
+		if c.isRefused() {
+			return nil, fmt.Errorf("%w: %w", wire.ErrGatewayRefused, &noAnswer{err.Error()})
+		}
 		return nil, &noAnswer{err.Error()}
 	}
 	return nil, &noAnswer{cmp.Or(s.lastError, "the request was cancelled")}
+}
+
+// isRefused reports whether a node refuses this gateway, and none says that the cluster is unavailable.
+func (c *Cluster) isRefused() bool {
+	someNodeSays := func(statuses ...int) bool {
+		return slices.ContainsFunc(*c.nodes.Load(), func(n *node) bool {
+			f := n.fault.Load()
+			return f != nil && slices.Contains(statuses, f.status)
+		})
+	}
+	return someNodeSays(http.StatusUnauthorized, http.StatusForbidden) && !someNodeSays(http.StatusServiceUnavailable)
 }
 
 // noAnswer says that no node has answered in time. It matches cluster.ErrUnavailable.
