@@ -142,4 +142,4 @@ func (rt *route) problemOfProbe(found finding) string {
 // undeclaredLedger is the warning for a route that has outcome checks, but declares no ledger.
 const undeclaredLedger = "the route may cover handlers without the ledger, so a 5xx is recorded even if the ledger has no row for it, and every retry gets that error. " +
 	"Give each path that uses the ledger a route with its own settle, whose last segment is literal and whose variables match no slash, such as /orders/{id}/pay. " +
-	"Or, if every handler of this route uses the ledger, set unknown: [500, 502, 504]"
+	"Or, if every handler of this route uses the ledger, as when the last segment is an id (/pay/{id}), set unknown: [500]. Add 502 and 504 if a proxy in front of the service sends them"

@@ -34,7 +34,7 @@ type comparison struct {
 
 func comparisonOf(s config.Settings) comparison {
 	return comparison{
-		canonical: *s.Canonical || len(s.Ignore) > 0, ignore: s.Ignore, intoArrays: slices.ContainsFunc(s.Ignore, intoArray.MatchString),
+		canonical: s.ComparesContent(), ignore: s.Ignore, intoArrays: slices.ContainsFunc(s.Ignore, intoArray.MatchString),
 		anyType: s.KeyField != "", acp: s.Errors == config.ACP,
 	}
 }
