@@ -68,12 +68,12 @@ func (b buggyWrites) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome,
 	return b.Node.Propose(ctx, c)
 }
 
-// Barrier implements api.Cluster. A consistent read calls it to wait until the node has caught up.
-func (b buggyWrites) Barrier(ctx context.Context) error {
+// ReadBarrier implements api.Cluster. A consistent read calls it to wait until the node has caught up.
+func (b buggyWrites) ReadBarrier(ctx context.Context) error {
 	if b.bug == StaleRead {
 		return nil
 	}
-	return b.Node.Barrier(ctx)
+	return b.Node.ReadBarrier(ctx)
 }
 
 // buggyBegin is a node with the bug NewIdentity or ShortLease.
