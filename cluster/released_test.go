@@ -50,8 +50,8 @@ func TestANodeGoesOnFromWhatAReleaseLeft(t *testing.T) {
 // wantsDeleted checks what the function deleted of fsm/testdata/released/0.6.0/make has left.
 func (c *testCluster) wantsDeleted(when string) {
 	email := when + "-deleted@example.com"
-	if rec := c.read(0, when+"-deleted"); !bytes.Contains(rec.GetResponse().GetBody(), []byte(email)) {
-		c.t.Errorf("the key of a deleted resource is %v", rec)
+	if rec, err := c.nodes[0].Lookup("default", when+"-deleted"); !bytes.Contains(rec.GetResponse().GetBody(), []byte(email)) {
+		c.t.Errorf("the key of a deleted resource is %v (%v)", rec, err)
 	}
 	if got := c.signUp("successor-"+when, email); got.Status != http.StatusCreated {
 		c.t.Errorf("a resource with the unique value of a deleted one gets %v", got)
