@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import faulthandler
 import gc
 import os
 import select
@@ -16,14 +17,18 @@ from unittest import mock
 
 from onced import NotFound, Onced, Unavailable
 
+credentials = dict(zip(["ca_file", "token_file"], sys.argv[2:]))
+
 
 class Relay:
     """Passes TCP connections on to the node, and counts them."""
 
     def __init__(self):
         self.listener = socket.create_server(("127.0.0.1", 0))
+        self.address = "%s:%d" % self.listener.getsockname()
         self.accepted, self.ended = [], threading.Semaphore(0)
         self.lose_next = None  # "request" or "response": the connection ends instead
+        self.hangs = False
         threading.Thread(target=self.accept, daemon=True).start()
 
     def accept(self):
@@ -40,7 +45,8 @@ class Relay:
                 if self.lose_next == ("request" if source is client else "response"):
                     self.lose_next = None
                     break
-                (node if source is client else client).sendall(data)
+                if not self.hangs:
+                    (node if source is client else client).sendall(data)
         self.ended.release()
 
     def close_idle(self):
@@ -58,7 +64,7 @@ class Connections(unittest.TestCase):
     def setUp(self):
         self.relay = Relay()
         self.addCleanup(self.relay.refuse)
-        self.onced = Onced(["%s:%d" % self.relay.listener.getsockname()], **dict(zip(["ca_file", "token_file"], sys.argv[2:])))
+        self.onced = Onced([self.relay.address], **credentials)
         self.create()
 
     def create(self, data=1):
@@ -126,6 +132,19 @@ class Connections(unittest.TestCase):
         self.relay.close_idle()
         self.assertFalse(self.fail_to_reconnect()._ambiguous)
 
+    def test_call_leaves_a_node_that_hangs(self):
+        self.onced = Onced([self.relay.address, sys.argv[1]], timeout="1h", **credentials)
+        with mock.patch("onced._cluster.NODE_TIMEOUT", 3600):  # so only the probes can end the try
+            for self.relay.hangs in False, False, True, True:
+                self.create()
+
+    def test_call_times_out_if_all_nodes_hang(self):
+        self.onced = Onced([self.relay.address] * 2, **credentials)
+        self.create()
+        self.create()
+        self.relay.hangs, self.onced._cluster._timeout = True, 0.7
+        self.assertRaisesRegex(Unavailable, "timed out", self.create)
+
     def fail_to_reconnect(self):
         self.relay.refuse()
         self.onced._cluster._timeout = 0.2
@@ -134,4 +153,5 @@ class Connections(unittest.TestCase):
         return raised.exception
 
 
+faulthandler.dump_traceback_later(120, exit=True)
 unittest.main(argv=sys.argv[:1])

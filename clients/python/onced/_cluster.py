@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import http.client
 import itertools
 import json
@@ -16,11 +17,10 @@ from typing import Any
 
 from ._config import Address, duration, parse_node, parse_token, read_certificates, read_token, warn_if_plain_text
 from ._errors import OncedError, error_of, refusal
-from ._exchange import Exchange, StaleConnection
+from ._exchange import Exchange, Request, StaleConnection
 from ._failures import Failures
 from ._hang import SHORTEST_WATCH, Pulse
 from ._pool import Pool
-from ._step import Step
 from ._success import is_success
 
 # How long a node may take to answer.
@@ -70,7 +70,7 @@ class _Node:
         self.address = address
         self.pool = pool = Pool(address, tls)
         # Probes are compared by their speed, so each of them connects.
-        self.pulse = Pulse(lambda timeout: Exchange(pool, timeout, reuse=False).run("GET", "/livez", None, {}))
+        self.pulse = Pulse(lambda timeout: Exchange(pool, Request("GET", "/livez", None, {}), timeout, reuse=False).run())
         self.cut_off = False  # whether the last answer said so
         self._length = self._until = 0.0
 
@@ -234,20 +234,15 @@ class Cluster:
             headers["Onced-Failover"] = "503"
         started = time.monotonic()
         node.begin()
-        exchange = Exchange(node.pool, limit + wait, reuse=call.reuse)
-        step = Step(exchange.run, call.method, call.path, call.body, headers)
+        exchange = Exchange(node.pool, Request(call.method, call.path, call.body, headers), limit + wait, reuse=call.reuse)
         others = [other.pulse for other in self._nodes if other is not node]
+        # The probes can err, for example if a node accepts no more connections. So a call trusts
+        # them only as often as there are nodes.
+        watched = others and call.hangs <= len(others) and limit + wait > SHORTEST_WATCH
         try:
-            # The probes can err, for example if a node accepts no more connections. So a call trusts
-            # them only as often as there are nodes.
-            if not others or call.hangs > len(others) or limit + wait <= SHORTEST_WATCH:
-                step.run()
-            elif node.pulse.hangs_during(step.start(daemon=True), others):
-                call.hangs += 1
-                exchange.abort()
-                raise TimeoutError("it hangs: other nodes respond to /livez, and it does not")
-            response, text = step.result()
+            response, text = exchange.run(functools.partial(node.pulse.hangs_during, others=others) if watched else None)
         except (OSError, http.client.HTTPException) as error:
+            call.hangs += exchange.hung
             node.silent(time.monotonic() - started)
             failure = error_of("unavailable", f"no response from {node.address}: {error}", retryable=True)
             failure._ambiguous = exchange.connected

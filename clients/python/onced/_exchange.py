@@ -4,10 +4,30 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import selectors
 import socket
 import ssl
+import time
+from collections.abc import Callable
+from concurrent import futures
+from typing import NamedTuple
 
-from ._pool import Pool
+from ._pool import Connection, Pool
+from ._step import Step
+
+# A body of this size fits into a socket's buffer, so sending it does not wait for the node.
+_SMALL_BODY = 8192
+
+# Returns whether the node hangs. Its argument waits some seconds for the response, and says whether that came.
+Watch = Callable[[Callable[[float], bool]], bool]
+Response = tuple[http.client.HTTPResponse, str]
+
+
+class Request(NamedTuple):
+    method: str
+    path: str
+    body: str | None
+    headers: dict[str, str]
 
 
 class StaleConnection(Exception):
@@ -19,34 +39,47 @@ class StaleConnection(Exception):
 class Exchange:
     """A request and its response. With `reuse`, it takes an idle connection if there is one."""
 
-    def __init__(self, pool: Pool, timeout: float, *, reuse: bool) -> None:
-        self._pool, self._timeout, self._reuse = pool, timeout, reuse
+    def __init__(self, pool: Pool, request: Request, timeout: float, *, reuse: bool) -> None:
+        self._pool, self._request, self._timeout, self._reuse = pool, request, timeout, reuse
         self._sock: socket.socket | None = None
-        self._aborted = False
         self._reusable = False  # whether the connection can take another request
         self.connected = False  # whether the request may have reached the node
+        self.hung = False  # whether it was given up because the node hangs
 
-    def run(self, method: str, path: str, body: str | None, headers: dict[str, str]) -> tuple[http.client.HTTPResponse, str]:
-        """Return the response and its body."""
+    def run(self, watch: Watch | None = None) -> Response:
+        """Return the response and its body.
+
+        Connecting, or sending a large body, may block, so it needs a second thread while this one watches.
+        Other requests do without: starting a thread costs as much CPU as the request.
+        """
         reused = self._pool.take() if self._reuse else None
+        if watch is None or (reused and len(self._request.body or "") <= _SMALL_BODY):
+            return self._run_on(reused, watch)
+        step = Step(self._run_on, reused, None).start(daemon=True)
+        if watch(lambda seconds: bool(futures.wait([step], seconds).done)):
+            raise self._abort()
+        return step.result()
+
+    def _run_on(self, reused: Connection | None, watch: Watch | None) -> Response:
         connection = reused or self._pool.connect(self._timeout)
         try:
             self._sock, self.connected = connection.sock, True
-            if self._aborted:
+            if self.hung:
                 raise ConnectionAbortedError
-            return self._round_trip(connection.sock, method, path, body, headers)
+            return self._round_trip(connection.sock, watch)
         except (ConnectionError, ssl.SSLError) as error:
             if reused:
                 raise StaleConnection from error
             raise
         finally:
-            self._sock = None  # before _aborted is read, so that `abort` never ends a connection in the pool
-            if self._reusable and not self._aborted:
+            self._sock = None  # before `hung` is read, so that `_abort` never ends a connection in the pool
+            if self._reusable and not self.hung:
                 self._pool.keep(connection)
             else:
                 connection.sock.close()
 
-    def _round_trip(self, sock: socket.socket, method: str, path: str, body: str | None, headers: dict[str, str]) -> tuple[http.client.HTTPResponse, str]:
+    def _round_trip(self, sock: socket.socket, watch: Watch | None) -> Response:
+        method, path, body, headers = self._request
         address = self._pool.address
         client = (
             http.client.HTTPSConnection(address.host, address.port, context=self._pool.tls)
@@ -58,15 +91,32 @@ class Exchange:
         with contextlib.suppress(OSError):  # a node may refuse a large body before it has read all of it
             client.request(method, address.path + path, body, headers)
             sent = True
+        if watch:
+            self._await_response(sock, watch)
         with client.getresponse() as response:
             text = response.read().decode(errors="replace")
         # "Connection: close" resets client.sock. After a 1xx, the final response is still to come.
         self._reusable = sent and client.sock is not None and response.status >= 200
         return response, text
 
-    def abort(self) -> None:
-        """End `run` in another thread. A node that wakes up then sees that nobody waits, and releases a claim that it grants."""
-        self._aborted = True
+    def _await_response(self, sock: socket.socket, watch: Watch) -> None:
+        end = time.monotonic() + self._timeout
+
+        def responds_within(seconds: float) -> bool:
+            ready = selector.select(seconds)
+            if not ready and time.monotonic() >= end:
+                raise TimeoutError("timed out")
+            return bool(ready)
+
+        with selectors.DefaultSelector() as selector:
+            selector.register(sock, selectors.EVENT_READ)
+            if watch(responds_within):
+                raise self._abort()
+
+    def _abort(self) -> TimeoutError:
+        """End the request, also in another thread. A node that wakes up then sees that nobody waits, and releases a claim that it grants."""
+        self.hung = True
         if (sock := self._sock) is not None:
             with contextlib.suppress(OSError):
                 socket.socket.shutdown(sock, socket.SHUT_RDWR)  # SSLSocket's own shutdown is not safe during a read
+        return TimeoutError("it hangs: other nodes respond to /livez, and it does not")

@@ -18,8 +18,6 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Sequence
-from concurrent import futures
-from typing import Any
 
 from ._step import Step
 
@@ -47,10 +45,10 @@ class Pulse:
         """Call this for each response of the node."""
         self._heard_at = time.monotonic()
 
-    def hangs_during(self, request: futures.Future[Any], others: Sequence[Pulse]) -> bool:
+    def hangs_during(self, responds_within: Callable[[float], bool], others: Sequence[Pulse]) -> bool:
         """Wait for a request to the node. Return True as soon as the node hangs."""
         pause = _PROBE_AFTER
-        while not futures.wait([request], pause).done:
+        while not responds_within(pause):
             if self._hangs(others):
                 return True
             pause = _LOOK_EVERY

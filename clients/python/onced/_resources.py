@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import threading
 import uuid
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
@@ -161,6 +162,8 @@ class ResourceCalls:
             after = page.next
 
     def _request(self, method: str, path: str, body: str | None = None) -> Reply:
+        if threading.current_thread() is not threading.main_thread():  # no signal handler runs here
+            return self._cluster.request(method, path, body)
         return Step(self._cluster.request, method, path, body).start().result()
 
 
