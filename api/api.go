@@ -38,8 +38,9 @@ type Cluster interface {
 	// Propose runs any other command. If it returns cluster.ErrUnavailable, the command may have
 	// been applied.
 	Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
-	// CheckHeadroom returns cluster.ErrOverLimit or cluster.ErrDiskLow if the store must not grow.
-	CheckHeadroom() error
+	// ReserveCopy waits until the stores may grow by size bytes for a delete. If they may not, it returns
+	// cluster.ErrOverLimit or cluster.ErrDiskLow.
+	ReserveCopy(size int64) error
 	// AwaitState waits until a node that has just joined has the cluster's state.
 	AwaitState(ctx context.Context) error
 	// ReadBarrier waits until this node has applied everything that was committed before the call.

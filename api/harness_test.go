@@ -201,7 +201,7 @@ func (n *node) Resource(namespace, id string) (*fsm.Resource, error) {
 	return n.machine.Resource(namespace, id)
 }
 
-func (n *node) CheckHeadroom() error { return nil } // its store is in memory
+func (n *node) ReserveCopy(int64) error { return nil } // its store is in memory
 
 func (n *node) NamespaceOfResource(id string) (string, error) {
 	return n.machine.NamespaceOfResource(id)

@@ -22,7 +22,7 @@ func (s *server) deleteResource(x *exchange) error {
 	}
 	c := &fsm.Command{Kind: fsm.Kind_DELETE_RESOURCE, Namespace: x.namespace, ResourceId: storedID(x.target)}
 	if resource != nil {
-		err = s.checkRoomForCopy(c, resource.Key)
+		err = s.checkRoomForCopy(c, resource)
 	} else if err = s.checkNotAKey(x); err == nil {
 		err = s.checkNotElsewhere(x)
 	}
@@ -49,21 +49,21 @@ func (s *server) deleteResource(x *exchange) error {
 // checkRoomForCopy refuses a delete that could fill the disk. While the key of the create lives, a delete
 // copies the resource to that key's record (fsm/delete.go), and the original stays on disk until a compaction.
 // The state machine cannot check this, because sizes on disk differ between nodes.
-func (s *server) checkRoomForCopy(c *fsm.Command, key string) error {
-	shortage := s.cluster.CheckHeadroom()
-	if shortage == nil {
-		return nil
-	}
-	record, err := s.cluster.Lookup(c.Namespace, key)
+func (s *server) checkRoomForCopy(c *fsm.Command, resource *fsm.Resource) error {
+	record, err := s.cluster.Lookup(c.Namespace, resource.Key)
 	if err != nil || record.GetResourceId() != c.ResourceId { // the key is gone, so nothing is copied
 		return err
+	}
+	shortage := s.cluster.ReserveCopy(int64(record.SizeVT()))
+	if shortage == nil {
+		return nil
 	}
 	remedy := "raise --max-store"
 	if errors.Is(shortage, cluster.ErrDiskLow) {
 		remedy = "enlarge the volume"
 	}
 	expiry := time.UnixMilli(record.ExpiresAt + 999).UTC().Format(time.RFC3339) // rounded up
-	return rules.QuotaExceeded.With(fmt.Sprintf("the resource was not deleted: %v, and a delete must keep a copy for retries of the create. "+
+	return rules.QuotaExceeded.With(fmt.Sprintf("the resource was not deleted. A delete keeps a copy for retries of the create, and %v. "+
 		"Delete it after its idempotency key expires at %s, or %s", shortage, expiry, remedy))
 }
 

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"errors"
 	"sync/atomic"
 	"time"
 
@@ -44,32 +43,6 @@ func (q *quota) measure() {
 	case wasFull && !full:
 		q.log.Info("the store has room for new keys again")
 	}
-}
-
-// The errors of CheckHeadroom.
-var (
-	ErrOverLimit = errors.New("the store is a tenth or more over --max-store")
-	ErrDiskLow   = errors.New("the node's disk is nearly full")
-)
-
-// diskReserve is the free space for what the store still has in memory, up to 128 MiB, and for the
-// compaction of one generation, 256 MiB.
-const diskReserve = 384 << 20
-
-// CheckHeadroom returns nil if a write may grow the store although that is full, as a delete does that
-// copies a resource. With a MaxStore of 10 GiB, new keys stop at 10 GiB, and such writes at 11 GiB.
-// They also stop if less than diskReserve is free. For a small store, half its own size is enough.
-//
-// It measures anew: a delete is a short request, and a second of them can copy hundreds of MiB.
-func (n *Node) CheckHeadroom() error {
-	size := n.state.Size()
-	if free := n.cfg.Platform.DiskFree(); free != nil && *free < min(diskReserve, size/2) {
-		return ErrDiskLow
-	}
-	if limit := n.cfg.MaxStore; limit > 0 && size-limit >= limit/10 {
-		return ErrOverLimit
-	}
-	return nil
 }
 
 // reclaim frees the space of expired keys while the store is full, down to 90% of its limit. It runs every

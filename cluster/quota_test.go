@@ -4,7 +4,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -69,41 +68,4 @@ func TestMaxStoreAlsoBoundsTheLog(t *testing.T) {
 		first, _ := n.storage.logs.FirstIndex()
 		return first > 30 && n.raft.ReloadableConfig().TrailingLogs == n.cfg.TrailingLogs
 	})
-}
-
-// smallDisk is a data directory on a disk with this much free space.
-type smallDisk struct {
-	directory
-	free *atomic.Int64
-}
-
-func (d smallDisk) DiskFree() *int64 { return new(d.free.Load()) }
-
-func TestHeadroomEndsATenthOverTheLimitOrWithTheDisk(t *testing.T) {
-	t.Parallel()
-	most, free := int64(0), new(atomic.Int64)
-	free.Store(10 << 20) // little, but several times the store
-	c := startCluster(t, 1, func(cfg *Config) { cfg.MaxStore, cfg.Platform = most, smallDisk{directory{cfg.DataDir}, free} })
-	wants := func(when string, want error) {
-		t.Helper()
-		if err := c.nodes[0].CheckHeadroom(); !errors.Is(err, want) {
-			t.Errorf("%s: %v, want %v", when, err, want)
-		}
-	}
-	c.storeRandom(0, 20, 100<<10)
-	c.restart(0)                // the keys are in files now
-	const size = 20 * 100 << 10 // random bytes, which do not compress
-	wants("without a limit", nil)
-	free.Store(size / 4)
-	wants("with a nearly full disk", ErrDiskLow)
-	free.Store(10 << 20)
-
-	most = size * 100 / 104
-	c.restart(0)
-	eventually(t, "headroom in a store that is 4% over its limit", func() bool { // a compaction takes space while it runs
-		return c.nodes[0].quota.full.Load() && c.nodes[0].CheckHeadroom() == nil
-	})
-	most = size * 100 / 115
-	c.restart(0)
-	wants("15% over the limit", ErrOverLimit)
 }

@@ -1,0 +1,66 @@
+package cluster
+
+import (
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+func TestHeadroomEndsATenthOverTheLimitOrWithTheDisk(t *testing.T) {
+	for _, tt := range []struct {
+		store, limit, free, want int64 // MiB
+		err                      error
+	}{
+		{store: 1000, limit: 1000, free: 700, want: 100},
+		{store: 1099, limit: 1000, free: 700, want: 1},
+		{store: 1100, limit: 1000, free: 700, err: ErrOverLimit},
+		{store: 1000, limit: 1000, free: 400, want: 16},
+		{store: 1500, limit: 1000, free: 380, err: ErrDiskLow}, // a higher limit would not help
+		{store: 1000, free: 384, err: ErrDiskLow},
+		{store: 0, free: 50, want: 50},
+	} {
+		got, err := headroomOf("n1", Condition{StoreBytes: tt.store << 20, StoreLimit: tt.limit << 20, DiskFree: new(tt.free << 20)})
+		if got != tt.want<<20 || !errors.Is(err, tt.err) {
+			t.Errorf("%+v: %d MiB, %v", tt, got>>20, err)
+		}
+	}
+}
+
+// smallDisk is a data directory on a disk with this much free space.
+type smallDisk struct {
+	directory
+	free *atomic.Int64
+}
+
+func (d smallDisk) DiskFree() *int64 { return new(d.free.Load()) }
+
+func TestTheNodeWithTheLeastHeadroomLimitsCopiesAtAll(t *testing.T) {
+	if testing.Short() {
+		t.Skip("headroom is measured once a second")
+	}
+	t.Parallel()
+	free := new(atomic.Int64)
+	c := startCluster(t, 3, func(cfg *Config) {
+		if cfg.NodeID == "n3" {
+			cfg.Platform = smallDisk{directory{cfg.DataDir}, free}
+		}
+	})
+	n := c.nodes[0]
+	eventually(t, "n1 to refuse a copy because of n3", func() bool {
+		err := n.ReserveCopy(1 << 50)
+		return errors.Is(err, ErrDiskLow) && strings.Contains(err.Error(), "n3")
+	})
+	free.Store(60 << 20)
+	eventually(t, "a sixth of n3's headroom", func() bool {
+		share, _ := n.shareOfHeadroom()
+		return share > 9<<20 && share <= 10<<20
+	})
+	eventually(t, "a copy that uses the allowance up", func() bool { return n.ReserveCopy(1<<50) == nil })
+	free.Store(0)
+	c.stop(2) // a node that is down limits nothing
+	if until := n.allowance.until; n.ReserveCopy(1) != nil || time.Now().Before(until) {
+		t.Error("the next copy was refused, or did not wait for the next allowance")
+	}
+}
