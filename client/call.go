@@ -153,7 +153,7 @@ func (f *failures) add(e *Error, n *node) {
 func (f *failures) report(ctx context.Context) *Error {
 	e := cmp.Or(f.said, f.local, f.last)
 	e.Ambiguous = f.last.Ambiguous
-	if e == f.said && f.last.Status == 0 {
+	if e == f.said && e != f.last && f.last.Is(ErrUnavailable) {
 		e.causes = append(e.causes, f.last) // so an overloaded node and a silent one are also ErrUnavailable
 	}
 	if err := ctx.Err(); err != nil {

@@ -101,6 +101,17 @@ func TestTheErrorIsWhatANodeLastSaid(t *testing.T) {
 	}
 }
 
+// The node's Retry-After is beyond the deadline, so the proxy's 502 is the last try.
+func TestAProxysOutageCountsBesideAnOverloadedNode(t *testing.T) {
+	node, proxy := serveBad(t, say(503, overloaded, "Retry-After: 3600")), serveBad(t, say(502, ""))
+	c := dial(t, []string{node.URL, proxy.URL})
+	c.BeginAtFirstNode()
+	_, err := c.CreateResource(patient(t), 1, client.CreateOptions{})
+	if !errors.Is(err, client.ErrOverloaded) || !errors.Is(err, client.ErrUnavailable) {
+		t.Errorf("the error is %#v", err)
+	}
+}
+
 // By chance, 90 clients miss one of three nodes less than once in 10^15 runs.
 func TestNewClientsBeginAtAnyNode(t *testing.T) {
 	nodes := []*bad{serveBad(t, say(204, "")), serveBad(t, say(204, "")), serveBad(t, say(204, ""))}
