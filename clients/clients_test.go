@@ -438,24 +438,17 @@ func testAtOnce(t *testing.T, l language, c *cluster, first, second *worker) {
 	working.wants("began 1")
 	refused := second.once(l.name+"/held", options{"wait": "4s"}, none)
 
-	for i, lapse := range []options{block, retry} {
-		key := fmt.Sprint(l.name, "/crash-", i)
-		dying := l.start(t, c, nil)
-		dying.once(key, options{"lease": "1s", "onLapse": lapse["onLapse"]}, none).wants("began 1")
-		if err := dying.cmd.Process.Kill(); err != nil {
-			t.Error(err)
-		}
-		if i == 0 {
-			second.once(key, lapse, none).wants("threw OutcomeUnknown outcome-unknown")
-		} else {
-			second.once(key, lapse, value).wants("began 2", "returned "+encode(value["value"]))
-		}
-	}
-
-	frozen := l.start(t, c, nil)
-	overtaken := frozen.once(l.name+"/frozen", options{"lease": "1s", "onLapse": "retry"}, none)
+	// A busy machine can use up a lease of 1 s before the work begins. These three expire side by side.
+	dying, frozen := l.start(t, c, nil), l.start(t, c, nil)
+	dying.once(l.name+"/crash-0", options{"lease": "3s", "onLapse": block["onLapse"]}, none).wants("began 1")
+	dying.once(l.name+"/crash-1", options{"lease": "3s", "onLapse": "retry"}, none).wants("began 1")
+	signal(t, dying, syscall.SIGKILL)
+	overtaken := frozen.once(l.name+"/frozen", options{"lease": "3s", "onLapse": "retry"}, none)
 	before := overtaken.wants("began 1")
 	signal(t, frozen, syscall.SIGSTOP)
+
+	second.once(l.name+"/crash-0", block, none).wants("threw OutcomeUnknown outcome-unknown")
+	second.once(l.name+"/crash-1", retry, value).wants("began 2", "returned "+encode(value["value"]))
 	taker := second.once(l.name+"/frozen", retry, none)
 	if after := taker.wants("began 2"); after.Fence <= before.Fence {
 		t.Errorf("the fence was %d, and then %d", before.Fence, after.Fence)
