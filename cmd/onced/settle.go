@@ -319,6 +319,16 @@ func (t *settleCheck) keyIsFree(a *serviceAnswer) bool {
 	return rules.Answers{NotRecorded: t.NotRecorded}.MeaningOf(a.status, a.header) == rules.NothingDone
 }
 
+// isFinal reports whether a gateway may record an error without an outcome check. It does not if, for
+// example, an error handler has turned the ledger's 408 into a 400.
+func (t *settleCheck) isFinal(a *serviceAnswer) bool {
+	facts := rules.Facts{Settles: true, Status: a.status, Header: a.header, Probe: rules.ProbeUnmarked}
+	if t.marks {
+		facts.Probe = rules.ProbeMarked
+	}
+	return rules.Decide(facts).Records()
+}
+
 // byteaAsText matches PostgreSQL's text form of the type bytea, which some drivers do not decode.
 var byteaAsText = regexp.MustCompile(`^\\x([0-9a-f]{2})*$`)
 
@@ -497,7 +507,7 @@ func (t *settleCheck) askAfterFailure(ctx context.Context) (string, error) {
 	if mark := ran.header.Get(rules.LedgerHeader); ran.status >= http.StatusInternalServerError && (mark == "1" || mark == strconv.Itoa(ran.status)) {
 		return "", fmt.Errorf("the request that failed got %d with Onced-Ledger: %s. A gateway may record a marked response as final, and the charge is then never booked. After an error, the ledger must respond with 408 and Onced-Ledger: 408", ran.status, mark)
 	}
-	if ran.status < http.StatusInternalServerError && ran.status != http.StatusRequestTimeout {
+	if ran.status < http.StatusInternalServerError && t.isFinal(ran) {
 		return "", fmt.Errorf("the request of --failing-body and --failing-header got the final status %d. If it has charged the card, the customer takes that for a decline, and pays again: respond with 408 after any error of the payment provider that is not a definite refusal. If the card was really declined, pass a request that does the work and then fails", ran.status)
 	}
 	request := fmt.Sprintf("a request that did its work and then failed (%d)", ran.status)

@@ -119,7 +119,11 @@ func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if fails {
 		row.failed = row.begun
-		status, _ := strconv.Atoi(r.Header.Get("X-Fails"))
+		code, mark, marked := strings.Cut(r.Header.Get("X-Fails"), " marked ")
+		if marked {
+			w.Header().Set("Onced-Ledger", mark)
+		}
+		status, _ := strconv.Atoi(code)
 		w.WriteHeader(status)
 		return
 	}
@@ -257,6 +261,9 @@ func TestSettleCheckSaysWhatItCannotTry(t *testing.T) {
 	}
 	if out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 402"); err == nil || !strings.Contains(err.Error(), "got the final status 402") {
 		t.Errorf("an error that passes for a decline: %v\n%s", err, out)
+	}
+	if out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 400 marked 408"); err != nil || !strings.Contains(out, "failed (400), the outcome check returns 201") {
+		t.Errorf("a 4xx that is not final: %v\n%s", err, out)
 	}
 	if _, err := runSettleCheck(t, server, "--failing-body", "x"); err == nil || !strings.Contains(err.Error(), "got status 201: it has to do the work and then fail") {
 		t.Errorf("a request that does not fail: %v", err)
