@@ -57,8 +57,8 @@ func ReadStopped(dir string, end StateEnd, visit func(*raft.Log) error) (damage,
 	case damage != nil:
 	case markErr != nil:
 		return fmt.Errorf("the end of the Raft log is unknown: %w", markErr), nil
-	case r.last < m.index:
-		damage = fmt.Errorf("entry %d is missing or damaged, and the log had reached entry %d", r.last+1, m.index)
+	case r.last < max(m.index, r.highest): // after a power cut, the mark may be behind the log
+		damage = fmt.Errorf("entry %d is missing or damaged, and the log had reached entry %d", r.last+1, max(m.index, r.highest))
 	case r.last == 0:
 		damage = errors.New("it is empty")
 	case !r.reachesState && !end.Installed:
@@ -73,6 +73,7 @@ type stoppedReader struct {
 	dir, file    string // file is the one that was read last
 	end          StateEnd
 	last, term   uint64 // of the entry that was visited last, or of end
+	highest      uint64 // of the intact entries that follow a gap
 	reachesState bool   // the log has the state's last entry, or the next one
 	visit        func(*raft.Log) error
 	visitErr     error
@@ -88,6 +89,8 @@ func (r *stoppedReader) offer(entry *raft.Log) error {
 	case entry.Index == r.last+1 && entry.Term >= r.term:
 		r.last, r.term, r.reachesState = entry.Index, entry.Term, true
 		r.visitErr = r.visit(entry)
+	case entry.Index > r.last && entry.Term >= r.term:
+		r.highest = max(r.highest, entry.Index)
 	}
 	return r.visitErr
 }

@@ -35,6 +35,7 @@ func TestAStoppedLogIsReadAsFarAsItIsConsecutive(t *testing.T) {
 		end     StateEnd
 		remove  string
 		zero    uint64 // the entry whose frame is overwritten
+		mark    uint64 // if set, the mark has stayed at this entry
 		last    uint64
 		damaged bool
 	}{
@@ -46,6 +47,7 @@ func TestAStoppedLogIsReadAsFarAsItIsConsecutive(t *testing.T) {
 		"no later file":          {end: at20, remove: segment.FileName(segments[2]), last: segments[2].BaseIndex - 1, damaged: true},
 		"old entry damaged":      {end: at20, zero: 20, last: 100},
 		"later entry damaged":    {end: at20, zero: 40, last: 39, damaged: true},
+		"damage after the mark":  {end: at20, mark: 90, zero: 99, last: 98, damaged: true},
 		"older than the state":   {end: StateEnd{Index: 120, Term: 2}, last: 120, damaged: true},
 		"of another history":     {end: StateEnd{Index: 20, Term: 2}, last: 20, damaged: true},
 		"behind a snapshot":      {end: StateEnd{120, 2, true}, last: 120},
@@ -58,8 +60,11 @@ func TestAStoppedLogIsReadAsFarAsItIsConsecutive(t *testing.T) {
 			for _, f := range files {
 				content, err := os.ReadFile(filepath.Join(origin, f.Name()))
 				check(t, err)
-				if at := bytes.Index(content, data(tc.zero, 1)); at >= 0 {
+				if at := bytes.Index(content, data(tc.zero, 1+tc.zero/61)); at >= 0 {
 					clear(content[at-12 : at+12]) // with the frame's length
+				}
+				if f.Name() == markFile && tc.mark > 0 {
+					content = (&mark{kind: walKind, index: tc.mark}).encode()
 				}
 				if f.Name() != tc.remove {
 					check(t, os.WriteFile(filepath.Join(dir, f.Name()), content, 0o600))
