@@ -58,6 +58,9 @@ func (s *server) checkRoomForCopy(c *fsm.Command, resource *fsm.Resource) error 
 	if shortage == nil {
 		return nil
 	}
+	if errors.Is(shortage, cluster.ErrCopiesWait) {
+		return rules.Overloaded.With(shortage.Error() + ": send this one again later")
+	}
 	remedy := "raise --max-store"
 	if errors.Is(shortage, cluster.ErrDiskLow) {
 		remedy = "enlarge the volume"

@@ -21,14 +21,18 @@ import (
 
 // The errors of ReserveCopy.
 var (
-	ErrOverLimit = errors.New("its store is a tenth or more over --max-store")
-	ErrDiskLow   = errors.New("its disk is nearly full")
+	ErrOverLimit  = errors.New("its store is a tenth or more over --max-store")
+	ErrDiskLow    = errors.New("its disk is nearly full")
+	ErrCopiesWait = errors.New("a node has little room, so deletes are slowed down, and too many are waiting")
 )
 
 const (
 	// diskReserve is the free space for what a store still has in memory, up to 128 MiB, and for the
 	// compaction of one generation, 256 MiB. A smaller store needs its own size.
 	diskReserve = 384 << 20
+	// turnTimeout limits the wait behind other deletes. A library gives up after 5 s, and sends the
+	// delete again, so a longer queue would fill with abandoned requests.
+	turnTimeout = 3 * time.Second
 	// minAllowance is what a node may copy while there is any headroom. It does not lapse after a second,
 	// so deletes of small resources seldom wait for a peer.
 	minAllowance = 4 << 20
@@ -45,7 +49,11 @@ type allowance struct {
 // ReserveCopy returns nil once all reachable nodes have headroom for a copy of size bytes.
 func (n *Node) ReserveCopy(size int64) error {
 	a := &n.allowance
-	a.turn <- struct{}{}
+	select {
+	case a.turn <- struct{}{}:
+	case <-time.After(turnTimeout):
+		return ErrCopiesWait
+	}
 	defer func() { <-a.turn }()
 	if _, err := headroomOf(n.cfg.NodeID, n.condition()); err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -26,6 +27,16 @@ func TestHeadroomEndsATenthOverTheLimitOrWithTheDisk(t *testing.T) {
 			t.Errorf("%+v: %d MiB, %v", tt, got>>20, err)
 		}
 	}
+}
+
+func TestACopyWaitsForItsTurnOnlyBriefly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &Node{allowance: allowance{turn: make(chan struct{}, 1)}}
+		n.allowance.turn <- struct{}{}
+		if err := n.ReserveCopy(1); !errors.Is(err, ErrCopiesWait) {
+			t.Errorf("got %v", err)
+		}
+	})
 }
 
 // smallDisk is a data directory on a disk with this much free space.
