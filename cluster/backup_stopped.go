@@ -102,7 +102,7 @@ func (b *stoppedBackup) run(ctx context.Context) (err error) {
 		err = b.attempt(ctx)
 	}
 	if errors.Is(err, errNothingLeft) || errors.Is(err, fsm.ErrNoMeta) || fsm.IsDamage(err) && !b.begun {
-		why := withCause(forkError{err}, cmp.Or(b.damage.Log, b.damage.Store))
+		why := withCause(err, cmp.Or(b.damage.Log, b.damage.Store))
 		return fmt.Errorf("the data directory %s cannot be saved: %w. Keep the directory, and see \"No store is intact\" in docs/runbook.md", b.dataDir, why)
 	}
 	return err
@@ -113,7 +113,7 @@ func (b *stoppedBackup) explain(damage error) error { return forkError{withCause
 
 // withCause adds cause to err, unless it is nil, or err says it already.
 func withCause(err, cause error) error {
-	if cause == nil || strings.Contains(err.Error(), cause.Error()) {
+	if cause == nil || strings.Contains(err.Error(), forkError{cause}.Error()) {
 		return err
 	}
 	return fmt.Errorf("%w, because %w", err, cause)

@@ -23,10 +23,29 @@ const manifestMarker = "marker.manifest.*"
 // OpenDamaged opens the store in dir for Readable. Any failure is an ErrCorrupt, unless it IsEnvironmental.
 func OpenDamaged(dir string) (*Pebble, error) {
 	p, err := OpenPebble(dir, PebbleOptions{ReadOnly: true, Damaged: true, OnFatal: func(error) {}}) // reads return the failure too
+	if err == nil && p.hidesWrites() {
+		p, err = nil, errors.Join(fmt.Errorf("the MANIFEST in %s is truncated", dir), p.Close())
+	}
 	if err != nil && !IsEnvironmental(err) {
 		err = fmt.Errorf("%w: %w", ErrCorrupt, cmp.Or(CheckManifest(dir), err))
 	}
 	return p, err
+}
+
+// hidesWrites reports whether a table has writes that Pebble takes for future ones, and skips. The first record
+// of a manifest lists the tables, and only the second has the last sequence number. If a manifest ends between
+// them, Pebble opens it without an error, some keys are missing, and deleted ones are back.
+func (p *Pebble) hidesWrites() bool {
+	defer p.db.NewSnapshot().Close() // Pebble shows its next sequence number only as that of a snapshot
+	next := p.db.Metrics().Snapshots.EarliestSeqNum
+	for _, level := range p.db.DebugCurrentVersion().Levels {
+		for table := range level.All() {
+			if table.LargestSeqNum >= next {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // CheckTables reads all table files, and returns an ErrCorrupt with those that are damaged or missing. Unlike
