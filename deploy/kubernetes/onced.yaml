@@ -44,7 +44,7 @@ metadata:
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.7.0"
-  annotations: {onced/pods: "314ef1656b65f45c58cd12bccfbd3630ecfec3d86abe29473864b1036d5f2eeb"} # shows the chart whether an upgrade replaces pods
+  annotations: {onced/pods: "49909afe9a4b4fb60702085788614f778e92beb74458567b547a0d71b4d0b658"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
   replicas: 3
