@@ -235,7 +235,11 @@ func (x *exchange) parseQuery(known []string) error {
 	}
 	for name, values := range query {
 		if !slices.Contains(known, name) {
-			return rules.BadRequest.With(fmt.Sprintf("the query parameter %.40q is not known here: leave it out", name))
+			remedy := "leave it out"
+			if slices.Contains(known, "unique") { // without its filter, the caller would get every resource
+				remedy = "there are no filters, but ?unique=FIELD&value=VALUE finds a resource by a unique field"
+			}
+			return rules.BadRequest.With(fmt.Sprintf("the query parameter %.40q is not known here: %s", name, remedy))
 		}
 		if len(values) > 1 {
 			return wrong(name, "send the query parameter once")

@@ -194,7 +194,7 @@ paths:
         release without this call, it gets 409 `conflict` until all nodes are upgraded.
 
         Two mistakes get 400, and delete nothing. One is the live idempotency key of a resource in place of its id, unless that
-        key is a UUIDv7: the error has the id as `resource_id`. The other is an operator's call without `namespace`, for a
+        key is a UUIDv7: the error has the id as `resource_id`. The other is an operator's call for a
         resource of another namespace.
       parameters:
         - $ref: "#/components/parameters/Namespace"

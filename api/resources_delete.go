@@ -85,10 +85,10 @@ func (s *server) checkNotAKey(x *exchange) error {
 		WithField("resource_id", wire.AppendString(nil, record.ResourceId))
 }
 
-// checkNotElsewhere refuses an operator's delete that omits the namespace of a tenant's resource. Other
+// checkNotElsewhere refuses an operator's delete that omits or mistakes the resource's namespace. Other
 // callers learn nothing about other namespaces.
 func (s *server) checkNotElsewhere(x *exchange) error {
-	if x.caller.Role != Operator || x.query.Has("namespace") {
+	if x.caller.Role != Operator {
 		return nil
 	}
 	namespace, err := s.cluster.NamespaceOfResource(storedID(x.target))

@@ -52,6 +52,7 @@ func TestAnOperatorDeletesATenantsResourceByItsNamespace(t *testing.T) {
 	shop, bank := s.send("POST", "/v1/tokens", `{"name":"shop"}`).secret(201), s.send("POST", "/v1/tokens", `{"name":"bank"}`).secret(201)
 	s.as(bank, "DELETE", path, "").wants(204) // as for any unknown id
 	s.send("DELETE", path, "").wantsDetail(400, "bad-request", `"shop"`)
+	s.send("DELETE", path+"?namespace=shpo", "").wantsDetail(400, "bad-request", `"shop"`)
 	s.as(shop, "GET", path, "").wants(200)
 	s.send("DELETE", path+"?namespace=shop", "").wants(204)
 	s.as(shop, "GET", path, "").wants(404)

@@ -75,6 +75,7 @@ func TestAnIndexEntryCountsOnlyIfItsResourceHasTheValue(t *testing.T) {
 	s.wantsFound("v", "1", "")
 	s.wantsFound("v", "1.000000000000000001", "old")
 	s.send("GET", "/resources?unique=phone&value=1", "").wantsDetail(400, "bad-request", "phone", "email, v")
+	s.send("GET", "/resources?email=a", "").wantsDetail(400, "bad-request", "?unique=FIELD")
 
 	old.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.DeleteLevel})
 	old.apply(&fsm.Command{Kind: fsm.Kind_DELETE_RESOURCE, Namespace: DefaultNamespace, ResourceId: "old"}) // leaves the entry
