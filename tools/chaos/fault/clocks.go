@@ -36,21 +36,18 @@ func clockDrift(ctx context.Context, f *injection) error {
 // offset(time since the start).
 //
 // Every 100 ms it asks the node for its skew, as evidence that the fault had an effect. If another
-// fault kills or pauses the node before it has reported any, skew continues with a node that runs.
+// fault kills or pauses the node before it has reported any, there is no evidence. skew must not go on
+// with another node: the leader still counts the first one's clock, and two wrong clocks of three
+// are a majority, with which onced promises nothing about expiry.
 func (f *injection) skew(ctx context.Context, offset func(since time.Duration) time.Duration) error {
-	victim := f.randomNode()
+	victim := f.runningNode(f.randomNode())
 	f.affects(victim)
-	f.resetClockOnHeal(victim)
+	f.onHeal(func(context.Context) error { return setClock(victim, 0) })
 	began := time.Now()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	reported := 0.0 // the greatest skew, in seconds
 	for ticks, since := 1, time.Duration(0); since < f.hold; ticks, since = ticks+1, time.Since(began) {
-		if next := f.runningNode(victim); reported == 0 && next != victim {
-			victim = next
-			f.affects(victim)
-			f.resetClockOnHeal(victim)
-		}
 		if err := setClock(victim, offset(since)); err != nil {
 			return err
 		}
@@ -67,10 +64,6 @@ func (f *injection) skew(ctx context.Context, offset func(since time.Duration) t
 		f.addEvidence("the clock of %s was off by %.3fs, by its own word", victim.Name(), reported)
 	}
 	return nil
-}
-
-func (f *injection) resetClockOnHeal(n *Node) {
-	f.onHeal(func(context.Context) error { return setClock(n, 0) })
 }
 
 // runningNode returns n if it runs, otherwise the first node that does.

@@ -150,12 +150,18 @@ func parkedRequest(ctx context.Context, f *injection) error {
 	if err == nil {
 		err = wait(ctx, f.hold/2)
 	}
+	// On a busy machine, a process runs on for some milliseconds after SIGSTOP. A read that it served
+	// meanwhile came before the claim, and proves nothing.
+	wasParked := len(parked) == 0
 	if resumeErr := leader.Resume(); err == nil {
 		err = resumeErr
 	}
 	readErr := <-parked // the node bounds the time that a request takes
 	if err != nil {
 		return err
+	}
+	if !wasParked {
+		return fmt.Errorf("the read was not parked: it ended before %s resumed, with status %d", leader.Name(), statusOf(readErr))
 	}
 	f.addEvidence("a read was parked in %s for %v after another node took a claim", leader.Name(), time.Since(began).Round(10*time.Millisecond))
 	if statusOf(readErr) == http.StatusNotFound {
