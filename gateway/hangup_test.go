@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -81,8 +82,10 @@ func TestATLSUpstreamThatBreaksConnectionsHoldsNobodyUp(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, nil)
 	idle := make(chan net.Conn, 1)
+	var states sync.Map // of each connection
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "ok") }))
 	server.Config.ConnState = func(c net.Conn, state http.ConnState) {
+		states.Store(c, state)
 		if state == http.StateIdle {
 			idle <- c
 		}
@@ -94,8 +97,13 @@ func TestATLSUpstreamThatBreaksConnectionsHoldsNobodyUp(t *testing.T) {
 			continue // the request was sent before the gateway noticed that the connection had ended
 		}
 		r.wants(200).wantsBody("ok")
-		g.awaitRest()
-		reset(t, <-idle)
+		// net/http closes a connection instead of keeping it if its writing goroutine is 50 ms late.
+		conn := <-idle
+		closed := func() bool { state, _ := states.Load(conn); return state == http.StateClosed }
+		eventually(t, "the connection to rest or close", func() bool { return closed() || g.gateways[0].upstreams.Instances[0].Pool.Idle() > 0 })
+		if !closed() {
+			reset(t, conn)
+		}
 	}
 }
 
