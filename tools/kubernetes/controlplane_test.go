@@ -27,6 +27,7 @@ import (
 
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/needs"
+	core "k8s.io/api/core/v1"
 )
 
 // controlPlane is etcd, the API server, the controllers and the scheduler.
@@ -81,7 +82,10 @@ func startControlPlane(t *testing.T) *controlPlane {
 	write(t, c.dir+"/scheduler.yaml", `--- {apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration,
 		clientConnection: {kubeconfig: kubeconfig}, leaderElection: {leaderElect: false},
 		profiles: [{pluginConfig: [{name: PodTopologySpread, args: {defaultingType: List}}]}]}`)
-	c.start(t, "kube-scheduler", "--config=scheduler.yaml", "--secure-port=0")
+	// The scheduler may retry a pod just before its cache learns that the pod's claim is bound
+	// (kubernetes/kubernetes#73216). In a quiet cluster the next try then comes after 5 minutes, when
+	// helm has given up. With this flag it comes at the next flush of the queue, within about 30 s.
+	c.start(t, "kube-scheduler", "--config=scheduler.yaml", "--secure-port=0", "--pod-max-in-unschedulable-pods-duration=1s")
 	c.start(t, "kube-controller-manager", "--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false", "--kube-api-qps=500", "--kube-api-burst=500",
 		"--controllers=statefulset,deployment,replicaset,job,disruption,serviceaccount,garbagecollector,persistentvolume-binder,pvc-protection")
 
@@ -123,6 +127,17 @@ func (c *controlPlane) start(t *testing.T, program string, args ...string) {
 			t.Errorf("%s has ended: %v\n%s", program, err, &log)
 		}
 	})
+}
+
+// logUnscheduled logs why pods have no host. Such a pod has no log of its own.
+func (c *controlPlane) logUnscheduled(t *testing.T) {
+	var pods core.PodList
+	if err := c.call("GET", inNamespace+"/pods?fieldSelector=spec.nodeName%3D", nil, &pods); err != nil {
+		t.Logf("list the pods: %v", err)
+	}
+	for _, pod := range pods.Items {
+		t.Logf("%s is not scheduled: %+v", pod.Name, pod.Status.Conditions)
+	}
 }
 
 type object = map[string]any

@@ -78,6 +78,7 @@ func startKubelet(t *testing.T, c *controlPlane, onced string) *kubelet {
 				text := read(t, log)
 				t.Logf("%s ends with:\n%s", filepath.Base(log), text[max(0, len(text)-1500):])
 			}
+			k.logUnscheduled(t)
 		}
 	})
 	return k
