@@ -97,11 +97,9 @@ func TestATLSUpstreamThatBreaksConnectionsHoldsNobodyUp(t *testing.T) {
 			continue // the request was sent before the gateway noticed that the connection had ended
 		}
 		r.wants(200).wantsBody("ok")
-		// net/http closes a connection instead of keeping it if its writing goroutine is 50 ms late.
 		conn := <-idle
 		closed := func() bool { state, _ := states.Load(conn); return state == http.StateClosed }
-		eventually(t, "the connection to rest or close", func() bool { return closed() || g.gateways[0].upstreams.Instances[0].Pool.Idle() > 0 })
-		if !closed() {
+		if g.awaitRest(closed) {
 			reset(t, conn)
 		}
 	}

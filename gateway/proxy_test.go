@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/iotest"
 	"time"
@@ -247,9 +248,13 @@ func TestBodiesThatArePassedThroughStream(t *testing.T) {
 
 // awaitRest waits until the first gateway can use a connection to its upstream again. The upstream must
 // keep it open until then: a connection that ends right after its response may never rest.
-func (g *rig) awaitRest() {
+//
+// net/http closes a connection instead of keeping it if its writing goroutine is 50 ms late, as on a
+// busy machine. closed reports whether the upstream has seen that, and then awaitRest returns false.
+func (g *rig) awaitRest(closed func() bool) bool {
 	g.t.Helper()
-	eventually(g.t, "a connection to have rested", func() bool { return g.gateways[0].upstreams.Instances[0].Pool.Idle() > 0 })
+	eventually(g.t, "a connection to rest or close", func() bool { return closed() || g.gateways[0].upstreams.Instances[0].Pool.Idle() > 0 })
+	return !closed()
 }
 
 // loseUpstream gives all gateways an upstream that refuses connections. It has a new pool, as the old
@@ -290,7 +295,8 @@ func TestNoRequestIsSentTwiceOnAConnectionThatBreaks(t *testing.T) {
 	g.gateways[0].upstreams.Instances[0].URL = &url.URL{Scheme: "http", Host: l.Addr().String()}
 	var mu sync.Mutex
 	var served []string
-	go serveOnceThenBreak(l, func(line string) {
+	var closed atomic.Bool
+	go serveOnceThenBreak(l, &closed, func(line string) {
 		mu.Lock()
 		defer mu.Unlock()
 		served = append(served, line)
@@ -301,8 +307,11 @@ func TestNoRequestIsSentTwiceOnAConnectionThatBreaks(t *testing.T) {
 		post("/unkeyed", "", "", "X-Idempotency-Key", "x"),
 		{"DELETE", "/passed", "", http.Header{"Idempotency-Key": {"k"}}},
 	} {
-		g.send(0, call{"GET", "/warm", "", http.Header{}}).wants(200)
-		g.awaitRest()
+		eventually(t, "a connection to be kept", func() bool {
+			closed.Store(false)
+			g.send(0, call{"GET", "/warm", "", http.Header{}}).wants(200)
+			return g.awaitRest(closed.Load)
+		})
 		r := g.send(0, c)
 		if r.err != nil || r.status < 500 {
 			t.Errorf("%s: %d, %v", c.path, r.status, r.err)
@@ -322,8 +331,8 @@ func TestNoRequestIsSentTwiceOnAConnectionThatBreaks(t *testing.T) {
 }
 
 // serveOnceThenBreak answers the first request of each connection, and closes it after reading the
-// second.
-func serveOnceThenBreak(l net.Listener, seen func(string)) {
+// second. It sets closed if the client closes a connection before that.
+func serveOnceThenBreak(l net.Listener, closed *atomic.Bool, seen func(string)) {
 	for {
 		conn, err := l.Accept()
 		if err != nil {
@@ -335,6 +344,7 @@ func serveOnceThenBreak(l net.Listener, seen func(string)) {
 			for i := range 2 {
 				r, err := http.ReadRequest(in)
 				if err != nil {
+					closed.Store(true)
 					return
 				}
 				_, _ = io.Copy(io.Discard, r.Body)
@@ -405,10 +415,15 @@ func TestAnIdleConnectionThatWasClosedIsNoFailure(t *testing.T) {
 	}()
 	for i := range 5 {
 		g.send(0, post("/x", fmt.Sprintf("k%d", i), "")).wants(200).wantsBody("ok")
-		g.awaitRest()
 		conn := <-idle
+		var closed atomic.Bool
+		go func() {
+			_, _ = io.Copy(io.Discard, conn)
+			closed.Store(true)
+		}()
+		g.awaitRest(closed.Load)
 		_ = conn.CloseWrite()
-		_, _ = io.Copy(io.Discard, conn) // until the gateway has closed its side
+		eventually(t, "the gateway to close its side", closed.Load)
 		conn.Close()
 	}
 }

@@ -197,10 +197,15 @@ func TestAClientThatHangsUpLeavesTheUpstreamReachable(t *testing.T) {
 		}
 		return err
 	}
-	if err := get(t.Context(), "/"); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "the connection to have rested", func() bool { return us.Instances[0].Pool.Idle() > 0 })
+	eventually(t, "a connection to have rested", func() bool { // not every one does: see awaitRest
+		if us.Instances[0].Pool.Idle() > 0 {
+			return true
+		}
+		if err := get(t.Context(), "/"); err != nil {
+			t.Fatal(err)
+		}
+		return false
+	})
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() { <-arrived; cancel() }()
 	if err := get(ctx, "/slow"); !errors.Is(err, context.Canceled) {
