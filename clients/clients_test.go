@@ -501,7 +501,8 @@ func testLostClaims(t *testing.T, c *cluster, languages []language) {
 			t.Parallel()
 			node, _ := c.faulty(t, map[string]fault{"renew": {requestLost, always}})
 			w, key := l.start(t, c, map[string]any{"nodes": []string{node}}), l.name+"-lost-at-work"
-			working := w.once(key, options{"lease": "1s"}, none)
+			// A grant that takes over a third of the lease needs a renewal, and the work would not begin.
+			working := w.once(key, options{"lease": "3s"}, none)
 			working.wants("began 1", "lost")
 			w.once(key, options{"settle": "done", "wait": "2s"}, none).wants("threw OutcomeUnknown outcome-unknown")
 			// Another client may be that of another tenant, whose key is the same by chance.
