@@ -136,3 +136,41 @@ func TestADirectoryIsBackedUpAsItsUserAndWithItsLog(t *testing.T) {
 		refuses("its node runs as user nobody: run this as that user too")
 	}
 }
+
+// A follower installs a snapshot, and stops while it still has its old log. Then it loses its store.
+// The log is intact, and begins with entry 1, but lacks the keys that came with the snapshot.
+func TestALogFromBeforeASnapshotDoesNotReplaceTheStore(t *testing.T) {
+	t.Parallel()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := startCluster(t, 3, func(cfg *Config) { cfg.TrailingLogs = 1 })
+	c.begin(0, createOf("k1", "early", "early@example.com"), 0, fsm.Code_CREATED)
+	c.agree()
+	c.stop(2)
+	log, oldLog := filepath.Join(c.dirs[2], logDir), filepath.Join(t.TempDir(), "log")
+	must(os.CopyFS(oldLog, os.DirFS(log)))
+	c.awaitReady()
+	c.begin(0, createOf("k2", "late", "late@example.com"), 0, fsm.Code_CREATED)
+	c.compactLog(0)
+	c.compactLog(1)
+	c.start(2)
+	eventually(t, "the snapshot to be installed", func() bool { return c.nodes[2].state.Installs() > 0 })
+	c.stop(2)
+	must(errors.Join(os.RemoveAll(log), os.Rename(oldLog, log)))
+	markers, err := filepath.Glob(filepath.Join(c.dirs[2], stateDir, "store-*", "marker.manifest.*"))
+	must(err)
+	for _, marker := range markers {
+		must(os.Remove(marker))
+	}
+
+	if err := BackupStopped(t.Context(), c.dirs[2], io.Discard, nil); !errors.Is(err, ErrPartial) {
+		t.Errorf("the error is %v, want %v", err, ErrPartial)
+	}
+	if d, err := SalvageStopped(t.Context(), c.dirs[2], io.Discard, nil); err != nil || d.Log == nil || !strings.Contains(d.Log.Error(), "snapshot") {
+		t.Errorf("the damage is %+v, %v", d, err)
+	}
+}
