@@ -197,7 +197,7 @@ func (r *compareRun) runRounds(ctx context.Context) error {
 			switch {
 			case ctx.Err() != nil:
 				return errors.Join(ctx.Err(), err)
-			case err != nil && system.name() == oncedName:
+			case err != nil && (system.name() == oncedName || system.name() == plainName):
 				return err
 			case err != nil:
 				r.leaveOut(system.name(), err)
@@ -284,6 +284,7 @@ func (r *compareRun) describe() error {
 		}
 		fmt.Fprintf(&text, "%s: %s\n", s.name(), s.setting())
 	}
+	fmt.Fprintln(&text, `"connections" counts the callers, who may share fewer connections`)
 	fmt.Fprintf(&text, "durable on a majority of three nodes: %s; on one node only: %s\n", joinOrNone(majority), joinOrNone(singleNode))
 	_, err := fmt.Fprint(r.to.out, "\n", text.String())
 	return err

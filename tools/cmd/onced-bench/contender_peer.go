@@ -71,7 +71,7 @@ type libraryOperator struct {
 func (o *libraryOperator) create(ctx context.Context, number uint64) (outcome, error) {
 	created, result, err := o.run(ctx, number)
 	if result == done && !created {
-		return wrong, errors.New("a new key had a value")
+		return wrong, errors.New("a new key had a value, or the library retried after a stall")
 	}
 	return result, err
 }

@@ -71,6 +71,9 @@ func (r *compareRun) failovers(ctx context.Context) error {
 			fmt.Fprintf(r.to.out, "%s: %s\n", system.name(), system.failoverSetting())
 		}
 	}
+	if len(r.outages) == 0 {
+		fmt.Fprintln(r.to.out, "No failover was measured, so failover.csv has no rows. It is measured for onced, etcd and nats.")
+	}
 	return r.write("failover.csv", func(w io.Writer) error { return standings.WriteFailovers(w, r.outages) })
 }
 

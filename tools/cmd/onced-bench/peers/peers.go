@@ -52,10 +52,10 @@ var All = []Peer{
 		Failover: "election timeout 4 to 9 s, heartbeats every second; nats.go with all URLs, which publishes again every 250 ms while nobody takes it",
 	}, {
 		Name: "postgres", install: findPostgres, start: startPostgres,
-		Setting: "PostgreSQL, one node, synchronous_commit on; one pgxpool; INSERT … ON CONFLICT DO NOTHING RETURNING, and SELECT on a conflict",
+		Setting: fmt.Sprintf("PostgreSQL, one node, synchronous_commit on; one pgxpool of %d connections; INSERT … ON CONFLICT DO NOTHING RETURNING, and SELECT on a conflict", poolSize),
 	}, {
 		Name: "redis", install: findRedis, start: startRedis,
-		Setting: "Redis, one node, appendfsync always; one client of go-redis; SET NX GET",
+		Setting: fmt.Sprintf("Redis, one node, appendfsync always; one client of go-redis with %d connections; SET NX GET", poolSize),
 	},
 }
 
