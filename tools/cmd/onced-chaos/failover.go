@@ -155,7 +155,7 @@ func printShortVerdict(w io.Writer, verdict *check.Verdict, dir string) {
 	case check.Valid:
 		fmt.Fprintln(w, "valid: the history is linearizable. Within its TTL, no key created two resources")
 		fmt.Fprintln(w, "and every retry got the original response. No key expired early or came back,")
-		fmt.Fprintln(w, "and no acknowledged resource was lost.")
+		fmt.Fprintln(w, "and every resource that was read back was there.")
 	case check.Invalid:
 		fmt.Fprintln(w, "INVALID: a guarantee was violated.")
 		details = nil
