@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/fsm"
 )
 
@@ -159,7 +160,9 @@ func TestALogFromBeforeASnapshotDoesNotReplaceTheStore(t *testing.T) {
 	c.compactLog(1)
 	c.start(2)
 	eventually(t, "the snapshot to be installed", func() bool { return c.nodes[2].state.Installs() > 0 })
+	follower := c.nodes[2]
 	c.stop(2)
+	applied := follower.state.Applied()
 	must(errors.Join(os.RemoveAll(log), os.Rename(oldLog, log)))
 	markers, err := filepath.Glob(filepath.Join(c.dirs[2], stateDir, "store-*", "marker.manifest.*"))
 	must(err)
@@ -167,10 +170,27 @@ func TestALogFromBeforeASnapshotDoesNotReplaceTheStore(t *testing.T) {
 		must(os.Remove(marker))
 	}
 
-	if err := BackupStopped(t.Context(), c.dirs[2], io.Discard, nil); !errors.Is(err, ErrPartial) {
-		t.Errorf("the error is %v, want %v", err, ErrPartial)
+	reportsTheLoss := func(of string) {
+		t.Helper()
+		if err := BackupStopped(t.Context(), c.dirs[2], io.Discard, nil); !errors.Is(err, ErrPartial) {
+			t.Errorf("%s: the error is %v, want %v", of, err, ErrPartial)
+		}
+		if d, err := SalvageStopped(t.Context(), c.dirs[2], io.Discard, nil); err != nil || d.Log == nil || !strings.Contains(d.Log.Error(), "snapshot") {
+			t.Errorf("%s: the damage is %+v, %v", of, d, err)
+		}
 	}
-	if d, err := SalvageStopped(t.Context(), c.dirs[2], io.Discard, nil); err != nil || d.Log == nil || !strings.Contains(d.Log.Error(), "snapshot") {
-		t.Errorf("the damage is %+v, %v", d, err)
+	reportsTheLoss("a log that ends before the snapshot")
+
+	// A leader that was cut off has entries that were never committed. They can go beyond the snapshot.
+	store, err := logstore.Open(log, logstore.Options{SegmentBytes: 1 << 20})
+	must(err)
+	index, err := store.LastIndex()
+	must(err)
+	var last raft.Log
+	must(store.GetLog(index, &last))
+	for ; index <= applied; index++ {
+		must(store.StoreLog(&raft.Log{Index: index + 1, Term: last.Term, Type: raft.LogBarrier}))
 	}
+	must(store.Close())
+	reportsTheLoss("a log that ends after the snapshot")
 }

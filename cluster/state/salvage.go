@@ -94,9 +94,7 @@ func (f *Fork) CatchUp(ctx context.Context, s *State) error {
 // readLog calls apply with the entries for the state machine that come after meta.
 func (f *Fork) readLog(ctx context.Context, meta *fsm.Meta, apply func(*raft.Log) error) (err error) {
 	end := logstore.StateEnd{Index: meta.AppliedIndex, Term: meta.AppliedTerm, Installed: f.current.Installed == meta.AppliedIndex}
-	last := end.Index
 	f.LogDamage, err = logstore.ReadStopped(f.logDir, end, func(entry *raft.Log) error {
-		last = entry.Index
 		if entry.Type != raft.LogCommand && entry.Type != raft.LogConfiguration {
 			return nil
 		}
@@ -105,9 +103,10 @@ func (f *Fork) readLog(ctx context.Context, meta *fsm.Meta, apply func(*raft.Log
 	if fsm.IsEnvironmental(f.LogDamage) {
 		return f.LogDamage
 	}
-	// An intact log with entries 1 to 100 does not replace a store that came from a snapshot at entry 5,000.
-	if f.LogDamage == nil && last < f.current.Installed {
-		f.LogDamage = fmt.Errorf("the Raft log ends with entry %d, and the store has lost a snapshot that reached entry %d", last, f.current.Installed)
+	// No log replaces a store that came from a snapshot at entry 120. Even if it has entries 1 to 150, it is the
+	// log from before the snapshot, and its last 50 may be those of a leader that was cut off.
+	if f.LogDamage == nil && end.Index < f.current.Installed {
+		f.LogDamage = fmt.Errorf("the store has lost a snapshot that reached entry %d, and the Raft log is older than that snapshot", f.current.Installed)
 	}
 	return cmp.Or(err, ctx.Err())
 }
