@@ -262,14 +262,21 @@ func TestAnAnswerThatDoesNotFitIsToldToBeAskedForAgain(t *testing.T) {
 	defer w.Stop()
 	const size = 16 << 20
 	large := make([]byte, size)
-	queued := 0
+	// The queue stays full only once the writer is stuck in a write.
+	if err := w.Send(frameResult, 1, large); err != nil {
+		t.Fatal(err)
+	}
+	r := bufio.NewReader(far)
+	if _, err := r.Peek(1); err != nil {
+		t.Fatal(err)
+	}
+	queued := 1
 	for ; w.Send(frameResult, 1, large) == nil; queued++ {
 		if queued > 2*frames.MaxQueued/size {
 			t.Fatal("what a peer does not read piles up without bound")
 		}
 	}
 	sendResult(w, 2, result{verdict: notApplied})
-	r := bufio.NewReader(far)
 	for range queued {
 		if f, err := frames.Read(r, maxFrame); err != nil || f.ID != 1 {
 			t.Fatalf("frame %d: %v", f.ID, err)
