@@ -117,7 +117,12 @@ func TestLeadershipIsNotTransferredToAnUnreachableNode(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	c.inOneTerm(func(leader int) error {
-		if err := c.nodes[leader].Transfer(ctx, c.peers[away].ID); !errors.Is(err, raftfix.ErrUnreachable) {
+		n := c.nodes[leader]
+		// Until then, a last pong that is still on its way could make the node look fit.
+		eventually(t, "the leader to miss the node", func() bool {
+			return n.raft.trans.CheckTransfer(raft.ServerID(c.peers[away].ID)) != nil || !n.raft.leads()
+		})
+		if err := n.Transfer(ctx, c.peers[away].ID); !errors.Is(err, raftfix.ErrUnreachable) {
 			return fmt.Errorf("the transfer to a node that was stopped: %w, want that it is unreachable", err)
 		}
 		return nil
@@ -255,6 +260,9 @@ func TestLeadershipIsNotTransferredToACandidate(t *testing.T) {
 	last := p.contact(other)
 	if last.role == "" {
 		t.Error("a contact has no role")
+	}
+	if fit, err := tr.fitTargets(other, last.at.Add(time.Millisecond), 0); !errors.Is(err, raftfix.ErrUnreachable) {
+		t.Errorf("a node without a new pong: %v, %v, want that it is unreachable", fit, err)
 	}
 	last.role = raft.Candidate.String()
 	p.contacts.Store(other, last)
