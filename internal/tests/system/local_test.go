@@ -44,7 +44,8 @@ func TestTheTutorialAndTheHTTPAPICanBePasted(t *testing.T) {
 	t.Parallel()
 	tutorial := pastedFrom(t, "../../../docs/local-cluster.md")
 	last := len(tutorial) - 1 // it stops the cluster
-	blocks := slices.Concat(tutorial[:last], []pasted{{commands: "scripts/cluster up >/dev/null\n"}}, pastedFrom(t, "../../../docs/http-api.md"), tutorial[last:],
+	blocks := slices.Concat(tutorial[:last], []pasted{{commands: "scripts/cluster up >/dev/null\n"}}, pastedFrom(t, "../../../docs/http-api.md"),
+		pastedFrom(t, "../../../docs/resources.md"), tutorial[last:],
 		[]pasted{{commands: "if curl -s http://127.0.0.1:8000/livez; then exit 1; fi\ntest ! -e \"$ONCED_CLUSTER_DIR\"\n"}})
 	printed := strings.Join(pasteLocally(t, blocks, "scripts/chaos failover", "true"), "") // the README's test runs it
 	want := []string{"201", "201+", "201", "201", "409", "201", "201+", "201", "204"}
