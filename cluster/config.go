@@ -80,7 +80,7 @@ func (c Config) withDefaults() Config {
 	c.CacheBytes = cmp.Or(c.CacheBytes, 128<<20)
 	c.firstScrubAfter = cmp.Or(c.firstScrubAfter, time.Minute)
 	c.Log = cmp.Or(c.Log, slog.Default())
-	c.Platform = cmp.Or(c.Platform, defaultPlatform(c))
+	c.Platform = cmp.Or(c.Platform, DefaultPlatform(c))
 	if c.Clock == nil {
 		c.Clock = time.Now
 	}

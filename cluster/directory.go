@@ -33,7 +33,8 @@ const (
 // has another one, in memory.
 type directory struct{ path string }
 
-func defaultPlatform(c Config) Platform { return directory{c.DataDir} }
+// DefaultPlatform returns what a node runs on unless Config.Platform is set.
+func DefaultPlatform(c Config) Platform { return directory{c.DataDir} }
 
 func (d directory) Dir(nodeID string) (*peer.Dir, error) { return peer.OpenDir(d.path, nodeID) }
 

@@ -1,27 +1,29 @@
 // Package inprocess starts real nodes in the process of a test. The tests of package cluster cannot
-// use it, as it imports that package.
+// use it, as it imports that package. Within virtual.Test, the nodes are on the in-memory network.
 package inprocess
 
 import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"testing"
 	"time"
 
 	"github.com/onced/onced/cluster"
-	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// timeout limits a request, and the wait until a node is ready. A test that reaches it has failed.
+// timeout limits a request. A test that reaches it has failed.
 const timeout = 30 * time.Second
 
 // Configs returns the settings of a cluster of n nodes, with free addresses and empty directories.
 // The nodes write their errors to the test's log.
 func Configs(t testing.TB, n int) []cluster.Config {
 	var peers []cluster.Peer
-	for i, addr := range loopback.FreeFor(t, n) {
-		peers = append(peers, cluster.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: addr})
+	for i := range n {
+		peers = append(peers, cluster.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: virtual.Addr(t)})
 	}
 	log := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
 	all := make([]cluster.Config, n)
@@ -51,6 +53,9 @@ func Start(t testing.TB, configs []cluster.Config) (nodes []*cluster.Node) {
 // Open starts a node that the test closes itself.
 func Open(t testing.TB, cfg cluster.Config) *cluster.Node {
 	t.Helper()
+	if virtual.Active() && cfg.Platform == nil {
+		cfg.Platform = virtualNetwork{cluster.DefaultPlatform(cfg)}
+	}
 	node, err := cluster.Open(context.Background(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -66,9 +71,20 @@ func Close(t testing.TB, node *cluster.Node) {
 
 func AwaitReady(t testing.TB, node *cluster.Node) {
 	t.Helper()
-	for deadline := time.Now().Add(timeout); node.Ready() != nil; time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("a node is not ready after %v: %v", timeout, node.Ready())
+	var err error
+	defer func() {
+		if err != nil {
+			t.Log("the node is not ready:", err)
 		}
-	}
+	}()
+	eventually.True(t, "a node to be ready", func() bool {
+		err = node.Ready()
+		return err == nil
+	})
 }
+
+// virtualNetwork is a platform whose connections with peers are in memory.
+type virtualNetwork struct{ cluster.Platform }
+
+func (virtualNetwork) Listen() func(string) (net.Listener, error)            { return virtual.Listen }
+func (virtualNetwork) Dial() func(context.Context, string) (net.Conn, error) { return virtual.Dial }

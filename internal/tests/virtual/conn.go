@@ -1,0 +1,123 @@
+package virtual
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// closeDelay is how long the end of a connection takes to arrive. Data arrives at once, so the other
+// side has dealt with the last data by then.
+const closeDelay = 100 * time.Microsecond
+
+// conn is one end of an in-memory connection. Unlike with net.Pipe, a write never waits for the
+// reader. A test of full buffers or of resets needs real TCP.
+type conn struct {
+	addr net.Addr
+	far  *conn
+
+	changed       *sync.Cond // shared by both ends; its lock guards the fields below
+	received      bytes.Buffer
+	closed        bool
+	eof           bool // the far end sends no more
+	broken        bool // writes fail
+	readDeadline  time.Time
+	readTimer     *time.Timer // wakes the readers at readDeadline
+	writeDeadline time.Time
+}
+
+func newConnection(from, to net.Addr) (near, far *conn) {
+	changed := sync.NewCond(new(sync.Mutex))
+	near, far = &conn{addr: from, changed: changed}, &conn{addr: to, changed: changed}
+	near.far, far.far = far, near
+	return near, far
+}
+
+// change calls f with the lock, and wakes the readers.
+func (c *conn) change(f func()) {
+	c.changed.L.Lock()
+	defer c.changed.L.Unlock()
+	f()
+	c.changed.Broadcast()
+}
+
+func (c *conn) opError(op string, err error) error {
+	return &net.OpError{Op: op, Net: "tcp", Source: c.addr, Addr: c.far.addr, Err: err}
+}
+
+func passed(deadline time.Time) bool { return !deadline.IsZero() && !time.Now().Before(deadline) }
+
+func (c *conn) Read(b []byte) (int, error) {
+	c.changed.L.Lock()
+	defer c.changed.L.Unlock()
+	for ; ; c.changed.Wait() {
+		switch {
+		case c.closed:
+			return 0, c.opError("read", net.ErrClosed)
+		case passed(c.readDeadline):
+			return 0, c.opError("read", os.ErrDeadlineExceeded)
+		case c.received.Len() > 0:
+			return c.received.Read(b)
+		case c.eof:
+			return 0, io.EOF
+		}
+	}
+}
+
+func (c *conn) Write(b []byte) (n int, err error) {
+	c.change(func() {
+		switch {
+		case c.closed:
+			err = c.opError("write", net.ErrClosed)
+		case passed(c.writeDeadline):
+			err = c.opError("write", os.ErrDeadlineExceeded)
+		case c.broken:
+			err = c.opError("write", syscall.EPIPE)
+		default:
+			n, err = c.far.received.Write(b)
+		}
+	})
+	return n, err
+}
+
+func (c *conn) Close() error {
+	c.change(func() { c.closed = true })
+	time.AfterFunc(closeDelay, func() { c.change(func() { c.far.eof, c.far.broken = true, true }) })
+	return nil
+}
+
+// CloseWrite ends only the sending direction, like that of net.TCPConn.
+func (c *conn) CloseWrite() error {
+	c.change(func() { c.broken = true })
+	time.AfterFunc(closeDelay, func() { c.change(func() { c.far.eof = true }) })
+	return nil
+}
+
+func (c *conn) SetReadDeadline(t time.Time) error {
+	c.change(func() {
+		if c.readTimer != nil {
+			c.readTimer.Stop()
+		}
+		if c.readDeadline = t; time.Until(t) > 0 {
+			c.readTimer = time.AfterFunc(time.Until(t), func() { c.change(func() {}) })
+		}
+	})
+	return nil
+}
+
+func (c *conn) SetWriteDeadline(t time.Time) error {
+	c.change(func() { c.writeDeadline = t })
+	return nil
+}
+
+func (c *conn) SetDeadline(t time.Time) error {
+	_ = c.SetWriteDeadline(t) // never fails
+	return c.SetReadDeadline(t)
+}
+
+func (c *conn) LocalAddr() net.Addr  { return c.addr }
+func (c *conn) RemoteAddr() net.Addr { return c.far.addr }
