@@ -10,7 +10,8 @@ import "sync"
 // the disk, the second worker continues with the sixth, and wakes a third. A channel cannot do this:
 // it would wake 20 workers.
 //
-// Workers are kept until the link ends, as a new goroutine would have to grow its stack.
+// Up to maxIdle idle workers are kept, as a new goroutine would have to grow its stack. After a burst
+// of 1,000 commands the others end, and free their stacks.
 type crew struct {
 	work    func() // the loop of a worker: awaitTurn, read, endTurn, run
 	workers sync.WaitGroup
@@ -23,6 +24,8 @@ type crew struct {
 	dismissed     bool
 }
 
+const maxIdle = 64
+
 // run starts the first worker, and returns when all have ended.
 func (c *crew) run(work func()) {
 	c.work, c.wake.L = work, &c.mu
@@ -30,11 +33,16 @@ func (c *crew) run(work func()) {
 	c.workers.Wait()
 }
 
-// awaitTurn waits until no other worker reads. It returns false after dismiss.
+// awaitTurn waits until no other worker reads. It returns false if the worker should end: after
+// dismiss, or if enough others are idle.
 func (c *crew) awaitTurn() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.reading && !c.dismissed {
+		if c.idle >= maxIdle {
+			c.started--
+			return false
+		}
 		c.idle++
 		c.wake.Wait()
 		c.idle, c.woken = c.idle-1, false

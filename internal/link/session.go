@@ -97,7 +97,7 @@ func (l *session) cancelAll() {
 	}
 }
 
-// next waits for its turn, and reads the next command. It returns false if the link has ended.
+// next waits for its turn, and reads the next command. It returns false if the worker should end.
 // cancel is called if the gateway cancels the command, or the link ends while it runs.
 func (l *session) next(cancel context.CancelFunc) (job, bool) {
 	if !l.crew.awaitTurn() {
@@ -161,7 +161,7 @@ func (l *session) admit(f frames.Frame, cancel context.CancelFunc) (job, error) 
 	return job{Request{Failover: failover, Prefer: prefer, Body: body}, f.ID}, nil
 }
 
-// keptBuffer is the largest buffer that an idle worker keeps. A link may have 1,024 workers.
+// keptBuffer is the largest buffer that an idle worker keeps.
 const keptBuffer = 4 << 10
 
 // work is the loop of a worker.
@@ -172,7 +172,7 @@ func (l *session) work() {
 
 // workUntilCancelled runs one job after another. To save allocations, they all use the same request,
 // context and answerWriter. So the handler must not keep these after it returns. It returns true after a
-// cancellation, so that work makes a new context, and false if the link has ended.
+// cancellation, so that work makes a new context, and false if the worker should end.
 func (l *session) workUntilCancelled() bool {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -198,6 +198,7 @@ func (l *session) workUntilCancelled() bool {
 		w.id, w.begun, w.unsent = j.id, false, w.unsent[:0]
 		clear(w.header)
 		l.answer(w, r)
+		body.Reset(nil) // an idle worker must not keep its last command
 		if cap(w.unsent) > keptBuffer {
 			w.unsent = nil
 		}
