@@ -48,6 +48,7 @@ type request struct {
 	header http.Header   // besides the usual ones
 	avoid  string        // the URL of a node to ask after the others, or ""
 	hangs  int           // how many tries were given up because their node hung
+	closes bool          // its connection is closed after the response
 }
 
 type answer struct {
@@ -118,8 +119,7 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 		}
 		// Obey Retry-After, except the 1 s of a node without a leader. The header counts whole seconds,
 		// but the cluster may have a leader within milliseconds.
-		noLeader := lastErr.Status == http.StatusServiceUnavailable && lastErr.Is(ErrUnavailable)
-		if !noLeader || lastErr.RetryAfter > time.Second {
+		if !lastErr.hasNoLeader() || lastErr.RetryAfter > time.Second {
 			notBefore[i] = c.now().Add(lastErr.RetryAfter)
 		}
 	}
@@ -223,11 +223,18 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 	if n.outage.Until.Load() > 0 {
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	}
+	began := time.Now()
 	a, failed := c.sendAuthorized(tryCtx, n, q)
+	if failed != nil && failed.hasNoLeader() {
+		c.reconnectAfterRefusal(n, q)
+	}
 	switch {
 	case failed != nil && failed.Status == 0: // no answer
 		if context.Cause(tryCtx) == errHangs {
 			q.hangs++
+		}
+		if context.Cause(tryCtx) == errHangs || tryCtx.Err() == context.DeadlineExceeded {
+			c.reconnectAfterSilence(began)
 		}
 		if ctx.Err() == nil { // if the caller's context has ended, the node is not to blame
 			n.outage.Fail(c.now(), avoidFor, longestAvoid)
@@ -285,7 +292,8 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 	if err != nil {
 		return nil, badArgument(fmt.Errorf("the request cannot be built: %w", err))
 	}
-	lastAddresses.Refresh(req.URL.Hostname()) // keeps the node's IP addresses fresh, in case the name server fails
+	req.Close = q.closes
+	n.addresses.Refresh(req.URL.Hostname()) // keeps the node's IP addresses fresh, in case the name server fails
 	for name, values := range q.header {
 		if values[0] != "" {
 			req.Header[name] = values
@@ -304,16 +312,17 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 		req.Header.Set(rules.FailoverHeader, rules.FailoverDefault)
 	}
 	req.Header.Set("Accept", "application/json, "+rules.ProblemMedia)
-	wantsLink := q.path == createPath && c.mayLink && c.creating.Load() > 1 && n.link.Load() == nil
+	wantsLink := q.path == createPath && c.ownsConnections && c.creating.Load() > 1 && n.link.Load() == nil
 	if wantsLink {
 		req.Header.Set(link.OfferHeader, link.Protocol)
 	}
-	resp, err := c.http.Do(req)
+	resp, err := n.http.Do(req)
 	if err != nil {
 		return nil, transportError(err)
 	}
 	defer resp.Body.Close()
 	n.heard()
+	n.poolWorkedAt.Store(time.Now().UnixNano())
 	n.cutOff.Store(resp.Header.Get(rules.CutOffHeader) != "")
 	if wantsLink && resp.Header.Get(link.OfferHeader) == link.Protocol {
 		c.acceptLinkOffer(n, token)

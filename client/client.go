@@ -3,7 +3,6 @@ package client
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -67,14 +66,14 @@ type Client struct {
 	// Set by New, and not changed later.
 	nodes       []*node
 	tokenFile   string // the file with the token, or ""
-	http        *http.Client
-	mayLink     bool // the program has set no HTTPClient, which must see every request
 	timeout     time.Duration
 	nodeTimeout time.Duration
 	maxResponse int64
 	linkIdle    time.Duration // another in tests
 	now         func() time.Time
 	jitter      func() float64 // in [0, 1)
+	// ownsConnections is false if the program has set HTTPClient, which must see every request.
+	ownsConnections bool
 
 	// engine renews claims and repeats writes in the background. It also calls the application's
 	// Settle, to find out what became of work with an unknown outcome.
@@ -90,6 +89,10 @@ type Client struct {
 
 type node struct {
 	base string // without a trailing slash
+	// These are its connections (connections.go).
+	http         http.Client
+	addresses    *hosts.Cache
+	poolWorkedAt atomic.Int64 // when a call last got an HTTP response, in Unix nanoseconds
 	// link carries the creates, or is nil (link.go).
 	link atomic.Pointer[nodeLink]
 	// outage says until when the node is asked last, because it gave no answer or is cut off.
@@ -107,14 +110,14 @@ type node struct {
 // connects to no node.
 func New(cfg Config) (*Client, error) {
 	c := &Client{
-		timeout:     cmp.Or(cfg.Timeout, 30*time.Second),
-		nodeTimeout: cmp.Or(cfg.NodeTimeout, cfg.AttemptTimeout, 5*time.Second),
-		maxResponse: cmp.Or(cfg.MaxResponseBytes, cfg.MaxAnswer, 32<<20),
-		now:         time.Now,
-		jitter:      mathrand.Float64,
-		tokenFile:   cfg.TokenFile,
-		mayLink:     cfg.HTTPClient == nil,
-		linkIdle:    linkIdle,
+		timeout:         cmp.Or(cfg.Timeout, 30*time.Second),
+		nodeTimeout:     cmp.Or(cfg.NodeTimeout, cfg.AttemptTimeout, 5*time.Second),
+		maxResponse:     cmp.Or(cfg.MaxResponseBytes, cfg.MaxAnswer, 32<<20),
+		now:             time.Now,
+		jitter:          mathrand.Float64,
+		tokenFile:       cfg.TokenFile,
+		ownsConnections: cfg.HTTPClient == nil,
+		linkIdle:        linkIdle,
 	}
 	var errs []error
 	if len(cfg.Nodes) == 0 {
@@ -127,7 +130,7 @@ func New(cfg Config) (*Client, error) {
 	for _, raw := range cfg.Nodes {
 		base, err := parseNode(scheme, raw)
 		errs = append(errs, err)
-		c.nodes = append(c.nodes, &node{base: base})
+		c.nodes = append(c.nodes, newNode(base, &cfg))
 	}
 	if cfg.RootCAs != nil && cfg.HTTPClient != nil {
 		errs = append(errs, errors.New("RootCAs has no effect on HTTPClient: give its transport a tls.Config with them"))
@@ -143,7 +146,6 @@ func New(cfg Config) (*Client, error) {
 	if err := errors.Join(errs...); err != nil {
 		return nil, fmt.Errorf("client configuration: %w", err)
 	}
-	c.http = httpClient(cfg.HTTPClient, cfg.RootCAs)
 	c.token.Store(&token)
 	c.next.Store(uint64(mathrand.Uint32())) // otherwise programs that make one call would all ask the same node
 	if token != "" && !cfg.Insecure {
@@ -172,43 +174,6 @@ func parseNode(scheme, raw string) (string, error) {
 		return "", fmt.Errorf("node %q has more than scheme, host and path", u.Redacted())
 	}
 	return strings.TrimRight(u.String(), "/"), nil
-}
-
-// dialNode connects to a node. Tests replace it, so that the hosts of the examples lead to a test
-// server.
-var dialNode = func(ctx context.Context, network, addr string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-	defer cancel()
-	return lastAddresses.Dialer((&net.Dialer{KeepAlive: 15 * time.Second}).DialContext)(ctx, network, addr)
-}
-
-// lastAddresses remembers each node's IP addresses, for when its name cannot be looked up.
-var lastAddresses hosts.Cache
-
-// httpClient returns a copy of given, or a new client that trusts these authorities. It follows no
-// redirects: a write must not go to a server that we did not choose.
-func httpClient(given *http.Client, trusted *x509.CertPool) *http.Client {
-	if given == nil {
-		given = &http.Client{Transport: &http.Transport{
-			DialContext:         dialNode,
-			TLSHandshakeTimeout: 5 * time.Second,
-			TLSClientConfig:     &tls.Config{RootCAs: trusted},
-			MaxIdleConnsPerHost: 64,
-			IdleConnTimeout:     90 * time.Second,
-			ForceAttemptHTTP2:   true,
-		}}
-	}
-	c := *given
-	c.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return &c
-}
-
-// CloseIdleConnections closes the connections that are not in use. The client can still be used.
-func (c *Client) CloseIdleConnections() {
-	for _, n := range c.nodes {
-		n.retireLink(n.link.Load())
-	}
-	c.http.CloseIdleConnections()
 }
 
 // withDefaultTimeout returns ctx if it has a deadline. Otherwise it adds one: Timeout plus extra.

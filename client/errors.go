@@ -175,6 +175,11 @@ func unanswered(what string, cause error, ambiguous bool) *Error {
 // holds the key: only waiting helps then.
 func (e *Error) worthRetrying() bool { return e.Retryable && !e.Is(ErrInProgress) }
 
+// hasNoLeader reports whether e is the 503 of a node that cannot reach a leader, or of its proxy.
+func (e *Error) hasNoLeader() bool {
+	return e.Status == http.StatusServiceUnavailable && e.Is(ErrUnavailable)
+}
+
 // isLocal reports whether e is a refusal that its address would repeat, but another node may not give:
 // it comes from another program, or from a node that is too old for the call.
 func (e *Error) isLocal() bool { return e.Code() == "" || e.cannotFind() }

@@ -90,7 +90,7 @@ func (c *Client) probe(ctx context.Context, n *node) bool {
 	if err != nil {
 		return false
 	}
-	resp, err := c.http.Do(req)
+	resp, err := n.http.Do(req)
 	if err != nil {
 		return false
 	}

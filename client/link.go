@@ -33,6 +33,8 @@ const (
 	linkIdle = 15 * time.Second
 	// linkOpenTimeout limits an upgrade. After one that failed, the next waits for linkRetryPause.
 	linkOpenTimeout, linkRetryPause = 5 * time.Second, 30 * time.Second
+	// linkSilence is how long a link may deliver nothing while callers cancel their creates.
+	linkSilence = time.Second
 )
 
 // nodeLink is a link from the moment that it is offered.
@@ -42,6 +44,8 @@ type nodeLink struct {
 	open   atomic.Pointer[link.Client] // nil until it is open
 	host   string                      // the node's name; set before open
 	used   atomic.Bool                 // since keepLink last looked
+	// cancelledAt is the time of the first cancellation since the last response, or nil.
+	cancelledAt atomic.Pointer[time.Time]
 }
 
 // sendOnLink sends a create over n's link. It returns nil, nil if nothing was sent.
@@ -56,26 +60,40 @@ func (c *Client) sendOnLink(ctx context.Context, n *node, q *request, token stri
 		return nil, nil
 	}
 	l.used.Store(true)
-	lastAddresses.Refresh(l.host)
+	n.addresses.Refresh(l.host)
 	a, err := open.Do(ctx, link.Request{Failover: len(c.nodes) > 1, Body: q.body})
 	if errors.Is(err, link.ErrUnsent) {
 		return nil, nil
 	}
 	// A new connection may do better: a firewall may have dropped this one, or the address may lead to
 	// several nodes.
-	if err != nil || a.Status == http.StatusServiceUnavailable {
+	if err != nil && !c.onlyCancelled(ctx, l) || a.Status == http.StatusServiceUnavailable {
 		n.retireLink(l)
 	}
 	if err != nil {
 		return nil, transportError(cmp.Or(context.Cause(ctx), err))
 	}
 	n.heard()
+	l.cancelledAt.Store(nil)
 	n.cutOff.Store(a.CutOff)
 	var header http.Header
 	if replayed, retryAfter, _ := strings.Cut(a.Headers, "\n"); replayed != "" || retryAfter != "" { // as in api/link.go
 		header = http.Header{rules.ReplayedHeader: {replayed}, "Retry-After": {retryAfter}}
 	}
 	return c.answerOf(a.Status, header, a.Body)
+}
+
+// onlyCancelled reports whether a create on l has failed only because its caller left, as when a browser
+// disconnects. But a cancellation may also be the caller's own timeout on a dead link. We assume that
+// if it gives a cause and no other create needs the link, or if cancellations go on for linkSilence.
+func (c *Client) onlyCancelled(ctx context.Context, l *nodeLink) bool {
+	cause := context.Cause(ctx)
+	if ctx.Err() != context.Canceled || cause == errHangs || cause != context.Canceled && c.creating.Load() == 1 {
+		return false
+	}
+	l.cancelledAt.CompareAndSwap(nil, new(time.Now()))
+	first := l.cancelledAt.Load()
+	return first == nil || time.Since(*first) < linkSilence
 }
 
 // acceptLinkOffer begins to open a link to n, unless another call has.
@@ -118,7 +136,7 @@ func (c *Client) openLink(ctx context.Context, n *node, l *nodeLink) *link.Clien
 	if l.token != "" {
 		req.Header.Set("Authorization", "Bearer "+l.token)
 	}
-	resp, err := c.http.Do(req)
+	resp, err := n.http.Do(req)
 	if err != nil {
 		return nil
 	}
