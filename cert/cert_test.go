@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func newFile(t *testing.T) *File {
@@ -62,20 +64,6 @@ func keeper(t *testing.T, id string, f *File, change func(*Config)) *Keeper {
 	}
 	t.Cleanup(k.Close)
 	return k
-}
-
-// eventually waits until holds returns true.
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for range 20000 {
-		if holds() {
-			return
-		}
-		<-tick.C
-	}
-	t.Fatalf("waited in vain for %s", what)
 }
 
 // meet connects two nodes, and returns the error of each.
@@ -225,12 +213,12 @@ func TestSessionsEndWhenTheFileChanges(t *testing.T) {
 			t.Fatal(err)
 		}
 		save(t, next, k.cfg.File)
-		eventually(t, "the file to be read", func() bool { return k.Digest() == next.Digest() })
+		eventually.True(t, "the file to be read", func() bool { return k.Digest() == next.Digest() })
 	}
 	if err := shakeHands(t, k, client); err == nil {
 		t.Error("a client resumes a session with a node whose certificate it does not trust")
 	}
-	eventually(t, "the node to log it", func() bool { return strings.Contains(<-log, "a client rejects this node's certificate") })
+	eventually.True(t, "the node to log it", func() bool { return strings.Contains(<-log, "a client rejects this node's certificate") })
 }
 
 // lines takes the lines of a log.
@@ -299,13 +287,13 @@ func TestABadFileChangesNothingAndAGoodOneIsUsed(t *testing.T) {
 	if err := os.WriteFile(k.cfg.File, []byte("rubbish"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the failure to be counted", func() bool { return failed(t, metrics) == 1 })
+	eventually.True(t, "the failure to be counted", func() bool { return failed(t, metrics) == 1 })
 	if k.Digest() != f.Digest() {
 		t.Error("the rubbish was used")
 	}
 	save(t, next, k.cfg.File)
-	eventually(t, "the new file", func() bool { return k.Digest() == next.Digest() })
-	eventually(t, "the failure to be over", func() bool { return failed(t, metrics) == 0 })
+	eventually.True(t, "the new file", func() bool { return k.Digest() == next.Digest() })
+	eventually.True(t, "the failure to be over", func() bool { return failed(t, metrics) == 0 })
 }
 
 func TestMistakesAreNamedWithTheirRemedy(t *testing.T) {
@@ -442,6 +430,6 @@ func TestACertificateOfOnesOwnIsForClients(t *testing.T) {
 	if err := os.WriteFile(chain, []byte("rubbish"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the failure to be counted", func() bool { return failed(t, metrics) == 1 })
+	eventually.True(t, "the failure to be counted", func() bool { return failed(t, metrics) == 1 })
 	served()
 }

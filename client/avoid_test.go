@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -110,7 +111,7 @@ func TestOneCallTriesAFrozenNodeAgain(t *testing.T) {
 	var trial sync.WaitGroup
 	trial.Go(claim)
 	trial.Go(claim)
-	eventually(t, "a call to try the node again", func() bool { return frozen.asked.Load() == 2 })
+	eventually.True(t, "a call to try the node again", func() bool { return frozen.asked.Load() == 2 })
 	for range 10 {
 		claim()
 	}

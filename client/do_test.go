@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // once calls client.Do with work that returns result and err, and reports whether it ran.
@@ -218,7 +219,7 @@ func TestLongWorkKeepsItsClaim(t *testing.T) {
 	t.Parallel()
 	c := dial(t, shared())
 	err := c.Do(patient(t), "do-long", func(ctx context.Context, claim client.Claim) error {
-		eventually(t, "the lease to be renewed", func() bool {
+		eventually.True(t, "the lease to be renewed", func() bool {
 			record, err := c.Get(ctx, claim.Key, client.Linearizable)
 			return err == nil && record.LeaseExpiresAt.Sub(claim.LeaseExpiresAt) > time.Second
 		})

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -126,7 +127,7 @@ func TestAnotherNodeIsAsked(t *testing.T) {
 					t.Fatalf("claim: %+v, %v", result, err)
 				}
 			}
-			eventually(t, "the bad node to be asked", func() bool { return first.asked.Load() > 0 }) // a timeout does not wait for its handler
+			eventually.True(t, "the bad node to be asked", func() bool { return first.asked.Load() > 0 }) // a timeout does not wait for its handler
 		})
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -350,7 +351,7 @@ func TestCallsGoOnWhenANodeDies(t *testing.T) {
 	}
 	more := func(what string) {
 		want := count.Load() + 30
-		eventually(t, what, func() bool { return count.Load() >= want || t.Failed() })
+		eventually.True(t, what, func() bool { return count.Load() >= want || t.Failed() })
 	}
 	more("calls through three nodes")
 	if err := nodes[0].Cmd.Process.Signal(syscall.SIGSTOP); err != nil {

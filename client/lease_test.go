@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // between returns a client of the shared node. The answer to a call, such as "claim", is lost
@@ -80,7 +81,7 @@ func before(t *testing.T, act func(call string, pass func()) bool) *client.Clien
 // awaitUnknown waits until the lease of a key has expired.
 func awaitUnknown(t *testing.T, key string) {
 	c := dial(t, shared())
-	eventually(t, "the lease to expire", func() bool {
+	eventually.True(t, "the lease to expire", func() bool {
 		record, err := c.Get(patient(t), key, client.Linearizable)
 		return err == nil && record.State == client.Unknown
 	})

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
 )
@@ -103,7 +104,7 @@ func TestWhoGetsNoLink(t *testing.T) {
 		r := startRelay(t, shared()[0])
 		r.dropUpgrade.Store(true)
 		c := &caller{t, patient(t), dial(t, []string{r.url})}
-		eventually(t, "an upgrade", func() bool { c.burst(); return r.upgrades.Load() > 0 })
+		eventually.True(t, "an upgrade", func() bool { c.burst(); return r.upgrades.Load() > 0 })
 		for range 5 {
 			c.burst()
 		}
@@ -124,11 +125,11 @@ func TestAnIdleLinkCloses(t *testing.T) {
 	c.c.SetLinkIdle(50 * time.Millisecond)
 	for range 2 { // the second time, another link opens
 		overLink.prepare(c)
-		eventually(t, "the idle link to close", func() bool { offered, _ := c.c.Links(); return offered == 0 && allClosed() })
+		eventually.True(t, "the idle link to close", func() bool { offered, _ := c.c.Links(); return offered == 0 && allClosed() })
 	}
 	c = overLink.dial(t, []string{r.url})
 	c.ok("shut down", c.c.Shutdown(c.ctx))
-	eventually(t, "Shutdown to close the link", allClosed)
+	eventually.True(t, "Shutdown to close the link", allClosed)
 }
 
 func TestCreatesOnAConnectionThatFails(t *testing.T) {
@@ -181,7 +182,7 @@ func TestSlowCreatesAreSentOnce(t *testing.T) {
 				}
 			})
 		}
-		eventually(t, "two probes", func() bool { return r.creates.Load() >= 20 && r.probes.Load() >= 2 })
+		eventually.True(t, "two probes", func() bool { return r.creates.Load() >= 20 && r.probes.Load() >= 2 })
 		c.c.CloseIdleConnections()
 		release()
 		if all.Wait(); r.creates.Load() != 20 {
@@ -200,7 +201,7 @@ func TestCreatesWithTLSAndATokenThatChanges(t *testing.T) {
 		clusterFile, tokenFile := filepath.Join(dir, "onced.pem"), filepath.Join(dir, "token")
 		onced := func(args ...string) (out []byte) {
 			t.Helper()
-			eventually(t, fmt.Sprint("onced ", args), func() bool { // the node may still be starting
+			eventually.True(t, fmt.Sprint("onced ", args), func() bool { // the node may still be starting
 				out, err = exec.Command(binary, args...).Output()
 				return err == nil
 			})
@@ -255,7 +256,7 @@ func TestCreatesAtNodesThatDrainOrAreCutOff(t *testing.T) {
 				}
 			})
 		}
-		eventually(t, "some load", func() bool { return created.Load() > 20 })
+		eventually.True(t, "some load", func() bool { return created.Load() > 20 })
 		c.ok("stop", nodes[0].Cmd.Process.Signal(syscall.SIGTERM))
 		status, err := nodes[0].Wait()
 		stop.Store(true)

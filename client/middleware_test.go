@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func created(w http.ResponseWriter, r *http.Request) {
@@ -177,7 +178,7 @@ func TestARunOutlastsItsClient(t *testing.T) {
 	const request = "POST /orders HTTP/1.1\r\nHost: h\r\nIdempotency-Key: %s\r\nContent-Length: 1\r\n\r\na"
 	s.sendRaw(fmt.Sprintf(request, "half")).is(201, "order a", false)
 	s.connect(fmt.Sprintf(request, "gone")).Close()
-	eventually(t, "the run", func() bool { return s.runs.Load() == 2 })
+	eventually.True(t, "the run", func() bool { return s.runs.Load() == 2 })
 	s.post("gone", "a", "Prefer: wait=30").is(201, "order a", true)
 	s.ran(2)
 }
@@ -305,7 +306,7 @@ func TestOneRunOfManyClients(t *testing.T) {
 			}
 		}()
 	}
-	eventually(t, "the first run", func() bool { return one.runs.Load()+two.runs.Load() > 0 })
+	eventually.True(t, "the first run", func() bool { return one.runs.Load()+two.runs.Load() > 0 })
 	g := one.post("many", "a").refused(409, client.ErrInProgress)
 	if g.header.Get("Retry-After") == "" || g.header.Get("Retry-After") == "0" {
 		t.Errorf("Retry-After is %q", g.header.Get("Retry-After"))

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -76,7 +77,7 @@ func TestAHandlerOutOfTime(t *testing.T) {
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, limit)
 		s.post("late-returns", "a").refused(504, client.ErrOutcomeUnknown)
 		s.post("late-returns", "a").refused(409, client.ErrOutcomeUnknown)
-		eventually(t, "the handler to begin", func() bool { return s.runs.Load() > 0 }) // the 504 does not wait for it
+		eventually.True(t, "the handler to begin", func() bool { return s.runs.Load() > 0 }) // the 504 does not wait for it
 		s.ran(1)
 	})
 	t.Run("that answers", func(t *testing.T) {
@@ -86,7 +87,7 @@ func TestAHandlerOutOfTime(t *testing.T) {
 		}, limit)
 		s.post("late-answers", "a").refused(504, client.ErrOutcomeUnknown)
 		s.post("late-answers", "a").refused(409, client.ErrOutcomeUnknown)
-		eventually(t, "the handler to begin", func() bool { return s.runs.Load() > 0 }) // the 504 does not wait for it
+		eventually.True(t, "the handler to begin", func() bool { return s.runs.Load() > 0 }) // the 504 does not wait for it
 		s.ran(1)
 	})
 	t.Run("with a large response", func(t *testing.T) {
@@ -102,7 +103,7 @@ func TestAHandlerOutOfTime(t *testing.T) {
 				io.WriteString(w, half)
 			}, func(cfg *client.MiddlewareConfig) { cfg.HandlerTimeout, cfg.MaxResponse = timeout, 100 })
 			got := s.post("late-large-"+timeout.String(), "a")
-			eventually(t, "the handler to begin", func() bool { return len(beganInTime) > 0 })
+			eventually.True(t, "the handler to begin", func() bool { return len(beganInTime) > 0 })
 			if <-beganInTime {
 				got.is(200, half+half, false)
 				return
@@ -412,7 +413,7 @@ func TestAClaimThatWasNotLearntOfIsGivenBack(t *testing.T) {
 		cfg.ClaimTimeout, cfg.Lease = 500*time.Millisecond, 30*time.Second
 	})
 	s.post("back", "a").refused(503, client.ErrUnavailable)
-	eventually(t, "the answer to a claim to be lost", func() bool { return lost.Load() > 0 }) // it may come after the 503
+	eventually.True(t, "the answer to a claim to be lost", func() bool { return lost.Load() > 0 }) // it may come after the 503
 	answering.Store(true)
 	// If the claim was not released, this would fail until the lease expires, and find the key
 	// blocked after that.
@@ -433,7 +434,7 @@ func TestTheLeaderDiesWhileHandlersRun(t *testing.T) {
 	for i := range 8 {
 		go func() { answers <- s.post("dies-"+strconv.Itoa(i), "a") }()
 	}
-	eventually(t, "eight runs", func() bool { return s.runs.Load() == 8 })
+	eventually.True(t, "eight runs", func() bool { return s.runs.Load() == 8 })
 	nodes[leader(t, nodes)].Kill()
 	close(killed)
 	for range 8 {
@@ -449,7 +450,7 @@ func TestTheLeaderDiesWhileHandlersRun(t *testing.T) {
 func leader(t *testing.T, c process.Cluster) int {
 	t.Helper()
 	at := -1
-	eventually(t, "a leader", func() bool {
+	eventually.True(t, "a leader", func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
 		id, err := leaderID(ctx, c.URLs()[0])

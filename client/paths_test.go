@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // createPath is how creates reach a node.
@@ -52,7 +53,7 @@ func (p createPath) prepare(c *caller) {
 		return
 	}
 	var ids []string
-	eventually(c.t, "links to all nodes", func() bool {
+	eventually.True(c.t, "links to all nodes", func() bool {
 		_, open := c.c.Links()
 		if !open {
 			ids = append(ids, c.burst())
@@ -60,7 +61,7 @@ func (p createPath) prepare(c *caller) {
 		return open
 	})
 	for _, id := range ids { // a new cluster refuses deletes until it knows the releases of its nodes
-		eventually(c.t, "a delete", func() bool { return c.c.DeleteResource(c.ctx, id) == nil })
+		eventually.True(c.t, "a delete", func() bool { return c.c.DeleteResource(c.ctx, id) == nil })
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // ledger is what a service has stored about the attempts at a key: the last one that charged, and
@@ -184,7 +185,7 @@ func TestKeysThatNobodyRetriesAreSettled(t *testing.T) {
 		return charged(asked, lost)
 	}}
 	s := l.serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.Route = "payments" })
-	eventually(t, "the key to be settled", func() bool {
+	eventually.True(t, "the key to be settled", func() bool {
 		record, err := c.Get(patient(t), "abandoned-1", "")
 		return err == nil && record.State == client.Completed && string(record.Response.Body) == "charged"
 	})

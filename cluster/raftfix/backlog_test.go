@@ -11,6 +11,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func TestAFollowerReadsABacklogInSteps(t *testing.T) {
@@ -31,7 +33,7 @@ func TestAFollowerReadsABacklogInSteps(t *testing.T) {
 		t.Errorf("raft has read %d bytes for a state machine that applies nothing, want %d", read, maxBacklog)
 	}
 	resume()
-	eventually(t, "the backlog to be applied", func() bool {
+	eventually.True(t, "the backlog to be applied", func() bool {
 		f.sendAfter(last, 2, 2, nil, last)
 		applied, _ := f.state.applied()
 		return applied == last

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/cluster/logstore"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // follower is raft on the product's log and the corrected transport, with a leader
@@ -223,7 +224,7 @@ func TestASnapshotThatIsContainedIsNotInstalled(t *testing.T) {
 	if !f.sendCommitted(2, entries(t, 2, "a", "b", "c"), 4) {
 		t.Fatal("entries are refused")
 	}
-	eventually(t, "them to be applied", func() bool { index, _ := f.state.applied(); return index == 4 })
+	eventually.True(t, "them to be applied", func() bool { index, _ := f.state.applied(); return index == 4 })
 	for _, index := range []uint64{3, 4} {
 		if !f.install(index, 2) {
 			t.Errorf("the leader is not told that snapshot %d is there", index)
@@ -239,7 +240,7 @@ func TestASnapshotThatIsContainedIsNotInstalled(t *testing.T) {
 func (f *follower) votesForThird() {
 	f.t.Helper()
 	third := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("third"), Addr: []byte("third:1")}
-	eventually(f.t, "it to vote", func() bool {
+	eventually.True(f.t, "it to vote", func() bool {
 		var answer raft.RequestPreVoteResponse
 		err := f.leader.RequestPreVote("follower", followerAddr, &raft.RequestPreVoteRequest{
 			RPCHeader: third, Term: f.raft.CurrentTerm() + 1, LastLogIndex: 30, LastLogTerm: 3,
@@ -256,7 +257,7 @@ func TestACandidateThatIsSentASnapshotForgetsTheLeaderInTime(t *testing.T) {
 		t.Fatal("an entry was not taken")
 	}
 	f.mayStand()
-	eventually(t, "it to stand for election", func() bool { return f.raft.State() == raft.Candidate })
+	eventually.True(t, "it to stand for election", func() bool { return f.raft.State() == raft.Candidate })
 	if !f.install(20, 2) {
 		t.Fatal("the snapshot was not taken")
 	}
@@ -275,7 +276,7 @@ func TestACandidateThatLostToALostLeaderVotes(t *testing.T) {
 	if err := f.leader.TimeoutNow("follower", followerAddr, &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "it to stand for election", func() bool { return f.raft.State() == raft.Candidate && f.raft.CurrentTerm() == 3 })
+	eventually.True(t, "it to stand for election", func() bool { return f.raft.State() == raft.Candidate && f.raft.CurrentTerm() == 3 })
 	if !f.sendAfter(2, 2, 3, nil, 0) {
 		t.Fatal("the winner is not heard")
 	}
@@ -296,7 +297,7 @@ func TestAFollowerGoesOnBehindASnapshotThatItsLogWentBeyond(t *testing.T) {
 		t.Fatal("what follows on the snapshot is refused")
 	}
 	f.ends(5)
-	eventually(t, "it to be applied", func() bool { index, term := f.state.applied(); return index == 5 && term == 3 })
+	eventually.True(t, "it to be applied", func() bool { index, term := f.state.applied(); return index == 5 && term == 3 })
 }
 
 // The log ends with an entry of a lost leader, at the index where the snapshot ends.
@@ -309,7 +310,7 @@ func TestAFollowerGoesOnBehindASnapshotThatEndsWhereItsLogDid(t *testing.T) {
 		t.Fatal("what follows on the snapshot is refused")
 	}
 	f.ends(5)
-	eventually(t, "it to be applied", func() bool { index, term := f.state.applied(); return index == 5 && term == 3 })
+	eventually.True(t, "it to be applied", func() bool { index, term := f.state.applied(); return index == 5 && term == 3 })
 }
 
 func TestAFollowerWhoseLogEndsBeforeASnapshotGoesOnBehindIt(t *testing.T) {
@@ -334,7 +335,7 @@ func TestALeaderGoesOnWhereTheStateEnds(t *testing.T) {
 	if !f.sendCommitted(2, all, 4) {
 		t.Fatal("entries are refused")
 	}
-	eventually(t, "them to be applied", func() bool { index, _ := f.state.applied(); return index == 4 })
+	eventually.True(t, "them to be applied", func() bool { index, _ := f.state.applied(); return index == 4 })
 	if err := f.logs.DeleteRange(1, 4); err != nil { // as a snapshot of its own has it
 		t.Fatal(err)
 	}
@@ -362,7 +363,7 @@ func TestAFollowerWhoseStateTheLeaderHasLostStops(t *testing.T) {
 			if !f.sendCommitted(2, entries(t, 2, "a", "b", "c"), 4) {
 				t.Fatal("entries are refused")
 			}
-			eventually(t, "them to be applied", func() bool { index, _ := f.state.applied(); return index == 4 })
+			eventually.True(t, "them to be applied", func() bool { index, _ := f.state.applied(); return index == 4 })
 			if f.send(entries(t, 1, "d", "e", "f", "g")) || len(f.diverged) > 0 {
 				t.Error("it listens to a leader that was deposed")
 			}

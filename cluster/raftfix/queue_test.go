@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // A node that still reads its keys applies nothing. If one of the other two is lost, nothing is
@@ -37,7 +39,7 @@ func TestANodeThatAppliesNothingStoresTheLogAndVotes(t *testing.T) {
 		t.Errorf("it does not vote: %+v, %v", vote, err)
 	}
 	resume()
-	eventually(t, "everything to be applied", func() bool {
+	eventually.True(t, "everything to be applied", func() bool {
 		f.sendAfter(last, 2, 3, nil, last) // as an idle leader does
 		index, _ := f.state.applied()
 		return index == last

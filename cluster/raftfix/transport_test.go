@@ -14,18 +14,6 @@ import (
 // testTimeout bounds every wait of these tests. Only a failure reaches it.
 const testTimeout = time.Minute
 
-// eventually waits until ok returns true.
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(testTimeout)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain for %s", testTimeout, what)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
-}
-
 func nothing() (index, term uint64) { return 0, 0 }
 
 // hangingLog is a log whose disk hangs, or that has only part of itself on disk.

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/cluster/logstore"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // bare is raft on the corrected transport, without the rest of a node.
@@ -88,7 +89,7 @@ func threeBare(t *testing.T) []*bare {
 			}
 		})
 	}
-	eventually(t, "one to lead", func() bool {
+	eventually.True(t, "one to lead", func() bool {
 		leads := func(b *bare) bool { return b.State() == raft.Leader }
 		at := slices.IndexFunc(all, leads)
 		if at > 0 {
@@ -122,7 +123,7 @@ func (b *bare) comeBack(t *testing.T, all []*bare, what string, came func() bool
 	t.Helper()
 	b.connect(all)
 	back := time.Now()
-	eventually(t, what, came)
+	eventually.True(t, what, came)
 	if took := time.Since(back); took > time.Second {
 		t.Errorf("%s took %v after heartbeats can", what, took)
 	}
@@ -198,7 +199,7 @@ func TestAPeerIsNotWaitedForInVain(t *testing.T) {
 				leader, away := all[0], all[2]
 				away.disconnect(all)
 				id, term := away.id(), leader.CurrentTerm()
-				eventually(t, "the peer to be unreachable", func() bool { return leader.trans.unreachable.outageOver(id, term) != nil })
+				eventually.True(t, "the peer to be unreachable", func() bool { return leader.trans.unreachable.outageOver(id, term) != nil })
 				ended := make(chan struct{})
 				go func() { leader.trans.unreachable.wait(id, term); close(ended) }()
 				time.Sleep(time.Second)
@@ -222,7 +223,7 @@ func TestALeaderThatIsRemovedStaysUp(t *testing.T) {
 		if err := leader.RemoveServer(leader.id(), 0, 0).Error(); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "it to step down", func() bool { return leader.State() != raft.Leader })
+		eventually.True(t, "it to step down", func() bool { return leader.State() != raft.Leader })
 		time.Sleep(time.Second)
 		if state := leader.State(); state != raft.Follower {
 			t.Errorf("it is a %v", state)
