@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"github.com/gorilla/mux"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/cluster"
@@ -171,7 +172,7 @@ func (c Config) withDefaults() Config {
 type server struct {
 	cfg            Config
 	cluster        Cluster
-	router         router
+	router         *mux.Router
 	origins        http.CrossOriginProtection
 	met            *metrics
 	unavailableLog loglimit.Throttle    // limits the log lines about answers 503
@@ -191,7 +192,8 @@ type server struct {
 // New returns the handler for everything that a node serves over HTTP.
 func New(cfg Config) http.Handler {
 	cfg = cfg.withDefaults()
-	s := &server{cfg: cfg, cluster: cfg.Cluster, router: newRouter(), met: newMetrics(cfg.Metrics), writeTimeout: wire.WriteTimeout}
+	s := &server{cfg: cfg, cluster: cfg.Cluster, met: newMetrics(cfg.Metrics), writeTimeout: wire.WriteTimeout}
+	s.router = s.newRouter()
 	s.clientRoom, s.gatewayRoom = newRoom(budgetBytes, roomTimeout), newRoom(budgetBytes, commandRoomTimeout)
 	s.listing = make(chan struct{}, listsAtOnce)
 	s.perNamespace.MostEach = cfg.MaxInFlightPerNamespace

@@ -10,6 +10,7 @@ import (
 	"github.com/getkin/kin-openapi/openapi3"
 	"github.com/getkin/kin-openapi/openapi3filter"
 	"github.com/getkin/kin-openapi/routers"
+	"github.com/gorilla/mux"
 )
 
 var document = sync.OnceValues(func() (*openapi3.T, error) {
@@ -28,16 +29,15 @@ func (s *service) documented(r *http.Request) *openapi3filter.RequestValidationI
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	route, variable := s.handler.(*server).router.find(r)
-	if len(route.methods) == 0 {
+	var match mux.RouteMatch
+	if s.handler.(*server).router.Match(r, &match); match.Route == nil {
 		return nil
 	}
-	item := doc.Paths.Value(route.path)
+	path := match.Route.GetName()
+	item := doc.Paths.Value(path)
 	if item == nil {
-		s.t.Fatalf("path %s is not documented", route.path)
+		s.t.Fatalf("path %s is not documented", path)
 	}
-	_, name, _ := strings.Cut(route.path, "{")
-	name, _, _ = strings.Cut(name, "}")
 	method := r.Method
 	if method == http.MethodHead {
 		method = http.MethodGet
@@ -47,8 +47,8 @@ func (s *service) documented(r *http.Request) *openapi3filter.RequestValidationI
 		return nil
 	}
 	return &openapi3filter.RequestValidationInput{
-		Request: r, PathParams: map[string]string{name: variable},
-		Route:   &routers.Route{Spec: doc, Path: route.path, PathItem: item, Method: method, Operation: operation},
+		Request: r, PathParams: match.Vars,
+		Route:   &routers.Route{Spec: doc, Path: path, PathItem: item, Method: method, Operation: operation},
 		Options: &openapi3filter.Options{IncludeResponseStatus: true, AuthenticationFunc: openapi3filter.NoopAuthenticationFunc},
 	}
 }

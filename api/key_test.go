@@ -2,9 +2,12 @@ package api
 
 import (
 	"errors"
+	"net/http"
 	"net/url"
 	"strings"
 	"testing"
+
+	"github.com/gorilla/mux"
 
 	"github.com/onced/onced/internal/rules"
 )
@@ -60,8 +63,8 @@ func TestTheKeyAPIIgnoresTheKeyHeader(t *testing.T) {
 
 func FuzzPathKey(f *testing.F) {
 	pathKey := func(segment string) (string, error) {
-		x := &exchange{route: "/v1/keys/{key}"}
-		err := x.readPath(segment)
+		x := &exchange{r: mux.SetURLVars(new(http.Request), map[string]string{"key": segment})}
+		err := x.readPath()
 		return x.key, err
 	}
 	for _, s := range []string{"abc", "a%2Fb", "%", "%zz", "%00", "..", "%2e%2E", "a+b"} {

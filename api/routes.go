@@ -30,11 +30,11 @@ type route struct {
 	allow   string // the methods, as the header Allow has them
 }
 
-// ServeHTTP is never called. It lets mux return a route as the handler of a path.
-func (*route) ServeHTTP(http.ResponseWriter, *http.Request) {}
+// noRoute stands for every path that the API does not have. The metrics count them all as "none".
+var noRoute = &route{path: "none"}
 
 // routes lists every call of the API: its method and path, the role that may make it, its handler,
-// and its query parameters. Routes with a variable are tried in this order, so the busiest come first.
+// and its query parameters. The router tries the paths in this order, so the busiest come first.
 // The methods of a path stand together. HEAD is served wherever GET is.
 func routes() (all []*route) {
 	add := func(name, path string, access fsm.Role, handle handler, query ...string) {
@@ -54,6 +54,9 @@ func routes() (all []*route) {
 	add("GET", "/v1/commands", Gateway, (*server).getReadyForCommands) // is this node ready for them?
 	add("POST", key+"/claim", Client, (*server).claim)
 	add("POST", key+"/complete", Client, fenced(fsm.Kind_COMPLETE, (*exchange).sendRecord))
+	add("GET", "/resources/{id}", Client, linearizable((*server).getResource), "namespace")
+	add("DELETE", "/resources/{id}", Client, linearizable((*server).deleteResource), "namespace")
+	add("GET", "/resources", Client, linearizable((*server).listResources), "limit", "after", "unique", "value", "namespace", "all_namespaces")
 	add("POST", key+"/renew", Client, fenced(fsm.Kind_RENEW, func(x *exchange, r *fsm.Record) error {
 		return x.sendValue(http.StatusOK, map[string]any{"lease_expires_at": stamp(r.GetLeaseExpiresAt())})
 	}))
@@ -66,9 +69,6 @@ func routes() (all []*route) {
 	add("GET", "/v1/keys", Client, linearizable((*server).listKeys), "state", "prefix", "limit", "after", "namespace", "all_namespaces", "key")
 	add("GET", key, Client, (*server).getKey, "consistency", "namespace")
 	add("DELETE", key, Operator, (*server).forgetKey, "fence", "force", "namespace")
-	add("GET", "/resources", Client, linearizable((*server).listResources), "limit", "after", "unique", "value", "namespace", "all_namespaces")
-	add("GET", "/resources/{id}", Client, linearizable((*server).getResource), "namespace")
-	add("DELETE", "/resources/{id}", Client, linearizable((*server).deleteResource), "namespace")
 	add("GET", "/v1/cluster", Monitor, (*server).getCluster)
 	add("GET", "/v1/cluster/state", Monitor, (*server).getState)
 	add("GET", "/v1/cluster/leader", Monitor, (*server).getLeader)
@@ -106,36 +106,23 @@ func linearizable(handle handler) handler {
 	}
 }
 
-// router finds routes by paths as they were sent, since a key may contain any percent-encoded byte.
-// For example, /v1/keys/a%2Fb/claim has the route /v1/keys/{key}/claim, and its variable is a%2Fb.
-type router struct {
-	varying *mux.Router       // the routes with a variable
-	fixed   map[string]*route // by path: the routes without a variable, such as /create
+// newRouter registers a handler for each route. The router matches paths as they were sent, since a key may
+// contain any percent-encoded byte: /v1/keys/a%2Fb/claim has the route /v1/keys/{key}/claim, and the key a/b.
+//
+// It matches no methods. dispatch does that, because GET /create exists only as the upgrade to a link
+// (methodFor), and because a 405 needs its route for the header Allow and for the metrics.
+func (s *server) newRouter() *mux.Router {
+	handlerOf := func(route *route) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) { s.serve(route, w, r) }
+	}
+	router := mux.NewRouter().UseEncodedPath().SkipClean(true)
+	for _, route := range routes() {
+		pattern := strings.Replace(route.path, "}", ":[^/]*}", 1) // an empty key matches too, and gets a clear error
+		router.Handle(pattern, handlerOf(route)).Name(route.path)
+	}
+	router.NotFoundHandler = handlerOf(noRoute)
+	return router
 }
 
-func newRouter() router {
-	all := router{mux.NewRouter().UseEncodedPath().SkipClean(true), map[string]*route{}}
-	for _, r := range routes() {
-		if strings.Contains(r.path, "{") { // {key:[^/]*} matches an empty key too, which gets a clear error
-			all.varying.Path(strings.Replace(r.path, "}", ":[^/]*}", 1)).Handler(r)
-		} else {
-			all.fixed[r.path] = r
-		}
-	}
-	return all
-}
-
-// find returns the route of a request, and its variable as it was sent. If there is none, it
-// returns a route without methods, which the metrics count as "none".
-func (all router) find(r *http.Request) (found *route, variable string) {
-	if found = all.fixed[r.URL.EscapedPath()]; found != nil {
-		return found, ""
-	}
-	var match mux.RouteMatch
-	if !all.varying.Match(r, &match) {
-		return &route{path: "none"}, ""
-	}
-	for _, variable = range match.Vars { // takes the only value of the map
-	}
-	return match.Handler.(*route), variable
-}
+// ServeHTTP gives every request to the router, also one that came over a link.
+func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.router.ServeHTTP(w, r) }

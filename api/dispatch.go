@@ -1,0 +1,252 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/gorilla/mux"
+
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
+)
+
+// This file has what every request passes between the router and its handler: the guards before the
+// handler, and the error response, the metrics and the audit log after it.
+
+// serve serves a request that the router has matched to route. It counts the request, writes the audit
+// log, and turns errors and panics into responses.
+func (s *server) serve(route *route, w http.ResponseWriter, r *http.Request) {
+	x := &exchange{ResponseWriter: w, r: r, route: route.path, timeout: s.writeTimeout}
+	startedAt := time.Now()
+	defer func() {
+		s.met.observe(x.route, r.Method, x.status, time.Since(startedAt))
+		if wire.Refused(x.status) || x.isOperatorAction() {
+			s.cfg.Audit.Write(r, x.caller.GetName(), x.route, x.audited(), x.status)
+		}
+	}()
+	defer func() {
+		if wire.Panicked(recover(), x.status != 0, s.cfg.Log, "handler panicked", r, x.route) {
+			rules.Internal.Write(x)
+		}
+	}()
+	if err := s.dispatch(x, route); err != nil {
+		s.refuse(x, err)
+	}
+}
+
+// dispatch checks the request and its caller, and runs the handler.
+func (s *server) dispatch(x *exchange, route *route) error {
+	if route == noRoute {
+		return wire.NotFound
+	}
+	m, ok := route.methodFor(x.r)
+	if !ok {
+		x.Header().Set("Allow", route.allow)
+		return wire.MethodNotAllowed
+	}
+	x.access = m.access
+	badKey := x.readPath()                                                  // returned below: an unknown caller gets 401 first
+	if m.access == Anyone || (x.route == "/metrics" && s.cfg.OpenMetrics) { // no token is needed
+		return m.handle(s, x)
+	}
+	if err := s.checkHost(x.r); err != nil {
+		return err
+	}
+	if err := s.checkOrigin(x.r); err != nil {
+		return wire.Forbidden.With("cross-origin browser requests are refused")
+	}
+	defer s.inFlight.Add(-1)
+	if s.inFlight.Add(1) > int64(s.cfg.MaxInFlight) {
+		return rules.Overloaded
+	}
+	defer x.releaseRoom()
+	caller, err := s.cfg.Identify(x.r)
+	if err != nil {
+		return err
+	}
+	x.caller = caller
+	if caller.Role != m.access && caller.Role != Operator {
+		return wire.Forbidden.With("the role of the caller does not allow this")
+	}
+	x.namespace = caller.Namespace
+	if err := x.parseQuery(m.query); err != nil {
+		return err
+	}
+	if err := x.chooseNamespace(); err != nil {
+		return err
+	}
+	if badKey != nil {
+		return badKey
+	}
+	if err := s.confirmOperator(x); err != nil {
+		return err
+	}
+	// A write waits on a node that has just joined: its state is empty, so it does not know yet which
+	// features the cluster uses.
+	if x.r.Method == http.MethodPost && !strings.HasPrefix(x.route, "/v1/cluster") {
+		if err := s.cluster.AwaitState(x.r.Context()); err != nil {
+			return err
+		}
+	}
+	return m.handle(s, x)
+}
+
+// checkHost refuses a request in plain text whose Host is neither an IP address nor one of
+// Config.Names. If that list is nil, all names are allowed. This prevents DNS rebinding: a browser
+// loads a page from rebind.example, and then that name is changed to 127.0.0.1. For the browser, the
+// node now has the same origin as the page, which could read every key.
+func (s *server) checkHost(r *http.Request) error {
+	name := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), ".")
+	_, err := netip.ParseAddr(name)
+	isIP := err == nil
+	isOwn := slices.ContainsFunc(s.cfg.Names, func(own string) bool { return strings.EqualFold(own, name) })
+	secure := r.TLS != nil && r.TLS.HandshakeComplete // a port may accept both HTTP and HTTPS
+	if s.cfg.Names == nil || secure || name == "" || isIP || isOwn {
+		return nil
+	}
+	return wire.Forbidden.With(fmt.Sprintf("%.100q is not a name of this node, so a web page may have sent this request: use the node's address, or start it with --http-names %[1]s", name))
+}
+
+// checkOrigin refuses requests from pages of another origin. net/http's check (s.origins) allows a GET, as
+// the page cannot see the answer. But a GET can be expensive: a backup reads the whole state, and each
+// read that must be up to date adds an entry to raft's log. So a GET is checked like a POST.
+func (s *server) checkOrigin(r *http.Request) error {
+	if r.Method == http.MethodGet || r.Method == http.MethodHead {
+		asWrite := *r
+		asWrite.Method = http.MethodPost
+		r = &asWrite
+	}
+	return s.origins.Check(r)
+}
+
+// parseQuery parses the query. It refuses unknown parameters, so that a misspelt one is noticed.
+func (x *exchange) parseQuery(known []string) error {
+	if x.r.URL.RawQuery == "" {
+		return nil
+	}
+	query, err := url.ParseQuery(x.r.URL.RawQuery)
+	if err != nil {
+		return rules.BadRequest.With("the query is malformed: percent-encode it")
+	}
+	for name, values := range query {
+		if !slices.Contains(known, name) {
+			remedy := "leave it out"
+			if slices.Contains(known, "unique") { // without its filter, the caller would get every resource
+				remedy = "there are no filters, but ?unique=FIELD&value=VALUE finds a resource by a unique field"
+			}
+			return rules.BadRequest.With(fmt.Sprintf("the query parameter %.40q is not known here: %s", name, remedy))
+		}
+		if len(values) > 1 {
+			return wrong(name, "send the query parameter once")
+		}
+	}
+	x.query = query
+	return nil
+}
+
+// chooseNamespace lets an operator choose the namespace by ?namespace=. That is the only way to the
+// keys of a gateway: their namespaces, such as "authorization:5f0c…", belong to no token.
+func (x *exchange) chooseNamespace() error {
+	if !x.query.Has("namespace") {
+		return nil
+	}
+	if x.caller.Role != Operator {
+		return wire.Forbidden.With("only an operator may name a namespace: leave the query parameter out")
+	}
+	x.namespace = x.query.Get("namespace")
+	return checkNamespace(x.namespace)
+}
+
+func checkNamespace(name string) error {
+	if name == "" || len(name) > rules.MaxKey || strings.Contains(name, "\x00") || !utf8.ValidString(name) {
+		return wrong("namespace", "use 1 to 255 bytes of UTF-8 without NUL")
+	}
+	return nil
+}
+
+// readPath sets x.key or x.target to the variable part of the path, and checks the key.
+func (x *exchange) readPath() error {
+	for name, encoded := range mux.Vars(x.r) { // at most one
+		text, _ := url.PathUnescape(encoded) // net/http has refused wrong escapes
+		if name == "key" {
+			x.key = text
+			return rules.CheckKey(text)
+		}
+		x.target = text
+	}
+	return nil
+}
+
+// isOperatorAction reports whether a call that was allowed belongs in the audit log.
+func (x *exchange) isOperatorAction() bool {
+	exportsAll := x.route == "/resources" && x.query.Get("all_namespaces") == "true"
+	// Without TLS, every application is an operator without a name. Its deletes are ordinary traffic.
+	deletes := x.r.Method == http.MethodDelete && x.caller.GetRole() == Operator && x.caller.GetName() != ""
+	return x.access == Operator || x.query.Has("namespace") || exportsAll || deletes
+}
+
+// audited returns what the call is about, for the audit log: the hash of a key, or a node, token or
+// resource.
+func (x *exchange) audited() string {
+	switch {
+	case x.key != "":
+		return fsm.Key{Namespace: x.namespace, Key: x.key}.Hash()
+	case strings.HasPrefix(x.target, credentialPrefix) || len(x.target) > wire.MaxService:
+		return "" // probably a token that was pasted in the wrong place
+	}
+	return x.target
+}
+
+// refuse sends err to the client. It logs errors that are not the client's fault.
+func (s *server) refuse(x *exchange, err error) {
+	p := wire.ProblemOf(err)
+	if errors.Is(p, wire.KeyUnknown) {
+		p = p.With(fmt.Sprintf("%s in the namespace %q", p.Detail, x.namespace))
+	}
+	if errors.Is(p, wire.KeyUnknown) && strings.HasPrefix(x.key, `"`) {
+		p = p.With(p.Detail + ": the quotes around a key in the header Idempotency-Key are not part of the key, so leave them out here")
+	}
+	if p.Status >= http.StatusInternalServerError && !p.Is(rules.QuotaExceeded) { // the node logs a full store once
+		s.logFailure(x, p, err)
+	}
+	if x.status != 0 {
+		// Part of the answer is already sent. Only closing the connection shows the client that the
+		// rest is missing.
+		panic(http.ErrAbortHandler)
+	}
+	x.timeout += readTimeout // net/http may read the rest of the request before it sends the answer
+	if p.Status == http.StatusUnauthorized {
+		x.Header().Set("WWW-Authenticate", "Bearer")
+	}
+	p.Write(x)
+}
+
+// statusHungUp is the status in the metrics if the client disconnected before it got its claim.
+const statusHungUp = 499
+
+func (s *server) logFailure(x *exchange, p *rules.Problem, err error) {
+	attrs := []any{"route", x.route, "method", x.r.Method, "problem", p.Slug}
+	if x.key != "" && x.namespace != "" {
+		attrs = append(attrs, "key", fsm.Key{Namespace: x.namespace, Key: x.key}.Hash())
+	}
+	if p.Status == http.StatusServiceUnavailable {
+		// Without a majority, or under load, there may be thousands a second.
+		missed, ok := s.unavailableLog.Allow(time.Now())
+		if !ok {
+			return
+		}
+		attrs = append(attrs, "unlogged", missed) // how many were skipped since the last line
+	}
+	if !errors.As(err, new(*rules.Problem)) {
+		attrs = append(attrs, "err", err)
+	}
+	wire.Traced(s.cfg.Log, x.r).Warn("request failed", attrs...)
+}
