@@ -205,9 +205,12 @@ func New(cfg Config) http.Handler {
 
 // begin runs a claim, a create or a cancellation. With Prefer: wait it waits for another attempt
 // that holds the key, unless too many requests wait already.
-func (s *server) begin(ctx context.Context, x *exchange, c *fsm.Command) (*fsm.Outcome, error) {
-	if x.replay == nil && s.hotKeyOf(c) != nil { // Begin would read the response before there is room for it
-		if err := s.findReplay(x, c); err != nil {
+//
+// replay is what findReplay returned for c, or nil. A replay is limited and counted like any other
+// request, but c is not sent to the cluster.
+func (s *server) begin(ctx context.Context, x *exchange, c *fsm.Command, replay *fsm.Outcome) (o *fsm.Outcome, err error) {
+	if replay == nil && s.hotKeyOf(c) != nil { // Begin would read the response before there is room for it
+		if replay, err = s.findReplay(x, c); err != nil {
 			return nil, err
 		}
 	}
@@ -223,8 +226,7 @@ func (s *server) begin(ctx context.Context, x *exchange, c *fsm.Command) (*fsm.O
 			wait = 0
 		}
 	}
-	o := x.replay // set if the handler has found that this node can answer by itself
-	if o == nil {
+	if o = replay; o == nil {
 		if o, err = s.cluster.Begin(ctx, c, wait); err == nil {
 			err = s.loadReplay(x, c, o)
 		}

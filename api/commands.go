@@ -123,7 +123,8 @@ func gatewayMaySend(c *fsm.Command) bool {
 // claimForGateway runs a claim or a cancellation. It gives up at c.NotAfter, or when the gateway
 // disconnects to ask another node. A claim that is granted after that is released.
 func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
-	if err := s.findReplay(x, c); err != nil { // if this node has the answer, s.begin returns it without the leader
+	replay, err := s.findReplay(x, c)
+	if err != nil {
 		return err
 	}
 	ctx := x.r.Context()
@@ -131,12 +132,12 @@ func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 	if c.NotAfter != 0 && left <= 0 {
 		return rules.Unavailable.With("the command has arrived too late: nothing was claimed")
 	}
-	if x.replay == nil && c.NotAfter != 0 { // a replay needs no timers
+	if replay == nil && c.NotAfter != 0 { // a replay needs no timers
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, left)
 		defer cancel()
 	}
-	o, err := s.begin(ctx, x, c)
+	o, err := s.begin(ctx, x, c, replay)
 	if err != nil {
 		return err
 	}
@@ -144,7 +145,7 @@ func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
 		x.namespace = c.Place(o).Namespace // the claim may be in c.FormerNamespace
 		return s.releaseUnreceived(x, o)
 	}
-	if x.replay.GetCode() == fsm.Code_REPLAY && x.onLink() {
+	if replay.GetCode() == fsm.Code_REPLAY && x.onLink() {
 		o.Record = wire.ForAnswer(o.Record)
 	}
 	return s.sendMessage(x, o)

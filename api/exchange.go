@@ -27,7 +27,6 @@ type exchange struct {
 	query     url.Values    // has only known parameters, each once
 	status    int           // 0 until the header is sent
 	timeout   time.Duration // for the client to read one piece of its answer
-	replay    *fsm.Outcome  // the answer to a retry, if the handler has found it already
 
 	taken []func() // each returns what the request has taken from a budget (memory.go)
 }

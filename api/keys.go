@@ -40,7 +40,7 @@ func (s *server) claim(x *exchange) error {
 	if err := f.end(); err != nil {
 		return err
 	}
-	o, err := s.begin(x.context(), x, c) // runs c. With Prefer: wait, it waits while the key is held
+	o, err := s.begin(x.context(), x, c, nil) // runs c. With Prefer: wait, it waits while the key is held
 	if err != nil {
 		return err
 	}
@@ -205,7 +205,7 @@ func (s *server) cancel(x *exchange) error {
 	if err := f.end(); err != nil {
 		return err
 	}
-	o, err := s.begin(x.context(), x, c)
+	o, err := s.begin(x.context(), x, c, nil)
 	if err != nil {
 		return err
 	}

@@ -10,10 +10,10 @@ import (
 // This file finds the response to a retry in this node's own store, without the leader. A large
 // response first needs room in a memory budget (memory.go).
 
-// findReplay sets x.replay if this node can answer c by itself. It takes room at once: requests that
-// queued at any lock in between would each hold a response that no budget counts. Without a replay it
+// findReplay returns the outcome of c if this node has it, and otherwise nil. It takes room at once: requests
+// that queued at any lock in between would each hold a response that no budget counts. Without a replay it
 // keeps no room, because c may then wait long for the leader, or for another attempt.
-func (s *server) findReplay(x *exchange, c *fsm.Command) (err error) {
+func (s *server) findReplay(x *exchange, c *fsm.Command) (replay *fsm.Outcome, err error) {
 	defer func() {
 		if err != nil { // c does not get as far as the count in s.begin
 			s.met.claimed(c.Surface, nil, err)
@@ -22,18 +22,18 @@ func (s *server) findReplay(x *exchange, c *fsm.Command) (err error) {
 	hot := s.hotKeyOf(c)
 	if hot != nil {
 		if err := s.takeRoom(x, s.roomOf(x).responses, hot.size); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	x.replay = s.cluster.Replay(c)
+	replay = s.cluster.Replay(c)
 	if hot != nil {
-		if responseSize(x.replay.GetRecord()) == hot.size {
-			return nil
+		if responseSize(replay.GetRecord()) == hot.size {
+			return replay, nil
 		}
 		s.hot.CompareAndSwap(hot, nil) // the key has another record now, or none
 		x.releaseLastRoom()
 	}
-	return s.loadReplay(x, c, x.replay)
+	return replay, s.loadReplay(x, c, replay)
 }
 
 // loadReplay is load for the record of o, if o is a replay to c. The record was read already. A large
