@@ -7,6 +7,7 @@ import (
 	"maps"
 	"mime"
 	"net/http"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -175,6 +176,10 @@ const (
 	formType = "application/x-www-form-urlencoded" // what curl -d sends, even with JSON
 )
 
+// utf8Parameters matches the end of a Content-Type that declares UTF-8 in any spelling, such as "; charset=UTF8",
+// or "; utf-8", which is malformed but common in Java programs. The long names are aliases of IANA and WHATWG.
+var utf8Parameters = regexp.MustCompile(`(?i)(;\s*((charset|encoding)\s*=\s*)?["']?(cs|unicode-1-1-|unicode11|(x-)?unicode20)?utf[-_]?8["']?\s*)+;?\s*$`)
+
 // checkMediaType accepts JSON or one of otherTypes, in UTF-8, and a body without a type.
 func checkMediaType(h http.Header, otherTypes []string) error {
 	if encoding := h["Content-Encoding"]; len(encoding) > 1 || len(encoding) == 1 && !strings.EqualFold(encoding[0], "identity") {
@@ -187,7 +192,7 @@ func checkMediaType(h http.Header, otherTypes []string) error {
 	case len(lines) > 1:
 		return wire.UnsupportedMediaType.With("Content-Type is sent more than once: send one")
 	}
-	name, parameters, err := mime.ParseMediaType(lines[0])
+	name, parameters, err := mime.ParseMediaType(utf8Parameters.ReplaceAllString(lines[0], ""))
 	if err != nil || name != jsonType && !slices.Contains(otherTypes, name) {
 		return wire.UnsupportedMediaType
 	}
