@@ -26,6 +26,26 @@ func TestWrongPathsAreNotFound(t *testing.T) {
 	}
 }
 
+func TestAnUnknownPathDiffersFromAMissingResource(t *testing.T) {
+	s := newService(t)
+	for path, want := range map[string]bool{"/create/resources/x": true, "/v1/resources": true, "/resources/x": false} {
+		if body := s.send("GET", path, "").wants(404).body; strings.Contains(body, `"unknownPath":true`) != want {
+			t.Errorf("%s gets %s", path, body)
+		}
+	}
+}
+
+func TestABrowserIsSentToTheStatusPage(t *testing.T) {
+	s := newService(t)
+	const browser = "text/html,application/xhtml+xml,*/*;q=0.8"
+	for _, path := range []string{"/", "/ui"} {
+		s.send("GET", path, "", "Accept", browser).wants(302).wantsHeader("Location", "ui/")
+		s.send("GET", path, "", "Accept", "*/*").wantsProblem(404, "not-found")
+		s.send("POST", path, "", "Accept", browser).wantsProblem(404, "not-found")
+	}
+	s.send("GET", "/ui/x", "", "Accept", browser).wantsProblem(404, "not-found")
+}
+
 func TestWrongMethodsAreToldTheRightOnes(t *testing.T) {
 	s := newService(t)
 	for path, allow := range map[string]string{

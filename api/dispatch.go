@@ -45,7 +45,7 @@ func (s *server) serve(route *route, w http.ResponseWriter, r *http.Request) {
 // dispatch checks the request and its caller, and runs the handler.
 func (s *server) dispatch(x *exchange, route *route) error {
 	if route == noRoute {
-		return wire.NotFound
+		return unknownPath(x)
 	}
 	m, ok := route.methodFor(x.r)
 	if !ok {
@@ -97,6 +97,18 @@ func (s *server) dispatch(x *exchange, route *route) error {
 		}
 	}
 	return m.handle(s, x)
+}
+
+// unknownPath responds to a path that the API does not have. Its 404 has the type of a missing resource,
+// so a member tells a client that its address is wrong. A browser at / or /ui is sent to the status page.
+func unknownPath(x *exchange) error {
+	isBrowser := x.r.Method == http.MethodGet && strings.Contains(x.r.Header.Get("Accept"), "text/html")
+	if path := x.r.URL.EscapedPath(); isBrowser && (path == "/" || path == "/ui") {
+		x.Header().Set("Location", "ui/") // relative, so that a proxy's path prefix stays
+		x.WriteHeader(http.StatusFound)
+		return nil
+	}
+	return wire.NotFound.WithField("unknownPath", []byte("true"))
 }
 
 // checkHost refuses a request in plain text whose Host is neither an IP address nor one of

@@ -1292,6 +1292,7 @@ paths:
       security: [{}]
       tags: [node]
       summary: Web UI for operators, with cluster health and manual resolution of keys
+      description: "A GET of `/` or `/ui` with `Accept: text/html` is redirected here."
       responses:
         "200":
           description: The page.
@@ -1931,6 +1932,9 @@ components:
         resource_id:
           description: "With `duplicate-resource`, and with the 400 to a delete by key: the id of the existing resource."
           type: string
+        unknownPath:
+          description: "With `not-found`: the API has no such path, so the response says nothing about any resource. Check the node's address."
+          type: boolean
         original_status:
           description: "With `response-not-kept` and `completed`: the status of the response."
           type: integer

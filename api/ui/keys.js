@@ -192,7 +192,7 @@ async function search() {
   if (!answer || answer.status === 403) answer = await look(keyPath(wanted) + inNamespace(wanted)); // 403: all are for operators
   const found = answer.ok ? answer.body.keys ?? [answer.body] : [];
   const note = found.length ? (answer.body.next ? "The first " : "") + plural(found.length, "record", "records") + " as of " + clock(Date.now()) + ":"
-    : answer.ok ? "No record found in any namespace. The key was never used, or its record has expired or was removed, so the request may still have been processed."
+    : answer.ok ? "No record of this idempotency key in any namespace. The key was never used, or its record has expired or was removed, so the request may still have been processed."
     : errorOf(answer);
   const restored = answer.body.restored_at ? [make("p", { className: "wait" },
     "The cluster was restored at about " + clock(answer.body.restored_at) + ". Requests that came after the backup have no record: check them in your service.")] : [];
