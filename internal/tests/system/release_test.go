@@ -18,7 +18,7 @@ var release010 = ofRelease(released.V010, "smallgenerations")
 
 var release020, release030, release040 = ofRelease(released.V020), ofRelease(released.V030), ofRelease(released.V040)
 
-var release050, release060 = ofRelease(released.V050), ofRelease(released.V060)
+var release050, release060, release070 = ofRelease(released.V050), ofRelease(released.V060), ofRelease(released.V070)
 
 func ofRelease(r released.Release, tags ...string) func() (string, error) {
 	return sync.OnceValues(func() (string, error) { return r.Build("./cmd/onced", tags...) })
@@ -32,6 +32,7 @@ func eachRelease(t *testing.T, test func(t *testing.T, release func() (string, e
 	t.Run("0.4.0", func(t *testing.T) { test(t, release040WithIndexFiles) })
 	t.Run("0.5.0", func(t *testing.T) { test(t, release050) })
 	t.Run("0.6.0", func(t *testing.T) { test(t, release060) })
+	t.Run("0.7.0", func(t *testing.T) { test(t, release070) })
 }
 
 // startRelease starts three nodes of a release.
@@ -132,6 +133,7 @@ func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 	t.Run("0.4.0", func(t *testing.T) { upgradeAsDeployed(t, release040) })
 	t.Run("0.5.0", func(t *testing.T) { upgradeAsDeployed(t, release050) })
 	t.Run("0.6.0", func(t *testing.T) { upgradeAsDeployed(t, release060) })
+	t.Run("0.7.0", func(t *testing.T) { upgradeAsDeployed(t, release070) })
 }
 
 // upgradeAsDeployed upgrades the setup of deploy/: nodes with TLS, and gateways next to the service

@@ -10,12 +10,17 @@ import (
 	"github.com/onced/onced/internal/tests/released"
 )
 
-// TestAClusterIsRolledBackUnderLoad gives a cluster that only the current version has written to release
-// 0.6.0, one node after another. In each step, every node creates, reads and deletes resources.
+// TestAClusterIsRolledBackUnderLoad gives a cluster that only the current version has written to each release
+// of the same data format, one node after another. In each step, every node creates, reads and deletes resources.
 func TestAClusterIsRolledBackUnderLoad(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
-	built(t, release060)
+	t.Run("0.6.0", func(t *testing.T) { rollBack(t, release060) })
+	t.Run("0.7.0", func(t *testing.T) { rollBack(t, release070) })
+}
+
+func rollBack(t *testing.T, release func() (string, error)) {
+	built(t, release)
 	c := startRelease(t, binary, "--unique", "email")
 	c.eventually("the feature level to rise", func() bool { return c.level(0) == int(fsm.FeatureLevel) })
 
@@ -51,8 +56,8 @@ func TestAClusterIsRolledBackUnderLoad(t *testing.T) {
 	}
 	useResources()
 	c.kill(0) // so the release applies the log that the current version wrote
-	c.replace(0, release060)
+	c.replace(0, release)
 	c.leads(0)
 	useResources()
-	c.replaceUnderLoad(release060, useResources)
+	c.replaceUnderLoad(release, useResources)
 }
