@@ -101,7 +101,7 @@ type node struct {
 	cutOff atomic.Bool
 	// These tell whether the node hangs (hang.go).
 	heardAt   atomic.Pointer[time.Time] // when it last responded, or nil
-	checking  sync.Mutex                // held during a check; guards the next two fields
+	checking  chan struct{}             // a lock for the next two fields, held during a check; a mutex would stop virtual time
 	checkedAt time.Time                 // when the last check ended
 	hung      bool                      // its result
 }

@@ -25,7 +25,7 @@ var tlsAddresses, plainAddresses = &hosts.Cache{}, &hosts.Cache{Unproven: true}
 // newNode returns the node with the URL base. Its requests follow no redirects: a write must not go
 // to a server that we did not choose.
 func newNode(base string, cfg *Config) *node {
-	n := &node{base: base, addresses: plainAddresses}
+	n := &node{base: base, addresses: plainAddresses, checking: make(chan struct{}, 1)}
 	if strings.HasPrefix(base, "https:") {
 		n.addresses = tlsAddresses
 	}

@@ -5,6 +5,8 @@ import (
 	"net"
 	"slices"
 	"time"
+
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // AvoidFor is avoidFor.
@@ -15,6 +17,17 @@ func (c *Client) SetClock(now func() time.Time) { c.now = now }
 
 // EndWith ends the background work of c with ctx. Call it before the first call.
 func (c *Client) EndWith(ctx context.Context) { c.engine.Context = ctx }
+
+// In virtual time, clients connect over the in-memory network.
+func init() {
+	dialTCP := dialNode
+	dialNode = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if virtual.Active() {
+			return virtual.DialContext(ctx, network, addr)
+		}
+		return dialTCP(ctx, network, addr)
+	}
+}
 
 // ServeExamples sends the requests of the examples to addr. They name the nodes of scripts/cluster.
 func ServeExamples(addr func() string) {

@@ -22,6 +22,7 @@ import (
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // bad is a node with wrong answers.
@@ -32,15 +33,14 @@ type bad struct {
 
 func serveBad(t *testing.T, h http.HandlerFunc) *bad {
 	b := &bad{}
-	b.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/livez" { // a probe, as on a busy machine: it learns nothing, and does not count
+	b.Server = virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/livez" { // a probe learns nothing, and does not count
 			panic(http.ErrAbortHandler)
 		}
 		_, _ = io.Copy(io.Discard, r.Body)
 		b.asked.Add(1)
 		h(w, r)
 	}))
-	t.Cleanup(b.Close)
 	return b
 }
 

@@ -44,8 +44,8 @@ func (c *Client) watch(ctx context.Context, n *node, giveUp context.CancelCauseF
 // hangs reports whether n hangs. All calls at n share one check, so a node that is only slow gets at
 // most five probes a second.
 func (c *Client) hangs(n *node) bool {
-	n.checking.Lock()
-	defer n.checking.Unlock()
+	n.checking <- struct{}{}
+	defer func() { <-n.checking }()
 	if n.heardSince(time.Now().Add(-probeAfter)) {
 		return false
 	}

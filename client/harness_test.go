@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"go.uber.org/goleak"
 
@@ -29,21 +28,24 @@ var startShared = sync.OnceValue(func() (err error) {
 	if started, err = process.StartShared(dir); err != nil {
 		return err
 	}
-	c, err := client.New(client.Config{Nodes: started.URLs()})
+	return awaitFeatures(started.URLs()[0])
+})
+
+// awaitFeatures waits until a new node knows that all nodes of its cluster run this release.
+func awaitFeatures(url string) error {
+	c, err := client.New(client.Config{Nodes: []string{url}})
 	if err != nil {
 		return err
 	}
 	defer c.CloseIdleConnections()
-	// Soon after the start, the cluster knows that all its nodes run this release.
-	for deadline := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
-		if _, err = c.Cancel(context.Background(), "never", client.CancelOptions{}); err == nil || time.Now().After(deadline) {
-			return err
-		}
-	}
-})
+	return process.Eventually(func() error {
+		_, err := c.Cancel(context.Background(), "never", client.CancelOptions{})
+		return err
+	})
+}
 
-// shared returns the URL of a node that all tests can use. The examples use it too, and have no
-// other way to fail.
+// shared returns the URL of a node that all tests in real time can use. The examples use it too, and
+// have no other way to fail.
 func shared() []string {
 	if err := startShared(); err != nil {
 		panic(err)
@@ -98,6 +100,13 @@ func patient(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	t.Cleanup(cancel)
 	return ctx
+}
+
+// gate returns a channel for a handler to wait on, and a function that closes it. The end of the test
+// closes it too: otherwise a test that has failed would hang, as its server waits for the handler.
+func gate(t *testing.T) (opened <-chan struct{}, open func()) {
+	ctx, open := context.WithCancel(t.Context())
+	return ctx.Done(), open
 }
 
 // leaderID asks a node for the leader.

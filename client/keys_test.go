@@ -26,7 +26,7 @@ type caller struct {
 }
 
 func newCaller(t *testing.T) *caller {
-	return &caller{t, patient(t), dial(t, shared())}
+	return &caller{t, patient(t), dialOwn(t)}
 }
 
 func (c *caller) granted(key string, o client.ClaimOptions) *client.Claim {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"path"
 	"strings"
 	"sync"
@@ -16,17 +14,14 @@ import (
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// between returns a client of the shared node. The answer to a call, such as "claim", is lost
+// between returns a client of the test's node. The answer to a call, such as "claim", is lost
 // unless pass returns true.
 func between(t *testing.T, pass func(call string) bool) *client.Client {
 	t.Helper()
-	target, err := url.Parse(shared()[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy := proxyToNode(t)
 	proxy.ModifyResponse = func(resp *http.Response) error {
 		if !pass(path.Base(resp.Request.URL.Path)) {
 			return errors.New("the answer is lost")
@@ -34,8 +29,7 @@ func between(t *testing.T, pass func(call string) bool) *client.Client {
 		return nil
 	}
 	proxy.ErrorHandler = func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) }
-	s := httptest.NewServer(proxy)
-	t.Cleanup(s.Close)
+	s := virtual.NewServer(t, proxy)
 	return dial(t, []string{s.URL})
 }
 
@@ -58,29 +52,24 @@ func TestAGrantThatComesTooLateRunsNothing(t *testing.T) {
 	elsewhere.ran(1)
 }
 
-// before returns a client of the shared node. act is called before each call reaches the node, such
+// before returns a client of the test's node. act is called before each call reaches the node, such
 // as "claim". If it returns false, the client gets 503.
 func before(t *testing.T, act func(call string, pass func()) bool) *client.Client {
 	t.Helper()
-	target, err := url.Parse(shared()[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	proxy := httputil.NewSingleHostReverseProxy(target)
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := proxyToNode(t)
+	s := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if act(path.Base(r.URL.Path), func() { proxy.ServeHTTP(httptest.NewRecorder(), r.WithContext(t.Context())) }) {
 			proxy.ServeHTTP(w, r)
 		} else {
 			say(503, unavailable)(w, r)
 		}
 	}))
-	t.Cleanup(s.Close)
 	return dial(t, []string{s.URL})
 }
 
 // awaitUnknown waits until the lease of a key has expired.
 func awaitUnknown(t *testing.T, key string) {
-	c := dial(t, shared())
+	c := dialOwn(t)
 	eventually.True(t, "the lease to expire", func() bool {
 		record, err := c.Get(patient(t), key, client.Linearizable)
 		return err == nil && record.State == client.Unknown

@@ -6,7 +6,6 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
 	"runtime"
@@ -19,6 +18,7 @@ import (
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 func TestARunThatBreaksOffIsUnknown(t *testing.T) {
@@ -367,20 +367,15 @@ func TestAnOutcomeThatCannotBeCommitted(t *testing.T) {
 // longer than the client tries.
 func TestAnAnswerIsRecordedOnceTheClusterIsBack(t *testing.T) {
 	t.Parallel()
-	target, err := url.Parse(shared()[0])
-	if err != nil {
-		t.Fatal(err)
-	}
 	var down atomic.Bool
-	proxy := httputil.NewSingleHostReverseProxy(target)
-	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := proxyToNode(t)
+	node := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if down.Load() {
 			say(503, unavailable)(w, r)
 			return
 		}
 		proxy.ServeHTTP(w, r)
 	}))
-	t.Cleanup(node.Close)
 	c := dial(t, []string{node.URL}, func(cfg *client.Config) { cfg.Timeout = 300 * time.Millisecond })
 	s := serveOn(t, c, func(w http.ResponseWriter, r *http.Request) { down.Store(true); created(w, r) })
 	if g := s.post("outage", "a").refused(504, client.ErrOutcomeUnknown).has("Retry-After", "1"); !strings.Contains(g.body, `"retryable":true`) {

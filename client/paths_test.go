@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"crypto/tls"
 	"errors"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // createPath is how creates reach a node.
@@ -32,12 +34,19 @@ func onBothPaths(t *testing.T, test func(*testing.T, createPath)) {
 	}
 }
 
+// inVirtualTime turns a test for onBothPaths into one in virtual time.
+func inVirtualTime(test func(*testing.T, createPath)) func(*testing.T, createPath) {
+	return func(t *testing.T, p createPath) {
+		virtual.Test(t, func(t *testing.T) { test(t, p) })
+	}
+}
+
 // dial returns a caller whose next create takes the path p, whichever node gets it.
 func (p createPath) dial(t *testing.T, urls []string, change ...func(*client.Config)) *caller {
 	t.Helper()
 	if p == overHTTP {
 		change = append(change, func(cfg *client.Config) {
-			cfg.HTTPClient, cfg.RootCAs = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: cfg.RootCAs}}}, nil
+			cfg.HTTPClient, cfg.RootCAs = &http.Client{Transport: &http.Transport{DialContext: virtual.DialContext, TLSClientConfig: &tls.Config{RootCAs: cfg.RootCAs}}}, nil
 		})
 	}
 	c := &caller{t, patient(t), dial(t, urls, change...)}
@@ -89,7 +98,7 @@ type relay struct {
 }
 
 func startRelay(t *testing.T, node string) *relay {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := virtual.Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -104,7 +113,7 @@ func startRelay(t *testing.T, node string) *relay {
 }
 
 func (r *relay) serve(from net.Conn, node string) {
-	to, err := net.Dial("tcp", node)
+	to, err := virtual.Dial(context.Background(), node)
 	if err != nil {
 		from.Close()
 		return

@@ -7,8 +7,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -22,6 +20,7 @@ import (
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 func (c *caller) created(data any, o client.CreateOptions) *client.CreateResult {
@@ -31,16 +30,11 @@ func (c *caller) created(data any, o client.CreateOptions) *client.CreateResult 
 	return result
 }
 
-// inFront returns the URL of a server that passes requests to handle. next forwards one to the shared node.
+// inFront returns the URL of a server that passes requests to handle. next forwards one to the test's node.
 func inFront(t *testing.T, handle func(w http.ResponseWriter, r *http.Request, next http.Handler)) string {
-	target, err := url.Parse(shared()[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	next := httputil.NewSingleHostReverseProxy(target)
+	next := proxyToNode(t)
 	next.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) }
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { handle(w, r, next) }))
-	t.Cleanup(s.Close)
+	s := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { handle(w, r, next) }))
 	return s.URL
 }
 

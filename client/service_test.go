@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // service is a handler behind the middleware, on a real server.
@@ -22,11 +23,11 @@ type service struct {
 	runs atomic.Int64
 }
 
-// serve starts a service that uses the shared node. change may modify the configuration of the
+// serve starts a service that uses the test's node. change may modify the configuration of the
 // middleware.
 func serve(t *testing.T, h http.HandlerFunc, change ...func(*client.MiddlewareConfig)) *service {
 	t.Helper()
-	return serveOn(t, dial(t, shared()), h, change...)
+	return serveOn(t, dialOwn(t), h, change...)
 }
 
 func serveOn(t *testing.T, c *client.Client, h http.HandlerFunc, change ...func(*client.MiddlewareConfig)) *service {
@@ -36,12 +37,11 @@ func serveOn(t *testing.T, c *client.Client, h http.HandlerFunc, change ...func(
 		f(&cfg)
 	}
 	s := &service{t: t, c: c}
-	s.http = httptest.NewServer(client.Middleware(c, cfg)(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s.http = virtual.NewServer(t, client.Middleware(c, cfg)(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.runs.Add(1)
 		h(w, r)
 	})))
 	s.http.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)
-	t.Cleanup(s.http.Close)
 	return s
 }
 
@@ -80,7 +80,7 @@ func (s *service) do(req *http.Request) *got {
 	s.t.Helper()
 	// Use a new connection each time. If a used one breaks, net/http resends a request with a key
 	// by itself.
-	transport := &http.Transport{}
+	transport := &http.Transport{DialContext: virtual.DialContext}
 	defer transport.CloseIdleConnections()
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
