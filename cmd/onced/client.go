@@ -35,6 +35,9 @@ type target struct {
 	onNextNode func(addr string, err error)
 	// replayed is set by call: its response was that to an earlier request with the same key.
 	replayed bool
+	// answered is the address that served the last request. The next request begins there, so a node that
+	// hangs delays a list of 18 pages by one probeTimeout, not by 18.
+	answered string
 }
 
 // plainTextWarning returns a warning if the token would be sent in plain text, over a network. It
@@ -68,12 +71,13 @@ type reach struct {
 
 // problem is an error answer of the API.
 type problem struct {
-	Type       string `json:"type"`
-	Title      string `json:"title"`
-	Status     int    `json:"status"`
-	Detail     string `json:"detail"`
-	ResourceID string `json:"resource_id"` // the resource that has the unique value already
-	cutOff     bool   // the node is cut off from its peers. Set only for a nodeRequest with failover
+	Type        string `json:"type"`
+	Title       string `json:"title"`
+	Status      int    `json:"status"`
+	Detail      string `json:"detail"`
+	ResourceID  string `json:"resource_id"` // the resource that has the unique value already
+	UnknownPath bool   `json:"unknownPath"` // a 404 for the path, not for what it names
+	cutOff      bool   // the node is cut off from its peers. Set only for a nodeRequest with failover
 }
 
 func (p *problem) Error() string {
@@ -144,7 +148,9 @@ func (t *target) bestFirst(ctx context.Context, c *http.Client) []string {
 		return t.Addr
 	}
 	var unready, silent []string
-	for i, addr := range t.Addr {
+	first := max(0, slices.Index(t.Addr, t.answered))
+	addrs := slices.Concat(t.Addr[first:], t.Addr[:first])
+	for i, addr := range addrs {
 		probe, cancel := context.WithTimeout(ctx, probeTimeout)
 		res, err := t.sendTo(probe, c, addr, nodeRequest{method: http.MethodGet, path: "/readyz", failover: true})
 		if err == nil {
@@ -159,7 +165,7 @@ func (t *target) bestFirst(ctx context.Context, c *http.Client) []string {
 		case timedOut, errors.Is(err, errHungUp), errors.As(err, new(*net.OpError)):
 			silent = append(silent, addr)
 		default: // it is ready, or the request itself will show what is wrong, such as a missing --tls
-			return slices.Concat(t.Addr[i:], unready, silent)
+			return slices.Concat(addrs[i:], unready, silent)
 		}
 	}
 	return slices.Concat(unready, silent)
@@ -180,6 +186,9 @@ func (t *target) sendToBest(ctx context.Context, c *http.Client, r nodeRequest) 
 		if failed && t.onNextNode != nil && i < len(t.Addr)-1 {
 			t.onNextNode(addr, err)
 			continue
+		}
+		if !failed {
+			t.answered = addr
 		}
 		return res, err
 	}
