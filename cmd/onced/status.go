@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/onced/onced/cluster"
@@ -26,7 +27,7 @@ type statusCmd struct {
 }
 
 func (*statusCmd) Help() string {
-	return "The exit status is 1 if the cluster has no leader, or if a node is unreachable or not ready. With --wait, it is also 1 if the nodes belong to different clusters. Without --wait, it is also 1 if a node has reached --max-store or has found damage in its store, if gateways of the same service have different configurations, if gateways with the same --upstream differ in --service, or if a gateway does not trust the current CA. Nodes with different settings for keys, route problems that gateways report, and upcoming problems such as an expiring token, are only warnings."
+	return "The exit status is 1 if the cluster has no leader, or if a node is unreachable or not ready. With --wait, it is also 1 if the nodes belong to different clusters, which is otherwise a warning. Without --wait, it is also 1 if a node has reached --max-store or has found damage in its store, if gateways of the same service have different configurations, if gateways with the same --upstream differ in --service, or if a gateway does not trust the current CA. Nodes with different settings for keys, route problems that gateways report, and upcoming problems such as an expiring token, are only warnings."
 }
 
 // Run prints tables of the nodes and gateways, as seen by the first node that answers.
@@ -38,6 +39,8 @@ func (c *statusCmd) Run(s *session) error {
 			return err
 		}
 	}
+	compared := make(chan error, 1)
+	go func() { compared <- c.checkOneCluster(s.ctx, compareTimeout) }()
 	answer, status, err := c.status(s.ctx)
 	for err == nil && clusterFault(status) != nil && sleep(waiting, pollEvery) {
 		answer, status, err = c.status(s.ctx)
@@ -55,6 +58,9 @@ func (c *statusCmd) Run(s *session) error {
 		servingFault = errors.Join(servingFault, damageFault(status))
 	}
 	warnings := statusWarnings(status)
+	if err := <-compared; err != nil {
+		warnings = append(warnings, err.Error())
+	}
 	switch {
 	case servingFault == nil:
 	case c.Wait > 0: // only warn: the nodes serve, and a rolling restart may be the remedy
@@ -381,7 +387,39 @@ func (c *statusCmd) awaitReady(ctx context.Context) error {
 		}
 		firstCluster = cmp.Or(firstCluster, status.ClusterID)
 		if status.ClusterID != firstCluster {
-			return fmt.Errorf("%s and %s belong to different clusters, so the same key could run once in each: check that every node was first started with the same --peers", c.Addr[0], addr)
+			return differentClusters(c.Addr[0], addr)
+		}
+	}
+	return nil
+}
+
+func differentClusters(a, b string) error {
+	return fmt.Errorf("%s and %s belong to different clusters, so the same key could run once in each: check that every node was first started with the same --peers", a, b)
+}
+
+// compareTimeout is how long `onced status` waits for each node to name its cluster. Tests raise it.
+var compareTimeout = time.Second
+
+// checkOneCluster asks all nodes of --addr at once, and returns an error if two name different clusters.
+// A node that names none in time does not count. A client token may not ask, but other clusters refuse it.
+func (t *target) checkOneCluster(ctx context.Context, timeout time.Duration) error {
+	if len(t.Addr) < 2 {
+		return nil
+	}
+	ids := make([]string, len(t.Addr))
+	var asking sync.WaitGroup
+	for i, addr := range t.Addr {
+		asking.Go(func() {
+			one := target{reach: reach{[]string{addr}, timeout}, credentials: t.credentials}
+			_, status, _ := one.status(ctx)
+			ids[i] = status.ClusterID
+		})
+	}
+	asking.Wait()
+	first := slices.Index(ids, cmp.Or(ids...))
+	for i, id := range ids {
+		if id != "" && id != ids[first] {
+			return differentClusters(t.Addr[first], t.Addr[i])
 		}
 	}
 	return nil
