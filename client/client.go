@@ -19,6 +19,7 @@ import (
 	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/hosts"
 	"github.com/onced/onced/internal/input"
+	"github.com/onced/onced/internal/link"
 )
 
 // Config configures a client. A field that is zero takes the default named with it.
@@ -116,7 +117,7 @@ func New(cfg Config) (*Client, error) {
 		now:             time.Now,
 		jitter:          mathrand.Float64,
 		tokenFile:       cfg.TokenFile,
-		ownsConnections: cfg.HTTPClient == nil,
+		ownsConnections: cfg.HTTPClient == nil || link.Allowed(cfg.HTTPClient),
 		linkIdle:        linkIdle,
 	}
 	var errs []error

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 
+	"github.com/onced/onced/internal/importer"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -18,6 +19,7 @@ type resourceCmd struct {
 	Find   resourceFindCmd   `cmd:"" help:"Print the resource that has a value in a unique field. If there is none, exit with status 1."`
 	List   resourceListCmd   `cmd:"" help:"Print all resources, one JSON object on each line. The output is no snapshot: it may miss resources that are created meanwhile."`
 	Delete resourceDeleteCmd `cmd:"" help:"Delete a resource. If there is none with this ID, say so, and exit with status 0."`
+	Import resourceImportCmd `cmd:"" help:"Create a resource for each record of a file. An interrupted import is safe to run again while its keys live."`
 }
 
 // resourceTarget has the flags that all of these commands share.
@@ -35,7 +37,10 @@ func (t *resourceTarget) ask(s *session, method, path string, query url.Values, 
 		query.Set("namespace", t.Namespace)
 	}
 	err = t.call(s.ctx, method, path, query, body, &response)
-	return response, err
+	if p, ok := errors.AsType[*problem](err); ok && p.UnknownPath { // it says nothing about the resource
+		return nil, fmt.Errorf("the node at %s does not know the path of the request: check --addr, and whether a proxy changes the path %s", t.answered, path)
+	}
+	return response, importer.ExplainRelease(err)
 }
 
 type resourcePage struct {
@@ -87,7 +92,7 @@ func (c *resourceCreateCmd) Run(s *session) error {
 		return errors.New("--data " + mistake)
 	}
 	if err := json.Unmarshal(data, new(json.RawMessage)); err != nil {
-		return fmt.Errorf(`--data %.40q is not JSON (%w): pass one value, such as '{"email":"ann@example.com"}', or @FILE`, data, err)
+		return fmt.Errorf(`--data %.40q is not JSON (%w): pass one value, such as '{"email":"ann@example.com"}', or @FILE. For many records, use "onced resource import"`, data, err)
 	}
 	body := fmt.Appendf(nil, `{"idempotencyKey":%s,"data":%s}`, wire.AppendString(nil, c.Key), data)
 	response, err := c.ask(s, http.MethodPost, "/create", url.Values{}, json.RawMessage(body))
@@ -96,6 +101,9 @@ func (c *resourceCreateCmd) Run(s *session) error {
 	}
 	if err != nil {
 		return err
+	}
+	if importer.LooksLikeInput(data) {
+		fmt.Fprintln(s.stderr, "Note: all of --data is stored as one resource. To store each item of an array, or only the field data of an export or a request body, use `onced resource import`.")
 	}
 	if c.replayed {
 		fmt.Fprintln(s.stderr, "Note: this is the response to an earlier request with this key. No new resource was created.")

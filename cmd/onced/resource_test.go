@@ -8,21 +8,26 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/onced/onced/api"
+	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/internal/tests/inprocess"
 )
 
 // resourceRig runs `onced resource` against a real node with --unique email.
 type resourceRig struct {
 	*testing.T
+	node *cluster.Node
 	api  http.Handler
 	addr string
 }
 
 func newResourceRig(t *testing.T) *resourceRig {
-	r := &resourceRig{T: t, api: api.New(api.Config{Cluster: inprocess.Start(t, inprocess.Configs(t, 1))[0], Unique: []string{"email"}})}
+	node := inprocess.Start(t, inprocess.Configs(t, 1))[0]
+	r := &resourceRig{T: t, node: node, api: api.New(api.Config{Cluster: node, Unique: []string{"email"}})}
 	r.addr = r.listen(r.api.ServeHTTP)
 	return r
 }
@@ -116,5 +121,34 @@ func TestResourceCommandsBelieveNoOtherProgram(t *testing.T) {
 	r := &resourceRig{T: t, addr: newStandIn(t, 200, `{"ok":true}`).addr()}
 	for _, line := range []string{"create k --data 1", "get x", "find email a", "list", "delete x"} {
 		r.fails(line, "not from a node")
+	}
+}
+
+func TestACommandStaysWithTheNodeThatResponded(t *testing.T) {
+	r := newResourceRig(t)
+	var asked atomic.Int32
+	down := r.listen(func(http.ResponseWriter, *http.Request) {
+		asked.Add(1)
+		panic(http.ErrAbortHandler)
+	})
+	c := target{reach: reach{[]string{down, r.addr}, time.Minute}, onNextNode: func(string, error) {}}
+	for range 20 {
+		if err := c.call(t.Context(), "GET", "/resources", nil, nil, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if asked.Load() >= 20 { // it is 1, unless a probe of the other node times out
+		t.Error("every call asks the node that is down")
+	}
+}
+
+func TestAnUnknownPathIsNoMissingResource(t *testing.T) {
+	r := newResourceRig(t)
+	r.addr = r.listen(func(w http.ResponseWriter, req *http.Request) {
+		req.URL.Path = "/v1" + req.URL.Path
+		r.api.ServeHTTP(w, req)
+	})
+	for _, line := range []string{"create k --data 1", "get x", "find email a", "list", "delete x", "import -"} {
+		r.fails(line, r.addr+" does not know the path")
 	}
 }

@@ -72,6 +72,7 @@ func (c *serveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
+	go warnOfLateUnique(s.ctx, node, c.Unique, log)
 	audit := wire.NewAudit(newLogger(s.stderr, "json", slog.LevelInfo).With("node", c.NodeID))
 	proxy := &gatewayServer{} // without --upstream it stays empty, and does nothing
 	if gatewayListener != nil {

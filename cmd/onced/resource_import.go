@@ -1,0 +1,71 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"time"
+
+	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/importer"
+)
+
+type resourceImportCmd struct {
+	resourceTarget
+	File      string          `arg:"" nonempty:"" help:"JSON Lines or one JSON array. Use - for standard input."`
+	Format    importer.Format `enum:"auto,export,bodies,documents" default:"auto" help:"What the records are: export (of onced resource list), bodies (of POST /create) or documents. With auto, the first record decides."`
+	KeyPrefix string          `nonempty:"" placeholder:"TEXT" help:"Use new idempotency keys, so that records are stored again. It replaces the default prefix, import:, or goes before the key of a body."`
+}
+
+func (*resourceImportCmd) Help() string {
+	return "Prints one JSON line for each record. The exit status is 0 only if every record is in the cluster. Identical documents become one resource, and an export that is imported into its own cluster makes copies. An outage that lasts for --timeout ends the run."
+}
+
+func (c *resourceImportCmd) Run(s *session) error {
+	if importer.CheckKeyPrefix(c.KeyPrefix) != nil {
+		return fmt.Errorf("--key-prefix %.40q makes invalid keys: use up to 223 visible ASCII characters", c.KeyPrefix)
+	}
+	input := io.NopCloser(s.stdin)
+	if c.File != "-" {
+		if err := interruptible(s.ctx, func() (err error) { input, err = os.Open(c.File); return err }); err != nil {
+			return err
+		}
+	}
+	defer input.Close()
+	nodes, err := c.connect(s)
+	if err != nil {
+		return err
+	}
+	run := importer.Import{Cluster: nodes, Format: c.Format, KeyPrefix: c.KeyPrefix, Namespace: c.Namespace, Outcomes: s.stdout, Messages: s.stderr}
+	if stderr, ok := s.stderr.(textWriter); ok && isTerminal(stderr.to) {
+		run.Terminal, run.OutcomesOnTerminal = stderr.to, isTerminal(s.rawStdout)
+	}
+	return run.Run(s.ctx, input)
+}
+
+// connect first reads from the cluster, because the import would retry a wrong address until --timeout.
+func (c *resourceImportCmd) connect(s *session) (*importer.Cluster, error) {
+	file, token, err := c.read()
+	if err != nil {
+		return nil, err
+	}
+	cfg := client.Config{Token: token, Timeout: c.Timeout, Insecure: true} // plainTextWarning has run
+	for _, addr := range c.Addr {
+		scheme, hostPort, err := c.base(addr)
+		if err != nil {
+			return nil, err
+		}
+		cfg.Nodes = append(cfg.Nodes, scheme+"://"+hostPort)
+	}
+	if _, err := c.page(s, url.Values{"limit": {"1"}}); err != nil {
+		return nil, importer.Incomplete(err)
+	}
+	if err := c.checkOneCluster(s.ctx, 5*compareTimeout); err != nil {
+		return nil, fmt.Errorf("nothing was imported: %w", err)
+	}
+	transport := &http.Transport{DialContext: (&net.Dialer{Timeout: 2 * time.Second}).DialContext, TLSHandshakeTimeout: 5 * time.Second, MaxIdleConnsPerHost: importer.Callers}
+	return importer.NewCluster(cfg, file.Operator(transport))
+}

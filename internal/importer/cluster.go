@@ -1,0 +1,123 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"regexp"
+	"time"
+
+	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/link"
+)
+
+// Cluster stores single records. The Go library retries them, and fails over.
+type Cluster struct {
+	own   *client.Client // for the namespace of the credentials
+	named *client.Client // for all others. It is slower, because a link cannot carry ?namespace=
+}
+
+// NewCluster returns a Cluster that sends its requests through transport.
+func NewCluster(cfg client.Config, transport http.RoundTripper) (*Cluster, error) {
+	cfg.HTTPClient = &http.Client{Transport: link.Transport{RoundTripper: transport}}
+	own, err := client.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	cfg.HTTPClient = &http.Client{Transport: namespaceTransport{transport}}
+	named, err := client.New(cfg)
+	return &Cluster{own, named}, err
+}
+
+// in returns the context and the client for a call in a namespace.
+func (c *Cluster) in(ctx context.Context, namespace string) (context.Context, *client.Client) {
+	if namespace == "" {
+		return ctx, c.own
+	}
+	return context.WithValue(ctx, namespaceKey{}, namespace), c.named
+}
+
+type namespaceKey struct{}
+
+// namespaceTransport adds the namespace of a request's context, for which the library has no option.
+type namespaceTransport struct{ next http.RoundTripper }
+
+func (t namespaceTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if namespace, ok := r.Context().Value(namespaceKey{}).(string); ok {
+		r = r.Clone(r.Context())
+		r.URL.RawQuery = "namespace=" + url.QueryEscape(namespace)
+	}
+	return t.next.RoundTrip(r)
+}
+
+// store creates the resource of r, and fills in its outcome. It returns only errors that the next record
+// would get too, such as a full store.
+func (c *Cluster) store(ctx context.Context, r record, o *Outcome) error {
+	ctx, nodes := c.in(ctx, r.namespace)
+	created, err := nodes.CreateResource(ctx, r.data, client.CreateOptions{Key: r.key})
+	if err != nil {
+		return o.refuse(err)
+	}
+	if !created.Replayed {
+		o.Result, o.ID = Created, created.ID
+		return nil
+	}
+	switch _, err := nodes.GetResource(ctx, created.ID); { // a key replays its 201 also after a delete
+	case errors.Is(err, client.ErrNotFound):
+		o.Result, o.Error = Failed, fmt.Sprintf("it was imported as %s, which has since been deleted. To store it again, %s", created.ID, newKeyAdvice)
+	case err != nil:
+		return err
+	default:
+		o.Result, o.ID = AlreadyImported, created.ID
+	}
+	return nil
+}
+
+// newKeyAdvice says "only", because a new prefix for the whole file would copy all its other records.
+const newKeyAdvice = "import only such lines, with a new --key-prefix"
+
+// refuse fills in o if err concerns only its record, and otherwise returns err.
+func (o *Outcome) refuse(err error) error {
+	switch e, ok := errors.AsType[*client.Error](err); {
+	case !ok, unknownNamespace.MatchString(e.Detail):
+		return err
+	case e.Is(client.ErrForbidden) && o.Namespace != "":
+		return errors.New("an export of all namespaces needs an operator: pass the cluster file with --tls, or an operator's token")
+	case e.Is(client.ErrDuplicateResource):
+		o.Result, o.DuplicateOf = Duplicate, e.ResourceID
+		o.Error = fmt.Sprintf("a unique value was taken by %s. The key replays this 409, so after you have removed the conflict, %s", e.ResourceID, newKeyAdvice)
+	case e.Is(client.ErrKeyReused), e.Is(client.ErrResponseNotKept), e.Is(client.ErrOutcomeUnknown), e.Is(client.ErrCancelled):
+		o.Result, o.Error = Failed, fmt.Sprintf("%v. If the cluster lacks the record, %s", err, newKeyAdvice)
+	case e.Is(client.ErrBadRequest), e.Status == http.StatusRequestEntityTooLarge:
+		o.Result, o.Error = Failed, err.Error()
+	default:
+		return err
+	}
+	return nil
+}
+
+// ExplainRelease replaces the response of a release up to 0.6.0 to a call on the resources of another
+// namespace. Its advice, "leave it out", leads to the wrong namespace. Other errors stay as they are.
+func ExplainRelease(err error) error {
+	if err != nil && unknownNamespace.MatchString(err.Error()) {
+		return errors.New("a node runs an older release, which cannot reach the resources of other namespaces: upgrade all nodes first")
+	}
+	return err
+}
+
+var unknownNamespace = regexp.MustCompile(`query parameter "(namespace|all_namespaces)" is not known`)
+
+// expiry returns when the key of a record that the cluster has responded to expires.
+func (c *Cluster) expiry(ctx context.Context, r record) (time.Time, error) {
+	ctx, nodes := c.in(ctx, r.namespace)
+	key, err := nodes.Get(ctx, r.key, "")
+	if errors.Is(err, client.ErrKeyUnknown) { // it has expired already
+		return time.Now(), nil
+	}
+	if err != nil {
+		return time.Time{}, err
+	}
+	return key.ExpiresAt, nil
+}

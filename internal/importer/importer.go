@@ -1,0 +1,141 @@
+// Package importer is `onced resource import`. It creates a resource for each record of a stream, under a
+// key that depends only on that record. So an import keeps no state: a second run gets replays for what
+// the first has stored.
+//
+//	read ──► 128 callers ──► the cluster
+//	  └────► a queue in the order of the input ──► report
+package importer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+)
+
+const (
+	// Callers is the number of concurrent creates.
+	Callers = 128
+	// At most maxQueued records of together maxQueuedBytes are read but not yet reported. So records of
+	// 1 MiB go four at a time, which also spares the memory of the nodes.
+	maxQueued, maxQueuedBytes = 1024, 4 << 20
+)
+
+// Import has the settings of a run.
+type Import struct {
+	Cluster   *Cluster
+	Format    Format
+	KeyPrefix string    // or "" for the default keys
+	Namespace string    // or "" for that of the record, or else of the credentials
+	Outcomes  io.Writer // gets a line of JSON for each record
+	Messages  io.Writer
+
+	Terminal           io.Writer // the terminal behind Messages, for progress, or nil
+	OutcomesOnTerminal bool
+}
+
+// job is a record on its way.
+type job struct {
+	record
+	format  Format // "" before the first valid record
+	size    int64
+	done    chan struct{} // closed when outcome is final
+	outcome Outcome       // without a Result if the run has ended first
+}
+
+type run struct {
+	Import
+	work, queue chan *job
+	room        *semaphore.Weighted // of maxQueuedBytes
+}
+
+// Run returns nil if every record of the input is in the cluster.
+func (i Import) Run(ctx context.Context, input io.Reader) error {
+	defer i.Cluster.own.CloseIdleConnections()
+	// When running ends, no further create begins. Those in flight finish, and are reported.
+	running, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	r := run{i, make(chan *job), make(chan *job, maxQueued), semaphore.NewWeighted(maxQueuedBytes)}
+	for range Callers {
+		go func() {
+			for j := range r.work {
+				if running.Err() == nil {
+					if err := i.Cluster.store(ctx, j.record, &j.outcome); err != nil {
+						stop(err)
+					}
+				}
+				close(j.done)
+			}
+		}()
+	}
+	readErr := make(chan error, 1)
+	go func() {
+		readErr <- r.read(running, input)
+		close(r.work)
+		close(r.queue)
+	}()
+
+	report := &report{Import: i, counts: map[Result]int{}, ticks: time.Tick(time.Second / 4)}
+	for j := r.next(running, report); j != nil; j = r.next(running, report) {
+		if err := report.add(ctx, j); err != nil {
+			stop(err)
+		}
+		r.room.Release(j.size)
+	}
+	if running.Err() != nil { // do not wait for read, which a pipe may block
+		report.tick()
+		if report.pastDeadline {
+			return report.end(fmt.Errorf("the import is incomplete: %v. Import only the lines that got no id", context.Cause(running)))
+		}
+		return report.end(Incomplete(context.Cause(running)))
+	}
+	return report.end(<-readErr)
+}
+
+// Incomplete returns the error of a run that cannot go on.
+func Incomplete(cause error) error {
+	return fmt.Errorf("the import is incomplete: %v. Run the same command again to finish it", ExplainRelease(cause))
+}
+
+// read hands each record to a caller, and to the queue.
+func (r *run) read(ctx context.Context, input io.Reader) error {
+	p := parser{format: r.Format, keyPrefix: r.KeyPrefix}
+	return split(input, func(at Position, text []byte) error {
+		rec, mistake := p.parse(text)
+		if p.shape == exportedAll && r.Namespace != "" {
+			return errors.New("an export of all namespaces goes back into its namespaces: leave out --namespace, or export a single namespace")
+		}
+		j := &job{record: rec, format: p.shape.format, size: min(int64(len(text)), maxQueuedBytes), done: make(chan struct{})}
+		j.namespace = cmp.Or(rec.namespace, r.Namespace)
+		j.outcome = Outcome{Position: at, OldID: rec.oldID, Namespace: rec.namespace}
+		if err := r.room.Acquire(ctx, j.size); err != nil {
+			return err
+		}
+		r.queue <- j
+		if mistake != nil {
+			j.outcome.Result, j.outcome.Error = Failed, mistake.Error()
+			close(j.done)
+		} else {
+			r.work <- j
+		}
+		return nil
+	})
+}
+
+// next returns the next job of the queue, or nil at the end of the input or the run.
+func (r *run) next(running context.Context, report *report) *job {
+	for running.Err() == nil || len(r.queue) > 0 {
+		select {
+		case j := <-r.queue:
+			return j
+		case <-report.ticks:
+			report.tick()
+		case <-running.Done():
+		}
+	}
+	return nil
+}

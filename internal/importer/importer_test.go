@@ -1,0 +1,194 @@
+package importer
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/onced/onced/api"
+	"github.com/onced/onced/client"
+	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/internal/link"
+	"github.com/onced/onced/internal/tests/inprocess"
+	"github.com/onced/onced/internal/tests/virtual"
+)
+
+const ttl = 20 * time.Second
+
+// rig is an import into a real node with --unique email.
+type rig struct {
+	Import
+	t           *testing.T
+	server      *httptest.Server
+	wantedALink atomic.Bool
+	outcomes    []Outcome // of the last run
+	said        string    // its messages and its error
+}
+
+func withRig(t *testing.T, test func(*testing.T, *rig), change ...func(*cluster.Config)) {
+	virtual.Test(t, func(t *testing.T) {
+		configs := inprocess.Configs(t, 1)
+		for _, f := range change {
+			f(&configs[0])
+		}
+		node := api.New(api.Config{Cluster: inprocess.Start(t, configs)[0], Unique: []string{"email"}, TTL: ttl, MaxBody: 1 << 10})
+		r := &rig{t: t}
+		r.server = virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+			if req.Header.Get(link.OfferHeader) != "" {
+				r.wantedALink.Store(true)
+			}
+			time.Sleep(time.Duration(1000-min(req.ContentLength, 1000)) * time.Microsecond) // longer records overtake
+			node.ServeHTTP(w, req)
+		}))
+		nodes, err := NewCluster(client.Config{Nodes: []string{r.server.URL}, Timeout: 5 * time.Second}, virtual.Transport(t))
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Import = Import{Cluster: nodes, Format: Auto}
+		test(t, r)
+	})
+}
+
+// run imports the parts of an input. It checks whether that succeeds, and a part of the messages.
+func (r *rig) run(succeeds bool, message string, input ...io.Reader) {
+	r.t.Helper()
+	var out, said strings.Builder
+	r.Outcomes, r.Messages, r.outcomes = &out, &said, nil
+	err := r.Run(r.t.Context(), io.MultiReader(input...))
+	if r.said = fmt.Sprint(&said, err); (err == nil) != succeeds || !strings.Contains(r.said, message) {
+		r.t.Fatalf("want success %v and %q, got:\n%s", succeeds, message, r.said)
+	}
+	for line := range strings.Lines(out.String()) {
+		var o Outcome
+		if err := json.Unmarshal([]byte(line), &o); err != nil {
+			r.t.Fatal(err)
+		}
+		r.outcomes = append(r.outcomes, o)
+	}
+}
+
+func lines(all ...string) io.Reader { return strings.NewReader(strings.Join(all, "\n") + "\n") }
+
+// meanwhile is an empty part of the input. It runs after all earlier records are reported.
+type meanwhile func()
+
+func (f meanwhile) Read([]byte) (int, error) {
+	time.Sleep(time.Second)
+	f()
+	return 0, io.EOF
+}
+
+func TestASecondRunReportsTheSameIDsInOrder(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		var export []string
+		for i := range Callers + 20 {
+			export = append(export, fmt.Sprintf(`{"id":"%d","data":%[1]d.10000000000000000001}`, i+1))
+		}
+		r.run(true, "Format: export", lines(export[:20]...))
+		first := r.outcomes
+		r.run(true, "128 created, 20 already imported, 0 duplicate, 0 failed", lines(export...))
+		for i := range export {
+			o := r.outcomes[i]
+			stored, err := r.Cluster.own.GetResource(t.Context(), o.ID)
+			if err != nil || o.Line != i+1 || o.OldID != fmt.Sprint(i+1) || string(stored.Data) != o.OldID+".10000000000000000001" || i < 20 && o.ID != first[i].ID {
+				t.Fatalf("outcome %d is %+v, with %s, %v", i, o, stored, err)
+			}
+		}
+		if !r.wantedALink.Load() {
+			t.Error("the import asked for no link")
+		}
+	})
+}
+
+func TestARefusedRecordStopsNoOther(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		request := func(key, data string) string { return fmt.Sprintf(`{"idempotencyKey":%q,"data":%s}`, key, data) }
+		r.run(false, "2 created, 0 already imported, 0 duplicate, 4 failed", lines(request("a", "1")), meanwhile(func() {}),
+			lines("{", request("a", "2"), request("b", "null"), request("c", strings.Repeat("1", 2000))), meanwhile(func() {}), lines(request("d", "1")))
+		if !strings.Contains(r.said, "line 3: failed: key-reused") {
+			t.Error(r.said)
+		}
+	})
+}
+
+func TestSuccessMeansThatEveryRecordIsStoredNow(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		const ann, twin = `{"email":"a"}`, `{"email":"a","twin":true}`
+		r.run(true, "1 created, 1 already imported", lines(ann, ann))
+		id := r.outcomes[0].ID
+		r.run(false, "1 duplicate", lines(twin))
+		if o := r.outcomes[0]; o.ID != "" || o.DuplicateOf != id {
+			t.Errorf("the duplicate of %s is %+v", id, o)
+		}
+		if err := r.Cluster.own.DeleteResource(t.Context(), id); err != nil {
+			t.Fatal(err)
+		}
+		for _, line := range []string{ann, twin} {
+			if r.run(false, "only such lines, with a new --key-prefix", lines(line)); r.outcomes[0].ID != "" {
+				t.Errorf("got an id in %+v", r.outcomes)
+			}
+		}
+		r.KeyPrefix = "again:"
+		r.run(true, "1 created", lines(twin))
+	})
+}
+
+func TestTheDeadlineIsThatOfTheOldestKey(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(1500 * time.Millisecond))) // far from the next second
+		deadline := "until " + time.Now().Add(ttl).Format(time.RFC3339)
+		r.run(true, deadline, lines(`{"n":1}`))
+		time.Sleep(ttl / 2)
+		if r.run(true, deadline, lines(`{"n":0}`, `{"n":1}`)); strings.Contains(r.said, "Warning") {
+			t.Error(r.said)
+		}
+		r.run(true, "the first keys have expired", lines(`{"n":1}`), meanwhile(func() { time.Sleep(ttl / 2) }))
+		r.run(false, ". Import only the lines", lines(`{"n":2}`), meanwhile(func() { time.Sleep(ttl); r.server.Close() }), lines(`{}`))
+	})
+}
+
+func TestAnOutageEndsTheRunThoughThePipeIsOpen(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		open, w := io.Pipe()
+		defer w.Close()
+		var terminal strings.Builder
+		r.Terminal = &terminal
+		r.run(false, "Run the same command again", lines(`[{"n":1},`), meanwhile(r.server.Close), lines(`{"n":2},`), open)
+		if shown := terminal.String(); len(r.outcomes) != 1 || strings.Count(shown, "\r1 created") < 4 || !strings.HasSuffix(shown, "\x1b[K") {
+			t.Errorf("got %+v, and the progress %q", r.outcomes, shown)
+		}
+	})
+}
+
+func TestAFullStoreEndsTheRun(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		time.Sleep(5 * time.Second) // the node measures its store
+		input := strings.NewReader(strings.Repeat("{}\n", 100_000))
+		if r.run(false, "(507). Run the same command again", input); len(r.outcomes) > 0 {
+			t.Errorf("got %d outcomes", len(r.outcomes))
+		}
+	}, func(c *cluster.Config) { c.MaxStore = 1 })
+}
+
+func TestASignalOrALostOutputIsNoSuccess(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		r.Outcomes, r.Messages = io.Discard, io.Discard
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		if r.Run(ctx, io.MultiReader(lines("{}"), meanwhile(cancel))) == nil {
+			t.Error("an interrupted run succeeds")
+		}
+		_, closed := io.Pipe()
+		closed.Close()
+		if r.Outcomes = closed; r.Run(t.Context(), lines("{}")) == nil {
+			t.Error("a run without output succeeds")
+		}
+	})
+}

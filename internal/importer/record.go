@@ -1,0 +1,135 @@
+package importer
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"unicode/utf8"
+
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
+)
+
+// This file turns the text of a record into the arguments of its create.
+
+// Format says which part of a record is stored, and where its idempotency key comes from.
+type Format string
+
+const (
+	Auto      Format = "auto"      // the first valid object decides
+	Export    Format = "export"    // {"id":…,"data":…}, with "namespace" in an export of all namespaces
+	Bodies    Format = "bodies"    // {"idempotencyKey":…,"data":…}
+	Documents Format = "documents" // the whole record is stored
+)
+
+// shape is what all records of one input have in common.
+type shape struct {
+	format Format
+	fields string // for messages
+}
+
+var (
+	exported    = shape{Export, "id and data"}
+	exportedAll = shape{Export, "id, data and namespace"}
+	body        = shape{Bodies, "idempotencyKey and data"}
+	document    = shape{format: Documents}
+)
+
+func shapeOf(text []byte) (_ shape, fields map[string]json.RawMessage) {
+	switch err := json.Unmarshal(text, &fields); {
+	case err != nil, fields["data"] == nil:
+	case len(fields) == 2 && fields["id"] != nil:
+		return exported, fields
+	case len(fields) == 3 && fields["id"] != nil && fields["namespace"] != nil:
+		return exportedAll, fields
+	case len(fields) == 2 && fields["idempotencyKey"] != nil:
+		return body, fields
+	}
+	return document, nil
+}
+
+// LooksLikeInput reports whether a JSON value is an array of objects, a line of an export, or a body.
+func LooksLikeInput(value []byte) bool {
+	found, _ := shapeOf(value)
+	return found != document || arrayOfObjects.Match(value)
+}
+
+type record struct {
+	key, namespace, oldID string
+	data                  json.RawMessage
+}
+
+type parser struct {
+	format    Format // as the user gave it
+	keyPrefix string
+	shape     shape // zero until a record has set it
+}
+
+func (p *parser) parse(text []byte) (record, error) {
+	if len(text) > maxRecord {
+		return record{}, errTooLarge
+	}
+	if !utf8.Valid(text) {
+		return record{}, errors.New("the record is not valid UTF-8: save the file as UTF-8")
+	}
+	canonical, err := wire.AppendCanonical(make([]byte, 0, len(text)), text, wire.AsSent)
+	if err != nil {
+		return record{}, errors.New("the record " + wire.JSONMistake(err))
+	}
+	if canonical[0] != '{' && p.format != Documents {
+		return record{}, fmt.Errorf("the record %.40s is not a JSON object: to store such values, pass --format documents", canonical)
+	}
+	found, fields := document, map[string]json.RawMessage(nil)
+	if p.format != Documents && p.shape != document {
+		found, fields = shapeOf(text)
+	}
+	if p.shape == (shape{}) && (p.format == Auto || p.format == found.format) {
+		p.shape = found
+	}
+	switch {
+	case found != p.shape:
+		want := cmp.Or(p.shape, map[Format]shape{Export: exported, Bodies: body}[p.format])
+		return record{}, fmt.Errorf("the format is %s, so the record must have exactly the fields %s: correct it, or import it separately", want.format, want.fields)
+	case found == document:
+		return record{key: p.derivedKey("document:", canonical), data: text}, nil
+	case found == body:
+		return p.parseBody(fields)
+	}
+	return p.parseExported(fields)
+}
+
+func (p *parser) parseBody(fields map[string]json.RawMessage) (record, error) {
+	key, err := stringField(fields, "idempotencyKey")
+	r := record{key: p.keyPrefix + key, data: fields["data"]}
+	return r, cmp.Or(err, rules.CheckKey(r.key))
+}
+
+func (p *parser) parseExported(fields map[string]json.RawMessage) (record, error) {
+	id, err := stringField(fields, "id")
+	r := record{key: p.derivedKey("id:", []byte(id)), oldID: id, data: fields["data"]}
+	if err == nil && p.shape == exportedAll {
+		r.namespace, err = stringField(fields, "namespace")
+	}
+	return r, err
+}
+
+func stringField(fields map[string]json.RawMessage, name string) (value string, _ error) {
+	if json.Unmarshal(fields[name], &value) != nil || value == "" {
+		return "", fmt.Errorf("%s is %.40s: use a string that is not empty, or store whole records with --format documents", name, fields[name])
+	}
+	return value, nil
+}
+
+// derivedKey returns the prefix and 128 bits of SHA-256. The derivation must never change: an import that
+// is repeated with a later release would store every record again.
+func (p *parser) derivedKey(kind string, identity []byte) string {
+	sum := sha256.Sum256(append([]byte(kind), identity...))
+	return fmt.Sprintf("%s%x", cmp.Or(p.keyPrefix, "import:"), sum[:16])
+}
+
+// CheckKeyPrefix returns an error if the keys with this prefix would be invalid.
+func CheckKeyPrefix(prefix string) error {
+	return rules.CheckKey((&parser{keyPrefix: prefix}).derivedKey("", nil))
+}

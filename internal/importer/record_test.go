@@ -1,0 +1,111 @@
+package importer
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"golang.org/x/text/encoding/unicode"
+)
+
+// read describes each record of the input, and the error that ends it.
+func read(input io.Reader, format Format) (found []string) {
+	p := parser{format: format}
+	err := split(input, func(at Position, text []byte) error {
+		r, err := p.parse(text)
+		if err != nil {
+			found = append(found, fmt.Sprintf("%v: %v", at, err))
+		} else {
+			found = append(found, fmt.Sprintf("%v: %s %s", at, p.shape.format, strings.TrimSpace(string(r.data))))
+		}
+		return nil
+	})
+	if err != nil {
+		found = append(found, "end: "+err.Error())
+	}
+	return found
+}
+
+// Never change these keys. They are from sha256sum, as in: printf 'id:old-1' | sha256sum | cut -c -32
+func TestEveryReleaseDerivesTheSameKeys(t *testing.T) {
+	for _, c := range []struct{ prefix, text, want string }{
+		{"", `{"id":"old-1","data":1}`, "import:79860e1a8bbde7614680fa8e804d68e9"},
+		{"", `{"namespace":"shop","data":2,"id":"old\u002d1"}`, "import:79860e1a8bbde7614680fa8e804d68e9"},
+		{"again-", `{"id":"old-1","data":1}`, "again-79860e1a8bbde7614680fa8e804d68e9"},
+		{"", `{"a":"é<","n":[1.0,9007199254740993]}`, "import:76e28141d94c867858d380692fe03edf"},
+		{"", `{ "n": [1.0, 9007199254740993], "a": "\u00e9\u003c" }` + "\r\n", "import:76e28141d94c867858d380692fe03edf"},
+		{"", `{"idempotencyKey":"k","data":1}`, "k"},
+		{"again-", `{"idempotencyKey":"k","data":1}`, "again-k"},
+	} {
+		p := parser{format: Auto, keyPrefix: c.prefix}
+		if r, err := p.parse([]byte(c.text)); err != nil || r.key != c.want {
+			t.Errorf("%s has the key %q, %v, want %q", c.text, r.key, err, c.want)
+		}
+	}
+}
+
+func TestTheEncodingMakesNoDifference(t *testing.T) {
+	const a, b = `{"name":"Zoë 😀 ` + "\ufeff" + `\"],\\"}`, `{"n":[12345678901234567890.10,{}]}`
+	for text, want := range map[string]string{
+		"\r\n" + a + "\r\n \r\n\ufeff" + b:      "line 2: documents " + a + "|line 4: documents " + b,
+		"[\r\n" + a + "\r\n,\r\n" + b + "]\r\n": "line 2, item 1: documents " + a + "|line 4, item 2: documents " + b,
+	} {
+		for _, text := range []string{text, "\ufeff" + text} {
+			little, _ := unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM).NewEncoder().String(text)
+			big, _ := unicode.UTF16(unicode.BigEndian, unicode.IgnoreBOM).NewEncoder().String(text)
+			for _, saved := range []string{text, little, big} {
+				if got := strings.Join(read(iotest.OneByteReader(strings.NewReader(saved)), Auto), "|"); got != want {
+					t.Errorf("%q\ngot  %s\nwant %s", saved, got, want)
+				}
+			}
+		}
+	}
+}
+
+func TestFormatsAndBadInput(t *testing.T) {
+	const line, all, request = `{"id":"a","data":1}` + "\n", `{"id":"a","data":1,"namespace":"n"}` + "\n", `{"idempotencyKey":"k","data":2}` + "\n"
+	for _, c := range []struct {
+		format      Format
+		input, want string // want has a part of each description, and a | after it
+	}{
+		{"", " \n", ""},
+		{"", "[ ]", ""},
+		{"", line + request + all + "{}\n" + line, "export 1|fields id and data|fields id and data|fields id and data|line 5: export 1|"},
+		{"", all + line, "export 1|id, data and namespace|"},
+		{"", request + line, "bodies 2|idempotencyKey and data|"},
+		{"", `{"id":"a","data":1,"more":2}` + "\n" + line, `documents {"id"|documents {"id"|`},
+		{"", `{"ID":"a","Data":1}`, "documents|"},
+		{"", `{"id":7,"data":1}`, "--format documents|"},
+		{"", `{"id":"a","data":1,"namespace":null}`, "namespace is null|"},
+		{"", `{"idempotencyKey":"","data":1}`, `idempotencyKey is ""|`},
+		{"", `{"idempotencyKey":"é","data":1}`, "key-invalid|"},
+		{Documents, line, `documents {"id"|`},
+		{Documents, "[1,2]\n3", "line 1: documents [1,2]|line 2: documents 3|"},
+		{Export, "{}\n" + line, "fields id and data|export 1|"},
+		{Bodies, line, "idempotencyKey and data|"},
+
+		{"", `{"id":` + "\n" + line, "line 1: the record is not valid JSON|line 2: export 1|"},
+		{"", `a","data":1}` + "\n" + line, "line 1: the record is not valid JSON|line 2: export 1|"},
+		{"", "{}{}\n{\"a\":\"\xe9\"}\n\"{}\"\n{}", "not valid JSON|as UTF-8|not a JSON object|line 4: documents|"},
+		{"", "{}\n" + strings.Repeat("x", maxRecord+1<<17) + "\n{}", "documents|16 MiB|line 3: documents|"},
+		{"", "email,name\na@example.com,Ann\n", "Convert CSV|"},
+		{"", "\"email\";\"name\"\r\n", "Convert CSV|"},
+		{"", "{\"users\": [\n{}\n]}", "end: the first object spans several lines|"},
+		{"", `[{"a":1,"a":2},null,{"a":NaN},{}]`, "twice|not a JSON object|not valid JSON|item 4: documents|"},
+		{"", "[{},\n\"tags\":1,{}]", "documents|end: the array cannot be read from line 2, item 2|"},
+		{"", "[{},", "documents|closing bracket|"},
+		{"", "[{}]\n[{}]", "documents|from line 2 on|"},
+	} {
+		got, want := read(strings.NewReader(c.input), cmp.Or(c.format, Auto)), strings.Split(c.want, "|")
+		ok := len(got) == len(want)-1
+		for i := range got {
+			ok = ok && strings.Contains(got[i], want[i])
+		}
+		if !ok {
+			t.Errorf("%.100q\ngot  %q\nwant %s", c.input, got, c.want)
+		}
+	}
+}

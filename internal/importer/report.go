@@ -1,0 +1,139 @@
+package importer
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"regexp"
+	"time"
+)
+
+// Result is what became of a record.
+type Result string
+
+const (
+	Created         Result = "created"
+	AlreadyImported Result = "already-imported" // by an earlier run, an identical record, or a try whose response was lost
+	Duplicate       Result = "duplicate"
+	Failed          Result = "failed"
+)
+
+// Outcome is a line of the output.
+type Outcome struct {
+	Position
+	Result      Result `json:"result"`
+	ID          string `json:"id,omitempty"` // only if the record is stored: users then delete OldID
+	OldID       string `json:"old_id,omitempty"`
+	Namespace   string `json:"namespace,omitempty"`
+	DuplicateOf string `json:"duplicate_of,omitempty"`
+	Error       string `json:"error,omitempty"`
+}
+
+var formatNotes = map[Format]string{
+	Export:    "The field data of each record is stored under a new ID, so an import into the export's own cluster makes copies",
+	Bodies:    "Each record is a body of POST /create, with its own key",
+	Documents: "Each record is stored whole, and identical documents become one resource",
+}
+
+// report prints all that a run prints, from one goroutine.
+type report struct {
+	Import
+	ticks        <-chan time.Time
+	first        *job // the first that has a format
+	total        int
+	counts       map[Result]int
+	deadline     time.Time // when the first key expires, or zero
+	pastDeadline bool      // the warning is printed
+	showing      bool      // the terminal's last line has the progress
+}
+
+// add waits for the outcome of j, and prints it.
+func (r *report) add(ctx context.Context, j *job) error {
+	if r.first == nil && j.format != "" {
+		r.first = j
+		r.say("Format: %s (see --format). %s.", j.format, formatNotes[j.format])
+	}
+	r.await(j)
+	o := j.outcome
+	if o.Result == "" {
+		return nil
+	}
+	r.total++
+	r.counts[o.Result]++
+	if r.counts[o.Result] == 1 && o.Result != Failed { // the first replay has an older key than the first create
+		r.learnDeadline(ctx, j.record)
+	}
+	if o.Error != "" {
+		r.say("%v: %s: %s.", o.Position, o.Result, o.Error)
+	}
+	if r.OutcomesOnTerminal {
+		r.clearProgress()
+	}
+	return json.NewEncoder(r.Outcomes).Encode(o)
+}
+
+func (r *report) await(j *job) {
+	for {
+		select {
+		case <-j.done:
+			return
+		case <-r.ticks:
+			r.tick()
+		}
+	}
+}
+
+func (r *report) learnDeadline(ctx context.Context, rec record) {
+	switch expiry, err := r.Cluster.expiry(ctx, rec); {
+	case err != nil:
+		r.say("Warning: a second run is safe only within the nodes' --ttl, and the deadline could not be read: %v.", err)
+	case r.deadline.IsZero() || r.deadline.Sub(expiry) > time.Second:
+		r.deadline = expiry
+		r.say("This import is safe to run again until %s, when its first keys expire.", expiry.Local().Format(time.RFC3339))
+	}
+}
+
+// tick watches the deadline, and shows the progress.
+func (r *report) tick() {
+	if !r.pastDeadline && !r.deadline.IsZero() && time.Now().After(r.deadline) {
+		r.pastDeadline = true
+		r.say("Warning: the first keys have expired, so a second run would store their records again. Keep this run's output, and import only the lines that got no id.")
+	}
+	if r.Terminal != nil && r.total > 0 {
+		r.showing = true
+		fmt.Fprint(r.Terminal, "\r", r.summary())
+	}
+}
+
+func (r *report) clearProgress() {
+	if r.showing {
+		r.showing = false
+		fmt.Fprint(r.Terminal, "\r\x1b[K")
+	}
+}
+
+func (r *report) say(format string, args ...any) {
+	r.clearProgress()
+	fmt.Fprintf(r.Messages, format+"\n", args...)
+}
+
+func (r *report) summary() string {
+	return fmt.Sprintf("%d created, %d already imported, %d duplicate, %d failed", r.counts[Created], r.counts[AlreadyImported], r.counts[Duplicate], r.counts[Failed])
+}
+
+var fieldWithObjects = regexp.MustCompile(`":\s*\[\s*\{`)
+
+// end prints the summary, and returns the error of the run. err is why it ended early, or nil.
+func (r *report) end(err error) error {
+	r.tick()
+	if r.total == 1 && r.first != nil && r.first.format == Documents && fieldWithObjects.Match(r.first.data) {
+		r.say("Warning: the whole input is ONE record. If a field such as users holds the records, import the output of `jq -c '.users[]' FILE` instead.")
+	}
+	if r.total > 0 || err == nil {
+		r.say("%s.", r.summary())
+	}
+	if missing := r.counts[Duplicate] + r.counts[Failed]; missing > 0 && err == nil {
+		return fmt.Errorf("%d of %d records were not imported: see their lines above", missing, r.total)
+	}
+	return err
+}

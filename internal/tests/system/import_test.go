@@ -1,0 +1,164 @@
+package system
+
+import (
+	"bufio"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/internal/tests/released"
+)
+
+var importUsers = flag.Int("import-users", 1200, "the number of users in TestAnImportSurvivesTwoKills, such as 100000")
+
+// dataOfExport returns the data of each resource, sorted.
+func dataOfExport(t *testing.T, export string) (all []string) {
+	for line := range strings.Lines(export) {
+		var resource struct{ Data json.RawMessage }
+		if err := json.Unmarshal([]byte(line), &resource); err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, string(resource.Data))
+	}
+	slices.Sort(all)
+	return all
+}
+
+// The cluster has no --unique, so only the keys prevent copies.
+func TestAnImportSurvivesTwoKills(t *testing.T) {
+	t.Parallel()
+	c := startProcesses(t, 3)
+	users := make([]string, *importUsers)
+	for i := range users {
+		users[i] = fmt.Sprintf(`{"email":"%09d@example.com","name":"Zoë <%[1]d>","n":9007199254740993}`, i)
+	}
+	addr := "--addr=" + strings.Join(c.nodes.URLs(), ",")
+	var first process.Process
+	first.EndWith(t, "the first import")
+	command := exec.Command(built(t, binary), "resource", "import", "-", addr)
+	stdin, _ := command.StdinPipe() // if a pipe fails, so does Start
+	stdout, _ := command.StdoutPipe()
+	if err := first.Start(command); err != nil {
+		t.Fatal(err)
+	}
+	// feed sends a third of the users, and returns when half of those are reported.
+	third, outcomes := len(users)/3, bufio.NewScanner(stdout)
+	parts := make(chan []string, 2)
+	defer close(parts)
+	go func() {
+		for part := range parts {
+			io.WriteString(stdin, strings.Join(part, "\n")+"\n")
+		}
+	}()
+	var reported []string
+	feed := func(from int) {
+		parts <- users[from : from+third]
+		for len(reported) < from+third/2 {
+			if !outcomes.Scan() {
+				t.Fatalf("the import ended after %d users", len(reported))
+			}
+			reported = append(reported, strings.Replace(outcomes.Text(), "created", "already-imported", 1))
+		}
+	}
+	leader := c.leader()
+	feed(0)
+	c.kill(leader)
+	feed(third)
+	first.Kill()
+	if !strings.Contains(first.Log.String(), "safe to run again until") {
+		t.Error("the killed import has printed no deadline")
+	}
+
+	second := outputOf(t, binary, "resource", "import", writeFile(t, strings.Join(users, "\n")), addr)
+	if !strings.HasPrefix(second, strings.Join(reported, "\n")) || strings.Count(second, "\n") != len(users) {
+		t.Errorf("the second run has other outcomes than the first:\n%.500s", second)
+	}
+	export := outputOf(t, binary, "resource", "list", addr)
+	fresh := startProcesses(t, 1)
+	fresh.must("resource", "import", writeFile(t, export))
+	for name, export := range map[string]string{"first": export, "new": fresh.must("resource", "list")} {
+		if got := dataOfExport(t, export); !slices.Equal(got, users) {
+			t.Errorf("the %d resources of the %s cluster differ from the %d users", len(got), name, len(users))
+		}
+	}
+}
+
+func TestAnImportHasTheRightsOfItsCredentials(t *testing.T) {
+	t.Parallel()
+	c := startTokenCluster(t, binary)
+	ca, token := writeFile(t, string(authorities(t, c.file).Trusted())), writeFile(t, c.onced(0, "token", "create", "shop"))
+	asShop := func(input string) error {
+		_, _, err := operate(t, strings.NewReader(input), "resource", "import", "-", "--addr", c.nodes[0].HTTP, "--tls", ca, "--token-file", token)
+		return err
+	}
+	if err := asShop(`{"n":1}`); err != nil {
+		t.Fatal(err)
+	}
+	export := c.onced(0, "resource", "list", "--all-namespaces")
+	if err := asShop(export); err == nil || !strings.Contains(err.Error(), "needs an operator") {
+		t.Errorf("a client imports into named namespaces: %v", err)
+	}
+	c.onced(0, "resource", "import", writeFile(t, export))
+	if got := c.onced(0, "resource", "list", "--namespace", "shop"); strings.Count(got, `{"n":1}`) != 2 {
+		t.Errorf("want a resource and its copy:\n%s", got)
+	}
+	c.onced(0, "token", "revoke", "shop")
+	if err := asShop(`{"n":2}`); err == nil || !strings.Contains(err.Error(), "(401). Run the same command again") {
+		t.Errorf("a revoked token: %v", err)
+	}
+}
+
+func TestNamespacesOfResourcesNeedAnUpgradeFrom060(t *testing.T) {
+	t.Parallel()
+	released.Need(t)
+	c := newProcesses(t, 1)
+	c.binary = release060
+	c.start(0)
+	c.awaitReady()
+	for _, line := range []string{"list --namespace shop", "list --all-namespaces", "import -"} {
+		export := strings.NewReader(`{"id":"a","data":1,"namespace":"shop"}`)
+		if _, _, err := operate(t, export, strings.Fields("resource "+line+" --addr "+c.nodes[0].HTTP)...); err == nil || !strings.Contains(err.Error(), "upgrade all nodes first") {
+			t.Errorf("%s: %v", line, err)
+		}
+	}
+}
+
+func TestTheManualRepairsALateUniqueField(t *testing.T) {
+	t.Parallel()
+	const ann, bob, eve = `{"email":"ann"}`, `{"email":"bob"}`, `{"email":"eve"}`
+	c := startProcesses(t, 1)
+	for i, user := range []string{ann, eve, eve} {
+		c.mustCreate(0, fmt.Sprint("old-", i), user)
+	}
+	c.kill(0)
+	c.extra = []string{"--unique", "email"}
+	c.start(0)
+	c.eventually("the warning", func() bool { return strings.Contains(c.nodes[0].Log.String(), "--unique may not cover") })
+	covered := c.mustCreate(0, "new", bob)
+
+	repair := slices.DeleteFunc(pastedFrom(t, "../../../docs/resources.md"), func(b pasted) bool { return !strings.Contains(b.commands, "moved.jsonl") })
+	paste(t, repair, append(os.Environ(), "ONCED_ADDR="+c.nodes[0].HTTP), strings.NewReplacer(append(filesOfResourcesPage(t), "bin/onced", built(t, binary))...))
+	if export := c.must("resource", "list"); !slices.Equal(dataOfExport(t, export), []string{ann, bob, eve, eve}) || !strings.Contains(export, covered.body) {
+		t.Errorf("want the same users, and bob under his old id:\n%s", export)
+	}
+	for i, user := range []string{ann, bob, eve} {
+		if a, err := c.create(0, fmt.Sprint("again-", i), user); a.status != http.StatusConflict {
+			t.Errorf("%s can sign up again: %+v, %v", user, a, err)
+		}
+	}
+}
+
+// filesOfResourcesPage returns replacements that keep the files of docs/resources.md out of the repository.
+func filesOfResourcesPage(t *testing.T) []string {
+	dir := t.TempDir()
+	return []string{"export.jsonl", filepath.Join(dir, "export"), "moved.jsonl", filepath.Join(dir, "moved")}
+}
