@@ -4,10 +4,11 @@ import (
 	"context"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // startClaims returns the URL of a node that has no leader for its first answers, and then grants
@@ -15,7 +16,7 @@ import (
 func startClaims(t *testing.T, leaderless int64) string {
 	t.Helper()
 	var asked atomic.Int64
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	s := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if asked.Add(1) <= leaderless {
 			w.Header().Set("Retry-After", "1")
 			w.WriteHeader(http.StatusServiceUnavailable)
@@ -25,7 +26,6 @@ func startClaims(t *testing.T, leaderless int64) string {
 		w.WriteHeader(http.StatusCreated)
 		_, _ = io.WriteString(w, `{"state":"claimed","fence":7,"attempt":1,"lease_expires_at":"2030-01-01T00:00:00Z","repeated":false}`)
 	}))
-	t.Cleanup(s.Close)
 	return s.URL
 }
 
@@ -49,19 +49,24 @@ func claim(t *testing.T, jitter float64, left time.Duration, nodes ...string) er
 }
 
 func TestAnotherNodeIsAskedAtOnceWhenOneIsDead(t *testing.T) {
-	s := httptest.NewServer(nil)
-	s.Close()
-	// Any pause would be longer than a minute.
-	if err := claim(t, 1e6, time.Minute, startClaims(t, 0), s.URL, s.URL); err != nil {
-		t.Errorf("there was a pause: %v", err)
-	}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		dead := virtual.Addr(t)
+		// Any pause would be longer than a minute.
+		if err := claim(t, 1e6, time.Minute, startClaims(t, 0), dead, dead); err != nil {
+			t.Errorf("there was a pause: %v", err)
+		}
+	})
 }
 
 func TestANodeWithoutALeaderIsAskedAgainWithinMilliseconds(t *testing.T) {
-	if err := claim(t, 1, 100*time.Millisecond, startClaims(t, 3)); err != nil {
-		t.Errorf("one of the first three pauses is longer than 100 ms: %v", err)
-	}
-	if err := claim(t, 1, 100*time.Millisecond, startClaims(t, 30)); err == nil {
-		t.Error("the pauses do not grow")
-	}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		if err := claim(t, 1, 100*time.Millisecond, startClaims(t, 3)); err != nil {
+			t.Errorf("one of the first three pauses is longer than 100 ms: %v", err)
+		}
+		if err := claim(t, 1, 100*time.Millisecond, startClaims(t, 30)); err == nil {
+			t.Error("the pauses do not grow")
+		}
+	})
 }

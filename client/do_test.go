@@ -13,6 +13,7 @@ import (
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // once calls client.Do with work that returns result and err, and reports whether it ran.
@@ -115,7 +116,7 @@ func TestWorkThatPanicsIsUnknown(t *testing.T) {
 }
 
 func TestWorkIsSettledByTheNextCall(t *testing.T) {
-	c := dial(t, shared())
+	t.Parallel()
 	for name, tt := range map[string]struct {
 		settle func(asked int) (*client.Response, error)
 		want   string
@@ -136,9 +137,8 @@ func TestWorkIsSettledByTheNextCall(t *testing.T) {
 			return &client.Response{Status: 402, Body: []byte("declined")}, nil
 		}, "", false, &client.Error{}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			key := "do-settle-" + name
+		virtual.Run(t, name, func(t *testing.T) {
+			c, key := dialOwn(t), "do-settle-"+name
 			var lost client.Claim
 			err := c.Do(patient(t), key, func(_ context.Context, claim client.Claim) error {
 				lost = claim
@@ -184,22 +184,16 @@ func TestPurchaseOf(t *testing.T) {
 
 func TestTheContextOfWorkEndsWithItsClaim(t *testing.T) {
 	t.Parallel()
-	for name, tt := range map[string]struct {
-		c     *client.Client
-		cause error
-	}{
-		"forgotten":   {dial(t, shared()), client.ErrStaleFence},
-		"not-renewed": {between(t, func(call string) bool { return call != "renew" }), nil},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+	for name, want := range map[string]error{"forgotten": client.ErrStaleFence, "not-renewed": nil} {
+		virtual.Run(t, name, func(t *testing.T) {
+			c := between(t, func(call string) bool { return call != "renew" || name != "not-renewed" })
 			var cause error
-			err := tt.c.Do(patient(t), "do-lost-"+name, func(ctx context.Context, claim client.Claim) error {
+			err := c.Do(patient(t), "do-lost-"+name, func(ctx context.Context, claim client.Claim) error {
 				if held, ok := client.ClaimFromContext(ctx); !ok || held != claim {
 					t.Errorf("the context has the claim %+v", held)
 				}
 				if name == "forgotten" {
-					if err := tt.c.Forget(ctx, claim.Key, client.ForgetOptions{Force: true}); err != nil {
+					if err := c.Forget(ctx, claim.Key, client.ForgetOptions{Force: true}); err != nil {
 						t.Error(err)
 					}
 				}
@@ -207,7 +201,7 @@ func TestTheContextOfWorkEndsWithItsClaim(t *testing.T) {
 				cause = context.Cause(ctx)
 				return ctx.Err()
 			}, client.DoOptions{Lease: 2 * time.Second})
-			if !errors.Is(err, client.ErrOutcomeUnknown) || !errors.Is(err, context.Canceled) || !errors.Is(err, cause) || tt.cause != nil && !errors.Is(cause, tt.cause) {
+			if !errors.Is(err, client.ErrOutcomeUnknown) || !errors.Is(err, context.Canceled) || !errors.Is(err, cause) || want != nil && !errors.Is(cause, want) {
 				t.Errorf("the cause is %v, the error %v", cause, err)
 			}
 		})
@@ -217,17 +211,19 @@ func TestTheContextOfWorkEndsWithItsClaim(t *testing.T) {
 // TestLongWorkKeepsItsClaim runs work for longer than the lease.
 func TestLongWorkKeepsItsClaim(t *testing.T) {
 	t.Parallel()
-	c := dial(t, shared())
-	err := c.Do(patient(t), "do-long", func(ctx context.Context, claim client.Claim) error {
-		eventually.True(t, "the lease to be renewed", func() bool {
-			record, err := c.Get(ctx, claim.Key, client.Linearizable)
-			return err == nil && record.LeaseExpiresAt.Sub(claim.LeaseExpiresAt) > time.Second
-		})
-		return ctx.Err()
-	}, client.DoOptions{Lease: time.Second})
-	if err != nil {
-		t.Error(err)
-	}
+	virtual.Test(t, func(t *testing.T) {
+		c := dialOwn(t)
+		err := c.Do(patient(t), "do-long", func(ctx context.Context, claim client.Claim) error {
+			eventually.True(t, "the lease to be renewed", func() bool {
+				record, err := c.Get(ctx, claim.Key, client.Linearizable)
+				return err == nil && record.LeaseExpiresAt.Sub(claim.LeaseExpiresAt) > time.Second
+			})
+			return ctx.Err()
+		}, client.DoOptions{Lease: time.Second})
+		if err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // TestAResultIsRecordedThoughNobodyWaits cancels the call while the work runs.

@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -67,7 +66,7 @@ func breakOff(w http.ResponseWriter, _ *http.Request) {
 func neverEnds(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusCreated)
 	chunk := []byte(strings.Repeat(" ", 32<<10))
-	for r.Context().Err() == nil {
+	for ; r.Context().Err() == nil; time.Sleep(time.Millisecond) {
 		if _, err := w.Write(chunk); err != nil {
 			return
 		}
@@ -112,7 +111,7 @@ var unanswered = map[string]struct {
 func TestAnotherNodeIsAsked(t *testing.T) {
 	t.Parallel()
 	for name, tt := range unanswered {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			first, second := serveBad(t, tt.h), serveBad(t, say(201, grant))
 			c := dial(t, []string{second.URL, first.URL}, func(cfg *client.Config) {
 				cfg.NodeTimeout, cfg.MaxResponseBytes = patience, 1<<20
@@ -127,7 +126,9 @@ func TestAnotherNodeIsAsked(t *testing.T) {
 					t.Fatalf("claim: %+v, %v", result, err)
 				}
 			}
-			eventually.True(t, "the bad node to be asked", func() bool { return first.asked.Load() > 0 }) // a timeout does not wait for its handler
+			if first.asked.Load() == 0 {
+				t.Error("the bad node was not asked")
+			}
 		})
 	}
 }
@@ -135,7 +136,7 @@ func TestAnotherNodeIsAsked(t *testing.T) {
 func TestWhereNoNodeAnswersTheErrorSaysSo(t *testing.T) {
 	t.Parallel()
 	for name, tt := range unanswered {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			b := serveBad(t, tt.h)
 			c := dial(t, []string{b.URL}, func(cfg *client.Config) {
 				cfg.Timeout, cfg.MaxResponseBytes = patience, 1<<20
@@ -156,6 +157,7 @@ func TestWhereNoNodeAnswersTheErrorSaysSo(t *testing.T) {
 }
 
 func TestOneAnswerIsFinal(t *testing.T) {
+	t.Parallel()
 	problem := func(slug string, status int, more string) http.HandlerFunc {
 		return say(status, fmt.Sprintf(`{"type":"urn:onced:%s","title":"t","status":%d,"detail":"d","retryable":false%s}`, slug, status, more), "Content-Type: application/problem+json")
 	}
@@ -176,7 +178,7 @@ func TestOneAnswerIsFinal(t *testing.T) {
 		"a large problem": {say(400, strings.Repeat("x", 1<<20)), ""},
 	}
 	for name, tt := range tests {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			b := serveBad(t, tt.h)
 			c := dial(t, []string{b.URL, b.URL, b.URL})
 			_, err := c.Claim(patient(t), "k", client.ClaimOptions{})
@@ -220,58 +222,66 @@ func TestADialErrorIsNotAmbiguous(t *testing.T) {
 
 func TestRetryAfterIsHonoured(t *testing.T) {
 	t.Parallel()
-	var mu sync.Mutex
-	var times []time.Time
-	b := serveBad(t, func(w http.ResponseWriter, r *http.Request) {
-		mu.Lock()
-		times = append(times, time.Now())
-		n := len(times)
-		mu.Unlock()
-		if n == 1 {
-			say(429, "", "Retry-After: 1")(w, r)
-			return
+	virtual.Test(t, func(t *testing.T) {
+		var mu sync.Mutex
+		var times []time.Time
+		b := serveBad(t, func(w http.ResponseWriter, r *http.Request) {
+			mu.Lock()
+			times = append(times, time.Now())
+			n := len(times)
+			mu.Unlock()
+			if n == 1 {
+				say(429, "", "Retry-After: 1")(w, r)
+				return
+			}
+			say(201, grant)(w, r)
+		})
+		c := dial(t, []string{b.URL})
+		if _, err := c.Claim(patient(t), "k", client.ClaimOptions{}); err != nil {
+			t.Fatal(err)
 		}
-		say(201, grant)(w, r)
+		if d := times[1].Sub(times[0]); len(times) != 2 || d < time.Second {
+			t.Errorf("%d requests, the second %v after the first", len(times), d)
+		}
 	})
-	c := dial(t, []string{b.URL})
-	if _, err := c.Claim(patient(t), "k", client.ClaimOptions{}); err != nil {
-		t.Fatal(err)
-	}
-	if d := times[1].Sub(times[0]); len(times) != 2 || d < time.Second {
-		t.Errorf("%d requests, the second %v after the first", len(times), d)
-	}
 }
 
 func TestAWaitThatDoesNotFitIsNotBegun(t *testing.T) {
-	b := serveBad(t, say(503, unavailable, "Retry-After: 3600"))
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	_, err := dial(t, []string{b.URL}).Claim(ctx, "k", client.ClaimOptions{})
-	var e *client.Error
-	if !errors.As(err, &e) || e.RetryAfter != time.Hour || ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("the error is %+v, the context's %v", e, ctx.Err())
-	}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		b := serveBad(t, say(503, unavailable, "Retry-After: 3600"))
+		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		defer cancel()
+		_, err := dial(t, []string{b.URL}).Claim(ctx, "k", client.ClaimOptions{})
+		var e *client.Error
+		if !errors.As(err, &e) || e.RetryAfter != time.Hour || ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("the error is %+v, the context's %v", e, ctx.Err())
+		}
+	})
 }
 
 func TestTheContextEndsACall(t *testing.T) {
-	b := serveBad(t, neverAnswers)
-	c := dial(t, []string{b.URL})
-	ctx, cancel := context.WithCancel(context.Background())
-	go func() {
-		for b.asked.Load() == 0 && ctx.Err() == nil {
-			time.Sleep(time.Millisecond)
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		b := serveBad(t, neverAnswers)
+		c := dial(t, []string{b.URL})
+		ctx, cancel := context.WithCancel(context.Background())
+		go func() {
+			for b.asked.Load() == 0 && ctx.Err() == nil {
+				time.Sleep(time.Millisecond)
+			}
+			cancel()
+		}()
+		_, err := c.Claim(ctx, "k", client.ClaimOptions{})
+		if !errors.Is(err, context.Canceled) || !errors.Is(err, client.ErrUnavailable) {
+			t.Errorf("the error is %v", err)
 		}
-		cancel()
-	}()
-	_, err := c.Claim(ctx, "k", client.ClaimOptions{})
-	if !errors.Is(err, context.Canceled) || !errors.Is(err, client.ErrUnavailable) {
-		t.Errorf("the error is %v", err)
-	}
-	asked := b.asked.Load()
-	_, err = c.Claim(ctx, "k", client.ClaimOptions{})
-	if !errors.Is(err, context.Canceled) || b.asked.Load() != asked {
-		t.Errorf("the error is %v, %d requests", err, b.asked.Load()-asked)
-	}
+		asked := b.asked.Load()
+		_, err = c.Claim(ctx, "k", client.ClaimOptions{})
+		if !errors.Is(err, context.Canceled) || b.asked.Load() != asked {
+			t.Errorf("the error is %v, %d requests", err, b.asked.Load()-asked)
+		}
+	})
 }
 
 // TestAResendIsTheSameAttempt loses the first answer of a real node. The second try must get the
@@ -340,90 +350,99 @@ func cutOnce(t *testing.T, target *url.URL, call string) *httptest.Server {
 }
 
 func TestWhatIsSent(t *testing.T) {
-	var header http.Header
-	var path string
-	b := serveBad(t, func(w http.ResponseWriter, r *http.Request) {
-		header, path = r.Header.Clone(), r.URL.EscapedPath()
-		if header.Get("Prefer") == "" { // a client waits only after a node has said that the key is in flight
-			say(409, strings.NewReplacer("unavailable", "in-progress", "503", "409").Replace(unavailable))(w, r)
-			return
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var header http.Header
+		var path string
+		b := serveBad(t, func(w http.ResponseWriter, r *http.Request) {
+			header, path = r.Header.Clone(), r.URL.EscapedPath()
+			if header.Get("Prefer") == "" { // a client waits only after a node has said that the key is in flight
+				say(409, strings.NewReplacer("unavailable", "in-progress", "503", "409").Replace(unavailable))(w, r)
+				return
+			}
+			say(201, grant)(w, r)
+		})
+		c := dial(t, []string{b.URL + "/onced/"}, func(cfg *client.Config) { cfg.Token = "secret" })
+		if _, err := c.Claim(patient(t), "a/b", client.ClaimOptions{Wait: 90 * time.Second}); err != nil {
+			t.Fatal(err)
 		}
-		say(201, grant)(w, r)
+		sent := header
+		// The grant may be lost together with its node. Another node must be asked before the lease
+		// expires.
+		if _, err := c.Claim(patient(t), "a/b", client.ClaimOptions{Wait: time.Second}); err != nil || header.Get("Prefer") != "wait=1" {
+			t.Errorf("for a second it waits for %q: %v", header.Get("Prefer"), err)
+		}
+		if _, err := c.Claim(patient(t), "a/b", client.ClaimOptions{Wait: 90 * time.Second, Lease: 15 * time.Second}); err != nil || header.Get("Prefer") != "wait=5" {
+			t.Errorf("with a lease of 15s it waits for %q: %v", header.Get("Prefer"), err)
+		}
+		header = sent
+		if path != "/onced/v1/keys/a%2Fb/claim" {
+			t.Errorf("the path is %s", path)
+		}
+		if header["Idempotency-Key"] != nil {
+			t.Error("there is an Idempotency-Key, with which net/http sends a request again by itself")
+		}
+		if header.Get("Authorization") != "Bearer secret" || header.Get("Content-Type") != "application/json" || header.Get("Prefer") != "wait=10" {
+			t.Errorf("the headers are %v", header)
+		}
 	})
-	c := dial(t, []string{b.URL + "/onced/"}, func(cfg *client.Config) { cfg.Token = "secret" })
-	if _, err := c.Claim(patient(t), "a/b", client.ClaimOptions{Wait: 90 * time.Second}); err != nil {
-		t.Fatal(err)
-	}
-	sent := header
-	// The grant may be lost together with its node. Another node must be asked before the lease
-	// expires.
-	if _, err := c.Claim(patient(t), "a/b", client.ClaimOptions{Wait: time.Second}); err != nil || header.Get("Prefer") != "wait=1" {
-		t.Errorf("for a second it waits for %q: %v", header.Get("Prefer"), err)
-	}
-	if _, err := c.Claim(patient(t), "a/b", client.ClaimOptions{Wait: 90 * time.Second, Lease: 15 * time.Second}); err != nil || header.Get("Prefer") != "wait=5" {
-		t.Errorf("with a lease of 15s it waits for %q: %v", header.Get("Prefer"), err)
-	}
-	header = sent
-	if path != "/onced/v1/keys/a%2Fb/claim" {
-		t.Errorf("the path is %s", path)
-	}
-	if header["Idempotency-Key"] != nil {
-		t.Error("there is an Idempotency-Key, with which net/http sends a request again by itself")
-	}
-	if header.Get("Authorization") != "Bearer secret" || header.Get("Content-Type") != "application/json" || header.Get("Prefer") != "wait=10" {
-		t.Errorf("the headers are %v", header)
-	}
 }
 
 // TestTheNextNodeWaitsForWhatIsLeft: one of two nodes dies after it has waited for 7 s of 10.
 func TestTheNextNodeWaitsForWhatIsLeft(t *testing.T) {
-	var passed atomic.Int64
-	var asked []string // to wait
-	h := func(w http.ResponseWriter, r *http.Request) {
-		prefer := r.Header.Get("Prefer")
-		if prefer == "" {
-			say(409, `{"type":"urn:onced:in-progress","status":409,"retryable":true}`)(w, r)
-			return
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var passed atomic.Int64
+		var asked []string // to wait
+		h := func(w http.ResponseWriter, r *http.Request) {
+			prefer := r.Header.Get("Prefer")
+			if prefer == "" {
+				say(409, `{"type":"urn:onced:in-progress","status":409,"retryable":true}`)(w, r)
+				return
+			}
+			if asked = append(asked, prefer); len(asked) == 1 {
+				passed.Store(int64(7 * time.Second))
+				panic(http.ErrAbortHandler)
+			}
+			say(201, grant)(w, r)
 		}
-		if asked = append(asked, prefer); len(asked) == 1 {
-			passed.Store(int64(7 * time.Second))
-			panic(http.ErrAbortHandler)
+		c := dial(t, []string{serveBad(t, h).URL, serveBad(t, h).URL})
+		now := time.Now()
+		c.SetClock(func() time.Time { return now.Add(time.Duration(passed.Load())) })
+		_, err := c.Claim(patient(t), "k", client.ClaimOptions{Wait: 10 * time.Second})
+		if want := []string{"wait=10", "wait=3"}; err != nil || !slices.Equal(asked, want) {
+			t.Errorf("nodes were asked to %q, want %q: %v", asked, want, err)
 		}
-		say(201, grant)(w, r)
-	}
-	c := dial(t, []string{serveBad(t, h).URL, serveBad(t, h).URL})
-	now := time.Now()
-	c.SetClock(func() time.Time { return now.Add(time.Duration(passed.Load())) })
-	_, err := c.Claim(patient(t), "k", client.ClaimOptions{Wait: 10 * time.Second})
-	if want := []string{"wait=10", "wait=3"}; err != nil || !slices.Equal(asked, want) {
-		t.Errorf("nodes were asked to %q, want %q: %v", asked, want, err)
-	}
+	})
 }
 
 func TestConnectionsAreUsedAgain(t *testing.T) {
-	var conns sync.Map
-	b := serveBad(t, func(w http.ResponseWriter, r *http.Request) {
-		conns.Store(r.RemoteAddr, true)
-		if strings.HasSuffix(r.URL.Path, "/renew") {
-			say(409, `{"type":"urn:onced:stale-fence","status":409}`)(w, r)
-			return
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var conns sync.Map
+		b := serveBad(t, func(w http.ResponseWriter, r *http.Request) {
+			conns.Store(r.RemoteAddr, true)
+			if strings.HasSuffix(r.URL.Path, "/renew") {
+				say(409, `{"type":"urn:onced:stale-fence","status":409}`)(w, r)
+				return
+			}
+			say(201, grant)(w, r)
+		})
+		c := dial(t, []string{b.URL})
+		for range 10 {
+			if _, err := c.Claim(patient(t), "k", client.ClaimOptions{}); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := c.Renew(patient(t), "k", 7, 0); !errors.Is(err, client.ErrStaleFence) {
+				t.Fatal(err)
+			}
 		}
-		say(201, grant)(w, r)
+		n := 0
+		conns.Range(func(any, any) bool { n++; return true })
+		if n != 1 {
+			t.Errorf("%d connections were made", n)
+		}
 	})
-	c := dial(t, []string{b.URL})
-	for range 10 {
-		if _, err := c.Claim(patient(t), "k", client.ClaimOptions{}); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := c.Renew(patient(t), "k", 7, 0); !errors.Is(err, client.ErrStaleFence) {
-			t.Fatal(err)
-		}
-	}
-	n := 0
-	conns.Range(func(any, any) bool { n++; return true })
-	if n != 1 {
-		t.Errorf("%d connections were made", n)
-	}
 }
 
 func TestANodeMayBeHostAndPort(t *testing.T) {
@@ -441,30 +460,32 @@ func TestANodeMayBeHostAndPort(t *testing.T) {
 }
 
 func TestANodeIsTrustedByRootCAs(t *testing.T) {
-	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }))
-	s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)
-	s.StartTLS()
-	defer s.Close()
-	trusted := x509.NewCertPool()
-	trusted.AddCert(s.Certificate())
-	for _, test := range []struct {
-		node    string
-		trusted *x509.CertPool
-		ok      bool
-	}{{s.Listener.Addr().String(), trusted, true}, {s.URL, trusted, true}, {s.URL, x509.NewCertPool(), false}, {s.URL, nil, false}} {
-		cfg := client.Config{Nodes: []string{test.node}, RootCAs: test.trusted}
-		if !test.ok { // the client tries until its time is over
-			cfg.Timeout = time.Second
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		s := virtual.NewUnstartedServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }))
+		s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)
+		s.StartTLS()
+		trusted := x509.NewCertPool()
+		trusted.AddCert(s.Certificate())
+		for _, test := range []struct {
+			node    string
+			trusted *x509.CertPool
+			ok      bool
+		}{{s.Listener.Addr().String(), trusted, true}, {s.URL, trusted, true}, {s.URL, x509.NewCertPool(), false}, {s.URL, nil, false}} {
+			cfg := client.Config{Nodes: []string{test.node}, RootCAs: test.trusted}
+			if !test.ok { // the client tries until its time is over
+				cfg.Timeout = time.Second
+			}
+			c, err := client.New(cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := c.Release(t.Context(), "k", 1); (err == nil) != test.ok {
+				t.Errorf("%+v: %v", test, err)
+			}
+			c.CloseIdleConnections()
 		}
-		c, err := client.New(cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := c.Release(t.Context(), "k", 1); (err == nil) != test.ok {
-			t.Errorf("%+v: %v", test, err)
-		}
-		c.CloseIdleConnections()
-	}
+	})
 }
 
 func TestConfigurationsThatAreRefused(t *testing.T) {

@@ -11,11 +11,12 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // Every call goes first to an address that leads to another program.
 func TestOnlyOncedIsBelieved(t *testing.T) {
+	t.Parallel()
 	for name, h := range map[string]http.HandlerFunc{
 		"200":         say(200, `{"status":"ok"}`),
 		"201":         say(201, `{"id":"7"}`),
@@ -25,9 +26,9 @@ func TestOnlyOncedIsBelieved(t *testing.T) {
 		"401":         say(401, "log in"),
 		"404":         say(404, "no such page"),
 	} {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			other, ctx, key, calls := serveBad(t, h), patient(t), rand.Text(), int64(0)
-			c := &caller{t, ctx, dial(t, []string{other.URL, shared()[0]})}
+			c := &caller{t, ctx, dial(t, []string{other.URL, nodeOf(t)})}
 			next := func() *caller {
 				calls++
 				c.c.BeginAtFirstNode()
@@ -63,53 +64,62 @@ func TestOnlyOncedIsBelieved(t *testing.T) {
 }
 
 func TestAForeignRefusalIsReportedWithItsAddress(t *testing.T) {
-	for ambiguous, h := range map[bool]http.HandlerFunc{false: say(403, "no"), true: breakOff} {
-		proxy, other := serveBad(t, say(404, "no such page")), serveBad(t, h)
-		c := dial(t, []string{proxy.URL, other.URL, loopback.Refusing(t)})
-		c.BeginAtFirstNode()
-		_, err := c.CreateResource(patient(t), 1, client.CreateOptions{})
-		e, ok := errors.AsType[*client.Error](err)
-		if !ok || e.Type != "about:blank" || e.Status != 404 || e.Retryable || e.Ambiguous != ambiguous || !strings.Contains(e.Error(), proxy.URL) {
-			t.Errorf("the error is %#v", err)
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		for ambiguous, h := range map[bool]http.HandlerFunc{false: say(403, "no"), true: breakOff} {
+			proxy, other := serveBad(t, say(404, "no such page")), serveBad(t, h)
+			c := dial(t, []string{proxy.URL, other.URL, virtual.Addr(t)})
+			c.BeginAtFirstNode()
+			_, err := c.CreateResource(patient(t), 1, client.CreateOptions{})
+			e, ok := errors.AsType[*client.Error](err)
+			if !ok || e.Type != "about:blank" || e.Status != 404 || e.Retryable || e.Ambiguous != ambiguous || !strings.Contains(e.Error(), proxy.URL) {
+				t.Errorf("the error is %#v", err)
+			}
+			if a, b := proxy.asked.Load(), other.asked.Load(); a != 1 || b != 1 {
+				t.Errorf("the addresses got %d and %d requests", a, b)
+			}
 		}
-		if a, b := proxy.asked.Load(), other.asked.Load(); a != 1 || b != 1 {
-			t.Errorf("the addresses got %d and %d requests", a, b)
-		}
-	}
+	})
 }
 
 // The call ends during its second try at the only node that runs. A proxy's 404 does not end it sooner.
 func TestTheErrorIsWhatANodeLastSaid(t *testing.T) {
-	for _, problem := range []string{unavailable, overloaded} {
-		ctx, cancel := context.WithCancel(patient(t))
-		defer cancel()
-		var responded atomic.Bool
-		node := serveBad(t, func(w http.ResponseWriter, r *http.Request) {
-			if responded.Swap(true) {
-				cancel()
-				panic(http.ErrAbortHandler)
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		for _, problem := range []string{unavailable, overloaded} {
+			ctx, cancel := context.WithCancel(patient(t))
+			defer cancel()
+			var responded atomic.Bool
+			node := serveBad(t, func(w http.ResponseWriter, r *http.Request) {
+				if responded.Swap(true) {
+					cancel()
+					panic(http.ErrAbortHandler)
+				}
+				say(503, problem)(w, r)
+			})
+			c := dial(t, []string{serveBad(t, say(404, "")).URL, node.URL, virtual.Addr(t)})
+			c.BeginAtFirstNode()
+			_, err := c.CreateResource(ctx, 1, client.CreateOptions{})
+			e, ok := errors.AsType[*client.Error](err)
+			if !ok || e.Detail != "d" || !e.Ambiguous || !errors.Is(err, client.ErrUnavailable) || !errors.Is(err, context.Canceled) {
+				t.Errorf("the error is %#v", err)
 			}
-			say(503, problem)(w, r)
-		})
-		c := dial(t, []string{serveBad(t, say(404, "")).URL, node.URL, loopback.Refusing(t)})
-		c.BeginAtFirstNode()
-		_, err := c.CreateResource(ctx, 1, client.CreateOptions{})
-		e, ok := errors.AsType[*client.Error](err)
-		if !ok || e.Detail != "d" || !e.Ambiguous || !errors.Is(err, client.ErrUnavailable) || !errors.Is(err, context.Canceled) {
-			t.Errorf("the error is %#v", err)
 		}
-	}
+	})
 }
 
 // The node's Retry-After is beyond the deadline, so the proxy's 502 is the last try.
 func TestAProxysOutageCountsBesideAnOverloadedNode(t *testing.T) {
-	node, proxy := serveBad(t, say(503, overloaded, "Retry-After: 3600")), serveBad(t, say(502, ""))
-	c := dial(t, []string{node.URL, proxy.URL})
-	c.BeginAtFirstNode()
-	_, err := c.CreateResource(patient(t), 1, client.CreateOptions{})
-	if !errors.Is(err, client.ErrOverloaded) || !errors.Is(err, client.ErrUnavailable) {
-		t.Errorf("the error is %#v", err)
-	}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		node, proxy := serveBad(t, say(503, overloaded, "Retry-After: 3600")), serveBad(t, say(502, ""))
+		c := dial(t, []string{node.URL, proxy.URL})
+		c.BeginAtFirstNode()
+		_, err := c.CreateResource(patient(t), 1, client.CreateOptions{})
+		if !errors.Is(err, client.ErrOverloaded) || !errors.Is(err, client.ErrUnavailable) {
+			t.Errorf("the error is %#v", err)
+		}
+	})
 }
 
 // By chance, 90 clients miss one of three nodes less than once in 10^15 runs.

@@ -16,6 +16,7 @@ import (
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // caller makes calls, and fails the test if an answer is not as expected.
@@ -157,51 +158,61 @@ func TestTheAttemptIDHoldsItsGrant(t *testing.T) {
 }
 
 func TestAClaimThatWaitsGetsTheRecord(t *testing.T) {
-	c := newCaller(t)
-	claim := c.granted("wait", client.ClaimOptions{})
-	got := make(chan *client.ClaimResult, 1)
-	go func() {
-		result, err := c.c.Claim(c.ctx, "wait", client.ClaimOptions{Wait: patience})
-		if err != nil {
-			t.Error(err)
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := newCaller(t)
+		claim := c.granted("wait", client.ClaimOptions{})
+		got := make(chan *client.ClaimResult, 1)
+		go func() {
+			result, err := c.c.Claim(c.ctx, "wait", client.ClaimOptions{Wait: patience})
+			if err != nil {
+				t.Error(err)
+			}
+			got <- result
+		}()
+		time.Sleep(time.Second) // the other claim waits meanwhile
+		c.completed("wait", claim.Fence, response(200, "x"))
+		if result := <-got; result == nil || result.Record == nil || string(result.Record.Response.Body) != "x" {
+			t.Errorf("the waiter got %+v", result)
 		}
-		got <- result
-	}()
-	c.completed("wait", claim.Fence, response(200, "x"))
-	if result := <-got; result == nil || result.Record == nil || string(result.Record.Response.Body) != "x" {
-		t.Errorf("the waiter got %+v", result)
-	}
+	})
 }
 
 func TestAWaiterMayBecomeTheRunner(t *testing.T) {
-	c := newCaller(t)
-	claim := c.granted("runner", client.ClaimOptions{})
-	got := make(chan *client.ClaimResult, 1)
-	go func() {
-		result, err := c.c.Claim(c.ctx, "runner", client.ClaimOptions{Wait: patience})
-		if err != nil {
-			t.Error(err)
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := newCaller(t)
+		claim := c.granted("runner", client.ClaimOptions{})
+		got := make(chan *client.ClaimResult, 1)
+		go func() {
+			result, err := c.c.Claim(c.ctx, "runner", client.ClaimOptions{Wait: patience})
+			if err != nil {
+				t.Error(err)
+			}
+			got <- result
+		}()
+		time.Sleep(time.Second) // the other claim waits meanwhile
+		c.ok("release", c.c.Release(c.ctx, "runner", claim.Fence))
+		if result := <-got; result == nil || result.Claim == nil || result.Claim.Fence <= claim.Fence {
+			t.Errorf("the waiter got %+v", result)
 		}
-		got <- result
-	}()
-	c.ok("release", c.c.Release(c.ctx, "runner", claim.Fence))
-	if result := <-got; result == nil || result.Claim == nil || result.Claim.Fence <= claim.Fence {
-		t.Errorf("the waiter got %+v", result)
-	}
+	})
 }
 
 func TestAWaitEndsInProgress(t *testing.T) {
 	t.Parallel()
-	c := newCaller(t)
-	c.granted("long", client.ClaimOptions{Lease: time.Hour})
-	for _, wait := range []time.Duration{10 * time.Millisecond, 1200 * time.Millisecond} {
-		_, err := c.c.Claim(c.ctx, "long", client.ClaimOptions{Wait: wait})
-		c.refused("a wait that ended", err, client.ErrInProgress)
-	}
-	short, cancel := context.WithTimeout(c.ctx, 5*time.Second)
-	defer cancel()
-	_, err := c.c.Claim(short, "long", client.ClaimOptions{Wait: time.Hour})
-	c.refused("a wait that its context ended", err, client.ErrInProgress)
+	virtual.Test(t, func(t *testing.T) {
+		c := newCaller(t)
+		c.granted("long", client.ClaimOptions{Lease: time.Hour})
+		for _, wait := range []time.Duration{10 * time.Millisecond, 1200 * time.Millisecond} {
+			_, err := c.c.Claim(c.ctx, "long", client.ClaimOptions{Wait: wait})
+			c.refused("a wait that ended", err, client.ErrInProgress)
+		}
+		short, cancel := context.WithTimeout(c.ctx, 5*time.Second)
+		defer cancel()
+		_, err := c.c.Claim(short, "long", client.ClaimOptions{Wait: time.Hour})
+		c.refused("a wait that its context ended", err, client.ErrInProgress)
+	})
 }
 
 func TestWritesAreFenced(t *testing.T) {
@@ -318,7 +329,9 @@ func TestCallsGoOnWhenANodeDies(t *testing.T) {
 	c := dial(t, nodes.URLs(), func(cfg *client.Config) { cfg.NodeTimeout = 3 * time.Second })
 	ctx := patient(t)
 	var wg sync.WaitGroup
+	defer wg.Wait()
 	stop := make(chan struct{})
+	defer close(stop)
 	var count, fences atomic.Int64
 	seen := sync.Map{}
 	for w := range 4 {
@@ -364,6 +377,4 @@ func TestCallsGoOnWhenANodeDies(t *testing.T) {
 	more("calls after it")
 	nodes[1].Kill()
 	more("calls after a node was killed")
-	close(stop)
-	wg.Wait()
 }

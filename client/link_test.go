@@ -22,9 +22,10 @@ import (
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// noNodeTimeout keeps a busy machine from causing a second try.
+// noNodeTimeout makes a call wait for its node, however long that takes.
 func noNodeTimeout(cfg *client.Config) { cfg.NodeTimeout = time.Hour }
 
 func TestBothPathsGiveTheSameResultsAndErrors(t *testing.T) {
@@ -119,22 +120,24 @@ func TestWhoGetsNoLink(t *testing.T) {
 
 func TestAnIdleLinkCloses(t *testing.T) {
 	t.Parallel()
-	r := startRelay(t, shared()[0])
-	allClosed := func() bool { return r.linksClosed.Load() == r.upgrades.Load() }
-	c := &caller{t, patient(t), dial(t, []string{r.url})}
-	c.c.SetLinkIdle(50 * time.Millisecond)
-	for range 2 { // the second time, another link opens
-		overLink.prepare(c)
-		eventually.True(t, "the idle link to close", func() bool { offered, _ := c.c.Links(); return offered == 0 && allClosed() })
-	}
-	c = overLink.dial(t, []string{r.url})
-	c.ok("shut down", c.c.Shutdown(c.ctx))
-	eventually.True(t, "Shutdown to close the link", allClosed)
+	virtual.Test(t, func(t *testing.T) {
+		r := startRelay(t, nodeOf(t))
+		allClosed := func() bool { return r.linksClosed.Load() == r.upgrades.Load() }
+		c := &caller{t, patient(t), dial(t, []string{r.url})}
+		c.c.SetLinkIdle(50 * time.Millisecond)
+		for range 2 { // the second time, another link opens
+			overLink.prepare(c)
+			eventually.True(t, "the idle link to close", func() bool { offered, _ := c.c.Links(); return offered == 0 && allClosed() })
+		}
+		c = overLink.dial(t, []string{r.url})
+		c.ok("shut down", c.c.Shutdown(c.ctx))
+		eventually.True(t, "Shutdown to close the link", allClosed)
+	})
 }
 
 func TestCreatesOnAConnectionThatFails(t *testing.T) {
-	onBothPaths(t, func(t *testing.T, p createPath) {
-		r := startRelay(t, shared()[0])
+	onBothPaths(t, inVirtualTime(func(t *testing.T, p createPath) {
+		r := startRelay(t, nodeOf(t))
 		c := p.dial(t, []string{r.url})
 		r.deliver.Store(new(func() bool { r.deliver.Store(nil); return false }))
 		if result := c.created(1, client.CreateOptions{}); !result.Replayed {
@@ -160,13 +163,13 @@ func TestCreatesOnAConnectionThatFails(t *testing.T) {
 		if offered, _ := c.c.Links(); offered != 0 || !c.created(2, client.CreateOptions{Key: e.Key}).Replayed {
 			t.Errorf("%d links are kept, or the error's key does not lead to the resource", offered)
 		}
-	})
+	}))
 }
 
 // The responses are held back until the node has been probed twice, and idle connections are closed.
 func TestSlowCreatesAreSentOnce(t *testing.T) {
-	onBothPaths(t, func(t *testing.T, p createPath) {
-		r := startRelay(t, shared()[0])
+	onBothPaths(t, inVirtualTime(func(t *testing.T, p createPath) {
+		r := startRelay(t, nodeOf(t))
 		c := p.dial(t, []string{r.url, r.url}, noNodeTimeout)
 		held, release := context.WithCancel(t.Context())
 		defer release()
@@ -174,6 +177,7 @@ func TestSlowCreatesAreSentOnce(t *testing.T) {
 		r.creates.Store(0)
 		r.probes.Store(0)
 		var all sync.WaitGroup
+		t.Cleanup(all.Wait)
 		for i := range 20 {
 			all.Go(func() {
 				result, err := c.c.CreateResource(c.ctx, i, client.CreateOptions{AvoidNode: r.url})
@@ -188,7 +192,7 @@ func TestSlowCreatesAreSentOnce(t *testing.T) {
 		if all.Wait(); r.creates.Load() != 20 {
 			t.Errorf("20 calls sent %d creates", r.creates.Load())
 		}
-	})
+	}))
 }
 
 func TestCreatesWithTLSAndATokenThatChanges(t *testing.T) {
@@ -245,6 +249,8 @@ func TestCreatesAtNodesThatDrainOrAreCutOff(t *testing.T) {
 		var stop atomic.Bool
 		var created atomic.Int64
 		var all sync.WaitGroup
+		defer all.Wait()
+		defer stop.Store(true)
 		for range 8 {
 			all.Go(func() {
 				for !stop.Load() {

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 func created(w http.ResponseWriter, r *http.Request) {
@@ -215,24 +215,25 @@ func (s *service) sendRaw(request string) *got {
 }
 
 func TestABodyThatIsTooSlowMayBeSentAgain(t *testing.T) {
-	s := serve(t, created)
-	impatient := httptest.NewUnstartedServer(s.http.Config.Handler)
-	impatient.Config.ReadTimeout = 50 * time.Millisecond
-	impatient.Config.ReadHeaderTimeout = patience // otherwise the same: late headers would get no answer
-	impatient.Start()
-	t.Cleanup(impatient.Close)
-	body, end := io.Pipe()
-	defer end.Close()
-	req, err := http.NewRequestWithContext(patient(t), http.MethodPost, impatient.URL+"/orders", body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.Header.Set("Idempotency-Key", "slow")
-	if g := s.do(req).refused(408, client.ErrRequestTimeout); !strings.Contains(g.body, `"retryable":true`) {
-		t.Errorf("the answer is %s", g.body)
-	}
-	s.post("slow", "a").is(201, "order a", false)
-	s.ran(1)
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, created)
+		impatient := virtual.NewUnstartedServer(t, s.http.Config.Handler)
+		impatient.Config.ReadTimeout = 50 * time.Millisecond
+		impatient.Start()
+		body, end := io.Pipe()
+		defer end.Close()
+		req, err := http.NewRequestWithContext(patient(t), http.MethodPost, impatient.URL+"/orders", body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("Idempotency-Key", "slow")
+		if g := s.do(req).refused(408, client.ErrRequestTimeout); !strings.Contains(g.body, `"retryable":true`) {
+			t.Errorf("the answer is %s", g.body)
+		}
+		s.post("slow", "a").is(201, "order a", false)
+		s.ran(1)
+	})
 }
 
 func TestANamespaceHasItsOwnKeys(t *testing.T) {
@@ -281,49 +282,52 @@ func TestTheHandlerKnowsItsClaim(t *testing.T) {
 
 // TestOneRunOfManyClients sends one key fifty times to two servers at once.
 func TestOneRunOfManyClients(t *testing.T) {
-	release := make(chan struct{})
-	h := func(w http.ResponseWriter, r *http.Request) {
-		<-release
-		created(w, r)
-	}
-	one, two := serve(t, h), serve(t, h)
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	first := 0
-	for i := range 50 {
-		s := []*service{one, two}[i%2]
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
-			g := s.post("many", "a", "Prefer: wait=30")
-			if g.status != 201 || g.body != "order a" || g.header.Get("Preference-Applied") != "wait=30" {
-				t.Errorf("the answer is %d %q %v, %v", g.status, g.body, g.err, g.header)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			if g.header.Get("Idempotent-Replayed") == "" {
-				first++
-			}
-		}()
-	}
-	eventually.True(t, "the first run", func() bool { return one.runs.Load()+two.runs.Load() > 0 })
-	g := one.post("many", "a").refused(409, client.ErrInProgress)
-	if g.header.Get("Retry-After") == "" || g.header.Get("Retry-After") == "0" {
-		t.Errorf("Retry-After is %q", g.header.Get("Retry-After"))
-	}
-	one.post("many", "b").refused(422, client.ErrKeyReused)
-	close(release)
-	wg.Wait()
-	if runs := one.runs.Load() + two.runs.Load(); runs != 1 || first != 1 {
-		t.Errorf("it ran %d times, and %d answers are not replays", runs, first)
-	}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		released, release := gate(t)
+		h := func(w http.ResponseWriter, r *http.Request) {
+			<-released
+			created(w, r)
+		}
+		one, two := serve(t, h), serve(t, h)
+		var wg sync.WaitGroup
+		t.Cleanup(wg.Wait)
+		var mu sync.Mutex
+		first := 0
+		for i := range 50 {
+			s := []*service{one, two}[i%2]
+			wg.Add(1)
+			go func() {
+				defer wg.Done()
+				g := s.post("many", "a", "Prefer: wait=30")
+				if g.status != 201 || g.body != "order a" || g.header.Get("Preference-Applied") != "wait=30" {
+					t.Errorf("the answer is %d %q %v, %v", g.status, g.body, g.err, g.header)
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				if g.header.Get("Idempotent-Replayed") == "" {
+					first++
+				}
+			}()
+		}
+		eventually.True(t, "the first run", func() bool { return one.runs.Load()+two.runs.Load() > 0 })
+		g := one.post("many", "a").refused(409, client.ErrInProgress)
+		if g.header.Get("Retry-After") == "" || g.header.Get("Retry-After") == "0" {
+			t.Errorf("Retry-After is %q", g.header.Get("Retry-After"))
+		}
+		one.post("many", "b").refused(422, client.ErrKeyReused)
+		release()
+		wg.Wait()
+		if runs := one.runs.Load() + two.runs.Load(); runs != 1 || first != 1 {
+			t.Errorf("it ran %d times, and %d answers are not replays", runs, first)
+		}
+	})
 }
 
 func TestAClientThatHangsUpCancelsNothing(t *testing.T) {
-	started, release := make(chan struct{}), make(chan struct{})
+	released, release := gate(t)
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		close(started)
-		<-release
+		<-released
 		if err := r.Context().Err(); err != nil {
 			t.Errorf("the context ended: %v", err)
 		}
@@ -335,14 +339,14 @@ func TestAClientThatHangsUpCancelsNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	req.Header.Set("Idempotency-Key", "hang-up")
-	gone := make(chan *got)
+	gone := make(chan *got, 1)
 	go func() { gone <- s.do(req) }()
-	<-started
+	eventually.True(t, "the run", func() bool { return s.runs.Load() > 0 })
 	cancel()
 	if g := <-gone; g.err == nil {
 		t.Errorf("the client that hung up saw %+v", g)
 	}
-	close(release)
+	release()
 	s.post("hang-up", "a", "Prefer: wait=30").is(201, "order a", true)
 	s.ran(1)
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 func returning(err error) func(context.Context, client.Claim) error {
@@ -81,23 +82,26 @@ func TestWorkThatHasNotRunIsNotRecordedAsDone(t *testing.T) {
 }
 
 func TestAJobThatDoesNotWaitIsStillSettled(t *testing.T) {
-	c, ctx := dial(t, shared()), patient(t)
-	if err := c.Do(ctx, "impatient", returning(errors.New("the bank answered 500"))); !errors.Is(err, client.ErrOutcomeUnknown) {
-		t.Fatal(err)
-	}
-	asked := 0
-	o := client.DoOptions{Wait: -1, Settle: func(context.Context, client.Claim) (*client.Response, error) {
-		if asked++; asked == 1 {
-			return nil, errors.New("the bank does not know yet")
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c, ctx := dialOwn(t), patient(t)
+		if err := c.Do(ctx, "impatient", returning(errors.New("the bank answered 500"))); !errors.Is(err, client.ErrOutcomeUnknown) {
+			t.Fatal(err)
 		}
-		return client.JSON("paid")
-	}}
-	if _, _, err := once(t, c, "impatient", "", nil, o); asked != 1 || !strings.Contains(fmt.Sprint(err), "does not know yet") {
-		t.Errorf("after %d questions: %v", asked, err)
-	}
-	if got, ran, err := once(t, c, "impatient", "", nil, o); got != "paid" || ran || err != nil {
-		t.Errorf("the next run got %q, %v, and did the work: %t", got, err, ran)
-	}
+		asked := 0
+		o := client.DoOptions{Wait: -1, Settle: func(context.Context, client.Claim) (*client.Response, error) {
+			if asked++; asked == 1 {
+				return nil, errors.New("the bank does not know yet")
+			}
+			return client.JSON("paid")
+		}}
+		if _, _, err := once(t, c, "impatient", "", nil, o); asked != 1 || !strings.Contains(fmt.Sprint(err), "does not know yet") {
+			t.Errorf("after %d questions: %v", asked, err)
+		}
+		if got, ran, err := once(t, c, "impatient", "", nil, o); got != "paid" || ran || err != nil {
+			t.Errorf("the next run got %q, %v, and did the work: %t", got, err, ran)
+		}
+	})
 }
 
 func TestAnAnswerThatIsNotKeptIsStillAPurchase(t *testing.T) {

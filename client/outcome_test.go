@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/api"
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
@@ -73,55 +74,43 @@ func TestAnUpstreamThatBreaksOff(t *testing.T) {
 func TestAHandlerOutOfTime(t *testing.T) {
 	t.Parallel()
 	limit := func(cfg *client.MiddlewareConfig) { cfg.HandlerTimeout = 300 * time.Millisecond }
-	t.Run("that returns", func(t *testing.T) {
+	virtual.Run(t, "that returns", func(t *testing.T) {
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, limit)
 		s.post("late-returns", "a").refused(504, client.ErrOutcomeUnknown)
 		s.post("late-returns", "a").refused(409, client.ErrOutcomeUnknown)
-		eventually.True(t, "the handler to begin", func() bool { return s.runs.Load() > 0 }) // the 504 does not wait for it
 		s.ran(1)
 	})
-	t.Run("that answers", func(t *testing.T) {
+	virtual.Run(t, "that answers", func(t *testing.T) {
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 			<-r.Context().Done()
 			http.Error(w, "late", http.StatusServiceUnavailable)
 		}, limit)
 		s.post("late-answers", "a").refused(504, client.ErrOutcomeUnknown)
 		s.post("late-answers", "a").refused(409, client.ErrOutcomeUnknown)
-		eventually.True(t, "the handler to begin", func() bool { return s.runs.Load() > 0 }) // the 504 does not wait for it
 		s.ran(1)
 	})
-	t.Run("with a large response", func(t *testing.T) {
-		half := strings.Repeat("x", 200) // little to do before the time is over
-		// The response must begin in time, for which a busy machine may need a longer limit.
-		for _, timeout := range []time.Duration{300 * time.Millisecond, 3 * time.Second, 30 * time.Second} {
-			beganInTime := make(chan bool, 1)
-			s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-				w.Header().Set("Content-Length", strconv.Itoa(2*len(half)))
-				io.WriteString(w, half)
-				beganInTime <- r.Context().Err() == nil
-				<-r.Context().Done()
-				io.WriteString(w, half)
-			}, func(cfg *client.MiddlewareConfig) { cfg.HandlerTimeout, cfg.MaxResponse = timeout, 100 })
-			got := s.post("late-large-"+timeout.String(), "a")
-			eventually.True(t, "the handler to begin", func() bool { return len(beganInTime) > 0 })
-			if <-beganInTime {
-				got.is(200, half+half, false)
-				return
-			}
-		}
-		t.Error("the response never began in time")
-	})
-	t.Run("that goes on", func(t *testing.T) {
-		release, ended := make(chan struct{}), make(chan error, 1)
+	virtual.Run(t, "with a large response", func(t *testing.T) {
+		half := strings.Repeat("x", 200)
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-			<-release
+			w.Header().Set("Content-Length", strconv.Itoa(2*len(half)))
+			io.WriteString(w, half)
+			<-r.Context().Done()
+			io.WriteString(w, half)
+		}, limit, func(cfg *client.MiddlewareConfig) { cfg.MaxResponse = 100 })
+		s.post("late-large", "a").is(200, half+half, false)
+	})
+	virtual.Run(t, "that goes on", func(t *testing.T) {
+		released, release := gate(t)
+		ended := make(chan error, 1)
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			<-released
 			_, err := io.WriteString(w, "too late")
 			ended <- err
 		}, limit)
 		// The client gets its answer while the handler is still running.
 		s.post("late-goes-on", "a").refused(504, client.ErrOutcomeUnknown)
 		s.post("late-goes-on", "a").refused(409, client.ErrOutcomeUnknown)
-		close(release)
+		release()
 		if err := <-ended; err == nil {
 			t.Error("the late answer was taken")
 		}
@@ -348,90 +337,99 @@ func TestAFencedOutcomeIsNotAnswered(t *testing.T) {
 
 func TestAnOutcomeThatCannotBeCommitted(t *testing.T) {
 	t.Parallel()
-	nodes := process.StartCluster(t, 1)
-	c := dial(t, nodes.URLs(), func(cfg *client.Config) { cfg.Timeout = time.Second })
-	s := serveOn(t, c, func(w http.ResponseWriter, r *http.Request) {
-		nodes[0].Kill()
-		created(w, r)
-	}, func(cfg *client.MiddlewareConfig) { cfg.ClaimTimeout = 2 * time.Second })
-	s.post("lost", "a").refused(504, client.ErrOutcomeUnknown)
-	// Without a cluster nothing runs.
-	g := s.post("other", "a").refused(503, client.ErrUnavailable)
-	if g.header.Get("Retry-After") == "" || strings.Contains(g.body, "127.0.0.1") {
-		t.Errorf("the answer is %v %s", g.header, g.body)
-	}
-	s.ran(1)
+	virtual.Test(t, func(t *testing.T) {
+		node := startNodes(t, 1, api.Config{})[0]
+		c := dial(t, []string{node.url}, func(cfg *client.Config) { cfg.Timeout = time.Second })
+		s := serveOn(t, c, func(w http.ResponseWriter, r *http.Request) {
+			node.kill()
+			created(w, r)
+		}, func(cfg *client.MiddlewareConfig) { cfg.ClaimTimeout = 2 * time.Second })
+		s.post("lost", "a").refused(504, client.ErrOutcomeUnknown)
+		// Without a cluster nothing runs.
+		g := s.post("other", "a").refused(503, client.ErrUnavailable)
+		if g.header.Get("Retry-After") == "" || strings.Contains(g.body, "127.0.0.1") {
+			t.Errorf("the answer is %v %s", g.header, g.body)
+		}
+		s.ran(1)
+	})
 }
 
 // TestAnAnswerIsRecordedOnceTheClusterIsBack stops the majority just when the work is done, for
 // longer than the client tries.
 func TestAnAnswerIsRecordedOnceTheClusterIsBack(t *testing.T) {
 	t.Parallel()
-	var down atomic.Bool
-	proxy := proxyToNode(t)
-	node := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if down.Load() {
-			say(503, unavailable)(w, r)
-			return
+	virtual.Test(t, func(t *testing.T) {
+		var down atomic.Bool
+		proxy := proxyToNode(t)
+		node := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if down.Load() {
+				say(503, unavailable)(w, r)
+				return
+			}
+			proxy.ServeHTTP(w, r)
+		}))
+		c := dial(t, []string{node.URL}, func(cfg *client.Config) { cfg.Timeout = 300 * time.Millisecond })
+		s := serveOn(t, c, func(w http.ResponseWriter, r *http.Request) { down.Store(true); created(w, r) })
+		if g := s.post("outage", "a").refused(504, client.ErrOutcomeUnknown).has("Retry-After", "1"); !strings.Contains(g.body, `"retryable":true`) {
+			t.Errorf("the answer is %s", g.body)
 		}
-		proxy.ServeHTTP(w, r)
-	}))
-	c := dial(t, []string{node.URL}, func(cfg *client.Config) { cfg.Timeout = 300 * time.Millisecond })
-	s := serveOn(t, c, func(w http.ResponseWriter, r *http.Request) { down.Store(true); created(w, r) })
-	if g := s.post("outage", "a").refused(504, client.ErrOutcomeUnknown).has("Retry-After", "1"); !strings.Contains(g.body, `"retryable":true`) {
-		t.Errorf("the answer is %s", g.body)
-	}
-	down.Store(false)
-	charge := func(context.Context, client.Claim) (string, error) { down.Store(true); return "charged", nil }
-	if _, err := client.Do(patient(t), c, "do-outage", charge); !errors.Is(err, client.ErrOutcomeUnknown) {
-		t.Errorf("the error is %v", err)
-	}
-	down.Store(false)
-	s.post("outage", "a", "Prefer: wait=30").is(201, "order a", true)
-	if got, err := client.Do(patient(t), c, "do-outage", charge); got != "charged" || err != nil || down.Load() {
-		t.Errorf("the next call got %q, %v, and it ran: %t", got, err, down.Load())
-	}
-	s.ran(1)
+		down.Store(false)
+		charge := func(context.Context, client.Claim) (string, error) { down.Store(true); return "charged", nil }
+		if _, err := client.Do(patient(t), c, "do-outage", charge); !errors.Is(err, client.ErrOutcomeUnknown) {
+			t.Errorf("the error is %v", err)
+		}
+		down.Store(false)
+		s.post("outage", "a", "Prefer: wait=30").is(201, "order a", true)
+		if got, err := client.Do(patient(t), c, "do-outage", charge); got != "charged" || err != nil || down.Load() {
+			t.Errorf("the next call got %q, %v, and it ran: %t", got, err, down.Load())
+		}
+		s.ran(1)
+	})
 }
 
 // TestAClaimThatWasNotLearntOfIsGivenBack loses every answer to a claim until the client gives up.
 func TestAClaimThatWasNotLearntOfIsGivenBack(t *testing.T) {
-	var answering atomic.Bool
-	var lost atomic.Int64
-	s := serveOn(t, between(t, func(call string) bool {
-		if call != "claim" || answering.Load() {
-			return true
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var answering atomic.Bool
+		var lost atomic.Int64
+		s := serveOn(t, between(t, func(call string) bool {
+			if call != "claim" || answering.Load() {
+				return true
+			}
+			lost.Add(1)
+			return false
+		}), created, func(cfg *client.MiddlewareConfig) {
+			cfg.ClaimTimeout, cfg.Lease = 500*time.Millisecond, 30*time.Second
+		})
+		s.post("back", "a").refused(503, client.ErrUnavailable)
+		if lost.Load() == 0 {
+			t.Fatal("no response to a claim was lost")
 		}
-		lost.Add(1)
-		return false
-	}), created, func(cfg *client.MiddlewareConfig) {
-		cfg.ClaimTimeout, cfg.Lease = 500*time.Millisecond, 30*time.Second
+		answering.Store(true)
+		// If the claim was not released, this would fail until the lease expires, and find the key
+		// blocked after that.
+		s.post("back", "a", "Prefer: wait=30").is(201, "order a", false)
+		s.ran(1)
 	})
-	s.post("back", "a").refused(503, client.ErrUnavailable)
-	eventually.True(t, "the answer to a claim to be lost", func() bool { return lost.Load() > 0 }) // it may come after the 503
-	answering.Store(true)
-	// If the claim was not released, this would fail until the lease expires, and find the key
-	// blocked after that.
-	s.post("back", "a", "Prefer: wait=30").is(201, "order a", false)
-	s.ran(1)
 }
 
 // TestTheLeaderDiesWhileHandlersRun kills the leader between the claims and their completion.
 func TestTheLeaderDiesWhileHandlersRun(t *testing.T) {
 	t.Parallel()
 	nodes := process.StartCluster(t, 3)
-	killed := make(chan struct{})
+	killed, goOn := gate(t)
 	s := serveOn(t, dial(t, nodes.URLs()), func(w http.ResponseWriter, r *http.Request) {
 		<-killed
 		created(w, r)
-	})
-	answers := make(chan *got)
+	}, func(cfg *client.MiddlewareConfig) { cfg.Lease, cfg.ClaimTimeout = time.Hour, patience })
+	answers := make(chan *got, 8)
 	for i := range 8 {
 		go func() { answers <- s.post("dies-"+strconv.Itoa(i), "a") }()
 	}
 	eventually.True(t, "eight runs", func() bool { return s.runs.Load() == 8 })
 	nodes[leader(t, nodes)].Kill()
-	close(killed)
+	goOn()
 	for range 8 {
 		(<-answers).is(201, "order a", false)
 	}

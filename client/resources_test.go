@@ -17,6 +17,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/onced/onced/api"
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
@@ -38,12 +39,13 @@ func inFront(t *testing.T, handle func(w http.ResponseWriter, r *http.Request, n
 	return s.URL
 }
 
-func TestResourcesOnThreeNodes(t *testing.T) { onBothPaths(t, testResourcesOnThreeNodes) }
+func TestResourcesOnThreeNodes(t *testing.T) {
+	onBothPaths(t, inVirtualTime(testResourcesOnThreeNodes))
+}
 
 func testResourcesOnThreeNodes(t *testing.T, p createPath) {
-	nodes := process.StartCluster(t, 3, "--unique", "email")
-	// Without a NodeTimeout to speak of, only the probes can get a call away from a paused node.
-	c := p.dial(t, nodes.URLs(), noNodeTimeout)
+	nodes := startNodes(t, 3, api.Config{Unique: []string{"email"}})
+	c := p.dial(t, []string{nodes[0].url, nodes[1].url, nodes[2].url})
 	ada := map[string]any{"email": "ada@example.com", "n": uint64(1<<64 - 1)}
 
 	first := c.created(ada, client.CreateOptions{Key: `a,"b"`})
@@ -72,18 +74,30 @@ func testResourcesOnThreeNodes(t *testing.T, p createPath) {
 	c.refused("a deleted resource", err, client.ErrNotFound)
 
 	ids, served := []string{c.created(ada, client.CreateOptions{}).ID}, map[string]bool{}
-	create := func(times int) {
-		for i := range times {
-			result := c.created(i, client.CreateOptions{})
-			ids, served[result.Node] = append(ids, result.ID), true
-		}
+	for i := range 105 {
+		result := c.created(i, client.CreateOptions{})
+		ids, served[result.Node] = append(ids, result.ID), true
 	}
-	if create(105); len(served) != 3 {
+	if len(served) != 3 {
 		t.Errorf("only these nodes got calls: %v", served)
 	}
-	leader, err := leaderID(c.ctx, nodes.URLs()[0])
-	c.ok("find the leader", err)
-	paused := nodes[max(0, slices.IndexFunc(nodes, func(n *process.Node) bool { return n.ID == leader }))]
+	c.lists(ids)
+}
+
+func TestCreatesGoOnWhileTheLeaderIsPaused(t *testing.T) { onBothPaths(t, testPausedLeader) }
+
+func testPausedLeader(t *testing.T, p createPath) {
+	nodes := process.StartCluster(t, 3)
+	// Without a NodeTimeout to speak of, only the probes can get a call away from a paused node.
+	c := p.dial(t, nodes.URLs(), noNodeTimeout)
+	var ids []string
+	create := func(times int) {
+		for i := range times {
+			ids = append(ids, c.created(i, client.CreateOptions{}).ID)
+		}
+	}
+	create(6)
+	paused := nodes[leader(t, nodes)]
 	c.ok("pause", paused.Cmd.Process.Signal(syscall.SIGSTOP))
 	var all sync.WaitGroup
 	more := make([]string, 9)
@@ -103,18 +117,23 @@ func testResourcesOnThreeNodes(t *testing.T, p createPath) {
 	paused.Kill()
 	ids = append(ids, more...)
 	create(4)
+	c.lists(ids)
+}
 
+// lists checks that exactly these resources exist, and that they are listed in order.
+func (c *caller) lists(ids []string) {
+	c.t.Helper()
 	var listed []string
 	for resource, err := range c.c.Resources(c.ctx) {
 		c.ok("list all", err)
 		listed = append(listed, resource.ID)
 	}
 	if slices.Sort(ids); !slices.Equal(listed, ids) {
-		t.Errorf("%d resources were created, and %d others are listed", len(ids), len(listed))
+		c.t.Errorf("%d resources were created, and %d others are listed", len(ids), len(listed))
 	}
 	page, err := c.c.ListResources(c.ctx, client.ListResourcesOptions{Limit: 2, After: ids[0]})
 	if c.ok("list", err); len(page.Resources) != 2 || page.Resources[0].ID != ids[1] || page.Next == "" {
-		t.Errorf("the page is %+v", page)
+		c.t.Errorf("the page is %+v", page)
 	}
 }
 
@@ -207,15 +226,11 @@ func canceled() context.Context {
 func TestASlowClusterGetsEachRequestOnce(t *testing.T) {
 	t.Parallel()
 	for name, probeTakes := range map[string]time.Duration{"slow commits": 50 * time.Millisecond, "a slow network": 600 * time.Millisecond} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		virtual.Run(t, name, func(t *testing.T) {
 			var creates, probes atomic.Int64
-			var wire sync.Mutex // delivers the probes in order, however busy the machine is
 			release := make(chan struct{})
 			slow := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.URL.Path == "/livez" {
-					wire.Lock()
-					defer wire.Unlock()
 					time.Sleep(probeTakes)
 					if probes.Add(1) == 5 {
 						close(release)
@@ -249,18 +264,21 @@ func TestASlowClusterGetsEachRequestOnce(t *testing.T) {
 }
 
 func TestTheWorkingNodesGetEqualShares(t *testing.T) {
-	pass := func(w http.ResponseWriter, r *http.Request, next http.Handler) { next.ServeHTTP(w, r) }
-	dead := inFront(t, func(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) })
-	urls := []string{inFront(t, pass), dead, inFront(t, pass)}
-	c := &caller{t, patient(t), dial(t, urls)}
-	now := time.Now()
-	c.c.SetClock(func() time.Time { return now })
-	c.created(1, client.CreateOptions{AvoidNode: urls[0]}) // finds the dead node
-	shares := map[string]int{}
-	for range 6 {
-		shares[c.created(1, client.CreateOptions{}).Node]++
-	}
-	if shares[urls[0]] != 3 || shares[urls[2]] != 3 {
-		t.Errorf("the shares are %v", shares)
-	}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		pass := func(w http.ResponseWriter, r *http.Request, next http.Handler) { next.ServeHTTP(w, r) }
+		dead := inFront(t, func(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) })
+		urls := []string{inFront(t, pass), dead, inFront(t, pass)}
+		c := &caller{t, patient(t), dial(t, urls)}
+		now := time.Now()
+		c.c.SetClock(func() time.Time { return now })
+		c.created(1, client.CreateOptions{AvoidNode: urls[0]}) // finds the dead node
+		shares := map[string]int{}
+		for range 6 {
+			shares[c.created(1, client.CreateOptions{}).Node]++
+		}
+		if shares[urls[0]] != 3 || shares[urls[2]] != 3 {
+			t.Errorf("the shares are %v", shares)
+		}
+	})
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 func ended() context.Context {
@@ -20,38 +21,43 @@ func ended() context.Context {
 
 func TestShutdownWaitsForAnOutcomeThatIsNotRecorded(t *testing.T) {
 	t.Parallel()
-	var away atomic.Bool
-	c := dial(t, shared(), func(cfg *client.Config) {
-		cfg.Timeout = time.Second
-		cfg.HTTPClient = &http.Client{Transport: unplugged{&away}}
+	virtual.Test(t, func(t *testing.T) {
+		var away atomic.Bool
+		c := dialOwn(t, func(cfg *client.Config) {
+			cfg.Timeout = time.Second
+			cfg.HTTPClient = &http.Client{Transport: unplugged{&away, virtual.Transport(t)}}
+		})
+		err := c.Do(patient(t), "shutdown-pending", func(context.Context, client.Claim) error {
+			away.Store(true)
+			return nil
+		})
+		if !errors.Is(err, client.ErrOutcomeUnknown) {
+			t.Fatal(err)
+		}
+		if err := c.Shutdown(ended()); !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "1 outcomes") {
+			t.Errorf("while the cluster is away: %v", err)
+		}
+		away.Store(false)
+		if err := c.Shutdown(patient(t)); err != nil {
+			t.Fatal(err)
+		}
+		if record, err := c.Get(patient(t), "shutdown-pending", client.Linearizable); err != nil || record.State != client.Completed {
+			t.Errorf("after Shutdown the record is %+v, %v", record, err)
+		}
 	})
-	err := c.Do(patient(t), "shutdown-pending", func(context.Context, client.Claim) error {
-		away.Store(true)
-		return nil
-	})
-	if !errors.Is(err, client.ErrOutcomeUnknown) {
-		t.Fatal(err)
-	}
-	if err := c.Shutdown(ended()); !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "1 outcomes") {
-		t.Errorf("while the cluster is away: %v", err)
-	}
-	away.Store(false)
-	if err := c.Shutdown(patient(t)); err != nil {
-		t.Fatal(err)
-	}
-	if record, err := c.Get(patient(t), "shutdown-pending", client.Linearizable); err != nil || record.State != client.Completed {
-		t.Errorf("after Shutdown the record is %+v, %v", record, err)
-	}
 }
 
 // unplugged sends no request while away is set.
-type unplugged struct{ away *atomic.Bool }
+type unplugged struct {
+	away *atomic.Bool
+	next http.RoundTripper
+}
 
 func (u unplugged) RoundTrip(r *http.Request) (*http.Response, error) {
 	if u.away.Load() {
 		return nil, errors.New("the network is down")
 	}
-	return http.DefaultTransport.RoundTrip(r)
+	return u.next.RoundTrip(r)
 }
 
 func TestShutdownLetsWorkEndAndThenRefusesMore(t *testing.T) {

@@ -65,7 +65,12 @@ func TestACredentialInAnotherSpellingIsOneCaller(t *testing.T) {
 	answer := make(chan int, 1)
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		claim, _ := client.ClaimFromContext(r.Context())
-		w.WriteHeader(<-answer)
+		select {
+		case status := <-answer:
+			w.WriteHeader(status)
+		default:
+			t.Error("the handler runs once too often")
+		}
 		fmt.Fprint(w, claim.Attempt)
 	})
 	const usual, lower = "Authorization: Bearer T", "Authorization: bearer T"
