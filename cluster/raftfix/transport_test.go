@@ -11,9 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// testTimeout bounds every wait of these tests. Only a failure reaches it.
-const testTimeout = time.Minute
-
 func nothing() (index, term uint64) { return 0, 0 }
 
 // hangingLog is a log whose disk hangs, or that has only part of itself on disk.
@@ -35,9 +32,21 @@ func (l hangingLog) WaitDurable(stop <-chan struct{}) {
 	}
 }
 
+// fastPathCarrier notes whether it was given a handler for heartbeats.
+type fastPathCarrier struct {
+	Carrier
+	handler func(raft.RPC)
+}
+
+func (c *fastPathCarrier) SetHeartbeatHandler(handler func(raft.RPC)) { c.handler = handler }
+
 func TestTheHeartbeatFastPathIsOff(t *testing.T) {
-	var tr raft.Transport = &Transport{}
-	tr.SetHeartbeatHandler(func(raft.RPC) { t.Error("the handler was kept") })
+	carrier := &fastPathCarrier{}
+	var tr raft.Transport = &Transport{Carrier: carrier}
+	tr.SetHeartbeatHandler(func(raft.RPC) {})
+	if carrier.handler != nil {
+		t.Error("the carrier got the handler, and would call it beside raft's main loop")
+	}
 	if _, ok := tr.(raft.WithPreVote); !ok {
 		t.Error("the wrapper lost pre-vote")
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/raftfix"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // node is raft with a state and a log on disk.
@@ -86,15 +87,6 @@ func (n *node) propose(t *testing.T, first, last uint64) {
 	}
 }
 
-func (n *node) await(t *testing.T, what string, reached func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); !reached(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: it did not come to %s", n.id, what)
-		}
-	}
-}
-
 // TestRaftRunsOnIt goes through the life of a node: a new cluster, snapshots that
 // shorten the log, restarts, and a follower that needs entries from before the
 // log and is sent the state.
@@ -107,7 +99,7 @@ func TestRaftRunsOnIt(t *testing.T) {
 			leader.start(t)
 			check(t, leader.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}).Error())
 			lead := func() bool { return leader.raft.State() == raft.Leader }
-			leader.await(t, "lead", lead)
+			eventually.True(t, "n1 to lead", lead)
 			check(t, leader.raft.Apply(journal(t, 2, 2)[0].Data, 0).Error())
 			leader.propose(t, 100, 150)
 			// After each restart the newest entry is a no-op of raft's own, and the next
@@ -118,7 +110,7 @@ func TestRaftRunsOnIt(t *testing.T) {
 				check(t, err)
 				leader.stop(t)
 				leader.start(t)
-				leader.await(t, "lead", lead)
+				eventually.True(t, "n1 to lead", lead)
 				check(t, leader.raft.Barrier(0).Error())
 				if after, err := leader.state.Hash(); err != nil || after != before {
 					t.Fatalf("the state has changed in a restart, %v", err)
@@ -152,7 +144,7 @@ func (n *node) catchUp(t *testing.T, leader *node) {
 	t.Helper()
 	next := 1000 + leader.raft.LastIndex()
 	leader.propose(t, next, next)
-	n.await(t, "hold the leader's state", func() bool {
+	eventually.True(t, "the follower to hold the leader's state", func() bool {
 		want := leader.state.Applied()
 		got := n.state.Applied()
 		return got == want

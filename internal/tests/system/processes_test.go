@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/process"
 )
@@ -390,12 +391,4 @@ func (c *processes) leaderOf(i int) int {
 	return slices.IndexFunc(c.nodes, func(p *process.Node) bool { return p.ID == s.Leader })
 }
 
-// await waits until ok is true.
-func await(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(patience); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain for %s", patience, what)
-		}
-	}
-}
+var await = eventually.True

@@ -15,6 +15,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 	programs "github.com/onced/onced/internal/tests/process"
 )
@@ -66,16 +67,7 @@ func (s *single) must(err error) {
 
 func (s *single) awaitReady() {
 	s.Helper()
-	s.eventually("ready", func() bool { return s.Ready(s.Context()) })
-}
-
-func (s *single) eventually(what string, ok func() bool) {
-	s.Helper()
-	for deadline := time.Now().Add(patience); !ok(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			s.Fatalf("waited %v in vain for it to be %s", patience, what)
-		}
-	}
+	eventually.True(s.T, "the node to be ready", func() bool { return s.Ready(s.Context()) })
 }
 
 func TestAProcessIsKilledStoppedAndStartedAgain(t *testing.T) {
@@ -124,7 +116,7 @@ func TestAPausedProcessDoesNothingUntilItGoesOn(t *testing.T) {
 		s.must(err)
 		return strings.Fields(string(b))[2]
 	}
-	s.eventually("stopped", func() bool { return stat() == "T" })
+	eventually.True(s.T, "the node to be stopped", func() bool { return stat() == "T" })
 	if !s.Paused() {
 		t.Error("it is not paused")
 	}
@@ -154,7 +146,7 @@ func TestTheClockOfOneProcessIsShifted(t *testing.T) {
 		s.must(s.SetClock(offset))
 		// The bounds are wide, as the answer of a slow machine may be late.
 		var off time.Duration
-		s.eventually("as far off as told", func() bool {
+		eventually.True(s.T, "the node to be as far off as told", func() bool {
 			i += 100
 			off = clock(fmt.Sprint("k", i))
 			return off > offset-patience && off < offset+patience

@@ -1,0 +1,182 @@
+package cluster
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/onced/onced/internal/frames"
+)
+
+// pipes returns a dial function. The channel yields the other end of each connection that it makes.
+func pipes() (dial func(context.Context, string) (net.Conn, error), far <-chan net.Conn) {
+	others := make(chan net.Conn, 8)
+	return func(context.Context, string) (net.Conn, error) {
+		near, other := net.Pipe()
+		others <- other
+		return near, nil
+	}, others
+}
+
+// newLinks returns links that last as long as the test.
+func newLinks(t *testing.T, dial func(context.Context, string) (net.Conn, error)) *links {
+	return &links{context: t.Context(), spawn: func(f func()) { go f() }, dial: dial, byID: map[string]*link{}}
+}
+
+func pipeLink(t *testing.T) (*link, <-chan net.Conn) {
+	dial, far := pipes()
+	return newLinks(t, dial).to("far"), far
+}
+
+func TestAllWhoWaitForADialShareItsFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLinks(t, func(ctx context.Context, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}).to("far")
+		startedAt := time.Now()
+		errs := make(chan error, 100)
+		for range cap(errs) {
+			go func() {
+				_, _, err := l.call(t.Context(), framePropose, nil)
+				errs <- err
+			}()
+		}
+		for range cap(errs) {
+			if err := <-errs; !errors.Is(err, errNotSent) {
+				t.Fatalf("call over no connection: %v", err)
+			}
+		}
+		if took := time.Since(startedAt); took > dialTimeout {
+			t.Errorf("the last learned of it after %v", took)
+		}
+	})
+}
+
+func TestWhoGivesUpEndsNoDialThatOthersWaitFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dial, far := pipes()
+		l := newLinks(t, func(ctx context.Context, id string) (net.Conn, error) {
+			select {
+			case <-time.After(dialTimeout / 2):
+				return dial(ctx, id)
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			}
+		}).to("far")
+		first, giveUp := context.WithCancel(t.Context())
+		ended := make(chan error, 2)
+		go func() { ended <- callError(l.call(first, framePropose, nil)) }()
+		synctest.Wait()
+		go func() { ended <- callError(l.call(t.Context(), framePropose, nil)) }()
+		synctest.Wait()
+		giveUp()
+		if err := <-ended; !errors.Is(err, context.Canceled) {
+			t.Errorf("the one who gave up: %v", err)
+		}
+		if err := <-ended; err != nil {
+			t.Errorf("the other: %v", err)
+		}
+		defer (<-far).Close()
+	})
+}
+
+func callError(_ <-chan frames.Frame, _ func(), err error) error { return err }
+
+func TestAConnectionThatWentDeadIsGivenUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, far := pipeLink(t)
+		ctx, cancel := context.WithTimeout(t.Context(), pingTimeout)
+		defer cancel()
+		if _, err := l.ask(ctx, framePing, []byte("{}")); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatalf("a ping that nobody answers: %v", err)
+		}
+		// The dead connection must be closed before the next request comes.
+		time.Sleep(maxSilence + pingAfter)
+		synctest.Wait()
+		if _, _, err := l.call(t.Context(), framePing, []byte("{}")); err != nil {
+			t.Fatal(err)
+		}
+		if len(far) != 2 {
+			t.Errorf("%d connections were made, want a second one", len(far))
+		}
+	})
+}
+
+func TestASlowCommandIsWaitedForWhileThePeerIsThere(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, far := pipeLink(t)
+		answer, forget, err := l.call(t.Context(), framePropose, []byte("slow"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer forget()
+		conn := <-far
+		w := frames.NewWriter(conn)
+		defer w.Stop()
+		go func() {
+			r := bufio.NewReader(conn)
+			if _, err := readConnection(r); err != nil {
+				t.Error(err)
+			}
+			for {
+				f, err := frames.Read(r, maxFrame)
+				if err != nil {
+					return
+				}
+				if f.Kind == framePing {
+					sendJSON(w, framePong, f.ID, pong{})
+					continue
+				}
+				time.AfterFunc(10*maxSilence, func() { sendResult(w, f.ID, result{verdict: notApplied}) })
+			}
+		}()
+		if f, ok := <-answer; !ok || f.Kind != frameResult {
+			t.Errorf("answer %v, %v: the connection was given up", f.Kind, ok)
+		}
+		time.Sleep(10 * maxSilence)
+		if l.conn.broken.Load() {
+			t.Error("a connection over which nothing is owed was given up")
+		}
+	})
+}
+
+func TestAnAnswerThatDoesNotFitIsToldToBeAskedForAgain(t *testing.T) {
+	t.Parallel()
+	near, far := net.Pipe()
+	w := frames.NewWriter(near)
+	defer w.Stop()
+	const size = 16 << 20
+	large := make([]byte, size)
+	// The queue stays full only once the writer is stuck in a write.
+	if err := w.Send(frameResult, 1, large); err != nil {
+		t.Fatal(err)
+	}
+	r := bufio.NewReader(far)
+	if _, err := r.Peek(1); err != nil {
+		t.Fatal(err)
+	}
+	queued := 1
+	for ; w.Send(frameResult, 1, large) == nil; queued++ {
+		if queued > 2*frames.MaxQueued/size {
+			t.Fatal("what a peer does not read piles up without bound")
+		}
+	}
+	sendResult(w, 2, result{verdict: notApplied})
+	for range queued {
+		if f, err := frames.Read(r, maxFrame); err != nil || f.ID != 1 {
+			t.Fatalf("frame %d: %v", f.ID, err)
+		}
+	}
+	f, err := frames.Read(r, maxFrame)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := decodeResult(f.Payload); err != nil || f.ID != 2 || got.verdict != unknown {
+		t.Errorf("answer to %d is %+v (%v), want unknown to 2", f.ID, got, err)
+	}
+}
