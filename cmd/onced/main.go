@@ -19,6 +19,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/onced/onced/internal/logging"
 )
 
 func main() {
@@ -30,9 +32,9 @@ func main() {
 	if !serves(args) {
 		os.Exit(report(run(ctx, args, os.Stdin, os.Stdout, os.Stderr), os.Stderr))
 	}
-	stderr := newLogQueue(os.Stderr) // a node or gateway must not wait for the reader of its log
+	stderr := logging.NewQueue(os.Stderr) // a node or gateway must not wait for the reader of its log
 	status := report(run(ctx, args, os.Stdin, os.Stdout, stderr), stderr)
-	stderr.close()
+	stderr.Close()
 	os.Exit(status)
 }
 
@@ -70,7 +72,7 @@ func report(err error, stderr io.Writer) int {
 	}
 	stderr = textWriter{stderr}
 	if errors.As(err, new(*jsonError)) {
-		newLogger(stderr, "json", slog.LevelError).Error("onced exited", "error", oneLine(err))
+		logging.New(stderr, "json", slog.LevelError).Error("onced exited", "error", oneLine(err))
 	} else {
 		fmt.Fprintln(stderr, "onced:", oneLine(err))
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/config"
 	"github.com/onced/onced/internal/link"
+	"github.com/onced/onced/internal/logging"
 	"github.com/onced/onced/internal/timers"
 	"github.com/onced/onced/wire"
 )
@@ -73,7 +74,7 @@ func (c *serveCmd) Run(s *session) error {
 		return err
 	}
 	go warnOfLateUnique(s.ctx, node, c.Unique, log)
-	audit := wire.NewAudit(newLogger(s.stderr, "json", slog.LevelInfo).With("node", c.NodeID))
+	audit := wire.NewAudit(logging.New(s.stderr, "json", slog.LevelInfo).With("node", c.NodeID))
 	proxy := &gatewayServer{} // without --upstream it stays empty, and does nothing
 	if gatewayListener != nil {
 		// A gateway reports itself for `onced status`. This one needs no HTTP call for that.
@@ -109,14 +110,14 @@ func (c *sharedFlags) setUpProcess(s *session, mistakes config.Mistakes) (*slog.
 		return nil, nil, &settingsError{err}
 	}
 	tuneGC()
-	log, metrics := newLogger(s.stderr, c.LogFormat, c.LogLevel), prometheus.NewRegistry()
+	log, metrics := logging.New(s.stderr, c.LogFormat, c.LogLevel), prometheus.NewRegistry()
 	for _, w := range c.notInForce() {
 		warnings = append(warnings, w)
 	}
 	for _, w := range warnings {
 		log.Warn("configuration warning", "error", w)
 	}
-	metrics.MustRegister(buildInfo(), droppedLines, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	metrics.MustRegister(buildInfo(), logging.DroppedLines, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return log, metrics, nil
 }
 

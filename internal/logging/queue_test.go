@@ -1,4 +1,4 @@
-package main
+package logging
 
 import (
 	"bufio"
@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -23,8 +24,8 @@ func (r pausedReader) Write(p []byte) (int, error) {
 func TestALogThatIsNotReadDropsLinesAndSaysHowMany(t *testing.T) {
 	for _, format := range []string{"text", "json"} {
 		read, to := io.Pipe()
-		q := newLogQueue(to)
-		log := newLogger(q, format, slog.LevelInfo)
+		q := NewQueue(to)
+		log := New(q, format, slog.LevelInfo)
 		for range maxQueuedLines + 100 {
 			log.Info("event", "padding", strings.Repeat("x", 200))
 		}
@@ -40,30 +41,36 @@ func TestALogThatIsNotReadDropsLinesAndSaysHowMany(t *testing.T) {
 		if said := lines.Text(); !strings.Contains(said, "log lines were dropped") || (said[0] == '{') != (format == "json") {
 			t.Errorf("after %d dropped lines: %s", dropped, said)
 		}
-		q.close()
+		q.Close()
 	}
 }
 
 func TestALogThatCannotBeWrittenLosesThatLineAlone(t *testing.T) {
-	reader := pausedReader{make(chan error)}
-	q := newLogQueue(reader)
-	for range 3 {
-		_, _ = q.Write([]byte("line\n"))
-	}
-	reader.take <- nil
-	reader.take <- errors.New("no space left on device")
-	reader.take <- nil
-	reader.take <- nil // number of missing lines
-	if q.close(); q.missing.Load() != 0 {
-		t.Error("nobody was told which lines are missing")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		reader := pausedReader{make(chan error)}
+		q := NewQueue(reader)
+		for range 3 {
+			_, _ = q.Write([]byte("line\n"))
+		}
+		reader.take <- nil
+		reader.take <- errors.New("no space left on device")
+		reader.take <- nil
+		reader.take <- nil // number of missing lines
+		if q.Close(); q.missing.Load() != 0 {
+			t.Error("nobody was told which lines are missing")
+		}
+	})
 }
 
 func TestAProcessEndsThoughItsLogIsNotRead(t *testing.T) {
-	q := newLogQueue(pausedReader{make(chan error)})
-	_, _ = q.Write([]byte("line\n"))
-	began := time.Now()
-	if q.close(); time.Since(began) < flushTimeout || time.Since(began) > patience {
-		t.Errorf("it waited %v", time.Since(began))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		reader := pausedReader{make(chan error)}
+		defer close(reader.take)
+		q := NewQueue(reader)
+		_, _ = q.Write([]byte("line\n"))
+		began := time.Now()
+		if q.Close(); time.Since(began) != flushTimeout {
+			t.Errorf("it waited %v", time.Since(began))
+		}
+	})
 }
