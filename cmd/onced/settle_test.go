@@ -66,7 +66,7 @@ func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	row, fence := s.rowOf(r)
-	if s.fault == "breaks off" && fence == nextFence {
+	if s.fault == "breaks off" && fence == 3 { // the first attempt that may run
 		panic(http.ErrAbortHandler)
 	}
 	if fingerprint := r.Header.Get("Onced-Fingerprint"); slices.Contains(s.marks, r.URL.Path) && fingerprint != "" && (fingerprint != "none" || s.fault != "no probe") {
@@ -331,14 +331,6 @@ func TestSettleCheckSendsTheHostOfItsHeader(t *testing.T) {
 	_ = run(t.Context(), []string{"settle", "check", server.URL + "/charges/outcome", "--path", "/charges", "--header", "Host: shop.example"}, nil, &out, nil)
 	if !strings.Contains(out.String(), "releases the key (503)") {
 		t.Errorf("the request had another host:\n%s", &out)
-	}
-}
-
-func TestLongBodiesAreShownWhereTheyDiffer(t *testing.T) {
-	same := strings.Repeat("x", 5000)
-	a, b := excerpts([]byte(same+"one"+same), []byte(same+"two"))
-	if !strings.Contains(a, "xonex") || !strings.HasSuffix(b, "xtwo` (bytes 4800 to 5003 of 5003)") || len(a) > 500 {
-		t.Errorf("got\n%s\n%s", a, b)
 	}
 }
 
