@@ -1,0 +1,112 @@
+package layout
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const module = "github.com/onced/onced/"
+
+// belowGateway is what every package in gateway/ may import from outside that directory.
+const belowGateway = " wire cluster fsm cert internal/rules internal/engine internal/pool internal/config internal/hosts internal/input internal/link"
+
+// mayImport has a row for each layer, with the other layers that it may import. A package belongs to the
+// nearest directory that has a row: cluster/state belongs to cluster, and cluster/durable is a layer of its own.
+// Every test may also import internal/tests.
+var mayImport = map[string]struct{ code, tests string }{
+	"cmd": {code: "api gateway gateway/config gateway/identity gateway/remote wire cluster cluster/durable fsm cert client " +
+		"internal/config internal/engine internal/importer internal/input internal/link internal/logging internal/rules internal/settlecheck internal/timers"},
+	"api":             {code: "wire cluster fsm cert internal/rules internal/link"},
+	"wire":            {code: "cluster fsm cert internal/rules internal/link"},
+	"cluster":         {code: "fsm cert cluster/durable internal/config internal/hosts internal/frames"},
+	"cluster/durable": {},
+	"cert":            {code: "cluster/durable internal/input"},
+	"fsm":             {},
+
+	"gateway":          {code: "gateway/caller gateway/upstream gateway/identity gateway/config" + belowGateway, tests: "api"},
+	"gateway/caller":   {code: "gateway/upstream gateway/identity gateway/config" + belowGateway},
+	"gateway/upstream": {code: "gateway/config" + belowGateway},
+	"gateway/identity": {code: "gateway/config" + belowGateway},
+	"gateway/config":   {code: belowGateway},
+	"gateway/remote":   {code: belowGateway, tests: "api gateway"},
+
+	"client":   {code: "internal/rules internal/engine internal/hosts internal/input internal/link"},
+	"clients":  {code: "client wire internal/rules"},
+	"examples": {code: "client"},
+	"tools":    {code: "api gateway gateway/config gateway/remote wire cluster fsm cert client internal/rules internal/timers internal/tests"},
+
+	"internal/config":      {},
+	"internal/engine":      {code: "internal/rules"},
+	"internal/frames":      {},
+	"internal/hosts":       {},
+	"internal/importer":    {code: "client wire internal/link internal/rules"},
+	"internal/input":       {},
+	"internal/link":        {code: "internal/frames internal/rules"},
+	"internal/logging":     {tests: "fsm"},
+	"internal/pool":        {code: "internal/hosts"},
+	"internal/rules":       {},
+	"internal/settlecheck": {code: "wire fsm internal/engine internal/rules"},
+	"internal/timers":      {},
+	"internal/tests":       {code: "api wire cluster fsm internal/link", tests: "cert client internal/rules internal/timers"}, // it starts nodes
+}
+
+// layerOf returns the layer of a directory, or "." if it has none.
+func layerOf(dir string) string {
+	for ; dir != "."; dir = path.Dir(dir) {
+		if _, ok := mayImport[dir]; ok {
+			break
+		}
+	}
+	return dir
+}
+
+func TestImportsGoOneWay(t *testing.T) {
+	for name, file := range sources(t, ".", parser.ImportsOnly) {
+		from := layerOf(path.Dir(name))
+		if from == "." {
+			t.Errorf("%s belongs to no layer: add a row to mayImport", name)
+			continue
+		}
+		allowed := from + " " + mayImport[from].code
+		if strings.HasSuffix(name, "_test.go") {
+			allowed += " internal/tests " + mayImport[from].tests
+		}
+		for _, spec := range file.Imports {
+			if to, ours := strings.CutPrefix(pathOf(spec), module); ours && !lists(allowed, layerOf(to)) {
+				t.Errorf("%s imports %s, which the layer %s may not", name, to, from)
+			}
+		}
+	}
+}
+
+func pathOf(spec *ast.ImportSpec) string { return strings.Trim(spec.Path.Value, `"`) }
+
+func lists(words, word string) bool { return slices.Contains(strings.Fields(words), word) }
+
+// sources parses the Go files in and below a directory of the repository, whatever their module and build tags.
+func sources(t *testing.T, dir string, mode parser.Mode) map[string]*ast.File {
+	t.Helper()
+	const root = "../../.."
+	files := map[string]*ast.File{}
+	err := fs.WalkDir(os.DirFS(root), dir, func(name string, entry fs.DirEntry, err error) error {
+		switch base := path.Base(name); {
+		case err != nil:
+		case entry.IsDir() && name != "." && (base[0] == '.' || lists("testdata node_modules dist doc", base)):
+			return fs.SkipDir
+		case path.Ext(name) == ".go":
+			files[name], err = parser.ParseFile(token.NewFileSet(), path.Join(root, name), nil, mode)
+		}
+		return err
+	})
+	if err != nil || len(files) == 0 {
+		t.Fatalf("%d Go files in %s: %v", len(files), dir, err)
+	}
+	return files
+}
