@@ -1,0 +1,171 @@
+# shellcheck shell=bash
+# The commands of scripts/cluster, except "up".
+
+down() {
+  local n pid waiting='' asked=() wipe=${1:-}
+  [[ -z $wipe || $wipe == --wipe ]] || die "down takes --wipe or nothing"
+  for n in balancer "${gateways[@]}"; do stop "$n"; done # their requests in flight need the nodes
+  for n in "${nodes[@]}"; do
+    if pid=$(pid_of "$n"); then
+      waiting+=" $n"
+      asked+=("$n" "$pid") # pid_of may not recognize a process that is ending
+      terminate "$pid"
+    fi
+  done
+  set -- ${asked[@]+"${asked[@]}"}
+  while (($#)); do
+    await_stop "$1" "$2"
+    shift 2
+  done
+  for n in "${nodes[@]}"; do rm -f "$dir/$n.pid"; done
+  [[ ! -e $dir/ports ]] || rm -f "$dir/environment"
+  if [[ -n $waiting ]]; then say "Stopped:$waiting."; else say "Nothing was running."; fi
+  if [[ -n $wipe && -d $dir ]]; then
+    # "up" writes the ports first. Without them, n1 or onced.pem may belong to a cluster in production.
+    if [[ ! -e $dir/ports ]]; then
+      say "Nothing was removed: $dir has no cluster of this script."
+      return
+    fi
+    for n in "${nodes[@]}" "${gateways[@]}"; do rm -rf "${dir:?}/$n" "$dir/$n.log" "$dir/$n.pid"; done
+    rm -f "$dir/ports" "$dir/settings" "$dir/balancer.log" "$file" "$dir/ca.pem" "$dir/example.token"
+    rmdir "$dir" 2>/dev/null || true
+    say "Removed the data in $dir."
+  fi
+}
+
+status() {
+  local n pid lines role term applied
+  if askable >/dev/null; then need_binary; fi
+  lines=$(table)
+  printf '%-6s%-13s%-7s%-10s%s\n' NODE ROLE TERM APPLIED PID
+  for n in "${nodes[@]}"; do
+    role=- term=- applied=-
+    if ! pid=$(pid_of "$n"); then
+      role=down pid=-
+    elif is_paused "$pid"; then
+      role=paused
+    elif grep -q "^$n " <<<"$lines"; then
+      read -r _ role term applied _ < <(grep "^$n " <<<"$lines")
+    fi
+    printf '%-6s%-13s%-7s%-10s%s\n' "$n" "$role" "$term" "$applied" "$pid"
+  done
+}
+
+kill_node() {
+  local n pid
+  n=$(chosen "${1:-}")
+  pid=$(pid_of "$n") || die "$n is not running"
+  kill -KILL "$pid"
+  kill -CONT "$pid" 2>/dev/null || true
+  await_end "$pid" 50 || die "$n (pid $pid) cannot be killed"
+  rm -f "$dir/$n.pid"
+  say "Killed $n (pid $pid). \"$self up\" starts it again."
+}
+
+pause() {
+  local n pid
+  n=$(chosen "${1:-}")
+  pid=$(pid_of "$n") || die "$n is not running"
+  kill -STOP "$pid"
+  say "Paused $n (pid $pid). \"$self resume $n\" lets it go on."
+}
+
+resume() {
+  local list=("${nodes[@]}")
+  if [[ -n ${1:-} ]]; then
+    known_node "$1"
+    pid_of "$1" >/dev/null || die "$1 is not running"
+    list=("$1")
+  fi
+  resume_paused "${list[@]}" || say "Nothing was paused."
+}
+
+# resume_paused resumes those of the named nodes that are paused. It fails if none is.
+resume_paused() {
+  local n pid resumed=''
+  for n in "$@"; do
+    if pid=$(pid_of "$n") && is_paused "$pid"; then
+      kill -CONT "$pid"
+      resumed+=" $n"
+    fi
+  done
+  [[ -n $resumed ]] || return 1
+  say "Resumed:$resumed."
+}
+
+restart() {
+  local n list=("${nodes[@]}")
+  if [[ -n ${1:-} && $1 != all ]]; then
+    list=("$(chosen "$1")")
+  fi
+  [[ -s $dir/ports ]] || die "there is no cluster in $dir: start one with \"$self up\""
+  load_upstream
+  load_settings
+  build
+  renew "${list[@]}"
+  if ((${#list[@]} > 1)); then
+    keep_settings # the variables of "restart n2" are for that node alone
+    for n in "${gateways[@]}"; do
+      stop "$n"
+      start_gateways # waits for it, so that the others serve meanwhile
+    done
+  fi
+}
+
+# renew restarts the named nodes, one after the other.
+renew() {
+  local n
+  for n in "$@"; do
+    stop "$n"
+    check_ports "$n"
+    start "$n"
+    if (($(count_running) < 2)); then
+      say "Started $n. It waits for a second node."
+      continue
+    fi
+    await_ready "$n" || exit 1
+    say "Restarted $n."
+  done
+}
+
+count_running() {
+  local n count=0
+  for n in "${nodes[@]}"; do
+    if pid_of "$n" >/dev/null; then count=$((count + 1)); fi
+  done
+  say $count
+}
+
+logs() {
+  local arg names=() files=() follow=()
+  for arg in "$@"; do
+    if [[ $arg == -f ]]; then follow=(-f); else
+      [[ $arg == g[123] || $arg == balancer ]] || known_node "$arg"
+      names+=("$arg")
+    fi
+  done
+  ((${#names[@]} > 0)) || names=("${nodes[@]}" "${gateways[@]}")
+  for arg in "${names[@]}"; do
+    [[ -e $dir/$arg.log ]] && files+=("$dir/$arg.log")
+  done
+  ((${#files[@]} > 0)) || die "there are no logs in $dir: start the cluster with \"$self up\""
+  tail -n 100 ${follow[@]+"${follow[@]}"} "${files[@]}"
+}
+
+# load runs examples/load on all three nodes, whether or not each is running now.
+load() {
+  local secure=()
+  askable >/dev/null || die "no node is running: start them with \"$self up\""
+  compile load "$root" ./examples/load
+  [[ ! -s $file ]] || secure=(--ca "$dir/ca.pem" --token-file "$dir/example.token")
+  exec "$root/bin/load" --nodes "$(http_addr n1),$(http_addr n2),$(http_addr n3)" ${secure[@]+"${secure[@]}"} "$@"
+}
+
+# demo runs tools/cmd/onced-demo, which starts another cluster by this script.
+demo() {
+  build
+  compile payments "$root/examples/payments" .
+  compile onced-demo "$root/tools" ./cmd/onced-demo
+  export ONCED_CLUSTER_BINARY=$bin
+  exec "$root/bin/onced-demo" "$@" 9>&-
+}

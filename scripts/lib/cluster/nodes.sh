@@ -1,0 +1,70 @@
+# shellcheck shell=bash
+# Asks the nodes of the local cluster (scripts/cluster) for their roles and their readiness.
+
+known_node() {
+  local n
+  for n in "${nodes[@]}"; do [[ $n == "$1" ]] && return 0; done
+  die "there is no node $1: they are ${nodes[*]}"
+}
+
+# askable prints the HTTP addresses of the nodes that can answer.
+askable() {
+  local n pid list=''
+  for n in "${nodes[@]}"; do
+    if pid=$(pid_of "$n") && ! is_paused "$pid"; then list+=${list:+,}$(http_addr "$n"); fi
+  done
+  [[ -n $list ]] || return 1
+  say "$list"
+}
+
+# table prints a line for each node, from "onced status".
+table() {
+  local addrs
+  addrs=$(askable) || return 0
+  "$bin" status --addr "$addrs" --timeout 5s 2>/dev/null | tail -n +2 || true
+}
+
+# leader waits for the cluster to have a leader and prints its name.
+leader() {
+  local i name
+  askable >/dev/null || die "no node is running: start them with \"$self up\""
+  need_binary
+  for ((i = 0; i < 50; i++)); do
+    name=$(table | awk '$2 == "leader" { print $1 }')
+    if [[ -n $name ]]; then
+      say "$name"
+      return
+    fi
+    sleep 0.2
+  done
+  die "no node leads: most likely a majority is not running (\"$self status\")"
+}
+
+# chosen prints the name of the node that an argument means.
+chosen() {
+  [[ -n ${1:-} ]] || die "which node? give ${nodes[*]} or leader"
+  if [[ $1 == leader ]]; then leader; else
+    known_node "$1"
+    say "$1"
+  fi
+}
+
+# await_ready waits up to 30 s for the named nodes, whatever the others do. It looks for
+# the table that "onced status" prints, since that command fails while any node is
+# missing. If a node ends, await_ready prints its last log line.
+await_ready() {
+  local deadline=$((SECONDS + 30)) n addrs='' why=''
+  for n in "$@"; do addrs+=${addrs:+,}$(http_addr "$n"); done
+  while ((SECONDS < deadline)); do
+    why=$("$bin" status --addr "$addrs" --wait 1s 2>&1) || true
+    [[ $why != NODE* ]] || return 0
+    for n in "$@"; do
+      if has_failed "$n"; then
+        printf 'cluster: %s ended: %s\n' "$n" "$(tail -n 1 "$dir/$n.log")" >&2
+        return 1
+      fi
+    done
+  done
+  printf 'cluster: not ready after 30 s: %s (see "%s logs")\n' "$why" "$self" >&2
+  return 1
+}

@@ -1,0 +1,128 @@
+# shellcheck shell=bash
+# "scripts/cluster up", and the hints that it prints.
+
+up() {
+  local n missing=() running=() absent=() flags=() url='' secure='' balancer='' before
+  while (($#)); do
+    case $1 in
+      --upstream=?*) url=${1#*=} ;;
+      --secure) secure=yes ;;
+      --balancer) balancer=yes ;;
+      '') ;;
+      --upstream | --upstream=)
+        [[ $1 == --upstream && -n ${2:-} ]] || die "--upstream needs a URL, such as http://127.0.0.1:9900"
+        url=$2
+        shift
+        ;;
+      *) flags+=("$1") ;;
+    esac
+    shift
+  done
+  load_upstream "$url"
+  before=$(kept settings)
+  load_settings ${flags[@]+"${flags[@]}"}
+  if pid_of balancer >/dev/null; then balancer=yes; elif [[ -n $balancer ]]; then absent+=(balancer); fi
+  [[ -z $balancer ]] || find_haproxy
+  for n in "${nodes[@]}"; do
+    if pid_of "$n" >/dev/null; then running+=("$n"); else missing+=("$n"); fi
+  done
+  for n in "${gateways[@]}"; do
+    [[ -z $upstream ]] || pid_of "$n" >/dev/null || absent+=("$n")
+  done
+  check_ports ${missing[@]+"${missing[@]}"} ${absent[@]+"${absent[@]}"}
+  if [[ -n $secure && ! -s $file ]] && ((${#running[@]} > 0)); then
+    die "the nodes that run speak plain text: stop them first with \"$self down\""
+  fi
+  if ((${#missing[@]} > 0)); then build; else need_binary; fi
+  check_flags ${flags[@]+"${flags[@]}"}
+  if ((${#running[@]} == 0)) && [[ -z ${ONCED_CLUSTER_BINARY:-} ]]; then
+    compile load "$root" ./examples/load # now, so that "load" starts at once
+  fi
+  resume_paused "${nodes[@]}" || true
+  if ((${#missing[@]} == 0)); then
+    say "The cluster is already running."
+  else
+    if ((${#running[@]} > 0)); then say "Already running: ${running[*]}."; fi
+    mkdir -p "$dir" || die "name another place with ONCED_CLUSTER_DIR"
+    chmod 700 "$dir"
+    keep_ports
+    [[ -z $secure ]] || make_file
+    say "Starting: ${missing[*]}."
+    for n in "${missing[@]}"; do start "$n"; done
+  fi
+  if ! await_ready "${nodes[@]}"; then
+    ((${#missing[@]} > 0)) || exit 1
+    for n in "${missing[@]}"; do stop "$n"; done
+    die "stopped what this call had started"
+  fi
+  keep_ports # again: the file of an older cluster has no port for gateways
+  if [[ $settings != "$before" ]] && ((${#running[@]} > 0)); then
+    say "The settings have changed."
+    renew "${running[@]}"
+    for n in "${gateways[@]}"; do stop "$n"; done
+  fi
+  keep_settings # only now, when the nodes have accepted them
+  start_gateways
+  [[ -z $balancer ]] || start_balancer
+  status
+  say ""
+  [[ -z $settings ]] || say "Settings: ${settings//$'\n'/ }"
+  [[ -z $balancer ]] || say "HAProxy balances the nodes at http://127.0.0.1:$http_base${upstream:+, and the gateways at http://127.0.0.1:$gateway_base}"
+  say "See the cluster at $scheme://$(http_addr n1)/ui/"
+  if [[ -s $file ]]; then secured; fi
+  if [[ -n $upstream ]]; then
+    front
+  elif ((${#missing[@]} == 0 || ${#running[@]} == 0)); then # not for a node that comes back
+    examples
+  fi
+}
+
+# secured prints what operators and applications need, and makes the examples use TLS.
+secured() {
+  local token=$dir/example.token
+  if [[ ! -s $token ]]; then
+    (umask 077 && "$bin" token create example --addr "$(askable)" >"$token") || die "there is no token for the examples: see above"
+  fi
+  curl="curl --cacert $(printf %q "$dir/ca.pem") -H \"Authorization: Bearer \$(cat $(printf %q "$token"))\""
+  cat <<END
+
+The nodes speak TLS. Whoever has the cluster file is an operator:
+
+  export ONCED_TLS=$(printf %q "$file") ONCED_ADDR=$(http_addr n1),$(http_addr n2),$(http_addr n3); $(printf %q "$bin") status
+
+Applications trust $dir/ca.pem, and show a token.
+END
+}
+
+front() {
+  cat <<END
+
+In front of $upstream are
+
+  http://$(gateway_addr g1)   http://$(gateway_addr g2)   http://$(gateway_addr g3)
+
+A POST or PATCH with an Idempotency-Key runs there once, whichever of them it and its retries are sent to.
+
+END
+}
+
+examples() {
+  local key payload other again
+  key=order-$(date +%s)
+  payload="-d '{\"idempotencyKey\":\"$key\",\"data\":{\"name\":\"Alice\",\"email\":\"alice+$key@example.com\"}}' -w '\\n'"
+  other="$curl -i $scheme://$(http_addr n2)/create $payload"
+  # The command must work in every directory, and for every cluster.
+  again=$(printf %q "$root/scripts/cluster")
+  [[ $dir == "$root/.cluster" ]] || again="ONCED_CLUSTER_DIR=$(printf %q "$dir") $again"
+  cat <<END
+
+Create something on node 1; send the same again to node 3; kill the leader and send it again to a node that is left:
+
+  $curl -i $scheme://$(http_addr n1)/create $payload
+
+  $curl -i $scheme://$(http_addr n3)/create $payload
+
+  $again kill leader; $curl -i $scheme://$(http_addr n1)/create $payload || $other
+
+END
+}

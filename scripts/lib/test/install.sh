@@ -1,0 +1,78 @@
+# shellcheck shell=bash
+# Installs what the checks of scripts/test need besides Go: under .tools, or with apt-get when run as root.
+
+staticcheck_version=v0.8.2
+govulncheck_version=v1.9.0
+apidiff_version=v0.0.0-20261211212107-2c960c75c82f
+caddy_version=2.11.2
+helm_version=4.2.0
+kubernetes_version=1.34.3
+etcd_version=3.4.16
+actionlint_version=1.7.12
+compose_version=5.5.1
+
+# tool installs a Go program at a version, once, and prints its path.
+tool() {
+  local name=$1 package=$2 version=$3 bin=$root/.tools/$1-$3
+  if [[ ! -x $bin/$name ]]; then
+    GOBIN=$bin roomy go install "$package@$version" >&2 || {
+      echo "$name cannot be installed: is the module proxy reachable?" >&2
+      return 1
+    }
+  fi
+  echo "$bin/$name"
+}
+
+# provide installs a missing program with apt-get, if this runs as root. Checks that need
+# it at the same time wait for each other.
+provide() {
+  local program=$1
+  shift
+  provide_unless command -v "$program" -- "$@"
+}
+
+# provide_unless COMMAND... -- PACKAGE... installs the packages if the command fails.
+provide_unless() {
+  local there=()
+  while [[ $1 != -- ]]; do there+=("$1") && shift; done
+  shift
+  "${there[@]}" >/dev/null 2>&1 && return
+  if [[ $(id -u) == 0 ]] && command -v apt-get >/dev/null; then
+    (
+      flock 9
+      "${there[@]}" && exit
+      export DEBIAN_FRONTEND=noninteractive
+      apt-get update -qq
+      apt-get install -qq -y --no-install-recommends "$@"
+    ) 9>"$results/lock" >/dev/null 2>&1
+  fi
+  "${there[@]}" >/dev/null 2>&1
+}
+
+# provide_caddy installs Caddy from conda-forge, or builds it. Debian's version is too old
+# for deploy/caddy.
+provide_caddy() {
+  local dir=$root/.tools/caddy-$caddy_version/bin
+  if [[ ! -x $dir/caddy ]]; then
+    micromamba create -qy -p "${dir%/bin}" -c conda-forge "caddy=$caddy_version" ||
+      GOBIN=$dir go install "github.com/caddyserver/caddy/v2/cmd/caddy@v$caddy_version"
+  fi >/dev/null 2>&1
+  PATH=$dir:$PATH
+}
+
+# provide_hosts installs the programs for nodes with hosts and disks of their own, which
+# only root can create.
+provide_hosts() { provide ip iproute2 && provide iptables iptables && provide mkfs.ext4 e2fsprogs; }
+
+# provide_packer sets PYTHON_PACKER to a Python with pip and hatchling, which packs the
+# Python client. If there is none, it installs Debian's, or without root that of conda-forge.
+provide_packer() {
+  local dir=$root/.tools/hatchling
+  has_packer() {
+    for PYTHON_PACKER in python3 /usr/bin/python3 "$dir/bin/python3"; do
+      "$PYTHON_PACKER" -c 'import pip, hatchling' 2>/dev/null && export PYTHON_PACKER && return
+    done
+  }
+  provide_unless has_packer -- python3-pip python3-hatchling && return
+  micromamba create -qy -p "$dir" -c conda-forge python=3.12 pip hatchling >/dev/null 2>&1 && has_packer
+}

@@ -1,0 +1,98 @@
+# shellcheck shell=bash
+# The checks of scripts/test that read or compile the code, and do not run it.
+
+check_format() {
+  local unformatted
+  unformatted=$(go_files | xargs gofmt -l) || return 1
+  [[ -z $unformatted ]] || {
+    echo "not formatted, run gofmt -w:"
+    echo "$unformatted"
+    return 1
+  }
+}
+
+check_vet() { each_module roomy go vet ./...; }
+
+# The tools use packages of the product. Their dependencies must have the versions that
+# ship. Everything is compiled here. The tests link the programs.
+check_build() {
+  awk '
+    FNR == NR { if ($2 ~ /^v[0-9]/) ships[$1] = $2; next }
+    $1 in ships && $2 != ships[$1] { print "tools/go.mod requires " $1 " " $2 ", and go.mod " ships[$1]; bad = 1 }
+    END { exit bad }' go.mod tools/go.mod && each_module roomy go list -export ./... >/dev/null
+}
+
+# The simulation runs these packages as WebAssembly.
+check_wasip1() { GOOS=wasip1 GOARCH=wasm roomy go build ./fsm ./cluster ./api; }
+
+check_staticcheck() {
+  local staticcheck
+  staticcheck=$(tool staticcheck honnef.co/go/tools/cmd/staticcheck $staticcheck_version) || return 1
+  each_module roomy "$staticcheck" ./...
+}
+
+# The rules of these two are tables in internal/tests/layout.
+check_imports() { go test -vet=off -run '^TestImports' ./internal/tests/layout; }
+check_purity() { go test -vet=off -run '^TestPure' ./internal/tests/layout; }
+
+check_shellcheck() {
+  provide shellcheck shellcheck || {
+    echo "shellcheck is not installed, and only root can install it here"
+    return $not_run
+  }
+  local scripts=(.ci/run) file
+  for file in scripts/*; do
+    if [[ -f $file ]] && head -n 1 "$file" | grep -qE '^#!.*bash|^# shellcheck shell='; then scripts+=("$file"); fi
+  done
+  shellcheck --external-sources --check-sourced "${scripts[@]}" # that includes scripts/lib
+}
+
+check_vulnerabilities() {
+  local govulncheck out status modules=(. tools) # users do not install the examples
+  if command -v curl >/dev/null && ! curl -sfL --max-time 30 -o /dev/null https://vuln.go.dev/index/modules.json; then
+    echo "the vulnerability database, vuln.go.dev, cannot be reached from here"
+    return $not_run
+  fi
+  govulncheck=$(tool govulncheck golang.org/x/vuln/cmd/govulncheck $govulncheck_version) || return 1
+  # The standard library that counts is the one that scripts/release links.
+  out=$(GOTOOLCHAIN=$(sed -n 's/^export GOTOOLCHAIN=//p' scripts/release) each_module timeout 120 "$govulncheck" ./... 2>&1)
+  status=$?
+  echo "$out"
+  # Status 3 means that vulnerabilities were found.
+  if ((status == 124)) || { ((status != 0 && status != 3)) && grep -qE 'dial tcp|lookup |no such host|timeout|Forbidden|Bad Gateway|fetching' <<<"$out"; }; then
+    echo "the vulnerability database, vuln.go.dev, cannot be reached from here"
+    return $not_run
+  fi
+  return $status
+}
+
+# Programs that use package client of a release must still compile. One difference is allowed:
+# since 0.3.0 a Record has a slice, and cannot be compared with ==.
+check_api() {
+  local apidiff releases release dir broken
+  read_lines releases < <(grep -oE '[0-9a-f]{40}' internal/tests/released/released.go)
+  git cat-file -e "${releases[0]}" 2>/dev/null || {
+    echo "it needs Git, and a clone with the whole history that belongs to this user"
+    return $not_run
+  }
+  apidiff=$(tool apidiff golang.org/x/exp/cmd/apidiff $apidiff_version) || return 1
+  for release in "${releases[@]}"; do
+    dir=$results/release-$release
+    mkdir "$dir" && git archive "$release" | tar -x -C "$dir" && (cd "$dir" && "$apidiff" -w "$dir.api" ./client) || return 1
+    broken=$("$apidiff" -incompatible "$dir.api" ./client) || return 1
+    if grep -vxE -e '' -e '- Record: old is comparable, new is not' <<<"$broken"; then
+      echo "these changes break programs that use the release $release"
+      return 1
+    fi
+  done
+}
+
+# Every patch in tools/mutants must still apply. scripts/mutants checks that the tests
+# find the bugs.
+check_mutants() {
+  git rev-parse --git-dir >/dev/null 2>&1 || {
+    echo "it needs Git, and a clone that belongs to this user"
+    return $not_run
+  }
+  scripts/mutants --check
+}

@@ -1,0 +1,58 @@
+# shellcheck shell=bash
+# Runs the checks that scripts/test has chosen, and reports their results. The check NAME is the function
+# check_NAME. Several lanes run at once, and share their state through files in $results.
+
+# Exit status of a check that could not run: root, Git, shellcheck, Node, Python, mypy, flake8,
+# micromamba or the vulnerability database is missing. A Go test that lacks something skips,
+# and fails with CI=true (internal/tests/needs).
+not_run=77
+
+# lower_priority lowers the CPU priority of the calling subshell.
+lower_priority() { sh -c 'renice -n "$0" -p "$PPID"' "$1" >/dev/null; }
+
+# tell prints at once. The output of a check goes to a file.
+exec 3>&1
+tell() { echo "$*" >&3; }
+
+# fail reports a failure at once. It is repeated at the end, where a long output cannot hide it.
+fail() { echo "FAIL $*" | tee -a "$results/failures" >&3; }
+
+# perform runs the given checks that were chosen and have not started yet, and prints the
+# result of each.
+perform() {
+  local check status began took watcher
+  for check in "$@"; do
+    [[ " ${chosen[*]} " == *" $check "* ]] || continue
+    mkdir "$results/$check" 2>/dev/null || continue # another perform has started this check
+    began=$SECONDS
+    watch "$check" >/dev/null &
+    watcher=$!
+    "check_$check" >"$results/$check.out" 2>&1
+    status=$?
+    { kill $watcher && wait $watcher; } 2>/dev/null
+    took="$((SECONDS - began)) s"
+    if ((status == 0)); then
+      tell "ok   $check ($took)"
+      echo >"$results/$check.passed"
+    elif ((status == not_run)); then
+      tell "     $check was not run: $(tail -n 1 "$results/$check.out")"
+      echo >"$results/$check.skipped"
+    else
+      sed 's/^/     /' "$results/$check.out" >&3
+      fail "$check ($took), again: scripts/test $check"
+    fi
+  done
+}
+
+# watch reports a check that takes longer than a second. Once a minute it shows the last
+# line of its output.
+watch() {
+  local said began=$SECONDS pause=1
+  while sleep "$pause" 3>&-; do
+    said=$(tail -n 1 "$results/$1.out" | cut -c 1-120)
+    tell "...  $1 ($((SECONDS - began)) s) $said"
+    pause=60
+  done
+}
+
+count() { find "$results" -name "*.$1" | wc -l; }
