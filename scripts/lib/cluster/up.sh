@@ -2,7 +2,7 @@
 # "scripts/cluster up", and the hints that it prints.
 
 up() {
-  local n missing=() running=() absent=() flags=() url='' secure='' balancer='' before
+  local n missing=() running=() absent=() flags=() url='' secure='' balancer='' before roles follower
   while (($#)); do
     case $1 in
       --upstream=?*) url=${1#*=} ;;
@@ -64,11 +64,13 @@ up() {
   keep_settings # only now, when the nodes have accepted them
   start_gateways
   [[ -z $balancer ]] || start_balancer
-  status
+  roles=$(status)
+  follower=$(awk '$2 == "follower" { print $1; exit }' <<<"$roles") # its page stays live when the leader is killed
+  say "$roles"
   say ""
   [[ -z $settings ]] || say "Settings: ${settings//$'\n'/ }"
   [[ -z $balancer ]] || say "HAProxy balances the nodes at http://127.0.0.1:$http_base${upstream:+, and the gateways at http://127.0.0.1:$gateway_base}"
-  say "See the cluster at $scheme://$(http_addr n1)/ui/"
+  say "See the cluster at $scheme://$(http_addr "${follower:-n1}")/ui/"
   if [[ -s $file ]]; then secured; fi
   if [[ -n $upstream ]]; then
     front
