@@ -37,7 +37,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"gateway/config":   {code: belowGateway},
 	"gateway/remote":   {code: belowGateway, tests: "api gateway"},
 
-	"client":   {code: "internal/rules internal/engine internal/hosts internal/input internal/link"},
+	"client":   {code: "internal/rules internal/engine internal/hosts internal/input internal/link", tests: "api wire cluster"},
 	"clients":  {code: "client wire internal/rules"},
 	"examples": {code: "client"},
 	"tools":    {code: "api gateway gateway/config gateway/remote wire cluster fsm cert client internal/rules internal/timers internal/tests"},
