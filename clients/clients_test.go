@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/markdown"
 )
 
 // TestClients runs if ONCED_CLIENTS lists the installed languages: "node python". scripts/test
@@ -226,7 +228,7 @@ func installEditable(dir string) error {
 }
 
 // checkManual checks that the README of an installed client names its manual, and that the links work
-// in the manual and in the page that both clients share.
+// in every packed page.
 func checkManual(installed, readme, manual string) error {
 	text, err := os.ReadFile(filepath.Join(installed, readme))
 	if err != nil {
@@ -235,20 +237,10 @@ func checkManual(installed, readme, manual string) error {
 	if !strings.Contains(string(text), "`"+manual+"`") {
 		return fmt.Errorf("the installed %s does not name %s", readme, manual)
 	}
-	link := regexp.MustCompile(`\]\(([^):#]+)(?:#[^)]*)?\)`)
-	own := filepath.Join(installed, manual)
-	for _, page := range []string{own, filepath.Join(own, "../../README.md")} {
-		text, err := os.ReadFile(page)
-		if err != nil {
-			return err
-		}
-		for _, m := range link.FindAllStringSubmatch(string(text), -1) {
-			if _, err := os.Stat(filepath.Join(filepath.Dir(page), m[1])); err != nil {
-				return fmt.Errorf("%s links to what the package lacks: %w", page, err)
-			}
-		}
+	if _, err := os.Stat(filepath.Join(installed, manual)); err != nil {
+		return err
 	}
-	return nil
+	return markdown.CheckLinks(filepath.Join(installed, manual, "../../.."))
 }
 
 // place copies a worker next to an installed client, and checks that the client has these files.

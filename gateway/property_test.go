@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"github.com/onced/onced/gateway/config"
 	report "github.com/onced/onced/internal/config"
 	"github.com/onced/onced/internal/tests/inprocess"
+	"github.com/onced/onced/internal/tests/markdown"
 )
 
 // This test draws a service and two configurations, and changes from one to the other while customers
@@ -276,7 +276,7 @@ func (s *scenario) followsKey(o *order) bool {
 }
 
 func TestTheDocsStateEachException(t *testing.T) {
-	pages, _ := filepath.Glob("../docs/*.md")
+	pages := markdown.Pages(t, "../docs")
 	var docs string
 	for _, page := range pages {
 		text, err := os.ReadFile(page)

@@ -2,13 +2,24 @@
 leads to. The pages keep their paths in the repository, so that their links work.
 """
 
-import shutil
+import re
 import tempfile
 from pathlib import Path
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-PAGES = ("clients/README.md", "clients/*/README.md", "client/README.md", "client/ledger.sql", "docs/*.md")
+PAGES = ("clients/README.md", "clients/*/README.md", "client/README.md", "client/ledger.sql", "docs/**/*.md", "docs/*.svg")
+LINK = re.compile(r"\[([^\][]*)\]\(([^):#]+)(#[^)]*)?\)")
+
+
+def packed_text(source: Path, repository: Path, packed: set[Path]) -> str:
+    """Returns the text of a file. A link to a file that is not packed becomes its path, as text."""
+
+    def replace(link: re.Match[str]) -> str:
+        target = (source.parent / link[2]).resolve()
+        return link[0] if target in packed else f"{link[1]} (`{target.relative_to(repository).as_posix()}` in onced's repository)"
+
+    return LINK.sub(replace, source.read_text(encoding="utf-8"))
 
 
 class Outside(BuildHookInterface):
@@ -22,4 +33,6 @@ class Outside(BuildHookInterface):
             files["onced/ledger.sql"] = repository / "client/ledger.sql"
         self.copies = tempfile.TemporaryDirectory()  # hatchling packs a source only once, and some are needed twice
         for number, (target, source) in enumerate(files.items()):
-            build_data["force_include"][shutil.copyfile(source, f"{self.copies.name}/{number}")] = target
+            copy = Path(self.copies.name, str(number))
+            copy.write_bytes(packed_text(source, repository, set(files.values())).encode() if source.suffix == ".md" else source.read_bytes())
+            build_data["force_include"][str(copy)] = target

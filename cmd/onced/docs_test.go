@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -14,6 +13,8 @@ import (
 
 	"github.com/alecthomas/kong"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/onced/onced/internal/tests/markdown"
 )
 
 func TestTheDocumentsNameFlagsThatExist(t *testing.T) {
@@ -38,10 +39,7 @@ func TestTheDocumentsNameFlagsThatExist(t *testing.T) {
 		}
 	}
 	collect(parser.Model.Node)
-	pages, err := filepath.Glob("../../docs/*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	pages := markdown.Pages(t, "../../docs")
 	tools := []string{"../../docs/performance.md", "../../docs/testing.md", "../../docs/kubernetes.md"} // show commands of other programs
 	pages = slices.DeleteFunc(pages, func(page string) bool { return slices.Contains(tools, page) })
 	for _, name := range append(pages, "../../README.md", "../../CHANGELOG.md") {
@@ -59,7 +57,7 @@ func TestTheDocumentsNameFlagsThatExist(t *testing.T) {
 
 // A plain claim defaults to on_lapse retry, so an example without it would charge twice when it is copied.
 func TestEveryExampleOfAClaimNamesOnLapse(t *testing.T) {
-	pages, _ := filepath.Glob("../../docs/*.md")
+	pages := markdown.Pages(t, "../../docs")
 	claims := regexp.MustCompile(`(?m)^.*(curl .*/claim|onced key claim ["$\w]|\bclaim='|\.Claim\().*$`)
 	names := regexp.MustCompile(`(?i)on[-_]?lapse|-d "\$claim"`)
 	found := 0
@@ -124,10 +122,7 @@ func yamlOf(t *testing.T, page string) (blocks []string) {
 
 // TestTheCommandsInSentencesExist parses commands within sentences, which may lack arguments.
 func TestTheCommandsInSentencesExist(t *testing.T) {
-	pages, err := filepath.Glob("../../docs/*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	pages := markdown.Pages(t, "../../docs")
 	fenced := regexp.MustCompile("(?ms)^ *```.*?^ *```\n")
 	seen := map[string]bool{} // building a parser takes time
 	for _, page := range pages {

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/markdown"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -103,7 +104,7 @@ func TestTheAlertsAreAboutMetricsOfTheManual(t *testing.T) {
 		t.Fatal(err)
 	}
 	var manual []byte
-	pages, _ := filepath.Glob("../../../docs/*.md")
+	pages := markdown.Pages(t, "../../../docs")
 	for _, page := range pages {
 		text, err := os.ReadFile(page)
 		if err != nil {

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/markdown"
 )
 
 // functions returns the names of all functions and methods of the product; methods as (*Type).name.
@@ -64,52 +66,16 @@ func TestThePathOfACreateNamesFunctionsThatExist(t *testing.T) {
 	}
 }
 
-// The anchor of a heading is its text in lower case, with hyphens instead of spaces.
 func TestTheDocumentsLinkToWhatExists(t *testing.T) {
-	var names []string
-	for _, pattern := range []string{"../../../*.md", "../../../*/*.md", "../../../*/*/*.md"} {
-		found, err := filepath.Glob(pattern)
-		if err != nil {
-			t.Fatal(err)
-		}
-		names = append(names, found...)
-	}
-	read := func(name string) string {
-		text, err := os.ReadFile(name)
-		if err != nil {
-			t.Error(err)
-		}
-		return string(text)
-	}
-	punctuation := regexp.MustCompile(`[^\w\- ]`)
-	for _, name := range names {
-		for _, link := range regexp.MustCompile(`\]\(([^):#]*)#?([^):]*)\)`).FindAllStringSubmatch(read(name), -1) {
-			target := name
-			if link[1] != "" {
-				target = filepath.Join(filepath.Dir(name), link[1])
-			}
-			if _, err := os.Stat(target); err != nil {
-				t.Errorf("%s: %v", name, err)
-			} else if link[2] != "" {
-				there := false
-				for _, heading := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(read(target), -1) {
-					there = there || strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(heading[1]), ""), " ", "-") == link[2]
-				}
-				if !there {
-					t.Errorf("%s links to %s#%s, and there is no such heading", name, link[1], link[2])
-				}
-			}
-		}
+	if err := markdown.CheckLinks("../../.."); err != nil {
+		t.Error(err)
 	}
 }
 
 // TestTheDocumentsShowTestsThatExist checks commands that take minutes, without running them. The
 // programs behind scripts/bench, scripts/chaos and scripts/simulate test their own arguments.
 func TestTheDocumentsShowTestsThatExist(t *testing.T) {
-	pages, err := filepath.Glob("../../../docs/*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	pages := markdown.Pages(t, "../../../docs")
 	help, err := exec.Command("../../../scripts/test", "--help").Output()
 	if err != nil {
 		t.Fatal(err)

@@ -227,7 +227,7 @@ check_clients() {
   if provide npm nodejs npm && node -e 'process.exitCode = parseInt(process.versions.node) < 20 ? 1 : 0'; then here+=' node'; else missing+=' (Node 20 or newer, with npm)'; fi
   if [[ -n $here ]]; then
     (cd clients/node && npm ci --no-audit --no-fund) || return 1
-    clients/node/node_modules/.bin/oxlint --deny-warnings clients/node/src examples/{express,knex,drizzle}/shop.mjs tools/cmd/onced-bench/callers || return 1
+    clients/node/node_modules/.bin/oxlint --deny-warnings clients/node/src clients/node/*.mjs examples/{express,knex,drizzle}/shop.mjs tools/cmd/onced-bench/callers || return 1
   fi
   if provide python3 python3 && python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))' && provide_packer; then
     here+=' python'

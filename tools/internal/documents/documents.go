@@ -4,10 +4,11 @@ package documents
 
 import (
 	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/markdown"
 )
 
 // Command is a call of a script in a document.
@@ -20,10 +21,7 @@ type Command struct {
 // beginning of a line or in backquotes. Call it from a test in tools/cmd.
 func Commands(t testing.TB, scripts ...string) []Command {
 	t.Helper()
-	names, err := filepath.Glob("../../../docs/*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	names := markdown.Pages(t, "../../../docs")
 	// Group 1 is the script. Group 2 is its arguments, up to the line's end, a backquote or a comment.
 	call := regexp.MustCompile("(?m)(?:^|`)(" + strings.Join(scripts, "|") + ")( [^`#\n]*)?(?:$|`|#)")
 	var all []Command
