@@ -11,7 +11,7 @@ import (
 )
 
 // TestErrorsHaveTheFormOfTheProtocol is of errors that no agent causes. cmd/onced has the others,
-// with the settings of docs/agents.md.
+// with the settings of docs/gateway/agents.md.
 func TestErrorsHaveTheFormOfTheProtocol(t *testing.T) {
 	t.Parallel()
 	g := startRig(t, 1, func(c *Config) {

@@ -17,7 +17,7 @@ import (
 	"github.com/onced/onced/internal/tests/needs"
 )
 
-// TestARequestThatCameWhilePHPWasDownRunsLater uses the settings of nginx that docs/responses.md shows. PHP-FPM speaks
+// TestARequestThatCameWhilePHPWasDownRunsLater uses the settings of nginx that docs/gateway/responses.md shows. PHP-FPM speaks
 // FastCGI, as the service here does.
 func TestARequestThatCameWhilePHPWasDownRunsLater(t *testing.T) {
 	t.Parallel()
@@ -56,13 +56,13 @@ func startNginx(t *testing.T, socket string) *url.URL {
 	if _, err := os.Stat("/etc/nginx/fastcgi_params"); err != nil {
 		needs.Unmet(t, "this test needs an nginx whose files are in /etc/nginx: %v", err)
 	}
-	page, err := os.ReadFile("../docs/responses.md")
+	page, err := os.ReadFile("../docs/gateway/responses.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	shown := regexp.MustCompile("(?s)\n```nginx\n(.*?)```\n").FindStringSubmatch(string(page))
 	if shown == nil {
-		t.Fatal("docs/responses.md shows no settings of nginx")
+		t.Fatal("docs/gateway/responses.md shows no settings of nginx")
 	}
 	user, addr, dir := "", loopback.FreeFor(t, 1)[0], t.TempDir()
 	if os.Geteuid() == 0 {

@@ -15,7 +15,7 @@ import (
 )
 
 // webshop is a service with logins that charges cards, as lenient about paths as common frameworks
-// together. /charges may keep a ledger, by the rules in docs/ledger.md. /payouts never does.
+// together. /charges may keep a ledger, by the rules in docs/gateway/ledger.md. /payouts never does.
 type webshop struct {
 	shopKind
 	url  *url.URL

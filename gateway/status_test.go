@@ -61,7 +61,7 @@ func TestARequestTimeoutIsUnknown(t *testing.T) {
 	g.upstream.wantsHits(1)
 }
 
-// TestAWebhookIsHandledOnceAndNotLost has a route like that of docs/routes.md. Each delivery reduces
+// TestAWebhookIsHandledOnceAndNotLost has a route like that of docs/gateway/routes.md. Each delivery reduces
 // the number of pending ones.
 func TestAWebhookIsHandledOnceAndNotLost(t *testing.T) {
 	t.Parallel()

@@ -102,9 +102,9 @@ func isProblem(err error, slug string) bool {
 
 // ledgerWarning is for the commands that resolve keys manually.
 const ledgerWarning = "Manual resolution changes only the key in onced, not your service's database. If the service keeps a ledger (its table of operations), the operation's row stays in the state begun: " +
-	"finish that row with the SQL function onced_resolve instead (docs/ledger.md), and then run onced key ask."
+	"finish that row with the SQL function onced_resolve instead (docs/gateway/ledger.md), and then run onced key ask."
 
 // ledgerNote is ledgerWarning for a key that has been resolved.
-const ledgerNote = "Note: if the service keeps a ledger, the operation's row is still in the state begun, and nothing was written to your tables. Finish the row with the SQL function onced_resolve (docs/ledger.md)."
+const ledgerNote = "Note: if the service keeps a ledger, the operation's row is still in the state begun, and nothing was written to your tables. Finish the row with the SQL function onced_resolve (docs/gateway/ledger.md)."
 
 func (*keyResolveCmd) Help() string { return ledgerWarning }

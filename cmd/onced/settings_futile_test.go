@@ -144,11 +144,11 @@ func TestASignalEndsTheReadingOfSettings(t *testing.T) {
 	}
 }
 
-// TestTheRouteForWebhooks uses the route of docs/routes.md. One event goes to several endpoints.
+// TestTheRouteForWebhooks uses the route of docs/gateway/routes.md. One event goes to several endpoints.
 func TestTheRouteForWebhooks(t *testing.T) {
 	t.Parallel()
 	s := startShop(t, "ucp")
-	for _, block := range yamlOf(t, "../../docs/routes.md") {
+	for _, block := range yamlOf(t, "../../docs/gateway/routes.md") {
 		if strings.Contains(block, "/webhooks/stripe") {
 			s.configure(strings.Replace(block, "/webhooks/stripe", "/webhooks/{endpoint}", 1))
 		}

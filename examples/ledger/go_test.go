@@ -421,7 +421,7 @@ func TestEachOrderIsChargedAndBookedOnceWithGORMAndPgx(t *testing.T) {
 
 func TestTheDocsShowTheCodeOfTheGORMExample(t *testing.T) {
 	words := func(code string) string { return strings.Join(strings.Fields(code), " ") }
-	for _, excerpt := range shown(t, "../../docs/ledger.md", "go") {
+	for _, excerpt := range shown(t, "../../docs/gateway/ledger.md", "go") {
 		if !strings.Contains(words(read(t, "gorm.go")), words(excerpt)) {
 			t.Errorf("gorm.go does not have\n%s", excerpt)
 		}

@@ -24,7 +24,7 @@ import (
 	"github.com/onced/onced/internal/tests/process"
 )
 
-const guide = "../../docs/guide.md"
+const guide = "../../docs/gateway/guide.md"
 
 // TestTheGuideCanBePasted runs the guide's commands in one shell. Each block must print what the
 // guide shows below it, and together they must write the file with which the guide ends.
@@ -92,11 +92,11 @@ func TestTheGuideCanBePasted(t *testing.T) {
 	if err := execute(dir+"/onced", "config", "check", dir+"/complete.yaml"); err != nil {
 		t.Error(err)
 	}
-	if err := os.WriteFile(dir+"/forms.yaml", []byte(shown(t, "../../docs/forms.md", "yaml")[0]), 0o600); err != nil {
+	if err := os.WriteFile(dir+"/forms.yaml", []byte(shown(t, "../../docs/gateway/forms.md", "yaml")[0]), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := execute(dir+"/onced", "config", "check", dir+"/forms.yaml"); err != nil {
-		t.Errorf("docs/forms.md: %v", err)
+		t.Errorf("docs/gateway/forms.md: %v", err)
 	}
 	// The guide counts the gateway's warnings itself. Of the node's, it explains duplicates and the crash.
 	explained := regexp.MustCompile(` (earlier_key|ran_on)=`)

@@ -369,13 +369,13 @@ func TestTheCleanUpCountsFromTheLastChangeAndKeepsBegun(t *testing.T) {
 	}
 }
 
-// This runs the SQL that docs/ledger.md shows to operators.
+// This runs the SQL that docs/gateway/ledger.md shows to operators.
 func TestAnOperatorEndsARowThatStaysBegun(t *testing.T) {
 	t.Parallel()
 	d := newDatabase(t, read(t, "schema.sql"))
 	const operation = "5f0c1e"
 	step(d, begin(operation, 5))
-	blocks := shown(t, "../../docs/ledger.md", "sql")
+	blocks := shown(t, "../../docs/gateway/ledger.md", "sql")
 	listed := "SELECT max(operation) FROM (" + strings.TrimRight(blocks[0], ";\n") + ") listed"
 	const resolve = "SELECT onced_resolve('" + operation + "', 402, '{}')"
 	for _, tooEarly := range []string{

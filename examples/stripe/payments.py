@@ -1,4 +1,4 @@
-"""The ledger's `charge` and `book` for Stripe. docs/ledger.md has the table of cases.
+"""The ledger's `charge` and `book` for Stripe. docs/gateway/ledger.md has the table of cases.
 
 `charge` may be a repeat of a call that charged the card and lost its response. So an error is a
 result only if it proves that no call with this key has charged, or ever will.

@@ -27,7 +27,7 @@ var presets = map[string]Settings{
 	// Senders repeat an event until it gets a 2xx, and may deliver one event to several endpoints.
 	// Stripe counts the deliveries that are left in pending_webhooks.
 	PresetWebhook: {Key: KeyRequired, Namespace: "path,query", OnLapse: "retry", Ignore: []string{"pending_webhooks"}, NotRecorded: slices.Concat(StatusClass(3), StatusClass(4))},
-	// docs/agents.md gives the reason for each value of these two.
+	// docs/gateway/agents.md gives the reason for each value of these two.
 	ACP: {Errors: ACP, Key: KeyRequired, Canonical: new(true), Namespace: "authorization,path", NotRecorded: []int{401}},
 	UCP: {
 		Errors: UCP, Key: KeyRequired, Namespace: "header:UCP-Agent,method,path", Wait: 30 * time.Second, TTL: 48 * time.Hour,

@@ -123,9 +123,9 @@ func inTerminals(blocks []pasted) []pasted {
 	return append(all, pasted{commands: stop})
 }
 
-// gatewayPage returns the commands of docs/gateway.md: those for a cluster with TLS, or the others.
+// gatewayPage returns the commands of docs/gateway/README.md: those for a cluster with TLS, or the others.
 func gatewayPage(t *testing.T, tls bool) []pasted {
-	return slices.DeleteFunc(pastedFrom(t, "../../../docs/gateway.md"), func(b pasted) bool { return strings.Contains(b.commands, "payments.token") != tls })
+	return slices.DeleteFunc(pastedFrom(t, "../../../docs/gateway/README.md"), func(b pasted) bool { return strings.Contains(b.commands, "payments.token") != tls })
 }
 
 // startAndGateway returns the commands of these two pages and of the ledger's, for a local cluster and the
@@ -133,7 +133,7 @@ func gatewayPage(t *testing.T, tls bool) []pasted {
 func startAndGateway(t *testing.T, port func(int) string) []pasted {
 	elsewhere := strings.NewReplacer("curl -i", "curl --fail -i", "n1:8001", "127.0.0.1:"+port(1), "n2:8001", "127.0.0.1:"+port(2), "n3:8001", "127.0.0.1:"+port(3),
 		"http://127.0.0.1:8001", "http://127.0.0.1:"+port(11), ":9001", ":"+port(13), ":18001", ":"+port(14), ":17001", ":"+port(15), ":19001", ":"+port(16))
-	blocks := inTerminals(slices.Concat(pastedFrom(t, "../../../docs/start.md"), gatewayPage(t, false), pastedFrom(t, "../../../docs/ledger.md")))
+	blocks := inTerminals(slices.Concat(pastedFrom(t, "../../../docs/start.md"), gatewayPage(t, false), pastedFrom(t, "../../../docs/gateway/ledger.md")))
 	for i := range blocks {
 		blocks[i].commands = elsewhere.Replace(blocks[i].commands)
 	}
@@ -274,7 +274,7 @@ func oneOrder(t *testing.T, printed []string, answers, replays int) {
 }
 
 // TestWhatASecureClusterPrintsCanBePasted runs all commands that `scripts/cluster up --secure`
-// prints. Before that it runs those of docs/gateway.md for a cluster with TLS.
+// prints. Before that it runs those of docs/gateway/README.md for a cluster with TLS.
 func TestWhatASecureClusterPrintsCanBePasted(t *testing.T) {
 	if testing.Short() {
 		t.Skip("the README's test starts a cluster by the script, too")

@@ -14,7 +14,7 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// TestAGatewayInFrontOfAThirdParty runs the settings that docs/routes.md shows.
+// TestAGatewayInFrontOfAThirdParty runs the settings that docs/gateway/routes.md shows.
 func TestAGatewayInFrontOfAThirdParty(t *testing.T) {
 	t.Parallel()
 	got := make(chan *http.Request, 3)
@@ -23,7 +23,7 @@ func TestAGatewayInFrontOfAThirdParty(t *testing.T) {
 		w.WriteHeader(http.StatusCreated)
 	}))
 	defer party.Close()
-	page, err := os.ReadFile("../../../docs/routes.md")
+	page, err := os.ReadFile("../../../docs/gateway/routes.md")
 	if err != nil {
 		t.Fatal(err)
 	}

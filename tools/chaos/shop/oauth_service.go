@@ -61,7 +61,7 @@ func authenticated(next func(w http.ResponseWriter, r *http.Request, subject str
 	}
 }
 
-// oauthService charges cards. It keeps a row for each operation, as docs/ledger.md describes, so it
+// oauthService charges cards. It keeps a row for each operation, as docs/gateway/ledger.md describes, so it
 // can tell what became of a request. Its rows are in Books, which outlive it. settled says whether
 // the gateways ask it that (outcome).
 type oauthService struct {
