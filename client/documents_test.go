@@ -18,7 +18,7 @@ func TestTheDocumentsShowTheExamples(t *testing.T) {
 		return regexp.MustCompile(`(?m)^\t+`).ReplaceAllString(string(text), "")
 	}
 	examples := read("example_test.go") + read("../examples/frameworks/echo.go") + read("../examples/frameworks/gin.go")
-	for _, page := range []string{"README.md", "../docs/key-api.md"} {
+	for _, page := range []string{"README.md", "../README.md", "../docs/key-api.md"} {
 		blocks := regexp.MustCompile("(?s)\n```go(\n.*?\n)```\n").FindAllStringSubmatch(read(page), -1)
 		if len(blocks) == 0 {
 			t.Errorf("%s shows no code", page)

@@ -123,13 +123,25 @@ func inTerminals(blocks []pasted) []pasted {
 	return append(all, pasted{commands: stop})
 }
 
-// gatewayPage returns the commands of docs/gateway/README.md: those for a cluster with TLS, or the others.
+// gatewayCommands returns the commands of docs/gateway/README.md: those of its walkthrough, and those after it.
+func gatewayCommands(t *testing.T) (walkthrough, setup []pasted) {
+	t.Helper()
+	blocks := pastedFrom(t, "../../../docs/gateway/README.md")
+	at := slices.IndexFunc(blocks, func(b pasted) bool { return strings.HasPrefix(b.commands, "onced gateway ") })
+	if at < 1 {
+		t.Fatal("docs/gateway/README.md has no walkthrough before its setup")
+	}
+	return blocks[:at], blocks[at:]
+}
+
+// gatewayPage returns the commands that set up a gateway: those for a cluster with TLS, or the others.
 func gatewayPage(t *testing.T, tls bool) []pasted {
-	return slices.DeleteFunc(pastedFrom(t, "../../../docs/gateway/README.md"), func(b pasted) bool { return strings.Contains(b.commands, "payments.token") != tls })
+	_, setup := gatewayCommands(t)
+	return slices.DeleteFunc(setup, func(b pasted) bool { return strings.Contains(b.commands, "payments.token") != tls })
 }
 
 // startAndGateway returns the commands of these two pages and of the ledger's, for a local cluster and the
-// service of README.md. Servers that they start get their own ports.
+// example service. Servers that they start get their own ports.
 func startAndGateway(t *testing.T, port func(int) string) []pasted {
 	elsewhere := strings.NewReplacer("curl -i", "curl --fail -i", "n1:8001", "127.0.0.1:"+port(1), "n2:8001", "127.0.0.1:"+port(2), "n3:8001", "127.0.0.1:"+port(3),
 		"http://127.0.0.1:8001", "http://127.0.0.1:"+port(11), ":9001", ":"+port(13), ":18001", ":"+port(14), ":17001", ":"+port(15), ":19001", ":"+port(16))
@@ -198,10 +210,12 @@ func wantsNoWarning(t *testing.T, file, text string) {
 	}
 }
 
-// TestTheReadmeCanBePasted runs the commands of README.md after its quick start, and then those of other
-// pages, which need a cluster and a service.
+// TestTheReadmeCanBePasted runs the commands of README.md after its quick start, the gateway's walkthrough,
+// and then those of other pages, which need a cluster and a service.
 func TestTheReadmeCanBePasted(t *testing.T) {
 	_, blocks := readmeCommands(t)
+	walkthrough, _ := gatewayCommands(t)
+	blocks = append(blocks, walkthrough...)
 	blocks = slices.Insert(blocks, 0, pasted{commands: "scripts/cluster up\nscripts/cluster down --wipe\n"}) // builds bin/onced
 	demo := slices.IndexFunc(blocks, func(b pasted) bool { return b.commands == "scripts/cluster demo\n" })
 	base := freePorts()
