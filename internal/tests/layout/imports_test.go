@@ -46,7 +46,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"internal/engine":      {code: "internal/rules"},
 	"internal/frames":      {},
 	"internal/hosts":       {},
-	"internal/importer":    {code: "client wire internal/link internal/rules"},
+	"internal/importer":    {code: "client wire internal/link internal/rules", tests: "api cluster"},
 	"internal/input":       {},
 	"internal/link":        {code: "internal/frames internal/rules"},
 	"internal/logging":     {tests: "fsm"},
