@@ -39,7 +39,11 @@ func DefaultPlatform(c Config) Platform { return directory{c.DataDir} }
 func (d directory) Dir(nodeID string) (*peer.Dir, error) { return peer.OpenDir(d.path, nodeID) }
 
 func (d directory) State(o state.Options) (*state.State, error) {
-	return state.Open(filepath.Join(d.path, stateDir), o)
+	dir := filepath.Join(d.path, stateDir)
+	if err := state.Preflight(dir, filepath.Join(d.path, logDir), o.Log); err != nil {
+		return nil, err
+	}
+	return state.Open(dir, o)
 }
 
 func (d directory) Log(o logstore.Options) (*logstore.Store, error) {

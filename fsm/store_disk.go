@@ -13,7 +13,9 @@ type (
 // OpenPebble opens the store in dir, or creates it.
 func OpenPebble(dir string, o PebbleOptions) (*Pebble, error) { return store.OpenPebble(dir, o) }
 
-// For the backup of a stopped node. Package store describes them.
+// For the checks of a store that is not open. Package store describes them.
+
+const ManifestMarker = store.ManifestMarker
 
 func OpenDamaged(dir string) (*Pebble, error) { return store.OpenDamaged(dir) }
 func CheckTables(dir string) error            { return store.CheckTables(dir) }

@@ -29,6 +29,9 @@ func Open(dir string, o Options) (*Store, error) {
 	if err := durable.MakeDir(dir); err != nil {
 		return nil, fmt.Errorf("open log: %w", err)
 	}
+	if err := checkListed(dir); err != nil {
+		return nil, fmt.Errorf("open log %s: %w", dir, err)
+	}
 	m, err := openMark(dir, o.Bolt)
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", dir, err)
@@ -50,6 +53,24 @@ func Open(dir string, o Options) (*Store, error) {
 		return nil, fmt.Errorf("open log %s: %w", dir, err)
 	}
 	return s, nil
+}
+
+// checkListed refuses segments that have entries but no list, because raft-wal would delete them. No crash leaves
+// such files: the list is on disk before the first entry is written, and is replaced in one step.
+func checkListed(dir string) error {
+	if exists(dir, segmentsFile) {
+		return nil
+	}
+	for _, info := range findSegments(dir) {
+		data, err := os.ReadFile(filepath.Join(dir, segment.FileName(info)))
+		if err != nil {
+			return err
+		}
+		if len(bytes.TrimLeft(data, "\x00")) > 0 {
+			return fmt.Errorf("%w: the file %s is missing. No entry was deleted: see \"A list of files is missing\" in docs/runbook.md", ErrCorrupt, segmentsFile)
+		}
+	}
+	return nil
 }
 
 // Files returns the paths of all files that the log in dir may need now. Not all of them exist.

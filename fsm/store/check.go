@@ -18,7 +18,8 @@ import (
 
 // This file names the damaged files of a store that is not open.
 
-const manifestMarker = "marker.manifest.*"
+// ManifestMarker matches the empty file whose name says which MANIFEST is in use.
+const ManifestMarker = "marker.manifest.*"
 
 // OpenDamaged opens the store in dir for Readable. Any failure is an ErrCorrupt, unless it IsEnvironmental.
 func OpenDamaged(dir string) (*Pebble, error) {
@@ -51,7 +52,7 @@ func (p *Pebble) hidesWrites() bool {
 // CheckTables reads all table files, and returns an ErrCorrupt with those that are damaged or missing. Unlike
 // a read of all keys, it covers the Bloom filters, which only a lookup needs.
 func CheckTables(dir string) error {
-	if markers, _ := fs.Glob(os.DirFS(dir), manifestMarker); len(markers) == 0 {
+	if markers, _ := fs.Glob(os.DirFS(dir), ManifestMarker); len(markers) == 0 {
 		return nil // it opens as an empty store, and the Raft log may still have everything
 	}
 	p, err := OpenDamaged(dir)
@@ -85,7 +86,7 @@ func CheckTables(dir string) error {
 // was found otherwise.
 func CheckManifest(dir string) error {
 	var markers []string
-	for _, pattern := range []string{"marker.format-version.*", manifestMarker} {
+	for _, pattern := range []string{"marker.format-version.*", ManifestMarker} {
 		if markers, _ = fs.Glob(os.DirFS(dir), pattern); len(markers) == 0 {
 			return fmt.Errorf("%s is missing", filepath.Join(dir, pattern))
 		}

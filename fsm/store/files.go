@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"path"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -39,4 +40,36 @@ func private[F io.Closer](f F, err error, name string) (F, error) {
 		return none, errors.Join(err, f.Close())
 	}
 	return f, nil
+}
+
+// markerFS orders the steps of a switch to a new MANIFEST. Pebble creates that file, creates its marker, removes
+// the old marker, and only then syncs the directory. If a file system reorders these steps, a power cut could leave
+// no marker, or one that names no file.
+type markerFS struct{ vfs.FS }
+
+func (fs markerFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
+	if err := fs.syncBeforeMarker(name); err != nil {
+		return nil, err
+	}
+	return fs.FS.Create(name, c)
+}
+
+func (fs markerFS) Remove(name string) error {
+	if err := fs.syncBeforeMarker(name); err != nil {
+		return err
+	}
+	return fs.FS.Remove(name)
+}
+
+func (fs markerFS) Unwrap() vfs.FS { return fs.FS }
+
+func (fs markerFS) syncBeforeMarker(name string) error {
+	if isMarker, _ := path.Match(ManifestMarker, fs.PathBase(name)); !isMarker {
+		return nil
+	}
+	dir, err := fs.OpenDir(fs.PathDir(name))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
 }

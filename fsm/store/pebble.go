@@ -105,7 +105,7 @@ func OpenPebble(dir string, o PebbleOptions) (*Pebble, error) {
 	}
 	events := &pebbleEvents{log: o.Log, onFatal: o.OnFatal, onDamage: o.OnDamage, compactions: newCompactions(), haltReason: make(chan error, 1), failed: make(chan struct{})}
 	pacing := newPacing(o.Pace)
-	o.FS = pacedFS{o.FS, pacing}
+	o.FS = pacedFS{markerFS{o.FS}, pacing}
 	p := &Pebble{fs: o.FS, dir: dir, events: events, pacing: pacing}
 	p.indexing.wake, p.indexing.pause = make(chan struct{}, 1), o.Pace()
 	done := make(chan error, 1)

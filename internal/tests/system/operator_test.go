@@ -75,6 +75,7 @@ func TestOperatorsCanPasteTheManual(t *testing.T) {
 	if record := h.shell(0, "onced key get late"); !strings.Contains(record, `"state": "completed"`) {
 		t.Errorf("after the restore the record is %s", record)
 	}
+	h.manual.find(putMarkersBack).ran = true // by TestTheRunbookPutsTheMarkersBack
 	h.manual.allRan()
 }
 

@@ -26,7 +26,7 @@ var damageSeeds = flag.Uint64("damage-seeds", 1, "how many seeds TestADamagedDir
 // times and ids, so a seed does not repeat them byte for byte.
 func TestADamagedDirectoryIsSavedOrRefused(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it takes some 150 backups")
+		t.Skip("it takes some 200 backups")
 	}
 	t.Parallel()
 	for seed := range *damageSeeds {
@@ -167,6 +167,7 @@ func damageEachKind(t *testing.T, random *rand.Rand, dir string, writes []*ackno
 						t.Error("the backup does not need this file, but is partial")
 					}
 					checkRestored(t, backup, said, writes)
+					checkSavedAfterStart(t, dir, said, writes)
 					return
 				}
 				// The runbook lists these files.
@@ -181,6 +182,25 @@ func damageEachKind(t *testing.T, random *rand.Rand, dir string, writes []*ackno
 			})
 		}
 	}
+}
+
+// checkSavedAfterStart starts a node on a copy of dir, as systemd would, and checks that a backup then loses no
+// more than the one that said saidBefore.
+func checkSavedAfterStart(t *testing.T, dir, saidBefore string, writes []*acknowledged) {
+	c := newProcesses(t, 1)
+	c.binary = smallGenerations
+	node := c.nodes[0]
+	orFatal(t, os.CopyFS(node.Dir, os.DirFS(dir)))
+	c.start(0)
+	c.eventually("the node to serve, report damage or exit", func() bool {
+		return !node.Up() || c.ready(0) || strings.Contains(node.Log.String(), "is damaged")
+	})
+	node.Kill()
+	backup, said, err := operate(t, nil, "backup", "--data-dir", node.Dir, "-")
+	if backup == "" || err != nil && saidBefore == "" {
+		t.Fatalf("after a start, the backup says: %s", said)
+	}
+	checkRestored(t, backup, saidBefore, writes)
 }
 
 // backUpTwice checks that a backup changes no file, and that a second one has the same result.
