@@ -289,8 +289,8 @@ func (t *trailingSum) Write(p []byte) (int, error) {
 }
 
 type restoreCmd struct {
-	NodeID  string `name:"node-id" default:"n1" nonempty:"" help:"ID of the node that will use the restored data."`
-	DataDir string `default:"./onced-data" type:"path" nonempty:"" help:"Data directory to restore into. It must be empty or not exist yet."`
+	NodeID  string `name:"node-id" env:"ONCED_NODE_ID" default:"n1" nonempty:"" help:"ID of the node that will use the restored data (${env})."`
+	DataDir string `env:"ONCED_DATA_DIR" default:"./onced-data" type:"path" nonempty:"" help:"Data directory to restore into (${env}). It must be empty or not exist yet. The node's configuration file is not read."`
 	File    string `arg:"" help:"Backup file, or - for standard input. Restore the same file on every node of the new cluster."`
 }
 

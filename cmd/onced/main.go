@@ -246,18 +246,22 @@ func otherCommands(args []string) (others []string) {
 	return []string{`^cli\.(` + strings.Join(others, "|") + `)$`}
 }
 
-// completeFlags makes the flags of serve and gateway ignore white space and quotes around their
+// completeFlags makes the flags of serve, gateway and restore ignore white space and quotes around their
 // values (tidyFlag), and shortens some names (nameFlags). Of other commands, only --addr is tidied:
 // their other flags are data, such as a key's fingerprint, and must not be changed.
 func completeFlags(k *kong.Kong) error {
 	for _, command := range k.Model.Leaves(true) {
 		isNode := runsNode(command)
 		isGateway := command.Path() == "gateway" || command.Path() == "config gateway"
+		isRestore := command.Path() == "restore" // it must get the same ID and directory as serve
 		for _, flag := range command.Flags {
+			if isRestore && tidy(os.Getenv(variableOf(flag.Name))) == "" {
+				flag.Tag.Envs = nil // an empty variable counts as unset
+			}
 			if isNode || isGateway {
 				flag.Tag.Envs = nil // settings.go reads the environment, not kong
 			}
-			if isNode || isGateway || flag.Name == "addr" {
+			if isNode || isGateway || isRestore || flag.Name == "addr" {
 				tidyFlag(flag)
 			}
 		}
