@@ -1,11 +1,13 @@
 # Three nodes and a gateway on one machine, for development:
 #
 #   docker compose up --build --wait
-#   curl -i http://127.0.0.1:9001/charges -H 'Idempotency-Key: order-7' -d '{"amount":4200}'
-#   docker compose exec n1 onced status
+#   curl -i http://127.0.0.1:8001/create -d '{"idempotencyKey":"order-1","data":{"item":"book"}}'
+#   docker compose kill n1
+#   curl -i http://127.0.0.1:8002/create -d '{"idempotencyKey":"order-1","data":{"item":"book"}}'
+#   docker compose exec n2 onced status
 #
-# The gateway forwards to port 9900 of this machine, or to the URL in ONCED_UPSTREAM. On Linux, a
-# container cannot reach a service that listens only on 127.0.0.1.
+# The gateway on port 9001 forwards to port 9900 of this machine, or to the URL in ONCED_UPSTREAM. On
+# Linux, a container cannot reach a service that listens only on 127.0.0.1.
 #
 # Do not use this file in production (see docs/deploy.md). It has no TLS, so every container on its
 # network has admin rights. `docker compose down --volumes` deletes all idempotency keys, and the next
@@ -25,6 +27,8 @@ x-node-environment: &node-environment
   ONCED_PEERS: n1=n1:7001,n2=n2:7001,n3=n3:7001
   ONCED_RAFT_ADDR: ":7001"
   ONCED_HTTP_ADDR: ":8001"
+  # A node refuses other names than these and its own, so that no web page can use the published ports.
+  ONCED_HTTP_NAMES: onced-n1-1,onced-n2-1,onced-n3-1,host.docker.internal
   ONCED_INSECURE: "true"
 
 services:
@@ -32,14 +36,17 @@ services:
     <<: *node
     environment: {<<: *node-environment, ONCED_NODE_ID: n1, ONCED_RAFT_ADVERTISE: "n1:7001", ONCED_ADDR: "n1:8001"}
     volumes: ["n1:/data"]
+    ports: ["127.0.0.1:8001:8001"]
   n2:
     <<: *node
     environment: {<<: *node-environment, ONCED_NODE_ID: n2, ONCED_RAFT_ADVERTISE: "n2:7001", ONCED_ADDR: "n2:8001"}
     volumes: ["n2:/data"]
+    ports: ["127.0.0.1:8002:8001"]
   n3:
     <<: *node
     environment: {<<: *node-environment, ONCED_NODE_ID: n3, ONCED_RAFT_ADVERTISE: "n3:7001", ONCED_ADDR: "n3:8001"}
     volumes: ["n3:/data"]
+    ports: ["127.0.0.1:8003:8001"]
 
   gateway:
     build: .

@@ -35,5 +35,12 @@ jobs:
           persist-credentials: false
       - run: docker compose up --build --wait
       - run: docker compose exec -T n1 onced status
+      - name: Create at one published port, and replay at another
+        run: |
+          order='{"idempotencyKey":"order-1","data":{"item":"book"}}'
+          curl -fsS http://127.0.0.1:8001/create -d "$order" -o created
+          curl -fsS http://127.0.0.1:8002/create -d "$order" -o replayed -D headers
+          cmp created replayed
+          grep -i '^Idempotent-Replayed: true' headers
       - if: failure()
         run: docker compose logs

@@ -33,7 +33,11 @@ type service struct {
 	Environment map[string]string
 	Healthcheck struct{ Test []string }
 	Volumes     []struct{ Source, Target string }
-	Ports       []struct{ Target int }
+	Ports       []struct {
+		HostIP    string `json:"host_ip"`
+		Published string
+		Target    int
+	}
 }
 
 func TestTheComposeFileReplaysAResponseAfterANodeDies(t *testing.T) {
@@ -80,7 +84,13 @@ func TestTheComposeFileReplaysAResponseAfterANodeDies(t *testing.T) {
 		return nil
 	}
 	check(t, process.Eventually(charge))
+	created, _ := c.create(t, "127.0.0.1:8001")
 	running["n1"].Kill()
+	for _, published := range []string{"127.0.0.1:8002", "127.0.0.1:8003"} {
+		if body, replayed := c.create(t, published); body != created || !replayed {
+			t.Errorf("%s responds with %s, which is no replay of %s", published, body, created)
+		}
+	}
 	check(t, process.Eventually(charge))
 	check(t, process.Eventually(func() error { return health("n2") }))
 	if health("n1") == nil {
@@ -169,6 +179,43 @@ type containers struct {
 
 func (c containers) address(name string) string {
 	return c.network + "." + map[string]string{"n1": "1", "n2": "2", "n3": "3", "gateway": "4"}[name]
+}
+
+// behind returns the address to which an engine would forward a published one.
+func (c containers) behind(t *testing.T, published string) string {
+	t.Helper()
+	for name, s := range c.services {
+		for _, port := range s.Ports {
+			if port.HostIP+":"+port.Published == published {
+				return fmt.Sprintf("%s:%d", c.address(name), port.Target)
+			}
+		}
+	}
+	t.Fatalf("no service is published at %s", published)
+	return ""
+}
+
+// create sends one order to a published address, until it gets 201.
+func (c containers) create(t *testing.T, published string) (body string, replayed bool) {
+	t.Helper()
+	check(t, process.Eventually(func() error {
+		order := strings.NewReader(`{"idempotencyKey":"order-1","data":{"item":"book"}}`)
+		req, err := http.NewRequestWithContext(t.Context(), "POST", "http://"+c.behind(t, published)+"/create", order)
+		check(t, err)
+		req.Host = published
+		res, err := (&http.Client{Timeout: time.Minute}).Do(req)
+		if err != nil {
+			return err
+		}
+		defer res.Body.Close()
+		content, err := io.ReadAll(res.Body)
+		body, replayed = string(content), res.Header.Get("Idempotent-Replayed") == "true"
+		if res.StatusCode != http.StatusCreated {
+			return fmt.Errorf("the response is %s %s", res.Status, body)
+		}
+		return err
+	}))
+	return body, replayed
 }
 
 // command returns a command of onced in a service's container. Without args it is the image's.
