@@ -20,7 +20,8 @@ type Gap struct{ Begin, End history.Nano }
 // Length returns the duration of the gap.
 func (g Gap) Length() history.Nano { return g.End - g.Begin }
 
-// aftermath is how long after its end a fault still counts as the cause of a gap.
+// aftermath is how long after its end a fault still counts as the cause of a gap, unless the next
+// fault begins earlier.
 const aftermath = history.Nano(3 * time.Second)
 
 // Succeeded reports whether the cluster served a call. A refusal such as 409 counts as served. So
@@ -51,16 +52,24 @@ func availability(h *history.History) Availability {
 		gaps = append(gaps, Gap{last, at})
 		last = at
 	}
-	result := Availability{Longest: longest(gaps, 0, end)}
+	result := Availability{Longest: longest(gaps, 0, end, end)}
 	for _, f := range h.Faults {
-		result.PerFault = append(result.PerFault, longest(gaps, f.Begin, endOf(f.End, aftermath)))
+		next := end
+		for _, other := range h.Faults {
+			if other != f && other.Begin >= f.End {
+				next = min(next, other.Begin)
+			}
+		}
+		result.PerFault = append(result.PerFault, longest(gaps, f.Begin, endOf(f.End, aftermath), next))
 	}
 	return result
 }
 
-// longest returns the longest gap that overlaps the time between from and to.
-func longest(gaps []Gap, from, to history.Nano) (found Gap) {
+// longest returns the longest gap that overlaps the time between from and to. No time after cutoff
+// counts: if the last success is at 4.99 s, and the next fault begins at 5 s, the earlier fault gets 10 ms.
+func longest(gaps []Gap, from, to, cutoff history.Nano) (found Gap) {
 	for _, gap := range gaps {
+		gap.End = min(gap.End, cutoff)
 		if gap.End >= from && gap.Begin <= to && gap.Length() > found.Length() {
 			found = gap
 		}

@@ -268,3 +268,16 @@ func TestAvailability(t *testing.T) {
 		t.Errorf("for a fault when all went well it is %v; want %v", a.PerFault[0], want)
 	}
 }
+
+func TestAFaultDoesNotGetTheGapOfTheNext(t *testing.T) {
+	s := newStory()
+	s.create(0, 90, "d", false)
+	s.create(90, 300, "d", true)
+	s.create(300, 490, "d", true)
+	s.create(490, 1100, "d", true)
+	s.h.Faults = []*history.Fault{{Kind: "kill", Begin: ms(100), End: ms(400)}, {Kind: "pause", Begin: ms(500), End: ms(1200)}}
+	s.h.End = &history.End{LoadEnded: ms(1200)}
+	if got := availability(&s.h).PerFault; got[0] != (Gap{ms(90), ms(300)}) || got[1] != (Gap{ms(490), ms(1100)}) {
+		t.Errorf("the gaps are %v", got)
+	}
+}

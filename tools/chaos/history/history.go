@@ -191,6 +191,8 @@ type Fault struct {
 	Nodes []string `json:"nodes,omitempty"`
 	Begin Nano     `json:"begin_ns"`
 	End   Nano     `json:"end_ns"`
+	// Failover is the time from Begin until a new key was acknowledged, or 0 if it was not measured.
+	Failover Nano `json:"failover_ns,omitempty"`
 	// Evidence shows that it had an effect. It is empty if nothing does.
 	Evidence string `json:"evidence,omitempty"`
 	Error    string `json:"error,omitempty"`

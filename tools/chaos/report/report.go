@@ -35,13 +35,14 @@ var page = template.Must(template.New("page.html").Funcs(template.FuncMap{
 
 // view is what the page shows.
 type view struct {
-	History *history.History
-	Verdict *check.Verdict
-	Phases  []phase
-	Faults  []faultRow
-	Plot    template.URL
-	Terms   int // elections that were observed
-	Took    time.Duration
+	History   *history.History
+	Verdict   *check.Verdict
+	Phases    []phase
+	Faults    []faultRow
+	Failovers []string // the failover times, if they were measured
+	Plot      template.URL
+	Terms     int // elections that were observed
+	Took      time.Duration
 }
 
 type faultRow struct {
@@ -62,6 +63,9 @@ func Write(dir string, h *history.History, v *check.Verdict) error {
 	content := view{History: h, Verdict: v, Phases: phasesOf(h), Took: v.Took, Plot: template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(plot.Bytes()))}
 	for i, f := range h.Faults {
 		content.Faults = append(content.Faults, faultRow{f, v.Availability.PerFault[i]})
+		if f.Failover > 0 {
+			content.Failovers = append(content.Failovers, f.Failover.String())
+		}
 	}
 	for i, l := range h.Leaders {
 		if i > 0 && l.Term > h.Leaders[i-1].Term {
