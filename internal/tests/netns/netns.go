@@ -1,5 +1,3 @@
-//go:build linux
-
 // Package netns makes a network of hosts on one machine. Each host is a network namespace, and a
 // switch connects all of them. Clients run in the namespace of the switch. Links between hosts can
 // be cut, lose packets or be slow:
@@ -8,7 +6,7 @@
 //	cut, err := n.Cut(ctx, netns.Both(n.Hosts[0], n.Hosts[1])...) // the first two lose each other
 //	err = cut.Heal(ctx)
 //
-// It needs root, and the programs ip and iptables. Nothing changes in the namespace that the
+// It needs Linux, root, and the programs ip and iptables. Nothing changes in the namespace that the
 // program itself runs in. The namespaces have no names, and only descriptors of this process keep
 // them. So the kernel removes everything when the process and its children have ended.
 package netns
@@ -23,8 +21,6 @@ import (
 	"runtime"
 	"strings"
 	"sync"
-
-	"golang.org/x/sys/unix"
 )
 
 // Network is a number of hosts that are connected by a switch.
@@ -194,7 +190,7 @@ var outside = sync.OnceValues(func() (*os.File, error) { return os.Open("/proc/s
 func newSpace() (*space, error) {
 	s := &space{}
 	err := thread(func() (err error) {
-		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+		if err := unshare(); err != nil {
 			return fmt.Errorf("make namespace: %w", err)
 		}
 		s.inside, err = os.Open(threadSpace)
@@ -213,7 +209,7 @@ func (s *space) path() string { return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid()
 // there.
 func (s *space) do(f func() error) error {
 	return thread(func() error {
-		if err := unix.Setns(int(s.inside.Fd()), unix.CLONE_NEWNET); err != nil {
+		if err := enter(s.inside); err != nil {
 			return fmt.Errorf("enter namespace: %w", err)
 		}
 		return f()
@@ -232,7 +228,7 @@ func thread(f func() error) error {
 	go func() {
 		runtime.LockOSThread()
 		err := f()
-		if back := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); back != nil {
+		if back := enter(home); back != nil {
 			done <- errors.Join(err, fmt.Errorf("leave namespace: %w", back))
 			return
 		}

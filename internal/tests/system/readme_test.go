@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -176,7 +175,7 @@ func TestTheQuickStartCanBePasted(t *testing.T) {
 		"scripts/cluster load", "scripts/cluster logs >"+log+"; scripts/cluster load",
 		":8001", ":"+port(1), ":8002", ":"+port(2), ":8003", ":"+port(3)))
 	all := strings.Join(printed, "")
-	if !strings.Contains(all, "\nOK: ") || runtime.GOOS == "linux" && !strings.Contains(all, "\nvalid: ") {
+	if !strings.Contains(all, "\nOK: ") || !strings.Contains(all, "\nvalid: ") {
 		t.Errorf("the load or the chaos test has no good verdict:\n%s", all)
 	}
 	if n := strings.Count(all, `{"item":"book"}}`+"\n"); n != 3 {
@@ -264,9 +263,6 @@ func TestTheReadmeCanBePasted(t *testing.T) {
 
 // chaos returns a short form of `scripts/chaos failover`, which writes its report to dir.
 func chaos(dir string) string {
-	if runtime.GOOS != "linux" {
-		return "true"
-	}
 	return "scripts/chaos failover --rounds 1 --out " + filepath.Join(dir, "chaos")
 }
 

@@ -1,10 +1,8 @@
-//go:build linux
-
 // Package disk makes disks that fail: they lose power, hang, slow down or fill up, and
 // their files get damaged.
 //
 // A disk is an ext4 file system in a file, mounted through a loop device. This needs
-// root, mkfs.ext4, mount and umount. The name of the directory contains the process id of
+// Linux, root, mkfs.ext4, mount and umount. The name of the directory contains the process id of
 // its owner. If a process is killed, the next call of New finds its disk by that name and
 // removes it.
 package disk
@@ -215,7 +213,7 @@ func (d *Disk) Fill() (taken int64, err error) {
 	if err := unix.Fstatfs(int(f.Fd()), &free); err != nil {
 		return 0, fmt.Errorf("fill disk: %w", err)
 	}
-	if most := int64(free.Bavail) * free.Bsize * 9 / 10; unix.Fallocate(int(f.Fd()), 0, 0, most) == nil {
+	if most := int64(free.Bavail) * int64(free.Bsize) * 9 / 10; allocate(f, most) == nil {
 		taken = most
 	}
 	for piece := make([]byte, 1<<20); len(piece) > 0; {

@@ -1,5 +1,3 @@
-//go:build linux
-
 // Package fault starts a cluster of real onced processes and injects faults into it.
 // Every fault must show evidence of its effect, and is healed completely before the next
 // one. The same seed gives the same faults.

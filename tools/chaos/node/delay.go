@@ -1,5 +1,3 @@
-//go:build linux
-
 package node
 
 import (
@@ -12,9 +10,10 @@ import (
 	"time"
 )
 
-// Delay makes system calls of a running node slow. It attaches strace, which needs root.
+// Delay makes system calls of a running node slow. It attaches strace, which needs Linux and root.
 type Delay struct {
 	strace  *exec.Cmd
+	release func()        // of its tether
 	ended   chan struct{} // closed when strace has closed its output
 	delayed int           // how many calls were delayed; read it only after ended is closed
 }
@@ -27,12 +26,16 @@ func (n *Node) Delay(calls string, by time.Duration, files ...string) (*Delay, e
 		args = append(args, "-P", file)
 	}
 	d := &Delay{strace: exec.Command("strace", args...), ended: make(chan struct{})}
-	d.strace.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	var err error
+	if d.release, err = tether(d.strace); err != nil {
+		return nil, fmt.Errorf("delay %s of %s: %w", calls, n.Name(), err)
+	}
 	output, err := d.strace.StderrPipe()
 	if err == nil {
 		err = d.strace.Start()
 	}
 	if err != nil {
+		d.release()
 		return nil, fmt.Errorf("delay %s of %s: %w", calls, n.Name(), err)
 	}
 	// Wait until strace has attached. After that, it prints a line for each call.
@@ -40,6 +43,7 @@ func (n *Node) Delay(calls string, by time.Duration, files ...string) (*Delay, e
 	for !strings.Contains(lastLine, " attached") {
 		if !lines.Scan() {
 			_ = d.strace.Wait() // lastLine says why it ended
+			d.release()
 			return nil, fmt.Errorf("delay %s of %s: %s", calls, n.Name(), lastLine)
 		}
 		lastLine = lines.Text()
@@ -61,5 +65,6 @@ func (d *Delay) End() int {
 	_ = d.strace.Process.Signal(syscall.SIGTERM) // it has ended already if the node has
 	<-d.ended
 	_ = d.strace.Wait() // its status is that of the signal
+	d.release()
 	return d.delayed
 }

@@ -1,7 +1,5 @@
-//go:build linux
-
 // Package node runs real onced processes and injects process faults: it kills, pauses and
-// stops them, and shifts their clocks.
+// stops them, and on Linux shifts their clocks.
 package node
 
 import (
@@ -71,8 +69,7 @@ func New(c Config) *Node { return &Node{Config: c, id: c.ID} }
 // ErrNotUp is returned by calls that need a running process.
 var ErrNotUp = errors.New("the node is not up")
 
-// Start starts the process, which must not be up. The kernel kills it when this process
-// dies.
+// Start starts the process, which must not be up. It is killed when this process ends.
 func (n *Node) Start() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -86,18 +83,23 @@ func (n *Node) Start() error {
 	defer log.Close() // the process has its own descriptor
 	cmd := exec.Command(n.Binary, n.args()...)
 	cmd.Stdout, cmd.Stderr = log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	release, err := tether(cmd)
+	if err != nil {
+		return fmt.Errorf("start %s: %w", n.id, err)
+	}
 	launch := n.Launch
 	if launch == nil {
 		launch = (*exec.Cmd).Start
 	}
 	if err := launch(cmd); err != nil {
+		release()
 		return fmt.Errorf("start %s: %w", n.id, err)
 	}
 	p := &process{cmd: cmd, exited: make(chan struct{})}
 	go func() {
 		defer close(p.exited)
 		_ = cmd.Wait() // the exit status is in cmd.ProcessState
+		release()
 	}()
 	n.process = p
 	return nil

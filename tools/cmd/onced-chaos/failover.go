@@ -1,5 +1,3 @@
-//go:build linux
-
 package main
 
 import (
@@ -135,7 +133,7 @@ func (r *activeRun) failLeader(ctx context.Context, kind string) (failover, erro
 	}
 	result.away = r.clock() - result.at
 	err = errors.Join(err, struck.Heal(ctx))
-	f := &history.Fault{Kind: kind, Nodes: []string{result.from}, Begin: result.at, End: r.clock()}
+	f := &history.Fault{Kind: kind, Nodes: []string{result.from}, Begin: result.at, End: r.clock(), Failover: result.took}
 	if err != nil {
 		f.Error = err.Error()
 	} else {

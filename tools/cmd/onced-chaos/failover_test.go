@@ -1,11 +1,10 @@
-//go:build linux
-
 package main
 
 import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -41,9 +40,9 @@ func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
 	if !regexp.MustCompile(`\nSaw [1-9]\d* keys expire, [1-9]\d* of them across`).MatchString(out) {
 		t.Errorf("no key expired across a change of leader:\n%s", out)
 	}
-	var faults []string
-	for _, row := range regexp.MustCompile(`(?m)^ +[\d.]+s  (kill -9|pause) (n\d) +(\w+) +[\d.]+m?s$`).FindAllStringSubmatch(out, -1) {
-		faults = append(faults, row[1])
+	var faults, times []string
+	for _, row := range regexp.MustCompile(`(?m)^ +[\d.]+s  (kill -9|pause) (n\d) +(\w+) +([\d.]+m?s)$`).FindAllStringSubmatch(out, -1) {
+		faults, times = append(faults, row[1]), append(times, row[4])
 		if row[2] == row[3] {
 			t.Errorf("the leader stayed: %s", row[0])
 		}
@@ -52,8 +51,8 @@ func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
 		t.Errorf("the table has the faults %q:\n%s", faults, out)
 	}
 	_, page, _ := strings.Cut(strings.TrimSpace(out), "report: ")
-	if _, err := os.Stat(page); err != nil {
-		t.Fatal(err)
+	if html, err := os.ReadFile(page); !strings.Contains(string(html), "Failover times: "+strings.Join(times, ", ")+".") {
+		t.Errorf("the report lacks the failover times %q (%v)", times, err)
 	}
 	h, err := readHistory(filepath.Join(filepath.Dir(page), "history.ndjson"))
 	if err != nil {
@@ -103,8 +102,8 @@ func TestTheHelpListsEveryFault(t *testing.T) {
 
 // The run outlasts the first progress line, which is printed while a fault is in place.
 func TestTheLinesOfARunAreShortAndInOrder(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes long")
+	if testing.Short() || runtime.GOOS != "linux" {
+		t.Skip("takes long, and needs Linux")
 	}
 	onced := oncedFile(t)
 	t.Chdir(t.TempDir())

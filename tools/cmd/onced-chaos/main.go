@@ -57,7 +57,7 @@ func statusOf(err error) int {
 
 // commands is the command line.
 type commands struct {
-	Failover failoverCommand `cmd:"" help:"Kill and pause the leader of a new cluster under POST /create while keys expire, and check the history for linearizability. Takes half a minute, and needs no root."`
+	Failover failoverCommand `cmd:"" help:"Kill and pause the leader of a new cluster under POST /create while keys expire, and check the history for linearizability. Takes half a minute, and needs neither root nor Linux."`
 	Run      runCommand      `cmd:"" help:"Start a cluster, load it, break it, and judge what its clients saw."`
 	Check    checkCommand    `cmd:"" help:"Judge the history of a run again."`
 	Selftest selftestCommand `cmd:"" help:"Show that the judge sees one planted fault of each kind."`

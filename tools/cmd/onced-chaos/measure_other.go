@@ -2,20 +2,16 @@
 
 package main
 
-import (
-	"context"
-	"errors"
-)
-
-// measureCommand works on Linux only, where faults can be injected.
-type measureCommand struct{}
-
-// Run returns an error.
-func (*measureCommand) Run(context.Context, streams) error {
-	return errors.New("faults can be made on Linux only")
+// linuxCommand stands for a command that needs Linux. It accepts any arguments, so that the error gives that reason.
+type linuxCommand struct {
+	Arguments []string `arg:"" optional:"" passthrough:"all" help:"This command needs Linux."`
 }
 
-// shopCommand works on Linux only, too.
-type shopCommand struct{ measureCommand }
+// Run returns an error.
+func (*linuxCommand) Run() error { return errNeedsLinux }
 
-type shopServiceCommand struct{ measureCommand }
+type (
+	measureCommand     = linuxCommand
+	shopCommand        = linuxCommand
+	shopServiceCommand = linuxCommand
+)

@@ -10,17 +10,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/internal/tests/needs"
-	"github.com/onced/onced/internal/tests/process"
 )
-
-func oncedFile(t *testing.T) string {
-	t.Helper()
-	path, err := process.Onced()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
 
 // figures runs a measurement and decodes its JSON output.
 func figures(t *testing.T, into any, args ...string) {

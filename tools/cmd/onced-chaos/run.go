@@ -1,5 +1,3 @@
-//go:build linux
-
 package main
 
 import (
@@ -13,6 +11,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -65,10 +64,15 @@ type scenario struct {
 	injectFaults func(r *activeRun, ctx context.Context, kinds []string) error
 }
 
+var errNeedsLinux = errors.New(`this command needs Linux: on this system, run "scripts/chaos failover"`)
+
 // Run makes a run, judges it and writes the report.
 func (r *runCommand) Run(ctx context.Context, to streams) error {
 	if r.Duration < time.Second || r.TTL < time.Second || r.Scripts < 1 {
 		return errors.New("--duration and --ttl are at least 1s, --scripts at least 1")
+	}
+	if runtime.GOOS != "linux" {
+		return errNeedsLinux
 	}
 	if os.Geteuid() != 0 {
 		r.Loopback = true

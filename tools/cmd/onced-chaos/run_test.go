@@ -13,10 +13,20 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/onced/onced/internal/tests/needs"
+	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/tools/chaos/history"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+func oncedFile(t *testing.T) string {
+	t.Helper()
+	path, err := process.Onced()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
 
 // called runs the program and returns what it printed, and its exit status.
 func called(ctx context.Context, args ...string) (out string, status int) {
