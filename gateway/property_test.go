@@ -228,7 +228,7 @@ var exceptions = []struct {
 	{"A cancellation can miss late requests in another scope.", func(_ *scenario, o *order, h harm) bool {
 		return h == chargedLate && (o.changedScope() || o.renewedInTokenScope())
 	}},
-	{"Safety after a restore has [three conditions](runbook.md#restore-a-backup): a key scope that does not change, `settle`, and a ledger that marks its responses.", func(s *scenario, o *order, _ harm) bool {
+	{"Safety after a restore has [three conditions](../runbook.md#restore-a-backup): a key scope that does not change, `settle`, and a ledger that marks its responses.", func(s *scenario, o *order, _ harm) bool {
 		return o.restored && (s.kind.ledger != "marked" || o.path == "/payouts" || o.changedScope() || o.met(func(rt *route) bool { return !rt.Settles() || !rt.Scope.Stable() }))
 	}},
 	{"So if `preset`, `canonical` or `ignore` has changed since a lost request ran, and your handler rejects the retry before it calls the ledger, that error can be recorded although the order is paid.", func(s *scenario, o *order, h harm) bool {
