@@ -18,19 +18,19 @@ tell() { echo "$*" >&3; }
 fail() { echo "FAIL $*" | tee -a "$results/failures" >&3; }
 
 # perform runs the given checks that were chosen and have not started yet, and prints the
-# result of each.
+# result and the time of each. The lanes compete, so the CPU time says better what a check costs.
 perform() {
-  local check status began took watcher
+  local check status took watcher elapsed user system TIMEFORMAT='%0R %0U %0S'
   for check in "$@"; do
     [[ " ${chosen[*]} " == *" $check "* ]] || continue
     mkdir "$results/$check" 2>/dev/null || continue # another perform has started this check
-    began=$SECONDS
     watch "$check" >/dev/null &
     watcher=$!
-    "check_$check" >"$results/$check.out" 2>&1
+    { time "check_$check" >"$results/$check.out" 2>&1; } 2>"$results/$check.time"
     status=$?
     { kill $watcher && wait $watcher; } 2>/dev/null
-    took="$((SECONDS - began)) s"
+    read -r elapsed user system < <(tail -n 1 "$results/$check.time")
+    took="$elapsed s, $((user + system)) s of CPU"
     if ((status == 0)); then
       tell "ok   $check ($took)"
       echo >"$results/$check.passed"
