@@ -25,6 +25,12 @@ check_build() {
 # The simulation runs these packages as WebAssembly.
 check_wasip1() { GOOS=wasip1 GOARCH=wasm roomy go build ./fsm ./cluster ./api; }
 
+# "scripts/chaos failover" also runs on macOS.
+check_darwin() (
+  export GOOS=darwin GOARCH=arm64
+  cd tools && roomy go vet ./cmd/onced-chaos ./chaos/... && roomy go build -o /dev/null ./cmd/onced-chaos
+)
+
 check_staticcheck() {
   local staticcheck
   staticcheck=$(tool staticcheck honnef.co/go/tools/cmd/staticcheck $staticcheck_version) || return 1
