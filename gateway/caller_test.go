@@ -5,7 +5,6 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"slices"
 	"strconv"
@@ -13,6 +12,9 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // accounts is a service with logins. The token "ann.2" is the second one of the user ann. Its path
@@ -28,8 +30,7 @@ type accounts struct {
 
 func startAccounts(t *testing.T) *accounts {
 	a := new(accounts)
-	server := httptest.NewServer(a)
-	t.Cleanup(server.Close)
+	server := virtual.NewServer(t, a)
 	a.url, _ = url.Parse(server.URL)
 	return a
 }
@@ -79,88 +80,96 @@ func as(token, key string, header ...string) call {
 
 func TestARetryWithARenewedTokenIsARetry(t *testing.T) {
 	t.Parallel()
-	service := startAccounts(t)
-	g := startRig(t, 1, func(c *Config) {
-		service.asking(c)
-		c.Routes = []Route{{Path: "/charges", Settings: Settings{Same: []string{"order"}, SameThen: "refuse", Cancel: new(true), CORSOrigins: []string{"https://shop.example"}}}}
-	})
-	cancel := func(token, key string) *reply {
-		c := cancelling("/charges", key)
-		c.header.Set("Authorization", "Bearer "+token)
-		return g.send(0, c)
-	}
-	g.send(0, as("ann.1", "k")).wants(201).first().wantsBody("charge 1 of ann")
-	g.send(0, as("ann.2", "k")).wants(201).replay().wantsBody("charge 1 of ann")
-	g.send(0, as("ann.3", "second-tab")).wantsProblem(409, "same-request")
-	cancel("ann.4", "k").wantsProblem(409, "completed")
-	cancel("ann.4", "late").wants(200)
-	g.send(0, as("ann.1", "late")).wantsProblem(409, "cancelled")
-	g.send(0, as("bob.1", "k")).wants(201).first().wantsBody("charge 2 of bob")
+	virtual.Test(t, func(t *testing.T) {
+		service := startAccounts(t)
+		g := startRig(t, 1, func(c *Config) {
+			service.asking(c)
+			c.Routes = []Route{{Path: "/charges", Settings: Settings{Same: []string{"order"}, SameThen: "refuse", Cancel: new(true), CORSOrigins: []string{"https://shop.example"}}}}
+		})
+		cancel := func(token, key string) *reply {
+			c := cancelling("/charges", key)
+			c.header.Set("Authorization", "Bearer "+token)
+			return g.send(0, c)
+		}
+		g.send(0, as("ann.1", "k")).wants(201).first().wantsBody("charge 1 of ann")
+		g.send(0, as("ann.2", "k")).wants(201).replay().wantsBody("charge 1 of ann")
+		g.send(0, as("ann.3", "second-tab")).wantsProblem(409, "same-request")
+		cancel("ann.4", "k").wantsProblem(409, "completed")
+		cancel("ann.4", "late").wants(200)
+		g.send(0, as("ann.1", "late")).wantsProblem(409, "cancelled")
+		g.send(0, as("bob.1", "k")).wants(201).first().wantsBody("charge 2 of bob")
 
-	forged := g.send(0, as("ann", "k", "Origin", "https://shop.example")).wantsProblem(401, "unauthenticated").
-		wantsHeader("WWW-Authenticate", `Bearer error="invalid_token"`).wantsHeader("Access-Control-Allow-Origin", "https://shop.example")
-	if exposed := forged.header.Values("Access-Control-Expose-Headers"); !slices.Contains(exposed, "WWW-Authenticate") {
-		t.Errorf("a page can read %q", exposed)
-	}
-	cancel("ann", "next").wantsProblem(401, "unauthenticated")
-	g.send(0, post("/charges", "k", "x")).wantsProblem(401, "unauthenticated")
-	if questions, charges := service.seen(); charges != 2 || len(questions) != 7 { // 5 tokens, and a refusal is asked about again
-		t.Errorf("%d charges, %d questions", charges, len(questions))
-	}
+		forged := g.send(0, as("ann", "k", "Origin", "https://shop.example")).wantsProblem(401, "unauthenticated").
+			wantsHeader("WWW-Authenticate", `Bearer error="invalid_token"`).wantsHeader("Access-Control-Allow-Origin", "https://shop.example")
+		if exposed := forged.header.Values("Access-Control-Expose-Headers"); !slices.Contains(exposed, "WWW-Authenticate") {
+			t.Errorf("a page can read %q", exposed)
+		}
+		cancel("ann", "next").wantsProblem(401, "unauthenticated")
+		g.send(0, post("/charges", "k", "x")).wantsProblem(401, "unauthenticated")
+		if questions, charges := service.seen(); charges != 2 || len(questions) != 7 { // 5 tokens, and a refusal is asked about again
+			t.Errorf("%d charges, %d questions", charges, len(questions))
+		}
+	})
 }
 
 func TestWithoutACallerNothingIsClaimed(t *testing.T) {
 	t.Parallel()
-	service, log := startAccounts(t), new(lockedBuffer)
-	g := startRig(t, 1, func(c *Config) { service.asking(c); c.Log = slog.New(slog.NewTextHandler(log, nil)) })
-	answer := func(status int, body string) http.HandlerFunc {
-		return func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Location", "/login")
-			w.WriteHeader(status)
-			_, _ = io.WriteString(w, body)
+	virtual.Test(t, func(t *testing.T) {
+		service, log := startAccounts(t), new(lockedBuffer)
+		g := startRig(t, 1, func(c *Config) { service.asking(c); c.Log = slog.New(slog.NewTextHandler(log, nil)) })
+		answer := func(status int, body string) http.HandlerFunc {
+			return func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Location", "/login")
+				w.WriteHeader(status)
+				_, _ = io.WriteString(w, body)
+			}
 		}
-	}
-	for _, body := range []string{``, `null`, `{}`, `{"sub":null}`, `{"sub":""}`, `{"authenticated":false}`} { // the login has ended
-		service.answerWith(answer(200, body))
-		g.send(0, as("ann.1", "k")).wantsProblem(401, "unauthenticated")
-	}
-	for _, body := range []string{`{"sub":true}`, `{"sub":{}}`, `<html>`, `{"sub":"ann","x":"` + strings.Repeat("x", 64<<10) + `"}`} {
-		service.answerWith(answer(200, body))
-		g.send(0, as("ann.1", "k")).wantsProblem(503, "unavailable").wantsHeader("Retry-After", "1")
-	}
-	for status, want := range map[int]int{302: 401, 403: 403, 404: 503, 429: 503, 500: 503} {
-		service.answerWith(answer(status, `{"sub":"ann"}`))
-		g.send(0, as("ann.1", "k")).wants(want)
-	}
-	g.gateways[0].callers.Timeout = 10 * time.Millisecond
-	service.answerWith(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
-	g.send(0, as("ann.1", "k")).wantsProblem(503, "unavailable")
-	if _, charges := service.seen(); charges != 0 || g.nodes[0].Meta().Fence != 0 {
-		t.Errorf("%d charges, %d claims", charges, g.nodes[0].Meta().Fence)
-	}
-	if !strings.Contains(log.String(), "no text or number in sub: set caller-id") || strings.Contains(log.String(), "ann.1") {
-		t.Errorf("the log is %s", log)
-	}
+		for _, body := range []string{``, `null`, `{}`, `{"sub":null}`, `{"sub":""}`, `{"authenticated":false}`} { // the login has ended
+			service.answerWith(answer(200, body))
+			g.send(0, as("ann.1", "k")).wantsProblem(401, "unauthenticated")
+		}
+		for _, body := range []string{`{"sub":true}`, `{"sub":{}}`, `<html>`, `{"sub":"ann","x":"` + strings.Repeat("x", 64<<10) + `"}`} {
+			service.answerWith(answer(200, body))
+			g.send(0, as("ann.1", "k")).wantsProblem(503, "unavailable").wantsHeader("Retry-After", "1")
+		}
+		for status, want := range map[int]int{302: 401, 403: 403, 404: 503, 429: 503, 500: 503} {
+			service.answerWith(answer(status, `{"sub":"ann"}`))
+			g.send(0, as("ann.1", "k")).wants(want)
+		}
+		service.answerWith(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+		g.send(0, as("ann.1", "k")).wantsProblem(503, "unavailable")
+		if _, charges := service.seen(); charges != 0 || g.nodes[0].Meta().Fence != 0 {
+			t.Errorf("%d charges, %d claims", charges, g.nodes[0].Meta().Fence)
+		}
+		if !strings.Contains(log.String(), "no text or number in sub: set caller-id") || strings.Contains(log.String(), "ann.1") {
+			t.Errorf("the log is %s", log)
+		}
+	})
 }
 
 func TestRequestsShareAQuestionUntilItIsOld(t *testing.T) {
 	t.Parallel()
-	service, arrived := startAccounts(t), make(chan struct{})
-	g := startRig(t, 1, service.asking)
-	service.answerWith(func(w http.ResponseWriter, _ *http.Request) { <-arrived; _, _ = io.WriteString(w, `{"sub":"ann"}`) })
-	var requests sync.WaitGroup
-	for i := range 8 {
-		requests.Go(func() { g.send(0, as("ann.1", strconv.Itoa(i))) })
-	}
-	eventually(t, "all requests to arrive", func() bool { return g.gateways[0].inFlight.Load() == 8 })
-	close(arrived)
-	requests.Wait()
-	if questions, charges := service.seen(); len(questions) != 1 || charges != 8 {
-		t.Errorf("%d questions, %d charges", len(questions), charges)
-	}
-	g.gateways[0].callers.TTL = 0
-	service.answerWith(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
-	g.send(0, as("ann.1", "0")).wants(401) // the token is revoked
+	virtual.Test(t, func(t *testing.T) {
+		service, arrived := startAccounts(t), make(chan struct{})
+		g := startRig(t, 1, service.asking)
+		service.answerWith(func(w http.ResponseWriter, _ *http.Request) {
+			holdUntil(t, arrived)
+			_, _ = io.WriteString(w, `{"sub":"ann"}`)
+		})
+		var requests sync.WaitGroup
+		for i := range 8 {
+			requests.Go(func() { g.send(0, as("ann.1", strconv.Itoa(i))) })
+		}
+		eventually.True(t, "all requests to arrive", func() bool { return g.gateways[0].inFlight.Load() == 8 })
+		close(arrived)
+		requests.Wait()
+		if questions, charges := service.seen(); len(questions) != 1 || charges != 8 {
+			t.Errorf("%d questions, %d charges", len(questions), charges)
+		}
+		time.Sleep(time.Minute)
+		service.answerWith(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
+		g.send(0, as("ann.1", "0")).wants(401) // the token is revoked
+	})
 }
 
 func TestMistakesAboutCallers(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -91,6 +92,8 @@ type Config struct {
 	MaxInFlightPerNamespace int           `group:"Keys and limits:" hidden:"" name:"max-in-hand-per-namespace" default:"0" help:"Maximum number of in-flight requests with an idempotency key per namespace (key scope). Further requests get 429. 0 disables this limit."`
 	MaxWaiters              int           `group:"Keys and limits:" hidden:"" default:"1024" help:"Maximum number of retries, across all keys, that can wait for their original request to finish. Further retries get 409 immediately."`
 
+	// Dial opens the connections to upstreams and to caller-url. Default: TCP.
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error) `kong:"-"`
 	// Metrics registers the metrics. Default: they are not exported.
 	Metrics prometheus.Registerer `kong:"-"`
 	// Audit gets the requests that are answered with 401 or 403. Default: they are not logged.
@@ -162,7 +165,7 @@ func New(cfg Config) (*Gateway, error) {
 	g.serving, g.stopServing = context.WithCancel(g.Context)
 	g.engine = engine.New(g.Tasks, func(err error) bool { return errors.Is(err, cluster.ErrUnavailable) })
 	g.upstreams = upstream.New(upstream.Config{
-		URLs: cfg.Upstreams, IdleTimeout: cfg.IdleTimeout, OwnHost: cfg.UpstreamHost, ThirdParty: cfg.ThirdParty, Pseudonym: g.pseudonym,
+		URLs: cfg.Upstreams, IdleTimeout: cfg.IdleTimeout, OwnHost: cfg.UpstreamHost, ThirdParty: cfg.ThirdParty, Pseudonym: g.pseudonym, Dial: cfg.Dial,
 		HideToken: slices.ContainsFunc(routes, func(r *route) bool { return r.Scope.ByToken() }),
 	})
 	g.callers = caller.New(caller.Config{Context: g.Context, Service: g.upstreams, Requests: g.met.callers, Log: g.log}, router.Routes)

@@ -8,26 +8,29 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // TestHowLongARetryWaitsForADeadGateway reads the leases of requests in flight.
 func TestHowLongARetryWaitsForADeadGateway(t *testing.T) {
 	t.Parallel()
-	g := startRig(t, 1, func(c *Config) {
-		c.Routes = []Route{
-			{Path: "/retry", Settings: Settings{OnLapse: "retry"}},
-			{Path: "/soon", Settings: Settings{OnLapse: "retry", Lease: time.Second}},
+	virtual.Test(t, func(t *testing.T) {
+		g := startRig(t, 1, func(c *Config) {
+			c.Routes = []Route{
+				{Path: "/retry", Settings: Settings{OnLapse: "retry"}},
+				{Path: "/soon", Settings: Settings{OnLapse: "retry", Lease: time.Second}},
+			}
+		})
+		wants := map[string]int64{"/block": 5000, "/retry": 15_000, "/soon": 1000}
+		g.replaceUpstream(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if lease := g.record(r.URL.Path).Lease; lease != wants[r.URL.Path] {
+				t.Errorf("the lease of %s is %d ms, want %d", r.URL.Path, lease, wants[r.URL.Path])
+			}
+		}))
+		for path := range wants {
+			g.send(0, post(path, path, "x")).wants(200)
 		}
 	})
-	wants := map[string]int64{"/block": 5000, "/retry": 15_000, "/soon": 1000}
-	g.replaceUpstream(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		if lease := g.record(r.URL.Path).Lease; lease != wants[r.URL.Path] {
-			t.Errorf("the lease of %s is %d ms, want %d", r.URL.Path, lease, wants[r.URL.Path])
-		}
-	}))
-	for path := range wants {
-		g.send(0, post(path, path, "x")).wants(200)
-	}
 }
 
 // lateRenewals is a claim whose renewals take effect 2 s late.

@@ -3,13 +3,13 @@ package gateway
 import (
 	"context"
 	"fmt"
-	"net"
 	"net/http/httptest"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // rawPost returns a POST with a body of one byte. header is empty, or has complete lines.
@@ -22,7 +22,7 @@ func (g *rig) askAndEnd(request string) *reply {
 	g.t.Helper()
 	conn, in := g.dial(0)
 	fmt.Fprint(conn, request)
-	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
+	if err := conn.(socket).CloseWrite(); err != nil {
 		g.t.Fatal(err)
 	}
 	return g.read(in)
@@ -30,22 +30,22 @@ func (g *rig) askAndEnd(request string) *reply {
 
 func TestARequestRunsThoughItsClientHangsUpAtOnce(t *testing.T) {
 	t.Parallel()
-	g := startRig(t, 1, nil)
+	g := startTCPRig(t, nil)
 	const clients = 50
 	for i := range clients {
 		conn, _ := g.dial(0)
 		fmt.Fprint(conn, rawPost("/x", fmt.Sprintf("Idempotency-Key: k%d\r\n", i)))
 		conn.Close()
 	}
-	eventually(t, "each request to run", func() bool { return len(g.upstream.seen()) == clients })
-	eventually(t, "the first to be recorded", func() bool { return g.record("k0").GetState() == fsm.State_COMPLETED })
+	eventually.True(t, "each request to run", func() bool { return len(g.upstream.seen()) == clients })
+	eventually.True(t, "the first to be recorded", func() bool { return g.record("k0").GetState() == fsm.State_COMPLETED })
 	g.send(0, post("/x", "k0", "x")).wants(200).replay()
 	g.upstream.wantsHits(clients)
 }
 
 func TestAClientThatClosesItsSendingSideGetsItsAnswer(t *testing.T) {
 	t.Parallel()
-	g := startRig(t, 1, nil)
+	g := startTCPRig(t, nil)
 	const key = "Idempotency-Key: k\r\n"
 	g.askAndEnd(rawPost("/x", key)).wants(200).first().wantsBody("run 1")
 	g.askAndEnd(rawPost("/x", key)).wants(200).replay().wantsBody("run 1")
@@ -56,11 +56,11 @@ func TestAClientThatClosesItsSendingSideGetsItsAnswer(t *testing.T) {
 
 func TestWhoClosedItsSendingSideWaitsForTheFirstRun(t *testing.T) {
 	t.Parallel()
-	g := startRig(t, 1, nil)
-	first := make(chan *reply)
+	g := startTCPRig(t, nil)
+	first := make(chan *reply, 1)
 	go func() { first <- g.send(0, post("/held", "k", "x")) }()
 	g.upstream.awaitHeld()
-	second := make(chan *reply)
+	second := make(chan *reply, 1)
 	go func() { second <- g.askAndEnd(rawPost("/held", "Idempotency-Key: k\r\nPrefer: wait=30\r\n")) }()
 	g.awaitWaiter()
 	g.upstream.open()

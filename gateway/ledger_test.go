@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"strconv"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // ledger is a service that stores what became of its requests, and answers questions about them at
@@ -47,9 +47,8 @@ func startLedger(t testing.TB) *ledger {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/outcome", l.outcome)
 	mux.HandleFunc("/", l.work)
-	server := httptest.NewServer(mux)
+	server := virtual.NewServer(t, mux)
 	l.url, _ = url.Parse(server.URL)
-	t.Cleanup(server.Close)
 	return l
 }
 
@@ -76,7 +75,7 @@ func (l *ledger) work(w http.ResponseWriter, r *http.Request) {
 	how := r.URL.Query().Get("how")
 	if how == "held" {
 		l.come <- struct{}{}
-		<-l.gate
+		holdUntil(l.t, l.gate)
 	}
 	l.mu.Lock()
 	e, fence := l.entryOf(r)

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/needs"
 )
@@ -26,7 +27,7 @@ func TestARequestThatCameWhilePHPWasDownRunsLater(t *testing.T) {
 	}
 	service := startLedger(t)
 	socket := filepath.Join(t.TempDir(), "php")
-	g := startRig(t, 1, func(c *Config) {
+	g := startTCPRig(t, func(c *Config) {
 		service.settling(c)
 		c.Upstreams = []*url.URL{startNginx(t, socket)}
 	})
@@ -43,7 +44,7 @@ func TestARequestThatCameWhilePHPWasDownRunsLater(t *testing.T) {
 	served := make(chan error, 1)
 	go func() { served <- fcgi.Serve(l, php) }()
 	t.Cleanup(func() { l.Close(); <-served })
-	eventually(t, "a retry to run", func() bool {
+	eventually.True(t, "a retry to run", func() bool {
 		return g.send(0, post("/charges", "k", "x", "Prefer", "wait=5")).status == http.StatusCreated
 	})
 	service.wantsRuns(1)
@@ -83,7 +84,7 @@ func startNginx(t *testing.T, socket string) *url.URL {
 		_ = nginx.Process.Signal(os.Interrupt) // its workers end with the master
 		_ = nginx.Wait()
 	})
-	eventually(t, "nginx to listen", func() bool {
+	eventually.True(t, "nginx to listen", func() bool {
 		conn, err := net.Dial("tcp", addr)
 		if err == nil {
 			conn.Close()

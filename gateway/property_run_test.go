@@ -19,6 +19,8 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // This file runs one scenario of property_test.go. It has three phases: both gateways have the first
@@ -111,9 +113,7 @@ type trial struct {
 }
 
 func (s *scenario) run(t *testing.T, node *cluster.Node) {
-	r := &trial{scenario: s, shop: startShop(s.kind), node: &watched{Node: node}, rig: &rig{t: t, client: &http.Client{
-		Transport: new(http.Transport), CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}}}
+	r := &trial{scenario: s, shop: startShop(t, s.kind), node: &watched{Node: node}, rig: &rig{t: t, client: newClient(t)}}
 	defer r.shop.stop()
 	defer r.client.CloseIdleConnections()
 	r.gateways, r.servers = make([]*Gateway, 2), make([]*httptest.Server, 2)
@@ -161,13 +161,13 @@ func (r *trial) restart(i int) {
 	c, registry := r.configs[i], prometheus.NewRegistry()
 	g, err := New(Config{
 		Cluster: r.node, Upstreams: []*url.URL{r.shop.url}, Service: fmt.Sprint("shop", r.seed), Routes: []Route{c.route}, Default: c.defaults,
-		Log: slog.New(slog.DiscardHandler), Metrics: registry,
+		Log: slog.New(slog.DiscardHandler), Metrics: registry, Dial: virtual.DialContext,
 	})
 	if err != nil {
 		panic(err)
 	}
-	g.settleTime, g.callers.Timeout = 50*time.Millisecond, patience
-	server := httptest.NewServer(g)
+	g.settleTime = 50 * time.Millisecond
+	server := virtual.NewServer(r.t, g)
 	r.gateways[i], r.servers[i], r.registries = g, server, append(r.registries, registry)
 	r.stops[i] = func() { server.Close(); g.Close() }
 }
@@ -447,6 +447,8 @@ func (r *trial) tryDoubleClick() {
 	first, second := r.request(o, "click1"), r.request(o, "click2")
 	second.header.Set("Prefer", "wait=30")
 	replies := make(chan *reply, 2)
+	decline := sync.OnceFunc(func() { close(r.shop.gate) })
+	defer decline() // or the shop of a failed test could not stop
 	go func() { replies <- r.send(1, first) }()
 	select {
 	case <-r.shop.come:
@@ -455,8 +457,8 @@ func (r *trial) tryDoubleClick() {
 		return
 	}
 	go func() { replies <- r.send(1, second) }()
-	eventually(r.t, "the second click", func() bool { return len(r.node.placesOf("click2")) > 0 })
-	close(r.shop.gate)
+	eventually.True(r.t, "the second click", func() bool { return len(r.node.placesOf("click2")) > 0 })
+	decline()
 	if a, b := <-replies, <-replies; max(a.status, b.status) != http.StatusPaymentRequired || min(a.status, b.status) >= http.StatusBadRequest {
 		r.fail(o.name, fmt.Sprintf("a declined click and a second one got %d and %d", a.status, b.status))
 	}

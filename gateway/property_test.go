@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 	report "github.com/onced/onced/internal/config"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/markdown"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // This test draws a service and two configurations, and changes from one to the other while customers
@@ -36,35 +36,38 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "the first seed of TestNoAcceptedConfigurationLosesMoney")
-	seeds     = flag.Uint64("seeds", 0, "how many seeds it tries. Default: 60, and in CI as many as fit into a minute")
+	seeds     = flag.Uint64("seeds", 0, "how many seeds it tries. Default: 60, and 300 in CI")
 )
 
 func TestNoAcceptedConfigurationLosesMoney(t *testing.T) {
 	t.Parallel()
-	count, until := *seeds, time.Now().Add(time.Hour)
+	count := *seeds
 	switch {
 	case count > 0:
 	case os.Getenv("CI") == "true" && !testing.Short():
-		count, until = 100_000, time.Now().Add(time.Minute)
+		count = 300
 	default:
 		count = 60
 	}
+	const perNode = 60 // seeds; virtual.Test limits how long one node may run
+	for from, end := *firstSeed, *firstSeed+count; from < end && !t.Failed(); from += perNode {
+		virtual.Test(t, func(t *testing.T) { runSeeds(t, from, min(from+perNode, end)) })
+	}
+}
+
+// runSeeds runs the scenarios from one seed to the one before end, four at a time, on one node.
+func runSeeds(t *testing.T, from, end uint64) {
 	node := inprocess.Start(t, inprocess.Configs(t, 1))[0]
-	var next atomic.Uint64
+	const atOnce = 4
 	var workers sync.WaitGroup
-	for range 4 {
+	for worker := range uint64(atOnce) {
 		workers.Go(func() {
-			for !t.Failed() && time.Now().Before(until) {
-				n := next.Add(1) - 1
-				if n >= count {
-					return
-				}
-				drawScenario(*firstSeed+n).run(t, node)
+			for seed := from + worker; seed < end && !t.Failed(); seed += atOnce {
+				drawScenario(seed).run(t, node)
 			}
 		})
 	}
 	workers.Wait()
-	t.Logf("%d scenarios", min(next.Load(), count))
 }
 
 // values has the values that are drawn for each setting, besides leaving it out. A setting without

@@ -19,6 +19,7 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // identities is a table that release 0.5.0 wrote: how its gateway names each request in the cluster.
@@ -83,17 +84,17 @@ func (n *notebook) Begin(_ context.Context, c *fsm.Command, _ time.Duration) (*f
 
 // eachRow calls visit with each row, and with a function that sends its request at a feature level.
 func (table identities) eachRow(t *testing.T, visit func(row *identityRow, send func(level uint32) identityRow)) {
-	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	service := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, `{"sub":"ann","id":7,"org":{"id":"acme"}}`)
 	}))
-	defer service.Close()
 	at, _ := url.Parse(service.URL)
 	for _, c := range table {
 		notes := &notebook{row: new(identityRow)}
-		g, err := gateway.New(gateway.Config{Cluster: notes, Upstreams: []*url.URL{at}, Service: c.Service, Default: c.Default, Routes: c.Routes, Log: slog.New(slog.DiscardHandler)})
+		g, err := gateway.New(gateway.Config{Cluster: notes, Upstreams: []*url.URL{at}, Service: c.Service, Default: c.Default, Routes: c.Routes, Dial: virtual.DialContext, Log: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			t.Fatal(err)
 		}
+		t.Cleanup(g.Close)
 		for i, row := range c.Rows {
 			visit(&c.Rows[i], func(level uint32) identityRow {
 				got := identityRow{Level: level}
@@ -106,7 +107,6 @@ func (table identities) eachRow(t *testing.T, visit func(row *identityRow, send 
 				return got
 			})
 		}
-		g.Close()
 	}
 }
 
@@ -116,46 +116,48 @@ func (deadlineRecorder) SetWriteDeadline(time.Time) error { return nil }
 
 func TestRequestsKeepTheIdentityThatRelease050GaveThem(t *testing.T) {
 	t.Parallel()
-	file, err := os.Open("testdata/released/identities-0.5.0.json.gz")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer file.Close()
-	var table identities
-	text, err := gzip.NewReader(file)
-	if err == nil {
-		err = json.NewDecoder(text).Decode(&table)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	rows, wrong := 0, 0
-	table.eachRow(t, func(row *identityRow, send func(uint32) identityRow) {
-		compare := func(got identityRow, want claimed) {
-			forgotten := slices.ContainsFunc(row.Tried, func(place string) bool { return !slices.Contains(got.Tried, place) })
-			if forgotten || !reflect.DeepEqual(got.Claim, want) {
-				t.Errorf("at level %d, %s %s %v %q\ngot  %+v, then %q\nwant %+v, then %q", got.Level, row.Method, row.Target, row.Header, row.Body, got.Claim, got.Tried, want, row.Tried)
-				if wrong++; wrong == 5 {
-					t.FailNow()
+	virtual.Test(t, func(t *testing.T) {
+		file, err := os.Open("testdata/released/identities-0.5.0.json.gz")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer file.Close()
+		var table identities
+		text, err := gzip.NewReader(file)
+		if err == nil {
+			err = json.NewDecoder(text).Decode(&table)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		rows, wrong := 0, 0
+		table.eachRow(t, func(row *identityRow, send func(uint32) identityRow) {
+			compare := func(got identityRow, want claimed) {
+				forgotten := slices.ContainsFunc(row.Tried, func(place string) bool { return !slices.Contains(got.Tried, place) })
+				if forgotten || !reflect.DeepEqual(got.Claim, want) {
+					t.Errorf("at level %d, %s %s %v %q\ngot  %+v, then %q\nwant %+v, then %q", got.Level, row.Method, row.Target, row.Header, row.Body, got.Claim, got.Tried, want, row.Tried)
+					if wrong++; wrong == 5 {
+						t.FailNow()
+					}
 				}
 			}
+			rows++
+			compare(send(row.Level), row.Claim)
+			if row.Level != fsm.PaymentLevel {
+				return
+			}
+			// A later level may store another second fingerprint, or store another of the subjects. It must
+			// still find each record of this one.
+			got, want := send(fsm.FeatureLevel), row.Claim
+			for _, c := range []*claimed{&got.Claim, &want} {
+				subjects := slices.DeleteFunc(append([]string{c.Subject}, c.OtherSubjects...), func(id string) bool { return id == "" })
+				slices.Sort(subjects)
+				c.FormerFingerprint, c.Subject, c.Expired, c.OtherSubjects = "", "", false, subjects
+			}
+			compare(got, want)
+		})
+		if rows != 4800 {
+			t.Errorf("the table has %d rows", rows)
 		}
-		rows++
-		compare(send(row.Level), row.Claim)
-		if row.Level != fsm.PaymentLevel {
-			return
-		}
-		// A later level may store another second fingerprint, or store another of the subjects. It must
-		// still find each record of this one.
-		got, want := send(fsm.FeatureLevel), row.Claim
-		for _, c := range []*claimed{&got.Claim, &want} {
-			subjects := slices.DeleteFunc(append([]string{c.Subject}, c.OtherSubjects...), func(id string) bool { return id == "" })
-			slices.Sort(subjects)
-			c.FormerFingerprint, c.Subject, c.Expired, c.OtherSubjects = "", "", false, subjects
-		}
-		compare(got, want)
 	})
-	if rows != 4800 {
-		t.Errorf("the table has %d rows", rows)
-	}
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -20,10 +21,12 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/inprocess"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// patience is the time limit of every wait in these tests. A test that reaches it has failed.
+// patience is a timeout that only a failing test reaches.
 const patience = 30 * time.Second
 
 var defaults = Defaults.Default
@@ -39,18 +42,43 @@ type rig struct {
 	client   *http.Client
 }
 
-// startRig starts n nodes. tune may be nil.
+// startRig starts n nodes within virtual.Test. tune may be nil.
 func startRig(t testing.TB, n int, tune func(*Config)) *rig {
 	t.Helper()
-	g := &rig{t: t, upstream: startUpstream(t), client: &http.Client{
-		Transport:     &http.Transport{MaxIdleConnsPerHost: 64, DisableCompression: true},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}}
-	t.Cleanup(g.client.CloseIdleConnections)
+	if !virtual.Active() {
+		t.Fatal("on the real clock, leases expire by chance: use virtual.Test or startTCPRig")
+	}
+	g := newRig(t, n, tune)
+	for _, server := range g.servers {
+		server.Start()
+	}
+	return g
+}
+
+// startTCPRig starts a rig on real sockets and the real clock, for tests of TCP's own behaviour. They
+// only wait for events: a single node stays the leader, and no timeout is shorter than patience.
+func startTCPRig(t testing.TB, tune func(*Config)) *rig {
+	t.Helper()
+	g := newRig(t, 1, func(c *Config) {
+		c.Dial, c.Default.Lease, c.IdleTimeout = nil, patience, patience
+		if tune != nil {
+			tune(c)
+		}
+	})
+	g.gateways[0].goneTimeout = patience
+	g.gateways[0].upstreams.Instances[0].Pool.DialTimeout = patience
+	g.servers[0].Config.ReadHeaderTimeout = patience
+	g.servers[0].Start()
+	return g
+}
+
+// newRig returns a rig whose servers are not started yet.
+func newRig(t testing.TB, n int, tune func(*Config)) *rig {
+	t.Helper()
+	g := &rig{t: t, upstream: startUpstream(t), client: newClient(t), nodes: inprocess.Start(t, inprocess.Configs(t, n))}
 	log := slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelError}))
-	g.nodes = inprocess.Start(t, inprocess.Configs(t, n))
 	for _, node := range g.nodes {
-		cfg := Config{Cluster: node, Upstreams: []*url.URL{g.upstream.url}, Log: log}
+		cfg := Config{Cluster: node, Upstreams: []*url.URL{g.upstream.url}, Dial: virtual.DialContext, Log: log}
 		if tune != nil {
 			tune(&cfg)
 		}
@@ -58,14 +86,72 @@ func startRig(t testing.TB, n int, tune func(*Config)) *rig {
 		if err != nil {
 			t.Fatal(err)
 		}
-		gateway.callers.Timeout = patience
-		server := httptest.NewUnstartedServer(gateway)
+		t.Cleanup(gateway.Close)
+		server := virtual.NewUnstartedServer(t, gateway)
 		server.Config = NewHTTPServer(gateway, log)
-		server.Start()
 		g.gateways, g.servers = append(g.gateways, gateway), append(g.servers, server)
-		t.Cleanup(func() { server.Close(); gateway.Close() })
 	}
 	return g
+}
+
+// newClient returns a client that follows no redirect, and decompresses nothing.
+func newClient(t testing.TB) *http.Client {
+	transport := virtual.Transport(t)
+	transport.MaxIdleConnsPerHost, transport.DisableCompression = 64, true
+	return &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+}
+
+// withLatency makes each read from the upstream take a microsecond. Otherwise a response takes no virtual time.
+//
+// A test whose client stops reading needs it. httputil.ReverseProxy flushes the header on another
+// goroutine. If that came after a write that blocks, it would wait for a mutex, and stop the clock.
+func withLatency(c *Config) {
+	c.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := virtual.DialContext(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		return slowReads{conn}, nil
+	}
+}
+
+type slowReads struct{ net.Conn }
+
+func (c slowReads) Read(b []byte) (int, error) {
+	defer time.Sleep(time.Microsecond)
+	return c.Conn.Read(b)
+}
+
+// inCase runs one of several cases that share a rig, and names it if it is the first to fail. It stands in
+// for t.Run, which virtual.Test does not allow.
+func inCase(t testing.TB, name string, check func()) {
+	failedBefore := t.Failed()
+	defer func() {
+		if t.Failed() && !failedBefore {
+			t.Logf("the case that failed is %q", name)
+		}
+	}()
+	check()
+}
+
+// receive returns the next value of c, and ends the test if none comes.
+func receive[T any](t testing.TB, c <-chan T) (value T) {
+	t.Helper()
+	select {
+	case value = <-c:
+	case <-time.After(patience):
+		t.Fatalf("nothing was received within %v", patience)
+	}
+	return value
+}
+
+// holdUntil holds a handler until the gate is closed. It also returns when the test ends, so that the
+// servers of a failed test can stop.
+func holdUntil(t testing.TB, gate <-chan struct{}) {
+	select {
+	case <-gate:
+	case <-t.Context().Done():
+	}
 }
 
 type testWriter struct{ t testing.TB }
@@ -73,17 +159,6 @@ type testWriter struct{ t testing.TB }
 func (w testWriter) Write(b []byte) (int, error) {
 	w.t.Log(strings.TrimSpace(string(b)))
 	return len(b), nil
-}
-
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(patience)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain for %s", patience, what)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
 }
 
 // reply is the answer that a client got.
@@ -233,7 +308,7 @@ func (g *rig) wantsState(key string, state fsm.State) *fsm.Record {
 // awaitWaiter waits until a request to the first gateway waits for another attempt.
 func (g *rig) awaitWaiter() {
 	g.t.Helper()
-	eventually(g.t, "a request to wait", func() bool { return g.gateways[0].waiters.InFlight() == 1 })
+	eventually.True(g.t, "a request to wait", func() bool { return g.gateways[0].waiters.InFlight() == 1 })
 }
 
 // hit is one request as it reached the upstream.
@@ -258,7 +333,7 @@ type upstreamServer struct {
 func startUpstream(t testing.TB) *upstreamServer {
 	t.Helper()
 	u := &upstreamServer{t: t, gate: make(chan struct{}), come: make(chan struct{}, 256)}
-	server := httptest.NewServer(http.HandlerFunc(u.serve))
+	server := virtual.NewServer(t, http.HandlerFunc(u.serve))
 	u.url, _ = url.Parse(server.URL)
 	u.stop = sync.OnceFunc(func() { u.open(); server.CloseClientConnections(); server.Close() })
 	t.Cleanup(u.stop)
@@ -279,11 +354,7 @@ func (u *upstreamServer) open() {
 // awaitHeld waits until a request has come to /held.
 func (u *upstreamServer) awaitHeld() {
 	u.t.Helper()
-	select {
-	case <-u.come:
-	case <-time.After(patience):
-		u.t.Fatal("nothing came to the upstream")
-	}
+	receive(u.t, u.come)
 }
 
 func (u *upstreamServer) seen() []hit {
@@ -325,7 +396,7 @@ func (u *upstreamServer) behave(w http.ResponseWriter, r *http.Request, count in
 	switch path := r.URL.Path; {
 	case path == "/held":
 		u.come <- struct{}{}
-		<-u.gate
+		holdUntil(u.t, u.gate)
 		fmt.Fprintf(w, "run %d", count)
 	case path == "/rich":
 		h := w.Header()

@@ -5,19 +5,22 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"path"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"testing"
+
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // webshop is a service with logins that charges cards, as lenient about paths as common frameworks
 // together. /charges may keep a ledger, by the rules in docs/gateway/ledger.md. /payouts never does.
 type webshop struct {
 	shopKind
+	t    testing.TB
 	url  *url.URL
 	stop func()
 
@@ -82,9 +85,9 @@ type row struct {
 	refusedOthers int      // the highest fence that is refused for any other fingerprint
 }
 
-func startShop(kind shopKind) *webshop {
-	s := &webshop{shopKind: kind, rows: map[string]*row{}, ended: map[string]bool{}, faults: map[string]fault{}, gate: make(chan struct{}), come: make(chan struct{}, 8)}
-	server := httptest.NewServer(s)
+func startShop(t testing.TB, kind shopKind) *webshop {
+	s := &webshop{shopKind: kind, t: t, rows: map[string]*row{}, ended: map[string]bool{}, faults: map[string]fault{}, gate: make(chan struct{}), come: make(chan struct{}, 8)}
+	server := virtual.NewServer(t, s)
 	s.url, _ = url.Parse(server.URL)
 	s.stop = server.Close
 	return s
@@ -135,7 +138,7 @@ func (s *webshop) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewDecoder(r.Body).Decode(&order)
 	if order.Card == "slow" {
 		s.come <- struct{}{}
-		<-s.gate
+		holdUntil(s.t, s.gate)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

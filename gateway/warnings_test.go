@@ -8,101 +8,120 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 func startLogged(t *testing.T, tune func(*Config)) (*rig, *lockedBuffer) {
-	t.Parallel()
 	log := new(lockedBuffer)
 	return startRig(t, 1, func(c *Config) { c.Log = slog.New(slog.NewTextHandler(log, nil)); tune(c) }), log
 }
 
 func TestCustomersWithOneKeyAreToldApartFromRetries(t *testing.T) {
-	service := startAccounts(t)
-	g, log := startLogged(t, func(c *Config) {
-		service.asking(c)
-		c.Routes = []Route{{Path: "/charges", Settings: payment}, {Path: "/plans", Settings: Settings{Preset: config.PresetPayment, RenewedToken: "run"}}}
-	})
-	subscribe := func(path string, customer int) *reply {
-		return g.send(0, post(path, "subscribe-pro-2026-12-28"+path, "x", "Authorization", fmt.Sprintf("Bearer customer%d.1", customer)))
-	}
-	subscribe("/charges", 0).wants(201)
-	for customer := 1; customer <= refusalsBegin; customer++ {
-		subscribe("/charges", customer).wantsProblem(409, "credential-changed")
-		subscribe("/plans", customer).wants(201).first()
-	}
-	eventually(t, "the problem", func() bool { return len(g.gateways[0].Problems()) == 1 })
-	for _, text := range []string{g.gateways[0].Problems()[0].Text, log.String()} {
-		if !strings.Contains(text, "random keys, or set renewed-token: run") || strings.Contains(text, "caller-url") {
-			t.Errorf("the advice is %s", text)
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		service := startAccounts(t)
+		g, log := startLogged(t, func(c *Config) {
+			service.asking(c)
+			c.Routes = []Route{{Path: "/charges", Settings: payment}, {Path: "/plans", Settings: Settings{Preset: config.PresetPayment, RenewedToken: "run"}}}
+		})
+		subscribe := func(path string, customer int) *reply {
+			return g.send(0, post(path, "subscribe-pro-2026-12-28"+path, "x", "Authorization", fmt.Sprintf("Bearer customer%d.1", customer)))
 		}
-	}
+		subscribe("/charges", 0).wants(201)
+		for customer := 1; customer <= refusalsBegin; customer++ {
+			subscribe("/charges", customer).wantsProblem(409, "credential-changed")
+			subscribe("/plans", customer).wants(201).first()
+		}
+		eventually.True(t, "the problem", func() bool { return len(g.gateways[0].Problems()) == 1 })
+		for _, text := range []string{g.gateways[0].Problems()[0].Text, log.String()} {
+			if !strings.Contains(text, "random keys, or set renewed-token: run") || strings.Contains(text, "caller-url") {
+				t.Errorf("the advice is %s", text)
+			}
+		}
+	})
 }
 
 func TestAPasswordWithSessionsIsReported(t *testing.T) {
-	g, log := startLogged(t, func(c *Config) {
-		c.Routes = []Route{{Path: "/own", Settings: Settings{Namespace: "authorization,cookie:session"}}}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g, log := startLogged(t, func(c *Config) {
+			c.Routes = []Route{{Path: "/own", Settings: Settings{Namespace: "authorization,cookie:session"}}}
+		})
+		reported := func(path, key string, header ...string) bool {
+			g.send(0, post(path, key, "x", append(header, "Authorization", "Basic dHJhZGU6b3Blbg==")...)).wants(200)
+			return strings.Contains(log.String(), "If users share that password")
+		}
+		if reported("/x", "a") || reported("/own", "b", "Cookie", "session=ann") || !reported("/x", "c", "Cookie", "session=ann") {
+			t.Errorf("the log is %s", log)
+		}
 	})
-	reported := func(path, key string, header ...string) bool {
-		g.send(0, post(path, key, "x", append(header, "Authorization", "Basic dHJhZGU6b3Blbg==")...)).wants(200)
-		return strings.Contains(log.String(), "If users share that password")
-	}
-	if reported("/x", "a") || reported("/own", "b", "Cookie", "session=ann") || !reported("/x", "c", "Cookie", "session=ann") {
-		t.Errorf("the log is %s", log)
-	}
 }
 
 func TestAPaymentOnOldNodesIsReported(t *testing.T) {
-	g, log := startLogged(t, func(c *Config) { c.Cluster, c.Default = atLevel{c.Cluster, fsm.CallerLevel}, payment })
-	g.send(0, post("/charges", uuid, "x", "Authorization", "Bearer t")).wants(200)
-	if !strings.Contains(log.String(), "Upgrade all nodes") {
-		t.Errorf("the log is %s", log)
-	}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g, log := startLogged(t, func(c *Config) { c.Cluster, c.Default = atLevel{c.Cluster, fsm.CallerLevel}, payment })
+		g.send(0, post("/charges", uuid, "x", "Authorization", "Bearer t")).wants(200)
+		if !strings.Contains(log.String(), "Upgrade all nodes") {
+			t.Errorf("the log is %s", log)
+		}
+	})
 }
 
 func TestStrangersRaiseNoProblem(t *testing.T) {
-	g, _ := startLogged(t, func(c *Config) {
-		c.Routes = []Route{{Path: "/charges", Settings: payment}, {Path: "/push", Settings: Settings{Preset: config.PresetWebhook, KeyField: "id"}}}
-	})
-	for _, c := range []struct {
-		call     call
-		problems int
-	}{
-		{post("/charges", "", "x"), 0},
-		{post("/push", "", "x"), 1}, // its senders have no credentials
-		{post("/charges", "", "x", "Authorization", "Bearer t"), 2},
-	} {
-		for range refusalWindow {
-			g.send(0, c.call).wantsProblem(400, "key-missing")
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g, _ := startLogged(t, func(c *Config) {
+			c.Routes = []Route{{Path: "/charges", Settings: payment}, {Path: "/push", Settings: Settings{Preset: config.PresetWebhook, KeyField: "id"}}}
+		})
+		for _, c := range []struct {
+			call     call
+			problems int
+		}{
+			{post("/charges", "", "x"), 0},
+			{post("/push", "", "x"), 1}, // its senders have no credentials
+			{post("/charges", "", "x", "Authorization", "Bearer t"), 2},
+		} {
+			for range refusalWindow {
+				g.send(0, c.call).wantsProblem(400, "key-missing")
+			}
+			eventually.True(t, fmt.Sprint(c.problems, " problems"), func() bool { return len(g.gateways[0].Problems()) == c.problems })
 		}
-		eventually(t, fmt.Sprint(c.problems, " problems"), func() bool { return len(g.gateways[0].Problems()) == c.problems })
-	}
+	})
 }
 
 func TestAFormatSuffixGetsThePaymentRoute(t *testing.T) {
-	g, log := startLogged(t, func(c *Config) {
-		c.Routes = []Route{{Path: "/charges", Settings: Settings{Preset: config.PresetPayment, Settle: "/outcome"}}}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g, log := startLogged(t, func(c *Config) {
+			c.Routes = []Route{{Path: "/charges", Settings: Settings{Preset: config.PresetPayment, Settle: "/outcome"}}}
+		})
+		g.send(0, post("/charges.pdf", "", "x")).wantsProblem(400, "key-missing")
+		g.send(0, post("/charges.pdf", uuid, "x")).wants(200).first()
+		g.send(0, post("/charges", uuid, "x")).wants(200).replay()
+		g.send(0, post("/outcome.pdf", "k", "x")).wantsProblem(404, "not-found")
+		g.send(0, post("/charges.refund", "", "x")).wants(200)
+		if !strings.Contains(log.String(), "path=/charges.refund") {
+			t.Errorf("the log is %s", log)
+		}
 	})
-	g.send(0, post("/charges.pdf", "", "x")).wantsProblem(400, "key-missing")
-	g.send(0, post("/charges.pdf", uuid, "x")).wants(200).first()
-	g.send(0, post("/charges", uuid, "x")).wants(200).replay()
-	g.send(0, post("/outcome.pdf", "k", "x")).wantsProblem(404, "not-found")
-	g.send(0, post("/charges.refund", "", "x")).wants(200)
-	if !strings.Contains(log.String(), "path=/charges.refund") {
-		t.Errorf("the log is %s", log)
-	}
 }
 
 func TestLargeBodiesAreParsedFewAtATime(t *testing.T) {
-	g, _ := startLogged(t, func(c *Config) { c.MaxBuffered, c.Default = 1<<20, payment })
-	gateway := g.gateways[0]
-	if !gateway.parsing.TryAcquire(1 << 19) { // as if another body were being parsed
-		t.Fatal("the memory is taken")
-	}
-	g.send(0, post("/charges", "small", "{}")).wants(200)
-	large := make(chan *reply)
-	go func() { large <- g.send(0, post("/charges", "large", strings.Repeat(" ", 1<<16))) }()
-	eventually(t, "the body to wait", func() bool { return !gateway.parsing.TryAcquire(0) })
-	g.upstream.wantsHits(1)
-	gateway.parsing.Release(1 << 19)
-	(<-large).wants(200)
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g, _ := startLogged(t, func(c *Config) { c.MaxBuffered, c.Default = 1<<20, payment })
+		gateway := g.gateways[0]
+		if !gateway.parsing.TryAcquire(1 << 19) { // as if another body were being parsed
+			t.Fatal("the memory is taken")
+		}
+		g.send(0, post("/charges", "small", "{}")).wants(200)
+		large := make(chan *reply, 1)
+		go func() { large <- g.send(0, post("/charges", "large", strings.Repeat(" ", 1<<16))) }()
+		eventually.True(t, "the body to wait", func() bool { return !gateway.parsing.TryAcquire(0) })
+		g.upstream.wantsHits(1)
+		gateway.parsing.Release(1 << 19)
+		(<-large).wants(200)
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // atLevel makes a gateway name requests as it does in a cluster of that feature level.
@@ -26,7 +27,6 @@ func (c atLevel) Meta() *fsm.Meta {
 
 // startWebhooks starts two gateways. The second still writes the records of release 0.5.0.
 func startWebhooks(t *testing.T) (*rig, *lockedBuffer) {
-	t.Parallel()
 	log, started := new(lockedBuffer), 0
 	g := startRig(t, 2, func(c *Config) {
 		c.Log = slog.New(slog.NewTextHandler(log, nil))
@@ -51,27 +51,33 @@ func delivery(id string, attempt int, header ...string) call {
 }
 
 func TestAnEventIsIdentifiedByItsID(t *testing.T) {
-	g, log := startWebhooks(t)
-	g.send(0, delivery("a", 1, "Crash", "yes")).wantsProblem(504, "outcome-unknown")
-	g.send(0, delivery("a", 2, "Crash", "yes")).wantsProblem(504, "outcome-unknown")
-	g.send(0, delivery("a", 3)).wants(200).first().wantsBody("1")
-	g.send(0, delivery("a", 4)).wants(200).replay().wantsBody("1")
-	g.send(1, delivery("a", 3)).wants(200).replay().wantsBody("1")
-	g.send(0, delivery("b", 1)).wants(200).first().wantsBody("2")
-	if strings.Count(log.String(), "If the sender uses one id for several events, they are lost") != 1 {
-		t.Errorf("the log is %s", log)
-	}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g, log := startWebhooks(t)
+		g.send(0, delivery("a", 1, "Crash", "yes")).wantsProblem(504, "outcome-unknown")
+		g.send(0, delivery("a", 2, "Crash", "yes")).wantsProblem(504, "outcome-unknown")
+		g.send(0, delivery("a", 3)).wants(200).first().wantsBody("1")
+		g.send(0, delivery("a", 4)).wants(200).replay().wantsBody("1")
+		g.send(1, delivery("a", 3)).wants(200).replay().wantsBody("1")
+		g.send(0, delivery("b", 1)).wants(200).first().wantsBody("2")
+		if strings.Count(log.String(), "If the sender uses one id for several events, they are lost") != 1 {
+			t.Errorf("the log is %s", log)
+		}
+	})
 }
 
 func TestADeliveryIsReplayedAcrossTheUpgrade(t *testing.T) {
-	g, log := startWebhooks(t)
-	for first, id := range []string{"new", "old"} {
-		handled := g.send(first, delivery(id, 1)).wants(200).first()
-		g.send(1-first, delivery(id, 1)).wants(200).replay().wantsBody(handled.body)
-	}
-	if strings.Contains(log.String(), "WARN") {
-		t.Errorf("the log is %s", log)
-	}
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g, log := startWebhooks(t)
+		for first, id := range []string{"new", "old"} {
+			handled := g.send(first, delivery(id, 1)).wants(200).first()
+			g.send(1-first, delivery(id, 1)).wants(200).replay().wantsBody(handled.body)
+		}
+		if strings.Contains(log.String(), "WARN") {
+			t.Errorf("the log is %s", log)
+		}
+	})
 }
 
 func TestAnEventIsKeptWhileStripeDeliversIt(t *testing.T) {

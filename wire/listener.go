@@ -45,11 +45,15 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		<-l.open
 		return nil, err
 	}
-	limited := &limitedConn{c.(*net.TCPConn), sync.OnceFunc(func() { <-l.open })}
-	if l.secure == nil {
-		return limited, nil
+	if tcp, ok := c.(*net.TCPConn); ok {
+		c = &limitedConn{tcp, sync.OnceFunc(func() { <-l.open })}
+	} else {
+		<-l.open // an in-memory connection is no open file
 	}
-	secure := &secureConn{Conn: l.secure(limited)}
+	if l.secure == nil {
+		return c, nil
+	}
+	secure := &secureConn{Conn: l.secure(c)}
 	secure.handshakeOnce = sync.OnceValue(secure.handshake) // it comes later, as a slow client must not hold up others
 	return secure, nil
 }

@@ -32,8 +32,7 @@ const (
 
 // cache has the results of identity requests, and those that are in flight.
 type cache struct {
-	TTL time.Duration // callerTTL. Tests set a shorter time
-	mu  sync.Mutex
+	mu sync.Mutex
 	// New entries go into recent. When that is full, it replaces older.
 	recent, older map[callerKey]*entry
 }
@@ -42,8 +41,8 @@ type callerKey [sha256.Size]byte
 
 type entry struct {
 	askedAt time.Time
-	keep    atomic.Int64 // for how long after askedAt
-	asked   sync.Once    // sets result
+	keep    atomic.Int64   // for how long after askedAt
+	asking  sync.WaitGroup // done when result is set
 	result
 }
 
@@ -52,23 +51,26 @@ type entry struct {
 func (c *cache) cached(key callerKey, withCookie bool, ask func() result) result {
 	c.mu.Lock()
 	e := cmp.Or(c.recent[key], c.older[key])
-	if e == nil || time.Since(e.askedAt) >= min(c.TTL, time.Duration(e.keep.Load())) {
+	own := e == nil || time.Since(e.askedAt) >= time.Duration(e.keep.Load())
+	if own {
 		if c.recent == nil || len(c.recent) >= maxCallers {
 			c.recent, c.older = map[callerKey]*entry{}, c.recent
 		}
 		e = &entry{askedAt: time.Now()}
 		e.keep.Store(int64(callerTTL))
+		e.asking.Add(1)
 		c.recent[key] = e
 	}
 	c.mu.Unlock()
-	own := false
-	e.asked.Do(func() {
-		own, e.result = true, ask()
-		if e.refusal != nil || e.lifetime > 0 {
+	if own {
+		defer e.asking.Done()
+		if e.result = ask(); e.refusal != nil || e.lifetime > 0 {
 			e.keep.Store(int64(e.lifetime)) // 0 for a refusal
 		}
-	})
-	if own || e.lifetime > 0 || e.refusal != nil && !withCookie { // a refusal may have set cookies
+		return e.result
+	}
+	e.asking.Wait()
+	if e.lifetime > 0 || e.refusal != nil && !withCookie { // a refusal may have set cookies
 		return e.result
 	}
 	return ask()

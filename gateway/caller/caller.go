@@ -60,8 +60,7 @@ type Config struct {
 type Callers struct {
 	Config
 	cache
-	Timeout time.Duration         // tests set it, to replace the usual time limit
-	pools   map[string]*pool.Pool // by caller-url, if that names a host. A mere path goes to the service
+	pools map[string]*pool.Pool // by caller-url, if that names a host. A mere path goes to the service
 
 	failureLog, cookieLog loglimit.Throttle
 	worked                sync.Map  // has each *identity.Route for which caller-url has named a caller
@@ -70,10 +69,10 @@ type Callers struct {
 
 // New returns the Callers for some routes. Close it after use.
 func New(cfg Config, routes []*identity.Route) *Callers {
-	c := &Callers{Config: cfg, cache: cache{TTL: callerTTL}, pools: map[string]*pool.Pool{}}
+	c := &Callers{Config: cfg, pools: map[string]*pool.Pool{}}
 	for _, r := range routes {
 		if r.CallerURL != "" && r.CallerURL[0] != '/' && c.pools[r.CallerURL] == nil {
-			c.pools[r.CallerURL] = pool.New(cfg.Service.IdleTimeout)
+			c.pools[r.CallerURL] = cfg.Service.NewPool()
 		}
 	}
 	return c
@@ -191,8 +190,8 @@ func (c *Callers) RedirectsToLogin(x *Request, res *http.Response) bool {
 // askCaller sends the identity request. It goes on if the client disconnects, since other requests
 // may wait for the result.
 func (c *Callers) askCaller(x *Request) result {
-	timeout := cmp.Or(c.Timeout, otherHostTimeout)
-	if x.own && c.Timeout == 0 {
+	timeout := otherHostTimeout
+	if x.own {
 		timeout = max(timeout, x.Route.Timeout)
 	}
 	ctx, cancel := context.WithTimeout(c.Context, timeout)

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/onced/onced/gateway/config"
@@ -20,17 +21,19 @@ func requestTo(callerURL string) *Request {
 }
 
 func TestACachedIdentityEndsWithItsMaxAge(t *testing.T) {
-	q := requestTo("/me")
-	q.own = true
-	lifetime := q.lifetime(http.Header{"Cache-Control": {"max-age=30"}, "Age": {"20"}})
-	c, asked := New(Config{}, nil), 0
-	for _, passed := range []time.Duration{9 * time.Second, time.Second, 0} {
-		c.cached(callerKey{}, false, func() result { asked++; return result{lifetime: lifetime} })
-		c.recent[callerKey{}].askedAt = c.recent[callerKey{}].askedAt.Add(-passed)
-	}
-	if lifetime != 10*time.Second || asked != 2 {
-		t.Errorf("it lasts %v, and was asked for %d times", lifetime, asked)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		q := requestTo("/me")
+		q.own = true
+		lifetime := q.lifetime(http.Header{"Cache-Control": {"max-age=30"}, "Age": {"20"}})
+		c, asked := New(Config{}, nil), 0
+		for _, passed := range []time.Duration{9 * time.Second, time.Second, 0} {
+			c.cached(callerKey{}, false, func() result { asked++; return result{lifetime: lifetime} })
+			time.Sleep(passed)
+		}
+		if lifetime != 10*time.Second || asked != 2 {
+			t.Errorf("it lasts %v, and was asked for %d times", lifetime, asked)
+		}
+	})
 }
 
 func TestATokenWithCookiesIsCachedOnlyForABurst(t *testing.T) {

@@ -17,6 +17,8 @@ import (
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 	"github.com/onced/onced/wire"
 )
 
@@ -70,95 +72,103 @@ func startSecure(t *testing.T, via transport, tune ...func(*testNode)) (*testNod
 
 func TestAGatewayNeedsAToken(t *testing.T) {
 	t.Parallel()
-	node, trusted := startSecure(t, viaRequests)
-	shop, beside := node.createToken("shop", fsm.Role_CLIENT), node.createToken("beside", fsm.Role_GATEWAY)
-	var renewed atomic.Pointer[string]
-	renewed.Store(&shop)
-	c := connect(t, []*testNode{node}, func(cfg *Config) {
-		cfg.File, cfg.Token = trusted, shop
-		cfg.Renew = func() (*cert.File, string, error) { return trusted, *renewed.Load(), nil }
-	})
-	eventually(t, "the gateway to be refused", func() bool { return strings.Contains(c.Ready().Error(), "--role gateway") })
-	renewed.Store(&beside)
-	c.begin(t, "k", fsm.Code_GRANTED)
+	virtual.Test(t, func(t *testing.T) {
+		node, trusted := startSecure(t, viaRequests)
+		shop, beside := node.createToken("shop", fsm.Role_CLIENT), node.createToken("beside", fsm.Role_GATEWAY)
+		var renewed atomic.Pointer[string]
+		renewed.Store(&shop)
+		c := connect(t, []*testNode{node}, func(cfg *Config) {
+			cfg.File, cfg.Token = trusted, shop
+			cfg.Renew = func() (*cert.File, string, error) { return trusted, *renewed.Load(), nil }
+		})
+		eventually.True(t, "the gateway to be refused", func() bool { return strings.Contains(c.Ready().Error(), "--role gateway") })
+		renewed.Store(&beside)
+		c.begin(t, "k", fsm.Code_GRANTED)
 
-	holder := func(text string) string {
-		t.Helper()
-		token, err := c.Authenticate(t.Context(), text)
-		if err != nil {
-			t.Fatal(err)
+		holder := func(text string) string {
+			t.Helper()
+			token, err := c.Authenticate(t.Context(), text)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return token.GetNamespace() + token.GetRole().String()
 		}
-		return token.GetNamespace() + token.GetRole().String()
-	}
-	if got := holder(shop); got != "shopCLIENT" {
-		t.Errorf("the token is that of %q", got)
-	}
-	if got := holder("onced_shop_other"); got != "ROLE_NONE" {
-		t.Errorf("a text that is no token is that of %q", got)
-	}
-	if o, _, err := node.node.ChangeToken(t.Context(), &fsm.Command{Kind: fsm.Kind_REVOKE_TOKEN, Token: &fsm.Token{Id: "shop"}}); err != nil || o.Code != fsm.Code_OK {
-		t.Fatalf("revoke: %v, %v", o, err)
-	}
-	eventually(t, "the revoked token to be refused", func() bool { return holder(shop) == "ROLE_NONE" })
+		if got := holder(shop); got != "shopCLIENT" {
+			t.Errorf("the token is that of %q", got)
+		}
+		if got := holder("onced_shop_other"); got != "ROLE_NONE" {
+			t.Errorf("a text that is no token is that of %q", got)
+		}
+		if o, _, err := node.node.ChangeToken(t.Context(), &fsm.Command{Kind: fsm.Kind_REVOKE_TOKEN, Token: &fsm.Token{Id: "shop"}}); err != nil || o.Code != fsm.Code_OK {
+			t.Fatalf("revoke: %v, %v", o, err)
+		}
+		eventually.True(t, "the revoked token to be refused", func() bool { return holder(shop) == "ROLE_NONE" })
+	})
 }
 
 func TestCredentialsAreKeptWhileNodesAreNotReady(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, viaRequests, nil)
-	var checks, renewed atomic.Int64
-	nodes[0].put(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
-		checks.Add(1)
-		w.WriteHeader(http.StatusServiceUnavailable)
+	virtual.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 1, viaRequests, nil)
+		var checks, renewed atomic.Int64
+		nodes[0].put(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+			checks.Add(1)
+			w.WriteHeader(http.StatusServiceUnavailable)
+		})
+		connect(t, nodes, func(cfg *Config) {
+			cfg.Renew = func() (*cert.File, string, error) { renewed.Add(1); return nil, "", nil }
+		})
+		eventually.True(t, "some checks", func() bool { return checks.Load() > 2 })
+		if n := renewed.Load(); n > 0 {
+			t.Errorf("they were read again %d times", n)
+		}
 	})
-	connect(t, nodes, func(cfg *Config) {
-		cfg.Renew = func() (*cert.File, string, error) { renewed.Add(1); return nil, "", nil }
-	})
-	eventually(t, "some checks", func() bool { return checks.Load() > 2 })
-	if n := renewed.Load(); n > 0 {
-		t.Errorf("they were read again %d times", n)
-	}
 }
 
 // TestANodeThatRefusesTheTokenIsAskedOnceASecond: a revoked token stays in the file for a while.
 func TestANodeThatRefusesTheTokenIsAskedOnceASecond(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, viaRequests, nil)
-	const old, renewed = "onced_old_1", "onced_new_1"
-	var token atomic.Pointer[string]
-	token.Store(new(old))
-	checks := make(chan time.Time, 1000)
-	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
-		if r.Header.Get("Authorization") == "Bearer "+renewed {
-			r.Header.Del("Authorization")
-			handler.ServeHTTP(w, r)
-			return
+	virtual.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 1, viaRequests, nil)
+		const old, renewed = "onced_old_1", "onced_new_1"
+		var token atomic.Pointer[string]
+		token.Store(new(old))
+		checks := make(chan time.Time, 1000)
+		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
+			if r.Header.Get("Authorization") == "Bearer "+renewed {
+				r.Header.Del("Authorization")
+				handler.ServeHTTP(w, r)
+				return
+			}
+			checks <- time.Now()
+			wire.Unauthenticated.Write(w)
+		})
+		c := connect(t, nodes, func(cfg *Config) {
+			cfg.Token = old
+			cfg.Renew = func() (*cert.File, string, error) { return nil, *token.Load(), nil }
+		})
+		began := <-checks
+		for range 3 {
+			<-checks
 		}
-		checks <- time.Now()
-		wire.Unauthenticated.Write(w)
+		if took := (<-checks).Sub(began); took < checkInterval {
+			t.Errorf("it was asked 5 times within %v", took)
+		}
+		token.Store(new(renewed))
+		eventually.True(t, "the new token to be accepted", func() bool { return c.Ready() == nil })
 	})
-	c := connect(t, nodes, func(cfg *Config) {
-		cfg.Token = old
-		cfg.Renew = func() (*cert.File, string, error) { return nil, *token.Load(), nil }
-	})
-	began := <-checks
-	for range 3 {
-		<-checks
-	}
-	if took := (<-checks).Sub(began); took < checkInterval {
-		t.Errorf("it was asked 5 times within %v", took)
-	}
-	token.Store(new(renewed))
-	eventually(t, "the new token to be accepted", func() bool { return c.Ready() == nil })
 }
 
 func TestPlainTextAndTLSAreToldApart(t *testing.T) {
 	t.Parallel()
-	secure, trusted := startSecure(t, viaRequests)
-	plain := startNodes(t, 1, viaRequests, nil)
-	inPlain := connect(t, []*testNode{secure}, nil)
-	eventually(t, "the port to ask for TLS", func() bool { return strings.Contains(inPlain.Ready().Error(), "this port speaks TLS") })
-	overTLS := connect(t, plain, func(cfg *Config) { cfg.File = trusted })
-	eventually(t, "the port to have none", func() bool { return strings.Contains(overTLS.Ready().Error(), "it does not use TLS") })
+	virtual.Test(t, func(t *testing.T) {
+		secure, trusted := startSecure(t, viaRequests)
+		plain := startNodes(t, 1, viaRequests, nil)
+		inPlain := connect(t, []*testNode{secure}, nil)
+		eventually.True(t, "the port to ask for TLS", func() bool { return strings.Contains(inPlain.Ready().Error(), "this port speaks TLS") })
+		overTLS := connect(t, plain, func(cfg *Config) { cfg.File = trusted })
+		eventually.True(t, "the port to have none", func() bool { return strings.Contains(overTLS.Ready().Error(), "it does not use TLS") })
+	})
 }
 
 func TestANameStandsForAllItsAddresses(t *testing.T) {
@@ -189,16 +199,18 @@ func TestANameStandsForAllItsAddresses(t *testing.T) {
 
 func TestANodeIsFoundByItsName(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, viaRequests, nil)
-	c := connect(t, nodes, func(cfg *Config) {
-		_, port, _ := net.SplitHostPort(nodes[0].addr)
-		cfg.Nodes = []string{net.JoinHostPort("nodes.test", port), nodes[0].addr}
-		cfg.lookup = func(context.Context, string) ([]string, error) { return []string{"127.0.0.1"}, nil }
+	virtual.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 1, viaRequests, nil)
+		c := connect(t, nodes, func(cfg *Config) {
+			_, port, _ := net.SplitHostPort(nodes[0].addr)
+			cfg.Nodes = []string{net.JoinHostPort("nodes.test", port), nodes[0].addr}
+			cfg.lookup = func(context.Context, string) ([]string, error) { return []string{"127.0.0.1"}, nil }
+		})
+		c.begin(t, "k", fsm.Code_GRANTED)
+		if n := len(*c.nodes.Load()); n != 1 {
+			t.Errorf("two names of one node are %d nodes", n)
+		}
 	})
-	c.begin(t, "k", fsm.Code_GRANTED)
-	if n := len(*c.nodes.Load()); n != 1 {
-		t.Errorf("two names of one node are %d nodes", n)
-	}
 }
 
 func TestClusterTimeIsNeverTakenToBeBehind(t *testing.T) {

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -15,7 +16,8 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/internal/rules"
-	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 	"github.com/onced/onced/wire"
 )
 
@@ -23,19 +25,21 @@ import (
 // it.
 type island struct {
 	nodes []*testNode
-	cable sync.RWMutex // while it is locked, nothing passes between the first node and its peers
+	// While cut is set, nothing passes between the first node and its peers. It waits until mended is closed.
+	cut    atomic.Bool
+	mended chan struct{}
 }
 
 const islandID = "on-the-island"
 
 func startIsland(t *testing.T, via transport) *island {
-	s := new(island)
+	s := &island{mended: make(chan struct{})}
 	s.nodes = startNodes(t, 3, via, func(m *testNode) {
 		if m.cfg.NodeID == "n1" {
 			m.cfg.NodeID, m.cfg.Peers[0].ID = islandID, islandID
 		}
-		m.cfg.RaftAdvertise, m.cfg.RaftAddr = m.cfg.RaftAddr, loopback.FreeFor(t, 1)[0]
-		l, err := net.Listen("tcp", m.cfg.RaftAdvertise)
+		m.cfg.RaftAdvertise, m.cfg.RaftAddr = m.cfg.RaftAddr, virtual.Addr(t)
+		l, err := virtual.Listen(m.cfg.RaftAdvertise)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -54,29 +58,30 @@ func (s *island) relay(from net.Conn, addr string) {
 	defer from.Close()
 	first := make([]byte, 4<<10)
 	n, _ := from.Read(first)
-	to, err := net.Dial("tcp", addr)
+	to, err := virtual.Dial(context.Background(), addr)
 	if err != nil {
 		return
 	}
-	cable := new(sync.RWMutex)
+	var forth, back io.Writer = to, from
 	if bytes.Contains(first[:n], []byte(islandID)) {
-		cable = &s.cable
+		forth, back = behindCable{to, s}, behindCable{from, s}
 	}
 	go func() {
 		defer to.Close()
-		_, _ = io.Copy(behindCable{to, cable}, io.MultiReader(bytes.NewReader(first[:n]), from))
+		_, _ = io.Copy(forth, io.MultiReader(bytes.NewReader(first[:n]), from))
 	}()
-	_, _ = io.Copy(behindCable{from, cable}, to)
+	_, _ = io.Copy(back, to)
 }
 
 type behindCable struct {
-	to    io.Writer
-	cable *sync.RWMutex
+	to     io.Writer
+	island *island
 }
 
 func (w behindCable) Write(b []byte) (int, error) {
-	w.cable.RLock()
-	defer w.cable.RUnlock()
+	if w.island.cut.Load() {
+		<-w.island.mended
+	}
 	return w.to.Write(b)
 }
 
@@ -84,25 +89,18 @@ func (w behindCable) Write(b []byte) (int, error) {
 // returns a function that sends a request as a client does that knows other gateways.
 func (s *island) charger(t *testing.T, c gateway.Cluster, cutOff func() bool) (charge func(key string) string, reconnect func()) {
 	var runs atomic.Int64
-	var isCut atomic.Bool
-	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	service := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(rules.KeyHeader) == "k" && runs.Add(1) == 1 {
-			s.cable.Lock()
-			isCut.Store(true)
+			s.cut.Store(true)
 		}
 		fmt.Fprintf(w, "run %d", runs.Load())
 	}))
-	t.Cleanup(service.Close)
-	g, err := gateway.New(gateway.Config{Cluster: c, Upstreams: []*url.URL{{Scheme: "http", Host: service.Listener.Addr().String()}}, Log: testLog(t)})
+	g, err := gateway.New(gateway.Config{Cluster: c, Upstreams: []*url.URL{{Scheme: "http", Host: service.Listener.Addr().String()}}, Dial: virtual.DialContext, Log: testLog(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(g.Close)
-	reconnect = func() {
-		if isCut.Swap(false) {
-			s.cable.Unlock()
-		}
-	}
+	reconnect = sync.OnceFunc(func() { close(s.mended) })
 	t.Cleanup(reconnect)
 	return func(key string) string {
 		r, w := httptest.NewRequest(http.MethodPost, "/charges", nil), httptest.NewRecorder()
@@ -116,46 +114,34 @@ func (s *island) charger(t *testing.T, c gateway.Cluster, cutOff func() bool) (c
 // A node's own gateway sends new requests elsewhere after a second. But no other node has the
 // outcome of a request that has run, so that waits for the peers.
 func TestAGatewayInANodeThatIsCutOffWaitsToRecordAnOutcome(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it waits for a timeout")
-	}
 	t.Parallel()
-	s := startIsland(t, viaRequests)
-	node := s.nodes[0].node
-	charge, reconnect := s.charger(t, node, node.CutOff)
-	first := make(chan string, 1)
-	go func() { first <- charge("k") }()
-	eventually(t, "the node to notice", func() bool { return node.CutOff() && !s.connected() })
-	if got := charge("later"); got[:3] != "503" {
-		t.Errorf("a new request gets %s", got)
-	}
-	reconnect()
-	if got := <-first; got != "200 run 1, replayed: " {
-		t.Errorf("the request that has run gets %s", got)
-	}
-	if got := charge("k"); got != "200 run 1, replayed: true" {
-		t.Errorf("its retry gets %s", got)
-	}
-}
-
-func (s *island) connected() bool {
-	if !s.cable.TryRLock() {
-		return false
-	}
-	s.cable.RUnlock()
-	return true
+	virtual.Test(t, func(t *testing.T) {
+		s := startIsland(t, viaRequests)
+		node := s.nodes[0].node
+		charge, reconnect := s.charger(t, node, node.CutOff)
+		first := make(chan string, 1)
+		go func() { first <- charge("k") }()
+		eventually.True(t, "the node to notice", func() bool { return node.CutOff() && s.cut.Load() })
+		if got := charge("later"); got[:3] != "503" {
+			t.Errorf("a new request gets %s", got)
+		}
+		reconnect()
+		if got := <-first; got != "200 run 1, replayed: " {
+			t.Errorf("the request that has run gets %s", got)
+		}
+		if got := charge("k"); got != "200 run 1, replayed: true" {
+			t.Errorf("its retry gets %s", got)
+		}
+	})
 }
 
 func TestAGatewayBesideItsServiceRecordsAnOutcomeAtANodeThatIsNotCutOff(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it waits for a timeout")
-	}
 	t.Parallel()
 	eachTransport(t, func(t *testing.T, via transport) {
 		s := startIsland(t, via)
 		c := connect(t, s.nodes, nil)
 		charge, _ := s.charger(t, c, func() bool { return false })
-		eventually(t, "the first node to be preferred", func() bool {
+		eventually.True(t, "the first node to be preferred", func() bool {
 			n := c.firstUsable(new(search))
 			return n != nil && n.addr == s.nodes[0].addr
 		})

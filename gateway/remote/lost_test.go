@@ -16,7 +16,8 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/internal/rules"
-	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // load is a gateway next to its service, and clients that send it requests in turn. Each request
@@ -24,7 +25,8 @@ import (
 type load struct {
 	t       testing.TB
 	gateway *httptest.Server
-	runs    sync.Map // by key: how often the service ran it
+	runs    sync.Map      // by key: how often the service ran it
+	running chan struct{} // the service offers a value during each request
 	done    atomic.Int64
 	stop    atomic.Bool
 	clients sync.WaitGroup
@@ -32,23 +34,26 @@ type load struct {
 
 func startLoad(t testing.TB, c *Cluster, clients int) *load {
 	t.Helper()
-	l := &load{t: t}
-	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	l := &load{t: t, running: make(chan struct{})}
+	service := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case l.running <- struct{}{}:
+		default:
+		}
 		n, _ := l.runs.LoadOrStore(r.Header.Get("Idempotency-Key"), new(atomic.Int64))
 		fmt.Fprintf(w, "run %d", n.(*atomic.Int64).Add(1))
 	}))
-	t.Cleanup(service.Close)
 	upstream, err := url.Parse(service.URL)
 	if err != nil {
 		t.Fatal(err)
 	}
-	g, err := gateway.New(gateway.Config{Cluster: c, Upstreams: []*url.URL{upstream}, Log: testLog(t)})
+	g, err := gateway.New(gateway.Config{Cluster: c, Upstreams: []*url.URL{upstream}, Dial: virtual.DialContext, Log: testLog(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(g.Close)
-	l.gateway = httptest.NewServer(g)
-	t.Cleanup(l.gateway.Close)
+	l.gateway = virtual.NewServer(t, g)
+	t.Cleanup(l.end)
 	for i := range clients {
 		l.clients.Go(func() {
 			for n := 0; !l.stop.Load() && !t.Failed(); n++ {
@@ -56,6 +61,7 @@ func startLoad(t testing.TB, c *Cluster, clients int) *load {
 				l.send(key, "")
 				l.send(key, "true")
 				l.done.Add(1)
+				time.Sleep(50 * time.Millisecond) // or the clock would stand still
 			}
 		})
 	}
@@ -85,7 +91,17 @@ func (l *load) send(key, replayed string) {
 func (l *load) goOn(n int64) {
 	l.t.Helper()
 	until := l.done.Load() + n
-	eventually(l.t, "requests to be answered", func() bool { return l.done.Load() >= until || l.t.Failed() })
+	eventually.True(l.t, "requests to be answered", func() bool { return l.done.Load() >= until || l.t.Failed() })
+}
+
+// awaitRequest returns while a request is in flight. After a sleep, all clients would be between two requests.
+func (l *load) awaitRequest() {
+	l.t.Helper()
+	select {
+	case <-l.running:
+	case <-time.After(patience):
+		l.t.Fatal("no request reaches the service")
+	}
 }
 
 func (l *load) end() {
@@ -106,13 +122,13 @@ func TestNoRequestFailsWhileEachNodeIsLostInTurn(t *testing.T) {
 		l := startLoad(t, connect(t, nodes, nil), 8)
 		l.goOn(50)
 		for _, m := range append([]*testNode{leader(t, nodes)}, nodes...) {
+			l.awaitRequest()
 			m.kill()
 			l.goOn(50)
 			m.start()
 			m.awaitReady()
 		}
 		l.goOn(50)
-		l.end()
 	})
 }
 
@@ -123,7 +139,7 @@ func TestWhatWaitsAtASilentNodeGoesOnElsewhere(t *testing.T) {
 		nodes := startNodes(t, 3, via, nil)
 		c := connect(t, nodes, nil)
 		c.begin(t, "before", fsm.Code_GRANTED)
-		eventually(t, "the other nodes to be known", func() bool {
+		eventually.True(t, "the other nodes to be known", func() bool {
 			for _, n := range *c.nodes.Load() {
 				if n.fault.Load() != nil {
 					return false
@@ -149,7 +165,7 @@ func TestWhatWaitsAtASilentNodeGoesOnElsewhere(t *testing.T) {
 		nodes[0].put(nil)
 		close(silent)
 		near := (*c.nodes.Load())[0]
-		eventually(t, "the near node to be asked again", func() bool { return near.fault.Load() == nil })
+		eventually.True(t, "the near node to be asked again", func() bool { return near.fault.Load() == nil })
 		var back atomic.Bool
 		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 			if r.Method == http.MethodPost {
@@ -157,27 +173,27 @@ func TestWhatWaitsAtASilentNodeGoesOnElsewhere(t *testing.T) {
 			}
 			handler.ServeHTTP(w, r)
 		})
-		keys := 0
-		eventually(t, "a command to go to the near node", func() bool { // on a busy machine it may miss another check
-			keys++
-			c.begin(t, fmt.Sprint("after-", keys), fsm.Code_GRANTED)
-			return back.Load()
-		})
+		c.begin(t, "after", fsm.Code_GRANTED)
+		if !back.Load() {
+			t.Error("the next command has not gone to the near node")
+		}
 	})
 }
 
 func TestANodeThatWasQuickIsGivenUpSooner(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, viaRequests, nil)
-	c := connect(t, nodes, nil)
-	c.begin(t, "k", fsm.Code_GRANTED) // now the node is known
-	nodes[0].put(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) { <-r.Context().Done() })
-	defer nodes[0].put(nil)
-	n := &node{cluster: c, endpoint: endpoint{nodes[0].addr, nodes[0].addr}, pool: (*c.nodes.Load())[0].pool, answerTime: time.Millisecond} // nothing watches it
-	eventually(t, "a check to end before maxAnswerTime", func() bool {
+	virtual.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 1, viaRequests, nil)
+		c := connect(t, nodes, nil)
+		c.begin(t, "k", fsm.Code_GRANTED) // now the node is known
+		nodes[0].put(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) { <-r.Context().Done() })
+		defer nodes[0].put(nil)
+		n := &node{cluster: c, endpoint: endpoint{nodes[0].addr, nodes[0].addr}, pool: (*c.nodes.Load())[0].pool, answerTime: time.Millisecond} // nothing watches it
 		startedAt := time.Now()
 		n.checkReady(t.Context())
-		return n.fault.Load() != nil && time.Since(startedAt) < maxAnswerTime
+		if took := time.Since(startedAt); n.fault.Load() == nil || took != minAnswerTime {
+			t.Errorf("the check took %v, and found the fault %v", took, n.fault.Load())
+		}
 	})
 }
 
@@ -185,44 +201,47 @@ func TestANodeThatWasQuickIsGivenUpSooner(t *testing.T) {
 // ready.
 func TestANodeThatIsNotReadyIsBetterThanNone(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, viaRequests, nil)
-	c := connect(t, nodes, nil)
-	c.propose(t, fsm.Kind_COMPLETE, "k", c.begin(t, "k", fsm.Code_GRANTED))
-	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
-		if r.Method == http.MethodGet {
-			rules.Unavailable.Write(w)
-			return
-		}
-		handler.ServeHTTP(w, r)
+	virtual.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 1, viaRequests, nil)
+		c := connect(t, nodes, nil)
+		c.propose(t, fsm.Kind_COMPLETE, "k", c.begin(t, "k", fsm.Code_GRANTED))
+		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
+			if r.Method == http.MethodGet {
+				rules.Unavailable.Write(w)
+				return
+			}
+			handler.ServeHTTP(w, r)
+		})
+		eventually.True(t, "the node to be known for not ready", func() bool { return c.Ready() != nil })
+		c.begin(t, "k", fsm.Code_REPLAY)
 	})
-	eventually(t, "the node to be known for not ready", func() bool { return c.Ready() != nil })
-	c.begin(t, "k", fsm.Code_REPLAY)
 }
 
 func TestWithoutANodeTheErrorSaysWhy(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, viaRequests, nil)
-	// Nodes of the first release do not have this path.
-	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
-		r.URL.Path = "/v1/no-such-path"
-		handler.ServeHTTP(w, r)
+	virtual.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 1, viaRequests, nil)
+		// Nodes of the first release do not have this path.
+		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
+			r.URL.Path = "/v1/no-such-path"
+			handler.ServeHTTP(w, r)
+		})
+		c := connect(t, nodes, func(cfg *Config) {
+			cfg.Nodes = append(cfg.Nodes, virtual.Addr(t))
+			cfg.Timeout = time.Second
+		})
+		eventually.True(t, "both to have been asked", func() bool {
+			return strings.Contains(c.Ready().Error(), "upgrade") && strings.Contains(c.Ready().Error(), "refused")
+		})
+		_, err := c.Begin(t.Context(), claimOf("k"), 0)
+		wantsUnavailable(t, err, nodes[0].addr+": its release does not accept commands from gateways: upgrade the nodes first; ")
+		wantsUnavailable(t, err, "connection refused")
+		_, err = c.Authenticate(t.Context(), "onced_a_b")
+		wantsUnavailable(t, err, "upgrade the nodes first")
+		nodes[0].put(nil)
+		eventually.True(t, "the node to be ready once it is upgraded", func() bool { return c.Ready() == nil })
+		c.begin(t, "k", fsm.Code_GRANTED)
 	})
-	c := connect(t, nodes, func(cfg *Config) {
-		cfg.Nodes = append(cfg.Nodes, loopback.Refusing(t))
-		cfg.Timeout = time.Second
-	})
-	eventually(t, "both to have been asked", func() bool {
-		return strings.Contains(c.Ready().Error(), "upgrade") && strings.Contains(c.Ready().Error(), "refused")
-	})
-	_, err := c.Begin(t.Context(), claimOf("k"), 0)
-	wantsUnavailable(t, err, nodes[0].addr+": its release does not accept commands from gateways: upgrade the nodes first; ")
-	wantsUnavailable(t, err, "connection refused")
-	_, err = c.Authenticate(t.Context(), "onced_a_b")
-	wantsUnavailable(t, err, "upgrade the nodes first")
-	nodes[0].put(nil)
-	eventually(t, "the node to be ready once it is upgraded", func() bool { return c.Ready() == nil })
-	c.cfg.Timeout = patience // the short limit is for the calls that no node answers
-	c.begin(t, "k", fsm.Code_GRANTED)
 }
 
 func TestNodesOfAnotherClusterAreLeftOut(t *testing.T) {
@@ -234,7 +253,7 @@ func TestNodesOfAnotherClusterAreLeftOut(t *testing.T) {
 		c.setNodes([]endpoint{{theirs[0].addr, theirs[0].addr}, {ours[0].addr, ours[0].addr}})
 		c.begin(t, "k", fsm.Code_IN_FLIGHT)
 		other := (*c.nodes.Load())[0]
-		eventually(t, "the other node to be known for what it is", func() bool {
+		eventually.True(t, "the other node to be known for what it is", func() bool {
 			f := other.fault.Load()
 			return f != nil && strings.Contains(f.why, "belongs to the cluster")
 		})
@@ -248,30 +267,33 @@ func TestNodesOfAnotherClusterAreLeftOut(t *testing.T) {
 // the gateway looks for its grant waits at the node.
 func TestLostClaimsLeaveRoomForReplays(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, viaRequests, nil)
-	c := connect(t, nodes, nil)
-	c.begin(t, "before", fsm.Code_GRANTED)
-	var reads atomic.Int64
-	majority := make(chan struct{})
-	nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
-		if r.Method == http.MethodPost && reads.Add(1) <= releasesAtOnce {
-			<-majority
-		} else if r.Method == http.MethodPost {
-			select {
-			case <-majority:
-			default:
-				t.Error("too many reads wait at the node")
+	virtual.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 1, viaRequests, nil)
+		c := connect(t, nodes, nil)
+		c.begin(t, "before", fsm.Code_GRANTED)
+		var reads atomic.Int64
+		majority, restore := context.WithCancel(t.Context())
+		defer restore()
+		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
+			if r.Method == http.MethodPost && reads.Add(1) <= releasesAtOnce {
+				<-majority.Done()
+			} else if r.Method == http.MethodPost {
+				select {
+				case <-majority.Done():
+				default:
+					t.Error("too many reads wait at the node")
+				}
 			}
+			handler.ServeHTTP(w, r)
+		})
+		for i := range 2 * releasesAtOnce {
+			lost := claimOf(fmt.Sprint(i))
+			lost.AttemptId = "lost"
+			c.releaseLost(lost, 0)
 		}
-		handler.ServeHTTP(w, r)
+		eventually.True(t, "the first reads", func() bool { return reads.Load() >= releasesAtOnce })
+		time.Sleep(100 * time.Millisecond) // without the limit, more reads would arrive meanwhile
+		restore()
+		eventually.True(t, "the other reads", func() bool { return reads.Load() >= 2*releasesAtOnce })
 	})
-	for i := range 2 * releasesAtOnce {
-		lost := claimOf(fmt.Sprint(i))
-		lost.AttemptId = "lost"
-		c.releaseLost(lost, 0)
-	}
-	eventually(t, "the first reads", func() bool { return reads.Load() >= releasesAtOnce })
-	time.Sleep(100 * time.Millisecond) // without the limit, more reads would arrive meanwhile
-	close(majority)
-	eventually(t, "the other reads", func() bool { return reads.Load() >= 2*releasesAtOnce })
 }

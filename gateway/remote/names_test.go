@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // byNames returns a configuration whose names all have the address of m.
@@ -24,20 +25,24 @@ func byNames(m *testNode, names ...string) func(*Config) {
 // An ingress has one address for all names, and no backend for the first.
 func TestRequestsAndLinksHaveTheConfiguredNameAsHost(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, viaLink, nil)
-	nodes[0].put(func(w http.ResponseWriter, r *http.Request, api http.Handler) {
-		if host, _, _ := net.SplitHostPort(r.Host); host != "n2.test" {
-			http.NotFound(w, r)
-			return
-		}
-		api.ServeHTTP(w, r)
+	virtual.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 1, viaLink, nil)
+		nodes[0].put(func(w http.ResponseWriter, r *http.Request, api http.Handler) {
+			if host, _, _ := net.SplitHostPort(r.Host); host != "n2.test" {
+				http.NotFound(w, r)
+				return
+			}
+			api.ServeHTTP(w, r)
+		})
+		connect(t, nodes, byNames(nodes[0], "n2.test")).begin(t, "k1", fsm.Code_GRANTED)
+		connect(t, nil, byNames(nodes[0], "n1.test", "n2.test")).begin(t, "k2", fsm.Code_GRANTED)
 	})
-	connect(t, nodes, byNames(nodes[0], "n2.test")).begin(t, "k1", fsm.Code_GRANTED)
-	connect(t, nil, byNames(nodes[0], "n1.test", "n2.test")).begin(t, "k2", fsm.Code_GRANTED)
 }
 
 func TestANodeThatRefusesTheNameIsReachedByItsAddress(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, viaRequests, func(m *testNode) { m.api.Names = []string{"localhost"} })
-	connect(t, nodes, byNames(nodes[0], "unlisted.test")).begin(t, "k", fsm.Code_GRANTED)
+	virtual.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 1, viaRequests, func(m *testNode) { m.api.Names = []string{"localhost"} })
+		connect(t, nodes, byNames(nodes[0], "unlisted.test")).begin(t, "k", fsm.Code_GRANTED)
+	})
 }

@@ -9,21 +9,24 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/virtual"
 	"github.com/onced/onced/wire"
 )
 
 func TestAWrongTokenIsNotBlamedOnTheQuorum(t *testing.T) {
 	t.Parallel()
-	node, trusted := startSecure(t, viaRequests)
-	c := connect(t, []*testNode{node}, func(cfg *Config) {
-		cfg.File, cfg.Token, cfg.Timeout = trusted, node.createToken("shop", fsm.Role_CLIENT), 100*time.Millisecond
-	})
-	eventually(t, "the client's error to name the token", func() bool {
+	virtual.Test(t, func(t *testing.T) {
+		node, trusted := startSecure(t, viaRequests)
+		c := connect(t, []*testNode{node}, func(cfg *Config) {
+			cfg.File, cfg.Token, cfg.Timeout = trusted, node.createToken("shop", fsm.Role_CLIENT), 100*time.Millisecond
+		})
 		_, err := c.Blocked(t.Context(), fsm.Key{}, 1)
 		p := wire.ProblemOf(err)
 		if !errors.Is(err, cluster.ErrUnavailable) || p.Status != http.StatusServiceUnavailable || !p.Retryable {
 			t.Fatalf("after %v, the client gets %+v", err, p)
 		}
-		return strings.Contains(p.Detail, "token") && !strings.Contains(p.Detail, "quorum")
+		if !strings.Contains(p.Detail, "token") || strings.Contains(p.Detail, "quorum") {
+			t.Errorf("the client is told: %s", p.Detail)
+		}
 	})
 }

@@ -63,6 +63,8 @@ type Config struct {
 
 	// lookup returns the addresses of a name. Default: the system's resolver.
 	lookup func(ctx context.Context, host string) ([]string, error)
+	// dial opens a connection to a node. Default: TCP.
+	dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
 // Cluster is a cluster that is reached over the network. It implements gateway.Cluster.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -17,14 +16,15 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/internal/link"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/inprocess"
-	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/virtual"
 	"github.com/onced/onced/wire"
 )
 
 var _ gateway.Cluster = (*Cluster)(nil)
 
-// patience is the time limit of every wait in these tests. A test that reaches it has failed.
+// patience is a timeout that only a failing test reaches.
 const patience = 30 * time.Second
 
 // transport is how a gateway's commands reach the nodes of a test.
@@ -35,12 +35,12 @@ const (
 	viaRequests transport = "requests" // each is an HTTP request, as behind a proxy that passes no link
 )
 
-// eachTransport runs test once with each transport, in parallel.
+// eachTransport runs test once with each transport, in parallel and in virtual time.
 func eachTransport(t *testing.T, test func(*testing.T, transport)) {
 	for _, via := range []transport{viaLink, viaRequests} {
 		t.Run(string(via), func(t *testing.T) {
 			t.Parallel()
-			test(t, via)
+			virtual.Test(t, func(t *testing.T) { test(t, via) })
 		})
 	}
 }
@@ -74,10 +74,10 @@ func (w testWriter) Write(b []byte) (int, error) {
 // startNodes starts a cluster of n nodes, and waits until each is ready. tune may be nil.
 func startNodes(t testing.TB, n int, via transport, tune func(*testNode)) []*testNode {
 	t.Helper()
-	addrs, all := loopback.FreeFor(t, n), make([]*testNode, n)
+	all := make([]*testNode, n)
 	for i, cfg := range inprocess.Configs(t, n) {
-		cfg.HTTPAddr = addrs[i]
-		m := &testNode{t: t, via: via, addr: addrs[i], cfg: cfg, api: api.Config{
+		cfg.HTTPAddr = virtual.Addr(t)
+		m := &testNode{t: t, via: via, addr: cfg.HTTPAddr, cfg: cfg, api: api.Config{
 			TTL: 24 * time.Hour, Lease: 30 * time.Second, MaxBody: 1 << 20, MaxWait: 30 * time.Second, MaxInFlight: 4096, MaxWaiters: 1024,
 			IsOperator: (*cert.Keeper)(nil).IsOperator,
 		}}
@@ -100,7 +100,7 @@ func (m *testNode) start() {
 	cfg := m.api
 	cfg.Cluster, cfg.Log = node, m.cfg.Log
 	handler := wire.WithFailover(api.New(cfg), node.CutOff)
-	l, err := net.Listen("tcp", m.addr)
+	l, err := virtual.Listen(m.addr)
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -150,7 +150,7 @@ func (m *testNode) put(f func(http.ResponseWriter, *http.Request, http.Handler))
 func leader(t testing.TB, all []*testNode) *testNode {
 	t.Helper()
 	var found *testNode
-	eventually(t, "a leader", func() bool {
+	eventually.True(t, "a leader", func() bool {
 		status, err := all[0].node.Status(t.Context())
 		for _, m := range all {
 			if err == nil && m.cfg.NodeID == status.Leader {
@@ -162,21 +162,10 @@ func leader(t testing.TB, all []*testNode) *testNode {
 	return found
 }
 
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(patience)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain for %s", patience, what)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
-}
-
 // connect returns a Cluster that knows these nodes, in this order. tune may be nil.
 func connect(t testing.TB, nodes []*testNode, tune func(*Config)) *Cluster {
 	t.Helper()
-	cfg := Config{Timeout: patience, Log: testLog(t)}
+	cfg := Config{Timeout: patience, Log: testLog(t), dial: virtual.DialContext}
 	for _, m := range nodes {
 		cfg.Nodes = append(cfg.Nodes, m.addr)
 	}
@@ -187,7 +176,7 @@ func connect(t testing.TB, nodes []*testNode, tune func(*Config)) *Cluster {
 	t.Cleanup(c.Close)
 	if len(nodes) > 0 && nodes[0].via == viaLink {
 		// A link is replaced when the level rises.
-		eventually(t, "the feature level to rise", func() bool { return c.Meta().FeatureLevel == fsm.FeatureLevel })
+		eventually.True(t, "the feature level to rise", func() bool { return c.Meta().FeatureLevel == fsm.FeatureLevel })
 		c.awaitLink(t)
 	}
 	return c
@@ -196,7 +185,7 @@ func connect(t testing.TB, nodes []*testNode, tune func(*Config)) *Cluster {
 // awaitLink waits until commands to the first node use a link.
 func (c *Cluster) awaitLink(t testing.TB) (l *nodeLink) {
 	t.Helper()
-	eventually(t, "a link", func() bool {
+	eventually.True(t, "a link", func() bool {
 		if nodes := *c.nodes.Load(); len(nodes) > 0 {
 			l = nodes[0].link.Load()
 		}

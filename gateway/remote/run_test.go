@@ -10,11 +10,13 @@ import (
 	"os"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/wire"
 )
 
@@ -27,7 +29,7 @@ func TestAKeyIsClaimedCompletedAndReplayed(t *testing.T) {
 		if left := first.Record.LeaseExpiresAt - c.Now(); left <= 0 || left > 60_000 {
 			t.Errorf("%d ms are left of a lease of a minute", left)
 		}
-		eventually(t, "the gateway to be ready", func() bool { return c.Ready() == nil })
+		eventually.True(t, "the gateway to be ready", func() bool { return c.Ready() == nil })
 		if here, there := c.Meta(), nodes[0].node.Meta(); string(here.ClusterId) != string(there.ClusterId) || here.FeatureLevel != there.FeatureLevel {
 			t.Errorf("the cluster is %v, want %v", here, there)
 		}
@@ -38,6 +40,7 @@ func TestAKeyIsClaimedCompletedAndReplayed(t *testing.T) {
 			o, _ := c.Begin(context.WithoutCancel(t.Context()), claimOf("k"), patience)
 			waited <- o
 		}()
+		synctest.Wait()
 		done := c.propose(t, fsm.Kind_COMPLETE, "k", first)
 		for _, o := range []*fsm.Outcome{<-waited, c.begin(t, "k", fsm.Code_REPLAY)} {
 			if body, _ := o.GetRecord().GetResponse().Plain(); o.GetCode() != fsm.Code_REPLAY || string(body) != "done" {
@@ -97,7 +100,7 @@ func TestAKeyWhoseOutcomeIsUnknownIsListedWithWhereItRan(t *testing.T) {
 			c.propose(t, fsm.Kind_NOTE, key, o)
 		}
 		var held []fsm.Held
-		eventually(t, "blocked keys to be listed", func() (ok bool) {
+		eventually.True(t, "blocked keys to be listed", func() (ok bool) {
 			var err error
 			held, err = c.Blocked(t.Context(), fsm.Key{Namespace: "default", Key: "a"}, 10)
 			if err != nil && !errors.Is(err, cluster.ErrConflict) {
@@ -159,14 +162,14 @@ func TestAClaimThatExpiresOnItsWayIsNobodysOutcome(t *testing.T) {
 			}
 			nodes[0].put(nil)
 			handler.ServeHTTP(httptest.NewRecorder(), r)
-			eventually(t, "the lease to expire", func() bool { return nodes[0].record("k").GetState() == fsm.State_UNKNOWN })
+			eventually.True(t, "the lease to expire", func() bool { return nodes[0].record("k").GetState() == fsm.State_UNKNOWN })
 			panic(http.ErrAbortHandler)
 		})
 		claim := claimOf("k")
 		claim.Lease, claim.OnLapse = 100, fsm.OnLapse_BLOCK
 		_, err := c.Begin(t.Context(), claim, 0)
 		wantsUnavailable(t, err, "")
-		eventually(t, "the claim to be taken back", func() bool { return nodes[0].record("k") == nil })
+		eventually.True(t, "the claim to be taken back", func() bool { return nodes[0].record("k") == nil })
 	})
 }
 
@@ -196,7 +199,7 @@ func TestAClaimThatWasGivenUpIsTakenBack(t *testing.T) {
 		nodes[0].runThen(giveUp)
 		_, err := c.Begin(ctx, claimOf("k"), 0)
 		wantsUnavailable(t, err, "")
-		eventually(t, "the claim to be taken back", func() bool { return nodes[0].record("k") == nil })
+		eventually.True(t, "the claim to be taken back", func() bool { return nodes[0].record("k") == nil })
 	})
 }
 
@@ -206,7 +209,7 @@ func TestACommandEndsAtItsDeadline(t *testing.T) {
 	eachTransport(t, func(t *testing.T, via transport) {
 		nodes := startNodes(t, 1, via, nil)
 		c := connect(t, nodes, func(cfg *Config) { cfg.Timeout = 100 * time.Millisecond })
-		eventually(t, "the node to be ready", func() bool { return c.Ready() == nil })
+		eventually.True(t, "the node to be ready", func() bool { return c.Ready() == nil })
 		nodes[0].runThen(func() {})
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
@@ -214,9 +217,7 @@ func TestACommandEndsAtItsDeadline(t *testing.T) {
 		if ctx.Err() != nil {
 			t.Error("only the context of the caller has ended the command")
 		}
-		if err != nil { // on a busy machine, the link may fail a check, and the command be sent again
-			wantsUnavailable(t, err, "")
-		}
+		wantsUnavailable(t, err, "")
 	})
 }
 
@@ -227,7 +228,7 @@ func TestAClaimIsTakenBackAfterA503(t *testing.T) {
 	eachTransport(t, func(t *testing.T, via transport) {
 		nodes := startNodes(t, 1, via, nil)
 		c := connect(t, nodes, func(cfg *Config) { cfg.Timeout = time.Second })
-		eventually(t, "the node to be ready", func() bool { return c.Ready() == nil })
+		eventually.True(t, "the node to be ready", func() bool { return c.Ready() == nil })
 		claimed := false
 		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 			if r.Method != http.MethodPost {
@@ -243,7 +244,7 @@ func TestAClaimIsTakenBackAfterA503(t *testing.T) {
 		_, err := c.Begin(t.Context(), claimOf("k"), 0)
 		wantsUnavailable(t, err, "")
 		nodes[0].put(nil)
-		eventually(t, "the claim to be taken back", func() bool { return nodes[0].record("k") == nil })
+		eventually.True(t, "the claim to be taken back", func() bool { return nodes[0].record("k") == nil })
 	})
 }
 
@@ -274,7 +275,7 @@ func TestTheNextNodeWaitsForWhatIsLeft(t *testing.T) {
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		if len(asked) != 2 || asked[0] != "wait=10" || asked[1] == "wait=10" {
+		if len(asked) != 2 || asked[0] != "wait=10" || asked[1] != "wait=9" {
 			t.Errorf("nodes were asked to %q", asked)
 		}
 	})
@@ -286,7 +287,7 @@ func TestAClaimInAFormerNamespaceIsTakenBackAtOnce(t *testing.T) {
 	t.Parallel()
 	eachTransport(t, func(t *testing.T, via transport) {
 		nodes := startNodes(t, 1, via, nil)
-		c := connect(t, nodes, func(cfg *Config) { cfg.Timeout = 2 * patience })
+		c := connect(t, nodes, func(cfg *Config) { cfg.Timeout = 2 * eventually.Timeout })
 		claim := claimOf("k")
 		claim.OnLapse = fsm.OnLapse_RETRY
 		o, err := c.Begin(t.Context(), claim, 0)
@@ -301,7 +302,7 @@ func TestAClaimInAFormerNamespaceIsTakenBackAtOnce(t *testing.T) {
 		claim.Namespace, claim.FormerNamespace = "new", claim.Namespace
 		_, err = c.Begin(ctx, claim, 0)
 		wantsUnavailable(t, err, "")
-		eventually(t, "the claim to be taken back", func() bool { return nodes[0].record("k").GetReleased() }) // the first attempt may have run
+		eventually.True(t, "the claim to be taken back", func() bool { return nodes[0].record("k").GetReleased() }) // the first attempt may have run
 	})
 }
 
@@ -311,7 +312,7 @@ func TestALateCopyOfAClaimIsTakenBack(t *testing.T) {
 	eachTransport(t, func(t *testing.T, via transport) {
 		nodes := startNodes(t, 1, via, nil)
 		c := connect(t, nodes, func(cfg *Config) { cfg.Timeout = 5 * time.Second })
-		late, ran := make(chan struct{}), make(chan struct{})
+		late := make(chan func(), 1)
 		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 			if r.Method != http.MethodPost {
 				handler.ServeHTTP(w, r)
@@ -324,19 +325,15 @@ func TestALateCopyOfAClaimIsTakenBack(t *testing.T) {
 			}
 			copied := r.WithContext(context.WithoutCancel(r.Context()))
 			copied.Body = io.NopCloser(bytes.NewReader(body))
-			go func() {
-				defer close(ran)
-				<-late
-				handler.ServeHTTP(httptest.NewRecorder(), copied)
-			}()
+			late <- func() { handler.ServeHTTP(httptest.NewRecorder(), copied) }
 			panic(http.ErrAbortHandler)
 		})
 		c.propose(t, fsm.Kind_RELEASE, "k", c.begin(t, "k", fsm.Code_GRANTED))
-		close(late)
-		<-ran
+		deliver := <-late
+		deliver()
 		if rec := nodes[0].record("k"); rec.GetState() != fsm.State_CLAIMED {
-			t.Skipf("this machine is too slow: the copy has come after its time, and finds %v", rec)
+			t.Fatalf("the copy was not granted, and finds %v", rec)
 		}
-		eventually(t, "the claim to be taken back", func() bool { return nodes[0].record("k") == nil })
+		eventually.True(t, "the claim to be taken back", func() bool { return nodes[0].record("k") == nil })
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"math"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -31,13 +32,23 @@ type Config struct {
 	ThirdParty  bool          // leave out the headers that describe our network
 	HideToken   bool          // Onced-Token is for the gateway, as a route takes its namespace from it
 	Pseudonym   func() string // the gateway's name in the header Via
+	// Dial opens a connection. Default: TCP.
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+}
+
+// NewPool returns a connection pool with these settings.
+func (c Config) NewPool() *pool.Pool {
+	p := pool.New(c.IdleTimeout)
+	if c.Dial != nil {
+		p.Dial = c.Dial
+	}
+	return p
 }
 
 // Service is the service behind the gateway.
 type Service struct {
 	Config
 	Instances []*Instance
-	Now       func() time.Time
 	turn      atomic.Uint32 // where pick begins its next search, so that equally busy instances alternate
 }
 
@@ -55,9 +66,9 @@ const ShortestPause, LongestPause = 2 * time.Second, 16 * time.Second
 
 // New returns the service. Close it after use.
 func New(cfg Config) *Service {
-	us := &Service{Config: cfg, Now: time.Now}
+	us := &Service{Config: cfg}
 	for _, u := range cfg.URLs {
-		us.Instances = append(us.Instances, &Instance{URL: u, Pool: pool.New(cfg.IdleTimeout)})
+		us.Instances = append(us.Instances, &Instance{URL: u, Pool: cfg.NewPool()})
 	}
 	return us
 }
@@ -72,7 +83,7 @@ func (us *Service) Close() {
 // pick returns the upstream with the fewest requests in flight, or nil if all were tried. It takes one
 // that is down only if no other is left.
 func (us *Service) pick(tried []*Instance) (best *Instance) {
-	now, start, least := us.Now().UnixNano(), int(us.turn.Add(1)), int64(math.MaxInt64)
+	now, start, least := time.Now().UnixNano(), int(us.turn.Add(1)), int64(math.MaxInt64)
 	for i := range us.Instances {
 		u := us.Instances[(start+i)%len(us.Instances)]
 		load := u.Pool.Busy.Load()
@@ -138,7 +149,7 @@ func (us *Service) Send(r *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 		if r.Context().Err() == nil { // otherwise it may not be the upstream's fault
-			u.Outage.Fail(us.Now(), ShortestPause, LongestPause)
+			u.Outage.Fail(time.Now(), ShortestPause, LongestPause)
 		}
 		tried, causes, r = append(tried, u), append(causes, err), unsent.Again
 	}

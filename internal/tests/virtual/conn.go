@@ -3,6 +3,7 @@ package virtual
 import (
 	"bytes"
 	"io"
+	"math"
 	"net"
 	"os"
 	"sync"
@@ -14,14 +15,15 @@ import (
 // side has dealt with the last data by then.
 const closeDelay = 100 * time.Microsecond
 
-// conn is one end of an in-memory connection. Unlike with net.Pipe, a write never waits for the
-// reader. A test of full buffers or of resets needs real TCP.
+// conn is one end of an in-memory connection. Unlike with net.Pipe, a write does not wait for the
+// reader, unless that has called SetReadBuffer. A test of resets needs real TCP.
 type conn struct {
 	addr net.Addr
 	far  *conn
 
 	changed       *sync.Cond // shared by both ends; its lock guards the fields below
 	received      bytes.Buffer
+	capacity      int // of received
 	closed        bool
 	eof           bool // the far end sends no more
 	broken        bool // writes fail
@@ -32,7 +34,7 @@ type conn struct {
 
 func newConnection(from, to net.Addr) (near, far *conn) {
 	changed := sync.NewCond(new(sync.Mutex))
-	near, far = &conn{addr: from, changed: changed}, &conn{addr: to, changed: changed}
+	near, far = &conn{addr: from, changed: changed, capacity: math.MaxInt}, &conn{addr: to, changed: changed, capacity: math.MaxInt}
 	near.far, far.far = far, near
 	return near, far
 }
@@ -61,6 +63,9 @@ func (c *conn) Read(b []byte) (int, error) {
 		case passed(c.readDeadline):
 			return 0, c.opError("read", os.ErrDeadlineExceeded)
 		case c.received.Len() > 0:
+			if c.received.Len() >= c.capacity {
+				c.changed.Broadcast() // a writer may wait
+			}
 			return c.received.Read(b)
 		case c.eof:
 			return 0, io.EOF
@@ -69,19 +74,40 @@ func (c *conn) Read(b []byte) (int, error) {
 }
 
 func (c *conn) Write(b []byte) (n int, err error) {
-	c.change(func() {
+	c.changed.L.Lock()
+	defer c.changed.L.Unlock()
+	for ; ; c.awaitRoom() {
 		switch {
 		case c.closed:
-			err = c.opError("write", net.ErrClosed)
+			return n, c.opError("write", net.ErrClosed)
 		case passed(c.writeDeadline):
-			err = c.opError("write", os.ErrDeadlineExceeded)
+			return n, c.opError("write", os.ErrDeadlineExceeded)
 		case c.broken:
-			err = c.opError("write", syscall.EPIPE)
-		default:
-			n, err = c.far.received.Write(b)
+			return n, c.opError("write", syscall.EPIPE)
 		}
-	})
-	return n, err
+		fits := min(len(b)-n, max(0, c.far.capacity-c.far.received.Len()))
+		if fits > 0 {
+			c.far.received.Write(b[n : n+fits])
+			c.changed.Broadcast()
+		}
+		if n += fits; n == len(b) {
+			return n, nil
+		}
+	}
+}
+
+// awaitRoom waits for any change, at most until writeDeadline. The caller holds the lock.
+func (c *conn) awaitRoom() {
+	if !c.writeDeadline.IsZero() {
+		defer time.AfterFunc(time.Until(c.writeDeadline), func() { c.change(func() {}) }).Stop()
+	}
+	c.changed.Wait()
+}
+
+// SetReadBuffer makes writes of the far end wait while this many bytes are unread.
+func (c *conn) SetReadBuffer(bytes int) error {
+	c.change(func() { c.capacity = bytes })
+	return nil
 }
 
 func (c *conn) Close() error {
