@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -54,7 +55,7 @@ func Start(t testing.TB, configs []cluster.Config) (nodes []*cluster.Node) {
 func Open(t testing.TB, cfg cluster.Config) *cluster.Node {
 	t.Helper()
 	if virtual.Active() && cfg.Platform == nil {
-		cfg.Platform = virtualNetwork{cluster.DefaultPlatform(cfg)}
+		cfg.Platform = virtualPlatform{cluster.DefaultPlatform(cfg)}
 	}
 	node, err := cluster.Open(context.Background(), cfg)
 	if err != nil {
@@ -83,8 +84,15 @@ func AwaitReady(t testing.TB, node *cluster.Node) {
 	})
 }
 
-// virtualNetwork is a platform whose connections with peers are in memory.
-type virtualNetwork struct{ cluster.Platform }
+// virtualPlatform is a platform whose connections with peers are in memory.
+type virtualPlatform struct{ cluster.Platform }
 
-func (virtualNetwork) Listen() func(string) (net.Listener, error)            { return virtual.Listen }
-func (virtualNetwork) Dial() func(context.Context, string) (net.Conn, error) { return virtual.Dial }
+func (virtualPlatform) Listen() func(string) (net.Listener, error)            { return virtual.Listen }
+func (virtualPlatform) Dial() func(context.Context, string) (net.Conn, error) { return virtual.Dial }
+
+// Log opens a log with files of 1 MiB. A node fills two with zeros when it starts, and with the
+// usual 16 MiB that takes longer than most tests.
+func (p virtualPlatform) Log(o logstore.Options) (*logstore.Store, error) {
+	o.SegmentBytes = 1 << 20
+	return p.Platform.Log(o)
+}
