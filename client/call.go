@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/onced/onced/internal/engine"
@@ -49,6 +50,9 @@ type request struct {
 	avoid  string        // the URL of a node to ask after the others, or ""
 	hangs  int           // how many tries were given up because their node hung
 	closes bool          // its connection is closed after the response
+	lane   lane          // where it queues for a slot (slots.go)
+	free   func()        // frees its slot; nil if it has none
+	sentAt time.Time     // when it left the queue: a lease that it gets begins no sooner
 }
 
 type answer struct {
@@ -75,6 +79,11 @@ var errOversized = errors.New("the response is too long") // longer than MaxResp
 func (c *Client) call(ctx context.Context, q *request, decode func(*answer) error) error {
 	ctx, cancel := c.withDefaultTimeout(ctx, 0)
 	defer cancel()
+	defer q.freeSlot()
+	if q.wait > 0 && c.lacksSlot(q) {
+		c.admitWaiter(ctx, q)
+	}
+	q.sentAt = time.Now()
 	order := c.order(q.avoid)
 	notBefore := make([]time.Time, len(order)) // when each node may be asked again, by its Retry-After
 	var lastErr *Error                         // of the previous try; its Status is 0 if the node gave no answer
@@ -106,6 +115,18 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 			q.wait = max(0, waitUntil.Sub(c.now())+waitSlack).Truncate(time.Second)
 		}
 		lastErr = c.try(ctx, order[i], q, c.tryTimeout(q, tries), decode)
+		if lastErr == errNeedsSlot {
+			switch admitted := c.admit(ctx, q); {
+			case !admitted && tries == 0:
+				return c.notSent(ctx)
+			case !admitted: // an earlier try went over a link, and may have had its effect
+				return failed.report(ctx)
+			case tries == 0 && order[0].outage.Until.Load() > c.now().UnixNano(): // it failed while q queued
+				order = c.order(q.avoid)
+			}
+			lastErr = c.try(ctx, order[i], q, c.tryTimeout(q, tries), decode)
+		}
+		c.noteTry(ctx, lastErr)
 		if lastErr == nil {
 			return nil
 		}
@@ -209,6 +230,9 @@ func (c *Client) tryTimeout(q *request, tries int) time.Duration {
 // try asks one node once, which must answer within limit plus q.wait. n.outage says until when calls
 // ask the node last (avoidFor): Fail begins such a time, and End ends it.
 func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Duration, decode func(*answer) error) *Error {
+	if c.lacksSlot(q) && (q.path != createPath || n.link.Load() == nil) {
+		return errNeedsSlot
+	}
 	tryCtx, cancel := context.WithTimeout(ctx, limit+q.wait)
 	defer cancel()
 	// The check can err, for example if HTTPClient has no connection to spare for a probe. So a call
@@ -225,6 +249,9 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 	}
 	began := time.Now()
 	a, failed := c.sendAuthorized(tryCtx, n, q)
+	if failed == errNeedsSlot {
+		return failed
+	}
 	if failed != nil && failed.hasNoLeader() {
 		c.reconnectAfterRefusal(n, q)
 	}
@@ -284,6 +311,9 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 			return a, failed
 		}
 	}
+	if c.lacksSlot(q) {
+		return nil, errNeedsSlot
+	}
 	target := n.base + q.path
 	if len(q.query) > 0 {
 		target += "?" + q.query.Encode()
@@ -327,7 +357,11 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 	if wantsLink && resp.Header.Get(link.OfferHeader) == link.Protocol {
 		c.acceptLinkOffer(n, token)
 	}
-	return c.read(resp)
+	a, failed := c.read(resp)
+	if failed != nil && failed.unknownPath && !strings.HasPrefix(q.path, "/v1/keys") {
+		return nil, wrongAddress()
+	}
+	return a, failed
 }
 
 // transportError returns the error of a request that got no answer. It leaves out the URL, which

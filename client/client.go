@@ -40,9 +40,11 @@ type Config struct {
 	// HTTPClient sends the requests. Its CheckRedirect is ignored: a redirect is an error. Default:
 	// a client that uses no proxy, keeps connections open to each node, and uses a node's last
 	// address while its name cannot be looked up. Only with the default do concurrent creates share
-	// one connection to each node, which is faster.
+	// one connection to each node, which is faster, and only the default limits the requests in
+	// flight: further calls queue.
 	HTTPClient *http.Client
-	// Timeout limits a call whose context has no deadline, with all its tries. Default 30 s.
+	// Timeout limits a call whose context has no deadline, with its time in the queue and all its
+	// tries. Default 30 s.
 	Timeout time.Duration
 	// NodeTimeout is how long one node may take to answer before the next one is asked. Default
 	// 5 s. A node that hangs is given up within 1 s, whatever this value is.
@@ -80,12 +82,17 @@ type Client struct {
 	// Settle, to find out what became of work with an unknown outcome.
 	engine *engine.Engine
 
+	slots slots
+	// lastFailure is the error of the last try if the cluster was unavailable, or nil.
+	lastFailure atomic.Pointer[string]
+
 	token    atomic.Pointer[string]
 	next     atomic.Uint64 // the node that the next call asks first
 	creating atomic.Int64  // calls of CreateResource in flight
 	// cancelHandlers has the *middleware of each CancelHandler with this client (signpost.go).
 	cancelHandlers sync.Map
 	busyKeys       sync.Map // keys whose work runs in this process, or is being settled
+	warned         sync.Map // the messages of warnOnce
 }
 
 type node struct {
@@ -119,6 +126,7 @@ func New(cfg Config) (*Client, error) {
 		tokenFile:       cfg.TokenFile,
 		ownsConnections: cfg.HTTPClient == nil || link.Allowed(cfg.HTTPClient),
 		linkIdle:        linkIdle,
+		slots:           newSlots(slotsPerLane, spareSlots),
 	}
 	var errs []error
 	if len(cfg.Nodes) == 0 {

@@ -11,6 +11,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/onced/onced/internal/rules"
@@ -213,19 +214,23 @@ func (t *task) perform(ctx context.Context, o *DoOptions, fn work) ([]byte, erro
 	claim := *t.claim
 	workCtx, cancelWork := context.WithCancelCause(context.WithValue(ctx, claimContextKey{}, claim))
 	defer cancelWork(nil)
-	stopRenewing, err := t.hold(ctx, cancelWork)
+	var returned atomic.Bool
+	stopRenewing, err := t.hold(ctx, func(lost error) {
+		if !returned.Load() { // afterwards, the outcome may overtake a renewal, which is then refused
+			cancelWork(lost)
+		}
+	})
 	if err != nil {
 		return nil, err
 	}
 	defer stopRenewing()
-	returned := false
 	defer func() {
-		if !returned { // fn panicked, or called runtime.Goexit
+		if !returned.Load() { // fn panicked, or called runtime.Goexit
 			_, _ = t.commit(recordCtx, rules.Unknown, nil) // if this fails, the lease expires, and the outcome is unknown as well
 		}
 	}()
 	response, err := fn(workCtx, claim)
-	returned = true
+	returned.Store(true)
 	switch {
 	case saysNothingDone(err):
 		_, failed := t.commit(recordCtx, rules.NothingDone, nil)

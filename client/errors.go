@@ -45,8 +45,9 @@ type Error struct {
 	// from a backup. See CancelOptions.Fence.
 	RestoredFence uint64
 
-	causes    []error // why there was no answer
-	fromOnced bool    // a node sent this problem
+	causes      []error // why there was no answer
+	fromOnced   bool    // a node sent this problem
+	unknownPath bool    // a 404 is about the path, not about a resource
 
 	// Only with ErrOutcomeUnknown:
 	lapsedAt time.Time // when the lease expired; zero if the attempt itself reported "unknown"
@@ -92,7 +93,7 @@ const (
 	ErrOverloaded Code = "overloaded"
 	// ErrKeyUnknown: there is no record of the key.
 	ErrKeyUnknown Code = "key-unknown"
-	// ErrNotFound: there is no such resource, or the node has no such route.
+	// ErrNotFound: there is no such resource, or the node has no route for a call about keys.
 	ErrNotFound Code = "not-found"
 	// ErrBadRequest: an argument was refused; Detail says which.
 	ErrBadRequest Code = "bad-request"
@@ -171,6 +172,15 @@ func unanswered(what string, cause error, ambiguous bool) *Error {
 	return e
 }
 
+// wrongAddress returns the error for a node that does not know the path of a call for resources.
+// ErrNotFound would say that the resource is missing. failures.add prefixes the address.
+func wrongAddress() *Error {
+	return &Error{
+		Type: "about:blank", Title: http.StatusText(http.StatusNotFound), Status: http.StatusNotFound,
+		Detail: "the node has no API under this address: remove the path from the address, or check the proxy's path prefix",
+	}
+}
+
 // worthRetrying reports whether another try may get another answer. It is false if another attempt
 // holds the key: only waiting helps then.
 func (e *Error) worthRetrying() bool { return e.Retryable && !e.Is(ErrInProgress) }
@@ -206,6 +216,7 @@ type problemBody struct {
 	LapsedAt       time.Time `json:"lapsed_at"`
 	Fence          uint64    `json:"fence"`
 	RestoredFence  uint64    `json:"restored_fence"`
+	UnknownPath    bool      `json:"unknownPath"`
 }
 
 // maxProblem is how many bytes of an error answer are read.
@@ -224,7 +235,7 @@ func parseProblem(status int, h http.Header, body []byte, now time.Time) *Error 
 		// An overloaded node refuses a request before it does anything. A node without a majority
 		// may already have written the command to its log.
 		e.Ambiguous = e.Is(ErrUnavailable) || e.Is(ErrInternal)
-		e.fromOnced = true
+		e.fromOnced, e.unknownPath = true, p.UnknownPath
 		return e
 	}
 	e.Type, e.Title = "about:blank", http.StatusText(status)

@@ -116,7 +116,8 @@ type ClaimResult struct {
 	// Waited: a node waited for another attempt.
 	Waited bool
 
-	replayed bool // Record was there before, so it is not the refusal of this claim
+	replayed bool      // Record was there before, so it is not the refusal of this claim
+	sentAt   time.Time // the lease of Claim began no sooner, unless it is Repeated
 }
 
 // answerMargin is how long before the deadline of ctx a wait ends, so that its answer arrives in
@@ -211,6 +212,7 @@ func (c *Client) claimOnce(ctx context.Context, key string, o *ClaimOptions, bod
 	err := c.callOnKey(ctx, key, q, func(a *answer) (err error) {
 		*result = ClaimResult{Waited: a.header.Get("Preference-Applied") != ""} // nothing stays of a malformed response
 		if a.status == http.StatusCreated {
+			result.sentAt = q.sentAt
 			result.Claim, err = parseGrant(a.body, key, o.AttemptID)
 			return err
 		}
@@ -234,17 +236,23 @@ func (c *Client) claimOnce(ctx context.Context, key string, o *ClaimOptions, bod
 // Renew extends a claim to lease from now, and returns when it expires. If lease is 0, it is as
 // long as it was claimed for. ErrStaleFence: the claim has expired, or was replaced.
 func (c *Client) Renew(ctx context.Context, key string, fence uint64, lease time.Duration) (time.Time, error) {
+	expiresAt, _, err := c.renew(ctx, key, fence, lease)
+	return expiresAt, err
+}
+
+// renew is Renew. It also returns when the call left the queue.
+func (c *Client) renew(ctx context.Context, key string, fence uint64, lease time.Duration) (expiresAt, sentAt time.Time, err error) {
 	var body recordBody
 	q := writeRequest("/renew", fenceBody{Fence: fence, Lease: duration(lease)})
 	q.want, q.lease = http.StatusOK, lease
-	err := c.callOnKey(ctx, key, q, func(a *answer) error {
+	err = c.callOnKey(ctx, key, q, func(a *answer) error {
 		body = recordBody{}
 		if err := json.Unmarshal(a.body, &body); err != nil || !body.LeaseExpiresAt.IsZero() {
 			return err
 		}
 		return errors.New(`it has no "lease_expires_at"`)
 	})
-	return body.LeaseExpiresAt, err
+	return body.LeaseExpiresAt, q.sentAt, err
 }
 
 // Complete records the response, and returns the record. It succeeds as long as no other attempt
@@ -378,7 +386,7 @@ type Page struct {
 
 // List returns a page of records.
 func (c *Client) List(ctx context.Context, o ListOptions) (*Page, error) {
-	q := &request{method: http.MethodGet, path: "/v1/keys", query: url.Values{}, want: http.StatusOK}
+	q := &request{method: http.MethodGet, path: "/v1/keys", query: url.Values{}, want: http.StatusOK, lane: claimLane}
 	for name, value := range map[string]string{"state": string(o.State), "prefix": o.Prefix, "after": o.After} {
 		if value != "" {
 			q.query.Set(name, value)
@@ -472,6 +480,14 @@ func (c *Client) callOnKey(ctx context.Context, key string, q *request, decode f
 	}
 	if decode == nil {
 		q.want, decode = http.StatusNoContent, func(*answer) error { return nil }
+	}
+	switch q.path {
+	case "/renew":
+		q.lane = renewalLane
+	case "/complete", "/release", "/fail", "/resolve":
+		q.lane = outcomeLane
+	default:
+		q.lane = claimLane
 	}
 	q.path = "/v1/keys/" + pathSegment(key) + q.path
 	return c.call(ctx, q, decode)

@@ -32,7 +32,8 @@ type CreateOptions struct {
 	AvoidNode string
 }
 
-// CreateResult is the response to CreateResource.
+// CreateResult is the response to CreateResource. Send only its Resource on to your own clients: the
+// other fields include a node's address.
 type CreateResult struct {
 	Resource
 	// Key is the idempotency key, given or generated.
@@ -48,30 +49,36 @@ type CreateResult struct {
 
 // CreateResource stores the JSON encoding of data as a new resource, once per key. Until the key
 // expires, a call with the same key and data gets the original response, even if the resource has
-// been deleted.
+// been deleted. Pass JSON text as a [json.RawMessage]: a []byte is stored as base64, and an io.Reader
+// is not read.
 //
 // The error is an [*Error] whose Key is set. If it is Ambiguous, the resource may have been created:
 // call again with that key. ErrKeyReused means that the key was used with other data.
 // ErrDuplicateResource means that the resource Error.ResourceID has the same value in a unique field.
 func (c *Client) CreateResource(ctx context.Context, data any, o CreateOptions) (*CreateResult, error) {
-	if o.Key == "" {
+	hasKey := o.Key != ""
+	if !hasKey {
 		o.Key = uuid.NewString()
 	}
-	result, err := c.create(ctx, data, o)
+	result, err := c.create(ctx, data, o, hasKey)
 	if e, ok := errors.AsType[*Error](err); ok {
 		e.Key = o.Key
 	}
 	return result, err
 }
 
-func (c *Client) create(ctx context.Context, data any, o CreateOptions) (result *CreateResult, err error) {
+func (c *Client) create(ctx context.Context, data any, o CreateOptions, hasKey bool) (result *CreateResult, err error) {
 	if err := checkKey(o.Key); err != nil {
 		return nil, err
 	}
-	body, err := rules.EncodeJSON(map[string]any{"idempotencyKey": o.Key, "data": data})
+	value, err := rules.EncodeJSON(data)
 	if err != nil {
 		return nil, badArgument(fmt.Errorf("data cannot be encoded as JSON: %w", err))
 	}
+	if err := c.checkData(data, value, hasKey); err != nil {
+		return nil, err
+	}
+	body := slices.Concat([]byte(`{"data":`), value, []byte(`,"idempotencyKey":`), encoded(o.Key), []byte("}"))
 	c.creating.Add(1)
 	defer c.creating.Add(-1)
 	q := &request{method: http.MethodPost, path: createPath, body: body, want: http.StatusCreated, avoid: o.AvoidNode}

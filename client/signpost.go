@@ -132,7 +132,7 @@ func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, e
 // leaveSignpost writes the signpost for a key. If that key is cancelled, it returns the answer that
 // says so.
 func (k *keyed) leaveSignpost(ctx context.Context, key string) (*rules.Answer, error) {
-	ctx, cancel := context.WithTimeout(ctx, k.claimTimeout)
+	ctx, cancel := context.WithTimeout(underLease(ctx), k.claimTimeout)
 	defer cancel()
 	signpost, err := k.c.Claim(ctx, signpostOf(key), ClaimOptions{TTL: signpostTTL, OnLapse: Retry})
 	if err == nil && signpost.Claim != nil { // granted: there is no signpost yet

@@ -35,8 +35,8 @@ type task struct {
 	claimTimeout time.Duration
 	log          func(message string, err error)
 
-	claim     *Claim    // once it is granted
-	claimedAt time.Time // when we asked for it
+	claim    *Claim    // once it is granted
+	leasedAt time.Time // when the claim, or its last renewal, was sent; zero if that is not known
 	// sameAs comes with a replay: the earlier request for the same purchase under another key, or nil.
 	sameAs *SameRequest
 	// mayHaveRun: a release marks the key "may have run", as after a 500 with OnLapse Retry.
@@ -45,7 +45,6 @@ type task struct {
 
 // Claim implements engine.Keys. It returns the recorded answer, or nil once it has set t.claim.
 func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
-	t.claimedAt = time.Now()
 	if t.claimTimeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, t.claimTimeout+wait)
@@ -65,7 +64,9 @@ func (t *task) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, er
 		t.sameAs = result.Record.SameAs
 		return result.answer(), nil
 	}
-	t.claim = result.Claim
+	if t.claim = result.Claim; !t.claim.Repeated {
+		t.leasedAt = result.sentAt
+	}
 	return nil, nil
 }
 
@@ -103,7 +104,7 @@ func (t *task) releaseLater() {
 	old := *t                      // keeps the attempt id of that claim
 	t.opts.AttemptID = rand.Text() // so that later claims of t are not released too
 	t.c.engine.Go(func() {
-		ctx, cancel := context.WithTimeout(t.c.engine.Context, old.opts.Lease)
+		ctx, cancel := context.WithTimeout(underLease(t.c.engine.Context), old.opts.Lease)
 		defer cancel()
 		result, err := old.claimKey(ctx, old.opts.Wait)
 		if err == nil && result.Claim != nil {
@@ -133,14 +134,20 @@ func (t *task) hold(ctx context.Context, lost func(error)) (stopRenewing func(),
 // same grant (Repeated). That may be old, and its lease expired. So Lease reports that 0 is left,
 // and engine.Hold renews the claim before the work begins.
 func (t *task) Lease() (length, left time.Duration) {
-	if t.claim.Repeated {
+	if t.leasedAt.IsZero() {
 		return t.opts.Lease, 0
 	}
-	return t.opts.Lease, t.opts.Lease - time.Since(t.claimedAt)
+	return t.opts.Lease, t.opts.Lease - time.Since(t.leasedAt)
 }
 
+// LeasedAt tells package engine from when a renewed lease counts.
+func (t *task) LeasedAt() time.Time { return t.leasedAt }
+
 func (t *task) Renew(ctx context.Context) error {
-	_, err := t.c.Renew(ctx, t.claim.Key, t.claim.Fence, t.opts.Lease)
+	_, sentAt, err := t.c.renew(ctx, t.claim.Key, t.claim.Fence, t.opts.Lease)
+	if err == nil {
+		t.leasedAt = sentAt
+	}
 	return err
 }
 

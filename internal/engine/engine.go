@@ -49,6 +49,12 @@ type Keys interface {
 	Renew(ctx context.Context) error
 }
 
+// queuedKeys are Keys whose calls may queue before they are sent. That time is no part of a lease.
+type queuedKeys interface {
+	// LeasedAt returns when the last successful renewal was sent.
+	LeasedAt() time.Time
+}
+
 // Engine is the state that all requests of one client or gateway share.
 type Engine struct {
 	*Tasks // runs background work (Go) under Context, until Close
@@ -168,6 +174,9 @@ func (l *lease) renew(ctx context.Context) error {
 	defer cancel()
 	err := l.keys.Renew(ctx)
 	if err == nil {
+		if k, ok := l.keys.(queuedKeys); ok {
+			sentAt = k.LeasedAt()
+		}
 		l.expiresAt = sentAt.Add(l.length)
 	}
 	return err

@@ -1,0 +1,155 @@
+package client_test
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/virtual"
+)
+
+// afterConnectionsFail returns a client with idle connections to each of some addresses. Requests on
+// those connections get fail. New connections lead to the test's node.
+func afterConnectionsFail(t *testing.T, addresses int, fail http.HandlerFunc, change ...func(*client.Config)) *client.Client {
+	type isOld struct{}
+	var failing atomic.Bool
+	var urls []string
+	node := proxyToNode(t)
+	for range addresses {
+		s := virtual.NewUnstartedServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if time.Sleep(time.Millisecond); failing.Load() && r.Context().Value(isOld{}) == true {
+				fail(w, r)
+			} else {
+				node.ServeHTTP(w, r)
+			}
+		}))
+		s.Config.ConnContext = func(ctx context.Context, _ net.Conn) context.Context {
+			return context.WithValue(ctx, isOld{}, !failing.Load())
+		}
+		s.Start()
+		urls = append(urls, s.URL)
+	}
+	c := dial(t, urls, change...)
+	var all sync.WaitGroup
+	for range 60 {
+		all.Go(func() { _ = listWithin(c, time.Second) })
+	}
+	all.Wait()
+	failing.Store(true)
+	return c
+}
+
+func listWithin(c *client.Client, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	_, err := c.ListResources(ctx, client.ListResourcesOptions{})
+	return err
+}
+
+// countsCloses is the transport of a program's own HTTPClient.
+type countsCloses struct {
+	http.RoundTripper
+	closes int
+}
+
+func (c *countsCloses) CloseIdleConnections()  { c.closes++ }
+func (c *countsCloses) use(cfg *client.Config) { cfg.HTTPClient = &http.Client{Transport: c} }
+
+func TestACallLeavesTheConnectionsThatGet503(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		refuse := say(http.StatusServiceUnavailable, "")
+		if err := listWithin(afterConnectionsFail(t, 1, refuse), time.Second); err != nil {
+			t.Error(err)
+		}
+		own := &countsCloses{RoundTripper: virtual.Transport(t)}
+		if err := listWithin(afterConnectionsFail(t, 1, refuse, own.use), time.Second); err != nil || own.closes > 0 {
+			t.Errorf("with HTTPClient: %v, and its pool was closed %d times", err, own.closes)
+		}
+	})
+}
+
+func TestForgottenConnectionsCostOneTry(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		if err := listWithin(afterConnectionsFail(t, 3, neverAnswers), 6*time.Second); err != nil {
+			t.Error(err)
+		}
+		c := afterConnectionsFail(t, 1, neverAnswers)
+		if first, second := listWithin(c, time.Second), listWithin(c, time.Second); first == nil || second != nil {
+			t.Errorf("calls that end before NodeTimeout: %v, and then %v", first, second)
+		}
+		own := &countsCloses{RoundTripper: virtual.Transport(t)}
+		if _ = listWithin(afterConnectionsFail(t, 1, neverAnswers, own.use), 6*time.Second); own.closes > 0 {
+			t.Error("the pool of HTTPClient was closed")
+		}
+	})
+}
+
+func TestOnlyTLSKeepsTheAddressOfANameThatIsGone(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		for _, secure := range []bool{false, true} {
+			s := virtual.NewUnstartedServer(t, proxyToNode(t))
+			var roots *x509.CertPool
+			if secure {
+				s.StartTLS()
+				roots = x509.NewCertPool() // a call that finds the address ends at the handshake
+			} else {
+				s.Start()
+			}
+			c := dial(t, []string{strings.Replace(s.URL, "127.0.0.1", "n1.test", 1)}, func(cfg *client.Config) { cfg.RootCAs = roots })
+			c.NeverPause()
+			var failure atomic.Pointer[net.DNSError]
+			c.SetLookup(func(context.Context, string) ([]string, error) {
+				if err := failure.Load(); err != nil {
+					return nil, err
+				}
+				return []string{"127.0.0.1"}, nil
+			})
+			for _, dns := range []*net.DNSError{nil, {Err: "server misbehaving"}, {Err: "no such host", IsNotFound: true}} {
+				failure.Store(dns)
+				c.CloseIdleConnections()
+				err := listWithin(c, time.Second)
+				if _, noAddress := errors.AsType[*net.DNSError](err); noAddress != (!secure && dns != nil && dns.IsNotFound) {
+					t.Errorf("TLS %t, the name server says %v: %v", secure, dns, err)
+				}
+			}
+		}
+	})
+}
+
+func TestCancelledCreatesKeepALinkThatWorks(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		r := startRelay(t, nodeOf(t))
+		c := overLink.dial(t, []string{r.url})
+		r.deliver.Store(new(func() bool { time.Sleep(100 * time.Millisecond); return true }))
+		keepsLink := func(cause error) bool {
+			ctx, cancel := context.WithCancelCause(c.ctx)
+			time.AfterFunc(10*time.Millisecond, func() { cancel(cause) })
+			_, err := c.c.CreateResource(ctx, 1, client.CreateOptions{})
+			c.refused("a cancelled create", err, client.ErrUnavailable)
+			_, open := c.c.Links()
+			return open
+		}
+		if !keepsLink(nil) {
+			t.Fatal("a cancellation has closed the link")
+		}
+		go func() { _, _ = c.c.CreateResource(c.ctx, 1, client.CreateOptions{}) }()
+		if synctest.Wait(); !keepsLink(errors.New("another task of the group failed")) {
+			t.Fatal("a cancellation with a cause has closed the link for another caller")
+		}
+		if time.Sleep(2 * time.Second); !keepsLink(nil) {
+			t.Fatal("cancellations count although the link has responded since")
+		}
+		if time.Sleep(2 * time.Second); keepsLink(nil) {
+			t.Error("the link is kept although no caller gets a response")
+		}
+	})
+}

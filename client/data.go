@@ -1,0 +1,60 @@
+package client
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"reflect"
+	"slices"
+)
+
+// checkData looks for data of CreateResource that is not what its caller meant to store. encoded is its
+// JSON. Only a reader of which nothing would be stored is refused. The other values may be intended.
+func (c *Client) checkData(data any, encoded []byte, hasKey bool) error {
+	empty := string(encoded) == "{}"
+	_, isReader := data.(io.Reader)
+	switch value := reflect.Indirect(reflect.ValueOf(data)); {
+	case empty && isReader:
+		return newError(ErrBadRequest, fmt.Sprintf("data is an io.Reader (%T), which would be stored as {}: read it, and pass its JSON as a json.RawMessage", data))
+	case isReader: // such as io.NopCloser, which encodes as {"Reader":{}}
+		c.warnOnce("onced: CreateResource got an io.Reader, and does not read it: to store its content, pass that as a json.RawMessage", data)
+	case empty && value.Kind() == reflect.Struct && hidesAllFields(value.Type()):
+		c.warnOnce("onced: CreateResource got a struct without exported fields, which is stored as {}: export its fields, or pass a json.RawMessage", data)
+	case encoded[0] == '"' && holdsJSON(value):
+		c.warnOnce("onced: CreateResource got JSON in a []byte, which is stored as a base64 string that --unique does not check: pass a json.RawMessage", data)
+	case !hasKey && isRequestBody(encoded):
+		c.warnOnce("onced: CreateResource got a whole request body as its data. Its idempotencyKey is not used as the key, so each retry creates "+
+			"another resource: call CreateResource(ctx, body.Data, client.CreateOptions{Key: body.IdempotencyKey})", data)
+	}
+	return nil
+}
+
+func hidesAllFields(t reflect.Type) bool {
+	return t.NumField() > 0 && !slices.ContainsFunc(reflect.VisibleFields(t), reflect.StructField.IsExported)
+}
+
+// holdsJSON reports whether v is a slice of bytes with a JSON object or array.
+func holdsJSON(v reflect.Value) bool {
+	if v.Kind() != reflect.Slice || v.Type().Elem().Kind() != reflect.Uint8 {
+		return false
+	}
+	text := bytes.TrimSpace(v.Bytes())
+	return json.Valid(text) && (text[0] == '{' || text[0] == '[')
+}
+
+// isRequestBody reports whether encoded has exactly the members of the body of POST /create.
+func isRequestBody(encoded []byte) bool {
+	if !bytes.Contains(encoded, []byte(`"idempotencyKey"`)) { // spares most creates the decoding
+		return false
+	}
+	var members map[string]json.RawMessage
+	return json.Unmarshal(encoded, &members) == nil && len(members) == 2 && members["idempotencyKey"] != nil && members["data"] != nil
+}
+
+func (c *Client) warnOnce(message string, data any) {
+	if _, repeated := c.warned.LoadOrStore(message, true); !repeated {
+		slog.Warn(message, "type", fmt.Sprintf("%T", data))
+	}
+}

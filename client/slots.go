@@ -1,0 +1,149 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"time"
+)
+
+// This file limits the calls that a client has in flight, so that a burst does not use up the
+// process's files. A create on a link needs no slot, and neither does a call through an HTTPClient.
+// A create that had to queue keeps its slot even on a link. Otherwise a burst would keep the links
+// full, and renewals would wait at the leader behind 3,000 creates.
+//
+// Each kind of call queues in a lane of its own, so a renewal never waits behind a create. A call
+// keeps its slot through its retries. But behind one balancer address, a node that hangs would collect
+// all slots. So a call that is overdue trades its slot for a spare one, of which all lanes share 448:
+//
+//	   0 ms   1,000 gets begin: 64 are sent, and get no response
+//	 250 ms   they are overdue, and the next 64 are sent
+//	1750 ms   512 are in flight, and the others wait for one to end. Renewals still have their 64 slots
+
+const (
+	slotsPerLane, spareSlots = 64, 448
+	overdueAfter             = 250 * time.Millisecond
+	// pollAfter is how long a claim queues for waitLane. Then it asks without waiting, as its key may
+	// be free by now, while the calls in waitLane may be waiting for its caller.
+	pollAfter = time.Second
+)
+
+type lane int
+
+const (
+	resourceLane lane = iota
+	claimLane         // claims, and the calls about a key that have no other lane
+	waitLane          // calls that wait at a node for another attempt; they are never overdue
+	renewalLane
+	outcomeLane
+	laneCount
+)
+
+// slots are semaphores: a send takes a slot. A channel serves its senders in order.
+type slots struct {
+	lanes [laneCount]chan struct{}
+	spare chan struct{}
+}
+
+func newSlots(perLane, spare int) (s slots) {
+	for i := range s.lanes {
+		s.lanes[i] = make(chan struct{}, perLane)
+	}
+	s.spare = make(chan struct{}, spare)
+	return s
+}
+
+// take waits for a slot, and returns the function that frees it. It returns nil if ctx ends first.
+func (s *slots) take(ctx context.Context, l lane) (free func()) {
+	select {
+	case s.lanes[l] <- struct{}{}:
+	case <-ctx.Done():
+		return nil
+	}
+	// A burst shares its deadline, so a call ahead may have timed out just before ctx does.
+	if deadline, _ := ctx.Deadline(); ctx.Err() != nil || !time.Now().Before(deadline) {
+		<-s.lanes[l]
+		return nil
+	}
+	if l == waitLane {
+		return func() { <-s.lanes[l] }
+	}
+	ended := make(chan struct{})
+	overdue := time.AfterFunc(overdueAfter, func() {
+		held := s.lanes[l]
+		select {
+		case s.spare <- struct{}{}:
+			<-held
+			held = s.spare
+			<-ended
+		case <-ended:
+		}
+		<-held
+	})
+	return func() {
+		if close(ended); overdue.Stop() {
+			<-s.lanes[l]
+		}
+	}
+}
+
+// errNeedsSlot ends a try that has sent nothing, as it has neither a slot nor room on a link.
+var errNeedsSlot = new(Error)
+
+func (c *Client) lacksSlot(q *request) bool { return c.ownsConnections && q.free == nil }
+
+// admit waits for a slot for q. It returns false if ctx, which has a deadline, ends first.
+func (c *Client) admit(ctx context.Context, q *request) bool {
+	if ctx.Value(underLeaseKey{}) != nil {
+		q.lane = outcomeLane
+	}
+	q.free = c.slots.take(ctx, q.lane)
+	q.sentAt = time.Now()
+	return q.free != nil
+}
+
+// admitWaiter gives q a slot in which to wait at a node, or else makes it a call that does not wait.
+func (c *Client) admitWaiter(ctx context.Context, q *request) {
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, pollAfter)
+	defer cancel()
+	q.free = c.slots.take(ctx, waitLane)
+	q.wait = max(0, q.wait-time.Since(began)+waitSlack).Truncate(time.Second)
+	if q.free == nil {
+		q.wait = 0
+	}
+}
+
+// freeSlot frees the slot of q, if it has one.
+func (q *request) freeSlot() {
+	if q.free != nil {
+		q.free()
+	}
+}
+
+type underLeaseKey struct{}
+
+// underLease returns a context whose calls count as outcomes, not as new work. It is for calls that
+// must end within a lease that nobody renews.
+func underLease(ctx context.Context) context.Context {
+	return context.WithValue(ctx, underLeaseKey{}, true)
+}
+
+// noteTry keeps the error of a try, which may be nil, for notSent. In an outage, the queue is only a symptom.
+func (c *Client) noteTry(ctx context.Context, e *Error) {
+	if e == nil || !e.worthRetrying() {
+		c.lastFailure.Store(nil)
+	} else if ctx.Err() == nil {
+		c.lastFailure.Store(new(e.Error()))
+	}
+}
+
+// notSent returns the error of a call whose ctx has ended in the queue.
+func (c *Client) notSent(ctx context.Context) *Error {
+	why := ": start fewer calls at once, or raise the timeout"
+	if earlier := c.lastFailure.Load(); earlier != nil {
+		why = " (an earlier call got: " + *earlier + ")"
+	}
+	e := unanswered("the call was not sent, because too many calls were waiting"+why, nil, hadNoEffect)
+	e.causes = []error{cmp.Or(ctx.Err(), context.DeadlineExceeded), cmp.Or(context.Cause(ctx), context.DeadlineExceeded)}
+	return e
+}
