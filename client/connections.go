@@ -36,7 +36,7 @@ func newNode(base string, cfg *Config) *node {
 			DialContext:         n.dial,
 			TLSHandshakeTimeout: 5 * time.Second,
 			TLSClientConfig:     &tls.Config{RootCAs: cfg.RootCAs},
-			MaxIdleConnsPerHost: 64,
+			MaxIdleConnsPerHost: min(64, 192/len(cfg.Nodes)), // with all slots in use, still under 1,024 files
 			IdleConnTimeout:     90 * time.Second,
 			ForceAttemptHTTP2:   true,
 		}

@@ -1,6 +1,7 @@
 package link
 
 import (
+	"net/http"
 	"runtime"
 	"strings"
 	"testing"
@@ -39,16 +40,15 @@ func TestIdleWorkersKeepNoCommands(t *testing.T) {
 	}
 	inBubble(t, func(t *testing.T, r *rig) {
 		c := NewClient(r.conn)
-		for range maxIdle {
-			begin(t.Context(), c, "wait")
-		}
-		close(r.release)
+		r.server.Handler = http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-r.release })
 		synctest.Wait()
 		before := heap()
 		const size = 30 << 10
-		for range 2 * maxIdle { // the workers take turns
+		for range maxIdle {
 			begin(t.Context(), c, strings.Repeat("x", size))
 		}
+		close(r.release)
+		synctest.Wait()
 		if kept := heap() - before; kept > maxIdle*size/2 {
 			t.Errorf("%d bytes are kept", kept)
 		}
