@@ -1,10 +1,9 @@
-import { once } from "node:events";
 import * as http from "node:http";
 import * as https from "node:https";
-import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
+import { urlToHttpOptions } from "node:url";
 import { type Config, duration, parseNode, parseToken, readCertificates, readToken, refuseUnknown, warnIfPlainText } from "./config.js";
-import { errorOf, OncedError, refusal } from "./errors.js";
+import { errorOf, OncedError, refusal, wrongAddress } from "./errors.js";
 import { Failures } from "./failures.js";
 import { Pulse, shortestWatch } from "./hang.js";
 import { Host } from "./hosts.js";
@@ -38,6 +37,8 @@ const minPause = 5;
 const maxPause = 2_000;
 /** How long a node that gives no answer is asked last, at most. */
 const longestOutage = 300_000;
+/** How many idle connections to a node stay open. */
+const maxFreeSockets = 64;
 
 /**
  * A node of the cluster. After it gave no answer, calls ask it last for a while: its outage.
@@ -52,27 +53,53 @@ const longestOutage = 300_000;
 class Node {
   /** Whether the last answer said that the node is cut off. */
   cutOff = false;
-  readonly host = new Host();
+  readonly host: Host;
   readonly pulse = new Pulse((signal) => this.#livez(signal));
+  readonly #agent: http.Agent;
+  /** The address as plain options. nock and msw would change a `URL`. */
+  readonly #target: http.RequestOptions;
   #length = 0;
   #until = 0;
 
   constructor(
     readonly url: URL,
-    private readonly agent: http.Agent,
-  ) {}
+    ca: https.AgentOptions["ca"],
+  ) {
+    const { protocol, hostname, port, auth } = urlToHttpOptions(url);
+    this.host = new Host(protocol === "http:");
+    this.#agent = protocol === "http:" ? new http.Agent({ keepAlive: true, maxFreeSockets }) : new https.Agent({ keepAlive: true, maxFreeSockets, ca });
+    this.#target = { protocol, hostname, port, auth, agent: this.#agent, lookup: this.host.lookup };
+  }
 
-  /** Begins a request. The caller ends it. */
+  /** Begins a request. Pass it to `exchange`. */
   request(path: string, options: http.RequestOptions): http.ClientRequest {
-    const { url, agent, host } = this;
-    const request = (url.protocol === "https:" ? https : http).request(url, { ...options, path: url.pathname.replace(/\/$/, "") + path, agent, lookup: host.lookup });
-    return request.on("error", () => {}); // after the response has begun, its reader gets the error
+    const { protocol, pathname } = this.url;
+    return (protocol === "https:" ? https : http).request({ ...this.#target, ...options, path: pathname.replace(/\/$/, "") + path });
+  }
+
+  /** Sends a request, and returns the response and its body. */
+  exchange(request: http.ClientRequest, body?: string): Promise<[http.IncomingMessage, string]> {
+    return new Promise((resolve, reject) => {
+      request.on("error", reject).on("response", (response) => {
+        if (response.statusCode === 503) {
+          // Behind a TCP load balancer, only a new connection can reach another node.
+          request.shouldKeepAlive = false;
+          this.#closeIdle();
+        }
+        const chunks: Buffer[] = [];
+        response.on("error", reject).on("data", (chunk) => chunks.push(chunk));
+        response.on("end", () => resolve([response, Buffer.concat(chunks).toString()]));
+      });
+      request.end(body);
+    });
+  }
+
+  #closeIdle(): void {
+    for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
   }
 
   async #livez(signal: AbortSignal): Promise<void> {
-    const request = this.request("/livez", { signal }).on("socket", (socket) => socket.unref()); // a probe does not keep the process running
-    const [response]: http.IncomingMessage[] = await once(request.end(), "response");
-    await text(response);
+    await this.exchange(this.request("/livez", { signal }).on("socket", (socket) => socket.unref())); // a probe does not keep the process running
   }
 
   isOut(): boolean {
@@ -99,6 +126,7 @@ class Node {
    * failed at the same time, only the first one counts.
    */
   silent(waited: number): void {
+    this.#closeIdle(); // its other connections may be dead too, or lead to the wrong program
     if (this.#length === 0) this.#beginOutage(10 * waited);
   }
 
@@ -127,6 +155,7 @@ function interpret({ method, path }: Call, url: URL, { statusCode: status = 0, h
   try {
     const body = answer && JSON.parse(answer);
     if (isSuccess(method, path, status, body)) return { status, body, replayed: "idempotent-replayed" in headers };
+    if (status === 404 && body.unknownPath && !path.startsWith("/v1/keys/")) return wrongAddress(url.origin + url.pathname);
   } catch {
     // It is not JSON.
   }
@@ -149,8 +178,7 @@ export class Cluster {
     if (token !== undefined && tokenFile !== undefined) throw errorOf("bad-request", "set either token or tokenFile, not both");
     const urls = nodes.map((node) => parseNode(caFile === undefined ? "http" : "https", node));
     const ca = caFile === undefined ? undefined : readCertificates(caFile);
-    const [plain, secure] = [new http.Agent({ keepAlive: true }), new https.Agent({ keepAlive: true, ca })];
-    this.#nodes = urls.map((url) => new Node(url, url.protocol === "https:" ? secure : plain));
+    this.#nodes = urls.map((url) => new Node(url, ca));
     this.#next = Math.floor(Math.random() * urls.length);
     this.#tokenFile = tokenFile;
     this.#token = tokenFile === undefined ? parseToken("token", token ?? "") : readToken(tokenFile);
@@ -248,9 +276,7 @@ export class Cluster {
     let response: http.IncomingMessage;
     let answer: string;
     try {
-      request.end(call.body);
-      [response] = await once(request, "response");
-      answer = await text(response);
+      [response, answer] = await node.exchange(request, call.body);
     } catch (cause) {
       node.silent(performance.now() - started);
       const { code, message } = cause as NodeJS.ErrnoException;

@@ -186,6 +186,11 @@ export function isFromOlderNode({ code, message }: OncedError): boolean {
   return code === "bad-request" && /^the query parameter "\w+" is not known/.test(message);
 }
 
+/** Returns the error for a node that does not know the path of a call. `NotFound` would say that the resource is missing. */
+export function wrongAddress(address: string): OncedError {
+  return errorOf("", `${address}: the node has no API under this address: remove the path from the address, or check the proxy's path prefix`, { status: 404 });
+}
+
 /** Returns the error for a response from `address` that is no success. `text` is its body, which may be anything. */
 export function refusal(status: number, retryAfter: string | undefined, text: string, address = ""): OncedError {
   const prefix = "urn:onced:";

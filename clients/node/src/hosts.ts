@@ -14,12 +14,17 @@ const refreshAfter = 5_000;
  * lost answer also looks like that.
  */
 const keepMissing = 60_000;
+/** A look-up that takes less than this has lost no packet. */
+const promptWithin = 1_000;
 
 /**
  * A host that keeps its last addresses.
  *
  * Every connection looks the name up, so a host that moves is found at once. If that fails or is
  * slow, the last addresses are used, and the look-up goes on in the background.
+ *
+ * An `unproven` host shows no certificate, so its last address may lead to another cluster: Docker gives
+ * a dead container's address to the next one. A prompt "no such host" drops its addresses at once.
  */
 export class Host {
   #addresses: dns.LookupAddress[] = [];
@@ -28,6 +33,8 @@ export class Host {
   #shortWaitUntil = 0;
   #last?: { name: string; options: dns.LookupOptions; startedAt: number };
   #inFlight?: { done: Promise<void>; late: Promise<void> };
+
+  constructor(private readonly unproven = false) {}
 
   /** The `lookup` option for connections to this host. */
   readonly lookup: LookupFunction = (name, options, callback) => {
@@ -53,11 +60,11 @@ export class Host {
     this.#last = { name, options, startedAt };
     return (this.#inFlight = {
       late: sleep(startedAt < this.#shortWaitUntil ? shortWait : wait, undefined, { ref: false }),
-      done: this.#lookUp(name, options).finally(() => (this.#inFlight = undefined)),
+      done: this.#lookUp(name, options, startedAt).finally(() => (this.#inFlight = undefined)),
     });
   }
 
-  async #lookUp(name: string, options: dns.LookupOptions): Promise<void> {
+  async #lookUp(name: string, options: dns.LookupOptions, startedAt: number): Promise<void> {
     try {
       this.#addresses = await dns.promises.lookup(name, { ...options, all: true });
       this.#missingSince = undefined;
@@ -66,6 +73,7 @@ export class Host {
       this.#failure = error as NodeJS.ErrnoException;
       this.#shortWaitUntil = Infinity;
       const missing = this.#failure.code === "ENOTFOUND" && this.#addresses.length > 0 && (await isMissingInEachDomain(name));
+      if (missing && this.unproven && performance.now() - startedAt < promptWithin) this.#addresses = [];
       this.#missingSince = missing ? (this.#missingSince ?? performance.now()) : undefined;
       if (this.#missingSince !== undefined && performance.now() - this.#missingSince >= keepMissing) this.#addresses = [];
     }

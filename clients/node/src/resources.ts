@@ -47,6 +47,7 @@ export interface ResourcePage<T = any> {
 /** The calls of a client that work on resources. */
 export class ResourceCalls {
   readonly #cluster: Cluster;
+  #warnedOfWrapper = false;
 
   /** @internal */
   constructor(cluster: Cluster) {
@@ -68,6 +69,13 @@ export class ResourceCalls {
     const key = keyOf(given);
     try {
       checkData(data);
+      if (options.key === undefined && !this.#warnedOfWrapper && isRequestBody(data)) {
+        this.#warnedOfWrapper = true;
+        warn(
+          "createResource got a whole request body as its data. Its idempotencyKey is not used as the key, so each retry creates " +
+            "another resource: call createResource(body.data, { key: body.idempotencyKey })",
+        );
+      }
       const { body, replayed } = await this.#cluster.call("/create", { idempotencyKey: key, data });
       return { id: body.id, data: body.data, key, replayed };
     } catch (error) {
@@ -144,6 +152,11 @@ export class ResourceCalls {
 
 function olderRelease(verb: string, cause: OncedError): OncedError {
   return errorOf("conflict", `a node runs an older release, which cannot ${verb} resources: upgrade all nodes first`, { status: cause.status, cause });
+}
+
+/** Returns whether data has exactly the members of the body of `POST /create`. */
+function isRequestBody(data: unknown): boolean {
+  return typeof data === "object" && data !== null && "idempotencyKey" in data && "data" in data && Object.keys(data).length === 2;
 }
 
 /** Refuses data that JSON would change, such as a Map, which would be stored as `{}`. */

@@ -16,11 +16,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from ._config import Address, duration, parse_node, parse_token, read_certificates, read_token, warn_if_plain_text
-from ._errors import OncedError, error_of, refusal
+from ._errors import OncedError, error_of, refusal, wrong_address
 from ._exchange import Exchange, Request, StaleConnection
 from ._failures import Failures
 from ._hang import SHORTEST_WATCH, Pulse
 from ._pool import Pool
+from ._result import to_json
 from ._success import is_success
 
 # How long a node may take to answer.
@@ -49,7 +50,7 @@ class _Call:
 
     method: str
     path: str
-    body: str | None
+    body: bytes | None
     hangs: int = 0  # how many tries were given up because their node hung
     reuse: bool = True  # whether a try may take an idle connection
 
@@ -120,6 +121,8 @@ def _interpret(call: _Call, address: Address, response: http.client.HTTPResponse
         body = json.loads(text) if text else None
         if is_success(call.method, call.path, response.status, body):
             return Reply(response.status, body, "Idempotent-Replayed" in response.headers)
+        if response.status == 404 and isinstance(body, dict) and body.get("unknownPath") and not call.path.startswith("/v1/keys/"):
+            return wrong_address(f"{address}{address.path}")
     return refusal(response.status, response.headers["Retry-After"], text, str(address))
 
 
@@ -146,11 +149,11 @@ class Cluster:
 
     def call(self, path: str, body: dict[str, Any] | None = None, **options: Any) -> tuple[int, Any]:
         """`request` for the Key API. With a body it is a POST without the fields that are None, and otherwise a GET."""
-        text = None if body is None else json.dumps({name: value for name, value in body.items() if value is not None})
+        text = None if body is None else to_json({name: value for name, value in body.items() if value is not None})
         reply = self.request("GET" if body is None else "POST", path, text, **options)
         return reply.status, reply.body
 
-    def request(self, method: str, path: str, body: str | None, *, within: float | None = None, wait: float = 0, lease: float = math.inf) -> Reply:
+    def request(self, method: str, path: str, body: bytes | None, *, within: float | None = None, wait: float = 0, lease: float = math.inf) -> Reply:
         """Send a request to one node after another.
 
         This ends with an answer, with an error that every node would give, or when time runs out.

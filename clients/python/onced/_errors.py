@@ -19,11 +19,16 @@ class OncedError(Exception):
     retryable: whether the same call may be retried.
     retry_after: how many seconds to wait before the retry, or 0.
     key: in an error of `create_resource`, the idempotency key of that call.
+
+    A mock in your tests may leave out the code, or both arguments: NotFound("no such user").
     """
 
     key: str
 
-    def __init__(self, code: str, message: str, *, status: int = 0, retryable: bool = False, retry_after: float = 0) -> None:
+    def __init__(self, code: str = "", message: str | None = None, *, status: int = 0, retryable: bool = False, retry_after: float = 0) -> None:
+        if message is None:
+            message = code
+            code = next((name for name, kind in _CLASSES.items() if isinstance(self, kind)), "")
         super().__init__(message)
         self.code = code
         self.status = status
@@ -57,7 +62,7 @@ class KeyReused(OncedError):
 class DuplicateResource(OncedError):
     """The resource `resource_id` has the same value in a field that must be unique. Nothing was created."""
 
-    resource_id: str
+    resource_id: str = ""
 
 
 class NotFound(OncedError):
@@ -159,6 +164,11 @@ def outcome_unknown(key: str, message: str, next_call: str = "", *, status: int 
 def is_from_older_node(error: OncedError) -> bool:
     """Return whether a node has refused a query parameter that its release does not know."""
     return error.code == "bad-request" and re.match(r'the query parameter "\w+" is not known', str(error)) is not None
+
+
+def wrong_address(address: str) -> OncedError:
+    """Return the error for a node that does not know the path of a call. NotFound would say that the resource is missing."""
+    return error_of("", f"{address}: the node has no API under this address: remove the path from the address, or check the proxy's path prefix", status=404)
 
 
 def refusal(status: int, retry_after: str | None, text: str, address: str = "") -> OncedError:

@@ -26,7 +26,7 @@ Response = tuple[http.client.HTTPResponse, str]
 class Request(NamedTuple):
     method: str
     path: str
-    body: str | None
+    body: bytes | None
     headers: dict[str, str]
 
 
@@ -53,7 +53,8 @@ class Exchange:
         Other requests do without: starting a thread costs as much CPU as the request.
         """
         reused = self._pool.take() if self._reuse else None
-        if watch is None or (reused and len(self._request.body or "") <= _SMALL_BODY):
+        patched = http.client.HTTPConnection.__module__ != "http.client"  # vcrpy's class sends nothing before getresponse()
+        if watch is None or (reused and not patched and len(self._request.body or b"") <= _SMALL_BODY):
             return self._run_on(reused, watch)
         step = Step(self._run_on, reused, None).start(daemon=True)
         if watch(lambda seconds: bool(futures.wait([step], seconds).done)):
@@ -97,6 +98,9 @@ class Exchange:
             text = response.read().decode(errors="replace")
         # "Connection: close" resets client.sock. After a 1xx, the final response is still to come.
         self._reusable = sent and client.sock is not None and response.status >= 200
+        if response.status == 503:  # behind a TCP load balancer, only a new connection can reach another node
+            self._reusable = False
+            self._pool.clear()
         return response, text
 
     def _await_response(self, sock: socket.socket, watch: Watch) -> None:

@@ -18,6 +18,8 @@ _SHORT_WAIT, _FRESH_FOR = 0.01, 15.0
 # How long the addresses of a name are kept once it is said not to exist. With search domains, a
 # lost answer also looks like that.
 _KEEP_MISSING = 60.0
+# A look-up that takes less than this has lost no packet.
+_PROMPT_WITHIN = 1.0
 
 
 class Host:
@@ -25,10 +27,13 @@ class Host:
 
     Every connection looks the name up, so a host that moves is found at once. If that fails, or
     is slow, the last addresses are used, and the look-up goes on in a thread.
+
+    An `unproven` host shows no certificate, so its last address may lead to another cluster: Docker gives
+    a dead container's address to the next one. A prompt "no such host" drops its addresses at once.
     """
 
-    def __init__(self, name: str, port: int) -> None:
-        self._name, self._port = name, port
+    def __init__(self, name: str, port: int, *, unproven: bool = False) -> None:
+        self._name, self._port, self._unproven = name, port, unproven
         self._addresses: list[str] = []
         self._missing_since: float | None = None
         self._lookup: threading.Thread | None = None
@@ -59,7 +64,7 @@ class Host:
             now = time.monotonic()
             self._lookup, self._late_at = lookup, now + (_SHORT_WAIT if now < self._short_wait_until else _WAIT)
         lookup.join(max(0.0, self._late_at - time.monotonic()))
-        return self._addresses or known
+        return self._addresses or self._look_up()
 
     def _look_up(self) -> list[str]:
         found = [str(info[4][0]) for info in socket.getaddrinfo(self._name, self._port, type=socket.SOCK_STREAM)]
@@ -68,6 +73,7 @@ class Host:
         return found
 
     def _refresh(self) -> None:
+        started = time.monotonic()
         try:
             self._look_up()
         except OSError as error:
@@ -75,6 +81,8 @@ class Host:
             since = self._missing_since
             if error.errno != socket.EAI_NONAME or not _is_missing_in_each_domain(self._name):
                 self._missing_since = None
+            elif self._unproven and time.monotonic() - started < _PROMPT_WITHIN:
+                self._addresses = []
             elif since is None:
                 self._missing_since = time.monotonic()
             elif time.monotonic() - since >= _KEEP_MISSING:

@@ -6,6 +6,7 @@ import contextlib
 import os
 import socket
 import ssl
+import threading
 import time
 import weakref
 from collections import deque
@@ -24,12 +25,12 @@ _MOST_IDLE = 32
 @dataclass(frozen=True)
 class Connection:
     sock: socket.socket
-    pid: int  # of the process that opened it
+    opened_by: tuple[int, int]
     expires_at: float
 
     def is_usable(self) -> bool:
         """Return whether an idle connection can take a request. If there is anything to read, the node has closed it."""
-        if self.pid != os.getpid() or time.monotonic() >= self.expires_at:
+        if self.opened_by != _user_of(self.sock) or time.monotonic() >= self.expires_at:
             return False
         try:
             self.sock.setblocking(False)
@@ -47,7 +48,7 @@ class Pool:
 
     def __init__(self, address: Address, tls: ssl.SSLContext) -> None:
         self.address, self.tls = address, tls
-        self._host = Host(address.host, address.port)
+        self._host = Host(address.host, address.port, unproven=address.scheme == "http")
         self._idle: deque[Connection] = deque()
         weakref.finalize(self, _close_all, self._idle)
         _pools.add(self)
@@ -58,7 +59,7 @@ class Pool:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.address.scheme == "https":
             sock = self.tls.wrap_socket(sock, server_hostname=self.address.host)
-        return Connection(sock, os.getpid(), time.monotonic() + _LIFETIME)
+        return Connection(sock, _user_of(sock), time.monotonic() + _LIFETIME)
 
     def take(self) -> Connection | None:
         """Return the usable connection that has been idle for the shortest time."""
@@ -76,6 +77,11 @@ class Pool:
 
     def clear(self) -> None:
         _close_all(self._idle)
+
+
+def _user_of(sock: socket.socket) -> tuple[int, int]:
+    """Return this process, and for a socket of gevent also this thread: such a socket works in no other."""
+    return os.getpid(), threading.get_native_id() if hasattr(sock, "hub") else 0
 
 
 def _close_all(idle: deque[Connection]) -> None:

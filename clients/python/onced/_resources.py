@@ -13,8 +13,10 @@ from typing import Any
 from urllib.parse import urlencode
 
 from ._cluster import Cluster, Reply
+from ._config import warn
 from ._errors import OncedError, error_of, is_from_older_node
 from ._key import check_key, path_segment, text_of
+from ._result import to_json
 from ._step import Step
 
 
@@ -53,6 +55,7 @@ class ResourceCalls:
     """
 
     _cluster: Cluster
+    _warned_of_wrapper = False
 
     def create_resource(self, data: Any, *, key: str | uuid.UUID | None = None) -> Created:
         """Store JSON data as a new resource, once per key. The default key is a new UUID.
@@ -64,6 +67,12 @@ class ResourceCalls:
         DuplicateResource. After Unavailable the resource may have been created: call again with
         `error.key`.
         """
+        if key is None and not self._warned_of_wrapper and isinstance(data, dict) and data.keys() == {"idempotencyKey", "data"}:
+            self._warned_of_wrapper = True
+            warn(
+                "create_resource got a whole request body as its data. Its idempotencyKey is not used as the key, so each retry creates "
+                'another resource: call create_resource(body["data"], key=body["idempotencyKey"])'
+            )
         key = text_of(uuid.uuid4() if key is None else key)
         check_key(key)
         try:
@@ -161,10 +170,10 @@ class ResourceCalls:
                 yield resource
             after = page.next
 
-    def _request(self, method: str, path: str, body: str | None = None) -> Reply:
+    def _request(self, method: str, path: str, body: bytes | None = None) -> Reply:
         if threading.current_thread() is not threading.main_thread():  # no signal handler runs here
             return self._cluster.request(method, path, body)
-        return Step(self._cluster.request, method, path, body).start().result()
+        return Step(self._cluster.request, method, path, body).start(daemon=True).result()  # after Ctrl-C, the process can end
 
 
 def _older_release(verb: str, error: OncedError) -> OncedError:
@@ -175,9 +184,9 @@ def _is_unicode(text: object) -> bool:
     return isinstance(text, str) and not re.search(r"[\ud800-\udfff]", text)
 
 
-def _create_body(key: str, data: Any) -> str:
+def _create_body(key: str, data: Any) -> bytes:
     try:
-        return json.dumps({"idempotencyKey": key, "data": data}, allow_nan=False, separators=(",", ":"))
+        return to_json({"idempotencyKey": key, "data": data}, allow_nan=False, separators=(",", ":"))
     except (TypeError, ValueError, RecursionError) as error:
         raise error_of("bad-request", f"data cannot be encoded as JSON: {error}") from error
 

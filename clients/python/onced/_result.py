@@ -48,9 +48,14 @@ def is_network_error(error: BaseException) -> bool:
     return False
 
 
+def to_json(value: Any, **options: Any) -> bytes:
+    """Return JSON in UTF-8, since escapes would triple the size of Russian text. Only a lone surrogate is escaped."""
+    return json.dumps(value, ensure_ascii=False, **options).encode(errors="backslashreplace")
+
+
 def encode(result: Any) -> dict[str, Any]:
     """Return the response that is recorded for a result. If it is not JSON, raise json's error."""
-    return {"status": 200, "headers": {"Content-Type": ["application/json"]}, "body": json.dumps(result, allow_nan=False)}
+    return {"status": 200, "headers": {"Content-Type": ["application/json"]}, "body": to_json(result, allow_nan=False).decode()}
 
 
 def decode(response: dict[str, Any], earlier: str = "") -> Any:
