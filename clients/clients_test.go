@@ -80,6 +80,18 @@ func TestClients(t *testing.T) {
 				testFirstNode(t, plain, l)
 			})
 		}
+		for _, l := range languages {
+			t.Run("the queue, "+l.name, func(t *testing.T) {
+				t.Parallel()
+				testQueue(t, plain, l)
+			})
+		}
+		for _, l := range direct {
+			t.Run("surroundings, "+l.name, func(t *testing.T) {
+				t.Parallel()
+				testSurroundings(t, plain, l)
+			})
+		}
 		t.Run("a slow cluster", func(t *testing.T) {
 			t.Parallel()
 			testSlowCluster(t, plain, direct)
@@ -135,6 +147,7 @@ func TestClients(t *testing.T) {
 		})
 	})
 	t.Run("resources, and a leader that hangs", func(t *testing.T) { testResources(t, languages) })
+	t.Run("bursts", func(t *testing.T) { testBursts(t, direct) })
 	t.Run("sign-ups", func(t *testing.T) { testSignUps(t, direct) })
 	t.Run("kept connections", func(t *testing.T) { testKeptConnections(t, plain, secure, direct) })
 	t.Run("a mute node", func(t *testing.T) { testMuteNode(t, secure, direct) })

@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -171,6 +172,14 @@ func (c *cluster) faulty(t *testing.T, faults map[string]fault) (addr string, me
 	}
 }
 
+// proxy passes requests on to a node.
+func (c *cluster) proxy() http.Handler {
+	return &httputil.ReverseProxy{
+		Rewrite:      func(r *httputil.ProxyRequest) { r.SetURL(&url.URL{Scheme: "http", Host: c.nodes[0]}) },
+		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
+	}
+}
+
 // withoutKeepAlive returns the address of a proxy for a node, where each request needs a new connection.
 func (c *cluster) withoutKeepAlive(t *testing.T) string {
 	s := httptest.NewUnstartedServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
@@ -208,6 +217,35 @@ type language struct {
 	command []string
 	bundled []string // options that load the client like a bundler
 	config  map[string]any
+}
+
+// program copies a program of testdata next to the installed client, and returns its file's name.
+func (l language) program(t *testing.T, name string) string {
+	t.Helper()
+	ext := filepath.Ext(l.command[1])
+	source, err := os.ReadFile("testdata/" + name + ext)
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := name + "-" + l.name + ext // python and asyncio share their directory
+	if err := os.WriteFile(filepath.Join(l.dir, file), source, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+// run runs a program that checks its results itself, and returns its output. It may open 1,024 files.
+func (l language) run(t *testing.T, name string, args ...string) string {
+	t.Helper()
+	ctx, stop := context.WithTimeout(t.Context(), 3*patience)
+	defer stop()
+	cmd := exec.CommandContext(ctx, "sh", append([]string{"-c", `ulimit -n 1024 && exec "$@"`, "sh", l.command[0], l.program(t, name)}, args...)...)
+	cmd.Dir, cmd.Env = l.dir, append(os.Environ(), l.env...)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Errorf("%s, %s %q: %v\n%s", l.name, name, args, err, out)
+	}
+	return string(out)
 }
 
 // outcome is the outcome of the work. It returns the value, or a misfit that cannot be stored, or

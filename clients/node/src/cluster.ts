@@ -3,10 +3,11 @@ import * as https from "node:https";
 import { setTimeout as sleep } from "node:timers/promises";
 import { urlToHttpOptions } from "node:url";
 import { type Config, duration, parseNode, parseToken, readCertificates, readToken, refuseUnknown, warnIfPlainText } from "./config.js";
-import { errorOf, OncedError, refusal, wrongAddress } from "./errors.js";
+import { errorOf, notSent, OncedError, refusal, wrongAddress } from "./errors.js";
 import { Failures } from "./failures.js";
 import { Pulse, shortestWatch } from "./hang.js";
 import { Host } from "./hosts.js";
+import { type Kind, newLanes } from "./slots.js";
 import { isSuccess } from "./success.js";
 
 /** A successful answer of a node. */
@@ -14,6 +15,8 @@ export interface Answer {
   status: number;
   body: any;
   replayed: boolean;
+  /** When the call left the queue. A lease that it got began no sooner. */
+  sentAt: number;
 }
 
 /** What all tries of a call share. */
@@ -21,6 +24,7 @@ interface Call {
   method: string;
   path: string;
   body?: string;
+  sentAt: number;
   /** How many tries were given up because their node hung. */
   hangs: number;
 }
@@ -37,6 +41,8 @@ const minPause = 5;
 const maxPause = 2_000;
 /** How long a node that gives no answer is asked last, at most. */
 const longestOutage = 300_000;
+/** How long a claim queues for a slot in which to wait at a node. Then it asks without waiting, as its key may be free by now. */
+const pollAfter = 1_000;
 /** How many idle connections to a node stay open. */
 const maxFreeSockets = 64;
 
@@ -151,10 +157,16 @@ function timedOut(): Error {
   return Object.assign(new Error(message, { cause: new DOMException(message, "TimeoutError") }), { name: "AbortError", code: "ABORT_ERR" });
 }
 
-function interpret({ method, path }: Call, url: URL, { statusCode: status = 0, headers }: http.IncomingMessage, answer: string): Answer | OncedError {
+function kindOf(method: string, path: string): Kind {
+  if (!path.startsWith("/v1/keys/")) return "resource";
+  if (method === "GET" || /\/(claim|cancel)$/.test(path)) return "claim";
+  return path.endsWith("/renew") ? "renewal" : "outcome";
+}
+
+function interpret({ method, path, sentAt }: Call, url: URL, { statusCode: status = 0, headers }: http.IncomingMessage, answer: string): Answer | OncedError {
   try {
     const body = answer && JSON.parse(answer);
-    if (isSuccess(method, path, status, body)) return { status, body, replayed: "idempotent-replayed" in headers };
+    if (isSuccess(method, path, status, body)) return { status, body, replayed: "idempotent-replayed" in headers, sentAt };
     if (status === 404 && body.unknownPath && !path.startsWith("/v1/keys/")) return wrongAddress(url.origin + url.pathname);
   } catch {
     // It is not JSON.
@@ -167,10 +179,13 @@ export class Cluster {
   readonly #nodes: Node[];
   readonly #tokenFile?: string;
   readonly #timeout: number;
+  readonly #lanes = newLanes();
   #token: string;
   /** Counts calls, so that each begins with the next node. It starts at random, as many clients make only one call. */
   #next: number;
   #lastAnswered?: Node;
+  /** The error of the last try, if the cluster was unavailable. */
+  #lastFailure?: OncedError;
 
   constructor({ nodes, caFile, token, tokenFile, insecure = false, timeout = "30s", ...unknown }: Config) {
     refuseUnknown(unknown);
@@ -192,14 +207,25 @@ export class Cluster {
    * Sending it again is safe: nodes recognise a repeated create by its key and a repeated claim by its
    * attempt id, and refuse other writes with an old fence. To cancel or delete twice changes nothing.
    *
-   * `within` is how long to try. `wait` is how long the node may wait for another call. `lease` is
-   * the lease of the claim: the first node gets a third of it to answer, so that a silent node does
-   * not use it up.
+   * `within` is how long to queue and to try. `wait` is how long the node may wait for another call.
+   * `lease` is the lease of the claim: the first node gets a third of it to answer, so that a silent node
+   * does not use it up.
    */
-  async call(path: string, body?: object, { method = body ? "POST" : "GET", within = this.#timeout, wait = 0, lease = Infinity } = {}): Promise<Answer> {
-    const call: Call = { method, path, body: JSON.stringify(body), hangs: 0 };
+  async call(path: string, body?: object, { method = body ? "POST" : "GET", within = this.#timeout, wait = 0, lease = Infinity, kind = kindOf(method, path) } = {}): Promise<Answer> {
+    const text = JSON.stringify(body);
     const started = performance.now();
-    let end = started + within;
+    const waitSlot = wait > 0 ? await this.#lanes.wait.take(started + Math.min(wait, pollAfter)) : undefined;
+    const end = performance.now() + within;
+    const slot = waitSlot ?? (await this.#lanes[kind].take(end));
+    if (!slot) throw notSent(this.#lastFailure);
+    try {
+      return await this.#tryNodes({ method, path, body: text, sentAt: slot.takenAt, hangs: 0 }, end, waitSlot ? started + wait - slot.takenAt : 0, lease);
+    } finally {
+      slot.free();
+    }
+  }
+
+  async #tryNodes(call: Call, end: number, wait: number, lease: number): Promise<Answer> {
     const order = this.#order(wait);
     const ready = order.map(() => 0); // when each node may be asked again, by its Retry-After
     const failures = new Failures(order.length);
@@ -207,7 +233,7 @@ export class Cluster {
       const tried = performance.now();
       // The time doubles with each try, as all nodes may be slow.
       const limit = Math.max(shortestTry, Math.min(nodeTimeout, end - tried, (lease / 3) * 2 ** tries));
-      const seconds = Math.max(0, Math.round((started + wait - tried) / 1_000));
+      const seconds = Math.max(0, Math.round((call.sentAt + wait - tried) / 1_000));
       const node = order[tries % order.length];
       let failure: OncedError;
       try {
@@ -217,6 +243,7 @@ export class Cluster {
         failure = error;
       }
       failures.add(failure);
+      this.#lastFailure = failure;
       const now = performance.now();
       end += Math.max(0, now - tried - limit); // do not count the time that the node waited for another call
       ready[tries % order.length] = now + retryAfterOf(failure) * 1_000;
@@ -293,6 +320,7 @@ export class Cluster {
     } else {
       node.answered("onced-cut-off" in response.headers);
       this.#lastAnswered = node;
+      this.#lastFailure = undefined;
     }
     if (result instanceof OncedError) throw result;
     return result;

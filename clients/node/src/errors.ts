@@ -186,6 +186,12 @@ export function isFromOlderNode({ code, message }: OncedError): boolean {
   return code === "bad-request" && /^the query parameter "\w+" is not known/.test(message);
 }
 
+/** Returns the error for a call that has timed out in the queue. `lastFailure` says why earlier calls are slow. */
+export function notSent(lastFailure?: OncedError): OncedError {
+  const why = lastFailure ? ` (an earlier call got: ${lastFailure.message})` : ": start fewer calls at once, or raise the timeout";
+  return Object.assign(errorOf("unavailable", `the call was not sent, because too many calls were waiting${why}`, { retryable: true }), { ambiguous: false });
+}
+
 /** Returns the error for a node that does not know the path of a call. `NotFound` would say that the resource is missing. */
 export function wrongAddress(address: string): OncedError {
   return errorOf("", `${address}: the node has no API under this address: remove the path from the address, or check the proxy's path prefix`, { status: 404 });

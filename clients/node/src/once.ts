@@ -7,6 +7,7 @@ import { errorOf, freesKey, InProgress, NothingDone, OncedError, OutcomeUnknown,
 import { keyOf, pathSegment } from "./key.js";
 import { ResourceCalls } from "./resources.js";
 import { checkDone, decode, dropped, encode, type Response } from "./result.js";
+import type { Kind } from "./slots.js";
 
 /** The options of `once`. Durations are strings such as `"30s"`. */
 export interface Options {
@@ -164,27 +165,37 @@ export class Onced extends ResourceCalls {
 
     const done = new AbortController(); // aborted when this call ends
     const lost = new AbortController();
-    let started = performance.now();
+    let working = true; // until the work returns or throws
     const claimed = this.#claim(key, path, body, waitTime, leaseTime, settle);
     let unused = true; // until the work begins, or there is a result
     try {
-      const { status, body: answer } = await claimed;
+      const { status, body: answer, sentAt } = await claimed;
       if (status === 200) {
         unused = false;
         return decode(answer.response, answer.same_as?.key);
       }
       const { fence, attempt, repeated, same_as: sameAs } = answer;
+      let started = sentAt;
       // repeated: this attempt got the claim before, and that answer was lost.
       if (repeated || performance.now() - started > leaseTime / 3) {
         // An unknown part of the lease is used up, so renew it.
-        started = performance.now();
-        await this.#cluster.call(`${path}/renew`, { fence }, { lease: leaseTime }).catch((cause) => {
+        const renewal = await this.#cluster.call(`${path}/renew`, { fence }, { lease: leaseTime }).catch((cause) => {
           throw errorOf("unavailable", `the claim was lost before the work began: ${cause}`, { cause, retryable: true });
         });
+        started = renewal.sentAt;
       }
-      void this.#hold(path, fence, leaseTime, started, done.signal, lost);
+      void this.#hold(path, fence, leaseTime, started, done.signal, (error) => {
+        if (working || error.code !== "stale-fence") lost.abort(error); // otherwise the outcome has overtaken a renewal
+      });
+      const watchedWork = async (claim: Claim) => {
+        try {
+          return await work(claim);
+        } finally {
+          working = false;
+        }
+      };
       unused = false;
-      return await this.#run(path, { key, fence, attempt, sameAs, signal: lost.signal }, work, nextCall);
+      return await this.#run(path, { key, fence, attempt, sameAs, signal: lost.signal }, watchedWork, nextCall);
     } finally {
       done.abort();
       if (unused) void this.#releaseUnused(key, path, body, leaseTime, claimed);
@@ -253,7 +264,7 @@ export class Onced extends ResourceCalls {
    * `wait`. The first request does not wait, as usually no other call has the key.
    */
   async #acquire(key: string, path: string, body: object, wait: number, lease = Infinity): Promise<Answer> {
-    const end = performance.now() + wait;
+    let end: number | undefined; // set by the first response, so that the queue does not use up the wait
     // If the answer with a grant is lost, the same attempt id gets the grant again, but only while
     // its lease lasts. So ask again before it expires.
     const longest = Math.min(longestWait, Math.max(1_000, lease - 2 * nodeTimeout));
@@ -262,6 +273,7 @@ export class Onced extends ResourceCalls {
         return await this.#begin(path, body, { lease, wait: nodeWait });
       } catch (error) {
         if (error instanceof OutcomeUnknown) throw outcomeUnknown(key, error.message, { cause: error, status: error.status });
+        end ??= performance.now() + wait;
         if (!(error instanceof InProgress) || performance.now() >= end) throw error;
       }
       if (nodeWait > 0) await sleep(Math.random() * reclaimPause);
@@ -273,7 +285,7 @@ export class Onced extends ResourceCalls {
    * Sends a claim or a cancellation. If an earlier try of the claim was granted, and its lease
    * expired before an answer came, nothing has run: this releases that claim, and claims again.
    */
-  async #begin(path: string, body: object, options: { lease: number; wait?: number; within?: number }): Promise<Answer> {
+  async #begin(path: string, body: object, options: { lease: number; wait?: number; within?: number; kind?: Kind }): Promise<Answer> {
     try {
       return await this.#cluster.call(path, body, options);
     } catch (error) {
@@ -294,7 +306,7 @@ export class Onced extends ResourceCalls {
       const { status, body: claim } = await claimed.catch((error) => {
         if (!(error instanceof OncedError && error.ambiguous)) throw error;
         // There was no answer, but the claim may have been granted.
-        return this.#begin(`${path}/claim`, body, { lease, within: Math.min(lease, releaseTime) });
+        return this.#begin(`${path}/claim`, body, { lease, within: Math.min(lease, releaseTime), kind: "outcome" });
       });
       if (status !== 200) await this.#commit(key, `${path}/release`, { fence: claim.fence });
     } catch {
@@ -304,20 +316,20 @@ export class Onced extends ResourceCalls {
 
   /**
    * Renews a claim until `done` is aborted. Its lease began at `started`. If the claim is lost,
-   * this aborts `lost`.
+   * this calls `lose`.
    */
-  async #hold(path: string, fence: number, lease: number, started: number, done: AbortSignal, lost: AbortController): Promise<void> {
+  async #hold(path: string, fence: number, lease: number, started: number, done: AbortSignal, lose: (error: OncedError) => void): Promise<void> {
     for (let end = started + lease; !done.aborted; ) {
       try {
         await sleep(Math.max(0, started + lease / 3 - performance.now()), undefined, { signal: done });
         started = performance.now();
-        await this.#cluster.call(`${path}/renew`, { fence }, { lease, within: end - started });
+        started = (await this.#cluster.call(`${path}/renew`, { fence }, { lease, within: end - started })).sentAt;
         end = started + lease;
       } catch (error) {
         // A retryable error was retried until the lease expired. Others may pass in time: a refused
         // token is replaced, or a proxy has reloaded.
         const { code, retryable } = error as OncedError;
-        if (!done.aborted && (code === "stale-fence" || retryable || performance.now() >= end)) return lost.abort(error);
+        if (!done.aborted && (code === "stale-fence" || retryable || performance.now() >= end)) return lose(error as OncedError);
       }
     }
   }

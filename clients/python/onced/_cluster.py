@@ -2,27 +2,35 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import contextvars
 import functools
 import http.client
 import itertools
 import json
 import math
+import os
 import random
 import ssl
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from concurrent import futures
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 from ._config import Address, duration, parse_node, parse_token, read_certificates, read_token, warn_if_plain_text
-from ._errors import OncedError, error_of, refusal, wrong_address
+from ._errors import OncedError, error_of, not_sent, refusal, wrong_address
 from ._exchange import Exchange, Request, StaleConnection
 from ._failures import Failures
 from ._hang import SHORTEST_WATCH, Pulse
 from ._pool import Pool
 from ._result import to_json
+from ._slots import Kind, Slots, Ticket
 from ._success import is_success
+from ._threads import run_as_daemon, run_to_the_end
+
+T = TypeVar("T")
 
 # How long a node may take to answer.
 NODE_TIMEOUT = 5.0
@@ -33,6 +41,11 @@ _SHORTEST_TRY = 0.1
 _MIN_PAUSE, _MAX_PAUSE = 0.005, 2.0
 # How long a node that gives no answer is asked last, at most.
 _LONGEST_OUTAGE = 300.0
+# How long a claim queues for a slot in which to wait at a node. Then it asks without waiting, as its key may be free by now.
+_POLL_AFTER = 1.0
+
+# The slot that `in_turn` has got for a function, until the function's first request takes it.
+_reserved: contextvars.ContextVar[dict[tuple[Slots, Kind], Ticket]] = contextvars.ContextVar("reserved")
 
 
 @dataclass(frozen=True)
@@ -42,6 +55,7 @@ class Reply:
     status: int
     body: Any
     replayed: bool
+    sent_at: float  # when the call left the queue. A lease that it got began no sooner
 
 
 @dataclass
@@ -51,6 +65,7 @@ class _Call:
     method: str
     path: str
     body: bytes | None
+    sent_at: float
     hangs: int = 0  # how many tries were given up because their node hung
     reuse: bool = True  # whether a try may take an idle connection
 
@@ -116,11 +131,19 @@ def _retry_after(error: OncedError) -> float:
     return 0 if leaderless else error.retry_after
 
 
+def _kind_of(method: str, path: str) -> Kind:
+    if not path.startswith("/v1/keys/"):
+        return "resource"
+    if method == "GET" or path.endswith(("/claim", "/cancel")):
+        return "claim"
+    return "renewal" if path.endswith("/renew") else "outcome"
+
+
 def _interpret(call: _Call, address: Address, response: http.client.HTTPResponse, text: str) -> Reply | OncedError:
     with contextlib.suppress(json.JSONDecodeError):
         body = json.loads(text) if text else None
         if is_success(call.method, call.path, response.status, body):
-            return Reply(response.status, body, "Idempotent-Replayed" in response.headers)
+            return Reply(response.status, body, "Idempotent-Replayed" in response.headers, call.sent_at)
         if response.status == 404 and isinstance(body, dict) and body.get("unknownPath") and not call.path.startswith("/v1/keys/"):
             return wrong_address(f"{address}{address.path}")
     return refusal(response.status, response.headers["Retry-After"], text, str(address))
@@ -144,29 +167,86 @@ class Cluster:
         self._timeout = duration("timeout", timeout)
         self._next = itertools.count(random.randrange(len(nodes)))  # so that each call begins with the next node
         self._last_answered = self._nodes[0]
+        self._last_failure = ""  # the error of the last try, if the cluster was unavailable
+        self._slots_by_process: dict[int, Slots] = {}
         if self._token and not insecure:
             warn_if_plain_text(addresses)
 
-    def call(self, path: str, body: dict[str, Any] | None = None, **options: Any) -> tuple[int, Any]:
+    def _slots(self) -> Slots:
+        """A forked process has none of the threads that hold slots, and must not send its parent's calls."""
+        pid = os.getpid()
+        return self._slots_by_process.get(pid) or self._slots_by_process.setdefault(pid, Slots())
+
+    async def in_turn(self, kind: Kind, function: Callable[[], T]) -> T:
+        """Queue for a slot without a thread. Then run a function in a thread, and give its first request that slot.
+
+        Cancelling takes a call on resources out of the queue. A job stays, unless its event loop is closed.
+        """
+        slots, loop, is_job = self._slots(), asyncio.get_running_loop(), kind == "claim"
+        ticket = Ticket(kind, self._timeout, patient=not is_job)
+        context = contextvars.copy_context()
+        context.run(_reserved.set, {(slots, kind): ticket})
+        result: futures.Future[T] = futures.Future()
+        if is_job:
+            result.set_running_or_notify_cancel()
+
+        def run() -> None:
+            try:
+                if not (is_job and loop.is_closed()):
+                    result.set_result(context.run(function))
+            except BaseException as error:
+                result.set_exception(error)
+            finally:
+                slots.free(ticket)
+
+        def begin() -> None:
+            if not is_job and not result.set_running_or_notify_cancel():
+                return  # it is cancelled, which frees the ticket
+            try:
+                if not ticket.admitted:
+                    raise not_sent(self._last_failure)
+                (run_to_the_end if is_job else run_as_daemon)(run)
+            except (OncedError, RuntimeError) as error:  # RuntimeError: too many threads, or the process ends
+                slots.free(ticket, advance=False)  # or this would recurse through the whole queue
+                result.set_exception(error)
+
+        result.add_done_callback(lambda done: slots.free(ticket) if done.cancelled() else None)
+        slots.queue(ticket, begin)
+        return await asyncio.wrap_future(result)
+
+    def call(self, path: str, body: dict[str, Any] | None = None, **options: Any) -> Reply:
         """`request` for the Key API. With a body it is a POST without the fields that are None, and otherwise a GET."""
         text = None if body is None else to_json({name: value for name, value in body.items() if value is not None})
-        reply = self.request("GET" if body is None else "POST", path, text, **options)
-        return reply.status, reply.body
+        return self.request("GET" if body is None else "POST", path, text, **options)
 
-    def request(self, method: str, path: str, body: bytes | None, *, within: float | None = None, wait: float = 0, lease: float = math.inf) -> Reply:
+    def request(
+        self, method: str, path: str, body: bytes | None, *, within: float | None = None, wait: float = 0, lease: float = math.inf, kind: Kind | None = None
+    ) -> Reply:
         """Send a request to one node after another.
 
         This ends with an answer, with an error that every node would give, or when time runs out.
         Sending it again is safe: nodes recognise a repeated create by its key and a repeated claim by
         its attempt id, and refuse other writes with an old fence. To cancel or delete twice changes nothing.
 
-        `within` is how long to try. `wait` is how long the node may wait for another call. `lease`
+        `within` is how long to queue and to try. `wait` is how long the node may wait for another call. `lease`
         is the lease of the claim: the first node gets a third of it to answer, so that a silent
         node does not use it up.
         """
-        call = _Call(method, path, body)
-        started = time.monotonic()
-        end = started + (self._timeout if within is None else within)
+        slots, kind = self._slots(), kind or _kind_of(method, path)
+        within = self._timeout if within is None else within
+        if wait > 0 and slots.take(ticket := Ticket("wait", min(wait, _POLL_AFTER))):
+            end, wait = time.monotonic() + within, ticket.started + wait - time.monotonic()
+        else:
+            ticket = _reserved.get({}).pop((slots, kind), Ticket(kind, within))
+            if not ticket.admitted and not slots.take(ticket):
+                raise not_sent(self._last_failure)
+            end, wait = ticket.started + within, 0
+        try:
+            return self._try_nodes(_Call(method, path, body, time.monotonic()), end, wait, lease)
+        finally:
+            slots.free(ticket)
+
+    def _try_nodes(self, call: _Call, end: float, wait: float, lease: float) -> Reply:
         order = self._order(wait)
         ready = [0.0] * len(order)  # when each node may be asked again, by its Retry-After
         tries = pauses = 0
@@ -175,7 +255,7 @@ class Cluster:
             tried = time.monotonic()
             # The time doubles with each try, as all nodes may be slow.
             limit = max(_SHORTEST_TRY, min(NODE_TIMEOUT, end - tried, lease / 3 * 2 ** min(tries, 10)))
-            seconds = max(0, round(started + wait - tried))
+            seconds = max(0, round(call.sent_at + wait - tried))
             node = order[tries % len(order)]
             try:
                 return self._send_authorized(node, call, limit, seconds)
@@ -188,6 +268,7 @@ class Cluster:
                 now = time.monotonic()
                 end += min(seconds, max(0, now - tried - limit))  # do not count the time that the node waited for another call
             failures.add(failure)
+            self._last_failure = str(failure)
             ready[tries % len(order)] = now + _retry_after(failure)
             tries += 1
             pause = 0.0  # do not pause if the last node gave no answer or is cut off, as the next one may work
@@ -254,6 +335,8 @@ class Cluster:
         if isinstance(result, Reply) or result._from_node:
             node.answered("Onced-Cut-Off" in response.headers)
             self._last_answered = node
+            if response.status < 500:
+                self._last_failure, self._slots().responded_at = "", time.monotonic()
         else:
             node.silent(time.monotonic() - started)
         if isinstance(result, OncedError):

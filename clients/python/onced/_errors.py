@@ -166,6 +166,14 @@ def is_from_older_node(error: OncedError) -> bool:
     return error.code == "bad-request" and re.match(r'the query parameter "\w+" is not known', str(error)) is not None
 
 
+def not_sent(last_failure: str) -> OncedError:
+    """Return the error for a call that has timed out in the queue. `last_failure` says why earlier calls are slow."""
+    why = f" (an earlier call got: {last_failure})" if last_failure else ": start fewer calls at once, or raise the timeout"
+    error = error_of("unavailable", f"the call was not sent, because too many calls were waiting{why}", retryable=True)
+    error._ambiguous = False
+    return error
+
+
 def wrong_address(address: str) -> OncedError:
     """Return the error for a node that does not know the path of a call. NotFound would say that the resource is missing."""
     return error_of("", f"{address}: the node has no API under this address: remove the path from the address, or check the proxy's path prefix", status=404)

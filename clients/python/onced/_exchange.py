@@ -112,7 +112,7 @@ class Exchange:
                 raise TimeoutError("timed out")
             return bool(ready)
 
-        with selectors.DefaultSelector() as selector:
+        with getattr(selectors, "PollSelector", selectors.DefaultSelector)() as selector:  # epoll would need a second file
             selector.register(sock, selectors.EVENT_READ)
             if watch(responds_within):
                 raise self._abort()

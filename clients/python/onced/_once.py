@@ -20,7 +20,7 @@ from concurrent import futures
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar, cast
 
-from ._cluster import NODE_TIMEOUT, Cluster
+from ._cluster import NODE_TIMEOUT, Cluster, Reply
 from ._config import duration, warn
 from ._errors import InProgress, NothingDone, OncedError, OutcomeUnknown, error_of, frees_key, outcome_unknown, spend
 from ._key import check_key, path_segment, text_of
@@ -39,8 +39,9 @@ _RELEASE_TIME = 30.0
 # How long to try to record an outcome in the background, and the pause between two tries.
 _COMMIT_TIME, _COMMIT_PAUSE = 300.0, 1.0
 
-# How often `once_async` checks that the event loop still runs.
-_LOOP_PAUSE = 0.5
+# How often `once_async` checks that the event loop still runs. Many jobs check less often, so that
+# their threads do not fight for the GIL: 1,000 jobs every 5 s.
+_LOOP_PAUSE, _LOOP_PAUSE_PER_JOB = 0.5, 0.005
 
 # Clients and keys whose outcome this process is still trying to record in the background. If it
 # ends before that succeeds, it logs the keys.
@@ -190,31 +191,36 @@ class Onced(ResourceCalls):
         end = time.monotonic() + duration("wait", wait)
 
         done, lost = threading.Event(), threading.Event()  # done: set when this call ends
-        claimed: Step[tuple[int, Any]] | None = None
+        claimed: Step[Reply] | None = None
         unused = True  # until the work begins, or there is a result
+        working = True  # until the work returns or raises
+
+        def lose(code: str) -> None:
+            if not done.is_set() and (working or code != "stale-fence"):  # otherwise the outcome has overtaken a renewal
+                lost.set()
+
         try:
             while True:
-                started = time.monotonic()
                 # A Step runs a request in its own thread, so that an exception from a signal
                 # handler, such as KeyboardInterrupt, cannot break it off.
-                claimed = Step(self._acquire, key, f"{path}/claim", body, end - started, done, lease_time)
+                claimed = Step(contextvars.copy_context().run, self._acquire, key, f"{path}/claim", body, end - time.monotonic(), done, lease_time)
                 try:
-                    status, answer = claimed.start().result()
+                    reply = claimed.start().result()
                     break
                 except OutcomeUnknown:
                     if settle is None:
                         raise
                 self._settle(key, path, settle, end)
-            if status == 200:
+            answer, started = reply.body, reply.sent_at
+            if reply.status == 200:
                 unused = False
                 return cast(T, decode(answer["response"], answer.get("same_as", {}).get("key", "")))
             fence = answer["fence"]
             try:
                 if answer["repeated"] or time.monotonic() - started > lease_time / 3:
                     # An unknown part of the lease is used up, so renew it.
-                    started = time.monotonic()
-                    Step(self._cluster.call, f"{path}/renew", {"fence": fence}, lease=lease_time).start().result()
-                threading.Thread(target=self._hold, args=(path, fence, lease_time, started, done, lost), daemon=True).start()
+                    started = Step(self._cluster.call, f"{path}/renew", {"fence": fence}, lease=lease_time).start().result().sent_at
+                threading.Thread(target=self._hold, args=(path, fence, lease_time, started, done, lose), daemon=True).start()
             except (OncedError, RuntimeError) as error:  # RuntimeError: there are too many threads
                 raise error_of("unavailable", f"the claim was lost before the work began: {error}", retryable=True) from error
             claim = Claim(key, fence, answer["attempt"], lost, answer.get("same_as"))
@@ -223,7 +229,9 @@ class Onced(ResourceCalls):
                 _running.add((self, key))
                 unused = False  # directly before the work: after a signal before this, the claim is released
                 result = work(claim)
+                working = False
             except BaseException as error:
+                working = False
                 if not unused:
                     self._fail(path, claim, error, began, next_call)
                 raise
@@ -266,7 +274,7 @@ class Onced(ResourceCalls):
             # A loop does not tell us that it has ended. Between two calls of run_until_complete it
             # does not run either, so only two checks in a row count.
             idle = 0
-            while idle < 2 and not futures.wait([call], _LOOP_PAUSE).done:
+            while idle < 2 and not futures.wait([call], max(_LOOP_PAUSE, _LOOP_PAUSE_PER_JOB * len(_running))).done:
                 idle = 0 if loop.is_running() else idle + 1
             if begun.cancel():
                 coroutine.close()
@@ -280,13 +288,7 @@ class Onced(ResourceCalls):
             _check(options["settle"])
             # CancelledError is no Exception, so _settle does not try again.
             options["settle"] = functools.partial(run, options["settle"], asyncio.CancelledError)
-        # Use a separate thread, since the work itself may be waiting for the loop's pool.
-        executor = futures.ThreadPoolExecutor(1)
-        context = contextvars.copy_context()
-        call = functools.partial(self.once, key, functools.partial(run, work, NothingDone), **options)
-        result: asyncio.Future[T] = loop.run_in_executor(executor, context.run, call)
-        executor.shutdown(wait=False)  # the thread ends with the call
-        return await result
+        return await self._cluster.in_turn("claim", lambda: self.once(key, functools.partial(run, work, NothingDone), **options))
 
     def cancel(self, key: str | uuid.UUID, *, ttl: str | None = None, wait: str = "30s") -> None:
         """Prevent the work of a key from running until `ttl` ends.
@@ -312,11 +314,11 @@ class Onced(ResourceCalls):
 
     def _acquire(
         self, key: str, path: str, body: dict[str, Any], wait: float, done: threading.Event, lease: float = math.inf
-    ) -> tuple[int, Any]:
+    ) -> Reply:
         """Claim or cancel a key. If another call is doing the work, wait for that call, for up to
         `wait`. The first request does not wait, as usually no other call has the key.
         """
-        end = time.monotonic() + wait
+        end = math.inf  # set by the first response, so that the queue does not use up the wait
         # If the answer with a grant is lost, the same attempt id gets the grant again, but only
         # while its lease lasts. So ask again before it expires.
         longest = min(_LONGEST_WAIT, max(1, lease - 2 * NODE_TIMEOUT))
@@ -327,13 +329,14 @@ class Onced(ResourceCalls):
             except OutcomeUnknown as error:
                 raise outcome_unknown(key, str(error), status=error.status) from error
             except InProgress:
+                end = min(end, time.monotonic() + wait)
                 if time.monotonic() >= end or done.is_set():
                     raise
             if node_wait > 0:
                 done.wait(random.random() * _RECLAIM_PAUSE)
             node_wait = min(longest, max(0, end - time.monotonic()))
 
-    def _begin(self, path: str, body: dict[str, Any], **options: Any) -> tuple[int, Any]:
+    def _begin(self, path: str, body: dict[str, Any], **options: Any) -> Reply:
         """Send a claim or a cancellation. If an earlier try of the claim was granted, and its lease
         expired before an answer came, nothing has run: release that claim, and claim again.
         """
@@ -364,7 +367,7 @@ class Onced(ResourceCalls):
         time.sleep(_SETTLE_PAUSE)
 
     def _settle_once(self, key: str, path: str, settle: Callable[[Claim], Any]) -> None:
-        _, record = self._cluster.call(path)
+        record = self._cluster.call(path).body
         if record["state"] != "unknown":
             return  # another call has settled it
         if (self, key) in _running:
@@ -386,24 +389,24 @@ class Onced(ResourceCalls):
             if error.code != "stale-fence":  # otherwise another call has settled it first
                 raise
 
-    def _release_unused(self, key: str, path: str, body: dict[str, Any], lease: float, claimed: futures.Future[tuple[int, Any]]) -> None:
+    def _release_unused(self, key: str, path: str, body: dict[str, Any], lease: float, claimed: futures.Future[Reply]) -> None:
         """Release a claim under which no work has begun. If the claim expired instead, the key
         would be blocked.
         """
         with contextlib.suppress(OncedError):  # then it was not granted, or its lease expires
             try:
-                status, claim = claimed.result()
+                reply = claimed.result()
             except OncedError as error:
                 if not error._ambiguous:
                     raise
                 # There was no answer, but the claim may have been granted.
-                status, claim = self._begin(f"{path}/claim", body, lease=lease, within=min(lease, _RELEASE_TIME))
-            if status != 200:
-                self._commit(key, f"{path}/release", {"fence": claim["fence"]})
+                reply = self._begin(f"{path}/claim", body, lease=lease, within=min(lease, _RELEASE_TIME), kind="outcome")
+            if reply.status != 200:
+                self._commit(key, f"{path}/release", {"fence": reply.body["fence"]})
 
-    def _hold(self, path: str, fence: int, lease: float, started: float, done: threading.Event, lost: threading.Event) -> None:
+    def _hold(self, path: str, fence: int, lease: float, started: float, done: threading.Event, lose: Callable[[str], None]) -> None:
         """Renew a claim until `done` is set. Its lease began at `started`. If the claim is lost,
-        set `lost`.
+        call `lose` with the error's code.
         """
         end = started + lease
         while not done.wait(max(0, started + lease / 3 - time.monotonic())):
@@ -411,15 +414,15 @@ class Onced(ResourceCalls):
             try:
                 # The call may take longer than `within`, for example to look up a node's address.
                 renewal = Step(self._cluster.call, f"{path}/renew", {"fence": fence}, lease=lease, within=end - started)
-                renewal.start().result(max(0, end - started))
+                started = renewal.start().result(max(0, end - started)).sent_at
                 end = started + lease
             except futures.TimeoutError:
-                return lost.set()
+                return lose("unavailable")
             except OncedError as error:
                 # A retryable error was retried until the lease expired. Others may pass in time: a
                 # refused token is replaced, or a proxy has reloaded.
                 if error.code == "stale-fence" or error.retryable or time.monotonic() >= end:
-                    return lost.set()
+                    return lose(error.code)
 
     def _fail(self, path: str, claim: Claim, error: BaseException, began: float, next_call: str) -> None:
         """Record that the work has raised `error`. If it may have been done, raise OutcomeUnknown."""

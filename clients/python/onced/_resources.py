@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 import threading
@@ -14,7 +13,7 @@ from urllib.parse import urlencode
 
 from ._cluster import Cluster, Reply
 from ._config import warn
-from ._errors import OncedError, error_of, is_from_older_node
+from ._errors import OncedError, Unavailable, error_of, is_from_older_node
 from ._key import check_key, path_segment, text_of
 from ._result import to_json
 from ._step import Step
@@ -50,8 +49,8 @@ class ResourcePage:
 
 
 class ResourceCalls:
-    """The calls that work on resources. Those for asyncio run in the event loop's thread pool, and
-    cancelling one does not stop its request.
+    """The calls that work on resources. Those for asyncio run in the library's own threads, and
+    cancelling one does not stop a request that has left the queue.
     """
 
     _cluster: Cluster
@@ -143,23 +142,28 @@ class ResourceCalls:
 
     async def create_resource_async(self, data: Any, *, key: str | uuid.UUID | None = None) -> Created:
         """`create_resource` for asyncio. Pass a key if the call may be cancelled, so that you can retry it."""
-        return await asyncio.to_thread(self.create_resource, data, key=key)
+        try:
+            return await self._cluster.in_turn("resource", lambda: self.create_resource(data, key=key))
+        except Unavailable as error:
+            if not hasattr(error, "key"):  # it has timed out in the queue
+                error.key = text_of(uuid.uuid4() if key is None else key)
+            raise
 
     async def get_resource_async(self, id: str | uuid.UUID) -> Resource:
         """`get_resource` for asyncio."""
-        return await asyncio.to_thread(self.get_resource, id)
+        return await self._cluster.in_turn("resource", lambda: self.get_resource(id))
 
     async def find_resource_async(self, field: str, value: str | uuid.UUID) -> Resource:
         """`find_resource` for asyncio."""
-        return await asyncio.to_thread(self.find_resource, field, value)
+        return await self._cluster.in_turn("resource", lambda: self.find_resource(field, value))
 
     async def delete_resource_async(self, id: str | uuid.UUID) -> None:
         """`delete_resource` for asyncio."""
-        await asyncio.to_thread(self.delete_resource, id)
+        await self._cluster.in_turn("resource", lambda: self.delete_resource(id))
 
     async def list_resources_async(self, *, limit: int | None = None, after: str | uuid.UUID | None = None) -> ResourcePage:
         """`list_resources` for asyncio."""
-        return await asyncio.to_thread(self.list_resources, limit=limit, after=after)
+        return await self._cluster.in_turn("resource", lambda: self.list_resources(limit=limit, after=after))
 
     async def resources_async(self) -> AsyncIterator[Resource]:
         """`resources` for `async for`."""

@@ -1,0 +1,6 @@
+"""The worker, with 2 slots for each kind of call, and room for 3 calls if some are overdue."""
+
+from onced import _slots
+
+_slots._SLOTS_PER_LANE, _slots._MOST_IN_FLIGHT = 2, 3
+__import__("worker")

@@ -1,0 +1,22 @@
+"""Makes calls while a tool has patched the standard library. The arguments are the tool, and the nodes."""
+
+import contextlib
+import sys
+import tempfile
+
+tool, *nodes = sys.argv[1:]
+with contextlib.ExitStack() as stack:
+    if tool == "vcr":
+        import vcr
+
+        stack.enter_context(vcr.use_cassette(stack.enter_context(tempfile.TemporaryDirectory()) + "/cassette.yaml", ignore_localhost=True))
+    else:
+        from gevent import monkey
+
+        monkey.patch_all(thread=tool == "gevent", select=tool == "gevent")
+    from onced import Onced, _cluster
+
+    _cluster.NODE_TIMEOUT = 3600  # so that no retry hides a request that was never sent
+    onced = Onced(nodes, timeout="1h")
+    for n in range(6):
+        assert onced.once(onced.create_resource(n).id, lambda _: n) == n

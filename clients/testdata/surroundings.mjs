@@ -1,0 +1,29 @@
+// Tests a client beside other tools. The argument is a node that closes each connection.
+import assert from "node:assert/strict";
+import dns from "node:dns";
+import http from "node:http";
+import { Readable } from "node:stream";
+import { Onced } from "onced";
+
+const node = process.argv[2];
+const onced = new Onced({ nodes: [node] });
+
+// Like nock and msw, write the path into a URL that the caller passes.
+const { request } = http;
+http.request = (target, options) => request(target instanceof URL ? Object.assign(target, { pathname: options.path }) : target, options);
+await onced.getResource((await onced.createResource(1)).id);
+
+for (const body of [Readable.from("{}"), Buffer.from("{}"), new Blob(["{}"])]) await assert.rejects(onced.createResource(body), { code: "bad-request" });
+
+// A name is removed. The clock stands still, so the name server is prompt.
+const named = new Onced({ nodes: [node.replace("127.0.0.1", "n1.test")], timeout: "0s" });
+let removed = 0;
+performance.now = () => 0;
+dns.promises.lookup = async (name) => {
+  if (!removed) return [{ address: "127.0.0.1", family: 4 }];
+  throw Object.assign(new Error(`no such host: ${name}`), { code: "ENOTFOUND" });
+};
+const tryOnce = () => named.createResource(1).then(() => "created", String);
+await tryOnce();
+// A connection waits only 10 ms for the look-up, so the first ones may still use the address.
+for (removed = 1; !(await tryOnce()).includes("no such host"); removed++) assert.ok(removed < 50, "the address is still used");

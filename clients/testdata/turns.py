@@ -1,0 +1,82 @@
+"""Tests a client with one slot for each kind of call. The argument is the proxy of testTurns."""
+
+import asyncio
+import os
+import sys
+import threading
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+from onced import Onced, _slots
+
+_slots._SLOTS_PER_LANE = _slots._MOST_IN_FLIGHT = 1
+
+
+class Paused(Onced):
+    """Its creates keep their slot until `go` is set."""
+
+    def __init__(self, **config):
+        super().__init__(sys.argv[1:], **config)
+        self.go, self.begun = threading.Event(), []
+
+    def create_resource(self, data, **options):
+        self.begun.append(data)
+        self.go.wait()
+        return super().create_resource(data, **options)
+
+    async def queue(self, count):
+        calls = [asyncio.create_task(self.create_resource_async(n)) for n in range(count)]
+        await asyncio.sleep(0)
+        return calls
+
+
+class Turns(unittest.IsolatedAsyncioTestCase):
+    async def test_calls_queue_in_order_without_a_thread(self):
+        loop, onced, threads = asyncio.get_running_loop(), Paused(), threading.active_count()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        calls = await onced.queue(8)
+        self.assertLessEqual(threading.active_count(), threads + 2)
+        calls.pop(3).cancel()
+        await loop.getaddrinfo("127.0.0.1", 80)
+        onced.go.set()
+        await asyncio.gather(*calls)
+        self.assertEqual(onced.begun, [0, 1, 2, 4, 5, 6, 7])
+
+    async def test_resource_calls_wait_while_the_cluster_responds(self):
+        onced = Paused(timeout="1h")
+        with mock.patch("time.monotonic", lambda now=time.monotonic: now() + 1200 * len(onced.begun)):  # a call takes 20 minutes
+            calls = await onced.queue(8)
+            onced.go.set()
+            await asyncio.gather(*calls)
+
+    async def test_forked_process_has_its_own_slots(self):
+        onced = Paused()
+        onced.list_resources(limit=1)  # so that no thread imports a module during the fork
+        calls = await onced.queue(2)
+        if (child := os.fork()) == 0:
+            try:
+                onced.list_resources(limit=1)
+                os._exit(0)
+            finally:
+                os._exit(1)
+        self.assertEqual(os.waitpid(child, 0)[1], 0)
+        onced.go.set()
+        await asyncio.gather(*calls)
+
+    async def test_nested_jobs(self):
+        onced = Onced(sys.argv[1:])
+
+        def job(n):
+            return onced.once_async(f"python-outer-{n}", lambda _: onced.once_async(f"python-inner-{n}", lambda _: n))
+
+        self.assertEqual(await asyncio.gather(*map(job, range(8))), list(range(8)))
+
+    def test_completion_overtakes_a_renewal(self):
+        onced, claims, began = Onced(sys.argv[1:]), [], time.monotonic()
+        onced.once("python-overtaken", lambda claim: claims.append(claim) or onced.delete_resource("await-renewal"), lease="6s")
+        self.assertFalse(claims[0].lost.is_set() and time.monotonic() - began < 6)
+
+
+unittest.main(argv=sys.argv[:1])
