@@ -244,6 +244,7 @@ func (l language) run(t *testing.T, name string, args ...string) string {
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Errorf("%s, %s %q: %v\n%s", l.name, name, args, err, out)
+		return ""
 	}
 	return string(out)
 }

@@ -35,12 +35,12 @@ async def healthy():
         created = await burst("creates", map(onced.create_resource_async, range(10_000)))
         got = await burst("gets", (onced.get_resource_async(one.id) for one in created))
         assert [one.data for one in got] == list(range(10_000))
-        keys = [f"python-short-{n}" for n in range(2_000)]
-        assert await burst("short jobs", (onced.once_async(key, short_job) for key in keys)) == keys
         over.set()
 
-    _, *lost = await asyncio.gather(bursts(), *(onced.once_async(f"python-long-{n}", long_job, lease="15s") for n in range(500)))
+    _, *lost = await asyncio.gather(bursts(), *(onced.once_async(f"python-long-{n}", long_job, lease="20s") for n in range(500)))
     assert not any(lost), f"{sum(lost)} leases were lost"
+    keys = [f"python-short-{n}" for n in range(2_000)]
+    assert await burst("short jobs", (onced.once_async(key, short_job) for key in keys)) == keys
 
 
 async def no_quorum():

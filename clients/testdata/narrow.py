@@ -2,5 +2,5 @@
 
 from onced import _slots
 
-_slots._SLOTS_PER_LANE, _slots._MOST_IN_FLIGHT = 2, 3
+_slots._RESOURCE_SLOTS, _slots._JOB_SLOTS, _slots._MOST_IN_FLIGHT = 2, 2, 3
 __import__("worker")

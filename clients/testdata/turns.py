@@ -11,7 +11,7 @@ from unittest import mock
 
 from onced import Onced, _slots
 
-_slots._SLOTS_PER_LANE = _slots._MOST_IN_FLIGHT = 1
+_slots._RESOURCE_SLOTS = _slots._JOB_SLOTS = _slots._MOST_IN_FLIGHT = 1
 
 
 class Paused(Onced):
@@ -28,7 +28,8 @@ class Paused(Onced):
 
     async def queue(self, count):
         calls = [asyncio.create_task(self.create_resource_async(n)) for n in range(count)]
-        await asyncio.sleep(0)
+        while not self.begun:
+            await asyncio.sleep(0.01)
         return calls
 
 

@@ -36,7 +36,7 @@ class Lane {
   readonly #queue = new Set<(slot: Slot) => void>();
   /** Yields the head of the queue. A new iterator would pass all deleted entries again. */
   readonly #heads = this.#queue.values();
-  #nextLook?: NodeJS.Timeout;
+  #looking = false;
 
   constructor(private readonly client: { inFlight: number }) {}
 
@@ -83,8 +83,10 @@ class Lane {
   }
 
   #lookLater(): void {
-    this.#nextLook ??= setTimeout(() => {
-      this.#nextLook = undefined;
+    if (this.#looking) return;
+    this.#looking = true;
+    setTimeout(() => {
+      this.#looking = false;
       this.#admit();
       if (this.#queue.size > 0) this.#lookLater();
     }, lookEvery).unref();

@@ -44,7 +44,7 @@ _LONGEST_OUTAGE = 300.0
 # How long a claim queues for a slot in which to wait at a node. Then it asks without waiting, as its key may be free by now.
 _POLL_AFTER = 1.0
 
-# The slot that `in_turn` has got for a function, until the function's first request takes it.
+# The slot that a call has got before its thread, until its first request takes it.
 _reserved: contextvars.ContextVar[dict[tuple[Slots, Kind], Ticket]] = contextvars.ContextVar("reserved")
 
 
@@ -177,10 +177,18 @@ class Cluster:
         pid = os.getpid()
         return self._slots_by_process.get(pid) or self._slots_by_process.setdefault(pid, Slots())
 
+    def reserve(self, kind: Kind, within: float) -> contextvars.Context:
+        """Wait for a slot, and return a context whose first request gets it."""
+        slots, ticket, context = self._slots(), Ticket(kind, within), contextvars.Context()
+        if not slots.take(ticket):
+            raise not_sent(self._last_failure)
+        context.run(_reserved.set, {(slots, kind): ticket})
+        return context
+
     async def in_turn(self, kind: Kind, function: Callable[[], T]) -> T:
         """Queue for a slot without a thread. Then run a function in a thread, and give its first request that slot.
 
-        Cancelling takes a call on resources out of the queue. A job stays, unless its event loop is closed.
+        A call on resources that is cancelled in the queue does not run. A job does, unless its event loop is closed.
         """
         slots, loop, is_job = self._slots(), asyncio.get_running_loop(), kind == "claim"
         ticket = Ticket(kind, self._timeout, patient=not is_job)
@@ -201,17 +209,21 @@ class Cluster:
 
         def begin() -> None:
             if not is_job and not result.set_running_or_notify_cancel():
-                return  # it is cancelled, which frees the ticket
+                return slots.free(ticket, pass_on=False)  # passing it on could recurse through the whole queue
             try:
                 if not ticket.admitted:
                     raise not_sent(self._last_failure)
                 (run_to_the_end if is_job else run_as_daemon)(run)
             except (OncedError, RuntimeError) as error:  # RuntimeError: too many threads, or the process ends
-                slots.free(ticket, advance=False)  # or this would recurse through the whole queue
+                slots.free(ticket, pass_on=False)
                 result.set_exception(error)
 
-        result.add_done_callback(lambda done: slots.free(ticket) if done.cancelled() else None)
-        slots.queue(ticket, begin)
+        def queue() -> None:
+            if slots.queue(ticket, begin):
+                loop.call_soon(slots.fill, kind)
+
+        # Busy threads slow the loop down. So all calls of a burst begin, then all queue, and only then the first get threads.
+        loop.call_soon(queue)
         return await asyncio.wrap_future(result)
 
     def call(self, path: str, body: dict[str, Any] | None = None, **options: Any) -> Reply:
@@ -334,9 +346,9 @@ class Cluster:
         result = _interpret(call, node.address, response, text)
         if isinstance(result, Reply) or result._from_node:
             node.answered("Onced-Cut-Off" in response.headers)
-            self._last_answered = node
-            if response.status < 500:
-                self._last_failure, self._slots().responded_at = "", time.monotonic()
+            self._last_answered, self._last_failure = node, ""
+            if not wait:
+                self._slots().note_response(time.monotonic() - started, served=response.status < 500)
         else:
             node.silent(time.monotonic() - started)
         if isinstance(result, OncedError):

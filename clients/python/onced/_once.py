@@ -40,8 +40,8 @@ _RELEASE_TIME = 30.0
 _COMMIT_TIME, _COMMIT_PAUSE = 300.0, 1.0
 
 # How often `once_async` checks that the event loop still runs. Many jobs check less often, so that
-# their threads do not fight for the GIL: 1,000 jobs every 5 s.
-_LOOP_PAUSE, _LOOP_PAUSE_PER_JOB = 0.5, 0.005
+# their threads do not fight for the GIL: 500 jobs every 10 s.
+_LOOP_PAUSE, _LOOP_PAUSE_PER_JOB = 0.5, 0.02
 
 # Clients and keys whose outcome this process is still trying to record in the background. If it
 # ends before that succeeds, it logs the keys.
@@ -205,7 +205,7 @@ class Onced(ResourceCalls):
                 # handler, such as KeyboardInterrupt, cannot break it off.
                 claimed = Step(contextvars.copy_context().run, self._acquire, key, f"{path}/claim", body, end - time.monotonic(), done, lease_time)
                 try:
-                    reply = claimed.start().result()
+                    reply = claimed.finish()
                     break
                 except OutcomeUnknown:
                     if settle is None:
@@ -219,7 +219,7 @@ class Onced(ResourceCalls):
             try:
                 if answer["repeated"] or time.monotonic() - started > lease_time / 3:
                     # An unknown part of the lease is used up, so renew it.
-                    started = Step(self._cluster.call, f"{path}/renew", {"fence": fence}, lease=lease_time).start().result().sent_at
+                    started = Step(self._cluster.call, f"{path}/renew", {"fence": fence}, lease=lease_time).finish().sent_at
                 threading.Thread(target=self._hold, args=(path, fence, lease_time, started, done, lose), daemon=True).start()
             except (OncedError, RuntimeError) as error:  # RuntimeError: there are too many threads
                 raise error_of("unavailable", f"the claim was lost before the work began: {error}", retryable=True) from error
@@ -274,7 +274,7 @@ class Onced(ResourceCalls):
             # A loop does not tell us that it has ended. Between two calls of run_until_complete it
             # does not run either, so only two checks in a row count.
             idle = 0
-            while idle < 2 and not futures.wait([call], max(_LOOP_PAUSE, _LOOP_PAUSE_PER_JOB * len(_running))).done:
+            while idle < 2 and not futures.wait([call], max(_LOOP_PAUSE, 0 if idle else _LOOP_PAUSE_PER_JOB * len(_running))).done:
                 idle = 0 if loop.is_running() else idle + 1
             if begun.cancel():
                 coroutine.close()
@@ -288,7 +288,8 @@ class Onced(ResourceCalls):
             _check(options["settle"])
             # CancelledError is no Exception, so _settle does not try again.
             options["settle"] = functools.partial(run, options["settle"], asyncio.CancelledError)
-        return await self._cluster.in_turn("claim", lambda: self.once(key, functools.partial(run, work, NothingDone), **options))
+        on_loop: Callable[[Claim], T] = functools.partial(run, work, NothingDone)
+        return await self._cluster.in_turn("claim", lambda: self.once(key, on_loop, **options))
 
     def cancel(self, key: str | uuid.UUID, *, ttl: str | None = None, wait: str = "30s") -> None:
         """Prevent the work of a key from running until `ttl` ends.
@@ -308,7 +309,7 @@ class Onced(ResourceCalls):
         key = text_of(key)
         done = threading.Event()
         try:
-            Step(self._acquire, key, f"{_path_of(key)}/cancel", {"ttl": ttl}, duration("wait", wait), done).start().result()
+            Step(self._acquire, key, f"{_path_of(key)}/cancel", {"ttl": ttl}, duration("wait", wait), done).finish()
         finally:
             done.set()
 
@@ -412,9 +413,10 @@ class Onced(ResourceCalls):
         while not done.wait(max(0, started + lease / 3 - time.monotonic())):
             started = time.monotonic()
             try:
+                context = self._cluster.reserve("renewal", end - started)
                 # The call may take longer than `within`, for example to look up a node's address.
-                renewal = Step(self._cluster.call, f"{path}/renew", {"fence": fence}, lease=lease, within=end - started)
-                started = renewal.start().result(max(0, end - started)).sent_at
+                renewal: Step[Reply] = Step(context.run, self._cluster.call, f"{path}/renew", {"fence": fence}, lease=lease, within=end - started)
+                started = renewal.start().result(max(0, end - time.monotonic())).sent_at
                 end = started + lease
             except futures.TimeoutError:
                 return lose("unavailable")
@@ -430,10 +432,10 @@ class Onced(ResourceCalls):
         if frees_key(error, began):
             spend(error, began)
             with contextlib.suppress(OncedError):  # retried in the background, or already settled
-                Step(self._commit, claim.key, f"{path}/release", fence).start().result()
+                Step(self._commit, claim.key, f"{path}/release", fence).finish()
             return
         with contextlib.suppress(OncedError):  # if this fails, the lease expires, with the same effect
-            Step(self._cluster.call, f"{path}/fail", fence).start().result()
+            Step(self._cluster.call, f"{path}/fail", fence).finish()
         if isinstance(error, Exception):  # others, such as KeyboardInterrupt, go on to the caller
             message = f"the work raised an exception, and may have had side effects: {error!r}"
             if isinstance(error, NothingDone):
@@ -487,7 +489,7 @@ class Onced(ResourceCalls):
         except (TypeError, ValueError, RecursionError) as error:
             unfit = error
         try:
-            Step(self._commit, key, f"{path}/complete", {"fence": fence, "response": response}).start().result()
+            Step(self._commit, key, f"{path}/complete", {"fence": fence, "response": response}).finish()
         except OncedError as error:
             retrying = " (this process keeps retrying for 5 minutes)" if _may_succeed_later(error) else ""
             message = f"the work was done, but its result could not be recorded: {error}{retrying}"

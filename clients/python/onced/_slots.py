@@ -6,22 +6,26 @@ call that is overdue gives up its slot, unless the client has _MOST_IN_FLIGHT ca
 
        0 ms   1,000 creates begin: 32 are sent, and get no response
      250 ms   they are overdue, and the next 32 are sent
-    3750 ms   512 are in flight, and the others wait for one to end. A renewal still has its 32 slots
+    3750 ms   512 are in flight, and the others wait for one to end. A renewal still has its 16 slots
+
+If responses are slow too, the process may be short of CPU, and more threads would make that worse. So
+while responses take 200 ms, a call is overdue only after four times as long.
 """
 
 from __future__ import annotations
 
+import contextlib
 import math
 import threading
 import time
-from collections import OrderedDict
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal, get_args
 
-# More busy threads would starve an event loop of the GIL.
-_SLOTS_PER_LANE = 32
-_OVERDUE_AFTER = 0.25
+# More busy threads would starve an event loop of the GIL. Jobs keep several lanes busy at once, so those are narrower.
+_RESOURCE_SLOTS, _JOB_SLOTS = 32, 16
+_OVERDUE_AFTER, _OVERDUE_FACTOR = 0.25, 4
 _MOST_IN_FLIGHT = 512
 # How often a client with a queue looks for calls that are overdue or have timed out.
 _LOOK_EVERY = 0.05
@@ -43,88 +47,106 @@ class Ticket:
 
 @dataclass
 class _Lane:
-    in_flight: set[Ticket] = field(default_factory=set)
-    recent: dict[Ticket, float] = field(default_factory=dict)  # those that are not overdue, and when they will be
-    queue: OrderedDict[Ticket, Callable[[], object]] = field(default_factory=OrderedDict)
+    slots: int
+    in_flight: dict[Ticket, float] = field(default_factory=dict)  # since when, oldest first
+    queue: deque[Ticket] = field(default_factory=deque)
 
 
 class Slots:
-    """The lanes of a client in one process."""
+    """The lanes of a client in one process.
+
+    No thread waits for a lock here: each owner of the lock would first wait for the GIL, and hundreds of
+    threads would pile up behind it. A race admits one call too many, or leaves a call to `_look`.
+    """
 
     def __init__(self) -> None:
-        self.responded_at = -math.inf  # when the cluster last responded to a call
-        self._lanes: dict[Kind, _Lane] = {kind: _Lane() for kind in get_args(Kind)}
-        self._lock = threading.Lock()
-        self._looking = False
+        self._lanes: dict[Kind, _Lane] = {kind: _Lane(_RESOURCE_SLOTS if kind == "resource" else _JOB_SLOTS) for kind in get_args(Kind)}
+        self._waiting: dict[Ticket, Callable[[], object]] = {}  # the thread that pops a ticket decides whether it is admitted
+        self._looking = threading.Lock()
+        self._served_at = -math.inf
+        self._latency = 0.0  # a moving average
+
+    def note_response(self, latency: float, served: bool) -> None:
+        """Call this when a node responds, unless it was asked to wait. A 5xx has not served its call."""
+        self._latency += (latency - self._latency) / 8
+        if served:
+            self._served_at = time.monotonic()
 
     def take(self, ticket: Ticket) -> bool:
         """Wait for a slot. Return False if the ticket times out first."""
+        lane = self._lanes[ticket.kind]
+        if not lane.queue and self._has_room(lane):
+            lane.in_flight[ticket], ticket.admitted = time.monotonic(), True
+            return True
         turn = threading.Lock()
         turn.acquire()
         self.queue(ticket, turn.release)
-        if not turn.acquire(timeout=min(max(0, ticket.timeout), threading.TIMEOUT_MAX)):
-            with self._lock:
-                self._lanes[ticket.kind].queue.pop(ticket, None)
+        if not turn.acquire(timeout=min(max(0, ticket.timeout), threading.TIMEOUT_MAX)) and self._waiting.pop(ticket, None) is None:
+            turn.acquire()  # another thread is just deciding
         return ticket.admitted
 
-    def queue(self, ticket: Ticket, notify: Callable[[], object]) -> None:
-        """Call `notify`, in any thread, when the ticket is admitted or has timed out."""
-        lane = self._lanes[ticket.kind]
-        with self._lock:
-            admitted = not lane.queue and self._admit(lane, ticket)
-            if not admitted:
-                lane.queue[ticket] = notify
-                if self._looking:
-                    return
-                self._looking = True
-        if admitted:
-            notify()
-            return
-        try:
-            threading.Thread(target=self._look, daemon=True).start()
-        except RuntimeError:  # too many threads, or the process ends. Calls that end still advance the queue
-            self._looking = False
+    def queue(self, ticket: Ticket, notify: Callable[[], object]) -> bool:
+        """Call `notify`, in any thread, when the ticket is admitted or has timed out. Return whether it is first in its queue."""
+        queue = self._lanes[ticket.kind].queue
+        first = not queue
+        self._waiting[ticket] = notify
+        queue.append(ticket)
+        self._start_looking()
+        return first
 
-    def free(self, ticket: Ticket, *, advance: bool = True) -> None:
-        """Give up a slot, or a place in the queue. To do so twice changes nothing."""
+    def fill(self, kind: Kind) -> None:
+        """Give a lane's free slots to its queue."""
+        lane = self._lanes[kind]
+        for _ in range(lane.slots):
+            if not self._advance(lane):
+                return
+
+    def free(self, ticket: Ticket, *, pass_on: bool = True) -> None:
+        """Give up a slot. To do so twice changes nothing."""
         lane = self._lanes[ticket.kind]
-        with self._lock:
-            lane.in_flight.discard(ticket)
-            lane.recent.pop(ticket, None)
-            lane.queue.pop(ticket, None)
-        if advance:
+        if lane.in_flight.pop(ticket, None) is not None and pass_on:
             self._advance(lane)
 
-    def _admit(self, lane: _Lane, ticket: Ticket) -> bool:
-        now = time.monotonic()
-        if len(lane.in_flight) >= _SLOTS_PER_LANE:
-            lane.recent = {other: overdue_at for other, overdue_at in lane.recent.items() if overdue_at > now}
-            if len(lane.recent) >= _SLOTS_PER_LANE or sum(len(each.in_flight) for each in self._lanes.values()) >= _MOST_IN_FLIGHT:
-                return False
-        lane.in_flight.add(ticket)
-        lane.recent[ticket] = now + _OVERDUE_AFTER
-        ticket.admitted = True
-        return True
+    def _has_room(self, lane: _Lane) -> bool:
+        newest = list(lane.in_flight.copy().values())[-lane.slots:]
+        if len(newest) < lane.slots:
+            return True
+        overdue = time.monotonic() - newest[0] >= max(_OVERDUE_AFTER, _OVERDUE_FACTOR * self._latency)
+        return overdue and sum(len(each.in_flight) for each in self._lanes.values()) < _MOST_IN_FLIGHT
 
-    def _advance(self, lane: _Lane) -> None:
-        """Notify the calls at the head of the queue that have timed out, or for which there is room."""
-        due = []
-        with self._lock:
-            while lane.queue:
-                head = next(iter(lane.queue))
+    def _advance(self, lane: _Lane) -> bool:
+        """End the calls at the head of the queue that have timed out. Return whether the next one was admitted."""
+        while lane.queue:
+            notify = None
+            with contextlib.suppress(IndexError, ValueError):  # another thread has taken the head
+                head = lane.queue[0]
                 if head.patient:
-                    head.started = max(head.started, self.responded_at)
-                if time.monotonic() < head.started + head.timeout and not self._admit(lane, head):
-                    break
-                due.append(lane.queue.pop(head))
-        for notify in due:
-            notify()
+                    head.started = max(head.started, self._served_at)
+                in_time = time.monotonic() < head.started + head.timeout
+                if in_time and not self._has_room(lane):
+                    return False
+                lane.queue.remove(head)
+                notify = self._waiting.pop(head, None)
+            if notify:
+                if in_time:
+                    lane.in_flight[head], head.admitted = time.monotonic(), True
+                notify()
+                if in_time:
+                    return True
+        return False
+
+    def _start_looking(self) -> None:
+        if self._looking.acquire(blocking=False):
+            try:
+                threading.Thread(target=self._look, daemon=True).start()
+            except RuntimeError:  # too many threads, or the process ends. Calls that end still advance the queue
+                self._looking.release()
 
     def _look(self) -> None:
-        looking = True
-        while looking:
+        while self._waiting:
             time.sleep(_LOOK_EVERY)
-            for lane in self._lanes.values():
-                self._advance(lane)
-            with self._lock:
-                looking = self._looking = any(lane.queue for lane in self._lanes.values())
+            while any([self._advance(lane) for lane in self._lanes.values()]):
+                pass
+        self._looking.release()
+        if self._waiting:
+            self._start_looking()

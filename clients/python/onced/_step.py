@@ -8,6 +8,8 @@ from collections.abc import Callable
 from concurrent import futures
 from typing import Any, TypeVar
 
+from ._threads import JobThread
+
 T = TypeVar("T")
 
 
@@ -29,6 +31,14 @@ class Step(futures.Future[T]):
         except RuntimeError:  # too many threads, or the process ends
             self.run()
         return self
+
+    def finish(self) -> T:
+        """Make the call, and return its result. A thread that nothing interrupts needs no second one."""
+        if isinstance(threading.current_thread(), JobThread):
+            self.run()
+        else:
+            self.start()
+        return self.result()
 
     def run(self) -> None:
         """Make the call in this thread."""

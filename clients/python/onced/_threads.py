@@ -28,9 +28,13 @@ _idle: defaultdict[int, list[Inbox]] = defaultdict(list)
 _busy: defaultdict[int, set[Inbox]] = defaultdict(set)
 
 
+class JobThread(threading.Thread):
+    """The thread of a call of `once_async`. Nothing interrupts it."""
+
+
 def run_to_the_end(task: Task) -> None:
     """Run a task in a thread that keeps the process alive."""
-    threading.Thread(target=task, daemon=False).start()
+    JobThread(target=task, daemon=False).start()
 
 
 def run_as_daemon(task: Task) -> None:
