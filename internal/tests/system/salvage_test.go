@@ -87,6 +87,14 @@ func servedNode(t *testing.T, random *rand.Rand, logStore string) (c *processes,
 	}
 	c.start(0)
 	c.awaitReady()
+	// After a restore, the log's file has another name than that of a new log, as on a node that has run for long.
+	empty := c.must("backup", "-")
+	c.terminate(0)
+	orFatal(t, os.RemoveAll(c.nodes[0].Dir))
+	_, _, err := operate(t, strings.NewReader(empty), "restore", "-", "--data-dir", c.nodes[0].Dir)
+	orFatal(t, err)
+	c.start(0)
+	c.awaitReady()
 	write(true)
 	c.eventually("the keys to expire", func() bool { return applied() > 0 && status.Records.Completed == 0 })
 	c.terminate(0)
