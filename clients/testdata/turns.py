@@ -9,7 +9,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
-from onced import Onced, _slots
+from onced import Onced, Unavailable, _slots
 
 _slots._RESOURCE_SLOTS = _slots._JOB_SLOTS = _slots._MOST_IN_FLIGHT = 1
 
@@ -28,7 +28,7 @@ class Paused(Onced):
 
     async def queue(self, count):
         calls = [asyncio.create_task(self.create_resource_async(n)) for n in range(count)]
-        while not self.begun:
+        while not self.begun or self._cluster._slots()._lanes["resource"].full_at < 0:
             await asyncio.sleep(0.01)
         return calls
 
@@ -51,6 +51,12 @@ class Turns(unittest.IsolatedAsyncioTestCase):
             calls = await onced.queue(8)
             onced.go.set()
             await asyncio.gather(*calls)
+
+    async def test_call_with_a_free_slot_is_sent(self):
+        try:
+            await Onced(sys.argv[1:], timeout="0s").create_resource_async(1)
+        except Unavailable as error:
+            self.assertNotIn("not sent", str(error))
 
     async def test_forked_process_has_its_own_slots(self):
         onced = Paused()

@@ -50,6 +50,7 @@ class _Lane:
     slots: int
     in_flight: dict[Ticket, float] = field(default_factory=dict)  # since when, oldest first
     queue: deque[Ticket] = field(default_factory=deque)
+    full_at: float = -math.inf  # when it was last seen without a free slot
 
 
 class Slots:
@@ -111,7 +112,8 @@ class Slots:
         newest = list(lane.in_flight.copy().values())[-lane.slots:]
         if len(newest) < lane.slots:
             return True
-        overdue = time.monotonic() - newest[0] >= max(_OVERDUE_AFTER, _OVERDUE_FACTOR * self._latency)
+        lane.full_at = time.monotonic()
+        overdue = lane.full_at - newest[0] >= max(_OVERDUE_AFTER, _OVERDUE_FACTOR * self._latency)
         return overdue and sum(len(each.in_flight) for each in self._lanes.values()) < _MOST_IN_FLIGHT
 
     def _advance(self, lane: _Lane) -> bool:
@@ -122,7 +124,8 @@ class Slots:
                 head = lane.queue[0]
                 if head.patient:
                     head.started = max(head.started, self._served_at)
-                in_time = time.monotonic() < head.started + head.timeout
+                # A call that has waited only for its event loop gets a try, however short its timeout is.
+                in_time = time.monotonic() < head.started + head.timeout or lane.full_at < head.started
                 if in_time and not self._has_room(lane):
                     return False
                 lane.queue.remove(head)
