@@ -30,15 +30,16 @@ async def healthy():
     async def short_job(claim):
         return claim.key
 
-    async def bursts():
+    async def creates():
         await burst("long jobs begin", (begun.acquire() for _ in range(500)))
         created = await burst("creates", map(onced.create_resource_async, range(10_000)))
-        got = await burst("gets", (onced.get_resource_async(one.id) for one in created))
-        assert [one.data for one in got] == list(range(10_000))
         over.set()
+        return created
 
-    _, *lost = await asyncio.gather(bursts(), *(onced.once_async(f"python-long-{n}", long_job, lease="20s") for n in range(500)))
+    created, *lost = await asyncio.gather(creates(), *(onced.once_async(f"python-long-{n}", long_job, lease="20s") for n in range(500)))
     assert not any(lost), f"{sum(lost)} leases were lost"
+    got = await burst("gets", (onced.get_resource_async(one.id) for one in created))
+    assert [one.data for one in got] == list(range(10_000))
     keys = [f"python-short-{n}" for n in range(2_000)]
     assert await burst("short jobs", (onced.once_async(key, short_job) for key in keys)) == keys
 
