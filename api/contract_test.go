@@ -29,7 +29,7 @@ func TestWrongPathsAreNotFound(t *testing.T) {
 func TestAnUnknownPathDiffersFromAMissingResource(t *testing.T) {
 	s := newService(t)
 	for path, want := range map[string]bool{"/create/resources/x": true, "/v1/resources": true, "/resources/x": false} {
-		if body := s.send("GET", path, "").wants(404).body; strings.Contains(body, `"unknownPath":true`) != want {
+		if body := s.send("GET", path, "").wants(404).body; strings.Contains(body, `"unknown_path":true`) != want {
 			t.Errorf("%s gets %s", path, body)
 		}
 	}

@@ -108,7 +108,7 @@ func unknownPath(x *exchange) error {
 		x.WriteHeader(http.StatusFound)
 		return nil
 	}
-	return wire.NotFound.WithField("unknownPath", []byte("true"))
+	return wire.NotFound.WithField("unknown_path", []byte("true"))
 }
 
 // checkHost refuses a request in plain text whose Host is neither an IP address nor one of

@@ -1932,7 +1932,7 @@ components:
         resource_id:
           description: "With `duplicate-resource`, and with the 400 to a delete by key: the id of the existing resource."
           type: string
-        unknownPath:
+        unknown_path:
           description: "With `not-found`: the API has no such path, so the response says nothing about any resource. Check the node's address."
           type: boolean
         original_status:

@@ -216,7 +216,7 @@ type problemBody struct {
 	LapsedAt       time.Time `json:"lapsed_at"`
 	Fence          uint64    `json:"fence"`
 	RestoredFence  uint64    `json:"restored_fence"`
-	UnknownPath    bool      `json:"unknownPath"`
+	UnknownPath    bool      `json:"unknown_path"`
 }
 
 // maxProblem is how many bytes of an error answer are read.

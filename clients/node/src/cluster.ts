@@ -167,7 +167,7 @@ function interpret({ method, path, sentAt }: Call, url: URL, { statusCode: statu
   try {
     const body = answer && JSON.parse(answer);
     if (isSuccess(method, path, status, body)) return { status, body, replayed: "idempotent-replayed" in headers, sentAt };
-    if (status === 404 && body.unknownPath && !path.startsWith("/v1/keys/")) return wrongAddress(url.origin + url.pathname);
+    if (status === 404 && body.unknown_path && !path.startsWith("/v1/keys/")) return wrongAddress(url.origin + url.pathname);
   } catch {
     // It is not JSON.
   }

@@ -144,7 +144,7 @@ def _interpret(call: _Call, address: Address, response: http.client.HTTPResponse
         body = json.loads(text) if text else None
         if is_success(call.method, call.path, response.status, body):
             return Reply(response.status, body, "Idempotent-Replayed" in response.headers, call.sent_at)
-        if response.status == 404 and isinstance(body, dict) and body.get("unknownPath") and not call.path.startswith("/v1/keys/"):
+        if response.status == 404 and isinstance(body, dict) and body.get("unknown_path") and not call.path.startswith("/v1/keys/"):
             return wrong_address(f"{address}{address.path}")
     return refusal(response.status, response.headers["Retry-After"], text, str(address))
 
