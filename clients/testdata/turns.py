@@ -58,6 +58,19 @@ class Turns(unittest.IsolatedAsyncioTestCase):
         except Unavailable as error:
             self.assertNotIn("not sent", str(error))
 
+    async def test_call_with_a_free_slot_outlives_its_event_loop(self):
+        onced = Paused()
+        onced.go.set()
+
+        async def main():
+            asyncio.create_task(onced.create_resource_async(0))  # asyncio.run cancels it
+
+        await asyncio.to_thread(asyncio.run, main())
+        for _ in range(3000):
+            if not onced.begun:
+                await asyncio.sleep(0.01)
+        self.assertTrue(onced.begun)
+
     async def test_forked_process_has_its_own_slots(self):
         onced = Paused()
         onced.list_resources(limit=1)  # so that no thread imports a module during the fork

@@ -188,7 +188,7 @@ class Cluster:
     async def in_turn(self, kind: Kind, function: Callable[[], T]) -> T:
         """Queue for a slot without a thread. Then run a function in a thread, and give its first request that slot.
 
-        A call on resources that is cancelled in the queue does not run. A job does, unless its event loop is closed.
+        A call on resources that is cancelled while it waits for a slot does not run. A job does, unless its event loop is closed.
         """
         slots, loop, is_job = self._slots(), asyncio.get_running_loop(), kind == "claim"
         ticket = Ticket(kind, self._timeout, patient=not is_job)
@@ -198,17 +198,21 @@ class Cluster:
         if is_job:
             result.set_running_or_notify_cancel()
 
+        def report(set_outcome: Callable[[Any], None], outcome: object) -> None:
+            if not result.cancelled():
+                set_outcome(outcome)
+
         def run() -> None:
             try:
                 if not (is_job and loop.is_closed()):
-                    result.set_result(context.run(function))
+                    report(result.set_result, context.run(function))
             except BaseException as error:
-                result.set_exception(error)
+                report(result.set_exception, error)
             finally:
                 slots.free(ticket)
 
         def begin() -> None:
-            if not is_job and not result.set_running_or_notify_cancel():
+            if not is_job and not result.set_running_or_notify_cancel() and slots.was_full_for(ticket):
                 return slots.free(ticket, pass_on=False)  # passing it on could recurse through the whole queue
             try:
                 if not ticket.admitted:
@@ -216,7 +220,7 @@ class Cluster:
                 (run_to_the_end if is_job else run_as_daemon)(run)
             except (OncedError, RuntimeError) as error:  # RuntimeError: too many threads, or the process ends
                 slots.free(ticket, pass_on=False)
-                result.set_exception(error)
+                report(result.set_exception, error)
 
         def queue() -> None:
             if slots.queue(ticket, begin):

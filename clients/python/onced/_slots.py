@@ -108,6 +108,10 @@ class Slots:
         if lane.in_flight.pop(ticket, None) is not None and pass_on:
             self._advance(lane)
 
+    def was_full_for(self, ticket: Ticket) -> bool:
+        """Whether a queued call has waited for a slot, and not only for its event loop."""
+        return self._lanes[ticket.kind].full_at >= ticket.started
+
     def _has_room(self, lane: _Lane) -> bool:
         newest = list(lane.in_flight.copy().values())[-lane.slots:]
         if len(newest) < lane.slots:
@@ -125,7 +129,7 @@ class Slots:
                 if head.patient:
                     head.started = max(head.started, self._served_at)
                 # A call that has waited only for its event loop gets a try, however short its timeout is.
-                in_time = time.monotonic() < head.started + head.timeout or lane.full_at < head.started
+                in_time = time.monotonic() < head.started + head.timeout or not self.was_full_for(head)
                 if in_time and not self._has_room(lane):
                     return False
                 lane.queue.remove(head)
