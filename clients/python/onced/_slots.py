@@ -42,6 +42,7 @@ class Ticket:
     timeout: float
     patient: bool = False  # whether each response to another call restarts its timeout while it is queued
     started: float = field(default_factory=lambda: time.monotonic())
+    created: float = field(default_factory=lambda: time.monotonic())  # unlike `started`, it never moves
     admitted: bool = False
 
 
@@ -110,7 +111,7 @@ class Slots:
 
     def was_full_for(self, ticket: Ticket) -> bool:
         """Whether a queued call has waited for a slot, and not only for its event loop."""
-        return self._lanes[ticket.kind].full_at >= ticket.started
+        return self._lanes[ticket.kind].full_at >= ticket.created
 
     def _has_room(self, lane: _Lane) -> bool:
         newest = list(lane.in_flight.copy().values())[-lane.slots:]
