@@ -147,7 +147,6 @@ func TestClients(t *testing.T) {
 		})
 	})
 	t.Run("resources, and a leader that hangs", func(t *testing.T) { testResources(t, languages) })
-	t.Run("bursts", func(t *testing.T) { testBursts(t, direct) })
 	t.Run("sign-ups", func(t *testing.T) { testSignUps(t, direct) })
 	t.Run("kept connections", func(t *testing.T) { testKeptConnections(t, plain, secure, direct) })
 	t.Run("a mute node", func(t *testing.T) { testMuteNode(t, secure, direct) })

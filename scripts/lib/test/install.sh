@@ -65,14 +65,36 @@ provide_caddy() {
 provide_hosts() { provide ip iproute2 && provide iptables iptables && provide mkfs.ext4 e2fsprogs; }
 
 # provide_packer sets PYTHON_PACKER to a Python with pip and hatchling, which packs the
-# Python client. If there is none, it installs Debian's, or without root that of conda-forge.
+# Python client, and with the tools that it is tested under. If there is none, it installs Debian's,
+# or without root that of conda-forge.
 provide_packer() {
-  local dir=$root/.tools/hatchling
+  local dir=$root/.tools/packer
   has_packer() {
     for PYTHON_PACKER in python3 /usr/bin/python3 "$dir/bin/python3"; do
-      "$PYTHON_PACKER" -c 'import pip, hatchling' 2>/dev/null && export PYTHON_PACKER && return
+      "$PYTHON_PACKER" -c 'import pip, hatchling, gevent, vcr' 2>/dev/null && export PYTHON_PACKER && return
     done
   }
-  provide_unless has_packer -- python3-pip python3-hatchling && return
-  micromamba create -qy -p "$dir" -c conda-forge python=3.12 pip hatchling >/dev/null 2>&1 && has_packer
+  provide_unless has_packer -- python3-{pip,hatchling,gevent,vcr} && return
+  micromamba create -qy -p "$dir" -c conda-forge python=3.12 pip hatchling gevent vcrpy >/dev/null 2>&1 && has_packer
+}
+
+provide_node() { provide npm nodejs npm && node -e 'process.exitCode = parseInt(process.versions.node) < 20 ? 1 : 0'; }
+
+# provide_modules installs the npm packages of the directory $1, unless they are up to date.
+provide_modules() { [[ $1/node_modules/.package-lock.json -nt $1/package-lock.json ]] || (cd "$1" && npm ci --no-audit --no-fund); }
+
+# provide_languages prepares for the Node and Python clients. It adds each language to the caller's
+# variable "here", or else what it lacks to "missing".
+provide_languages() {
+  if provide_node; then
+    here+=' node'
+    provide_modules clients/node || return 1
+  else
+    missing+=' (Node 20 or newer, with npm)'
+  fi
+  if provide python3 python3 && python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))' && provide_packer; then
+    here+=' python'
+  else
+    missing+=' (Python 3.10 or newer, with pip, hatchling, gevent and vcrpy)'
+  fi
 }

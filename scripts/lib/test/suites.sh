@@ -122,7 +122,7 @@ check_system() {
   provide chromium chromium || true
   provide_hosts || true
   with_race go build -race -o "$results/raced/onced" ./cmd/onced &&
-    GORACE=atexit_sleep_ms=0 SCRIPTS_ONCED=$results/raced/onced packages -parallel 4 -timeout 20m ./internal/tests/system
+    GORACE=atexit_sleep_ms=0 SCRIPTS_ONCED=$results/raced/onced packages -skip "$bursts" -parallel 4 -timeout 20m ./internal/tests/system
 }
 
 check_tools() (
@@ -224,15 +224,9 @@ check_chaos() {
 # not installed.
 check_clients() {
   local here='' missing=''
-  if provide npm nodejs npm && node -e 'process.exitCode = parseInt(process.versions.node) < 20 ? 1 : 0'; then here+=' node'; else missing+=' (Node 20 or newer, with npm)'; fi
-  if [[ -n $here ]]; then
-    (cd clients/node && npm ci --no-audit --no-fund) || return 1
+  provide_languages || return 1
+  if [[ $here == *node* ]]; then
     clients/node/node_modules/.bin/oxlint --deny-warnings clients/node/src clients/node/*.mjs examples/{express,knex,drizzle}/shop.mjs tools/cmd/onced-bench/callers || return 1
-  fi
-  if provide python3 python3 && python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))' && provide_packer; then
-    here+=' python'
-  else
-    missing+=' (Python 3.10 or newer, with pip and hatchling)'
   fi
   if provide mypy mypy python3-typeshed; then
     mypy --strict --cache-dir=/dev/null clients/python/onced || return 1
@@ -245,8 +239,20 @@ check_clients() {
     missing+=' (flake8)'
   fi
   if [[ -n $here ]]; then
-    ONCED_CLIENTS=$here packages -count=1 ./clients || return 1
+    ONCED_CLIENTS=$here packages -count=1 -skip "$bursts" ./clients || return 1
   fi
+  [[ -z $missing ]] || {
+    echo "missing:$missing"
+    return $not_run
+  }
+}
+
+# Each library completes thousands of concurrent calls, with 1,024 open files and its default timeout.
+bursts='^Test(Bursts|TheGoLibraryCompletesBurstsWith1024Files)$'
+check_bursts() {
+  local here='' missing=''
+  provide_languages || return 1
+  ONCED_CLIENTS=$here packages -count=1 -p 1 -run "$bursts" ./clients ./internal/tests/system || return 1
   [[ -z $missing ]] || {
     echo "missing:$missing"
     return $not_run
@@ -264,7 +270,7 @@ check_ledger() (
   provide_unless has_fastapi 'import psycopg_pool, psycopg2, asyncpg, greenlet, uvicorn, jwt, fastapi, django, sqlalchemy, stripe' -- \
     python3-{fastapi,uvicorn,psycopg,psycopg-pool,psycopg2,asyncpg,greenlet,jwt,django,sqlalchemy,stripe} ||
     wanted+=(python=3.12 fastapi-core uvicorn psycopg psycopg-pool psycopg2 asyncpg greenlet pyjwt django sqlalchemy stripe)
-  provide npm nodejs npm && node -e 'process.exitCode = parseInt(process.versions.node) < 20 ? 1 : 0' || wanted+=(nodejs=22)
+  provide_node || wanted+=(nodejs=22)
   provide javac default-jdk-headless || wanted+=(openjdk=17)
   provide curl curl || wanted+=(curl)
   if ((${#wanted[@]} > 0)); then # not root: take them from conda-forge
@@ -281,7 +287,7 @@ check_ledger() (
     }
   fi
   for dir in clients/node examples/{express,knex,drizzle}; do
-    [[ $dir/node_modules/.package-lock.json -nt $dir/package-lock.json ]] || (cd "$dir" && npm ci --no-audit --no-fund) || return 1
+    provide_modules "$dir" || return 1
   done
   cd examples/ledger && CI=true JDBC_JAR=$jar packages -count=1 -parallel 16 ./...
 )
