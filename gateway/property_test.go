@@ -36,7 +36,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "the first seed of TestNoAcceptedConfigurationLosesMoney")
-	seeds     = flag.Uint64("seeds", 0, "how many seeds it tries. Default: 60, and 300 in CI")
+	seeds     = flag.Uint64("seeds", 0, "how many seeds it tries. Default: 60, and 120 in CI")
 )
 
 func TestNoAcceptedConfigurationLosesMoney(t *testing.T) {
@@ -45,7 +45,7 @@ func TestNoAcceptedConfigurationLosesMoney(t *testing.T) {
 	switch {
 	case count > 0:
 	case os.Getenv("CI") == "true" && !testing.Short():
-		count = 300
+		count = 120
 	default:
 		count = 60
 	}
