@@ -3,6 +3,7 @@ package raftfix
 import (
 	"context"
 	"errors"
+	"reflect"
 
 	"github.com/hashicorp/raft"
 )
@@ -21,6 +22,15 @@ var ErrStopped = errors.New("node is stopping")
 // Await returns the error of a future, that of ctx, or ErrStopped once stopped is closed.
 // Future.Error alone may never return when raft shuts down (hashicorp/raft#498).
 func Await(ctx context.Context, f raft.Future, stopped <-chan struct{}) error {
+	// Error also returns once the future's ShutdownCh is closed, which raft leaves nil. Otherwise the
+	// goroutine below could stay forever. The field is exported, but the types that have it are not.
+	if v := reflect.Indirect(reflect.ValueOf(f)); v.Kind() == reflect.Struct {
+		if field := v.FieldByName("ShutdownCh"); field.CanSet() && field.IsNil() {
+			returned := make(chan struct{})
+			defer close(returned)
+			field.Set(reflect.ValueOf(returned))
+		}
+	}
 	ch := make(chan error, 1)
 	go func() { ch <- f.Error() }()
 	select {
