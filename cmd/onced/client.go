@@ -75,7 +75,7 @@ type problem struct {
 	Title       string `json:"title"`
 	Status      int    `json:"status"`
 	Detail      string `json:"detail"`
-	ResourceID  string `json:"resource_id"` // the resource that has the unique value already
+	ResourceID  string `json:"resource_id"`  // the resource that has the unique value already
 	UnknownPath bool   `json:"unknown_path"` // a 404 for the path, not for what it names
 	cutOff      bool   // the node is cut off from its peers. Set only for a nodeRequest with failover
 }
