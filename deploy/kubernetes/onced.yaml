@@ -44,7 +44,7 @@ metadata:
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.8.0"
-  annotations: {onced/pods: "49909afe9a4b4fb60702085788614f778e92beb74458567b547a0d71b4d0b658"} # shows the chart whether an upgrade replaces pods
+  annotations: {onced/pods: "5eb916412450f2ca65e4a30873b67f62c74ca37688d9807d6f06b284b6982bd7"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
   replicas: 3
