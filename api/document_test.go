@@ -2,6 +2,8 @@ package api
 
 import (
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -53,6 +55,10 @@ func (s *service) documented(r *http.Request) *openapi3filter.RequestValidationI
 	}
 }
 
+// checkedResponses has the hashes of the responses that were checked. The validator compiles its schema at
+// each call, and some tests get the same response a thousand times.
+var checkedResponses sync.Map
+
 // checkDocumented checks an answer against openapi.yaml. Fuzz tests turn this off (unchecked).
 func (s *service) checkDocumented(r *http.Request, a *answer) {
 	s.t.Helper()
@@ -61,6 +67,10 @@ func (s *service) checkDocumented(r *http.Request, a *answer) {
 	}
 	call := s.documented(r)
 	if call == nil {
+		return
+	}
+	response := sha256.Sum256(fmt.Appendln(nil, r.Method, call.Route.Path, a.status, a.header, a.body))
+	if _, checked := checkedResponses.LoadOrStore(response, true); checked {
 		return
 	}
 	err := openapi3filter.ValidateResponse(context.Background(), &openapi3filter.ResponseValidationInput{
