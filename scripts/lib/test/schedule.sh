@@ -26,7 +26,7 @@ perform() {
     mkdir "$results/$check" 2>/dev/null || continue # another perform has started this check
     watch "$check" >/dev/null &
     watcher=$!
-    { time "check_$check" >"$results/$check.out" 2>&1; } 2>"$results/$check.time"
+    (time "check_$check" >"$results/$check.out" 2>&1) 2>"$results/$check.time" # a subshell, or other lanes would count
     status=$?
     { kill $watcher && wait $watcher; } 2>/dev/null
     read -r elapsed user system < <(tail -n 1 "$results/$check.time")
