@@ -93,7 +93,7 @@ type cli struct {
 	Status   statusCmd   `cmd:"" help:"Show the health of a cluster's nodes and gateways."`
 	Key      keyCmd      `cmd:"" help:"Inspect, claim, resolve and delete idempotency keys."`
 	Node     nodeCmd     `cmd:"" help:"List, add and remove nodes, and transfer leadership."`
-	Resource resourceCmd `cmd:"" help:"Create, get, find, list, delete and import resources, the JSON documents of POST /create."`
+	Resource resourceCmd `cmd:"" help:"Create, get, find, list (export), delete and import resources, the JSON documents of POST /create."`
 	Backup   backupCmd   `cmd:"" help:"Write a consistent backup of the cluster's data to a file."`
 	Restore  restoreCmd  `cmd:"" help:"Restore a backup into an empty data directory, before the node's first start."`
 	Cert     certCmd     `cmd:"" help:"Create and rotate the cluster's certificate authority (CA)."`

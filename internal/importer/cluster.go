@@ -85,6 +85,9 @@ func (o *Outcome) refuse(err error) error {
 		return err
 	case e.Is(client.ErrForbidden) && o.Namespace != "":
 		return errors.New("an export of all namespaces needs an operator: pass the cluster file with --tls, or an operator's token")
+	case e.Is(client.ErrDuplicateResource) && e.ResourceID == o.OldID:
+		o.Result, o.DuplicateOf = Duplicate, e.ResourceID
+		o.Error = "the exported resource itself has the unique value, so no copy was made: keep that resource"
 	case e.Is(client.ErrDuplicateResource):
 		o.Result, o.DuplicateOf = Duplicate, e.ResourceID
 		o.Error = fmt.Sprintf("a unique value was taken by %s. The key replays this 409, so after you have removed the conflict, %s", e.ResourceID, newKeyAdvice)
@@ -109,15 +112,12 @@ func ExplainRelease(err error) error {
 
 var unknownNamespace = regexp.MustCompile(`query parameter "(namespace|all_namespaces)" is not known`)
 
-// expiry returns when the key of a record that the cluster has responded to expires.
-func (c *Cluster) expiry(ctx context.Context, r record) (time.Time, error) {
+// keyOf returns the key of a record that the cluster has responded to.
+func (c *Cluster) keyOf(ctx context.Context, r record) (*client.Record, error) {
 	ctx, nodes := c.in(ctx, r.namespace)
 	key, err := nodes.Get(ctx, r.key, "")
 	if errors.Is(err, client.ErrKeyUnknown) { // it has expired already
-		return time.Now(), nil
+		return &client.Record{ExpiresAt: time.Now()}, nil
 	}
-	if err != nil {
-		return time.Time{}, err
-	}
-	return key.ExpiresAt, nil
+	return key, err
 }

@@ -88,6 +88,7 @@ func (i Import) Run(ctx context.Context, input io.Reader) error {
 	}
 	if running.Err() != nil { // do not wait for read, which a pipe may block
 		report.tick()
+		report.say("Records that were in flight have no line in the output, and may be stored too.")
 		if report.pastDeadline {
 			return report.end(fmt.Errorf("the import is incomplete: %v. Import only the lines that got no id", context.Cause(running)))
 		}
@@ -98,7 +99,7 @@ func (i Import) Run(ctx context.Context, input io.Reader) error {
 
 // Incomplete returns the error of a run that cannot go on.
 func Incomplete(cause error) error {
-	return fmt.Errorf("the import is incomplete: %v. Run the same command again to finish it", ExplainRelease(cause))
+	return fmt.Errorf("the import is incomplete: %v. Run the same command again, once the cause is removed", ExplainRelease(cause))
 }
 
 // read hands each record to a caller, and to the queue.

@@ -123,6 +123,9 @@ func TestSuccessMeansThatEveryRecordIsStoredNow(t *testing.T) {
 		const ann, twin = `{"email":"a"}`, `{"email":"a","twin":true}`
 		r.run(true, "1 created, 1 already imported", lines(ann, ann))
 		id := r.outcomes[0].ID
+		r.run(false, "keep that resource", lines(`{"id":"`+id+`","data":`+ann+`}`))
+		r.run(true, "Namespace: default", lines(ann))
+		r.run(true, "the input is empty", lines(""))
 		r.run(false, "1 duplicate", lines(twin))
 		if o := r.outcomes[0]; o.ID != "" || o.DuplicateOf != id {
 			t.Errorf("the duplicate of %s is %+v", id, o)

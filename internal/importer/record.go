@@ -79,7 +79,7 @@ func (p *parser) parse(text []byte) (record, error) {
 		return record{}, errors.New("the record " + wire.JSONMistake(err))
 	}
 	if canonical[0] != '{' && p.format != Documents {
-		return record{}, fmt.Errorf("the record %.40s is not a JSON object: to store such values, pass --format documents", canonical)
+		return record{}, fmt.Errorf("the record %.40s is not a JSON object: convert CSV to JSON first, or, to store such values as they are, pass --format documents", canonical)
 	}
 	found, fields := document, map[string]json.RawMessage(nil)
 	if p.format != Documents && p.shape != document {

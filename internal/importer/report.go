@@ -84,12 +84,17 @@ func (r *report) await(j *job) {
 }
 
 func (r *report) learnDeadline(ctx context.Context, rec record) {
-	switch expiry, err := r.Cluster.expiry(ctx, rec); {
-	case err != nil:
+	key, err := r.Cluster.keyOf(ctx, rec)
+	if err != nil {
 		r.say("Warning: a second run is safe only within the nodes' --ttl, and the deadline could not be read: %v.", err)
-	case r.deadline.IsZero() || r.deadline.Sub(expiry) > time.Second:
-		r.deadline = expiry
-		r.say("This import is safe to run again until %s, when its first keys expire.", expiry.Local().Format(time.RFC3339))
+		return
+	}
+	if r.deadline.IsZero() && rec.namespace == "" && key.Namespace != "" { // an operator's is rarely the application's
+		r.say("Namespace: %s (see --namespace).", key.Namespace)
+	}
+	if r.deadline.IsZero() || r.deadline.Sub(key.ExpiresAt) > time.Second {
+		r.deadline = key.ExpiresAt
+		r.say("This import is safe to run again until %s, when its first keys expire.", r.deadline.Local().Format(time.RFC3339))
 	}
 }
 
@@ -127,7 +132,10 @@ var fieldWithObjects = regexp.MustCompile(`":\s*\[\s*\{`)
 func (r *report) end(err error) error {
 	r.tick()
 	if r.total == 1 && r.first != nil && r.first.format == Documents && fieldWithObjects.Match(r.first.data) {
-		r.say("Warning: the whole input is ONE record. If a field such as users holds the records, import the output of `jq -c '.users[]' FILE` instead.")
+		r.say("Warning: the whole input is ONE record. If a field such as users holds the records, delete that resource, and import the output of `jq -c '.users[]' FILE` instead.")
+	}
+	if r.total == 0 && err == nil {
+		r.say("Warning: the input is empty, so nothing was imported.")
 	}
 	if r.total > 0 || err == nil {
 		r.say("%s.", r.summary())
