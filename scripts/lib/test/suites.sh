@@ -82,14 +82,13 @@ unraced+='|HashIndexHoldsWhatAMap|ACustomerPaysOnce|ABodyThatUnfolds|OfEachRelea
 # listed prints the directories of this module's packages that grep -E selects.
 listed() { go list ./... | grep -E "$@" | xargs go list -f '{{.Dir}}'; }
 
-# race_listed N GREP_ARGUMENT... tests the packages that listed prints, N at a time.
+# race_listed GREP_ARGUMENT... tests the packages that listed prints, two at a time.
 race_listed() {
-  local dirs status=0 at_once=$1
-  shift
+  local dirs status=0
   read_lines dirs < <(listed "$@")
-  with_race packages -race -skip "$unraced" -p "$at_once" -parallel 4 -timeout 20m "${dirs[@]}" || status=1
+  with_race packages -race -skip "$unraced" -p 2 -parallel 4 -timeout 20m "${dirs[@]}" || status=1
   read_lines dirs < <(find "${dirs[@]}" -maxdepth 1 -name '*_test.go' -exec grep -lE "^func Test.*($unraced)" {} + | sed 's|/[^/]*$||' | sort -u)
-  ((${#dirs[@]} == 0)) || packages -run "$unraced" -p "$at_once" "${dirs[@]}" || status=1
+  ((${#dirs[@]} == 0)) || packages -run "$unraced" -p 2 "${dirs[@]}" || status=1
   return $status
 }
 
@@ -98,13 +97,13 @@ check_tests() (
   provide_hosts || true
   lower_priority 5
   local modules=(. tools)
-  each_module race_listed 2 -v "$with_clusters|$drivers|$with_own_check"
+  each_module race_listed -v "$with_clusters|$drivers|$with_own_check"
 )
 
 check_clusters() {
   provide nginx nginx-light || true # if it cannot be installed, the test that needs it says so
   local status=0 modules=(. tools)
-  each_module race_listed 1 "$with_clusters" || status=1
+  each_module race_listed "$with_clusters" || status=1
   # The database and the frameworks take minutes to build with the race detector.
   (cd examples/payments && packages ./...) || status=1
   (cd examples/frameworks && packages ./...) || status=1

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 
 	"github.com/onced/onced/fsm"
+	_ "github.com/onced/onced/internal/tests/virtual" // its race.go keeps the race detector from crashing
 )
 
 var (
