@@ -82,7 +82,8 @@ scripts/cluster down --wipe
 	}
 }
 
-// Two nodes that are clusters of their own create a resource each.
+// Two nodes that are clusters of their own create a resource each. The load runs until its column DIFFERED
+// shows that, since the library avoids a node that has seemed to hang for some seconds.
 func TestTheLoadFailsIfResponsesDiffer(t *testing.T) {
 	t.Parallel()
 	raft := freePorts()
@@ -92,7 +93,13 @@ onced=%q
 "$onced" serve --data-dir "$ONCED_CLUSTER_DIR/2" --http-addr 127.0.0.1:8002 --raft-addr 127.0.0.1:%d & two=$!
 "$onced" status --addr 127.0.0.1:8001 --wait 90s
 "$onced" status --addr 127.0.0.1:8002 --wait 90s
-go run ./examples/load --nodes 127.0.0.1:8001,127.0.0.1:8002 --for 1s --clients 1 2>&1 || echo "status $?"
+load=$ONCED_CLUSTER_DIR/load
+go build -o "$load" ./examples/load
+"$load" --nodes 127.0.0.1:8001,127.0.0.1:8002 --for 2m --clients 1 >"$load.out" 2>&1 & running=$!
+until grep -qE ' ms +[0-9]+ +[1-9][0-9]*$' "$load.out"; do kill -0 $running; sleep 0.1; done
+kill -INT $running
+wait $running || echo "status $?" >>"$load.out"
+cat "$load.out"
 kill $one $two
 `, built(t, binary), raft, raft+1)}})[0]
 	if !regexp.MustCompile(`(?s)\nFAIL: .* and [1-9]\d* got differing responses.*the responses differ for key .*\nstatus 1\n`).MatchString(printed) {
