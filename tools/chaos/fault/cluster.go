@@ -65,6 +65,8 @@ type Node struct {
 	replacements int
 	// mayBeDamaged is set while damagedVoter lets the node run on. It may never be ready then.
 	mayBeDamaged bool
+	// withoutPower has what the node logged between each power cut and its death. See Panic.
+	withoutPower []logRange
 }
 
 // API returns the base URL of the node's API.

@@ -96,6 +96,7 @@ func (f *injection) crash(ctx context.Context, nodes ...*Node) error {
 		return f.kill(ctx, nodes...)
 	}
 	for _, n := range nodes {
+		cutAt := n.LogSize()
 		if err := n.Disk.CutPower(); err != nil {
 			return err
 		}
@@ -103,6 +104,7 @@ func (f *injection) crash(ctx context.Context, nodes ...*Node) error {
 			if err := n.Kill(ctx); err != nil { // it is still up if the kill below failed
 				return err
 			}
+			n.withoutPower = append(n.withoutPower, logRange{cutAt, n.LogSize()})
 			lost, err := n.Disk.Restore(ctx)
 			if lost > 0 {
 				f.addEvidence("%s lost %d bytes that it had not synced", n.Name(), lost)

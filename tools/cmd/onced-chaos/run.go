@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -260,18 +259,15 @@ func (r *activeRun) terminate(ctx context.Context) {
 	}
 }
 
-// findCrashes looks for nodes that crashed. It searches their logs for what Go's runtime
-// prints then. A node that exits on purpose logs the reason in another form.
+// findCrashes reports each node that has panicked.
 func (r *activeRun) findCrashes() error {
 	for _, node := range r.cluster.Nodes {
-		log, err := os.ReadFile(node.Log)
+		said, err := node.Panic()
 		if err != nil {
-			return fmt.Errorf("read log of %s: %w", node.ID, err)
+			return err
 		}
-		for _, sign := range []string{"\npanic: ", "\nfatal error: ", "\nSIG"} {
-			if at := bytes.Index(log, []byte(sign)); at >= 0 {
-				r.fail("%s fell over: %.200s", node.ID, log[at+1:])
-			}
+		if said != "" {
+			r.fail("%s fell over: %.200s", node.ID, said)
 		}
 	}
 	return nil
