@@ -156,11 +156,10 @@ func TestClients(t *testing.T) {
 	}
 }
 
+// installNode packs the Node client, and installs it into dir. scripts/test has run npm ci.
 func installNode(dir string) error {
-	for _, command := range [][]string{{"npm", "ci"}, {"npm", "pack", "--pack-destination", dir}} {
-		if _, err := execute("node", nil, command...); err != nil {
-			return err
-		}
+	if _, err := execute("node", nil, "npm", "pack", "--pack-destination", dir); err != nil {
+		return err
 	}
 	archives, err := filepath.Glob(dir + "/onced-*.tgz")
 	if err != nil || len(archives) != 1 {

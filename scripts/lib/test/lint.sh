@@ -38,7 +38,7 @@ check_staticcheck() {
 }
 
 # The rules of these two are tables in internal/tests/layout.
-check_imports() { go test -vet=off -run '^TestImports' ./internal/tests/layout; }
+check_imports() { roomy go test -vet=off -run '^TestImports' ./internal/tests/layout; }
 check_purity() { go test -vet=off -run '^TestPure' ./internal/tests/layout; }
 
 check_shellcheck() {

@@ -78,6 +78,7 @@ unraced='HasMoved|HaveAllMoved|DamagedFilesAreFound|ReadingBackMayBeCutOff|TheSt
 unraced+='|EveryFlag|OfARouteIsChecked|WhatIsAroundAValue|TheDigestHasEverySetting|OpensAfterEachBatch'
 unraced+='|ARouteIsCheapToCheck|RoutesHaveALimit|NoFileIsReadWithoutEnd'
 unraced+='|HashIndexHoldsWhatAMap|ACustomerPaysOnce|ABodyThatUnfolds|OfEachReleaseAreDeleted|OfEachReleaseOpensWhole'
+unraced+='|ReleasesAreBuilt'
 
 # listed prints the directories of this module's packages that grep -E selects.
 listed() { go list ./... | grep -E "$@" | xargs go list -f '{{.Dir}}'; }
