@@ -25,6 +25,10 @@ each_module() {
   return $status
 }
 
+# download_modules fetches what the product's tests and the quick start need. If that fails, the check that
+# needs the module says why.
+download_modules() { { go list -deps -test ./... && go list -C tools -deps ./cmd/onced-chaos; } >/dev/null 2>&1; }
+
 # with_race runs a command that builds with the race detector, which needs a C compiler. The C
 # code itself need not be fast.
 with_race() {

@@ -17,12 +17,14 @@ tell() { echo "$*" >&3; }
 # fail reports a failure at once. It is repeated at the end, where a long output cannot hide it.
 fail() { echo "FAIL $*" | tee -a "$results/failures" >&3; }
 
+is_chosen() { [[ " ${chosen[*]} " == *" $1 "* ]]; }
+
 # perform runs the given checks that were chosen and have not started yet, and prints the
 # result and the time of each. The lanes compete, so the CPU time says better what a check costs.
 perform() {
   local check status took watcher elapsed user system TIMEFORMAT='%0R %0U %0S'
   for check in "$@"; do
-    [[ " ${chosen[*]} " == *" $check "* ]] || continue
+    is_chosen "$check" || continue
     mkdir "$results/$check" 2>/dev/null || continue # another perform has started this check
     watch "$check" >/dev/null &
     watcher=$!

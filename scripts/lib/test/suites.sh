@@ -11,8 +11,12 @@ short_product() { short_tests "$@" -p 3 ./internal/tests/system ./cluster ./clie
 # itself. It leaves out the rest of the README, which builds the demo and an example's database.
 check_product() {
   provide_hosts || true
-  local status=0
+  local status=0 compiler
+  # The quick start often waits. Those moments go to compiling the other tests, as far as that gets.
+  GOGC=300 GOTMPDIR=$results nice -n 19 go list -test -export ./... >/dev/null 2>&1 3>&- &
+  compiler=$!
   short_tests -run '^TestTheQuickStartCanBePasted$' ./internal/tests/system || status=1
+  { kill $compiler && wait $compiler; } 2>/dev/null
   short_product -skip '^TestThe(QuickStart|Readme)CanBePasted$' || status=1
   return $status
 }
