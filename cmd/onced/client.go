@@ -137,8 +137,8 @@ type nodeRequest struct {
 // repeatableCall matches the writes that may be sent twice.
 var repeatableCall = regexp.MustCompile(`^(POST /v1/keys/[^/]+/(claim|renew|complete|release|fail|cancel)|POST /create|DELETE /resources/.+)$`)
 
-// probeTimeout is how long a node may take to say whether it is ready.
-const probeTimeout = time.Second
+// probeTimeout is how long a node may take to say whether it is ready, or which cluster it belongs to. Tests raise it.
+var probeTimeout = time.Second
 
 // bestFirst returns the addresses in the order in which they are tried. It asks one node after
 // another until one is ready, and not cut off from its peers. The nodes before that one go to the

@@ -112,7 +112,7 @@ func TestEachCommandIsOneCall(t *testing.T) {
 		"token rotate shop":                                       `POST /v1/tokens/shop/rotate {"overlap":"24h"}`,
 		"token revoke shop":                                       `DELETE /v1/tokens/shop`,
 		"node list":                                               `GET /v1/cluster`,
-		"status --wait 1s":                                        `GET /v1/cluster`,
+		"status --wait 1m":                                        `GET /v1/cluster`,
 		"status --json":                                           `GET /v1/cluster`,
 		"key complete k --fence 7 --status 200 --header Content-Type:text/plain --header Link:a --header Link:b --body hello": `POST /v1/keys/k/complete {"fence":7,"response":{"body":"hello","headers":{"Content-Type":["text/plain"],"Link":["a","b"]},"status":200}}`,
 		"key complete k --fence 7 --status 200 --body @-":                                                                     `POST /v1/keys/k/complete {"fence":7,"response":{"body_base64":"/w==","status":200}}`,

@@ -21,6 +21,7 @@ const patience = 45 * time.Second
 // TestMain stops a test that calls `onced serve` in this process. That command executes itself again
 // at its start, which would start all tests again. Tests with processes are in internal/tests/system.
 func TestMain(m *testing.M) {
+	probeTimeout = patience // or a stalled machine would change which node a command asks
 	const inProcess = "TESTED_IN_PROCESS"
 	pid := strconv.Itoa(os.Getpid())
 	if os.Getenv(inProcess) == pid {

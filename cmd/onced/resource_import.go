@@ -63,7 +63,7 @@ func (c *resourceImportCmd) connect(s *session) (*importer.Cluster, error) {
 	if _, err := c.page(s, url.Values{"limit": {"1"}}); err != nil {
 		return nil, importer.Incomplete(err)
 	}
-	if err := c.checkOneCluster(s.ctx, 5*compareTimeout); err != nil {
+	if err := c.checkOneCluster(s.ctx, 5*probeTimeout); err != nil {
 		return nil, fmt.Errorf("nothing was imported: %w", err)
 	}
 	transport := &http.Transport{DialContext: (&net.Dialer{Timeout: 2 * time.Second}).DialContext, TLSHandshakeTimeout: 5 * time.Second, MaxIdleConnsPerHost: importer.Callers}

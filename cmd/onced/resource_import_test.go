@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/onced/onced/internal/tests/loopback"
 )
@@ -45,8 +44,6 @@ func TestManyRecordsInOneResourceGetANote(t *testing.T) {
 }
 
 func TestTwoClustersInOneListAreNoticed(t *testing.T) {
-	defer func(was time.Duration) { compareTimeout = was }(compareTimeout)
-	compareTimeout = time.Minute
 	a, b := newResourceRig(t), newResourceRig(t)
 	one := loopback.Refusing(t) + "," + a.addr + "," + a.listen(a.api.ServeHTTP)
 	both := &resourceRig{T: t, addr: one + "," + b.addr}

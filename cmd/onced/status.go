@@ -40,7 +40,7 @@ func (c *statusCmd) Run(s *session) error {
 		}
 	}
 	compared := make(chan error, 1)
-	go func() { compared <- c.checkOneCluster(s.ctx, compareTimeout) }()
+	go func() { compared <- c.checkOneCluster(s.ctx, probeTimeout) }()
 	answer, status, err := c.status(s.ctx)
 	for err == nil && clusterFault(status) != nil && sleep(waiting, pollEvery) {
 		answer, status, err = c.status(s.ctx)
@@ -360,7 +360,7 @@ var sleep = engine.Sleep
 func (c *statusCmd) awaitReady(ctx context.Context) error {
 	var firstCluster string
 	for _, addr := range c.Addr {
-		one := target{reach: reach{[]string{addr}, time.Second}, credentials: c.credentials}
+		one := target{reach: reach{[]string{addr}, probeTimeout}, credentials: c.credentials}
 		last := errors.New("no response")
 		for {
 			err := one.call(ctx, http.MethodGet, "/readyz", nil, nil, nil)
@@ -396,9 +396,6 @@ func (c *statusCmd) awaitReady(ctx context.Context) error {
 func differentClusters(a, b string) error {
 	return fmt.Errorf("%s and %s belong to different clusters, so the same key could run once in each: check that every node was first started with the same --peers", a, b)
 }
-
-// compareTimeout is how long `onced status` waits for each node to name its cluster. Tests raise it.
-var compareTimeout = time.Second
 
 // checkOneCluster asks all nodes of --addr at once, and returns an error if two name different clusters.
 // A node that names none in time does not count. A client token may not ask, but other clusters refuse it.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -116,11 +117,42 @@ func TestStatusWaitsUntilTheClusterIsWhole(t *testing.T) {
 	}
 }
 
+// manualDeadline is a context whose deadline passes when the test closes its channel.
+type manualDeadline struct {
+	context.Context
+	passed chan struct{}
+}
+
+func (d manualDeadline) Done() <-chan struct{} { return d.passed }
+
+func (d manualDeadline) Err() error {
+	select {
+	case <-d.passed:
+		return context.DeadlineExceeded
+	default:
+		return nil
+	}
+}
+
+// The wait ends during the second request, so the command has read one response. In forming.txtar, of
+// internal/tests/system, it ends by the clock.
 func TestStatusWaitSaysWhatItWaitedFor(t *testing.T) {
-	s := newStandIn(t, 503, `{"type":"urn:onced:unavailable","detail":"still forming"}`)
-	_, err := s.onced(t, "", "status", "--wait", "1s")
-	if want := s.addr() + " is not ready after 1s: unavailable: still forming (503)"; err == nil || err.Error() != want {
-		t.Errorf("got %v, want %s", err, want)
+	deadline := manualDeadline{context.Background(), make(chan struct{})}
+	var asked atomic.Int32
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if asked.Add(1) == 2 {
+			close(deadline.passed)
+			<-r.Context().Done()
+		}
+		w.WriteHeader(http.StatusServiceUnavailable)
+		io.WriteString(w, `{"type":"urn:onced:unavailable","detail":"still forming"}`)
+	}))
+	defer s.Close()
+	addr := s.Listener.Addr().String()
+	var stderr bytes.Buffer
+	err := run(deadline, []string{"status", "--wait", "1m", "--addr", addr}, nil, io.Discard, &stderr)
+	if want := addr + " is not ready after 1m0s: unavailable: still forming (503)"; err == nil || err.Error() != want || stderr.Len() > 0 {
+		t.Errorf("got %v and %q, want %s", err, &stderr, want)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 )
 
 func TestACommandAsksWithTheTokenItIsGiven(t *testing.T) {
@@ -63,8 +64,6 @@ func TestACommandAsksWithTheTokenItIsGiven(t *testing.T) {
 
 // TestATokenInPlainTextGetsAWarning runs commands that are cancelled before they connect.
 func TestATokenInPlainTextGetsAWarning(t *testing.T) {
-	interrupted, cancel := context.WithCancel(t.Context())
-	cancel()
 	t.Setenv(tokenVariable, "onced_a_variable")
 	for _, tc := range []struct {
 		args  string
@@ -75,10 +74,14 @@ func TestATokenInPlainTextGetsAWarning(t *testing.T) {
 		{"--addr http://n1:8001 --insecure", false},
 		{"--addr https://n1:8001,localhost:8001,[::1]:8001", false},
 	} {
-		var stderr bytes.Buffer
-		err := run(interrupted, append([]string{"key", "get", "k"}, strings.Fields(tc.args)...), nil, new(bytes.Buffer), &stderr)
-		if got := stderr.String(); err == nil || strings.HasPrefix(got, "Warning: the token is sent to ") != tc.warns {
-			t.Errorf("%s: warned %q (%v), want a warning: %t", tc.args, got, err, tc.warns)
-		}
+		synctest.Test(t, func(t *testing.T) { // an interrupted command has only a second to read its flags
+			interrupted, cancel := context.WithCancel(t.Context())
+			cancel()
+			var stderr bytes.Buffer
+			err := run(interrupted, append([]string{"key", "get", "k"}, strings.Fields(tc.args)...), nil, new(bytes.Buffer), &stderr)
+			if got := stderr.String(); err == nil || strings.HasPrefix(got, "Warning: the token is sent to ") != tc.warns {
+				t.Errorf("%s: warned %q (%v), want a warning: %t", tc.args, got, err, tc.warns)
+			}
+		})
 	}
 }
