@@ -122,18 +122,26 @@ func TestTheMetricsMove(t *testing.T) {
 		return all
 	}
 	before := sum()
+	rounds := 0
+	write := func() {
+		rounds++
+		for i := range c.nodes {
+			c.mustCreate(i, fmt.Sprintf("created-%d-%d", rounds, i), "1")
+			c.call(i, "POST", fmt.Sprintf("/v1/keys/lapses-%d-%d/claim", rounds, i), `{"lease":"100ms","on_lapse":"block"}`)
+			c.call(i, "POST", fmt.Sprintf("/v1/keys/stands-%d-%d/claim", rounds, i), `{"lease":"1h"}`)
+		}
+	}
+	// The writes go on during the wait: a leader that is deposed before it sees its entry applied does not count it.
 	moves := func(name string) {
 		t.Helper()
 		was := before[name]
 		if math.IsNaN(was) { // onced_keys_blocked is missing until all nodes have reported their feature level
 			was = 0
 		}
-		c.eventually(name+" to move", func() bool { return sum()[name] > was })
-	}
-	for i := range c.nodes {
-		c.mustCreate(i, fmt.Sprint("created-", i), "1")
-		c.call(i, "POST", fmt.Sprintf("/v1/keys/lapses-%d/claim", i), `{"lease":"100ms","on_lapse":"block"}`)
-		c.call(i, "POST", fmt.Sprintf("/v1/keys/stands-%d/claim", i), `{"lease":"1h"}`)
+		c.eventually(name+" to move", func() bool {
+			write()
+			return sum()[name] > was
+		})
 	}
 	for _, name := range []string{
 		"onced_http_requests_total", "onced_http_request_seconds_count",
@@ -147,7 +155,7 @@ func TestTheMetricsMove(t *testing.T) {
 	}
 	// A node answers without the leader once it has applied the create.
 	c.eventually("a replay from a node's own state", func() bool {
-		c.mustCreate(0, "created-1", "1")
+		c.mustCreate(0, "created-1-1", "1")
 		return sum()["onced_local_replays_total"] > before["onced_local_replays_total"]
 	})
 	moves(`onced_claims_total{outcome="replay",surface="create"}`)
