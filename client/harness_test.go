@@ -13,10 +13,11 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
-const patience = process.Timeout
+const patience = eventually.Timeout
 
 // dir holds the data of the shared node. Set by TestMain.
 var dir string
@@ -38,7 +39,7 @@ func awaitFeatures(url string) error {
 		return err
 	}
 	defer c.CloseIdleConnections()
-	return process.Eventually(func() error {
+	return eventually.NoError(func() error {
 		_, err := c.Cancel(context.Background(), "never", client.CancelOptions{})
 		return err
 	})

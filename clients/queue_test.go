@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // testQueue tests the rule under "Concurrency" in README.md. The narrow worker has 2 slots for each
@@ -71,7 +71,7 @@ func (d *dam) seen(text string) (different, all int) {
 
 func (d *dam) await(t *testing.T, want int, text string) {
 	t.Helper()
-	if err := process.Within(patience, func() error {
+	if err := eventually.NoError(func() error {
 		if _, got := d.seen(text); got < want {
 			return fmt.Errorf("%d requests with %q, want %d", got, text, want)
 		}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
 )
@@ -188,7 +189,7 @@ func testLostCreates(t *testing.T, c *cluster, languages []language) {
 		}
 		node, _ = c.faulty(t, map[string]fault{"create": {answerLost, always}})
 		e := l.start(t, c, map[string]any{"nodes": []string{node}, "timeout": "2s"}).ask("createResource", nil, 2).wants("threw Unavailable unavailable")
-		if err := process.Eventually(func() error { return hasKey(c, e.Key) }); err != nil {
+		if err := eventually.NoError(func() error { return hasKey(c, e.Key) }); err != nil {
 			t.Errorf("%s: %v", l.name, err)
 		}
 	}

@@ -25,8 +25,8 @@ import (
 	"gorm.io/gorm/logger"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
-	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/proof"
 )
 
@@ -301,7 +301,7 @@ func TestGoWorksWithTheSQLOf040AndNoticesTheUpgrade(t *testing.T) {
 			s.ask(5).wants(200, createdBody, "Onced-Outcome: 201", "Onced-Ledger: ")
 
 			s.db.exec(client.LedgerSQL)
-			err := process.Eventually(func() error {
+			err := eventually.NoError(func() error {
 				if r := s.ask(5); r.header.Get("Onced-Ledger") != "200" || r.header.Get("Onced-Outcome") != "201" {
 					return fmt.Errorf("after the upgrade the outcome check gets %d %v", r.status, r.header)
 				}

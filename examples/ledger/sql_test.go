@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // step calls a function of the ledger. It returns "work INPUT", "STATUS HEADERS BODY", or the error.
@@ -281,7 +281,7 @@ func TestTwoCallersAtEveryIsolationLevel(t *testing.T) {
 			}
 			answered := make(chan string, 1)
 			go func() { answered <- step(second, tc.second) }()
-			err := process.Eventually(func() error {
+			err := eventually.NoError(func() error {
 				if len(answered) == 0 && result(d, "SELECT cardinality(pg_blocking_pids("+pid+"))") != "1" {
 					return fmt.Errorf("%s, %s: the second caller neither waits nor answers", level, name)
 				}

@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
-	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/proof"
 	"github.com/onced/onced/internal/tests/released"
 )
@@ -154,7 +154,7 @@ func TestBothReleasesServeWhileTheSQLIsUpgraded(t *testing.T) {
 	}
 	await := func(what string, count *atomic.Int64) {
 		goal := count.Load() + 20
-		err := process.Eventually(func() error {
+		err := eventually.NoError(func() error {
 			if count.Load() < goal && !t.Failed() {
 				return fmt.Errorf("there are %d %s, want %d", count.Load(), what, goal)
 			}

@@ -21,6 +21,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/needs"
 	"github.com/onced/onced/internal/tests/process"
 )
@@ -64,7 +65,7 @@ func TestTheComposeFileReplaysAResponseAfterANodeDies(t *testing.T) {
 	}
 	health := func(name string) error { return run(c.command(name, c.services[name].Healthcheck.Test[2:])) } // after "CMD onced"
 	for _, name := range nodes {
-		check(t, process.Eventually(func() error { return health(name) }))
+		check(t, eventually.NoError(func() error { return health(name) }))
 	}
 	start("gateway")
 
@@ -83,7 +84,7 @@ func TestTheComposeFileReplaysAResponseAfterANodeDies(t *testing.T) {
 		}
 		return nil
 	}
-	check(t, process.Eventually(charge))
+	check(t, eventually.NoError(charge))
 	created, _ := c.create(t, "127.0.0.1:8001")
 	running["n1"].Kill()
 	for _, published := range []string{"127.0.0.1:8002", "127.0.0.1:8003"} {
@@ -91,8 +92,8 @@ func TestTheComposeFileReplaysAResponseAfterANodeDies(t *testing.T) {
 			t.Errorf("%s responds with %s, which is no replay of %s", published, body, created)
 		}
 	}
-	check(t, process.Eventually(charge))
-	check(t, process.Eventually(func() error { return health("n2") }))
+	check(t, eventually.NoError(charge))
+	check(t, eventually.NoError(func() error { return health("n2") }))
 	if health("n1") == nil {
 		t.Error("the health check of the dead node succeeds")
 	}
@@ -198,7 +199,7 @@ func (c containers) behind(t *testing.T, published string) string {
 // create sends one order to a published address, until it gets 201.
 func (c containers) create(t *testing.T, published string) (body string, replayed bool) {
 	t.Helper()
-	check(t, process.Eventually(func() error {
+	check(t, eventually.NoError(func() error {
 		order := strings.NewReader(`{"idempotencyKey":"order-1","data":{"item":"book"}}`)
 		req, err := http.NewRequestWithContext(t.Context(), "POST", "http://"+c.behind(t, published)+"/create", order)
 		check(t, err)

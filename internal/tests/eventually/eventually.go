@@ -12,15 +12,35 @@ const Timeout = 90 * time.Second
 // True waits until ok returns true, and ends the test if that takes longer than Timeout:
 //
 //	eventually.True(t, "n1 to be ready", func() bool { return n1.Ready() == nil })
-//
-// The pause between two calls grows from 5 to 20 ms, so that a long wait takes little CPU time.
 func True(t testing.TB, what string, ok func() bool) {
 	t.Helper()
+	if !poll(Timeout, 20*time.Millisecond, ok) {
+		t.Fatalf("waited %v in vain for %s", Timeout, what)
+	}
+}
+
+// NoError waits until try returns nil. After Timeout, it returns the last error. It polls less often
+// than True, since its callers wait for other processes.
+func NoError(try func() error) error { return NoErrorWithin(Timeout, try) }
+
+// NoErrorWithin is NoError for something that may take longer than Timeout.
+func NoErrorWithin(timeout time.Duration, try func() error) (err error) {
+	poll(timeout, 250*time.Millisecond, func() bool {
+		err = try()
+		return err == nil
+	})
+	return err
+}
+
+// poll reports whether ok returned true in time. The pause between two calls grows, so that a long wait
+// leaves the CPU to what it waits for. It is 5 ms at first, and 15 ms after 320 ms.
+func poll(timeout, maxPause time.Duration, ok func() bool) bool {
 	for began := time.Now(); !ok(); {
 		waited := time.Since(began)
-		if waited > Timeout {
-			t.Fatalf("waited %v in vain for %s", Timeout, what)
+		if waited > timeout {
+			return false
 		}
-		time.Sleep(min(5*time.Millisecond+waited/32, 20*time.Millisecond))
+		time.Sleep(min(5*time.Millisecond+waited/32, maxPause))
 	}
+	return true
 }

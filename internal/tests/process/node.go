@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -26,7 +27,7 @@ func (n *Node) Serve(onced string, flags ...string) error {
 
 // AwaitReady waits until a node without TLS says that it is ready.
 func (n *Node) AwaitReady() error {
-	return Eventually(func() error {
+	return eventually.NoError(func() error {
 		res, err := http.Get("http://" + n.HTTP + "/readyz")
 		if err != nil {
 			return err

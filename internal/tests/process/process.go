@@ -10,10 +10,9 @@ import (
 	"sync"
 	"testing"
 	"time"
-)
 
-// Timeout is the time limit of every wait. A test that reaches it has failed.
-const Timeout = 90 * time.Second
+	"github.com/onced/onced/internal/tests/eventually"
+)
 
 // Process is a program that can be killed and started again. At first it does not run.
 type Process struct {
@@ -72,8 +71,8 @@ func (p *Process) Wait() (status int, err error) {
 	select {
 	case <-p.exited:
 		return p.Cmd.ProcessState.ExitCode(), nil
-	case <-time.After(Timeout):
-		return 0, fmt.Errorf("it did not exit in %v", Timeout)
+	case <-time.After(eventually.Timeout):
+		return 0, fmt.Errorf("it did not exit in %v", eventually.Timeout)
 	}
 }
 
@@ -107,22 +106,9 @@ func (l *Log) String() string {
 	return l.b.String()
 }
 
-// Eventually is Within for the usual Timeout.
-func Eventually(try func() error) error { return Within(Timeout, try) }
-
-// Within repeats a check until it succeeds, or returns the last error after the timeout. The
-// pauses grow, so that a test that waits for a process leaves it the processor.
-func Within(timeout time.Duration, try func() error) error {
-	for startedAt := time.Now(); ; time.Sleep(min(10*time.Millisecond+time.Since(startedAt)/8, 250*time.Millisecond)) {
-		if err := try(); err == nil || time.Since(startedAt) > timeout {
-			return err
-		}
-	}
-}
-
 // AwaitListening waits until an address accepts connections.
 func AwaitListening(addr string) error {
-	return Eventually(func() error {
+	return eventually.NoError(func() error {
 		c, err := net.Dial("tcp", addr)
 		if err == nil {
 			c.Close()

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"sync"
 
-	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // meeting is a race between an attempt and the gateway's question about its outcome. The gateway's
@@ -43,7 +43,7 @@ const (
 
 // meet sends an order whose attempt meets the question. No other order may be in flight.
 func (p *Proof) meet(first finisher) {
-	ctx, cancel := context.WithTimeout(p.t.Context(), process.Timeout)
+	ctx, cancel := context.WithTimeout(p.t.Context(), eventually.Timeout)
 	defer cancel()
 	m := &meeting{ctx: ctx, calls: make(chan chan struct{}), cut: make(chan struct{}), answer: make(chan string, 1)}
 	p.meeting.Store(m)

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // This file has the clients of the shop, and the checks at the end. For each order, the card processor
@@ -55,7 +55,7 @@ func (p *Proof) sendUntilAnswered(n int) (gateway int) {
 }
 
 // retry repeats a request until it succeeds. One request may be hit by many kills in a row, so retry
-// gives up only if no client at all was answered during process.Timeout.
+// gives up only if no client at all was answered during eventually.Timeout.
 func (p *Proof) retry(try func() error) error {
 	answers := func() int {
 		p.mu.Lock()
@@ -64,7 +64,7 @@ func (p *Proof) retry(try func() error) error {
 	}
 	for {
 		before := answers()
-		if err := process.Eventually(try); err == nil || answers() == before {
+		if err := eventually.NoError(try); err == nil || answers() == before {
 			return err
 		}
 	}
@@ -117,7 +117,7 @@ func (p *Proof) request(method string, to, path, key, body string) (*http.Respon
 	if !strings.HasPrefix(path, "/v1/") {
 		r.Header.Set("Authorization", "Bearer "+p.shop.Token())
 	}
-	res, err := (&http.Client{Timeout: process.Timeout}).Do(r)
+	res, err := (&http.Client{Timeout: eventually.Timeout}).Do(r)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -129,7 +129,7 @@ func (p *Proof) request(method string, to, path, key, body string) (*http.Respon
 // get reads JSON from a program.
 func (p *Proof) get(from, path string, into any) {
 	p.t.Helper()
-	err := process.Eventually(func() error {
+	err := eventually.NoError(func() error {
 		res, body, err := p.request(http.MethodGet, from, path, "", "")
 		if err == nil && res.StatusCode != http.StatusOK {
 			err = errors.New(res.Status)
@@ -172,7 +172,7 @@ func (p *Proof) paid() (charged, booked map[int][]string) {
 // by the age of the oldest order.
 func (p *Proof) wantsAllSettled(oldest time.Duration) {
 	p.t.Helper()
-	err := process.Within(oldest+process.Timeout, func() error {
+	err := eventually.NoErrorWithin(oldest+eventually.Timeout, func() error {
 		var cluster struct {
 			Records struct{ Claimed, Unknown int }
 		}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -113,7 +114,7 @@ func TestProblemsAndOutcomeChecksDuringAnUpgrade(t *testing.T) {
 	for range 20 {
 		postWithKey(t, gateway, "/charges", "k", "Bearer ann", `{"another":"request"}`)
 	}
-	c.eventually("the new node to show the problem", func() bool {
+	eventually.True(t, "the new node to show the problem", func() bool {
 		_, said, _ := operate(t, nil, "status", "--addr", c.nodes[1].HTTP)
 		return strings.Contains(said, "route default of shop")
 	})

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/needs"
 	"github.com/onced/onced/internal/tests/process"
 )
@@ -45,7 +46,7 @@ func startServer(t *testing.T, cmd *exec.Cmd, log *process.Log, addrs ...string)
 		}
 	})
 	for _, addr := range addrs {
-		await(t, cmd.Path+" to listen", func() bool {
+		eventually.True(t, cmd.Path+" to listen", func() bool {
 			c, err := net.Dial("tcp", addr)
 			if err == nil {
 				c.Close()
@@ -288,7 +289,7 @@ func (l *traffic) awaitMore(n int) {
 		return len(l.seen)
 	}
 	want := count() + n
-	await(l.s.t, fmt.Sprintf("%d more answers", n), func() bool { return count() >= want })
+	eventually.True(l.s.t, fmt.Sprintf("%d more answers", n), func() bool { return count() >= want })
 }
 
 func (l *traffic) end() {
@@ -363,7 +364,7 @@ func TestAGatewayThatDiesBehindALoadBalancerFailsNoKeyedRequest(t *testing.T) {
 	s := startServiceBeside(t)
 	s.survives("gateway-alone", 0)
 	// All nodes are ready, so HAProxy can learn this only at the gateway's own port.
-	await(t, "HAProxy to see that the gateway is down", func() bool { return strings.Contains(s.log.String(), "Server gateways/n1 is DOWN") })
+	eventually.True(t, "HAProxy to see that the gateway is down", func() bool { return strings.Contains(s.log.String(), "Server gateways/n1 is DOWN") })
 	s.startGateway(0)
 	s.beside.awaitReady()
 	// loseHost kills the leader and the gateway on its host, and starts them again.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/needs"
 )
 
@@ -27,7 +28,7 @@ func (c *processes) block(key, path string, headers ...string) {
 	// The next key must be younger, and times are in milliseconds.
 	began := c.call(0, "GET", "/v1/cluster", "").body
 	now := regexp.MustCompile(`"cluster_time":"[^"]*"`).FindString(began)
-	c.eventually("the next millisecond", func() bool { return !strings.Contains(c.call(0, "GET", "/v1/cluster", "").body, now) })
+	eventually.True(c.t, "the next millisecond", func() bool { return !strings.Contains(c.call(0, "GET", "/v1/cluster", "").body, now) })
 }
 
 func TestManyKeysAreSettledOldestFirst(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -16,7 +17,7 @@ func TestABootstrapWaitsForTheNodesButFormsNothingAfterItsTime(t *testing.T) {
 		return run(t.Context(), []string{"node", "bootstrap", "--addr", c.nodes[0].HTTP, "--until", time.Now().Add(within).Format(time.RFC3339)}, nil, io.Discard, log)
 	}
 	c.start(0)
-	c.eventually("the node to wait", func() bool {
+	eventually.True(t, "the node to wait", func() bool {
 		_, body, _ := c.get(0, "/readyz")
 		return strings.Contains(string(body), "bootstrap")
 	})
@@ -27,7 +28,7 @@ func TestABootstrapWaitsForTheNodesButFormsNothingAfterItsTime(t *testing.T) {
 	c.kill(0)
 	log, done := &process.Log{}, make(chan error, 1)
 	go func() { done <- bootstrap(patience, log) }()
-	await(t, "the first try to fail", func() bool { return strings.Contains(log.String(), "Waiting for the nodes") })
+	eventually.True(t, "the first try to fail", func() bool { return strings.Contains(log.String(), "Waiting for the nodes") })
 	c.start(0)
 	if err := <-done; err != nil {
 		t.Fatal(err)

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // What the docs promise of the program.
@@ -67,7 +69,7 @@ const missedPing = "does not respond, and may run an older release"
 // refusal runs a command at node i of a cluster that is being upgraded, and returns its error.
 func (c *processes) refusal(i int, args ...string) (err error) {
 	c.t.Helper()
-	c.eventually("all nodes to answer within the time of a ping", func() bool {
+	eventually.True(c.t, "all nodes to answer within the time of a ping", func() bool {
 		_, _, err = operate(c.t, nil, append(args, "--addr", c.nodes[i].HTTP)...)
 		return err == nil || !strings.Contains(err.Error(), missedPing)
 	})

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	onced "github.com/onced/onced/client"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // One node has lost its peers. A cluster of one stands for the majority on the other side.
@@ -87,6 +89,6 @@ func TestCallersLeaveANodeThatIsCutOff(t *testing.T) {
 				t.Errorf("%v, and it ran %d times", p, upstream.ran(key))
 			}
 		}
-		await(t, "a request that was sent to another node", func() bool { return strings.Contains(lone.balancer.log.String(), " +1 POST") })
+		eventually.True(t, "a request that was sent to another node", func() bool { return strings.Contains(lone.balancer.log.String(), " +1 POST") })
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -120,7 +121,7 @@ func TestEveryQueryOfTheDashboardHasData(t *testing.T) {
 	for _, v := range dashboard.Templating.List {
 		if m := regexp.MustCompile(`^label_values\((\w+), job\)$`).FindStringSubmatch(v.Query); m != nil {
 			var found []series
-			await(t, v.Query, func() bool {
+			eventually.True(t, v.Query, func() bool {
 				buy()
 				found = query(m[1])
 				return len(found) > 0
@@ -139,7 +140,7 @@ func TestEveryQueryOfTheDashboardHasData(t *testing.T) {
 				value, _ := strconv.ParseFloat(s.Value[1].(string), 64)
 				return (value > 0 || value == 0 && slices.Contains(mayBeZero, panel.Title)) && (label == nil || s.Metric[label[1]] != "")
 			}
-			await(t, panel.Title+": "+expr, func() bool {
+			eventually.True(t, panel.Title+": "+expr, func() bool {
 				found := slices.ContainsFunc(query(expr), hasData)
 				if !found {
 					buy()
@@ -157,7 +158,7 @@ func TestEveryQueryOfTheDashboardHasData(t *testing.T) {
 	for i, each := range []int{6, 4} {
 		expr := regexp.MustCompile(`increase|\[1h\]`).ReplaceAllString(strings.NewReplacer(variables...).Replace(dashboard.Panels[i].Targets[0].Expr), "")
 		want := strconv.Itoa(each * orders)
-		await(t, fmt.Sprint(want, " as ", expr), func() bool {
+		eventually.True(t, fmt.Sprint(want, " as ", expr), func() bool {
 			found := query(expr)
 			return len(found) == 1 && found[0].Value[1] == want
 		})

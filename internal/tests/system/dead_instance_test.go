@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -76,7 +77,7 @@ func TestADeadInstanceOfTheServiceFailsNoPayment(t *testing.T) {
 				s.wants(http.StatusCreated, "/account", fmt.Sprint("account-", n), true)
 			}
 			if name != "nginx" { // only their health checks keep a request without a key from that gateway
-				await(t, "the load balancer to notice", func() bool { return s.allServed(40) })
+				eventually.True(t, "the load balancer to notice", func() bool { return s.allServed(40) })
 			}
 			for n := range 6 {
 				s.wants(http.StatusCreated, "/login", fmt.Sprint("login-", n), false)
@@ -101,7 +102,7 @@ func TestADeadInstanceOfTheServiceFailsNoPayment(t *testing.T) {
 			s.wantsUnreachable(http.MethodPost, "/login", "")
 			s.wantsUnreachable(http.MethodGet, "/cart", "")
 			if name == "HAProxy" {
-				await(t, "HAProxy to notice", func() bool { return strings.Contains(ha.log.String(), "Running on backup") })
+				eventually.True(t, "HAProxy to notice", func() bool { return strings.Contains(ha.log.String(), "Running on backup") })
 			}
 			for n := range 6 {
 				s.wants(http.StatusCreated, "/charges", fmt.Sprint("early-", n), true)

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/markdown"
 	"github.com/onced/onced/internal/tests/process"
 )
@@ -64,10 +65,10 @@ func TestPrometheusWatchesAClusterByTheManual(t *testing.T) {
 		answer, _ := io.ReadAll(res.Body)
 		return string(answer)
 	}
-	await(t, "Prometheus to read the metrics", func() bool {
+	eventually.True(t, "Prometheus to read the metrics", func() bool {
 		return strings.Contains(ask("query?query="+url.QueryEscape(`onced_members{job="onced"}`)), `,"1"]`)
 	})
-	await(t, "all alerts to be evaluated", func() bool {
+	eventually.True(t, "all alerts to be evaluated", func() bool {
 		said := ask("rules")
 		return strings.Contains(said, "OncedDiskFull") && !strings.Contains(said, `"health":"unknown"`) && !strings.Contains(said, `"health":"err"`)
 	})

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // unlike returns n characters of random text, which does not compress.
@@ -195,15 +197,15 @@ func TestABackupLeavesADamagedNodeWhichGoesOnServing(t *testing.T) {
 		}
 		return warning
 	}
-	c.eventually("a backup to write the keys to the node's files", func() bool {
+	eventually.True(t, "a backup to write the keys to the node's files", func() bool {
 		_, _, err := operate(t, nil, "backup", "-", "--addr", damaged.HTTP)
 		return err == nil
 	})
 	k.flip(t, slices.Collect(maps.Keys(k)), damaged.Dir, "state", "store-*", "*.sst")
-	c.eventually("a backup to begin at the damaged node", func() bool { // not if its probe is slow
+	eventually.True(t, "a backup to begin at the damaged node", func() bool { // not if its probe is slow
 		return strings.Contains(backUp(), damaged.HTTP+" failed, so the next node is tried")
 	})
-	c.eventually("the status to name the damage", func() bool {
+	eventually.True(t, "the status to name the damage", func() bool {
 		_, _, err := operate(t, nil, "status", "--addr", other.HTTP)
 		return err != nil && strings.Contains(err.Error(), "the store of "+damaged.ID+" is damaged")
 	})
@@ -263,7 +265,7 @@ func TestADamagedDirectoryIsRefusedInOneLine(t *testing.T) {
 				}
 			}
 			said := c.startAgain(0)
-			c.eventually("the node to meet the damage and end", func() bool {
+			eventually.True(t, "the node to meet the damage and end", func() bool {
 				if wrong := k.wrong(c, 0, "kept-5"); wrong != "" {
 					t.Fatal(wrong)
 				}

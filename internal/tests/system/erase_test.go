@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func TestARetryOfAnErasedResponseDoesNotRun(t *testing.T) {
@@ -38,9 +40,9 @@ func TestAGatewayWithTheTokenOfAnotherServiceIsNotReady(t *testing.T) {
 	for i, service := range []string{"pay", "payments", ""} {
 		beside.runGateway(i, c, "--listen", freeAddr(t), "--upstream", "http://"+freeAddr(t), "--token-file", token, "--service="+service)
 	}
-	beside.eventually("the gateway of that service", func() bool { return beside.ready(0) })
+	eventually.True(t, "the gateway of that service", func() bool { return beside.ready(0) })
 	for i := 1; i < 3; i++ {
-		beside.eventually("the reason in the log", func() bool {
+		eventually.True(t, "the reason in the log", func() bool {
 			return strings.Contains(beside.nodes[i].Log.String(), "only for gateways with --service pay")
 		})
 		if beside.ready(i) {

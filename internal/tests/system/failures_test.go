@@ -8,6 +8,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func TestKillingTheLeaderUnderLoadFailsNoRequestOfTheOthers(t *testing.T) {
@@ -74,14 +76,14 @@ func TestWithAMajorityGoneNewKeysGet503AndCompletedOnesAreReplayed(t *testing.T)
 	c := startProcesses(t, 3, "--request-timeout", "2s")
 	create := func(i int, key string) (a answer) { // on a busy machine, 2 s may be too short with a majority too
 		t.Helper()
-		c.eventually("a create of "+key, func() bool {
+		eventually.True(t, "a create of "+key, func() bool {
 			a, _ = c.create(i, key, `1`)
 			return a.status == http.StatusCreated
 		})
 		return a
 	}
 	first := create(0, "kept")
-	c.eventually("every node to have applied it", func() bool {
+	eventually.True(t, "every node to have applied it", func() bool {
 		for i := range c.nodes {
 			if a := create(i, "kept"); !a.replayed {
 				return false
@@ -139,7 +141,7 @@ func TestKillingAllNodesAtOnceUnderLoadLosesNoAnswer(t *testing.T) {
 		c.start(i)
 	}
 	for i, p := range c.nodes {
-		c.eventually(p.ID+" to be ready", func() bool { return c.ready(i) })
+		eventually.True(t, p.ID+" to be ready", func() bool { return c.ready(i) })
 		// A node that is ready has applied everything that was acknowledged.
 		if a := c.call(i, "GET", "/v1/keys/last?consistency=local", ""); a.status != http.StatusOK {
 			t.Errorf("%s is ready and has no record of what was claimed before: %+v", p.ID, a)
@@ -155,7 +157,7 @@ func TestAPausedLeaderIsReplacedAndServesNothingStaleWhenItWakes(t *testing.T) {
 	paused := c.leader()
 	others := c.others(paused)
 	c.signal(paused, syscall.SIGSTOP)
-	c.eventually("another leader", func() bool {
+	eventually.True(t, "another leader", func() bool {
 		a, err := c.create(others[0], "while-paused", `1`)
 		return err == nil && a.status == http.StatusCreated
 	})
@@ -196,7 +198,7 @@ func TestAWipedNodeIsRefusedAndNothingAcknowledgedIsLost(t *testing.T) {
 	}
 	c.start(1)
 	c.start(2)
-	c.eventually("the wiped node to say what to do", func() bool {
+	eventually.True(t, "the wiped node to say what to do", func() bool {
 		return strings.Contains(c.nodes[1].Log.String(), "--join")
 	})
 	if c.ready(1) {
@@ -206,7 +208,7 @@ func TestAWipedNodeIsRefusedAndNothingAcknowledgedIsLost(t *testing.T) {
 		t.Error("a wiped node made a majority with one that lagged")
 	}
 	c.start(0)
-	c.eventually("n1 and n3 to serve", func() bool { return c.ready(0) && c.ready(2) })
+	eventually.True(t, "n1 and n3 to serve", func() bool { return c.ready(0) && c.ready(2) })
 	for key, first := range want {
 		if got := c.mustCreate(2, key, `{"n":1}`); !got.replayed || got.body != first.body {
 			t.Errorf("%s after the wipe: %+v, first was %+v", key, got, first)
@@ -223,7 +225,7 @@ func TestANodeWipedBeforeAnotherHadEverStartedLosesNothing(t *testing.T) {
 	c.nodes[0].Flags = []string{"--request-timeout", "1s"}
 	c.start(0)
 	c.start(1)
-	c.eventually("n1 to serve", func() bool {
+	eventually.True(t, "n1 to serve", func() bool {
 		status, _, err := c.get(0, "/livez")
 		return err == nil && status == http.StatusOK
 	})

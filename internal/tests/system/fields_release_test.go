@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -22,7 +23,7 @@ func TestWhatIsComparedSurvivesAnUpgrade(t *testing.T) {
 	g.addrs, gateways.binary = []string{freeAddr(t)}, release030
 	g.startGateway(gateways, 0, g.addrs[0], "--config", writeFile(t, routes))
 	gateways.awaitReady()
-	g.eventually("purchases to be compared", func() bool { return g.level(0) >= int(fsm.PurchaseLevel) })
+	eventually.True(t, "purchases to be compared", func() bool { return g.level(0) >= int(fsm.PurchaseLevel) })
 
 	// send sends an order. Both releases ignore try, and only this one ignores inArrays.
 	send := func(key, order string, try, inArrays int) *reply {

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -57,7 +58,7 @@ func startListening(t *testing.T, p *process.Process, cmd *exec.Cmd) (addr strin
 	if err := p.Start(cmd); err != nil {
 		t.Fatal(err)
 	}
-	await(t, cmd.Path+" to say where it listens", func() bool { return strings.Contains(out.String(), "\n") })
+	eventually.True(t, cmd.Path+" to say where it listens", func() bool { return strings.Contains(out.String(), "\n") })
 	addr, _, _ = strings.Cut(out.String(), "\n")
 	return addr
 }
@@ -206,7 +207,7 @@ func (g *gated) holding(i int, path, key string) <-chan *reply {
 func (g *gated) awaitHits(key string, n int) []hit {
 	g.t.Helper()
 	var hits []hit
-	g.eventually(fmt.Sprintf("the upstream to see key %s %d times", key, n), func() bool {
+	eventually.True(g.t, fmt.Sprintf("the upstream to see key %s %d times", key, n), func() bool {
 		hits = g.up.hits(key)
 		return len(hits) >= n
 	})
@@ -217,7 +218,7 @@ func (g *gated) awaitHits(key string, n int) []hit {
 // the first other answer.
 func (g *gated) until(i int, path, key string) (last *reply) {
 	g.t.Helper()
-	g.eventually("another answer than in-progress", func() bool {
+	eventually.True(g.t, "another answer than in-progress", func() bool {
 		last = g.send(i, path, key)
 		if last.is(http.StatusConflict, "in-progress") {
 			if after, err := strconv.Atoi(last.header.Get("Retry-After")); err != nil || after < 1 {
@@ -293,7 +294,7 @@ type held struct {
 // read.
 func (g *gated) record(i int, key string) (h held) {
 	g.t.Helper()
-	g.eventually("a majority to read "+key, func() bool {
+	eventually.True(g.t, "a majority to read "+key, func() bool {
 		status, body, err := g.get(i, "/v1/keys/"+url.PathEscape(key))
 		if err == nil && status == http.StatusOK {
 			if err := json.Unmarshal(body, &h); err != nil {
@@ -307,7 +308,7 @@ func (g *gated) record(i int, key string) (h held) {
 
 func (g *gated) awaitState(i int, key, state string) (h held) {
 	g.t.Helper()
-	g.eventually("key "+key+" to be "+state, func() bool {
+	eventually.True(g.t, "key "+key+" to be "+state, func() bool {
 		h = g.record(i, key)
 		return h.State == state
 	})

@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"syscall"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // retryRoute is a route with on-lapse retry: an expired claim may be taken over.
@@ -150,7 +152,7 @@ func TestAStopWaitsForTheGatewayRequestInFlight(t *testing.T) {
 		path, key := fmt.Sprintf("/held/%d", i), fmt.Sprintf("order-%d", i)
 		first := g.holding(i, path, key)
 		g.signal(i, syscall.SIGTERM)
-		g.eventually("the node to drain", func() bool { return !g.ready(i) })
+		eventually.True(t, "the node to drain", func() bool { return !g.ready(i) })
 		if !g.nodes[i].Up() {
 			t.Fatalf("%s ended with a request in flight\n%s", g.nodes[i].ID, &g.nodes[i].Log)
 		}

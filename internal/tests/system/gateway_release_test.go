@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
 )
@@ -73,7 +74,7 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int, beside
 		g.startGateway(gateways, i, addr, "--config", writeFile(t, routes))
 	}
 	gateways.awaitReady()
-	g.eventually("a link to the current node", func() bool { // commands still go to the other one, as HTTP requests
+	eventually.True(t, "a link to the current node", func() bool { // commands still go to the other one, as HTTP requests
 		return g.metrics(1)[`onced_http_requests_total{method="GET",route="/v1/commands",status="101"}`] > 0
 	})
 
@@ -109,9 +110,9 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int, beside
 	g.terminate(0)
 	g.start(0)
 	g.awaitReady()
-	g.eventually("the feature level to rise", func() bool { return g.level(0) == int(fsm.FeatureLevel) && g.level(1) == int(fsm.FeatureLevel) })
+	eventually.True(t, "the feature level to rise", func() bool { return g.level(0) == int(fsm.FeatureLevel) && g.level(1) == int(fsm.FeatureLevel) })
 	for i := range g.nodes {
-		g.eventually("the key that was blocked before to be listed", func() bool {
+		eventually.True(t, "the key that was blocked before to be listed", func() bool {
 			return strings.Contains(g.call(i, "GET", "/v1/keys?state=blocked&all_namespaces=true", "").body, `"key":"lost"`)
 		})
 	}

@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // startBeside starts a cluster whose nodes have no gateway, and n gateways next to the upstream. In
@@ -91,7 +93,7 @@ func (g *gated) awaitMore(p *posts, n int) {
 		return len(p.answered) + len(p.failures)
 	}
 	want := count() + n
-	g.eventually("more answers", func() bool { return count() >= want })
+	eventually.True(g.t, "more answers", func() bool { return count() >= want })
 }
 
 // endPosts stops the load, and checks that no request failed.
@@ -128,7 +130,7 @@ func TestNodesThatDieFailNoRequestOfAGatewayBesideItsService(t *testing.T) {
 	}
 	g.endPosts(load)
 	t.Logf("%d requests were answered, %d failed, and the nodes died so often: %v", len(load.answered), len(load.failures), died)
-	g.eventually("every key to be completed", func() bool {
+	eventually.True(t, "every key to be completed", func() bool {
 		var s struct {
 			Records struct{ Claimed, Unknown, Completed int }
 		}
@@ -164,7 +166,7 @@ func TestARetryThroughEitherKindOfGatewayGetsTheSameAnswer(t *testing.T) {
 	status := func() error {
 		return run(t.Context(), []string{"status", "--addr", g.nodes[0].HTTP}, nil, io.Discard, io.Discard)
 	}
-	g.eventually("the node to know all gateways", func() bool {
+	eventually.True(t, "the node to know all gateways", func() bool {
 		_, body, _ := g.get(0, "/v1/cluster/gateways")
 		return strings.Count(string(body), `"name"`) == 3
 	})
@@ -174,7 +176,7 @@ func TestARetryThroughEitherKindOfGatewayGetsTheSameAnswer(t *testing.T) {
 	}
 	gateways.terminate(1)
 	g.startGateway(gateways, 1, g.addrs[2], "--config", writeFile(t, orders), "--gateway-namespace", "host")
-	g.eventually("the status to name gateways that differ", func() bool {
+	eventually.True(t, "the status to name gateways that differ", func() bool {
 		err := status()
 		return err != nil && strings.HasPrefix(err.Error(), "gateways of the same service have different configurations")
 	})
@@ -232,7 +234,7 @@ func TestAGatewayBesideItsServiceReachesNodesOverTLS(t *testing.T) {
 	g.speakTLS(file)
 	g.start(0)
 	g.awaitReady()
-	g.eventually("the node to make a token", func() bool {
+	eventually.True(t, "the node to make a token", func() bool {
 		return printedTo(token, "token", "create", "orders", "--role", "gateway", "--tls", file, "--addr", g.nodes[0].HTTP) == nil
 	})
 	gateways := newProcesses(t, 1)
@@ -240,7 +242,7 @@ func TestAGatewayBesideItsServiceReachesNodesOverTLS(t *testing.T) {
 	gateways.awaitReady()
 	g.send(0, "/answers", "order-1").wantsFirst(http.StatusCreated, "run 1 of order-1")
 	g.send(0, "/answers", "order-1").wantsReplay(http.StatusCreated, "run 1 of order-1")
-	g.eventually("the node to know the gateway", func() bool {
+	eventually.True(t, "the node to know the gateway", func() bool {
 		_, body, _ := g.get(0, "/v1/cluster/gateways")
 		return strings.Contains(string(body), `"name"`)
 	})

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -43,7 +44,7 @@ func TestHAProxyServesFiveGatewaysOfOneNode(t *testing.T) {
 	s.beside.awaitReady()
 	s.balancer = balanceOwn(t, s.gateways, ready)
 	l := s.traffic("five", 8)
-	await(t, "every gateway to get requests", func() bool {
+	eventually.True(t, "every gateway to get requests", func() bool {
 		for i := range s.gateways {
 			if !strings.Contains(s.log.String(), fmt.Sprintf("gateways/web-%d ", i+1)) {
 				return false
@@ -54,7 +55,7 @@ func TestHAProxyServesFiveGatewaysOfOneNode(t *testing.T) {
 	l.end()
 	s.beside.kill(4)
 	l.allStand()
-	await(t, "HAProxy to see that the gateway is down", func() bool { return strings.Contains(s.log.String(), "Server gateways/web-5 is DOWN") })
+	eventually.True(t, "HAProxy to see that the gateway is down", func() bool { return strings.Contains(s.log.String(), "Server gateways/web-5 is DOWN") })
 	if strings.Contains(s.log.String(), "apis/") {
 		t.Error("HAProxy checks nodes that nobody has named")
 	}

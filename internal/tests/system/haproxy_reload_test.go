@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -39,14 +40,14 @@ func TestAReloadOfHAProxyReadsTheListedPaths(t *testing.T) {
 		t.Error("a listed path is not sent again")
 	}
 	orFatal(t, os.WriteFile(file, []byte(edited(t, haproxyConfig)), 0o600))
-	await(t, "HAProxy to reload", func() bool { // a master that is still starting ignores the signal
+	eventually.True(t, "HAProxy to reload", func() bool { // a master that is still starting ignores the signal
 		began := strings.Contains(b.log.String(), "Reloading") || strings.Contains(b.log.String(), "Reexecuting")
 		if !began {
 			orFatal(t, b.process.Process.Signal(syscall.SIGUSR2))
 		}
 		return began
 	})
-	await(t, "the old worker to exit", func() bool { return strings.Contains(b.log.String(), "exited with code") })
+	eventually.True(t, "the old worker to exit", func() bool { return strings.Contains(b.log.String(), "exited with code") })
 	if resends(b, "/refunds") || !resends(b, "/charges") {
 		t.Error("the old list is still in force")
 	}

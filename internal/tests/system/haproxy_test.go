@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/wire"
@@ -92,7 +93,7 @@ func noneReady(backend string) *regexp.Regexp {
 // awaitNoneReady waits until HAProxy has seen that no node is ready.
 func (b *balancer) awaitNoneReady(t *testing.T) {
 	t.Helper()
-	await(t, "HAProxy to see that no node is ready", func() bool {
+	eventually.True(t, "HAProxy to see that no node is ready", func() bool {
 		return noneReady("gateways").MatchString(b.log.String()) && noneReady("apis").MatchString(b.log.String())
 	})
 }
@@ -212,7 +213,7 @@ func TestHAProxyServesThroughNodesThatAreNotReady(t *testing.T) {
 	b := startBalancer(t, nodes, nodes)
 	b.awaitNoneReady(t)
 	for _, addr := range []string{b.gateway, b.api} {
-		await(t, "an answer through "+addr, func() bool {
+		eventually.True(t, "an answer through "+addr, func() bool {
 			res, err := client.Get("http://" + addr + "/charges/1")
 			if err != nil {
 				return false
@@ -239,7 +240,7 @@ func TestHAProxyServesThroughNodesThatAreSlow(t *testing.T) {
 	nodes := []string{server.Listener.Addr().String(), loopback.Refusing(t), loopback.Refusing(t)}
 	b := startBalancer(t, nodes, nodes)
 	b.awaitNoneReady(t)
-	await(t, "the checks of gateway and API", func() bool { return checks.Load() >= 2 })
+	eventually.True(t, "the checks of gateway and API", func() bool { return checks.Load() >= 2 })
 	for _, addr := range []string{b.gateway, b.api} {
 		res, err := client.Get("http://" + addr + "/charges/1")
 		if err != nil {

@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/needs"
 	"github.com/onced/onced/internal/tests/netns"
 )
@@ -171,7 +172,7 @@ func (h *hosts) standIn(i int, command string) {
 		}
 	case "systemctl start onced":
 		h.start(i)
-		await(h.t, h.nodes[i].ID+" to listen", func() bool { // nobody pastes faster than this
+		eventually.True(h.t, h.nodes[i].ID+" to listen", func() bool { // nobody pastes faster than this
 			status, _ := h.ask(i, "https", "/livez")
 			return status == http.StatusOK || !h.nodes[i].Up()
 		})

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
 )
@@ -142,7 +143,7 @@ func TestTheManualRepairsALateUniqueField(t *testing.T) {
 	c.kill(0)
 	c.extra = []string{"--unique", "email"}
 	c.start(0)
-	c.eventually("the warning", func() bool { return strings.Contains(c.nodes[0].Log.String(), "--unique may not cover") })
+	eventually.True(t, "the warning", func() bool { return strings.Contains(c.nodes[0].Log.String(), "--unique may not cover") })
 	covered := c.mustCreate(0, "new", bob)
 
 	repair := slices.DeleteFunc(pastedFrom(t, "../../../docs/resources.md"), func(b pasted) bool { return !strings.Contains(b.commands, "moved.jsonl") })

@@ -8,6 +8,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
 )
@@ -21,7 +22,7 @@ func TestANodeIsNotRestartedOnTheDataOfALaterRelease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the node to be ready", func() bool { return node.Ready() == nil })
+	eventually.True(t, "the node to be ready", func() bool { return node.Ready() == nil })
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() { <-node.Fatal(); cancel() }()
 	_, _ = node.Propose(ctx, &fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.FeatureLevel + 1}) // this release cannot apply it
@@ -41,7 +42,7 @@ func TestANodeOfAnOlderReleaseIsNotAdded(t *testing.T) {
 	p := added.nodes[1]
 	add := func() error {
 		added.run(p, "--join", c.nodes[0].Raft)
-		c.eventually("n2 to wait", func() bool { return strings.Contains(p.Log.String(), "onced node add n2") })
+		eventually.True(t, "n2 to wait", func() bool { return strings.Contains(p.Log.String(), "onced node add n2") })
 		_, _, err := operate(t, nil, "node", "add", p.ID, p.Raft, "--addr", c.nodes[0].HTTP)
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster/peer"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func TestADirectoryOfAnotherNodeIsASettingToCorrect(t *testing.T) {
@@ -49,12 +50,12 @@ func TestANodeServesWithoutAReaderOfItsLog(t *testing.T) {
 	g.awaitReady()
 	held := g.holding(0, "/held", "order-1")
 	reader.Close()
-	g.eventually("a line to be dropped", func() bool {
+	eventually.True(t, "a line to be dropped", func() bool {
 		_, metrics, _ := g.get(0, "/metrics")
 		return bytes.Contains(metrics, []byte("\nonced_log_lines_dropped_total ")) && !bytes.Contains(metrics, []byte("\nonced_log_lines_dropped_total 0\n"))
 	})
 	g.signal(0, syscall.SIGHUP)
-	g.eventually("the node to stop", func() bool { return !g.ready(0) })
+	eventually.True(t, "the node to stop", func() bool { return !g.ready(0) })
 	g.signal(0, syscall.SIGHUP)
 	g.up.open("/held")
 	(<-held).wantsFirst(http.StatusCreated, "run 1 of order-1")

@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/needs"
 	"github.com/onced/onced/internal/tests/process"
 )
@@ -100,7 +101,7 @@ func TestRetriesOfALargeResponseKillNoNode(t *testing.T) {
 			status, size := post(url, "{}")
 			return status == http.StatusOK && size >= int64(len(large))
 		}
-		await(t, "the response at "+url, replayed)
+		eventually.True(t, "the response at "+url, replayed)
 		var burst sync.WaitGroup
 		var served atomic.Int64 // on a slow machine, some get 503
 		for range retries {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -13,7 +14,7 @@ const stopAllNodes = "stop all nodes, and start them all with this release"
 
 func (c *processes) awaitLog(i int, text string) {
 	c.t.Helper()
-	c.eventually("the log to say: "+text, func() bool { return strings.Contains(c.nodes[i].Log.String(), text) })
+	eventually.True(c.t, "the log to say: "+text, func() bool { return strings.Contains(c.nodes[i].Log.String(), text) })
 }
 
 // TestTheOldestReleasesAreUpgradedAllAtOnce first upgrades only one of two nodes, which must not serve.
@@ -41,7 +42,7 @@ func upgradeAllAtOnce(t *testing.T, release func() (string, error), hasSidecar b
 	if hasSidecar {
 		sidecars.binary = release
 		g.startGateway(sidecars, 1, g.addrs[oldSidecar], "--config", writeFile(t, routes), "--request-timeout", "1s")
-		sidecars.eventually("the old gateway", func() bool { return sidecars.ready(1) })
+		eventually.True(t, "the old gateway", func() bool { return sidecars.ready(1) })
 	}
 	for _, s := range oddlySpelt {
 		g.ask(0, s, s.name).wantsFirst(http.StatusCreated, "run 1 of "+s.name)
@@ -77,7 +78,7 @@ func upgradeAllAtOnce(t *testing.T, release func() (string, error), hasSidecar b
 	g.mustTerminate(0)
 	g.start(0)
 	g.awaitReady()
-	sidecars.eventually("the new gateway", func() bool { return sidecars.ready(0) })
+	eventually.True(t, "the new gateway", func() bool { return sidecars.ready(0) })
 	for i := range newSidecar + 1 {
 		for _, s := range oddlySpelt {
 			g.ask(i, s, s.name).wantsReplay(http.StatusCreated, "run 1 of "+s.name)
@@ -87,7 +88,7 @@ func upgradeAllAtOnce(t *testing.T, release func() (string, error), hasSidecar b
 	if a, err := g.create(1, "c2", `{"code":7}`); err != nil || a.status != http.StatusConflict {
 		t.Errorf("a second resource with a unique value: %+v, %v", a, err)
 	}
-	g.eventually("the key that was blocked before to be listed", func() bool {
+	eventually.True(t, "the key that was blocked before to be listed", func() bool {
 		return strings.Contains(g.call(0, "GET", "/v1/keys?state=blocked&all_namespaces=true", "").body, `"key":"lost"`)
 	})
 	if hasSidecar {
@@ -114,6 +115,6 @@ func TestALostNodeOfAnOldReleaseCanBeRemovedAfterTheUpgrade(t *testing.T) {
 	c.awaitLog(0, stopAllNodes)
 	c.awaitLog(1, stopAllNodes)
 	c.must("node", "remove", "n3")
-	c.eventually("the others to serve", func() bool { return c.ready(0) && c.ready(1) })
+	eventually.True(t, "the others to serve", func() bool { return c.ready(0) && c.ready(1) })
 	k.stand(c, 0, 1)
 }

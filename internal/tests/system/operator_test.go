@@ -9,6 +9,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // allNodes begins blocks of the manual for the whole cluster.
@@ -54,7 +56,7 @@ func TestOperatorsCanPasteTheManual(t *testing.T) {
 	h.shell(0, "scp -p /etc/onced.pem 10.0.0.4:/etc/")
 	h.paste(3, "chown onced: /etc/onced.pem")
 	const add = "onced node add n4"
-	await(t, "n4 to log that it can be added", func() bool { return strings.Contains(h.nodes[3].Log.String(), add) })
+	eventually.True(t, "n4 to log that it can be added", func() bool { return strings.Contains(h.nodes[3].Log.String(), add) })
 	h.paste(0, add)
 	h.awaitFile()
 	h.paste(0, "onced cert rotate")
@@ -164,7 +166,7 @@ func (h *hosts) awaitFile() {
 	file := h.path(0, "/etc/onced.pem")
 	h.speakTLS(file)
 	digest := authorities(h.t, file).Digest()
-	await(h.t, "all nodes to read the cluster file", func() bool {
+	eventually.True(h.t, "all nodes to read the cluster file", func() bool {
 		_, body, err := h.get(0, "/v1/cluster/tls")
 		return err == nil && strings.Count(string(body), digest) == len(h.nodes)
 	})

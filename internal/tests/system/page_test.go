@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // unreadable returns texts of the page with a contrast below 4.5:1 (WCAG 2, level AA).
@@ -173,7 +175,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	b.await(`reached({http_addr: ":8001", raft_addr: ":7001"}) === "" && reached({http_addr: "[::1]:8001", raft_addr: "n1:7001"}) === "[::1]:8001"`)
 
 	b.await(`/^[\d.]+ new keys per second[\d.]+ replays per second$/.test(at("work").textContent)`)
-	c.eventually("n3 to lead", func() bool {
+	eventually.True(t, "n3 to lead", func() bool {
 		c.call(0, "POST", "/v1/cluster/transfer", `{"to":"n3"}`)
 		return b.eval(`at("now").textContent === "n3 is the leader" && changes()[0].leader === "n3"`) == "true"
 	})
@@ -206,7 +208,7 @@ func TestTheHeadlineIsWhatNeedsAPerson(t *testing.T) {
 		chargeOrCrash(w, r)
 	})), "--service", "payments", "--listen"}
 	beside.runGateway(0, c, append(flags, gateway)...)
-	beside.eventually("the gateway", func() bool { return beside.ready(0) })
+	eventually.True(t, "the gateway", func() bool { return beside.ready(0) })
 	b := browse(t, "http://"+c.nodes[0].HTTP+"/ui/")
 	b.await(ignoreDisks)
 	b.await(`at("now").textContent === "n1 is the leader" && /^payments.*` + portOf(t, gateway) + version(t) + `\w{8}healthy$/.test(at("gateways").tBodies[0].textContent)`)

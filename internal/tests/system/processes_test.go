@@ -23,7 +23,7 @@ import (
 	"github.com/onced/onced/internal/tests/process"
 )
 
-const patience = process.Timeout
+const patience = eventually.Timeout
 
 // binary is the program as users run it. smallGenerations is a build whose generations end after a
 // few keys.
@@ -100,7 +100,7 @@ func (c *processes) signal(i int, s syscall.Signal) {
 		c.t.Fatalf("signal %s: %v", c.nodes[i].ID, err)
 	}
 	if s == syscall.SIGSTOP {
-		await(c.t, c.nodes[i].ID+" to stand still", func() bool { return standsStill(c.nodes[i].Cmd.Process.Pid) })
+		eventually.True(c.t, c.nodes[i].ID+" to stand still", func() bool { return standsStill(c.nodes[i].Cmd.Process.Pid) })
 	}
 }
 
@@ -141,11 +141,6 @@ func (c *processes) awaitExit(i int) int {
 	return status
 }
 
-func (c *processes) eventually(what string, ok func() bool) {
-	c.t.Helper()
-	await(c.t, what, ok)
-}
-
 func (c *processes) ready(i int) bool {
 	status, _, err := c.get(i, "/readyz")
 	return err == nil && status == http.StatusOK
@@ -155,7 +150,7 @@ func (c *processes) awaitReady() {
 	c.t.Helper()
 	for i, p := range c.nodes {
 		if p.Up() {
-			c.eventually(p.ID+" to be ready", func() bool { return c.ready(i) })
+			eventually.True(c.t, p.ID+" to be ready", func() bool { return c.ready(i) })
 		}
 	}
 }
@@ -214,7 +209,7 @@ type clusterStatus struct {
 func (c *processes) leader() int {
 	c.t.Helper()
 	at := -1
-	c.eventually("a leader", func() bool {
+	eventually.True(c.t, "a leader", func() bool {
 		for i, p := range c.nodes {
 			if !p.Up() {
 				continue
@@ -249,7 +244,7 @@ func (c *processes) others(i int) (rest []int) {
 // agree waits until all nodes that are up have the same state.
 func (c *processes) agree() {
 	c.t.Helper()
-	c.eventually("replicas with equal state", func() bool {
+	eventually.True(c.t, "replicas with equal state", func() bool {
 		hashes := map[string]bool{}
 		for i, p := range c.nodes {
 			if !p.Up() {
@@ -327,7 +322,7 @@ func (l *load) count() int {
 func (l *load) awaitMore(n int) {
 	l.c.t.Helper()
 	want := l.count() + n
-	l.c.eventually(fmt.Sprintf("%d more answers", n), func() bool { return l.count() >= want })
+	eventually.True(l.c.t, fmt.Sprintf("%d more answers", n), func() bool { return l.count() >= want })
 }
 
 func (l *load) end() {
@@ -390,5 +385,3 @@ func (c *processes) leaderOf(i int) int {
 	}
 	return slices.IndexFunc(c.nodes, func(p *process.Node) bool { return p.ID == s.Leader })
 }
-
-var await = eventually.True

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -85,13 +86,13 @@ func (c *processes) lag(i int, binary func() (string, error)) {
 		}
 	}
 	c.replace(i, binary)
-	c.eventually(c.nodes[i].ID+" to install a snapshot", func() bool { return c.metrics(i)["onced_snapshot_installs"] > 0 })
+	eventually.True(c.t, c.nodes[i].ID+" to install a snapshot", func() bool { return c.metrics(i)["onced_snapshot_installs"] > 0 })
 }
 
 // leads makes node i the leader.
 func (c *processes) leads(i int) {
 	c.t.Helper()
-	c.eventually(c.nodes[i].ID+" to lead", func() bool {
+	eventually.True(c.t, c.nodes[i].ID+" to lead", func() bool {
 		if leader := c.leader(); leader != i {
 			c.call(leader, "POST", "/v1/cluster/transfer", `{"to":"`+c.nodes[i].ID+`"}`)
 		}
@@ -173,7 +174,7 @@ func upgradeAsDeployed(t *testing.T, release func() (string, error)) {
 	defer endLoad()
 	c.replaceUnderLoad(smallGenerations, sendAndRetry)
 	for i := range c.nodes {
-		c.eventually("the feature level to rise", func() bool { return c.level(i) == int(fsm.FeatureLevel) })
+		eventually.True(t, "the feature level to rise", func() bool { return c.level(i) == int(fsm.FeatureLevel) })
 	}
 	sendAndRetry()
 	endLoad()

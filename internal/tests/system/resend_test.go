@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // balancers start each supplied file in front of gateways, and return the address for clients. ready
@@ -115,7 +117,7 @@ func TestASlowRequestIsNotSentAgain(t *testing.T) {
 			url := "http://" + start(t, slices.Repeat([]string{slow.Listener.Addr().String()}, 3))
 			for _, method := range []string{http.MethodGet, http.MethodPost, http.MethodPut} {
 				status, _, _ := sendOnce(t, method, url+"/charges", "k", nil)
-				await(t, "the request to arrive", func() bool { return requests.Load() > 0 })
+				eventually.True(t, "the request to arrive", func() bool { return requests.Load() > 0 })
 				if n := requests.Swap(0); n != 1 || status != http.StatusGatewayTimeout {
 					t.Errorf("%s was sent %d times, and got %d", method, n, status)
 				}
@@ -137,7 +139,7 @@ func TestCaddyAvoidsAGatewayWhoseInstanceIsUnhealthy(t *testing.T) {
 		return server.Listener.Addr().String()
 	}
 	url := "http://" + startCaddy(t, []string{backend(false), backend(true), backend(true)})
-	await(t, "50 payments in a row to succeed", func() bool {
+	eventually.True(t, "50 payments in a row to succeed", func() bool {
 		for range 50 {
 			if status, _, _ := sendOnce(t, http.MethodPost, url+"/charges", "k", nil); status != http.StatusOK {
 				return false

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -47,7 +48,7 @@ func deleteAfterUpgrade(t *testing.T, release func() (string, error)) {
 		c.replace(upgraded, binary)
 		c.leads(upgraded)
 	}
-	c.eventually("the feature level to rise", func() bool { return c.level(0) == int(fsm.FeatureLevel) })
+	eventually.True(t, "the feature level to rise", func() bool { return c.level(0) == int(fsm.FeatureLevel) })
 	for key, was := range k {
 		if a, err := c.create(0, "duplicate-of-"+key, was.data); a.status != http.StatusConflict {
 			t.Fatalf("a duplicate of %s gets %+v, %v", key, a, err)

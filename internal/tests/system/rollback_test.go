@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -22,7 +23,7 @@ func TestAClusterIsRolledBackUnderLoad(t *testing.T) {
 func rollBack(t *testing.T, release func() (string, error)) {
 	built(t, release)
 	c := startRelease(t, binary, "--unique", "email")
-	c.eventually("the feature level to rise", func() bool { return c.level(0) == int(fsm.FeatureLevel) })
+	eventually.True(t, "the feature level to rise", func() bool { return c.level(0) == int(fsm.FeatureLevel) })
 
 	k, statusOf := kept{}, map[string]int{} // the status of a GET, by path
 	signUp := func(i int, data string) (path string) {

@@ -18,6 +18,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 var damageSeeds = flag.Uint64("damage-seeds", 1, "how many seeds TestADamagedDirectoryIsSavedOrRefused tries")
@@ -96,7 +97,7 @@ func servedNode(t *testing.T, random *rand.Rand, logStore string) (c *processes,
 	c.start(0)
 	c.awaitReady()
 	write(true)
-	c.eventually("the keys to expire", func() bool { return applied() > 0 && status.Records.Completed == 0 })
+	eventually.True(t, "the keys to expire", func() bool { return applied() > 0 && status.Records.Completed == 0 })
 	c.terminate(0)
 	c.extra = nil
 	c.start(0)
@@ -200,7 +201,7 @@ func checkSavedAfterStart(t *testing.T, dir, saidBefore string, writes []*acknow
 	node := c.nodes[0]
 	orFatal(t, os.CopyFS(node.Dir, os.DirFS(dir)))
 	c.start(0)
-	c.eventually("the node to serve, report damage or exit", func() bool {
+	eventually.True(t, "the node to serve, report damage or exit", func() bool {
 		return !node.Up() || c.ready(0) || strings.Contains(node.Log.String(), "is damaged")
 	})
 	node.Kill()

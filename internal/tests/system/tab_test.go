@@ -11,6 +11,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // tab controls the page in Chromium, through its DevTools protocol.
@@ -98,7 +100,7 @@ func (b *tab) attach() {
 	type target struct{ TargetID, Type string }
 	var targets struct{ TargetInfos []target }
 	page := -1
-	await(b.t, "the page", func() bool {
+	eventually.True(b.t, "the page", func() bool {
 		b.call("Target.getTargets", nil, &targets)
 		page = slices.IndexFunc(targets.TargetInfos, func(i target) bool { return i.Type == "page" })
 		return page >= 0
@@ -145,7 +147,7 @@ func (b *tab) await(expression string) {
 			b.shoot("failed")
 		}
 	}()
-	await(b.t, expression, func() bool {
+	eventually.True(b.t, expression, func() bool {
 		value, _ := b.tryEval(expression)
 		return value == "true"
 	})

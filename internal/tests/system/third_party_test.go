@@ -12,6 +12,7 @@ import (
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // TestAGatewayInFrontOfAThirdParty runs the settings that docs/gateway/routes.md shows.
@@ -54,7 +55,7 @@ func TestAGatewayInFrontOfAThirdParty(t *testing.T) {
 		}
 	}
 
-	g.eventually("the access log", func() bool { return strings.Count(p.Log.String(), "\n") == 3 })
+	eventually.True(t, "the access log", func() bool { return strings.Count(p.Log.String(), "\n") == 3 })
 	if strings.Contains(p.Log.String(), "secret") {
 		t.Errorf("the log has a path, key or credential:\n%s", &p.Log)
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func TestThreeHostsSpeakTLS(t *testing.T) {
@@ -77,11 +78,11 @@ func (h *hosts) refusesAnotherFile(i int) {
 	names := func(text string) bool {
 		return strings.Contains(text, "different cluster files") && strings.Contains(text, own.Digest()) && strings.Contains(text, foreign.Digest()) && strings.Contains(text, h.nodes[i].ID)
 	}
-	await(t, "the node to say which files differ", func() bool {
+	eventually.True(t, "the node to say which files differ", func() bool {
 		status, body := h.ask(i, "https", "/readyz")
 		return status == 503 && names(body) && names(h.nodes[i].Log.String())
 	})
-	await(t, "another node to say so", func() bool {
+	eventually.True(t, "another node to say so", func() bool {
 		return names(h.nodes[0].Log.String()) || names(h.nodes[1].Log.String())
 	})
 	if status := h.terminate(i); status != 0 {

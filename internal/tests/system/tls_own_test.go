@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func TestANodeServesItsOwnCertificateThoughTheFileWasSpoilt(t *testing.T) {
@@ -55,7 +57,7 @@ func TestANodeServesItsOwnCertificateThoughTheFileWasSpoilt(t *testing.T) {
 	shown()
 	write("http.pem", []byte("rubbish"))
 	failed := regexp.MustCompile(`(?m)^onced_reload_failed\{.*\} 1$`)
-	c.eventually("the node to say that it cannot use the file", func() bool {
+	eventually.True(t, "the node to say that it cannot use the file", func() bool {
 		_, metrics, err := c.get(0, "/metrics")
 		return err == nil && failed.Match(metrics)
 	})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -102,7 +103,7 @@ func TestAClusterChangesToTLSBehindHAProxy(t *testing.T) {
 				copyFile(t, first, p.Flags[1])
 			}
 			s.speakTLS(first)
-			await(t, "all nodes to read the file", func() bool {
+			eventually.True(t, "all nodes to read the file", func() bool {
 				var status cluster.ClusterStatus
 				code, body, err := s.get(0, "/v1/cluster/tls")
 				same := err == nil && code == http.StatusOK && json.Unmarshal(body, &status) == nil

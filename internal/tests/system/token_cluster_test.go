@@ -18,6 +18,7 @@ import (
 	"github.com/onced/onced/cert"
 	onced "github.com/onced/onced/client"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -40,7 +41,7 @@ func startTokenCluster(t *testing.T, programs ...func() (string, error)) *tokenC
 	}
 	c.awaitReady()
 	for i := range c.nodes {
-		c.eventually("the feature level to allow tokens", func() bool { return c.level(i) >= int(fsm.OldestLevel) })
+		eventually.True(t, "the feature level to allow tokens", func() bool { return c.level(i) >= int(fsm.OldestLevel) })
 	}
 	return &tokenCluster{c, file}
 }
@@ -112,7 +113,7 @@ func useRotateAndRevoke(t *testing.T, c *tokenCluster) {
 	}
 	// Each node logs the token requests that were sent to it.
 	for i, want := range []string{`"route":"/v1/tokens","target":"shop","status":201`, `"route":"/v1/tokens/{name}","target":"shop","status":204`, `"route":"/v1/tokens/{name}/rotate","target":"shop","status":200`} {
-		c.eventually(c.nodes[i].ID+" to log "+want, func() bool { return strings.Contains(c.nodes[i].Log.String(), want) })
+		eventually.True(t, c.nodes[i].ID+" to log "+want, func() bool { return strings.Contains(c.nodes[i].Log.String(), want) })
 		if strings.Contains(c.nodes[i].Log.String(), "onced_") {
 			t.Errorf("the log of node %d has a token", i+1)
 		}
@@ -165,7 +166,7 @@ func TestARevokedTokenCreatesNoSuccessorAtANodeThatWasDown(t *testing.T) {
 	c.signal(1, syscall.SIGSTOP)
 	c.start(2)
 	trusted := writeFile(t, outputOf(t, binary, "cert", "ca", c.file))
-	c.eventually("n3 to accept the token by its old state", func() bool {
+	eventually.True(t, "n3 to accept the token by its old state", func() bool {
 		_, _, err := operate(t, nil, "status", "--tls", trusted, "--token-file", writeFile(t, token), "--addr", c.nodes[2].HTTP)
 		return err != nil && strings.Contains(err.Error(), "has no leader")
 	})
@@ -174,7 +175,7 @@ func TestARevokedTokenCreatesNoSuccessorAtANodeThatWasDown(t *testing.T) {
 	}
 	c.signal(0, syscall.SIGCONT) // n3 still has the request, although its client has given up
 	c.signal(1, syscall.SIGCONT)
-	c.eventually("n3 to end the request", func() bool { return strings.Contains(c.nodes[2].Log.String(), `"route":"/v1/tokens"`) })
+	eventually.True(t, "n3 to end the request", func() bool { return strings.Contains(c.nodes[2].Log.String(), `"route":"/v1/tokens"`) })
 	if list := c.onced(0, "token", "list"); strings.Contains(list, "later") {
 		t.Errorf("the tokens are:\n%s", list)
 	}

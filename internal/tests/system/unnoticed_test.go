@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -20,7 +21,7 @@ func (c *processes) gatewayFor(flags ...string) *process.Node {
 	p := &process.Node{ID: "gateway", HTTP: freeAddr(c.t)}
 	p.EndWith(c.t, p.ID)
 	c.launch(p, exec.Command(bin, append([]string{"gateway", "--nodes", c.nodes[0].HTTP, "--listen", p.HTTP}, flags...)...))
-	c.eventually("the report of a gateway", func() bool {
+	eventually.True(c.t, "the report of a gateway", func() bool {
 		return strings.Contains(c.call(0, "GET", "/v1/cluster/gateways", "").body, p.HTTP[strings.LastIndex(p.HTTP, ":"):]+`"`)
 	})
 	return p
@@ -40,7 +41,7 @@ func TestGatewaysOfOneServiceWithTwoNamesAreNoticed(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "differ in --service") || !strings.Contains(said, "these have none") {
 		t.Errorf("error %v, stderr %q", err, said)
 	}
-	c.eventually("a line in the log", func() bool { return strings.Contains(c.nodes[0].Log.String(), "differs_in=service") })
+	eventually.True(t, "a line in the log", func() bool { return strings.Contains(c.nodes[0].Log.String(), "differs_in=service") })
 	if n := c.metrics(0)["onced_gateways"]; n != 3 {
 		t.Errorf("the metric counts %v gateways", n)
 	}
@@ -85,7 +86,7 @@ func TestABackupCountsOnceItIsStoredAndIsRestoredFromAPipe(t *testing.T) {
 	}
 	before := c.metrics(0)[metric]
 	var backup string
-	await(t, "a later backup to count", func() bool {
+	eventually.True(t, "a later backup to count", func() bool {
 		backup = c.must("backup", "-")
 		return c.metrics(0)[metric] > before
 	})

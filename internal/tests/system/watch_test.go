@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // call sends a request to node i. headers are alternating names and values.
@@ -138,7 +140,7 @@ func TestTheMetricsMove(t *testing.T) {
 		if math.IsNaN(was) { // onced_keys_blocked is missing until all nodes have reported their feature level
 			was = 0
 		}
-		c.eventually(name+" to move", func() bool {
+		eventually.True(t, name+" to move", func() bool {
 			write()
 			return sum()[name] > was
 		})
@@ -154,16 +156,16 @@ func TestTheMetricsMove(t *testing.T) {
 		moves(name)
 	}
 	// A node answers without the leader once it has applied the create.
-	c.eventually("a replay from a node's own state", func() bool {
+	eventually.True(t, "a replay from a node's own state", func() bool {
 		c.mustCreate(0, "created-1-1", "1")
 		return sum()["onced_local_replays_total"] > before["onced_local_replays_total"]
 	})
 	moves(`onced_claims_total{outcome="replay",surface="create"}`)
-	c.eventually("one leader and three nodes that are ready", func() bool {
+	eventually.True(t, "one leader and three nodes that are ready", func() bool {
 		now := sum()
 		return now["onced_is_leader"] == 1 && now["onced_ready"] == 3 && now["onced_members"] == 9 && now["onced_store_bytes"] > 0
 	})
-	c.eventually("leadership to be handed on", func() bool { return c.call(0, "POST", "/v1/cluster/transfer", "").status == http.StatusNoContent })
+	eventually.True(t, "leadership to be handed on", func() bool { return c.call(0, "POST", "/v1/cluster/transfer", "").status == http.StatusNoContent })
 	moves("onced_leader_changes_total")
 	moves("onced_raft_term")
 }
@@ -202,7 +204,7 @@ func TestTheLogTellsNoKeyBodyOrToken(t *testing.T) {
 	if a := c.call(0, "POST", "/v1/keys/secret-other/claim", `{"fingerprint":"secret-data"}`, token...); a.status != http.StatusServiceUnavailable {
 		t.Fatalf("without a majority: %+v", a)
 	}
-	c.eventually("the failure to be logged", func() bool { return strings.Contains(c.nodes[0].Log.String(), `problem=unavailable key=`) })
+	eventually.True(t, "the failure to be logged", func() bool { return strings.Contains(c.nodes[0].Log.String(), `problem=unavailable key=`) })
 	for _, p := range c.nodes {
 		for _, line := range strings.Split(p.Log.String(), "\n") {
 			if strings.Contains(line, "secret") {

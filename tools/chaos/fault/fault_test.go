@@ -15,6 +15,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -125,11 +126,7 @@ func TestAFaultThatIsBrokenOffHealsAtOnce(t *testing.T) {
 	go func() {
 		done <- l.Inject(ctx, l.begun, Step{Kinds: []string{"pause-follower"}, Hold: time.Hour})
 	}()
-	for deadline := time.Now().Add(readyWithin); !slices.ContainsFunc(l.Nodes, func(m *Node) bool { return m.Paused() }); time.Sleep(pollEvery) {
-		if time.Now().After(deadline) {
-			t.Fatal("no node was paused")
-		}
-	}
+	eventually.True(t, "a node to be paused", func() bool { return slices.ContainsFunc(l.Nodes, (*Node).Paused) })
 	cancel()
 	if e := <-done; e.Err == nil || e.Evidence != "" {
 		t.Errorf("it was broken off, and %+v", e)
