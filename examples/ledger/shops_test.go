@@ -72,15 +72,7 @@ func TestTheShopsPassSettleCheckAndRefuseWhatIsWrong(t *testing.T) {
 		if err := errors.Join(startPayments(t, addrs[1], addrs[1], "processor"), startPayments(t, addrs[0], addrs[1])); err != nil {
 			t.Fatal(err)
 		}
-		// The check times its questions by the first charge. If a busy machine delays that, they come
-		// too late, and it rightly says "not tried". A fault of the example would show in every run.
-		var out string
-		for range 3 {
-			if out = (&service{t: t, url: "http://" + addrs[0]}).settleCheck(addrs[1]); !strings.Contains(out, "not tried") {
-				return
-			}
-		}
-		t.Errorf("onced settle check:\n%s", out)
+		(&service{t: t, url: "http://" + addrs[0]}).settleCheck(addrs[1])
 	})
 	for dir := range shops {
 		t.Run(dir, func(t *testing.T) {
@@ -123,12 +115,12 @@ func startPayments(t *testing.T, addr, processorAddr string, args ...string) err
 	return p.Start()
 }
 
-// settleCheck runs onced settle check, which must pass, and returns what it printed.
+// settleCheck runs onced settle check, which must pass.
 //
 // On a busy machine the check may hang up before the shop has begun. The shop then rightly says that
 // nothing was done, and the check warns, since it cannot see the processor. This test can: had the
 // card been charged, that charge would have no booking.
-func (s *service) settleCheck(processorAddr string) string {
+func (s *service) settleCheck(processorAddr string) {
 	out, err := exec.Command(onced(s.t), "settle", "check", s.url+"/charges/outcome", "--path", "/charges", "--timeout", "60s", "--wait", "2m",
 		"--header", "Authorization:Bearer "+s.token, "--header", "Content-Type:application/json",
 		"--body", orderWith("tok_slow"), "--failing-body", orderWith("tok_fails")).CombinedOutput()
@@ -140,7 +132,6 @@ func (s *service) settleCheck(processorAddr string) string {
 	if charged, booked := s.chargesAt("http://"+processorAddr+"/charges"), s.chargesAt(s.url+"/bookings"); len(charged) == 0 || !slices.Equal(charged, booked) {
 		s.t.Errorf("charged are %s, and booked %s", charged, booked)
 	}
-	return string(out)
 }
 
 // wantsA400AtARepeatToStayUnknown charges a card, and loses the response. The provider then rejects the

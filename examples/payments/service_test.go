@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"database/sql"
 	"io"
 	"net"
 	"net/http"
@@ -13,6 +14,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // rig is the service and a processor, with a proxy between them.
@@ -30,25 +33,22 @@ type rig struct {
 func newRig(t *testing.T) *rig {
 	t.Helper()
 	g := &rig{t: t, way: arrives}
-	db, err := open(filepath.Join(t.TempDir(), "processor.db"), processorSchema)
-	if err != nil {
-		t.Fatal(err)
+	database := func(schema string, columns ...string) *sql.DB {
+		db, err := open(filepath.Join(t.TempDir(), "db"), schema, columns...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { db.Close() })
+		return db
 	}
-	t.Cleanup(func() { db.Close() })
-	routes := (&processor{db}).routes()
-	g.processor = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { g.way(w, r, routes) }))
-	t.Cleanup(g.processor.Close)
+	routes := (&processor{database(processorSchema)}).routes()
+	g.processor = virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { g.way(w, r, routes) }))
 	at, err := url.Parse(g.processor.URL)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if db, err = open(filepath.Join(t.TempDir(), "payments.db"), serviceSchema, addedColumns...); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { db.Close() })
-	g.service = &service{db, at}
-	g.server = httptest.NewServer(g.service.routes())
-	t.Cleanup(g.server.Close)
+	g.service = &service{database(serviceSchema, addedColumns...), at}
+	g.server = virtual.NewServer(t, g.service.routes())
 	return g
 }
 
