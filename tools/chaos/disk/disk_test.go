@@ -18,6 +18,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/needs"
 )
 
@@ -147,23 +148,16 @@ func TestAFrozenDiskThawsByItselfAtItsLimit(t *testing.T) {
 
 func TestASlowDiskHangsAgainAndAgainAndThenNoMore(t *testing.T) {
 	l := newLab(t)
-	// Repeat for longer until the disk has hung more than once: on a busy machine a short
-	// time may not be enough.
-	for lasting := 300 * time.Millisecond; ; lasting *= 2 {
-		stall, err := l.Slow(30*time.Millisecond, 5*time.Millisecond, time.Minute)
-		l.must(err)
-		begun := time.Now()
-		for i := 0; time.Since(begun) < lasting; i++ {
-			l.must(l.write(fmt.Sprint(i), "text", true))
-		}
-		held, err := stall.End()
-		l.must(err)
-		if held >= 60*time.Millisecond {
-			break
-		}
-		if lasting > 20*time.Second {
-			t.Fatalf("of %v it hung for %v", lasting, held)
-		}
+	stall, err := l.Slow(30*time.Millisecond, 5*time.Millisecond, time.Minute)
+	l.must(err)
+	eventually.True(t, "the disk to hang twice", func() bool {
+		l.must(l.write("during", "text", true))
+		return stall.thaws.Load() >= 2
+	})
+	held, err := stall.End()
+	l.must(err)
+	if held < 60*time.Millisecond {
+		t.Errorf("it hung for %v", held)
 	}
 	l.must(l.write("after", "text", true))
 }

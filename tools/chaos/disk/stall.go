@@ -3,6 +3,7 @@ package disk
 import (
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -13,6 +14,8 @@ type Stall struct {
 	stop chan struct{} // closed by End
 	once sync.Once     // closes stop
 	done chan struct{} // closed when the disk works again
+
+	thaws atomic.Int64 // how many hangs have ended
 
 	// Written before done is closed.
 	frozenFor time.Duration
@@ -48,6 +51,7 @@ func (s *Stall) run(frozenAt time.Time, frozenTime, openTime, atMost time.Durati
 			return
 		}
 		s.frozenFor += time.Since(frozenAt)
+		s.thaws.Add(1)
 		if ended || s.wait(openTime, end.C) {
 			return
 		}
