@@ -81,8 +81,8 @@ with_own_check='/(tests/system|tests/layout|tools/kubernetes|tools/packaging)$'
 unraced='HasMoved|HaveAllMoved|DamagedFilesAreFound|ReadingBackMayBeCutOff|TheStateMachineIsValid|PlantedBugsAreFound'
 unraced+='|EveryFlag|OfARouteIsChecked|WhatIsAroundAValue|TheDigestHasEverySetting|OpensAfterEachBatch'
 unraced+='|ARouteIsCheapToCheck|RoutesHaveALimit|NoFileIsReadWithoutEnd'
-unraced+='|HashIndexHoldsWhatAMap|ACustomerPaysOnce|ABodyThatUnfolds|OfEachReleaseAreDeleted|OfEachReleaseOpensWhole'
-unraced+='|ReleasesAreBuilt'
+# These have a single goroutine, so the detector has nothing to find.
+unraced+='|HashIndexHoldsWhatAMap|ACustomerPaysOnce|ReleasesAreBuilt'
 
 # listed prints the directories of this module's packages that grep -E selects.
 listed() { go list ./... | grep -E "$@" | xargs go list -f '{{.Dir}}'; }
