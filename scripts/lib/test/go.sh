@@ -51,7 +51,8 @@ packages() {
   # A test cuts the power of a disk. If another namespace has a copy of its mount, the disk
   # stays in use. So the tests get a mount namespace of their own.
   if [[ $(id -u) == 0 ]] && unshare --mount true 2>/dev/null; then start="unshare --mount $start"; fi
-  roomy env ${scratch[@]+"${scratch[@]}"} go test -vet=off -shuffle=on -exec "$start" "$@" 2>&1 | {
+  # The timeout is for tests that hang. With empty caches and beside other checks, a package may need more than Go's 10 minutes.
+  roomy env ${scratch[@]+"${scratch[@]}"} go test -timeout 30m -vet=off -shuffle=on -exec "$start" "$@" 2>&1 | {
     while IFS= read -r line; do
       case $line in
         "ok "*)

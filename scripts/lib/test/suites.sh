@@ -91,7 +91,7 @@ listed() { go list ./... | grep -E "$@" | xargs go list -f '{{.Dir}}'; }
 race_listed() {
   local dirs status=0
   read_lines dirs < <(listed "$@")
-  with_race packages -race -skip "$unraced" -p 2 -parallel 4 -timeout 20m "${dirs[@]}" || status=1
+  with_race packages -race -skip "$unraced" -p 2 -parallel 4 "${dirs[@]}" || status=1
   read_lines dirs < <(find "${dirs[@]}" -maxdepth 1 -name '*_test.go' -exec grep -lE "^func Test.*($unraced)" {} + | sed 's|/[^/]*$||' | sort -u)
   ((${#dirs[@]} == 0)) || packages -run "$unraced" -p 2 "${dirs[@]}" || status=1
   return $status
@@ -127,7 +127,7 @@ check_system() {
   provide chromium chromium || true
   provide_hosts || true
   with_race go build -race -o "$results/raced/onced" ./cmd/onced &&
-    GORACE=atexit_sleep_ms=0 SCRIPTS_ONCED=$results/raced/onced packages -skip "$bursts" -parallel 4 -timeout 20m ./internal/tests/system
+    GORACE=atexit_sleep_ms=0 SCRIPTS_ONCED=$results/raced/onced packages -skip "$bursts" -parallel 4 ./internal/tests/system
 }
 
 check_tools() (
@@ -135,7 +135,7 @@ check_tools() (
   provide_hosts || true
   cd tools || exit 1
   read_lines dirs < <(listed "$drivers")
-  packages -p 1 -parallel 4 -timeout 20m "${dirs[@]}"
+  packages -p 1 -parallel 4 "${dirs[@]}"
 )
 
 # The simulation runs 10,000 faults natively. As WebAssembly it runs some seeds, each of
