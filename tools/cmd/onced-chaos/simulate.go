@@ -3,9 +3,11 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,6 +15,10 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+
+	"github.com/tetratelabs/wazero"
+	"github.com/tetratelabs/wazero/imports/wasi_snapshot_preview1"
+	"github.com/tetratelabs/wazero/sys"
 )
 
 // simulateCommand runs the simulation of a cluster with one seed after another, until enough faults
@@ -48,7 +54,7 @@ func (c *simulateCommand) Run(ctx context.Context, to streams) error {
 	}
 	all := &simulations{simulateCommand: c, out: to.out, runProgram: nativeRunner(program)}
 	if !c.Native {
-		wasm, err := newWasmRunner(ctx, program, filepath.Join(c.Source, ".tools", "simulation"))
+		wasm, err := newWasmRunner(ctx, program)
 		if err != nil {
 			return err
 		}
@@ -198,4 +204,55 @@ func nativeRunner(program string) runner {
 		cmd.Stdout, cmd.Stderr = out, out
 		return cmd.Run()
 	}
+}
+
+// wasmRunner runs the simulation as WebAssembly. Clocks and random numbers depend only on the seed.
+// It is never closed, because runs may still use it when the command is interrupted.
+type wasmRunner struct {
+	runtime wazero.Runtime
+	program wazero.CompiledModule
+}
+
+func newWasmRunner(ctx context.Context, program string) (*wasmRunner, error) {
+	code, err := os.ReadFile(program)
+	if err != nil {
+		return nil, fmt.Errorf("read the simulation: %w", err)
+	}
+	r := wazero.NewRuntime(ctx)
+	w := &wasmRunner{runtime: r}
+	if _, err := wasi_snapshot_preview1.Instantiate(ctx, r); err != nil {
+		return nil, errors.Join(fmt.Errorf("start the machine: %w", err), r.Close(ctx))
+	}
+	if w.program, err = r.CompileModule(ctx, code); err != nil {
+		return nil, errors.Join(fmt.Errorf("compile the simulation: %w", err), r.Close(ctx))
+	}
+	return w, nil
+}
+
+// epoch is the start time of every run, in nanoseconds. The simulated time does not
+// depend on it.
+const epoch = 1_700_000_000_000_000_000
+
+// run is a runner. The module gets a clock that advances only when it is read or when the module
+// sleeps, and random numbers from the seed.
+func (w *wasmRunner) run(ctx context.Context, seed uint64, args []string, out io.Writer) error {
+	now := int64(epoch)
+	tick := func() int64 { now += 1000; return now } // each reading of a clock takes a microsecond
+	var key [32]byte
+	binary.LittleEndian.PutUint64(key[:], seed)
+	// There is enough memory, so collect garbage less often: that saves much time.
+	cfg := wazero.NewModuleConfig().WithName("").WithEnv("GOGC", "400").WithStdout(out).WithStderr(out).
+		WithArgs(append([]string{"simulation"}, args...)...).
+		WithRandSource(rand.NewChaCha8(key)).
+		WithNanotime(tick, sys.ClockResolution(1)).
+		WithWalltime(func() (int64, int32) { n := tick(); return n / 1e9, int32(n % 1e9) }, sys.ClockResolution(1)).
+		WithNanosleep(func(n int64) { now += n })
+	mod, err := w.runtime.InstantiateModule(ctx, w.program, cfg)
+	if mod != nil {
+		defer mod.Close(ctx)
+	}
+	if exit, ok := errors.AsType[*sys.ExitError](err); ok && exit.ExitCode() == 0 {
+		return nil
+	}
+	return err
 }
