@@ -39,7 +39,7 @@ var mayImport = map[string]struct{ code, tests string }{
 
 	"client":   {code: "internal/rules internal/engine internal/hosts internal/input internal/link", tests: "api wire cluster"},
 	"clients":  {code: "client wire internal/rules"},
-	"examples": {code: "client"},
+	"examples": {code: "client", tests: "internal/settlecheck"},
 	"tools":    {code: "api gateway gateway/config gateway/remote wire cluster fsm cert client internal/rules internal/timers internal/tests"},
 
 	"internal/config":      {},
