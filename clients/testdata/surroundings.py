@@ -44,7 +44,7 @@ class Surroundings(unittest.TestCase):
         self.assertEqual((NotFound("no user").code, str(NotFound("no user"))), ("not-found", "no user"))
 
     def test_ctrl_c_ends_a_script(self):
-        # If a signal arrives just before Python blocks, its handler runs only when Python next wakes up. A timer sees to that.
+        # If a signal arrives just before Python blocks, its handler runs only when Python next wakes up. The timer wakes it every 0.1 s.
         timer = "signal.signal(signal.SIGALRM, lambda *_: None); signal.setitimer(signal.ITIMER_REAL, 0.1, 0.1)\n"
         for call in "client.create_resource(1)", "asyncio.run(client.create_resource_async(1))":
             with socket.create_server(("127.0.0.1", 0)) as silent:

@@ -12,7 +12,7 @@ import (
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// `onced settle check` times its outcome checks by the duration of the first charge. Only in virtual
+// `onced settle check` schedules its outcome checks by the duration of the first charge. Only in virtual
 // time are they sure to arrive during a charge. The tests of examples/ledger run the command itself.
 func TestTheServicePassesEveryStepOfSettleCheck(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Timeout limits every wait. It is so long that a test reaches it only if something hangs.
+// Timeout limits True and NoError. It is so long that a test reaches it only if something hangs.
 const Timeout = 90 * time.Second
 
 // True waits until ok returns true, and ends the test if that takes longer than Timeout:
@@ -19,8 +19,8 @@ func True(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// NoError waits until try returns nil. After Timeout, it returns the last error. It polls less often
-// than True, since its callers wait for other processes.
+// NoError waits until try returns nil. After Timeout, it returns the last error. Its pauses grow longer
+// than those of True, since its callers wait for other processes.
 func NoError(try func() error) error { return NoErrorWithin(Timeout, try) }
 
 // NoErrorWithin is NoError for something that may take longer than Timeout.
@@ -33,7 +33,8 @@ func NoErrorWithin(timeout time.Duration, try func() error) (err error) {
 }
 
 // poll reports whether ok returned true in time. The pause between two calls grows, so that a long wait
-// leaves the CPU to what it waits for. It is 5 ms at first, and 15 ms after 320 ms.
+// leaves the CPU to what it waits for. It is 5 ms plus 1/32 of the time waited, up to maxPause:
+// 15 ms after 320 ms.
 func poll(timeout, maxPause time.Duration, ok func() bool) bool {
 	for began := time.Now(); !ok(); {
 		waited := time.Since(began)
