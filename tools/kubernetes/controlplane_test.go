@@ -25,6 +25,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/needs"
 	core "k8s.io/api/core/v1"
@@ -71,7 +72,7 @@ func startControlPlane(t *testing.T) *controlPlane {
 		"--endpoint-reconciler-type=none", "--cert-dir=.", "--token-auth-file=tokens", "--authorization-mode=RBAC", "--service-cluster-ip-range=10.0.0.0/24",
 		"--service-account-issuer=test", "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",
 		"--disable-admission-plugins=TaintNodesByCondition")
-	await(t, "the API server", func() bool {
+	eventually.True(t, "the API server", func() bool {
 		certificate, _ := os.ReadFile(c.dir + "/apiserver.crt") // the API server writes it
 		roots := x509.NewCertPool()
 		roots.AppendCertsFromPEM(certificate)
@@ -107,7 +108,7 @@ func startControlPlane(t *testing.T) *controlPlane {
 			"spec":     object{"storageClassName": "standard", "capacity": object{"storage": "50Gi"}, "accessModes": []string{"ReadWriteOnce"}, "hostPath": object{"path": "/unused"}},
 		}, nil))
 	}
-	await(t, "the controllers", func() bool { return c.call("GET", inNamespace+"/serviceaccounts/default", nil, nil) == nil })
+	eventually.True(t, "the controllers", func() bool { return c.call("GET", inNamespace+"/serviceaccounts/default", nil, nil) == nil })
 	return c
 }
 
@@ -204,15 +205,6 @@ func workDir(t *testing.T) string {
 	check(t, err)
 	check(t, os.Symlink(deploy, dir+"/deploy"))
 	return dir
-}
-
-func await(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(2 * time.Minute); !done(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited in vain for %s", what)
-		}
-	}
 }
 
 func check(t *testing.T, err error) {

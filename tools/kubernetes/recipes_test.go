@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/tools/internal/product"
 	apps "k8s.io/api/apps/v1"
 	core "k8s.io/api/core/v1"
@@ -79,7 +80,7 @@ func (o *operator) pods(app string) []core.Pod {
 
 func (o *operator) awaitReady(n int32) {
 	o.t.Helper()
-	await(o.t, fmt.Sprint(n, " ready nodes"), func() bool {
+	eventually.True(o.t, fmt.Sprint(n, " ready nodes"), func() bool {
 		var set apps.StatefulSet
 		return o.call("GET", "/apis/apps/v1/namespaces/default/statefulsets/onced", nil, &set) == nil && set.Status.ReadyReplicas == n
 	})
@@ -235,7 +236,7 @@ func (o *operator) backUpAndRestore() {
 	o.run("kubectl create job now --from=cronjob/onced-backup && kubectl wait --for=condition=Complete job/now --timeout=100s")
 	write(o.t, o.work+"/onced.backup", read(o.t, volume+"/onced.backup"))
 	o.run(o.block("Restore", "sh", 0))
-	await(o.t, "the gateway to reach the new cluster", func() bool { return !strings.HasPrefix(o.post("/charges", "order-1"), "503 ") })
+	eventually.True(o.t, "the gateway to reach the new cluster", func() bool { return !strings.HasPrefix(o.post("/charges", "order-1"), "503 ") })
 	o.wantsReplay("the restore")
 }
 
@@ -258,7 +259,7 @@ func (o *operator) loseAllVolumes() {
 		kubectl apply --server-side --force-conflicts --dry-run=server --validate=strict --warnings-as-errors -f deploy/kubernetes -f a.out -f b.out -f c.out`)
 
 	_, bootstrap, _ := strings.Cut(o.block("Plain manifests", "sh", 0), "\n")
-	await(o.t, "the nodes to wait", func() bool {
+	eventually.True(o.t, "the nodes to wait", func() bool {
 		out, _ := o.try("kubectl exec onced-0 -- onced status")
 		return strings.Contains(out, "onced node bootstrap")
 	})
