@@ -47,10 +47,11 @@ perform() {
 }
 
 # watch reports a check that takes longer than a second. Once a minute it shows the last
-# line of its output.
+# line of its output. The last sleep outlives the check, so it must not inherit the script's
+# output: "scripts/test 2>&1 | tee log" would wait for it.
 watch() {
   local said began=$SECONDS pause=1
-  while sleep "$pause" 3>&-; do
+  while sleep "$pause" 2>/dev/null 3>&-; do
     said=$(tail -n 1 "$results/$1.out" | cut -c 1-120)
     tell "...  $1 ($((SECONDS - began)) s) $said"
     pause=60
