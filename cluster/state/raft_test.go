@@ -12,6 +12,7 @@ import (
 	"github.com/onced/onced/cluster/raftfix"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // node is raft with a state and a log on disk.
@@ -95,48 +96,52 @@ func TestRaftRunsOnIt(t *testing.T) {
 	for _, kind := range []string{"wal", "bolt"} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			leader := &node{dir: t.TempDir(), kind: kind, id: "n1"}
-			leader.start(t)
-			check(t, leader.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}).Error())
-			lead := func() bool { return leader.raft.State() == raft.Leader }
-			eventually.True(t, "n1 to lead", lead)
-			check(t, leader.raft.Apply(journal(t, 2, 2)[0].Data, 0).Error())
-			leader.propose(t, 100, 150)
-			// After each restart the newest entry is a no-op of raft's own, and the next
-			// snapshot shortens the log up to there.
-			for range 3 {
-				check(t, leader.raft.Snapshot().Error())
-				before, err := leader.state.Hash()
-				check(t, err)
-				leader.stop(t)
-				leader.start(t)
-				eventually.True(t, "n1 to lead", lead)
-				check(t, leader.raft.Barrier(0).Error())
-				if after, err := leader.state.Hash(); err != nil || after != before {
-					t.Fatalf("the state has changed in a restart, %v", err)
-				}
-			}
-			leader.propose(t, 151, 200)
-			check(t, leader.raft.Snapshot().Error())
-
-			follower := &node{dir: t.TempDir(), kind: kind, id: "n2"}
-			follower.start(t)
-			connect(leader, follower)
-			check(t, leader.raft.AddNonvoter("n2", "n2", 0, 0).Error())
-			for range 3 {
-				follower.catchUp(t, leader)
-				if i := follower.state.Installs(); i > 1 {
-					t.Errorf("the follower was sent the state %d times", i)
-				}
-				follower.stop(t)
-				follower.start(t)
-				connect(leader, follower)
-			}
-			follower.catchUp(t, leader)
-			follower.stop(t)
-			leader.stop(t)
+			virtual.Test(t, func(t *testing.T) { testRaftRunsOnIt(t, kind) })
 		})
 	}
+}
+
+func testRaftRunsOnIt(t *testing.T, kind string) {
+	leader := &node{dir: t.TempDir(), kind: kind, id: "n1"}
+	leader.start(t)
+	check(t, leader.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}).Error())
+	lead := func() bool { return leader.raft.State() == raft.Leader }
+	eventually.True(t, "n1 to lead", lead)
+	check(t, leader.raft.Apply(journal(t, 2, 2)[0].Data, 0).Error())
+	leader.propose(t, 100, 150)
+	// After each restart the newest entry is a no-op of raft's own, and the next
+	// snapshot shortens the log up to there.
+	for range 3 {
+		check(t, leader.raft.Snapshot().Error())
+		before, err := leader.state.Hash()
+		check(t, err)
+		leader.stop(t)
+		leader.start(t)
+		eventually.True(t, "n1 to lead", lead)
+		check(t, leader.raft.Barrier(0).Error())
+		if after, err := leader.state.Hash(); err != nil || after != before {
+			t.Fatalf("the state has changed in a restart, %v", err)
+		}
+	}
+	leader.propose(t, 151, 200)
+	check(t, leader.raft.Snapshot().Error())
+
+	follower := &node{dir: t.TempDir(), kind: kind, id: "n2"}
+	follower.start(t)
+	connect(leader, follower)
+	check(t, leader.raft.AddNonvoter("n2", "n2", 0, 0).Error())
+	for range 3 {
+		follower.catchUp(t, leader)
+		if i := follower.state.Installs(); i > 1 {
+			t.Errorf("the follower was sent the state %d times", i)
+		}
+		follower.stop(t)
+		follower.start(t)
+		connect(leader, follower)
+	}
+	follower.catchUp(t, leader)
+	follower.stop(t)
+	leader.stop(t)
 }
 
 // catchUp waits until n holds the state of leader.
