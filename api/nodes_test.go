@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httptrace"
@@ -16,6 +15,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/internal/tests/virtual"
 	"github.com/onced/onced/wire"
 )
 
@@ -179,46 +179,59 @@ func TestReadiness(t *testing.T) {
 
 // net/http first waits for the body, for as long as a request may take.
 func TestARefusedRequestWhoseBodyDoesNotComeIsAnswered(t *testing.T) {
-	s := New(newConfig(newNode(t))).(*server)
-	s.writeTimeout = 50 * time.Millisecond
-	server := httptest.NewUnstartedServer(s)
-	server.Config = NewHTTPServer(s)
-	server.Config.ReadTimeout = 100 * time.Millisecond
-	server.Start()
-	defer server.Close()
-	conn, err := net.Dial("tcp", server.Listener.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	fmt.Fprint(conn, "POST /create HTTP/1.1\r\nHost: x\r\nContent-Type: text/plain\r\nContent-Length: 10\r\n\r\n")
-	res, err := http.ReadResponse(bufio.NewReader(conn), nil)
-	if err != nil || res.StatusCode != http.StatusUnsupportedMediaType {
-		t.Errorf("%v, %v", res, err)
-	}
+	virtual.Test(t, func(t *testing.T) {
+		s := New(newConfig(newNode(t))).(*server)
+		s.writeTimeout = 50 * time.Millisecond
+		server := virtual.NewUnstartedServer(t, s)
+		server.Config = NewHTTPServer(s)
+		server.Config.ReadTimeout = 100 * time.Millisecond
+		server.Start()
+		conn, err := virtual.Dial(t.Context(), server.Listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		fmt.Fprint(conn, "POST /create HTTP/1.1\r\nHost: x\r\nContent-Type: text/plain\r\nContent-Length: 10\r\n\r\n")
+		res, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		if err != nil || res.StatusCode != http.StatusUnsupportedMediaType {
+			t.Errorf("%v, %v", res, err)
+		}
+	})
 }
 
 func TestAClientThatDoesNotReadIsCutOff(t *testing.T) {
-	n := newNode(t)
-	n.backup = make([]byte, 32<<20) // more than the sockets buffer
-	s := New(newConfig(n)).(*server)
-	s.writeTimeout = 50 * time.Millisecond
-	ended := make(chan struct{})
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		defer close(ended)
-		s.ServeHTTP(w, r)
-	}))
-	defer server.Close()
-	res, err := http.Get(server.URL + "/v1/backup")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer res.Body.Close()
-	select {
-	case <-ended:
-	case <-time.After(time.Minute):
-		t.Error("the answer is still being written")
-	}
+	virtual.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		n.backup = make([]byte, 1<<20)
+		s := New(newConfig(n)).(*server)
+		s.writeTimeout = 50 * time.Millisecond
+		ended := make(chan struct{})
+		server := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			defer close(ended)
+			s.ServeHTTP(w, r)
+		}))
+		conn, err := virtual.Dial(t.Context(), server.Listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		if err := conn.(interface{ SetReadBuffer(int) error }).SetReadBuffer(4096); err != nil {
+			t.Fatal(err)
+		}
+		fmt.Fprint(conn, "GET /v1/backup HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+		select {
+		case <-ended:
+		case <-time.After(time.Minute):
+			t.Fatal("the answer is still being written")
+		}
+		res, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		if err != nil || res.StatusCode != http.StatusOK {
+			t.Fatalf("%v, %v", res, err)
+		}
+		if got, err := io.Copy(io.Discard, res.Body); err == nil {
+			t.Errorf("the backup seems complete after %d bytes", got)
+		}
+	})
 }
 
 func TestChangesOfLeaderAreShown(t *testing.T) {

@@ -191,16 +191,18 @@ func TestAfterAStartAVoterThatIsAwayIsWhereTheLastEntryWas(t *testing.T) {
 }
 
 func TestANewTermForgetsTheClocksOfTheLast(t *testing.T) {
-	c := newClock("a", time.Now)
-	c.setVoters([]string{"a", "b", "c"})
-	c.setPeer("b", time.Now().UnixMilli(), time.Now())
-	if _, ok := c.stamp(); !ok {
-		t.Fatal("two of three clocks are known, and stamp has no time")
-	}
-	c.startTerm()
-	if _, ok := c.stamp(); ok {
-		t.Error("stamp has a time before a majority was heard in the new term")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := newClock("a", time.Now)
+		c.setVoters([]string{"a", "b", "c"})
+		c.setPeer("b", time.Now().UnixMilli(), time.Now())
+		if _, ok := c.stamp(); !ok {
+			t.Fatal("two of three clocks are known, and stamp has no time")
+		}
+		c.startTerm()
+		if _, ok := c.stamp(); ok {
+			t.Error("stamp has a time before a majority was heard in the new term")
+		}
+	})
 }
 
 func TestASingleNodeNeedsNoOtherClock(t *testing.T) {

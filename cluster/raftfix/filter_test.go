@@ -14,6 +14,7 @@ import (
 
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // follower is raft on the product's log and the corrected transport, with a leader
@@ -252,35 +253,39 @@ func (f *follower) votesForThird() {
 // A node that was cut off stands for election. The leader sends it a snapshot, and is then
 // lost. A candidate that never forgot that leader would refuse all others.
 func TestACandidateThatIsSentASnapshotForgetsTheLeaderInTime(t *testing.T) {
-	f := newFollower(t)
-	if !f.send(entries(t, 2, "a")) {
-		t.Fatal("an entry was not taken")
-	}
-	f.mayStand()
-	eventually.True(t, "it to stand for election", func() bool { return f.raft.State() == raft.Candidate })
-	if !f.install(20, 2) {
-		t.Fatal("the snapshot was not taken")
-	}
-	f.votesForThird()
+	virtual.Test(t, func(t *testing.T) {
+		f := newFollower(t)
+		if !f.send(entries(t, 2, "a")) {
+			t.Fatal("an entry was not taken")
+		}
+		f.mayStand()
+		eventually.True(t, "it to stand for election", func() bool { return f.raft.State() == raft.Candidate })
+		if !f.install(20, 2) {
+			t.Fatal("the snapshot was not taken")
+		}
+		f.votesForThird()
+	})
 }
 
 // A node that was told to take over loses to another candidate of the same term. Once the
 // winner is lost too, the third node needs this node's vote.
 func TestACandidateThatLostToALostLeaderVotes(t *testing.T) {
-	f := newFollower(t)
-	if !f.send(entries(t, 2, "a")) {
-		t.Fatal("an entry was not taken")
-	}
-	f.mayStand()
-	header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr)}
-	if err := f.leader.TimeoutNow("follower", followerAddr, &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{}); err != nil {
-		t.Fatal(err)
-	}
-	eventually.True(t, "it to stand for election", func() bool { return f.raft.State() == raft.Candidate && f.raft.CurrentTerm() == 3 })
-	if !f.sendAfter(2, 2, 3, nil, 0) {
-		t.Fatal("the winner is not heard")
-	}
-	f.votesForThird()
+	virtual.Test(t, func(t *testing.T) {
+		f := newFollower(t)
+		if !f.send(entries(t, 2, "a")) {
+			t.Fatal("an entry was not taken")
+		}
+		f.mayStand()
+		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr)}
+		if err := f.leader.TimeoutNow("follower", followerAddr, &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{}); err != nil {
+			t.Fatal(err)
+		}
+		eventually.True(t, "it to stand for election", func() bool { return f.raft.State() == raft.Candidate && f.raft.CurrentTerm() == 3 })
+		if !f.sendAfter(2, 2, 3, nil, 0) {
+			t.Fatal("the winner is not heard")
+		}
+		f.votesForThird()
+	})
 }
 
 // The follower's entries after the snapshot are from a leader that was lost.
