@@ -2,6 +2,7 @@ package peer
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -14,10 +15,11 @@ import (
 
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // testTimeout bounds every wait for something that must happen.
-const testTimeout = 10 * time.Second
+const testTimeout = eventually.Timeout
 
 // site is a set of nodes with the same list, each on a machine of its own.
 type site struct {
@@ -99,7 +101,7 @@ func (n *machine) start() *machine {
 	n.t, err = Listen(Config{
 		Dir: n.dir, Addr: n.addr, Peers: n.list, Join: n.join, AwaitBootstrap: n.awaitsBootstrap, Listen: listen,
 		Log: slog.New(slog.NewTextHandler(n.logs, nil)), Certificates: n.certificates, Dial: n.dial,
-		prefaceTimeout: n.preface, maxPending: n.maxPending,
+		prefaceTimeout: cmp.Or(n.preface, testTimeout), maxPending: n.maxPending,
 		pause: func() time.Duration { return 5 * time.Millisecond },
 	})
 	if err != nil {

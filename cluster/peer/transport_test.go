@@ -379,8 +379,13 @@ func TestDialEndsWithItsContext(t *testing.T) {
 	}
 	defer c.Close()
 	cancel()
-	if err := <-ended; err == nil {
-		t.Error("no error")
+	select {
+	case err := <-ended:
+		if err == nil {
+			t.Error("no error")
+		}
+	case <-time.After(testTimeout / 2): // the handshake's own limit is testTimeout
+		t.Error("the dial goes on")
 	}
 }
 
