@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 func TestACancelledRequestNeverRuns(t *testing.T) {
@@ -125,11 +126,13 @@ func (d delegating) Is(target error) bool { return errors.Is(d.cause, target) }
 func (d delegating) As(target any) bool   { return errors.As(d.cause, target) }
 
 func TestNothingDoneOfAnotherKeyFreesNoKeyThroughAWrapper(t *testing.T) {
-	c := dial(t, shared())
-	err := c.Do(patient(t), "wrapped-order", func(ctx context.Context, _ client.Claim) error {
-		return delegating{c.Do(ctx, "wrapped-mail", func(context.Context, client.Claim) error { return client.ErrNothingDone })}
+	virtual.Test(t, func(t *testing.T) {
+		c := dialOwn(t)
+		err := c.Do(patient(t), "wrapped-order", func(ctx context.Context, _ client.Claim) error {
+			return delegating{c.Do(ctx, "wrapped-mail", func(context.Context, client.Claim) error { return client.ErrNothingDone })}
+		})
+		if !errors.Is(err, client.ErrOutcomeUnknown) {
+			t.Errorf("the error is %v", err)
+		}
 	})
-	if !errors.Is(err, client.ErrOutcomeUnknown) {
-		t.Errorf("the error is %v", err)
-	}
 }

@@ -30,40 +30,43 @@ func once(t *testing.T, c *client.Client, key, result string, err error, o clien
 }
 
 func TestWorkWhoseResultIsNoJSONIsDoneOnce(t *testing.T) {
-	c, ran := dial(t, shared()), 0
-	for range 2 {
-		_, err := client.Do(patient(t), c, "no-json", func(context.Context, client.Claim) (float64, error) {
-			ran++
-			return math.NaN(), nil
-		}, client.DoOptions{OnLapse: client.Retry})
-		if !errors.Is(err, client.ErrResponseNotKept) || ran != 1 {
-			t.Errorf("%v, and the work was done %d times", err, ran)
+	virtual.Test(t, func(t *testing.T) {
+		c, ran := dialOwn(t), 0
+		for range 2 {
+			_, err := client.Do(patient(t), c, "no-json", func(context.Context, client.Claim) (float64, error) {
+				ran++
+				return math.NaN(), nil
+			}, client.DoOptions{OnLapse: client.Retry})
+			if !errors.Is(err, client.ErrResponseNotKept) || ran != 1 {
+				t.Errorf("%v, and the work was done %d times", err, ran)
+			}
 		}
-	}
+	})
 }
 
 func TestWorkIsDoneOnceForManyWhoWait(t *testing.T) {
-	c := dial(t, shared())
-	var runs atomic.Int64
-	var all sync.WaitGroup
-	for range 8 {
-		all.Go(func() {
-			got, err := client.Do(patient(t), c, "do-many", func(context.Context, client.Claim) ([]int, error) {
-				return []int{int(runs.Add(1))}, nil
+	virtual.Test(t, func(t *testing.T) {
+		c := dialOwn(t)
+		var runs atomic.Int64
+		var all sync.WaitGroup
+		for range 8 {
+			all.Go(func() {
+				got, err := client.Do(patient(t), c, "do-many", func(context.Context, client.Claim) ([]int, error) {
+					return []int{int(runs.Add(1))}, nil
+				})
+				if err != nil || !slices.Equal(got, []int{1}) {
+					t.Errorf("the result is %v, %v", got, err)
+				}
 			})
-			if err != nil || !slices.Equal(got, []int{1}) {
-				t.Errorf("the result is %v, %v", got, err)
-			}
-		})
-	}
-	all.Wait()
-	if err := c.Do(patient(t), "do-many", func(context.Context, client.Claim) error { return errors.New("it ran again") }); err != nil {
-		t.Error(err)
-	}
+		}
+		all.Wait()
+		if err := c.Do(patient(t), "do-many", func(context.Context, client.Claim) error { return errors.New("it ran again") }); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 func TestWhatWorkReturnsDecidesAboutItsKey(t *testing.T) {
-	c := dial(t, shared())
 	broken := errors.New("connection reset")
 	declined := errors.Join(errors.New("no such order"), client.ErrNothingDone)
 	for name, tt := range map[string]struct {
@@ -77,7 +80,8 @@ func TestWhatWorkReturnsDecidesAboutItsKey(t *testing.T) {
 		"unknown":              {broken, "", client.ErrOutcomeUnknown, false, client.ErrOutcomeUnknown},
 		"unknown, under Retry": {broken, client.Retry, client.ErrOutcomeUnknown, true, nil},
 	} {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
+			c := dialOwn(t)
 			key, o := "do-"+strings.Map(func(r rune) rune { return max(r, '-') }, name), client.DoOptions{OnLapse: tt.policy}
 			_, ran, err := once(t, c, key, "", tt.first, o)
 			if !ran || !errors.Is(err, tt.first) || !errors.Is(err, tt.code) || !helps(err, key, tt.policy) {
@@ -101,18 +105,20 @@ func helps(err error, key string, policy client.OnLapse) bool {
 }
 
 func TestWorkThatPanicsIsUnknown(t *testing.T) {
-	c := dial(t, shared())
-	func() {
-		defer func() {
-			if recover() != "oh" {
-				t.Error("the panic is gone")
-			}
+	virtual.Test(t, func(t *testing.T) {
+		c := dialOwn(t)
+		func() {
+			defer func() {
+				if recover() != "oh" {
+					t.Error("the panic is gone")
+				}
+			}()
+			_ = c.Do(patient(t), "do-panic", func(context.Context, client.Claim) error { panic("oh") })
 		}()
-		_ = c.Do(patient(t), "do-panic", func(context.Context, client.Claim) error { panic("oh") })
-	}()
-	if _, ran, err := once(t, c, "do-panic", "", nil, client.DoOptions{}); ran || !errors.Is(err, client.ErrOutcomeUnknown) {
-		t.Errorf("the next call ran: %t, %v", ran, err)
-	}
+		if _, ran, err := once(t, c, "do-panic", "", nil, client.DoOptions{}); ran || !errors.Is(err, client.ErrOutcomeUnknown) {
+			t.Errorf("the next call ran: %t, %v", ran, err)
+		}
+	})
 }
 
 func TestWorkIsSettledByTheNextCall(t *testing.T) {
@@ -228,19 +234,21 @@ func TestLongWorkKeepsItsClaim(t *testing.T) {
 
 // TestAResultIsRecordedThoughNobodyWaits cancels the call while the work runs.
 func TestAResultIsRecordedThoughNobodyWaits(t *testing.T) {
-	c := dial(t, shared())
-	ctx, cancel := context.WithCancel(patient(t))
-	err := c.Do(ctx, "do-cancelled", func(ctx context.Context, _ client.Claim) error {
-		cancel()
-		<-ctx.Done()
-		return nil
+	virtual.Test(t, func(t *testing.T) {
+		c := dialOwn(t)
+		ctx, cancel := context.WithCancel(patient(t))
+		err := c.Do(ctx, "do-cancelled", func(ctx context.Context, _ client.Claim) error {
+			cancel()
+			<-ctx.Done()
+			return nil
+		})
+		if err != nil {
+			t.Error(err)
+		}
+		if err := c.Do(patient(t), "do-cancelled", func(context.Context, client.Claim) error { return errors.New("it ran again") }); err != nil {
+			t.Error(err)
+		}
 	})
-	if err != nil {
-		t.Error(err)
-	}
-	if err := c.Do(patient(t), "do-cancelled", func(context.Context, client.Claim) error { return errors.New("it ran again") }); err != nil {
-		t.Error(err)
-	}
 }
 
 func TestOptionsOfDoThatAreRefused(t *testing.T) {

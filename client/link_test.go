@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/api"
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
@@ -239,9 +240,9 @@ func TestCreatesWithTLSAndATokenThatChanges(t *testing.T) {
 	})
 }
 
-func TestCreatesAtNodesThatDrainOrAreCutOff(t *testing.T) {
+func TestCreatesGoOnWhileANodeDrains(t *testing.T) {
 	if testing.Short() {
-		t.Skip("waits for a node to give up")
+		t.Skip("waits for a node to drain")
 	}
 	onBothPaths(t, func(t *testing.T, p createPath) {
 		nodes := process.StartCluster(t, 3)
@@ -276,19 +277,24 @@ func TestCreatesAtNodesThatDrainOrAreCutOff(t *testing.T) {
 		if n := created.Load(); n != 0 {
 			t.Errorf("there are %d more creates than resources", n)
 		}
-
-		// The shared node stands for the quorum on the other side of a partition.
-		urls := nodes.URLs()
-		inside, across := p.dial(t, urls[1:], noNodeTimeout), p.dial(t, []string{urls[2], shared()[0]}, noNodeTimeout)
-		nodes[1].Kill()
-		across.c.NeverPause() // so it fails over only if the response says that the node is cut off
-		if result := across.created(1, client.CreateOptions{AvoidNode: shared()[0]}); result.Node != shared()[0] {
-			t.Errorf("the result is %+v", result)
-		}
-		inside.c.NeverPause()
-		_, err = inside.c.CreateResource(inside.ctx, 1, client.CreateOptions{AvoidNode: urls[1]})
-		if e := inside.refused("no quorum", err, client.ErrUnavailable); e.Status != 503 || e.RetryAfter != time.Second || !e.Ambiguous || !strings.Contains(e.Detail, "quorum") {
-			t.Errorf("the error is %#v", e)
-		}
 	})
+}
+
+func TestCreatesAtANodeThatIsCutOff(t *testing.T) { onBothPaths(t, inVirtualTime(testCutOffNode)) }
+
+func testCutOffNode(t *testing.T, p createPath) {
+	nodes := startNodes(t, 3, api.Config{})
+	quorum := nodeOf(t) // stands for the other side of a partition
+	inside, across := p.dial(t, []string{nodes[1].url, nodes[2].url}, noNodeTimeout), p.dial(t, []string{nodes[2].url, quorum}, noNodeTimeout)
+	nodes[0].kill()
+	nodes[1].kill()
+	across.c.NeverPause() // so it fails over only if the response says that the node is cut off
+	if result := across.created(1, client.CreateOptions{AvoidNode: quorum}); result.Node != quorum {
+		t.Errorf("the result is %+v", result)
+	}
+	inside.c.NeverPause()
+	_, err := inside.c.CreateResource(inside.ctx, 1, client.CreateOptions{AvoidNode: nodes[1].url})
+	if e := inside.refused("no quorum", err, client.ErrUnavailable); e.Status != 503 || e.RetryAfter != time.Second || !e.Ambiguous || !strings.Contains(e.Detail, "quorum") {
+		t.Errorf("the error is %#v", e)
+	}
 }

@@ -20,65 +20,69 @@ func returning(err error) func(context.Context, client.Claim) error {
 }
 
 func TestAnErrorAboutOneKeySaysNothingAboutAnother(t *testing.T) {
-	c, ctx := dial(t, shared()), patient(t)
-	if _, err := c.Cancel(ctx, "inner-cancelled", client.CancelOptions{}); err != nil {
-		t.Fatal(err)
-	}
-	down := &fs.PathError{Op: "send", Path: "mail", Err: fs.ErrClosed}
-	codes := []error{client.ErrNothingDone, client.ErrCancelled, client.ErrOutcomeUnknown}
-	// is checks that err matches want, and no other of these codes.
-	is := func(what string, err, want error) {
-		t.Helper()
-		for _, code := range codes {
-			if errors.Is(err, code) != (code == want) {
-				t.Errorf("%s: errors.Is(%q, %q) is %t", what, err, code, code != want)
+	virtual.Test(t, func(t *testing.T) {
+		c, ctx := dialOwn(t), patient(t)
+		if _, err := c.Cancel(ctx, "inner-cancelled", client.CancelOptions{}); err != nil {
+			t.Fatal(err)
+		}
+		down := &fs.PathError{Op: "send", Path: "mail", Err: fs.ErrClosed}
+		codes := []error{client.ErrNothingDone, client.ErrCancelled, client.ErrOutcomeUnknown}
+		// is checks that err matches want, and no other of these codes.
+		is := func(what string, err, want error) {
+			t.Helper()
+			for _, code := range codes {
+				if errors.Is(err, code) != (code == want) {
+					t.Errorf("%s: errors.Is(%q, %q) is %t", what, err, code, code != want)
+				}
 			}
 		}
-	}
-	for i, inner := range []error{
-		c.Do(ctx, "inner-free", returning(fmt.Errorf("%w: %w", client.ErrNothingDone, down))),
-		c.Do(ctx, "inner-cancelled", returning(nil)),
-		c.Do(ctx, "inner-unknown", returning(down)),
-	} {
-		is("the inner call", inner, codes[i])
-		key := fmt.Sprint("outer-", i)
-		err := c.Do(ctx, key, returning(fmt.Errorf("send the receipt: %w", inner)))
-		is("work that passes it on", err, client.ErrOutcomeUnknown)
-		if found, _ := errors.AsType[*fs.PathError](err); i != 1 && (found != down || !errors.Is(err, fs.ErrClosed)) {
-			t.Errorf("%q has lost the application's error", err)
-		}
-		is("Settle that passes it on", c.Do(ctx, key, returning(nil), client.DoOptions{Wait: -1, Settle: func(context.Context, client.Claim) (*client.Response, error) {
-			return nil, inner
-		}}), client.ErrOutcomeUnknown)
+		for i, inner := range []error{
+			c.Do(ctx, "inner-free", returning(fmt.Errorf("%w: %w", client.ErrNothingDone, down))),
+			c.Do(ctx, "inner-cancelled", returning(nil)),
+			c.Do(ctx, "inner-unknown", returning(down)),
+		} {
+			is("the inner call", inner, codes[i])
+			key := fmt.Sprint("outer-", i)
+			err := c.Do(ctx, key, returning(fmt.Errorf("send the receipt: %w", inner)))
+			is("work that passes it on", err, client.ErrOutcomeUnknown)
+			if found, _ := errors.AsType[*fs.PathError](err); i != 1 && (found != down || !errors.Is(err, fs.ErrClosed)) {
+				t.Errorf("%q has lost the application's error", err)
+			}
+			is("Settle that passes it on", c.Do(ctx, key, returning(nil), client.DoOptions{Wait: -1, Settle: func(context.Context, client.Claim) (*client.Response, error) {
+				return nil, inner
+			}}), client.ErrOutcomeUnknown)
 
-		key += "-free"
-		err = c.Do(ctx, key, returning(fmt.Errorf("%w: %w", client.ErrNothingDone, inner)))
-		is("work that has done nothing either", err, client.ErrNothingDone)
-		if e, ok := errors.AsType[*client.Error](err); ok {
-			t.Errorf("%q has the *Error of another key: %v", err, e)
+			key += "-free"
+			err = c.Do(ctx, key, returning(fmt.Errorf("%w: %w", client.ErrNothingDone, inner)))
+			is("work that has done nothing either", err, client.ErrNothingDone)
+			if e, ok := errors.AsType[*client.Error](err); ok {
+				t.Errorf("%q has the *Error of another key: %v", err, e)
+			}
+			is("the call after that", c.Do(ctx, key, returning(nil)), nil)
 		}
-		is("the call after that", c.Do(ctx, key, returning(nil)), nil)
-	}
+	})
 }
 
 func TestWorkThatHasNotRunIsNotRecordedAsDone(t *testing.T) {
-	c, ctx := dial(t, shared()), patient(t)
-	_, withResult := client.Do[int](ctx, c, "no-work", nil)
-	if err := c.Do(ctx, "no-work", nil); !errors.Is(err, client.ErrBadRequest) || !errors.Is(withResult, client.ErrBadRequest) {
-		t.Errorf("without work: %v, and %v", err, withResult)
-	}
-	for key, tt := range map[string]struct {
-		result any
-		want   error
-	}{
-		"no-work":        {client.ErrNothingDone, client.ErrNothingDone},
-		"lazy-iterator":  {iter.Seq[int](func(func(int) bool) {}), client.ErrOutcomeUnknown},
-		"lazy-goroutine": {make(chan error), client.ErrOutcomeUnknown},
-	} {
-		if _, err := client.Do(ctx, c, key, func(context.Context, client.Claim) (any, error) { return tt.result, nil }); !errors.Is(err, tt.want) {
-			t.Errorf("%s: %v, want %v", key, err, tt.want)
+	virtual.Test(t, func(t *testing.T) {
+		c, ctx := dialOwn(t), patient(t)
+		_, withResult := client.Do[int](ctx, c, "no-work", nil)
+		if err := c.Do(ctx, "no-work", nil); !errors.Is(err, client.ErrBadRequest) || !errors.Is(withResult, client.ErrBadRequest) {
+			t.Errorf("without work: %v, and %v", err, withResult)
 		}
-	}
+		for key, tt := range map[string]struct {
+			result any
+			want   error
+		}{
+			"no-work":        {client.ErrNothingDone, client.ErrNothingDone},
+			"lazy-iterator":  {iter.Seq[int](func(func(int) bool) {}), client.ErrOutcomeUnknown},
+			"lazy-goroutine": {make(chan error), client.ErrOutcomeUnknown},
+		} {
+			if _, err := client.Do(ctx, c, key, func(context.Context, client.Claim) (any, error) { return tt.result, nil }); !errors.Is(err, tt.want) {
+				t.Errorf("%s: %v, want %v", key, err, tt.want)
+			}
+		}
+	})
 }
 
 func TestAJobThatDoesNotWaitIsStillSettled(t *testing.T) {

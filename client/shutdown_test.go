@@ -61,26 +61,28 @@ func (u unplugged) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func TestShutdownLetsWorkEndAndThenRefusesMore(t *testing.T) {
-	c := dial(t, shared())
-	s := serveOn(t, c, func(w http.ResponseWriter, r *http.Request) {
-		if err := c.Shutdown(ended()); err == nil {
-			t.Error("Shutdown did not wait for the handler")
+	virtual.Test(t, func(t *testing.T) {
+		c := dialOwn(t)
+		s := serveOn(t, c, func(w http.ResponseWriter, r *http.Request) {
+			if err := c.Shutdown(ended()); err == nil {
+				t.Error("Shutdown did not wait for the handler")
+			}
+			if err := c.Do(r.Context(), "shutdown-inner", returning(nil)); err != nil {
+				t.Errorf("the handler's own call: %v", err)
+			}
+			created(w, r)
+		}, func(cfg *client.MiddlewareConfig) {
+			// The background calls of Settle must end too: TestMain looks for goroutines.
+			cfg.Route, cfg.Settle = "shutdown", func(context.Context, client.Claim) (*client.Response, error) { return nil, nil }
+		})
+		s.post("shutdown-1", "a").is(201, "order a", false)
+		if err := c.Shutdown(patient(t)); err != nil {
+			t.Fatal(err)
 		}
-		if err := c.Do(r.Context(), "shutdown-inner", returning(nil)); err != nil {
-			t.Errorf("the handler's own call: %v", err)
+		s.post("shutdown-2", "a").refused(503, client.ErrUnavailable)
+		if _, ran, err := once(t, c, "shutdown-3", "", nil, client.DoOptions{}); ran || !errors.Is(err, client.ErrUnavailable) {
+			t.Errorf("after Shutdown the work ran: %t, %v", ran, err)
 		}
-		created(w, r)
-	}, func(cfg *client.MiddlewareConfig) {
-		// The background calls of Settle must end too: TestMain looks for goroutines.
-		cfg.Route, cfg.Settle = "shutdown", func(context.Context, client.Claim) (*client.Response, error) { return nil, nil }
+		s.ran(1)
 	})
-	s.post("shutdown-1", "a").is(201, "order a", false)
-	if err := c.Shutdown(patient(t)); err != nil {
-		t.Fatal(err)
-	}
-	s.post("shutdown-2", "a").refused(503, client.ErrUnavailable)
-	if _, ran, err := once(t, c, "shutdown-3", "", nil, client.DoOptions{}); ran || !errors.Is(err, client.ErrUnavailable) {
-		t.Errorf("after Shutdown the work ran: %t, %v", ran, err)
-	}
-	s.ran(1)
 }

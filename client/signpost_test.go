@@ -10,6 +10,7 @@ import (
 	gorilla "github.com/gorilla/mux"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 func TestACancellationFindsItsRequestOrFails(t *testing.T) {
@@ -26,12 +27,12 @@ func TestACancellationFindsItsRequestOrFails(t *testing.T) {
 		"query":      {func(r *http.Request) string { return r.URL.Query().Get("account") }, 500},
 		"gorilla":    {func(r *http.Request) string { return gorilla.Vars(r)["account"] }, 500},
 	} {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			cfg := client.MiddlewareConfig{Log: slog.New(slog.DiscardHandler), Namespace: func(r *http.Request) (string, error) {
 				return userID(r.Context()) + name + tt.account(r), nil
 			}}
 			charges := 0
-			charge := client.Middleware(dial(t, shared()), cfg)(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			charge := client.Middleware(dialOwn(t), cfg)(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				charges++
 				w.WriteHeader(http.StatusCreated)
 			}))
@@ -42,7 +43,7 @@ func TestACancellationFindsItsRequestOrFails(t *testing.T) {
 			}
 			api.Handle("POST /accounts/{account}/charges", charge)
 			all.Handle("/api/", http.StripPrefix("/api", api))
-			all.Handle("POST /.well-known/onced/cancel", client.CancelHandler(dial(t, shared()), cfg))
+			all.Handle("POST /.well-known/onced/cancel", client.CancelHandler(dialOwn(t), cfg))
 			post := func(key, target, body string, want int) {
 				t.Helper()
 				r, w := httptest.NewRequest(http.MethodPost, target, strings.NewReader(body)), httptest.NewRecorder()
@@ -70,29 +71,31 @@ func TestACancellationFindsItsRequestOrFails(t *testing.T) {
 }
 
 func TestTheRequestOfAnotherMiddlewareIsNotReportedAsCancelled(t *testing.T) {
-	c, mux := dial(t, shared()), http.NewServeMux()
-	for _, name := range []string{"charges", "refunds"} {
-		cfg := client.MiddlewareConfig{Log: slog.New(slog.DiscardHandler), Namespace: func(*http.Request) (string, error) { return t.Name() + name, nil }}
-		mux.Handle("POST /"+name, client.Middleware(c, cfg)(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) })))
-		if name == "charges" {
-			mux.Handle("POST /.well-known/onced/cancel", client.CancelHandler(c, cfg))
+	virtual.Test(t, func(t *testing.T) {
+		c, mux := dialOwn(t), http.NewServeMux()
+		for _, name := range []string{"charges", "refunds"} {
+			cfg := client.MiddlewareConfig{Log: slog.New(slog.DiscardHandler), Namespace: func(*http.Request) (string, error) { return t.Name() + name, nil }}
+			mux.Handle("POST /"+name, client.Middleware(c, cfg)(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) })))
+			if name == "charges" {
+				mux.Handle("POST /.well-known/onced/cancel", client.CancelHandler(c, cfg))
+			}
 		}
-	}
-	for _, step := range []struct {
-		key, path, body string
-		want            int
-	}{
-		{"made", "/refunds", "{}", 201},
-		{"made", "/.well-known/onced/cancel", `{"path":"/refunds"}`, 500},
-		{"late", "/.well-known/onced/cancel", `{"path":"/refunds"}`, 200},
-		{"late", "/refunds", "{}", 409},
-		{"paid", "/charges", "{}", 201},
-		{"paid", "/.well-known/onced/cancel", `{"path":"/charges"}`, 409},
-	} {
-		r, w := httptest.NewRequest(http.MethodPost, step.path, strings.NewReader(step.body)), httptest.NewRecorder()
-		r.Header.Set("Idempotency-Key", step.key)
-		if mux.ServeHTTP(w, r); w.Code != step.want {
-			t.Errorf("%+v: %d %s", step, w.Code, w.Body)
+		for _, step := range []struct {
+			key, path, body string
+			want            int
+		}{
+			{"made", "/refunds", "{}", 201},
+			{"made", "/.well-known/onced/cancel", `{"path":"/refunds"}`, 500},
+			{"late", "/.well-known/onced/cancel", `{"path":"/refunds"}`, 200},
+			{"late", "/refunds", "{}", 409},
+			{"paid", "/charges", "{}", 201},
+			{"paid", "/.well-known/onced/cancel", `{"path":"/charges"}`, 409},
+		} {
+			r, w := httptest.NewRequest(http.MethodPost, step.path, strings.NewReader(step.body)), httptest.NewRecorder()
+			r.Header.Set("Idempotency-Key", step.key)
+			if mux.ServeHTTP(w, r); w.Code != step.want {
+				t.Errorf("%+v: %d %s", step, w.Code, w.Body)
+			}
 		}
-	}
+	})
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // TestTheSameRequestIsRecognisedHoweverItIsSpelt uses the same cases as the gateway, so that both
@@ -165,39 +166,40 @@ func TestANamespaceOfTheServiceItselfMayKnowOneSpelling(t *testing.T) {
 
 // TestRecordsUnderTheFormerKeyCount stores records as earlier releases did for "bearer T".
 func TestRecordsUnderTheFormerKeyCount(t *testing.T) {
-	const lower = "Authorization: bearer T"
-	cfg := client.MiddlewareConfig{Route: "former", SettleContext: t.Context(), Settle: func(context.Context, client.Claim) (*client.Response, error) {
-		return nil, client.ErrNothingDone
-	}}
-	s, c := serve(t, created, func(own *client.MiddlewareConfig) { *own = cfg }), newCaller(t)
-	canceller := &service{t: t, http: httptest.NewServer(client.CancelHandler(c.c, cfg))}
-	defer canceller.http.Close()
-	cancel := func(key string) *got { return canceller.post(key, `{"method":"POST","path":"/orders"}`, lower) }
-	claim := func(key, method string) *client.Claim {
-		r := httptest.NewRequest(http.MethodPost, "/orders", nil)
-		r.Header.Set("Authorization", "bearer T")
-		namespace, err := client.AuthorizationNamespace(r)
-		c.ok("namespace", err)
-		fingerprint := rules.HashHex(client.RequestFingerprint(r, []byte("a")), sha256.Size)
-		return c.granted(rules.MiddlewareKey(namespace, key), client.ClaimOptions{Fingerprint: fingerprint, OnLapse: client.Block, Lease: time.Hour, Method: method})
-	}
+	virtual.Test(t, func(t *testing.T) {
+		const lower = "Authorization: bearer T"
+		cfg := client.MiddlewareConfig{Route: "former", SettleContext: t.Context(), Settle: func(context.Context, client.Claim) (*client.Response, error) {
+			return nil, client.ErrNothingDone
+		}}
+		s, c := serve(t, created, func(own *client.MiddlewareConfig) { *own = cfg }), newCaller(t)
+		canceller := &service{t: t, http: virtual.NewServer(t, client.CancelHandler(c.c, cfg))}
+		cancel := func(key string) *got { return canceller.post(key, `{"method":"POST","path":"/orders"}`, lower) }
+		claim := func(key, method string) *client.Claim {
+			r := httptest.NewRequest(http.MethodPost, "/orders", nil)
+			r.Header.Set("Authorization", "bearer T")
+			namespace, err := client.AuthorizationNamespace(r)
+			c.ok("namespace", err)
+			fingerprint := rules.HashHex(client.RequestFingerprint(r, []byte("a")), sha256.Size)
+			return c.granted(rules.MiddlewareKey(namespace, key), client.ClaimOptions{Fingerprint: fingerprint, OnLapse: client.Block, Lease: time.Hour, Method: method})
+		}
 
-	old := claim("former", "")
-	s.post("former", "a", lower).refused(409, client.ErrInProgress)
-	cancel("former").refused(409, client.ErrInProgress)
-	_, err := c.c.Fail(c.ctx, old.Key, old.Fence)
-	c.ok("fail", err)
-	s.post("former", "a", lower).refused(409, client.ErrOutcomeUnknown)
-	cancel("former").refused(409, client.ErrOutcomeUnknown)
-	c.completed(old.Key, old.Fence, response(201, "of old"))
-	s.post("former", "a", lower).is(201, "of old", true)
-	s.post("former", "b", lower).refused(422, client.ErrKeyReused)
-	cancel("former").refused(409, client.ErrCompleted)
-	s.ran(0)
+		old := claim("former", "")
+		s.post("former", "a", lower).refused(409, client.ErrInProgress)
+		cancel("former").refused(409, client.ErrInProgress)
+		_, err := c.c.Fail(c.ctx, old.Key, old.Fence)
+		c.ok("fail", err)
+		s.post("former", "a", lower).refused(409, client.ErrOutcomeUnknown)
+		cancel("former").refused(409, client.ErrOutcomeUnknown)
+		c.completed(old.Key, old.Fence, response(201, "of old"))
+		s.post("former", "a", lower).is(201, "of old", true)
+		s.post("former", "b", lower).refused(422, client.ErrKeyReused)
+		cancel("former").refused(409, client.ErrCompleted)
+		s.ran(0)
 
-	// A later release claimed both keys, and died. Settle has freed today's key since.
-	second := claim("both", http.MethodPost)
-	_, err = c.c.Fail(c.ctx, second.Key, second.Fence)
-	c.ok("fail", err)
-	s.post("both", "a", lower).is(201, "order a", false)
+		// A later release claimed both keys, and died. Settle has freed today's key since.
+		second := claim("both", http.MethodPost)
+		_, err = c.c.Fail(c.ctx, second.Key, second.Fence)
+		c.ok("fail", err)
+		s.post("both", "a", lower).is(201, "order a", false)
+	})
 }
