@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/onced/onced/fsm"
@@ -116,12 +117,14 @@ func TestLargeBodiesAreParsedFewAtATime(t *testing.T) {
 		if !gateway.parsing.TryAcquire(1 << 19) { // as if another body were being parsed
 			t.Fatal("the memory is taken")
 		}
+		release := sync.OnceFunc(func() { gateway.parsing.Release(1 << 19) })
+		defer release() // or a failed test would wait for the large request
 		g.send(0, post("/charges", "small", "{}")).wants(200)
 		large := make(chan *reply, 1)
 		go func() { large <- g.send(0, post("/charges", "large", strings.Repeat(" ", 1<<16))) }()
 		eventually.True(t, "the body to wait", func() bool { return !gateway.parsing.TryAcquire(0) })
 		g.upstream.wantsHits(1)
-		gateway.parsing.Release(1 << 19)
+		release()
 		(<-large).wants(200)
 	})
 }
