@@ -88,9 +88,12 @@ func (p *problem) Error() string {
 	return fmt.Sprintf("%s: %s (%d)", kind, cmp.Or(p.Detail, p.Title), p.Status)
 }
 
+// dial opens the connections of directClient. Tests replace it.
+var dial = (&net.Dialer{Timeout: 5 * time.Second}).DialContext
+
 // directClient returns an HTTP client that follows no redirects. file is that of --tls, or nil.
 func directClient(file *cert.File) *http.Client {
-	transport := &http.Transport{DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, DisableKeepAlives: true, DisableCompression: true}
+	transport := &http.Transport{DialContext: dial, DisableKeepAlives: true, DisableCompression: true}
 	return &http.Client{Transport: file.Operator(transport), CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 }
 

@@ -13,6 +13,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // patience is the time limit of every wait in these tests. A test that reaches it has failed.
@@ -22,6 +24,7 @@ const patience = 45 * time.Second
 // at its start, which would start all tests again. Tests with processes are in internal/tests/system.
 func TestMain(m *testing.M) {
 	probeTimeout = patience // or a stalled machine would change which node a command asks
+	dial = virtual.DialContext
 	const inProcess = "TESTED_IN_PROCESS"
 	pid := strconv.Itoa(os.Getpid())
 	if os.Getenv(inProcess) == pid {

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // askable is a service that answers questions about its requests correctly, except for one fault.
@@ -197,10 +199,8 @@ func TestSettleCheckSaysWhichPromiseIsBroken(t *testing.T) {
 		"hangs up":      {"ooooo", "an interrupted request (POST /charges): 127.0.0.1:"},
 		"rolls back":    {"ooooow", "did its work and then failed (500), the service reports that nothing was done, so the work would be done twice"},
 	} {
-		t.Run(fault, func(t *testing.T) {
-			t.Parallel()
-			server := httptest.NewServer(&askable{fault: fault, rows: map[string]*askableRow{}})
-			defer server.Close()
+		virtual.Run(t, fault, func(t *testing.T) {
+			server := virtual.NewServer(t, &askable{fault: fault, rows: map[string]*askableRow{}})
 			out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 500")
 			lines := ""
 			for line := range strings.Lines(out) {
@@ -217,27 +217,28 @@ func TestSettleCheckSaysWhichPromiseIsBroken(t *testing.T) {
 }
 
 func TestSettleCheckSaysWhetherTheServiceMarks(t *testing.T) {
-	both := []string{"/charges", "/charges/outcome"}
-	for want, service := range map[string]*askable{
-		"note: the service does not mark":                     {fault: "fast"},
-		"ok: the service marks":                               {marks: both},
-		"but the outcome check has not":                       {marks: both[:1]},
-		"but the response to POST /charges has not":           {marks: both[1:]},
-		`got Onced-Outcome "201", and not none`:               {marks: both, fault: "any fingerprint"},
-		"the gateway's probe did not get":                     {marks: both, fault: "no probe"},
-		"rejected with 409, which the gateway records as the": {marks: both, fault: "conflict"},
-	} {
-		service.rows = map[string]*askableRow{}
-		server := httptest.NewServer(service)
-		out, err := runSettleCheck(t, server, "--not-recorded", "409")
-		server.Close()
-		if err != nil {
-			out = "error: " + err.Error()
+	virtual.Test(t, func(t *testing.T) {
+		both := []string{"/charges", "/charges/outcome"}
+		for want, service := range map[string]*askable{
+			"note: the service does not mark":                     {fault: "fast"},
+			"ok: the service marks":                               {marks: both},
+			"but the outcome check has not":                       {marks: both[:1]},
+			"but the response to POST /charges has not":           {marks: both[1:]},
+			`got Onced-Outcome "201", and not none`:               {marks: both, fault: "any fingerprint"},
+			"the gateway's probe did not get":                     {marks: both, fault: "no probe"},
+			"rejected with 409, which the gateway records as the": {marks: both, fault: "conflict"},
+		} {
+			service.rows = map[string]*askableRow{}
+			server := virtual.NewServer(t, service)
+			out, err := runSettleCheck(t, server, "--not-recorded", "409")
+			if err != nil {
+				out = "error: " + err.Error()
+			}
+			if passes := strings.HasPrefix(want, "ok:") || strings.HasPrefix(want, "note:"); !strings.Contains(out, want) || passes != (err == nil) {
+				t.Errorf("want %q, got\n%s", want, out)
+			}
 		}
-		if passes := strings.HasPrefix(want, "ok:") || strings.HasPrefix(want, "note:"); !strings.Contains(out, want) || passes != (err == nil) {
-			t.Errorf("want %q, got\n%s", want, out)
-		}
-	}
+	})
 }
 
 func runSettleCheck(t *testing.T, server *httptest.Server, flags ...string) (string, error) {
@@ -248,26 +249,27 @@ func runSettleCheck(t *testing.T, server *httptest.Server, flags ...string) (str
 
 // TestSettleCheckSaysWhatItCannotTry has a service that answers at once, and no request that fails.
 func TestSettleCheckSaysWhatItCannotTry(t *testing.T) {
-	server := httptest.NewServer(&askable{fault: "fast", rows: map[string]*askableRow{}})
-	defer server.Close()
-	out, err := runSettleCheck(t, server)
-	for _, want := range []string{"in-flight request, because the service responds in", "in-flight request is closed", "an error after the work was done", "a crash"} {
-		if !strings.Contains(out, "\nnot tried: ") || !strings.Contains(out, want) {
-			t.Errorf("%q is missing in\n%s", want, out)
+	virtual.Test(t, func(t *testing.T) {
+		server := virtual.NewServer(t, &askable{fault: "fast", rows: map[string]*askableRow{}})
+		out, err := runSettleCheck(t, server)
+		for _, want := range []string{"in-flight request, because the service responds in", "in-flight request is closed", "an error after the work was done", "a crash"} {
+			if !strings.Contains(out, "\nnot tried: ") || !strings.Contains(out, want) {
+				t.Errorf("%q is missing in\n%s", want, out)
+			}
 		}
-	}
-	if err != nil {
-		t.Error(err)
-	}
-	if out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 402"); err == nil || !strings.Contains(err.Error(), "got the final status 402") {
-		t.Errorf("an error that passes for a decline: %v\n%s", err, out)
-	}
-	if out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 400 marked 408"); err != nil || !strings.Contains(out, "failed (400), the outcome check returns 201") {
-		t.Errorf("a 4xx that is not final: %v\n%s", err, out)
-	}
-	if _, err := runSettleCheck(t, server, "--failing-body", "x"); err == nil || !strings.Contains(err.Error(), "got status 201: it has to do the work and then fail") {
-		t.Errorf("a request that does not fail: %v", err)
-	}
+		if err != nil {
+			t.Error(err)
+		}
+		if out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 402"); err == nil || !strings.Contains(err.Error(), "got the final status 402") {
+			t.Errorf("an error that passes for a decline: %v\n%s", err, out)
+		}
+		if out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 400 marked 408"); err != nil || !strings.Contains(out, "failed (400), the outcome check returns 201") {
+			t.Errorf("a 4xx that is not final: %v\n%s", err, out)
+		}
+		if _, err := runSettleCheck(t, server, "--failing-body", "x"); err == nil || !strings.Contains(err.Error(), "got status 201: it has to do the work and then fail") {
+			t.Errorf("a request that does not fail: %v", err)
+		}
+	})
 }
 
 func TestSettleCheckNeedsARequestThatSucceeds(t *testing.T) {
@@ -292,35 +294,33 @@ func TestSettleCheckNeedsARequestThatSucceeds(t *testing.T) {
 // The check sends seven requests. The token expires before each but the first, which is refused anyway.
 func TestSettleCheckBlamesAnExpiredToken(t *testing.T) {
 	t.Parallel()
-	var checks sync.WaitGroup
 	for valid := 1; valid < 7; valid++ {
-		checks.Go(func() {
-			server := httptest.NewServer(&askable{rows: map[string]*askableRow{}, expiresAfter: valid})
-			defer server.Close()
+		virtual.Run(t, strconv.Itoa(valid), func(t *testing.T) {
+			server := virtual.NewServer(t, &askable{rows: map[string]*askableRow{}, expiresAfter: valid})
 			out, err := runSettleCheck(t, server, "--failing-header", "X-Fails: 500")
 			if err == nil || !strings.Contains(err.Error(), "with 401: your token") || strings.Contains(out+err.Error(), "twice") {
-				t.Errorf("after %d requests: %v\n%s", valid, err, out)
+				t.Errorf("%v\n%s", err, out)
 			}
 		})
 	}
-	checks.Wait()
 }
 
 func TestSettleCheckNamesTheOperationsToCount(t *testing.T) {
-	service := &askable{fault: "fast", rows: map[string]*askableRow{}}
-	server := httptest.NewServer(service)
-	defer server.Close()
-	out, err := runSettleCheck(t, server)
-	if err != nil || !strings.Contains(out, "cannot see the service's own tables") {
-		t.Fatalf("%v\n%s", err, out)
-	}
-	service.mu.Lock()
-	defer service.mu.Unlock()
-	for operation, row := range service.rows {
-		if want := map[bool]string{true: "one", false: "none"}[row.status != ""]; !strings.Contains(out, operation+"  "+want) && !strings.Contains(out, operation+"  at most one") {
-			t.Errorf("%s should be listed with %q:\n%s", operation, want, out)
+	virtual.Test(t, func(t *testing.T) {
+		service := &askable{fault: "fast", rows: map[string]*askableRow{}}
+		server := virtual.NewServer(t, service)
+		out, err := runSettleCheck(t, server)
+		if err != nil || !strings.Contains(out, "cannot see the service's own tables") {
+			t.Fatalf("%v\n%s", err, out)
 		}
-	}
+		service.mu.Lock()
+		defer service.mu.Unlock()
+		for operation, row := range service.rows {
+			if want := map[bool]string{true: "one", false: "none"}[row.status != ""]; !strings.Contains(out, operation+"  "+want) && !strings.Contains(out, operation+"  at most one") {
+				t.Errorf("%s should be listed with %q:\n%s", operation, want, out)
+			}
+		}
+	})
 }
 
 func TestSettleCheckSendsTheHostOfItsHeader(t *testing.T) {
