@@ -155,7 +155,7 @@ logs() {
 # load runs examples/load on all three nodes, whether or not each is running now.
 load() {
   local secure=()
-  askable >/dev/null || die "no node is running: start them with \"$self up\""
+  (($(count_running) > 0)) || die "no node is running: start them with \"$self up\""
   compile load "$root" ./examples/load
   [[ ! -s $file ]] || secure=(--ca "$dir/ca.pem" --token-file "$dir/example.token")
   exec "$root/bin/load" --nodes "$(http_addr n1),$(http_addr n2),$(http_addr n3)" ${secure[@]+"${secure[@]}"} "$@"

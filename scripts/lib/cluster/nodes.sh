@@ -27,7 +27,7 @@ table() {
 # leader waits for the cluster to have a leader and prints its name.
 leader() {
   local i name
-  askable >/dev/null || die "no node is running: start them with \"$self up\""
+  (($(count_running) > 0)) || die "no node is running: start them with \"$self up\""
   need_binary
   for ((i = 0; i < 50; i++)); do
     name=$(table | awk '$2 == "leader" { print $1 }')
@@ -37,7 +37,7 @@ leader() {
     fi
     sleep 0.2
   done
-  die "no node leads: most likely a majority is not running (\"$self status\")"
+  die "no node leads: most likely a majority is not running, or is paused (\"$self status\")"
 }
 
 # chosen prints the name of the node that an argument means.
