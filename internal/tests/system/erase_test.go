@@ -19,7 +19,13 @@ func TestARetryOfAnErasedResponseDoesNotRun(t *testing.T) {
 	}
 	erase := []string{"key", "erase", "order-1", "--namespace", "pay/default"}
 	create := []string{"token", "create", "pay", "--role", "gateway", "--service", "pay"}
-	g.must(erase...)
+	eventually.True(t, "both nodes to confirm the erasure", func() bool {
+		_, _, err := operate(t, nil, append(erase, "--addr", g.nodes[0].HTTP)...)
+		if err != nil && !strings.Contains(err.Error(), "until it has caught up: repeat the call") {
+			t.Fatal(err)
+		}
+		return err == nil
+	})
 	if a := g.call(1, "GET", "/v1/keys/order-1?namespace=pay/default&consistency=local", ""); !strings.Contains(a.body, `"body_dropped":true`) {
 		t.Errorf("the other node has %s", a.body)
 	}

@@ -14,7 +14,7 @@ import (
 const upstreamRoutes = `
 routes:
   - path: /never
-    timeout: 300ms
+    timeout: 5s # begins before the request is sent, so it must outlast a stall
   - path: /slow
     lease: 3s
   - path: /large

@@ -46,14 +46,18 @@ func startTokenCluster(t *testing.T, programs ...func() (string, error)) *tokenC
 	return &tokenCluster{c, file}
 }
 
-// onced runs a command as an operator, and returns its output.
+// onced runs a command as an operator, and returns its output. If the command warns that a node
+// lags behind, onced waits for that node.
 func (c *tokenCluster) onced(i int, args ...string) string {
 	c.t.Helper()
-	var out bytes.Buffer
-	if err := run(c.t.Context(), append(args, "--tls", c.file, "--addr", c.nodes[i].HTTP), nil, &out, io.Discard); err != nil {
+	out, said, err := operate(c.t, nil, append(args, "--tls", c.file, "--addr", c.nodes[i].HTTP)...)
+	if err != nil {
 		c.t.Fatalf("%v: %v", args, err)
 	}
-	return out.String()
+	if strings.Contains(said, "not confirmed by") {
+		c.agree()
+	}
+	return out
 }
 
 // TestATokenIsUsedRotatedAndRevokedOnAllNodes: an application claims a key with one secret, and
