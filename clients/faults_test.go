@@ -15,6 +15,7 @@ import (
 	"time"
 	"unicode/utf16"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/needs"
 )
 
@@ -101,10 +102,11 @@ func testOutage(t *testing.T, c *cluster, languages []language) {
 
 			_, mend := unrecorded(l.name + "/outage")
 			mend()
-			e := other.once(l.name+"/outage", nil, none).next()
-			for end := time.Now().Add(patience); e.Name == "OutcomeUnknown" && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-				e = other.once(l.name+"/outage", nil, none).next() // the lease has expired, and the result is not recorded yet
-			}
+			var e event // the outcome is unknown between the end of the lease and the late completion
+			eventually.True(t, "the result to be recorded", func() bool {
+				e = other.once(l.name+"/outage", nil, none).next()
+				return e.Name != "OutcomeUnknown"
+			})
 			if want := "returned " + encode(value["value"]); e.String() != want {
 				t.Errorf("after the outage a call got %s, want %s", e, want)
 			}

@@ -5,7 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // surfaces are the ways to run work once in Go. They must pass the same cases as the clients for
@@ -80,10 +81,12 @@ func testLostOutcome(t *testing.T, l language, c *cluster) {
 	away := l.start(t, c, map[string]any{"nodes": []string{node}, "timeout": "1s"})
 	away.once(l.name+"/outage", nil, value).wants("began 1", "threw OutcomeUnknown outcome-unknown")
 	mend()
-	other, e := l.start(t, c, nil), event{Name: "OutcomeUnknown"}
-	for end := time.Now().Add(patience); e.Name != "" && time.Now().Before(end); {
+	other := l.start(t, c, nil)
+	var e event
+	eventually.True(t, "the result to be recorded", func() bool {
 		e = other.once(l.name+"/outage", nil, none).next()
-	}
+		return e.Name == ""
+	})
 	if want := "returned " + encode(value["value"]); e.String() != want {
 		t.Errorf("after the outage a call got %s, want %s", e, want)
 	}

@@ -5,9 +5,9 @@ import (
 	"crypto/rand"
 	"runtime"
 	"testing"
-	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func TestConcurrentReplaysShareTheirBody(t *testing.T) {
@@ -39,14 +39,13 @@ func TestConcurrentReplaysShareTheirBody(t *testing.T) {
 		}
 		runtime.KeepAlive(first)
 	}
-	for deadline, kept := time.Now().Add(time.Minute), true; kept; {
-		if time.Now().After(deadline) {
-			t.Fatal("bodies are kept after their last replay")
-		}
+	eventually.True(t, "the bodies to go after their last replay", func() bool {
 		runtime.GC()
-		kept = false
 		for id := range sharedBodies.Range {
-			kept = kept || id.(bodyID).encoding == fsm.BodyEncoding_IDENTITY // the decompressor keeps its last output
+			if id.(bodyID).encoding == fsm.BodyEncoding_IDENTITY { // the decompressor keeps its last output
+				return false
+			}
 		}
-	}
+		return true
+	})
 }

@@ -5,7 +5,8 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"testing"
-	"time"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func TestMemoryIsSharedOut(t *testing.T) {
@@ -69,10 +70,6 @@ func TestTheCollectorFollowsTheHeap(t *testing.T) {
 	tuneGC()
 	live := make([]byte, 2*maxGarbage)
 	runtime.GC()
-	for deadline := time.Now().Add(patience); percent() > 50 || percent() < 25; time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("GOGC is %d with %d live bytes", percent(), len(live))
-		}
-	}
+	eventually.True(t, "GOGC to be between 25 and 50", func() bool { return percent() >= 25 && percent() <= 50 })
 	runtime.KeepAlive(live)
 }

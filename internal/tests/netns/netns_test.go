@@ -21,6 +21,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/needs"
 )
 
@@ -110,16 +111,14 @@ func (l *lab) allLinks() (links []Link) {
 // meets waits until the trouble has met n packets.
 func (l *lab) meets(t *Trouble, n uint64) {
 	l.Helper()
-	for deadline := time.Now().Add(patience); ; {
+	eventually.True(l, fmt.Sprint(n, " packets to meet the trouble"), func() bool {
 		got, err := t.Packets(l.Context())
 		l.must(err)
-		if got == n {
-			return
-		}
-		if got > n || time.Now().After(deadline) {
+		if got > n {
 			l.Fatalf("%d packets met it, want %d", got, n)
 		}
-	}
+		return got == n
+	})
 }
 
 func TestACutStopsItsLinksAndNoOthers(t *testing.T) {
@@ -178,20 +177,18 @@ func TestLossDropsAShareOfThePackets(t *testing.T) {
 	loss, err := l.Lose(t.Context(), 0.3, link)
 	l.must(err)
 	const n = 500
-	var met, lost uint64
+	var lost uint64
 	arrived := 0
 	for range n { // few at a time: a socket holds no more than some hundred
 		l.send(link, "perhaps")
 		arrived += l.arrived(link.To)
 	}
-	for deadline := time.Now().Add(patience); met < n; met = lost + uint64(arrived) {
-		if time.Now().After(deadline) {
-			t.Fatalf("%d packets were lost and %d arrived, of %d", lost, arrived, n)
-		}
+	eventually.True(t, "every packet to arrive or be lost", func() bool {
 		lost, err = loss.Packets(t.Context())
 		l.must(err)
 		arrived += l.arrived(link.To)
-	}
+		return lost+uint64(arrived) >= n
+	})
 	// 0.3 of 500 is 150; eight standard deviations are 82.
 	if lost < 68 || lost > 232 {
 		t.Errorf("%d of %d packets were lost", lost, n)

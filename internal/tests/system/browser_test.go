@@ -15,6 +15,7 @@ import (
 	"time"
 
 	onced "github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
 )
 
@@ -44,9 +45,7 @@ func browse(t *testing.T, page string) *tab {
 	t.Cleanup(func() {
 		_ = syscall.Kill(-browser.Process.Pid, syscall.SIGKILL)
 		_ = browser.Wait()
-		for deadline := time.Now().Add(patience); os.RemoveAll(dir) != nil && time.Now().Before(deadline); { // the last one may still write
-			time.Sleep(10 * time.Millisecond)
-		}
+		_ = eventually.NoError(func() error { return os.RemoveAll(dir) }) // its last process may still write
 		if t.Failed() {
 			t.Logf("chromium said:\n%s", said)
 		}

@@ -3,6 +3,7 @@ package system
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -13,7 +14,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
@@ -185,13 +185,14 @@ func (g *gated) begin(ctx context.Context, i int, path, key string, header ...st
 func (g *gated) sending(i int, path, key string) <-chan *reply {
 	done := make(chan *reply, 1)
 	go func() {
-		for deadline := time.Now().Add(patience); ; {
-			r := g.send(i, path, key)
-			if !r.is(http.StatusServiceUnavailable, "unavailable") || time.Now().After(deadline) {
-				done <- r
-				return
+		var r *reply
+		_ = eventually.NoError(func() error { // the caller checks the last response
+			if r = g.send(i, path, key); r.is(http.StatusServiceUnavailable, "unavailable") {
+				return errors.New("unavailable")
 			}
-		}
+			return nil
+		})
+		done <- r
 	}()
 	return done
 }
