@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
-	"net/http/httptest"
 	"strconv"
 	"strings"
 	"testing"
@@ -15,107 +14,115 @@ import (
 )
 
 func TestACancelledRequestNeverRuns(t *testing.T) {
-	// The spelling of the credential has the request claim two keys.
-	for name, credential := range map[string]string{"usual": "Bearer t", "unusual": "bearer  t"} {
-		s := serve(t, created)
-		cancel := canceller(t)
-		key := "cancel-" + name
-		cancel(key, "Authorization: Bearer t").is(200, `{"state":"cancelled"}`+"\n", false)
-		s.post(key, "a", "Authorization: "+credential).refused(409, client.ErrCancelled).has("Idempotent-Replayed", "true")
-		s.ran(0)
-		s.post(key+"-done", "a", "Authorization: "+credential).is(201, "order a", false)
-		cancel(key+"-done", "Authorization: "+credential).refused(409, client.ErrCompleted)
-		s.post(key+"-done", "a", "Authorization: "+credential).is(201, "order a", true)
-		cancel(key+"-anyone").refused(400, client.ErrNamespaceRequired)
-	}
+	virtual.Test(t, func(t *testing.T) {
+		// The spelling of the credential has the request claim two keys.
+		for name, credential := range map[string]string{"usual": "Bearer t", "unusual": "bearer  t"} {
+			s := serve(t, created)
+			cancel := canceller(t)
+			key := "cancel-" + name
+			cancel(key, "Authorization: Bearer t").is(200, `{"state":"cancelled"}`+"\n", false)
+			s.post(key, "a", "Authorization: "+credential).refused(409, client.ErrCancelled).has("Idempotent-Replayed", "true")
+			s.ran(0)
+			s.post(key+"-done", "a", "Authorization: "+credential).is(201, "order a", false)
+			cancel(key+"-done", "Authorization: "+credential).refused(409, client.ErrCompleted)
+			s.post(key+"-done", "a", "Authorization: "+credential).is(201, "order a", true)
+			cancel(key+"-anyone").refused(400, client.ErrNamespaceRequired)
+		}
+	})
 }
 
 func TestARunningRequestCannotBeCancelled(t *testing.T) {
-	var refused *got
-	cancel := canceller(t)
-	serve(t, func(w http.ResponseWriter, r *http.Request) {
-		refused = cancel("cancel-running", "Authorization: Bearer t")
-		created(w, r)
-	}).post("cancel-running", "a", "Authorization: Bearer t").is(201, "order a", false)
-	if refused.refused(409, client.ErrInProgress); !strings.Contains(refused.body, "cannot be cancelled now") {
-		t.Errorf("the problem is %s", refused.body)
-	}
+	virtual.Test(t, func(t *testing.T) {
+		var refused *got
+		cancel := canceller(t)
+		serve(t, func(w http.ResponseWriter, r *http.Request) {
+			refused = cancel("cancel-running", "Authorization: Bearer t")
+			created(w, r)
+		}).post("cancel-running", "a", "Authorization: Bearer t").is(201, "order a", false)
+		if refused.refused(409, client.ErrInProgress); !strings.Contains(refused.body, "cannot be cancelled now") {
+			t.Errorf("the problem is %s", refused.body)
+		}
+	})
 }
 
 // canceller returns a function that cancels keys of the services in this file.
 func canceller(t *testing.T) func(key string, header ...string) *got {
 	t.Helper()
-	server := httptest.NewServer(client.CancelHandler(dial(t, shared()), client.MiddlewareConfig{}))
-	t.Cleanup(server.Close)
-	at := &service{t: t, http: server}
+	at := &service{t: t, http: virtual.NewServer(t, client.CancelHandler(dialOwn(t), client.MiddlewareConfig{}))}
 	return func(key string, header ...string) *got {
 		return at.post(key, `{"method":"POST","path":"/orders"}`, header...)
 	}
 }
 
 func TestTheSamePurchaseUnderAnotherKey(t *testing.T) {
-	same := func(r *http.Request, body []byte) string { return strings.TrimPrefix(string(body), "guest") }
-	var earlier string
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		if claim, _ := client.ClaimFromContext(r.Context()); claim.SameAs != nil {
-			earlier = claim.SameAs.Operation
+	virtual.Test(t, func(t *testing.T) {
+		same := func(r *http.Request, body []byte) string { return strings.TrimPrefix(string(body), "guest") }
+		var earlier string
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			if claim, _ := client.ClaimFromContext(r.Context()); claim.SameAs != nil {
+				earlier = claim.SameAs.Operation
+			}
+			created(w, r)
+		}, func(cfg *client.MiddlewareConfig) { cfg.Same, cfg.RefuseSame = same, true })
+		s.post("same-1", "shoes").is(201, "order shoes", false)
+		refused := s.post("same-2", "shoes").refused(409, client.ErrSameRequest).has("Idempotent-Replayed", "")
+		s.post("same-2", "shoes").refused(409, client.ErrSameRequest).has("Idempotent-Replayed", "true")
+		s.post("same-3", "shoes", "Authorization: another customer").is(201, "order shoes", false)
+		s.post("same-4", "guest").is(201, "order guest", false)
+		s.post("same-5", "guest").is(201, "order guest", false)
+		s.ran(4)
+		var p struct{ Operation string }
+		if err := json.Unmarshal([]byte(refused.body), &p); err != nil || p.Operation == "" || earlier != "" {
+			t.Fatalf("the problem is %s, and a handler got %q", refused.body, earlier)
 		}
-		created(w, r)
-	}, func(cfg *client.MiddlewareConfig) { cfg.Same, cfg.RefuseSame = same, true })
-	s.post("same-1", "shoes").is(201, "order shoes", false)
-	refused := s.post("same-2", "shoes").refused(409, client.ErrSameRequest).has("Idempotent-Replayed", "")
-	s.post("same-2", "shoes").refused(409, client.ErrSameRequest).has("Idempotent-Replayed", "true")
-	s.post("same-3", "shoes", "Authorization: another customer").is(201, "order shoes", false)
-	s.post("same-4", "guest").is(201, "order guest", false)
-	s.post("same-5", "guest").is(201, "order guest", false)
-	s.ran(4)
-	var p struct{ Operation string }
-	if err := json.Unmarshal([]byte(refused.body), &p); err != nil || p.Operation == "" || earlier != "" {
-		t.Fatalf("the problem is %s, and a handler got %q", refused.body, earlier)
-	}
-	s.post("same-2", "shoes", "Onced-Allow-Same: "+p.Operation).is(201, "order shoes", false)
-	if s.ran(5); earlier != p.Operation {
-		t.Errorf("the handler got %q, want %q", earlier, p.Operation)
-	}
+		s.post("same-2", "shoes", "Onced-Allow-Same: "+p.Operation).is(201, "order shoes", false)
+		if s.ran(5); earlier != p.Operation {
+			t.Errorf("the handler got %q, want %q", earlier, p.Operation)
+		}
+	})
 }
 
 func TestTheMiddlewareKnowsWhichAnswersSayTryAgain(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		status, outcome, said := strings.Cut(r.Header.Get("Answer"), " ")
-		if said {
-			w.Header().Set("Onced-Outcome", outcome)
-		}
-		w.Header().Set("HX-Redirect", "/thanks")
-		code, _ := strconv.Atoi(status)
-		w.WriteHeader(code)
-	}, func(cfg *client.MiddlewareConfig) {
-		cfg.OnLapse, cfg.RefuseSame = client.Retry, true
-		cfg.Same = func(_ *http.Request, body []byte) string { return string(body) }
-	})
-	s.post("again-1", "boots", "Answer: 401").is(401, "", false)
-	s.post("again-1", "boots", "Answer: 200 none").is(200, "", false).has("Onced-Outcome", "")
-	s.post("again-1", "boots", "Answer: 409").is(409, "", false)
-	s.post("again-1", "boots", "Answer: 201").is(409, "", true).has("HX-Redirect", "/thanks")
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			status, outcome, said := strings.Cut(r.Header.Get("Answer"), " ")
+			if said {
+				w.Header().Set("Onced-Outcome", outcome)
+			}
+			w.Header().Set("HX-Redirect", "/thanks")
+			code, _ := strconv.Atoi(status)
+			w.WriteHeader(code)
+		}, func(cfg *client.MiddlewareConfig) {
+			cfg.OnLapse, cfg.RefuseSame = client.Retry, true
+			cfg.Same = func(_ *http.Request, body []byte) string { return string(body) }
+		})
+		s.post("again-1", "boots", "Answer: 401").is(401, "", false)
+		s.post("again-1", "boots", "Answer: 200 none").is(200, "", false).has("Onced-Outcome", "")
+		s.post("again-1", "boots", "Answer: 409").is(409, "", false)
+		s.post("again-1", "boots", "Answer: 201").is(409, "", true).has("HX-Redirect", "/thanks")
 
-	s.post("again-2", "hats", "Answer: 500").is(500, "", false)
-	s.post("again-2", "hats", "Answer: 409").is(409, "", false)
-	s.post("again-3", "hats", "Answer: 201").refused(409, client.ErrSameRequest)
-	s.post("again-2", "hats", "Answer: 201 pending").refused(504, client.ErrOutcomeUnknown)
-	s.post("again-2", "hats", "Answer: 201").is(201, "", false)
+		s.post("again-2", "hats", "Answer: 500").is(500, "", false)
+		s.post("again-2", "hats", "Answer: 409").is(409, "", false)
+		s.post("again-3", "hats", "Answer: 201").refused(409, client.ErrSameRequest)
+		s.post("again-2", "hats", "Answer: 201 pending").refused(504, client.ErrOutcomeUnknown)
+		s.post("again-2", "hats", "Answer: 201").is(201, "", false)
+	})
 }
 
 func TestAStatusOfSettleThatSaysTryAgainFreesTheKey(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		status, _ := strconv.Atoi(r.Header.Get("Answer"))
-		w.WriteHeader(status)
-	}, func(cfg *client.MiddlewareConfig) {
-		cfg.Route, cfg.SettleContext = "settled-401", t.Context()
-		cfg.Settle = func(context.Context, client.Claim) (*client.Response, error) {
-			return &client.Response{Status: 401}, nil
-		}
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			status, _ := strconv.Atoi(r.Header.Get("Answer"))
+			w.WriteHeader(status)
+		}, func(cfg *client.MiddlewareConfig) {
+			cfg.Route, cfg.SettleContext = "settled-401", t.Context()
+			cfg.Settle = func(context.Context, client.Claim) (*client.Response, error) {
+				return &client.Response{Status: 401}, nil
+			}
+		})
+		s.post("settled-401", "a", "Answer: 408").refused(504, client.ErrOutcomeUnknown)
+		s.post("settled-401", "a", "Answer: 201").is(201, "", false)
 	})
-	s.post("settled-401", "a", "Answer: 408").refused(504, client.ErrOutcomeUnknown)
-	s.post("settled-401", "a", "Answer: 201").is(201, "", false)
 }
 
 // delegating is an error whose Is searches its cause, as those of some libraries do.

@@ -2,11 +2,11 @@ package client_test
 
 import (
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 const shop, other = "https://shop.example", "https://other.example"
@@ -23,13 +23,15 @@ func cors(next http.Handler) http.Handler {
 }
 
 func TestPagesOfOtherOriginsReadWhatTheyMay(t *testing.T) {
-	inside := serve(t, cors(http.HandlerFunc(created)).ServeHTTP, func(cfg *client.MiddlewareConfig) { cfg.CORSOrigins = []string{shop} })
-	outside := serve(t, created)
-	around := httptest.NewServer(cors(outside.http.Config.Handler))
-	t.Cleanup(around.Close)
-	outside.http.URL = around.URL
-	for name, s := range map[string]*service{"inside": inside, "outside": outside} {
-		t.Run(name, func(t *testing.T) {
+	for _, name := range []string{"inside", "outside"} {
+		virtual.Run(t, name, func(t *testing.T) {
+			var s *service
+			if name == "inside" {
+				s = serve(t, cors(http.HandlerFunc(created)).ServeHTTP, func(cfg *client.MiddlewareConfig) { cfg.CORSOrigins = []string{shop} })
+			} else {
+				s = serve(t, created)
+				s.http = virtual.NewServer(t, cors(s.http.Config.Handler))
+			}
 			key := "cors-" + name
 			may := func(g *got, origin string) *got {
 				t.Helper()
@@ -48,18 +50,22 @@ func TestPagesOfOtherOriginsReadWhatTheyMay(t *testing.T) {
 			may(s.post(key, "b", "Origin: "+other).refused(422, client.ErrKeyReused), forOther)
 			may(s.post(key, "a").is(201, "order a", true), "")
 			s.ran(1)
+			if name == "inside" {
+				s.post(key, "a", "Origin: "+shop).has("Access-Control-Expose-Headers", "Idempotency-Key, Idempotency-TTL, Idempotent-Replayed, Preference-Applied, Retry-After")
+			}
 		})
 	}
-	inside.post("cors-inside", "a", "Origin: "+shop).has("Access-Control-Expose-Headers", "Idempotency-Key, Idempotency-TTL, Idempotent-Replayed, Preference-Applied, Retry-After")
 }
 
 func TestAReplayHasWhatExplainsItAndProtectsItsReader(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("WWW-Authenticate", `Bearer realm="shop"`)
-		w.Header().Set("Allow", "GET, HEAD")
-		w.Header().Set("X-Content-Type-Options", "nosniff")
-		w.WriteHeader(http.StatusForbidden)
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("WWW-Authenticate", `Bearer realm="shop"`)
+			w.Header().Set("Allow", "GET, HEAD")
+			w.Header().Set("X-Content-Type-Options", "nosniff")
+			w.WriteHeader(http.StatusForbidden)
+		})
+		s.post("explained", "a").is(403, "", false)
+		s.post("explained", "a").is(403, "", true).has("WWW-Authenticate", `Bearer realm="shop"`).has("Allow", "GET, HEAD").has("X-Content-Type-Options", "nosniff")
 	})
-	s.post("explained", "a").is(403, "", false)
-	s.post("explained", "a").is(403, "", true).has("WWW-Authenticate", `Bearer realm="shop"`).has("Allow", "GET, HEAD").has("X-Content-Type-Options", "nosniff")
 }

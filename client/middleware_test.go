@@ -28,31 +28,33 @@ func created(w http.ResponseWriter, r *http.Request) {
 }
 
 func TestARetryIsReplayed(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		h := w.Header()
-		h.Set("Content-Type", "text/x-order")
-		h.Set("Location", "/orders/1")
-		h["Link"] = []string{"</a>", "</b>"}
-		h.Set("Set-Cookie", "s=1")
-		h.Set("X-Trace", "7")
-		h.Set("ETag", `"v1"`)
-		created(w, r)
-		h.Set("Vary", "too late")
-	})
-	first := s.post("replay", "a").is(201, "order a", false)
-	first.has("Set-Cookie", "s=1").has("X-Trace", "7").has("Idempotency-Key", "replay").has("Idempotency-TTL", "86400").has("Content-Length", "7")
-	for _, spelling := range []string{"replay", `"replay"`} {
-		again := s.post(spelling, "a").is(201, "order a", true)
-		again.has("Content-Type", "text/x-order").has("Location", "/orders/1").has("Link", "</a>|</b>").has("Etag", `"v1"`).has("Content-Length", "7")
-		again.has("Set-Cookie", "").has("X-Trace", "").has("Vary", "").has("Idempotency-Key", spelling)
-		if again.header.Get("Idempotency-TTL") == "" {
-			t.Error("a replay does not say how long it is kept")
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			h := w.Header()
+			h.Set("Content-Type", "text/x-order")
+			h.Set("Location", "/orders/1")
+			h["Link"] = []string{"</a>", "</b>"}
+			h.Set("Set-Cookie", "s=1")
+			h.Set("X-Trace", "7")
+			h.Set("ETag", `"v1"`)
+			created(w, r)
+			h.Set("Vary", "too late")
+		})
+		first := s.post("replay", "a").is(201, "order a", false)
+		first.has("Set-Cookie", "s=1").has("X-Trace", "7").has("Idempotency-Key", "replay").has("Idempotency-TTL", "86400").has("Content-Length", "7")
+		for _, spelling := range []string{"replay", `"replay"`} {
+			again := s.post(spelling, "a").is(201, "order a", true)
+			again.has("Content-Type", "text/x-order").has("Location", "/orders/1").has("Link", "</a>|</b>").has("Etag", `"v1"`).has("Content-Length", "7")
+			again.has("Set-Cookie", "").has("X-Trace", "").has("Vary", "").has("Idempotency-Key", spelling)
+			if again.header.Get("Idempotency-TTL") == "" {
+				t.Error("a replay does not say how long it is kept")
+			}
 		}
-	}
-	s.ran(1)
-	s.post("replay", "b").refused(422, client.ErrKeyReused)
-	s.post("replay", "a", "Content-Type: text/plain").refused(422, client.ErrKeyReused)
-	s.ran(1)
+		s.ran(1)
+		s.post("replay", "b").refused(422, client.ErrKeyReused)
+		s.post("replay", "a", "Content-Type: text/plain").refused(422, client.ErrKeyReused)
+		s.ran(1)
+	})
 }
 
 func TestWhatIsReplayedIsWhatWasAnswered(t *testing.T) {
@@ -96,7 +98,7 @@ func TestWhatIsReplayedIsWhatWasAnswered(t *testing.T) {
 		}, 200, "\x1f\x8b\x08"},
 	}
 	for name, tt := range tests {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			s := serve(t, tt.h)
 			key := "what-" + strings.ReplaceAll(name, " ", "-")
 			first := s.post(key, "", "Accept-Encoding: gzip").is(tt.status, tt.body, false)
@@ -110,66 +112,73 @@ func TestWhatIsReplayedIsWhatWasAnswered(t *testing.T) {
 }
 
 func TestWhatPassesThrough(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		if _, ok := client.ClaimFromContext(r.Context()); ok {
-			t.Error("there is a claim")
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			if _, ok := client.ClaimFromContext(r.Context()); ok {
+				t.Error("there is a claim")
+			}
+			if _, ok := w.(http.Flusher); !ok {
+				t.Error("the writer is not the server's own")
+			}
+			created(w, r)
+		})
+		for range 2 {
+			s.post("", "a").is(201, "order a", false)
+			s.send(http.MethodGet, "pass", "").is(201, "order ", false)
+			s.send(http.MethodPut, "pass", "a").is(201, "order a", false).has("Idempotency-Key", "")
 		}
-		if _, ok := w.(http.Flusher); !ok {
-			t.Error("the writer is not the server's own")
-		}
-		created(w, r)
+		s.ran(6)
 	})
-	for range 2 {
-		s.post("", "a").is(201, "order a", false)
-		s.send(http.MethodGet, "pass", "").is(201, "order ", false)
-		s.send(http.MethodPut, "pass", "a").is(201, "order a", false).has("Idempotency-Key", "")
-	}
-	s.ran(6)
 }
 
 func TestPatchAndOtherMethods(t *testing.T) {
-	s := serve(t, created)
-	s.send(http.MethodPatch, "patch", "a").is(201, "order a", false)
-	s.send(http.MethodPatch, "patch", "a").is(201, "order a", true)
-	s.post("patch", "a").refused(422, client.ErrKeyReused)
-	s = serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.Methods = []string{http.MethodPut} })
-	s.send(http.MethodPut, "put", "a").is(201, "order a", false)
-	s.send(http.MethodPut, "put", "a").is(201, "order a", true)
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, created)
+		s.send(http.MethodPatch, "patch", "a").is(201, "order a", false)
+		s.send(http.MethodPatch, "patch", "a").is(201, "order a", true)
+		s.post("patch", "a").refused(422, client.ErrKeyReused)
+		s = serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.Methods = []string{http.MethodPut} })
+		s.send(http.MethodPut, "put", "a").is(201, "order a", false)
+		s.send(http.MethodPut, "put", "a").is(201, "order a", true)
+	})
 }
 
 func TestWhatIsRefusedClaimsNothing(t *testing.T) {
-	s := serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.KeyRequired, cfg.MaxBody = true, 10 })
-	s.post("", "a").refused(400, client.ErrKeyMissing)
-	s.post("a,b", "a").refused(400, client.ErrKeyInvalid)
-	s.post(`"a`, "a").refused(400, client.ErrKeyInvalid)
-	s.post(strings.Repeat("k", 256), "a").refused(400, client.ErrKeyInvalid)
-	s.post("refused", "a", "Idempotency-Key: refused").refused(400, client.ErrKeyInvalid)
-	s.post("refused", "a", "Cookie: session=1").refused(400, client.ErrNamespaceRequired)
-	s.post("refused", "12345678901").refused(413, client.ErrTooLarge)
-	req, err := http.NewRequestWithContext(patient(t), http.MethodPost, s.http.URL+"/orders", io.MultiReader(strings.NewReader("12345678901")))
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.Header.Set("Idempotency-Key", "refused")
-	s.do(req).refused(413, client.ErrTooLarge)
-	s.sendRaw("POST /orders HTTP/1.1\r\nHost: h\r\nIdempotency-Key: refused\r\nContent-Length: 9\r\n\r\nhalf").refused(400, client.ErrBadRequest)
-	s.sendRaw("POST /orders HTTP/1.1\r\nHost: h\r\nIdempotency-Key: refused\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n").refused(400, client.ErrBadRequest)
-	s.ran(0)
-	s.post("refused", "1234567890").is(201, "order 1234567890", false)
-	s.ran(1)
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.KeyRequired, cfg.MaxBody = true, 10 })
+		s.post("", "a").refused(400, client.ErrKeyMissing)
+		s.post("a,b", "a").refused(400, client.ErrKeyInvalid)
+		s.post(`"a`, "a").refused(400, client.ErrKeyInvalid)
+		s.post(strings.Repeat("k", 256), "a").refused(400, client.ErrKeyInvalid)
+		s.post("refused", "a", "Idempotency-Key: refused").refused(400, client.ErrKeyInvalid)
+		s.post("refused", "a", "Cookie: session=1").refused(400, client.ErrNamespaceRequired)
+		s.post("refused", "12345678901").refused(413, client.ErrTooLarge)
+		req, err := http.NewRequestWithContext(patient(t), http.MethodPost, s.http.URL+"/orders", io.MultiReader(strings.NewReader("12345678901")))
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("Idempotency-Key", "refused")
+		s.do(req).refused(413, client.ErrTooLarge)
+		s.sendRaw("POST /orders HTTP/1.1\r\nHost: h\r\nIdempotency-Key: refused\r\nContent-Length: 9\r\n\r\nhalf").refused(400, client.ErrBadRequest)
+		s.sendRaw("POST /orders HTTP/1.1\r\nHost: h\r\nIdempotency-Key: refused\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n").refused(400, client.ErrBadRequest)
+		s.ran(0)
+		s.post("refused", "1234567890").is(201, "order 1234567890", false)
+		s.ran(1)
+	})
 }
 
 // TestARunOutlastsItsClient has one client that closes its sending side before the handler ends,
-// and one that closes the connection.
+// and one that closes the connection. It uses real TCP.
 func TestARunOutlastsItsClient(t *testing.T) {
 	var asked sync.Map // by key, the context of the first request, as net/http created it
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+	s := serveOn(t, dial(t, shared(), noNodeTimeout), func(w http.ResponseWriter, r *http.Request) {
 		ctx, _ := asked.Load(r.Header.Get("Idempotency-Key"))
 		<-ctx.(context.Context).Done()
 		if r.Context().Err() == nil {
 			created(w, r)
 		}
 	}, func(cfg *client.MiddlewareConfig) {
+		cfg.Lease, cfg.ClaimTimeout = time.Hour, patience
 		cfg.Namespace = func(r *http.Request) (string, error) {
 			asked.LoadOrStore(r.Header.Get("Idempotency-Key"), r.Context())
 			return "default", nil
@@ -186,7 +195,7 @@ func TestARunOutlastsItsClient(t *testing.T) {
 // connect opens a connection and sends bytes.
 func (s *service) connect(request string) net.Conn {
 	s.t.Helper()
-	conn, err := net.Dial("tcp", s.http.Listener.Addr().String())
+	conn, err := virtual.Dial(s.t.Context(), s.http.Listener.Addr().String())
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -202,7 +211,7 @@ func (s *service) sendRaw(request string) *got {
 	s.t.Helper()
 	conn := s.connect(request)
 	defer conn.Close()
-	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
+	if err := conn.(interface{ CloseWrite() error }).CloseWrite(); err != nil {
 		s.t.Fatal(err)
 	}
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
@@ -237,47 +246,53 @@ func TestABodyThatIsTooSlowMayBeSentAgain(t *testing.T) {
 }
 
 func TestANamespaceHasItsOwnKeys(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("Authorization")) })
-	for _, replayed := range []bool{false, true} {
-		for _, who := range []string{"Bearer a", "Bearer b", ""} {
-			s.post("tenant", "", "Authorization: "+who).is(200, who, replayed)
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("Authorization")) })
+		for _, replayed := range []bool{false, true} {
+			for _, who := range []string{"Bearer a", "Bearer b", ""} {
+				s.post("tenant", "", "Authorization: "+who).is(200, who, replayed)
+			}
 		}
-	}
-	s.ran(3)
-	s = serve(t, created, func(cfg *client.MiddlewareConfig) {
-		cfg.Namespace = func(r *http.Request) (string, error) { return r.Header.Get("X-Tenant"), nil }
+		s.ran(3)
+		s = serve(t, created, func(cfg *client.MiddlewareConfig) {
+			cfg.Namespace = func(r *http.Request) (string, error) { return r.Header.Get("X-Tenant"), nil }
+		})
+		s.post("tenant", "a").refused(400, client.ErrNamespaceRequired)
+		s.post("tenant", "a", "X-Tenant: 1", "Cookie: a=b").is(201, "order a", false)
+		s.post("tenant", "b", "X-Tenant: 2").is(201, "order b", false)
+		s.ran(2)
 	})
-	s.post("tenant", "a").refused(400, client.ErrNamespaceRequired)
-	s.post("tenant", "a", "X-Tenant: 1", "Cookie: a=b").is(201, "order a", false)
-	s.post("tenant", "b", "X-Tenant: 2").is(201, "order b", false)
-	s.ran(2)
 }
 
 func TestAFingerprintOfOnesOwn(t *testing.T) {
-	s := serve(t, created, func(cfg *client.MiddlewareConfig) {
-		cfg.Fingerprint = func(_ *http.Request, body []byte) string { return strings.ToLower(string(body)) }
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, created, func(cfg *client.MiddlewareConfig) {
+			cfg.Fingerprint = func(_ *http.Request, body []byte) string { return strings.ToLower(string(body)) }
+		})
+		s.post("own", "a").is(201, "order a", false)
+		s.post("own", "A").is(201, "order a", true)
+		s.post("own", "b").refused(422, client.ErrKeyReused)
 	})
-	s.post("own", "a").is(201, "order a", false)
-	s.post("own", "A").is(201, "order a", true)
-	s.post("own", "b").refused(422, client.ErrKeyReused)
 }
 
 func TestTheHandlerKnowsItsClaim(t *testing.T) {
-	var claims []client.Claim
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		claim, ok := client.ClaimFromContext(r.Context())
-		if !ok {
-			t.Error("there is no claim")
+	virtual.Test(t, func(t *testing.T) {
+		var claims []client.Claim
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			claim, ok := client.ClaimFromContext(r.Context())
+			if !ok {
+				t.Error("there is no claim")
+			}
+			claims = append(claims, claim)
+			panic("again")
+		}, func(cfg *client.MiddlewareConfig) { cfg.OnLapse = client.Retry })
+		s.post("claim", "a").refused(504, client.ErrOutcomeUnknown)
+		s.post("claim", "a").refused(504, client.ErrOutcomeUnknown)
+		s.ran(2)
+		if claims[0].Attempt != 1 || claims[1].Attempt != 2 || claims[1].Fence <= claims[0].Fence || claims[0].Fence == 0 {
+			t.Errorf("the claims are %+v", claims)
 		}
-		claims = append(claims, claim)
-		panic("again")
-	}, func(cfg *client.MiddlewareConfig) { cfg.OnLapse = client.Retry })
-	s.post("claim", "a").refused(504, client.ErrOutcomeUnknown)
-	s.post("claim", "a").refused(504, client.ErrOutcomeUnknown)
-	s.ran(2)
-	if claims[0].Attempt != 1 || claims[1].Attempt != 2 || claims[1].Fence <= claims[0].Fence || claims[0].Fence == 0 {
-		t.Errorf("the claims are %+v", claims)
-	}
+	})
 }
 
 // TestOneRunOfManyClients sends one key fifty times to two servers at once.
@@ -325,30 +340,32 @@ func TestOneRunOfManyClients(t *testing.T) {
 }
 
 func TestAClientThatHangsUpCancelsNothing(t *testing.T) {
-	released, release := gate(t)
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		<-released
-		if err := r.Context().Err(); err != nil {
-			t.Errorf("the context ended: %v", err)
+	virtual.Test(t, func(t *testing.T) {
+		released, release := gate(t)
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			<-released
+			if err := r.Context().Err(); err != nil {
+				t.Errorf("the context ended: %v", err)
+			}
+			created(w, r)
+		})
+		ctx, cancel := context.WithCancel(patient(t))
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.http.URL+"/orders", strings.NewReader("a"))
+		if err != nil {
+			t.Fatal(err)
 		}
-		created(w, r)
+		req.Header.Set("Idempotency-Key", "hang-up")
+		gone := make(chan *got, 1)
+		go func() { gone <- s.do(req) }()
+		eventually.True(t, "the run", func() bool { return s.runs.Load() > 0 })
+		cancel()
+		if g := <-gone; g.err == nil {
+			t.Errorf("the client that hung up saw %+v", g)
+		}
+		release()
+		s.post("hang-up", "a", "Prefer: wait=30").is(201, "order a", true)
+		s.ran(1)
 	})
-	ctx, cancel := context.WithCancel(patient(t))
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.http.URL+"/orders", strings.NewReader("a"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.Header.Set("Idempotency-Key", "hang-up")
-	gone := make(chan *got, 1)
-	go func() { gone <- s.do(req) }()
-	eventually.True(t, "the run", func() bool { return s.runs.Load() > 0 })
-	cancel()
-	if g := <-gone; g.err == nil {
-		t.Errorf("the client that hung up saw %+v", g)
-	}
-	release()
-	s.post("hang-up", "a", "Prefer: wait=30").is(201, "order a", true)
-	s.ran(1)
 }
 
 func TestMiddlewareConfigurationsThatAreRefused(t *testing.T) {

@@ -109,31 +109,33 @@ func TestAJobThatDoesNotWaitIsStillSettled(t *testing.T) {
 }
 
 func TestAnAnswerThatIsNotKeptIsStillAPurchase(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		switch r.Header.Get("Answer") {
-		case "stream":
-			w.Header().Set("Content-Type", "text/event-stream")
-		case "odd":
-			w.WriteHeader(777)
-		case "declined":
-			w.WriteHeader(http.StatusPaymentRequired)
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			switch r.Header.Get("Answer") {
+			case "stream":
+				w.Header().Set("Content-Type", "text/event-stream")
+			case "odd":
+				w.WriteHeader(777)
+			case "declined":
+				w.WriteHeader(http.StatusPaymentRequired)
+			}
+			fmt.Fprint(w, "more than ten bytes")
+		}, func(cfg *client.MiddlewareConfig) {
+			cfg.MaxResponse, cfg.RefuseSame, cfg.SameWithin = 10, true, time.Hour
+			cfg.Same = func(r *http.Request, _ []byte) string { return "not kept: " + r.Header.Get("Answer") }
+		})
+		for answer, status := range map[string]int{"long": 200, "stream": 200, "odd": 777, "declined": 402} {
+			s.post("tab-1-"+answer, "", "Answer: "+answer).is(status, "more than ten bytes", false)
+			if second := s.post("tab-2-"+answer, "", "Answer: "+answer); answer == "declined" {
+				second.is(status, "more than ten bytes", false)
+			} else {
+				second.refused(409, client.ErrSameRequest)
+			}
 		}
-		fmt.Fprint(w, "more than ten bytes")
-	}, func(cfg *client.MiddlewareConfig) {
-		cfg.MaxResponse, cfg.RefuseSame, cfg.SameWithin = 10, true, time.Hour
-		cfg.Same = func(r *http.Request, _ []byte) string { return "not kept: " + r.Header.Get("Answer") }
+		o := client.DoOptions{Same: &client.Same{Purchase: "a long result", Refuse: true}}
+		_, _, _ = once(t, s.c, "long-result-1", strings.Repeat("x", 2<<20), nil, o)
+		if _, ran, err := once(t, s.c, "long-result-2", "", nil, o); ran || !errors.Is(err, client.ErrSameRequest) {
+			t.Errorf("the duplicate ran: %t, %v", ran, err)
+		}
 	})
-	for answer, status := range map[string]int{"long": 200, "stream": 200, "odd": 777, "declined": 402} {
-		s.post("tab-1-"+answer, "", "Answer: "+answer).is(status, "more than ten bytes", false)
-		if second := s.post("tab-2-"+answer, "", "Answer: "+answer); answer == "declined" {
-			second.is(status, "more than ten bytes", false)
-		} else {
-			second.refused(409, client.ErrSameRequest)
-		}
-	}
-	o := client.DoOptions{Same: &client.Same{Purchase: "a long result", Refuse: true}}
-	_, _, _ = once(t, s.c, "long-result-1", strings.Repeat("x", 2<<20), nil, o)
-	if _, ran, err := once(t, s.c, "long-result-2", "", nil, o); ran || !errors.Is(err, client.ErrSameRequest) {
-		t.Errorf("the duplicate ran: %t, %v", ran, err)
-	}
 }

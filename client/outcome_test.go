@@ -38,7 +38,7 @@ func TestARunThatBreaksOffIsUnknown(t *testing.T) {
 		},
 		"a status that is none": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(20) },
 	} {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			key := "broke-" + strings.ReplaceAll(name, " ", "-")
 			s := serve(t, h)
 			g := s.post(key, "a")
@@ -58,17 +58,19 @@ func TestARunThatBreaksOffIsUnknown(t *testing.T) {
 
 // TestAnUpstreamThatBreaksOff uses a reverse proxy as the handler.
 func TestAnUpstreamThatBreaksOff(t *testing.T) {
-	b := serveBad(t, breakOff)
-	target, err := url.Parse(b.URL)
-	if err != nil {
-		t.Fatal(err)
-	}
-	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target) },
-		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)}
-	s := serve(t, proxy.ServeHTTP)
-	s.post("proxy", "a").refused(504, client.ErrOutcomeUnknown)
-	s.post("proxy", "a").refused(409, client.ErrOutcomeUnknown)
-	s.ran(1)
+	virtual.Test(t, func(t *testing.T) {
+		b := serveBad(t, breakOff)
+		target, err := url.Parse(b.URL)
+		if err != nil {
+			t.Fatal(err)
+		}
+		proxy := &httputil.ReverseProxy{Transport: virtual.Transport(t), Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target) },
+			ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)}
+		s := serve(t, proxy.ServeHTTP)
+		s.post("proxy", "a").refused(504, client.ErrOutcomeUnknown)
+		s.post("proxy", "a").refused(409, client.ErrOutcomeUnknown)
+		s.ran(1)
+	})
 }
 
 func TestAHandlerOutOfTime(t *testing.T) {
@@ -128,7 +130,7 @@ func TestAnAnswerAfterWhichARetryRuns(t *testing.T) {
 		"a failure under Retry": {500, "", func(c *client.MiddlewareConfig) { c.OnLapse = client.Retry }},
 		"what the service says": {302, "", func(c *client.MiddlewareConfig) { c.NotRecorded = []int{302} }},
 	} {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			var s *service
 			s = serve(t, func(w http.ResponseWriter, r *http.Request) {
 				if s.runs.Load() == 1 {
@@ -150,61 +152,69 @@ func TestAnAnswerAfterWhichARetryRuns(t *testing.T) {
 }
 
 func TestAnAnswerThatIsFinalBecauseTheServiceSaysSo(t *testing.T) {
-	for _, status := range []int{429, 500} {
-		s := serve(t, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "no", status) }, func(c *client.MiddlewareConfig) {
-			c.OnLapse, c.Recorded = client.Retry, []int{429, 500}
-		})
-		key := "final-" + strconv.Itoa(status)
-		s.post(key, "a").is(status, "no\n", false)
-		s.post(key, "a").is(status, "no\n", true)
-		s.ran(1)
-	}
+	virtual.Test(t, func(t *testing.T) {
+		for _, status := range []int{429, 500} {
+			s := serve(t, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "no", status) }, func(c *client.MiddlewareConfig) {
+				c.OnLapse, c.Recorded = client.Retry, []int{429, 500}
+			})
+			key := "final-" + strconv.Itoa(status)
+			s.post(key, "a").is(status, "no\n", false)
+			s.post(key, "a").is(status, "no\n", true)
+			s.ran(1)
+		}
+	})
 }
 
 // TestARequestTimeoutIsUnknown answers 408, once with a short body and once with a long one.
 func TestARequestTimeoutIsUnknown(t *testing.T) {
-	for name, body := range map[string]string{"brief": "too slow", "long": strings.Repeat("too slow ", 100)} {
-		s := serve(t, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, body, http.StatusRequestTimeout) },
-			func(c *client.MiddlewareConfig) { c.MaxResponse = 100 })
-		s.post("timeout-"+name, "a").refused(504, client.ErrOutcomeUnknown)
-		s.post("timeout-"+name, "a").refused(409, client.ErrOutcomeUnknown)
-		s.ran(1)
-	}
+	virtual.Test(t, func(t *testing.T) {
+		for name, body := range map[string]string{"brief": "too slow", "long": strings.Repeat("too slow ", 100)} {
+			s := serve(t, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, body, http.StatusRequestTimeout) },
+				func(c *client.MiddlewareConfig) { c.MaxResponse = 100 })
+			s.post("timeout-"+name, "a").refused(504, client.ErrOutcomeUnknown)
+			s.post("timeout-"+name, "a").refused(409, client.ErrOutcomeUnknown)
+			s.ran(1)
+		}
+	})
 }
 
 // Nothing was done, however long the answer is.
 func TestALongAnswerThatNothingWasDone(t *testing.T) {
-	var s *service
-	s = serve(t, func(w http.ResponseWriter, r *http.Request) {
-		if s.runs.Load() == 1 {
-			w.Header().Set("Retry-After", "7")
-			http.Error(w, strings.Repeat("busy ", 100), http.StatusServiceUnavailable)
-			return
-		}
-		created(w, r)
-	}, func(c *client.MiddlewareConfig) { c.MaxResponse = 100 })
-	s.post("declined-at-length", "a").is(503, strings.Repeat("busy ", 100)+"\n", false).has("Idempotency-TTL", "")
-	s.post("declined-at-length", "a").is(201, "order a", false)
-	s.ran(2)
+	virtual.Test(t, func(t *testing.T) {
+		var s *service
+		s = serve(t, func(w http.ResponseWriter, r *http.Request) {
+			if s.runs.Load() == 1 {
+				w.Header().Set("Retry-After", "7")
+				http.Error(w, strings.Repeat("busy ", 100), http.StatusServiceUnavailable)
+				return
+			}
+			created(w, r)
+		}, func(c *client.MiddlewareConfig) { c.MaxResponse = 100 })
+		s.post("declined-at-length", "a").is(503, strings.Repeat("busy ", 100)+"\n", false).has("Idempotency-TTL", "")
+		s.post("declined-at-length", "a").is(201, "order a", false)
+		s.ran(2)
+	})
 }
 
 // The key becomes free only after the handler has returned, and not if the handler breaks off.
 func TestALongAnswerThatNothingWasDoneAndAPanic(t *testing.T) {
-	var s *service
-	s = serve(t, func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Retry-After", "7")
-		http.Error(w, strings.Repeat("busy ", 100), http.StatusServiceUnavailable)
-		claim, _ := client.ClaimFromContext(r.Context())
-		if record, err := s.c.Get(r.Context(), claim.Key, client.Linearizable); err != nil || record.State != client.Claimed {
-			t.Errorf("while the handler runs its key is %+v, %v", record, err)
+	virtual.Test(t, func(t *testing.T) {
+		var s *service
+		s = serve(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Retry-After", "7")
+			http.Error(w, strings.Repeat("busy ", 100), http.StatusServiceUnavailable)
+			claim, _ := client.ClaimFromContext(r.Context())
+			if record, err := s.c.Get(r.Context(), claim.Key, client.Linearizable); err != nil || record.State != client.Claimed {
+				t.Errorf("while the handler runs its key is %+v, %v", record, err)
+			}
+			panic("after all")
+		}, func(c *client.MiddlewareConfig) { c.MaxResponse = 100 })
+		if g := s.post("declined-first", "a"); g.err == nil {
+			t.Errorf("the client saw a whole answer: %+v", g)
 		}
-		panic("after all")
-	}, func(c *client.MiddlewareConfig) { c.MaxResponse = 100 })
-	if g := s.post("declined-first", "a"); g.err == nil {
-		t.Errorf("the client saw a whole answer: %+v", g)
-	}
-	s.post("declined-first", "a").refused(409, client.ErrOutcomeUnknown)
-	s.ran(1)
+		s.post("declined-first", "a").refused(409, client.ErrOutcomeUnknown)
+		s.ran(1)
+	})
 }
 
 func TestAResponseThatIsNotKept(t *testing.T) {
@@ -236,7 +246,7 @@ func TestAResponseThatIsNotKept(t *testing.T) {
 		}, 777, "odd"},
 	}
 	for name, tt := range tests {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			key := "large-" + strings.ReplaceAll(name, " ", "-")
 			s := serve(t, tt.h)
 			first := s.post(key, "a").is(tt.status, tt.body, false).has("Idempotency-Key", key).has("Idempotency-TTL", "86400")
@@ -254,14 +264,16 @@ func TestAResponseThatIsNotKept(t *testing.T) {
 
 // TestAHeaderThatIsNotUTF8: the name of the file is in Latin-1.
 func TestAHeaderThatIsNotUTF8(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Link", "</\xe9/ä>")
-		w.Header().Set("Content-Disposition", "attachment; filename=\"M\xe4rz.pdf\"")
-		io.WriteString(w, "a file")
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Link", "</\xe9/ä>")
+			w.Header().Set("Content-Disposition", "attachment; filename=\"M\xe4rz.pdf\"")
+			io.WriteString(w, "a file")
+		})
+		s.post("latin", "a").is(200, "a file", false).has("Content-Disposition", "attachment; filename=\"M\xe4rz.pdf\"")
+		s.post("latin", "a").is(200, "a file", true).has("Content-Disposition", `attachment; filename="M%E4rz.pdf"`).has("Link", "</%E9/ä>")
+		s.ran(1)
 	})
-	s.post("latin", "a").is(200, "a file", false).has("Content-Disposition", "attachment; filename=\"M\xe4rz.pdf\"")
-	s.post("latin", "a").is(200, "a file", true).has("Content-Disposition", `attachment; filename="M%E4rz.pdf"`).has("Link", "</%E9/ä>")
-	s.ran(1)
 }
 
 // TestAClusterThatTakesLess: if the nodes' limit is below the middleware's, only the status is
@@ -269,47 +281,52 @@ func TestAHeaderThatIsNotUTF8(t *testing.T) {
 func TestAClusterThatTakesLess(t *testing.T) {
 	t.Parallel()
 	nodes := process.StartCluster(t, 1, "--max-body", "2KiB")
-	s := serveOn(t, dial(t, nodes.URLs()), func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, strings.Repeat("x", 3000)) })
+	s := serveOn(t, dial(t, nodes.URLs()), func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, strings.Repeat("x", 3000)) },
+		func(cfg *client.MiddlewareConfig) { cfg.Lease, cfg.ClaimTimeout = time.Hour, patience })
 	s.post("less", "a").is(200, strings.Repeat("x", 3000), false)
 	s.post("less", "a").refused(410, client.ErrResponseNotKept)
 	s.ran(1)
 }
 
 func TestAStreamThatBreaksOff(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "text/event-stream")
-		io.WriteString(w, "data: 1\n\n")
-		panic("oh")
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "text/event-stream")
+			io.WriteString(w, "data: 1\n\n")
+			panic("oh")
+		})
+		if g := s.post("stream", "a"); g.status != 200 || g.err == nil {
+			t.Errorf("the client saw a whole answer: %+v", g)
+		}
+		s.post("stream", "a").refused(410, client.ErrResponseNotKept)
+		s.ran(1)
 	})
-	if g := s.post("stream", "a"); g.status != 200 || g.err == nil {
-		t.Errorf("the client saw a whole answer: %+v", g)
-	}
-	s.post("stream", "a").refused(410, client.ErrResponseNotKept)
-	s.ran(1)
 }
 
 func TestTheWriterHidesTheRealOne(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		if _, ok := w.(http.Flusher); ok {
-			t.Error("it flushes")
-		}
-		if _, ok := w.(http.Hijacker); ok {
-			t.Error("it can be hijacked")
-		}
-		if _, ok := w.(io.ReaderFrom); ok {
-			t.Error("it reads from")
-		}
-		if _, ok := w.(interface{ Unwrap() http.ResponseWriter }); ok {
-			t.Error("it unwraps")
-		}
-		c := http.NewResponseController(w)
-		if !errors.Is(c.Flush(), http.ErrNotSupported) || !errors.Is(c.SetWriteDeadline(time.Now()), http.ErrNotSupported) {
-			t.Error("a controller reaches the real one")
-		}
-		_, _ = io.Copy(w, strings.NewReader("copied"))
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			if _, ok := w.(http.Flusher); ok {
+				t.Error("it flushes")
+			}
+			if _, ok := w.(http.Hijacker); ok {
+				t.Error("it can be hijacked")
+			}
+			if _, ok := w.(io.ReaderFrom); ok {
+				t.Error("it reads from")
+			}
+			if _, ok := w.(interface{ Unwrap() http.ResponseWriter }); ok {
+				t.Error("it unwraps")
+			}
+			c := http.NewResponseController(w)
+			if !errors.Is(c.Flush(), http.ErrNotSupported) || !errors.Is(c.SetWriteDeadline(time.Now()), http.ErrNotSupported) {
+				t.Error("a controller reaches the real one")
+			}
+			_, _ = io.Copy(w, strings.NewReader("copied"))
+		})
+		s.post("hides", "a").is(200, "copied", false)
+		s.post("hides", "a").is(200, "copied", true)
 	})
-	s.post("hides", "a").is(200, "copied", false)
-	s.post("hides", "a").is(200, "copied", true)
 }
 
 // TestAFencedOutcomeIsNotAnswered removes the record while the handler runs, so that its outcome no
@@ -320,7 +337,7 @@ func TestAFencedOutcomeIsNotAnswered(t *testing.T) {
 		"not kept":   func(w http.ResponseWriter) { io.WriteString(w, strings.Repeat("x", 600<<10)) },
 		"broken off": func(http.ResponseWriter) { panic("oh") },
 	} {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			var s *service
 			s = serve(t, func(w http.ResponseWriter, r *http.Request) {
 				claim, _ := client.ClaimFromContext(r.Context())

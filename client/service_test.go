@@ -27,6 +27,9 @@ type service struct {
 // middleware.
 func serve(t *testing.T, h http.HandlerFunc, change ...func(*client.MiddlewareConfig)) *service {
 	t.Helper()
+	if !virtual.Active() {
+		t.Fatal("call serve within virtual.Test: the middleware has a lease and a claim timeout")
+	}
 	return serveOn(t, dialOwn(t), h, change...)
 }
 

@@ -37,9 +37,9 @@ func TestTheSameRequestIsRecognisedHoweverItIsSpelt(t *testing.T) {
 	if err := json.Unmarshal(text, &spellings); err != nil || len(spellings) == 0 {
 		t.Fatalf("%d spellings, %v", len(spellings), err)
 	}
-	s := serve(t, created)
 	for i, c := range spellings {
-		t.Run(c.Name, func(t *testing.T) {
+		virtual.Run(t, c.Name, func(t *testing.T) {
+			s := serve(t, created)
 			key := fmt.Sprint("spelling-", i)
 			headers := func(all map[string]string) (list []string) {
 				for name, value := range all {
@@ -63,43 +63,47 @@ func TestTheSameRequestIsRecognisedHoweverItIsSpelt(t *testing.T) {
 }
 
 func TestACredentialInAnotherSpellingIsOneCaller(t *testing.T) {
-	answer := make(chan int, 1)
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		claim, _ := client.ClaimFromContext(r.Context())
-		select {
-		case status := <-answer:
-			w.WriteHeader(status)
-		default:
-			t.Error("the handler runs once too often")
-		}
-		fmt.Fprint(w, claim.Attempt)
-	})
-	const usual, lower = "Authorization: Bearer T", "Authorization: bearer T"
-	answer <- 429
-	s.post("two", "", lower).is(429, "1", false)
-	answer <- 408
-	s.post("two", "", lower).refused(504, client.ErrOutcomeUnknown)
-	s.post("two", "", lower).refused(409, client.ErrOutcomeUnknown)
-	s.post("two", "", usual).refused(409, client.ErrOutcomeUnknown)
-	s.ran(2)
+	virtual.Test(t, func(t *testing.T) {
+		answer := make(chan int, 1)
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			claim, _ := client.ClaimFromContext(r.Context())
+			select {
+			case status := <-answer:
+				w.WriteHeader(status)
+			default:
+				t.Error("the handler runs once too often")
+			}
+			fmt.Fprint(w, claim.Attempt)
+		})
+		const usual, lower = "Authorization: Bearer T", "Authorization: bearer T"
+		answer <- 429
+		s.post("two", "", lower).is(429, "1", false)
+		answer <- 408
+		s.post("two", "", lower).refused(504, client.ErrOutcomeUnknown)
+		s.post("two", "", lower).refused(409, client.ErrOutcomeUnknown)
+		s.post("two", "", usual).refused(409, client.ErrOutcomeUnknown)
+		s.ran(2)
 
-	answer <- 200
-	s.post("one", "", usual).is(200, "1", false)
-	s.post("one", "", lower).is(200, "1", true)
-	s.post("one", "", lower).is(200, "1", true)
-	s.post("one", "x", lower).refused(422, client.ErrKeyReused)
-	s.ran(3)
+		answer <- 200
+		s.post("one", "", usual).is(200, "1", false)
+		s.post("one", "", lower).is(200, "1", true)
+		s.post("one", "", lower).is(200, "1", true)
+		s.post("one", "x", lower).refused(422, client.ErrKeyReused)
+		s.ran(3)
+	})
 }
 
 func TestAKeyIsTakenFromAnotherHeader(t *testing.T) {
-	s := serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.KeyHeader, cfg.KeyRequired = "webhook-id", true })
-	s.post("", "a", "Webhook-Id: msg_1").is(201, "order a", false).has("Idempotency-Key", "msg_1")
-	s.post("", "a", `Webhook-Id: "msg_1"`).is(201, "order a", true)
-	s.post("msg_1", "a").is(201, "order a", true)
-	s.post("other", "a", "Webhook-Id: msg_1").is(201, "order a", true)
-	s.post("", "a", "Webhook-Id: a b").refused(400, client.ErrKeyInvalid)
-	s.post("", "a").refused(400, client.ErrKeyMissing)
-	s.ran(1)
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.KeyHeader, cfg.KeyRequired = "webhook-id", true })
+		s.post("", "a", "Webhook-Id: msg_1").is(201, "order a", false).has("Idempotency-Key", "msg_1")
+		s.post("", "a", `Webhook-Id: "msg_1"`).is(201, "order a", true)
+		s.post("msg_1", "a").is(201, "order a", true)
+		s.post("other", "a", "Webhook-Id: msg_1").is(201, "order a", true)
+		s.post("", "a", "Webhook-Id: a b").refused(400, client.ErrKeyInvalid)
+		s.post("", "a").refused(400, client.ErrKeyMissing)
+		s.ran(1)
+	})
 }
 
 // TestARetryMayBeginWhereItWasRedirected: the client follows a redirect, loses the answer, and
@@ -108,7 +112,7 @@ func TestARetryMayBeginWhereItWasRedirected(t *testing.T) {
 	for name, fingerprint := range map[string]func(*http.Request, []byte) string{
 		"default": nil, "own": func(r *http.Request, body []byte) string { return r.URL.Path + string(body) },
 	} {
-		t.Run(name, func(t *testing.T) {
+		virtual.Run(t, name, func(t *testing.T) {
 			s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 				if r.URL.Path == "/orders" {
 					http.Redirect(w, r, "/orders/", http.StatusPermanentRedirect)
@@ -130,38 +134,42 @@ func TestARetryMayBeginWhereItWasRedirected(t *testing.T) {
 
 // TestAccountsOfOneCredentialHaveTheirOwnKeys is about platforms that act for several accounts.
 func TestAccountsOfOneCredentialHaveTheirOwnKeys(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("Stripe-Account")) }, func(cfg *client.MiddlewareConfig) {
-		cfg.Namespace = func(r *http.Request) (string, error) {
-			namespace, err := client.AuthorizationNamespace(r)
-			if account := r.Header.Get("Stripe-Account"); account != "" {
-				namespace += " account " + account
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("Stripe-Account")) }, func(cfg *client.MiddlewareConfig) {
+			cfg.Namespace = func(r *http.Request) (string, error) {
+				namespace, err := client.AuthorizationNamespace(r)
+				if account := r.Header.Get("Stripe-Account"); account != "" {
+					namespace += " account " + account
+				}
+				return namespace, err
 			}
-			return namespace, err
+		})
+		for _, replayed := range []bool{false, true} {
+			for _, account := range []string{"a", "b", ""} {
+				s.post("accounts", "", "Authorization: bearer T", "Stripe-Account: "+account).is(200, account, replayed)
+			}
 		}
+		s.ran(3)
 	})
-	for _, replayed := range []bool{false, true} {
-		for _, account := range []string{"a", "b", ""} {
-			s.post("accounts", "", "Authorization: bearer T", "Stripe-Account: "+account).is(200, account, replayed)
-		}
-	}
-	s.ran(3)
 }
 
 // TestANamespaceOfTheServiceItselfMayKnowOneSpelling: the service's own function may accept only
 // the unusual spelling.
 func TestANamespaceOfTheServiceItselfMayKnowOneSpelling(t *testing.T) {
-	s := serve(t, created, func(cfg *client.MiddlewareConfig) {
-		cfg.Namespace = func(r *http.Request) (string, error) {
-			token, found := strings.CutPrefix(r.Header.Get("Authorization"), "bearer ")
-			if !found {
-				return "", errors.New("no token")
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, created, func(cfg *client.MiddlewareConfig) {
+			cfg.Namespace = func(r *http.Request) (string, error) {
+				token, found := strings.CutPrefix(r.Header.Get("Authorization"), "bearer ")
+				if !found {
+					return "", errors.New("no token")
+				}
+				return token, nil
 			}
-			return token, nil
-		}
+		})
+		s.post("own-spelling", "a", "Authorization: bearer T").is(201, "order a", false)
+		s.post("own-spelling", "a", "Authorization: bearer T").is(201, "order a", true)
+		s.ran(1)
 	})
-	s.post("own-spelling", "a", "Authorization: bearer T").is(201, "order a", false)
-	s.post("own-spelling", "a", "Authorization: bearer T").is(201, "order a", true)
-	s.ran(1)
 }
 
 // TestRecordsUnderTheFormerKeyCount stores records as earlier releases did for "bearer T".
