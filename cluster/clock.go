@@ -252,13 +252,21 @@ func (c *clock) isAnnounced() bool {
 
 // skew returns how far this host's clock is ahead of the majority's. It returns false until a leader
 // has announced cluster time.
+//
+// A ping that has waited through a stall of 2 s makes a correct clock seem 2 s ahead. So a clock counts
+// as ahead only by as much as it is ahead of the best recent announcement.
 func (c *clock) skew() (time.Duration, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.announced.at.IsZero() {
 		return 0, false
 	}
-	return time.Duration(c.wall().UnixMilli()-(c.announced.now()-c.ahead)) * time.Millisecond, true
+	own := c.wall().UnixMilli() + c.ahead
+	ms := own - c.announced.now()
+	if ms > 0 {
+		ms = max(0, own-c.leaderTimeLocked().now())
+	}
+	return time.Duration(ms) * time.Millisecond, true
 }
 
 // watch logs a warning when cluster time jumps ahead or leaves the clocks, and once a minute while

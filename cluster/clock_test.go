@@ -278,3 +278,22 @@ func TestTimeRunsOnAfterTheClocksWereSetBack(t *testing.T) {
 		})
 	}
 }
+
+func TestALatePingIsNoSkew(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var wrong time.Duration
+		c := newClock("a", func() time.Time { return time.Now().Add(wrong) })
+		c.setAnnounced(time.Now().UnixMilli())
+		for _, stall := range []time.Duration{2 * time.Second, time.Minute} {
+			sent := time.Now()
+			time.Sleep(stall)
+			c.setAnnounced(sent.UnixMilli())
+			for _, wrong = range []time.Duration{0, 5 * time.Second} {
+				if skew, _ := c.skew(); skew != wrong {
+					t.Errorf("after a stall of %v, a clock that is %v ahead has a skew of %v", stall, wrong, skew)
+				}
+			}
+			c.setAnnounced(time.Now().UnixMilli())
+		}
+	})
+}

@@ -266,9 +266,8 @@ func chaos(dir string) string {
 	return "scripts/chaos failover --rounds 1 --out " + filepath.Join(dir, "chaos")
 }
 
-// ofAStalledPeer matches the warnings that a node logs if a busy machine stalls it or another one. A
-// ping that has waited through a stall makes the node's clock seem ahead by that time. Under 10 s is ignored.
-var ofAStalledPeer = regexp.MustCompile(`most nodes cannot connect to this one|leadership transfer failed|heartbeats, but cannot send it commands|not a peer's.*(i/o timeout|connection reset)|clock is skewed.* ahead=\d(\.\d+)?s `)
+// ofAStalledPeer matches the warnings that a node rightly logs if a busy machine stalls another one.
+var ofAStalledPeer = regexp.MustCompile(`most nodes cannot connect to this one|leadership transfer failed|heartbeats, but cannot send it commands|not a peer's.*(i/o timeout|connection reset)`)
 
 // oneOrder checks how often the order of a book was answered, always with the same answer, and how
 // many of all answers are marked as replays.
