@@ -8,9 +8,12 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/needs"
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // pasteLocally runs commands on a local cluster with a directory and ports of its own.
@@ -127,12 +130,16 @@ scripts/cluster logs
 	}
 }
 
+// copyOfScripts returns a copy of the directory scripts.
+func copyOfScripts(t *testing.T) string {
+	dir := filepath.Join(t.TempDir(), "scripts")
+	orFatal(t, os.CopyFS(dir, os.DirFS("../../../scripts")))
+	return dir
+}
+
 // The copies have no sources beside them, so a script that did its work would fail.
 func TestHelpOnlyPrintsTheUsage(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "scripts")
-	if err := os.CopyFS(dir, os.DirFS("../../../scripts")); err != nil {
-		t.Fatal(err)
-	}
+	dir := copyOfScripts(t)
 	commands := []string{"manifests", "manifests out", "mutants", "mutants --check", "picture", "release", "release out"}
 	for name := range strings.FieldsSeq("up load down status kill pause resume restart logs demo") {
 		commands = append(commands, "cluster "+name)
@@ -157,5 +164,37 @@ git init -q; git add .; rm cluster; git -c core.autocrlf=true checkout cluster; 
 	clone.Dir = "../../.."
 	if out, err := clone.CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, out)
+	}
+}
+
+// The test holds the lock as another call would. It uses a copy of the script, so that no other test waits.
+func TestACallOfTheClusterScriptWaitsForAnother(t *testing.T) {
+	script := filepath.Join(copyOfScripts(t), "cluster")
+	other, err := os.Open(script)
+	orFatal(t, err)
+	defer other.Close()
+	orFatal(t, syscall.Flock(int(other.Fd()), syscall.LOCK_EX))
+
+	down := &process.Process{}
+	down.EndWith(t, "down")
+	orFatal(t, down.Start(exec.Command("bash", script, "down")))
+	eventually.True(t, "a line of output", func() bool { return strings.Contains(down.Log.String(), ".\n") })
+	if said := down.Log.String(); !strings.HasSuffix(said, "Waiting for another call of scripts/cluster to end.\n") {
+		t.Fatalf("it does not wait: %s", said)
+	}
+	other.Close()
+	if status, err := down.Wait(); status != 0 || err != nil {
+		t.Errorf("it ends with status %d, %v", status, err)
+	}
+}
+
+func TestAnOldGoIsToldTheVersionThatIsNeeded(t *testing.T) {
+	dir := t.TempDir()
+	for version, isOld := range map[string]bool{"1.9.7": true, "1.19.8": true, "1.20": true, "1.21.0": false, "1.100.1": false} {
+		orFatal(t, os.WriteFile(filepath.Join(dir, "go"), []byte("#!/bin/sh\necho go version go"+version+" linux/amd64\n"), 0o755))
+		said, err := exec.Command("bash", "-c", `PATH=$0:$PATH root=../../..; . $root/scripts/env`, dir).CombinedOutput()
+		if (err != nil) != isOld || strings.Contains(string(said), "is too old: install Go 1.") != isOld {
+			t.Errorf("Go %s: %v: %s", version, err, said)
+		}
 	}
 }

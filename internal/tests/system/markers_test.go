@@ -1,6 +1,7 @@
 package system
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -17,7 +18,7 @@ func TestTheRunbookPutsTheMarkersBack(t *testing.T) {
 	node := c.nodes[0]
 	stopAndDeleteEmptyFiles := func() {
 		c.terminate(0)
-		orFatal(t, exec.Command("find", node.Dir, "-empty", "-delete").Run())
+		removeEmpty(t, node.Dir)
 	}
 
 	stopAndDeleteEmptyFiles()
@@ -37,7 +38,7 @@ func TestTheRunbookPutsTheMarkersBack(t *testing.T) {
 	c.stopsWith(0, c.startAgain(0), "marker.format-version.* is missing")
 
 	runbook := readManual(t, "runbook.md")
-	here := strings.NewReplacer("/var/lib/onced", node.Dir, "runuser -u onced -- onced", built(t, binary), "runuser -u onced -- ", "")
+	here := strings.NewReplacer("/var/lib/onced", node.Dir, "runuser -u onced -- onced", `"`+built(t, binary)+`"`, "runuser -u onced -- ", "")
 	said, err := exec.Command("sh", "-c", here.Replace(runbook.find(putMarkersBack).text)).CombinedOutput()
 	if err != nil || !strings.HasSuffix(string(said), "nothing is lost\n") {
 		t.Fatalf("%v: %s", err, said)
@@ -48,5 +49,22 @@ func TestTheRunbookPutsTheMarkersBack(t *testing.T) {
 	// Pebble would have replaced the marker of an older format.
 	if markers := files(t, node.Dir, "state", "store-*", "marker.format-version.*"); !strings.Contains(markers[0], "version.000001.") {
 		t.Errorf("the runbook's format is not that of %q", markers)
+	}
+}
+
+// removeEmpty removes the empty files and directories below dir, as some clean-up jobs and copies do.
+func removeEmpty(t *testing.T, dir string) {
+	entries, err := os.ReadDir(dir)
+	orFatal(t, err)
+	for _, entry := range entries {
+		path := filepath.Join(dir, entry.Name())
+		info, err := entry.Info()
+		orFatal(t, err)
+		if info.IsDir() {
+			removeEmpty(t, path)
+			_ = os.Remove(path) // fails unless it is empty now
+		} else if info.Size() == 0 {
+			orFatal(t, os.Remove(path))
+		}
 	}
 }

@@ -7,6 +7,9 @@ known_node() {
   die "there is no node $1: they are ${nodes[*]}"
 }
 
+# as_operator runs a command of onced. It needs no token, and the shell's may be that of another cluster.
+as_operator() { ONCED_TOKEN='' "$bin" "$@"; }
+
 # askable prints the HTTP addresses of the nodes that can answer.
 askable() {
   local n pid list=''
@@ -21,7 +24,7 @@ askable() {
 table() {
   local addrs
   addrs=$(askable) || return 0
-  "$bin" status --addr "$addrs" --timeout 5s 2>/dev/null | tail -n +2 || true
+  as_operator status --addr "$addrs" --timeout 5s 2>/dev/null | tail -n +2 || true
 }
 
 # leader waits for the cluster to have a leader and prints its name.
@@ -56,7 +59,7 @@ await_ready() {
   local deadline=$((SECONDS + 30)) n addrs='' why=''
   for n in "$@"; do addrs+=${addrs:+,}$(http_addr "$n"); done
   while ((SECONDS < deadline)); do
-    why=$("$bin" status --addr "$addrs" --wait 1s 2>&1) || true
+    why=$(as_operator status --addr "$addrs" --wait 1s 2>&1) || true
     [[ $why != NODE* ]] || return 0
     for n in "$@"; do
       if has_failed "$n"; then

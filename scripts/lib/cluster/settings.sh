@@ -134,6 +134,18 @@ load_file() {
   scheme=https
 }
 
+# check_exported_file handles an ONCED_TLS that is not this cluster's. "up --secure" advises to export
+# that variable, so the shell still has it when "down --wipe" has removed the file.
+check_exported_file() {
+  [[ -n ${ONCED_TLS:-} && ! -s $file ]] || return 0
+  local effect="is not this cluster's own file. Without --secure the nodes use it, and refuse http://"
+  if [[ ! -e ${ONCED_TLS/#\~/${HOME:-}} ]]; then
+    effect="does not exist, and is ignored"
+    export -n ONCED_TLS
+  fi
+  [[ $command != up ]] || say "Warning: ONCED_TLS=$ONCED_TLS $effect. To end this warning, run: unset ONCED_TLS" >&2
+}
+
 # make_file creates the cluster file, and the CA certificate for applications.
 make_file() {
   [[ ! -s $file ]] || return 0
