@@ -117,7 +117,8 @@ func (c *Cluster) keyOf(ctx context.Context, r record) (*client.Record, error) {
 	ctx, nodes := c.in(ctx, r.namespace)
 	key, err := nodes.Get(ctx, r.key, "")
 	if errors.Is(err, client.ErrKeyUnknown) { // it has expired already
-		return &client.Record{ExpiresAt: time.Now()}, nil
+		now := time.Now()
+		return &client.Record{CreatedAt: now, ExpiresAt: now}, nil
 	}
 	return key, err
 }

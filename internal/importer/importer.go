@@ -51,6 +51,7 @@ type run struct {
 	Import
 	work, queue chan *job
 	room        *semaphore.Weighted // of maxQueuedBytes
+	copies      *copies
 }
 
 // Run returns nil if every record of the input is in the cluster.
@@ -59,13 +60,15 @@ func (i Import) Run(ctx context.Context, input io.Reader) error {
 	// When running ends, no further create begins. Those in flight finish, and are reported.
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	r := run{i, make(chan *job), make(chan *job, maxQueued), semaphore.NewWeighted(maxQueuedBytes)}
+	r := run{i, make(chan *job), make(chan *job, maxQueued), semaphore.NewWeighted(maxQueuedBytes), newCopies()}
 	for range Callers {
 		go func() {
 			for j := range r.work {
 				if running.Err() == nil {
 					if err := i.Cluster.store(ctx, j.record, &j.outcome); err != nil {
 						stop(err)
+					} else if j.outcome.Result == Created {
+						r.copies.add(j.namespace, j.outcome.ID)
 					}
 				}
 				close(j.done)
@@ -89,7 +92,7 @@ func (i Import) Run(ctx context.Context, input io.Reader) error {
 	if running.Err() != nil { // do not wait for read, which a pipe may block
 		report.tick()
 		report.say("Records that were in flight have no line in the output, and may be stored too.")
-		if report.pastDeadline {
+		if report.deadline.passed {
 			return report.end(fmt.Errorf("the import is incomplete: %v. Import only the lines that got no id", context.Cause(running)))
 		}
 		return report.end(Incomplete(context.Cause(running)))
@@ -112,6 +115,9 @@ func (r *run) read(ctx context.Context, input io.Reader) error {
 		}
 		j := &job{record: rec, format: p.shape.format, size: min(int64(len(text)), maxQueuedBytes), done: make(chan struct{})}
 		j.namespace = cmp.Or(rec.namespace, r.Namespace)
+		if r.copies.has(j.record, text) {
+			return fmt.Errorf("%v is a copy that this run has made, so the rest was not imported: the input lists the namespace that it is imported into, and might never end. Check --addr and --namespace of both commands. The output has the id of each copy. If you want copies, export into a file first", at)
+		}
 		j.outcome = Outcome{Position: at, OldID: rec.oldID, Namespace: rec.namespace}
 		if err := r.room.Acquire(ctx, j.size); err != nil {
 			return err

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -32,13 +33,21 @@ type rig struct {
 	said        string    // its messages and its error
 }
 
+var idCount atomic.Int64
+
+// newID returns a UUIDv7. Those of package uuid never go back in time, as the clock does for each test.
+func newID() string {
+	ms := time.Now().UnixMilli()
+	return fmt.Sprintf("%08x-%04x-7000-8000-%012x", ms>>16, ms&0xffff, idCount.Add(1))
+}
+
 func withRig(t *testing.T, test func(*testing.T, *rig), change ...func(*cluster.Config)) {
 	virtual.Test(t, func(t *testing.T) {
 		configs := inprocess.Configs(t, 1)
 		for _, f := range change {
 			f(&configs[0])
 		}
-		node := api.New(api.Config{Cluster: inprocess.Start(t, configs)[0], Unique: []string{"email"}, TTL: ttl, MaxBody: 1 << 10})
+		node := api.New(api.Config{Cluster: inprocess.Start(t, configs)[0], Unique: []string{"email"}, TTL: ttl, MaxBody: 1 << 10, NewID: newID})
 		r := &rig{t: t}
 		r.server = virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			if req.Header.Get(link.OfferHeader) != "" {
@@ -154,6 +163,71 @@ func TestTheDeadlineIsThatOfTheOldestKey(t *testing.T) {
 		}
 		r.run(true, "the first keys have expired", lines(`{"n":1}`), meanwhile(func() { time.Sleep(ttl / 2) }))
 		r.run(false, ". Import only the lines", lines(`{"n":2}`), meanwhile(func() { time.Sleep(ttl); r.server.Close() }), lines(`{}`))
+	})
+}
+
+func TestTheOldestKeyMayComeLast(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		for _, gap := range []time.Duration{600 * time.Millisecond, 5 * time.Second} {
+			r.KeyPrefix = gap.String()
+			time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(1500 * time.Millisecond)))
+			deadline := "until " + time.Now().Add(ttl).Format(time.RFC3339)
+			r.run(true, "must end by then", lines(`{"n":1}`))
+			time.Sleep(gap)
+			r.run(true, deadline, lines(`{"n":2}`, `{"n":1}`))
+			r.run(true, deadline, lines(`{"n":3}`, `{"n":2}`, `{"n":1}`))
+		}
+	})
+}
+
+func TestARunThatPassesAnEarlierDeadlineSaysSo(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		expiry := meanwhile(func() { time.Sleep(2 * ttl) })
+		if r.run(true, "have expired", lines(`{"n":0}`), expiry, lines(`{"n":1}`, `{"n":2}`)); strings.Contains(r.said, "twice") {
+			t.Errorf("a first run says: %s", r.said)
+		}
+		r.run(true, "may have stored records twice", lines(`{"n":1}`), expiry, lines(`{"n":2}`))
+	})
+}
+
+// listing is `resource list` of the rig's own namespace. It ends after 20 pages.
+type listing struct {
+	*rig
+	layout      string // of a line, with the id and the data
+	drop        int    // a line to leave out, or 0
+	pages, line int
+	after       string
+	unread      bytes.Buffer
+}
+
+func (l *listing) Read(b []byte) (int, error) {
+	if l.unread.Len() == 0 && l.pages < 20 {
+		l.pages++
+		time.Sleep(100 * time.Millisecond) // the copies of the previous page are stored
+		page, err := l.Cluster.own.ListResources(l.t.Context(), client.ListResourcesOptions{After: l.after})
+		if err != nil {
+			return 0, err
+		}
+		for _, resource := range page.Resources {
+			if l.after, l.line = resource.ID, l.line+1; l.line != l.drop {
+				fmt.Fprintf(&l.unread, l.layout+"\n", resource.ID, resource.Data)
+			}
+		}
+	}
+	return l.unread.Read(b)
+}
+
+func TestAnImportStopsAtItsOwnCopies(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		const export = `{"id":%q,"data":%s}`
+		r.run(true, "3 created", lines(`{"n":1}`, `{"n":2}`, `{"n":3}`))
+		r.run(false, "line 4 is a copy", &listing{rig: r, layout: export})
+		r.run(false, "line 7 is a copy", &listing{rig: r, layout: export})
+		r.run(true, "3 created, 6 already", &listing{rig: r, layout: export, pages: 19}) // a finished export
+		r.run(false, "line 13 is a copy", &listing{rig: r, layout: `{"idempotencyKey":%q,"data":%s}`})
+		r.run(false, "line 25 is a copy", &listing{rig: r, layout: `{"id":%q,"user":%s}`})
+		r.KeyPrefix = "filtered:"
+		r.run(false, "is a copy", &listing{rig: r, layout: export, drop: 49})
 	})
 }
 

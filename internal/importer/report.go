@@ -38,13 +38,12 @@ var formatNotes = map[Format]string{
 // report prints all that a run prints, from one goroutine.
 type report struct {
 	Import
-	ticks        <-chan time.Time
-	first        *job // the first that has a format
-	total        int
-	counts       map[Result]int
-	deadline     time.Time // when the first key expires, or zero
-	pastDeadline bool      // the warning is printed
-	showing      bool      // the terminal's last line has the progress
+	ticks    <-chan time.Time
+	first    *job // the first that has a format
+	total    int
+	counts   map[Result]int
+	deadline deadline
+	showing  bool // the terminal's last line has the progress
 }
 
 // add waits for the outcome of j, and prints it.
@@ -60,8 +59,8 @@ func (r *report) add(ctx context.Context, j *job) error {
 	}
 	r.total++
 	r.counts[o.Result]++
-	if r.counts[o.Result] == 1 && o.Result != Failed { // the first replay has an older key than the first create
-		r.learnDeadline(ctx, j.record)
+	if o.Result != Failed {
+		r.learnDeadline(ctx, j)
 	}
 	if o.Error != "" {
 		r.say("%v: %s: %s.", o.Position, o.Result, o.Error)
@@ -83,27 +82,9 @@ func (r *report) await(j *job) {
 	}
 }
 
-func (r *report) learnDeadline(ctx context.Context, rec record) {
-	key, err := r.Cluster.keyOf(ctx, rec)
-	if err != nil {
-		r.say("Warning: a second run is safe only within the nodes' --ttl, and the deadline could not be read: %v.", err)
-		return
-	}
-	if r.deadline.IsZero() && rec.namespace == "" && key.Namespace != "" { // an operator's is rarely the application's
-		r.say("Namespace: %s (see --namespace).", key.Namespace)
-	}
-	if r.deadline.IsZero() || r.deadline.Sub(key.ExpiresAt) > time.Second {
-		r.deadline = key.ExpiresAt
-		r.say("This import is safe to run again until %s, when its first keys expire.", r.deadline.Local().Format(time.RFC3339))
-	}
-}
-
 // tick watches the deadline, and shows the progress.
 func (r *report) tick() {
-	if !r.pastDeadline && !r.deadline.IsZero() && time.Now().After(r.deadline) {
-		r.pastDeadline = true
-		r.say("Warning: the first keys have expired, so a second run would store their records again. Keep this run's output, and import only the lines that got no id.")
-	}
+	r.watchDeadline()
 	if r.Terminal != nil && r.total > 0 {
 		r.showing = true
 		fmt.Fprint(r.Terminal, "\r", r.summary())

@@ -1,0 +1,86 @@
+package importer
+
+import (
+	"context"
+	"time"
+
+	"github.com/google/uuid"
+)
+
+// deadline is when the oldest key of a run expires. After that, another run stores its record again.
+//
+// The oldest key can be anywhere in the input, and reading each key would cost a request per record. But
+// a resource's id, a UUIDv7, has the time at which its key was created. So a key is read only for the first
+// record of each result, and for an id that is over a second older than those. With a TTL of 1 h:
+//
+//	id from 10:30:00.2   its key is read      11:30:00.2
+//	id from 10:29:59.9   the TTL is added     11:29:59.9
+//	id from 10:05:00.0   its key is read      11:05:00.0, unless that run had another TTL
+type deadline struct {
+	at      time.Time     // in whole seconds, or zero
+	printed time.Time     // the last value of at that the user has seen
+	readFor time.Time     // of the oldest id whose key was read, or zero
+	ttl     time.Duration // of that key, or 0 if it is unknown
+
+	unreadable                bool // a read has failed. In an outage, each further one would take a whole --timeout
+	passed, passedWithReplays bool // each has its warning
+}
+
+func (d *deadline) lower(expiry time.Time) {
+	if d.at.IsZero() || expiry.Before(d.at) {
+		d.at = expiry.Truncate(time.Second)
+	}
+}
+
+// learnDeadline takes the key of j into account. j is counted already, and has not failed.
+func (r *report) learnDeadline(ctx context.Context, j *job) {
+	d := &r.deadline
+	id, err := uuid.Parse(j.outcome.ID) // a duplicate has none
+	hasID, created := err == nil, time.Unix(id.Time().UnixTime())
+	switch {
+	case hasID && (d.readFor.IsZero() || d.readFor.Sub(created) > time.Second):
+		d.readFor, d.ttl = created, r.readExpiry(ctx, j.record)
+	case r.counts[j.outcome.Result] == 1:
+		r.readExpiry(ctx, j.record)
+	case hasID && d.ttl > 0 && created.Before(d.readFor):
+		d.lower(created.Add(d.ttl))
+	}
+	if d.printed.IsZero() { // corrections wait for a tick, as there may be one for each record
+		r.watchDeadline()
+	}
+}
+
+// readExpiry lowers the deadline to the expiry of rec's key. It returns the key's TTL, or 0.
+func (r *report) readExpiry(ctx context.Context, rec record) time.Duration {
+	if r.deadline.unreadable {
+		return 0
+	}
+	key, err := r.Cluster.keyOf(ctx, rec)
+	if err != nil {
+		r.deadline.unreadable = true
+		r.say("Warning: the deadline could not be read: %v. Another run is safe only if it ends within the nodes' --ttl after the first run began.", err)
+		return 0
+	}
+	if r.deadline.at.IsZero() && rec.namespace == "" && key.Namespace != "" { // an operator's is rarely the application's
+		r.say("Namespace: %s (see --namespace).", key.Namespace)
+	}
+	r.deadline.lower(key.ExpiresAt)
+	return key.ExpiresAt.Sub(key.CreatedAt)
+}
+
+// watchDeadline prints the deadline if it is new, and warns when it has passed.
+func (r *report) watchDeadline() {
+	d := &r.deadline
+	if !d.at.Equal(d.printed) && !d.unreadable {
+		d.printed = d.at
+		r.say("This import is safe to run again until %s, when its first keys expire. That run must end by then, and by any earlier deadline that a run has printed.", d.at.Local().Format(time.RFC3339))
+	}
+	if !d.passed && !d.at.IsZero() && time.Now().After(d.at) {
+		d.passed = true
+		r.say("Warning: the first keys have expired, so a second run would store their records again. Keep this run's output, and import only the lines that got no id.")
+	}
+	if d.passed && !d.passedWithReplays && r.counts[AlreadyImported] > 0 && r.counts[Created] > 0 {
+		d.passedWithReplays = true
+		r.say("Warning: this run has passed the deadline of records that were already imported, so it may have stored records twice. Compare its created records with the output of earlier runs.")
+	}
+}
