@@ -2,16 +2,17 @@ package main
 
 import (
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
-// importOf returns the command that imports a file with this text.
+// importOf returns the command that imports a file with this text, until the next call. Its path is relative,
+// because commands are split at spaces, which a temporary directory may have.
 func (r *resourceRig) importOf(text string) string {
-	path := filepath.Join(r.TempDir(), "records")
+	const path = "records"
+	r.Chdir(r.TempDir())
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		r.Fatal(err)
 	}

@@ -147,7 +147,7 @@ func TestTheManualRepairsALateUniqueField(t *testing.T) {
 	covered := c.mustCreate(0, "new", bob)
 
 	repair := slices.DeleteFunc(pastedFrom(t, "../../../docs/resources.md"), func(b pasted) bool { return !strings.Contains(b.commands, "moved.jsonl") })
-	paste(t, repair, append(os.Environ(), "ONCED_ADDR="+c.nodes[0].HTTP), strings.NewReplacer(append(filesOfResourcesPage(t), "bin/onced", built(t, binary))...))
+	paste(t, repair, append(os.Environ(), "ONCED_ADDR="+c.nodes[0].HTTP), strings.NewReplacer(append(filesOfResourcesPage(t), "bin/onced", `"`+built(t, binary)+`"`)...))
 	if export := c.must("resource", "list"); !slices.Equal(dataOfExport(t, export), []string{ann, bob, eve, eve}) || !strings.Contains(export, covered.body) {
 		t.Errorf("want the same users, and bob under his old id:\n%s", export)
 	}
@@ -161,5 +161,5 @@ func TestTheManualRepairsALateUniqueField(t *testing.T) {
 // filesOfResourcesPage returns replacements that keep the files of docs/resources.md out of the repository.
 func filesOfResourcesPage(t *testing.T) []string {
 	dir := t.TempDir()
-	return []string{"export.jsonl", filepath.Join(dir, "export"), "moved.jsonl", filepath.Join(dir, "moved")}
+	return []string{"export.jsonl", `"` + filepath.Join(dir, "export") + `"`, "moved.jsonl", `"` + filepath.Join(dir, "moved") + `"`}
 }
