@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -15,26 +14,28 @@ import (
 
 type resourceImportCmd struct {
 	resourceTarget
-	File      string          `arg:"" nonempty:"" help:"JSON Lines or one JSON array. Use - for standard input."`
+	File      string          `arg:"" nonempty:"" help:"JSON Lines, a sequence of JSON objects, or one JSON array, plain or gzipped. Use - for standard input."`
 	Format    importer.Format `enum:"auto,export,bodies,documents" default:"auto" help:"What the records are: export (of onced resource list), bodies (of POST /create) or documents. With auto, the first record decides."`
 	KeyPrefix string          `nonempty:"" placeholder:"TEXT" help:"Use new idempotency keys, so that records are stored again. It replaces the default prefix, import:, or goes before the key of a body."`
 }
 
 func (*resourceImportCmd) Help() string {
-	return "Prints one JSON line for each record. The exit status is 0 only if every record is in the cluster. Identical documents become one resource, and an export that is imported into its own cluster makes copies. An outage that lasts for --timeout ends the run."
+	return "Prints one JSON line for each record. The exit status is 0 only if every record is in the cluster. Identical documents become one resource, and an export that is imported into its own cluster makes copies. An outage that lasts for --timeout ends the run. On a slow network, raise --timeout."
 }
 
 func (c *resourceImportCmd) Run(s *session) error {
 	if importer.CheckKeyPrefix(c.KeyPrefix) != nil {
 		return fmt.Errorf("--key-prefix %.40q makes invalid keys: use up to 223 visible ASCII characters", c.KeyPrefix)
 	}
-	input := io.NopCloser(s.stdin)
+	input := s.stdin
 	if c.File != "-" {
-		if err := interruptible(s.ctx, func() (err error) { input, err = os.Open(c.File); return err }); err != nil {
+		var file *os.File
+		if err := interruptible(s.ctx, func() (err error) { file, err = os.Open(c.File); return err }); err != nil {
 			return err
 		}
+		defer file.Close()
+		input = file
 	}
-	defer input.Close()
 	nodes, err := c.connect(s)
 	if err != nil {
 		return err

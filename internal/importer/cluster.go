@@ -15,28 +15,57 @@ import (
 
 // Cluster stores single records. The Go library retries them, and fails over.
 type Cluster struct {
-	own   *client.Client // for the namespace of the credentials
-	named *client.Client // for all others. It is slower, because a link cannot carry ?namespace=
+	own   clients // for the namespace of the credentials
+	named clients // for all others. They are slower, because a link cannot carry ?namespace=
+}
+
+// clients differ in how much of --timeout one try gets, which is at least 5 s. Of the default 60 s:
+//
+//	small records    5 s   a dead connection, or a paused node behind a load balancer, is left soon
+//	large records   30 s   they fill maxQueuedBytes, which takes 11 s at 3 Mbit/s
+//
+// A paused node with an address of its own is left within a second in both cases.
+type clients struct{ small, large *client.Client }
+
+const maxSmall = 2 << 10 // bytes
+
+func newClients(cfg client.Config, transport http.RoundTripper) (c clients, err error) {
+	const shortestTry = 5 * time.Second
+	cfg.HTTPClient = &http.Client{Transport: transport}
+	cfg.NodeTimeout = max(shortestTry, cfg.Timeout/12)
+	if c.small, err = client.New(cfg); err != nil {
+		return c, err
+	}
+	cfg.NodeTimeout = max(shortestTry, cfg.Timeout/2)
+	c.large, err = client.New(cfg)
+	return c, err
 }
 
 // NewCluster returns a Cluster that sends its requests through transport.
 func NewCluster(cfg client.Config, transport http.RoundTripper) (*Cluster, error) {
-	cfg.HTTPClient = &http.Client{Transport: link.Transport{RoundTripper: transport}}
-	own, err := client.New(cfg)
+	own, err := newClients(cfg, link.Transport{RoundTripper: transport})
 	if err != nil {
 		return nil, err
 	}
-	cfg.HTTPClient = &http.Client{Transport: namespaceTransport{transport}}
-	named, err := client.New(cfg)
+	named, err := newClients(cfg, namespaceTransport{transport})
 	return &Cluster{own, named}, err
 }
 
-// in returns the context and the client for a call in a namespace.
-func (c *Cluster) in(ctx context.Context, namespace string) (context.Context, *client.Client) {
-	if namespace == "" {
-		return ctx, c.own
+func (c *Cluster) closeIdleConnections() {
+	c.own.small.CloseIdleConnections()
+	c.own.large.CloseIdleConnections()
+}
+
+// clientFor returns the context and the client for the calls about r.
+func (c *Cluster) clientFor(ctx context.Context, r record) (context.Context, *client.Client) {
+	both := c.own
+	if r.namespace != "" {
+		ctx, both = context.WithValue(ctx, namespaceKey{}, r.namespace), c.named
 	}
-	return context.WithValue(ctx, namespaceKey{}, namespace), c.named
+	if len(r.data) > maxSmall {
+		return ctx, both.large
+	}
+	return ctx, both.small
 }
 
 type namespaceKey struct{}
@@ -55,7 +84,7 @@ func (t namespaceTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 // store creates the resource of r, and fills in its outcome. It returns only errors that the next record
 // would get too, such as a full store.
 func (c *Cluster) store(ctx context.Context, r record, o *Outcome) error {
-	ctx, nodes := c.in(ctx, r.namespace)
+	ctx, nodes := c.clientFor(ctx, r)
 	created, err := nodes.CreateResource(ctx, r.data, client.CreateOptions{Key: r.key})
 	if err != nil {
 		return o.refuse(err)
@@ -93,7 +122,9 @@ func (o *Outcome) refuse(err error) error {
 		o.Error = fmt.Sprintf("a unique value was taken by %s. The key replays this 409, so after you have removed the conflict, %s", e.ResourceID, newKeyAdvice)
 	case e.Is(client.ErrKeyReused), e.Is(client.ErrResponseNotKept), e.Is(client.ErrOutcomeUnknown), e.Is(client.ErrCancelled):
 		o.Result, o.Error = Failed, fmt.Sprintf("%v. If the cluster lacks the record, %s", err, newKeyAdvice)
-	case e.Is(client.ErrBadRequest), e.Status == http.StatusRequestEntityTooLarge:
+	case e.Status == http.StatusRequestEntityTooLarge:
+		o.Result, o.Error = Failed, fmt.Sprintf("%v. Raise the nodes' --max-body, and the limit of any proxy in front of them", err)
+	case e.Is(client.ErrBadRequest):
 		o.Result, o.Error = Failed, err.Error()
 	default:
 		return err
@@ -114,7 +145,7 @@ var unknownNamespace = regexp.MustCompile(`query parameter "(namespace|all_names
 
 // keyOf returns the key of a record that the cluster has responded to.
 func (c *Cluster) keyOf(ctx context.Context, r record) (*client.Record, error) {
-	ctx, nodes := c.in(ctx, r.namespace)
+	ctx, nodes := c.clientFor(ctx, r)
 	key, err := nodes.Get(ctx, r.key, "")
 	if errors.Is(err, client.ErrKeyUnknown) { // it has expired already
 		now := time.Now()

@@ -56,7 +56,7 @@ type run struct {
 
 // Run returns nil if every record of the input is in the cluster.
 func (i Import) Run(ctx context.Context, input io.Reader) error {
-	defer i.Cluster.own.CloseIdleConnections()
+	defer i.Cluster.closeIdleConnections()
 	// When running ends, no further create begins. Those in flight finish, and are reported.
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -108,7 +108,7 @@ func Incomplete(cause error) error {
 // read hands each record to a caller, and to the queue.
 func (r *run) read(ctx context.Context, input io.Reader) error {
 	p := parser{format: r.Format, keyPrefix: r.KeyPrefix}
-	return split(input, func(at Position, text []byte) error {
+	return split(input, r.Format, func(at Position, text []byte) error {
 		rec, mistake := p.parse(text)
 		if p.shape == exportedAll && r.Namespace != "" {
 			return errors.New("an export of all namespaces goes back into its namespaces: leave out --namespace, or export a single namespace")

@@ -105,7 +105,7 @@ func TestASecondRunReportsTheSameIDsInOrder(t *testing.T) {
 		r.run(true, "128 created, 20 already imported, 0 duplicate, 0 failed", lines(export...))
 		for i := range export {
 			o := r.outcomes[i]
-			stored, err := r.Cluster.own.GetResource(t.Context(), o.ID)
+			stored, err := r.Cluster.own.small.GetResource(t.Context(), o.ID)
 			if err != nil || o.Line != i+1 || o.OldID != fmt.Sprint(i+1) || string(stored.Data) != o.OldID+".10000000000000000001" || i < 20 && o.ID != first[i].ID {
 				t.Fatalf("outcome %d is %+v, with %s, %v", i, o, stored, err)
 			}
@@ -121,7 +121,7 @@ func TestARefusedRecordStopsNoOther(t *testing.T) {
 		request := func(key, data string) string { return fmt.Sprintf(`{"idempotencyKey":%q,"data":%s}`, key, data) }
 		r.run(false, "2 created, 0 already imported, 0 duplicate, 4 failed", lines(request("a", "1")), meanwhile(func() {}),
 			lines("{", request("a", "2"), request("b", "null"), request("c", strings.Repeat("1", 2000))), meanwhile(func() {}), lines(request("d", "1")))
-		if !strings.Contains(r.said, "line 3: failed: key-reused") {
+		if !strings.Contains(r.said, "line 3: failed: key-reused") || !strings.Contains(r.said, "--max-body") {
 			t.Error(r.said)
 		}
 	})
@@ -139,7 +139,7 @@ func TestSuccessMeansThatEveryRecordIsStoredNow(t *testing.T) {
 		if o := r.outcomes[0]; o.ID != "" || o.DuplicateOf != id {
 			t.Errorf("the duplicate of %s is %+v", id, o)
 		}
-		if err := r.Cluster.own.DeleteResource(t.Context(), id); err != nil {
+		if err := r.Cluster.own.small.DeleteResource(t.Context(), id); err != nil {
 			t.Fatal(err)
 		}
 		for _, line := range []string{ann, twin} {
@@ -204,7 +204,7 @@ func (l *listing) Read(b []byte) (int, error) {
 	if l.unread.Len() == 0 && l.pages < 20 {
 		l.pages++
 		time.Sleep(100 * time.Millisecond) // the copies of the previous page are stored
-		page, err := l.Cluster.own.ListResources(l.t.Context(), client.ListResourcesOptions{After: l.after})
+		page, err := l.Cluster.own.small.ListResources(l.t.Context(), client.ListResourcesOptions{After: l.after})
 		if err != nil {
 			return 0, err
 		}
@@ -240,6 +240,53 @@ func TestAnOutageEndsTheRunThoughThePipeIsOpen(t *testing.T) {
 		r.run(false, "Run the same command again", lines(`[{"n":1},`), meanwhile(r.server.Close), lines(`{"n":2},`), open)
 		if shown := terminal.String(); len(r.outcomes) != 1 || strings.Count(shown, "\r1 created") < 4 || !strings.HasSuffix(shown, "\x1b[K") {
 			t.Errorf("got %+v, and the progress %q", r.outcomes, shown)
+		}
+	})
+}
+
+func TestWrappedRecordsGetTheCommandThatUnwrapsThem(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		for input, want := range map[string]string{
+			`{"age":{"0":3,"1":4},"city":{"0":"a","1":"b"}}`:       `orient="records"`,
+			`{"age":{"0":3,"1":4}}`:                                `orient="records"`,
+			`{"columns":["age"],"data":[[3],[4]]}`:                 `orient="records"`,
+			`{"u1":{"age":3},"u2":{"age":4}}`:                      `'to_entries[] | {id: .key} + .value'`,
+			`{"users":{"0":{"age":3},"1":{"age":4}}}`:              `'.users | to_entries[]`,
+			`{"data":{"all users":[{},{}]}}`:                       `'.data."all users"[]'`,
+			`{"it's":[{},{}]}`:                                     `'.FIELD[]'`,
+			`[{"data":[{},{}],"has_more":true},{}]`:                `'.data[]'`,
+			`[{"rows":[{"a":1},{}],"meta":{"next":2}},{}]`:         `'.rows[]'`,
+			`[{"order":1,"total":2,"items":[{},{}]},{}]`:           "",
+			`[{"id":1,"lines":{"data":[{}],"has_more":false}},{}]`: "",
+			`{"name":"a","home":{"city":"a"},"work":{"city":"b"}}`: "",
+		} {
+			if r.run(true, want, lines(input)); strings.Contains(r.said, "Warning") != (want != "") {
+				t.Errorf("%s gets: %s", input, r.said)
+			}
+		}
+	})
+}
+
+func TestASlowNetworkGetsItsTimeAndAPausedNodeIsLeft(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		const transfer = 11 * time.Second
+		slow := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+			if req.Method == http.MethodPost {
+				time.Sleep(transfer)
+			}
+			r.server.Config.Handler.ServeHTTP(w, req)
+		}))
+		paused := virtual.NewServer(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-t.Context().Done() }))
+		for size, timeout := range map[int]time.Duration{maxSmall: time.Minute, 0: 3 * time.Minute} {
+			var err error
+			if r.Cluster, err = NewCluster(client.Config{Nodes: []string{slow.URL, paused.URL, slow.URL}, Timeout: timeout}, virtual.Transport(t)); err != nil {
+				t.Fatal(err)
+			}
+			record := func(n int) string { return fmt.Sprintf(`{"n":%*d}`, size, size+n) }
+			began := time.Now()
+			if r.run(true, "3 created", lines(record(1), record(2), record(3))); time.Since(began) > transfer+2*time.Second {
+				t.Errorf("records of %d bytes took %v", size, time.Since(began))
+			}
 		}
 	})
 }

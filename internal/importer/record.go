@@ -68,15 +68,18 @@ type parser struct {
 }
 
 func (p *parser) parse(text []byte) (record, error) {
+	if text == nil {
+		return record{}, errors.New("the line seems to continue the broken record above it: repair that record")
+	}
 	if len(text) > maxRecord {
-		return record{}, errTooLarge
+		return record{}, explainLine(text, errTooLarge)
 	}
 	if !utf8.Valid(text) {
 		return record{}, errors.New("the record is not valid UTF-8: save the file as UTF-8")
 	}
 	canonical, err := wire.AppendCanonical(make([]byte, 0, len(text)), text, wire.AsSent)
 	if err != nil {
-		return record{}, errors.New("the record " + wire.JSONMistake(err))
+		return record{}, explainLine(text, errors.New("the record "+wire.JSONMistake(err)))
 	}
 	if canonical[0] != '{' && p.format != Documents {
 		return record{}, fmt.Errorf("the record %.40s is not a JSON object: convert CSV to JSON first, or, to store such values as they are, pass --format documents", canonical)

@@ -14,7 +14,7 @@ import (
 // read describes each record of the input, and the error that ends it.
 func read(input io.Reader, format Format) (found []string) {
 	p := parser{format: format}
-	err := split(input, func(at Position, text []byte) error {
+	err := split(input, format, func(at Position, text []byte) error {
 		r, err := p.parse(text)
 		if err != nil {
 			found = append(found, fmt.Sprintf("%v: %v", at, err))
@@ -98,6 +98,36 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{"", "[{},\n\"tags\":1,{}]", "documents|end: the array cannot be read from line 2, item 2|"},
 		{"", "[{},", "documents|closing bracket|"},
 		{"", "[{}]\n[{}]", "documents|from line 2 on|"},
+
+		// The first record spans lines.
+		{"", "{\n \"a\": 1\n}{\n} {}\nnull\n\ufeff{}", "line 1: documents|line 3: documents|line 4: documents|not a JSON object|line 6: documents|"},
+		{"", "{\n \"a\": 1, \"a\": 2\n}\n{}", "twice|line 4: documents|"},
+		{"", "{\n \"a\": NaN\n}\n{}", "end: the input cannot be read from line 1|"},
+		{"", "{\n}\n{\n \"a\": [\n{}\n", "documents|line 3 on (a closing bracket|"},
+		{"", "{\n \"a\": 1} ,\n \"b\": 2\n}", "a comma follows|"},
+		{"", "{\n \"id\": \"a\", \"data\": [{}]\n}", "export [{}]|"},
+		{"", "{\n \"items\": [{}]\n}\n{}", "documents|documents|"},
+		{Documents, "{\"users\": [\n{}\n]}", `documents {"users"|`},
+
+		// A later record spans lines, or a line is truncated.
+		{"", "{}\n{\"a\":[\n{}\n\n]}\n{}", `documents|line 2: documents {"a"|line 6: documents|`},
+		{"", "{}\n{\"a\":[\n{}\n{}", "documents|ends too early|line 3: documents|line 4: documents|"},
+		{"", "{}\n{\"a\":\"x\n  {}\n{\"a\":1\n{\n}", "documents|not valid JSON|line 3: documents|not valid JSON|line 5: documents|"},
+		{"", " {\"a\":[\n {}\n {}", "ends too early|documents|documents|"},
+		{"", "{}\n{\"a\":NaN,\"b\":[\n{}\n]}\n{}", "documents|not valid JSON|broken record|broken record|line 5: documents|"},
+		{"", "{}\n{\"a\":[\n {}\n {}\n{}", "documents|not valid JSON|broken record|broken record|line 5: documents|"},
+		{"", "{}\n{\"a\":[\n{},\n{}", "documents|not valid JSON|broken record|broken record|"},
+		{"", "{},\n{\n}\n]}\n{}", "not valid JSON|broken record|broken record|not valid JSON|line 5: documents|"},
+		{"", "{}\n{\"a\":[\"" + strings.Repeat("x", maxRecord) + "\",\n{}\n]}\n{}", "documents|16 MiB|broken record|broken record|line 5: documents|"},
+
+		// Other tools.
+		{"", " row_to_json \n-------------\n {}\n(1 row)\n", "psql -At|"},
+		{"", "\x1e{}\n\x1e{}\n", "--seq|"},
+		{"", "{}\r{}\r", "(CR)|"},
+		{"", "// users\n/* of\ntoday */ [\n{},\n{}\n]", "no comments|"},
+		{"", "# users\n{}", "not valid JSON|documents|"},
+		{"", "Tel. no\n1\n", "--no-auto-unflatten|"},
+		{"", "\x28\xb5\x2f\xfd\n{}\n", "unpack it first|"},
 	} {
 		got, want := read(strings.NewReader(c.input), cmp.Or(c.format, Auto)), strings.Split(c.want, "|")
 		ok := len(got) == len(want)-1

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"regexp"
 	"time"
 )
 
@@ -41,6 +40,7 @@ type report struct {
 	ticks    <-chan time.Time
 	first    *job // the first that has a format
 	total    int
+	valid    int // those of total that were sent
 	counts   map[Result]int
 	deadline deadline
 	showing  bool // the terminal's last line has the progress
@@ -58,6 +58,9 @@ func (r *report) add(ctx context.Context, j *job) error {
 		return nil
 	}
 	r.total++
+	if j.data != nil {
+		r.valid++
+	}
 	r.counts[o.Result]++
 	if o.Result != Failed {
 		r.learnDeadline(ctx, j)
@@ -107,13 +110,22 @@ func (r *report) summary() string {
 	return fmt.Sprintf("%d created, %d already imported, %d duplicate, %d failed", r.counts[Created], r.counts[AlreadyImported], r.counts[Duplicate], r.counts[Failed])
 }
 
-var fieldWithObjects = regexp.MustCompile(`":\s*\[\s*\{`)
+// warnOfWrapping warns if the first document seems to hold the records that the user means.
+func (r *report) warnOfWrapping(first []byte) {
+	if r.valid > 1 && isPage(first) {
+		r.say("Warning: the records look like pages of a list, and each page is ONE record. If you meant their items, delete what this run has stored. %s.", unwrapAdvice(first))
+	} else if r.valid == 1 {
+		if advice := unwrapAdvice(first); advice != "" {
+			r.say("Warning: the whole input is ONE record. If you meant the records within it, delete what this run has stored. %s.", advice)
+		}
+	}
+}
 
 // end prints the summary, and returns the error of the run. err is why it ended early, or nil.
 func (r *report) end(err error) error {
 	r.tick()
-	if r.total == 1 && r.first != nil && r.first.format == Documents && fieldWithObjects.Match(r.first.data) {
-		r.say("Warning: the whole input is ONE record. If a field such as users holds the records, delete that resource, and import the output of `jq -c '.users[]' FILE` instead.")
+	if r.first != nil && r.first.format == Documents && err == nil {
+		r.warnOfWrapping(r.first.data)
 	}
 	if r.total == 0 && err == nil {
 		r.say("Warning: the input is empty, so nothing was imported.")

@@ -2,9 +2,11 @@ package system
 
 import (
 	"bufio"
+	"compress/gzip"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,7 +20,7 @@ import (
 	"github.com/onced/onced/internal/tests/process"
 )
 
-// BenchmarkImport stores the same users in two new clusters: by the command, and by the Go library.
+// BenchmarkImport stores the same users in new clusters: by the command, from a plain and a gzipped file, and by the Go library.
 func BenchmarkImport(b *testing.B) {
 	user := func(i int) json.RawMessage {
 		return fmt.Appendf(nil, `{"email":"%09d@example.com","note":"%0357[1]d"}`+"\n", i)
@@ -30,20 +32,27 @@ func BenchmarkImport(b *testing.B) {
 		}
 		b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "records/s")
 	}
-	b.Run("command", func(b *testing.B) {
+	importFile := func(b *testing.B, gzipped bool) {
 		file, err := os.Create(filepath.Join(b.TempDir(), "users.jsonl"))
-		w := bufio.NewWriter(file)
+		var packed io.WriteCloser = file
+		if gzipped {
+			defer file.Close()
+			packed = gzip.NewWriter(file)
+		}
+		w := bufio.NewWriter(packed)
 		for i := range b.N {
 			w.Write(user(i))
 		}
-		if err := errors.Join(err, w.Flush(), file.Close()); err != nil {
+		if err := errors.Join(err, w.Flush(), packed.Close()); err != nil {
 			b.Fatal(err)
 		}
 		nodes := process.StartCluster(b, 3)
 		command := exec.Command(nodes[0].Cmd.Path, "resource", "import", file.Name(), "--addr", strings.Join(nodes.URLs(), ","))
 		measure(b, command.Run)
 		b.ReportMetric(float64(command.ProcessState.SysUsage().(*syscall.Rusage).Maxrss)/1024, "peak-MiB")
-	})
+	}
+	b.Run("command", func(b *testing.B) { importFile(b, false) })
+	b.Run("gzip", func(b *testing.B) { importFile(b, true) })
 	b.Run("library", func(b *testing.B) {
 		c, err := onced.New(onced.Config{Nodes: process.StartCluster(b, 3).URLs()})
 		if err != nil {
