@@ -31,7 +31,7 @@ func foreignInput(head, firstLine []byte) error {
 	case mayBeLines:
 		return nil
 	case tableRule.Match(head):
-		return errors.New("the input is a table with a heading: export with `psql -At` or `sqlite3 -json` (docs/resources.md#import)")
+		return errors.New("the input is a table with a heading: export with `psql -At`, or `sqlite3 -list -noheader` (docs/resources.md#import)")
 	}
 	return fmt.Errorf("the input begins with %.40q, which is neither JSON Lines nor a JSON array. Convert CSV with Miller, `mlr -S --icsv --ojsonl --no-auto-unflatten cat FILE` (for semicolons, add --ifs ';' before cat), or in PowerShell with `Import-Csv FILE | ConvertTo-Json`", bytes.TrimSpace(firstLine))
 }
@@ -135,13 +135,13 @@ func unwrapAdvice(text []byte) string {
 }
 
 // isPage reports whether a document looks like a response of a list API: it has a list of objects, and a
-// field for paging or no other field. One with an id is a record, such as an invoice with a page of its lines.
+// field for paging. One with an id is a record, such as an invoice with a page of its lines.
 func isPage(text []byte) bool {
 	if !fieldWithObjects.Match(text) {
 		return false
 	}
 	o := objectOf(text)
-	return o["id"] == nil && (len(o) == 1 && arrayOfObjects.Match(o[o.largest()]) || o.hasPaging(maxWrapping))
+	return o["id"] == nil && o.hasPaging(maxWrapping)
 }
 
 func (o object) hasPaging(levels int) bool {

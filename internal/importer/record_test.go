@@ -100,6 +100,7 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{"", "[{}]\n[{}]", "documents|from line 2 on|"},
 
 		// The first record spans lines.
+		{"", "{\n a: 1\n}\n{}", "end: the input cannot be read from line 1|"},
 		{"", "{\n \"a\": 1\n}{\n} {}\nnull\n\ufeff{}", "line 1: documents|line 3: documents|line 4: documents|not a JSON object|line 6: documents|"},
 		{"", "{\n \"a\": 1, \"a\": 2\n}\n{}", "twice|line 4: documents|"},
 		{"", "{\n \"a\": NaN\n}\n{}", "end: the input cannot be read from line 1|"},

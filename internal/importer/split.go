@@ -98,17 +98,18 @@ func (s *splitter) head() ([]byte, error) {
 	}
 }
 
-// innerLine matches a line that JSON Lines cannot have: it begins with a field, or ends an item of a list.
-var innerLine = regexp.MustCompile(`\n\s*"[^"\n]*"\s*:|\n.*\},\s*\n`)
+// innerLine matches a line that JSON Lines cannot have: it begins with a field, ends an item of a list, or is
+// indented below a lone {.
+var innerLine = regexp.MustCompile(`\n\s*"[^"\n]*"\s*:|\n.*\},\s*\n|^\{\s*\n[ \t]+[^\s{]`)
 
-// firstSpansLines looks ahead to the end of the first record, or to its first syntax error. A truncated
-// line such as {"a": runs on into the next line too, so a broken record counts only with an innerLine.
+// firstSpansLines looks ahead to the end of the first record, to its first syntax error, or for 1 MiB. A
+// truncated line such as {"a": runs on into the next line too, so an incomplete record needs an innerLine.
 func (s *splitter) firstSpansLines() bool {
 	var seen bytes.Buffer
-	first, err := jsontext.NewDecoder(io.TeeReader(io.LimitReader(s.in, maxRecord), &seen), onlySyntax...).ReadValue()
+	first, err := jsontext.NewDecoder(io.TeeReader(io.LimitReader(s.in, 1<<20), &seen), onlySyntax...).ReadValue()
 	s.in = bufio.NewReaderSize(io.MultiReader(&seen, s.in), bufferSize)
 	if broken, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
-		return innerLine.Match(seen.Bytes()[:broken.ByteOffset])
+		return innerLine.Match(seen.Bytes()[:min(int(broken.ByteOffset)+1, seen.Len())])
 	}
 	return bytes.Contains(first, []byte("\n"))
 }
