@@ -84,9 +84,10 @@ func (p passTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 //   - If the response begins before the body has ended, it announces that the connection will be
 //     closed. Then net/http leaves the body alone until the handler returns.
 type Upload struct {
-	io.ReadCloser
+	Body    io.Reader
 	Reading sync.Mutex // held during a read, so that the gateway can wait for its end
 	Ended   atomic.Bool
+	closed  atomic.Bool
 }
 
 func (b *Upload) Read(p []byte) (int, error) {
@@ -95,9 +96,19 @@ func (b *Upload) Read(p []byte) (int, error) {
 	if b.Ended.Load() {
 		return 0, io.EOF
 	}
-	n, err := b.ReadCloser.Read(p)
+	if b.closed.Load() {
+		return 0, http.ErrBodyReadAfterClose
+	}
+	n, err := b.Body.Read(p)
 	b.Ended.Store(err == io.EOF)
 	return n, err
+}
+
+// Close only refuses further reads. From Go 1.27 on, ReverseProxy calls it. Closing the client's body would wait
+// for the rest of it, so a client that pauses would get neither the service's 401 nor a 502.
+func (b *Upload) Close() error {
+	b.closed.Store(true)
+	return nil
 }
 
 // copyBuffers are the buffers through which ReverseProxy copies bodies.
