@@ -26,6 +26,22 @@ jobs:
       # Root installs the tests' Debian packages, and creates network namespaces and disks.
       - run: sudo env "PATH=$PATH" CI=true scripts/test all
 
+  newest-go:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-latest, macos-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v7
+        with:
+          go-version: stable
+      - run: CI=false scripts/test # GitHub sets CI=true, which would select all checks
+
   compose:
     runs-on: ubuntu-24.04
     timeout-minutes: 15

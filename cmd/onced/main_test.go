@@ -14,6 +14,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	_ "github.com/onced/onced/internal/tests/cleanenv"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	_ "github.com/onced/onced/internal/tests/cleanenv" // processes inherit the environment
 	"github.com/onced/onced/internal/tests/eventually"
 )
 

@@ -32,42 +32,6 @@ check_short() {
   return $status
 }
 
-# check_compile compiles the tests without the race detector. That saves check_unprivileged
-# the time.
-check_compile() { each_module roomy go list -test -export ./... >/dev/null; }
-
-# check_unprivileged runs the short tests as the user nobody, since most people are not root.
-# Of the other checks it repeats those that depend on the user. That user may be unable to read
-# the clone, the caches or even Go. So it gets copies.
-check_unprivileged() {
-  if [[ $(id -u) != 0 ]] || ! command -v setpriv >/dev/null; then
-    echo "it needs root and setpriv, to become another user"
-    return $not_run
-  fi
-  local goroot home=$user_home nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups --no-new-privs)
-  mkdir -m 700 "$home" && chown 65534:65534 "$home" || return 1
-  # copy copies the files in directory $1 that find selects with the other arguments to $2.
-  copy() {
-    local from=$1 to=$home/$2
-    shift 2
-    [[ -d $from ]] || return 0
-    (cd "$from" && find . "$@" ! -type d -print0) |
-      { tar -c -C "$from" --null -T - --ignore-failed-read --warning=none || (($? == 1)); } | # 1: a file changed meanwhile
-      (cd / && "${nobody[@]}" mkdir -p "$to" && "${nobody[@]}" tar -x -C "$to")
-  }
-  copy "$root" onced '(' -path './.?*' ! -name .ci -o -path ./bin -o -name node_modules ')' -type d -prune -o &&
-    rm -f "$home/onced/.git" && # a file, in a worktree
-    copy "$(go env GOMODCACHE)" go/pkg/mod &&
-    copy "$(go env GOCACHE)" .cache/go-build -mmin -120 || return 1 # Go touches a file in use once an hour
-  goroot=$(go env GOROOT)
-  if ! "${nobody[@]}" test -x "$goroot/bin/go"; then
-    copy "$goroot" goroot || return 1
-    goroot=$home/goroot
-  fi
-  (cd "$home/onced" && "${nobody[@]}" env -i HOME="$home" PATH="$goroot/bin:/usr/bin:/bin" \
-    GOPROXY="$(go env GOPROXY)" GOTOOLCHAIN=local scripts/test shellcheck mutants short)
-}
-
 # Each package of the product and of its tools is tested by one of these checks, or else by
 # check_tests. The drivers only run other processes, in which the race detector sees nothing.
 with_clusters='/(cluster|client|gateway|cmd/onced|chaos/solo)$'
@@ -213,6 +177,7 @@ check_packaging() {
 # are small, so that even a short run has many of them (fsm/DESIGN.md).
 check_chaos() {
   local dir status
+  unset "${!ONCED_@}" # scripts/chaos would pass settings such as ONCED_TTL to its nodes
   if [[ $(id -u) == 0 ]]; then provide_hosts && provide strace strace || return 1; fi
   scripts/chaos selftest || return 1
   dir=$(mktemp -d)

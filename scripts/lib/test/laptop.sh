@@ -1,0 +1,52 @@
+# shellcheck shell=bash
+# The check "unprivileged" repeats the short tests as on a stranger's laptop. It differs from the other checks in all that is cheap:
+#
+#   user       nobody, not root
+#   Go         the newer of the two supported releases
+#   paths      the clone and HOME have a space
+#   programs   no flock, as on macOS, and no C compiler
+#   shell      has exported the variables of another cluster
+
+newer_go=go1.27.5
+
+# check_compile compiles the tests with the newer Go. That saves check_unprivileged the time.
+check_compile() { GOTOOLCHAIN=$newer_go each_module roomy go list -test -export ./... >/dev/null; }
+
+check_unprivileged() {
+  if [[ $(id -u) != 0 ]] || ! command -v setpriv >/dev/null; then
+    echo "it needs root and setpriv, to become another user"
+    return $not_run
+  fi
+  local goroot home=$user_home
+  goroot=$(GOTOOLCHAIN=$newer_go go env GOROOT) || return 1 # downloads it
+  mkdir -m 700 "$home" && chown 65534:65534 "$home" || return 1
+  # That user may be unable to read the clone, the caches or Go. So it gets copies.
+  copy_home "$root" onced '(' -path './.?*' ! -name .ci -o -path ./bin -o -name node_modules ')' -type d -prune -o &&
+    rm -f "$home/onced/.git" && # a file, in a worktree
+    copy_home "$goroot" goroot &&
+    copy_home "$(go env GOMODCACHE)" go/pkg/mod -path '*/golang.org/toolchain*' -prune -o &&
+    copy_home "$(go env GOCACHE)" .cache/go-build -mmin -120 && # Go touches a file in use once an hour
+    link_programs || return 1
+  cd "$home/onced" && as_nobody env -i HOME="$home" PATH="$home/goroot/bin:$home/bin" GOPROXY="$(go env GOPROXY)" GOTOOLCHAIN=local \
+    ONCED_TLS="$home/onced/.cluster/onced.pem" ONCED_ADDR=127.0.0.1:1 ONCED_TOKEN=onced_of_another_cluster \
+    scripts/test format shellcheck mutants short
+}
+
+as_nobody() { setpriv --reuid 65534 --regid 65534 --clear-groups --no-new-privs "$@"; }
+
+# copy_home copies the files in directory $1 that find selects with the other arguments to $2 in the user's home.
+copy_home() {
+  local from=$1 to=$user_home/$2
+  shift 2
+  [[ -d $from ]] || return 0
+  (cd "$from" && find . "$@" ! -type d -print0) |
+    { tar -c -C "$from" --null -T - --ignore-failed-read --warning=none || (($? == 1)); } | # 1: a file changed meanwhile
+    (cd / && as_nobody mkdir -p "$to" && as_nobody tar -x -C "$to")
+}
+
+# link_programs gives the user the programs of this machine, except flock and the C compilers.
+link_programs() {
+  local bin=$user_home/bin
+  mkdir -m 755 "$bin" && ln -s /usr/bin/* "$bin" && ln -sf /bin/* "$bin" &&
+    rm -f "$bin"/{flock,cc,c++,*gcc*,*g++*,clang*}
+}
