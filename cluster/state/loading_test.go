@@ -78,7 +78,7 @@ func TestNothingIsAppliedOrReadBeforeTheStoreHasLoaded(t *testing.T) {
 // releases are data directories of earlier releases. The first one has row files.
 var releases = []string{
 	"../../fsm/testdata/released", "../../fsm/testdata/released/0.2.0", "../../fsm/testdata/released/0.3.0", "../../fsm/testdata/released/0.4.0",
-	"../../fsm/testdata/released/0.5.0", "../../fsm/testdata/released/0.6.0", "../../fsm/testdata/released/0.7.0",
+	"../../fsm/testdata/released/0.5.0", "../../fsm/testdata/released/0.6.0", "../../fsm/testdata/released/0.7.0", "../../fsm/testdata/released/0.8.0",
 }
 
 func wantHash(t *testing.T, s *State, want string) {

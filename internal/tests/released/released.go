@@ -32,6 +32,7 @@ const (
 	V050 Release = "4668e5bf7d9dcecd4e060a9b56d2ce7deb2136d4"
 	V060 Release = "34cd9b12269e0fae90f465abec50490be96884e0"
 	V070 Release = "719365d2eb707955395304177e2e64e43ff57e41"
+	V080 Release = "d6dc717a31e2eeb2e0dd73d4a732aab3ec2e1f85"
 )
 
 // Need ends a test that builds releases, if the tests are to be short or the history is missing.

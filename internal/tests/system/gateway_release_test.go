@@ -50,6 +50,7 @@ func TestAnUpgradeRunsNothingTwice(t *testing.T) {
 	t.Run("0.5.0", func(t *testing.T) { upgradeGateway(t, release050, 7, binary, release050) })
 	t.Run("0.6.0", func(t *testing.T) { upgradeGateway(t, release060, 8, binary, release060) })
 	t.Run("0.7.0", func(t *testing.T) { upgradeGateway(t, release070, 8, binary, release070) })
+	t.Run("0.8.0", func(t *testing.T) { upgradeGateway(t, release080, 8, binary, release080) })
 }
 
 // upgradeGateway upgrades from a release with this feature level. beside has the program of each
@@ -125,8 +126,8 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int, beside
 	g.agree()
 }
 
-// TestAnUpgradeOfAServiceRunsNothingTwice has seven instances of a service, with the Go middleware of
-// six releases and the current one. That of 0.1.0 only gets original requests: it knows one spelling.
+// TestAnUpgradeOfAServiceRunsNothingTwice has instances of a service with the Go middleware of
+// each release, and the current one. That of 0.1.0 only gets original requests: it knows one spelling.
 func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 	released.Need(t)
 	source, err := filepath.Abs("testdata/service/main.go")
@@ -134,7 +135,7 @@ func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	binaries := []string{built(t, process.Program("service", "build", ".", source))}
-	for _, release := range []released.Release{released.V070, released.V060, released.V050, released.V040, released.V030, released.V020, released.V010} {
+	for _, release := range []released.Release{released.V080, released.V070, released.V060, released.V050, released.V040, released.V030, released.V020, released.V010} {
 		before, err := release.Build(source)
 		if err != nil {
 			t.Fatal(err)
@@ -148,7 +149,7 @@ func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 		p.EndWith(t, instance.Path)
 		g.addrs = append(g.addrs, startListening(t, p, instance))
 	}
-	const of010 = 6
+	of010 := len(binaries) - 1
 	for _, s := range oddlySpelt {
 		for first := range g.addrs {
 			key := fmt.Sprint(s.name, first)

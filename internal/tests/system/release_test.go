@@ -19,7 +19,7 @@ var release010 = ofRelease(released.V010, "smallgenerations")
 
 var release020, release030, release040 = ofRelease(released.V020), ofRelease(released.V030), ofRelease(released.V040)
 
-var release050, release060, release070 = ofRelease(released.V050), ofRelease(released.V060), ofRelease(released.V070)
+var release050, release060, release070, release080 = ofRelease(released.V050), ofRelease(released.V060), ofRelease(released.V070), ofRelease(released.V080)
 
 func ofRelease(r released.Release, tags ...string) func() (string, error) {
 	return sync.OnceValues(func() (string, error) { return r.Build("./cmd/onced", tags...) })
@@ -34,6 +34,7 @@ func eachRelease(t *testing.T, test func(t *testing.T, release func() (string, e
 	t.Run("0.5.0", func(t *testing.T) { test(t, release050) })
 	t.Run("0.6.0", func(t *testing.T) { test(t, release060) })
 	t.Run("0.7.0", func(t *testing.T) { test(t, release070) })
+	t.Run("0.8.0", func(t *testing.T) { test(t, release080) })
 }
 
 // startRelease starts three nodes of a release.
@@ -135,6 +136,7 @@ func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 	t.Run("0.5.0", func(t *testing.T) { upgradeAsDeployed(t, release050) })
 	t.Run("0.6.0", func(t *testing.T) { upgradeAsDeployed(t, release060) })
 	t.Run("0.7.0", func(t *testing.T) { upgradeAsDeployed(t, release070) })
+	t.Run("0.8.0", func(t *testing.T) { upgradeAsDeployed(t, release080) })
 }
 
 // upgradeAsDeployed upgrades the setup of deploy/: nodes with TLS, and gateways next to the service
