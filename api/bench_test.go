@@ -41,7 +41,7 @@ func BenchmarkCreate(b *testing.B) {
 	}
 }
 
-func BenchmarkReplayOfCreate(b *testing.B) { benchmark(b, "/create", seedBody) }
+func BenchmarkReplayOfCreate(b *testing.B) { benchmark(b, "/create", signUpRequest) }
 
 func BenchmarkReplayOfALargeCreate(b *testing.B) {
 	benchmark(b, "/create", `{"idempotencyKey":"k","data":"`+strings.Repeat("large ", 2000)+`"}`)

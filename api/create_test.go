@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-const seedBody = `{
+const signUpRequest = `{
     "idempotencyKey": "123e4567-e89b-12d3-a456-426614174000",
     "data": {
         "name": "Alice",
@@ -20,28 +20,28 @@ const seedBody = `{
     }
 }`
 
-const seedAnswer = `{"id":"0198c0de-0000-7000-8000-000000000001","data":{
+const signUpResponse = `{"id":"0198c0de-0000-7000-8000-000000000001","data":{
         "name": "Alice",
         "email": "alice@example.com"
     }}`
 
-func TestTheSeedsExample(t *testing.T) {
+func TestACreateReturnsItsDataAsSentAndIsReplayed(t *testing.T) {
 	for name, mediaType := range map[string]string{
 		"as a Python client sends it": "application/json",
 		"as curl -d sends it":         "application/x-www-form-urlencoded",
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newService(t)
-			first := s.send("POST", "/create", seedBody, "Content-Type", mediaType).wants(http.StatusCreated)
-			if first.body != seedAnswer {
-				t.Fatalf("body %s, want %s", first.body, seedAnswer)
+			first := s.send("POST", "/create", signUpRequest, "Content-Type", mediaType).wants(http.StatusCreated)
+			if first.body != signUpResponse {
+				t.Fatalf("body %s, want %s", first.body, signUpResponse)
 			}
 			first.wantsHeader("Location", "/resources/0198c0de-0000-7000-8000-000000000001").
 				wantsHeader("Content-Type", "application/json").
 				wantsHeader("Idempotency-Key", "123e4567-e89b-12d3-a456-426614174000").
 				wantsHeader("Idempotency-TTL", "86400").
 				wantsHeader("Idempotent-Replayed", "")
-			again := s.send("POST", "/create", seedBody, "Content-Type", mediaType).wants(http.StatusCreated)
+			again := s.send("POST", "/create", signUpRequest, "Content-Type", mediaType).wants(http.StatusCreated)
 			if again.body != first.body {
 				t.Fatalf("replay %s, want %s", again.body, first.body)
 			}

@@ -168,7 +168,7 @@ func TestDurationsAreGoStringsWithinBounds(t *testing.T) {
 
 func FuzzJSONBodies(f *testing.F) {
 	for _, s := range []string{
-		seedBody, `{"idempotencyKey":"k","data":[1,{"a":null}]}`, `{"data":"\ud83d\ude00","idempotencyKey":"k"}`,
+		signUpRequest, `{"idempotencyKey":"k","data":[1,{"a":null}]}`, `{"data":"\ud83d\ude00","idempotencyKey":"k"}`,
 		`{"fingerprint":"f","attempt_id":"a","lease":"30s","ttl":"24h","on_lapse":"block"}`,
 		`{"fence":1,"response":{"status":200,"headers":{"Content-Type":["a","b"]},"body":"x"}}`,
 		`{"fence":1,"response":{"status":200,"body_base64":"/w=="}}`, `{"retry":true}`, `{"id":"n4","raft_addr":"h:1","voter":false}`, `{"data":`,
