@@ -27,6 +27,7 @@ import (
 	"github.com/onced/onced/internal/tests/netns"
 	"github.com/onced/onced/tools/chaos/disk"
 	"github.com/onced/onced/tools/chaos/node"
+	"github.com/onced/onced/tools/internal/child"
 )
 
 // Options describe a cluster.
@@ -232,6 +233,11 @@ func (c *Cluster) Start(ctx context.Context, flags ...string) error {
 		}
 	}
 	if err := c.awaitReady(ctx); err != nil {
+		for _, n := range c.Nodes {
+			if !n.Up() { // its log says why, such as a flag that it refused
+				return fmt.Errorf("%s ended before it was ready:\n%s", n.Name(), child.LogTail(n.Log))
+			}
+		}
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, readyWithin)

@@ -23,6 +23,7 @@ import (
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/tools/chaos/fault"
+	"github.com/onced/onced/tools/internal/child"
 )
 
 // User is one way to use a cluster, such as through HAProxy or with the client for Python. All
@@ -40,7 +41,7 @@ type Users struct {
 	root    string // of the repository
 	service string // URL of the upstream of all gateways
 	dir     string // for logs and installed files
-	running []*exec.Cmd
+	running []*child.Run
 	stopGo  func() error // shuts down the client for Go; nil without one
 }
 
@@ -83,10 +84,7 @@ func StartUsers(ctx context.Context, c *fault.Cluster, root, service string, cho
 
 // Stop ends all processes.
 func (u *Users) Stop() (err error) {
-	for _, cmd := range u.running {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait() // it was killed
-	}
+	_ = child.Stop(syscall.SIGKILL, 0, u.running...) // one that ended early shows as failed calls
 	if u.stopGo != nil {
 		err = u.stopGo()
 	}
@@ -126,17 +124,12 @@ func (u *Users) apis(start int) (addrs []string) {
 
 // run starts a process and waits until it listens on addrs. Its log is in dir.
 func (u *Users) run(ctx context.Context, cmd *exec.Cmd, addrs ...string) error {
-	log, err := os.Create(filepath.Join(u.dir, fmt.Sprintf("%d.log", len(u.running))))
+	log := filepath.Join(u.dir, fmt.Sprintf("%d.log", len(u.running)))
+	process, err := child.Start(filepath.Base(cmd.Path), log, cmd, u.cluster.StartClient)
 	if err != nil {
 		return err
 	}
-	defer log.Close() // the process has its own descriptor
-	cmd.Stderr = log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := u.cluster.StartClient(cmd); err != nil {
-		return err
-	}
-	u.running = append(u.running, cmd)
+	u.running = append(u.running, process)
 	ctx, cancel := context.WithTimeout(ctx, calmWithin)
 	defer cancel()
 	for _, addr := range addrs {
@@ -147,8 +140,7 @@ func (u *Users) run(ctx context.Context, cmd *exec.Cmd, addrs ...string) error {
 				break
 			}
 			if ctx.Err() != nil {
-				output, _ := os.ReadFile(log.Name())
-				return fmt.Errorf("%w\n%s", err, output)
+				return fmt.Errorf("%w\n%s", err, child.LogTail(log))
 			}
 			time.Sleep(pollEvery)
 		}
@@ -166,10 +158,11 @@ func (u *Users) addGateways(ctx context.Context) error {
 	for i, n := range u.cluster.Nodes {
 		addr := addrs[i]
 		cmd := exec.Command(n.Binary, "gateway", "--nodes", strings.Join(u.apis(i), ","), "--insecure", "--listen", addr, "--upstream", u.service)
+		cmd.Env = child.EnvWithoutCluster()
 		// A test build of onced holds ONCED_RESIDENT bytes of extra memory, like a node with many keys
 		// (cmd/onced/resident.go). Only the nodes should do that, so a gateway gets a single byte.
 		if os.Getenv("ONCED_RESIDENT") != "" {
-			cmd.Env = append(os.Environ(), "ONCED_RESIDENT=1")
+			cmd.Env = append(cmd.Env, "ONCED_RESIDENT=1")
 		}
 		if err := u.run(ctx, cmd, addr); err != nil {
 			return err
@@ -188,7 +181,7 @@ func (u *Users) addHAProxy(ctx context.Context) error {
 	}
 	gateway, api := addrs[0], addrs[1]
 	cmd := exec.Command("haproxy", "-db", "-f", filepath.Join(u.root, "deploy/haproxy/haproxy.cfg"))
-	cmd.Env = append(os.Environ(), "ONCED_GATEWAY_BIND="+gateway, "ONCED_API_BIND="+api)
+	cmd.Env = append(child.EnvWithoutSettings(), "ONCED_GATEWAY_BIND="+gateway, "ONCED_API_BIND="+api)
 	for i, n := range u.cluster.Nodes {
 		_, gatewayPort, _ := net.SplitHostPort(n.GatewayAddr)
 		host, apiPort, _ := net.SplitHostPort(n.HTTPAddr)
@@ -300,7 +293,7 @@ func (u *Users) addWorker(ctx context.Context, name, interpreter, file string, s
 		return err
 	}
 	cmd := exec.Command(interpreter, append([]string{file}, u.apis(0)...)...)
-	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Join(u.root, "clients/python"), "PYTHONDONTWRITEBYTECODE=1")
+	cmd.Env = append(child.EnvWithoutSettings(), "PYTHONPATH="+filepath.Join(u.root, "clients/python"), "PYTHONDONTWRITEBYTECODE=1")
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return err

@@ -19,6 +19,7 @@ import (
 
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/tools/chaos/node"
+	"github.com/onced/onced/tools/internal/child"
 )
 
 // site has the processes of a shop: the nodes, two gateways, and the service behind them. It kills
@@ -201,7 +202,9 @@ func (s *site) restore(ctx context.Context, file string) error {
 
 // command runs onced.
 func (s *site) command(ctx context.Context, args ...string) error {
-	if output, err := exec.CommandContext(ctx, s.onced(), args...).CombinedOutput(); err != nil {
+	cmd := exec.CommandContext(ctx, s.onced(), args...)
+	cmd.Env = child.EnvWithoutCluster()
+	if output, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("onced %s: %w: %s", args[0], err, output)
 	}
 	return nil

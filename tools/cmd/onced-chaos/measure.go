@@ -16,6 +16,7 @@ import (
 
 	"github.com/onced/onced/tools/chaos/fault"
 	"github.com/onced/onced/tools/chaos/measure"
+	"github.com/onced/onced/tools/internal/child"
 	"github.com/onced/onced/tools/internal/product"
 )
 
@@ -104,8 +105,7 @@ const measuredDisk = 16 << 30
 func logTails(c *fault.Cluster) error {
 	var all []error
 	for _, node := range c.Nodes {
-		tail, err := node.Said(max(0, node.LogSize()-2000))
-		all = append(all, fmt.Errorf("%s said last: %s", node.Name(), tail), err)
+		all = append(all, fmt.Errorf("%s said last: %s", node.Name(), child.LogTail(node.Log)))
 	}
 	return errors.Join(all...)
 }

@@ -10,11 +10,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/onced/onced/tools/internal/child"
 )
 
 // stage has the processes of the demo: a payment service, the card processor that it calls, and
@@ -127,9 +128,10 @@ func (s *stage) addr(port int) string { return fmt.Sprintf("127.0.0.1:%d", s.bas
 func (s *stage) command(name string, args ...string) *exec.Cmd {
 	c := exec.Command(filepath.Join(s.root, name), args...)
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: s.group}
-	c.Env = slices.DeleteFunc(os.Environ(), func(v string) bool {
-		return strings.HasPrefix(v, "ONCED_") && !strings.HasPrefix(v, "ONCED_CLUSTER_BINARY=")
-	})
+	c.Env = child.EnvWithoutSettings()
+	if binary := os.Getenv("ONCED_CLUSTER_BINARY"); binary != "" {
+		c.Env = append(c.Env, "ONCED_CLUSTER_BINARY="+binary)
+	}
 	// The demo cuts no power, so the databases need not sync.
 	database := func(name string) string { return "file:" + filepath.Join(s.dir, name) + "?_pragma=synchronous(off)" }
 	c.Env = append(c.Env,

@@ -1,4 +1,4 @@
-package node
+package child
 
 import (
 	"bufio"
@@ -22,15 +22,15 @@ func TestNoProcessOutlivesAKilledParent(t *testing.T) {
 	}
 	if os.Getenv("IS_PARENT") != "" {
 		for _, paused := range []bool{false, true} {
-			n := New(Config{Binary: "sleep", Args: []string{"120"}, Log: os.DevNull, Launch: func(cmd *exec.Cmd) error {
+			r, err := Start("sleep", os.DevNull, exec.Command("sleep", "120"), func(cmd *exec.Cmd) error {
 				cmd.Stdout = os.Stdout
 				signal.Ignore(syscall.SIGHUP) // for the child alone, so that only the tether can end it
 				defer signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 				return cmd.Start()
-			}})
-			must(n.Start())
+			})
+			must(err)
 			if paused {
-				must(n.Pause())
+				must(r.Process.Signal(syscall.SIGSTOP))
 			}
 		}
 		fmt.Println("started")
