@@ -15,16 +15,36 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/tools/chaos/load"
 	"github.com/onced/onced/tools/chaos/report"
+	"github.com/onced/onced/tools/internal/child"
 )
 
 // failoverCommand is a short run with one question: what happens to POST /create, and to the expiry
-// of its keys, when the leader fails? Its nodes have the default Raft settings, and free ports and data
-// of their own. With the default flags, all its output fits on a screen of 80 by 24.
+// of its keys, when the leader fails? Its nodes have free ports and data of their own. With the default
+// flags, they have the default Raft settings, and all its output fits on a screen of 80 by 24.
 type failoverCommand struct {
-	Rounds int    `default:"3" help:"How often the leader is killed, and how often it is paused."`
-	Seed   uint64 `help:"Decides the load. Default: a random seed, which is part of the report's path."`
-	Out    string `placeholder:"DIR" help:"Where history, logs and report are kept. Default: .chaos/TIME-SEED."`
-	Onced  string `placeholder:"FILE" help:"The onced to test. Default: it is built from the source in the working directory."`
+	Rounds int      `default:"3" help:"How often the leader is killed, and how often it is paused."`
+	Seed   uint64   `help:"Decides the load. Default: a random seed, which is part of the report's path."`
+	Out    string   `placeholder:"DIR" help:"Where history, logs and report are kept. Default: .chaos/TIME-SEED."`
+	Onced  string   `placeholder:"FILE" help:"The onced to test. Default: it is built from the source in the working directory."`
+	Flags  []string `placeholder:"FLAG" sep:"none" help:"A further flag for every node, as --flags=--log-store=bolt; may be given several times. The test itself sets addresses, security, --config, --ttl and --unique."`
+}
+
+// checkedSettings are the node settings that the load and the checker rely on. With another TTL, for
+// example, a correct cluster would be judged INVALID.
+var checkedSettings = []string{"config", "ttl", "gateway-ttl", "unique"}
+
+func (cmd *failoverCommand) check() error {
+	if cmd.Rounds < 1 {
+		return fmt.Errorf("--rounds is %d, and must be at least 1", cmd.Rounds)
+	}
+	for _, flag := range cmd.Flags {
+		name, _, _ := strings.Cut(flag, "=")
+		name, isFlag := strings.CutPrefix(name, "--")
+		if isFlag && (child.IsClusterSetting(name) || slices.Contains(checkedSettings, name)) {
+			return fmt.Errorf("the test must control --%s itself: remove --flags=%s", name, flag)
+		}
+	}
+	return nil
 }
 
 // leaderFaults are the faults of one round.
@@ -46,10 +66,10 @@ const (
 
 // Run prints a line for each fault as it happens, and then the verdict.
 func (cmd *failoverCommand) Run(ctx context.Context, to streams) error {
-	if cmd.Rounds < 1 {
-		return fmt.Errorf("--rounds is %d, and must be at least 1", cmd.Rounds)
+	if err := cmd.check(); err != nil {
+		return err
 	}
-	run := &runCommand{Loopback: true, TTL: failoverTTL, Scripts: failoverClients, Seed: cmd.Seed, Out: cmd.Out, Onced: cmd.Onced}
+	run := &runCommand{Loopback: true, TTL: failoverTTL, Scripts: failoverClients, Seed: cmd.Seed, Out: cmd.Out, Onced: cmd.Onced, Flags: cmd.Flags}
 	for _, f := range leaderFaults {
 		run.Faults = append(run.Faults, f.kind)
 	}

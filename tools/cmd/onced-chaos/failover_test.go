@@ -32,6 +32,7 @@ func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
 	}
 	onced := oncedFile(t)
 	t.Chdir(t.TempDir())
+	t.Setenv("ONCED_TLS", "of-another-cluster.pem")
 	out, status := called(t.Context(), "failover", "--onced", onced)
 	if status != exitValid || !strings.Contains(out, "\nvalid: ") || strings.Count(out, "\n") > 22 {
 		t.Fatalf("its exit status is %d, and it printed:\n%s", status, out)
@@ -60,6 +61,26 @@ func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
 	}
 	if i := slices.IndexFunc(h.Calls, func(c *history.Call) bool { return c.Kind == history.Claim || c.Kind == history.Gateway }); i >= 0 {
 		t.Errorf("the load is not that of POST /create: %s", h.Calls[i].Line())
+	}
+}
+
+func TestFailoverRefusesFlagsThatItMustControl(t *testing.T) {
+	for _, flag := range []string{"--ttl=1m", "--ttl", "--gateway-ttl=1m", "--unique=name", "--config=onced.yaml", "--tls=onced.pem", "--data-dir=data"} {
+		out, status := called(t.Context(), "failover", "--onced", os.DevNull, "--out", t.TempDir(), "--flags=--log-store=bolt", "--flags="+flag)
+		if status != exitInconclusive || !strings.HasSuffix(out, "remove --flags="+flag) {
+			t.Errorf("%s: its exit status is %d, and it printed:\n%s", flag, status, out)
+		}
+	}
+}
+
+// A node lists all its configuration errors, which shows what has reached it.
+func TestFailoverGivesItsNodesTheUsersSettingsButNotTheirCluster(t *testing.T) {
+	onced := oncedFile(t)
+	t.Setenv("ONCED_SNAPSHOT_ENTRIES", "0")
+	t.Setenv("ONCED_JOIN", "no-port")
+	out, status := called(t.Context(), "failover", "--onced", onced, "--out", t.TempDir(), "--flags=--trailing-entries=0")
+	if status != exitInconclusive || !strings.Contains(out, "snapshot-entries") || !strings.Contains(out, "trailing-entries") || strings.Contains(out, "join") {
+		t.Errorf("its exit status is %d, and it printed:\n%s", status, out)
 	}
 }
 
