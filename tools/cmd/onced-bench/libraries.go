@@ -28,7 +28,7 @@ type librariesCommand struct {
 	Than      string        `type:"existingdir" help:"Another checkout, whose libraries take turns with this one's at the same nodes." placeholder:"DIR"`
 	Rounds    int           `default:"3" help:"Rounds, of which the table has the medians."`
 	Duration  time.Duration `default:"2s" help:"Measured time of a turn."`
-	Warmup    time.Duration `default:"1s" help:"Time before it, with load and without measurement."`
+	Warmup    time.Duration `default:"8s" help:"Time before it, with load and without measurement. Node.js needs about 8s to reach its full speed."`
 }
 
 // callersJob is the argument of the programs in callers.
