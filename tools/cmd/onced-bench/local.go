@@ -25,7 +25,8 @@ type clusterOptions struct {
 // localCommand drives a cluster that it starts itself. It fails if any request fails.
 type localCommand struct {
 	clusterOptions
-	TLS bool `name:"tls" help:"Have nodes and clients speak TLS, and the clients show a token."`
+	TLS    bool          `name:"tls" help:"Have nodes and clients speak TLS, and the clients show a token."`
+	Expiry time.Duration `placeholder:"TTL" help:"Measure the steady state: creates while keys with this TTL expire as fast as they arrive, as a ratio to the same run without expiry. Needs --work new."`
 	loadOptions
 }
 
@@ -34,6 +35,9 @@ type localCommand struct {
 func (l *localCommand) Run(ctx context.Context, to streams) error {
 	if err := l.check(); err != nil {
 		return err
+	}
+	if l.Expiry != 0 {
+		return l.runSteady(ctx, to)
 	}
 	if l.TLS {
 		var err error

@@ -221,6 +221,10 @@ func TestArgumentsOutOfBoundsAreRefused(t *testing.T) {
 		{"sizes upside down", []string{"load", "--value-bytes", "500-300"}, "500-300"},
 		{"size too small", []string{"load", "--value-bytes", "1"}, "not a range within"},
 		{"size of nothing", []string{"load", "--value-bytes", "300-"}, `""`},
+		{"expiry too soon", []string{"local", "--work", "new", "--expiry", "1ms"}, "--expiry 1ms"},
+		{"expiry of replays", []string{"local", "--expiry", "1s"}, "pass --work new"},
+		{"expiry with TLS", []string{"local", "--work", "new", "--expiry", "1s", "--tls"}, "remove --tls"},
+		{"two TTLs", []string{"local", "--work", "new", "--expiry", "1s", "--serve-arg=--ttl=1m"}, "remove --serve-arg=--ttl=1m"},
 		{"all mistakes at once", []string{"load", "--keys", "0", "--rate=-1"}, "--rate -1 is not within 0 and 1000000\n--keys 0"},
 	}
 	for _, test := range tests {
