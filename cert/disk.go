@@ -61,6 +61,9 @@ func ReadFile(path string) ([]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
+	if info, err := os.Stat(path); err == nil && len(data) == 0 && info.Mode()&fs.ModeNamedPipe != 0 {
+		return nil, fmt.Errorf("%s is a pipe, and onced reads this file more than once: use a regular file, or ONCED_TOKEN for a token", path)
+	}
 	return data, nil
 }
 

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -47,6 +48,16 @@ func TestACommandAsksWithTheTokenItIsGiven(t *testing.T) {
 		t.Errorf("with a file it sends %q (%v)", got, err)
 	}
 	wants(ask("--token-file", file("\n")), "is empty")
+	pipe, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer pipe.Close()
+	fmt.Fprintln(w, "onced_a_file")
+	w.Close()
+	for _, flag := range []string{"--token-file", "--tls"} {
+		wants(ask(flag, fmt.Sprint("/dev/fd/", pipe.Fd())), "is a pipe")
+	}
 	wants(ask("--token-file", "/nowhere"), "--token-file /nowhere: no such file")
 	wants(ask("--token-file", file("onced_a\nonced_b")), "does not contain a token")
 	if os.Geteuid() != 0 { // root may read every file
