@@ -98,7 +98,10 @@ func CheckManifest(dir string) error {
 	}
 	defer f.Close()
 	for records := record.NewReader(f, 0); err == nil; {
-		_, err = records.Next()
+		var r io.Reader
+		if r, err = records.Next(); err == nil {
+			_, err = io.Copy(io.Discard, r) // Next alone misses a record that is cut off at the end of a 32 KiB block
+		}
 	}
 	if err != io.EOF {
 		return fmt.Errorf("%s is damaged", path)

@@ -3,12 +3,15 @@
 package store
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cockroachdb/pebble/v2/record"
 )
 
 // A truncated manifest may give an older store, but never one that hides keys of the tables that it lists.
@@ -38,6 +41,24 @@ func TestATruncatedManifestHidesNoKeys(t *testing.T) {
 		value, err := p.get(appendGenerationKey(nil, 1, []byte("r1")))
 		if check(t, errors.Join(err, p.Close())); value == nil {
 			t.Fatalf("with %d bytes of %d, the store opens without r1", size, info.Size())
+		}
+	}
+}
+
+func TestAManifestThatEndsInsideARecordIsDamaged(t *testing.T) {
+	dir := t.TempDir()
+	for _, marker := range []string{"marker.format-version.000001.024", "marker.manifest.000001.MANIFEST-000001"} {
+		check(t, os.WriteFile(filepath.Join(dir, marker), nil, 0o600))
+	}
+	const block = 32 << 10
+	var manifest bytes.Buffer
+	w := record.NewWriter(&manifest)
+	_, err := w.WriteRecord(make([]byte, block+100))
+	check(t, errors.Join(err, w.Close()))
+	for _, size := range []int{block - 1, block, block + 1, manifest.Len()} {
+		check(t, os.WriteFile(filepath.Join(dir, "MANIFEST-000001"), manifest.Bytes()[:size], 0o600))
+		if err := CheckManifest(dir); (err == nil) != (size == manifest.Len()) {
+			t.Errorf("with %d bytes of %d: %v", size, manifest.Len(), err)
 		}
 	}
 }
