@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 
@@ -208,13 +209,19 @@ func (r *timeoutReader) Read(b []byte) (int, error) {
 // tempPrefix is the prefix of the name of a backup that is being written.
 const tempPrefix = ".onced-backup-"
 
+// tempName matches such a name, which os.CreateTemp ends with a number.
+var tempName = regexp.MustCompile("^" + regexp.QuoteMeta(tempPrefix) + `\d+$`)
+
 // removeUnfinished removes the files of backups that were killed: those that have not changed for
 // an hour. A running backup writes to its file all the time.
 func removeUnfinished(dir string) {
-	left, _ := filepath.Glob(filepath.Join(dir, tempPrefix+"*"))
-	for _, path := range left {
-		if info, err := os.Stat(path); err == nil && time.Since(info.ModTime()) > time.Hour {
-			os.Remove(path)
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		if !tempName.MatchString(e.Name()) {
+			continue
+		}
+		if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > time.Hour {
+			os.Remove(filepath.Join(dir, e.Name()))
 		}
 	}
 }

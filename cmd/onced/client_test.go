@@ -384,7 +384,8 @@ func TestABackupReplacesNoLinkAndNoPipe(t *testing.T) {
 func TestABackupRemovesWhatKilledOnesLeft(t *testing.T) {
 	dir := t.TempDir()
 	old := time.Now().Add(-2 * time.Hour)
-	for _, name := range []string{"killed", "running", "other"} {
+	const killed, running, renamed = "1", "2", "3.keep"
+	for _, name := range []string{killed, running, renamed, "other"} {
 		path := filepath.Join(dir, tempPrefix+name)
 		if name == "other" {
 			path = filepath.Join(dir, name)
@@ -394,7 +395,7 @@ func TestABackupRemovesWhatKilledOnesLeft(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer f.Close()
-		if name != "running" {
+		if name != running {
 			err = errors.Join(err, os.Chtimes(path, old, old))
 		}
 		if err != nil {
@@ -409,7 +410,7 @@ func TestABackupRemovesWhatKilledOnesLeft(t *testing.T) {
 	for _, f := range files {
 		left = append(left, f.Name())
 	}
-	if want := []string{tempPrefix + "running", "other", "saved"}; !slices.Equal(left, want) {
+	if want := []string{tempPrefix + running, tempPrefix + renamed, "other", "saved"}; !slices.Equal(left, want) {
 		t.Errorf("there are %q, want %q", left, want)
 	}
 }

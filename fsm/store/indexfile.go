@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
@@ -48,6 +49,8 @@ const (
 )
 
 func indexName(number uint32) string { return fmt.Sprintf("generation-%010d%s", number, indexSuffix) }
+
+var anyIndexName = regexp.MustCompile(`^generation-\d{10}\.index$`)
 
 func (p *Pebble) indexPath(g *generation) string { return p.fs.PathJoin(p.dir, indexName(g.number)) }
 

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -90,7 +89,7 @@ func (p *Pebble) indexAll(terms Terms) error {
 	for _, g := range all {
 		keep[indexName(g.number)] = true
 	}
-	if err := p.removeFiles(func(name string) bool { return strings.HasSuffix(name, indexSuffix) && !keep[name] }); err != nil {
+	if err := p.removeFiles(func(name string) bool { return anyIndexName.MatchString(name) && !keep[name] }); err != nil {
 		return err
 	}
 	// The last of all is the current one, which gets no file. Write the newest first, as they stay longest.

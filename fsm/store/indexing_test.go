@@ -367,3 +367,19 @@ func TestGenerationsWithTheSameTagAreToldApart(t *testing.T) {
 		t.Errorf("a key of generation 257 is looked for in %d", len(found))
 	}
 }
+
+func TestIndexingDeletesOnlyItsOwnFiles(t *testing.T) {
+	disk := vfs.NewMem()
+	p, err := OpenPebble("db", PebbleOptions{FS: disk})
+	check(t, err)
+	defer p.Close()
+	for _, name := range []string{indexName(7), "backup.index"} {
+		f, err := disk.Create("db/"+name, vfs.WriteCategoryUnspecified)
+		check(t, err)
+		check(t, f.Close())
+	}
+	indexAll(t, p)
+	if left := indexFiles(t, disk, "db"); !slices.Equal(left, []string{"db/backup.index"}) {
+		t.Errorf("the files are %q", left)
+	}
+}

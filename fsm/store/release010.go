@@ -9,8 +9,8 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
@@ -34,6 +34,8 @@ const (
 	rowsSuffix   = ".rows"
 	importSuffix = ".back" // of sstables that Pebble has not ingested yet
 )
+
+var importLeftover = regexp.MustCompile(`^(generation-\d{10}\.rows|\d{1,3}\.back)$`)
 
 func (p *Pebble) rowsPath(number uint32) string {
 	return p.fs.PathJoin(p.dir, fmt.Sprintf("generation-%010d%s", number, rowsSuffix))
@@ -125,9 +127,7 @@ func (p *Pebble) importRowFiles() error {
 		return cmp.Or(err, Corrupt(left.Key, "it is about a row file that is missing"))
 	}
 	// A killed process may have left row files that are imported, and sstables that were not ingested.
-	return p.removeFiles(func(name string) bool {
-		return strings.HasSuffix(name, rowsSuffix) || strings.HasSuffix(name, importSuffix)
-	})
+	return p.removeFiles(importLeftover.MatchString)
 }
 
 // importRowFile writes three sstables for Pebble: two delete all keys 'x' and 'y' about the row file,
