@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"path/filepath"
 	"time"
 
 	"github.com/onced/onced/cluster/peer"
@@ -113,6 +114,10 @@ func Restore(dataDir, nodeID string, backup io.Reader) (BackupInfo, error) {
 	b, err := openBackup(backup)
 	if err != nil {
 		return BackupInfo{}, err
+	}
+	// CreateSeeded removes a state that has no identity beside it, as the leftover of a killed restore.
+	if names := state.ForeignNames(filepath.Join(dataDir, stateDir)); len(names) > 0 {
+		return BackupInfo{}, peer.NotEmptyError(dataDir, filepath.Join(stateDir, names[0]))
 	}
 	err = peer.CreateSeeded(dataDir, nodeID, stateDir, func(dir string) ([sha256.Size]byte, error) {
 		err := state.Load(dir, b.state)

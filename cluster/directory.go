@@ -36,14 +36,20 @@ type directory struct{ path string }
 // DefaultPlatform returns what a node runs on unless Config.Platform is set.
 func DefaultPlatform(c Config) Platform { return directory{c.DataDir} }
 
-func (d directory) Dir(nodeID string) (*peer.Dir, error) { return peer.OpenDir(d.path, nodeID) }
+func (d directory) Dir(nodeID string) (*peer.Dir, error) {
+	missing := func(name string) bool {
+		_, err := os.Stat(filepath.Join(d.path, name))
+		return errors.Is(err, fs.ErrNotExist)
+	}
+	// Preflight would be too late: if the identity is lost too, OpenDir writes a new one.
+	if missing(logDir) && missing(stateDir) && !missing(startedName) {
+		return nil, lostLogError(d.path, nodeID)
+	}
+	return peer.OpenDir(d.path, nodeID)
+}
 
 func (d directory) State(o state.Options) (*state.State, error) {
-	dir := filepath.Join(d.path, stateDir)
-	if err := state.Preflight(dir, filepath.Join(d.path, logDir), o.Log); err != nil {
-		return nil, err
-	}
-	return state.Open(dir, o)
+	return state.Open(filepath.Join(d.path, stateDir), o)
 }
 
 func (d directory) Log(o logstore.Options) (*logstore.Store, error) {

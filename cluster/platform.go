@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"io"
+	"log/slog"
 	"net"
 
 	"github.com/hashicorp/go-hclog"
@@ -20,6 +21,9 @@ import (
 type Platform interface {
 	// Dir opens the node's identity: which node this storage belongs to, and which cluster.
 	Dir(nodeID string) (*peer.Dir, error)
+	// Preflight returns the error with which a start would refuse the storage, and changes nothing. restored is
+	// set if the node began with a backup.
+	Preflight(nodeID string, restored bool, log *slog.Logger) error
 	// State, Log and Stable open the replicated state, raft's log, and raft's term and vote.
 	State(o state.Options) (*state.State, error)
 	Log(o logstore.Options) (*logstore.Store, error)

@@ -35,6 +35,9 @@ func (s *storage) open(stateOptions state.Options, logOptions logstore.Options, 
 		return err
 	}
 	s.opened = append(s.opened, s.dir)
+	if err := platform.Preflight(s.cfg.NodeID, s.dir.Seeded(), stateOptions.Log); err != nil {
+		return err
+	}
 	if s.state, err = platform.State(stateOptions); err != nil {
 		return err
 	}
@@ -69,20 +72,21 @@ func (s *storage) checkLog(visit func(*raft.Log) error) error {
 	if err := s.state.CheckLog(s.logs); err != nil {
 		return err
 	}
-	applied := s.state.Applied()
-	first, err := s.logs.FirstIndex()
+	// Raft may need the term of the state's last entry, even if the log no longer has that.
+	s.logs.SetLastIncluded(s.state.LastIncluded)
+	return verifyLog(s.logs, s.state.Applied(), visit)
+}
+
+// verifyLog checks and visits the entries after applied. visit may be nil.
+func verifyLog(logs *logstore.Store, applied uint64, visit func(*raft.Log) error) error {
+	first, err := logs.FirstIndex()
 	if err != nil {
 		return fmt.Errorf("check log: %w", err)
 	}
 	if applied == 0 && first > 1 {
-		return fmt.Errorf("the state is empty, and the log begins with entry %d: the state was lost, so this node must be removed, and join anew from an empty directory", first)
+		return fmt.Errorf("the state is empty, and the log begins with entry %d: the state was lost. Put it back, or remove this node, and start it in an empty directory with --join", first)
 	}
-	if err := s.logs.Verify(applied+1, visit); err != nil {
-		return err
-	}
-	// Raft may need the term of the state's last entry, even if the log no longer has that.
-	s.logs.SetLastIncluded(s.state.LastIncluded)
-	return nil
+	return logs.Verify(applied+1, visit)
 }
 
 // checkStarted refuses a data directory that still has its identity, but has lost its log. Such a
@@ -103,10 +107,14 @@ func (s *storage) checkStarted(stable raft.StableStore) error {
 		return fmt.Errorf("check data directory: %w", err)
 	}
 	if !ran || last == 0 && s.state.Applied() == 0 {
-		return fmt.Errorf("data directory %s has lost its log, or log and state: is its volume mounted? Otherwise remove %s with `onced node remove %[2]s` on a running node and start this one empty, with --join", s.cfg.DataDir, s.cfg.NodeID)
+		return lostLogError(s.cfg.DataDir, s.cfg.NodeID)
 	}
 	s.marked = true
 	return nil
+}
+
+func lostLogError(dataDir, nodeID string) error {
+	return fmt.Errorf("data directory %s has lost its log, or log and state: is its volume mounted? Otherwise remove %s with `onced node remove %[2]s` on a running node and start this one empty, with --join", dataDir, nodeID)
 }
 
 func (s *storage) markStarted() error {

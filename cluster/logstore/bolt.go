@@ -15,18 +15,24 @@ import (
 	"github.com/onced/onced/cluster/durable"
 )
 
-// openBolt opens a file of raft-boltdb, or creates it: the log, or the file with raft's term and vote.
+// openBolt opens a file of raft-boltdb, or creates it.
 func openBolt(path string) (s *boltdb.BoltStore, err error) {
 	if !exists(path) {
 		if err := makeBolt(path); err != nil {
 			return s, fmt.Errorf("make %s: %w", path, err)
 		}
 	}
+	return openExistingBolt(path, false)
+}
+
+func openExistingBolt(path string, readOnly bool) (s *boltdb.BoltStore, err error) {
+	options := boltOptions()
+	options.ReadOnly = readOnly
 	err = guard(func() error { // turns a panic on a damaged file into an error
 		if err := checkBolt(path); err != nil {
 			return err
 		}
-		s, err = boltdb.New(boltdb.Options{Path: path, BoltOptions: boltOptions()})
+		s, err = boltdb.New(boltdb.Options{Path: path, BoltOptions: options})
 		return err
 	})
 	if errors.Is(err, bbolterrors.ErrTimeout) {

@@ -40,7 +40,11 @@ func TestDamagedFilesAreFound(t *testing.T) {
 					dir := filepath.Join(t.TempDir(), "log")
 					check(t, os.CopyFS(dir, os.DirFS(origin)))
 					check(t, os.WriteFile(filepath.Join(dir, name.Name()), damage.data, 0o600))
-					err := examine(dir, last)
+					foreseen := examine(OpenReadOnly, dir, last)
+					err := examine(func(dir string) (*Store, error) { return Open(dir, Options{}) }, dir, last)
+					if (err == nil) != (foreseen == nil) {
+						t.Errorf("%s: the error is %v, but %v if the log is only read", damage.what, err, foreseen)
+					}
 					switch {
 					case errors.Is(err, errChanged):
 						t.Errorf("%s: %v", damage.what, err)
@@ -86,8 +90,8 @@ func damages(t *testing.T, file string) (all []damage) {
 var errChanged = errors.New("changed")
 
 // examine does what a node does at its start.
-func examine(dir string, last uint64) error {
-	s, err := Open(dir, Options{})
+func examine(open func(dir string) (*Store, error), dir string, last uint64) error {
+	s, err := open(dir)
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func Open(dir string, o Options) (*Store, error) {
 	if err := durable.MakeDir(dir); err != nil {
 		return nil, fmt.Errorf("open log: %w", err)
 	}
-	if err := checkListed(dir); err != nil {
+	if err := checkFiles(dir); err != nil {
 		return nil, fmt.Errorf("open log %s: %w", dir, err)
 	}
 	m, err := openMark(dir, o.Bolt)
@@ -53,6 +53,14 @@ func Open(dir string, o Options) (*Store, error) {
 		return nil, fmt.Errorf("open log %s: %w", dir, err)
 	}
 	return s, nil
+}
+
+// checkFiles refuses a log that has lost its list of segments, or its mark, which is the first file to be created.
+func checkFiles(dir string) error {
+	if !exists(dir, markFile) && (exists(dir, boltFile) || exists(dir, segmentsFile) || exists(dir, stableFile)) {
+		return fmt.Errorf("%w: the file %s is missing", ErrCorrupt, markFile)
+	}
+	return checkListed(dir)
 }
 
 // checkListed refuses segments that have entries but no list, because raft-wal would delete them. No crash leaves
@@ -86,8 +94,7 @@ func Files(dir string) (paths []string) {
 	return paths
 }
 
-// openMark opens the mark in dir, or creates it if dir holds no log yet. The mark is the first
-// file that is created in dir. So if there is another file and no mark, the mark was lost.
+// openMark opens the mark in dir, or creates it.
 func openMark(dir string, bolt bool) (*mark, error) {
 	m := &mark{kind: walKind}
 	if bolt {
@@ -95,9 +102,6 @@ func openMark(dir string, bolt bool) (*mark, error) {
 	}
 	path := filepath.Join(dir, markFile)
 	if !exists(path) {
-		if exists(dir, boltFile) || exists(dir, segmentsFile) || exists(dir, stableFile) {
-			return nil, fmt.Errorf("%w: the file %s is missing", ErrCorrupt, markFile)
-		}
 		if err := durable.WriteFile(path, m.encode()); err != nil {
 			return nil, err
 		}
@@ -115,17 +119,17 @@ func openMark(dir string, bolt bool) (*mark, error) {
 	return m, nil
 }
 
-// readMark returns how far the log in dir has reached, or 0 if there is none.
-func readMark(dir string) (index uint64, err error) {
+// readMark returns a copy of the mark in dir. If there is none, its index is 0.
+func readMark(dir string) (*mark, error) {
 	data, err := os.ReadFile(filepath.Join(dir, markFile))
+	m := &mark{file: fileCopy(data)}
 	if errors.Is(err, os.ErrNotExist) {
-		return 0, nil
+		return m, nil
 	}
-	var m mark
-	if err == nil {
-		err = m.decode(bytes.NewReader(data))
+	if err != nil {
+		return nil, err
 	}
-	return m.index, err
+	return m, m.decode(m.file)
 }
 
 // exists reports whether there is a file or directory at the path that elem makes.

@@ -13,6 +13,8 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -137,6 +139,16 @@ func (z *zeroedFS) OpenWriter(dir, name string) (types.WritableFile, error) {
 		return nil, err
 	}
 	return &segmentFile{WritableFile: f, dir: dir}, nil
+}
+
+// segmentName matches the name of a segment: its first index, and its id.
+var segmentName = regexp.MustCompile(`^\d{20}-[\da-f]{16}\.wal$`)
+
+// ListDir implements types.VFS. It lists only segments. raft-wal would call the log corrupt for any other
+// *.wal, such as the "._NAME.wal" in a copy from macOS.
+func (z *zeroedFS) ListDir(dir string) ([]string, error) {
+	names, err := z.VFS.ListDir(dir)
+	return slices.DeleteFunc(names, func(name string) bool { return !segmentName.MatchString(name) }), err
 }
 
 // Delete implements types.VFS. It deletes a segment in the background, without a sync. raft-wal
@@ -286,8 +298,9 @@ func (p privateFS) Create(dir, name string, size uint64) (types.WritableFile, er
 // of the rest, and then JSON. raft-wal's own store for the list is a bbolt file. It has no
 // digest, and waits forever if another process has locked it.
 type segmentList struct {
-	dir   string
-	files types.VFS
+	dir      string
+	files    types.VFS
+	readOnly bool // for OpenReadOnly
 }
 
 func (s *segmentList) read() (types.PersistentState, error) {
@@ -362,6 +375,9 @@ func rewrite(f types.WritableFile) error {
 }
 
 func (s *segmentList) CommitState(state types.PersistentState) error {
+	if s.readOnly {
+		return nil
+	}
 	data, err := json.Marshal(state)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", segmentsFile, err)
@@ -399,8 +415,11 @@ func (s *segmentList) checkLength(info types.SegmentInfo) error {
 	if err != nil {
 		return err
 	}
-	if len(bytes.Trim(data, "\x00")) == 0 && info.SealTime.IsZero() {
-		return os.Truncate(path, int64(info.SizeLimit)) // the process was killed while it created the segment
+	if len(bytes.Trim(data, "\x00")) == 0 && info.SealTime.IsZero() { // the process was killed while it created the segment
+		if s.readOnly {
+			return nil
+		}
+		return os.Truncate(path, int64(info.SizeLimit))
 	}
 	return fmt.Errorf("%w: the file %s has %d bytes of %d", ErrCorrupt, name, stat.Size(), info.SizeLimit)
 }

@@ -51,39 +51,57 @@ var noTerm = []byte("moved")
 // must exist. A damaged file is refused, and so is a missing one if the log in dir has had entries
 // (mark.go), because a node that forgot its vote could vote twice.
 func OpenStable(dir string) (*Stable, error) {
-	s, err := openStable(dir)
-	switch {
-	case errors.Is(err, ErrCorrupt):
-		return nil, fmt.Errorf("open stable store: %w. This node could vote twice in one term: remove it, and add it again with an empty directory", err)
-	case err != nil:
-		return nil, fmt.Errorf("open stable store: %w", err)
+	if err := durable.MakeDir(dir); err != nil {
+		return nil, stableError(err)
 	}
-	return s, nil
+	s, err := openStable(dir, false)
+	return s, stableError(err)
 }
 
-func openStable(dir string) (*Stable, error) {
-	if err := durable.MakeDir(dir); err != nil {
-		return nil, err
+// CheckStable returns the error that OpenStable would, and whether a term is stored. It changes no file.
+func CheckStable(dir string) (hasTerm bool, err error) {
+	s, err := openStable(dir, true)
+	if s == nil {
+		return false, stableError(err)
 	}
-	last, err := readMark(dir)
+	return len(bytes.Trim(s.values[raftKeys[0]], "\x00")) > 0, s.Close()
+}
+
+func stableError(err error) error {
+	switch {
+	case errors.Is(err, ErrCorrupt):
+		return fmt.Errorf("open stable store: %w. This node could vote twice in one term: remove it, and add it again with an empty directory", err)
+	case err != nil:
+		return fmt.Errorf("open stable store: %w", err)
+	}
+	return nil
+}
+
+// openStable returns nil in place of a new file if readOnly is set.
+func openStable(dir string, readOnly bool) (*Stable, error) {
+	m, err := readMark(dir)
 	path := filepath.Join(dir, stableFile)
 	switch {
 	case err != nil:
 	case exists(path):
-		err = checkMetaPages(path) // before openBolt, which commits, and so overwrites a damaged page
-	case last > 0:
+		err = checkMetaPages(path) // before openExistingBolt, which commits, and so overwrites a damaged page
+	case m.index > 0:
 		err = fmt.Errorf("%w: the log has entries, but the file %s beside it is missing", ErrCorrupt, stableFile)
+	case readOnly:
+		return nil, nil
+	default:
+		err = makeBolt(path)
 	}
 	if err != nil {
 		return nil, err
 	}
-	db, err := openBolt(path)
+	db, err := openExistingBolt(path, readOnly)
 	if err != nil {
 		return nil, err
 	}
 	s := &Stable{db: db, values: map[string][]byte{}}
 	err = guard(s.load)
-	if err == nil && last > 0 && s.values[raftKeys[0]] == nil { // raft stores a term before its first entry
+	if err == nil && m.index > 0 && s.values[raftKeys[0]] == nil { // raft stores a term before its first entry
 		err = fmt.Errorf("%w: the log has entries, but %s has no term", ErrCorrupt, stableFile)
 	}
 	if err != nil {

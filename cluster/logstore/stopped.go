@@ -159,7 +159,7 @@ func findSegments(dir string) (found []types.SegmentInfo) {
 	files, _ := os.ReadDir(dir) // the mark shows what is missing
 	for _, f := range files {
 		var info types.SegmentInfo
-		if _, err := fmt.Sscanf(f.Name(), "%d-%x.wal", &info.BaseIndex, &info.ID); err == nil {
+		if _, err := fmt.Sscanf(f.Name(), "%d-%x.wal", &info.BaseIndex, &info.ID); err == nil && segmentName.MatchString(f.Name()) {
 			info.MinIndex = info.BaseIndex
 			found = append(found, info)
 		}

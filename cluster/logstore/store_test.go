@@ -24,12 +24,20 @@ func small(t *testing.T) Options {
 	}
 }
 
+// mustOpen opens a log as a start does: first only for reading, which must show the same end.
 func mustOpen(t *testing.T, dir, kind string, o Options) *Store {
 	t.Helper()
 	o.Bolt = kind == "bolt"
+	readOnly, err := OpenReadOnly(dir)
+	check(t, err)
+	foreseen, err := readOnly.LastIndex()
+	check(t, errors.Join(err, readOnly.Close()))
 	s, err := Open(dir, o)
 	if err != nil {
 		t.Fatal(err)
+	}
+	if last, err := s.LastIndex(); last != foreseen {
+		t.Errorf("the log ends with entry %d (%v), but with %d if it is only read", last, err, foreseen)
 	}
 	return s
 }

@@ -104,10 +104,15 @@ func checkUnused(path, stateDir string) error {
 		case e.Name() == lockName, e.Name() == halfIdentity, e.Name() == "lost+found", strings.HasPrefix(e.Name(), "."):
 		case e.Name() == stateDir && isContent(filepath.Join(path, stateDir)):
 		default:
-			return fmt.Errorf("data directory %s is not empty (it holds %s): a backup is restored into a new one, name it with --data-dir", path, e.Name())
+			return NotEmptyError(path, e.Name())
 		}
 	}
 	return nil
+}
+
+// NotEmptyError refuses a restore into the data directory path, because that has the file name.
+func NotEmptyError(path, name string) error {
+	return fmt.Errorf("data directory %s is not empty (it holds %s): a backup is restored into a new one, name it with --data-dir", path, name)
 }
 
 // isContent reports whether dir is empty, or was filled by a restore. Otherwise it may belong to

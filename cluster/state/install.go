@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -23,6 +24,17 @@ const (
 	storePrefix = "store-"
 )
 
+// ownName matches all that any release creates in a state directory. "whole" is the Fork of a backup, and
+// releases up to 0.2.0 unpacked a snapshot into "received-". A store's number never reaches 8 digits, unlike the
+// date in an operator's copy, store-20260131.
+var ownName = regexp.MustCompile(`^(CURRENT|CURRENT\.tmp|whole|store-\d{6,7}|(sending|received)-\d{6,})$`)
+
+// ForeignNames returns the names in the state directory dir that onced does not write.
+func ForeignNames(dir string) []string {
+	names, _ := defaultDisk().Names(dir) // Open reports a directory that cannot be read
+	return slices.DeleteFunc(names, ownName.MatchString)
+}
+
 // current is the content of the file CURRENT. It names the store in use. A store is a numbered
 // directory with a whole copy of the state.
 type current struct {
@@ -34,7 +46,7 @@ func (s *State) storeDir(number uint64) string {
 	return filepath.Join(s.dir, fmt.Sprintf("%s%06d", storePrefix, number))
 }
 
-// readCurrent reads CURRENT. In a new directory it writes the file, before there is a store.
+// readCurrent reads CURRENT. A new directory has neither that file nor a store, and begins with store 1.
 func (s *State) readCurrent() (c current, err error) {
 	names, _ := s.disk.Names(s.dir)
 	hasStores := slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, storePrefix) })
@@ -43,8 +55,7 @@ func (s *State) readCurrent() (c current, err error) {
 		if hasStores {
 			return c, fmt.Errorf("%w: there are stores, but the file %s is missing", fsm.ErrCorrupt, currentFile)
 		}
-		c.Store = 1
-		return c, s.writeCurrent(c)
+		return current{Store: 1}, nil
 	}
 	if err != nil {
 		return c, err
@@ -68,8 +79,8 @@ func (s *State) writeCurrent(c current) error {
 	return s.disk.WriteFile(filepath.Join(s.dir, currentFile), append(data, '\n'))
 }
 
-// removeLeftovers removes everything but CURRENT and the store that it names. A killed process
-// may have left other stores and copies.
+// removeLeftovers removes the other stores and the copies that a killed process may have left. In a new
+// directory it writes CURRENT, before there is a store.
 func (s *State) removeLeftovers(c current) error {
 	names, err := s.disk.Names(s.dir)
 	if err != nil {
@@ -79,7 +90,7 @@ func (s *State) removeLeftovers(c current) error {
 	var oldStores []string
 	for _, name := range names {
 		switch {
-		case name == currentFile, name == keep:
+		case name == currentFile, name == keep, !ownName.MatchString(name):
 		case strings.HasPrefix(name, storePrefix):
 			oldStores = append(oldStores, name)
 		default:
@@ -88,7 +99,7 @@ func (s *State) removeLeftovers(c current) error {
 			}
 		}
 	}
-	if len(oldStores) == 0 {
+	if len(oldStores) == 0 && slices.Contains(names, currentFile) {
 		return nil
 	}
 	// CURRENT may have been read from the kernel's memory, and not be on disk yet. After a power
@@ -167,23 +178,36 @@ func (s *State) switchTo(next *store, installed uint64) {
 // was installed, and the process was killed before raft removed the old log, CheckLog empties it.
 func (s *State) CheckLog(log raft.LogStore) error {
 	applied := s.applied.Load()
-	index, term := applied.index, applied.term
-	if index == 0 {
-		return nil
-	}
 	s.mu.RLock()
-	justInstalled := s.installed == index // nothing was applied since then
+	end := End{applied.index, applied.term, s.installed}
 	s.mu.RUnlock()
-	wrong, err := mismatch(log, index, term)
+	if replaced, err := end.CheckLog(log); !replaced {
+		return err
+	}
+	return emptyLog(log)
+}
+
+// End is the last log entry that a state contains.
+type End struct {
+	Index, Term uint64
+	installed   uint64 // as in current
+}
+
+// CheckLog is State.CheckLog, but only reports a log that an installed snapshot has replaced.
+func (e End) CheckLog(log raft.LogStore) (replaced bool, err error) {
+	if e.Index == 0 {
+		return false, nil
+	}
+	wrong, err := mismatch(log, e.Index, e.Term)
 	switch {
 	case err != nil:
-		return fmt.Errorf("check log: %w", err)
+		return false, fmt.Errorf("check log: %w", err)
 	case wrong == "":
-		return nil
-	case justInstalled:
-		return emptyLog(log)
+		return false, nil
+	case e.installed == e.Index: // nothing was applied since then
+		return true, nil
 	}
-	return fmt.Errorf("the log does not match the state, which has applied entry %d of term %d: %s. One of them was lost, or replaced by an old copy: put the right one back, or remove this node, and start it in an empty directory with --join", index, term, wrong)
+	return false, fmt.Errorf("the log does not match the state, which has applied entry %d of term %d: %s. One of them was lost, or replaced by an old copy: put the right one back, or remove this node, and start it in an empty directory with --join", e.Index, e.Term, wrong)
 }
 
 // mismatch says why log does not belong to a state that ends with the entry at index. It returns

@@ -65,10 +65,10 @@ func (s *State) InitCluster(configuration raft.Configuration) error {
 		return nil
 	}
 	s.mu.RLock()
-	loaded := s.installed == foundingIndex // Load has stored this
+	installed := s.installed
 	s.mu.RUnlock()
-	if !loaded {
-		return fmt.Errorf("found cluster: %w: the content that was restored is missing", fsm.ErrCorrupt)
+	if err := checkLoaded(installed, s.Meta()); err != nil {
+		return fmt.Errorf("found cluster: %w", err)
 	}
 	entry := fsm.LogEntry{Index: foundingIndex, Term: foundingTerm, Configuration: raft.EncodeConfiguration(configuration)}
 	const asIfFromRaft = true // Applied counts only such entries, and must return 1 from now on
@@ -78,6 +78,15 @@ func (s *State) InitCluster(configuration raft.Configuration) error {
 	}
 	if err != nil {
 		return fmt.Errorf("found cluster: %w", err)
+	}
+	return nil
+}
+
+// checkLoaded returns an error unless Load has made a state that has applied nothing yet. installed is as in
+// current. A new store has the fence 0, and Load leaves at least 1, in every release and for an empty backup too.
+func checkLoaded(installed uint64, meta *fsm.Meta) error {
+	if installed != foundingIndex || meta.Fence == 0 {
+		return fmt.Errorf("%w: the content that was restored is missing: put it back. Otherwise restore the backup again, into an empty directory, or, if the cluster has run since, see \"A disk is lost\" in docs/runbook.md", fsm.ErrCorrupt)
 	}
 	return nil
 }

@@ -8,11 +8,45 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
-	"syscall"
 
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/fsm"
 )
+
+// This file checks a state before Open, and changes nothing.
+
+// ReadEnd returns where the state in dir would end after Open, or the error of Open. restored is set if Load
+// has made the state.
+func ReadEnd(dir string, restored bool) (End, error) {
+	files := &State{dir: dir, disk: defaultDisk()}
+	var meta *fsm.Meta
+	c, err := files.readCurrent()
+	if err == nil {
+		meta, err = readMeta(files.storeDir(c.Store))
+	}
+	if err == nil && restored && meta.AppliedIndex == 0 {
+		err = checkLoaded(c.Installed, meta)
+	}
+	if err != nil {
+		return End{}, fmt.Errorf("open state %s: %w", dir, err)
+	}
+	return End{meta.AppliedIndex, meta.AppliedTerm, c.Installed}, nil
+}
+
+func readMeta(store string) (meta *fsm.Meta, err error) {
+	if _, err := os.ReadDir(store); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	if !hasFiles(store, fsm.ManifestMarker) {
+		return new(fsm.Meta), nil // it opens as a new store
+	}
+	o := StoreOptions{ReadOnly: true, CacheBytes: 1 << 20, OnDamage: func(error) {}} // a read that needs damaged data fails
+	err = withMachine(defaultDisk(), store, o, func(_ Store, m *fsm.Machine) error {
+		meta = m.Meta()
+		return nil
+	})
+	return meta, err
+}
 
 // Preflight returns an error if Open would delete the only copy of some keys. logDir has the node's Raft log.
 //
@@ -29,7 +63,7 @@ func Preflight(dir, logDir string, log *slog.Logger) error {
 	files := &State{dir: dir, disk: defaultDisk()}
 	c, err := files.readCurrent()
 	if err != nil {
-		return nil // Open reports it
+		return nil // ReadEnd reports it
 	}
 	store := files.storeDir(c.Store)
 	damage := fsm.CheckManifest(store)
@@ -41,8 +75,6 @@ func Preflight(dir, logDir string, log *slog.Logger) error {
 	case err == nil:
 		log.Warn("the store's list of files is incomplete, so its missing writes are replayed from the Raft log", "reason", damage)
 		return nil
-	case hasMarker && (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)):
-		return nil // a full disk may have cut the last record off, and Open frees the space that the log needs
 	case fsm.IsEnvironmental(err), errors.Is(err, fsm.ErrLaterRelease):
 		return fmt.Errorf("open state %s: %w", dir, err)
 	default:
@@ -68,7 +100,7 @@ func checkReplay(store string, hasMarker bool, installed uint64, logDir string) 
 	if applied < installed {
 		return fmt.Errorf("the entries up to %d came from a snapshot or a backup", installed)
 	}
-	log, err := logstore.Open(logDir, logstore.Options{})
+	log, err := logstore.OpenReadOnly(logDir)
 	if err != nil {
 		return err
 	}

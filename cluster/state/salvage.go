@@ -50,22 +50,26 @@ func NewFork(source, target, logDir string) (f *Fork, err error) {
 
 // copyFiles makes hard links to the files that never change: Pebble's tables (.sst), the index of keys
 // (.index), and the row files of release 0.1.0 (.rows). It leaves out Pebble's OPTIONS, which a store opens
-// without, and the notes of damage, because a backup checks everything itself.
+// without, and the notes of damage, because a backup checks everything itself. It also leaves out
+// what others keep in source, which may be a link to a whole volume.
 func copyFiles(source, target string) error {
-	return filepath.WalkDir(source, func(path string, e fs.DirEntry, err error) error {
+	return filepath.WalkDir(source+"/", func(path string, e fs.DirEntry, err error) error { // the slash follows a link
 		if err != nil {
 			return err
-		}
-		if path == target {
-			return fs.SkipDir
 		}
 		name, err := filepath.Rel(source, path)
 		if err != nil {
 			return err
 		}
+		foreign := name != "." && !ownName.MatchString(name)
+		if filepath.Dir(name) != "." {
+			foreign = e.IsDir() // a store has only files
+		}
 		into := filepath.Join(target, name)
 		switch {
-		case e.Name() == damagedFile, e.Name() == reportFile, strings.HasPrefix(e.Name(), "OPTIONS-"):
+		case path == target, foreign && e.IsDir():
+			return fs.SkipDir
+		case foreign, e.Name() == damagedFile, e.Name() == reportFile, strings.HasPrefix(e.Name(), "OPTIONS-"):
 			return nil
 		case e.IsDir():
 			return os.MkdirAll(into, 0o700)

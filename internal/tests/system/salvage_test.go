@@ -119,12 +119,12 @@ func orFatal(t *testing.T, errs ...error) {
 	}
 }
 
-// versions returns the size and the time of the last write of each file in dir. The file "lock" gets neither,
-// because each process writes its id there.
+// versions returns the size and the time of the last write of each file in dir. It leaves out the locks,
+// which each process writes.
 func versions(t *testing.T, dir string) map[string]string {
-	all := map[string]string{filepath.Join(dir, "lock"): ""}
+	all := map[string]string{}
 	orFatal(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
-		if err == nil && !info.IsDir() && info.Name() != "lock" {
+		if err == nil && !info.IsDir() && !strings.EqualFold(info.Name(), "lock") {
 			all[path] = fmt.Sprint(info.Size(), info.ModTime().UnixNano())
 		}
 		return err
@@ -132,9 +132,10 @@ func versions(t *testing.T, dir string) map[string]string {
 	return all
 }
 
-// damageEachKind removes, truncates and flips a bit in a file of each kind, and puts it back each time.
+// damageEachKind removes, truncates and flips a bit in a file of each kind, and puts it back each time. It also
+// removes each directory.
 func damageEachKind(t *testing.T, random *rand.Rand, dir string, writes []*acknowledged) {
-	kinds := map[string][]string{}
+	kinds := map[string][]string{"lock": files(t, dir, "lock"), "LOCK": files(t, dir, "state/store-*/LOCK")}
 	for _, path := range slices.Sorted(maps.Keys(versions(t, dir))) {
 		kind := regexp.MustCompile(`[-.]?\d[-\da-f]*`).ReplaceAllString(filepath.Base(path), "")
 		kind = strings.TrimSuffix(kind, ".MANIFEST")
@@ -146,6 +147,15 @@ func damageEachKind(t *testing.T, random *rand.Rand, dir string, writes []*ackno
 	kinds["MANIFEST"] = []string{slices.Max(kinds["MANIFEST"])} // the one in use
 	if len(kinds["large.sst"]) < 2 {
 		t.Fatalf("the files are %v", kinds)
+	}
+	for _, name := range []string{"raft", "state", "state/store-000001"} {
+		t.Run(filepath.Base(name)+" removed", func(t *testing.T) {
+			path, away := filepath.Join(dir, name), filepath.Join(t.TempDir(), "away")
+			orFatal(t, os.Rename(path, away))
+			defer func() { orFatal(t, os.Rename(away, path)) }()
+			backup, said := backUpTwice(t, dir)
+			checkStarts(t, dir, backup, said, writes)
+		})
 	}
 	essentialTables := map[string]bool{}
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
@@ -171,12 +181,12 @@ func damageEachKind(t *testing.T, random *rand.Rand, dir string, writes []*ackno
 				}
 				backup, said := backUpTwice(t, dir)
 				t.Logf("%s, byte %d of %d: %s", filepath.Base(path), at, len(content), said)
+				checkStarts(t, dir, backup, said, writes)
 				if backup != "" {
 					if said != "" && !regexp.MustCompile(`sst|wal|log.db|mark|MANIFEST`).MatchString(kind) {
 						t.Error("the backup does not need this file, but is partial")
 					}
 					checkRestored(t, backup, said, writes)
-					checkSavedAfterStart(t, dir, said, writes)
 					return
 				}
 				// The runbook lists these files.
@@ -193,32 +203,66 @@ func damageEachKind(t *testing.T, random *rand.Rand, dir string, writes []*ackno
 	}
 }
 
-// checkSavedAfterStart starts a node on a copy of dir, as systemd would, and checks that a backup then loses no
-// more than the one that said saidBefore.
-func checkSavedAfterStart(t *testing.T, dir, saidBefore string, writes []*acknowledged) {
+// checkStarts starts a node on a copy of dir, as systemd would. Files of others must survive. If the node refuses,
+// it must do so twice, and change neither a file nor the verdict of a backup. Otherwise a backup must lose no more
+// than before.
+func checkStarts(t *testing.T, dir, backupBefore, saidBefore string, writes []*acknowledged) {
 	c := newProcesses(t, 1)
 	c.binary = smallGenerations
 	node := c.nodes[0]
 	orFatal(t, os.CopyFS(node.Dir, os.DirFS(dir)))
-	c.start(0)
-	eventually.True(t, "the node to serve, report damage or exit", func() bool {
-		return !node.Up() || c.ready(0) || strings.Contains(node.Log.String(), "is damaged")
-	})
-	node.Kill()
-	backup, said, err := operate(t, nil, "backup", "--data-dir", node.Dir, "-")
-	if backup == "" || err != nil && saidBefore == "" {
-		t.Fatalf("after a start, the backup says: %s", said)
+	for _, name := range []string{"notes", "raft/._copy.wal", "state/monday.backup", "state/store-000001.tar", "state/store-000001/my.index", "state/store-000001/MANIFEST.back"} {
+		path := filepath.Join(node.Dir, name)
+		if _, err := os.Stat(filepath.Dir(path)); err != nil {
+			continue // the damage has removed it
+		}
+		orFatal(t, os.WriteFile(path, []byte(name), 0o600))
+		defer func() {
+			if content, err := os.ReadFile(path); string(content) != name {
+				t.Errorf("%s has not survived: %v", name, err)
+			}
+		}()
 	}
-	checkRestored(t, backup, saidBefore, writes)
+	refuses := func() bool {
+		said := c.startAgain(0)
+		defer node.Kill()
+		eventually.True(t, "the node to serve, report damage or exit", func() bool {
+			return !node.Up() || c.ready(0) || strings.Contains(said(), "store is damaged")
+		})
+		// A node that meets damage while it reads its keys has accepted the directory: it notes that, and comes back as a voter.
+		notes, _ := fs.Glob(os.DirFS(node.Dir), "state/store-*/DAMAGE*")
+		return !node.Up() && len(notes) == 0
+	}
+	before := versions(t, node.Dir)
+	refused := refuses()
+	if refused && !refuses() {
+		t.Error("only the first start is refused")
+	}
+	backup, said, err := operate(t, nil, "backup", "--data-dir", node.Dir, "-")
+	switch {
+	case refused:
+		if after := versions(t, node.Dir); !maps.Equal(before, after) {
+			t.Errorf("a refused start has changed the files from %v to %v", before, after)
+		}
+		if said = strings.ReplaceAll(backupProgress.ReplaceAllString(said, ""), node.Dir, dir); said != saidBefore {
+			t.Errorf("after two refused starts, the backup says: %s", said)
+		}
+	case backupBefore == "":
+	case backup == "" || err != nil && saidBefore == "":
+		t.Errorf("after a start, the backup says: %s", said)
+	default:
+		checkRestored(t, backup, saidBefore, writes)
+	}
 }
+
+var backupProgress = regexp.MustCompile(`(Checking the keys|Reading the backup).*\n`)
 
 // backUpTwice checks that a backup changes no file, and that a second one has the same result.
 func backUpTwice(t *testing.T, dir string) (backup, said string) {
 	before := versions(t, dir)
 	backup, said, err := operate(t, nil, "backup", "--data-dir", dir, "-")
 	again, saidAgain, _ := operate(t, nil, "backup", "--data-dir", dir, "-")
-	progress := regexp.MustCompile(`(Checking the keys|Reading the backup).*\n`)
-	said, saidAgain = progress.ReplaceAllString(said, ""), progress.ReplaceAllString(saidAgain, "")
+	said, saidAgain = backupProgress.ReplaceAllString(said, ""), backupProgress.ReplaceAllString(saidAgain, "")
 	summary := regexp.MustCompile(`"index":\d+|"records":{.*?}`) // in the head of a backup
 	if said != saidAgain || !slices.Equal(summary.FindAllString(backup, 2), summary.FindAllString(again, 2)) {
 		t.Errorf("the second backup differs, and says: %s", saidAgain)

@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"context"
+	"log/slog"
 	"net"
 
 	"github.com/hashicorp/go-hclog"
@@ -30,6 +31,9 @@ func (pl platform) Dir(nodeID string) (*peer.Dir, error) {
 	pl.mu.Unlock()
 	return peer.NewDir(pl.process.host.name, nodeID, saved, pl.disk)
 }
+
+// Preflight implements cluster.Platform. The node makes the same checks when it opens the simulated stores.
+func (platform) Preflight(string, bool, *slog.Logger) error { return nil }
 
 // State implements cluster.Platform.
 func (pl platform) State(o state.Options) (*state.State, error) {
