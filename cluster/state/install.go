@@ -204,11 +204,15 @@ func (e End) CheckLog(log raft.LogStore) (replaced bool, err error) {
 		return false, fmt.Errorf("check log: %w", err)
 	case wrong == "":
 		return false, nil
-	case e.installed == e.Index: // nothing was applied since then
+	case e.installed == e.Index && wrong != beginsTooLate: // nothing was applied since then
 		return true, nil
 	}
 	return false, fmt.Errorf("the log does not match the state, which has applied entry %d of term %d: %s. One of them was lost, or replaced by an old copy: put the right one back, or remove this node, and start it in an empty directory with --join", e.Index, e.Term, wrong)
 }
+
+// beginsTooLate is the mismatch that no installation leaves. If the state ends with entry 50, and the log begins
+// with entry 80, the state had reached entry 79 when the log was trimmed. So it is an old copy.
+const beginsTooLate = "the log lacks the entry after it"
 
 // mismatch says why log does not belong to a state that ends with the entry at index. It returns
 // "" if it does.
@@ -232,7 +236,7 @@ func mismatch(log raft.LogStore, index, term uint64) (string, error) {
 	}
 	// The entry was compacted away. Then the next one must be there.
 	if err = log.GetLog(index+1, &entry); errors.Is(err, raft.ErrLogNotFound) {
-		return "the log lacks the entry after it", nil
+		return beginsTooLate, nil
 	}
 	return "", err
 }

@@ -321,6 +321,7 @@ func TestLogMustGoWithTheState(t *testing.T) {
 		"installed, and the log not yet emptied":  {installed, []span{{1, 20, 1}}, "", 0},
 		"installed over a log of another term":    {installed, []span{{1, 60, 9}}, "", 0},
 		"installed, and the log has gone on":      {installed, []span{{51, 60, 1}}, "", 60},
+		"installed, and the log begins too late":  {installed, []span{{52, 60, 1}}, "lacks the entry after it", 60},
 		"installed over a log that reaches it":    {installed, []span{{1, 60, 1}}, "", 60},
 		"installed, gone on, and the log is lost": {moved, nil, "ends with entry 0", 0},
 		"installed and gone on, behind a gap":     {moved, []span{{1, 20, 1}, {51, 60, 1}}, "", 60},
