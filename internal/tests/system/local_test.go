@@ -130,6 +130,20 @@ scripts/cluster logs
 	}
 }
 
+func TestAWipeRemovesOnlyWhatTheScriptWrites(t *testing.T) {
+	t.Parallel()
+	printed := pasteLocally(t, []pasted{{commands: `
+mkdir -p "$ONCED_CLUSTER_DIR"/{n1,n1.bak,g1}
+touch "$ONCED_CLUSTER_DIR"/{n1,g1,my}.log
+echo "$ONCED_HTTP_BASE $ONCED_RAFT_BASE $ONCED_GATEWAY_BASE" >"$ONCED_CLUSTER_DIR/ports"
+scripts/cluster down --wipe >/dev/null
+ls "$ONCED_CLUSTER_DIR"
+`}})[0]
+	if left := strings.Fields(printed); !slices.Equal(left, []string{"g1", "my.log", "n1.bak"}) {
+		t.Errorf("the files are %q", left)
+	}
+}
+
 // copyOfScripts returns a copy of the directory scripts.
 func copyOfScripts(t *testing.T) string {
 	dir := filepath.Join(t.TempDir(), "scripts")

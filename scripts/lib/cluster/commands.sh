@@ -26,7 +26,8 @@ down() {
       say "Nothing was removed: $dir has no cluster of this script."
       return
     fi
-    for n in "${nodes[@]}" "${gateways[@]}"; do rm -rf "${dir:?}/$n" "$dir/$n.log" "$dir/$n.pid"; done
+    for n in "${nodes[@]}"; do rm -rf "${dir:?}/$n"; done
+    for n in "${nodes[@]}" "${gateways[@]}"; do rm -f "$dir/$n.log" "$dir/$n.pid"; done
     rm -f "$dir/ports" "$dir/settings" "$dir/balancer.log" "$file" "$dir/ca.pem" "$dir/example.token"
     rmdir "$dir" 2>/dev/null || true
     say "Removed the data in $dir."
