@@ -50,6 +50,7 @@ type request struct {
 	avoid  string        // the URL of a node to ask after the others, or ""
 	hangs  int           // how many tries were given up because their node hung
 	closes bool          // its connection is closed after the response
+	dials  bool          // its try has spent its time on getting a connection (watchDial)
 	lane   lane          // where it queues for a slot (slots.go)
 	free   func()        // frees its slot; nil if it has none
 	sentAt time.Time     // when it left the queue: a lease that it gets begins no sooner
@@ -248,6 +249,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	}
 	began := time.Now()
+	q.dials = false
 	a, failed := c.sendAuthorized(tryCtx, n, q)
 	if failed == errNeedsSlot {
 		return failed
@@ -260,7 +262,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		if context.Cause(tryCtx) == errHangs {
 			q.hangs++
 		}
-		if context.Cause(tryCtx) == errHangs || tryCtx.Err() == context.DeadlineExceeded {
+		if context.Cause(tryCtx) == errHangs || tryCtx.Err() == context.DeadlineExceeded && !q.dials {
 			c.reconnectAfterSilence(began)
 		}
 		if ctx.Err() == nil { // if the caller's context has ended, the node is not to blame
@@ -318,7 +320,7 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 	if len(q.query) > 0 {
 		target += "?" + q.query.Encode()
 	}
-	req, err := http.NewRequestWithContext(ctx, q.method, target, bytes.NewReader(q.body))
+	req, err := http.NewRequestWithContext(c.watchDial(ctx, q), q.method, target, bytes.NewReader(q.body))
 	if err != nil {
 		return nil, badArgument(fmt.Errorf("the request cannot be built: %w", err))
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"strings"
 	"time"
 
@@ -20,7 +21,7 @@ var dialNode = (&net.Dialer{KeepAlive: 15 * time.Second}).DialContext
 // These remember each node's IP addresses, for when its name cannot be looked up. Docker gives the
 // address of a removed container to the next one, which may belong to another cluster. Only TLS would
 // notice that, so without TLS an address ends with its name.
-var tlsAddresses, plainAddresses = &hosts.Cache{}, &hosts.Cache{Unproven: true}
+var tlsAddresses, plainAddresses = &hosts.Cache{}, &hosts.Cache{Unproven: true, Patient: true}
 
 // newNode returns the node with the URL base. Its requests follow no redirects: a write must not go
 // to a server that we did not choose.
@@ -68,6 +69,21 @@ func (c *Client) reconnectAfterRefusal(n *node, q *request) {
 	} else {
 		q.closes = true
 	}
+}
+
+// watchDial sets q.dials, and returns a context whose request clears it if it gets a connection promptly.
+//
+// A try that times out over a dial must not close the idle connections, as that also cancels dials. With
+// deadlines of 400 ms and handshakes of 600 ms, the second call needs the connection that the first began.
+func (c *Client) watchDial(ctx context.Context, q *request) context.Context {
+	if !c.ownsConnections {
+		return ctx
+	}
+	began := time.Now()
+	q.dials = true
+	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GotConn: func(httptrace.GotConnInfo) { q.dials = time.Since(began) >= shortestTry },
+	})
 }
 
 // reconnectAfterSilence follows a try that has had no response since began. A NAT or firewall may have

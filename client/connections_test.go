@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"net"
@@ -93,6 +94,24 @@ func TestForgottenConnectionsCostOneTry(t *testing.T) {
 	})
 }
 
+func TestAHandshakeOutlivesTheDeadlineOfItsCall(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		s := virtual.NewUnstartedServer(t, proxyToNode(t))
+		s.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			time.Sleep(600 * time.Millisecond)
+			return nil, nil
+		}}
+		s.StartTLS()
+		roots := x509.NewCertPool()
+		roots.AddCert(s.Certificate())
+		c := dial(t, []string{s.URL}, func(cfg *client.Config) { cfg.RootCAs = roots })
+		if first, second := listWithin(c, 400*time.Millisecond), listWithin(c, 400*time.Millisecond); first == nil || second != nil {
+			t.Errorf("the first call: %v, the second: %v", first, second)
+		}
+		time.Sleep(time.Second) // the second handshake ends
+	})
+}
+
 func TestOnlyTLSKeepsTheAddressOfANameThatIsGone(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		for _, secure := range []bool{false, true} {
@@ -109,6 +128,7 @@ func TestOnlyTLSKeepsTheAddressOfANameThatIsGone(t *testing.T) {
 			var failure atomic.Pointer[net.DNSError]
 			c.SetLookup(func(context.Context, string) ([]string, error) {
 				if err := failure.Load(); err != nil {
+					time.Sleep(30 * time.Millisecond) // the name server asks another one
 					return nil, err
 				}
 				return []string{"127.0.0.1"}, nil
@@ -120,6 +140,7 @@ func TestOnlyTLSKeepsTheAddressOfANameThatIsGone(t *testing.T) {
 				if _, noAddress := errors.AsType[*net.DNSError](err); noAddress != (!secure && dns != nil && dns.IsNotFound) {
 					t.Errorf("TLS %t, the name server says %v: %v", secure, dns, err)
 				}
+				time.Sleep(time.Second) // the look-up ends
 			}
 		}
 	})

@@ -12,6 +12,6 @@ func (c *Client) SetSlots(perLane, spare int) { c.slots = newSlots(perLane, spar
 // SetLookup replaces the name server. Call it before the first call.
 func (c *Client) SetLookup(lookup func(context.Context, string) ([]string, error)) {
 	for _, n := range c.nodes {
-		n.addresses = &hosts.Cache{Unproven: n.addresses.Unproven, Lookup: lookup}
+		n.addresses = &hosts.Cache{Unproven: n.addresses.Unproven, Patient: n.addresses.Patient, Lookup: lookup}
 	}
 }

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import dns from "node:dns";
 import http from "node:http";
 import { Readable } from "node:stream";
+import timers from "node:timers/promises";
 import { Onced } from "onced";
 
 const node = process.argv[2];
@@ -17,13 +18,16 @@ for (const body of [Readable.from("{}"), Buffer.from("{}"), new Blob(["{}"])]) a
 
 // A name is removed. The clock stands still, so the name server is prompt.
 const named = new Onced({ nodes: [node.replace("127.0.0.1", "n1.test")], timeout: "0s" });
-let removed = 0;
+let removed = false;
+const sleep = timers.setTimeout;
+timers.setTimeout = (delay, ...more) => sleep(delay === 250 ? 60_000 : delay, ...more); // the whole wait, also on a slow machine
 performance.now = () => 0;
 dns.promises.lookup = async (name) => {
   if (!removed) return [{ address: "127.0.0.1", family: 4 }];
+  await sleep(30); // the name server asks another one
   throw Object.assign(new Error(`no such host: ${name}`), { code: "ENOTFOUND" });
 };
 const tryOnce = () => named.createResource(1).then(() => "created", String);
 await tryOnce();
-// A connection waits only 10 ms for the look-up, so the first ones may still use the address.
-for (removed = 1; !(await tryOnce()).includes("no such host"); removed++) assert.ok(removed < 50, "the address is still used");
+removed = true;
+assert.match(await tryOnce(), /no such host/);

@@ -6,6 +6,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 import unittest
 import urllib.request
 from unittest import mock
@@ -55,15 +56,20 @@ class Surroundings(unittest.TestCase):
                     child.wait(30)
 
     def test_removed_name_loses_its_address(self):
+        for code in socket.EAI_NONAME, socket.EAI_NODATA:
+            self.remove_name(code)
+
+    def remove_name(self, code):
         names, real = {"n1.test", "127.0.0.1"}, socket.getaddrinfo
 
         def look_up(name, *more, **options):
             if name not in names:
-                raise socket.gaierror(socket.EAI_NONAME, "no such host")
+                time.sleep(0.03)  # the name server asks another one
+                raise socket.gaierror(code, "no such host")
             return real("127.0.0.1", *more, **options)
 
         named = Onced([node.replace("127.0.0.1", "n1.test")])
-        with mock.patch("socket.getaddrinfo", look_up), mock.patch.multiple("onced._hosts", _SHORT_WAIT=60, _PROMPT_WITHIN=60):
+        with mock.patch("socket.getaddrinfo", look_up), mock.patch.multiple("onced._hosts", _WAIT=60, _PROMPT_WITHIN=60):
             named.create_resource(1)
             names.remove("n1.test")
             named._cluster._timeout = 0

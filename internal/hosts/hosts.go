@@ -33,6 +33,9 @@ type Cache struct {
 	// Unproven is for connections that do not authenticate the server. A stale address may then lead
 	// to a stranger. So a prompt answer "no such host" drops the addresses at once.
 	Unproven bool
+	// Patient gives every look-up the whole Wait, never only 10 ms. A "no such host" that takes 30 ms
+	// then stops the dial, but a silent name server costs 250 ms for each look-up.
+	Patient bool
 
 	mu    sync.Mutex
 	names map[string]*name
@@ -76,7 +79,7 @@ func (c *Cache) LookupHost(ctx context.Context, host string) ([]string, error) {
 	var late <-chan time.Time
 	if len(n.addrs) > 0 {
 		wait := cmp.Or(c.Wait, defaultWait)
-		if time.Since(n.foundAt) < freshFor || n.err != nil {
+		if !c.Patient && (time.Since(n.foundAt) < freshFor || n.err != nil) {
 			wait = min(wait, freshWait)
 		}
 		late = time.After(wait - time.Since(n.startedAt))

@@ -24,7 +24,8 @@ const promptWithin = 1_000;
  * slow, the last addresses are used, and the look-up goes on in the background.
  *
  * An `unproven` host shows no certificate, so its last address may lead to another cluster: Docker gives
- * a dead container's address to the next one. A prompt "no such host" drops its addresses at once.
+ * a dead container's address to the next one. A prompt "no such host" drops its addresses at once, and
+ * each look-up gets the whole `wait`, as that response often takes longer than `shortWait`.
  */
 export class Host {
   #addresses: dns.LookupAddress[] = [];
@@ -59,7 +60,7 @@ export class Host {
     const startedAt = performance.now();
     this.#last = { name, options, startedAt };
     return (this.#inFlight = {
-      late: sleep(startedAt < this.#shortWaitUntil ? shortWait : wait, undefined, { ref: false }),
+      late: sleep(!this.unproven && startedAt < this.#shortWaitUntil ? shortWait : wait, undefined, { ref: false }),
       done: this.#lookUp(name, options, startedAt).finally(() => (this.#inFlight = undefined)),
     });
   }

@@ -20,6 +20,8 @@ _SHORT_WAIT, _FRESH_FOR = 0.01, 15.0
 _KEEP_MISSING = 60.0
 # A look-up that takes less than this has lost no packet.
 _PROMPT_WITHIN = 1.0
+# EAI_NODATA is for a name without an address. FreeBSD does not define it.
+_NO_SUCH_HOST = socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)
 
 
 class Host:
@@ -29,7 +31,8 @@ class Host:
     is slow, the last addresses are used, and the look-up goes on in a thread.
 
     An `unproven` host shows no certificate, so its last address may lead to another cluster: Docker gives
-    a dead container's address to the next one. A prompt "no such host" drops its addresses at once.
+    a dead container's address to the next one. A prompt "no such host" drops its addresses at once, and
+    each look-up gets the whole _WAIT, as that response often takes longer than _SHORT_WAIT.
     """
 
     def __init__(self, name: str, port: int, *, unproven: bool = False) -> None:
@@ -62,7 +65,7 @@ class Host:
             except RuntimeError:  # the interpreter is shutting down
                 return known
             now = time.monotonic()
-            self._lookup, self._late_at = lookup, now + (_SHORT_WAIT if now < self._short_wait_until else _WAIT)
+            self._lookup, self._late_at = lookup, now + (_SHORT_WAIT if now < self._short_wait_until and not self._unproven else _WAIT)
         lookup.join(max(0.0, self._late_at - time.monotonic()))
         return self._addresses or self._look_up()
 
@@ -79,7 +82,7 @@ class Host:
         except OSError as error:
             self._short_wait_until = math.inf
             since = self._missing_since
-            if error.errno != socket.EAI_NONAME or not _is_missing_in_each_domain(self._name):
+            if error.errno not in _NO_SUCH_HOST or not _is_missing_in_each_domain(self._name):
                 self._missing_since = None
             elif self._unproven and time.monotonic() - started < _PROMPT_WITHIN:
                 self._addresses = []
