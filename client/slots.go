@@ -12,16 +12,16 @@ import (
 // full, and renewals would wait at the leader behind 3,000 creates.
 //
 // Each kind of call queues in a lane of its own, so a renewal never waits behind a create. A call
-// keeps its slot through its retries. But behind one balancer address, a node that hangs would collect
-// all slots. So a call that is overdue trades its slot for a spare one, of which all lanes share 448:
+// keeps its slot through its retries. But a distant cluster, or a hung node behind a balancer, would
+// collect all slots. So a call that is overdue trades its slot for a spare one, of which all lanes share 448:
 //
-//	   0 ms   1,000 gets begin: 64 are sent, and get no response
-//	 250 ms   they are overdue, and the next 64 are sent
-//	1750 ms   512 are in flight, and the others wait for one to end. Renewals still have their 64 slots
+//	  0 ms   1,000 gets begin: 64 are sent, and get no response
+//	 50 ms   they are overdue, and the next 64 are sent
+//	350 ms   512 are in flight, and the others wait for one to end. Renewals still have their 64 slots
 
 const (
 	slotsPerLane, spareSlots = 64, 448
-	overdueAfter             = 250 * time.Millisecond
+	overdueAfter             = 50 * time.Millisecond
 	// pollAfter is how long a claim queues for waitLane. Then it asks without waiting, as its key may
 	// be free by now, while the calls in waitLane may be waiting for its caller.
 	pollAfter = time.Second
@@ -52,16 +52,37 @@ func newSlots(perLane, spare int) (s slots) {
 	return s
 }
 
-// take waits for a slot, and returns the function that frees it. It returns nil if ctx ends first.
-func (s *slots) take(ctx context.Context, l lane) (free func()) {
+// enter takes a slot of l, unless the time to queue ends first.
+//
+// Under a steady overload, each call's turn would come just before its deadline, and all would fail. So
+// new work leaves the queue while there is still time for a response: after 29 s of 30 s, or 0.5 s of 1 s.
+func (s *slots) enter(ctx context.Context, l lane) bool {
+	sendBy, _ := ctx.Deadline()
 	select {
 	case s.lanes[l] <- struct{}{}:
-	case <-ctx.Done():
-		return nil
+	default:
+		if l == resourceLane || l == claimLane {
+			sendBy = sendBy.Add(-min(answerMargin, time.Until(sendBy)/2))
+		}
+		queueing, cancel := context.WithDeadline(ctx, sendBy)
+		defer cancel()
+		select {
+		case s.lanes[l] <- struct{}{}:
+		case <-queueing.Done():
+			return false
+		}
 	}
-	// A burst shares its deadline, so a call ahead may have timed out just before ctx does.
-	if deadline, _ := ctx.Deadline(); ctx.Err() != nil || !time.Now().Before(deadline) {
+	// A burst shares its deadline, so a call ahead may have timed out just before this one does.
+	if ctx.Err() != nil || !time.Now().Before(sendBy) {
 		<-s.lanes[l]
+		return false
+	}
+	return true
+}
+
+// take waits for a slot, and returns the function that frees it. It returns nil if none is free in time.
+func (s *slots) take(ctx context.Context, l lane) (free func()) {
+	if !s.enter(ctx, l) {
 		return nil
 	}
 	if l == waitLane {
@@ -91,7 +112,7 @@ var errNeedsSlot = new(Error)
 
 func (c *Client) lacksSlot(q *request) bool { return c.ownsConnections && q.free == nil }
 
-// admit waits for a slot for q. It returns false if ctx, which has a deadline, ends first.
+// admit waits for a slot for q. It returns false if none is free in time. ctx must have a deadline.
 func (c *Client) admit(ctx context.Context, q *request) bool {
 	if ctx.Value(underLeaseKey{}) != nil {
 		q.lane = outcomeLane
@@ -137,7 +158,7 @@ func (c *Client) noteTry(ctx context.Context, e *Error) {
 	}
 }
 
-// notSent returns the error of a call whose ctx has ended in the queue.
+// notSent returns the error of a call that has left the queue without a slot.
 func (c *Client) notSent(ctx context.Context) *Error {
 	why := ": start fewer calls at once, or raise the timeout"
 	if earlier := c.lastFailure.Load(); earlier != nil {

@@ -102,6 +102,72 @@ func TestOverdueCallsGiveUpTheirSlotsUpToALimit(t *testing.T) {
 	})
 }
 
+func TestACallIsOverdueAfter50Milliseconds(t *testing.T) {
+	withOneSlot(t, map[string]time.Duration{"/resources/a": time.Second}, func(t *testing.T, n *narrow) {
+		n.c.SetSlots(1, 1)
+		n.beginGet("a")
+		n.beginGet("b")
+		time.Sleep(45 * time.Millisecond)
+		n.saw("a")
+		time.Sleep(10 * time.Millisecond)
+		n.saw("a", "b")
+	})
+}
+
+func TestQueuedWorkIsSentOnlyWithTimeForItsResponse(t *testing.T) {
+	const ms = time.Millisecond
+	withOneSlot(t, map[string]time.Duration{"/resources/400ms": 400 * ms, "/resources/4s": 4000 * ms}, func(t *testing.T, n *narrow) {
+		for _, call := range []struct {
+			behind  string
+			timeout time.Duration
+			want    error
+		}{
+			{"400ms", 750 * ms, client.ErrUnavailable}, {"400ms", 850 * ms, client.ErrNotFound},
+			{"4s", 4950 * ms, client.ErrUnavailable}, {"4s", 5050 * ms, client.ErrNotFound},
+		} {
+			n.beginGet(call.behind)
+			ctx, cancel := context.WithTimeout(n.ctx, call.timeout)
+			if _, err := n.c.GetResource(ctx, "b"); !errors.Is(err, call.want) {
+				t.Errorf("%+v: %v", call, err)
+			}
+			cancel()
+			n.running.Wait()
+		}
+		n.saw("400ms", "400ms", "b", "4s", "4s", "b")
+	})
+}
+
+// Responses take 200 ms, so 2 slots for claims and half of 4 spare ones serve 20 jobs a second.
+func TestTwiceTheLoadKeepsTheRateAndBlocksNoKey(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c := dial(t, []string{inFront(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			response := httptest.NewRecorder()
+			next.ServeHTTP(response, r)
+			time.Sleep(200 * time.Millisecond)
+			w.WriteHeader(response.Code)
+			_, _ = io.Copy(w, response.Body)
+		})})
+		c.SetSlots(2, 4)
+		var all sync.WaitGroup
+		var done atomic.Int64
+		for i := range 5 * 40 {
+			time.Sleep(time.Second / 40)
+			all.Go(func() {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				if err := c.Do(ctx, fmt.Sprint(i), returning(nil)); err == nil {
+					done.Add(1)
+				} else if !strings.Contains(err.Error(), "was not sent") {
+					t.Errorf("job %d may have claimed its key: %v", i, err)
+				}
+			})
+		}
+		if all.Wait(); done.Load() < 5*20 {
+			t.Errorf("%d jobs were done in 5 s", done.Load())
+		}
+	})
+}
+
 func TestATimeoutIncludesTheQueue(t *testing.T) {
 	withOneSlot(t, map[string]time.Duration{"/resources/a": 20 * time.Second}, func(t *testing.T, n *narrow) {
 		began := time.Now()

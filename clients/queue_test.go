@@ -26,6 +26,7 @@ func testQueue(t *testing.T, c *cluster, l language) {
 	testWaitingClaims(t, c, narrow)
 	if l.name != "asyncio" {
 		testTurns(t, c, l)
+		l.run(t, "slots")
 	}
 }
 

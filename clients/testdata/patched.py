@@ -14,9 +14,18 @@ with contextlib.ExitStack() as stack:
         from gevent import monkey
 
         monkey.patch_all(thread=tool == "gevent", select=tool == "gevent")
-    from onced import Onced, _cluster
+    from onced import Onced, _cluster, _slots
 
     _cluster.NODE_TIMEOUT = 3600  # so that no retry hides a request that was never sent
     onced = Onced(nodes, timeout="1h")
     for n in range(6):
         assert onced.once(onced.create_resource(n).id, lambda _: n) == n
+    if tool == "gevent":  # killed calls leave no slot taken
+        import gevent
+
+        _slots._RESOURCE_SLOTS = _slots._MOST_IN_FLIGHT = 1
+        onced = Onced(nodes)
+        batch = [gevent.spawn(onced.create_resource, n) for n in range(10)]
+        gevent.wait(batch, count=1)
+        gevent.killall(batch[::-1])  # those in the queue first
+        onced.create_resource(1)

@@ -28,7 +28,7 @@ class Paused(Onced):
 
     async def queue(self, count):
         calls = [asyncio.create_task(self.create_resource_async(n)) for n in range(count)]
-        while not self.begun or self._cluster._slots()._lanes["resource"].full_at < 0:
+        while not self.begun or len(self._cluster._slots()._waiting) < count - 1:
             await asyncio.sleep(0.01)
         return calls
 
@@ -51,6 +51,22 @@ class Turns(unittest.IsolatedAsyncioTestCase):
             calls = await onced.queue(8)
             onced.go.set()
             await asyncio.gather(*calls)
+
+    async def test_other_calls_pass_an_async_batch(self):
+        onced = Paused()
+        calls = await onced.queue(2)
+        onced.once("python-beside-a-batch", lambda _: onced.delete_resource("nobody"))
+        onced.go.set()
+        await asyncio.gather(*calls)
+
+    async def test_blocked_event_loop_uses_up_no_timeout(self):
+        onced, blocked = Onced(sys.argv[1:], timeout="1h"), []
+
+        async def block_for_two_hours():
+            blocked.append(7200)
+
+        with mock.patch("time.monotonic", lambda now=time.monotonic: now() + sum(blocked)):
+            await asyncio.gather(*(onced.once_async(f"python-late-{n}", str) for n in range(2)), block_for_two_hours())
 
     async def test_call_with_a_free_slot_is_sent(self):
         try:

@@ -1,13 +1,14 @@
 import * as http from "node:http";
 import * as https from "node:https";
 import { setTimeout as sleep } from "node:timers/promises";
+import { createSecureContext, type SecureContext } from "node:tls";
 import { urlToHttpOptions } from "node:url";
 import { type Config, duration, parseNode, parseToken, readCertificates, readToken, refuseUnknown, warnIfPlainText } from "./config.js";
 import { errorOf, notSent, OncedError, refusal, wrongAddress } from "./errors.js";
 import { Failures } from "./failures.js";
 import { Pulse, shortestWatch } from "./hang.js";
 import { Host } from "./hosts.js";
-import { type Kind, newLanes } from "./slots.js";
+import { type Kind, Slots } from "./slots.js";
 import { isSuccess } from "./success.js";
 
 /** A successful answer of a node. */
@@ -69,11 +70,11 @@ class Node {
 
   constructor(
     readonly url: URL,
-    ca: https.AgentOptions["ca"],
+    secureContext?: SecureContext,
   ) {
     const { protocol, hostname, port, auth } = urlToHttpOptions(url);
     this.host = new Host(protocol === "http:");
-    this.#agent = protocol === "http:" ? new http.Agent({ keepAlive: true, maxFreeSockets }) : new https.Agent({ keepAlive: true, maxFreeSockets, ca });
+    this.#agent = protocol === "http:" ? new http.Agent({ keepAlive: true, maxFreeSockets }) : new https.Agent({ keepAlive: true, maxFreeSockets, secureContext });
     this.#target = { protocol, hostname, port, auth, agent: this.#agent, lookup: this.host.lookup };
   }
 
@@ -179,7 +180,7 @@ export class Cluster {
   readonly #nodes: Node[];
   readonly #tokenFile?: string;
   readonly #timeout: number;
-  readonly #lanes = newLanes();
+  readonly #slots = new Slots();
   #token: string;
   /** Counts calls, so that each begins with the next node. It starts at random, as many clients make only one call. */
   #next: number;
@@ -192,8 +193,9 @@ export class Cluster {
     if (!Array.isArray(nodes) || nodes.length === 0) throw errorOf("bad-request", "nodes must be an array with at least one address");
     if (token !== undefined && tokenFile !== undefined) throw errorOf("bad-request", "set either token or tokenFile, not both");
     const urls = nodes.map((node) => parseNode(caFile === undefined ? "http" : "https", node));
-    const ca = caFile === undefined ? undefined : readCertificates(caFile);
-    this.#nodes = urls.map((url) => new Node(url, ca));
+    // Given `ca` itself, an agent would parse it for each connection, and copy it for each request.
+    const trust = caFile === undefined ? undefined : createSecureContext({ ca: readCertificates(caFile) });
+    this.#nodes = urls.map((url) => new Node(url, trust));
     this.#next = Math.floor(Math.random() * urls.length);
     this.#tokenFile = tokenFile;
     this.#token = tokenFile === undefined ? parseToken("token", token ?? "") : readToken(tokenFile);
@@ -214,9 +216,9 @@ export class Cluster {
   async call(path: string, body?: object, { method = body ? "POST" : "GET", within = this.#timeout, wait = 0, lease = Infinity, kind = kindOf(method, path) } = {}): Promise<Answer> {
     const text = JSON.stringify(body);
     const started = performance.now();
-    const waitSlot = wait > 0 ? await this.#lanes.wait.take(started + Math.min(wait, pollAfter)) : undefined;
+    const waitSlot = wait > 0 ? await this.#slots.take("wait", Math.min(wait, pollAfter)) : undefined;
     const end = performance.now() + within;
-    const slot = waitSlot ?? (await this.#lanes[kind].take(end));
+    const slot = waitSlot ?? (await this.#slots.take(kind, within));
     if (!slot) throw notSent(this.#lastFailure);
     try {
       return await this.#tryNodes({ method, path, body: text, sentAt: slot.takenAt, hangs: 0 }, end, waitSlot ? started + wait - slot.takenAt : 0, lease);

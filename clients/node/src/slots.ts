@@ -1,18 +1,26 @@
 // Limits the calls that a client has in flight, so that a burst does not use up the process's files.
 //
 // Each kind of call has a lane of its own, so a renewal never waits behind a create. A call keeps its
-// slot through its retries. But behind one balancer address, a node that hangs would collect all slots.
-// So a call that is overdue gives up its slot, unless the client has `mostInFlight` calls:
+// slot through its retries. But a distant cluster, or a hung node behind a balancer, would collect all
+// slots. So a call that is overdue gives up its slot, unless the client has `mostInFlight` calls:
 //
-//      0 ms   1,000 creates begin: 64 are sent, and get no response
-//    250 ms   they are overdue, and the next 64 are sent
-//   1750 ms   512 are in flight, and the others wait for one to end. A renewal still has its 64 slots
+//     0 ms   1,000 creates begin: 64 are sent, and get no response
+//    50 ms   they are overdue, and the next 64 are sent
+//   350 ms   512 are in flight, and the others wait for one to end. A renewal still has its 64 slots
+
+import { performance as eventLoop } from "node:perf_hooks"; // fake timers replace the global one
 
 /** @internal */
 export const limits = { slotsPerLane: 64, mostInFlight: 512 };
-const overdueAfter = 250;
-/** How often a lane with a queue looks for overdue calls. */
-const lookEvery = 50;
+/** By the `WaitClock`. */
+const overdueAfter = 50;
+/** How often a client with a queue looks for overdue calls, and for how much a late look counts. */
+const [lookEvery, longestLook] = [10, 40];
+/**
+ * Under a steady overload, each call's turn would come just before its timeout, and all would fail. So new
+ * work leaves the queue while it has this long for a response, or half its timeout: after 29 s of 30 s, or 0.5 s of 1 s.
+ */
+const responseTime = 1_000;
 const longestTimer = 2 ** 31 - 1;
 
 /** A "wait" is a claim that waits at a node for another call. */
@@ -23,63 +31,93 @@ export interface Slot {
   free(): void;
 }
 
-/** Returns the lanes of a new client. */
-export function newLanes(): Record<Kind, Lane> {
-  const client = { inFlight: 0 };
-  return { resource: new Lane(client), claim: new Lane(client), wait: new Lane(client), renewal: new Lane(client), outcome: new Lane(client) };
+/**
+ * Counts the time in which the process waits for the network. If a call is slow because the process is
+ * busy, for example with TLS handshakes, more connections would make that worse.
+ *
+ * But a process that is never idle must get past a hung node too. So the clock runs at a fifth of real
+ * time at least, and a call is overdue after 250 ms. While calls queue, that also takes 7 looks, each in
+ * another turn of the event loop. A handshake and a response need only 3 or 4 turns, however long those are.
+ */
+class WaitClock {
+  now = 0;
+  #real = 0;
+  #idle = 0;
+
+  /** Counts the time since the last call, up to `longest`. */
+  advance(longest: number): void {
+    const [real, idle] = [performance.now(), eventLoop.nodeTiming?.idleTime ?? 0];
+    const passed = Math.min(Math.max(0, real - this.#real), longest);
+    this.now += Math.max(Math.min(idle - this.#idle, passed), passed / 5);
+    [this.#real, this.#idle] = [real, idle];
+  }
 }
 
 class Lane {
-  #inFlight = 0;
-  /** The calls in flight that are not overdue, oldest first. */
-  readonly #recent = new Set<Slot>();
-  readonly #queue = new Set<(slot: Slot) => void>();
+  inFlight = 0;
+  /** The calls in flight that are not overdue, oldest first, and when each began by the `WaitClock`. */
+  readonly recent = new Map<Slot, number>();
+  /** Each function tells a call that its turn has come. */
+  readonly queue = new Set<() => void>();
   /** Yields the head of the queue. A new iterator would pass all deleted entries again. */
-  readonly #heads = this.#queue.values();
+  readonly heads = this.queue.values();
+}
+
+/** The lanes of a client. */
+export class Slots {
+  /** In the order in which they get room. Otherwise claims would keep all of it, and their outcomes would time out. */
+  readonly #lanes: Record<Kind, Lane> = { renewal: new Lane(), outcome: new Lane(), claim: new Lane(), resource: new Lane(), wait: new Lane() };
+  readonly #clock = new WaitClock();
+  #inFlight = 0;
   #looking = false;
 
-  constructor(private readonly client: { inFlight: number }) {}
-
-  /** Returns a slot, or nothing if the call's turn has not come by the time `end`. */
-  async take(end: number): Promise<Slot | undefined> {
-    if (this.#queue.size === 0 && this.#hasRoom()) return this.#occupy();
+  /** Returns a slot, or nothing if the call's turn does not come in time. */
+  async take(kind: Kind, timeout: number): Promise<Slot | undefined> {
+    const lane = this.#lanes[kind];
+    if (!this.#looking) this.#clock.advance(Infinity);
+    if (lane.queue.size === 0 && this.#hasRoom(lane)) return this.#occupy(lane);
+    const patience = kind === "resource" || kind === "claim" ? timeout - Math.min(responseTime, timeout / 2) : timeout;
+    const sendBy = performance.now() + patience;
     return new Promise((resolve) => {
       const leave = (slot?: Slot) => {
         clearTimeout(timer);
-        this.#queue.delete(leave);
+        lane.queue.delete(turn);
         resolve(slot);
       };
-      const timer = setTimeout(leave, Math.min(Math.max(0, Math.ceil(end - performance.now())), longestTimer));
-      this.#queue.add(leave);
+      const turn = () => leave(performance.now() < sendBy ? this.#occupy(lane) : undefined); // in a busy process, the timer is late
+      const timer = setTimeout(leave, Math.min(Math.max(0, Math.ceil(patience)), longestTimer));
+      lane.queue.add(turn);
       this.#lookLater();
     });
   }
 
-  #hasRoom(): boolean {
-    if (this.#inFlight < limits.slotsPerLane) return true;
-    for (const slot of this.#recent) {
-      if (performance.now() - slot.takenAt < overdueAfter) break;
-      this.#recent.delete(slot);
+  #hasRoom(lane: Lane): boolean {
+    if (lane.inFlight < limits.slotsPerLane) return true;
+    for (const [slot, began] of lane.recent) {
+      if (this.#clock.now - began < overdueAfter) break;
+      lane.recent.delete(slot);
     }
-    return this.#recent.size < limits.slotsPerLane && this.client.inFlight < limits.mostInFlight;
+    return lane.recent.size < limits.slotsPerLane && this.#inFlight < limits.mostInFlight;
   }
 
-  #occupy(): Slot {
+  #occupy(lane: Lane): Slot {
     const free = () => {
-      this.#recent.delete(slot);
+      lane.recent.delete(slot);
+      lane.inFlight--;
       this.#inFlight--;
-      this.client.inFlight--;
       this.#admit();
     };
     const slot = { takenAt: performance.now(), free };
-    this.#recent.add(slot);
+    lane.recent.set(slot, this.#clock.now);
+    lane.inFlight++;
     this.#inFlight++;
-    this.client.inFlight++;
     return slot;
   }
 
   #admit(): void {
-    while (this.#queue.size > 0 && this.#hasRoom()) this.#heads.next().value!(this.#occupy());
+    for (const lane of Object.values(this.#lanes)) {
+      while (lane.queue.size > 0 && this.#hasRoom(lane)) lane.heads.next().value!();
+    }
   }
 
   #lookLater(): void {
@@ -87,8 +125,9 @@ class Lane {
     this.#looking = true;
     setTimeout(() => {
       this.#looking = false;
+      this.#clock.advance(longestLook);
       this.#admit();
-      if (this.#queue.size > 0) this.#lookLater();
+      if (Object.values(this.#lanes).some((lane) => lane.queue.size > 0)) this.#lookLater();
     }, lookEvery).unref();
   }
 }

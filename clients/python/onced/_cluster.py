@@ -191,7 +191,7 @@ class Cluster:
         A call on resources that is cancelled while it waits for a slot does not run. A job does, unless its event loop is closed.
         """
         slots, loop, is_job = self._slots(), asyncio.get_running_loop(), kind == "claim"
-        ticket = Ticket(kind, self._timeout, patient=not is_job)
+        ticket = Ticket(kind if is_job else "async", self._timeout)
         context = contextvars.copy_context()
         context.run(_reserved.set, {(slots, kind): ticket})
         result: futures.Future[T] = futures.Future()
@@ -212,7 +212,7 @@ class Cluster:
                 slots.free(ticket)
 
         def begin() -> None:
-            if not is_job and not result.set_running_or_notify_cancel() and slots.was_full_for(ticket):
+            if not is_job and not result.set_running_or_notify_cancel() and ticket.delayed:
                 return slots.free(ticket, pass_on=False)  # passing it on could recurse through the whole queue
             try:
                 if not ticket.admitted:
@@ -223,8 +223,9 @@ class Cluster:
                 report(result.set_exception, error)
 
         def queue() -> None:
+            ticket.started = time.monotonic()  # other code may have blocked the event loop until now
             if slots.queue(ticket, begin):
-                loop.call_soon(slots.fill, kind)
+                loop.call_soon(slots.fill, ticket.kind)
 
         # Busy threads slow the loop down. So all calls of a burst begin, then all queue, and only then the first get threads.
         loop.call_soon(queue)
@@ -250,14 +251,15 @@ class Cluster:
         """
         slots, kind = self._slots(), kind or _kind_of(method, path)
         within = self._timeout if within is None else within
-        if wait > 0 and slots.take(ticket := Ticket("wait", min(wait, _POLL_AFTER))):
-            end, wait = time.monotonic() + within, ticket.started + wait - time.monotonic()
-        else:
-            ticket = _reserved.get({}).pop((slots, kind), Ticket(kind, within))
-            if not ticket.admitted and not slots.take(ticket):
-                raise not_sent(self._last_failure)
-            end, wait = ticket.started + within, 0
+        ticket = Ticket("wait", min(wait, _POLL_AFTER))
         try:
+            if wait > 0 and slots.take(ticket):
+                end, wait = time.monotonic() + within, ticket.started + wait - time.monotonic()
+            else:
+                ticket = _reserved.get({}).pop((slots, kind), Ticket(kind, within))
+                if not ticket.admitted and not slots.take(ticket):
+                    raise not_sent(self._last_failure)
+                end, wait = ticket.started + within, 0
             return self._try_nodes(_Call(method, path, body, time.monotonic()), end, wait, lease)
         finally:
             slots.free(ticket)
@@ -351,8 +353,8 @@ class Cluster:
         if isinstance(result, Reply) or result._from_node:
             node.answered("Onced-Cut-Off" in response.headers)
             self._last_answered, self._last_failure = node, ""
-            if not wait:
-                self._slots().note_response(time.monotonic() - started, served=response.status < 500)
+            if not wait and response.status < 500:
+                self._slots().note_served()
         else:
             node.silent(time.monotonic() - started)
         if isinstance(result, OncedError):

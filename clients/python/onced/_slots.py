@@ -1,15 +1,12 @@
 """Limits the calls that a client has in flight, so that a burst does not use up the process's files and threads.
 
 Each kind of call has a lane of its own, so a renewal never waits behind a create. A call keeps its slot
-through its retries. But behind one balancer address, a node that hangs would collect all slots. So a
-call that is overdue gives up its slot, unless the client has _MOST_IN_FLIGHT calls:
+through its retries. But a distant cluster, or a hung node behind a balancer, would collect all slots. So
+a call that is overdue gives up its slot, unless the client has _MOST_IN_FLIGHT calls:
 
-       0 ms   1,000 creates begin: 32 are sent, and get no response
-     250 ms   they are overdue, and the next 32 are sent
-    3750 ms   512 are in flight, and the others wait for one to end. A renewal still has its 16 slots
-
-If responses are slow too, the process may be short of CPU, and more threads would make that worse. So
-while responses take 200 ms, a call is overdue only after four times as long.
+      0 ms   1,000 creates begin: 32 are sent, and get no response
+     50 ms   they are overdue, and the next 32 are sent
+    750 ms   512 are in flight, and the others wait for one to end. A renewal still has its 16 slots
 """
 
 from __future__ import annotations
@@ -25,13 +22,19 @@ from typing import Literal, get_args
 
 # More busy threads would starve an event loop of the GIL. Jobs keep several lanes busy at once, so those are narrower.
 _RESOURCE_SLOTS, _JOB_SLOTS = 32, 16
-_OVERDUE_AFTER, _OVERDUE_FACTOR = 0.25, 4
 _MOST_IN_FLIGHT = 512
-# How often a client with a queue looks for calls that are overdue or have timed out.
-_LOOK_EVERY = 0.05
+# By the _WaitClock.
+_OVERDUE_AFTER = 0.05
+# How often a client with a queue looks for calls that are overdue or have timed out, and for how much a late look counts.
+_LOOK_EVERY, _LONGEST_LOOK = 0.01, 0.016
+# Under a steady overload, each call's turn would come just before its timeout, and all would fail. So new work
+# leaves the queue while it has this long for a response, or half its timeout: after 29 s of 30 s, or 0.5 s of 1 s.
+_RESPONSE_TIME = 1.0
 
-# A "wait" is a claim that waits at a node for another call.
-Kind = Literal["resource", "claim", "wait", "renewal", "outcome"]
+# Renewals and outcomes get room first. Otherwise claims would keep all of it, and their outcomes would time out.
+# A "wait" is a claim that waits at a node for another call. "async" is for asyncio's calls on resources. Those
+# queue for as long as the cluster serves any call, so other calls would time out behind them.
+Kind = Literal["renewal", "outcome", "claim", "resource", "async", "wait"]
 
 
 @dataclass(eq=False)
@@ -40,18 +43,45 @@ class Ticket:
 
     kind: Kind
     timeout: float
-    patient: bool = False  # whether each response to another call restarts its timeout while it is queued
     started: float = field(default_factory=lambda: time.monotonic())
-    created: float = field(default_factory=lambda: time.monotonic())  # unlike `started`, it never moves
+    delayed: bool = False  # whether it has to wait for a slot, and not only for its event loop
     admitted: bool = False
+
+    @property
+    def patience(self) -> float:
+        """How much of its timeout it may spend in the queue."""
+        is_new_work = self.kind in ("claim", "resource", "async")
+        return self.timeout - min(_RESPONSE_TIME, self.timeout / 2) if is_new_work else self.timeout
+
+
+class _WaitClock:
+    """Counts the time in which the process waits for the network: real time minus CPU time. If a call is
+    slow because the process is busy, more threads would make that worse.
+
+    But a process that is never idle, or uses several CPUs, must get past a hung node too. So the clock runs at
+    a fifth of real time at least, and a call is overdue after 250 ms. While calls queue, that also takes 16 looks:
+    a look that is late has waited for the GIL or for a CPU, and so have the calls.
+    """
+
+    def __init__(self) -> None:
+        self._last = 0.0, time.monotonic(), time.process_time()  # one value, so that two threads never count the same time
+
+    def now(self) -> float:
+        return self._last[0]
+
+    def advance(self, longest: float) -> None:
+        """Count the time since the last call, up to `longest`."""
+        waited, last_real, last_cpu = self._last
+        real, cpu = time.monotonic(), time.process_time()
+        passed = min(max(0, real - last_real), longest)
+        self._last = waited + max(passed - (cpu - last_cpu), passed / 5), real, cpu
 
 
 @dataclass
 class _Lane:
     slots: int
-    in_flight: dict[Ticket, float] = field(default_factory=dict)  # since when, oldest first
+    in_flight: dict[Ticket, float] = field(default_factory=dict)  # since when by the _WaitClock, oldest first
     queue: deque[Ticket] = field(default_factory=deque)
-    full_at: float = -math.inf  # when it was last seen without a free slot
 
 
 class Slots:
@@ -62,39 +92,44 @@ class Slots:
     """
 
     def __init__(self) -> None:
-        self._lanes: dict[Kind, _Lane] = {kind: _Lane(_RESOURCE_SLOTS if kind == "resource" else _JOB_SLOTS) for kind in get_args(Kind)}
+        self._lanes: dict[Kind, _Lane] = {kind: _Lane(_RESOURCE_SLOTS if kind in ("resource", "async") else _JOB_SLOTS) for kind in get_args(Kind)}
         self._waiting: dict[Ticket, Callable[[], object]] = {}  # the thread that pops a ticket decides whether it is admitted
-        self._looking = threading.Lock()
+        self._looker: object = None  # identifies the thread that runs `_look`. After a race, the other one ends
         self._served_at = -math.inf
-        self._latency = 0.0  # a moving average
+        self._clock = _WaitClock()
 
-    def note_response(self, latency: float, served: bool) -> None:
-        """Call this when a node responds, unless it was asked to wait. A 5xx has not served its call."""
-        self._latency += (latency - self._latency) / 8
-        if served:
-            self._served_at = time.monotonic()
+    def note_served(self) -> None:
+        """Call this when a node responds, unless it was asked to wait, or sends a 5xx."""
+        self._served_at = time.monotonic()
 
     def take(self, ticket: Ticket) -> bool:
-        """Wait for a slot. Return False if the ticket times out first."""
+        """Wait for a slot. Return False if the ticket's turn does not come in time."""
         lane = self._lanes[ticket.kind]
-        if not lane.queue and self._has_room(lane):
-            lane.in_flight[ticket], ticket.admitted = time.monotonic(), True
-            return True
-        turn = threading.Lock()
-        turn.acquire()
-        self.queue(ticket, turn.release)
-        if not turn.acquire(timeout=min(max(0, ticket.timeout), threading.TIMEOUT_MAX)) and self._waiting.pop(ticket, None) is None:
-            turn.acquire()  # another thread is just deciding
-        return ticket.admitted
+        self._update_clock()
+        try:
+            if not lane.queue and self._has_room(lane):
+                lane.in_flight[ticket], ticket.admitted = self._clock.now(), True
+                return True
+            turn = threading.Lock()
+            turn.acquire()
+            self.queue(ticket, turn.release)
+            if not turn.acquire(timeout=min(max(0, ticket.patience), threading.TIMEOUT_MAX)) and not self._leave_queue(ticket):
+                turn.acquire()  # another thread is just deciding
+            return ticket.admitted
+        except BaseException:  # gevent can interrupt any greenlet
+            self.free(ticket)
+            raise
 
     def queue(self, ticket: Ticket, notify: Callable[[], object]) -> bool:
         """Call `notify`, in any thread, when the ticket is admitted or has timed out. Return whether it is first in its queue."""
-        queue = self._lanes[ticket.kind].queue
-        first = not queue
+        lane = self._lanes[ticket.kind]
+        ahead = len(lane.queue)
+        self._update_clock()
+        ticket.delayed = not self._has_room(lane, ahead)
         self._waiting[ticket] = notify
-        queue.append(ticket)
+        lane.queue.append(ticket)
         self._start_looking()
-        return first
+        return ahead == 0
 
     def fill(self, kind: Kind) -> None:
         """Give a lane's free slots to its queue."""
@@ -104,57 +139,93 @@ class Slots:
                 return
 
     def free(self, ticket: Ticket, *, pass_on: bool = True) -> None:
-        """Give up a slot. To do so twice changes nothing."""
+        """Give up a slot, or a place in the queue. To do so twice changes nothing."""
+        self._leave_queue(ticket)
         lane = self._lanes[ticket.kind]
         if lane.in_flight.pop(ticket, None) is not None and pass_on:
+            if len(lane.in_flight) >= lane.slots:  # the room is not the lane's own
+                self._advance(self._lanes["renewal"])
+                self._advance(self._lanes["outcome"])
             self._advance(lane)
 
-    def was_full_for(self, ticket: Ticket) -> bool:
-        """Whether a queued call has waited for a slot, and not only for its event loop."""
-        return self._lanes[ticket.kind].full_at >= ticket.created
+    def _leave_queue(self, ticket: Ticket) -> bool:
+        """Return whether the ticket was still waiting."""
+        if self._waiting.pop(ticket, None) is None:
+            return False
+        with contextlib.suppress(ValueError):  # another thread has taken it
+            self._lanes[ticket.kind].queue.remove(ticket)
+        return True
 
-    def _has_room(self, lane: _Lane) -> bool:
-        newest = list(lane.in_flight.copy().values())[-lane.slots:]
-        if len(newest) < lane.slots:
+    def _update_clock(self) -> None:
+        if self._looker is None:
+            self._clock.advance(math.inf)
+
+    def _has_room(self, lane: _Lane, ahead: int = 0) -> bool:
+        """Whether a slot is left after `ahead` other calls have got theirs."""
+        slots = lane.slots - ahead
+        if slots <= 0:
+            return False
+        began = list(lane.in_flight.copy().values())
+        if len(began) < slots:
             return True
-        lane.full_at = time.monotonic()
-        overdue = lane.full_at - newest[0] >= max(_OVERDUE_AFTER, _OVERDUE_FACTOR * self._latency)
-        return overdue and sum(len(each.in_flight) for each in self._lanes.values()) < _MOST_IN_FLIGHT
+        overdue = self._clock.now() - began[-slots] >= _OVERDUE_AFTER
+        return overdue and ahead + sum(len(each.in_flight) for each in self._lanes.values()) < _MOST_IN_FLIGHT
+
+    def _is_in_time(self, ticket: Ticket, now: float) -> bool:
+        if ticket.kind == "async" and ticket.started < self._served_at <= now:  # freezegun leaves a time in the future
+            ticket.started = self._served_at
+        # An async call stays for its whole timeout, as the next response would restart that.
+        return not ticket.delayed or now - ticket.started < (ticket.timeout if ticket.kind == "async" else ticket.patience)
 
     def _advance(self, lane: _Lane) -> bool:
         """End the calls at the head of the queue that have timed out. Return whether the next one was admitted."""
         while lane.queue:
-            notify = None
-            with contextlib.suppress(IndexError, ValueError):  # another thread has taken the head
-                head = lane.queue[0]
-                if head.patient:
-                    head.started = max(head.started, self._served_at)
-                # A call that has waited only for its event loop gets a try, however short its timeout is.
-                in_time = time.monotonic() < head.started + head.timeout or not self.was_full_for(head)
+            try:
+                head, now = lane.queue[0], time.monotonic()
+                in_time = self._is_in_time(head, now)
                 if in_time and not self._has_room(lane):
                     return False
                 lane.queue.remove(head)
-                notify = self._waiting.pop(head, None)
-            if notify:
-                if in_time:
-                    lane.in_flight[head], head.admitted = time.monotonic(), True
+            except (IndexError, ValueError):  # another thread has taken the head
+                continue
+            if in_time and self._admit(head, now):
+                return True
+            if notify := self._waiting.pop(head, None):
                 notify()
-                if in_time:
-                    return True
         return False
 
-    def _start_looking(self) -> None:
-        if self._looking.acquire(blocking=False):
-            try:
-                threading.Thread(target=self._look, daemon=True).start()
-            except RuntimeError:  # too many threads, or the process ends. Calls that end still advance the queue
-                self._looking.release()
+    def _admit(self, ticket: Ticket, now: float) -> bool:
+        """Give a queued call its slot. Return False if it has just left."""
+        in_flight, notified = self._lanes[ticket.kind].in_flight, False
+        try:
+            in_flight[ticket] = self._clock.now()  # first, so that `free` finds the ticket here or in _waiting
+            if notify := self._waiting.pop(ticket, None):
+                ticket.admitted, ticket.started = True, max(ticket.started, now - ticket.patience)  # with time for its response
+                notify()
+                notified = True
+        finally:  # also after a KeyboardInterrupt in the event loop's thread
+            if not notified:
+                in_flight.pop(ticket, None)
+        return notified
 
-    def _look(self) -> None:
-        while self._waiting:
+    def _start_looking(self) -> None:
+        if self._looker is None:
+            try:
+                self._looker = looker = object()
+                threading.Thread(target=self._look, args=(looker,), daemon=True).start()
+            except RuntimeError:  # too many threads, or the process ends. Calls that end still advance the queue
+                self._looker = None
+            except BaseException:  # the thread may not have started
+                self._looker = None
+                raise
+
+    def _look(self, looker: object) -> None:
+        while self._waiting and self._looker is looker:
             time.sleep(_LOOK_EVERY)
+            self._clock.advance(_LONGEST_LOOK)
             while any([self._advance(lane) for lane in self._lanes.values()]):
                 pass
-        self._looking.release()
+        if self._looker is looker:
+            self._looker = None
         if self._waiting:
             self._start_looking()

@@ -1,0 +1,114 @@
+"""Tests the queue on a virtual clock, with one slot in each lane."""
+
+import queue
+import threading
+import unittest
+from unittest import mock
+
+from onced import _slots
+from onced._slots import Slots, Ticket
+
+_slots._RESOURCE_SLOTS = _slots._JOB_SLOTS = 1
+
+
+class Time:
+    """Replaces the module `time`. Once `runs` is set, each sleep takes `length`, in which the process uses `cpu`."""
+
+    def __init__(self, length, cpu):
+        self.length, self.cpu, self.now, self.used, self.runs = length, cpu, 0.0, 0.0, threading.Event()
+
+    def monotonic(self):
+        return self.now
+
+    def process_time(self):
+        return self.used
+
+    def sleep(self, _):
+        self.runs.wait()
+        self.now, self.used = self.now + self.length, self.used + self.cpu
+
+
+class Queue(unittest.TestCase):
+    def begin(self, most_in_flight, length=0.01, cpu=0.0):
+        _slots.time = self.time = Time(length, cpu)
+        _slots._MOST_IN_FLIGHT, self.slots, self.turns = most_in_flight, Slots(), queue.SimpleQueue()
+
+    def tearDown(self):
+        """Let the time run until the queue is empty."""
+        self.time.runs.set()
+        for thread in set(threading.enumerate()) - {threading.current_thread()}:
+            thread.join(30)
+
+    def take(self, kind):
+        self.assertTrue(self.slots.take(ticket := Ticket(kind, 30)))
+        return ticket
+
+    def queue(self, kind, timeout=30):
+        self.slots.queue(ticket := Ticket(kind, timeout), lambda: self.turns.put(self.time.now))
+        return ticket
+
+    def check_second_call(self, kind, timeout, *, sent, after):
+        self.take(kind)
+        second = self.queue(kind, timeout)
+        self.tearDown()
+        self.assertAlmostEqual(self.turns.get_nowait(), after, delta=0.011)
+        self.assertEqual(second.admitted, sent)
+
+    def test_overdue_call_gives_up_its_slot(self):
+        for process, length, cpu, after in (
+            ("idle", 0.01, 0, 0.05),
+            ("half busy", 0.01, 0.005, 0.1),
+            ("busy", 0.01, 0.01, 0.25),
+            ("busy on four CPUs", 0.01, 0.04, 0.25),
+            ("busy on a fifth of a CPU", 0.1, 0.02, 1.6),
+        ):
+            with self.subTest(process):
+                self.begin(2, length, cpu)
+                self.check_second_call("resource", 30, sent=True, after=after)
+
+    def test_new_work_needs_time_for_its_response(self):
+        for kind, timeout, after in ("resource", 3, 2), ("claim", 3, 2), ("claim", 1, 0.5), ("renewal", 1, 1), ("outcome", 1, 1):
+            with self.subTest(kind):
+                self.begin(1)
+                self.check_second_call(kind, timeout, sent=False, after=after)
+
+    def test_async_call_gets_time_for_its_response(self):
+        self.begin(1)
+        first, second = self.take("async"), self.queue("async")
+        self.time.now = 29.5
+        self.slots.free(first)
+        self.assertEqual((second.admitted, second.started + second.timeout), (True, 30.5))
+
+    def test_async_call_times_out_after_freezegun(self):
+        self.begin(1)
+        self.time.now = 100
+        self.slots.note_served()
+        self.time.now = 0
+        self.check_second_call("async", 1, sent=False, after=1)
+
+    def test_outcome_gets_room_before_a_claim(self):
+        self.begin(3)
+        first, _ = self.take("claim"), self.take("outcome")
+        self.time.now += 1
+        self.take("claim")
+        self.time.now += 1
+        claim, outcome = self.queue("claim"), self.queue("outcome")
+        self.slots.free(first)
+        self.assertEqual((claim.admitted, outcome.admitted), (False, True))
+
+    def test_interrupt_in_the_queue(self):
+        self.begin(1)
+        first = self.take("claim")
+        with mock.patch("threading.Thread.start", side_effect=KeyboardInterrupt):
+            self.assertRaises(KeyboardInterrupt, self.take, "claim")
+        self.slots.free(first)
+        self.check_second_call("claim", 1, sent=False, after=0.5)
+
+    def test_interrupt_while_a_call_gets_its_thread(self):
+        self.begin(1)
+        self.slots.queue(Ticket("claim", 30), mock.Mock(side_effect=KeyboardInterrupt))
+        self.assertRaises(KeyboardInterrupt, self.slots.fill, "claim")
+        self.assertTrue(self.slots.take(Ticket("claim", 0)))
+
+
+unittest.main()
