@@ -30,7 +30,7 @@ func Read(path string) (*File, error) {
 func readClusterFile(path string) ([]byte, error) {
 	data, err := ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("cluster file %s does not exist: `onced cert init` makes one for a new cluster. Copy it to every host", path)
+		return nil, fmt.Errorf("cluster file %s does not exist: `onced cert init` makes one for a new cluster. Copy it to every host. If you want no TLS, leave out --tls, and unset ONCED_TLS", path)
 	}
 	return data, err
 }
