@@ -262,7 +262,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		if context.Cause(tryCtx) == errHangs {
 			q.hangs++
 		}
-		if context.Cause(tryCtx) == errHangs || tryCtx.Err() == context.DeadlineExceeded && !q.dials {
+		if context.Cause(tryCtx) == errHangs || tryCtx.Err() == context.DeadlineExceeded && !c.sparesDial(q) {
 			c.reconnectAfterSilence(began)
 		}
 		if ctx.Err() == nil { // if the caller's context has ended, the node is not to blame

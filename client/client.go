@@ -91,8 +91,9 @@ type Client struct {
 	creating atomic.Int64  // calls of CreateResource in flight
 	// cancelHandlers has the *middleware of each CancelHandler with this client (signpost.go).
 	cancelHandlers sync.Map
-	busyKeys       sync.Map // keys whose work runs in this process, or is being settled
-	warned         sync.Map // the messages of warnOnce
+	busyKeys       sync.Map      // keys whose work runs in this process, or is being settled
+	sparedDials    atomic.Uint64 // counted by sparesDial
+	warned         sync.Map      // the messages of warnOnce
 }
 
 type node struct {

@@ -72,9 +72,6 @@ func (c *Client) reconnectAfterRefusal(n *node, q *request) {
 }
 
 // watchDial sets q.dials, and returns a context whose request clears it if it gets a connection promptly.
-//
-// A try that times out over a dial must not close the idle connections, as that also cancels dials. With
-// deadlines of 400 ms and handshakes of 600 ms, the second call needs the connection that the first began.
 func (c *Client) watchDial(ctx context.Context, q *request) context.Context {
 	if !c.ownsConnections {
 		return ctx
@@ -85,6 +82,12 @@ func (c *Client) watchDial(ctx context.Context, q *request) context.Context {
 		GotConn: func(httptrace.GotConnInfo) { q.dials = time.Since(began) >= shortestTry },
 	})
 }
+
+// sparesDial reports whether a try that has timed out must close no idle connections, as that also cancels dials.
+// With deadlines of 400 ms and handshakes of 600 ms, the second call needs the connection that the first began.
+//
+// Such a dial has no slot, and lasts 5 s at a hung node: 200 calls a second would hold 1,000 files. So every 128th is not spared.
+func (c *Client) sparesDial(q *request) bool { return q.dials && c.sparedDials.Add(1)%128 != 0 }
 
 // reconnectAfterSilence follows a try that has had no response since began. A NAT or firewall may have
 // forgotten all idle connections, and trying 64 of them would take 64 timeouts. So a pool or link is

@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"io"
+	"log"
 	"net"
 	"net/http"
 	"strings"
@@ -109,6 +111,30 @@ func TestAHandshakeOutlivesTheDeadlineOfItsCall(t *testing.T) {
 			t.Errorf("the first call: %v, the second: %v", first, second)
 		}
 		time.Sleep(time.Second) // the second handshake ends
+	})
+}
+
+func TestHandshakesWithAHungNodeDoNotPileUp(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		var open atomic.Int64
+		s := virtual.NewUnstartedServer(t, http.NotFoundHandler())
+		s.Config.ErrorLog = log.New(io.Discard, "", 0)
+		s.TLS = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			open.Add(1)
+			defer open.Add(-1)
+			_, _ = io.Copy(io.Discard, hello.Conn) // until the client closes it
+			return nil, io.EOF
+		}}
+		s.StartTLS()
+		c := dial(t, []string{s.URL})
+		for range 400 {
+			go listWithin(c, 300*time.Millisecond)
+			time.Sleep(10 * time.Millisecond)
+		}
+		if n := open.Load(); n < 20 || n > 200 {
+			t.Errorf("%d handshakes are open for 30 calls in flight", n)
+		}
+		time.Sleep(10 * time.Second) // they all end
 	})
 }
 
