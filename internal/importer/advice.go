@@ -55,7 +55,7 @@ var (
 	fieldWithObjects = regexp.MustCompile(`":\s*\[\s*\{`)
 	plainName        = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 	quotableName     = regexp.MustCompile(`^[\pL\d _.:@$-]{1,80}$`) // it is safe to paste into a shell
-	pagingName       = regexp.MustCompile(`(?i)^(has_?more|next|(.*\.)?next_?(page|token|cursor|link|url|records).*|total_?(count|pages|results|size)|(per_?)?page|page_?(info|size)|pagination|paging|cursor|offset|limit)$`)
+	pagingName       = regexp.MustCompile(`(?i)^(has_?more|next|(.*\.)?next_?(page|token|cursor|link|url|records).*|total_?(count|pages|results|size)|per_?page|page_?(info|size)|pagination|paging|cursor|offset)$`)
 )
 
 type object map[string]json.RawMessage
@@ -126,6 +126,9 @@ func unwrapAdvice(text []byte) string {
 		if len(o) > 1 && len(o[name]) < len(text)/2 {
 			break
 		}
+		if o[name][0] == '[' { // such as a spreadsheet's rows
+			return jq(path+"[]") + ", with --format documents"
+		}
 		o = inner
 	}
 	if fieldWithObjects.Match(text) {
@@ -135,18 +138,19 @@ func unwrapAdvice(text []byte) string {
 }
 
 // isPage reports whether a document looks like a response of a list API: it has a list of objects, and a
-// field for paging. One with an id is a record, such as an invoice with a page of its lines.
+// field for paging or no other field. One with an id is a record, such as an invoice with a page of its lines.
 func isPage(text []byte) bool {
 	if !fieldWithObjects.Match(text) {
 		return false
 	}
 	o := objectOf(text)
-	return o["id"] == nil && o.hasPaging(maxWrapping)
+	return o["id"] == nil && o["_id"] == nil && (len(o) == 1 && arrayOfObjects.Match(o[o.largest()]) || o.hasPaging(maxWrapping))
 }
 
 func (o object) hasPaging(levels int) bool {
 	for name, value := range o {
-		if pagingName.MatchString(name) || levels > 1 && objectOf(value).hasPaging(levels-1) {
+		isPageNumber := name == "page" && value[0] != '"' // unlike "page":"/home"
+		if isPageNumber || pagingName.MatchString(name) || levels > 1 && objectOf(value).hasPaging(levels-1) {
 			return true
 		}
 	}
