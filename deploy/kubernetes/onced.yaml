@@ -44,7 +44,7 @@ metadata:
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.9.0"
-  annotations: {onced/pods: "5eb916412450f2ca65e4a30873b67f62c74ca37688d9807d6f06b284b6982bd7"} # shows the chart whether an upgrade replaces pods
+  annotations: {onced/pods: "699c01ce460ff38c7b588f08986619bf62a6d14f394259906bdc8b959eb4eb13"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
   replicas: 3
