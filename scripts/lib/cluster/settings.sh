@@ -140,10 +140,10 @@ check_exported_file() {
   [[ -n ${ONCED_TLS:-} && ! -s $file ]] || return 0
   local effect="is not this cluster's own file. Without --secure the nodes use it, and refuse http://"
   if [[ ! -e ${ONCED_TLS/#\~/${HOME:-}} ]]; then
-    effect="does not exist, and is ignored"
+    effect="does not exist, and is ignored here, but commands of onced fail with it"
     export -n ONCED_TLS
   fi
-  [[ $command != up ]] || say "Warning: ONCED_TLS=$ONCED_TLS $effect. To end this warning, run: unset ONCED_TLS" >&2
+  [[ $command != up ]] || say "Warning: ONCED_TLS=$ONCED_TLS $effect. Unless you need it, run: unset ONCED_TLS" >&2
 }
 
 # make_file creates the cluster file, and the CA certificate for applications.
