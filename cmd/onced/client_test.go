@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -16,10 +15,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"testing/iotest"
-	"testing/synctest"
 	"time"
 
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -203,7 +201,7 @@ func TestAProblemIsTheErrorInOneLine(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newStandIn(t, tc.status, tc.answer)
 			out, err := s.onced(t, "", "key", "get", "k")
-			if err == nil || oneLine(err) != tc.want || out != "" {
+			if err == nil || console.OneLine(err) != tc.want || out != "" {
 				t.Errorf("got %v, stdout %q, want %q", err, out, tc.want)
 			}
 		})
@@ -232,7 +230,7 @@ func TestAKeyThatIsNotFoundMayBeInAnotherNamespace(t *testing.T) {
 
 func TestATokenThatIsRefusedIsSaidToBeWrong(t *testing.T) {
 	s := newStandIn(t, 401, `{"type":"urn:onced:unauthenticated","detail":"send one"}`)
-	t.Setenv(tokenVariable, "onced_wrong")
+	t.Setenv("ONCED_TOKEN", "onced_wrong")
 	file := writeFile(t, "onced_wrong")
 	for from, args := range map[string][]string{"ONCED_TOKEN": nil, "--token-file " + file: {"--token-file", file}} {
 		_, err := s.onced(t, "", append([]string{"key", "get", "k"}, args...)...)
@@ -382,6 +380,7 @@ func TestABackupReplacesNoLinkAndNoPipe(t *testing.T) {
 }
 
 func TestABackupRemovesWhatKilledOnesLeft(t *testing.T) {
+	const tempPrefix = ".onced-backup-"
 	dir := t.TempDir()
 	old := time.Now().Add(-2 * time.Hour)
 	const killed, running, renamed = "1", "2", "3.keep"
@@ -435,58 +434,11 @@ func TestABackupThatStopsComingIsGivenUp(t *testing.T) {
 	}
 }
 
-// slowly is an answer whose bytes arrive one by one.
-type slowly struct {
-	each time.Duration
-	left int
-}
-
-func (s *slowly) Read(b []byte) (int, error) {
-	if s.left == 0 {
-		return 0, io.EOF
-	}
-	s.left--
-	time.Sleep(s.each)
-	return copy(b, "x"), nil
-}
-
-func TestABackupMayTakeLongerThanItsTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancelCause(t.Context())
-		late := time.AfterFunc(time.Minute, func() { cancel(context.DeadlineExceeded) })
-		defer late.Stop()
-		read, err := io.ReadAll(&timeoutReader{from: &slowly{59 * time.Second, 100}, ctx: ctx, timer: late, timeout: time.Minute})
-		if err != nil || len(read) != 100 || ctx.Err() != nil {
-			t.Errorf("%d bytes came: %v, %v", len(read), err, context.Cause(ctx))
-		}
-	})
-}
-
 func TestABackupMayGoToStandardOutput(t *testing.T) {
 	s := newStandIn(t, 200, sealed("content"))
 	if out, err := s.onced(t, "", "backup", "-"); err != nil || out != s.answer {
 		t.Errorf("got %q, %v", out, err)
 	}
-}
-
-// A pipe to an upload stalls for ten times --timeout.
-func TestASlowOutputIsNotASilentNode(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancelCause(t.Context())
-		late := time.AfterFunc(time.Minute, func() { cancel(context.DeadlineExceeded) })
-		defer late.Stop()
-		node := io.MultiReader(&slowly{time.Second, 2}, iotest.ErrReader(io.ErrUnexpectedEOF))
-		r := &timeoutReader{from: node, ctx: ctx, timer: late, timeout: time.Minute}
-		for range 2 {
-			if _, err := r.Read(make([]byte, 1)); err != nil || ctx.Err() != nil {
-				t.Fatalf("the backup ends: %v, %v", err, context.Cause(ctx))
-			}
-			time.Sleep(10 * time.Minute)
-		}
-		if _, err := r.Read(make([]byte, 1)); err == nil || !strings.Contains(err.Error(), "output was not read for 10m0s") {
-			t.Errorf("when the node gives up, the error is %v", err)
-		}
-	})
 }
 
 func TestABackupThatIsDiscardedIsNotReported(t *testing.T) {

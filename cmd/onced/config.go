@@ -10,6 +10,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
 	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/config"
@@ -28,11 +29,11 @@ type configCheckCmd struct {
 
 // Run prints a line for each mistake, warning and hint, and fails if there are mistakes. It ignores
 // the environment and other flags.
-func (c *configCheckCmd) Run(s *session) error {
-	return interruptible(s.ctx, func() error { return c.check(s) })
+func (c *configCheckCmd) Run(s *console.Session) error {
+	return console.Interruptible(s.Ctx, func() error { return c.check(s) })
 }
 
-func (c *configCheckCmd) check(s *session) error {
+func (c *configCheckCmd) check(s *console.Session) error {
 	defer debug.SetGCPercent(debug.SetGCPercent(40)) // most of what a large file takes is garbage at once
 	settings, mistakes, err := checkFile(c.File)
 	if err != nil {
@@ -56,7 +57,7 @@ func (c *configCheckCmd) check(s *session) error {
 		default:
 			wrong++
 		}
-		if _, err := fmt.Fprintln(s.stdout, oneLine(m)); err != nil {
+		if _, err := fmt.Fprintln(s.Stdout, console.OneLine(m)); err != nil {
 			return err
 		}
 	}
@@ -67,7 +68,7 @@ func (c *configCheckCmd) check(s *session) error {
 	if settings.empty {
 		found = "it sets nothing, so a node would start with the defaults"
 	}
-	return s.printf("%s: %s\n", c.File, found)
+	return s.Printf("%s: %s\n", c.File, found)
 }
 
 // gatewayWarnings returns what a running gateway would log about its routes.

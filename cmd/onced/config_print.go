@@ -5,6 +5,7 @@ import (
 	"io"
 	"strings"
 
+	"github.com/onced/onced/cmd/onced/internal/console"
 	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/config"
 )
@@ -17,11 +18,15 @@ type configPrintCmd struct{ serveCmd }
 
 // Run prints the settings in force as a YAML file, with warnings as comments. It fails if serve
 // would not start.
-func (c *configPrintCmd) Run(s *session) error { return c.printSettings(s.stdout, c.mistakes()) }
+func (c *configPrintCmd) Run(s *console.Session) error {
+	return c.printSettings(s.Stdout, c.mistakes())
+}
 
 type configGatewayCmd struct{ gatewayCmd }
 
-func (c *configGatewayCmd) Run(s *session) error { return c.printSettings(s.stdout, c.mistakes()) }
+func (c *configGatewayCmd) Run(s *console.Session) error {
+	return c.printSettings(s.Stdout, c.mistakes())
+}
 
 // printSettings prints a line for each setting, with its origin, then the routes, what is in force on each, and the
 // warnings. If a mistake would prevent the start, it prints nothing and returns the error.
@@ -48,10 +53,10 @@ func (c *sharedFlags) printSettings(w io.Writer, all config.Mistakes) error {
 	for _, m := range c.notInForce() {
 		at := m.At
 		m.At = config.Origin{} // it goes at the end of the line, like every origin
-		printLine(&out, "# Not in force on "+oneLine(m), at)
+		printLine(&out, "# Not in force on "+console.OneLine(m), at)
 	}
 	for _, warning := range warnings {
-		fmt.Fprintln(&out, "# Warning:", oneLine(warning))
+		fmt.Fprintln(&out, "# Warning:", console.OneLine(warning))
 	}
 	_, err = io.WriteString(w, out.String())
 	return err

@@ -15,11 +15,12 @@ import (
 	"reflect"
 	"strings"
 	"syscall"
-	"time"
 	"unicode/utf8"
 
 	"github.com/alecthomas/kong"
 
+	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/cmd/onced/internal/ctl"
 	"github.com/onced/onced/internal/logging"
 )
 
@@ -70,14 +71,14 @@ func report(err error, stderr io.Writer) int {
 	if err == nil {
 		return 0
 	}
-	stderr = textWriter{stderr}
+	stderr = console.TextWriter{To: stderr}
 	if errors.As(err, new(*jsonError)) {
-		logging.New(stderr, "json", slog.LevelError).Error("onced exited", "error", oneLine(err))
+		logging.New(stderr, "json", slog.LevelError).Error("onced exited", "error", console.OneLine(err))
 	} else {
-		fmt.Fprintln(stderr, "onced:", oneLine(err))
+		fmt.Fprintln(stderr, "onced:", console.OneLine(err))
 	}
 	switch {
-	case errors.Is(err, errCompleted):
+	case errors.Is(err, ctl.ErrCompleted):
 		return exitCompleted
 	case errors.As(err, new(*settingsError)):
 		return exitSettings
@@ -88,33 +89,20 @@ func report(err error, stderr io.Writer) int {
 // cli is the whole command line. The flags of serve and gateway can also be set by the environment
 // (ONCED_…) and by a YAML file.
 type cli struct {
-	Serve    serveCmd    `cmd:"" help:"Run a node, which stores idempotency keys and responses. By default it forms a single-node cluster. With --upstream URL it also runs a gateway on 127.0.0.1:9001 that protects that service."`
-	Gateway  gatewayCmd  `cmd:"" help:"Run a gateway: a reverse proxy, usually deployed as a sidecar, that makes a service's POST requests safe to retry. It stores its keys in an existing cluster."`
-	Status   statusCmd   `cmd:"" help:"Show the health of a cluster's nodes and gateways."`
-	Key      keyCmd      `cmd:"" help:"Inspect, claim, resolve and delete idempotency keys."`
-	Node     nodeCmd     `cmd:"" help:"List, add and remove nodes, and transfer leadership."`
-	Resource resourceCmd `cmd:"" help:"Create, get, find, list (export), delete and import resources, the JSON documents of POST /create."`
-	Backup   backupCmd   `cmd:"" help:"Write a consistent backup of the cluster's data to a file."`
-	Restore  restoreCmd  `cmd:"" help:"Restore a backup into an empty data directory, before the node's first start."`
-	Cert     certCmd     `cmd:"" help:"Create and rotate the cluster's certificate authority (CA)."`
-	Token    tokenCmd    `cmd:"" help:"Create, rotate, revoke and list access tokens."`
-	Settle   settleCmd   `cmd:"" help:"Test a service's outcome check endpoint, which tells the gateway whether an interrupted request took effect."`
-	Config   configCmd   `cmd:"" help:"Validate a configuration file, or print the effective configuration."`
-	Ready    readyCmd    `cmd:"" help:"Exit with status 0 if a node is ready to serve, even if a minority of nodes is down. Use it as a container's health check."`
-	Version  versionCmd  `cmd:"" help:"Print the version."`
-}
-
-// session is what the process gives to a command.
-type session struct {
-	ctx            context.Context
-	stdin          io.Reader
-	stdout, stderr io.Writer // for text: see textWriter
-	rawStdout      io.Writer // for backups
-}
-
-func (s *session) printf(format string, args ...any) error {
-	_, err := fmt.Fprintf(s.stdout, format, args...)
-	return err
+	Serve    serveCmd        `cmd:"" help:"Run a node, which stores idempotency keys and responses. By default it forms a single-node cluster. With --upstream URL it also runs a gateway on 127.0.0.1:9001 that protects that service."`
+	Gateway  gatewayCmd      `cmd:"" help:"Run a gateway: a reverse proxy, usually deployed as a sidecar, that makes a service's POST requests safe to retry. It stores its keys in an existing cluster."`
+	Status   ctl.StatusCmd   `cmd:"" help:"Show the health of a cluster's nodes and gateways."`
+	Key      ctl.KeyCmd      `cmd:"" help:"Inspect, claim, resolve and delete idempotency keys."`
+	Node     ctl.NodeCmd     `cmd:"" help:"List, add and remove nodes, and transfer leadership."`
+	Resource ctl.ResourceCmd `cmd:"" help:"Create, get, find, list (export), delete and import resources, the JSON documents of POST /create."`
+	Backup   ctl.BackupCmd   `cmd:"" help:"Write a consistent backup of the cluster's data to a file."`
+	Restore  ctl.RestoreCmd  `cmd:"" help:"Restore a backup into an empty data directory, before the node's first start."`
+	Cert     ctl.CertCmd     `cmd:"" help:"Create and rotate the cluster's certificate authority (CA)."`
+	Token    ctl.TokenCmd    `cmd:"" help:"Create, rotate, revoke and list access tokens."`
+	Settle   ctl.SettleCmd   `cmd:"" help:"Test a service's outcome check endpoint, which tells the gateway whether an interrupted request took effect."`
+	Config   configCmd       `cmd:"" help:"Validate a configuration file, or print the effective configuration."`
+	Ready    ctl.ReadyCmd    `cmd:"" help:"Exit with status 0 if a node is ready to serve, even if a minority of nodes is down. Use it as a container's health check."`
+	Version  versionCmd      `cmd:"" help:"Print the version."`
 }
 
 // run parses the command line with the library kong, and calls Run of the selected command. It wraps
@@ -122,12 +110,12 @@ func (s *session) printf(format string, args ...any) error {
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
 	c := &cli{}
 	var command *kong.Context
-	err := interruptible(ctx, func() (err error) {
+	err := console.Interruptible(ctx, func() (err error) {
 		command, err = parse(c, args, stdout)
 		return err
 	})
 	switch {
-	case errors.Is(err, errInterrupted):
+	case errors.Is(err, console.ErrInterrupted):
 		return err
 	case err != nil && serves(args):
 		err = &settingsError{err}
@@ -137,31 +125,19 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 			// survive when the reader of its log ends, as journald does when it restarts.
 			signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 		}
-		selected := command.Selected().Target.Addr().Interface() // such as *statusCmd
-		if client, ok := selected.(interface{ plainTextWarning() string }); ok && client.plainTextWarning() != "" {
-			fmt.Fprintf(stderr, "Warning: %s.\n", client.plainTextWarning())
+		selected := command.Selected().Target.Addr().Interface() // such as *ctl.StatusCmd
+		if client, ok := selected.(interface{ PlainTextWarning() string }); ok && client.PlainTextWarning() != "" {
+			fmt.Fprintf(stderr, "Warning: %s.\n", client.PlainTextWarning())
 		}
-		err = command.Run(&session{ctx: ctx, stdin: stdin, stdout: textWriter{stdout}, stderr: textWriter{stderr}, rawStdout: stdout})
+		err = command.Run(&console.Session{Ctx: ctx, Stdin: stdin, Stdout: console.TextWriter{To: stdout}, Stderr: console.TextWriter{To: stderr}, RawStdout: stdout})
 	}
 	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
-		err = errInterrupted
+		err = console.ErrInterrupted
 	}
 	if err != nil && serves(args) && (c.Serve.LogFormat == "json" || c.Gateway.LogFormat == "json" || asksForJSON(args)) {
 		err = &jsonError{err}
 	}
 	return err
-}
-
-var errInterrupted = errors.New("interrupted")
-
-// interruptible runs f, which takes no context. It gives up a second after ctx has ended, so that a
-// signal stops the process also while it reads a huge file of settings, or waits for a pipe.
-func interruptible(ctx context.Context, f func() error) error {
-	done := make(chan error, 2)
-	go func() { done <- f() }()
-	giveUp := func() { done <- errInterrupted }
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(time.Second, giveUp) })()
-	return <-done
 }
 
 // serves reports whether the command line starts a node or a gateway.
@@ -283,9 +259,4 @@ func explainUsage(err error) error {
 		command += " " + parse.Context.Selected().Path()
 	}
 	return fmt.Errorf("%w (see: %s --help)", err, command)
-}
-
-// oneLine returns the text of err in one line, with ";" instead of line breaks.
-func oneLine(err error) string {
-	return strings.Join(strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' || r == '\r' }), "; ")
 }

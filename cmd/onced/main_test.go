@@ -14,6 +14,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/onced/onced/cmd/onced/internal/ctl"
 	_ "github.com/onced/onced/internal/tests/cleanenv"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -24,8 +25,8 @@ const patience = 45 * time.Second
 // TestMain stops a test that calls `onced serve` in this process. That command executes itself again
 // at its start, which would start all tests again. Tests with processes are in internal/tests/system.
 func TestMain(m *testing.M) {
-	probeTimeout = patience // or a stalled machine would change which node a command asks
-	dial = virtual.DialContext
+	ctl.ProbeTimeout = patience // or a stalled machine would change which node a command asks
+	ctl.Dial = virtual.DialContext
 	const inProcess = "TESTED_IN_PROCESS"
 	pid := strconv.Itoa(os.Getpid())
 	if os.Getenv(inProcess) == pid {

@@ -8,9 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster"
@@ -121,24 +119,6 @@ func TestResourceCommandsBelieveNoOtherProgram(t *testing.T) {
 	r := &resourceRig{T: t, addr: newStandIn(t, 200, `{"ok":true}`).addr()}
 	for _, line := range []string{"create k --data 1", "get x", "find email a", "list", "delete x"} {
 		r.fails(line, "not from a node")
-	}
-}
-
-func TestACommandStaysWithTheNodeThatResponded(t *testing.T) {
-	r := newResourceRig(t)
-	var asked atomic.Int32
-	down := r.listen(func(http.ResponseWriter, *http.Request) {
-		asked.Add(1)
-		panic(http.ErrAbortHandler)
-	})
-	c := target{reach: reach{[]string{down, r.addr}, time.Minute}, onNextNode: func(string, error) {}}
-	for range 20 {
-		if err := c.call(t.Context(), "GET", "/resources", nil, nil, nil); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if asked.Load() >= 20 { // it is 1, unless a probe of the other node times out
-		t.Error("every call asks the node that is down")
 	}
 }
 

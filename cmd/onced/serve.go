@@ -18,6 +18,7 @@ import (
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/peer"
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/config"
 	"github.com/onced/onced/internal/link"
@@ -38,12 +39,12 @@ const (
 // Run opens the certificates and ports, then the node of the cluster, then the API and perhaps a
 // gateway in the same process. It serves until the process gets a signal to stop, or the node
 // fails.
-func (c *serveCmd) Run(s *session) error {
+func (c *serveCmd) Run(s *console.Session) error {
 	log, metrics, err := c.setUpProcess(s, c.mistakes())
 	if err != nil {
 		return err
 	}
-	coarsenTimers(s.ctx, log, c.Config)
+	coarsenTimers(s.Ctx, log, c.Config)
 	memory := c.applyMemoryLimit(log)
 	certificates, err := c.openCertificates(log, metrics)
 	if err != nil {
@@ -52,39 +53,39 @@ func (c *serveCmd) Run(s *session) error {
 	defer certificates.Close()
 	// Listen first, so that a port that is already in use is reported before we touch the disk.
 	// Clients that connect before the node is ready wait in the backlog.
-	listener, err := listen(s.ctx, "--http-addr", c.HTTPAddr)
+	listener, err := listen(s.Ctx, "--http-addr", c.HTTPAddr)
 	if err != nil {
 		return err
 	}
 	defer listener.Close()
 	var gatewayListener net.Listener
 	if c.GatewayAddr != "" {
-		if gatewayListener, err = listen(s.ctx, "--gateway-addr", c.GatewayAddr); err != nil {
+		if gatewayListener, err = listen(s.Ctx, "--gateway-addr", c.GatewayAddr); err != nil {
 			return err
 		}
 		defer gatewayListener.Close()
 	}
 	settings := c.clusterConfig(certificates, log, metrics)
 	settings.CacheBytes = memory.cache()
-	node, err := cluster.Open(s.ctx, settings)
+	node, err := cluster.Open(s.Ctx, settings)
 	if errors.As(err, new(*peer.OtherNodeError)) || errors.Is(err, fsm.ErrLaterRelease) { // a restart would not help
 		return &settingsError{err}
 	}
 	if err != nil {
 		return err
 	}
-	go warnOfLateUnique(s.ctx, node, c.Unique, log)
-	audit := wire.NewAudit(logging.New(s.stderr, "json", slog.LevelInfo).With("node", c.NodeID))
+	go warnOfLateUnique(s.Ctx, node, c.Unique, log)
+	audit := wire.NewAudit(logging.New(s.Stderr, "json", slog.LevelInfo).With("node", c.NodeID))
 	proxy := &gatewayServer{} // without --upstream it stays empty, and does nothing
 	if gatewayListener != nil {
 		// A gateway reports itself for `onced status`. This one needs no HTTP call for that.
 		report := func(_ context.Context, g cluster.Gateway) error { node.HearGateway(g); return nil }
 		port := wire.Listener(gatewayListener, c.maxConnections(), securePort(certificates, "gateway", c.GatewayTLS))
-		if proxy, err = c.startGateway(s.ctx, port, c.gatewayConfig(node, audit, log, metrics), c.NodeID, report); err != nil {
+		if proxy, err = c.startGateway(s.Ctx, port, c.gatewayConfig(node, audit, log, metrics), c.NodeID, report); err != nil {
 			return errors.Join(err, node.Close())
 		}
 	}
-	stopHealth, err := c.serveHealth(s.ctx, node, proxy, metrics, log)
+	stopHealth, err := c.serveHealth(s.Ctx, node, proxy, metrics, log)
 	if err != nil {
 		proxy.close()
 		return errors.Join(err, node.Close())
@@ -98,19 +99,19 @@ func (c *serveCmd) Run(s *session) error {
 	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
 	log.Info("serving", "version", version, "build", builtWith(), "node", c.NodeID, "http", listener.Addr().String(), "raft", c.RaftAddr, "data", c.DataDir)
 	apiPort := wire.Listener(listener, c.maxConnections(), securePort(certificates, "api", c.TLS != ""))
-	return c.serve(s.ctx, server, proxy, apiPort, node, log)
+	return c.serve(s.Ctx, server, proxy, apiPort, node, log)
 }
 
 // setUpProcess is the first step of both a node and a gateway. It fails if the settings have
 // mistakes, and logs those that are tolerated. It tunes the garbage collector, and returns the log
 // and a registry with the metrics of the process.
-func (c *sharedFlags) setUpProcess(s *session, mistakes config.Mistakes) (*slog.Logger, *prometheus.Registry, error) {
+func (c *sharedFlags) setUpProcess(s *console.Session, mistakes config.Mistakes) (*slog.Logger, *prometheus.Registry, error) {
 	warnings, err := c.judge(mistakes)
 	if err != nil {
 		return nil, nil, &settingsError{err}
 	}
 	tuneGC()
-	log, metrics := logging.New(s.stderr, c.LogFormat, c.LogLevel), prometheus.NewRegistry()
+	log, metrics := logging.New(s.Stderr, c.LogFormat, c.LogLevel), prometheus.NewRegistry()
 	for _, w := range c.notInForce() {
 		warnings = append(warnings, w)
 	}

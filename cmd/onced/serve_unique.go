@@ -4,16 +4,18 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/engine"
 )
 
 // warnOfLateUnique warns if there are resources, and a field of --unique has an empty index. It waits for
 // the node to be ready only while it sees no resource: the first new create would fill the index.
 func warnOfLateUnique(ctx context.Context, node *cluster.Node, unique []string, log *slog.Logger) {
 	for node.Meta().GetResources() == 0 && node.Ready() != nil {
-		if !sleep(ctx, pollEvery) {
+		if !engine.Sleep(ctx, 100*time.Millisecond) {
 			return
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
 	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/config"
@@ -115,7 +116,7 @@ func (c *serveCmd) sharedSettings() string {
 // API from a browser on this host. If the node listens elsewhere, clients may use names that it does
 // not know. Then knownNames returns nil, which allows any name, unless --http-names lists them.
 func (c *serveCmd) knownNames() []string {
-	if beyond, _ := isBeyondLoopback("--http-addr", c.HTTPAddr); beyond && len(c.Names) == 0 {
+	if beyond, _ := console.IsBeyondLoopback("--http-addr", c.HTTPAddr); beyond && len(c.Names) == 0 {
 		return nil
 	}
 	names := append([]string{"localhost"}, c.Names...)

@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
 func checked(t *testing.T, file string) (string, error) {
@@ -136,7 +138,7 @@ func TestASignalEndsTheReadingOfSettings(t *testing.T) {
 			}
 			defer w.Close()
 			signal()
-			if err := <-ended; !errors.Is(err, errInterrupted) {
+			if err := <-ended; !errors.Is(err, console.ErrInterrupted) {
 				t.Error(err)
 			}
 			_, _ = w.WriteString(ofAGateway) // so that the abandoned goroutine ends

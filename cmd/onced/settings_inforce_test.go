@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
 	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
@@ -77,7 +78,7 @@ func TestEveryWrittenValueIsInForceOrReported(t *testing.T) {
 func warnedAtStart(t *testing.T, c *sharedFlags, all config.Mistakes) string {
 	t.Helper()
 	var log strings.Builder
-	if _, _, err := c.setUpProcess(&session{stderr: &log}, all); err != nil {
+	if _, _, err := c.setUpProcess(&console.Session{Stderr: &log}, all); err != nil {
 		t.Fatal(err)
 	}
 	return log.String()

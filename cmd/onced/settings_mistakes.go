@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
 	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/config"
@@ -19,13 +20,13 @@ import (
 // if isWrong is true. names are the flags concerned, separated by spaces. A mistake prevents the start.
 // A Tolerated one only warns: earlier releases accepted the value, and an upgrade must not stop a node.
 
-const maxBody, maxDrainDelay = 16 << 20, 15 * time.Second
+const maxDrainDelay = 15 * time.Second
 
 // mistakes returns everything that is wrong with the settings, beginning with errors of parsing (c.wrong).
 func (c *serveCmd) mistakes() config.Mistakes {
 	m := slices.Concat(c.wrong, c.sharedMistakes(), c.tlsMistakes(), c.clusterConfig(nil, nil, nil).Mistakes())
 	m.Add(c.Lease < 100*time.Millisecond || c.Lease > time.Hour, "lease", "--lease %v: use 100ms to 1h", c.Lease)
-	m.Add(c.MaxBody < 1<<10 || c.MaxBody > maxBody, "max-body", "--max-body %d: use 1KiB to 16MiB", c.MaxBody)
+	m.Add(c.MaxBody < 1<<10 || c.MaxBody > console.MaxBody, "max-body", "--max-body %d: use 1KiB to 16MiB", c.MaxBody)
 	m.Add(c.MaxStore != 0 && c.MaxStore < 64<<20, "max-store", "--max-store %d: use 0 for no limit, or at least 64MiB", c.MaxStore)
 	m.Add(c.SnapshotEntries < 1 || c.SnapshotEntries > 1<<20, "snapshot-entries", "--snapshot-entries %d: use 1 to 1048576", c.SnapshotEntries)
 	m.Add(c.TrailingLogs < 1 || c.TrailingLogs > 1<<20, "trailing-entries", "--trailing-entries %d: use 1 to 1048576", c.TrailingLogs)
@@ -75,7 +76,7 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 	m.Add((c.HTTPCert == "") != (c.HTTPKey == ""), "http-cert http-key", "--http-cert and --http-key must be set together")
 	m.Add(c.Service != "" && !wire.IsService(c.Service), "service", "--service %q: use 1 to %d letters, digits, '-', '_' or '.'", c.Service, wire.MaxService)
 	if c.MetricsAddr != "" {
-		_, err := isBeyondLoopback("--metrics-addr", c.MetricsAddr)
+		_, err := console.IsBeyondLoopback("--metrics-addr", c.MetricsAddr)
 		m.Check("metrics-addr", err)
 	}
 	for _, raw := range c.Upstream {
@@ -110,28 +111,12 @@ func (c *sharedFlags) sharedMistakes() (m config.Mistakes) {
 // checkAddr refuses an address that other hosts can reach without TLS: they could read and write
 // every key.
 func (c *serveCmd) checkAddr(flag, addr string) error {
-	beyond, err := isBeyondLoopback(flag, addr)
+	beyond, err := console.IsBeyondLoopback(flag, addr)
 	hasTLS := c.TLS != "" || (c.GatewayTLS && flag == "--gateway-addr")
 	if err != nil || !beyond || hasTLS || c.Insecure {
 		return err
 	}
 	return fmt.Errorf("%s %s can be reached by other hosts without TLS, so anyone could read and write every key: create a cluster file with `onced cert init` and pass it to every node with --tls, or use 127.0.0.1, or --insecure on a trusted network", flag, addr)
-}
-
-var usualPort = map[string]string{ // suggested in error messages
-	"--nodes": "8001", "--http-addr": "8001", "--raft-addr": "7001", "--gateway-addr": "9001", "--listen": "9001", "--metrics-addr": "9101",
-}
-
-// isBeyondLoopback reports whether addr is anything but a loopback address. flag is for errors.
-func isBeyondLoopback(flag, addr string) (bool, error) {
-	host, port, err := net.SplitHostPort(addr)
-	if err != nil {
-		return false, fmt.Errorf("%s %q is not host:port, such as 127.0.0.1:%s", flag, addr, usualPort[flag])
-	}
-	if _, err := net.LookupPort("tcp", port); err != nil {
-		return false, fmt.Errorf("%s %q has no valid port", flag, addr)
-	}
-	return host != "localhost" && !net.ParseIP(host).IsLoopback(), nil
 }
 
 // routeMistakes returns everything that is wrong with the routes. It leaves out mistakes in values

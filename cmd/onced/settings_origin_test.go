@@ -16,6 +16,7 @@ import (
 	"github.com/alecthomas/kong"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
 )
 
@@ -273,7 +274,7 @@ func TestAMistakeInAValueNamesWhereItCameFrom(t *testing.T) {
 				args := strings.Fields(command + " --config " + path + " --data-dir " + t.TempDir() + " " + tc.args)
 				var stdout bytes.Buffer
 				err := run(t.Context(), args, nil, &stdout, new(bytes.Buffer))
-				if err == nil || !strings.HasPrefix(oneLine(err), want) || strings.Contains(err.Error(), "\n") || stdout.Len() > 0 {
+				if err == nil || !strings.HasPrefix(console.OneLine(err), want) || strings.Contains(err.Error(), "\n") || stdout.Len() > 0 {
 					t.Errorf("%s: got %v, want %s and no more; stdout %q", command, err, want, &stdout)
 				}
 			}

@@ -3,18 +3,14 @@ package main
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
-
-	"github.com/onced/onced/cluster"
 )
 
 func TestStatusIsATable(t *testing.T) {
@@ -205,15 +201,6 @@ func TestAnAddressMayBeAURL(t *testing.T) {
 	}
 }
 
-func TestThePathToPasteIsOneWord(t *testing.T) {
-	for _, path := range []string{"/var/lib/onced", "dossier d'été", "", "a$HOME`b`", `"q"\`, "~/x"} {
-		out, err := exec.Command("sh", "-c", "printf %s "+shellQuoted(path)).Output()
-		if err != nil || string(out) != path {
-			t.Errorf("%q is written %s, which is %q: %v", path, shellQuoted(path), out, err)
-		}
-	}
-}
-
 func TestStatusSaysWhatWillHurt(t *testing.T) {
 	const start = `{"leader":"n1","cluster_time":"2026-03-01T10:00:00.000Z",`
 	token := func(secret, ends string) string {
@@ -242,16 +229,6 @@ func TestStatusSaysWhatWillHurt(t *testing.T) {
 	}
 }
 
-func TestStatusWarnsOnceOfEachProblemOfARoute(t *testing.T) {
-	refuses := []cluster.RouteProblem{{Route: "/pay", Kind: "refuses", Text: "no\x1b key"}}
-	got := statusWarnings(cluster.ClusterStatus{Gateways: []cluster.Gateway{
-		{Name: "a", Service: "shop", Problems: refuses}, {Name: "b", Service: "shop"}, {Name: "c", Service: "shop", Problems: refuses}, {Name: "d", Service: "mail", Problems: refuses},
-	}})
-	if len(got) != 2 || !strings.HasPrefix(got[0], "route /pay of shop (at a, c): no") || strings.Contains(got[0], "\x1b") {
-		t.Errorf("the warnings are %q", got)
-	}
-}
-
 func TestStatusSaysWhatToDoAboutADamagedStore(t *testing.T) {
 	s := newStandIn(t, 200, `{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2","reason":"damaged","store_damaged":true}]}`)
 	if _, err := s.onced(t, "", "status"); err == nil || !strings.Contains(err.Error(), `the store of n2 is damaged: replace the node, as "A store is damaged"`) {
@@ -266,43 +243,11 @@ func TestStatusDoesNotAdviseToReplaceTheOnlyCopy(t *testing.T) {
 	}
 }
 
-func TestStatusNeverAdvisesAStepThatEndsTheQuorum(t *testing.T) {
-	intact := cluster.NodeStatus{Voter: true, Healthy: true}
-	down := cluster.NodeStatus{Voter: true}
-	marked := cluster.NodeStatus{Voter: true, Condition: cluster.Condition{StoreDamaged: true}}
-	full := cluster.NodeStatus{Voter: true, Healthy: true, Condition: cluster.Condition{StoreBytes: 1, StoreLimit: 1}}
-	for want, nodes := range map[string][]cluster.NodeStatus{
-		"n2 is damaged: replace the node":                                      {intact, marked, intact},
-		"n2 is damaged: keep it running for its vote, and first bring back n3": {intact, marked, down},
-		"run `onced node remove` before you stop it":                           {intact, marked},
-		"n2, n3 is damaged: replace one node at a time":                        {intact, marked, marked},
-		"no node has an intact copy":                                           {marked, marked, marked},
-		"one node at a time, but first bring back n3":                          {full, full, down},
-	} {
-		for i := range nodes {
-			nodes[i].ID = "n" + string(rune('1'+i))
-		}
-		s := cluster.ClusterStatus{Leader: "n1", Nodes: nodes}
-		if err := errors.Join(clusterFault(s), storeFault(s)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("it says %v, want %s", err, want)
-		}
-	}
-}
-
 func TestStatusWarnsOfNodesWithDifferentSettings(t *testing.T) {
 	for third, want := range map[string]string{"aa": "", "": "", "bb": "the nodes have different settings for keys (n1, n2 against n3)"} {
 		addr := newStandIn(t, 200, `{"leader":"n1","nodes":[{"id":"n1","healthy":true,"settings_digest":"aa"},{"id":"n2","healthy":true,"settings_digest":"aa"},{"id":"n3","healthy":true,"settings_digest":"`+third+`"}]}`).addr()
 		if _, said, err := operate(t, nil, "status", "--addr", addr); err != nil || !strings.Contains(said, want) || (said == "") != (want == "") {
 			t.Errorf("with %q: error %v, stderr %q", third, err, said)
 		}
-	}
-}
-
-func TestStatusWarnsOfClocksThatWereSetBack(t *testing.T) {
-	if got := statusWarnings(cluster.ClusterStatus{TimeAhead: 55 * 24 * 3600 * 1000}); len(got) != 1 || !strings.HasPrefix(got[0], "cluster time is 55d ahead") {
-		t.Errorf("the warnings are %q", got)
-	}
-	if got := statusWarnings(cluster.ClusterStatus{TimeAhead: 1500}); len(got) > 0 {
-		t.Errorf("a small correction gives %q", got)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -40,7 +41,7 @@ func TestABackupPassesNoTerminal(t *testing.T) {
 		{"backup", "--check", "-"},
 		{"restore", "-", "--data-dir", t.TempDir()},
 	} {
-		if err := run(t.Context(), args, terminal, terminal, io.Discard); !errors.Is(err, errTerminal) || s.got == "POST /v1/backup/stored" {
+		if err := run(t.Context(), args, terminal, terminal, io.Discard); err == nil || !strings.Contains(err.Error(), "a terminal, which would corrupt the backup") || s.got == "POST /v1/backup/stored" {
 			t.Fatalf("%v: error %v, last request %s", args, err, s.got)
 		}
 	}

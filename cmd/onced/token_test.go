@@ -40,7 +40,7 @@ func TestACommandAsksWithTheTokenItIsGiven(t *testing.T) {
 		}
 	}
 	wants(ask(), "or a token with ONCED_TOKEN or --token-file")
-	t.Setenv(tokenVariable, "onced_a_variable\n")
+	t.Setenv("ONCED_TOKEN", "onced_a_variable\n")
 	if err := ask(); err != nil || got != "Bearer onced_a_variable" {
 		t.Errorf("with the variable it sends %q (%v)", got, err)
 	}
@@ -67,7 +67,7 @@ func TestACommandAsksWithTheTokenItIsGiven(t *testing.T) {
 		}
 		wants(ask("--token-file", path), "--token-file "+path+" cannot be read: it has mode 0, and belongs to another user: chown ")
 	}
-	t.Setenv(tokenVariable, "s3cret")
+	t.Setenv("ONCED_TOKEN", "s3cret")
 	if err := ask(); err == nil || strings.Contains(err.Error(), "s3cret") || !strings.Contains(err.Error(), "ONCED_TOKEN does not contain a token") {
 		t.Errorf("with something else it says %v", err)
 	}
@@ -75,7 +75,7 @@ func TestACommandAsksWithTheTokenItIsGiven(t *testing.T) {
 
 // TestATokenInPlainTextGetsAWarning runs commands that are cancelled before they connect.
 func TestATokenInPlainTextGetsAWarning(t *testing.T) {
-	t.Setenv(tokenVariable, "onced_a_variable")
+	t.Setenv("ONCED_TOKEN", "onced_a_variable")
 	for _, tc := range []struct {
 		args  string
 		warns bool

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
 func TestWrongUseIsOneLineThatNamesFaultAndFix(t *testing.T) {
@@ -114,7 +116,7 @@ func TestWrongUseIsOneLineThatNamesFaultAndFix(t *testing.T) {
 			if err == nil {
 				t.Fatal("no error")
 			}
-			line := oneLine(err)
+			line := console.OneLine(err)
 			if !strings.Contains(line, tc.want) {
 				t.Errorf("got %q, want %q in it", line, tc.want)
 			}

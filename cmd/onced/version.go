@@ -7,6 +7,8 @@ import (
 	"runtime/debug"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
 // version is the release that is built from this source.
@@ -17,8 +19,8 @@ var commit string
 
 type versionCmd struct{}
 
-func (versionCmd) Run(s *session) error {
-	return s.printf("onced %s (%s)\n", version, builtWith())
+func (versionCmd) Run(s *console.Session) error {
+	return s.Printf("onced %s (%s)\n", version, builtWith())
 }
 
 // builtWith returns the commit if it is known, Go's version and the platform.

@@ -21,8 +21,13 @@ const belowGateway = " wire cluster fsm cert internal/rules internal/engine inte
 // nearest directory that has a row: cluster/state belongs to cluster, and cluster/durable is a layer of its own.
 // Every test may also import internal/tests.
 var mayImport = map[string]struct{ code, tests string }{
-	"cmd": {code: "api gateway gateway/config gateway/identity gateway/remote wire cluster cluster/durable fsm cert client " +
-		"internal/config internal/engine internal/importer internal/input internal/link internal/logging internal/rules internal/settlecheck internal/timers"},
+	"cmd/onced": {code: "cmd/onced/internal/ctl cmd/onced/internal/console api gateway gateway/config gateway/remote wire cluster fsm cert " +
+		"internal/config internal/engine internal/input internal/link internal/logging internal/rules internal/timers", tests: "gateway/identity"},
+	"cmd/onced/internal/ctl": {code: "cmd/onced/internal/importer cmd/onced/internal/console api gateway wire cluster cluster/durable fsm cert client " +
+		"internal/engine internal/input internal/rules internal/settlecheck"},
+	"cmd/onced/internal/importer": {code: "client wire internal/link internal/rules", tests: "api cluster"},
+	"cmd/onced/internal/console":  {},
+
 	"api":             {code: "wire cluster fsm cert internal/rules internal/link"},
 	"wire":            {code: "cluster fsm cert internal/rules internal/link"},
 	"cluster":         {code: "fsm cert cluster/durable internal/config internal/hosts internal/frames"},
@@ -46,7 +51,6 @@ var mayImport = map[string]struct{ code, tests string }{
 	"internal/engine":      {code: "internal/rules"},
 	"internal/frames":      {},
 	"internal/hosts":       {},
-	"internal/importer":    {code: "client wire internal/link internal/rules", tests: "api cluster"},
 	"internal/input":       {},
 	"internal/link":        {code: "internal/frames internal/rules"},
 	"internal/logging":     {tests: "fsm"},

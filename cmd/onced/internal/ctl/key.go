@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"bytes"
@@ -18,13 +18,14 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/internal/input"
 )
 
-// keyCmd has a command for each call of the Key API. The library kong makes flags of the fields of
+// KeyCmd has a command for each call of the Key API. The library kong makes flags of the fields of
 // a command's struct, and calls its Run. Most commands send that struct as the JSON body of the call,
 // and print the answer. docs/concepts.md explains claim, lease, fence and settle; fsm/same.go purchases.
-type keyCmd struct {
+type KeyCmd struct {
 	Claim       keyClaimCmd       `cmd:"" help:"Claim a key, which grants the exclusive right to run its request. If the key already has a response (the request ran, or was cancelled or rejected), print its record and exit with status 3."`
 	Renew       keyRenewCmd       `cmd:"" help:"Extend the lease of a claim."`
 	Complete    keyCompleteCmd    `cmd:"" help:"Record the response of a claimed key."`
@@ -99,20 +100,20 @@ type keyClaimCmd struct {
 	AllowSame   string  `json:"allow_same,omitempty" placeholder:"OPERATION" help:"Allow a purchase that was rejected as a duplicate. Pass the operation ID from the rejection."`
 }
 
-// errCompleted makes the command fail for a completed key, so that a script does not run the
+// ErrCompleted makes the command fail for a completed key, so that a script does not run the
 // request again.
-var errCompleted = errors.New("the key already has a response: do not run the request")
+var ErrCompleted = errors.New("the key already has a response: do not run the request")
 
 // Run prints the grant. If the key has its response, it prints the record, and returns
-// errCompleted. To a claim, the API shows a cancelled key as completed, too.
-func (c *keyClaimCmd) Run(s *session) error {
+// ErrCompleted. To a claim, the API shows a cancelled key as completed, too.
+func (c *keyClaimCmd) Run(s *console.Session) error {
 	if len(c.Addr) > 1 { // the claim may be sent to a second node
 		c.AttemptID = cmp.Or(c.AttemptID, rand.Text())
 	}
 	answer, err := c.showAnswer(s, http.MethodPost, c.path("/claim"), nil, c)
 	// Only the record's own state can match: in a response that a client stored, quotes are escaped.
 	if bytes.Contains(answer, []byte(`"state":"completed"`)) {
-		return errCompleted
+		return ErrCompleted
 	}
 	return err
 }
@@ -126,7 +127,7 @@ type heldClaim struct {
 
 // Run runs renew, release or fail: it makes the API call of that name, and prints the answer, if
 // there is one. The body is the struct of the whole command, so that renew also sends --lease.
-func (c *heldClaim) Run(s *session, k *kong.Context) error {
+func (c *heldClaim) Run(s *console.Session, k *kong.Context) error {
 	command := k.Selected()
 	return c.show(s, http.MethodPost, c.path("/"+command.Name), nil, command.Target.Addr().Interface())
 }
@@ -141,7 +142,7 @@ type keyCompleteCmd struct {
 	response
 }
 
-func (c *keyCompleteCmd) Run(s *session) error {
+func (c *keyCompleteCmd) Run(s *console.Session) error {
 	response, err := c.toJSON(s) // of the flags in response
 	if err != nil {
 		return err
@@ -158,7 +159,7 @@ type keyCancelCmd struct {
 	Fence     *uint64 `json:"fence,omitempty" help:"After a restore from backup, a cancellation can fail with outcome-unknown, because the request may have run after the backup. To cancel anyway, pass the fencing token from that error. Do so only if you have verified that the request has not run and can no longer run."`
 }
 
-func (c *keyCancelCmd) Run(s *session) error {
+func (c *keyCancelCmd) Run(s *console.Session) error {
 	return c.show(s, http.MethodPost, c.path("/cancel"), url.Values{"namespace": {c.Namespace}}, c)
 }
 
@@ -169,7 +170,7 @@ type decision struct {
 }
 
 // toBody returns the body of the call that settles a key: either a retry, or a response.
-func (d *decision) toBody(s *session) (object, error) {
+func (d *decision) toBody(s *console.Session) (object, error) {
 	switch response, err := d.toJSON(s); {
 	case d.Retry && (d.Status != 0 || len(d.Header) > 0 || d.Body != ""):
 		return nil, errors.New("--retry and a response are mutually exclusive: pass only one")
@@ -189,7 +190,7 @@ type keyResolveCmd struct {
 	Fence *uint64 `help:"Resolve the key only if its record has this fencing token."`
 }
 
-func (c *keyResolveCmd) Run(s *session) error {
+func (c *keyResolveCmd) Run(s *console.Session) error {
 	body, err := c.toBody(s) // of the flags in decision
 	if err != nil {
 		return err
@@ -199,7 +200,7 @@ func (c *keyResolveCmd) Run(s *session) error {
 	}
 	err = c.hint(c.show(s, http.MethodPost, c.path("/resolve"), c.query(), body))
 	if err == nil && strings.Contains(c.query().Get("namespace"), "/") { // the key of a named service, which may have settle
-		fmt.Fprintln(s.stderr, ledgerNote)
+		fmt.Fprintln(s.Stderr, ledgerNote)
 	}
 	return err
 }
@@ -210,7 +211,7 @@ type keyGetCmd struct {
 	Local bool `help:"Read from the node's local state, which may be stale."`
 }
 
-func (c *keyGetCmd) Run(s *session) error {
+func (c *keyGetCmd) Run(s *console.Session) error {
 	query := c.query()
 	if c.Local {
 		query.Set("consistency", "local")
@@ -224,7 +225,7 @@ type keyFindCmd struct {
 }
 
 // Run prints the records of the key. If there are none, it says what that may mean.
-func (c *keyFindCmd) Run(s *session) error {
+func (c *keyFindCmd) Run(s *console.Session) error {
 	query := url.Values{"all_namespaces": {"true"}, "key": {c.Key}}
 	if c.After != "" {
 		query.Set("after", c.After)
@@ -237,9 +238,9 @@ func (c *keyFindCmd) Run(s *session) error {
 	switch {
 	case err != nil || json.Unmarshal(answer, &page) != nil || page.Keys == nil || len(page.Keys) > 0: // anything but an empty list
 	case page.RestoredAt.IsZero():
-		fmt.Fprintln(s.stderr, "No namespace has this key. Its request may still have run: the key may have expired or been deleted. Check with the service.")
+		fmt.Fprintln(s.Stderr, "No namespace has this key. Its request may still have run: the key may have expired or been deleted. Check with the service.")
 	default:
-		fmt.Fprintf(s.stderr, "No namespace has this key. Its request may still have run: the cluster was restored from a backup at about %s. Check with the service.\n", page.RestoredAt.Format(time.RFC3339))
+		fmt.Fprintf(s.Stderr, "No namespace has this key. Its request may still have run: the cluster was restored from a backup at about %s. Check with the service.\n", page.RestoredAt.Format(time.RFC3339))
 	}
 	return err
 }
@@ -255,7 +256,7 @@ type keyListCmd struct {
 	Limit   int    `default:"100" help:"Maximum number of keys per page: 1 to 1000."`
 }
 
-func (c *keyListCmd) Run(s *session) error {
+func (c *keyListCmd) Run(s *console.Session) error {
 	query := c.query()
 	if c.Blocked {
 		if c.State != "" && c.State != "blocked" {
@@ -280,7 +281,7 @@ func (c *keyListCmd) Run(s *session) error {
 	}
 	answer, err := c.showAnswer(s, http.MethodGet, "/v1/keys", query, nil)
 	if c.Namespace == nil && !c.Blocked && c.After == "" && bytes.Contains(answer, []byte(`"keys":[]`)) {
-		fmt.Fprintln(s.stderr, "No key was found:", namespaceHint)
+		fmt.Fprintln(s.Stderr, "No key was found:", namespaceHint)
 	}
 	return err
 }
@@ -292,7 +293,7 @@ type keyForgetCmd struct {
 	Force bool    `help:"Delete the record even if the key is currently claimed."`
 }
 
-func (c *keyForgetCmd) Run(s *session) error {
+func (c *keyForgetCmd) Run(s *console.Session) error {
 	query := c.query()
 	if c.Fence != nil {
 		query.Set("fence", strconv.FormatUint(*c.Fence, 10))
@@ -300,7 +301,7 @@ func (c *keyForgetCmd) Run(s *session) error {
 	if c.Force {
 		query.Set("force", "true")
 	}
-	return c.hint(c.call(s.ctx, http.MethodDelete, c.path(""), query, nil, nil))
+	return c.hint(c.call(s.Ctx, http.MethodDelete, c.path(""), query, nil, nil))
 }
 
 type keyEraseCmd struct {
@@ -315,11 +316,11 @@ const erasedBytesStay = "No node serves an erased response, but its bytes stay i
 
 func (*keyEraseCmd) Help() string { return erasedBytesStay }
 
-func (c *keyEraseCmd) Run(s *session) error {
+func (c *keyEraseCmd) Run(s *console.Session) error {
 	if err := c.show(s, http.MethodPost, c.path("/erase"), c.query(), c); err != nil {
 		return c.hint(err)
 	}
-	_, err := fmt.Fprintln(s.stderr, "Note:", erasedBytesStay)
+	_, err := fmt.Fprintln(s.Stderr, "Note:", erasedBytesStay)
 	return err
 }
 
@@ -330,7 +331,7 @@ type response struct {
 	Body   string   `help:"Body of the response to record. Use @FILE to read it from a file, or @- for standard input."`
 }
 
-func (r *response) toJSON(s *session) (object, error) {
+func (r *response) toJSON(s *console.Session) (object, error) {
 	if r.Status == 0 {
 		return nil, errors.New("the response has no status: pass --status")
 	}
@@ -342,13 +343,13 @@ func (r *response) toJSON(s *session) (object, error) {
 	if len(headers) > 0 {
 		out["headers"] = headers
 	}
-	body, err := readArgument(r.Body, s.stdin)
+	body, err := readArgument(r.Body, s.Stdin)
 	if err != nil {
 		return nil, err
 	}
 	if media, _, _ := mime.ParseMediaType(headers.Get("Content-Type")); media == "application/json" || strings.HasSuffix(media, "+json") {
 		if err := json.Unmarshal(body, new(json.RawMessage)); err != nil {
-			fmt.Fprintf(s.stderr, "Warning: the body is not JSON, though its Content-Type is %s: %v.\n", media, err)
+			fmt.Fprintf(s.Stderr, "Warning: the body is not JSON, though its Content-Type is %s: %v.\n", media, err)
 		}
 	}
 	switch {
@@ -378,7 +379,7 @@ func readArgument(text string, stdin io.Reader) ([]byte, error) {
 	if !isFile {
 		return []byte(text), nil
 	}
-	body, err := readInput(name, stdin, maxBody>>20)
+	body, err := readInput(name, stdin, console.MaxBody>>20)
 	if err != nil {
 		return nil, fmt.Errorf("read body: %w", err)
 	}

@@ -1,4 +1,7 @@
-package main
+// Package ctl has the commands of operators, such as `onced status` and `onced backup`. It knows
+// nothing of the settings of serve and gateway, which are in package main. The tests that run a
+// whole command line are there too.
+package ctl
 
 import (
 	"bytes"
@@ -18,6 +21,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cert"
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -27,7 +31,7 @@ import (
 // a node is cut off from its peers, sendToBest chooses the node, and sendTo makes one request.
 type target struct {
 	reach
-	credentials
+	Credentials
 	Insecure bool `env:"ONCED_INSECURE" help:"Suppress the warning about sending the token to another host without TLS (${env}). Use this only on a trusted network."`
 
 	// onNextNode is set by a command whose requests any node can repeat. If a node fails before it has
@@ -36,28 +40,28 @@ type target struct {
 	// replayed is set by call: its response was that to an earlier request with the same key.
 	replayed bool
 	// answered is the address that served the last request. The next request begins there, so a node that
-	// hangs delays a list of 18 pages by one probeTimeout, not by 18.
+	// hangs delays a list of 18 pages by one ProbeTimeout, not by 18.
 	answered string
 }
 
-// plainTextWarning returns a warning if the token would be sent in plain text, over a network. It
+// PlainTextWarning returns a warning if the token would be sent in plain text, over a network. It
 // runs before each command that has a target.
-func (t *target) plainTextWarning() string {
-	_, token, err := t.read()
+func (t *target) PlainTextWarning() string {
+	_, token, err := t.Read()
 	if err != nil || token == "" || t.Insecure {
 		return ""
 	}
 	for _, addr := range t.Addr {
 		scheme, hostPort, err := t.base(addr)
-		if beyond, _ := isBeyondLoopback("--addr", hostPort); err == nil && scheme == "http" && beyond {
+		if beyond, _ := console.IsBeyondLoopback("--addr", hostPort); err == nil && scheme == "http" && beyond {
 			return fmt.Sprintf("the token is sent to %s in plain text: pass the output of `onced cert ca` with --tls, or pass --insecure on a trusted network", addr)
 		}
 	}
 	return ""
 }
 
-// credentials identify this process to a node, and the node to it. read loads the TLS file and the token.
-type credentials struct {
+// Credentials identify this process to a node, and the node to it. Read loads the TLS file and the token.
+type Credentials struct {
 	TLS string `name:"tls" type:"path" env:"ONCED_TLS" help:"File with which to verify the nodes' TLS certificates (ONCED_TLS). Pass the CA certificates that onced cert ca prints, and authenticate separately with a token. Operators can instead run commands with the cluster file: it holds the CA's private key, so it grants admin rights without a token. Never give the cluster file to a gateway or an application." placeholder:"FILE"`
 	// There is no flag for the token itself, as `ps` would show it.
 	TokenFile string `type:"path" help:"File that contains the access token. By default, the token is read from the ONCED_TOKEN environment variable." placeholder:"FILE"`
@@ -88,12 +92,12 @@ func (p *problem) Error() string {
 	return fmt.Sprintf("%s: %s (%d)", kind, cmp.Or(p.Detail, p.Title), p.Status)
 }
 
-// dial opens the connections of directClient. Tests replace it.
-var dial = (&net.Dialer{Timeout: 5 * time.Second}).DialContext
+// Dial opens the connections of directClient. Tests replace it.
+var Dial = (&net.Dialer{Timeout: 5 * time.Second}).DialContext
 
 // directClient returns an HTTP client that follows no redirects. file is that of --tls, or nil.
 func directClient(file *cert.File) *http.Client {
-	transport := &http.Transport{DialContext: dial, DisableKeepAlives: true, DisableCompression: true}
+	transport := &http.Transport{DialContext: Dial, DisableKeepAlives: true, DisableCompression: true}
 	return &http.Client{Transport: file.Operator(transport), CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 }
 
@@ -115,7 +119,7 @@ func (t *target) send(ctx context.Context, method, path string, query url.Values
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
-	file, token, err := t.read()
+	file, token, err := t.Read()
 	if err != nil {
 		return nil, err
 	}
@@ -140,8 +144,8 @@ type nodeRequest struct {
 // repeatableCall matches the writes that may be sent twice.
 var repeatableCall = regexp.MustCompile(`^(POST /v1/keys/[^/]+/(claim|renew|complete|release|fail|cancel)|POST /create|DELETE /resources/.+)$`)
 
-// probeTimeout is how long a node may take to say whether it is ready, or which cluster it belongs to. Tests raise it.
-var probeTimeout = time.Second
+// ProbeTimeout is how long a node may take to say whether it is ready, or which cluster it belongs to. Tests raise it.
+var ProbeTimeout = time.Second
 
 // bestFirst returns the addresses in the order in which they are tried. It asks one node after
 // another until one is ready, and not cut off from its peers. The nodes before that one go to the
@@ -154,7 +158,7 @@ func (t *target) bestFirst(ctx context.Context, c *http.Client) []string {
 	first := max(0, slices.Index(t.Addr, t.answered))
 	addrs := slices.Concat(t.Addr[first:], t.Addr[:first])
 	for i, addr := range addrs {
-		probe, cancel := context.WithTimeout(ctx, probeTimeout)
+		probe, cancel := context.WithTimeout(ctx, ProbeTimeout)
 		res, err := t.sendTo(probe, c, addr, nodeRequest{method: http.MethodGet, path: "/readyz", failover: true})
 		if err == nil {
 			res.Body.Close()
@@ -303,17 +307,17 @@ func (t *target) call(ctx context.Context, method, path string, query url.Values
 }
 
 // show sends a request, and prints the answer as indented JSON, if there is one.
-func (t *target) show(s *session, method, path string, query url.Values, body any) error {
+func (t *target) show(s *console.Session, method, path string, query url.Values, body any) error {
 	_, err := t.showAnswer(s, method, path, query, body)
 	return err
 }
 
 // showAnswer does what show does, and returns the answer.
-func (t *target) showAnswer(s *session, method, path string, query url.Values, body any) (answer json.RawMessage, err error) {
-	if err := t.call(s.ctx, method, path, query, body, &answer); err != nil || answer == nil {
+func (t *target) showAnswer(s *console.Session, method, path string, query url.Values, body any) (answer json.RawMessage, err error) {
+	if err := t.call(s.Ctx, method, path, query, body, &answer); err != nil || answer == nil {
 		return nil, err
 	}
-	return answer, printJSON(s.stdout, answer)
+	return answer, printJSON(s.Stdout, answer)
 }
 
 func printJSON(w io.Writer, value json.RawMessage) error {

@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"cmp"
@@ -10,13 +10,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/internal/settlecheck"
 )
 
-// settleCmd has the commands for developers of a service. If a request gets no answer, its outcome
+// SettleCmd has the commands for developers of a service. If a request gets no answer, its outcome
 // is unknown, and the gateway can ask the service what became of it (setting settle).
-type settleCmd struct {
+type SettleCmd struct {
 	Check settleCheckCmd `cmd:"" help:"Test a service's outcome check endpoint against the protocol. Use a test instance: the command sends up to six real requests that the service executes."`
 }
 
@@ -37,17 +38,17 @@ type settleCheckCmd struct {
 	Wait             time.Duration `default:"30s" help:"How long outcome checks may take to finish a request that failed or was interrupted."`
 }
 
-func (c *settleCheckCmd) Run(s *session) error {
+func (c *settleCheckCmd) Run(s *console.Session) error {
 	cfg, err := c.config(s)
 	if err != nil {
 		return err
 	}
-	return settlecheck.Run(s.ctx, *cfg, s.stdout)
+	return settlecheck.Run(s.Ctx, *cfg, s.Stdout)
 }
 
 // config checks the flags, and reads the files that they name.
-func (c *settleCheckCmd) config(s *session) (*settlecheck.Config, error) {
-	cfg := &settlecheck.Config{Explain: askError, Method: c.Method, NotRecorded: c.NotRecorded, MaxBody: maxBody, Wait: c.Wait}
+func (c *settleCheckCmd) config(s *console.Session) (*settlecheck.Config, error) {
+	cfg := &settlecheck.Config{Explain: askError, Method: c.Method, NotRecorded: c.NotRecorded, MaxBody: console.MaxBody, Wait: c.Wait}
 	var err error
 	if cfg.OutcomeURL, err = url.Parse(c.URL); err != nil || cfg.OutcomeURL.Host == "" || cfg.OutcomeURL.Scheme != "http" && cfg.OutcomeURL.Scheme != "https" {
 		return nil, fmt.Errorf("%q is not the URL of a service, such as http://127.0.0.1:9900/charges/outcome", c.URL)
@@ -70,7 +71,7 @@ func (c *settleCheckCmd) config(s *session) (*settlecheck.Config, error) {
 	if err := c.repeatHeaders(cfg); err != nil {
 		return nil, err
 	}
-	if cfg.Request.Body, err = readArgument(c.Body, s.stdin); err != nil {
+	if cfg.Request.Body, err = readArgument(c.Body, s.Stdin); err != nil {
 		return nil, err
 	}
 	if len(c.FailingHeader) > 0 || c.FailingBody != "" {
@@ -81,7 +82,7 @@ func (c *settleCheckCmd) config(s *session) (*settlecheck.Config, error) {
 		cfg.Failing = &settlecheck.Request{Header: cfg.Request.Header.Clone(), Body: cfg.Request.Body}
 		maps.Copy(cfg.Failing.Header, more)
 		if c.FailingBody != "" {
-			if cfg.Failing.Body, err = readArgument(c.FailingBody, s.stdin); err != nil {
+			if cfg.Failing.Body, err = readArgument(c.FailingBody, s.Stdin); err != nil {
 				return nil, err
 			}
 		}

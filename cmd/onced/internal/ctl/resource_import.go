@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"fmt"
@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/importer"
+	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/cmd/onced/internal/importer"
 )
 
 type resourceImportCmd struct {
@@ -23,14 +24,14 @@ func (*resourceImportCmd) Help() string {
 	return "Prints one JSON line for each record. The exit status is 0 only if every record is in the cluster. Identical documents become one resource, and an export that is imported into its own cluster makes copies. An outage that lasts for --timeout ends the run. On a slow network, raise --timeout."
 }
 
-func (c *resourceImportCmd) Run(s *session) error {
+func (c *resourceImportCmd) Run(s *console.Session) error {
 	if importer.CheckKeyPrefix(c.KeyPrefix) != nil {
 		return fmt.Errorf("--key-prefix %.40q makes invalid keys: use up to 223 visible ASCII characters", c.KeyPrefix)
 	}
-	input := s.stdin
+	input := s.Stdin
 	if c.File != "-" {
 		var file *os.File
-		if err := interruptible(s.ctx, func() (err error) { file, err = os.Open(c.File); return err }); err != nil {
+		if err := console.Interruptible(s.Ctx, func() (err error) { file, err = os.Open(c.File); return err }); err != nil {
 			return err
 		}
 		defer file.Close()
@@ -40,20 +41,20 @@ func (c *resourceImportCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	run := importer.Import{Cluster: nodes, Format: c.Format, KeyPrefix: c.KeyPrefix, Namespace: c.Namespace, Outcomes: s.stdout, Messages: s.stderr}
-	if stderr, ok := s.stderr.(textWriter); ok && isTerminal(stderr.to) {
-		run.Terminal, run.OutcomesOnTerminal = stderr.to, isTerminal(s.rawStdout)
+	run := importer.Import{Cluster: nodes, Format: c.Format, KeyPrefix: c.KeyPrefix, Namespace: c.Namespace, Outcomes: s.Stdout, Messages: s.Stderr}
+	if stderr, ok := s.Stderr.(console.TextWriter); ok && console.IsTerminal(stderr.To) {
+		run.Terminal, run.OutcomesOnTerminal = stderr.To, console.IsTerminal(s.RawStdout)
 	}
-	return run.Run(s.ctx, input)
+	return run.Run(s.Ctx, input)
 }
 
 // connect first reads from the cluster, because the import would retry a wrong address until --timeout.
-func (c *resourceImportCmd) connect(s *session) (*importer.Cluster, error) {
-	file, token, err := c.read()
+func (c *resourceImportCmd) connect(s *console.Session) (*importer.Cluster, error) {
+	file, token, err := c.Read()
 	if err != nil {
 		return nil, err
 	}
-	cfg := client.Config{Token: token, Timeout: c.Timeout, Insecure: true} // plainTextWarning has run
+	cfg := client.Config{Token: token, Timeout: c.Timeout, Insecure: true} // PlainTextWarning has run
 	for _, addr := range c.Addr {
 		scheme, hostPort, err := c.base(addr)
 		if err != nil {
@@ -64,7 +65,7 @@ func (c *resourceImportCmd) connect(s *session) (*importer.Cluster, error) {
 	if _, err := c.page(s, url.Values{"limit": {"1"}}); err != nil {
 		return nil, importer.Incomplete(err)
 	}
-	if err := c.checkOneCluster(s.ctx, 5*probeTimeout); err != nil {
+	if err := c.checkOneCluster(s.Ctx, 5*ProbeTimeout); err != nil {
 		return nil, fmt.Errorf("nothing was imported: %w", err)
 	}
 	transport := &http.Transport{DialContext: (&net.Dialer{Timeout: 2 * time.Second}).DialContext, TLSHandshakeTimeout: 5 * time.Second, MaxIdleConnsPerHost: importer.Callers}

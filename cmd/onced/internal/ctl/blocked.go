@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"cmp"
@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/api"
+	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
 // This file has `onced key list --blocked` and `onced key resolve-many`. A key is blocked if the
@@ -31,26 +32,26 @@ func (t *target) clusterNow(ctx context.Context) (time.Time, error) {
 	return status.ClusterTime.Time(), err
 }
 
-func (c *keyListCmd) showBlocked(s *session, query url.Values) error {
+func (c *keyListCmd) showBlocked(s *console.Session, query url.Values) error {
 	var page blockedPage
-	if err := c.call(s.ctx, http.MethodGet, "/v1/keys", query, nil, &page); err != nil {
+	if err := c.call(s.Ctx, http.MethodGet, "/v1/keys", query, nil, &page); err != nil {
 		return err
 	}
 	if len(page.Keys) == 0 {
-		return s.printf("No keys are blocked.\n")
+		return s.Printf("No keys are blocked.\n")
 	}
-	now, err := c.clusterNow(s.ctx)
+	now, err := c.clusterNow(s.Ctx)
 	if err != nil { // a client's token is not allowed to read cluster time
 		now = time.Now()
 	}
-	if err := printBlocked(s.stdout, page.Keys, now); err != nil {
+	if err := printBlocked(s.Stdout, page.Keys, now); err != nil {
 		return err
 	}
 	if page.Total > len(page.Keys) {
-		fmt.Fprintf(s.stdout, "Showing %d of %d blocked keys. onced key resolve-many resolves them in bulk, oldest first.\n", len(page.Keys), page.Total)
+		fmt.Fprintf(s.Stdout, "Showing %d of %d blocked keys. onced key resolve-many resolves them in bulk, oldest first.\n", len(page.Keys), page.Total)
 	}
 	if page.Next != "" {
-		fmt.Fprintf(s.stdout, "For the next page, add --after=%s\n", shellQuoted(page.Next))
+		fmt.Fprintf(s.Stdout, "For the next page, add --after=%s\n", console.ShellQuoted(page.Next))
 	}
 	return nil
 }
@@ -71,7 +72,7 @@ func (*keyResolveManyCmd) Help() string {
 }
 
 // Run lists the chosen keys, or settles them. The oldest come first, as they expire first.
-func (c *keyResolveManyCmd) Run(s *session) error {
+func (c *keyResolveManyCmd) Run(s *console.Session) error {
 	switch {
 	case c.OlderThan < 0:
 		return fmt.Errorf("--older-than %v: use 0s or more", c.OlderThan)
@@ -84,34 +85,34 @@ func (c *keyResolveManyCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	now, err := c.clusterNow(s.ctx)
+	now, err := c.clusterNow(s.Ctx)
 	if err != nil {
 		return err
 	}
 	keys, err := c.choose(s, now)
 	if slices.ContainsFunc(keys, func(k api.Record) bool { return k.OutcomeCheck }) {
-		fmt.Fprintln(s.stderr, "Warning:", ledgerWarning)
+		fmt.Fprintln(s.Stderr, "Warning:", ledgerWarning)
 	}
 	switch {
 	case err != nil:
 		return err
 	case len(keys) == 0:
-		return s.printf("No blocked keys match.\n")
+		return s.Printf("No blocked keys match.\n")
 	case c.Yes:
 		return c.resolve(s, keys, body)
 	}
-	if err := printBlocked(s.stdout, keys, now); err != nil {
+	if err := printBlocked(s.Stdout, keys, now); err != nil {
 		return err
 	}
-	return s.printf("Nothing was changed. To resolve these keys (%d), add --yes.\n", len(keys))
+	return s.Printf("Nothing was changed. To resolve these keys (%d), add --yes.\n", len(keys))
 }
 
 // choose returns the blocked keys that the flags select, the oldest first.
-func (c *keyResolveManyCmd) choose(s *session, now time.Time) (keys []api.Record, err error) {
+func (c *keyResolveManyCmd) choose(s *console.Session, now time.Time) (keys []api.Record, err error) {
 	query := url.Values{"state": {"blocked"}, "all_namespaces": {"true"}, "limit": {"1000"}}
 	for more := true; more; {
 		var page blockedPage
-		if err := c.call(s.ctx, http.MethodGet, "/v1/keys", query, nil, &page); err != nil {
+		if err := c.call(s.Ctx, http.MethodGet, "/v1/keys", query, nil, &page); err != nil {
 			return nil, err
 		}
 		keys, more = append(keys, page.Keys...), page.Next != ""
@@ -129,7 +130,7 @@ func (c *keyResolveManyCmd) choose(s *session, now time.Time) (keys []api.Record
 	}
 	keys = slices.DeleteFunc(keys, func(k api.Record) bool {
 		if k.Attempt > 1 { // a record does not say when a later attempt began
-			fmt.Fprintf(s.stderr, "Warning: skipping %s because its attempt %d may still be running: resolve it with onced key resolve.\n", k.Hash, k.Attempt)
+			fmt.Fprintf(s.Stderr, "Warning: skipping %s because its attempt %d may still be running: resolve it with onced key resolve.\n", k.Hash, k.Attempt)
 		}
 		return k.Attempt > 1 || now.Sub(k.CreatedAt.Time()) < c.OlderThan
 	})
@@ -142,42 +143,42 @@ func (c *keyResolveManyCmd) choose(s *session, now time.Time) (keys []api.Record
 
 // resolve settles keys one after another. It leaves out those that have changed since they were
 // listed, and stops at any other error.
-func (c *keyResolveManyCmd) resolve(s *session, keys []api.Record, body object) error {
+func (c *keyResolveManyCmd) resolve(s *console.Session, keys []api.Record, body object) error {
 	settled := 0
 	for _, k := range keys {
 		body["fence"] = k.Fence // the number of the listed claim: the node refuses it if there is a later one
-		err := c.call(s.ctx, http.MethodPost, "/v1/keys/"+url.PathEscape(k.Key)+"/resolve", url.Values{"namespace": {k.Namespace}}, body, nil)
+		err := c.call(s.Ctx, http.MethodPost, "/v1/keys/"+url.PathEscape(k.Key)+"/resolve", url.Values{"namespace": {k.Namespace}}, body, nil)
 		switch p, refused := errors.AsType[*problem](err); {
 		case err == nil:
 			settled++
-			fmt.Fprintf(s.stdout, "%s  %s\n", k.Hash, keyArguments(k))
+			fmt.Fprintf(s.Stdout, "%s  %s\n", k.Hash, keyArguments(k))
 		case refused && (p.Status == http.StatusConflict || p.Status == http.StatusNotFound):
-			fmt.Fprintf(s.stderr, "Warning: skipping %s because it changed after it was listed: %v.\n", k.Hash, err)
+			fmt.Fprintf(s.Stderr, "Warning: skipping %s because it changed after it was listed: %v.\n", k.Hash, err)
 		default:
 			return fmt.Errorf("%d of %d keys were resolved, and the result for %s is unknown: %w", settled, len(keys), k.Hash, err)
 		}
 	}
-	return s.printf("%d of %d keys were resolved.\n", settled, len(keys))
+	return s.Printf("%d of %d keys were resolved.\n", settled, len(keys))
 }
 
 // keyArguments returns the arguments of `onced key resolve` that name k.
 func keyArguments(k api.Record) string {
-	key := shellQuoted(k.Key)
+	key := console.ShellQuoted(k.Key)
 	if strings.HasPrefix(k.Key, "-") { // it would look like a flag
 		key = "--key=" + key
 	}
-	return key + " --namespace=" + shellQuoted(k.Namespace)
+	return key + " --namespace=" + console.ShellQuoted(k.Namespace)
 }
 
 // printBlocked prints a table that usually fits into 100 columns. The line below each row has the
 // arguments of `onced key resolve` for that key.
 func printBlocked(w io.Writer, keys []api.Record, now time.Time) error {
 	var rows strings.Builder
-	table := newTable(&rows, "HASH\tAGE\tATTEMPT\tNODE\tROUTE\tREQUEST")
+	table := console.NewTable(&rows, "HASH\tAGE\tATTEMPT\tNODE\tROUTE\tREQUEST")
 	for _, k := range keys {
 		request := strings.TrimSpace(k.Method + " " + k.Path)
 		fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\t%s\n", k.Hash, age(now.Sub(k.CreatedAt.Time())), k.Attempt,
-			shorten(cmp.Or(cell(k.Node), "-"), 12), shorten(cmp.Or(cell(k.Route), "-"), 24), shorten(cmp.Or(cell(request), "-"), 32))
+			shorten(cmp.Or(console.Cell(k.Node), "-"), 12), shorten(cmp.Or(console.Cell(k.Route), "-"), 24), shorten(cmp.Or(console.Cell(request), "-"), 32))
 	}
 	if err := table.Flush(); err != nil {
 		return err

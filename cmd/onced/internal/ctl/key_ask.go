@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"context"
@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/onced/onced/api"
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/engine"
 )
 
 // keyAskCmd is `onced key ask`. It stores the request in the key's record (fsm/ask.go), and then
@@ -31,7 +33,7 @@ func (*keyAskCmd) Help() string {
 		"So the card is charged twice if --header names the wrong tenant or host, or if you pass --ledger-covered for a request that ran before the service kept its ledger."
 }
 
-func (c *keyAskCmd) Run(s *session) error {
+func (c *keyAskCmd) Run(s *console.Session) error {
 	if c.Wait < 0 {
 		return fmt.Errorf("--wait %v: use 0s or more", c.Wait)
 	}
@@ -51,26 +53,26 @@ func (c *keyAskCmd) Run(s *session) error {
 		body["fence"] = *c.Fence
 	}
 	var asked api.Record
-	err = c.call(s.ctx, http.MethodPost, c.path("/ask"), c.query(), body, &asked)
+	err = c.call(s.Ctx, http.MethodPost, c.path("/ask"), c.query(), body, &asked)
 	switch {
 	case isProblem(err, "not-found"):
 		return errors.New("this node's release cannot request outcome checks: upgrade all nodes to 0.5.0 or later")
 	case err != nil:
 		return c.hint(err)
 	case c.Wait == 0:
-		return s.printf("The outcome check is requested. onced key get shows its result.\n")
+		return s.Printf("The outcome check is requested. onced key get shows its result.\n")
 	}
 	return c.awaitResult(s, asked)
 }
 
 // awaitResult reads the record until a gateway has changed it, and prints what that means.
-func (c *keyAskCmd) awaitResult(s *session, asked api.Record) error {
-	waiting, cancel := context.WithTimeout(s.ctx, c.Wait)
+func (c *keyAskCmd) awaitResult(s *console.Session, asked api.Record) error {
+	waiting, cancel := context.WithTimeout(s.Ctx, c.Wait)
 	defer cancel()
-	for sleep(waiting, 5*pollEvery) {
+	for engine.Sleep(waiting, 5*pollEvery) {
 		var raw json.RawMessage
 		var now api.Record
-		err := c.call(s.ctx, http.MethodGet, c.path(""), c.query(), nil, &raw)
+		err := c.call(s.Ctx, http.MethodGet, c.path(""), c.query(), nil, &raw)
 		if err == nil {
 			err = json.Unmarshal(raw, &now)
 		}
@@ -78,21 +80,21 @@ func (c *keyAskCmd) awaitResult(s *session, asked api.Record) error {
 		case gone && time.Duration(asked.ExpiresAt-asked.LastAnswerAt)*time.Millisecond <= c.Wait:
 			return errors.New("the key has no record any more, and may have expired: its next retry runs, although the request may have run")
 		case gone, err == nil && now.Fence == asked.Fence && now.OnLapse == "retry":
-			return s.printf("The key is released: the service did nothing, unless somebody else has resolved the key meanwhile. The next retry runs.\n")
+			return s.Printf("The key is released: the service did nothing, unless somebody else has resolved the key meanwhile. The next retry runs.\n")
 		case err != nil:
 			return fmt.Errorf("the outcome check is requested, but its result could not be read: %w", err)
 		case now.Fence != asked.Fence:
-			fmt.Fprintln(s.stderr, "The key was released, and has been used again since.")
-			return printJSON(s.stdout, raw)
+			fmt.Fprintln(s.Stderr, "The key was released, and has been used again since.")
+			return printJSON(s.Stdout, raw)
 		case now.State != "unknown":
-			fmt.Fprintln(s.stderr, "The key is completed: retries get this response.")
-			return printJSON(s.stdout, raw)
+			fmt.Fprintln(s.Stderr, "The key is completed: retries get this response.")
+			return printJSON(s.Stdout, raw)
 		case now.LastAnswer != fsm.CheckRequested:
-			return fmt.Errorf("the key is still blocked, and gateways keep checking it: %s", cell(now.LastAnswer))
+			return fmt.Errorf("the key is still blocked, and gateways keep checking it: %s", console.Cell(now.LastAnswer))
 		}
 	}
 	return fmt.Errorf("no gateway has checked the key within %v: one of its service must be running, with settle on the route of %s. The request stays stored, and a gateway of release 0.4.0 may take 5 minutes",
-		c.Wait, cell(asked.Method+" "+asked.Path))
+		c.Wait, console.Cell(asked.Method+" "+asked.Path))
 }
 
 func isProblem(err error, slug string) bool {

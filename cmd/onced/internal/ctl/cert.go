@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"cmp"
@@ -8,11 +8,12 @@ import (
 
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
-// certCmd has the commands for the cluster file: the certificate authority of a cluster, with its
+// CertCmd has the commands for the cluster file: the certificate authority of a cluster, with its
 // key.
-type certCmd struct {
+type CertCmd struct {
 	Init   certInitCmd   `cmd:"" help:"Create the cluster file, which holds a new cluster's CA and its private key. Every node and every operator needs a copy."`
 	CA     certCACmd     `cmd:"" name:"ca" help:"Print the public CA certificates that clients and gateways need to verify the nodes."`
 	Status certStatusCmd `cmd:"" help:"Show the CAs in a cluster file and when they expire."`
@@ -29,7 +30,7 @@ type certInitCmd struct {
 }
 
 // Run creates the file. It fails if the file exists.
-func (c *certInitCmd) Run(s *session) error {
+func (c *certInitCmd) Run(s *console.Session) error {
 	f, err := cert.New(time.Now())
 	if err != nil {
 		return err
@@ -37,19 +38,19 @@ func (c *certInitCmd) Run(s *session) error {
 	if err := f.Create(c.File); err != nil {
 		return err
 	}
-	return s.printf("%s: created the CA of a new cluster (%s). Anyone who can read this file has admin rights.\n"+
-		"Copy it to every host of the cluster, make it readable by the user that runs onced, and start each node with --tls %s.\n", c.File, f.Digest(), shellQuoted(c.File))
+	return s.Printf("%s: created the CA of a new cluster (%s). Anyone who can read this file has admin rights.\n"+
+		"Copy it to every host of the cluster, make it readable by the user that runs onced, and start each node with --tls %s.\n", c.File, f.Digest(), console.ShellQuoted(c.File))
 }
 
 type certCACmd struct{ clusterFile }
 
 // Run prints the certificates as PEM, without their keys.
-func (c *certCACmd) Run(s *session) error {
+func (c *certCACmd) Run(s *console.Session) error {
 	f, err := cert.Read(c.File)
 	if err != nil {
 		return err
 	}
-	return s.printf("%s", f.Trusted())
+	return s.Printf("%s", f.Trusted())
 }
 
 // fileAndNodes has the flags of commands that read the cluster file, and ask the nodes which one they
@@ -63,7 +64,7 @@ type fileAndNodes struct {
 // still runs does not: it answers 503. If no node does, the error is that of the last one.
 func (c *fileAndNodes) askNodes(ctx context.Context) (status cluster.ClusterStatus, err error) {
 	for _, addr := range c.Addr {
-		one := target{reach: reach{[]string{addr}, c.Timeout}, credentials: credentials{TLS: c.File}}
+		one := target{reach: reach{[]string{addr}, c.Timeout}, Credentials: Credentials{TLS: c.File}}
 		if _, status, err = one.status(ctx); err == nil {
 			break
 		}
@@ -74,14 +75,14 @@ func (c *fileAndNodes) askNodes(ctx context.Context) (status cluster.ClusterStat
 type certStatusCmd struct{ fileAndNodes }
 
 // Run prints a table of the authorities. If a node can be reached, a table of the nodes follows.
-func (c *certStatusCmd) Run(s *session) error {
+func (c *certStatusCmd) Run(s *console.Session) error {
 	f, err := cert.Read(c.File)
 	if err != nil {
 		return err
 	}
-	status, statusErr := c.askNodes(s.ctx)
-	fmt.Fprintf(s.stdout, "%s: %s\n", c.File, f.Digest())
-	table := newTable(s.stdout, "AUTHORITY\tUSE\tFROM\tUNTIL")
+	status, statusErr := c.askNodes(s.Ctx)
+	fmt.Fprintf(s.Stdout, "%s: %s\n", c.File, f.Digest())
+	table := console.NewTable(s.Stdout, "AUTHORITY\tUSE\tFROM\tUNTIL")
 	use := "signs"
 	for _, a := range f.Authorities() {
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", a.Subject.CommonName, use, a.NotBefore.Format(time.DateOnly), a.NotAfter.Format(time.DateOnly))
@@ -91,7 +92,7 @@ func (c *certStatusCmd) Run(s *session) error {
 		return err
 	}
 	if statusErr != nil {
-		return s.printf("Could not query the nodes: %s.\n", oneLine(statusErr))
+		return s.Printf("Could not query the nodes: %s.\n", console.OneLine(statusErr))
 	}
 	fmt.Fprintln(table, "NODE\tTLS\tFILE")
 	for _, n := range status.Nodes {
@@ -118,14 +119,14 @@ var nextSteps = map[cert.Step]string{
 
 // Run takes the next step. It fails if a reachable node does not have the file of the last step
 // yet, or if a gateway would be cut off.
-func (c *certRotateCmd) Run(s *session) error {
+func (c *certRotateCmd) Run(s *console.Session) error {
 	f, err := cert.Read(c.File)
 	if err != nil {
 		return err
 	}
-	status, statusErr := c.askNodes(s.ctx)
+	status, statusErr := c.askNodes(s.Ctx)
 	if statusErr != nil {
-		fmt.Fprintf(s.stdout, "Could not verify that all nodes have this file: %s.\n", oneLine(statusErr))
+		fmt.Fprintf(s.Stdout, "Could not verify that all nodes have this file: %s.\n", console.OneLine(statusErr))
 	}
 	for _, n := range status.Nodes {
 		if n.ClusterFile != "" && n.ClusterFile != f.Digest() {
@@ -134,7 +135,7 @@ func (c *certRotateCmd) Run(s *session) error {
 	}
 	for _, g := range status.Gateways {
 		if g.Missing != "" && !c.Force {
-			return fmt.Errorf("the gateway %s does not trust %q yet, and would lose its connection to the cluster: replace its --tls file with the output of `onced cert ca %s`, and wait 10 s. To continue anyway, pass --force", g.Name, g.Missing, shellQuoted(c.File))
+			return fmt.Errorf("the gateway %s does not trust %q yet, and would lose its connection to the cluster: replace its --tls file with the output of `onced cert ca %s`, and wait 10 s. To continue anyway, pass --force", g.Name, g.Missing, console.ShellQuoted(c.File))
 		}
 	}
 	if f, err = f.Rotate(time.Now()); err != nil {
@@ -143,5 +144,5 @@ func (c *certRotateCmd) Run(s *session) error {
 	if err := f.Replace(c.File); err != nil {
 		return err
 	}
-	return s.printf("%s: "+nextSteps[f.Step()], shellQuoted(c.File))
+	return s.Printf("%s: "+nextSteps[f.Step()], console.ShellQuoted(c.File))
 }

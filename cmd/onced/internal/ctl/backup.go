@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"bytes"
@@ -18,12 +18,13 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/durable"
+	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
 const backupPath = "/v1/backup"
 
-// backupCmd is `onced backup`. It copies the store of a running or a stopped node, or checks a copy.
-type backupCmd struct {
+// BackupCmd is `onced backup`. It copies the store of a running or a stopped node, or checks a copy.
+type BackupCmd struct {
 	target
 	DataDir string `type:"path" nonempty:"" help:"Back up the data directory of a stopped node, instead of connecting to a running node." placeholder:"DIR"`
 	File    string `arg:"" nonempty:"" help:"Backup file to write, or to verify with --check. Use - for standard output, or for standard input with --check."`
@@ -32,13 +33,13 @@ type backupCmd struct {
 	Report  *bool  `negatable:"" help:"Report to the cluster that a backup was stored, which clears the missing-backup alert. This is the default after taking a backup. To report only after an upload, pass --no-report, upload the file, and then run with --check --report."`
 }
 
-func (*backupCmd) Help() string {
+func (*BackupCmd) Help() string {
 	return "--timeout is an idle timeout: it limits how long the node may send no data, not the duration of the backup or the time spent waiting for a slow disk or pipe. The node first verifies all keys, and during that phase the timeout is ten times as long. If a node fails before it starts sending the backup, the next node in --addr is tried. If --data-dir has a damaged store or Raft log, the backup gets what is readable, the command prints what is or may be lost, and the exit status is 1."
 }
 
 // Run writes a backup. A regular file is created or replaced only once the backup is complete, with
 // a valid checksum.
-func (c *backupCmd) Run(s *session) error {
+func (c *BackupCmd) Run(s *console.Session) error {
 	reportGiven := c.Report != nil && *c.Report
 	if c.Check {
 		if err := c.check(s); err != nil || !reportGiven {
@@ -49,7 +50,7 @@ func (c *backupCmd) Run(s *session) error {
 	if c.DataDir != "" && reportGiven {
 		return errors.New("--data-dir does not contact the cluster: remove --report")
 	}
-	if c.File == "-" && isTerminal(s.rawStdout) {
+	if c.File == "-" && console.IsTerminal(s.RawStdout) {
 		return fmt.Errorf("standard output is %w", errTerminal)
 	}
 	if c.File != "-" && !c.Force {
@@ -58,23 +59,23 @@ func (c *backupCmd) Run(s *session) error {
 		}
 	}
 	if c.DataDir != "" {
-		return c.fromDataDir(s, newProgress(s.stderr))
+		return c.fromDataDir(s, newProgress(s.Stderr))
 	}
-	return c.fromNode(s, newProgress(s.stderr))
+	return c.fromNode(s, newProgress(s.Stderr))
 }
 
 // errTerminal is the error for a backup that would pass a terminal, which turns each \n into \r\n.
 var errTerminal = errors.New("a terminal, which would corrupt the backup: use a file or a pipe, and omit the -t option of kubectl exec, docker exec or ssh")
 
-func (c *backupCmd) fromNode(s *session, progress *progress) error {
-	ctx, cancel := context.WithCancelCause(s.ctx)
+func (c *BackupCmd) fromNode(s *console.Session, progress *progress) error {
+	ctx, cancel := context.WithCancelCause(s.Ctx)
 	defer cancel(nil)
 	// idleTimer ends the request if the node is silent for too long. The node first checks all keys,
 	// so until the first byte it gets ten times --timeout, and again after each report of progress.
 	idleTimer := time.AfterFunc(10*c.Timeout, func() { cancel(context.DeadlineExceeded) })
 	defer idleTimer.Stop()
 	c.onNextNode = func(addr string, err error) { // for example, its store is damaged
-		fmt.Fprintf(s.stderr, "Warning: %s failed, so the next node is tried: %v.\n", addr, err)
+		fmt.Fprintf(s.Stderr, "Warning: %s failed, so the next node is tried: %v.\n", addr, err)
 		idleTimer.Reset(10 * c.Timeout)
 	}
 	res, err := c.send(progress.ofNode(ctx, func() { idleTimer.Reset(10 * c.Timeout) }), http.MethodGet, backupPath, nil, nil)
@@ -87,19 +88,19 @@ func (c *backupCmd) fromNode(s *session, progress *progress) error {
 		return err
 	}
 	if c.discards(s) {
-		fmt.Fprintf(s.stderr, "Warning: the backup went to %s, so it is not reported as stored.\n", os.DevNull)
+		fmt.Fprintf(s.Stderr, "Warning: the backup went to %s, so it is not reported as stored.\n", os.DevNull)
 	} else if c.Report == nil || *c.Report {
 		if err := c.report(s); err != nil {
-			fmt.Fprintf(s.stderr, "Warning: the backup is complete, but the metrics of the cluster do not show it: %v.\n", err)
+			fmt.Fprintf(s.Stderr, "Warning: the backup is complete, but the metrics of the cluster do not show it: %v.\n", err)
 		}
 	}
 	return nil
 }
 
 // discards reports whether the backup is written to /dev/null, as in a cron job that ends in >/dev/null.
-func (c *backupCmd) discards(s *session) bool {
+func (c *BackupCmd) discards(s *console.Session) bool {
 	to, err := os.Stat(c.File)
-	if stdout, isFile := s.rawStdout.(*os.File); isFile && c.File == "-" {
+	if stdout, isFile := s.RawStdout.(*os.File); isFile && c.File == "-" {
 		to, err = stdout.Stat()
 	}
 	null, nullErr := os.Stat(os.DevNull)
@@ -107,12 +108,12 @@ func (c *backupCmd) discards(s *session) bool {
 }
 
 // report tells the cluster that a backup is stored.
-func (c *backupCmd) report(s *session) error {
-	return c.call(s.ctx, http.MethodPost, "/v1/backup/stored", nil, nil, nil)
+func (c *BackupCmd) report(s *console.Session) error {
+	return c.call(s.Ctx, http.MethodPost, "/v1/backup/stored", nil, nil, nil)
 }
 
 // check verifies a backup, and prints what it contains.
-func (c *backupCmd) check(s *session) error {
+func (c *BackupCmd) check(s *console.Session) error {
 	if c.Force || c.DataDir != "" {
 		return errors.New("--check only reads the file: remove --force and --data-dir")
 	}
@@ -120,11 +121,11 @@ func (c *backupCmd) check(s *session) error {
 	if err != nil {
 		return fmt.Errorf("check %w", err)
 	}
-	fmt.Fprintf(s.stdout, "%s: %s\nAge: %s\n", c.File, describeBackup(b), age(time.Since(b.Time)))
+	fmt.Fprintf(s.Stdout, "%s: %s\nAge: %s\n", c.File, describeBackup(b), age(time.Since(b.Time)))
 	if r := b.Records; r != nil {
-		fmt.Fprintf(s.stdout, "Keys: %d completed, %d claimed, %d unknown\nResources: %d\n", r.Completed, r.Claimed, r.Unknown, r.Resources)
+		fmt.Fprintf(s.Stdout, "Keys: %d completed, %d claimed, %d unknown\nResources: %d\n", r.Completed, r.Claimed, r.Unknown, r.Resources)
 	}
-	return s.printf("Tokens: %s\n", cmp.Or(strings.Join(b.Tokens, ", "), "none"))
+	return s.Printf("Tokens: %s\n", cmp.Or(strings.Join(b.Tokens, ", "), "none"))
 }
 
 func describeBackup(b cluster.BackupInfo) string {
@@ -137,8 +138,8 @@ func describeBackup(b cluster.BackupInfo) string {
 
 // readBackup calls read with the content of a file, or with standard input if file is "-". A signal
 // ends the reading, even if a pipe sends nothing. Errors begin with the name of the file.
-func readBackup(s *session, file string, read func(io.Reader) (cluster.BackupInfo, error)) (cluster.BackupInfo, error) {
-	name, from := "standard input", s.stdin
+func readBackup(s *console.Session, file string, read func(io.Reader) (cluster.BackupInfo, error)) (cluster.BackupInfo, error) {
+	name, from := "standard input", s.Stdin
 	if file != "-" {
 		f, err := os.Open(file)
 		if err != nil {
@@ -147,33 +148,33 @@ func readBackup(s *session, file string, read func(io.Reader) (cluster.BackupInf
 		defer f.Close()
 		name, from = file, f
 	}
-	if isTerminal(from) {
+	if console.IsTerminal(from) {
 		return cluster.BackupInfo{}, fmt.Errorf("%s: it is %w", name, errTerminal)
 	}
 	r, w := io.Pipe()
 	defer r.Close()
-	defer context.AfterFunc(s.ctx, func() { w.CloseWithError(s.ctx.Err()) })()
+	defer context.AfterFunc(s.Ctx, func() { w.CloseWithError(s.Ctx.Err()) })()
 	go func() {
 		_, err := io.Copy(w, from)
 		w.CloseWithError(err)
 	}()
-	b, err := read(io.TeeReader(r, newProgress(s.stderr)))
+	b, err := read(io.TeeReader(r, newProgress(s.Stderr)))
 	if err != nil {
 		return b, fmt.Errorf("%s: %w", name, err)
 	}
 	return b, nil
 }
 
-func (c *backupCmd) write(s *session, backup io.Reader) error {
+func (c *BackupCmd) write(s *console.Session, backup io.Reader) error {
 	if c.File == "-" {
-		_, err := copyBackup(s.rawStdout, backup)
+		_, err := copyBackup(s.RawStdout, backup)
 		return err
 	}
 	size, err := saveBackup(c.File, backup)
 	if err != nil {
 		return err
 	}
-	return s.printf("%s: %d bytes, checksum verified\n", c.File, size)
+	return s.Printf("%s: %d bytes, checksum verified\n", c.File, size)
 }
 
 // timeoutReader reads a response of any length, as long as some bytes arrive within each timeout.
@@ -241,7 +242,7 @@ func saveBackup(path string, backup io.Reader) (size int64, err error) {
 		if err != nil {
 			return 0, fmt.Errorf("write backup: %w", err)
 		}
-		if isTerminal(f) {
+		if console.IsTerminal(f) {
 			return 0, errors.Join(fmt.Errorf("%s is %w", path, errTerminal), f.Close())
 		}
 		size, err = copyBackup(f, backup)
@@ -295,22 +296,23 @@ func (t *trailingSum) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-type restoreCmd struct {
+// RestoreCmd is `onced restore`.
+type RestoreCmd struct {
 	NodeID  string `name:"node-id" env:"ONCED_NODE_ID" default:"n1" nonempty:"" help:"ID of the node that will use the restored data (${env})."`
 	DataDir string `env:"ONCED_DATA_DIR" default:"./onced-data" type:"path" nonempty:"" help:"Data directory to restore into (${env}). It must be empty or not exist yet. The node's configuration file is not read."`
 	File    string `arg:"" help:"Backup file, or - for standard input. Restore the same file on every node of the new cluster."`
 }
 
 // Run fills the data directory of a node that has not started yet.
-func (c *restoreCmd) Run(s *session) error {
+func (c *RestoreCmd) Run(s *console.Session) error {
 	b, err := readBackup(s, c.File, func(r io.Reader) (cluster.BackupInfo, error) { return cluster.Restore(c.DataDir, c.NodeID, r) })
 	if err != nil {
 		return fmt.Errorf("restore %w", err)
 	}
-	fmt.Fprintf(s.stdout, "%s: %s\n", c.DataDir, describeBackup(b))
-	fmt.Fprintf(s.stdout, "Restore the same file for every node of the new cluster, then start them all: onced serve --node-id=%s --data-dir=%s …\n", c.NodeID, shellQuoted(c.DataDir))
+	fmt.Fprintf(s.Stdout, "%s: %s\n", c.DataDir, describeBackup(b))
+	fmt.Fprintf(s.Stdout, "Restore the same file for every node of the new cluster, then start them all: onced serve --node-id=%s --data-dir=%s …\n", c.NodeID, console.ShellQuoted(c.DataDir))
 	if len(b.Tokens) > 0 {
-		fmt.Fprintf(s.stdout, "These tokens are valid again, even if they were revoked or rotated since the backup: %s\n", strings.Join(b.Tokens, ", "))
+		fmt.Fprintf(s.Stdout, "These tokens are valid again, even if they were revoked or rotated since the backup: %s\n", strings.Join(b.Tokens, ", "))
 	}
-	return s.printf("Tokens and secrets that are newer than the backup no longer work, and a gateway that uses one responds with 503: create or rotate them again before you resume traffic.\n")
+	return s.Printf("Tokens and secrets that are newer than the backup no longer work, and a gateway that uses one responds with 503: create or rotate them again before you resume traffic.\n")
 }

@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"errors"
@@ -7,11 +7,14 @@ import (
 	"net/url"
 	"slices"
 	"time"
+
+	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/internal/engine"
 )
 
-// nodeCmd has the commands that change the nodes and the leader.
-type nodeCmd struct {
-	List      statusCmd        `cmd:"" help:"Show the cluster's nodes. This is an alias of onced status."`
+// NodeCmd has the commands that change the nodes and the leader.
+type NodeCmd struct {
+	List      StatusCmd        `cmd:"" help:"Show the cluster's nodes. This is an alias of onced status."`
 	Add       nodeAddCmd       `cmd:"" help:"Add a node to the cluster. The node must already be running with --join or --await-bootstrap."`
 	Remove    nodeRemoveCmd    `cmd:"" help:"Remove a node from the cluster permanently."`
 	Transfer  nodeTransferCmd  `cmd:"" help:"Transfer leadership to another node."`
@@ -26,22 +29,22 @@ type nodeAddCmd struct {
 }
 
 // Run waits until the node is in the cluster. If --addr also names the new node, Run asks the others.
-func (c *nodeAddCmd) Run(s *session) error {
+func (c *nodeAddCmd) Run(s *console.Session) error {
 	if len(c.Addr) > 1 {
 		if others := slices.DeleteFunc(slices.Clone(c.Addr), func(addr string) bool { return c.isNew(s, addr) }); len(others) > 0 {
 			c.Addr = others
 		}
 	}
 	body := object{"id": c.ID, "raft_addr": c.RaftAddr, "voter": !c.Nonvoter}
-	return c.call(s.ctx, http.MethodPost, "/v1/cluster/nodes", nil, body, nil)
+	return c.call(s.Ctx, http.MethodPost, "/v1/cluster/nodes", nil, body, nil)
 }
 
 // isNew reports whether the new node itself answers at addr. It cannot add itself to a cluster that
 // it does not know.
-func (c *nodeAddCmd) isNew(s *session, addr string) bool {
+func (c *nodeAddCmd) isNew(s *console.Session, addr string) bool {
 	one := c.target
 	one.Addr = []string{addr}
-	_, status, err := one.status(s.ctx)
+	_, status, err := one.status(s.Ctx)
 	return err == nil && status.Node == c.ID
 }
 
@@ -50,8 +53,8 @@ type nodeRemoveCmd struct {
 	ID string `arg:"" name:"id" help:"ID of the node to remove."`
 }
 
-func (c *nodeRemoveCmd) Run(s *session) error {
-	return c.call(s.ctx, http.MethodDelete, "/v1/cluster/nodes/"+url.PathEscape(c.ID), nil, nil, nil)
+func (c *nodeRemoveCmd) Run(s *console.Session) error {
+	return c.call(s.Ctx, http.MethodDelete, "/v1/cluster/nodes/"+url.PathEscape(c.ID), nil, nil, nil)
 }
 
 type nodeTransferCmd struct {
@@ -60,8 +63,8 @@ type nodeTransferCmd struct {
 }
 
 // Run waits until another node leads.
-func (c *nodeTransferCmd) Run(s *session) error {
-	return c.call(s.ctx, http.MethodPost, "/v1/cluster/transfer", nil, c, nil)
+func (c *nodeTransferCmd) Run(s *console.Session) error {
+	return c.call(s.Ctx, http.MethodPost, "/v1/cluster/transfer", nil, c, nil)
 }
 
 type nodeBootstrapCmd struct {
@@ -73,23 +76,23 @@ type nodeBootstrapCmd struct {
 //
 // A job can run again months later, when the nodes have lost their volumes. It must not form an
 // empty cluster then, so its permission ends at Until.
-func (c *nodeBootstrapCmd) Run(s *session) error {
-	bootstrap := func() error { return c.call(s.ctx, http.MethodPost, "/v1/cluster/bootstrap", nil, nil, nil) }
+func (c *nodeBootstrapCmd) Run(s *console.Session) error {
+	bootstrap := func() error { return c.call(s.Ctx, http.MethodPost, "/v1/cluster/bootstrap", nil, nil, nil) }
 	if c.Until.IsZero() {
 		return bootstrap()
 	}
 	var last error // of the last try
 	for time.Now().Before(c.Until) {
 		err := bootstrap()
-		if err == nil || !sleep(s.ctx, pollEvery) {
+		if err == nil || !engine.Sleep(s.Ctx, pollEvery) {
 			return err
 		}
 		if last == nil {
-			fmt.Fprintf(s.stderr, "Waiting for the nodes: %v\n", err)
+			fmt.Fprintf(s.Stderr, "Waiting for the nodes: %v\n", err)
 		}
 		last = err
 	}
-	_, status, err := c.status(s.ctx) // too late to form a cluster, but there may be one
+	_, status, err := c.status(s.Ctx) // too late to form a cluster, but there may be one
 	if err == nil && status.ClusterID != "" {
 		return nil
 	}

@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"cmp"
@@ -15,10 +15,11 @@ import (
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
-// tokenCmd has the commands for tokens, with which callers prove their role and namespace.
-type tokenCmd struct {
+// TokenCmd has the commands for tokens, with which callers prove their role and namespace.
+type TokenCmd struct {
 	Create tokenCreateCmd `cmd:"" help:"Create an access token and print it. The token is shown only once."`
 	Rotate tokenRotateCmd `cmd:"" help:"Generate a new secret for a token, and print it. The token keeps its namespace, so existing idempotency keys stay valid."`
 	Revoke tokenRevokeCmd `cmd:"" help:"Revoke a token. A warning lists any nodes that have not confirmed the revocation yet."`
@@ -34,8 +35,8 @@ func (t *oneToken) path() string { return "/v1/tokens/" + url.PathEscape(t.Name)
 
 // changeToken sends a request that changes a token, and decodes the response into out, unless that is nil.
 // If the change ends a secret, it warns of nodes that may still accept that secret.
-func (t *target) changeToken(s *session, method, path string, body, out any) error {
-	ctx, cancel := context.WithTimeout(s.ctx, t.Timeout)
+func (t *target) changeToken(s *console.Session, method, path string, body, out any) error {
+	ctx, cancel := context.WithTimeout(s.Ctx, t.Timeout)
 	defer cancel()
 	res, err := t.send(ctx, method, path, nil, body)
 	if err != nil {
@@ -43,7 +44,7 @@ func (t *target) changeToken(s *session, method, path string, body, out any) err
 	}
 	defer res.Body.Close()
 	if missed := res.Header.Get(api.MissedNodesHeader); missed != "" && res.StatusCode != http.StatusCreated {
-		fmt.Fprintf(s.stderr, "Warning: the change is committed, but not confirmed by %s. Until such a node has caught up, it may accept the old secret, "+
+		fmt.Fprintf(s.Stderr, "Warning: the change is committed, but not confirmed by %s. Until such a node has caught up, it may accept the old secret, "+
 			"except for operator actions: start, reconnect or stop it.\n", missed)
 	}
 	if out == nil {
@@ -57,12 +58,12 @@ func (t *target) changeToken(s *session, method, path string, body, out any) err
 
 // printSecret sends a request that creates a secret. It prints only the secret, so that a script
 // can store it.
-func (t *target) printSecret(s *session, path string, body any) error {
+func (t *target) printSecret(s *console.Session, path string, body any) error {
 	var made struct{ Token string }
 	if err := t.changeToken(s, http.MethodPost, path, body, &made); err != nil {
 		return err
 	}
-	return s.printf("%s\n", made.Token)
+	return s.Printf("%s\n", made.Token)
 }
 
 type tokenCreateCmd struct {
@@ -73,7 +74,7 @@ type tokenCreateCmd struct {
 	Expires   *string `json:"expires,omitempty" help:"How long the token is valid: 1m to 87600h. Default: until it is revoked." placeholder:"DURATION"`
 }
 
-func (c *tokenCreateCmd) Run(s *session) error {
+func (c *tokenCreateCmd) Run(s *console.Session) error {
 	return c.printSecret(s, "/v1/tokens", c)
 }
 
@@ -82,25 +83,25 @@ type tokenRotateCmd struct {
 	Overlap string `default:"24h" placeholder:"DURATION" help:"How long the old secret stays valid after the rotation: 0s to 720h. Default: ${default}."`
 }
 
-func (c *tokenRotateCmd) Run(s *session) error {
+func (c *tokenRotateCmd) Run(s *console.Session) error {
 	return c.printSecret(s, c.path()+"/rotate", object{"overlap": c.Overlap})
 }
 
 type tokenRevokeCmd struct{ oneToken }
 
 // Run waits until every reachable node refuses the token.
-func (c *tokenRevokeCmd) Run(s *session) error {
+func (c *tokenRevokeCmd) Run(s *console.Session) error {
 	return c.changeToken(s, http.MethodDelete, c.path(), nil, nil)
 }
 
 type tokenListCmd struct{ target }
 
-func (c *tokenListCmd) Run(s *session) error {
+func (c *tokenListCmd) Run(s *console.Session) error {
 	var answer api.Tokens
-	if err := c.call(s.ctx, http.MethodGet, "/v1/tokens", nil, nil, &answer); err != nil {
+	if err := c.call(s.Ctx, http.MethodGet, "/v1/tokens", nil, nil, &answer); err != nil {
 		return err
 	}
-	table := newTable(s.stdout, "TOKEN\tROLE\tNAMESPACE\tCREATED\tEXPIRES\tLAST USED\tOLD SECRET UNTIL\tOLD SECRET USED\tSERVICE")
+	table := console.NewTable(s.Stdout, "TOKEN\tROLE\tNAMESPACE\tCREATED\tEXPIRES\tLAST USED\tOLD SECRET UNTIL\tOLD SECRET USED\tSERVICE")
 	for _, t := range answer.Tokens {
 		service := "-"
 		if t.Role == "gateway" {
@@ -116,7 +117,7 @@ func (c *tokenListCmd) Run(s *session) error {
 	if answer.UsesSince != 0 {
 		known = fmt.Sprintf("Uses before %s are not known.", answer.UsesSince)
 	}
-	_, err := fmt.Fprintln(s.stderr, known) // scripts read the table
+	_, err := fmt.Fprintln(s.Stderr, known) // scripts read the table
 	return err
 }
 
@@ -131,15 +132,15 @@ func orElse(t cluster.Stamp, none string) string {
 const tokenVariable = "ONCED_TOKEN"
 
 // tokenFrom returns where the token comes from, for errors.
-func (c *credentials) tokenFrom() string {
+func (c *Credentials) tokenFrom() string {
 	if c.TokenFile != "" {
 		return "--token-file " + c.TokenFile
 	}
 	return tokenVariable
 }
 
-// read returns what a command needs to call a node: the file of --tls or nil, and the token or "".
-func (c *credentials) read() (file *cert.File, token string, err error) {
+// Read returns what a command needs to call a node: the file of --tls or nil, and the token or "".
+func (c *Credentials) Read() (file *cert.File, token string, err error) {
 	if c.TLS != "" {
 		if file, err = cert.Read(c.TLS); err != nil {
 			return nil, "", err

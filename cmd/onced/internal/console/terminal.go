@@ -1,4 +1,4 @@
-package main
+package console
 
 import (
 	"fmt"
@@ -17,24 +17,24 @@ import (
 // Commands print text that anyone may have chosen: paths, namespaces, bodies, the errors of a
 // service. A terminal obeys some characters instead of showing them. It takes U+009B for ESC [, and
 // U+202E makes it print "gpj.exe" as "exe.jpg". So everything that onced prints, except a backup,
-// passes a textWriter, which writes them as \u009b and \u202e. In JSON that is the same text.
+// passes a TextWriter, which writes them as \u009b and \u202e. In JSON that is the same text.
 
-// textWriter writes control characters as escapes, except for line breaks and tabs. Each call of
+// TextWriter writes control characters as escapes, except for line breaks and tabs. Each call of
 // Write must have whole characters.
-type textWriter struct{ to io.Writer }
+type TextWriter struct{ To io.Writer }
 
-func (w textWriter) Write(p []byte) (int, error) {
+func (w TextWriter) Write(p []byte) (int, error) {
 	if !slices.ContainsFunc(p, func(b byte) bool { return b < ' ' && b != '\n' || b > '~' }) {
-		return w.to.Write(p)
+		return w.To.Write(p)
 	}
-	if _, err := io.WriteString(w.to, escapeControls(string(p), "\n\t")); err != nil {
+	if _, err := io.WriteString(w.To, escapeControls(string(p), "\n\t")); err != nil {
 		return 0, err
 	}
 	return len(p), nil
 }
 
-// isTerminal reports whether a reader or writer is a terminal.
-func isTerminal(stream any) bool {
+// IsTerminal reports whether a reader or writer is a terminal.
+func IsTerminal(stream any) bool {
 	f, isFile := stream.(*os.File)
 	return isFile && isatty.IsTerminal(f.Fd())
 }
@@ -58,19 +58,19 @@ func escapeControls(s, keep string) string {
 	return out.String()
 }
 
-// newTable begins a table with this heading. Tabs separate its columns, and Flush prints it.
-func newTable(w io.Writer, heading string) *tabwriter.Writer {
+// NewTable begins a table with this heading. Tabs separate its columns, and Flush prints it.
+func NewTable(w io.Writer, heading string) *tabwriter.Writer {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, heading)
 	return table
 }
 
-// cell returns s for a table, where a tab would begin another column, and a line break a row.
-func cell(s string) string { return escapeControls(s, "") }
+// Cell returns s for a table, where a tab would begin another column, and a line break a row.
+func Cell(s string) string { return escapeControls(s, "") }
 
-// shellQuoted returns s as one word for a shell. Text with control characters gets the form
+// ShellQuoted returns s as one word for a shell. Text with control characters gets the form
 // $'a\x09b', which bash, zsh and ksh read.
-func shellQuoted(s string) string {
+func ShellQuoted(s string) string {
 	if s != "" && strings.Trim(s, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-/,:@%+") == "" {
 		return s
 	}

@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"encoding/json"
@@ -7,13 +7,14 @@ import (
 	"net/http"
 	"net/url"
 
-	"github.com/onced/onced/internal/importer"
+	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/cmd/onced/internal/importer"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
-// resourceCmd has a command for each call of the Resource API.
-type resourceCmd struct {
+// ResourceCmd has a command for each call of the Resource API.
+type ResourceCmd struct {
 	Create resourceCreateCmd `cmd:"" help:"Create a resource, once for each idempotency key, and print it."`
 	Get    resourceGetCmd    `cmd:"" help:"Print a resource."`
 	Find   resourceFindCmd   `cmd:"" help:"Print the resource that has a value in a unique field. If there is none, exit with status 1."`
@@ -29,14 +30,14 @@ type resourceTarget struct {
 }
 
 // ask makes a call in the namespace. Every call on resources is safe to repeat at the next node.
-func (t *resourceTarget) ask(s *session, method, path string, query url.Values, body any) (response json.RawMessage, err error) {
+func (t *resourceTarget) ask(s *console.Session, method, path string, query url.Values, body any) (response json.RawMessage, err error) {
 	t.onNextNode = func(addr string, err error) {
-		fmt.Fprintf(s.stderr, "Warning: trying the next node after %s: %v.\n", addr, err)
+		fmt.Fprintf(s.Stderr, "Warning: trying the next node after %s: %v.\n", addr, err)
 	}
 	if t.Namespace != "" {
 		query.Set("namespace", t.Namespace)
 	}
-	err = t.call(s.ctx, method, path, query, body, &response)
+	err = t.call(s.Ctx, method, path, query, body, &response)
 	if p, ok := errors.AsType[*problem](err); ok && p.UnknownPath { // it says nothing about the resource
 		return nil, fmt.Errorf("the node at %s does not know the path of the request: check --addr, and whether a proxy changes the path %s", t.answered, path)
 	}
@@ -48,7 +49,7 @@ type resourcePage struct {
 	Next      string
 }
 
-func (t *resourceTarget) page(s *session, query url.Values) (page resourcePage, _ error) {
+func (t *resourceTarget) page(s *console.Session, query url.Values) (page resourcePage, _ error) {
 	response, err := t.ask(s, http.MethodGet, "/resources", query, nil)
 	if err == nil && (json.Unmarshal(response, &page) != nil || page.Resources == nil) {
 		err = foreignResponse(response)
@@ -68,12 +69,12 @@ func foreignResponse(body []byte) error {
 	return fmt.Errorf("the response %.60q is not from a node: check --addr", body)
 }
 
-func printResource(s *session, response json.RawMessage) error {
+func printResource(s *console.Session, response json.RawMessage) error {
 	var resource struct{ ID, Data json.RawMessage }
 	if json.Unmarshal(response, &resource) != nil || resource.ID == nil || resource.Data == nil {
 		return foreignResponse(response)
 	}
-	return printJSON(s.stdout, response)
+	return printJSON(s.Stdout, response)
 }
 
 type resourceCreateCmd struct {
@@ -82,8 +83,8 @@ type resourceCreateCmd struct {
 	Data string `required:"" placeholder:"JSON" help:"The JSON value to store. Use @FILE to read it from a file, or @- for standard input."`
 }
 
-func (c *resourceCreateCmd) Run(s *session) error {
-	data, err := readArgument(c.Data, s.stdin)
+func (c *resourceCreateCmd) Run(s *console.Session) error {
+	data, err := readArgument(c.Data, s.Stdin)
 	if err != nil {
 		return err
 	}
@@ -103,10 +104,10 @@ func (c *resourceCreateCmd) Run(s *session) error {
 		return err
 	}
 	if importer.LooksLikeInput(data) {
-		fmt.Fprintln(s.stderr, "Note: all of --data is stored as one resource. To store each item of an array, or only the field data of an export or a request body, use `onced resource import`.")
+		fmt.Fprintln(s.Stderr, "Note: all of --data is stored as one resource. To store each item of an array, or only the field data of an export or a request body, use `onced resource import`.")
 	}
 	if c.replayed {
-		fmt.Fprintln(s.stderr, "Note: this is the response to an earlier request with this key. No new resource was created.")
+		fmt.Fprintln(s.Stderr, "Note: this is the response to an earlier request with this key. No new resource was created.")
 	}
 	return printResource(s, response)
 }
@@ -116,7 +117,7 @@ type oneResource struct {
 	ID string `arg:"" nonempty:"" help:"ID of the resource: its field id, not its idempotency key."`
 }
 
-func (r *oneResource) request(s *session, method string) (json.RawMessage, error) {
+func (r *oneResource) request(s *console.Session, method string) (json.RawMessage, error) {
 	return r.ask(s, method, "/resources/"+url.PathEscape(r.ID), url.Values{}, nil)
 }
 
@@ -127,7 +128,7 @@ func isNotFound(err error) bool {
 
 type resourceGetCmd struct{ oneResource }
 
-func (c *resourceGetCmd) Run(s *session) error {
+func (c *resourceGetCmd) Run(s *console.Session) error {
 	response, err := c.request(s, http.MethodGet)
 	if isNotFound(err) {
 		return fmt.Errorf("not-found: there is no resource %q %s", c.ID, c.where())
@@ -142,7 +143,7 @@ type resourceDeleteCmd struct{ oneResource }
 
 // Run reads the resource first, because 204 does not say whether there was one. It sends the delete in
 // either case: the node explains if the ID is a key, or belongs to another namespace.
-func (c *resourceDeleteCmd) Run(s *session) error {
+func (c *resourceDeleteCmd) Run(s *console.Session) error {
 	_, err := c.request(s, http.MethodGet)
 	missing := isNotFound(err)
 	if err != nil && !missing {
@@ -154,7 +155,7 @@ func (c *resourceDeleteCmd) Run(s *session) error {
 	case response != nil:
 		return foreignResponse(response)
 	case missing:
-		fmt.Fprintf(s.stderr, "Nothing was deleted: there is no resource %q %s.\n", c.ID, c.where())
+		fmt.Fprintf(s.Stderr, "Nothing was deleted: there is no resource %q %s.\n", c.ID, c.where())
 	}
 	return nil
 }
@@ -165,7 +166,7 @@ type resourceFindCmd struct {
 	Value string `arg:"" help:"The exact string to find, or else the number with this spelling. Put -- before a value that begins with a hyphen."`
 }
 
-func (c *resourceFindCmd) Run(s *session) error {
+func (c *resourceFindCmd) Run(s *console.Session) error {
 	page, err := c.page(s, url.Values{"unique": {c.Field}, "value": {c.Value}})
 	if err != nil {
 		return err
@@ -181,7 +182,7 @@ type resourceListCmd struct {
 	AllNamespaces bool `help:"List the resources of all namespaces, each with its field namespace. For operators."`
 }
 
-func (c *resourceListCmd) Run(s *session) error {
+func (c *resourceListCmd) Run(s *console.Session) error {
 	query, where := url.Values{"limit": {"1000"}}, c.where()
 	if c.AllNamespaces {
 		if c.Namespace != "" {
@@ -199,12 +200,12 @@ func (c *resourceListCmd) Run(s *session) error {
 			return err
 		}
 		for _, resource := range page.Resources { // a page has no line breaks
-			if err := s.printf("%s\n", resource); err != nil {
+			if err := s.Printf("%s\n", resource); err != nil {
 				return err
 			}
 		}
 		if printed += len(page.Resources); printed == 0 {
-			fmt.Fprintf(s.stderr, "There are no resources %s.\n", where)
+			fmt.Fprintf(s.Stderr, "There are no resources %s.\n", where)
 		}
 		if page.Next == "" {
 			return nil

@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"cmp"
@@ -16,23 +16,24 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/internal/engine"
 )
 
-// statusCmd is `onced status`. A fault of the cluster makes it fail, and a warning does not.
-type statusCmd struct {
+// StatusCmd is `onced status`. A fault of the cluster makes it fail, and a warning does not.
+type StatusCmd struct {
 	target
 	JSON bool          `name:"json" help:"Print the raw JSON response of GET /v1/cluster."`
 	Wait time.Duration `help:"Wait up to this long for every node in --addr to be ready and every cluster member to be reachable, before printing the status."`
 }
 
-func (*statusCmd) Help() string {
+func (*StatusCmd) Help() string {
 	return "The exit status is 1 if the cluster has no leader, or if a node is unreachable or not ready. With --wait, it is also 1 if the nodes belong to different clusters, which is otherwise a warning. Without --wait, it is also 1 if a node has reached --max-store or has found damage in its store, if gateways of the same service have different configurations, if gateways with the same --upstream differ in --service, or if a gateway does not trust the current CA. Nodes with different settings for keys, route problems that gateways report, and upcoming problems such as an expiring token, are only warnings."
 }
 
 // Run prints tables of the nodes and gateways, as seen by the first node that answers.
-func (c *statusCmd) Run(s *session) error {
-	waiting, cancel := context.WithTimeout(s.ctx, c.Wait) // without --wait, it has ended already
+func (c *StatusCmd) Run(s *console.Session) error {
+	waiting, cancel := context.WithTimeout(s.Ctx, c.Wait) // without --wait, it has ended already
 	defer cancel()
 	if c.Wait > 0 {
 		if err := c.awaitReady(waiting); err != nil {
@@ -40,18 +41,18 @@ func (c *statusCmd) Run(s *session) error {
 		}
 	}
 	compared := make(chan error, 1)
-	go func() { compared <- c.checkOneCluster(s.ctx, probeTimeout) }()
-	answer, status, err := c.status(s.ctx)
-	for err == nil && clusterFault(status) != nil && sleep(waiting, pollEvery) {
-		answer, status, err = c.status(s.ctx)
+	go func() { compared <- c.checkOneCluster(s.Ctx, ProbeTimeout) }()
+	answer, status, err := c.status(s.Ctx)
+	for err == nil && clusterFault(status) != nil && engine.Sleep(waiting, pollEvery) {
+		answer, status, err = c.status(s.Ctx)
 	}
 	if err != nil {
 		return err
 	}
 	if c.JSON {
-		err = printJSON(s.stdout, answer)
+		err = printJSON(s.Stdout, answer)
 	} else {
-		err = printStatus(s.stdout, status)
+		err = printStatus(s.Stdout, status)
 	}
 	fault, servingFault := clusterFault(status), errors.Join(storeFault(status), gatewayFault(status.Gateways))
 	if nodesThat(status, isOutByDamage) == "" { // otherwise clusterFault has named the damage
@@ -69,10 +70,10 @@ func (c *statusCmd) Run(s *session) error {
 		fault = errors.Join(fault, servingFault)
 	}
 	for _, warning := range warnings {
-		fmt.Fprintf(s.stderr, "Warning: %s.\n", warning)
+		fmt.Fprintf(s.Stderr, "Warning: %s.\n", warning)
 	}
 	if len(status.Nodes) == 0 { // /readyz says what the node waits for
-		fault = cmp.Or(c.call(s.ctx, http.MethodGet, "/readyz", nil, nil, nil), fault)
+		fault = cmp.Or(c.call(s.Ctx, http.MethodGet, "/readyz", nil, nil, nil), fault)
 	}
 	return errors.Join(err, fault)
 }
@@ -275,7 +276,7 @@ func routeWarnings(all []cluster.Gateway) (warnings []string) {
 		if at.service != "" {
 			route += " of " + at.service
 		}
-		warnings = append(warnings, cell(fmt.Sprintf("route %s (at %s): %s", route, strings.Join(slices.Compact(names[at]), ", "), texts[at])))
+		warnings = append(warnings, console.Cell(fmt.Sprintf("route %s (at %s): %s", route, strings.Join(slices.Compact(names[at]), ", "), texts[at])))
 	}
 	return warnings
 }
@@ -294,7 +295,7 @@ func clientAddr(n cluster.NodeStatus) string {
 }
 
 func printStatus(w io.Writer, s cluster.ClusterStatus) error {
-	table := newTable(w, "NODE\tROLE\tTERM\tAPPLIED\tHEALTHY\tHTTP\tRELEASE\tDISK FREE\tCLOCK\tBLOCKED")
+	table := console.NewTable(w, "NODE\tROLE\tTERM\tAPPLIED\tHEALTHY\tHTTP\tRELEASE\tDISK FREE\tCLOCK\tBLOCKED")
 	var notes strings.Builder
 	var lastBackup cluster.Stamp
 	for _, n := range s.Nodes {
@@ -334,9 +335,9 @@ func printGateways(w io.Writer, all []cluster.Gateway) error {
 	if len(all) == 0 {
 		return nil
 	}
-	table := newTable(w, "\nGATEWAY\tSERVICE\tRELEASE\tSETTINGS")
+	table := console.NewTable(w, "\nGATEWAY\tSERVICE\tRELEASE\tSETTINGS")
 	for _, g := range slices.SortedStableFunc(slices.Values(all), func(a, b cluster.Gateway) int { return cmp.Compare(a.Service, b.Service) }) {
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", cell(g.Name), cmp.Or(g.Service, "-"), cmp.Or(cell(g.Version), "unknown"), cell(g.Settings))
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", console.Cell(g.Name), cmp.Or(g.Service, "-"), cmp.Or(console.Cell(g.Version), "unknown"), console.Cell(g.Settings))
 	}
 	return table.Flush()
 }
@@ -352,15 +353,12 @@ func formatKnown(n *int64, format string, unit float64) string {
 // pollEvery is the pause of commands that wait for a node.
 const pollEvery = 100 * time.Millisecond
 
-// sleep waits for a duration. It returns false if the context ends first.
-var sleep = engine.Sleep
-
 // awaitReady waits until every node of --addr is ready. It checks that they belong to the same
 // cluster: otherwise a key would run once in each.
-func (c *statusCmd) awaitReady(ctx context.Context) error {
+func (c *StatusCmd) awaitReady(ctx context.Context) error {
 	var firstCluster string
 	for _, addr := range c.Addr {
-		one := target{reach: reach{[]string{addr}, probeTimeout}, credentials: c.credentials}
+		one := target{reach: reach{[]string{addr}, ProbeTimeout}, Credentials: c.Credentials}
 		last := errors.New("no response")
 		for {
 			err := one.call(ctx, http.MethodGet, "/readyz", nil, nil, nil)
@@ -376,7 +374,7 @@ func (c *statusCmd) awaitReady(ctx context.Context) error {
 			if refused, ok := errors.AsType[*problem](err); errors.Is(err, errPlainText) || (ok && refused.Status < http.StatusInternalServerError) {
 				return fmt.Errorf("not waiting, because the error is permanent: %w", err)
 			}
-			if !sleep(ctx, pollEvery) {
+			if !engine.Sleep(ctx, pollEvery) {
 				return fmt.Errorf("%s is not ready after %v: %w", addr, c.Wait, last)
 			}
 		}
@@ -407,7 +405,7 @@ func (t *target) checkOneCluster(ctx context.Context, timeout time.Duration) err
 	var asking sync.WaitGroup
 	for i, addr := range t.Addr {
 		asking.Go(func() {
-			one := target{reach: reach{[]string{addr}, timeout}, credentials: t.credentials}
+			one := target{reach: reach{[]string{addr}, timeout}, Credentials: t.Credentials}
 			_, status, _ := one.status(ctx)
 			ids[i] = status.ClusterID
 		})

@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/api"
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/internal/rules"
@@ -26,7 +27,7 @@ const maxOnlyMiB = 64
 
 // namedIn returns those of keys that the file names, by key, hash or operation. A name that fits several
 // is an error: two callers may have used one key, and only one of them been charged.
-func namedIn(s *session, file string, keys []api.Record) (named []api.Record, err error) {
+func namedIn(s *console.Session, file string, keys []api.Record) (named []api.Record, err error) {
 	text, err := readText(s, file)
 	if err != nil {
 		return nil, err
@@ -60,7 +61,7 @@ func namedIn(s *session, file string, keys []api.Record) (named []api.Record, er
 			case rules.CheckKey(name) != nil, slices.ContainsFunc(strings.FieldsFunc(name, isSeparator), isName):
 				return nil, fmt.Errorf("line %d: %+.80q is not a single key: write one key, key hash or operation ID per line, without quotes or other columns, and begin a comment with \"# \"", number, name)
 			default:
-				fmt.Fprintf(s.stderr, "Warning: %s matches no blocked key.\n", name)
+				fmt.Fprintf(s.Stderr, "Warning: %s matches no blocked key.\n", name)
 			}
 		}
 	}
@@ -68,8 +69,8 @@ func namedIn(s *session, file string, keys []api.Record) (named []api.Record, er
 }
 
 // readText reads a file as input.Text, and turns all its line breaks into \n.
-func readText(s *session, file string) (string, error) {
-	raw, err := readInput(file, s.stdin, maxOnlyMiB)
+func readText(s *console.Session, file string) (string, error) {
+	raw, err := readInput(file, s.Stdin, maxOnlyMiB)
 	if err != nil {
 		return "", err
 	}

@@ -1,4 +1,4 @@
-package main
+package ctl
 
 import (
 	"bufio"
@@ -12,12 +12,13 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
 )
 
 // fromDataDir backs up a stopped node. If its files are damaged, it writes what is readable, and still
 // fails, so that no script takes the file for a whole backup. A partial backup never replaces a file.
-func (c *backupCmd) fromDataDir(s *session, progress *progress) error {
+func (c *BackupCmd) fromDataDir(s *console.Session, progress *progress) error {
 	if info, err := os.Stat(c.File); c.File != "-" && err == nil && info.Mode().IsRegular() {
 		if err = c.writeFrom(s, progress, cluster.BackupStopped); errors.Is(err, cluster.ErrPartial) {
 			return fmt.Errorf("%w. To save the readable keys, name a file that does not exist yet", err)
@@ -32,15 +33,15 @@ func (c *backupCmd) fromDataDir(s *session, progress *progress) error {
 	if err != nil || damage.Lost() == nil {
 		return err
 	}
-	printDamage(s.stderr, damage)
+	printDamage(s.Stderr, damage)
 	return fmt.Errorf("the backup was written, but it is partial. %s Keep the data directories of all nodes. Before you restore it, see \"No store is intact\" in docs/runbook.md",
 		describeLoss(damage.Lost(), damage.Index, damage.Time))
 }
 
 // writeFrom writes the backup that take makes of the data directory.
-func (c *backupCmd) writeFrom(s *session, progress *progress, take func(context.Context, string, io.Writer, fsm.Progress) error) error {
+func (c *BackupCmd) writeFrom(s *console.Session, progress *progress, take func(context.Context, string, io.Writer, fsm.Progress) error) error {
 	r, w := io.Pipe()
-	ctx, cancel := context.WithCancel(s.ctx)
+	ctx, cancel := context.WithCancel(s.Ctx)
 	var copying sync.WaitGroup
 	copying.Go(func() {
 		w.CloseWithError(take(ctx, c.DataDir, w, func(percent int) error {
@@ -60,17 +61,17 @@ func (c *backupCmd) writeFrom(s *session, progress *progress, take func(context.
 
 func printDamage(w io.Writer, d cluster.Damage) {
 	if d.Store != nil {
-		fmt.Fprintf(w, "Warning: the store is damaged, so the backup gets only its readable part: %s.\n", cell(d.Store.Error()))
+		fmt.Fprintf(w, "Warning: the store is damaged, so the backup gets only its readable part: %s.\n", console.Cell(d.Store.Error()))
 		fmt.Fprintln(w, "Warning: access tokens may be lost. `onced backup --check` lists those that were saved.")
 	}
 	if d.Log != nil {
-		fmt.Fprintf(w, "Warning: %s.\n", cell(d.Log.Error()))
+		fmt.Fprintf(w, "Warning: %s.\n", console.Cell(d.Log.Error()))
 	}
 	name := func(k fsm.Key, ifZero string) string {
 		if k == (fsm.Key{}) {
 			return ifZero
 		}
-		return shellQuoted(k.Key) + " --namespace=" + shellQuoted(k.Namespace)
+		return console.ShellQuoted(k.Key) + " --namespace=" + console.ShellQuoted(k.Namespace)
 	}
 	for _, k := range d.Loss.Keys {
 		fmt.Fprintf(w, "Lost: %s\n", name(k, ""))

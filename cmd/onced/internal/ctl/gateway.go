@@ -1,0 +1,28 @@
+package ctl
+
+import (
+	"context"
+	"errors"
+	"net/http"
+
+	"github.com/onced/onced/cluster"
+)
+
+// This file has what `onced gateway` needs of the commands' HTTP client.
+
+// PlainTextWarning returns a warning if the token would reach one of the nodes in plain text, or "".
+func PlainTextWarning(nodes []string, c Credentials, insecure bool) string {
+	t := target{reach: reach{Addr: nodes}, Credentials: c, Insecure: insecure}
+	return t.PlainTextWarning()
+}
+
+// ReportGateway sends a gateway's report to one node. It gives up when the next report is due.
+func ReportGateway(ctx context.Context, addr string, c Credentials, g cluster.Gateway) error {
+	node := target{reach: reach{[]string{addr}, cluster.GatewayReports}, Credentials: c}
+	err := node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, g, nil)
+	if refused, ok := errors.AsType[*problem](err); ok && refused.Status == http.StatusBadRequest && len(g.Problems) > 0 {
+		g.Problems = nil // a node of release 0.4.0 refuses this field
+		return node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, g, nil)
+	}
+	return err
+}

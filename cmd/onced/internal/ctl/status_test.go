@@ -1,0 +1,51 @@
+package ctl
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/onced/onced/cluster"
+)
+
+func TestStatusWarnsOnceOfEachProblemOfARoute(t *testing.T) {
+	refuses := []cluster.RouteProblem{{Route: "/pay", Kind: "refuses", Text: "no\x1b key"}}
+	got := statusWarnings(cluster.ClusterStatus{Gateways: []cluster.Gateway{
+		{Name: "a", Service: "shop", Problems: refuses}, {Name: "b", Service: "shop"}, {Name: "c", Service: "shop", Problems: refuses}, {Name: "d", Service: "mail", Problems: refuses},
+	}})
+	if len(got) != 2 || !strings.HasPrefix(got[0], "route /pay of shop (at a, c): no") || strings.Contains(got[0], "\x1b") {
+		t.Errorf("the warnings are %q", got)
+	}
+}
+
+func TestStatusNeverAdvisesAStepThatEndsTheQuorum(t *testing.T) {
+	intact := cluster.NodeStatus{Voter: true, Healthy: true}
+	down := cluster.NodeStatus{Voter: true}
+	marked := cluster.NodeStatus{Voter: true, Condition: cluster.Condition{StoreDamaged: true}}
+	full := cluster.NodeStatus{Voter: true, Healthy: true, Condition: cluster.Condition{StoreBytes: 1, StoreLimit: 1}}
+	for want, nodes := range map[string][]cluster.NodeStatus{
+		"n2 is damaged: replace the node":                                      {intact, marked, intact},
+		"n2 is damaged: keep it running for its vote, and first bring back n3": {intact, marked, down},
+		"run `onced node remove` before you stop it":                           {intact, marked},
+		"n2, n3 is damaged: replace one node at a time":                        {intact, marked, marked},
+		"no node has an intact copy":                                           {marked, marked, marked},
+		"one node at a time, but first bring back n3":                          {full, full, down},
+	} {
+		for i := range nodes {
+			nodes[i].ID = "n" + string(rune('1'+i))
+		}
+		s := cluster.ClusterStatus{Leader: "n1", Nodes: nodes}
+		if err := errors.Join(clusterFault(s), storeFault(s)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("it says %v, want %s", err, want)
+		}
+	}
+}
+
+func TestStatusWarnsOfClocksThatWereSetBack(t *testing.T) {
+	if got := statusWarnings(cluster.ClusterStatus{TimeAhead: 55 * 24 * 3600 * 1000}); len(got) != 1 || !strings.HasPrefix(got[0], "cluster time is 55d ahead") {
+		t.Errorf("the warnings are %q", got)
+	}
+	if got := statusWarnings(cluster.ClusterStatus{TimeAhead: 1500}); len(got) > 0 {
+		t.Errorf("a small correction gives %q", got)
+	}
+}
