@@ -168,5 +168,6 @@ demo() {
   compile payments "$root/examples/payments" .
   compile onced-demo "$root/tools" ./cmd/onced-demo
   export ONCED_CLUSTER_BINARY=$bin
-  exec "$root/bin/onced-demo" "$@" 9>&-
+  exec 9>&- # on a line of its own, as in start
+  exec "$root/bin/onced-demo" "$@"
 }

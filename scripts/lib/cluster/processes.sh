@@ -116,7 +116,8 @@ start() {
     # These are for the gateways. A node with an upstream would start a gateway of its own.
     [[ $n == g* ]] || unset ONCED_UPSTREAM ONCED_SERVICE
     [[ $n != balancer ]] || configure_balancer
-    exec "$program" "${line[@]}" </dev/null >>"$dir/$n.log" 2>&1 9>&-
+    exec 9>&- # on a line of its own, or bash 3.2 passes a copy of the lock to the program
+    exec "$program" "${line[@]}" </dev/null >>"$dir/$n.log" 2>&1
   ) &
   set +m
   say $! >"$dir/$n.pid"
