@@ -2,6 +2,7 @@ package system
 
 import (
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -165,6 +166,43 @@ func TestHelpOnlyPrintsTheUsage(t *testing.T) {
 			script.Dir = filepath.Dir(dir)
 			if out, err := script.CombinedOutput(); err != nil || !strings.Contains(string(out), args[0]+" ") {
 				t.Errorf("%s: %v: %s", args, err, out)
+			}
+		}
+	}
+}
+
+// For "exec program 9>&-", macOS's bash 3.2 saves a copy of the descriptor, which the program inherits.
+// A node would then hold the lock of scripts/cluster for as long as it runs.
+func TestNoScriptClosesADescriptorInTheExecOfAProgram(t *testing.T) {
+	leaks := regexp.MustCompile(`(?m)^[^#\n]*\bexec +(?:[^\s\d<>].*\d[<>]&-|\d[<>]&- +["$/a-z]).*`)
+	scripts := os.DirFS("../../../scripts")
+	orFatal(t, fs.WalkDir(scripts, ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		text, err := fs.ReadFile(scripts, name)
+		for _, line := range leaks.FindAllString(strings.ReplaceAll(string(text), "\\\n", ""), -1) {
+			t.Errorf("scripts/%s: close the descriptor on a line of its own, before:\n%s", name, line)
+		}
+		return err
+	}))
+}
+
+// Debian's sh is dash, and macOS's is bash in POSIX mode. The copies have no sources, so those that build
+// a tool end there.
+func TestTheScriptsCanBeCalledWithSh(t *testing.T) {
+	dir := copyOfScripts(t)
+	for command, want := range map[string]string{
+		"cluster down": "Nothing was running", "test nothing": "there is no check nothing", "release": "use a clone",
+		"chaos": "Building bin/", "simulate": "Building bin/", "bench": "Building bin/",
+		"mutants -h": "Runs the mutation tests", "manifests -h": "Generates", "picture -h": "Takes the pictures",
+	} {
+		for _, shell := range []string{"sh", "bash --posix"} {
+			args := strings.Fields(shell + " scripts/" + command)
+			script := exec.Command(args[0], args[1:]...)
+			script.Dir = filepath.Dir(dir)
+			if out, err := script.CombinedOutput(); !strings.Contains(string(out), want) {
+				t.Errorf("%s does not say %q: %v: %s", args, want, err, out)
 			}
 		}
 	}

@@ -72,7 +72,8 @@ as_variables() {
     fi
     shift
     case $flag in
-      --node-id | --data-dir | --http-addr | --raft-addr | --raft-advertise | --peers | --join | --listen | --gateway-addr | --nodes | --tls)
+      --nodes) die "this script always runs three nodes: remove --nodes $value, or see docs/deploy.md for a cluster of five" ;;
+      --node-id | --data-dir | --http-addr | --raft-addr | --raft-advertise | --peers | --join | --listen | --gateway-addr | --tls)
         die "this script sets $flag itself: see \"$self help\" for other ports, another directory, gateways and TLS"
         ;;
       --config | --http-cert | --http-key | --*-file) [[ -z $value || $value == /* ]] || value=$PWD/$value ;;

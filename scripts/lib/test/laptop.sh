@@ -3,8 +3,9 @@
 #
 #   user       nobody, not root
 #   Go         the newer of the two supported releases
-#   paths      the clone and HOME have a space
+#   paths      the clone and HOME have a space and a non-ASCII letter
 #   programs   no flock, as on macOS, and no C compiler
+#   bash       the binary that LAPTOP_BASH names, if it is set. macOS has bash 3.2
 #   shell      has exported the variables of another cluster
 
 newer_go=go1.27.5
@@ -18,6 +19,10 @@ check_unprivileged() {
     return $not_run
   fi
   local goroot home=$user_home
+  [[ -z ${LAPTOP_BASH:-} ]] || type -P "$LAPTOP_BASH" >/dev/null || {
+    echo "LAPTOP_BASH=$LAPTOP_BASH is no executable file: correct it, or unset it to use this machine's bash"
+    return 1
+  }
   goroot=$(GOTOOLCHAIN=$newer_go go env GOROOT) || return 1 # downloads it
   mkdir -m 700 "$home" && chown 65534:65534 "$home" || return 1
   # That user may be unable to read the clone, the caches or Go. So it gets copies.
@@ -48,5 +53,7 @@ copy_home() {
 link_programs() {
   local bin=$user_home/bin
   mkdir -m 755 "$bin" && ln -s /usr/bin/* "$bin" && ln -sf /bin/* "$bin" &&
-    rm -f "$bin"/{flock,cc,c++,*gcc*,*g++*,clang*}
+    rm -f "$bin"/{flock,cc,c++,*gcc*,*g++*,clang*} || return 1
+  [[ -n ${LAPTOP_BASH:-} ]] || return 0
+  rm -f "$bin/bash" && install -m 755 "$(type -P "$LAPTOP_BASH")" "$bin/bash" # a copy, which that user can read
 }
