@@ -53,23 +53,29 @@ check_shellcheck() {
   shellcheck --external-sources --check-sourced "${scripts[@]}" # that includes scripts/lib
 }
 
+# A vulnerability in the product fails the check. One in the tools, which are not shipped, is only printed.
 check_vulnerabilities() {
-  local govulncheck out status modules=(. tools) # users do not install the examples
+  local govulncheck out status module
   if command -v curl >/dev/null && ! curl -sfL --max-time 30 -o /dev/null https://vuln.go.dev/index/modules.json; then
     echo "the vulnerability database, vuln.go.dev, cannot be reached from here"
     return $not_run
   fi
   govulncheck=$(tool govulncheck golang.org/x/vuln/cmd/govulncheck $govulncheck_version) || return 1
-  # The standard library that counts is the one that scripts/release links.
-  out=$(GOTOOLCHAIN=$(sed -n 's/^export GOTOOLCHAIN=//p' scripts/release) each_module timeout 120 "$govulncheck" ./... 2>&1)
-  status=$?
-  echo "$out"
-  # Status 3 means that vulnerabilities were found.
-  if ((status == 124)) || { ((status != 0 && status != 3)) && grep -qE 'dial tcp|lookup |no such host|timeout|Forbidden|Bad Gateway|fetching' <<<"$out"; }; then
-    echo "the vulnerability database, vuln.go.dev, cannot be reached from here"
-    return $not_run
-  fi
-  return $status
+  for module in . tools; do # users do not install the examples
+    # The standard library that counts is the one that scripts/release links.
+    out=$(GOTOOLCHAIN=$(sed -n 's/^export GOTOOLCHAIN=//p' scripts/release) timeout 120 "$govulncheck" -C $module ./... 2>&1)
+    status=$?
+    echo "$out"
+    # Status 3 means that vulnerabilities were found.
+    if ((status == 3)) && [[ $module == tools ]]; then
+      tell "Warning: the tools, which are not shipped, have vulnerabilities: update tools/go.mod."$'\n'"$out"
+    elif ((status == 124)) || { ((status != 0 && status != 3)) && grep -qE 'dial tcp|lookup |no such host|timeout|Forbidden|Bad Gateway|fetching' <<<"$out"; }; then
+      echo "the vulnerability database, vuln.go.dev, cannot be reached from here"
+      return $not_run
+    elif ((status != 0)); then
+      return $status
+    fi
+  done
 }
 
 # Programs that use package client of a release must still compile. One difference is allowed:
