@@ -93,7 +93,8 @@ func TestTheUnitsForSystemdAreRight(t *testing.T) {
 		if err := os.WriteFile(file, bytes.ReplaceAll(text, []byte("/usr/local/bin/onced"), []byte(binary)), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		if out, err := exec.Command(program, "verify", file).CombinedOutput(); err != nil || len(out) > 0 {
+		// It also warns about the host's own units. --recursive-errors=no would need systemd 250.
+		if out, err := exec.Command(program, "verify", file).CombinedOutput(); err != nil || bytes.Contains(out, []byte(filepath.Base(unit))) {
 			t.Errorf("%s: %v\n%s", unit, err, out)
 		}
 	}
