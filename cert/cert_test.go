@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -388,6 +389,29 @@ func TestAWrongClockCostsNoNode(t *testing.T) {
 		if err := shakeHands(t, wrong, f.ClientConfig()); err != nil {
 			t.Errorf("off by %v, its operator: %v", off, err)
 		}
+	}
+}
+
+func TestCertificatesAreRenewedWhenTheDateIsCorrected(t *testing.T) {
+	f := newFile(t)
+	roots := x509.NewCertPool()
+	roots.AddCert(f.authorities[0].cert)
+	application := &tls.Config{RootCAs: roots, ServerName: "localhost"}
+	for _, days := range []int64{-9, 3 * 365} {
+		var ahead atomic.Int64
+		ahead.Store(days)
+		k := keeper(t, "n1", f, func(c *Config) {
+			c.now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load()) * 24 * time.Hour) }
+		})
+		if shakeHands(t, k, application) == nil {
+			t.Errorf("%d days ahead, the certificate is valid", days)
+		}
+		// Add moves the monotonic clock too, and a real correction does not.
+		if made := k.issuer.Load().made; made != made.Round(0) {
+			t.Errorf("the certificate's age is counted by the monotonic clock: %v", made)
+		}
+		ahead.Store(0)
+		eventually.True(t, "a valid certificate", func() bool { return shakeHands(t, k, application) == nil })
 	}
 }
 

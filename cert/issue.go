@@ -35,8 +35,8 @@ type issuer struct {
 	digest    string            // of file: the certificate for peers names it (nodeName)
 	key       *ecdsa.PrivateKey // of all its certificates
 	node      *tls.Certificate  // for peers
-	made      time.Time
-	operators [][]byte // secrets of operators, derived from the authorities' keys (File.Secret)
+	made      time.Time         // by the wall clock alone: the monotonic one misses a suspend, and a corrected date
+	operators [][]byte          // secrets of operators, derived from the authorities' keys (File.Secret)
 
 	mu    sync.Mutex
 	names map[string]*tls.Certificate // for clients, by the name or address that they use
@@ -47,7 +47,7 @@ func newIssuer(f *File, node string, now time.Time) (*issuer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("generate key: %w", err)
 	}
-	i := &issuer{file: f, digest: f.Digest(), key: key, made: now, names: map[string]*tls.Certificate{}}
+	i := &issuer{file: f, digest: f.Digest(), key: key, made: now.Round(0), names: map[string]*tls.Certificate{}}
 	for _, a := range f.authorities {
 		i.operators = append(i.operators, []byte(a.secret()))
 	}
@@ -56,6 +56,12 @@ func newIssuer(f *File, node string, now time.Time) (*issuer, error) {
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	})
 	return i, err
+}
+
+// isOutdated reports whether the certificates are a day old, or not valid yet. They are not valid yet
+// if the date was three years ahead, for example, and has been corrected.
+func (i *issuer) isOutdated(now time.Time) bool {
+	return now.Sub(i.made) >= renewal || i.made.Sub(now) > backdated
 }
 
 // issue fills in what all certificates have in common, and signs with the file's first authority.

@@ -117,7 +117,7 @@ func (k *Keeper) watch() {
 			k.reload(w)
 		}
 		k.checkExpiry()
-		if i := k.issuer.Load(); i != nil && k.cfg.now().Sub(i.made) >= renewal {
+		if i := k.issuer.Load(); i != nil && i.isOutdated(k.cfg.now()) {
 			if err := k.renew(i.file); err != nil {
 				k.cfg.Log.Error("certificates could not be renewed: the old ones stay in use", "error", err)
 			}
