@@ -255,7 +255,7 @@ func TestNodesOfAnotherClusterAreLeftOut(t *testing.T) {
 		other := (*c.nodes.Load())[0]
 		eventually.True(t, "the other node to be known for what it is", func() bool {
 			f := other.fault.Load()
-			return f != nil && strings.Contains(f.why, "belongs to the cluster")
+			return f != nil && strings.Contains(f.why, "belongs to the cluster") && strings.Contains(f.why, "restart the gateway")
 		})
 		c.begin(t, "k", fsm.Code_IN_FLIGHT)
 		c.setNodes([]endpoint{{theirs[0].addr, theirs[0].addr}}) // as after a restore
