@@ -14,6 +14,7 @@ const role = n => isDown(n) ? "down" : n.id === last.cluster.leader ? "leader" :
 const serviceOf = g => g.service || "(no name)";
 const troubled = g => [...new Set(g.problems?.map(p => p.route))].join(", "); // the routes that have a problem
 const lastBackup = () => Math.max(0, ...last.cluster.nodes.map(n => Date.parse(n.last_backup_at) || 0)); // 0 if none is known
+const storedKeys = ({ completed, claimed, unknown }) => completed + claimed + unknown;
 const changes = () => leaders?.changes ?? [];
 const lastFailover = () => changes()[0]?.previous ? changes()[0] : undefined; // the first election is none
 
@@ -51,7 +52,7 @@ function showNodes({ nodes }) {
     Release: n.version,
     Configuration: n.settings_digest && code(n.settings_digest.slice(0, 8)),
     "Replication lag": n.applied_index && plural(newest - n.applied_index, "entry", "entries"),
-    Store: n.store_bytes && size(n.store_bytes) + (n.store_limit_bytes ? " of " + size(n.store_limit_bytes) : ""),
+    "Store on disk": n.store_bytes && size(n.store_bytes) + (n.store_limit_bytes ? " of " + size(n.store_limit_bytes) : ""),
     "Disk free": n.disk_free_bytes !== undefined && span(n.disk_free_bytes < limits.diskFree ? "bad" : "", size(n.disk_free_bytes)),
     "Clock offset": n.clock_ahead_ms !== undefined && n.clock_ahead_ms + " ms",
     Address: reached(n) && pageOf(n, reached(n)),
@@ -74,34 +75,43 @@ function showGateways({ gateways }) {
   }), "No gateway has reported in the last 30 seconds.");
 }
 
-const maxRates = 60; // two minutes
+const maxBars = 60; // two minutes
 let counted; // each node's new keys and replays since its start, and when they were read
 let rates = []; // new keys and replays a second
+let stored = []; // the number of keys, which falls as they expire
 
-// count adds the rates since the last call.
+// count adds the rates since the last call, and the number of keys.
 function count() {
   const counts = new Map(last.cluster.nodes.filter(n => !isDown(n)).map(n => [n.id, [n.new_keys ?? 0, n.replays ?? 0]])), seconds = (last.at - counted?.at) / 1000;
   if (seconds < 1) return;
   const rate = i => [...counts].reduce((sum, [id, now]) => sum + Math.max(0, now[i] - (counted.counts.get(id) ?? now)[i]), 0) / seconds;
-  if (counted) rates = [...rates, [rate(0), rate(1)]].slice(-maxRates);
+  if (counted) rates = [...rates, [rate(0), rate(1)]].slice(-maxBars);
+  stored = [...stored, storedKeys(last.cluster.records)].slice(-maxBars);
   counted = { at: last.at, counts };
 }
 
-function showWork() {
-  const highest = Math.max(1, ...rates.flat());
-  put(at("work"), ["new keys per second", "replays per second"].map((name, i) => make("div", {},
-    make("p", {}, make("b", {}, rates.length ? number(rates.at(-1)[i].toFixed(highest < 10 ? 1 : 0)) : "–"), " ", span("soft", name)),
-    draw("svg", { viewBox: `0 0 ${maxRates} 1`, preserveAspectRatio: "none", "aria-hidden": true },
-      ...rates.map((rate, x) => draw("rect", { x: maxRates - rates.length + x, y: 1 - rate[i] / highest, width: 0.75, height: rate[i] / highest }))))));
+// chart shows a figure above its recent values. The value highest fills the height.
+const chart = (figure, name, values, highest) => make("div", {},
+  make("p", {}, make("b", {}, figure), " ", span("soft", name)),
+  draw("svg", { viewBox: `0 0 ${maxBars} 1`, preserveAspectRatio: "none", "aria-hidden": true },
+    ...values.map((value, x) => draw("rect", { x: maxBars - values.length + x, y: 1 - value / highest, width: 0.75, height: value / highest }))));
+
+function showWork({ records }) {
+  const highest = Math.max(1, ...rates.flat()), keys = storedKeys(records);
+  put(at("work"), [
+    ...["new keys per second", "replays per second"].map((name, i) =>
+      chart(rates.length ? number(rates.at(-1)[i].toFixed(highest < 10 ? 1 : 0)) : "–", name, rates.map(rate => rate[i]), highest)),
+    chart(number(keys), keys === 1 ? "stored key" : "stored keys", stored, Math.max(1, ...stored)),
+  ]);
 }
 
 function showCluster() {
   const c = last.cluster;
   showMap(c);
-  showWork();
+  showWork(c);
   showGateways(c);
   showNodes(c);
-  put(at("changes"), changes().filter(change => change !== lastFailover()).map(change => make("li", {}, describeChange(change))));
+  put(at("changes"), changes().map(change => make("li", {}, describeChange(change))));
   put(at("cluster"), [...pairs({
     Keys: `${number(c.records.completed)} completed, ${number(c.records.claimed)} in flight, ${number(c.records.unknown)} with an unknown outcome`,
     Resources: c.records.resources ? number(c.records.resources) : "", "Last backup": lastBackup() ? duration(now() - lastBackup()) + " ago" : "none reported",

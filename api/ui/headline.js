@@ -14,9 +14,9 @@ const canLose = () => spare() > 0 ? "The cluster tolerates " + plural(spare(), "
 
 // makeRoom says what helps a full store. Waiting frees only the space of keys.
 function makeRoom() {
-  const { resources, completed, claimed, unknown } = last.cluster.records;
+  const { resources } = last.cluster.records;
   if (!resources) return "Raise max-store one node at a time, or wait until keys expire.";
-  return "The store holds " + plural(resources, "resource", "resources") + " and " + plural(completed + claimed + unknown, "key", "keys") +
+  return "The store holds " + plural(resources, "resource", "resources") + " and " + plural(storedKeys(last.cluster.records), "key", "keys") +
     ". Resources never expire: raise max-store one node at a time, or delete resources whose keys have expired.";
 }
 

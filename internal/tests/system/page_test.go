@@ -174,7 +174,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	b.await(`[":8001", "0.0.0.0:8001", "[::]:8001"].every(http_addr => reached({http_addr, raft_addr: "onced-1.onced-peers:7001"}) === "onced-1.onced-peers:8001")`)
 	b.await(`reached({http_addr: ":8001", raft_addr: ":7001"}) === "" && reached({http_addr: "[::1]:8001", raft_addr: "n1:7001"}) === "[::1]:8001"`)
 
-	b.await(`/^[\d.]+ new keys per second[\d.]+ replays per second$/.test(at("work").textContent)`)
+	b.await(`/^[\d.]+ new keys per second[\d.]+ replays per second\d+ stored keys$/.test(at("work").textContent)`)
 	eventually.True(t, "n3 to lead", func() bool {
 		c.call(0, "POST", "/v1/cluster/transfer", `{"to":"n3"}`)
 		return b.eval(`at("now").textContent === "n3 is the leader" && changes()[0].leader === "n3"`) == "true"
@@ -183,6 +183,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	c.kill(2)
 	b.await(`/^n3 became unreachable at \d\d:\d\d:\d\d\. n[12] became leader \d+\.\d\d s later\.$/.test(at("failover").textContent) && at("failover").checkVisibility()`)
 	b.await(`at("now").textContent === "n3 is down" && at("nodes").tBodies[0].textContent.startsWith("n3")`)
+	b.await(`at("changes").firstChild.textContent === at("failover").textContent`)
 	b.looksRight("missing")
 	c.kill(1)
 	b.await(`!at("map").querySelector(".leader") && at("now").textContent.startsWith("No leader since") && at("also").textContent.includes("n2, n3 are down")`)
@@ -191,6 +192,23 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	b.await(`at("now").textContent === "n1 is not responding" && at("seen").className === "stale"`)
 	b.await(`document.querySelector("#detail a").href === "http://` + c.nodes[1].HTTP + `/ui/"`)
 	b.looksRight("silent")
+}
+
+func TestThePageShowsAKeyExpire(t *testing.T) {
+	if testing.Short() {
+		t.Skip("this test needs a browser")
+	}
+	t.Parallel()
+	c := startProcesses(t, 1, "--ttl", "3s")
+	b := browse(t, "http://"+c.nodes[0].HTTP+"/ui/")
+	const keys = `at("work").lastChild`
+	b.await(keys + `.textContent === "0 stored keys"`)
+	eventually.True(t, "the page to show the key", func() bool {
+		c.call(0, "POST", "/create", `{"idempotencyKey":"k","data":1}`) // again, if it has expired unseen
+		return b.eval(keys+`.textContent === "1 stored key" && stored.includes(1)`) == "true"
+	})
+	b.await(keys + `.textContent === "0 stored keys"`)
+	b.await(`/10+$/.test([...` + keys + `.querySelectorAll("rect")].map(bar => bar.getAttribute("height")).join(""))`)
 }
 
 // TestTheHeadlineIsWhatNeedsAPerson has more blocked keys than a list holds, and then gateways that differ.
