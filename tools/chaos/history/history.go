@@ -223,6 +223,8 @@ type Run struct {
 	TTL  Nano   `json:"ttl_ns"`
 	Load Nano   `json:"load_ns"` // the least duration of the load; End.LoadEnded has the real one
 	Host string `json:"host,omitempty"`
+	// Flags are the flags that the user gave every node, with --flags.
+	Flags []string `json:"flags,omitempty"`
 	// TestsExpiry makes the run inconclusive unless a key expires across a change of leader.
 	TestsExpiry bool `json:"tests_expiry,omitzero"`
 }

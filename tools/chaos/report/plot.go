@@ -5,6 +5,7 @@ import (
 	"image/color"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"gonum.org/v1/plot"
@@ -22,12 +23,12 @@ import (
 // named above it.
 func plotTo(w io.Writer, h *history.History) error {
 	s := seriesOf(h)
-	throughput, err := s.panel(h, "answers/s", line{s.points(func(i int) float64 { return s.answers[i] }), answersColour, ""})
+	throughput, err := s.panel(h, "responses/s", line{s.points(func(i int) float64 { return s.answers[i] }), answersColour, ""})
 	if err != nil {
 		return err
 	}
-	throughput.Add(leaders{h, s.end}, phaseNames(phasesOf(h)))
-	throughput.Y.Max *= 1.4 // room for the legend
+	throughput.Add(leaders{h, s.end}, phaseNames(phasesOf(h)), faultNames(h.Faults))
+	throughput.Y.Max *= 1.4 // room for the legend and the names of faults
 	for _, n := range h.Run.Nodes {
 		throughput.Legend.Add(n+" leads", swatch{colourOf(h, n)})
 	}
@@ -174,6 +175,26 @@ type bands struct{ faults []*history.Fault }
 func (b bands) Plot(c draw.Canvas, p *plot.Plot) {
 	for _, f := range b.faults {
 		fill(c, p, f.Begin, f.End, bandColour, c.Min.Y, c.Max.Y)
+	}
+}
+
+// faultNames labels the band of each measured failover, such as "kill" above "n1". A label that would
+// overlap the previous one is left out.
+type faultNames []*history.Fault
+
+// Plot implements plot.Plotter.
+func (all faultNames) Plot(c draw.Canvas, p *plot.Plot) {
+	toX, _ := p.Transforms(&c)
+	style := p.Legend.TextStyle
+	style.XAlign, style.YAlign = draw.XCenter, draw.YTop
+	var taken vg.Length // the labels to the left end here
+	for _, f := range all {
+		label := strings.TrimSuffix(f.Kind, "-leader") + "\n" + strings.Join(f.Nodes, ", ")
+		middle, half := toX(time.Duration(f.Begin+f.End).Seconds()/2), style.Width(label)/2
+		if f.Failover > 0 && middle-half >= taken {
+			c.FillText(style, vg.Point{X: middle, Y: c.Max.Y}, label)
+			taken = middle + half
+		}
 	}
 }
 

@@ -25,12 +25,35 @@ const (
 	Findings = "findings" // a directory, if there are any
 )
 
+// Headline returns an outcome with its meaning, for the page and for the terminal.
+func Headline(o check.Outcome) string {
+	return string(o) + ": " + map[check.Outcome]string{
+		check.Valid:        "the history is linearizable",
+		check.Invalid:      "a guarantee was violated",
+		check.Inconclusive: "no violation was found, but the run is incomplete",
+	}[o]
+}
+
+// FailoverGuarantees is what a valid run of "onced-chaos failover" has shown.
+const FailoverGuarantees = "Within its TTL, no key created two resources and every retry got the original response. " +
+	"No key expired early or came back, and every resource that was read back was there."
+
+// guarantees returns what a run has shown if it is valid.
+func guarantees(run history.Run) string {
+	if run.TestsExpiry {
+		return FailoverGuarantees
+	}
+	return "A single server that handles one request at a time could have given the same responses, and every rule under Checks holds."
+}
+
 //go:embed page.html
 var files embed.FS
 
 var page = template.Must(template.New("page.html").Funcs(template.FuncMap{
-	"short": func(d time.Duration) string { return d.Round(time.Millisecond).String() },
-	"join":  func(all []string) string { return strings.Join(all, ", ") },
+	"headline":   Headline,
+	"guarantees": guarantees,
+	"short":      func(d time.Duration) string { return d.Round(time.Millisecond).String() },
+	"join":       func(all []string) string { return strings.Join(all, ", ") },
 }).ParseFS(files, "page.html"))
 
 // view is what the page shows.
@@ -40,6 +63,7 @@ type view struct {
 	Phases    []phase
 	Faults    []faultRow
 	Failovers []string // the failover times, if they were measured
+	HasPause  bool     // whether a fault paused a node
 	Plot      template.URL
 	Terms     int // elections that were observed
 	Took      time.Duration
@@ -63,6 +87,7 @@ func Write(dir string, h *history.History, v *check.Verdict) error {
 	content := view{History: h, Verdict: v, Phases: phasesOf(h), Took: v.Took, Plot: template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(plot.Bytes()))}
 	for i, f := range h.Faults {
 		content.Faults = append(content.Faults, faultRow{f, v.Availability.PerFault[i]})
+		content.HasPause = content.HasPause || strings.Contains(f.Kind, "pause")
 		if f.Failover > 0 {
 			content.Failovers = append(content.Failovers, f.Failover.String())
 		}

@@ -50,13 +50,13 @@ func TestReport(t *testing.T) {
 		t.Fatal(err)
 	}
 	page := read(t, dir, Page)
-	for _, want := range []string{"<h1>INVALID</h1>", "same-bytes", "kill", "nothing: it is not counted", "&lt;b&gt;it died", "Seed 42", "data:image/png;base64,",
+	for _, want := range []string{"<h1>INVALID: a guarantee was violated</h1>", "same-bytes", "kill", "nothing: it is not counted", "&lt;b&gt;it died", "Seed 42", "data:image/png;base64,",
 		"load for 8s", "one try, not one call", `load and faults<td class="n">0s<td class="n">6s`, `read-back<td class="n">8s<td class="n">9s`} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page does not have %q", want)
 		}
 	}
-	for _, never := range []string{"http://", "https://", "<script", "<b>it died", "ZgotmplZ", "one-purchase"} {
+	for _, never := range []string{"http://", "https://", "<script", "<b>it died", "ZgotmplZ", "one-purchase", "every rule under Checks holds"} {
 		if strings.Contains(page, never) {
 			t.Errorf("the page has %q", never)
 		}
@@ -80,13 +80,36 @@ func TestReport(t *testing.T) {
 	}
 }
 
+func TestTheReportOfAFailoverExplainsItself(t *testing.T) {
+	dir, h := t.TempDir(), broken()
+	h.Run.TestsExpiry, h.Run.Flags = true, []string{"--log-store=bolt"}
+	var unlabelled bytes.Buffer
+	if err := plotTo(&unlabelled, h); err != nil {
+		t.Fatal(err)
+	}
+	h.Faults[0].Failover = second(1)
+	v := check.Judge(t.Context(), h, check.Options{})
+	v.Outcome = check.Valid
+	if err := Write(dir, h, v); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"<h1>valid: the history is linearizable</h1>", FailoverGuarantees, "<code>--log-store=bolt</code>", "During a pause"} {
+		if !strings.Contains(read(t, dir, Page), want) {
+			t.Errorf("the page does not have %q", want)
+		}
+	}
+	if read(t, dir, Plot) == unlabelled.String() {
+		t.Error("the plot does not label the failover")
+	}
+}
+
 // A run that ended at once also has a report.
 func TestReportOfNothing(t *testing.T) {
 	dir, h := t.TempDir(), &history.History{Run: history.Run{Nodes: []string{"n1"}}}
 	if err := Write(dir, h, check.Judge(t.Context(), h, check.Options{})); err != nil {
 		t.Fatal(err)
 	}
-	if page := read(t, dir, Page); !strings.Contains(page, "<h1>inconclusive</h1>") {
+	if page := read(t, dir, Page); !strings.Contains(page, "<h1>inconclusive: ") {
 		t.Error("its verdict is not inconclusive")
 	}
 	if _, err := os.Stat(filepath.Join(dir, Findings)); !os.IsNotExist(err) {

@@ -169,20 +169,17 @@ func printShortVerdict(w io.Writer, verdict *check.Verdict, dir string) {
 		verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered+verdict.Calls.Unavailable)
 	fmt.Fprintf(w, "Saw %d keys expire, %d of them across a change of leader.\n\n", verdict.Expired.Keys, verdict.Expired.AcrossLeaders)
 	details := verdict.Reasons
+	headline := report.Headline(verdict.Outcome) + "."
 	switch verdict.Outcome {
 	case check.Valid:
-		fmt.Fprintln(w, "valid: the history is linearizable. Within its TTL, no key created two resources")
-		fmt.Fprintln(w, "and every retry got the original response. No key expired early or came back,")
-		fmt.Fprintln(w, "and every resource that was read back was there.")
+		headline += " " + report.FailoverGuarantees
 	case check.Invalid:
-		fmt.Fprintln(w, "INVALID: a guarantee was violated.")
 		details = nil
 		for _, f := range verdict.Findings {
 			details = append(details, describe(f))
 		}
-	case check.Inconclusive:
-		fmt.Fprintln(w, "inconclusive: no violation was found, but the run is incomplete.")
 	}
+	printFolded(w, "", headline)
 	var folded strings.Builder
 	for _, detail := range details {
 		printFolded(&folded, "  ", detail)

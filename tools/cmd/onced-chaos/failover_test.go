@@ -33,7 +33,7 @@ func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
 	onced := oncedFile(t)
 	t.Chdir(t.TempDir())
 	t.Setenv("ONCED_TLS", "of-another-cluster.pem")
-	out, status := called(t.Context(), "failover", "--onced", onced)
+	out, status := called(t.Context(), "failover", "--onced", onced, "--flags=--max-body=2MiB")
 	if status != exitValid || !strings.Contains(out, "\nvalid: ") || strings.Count(out, "\n") > 22 {
 		t.Fatalf("its exit status is %d, and it printed:\n%s", status, out)
 	}
@@ -58,6 +58,9 @@ func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
 	h, err := readHistory(filepath.Join(filepath.Dir(page), "history.ndjson"))
 	if err != nil {
 		t.Fatal(err)
+	}
+	if !slices.Equal(h.Run.Flags, []string{"--max-body=2MiB"}) {
+		t.Errorf("the history names the flags %q", h.Run.Flags)
 	}
 	if i := slices.IndexFunc(h.Calls, func(c *history.Call) bool { return c.Kind == history.Claim || c.Kind == history.Gateway }); i >= 0 {
 		t.Errorf("the load is not that of POST /create: %s", h.Calls[i].Line())

@@ -211,7 +211,7 @@ func (r *activeRun) play(ctx context.Context, listener net.Listener, kinds []str
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 	header := history.Run{Seed: r.Seed, Started: time.Now().UTC(), Faults: kinds, TTL: history.Span(r.TTL), Load: history.Span(r.Duration)}
-	header.TestsExpiry = r.scenario.testsExpiry
+	header.TestsExpiry, header.Flags = r.scenario.testsExpiry, r.Flags
 	header.Host, _ = os.Hostname()
 	for _, n := range r.nodes() {
 		header.Nodes = append(header.Nodes, n.ID)
@@ -303,7 +303,7 @@ func (r *activeRun) underLoad(ctx context.Context, kinds []string) history.Nano 
 	status := newStatusClient(r.cluster.DialContext, r.cluster.File)
 	defer status.close()
 	var helpers, clients sync.WaitGroup
-	helpers.Go(func() { status.watch(watching, r.nodes(), r.writer, r.clock) })
+	helpers.Go(func() { watchLeaders(watching, r.nodes(), status.leaderAt, r.writer.Leader, r.clock) })
 	helpers.Go(func() { r.showProgress(watching) })
 	clients.Go(func() { r.load.Run(loading) })
 	if !r.scenario.createOnly {

@@ -76,45 +76,60 @@ func (c *statusClient) get(ctx context.Context, url string, into any) error {
 	return nil
 }
 
-// watchEvery is how often watch asks who leads.
-const watchEvery = 100 * time.Millisecond
+const (
+	watchEvery   = 50 * time.Millisecond // how often each node is asked who leads
+	watchTimeout = 400 * time.Millisecond
+)
 
-// watch records each change of leader until ctx ends. It believes the node with the
-// highest term.
-func (c *statusClient) watch(ctx context.Context, nodes []load.Node, to *history.Writer, clock func() history.Nano) {
-	last := history.Leader{Node: "nobody was asked"} // no node has this id, so the first result is recorded
-	for ctx.Err() == nil {
-		answers := make([]clusterStatus, len(nodes))
-		var wg sync.WaitGroup
-		for i, n := range nodes {
-			wg.Go(func() {
-				ctx, cancel := context.WithTimeout(ctx, 4*watchEvery)
-				defer cancel()
-				// The first does not wait for a paused peer, but early releases lack it.
-				if c.get(ctx, n.API+"/v1/cluster/leader", &answers[i]) != nil {
-					_ = c.get(ctx, n.API+"/v1/cluster", &answers[i]) // no answer counts as no leader
+// leaderAt asks a node who leads. No response counts as no leader.
+func (c *statusClient) leaderAt(ctx context.Context, n load.Node) (s clusterStatus) {
+	ctx, cancel := context.WithTimeout(ctx, watchTimeout)
+	defer cancel()
+	// The first does not wait for a paused peer, but early releases lack it.
+	if c.get(ctx, n.API+"/v1/cluster/leader", &s) != nil {
+		_ = c.get(ctx, n.API+"/v1/cluster", &s)
+	}
+	return s
+}
+
+// watchLeaders records each change of leader until ctx ends. It polls each node separately, so that a
+// paused leader does not delay the news of its successor.
+func watchLeaders(ctx context.Context, nodes []load.Node, ask func(context.Context, load.Node) clusterStatus, record func(*history.Leader), clock func() history.Nano) {
+	var mu sync.Mutex // guards latest and recorded
+	latest := make([]clusterStatus, len(nodes))
+	var recorded clusterStatus
+	var wg sync.WaitGroup
+	for i, n := range nodes {
+		wg.Go(func() {
+			for s := ask(ctx, n); ctx.Err() == nil; s = ask(ctx, n) {
+				mu.Lock()
+				latest[i] = s
+				if current := newest(latest); current != recorded {
+					recorded = current
+					// A node that has lost its disk joins again under a new id: n1 as n1.1. In the
+					// history it stays n1.
+					node, _, _ := strings.Cut(current.Leader, ".")
+					record(&history.Leader{At: clock(), Node: node, Term: current.Term})
 				}
-			})
-		}
-		wg.Wait()
-		current := history.Leader{At: clock()}
-		for _, a := range answers {
-			// Within one term, a node that knows the leader overrides one that does not.
-			if a.Term > current.Term || a.Term == current.Term && a.Leader != "" {
-				current.Term = a.Term
-				// A node that has lost its disk joins again under a new id: n1 as n1.1. In the
-				// history it stays n1.
-				current.Node, _, _ = strings.Cut(a.Leader, ".")
+				mu.Unlock()
+				if sleep(ctx, watchEvery) != nil {
+					return
+				}
 			}
-		}
-		if (current.Node != last.Node || current.Term != last.Term) && ctx.Err() == nil {
-			last = current
-			to.Leader(&current)
-		}
-		if sleep(ctx, watchEvery) != nil {
-			return
+		})
+	}
+	wg.Wait()
+}
+
+// newest returns the status with the highest term. Within one term, a node that knows the leader
+// overrides one that does not.
+func newest(all []clusterStatus) (best clusterStatus) {
+	for _, s := range all {
+		if s.Term > best.Term || s.Term == best.Term && s.Leader != "" {
+			best = s
 		}
 	}
+	return best
 }
 
 // nodeState is GET /v1/cluster/state.
