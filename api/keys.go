@@ -85,8 +85,8 @@ const defaultSameWithin = 10 * time.Minute
 // duplicate if an earlier one in its namespace has the same purchase under another key. fsm/same.go
 // has the rules, and an example. If "same" is "", the purchase is not known, and nothing is compared.
 func (f *fields) same(ttl time.Duration) *fsm.Same {
-	unread := len(f.sent)
 	_, named := f.sent["same"]
+	qualified := f.sent["same_within"] != nil || f.sent["allow_same"] != nil
 	purchase := f.text("same", "")
 	same := &fsm.Same{
 		Within: f.duration("same_within", time.Millisecond, maxTTL, min(defaultSameWithin, ttl)),
@@ -94,7 +94,7 @@ func (f *fields) same(ttl time.Duration) *fsm.Same {
 		Allow:  f.text("allow_same", ""),                // to buy twice on purpose: the operation that the refusal named
 	}
 	switch {
-	case len(f.sent) == unread: // reading a field removes it, so none of these was sent
+	case !named && !qualified && !same.Refuse: // generated clients send the default, "warn", with every claim
 		return nil
 	case !named:
 		f.fail(wrong("same", "send a value that identifies the purchase, ideally a hash, or leave out same_within, same_then and allow_same"))

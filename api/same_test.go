@@ -43,7 +43,7 @@ func TestAClaimOfTheSamePurchase(t *testing.T) {
 		}
 	}
 
-	for _, fields := range []string{`"same":7`, `"same_then":"stop","same":"x"`, `"same_within":"1h"`, `"allow_same":"x"`, `"same":"x","ttl":"1m","same_within":"61s"`} {
+	for _, fields := range []string{`"same":7`, `"same_then":"stop","same":"x"`, `"same_then":"refuse"`, `"same_within":"1h"`, `"allow_same":"x"`, `"same":"x","ttl":"1m","same_within":"61s"`} {
 		s.send("POST", "/v1/keys/d/claim", "{"+fields+"}").wantsProblem(400, "bad-request")
 	}
 }
