@@ -3,6 +3,7 @@ package api
 import (
 	"fmt"
 	"net/http"
+	"strings"
 
 	"github.com/go-json-experiment/json/jsontext"
 	"github.com/google/uuid"
@@ -43,6 +44,9 @@ func storedID(name string) string {
 
 const uuidLength = 36
 
+// canBeginID reports whether text has only the characters of a UUID.
+func canBeginID(text string) bool { return strings.Trim(text, "0123456789abcdefABCDEF-") == "" }
+
 // dataOf returns the field "data" of a resource, as its create sent it.
 func dataOf(resource *fsm.Resource) (jsontext.Value, error) {
 	body, err := resource.Plain()
@@ -82,6 +86,11 @@ func (s *server) listResources(x *exchange) error {
 	listed, more, err := loadPage(s, x, func(l fsm.ListedResource) int64 { return l.Resource.Size }, read)
 	if err != nil {
 		return fmt.Errorf("list resources: %w", err)
+	}
+	// A caller's unset variable arrives as "null" or "None", which sort after every id. An empty page
+	// would tell that caller that there are no resources.
+	if after := x.query.Get("after"); !all && len(listed) == 0 && !canBeginID(after) {
+		return wrongValue("after", after, "use the field next of the previous page, or leave after out for the first page")
 	}
 	return resourcePage{listed: listed, more: more, allNamespaces: all}.send(x)
 }

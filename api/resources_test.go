@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -27,6 +28,21 @@ func TestAPageIsCompactJSON(t *testing.T) {
 		var want bytes.Buffer
 		if got, err := appendCompact(nil, []byte(text)), json.Compact(&want, []byte(text)); err != nil || string(got) != want.String() {
 			t.Errorf("%s becomes %s, want %s (%v)", text, got, &want, err)
+		}
+	}
+}
+
+func TestAnUnsetCursorGetsNoEmptyPage(t *testing.T) {
+	s := newService(t)
+	id := s.store("", "1")
+	for _, after := range []string{"null", "undefined", "None", "false"} {
+		if p := s.send("GET", "/resources?after="+after, "").wantsProblem(400, "bad-request"); !strings.Contains(p["detail"].(string), "after: got "+after) {
+			t.Errorf("after=%s gets %v", after, p)
+		}
+	}
+	for after, want := range map[string]int{"": 1, "0": 1, "!": 1, id: 0, strings.ToUpper(id): 0, "ff": 0, "z/z&all_namespaces=true": 0} {
+		if got := s.send("GET", "/resources?after="+after, "").wants(200).json()["resources"].([]any); len(got) != want {
+			t.Errorf("after=%s lists %d resources, want %d", after, len(got), want)
 		}
 	}
 }
