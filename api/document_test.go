@@ -5,7 +5,9 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 
@@ -15,13 +17,52 @@ import (
 	"github.com/gorilla/mux"
 )
 
+// document is openapi.yaml, made stricter than clients should be: a response has no undocumented field,
+// and a recorded response has exactly one kind of body.
 var document = sync.OnceValues(func() (*openapi3.T, error) {
 	doc, err := openapi3.NewLoader().LoadFromData(openAPI)
 	if err != nil {
 		return nil, err
 	}
+	for _, object := range responseObjects(doc) {
+		object.WithoutAdditionalProperties()
+	}
+	doc.Components.Schemas["ClaimResult"].Value.WithAnyAdditionalProperties() // it is only a part of Grant and Record
+	recorded := doc.Components.Schemas["Response"].Value
+	for _, field := range []string{"body", "body_base64", "body_dropped"} {
+		recorded.OneOf = append(recorded.OneOf, (&openapi3.Schema{Required: []string{field}}).NewRef())
+	}
 	return doc, doc.Validate(context.Background())
 })
+
+// responseObjects returns the schemas with named fields in the bodies of all responses, at any depth.
+func responseObjects(doc *openapi3.T) (objects []*openapi3.Schema) {
+	var visit func(*openapi3.SchemaRef)
+	visit = func(ref *openapi3.SchemaRef) {
+		if ref == nil || slices.Contains(objects, ref.Value) {
+			return
+		}
+		schema := ref.Value
+		if len(schema.Properties) > 0 {
+			objects = append(objects, schema)
+		}
+		visit(schema.Items)
+		visit(schema.AdditionalProperties.Schema)
+		for _, part := range slices.Concat(schema.AllOf, schema.AnyOf, schema.OneOf, slices.Collect(maps.Values(schema.Properties))) {
+			visit(part)
+		}
+	}
+	for _, item := range doc.Paths.Map() {
+		for _, operation := range item.Operations() {
+			for _, response := range operation.Responses.Map() {
+				for _, content := range response.Value.Content {
+					visit(content.Schema)
+				}
+			}
+		}
+	}
+	return objects
+}
 
 // documented returns what openapi.yaml says about the call r. It is nil for an unknown path or
 // method.

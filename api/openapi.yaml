@@ -22,6 +22,8 @@ info:
     is skipped. An unpaired surrogate (`"\ud83d"`) is kept in `data` as it was sent. Times are RFC 3339 in UTC, and
     durations are strings such as `"30s"`, `"1h30m"` or `"3d"`.
 
+    **Responses** may gain fields in a later release. Ignore those that you do not know.
+
     **Unknown query parameters** are refused too. An empty value counts as absent, except for `namespace`, `key`, `fence` and
     `unique`, which cannot be empty, and for `value`.
 
@@ -93,7 +95,7 @@ paths:
               description: The path of the resource.
               required: true
               schema: {type: string}
-            Idempotency-Key: {$ref: "#/components/headers/Key"}
+            Idempotency-Key: {$ref: "#/components/headers/EchoedKey"}
             Idempotency-TTL: {$ref: "#/components/headers/TTL"}
             Idempotent-Replayed: {$ref: "#/components/headers/Replayed"}
             Preference-Applied: {$ref: "#/components/headers/Applied"}
@@ -147,7 +149,6 @@ paths:
               schema:
                 type: object
                 required: [resources]
-                additionalProperties: false
                 properties:
                   resources:
                     type: array
@@ -250,7 +251,6 @@ paths:
               schema:
                 type: object
                 required: [keys]
-                additionalProperties: false
                 properties:
                   keys:
                     type: array
@@ -264,6 +264,7 @@ paths:
                   total:
                     description: "With `state=blocked` and `all_namespaces=true`: how many keys are blocked, across all pages."
                     type: integer
+                    format: int64
                     minimum: 0
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthenticated"}
@@ -290,7 +291,7 @@ paths:
           schema: {type: string, enum: [linearizable, local], default: linearizable}
         - $ref: "#/components/parameters/Namespace"
       responses:
-        "200": {$ref: "#/components/responses/Record"}
+        "200": {$ref: "#/components/responses/KeyRecord"}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthenticated"}
         "403": {$ref: "#/components/responses/Forbidden"}
@@ -375,12 +376,12 @@ paths:
                     known: nothing is compared.
                   type: string
                 same_within:
-                  description: 1 ms to the `ttl`. Default 10 min, or the `ttl` if that is less.
+                  description: Only with `same`. 1 ms to the `ttl`. Default 10 min, or the `ttl` if that is less.
                   type: string
                 same_then:
                   description: |
                     What happens to a duplicate. `warn` grants the claim, and `same_as` names the earlier request. `refuse` records a 409
-                    `same-request`, which is the response to this and all later claims of the key.
+                    `same-request`, which is the response to this and all later claims of the key. `refuse` needs `same`.
                   type: string
                   enum: [warn, refuse]
                   default: warn
@@ -395,19 +396,8 @@ paths:
           content:
             application/json:
               schema:
-                type: object
-                required: [state, fence, attempt, lease_expires_at, repeated]
-                additionalProperties: false
-                properties:
-                  state: {const: claimed}
-                  fence: {$ref: "#/components/schemas/Fence"}
-                  attempt: {$ref: "#/components/schemas/Attempt"}
-                  lease_expires_at: {$ref: "#/components/schemas/Time"}
-                  repeated:
-                    description: Whether an earlier claim with the same `attempt_id` got this grant.
-                    type: boolean
-                  may_have_run: {$ref: "#/components/schemas/MayHaveRun"}
-                  same_as: {$ref: "#/components/schemas/SameRequest"}
+                allOf: [{$ref: "#/components/schemas/Grant"}]
+                oneOf: [{$ref: "#/components/schemas/ClaimResult"}]
         "200":
           description: |
             The key is already completed. If its request was refused or cancelled, the recorded response is a 409 `same-request` or `cancelled`, and `state` is `completed` as well.
@@ -417,7 +407,9 @@ paths:
             Preference-Applied: {$ref: "#/components/headers/Applied"}
           content:
             application/json:
-              schema: {$ref: "#/components/schemas/Record"}
+              schema:
+                allOf: [{$ref: "#/components/schemas/Record"}]
+                oneOf: [{$ref: "#/components/schemas/ClaimResult"}]
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthenticated"}
         "403": {$ref: "#/components/responses/Forbidden"}
@@ -461,7 +453,7 @@ paths:
                   description: The `restored_fence` of an earlier response. Send it once you know that the request has not run, and your service rejects that fencing token and all lower ones.
                   $ref: "#/components/schemas/Fence"
       responses:
-        "200": {$ref: "#/components/responses/Record"}
+        "200": {$ref: "#/components/responses/KeyRecord"}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthenticated"}
         "403": {$ref: "#/components/responses/Forbidden"}
@@ -500,7 +492,6 @@ paths:
               schema:
                 type: object
                 required: [lease_expires_at]
-                additionalProperties: false
                 properties:
                   lease_expires_at: {$ref: "#/components/schemas/Time"}
         "400": {$ref: "#/components/responses/BadRequest"}
@@ -535,7 +526,7 @@ paths:
                 fence: {$ref: "#/components/schemas/Fence"}
                 response: {$ref: "#/components/schemas/ResponseToRecord"}
       responses:
-        "200": {$ref: "#/components/responses/Record"}
+        "200": {$ref: "#/components/responses/KeyRecord"}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthenticated"}
         "403": {$ref: "#/components/responses/Forbidden"}
@@ -558,7 +549,7 @@ paths:
           in: header
           description: With `true`, the next claim is granted although this attempt may have done the work.
           schema: {type: boolean}
-      requestBody: {$ref: "#/components/requestBodies/Fence"}
+      requestBody: {$ref: "#/components/requestBodies/WithFence"}
       responses:
         "204": {description: This claim no longer holds the key.}
         "400": {$ref: "#/components/responses/BadRequest"}
@@ -577,9 +568,9 @@ paths:
       operationId: fail
       tags: [keys]
       summary: Report that the outcome is unknown
-      requestBody: {$ref: "#/components/requestBodies/Fence"}
+      requestBody: {$ref: "#/components/requestBodies/WithFence"}
       responses:
-        "200": {$ref: "#/components/responses/Record"}
+        "200": {$ref: "#/components/responses/KeyRecord"}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthenticated"}
         "403": {$ref: "#/components/responses/Forbidden"}
@@ -615,7 +606,7 @@ paths:
                 response: {$ref: "#/components/schemas/ResponseToRecord"}
                 retry: {type: boolean}
       responses:
-        "200": {$ref: "#/components/responses/Record"}
+        "200": {$ref: "#/components/responses/KeyRecord"}
         "204": {description: The next claim runs.}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthenticated"}
@@ -665,7 +656,7 @@ paths:
                     covered the request. If it did not, the next retry charges again.
                   type: boolean
       responses:
-        "200": {$ref: "#/components/responses/Record"}
+        "200": {$ref: "#/components/responses/KeyRecord"}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthenticated"}
         "403": {$ref: "#/components/responses/Forbidden"}
@@ -700,7 +691,7 @@ paths:
               properties:
                 fence: {$ref: "#/components/schemas/Fence"}
       responses:
-        "200": {$ref: "#/components/responses/Record"}
+        "200": {$ref: "#/components/responses/KeyRecord"}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthenticated"}
         "403": {$ref: "#/components/responses/Forbidden"}
@@ -713,7 +704,7 @@ paths:
         "503": {$ref: "#/components/responses/Unavailable"}
   /v1/commands:
     parameters:
-      - $ref: "#/components/parameters/Cluster"
+      - $ref: "#/components/parameters/ClusterID"
     post:
       operationId: command
       tags: [gateways]
@@ -734,7 +725,7 @@ paths:
         "200":
           description: The `Outcome`. A response that was sent in the command is not echoed.
           headers:
-            Onced-Cluster: {$ref: "#/components/headers/Cluster"}
+            Onced-Cluster: {$ref: "#/components/headers/ClusterAndLevel"}
             Preference-Applied: {$ref: "#/components/headers/Applied"}
           content:
             application/protobuf: {}
@@ -765,7 +756,7 @@ paths:
         "200":
           description: The node is ready. The `Outcome` contains the cluster time.
           headers:
-            Onced-Cluster: {$ref: "#/components/headers/Cluster"}
+            Onced-Cluster: {$ref: "#/components/headers/ClusterAndLevel"}
           content:
             application/protobuf: {}
         "400": {$ref: "#/components/responses/BadRequest"}
@@ -793,7 +784,7 @@ paths:
         "200":
           description: A page of keys. It is the last if it has fewer than `limit`.
           headers:
-            Onced-Cluster: {$ref: "#/components/headers/Cluster"}
+            Onced-Cluster: {$ref: "#/components/headers/ClusterAndLevel"}
           content:
             application/json:
               schema:
@@ -801,7 +792,6 @@ paths:
                 items:
                   type: object
                   required: [namespace, key, record]
-                  additionalProperties: false
                   properties:
                     namespace: {type: string}
                     key: {type: string}
@@ -829,7 +819,7 @@ paths:
         "200":
           description: The `Token` of `fsm/fsm.proto`, with id, name, role and namespace.
           headers:
-            Onced-Cluster: {$ref: "#/components/headers/Cluster"}
+            Onced-Cluster: {$ref: "#/components/headers/ClusterAndLevel"}
           content:
             application/protobuf: {}
         "204": {description: "The token is unknown, expired or revoked."}
@@ -868,10 +858,9 @@ paths:
               schema:
                 type: object
                 required: [node, applied_index, state_hash, records]
-                additionalProperties: false
                 properties:
                   node: {type: string}
-                  applied_index: {type: integer, minimum: 0}
+                  applied_index: {type: integer, format: int64, minimum: 0}
                   state_hash: {type: string, pattern: "^[0-9a-f]{64}$"}
                   records: {$ref: "#/components/schemas/Counts"}
         "400": {$ref: "#/components/responses/BadRequest"}
@@ -893,21 +882,19 @@ paths:
               schema:
                 type: object
                 required: [node, leader, term, changes]
-                additionalProperties: false
                 properties:
                   node: {type: string, description: The node that served this request.}
                   leader: {type: string, description: Empty while no live leader is known.}
-                  term: {type: integer, minimum: 0}
+                  term: {type: integer, format: int64, minimum: 0}
                   changes:
                     description: The last ten changes, newest first. The history is lost when all nodes have stopped.
                     type: array
                     items:
                       type: object
                       required: [leader, term]
-                      additionalProperties: false
                       properties:
                         leader: {type: string, description: Empty while the change is under way.}
-                        term: {type: integer, minimum: 0}
+                        term: {type: integer, format: int64, minimum: 0}
                         at: {description: When the leader started to accept writes., $ref: "#/components/schemas/Time"}
                         previous: {type: string, description: The previous leader.}
                         lost: {description: "When the previous leader died, was last heard from, or lost its quorum. Absent if it transferred leadership.", $ref: "#/components/schemas/Time"}
@@ -997,7 +984,6 @@ paths:
               schema:
                 type: object
                 required: [id, raft_addr, voter]
-                additionalProperties: false
                 properties:
                   id: {type: string}
                   raft_addr: {type: string}
@@ -1091,7 +1077,6 @@ paths:
               schema:
                 type: object
                 required: [tokens]
-                additionalProperties: false
                 properties:
                   tokens: {type: array, items: {$ref: "#/components/schemas/Token"}}
                   uses_since:
@@ -1241,7 +1226,6 @@ paths:
               schema:
                 type: object
                 required: [status]
-                additionalProperties: false
                 properties: {status: {const: live}}
   /readyz:
     get:
@@ -1257,7 +1241,6 @@ paths:
               schema:
                 type: object
                 required: [status]
-                additionalProperties: false
                 properties: {status: {const: ready}}
         "503": {$ref: "#/components/responses/Unavailable"}
   /metrics:
@@ -1305,7 +1288,7 @@ components:
       type: http
       scheme: bearer
   parameters:
-    Cluster:
+    ClusterID:
       name: Onced-Cluster
       in: header
       description: The id of the cluster that the request is for. A node of another cluster returns 409 `conflict`.
@@ -1336,11 +1319,11 @@ components:
       name: limit
       in: query
       description: The maximum number of elements. A page has fewer if they are large.
-      schema: {type: integer, minimum: 1, maximum: 1000, default: 100}
+      schema: {type: integer, format: int32, minimum: 1, maximum: 1000, default: 100}
     After:
       name: after
       in: query
-      description: Pagination cursor. Use `next` of the previous page.
+      description: Pagination cursor. Use `next` of the previous page, and leave it out for the first.
       schema: {type: string}
     Namespace:
       name: namespace
@@ -1353,18 +1336,18 @@ components:
     MissedNodes:
       description: "The nodes that have not confirmed the change of the token, such as `n2, n3`. Absent if all have."
       schema: {type: string}
-    Cluster:
+    ClusterAndLevel:
       description: "The id of the cluster, and its feature level: `0198c0de-0000-7000-8000-000000000001; level=2`."
       required: true
       schema: {type: string}
-    Key:
+    EchoedKey:
       description: The key, as it was sent.
       required: true
       schema: {type: string}
     TTL:
       description: Seconds until the record expires.
       required: true
-      schema: {type: integer, minimum: 0}
+      schema: {type: integer, format: int64, minimum: 0}
     Replayed:
       description: "`true` on a replayed response, otherwise absent."
       schema: {type: boolean, const: true}
@@ -1374,9 +1357,9 @@ components:
     RetryAfter:
       description: Whole seconds, at least 1.
       required: true
-      schema: {type: integer, minimum: 1}
+      schema: {type: integer, format: int64, minimum: 1}
   requestBodies:
-    Fence:
+    WithFence:
       required: true
       content:
         application/json:
@@ -1397,7 +1380,6 @@ components:
           schema:
             type: object
             required: [name, role, namespace, created_at, token]
-            additionalProperties: false
             properties:
               name: {$ref: "#/components/schemas/TokenName"}
               role: {$ref: "#/components/schemas/Role"}
@@ -1410,7 +1392,7 @@ components:
                 description: "The secret, which clients send as `Authorization: Bearer onced_…`."
                 type: string
                 pattern: "^onced_[a-z0-9]+_[a-z0-9]{26}$"
-    Record:
+    KeyRecord:
       description: The record.
       content:
         application/json:
@@ -1438,14 +1420,14 @@ components:
       headers:
         Retry-After:
           description: "With `in-progress`: the seconds since the claim began, at least 1, at most what is left of its lease."
-          schema: {type: integer, minimum: 1}
+          schema: {type: integer, format: int64, minimum: 1}
         Preference-Applied: {$ref: "#/components/headers/Applied"}
         Idempotency-Key:
           description: The key, as it was sent; with `duplicate-resource`.
           schema: {type: string}
         Idempotency-TTL:
           description: Seconds until the record expires. Only with `duplicate-resource`, which is recorded like a success.
-          schema: {type: integer, minimum: 0}
+          schema: {type: integer, format: int64, minimum: 0}
         Idempotent-Replayed: {$ref: "#/components/headers/Replayed"}
       content:
         application/problem+json: {schema: {$ref: "#/components/schemas/Problem"}}
@@ -1511,7 +1493,6 @@ components:
     Resource:
       type: object
       required: [id, data]
-      additionalProperties: false
       properties:
         id: {type: string}
         data:
@@ -1527,7 +1508,6 @@ components:
       description: Another request for the same purchase.
       type: object
       required: [key, operation]
-      additionalProperties: false
       properties:
         key: {type: string, minLength: 1, maxLength: 255}
         operation:
@@ -1535,8 +1515,11 @@ components:
           type: string
           pattern: "^[0-9a-f]{32}$"
     Fence:
-      description: The fencing token, a number that increases with each grant. With it, a service can reject late writes of an older attempt.
+      description: >-
+        The fencing token, a number that increases with each grant. With it, a service can reject late writes of an older attempt.
+        Store it in 64 bits: it starts at 1, but has 16 digits after a restore.
       type: integer
+      format: int64
       minimum: 1
       maximum: 9007199254740991
     Attempt:
@@ -1544,6 +1527,7 @@ components:
         1 for the first attempt, and one more for each that took over after an expired lease or `fail`. After a release, the next
         attempt is 1 again unless the key has `may_have_run`, so 1 does not prove that nothing ran.
       type: integer
+      format: int64
       minimum: 1
     TokenName:
       description: 1 to 64 letters, digits, `-`, `_` or `.`. Callers with the cluster file are called `operator`.
@@ -1559,7 +1543,6 @@ components:
     Token:
       type: object
       required: [name, role, namespace, created_at]
-      additionalProperties: false
       properties:
         name: {$ref: "#/components/schemas/TokenName"}
         role: {$ref: "#/components/schemas/Role"}
@@ -1611,7 +1594,7 @@ components:
       required: [status]
       additionalProperties: false
       properties:
-        status: {type: integer, minimum: 200, maximum: 599}
+        status: {type: integer, format: int32, minimum: 200, maximum: 599}
         headers: {$ref: "#/components/schemas/Headers"}
         body: {type: string}
         body_base64:
@@ -1627,26 +1610,22 @@ components:
           - {required: [body, body_dropped], properties: {body_dropped: {const: true}}}
           - {required: [body_base64, body_dropped], properties: {body_dropped: {const: true}}}
     Response:
+      description: It has exactly one of `body`, `body_base64` and `body_dropped`.
       type: object
       required: [status, headers]
-      additionalProperties: false
       properties:
-        status: {type: integer, minimum: 100, maximum: 999}
+        status: {type: integer, format: int32, minimum: 100, maximum: 999}
         headers: {$ref: "#/components/schemas/Headers"}
         body: {type: string}
         body_base64: {type: string, contentEncoding: base64}
         body_dropped:
           description: The body was too large to keep, was a stream, or was erased.
+          type: boolean
           const: true
         digest: {type: string, pattern: "^[0-9a-f]{64}$"}
-      oneOf:
-        - required: [body]
-        - required: [body_base64]
-        - required: [body_dropped]
     Record:
       type: object
       required: [key, namespace, hash, state, fence, attempt, fingerprint, created_at]
-      additionalProperties: false
       properties:
         key: {type: string, minLength: 1, maxLength: 255}
         namespace: {type: string, minLength: 1}
@@ -1704,19 +1683,47 @@ components:
           type: array
           items: {$ref: "#/components/schemas/SameRequest"}
         response: {$ref: "#/components/schemas/Response"}
+    Grant:
+      type: object
+      required: [state, fence, attempt, lease_expires_at, repeated]
+      properties:
+        state: {type: string, const: claimed}
+        fence: {$ref: "#/components/schemas/Fence"}
+        attempt: {$ref: "#/components/schemas/Attempt"}
+        lease_expires_at: {$ref: "#/components/schemas/Time"}
+        repeated:
+          description: Whether an earlier claim with the same `attempt_id` got this grant.
+          type: boolean
+        may_have_run: {$ref: "#/components/schemas/MayHaveRun"}
+        same_as: {$ref: "#/components/schemas/SameRequest"}
+    # A claim's 200 and 201 each name their exact schema in allOf, and this one in oneOf. NSwag gives a call one
+    # result type, and throws on a status with another type. It takes the type from oneOf. The generators for Go
+    # and TypeScript also read allOf, and keep the exact type of each status.
+    ClaimResult:
+      description: >-
+        What a caller needs of a claim's `Grant` (201) or `Record` (200). If `state` is `claimed`, do the work. If it is
+        `completed`, use `response` instead.
+      type: object
+      required: [state, fence, attempt]
+      properties:
+        state: {$ref: "#/components/schemas/State"}
+        fence: {$ref: "#/components/schemas/Fence"}
+        attempt: {$ref: "#/components/schemas/Attempt"}
+        lease_expires_at: {$ref: "#/components/schemas/Time"}
+        may_have_run: {$ref: "#/components/schemas/MayHaveRun"}
+        same_as: {$ref: "#/components/schemas/SameRequest"}
+        response: {$ref: "#/components/schemas/Response"}
     Counts:
       type: object
       required: [claimed, completed, unknown, resources]
-      additionalProperties: false
       properties:
-        claimed: {type: integer, minimum: 0}
-        completed: {type: integer, minimum: 0}
-        unknown: {type: integer, minimum: 0}
-        resources: {type: integer, minimum: 0}
+        claimed: {type: integer, format: int64, minimum: 0}
+        completed: {type: integer, format: int64, minimum: 0}
+        unknown: {type: integer, format: int64, minimum: 0}
+        resources: {type: integer, format: int64, minimum: 0}
     Gateway:
       type: object
       required: [name, settings_digest]
-      additionalProperties: false
       properties:
         name:
           description: The node that the gateway runs in, or a sidecar's host and port.
@@ -1764,7 +1771,6 @@ components:
           type: array
           items:
             type: object
-            additionalProperties: false
             properties:
               route: {type: string, description: "The route's `path`, or `default`."}
               kind: {type: string, description: "The label `kind` of the metric `onced_gateway_problems`."}
@@ -1772,7 +1778,6 @@ components:
     Cluster:
       type: object
       required: [cluster_id, leader, term, nodes, cluster_time, feature_level, node, version, records, gateways]
-      additionalProperties: false
       properties:
         cluster_id:
           description: A UUID; "" until the cluster has formed.
@@ -1780,13 +1785,12 @@ components:
         leader:
           description: The id of a node, or "" while none is known.
           type: string
-        term: {type: integer, minimum: 0}
+        term: {type: integer, format: int64, minimum: 0}
         nodes:
           type: array
           items:
             type: object
             required: [id, raft_addr, http_addr, voter, healthy, applied_index, last_contact, settings_digest, tls, cluster_file]
-            additionalProperties: false
             properties:
               id: {type: string}
               raft_addr: {type: string}
@@ -1795,7 +1799,7 @@ components:
               healthy:
                 description: The node responded just now, and is ready.
                 type: boolean
-              applied_index: {type: integer, minimum: 0}
+              applied_index: {type: integer, format: int64, minimum: 0}
               last_contact:
                 description: When the node last responded; null if it never did.
                 type: [string, "null"]
@@ -1816,16 +1820,19 @@ components:
               clock_ahead_ms:
                 description: How far its clock is ahead of the majority of the clocks. Like the fields below, it is absent if it is not known.
                 type: integer
+                format: int64
               version:
                 description: Its release.
                 type: string
               disk_free_bytes:
                 description: Free space on the disk of its data directory.
                 type: integer
+                format: int64
                 minimum: 0
               keys_blocked:
                 description: The number of blocked keys, as of the node's applied index.
                 type: integer
+                format: int64
                 minimum: 0
               store_damaged:
                 description: The node has found damage in its store, and must be replaced. It may still be healthy. Absent otherwise.
@@ -1833,10 +1840,12 @@ components:
               store_bytes:
                 description: Size of its store on disk.
                 type: integer
+                format: int64
                 minimum: 0
               store_limit_bytes:
                 description: The size at which it refuses new keys with 507 (`--max-store`). Absent without a limit.
                 type: integer
+                format: int64
                 minimum: 0
               last_backup_at:
                 description: When a backup was last reported to it as stored, since it started.
@@ -1844,17 +1853,20 @@ components:
               new_keys:
                 description: How many requests it has allowed to run since it started. Absent if none.
                 type: integer
+                format: int64
                 minimum: 0
               replays:
                 description: How many responses it has replayed since it started. Absent if none.
                 type: integer
+                format: int64
                 minimum: 0
         cluster_time: {$ref: "#/components/schemas/Time"}
         cluster_time_ahead_ms:
           description: How far cluster time is ahead of the nodes' clocks, because those were set back. Absent if it is not.
           type: integer
+          format: int64
           minimum: 1
-        feature_level: {type: integer, minimum: 0}
+        feature_level: {type: integer, format: int64, minimum: 0}
         node:
           description: The node that served this request.
           type: string
@@ -1872,7 +1884,6 @@ components:
           items:
             type: object
             required: [name, secret, ends_at, used_at]
-            additionalProperties: false
             properties:
               name: {$ref: "#/components/schemas/TokenName"}
               secret:
@@ -1921,7 +1932,7 @@ components:
             - urn:onced:conflict
             - urn:onced:internal
         title: {type: string}
-        status: {type: integer}
+        status: {type: integer, format: int32}
         detail: {type: string}
         retryable:
           description: Whether the same request can be sent again, unchanged.
@@ -1938,6 +1949,7 @@ components:
         original_status:
           description: "With `response-not-kept` and `completed`: the status of the response."
           type: integer
+          format: int32
         restored_fence:
           description: "With `outcome-unknown`, from `/cancel` after a restore: the cluster's latest fencing token."
           $ref: "#/components/schemas/Fence"
