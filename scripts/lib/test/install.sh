@@ -4,6 +4,7 @@
 staticcheck_version=v0.8.2
 govulncheck_version=v1.9.0
 apidiff_version=v0.0.0-20261211212107-2c960c75c82f
+oapi_codegen_version=v2.9.0
 caddy_version=2.11.2
 helm_version=4.2.0
 kubernetes_version=1.34.3

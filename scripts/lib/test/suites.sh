@@ -90,6 +90,8 @@ check_system() {
   provide curl curl || true
   provide chromium chromium || true
   provide_hosts || true
+  local -x OAPI_CODEGEN
+  OAPI_CODEGEN=$(tool oapi-codegen github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen $oapi_codegen_version) || return 1
   with_race go build -race -o "$results/raced/onced" ./cmd/onced &&
     GORACE=atexit_sleep_ms=0 SCRIPTS_ONCED=$results/raced/onced packages -skip "$bursts" -parallel 4 ./internal/tests/system
 }
