@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/hashicorp/raft"
@@ -445,5 +446,27 @@ func TestAStoreThatIsNotNamedIsNotRemovedForOneThatIsMissing(t *testing.T) {
 	}
 	if _, err := os.Stat(s.storeDir(3)); err != nil {
 		t.Errorf("the store was removed: %v", err)
+	}
+}
+
+// beforeSync is a store that calls a function before each sync.
+type beforeSync struct {
+	Store
+	call func()
+}
+
+func (s beforeSync) Sync() error { s.call(); return s.Store.Sync() }
+
+func TestAnInstallDuringASnapshotCountsNoAbsurdSize(t *testing.T) {
+	s, meta, data := behind(t, 10, 20)
+	persist(t, s, 10, 1)
+	id, err := deliver(s, meta, data)
+	check(t, err)
+	s.live.data = beforeSync{s.live.data, func() { check(t, restore(s, id)) }}
+	var sizes []uint64
+	s.opts.OnSnapshot = func(_ time.Duration, wrote uint64) { sizes = append(sizes, wrote) }
+	persist(t, s, 10, 1)
+	if len(sizes) != 1 || sizes[0] > 1<<20 {
+		t.Errorf("the snapshot wrote %d bytes", sizes)
 	}
 }

@@ -51,7 +51,7 @@ func (p *snapshot) Persist(to raft.SnapshotSink) error {
 		return err
 	}
 	if p.state.opts.OnSnapshot != nil {
-		p.state.opts.OnSnapshot(time.Since(startedAt), p.state.Flushed()-before)
+		p.state.opts.OnSnapshot(time.Since(startedAt), max(p.state.Flushed(), before)-before) // a store installed meanwhile counts from 0
 	}
 	return nil
 }
