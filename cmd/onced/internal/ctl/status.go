@@ -20,6 +20,14 @@ import (
 	"github.com/onced/onced/internal/engine"
 )
 
+// ReadyCmd is `onced ready`: GET /readyz for an image that has no curl. Unlike `onced status`, it
+// succeeds while another node is down.
+type ReadyCmd struct{ target }
+
+func (c *ReadyCmd) Run(s *console.Session) error {
+	return c.call(s.Ctx, http.MethodGet, "/readyz", nil, nil, nil)
+}
+
 // StatusCmd is `onced status`. A fault of the cluster makes it fail, and a warning does not.
 type StatusCmd struct {
 	target
