@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+
+	"github.com/go-json-experiment/json/jsontext"
 )
 
-// This file guesses which tool has written an unsuitable input, and names the command that converts it.
+// This file recognises an unsuitable input by its structure, never by field names, and names the command that converts it.
 
 var (
 	otherArchive   = regexp.MustCompile(`^(?s:PK\x03\x04|BZh\d1AY|.7zXZ\x00|\(\x{fffd}/\x{fffd}|.{1,257}\x00ustar)`) // zip, bzip2, xz, zstd, tar
@@ -44,115 +46,61 @@ func explainLine(text []byte, mistake error) error {
 	return mistake
 }
 
-const (
-	jqRounds      = " (jq before 1.7 rounds long numbers)"
-	anyListAdvice = "If a field such as users holds the records, import the output of `jq -c '.users[]' FILE`" + jqRounds
-	pandasAdvice  = "If pandas wrote it, export with `to_json(orient=\"records\", lines=True)`"
-	maxWrapping   = 4 // the levels in which records are looked for: .data.viewer.users.nodes has 4
-)
+const unwrapAdvice = "If a field such as users holds the records, import the output of `jq -c '.users[]' FILE` (jq before 1.7 rounds long numbers). " +
+	"For a map by id, or pandas, see docs/resources.md#import"
 
-var (
-	fieldWithObjects = regexp.MustCompile(`":\s*\[\s*\{`)
-	plainName        = regexp.MustCompile(`^[A-Za-z_]\w*$`)
-	quotableName     = regexp.MustCompile(`^[\pL\d _.:@$-]{1,80}$`) // it is safe to paste into a shell
-	pagingName       = regexp.MustCompile(`(?i)^(has_?more|next|(.*\.)?next_?(page|token|cursor|link|url|records).*|total_?(count|pages|results|size)|per_?page|page_?(info|size)|pagination|paging|cursor|offset)$`)
-)
+// longList is the usual size of a small page of a list API. Most orders have fewer items.
+const longList = 10
 
-type object map[string]json.RawMessage
-
-// objectOf returns nil if text is no object.
-func objectOf(text []byte) (o object) {
-	if json.Unmarshal(text, &o) != nil {
-		return nil
-	}
-	return o
-}
-
-// largest returns the name of the longest value.
-func (o object) largest() (name string) {
-	for other, value := range o {
-		if longer := len(value) - len(o[name]); longer > 0 || longer == 0 && other < name {
-			name = other
+// hasLongList reports whether a list at any depth has an object as its tenth item, or as a later one.
+func hasLongList(text []byte) bool {
+	d := jsontext.NewDecoder(bytes.NewBuffer(text), onlySyntax...)
+	for {
+		if within, read := d.StackIndex(d.StackDepth()); within == '[' && read+1 >= longList && d.PeekKind() == '{' {
+			return true
+		}
+		if _, err := d.ReadToken(); err != nil {
+			return false
 		}
 	}
-	return name
 }
 
-// isTable reports whether o has several values, all objects, and two of them share a field. That holds
-// for a map by id, {"u1":{"age":3},"u2":{"age":4}}, and for pandas' columns, {"age":{"0":3},"city":{"0":"Ely"}}.
-func (o object) isTable() bool {
+var fieldWithObjects = regexp.MustCompile(`":\s*\[\s*\{`)
+
+// isMostlyRecords reports whether at least half of a document, or its only field, is a list or a table.
+// It looks four levels deep, as far as .data.viewer.users.nodes.
+func isMostlyRecords(text []byte) bool {
+	fields := fieldsOf(text)
+	for range 4 {
+		var bulk []byte
+		for _, value := range fields {
+			if len(fields) == 1 || len(value) >= len(text)/2 {
+				bulk = value
+			}
+		}
+		if isTable(fields) || bytes.HasPrefix(bulk, []byte("[")) {
+			return true
+		}
+		fields = fieldsOf(bulk)
+	}
+	return false
+}
+
+// isTable reports whether all values are objects, and two of them share a field: {"u1":{"age":3},"u2":{"age":4}}.
+func isTable(fields map[string]json.RawMessage) bool {
 	seen, shared := map[string]bool{}, false
-	for _, value := range o {
+	for _, value := range fields {
 		if value[0] != '{' {
 			return false
 		}
-		if !shared {
-			for name := range objectOf(value) {
-				shared, seen[name] = shared || seen[name], true
-			}
+		for name := range fieldsOf(value) {
+			shared, seen[name] = shared || seen[name], true
 		}
 	}
 	return shared
 }
 
-// unwrapAdvice says how to get the records out of a document that seems to hold several, or returns "".
-// It follows the largest field, while that is over half of the document.
-func unwrapAdvice(text []byte) string {
-	jq := func(filter string) string { return "Import the output of `jq -c '" + filter + "' FILE`" + jqRounds }
-	o, path := objectOf(text), ""
-	for level := 0; level < maxWrapping && len(o) > 0; level++ {
-		name := o.largest()
-		inner := objectOf(o[name])
-		const withIDs = "to_entries[] | {id: .key} + .value"
-		switch {
-		case level == 0 && o["columns"] != nil && o["data"] != nil && !arrayOfObjects.Match(o["data"]),
-			level == 0 && len(o) == 1 && inner["0"] != nil && !inner.isTable(), // a single column
-			level == 0 && inner["0"] != nil && o.isTable():
-			return pandasAdvice
-		case level == 0 && o.isTable():
-			return jq(withIDs) + ", if it is a map by id. " + pandasAdvice
-		case o.isTable():
-			return jq(path + " | " + withIDs)
-		case plainName.MatchString(name):
-			path += "." + name
-		case quotableName.MatchString(name):
-			path += `."` + name + `"`
-		default:
-			path += ".FIELD"
-		}
-		if arrayOfObjects.Match(o[name]) {
-			return jq(path + "[]")
-		}
-		if len(o) > 1 && len(o[name]) < len(text)/2 {
-			break
-		}
-		if o[name][0] == '[' { // such as a spreadsheet's rows
-			return jq(path+"[]") + ", with --format documents"
-		}
-		o = inner
-	}
-	if fieldWithObjects.Match(text) {
-		return anyListAdvice
-	}
-	return ""
-}
-
-// isPage reports whether a document looks like a response of a list API: it has a list of objects, and a
-// field for paging or no other field. One with an id is a record, such as an invoice with a page of its lines.
-func isPage(text []byte) bool {
-	if !fieldWithObjects.Match(text) {
-		return false
-	}
-	o := objectOf(text)
-	return o["id"] == nil && o["_id"] == nil && (len(o) == 1 && arrayOfObjects.Match(o[o.largest()]) || o.hasPaging(maxWrapping))
-}
-
-func (o object) hasPaging(levels int) bool {
-	for name, value := range o {
-		isPageNumber := name == "page" && value[0] != '"' // unlike "page":"/home"
-		if isPageNumber || pagingName.MatchString(name) || levels > 1 && objectOf(value).hasPaging(levels-1) {
-			return true
-		}
-	}
-	return false
+func fieldsOf(text []byte) (fields map[string]json.RawMessage) {
+	_ = json.Unmarshal(text, &fields) // only an object has fields
+	return fields
 }

@@ -244,24 +244,32 @@ func TestAnOutageEndsTheRunThoughThePipeIsOpen(t *testing.T) {
 	})
 }
 
-func TestWrappedRecordsGetTheCommandThatUnwrapsThem(t *testing.T) {
+func TestWrappedRecordsGetAWarningUnlessTheFormatIsGiven(t *testing.T) {
+	const whole, page = "the whole input gave ONE record", "a list of 10 or more objects"
+	list := func(n int, item string) string { return "[" + strings.Repeat(item+",", n-1) + item + "]" }
 	withRig(t, func(t *testing.T, r *rig) {
-		for input, want := range map[string]string{
-			`{"age":{"0":3,"1":4},"city":{"0":"a","1":"b"}}`:       `orient="records"`,
-			`{"age":{"0":3,"1":4}}`:                                `orient="records"`,
-			`{"columns":["age"],"data":[[3],[4]]}`:                 `orient="records"`,
-			`{"u1":{"age":3},"u2":{"age":4}}`:                      `'to_entries[] | {id: .key} + .value'`,
-			`{"users":{"0":{"age":3},"1":{"age":4}}}`:              `'.users | to_entries[]`,
-			`{"data":{"all users":[{},{}]}}`:                       `'.data."all users"[]'`,
-			`{"it's":[{},{}]}`:                                     `'.FIELD[]'`,
-			`[{"data":[{},{}],"has_more":true},{}]`:                `'.data[]'`,
-			`[{"rows":[{"a":1},{}],"meta":{"next":2}},{}]`:         `'.rows[]'`,
-			`[{"order":1,"total":2,"items":[{},{}]},{}]`:           "",
-			`[{"id":1,"lines":{"data":[{}],"has_more":false}},{}]`: "",
-			`{"name":"a","home":{"city":"a"},"work":{"city":"b"}}`: "",
+		for _, c := range []struct {
+			format      Format
+			input, want string
+		}{
+			{Documents, `{"name":"a"}`, whole},
+			{Documents, `{"age":{"0":3,"1":4},"city":{"0":"a","1":"b"}}`, whole},
+			{Documents, indented(`{"version":1,"u1":{"age":3},"u2":{"age":4}}`, " "), whole},
+			{Documents, `[{"data":{"users":[{},{}]}}]`, whole},
+			{Export, `{"id":"response-1","data":[{},{}]}`, "--format export silences"},
+			{Export, `[{"id":"page-1","data":` + list(10, "{}") + `},{"id":"page-2","data":[]}]`, page},
+			{Documents, `[{"id":1,"hits":{"hits":` + list(10, `{"a":[1]}`) + `}},{}]`, page},
+			{Documents, `[{"items":` + list(9, "{}") + `,"taxes":` + list(9, "{}") + `},{}]`, ""},
+			{Documents, `[{"numbers":` + list(20, "1") + `,"text":"` + list(20, "{}") + `"},{}]`, ""},
+			{Documents, `[{"a":1,"b":2,"c":3,"d":4,"e":5,"f":{}},{}]`, ""},
 		} {
-			if r.run(true, want, lines(input)); strings.Contains(r.said, "Warning") != (want != "") {
-				t.Errorf("%s gets: %s", input, r.said)
+			r.Format = Auto
+			if r.run(true, c.want, lines(c.input)); strings.Contains(r.said, "Warning") != (c.want != "") {
+				t.Errorf("%s gets: %s", c.input, r.said)
+			}
+			r.Format = c.format // it gives the same keys, so nothing is created
+			if r.run(true, "0 created", lines(c.input)); strings.Contains(r.said, "Warning") {
+				t.Errorf("with --format %s, %s gets: %s", c.format, c.input, r.said)
 			}
 		}
 	})

@@ -109,6 +109,9 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{"", "{\n \"id\": \"a\", \"data\": [{}]\n}", "export [{}]|"},
 		{"", "{\n \"items\": [{}]\n}\n{}", "documents|documents|"},
 		{"", "{\n\"values\": [[\"Ann\", 1]]}", "seems to wrap|"},
+		{"", "{\n" + `"users": {"u1": {"age": 3}, "u2": {"age": 4}}, "v": 1}`, "seems to wrap|"},
+		{"", "{\n" + `"name": "Ann", "tags": ["a"], "home": {"city": "a"}, "work": {"city": "b"}}`, "documents|"},
+		{"", "{\n" + `"home": {"city": "a"}, "car": {"seats": 4}}`, "documents|"},
 		{Documents, "{\"users\": [\n{}\n]}", `documents {"users"|`},
 
 		// A later record spans lines, or a line is truncated.
@@ -138,20 +141,6 @@ func TestFormatsAndBadInput(t *testing.T) {
 		}
 		if !ok {
 			t.Errorf("%.100q\ngot  %q\nwant %s", c.input, got, c.want)
-		}
-	}
-}
-
-func TestAPageIsToldFromARecordWithAList(t *testing.T) {
-	for text, want := range map[string]bool{
-		`{"users":[{}]}`:                  true,
-		`{"page":1,"users":[{}]}`:         true,
-		`{"page":"/home","events":[{}]}`:  false,
-		`{"limit":500,"cards":[{}]}`:      false,
-		`{"_id":1,"next":2,"cards":[{}]}`: false,
-	} {
-		if isPage([]byte(text)) != want {
-			t.Errorf("%s is a page: %t", text, !want)
 		}
 	}
 }

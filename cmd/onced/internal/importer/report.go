@@ -110,22 +110,21 @@ func (r *report) summary() string {
 	return fmt.Sprintf("%d created, %d already imported, %d duplicate, %d failed", r.counts[Created], r.counts[AlreadyImported], r.counts[Duplicate], r.counts[Failed])
 }
 
-// warnOfWrapping warns if the first document seems to hold the records that the user means.
-func (r *report) warnOfWrapping(first []byte) {
-	if r.valid > 1 && isPage(first) {
-		r.say("Warning: the records look like pages of a list, and each page is ONE record. If you meant their items, delete what this run has stored. %s.", unwrapAdvice(first))
-	} else if r.valid == 1 {
-		if advice := unwrapAdvice(first); advice != "" {
-			r.say("Warning: the whole input is ONE record. If you meant the records within it, delete what this run has stored. %s.", advice)
-		}
+// warnOfWrapping warns if the first record may hold the records that the user means.
+func (r *report) warnOfWrapping() {
+	const remedy = "If that is intended, --format %s silences this warning. Otherwise delete what this run has stored. %s."
+	if r.valid == 1 {
+		r.say("Warning: the whole input gave ONE record. "+remedy, r.first.format, unwrapAdvice)
+	} else if hasLongList(r.first.data) {
+		r.say("Warning: the first record has a list of %d or more objects, like a page of a list API, but counts as ONE record. "+remedy, longList, r.first.format, unwrapAdvice)
 	}
 }
 
 // end prints the summary, and returns the error of the run. err is why it ended early, or nil.
 func (r *report) end(err error) error {
 	r.tick()
-	if r.first != nil && r.first.format == Documents && err == nil {
-		r.warnOfWrapping(r.first.data)
+	if r.Format == Auto && r.first != nil && err == nil {
+		r.warnOfWrapping()
 	}
 	if r.total == 0 && err == nil {
 		r.say("Warning: the input is empty, so nothing was imported.")

@@ -61,7 +61,7 @@ func (s *splitter) values(format Format) error {
 		case err != nil:
 			return err
 		case mistake == errTooLarge && first:
-			return fmt.Errorf("%v: %w. %s", at, mistake, anyListAdvice)
+			return fmt.Errorf("%v: %w. %s", at, mistake, unwrapAdvice)
 		case mistake != nil:
 			return fmt.Errorf("the input cannot be read from %v on (%w): repair it, and run the import again", at, mistake)
 		}
@@ -91,16 +91,16 @@ func (s *splitter) value() (text []byte, mistake, err error) {
 	return text, syntaxMistake(text), nil
 }
 
-// refuseWrapper returns an error if text is the whole input, and seems to hold the records.
+// refuseWrapper returns an error if text is the whole input, and seems to hold the records. Do not
+// widen this rule, or files that import today would fail: warnOfWrapping covers the rest.
 func (s *splitter) refuseWrapper(text []byte) error {
-	advice := unwrapAdvice(text)
-	if found, _ := shapeOf(text); found != document || advice == "" {
+	if found, _ := shapeOf(text); found != document || !fieldWithObjects.Match(text) && !isMostlyRecords(text) {
 		return nil
 	}
 	if more, err := s.skipBlank(); more || err != nil {
 		return err
 	}
-	return fmt.Errorf("the first object spans several lines, is the whole input, and seems to wrap the records. %s. To store it as ONE resource, pass --format documents", advice)
+	return fmt.Errorf("the first object spans several lines, is the whole input, and seems to wrap the records. %s. To store it as ONE resource, pass --format documents", unwrapAdvice)
 }
 
 var errUnclosed = errors.New("a closing bracket or quote is missing")
