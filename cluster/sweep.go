@@ -8,9 +8,12 @@ import (
 )
 
 const (
-	// sweepLimit is how many records one EXPIRE entry may touch. Each costs every node a read
-	// and two writes, and all later entries in the log wait for them.
+	// sweepLimit is how many records one EXPIRE entry may touch while few keys arrive. Each costs every
+	// node a read and two writes, and all later entries in the log wait for them.
 	sweepLimit = 250
+	// maxSweepLimit and maxSweepTime bound an entry while many keys arrive (sweepTarget).
+	maxSweepLimit = 2048
+	maxSweepTime  = 500 * time.Millisecond
 	// minSweepShare is the least share of the time that is spent sweeping, while there is a backlog.
 	minSweepShare = 0.25
 	// urgentBacklog is how long the oldest record must have been due for sweeping to take all the time.
@@ -26,13 +29,17 @@ const (
 // keepSweeping clears away expired records and leases, by proposing EXPIRE entries, while this node leads.
 //
 // They count as expired even before they are swept, so there is no hurry. A sweep pauses after each entry, to
-// leave the log to requests. The longer the oldest record has been due (the backlog), the shorter the pause:
+// leave the log to requests. The pause shrinks as the oldest record has been due for longer (the backlog), and
+// as more keys arrive. Once no pause is left, the entries grow. After an entry that took 12 ms:
 //
-//	entry took   due for     pause
-//	12 ms        up to 15 s  36 ms: a quarter of the time is for sweeping
-//	12 ms        30 s        12 ms: half of it
-//	12 ms        60 s        none
+//	due for      keys that arrived meanwhile   pause   limit of the next entry
+//	up to 15 s   up to 31                      36 ms   250: a quarter of the time is for sweeping
+//	30 s         up to 62                      12 ms   250: half of it
+//	60 s         up to 125                     none    250
+//	up to 15 s   100                           3 ms    250
+//	any time     400                           none    800
 func (d *duties) keepSweeping(ctx context.Context) {
+	var target uint32
 	for pause := checkInterval; sleep(ctx, pause); {
 		now, ok := d.clock.stamp()
 		dueSince, due, err := d.state.Due(now)
@@ -42,17 +49,30 @@ func (d *duties) keepSweeping(ctx context.Context) {
 		if !ok || err != nil || !due || !d.state.Meta().Bound() {
 			continue
 		}
-		startedAt := time.Now()
-		if r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_EXPIRE, Limit: sweepLimit}); err == nil {
+		startedAt, fence := time.Now(), d.state.Meta().Fence
+		if r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_EXPIRE, Limit: max(sweepLimit, target)}); err == nil {
 			d.met.expired.Add(float64(r.outcome.Count))
-			pause = sweepPause(r.outcome.Count, time.Since(startedAt), time.Duration(now-dueSince)*time.Millisecond)
+			took, arrived := time.Since(startedAt), d.state.Meta().Fence-fence // each new key takes one fencing token
+			target = sweepTarget(r.outcome.Count, arrived, took)
+			pause = sweepPause(r.outcome.Count, target, took, time.Duration(now-dueSince)*time.Millisecond)
 		}
 	}
 }
 
+// sweepTarget returns how many records to remove in the time of one entry: twice the keys that arrived during
+// the last one, which touched count records. An EXPIRE queues like one caller, so beside 1,000 callers it
+// gets one turn for every 1,000 new keys.
+//
+// Large records take long to read, and a long entry delays the renewal of leases. So if 250 records took
+// 400 ms, the target is at most the 312 that fit into maxSweepTime.
+func sweepTarget(count uint32, arrived uint64, took time.Duration) uint32 {
+	fit := uint64(time.Duration(count) * maxSweepTime / max(took, 1))
+	return uint32(min(2*arrived, fit, maxSweepLimit))
+}
+
 // sweepPause returns how long to pause after an entry that touched count records (see keepSweeping).
-func sweepPause(count uint32, took, backlog time.Duration) time.Duration {
-	share := min(max(minSweepShare, backlog.Seconds()/urgentBacklog.Seconds()), 1)
+func sweepPause(count, target uint32, took, backlog time.Duration) time.Duration {
+	share := min(max(minSweepShare, backlog.Seconds()/urgentBacklog.Seconds(), float64(target)/sweepLimit), 1)
 	pause := min(time.Duration(float64(took)*(1-share)/share), maxSweepPause)
 	if count < sweepLimit {
 		return max(pause, minSweepInterval)
