@@ -38,6 +38,7 @@ type compareCommand struct {
 	FaultDuration time.Duration `default:"20s" help:"How long a leader stays paused or cut off at least. A client that alternates between nodes fails at the old leader for that long."`
 	Duration      time.Duration `default:"5s" help:"Measured time of a cell."`
 	Warmup        time.Duration `default:"1s" help:"Time before it, with load and without measurement."`
+	Expiry        time.Duration `placeholder:"TTL" help:"Let keys expire after this many whole seconds in onced, etcd and nats, and leave the other systems out. Each cell warms up for that much longer. Replays are not measured."`
 	Timeout       time.Duration `default:"15s" help:"After which an operation is given up."`
 	ValueBytes    byteRange     `default:"300-500" help:"Size of a value, uniform in this range."`
 	Keys          int           `default:"10000" help:"Keys that replays are spread over, created beforehand."`
@@ -48,10 +49,14 @@ type compareCommand struct {
 
 // load returns the options of the cells.
 func (c *compareCommand) load() loadOptions {
-	return loadOptions{
+	load := loadOptions{
 		Work: []string{workNew, workReplay}, Connections: c.Connections, Duration: c.Duration, Warmup: c.Warmup,
 		Timeout: c.Timeout, ValueBytes: c.ValueBytes, Keys: c.Keys,
 	}
+	if c.Expiry != 0 { // the keys for replays would expire too
+		load.Work, load.Warmup = []string{workNew}, c.Expiry+c.Warmup
+	}
+	return load
 }
 
 func (c *compareCommand) check() error {
@@ -63,6 +68,12 @@ func (c *compareCommand) check() error {
 	}
 	b.durationWithin("--fault-duration", c.FaultDuration, 0, maxDuration)
 	b.within("--shared", int64(c.Shared), 0, maxShared)
+	if c.Expiry != 0 {
+		c.checkTTL(&b, c.Expiry)
+		if c.Expiry < 2*time.Second || c.Expiry%time.Second != 0 {
+			b.refuse("--expiry %v is no TTL that etcd has: use whole seconds, and at least 2s", c.Expiry)
+		}
+	}
 	canShare := func(name string) bool {
 		peer, err := peers.Find(name)
 		return err == nil && peer.Shared
@@ -139,7 +150,7 @@ func (r *compareRun) findPrograms(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			r.systems = append(r.systems, &oncedContender{program: program, flags: r.command.ServeArg, plain: name == plainName})
+			r.systems = append(r.systems, &oncedContender{program: program, flags: r.command.flagsWithTTL(r.command.Expiry), plain: name == plainName})
 			continue
 		}
 		peer, err := peers.Find(name)
@@ -163,6 +174,9 @@ func (r *compareRun) findPrograms(ctx context.Context) error {
 }
 
 func (r *compareRun) findPeer(ctx context.Context, peer peers.Peer) (*peerContender, error) {
+	if peer.TTL = r.command.Expiry; peer.TTL != 0 && peer.Expiry == "" {
+		return nil, errors.New("--expiry is for onced, etcd and nats")
+	}
 	program, err := peer.Install(ctx, peers.Tools{Dir: r.command.Tools, Install: r.command.Install})
 	if err != nil {
 		return nil, err
@@ -241,6 +255,9 @@ func (r *compareRun) measureSystem(ctx context.Context, system contender, round 
 			})
 		}
 	}
+	if r.command.Expiry != 0 {
+		return b.awaitExpiry(ctx, system)
+	}
 	return nil
 }
 
@@ -283,6 +300,9 @@ func (r *compareRun) describe() error {
 			singleNode = append(singleNode, s.name())
 		}
 		fmt.Fprintf(&text, "%s: %s\n", s.name(), s.setting())
+		if r.command.Expiry != 0 {
+			fmt.Fprintf(&text, "%s: keys expire after %v; %s\n", s.name(), r.command.Expiry, s.expiry())
+		}
 	}
 	fmt.Fprintln(&text, `"connections" counts the callers, who may share fewer connections`)
 	fmt.Fprintf(&text, "durable on a majority of three nodes: %s; on one node only: %s\n", joinOrNone(majority), joinOrNone(singleNode))

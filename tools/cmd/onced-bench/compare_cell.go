@@ -45,6 +45,24 @@ func (b *bench) compareCell(ctx context.Context, system contender, cellNumber in
 	return b.report(work, connections, t, spent), nil
 }
 
+// awaitExpiry proves that keys expire in a system: the first key of the first cell must become new again.
+func (b *bench) awaitExpiry(ctx context.Context, system contender) error {
+	c, err := system.dial(ctx, b, 0)
+	if err != nil {
+		return err
+	}
+	defer c.hangUp()
+	for deadline := time.Now().Add(b.options.Timeout); ; time.Sleep(pauseAfterError) {
+		result, detail := c.create(ctx, firstKeyNumber(1, 0))
+		if result == done {
+			return nil
+		}
+		if ctx.Err() != nil || time.Now().After(deadline) {
+			return fmt.Errorf("the first key has not expired: %w", detail)
+		}
+	}
+}
+
 // replayKey returns the number of the key for replay number turn at a node. If there are several
 // nodes, it is a key that was created through another node, as a retry may reach any. For example,
 // with three nodes, node 0 created the keys 0, 3, 6 and so on. In turns 0 to 4 it replays 1, 2, 4, 5

@@ -54,6 +54,19 @@ func TestCompareMeasuresRedisBesideOnced(t *testing.T) {
 	}
 }
 
+// The command itself fails if a key does not expire.
+func TestCompareLetsKeysExpire(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("takes long")
+	}
+	out, progress, err := runBench(t.Context(), "compare", "--expiry", "2s", "--duration", "3s", "--systems", "onced,redis", "--connections", "2",
+		"--rounds", "1", "--kills", "0", "--onced", onced(t), "--out", t.TempDir(), "--dir", t.TempDir())
+	if err != nil || strings.Count(out, "\nnew ") != 1 || strings.Contains(out, "\nreplay ") || !strings.Contains(out, "left out: redis: --expiry is for") {
+		t.Errorf("error %v\n%s%s", err, progress, out)
+	}
+}
+
 func TestCompareNamesWhatIsLeftOut(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	_, progress, _, err := compareBriefly(t, t.Context(), "etcd")
@@ -65,6 +78,7 @@ func TestCompareNamesWhatIsLeftOut(t *testing.T) {
 func TestCompareRefusesBadFlags(t *testing.T) {
 	for _, args := range [][]string{
 		{"--systems", "oracle"}, {"--systems", "onced,onced"}, {"--rounds", "-1"}, {"--kills", "-1"}, {"--rounds", "0", "--kills", "0"}, {"--shared", "-1"}, {"--shared", "65"}, {"--shared", "2", "--systems", "onced,redis"}, {"--connections", "0"}, {"--duration", "1ms"},
+		{"--expiry", "1s"}, {"--expiry", "2500ms"}, {"--expiry", "2s", "--serve-arg=--ttl=1h"},
 	} {
 		if _, _, err := runBench(t.Context(), append([]string{"compare"}, args...)...); err == nil {
 			t.Errorf("%q were taken", args)

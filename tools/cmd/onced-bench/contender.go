@@ -15,6 +15,7 @@ type contender interface {
 	name() string
 	majority() bool  // whether answers are on the disks of a majority
 	setting() string // its configuration, for the report
+	expiry() string  // how its keys expire, for the report
 	start(ctx context.Context, dir string) error
 	stop() error
 	pids() []int
@@ -45,6 +46,7 @@ type oncedContender struct {
 }
 
 func (o *oncedContender) majority() bool { return true }
+func (o *oncedContender) expiry() string { return "their resources stay" }
 func (o *oncedContender) pids() []int    { return o.cluster.pids() }
 func (o *oncedContender) nodes() int     { return clusterSize }
 

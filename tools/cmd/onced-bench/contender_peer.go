@@ -22,6 +22,7 @@ type peerContender struct {
 
 func (p *peerContender) name() string   { return p.peer.Name }
 func (p *peerContender) majority() bool { return p.peer.Majority }
+func (p *peerContender) expiry() string { return p.peer.Expiry }
 func (p *peerContender) stop() error    { return p.system.Stop() }
 func (p *peerContender) pids() []int    { return p.system.Pids() }
 func (p *peerContender) nodes() int     { return p.system.Nodes() }

@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/onced/onced/cert"
@@ -20,6 +22,24 @@ type clusterOptions struct {
 	ServeArg []string `sep:"none" help:"A further flag for every node, such as --serve-arg=--ttl=1m. Can be repeated." placeholder:"FLAG"`
 
 	file *cert.File // the cluster's keys and certificates for TLS; nil for plain text
+}
+
+// checkTTL checks the value of --expiry.
+func (o *clusterOptions) checkTTL(b *bounds, ttl time.Duration) {
+	b.durationWithin("--expiry", ttl, time.Second, maxDuration)
+	for _, arg := range o.ServeArg {
+		if name, _, _ := strings.Cut(arg, "="); name == "--ttl" || name == "--gateway-ttl" {
+			b.refuse("--expiry sets the nodes' TTL: remove --serve-arg=%s", arg)
+		}
+	}
+}
+
+// flagsWithTTL returns the nodes' flags. A ttl of 0 sets none.
+func (o *clusterOptions) flagsWithTTL(ttl time.Duration) []string {
+	if ttl == 0 {
+		return o.ServeArg
+	}
+	return append(slices.Clip(o.ServeArg), "--ttl", ttl.String())
 }
 
 // localCommand drives a cluster that it starts itself. It fails if any request fails.

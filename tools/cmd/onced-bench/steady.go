@@ -18,8 +18,7 @@ const (
 	// steadyTolerance is how far removals may differ from arrivals in a steady state: at 5,000 new
 	// keys per second, 4,500 to 5,500 must be removed.
 	steadyTolerance = 0.1
-	// steadyWithin bounds the wait for the steady state. The leader removes keys faster as its backlog
-	// ages, and reaches full speed when that is a minute old (cluster/sweep.go).
+	// steadyWithin bounds the wait for the steady state.
 	steadyWithin = 3 * time.Minute
 )
 
@@ -27,30 +26,61 @@ const (
 type period struct {
 	cell
 	RemovedPerSecond float64 `json:"removed_per_second"`
+	Lag              float64 `json:"lag_seconds"` // the longest that an expired key waited for its removal
 }
 
 func (p period) steady() bool { return math.Abs(p.RemovedPerSecond/p.PerSecond-1) <= steadyTolerance }
+
+// meanOf sums up periods of equal length. Rates, percentiles and CPU times are the means of theirs.
+func meanOf(all []period) period {
+	n := float64(len(all))
+	measured := func(value func(period) *float64) *float64 {
+		var mean float64
+		for _, p := range all {
+			if value(p) == nil {
+				return nil
+			}
+			mean += *value(p) / n
+		}
+		return &mean
+	}
+	sum := period{cell: cell{
+		Work: all[0].Work, Connections: all[0].Connections, Rate: all[0].Rate, Failures: all[0].Failures,
+		ClientCPU: measured(func(p period) *float64 { return p.ClientCPU }),
+		ServerCPU: measured(func(p period) *float64 { return p.ServerCPU }),
+		OtherBusy: measured(func(p period) *float64 { return p.OtherBusy }),
+	}}
+	for _, p := range all {
+		sum.Seconds += p.Seconds
+		sum.Operations += p.Operations
+		sum.PerSecond += p.PerSecond / n
+		sum.RemovedPerSecond += p.RemovedPerSecond / n
+		sum.Mean += p.Mean / n
+		sum.P50 += p.P50 / n
+		sum.P99 += p.P99 / n
+		sum.P999 += p.P999 / n
+		sum.Max, sum.Lag = max(sum.Max, p.Max), max(sum.Lag, p.Lag)
+	}
+	return sum
+}
 
 // steadyRow compares two fresh clusters after the same time under the same load.
 type steadyRow struct {
 	With    period  `json:"with_expiry"`
 	Without period  `json:"without_expiry"`
 	Ratio   float64 `json:"ratio"` // of their creates per second
+
+	last period // with expiry
 }
 
 func (l *localCommand) checkExpiry() error {
 	var b bounds
-	b.durationWithin("--expiry", l.Expiry, time.Second, maxDuration)
+	l.checkTTL(&b, l.Expiry)
 	if !slices.Equal(l.Work, []string{workNew}) {
 		b.refuse("--expiry measures only creates, not --work %s: pass --work new", strings.Join(l.Work, ","))
 	}
 	if l.TLS {
 		b.refuse("--expiry reads the nodes' metrics without TLS: remove --tls")
-	}
-	for _, arg := range l.ServeArg {
-		if name, _, _ := strings.Cut(arg, "="); name == "--ttl" || name == "--gateway-ttl" {
-			b.refuse("--expiry sets the nodes' TTL: remove --serve-arg=%s", arg)
-		}
 	}
 	return b.err()
 }
@@ -69,9 +99,9 @@ func (l *localCommand) runSteady(ctx context.Context, to streams) error {
 		if err != nil {
 			return err
 		}
-		if !row.With.steady() {
+		if !row.last.steady() {
 			unsteady = append(unsteady, fmt.Errorf("no steady state at %d connections within %v: %.0f keys arrived per second, and %.0f were removed: use fewer --connections",
-				connections, steadyWithin, row.With.PerSecond, row.With.RemovedPerSecond))
+				connections, steadyWithin, row.last.PerSecond, row.last.RemovedPerSecond))
 		}
 	}
 	return errors.Join(unsteady...)
@@ -85,7 +115,7 @@ func (l *localCommand) settled(all []period) bool {
 }
 
 // measureSteady loads a cluster with expiry until its periods are enough, and then a cluster without
-// expiry for as many periods. The row has the last period of each.
+// expiry for as many periods. The row has the mean of each one's periods.
 func (l *localCommand) measureSteady(ctx context.Context, to streams, connections int, enough func([]period) bool) (steadyRow, error) {
 	with, err := l.createUntil(ctx, to, l.Expiry, connections, enough)
 	if err != nil {
@@ -95,24 +125,26 @@ func (l *localCommand) measureSteady(ctx context.Context, to streams, connection
 	if err != nil {
 		return steadyRow{}, err
 	}
-	last := len(with) - 1
-	return steadyRow{With: with[last], Without: without[last], Ratio: with[last].PerSecond / without[last].PerSecond}, nil
+	row := steadyRow{With: meanOf(with), Without: meanOf(without), last: with[len(with)-1]}
+	row.Ratio = row.With.PerSecond / row.Without.PerSecond
+	return row, nil
 }
 
 // createUntil starts a cluster with a TTL, and warms it up for --expiry plus --warmup. Then it measures one
 // period of --duration after the other, until they are enough.
 func (l *localCommand) createUntil(ctx context.Context, to streams, ttl time.Duration, connections int, enough func([]period) bool) (all []period, err error) {
 	options := l.clusterOptions
-	options.ServeArg = append(slices.Clip(l.ServeArg), "--ttl", ttl.String())
+	options.ServeArg = l.flagsWithTTL(ttl)
 	err = options.withCluster(ctx, to, "", func(c *localCluster) error {
 		b := newBench(l.loadOptions, c.addrs(), c.pids())
+		lag := &removalLag{node: c.nodes[0], ttl: ttl}
 		b.options.Warmup, b.options.Duration = 0, l.Expiry+l.Warmup
-		if _, err := b.runPeriod(ctx, c, 1, connections); err != nil {
+		if _, err := b.runPeriod(ctx, c, lag, 1, connections); err != nil {
 			return err
 		}
 		b.options.Duration = l.Duration
 		for number := 2; !enough(all); number++ {
-			p, err := b.runPeriod(ctx, c, number, connections)
+			p, err := b.runPeriod(ctx, c, lag, number, connections)
 			if err != nil {
 				return err
 			}
@@ -125,21 +157,23 @@ func (l *localCommand) createUntil(ctx context.Context, to streams, ttl time.Dur
 }
 
 // runPeriod runs one cell of creates. A request that fails is an error.
-func (b *bench) runPeriod(ctx context.Context, c *localCluster, cellNumber, connections int) (period, error) {
+func (b *bench) runPeriod(ctx context.Context, c *localCluster, lag *removalLag, cellNumber, connections int) (period, error) {
 	before, err := c.removedKeys(ctx)
 	if err != nil {
 		return period{}, err
 	}
 	began := time.Now()
+	stopWatching := lag.watch(ctx)
 	result, err := b.runCell(ctx, cellNumber, workNew, connections)
-	if err != nil {
+	longest, watchErr := stopWatching()
+	if err := errors.Join(err, watchErr); err != nil {
 		return period{}, err
 	}
 	if len(result.Failures) > 0 {
 		return period{}, fmt.Errorf("operations failed: %s\n%s", formatFailures(result.Failures), result.FirstFailure)
 	}
 	after, err := c.removedKeys(ctx)
-	return period{cell: result, RemovedPerSecond: (after - before) / time.Since(began).Seconds()}, err
+	return period{cell: result, RemovedPerSecond: (after - before) / time.Since(began).Seconds(), Lag: longest.Seconds()}, err
 }
 
 // removedKeys returns how many expired keys the cluster has removed. A node counts those of its own
@@ -160,9 +194,9 @@ func (l *localCommand) printSteady(to streams, r steadyRow, withHeading bool) er
 		return json.NewEncoder(to.out).Encode(r)
 	}
 	if withHeading {
-		fmt.Fprintln(to.out, "connections  creates/s  removed/s  p99 ms  without expiry: creates/s  p99 ms  ratio")
+		fmt.Fprintln(to.out, "connections  creates/s  removed/s  p99 ms  without expiry: creates/s  p99 ms  ratio  longest lag s")
 	}
-	_, err := fmt.Fprintf(to.out, "%11d %10.0f %10.0f %7.1f %26.0f %7.1f %6.2f\n",
-		r.With.Connections, r.With.PerSecond, r.With.RemovedPerSecond, r.With.P99, r.Without.PerSecond, r.Without.P99, r.Ratio)
+	_, err := fmt.Fprintf(to.out, "%11d %10.0f %10.0f %7.1f %26.0f %7.1f %6.2f %14.1f\n",
+		r.With.Connections, r.With.PerSecond, r.With.RemovedPerSecond, r.With.P99, r.Without.PerSecond, r.Without.P99, r.Ratio, r.With.Lag)
 	return err
 }

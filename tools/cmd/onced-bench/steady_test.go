@@ -48,3 +48,24 @@ func TestKeysExpireInOnlyOneOfTheComparedClusters(t *testing.T) {
 	}
 	wantEmpty(t, l.Dir)
 }
+
+func TestARowIsTheMeanOfItsPeriods(t *testing.T) {
+	got := meanOf([]period{
+		{cell: cell{Operations: 600, PerSecond: 60, ServerCPU: new(3.0)}, RemovedPerSecond: 90, Lag: 2},
+		{cell: cell{Operations: 900, PerSecond: 90, ServerCPU: new(1.0)}, RemovedPerSecond: 70, Lag: 1},
+	})
+	if got.Operations != 1500 || got.PerSecond != 75 || got.RemovedPerSecond != 80 || got.Lag != 2 || *got.ServerCPU != 2 || got.ClientCPU != nil {
+		t.Errorf("got %+v", got)
+	}
+}
+
+func TestTheLagIsThatOfTheOldestKey(t *testing.T) {
+	lag := removalLag{ttl: 10 * time.Second}
+	for _, s := range []struct{ second, created, removed, want float64 }{
+		{0, 0, 0, 0}, {7, 50, 0, 0}, {9, 70, 0, 0}, {19, 150, 49, 2}, {20, 150, 50, 1}, {40, 150, 150, 0},
+	} {
+		if got := lag.sample(time.Unix(int64(s.second), 0), s.created, s.removed); got.Seconds() != s.want {
+			t.Errorf("%+v: the lag is %v", s, got)
+		}
+	}
+}

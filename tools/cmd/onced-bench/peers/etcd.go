@@ -9,6 +9,8 @@ import (
 	"net"
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -50,9 +52,12 @@ func startEtcd(_ context.Context, s *System, binary, dir string) error {
 			return err
 		}
 	}
-	s.connect = func(_ context.Context, node int) (Conn, error) { return s.connectEtcd(clientAddrs[node : node+1]) }
+	leases := &etcdLeases{ttl: s.ttl}
+	s.connect = func(_ context.Context, node int) (Conn, error) {
+		return s.connectEtcd(clientAddrs[node:node+1], leases)
+	}
 	s.failover = failover{
-		connect: func(context.Context) (Conn, error) { return s.connectEtcd(clientAddrs) },
+		connect: func(context.Context) (Conn, error) { return s.connectEtcd(clientAddrs, leases) },
 		leader:  func(ctx context.Context) (int, error) { return s.etcdLeader(ctx, clientAddrs) },
 	}
 	return nil
@@ -67,12 +72,12 @@ func (s *System) etcdConfig(endpoints []string) clientv3.Config {
 	return cfg
 }
 
-func (s *System) connectEtcd(endpoints []string) (Conn, error) {
+func (s *System) connectEtcd(endpoints []string, leases *etcdLeases) (Conn, error) {
 	client, err := clientv3.New(s.etcdConfig(endpoints))
 	if err != nil {
 		return nil, fmt.Errorf("connect to etcd: %w", err)
 	}
-	return etcdConn{client}, nil
+	return etcdConn{client, leases}, nil
 }
 
 // etcdLeader returns the index of the endpoint that reports itself as leader. It need not look for
@@ -96,15 +101,22 @@ func (s *System) etcdLeader(ctx context.Context, endpoints []string) (int, error
 	return 0, errors.New("no node of etcd leads")
 }
 
-type etcdConn struct{ client *clientv3.Client }
+type etcdConn struct {
+	client *clientv3.Client
+	leases *etcdLeases
+}
 
 func (c etcdConn) Close() { _ = c.client.Close() } // no operation is in flight
 
 // Create stores value if the key has none, and otherwise reads the key, in one transaction.
 func (c etcdConn) Create(ctx context.Context, key string, value []byte) ([]byte, bool, error) {
+	lease, err := c.leases.current(ctx, c.client)
+	if err != nil {
+		return nil, false, fmt.Errorf("grant lease: %w", err)
+	}
 	a, err := c.client.Txn(ctx).
 		If(clientv3.Compare(clientv3.CreateRevision(key), "=", 0)).
-		Then(clientv3.OpPut(key, string(value))).
+		Then(clientv3.OpPut(key, string(value), clientv3.WithLease(lease))).
 		Else(clientv3.OpGet(key)).
 		Commit()
 	switch {
@@ -118,4 +130,39 @@ func (c etcdConn) Create(ctx context.Context, key string, value []byte) ([]byte,
 		return nil, false, errors.New("the key of a refused transaction has no value")
 	}
 	return got.Kvs[0].Value, false, nil
+}
+
+// leaseEvery is how long new keys share a lease. A lease for each key would double etcd's writes.
+const leaseEvery = 250 * time.Millisecond
+
+// etcdLeases lets keys expire.
+type etcdLeases struct {
+	ttl      time.Duration
+	granting sync.Mutex
+	newest   atomic.Pointer[etcdLease]
+}
+
+type etcdLease struct {
+	id        clientv3.LeaseID
+	grantedAt time.Time
+}
+
+// current returns the lease for a new key. While one caller gets the next lease, the others go on
+// with the last one, unless half of its TTL is over.
+func (l *etcdLeases) current(ctx context.Context, client *clientv3.Client) (clientv3.LeaseID, error) {
+	if l.ttl == 0 {
+		return clientv3.NoLease, nil
+	}
+	if last := l.newest.Load(); last != nil && time.Since(last.grantedAt) < l.ttl/2 {
+		if time.Since(last.grantedAt) < leaseEvery || !l.granting.TryLock() {
+			return last.id, nil
+		}
+		defer l.granting.Unlock()
+	}
+	granted, err := client.Grant(ctx, int64(l.ttl/time.Second))
+	if err != nil {
+		return clientv3.NoLease, err
+	}
+	l.newest.Store(&etcdLease{granted.ID, time.Now()})
+	return granted.ID, nil
 }

@@ -51,21 +51,21 @@ func startNATS(_ context.Context, s *System, binary, dir string) error {
 		}
 	}
 	s.connect = func(ctx context.Context, node int) (Conn, error) {
-		return connectNATS(ctx, urls[node], nats.DontRandomize(), nats.NoReconnect())
+		return s.connectNATS(ctx, urls[node], nats.DontRandomize(), nats.NoReconnect())
 	}
 	all := strings.Join(urls, ",")
 	s.failover = failover{
 		connect: func(ctx context.Context) (Conn, error) {
-			c, err := connectNATS(ctx, all, nats.MaxReconnects(-1))
+			c, err := s.connectNATS(ctx, all, nats.MaxReconnects(-1))
 			return retryingNATS{c}, err
 		},
-		leader: func(ctx context.Context) (int, error) { return natsLeader(ctx, all) },
+		leader: func(ctx context.Context) (int, error) { return s.natsLeader(ctx, all) },
 	}
 	return nil
 }
 
 // connectNATS connects, and creates the bucket if it is missing.
-func connectNATS(ctx context.Context, urls string, options ...nats.Option) (c natsConn, err error) {
+func (s *System) connectNATS(ctx context.Context, urls string, options ...nats.Option) (c natsConn, err error) {
 	client, err := nats.Connect(urls, options...)
 	if err != nil {
 		return c, fmt.Errorf("connect to NATS: %w", err)
@@ -78,7 +78,7 @@ func connectNATS(ctx context.Context, urls string, options ...nats.Option) (c na
 	bucket, err := stream.KeyValue(ctx, natsBucket)
 	if errors.Is(err, jetstream.ErrBucketNotFound) {
 		bucket, err = stream.CreateKeyValue(ctx, jetstream.KeyValueConfig{
-			Bucket: natsBucket, Replicas: 3, History: 1, Storage: jetstream.FileStorage,
+			Bucket: natsBucket, Replicas: 3, History: 1, Storage: jetstream.FileStorage, TTL: s.ttl,
 		})
 	}
 	if err != nil {
@@ -126,8 +126,8 @@ func (c retryingNATS) Create(ctx context.Context, key string, value []byte) ([]b
 
 // natsLeader returns the index of the leader of the bucket's stream. It returns an error
 // if another node lags behind, since there would be no majority without the leader.
-func natsLeader(ctx context.Context, urls string) (int, error) {
-	c, err := connectNATS(ctx, urls)
+func (s *System) natsLeader(ctx context.Context, urls string) (int, error) {
+	c, err := s.connectNATS(ctx, urls)
 	if err != nil {
 		return 0, err
 	}

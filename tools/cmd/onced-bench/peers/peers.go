@@ -35,6 +35,10 @@ type Peer struct {
 	Setting  string // the configuration, and how a create works
 	Failover string // when a new leader takes over, and what the client does until then; empty for one node
 	OnHosts  bool   // whether StartOn can run each node in a network namespace
+	Expiry   string // how keys expire; empty if the comparison gives it no TTL
+
+	// TTL is how long keys last in the systems that are started from now on. 0 means for ever.
+	TTL time.Duration
 
 	install func(ctx context.Context, tools Tools) (program string, err error)
 	start   func(ctx context.Context, s *System, program, dir string) error
@@ -46,10 +50,12 @@ var All = []Peer{
 		Name: "etcd", Majority: true, Shared: true, OnHosts: true, install: findEtcd, start: startEtcd,
 		Setting:  "three nodes; a transaction that puts the key if it has no revision, and gets it (linearizably) otherwise",
 		Failover: "election timeout 1 s, heartbeats every 100 ms; clientv3 with all endpoints, which sends no transaction again",
+		Expiry:   fmt.Sprintf("the keys of each %v share a lease, and their values go with them", leaseEvery),
 	}, {
 		Name: "nats", Majority: true, Shared: true, install: findNATS, start: startNATS,
 		Setting:  "NATS JetStream, three nodes, key-value bucket of three replicas, sync_interval always; create, and get where the key exists",
 		Failover: "election timeout 4 to 9 s, heartbeats every second; nats.go with all URLs, which publishes again every 250 ms while nobody takes it",
+		Expiry:   "the bucket has that TTL, which also drops the values",
 	}, {
 		Name: "postgres", install: findPostgres, start: startPostgres,
 		Setting: fmt.Sprintf("PostgreSQL, one node, synchronous_commit on; one pgxpool of %d connections; INSERT … ON CONFLICT DO NOTHING RETURNING, and SELECT on a conflict", poolSize),
@@ -86,7 +92,8 @@ type Conn interface {
 // System is a running peer.
 type System struct {
 	// The peer's start function fills in nodes, connect and failover.
-	hosts    *Hosts // nil on loopback
+	hosts    *Hosts        // nil on loopback
+	ttl      time.Duration // of keys; 0 means for ever
 	nodes    []*server
 	connect  func(ctx context.Context, node int) (Conn, error)
 	failover failover             // set if the peer has a Failover
@@ -109,7 +116,7 @@ type Hosts struct {
 
 // StartOn is Start for a peer with OnHosts. If hosts is nil, the nodes run on loopback.
 func (p Peer) StartOn(ctx context.Context, program, dir string, hosts *Hosts) (*System, error) {
-	s := &System{hosts: hosts}
+	s := &System{hosts: hosts, ttl: p.TTL}
 	if err := p.start(ctx, s, program, dir); err != nil {
 		return nil, errors.Join(fmt.Errorf("start %s: %w", p.Name, err), s.Stop())
 	}
