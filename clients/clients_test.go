@@ -42,7 +42,7 @@ func TestClients(t *testing.T) {
 		dir := t.TempDir()
 		// One pip at a time: under pyenv, each deletes files of the other.
 		steps = append(steps, func() error {
-			return errors.Join(installPython(dir), installFromSource(t.TempDir()), installEditable(t.TempDir()))
+			return errors.Join(installPython(dir), installFromSource(t.TempDir()), installWithoutLinks(t.TempDir()), installEditable(t.TempDir()))
 		})
 		python := language{name: "python", dir: dir, env: []string{"PYTHONPATH=" + dir}, command: []string{"python3", "worker.py"}}
 		languages = append(languages, python)
@@ -208,6 +208,22 @@ func installFromSource(dir string) error {
 		return err
 	}
 	return checkPython(dir)
+}
+
+// installWithoutLinks installs from a checkout that has a text file in place of the symbolic link, as
+// Git on Windows makes it.
+func installWithoutLinks(dir string) error {
+	const checkOut = `mkdir -p "$0/clients/python" "$0/client" && cp ../client/ledger.sql "$0/client" && cd python &&
+		cp -R LICENSE README.md *.py *.toml onced "$0/clients/python" &&
+		rm "$0/clients/python/onced/ledger.sql" && printf ../../../client/ledger.sql >"$0/clients/python/onced/ledger.sql"`
+	if _, err := execute(".", nil, "sh", "-c", checkOut, dir); err != nil {
+		return err
+	}
+	if err := pipInstall(dir+"/installed", dir+"/clients/python"); err != nil {
+		return err
+	}
+	_, err := execute(dir, nil, "cmp", "client/ledger.sql", "installed/onced/ledger.sql")
+	return err
 }
 
 func checkPython(dir string) error {
