@@ -33,6 +33,7 @@ const (
 	V060 Release = "34cd9b12269e0fae90f465abec50490be96884e0"
 	V070 Release = "719365d2eb707955395304177e2e64e43ff57e41"
 	V080 Release = "d6dc717a31e2eeb2e0dd73d4a732aab3ec2e1f85"
+	V090 Release = "8a258bee8327f21550fe4314018dea0838a68964"
 )
 
 // Need ends a test that builds releases, if the tests are to be short or the history is missing.
