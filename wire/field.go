@@ -1,7 +1,7 @@
 package wire
 
 import (
-	"encoding/json"
+	"bytes"
 	"fmt"
 	"iter"
 	"maps"
@@ -28,7 +28,7 @@ import (
 // FindField returns the value at a path in a JSON text, or nil. If one of the values for a * is
 // Blank, it returns nil. For a.b it first looks for b inside a, and then for a field named "a.b".
 func FindField(text jsontext.Value, path string) jsontext.Value {
-	names, values := childrenOf(text)
+	names, values := childrenOf(text, path)
 	name, rest, deeper := strings.Cut(path, ".")
 	descend := func(v jsontext.Value) jsontext.Value {
 		if deeper {
@@ -60,20 +60,31 @@ func FindField(text jsontext.Value, path string) jsontext.Value {
 }
 
 // childrenOf returns the fields of an object, sorted by name, or the elements of an array, whose
-// names are "0", "1" and so on. Any other value has none.
-func childrenOf(text jsontext.Value) (names []string, values []jsontext.Value) {
-	if text.Kind() == '[' {
-		_ = json.Unmarshal(text, &values) // if it is not valid, values stays empty
-		for i := range values {
-			names = append(names, strconv.Itoa(i))
-		}
-		return names, values
+// names are "0", "1" and so on. Any other value has none, nor has invalid JSON. It skips those that path
+// cannot lead into: an array of 1 MiB can have 500,000 elements.
+func childrenOf(text jsontext.Value, path string) (names []string, values []jsontext.Value) {
+	kind := text.Kind()
+	duplicates, invalidUTF8 := jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true)
+	if kind != '[' && kind != '{' || !text.IsValid(duplicates, invalidUTF8) {
+		return nil, nil
 	}
-	var fields map[string]jsontext.Value
-	_ = json.Unmarshal(text, &fields) // if it is no object, fields stays empty
-	names = slices.Sorted(maps.Keys(fields))
-	for _, name := range names {
-		values = append(values, fields[name])
+	wanted := func(name string) bool { return strings.HasPrefix(path, "*") || strings.HasPrefix(path, name) }
+	d, fields := jsontext.NewDecoder(bytes.NewBuffer(text), duplicates, invalidUTF8), map[string]jsontext.Value{}
+	_, _ = d.ReadToken() // the opening bracket. text is valid, so no read fails
+	for i := 0; kind == '[' && d.PeekKind() != ']'; i++ {
+		if value, _ := d.ReadValue(); wanted(strconv.Itoa(i)) {
+			names, values = append(names, strconv.Itoa(i)), append(values, value.Clone())
+		}
+	}
+	for d.PeekKind() == '"' {
+		token, _ := d.ReadToken()
+		name := token.String()
+		if value, _ := d.ReadValue(); wanted(name) {
+			fields[name] = value.Clone() // of two fields with one name, the last counts
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
+		names, values = append(names, name), append(values, fields[name])
 	}
 	return names, values
 }

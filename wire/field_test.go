@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -24,6 +25,36 @@ func TestAPathLeadsIntoObjectsArraysAndForms(t *testing.T) {
 		if got := FindFormField([]byte(form), path); string(got) != want {
 			t.Errorf("in a form, %s is %s, want %s", path, got, want)
 		}
+	}
+}
+
+// Keys and stored hashes are made from these values, so they must never change.
+func TestAPathInUnusualJSON(t *testing.T) {
+	for _, c := range []struct{ text, path, want string }{
+		{`{"a":1,"\u0061":2}`, "a", `2`},
+		{`{"b":1,"a":2,"b":3}`, "*", `[2,3]`},
+		{`{"a":1,"*":2}`, "*", `2`},
+		{` { "a" : [ 1.50 , null ] } `, "a", `[ 1.50 , null ]`},
+		{`[0,1,2,3,4,5,6,7,8,9,10]`, "*", `[0,1,2,3,4,5,6,7,8,9,10]`},
+		{`[0,1,2,3,4,5,6,7,8,9,10]`, "10", `10`},
+		{"{\"\xff\":\"\\ud83d\"}", "\ufffd", `"\ud83d"`},
+		{`{"a":1} x`, "a", ""},
+		{`[1,2`, "0", ""},
+	} {
+		if got := FindField([]byte(c.text), c.path); string(got) != c.want {
+			t.Errorf("%s of %s is %s, want %s", c.path, c.text, got, c.want)
+		}
+	}
+}
+
+func TestAPathIntoALongArrayStaysWithinTheParseCost(t *testing.T) {
+	text := []byte(`{"cards":[{"id":7}` + strings.Repeat(",1", 100_000) + `]}`)
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	got := FindField(text, "cards.0.id")
+	runtime.ReadMemStats(&after)
+	if cost := (after.TotalAlloc - before.TotalAlloc) / uint64(len(text)); string(got) != "7" || cost > parseCost {
+		t.Errorf("found %s, and allocated %d times the size of the text", got, cost)
 	}
 }
 
