@@ -259,7 +259,7 @@ func parseObject(b []byte, name string) (all map[string]jsontext.Value, err erro
 	defer decoders.Put(d)
 	d.Reset(bytes.NewBuffer(b), jsontext.AllowInvalidUTF8(true)) // for half of a surrogate pair, such as "\ud83d"
 	if kind := d.PeekKind(); kind != '{' && kind != 0 {
-		return nil, rules.BadRequest.With(name + " is not a JSON object: send {…}")
+		return nil, rules.BadRequest.With(name + " is not a JSON object: send {…}" + quotesHint(b))
 	}
 	all = map[string]jsontext.Value{}
 	_, err = d.ReadToken() // {
@@ -278,12 +278,20 @@ func parseObject(b []byte, name string) (all map[string]jsontext.Value, err erro
 		_, err = d.ReadToken() // }
 	}
 	if err != nil {
-		return nil, malformed(name, err)
+		return nil, rules.BadRequest.With(name + " " + wire.JSONMistake(err) + quotesHint(b))
 	}
 	if len(bytes.TrimLeft(b[d.InputOffset():], " \t\r\n")) > 0 {
 		return nil, rules.BadRequest.With(name + " is followed by more bytes: send one JSON value")
 	}
 	return all, nil
+}
+
+// quotesHint returns advice for a refused body such as name=Ann or {name:Ann}, and otherwise "".
+func quotesHint(b []byte) string {
+	if bytes.Contains(b, []byte(`"`)) || !bytes.ContainsAny(b, "=:") {
+		return ""
+	}
+	return ". It has no double quotes: send JSON, not a form. If your shell removes quotes, send a file, as with curl -d @body.json"
 }
 
 // decoders are reused, as their tables are expensive.

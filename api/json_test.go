@@ -100,6 +100,22 @@ func TestObjectsAreStrict(t *testing.T) {
 	}
 }
 
+func TestCommonMistakesInAFirstRequestAreExplained(t *testing.T) {
+	s := newService(t)
+	for _, tt := range []struct{ method, path, body, want string }{
+		{"POST", "/create/", `{}`, "POST /create without a trailing slash"},
+		{"GET", "/create", ``, "does not allow GET: use POST"},
+		{"POST", "/create", `idempotencyKey=k&data=1`, "not a form"},
+		{"POST", "/create", `name=Ann`, "not a form"}, // it begins like null
+		{"POST", "/create", `{idempotencyKey:k,data:1}`, "shell removes quotes"},
+		{"POST", "/create", `'{idempotencyKey:k,data:1}'`, "shell removes quotes"}, // from cmd.exe
+	} {
+		if got := s.send(tt.method, tt.path, tt.body).body; !strings.Contains(got, tt.want) {
+			t.Errorf("%s %s %s gets %s, want %q", tt.method, tt.path, tt.body, got, tt.want)
+		}
+	}
+}
+
 func TestAnErrorNamesFieldValueAndFix(t *testing.T) {
 	s := newService(t)
 	for _, tt := range []struct{ path, body, detail string }{

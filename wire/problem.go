@@ -18,7 +18,7 @@ import (
 // sends too.
 var (
 	NotFound = &rules.Problem{Slug: "not-found", Title: "Not found", Status: http.StatusNotFound,
-		Detail: "there is no endpoint at this path"}
+		Detail: "there is no endpoint at this path: paths are exact, as in POST /create without a trailing slash. GET /openapi.yaml lists them"}
 	KeyUnknown = &rules.Problem{Slug: "key-unknown", Title: "The key is unknown", Status: http.StatusNotFound,
 		Detail: "there is no record of this key"}
 	MethodNotAllowed = &rules.Problem{Slug: "method-not-allowed", Title: "Method not allowed", Status: http.StatusMethodNotAllowed,
