@@ -58,7 +58,8 @@ func (s *server) parseCreate(x *exchange) (c *fsm.Command, data jsontext.Value, 
 	if data == nil || data.Kind() == 'n' { // 'n' is the kind of null
 		return nil, nil, wrong("data", "send any JSON value except null")
 	}
-	canonical, err := wire.AppendCanonical(make([]byte, 0, len(data)), data, wire.AsSent)
+	var canonical []byte
+	s.parsing.Do(len(data), func() { canonical, err = wire.AppendCanonical(make([]byte, 0, len(data)), data, wire.AsSent) })
 	if err != nil {
 		return nil, nil, malformed("data", err)
 	}
@@ -72,7 +73,8 @@ func (s *server) parseCreate(x *exchange) (c *fsm.Command, data jsontext.Value, 
 // buildResource adds the new resource to c: its unique values, its id, and the response. All nodes must
 // apply c with the same result, so the id is chosen here.
 func (s *server) buildResource(c *fsm.Command, data jsontext.Value) (err error) {
-	if c.Uniques, err = uniquesOf(data, s.cfg.Unique, wire.Exact); err != nil {
+	s.parsing.Do(len(data), func() { c.Uniques, err = uniquesOf(data, s.cfg.Unique, wire.Exact) })
+	if err != nil {
 		return err
 	}
 	c.ResourceId = s.cfg.NewID()

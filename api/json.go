@@ -50,8 +50,9 @@ func (s *server) readFields(x *exchange, otherTypes ...string) *fields {
 	if err != nil {
 		return &fields{err: err}
 	}
-	sent, err := parseObject(body, "the body")
-	return &fields{sent: sent, known: make([]string, 0, 10), err: err}
+	f := &fields{known: make([]string, 0, 10)}
+	s.parsing.Do(len(body), func() { f.sent, f.err = parseObject(body, "the body") })
+	return f
 }
 
 func (f *fields) fail(err error) { f.err = cmp.Or(f.err, err) }

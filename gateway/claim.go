@@ -187,7 +187,7 @@ func (g *Gateway) claimKey(ctx context.Context, x *exchange, wait time.Duration)
 	c.Origin = &fsm.Origin{Route: rt.Path, Method: x.r.Method, Path: x.r.URL.EscapedPath(), Settles: rt.Settles(), Repeat: repeat}
 	var own identity.Fingerprint
 	var purchase []byte // if it is nil, the cluster compares nothing
-	g.parse(x, func() { own, purchase = x.id.Fingerprint(x.body), x.id.Purchase(x.body) })
+	g.parsing.Do(len(x.body), func() { own, purchase = x.id.Fingerprint(x.body), x.id.Purchase(x.body) })
 	if len(rt.Same) > 0 {
 		allow := x.r.Header.Get(config.AllowSameHeader) // set if the client wants a second purchase
 		if allow == "" && max(wait, rt.Wait) > 0 {
@@ -222,7 +222,7 @@ func (g *Gateway) tryFingerprints(ctx context.Context, x *exchange, c *fsm.Comma
 			break
 		}
 		if i == 0 {
-			g.parse(x, func() { all = append(all, x.id.OtherFingerprints(x.body, own)...) })
+			g.parsing.Do(len(x.body), func() { all = append(all, x.id.OtherFingerprints(x.body, own)...) })
 		}
 	}
 	return o, nil

@@ -48,7 +48,7 @@ func (g *Gateway) findKey(x *exchange) (err error) {
 		}
 	}
 	if err = g.bufferBody(x, rt.MaxRequest); err == nil {
-		g.parse(x, func() { x.id.Key, err = rt.BodyKey(h, x.body) })
+		g.parsing.Do(len(x.body), func() { x.id.Key, err = rt.BodyKey(h, x.body) })
 	}
 	if identity.IsJSON(media) || rt.Key == config.KeyRequired {
 		return err

@@ -4,8 +4,9 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
-	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
@@ -113,18 +114,19 @@ func TestLargeBodiesAreParsedFewAtATime(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g, _ := startLogged(t, func(c *Config) { c.MaxBuffered, c.Default = 1<<20, payment })
-		gateway := g.gateways[0]
-		if !gateway.parsing.TryAcquire(1 << 19) { // as if another body were being parsed
-			t.Fatal("the memory is taken")
-		}
-		release := sync.OnceFunc(func() { gateway.parsing.Release(1 << 19) })
-		defer release() // or a failed test would wait for the large request
-		g.send(0, post("/charges", "small", "{}")).wants(200)
-		large := make(chan *reply, 1)
+		parsed := make(chan struct{})
+		go g.gateways[0].parsing.Do(1<<20, func() { <-parsed }) // another body takes the whole budget
+		synctest.Wait()
+		small, large := make(chan *reply, 1), make(chan *reply, 1)
 		go func() { large <- g.send(0, post("/charges", "large", strings.Repeat(" ", 1<<16))) }()
-		eventually.True(t, "the body to wait", func() bool { return !gateway.parsing.TryAcquire(0) })
-		g.upstream.wantsHits(1)
-		release()
+		time.Sleep(time.Second)
+		go func() { small <- g.send(0, post("/charges", "small", "{}")) }()
+		time.Sleep(time.Second)
+		if len(small) != 1 || len(large) != 0 {
+			t.Errorf("%d small and %d large requests have a response, want only the small one", len(small), len(large))
+		}
+		close(parsed)
+		(<-small).wants(200)
 		(<-large).wants(200)
 	})
 }
