@@ -103,6 +103,7 @@ gateway:
   # config: {routes: [{path: /charges, preset: payment}]}
   # Default: 150, plus the amount by which gateway.config raises the timeouts.
   # terminationGracePeriodSeconds: 150
+  # Large responses need more memory, or a lower max-in-hand: see "Sizing" in docs/deploy.md.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 512Mi}
