@@ -65,8 +65,8 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// maxRecent bounds the bytes of the entries in Store.recent. It is more than MaxEntry.
-const maxRecent = 64 << 20
+// maxRecent bounds the bytes of the entries in Store.recent. The newest stays even if it is larger.
+const maxRecent = 32 << 20
 
 // Store is raft's log, a raft.LogStore. StoreLogs gives each entry a digest, and GetLog checks it. After
 // a corrupt entry or a failed write, the log has failed: nothing more is written, and the node must stop.
@@ -242,7 +242,7 @@ func (s *Store) append(logs []*raft.Log) error {
 	}
 	for _, log := range logs {
 		s.appended.Add(int64(len(log.Data)))
-		s.remember(log.Index, log)
+		s.remember(log.Index, new(*log)) // a copy: log points into raft's future, which also holds the outcomes
 		for old := log.Index + 1; s.recentBytes.Load() > maxRecent && old < log.Index+uint64(len(s.recent)); old++ {
 			s.remember(old, nil) // recent is a ring: the oldest entries follow the newest
 		}
