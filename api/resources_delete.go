@@ -30,7 +30,8 @@ func (s *server) deleteResource(x *exchange) error {
 		return err
 	}
 	if resource != nil && len(resource.Uniques) == 0 { // an earlier release may have stored it
-		if c.Uniques, err = s.possibleUniques(x.namespace, resource); err != nil {
+		s.parsing.Do(int(resource.Size), func() { c.Uniques, err = s.possibleUniques(x.namespace, resource) })
+		if err != nil {
 			return fmt.Errorf("find unique values of resource: %w", err)
 		}
 	}

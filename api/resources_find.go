@@ -87,11 +87,13 @@ func (s *server) resourceWith(namespace, field string, value jsontext.Value) (*f
 		if candidate == nil {
 			continue
 		}
-		data, err := dataOf(candidate)
-		if err != nil {
-			return nil, err
-		}
-		has, err := uniquesOf(data, []string{field}, wire.Exact)
+		var has []*fsm.Unique
+		s.parsing.Do(int(candidate.Size), func() {
+			var data jsontext.Value
+			if data, err = dataOf(candidate); err == nil {
+				has, err = uniquesOf(data, []string{field}, wire.Exact)
+			}
+		})
 		if err != nil || len(has) == 1 && bytes.Equal(has[0].Value, sought.Value) {
 			return candidate, err
 		}

@@ -203,6 +203,7 @@ func answerBatch(batch []proposal, future raft.ApplyFuture, err error) {
 			pr.done(result{verdict: verdictOf(err)})
 		}
 	}
+	clear(batch) // the queue may share its array, which would keep the commands and their results in memory
 }
 
 // verdictOf translates raft's error for an entry without outcomes. Only errors from before raft
