@@ -82,7 +82,7 @@ type Client struct {
 	// Settle, to find out what became of work with an unknown outcome.
 	engine *engine.Engine
 
-	slots slots
+	slots *slots
 	// lastFailure is the error of the last try if the cluster was unavailable, or nil.
 	lastFailure atomic.Pointer[string]
 

@@ -37,7 +37,7 @@ func newNode(base string, cfg *Config) *node {
 			DialContext:         n.dial,
 			TLSHandshakeTimeout: 5 * time.Second,
 			TLSClientConfig:     &tls.Config{RootCAs: cfg.RootCAs},
-			MaxIdleConnsPerHost: min(64, 192/len(cfg.Nodes)), // with all slots in use, still under 1,024 files
+			MaxIdleConnsPerHost: min(64, 192/len(cfg.Nodes)), // with all slots in use, under 1,024 files, not counting dials
 			IdleConnTimeout:     90 * time.Second,
 			ForceAttemptHTTP2:   true,
 		}

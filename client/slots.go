@@ -3,7 +3,10 @@ package client
 import (
 	"cmp"
 	"context"
+	"sync/atomic"
 	"time"
+
+	"github.com/onced/onced/internal/engine"
 )
 
 // This file limits the calls that a client has in flight, so that a burst does not use up the
@@ -25,6 +28,9 @@ const (
 	// pollAfter is how long a claim queues for waitLane. Then it asks without waiting, as its key may
 	// be free by now, while the calls in waitLane may be waiting for its caller.
 	pollAfter = time.Second
+	// A full line looks like distance, but more uploads would all time out: 512 of 40 kB take 16 s at 10 Mbit/s.
+	// So a call with a large body keeps its slot while its lane has a backlog of maxBacklog, which takes 1.7 s.
+	largeBody, maxBacklog = 4 << 10, 2 << 20
 )
 
 type lane int
@@ -42,32 +48,46 @@ const (
 type slots struct {
 	lanes [laneCount]chan struct{}
 	spare chan struct{}
+	// backlog is the bytes of the bodies in flight. A large one that took less than a second shows that the line
+	// has room, and is subtracted for the next second: after 50 MB of those, 52 MB may be in flight.
+	backlog [laneCount]atomic.Int64
+	slowest atomic.Int64 // the longest duration of a recent call on resources; each call takes a 16th off it
 }
 
-func newSlots(perLane, spare int) (s slots) {
+func newSlots(perLane, spare int) *slots {
+	s := &slots{spare: make(chan struct{}, spare)}
 	for i := range s.lanes {
 		s.lanes[i] = make(chan struct{}, perLane)
 	}
-	s.spare = make(chan struct{}, spare)
+	s.slowest.Store(int64(answerMargin))
 	return s
 }
 
+// margin returns how much of its timeout a queued call must have left to be sent. Under a steady overload, each
+// call's turn would otherwise come just before its deadline, and all would fail. Of 2 s, a get needs 0.32 s
+// if responses take 30 ms. A claim always needs 1 s of them, since a late one can block its key.
+func (l lane) margin(timeout, slowest time.Duration) time.Duration {
+	switch l {
+	case resourceLane:
+		return min(answerMargin, timeout/2, timeout/10+4*slowest)
+	case claimLane:
+		return min(answerMargin, timeout/2)
+	}
+	return 0
+}
+
 // enter takes a slot of l, unless the time to queue ends first.
-//
-// Under a steady overload, each call's turn would come just before its deadline, and all would fail. So
-// new work leaves the queue while there is still time for a response: after 29 s of 30 s, or 0.5 s of 1 s.
 func (s *slots) enter(ctx context.Context, l lane) bool {
 	sendBy, _ := ctx.Deadline()
 	select {
 	case s.lanes[l] <- struct{}{}:
 	default:
-		if l == resourceLane || l == claimLane {
-			sendBy = sendBy.Add(-min(answerMargin, time.Until(sendBy)/2))
-		}
-		queueing, cancel := context.WithDeadline(ctx, sendBy)
+		timeout := time.Until(sendBy)
+		queueing, cancel := context.WithDeadline(ctx, sendBy.Add(-l.margin(timeout, 0)))
 		defer cancel()
 		select {
 		case s.lanes[l] <- struct{}{}:
+			sendBy = sendBy.Add(-l.margin(timeout, time.Duration(s.slowest.Load())))
 		case <-queueing.Done():
 			return false
 		}
@@ -81,27 +101,40 @@ func (s *slots) enter(ctx context.Context, l lane) bool {
 }
 
 // take waits for a slot, and returns the function that frees it. It returns nil if none is free in time.
-func (s *slots) take(ctx context.Context, l lane) (free func()) {
+func (s *slots) take(ctx context.Context, l lane, bodySize int64) (free func()) {
 	if !s.enter(ctx, l) {
 		return nil
 	}
 	if l == waitLane {
 		return func() { <-s.lanes[l] }
 	}
-	ended := make(chan struct{})
+	s.backlog[l].Add(bodySize)
+	began := time.Now()
+	inFlight, end := context.WithCancel(context.Background())
 	overdue := time.AfterFunc(overdueAfter, func() {
 		held := s.lanes[l]
+		// The lane's free slots count too, since calls like this one may take them at any time.
+		for bodySize > largeBody && s.backlog[l].Load()+int64(cap(held)-len(held))*bodySize >= maxBacklog && inFlight.Err() == nil {
+			engine.Sleep(inFlight, overdueAfter)
+		}
 		select {
 		case s.spare <- struct{}{}:
 			<-held
 			held = s.spare
-			<-ended
-		case <-ended:
+			<-inFlight.Done()
+		case <-inFlight.Done():
 		}
 		<-held
 	})
 	return func() {
-		if close(ended); overdue.Stop() {
+		if l == resourceLane {
+			s.slowest.Store(max(int64(time.Since(began)), s.slowest.Load()/16*15))
+		}
+		if s.backlog[l].Add(-bodySize); bodySize > largeBody && time.Since(began) < time.Second {
+			s.backlog[l].Add(-bodySize)
+			time.AfterFunc(time.Second, func() { s.backlog[l].Add(bodySize) })
+		}
+		if end(); overdue.Stop() {
 			<-s.lanes[l]
 		}
 	}
@@ -117,7 +150,7 @@ func (c *Client) admit(ctx context.Context, q *request) bool {
 	if ctx.Value(underLeaseKey{}) != nil {
 		q.lane = outcomeLane
 	}
-	q.free = c.slots.take(ctx, q.lane)
+	q.free = c.slots.take(ctx, q.lane, int64(len(q.body)))
 	q.sentAt = time.Now()
 	return q.free != nil
 }
@@ -127,7 +160,7 @@ func (c *Client) admitWaiter(ctx context.Context, q *request) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, pollAfter)
 	defer cancel()
-	q.free = c.slots.take(ctx, waitLane)
+	q.free = c.slots.take(ctx, waitLane, 0)
 	q.wait = max(0, q.wait-time.Since(began)+waitSlack).Truncate(time.Second)
 	if q.free == nil {
 		q.wait = 0

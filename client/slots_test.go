@@ -137,6 +137,48 @@ func TestQueuedWorkIsSentOnlyWithTimeForItsResponse(t *testing.T) {
 	})
 }
 
+// 50 calls of 30 ms need 1.5 s, and have 2 s.
+func TestOnlyCallsOnResourcesAreSentLateIfResponsesAreFast(t *testing.T) {
+	const took = 30 * time.Millisecond
+	withOneSlot(t, map[string]time.Duration{"/resources/a": took, "/v1/keys/a/claim": took}, func(t *testing.T, n *narrow) {
+		ctx, cancel := context.WithTimeout(n.ctx, 2*time.Second)
+		defer cancel()
+		for range 50 {
+			n.begin(func() { _, _ = n.c.GetResource(ctx, "a") })
+			n.begin(func() { _, _ = n.c.Claim(ctx, "a", client.ClaimOptions{}) })
+		}
+		n.running.Wait()
+		sent := map[string]int{}
+		for _, request := range n.seen {
+			sent[request]++
+		}
+		if sent["a"] != 50 || sent["claim"] > 34 {
+			t.Errorf("%d gets and %d claims were sent, want all gets, and the claims of the first second", sent["a"], sent["claim"])
+		}
+	})
+}
+
+// Four bodies of 600 kB are a backlog, unless earlier ones were fast.
+func TestLargeBodiesKeepTheirSlotsOnlyOnASlowLine(t *testing.T) {
+	for took, want := range map[time.Duration]int{3 * time.Second: 4, 800 * time.Millisecond: 9} {
+		withOneSlot(t, map[string]time.Duration{"/v1/keys/a/complete": took}, func(t *testing.T, n *narrow) {
+			n.c.SetSlots(1, 20)
+			response := &client.Response{Status: http.StatusOK, Body: make([]byte, 450_000)} // base64 adds a third
+			for round := range 2 {
+				for range 9 {
+					n.begin(func() { _, _ = n.c.Complete(n.ctx, "a", 1, response) })
+				}
+				time.Sleep(700 * time.Millisecond)
+				n.saw(slices.Repeat([]string{"complete"}, 9*round+4)...)
+				time.Sleep(700 * time.Millisecond)
+				n.saw(slices.Repeat([]string{"complete"}, 9*round+want)...)
+				n.running.Wait()
+				time.Sleep(2 * time.Second) // the second round begins like the first
+			}
+		})
+	}
+}
+
 // Responses take 200 ms, so 2 slots for claims and half of 4 spare ones serve 20 jobs a second.
 func TestTwiceTheLoadKeepsTheRateAndBlocksNoKey(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {

@@ -67,3 +67,24 @@ for (const kind of ["renewal", "outcome"]) assert.equal(await secondCall({ mostI
   await turn(10, 10);
   assert.deepEqual(sent.slice(3), ["outcome"], "an outcome gets room before a claim");
 }
+
+// 50 calls of 30 ms need 1.5 s, and have 2 s. Claims are sent only in the first second.
+for (const [kind, want] of [["resource", 50], ["claim", 34]]) {
+  const [slots, sent] = [newSlots(1), []];
+  for (let n = 0; n < 50; n++) void slots.take(kind, 2_000).then((slot) => slot && sent.push(setTimeout(slot.free, 30)));
+  await setImmediate();
+  for (let n = 0; n < 200; n++) await turn(10, 10);
+  assert.equal(sent.length, want, kind);
+}
+
+// Four bodies of 600 kB are a backlog, unless a fast one has just ended.
+for (const [took, pause, want] of [[3_000, 0, 4], [200, 0, 5], [200, 1_000, 4]]) {
+  const [slots, sent] = [newSlots(20), []];
+  const earlier = await slots.take("outcome", 30_000, 600_000);
+  await turn(took, took);
+  earlier.free();
+  await turn(pause, pause);
+  for (let n = 0; n < 9; n++) void slots.take("outcome", 900, 600_000).then((slot) => slot && sent.push(slot));
+  for (let n = 0; n < 100; n++) await turn(10, 10);
+  assert.equal(sent.length, want, `${pause} ms after a call of ${took} ms`);
+}

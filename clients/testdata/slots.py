@@ -47,6 +47,11 @@ class Queue(unittest.TestCase):
         self.slots.queue(ticket := Ticket(kind, timeout), lambda: self.turns.put(self.time.now))
         return ticket
 
+    def send(self, ticket, took, body_size=0):
+        self.slots.note_sent(ticket, body_size)
+        self.time.now += took
+        self.slots.free(ticket)
+
     def check_second_call(self, kind, timeout, *, sent, after):
         self.take(kind)
         second = self.queue(kind, timeout)
@@ -71,6 +76,28 @@ class Queue(unittest.TestCase):
             with self.subTest(kind):
                 self.begin(1)
                 self.check_second_call(kind, timeout, sent=False, after=after)
+
+    def test_only_calls_on_resources_are_sent_late_if_responses_are_fast(self):
+        """50 calls of 30 ms need 1.5 s, and have 2 s."""
+        for kind, want in ("resource", 50), ("claim", 34):
+            with self.subTest(kind):
+                self.begin(1)
+                tickets = [self.take(kind)] + [self.queue(kind, 2) for _ in range(49)]
+                for ticket in tickets:
+                    self.send(ticket, took=0.03)
+                self.tearDown()
+                self.assertEqual([ticket.started for ticket in tickets if ticket.admitted], [0] * want)
+
+    def test_large_bodies_keep_their_slots_unless_a_fast_one_has_just_ended(self):
+        for took, pause, sent in (3, 0, False), (0.2, 0, True), (0.2, 1.1, False):
+            with self.subTest(took=took, pause=pause):
+                self.begin(20)
+                self.send(self.take("outcome"), took, 600_000)
+                self.time.now += pause
+                self.slots.note_sent(self.take("outcome"), 2_400_000)
+                second = self.queue("outcome")
+                self.tearDown()
+                self.assertEqual(second.admitted, sent)
 
     def test_async_call_gets_time_for_its_response(self):
         self.begin(1)

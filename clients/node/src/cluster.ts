@@ -218,7 +218,7 @@ export class Cluster {
     const started = performance.now();
     const waitSlot = wait > 0 ? await this.#slots.take("wait", Math.min(wait, pollAfter)) : undefined;
     const end = performance.now() + within;
-    const slot = waitSlot ?? (await this.#slots.take(kind, within));
+    const slot = waitSlot ?? (await this.#slots.take(kind, within, Buffer.byteLength(text ?? "")));
     if (!slot) throw notSent(this.#lastFailure);
     try {
       return await this.#tryNodes({ method, path, body: text, sentAt: slot.takenAt, hangs: 0 }, end, waitSlot ? started + wait - slot.takenAt : 0, lease);

@@ -17,10 +17,11 @@ const overdueAfter = 50;
 /** How often a client with a queue looks for overdue calls, and for how much a late look counts. */
 const [lookEvery, longestLook] = [10, 40];
 /**
- * Under a steady overload, each call's turn would come just before its timeout, and all would fail. So new
- * work leaves the queue while it has this long for a response, or half its timeout: after 29 s of 30 s, or 0.5 s of 1 s.
+ * A full line looks like distance, but more uploads would all time out: 512 of 40 kB take 16 s at 10 Mbit/s.
+ * So overdue calls keep their slots while their lane has a backlog of `maxBacklog`, which takes 1.7 s.
  */
-const responseTime = 1_000;
+const [largeBody, maxBacklog] = [4 << 10, 2 << 20];
+const longestMargin = 1_000;
 const longestTimer = 2 ** 31 - 1;
 
 /** A "wait" is a claim that waits at a node for another call. */
@@ -29,6 +30,16 @@ export type Kind = "resource" | "claim" | "wait" | "renewal" | "outcome";
 export interface Slot {
   takenAt: number;
   free(): void;
+}
+
+/**
+ * Returns how much of its timeout a queued call must have left to be sent. Under a steady overload, each
+ * call's turn would otherwise come just before its timeout, and all would fail. Of 2 s, a get needs 0.32 s
+ * if responses take 30 ms. A claim always needs 1 s of them, since a late one can block its key.
+ */
+function margin(kind: Kind, timeout: number, slowest: number): number {
+  if (kind === "resource") return Math.min(longestMargin, timeout / 2, timeout / 10 + 4 * slowest);
+  return kind === "claim" ? Math.min(longestMargin, timeout / 2) : 0;
 }
 
 /**
@@ -55,12 +66,28 @@ class WaitClock {
 
 class Lane {
   inFlight = 0;
+  /**
+   * The bytes of the bodies in flight. A large one that took less than a second shows that the line has
+   * room, and is subtracted for the next second: after 50 MB of those, 52 MB may be in flight.
+   */
+  backlog = 0;
+  /** The longest duration of a recent call. Each call takes a 16th off it. */
+  slowest = longestMargin;
   /** The calls in flight that are not overdue, oldest first, and when each began by the `WaitClock`. */
   readonly recent = new Map<Slot, number>();
   /** Each function tells a call that its turn has come. */
   readonly queue = new Set<() => void>();
   /** Yields the head of the queue. A new iterator would pass all deleted entries again. */
   readonly heads = this.queue.values();
+
+  noteEnded(bodySize: number, took: number): void {
+    this.slowest = Math.max(took, (this.slowest * 15) / 16);
+    this.backlog -= bodySize;
+    if (bodySize > largeBody && took < 1_000) {
+      this.backlog -= bodySize;
+      setTimeout(() => (this.backlog += bodySize), 1_000).unref();
+    }
+  }
 }
 
 /** The lanes of a client. */
@@ -72,20 +99,25 @@ export class Slots {
   #looking = false;
 
   /** Returns a slot, or nothing if the call's turn does not come in time. */
-  async take(kind: Kind, timeout: number): Promise<Slot | undefined> {
+  async take(kind: Kind, timeout: number, bodySize = 0): Promise<Slot | undefined> {
     const lane = this.#lanes[kind];
     if (!this.#looking) this.#clock.advance(Infinity);
-    if (lane.queue.size === 0 && this.#hasRoom(lane)) return this.#occupy(lane);
-    const patience = kind === "resource" || kind === "claim" ? timeout - Math.min(responseTime, timeout / 2) : timeout;
-    const sendBy = performance.now() + patience;
+    if (lane.queue.size === 0 && this.#hasRoom(lane)) return this.#occupy(lane, bodySize);
+    const end = performance.now() + timeout;
+    const patience = () => end - margin(kind, timeout, lane.slowest) - performance.now();
     return new Promise((resolve) => {
       const leave = (slot?: Slot) => {
         clearTimeout(timer);
         lane.queue.delete(turn);
         resolve(slot);
       };
-      const turn = () => leave(performance.now() < sendBy ? this.#occupy(lane) : undefined); // in a busy process, the timer is late
-      const timer = setTimeout(leave, Math.min(Math.max(0, Math.ceil(patience)), longestTimer));
+      const turn = () => leave(patience() > 0 ? this.#occupy(lane, bodySize) : undefined); // in a busy process, the timer is late
+      const wait = (): NodeJS.Timeout => {
+        const before = margin(kind, timeout, lane.slowest);
+        const expire = () => (margin(kind, timeout, lane.slowest) < before ? (timer = wait()) : leave()); // responses may have become faster
+        return setTimeout(expire, Math.min(Math.max(0, Math.ceil(patience())), longestTimer));
+      };
+      let timer = wait();
       lane.queue.add(turn);
       this.#lookLater();
     });
@@ -97,18 +129,20 @@ export class Slots {
       if (this.#clock.now - began < overdueAfter) break;
       lane.recent.delete(slot);
     }
-    return lane.recent.size < limits.slotsPerLane && this.#inFlight < limits.mostInFlight;
+    return lane.recent.size < limits.slotsPerLane && this.#inFlight < limits.mostInFlight && lane.backlog < maxBacklog;
   }
 
-  #occupy(lane: Lane): Slot {
+  #occupy(lane: Lane, bodySize: number): Slot {
     const free = () => {
       lane.recent.delete(slot);
+      lane.noteEnded(bodySize, performance.now() - slot.takenAt);
       lane.inFlight--;
       this.#inFlight--;
       this.#admit();
     };
     const slot = { takenAt: performance.now(), free };
     lane.recent.set(slot, this.#clock.now);
+    lane.backlog += bodySize;
     lane.inFlight++;
     this.#inFlight++;
     return slot;

@@ -260,6 +260,7 @@ class Cluster:
                 if not ticket.admitted and not slots.take(ticket):
                     raise not_sent(self._last_failure)
                 end, wait = ticket.started + within, 0
+            slots.note_sent(ticket, len(body or b""))
             return self._try_nodes(_Call(method, path, body, time.monotonic()), end, wait, lease)
         finally:
             slots.free(ticket)

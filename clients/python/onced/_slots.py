@@ -27,9 +27,10 @@ _MOST_IN_FLIGHT = 512
 _OVERDUE_AFTER = 0.05
 # How often a client with a queue looks for calls that are overdue or have timed out, and for how much a late look counts.
 _LOOK_EVERY, _LONGEST_LOOK = 0.01, 0.016
-# Under a steady overload, each call's turn would come just before its timeout, and all would fail. So new work
-# leaves the queue while it has this long for a response, or half its timeout: after 29 s of 30 s, or 0.5 s of 1 s.
-_RESPONSE_TIME = 1.0
+# A full line looks like distance, but more uploads would all time out: 512 of 40 kB take 16 s at 10 Mbit/s.
+# So overdue calls keep their slots while their lane has a backlog of _MAX_BACKLOG, which takes 1.7 s.
+_LARGE_BODY, _MAX_BACKLOG = 4 << 10, 2 << 20
+_LONGEST_MARGIN = 1.0
 
 # Renewals and outcomes get room first. Otherwise claims would keep all of it, and their outcomes would time out.
 # A "wait" is a claim that waits at a node for another call. "async" is for asyncio's calls on resources. Those
@@ -46,12 +47,18 @@ class Ticket:
     started: float = field(default_factory=lambda: time.monotonic())
     delayed: bool = False  # whether it has to wait for a slot, and not only for its event loop
     admitted: bool = False
+    sent_at: float | None = None  # set while its request is in flight
 
-    @property
-    def patience(self) -> float:
-        """How much of its timeout it may spend in the queue."""
-        is_new_work = self.kind in ("claim", "resource", "async")
-        return self.timeout - min(_RESPONSE_TIME, self.timeout / 2) if is_new_work else self.timeout
+    def patience(self, slowest: float) -> float:
+        """How much of its timeout it may spend in the queue, if responses take up to `slowest`.
+
+        Under a steady overload, each call's turn would come just before its timeout, and all would fail. So new work keeps a
+        margin. Of 2 s, a get needs 0.32 s if responses take 30 ms. A claim always needs 1 s of them, since a late one can block its key.
+        """
+        margin = min(_LONGEST_MARGIN, self.timeout / 2)
+        if self.kind == "resource":
+            return self.timeout - min(margin, self.timeout / 10 + 4 * slowest)
+        return self.timeout - margin if self.kind in ("claim", "async") else self.timeout
 
 
 class _WaitClock:
@@ -82,6 +89,23 @@ class _Lane:
     slots: int
     in_flight: dict[Ticket, float] = field(default_factory=dict)  # since when by the _WaitClock, oldest first
     queue: deque[Ticket] = field(default_factory=deque)
+    slowest: float = _LONGEST_MARGIN  # the longest duration of a recent call. Each call takes a 16th off it
+    uploads: dict[Ticket, int] = field(default_factory=dict)  # the sizes of the large bodies in flight
+    fast_uploads: deque[tuple[float, int]] = field(default_factory=lambda: deque(maxlen=_MOST_IN_FLIGHT))  # when each ended, and its size
+
+    def has_backlog(self) -> bool:
+        """A large body that took less than a second shows that the line has room, and is subtracted
+        for the next second: after 50 MB of those, 52 MB may be in flight.
+        """
+        excess, now = sum(self.uploads.copy().values()) - _MAX_BACKLOG, time.monotonic()
+        return excess >= 0 and excess >= sum(size for ended, size in self.fast_uploads.copy() if 0 <= now - ended < 1)
+
+    def note_ended(self, ticket: Ticket) -> None:
+        size, sent_at, now = self.uploads.pop(ticket, 0), ticket.sent_at, time.monotonic()
+        if sent_at is not None:
+            ticket.sent_at, self.slowest = None, max(now - sent_at, self.slowest * 15 / 16)
+            if size and now - sent_at < 1:
+                self.fast_uploads.append((now, size))
 
 
 class Slots:
@@ -102,6 +126,12 @@ class Slots:
         """Call this when a node responds, unless it was asked to wait, or sends a 5xx."""
         self._served_at = time.monotonic()
 
+    def note_sent(self, ticket: Ticket, body_size: int) -> None:
+        """Call this before a call's first try. An async call has no body yet when it gets its slot."""
+        ticket.sent_at = time.monotonic()
+        if body_size > _LARGE_BODY:
+            self._lanes[ticket.kind].uploads[ticket] = body_size
+
     def take(self, ticket: Ticket) -> bool:
         """Wait for a slot. Return False if the ticket's turn does not come in time."""
         lane = self._lanes[ticket.kind]
@@ -113,7 +143,7 @@ class Slots:
             turn = threading.Lock()
             turn.acquire()
             self.queue(ticket, turn.release)
-            if not turn.acquire(timeout=min(max(0, ticket.patience), threading.TIMEOUT_MAX)) and not self._leave_queue(ticket):
+            if not turn.acquire(timeout=min(max(0, ticket.patience(slowest=0)), threading.TIMEOUT_MAX)) and not self._leave_queue(ticket):
                 turn.acquire()  # another thread is just deciding
             return ticket.admitted
         except BaseException:  # gevent can interrupt any greenlet
@@ -142,6 +172,7 @@ class Slots:
         """Give up a slot, or a place in the queue. To do so twice changes nothing."""
         self._leave_queue(ticket)
         lane = self._lanes[ticket.kind]
+        lane.note_ended(ticket)
         if lane.in_flight.pop(ticket, None) is not None and pass_on:
             if len(lane.in_flight) >= lane.slots:  # the room is not the lane's own
                 self._advance(self._lanes["renewal"])
@@ -169,13 +200,14 @@ class Slots:
         if len(began) < slots:
             return True
         overdue = self._clock.now() - began[-slots] >= _OVERDUE_AFTER
-        return overdue and ahead + sum(len(each.in_flight) for each in self._lanes.values()) < _MOST_IN_FLIGHT
+        return overdue and ahead + sum(len(each.in_flight) for each in self._lanes.values()) < _MOST_IN_FLIGHT and not lane.has_backlog()
 
     def _is_in_time(self, ticket: Ticket, now: float) -> bool:
         if ticket.kind == "async" and ticket.started < self._served_at <= now:  # freezegun leaves a time in the future
             ticket.started = self._served_at
         # An async call stays for its whole timeout, as the next response would restart that.
-        return not ticket.delayed or now - ticket.started < (ticket.timeout if ticket.kind == "async" else ticket.patience)
+        patience = ticket.timeout if ticket.kind == "async" else ticket.patience(self._lanes[ticket.kind].slowest)
+        return not ticket.delayed or now - ticket.started < patience
 
     def _advance(self, lane: _Lane) -> bool:
         """End the calls at the head of the queue that have timed out. Return whether the next one was admitted."""
@@ -196,16 +228,16 @@ class Slots:
 
     def _admit(self, ticket: Ticket, now: float) -> bool:
         """Give a queued call its slot. Return False if it has just left."""
-        in_flight, notified = self._lanes[ticket.kind].in_flight, False
+        lane, notified = self._lanes[ticket.kind], False
         try:
-            in_flight[ticket] = self._clock.now()  # first, so that `free` finds the ticket here or in _waiting
+            lane.in_flight[ticket] = self._clock.now()  # first, so that `free` finds the ticket here or in _waiting
             if notify := self._waiting.pop(ticket, None):
-                ticket.admitted, ticket.started = True, max(ticket.started, now - ticket.patience)  # with time for its response
+                ticket.admitted, ticket.started = True, max(ticket.started, now - ticket.patience(lane.slowest))  # with time for its response
                 notify()
                 notified = True
         finally:  # also after a KeyboardInterrupt in the event loop's thread
             if not notified:
-                in_flight.pop(ticket, None)
+                lane.in_flight.pop(ticket, None)
         return notified
 
     def _start_looking(self) -> None:
