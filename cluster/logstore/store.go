@@ -65,8 +65,8 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// maxRecent bounds the bytes of the entries in Store.recent. It is more than MaxEntry.
-const maxRecent = 64 << 20
+// maxRecent bounds the bytes of the entries in Store.recent. The newest stays even if it is larger.
+const maxRecent = 32 << 20
 
 // Store is raft's log, a raft.LogStore. StoreLogs gives each entry a digest, and GetLog checks it. After
 // a corrupt entry or a failed write, the log has failed: nothing more is written, and the node must stop.
