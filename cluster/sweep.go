@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 )
 
@@ -11,9 +12,8 @@ const (
 	// sweepLimit is how many records one EXPIRE entry may touch while few keys arrive. Each costs every
 	// node a read and two writes, and all later entries in the log wait for them.
 	sweepLimit = 250
-	// maxSweepLimit and maxSweepTime bound an entry while many keys arrive (sweepTarget).
+	// maxSweepLimit replaces it while many keys arrive. It keeps up with 1,024 callers that never pause.
 	maxSweepLimit = 2048
-	maxSweepTime  = 500 * time.Millisecond
 	// minSweepShare is the least share of the time that is spent sweeping, while there is a backlog.
 	minSweepShare = 0.25
 	// urgentBacklog is how long the oldest record must have been due for sweeping to take all the time.
@@ -39,7 +39,8 @@ const (
 //	up to 15 s   100                           3 ms    250
 //	any time     400                           none    800
 func (d *duties) keepSweeping(ctx context.Context) {
-	var target uint32
+	// An EXPIRE queues like one caller, so beside 1,000 callers it gets one turn for every 1,000 new keys.
+	var target uint32 // twice the keys that arrived during the last entry
 	for pause := checkInterval; sleep(ctx, pause); {
 		now, ok := d.clock.stamp()
 		dueSince, due, err := d.state.Due(now)
@@ -50,24 +51,31 @@ func (d *duties) keepSweeping(ctx context.Context) {
 			continue
 		}
 		startedAt, fence := time.Now(), d.state.Meta().Fence
-		if r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_EXPIRE, Limit: max(sweepLimit, target)}); err == nil {
+		limit, err := state.Read(d.state, func(m *fsm.Machine) (uint32, error) { return affordableLimit(m, now, target) })
+		if err != nil {
+			continue
+		}
+		if r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_EXPIRE, Limit: limit}); err == nil {
 			d.met.expired.Add(float64(r.outcome.Count))
-			took, arrived := time.Since(startedAt), d.state.Meta().Fence-fence // each new key takes one fencing token
-			target = sweepTarget(r.outcome.Count, arrived, took)
-			pause = sweepPause(r.outcome.Count, target, took, time.Duration(now-dueSince)*time.Millisecond)
+			target = uint32(min(2*(d.state.Meta().Fence-fence), maxSweepLimit)) // each new key takes one fencing token
+			pause = sweepPause(r.outcome.Count, target, time.Since(startedAt), time.Duration(now-dueSince)*time.Millisecond)
 		}
 	}
 }
 
-// sweepTarget returns how many records to remove in the time of one entry: twice the keys that arrived during
-// the last one, which touched count records. An EXPIRE queues like one caller, so beside 1,000 callers it
-// gets one turn for every 1,000 new keys.
+// affordableLimit returns the limit of the next entry: up to target, and at least sweepLimit.
 //
-// Large records take long to read, and a long entry delays the renewal of leases. So if 250 records took
-// 400 ms, the target is at most the 312 that fit into maxSweepTime.
-func sweepTarget(count uint32, arrived uint64, took time.Duration) uint32 {
-	fit := uint64(time.Duration(count) * maxSweepTime / max(took, 1))
-	return uint32(min(2*arrived, fit, maxSweepLimit))
+// Large records, and their neighbours on disk, are slow to read. An entry with 2,048 of 300 kB takes seconds, in
+// which leases expire and the leader counts as hung. So the leader first reads every 16th record, for up to
+// 20 ms, and the entry ends where that sample ends. Its reads then take about 16 * 20 ms.
+func affordableLimit(m *fsm.Machine, now int64, target uint32) (uint32, error) {
+	if target <= sweepLimit {
+		return sweepLimit, nil
+	}
+	const nth, sampleTime = 16, 20 * time.Millisecond
+	startedAt := time.Now()
+	count, err := m.SampleDue(now, nth, func(count uint32) bool { return count < target && time.Since(startedAt) < sampleTime })
+	return max(count, sweepLimit), err
 }
 
 // sweepPause returns how long to pause after an entry that touched count records (see keepSweeping).

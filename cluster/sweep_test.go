@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -38,26 +39,65 @@ func TestASweepGoesOnSoonAfterAnEntryThatTookLong(t *testing.T) {
 	}
 }
 
-func TestASweepFollowsTheArrivalsWithinItsBounds(t *testing.T) {
-	const ms = time.Millisecond
-	for name, test := range map[string]struct {
-		count, target uint32
-		arrived       uint64
-		took, pause   time.Duration
-	}{
-		"few keys arrive":            {count: 250, arrived: 31, took: 12 * ms, target: 62, pause: 36 * ms},
-		"first the pause shrinks":    {count: 250, arrived: 100, took: 12 * ms, target: 200, pause: 3 * ms},
-		"then the entries grow":      {count: 250, arrived: 400, took: 12 * ms, target: 800},
-		"up to a bound":              {count: 2000, arrived: 9000, took: 100 * ms, target: maxSweepLimit},
-		"large records":              {count: 250, arrived: 1000, took: 400 * ms, target: 312},
-		"large records follow small": {count: 2000, arrived: 1000, took: 2000 * ms, target: 500},
-		"a coarse clock":             {count: 250, arrived: 400, target: 800},
-	} {
-		target := sweepTarget(test.count, test.arrived, test.took)
-		if pause := sweepPause(test.count, target, test.took, 0).Round(time.Microsecond); target != test.target || pause != test.pause {
-			t.Errorf("%s: target %d, pause %v; want %d, %v", name, target, pause, test.target, test.pause)
+func TestASweepPausesLessTheMoreKeysArrive(t *testing.T) {
+	const took = 12 * time.Millisecond
+	for target, want := range map[uint32]time.Duration{62: 3 * took, 125: took, 200: took / 4, sweepLimit: 0, maxSweepLimit: 0} {
+		if got := sweepPause(sweepLimit, target, took, 0); got.Round(time.Microsecond) != want {
+			t.Errorf("with %d to remove it pauses %v; want %v", target, got, want)
 		}
 	}
+}
+
+// slowReads is a store whose disk takes a while for each read.
+type slowReads struct {
+	store.Store
+	each time.Duration
+}
+
+func (s *slowReads) Get(key []byte) ([]byte, error) {
+	time.Sleep(s.each)
+	return s.Store.Get(key)
+}
+
+func TestAnEntryGrowsOnlyWhileItsRecordsAreQuickToRead(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		disk := &slowReads{Store: store.NewMem()}
+		m, err := fsm.Open(disk)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var commands [][]byte
+		add := func(c *fsm.Command) {
+			c.RequestId = fmt.Appendf(nil, "%016d", len(commands))
+			encoded, err := c.MarshalVT()
+			if err != nil {
+				t.Fatal(err)
+			}
+			commands = append(commands, encoded)
+		}
+		add(&fsm.Command{Kind: fsm.Kind_BIND, ClusterId: make([]byte, 16), Nodes: []*fsm.Node{{Id: "n1", RaftAddr: "n1:1", Incarnation: make([]byte, 16)}}})
+		for i := range 1000 {
+			add(claimOf(fmt.Sprint(i), "a", time.Second, fsm.OnLapse_BLOCK))
+		}
+		if _, err := m.Apply([]fsm.LogEntry{{Index: 1, Term: 1, Data: fsm.EncodeEntry(1000, commands)}}); err != nil {
+			t.Fatal(err)
+		}
+		for _, test := range []struct {
+			read         time.Duration
+			target, want uint32
+		}{
+			{20 * time.Microsecond, 10, sweepLimit},
+			{20 * time.Microsecond, 800, 800},
+			{20 * time.Microsecond, maxSweepLimit, 1000}, // all that are due
+			{time.Millisecond, maxSweepLimit, 19*16 + 1},
+			{5 * time.Millisecond, maxSweepLimit, sweepLimit},
+		} {
+			disk.each = test.read
+			if got, err := affordableLimit(m, 2000, test.target); got != test.want || err != nil {
+				t.Errorf("reads of %v, target %d: limit %d, error %v; want %d", test.read, test.target, got, err, test.want)
+			}
+		}
+	})
 }
 
 // Entries of sweepLimit could not keep up with these callers, even without a pause. The slow network

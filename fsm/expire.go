@@ -118,3 +118,17 @@ func (m *Machine) Due(now int64) (since int64, due bool, err error) {
 	}
 	return since, due, nil
 }
+
+// SampleDue counts the entries that are due at now, the earliest first, while more returns true. It reads the
+// record of every nth, so that the leader can time an EXPIRE before it proposes one. It changes nothing.
+func (m *Machine) SampleDue(now int64, nth uint32, more func(count uint32) bool) (count uint32, err error) {
+	for p, err := range m.store.Scan(*m.dueFrom.Load(), dueUntil(now)) {
+		if _, target, ok := splitDueKey(p.Key); err == nil && ok && count%nth == 0 {
+			_, err = m.store.Get(target)
+		}
+		if count++; err != nil || !more(count) {
+			return count, err
+		}
+	}
+	return count, nil
+}
