@@ -5,8 +5,6 @@ import (
 	"context"
 	"sync/atomic"
 	"time"
-
-	"github.com/onced/onced/internal/engine"
 )
 
 // This file limits the calls that a client has in flight, so that a burst does not use up the
@@ -109,20 +107,24 @@ func (s *slots) take(ctx context.Context, l lane, bodySize int64) (free func()) 
 		return func() { <-s.lanes[l] }
 	}
 	s.backlog[l].Add(bodySize)
-	began := time.Now()
-	inFlight, end := context.WithCancel(context.Background())
+	began, ended := time.Now(), make(chan struct{})
 	overdue := time.AfterFunc(overdueAfter, func() {
 		held := s.lanes[l]
 		// The lane's free slots count too, since calls like this one may take them at any time.
-		for bodySize > largeBody && s.backlog[l].Load()+int64(cap(held)-len(held))*bodySize >= maxBacklog && inFlight.Err() == nil {
-			engine.Sleep(inFlight, overdueAfter)
+		for bodySize > largeBody && s.backlog[l].Load()+int64(cap(held)-len(held))*bodySize >= maxBacklog {
+			select {
+			case <-time.After(overdueAfter):
+			case <-ended:
+				<-held
+				return
+			}
 		}
 		select {
 		case s.spare <- struct{}{}:
 			<-held
 			held = s.spare
-			<-inFlight.Done()
-		case <-inFlight.Done():
+			<-ended
+		case <-ended:
 		}
 		<-held
 	})
@@ -134,7 +136,7 @@ func (s *slots) take(ctx context.Context, l lane, bodySize int64) (free func()) 
 			s.backlog[l].Add(-bodySize)
 			time.AfterFunc(time.Second, func() { s.backlog[l].Add(bodySize) })
 		}
-		if end(); overdue.Stop() {
+		if close(ended); overdue.Stop() {
 			<-s.lanes[l]
 		}
 	}

@@ -66,11 +66,9 @@ class WaitClock {
 
 class Lane {
   inFlight = 0;
-  /**
-   * The bytes of the bodies in flight. A large one that took less than a second shows that the line has
-   * room, and is subtracted for the next second: after 50 MB of those, 52 MB may be in flight.
-   */
-  backlog = 0;
+  bytesInFlight = 0;
+  /** The latest large bodies that took less than a second. */
+  readonly #fastUploads: { endedAt: number; size: number }[] = [];
   /** The longest duration of a recent call. Each call takes a 16th off it. */
   slowest = longestMargin;
   /** The calls in flight that are not overdue, oldest first, and when each began by the `WaitClock`. */
@@ -82,11 +80,16 @@ class Lane {
 
   noteEnded(bodySize: number, took: number): void {
     this.slowest = Math.max(took, (this.slowest * 15) / 16);
-    this.backlog -= bodySize;
-    if (bodySize > largeBody && took < 1_000) {
-      this.backlog -= bodySize;
-      setTimeout(() => (this.backlog += bodySize), 1_000).unref();
-    }
+    this.bytesInFlight -= bodySize;
+    if (bodySize > largeBody && took < 1_000) this.#fastUploads.push({ endedAt: performance.now(), size: bodySize });
+    if (this.#fastUploads.length > limits.mostInFlight) this.#fastUploads.shift();
+  }
+
+  /** A fast upload shows that the line has room, and is subtracted for the next second: after 50 MB of those, 52 MB may be in flight. */
+  hasBacklog(): boolean {
+    if (this.bytesInFlight < maxBacklog) return false;
+    const since = performance.now() - 1_000;
+    return this.#fastUploads.reduce((bytes, { endedAt, size }) => (endedAt > since ? bytes - size : bytes), this.bytesInFlight) >= maxBacklog;
   }
 }
 
@@ -129,7 +132,7 @@ export class Slots {
       if (this.#clock.now - began < overdueAfter) break;
       lane.recent.delete(slot);
     }
-    return lane.recent.size < limits.slotsPerLane && this.#inFlight < limits.mostInFlight && lane.backlog < maxBacklog;
+    return lane.recent.size < limits.slotsPerLane && this.#inFlight < limits.mostInFlight && !lane.hasBacklog();
   }
 
   #occupy(lane: Lane, bodySize: number): Slot {
@@ -142,7 +145,7 @@ export class Slots {
     };
     const slot = { takenAt: performance.now(), free };
     lane.recent.set(slot, this.#clock.now);
-    lane.backlog += bodySize;
+    lane.bytesInFlight += bodySize;
     lane.inFlight++;
     this.#inFlight++;
     return slot;
