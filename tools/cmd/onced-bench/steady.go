@@ -148,7 +148,7 @@ func (l *localCommand) createUntil(ctx context.Context, to streams, ttl time.Dur
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(to.progress, "TTL %v, %d connections: %.0f keys created and %.0f removed per second\n", ttl, connections, p.PerSecond, p.RemovedPerSecond)
+			fmt.Fprintf(to.progress, "TTL %v, %d connections: %.0f keys created and %.0f removed per second, up to %.1f s late\n", ttl, connections, p.PerSecond, p.RemovedPerSecond, p.Lag)
 			all = append(all, p)
 		}
 		return nil
