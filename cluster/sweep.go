@@ -12,7 +12,7 @@ const (
 	// sweepLimit is how many records one EXPIRE entry may touch while few keys arrive. Each costs every
 	// node a read and two writes, and all later entries in the log wait for them.
 	sweepLimit = 250
-	// maxSweepLimit replaces it while many keys arrive. It keeps up with 1,024 callers that never pause.
+	// maxSweepLimit replaces it while many keys arrive. Half of it only breaks even with 1,024 callers.
 	maxSweepLimit = 2048
 	// minSweepShare is the least share of the time that is spent sweeping, while there is a backlog.
 	minSweepShare = 0.25
