@@ -30,6 +30,7 @@ const (
 type compareCommand struct {
 	clusterOptions
 	Systems       []string      `default:"onced,onced-http,etcd,nats,postgres,redis" help:"Systems, of onced, etcd, nats, postgres and redis, each through its own Go library; and onced-http, which is onced through a minimal HTTP client."`
+	Work          []string      `default:"new,replay" enum:"new,replay" help:"Kinds of work: new (create under a new key), replay (repeat a create)."`
 	Connections   []int         `default:"1,16,64,256" help:"Callers, each with one operation at a time; one cell for each number."`
 	Shared        int           `default:"1" help:"For etcd and NATS: all operations share N connections to each node. With 0, concurrent operations each have their own." placeholder:"N"`
 	Rounds        int           `default:"3" help:"Rounds; each visits every system, in an order that turns. 0: only failover is measured."`
@@ -50,7 +51,7 @@ type compareCommand struct {
 // load returns the options of the cells.
 func (c *compareCommand) load() loadOptions {
 	load := loadOptions{
-		Work: []string{workNew, workReplay}, Connections: c.Connections, Duration: c.Duration, Warmup: c.Warmup,
+		Work: c.Work, Connections: c.Connections, Duration: c.Duration, Warmup: c.Warmup,
 		Timeout: c.Timeout, ValueBytes: c.ValueBytes, Keys: c.Keys,
 	}
 	if c.Expiry != 0 { // the keys for replays would expire too
@@ -70,6 +71,9 @@ func (c *compareCommand) check() error {
 	b.within("--shared", int64(c.Shared), 0, maxShared)
 	if c.Expiry != 0 {
 		c.checkTTL(&b, c.Expiry)
+		if !slices.Contains(c.Work, workNew) {
+			b.refuse("--expiry measures only creates: pass --work new")
+		}
 		if c.Expiry < 2*time.Second || c.Expiry%time.Second != 0 {
 			b.refuse("--expiry %v is no TTL that etcd has: use whole seconds, and at least 2s", c.Expiry)
 		}

@@ -78,7 +78,7 @@ func TestCompareNamesWhatIsLeftOut(t *testing.T) {
 func TestCompareRefusesBadFlags(t *testing.T) {
 	for _, args := range [][]string{
 		{"--systems", "oracle"}, {"--systems", "onced,onced"}, {"--rounds", "-1"}, {"--kills", "-1"}, {"--rounds", "0", "--kills", "0"}, {"--shared", "-1"}, {"--shared", "65"}, {"--shared", "2", "--systems", "onced,redis"}, {"--connections", "0"}, {"--duration", "1ms"},
-		{"--expiry", "1s"}, {"--expiry", "2500ms"}, {"--expiry", "2s", "--serve-arg=--ttl=1h"},
+		{"--work", "claim"}, {"--expiry", "2s", "--work", "replay"}, {"--expiry", "1s"}, {"--expiry", "2500ms"}, {"--expiry", "2s", "--serve-arg=--ttl=1h"},
 	} {
 		if _, _, err := runBench(t.Context(), append([]string{"compare"}, args...)...); err == nil {
 			t.Errorf("%q were taken", args)
