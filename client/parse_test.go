@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -40,6 +41,34 @@ func FuzzRetryAfter(f *testing.F) {
 	f.Fuzz(func(t *testing.T, after string) {
 		if d := parseRetryAfter(after, time.Unix(0, 0)); d < 0 || d > maxRetryAfter {
 			t.Errorf("a Retry-After of %v", d)
+		}
+	})
+}
+
+// FuzzCreated: parseCreated returns what parseResource does, whatever surrounds the data that was sent.
+func FuzzCreated(f *testing.F) {
+	const id = "0198c5f2-7a41-7c6e-9b1d-3f5a8e20c4d7"
+	for _, data := range []string{`1`, `null`, `"\ud83d <\u2028>"`, "\"\xff\"", ` { "a" : [1.0, {}] } `, `{"id":"x","data":2}`} {
+		for _, before := range []string{
+			`{"id":"` + id + `","data":`, `{"id":"` + id + `","data": `, `{"id":"` + id + `","data":1`, id + `","data":`, `{"id":"` + id, ``,
+			`{"id":"","data":`, `{"id":"\u0030` + id[1:] + `","data":`, `{"id":""` + id + `"","data":`, `{"id":"` + id + `","id":"b","data":`,
+		} {
+			for _, after := range []string{`}`, ``, `0}`, `}}`, "}\n", `,"data":3}`} {
+				f.Add(before, data, after)
+			}
+		}
+	}
+	f.Fuzz(func(t *testing.T, before, data, after string) {
+		sent, err := rules.EncodeJSON(json.RawMessage(data))
+		if err != nil {
+			return
+		}
+		for _, body := range []string{before + string(sent) + after, before + data + after, before + after} {
+			got, err := parseCreated([]byte(body), sent)
+			want, wantErr := parseResource([]byte(body))
+			if !reflect.DeepEqual(got, want) || (err == nil) != (wantErr == nil) {
+				t.Errorf("%q is %q, %v: want %q, %v", body, got, err, want, wantErr)
+			}
 		}
 	})
 }

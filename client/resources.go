@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -83,7 +84,7 @@ func (c *Client) create(ctx context.Context, data any, o CreateOptions, hasKey b
 	defer c.creating.Add(-1)
 	q := &request{method: http.MethodPost, path: createPath, body: body, want: http.StatusCreated, avoid: o.AvoidNode}
 	err = c.call(ctx, q, func(a *answer) error {
-		resource, err := parseResource(a.body)
+		resource, err := parseCreated(a.body, value)
 		if err == nil {
 			result = &CreateResult{*resource, o.Key, a.header.Get(rules.ReplayedHeader) != "", a.node, a.body}
 		}
@@ -207,6 +208,19 @@ func (c *Client) callOnResource(ctx context.Context, id string, q *request, deco
 	}
 	q.path = "/resources/" + pathSegment(id)
 	return c.call(ctx, q, decode)
+}
+
+// parseCreated is parseResource for the response to a create. That usually has the data exactly as it
+// was sent, and comparing is cheaper than parsing. The resource then keeps sent, which must be JSON that
+// nothing else uses: rules.EncodeJSON copies even a json.RawMessage.
+func parseCreated(body, sent []byte) (*Resource, error) {
+	rest, hasID := bytes.CutPrefix(body, []byte(`{"id":"`))
+	id, rest, _ := bytes.Cut(rest, []byte(`","data":`))
+	rest, hasSent := bytes.CutPrefix(rest, sent)
+	if hasID && hasSent && string(rest) == "}" && uuid.Validate(string(id)) == nil {
+		return &Resource{string(id), sent}, nil
+	}
+	return parseResource(body)
 }
 
 func parseResource(body []byte) (*Resource, error) {

@@ -3,6 +3,7 @@ package client_test
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
@@ -82,6 +83,22 @@ func testResourcesOnThreeNodes(t *testing.T, p createPath) {
 		t.Errorf("only these nodes got calls: %v", served)
 	}
 	c.lists(ids)
+}
+
+func TestTheDataOfAResultIsTheOriginalAndSharesNoMemory(t *testing.T) {
+	onBothPaths(t, func(t *testing.T, p createPath) {
+		const original = `{"a":1,"b":2}`
+		c, key := p.dial(t, shared()), uuid.NewString()
+		for _, text := range []string{original, original, `{"b":2,"a":1}`, `{ "a": 1, "b": 2 }`} {
+			data := json.RawMessage(text)
+			result := c.created(data, client.CreateOptions{Key: key})
+			clear(data)
+			clear(result.Body)
+			if string(result.Data) != original {
+				t.Errorf("the data of %s is %q", text, result.Data)
+			}
+		}
+	})
 }
 
 func TestCreatesGoOnWhileTheLeaderIsPaused(t *testing.T) { onBothPaths(t, testPausedLeader) }
