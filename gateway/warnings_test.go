@@ -118,7 +118,7 @@ func TestLargeBodiesAreParsedFewAtATime(t *testing.T) {
 		go g.gateways[0].parsing.Do(1<<20, func() { <-parsed }) // another body takes the whole budget
 		synctest.Wait()
 		small, large := make(chan *reply, 1), make(chan *reply, 1)
-		go func() { large <- g.send(0, post("/charges", "large", strings.Repeat(" ", 1<<16))) }()
+		go func() { large <- g.send(0, post("/charges", "large", strings.Repeat(" ", 1<<18))) }()
 		time.Sleep(time.Second)
 		go func() { small <- g.send(0, post("/charges", "small", "{}")) }()
 		time.Sleep(time.Second)

@@ -10,26 +10,37 @@ import (
 // 75,000 fields takes some 25 MB while its fields are sorted.
 const parseCost = 32
 
+// mediumBody is the size up to which a body does not wait behind larger ones.
+const mediumBody = 128 << 10
+
 // ParseBudget limits the memory for parsing large bodies. With 128 MiB, four bodies of 1 MiB are parsed
-// at a time, and one of 4 MiB or more is parsed alone. The others wait in order. That can take seconds,
-// so a body of up to SmallBody bytes never waits.
+// at a time, and one of 4 MiB or more is parsed alone. The others wait in order. That can take seconds, so:
+//
+//	up to SmallBody    a body never waits
+//	up to mediumBody   if the budget is full, a body waits for a reserve of another 8 MiB, among its like
 type ParseBudget struct {
-	size int64
-	free *semaphore.Weighted
+	size          int64
+	free, reserve *semaphore.Weighted
 }
 
 // NewParseBudget returns a budget of size bytes.
 func NewParseBudget(size int64) *ParseBudget {
-	return &ParseBudget{size, semaphore.NewWeighted(size)}
+	return &ParseBudget{size, semaphore.NewWeighted(size), semaphore.NewWeighted(2 * parseCost * mediumBody)}
 }
 
 // Do calls parse once there is room to parse a body of bodySize bytes. The wait has no timeout, so parse
-// must only compute, and must not call Do.
+// must only compute, and must not call Do. Another budget must count whatever the caller holds meanwhile:
+// 600 callers that each wait with 1 MB hold 600 MB.
 func (b *ParseBudget) Do(bodySize int, parse func()) {
 	if bodySize > SmallBody {
-		cost := min(parseCost*int64(bodySize), b.size)
-		_ = b.free.Acquire(context.Background(), cost) // only a context can make it fail
-		defer b.free.Release(cost)
+		from, cost := b.free, min(parseCost*int64(bodySize), b.size)
+		if !from.TryAcquire(cost) { // it also fails while others wait
+			if bodySize <= mediumBody {
+				from = b.reserve
+			}
+			_ = from.Acquire(context.Background(), cost) // only a context can make it fail
+		}
+		defer from.Release(cost)
 	}
 	parse()
 }
