@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/go-json-experiment/json/jsontext"
 	"github.com/google/uuid"
 
 	"github.com/onced/onced/cluster"
@@ -30,8 +31,7 @@ func (s *server) deleteResource(x *exchange) error {
 		return err
 	}
 	if resource != nil && len(resource.Uniques) == 0 { // an earlier release may have stored it
-		s.parsing.Do(int(resource.Size), func() { c.Uniques, err = s.possibleUniques(x.namespace, resource) })
-		if err != nil {
+		if c.Uniques, err = s.possibleUniques(x.namespace, resource); err != nil {
 			return fmt.Errorf("find unique values of resource: %w", err)
 		}
 	}
@@ -106,15 +106,17 @@ func (s *server) possibleUniques(namespace string, resource *fsm.Resource) (all 
 	if err != nil || len(fields) == 0 {
 		return nil, err
 	}
-	data, err := dataOf(resource)
-	if err != nil {
-		return nil, err
-	}
-	for _, field := range fields {
-		for _, numbers := range []wire.Numbers{wire.Exact, wire.Rounded} {
-			uniques, _ := uniquesOf(data, []string{field}, numbers) // a value that has no hash was never stored
-			all = append(all, uniques...)
+	s.parsing.Do(int(resource.Size), func() { // loadResource has taken room for the resource
+		var data jsontext.Value
+		if data, err = dataOf(resource); err != nil {
+			return
 		}
-	}
-	return all, nil
+		for _, field := range fields {
+			for _, numbers := range []wire.Numbers{wire.Exact, wire.Rounded} {
+				uniques, _ := uniquesOf(data, []string{field}, numbers) // a value that has no hash was never stored
+				all = append(all, uniques...)
+			}
+		}
+	})
+	return all, err
 }

@@ -33,13 +33,10 @@ func (s *server) findResource(x *exchange) error {
 	if err := s.checkUnique(x.namespace, field); err != nil {
 		return err
 	}
-	found, err := load(s, x, (*fsm.Resource).GetSize, func() (*fsm.Resource, error) {
-		found, err := s.resourceWith(x.namespace, field, wire.AppendString(nil, text))
-		if err == nil && found == nil && jsonNumber.MatchString(text) {
-			return s.resourceWith(x.namespace, field, jsontext.Value(text))
-		}
-		return found, err
-	})
+	found, err := s.resourceWith(x, field, wire.AppendString(nil, text))
+	if err == nil && found == nil && jsonNumber.MatchString(text) {
+		found, err = s.resourceWith(x, field, jsontext.Value(text))
+	}
 	if err != nil {
 		return fmt.Errorf("find resource: %w", err)
 	}
@@ -70,7 +67,7 @@ func (s *server) checkUnique(namespace, field string) error {
 
 // resourceWith returns the resource that has value in a unique field, or nil. The index only names a
 // candidate: release 0.1.0 rounded numbers, so its entry for 1 may be a resource with 1.000000000000000001.
-func (s *server) resourceWith(namespace, field string, value jsontext.Value) (*fsm.Resource, error) {
+func (s *server) resourceWith(x *exchange, field string, value jsontext.Value) (*fsm.Resource, error) {
 	sought, err := uniqueOf(field, value, wire.Exact)
 	if err != nil {
 		return nil, err
@@ -80,23 +77,23 @@ func (s *server) resourceWith(namespace, field string, value jsontext.Value) (*f
 		entries = append(entries, rounded)
 	}
 	for _, entry := range entries {
-		candidate, err := s.cluster.IndexedResource(namespace, entry)
+		candidate, err := load(s, x, (*fsm.Resource).GetSize, func() (*fsm.Resource, error) { return s.cluster.IndexedResource(x.namespace, entry) })
 		if err != nil {
 			return nil, err
 		}
-		if candidate == nil {
-			continue
+		has := candidate.GetUniques()
+		if candidate != nil && len(has) == 0 { // a release that lists no values has stored it
+			s.parsing.Do(int(candidate.Size), func() {
+				var data jsontext.Value
+				if data, err = dataOf(candidate); err == nil {
+					has, err = uniquesOf(data, []string{field}, wire.Exact)
+				}
+			})
 		}
-		var has []*fsm.Unique
-		s.parsing.Do(int(candidate.Size), func() {
-			var data jsontext.Value
-			if data, err = dataOf(candidate); err == nil {
-				has, err = uniquesOf(data, []string{field}, wire.Exact)
-			}
-		})
-		if err != nil || len(has) == 1 && bytes.Equal(has[0].Value, sought.Value) {
+		if err != nil || slices.ContainsFunc(has, func(u *fsm.Unique) bool { return u.Field == field && bytes.Equal(u.Value, sought.Value) }) {
 			return candidate, err
 		}
+		x.releaseRoom() // before the next load waits for more
 	}
 	return nil, nil
 }
