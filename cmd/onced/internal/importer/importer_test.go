@@ -258,6 +258,11 @@ func TestWrappedRecordsGetAWarningUnlessTheFormatIsGiven(t *testing.T) {
 			{Documents, `[{"data":{"users":[{},{}]}}]`, whole},
 			{Export, `{"id":"response-1","data":[{},{}]}`, "--format export silences"},
 			{Export, `[{"id":"page-1","data":` + list(10, "{}") + `},{"id":"page-2","data":[]}]`, page},
+			{Export, `{"id":"3f2b8c1e-5d4a-4e6f-9a7b-0c1d2e3f4a5b","data":[{},{}]}`, whole}, // no id of onced's
+			{Export, `{"id":"019b7a3c-1f00-7000-8000-000000000001","data":{"name":"a"}}`, ""},
+			{Export, `[{"id":"019b7a3c-1f00-7000-8000-000000000002","data":{"items":` + list(12, "{}") + `}},{"id":"019b7a3c-1f00-7000-8000-000000000003","data":1}]`, ""},
+			{Export, `{"id":"019b7a3c-1f00-7000-8000-000000000004","data":` + list(12, "{}") + `,"namespace":"shop"}`, ""},
+			{Bodies, `{"idempotencyKey":"order-1","data":{"items":` + list(12, "{}") + `}}`, ""},
 			{Documents, `[{"id":1,"hits":{"hits":` + list(10, `{"a":[1]}`) + `}},{}]`, page},
 			{Documents, `[{"items":` + list(9, "{}") + `,"taxes":` + list(9, "{}") + `},{}]`, ""},
 			{Documents, `[{"numbers":` + list(20, "1") + `,"text":"` + list(20, "{}") + `"},{}]`, ""},

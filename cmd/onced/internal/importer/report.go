@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"time"
+
+	"github.com/google/uuid"
 )
 
 // Result is what became of a record.
@@ -113,6 +115,9 @@ func (r *report) summary() string {
 // warnOfWrapping warns if the first record may hold the records that the user means.
 func (r *report) warnOfWrapping() {
 	const remedy = "If that is intended, --format %s silences this warning. Otherwise delete what this run has stored. %s."
+	if id, err := uuid.Parse(r.first.outcome.OldID); err == nil && id.Version() == 7 || r.first.format == Bodies {
+		return // onced's own export, or requests to onced: each record is meant as one resource
+	}
 	if r.valid == 1 {
 		r.say("Warning: the whole input gave ONE record. "+remedy, r.first.format, unwrapAdvice)
 	} else if hasLongList(r.first.data) {
