@@ -42,7 +42,7 @@ func TestClients(t *testing.T) {
 		dir := t.TempDir()
 		// One pip at a time: under pyenv, each deletes files of the other.
 		steps = append(steps, func() error {
-			return errors.Join(installPython(dir), installFromSource(t.TempDir()), installWithoutLinks(t.TempDir()), installEditable(t.TempDir()))
+			return errors.Join(installPython(dir), installFromSource(t.TempDir()), installWithoutLinks(t.TempDir()), installCopiesAlone(t.TempDir()), installEditable(t.TempDir()))
 		})
 		python := language{name: "python", dir: dir, env: []string{"PYTHONPATH=" + dir}, command: []string{"python3", "worker.py"}}
 		languages = append(languages, python)
@@ -223,6 +223,24 @@ func installWithoutLinks(dir string) error {
 		return err
 	}
 	_, err := execute(dir, nil, "cmp", "client/ledger.sql", "installed/onced/ledger.sql")
+	return err
+}
+
+// installCopiesAlone installs copies of the directory in another project, whose own files must stay out of
+// the package. A copy that has only the link to the SQL, or its path, is installed without the SQL.
+func installCopiesAlone(dir string) error {
+	const vendor = `mkdir -p "$0/client" "$0/vendor" && echo "-- the project's own" >"$0/client/ledger.sql" &&
+		cp -RL python "$0/vendor/whole" && cp -RL python "$0/vendor/link" && cp -RL python "$0/vendor/path" &&
+		ln -sf ../nowhere "$0/vendor/link/onced/ledger.sql" && printf ../../../client/ledger.sql >"$0/vendor/path/onced/ledger.sql"`
+	if _, err := execute(".", nil, "sh", "-c", vendor, dir); err != nil {
+		return err
+	}
+	for _, name := range []string{"whole", "link", "path"} {
+		if err := pipInstall(dir+"/"+name, dir+"/vendor/"+name); err != nil {
+			return err
+		}
+	}
+	_, err := execute(".", nil, "sh", "-c", `cmp ../client/ledger.sql "$0/whole/onced/ledger.sql" && test ! -e "$0/link/onced/ledger.sql" && test ! -e "$0/path/onced/ledger.sql"`, dir)
 	return err
 }
 
