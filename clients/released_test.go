@@ -21,6 +21,7 @@ func testReleased(t *testing.T, c *cluster, languages []language) {
 	t.Run("0.7.0", func(t *testing.T) { shareResults(t, c, languages, released.V070) })
 	t.Run("0.8.0", func(t *testing.T) { shareResults(t, c, languages, released.V080) })
 	t.Run("0.9.0", func(t *testing.T) { shareResults(t, c, languages, released.V090) })
+	t.Run("0.10.0", func(t *testing.T) { shareResults(t, c, languages, released.V0100) })
 }
 
 func shareResults(t *testing.T, c *cluster, languages []language, release released.Release) {

@@ -25,15 +25,16 @@ type Release string
 // The releases that a cluster can be upgraded from. This is the only list of their commits: `scripts/test api`
 // reads it too.
 const (
-	V010 Release = "aca1756467c11698a636129b44cf2e3505c51d3b"
-	V020 Release = "d41d56282a9d23fd356dc3c9e24d009720466547"
-	V030 Release = "edd973022f8e98717e05987698f6d7f72903b17e"
-	V040 Release = "9b18b41340a475c3558c77d9a69e20d41d416499"
-	V050 Release = "4668e5bf7d9dcecd4e060a9b56d2ce7deb2136d4"
-	V060 Release = "34cd9b12269e0fae90f465abec50490be96884e0"
-	V070 Release = "719365d2eb707955395304177e2e64e43ff57e41"
-	V080 Release = "d6dc717a31e2eeb2e0dd73d4a732aab3ec2e1f85"
-	V090 Release = "8a258bee8327f21550fe4314018dea0838a68964"
+	V010  Release = "aca1756467c11698a636129b44cf2e3505c51d3b"
+	V020  Release = "d41d56282a9d23fd356dc3c9e24d009720466547"
+	V030  Release = "edd973022f8e98717e05987698f6d7f72903b17e"
+	V040  Release = "9b18b41340a475c3558c77d9a69e20d41d416499"
+	V050  Release = "4668e5bf7d9dcecd4e060a9b56d2ce7deb2136d4"
+	V060  Release = "34cd9b12269e0fae90f465abec50490be96884e0"
+	V070  Release = "719365d2eb707955395304177e2e64e43ff57e41"
+	V080  Release = "d6dc717a31e2eeb2e0dd73d4a732aab3ec2e1f85"
+	V090  Release = "8a258bee8327f21550fe4314018dea0838a68964"
+	V0100 Release = "0492fc600350ca712f6425ecc991a41e2e62b581"
 )
 
 // Need ends a test that builds releases, if the tests are to be short or the history is missing.

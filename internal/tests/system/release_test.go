@@ -21,7 +21,7 @@ var release020, release030, release040 = ofRelease(released.V020), ofRelease(rel
 
 var release050, release060, release070 = ofRelease(released.V050), ofRelease(released.V060), ofRelease(released.V070)
 
-var release080, release090 = ofRelease(released.V080), ofRelease(released.V090)
+var release080, release090, release0100 = ofRelease(released.V080), ofRelease(released.V090), ofRelease(released.V0100)
 
 func ofRelease(r released.Release, tags ...string) func() (string, error) {
 	return sync.OnceValues(func() (string, error) { return r.Build("./cmd/onced", tags...) })
@@ -38,6 +38,7 @@ func eachRelease(t *testing.T, test func(t *testing.T, release func() (string, e
 	t.Run("0.7.0", func(t *testing.T) { test(t, release070) })
 	t.Run("0.8.0", func(t *testing.T) { test(t, release080) })
 	t.Run("0.9.0", func(t *testing.T) { test(t, release090) })
+	t.Run("0.10.0", func(t *testing.T) { test(t, release0100) })
 }
 
 // startRelease starts three nodes of a release.
@@ -141,6 +142,7 @@ func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 	t.Run("0.7.0", func(t *testing.T) { upgradeAsDeployed(t, release070) })
 	t.Run("0.8.0", func(t *testing.T) { upgradeAsDeployed(t, release080) })
 	t.Run("0.9.0", func(t *testing.T) { upgradeAsDeployed(t, release090) })
+	t.Run("0.10.0", func(t *testing.T) { upgradeAsDeployed(t, release0100) })
 }
 
 // upgradeAsDeployed upgrades the setup of deploy/: nodes with TLS, and gateways next to the service

@@ -20,6 +20,7 @@ func TestAClusterIsRolledBackUnderLoad(t *testing.T) {
 	t.Run("0.7.0", func(t *testing.T) { rollBack(t, release070) })
 	t.Run("0.8.0", func(t *testing.T) { rollBack(t, release080) })
 	t.Run("0.9.0", func(t *testing.T) { rollBack(t, release090) })
+	t.Run("0.10.0", func(t *testing.T) { rollBack(t, release0100) })
 }
 
 func rollBack(t *testing.T, release func() (string, error)) {
