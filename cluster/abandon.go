@@ -42,8 +42,8 @@ func (cm *committer) releaseUnused(requestID []byte, place fsm.Key) bool {
 	if err != nil {
 		return false
 	}
-	rec := r.outcome.Record
-	ours := r.outcome.Code == fsm.Code_OK && string(rec.GetRequestId()) == string(requestID)
+	rec := r.Outcome.Record
+	ours := r.Outcome.Code == fsm.Code_OK && string(rec.GetRequestId()) == string(requestID)
 	used := rec.GetState() == fsm.State_COMPLETED || rec.GetAnswered() || rec.GetFailed() // a client has received the grant
 	if !ours || used {
 		return true

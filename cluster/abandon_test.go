@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/onced/onced/cluster/rpc"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -42,9 +43,9 @@ func TestWhatWasGivenUpIsReleasedIfNobodyHasIt(t *testing.T) {
 		{"absent", &fsm.Outcome{Code: fsm.Code_NOT_FOUND}, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			answers := []result{{verdict: applied, outcome: c.outcome}}
+			answers := []rpc.Result{{Verdict: rpc.Applied, Outcome: c.outcome}}
 			if c.release {
-				answers = append(answers, result{verdict: applied, outcome: &fsm.Outcome{Code: fsm.Code_OK}})
+				answers = append(answers, rpc.Result{Verdict: rpc.Applied, Outcome: &fsm.Outcome{Code: fsm.Code_OK}})
 			}
 			n, sent := scriptedLeader(t, results(answers...)...)
 			ended := n.committer.releaseUnused(own, fsm.Key{Namespace: "default", Key: "k"})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster/peer"
+	"github.com/onced/onced/cluster/rpc"
 	"github.com/onced/onced/fsm"
 )
 
@@ -56,7 +57,7 @@ type admin struct {
 	raft       *consensus
 	ready      *readiness
 	peers      *peer.Transport
-	links      *links
+	links      *rpc.Links
 	membership *membership
 	transfers  *transfers
 }
@@ -171,10 +172,10 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 
 func (a *admin) askLeader(ctx context.Context, leader string, req adminRequest) error {
 	var answer adminAnswer
-	switch err := a.links.to(leader).askJSON(ctx, frameAdmin, req, &answer); {
-	case errors.Is(err, errNotSent):
+	switch err := a.links.To(leader).AskJSON(ctx, rpc.FrameAdmin, req, &answer); {
+	case errors.Is(err, rpc.ErrNotSent):
 		return errNotLeader
-	case errors.Is(err, errBroken):
+	case errors.Is(err, rpc.ErrBroken):
 		return errLeaderLost
 	case isAny(err, context.DeadlineExceeded, context.Canceled):
 		return &unavailable{maybeApplied: true}

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/onced/onced/cluster/rpc"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 )
@@ -18,10 +19,14 @@ import (
 //	Begin      answers a retry from this node's own state, and waits for a key that is in flight
 //	Propose    is the entry for all other commands
 //	commit     finds the leader, and repeats the command until its outcome is certain
-//	send       gives it to the proposer of this node, or to that of the leader (link.go, serve.go)
+//	send       gives it to the proposer of this node, or to that of the leader (package rpc, serve.go)
 //	proposer   packs commands into one log entry, which every node applies (package fsm)
 //
 // fsm/fsm.proto explains the fields of commands and outcomes, and fsm/level.go the feature levels.
+
+// MaxCommand is the length of the longest encoded command, in bytes. It is 64 KiB less than a
+// frame, because an outcome with the same response and more fields must fit into a frame too.
+const MaxCommand = rpc.MaxFrame - 64<<10
 
 // Begin runs a CLAIM, a CREATE or a CANCEL. Most retries are answered from this node's own state
 // (local.go), everything else goes through the log.
@@ -83,14 +88,14 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 			n.committer.abandon(c, err)
 			return nil, err
 		}
-		if r.outcome.Code == fsm.Code_REPLAY && r.outcome.Record.Response == nil { // too large for an outcome
+		if r.Outcome.Code == fsm.Code_REPLAY && r.Outcome.Record.Response == nil { // too large for an outcome
 			if o, err := n.replay(ctx, c, r); o != nil || err != nil {
 				return n.met.count(o), err
 			}
 			continue // the record is gone
 		}
-		if r.outcome.Code != fsm.Code_IN_FLIGHT || wait <= 0 {
-			return n.met.count(r.outcome), nil
+		if r.Outcome.Code != fsm.Code_IN_FLIGHT || wait <= 0 {
+			return n.met.count(r.Outcome), nil
 		}
 		select {
 		case <-changed:
@@ -100,28 +105,28 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		o := r.outcome // still IN_FLIGHT. The current time tells the client how long the claim still lasts
+		o := r.Outcome // still IN_FLIGHT. The current time tells the client how long the claim still lasts
 		return &fsm.Outcome{Code: o.Code, Record: o.Record, Time: max(o.Time, n.Now()), Former: o.Former}, nil
 	}
 }
 
 // replay reads the response of r from this node's own state, as it is too large for an outcome.
 // It returns nil if the record has expired or was forgotten since. Then c must begin again.
-func (n *Node) replay(ctx context.Context, c *fsm.Command, r result) (*fsm.Outcome, error) {
+func (n *Node) replay(ctx context.Context, c *fsm.Command, r rpc.Result) (*fsm.Outcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()
-	if err := n.waiters.awaitEntry(ctx, r.index); err != nil {
+	if err := n.waiters.awaitEntry(ctx, r.Index); err != nil {
 		return nil, &unavailable{}
 	}
-	place := c.Place(r.outcome)
+	place := c.Place(r.Outcome)
 	rec, err := n.Lookup(place.Namespace, place.Key)
 	if err != nil {
 		return nil, fmt.Errorf("look up response: %w", err)
 	}
-	if rec == nil || rec.Fence != r.outcome.Record.GetFence() {
+	if rec == nil || rec.Fence != r.Outcome.Record.GetFence() {
 		return nil, nil
 	}
-	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: r.outcome.Time, Former: r.outcome.Former}, nil
+	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: r.Outcome.Time, Former: r.Outcome.Former}, nil
 }
 
 // checkRoom returns ErrFull if the store is full and c needs a new key. Keys that have a record
@@ -165,7 +170,7 @@ func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error
 		defer stop()
 	}
 	r, err := n.committer.commit(ctx, c)
-	if c.Withdraws() && r.outcome.GetCode() == fsm.Code_OK { // a FORGET or an ERASE
+	if c.Withdraws() && r.Outcome.GetCode() == fsm.Code_OK { // a FORGET or an ERASE
 		ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 		defer cancel()
 		behind, err := n.committer.awaitAllApplied(ctx)
@@ -177,7 +182,7 @@ func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error
 			return nil, fmt.Errorf("%w: the response is erased, but %s may replay it until it has caught up: repeat the call after that", ErrConflict, strings.Join(behind, " or "))
 		}
 	}
-	return r.outcome, err
+	return r.Outcome, err
 }
 
 // Barrier is ReadBarrier, and also waits until its own entry is applied. The stored state then has the
@@ -194,10 +199,10 @@ type committer struct {
 	*process // cfg and met
 	raft     *consensus
 	state    *state.State
-	clock    *clock
+	clock    *watchedClock
 	ready    *readiness
 	waiters  *waiters
-	links    *links
+	links    *rpc.Links
 	pinger   *pinger
 	cutOff   func() bool   // Node.CutOff
 	level    atomic.Uint32 // a feature level that the cluster has reached
@@ -209,12 +214,12 @@ type committer struct {
 //	sent to n1   the connection breaks, so n1 may have committed it
 //	no leader    wait for the election
 //	sent to n2   the same request id: if n1 had committed the first copy, this one changes nothing
-func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error) {
+func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, cm.cfg.RequestTimeout)
 	defer cancel()
 	restore, err := cm.fitToLevel(ctx, c)
 	if err != nil {
-		return result{}, err
+		return rpc.Result{}, err
 	}
 	defer restore()
 	if c.Kind == fsm.Kind_CLAIM { // if the outcome is unknown, operators see where the claim came from
@@ -226,7 +231,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 		rand.Read(c.RequestId)
 	}
 	if size := c.SizeVT(); size > MaxCommand {
-		return result{}, fmt.Errorf("send command: %d bytes are more than %d", size, MaxCommand)
+		return rpc.Result{}, fmt.Errorf("send command: %d bytes are more than %d", size, MaxCommand)
 	}
 	maybeApplied := false
 	lastLeader := "" // tries counts from 0 again for each new leader
@@ -234,34 +239,34 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 	for tries := 0; ; tries++ {
 		leader, changed := cm.raft.leader.get()
 		if cm.ready.removed.Load() {
-			return result{}, &unavailable{maybeApplied: maybeApplied, removed: true}
+			return rpc.Result{}, &unavailable{maybeApplied: maybeApplied, removed: true}
 		}
 		if leader != lastLeader {
 			lastLeader, tries = leader, 0
 		}
-		r := result{verdict: notApplied} // while there is no leader
+		r := rpc.Result{Verdict: rpc.NotApplied} // while there is no leader
 		if leader != "" {
 			if encoded == nil || c.Term < cm.raft.term() { // a copy with an old term would have no effect (encode)
 				if encoded, err = cm.encode(ctx, c); err != nil {
-					return result{}, err
+					return rpc.Result{}, err
 				}
 			}
 			r = cm.send(ctx, leader, changed, encoded)
 		}
 		switch {
-		case r.verdict == unknown:
+		case r.Verdict == rpc.Unknown:
 			maybeApplied = true
-		case r.verdict != applied: // nothing was done
-		case r.outcome.Code == fsm.Code_TOO_LATE, r.outcome.Code == fsm.Code_NOT_BOUND:
+		case r.Verdict != rpc.Applied: // nothing was done
+		case r.Outcome.Code == fsm.Code_TOO_LATE, r.Outcome.Code == fsm.Code_NOT_BOUND:
 			// Send c again: NotAfter was too early, the term has changed, or the cluster is still forming.
 			encoded = nil
-		case maybeApplied && maybeSettledBefore(c, r.outcome):
-			return result{}, &unavailable{maybeApplied: true}
+		case maybeApplied && maybeSettledBefore(c, r.Outcome):
+			return rpc.Result{}, &unavailable{maybeApplied: true}
 		default:
 			return r, nil
 		}
 		if cm.backOff(ctx, tries, changed) != nil {
-			return result{}, &unavailable{maybeApplied: maybeApplied}
+			return rpc.Result{}, &unavailable{maybeApplied: maybeApplied}
 		}
 	}
 }
@@ -276,7 +281,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (result, error)
 //     were sent (raftfix.Senders).
 func (cm *committer) encode(ctx context.Context, c *fsm.Command) ([]byte, error) {
 	deadline, _ := ctx.Deadline()
-	c.NotAfter = cm.clock.now() + time.Until(deadline).Milliseconds() + 1
+	c.NotAfter = cm.clock.Now() + time.Until(deadline).Milliseconds() + 1
 	c.Term = max(c.Term, cm.raft.term())
 	b, err := c.MarshalVT()
 	if err != nil {
@@ -288,27 +293,27 @@ func (cm *committer) encode(ctx context.Context, c *fsm.Command) ([]byte, error)
 // send gives a command to the leader, which may be this node, and waits for the result. It stops waiting
 // for a peer once another node leads, so that a leader that hangs does not hold up the command.
 // changed is closed when raft knows another leader, or none.
-func (cm *committer) send(ctx context.Context, leader string, changed <-chan struct{}, encoded []byte) result {
+func (cm *committer) send(ctx context.Context, leader string, changed <-chan struct{}, encoded []byte) rpc.Result {
 	if leader == cm.cfg.NodeID {
-		ch := make(chan result, 1)
-		cm.raft.proposer.propose(proposal{command: encoded, done: func(r result) { ch <- r }})
+		ch := make(chan rpc.Result, 1)
+		cm.raft.proposer.propose(proposal{command: encoded, done: func(r rpc.Result) { ch <- r }})
 		select {
 		case r := <-ch:
 			return r
 		case <-ctx.Done():
-			return result{verdict: unknown}
+			return rpc.Result{Verdict: rpc.Unknown}
 		}
 	}
 	startedAt := time.Now()
-	ch, forget, err := cm.links.to(leader).call(ctx, framePropose, encoded)
+	ch, forget, err := cm.links.To(leader).Call(ctx, rpc.FramePropose, encoded)
 	if err != nil {
-		return result{verdict: notApplied} // it did not leave this node
+		return rpc.Result{Verdict: rpc.NotApplied} // it did not leave this node
 	}
 	defer forget()
 	for {
 		select {
 		case f := <-ch: // without a payload if the connection broke
-			r, err := decodeResult(f.Payload)
+			r, err := rpc.DecodeResult(f.Payload)
 			if err == nil {
 				cm.met.forwardSeconds.Observe(time.Since(startedAt).Seconds())
 			}
@@ -316,10 +321,10 @@ func (cm *committer) send(ctx context.Context, leader string, changed <-chan str
 		case <-changed:
 			var current string
 			if current, changed = cm.raft.leader.get(); current != leader && current != "" {
-				return result{verdict: unknown}
+				return rpc.Result{Verdict: rpc.Unknown}
 			}
 		case <-ctx.Done():
-			return result{verdict: unknown}
+			return rpc.Result{Verdict: rpc.Unknown}
 		}
 	}
 }
@@ -347,10 +352,10 @@ func (cm *committer) barrier(ctx context.Context) error {
 // apply commits c, and waits until this node has applied it.
 func (cm *committer) apply(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
 	r, err := cm.commit(ctx, c)
-	if err == nil && cm.waiters.awaitEntry(ctx, r.index) != nil {
+	if err == nil && cm.waiters.awaitEntry(ctx, r.Index) != nil {
 		return nil, &unavailable{maybeApplied: true}
 	}
-	return r.outcome, err
+	return r.Outcome, err
 }
 
 // awaitAllApplied waits until the other nodes have applied everything that was committed before the

@@ -21,7 +21,7 @@ type duties struct {
 	*process
 	raft       *consensus
 	state      *state.State
-	clock      *clock
+	clock      *watchedClock
 	peers      *peer.Transport
 	pinger     *pinger
 	committer  *committer
@@ -35,7 +35,7 @@ type duties struct {
 func (d *duties) start() (stop func()) {
 	ctx, cancel := context.WithCancel(d.context)
 	var running sync.WaitGroup
-	d.clock.startTerm()
+	d.clock.StartTerm()
 	running.Go(func() { d.timekeeper.run(ctx) }) // keeps cluster time, and opens the proposer for commands
 	running.Go(func() {
 		// First commit an entry without effect. Once it is applied, so is everything of earlier terms.
@@ -84,7 +84,7 @@ func (d *duties) bind(ctx context.Context) {
 	switch {
 	case err != nil && !errors.Is(err, ErrUnavailable):
 		d.log.Error("bind cluster", "err", err)
-	case err == nil && r.outcome.Code != fsm.Code_OK:
-		d.log.Error("bind cluster", "err", r.outcome.Reason)
+	case err == nil && r.Outcome.Code != fsm.Code_OK:
+		d.log.Error("bind cluster", "err", r.Outcome.Reason)
 	}
 }

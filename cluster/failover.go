@@ -10,6 +10,7 @@ import (
 	"github.com/onced/onced/cluster/election"
 	"github.com/onced/onced/cluster/loglimit"
 	"github.com/onced/onced/cluster/peer"
+	"github.com/onced/onced/cluster/rpc"
 )
 
 // failover replaces a lost leader sooner than raft would. Package election makes the decisions, and
@@ -19,7 +20,7 @@ type failover struct {
 	*process
 	raft      *consensus
 	peers     *peer.Transport
-	links     *links
+	links     *rpc.Links
 	pinger    *pinger
 	health    *health
 	history   *leaderHistory
@@ -140,7 +141,7 @@ func (f *failover) isDead(leader string) bool {
 // reaches reports whether this node can send commands to the leader. Under load a ping may time out
 // behind large commands, so any data from the leader during the ping counts too.
 func (f *failover) reaches(leader string) bool {
-	received := &f.links.to(leader).received
+	received := &f.links.To(leader).Received
 	before := received.Load()
 	_, err := f.pinger.ping(f.context, leader, ping{})
 	if err == nil || received.Load() != before {

@@ -15,7 +15,7 @@ import (
 type local struct {
 	*process  // has the settings (cfg) and the metrics (met)
 	state     *state.State
-	clock     *clock
+	clock     *watchedClock
 	unapplied unapplied // set at the start, and never changed
 }
 
@@ -49,8 +49,8 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 		return nil, nil
 	}
 	shown := now // tells the client how long the record is kept. now may be ahead, so prefer cluster time
-	if l.clock.isAnnounced() {
-		shown = l.clock.now()
+	if l.clock.IsAnnounced() {
+		shown = l.clock.Now()
 	}
 	reused := rec.ReusedBy(c) // the key was first used for another request, or in another API
 	// A gateway of 0.4.0 or 0.5.0 that has just started sends a fingerprint of 0.1.0, and needs OUTDATED.
@@ -65,13 +65,13 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 }
 
 // latest returns the time by which this node judges whether a record or a token has expired. It must
-// not be too early, so it is the later of the node's wall clock and cluster time (clock.go).
+// not be too early, so it is the later of the node's wall clock and cluster time (package clock).
 //
 // It returns false if neither can be trusted: no leader has announced the time since the start, and
 // the wall clock is more than MaxClockSkew behind the log.
 func (l *local) latest() (int64, bool) {
-	announced := l.clock.isAnnounced()
-	wall, now := l.cfg.Clock().UnixMilli(), max(l.clock.latest(), l.unapplied.time)
+	announced := l.clock.IsAnnounced()
+	wall, now := l.cfg.Clock().UnixMilli(), max(l.clock.Latest(), l.unapplied.time)
 	return max(wall, now), announced || wall+l.cfg.MaxClockSkew.Milliseconds() >= now
 }
 

@@ -97,7 +97,7 @@ func (n *Node) registerGauges() {
 		return float64(len(n.state.Meta().Nodes))
 	})
 	gauge("cluster_time_ahead_seconds", "How far cluster time is ahead of the nodes' clocks, because those were set back.", nil, func() float64 {
-		return n.clock.aheadOfClocks().Seconds()
+		return n.clock.AheadOfClocks().Seconds()
 	})
 	gauge("clock_skew_seconds", "How far this node's clock is ahead of the majority of the nodes' clocks.", nil, func() float64 {
 		skew, _ := n.clock.skew()
@@ -114,7 +114,7 @@ func (n *Node) registerGauges() {
 	gauge("store_damaged", "1 if this node has found damage in its store.", nil, func() float64 { return bit(n.state.FoundDamage()) })
 	gauge("last_backup_timestamp_seconds", "When a backup was last reported to this node as stored; 0 if none was since it started.", nil, func() float64 {
 		if at := n.lastBackup.Load(); at != 0 {
-			return float64(at)/1000 - n.clock.aheadOfClocks().Seconds() // alerts compare it with their own clock
+			return float64(at)/1000 - n.clock.AheadOfClocks().Seconds() // alerts compare it with their own clock
 		}
 		return 0
 	})

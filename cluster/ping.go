@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster/election"
+	"github.com/onced/onced/cluster/rpc"
 )
 
 // ping is the one question that nodes ask each other about their state. Its optional fields ask for
@@ -53,9 +54,9 @@ type pong struct {
 
 // pinger sends pings, and remembers the last answer of each peer.
 type pinger struct {
-	*process          // cfg, and backOff
-	links    *links   // the connections to the peers
-	contacts sync.Map // the last contact with each peer, by node id
+	*process            // cfg, and backOff
+	links    *rpc.Links // the connections to the peers
+	contacts sync.Map   // the last contact with each peer, by node id
 }
 
 const pingTimeout = 500 * time.Millisecond
@@ -64,7 +65,7 @@ func (p *pinger) ping(ctx context.Context, id string, question ping) (answer pon
 	question.From = p.cfg.NodeID
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
-	if err := p.links.to(id).askJSON(ctx, framePing, question, &answer); err != nil {
+	if err := p.links.To(id).AskJSON(ctx, rpc.FramePing, question, &answer); err != nil {
 		return pong{}, err
 	}
 	report := election.Report{Fitness: answer.Fitness, Sync: time.Duration(answer.Sync) * time.Millisecond, CutOff: answer.CutOffFrom == p.cfg.NodeID}

@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/cluster/raftfix"
+	"github.com/onced/onced/cluster/rpc"
 	"github.com/onced/onced/fsm"
 )
 
@@ -29,7 +30,7 @@ const (
 // proposal is one command on its way into the log. done is called once, and must not block.
 type proposal struct {
 	command []byte // encoded fsm.Command
-	done    func(result)
+	done    func(rpc.Result)
 	queued  time.Time
 }
 
@@ -50,7 +51,7 @@ type proposal struct {
 type proposer struct {
 	context context.Context // of the node
 	raft    *raft.Raft
-	stamp   func() (ms int64, ok bool) // cluster time for the next entry (clock.go)
+	stamp   func() (ms int64, ok bool) // cluster time for the next entry (package clock)
 	met     *metrics
 
 	wake        chan struct{} // depth 1: there may be something to send
@@ -76,7 +77,7 @@ func (p *proposer) propose(pr proposal) {
 	p.mu.Lock()
 	if !p.open || len(p.queue) >= maxProposals || p.queuedBytes >= maxQueuedBytes {
 		p.mu.Unlock()
-		pr.done(result{verdict: notApplied})
+		pr.done(rpc.Result{Verdict: rpc.NotApplied})
 		return
 	}
 	pr.queued = time.Now()
@@ -100,7 +101,7 @@ func (p *proposer) setOpen(open bool) {
 	}
 	p.mu.Unlock()
 	for _, pr := range refused {
-		pr.done(result{verdict: notApplied})
+		pr.done(rpc.Result{Verdict: rpc.NotApplied})
 	}
 }
 
@@ -198,9 +199,9 @@ func answerBatch(batch []proposal, future raft.ApplyFuture, err error) {
 	}
 	for i, pr := range batch {
 		if i < len(outcomes) {
-			pr.done(result{applied, future.Index(), outcomes[i]})
+			pr.done(rpc.Result{Verdict: rpc.Applied, Index: future.Index(), Outcome: outcomes[i]})
 		} else {
-			pr.done(result{verdict: verdictOf(err)})
+			pr.done(rpc.Result{Verdict: verdictOf(err)})
 		}
 	}
 	clear(batch) // the queue may share its array, which would keep the commands and their results in memory
@@ -209,9 +210,9 @@ func answerBatch(batch []proposal, future raft.ApplyFuture, err error) {
 // verdictOf translates raft's error for an entry without outcomes. Only errors from before raft
 // accepted the entry mean that it was not applied. After a lost leadership or a shutdown, it may
 // still be.
-func verdictOf(err error) verdict {
+func verdictOf(err error) rpc.Verdict {
 	if isAny(err, raft.ErrNotLeader, raft.ErrLeadershipTransferInProgress, raft.ErrEnqueueTimeout) {
-		return notApplied
+		return rpc.NotApplied
 	}
-	return unknown
+	return rpc.Unknown
 }

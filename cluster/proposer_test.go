@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/onced/onced/cluster/rpc"
 )
 
 // gathering returns a proposer between two entries. The last one took 20 ms, and had so many
@@ -77,7 +79,7 @@ func TestCommandsOfTooManyBytesDoNotWait(t *testing.T) {
 	const half = maxQueuedBytes / 2
 	bytes := make([]byte, half) // shared by all commands, as nothing writes to it
 	queue := func(size int) (refused bool) {
-		p.propose(proposal{command: bytes[:size], done: func(r result) { refused = r.verdict == notApplied }})
+		p.propose(proposal{command: bytes[:size], done: func(r rpc.Result) { refused = r.Verdict == rpc.NotApplied }})
 		return refused
 	}
 	if queue(half) || queue(half-1) || queue(half) {
@@ -95,9 +97,9 @@ func TestCommandsOfTooManyBytesDoNotWait(t *testing.T) {
 // After any other error the entry may still be applied, so the sender must repeat the same
 // command.
 func TestOnlyErrorsFromBeforeTheLogMeanNotApplied(t *testing.T) {
-	for err, want := range map[error]verdict{
-		raft.ErrEnqueueTimeout: notApplied, raft.ErrLeadershipTransferInProgress: notApplied, raft.ErrNotLeader: notApplied,
-		raft.ErrLeadershipLost: unknown, raft.ErrRaftShutdown: unknown, raft.ErrAbortedByRestore: unknown, io.EOF: unknown,
+	for err, want := range map[error]rpc.Verdict{
+		raft.ErrEnqueueTimeout: rpc.NotApplied, raft.ErrLeadershipTransferInProgress: rpc.NotApplied, raft.ErrNotLeader: rpc.NotApplied,
+		raft.ErrLeadershipLost: rpc.Unknown, raft.ErrRaftShutdown: rpc.Unknown, raft.ErrAbortedByRestore: rpc.Unknown, io.EOF: rpc.Unknown,
 	} {
 		if got := verdictOf(err); got != want {
 			t.Errorf("%v: verdict %d, want %d", err, got, want)

@@ -34,10 +34,10 @@ func (n *Node) ReadBarrier(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if n.waiters.awaitEntry(ctx, r.index-1) != nil {
+	if n.waiters.awaitEntry(ctx, r.Index-1) != nil {
 		return &unavailable{}
 	}
-	n.state.AdvanceReads(r.outcome.Time)
+	n.state.AdvanceReads(r.Outcome.Time)
 	return nil
 }
 

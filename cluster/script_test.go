@@ -2,10 +2,12 @@ package cluster
 
 import (
 	"bufio"
+	"context"
 	"net"
 	"testing"
 	"time"
 
+	"github.com/onced/onced/cluster/rpc"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/frames"
@@ -25,9 +27,9 @@ func scriptedLeader(t *testing.T, replies ...reply) (n *Node, sent func() [][]by
 	n.connectParts(unapplied{})
 	n.committer.level.Store(fsm.FeatureLevel)
 	n.raft.term = func() uint64 { return 7 }
-	n.clock.setAnnounced(time.Now().UnixMilli())
+	n.clock.SetAnnounced(time.Now().UnixMilli())
 	dial, far := pipes()
-	n.links.dial = dial
+	n.links.Dial = dial
 	n.raft.leader.set("leader")
 	var payloads [][]byte
 	ended := make(chan struct{})
@@ -56,11 +58,11 @@ func followScript(t *testing.T, conn net.Conn, replies []reply) (payloads [][]by
 	w := frames.NewWriter(conn)
 	defer w.Stop()
 	r := bufio.NewReader(conn)
-	if _, err := readConnection(r); err != nil {
+	if _, err := rpc.ReadConnection(r); err != nil {
 		t.Error(err)
 	}
 	for _, answer := range replies {
-		f, err := frames.Read(r, maxFrame)
+		f, err := frames.Read(r, rpc.MaxFrame)
 		if err != nil {
 			t.Error(err)
 			return payloads
@@ -70,17 +72,27 @@ func followScript(t *testing.T, conn net.Conn, replies []reply) (payloads [][]by
 			return payloads
 		}
 	}
-	_, _ = frames.Read(r, maxFrame) // until the other side hangs up
+	_, _ = frames.Read(r, rpc.MaxFrame) // until the other side hangs up
 	return payloads
 }
 
 // results returns replies that answer commands with these results.
-func results(all ...result) (replies []reply) {
+func results(all ...rpc.Result) (replies []reply) {
 	for _, a := range all {
 		replies = append(replies, func(w *frames.Writer, id uint64) bool {
-			sendResult(w, id, a)
+			rpc.SendResult(w, id, a)
 			return true
 		})
 	}
 	return replies
+}
+
+// pipes returns a dial function. The channel yields the other end of each connection that it makes.
+func pipes() (dial func(context.Context, string) (net.Conn, error), far <-chan net.Conn) {
+	others := make(chan net.Conn, 8)
+	return func(context.Context, string) (net.Conn, error) {
+		near, other := net.Pipe()
+		others <- other
+		return near, nil
+	}, others
 }

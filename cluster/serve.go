@@ -11,11 +11,12 @@ import (
 
 	"github.com/onced/onced/cluster/election"
 	"github.com/onced/onced/cluster/raftfix"
+	"github.com/onced/onced/cluster/rpc"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/frames"
 )
 
-// This file answers the commands, pings and operators' requests that peers send (link.go).
+// This file answers the commands, pings and operators' requests that peers send (package rpc).
 
 // incoming is one connection over which a peer sends them.
 type incoming struct {
@@ -31,17 +32,17 @@ func (n *Node) serveCommands(_ context.Context, conn net.Conn, from string) {
 	r := bufio.NewReaderSize(conn, 64<<10)
 	in := incoming{peer: from, sender: n.senders.Of(from)}
 	var err error
-	if in.connection, err = readConnection(r); err == nil {
+	if in.connection, err = rpc.ReadConnection(r); err == nil {
 		err = in.sender.Open(in.connection)
 	}
 	for err == nil {
 		var f frames.Frame
-		if f, err = frames.Read(r, maxFrame); err == nil {
+		if f, err = frames.Read(r, rpc.MaxFrame); err == nil {
 			err = n.answer(w, f, in)
 		}
 	}
 	switch {
-	case errors.Is(err, errOpening), errors.Is(err, errMalformed):
+	case errors.Is(err, rpc.ErrOpening), errors.Is(err, errMalformed):
 		n.log.Warn("a peer's connection is unusable", "peer", from, "err", err)
 	case errors.Is(err, raftfix.ErrSuperseded):
 		n.log.Debug("a peer's connection is closed", "peer", from, "err", err)
@@ -53,15 +54,15 @@ var errMalformed = errors.New("malformed frame")
 // answer handles one incoming frame without blocking. After an error the connection must be closed.
 func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
 	switch f.Kind {
-	case framePropose:
+	case rpc.FramePropose:
 		return n.takeCommand(w, f, in)
-	case framePing:
+	case rpc.FramePing:
 		var p ping
 		if err := json.Unmarshal(f.Payload, &p); err != nil {
 			return fmt.Errorf("%w: ping: %w", errMalformed, err)
 		}
-		return sendJSON(w, framePong, f.ID, n.answerPing(in.peer, p))
-	case frameAdmin:
+		return sendJSON(w, rpc.FramePong, f.ID, n.answerPing(in.peer, p))
+	case rpc.FrameAdmin:
 		var req adminRequest
 		if err := json.Unmarshal(f.Payload, &req); err != nil {
 			return fmt.Errorf("%w: request of an operator: %w", errMalformed, err)
@@ -69,7 +70,7 @@ func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
 		n.spawn(func() {
 			ctx, cancel := context.WithTimeout(n.context, adminTimeout)
 			defer cancel()
-			_ = sendJSON(w, frameAdminAnswer, f.ID, answerOf(n.admin.serve(ctx, req)))
+			_ = sendJSON(w, rpc.FrameAdminAnswer, f.ID, answerOf(n.admin.serve(ctx, req)))
 		})
 		return nil
 	}
@@ -88,11 +89,11 @@ func (n *Node) takeCommand(w *frames.Writer, f frames.Frame, in incoming) error 
 		n.log.Warn("a peer sent a command that this node does not understand", "peer", in.peer, "err", err)
 	}
 	if err != nil || c.Term != n.raft.term() {
-		sendResult(w, f.ID, result{verdict: notApplied})
+		rpc.SendResult(w, f.ID, rpc.Result{Verdict: rpc.NotApplied})
 		return nil
 	}
 	return in.sender.Propose(in.connection, func() {
-		n.raft.proposer.propose(proposal{command: f.Payload, done: func(r result) { sendResult(w, f.ID, r) }})
+		n.raft.proposer.propose(proposal{command: f.Payload, done: func(r rpc.Result) { rpc.SendResult(w, f.ID, r) }})
 	})
 }
 
@@ -111,8 +112,8 @@ func sendJSON(w *frames.Writer, kind frames.Kind, id uint64, v any) error {
 func (n *Node) answerPing(from string, question ping) pong {
 	// Trust an announcement only if this node's raft also takes its sender for the leader.
 	if leader, _ := n.raft.leader.get(); question.Leader && leader == question.From {
-		n.clock.setAnnounced(question.Time)
-		n.clock.setAhead(question.Ahead)
+		n.clock.SetAnnounced(question.Time)
+		n.clock.SetAhead(question.Ahead)
 		n.ready.setLeaderApplied(question.Applied)
 		n.history.setFromLeader(question.From, question.Changes)
 	}

@@ -122,7 +122,7 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	meta := n.state.Meta()
 	s := ClusterStatus{
 		ClusterID: FormatID(meta.ClusterId), Nodes: []NodeStatus{}, ClusterTime: Stamp(n.Now()), FeatureLevel: meta.FeatureLevel,
-		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: RecordsOf(meta), Gateways: []Gateway{}, TimeAhead: n.clock.aheadOfClocks().Milliseconds(),
+		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: RecordsOf(meta), Gateways: []Gateway{}, TimeAhead: n.clock.AheadOfClocks().Milliseconds(),
 	}
 	if !n.raft.running.Load() {
 		return s, nil
@@ -170,9 +170,9 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (
 			n.uses.merge(*answer.Uses)
 		}
 	}
-	if n.clock.isAnnounced() && answer.Wall != 0 { // both cluster time and the peer's wall clock are known
+	if n.clock.IsAnnounced() && answer.Wall != 0 { // both cluster time and the peer's wall clock are known
 		// The peer read its clock about half a round trip ago.
-		s.ClockAhead = new(answer.Wall + time.Since(asked).Milliseconds()/2 - n.Now() + n.clock.aheadOfClocks().Milliseconds())
+		s.ClockAhead = new(answer.Wall + time.Since(asked).Milliseconds()/2 - n.Now() + n.clock.AheadOfClocks().Milliseconds())
 	}
 	if !last.at.IsZero() {
 		s.LastContact = new(Stamp(last.at.UnixMilli()))

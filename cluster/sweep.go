@@ -42,7 +42,7 @@ func (d *duties) keepSweeping(ctx context.Context) {
 	// An EXPIRE queues like one caller, so beside 1,000 callers it gets one turn for every 1,000 new keys.
 	var target uint32 // twice the keys that arrived during the last entry
 	for pause := checkInterval; sleep(ctx, pause); {
-		now, ok := d.clock.stamp()
+		now, ok := d.clock.Stamp()
 		dueSince, due, err := d.state.Due(now)
 		pause = checkInterval
 		// Until a new cluster has its id (Meta.Bound), its log takes no such commands. A broken store
@@ -56,9 +56,9 @@ func (d *duties) keepSweeping(ctx context.Context) {
 			continue
 		}
 		if r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_EXPIRE, Limit: limit}); err == nil {
-			d.met.expired.Add(float64(r.outcome.Count))
+			d.met.expired.Add(float64(r.Outcome.Count))
 			target = uint32(min(2*(d.state.Meta().Fence-fence), maxSweepLimit)) // each new key takes one fencing token
-			pause = sweepPause(r.outcome.Count, target, time.Since(startedAt), time.Duration(now-dueSince)*time.Millisecond)
+			pause = sweepPause(r.Outcome.Count, target, time.Since(startedAt), time.Duration(now-dueSince)*time.Millisecond)
 		}
 	}
 }

@@ -11,13 +11,13 @@ import (
 // pingInterval is how often the leader reads every clock and announces its time.
 const pingInterval = 100 * time.Millisecond
 
-// timekeeper runs on the leader. It pings the other nodes for their wall clocks, from which clock.stamp
+// timekeeper runs on the leader. It pings the other nodes for their wall clocks, from which clock.Stamp
 // computes cluster time. The same pings announce that time, and how far the leader has applied the log.
 type timekeeper struct {
 	*process
 	raft    *consensus
 	state   *state.State
-	clock   *clock
+	clock   *watchedClock
 	ready   *readiness
 	pinger  *pinger
 	health  *health
@@ -36,7 +36,7 @@ func (k *timekeeper) run(ctx context.Context) {
 	tick := time.Tick(pingInterval)
 	k.pingServers(ctx)
 	for open := false; ; {
-		if _, knowsTime := k.clock.stamp(); knowsTime && !open && k.health.fitness().CanLead() {
+		if _, knowsTime := k.clock.Stamp(); knowsTime && !open && k.health.fitness().CanLead() {
 			k.raft.proposer.setOpen(true)
 			open = true
 			k.history.noteElected(k.raft.term())
@@ -55,8 +55,8 @@ func (k *timekeeper) run(ctx context.Context) {
 // pingServers asks every other server for its clock, and announces cluster time. It does not wait
 // for the answers.
 func (k *timekeeper) pingServers(ctx context.Context) {
-	k.clock.setVoters(k.raft.voters())
-	now, knowsTime := k.clock.stamp()
+	k.clock.SetVoters(k.raft.voters())
+	now, knowsTime := k.clock.Stamp()
 	// After a start the leader may have applied little of its log. Until it has applied
 	// an entry of its own term, its progress is no measure for the others.
 	var applied uint64
@@ -64,10 +64,10 @@ func (k *timekeeper) pingServers(ctx context.Context) {
 		applied = k.state.Applied()
 	}
 	if knowsTime {
-		k.clock.setAnnounced(now)
+		k.clock.SetAnnounced(now)
 		k.ready.setLeaderApplied(applied)
 	}
-	announcement := ping{Leader: knowsTime, Time: now, Ahead: k.clock.aheadOfClocks().Milliseconds(), Applied: applied, Changes: k.history.get()}
+	announcement := ping{Leader: knowsTime, Time: now, Ahead: k.clock.AheadOfClocks().Milliseconds(), Applied: applied, Changes: k.history.get()}
 	for _, s := range k.raft.servers() {
 		id := string(s.ID)
 		if id == k.cfg.NodeID {
@@ -80,7 +80,7 @@ func (k *timekeeper) pingServers(ctx context.Context) {
 			defer k.pinging.Delete(id)
 			asked := time.Now()
 			if answer, err := k.pinger.ping(ctx, id, announcement); err == nil {
-				k.clock.setPeer(id, answer.Wall, asked)
+				k.clock.SetPeer(id, answer.Wall, asked)
 				signal(k.clockUpdated)
 			}
 		})

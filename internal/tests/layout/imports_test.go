@@ -19,7 +19,7 @@ const belowGateway = " wire cluster fsm cert internal/rules internal/engine inte
 
 // mayImport has a row for each layer, with the other layers that it may import. A package belongs to the
 // nearest directory that has a row: cluster/state belongs to cluster, and cluster/durable is a layer of its own.
-// Every test may also import internal/tests.
+// A row may also name one package of a layer. Every test may also import internal/tests.
 var mayImport = map[string]struct{ code, tests string }{
 	"cmd/onced": {code: "cmd/onced/internal/ctl cmd/onced/internal/console api gateway gateway/config gateway/remote wire cluster fsm cert " +
 		"internal/config internal/engine internal/input internal/link internal/logging internal/rules internal/timers", tests: "gateway/identity"},
@@ -30,8 +30,10 @@ var mayImport = map[string]struct{ code, tests string }{
 
 	"api":             {code: "wire cluster fsm cert internal/rules internal/link"},
 	"wire":            {code: "cluster fsm cert internal/rules internal/link"},
-	"cluster":         {code: "fsm cert cluster/durable internal/config internal/hosts internal/frames"},
+	"cluster":         {code: "fsm cert cluster/clock cluster/durable cluster/rpc internal/config internal/hosts internal/frames"},
+	"cluster/clock":   {},
 	"cluster/durable": {},
+	"cluster/rpc":     {code: "cluster/raftfix fsm internal/frames"},
 	"cert":            {code: "cluster/durable internal/input"},
 	"fsm":             {},
 
@@ -83,7 +85,7 @@ func TestImportsGoOneWay(t *testing.T) {
 			allowed += " internal/tests " + mayImport[from].tests
 		}
 		for _, spec := range file.Imports {
-			if to, ours := strings.CutPrefix(pathOf(spec), module); ours && !lists(allowed, layerOf(to)) {
+			if to, ours := strings.CutPrefix(pathOf(spec), module); ours && !lists(allowed, layerOf(to)) && !lists(allowed, to) {
 				t.Errorf("%s imports %s, which the layer %s may not", name, to, from)
 			}
 		}

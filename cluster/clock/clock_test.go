@@ -1,4 +1,4 @@
-package cluster
+package clock
 
 import (
 	"testing"
@@ -27,13 +27,13 @@ func TestStampIsTheHighestTimeThatAMajorityHasReached(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				now := time.Now()
-				c := newClock("a", func() time.Time { return time.Now().Add(tt.own) })
-				c.setVoters([]string{"a", "b", "c"})
+				c := New("a", func() time.Time { return time.Now().Add(tt.own) })
+				c.SetVoters([]string{"a", "b", "c"})
 				for id, skew := range tt.peers {
-					c.setPeer(id, now.Add(skew).UnixMilli(), time.Now())
+					c.SetPeer(id, now.Add(skew).UnixMilli(), time.Now())
 				}
 				time.Sleep(readingTimeout) // readings advance by themselves
-				got, ok := c.stamp()
+				got, ok := c.Stamp()
 				if ok != tt.ok {
 					t.Fatalf("stamp ok = %v, want %v", ok, tt.ok)
 				}
@@ -50,18 +50,18 @@ func TestALateAnswerHoldsTimeBackForNoLease(t *testing.T) {
 	const late = 400 * time.Millisecond
 	for fraction := time.Duration(0); fraction < time.Millisecond; fraction += 70 * time.Microsecond {
 		synctest.Test(t, func(t *testing.T) {
-			c := newClock("a", time.Now)
-			c.setVoters([]string{"a", "b", "c"})
-			c.setAnnounced(time.Now().UnixMilli()) // from the leader of the last term
-			c.setAnnounced(time.Now().Add(-late).UnixMilli())
+			c := New("a", time.Now)
+			c.SetVoters([]string{"a", "b", "c"})
+			c.SetAnnounced(time.Now().UnixMilli()) // from the leader of the last term
+			c.SetAnnounced(time.Now().Add(-late).UnixMilli())
 			skew := time.Duration(0)
 			answer := func(after time.Duration) {
 				time.Sleep(fraction)
 				asked, wall := time.Now(), time.Now().Add(skew).UnixMilli()
 				time.Sleep(after + fraction)
-				c.setPeer("b", wall, asked)
-				c.setPeer("c", wall, asked)
-				got, ok := c.stamp()
+				c.SetPeer("b", wall, asked)
+				c.SetPeer("c", wall, asked)
+				got, ok := c.Stamp()
 				if off := got - time.Now().Add(skew).UnixMilli(); !ok || off < -1 || off > 1 {
 					t.Errorf("after an answer that took %v, %v late, stamp is %d ms from true time", after, fraction, off)
 				}
@@ -78,12 +78,12 @@ func TestALateAnswerHoldsTimeBackForNoLease(t *testing.T) {
 // A later announcement counts until all recent ones are lower.
 func TestTheLeadersTimeMayBeSetBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newClock("a", time.Now)
+		c := New("a", time.Now)
 		tell := func(off, within time.Duration) (ahead time.Duration) {
 			for startedAt := time.Now(); time.Since(startedAt) < within; time.Sleep(100 * time.Millisecond) {
-				c.setAnnounced(time.Now().Add(off).UnixMilli())
+				c.SetAnnounced(time.Now().Add(off).UnixMilli())
 			}
-			return time.Duration(c.latest()-time.Now().UnixMilli()) * time.Millisecond
+			return time.Duration(c.Latest()-time.Now().UnixMilli()) * time.Millisecond
 		}
 		if ahead := tell(0, time.Minute); ahead != 0 {
 			t.Errorf("latest is %v ahead of what the leader tells", ahead)
@@ -115,16 +115,16 @@ func TestAVoterThatIsAwayIsWhereClusterTimeWas(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newClock("a", func() time.Time { return time.Now().Add(tt.own) })
-				c.setVoters([]string{"a", "b", "away"})
-				c.setAnnounced(time.Now().Add(tt.told).UnixMilli())
+				c := New("a", func() time.Time { return time.Now().Add(tt.own) })
+				c.SetVoters([]string{"a", "b", "away"})
+				c.SetAnnounced(time.Now().Add(tt.told).UnixMilli())
 				time.Sleep(10 * time.Minute) // without a leader all clocks continue
-				c.startTerm()
-				if _, ok := c.stamp(); ok {
+				c.StartTerm()
+				if _, ok := c.Stamp(); ok {
 					t.Error("stamp has a time before a majority was heard")
 				}
-				c.setPeer("b", time.Now().Add(tt.other).UnixMilli(), time.Now())
-				got, ok := c.stamp()
+				c.SetPeer("b", time.Now().Add(tt.other).UnixMilli(), time.Now())
+				got, ok := c.Stamp()
 				if off := got - time.Now().Add(tt.want).UnixMilli(); !ok || off < 0 || off > 1 {
 					t.Errorf("stamp is %v from true time (%v), want %v", time.Duration(got-time.Now().UnixMilli())*time.Millisecond, ok, tt.want)
 				}
@@ -149,21 +149,21 @@ func TestAClockThatIsNotHeardAnyMoreCountsForAWhileOnly(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				own := time.Duration(0)
-				c := newClock("a", func() time.Time { return time.Now().Add(own) })
-				c.setVoters([]string{"a", "b", "gone"})
-				c.setPeer("gone", time.Now().Add(tt.was).UnixMilli(), time.Now())
-				c.setPeer("b", time.Now().UnixMilli(), time.Now())
+				c := New("a", func() time.Time { return time.Now().Add(own) })
+				c.SetVoters([]string{"a", "b", "gone"})
+				c.SetPeer("gone", time.Now().Add(tt.was).UnixMilli(), time.Now())
+				c.SetPeer("b", time.Now().UnixMilli(), time.Now())
 				startedAt := time.Now()
 				for time.Since(startedAt) < time.Hour { // like the leader
 					if tt.b {
-						c.setPeer("b", time.Now().UnixMilli(), time.Now())
+						c.SetPeer("b", time.Now().UnixMilli(), time.Now())
 					}
-					got, ok := c.stamp()
+					got, ok := c.Stamp()
 					if off := time.Duration(got-time.Now().UnixMilli()) * time.Millisecond; !ok || off != 0 {
 						t.Fatalf("after %v stamp is %v from true time (%v)", time.Since(startedAt), off, ok)
 					}
-					c.setAnnounced(got)
-					time.Sleep(pingInterval + 700*time.Microsecond)
+					c.SetAnnounced(got)
+					time.Sleep(100*time.Millisecond + 700*time.Microsecond)
 					if time.Since(startedAt) > 10*time.Second {
 						own = tt.own
 					}
@@ -175,15 +175,15 @@ func TestAClockThatIsNotHeardAnyMoreCountsForAWhileOnly(t *testing.T) {
 
 func TestAfterAStartAVoterThatIsAwayIsWhereTheLastEntryWas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newClock("a", time.Now)
-		c.setVoters([]string{"a", "b", "away"})
-		c.setApplied(time.Now().Add(-time.Minute).UnixMilli())
+		c := New("a", time.Now)
+		c.SetVoters([]string{"a", "b", "away"})
+		c.SetApplied(time.Now().Add(-time.Minute).UnixMilli())
 		time.Sleep(time.Second)
-		if _, ok := c.stamp(); ok {
+		if _, ok := c.Stamp(); ok {
 			t.Error("stamp has a time before a majority was heard")
 		}
-		c.setPeer("b", time.Now().Add(-time.Hour).UnixMilli(), time.Now())
-		if got, ok := c.stamp(); !ok || got != time.Now().Add(-time.Minute).UnixMilli() {
+		c.SetPeer("b", time.Now().Add(-time.Hour).UnixMilli(), time.Now())
+		if got, ok := c.Stamp(); !ok || got != time.Now().Add(-time.Minute).UnixMilli() {
 			t.Errorf("stamp is %v from true time (%v), want a minute behind: a clock an hour behind holds time back",
 				time.Duration(got-time.Now().UnixMilli())*time.Millisecond, ok)
 		}
@@ -192,108 +192,23 @@ func TestAfterAStartAVoterThatIsAwayIsWhereTheLastEntryWas(t *testing.T) {
 
 func TestANewTermForgetsTheClocksOfTheLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newClock("a", time.Now)
-		c.setVoters([]string{"a", "b", "c"})
-		c.setPeer("b", time.Now().UnixMilli(), time.Now())
-		if _, ok := c.stamp(); !ok {
+		c := New("a", time.Now)
+		c.SetVoters([]string{"a", "b", "c"})
+		c.SetPeer("b", time.Now().UnixMilli(), time.Now())
+		if _, ok := c.Stamp(); !ok {
 			t.Fatal("two of three clocks are known, and stamp has no time")
 		}
-		c.startTerm()
-		if _, ok := c.stamp(); ok {
+		c.StartTerm()
+		if _, ok := c.Stamp(); ok {
 			t.Error("stamp has a time before a majority was heard in the new term")
 		}
 	})
 }
 
 func TestASingleNodeNeedsNoOtherClock(t *testing.T) {
-	c := newClock("a", time.Now)
-	c.setVoters([]string{"a"})
-	if _, ok := c.stamp(); !ok {
+	c := New("a", time.Now)
+	c.SetVoters([]string{"a"})
+	if _, ok := c.Stamp(); !ok {
 		t.Error("a cluster of one has no time")
 	}
-}
-
-func TestTimeFollowsTheLeaderAndNeverTheWallClock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		truth := time.Now()
-		c := newClock("b", func() time.Time { return time.Now().Add(-time.Hour) })
-		if _, ok := c.skew(); ok {
-			t.Error("skew is known before the leader was heard")
-		}
-		c.setAnnounced(truth.UnixMilli())
-		time.Sleep(3 * time.Second)
-		if got, want := c.now(), truth.Add(3*time.Second).UnixMilli(); got != want {
-			t.Errorf("now = %d, want %d", got, want)
-		}
-		if skew, _ := c.skew(); skew != -time.Hour {
-			t.Errorf("skew = %v, want -1h", skew)
-		}
-		c.setApplied(truth.Add(time.Minute).UnixMilli())
-		if got, want := c.now(), truth.Add(time.Minute).UnixMilli(); got != want {
-			t.Errorf("now = %d after an entry of a later time, want %d", got, want)
-		}
-	})
-}
-
-func TestTimeRunsOnAfterTheClocksWereSetBack(t *testing.T) {
-	for name, c := range map[string]struct {
-		before, after time.Duration // how far the clock is from true time
-		corrected     bool          // after a while, it is set right
-	}{
-		"they were ahead":  {time.Minute, 0, false},
-		"they fell behind": {0, -time.Hour, true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				off := c.before
-				clock := newClock("a", func() time.Time { return time.Now().Add(off) })
-				clock.setVoters([]string{"a"})
-				commitFor := func(d time.Duration) (ms int64) {
-					for end := time.Now().Add(d); ; time.Sleep(time.Second) {
-						ms, _ = clock.stamp()
-						clock.setAnnounced(ms)
-						if clock.setApplied(ms); !time.Now().Before(end) {
-							return ms
-						}
-					}
-				}
-				first := commitFor(0)
-				off = c.after
-				commitFor(50 * time.Second)
-				clock.startTerm()
-				if passed := commitFor(50*time.Second) - first; passed != 99_000 {
-					t.Errorf("%d ms have passed in 100 s", passed)
-				}
-				if skew, _ := clock.skew(); skew != 0 || clock.aheadOfClocks() != c.before-c.after-time.Second {
-					t.Errorf("the skew is %v, and cluster time is %v ahead", skew, clock.aheadOfClocks())
-				}
-				wait := 100 * time.Minute
-				if c.corrected {
-					off, wait = 0, 0
-				}
-				if got := commitFor(wait) - time.Now().UnixMilli(); got != 0 || clock.aheadOfClocks() != 0 {
-					t.Errorf("in the end, cluster time is %d ms from true time, and %v ahead", got, clock.aheadOfClocks())
-				}
-			})
-		})
-	}
-}
-
-func TestALatePingIsNoSkew(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var wrong time.Duration
-		c := newClock("a", func() time.Time { return time.Now().Add(wrong) })
-		c.setAnnounced(time.Now().UnixMilli())
-		for _, stall := range []time.Duration{2 * time.Second, time.Minute} {
-			sent := time.Now()
-			time.Sleep(stall)
-			c.setAnnounced(sent.UnixMilli())
-			for _, wrong = range []time.Duration{0, 5 * time.Second} {
-				if skew, _ := c.skew(); skew != wrong {
-					t.Errorf("after a stall of %v, a clock that is %v ahead has a skew of %v", stall, wrong, skew)
-				}
-			}
-			c.setAnnounced(time.Now().UnixMilli())
-		}
-	})
 }

@@ -1,4 +1,4 @@
-package cluster
+package rpc
 
 import (
 	"bufio"
@@ -23,13 +23,13 @@ func pipes() (dial func(context.Context, string) (net.Conn, error), far <-chan n
 }
 
 // newLinks returns links that last as long as the test.
-func newLinks(t *testing.T, dial func(context.Context, string) (net.Conn, error)) *links {
-	return &links{context: t.Context(), spawn: func(f func()) { go f() }, dial: dial, byID: map[string]*link{}}
+func newLinks(t *testing.T, dial func(context.Context, string) (net.Conn, error)) *Links {
+	return &Links{Context: t.Context(), Spawn: func(f func()) { go f() }, Dial: dial}
 }
 
-func pipeLink(t *testing.T) (*link, <-chan net.Conn) {
+func pipeLink(t *testing.T) (*Link, <-chan net.Conn) {
 	dial, far := pipes()
-	return newLinks(t, dial).to("far"), far
+	return newLinks(t, dial).To("far"), far
 }
 
 func TestAllWhoWaitForADialShareItsFailure(t *testing.T) {
@@ -37,17 +37,17 @@ func TestAllWhoWaitForADialShareItsFailure(t *testing.T) {
 		l := newLinks(t, func(ctx context.Context, _ string) (net.Conn, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
-		}).to("far")
+		}).To("far")
 		startedAt := time.Now()
 		errs := make(chan error, 100)
 		for range cap(errs) {
 			go func() {
-				_, _, err := l.call(t.Context(), framePropose, nil)
+				_, _, err := l.Call(t.Context(), FramePropose, nil)
 				errs <- err
 			}()
 		}
 		for range cap(errs) {
-			if err := <-errs; !errors.Is(err, errNotSent) {
+			if err := <-errs; !errors.Is(err, ErrNotSent) {
 				t.Fatalf("call over no connection: %v", err)
 			}
 		}
@@ -67,12 +67,12 @@ func TestWhoGivesUpEndsNoDialThatOthersWaitFor(t *testing.T) {
 			case <-ctx.Done():
 				return nil, ctx.Err()
 			}
-		}).to("far")
+		}).To("far")
 		first, giveUp := context.WithCancel(t.Context())
 		ended := make(chan error, 2)
-		go func() { ended <- callError(l.call(first, framePropose, nil)) }()
+		go func() { ended <- callError(l.Call(first, FramePropose, nil)) }()
 		synctest.Wait()
-		go func() { ended <- callError(l.call(t.Context(), framePropose, nil)) }()
+		go func() { ended <- callError(l.Call(t.Context(), FramePropose, nil)) }()
 		synctest.Wait()
 		giveUp()
 		if err := <-ended; !errors.Is(err, context.Canceled) {
@@ -90,15 +90,15 @@ func callError(_ <-chan frames.Frame, _ func(), err error) error { return err }
 func TestAConnectionThatWentDeadIsGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, far := pipeLink(t)
-		ctx, cancel := context.WithTimeout(t.Context(), pingTimeout)
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
-		if _, err := l.ask(ctx, framePing, []byte("{}")); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := l.Ask(ctx, FramePing, []byte("{}")); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("a ping that nobody answers: %v", err)
 		}
 		// The dead connection must be closed before the next request comes.
 		time.Sleep(maxSilence + pingAfter)
 		synctest.Wait()
-		if _, _, err := l.call(t.Context(), framePing, []byte("{}")); err != nil {
+		if _, _, err := l.Call(t.Context(), FramePing, []byte("{}")); err != nil {
 			t.Fatal(err)
 		}
 		if len(far) != 2 {
@@ -110,7 +110,7 @@ func TestAConnectionThatWentDeadIsGivenUp(t *testing.T) {
 func TestASlowCommandIsWaitedForWhileThePeerIsThere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, far := pipeLink(t)
-		answer, forget, err := l.call(t.Context(), framePropose, []byte("slow"))
+		answer, forget, err := l.Call(t.Context(), FramePropose, []byte("slow"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -120,22 +120,22 @@ func TestASlowCommandIsWaitedForWhileThePeerIsThere(t *testing.T) {
 		defer w.Stop()
 		go func() {
 			r := bufio.NewReader(conn)
-			if _, err := readConnection(r); err != nil {
+			if _, err := ReadConnection(r); err != nil {
 				t.Error(err)
 			}
 			for {
-				f, err := frames.Read(r, maxFrame)
+				f, err := frames.Read(r, MaxFrame)
 				if err != nil {
 					return
 				}
-				if f.Kind == framePing {
-					sendJSON(w, framePong, f.ID, pong{})
+				if f.Kind == FramePing {
+					_ = w.Send(FramePong, f.ID, []byte("{}"))
 					continue
 				}
-				time.AfterFunc(10*maxSilence, func() { sendResult(w, f.ID, result{verdict: notApplied}) })
+				time.AfterFunc(10*maxSilence, func() { SendResult(w, f.ID, Result{Verdict: NotApplied}) })
 			}
 		}()
-		if f, ok := <-answer; !ok || f.Kind != frameResult {
+		if f, ok := <-answer; !ok || f.Kind != FrameResult {
 			t.Errorf("answer %v, %v: the connection was given up", f.Kind, ok)
 		}
 		time.Sleep(10 * maxSilence)
@@ -153,7 +153,7 @@ func TestAnAnswerThatDoesNotFitIsToldToBeAskedForAgain(t *testing.T) {
 	const size = 16 << 20
 	large := make([]byte, size)
 	// The queue stays full only once the writer is stuck in a write.
-	if err := w.Send(frameResult, 1, large); err != nil {
+	if err := w.Send(FrameResult, 1, large); err != nil {
 		t.Fatal(err)
 	}
 	r := bufio.NewReader(far)
@@ -161,22 +161,22 @@ func TestAnAnswerThatDoesNotFitIsToldToBeAskedForAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	queued := 1
-	for ; w.Send(frameResult, 1, large) == nil; queued++ {
+	for ; w.Send(FrameResult, 1, large) == nil; queued++ {
 		if queued > 2*frames.MaxQueued/size {
 			t.Fatal("what a peer does not read piles up without bound")
 		}
 	}
-	sendResult(w, 2, result{verdict: notApplied})
+	SendResult(w, 2, Result{Verdict: NotApplied})
 	for range queued {
-		if f, err := frames.Read(r, maxFrame); err != nil || f.ID != 1 {
+		if f, err := frames.Read(r, MaxFrame); err != nil || f.ID != 1 {
 			t.Fatalf("frame %d: %v", f.ID, err)
 		}
 	}
-	f, err := frames.Read(r, maxFrame)
+	f, err := frames.Read(r, MaxFrame)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := decodeResult(f.Payload); err != nil || f.ID != 2 || got.verdict != unknown {
+	if got, err := DecodeResult(f.Payload); err != nil || f.ID != 2 || got.Verdict != Unknown {
 		t.Errorf("answer to %d is %+v (%v), want unknown to 2", f.ID, got, err)
 	}
 }

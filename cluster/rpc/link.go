@@ -1,4 +1,6 @@
-package cluster
+// Package rpc carries the calls between nodes: commands for the leader, pings, and operators' requests.
+// Raft has connections of its own.
+package rpc
 
 import (
 	"bufio"
@@ -16,36 +18,40 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// links holds this node's link to each peer. Over a link it sends commands, pings and operators'
+// Links holds this node's link to each peer. Over a link it sends commands, pings and operators'
 // requests as frames (frame.go). Many can be in flight at once: an answer has the id of its request.
-type links struct {
-	context context.Context // ends every connection
-	spawn   func(func())
-	dial    func(ctx context.Context, id string) (net.Conn, error)
-	process uint64 // a random number, by which peers tell this process from earlier ones
+type Links struct {
+	Context context.Context // ends every connection
+	Spawn   func(func())
+	Dial    func(ctx context.Context, id string) (net.Conn, error)
+	Process uint64 // a random number, by which peers tell this process from earlier ones
 
 	mu   sync.Mutex
-	byID map[string]*link
+	byID map[string]*Link
 }
 
-func (ls *links) to(id string) *link {
+// To returns the link to the peer with this id.
+func (ls *Links) To(id string) *Link {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
+	if ls.byID == nil {
+		ls.byID = map[string]*Link{}
+	}
 	l := ls.byID[id]
 	if l == nil {
-		l = &link{links: ls, id: id, newest: raftfix.Connection{Process: ls.process}}
+		l = &Link{links: ls, id: id, newest: raftfix.Connection{Process: ls.Process}}
 		ls.byID[id] = l
 	}
 	return l
 }
 
-// link is this node's connection to one peer. It is dialled when first needed,
+// Link is this node's connection to one peer. It is dialled when first needed,
 // shared by all requests, and dialled again after it breaks.
-type link struct {
-	links *links
+type Link struct {
+	links *Links
 	id    string
 
-	received atomic.Uint64 // grows whenever data arrives, which shows that the link works
+	Received atomic.Uint64 // grows whenever data arrives, which shows that the link works
 
 	mu     sync.Mutex
 	newest raftfix.Connection // the number of conn; the peer ignores commands from older ones
@@ -59,7 +65,7 @@ type linkConn struct {
 	err        error
 	conn       net.Conn
 	w          *frames.Writer
-	link       *link
+	link       *Link
 	broken     atomic.Bool // the next request dials again
 	answerOwed atomic.Bool // the peer owes an answer, even if nobody waits for it any more
 
@@ -78,18 +84,18 @@ const (
 	maxSilence = 5 * time.Second
 )
 
-// errNotSent: the request did not leave this node.
-var errNotSent = errors.New("not sent")
+// ErrNotSent: the request did not leave this node.
+var ErrNotSent = errors.New("not sent")
 
-// errBroken: the connection broke after the request may have been sent.
-var errBroken = errors.New("connection broke before the response")
+// ErrBroken: the connection broke after the request may have been sent.
+var ErrBroken = errors.New("connection broke before the response")
 
-// call sends one frame and returns the channel of its answer. If the connection breaks, the
+// Call sends one frame and returns the channel of its answer. If the connection breaks, the
 // channel is closed without an answer. The caller must call forget when it no longer waits.
-func (l *link) call(ctx context.Context, kind frames.Kind, payload []byte) (answer <-chan frames.Frame, forget func(), err error) {
+func (l *Link) Call(ctx context.Context, kind frames.Kind, payload []byte) (answer <-chan frames.Frame, forget func(), err error) {
 	c, err := l.connect(ctx)
 	if err != nil {
-		return nil, nil, errors.Join(errNotSent, err)
+		return nil, nil, errors.Join(ErrNotSent, err)
 	}
 	ch := make(chan frames.Frame, 1)
 	c.mu.Lock()
@@ -105,14 +111,14 @@ func (l *link) call(ctx context.Context, kind frames.Kind, payload []byte) (answ
 	}
 	if err := c.w.Send(kind, id, payload); err != nil {
 		forget()
-		return nil, nil, errors.Join(errNotSent, err)
+		return nil, nil, errors.Join(ErrNotSent, err)
 	}
 	return ch, forget, nil
 }
 
-// ask sends one frame and waits for the answer.
-func (l *link) ask(ctx context.Context, kind frames.Kind, payload []byte) (frames.Frame, error) {
-	ch, forget, err := l.call(ctx, kind, payload)
+// Ask sends one frame and waits for the answer.
+func (l *Link) Ask(ctx context.Context, kind frames.Kind, payload []byte) (frames.Frame, error) {
+	ch, forget, err := l.Call(ctx, kind, payload)
 	if err != nil {
 		return frames.Frame{}, err
 	}
@@ -120,7 +126,7 @@ func (l *link) ask(ctx context.Context, kind frames.Kind, payload []byte) (frame
 	select {
 	case f, ok := <-ch:
 		if !ok {
-			return frames.Frame{}, errBroken
+			return frames.Frame{}, ErrBroken
 		}
 		return f, nil
 	case <-ctx.Done():
@@ -128,13 +134,13 @@ func (l *link) ask(ctx context.Context, kind frames.Kind, payload []byte) (frame
 	}
 }
 
-// askJSON is ask for a question and an answer in JSON.
-func (l *link) askJSON(ctx context.Context, kind frames.Kind, question, answer any) error {
+// AskJSON is Ask for a question and an answer in JSON.
+func (l *Link) AskJSON(ctx context.Context, kind frames.Kind, question, answer any) error {
 	b, err := json.Marshal(question)
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
-	f, err := l.ask(ctx, kind, b)
+	f, err := l.Ask(ctx, kind, b)
 	if err != nil {
 		return err
 	}
@@ -145,13 +151,13 @@ func (l *link) askJSON(ctx context.Context, kind frames.Kind, question, answer a
 }
 
 // connect returns the connection, and dials if there is none.
-func (l *link) connect(ctx context.Context) (*linkConn, error) {
+func (l *Link) connect(ctx context.Context) (*linkConn, error) {
 	l.mu.Lock()
 	if l.conn == nil || l.conn.broken.Load() {
 		l.conn = &linkConn{link: l, dialled: make(chan struct{}), pending: map[uint64]chan frames.Frame{}}
 		l.newest.Number++
 		c, which := l.conn, l.newest
-		l.links.spawn(func() { l.run(c, which) })
+		l.links.Spawn(func() { l.run(c, which) })
 	}
 	c := l.conn
 	l.mu.Unlock()
@@ -160,22 +166,22 @@ func (l *link) connect(ctx context.Context) (*linkConn, error) {
 		return c, c.err
 	case <-ctx.Done():
 		return nil, ctx.Err()
-	case <-l.links.context.Done():
-		return nil, l.links.context.Err()
+	case <-l.links.Context.Done():
+		return nil, l.links.Context.Err()
 	}
 }
 
 // run dials, tells the peer which connection this is, and reads answers until the connection ends.
-func (l *link) run(c *linkConn, which raftfix.Connection) {
-	ctx, cancel := context.WithTimeout(l.links.context, dialTimeout)
-	c.conn, c.err = l.links.dial(ctx, l.id)
+func (l *Link) run(c *linkConn, which raftfix.Connection) {
+	ctx, cancel := context.WithTimeout(l.links.Context, dialTimeout)
+	c.conn, c.err = l.links.Dial(ctx, l.id)
 	cancel()
 	if c.err != nil {
 		c.broken.Store(true)
 		close(c.dialled)
 		return
 	}
-	defer context.AfterFunc(l.links.context, func() { c.conn.Close() })()
+	defer context.AfterFunc(l.links.Context, func() { c.conn.Close() })()
 	c.w = frames.NewWriter(c.conn)
 	_ = c.w.Send(frameOpen, 0, appendConnection(nil, which))
 	close(c.dialled)
@@ -189,7 +195,7 @@ func (l *link) run(c *linkConn, which raftfix.Connection) {
 func (c *linkConn) read() {
 	r := bufio.NewReaderSize(c, 64<<10)
 	for {
-		f, err := frames.Read(r, maxFrame)
+		f, err := frames.Read(r, MaxFrame)
 		if err != nil {
 			return
 		}
@@ -212,7 +218,7 @@ func (c *linkConn) Read(b []byte) (int, error) {
 		_ = c.conn.SetReadDeadline(time.Now().Add(pingAfter))
 		n, err := c.conn.Read(b)
 		if n > 0 {
-			c.link.received.Add(1)
+			c.link.Received.Add(1)
 		}
 		owes := c.answerOwed.Load()
 		switch {
@@ -220,7 +226,7 @@ func (c *linkConn) Read(b []byte) (int, error) {
 			return n, err
 		case owes:
 			silent += pingAfter
-			_ = c.w.Send(framePing, 0, []byte("{}"))
+			_ = c.w.Send(FramePing, 0, []byte("{}"))
 		default:
 			silent = 0
 		}

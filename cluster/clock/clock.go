@@ -1,4 +1,5 @@
-package cluster
+// Package clock keeps cluster time. It has no network: package cluster gives it what the peers say.
+package clock
 
 import (
 	"slices"
@@ -6,7 +7,7 @@ import (
 	"time"
 )
 
-// clock keeps cluster time, by which all leases and records expire.
+// Clock keeps cluster time, by which all leases and records expire.
 //
 // The leader asks every voter for its wall clock ten times a second. It stamps log entries with
 // the latest time that a majority of these clocks has reached. So a single wrong clock cannot
@@ -28,10 +29,10 @@ import (
 // The other nodes compute nothing. They take the time that the leader announces ten times a
 // second, and let it run on in between. So there are three ways to read the time:
 //
-//	stamp    for a log entry; only the leader can
-//	now      by the last announcement, which may have been delayed
-//	latest   by the least delayed of the recent ones; for checks that something has not expired
-type clock struct {
+//	Stamp    for a log entry; only the leader can
+//	Now      by the last announcement, which may have been delayed
+//	Latest   by the least delayed of the recent ones; for checks that something has not expired
+type Clock struct {
 	wall func() time.Time // this host's clock, which may be wrong, and may jump
 	self string
 
@@ -53,13 +54,9 @@ type clock struct {
 // node is lost. It is also the length of a window.
 const readingTimeout = 3 * time.Second
 
-const (
-	// maxStandstill is how far, in ms, the clocks may be behind the log before cluster time runs on without
-	// them. Up to that it waits, as the estimates of the clocks vary a little.
-	maxStandstill = 1000
-	// LargeClockStep is from which size operators are told that the majority's clocks have jumped.
-	LargeClockStep = 10 * time.Second
-)
+// maxStandstill is how far, in ms, the clocks may be behind the log before cluster time runs on without
+// them. Up to that it waits, as the estimates of the clocks vary a little.
+const maxStandstill = 1000
 
 // reading says that a clock showed ms, in Unix milliseconds, at the local time at.
 type reading struct {
@@ -80,30 +77,32 @@ func (r reading) advanced() reading {
 	return reading{r.ms + passed.Milliseconds(), r.at.Add(passed)}
 }
 
-func newClock(self string, wall func() time.Time) *clock {
-	return &clock{wall: wall, self: self, peers: map[string]reading{}}
+// New returns the clock of the node self, whose host has this wall clock.
+func New(self string, wall func() time.Time) *Clock {
+	return &Clock{wall: wall, self: self, peers: map[string]reading{}}
 }
 
-// startTerm forgets the peers' clocks. A new leader stamps nothing until a majority has
+// StartTerm forgets the peers' clocks. A new leader stamps nothing until a majority has
 // answered in its own term.
-func (c *clock) startTerm() {
+func (c *Clock) StartTerm() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.peers, c.runningOn = map[string]reading{}, reading{}
 }
 
-func (c *clock) setVoters(ids []string) {
+// SetVoters says whose clocks count.
+func (c *Clock) SetVoters(ids []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.voters = ids
 }
 
-// setPeer takes a peer's answer: its clock showed ms at some moment since asked.
+// SetPeer takes a peer's answer: its clock showed ms at some moment since asked.
 //
 // If the answer took 400 ms, the clock now shows between ms and ms+400. As long as our estimate
 // is within these bounds it stays, otherwise it moves to the nearer one. Taking ms itself would
 // set time back with each slow answer, and leases granted meanwhile would expire early.
-func (c *clock) setPeer(peer string, ms int64, asked time.Time) {
+func (c *Clock) SetPeer(peer string, ms int64, asked time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	estimate, ok := c.peers[peer]
@@ -119,8 +118,8 @@ func (c *clock) setPeer(peer string, ms int64, asked time.Time) {
 	c.peers[peer] = estimate
 }
 
-// setAnnounced takes the leader's announcement of cluster time.
-func (c *clock) setAnnounced(ms int64) {
+// SetAnnounced takes the leader's announcement of cluster time.
+func (c *Clock) SetAnnounced(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if ms != c.announced.now() { // an equal one would only lose a fraction of a millisecond
@@ -135,23 +134,23 @@ func (c *clock) setAnnounced(ms int64) {
 }
 
 // leaderTimeLocked returns the announcement in freshest that is furthest ahead.
-func (c *clock) leaderTimeLocked() reading {
+func (c *Clock) leaderTimeLocked() reading {
 	if c.freshest[1].now() > c.freshest[0].now() {
 		return c.freshest[1]
 	}
 	return c.freshest[0]
 }
 
-// setApplied takes the time of an applied log entry. Cluster time is at least that.
-func (c *clock) setApplied(ms int64) {
+// SetApplied takes the time of an applied log entry. Cluster time is at least that.
+func (c *Clock) SetApplied(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.lastEntry = reading{max(c.lastEntry.ms, ms), time.Now()}
 }
 
-// stamp returns the time for a log entry. It returns false until a majority of the voters has
+// Stamp returns the time for a log entry. It returns false until a majority of the voters has
 // answered in this term.
-func (c *clock) stamp() (int64, bool) {
+func (c *Clock) Stamp() (int64, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var buffer [8]int64 // room for the usual number of voters, without an allocation
@@ -189,7 +188,7 @@ func (c *clock) stamp() (int64, bool) {
 
 // runOnLocked returns cluster time if the majority's clocks show clocks. That is the same, unless they
 // were set back.
-func (c *clock) runOnLocked(clocks int64) int64 {
+func (c *Clock) runOnLocked(clocks int64) int64 {
 	ms := clocks
 	if !c.runningOn.at.IsZero() {
 		ms = max(ms, c.runningOn.ms+time.Since(c.runningOn.at).Milliseconds()*99/100)
@@ -204,15 +203,15 @@ func (c *clock) runOnLocked(clocks int64) int64 {
 	return ms
 }
 
-// setAhead takes the leader's announcement of how far cluster time is ahead of the majority's clocks.
-func (c *clock) setAhead(ms int64) {
+// SetAhead takes the leader's announcement of how far cluster time is ahead of the majority's clocks.
+func (c *Clock) SetAhead(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ahead = ms
 }
 
-// aheadOfClocks returns how far cluster time is ahead of the majority's clocks.
-func (c *clock) aheadOfClocks() time.Duration {
+// AheadOfClocks returns how far cluster time is ahead of the majority's clocks.
+func (c *Clock) AheadOfClocks() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return time.Duration(c.ahead) * time.Millisecond
@@ -220,80 +219,39 @@ func (c *clock) aheadOfClocks() time.Duration {
 
 // lastKnownLocked returns cluster time as it was last announced, advanced to now. Until the first
 // announcement after a start, it goes by the last applied log entry.
-func (c *clock) lastKnownLocked() (int64, bool) {
+func (c *Clock) lastKnownLocked() (int64, bool) {
 	if !c.announced.at.IsZero() {
 		return c.leaderTimeLocked().now(), true
 	}
 	return c.lastEntry.now(), c.lastEntry.ms > 0
 }
 
-// now returns cluster time by the last announcement. If that was delayed, the result is slightly
+// Now returns cluster time by the last announcement. If that was delayed, the result is slightly
 // too early.
-func (c *clock) now() int64 {
+func (c *Clock) Now() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return max(c.lastEntry.ms, c.announced.now())
 }
 
-// latest returns cluster time by the best announcement of the last seconds. The result is never
-// earlier than that of now, so use it to check that a record has not expired.
-func (c *clock) latest() int64 {
+// Latest returns cluster time by the best announcement of the last seconds. The result is never
+// earlier than that of Now, so use it to check that a record has not expired.
+func (c *Clock) Latest() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return max(c.lastEntry.ms, c.leaderTimeLocked().now())
 }
 
-// isAnnounced reports whether a leader has announced cluster time.
-func (c *clock) isAnnounced() bool {
+// IsAnnounced reports whether a leader has announced cluster time.
+func (c *Clock) IsAnnounced() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return !c.announced.at.IsZero()
 }
 
-// skew returns how far this host's clock is ahead of the majority's. It returns false until a leader
-// has announced cluster time.
-//
-// A ping that has waited through a stall of 2 s makes a correct clock seem 2 s ahead. So a clock counts
-// as ahead only by as much as it is ahead of the best recent announcement.
-func (c *clock) skew() (time.Duration, bool) {
+// Announced returns cluster time by the last announcement, and by the best of the last seconds.
+func (c *Clock) Announced() (last, best int64, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.announced.at.IsZero() {
-		return 0, false
-	}
-	own := c.wall().UnixMilli() + c.ahead
-	ms := own - c.announced.now()
-	if ms > 0 {
-		ms = max(0, own-c.leaderTimeLocked().now())
-	}
-	return time.Duration(ms) * time.Millisecond, true
-}
-
-// watch logs a warning when cluster time jumps ahead or leaves the clocks, and once a minute while
-// this node's clock is far off.
-func (c *clock) watch(p *process) {
-	var last reading // cluster time a second ago
-	var wasAhead bool
-	var warnedAt time.Time
-	for range every(p.context, time.Second) {
-		skew, ok := c.skew()
-		if !ok {
-			continue
-		}
-		now, ahead := reading{c.latest(), time.Now()}, c.aheadOfClocks()
-		if jump := time.Duration(now.ms-last.now()) * time.Millisecond; !last.at.IsZero() && jump > LargeClockStep {
-			p.log.Warn("cluster time has jumped ahead with the clocks of a majority of nodes: check NTP. If these clocks are wrong, keys and leases have expired early, and retries may run again",
-				"by", jump.Round(time.Second))
-		}
-		if ahead > LargeClockStep && !wasAhead {
-			p.log.Warn("cluster time is ahead of the nodes' clocks, which were set back. Keys and leases expire at their usual rate, but the times shown for them are ahead",
-				"by", ahead.Round(time.Second))
-		}
-		last, wasAhead = now, ahead > LargeClockStep
-		if skew.Abs() > p.cfg.MaxClockSkew && time.Since(warnedAt) >= time.Minute {
-			warnedAt = time.Now()
-			p.log.Warn("this node's clock is skewed from the other nodes' clocks: check NTP. Nothing expires early while the clocks of a majority are right",
-				"ahead", skew.Round(time.Millisecond), "allowed", p.cfg.MaxClockSkew)
-		}
-	}
+	return c.announced.now(), c.leaderTimeLocked().now(), !c.announced.at.IsZero()
 }

@@ -1,4 +1,4 @@
-package cluster
+package rpc
 
 import (
 	"bufio"
@@ -12,16 +12,16 @@ import (
 )
 
 func TestResultsSurviveTheWire(t *testing.T) {
-	for _, r := range []result{
-		{verdict: applied, index: 7, outcome: &fsm.Outcome{Code: fsm.Code_GRANTED, Record: &fsm.Record{State: fsm.State_CLAIMED, Fence: 3}, Time: 9}},
-		{verdict: notApplied},
-		{verdict: unknown},
+	for _, r := range []Result{
+		{Verdict: Applied, Index: 7, Outcome: &fsm.Outcome{Code: fsm.Code_GRANTED, Record: &fsm.Record{State: fsm.State_CLAIMED, Fence: 3}, Time: 9}},
+		{Verdict: NotApplied},
+		{Verdict: Unknown},
 	} {
 		b, err := r.encode()
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := decodeResult(b)
+		got, err := DecodeResult(b)
 		if err != nil {
 			t.Fatalf("%+v: %v", r, err)
 		}
@@ -42,7 +42,7 @@ func TestFramesOutOfRangeAreRefusedBeforeTheyCostMemory(t *testing.T) {
 		{"cut off", []byte{0, 16, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 'x'}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if f, err := frames.Read(bufio.NewReader(bytes.NewReader(tt.in)), maxFrame); err == nil {
+			if f, err := frames.Read(bufio.NewReader(bytes.NewReader(tt.in)), MaxFrame); err == nil {
 				t.Errorf("read %+v", f)
 			}
 		})
@@ -50,38 +50,38 @@ func TestFramesOutOfRangeAreRefusedBeforeTheyCostMemory(t *testing.T) {
 }
 
 func FuzzFrame(f *testing.F) {
-	f.Add(append(frames.AppendHeader(nil, framePropose, 1, 3), 1, 2, 3))
-	b, _ := result{verdict: applied, index: 1, outcome: &fsm.Outcome{}}.encode()
-	f.Add(append(frames.AppendHeader(nil, frameResult, 1, len(b)), b...))
+	f.Add(append(frames.AppendHeader(nil, FramePropose, 1, 3), 1, 2, 3))
+	b, _ := Result{Verdict: Applied, Index: 1, Outcome: &fsm.Outcome{}}.encode()
+	f.Add(append(frames.AppendHeader(nil, FrameResult, 1, len(b)), b...))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		fr, err := frames.Read(bufio.NewReader(bytes.NewReader(in)), maxFrame)
+		fr, err := frames.Read(bufio.NewReader(bytes.NewReader(in)), MaxFrame)
 		if err != nil {
 			return
 		}
 		if len(fr.Payload) > len(in) {
 			t.Fatalf("payload of %d bytes from %d", len(fr.Payload), len(in))
 		}
-		_, _ = decodeResult(fr.Payload)
+		_, _ = DecodeResult(fr.Payload)
 	})
 }
 
 func TestTheFirstFrameSaysWhichConnectionItIs(t *testing.T) {
 	o := raftfix.Connection{Process: 1<<64 - 1, Number: 2}
 	good := append(frames.AppendHeader(nil, frameOpen, 0, 16), appendConnection(nil, o)...)
-	if got, err := readConnection(bufio.NewReader(bytes.NewReader(good))); err != nil || got != o {
+	if got, err := ReadConnection(bufio.NewReader(bytes.NewReader(good))); err != nil || got != o {
 		t.Errorf("%v comes back as %v (%v)", o, got, err)
 	}
 	for name, in := range map[string][]byte{
-		"another frame":   append(frames.AppendHeader(nil, framePropose, 0, 16), appendConnection(nil, o)...),
+		"another frame":   append(frames.AppendHeader(nil, FramePropose, 0, 16), appendConnection(nil, o)...),
 		"one too short":   append(frames.AppendHeader(nil, frameOpen, 0, 15), appendConnection(nil, o)[:15]...),
 		"one too long":    append(frames.AppendHeader(nil, frameOpen, 0, 17), appendConnection([]byte{0}, o)...),
 		"one without all": frames.AppendHeader(nil, frameOpen, 0, 0),
 	} {
-		if got, err := readConnection(bufio.NewReader(bytes.NewReader(in))); !errors.Is(err, errOpening) {
+		if got, err := ReadConnection(bufio.NewReader(bytes.NewReader(in))); !errors.Is(err, ErrOpening) {
 			t.Errorf("%s: %v, %v", name, got, err)
 		}
 	}
-	if _, err := readConnection(bufio.NewReader(bytes.NewReader(good[:9]))); err == nil || errors.Is(err, errOpening) {
+	if _, err := ReadConnection(bufio.NewReader(bytes.NewReader(good[:9]))); err == nil || errors.Is(err, ErrOpening) {
 		t.Errorf("a connection that broke: %v", err)
 	}
 }
