@@ -1878,6 +1878,22 @@ components:
             disappears from the list 30 s after its last report.
           type: array
           items: {$ref: "#/components/schemas/Gateway"}
+        settings:
+          description: >-
+            The settings of the node that served this request. A node with another `settings_digest` may have others.
+            Nodes up to 0.10.0 leave this field out, whatever their settings are.
+          type: object
+          required: [ttl_ms, unique]
+          properties:
+            ttl_ms:
+              description: How long a key lives, unless its request sets a TTL (`--ttl`).
+              type: integer
+              format: int64
+              minimum: 1
+            unique:
+              description: The unique fields of resources (`--unique`). Empty if there are none.
+              type: array
+              items: {type: string}
         ending_tokens:
           description: Secrets that are in use, and will soon be refused, or already are. Absent if there are none.
           type: array

@@ -21,7 +21,7 @@ var uiFiles embed.FS
 // The operators' web page, /ui/, is a single answer, with its style and scripts inline.
 var (
 	uiStyle  = joinUI("page.css")
-	uiScript = joinUI("base.js", "keys.js", "cluster.js", "headline.js", "main.js")
+	uiScript = joinUI("base.js", "keys.js", "cluster.js", "load.js", "headline.js", "main.js")
 	uiPage   = []byte(strings.NewReplacer("<style>", "<style>"+uiStyle, "<script>", "<script>"+uiScript).Replace(joinUI("index.html")))
 )
 

@@ -30,6 +30,14 @@ type ClusterStatus struct {
 	Gateways []Gateway `json:"gateways"`
 	// EndingTokens warn of API tokens: a caller still uses a secret that will soon expire (endingSecrets).
 	EndingTokens []EndingToken `json:"ending_tokens,omitempty"`
+	// Settings are those of the responding node. Package api adds them. Nodes up to 0.10.0 report none.
+	Settings *KeySettings `json:"settings,omitempty"`
+}
+
+// KeySettings are a node's --ttl and --unique. Nodes with the same SettingsDigest have the same ones.
+type KeySettings struct {
+	TTL    int64    `json:"ttl_ms"`
+	Unique []string `json:"unique"` // empty if there are none
 }
 
 type NodeStatus struct {

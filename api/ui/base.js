@@ -21,6 +21,9 @@ function duration(ms) {
   return "under 1 min";
 }
 
+// exactly shows a duration without rounding it: "24 h", or "1 min 30 s".
+const exactly = ms => [[Math.floor(ms / 36e5), "h"], [Math.floor(ms % 36e5 / 6e4), "min"], [ms % 6e4 / 1000, "s"]].filter(([n]) => n).flat().join(" ");
+
 // visible spells out characters that hide or reorder text. With U+202E, the key "order-21" could look like "order-12".
 const visible = text => text.replace(/[^\P{Cc}\n\r\t]|\p{Bidi_Control}/gu, c => "\\u" + c.charCodeAt(0).toString(16).padStart(4, "0"));
 

@@ -1,4 +1,4 @@
-// The nodes, the gateways, and the load.
+// The nodes and the gateways.
 
 // reached returns host:port where clients reach a node, or "". If the node listens on all addresses (0.0.0.0), the host is
 // that of its raft address.
@@ -15,6 +15,7 @@ const serviceOf = g => g.service || "(no name)";
 const troubled = g => [...new Set(g.problems?.map(p => p.route))].join(", "); // the routes that have a problem
 const lastBackup = () => Math.max(0, ...last.cluster.nodes.map(n => Date.parse(n.last_backup_at) || 0)); // 0 if none is known
 const storedKeys = ({ completed, claimed, unknown }) => completed + claimed + unknown;
+const nodesDiffer = () => new Set(last.cluster.nodes.map(n => n.settings_digest).filter(Boolean)).size > 1;
 const changes = () => leaders?.changes ?? [];
 const lastFailover = () => changes()[0]?.previous ? changes()[0] : undefined; // the first election is none
 
@@ -44,11 +45,12 @@ function showMap({ nodes, leader }) {
 }
 
 function showNodes({ nodes }) {
-  const newest = Math.max(0, ...nodes.map(n => n.applied_index));
+  const newest = Math.max(0, ...nodes.map(n => n.applied_index)), shares = recentShares();
   fillTable(at("nodes"), [...nodes].sort((a, b) => a.healthy - b.healthy).map(n => ({
     Node: n.id,
     State: n.healthy ? span(role(n) === "leader" ? "good" : "", role(n))
       : span("bad", n.reason || role(n) + (n.last_contact ? ", last contact " + duration(now() - Date.parse(n.last_contact)) + " ago" : "")),
+    "Share of load": shareBar(n.id, shares),
     Release: n.version,
     Configuration: n.settings_digest && code(n.settings_digest.slice(0, 8)),
     "Replication lag": n.applied_index && plural(newest - n.applied_index, "entry", "entries"),
@@ -62,6 +64,7 @@ function showNodes({ nodes }) {
 // showGateways has one row for all gateways that are alike, so the one that differs stands out.
 function showGateways({ gateways }) {
   const sorted = [...gateways ?? []].sort((a, b) => a.service.localeCompare(b.service));
+  at("gateways").parentElement.hidden = !sorted.length;
   fillTable(at("gateways"), groups(sorted, g => [g.service, g.version, g.settings_digest, g.differs, g.missing_authority, troubled(g)].join("\n")).map(alike => {
     const [g] = alike;
     return {
@@ -72,37 +75,18 @@ function showGateways({ gateways }) {
       State: g.differs ? span("bad", g.differs === "service" ? "same upstream, different service name" : "configuration differs")
         : troubled(g) ? span("bad", "problem on " + troubled(g)) : g.missing_authority ? span("wait", "outdated CA file") : span("good", "healthy"),
     };
-  }), "No gateway has reported in the last 30 seconds.");
+  }), "");
 }
 
-const maxBars = 60; // two minutes
-let counted; // each node's new keys and replays since its start, and when they were read
-let rates = []; // new keys and replays a second
-let stored = []; // the number of keys, which falls as they expire
-
-// count adds the rates since the last call, and the number of keys.
-function count() {
-  const counts = new Map(last.cluster.nodes.filter(n => !isDown(n)).map(n => [n.id, [n.new_keys ?? 0, n.replays ?? 0]])), seconds = (last.at - counted?.at) / 1000;
-  if (seconds < 1) return;
-  const rate = i => [...counts].reduce((sum, [id, now]) => sum + Math.max(0, now[i] - (counted.counts.get(id) ?? now)[i]), 0) / seconds;
-  if (counted) rates = [...rates, [rate(0), rate(1)]].slice(-maxBars);
-  stored = [...stored, storedKeys(last.cluster.records)].slice(-maxBars);
-  counted = { at: last.at, counts };
-}
-
-// chart shows a figure above its recent values. The value highest fills the height.
-const chart = (figure, name, values, highest) => make("div", {},
-  make("p", {}, make("b", {}, figure), " ", span("soft", name)),
-  draw("svg", { viewBox: `0 0 ${maxBars} 1`, preserveAspectRatio: "none", "aria-hidden": true },
-    ...values.map((value, x) => draw("rect", { x: maxBars - values.length + x, y: 1 - value / highest, width: 0.75, height: value / highest }))));
-
-function showWork({ records }) {
-  const highest = Math.max(1, ...rates.flat()), keys = storedKeys(records);
-  put(at("work"), [
-    ...["new keys per second", "replays per second"].map((name, i) =>
-      chart(rates.length ? number(rates.at(-1)[i].toFixed(highest < 10 ? 1 : 0)) : "–", name, rates.map(rate => rate[i]), highest)),
-    chart(number(keys), keys === 1 ? "stored key" : "stored keys", stored, Math.max(1, ...stored)),
-  ]);
+// showSettings shows the TTL and the unique fields of the node that responded. A node up to 0.10.0 does not report them,
+// and may respond to this page from behind a load balancer.
+function showSettings({ settings, node, version }) {
+  if (!settings) return put(at("settings"), [span("soft", node + " runs " + version + ", which does not report its TTL and unique fields.")]);
+  const fields = settings.unique.flatMap(name => [", ", code(name)]).slice(1);
+  put(at("settings"), [make("span", {},
+    nodesDiffer() ? span("wait", "The nodes' configurations differ. At " + node + ": ") : "",
+    "TTL ", make("b", {}, exactly(settings.ttl_ms)), ". ",
+    ...fields.length ? [fields.length > 1 ? "Unique fields: " : "Unique field: ", make("b", {}, ...fields), "."] : ["No unique fields."])]);
 }
 
 function showCluster() {
@@ -111,10 +95,12 @@ function showCluster() {
   showWork(c);
   showGateways(c);
   showNodes(c);
+  showSettings(c);
   put(at("changes"), changes().map(change => make("li", {}, describeChange(change))));
   put(at("cluster"), [...pairs({
     Keys: `${number(c.records.completed)} completed, ${number(c.records.claimed)} in flight, ${number(c.records.unknown)} with an unknown outcome`,
     Resources: c.records.resources ? number(c.records.resources) : "", "Last backup": lastBackup() ? duration(now() - lastBackup()) + " ago" : "none reported",
     "Raft term": c.term, "Cluster time": c.cluster_time, "Cluster ID": c.cluster_id,
+    Gateways: c.gateways?.length ? "" : "none has reported in the last 30 seconds",
   }).children]);
 }

@@ -69,7 +69,7 @@ function problems() {
       "It was last used " + duration(now() - Date.parse(t.used_at)) + " ago. Give every client that uses it " + (old ? "the new secret." : "a new token with the same namespace."));
   }
   if (lastBackup() && now() - lastBackup() > limits.backupAge) say("wait", "No backup for " + duration(now() - lastBackup()), "Run ", code("onced backup"), " manually to see whether it fails.");
-  if (new Set(nodes.map(n => n.settings_digest).filter(Boolean)).size > 1) say("wait", "Node configurations differ", "Compare them with ", code("onced config print"), ".");
+  if (nodesDiffer()) say("wait", "Node configurations differ", "Compare them with ", code("onced config print"), ".");
   const open = ids(n => n.tls === "migration");
   if (open) say("wait", "Unauthenticated access is allowed", "Remove tls-migration from " + open + " once all clients use TLS.");
   return all;

@@ -174,7 +174,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	b.await(`[":8001", "0.0.0.0:8001", "[::]:8001"].every(http_addr => reached({http_addr, raft_addr: "onced-1.onced-peers:7001"}) === "onced-1.onced-peers:8001")`)
 	b.await(`reached({http_addr: ":8001", raft_addr: ":7001"}) === "" && reached({http_addr: "[::1]:8001", raft_addr: "n1:7001"}) === "[::1]:8001"`)
 
-	b.await(`/^[\d.]+ new keys per second[\d.]+ replays per second\d+ stored keys$/.test(at("work").textContent)`)
+	b.await(`/^[\d.]+ new keys per second[\d.]+ replays per second\d+ stored keys$/.test([...at("work").querySelectorAll("p")].map(p => p.textContent).join(""))`)
 	eventually.True(t, "n3 to lead", func() bool {
 		c.call(0, "POST", "/v1/cluster/transfer", `{"to":"n3"}`)
 		return b.eval(`at("now").textContent === "n3 is the leader" && changes()[0].leader === "n3"`) == "true"
@@ -202,13 +202,51 @@ func TestThePageShowsAKeyExpire(t *testing.T) {
 	c := startProcesses(t, 1, "--ttl", "3s")
 	b := browse(t, "http://"+c.nodes[0].HTTP+"/ui/")
 	const keys = `at("work").lastChild`
-	b.await(keys + `.textContent === "0 stored keys"`)
+	b.await(keys + `.firstChild.textContent === "0 stored keys"`)
 	eventually.True(t, "the page to show the key", func() bool {
 		c.call(0, "POST", "/create", `{"idempotencyKey":"k","data":1}`) // again, if it has expired unseen
-		return b.eval(keys+`.textContent === "1 stored key" && stored.includes(1)`) == "true"
+		return b.eval(keys+`.firstChild.textContent === "1 stored key" && samples.some(s => s.stored === 1)`) == "true"
 	})
-	b.await(keys + `.textContent === "0 stored keys"`)
+	b.await(keys + `.firstChild.textContent === "0 stored keys"`)
 	b.await(`/10+$/.test([...` + keys + `.querySelectorAll("rect")].map(bar => bar.getAttribute("height")).join(""))`)
+}
+
+func TestThePageShowsAKilledLeadersShareMove(t *testing.T) {
+	if testing.Short() {
+		t.Skip("this test needs a browser")
+	}
+	t.Parallel()
+	c := startProcesses(t, 3, "--ttl", "90s", "--unique", "email", "--unique", "<b>name</b>")
+	b := browse(t, "http://"+c.nodes[0].HTTP+"/ui/")
+	b.await(ignoreDisks)
+	b.await(`at("settings").textContent === "TTL 1 min 30 s. Unique fields: email, <b>name</b>."`)
+	b.await(`!at("gateways").checkVisibility() && at("cluster").textContent.endsWith("Gatewaysnone has reported in the last 30 seconds")`)
+	b.await(`at("work").querySelector("small").textContent === "2 min agonow" && at("nodes").textContent.includes("no load")`)
+	const shares = `[...at("nodes").tBodies].map(row => row.querySelector("td").textContent + " " + row.querySelector(".share")?.textContent).sort().join()`
+	keys := 0
+	loadUntil := func(wantShares string, nodes ...int) {
+		t.Helper()
+		eventually.True(t, "the shares "+wantShares, func() bool {
+			keys++
+			for _, i := range nodes { // a new key at the first node, and replays at the others
+				c.call(i, "POST", "/create", fmt.Sprintf(`{"idempotencyKey":"k%d","data":1}`, keys))
+			}
+			return b.eval(`/^`+wantShares+`$/.test(`+shares+`)`) == "true"
+		})
+	}
+	eventually.True(t, "n3 to lead", func() bool {
+		c.call(0, "POST", "/v1/cluster/transfer", `{"to":"n3"}`)
+		return b.eval(`at("now").textContent === "n3 is the leader"`) == "true"
+	})
+	loadUntil(`n1 3\d%,n2 3\d%,n3 3\d%`, 0, 1, 2)
+	c.kill(2)
+	loadUntil(`n1 [45]\d%,n2 [45]\d%,n3 0%`, 0, 1)
+	b.await(`[...at("work").children].every(chart => chart.querySelector("line") && chart.querySelector("text").textContent === last.cluster.leader)`)
+	b.looksRight("shares")
+
+	b.await(`last.cluster.nodes[1].settings_digest = "other", last.cluster.settings.unique = [], show(),
+		at("settings").textContent === "The nodes' configurations differ. At n1: TTL 1 min 30 s. No unique fields."`)
+	b.await(`delete last.cluster.settings, show(), at("settings").textContent.endsWith("does not report its TTL and unique fields.")`) // as of 0.10.0
 }
 
 // TestTheHeadlineIsWhatNeedsAPerson has more blocked keys than a list holds, and then gateways that differ.

@@ -334,8 +334,32 @@ func printStatus(w io.Writer, s cluster.ClusterStatus) error {
 		fmt.Fprintf(&notes, "The last backup was stored %s ago.\n", age(s.ClusterTime.Time().Sub(lastBackup.Time())))
 	}
 	err := table.Flush()
-	fmt.Fprint(w, &notes)
+	fmt.Fprint(w, settingsLine(s), &notes)
 	return errors.Join(err, printGateways(w, s.Gateways))
+}
+
+// settingsLine returns a line with the TTL and the unique fields, or "" if the node does not report them.
+func settingsLine(s cluster.ClusterStatus) string {
+	if s.Settings == nil {
+		return ""
+	}
+	title, unique := "Settings", "no unique fields"
+	if settingsWarning(s) != nil {
+		title += " of " + s.Node + " (the nodes differ)"
+	}
+	var fields []string
+	for _, name := range s.Settings.Unique {
+		fields = append(fields, strconv.Quote(name)) // a name may have any character
+	}
+	if len(fields) > 0 {
+		unique = "unique fields " + strings.Join(fields, ", ")
+	}
+	return fmt.Sprintf("%s: TTL %s, %s.\n", title, exactly(time.Duration(s.Settings.TTL)*time.Millisecond), unique)
+}
+
+// exactly formats d without the zeros at its end: 24h, 1h30m or 1m30s.
+func exactly(d time.Duration) string {
+	return strings.Replace(strings.Replace(d.String(), "m0s", "m", 1), "h0m", "h", 1)
 }
 
 // printGateways prints a table in which the gateways of a service stand together.

@@ -49,3 +49,23 @@ func TestStatusWarnsOfClocksThatWereSetBack(t *testing.T) {
 		t.Errorf("a small correction gives %q", got)
 	}
 }
+
+func TestStatusShowsTheSettingsThatTheNodeReports(t *testing.T) {
+	for _, tc := range []struct {
+		settings    *cluster.KeySettings
+		otherDigest string
+		want        string
+	}{
+		{nil, "bb", ""}, // a node of 0.10.0, which may have unique fields
+		{&cluster.KeySettings{TTL: 86_400_000}, "aa", "Settings: TTL 24h, no unique fields.\n"},
+		{&cluster.KeySettings{TTL: 600_000}, "", "Settings: TTL 10m, no unique fields.\n"},
+		{&cluster.KeySettings{TTL: 90_500, Unique: []string{"email", "a\nn2 \x1b"}}, "aa", `Settings: TTL 1m30.5s, unique fields "email", "a\nn2 \x1b".` + "\n"},
+		{&cluster.KeySettings{TTL: 5400_000}, "bb", "Settings of n1 (the nodes differ): TTL 1h30m, no unique fields.\n"},
+	} {
+		var out strings.Builder
+		err := printStatus(&out, cluster.ClusterStatus{Node: "n1", Settings: tc.settings, Nodes: []cluster.NodeStatus{{ID: "n1", SettingsDigest: "aa"}, {ID: "n2", SettingsDigest: tc.otherDigest}}})
+		if belowTable := strings.SplitAfterN(out.String(), "\n", 4)[3]; err != nil || belowTable != tc.want {
+			t.Errorf("below the table is %q, want %q (%v)", belowTable, tc.want, err)
+		}
+	}
+}
