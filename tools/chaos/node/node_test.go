@@ -158,3 +158,10 @@ func TestTheClockOfOneProcessIsShifted(t *testing.T) {
 		t.Error("the clock of a process that is gone is shifted")
 	}
 }
+
+func TestOnlySamplesAreMetrics(t *testing.T) {
+	m := parseMetrics("# HELP a b 1\nonced_is_leader 1\nonced_records{state=\"completed\"} 1e+06\nbroken x\n\n")
+	if len(m) != 2 || m["onced_is_leader"] != 1 || m[`onced_records{state="completed"}`] != 1e6 {
+		t.Errorf("metrics %v", m)
+	}
+}

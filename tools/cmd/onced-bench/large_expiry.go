@@ -57,12 +57,12 @@ func (r *largeRun) expiry(ctx context.Context) error {
 // sweepUntil repeats meanwhile until the node has removed that many keys.
 func (r *largeRun) sweepUntil(ctx context.Context, keys uint64, meanwhile func() error) (sweep, error) {
 	for limit := time.Now().Add(restTimeout); ; {
-		m, err := r.node().metrics(ctx)
+		m, err := r.node().Metrics(ctx)
 		if err != nil {
 			return sweep{}, err
 		}
 		now := sweep{at: time.Now(), removed: m["onced_expired_total"]}
-		if now.cpu, err = treeTime(r.node().process.Process.Pid); err != nil || now.removed >= float64(keys) {
+		if now.cpu, err = treeTime(r.node().PID()); err != nil || now.removed >= float64(keys) {
 			return now, err
 		}
 		if now.at.After(limit) {

@@ -69,7 +69,7 @@ func (l *librariesCommand) Run(ctx context.Context, to streams) error {
 		return err
 	}
 	return l.withCluster(ctx, to, "", func(c *localCluster) error {
-		dir, err := filepath.Abs(filepath.Dir(c.nodes[0].log))
+		dir, err := filepath.Abs(filepath.Dir(c.nodes[0].Log))
 		if err != nil {
 			return err
 		}

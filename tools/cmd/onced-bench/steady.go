@@ -180,7 +180,7 @@ func (b *bench) runPeriod(ctx context.Context, c *localCluster, lag *removalLag,
 // terms as the leader.
 func (c *localCluster) removedKeys(ctx context.Context) (sum float64, err error) {
 	for _, n := range c.nodes {
-		metrics, err := n.metrics(ctx)
+		metrics, err := n.Metrics(ctx)
 		if err != nil {
 			return 0, err
 		}

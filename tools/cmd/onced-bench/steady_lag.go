@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"time"
+
+	"github.com/onced/onced/tools/chaos/node"
 )
 
 // lagEvery is the interval between two samples, and so the most by which a lag is understated.
@@ -12,7 +14,7 @@ const lagEvery = 250 * time.Millisecond
 // go in the order in which they came. With a TTL of 10 s: if 50,000 keys had been created at second 7, and
 // fewer are removed at second 19, the lag is at least 2 s.
 type removalLag struct {
-	node    *localNode
+	node    *node.Node
 	ttl     time.Duration
 	pending []createdBy // the samples whose keys are not all removed, the oldest first
 }
@@ -38,7 +40,7 @@ func (l *removalLag) watch(ctx context.Context) (stop func() (time.Duration, err
 	go func() {
 		defer close(ended)
 		for tick := time.Tick(lagEvery); ; {
-			metrics, err := l.node.metrics(ctx)
+			metrics, err := l.node.Metrics(ctx)
 			if err != nil {
 				ended <- err
 				return
