@@ -44,9 +44,15 @@ func (s *server) create(x *exchange) error {
 // The fingerprint is a hash of data that tells a retry from another request with the same key. It
 // ignores the order of fields, white space, and how strings are escaped. Numbers count as they are
 // written: 1.0 and 1 differ, and every digit of a long number counts.
+//
+// If the request has the field "fingerprint", that text is hashed instead, so data may differ between
+// tries. A zero byte, with which no JSON begins, keeps the two kinds apart:
+//
+//	{"data":7}                      sha256("7")
+//	{"data":8,"fingerprint":"7"}    sha256("\x007")
 func (s *server) parseCreate(x *exchange) (c *fsm.Command, data jsontext.Value, err error) {
 	f := s.readFields(x, formType) // the body is JSON, even if its Content-Type says form
-	inBody, data := f.take("idempotencyKey"), f.take("data")
+	inBody, data, stated := f.take("idempotencyKey"), f.take("data"), f.text("fingerprint", "")
 	// For any other field, f.end returns "the body has no field …: use ", followed by f.known.
 	f.known = []string{"idempotencyKey, and put what you want to store under data"}
 	if err := f.end(); err != nil {
@@ -62,6 +68,9 @@ func (s *server) parseCreate(x *exchange) (c *fsm.Command, data jsontext.Value, 
 	s.parsing.Do(len(data), func() { canonical, err = wire.AppendCanonical(make([]byte, 0, len(data)), data, wire.AsSent) })
 	if err != nil {
 		return nil, nil, malformed("data", err)
+	}
+	if stated != "" { // only now, so that data is checked in both cases
+		canonical = append([]byte{0}, stated...)
 	}
 	fingerprint := sha256.Sum256(canonical)
 	return &fsm.Command{
@@ -85,6 +94,9 @@ func (s *server) buildResource(c *fsm.Command, data jsontext.Value) (err error) 
 
 // sendCreated sends the recorded response of a create, or returns the reason why there is none.
 func sendCreated(x *exchange, o *fsm.Outcome) error {
+	if o.Code == fsm.Code_KEY_REUSED {
+		return rules.CreateKeyReused
+	}
 	if o.Code != fsm.Code_CREATED && o.Code != fsm.Code_REPLAY {
 		return wire.ProblemOfOutcome(o)
 	}

@@ -84,6 +84,80 @@ func TestARetryIsTheSameRequest(t *testing.T) {
 	}
 }
 
+func TestAFingerprintIsComparedInsteadOfTheData(t *testing.T) {
+	const with, without = `{"fingerprint":"7","data":{"salt":1}}`, `{"data":7}`
+	for _, tt := range []struct {
+		name, first, retry string
+		status             int
+	}{
+		{"other data", with, `{"fingerprint":"7","data":{"salt":2}}`, 201},
+		{"another escape", with, `{"fingerprint":"\u0037","data":2}`, 201},
+		{"another fingerprint", with, `{"fingerprint":"8","data":{"salt":1}}`, 422},
+		{"none in the retry", with, `{"data":{"salt":1}}`, 422},
+		{"one only in the retry, which spells the data", without, `{"fingerprint":"7","data":7}`, 422},
+		{"data that spells the fingerprint", with, without, 422},
+		{"an empty one in the retry", without, `{"fingerprint":"","data":7}`, 201},
+		{"empty ones, and other data", `{"fingerprint":"","data":7}`, `{"fingerprint":"","data":8}`, 422},
+		{"no data", with, `{"fingerprint":"7"}`, 400},
+		{"a field twice in the data", with, `{"fingerprint":"7","data":{"a":1,"a":2}}`, 400},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := newService(t)
+			first := s.send("POST", "/create", tt.first, "Idempotency-Key", "k").wants(201)
+			again := s.send("POST", "/create", tt.retry, "Idempotency-Key", "k").wants(tt.status)
+			if tt.status == 201 && again.wantsHeader("Idempotent-Replayed", "true").body != first.body {
+				t.Errorf("replay %s, want %s", again.body, first.body)
+			}
+		})
+	}
+}
+
+func TestAFingerprintHasTheLimitsOfAClaims(t *testing.T) {
+	s := newService(t)
+	for i, tt := range []struct {
+		value  string
+		status int
+	}{
+		{`"` + strings.Repeat("é", 127) + `a"`, 201}, {`"` + strings.Repeat("é", 128) + `"`, 400}, {`"\u0000 \n"`, 201}, {`"\ud83d"`, 400}, {`7`, 400}, {`null`, 400},
+	} {
+		create := s.send("POST", "/create", `{"data":1,"fingerprint":`+tt.value+`}`, "Idempotency-Key", fmt.Sprint("create", i)).wants(tt.status)
+		claim := s.send("POST", fmt.Sprintf("/v1/keys/claim%d/claim", i), `{"fingerprint":`+tt.value+`}`).wants(tt.status)
+		if tt.status == 400 && create.body != claim.body {
+			t.Errorf("a create gets %s, and a claim %s", create.body, claim.body)
+		}
+	}
+}
+
+// Never change these hashes: a retry across an upgrade would get 422. They are from sha256sum, as in: printf '\0a' | sha256sum
+func TestEveryReleaseStoresTheSameFingerprints(t *testing.T) {
+	for body, want := range map[string]string{
+		`{"data":{"b":1, "a":2}}`:                  "d3626ac30a87e6f7a6428233b3c68299976865fa5508e4267c5415c76af7a772",
+		`{"data":{"b":1, "a":2},"fingerprint":""}`: "d3626ac30a87e6f7a6428233b3c68299976865fa5508e4267c5415c76af7a772",
+		`{"data":1,"fingerprint":"a"}`:             "022a6979e6dab7aa5ae4c3e5e45f7e977112a7e63593820dbec1ec738a24f93c",
+	} {
+		s := newService(t)
+		s.send("POST", "/create", body, "Idempotency-Key", "k").wants(201)
+		if got := s.send("GET", "/v1/keys/k", "").wants(200).json()["fingerprint"]; got != want {
+			t.Errorf("%s has the fingerprint %s, want %s", body, got, want)
+		}
+	}
+}
+
+func TestAReusedKeyOfACreateNamesBothCauses(t *testing.T) {
+	s := newService(t)
+	const create = `{"idempotencyKey":"k","fingerprint":"a","data":1}`
+	s.send("POST", "/v1/keys/k/claim", `{"fingerprint":"a"}`).wants(201)
+	detail := fmt.Sprint(s.send("POST", "/create", create).wantsProblem(422, "key-reused")["detail"])
+	for _, want := range []string{"original data", "fingerprint", "gateway", "inside once", "prefix"} {
+		if !strings.Contains(detail, want) {
+			t.Errorf("%q lacks %q", detail, want)
+		}
+	}
+	if p := s.send("POST", "/v1/keys/k/claim", `{}`).wantsProblem(422, "key-reused"); p["detail"] == detail {
+		t.Errorf("a claim gets the advice for a create: %v", p)
+	}
+}
+
 func TestNumbersThatNoFloatKeepsAreDifferentData(t *testing.T) {
 	s := newService(t)
 	s.send("POST", "/create", `{"data":9007199254740993}`, "Idempotency-Key", "k").wants(201)

@@ -68,7 +68,7 @@ paths:
         The key is in the body, in the header `Idempotency-Key`, or in both if they match. A retry with the same key and data
         gets the identical response with `Idempotent-Replayed: true`. With other data it gets 422 `key-reused`. The order
         of fields, whitespace and string escapes do not matter, but numbers are compared as they are written: `1.0` is
-        not `1`.
+        not `1`. If the request has a `fingerprint`, a retry is compared by that instead of `data`.
 
         The header `Onced-Link`, and `GET /create` with `Upgrade: onced-link/1`, let the Go library send concurrent creates
         over one connection. Both are internal to onced. Each create is still checked, limited and counted as this call.
@@ -1487,6 +1487,12 @@ components:
         data:
           description: A JSON value other than null. No object may have the same field twice.
           not: {type: "null"}
+        fingerprint:
+          description: |
+            Identifies the caller's input, in up to 255 bytes. A retry with the same fingerprint gets the original response, even if its
+            `data` has a new salt or timestamp. Another fingerprint, or none, gets 422 `key-reused`. Empty means none. Only a hash is
+            stored, but use an HMAC if the input has a password.
+          type: string
       examples:
         - idempotencyKey: 123e4567-e89b-12d3-a456-426614174000
           data: {name: Alice, email: alice@example.com}
