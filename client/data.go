@@ -50,7 +50,9 @@ func isRequestBody(encoded []byte) bool {
 		return false
 	}
 	var members map[string]json.RawMessage
-	return json.Unmarshal(encoded, &members) == nil && len(members) == 2 && members["idempotencyKey"] != nil && members["data"] != nil
+	err := json.Unmarshal(encoded, &members)
+	delete(members, "fingerprint") // optional
+	return err == nil && len(members) == 2 && members["idempotencyKey"] != nil && members["data"] != nil
 }
 
 func (c *Client) warnOnce(message string, data any) {

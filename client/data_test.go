@@ -36,6 +36,7 @@ func TestDoubtfulDataIsStoredWithOneWarning(t *testing.T) {
 		Name      string
 	}
 	const request, more = `{"data":1,"idempotencyKey":"k"}`, `{"data":1,"idempotencyKey":"k","x":2}`
+	const withFingerprint = `{"data":1,"fingerprint":"f","idempotencyKey":"k"}`
 	for _, tc := range []struct {
 		data                 any
 		key, stored, warning string
@@ -47,6 +48,7 @@ func TestDoubtfulDataIsStoredWithOneWarning(t *testing.T) {
 		{json.RawMessage(request), "", request, "Key: body.IdempotencyKey"},
 		{json.RawMessage(request), "a-request-with-a-key", request, ""},
 		{json.RawMessage(more), "", more, ""},
+		{json.RawMessage(withFingerprint), "", withFingerprint, "Key: body.IdempotencyKey"},
 		{[]byte("1"), "", `"MQ=="`, ""},
 		{[]byte{}, "", `""`, ""},
 		{struct{}{}, "", `{}`, ""},

@@ -69,7 +69,7 @@ func (c Code) Error() string { return string(c) }
 const (
 	// ErrInProgress: an attempt holds the key.
 	ErrInProgress Code = "in-progress"
-	// ErrKeyReused: the key was used with other data, or claimed with another fingerprint.
+	// ErrKeyReused: the key was used with other data or another fingerprint, or through another API.
 	ErrKeyReused Code = "key-reused"
 	// ErrKeyMissing: a key is required.
 	ErrKeyMissing Code = "key-missing"
@@ -192,11 +192,16 @@ func (e *Error) hasNoLeader() bool {
 
 // isLocal reports whether e is a refusal that its address would repeat, but another node may not give:
 // it comes from another program, or from a node that is too old for the call.
-func (e *Error) isLocal() bool { return e.Code() == "" || e.cannotFind() }
+func (e *Error) isLocal() bool { return e.Code() == "" || e.cannotFind() || e.cannotFingerprint() }
 
 // cannotFind reports whether e is the response to FindResource of a release up to 0.6.0.
 func (e *Error) cannotFind() bool {
 	return e.Is(ErrBadRequest) && (strings.Contains(e.Detail, `"unique" is not known`) || strings.Contains(e.Detail, `"value" is not known`))
+}
+
+// cannotFingerprint reports whether e is the response to CreateOptions.Fingerprint of a release up to 0.10.0.
+func (e *Error) cannotFingerprint() bool {
+	return e.Is(ErrBadRequest) && strings.HasPrefix(e.Detail, `the body has no field "fingerprint"`)
 }
 
 // mayBeGranted reports whether a claim may have been granted although it failed with err.

@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"unicode/utf8"
 
 	"github.com/google/uuid"
 
@@ -31,6 +32,10 @@ type CreateOptions struct {
 	// AvoidNode is the CreateResult.Node of an earlier call. That node gets this call only if the
 	// others fail. Use it to check that another node gives the same response.
 	AvoidNode string
+	// Fingerprint identifies the caller's input, in up to 255 bytes of UTF-8. A retry is then compared
+	// by it instead of the data, which may have a new salt or timestamp. Input that it leaves out can
+	// change unnoticed. If it covers a password, use an HMAC, as examples/signup does.
+	Fingerprint string
 }
 
 // CreateResult is the response to CreateResource. Send only its Resource on to your own clients: the
@@ -49,13 +54,14 @@ type CreateResult struct {
 }
 
 // CreateResource stores the JSON encoding of data as a new resource, once per key. Until the key
-// expires, a call with the same key and data gets the original response, even if the resource has
-// been deleted. Pass JSON text as a [json.RawMessage]: a []byte is stored as base64, and an io.Reader
-// is not read.
+// expires, a call with the same key and data, or the same key and Fingerprint, gets the original
+// response, even if the resource has been deleted. Pass JSON text as a [json.RawMessage]: a []byte is
+// stored as base64, and an io.Reader is not read.
 //
 // The error is an [*Error] whose Key is set. If it is Ambiguous, the resource may have been created:
-// call again with that key. ErrKeyReused means that the key was used with other data.
+// call again with that key. ErrKeyReused means that the key was used for another request.
 // ErrDuplicateResource means that the resource Error.ResourceID has the same value in a unique field.
+// ErrConflict means that only nodes of a release that takes no Fingerprint responded.
 func (c *Client) CreateResource(ctx context.Context, data any, o CreateOptions) (*CreateResult, error) {
 	hasKey := o.Key != ""
 	if !hasKey {
@@ -64,6 +70,9 @@ func (c *Client) CreateResource(ctx context.Context, data any, o CreateOptions) 
 	result, err := c.create(ctx, data, o, hasKey)
 	if e, ok := errors.AsType[*Error](err); ok {
 		e.Key = o.Key
+		if e.cannotFingerprint() {
+			e.blameRelease("fingerprint")
+		}
 	}
 	return result, err
 }
@@ -79,7 +88,14 @@ func (c *Client) create(ctx context.Context, data any, o CreateOptions, hasKey b
 	if err := c.checkData(data, value, hasKey); err != nil {
 		return nil, err
 	}
-	body := slices.Concat([]byte(`{"data":`), value, []byte(`,"idempotencyKey":`), encoded(o.Key), []byte("}"))
+	if !utf8.ValidString(o.Fingerprint) { // JSON would replace its bytes, so that different ones match
+		return nil, newError(ErrBadRequest, fmt.Sprintf("the fingerprint %.40q is not UTF-8: encode a digest as hex", o.Fingerprint))
+	}
+	var fingerprint []byte
+	if o.Fingerprint != "" { // older nodes refuse even an empty one
+		fingerprint = append([]byte(`,"fingerprint":`), encoded(o.Fingerprint)...)
+	}
+	body := slices.Concat([]byte(`{"data":`), value, []byte(`,"idempotencyKey":`), encoded(o.Key), fingerprint, []byte("}"))
 	c.creating.Add(1)
 	defer c.creating.Add(-1)
 	q := &request{method: http.MethodPost, path: createPath, body: body, want: http.StatusCreated, avoid: o.AvoidNode}

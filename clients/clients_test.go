@@ -70,6 +70,7 @@ func TestClients(t *testing.T) {
 			testLostCreates(t, plain, direct)
 			testOlderNode(t, direct)
 			testFindAtOlderNode(t, direct)
+			testFingerprintAtOlderNode(t, languages)
 		})
 		for _, l := range direct {
 			t.Run("other programs, "+l.name, func(t *testing.T) {

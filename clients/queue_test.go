@@ -16,7 +16,7 @@ import (
 	"github.com/onced/onced/internal/tests/eventually"
 )
 
-// testQueue tests the rule under "Concurrency" in README.md. The narrow worker has 2 slots for each
+// testQueue tests the rules under "Concurrency" in README.md. The narrow worker has 2 slots for each
 // kind of call, and room for 3 calls if some are overdue.
 func testQueue(t *testing.T, c *cluster, l language) {
 	narrow := l

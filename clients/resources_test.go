@@ -11,6 +11,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -67,6 +68,7 @@ func testResources(t *testing.T, languages []language) {
 	}
 	for i, w := range workers {
 		testFind(t, w)
+		testFingerprint(t, w, workers[(i+1)%len(workers)])
 		name := languages[i].name
 		data, key := map[string]any{"email": name, "more": value["value"]}, options{"key": name + `,"1"`}
 		first := w.ask("createResource", key, data).returns()
@@ -143,6 +145,23 @@ func testFind(t *testing.T, w *worker) {
 	for _, args := range [][]any{{"name", "a"}, {"", "a"}, {nil, "a"}, {"email", nil}, {"email", 42}} {
 		w.ask("findResource", nil, args...).wants("threw OncedError bad-request")
 	}
+}
+
+// testFingerprint leaves no resource behind.
+func testFingerprint(t *testing.T, w, other *worker) {
+	key := uuid.NewString()
+	with := func(fingerprint any) options { return options{"key": key, "fingerprint": fingerprint} }
+	first := w.ask("createResource", with(`"é"`), "salt 1").returns()
+	if again := other.ask("createResource", with(`"é"`), "salt 2").returns(); !again.Replayed || again.ID != first.ID || again.Data != "salt 1" {
+		t.Errorf("created %+v, and then %+v", first, again)
+	}
+	for _, another := range []any{"e", "", nil} {
+		w.ask("createResource", with(another), "salt 1").wants("threw KeyReused key-reused")
+	}
+	for _, misfit := range []any{0, 7, strings.Repeat("a", 256)} {
+		w.ask("createResource", with(misfit), "salt 1").wants("threw OncedError bad-request")
+	}
+	w.ask("deleteResource", nil, first.ID).wants("returned null")
 }
 
 // createDespiteAHang makes six creates at once with each worker, so that some begin at each node.
@@ -270,6 +289,26 @@ func testFindAtOlderNode(t *testing.T, languages []language) {
 		w = l.start(t, clusterOf(slices.Concat(older, newer)), nil)
 		for range 2 { // one begins at each node
 			w.ask("findResource", nil, "email", "nobody").wants("threw NotFound not-found")
+		}
+	}
+}
+
+// testFingerprintAtOlderNode: a node of 0.10.0 refuses the field, so the call goes on to one that takes it.
+// The nodes are separate clusters, which shows that the older one stores nothing.
+func testFingerprintAtOlderNode(t *testing.T, languages []language) {
+	older, newer := startOlderNode(t, released.V0100), process.StartCluster(t, 1)
+	for _, l := range languages {
+		with := options{"key": l.name, "fingerprint": "f"}
+		atOlder, atBoth := l.start(t, clusterOf(older), nil), l.start(t, clusterOf(slices.Concat(older, newer)), nil)
+		if e := atOlder.ask("createResource", with, 1).wants("threw OncedError conflict"); e.Key != l.name || !strings.Contains(e.Message, "upgrade all nodes") {
+			t.Errorf("%s: the error is %#v", l.name, e)
+		}
+		// One call begins at each node.
+		if first, again := atBoth.ask("createResource", with, 1).returns(), atBoth.ask("createResource", with, 2).returns(); again.ID != first.ID {
+			t.Errorf("%s: created %+v, and then %+v", l.name, first, again)
+		}
+		if r := atOlder.ask("createResource", options{"key": l.name, "fingerprint": ""}, 3).returns(); r.Replayed {
+			t.Errorf("%s: the older node has stored %+v", l.name, r)
 		}
 	}
 }

@@ -88,6 +88,17 @@ func TestAResourceIsManagedByCommands(t *testing.T) {
 	r.succeeds("delete "+id+shop, "Nothing was deleted")
 }
 
+func TestACreateIsComparedByItsFingerprint(t *testing.T) {
+	r := newResourceRig(t)
+	created := r.succeeds(`create k --data 1 --fingerprint "a"`, "")
+	if got := r.succeeds(`create k --data 2 --fingerprint "a"`, "No new resource"); got != created {
+		t.Errorf("the retry prints %s, want %s", got, created)
+	}
+	r.fails("create k --data 1 --fingerprint b", "key-reused")
+	r.fails("create k --data 1 --fingerprint=", "key-reused")
+	r.fails("create k --data 1 --fingerprint \xff", "UTF-8")
+}
+
 func TestAListOfResourcesHasAllPagesOrFails(t *testing.T) {
 	r := newResourceRig(t)
 	const count = 1001

@@ -181,9 +181,9 @@ export function outcomeUnknown(key: string, message: string, details?: Details, 
   return errorOf("outcome-unknown", `key ${JSON.stringify(key)}: ${message}; ${todo}`, { ...details, retryable: nextCall !== undefined });
 }
 
-/** Returns whether a node has refused a query parameter that its release does not know. */
+/** Returns whether a node has refused a query parameter, or the fingerprint of a create, that its release does not know. */
 export function isFromOlderNode({ code, message }: OncedError): boolean {
-  return code === "bad-request" && /^the query parameter "\w+" is not known/.test(message);
+  return code === "bad-request" && /^the (query parameter "\w+" is not known|body has no field "fingerprint")/.test(message);
 }
 
 /** Returns the error for a call that has timed out in the queue. `lastFailure` says why earlier calls are slow. */

@@ -16,6 +16,12 @@ export interface Resource<T = any> {
 export interface CreateOptions {
   /** The idempotency key, 1 to 255 characters of visible ASCII. Default: a new UUID. */
   key?: string;
+  /**
+   * Identifies the caller's input, in up to 255 bytes. A retry is then compared by it instead of the data,
+   * which may have a new salt or timestamp. Input that it leaves out can change unnoticed. If it covers a
+   * password, use an HMAC.
+   */
+  fingerprint?: string;
 }
 
 /** The result of `createResource`. */
@@ -56,18 +62,21 @@ export class ResourceCalls {
 
   /**
    * Stores plain JSON data as a new resource, once per key. Until the key expires, a call with the
-   * same key and data gets the original response, even if the resource has been deleted.
+   * same key and data, or the same key and `fingerprint`, gets the original response, even if the
+   * resource has been deleted.
    *
-   * Other data under the same key throws `KeyReused`, and a taken value of a unique field throws
+   * Another request under the same key throws `KeyReused`, and a taken value of a unique field throws
    * `DuplicateResource`. After `Unavailable` the resource may have been created: call again with
-   * `error.key`.
+   * `error.key`. The error has the code `conflict` if only nodes of a release that takes no
+   * `fingerprint` respond.
    */
   async createResource<T>(data: T, options: CreateOptions = {}): Promise<Created<T>> {
     checkOptions(options);
-    const { key: given = randomUUID(), ...unknown } = options;
+    const { key: given = randomUUID(), fingerprint, ...unknown } = options;
     refuseUnknown(unknown);
     const key = keyOf(given);
     try {
+      checkTexts({ fingerprint });
       checkData(data);
       if (options.key === undefined && !this.#warnedOfWrapper && isRequestBody(data)) {
         this.#warnedOfWrapper = true;
@@ -76,7 +85,10 @@ export class ResourceCalls {
             "another resource: call createResource(body.data, { key: body.idempotencyKey })",
         );
       }
-      const { body, replayed } = await this.#cluster.call("/create", { idempotencyKey: key, data });
+      const request = { idempotencyKey: key, data, ...(fingerprint ? { fingerprint } : {}) }; // older nodes refuse even an empty one
+      const { body, replayed } = await this.#cluster.call("/create", request).catch((cause) => {
+        throw isFromOlderNode(cause) ? olderRelease("fingerprint", cause) : cause;
+      });
       return { id: body.id, data: body.data, key, replayed };
     } catch (error) {
       throw error instanceof OncedError ? Object.assign(error, { key }) : error;
@@ -151,12 +163,13 @@ export class ResourceCalls {
 }
 
 function olderRelease(verb: string, cause: OncedError): OncedError {
-  return errorOf("conflict", `a node runs an older release, which cannot ${verb} resources: upgrade all nodes first`, { status: cause.status, cause });
+  const otherTry = cause.ambiguous ? " (another try of this call may have taken effect)" : "";
+  return errorOf("conflict", `a node runs an older release, which cannot ${verb} resources: upgrade all nodes first${otherTry}`, { status: cause.status, cause });
 }
 
 /** Returns whether data has exactly the members of the body of `POST /create`. */
 function isRequestBody(data: unknown): boolean {
-  return typeof data === "object" && data !== null && "idempotencyKey" in data && "data" in data && Object.keys(data).length === 2;
+  return typeof data === "object" && data !== null && "idempotencyKey" in data && "data" in data && Object.keys(data).length === ("fingerprint" in data ? 3 : 2);
 }
 
 /** Refuses data that JSON would change, such as a Map, which would be stored as `{}`. */

@@ -162,8 +162,8 @@ def outcome_unknown(key: str, message: str, next_call: str = "", *, status: int 
 
 
 def is_from_older_node(error: OncedError) -> bool:
-    """Return whether a node has refused a query parameter that its release does not know."""
-    return error.code == "bad-request" and re.match(r'the query parameter "\w+" is not known', str(error)) is not None
+    """Return whether a node has refused a query parameter, or the fingerprint of a create, that its release does not know."""
+    return error.code == "bad-request" and re.match(r'the (query parameter "\w+" is not known|body has no field "fingerprint")', str(error)) is not None
 
 
 def not_sent(last_failure: str) -> OncedError:

@@ -56,17 +56,22 @@ class ResourceCalls:
     _cluster: Cluster
     _warned_of_wrapper = False
 
-    def create_resource(self, data: Any, *, key: str | uuid.UUID | None = None) -> Created:
+    def create_resource(self, data: Any, *, key: str | uuid.UUID | None = None, fingerprint: str | None = None) -> Created:
         """Store JSON data as a new resource, once per key. The default key is a new UUID.
 
         Until the key expires, a call with the same key and data gets the original response, even if
         the resource has been deleted.
 
-        Other data under the same key raises KeyReused, and a taken value of a unique field raises
+        fingerprint: identifies the caller's input, in up to 255 bytes. A retry is then compared by it
+            instead of the data, which may have a new salt or timestamp. Input that it leaves out can
+            change unnoticed. If it covers a password, use an HMAC.
+
+        Another request under the same key raises KeyReused, and a taken value of a unique field raises
         DuplicateResource. After Unavailable the resource may have been created: call again with
-        `error.key`.
+        `error.key`. The error has the code "conflict" if only nodes of a release that takes no
+        fingerprint respond.
         """
-        if key is None and not self._warned_of_wrapper and isinstance(data, dict) and data.keys() == {"idempotencyKey", "data"}:
+        if key is None and not self._warned_of_wrapper and isinstance(data, dict) and data.keys() - {"fingerprint"} == {"idempotencyKey", "data"}:
             self._warned_of_wrapper = True
             warn(
                 "create_resource got a whole request body as its data. Its idempotencyKey is not used as the key, so each retry creates "
@@ -75,10 +80,14 @@ class ResourceCalls:
         key = text_of(uuid.uuid4() if key is None else key)
         check_key(key)
         try:
-            reply = self._request("POST", "/create", _create_body(key, data))
+            reply = self._request("POST", "/create", _create_body(key, data, fingerprint))
         except OncedError as error:
             error.key = key
-            raise
+            if not is_from_older_node(error):
+                raise
+            conflict = _older_release("fingerprint", error)
+            conflict.key = key
+            raise conflict from error
         return Created(reply.body["id"], reply.body["data"], key, reply.replayed)
 
     def get_resource(self, id: str | uuid.UUID) -> Resource:
@@ -140,10 +149,11 @@ class ResourceCalls:
             yield from page.resources
             after = page.next
 
-    async def create_resource_async(self, data: Any, *, key: str | uuid.UUID | None = None) -> Created:
+    async def create_resource_async(self, data: Any, *, key: str | uuid.UUID | None = None, fingerprint: str | None = None) -> Created:
         """`create_resource` for asyncio. Pass a key if the call may be cancelled, so that you can retry it."""
+        options = {} if fingerprint is None else {"fingerprint": fingerprint}  # a subclass's create_resource may take only the key
         try:
-            return await self._cluster.in_turn("resource", lambda: self.create_resource(data, key=key))
+            return await self._cluster.in_turn("resource", lambda: self.create_resource(data, key=key, **options))
         except Unavailable as error:
             if not hasattr(error, "key"):  # it has timed out in the queue
                 error.key = text_of(uuid.uuid4() if key is None else key)
@@ -181,16 +191,20 @@ class ResourceCalls:
 
 
 def _older_release(verb: str, error: OncedError) -> OncedError:
-    return error_of("conflict", f"a node runs an older release, which cannot {verb} resources: upgrade all nodes first", status=error.status)
+    other_try = " (another try of this call may have taken effect)" if error._ambiguous else ""
+    return error_of("conflict", f"a node runs an older release, which cannot {verb} resources: upgrade all nodes first{other_try}", status=error.status)
 
 
 def _is_unicode(text: object) -> bool:
     return isinstance(text, str) and not re.search(r"[\ud800-\udfff]", text)
 
 
-def _create_body(key: str, data: Any) -> bytes:
+def _create_body(key: str, data: Any, fingerprint: str | None) -> bytes:
+    if fingerprint is not None and not isinstance(fingerprint, str):
+        raise error_of("bad-request", f"fingerprint: {fingerprint!r:.40} is not a string: pass text, such as a hexdigest()")
+    optional = {"fingerprint": fingerprint} if fingerprint else {}  # older nodes refuse even an empty one
     try:
-        return to_json({"idempotencyKey": key, "data": data}, allow_nan=False, separators=(",", ":"))
+        return to_json({"idempotencyKey": key, "data": data, **optional}, allow_nan=False, separators=(",", ":"))
     except (TypeError, ValueError, RecursionError) as error:
         raise error_of("bad-request", f"data cannot be encoded as JSON: {error}") from error
 

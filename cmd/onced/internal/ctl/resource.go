@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"unicode/utf8"
 
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/cmd/onced/internal/importer"
@@ -80,7 +81,8 @@ func printResource(s *console.Session, response json.RawMessage) error {
 type resourceCreateCmd struct {
 	resourceTarget
 	keyArgument
-	Data string `required:"" placeholder:"JSON" help:"The JSON value to store. Use @FILE to read it from a file, or @- for standard input."`
+	Data        string `required:"" placeholder:"JSON" help:"The JSON value to store. Use @FILE to read it from a file, or @- for standard input."`
+	Fingerprint string `placeholder:"TEXT" help:"Compare a retry by this text, of up to 255 bytes, instead of --data, which may then have a new salt or timestamp."`
 }
 
 func (c *resourceCreateCmd) Run(s *console.Session) error {
@@ -95,7 +97,13 @@ func (c *resourceCreateCmd) Run(s *console.Session) error {
 	if err := json.Unmarshal(data, new(json.RawMessage)); err != nil {
 		return fmt.Errorf(`--data %.40q is not JSON (%w): pass one value, such as '{"email":"ann@example.com"}', or @FILE. For many records, use "onced resource import"`, data, err)
 	}
+	if !utf8.ValidString(c.Fingerprint) { // JSON would replace its bytes, so that different ones match
+		return fmt.Errorf("--fingerprint %.40q is not UTF-8: encode a digest as hex", c.Fingerprint)
+	}
 	body := fmt.Appendf(nil, `{"idempotencyKey":%s,"data":%s}`, wire.AppendString(nil, c.Key), data)
+	if c.Fingerprint != "" { // older nodes refuse even an empty one
+		body = fmt.Appendf(body[:len(body)-1], `,"fingerprint":%s}`, wire.AppendString(nil, c.Fingerprint))
+	}
 	response, err := c.ask(s, http.MethodPost, "/create", url.Values{}, json.RawMessage(body))
 	if p, ok := errors.AsType[*problem](err); ok && p.ResourceID != "" {
 		return fmt.Errorf("%w: its ID is %s", err, p.ResourceID)

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"strings"
 	"time"
 
 	"github.com/onced/onced/client"
@@ -85,7 +86,7 @@ func (t namespaceTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 // would get too, such as a full store.
 func (c *Cluster) store(ctx context.Context, r record, o *Outcome) error {
 	ctx, nodes := c.clientFor(ctx, r)
-	created, err := nodes.CreateResource(ctx, r.data, client.CreateOptions{Key: r.key})
+	created, err := nodes.CreateResource(ctx, r.data, client.CreateOptions{Key: r.key, Fingerprint: r.fingerprint})
 	if err != nil {
 		return o.refuse(err)
 	}
@@ -133,8 +134,12 @@ func (o *Outcome) refuse(err error) error {
 }
 
 // ExplainRelease replaces the response of a release up to 0.6.0 to a call on the resources of another
-// namespace. Its advice, "leave it out", leads to the wrong namespace. Other errors stay as they are.
+// namespace. Its advice, "leave it out", leads to the wrong namespace. It also replaces that of a release
+// up to 0.10.0 to a create with a fingerprint. Other errors stay as they are.
 func ExplainRelease(err error) error {
+	if err != nil && strings.Contains(err.Error(), `the body has no field "fingerprint"`) {
+		return errors.New("a node runs an older release, which cannot fingerprint resources: upgrade all nodes first")
+	}
 	if err != nil && unknownNamespace.MatchString(err.Error()) {
 		return errors.New("a node runs an older release, which cannot reach the resources of other namespaces: upgrade all nodes first")
 	}

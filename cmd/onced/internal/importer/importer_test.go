@@ -127,6 +127,16 @@ func TestARefusedRecordStopsNoOther(t *testing.T) {
 	})
 }
 
+func TestTheFingerprintOfABodyIsPassedOn(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		r.Format = Bodies
+		r.run(true, "1 created", lines(`{"idempotencyKey":"k","fingerprint":"a","data":1}`))
+		r.run(true, "1 already imported", lines(`{"idempotencyKey":"k","fingerprint":"a","data":2}`))
+		r.run(false, "key-reused", lines(`{"idempotencyKey":"k","fingerprint":"b","data":1}`))
+		r.run(false, "key-reused", lines(`{"idempotencyKey":"k","data":1}`))
+	})
+}
+
 func TestSuccessMeansThatEveryRecordIsStoredNow(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		const ann, twin = `{"email":"a"}`, `{"email":"a","twin":true}`

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/json"
@@ -20,7 +21,7 @@ type Format string
 const (
 	Auto      Format = "auto"      // the first valid object decides
 	Export    Format = "export"    // {"id":…,"data":…}, with "namespace" in an export of all namespaces
-	Bodies    Format = "bodies"    // {"idempotencyKey":…,"data":…}
+	Bodies    Format = "bodies"    // {"idempotencyKey":…,"data":…}, and perhaps "fingerprint"
 	Documents Format = "documents" // the whole record is stored
 )
 
@@ -33,7 +34,7 @@ type shape struct {
 var (
 	exported    = shape{Export, "id and data"}
 	exportedAll = shape{Export, "id, data and namespace"}
-	body        = shape{Bodies, "idempotencyKey and data"}
+	body        = shape{Bodies, "idempotencyKey and data (and may have a string as fingerprint)"}
 	document    = shape{format: Documents}
 )
 
@@ -44,7 +45,7 @@ func shapeOf(text []byte) (_ shape, fields map[string]json.RawMessage) {
 		return exported, fields
 	case len(fields) == 3 && fields["id"] != nil && fields["namespace"] != nil:
 		return exportedAll, fields
-	case len(fields) == 2 && fields["idempotencyKey"] != nil:
+	case fields["idempotencyKey"] != nil && (len(fields) == 2 || len(fields) == 3 && bytes.HasPrefix(fields["fingerprint"], []byte(`"`))):
 		return body, fields
 	}
 	return document, nil
@@ -57,8 +58,8 @@ func LooksLikeInput(value []byte) bool {
 }
 
 type record struct {
-	key, namespace, oldID string
-	data                  json.RawMessage
+	key, fingerprint, namespace, oldID string
+	data                               json.RawMessage
 }
 
 type parser struct {
@@ -88,6 +89,10 @@ func (p *parser) parse(text []byte) (record, error) {
 	if p.format != Documents && p.shape != document {
 		found, fields = shapeOf(text)
 	}
+	// Releases up to 0.10.0 take this for a document. As a body it has another key, so a second run would store it again.
+	if p.shape == (shape{}) && p.format == Auto && fields["fingerprint"] != nil {
+		return record{}, errors.New("the record has a fingerprint: pass --format bodies to store its data under its key and fingerprint, or --format documents to store all of it")
+	}
 	if p.shape == (shape{}) && (p.format == Auto || p.format == found.format) {
 		p.shape = found
 	}
@@ -106,6 +111,7 @@ func (p *parser) parse(text []byte) (record, error) {
 func (p *parser) parseBody(fields map[string]json.RawMessage) (record, error) {
 	key, err := stringField(fields, "idempotencyKey")
 	r := record{key: p.keyPrefix + key, data: fields["data"]}
+	_ = json.Unmarshal(fields["fingerprint"], &r.fingerprint) // it is a string, or missing
 	return r, cmp.Or(err, rules.CheckKey(r.key))
 }
 

@@ -67,6 +67,7 @@ func TestTheEncodingMakesNoDifference(t *testing.T) {
 
 func TestFormatsAndBadInput(t *testing.T) {
 	const line, all, request = `{"id":"a","data":1}` + "\n", `{"id":"a","data":1,"namespace":"n"}` + "\n", `{"idempotencyKey":"k","data":2}` + "\n"
+	const stated = `{"idempotencyKey":"k","fingerprint":"f","data":3}` + "\n"
 	for _, c := range []struct {
 		format      Format
 		input, want string // want has a part of each description, and a | after it
@@ -86,6 +87,13 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{Documents, "[1,2]\n3", "line 1: documents [1,2]|line 2: documents 3|"},
 		{Export, "{}\n" + line, "fields id and data|export 1|"},
 		{Bodies, line, "idempotencyKey and data|"},
+		{"", stated, "has a fingerprint: pass --format bodies|"},
+		{"", request + stated, "bodies 2|bodies 3|"},
+		{"", "{}\n" + stated, `documents {}|documents {"idempotencyKey"|`},
+		{"", `{"idempotencyKey":"k","fingerprint":7,"data":3}`, "documents|"},
+		{Bodies, stated + request, "bodies 3|bodies 2|"},
+		{Bodies, `{"idempotencyKey":"k","fingerprint":7,"data":3}`, "a string as fingerprint|"},
+		{Documents, stated, `documents {"idempotencyKey"|`},
 
 		{"", `{"id":` + "\n" + line, "line 1: the record is not valid JSON|line 2: export 1|"},
 		{"", `a","data":1}` + "\n" + line, "line 1: the record is not valid JSON|line 2: export 1|"},
