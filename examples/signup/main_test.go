@@ -1,0 +1,162 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/process"
+)
+
+var program = process.Program("signup", "build", ".", "./examples/signup")
+
+// start starts an instance, and returns its address. It does not wait for it.
+func start(t *testing.T, cluster process.Cluster, mailFile string) (addr string, _ *process.Process) {
+	t.Helper()
+	binary, err := program()
+	if err != nil {
+		t.Fatal(err)
+	}
+	addr = loopback.FreeFor(t, 1)[0]
+	cmd := exec.Command(binary, "--listen", addr, "--nodes", strings.Join(cluster.URLs(), ","), "--mailbox", mailFile)
+	cmd.Env = append(os.Environ(), "SIGNUP_SECRET=for-the-test")
+	instance := new(process.Process)
+	instance.EndWith(t, "signup")
+	must(t, instance.Start(cmd))
+	return addr, instance
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// post returns the status and the body of the response, such as "201 0198c5f2-…", or else the error.
+func post(addr, path, key, email, password string) string {
+	r, err := http.NewRequest(http.MethodPost, "http://"+addr+path, strings.NewReader(fmt.Sprintf(`{"email":%q,"password":%q}`, email, password)))
+	if err != nil {
+		return err.Error()
+	}
+	r.Header.Set("Idempotency-Key", key)
+	resp, err := (&http.Client{Timeout: eventually.Timeout}).Do(r)
+	if err != nil {
+		return err.Error()
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return err.Error()
+	}
+	return fmt.Sprint(resp.StatusCode, " ", strings.TrimSpace(string(body)))
+}
+
+func leaderOf(t *testing.T, cluster process.Cluster) (leader *process.Node) {
+	must(t, eventually.NoError(func() error {
+		resp, err := http.Get(cluster.URLs()[0] + "/v1/cluster")
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		var status struct{ Leader string }
+		err = json.NewDecoder(resp.Body).Decode(&status)
+		i := slices.IndexFunc(cluster, func(n *process.Node) bool { return n.ID == status.Leader })
+		if i < 0 {
+			return errors.Join(errors.New("there is no leader"), err)
+		}
+		leader = cluster[i]
+		return nil
+	}))
+	return leader
+}
+
+func TestEachSignUpHappensOnceThoughTheLeaderDies(t *testing.T) {
+	cluster, mailFile := process.StartCluster(t, 3, "--unique", "email"), filepath.Join(t.TempDir(), "mail.txt")
+	first, _ := start(t, cluster, mailFile)
+	second, _ := start(t, cluster, mailFile)
+	must(t, errors.Join(process.AwaitListening(first), process.AwaitListening(second)))
+
+	// Each user signs up at both instances at once. The leader dies while the third does.
+	const users = 5
+	email := func(i int) string { return fmt.Sprintf("user%d@example.com", i) }
+	var responses, wantMails []string
+	for i := range users {
+		var atFirst, atSecond string
+		var both sync.WaitGroup
+		both.Go(func() { atFirst = post(first, "/signup", fmt.Sprint(i), email(i), "secret") })
+		both.Go(func() { atSecond = post(second, "/signup", fmt.Sprint(i), email(i), "secret") })
+		if i == 2 {
+			leaderOf(t, cluster).Kill()
+		}
+		if both.Wait(); atFirst != atSecond || !strings.HasPrefix(atFirst, "201 ") {
+			t.Fatalf("%s gets %q and %q", email(i), atFirst, atSecond)
+		}
+		responses, wantMails = append(responses, atFirst), append(wantMails, "Welcome, "+email(i)+"!\n")
+	}
+
+	for _, c := range []struct{ path, key, email, password, want string }{
+		{"/signup", "0", email(0), "secret", responses[0]}, // the dead leader committed its original
+		{"/signup", "0", email(0), "another", "422 "},
+		{"/signup", "0", "other@example.com", "secret", "422 "},
+		{"/signup", "new", strings.ToUpper(email(0)), "secret", "409 "},
+		{"/signup", "", "other@example.com", "secret", "400 "},
+		{"/signup", "two words", "other@example.com", "secret", "400 "},
+		{"/signup", "newer", "Ann <other@example.com>", "secret", "400 "},
+		{"/login", "", email(0), "secret", "200 " + strings.TrimPrefix(responses[0], "201 ")},
+		{"/login", "", email(0), "another", "401 "},
+		{"/login", "", "other@example.com", "secret", "401 "},
+	} {
+		if got := post(second, c.path, c.key, c.email, c.password); !strings.HasPrefix(got, c.want) {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+
+	onced, err := client.New(client.Config{Nodes: cluster.URLs()})
+	must(t, err)
+	defer onced.CloseIdleConnections()
+	var stored []string
+	for resource, err := range onced.Resources(t.Context()) {
+		must(t, err)
+		stored = append(stored, "201 "+resource.ID)
+	}
+	if slices.Sort(responses); !slices.Equal(stored, responses) {
+		t.Errorf("the resources are %q, want %q", stored, responses)
+	}
+	if mails, err := os.ReadFile(mailFile); err != nil || string(mails) != strings.Join(wantMails, "") {
+		t.Errorf("the mails are %q, %v, want %q", mails, err, wantMails)
+	}
+}
+
+func TestARetrySendsTheMailThatFailed(t *testing.T) {
+	missing := filepath.Join(t.TempDir(), "missing")
+	mailFile := filepath.Join(missing, "mail.txt")
+	addr, _ := start(t, process.StartCluster(t, 1, "--unique", "email"), mailFile)
+	must(t, process.AwaitListening(addr))
+	failed := post(addr, "/signup", "k", "ann@example.com", "secret")
+	must(t, os.Mkdir(missing, 0o700))
+	retry := post(addr, "/signup", "k", "ann@example.com", "secret")
+	mails, err := os.ReadFile(mailFile)
+	if !strings.HasPrefix(failed, "503 ") || !strings.HasPrefix(retry, "201 ") || string(mails) != "Welcome, ann@example.com!\n" {
+		t.Errorf("got %q, then %q, and the mails %q, %v", failed, retry, mails, err)
+	}
+}
+
+func TestItDoesNotStartWithoutTheUniqueField(t *testing.T) {
+	_, instance := start(t, process.StartCluster(t, 1), os.DevNull)
+	if status, err := instance.Wait(); status != 1 || !strings.Contains(instance.Log.String(), "--unique email") {
+		t.Errorf("the exit status is %d, %v", status, err)
+	}
+}
