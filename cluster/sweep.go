@@ -10,7 +10,7 @@ import (
 
 const (
 	// sweepLimit is how many records one EXPIRE entry may touch while few keys arrive. Each costs every
-	// node a read and two writes, and all later entries in the log wait for them.
+	// node two writes and perhaps a read, and all later entries in the log wait for them.
 	sweepLimit = 250
 	// maxSweepLimit replaces it while many keys arrive. Half of it only breaks even with 1,024 callers.
 	maxSweepLimit = 2048
@@ -66,7 +66,7 @@ func (d *duties) keepSweeping(ctx context.Context) {
 // affordableLimit returns the limit of the next entry: up to target, and at least sweepLimit.
 //
 // Large records, and their neighbours on disk, are slow to read. An entry with 2,048 of 300 kB takes seconds, in
-// which leases expire and the leader counts as hung. So the leader first reads every 16th record, for up to
+// which leases expire and the leader counts as hung. So the leader first makes every 16th of its reads, for up to
 // 20 ms, and the entry ends where that sample ends. Its reads then take about 16 * 20 ms.
 func affordableLimit(m *fsm.Machine, now int64, target uint32) (uint32, error) {
 	if target <= sweepLimit {

@@ -76,10 +76,11 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 		return err
 	}
 	// First the keys whose lease has just expired: they are not in the table yet. The due index is
-	// ordered by time, not by key. So skip the keys of earlier pages, and entries that are not records.
+	// ordered by time, not by key. So skip the keys of earlier pages, and entries that are not records, or that are of completed ones.
 	overdue := 0
 	for p, err := range m.store.Scan(*m.dueFrom.Load(), dueUntil(now)) {
-		if _, recordKey, _ := splitDueKey(p.Key); err == nil && bytes.Compare(recordKey, from) >= 0 && recordKey[0] == tableRecord {
+		_, completed := standaloneSize(p.Value)
+		if _, recordKey, _ := splitDueKey(p.Key); err == nil && !completed && bytes.Compare(recordKey, from) >= 0 && recordKey[0] == tableRecord {
 			err = addIfBlocked(recordKey)
 		}
 		if err != nil {

@@ -46,6 +46,6 @@ func (t *transaction) applyOnce(c *Command) (*Outcome, error) {
 	}
 	d := &Done{Outcome: done(), ExpiresAt: t.meta.Time + doneTTL}
 	t.put(key, d)
-	t.setDue(d.ExpiresAt, key) // so EXPIRE removes the entry (expire.go)
+	t.setDue(d.ExpiresAt, key, nil) // so EXPIRE removes the entry (expire.go)
 	return d.Outcome, nil
 }

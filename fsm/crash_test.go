@@ -73,6 +73,7 @@ func (h *history) live(t *rapid.T, r *rig, mortal bool) (synced uint64) {
 				h.compare(t, from+i, outcomes)
 			}
 		}
+		r.checkStandalone()
 		if rapid.IntRange(0, 3).Draw(t, "sync") == 0 {
 			if err := r.store.Sync(); err != nil {
 				t.Fatal(err)

@@ -17,47 +17,52 @@ import (
 // is removed. It may run late, because claims and reads check the expiry time themselves. After an
 // upgrade, each call also continues to fill the table of blocked keys (blocked.go).
 func (t *transaction) expire(c *Command) (*Outcome, error) {
-	due, err := t.dueKeys(int(c.Limit))
+	due, err := t.dueEntries(int(c.Limit))
 	if err != nil {
 		return nil, err
 	}
-	for _, key := range due {
-		if err := t.sweep(key); err != nil {
+	for _, entry := range due {
+		if err := t.sweep(entry); err != nil {
 			return nil, err
 		}
 	}
 	return &Outcome{Code: Code_OK, Count: uint32(len(due))}, t.listOlderBlocked()
 }
 
-// dueKeys returns up to limit keys that are due now, and advances dueFrom past them. If that is all
+// dueEntries returns up to limit entries that are due now, and advances dueFrom past them. If that is all
 // of them, dueFrom becomes the start of the current millisecond: more may become due in it.
-func (t *transaction) dueKeys(limit int) (keys [][]byte, err error) {
+func (t *transaction) dueEntries(limit int) (due []Pair, err error) {
 	next := appendDueKey(nil, t.meta.Time, nil)
 	for p, err := range t.batch.Scan(*t.dueFrom, dueUntil(t.meta.Time)) {
 		if err != nil {
 			return nil, err
 		}
-		if len(keys) == limit {
+		if len(due) == limit {
 			next = bytes.Clone(p.Key)
 			break
 		}
-		keys = append(keys, bytes.Clone(p.Key))
+		due = append(due, Pair{Key: bytes.Clone(p.Key), Value: bytes.Clone(p.Value)})
 	}
 	t.dueFrom = &next
-	return keys, nil
+	return due, nil
 }
 
 // dueUntil returns the end of the part of the due index that is due at now.
 func dueUntil(now int64) []byte { return appendDueKey(nil, now+1, nil) }
 
-// sweep expires what one key of the due index names. That key is a time and the target's store key.
-func (t *transaction) sweep(key []byte) error {
+// sweep expires what one entry of the due index names. Its key is a time and the target's store key.
+func (t *transaction) sweep(entry Pair) error {
+	key := entry.Key
 	at, target, ok := splitDueKey(key)
 	if !ok {
 		return store.Corrupt(key, "its key is too short")
 	}
 	switch target[0] {
 	case tableRecord:
+		if size, ok := standaloneSize(entry.Value); ok {
+			t.removeStandalone(at, target, size)
+			return nil
+		}
 		return t.sweepRecord(at, target)
 	case tableDone: // a remembered command
 		d, err := readStored[Done](t.batch, target)
@@ -119,12 +124,16 @@ func (m *Machine) Due(now int64) (since int64, due bool, err error) {
 	return since, due, nil
 }
 
-// SampleDue counts the entries that are due at now, the earliest first, while more returns true. It reads the
-// record of every nth, so that the leader can time an EXPIRE before it proposes one. It changes nothing.
+// SampleDue counts the entries that are due at now, the earliest first, while more returns true. It makes every
+// nth of the reads that their sweep needs, so that the leader can time an EXPIRE before it proposes one. It changes nothing.
 func (m *Machine) SampleDue(now int64, nth uint32, more func(count uint32) bool) (count uint32, err error) {
+	var reads uint32
 	for p, err := range m.store.Scan(*m.dueFrom.Load(), dueUntil(now)) {
-		if _, target, ok := splitDueKey(p.Key); err == nil && ok && count%nth == 0 {
-			_, err = m.store.Get(target)
+		_, unread := standaloneSize(p.Value)
+		if _, target, ok := splitDueKey(p.Key); err == nil && ok && !unread {
+			if reads++; (reads-1)%nth == 0 {
+				_, err = m.store.Get(target)
+			}
 		}
 		if count++; err != nil || !more(count) {
 			return count, err

@@ -120,7 +120,7 @@ func TestWhatIsDueBeforeWhereTheLastSweepEndedIsSwept(t *testing.T) {
 	r.do(claim("A", key("k2")))
 	r.at(1000).do(expire(1))
 	tx := &transaction{batch: r.store.Batch(), dueFrom: r.dueFrom.Load(), scratch: new(scratch)}
-	tx.setDue(start+999, appendName(nil, tableRecord, "ns", "k1"))
+	tx.setDue(start+999, appendName(nil, tableRecord, "ns", "k1"), nil)
 	if got := *tx.dueFrom; !bytes.Equal(got, dueAt(start+999, "k1")) || bytes.Equal(got, *r.dueFrom.Load()) {
 		t.Errorf("the next sweep begins at %q", got)
 	}

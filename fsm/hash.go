@@ -67,8 +67,8 @@ func (d *digest) add(fields ...any) {
 }
 
 // stored adds what openStored has returned. Fields that later releases introduced are added only if
-// they are set, so that older releases get the same hash for a state without them. The due index
-// and the table of blocked keys have no values: only their keys are hashed.
+// they are set, so that older releases get the same hash for a state without them. Of the due index
+// and the table of blocked keys, only the keys are hashed: a size in the due index (standalone.go) is no state.
 func (d *digest) stored(decoded any) {
 	switch x := decoded.(type) {
 	case *Meta:
@@ -192,7 +192,7 @@ const keysPerReport = 256
 
 // Verify reads everything that is stored, and returns ErrCorrupt if a value is not as it was
 // written. It does not notice a missing key, nor check the due index and the table of blocked keys,
-// which have no values.
+// which have no digests.
 func (m *Machine) Verify(progress Progress) error {
 	all := m.store.Scan(nil, nil)
 	if w, ok := m.store.(store.Walker); ok {

@@ -184,6 +184,7 @@ func (h *history) replay(t *rapid.T, tb testing.TB) *rig {
 			}
 			h.compare(t, from+i, outcomes)
 		}
+		r.checkStandalone()
 	}
 	return r
 }

@@ -66,8 +66,10 @@ func (t *transaction) save(s slot) error {
 	if s.was.due != is.due && s.was.state != State_ABSENT {
 		t.clearDue(s.was.due, t.recordKey)
 	}
-	if s.was.due != is.due && is.state != State_ABSENT {
-		t.setDue(is.due, t.recordKey)
+	if s.rec != nil && s.rec.standalone() {
+		t.setDue(is.due, t.recordKey, standaloneValue(len(t.value))) // put has left the record in t.value
+	} else if s.was.due != is.due && is.state != State_ABSENT {
+		t.setDue(is.due, t.recordKey, nil)
 	}
 	if err := t.setBlocked(s, is.blocked); err != nil {
 		return err
@@ -96,12 +98,12 @@ func (t *transaction) count(s State, by int64) {
 
 // setDue adds target, a key of the store, to the due index. The next scan for expired keys starts at
 // t.dueFrom. If the new entry sorts before that, t.dueFrom moves back, or the scan would miss it.
-func (t *transaction) setDue(at int64, target []byte) {
+func (t *transaction) setDue(at int64, target, value []byte) {
 	t.dueKey = appendDueKey(t.dueKey[:0], at, target)
 	if bytes.Compare(t.dueKey, *t.dueFrom) < 0 {
 		t.dueFrom = new(bytes.Clone(t.dueKey))
 	}
-	t.batch.Set(t.dueKey, nil)
+	t.batch.Set(t.dueKey, value)
 }
 
 func (t *transaction) clearDue(at int64, target []byte) {

@@ -331,6 +331,7 @@ func (r *rig) recount() {
 	blocked, listed := map[string]bool{}, map[string]bool{}
 	same, listedSame := map[string]string{}, map[string]string{}
 	defer r.recountEntries()
+	r.checkStandalone()
 	for p, err := range r.store.Scan(nil, nil) {
 		var decoded any
 		if err == nil {

@@ -74,7 +74,7 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 				t.batch.Set(key, owner)
 			}
 		case *Done:
-			t.setDue(x.ExpiresAt, p.Key)
+			t.setDue(x.ExpiresAt, p.Key, nil)
 		case nil, *Record: // nil: the due index or the table of blocked keys
 			return nil
 		}

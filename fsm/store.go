@@ -19,7 +19,7 @@ import (
 const (
 	tableTokens   = 'a' // all access tokens: nothing → Tokens
 	tableBlocked  = 'b' // lists the blocked keys: namespace, key → nothing
-	tableDue      = 'd' // lists what expires next: time, its key in the store → nothing
+	tableDue      = 'd' // lists what expires next: time, its key in the store → nothing, or a size (standalone.go)
 	tableMeta     = 'm' // time, nodes and counters of the cluster: nothing → Meta
 	tableResource = 'o' // what POST /create has made: namespace, id → Resource
 	tablePurchase = 'p' // finds one order that was sent under two keys (same.go): namespace, its hash → SameRequests
@@ -133,7 +133,7 @@ func openAs[T any](p Pair) (*T, error) {
 }
 
 // openStored checks and decodes a stored value of any table, and returns its message. For tableUnique
-// it returns the resource id as bytes. For tableDue and tableBlocked, which have no values, nil.
+// it returns the resource id as bytes. For tableDue and tableBlocked, whose keys alone are state, nil.
 func openStored(p Pair) (any, error) {
 	if len(p.Key) == 0 {
 		return nil, store.Corrupt(p.Key, "a key is empty")

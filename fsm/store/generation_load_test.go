@@ -19,7 +19,7 @@ func heldLoading(t *testing.T, disk vfs.FS, hash func([]byte) uint64) (p *Pebble
 	t.Helper()
 	begun, wait := make(chan struct{}), make(chan struct{})
 	var once sync.Once
-	p = openPebble(t, "db", PebbleOptions{FS: disk, GenerationKeys: 2, hash: func(key []byte) uint64 {
+	p = openPebble(t, "db", PebbleOptions{FS: disk, GenerationKeys: 2, Hash: func(key []byte) uint64 {
 		once.Do(func() { close(begun) })
 		<-wait
 		return hash(key)
@@ -32,7 +32,7 @@ func heldLoading(t *testing.T, disk vfs.FS, hash func([]byte) uint64) (p *Pebble
 func stored(t *testing.T, hash func([]byte) uint64, pairs ...string) *vfs.MemFS {
 	t.Helper()
 	disk := vfs.NewMem()
-	p, err := OpenPebble("db", PebbleOptions{FS: disk, GenerationKeys: 2, hash: hash})
+	p, err := OpenPebble("db", PebbleOptions{FS: disk, GenerationKeys: 2, Hash: hash})
 	check(t, err)
 	for i := 0; i < len(pairs); i += 2 {
 		fill(t, p, pairs[i], pairs[i+1])

@@ -42,6 +42,8 @@ func (b inTableBatch) Set(key, value []byte) { b.Batch.Set(b.key(key), value) }
 
 func (b inTableBatch) Delete(key []byte) { b.Batch.Delete(b.key(key)) }
 
+func (b inTableBatch) DeleteStored(key []byte, size int) { b.Batch.DeleteStored(b.key(key), size) }
+
 func (b inTableBatch) Scan(from, to []byte) iter.Seq2[Pair, error] {
 	return b.scan(b.Batch, from, to)
 }
@@ -73,7 +75,7 @@ func TestWhatIsInGenerationsOutlivesReopening(t *testing.T) {
 			disk, model := vfs.NewMem(), map[string]string{}
 			for range 25 {
 				s, err := OpenPebble("db", PebbleOptions{
-					FS: disk, GenerationKeys: 1 + rng.IntN(12), SpareGenerations: 1 + rng.IntN(3), MemTableBytes: 64 << 10, hash: hash,
+					FS: disk, GenerationKeys: 1 + rng.IntN(12), SpareGenerations: 1 + rng.IntN(3), MemTableBytes: 64 << 10, Hash: hash,
 				})
 				check(t, err)
 				wantScan(t, s, "", "z", pairs(model)...)
@@ -91,7 +93,7 @@ func TestWhatIsInGenerationsOutlivesReopening(t *testing.T) {
 				wantScan(t, s, "", "z", pairs(model)...)
 				check(t, s.Sync())
 				check(t, s.Close())
-				s, err = OpenPebble("db", PebbleOptions{FS: disk, ReadOnly: true, hash: hash})
+				s, err = OpenPebble("db", PebbleOptions{FS: disk, ReadOnly: true, Hash: hash})
 				check(t, err)
 				wantAll(t, s, model)
 				check(t, s.Close())
@@ -155,7 +157,11 @@ func changeAtRandom(t *testing.T, rng *rand.Rand, s Store, model map[string]stri
 	for range rng.IntN(20) {
 		key := fmt.Sprintf("r%02d", rng.IntN(keys))
 		if rng.Float64() < deletions {
-			b.Delete([]byte(key))
+			if value, stored := model[key]; stored && len(value)%2 == 0 {
+				b.DeleteStored([]byte(key), len(value))
+			} else {
+				b.Delete([]byte(key))
+			}
 			delete(model, key)
 		} else {
 			value := strings.Repeat("v", rng.IntN(2000))

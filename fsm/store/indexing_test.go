@@ -106,7 +106,7 @@ func TestNoKeyLooksNewAfterKillsDamageAndCheckpoints(t *testing.T) {
 				lives = 10
 			}
 			for life := range lives {
-				p, err := OpenPebble(dir, PebbleOptions{FS: disk, GenerationKeys: 3 + rng.IntN(9), SpareGenerations: 1 + rng.IntN(8), CacheBytes: 1 << 20, MemTableBytes: 64 << 10, hash: hash})
+				p, err := OpenPebble(dir, PebbleOptions{FS: disk, GenerationKeys: 3 + rng.IntN(9), SpareGenerations: 1 + rng.IntN(8), CacheBytes: 1 << 20, MemTableBytes: 64 << 10, Hash: hash})
 				check(t, err)
 				last, err := p.Get([]byte("m"))
 				check(t, errors.Join(err, p.loading.wait()))
@@ -180,7 +180,7 @@ func (n numbering) Batch() Batch {
 func indexed(t *testing.T) (disk *vfs.MemFS, model map[string]string) {
 	t.Helper()
 	disk, model = vfs.NewMem(), map[string]string{}
-	p, err := OpenPebble("db", PebbleOptions{FS: disk, GenerationKeys: 1000, CacheBytes: 4 << 20, hash: xxhash.Sum64})
+	p, err := OpenPebble("db", PebbleOptions{FS: disk, GenerationKeys: 1000, CacheBytes: 4 << 20, Hash: xxhash.Sum64})
 	check(t, err)
 	for first := 0; first <= 3000; first += 1000 {
 		b := p.Batch()
@@ -206,7 +206,7 @@ func indexed(t *testing.T) (disk *vfs.MemFS, model map[string]string) {
 func reopened(t *testing.T, disk vfs.FS, log io.Writer) (p *Pebble, read int64) {
 	t.Helper()
 	var hashed atomic.Int64
-	p = openPebble(t, "db", PebbleOptions{FS: disk, GenerationKeys: 1000, CacheBytes: 4 << 20, Log: slog.New(slog.NewTextHandler(log, nil)), hash: func(key []byte) uint64 {
+	p = openPebble(t, "db", PebbleOptions{FS: disk, GenerationKeys: 1000, CacheBytes: 4 << 20, Log: slog.New(slog.NewTextHandler(log, nil)), Hash: func(key []byte) uint64 {
 		hashed.Add(1)
 		return xxhash.Sum64(key)
 	}})

@@ -13,6 +13,8 @@ type overlay struct {
 	writes map[string][]byte // nil: deleted
 	// commit makes the writes visible in base together.
 	commit func(writes map[string][]byte) error
+	// noteStored, if set, gets the arguments of DeleteStored for a key that base has.
+	noteStored func(key []byte, size int)
 }
 
 func newOverlay(base Reader, commit func(map[string][]byte) error) *overlay {
@@ -31,6 +33,13 @@ func (o *overlay) Set(key, value []byte) {
 }
 
 func (o *overlay) Delete(key []byte) { o.writes[string(key)] = nil }
+
+func (o *overlay) DeleteStored(key []byte, size int) {
+	if _, written := o.writes[string(key)]; !written && o.noteStored != nil { // base may lack a written key
+		o.noteStored(key, size)
+	}
+	o.Delete(key)
+}
 
 // Scan merges the stored pairs with the written ones, which replace those with the same key.
 func (o *overlay) Scan(from, to []byte) iter.Seq2[Pair, error] {

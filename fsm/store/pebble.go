@@ -92,7 +92,7 @@ type PebbleOptions struct {
 	SpareGenerations int
 
 	// For tests: another hash, which collides more often, and other versions of Pebble's files.
-	hash    func(key []byte) uint64
+	Hash    func(key []byte) uint64
 	formats formats
 }
 
@@ -144,7 +144,7 @@ func (p *Pebble) open(o PebbleOptions) (err error) {
 		p.Hurry()
 		return errors.Join(err, p.db.Close())
 	}
-	if p.generations.hash = o.hash; o.hash == nil {
+	if p.generations.hash = o.Hash; o.Hash == nil {
 		p.generations.hash = func(key []byte) uint64 { return siphash.Hash(seed[0], seed[1], key) }
 	}
 	p.startLoading()

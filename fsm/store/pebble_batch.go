@@ -22,14 +22,16 @@ import (
 // Batch implements Store. The batch keeps its writes in memory (newOverlay) until it is committed.
 func (p *Pebble) Batch() Batch {
 	w := &pebbleBatch{Pebble: p, locations: make(map[string]location)}
-	return newOverlay(w, w.commit)
+	o := newOverlay(w, w.commit)
+	o.noteStored = w.noteStored
+	return o
 }
 
 // pebbleBatch reads the store for a batch, and commits the batch's writes to it.
 type pebbleBatch struct {
 	*Pebble // has db, generations, loading, writing and indexing
-	// locations says where the keys are that the batch has read. As it is the only writer, they are
-	// still there when it commits.
+	// locations says where the keys are that the batch has read, or knows to be stored. As it is the
+	// only writer, they are still there when it commits.
 	locations map[string]location
 }
 
@@ -39,6 +41,18 @@ func (w *pebbleBatch) Get(key []byte) ([]byte, error) {
 		w.locations[string(key)] = at
 	}
 	return value, err
+}
+
+// noteStored locates a stored key by the index in memory alone. The index never leaves out the generation that
+// has the key, so if it names only one, the key is there. Otherwise locate reads the key at the commit.
+func (w *pebbleBatch) noteStored(key []byte, size int) {
+	if w.loading.wait() != nil { // the commit returns this error
+		return
+	}
+	var room [4]*generation
+	if found, _ := w.generations.lookup(room[:0], w.generations.hash(key)); len(found) == 1 {
+		w.locations[string(key)] = location{found[0], len(key) + size}
+	}
 }
 
 func (w *pebbleBatch) locate(key string) (location, error) {
@@ -214,11 +228,17 @@ func writeTo(b *pebble.Batch, g *generation, key string, value []byte) error {
 // keys expire last, and the current generation has the highest number. A file of such keys overlaps
 // no older file, and moves down the levels without being rewritten. But if an older file had the
 // end of one table and the start of the next, new keys would belong in the middle of it.
+//
+// A generation's first table gets files of its own. It has the resources (fsm/store.go), which outlive their
+// keys. In shared files, the compaction that drops expired keys would rewrite the resources too.
 func splitTables(from []byte) (policy pebble.SpanPolicy, until []byte, err error) {
 	switch {
 	case len(from) == 0 || from[0] == 0xff: // no table comes after 0xff
 		return policy, nil, nil
 	case from[0] == tableGeneration && len(from) >= prefixSize:
+		if end := appendGenerationKey(nil, generationNumber(from), []byte{firstInGeneration + 1}); bytes.Compare(from, end) < 0 {
+			return policy, end, nil
+		}
 		return policy, generationPrefix(tableGeneration, generationNumber(from)+1), nil
 	}
 	return policy, []byte{from[0] + 1}, nil

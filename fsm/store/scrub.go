@@ -19,7 +19,7 @@ import (
 )
 
 // Scrub reads every table file from the disk, the oldest first. Nothing else reads the files of a full
-// generation until one of its keys is retried or expires. It calls found with an ErrCorrupt for each file
+// generation until a request or a compaction needs them. It calls found with an ErrCorrupt for each file
 // that is missing, that the disk cannot read, or that has a block with a wrong checksum.
 //
 // It calls pause after each read of n bytes, and ends with the error that pause returns. It holds no

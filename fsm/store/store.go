@@ -71,6 +71,9 @@ type Batch interface {
 	Reader
 	Set(key, value []byte)
 	Delete(key []byte)
+	// DeleteStored is Delete for a key that is certainly stored, with a value of about size bytes. It saves a
+	// read. A wrong size only misleads the choice of the generation to empty (see victim).
+	DeleteStored(key []byte, size int)
 	// Commit makes all writes visible at once. They are durable only after Sync: after a crash, the
 	// node applies the entries of its log again.
 	Commit() error

@@ -33,7 +33,7 @@ var stores = map[string]func(t *testing.T) Store{
 		return inTable{openPebble(t, t.TempDir(), PebbleOptions{MemTableBytes: 64 << 10, GenerationKeys: 3}), tableRecord}
 	},
 	"pebble with hashes that collide": func(t *testing.T) Store {
-		return inTable{openPebble(t, t.TempDir(), PebbleOptions{GenerationKeys: 3, hash: fewHashes}), tableRecord}
+		return inTable{openPebble(t, t.TempDir(), PebbleOptions{GenerationKeys: 3, Hash: fewHashes}), tableRecord}
 	},
 }
 

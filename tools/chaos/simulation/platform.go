@@ -37,7 +37,7 @@ func (platform) Preflight(string, bool, *slog.Logger) error { return nil }
 
 // State implements cluster.Platform.
 func (pl platform) State(o state.Options) (*state.State, error) {
-	o.Disk = stores{pl.disk}
+	o.Disk = stores{pl.disk, pl.process.host.world.violate}
 	return state.Open("state", o)
 }
 

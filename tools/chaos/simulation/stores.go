@@ -21,7 +21,10 @@ import (
 // stores implements state.Disk on a simulated disk. It keeps each key-value store twice: live,
 // which the process reads and writes, and durable, which the next process finds after a crash. Sync
 // makes durable a copy of live.
-type stores struct{ *disk }
+type stores struct {
+	*disk
+	violate func(format string, args ...any) // reports a wrong entry of the due index
+}
 
 var _ state.Disk = stores{}
 
@@ -92,25 +95,43 @@ func (s stores) Open(path string, _ state.StoreOptions) (state.Store, error) {
 		close(loaded)
 	}
 	s.loadTime = 0
-	return &openStore{Mem: st.live, disk: s.disk, store: st, loaded: loaded}, nil
+	return &openStore{Mem: st.live, disk: s.disk, store: st, loaded: loaded, violate: s.violate}, nil
 }
 
 // openStore is a process's handle on the live copy of a store.
 type openStore struct {
 	*fsm.Mem
-	disk   *disk
-	store  *store
-	loaded chan struct{} // closed when the simulated time to load its keys has passed
+	disk    *disk
+	store   *store
+	loaded  chan struct{} // closed when the simulated time to load its keys has passed
+	violate func(format string, args ...any)
 }
 
-// batch is an fsm.Batch that counts the commits.
+// batch is an fsm.Batch that counts the commits, and checks the due index after each.
 type batch struct {
 	fsm.Batch
-	of *openStore
+	of  *openStore
+	due dueCheck
 }
 
 // Batch implements fsm.Store.
-func (o *openStore) Batch() fsm.Batch { return &batch{o.Mem.Batch(), o} }
+func (o *openStore) Batch() fsm.Batch {
+	return &batch{o.Mem.Batch(), o, dueCheck{before: o.Mem.Copy()}}
+}
+
+// Set implements fsm.Batch. It and the next two methods note the key for the check.
+func (b *batch) Set(key, value []byte) { b.Batch.Set(b.note(key), value) }
+
+// Delete implements fsm.Batch.
+func (b *batch) Delete(key []byte) { b.Batch.Delete(b.note(key)) }
+
+// DeleteStored implements fsm.Batch.
+func (b *batch) DeleteStored(key []byte, size int) { b.Batch.DeleteStored(b.note(key), size) }
+
+func (b *batch) note(key []byte) []byte {
+	b.due.written = append(b.due.written, string(key))
+	return key
+}
 
 // Commit implements fsm.Batch. In 2 % of all cases it also flushes the store, as Pebble
 // does from time to time.
@@ -121,6 +142,9 @@ func (b *batch) Commit() error {
 	defer d.mu.Unlock()
 	if err := b.Batch.Commit(); err != nil {
 		return err
+	}
+	if err := b.due.check(b.of.Mem); err != nil {
+		b.of.violate("%v", err)
 	}
 	b.of.store.commits++
 	if alsoFlush {

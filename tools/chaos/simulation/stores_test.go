@@ -15,7 +15,7 @@ func TestWhatIsCommittedDuringALongSyncNeedsAnother(t *testing.T) {
 	}{false: {"", 1}, true: {"v", 0}} {
 		synctest.Test(t, func(t *testing.T) {
 			d := newDisk(newDice(1, 2))
-			s, err := stores{d}.Open("s", state.StoreOptions{})
+			s, err := stores{d, t.Errorf}.Open("s", state.StoreOptions{})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -1,0 +1,95 @@
+package simulation
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/onced/onced/fsm"
+	keystore "github.com/onced/onced/fsm/store"
+)
+
+// dueCheck checks, after each commit of a store, what the sweep takes on trust (fsm/standalone.go): an entry
+// of the due index that has a value names a completed record that is due then, and that no other table names.
+//
+// To read the whole store after each commit would take too long. But an entry can only become wrong in a batch
+// that writes the entry, its record, or a list that names the record. The keys are those of fsm/store.go.
+type dueCheck struct {
+	before  *fsm.Mem // the store as it was when the batch began
+	written []string
+}
+
+func (c *dueCheck) check(after *fsm.Mem) error {
+	for _, key := range c.written {
+		var records []string
+		switch key[0] {
+		case 'd':
+			if err := c.checkEntry(after, key); err != nil {
+				return err
+			}
+		case 'r':
+			records = []string{key}
+		case 'b':
+			records = []string{"r" + key[1:]}
+		case 'p':
+			records = purchaseList(after, key)
+		case 's':
+			return errors.New("the simulation has no JWTs, so this check does not know their table")
+		}
+		for _, record := range records {
+			for _, store := range []*fsm.Mem{c.before, after} { // the entries at its old and its new deadline
+				at := stored[fsm.Record](store, record).GetExpiresAt()
+				if err := c.checkEntry(after, string(binary.BigEndian.AppendUint64([]byte{'d'}, uint64(at)))+record); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+func (c *dueCheck) checkEntry(after *fsm.Mem, entry string) error {
+	if value, _ := after.Get([]byte(entry)); len(value) == 0 {
+		return nil
+	}
+	at, key := int64(binary.BigEndian.Uint64([]byte(entry[1:]))), entry[9:]
+	rec := stored[fsm.Record](after, key)
+	if rec.GetState() != fsm.State_COMPLETED || rec.ExpiresAt != at {
+		return fmt.Errorf("the sweep would remove %q unread at %d, and its record is %v until %d", key, at, rec.GetState(), rec.GetExpiresAt())
+	}
+	named, _ := after.Get([]byte("b" + key[1:]))
+	namespace, _, _ := strings.Cut(key[1:], "\x00")
+	for _, version := range []*fsm.Record{stored[fsm.Record](c.before, key), rec} {
+		if named != nil || slices.Contains(purchaseList(after, "p"+namespace+"\x00"+string(version.GetPurchase().GetId())), key) {
+			return fmt.Errorf("the sweep would remove %q unread, and another table names it", key)
+		}
+	}
+	return nil
+}
+
+// purchaseList returns the keys of the records in the list of a purchase.
+func purchaseList(store *fsm.Mem, key string) (records []string) {
+	namespace, _, _ := strings.Cut(key[1:], "\x00")
+	for _, request := range stored[fsm.SameRequests](store, key).GetRequests() {
+		records = append(records, "r"+namespace+"\x00"+request.Key)
+	}
+	return records
+}
+
+// stored returns the message under key, or nil.
+func stored[T any, Message interface {
+	*T
+	UnmarshalVT([]byte) error
+}](store *fsm.Mem, key string) Message {
+	value, _ := store.Get([]byte(key))
+	if value == nil {
+		return nil
+	}
+	m := Message(new(T))
+	if err := m.UnmarshalVT(value[keystore.HeaderSize:]); err != nil {
+		panic(err) // the simulation never damages a store
+	}
+	return m
+}
