@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -29,23 +30,25 @@ const (
 // and package standings summarizes the rounds.
 type compareCommand struct {
 	clusterOptions
-	Systems       []string      `default:"onced,onced-http,etcd,nats,postgres,redis" help:"Systems, of onced, etcd, nats, postgres and redis, each through its own Go library; and onced-http, which is onced through a minimal HTTP client."`
-	Work          []string      `default:"new,replay" enum:"new,replay" help:"Kinds of work: new (create under a new key), replay (repeat a create)."`
-	Connections   []int         `default:"1,16,64,256" help:"Callers, each with one operation at a time; one cell for each number."`
-	Shared        int           `default:"1" help:"For etcd and NATS: all operations share N connections to each node. With 0, concurrent operations each have their own." placeholder:"N"`
-	Rounds        int           `default:"3" help:"Rounds; each visits every system, in an order that turns. 0: only failover is measured."`
-	Kills         int           `default:"10" help:"How often the leader of onced, etcd and nats then meets each fault, to measure failover."`
-	Faults        []string      `default:"kill-leader,pause-leader,cut-off-leader" enum:"kill-leader,pause-leader,cut-off-leader" help:"The faults. The last needs root, and is not made for nats."`
-	FaultDuration time.Duration `default:"20s" help:"How long a leader stays paused or cut off at least. A client that alternates between nodes fails at the old leader for that long."`
-	Duration      time.Duration `default:"5s" help:"Measured time of a cell."`
-	Warmup        time.Duration `default:"1s" help:"Time before it, with load and without measurement."`
-	Expiry        time.Duration `placeholder:"TTL" help:"Let keys expire after this many whole seconds in onced, etcd and nats, and leave the other systems out. Each cell warms up for that much longer. Replays are not measured."`
-	Timeout       time.Duration `default:"15s" help:"After which an operation is given up."`
-	ValueBytes    byteRange     `default:"300-500" help:"Size of a value, uniform in this range."`
-	Keys          int           `default:"10000" help:"Keys that replays are spread over, created beforehand."`
-	Out           string        `default:".tools/compare" help:"Where compare.png, compare.csv and failover.csv are written." placeholder:"DIR"`
-	Tools         string        `default:".tools" help:"Where servers that are built from source are kept." placeholder:"DIR"`
-	Install       bool          `default:"true" negatable:"" help:"Get servers that are missing: from the Go module proxy, and as root from Debian."`
+	Systems       []string          `default:"onced,onced-http,etcd,nats,postgres,redis" help:"Systems, of onced, etcd, nats, postgres and redis, each through its own Go library; and onced-http, which is onced through a minimal HTTP client."`
+	Work          []string          `default:"new,replay" enum:"new,replay" help:"Kinds of work: new (create under a new key), replay (repeat a create)."`
+	Connections   []int             `default:"1,16,64,256" help:"Callers, each with one operation at a time; one cell for each number."`
+	Shared        int               `default:"1" help:"For etcd and NATS: all operations share N connections to each node. With 0, concurrent operations each have their own." placeholder:"N"`
+	Rounds        int               `default:"3" help:"Rounds; each visits every system, in an order that turns. 0: only failover is measured."`
+	Kills         int               `default:"10" help:"How often the leader of onced, etcd and nats then meets each fault, to measure failover."`
+	Faults        []string          `default:"kill-leader,pause-leader,cut-off-leader" enum:"kill-leader,pause-leader,cut-off-leader" help:"The faults. The last needs root, and is not made for nats."`
+	FaultDuration time.Duration     `default:"20s" help:"How long a leader stays paused or cut off at least. A client that alternates between nodes fails at the old leader for that long."`
+	Duration      time.Duration     `default:"5s" help:"Measured time of a cell."`
+	Warmup        time.Duration     `default:"1s" help:"Time before it, with load and without measurement."`
+	Expiry        time.Duration     `placeholder:"TTL" help:"Let keys expire after this many whole seconds in onced, etcd and nats, and leave the other systems out. Each cell warms up for that much longer. Replays are not measured."`
+	Timeout       time.Duration     `default:"15s" help:"After which an operation is given up."`
+	ValueBytes    byteRange         `default:"300-500" help:"Size of a value, uniform in this range."`
+	Keys          int               `default:"10000" help:"Keys that replays are spread over, created beforehand."`
+	MemoryAt      []int             `help:"Two numbers of keys, such as 500000,1500000: also measure a node's memory at both, and for one key. The first must be enough to fill the caches." placeholder:"KEYS"`
+	Server        map[string]string `help:"Use this server instead of the pinned version, such as nats=/usr/bin/nats-server." placeholder:"SYSTEM=FILE"`
+	Out           string            `default:".tools/compare" help:"Where compare.png, compare.csv and failover.csv are written." placeholder:"DIR"`
+	Tools         string            `default:".tools" help:"Where servers that are built from source are kept." placeholder:"DIR"`
+	Install       bool              `default:"true" negatable:"" help:"Get servers that are missing: from the Go module proxy, and as root from Debian."`
 }
 
 // load returns the options of the cells.
@@ -64,8 +67,21 @@ func (c *compareCommand) check() error {
 	var b bounds
 	b.within("--rounds", int64(c.Rounds), 0, maxRepeats)
 	b.within("--kills", int64(c.Kills), 0, maxRepeats)
-	if c.Rounds+c.Kills == 0 {
+	if c.Rounds+c.Kills+len(c.MemoryAt) == 0 {
 		b.refuse("--rounds and --kills are both 0: there is nothing to measure")
+	}
+	if sizes := c.MemoryAt; len(sizes) > 0 && (len(sizes) != 2 || sizes[0] < 1 || sizes[1] <= sizes[0]) {
+		b.refuse("--memory-at %v: give two numbers of keys, the smaller first, such as 500000,1500000", sizes)
+	}
+	if len(c.MemoryAt) > 0 && c.Expiry != 0 {
+		b.refuse("--memory-at needs keys that stay: remove --expiry")
+	}
+	for name, file := range c.Server {
+		if _, err := peers.Find(name); err != nil || !slices.Contains(c.Systems, name) {
+			b.refuse("--server %s: name one of --systems other than onced, whose flag is --onced", name)
+		} else if _, err := exec.LookPath(file); err != nil {
+			b.refuse("--server %s: %w", name, err)
+		}
 	}
 	b.durationWithin("--fault-duration", c.FaultDuration, 0, maxDuration)
 	b.within("--shared", int64(c.Shared), 0, maxShared)
@@ -128,6 +144,9 @@ func (c *compareCommand) Run(ctx context.Context, to streams) (err error) {
 	if c.Rounds > 0 {
 		err = run.report()
 	}
+	if len(c.MemoryAt) > 0 {
+		err = errors.Join(err, run.memories(ctx))
+	}
 	if c.Kills > 0 {
 		err = errors.Join(err, run.failovers(ctx))
 	}
@@ -181,7 +200,10 @@ func (r *compareRun) findPeer(ctx context.Context, peer peers.Peer) (*peerConten
 	if peer.TTL = r.command.Expiry; peer.TTL != 0 && peer.Expiry == "" {
 		return nil, errors.New("--expiry is for onced, etcd and nats")
 	}
-	program, err := peer.Install(ctx, peers.Tools{Dir: r.command.Tools, Install: r.command.Install})
+	program, err := peer.Install(ctx, peers.Tools{
+		Dir: r.command.Tools, Install: r.command.Install, Programs: r.command.Server,
+		Warn: func(text string) { fmt.Fprintln(r.to.progress, "Warning:", text) },
+	})
 	if err != nil {
 		return nil, err
 	}

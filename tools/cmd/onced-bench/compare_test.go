@@ -4,6 +4,8 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"regexp"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -67,6 +69,18 @@ func TestCompareLetsKeysExpire(t *testing.T) {
 	}
 }
 
+func TestCompareMeasuresMemoryAtTwoSizes(t *testing.T) {
+	t.Parallel()
+	if testing.Short() || runtime.GOOS != "linux" {
+		t.Skip("takes long, and reads /proc")
+	}
+	out, progress, err := runBench(t.Context(), "compare", "--memory-at", "100,2000", "--systems", "onced", "--rounds", "0", "--kills", "0",
+		"--onced", onced(t), "--out", t.TempDir(), "--dir", t.TempDir())
+	if err != nil || !regexp.MustCompile(`\nonced +[1-9]\d* +[1-9]\d* +-?\d+\n`).MatchString(out) {
+		t.Errorf("error %v\n%s%s", err, progress, out)
+	}
+}
+
 func TestCompareNamesWhatIsLeftOut(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	_, progress, _, err := compareBriefly(t, t.Context(), "etcd")
@@ -79,6 +93,8 @@ func TestCompareRefusesBadFlags(t *testing.T) {
 	for _, args := range [][]string{
 		{"--systems", "oracle"}, {"--systems", "onced,onced"}, {"--rounds", "-1"}, {"--kills", "-1"}, {"--rounds", "0", "--kills", "0"}, {"--shared", "-1"}, {"--shared", "65"}, {"--shared", "2", "--systems", "onced,redis"}, {"--connections", "0"}, {"--duration", "1ms"},
 		{"--work", "claim"}, {"--expiry", "2s", "--work", "replay"}, {"--expiry", "1s"}, {"--expiry", "2500ms"}, {"--expiry", "2s", "--serve-arg=--ttl=1h"},
+		{"--memory-at", "5"}, {"--memory-at", "5,5"}, {"--memory-at", "5,9", "--expiry", "2s"},
+		{"--server", "onced=/bin/sh"}, {"--server", "nats=/no/such/file"}, {"--server", "nats=/bin/sh", "--systems", "etcd"},
 	} {
 		if _, _, err := runBench(t.Context(), append([]string{"compare"}, args...)...); err == nil {
 			t.Errorf("%q were taken", args)

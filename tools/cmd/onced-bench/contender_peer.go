@@ -69,10 +69,12 @@ type libraryOperator struct {
 	value     []byte // likewise
 }
 
+var errNotNew = errors.New("a new key had a value, or the library retried after a stall")
+
 func (o *libraryOperator) create(ctx context.Context, number uint64) (outcome, error) {
 	created, result, err := o.run(ctx, number)
 	if result == done && !created {
-		return wrong, errors.New("a new key had a value, or the library retried after a stall")
+		return wrong, errNotNew
 	}
 	return result, err
 }

@@ -96,12 +96,14 @@ type natsConn struct {
 
 func (c natsConn) Close() { c.client.Close() }
 
+// Create expects the revision 0, which means that the key must be new. The bucket's own Create would read the key
+// after a refusal, and drop what it has read, so that a replay would take three requests instead of two.
 func (c natsConn) Create(ctx context.Context, key string, value []byte) ([]byte, bool, error) {
-	_, err := c.bucket.Create(ctx, key, value)
+	_, err := c.bucket.Update(ctx, key, value, 0)
 	switch {
 	case err == nil:
 		return value, true, nil
-	case !errors.Is(err, jetstream.ErrKeyExists):
+	case !errors.Is(err, jetstream.ErrKeyRevisionMismatch):
 		return nil, false, fmt.Errorf("create key: %w", err)
 	}
 	entry, err := c.bucket.Get(ctx, key)

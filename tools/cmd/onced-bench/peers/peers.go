@@ -53,7 +53,7 @@ var All = []Peer{
 		Expiry:   fmt.Sprintf("the keys of each %v share a lease, and their values go with them", leaseEvery),
 	}, {
 		Name: "nats", Majority: true, Shared: true, install: findNATS, start: startNATS,
-		Setting:  "NATS JetStream, three nodes, key-value bucket of three replicas, sync_interval always; create, and get where the key exists",
+		Setting:  "NATS JetStream, three nodes, key-value bucket of three replicas, sync_interval always; update at revision 0, and get where the key exists",
 		Failover: "election timeout 4 to 9 s, heartbeats every second; nats.go with all URLs, which publishes again every 250 ms while nobody takes it",
 		Expiry:   "the bucket has that TTL, which also drops the values",
 	}, {
@@ -76,6 +76,9 @@ func Find(name string) (Peer, error) {
 // Install returns the path of the server program. If it is missing, and tools allow it,
 // Install installs it.
 func (p Peer) Install(ctx context.Context, tools Tools) (string, error) {
+	if program := tools.Programs[p.Name]; program != "" {
+		return program, nil
+	}
 	return p.install(ctx, tools)
 }
 

@@ -68,3 +68,37 @@ func TestVersionIsTheFirstLineThatAProgramSays(t *testing.T) {
 		})
 	}
 }
+
+func TestAnotherVersionOfAServerIsUsedOnlyIfNamedOrAsTheLastResort(t *testing.T) {
+	server := func(path, version string) string {
+		if err := os.WriteFile(path, []byte("#!/bin/sh\necho nats-server: "+version+"\n"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	nats, err := Find("nats")
+	if err != nil {
+		t.Fatal(err)
+	}
+	path, warned := t.TempDir(), false
+	t.Setenv("PATH", path)
+	tools := Tools{Dir: t.TempDir(), Warn: func(string) { warned = true }}
+	wants := func(want string, warning bool) {
+		t.Helper()
+		warned = false
+		if got, err := nats.Install(t.Context(), tools); got != want || err != nil || warned != warning {
+			t.Errorf("it takes %s, %v, warning: %t; want %s", got, err, warned, want)
+		}
+	}
+	wants(server(filepath.Join(path, "nats-server"), natsVersion), false)
+	older := server(filepath.Join(path, "nats-server"), "v2.14.0")
+	wants(older, true)
+
+	tools.Install = true // this go command builds an empty file
+	if err := os.WriteFile(filepath.Join(path, "go"), []byte("#!/bin/sh\n[ $1 != build ] || : >\"$3\"\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	wants(filepath.Join(tools.Dir, "nats-server-"+natsVersion), false)
+	tools.Programs = map[string]string{"nats": older}
+	wants(older, false)
+}

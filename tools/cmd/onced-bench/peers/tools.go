@@ -18,54 +18,71 @@ const (
 
 // Tools say how to get the servers that onced is compared with, such as etcd and NATS.
 type Tools struct {
-	Dir     string // directory for programs that are built
-	Install bool   // whether to install missing programs
+	Dir      string            // directory for programs that are built
+	Install  bool              // whether to install missing programs
+	Programs map[string]string // by name of the peer: a server to use, whatever its version
+	Warn     func(text string) // may be nil
 }
 
 var errMissing = errors.New("not installed")
 
-// findOrBuild returns the path of a server that is written in Go. It looks in t.Dir, and then for
-// any version in PATH. If the server is missing, it builds the package pkg of module into t.Dir.
+// findOrBuild returns the path of a server that is written in Go, in this version: the one in t.Dir, the one in
+// PATH, or a new build of the package pkg of module. Versions differ greatly: NATS 2.14 syncs its stream for every
+// message. So another version in PATH is the last resort, with a warning.
 func (t Tools) findOrBuild(ctx context.Context, name, module, pkg, version string) (string, error) {
-	dir, err := filepath.Abs(t.Dir)
+	file, err := filepath.Abs(filepath.Join(t.Dir, name+"-"+version))
 	if err != nil {
 		return "", fmt.Errorf("find %s: %w", t.Dir, err)
 	}
-	file := filepath.Join(dir, name+"-"+version)
 	if _, err := os.Stat(file); err == nil {
 		return file, nil
 	}
-	if found, err := exec.LookPath(name); err == nil {
-		return found, nil
+	inPath, notInPath := exec.LookPath(name)
+	if notInPath == nil {
+		// The line is "nats-server: v2.15.2" or "etcd Version: 3.7.3".
+		if line, _ := Version(ctx, inPath); strings.HasSuffix(line, " "+version) || strings.HasSuffix(line, " "+version[1:]) {
+			return inPath, nil
+		}
 	}
-	if !t.Install {
-		return "", errMissing
+	err = errMissing
+	if t.Install {
+		err = build(ctx, file, module+"@"+version, pkg)
 	}
+	switch {
+	case err == nil:
+		return file, nil
+	case notInPath != nil:
+		return "", err
+	case t.Warn != nil:
+		t.Warn(fmt.Sprintf("%s %s: %v. Using %s, which is another version: the figures may differ from the published ones", name, version, err, inPath))
+	}
+	return inPath, nil
+}
+
+// build builds the package pkg of a module, which is named with its version, into file.
+func build(ctx context.Context, file, module, pkg string) error {
 	// Build it in a module of its own: "go install" refuses modules with replace
 	// directives, and the dependencies must stay out of this module.
 	scratch, err := os.MkdirTemp("", "onced-bench-build-")
 	if err != nil {
-		return "", fmt.Errorf("make directory: %w", err)
+		return fmt.Errorf("make directory: %w", err)
 	}
 	defer os.RemoveAll(scratch)
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", fmt.Errorf("make %s: %w", dir, err)
+	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
+		return fmt.Errorf("make %s: %w", filepath.Dir(file), err)
 	}
-	partial := filepath.Join(scratch, name)
+	partial := filepath.Join(scratch, "server")
 	for _, args := range [][]string{
-		{"mod", "init", "peer"}, {"get", module + "@" + version}, {"build", "-o", partial, pkg},
+		{"mod", "init", "peer"}, {"get", module}, {"build", "-o", partial, pkg},
 	} {
 		command := exec.CommandContext(ctx, "go", args...)
 		command.Dir = scratch
 		command.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod")
 		if output, err := command.CombinedOutput(); err != nil {
-			return "", fmt.Errorf("go %s: %w: %s", args[0], err, lastLine(output))
+			return fmt.Errorf("go %s: %w: %s", args[0], err, lastLine(output))
 		}
 	}
-	if err := move(partial, file); err != nil {
-		return "", err
-	}
-	return file, nil
+	return move(partial, file)
 }
 
 // move moves a program, even to another file system.
