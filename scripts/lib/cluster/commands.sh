@@ -35,6 +35,11 @@ down() {
 }
 
 status() {
+  print_roles
+  warn_if_nodes_differ
+}
+
+print_roles() {
   local n pid lines role term applied
   if askable >/dev/null; then need_binary; fi
   lines=$(table)
@@ -110,6 +115,8 @@ restart() {
       stop "$n"
       start_gateways # waits for it, so that the others serve meanwhile
     done
+  else
+    warn_if_nodes_differ
   fi
 }
 

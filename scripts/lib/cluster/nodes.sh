@@ -27,6 +27,16 @@ table() {
   as_operator status --addr "$addrs" --timeout 5s 2>/dev/null | tail -n +2 || true
 }
 
+# warn_if_nodes_differ repeats the warning of "onced status" about the settings for keys. Nodes differ
+# after Ctrl-C in a change of settings, and after a restart of one node with other variables.
+warn_if_nodes_differ() {
+  local addrs said pattern='different settings for keys (\([^)]*\))'
+  addrs=$(askable) || return 0
+  said=$(as_operator status --addr "$addrs" --timeout 5s 2>&1 >/dev/null) || true
+  [[ $said =~ $pattern ]] || return 0
+  say "Warning: the nodes differ in --ttl, --lease or --unique ${BASH_REMATCH[1]}, so they may store duplicates. \"$self restart\" gives all of them the same settings." >&2
+}
+
 # leader waits for the cluster to have a leader and prints its name.
 leader() {
   local i name

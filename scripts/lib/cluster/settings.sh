@@ -57,6 +57,15 @@ variables() {
   done
 }
 
+# in_force prints what results from the variables $1 and the flags $2. It leaves out HAProxy's variables,
+# and those that "start" overrides, so that they restart nothing.
+in_force() {
+  printf '%s\n' "$@" | latest | sed -E '/^ONCED_(N[0-9]_[A-Z_]+|[A-Z]+_(BIND|SSL)|NODE_ID|DATA_DIR|HTTP_ADDR|RAFT_ADDR|PEERS|LISTEN|NODES)=/d'
+}
+
+# of_nodes prints the lines of $1 that reach the nodes.
+of_nodes() { say "$1" | sed '/^ONCED_SERVICE=/d'; }
+
 # as_variables prints flags as variables: "--unique email --unique phone" is ONCED_UNIQUE=email,phone.
 # Nodes and gateways both read these, so --ttl applies to the keys of both.
 as_variables() {
@@ -88,6 +97,16 @@ check_flags() {
   for flag in "$@"; do [[ $flag == --*= ]] || given+=("$flag"); done
   ((${#given[@]} > 0)) || return 0
   why=$("$bin" config print ${upstream:+--upstream "$upstream"} "${given[@]}" 2>&1 >/dev/null) || die "${why#onced: }"
+}
+
+# check_variables lets onced judge the exported settings as a node gets them, before any node is stopped for them.
+check_variables() {
+  local why
+  why=$(
+    unset ONCED_UPSTREAM ONCED_SERVICE ONCED_NODE_ID ONCED_DATA_DIR ONCED_HTTP_ADDR ONCED_RAFT_ADDR
+    # shellcheck disable=SC2046 # the words have no spaces
+    "$bin" config print --peers "$(peers)" --raft-addr "$(raft_addr n1)" $(further nodes) 2>&1 >/dev/null
+  ) || die "${why#onced: }"
 }
 
 # load_settings exports the settings of the nodes. Its arguments are new flags of "up".
