@@ -23,6 +23,7 @@ import (
 	"github.com/onced/onced/internal/config"
 	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/logging"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/timers"
 	"github.com/onced/onced/wire"
 )
@@ -40,11 +41,11 @@ const (
 // gateway in the same process. It serves until the process gets a signal to stop, or the node
 // fails.
 func (c *serveCmd) Run(s *console.Session) error {
-	log, metrics, err := c.setUpProcess(s, c.mistakes())
+	log, metrics, err := c.setUpProcess(s, c.mistakes(), c.Config)
 	if err != nil {
 		return err
 	}
-	coarsenTimers(s.Ctx, log, c.Config)
+	metrics.MustRegister(c.settingsInfo())
 	memory := c.applyMemoryLimit(log)
 	certificates, err := c.openCertificates(log, metrics)
 	if err != nil {
@@ -104,22 +105,37 @@ func (c *serveCmd) Run(s *console.Session) error {
 
 // setUpProcess is the first step of both a node and a gateway. It fails if the settings have
 // mistakes, and logs those that are tolerated. It tunes the garbage collector, and returns the log
-// and a registry with the metrics of the process.
-func (c *sharedFlags) setUpProcess(s *console.Session, mistakes config.Mistakes) (*slog.Logger, *prometheus.Registry, error) {
+// and a registry with the metrics of the process. files are those that the process has read so far.
+func (c *sharedFlags) setUpProcess(s *console.Session, mistakes config.Mistakes, files ...string) (*slog.Logger, *prometheus.Registry, error) {
 	warnings, err := c.judge(mistakes)
 	if err != nil {
 		return nil, nil, &settingsError{err}
 	}
 	tuneGC()
 	log, metrics := logging.New(s.Stderr, c.LogFormat, c.LogLevel), prometheus.NewRegistry()
+	coarsenTimers(s.Ctx, log, files...) // whatever is logged before this would be logged twice
+	c.logWarnings(log, warnings)
+	metrics.MustRegister(buildInfo(), logging.DroppedLines, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return log, metrics, nil
+}
+
+// logWarnings logs the tolerated mistakes, and the settings that are not in force.
+func (c *sharedFlags) logWarnings(log *slog.Logger, warnings []error) {
 	for _, w := range c.notInForce() {
 		warnings = append(warnings, w)
 	}
 	for _, w := range warnings {
 		log.Warn("configuration warning", "error", w)
 	}
-	metrics.MustRegister(buildInfo(), logging.DroppedLines, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return log, metrics, nil
+}
+
+// settingsInfo is the metric of the alert OncedNodesDiffer. Its digest leaves out a built-in gateway, which
+// not every node needs to run.
+func (c *serveCmd) settingsInfo() prometheus.Collector {
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "onced_settings_info", Help: "Always 1. The label is a digest of --ttl, --lease and --unique, which must be the same on all nodes.",
+		ConstLabels: prometheus.Labels{"digest": rules.HashHex(c.settingsForKeys(), 4)},
+	}, func() float64 { return 1 })
 }
 
 // coarsenTimers saves CPU time. On Linux it executes this program again, from main, which reads the files

@@ -101,7 +101,7 @@ func (c *serveCmd) clusterConfig(certificates *cert.Keeper, log *slog.Logger, me
 
 // sharedSettings returns, as a text, the settings that all nodes should share: they decide what a retry gets.
 func (c *serveCmd) sharedSettings() string {
-	settings := fmt.Sprintf("ttl=%v lease=%v unique=%q", c.Default.TTL, c.Lease, slices.Sorted(slices.Values(c.Unique)))
+	settings := c.settingsForKeys()
 	if c.GatewayAddr == "" {
 		return settings
 	}
@@ -109,6 +109,11 @@ func (c *serveCmd) sharedSettings() string {
 		settings += fmt.Sprintf(" service=%q", c.Service)
 	}
 	return settings + " gateway=" + c.requestSettings()
+}
+
+// settingsForKeys is the part of sharedSettings that every node has.
+func (c *serveCmd) settingsForKeys() string {
+	return fmt.Sprintf("ttl=%v lease=%v unique=%q", c.Default.TTL, c.Lease, slices.Sorted(slices.Values(c.Unique)))
 }
 
 // knownNames returns the host names that clients may use for a node on loopback. Without TLS, the

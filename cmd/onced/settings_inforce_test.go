@@ -11,11 +11,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
 	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/logging"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -78,9 +78,11 @@ func TestEveryWrittenValueIsInForceOrReported(t *testing.T) {
 func warnedAtStart(t *testing.T, c *sharedFlags, all config.Mistakes) string {
 	t.Helper()
 	var log strings.Builder
-	if _, _, err := c.setUpProcess(&console.Session{Stderr: &log}, all); err != nil {
+	warnings, err := c.judge(all)
+	if err != nil {
 		t.Fatal(err)
 	}
+	c.logWarnings(logging.New(&log, c.LogFormat, c.LogLevel), warnings)
 	return log.String()
 }
 

@@ -67,6 +67,15 @@ groups:
           summary: "{{ $labels.job }} has nodes that Prometheus does not scrape"
           description: "Add them to the scrape targets. Remove a node only if onced status cannot reach it and it will not come back: onced node remove ID"
 
+      - alert: OncedNodesDiffer
+        # A new release changes no digest. A node of 0.10.0 or older has none, and is not compared.
+        expr: count by (job) (count by (job, digest) (onced_settings_info)) > 1
+        for: 15m # new settings reach the nodes one by one
+        labels: {severity: critical}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} differ in --ttl, --lease or --unique"
+          description: "Some nodes may store duplicates, or forget keys early. onced status says which nodes differ. Give all the same settings, and restart them one at a time."
+
       - alert: OncedGatewayCutOff
         expr: max by (job, instance) (onced_gateway_node_ready) == 0
         for: 30s

@@ -102,3 +102,22 @@ tests:
           - {labels: '{alertname="OncedCertificateExpires"}', value: 1}
           - {labels: '{alertname="OncedNodeOut"}', value: 1}
       - {expr: 'ALERTS', eval_time: 28m}
+
+  - name: nodes that differ are noticed, but no rolling restart, upgrade or second cluster
+    interval: 1m
+    input_series:
+      - {series: 'onced_settings_info{job="changes", instance="a", digest="aa"}', values: "1x4 stale"}
+      - {series: 'onced_settings_info{job="changes", instance="a", digest="bb"}', values: "_x6 1x54"}
+      - {series: 'onced_settings_info{job="changes", instance="b", digest="aa"}', values: "1x10 stale"}
+      - {series: 'onced_settings_info{job="changes", instance="b", digest="bb"}', values: "_x12 1x48"}
+      - {series: 'onced_settings_info{job="changes", instance="c", digest="aa"}', values: "1x16 stale"}
+      - {series: 'onced_settings_info{job="changes", instance="c", digest="bb"}', values: "_x18 1x42"}
+      - {series: 'onced_settings_info{job="upgrades", instance="a", digest="cc"}', values: "_x5 1x55"}
+      - {series: 'onced_settings_info{job="upgrades", instance="b", digest="cc"}', values: "_x40 1x20"} # its old release lacks the metric
+      - {series: 'onced_settings_info{job="differs", instance="a", digest="aa"}', values: "1x60"}
+      - {series: 'onced_settings_info{job="differs", instance="b", digest="aa"}', values: "1x60"}
+      - {series: 'onced_settings_info{job="differs", instance="c", digest="bb"}', values: "1x60"}
+    promql_expr_test:
+      - expr: 'count by (job, alertname) (count_over_time(ALERTS{alertstate="firing"}[2h]))'
+        eval_time: 60m
+        exp_samples: [{labels: '{job="differs", alertname="OncedNodesDiffer"}', value: 1}]
