@@ -87,6 +87,7 @@ type Verdict struct {
 	Undecided int
 	Calls     Counts
 	Expired   Expiries
+	Library   LibraryCalls
 	// Availability says how long the clients had no success.
 	Availability Availability
 	Took         time.Duration
@@ -148,9 +149,10 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	j.checkFences()
 	j.checkNamespaces()
 	j.checkResources()
+	j.checkLibrary()
 	j.checkHashes()
 	j.checkLinearizable(ctx)
-	v := &Verdict{Findings: j.findings, Keys: len(j.keys), Undecided: j.undecided, Expired: j.expired, Availability: availability(h)}
+	v := &Verdict{Findings: j.findings, Keys: len(j.keys), Undecided: j.undecided, Expired: j.expired, Library: libraryCalls(h), Availability: availability(h)}
 	for _, r := range allRules {
 		v.Rules = append(v.Rules, Rule{r.name, r.says, j.examined[r.name], j.found[r.name]})
 	}

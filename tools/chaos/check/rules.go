@@ -22,7 +22,7 @@ import (
 // Each check below applies one rule, and counts in j.examined what it has looked at. A check with a
 // keyHistory runs once for each key, whose calls are ordered by their begin. ruleLinearizable has no
 // check here: linear.go applies it, with the model. resources.go applies the rules for resources,
-// and expiry.go ruleStaysExpired. j.Margin is how much earlier than promised a
+// expiry.go ruleStaysExpired, and library.go ruleLibrary. j.Margin is how much earlier than promised a
 // record or a lease may expire, because clocks differ.
 //
 // Often it is unknown when something happened within a call. A rule then assumes the times that
@@ -44,26 +44,29 @@ const (
 	ruleHashes       = "equal-state"
 	rulePurchases    = "one-purchase"
 	ruleCancelled    = "cancelled-never-runs"
+	ruleLibrary      = "library-results"
 )
 
-// allRules states each rule for the report. The words in parentheses say what Rule.Examined counts.
+// allRules states each rule for the report, whose reader knows only the README. The words in
+// parentheses say what Rule.Examined counts.
 var allRules = []struct{ name, says string }{
-	{ruleLinearizable, "the calls on each key have an order in which the model gives the same answers (calls)"},
-	{ruleOneRun, "work is done at most once for each claim granted, and for none that was not (effects)"},
-	{ruleBlockOnce, "where the policy is block, work is done once until the record ends, or an operator lets it run again (effects)"},
-	{ruleSameBytes, "every answer for a key within its retention has the same bytes (answers)"},
-	{ruleNotEarly, "no lease and no record ends before its time (answers that show that one ended)"},
-	{ruleStaysExpired, "a key of POST /create that has expired does not come back (answers after an expiry)"},
-	{ruleNotLost, "what was acknowledged is there at the end, on every node (answers read back)"},
-	{ruleLocalReads, "a node's own state is one that the record was in (reads)"},
-	{ruleFences, "a later claim, of whatever key, has a higher fence (grants)"},
-	{ruleNamespaces, "no answer of one key or namespace is given for another (answers)"},
-	{ruleResources, "what was created is there, on every node, until it is deleted (reads)"},
-	{ruleUnique, "no two resources have the same unique value at the same time (resources)"},
-	{ruleDeleted, "a deleted resource is not read again, and its unique value is free (calls after a delete)"},
-	{ruleHashes, "nodes that applied as much hold the same (hashes)"},
-	{rulePurchases, "a purchase that is sent under several keys is made once, unless its client allows another (effects)"},
-	{ruleCancelled, "no key is cancelled whose work began, and none begins after that (cancellations)"},
+	{ruleLinearizable, "a single server that handles one request at a time could have given the same responses (requests)"},
+	{ruleLibrary, "the Go library returns the data that the application sent, and reports no conflict for a new key (calls)"},
+	{ruleOneRun, "a request runs only after the cluster has allowed it, and once for each such permission (runs)"},
+	{ruleBlockOnce, "on a route that blocks retries after an unknown outcome, a request runs only once, unless its key expires or an operator allows a retry (runs)"},
+	{ruleSameBytes, "until a key expires, every retry gets the original response, byte for byte (responses)"},
+	{ruleNotEarly, "no key expires before its TTL, and no running request loses its key early (expiries)"},
+	{ruleStaysExpired, "an expired key of POST /create does not come back (responses after an expiry)"},
+	{ruleNotLost, "at the end, every node has the response of each key that has not expired (responses read back)"},
+	{ruleLocalReads, "a node that reads a key without asking the leader may be behind, but shows nothing that was never stored (reads)"},
+	{ruleFences, "a request that starts later gets a higher fencing token, so a database can refuse an outdated writer (tokens)"},
+	{ruleNamespaces, "no client gets the response of another key, or of another caller (responses)"},
+	{ruleResources, "a created resource can be read unchanged at every node, until it is deleted (reads)"},
+	{ruleUnique, "no two resources have the same value in a unique field, such as email (resources)"},
+	{ruleDeleted, "a deleted resource stays deleted, and its unique value can be used again (requests after a delete)"},
+	{ruleHashes, "at the end, all nodes store the same data (nodes' checksums)"},
+	{rulePurchases, "a purchase that is sent under several keys is charged once, unless its client asks for a second one (runs)"},
+	{ruleCancelled, "a cancelled request never runs, and a request that has started cannot be cancelled (cancellations)"},
 }
 
 // checkOneRun applies ruleOneRun: each effect needs a grant of its own. And if a gateway answers as

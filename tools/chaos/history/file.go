@@ -240,7 +240,7 @@ func (r *reader) checkCall(c *Call) error {
 		return fmt.Errorf("call %d has no policy %q", c.ID, c.Policy)
 	case (c.Answer == nil) != (c.End == Never):
 		return fmt.Errorf("call %d has an answer and no end, or an end and no answer", c.ID)
-	case min(c.Lease, c.TTL, c.Wait) < 0 || max(c.Lease, c.TTL, c.Wait) > maxNano:
+	case min(c.Lease, c.TTL, c.Wait, c.GaveUp) < 0 || max(c.Lease, c.TTL, c.Wait, c.GaveUp) > maxNano:
 		return fmt.Errorf("call %d has a span below zero, or over all bounds", c.ID)
 	}
 	r.ids[c.ID] = true

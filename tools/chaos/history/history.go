@@ -30,6 +30,14 @@ func (n Nano) String() string {
 	return time.Duration(n).Round(time.Millisecond).String()
 }
 
+// Rounded shows it for a summary: 448ms below a second, and 18.9s from there on.
+func (n Nano) Rounded() string {
+	if d := time.Duration(n); d >= time.Second && n != Never {
+		return d.Round(100 * time.Millisecond).String()
+	}
+	return n.String()
+}
+
 // Key is a key in its namespace.
 type Key struct{ Namespace, Key string }
 
@@ -106,6 +114,10 @@ type Call struct {
 	// Final marks a call of the read-back, which looks at the keys again after the load and all
 	// faults have ended.
 	Final bool `json:"final,omitzero"`
+	// Library marks a create through the Go library, with all its tries. Node is the one that responded.
+	// GaveUp is when the library returned an error, if the call has no answer.
+	Library bool `json:"library,omitzero"`
+	GaveUp  Nano `json:"gave_up_ns,omitzero"`
 
 	Begin Nano `json:"begin_ns"`
 	// Without an answer End is Never and Answer is nil. The call may have taken effect,
@@ -135,6 +147,8 @@ type Answer struct {
 	Resource string `json:"resource,omitempty"`
 	// Operation is the id of the earlier purchase that this request repeats.
 	Operation string `json:"operation,omitempty"`
+	// OtherData: the library returned a resource whose data is not what its caller sent.
+	OtherData bool `json:"other_data,omitzero"`
 }
 
 // Of returns the key of the call, with its namespace.
@@ -155,6 +169,14 @@ func (c *Call) Ambiguous() bool {
 
 // OK reports whether the call was answered with success.
 func (c *Call) OK() bool { return c.Answer != nil && c.Answer.Status/100 == 2 }
+
+// LibraryTook returns how long the caller of the library waited for its result or its error.
+func (c *Call) LibraryTook() Nano {
+	if c.Answer == nil {
+		return max(0, c.GaveUp-c.Begin)
+	}
+	return c.End - c.Begin
+}
 
 // Effect is work that was done under a claim: a request that reached the upstream, or the
 // work of a client that was granted a claim.
@@ -282,6 +304,9 @@ func (c *Call) Line() string {
 	if c.Force {
 		s += " force"
 	}
+	if c.Library {
+		s += " library"
+	}
 	if c.Answer == nil {
 		return s + " → no answer"
 	}
@@ -300,6 +325,9 @@ func (c *Call) Line() string {
 	}
 	if a.Repeated {
 		s += " repeated"
+	}
+	if a.OtherData {
+		s += " other-data"
 	}
 	return s
 }

@@ -3,266 +3,164 @@ package report
 import (
 	"fmt"
 	"image/color"
-	"io"
+	"math"
 	"slices"
-	"strings"
+	"strconv"
 	"time"
 
 	"gonum.org/v1/plot"
+	"gonum.org/v1/plot/font"
 	"gonum.org/v1/plot/plotter"
 	"gonum.org/v1/plot/vg"
 	"gonum.org/v1/plot/vg/draw"
-	"gonum.org/v1/plot/vg/vgimg"
 
-	"github.com/onced/onced/tools/chaos/check"
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// plotTo draws a run as a PNG with three panels: throughput, latency and failures over time. Faults
-// are grey bands. A coloured strip in the first panel shows which node leads, and the phases are
-// named above it.
-func plotTo(w io.Writer, h *history.History) error {
-	s := seriesOf(h)
-	throughput, err := s.panel(h, "responses/s", line{s.points(func(i int) float64 { return s.answers[i] }), answersColour, ""})
-	if err != nil {
-		return err
-	}
-	throughput.Add(leaders{h, s.end}, phaseNames(phasesOf(h)), faultNames(h.Faults))
-	throughput.Y.Max *= 1.4 // room for the legend and the names of faults
-	for _, n := range h.Run.Nodes {
-		throughput.Legend.Add(n+" leads", swatch{colourOf(h, n)})
-	}
-	latency, err := s.panel(h, "latency, ms",
-		line{s.points(s.quantile(0.99)), p99Colour, "p99"}, line{s.points(s.quantile(0.5)), p50Colour, "median"})
-	if err != nil {
-		return err
-	}
-	failures, err := s.panel(h, "failed tries/s", line{s.points(func(i int) float64 { return s.failures[i] }), failedColour, ""})
-	if err != nil {
-		return err
-	}
-	failures.X.Label.Text = "seconds since the run began; grey: a fault"
-	panels := [][]*plot.Plot{{throughput}, {latency}, {failures}}
-	img := vgimg.New(11*vg.Inch, 7*vg.Inch)
-	tiles := draw.Tiles{Rows: len(panels), Cols: 1, PadY: vg.Points(8), PadTop: vg.Points(22), PadBottom: vg.Points(4), PadLeft: vg.Points(4), PadRight: vg.Points(10)}
-	for i, canvas := range plot.Align(panels, tiles, draw.New(img)) {
-		panels[i][0].Draw(canvas[0])
-	}
-	if _, err := (vgimg.PngCanvas{Canvas: img}).WriteTo(w); err != nil {
-		return fmt.Errorf("write plot: %w", err)
-	}
-	return nil
+// chart is one chart of the report. It shows values over time, with the faults as bands.
+type chart struct {
+	title  string
+	unit   string // of the values, for the labels of the axis
+	height vg.Length
+	lines  []line
+	legend []legendEntry
+	marks  []plot.Plotter // drawn behind the lines
+	above  vg.Length      // the room that the marks need above the chart
+	end    history.Nano   // of the time axis
 }
 
-// maxSlots bounds the time slots in a plot.
-const maxSlots = 600
-
-var (
-	answersColour  = color.RGBA{0x1f, 0x4e, 0x8c, 0xff}
-	p50Colour      = color.RGBA{0x2e, 0x7d, 0x32, 0xff}
-	p99Colour      = color.RGBA{0xe0, 0x7b, 0x00, 0xff}
-	failedColour   = color.RGBA{0xc6, 0x28, 0x28, 0xff}
-	bandColour     = color.NRGBA{0x40, 0x40, 0x40, 0x30}
-	noLeaderColour = color.RGBA{0xd0, 0xd0, 0xd0, 0xff}
-
-	// nodeColours are the colours of the leaders, by the position of the node.
-	nodeColours = []color.RGBA{
-		{0x00, 0x72, 0xb2, 0xff}, {0xd5, 0x5e, 0x00, 0xff}, {0x00, 0x9e, 0x73, 0xff},
-		{0xcc, 0x79, 0xa7, 0xff}, {0xf0, 0xe4, 0x42, 0xff}, {0x56, 0xb4, 0xe9, 0xff}, {0x80, 0x60, 0x40, 0xff},
-	}
-)
-
-func colourOf(h *history.History, node string) color.RGBA {
-	if i := slices.Index(h.Run.Nodes, node); i >= 0 {
-		return nodeColours[i%len(nodeColours)]
-	}
-	return noLeaderColour
-}
-
-// series is a history in time slots of equal length.
-type series struct {
-	slot              history.Nano     // the length of a slot
-	end               history.Nano     // of the run
-	answers, failures []float64        // per second, in each slot
-	latencies         [][]history.Nano // of the successes in each slot
-}
-
-func seriesOf(h *history.History) *series {
-	s := &series{slot: history.Span(time.Second / 2)}
-	for _, c := range h.Calls {
-		s.end = max(s.end, c.Begin)
-		if c.End != history.Never {
-			s.end = max(s.end, c.End)
-		}
-	}
-	if h.End != nil {
-		s.end = max(s.end, h.End.At)
-	}
-	if s.end/s.slot > maxSlots {
-		s.slot = s.end / maxSlots
-	}
-	n := int(s.end/s.slot) + 1
-	s.answers, s.failures, s.latencies = make([]float64, n), make([]float64, n), make([][]history.Nano, n)
-	perSecond := float64(time.Second) / float64(s.slot)
-	for _, c := range h.Calls {
-		switch {
-		case c.Answer == nil:
-			s.failures[c.Begin/s.slot] += perSecond
-		case !check.Succeeded(c):
-			s.failures[c.End/s.slot] += perSecond
-		default:
-			s.answers[c.End/s.slot] += perSecond
-			s.latencies[c.End/s.slot] = append(s.latencies[c.End/s.slot], c.End-c.Begin)
-		}
-	}
-	return s
-}
-
-// points returns a value for each slot. Its x is the middle of the slot, in seconds.
-func (s *series) points(value func(i int) float64) plotter.XYs {
-	xys := make(plotter.XYs, len(s.answers))
-	for i := range xys {
-		xys[i].X = (time.Duration(s.slot) * time.Duration(2*i+1) / 2).Seconds()
-		xys[i].Y = value(i)
-	}
-	return xys
-}
-
-// quantile returns a quantile of the latencies in a slot, in milliseconds.
-func (s *series) quantile(q float64) func(int) float64 {
-	return func(i int) float64 {
-		all := s.latencies[i]
-		if len(all) == 0 {
-			return 0
-		}
-		slices.Sort(all)
-		return float64(all[int(q*float64(len(all)-1))]) / 1e6
-	}
-}
-
-// line is one curve of a panel. If it has a name, it is in the legend.
+// line is a curve, or separate points if it has a shape.
 type line struct {
 	points plotter.XYs
 	colour color.Color
-	name   string
+	shape  draw.GlyphDrawer
 }
 
-func (s *series) panel(h *history.History, label string, lines ...line) (*plot.Plot, error) {
+type legendEntry struct {
+	Name   string
+	Colour colour
+}
+
+// chartsOf returns the charts of a run: that of the library's calls if there are any, and then the
+// throughput, the latency and the failures of the test's own clients.
+func chartsOf(h *history.History) []*chart {
+	s, phases := seriesOf(h), phasesOf(h)
+	throughput := &chart{
+		title: "Responses per second", height: 130, above: 24, marks: []plot.Plotter{phaseNames(phases), leaders{h, s.end}},
+		lines: []line{{points: s.points(func(i int) float64 { return s.answers[i] }), colour: textColour}},
+	}
+	for _, n := range h.Run.Nodes {
+		throughput.legend = append(throughput.legend, legendEntry{n + " leads", colourOf(h, n)})
+	}
+	all := []*chart{throughput, {
+		title: "Latency", unit: " ms", height: 110, above: 10, legend: []legendEntry{{"median", goodColour}, {"p99", waitColour}},
+		lines: []line{{points: s.points(s.quantile(0.99)), colour: waitColour}, {points: s.points(s.quantile(0.5)), colour: goodColour}},
+	}, {
+		title: "Failed tries per second", height: 110, above: 10,
+		lines: []line{{points: s.points(func(i int) float64 { return s.failures[i] }), colour: badColour}},
+	}}
+	for _, c := range all {
+		c.end, c.marks = s.end, append(c.marks, phaseBorders(phases))
+	}
+	if slices.ContainsFunc(h.Calls, func(c *history.Call) bool { return c.Library }) {
+		all = slices.Insert(all, 0, applicationChart(h))
+	}
+	// The first chart names the faults. Without an application, those names take the place of the phases'.
+	if slices.ContainsFunc(h.Faults, func(f *history.Fault) bool { return f.Failover > 0 }) {
+		first := all[0]
+		first.marks = slices.DeleteFunc(first.marks, func(m plot.Plotter) bool { _, is := m.(phaseNames); return is })
+		first.marks, first.above = append(first.marks, faultNames(h.Faults)), 36
+	}
+	for _, c := range all {
+		c.marks = slices.Insert(c.marks, 0, plot.Plotter(bands{h.Faults}))
+	}
+	return all
+}
+
+// applicationChart has a point for each call of the library: when it began, and how long it took.
+func applicationChart(h *history.History) *chart {
+	succeeded, failed := line{colour: goodColour, shape: draw.CircleGlyph{}}, line{colour: badColour, shape: draw.CrossGlyph{}}
+	var end history.Nano
+	for _, c := range h.Calls {
+		if !c.Library {
+			continue
+		}
+		outcome := &failed
+		if c.OK() {
+			outcome = &succeeded
+		}
+		outcome.points = append(outcome.points, plotter.XY{X: time.Duration(c.Begin).Seconds(), Y: float64(c.LibraryTook()) / 1e6})
+		end = max(end, c.Begin)
+	}
+	for _, f := range h.Faults {
+		end = max(end, f.End)
+	}
+	return &chart{
+		title: "Duration of each call", unit: " ms", height: 220, above: 10, end: end, lines: []line{succeeded, failed},
+		legend: []legendEntry{{fmt.Sprint(len(succeeded.points), " succeeded"), goodColour}, {fmt.Sprint(len(failed.points), " failed"), badColour}},
+	}
+}
+
+// The room to the left and right of a chart's values. It is the same for all charts, so their times line up.
+const leftMargin, rightMargin vg.Length = 62, 12
+
+// drawOn draws the chart without its title and legend.
+func (c *chart) drawOn(canvas draw.Canvas) error {
 	p := plot.New()
-	p.Y.Label.Text = label
-	p.Legend.Top = true
-	p.Add(bands{h.Faults}, plotter.NewGrid(), phaseBorders(phasesOf(h)))
-	for _, l := range lines {
-		drawn, err := plotter.NewLine(l.points)
+	p.BackgroundColor = nil
+	p.Add(c.marks...)
+	p.Add(&plotter.Grid{Horizontal: draw.LineStyle{Color: lineColour, Width: 1}})
+	for _, l := range c.lines {
+		curve, dots, err := plotter.NewLinePoints(l.points)
 		if err != nil {
-			return nil, fmt.Errorf("plot %s: %w", label, err)
+			return fmt.Errorf("plot %s: %w", c.title, err)
 		}
-		drawn.Color, drawn.Width = l.colour, vg.Points(1)
-		p.Add(drawn)
-		if l.name != "" {
-			p.Legend.Add(l.name, drawn)
+		curve.Color, curve.Width = l.colour, 1.5
+		dots.GlyphStyle = draw.GlyphStyle{Color: l.colour, Radius: 2, Shape: l.shape}
+		if l.shape == nil {
+			p.Add(curve)
+		} else {
+			p.Add(dots)
 		}
 	}
-	p.X.Min, p.X.Max, p.Y.Min = 0, time.Duration(s.end).Seconds(), 0
-	p.Y.Max = max(p.Y.Max, 1)
-	return p, nil
-}
-
-// bands draws the faults.
-type bands struct{ faults []*history.Fault }
-
-// Plot implements plot.Plotter.
-func (b bands) Plot(c draw.Canvas, p *plot.Plot) {
-	for _, f := range b.faults {
-		fill(c, p, f.Begin, f.End, bandColour, c.Min.Y, c.Max.Y)
+	seconds, highest := max(time.Duration(c.end).Seconds(), 1), max(p.Y.Max, 1)
+	yStep := roundStep(highest / 4)
+	p.X.Min, p.X.Max, p.Y.Min, p.Y.Max = 0, seconds, 0, math.Ceil(highest/yStep)*yStep
+	p.X.Tick.Marker = ticks{roundStep(seconds * 80 / float64(canvas.Size().X)), " s"} // at least 80 points apart
+	p.Y.Tick.Marker = ticks{yStep, c.unit}
+	for _, axis := range []*plot.Axis{&p.X, &p.Y} {
+		axis.Width, axis.Tick.Width, axis.Tick.Length, axis.Padding = 0, 0, 0, 8
+		axis.Tick.Label.Color, axis.Tick.Label.Font = softColour, sansSerif
 	}
+	values := p.DataCanvas(canvas)
+	p.Draw(draw.Crop(canvas, canvas.Min.X+leftMargin-values.Min.X, canvas.Max.X-rightMargin-values.Max.X, 2, -c.above))
+	return nil
 }
 
-// faultNames labels the band of each measured failover, such as "kill" above "n1". A label that would
-// overlap the previous one is left out.
-type faultNames []*history.Fault
+// sansSerif decides the layout. On the page, the text gets the page's own font.
+var sansSerif = font.Font{Typeface: "Liberation", Variant: "Sans", Size: 12}
 
-// Plot implements plot.Plotter.
-func (all faultNames) Plot(c draw.Canvas, p *plot.Plot) {
-	toX, _ := p.Transforms(&c)
-	style := p.Legend.TextStyle
-	style.XAlign, style.YAlign = draw.XCenter, draw.YTop
-	var taken vg.Length // the labels to the left end here
-	for _, f := range all {
-		label := strings.TrimSuffix(f.Kind, "-leader") + "\n" + strings.Join(f.Nodes, ", ")
-		middle, half := toX(time.Duration(f.Begin+f.End).Seconds()/2), style.Width(label)/2
-		if f.Failover > 0 && middle-half >= taken {
-			c.FillText(style, vg.Point{X: middle, Y: c.Max.Y}, label)
-			taken = middle + half
+// roundStep returns the first of 1, 2, 5, 10, 20, 50 and so on that is not below least.
+func roundStep(least float64) float64 {
+	for power := 1.0; ; power *= 10 {
+		for _, step := range []float64{power, 2 * power, 5 * power} {
+			if step >= least {
+				return step
+			}
 		}
 	}
 }
 
-// phaseBorders draws a dashed line between two phases.
-type phaseBorders []phase
+// ticks labels the multiples of a whole step, such as "200 ms".
+type ticks struct {
+	step float64
+	unit string
+}
 
-// Plot implements plot.Plotter.
-func (all phaseBorders) Plot(c draw.Canvas, p *plot.Plot) {
-	toX, _ := p.Transforms(&c)
-	dashed := draw.LineStyle{Color: color.Black, Width: vg.Points(1), Dashes: []vg.Length{4, 3}}
-	for _, phase := range all {
-		if x := toX(time.Duration(phase.Begin).Seconds()); phase.Begin > 0 {
-			c.StrokeLine2(dashed, x, c.Min.Y, x, c.Max.Y)
-		}
+// Ticks implements plot.Ticker.
+func (t ticks) Ticks(_, highest float64) (all []plot.Tick) {
+	for value := 0.0; value <= highest; value += t.step {
+		all = append(all, plot.Tick{Value: value, Label: strconv.Itoa(int(value)) + t.unit})
 	}
-}
-
-// phaseNames writes the name of each phase above a panel. A short phase has no room for its name, except
-// the last one, whose name extends to the left.
-type phaseNames []phase
-
-// Plot implements plot.Plotter.
-func (all phaseNames) Plot(c draw.Canvas, p *plot.Plot) {
-	toX, _ := p.Transforms(&c)
-	style := p.Legend.TextStyle
-	taken := c.Max.X // the names to the right begin here
-	for i, phase := range slices.Backward(all) {
-		left, right := toX(time.Duration(phase.Begin).Seconds()), toX(time.Duration(phase.End).Seconds())
-		width := style.Width(phase.Name + " ")
-		if x := min((left+right-width)/2, taken-width); x >= left || i == len(all)-1 {
-			c.FillText(style, vg.Point{X: x, Y: c.Max.Y + vg.Points(6)}, phase.Name)
-			taken = x
-		}
-	}
-}
-
-// leaders draws a strip in the colour of the leader.
-type leaders struct {
-	h   *history.History
-	end history.Nano
-}
-
-// Plot implements plot.Plotter.
-func (l leaders) Plot(c draw.Canvas, p *plot.Plot) {
-	for i, leader := range l.h.Leaders {
-		until := l.end
-		if i+1 < len(l.h.Leaders) {
-			until = l.h.Leaders[i+1].At
-		}
-		fill(c, p, leader.At, until, colourOf(l.h, leader.Node), c.Min.Y, c.Min.Y+vg.Points(6))
-	}
-}
-
-// fill draws a rectangle between two times and two heights, at least half a point wide.
-func fill(c draw.Canvas, p *plot.Plot, from, to history.Nano, colour color.Color, low, high vg.Length) {
-	toX, _ := p.Transforms(&c)
-	xOf := func(n history.Nano) vg.Length {
-		return min(max(toX(time.Duration(n).Seconds()), c.Min.X), c.Max.X)
-	}
-	left, right := xOf(from), xOf(to)
-	right = max(right, left+vg.Points(0.5))
-	c.FillPolygon(colour, []vg.Point{{X: left, Y: low}, {X: right, Y: low}, {X: right, Y: high}, {X: left, Y: high}})
-}
-
-// swatch is a colour in the legend.
-type swatch struct{ colour color.Color }
-
-// Thumbnail implements plot.Thumbnailer.
-func (s swatch) Thumbnail(c *draw.Canvas) {
-	c.FillPolygon(s.colour, []vg.Point{{X: c.Min.X, Y: c.Min.Y}, {X: c.Max.X, Y: c.Min.Y}, {X: c.Max.X, Y: c.Max.Y}, {X: c.Min.X, Y: c.Max.Y}})
+	return all
 }

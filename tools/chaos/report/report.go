@@ -5,7 +5,6 @@ package report
 import (
 	"bytes"
 	"embed"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"html/template"
@@ -21,7 +20,7 @@ import (
 // The files of a report, in its directory.
 const (
 	Page     = "report.html"
-	Plot     = "plot.png"
+	Plot     = "plot.png" // the charts as one picture; the page does not need it
 	Findings = "findings" // a directory, if there are any
 )
 
@@ -46,15 +45,15 @@ func guarantees(run history.Run) string {
 	return "A single server that handles one request at a time could have given the same responses, and every rule under Checks holds."
 }
 
-//go:embed page.html
+//go:embed page.html page.css
 var files embed.FS
 
 var page = template.Must(template.New("page.html").Funcs(template.FuncMap{
 	"headline":   Headline,
 	"guarantees": guarantees,
-	"short":      func(d time.Duration) string { return d.Round(time.Millisecond).String() },
+	"short":      func(d time.Duration) string { return history.Span(d).Rounded() },
 	"join":       func(all []string) string { return strings.Join(all, ", ") },
-}).ParseFS(files, "page.html"))
+}).ParseFS(files, "page.html", "page.css"))
 
 // view is what the page shows.
 type view struct {
@@ -63,10 +62,11 @@ type view struct {
 	Phases    []phase
 	Faults    []faultRow
 	Failovers []string // the failover times, if they were measured
-	HasPause  bool     // whether a fault paused a node
-	Plot      template.URL
-	Terms     int // elections that were observed
-	Took      time.Duration
+	// Application is the chart of the library's calls, or nil. Charts are those of the test's own clients.
+	Application *figure
+	Charts      []figure
+	Terms       int // elections that were observed
+	Took        time.Duration
 }
 
 type faultRow struct {
@@ -77,19 +77,25 @@ type faultRow struct {
 // Write writes the report on a history and its verdict into dir. It removes the findings
 // of an earlier report.
 func Write(dir string, h *history.History, v *check.Verdict) error {
-	var plot bytes.Buffer
-	if err := plotTo(&plot, h); err != nil {
+	charts := chartsOf(h)
+	if err := writePicture(filepath.Join(dir, Plot), charts); err != nil {
 		return err
 	}
-	if err := os.WriteFile(filepath.Join(dir, Plot), plot.Bytes(), 0o600); err != nil {
-		return fmt.Errorf("write plot: %w", err)
+	content := view{History: h, Verdict: v, Phases: phasesOf(h), Took: v.Took}
+	for _, c := range charts {
+		f, err := figureOf(c)
+		if err != nil {
+			return err
+		}
+		content.Charts = append(content.Charts, f)
 	}
-	content := view{History: h, Verdict: v, Phases: phasesOf(h), Took: v.Took, Plot: template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(plot.Bytes()))}
+	if v.Library.All > 0 {
+		content.Application, content.Charts = &content.Charts[0], content.Charts[1:]
+	}
 	for i, f := range h.Faults {
 		content.Faults = append(content.Faults, faultRow{f, v.Availability.PerFault[i]})
-		content.HasPause = content.HasPause || strings.Contains(f.Kind, "pause")
 		if f.Failover > 0 {
-			content.Failovers = append(content.Failovers, f.Failover.String())
+			content.Failovers = append(content.Failovers, f.Failover.Rounded())
 		}
 	}
 	for i, l := range h.Leaders {

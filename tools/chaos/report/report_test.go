@@ -5,6 +5,7 @@ import (
 	"image/png"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -50,13 +51,13 @@ func TestReport(t *testing.T) {
 		t.Fatal(err)
 	}
 	page := read(t, dir, Page)
-	for _, want := range []string{"<h1>INVALID: a guarantee was violated</h1>", "same-bytes", "kill", "nothing: it is not counted", "&lt;b&gt;it died", "Seed 42", "data:image/png;base64,",
-		"load for 8s", "one try, not one call", `load and faults<td class="n">0s<td class="n">6s`, `read-back<td class="n">8s<td class="n">9s`} {
+	for _, want := range []string{"<h1>INVALID: a guarantee was violated</h1>", "same-bytes", "kill", "nothing: it is not counted", "&lt;b&gt;it died", "Seed 42", `<svg class="wide"`, `<svg class="narrow"`, "Longest time without a success<th>",
+		"load for 8s", "one try, not one call", `load and faults<td class="n" data-name="from">0s<td class="n" data-name="to">6s`, `read-back<td class="n" data-name="from">8s<td class="n" data-name="to">9s`} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page does not have %q", want)
 		}
 	}
-	for _, never := range []string{"http://", "https://", "<script", "<b>it died", "ZgotmplZ", "one-purchase", "every rule under Checks holds"} {
+	for _, never := range []string{"http://", "https://", "<script", "<b>it died", "ZgotmplZ", "one-purchase", "What an application sees", "<img", "fill:#", "stroke:#", "font-family:Liberation", "every rule under Checks holds"} {
 		if strings.Contains(page, never) {
 			t.Errorf("the page has %q", never)
 		}
@@ -83,23 +84,45 @@ func TestReport(t *testing.T) {
 func TestTheReportOfAFailoverExplainsItself(t *testing.T) {
 	dir, h := t.TempDir(), broken()
 	h.Run.TestsExpiry, h.Run.Flags = true, []string{"--log-store=bolt"}
-	var unlabelled bytes.Buffer
-	if err := plotTo(&unlabelled, h); err != nil {
-		t.Fatal(err)
-	}
-	h.Faults[0].Failover = second(1)
+	h.Run.Nodes[1] = "<n2>"
+	h.Faults[0].Nodes, h.Faults[0].End, h.Faults[0].Failover = []string{"<n2>"}, second(4)+history.Span(908*time.Millisecond), history.Span(448*time.Millisecond)
+	h.Calls = append(h.Calls,
+		&history.Call{ID: 4, Library: true, Kind: history.Create, Key: "a", Begin: second(1), End: second(1) + history.Span(5*time.Millisecond), Answer: &history.Answer{Status: 201}},
+		&history.Call{ID: 5, Library: true, Kind: history.Create, Key: "b", Begin: second(2), End: history.Never, GaveUp: second(5)})
 	v := check.Judge(t.Context(), h, check.Options{})
 	v.Outcome = check.Valid
 	if err := Write(dir, h, v); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"<h1>valid: the history is linearizable</h1>", FailoverGuarantees, "<code>--log-store=bolt</code>", "During a pause"} {
-		if !strings.Contains(read(t, dir, Page), want) {
-			t.Errorf("the page does not have %q", want)
+	rest := read(t, dir, Page)
+	for _, want := range []string{ // in this order
+		"<h1>valid: the history is linearizable</h1>", "What an application sees", `<b class="bad">1</b>`, "<b>3s</b>", "1 succeeded", "1 failed",
+		">3000 ms</text>", ">kill</text>", ">&lt;n2&gt;</text>", "fill:var(--good)", "stroke:var(--bad)",
+		FailoverGuarantees, "<code>--log-store=bolt</code>", "Responses per second", "Failover time<th>", ">4.9s<", ">448ms<",
+	} {
+		var found bool
+		if _, rest, found = strings.Cut(rest, want); !found {
+			t.Fatalf("the page does not have %q, or has it too early", want)
 		}
 	}
-	if read(t, dir, Plot) == unlabelled.String() {
-		t.Error("the plot does not label the failover")
+	for _, never := range []string{"<n2>", "without a success", "ZgotmplZ"} {
+		if strings.Contains(read(t, dir, Page), never) {
+			t.Errorf("the page has %q", never)
+		}
+	}
+}
+
+func TestTheReportHasTheColoursAndTheTypeOfTheStatusPage(t *testing.T) {
+	own, statusPage := read(t, "page.css"), read(t, "../../../api/ui/page.css")
+	for _, declaration := range regexp.MustCompile(`--\w+: #\w+;|font: [^;]+;`).FindAllString(own, -1) {
+		if !strings.HasPrefix(declaration, "--band") && !strings.Contains(statusPage, declaration) {
+			t.Errorf("the status page does not have %s", declaration)
+		}
+	}
+	for _, c := range allColours {
+		if !strings.Contains(own, "--"+c.Variable+": "+strings.ToLower(c.hex())) {
+			t.Errorf("page.css has another --%s than %s", c.Variable, c.hex())
+		}
 	}
 }
 

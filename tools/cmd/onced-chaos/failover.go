@@ -80,7 +80,7 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) error {
 		return r.failLeaders(ctx, cmd.Rounds, to.out)
 	}
 	// Most keys have expired by the read-back, so it reads few. A lost write shows as a missing resource.
-	h, err := run.record(ctx, scenario{createOnly: true, testsExpiry: true, keepKeys: 200, injectFaults: inject}, io.Discard)
+	h, err := run.record(ctx, scenario{createOnly: true, testsExpiry: true, keepKeys: 200, application: true, injectFaults: inject}, io.Discard)
 	if err != nil {
 		return err
 	}
@@ -109,9 +109,9 @@ func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer) 
 			if err != nil {
 				return fmt.Errorf("%s: %w", f.kind, err)
 			}
-			fmt.Fprintf(out, row, seconds(result.at), f.label+" "+result.from, result.to, result.took)
+			fmt.Fprintf(out, row, seconds(result.at), f.label+" "+result.from, result.to, result.took.Rounded())
 			if f.kind == "pause-leader" && result.away >= history.Span(failoverTTL) {
-				fmt.Fprintf(out, "Warning: that pause took %v, longer than the TTL. Is the machine busy?\n", result.away)
+				fmt.Fprintf(out, "Warning: that pause took %v, longer than the TTL. Is the machine busy?\n", result.away.Rounded())
 			}
 		}
 	}
@@ -157,14 +157,15 @@ func (r *activeRun) failLeader(ctx context.Context, kind string) (failover, erro
 	if err != nil {
 		f.Error = err.Error()
 	} else {
-		f.Evidence = fmt.Sprintf("%s took over, and a new key was acknowledged %v after the fault", result.to, result.took)
+		f.Evidence = result.to + " took over"
 	}
 	r.writer.Fault(f)
 	return result, err
 }
 
-// printShortVerdict prints at most nine lines. The report has all findings, with their evidence.
+// printShortVerdict prints at most ten lines. The report has all findings, with their evidence.
 func printShortVerdict(w io.Writer, verdict *check.Verdict, dir string) {
+	printLibraryCalls(w, verdict.Library)
 	fmt.Fprintf(w, "Checked %d tries on %d keys, of which %d got no response or 503.\n",
 		verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered+verdict.Calls.Unavailable)
 	fmt.Fprintf(w, "Saw %d keys expire, %d of them across a change of leader.\n\n", verdict.Expired.Keys, verdict.Expired.AcrossLeaders)

@@ -41,6 +41,9 @@ func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
 	if !regexp.MustCompile(`\nSaw [1-9]\d* keys expire, [1-9]\d* of them across`).MatchString(out) {
 		t.Errorf("no key expired across a change of leader:\n%s", out)
 	}
+	if !regexp.MustCompile(`\nThe Go library made [1-9]\d* creates: \d+ failed, median [\d.]+m?s, slowest [\d.]+m?s\.\n`).MatchString(out) {
+		t.Errorf("no line says what the application saw:\n%s", out)
+	}
 	var faults, times []string
 	for _, row := range regexp.MustCompile(`(?m)^ +[\d.]+s  (kill -9|pause) (n\d) +(\w+) +([\d.]+m?s)$`).FindAllStringSubmatch(out, -1) {
 		faults, times = append(faults, row[1]), append(times, row[4])

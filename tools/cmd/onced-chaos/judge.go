@@ -44,7 +44,8 @@ func printVerdict(w io.Writer, h *history.History, verdict *check.Verdict, dir s
 		}
 	}
 	fmt.Fprintf(w, "%s: %d calls on %d keys, %d not answered; seed %d\n", verdict.Outcome, verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered, h.Run.Seed)
-	fmt.Fprintf(w, "%d faults, %d with evidence; longest time without a success: %v\n", len(h.Faults), withEvidence, verdict.Availability.Longest.Length())
+	fmt.Fprintf(w, "%d faults, %d with evidence; longest time without a success: %v\n", len(h.Faults), withEvidence, verdict.Availability.Longest.Length().Rounded())
+	printLibraryCalls(w, verdict.Library)
 	for i, f := range verdict.Findings {
 		if i == 5 {
 			fmt.Fprintf(w, "  and %d more\n", len(verdict.Findings)-i)
@@ -57,6 +58,13 @@ func printVerdict(w io.Writer, h *history.History, verdict *check.Verdict, dir s
 		printFolded(w, "  ", why)
 	}
 	fmt.Fprintf(w, "report: %s\n", filepath.Join(dir, report.Page))
+}
+
+// printLibraryCalls prints what the application saw, if the run had one.
+func printLibraryCalls(w io.Writer, calls check.LibraryCalls) {
+	if calls.All > 0 {
+		fmt.Fprintf(w, "The Go library made %d creates: %d failed, median %s, slowest %s.\n", calls.All, calls.Failed, calls.Median.Rounded(), calls.Slowest.Rounded())
+	}
 }
 
 // printEvidence prints the calls that prove a finding, and the work that was done for them (their

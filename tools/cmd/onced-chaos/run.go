@@ -59,6 +59,7 @@ type scenario struct {
 	createOnly  bool // only POST /create and its resources, and no large bodies
 	testsExpiry bool // see history.Run
 	keepKeys    int  // see load.Config
+	application bool // a client of the Go library works beside the test's own clients
 	// injectFaults runs while the clients work. An error makes the run inconclusive.
 	injectFaults func(r *activeRun, ctx context.Context, kinds []string) error
 }
@@ -309,6 +310,10 @@ func (r *activeRun) underLoad(ctx context.Context, kinds []string) history.Nano 
 	if !r.scenario.createOnly {
 		clients.Go(func() { r.sendBursts(loading) })
 	}
+	var applicationErr error
+	if r.scenario.application {
+		clients.Go(func() { applicationErr = r.load.RunApplication(ctx, loading.Done()) })
+	}
 	if err := r.scenario.injectFaults(r, ctx, kinds); err != nil {
 		r.fail("%v", err)
 	}
@@ -319,6 +324,9 @@ func (r *activeRun) underLoad(ctx context.Context, kinds []string) history.Nano 
 	}
 	endLoad()
 	clients.Wait()
+	if applicationErr != nil {
+		r.fail("%v", applicationErr)
+	}
 	ended := r.clock()
 	unwatch()
 	helpers.Wait()
