@@ -47,6 +47,10 @@ func TestTheTutorialAndTheHTTPAPICanBePasted(t *testing.T) {
 	needs.Program(t, "haproxy", "haproxy")
 	t.Parallel()
 	tutorial := pastedFrom(t, "../../../docs/local-cluster.md")
+	// On a busy machine, a key of the load could expire between its two requests. So the short TTL begins after the load.
+	tutorial[0].commands = strings.Replace(tutorial[0].commands, "--ttl 5s", "--ttl 1m", 1)
+	expiry := slices.IndexFunc(tutorial, func(b pasted) bool { return strings.Contains(b.commands, "sleep 6") })
+	tutorial = slices.Insert(tutorial, expiry, pasted{commands: "scripts/cluster up --ttl 5s\n"})
 	last := len(tutorial) - 1 // it stops the cluster
 	blocks := slices.Concat(tutorial[:last], []pasted{{commands: "scripts/cluster up >/dev/null\n"}}, pastedFrom(t, "../../../docs/http-api.md"),
 		pastedFrom(t, "../../../docs/resources.md"), tutorial[last:],
@@ -55,6 +59,22 @@ func TestTheTutorialAndTheHTTPAPICanBePasted(t *testing.T) {
 	want := []string{"201", "201+", "201", "201", "409", "201", "201+", "201", "204"}
 	if got := statuses(printed); !slices.Equal(got, want) || !strings.Contains(printed, "\nOK: ") || !strings.Contains(printed, " api apis/n") {
 		t.Errorf("the responses are %v, want %v, a good verdict of the load, and HAProxy's log:\n%s", got, want, printed)
+	}
+}
+
+func startsThreeNodes(b pasted) bool { return strings.Contains(b.commands, "serve --peers") }
+
+func TestTheBinaryAloneStartsThreeNodes(t *testing.T) {
+	t.Parallel()
+	blocks := pastedFrom(t, "../../../docs/start.md")
+	start, raft := blocks[slices.IndexFunc(blocks, startsThreeNodes)], freePorts()
+	printed := pasteLocally(t, []pasted{start, {commands: `
+for node in 127.0.0.1:8002 127.0.0.1:8003; do curl -i http://$node/create -d '{"idempotencyKey":"k","data":1}'; done
+kill $n1 $n2 $n3
+`}}, "bin/onced", fmt.Sprintf("%q", built(t, binary)), "data-n", `"$ONCED_CLUSTER_DIR"/n`, "--wait 30s", "--wait 90s",
+		":7001", fmt.Sprint(":", raft), ":7002", fmt.Sprint(":", raft+1), ":7003", fmt.Sprint(":", raft+2))
+	if strings.Count(printed[0], " follower ") != 2 || !slices.Equal(statuses(printed[1]), []string{"201", "201+"}) {
+		t.Errorf("want a leader, two followers, and a replay at another node:\n%s", printed)
 	}
 }
 
