@@ -79,6 +79,40 @@ func TestARequestThatOvertakesTheCandidatesOwnVoteCostsNoCommit(t *testing.T) {
 	})
 }
 
+// Raft's own vote would write the term too, but here it is late.
+func TestACandidatesTermIsOnDiskBeforeItAsksForAVote(t *testing.T) {
+	var commits []map[string][]byte
+	terms := NewTerms(counting{memory{raft.NewInmemStore()}, &commits}, func() *raft.Raft { return new(raft.Raft) })
+	_, carrier := raft.NewInmemTransport("")
+	peer := askedPeer{Carrier: carrier, onRequest: func() {
+		if len(commits) != 1 || binary.BigEndian.Uint64(commits[0]["CurrentTerm"]) != 7 {
+			t.Errorf("commits when the peer is asked: %q, want one with term 7", commits)
+		}
+	}}
+	own := NewTransport(peer, Node{Candidate: fixed{}, Log: hangingLog{}, Raft: notRunning, Terms: terms})
+	defer own.Close()
+	terms.setAsked(true) // holds the term back, as for a candidate
+	if err := terms.SetUint64([]byte("CurrentTerm"), 7); err != nil || len(commits) != 0 {
+		t.Fatalf("the term is not held back: %q, %v", commits, err)
+	}
+	var answer raft.RequestVoteResponse
+	if err := own.RequestVote("peer", "up", &raft.RequestVoteRequest{Term: 7}, &answer); err != nil || !answer.Granted {
+		t.Errorf("the peer was not asked: %v", err)
+	}
+}
+
+// askedPeer grants every vote.
+type askedPeer struct {
+	Carrier
+	onRequest func()
+}
+
+func (p askedPeer) RequestVote(_ raft.ServerID, _ raft.ServerAddress, _ *raft.RequestVoteRequest, answer *raft.RequestVoteResponse) error {
+	p.onRequest()
+	answer.Granted = true
+	return nil
+}
+
 // A candidate asks the first peers before it votes for itself, so its term may be flushed at any
 // moment of that.
 func TestTheTermOfAVoteIsNotOnDiskWithoutItsCandidate(t *testing.T) {
