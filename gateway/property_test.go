@@ -258,7 +258,7 @@ var exceptions = []struct {
 	{"Without `caller-url`, or if `namespace` lacks `caller`, never respond with 401 or 403 after you have called the ledger.", func(_ *scenario, o *order, _ harm) bool {
 		return (o.fault == expiresAfter || o.fault == forbidsAfter) && !o.firstRoute().Scope.Has(config.CallerNamespace)
 	}},
-	{"The mark `1` names no status, so the gateway believes a final 4xx that replaces the ledger's status and keeps the mark.", func(s *scenario, o *order, _ harm) bool {
+	{"If your handler turns the ledger's 201 into a 400 and keeps the mark, the gateway records the 400, although the card was charged.", func(s *scenario, o *order, _ harm) bool {
 		return o.fault == rejectsAfter && s.kind.oldMark
 	}},
 	{"Keys that were blocked before `settle-repeat` gained a header that was not stored with them need `onced key ask KEY --header NAME:VALUE`.", func(s *scenario, o *order, h harm) bool {
