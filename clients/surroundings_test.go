@@ -86,6 +86,11 @@ func testWholeRequestAsData(t *testing.T, c *cluster, l language) {
 	if said := w.end(); strings.Count(said, "a whole request body") != 1 {
 		t.Errorf("want one warning, got %q", said)
 	}
+	w = l.start(t, c, nil)
+	w.ask("createResource", nil, map[string]any{"idempotencyKey": "a", "data": 1, "fingerprint": "f"}).returns()
+	if said := w.end(); !strings.Contains(said, "a whole request body") {
+		t.Errorf("with a fingerprint: want a warning, got %q", said)
+	}
 }
 
 // testUnbuiltFolder installs the package's folder where it cannot be built.

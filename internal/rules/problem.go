@@ -129,7 +129,7 @@ var LostInRestore = OutcomeUnknown.With("the cluster was restored from a backup,
 
 // CreateKeyReused is KeyReused for POST /create, where a retry under a new key stores a second resource.
 // It names both causes, as the state machine does not report which one applies.
-var CreateKeyReused = KeyReused.With("another request was sent under this key. If this is a retry, a new key would store it twice: send the original data, " +
+var CreateKeyReused = KeyReused.With("another request was sent under this key. Use a new key only for a new request. If this is a retry, send the original data, " +
 	"or, if that changes with each try, the same fingerprint from the first request on. If this create runs behind a gateway or inside once, their claim holds the key: give the create's key a prefix")
 
 // CompletedWith returns Completed for a request that was answered with this status.
