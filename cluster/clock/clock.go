@@ -244,9 +244,8 @@ func (c *Clock) Latest() int64 {
 
 // IsAnnounced reports whether a leader has announced cluster time.
 func (c *Clock) IsAnnounced() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return !c.announced.at.IsZero()
+	_, _, ok := c.Announced()
+	return ok
 }
 
 // Announced returns cluster time by the last announcement, and by the best of the last seconds.

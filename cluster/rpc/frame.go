@@ -34,7 +34,6 @@ func appendConnection(b []byte, c raftfix.Connection) []byte {
 	return binary.BigEndian.AppendUint64(b, c.Number)
 }
 
-// ErrOpening: the first frame is not what ReadConnection expects.
 var ErrOpening = errors.New("the first frame does not identify the connection's type")
 
 // ReadConnection reads the first frame of a connection.

@@ -4,7 +4,13 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/onced/onced/cluster/clock"
 )
+
+func newClock(self string, wall func() time.Time) *watchedClock {
+	return &watchedClock{clock.New(self, wall), wall}
+}
 
 func TestTimeFollowsTheLeaderAndNeverTheWallClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
