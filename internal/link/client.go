@@ -27,7 +27,7 @@ type Client struct {
 	retired bool                   // it takes no new requests
 }
 
-// MaxAnswer is the size of the longest answer of a node, in bytes: that of a frame between nodes (cluster/frame.go).
+// MaxAnswer is the size of the longest answer of a node, in bytes: that of a frame between nodes (cluster/rpc/frame.go).
 const MaxAnswer = 40 << 20
 
 // ErrUnsent says that the link did not take a request: it is too long, too many are in flight, or

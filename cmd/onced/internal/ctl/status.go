@@ -354,12 +354,8 @@ func settingsLine(s cluster.ClusterStatus) string {
 	if len(fields) > 0 {
 		unique = "unique fields " + strings.Join(fields, ", ")
 	}
-	return fmt.Sprintf("%s: TTL %s, %s.\n", title, exactly(time.Duration(s.Settings.TTL)*time.Millisecond), unique)
-}
-
-// exactly formats d without the zeros at its end: 24h, 1h30m or 1m30s.
-func exactly(d time.Duration) string {
-	return strings.Replace(strings.Replace(d.String(), "m0s", "m", 1), "h0m", "h", 1)
+	withoutZeros := strings.NewReplacer("h0m0s", "h", "m0s", "m") // 24h, 1h30m or 1m30s
+	return fmt.Sprintf("%s: TTL %s, %s.\n", title, withoutZeros.Replace((time.Duration(s.Settings.TTL) * time.Millisecond).String()), unique)
 }
 
 // printGateways prints a table in which the gateways of a service stand together.
