@@ -79,6 +79,7 @@ func TestTheLocalClusterNeverDiffersInSilence(t *testing.T) {
 		{"scripts/cluster up", 0, true},
 		{"scripts/cluster status", 0, true},
 		{"scripts/cluster restart; scripts/cluster status", 3, false},
+		{"ONCED_TTL= scripts/cluster up --ttl=", 3, false},
 	}
 	var blocks []pasted
 	for _, step := range steps {

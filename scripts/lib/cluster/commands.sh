@@ -35,14 +35,9 @@ down() {
 }
 
 status() {
-  print_roles
-  warn_if_nodes_differ
-}
-
-print_roles() {
   local n pid lines role term applied
   if askable >/dev/null; then need_binary; fi
-  lines=$(table)
+  lines=$(report)
   printf '%-6s%-13s%-7s%-10s%s\n' NODE ROLE TERM APPLIED PID
   for n in "${nodes[@]}"; do
     role=- term=- applied=-
@@ -50,11 +45,12 @@ print_roles() {
       role=down pid=-
     elif is_paused "$pid"; then
       role=paused
-    elif grep -q "^$n " <<<"$lines"; then
-      read -r _ role term applied _ < <(grep "^$n " <<<"$lines")
+    elif grep -q "^$n  " <<<"$lines"; then
+      read -r _ role term applied _ < <(grep "^$n  " <<<"$lines")
     fi
     printf '%-6s%-13s%-7s%-10s%s\n' "$n" "$role" "$term" "$applied" "$pid"
   done
+  warn_if_nodes_differ "$lines"
 }
 
 kill_node() {
@@ -116,7 +112,7 @@ restart() {
       start_gateways # waits for it, so that the others serve meanwhile
     done
   else
-    warn_if_nodes_differ
+    warn_if_nodes_differ "$(report)"
   fi
 }
 

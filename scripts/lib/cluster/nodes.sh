@@ -20,20 +20,18 @@ askable() {
   say "$list"
 }
 
-# table prints a line for each node, from "onced status".
-table() {
+# report prints all that "onced status" says: a table with a line for each node, and then warnings and errors.
+report() {
   local addrs
   addrs=$(askable) || return 0
-  as_operator status --addr "$addrs" --timeout 5s 2>/dev/null | tail -n +2 || true
+  as_operator status --addr "$addrs" --timeout 5s 2>&1 || true
 }
 
-# warn_if_nodes_differ repeats the warning of "onced status" about the settings for keys. Nodes differ
+# warn_if_nodes_differ repeats the warning about the settings for keys, if the report $1 has it. Nodes differ
 # after Ctrl-C in a change of settings, and after a restart of one node with other variables.
 warn_if_nodes_differ() {
-  local addrs said pattern='different settings for keys (\([^)]*\))'
-  addrs=$(askable) || return 0
-  said=$(as_operator status --addr "$addrs" --timeout 5s 2>&1 >/dev/null) || true
-  [[ $said =~ $pattern ]] || return 0
+  local pattern='different settings for keys (\([^)]*\))'
+  [[ $1 =~ $pattern ]] || return 0
   say "Warning: the nodes differ in --ttl, --lease or --unique ${BASH_REMATCH[1]}, so they may store duplicates. \"$self restart\" gives all of them the same settings." >&2
 }
 
@@ -43,7 +41,7 @@ leader() {
   (($(count_running) > 0)) || die "no node is running: start them with \"$self up\""
   need_binary
   for ((i = 0; i < 50; i++)); do
-    name=$(table | awk '$2 == "leader" { print $1 }')
+    name=$(report | awk '/^n[0-9]  / && $2 == "leader" { print $1 }')
     if [[ -n $name ]]; then
       say "$name"
       return

@@ -115,6 +115,7 @@ load_settings() {
   added=$(as_variables "$@")
   environment=$({ kept environment && variables; } | latest)
   settings=$({ kept settings && say "$added"; } | latest)
+  for line in $(variables | sed -n 's/^\(ONCED_[A-Z0-9_]*\)=$/\1/p'); do unset "$line"; done # ONCED_TTL= returns to the default
   while IFS= read -r line; do
     [[ -z $line ]] || export "${line?}"
   done <<<"$environment"$'\n'"$settings"
