@@ -66,6 +66,7 @@ type parser struct {
 	format    Format // as the user gave it
 	keyPrefix string
 	shape     shape // zero until a record has set it
+	ambiguous bool  // the first record fits two formats, so no later one may choose
 }
 
 func (p *parser) parse(text []byte) (record, error) {
@@ -90,8 +91,8 @@ func (p *parser) parse(text []byte) (record, error) {
 		found, fields = shapeOf(text)
 	}
 	// Releases up to 0.10.0 take this for a document. As a body it has another key, so a second run would store it again.
-	if p.shape == (shape{}) && p.format == Auto && fields["fingerprint"] != nil {
-		return record{}, errors.New("the record has a fingerprint: pass --format bodies to store its data under its key and fingerprint, or --format documents to store all of it")
+	if p.ambiguous = p.ambiguous || p.shape == (shape{}) && p.format == Auto && fields["fingerprint"] != nil; p.ambiguous {
+		return record{}, errors.New("the first record has a fingerprint: pass --format bodies to store each record's data under its key and fingerprint, or --format documents to store whole records")
 	}
 	if p.shape == (shape{}) && (p.format == Auto || p.format == found.format) {
 		p.shape = found

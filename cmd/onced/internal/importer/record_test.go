@@ -88,6 +88,7 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{Export, "{}\n" + line, "fields id and data|export 1|"},
 		{Bodies, line, "idempotencyKey and data|"},
 		{"", stated, "has a fingerprint: pass --format bodies|"},
+		{"", stated + request + stated, "has a fingerprint|has a fingerprint|has a fingerprint|"},
 		{"", request + stated, "bodies 2|bodies 3|"},
 		{"", "{}\n" + stated, `documents {}|documents {"idempotencyKey"|`},
 		{"", `{"idempotencyKey":"k","fingerprint":7,"data":3}`, "documents|"},
