@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/eventually"
@@ -20,16 +21,18 @@ func TestKeysThatTheLastReleaseHasChangedExpireInBothReleases(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
 	built(t, release0100)
+	const ttl = 45 * time.Second
 	shortLog := []string{"--trailing-entries", "16", "--snapshot-entries", "32", "--snapshot-interval", "1s"}
 	c := newProcesses(t, 3, shortLog...)
 	c.binary = smallGenerations
 	c.start(0)
 	c.start(1)
-	c.extra = append(slices.Clone(shortLog), "--ttl", "30s") // a key gets the TTL of the node that receives it
+	c.extra = append(slices.Clone(shortLog), "--ttl", ttl.String()) // a key gets the TTL of the node that receives it
 	c.start(2)
 	c.extra = shortLog
 	c.awaitReady()
 	eventually.True(t, "the feature level to rise", func() bool { return c.level(0) == int(fsm.FeatureLevel) })
+	expiry := time.Now().Add(ttl - time.Second)
 	short := c.createSome(40, 300, 2)
 	c.agree()
 
@@ -37,13 +40,13 @@ func TestKeysThatTheLastReleaseHasChangedExpireInBothReleases(t *testing.T) {
 	outputOf(t, binary, "backup", "--addr", c.nodes[0].HTTP, file)
 	outputOf(t, release0100, "restore", "--node-id", "n1", "--data-dir", restored.nodes[0].Dir, file)
 	restored.replace(0, release0100)
-	storedAgainInRestored := restored.changeKeys(0, short)
+	storedAgainInRestored := restored.changeKeys(0, short, expiry)
 	restored.replace(0, smallGenerations)
 
 	c.leads(0)
 	c.lag(2, release0100)
 	c.replace(1, release0100)
-	storedAgain := c.changeKeys(1, short)
+	storedAgain := c.changeKeys(1, short, expiry)
 	c.agree()
 	c.replace(0, release0100) // so whoever leads sends a snapshot of 0.10.0
 	c.lag(0, smallGenerations)
@@ -61,14 +64,15 @@ func TestKeysThatTheLastReleaseHasChangedExpireInBothReleases(t *testing.T) {
 }
 
 // changeKeys deletes the resources of ten keys, and erases five of these keys. It forgets ten others, and stores
-// them again with the TTL of node i. It returns those. On a slow machine, a key may have expired first.
-func (c *processes) changeKeys(i int, k kept) (storedAgain kept) {
+// them again with the TTL of node i. It returns those. No key of k expires before expiry.
+func (c *processes) changeKeys(i int, k kept, expiry time.Time) (storedAgain kept) {
 	c.t.Helper()
 	must := func(method, path, body string) {
-		if a := c.call(i, method, path, body); a.status/100 != 2 && a.status != http.StatusNotFound {
+		switch a := c.call(i, method, path, body); {
+		case a.status == http.StatusNotFound && time.Now().After(expiry):
+			c.t.Skipf("this machine is too slow: %s %s comes after the key has expired", method, path)
+		case a.status/100 != 2:
 			c.t.Fatalf("%s %s gets %+v", method, path, a)
-		} else if a.status == http.StatusNotFound {
-			c.t.Logf("%s %s comes after the key has expired", method, path)
 		}
 	}
 	storedAgain = kept{}
