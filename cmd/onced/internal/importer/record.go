@@ -92,7 +92,7 @@ func (p *parser) parse(text []byte) (record, error) {
 	}
 	// Releases up to 0.10.0 take this for a document. As a body it has another key, so a second run would store it again.
 	if p.ambiguous = p.ambiguous || p.shape == (shape{}) && p.format == Auto && fields["fingerprint"] != nil; p.ambiguous {
-		return record{}, errors.New("the first record has a fingerprint: pass --format bodies to store each record's data under its key and fingerprint, or --format documents to store whole records")
+		return record{}, errors.New("the first record has a fingerprint: pass --format bodies to store each record's data under its key and fingerprint, or --format documents to store whole records. If a release before 0.11.0 has imported this input, pass --format documents: as bodies, its records would be stored twice")
 	}
 	if p.shape == (shape{}) && (p.format == Auto || p.format == found.format) {
 		p.shape = found

@@ -87,6 +87,7 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{Documents, "[1,2]\n3", "line 1: documents [1,2]|line 2: documents 3|"},
 		{Export, "{}\n" + line, "fields id and data|export 1|"},
 		{Bodies, line, "idempotencyKey and data|"},
+		{"", stated, "has imported this input, pass --format documents|"},
 		{"", stated, "has a fingerprint: pass --format bodies|"},
 		{"", stated + request + stated, "has a fingerprint|has a fingerprint|has a fingerprint|"},
 		{"", request + stated, "bodies 2|bodies 3|"},
