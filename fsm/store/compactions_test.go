@@ -94,3 +94,39 @@ func TestAStoreGoesOnAfterACompactionHasMetDamageUntilFlushesPileUp(t *testing.T
 		t.Errorf("after %d flushes and %d reports: %v", flushes, len(reports), err)
 	}
 }
+
+// Expiry deletes most keys unread (fsm/standalone.go), so the compaction that drops one may be the first to read it.
+func TestACompactionReportsTheDamageOfAKeyThatWasDeletedUnread(t *testing.T) {
+	reports := make(chan error, 1000)
+	p := openPebble(t, t.TempDir(), PebbleOptions{OnDamage: func(err error) { reports <- err }})
+	p.events.compactions.open.Store(false)
+	value := make([]byte, 9<<10) // a block of its own, and most of its file
+	rand.Read(value)
+	fill(t, p, "r-expired", string(value), "r-live", "value")
+	check(t, p.Sync())
+	tables, err := p.tableFiles()
+	check(t, err)
+	for _, table := range tables {
+		if table.Smallest.UserKey[0] == tableGeneration {
+			flipMiddle(t, fmt.Sprintf("%s/%s.sst", p.dir, table.BackingSSTNum))
+		}
+	}
+
+	b := p.Batch()
+	b.DeleteStored([]byte("r-expired"), len(value))
+	check(t, errors.Join(b.Commit(), p.Sync()))
+	if len(reports) > 0 {
+		t.Fatalf("the deletion has read the key: %v", <-reports)
+	}
+
+	p.events.compactions.start()
+	if err := <-reports; !errors.Is(err, ErrCorrupt) {
+		t.Fatal(err)
+	}
+	fill(t, p, "r-new", "value")
+	for key, want := range map[string]string{"r-expired": "", "r-live": "value", "r-new": "value"} {
+		if got, err := p.Get([]byte(key)); err != nil || string(got) != want {
+			t.Errorf("%s is %.20q, %v, want %q", key, got, err, want)
+		}
+	}
+}
