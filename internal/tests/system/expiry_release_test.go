@@ -52,6 +52,7 @@ func TestKeysThatTheLastReleaseHasChangedExpireInBothReleases(t *testing.T) {
 	c.lag(0, smallGenerations)
 	c.replace(1, smallGenerations)
 	c.leads(0)
+	handedBack := time.Now()
 
 	for cluster, k := range map[*processes]kept{c: storedAgain, restored: storedAgainInRestored} {
 		for i := range cluster.nodes {
@@ -60,6 +61,9 @@ func TestKeysThatTheLastReleaseHasChangedExpireInBothReleases(t *testing.T) {
 			k.stand(cluster, i)
 		}
 		cluster.agree()
+	}
+	if handedBack.After(expiry) {
+		t.Skipf("this machine is too slow: the current version got the keys back %v after their expiry, so 0.10.0 may have removed them", handedBack.Sub(expiry))
 	}
 }
 
