@@ -13,19 +13,28 @@ const parseCost = 32
 // mediumBody is the size up to which a body does not wait behind larger ones.
 const mediumBody = 128 << 10
 
-// ParseBudget limits the memory for parsing large bodies. With 128 MiB, four bodies of 1 MiB are parsed
-// at a time, and one of 4 MiB or more is parsed alone. The others wait in order. That can take seconds, so:
+// ParseBudget limits the memory for parsing bodies. A body waits in one queue, which its size chooses.
+// Each queue is first come, first served. With a budget of 64 MiB:
 //
-//	up to SmallBody    a body never waits
-//	up to mediumBody   if the budget is full, a body waits for a reserve of another 8 MiB, among its like
+//	body               queue    its memory   parsed at a time
+//	up to SmallBody    none                  all
+//	up to mediumBody   medium   16 MiB       four of 128 KiB
+//	larger             large    64 MiB       two of 1 MiB, or one of any size
 type ParseBudget struct {
-	size          int64
-	free, reserve *semaphore.Weighted
+	medium, large parseQueue
 }
 
-// NewParseBudget returns a budget of size bytes.
+type parseQueue struct {
+	size int64
+	free *semaphore.Weighted
+}
+
+func newParseQueue(size int64) parseQueue { return parseQueue{size, semaphore.NewWeighted(size)} }
+
+// NewParseBudget returns a budget with size bytes for large bodies. Medium bodies get another quarter
+// of that, and at least enough for two of them.
 func NewParseBudget(size int64) *ParseBudget {
-	return &ParseBudget{size, semaphore.NewWeighted(size), semaphore.NewWeighted(2 * parseCost * mediumBody)}
+	return &ParseBudget{medium: newParseQueue(max(size/4, 2*parseCost*mediumBody)), large: newParseQueue(size)}
 }
 
 // Do calls parse once there is room to parse a body of bodySize bytes. The wait has no timeout, so parse
@@ -33,14 +42,13 @@ func NewParseBudget(size int64) *ParseBudget {
 // 600 callers that each wait with 1 MB hold 600 MB.
 func (b *ParseBudget) Do(bodySize int, parse func()) {
 	if bodySize > SmallBody {
-		from, cost := b.free, min(parseCost*int64(bodySize), b.size)
-		if !from.TryAcquire(cost) { // it also fails while others wait
-			if bodySize <= mediumBody {
-				from = b.reserve
-			}
-			_ = from.Acquire(context.Background(), cost) // only a context can make it fail
+		queue := b.large
+		if bodySize <= mediumBody {
+			queue = b.medium
 		}
-		defer from.Release(cost)
+		cost := min(parseCost*int64(bodySize), queue.size)
+		_ = queue.free.Acquire(context.Background(), cost) // only a context can make it fail
+		defer queue.free.Release(cost)
 	}
 	parse()
 }
