@@ -88,6 +88,8 @@ type Verdict struct {
 	Calls     Counts
 	Expired   Expiries
 	Library   LibraryCalls
+	// Partitioned is zero unless a fault says when its node was partitioned.
+	Partitioned PartitionedKeys
 	// Availability says how long the clients had no success.
 	Availability Availability
 	Took         time.Duration
@@ -113,6 +115,9 @@ type judgement struct {
 	findings  []Finding
 	expired   Expiries
 	undecided int // keys whose search was given up
+
+	partitioned        PartitionedKeys
+	untestedPartitions int // those whose node was sent no new key
 }
 
 // Judge judges a history. If ctx ends first, the verdict is inconclusive.
@@ -137,6 +142,7 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	j.keys = slices.DeleteFunc(j.keys, func(k *keyHistory) bool {
 		return slices.ContainsFunc(k.calls, func(c *history.Call) bool { return c.Purchase != "" || c.Kind == history.Cancel })
 	})
+	j.checkQuorum()
 	j.checkPurchases()
 	j.checkCancellations()
 	for _, k := range j.keys {
@@ -152,7 +158,7 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	j.checkLibrary()
 	j.checkHashes()
 	j.checkLinearizable(ctx)
-	v := &Verdict{Findings: j.findings, Keys: len(j.keys), Undecided: j.undecided, Expired: j.expired, Library: libraryCalls(h), Availability: availability(h)}
+	v := &Verdict{Findings: j.findings, Keys: len(j.keys), Undecided: j.undecided, Expired: j.expired, Partitioned: j.partitioned, Library: libraryCalls(h), Availability: availability(h)}
 	for _, r := range allRules {
 		v.Rules = append(v.Rules, Rule{r.name, r.says, j.examined[r.name], j.found[r.name]})
 	}
@@ -254,6 +260,9 @@ func (j *judgement) doubts(ctx context.Context, v *Verdict) (why []string) {
 	}
 	if j.h.Run.TestsExpiry && j.expired.AcrossLeaders == 0 {
 		doubt("no key was seen to expire across a change of leader")
+	}
+	if j.untestedPartitions > 0 {
+		doubt("a partitioned leader was sent no new key")
 	}
 	for _, kind := range j.h.Run.Faults {
 		hadEffect := slices.ContainsFunc(j.h.Faults, func(f *history.Fault) bool {

@@ -22,8 +22,8 @@ import (
 // Each check below applies one rule, and counts in j.examined what it has looked at. A check with a
 // keyHistory runs once for each key, whose calls are ordered by their begin. ruleLinearizable has no
 // check here: linear.go applies it, with the model. resources.go applies the rules for resources,
-// expiry.go ruleStaysExpired, and library.go ruleLibrary. j.Margin is how much earlier than promised a
-// record or a lease may expire, because clocks differ.
+// expiry.go ruleStaysExpired, quorum.go ruleQuorum, and library.go ruleLibrary. j.Margin is how much
+// earlier than promised a record or a lease may expire, because clocks differ.
 //
 // Often it is unknown when something happened within a call. A rule then assumes the times that
 // excuse the cluster, so that each finding is a broken promise.
@@ -45,6 +45,7 @@ const (
 	rulePurchases    = "one-purchase"
 	ruleCancelled    = "cancelled-never-runs"
 	ruleLibrary      = "library-results"
+	ruleQuorum       = "needs-quorum"
 )
 
 // allRules states each rule for the report, whose reader knows only the README. The words in
@@ -52,6 +53,7 @@ const (
 var allRules = []struct{ name, says string }{
 	{ruleLinearizable, "a single server that handles one request at a time could have given the same responses (requests)"},
 	{ruleLibrary, "the Go library returns the data that the application sent, and reports no conflict for a new key (calls)"},
+	{ruleQuorum, "a leader that is partitioned from its peers acknowledges no new key until the partition is healed (new keys sent to it)"},
 	{ruleOneRun, "a request runs only after the cluster has allowed it, and once for each such permission (runs)"},
 	{ruleBlockOnce, "on a route that blocks retries after an unknown outcome, a request runs only once, unless its key expires or an operator allows a retry (runs)"},
 	{ruleSameBytes, "until a key expires, every retry gets the original response, byte for byte (responses)"},

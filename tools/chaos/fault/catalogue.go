@@ -12,6 +12,7 @@ type kind struct {
 	does string // for --help
 
 	hosts  bool // each node needs a network namespace of its own
+	relays bool // Options.Relays can stand in for hosts
 	disks  bool // each node needs a disk of its own
 	names  bool // the nodes must know each other by DNS names
 	strace bool // that program must be installed
@@ -39,7 +40,7 @@ var catalogue = map[string]kind{
 
 	"partition-node":                 {run: partitionNode, hosts: true, minority: true, does: "partition a node from peers and clients"},
 	"partition-leader":               {run: partitionLeader, hosts: true, minority: true, does: "partition the leader from peers and clients"},
-	"partition-clients-reach-leader": {run: partitionPeers, hosts: true, minority: true, does: "partition the leader from its peers"},
+	"partition-clients-reach-leader": {run: partitionPeers, hosts: true, relays: true, minority: true, does: "partition the leader from its peers"},
 	"partition-bridge":               {run: partitionBridge, hosts: true, minority: true, does: "leave only one node connected to all"},
 	"partition-one-way-in":           {run: partitionDeaf, hosts: true, minority: true, does: "drop the peers' packets to the leader"},
 	"partition-one-way-out":          {run: partitionMute, hosts: true, minority: true, does: "drop the leader's packets to its peers"},
@@ -86,6 +87,9 @@ func (c *Cluster) Kinds() []string {
 // supports reports whether the cluster supports k. Its nodes have both hosts and disks of their own,
 // or neither.
 func (c *Cluster) supports(k kind) bool {
+	if k.relays && c.relays != nil {
+		return true
+	}
 	lacksHosts := (k.hosts || k.disks) && c.net == nil
 	lacksNames := k.names && c.names == nil
 	return !lacksHosts && !lacksNames

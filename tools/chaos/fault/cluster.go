@@ -4,7 +4,7 @@
 //
 // As root, each node has a host (a network namespace) and a disk of its own: see netns and disk.
 // Otherwise all nodes are processes on loopback, and there are no faults of links and
-// disks.
+// disks, except for the partitions of Options.Relays.
 package fault
 
 import (
@@ -27,6 +27,7 @@ import (
 	"github.com/onced/onced/internal/tests/netns"
 	"github.com/onced/onced/tools/chaos/disk"
 	"github.com/onced/onced/tools/chaos/node"
+	"github.com/onced/onced/tools/chaos/relay"
 	"github.com/onced/onced/tools/internal/child"
 )
 
@@ -38,6 +39,9 @@ type Options struct {
 	Loopback bool   // nodes without hosts and disks of their own; needs no root
 	DiskSize int64  // of each node, in bytes; default 2 GiB
 	TLS      bool   // between the nodes and at their APIs
+	// Relays lets a node on loopback be partitioned from its peers: see package relay. It needs
+	// Loopback, and does not work with TLS.
+	Relays bool
 	// Names makes nodes know each other by names, which a name server of the cluster answers for. It
 	// has no effect on loopback.
 	Names bool
@@ -51,6 +55,7 @@ type Cluster struct {
 	options Options
 	net     *netns.Network // nil on loopback
 	names   *nameServer    // nil without Options.Names
+	relays  *relay.Network // nil without Options.Relays
 	client  *http.Client
 	// File holds the certificates with which the nodes trust each other. It is nil without TLS.
 	File *cert.File
@@ -59,8 +64,9 @@ type Cluster struct {
 // Node is one node with its host and disk, which are nil on loopback.
 type Node struct {
 	*node.Node
-	Host *netns.Host
-	Disk *disk.Disk
+	Host   *netns.Host
+	Disk   *disk.Disk
+	fronts []*front
 	// replacements counts how often a fault has replaced the node by an empty one: n1 comes back as
 	// n1.1, then as n1.2. Only one fault at a time changes it.
 	replacements int
@@ -122,6 +128,9 @@ func New(ctx context.Context, o Options) (c *Cluster, err error) {
 			return nil, err
 		}
 	}
+	if o.Relays {
+		c.relays = new(relay.Network)
+	}
 	var peers []string
 	for i := range o.Nodes {
 		n, err := c.newNode(ctx, i, addrs)
@@ -129,7 +138,12 @@ func New(ctx context.Context, o Options) (c *Cluster, err error) {
 			return nil, fmt.Errorf("lay out node %d: %w", i+1, err)
 		}
 		c.Nodes = append(c.Nodes, n)
-		peers = append(peers, n.ID+"="+n.RaftAddr)
+		if o.Relays {
+			if err := c.addRelay(n); err != nil {
+				return nil, fmt.Errorf("start the relay of %s: %w", n.ID, err)
+			}
+		}
+		peers = append(peers, n.ID+"="+cmp.Or(n.RaftAdvertise, n.RaftAddr))
 	}
 	for _, n := range c.Nodes {
 		n.Peers = strings.Join(peers, ",")
@@ -168,6 +182,17 @@ func (c *Cluster) newNode(ctx context.Context, index int, addrs []string) (*Node
 	cfg.Launch = n.Host.Start
 	n.Node = node.New(cfg)
 	return n, nil
+}
+
+// addRelay makes the peers of n reach it through a relay.
+func (c *Cluster) addRelay(n *Node) error {
+	addrs, err := loopback.Free(1)
+	if err != nil {
+		return err
+	}
+	n.RaftAdvertise = addrs[0]
+	dial := func(ctx context.Context) (net.Conn, error) { return c.DialContext(ctx, "tcp", n.RaftAddr) }
+	return n.AddFront(n.RaftAdvertise, relay.Relay{Network: c.relays, Node: n.ID, Dial: dial}.Serve)
 }
 
 // ByName returns addr with the name of its host, if the cluster uses names. Only processes on the

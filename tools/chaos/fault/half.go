@@ -37,6 +37,16 @@ func cutOffFollower(ctx context.Context, f *injection, leader *Node) error {
 
 func (f *injection) cutOff(ctx context.Context, n *Node) error {
 	f.affects(n)
+	if f.relays != nil {
+		heal := f.relays.Partition(n.ID)
+		f.onHeal(func(context.Context) error {
+			if held := heal(); held > 0 {
+				f.addEvidence("%d bytes were held", held)
+			}
+			return nil
+		})
+		return nil
+	}
 	_, err := f.cut(ctx, netns.Both(n.Host, f.net.Others(n.Host)...)...)
 	return err
 }

@@ -59,7 +59,17 @@ func partitionLeader(ctx context.Context, f *injection) error {
 
 // partitionPeers cuts the leader off from its peers. Clients still reach it.
 func partitionPeers(ctx context.Context, f *injection) error {
-	return f.cutLeaderLinks(ctx, func(leader *netns.Host, others []*netns.Host) []netns.Link { return netns.Both(leader, others...) })
+	leader, err := f.awaitLeader(ctx)
+	if err != nil {
+		return err
+	}
+	if err := f.cutOff(ctx, leader); err != nil {
+		return err
+	}
+	if err := f.awaitNewLeader(ctx, leader); err != nil {
+		return err
+	}
+	return wait(ctx, f.hold/2)
 }
 
 // partitionDeaf drops the packets from the peers to the leader, but not those to the

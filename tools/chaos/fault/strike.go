@@ -21,7 +21,7 @@ type strike struct {
 	inject func(ctx context.Context, f *injection, leader *Node) error
 	// lasts is how long the fault should stay at least, even if clients have successes again.
 	lasts time.Duration
-	// needs says what the cluster must have for it: only hosts, disks, names and strace are set.
+	// needs says what the cluster must have for it: only hosts, relays, disks, names and strace are set.
 	needs kind
 }
 
@@ -35,7 +35,7 @@ var strikes = []strike{
 		_, err := f.cut(ctx, netns.Both(leader.Host, f.net.Everyone(leader.Host)...)...)
 		return err
 	}},
-	{name: "cut-off-leader", inject: cutOffLeader, lasts: 2 * time.Second, needs: kind{hosts: true}},
+	{name: "cut-off-leader", inject: cutOffLeader, lasts: 2 * time.Second, needs: kind{hosts: true, relays: true}},
 	{name: "cut-off-follower", inject: cutOffFollower, lasts: 2 * time.Second, needs: kind{hosts: true}},
 	{name: "leader-hangs-up", inject: leaderHangsUp, lasts: 2 * time.Second, needs: kind{hosts: true}},
 	{name: "kill-leader-behind-proxy", inject: killBehindProxy, needs: kind{hosts: true}},

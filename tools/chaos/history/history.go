@@ -215,9 +215,18 @@ type Fault struct {
 	End   Nano     `json:"end_ns"`
 	// Failover is the time from Begin until a new key was acknowledged, or 0 if it was not measured.
 	Failover Nano `json:"failover_ns,omitempty"`
+	// Partitioned is when no byte could pass between Nodes and their peers, or nil if that is not known.
+	// It is shorter than the fault, which includes the injection and the recovery.
+	Partitioned *Period `json:"partitioned,omitempty"`
 	// Evidence shows that it had an effect. It is empty if nothing does.
 	Evidence string `json:"evidence,omitempty"`
 	Error    string `json:"error,omitempty"`
+}
+
+// Period is a part of a run.
+type Period struct {
+	Begin Nano `json:"begin_ns"`
+	End   Nano `json:"end_ns"`
 }
 
 // Leader is a change of leader, as a node reported it.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"net/http"
 	"sync"
 	"time"
 
@@ -26,17 +25,12 @@ func (l *Load) FirstWrite(ctx context.Context, nodes []Node) (history.Nano, erro
 	defer tick.Stop()
 	for i := 0; ; i++ {
 		inFlight.Go(func() {
-			s := l.newResourceScript(ctx, l.cfg.Scripts)
-			c := s.callAt(nodes[i%len(nodes)], s.create(s.data, "a", ""))
-			if c.Answer == nil || c.Answer.Status != http.StatusCreated {
-				return
+			if c := l.createAt(ctx, nodes[i%len(nodes)]); c.OK() {
+				select {
+				case acknowledged <- c.End:
+				default:
+				}
 			}
-			select {
-			case acknowledged <- c.End:
-			default:
-			}
-			l.rememberResource(c.Answer.Resource, s.key)
-			l.rememberScript(s)
 		})
 		select {
 		case at := <-acknowledged:
@@ -46,6 +40,41 @@ func (l *Load) FirstWrite(ctx context.Context, nodes []Node) (history.Nano, erro
 		case <-tick.C:
 		}
 	}
+}
+
+// newKeyEvery is the time between two creates of SendNewKeys.
+const newKeyEvery = 50 * time.Millisecond
+
+// SendNewKeys sends new keys to one node at a steady rate, whether it responds or not, until stop is
+// called. stop waits for the calls in flight.
+func (l *Load) SendNewKeys(ctx context.Context, node Node) (stop func()) {
+	stopped := make(chan struct{})
+	var sending sync.WaitGroup
+	sending.Go(func() {
+		for tick := time.Tick(newKeyEvery); ; {
+			sending.Go(func() { l.createAt(ctx, node) })
+			select {
+			case <-tick:
+			case <-stopped:
+				return
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		sending.Wait()
+	}
+}
+
+// createAt sends a new key to a node, once. If it is acknowledged, it may be read back at the end.
+func (l *Load) createAt(ctx context.Context, node Node) *history.Call {
+	s := l.newResourceScript(ctx, l.cfg.Scripts)
+	c := s.callAt(node, s.create(s.data, "a", ""))
+	if c.OK() {
+		l.rememberResource(c.Answer.Resource, s.key)
+		l.rememberScript(s)
+	}
+	return c
 }
 
 // newResourceScript returns a script with a new key, and data without a unique value.

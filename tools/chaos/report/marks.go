@@ -36,7 +36,8 @@ func (all faultNames) Plot(c draw.Canvas, p *plot.Plot) {
 	style.Color, style.Font.Size, style.XAlign, style.YAlign = textColour, 11, draw.XCenter, draw.YBottom
 	var taken vg.Length // the labels to the left end here
 	for _, f := range all {
-		label := strings.TrimSuffix(f.Kind, "-leader") + "\n" + strings.Join(f.Nodes, ", ")
+		verb, _, _ := strings.Cut(f.Kind, "-")
+		label := verb + "\n" + strings.Join(f.Nodes, ", ")
 		middle, half := toX(time.Duration(f.Begin+f.End).Seconds()/2), style.Width(label)/2
 		if f.Failover > 0 && middle-half >= taken {
 			c.FillText(style, vg.Point{X: middle, Y: c.Max.Y + vg.Points(4)}, label)

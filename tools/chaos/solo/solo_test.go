@@ -36,7 +36,7 @@ func TestRealHistoryIsValid(t *testing.T) {
 	}
 	for _, r := range v.Rules {
 		t.Logf("%s looked at %d", r.Name, r.Examined)
-		if r.Examined == 0 && r.Name != "library-results" { // only the failover test has a client of the library
+		if r.Examined == 0 && r.Name != "library-results" && r.Name != "needs-quorum" { // only the failover test has cases for these
 			t.Errorf("the rule %s looked at nothing", r.Name)
 		}
 	}

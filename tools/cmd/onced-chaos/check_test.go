@@ -9,16 +9,22 @@ import (
 	"testing"
 )
 
-// The history is that of "scripts/chaos failover --rounds 1", which had no client of the Go library.
-// To keep the file small, it has the calls of only every twelfth key.
+// Each history is that of "scripts/chaos failover --rounds 1". Neither release made partitions, and 0.10.0
+// had no client of the Go library. To keep the files small, they have the calls of only some keys.
 func TestAHistoryOfAnEarlierReleaseCanBeChecked(t *testing.T) {
+	for release, hasLibrary := range map[string]bool{"0.10.0": false, "0.11.0": true} {
+		t.Run(release, func(t *testing.T) { checkHistoryOf(t, release, hasLibrary) })
+	}
+}
+
+func checkHistoryOf(t *testing.T, release string, hasLibrary bool) {
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	file, err := os.Open("testdata/released/failover-0.10.0.ndjson.gz")
+	file, err := os.Open("testdata/released/failover-" + release + ".ndjson.gz")
 	must(err)
 	defer file.Close()
 	unpacked, err := gzip.NewReader(file)
@@ -29,12 +35,12 @@ func TestAHistoryOfAnEarlierReleaseCanBeChecked(t *testing.T) {
 	must(os.WriteFile(filepath.Join(dir, "history.ndjson"), lines, 0o600))
 
 	out, status := called(t.Context(), "check", filepath.Join(dir, "history.ndjson"))
-	if status != exitValid || strings.Contains(out, "Go library") {
+	if status != exitValid || strings.Contains(out, "Go library") != hasLibrary || strings.Contains(out, "partitioned") {
 		t.Errorf("its exit status is %d, and it printed:\n%s", status, out)
 	}
 	page, err := os.ReadFile(filepath.Join(dir, "report.html"))
 	must(err)
-	if html := string(page); !strings.Contains(html, ">pause</text>") || !strings.Contains(html, "Failover time<th>") || strings.Contains(html, "What an application sees") {
-		t.Error("want a report with the faults and their failover times, and without an application")
+	if html := string(page); !strings.Contains(html, ">pause</text>") || !strings.Contains(html, "Failover time<th>") || strings.Contains(html, "What an application sees") != hasLibrary {
+		t.Error("want a report with the faults and their failover times, and an application only if the run had one")
 	}
 }

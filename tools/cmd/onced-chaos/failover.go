@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"path/filepath"
@@ -15,14 +14,13 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/tools/chaos/load"
 	"github.com/onced/onced/tools/chaos/report"
-	"github.com/onced/onced/tools/internal/child"
 )
 
 // failoverCommand is a short run with one question: what happens to POST /create, and to the expiry
 // of its keys, when the leader fails? Its nodes have free ports and data of their own. With the default
 // flags, they have the default Raft settings, and all its output fits on a screen of 80 by 24.
 type failoverCommand struct {
-	Rounds int      `default:"3" help:"How often the leader is killed, and how often it is paused."`
+	Rounds int      `default:"2" help:"The number of rounds. Each round kills, pauses and partitions the leader once."`
 	Seed   uint64   `help:"Decides the load. Default: a random seed, which is part of the report's path."`
 	Out    string   `placeholder:"DIR" help:"Where history, logs and report are kept. Default: .chaos/TIME-SEED."`
 	Onced  string   `placeholder:"FILE" help:"The onced to test. Default: it is built from the source in the working directory."`
@@ -37,18 +35,8 @@ func (cmd *failoverCommand) check() error {
 	if cmd.Rounds < 1 {
 		return fmt.Errorf("--rounds is %d, and must be at least 1", cmd.Rounds)
 	}
-	for _, flag := range cmd.Flags {
-		name, _, _ := strings.Cut(flag, "=")
-		name, isFlag := strings.CutPrefix(name, "--")
-		if isFlag && (child.IsClusterSetting(name) || slices.Contains(checkedSettings, name)) {
-			return fmt.Errorf("the test must control --%s itself: remove --flags=%s", name, flag)
-		}
-	}
-	return nil
+	return checkNodeFlags(cmd.Flags, checkedSettings...)
 }
-
-// leaderFaults are the faults of one round.
-var leaderFaults = []struct{ kind, label string }{{"kill-leader", "kill -9"}, {"pause-leader", "pause"}}
 
 const (
 	failoverClients = 24
@@ -56,12 +44,6 @@ const (
 	// under 2 s. After a longer one, a node may wake with a create whose key has expired, and create a
 	// second resource. The guarantees allow that, and so does the checker.
 	failoverTTL = 6 * time.Second
-	// calmFor is how long the whole cluster works before each fault.
-	calmFor = 700 * time.Millisecond
-	// downFor is how long the old leader stays away after the failover, so that it has to catch up.
-	downFor = 700 * time.Millisecond
-	// failoverWithin bounds the wait for a write after a fault.
-	failoverWithin = 20 * time.Second
 )
 
 // Run prints a line for each fault as it happens, and then the verdict.
@@ -80,7 +62,7 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) error {
 		return r.failLeaders(ctx, cmd.Rounds, to.out)
 	}
 	// Most keys have expired by the read-back, so it reads few. A lost write shows as a missing resource.
-	h, err := run.record(ctx, scenario{createOnly: true, testsExpiry: true, keepKeys: 200, application: true, injectFaults: inject}, io.Discard)
+	h, err := run.record(ctx, scenario{relays: true, createOnly: true, testsExpiry: true, keepKeys: 200, application: true, injectFaults: inject}, io.Discard)
 	if err != nil {
 		return err
 	}
@@ -92,7 +74,7 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) error {
 	return errorOf(verdict)
 }
 
-// failLeaders kills and pauses the leader in turn, and prints a table of the failover times.
+// failLeaders kills, pauses and partitions the leader in turn, and prints a table of the failover times.
 // Meanwhile it follows keys past their expiry, so it returns a TTL after the last fault.
 func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer) error {
 	var following sync.WaitGroup
@@ -101,18 +83,16 @@ func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer) 
 	defer close(faultsOver)
 	following.Go(func() { r.load.FollowKeys(ctx, faultsOver) })
 
-	const row = "%7s  %-12s  %-10s  %13v\n"
-	fmt.Fprintf(out, row, "time", "fault", "new leader", "failover time")
-	for range rounds {
-		for _, f := range leaderFaults {
-			result, err := r.failLeader(ctx, f.kind)
-			if err != nil {
-				return fmt.Errorf("%s: %w", f.kind, err)
-			}
-			fmt.Fprintf(out, row, seconds(result.at), f.label+" "+result.from, result.to, result.took.Rounded())
-			if f.kind == "pause-leader" && result.away >= history.Span(failoverTTL) {
-				fmt.Fprintf(out, "Warning: that pause took %v, longer than the TTL. Is the machine busy?\n", result.away.Rounded())
-			}
+	printFailoverHeading(out)
+	for i := range rounds * len(leaderFaults) {
+		kind := leaderFaults[i%len(leaderFaults)]
+		f, err := r.failLeader(ctx, kind)
+		if err != nil {
+			return fmt.Errorf("%s: %w", kind.kind, err)
+		}
+		f.print(out)
+		if away := f.away.End - f.at; kind != kill && away >= history.Span(failoverTTL) {
+			fmt.Fprintf(out, "Warning: that %s took %v, longer than the TTL. Is the machine busy?\n", kind.label, away.Rounded())
 		}
 	}
 	fmt.Fprintln(out, "\nFailover time lasts from the fault until a new key is acknowledged again.")
@@ -120,52 +100,35 @@ func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer) 
 	return nil
 }
 
-// failover is one change of leader.
-type failover struct {
-	from, to string
-	at, took history.Nano
-	away     history.Nano // how long the old leader was dead or paused
-}
-
-// failLeader injects one fault into a healthy cluster, waits until writes work again, and heals it.
-func (r *activeRun) failLeader(ctx context.Context, kind string) (failover, error) {
-	if err := r.cluster.AwaitCalm(ctx); err != nil {
-		return failover{}, err
-	}
-	if err := sleep(ctx, calmFor); err != nil {
-		return failover{}, err
-	}
-	struck, err := r.cluster.Strike(ctx, kind)
+// failLeader injects one fault, waits until writes work again, heals the fault, and records it.
+func (r *activeRun) failLeader(ctx context.Context, kind leaderFault) (*failover, error) {
+	f, err := beginFailover(ctx, r.cluster, kind, r.startedAt)
 	if err != nil {
-		return failover{}, err
+		return nil, err
 	}
-	result := failover{from: struck.Before.Leader.ID, to: "unknown", at: history.Span(struck.At.Sub(r.startedAt))}
-	survivors := slices.DeleteFunc(r.nodes(), func(n load.Node) bool { return n.ID == result.from })
-	bound, cancel := context.WithTimeout(ctx, failoverWithin)
-	defer cancel()
-	acknowledged, err := r.load.FirstWrite(bound, survivors)
-	if err == nil {
-		result.took = acknowledged - result.at
-		err = sleep(ctx, downFor)
+	isOld := func(n load.Node) bool { return n.ID == f.from }
+	old, survivors := r.nodes()[slices.IndexFunc(r.nodes(), isOld)], slices.DeleteFunc(r.nodes(), isOld)
+	record := &history.Fault{Kind: kind.kind, Nodes: []string{f.from}, Begin: f.at}
+	if kind == partition {
+		record.Partitioned = &f.away
+		stop := r.load.SendNewKeys(ctx, old)
+		defer stop()
 	}
-	if leader := r.cluster.Leadership(ctx).Leader; leader != nil {
-		result.to = leader.ID
-	}
-	result.away = r.clock() - result.at
-	err = errors.Join(err, struck.Heal(ctx))
-	f := &history.Fault{Kind: kind, Nodes: []string{result.from}, Begin: result.at, End: r.clock(), Failover: result.took}
+	err = f.finish(ctx, func(ctx context.Context) (history.Nano, error) { return r.load.FirstWrite(ctx, survivors) })
+	record.End, record.Failover = r.clock(), f.took
 	if err != nil {
-		f.Error = err.Error()
+		record.Error = err.Error()
 	} else {
-		f.Evidence = result.to + " took over"
+		record.Evidence = f.to + " took over"
 	}
-	r.writer.Fault(f)
-	return result, err
+	r.writer.Fault(record)
+	return f, err
 }
 
-// printShortVerdict prints at most ten lines. The report has all findings, with their evidence.
+// printShortVerdict prints at most eleven lines. The report has all findings, with their evidence.
 func printShortVerdict(w io.Writer, verdict *check.Verdict, dir string) {
 	printLibraryCalls(w, verdict.Library)
+	printPartitionedKeys(w, verdict.Partitioned)
 	fmt.Fprintf(w, "Checked %d tries on %d keys, of which %d got no response or 503.\n",
 		verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered+verdict.Calls.Unavailable)
 	fmt.Fprintf(w, "Saw %d keys expire, %d of them across a change of leader.\n\n", verdict.Expired.Keys, verdict.Expired.AcrossLeaders)

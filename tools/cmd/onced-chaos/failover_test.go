@@ -26,7 +26,7 @@ func fitsWidth(t *testing.T, out string) {
 	}
 }
 
-func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
+func TestFailoverKillsPausesAndPartitionsTheLeaderAndJudgesTheHistory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long")
 	}
@@ -44,14 +44,17 @@ func TestFailoverKillsAndPausesTheLeaderAndJudgesTheHistory(t *testing.T) {
 	if !regexp.MustCompile(`\nThe Go library made [1-9]\d* creates: \d+ failed, median [\d.]+m?s, slowest [\d.]+m?s\.\n`).MatchString(out) {
 		t.Errorf("no line says what the application saw:\n%s", out)
 	}
+	if !regexp.MustCompile(`\nWhile partitioned, old leaders were sent [1-9]\d* new keys and acknowledged none`).MatchString(out) {
+		t.Errorf("no line shows that the partitions were real:\n%s", out)
+	}
 	var faults, times []string
-	for _, row := range regexp.MustCompile(`(?m)^ +[\d.]+s  (kill -9|pause) (n\d) +(\w+) +([\d.]+m?s)$`).FindAllStringSubmatch(out, -1) {
+	for _, row := range regexp.MustCompile(`(?m)^ +[\d.]+s  (kill -9|pause|partition) (n\d) +(\w+) +([\d.]+m?s)$`).FindAllStringSubmatch(out, -1) {
 		faults, times = append(faults, row[1]), append(times, row[4])
 		if row[2] == row[3] {
 			t.Errorf("the leader stayed: %s", row[0])
 		}
 	}
-	if !slices.Equal(faults, slices.Repeat([]string{"kill -9", "pause"}, 3)) {
+	if !slices.Equal(faults, slices.Repeat([]string{"kill -9", "pause", "partition"}, 2)) {
 		t.Errorf("the table has the faults %q:\n%s", faults, out)
 	}
 	_, page, _ := strings.Cut(strings.TrimSpace(out), "report: ")

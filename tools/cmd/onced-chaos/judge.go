@@ -46,6 +46,7 @@ func printVerdict(w io.Writer, h *history.History, verdict *check.Verdict, dir s
 	fmt.Fprintf(w, "%s: %d calls on %d keys, %d not answered; seed %d\n", verdict.Outcome, verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered, h.Run.Seed)
 	fmt.Fprintf(w, "%d faults, %d with evidence; longest time without a success: %v\n", len(h.Faults), withEvidence, verdict.Availability.Longest.Length().Rounded())
 	printLibraryCalls(w, verdict.Library)
+	printPartitionedKeys(w, verdict.Partitioned)
 	for i, f := range verdict.Findings {
 		if i == 5 {
 			fmt.Fprintf(w, "  and %d more\n", len(verdict.Findings)-i)
@@ -64,6 +65,16 @@ func printVerdict(w io.Writer, h *history.History, verdict *check.Verdict, dir s
 func printLibraryCalls(w io.Writer, calls check.LibraryCalls) {
 	if calls.All > 0 {
 		fmt.Fprintf(w, "The Go library made %d creates: %d failed, median %s, slowest %s.\n", calls.All, calls.Failed, calls.Median.Rounded(), calls.Slowest.Rounded())
+	}
+}
+
+// printPartitionedKeys prints what shows that the partitions were real, if the run had any.
+func printPartitionedKeys(w io.Writer, keys check.PartitionedKeys) {
+	switch {
+	case keys.Acknowledged > 0:
+		fmt.Fprintf(w, "While partitioned, old leaders were sent %d new keys and acknowledged %d.\n", keys.Sent, keys.Acknowledged)
+	case keys.Sent > 0:
+		fmt.Fprintf(w, "While partitioned, old leaders were sent %d new keys and acknowledged none.\n", keys.Sent)
 	}
 }
 

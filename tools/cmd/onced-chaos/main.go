@@ -1,7 +1,7 @@
 // Command onced-chaos tests whether onced keeps its promises when everything around it
 // fails.
 //
-//   - failover kills and pauses the leader under POST /create while keys expire, and judges the history.
+//   - failover kills, pauses and partitions the leader under POST /create while keys expire, and judges the history.
 //   - run starts real onced processes under load, injects faults, and judges the history: the
 //     record of every call and its answer.
 //   - check judges the history of an earlier run again.
@@ -57,7 +57,7 @@ func statusOf(err error) int {
 
 // commands is the command line.
 type commands struct {
-	Failover failoverCommand `cmd:"" help:"Kill and pause the leader of a new cluster under POST /create while keys expire, and check the history for linearizability. Takes half a minute, and needs neither root nor Linux."`
+	Failover failoverCommand `cmd:"" help:"Kill, pause and partition the leader of a new cluster under POST /create while keys expire, and check the history for linearizability. Takes half a minute, and needs neither root nor Linux."`
 	Run      runCommand      `cmd:"" help:"Start a cluster, load it, break it, and judge what its clients saw."`
 	Check    checkCommand    `cmd:"" help:"Judge the history of a run again."`
 	Selftest selftestCommand `cmd:"" help:"Show that the judge sees one planted fault of each kind."`

@@ -26,12 +26,12 @@ import (
 // and fault in a history, and then judges that against onced's promises.
 type runCommand struct {
 	Duration time.Duration `default:"60s" help:"How long the load and the faults last at least: they go on until each kind of fault was made."`
-	Seed     uint64        `help:"Decides the load and the order of faults. Default: a random one, which is told."`
+	Seed     uint64        `help:"The seed that determines the load and the order of faults. Default: a random seed, which the run prints so that you can repeat it."`
 	Faults   []string      `placeholder:"KIND" help:"The faults to inject, separated by commas, or none. Default: all that are possible here."`
 	Loopback bool          `help:"Run the nodes on loopback, without hosts and disks of their own: needs no root, and leaves fewer kinds of faults. Without root it is so in any case."`
 	Out      string        `placeholder:"DIR" help:"Where history, logs and report are kept. Default: .chaos/TIME-SEED."`
 	Onced    string        `placeholder:"FILE" help:"The onced to test. Default: it is built from the source in the working directory."`
-	TTL      time.Duration `name:"ttl" default:"10s" help:"Retention of records that do not say it themselves."`
+	TTL      time.Duration `name:"ttl" default:"10s" help:"The nodes' --ttl: how long a key is kept, unless its request sets a TTL of its own."`
 	Scripts  int           `default:"24" help:"How many keys are worked on at a time."`
 	TLS      bool          `name:"tls" help:"Have the nodes speak TLS with each other and with the clients of their APIs."`
 	Flags    []string      `placeholder:"FLAG" sep:"none" help:"A further flag for every node, as --flags=--ttl=1m; may be given several times."`
@@ -56,6 +56,7 @@ func (*runCommand) Help() string {
 // scenario is what differs between the commands run and failover.
 type scenario struct {
 	nodeFlags   []string
+	relays      bool // see fault.Options
 	createOnly  bool // only POST /create and its resources, and no large bodies
 	testsExpiry bool // see history.Run
 	keepKeys    int  // see load.Config
@@ -125,7 +126,7 @@ func (r *runCommand) runCluster(ctx context.Context, s scenario, logs string, pr
 	if err := os.WriteFile(config, []byte(load.NodeConfig()), 0o600); err != nil {
 		return nil, fmt.Errorf("write configuration: %w", err)
 	}
-	cluster, err := fault.New(ctx, fault.Options{Binary: binary, Dir: logs, Loopback: r.Loopback, DiskSize: diskSize, TLS: r.TLS, Names: fault.NeedNames(r.Faults)})
+	cluster, err := fault.New(ctx, fault.Options{Binary: binary, Dir: logs, Loopback: r.Loopback, Relays: s.relays, DiskSize: diskSize, TLS: r.TLS, Names: fault.NeedNames(r.Faults)})
 	if err != nil {
 		return nil, err
 	}
