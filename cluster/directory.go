@@ -10,8 +10,8 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"syscall"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
@@ -75,12 +75,14 @@ func (d directory) MarkStarted() error {
 	return durable.WriteFile(filepath.Join(d.path, startedName), nil)
 }
 
+// DiskFree agrees with df. Pebble knows the unit in which each system counts free blocks: on Linux it is
+// f_frsize, which is 4 KiB on virtiofs, where f_bsize is 1 MiB.
 func (d directory) DiskFree() *int64 {
-	var disk syscall.Statfs_t
-	if err := syscall.Statfs(d.path, &disk); err != nil {
+	disk, err := vfs.Default.GetDiskUsage(d.path)
+	if err != nil {
 		return nil
 	}
-	return new(int64(disk.Bavail) * int64(disk.Bsize))
+	return new(int64(disk.AvailBytes))
 }
 
 func (d directory) Files() []string {

@@ -21,6 +21,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -209,11 +210,11 @@ func (d *Disk) Fill() (taken int64, err error) {
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	// Preallocate most of it, which takes no time.
-	var free unix.Statfs_t
-	if err := unix.Fstatfs(int(f.Fd()), &free); err != nil {
+	usage, err := vfs.Default.GetDiskUsage(d.Dir)
+	if err != nil {
 		return 0, fmt.Errorf("fill disk: %w", err)
 	}
-	if most := int64(free.Bavail) * int64(free.Bsize) * 9 / 10; allocate(f, most) == nil {
+	if most := int64(usage.AvailBytes) * 9 / 10; allocate(f, most) == nil {
 		taken = most
 	}
 	for piece := make([]byte, 1<<20); len(piece) > 0; {
