@@ -1791,6 +1791,11 @@ components:
         leader:
           description: The id of a node, or "" while none is known.
           type: string
+        claimed_leader:
+          description: >-
+            The id of another node that says it leads, while `leader` is "". If this lasts, that node probably cannot connect to
+            the responding node's Raft port. Absent otherwise, and if the responding node runs 0.11.0 or older.
+          type: string
         term: {type: integer, format: int64, minimum: 0}
         nodes:
           type: array

@@ -24,6 +24,9 @@ type ClusterStatus struct {
 	Node         string       `json:"node"`          // the id of the answering node
 	Version      string       `json:"version"`       // its release
 	Records      Records      `json:"records"`
+	// ClaimedLeader is a peer that says it leads, while Leader is "". Raft's heartbeats arrive over connections
+	// that the leader dials, so a node whose Raft port is blocked has no leader, although it can still ping it.
+	ClaimedLeader string `json:"claimed_leader,omitempty"`
 	// TimeAhead is how far ClusterTime is ahead of the nodes' clocks, in milliseconds, after those were set back.
 	TimeAhead int64 `json:"cluster_time_ahead_ms,omitempty"`
 	// Gateways are those that reported to any node recently, sorted by name.
@@ -139,7 +142,7 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	s.Leader, s.Term = leadership.Leader, leadership.Term
 	servers := n.raft.servers()
 	s.Nodes = make([]NodeStatus, len(servers))
-	gateways := make([][]reportedGateway, len(servers))
+	answers := make([]pong, len(servers))
 	question := ping{Gateways: true}
 	hasExpiringSecret := func(t *fsm.Token) bool { return len(t.Secrets) > 1 || t.ExpiresAt != 0 } // a rotated token has two
 	if slices.ContainsFunc(n.state.Tokens(), hasExpiringSecret) {
@@ -147,9 +150,17 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	}
 	var asking sync.WaitGroup
 	for i, srv := range servers {
-		asking.Go(func() { s.Nodes[i], gateways[i] = n.nodeStatus(ctx, srv, question) })
+		asking.Go(func() { s.Nodes[i], answers[i] = n.nodeStatus(ctx, srv, question) })
 	}
 	asking.Wait()
+	var gateways [][]reportedGateway
+	var claimedAt uint64 // a deposed leader may not know it yet: of two claims, that with more applied entries counts
+	for i, answer := range answers {
+		gateways = append(gateways, answer.Gateways)
+		if id := s.Nodes[i].ID; s.Leader == "" && id != s.Node && answer.Role == raft.Leader.String() && answer.Applied >= claimedAt {
+			s.ClaimedLeader, claimedAt = id, answer.Applied
+		}
+	}
 	s.Gateways, s.EndingTokens = latestReports(gateways), endingSecrets(n.Tokens(), n.uses.known(), n.Now())
 	for i, g := range s.Gateways {
 		if len(g.Authorities) > 0 { // the CAs that it trusts; gateways without TLS report none
@@ -159,8 +170,8 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	return s, nil
 }
 
-// nodeStatus pings one node, which may be this one. It also returns the gateways that report to it.
-func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (NodeStatus, []reportedGateway) {
+// nodeStatus pings one node, which may be this one. It also returns the node's response.
+func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (NodeStatus, pong) {
 	s := NodeStatus{ID: string(srv.ID), RaftAddr: string(srv.Address), Voter: srv.Suffrage == raft.Voter, TLS: "unknown"}
 	var answer pong
 	asked := time.Now()
@@ -187,7 +198,7 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (
 	}
 	s.HTTPAddr, s.AppliedIndex, s.SettingsDigest, s.Healthy, s.Reason = answer.HTTPAddr, answer.Applied, answer.Settings, answer.Ready, answer.Reason
 	s.TLS, s.ClusterFile, s.Condition = cmp.Or(answer.TLS, "off"), answer.File, answer.Condition
-	return s, answer.Gateways
+	return s, answer
 }
 
 // Leadership returns the leader that this node knows, and the last changes of leader.

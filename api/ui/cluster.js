@@ -10,7 +10,12 @@ function reached(n) {
 
 const pageOf = (n, text) => make("a", { href: location.protocol + "//" + reached(n) + "/ui/" }, text);
 const isDown = n => !n.healthy && !n.reason && !n.applied_index; // a node that answers would give a reason
-const role = n => isDown(n) ? "down" : n.id === last.cluster.leader ? "leader" : !n.healthy ? "not ready" : n.voter ? "follower" : "nonvoter";
+const voters = () => last.cluster.nodes.filter(n => n.voter);
+const reachesQuorum = () => 2 * voters().filter(n => !isDown(n)).length > voters().length;
+// A node without a leader or a quorum speaks only of itself, because the others may be serving without it.
+const speaksForCluster = () => Boolean(last.cluster.leader) && reachesQuorum();
+const role = n => isDown(n) ? (speaksForCluster() ? "down" : "unreachable") : n.id === last.cluster.leader ? "leader"
+  : n.id === last.cluster.claimed_leader ? "claims to lead" : !n.healthy ? "not ready" : n.voter ? "follower" : "nonvoter";
 const serviceOf = g => g.service || "(no name)";
 const troubled = g => [...new Set(g.problems?.map(p => p.route))].join(", "); // the routes that have a problem
 const lastBackup = () => Math.max(0, ...last.cluster.nodes.map(n => Date.parse(n.last_backup_at) || 0)); // 0 if none is known
@@ -22,8 +27,8 @@ const lastFailover = () => changes()[0]?.previous ? changes()[0] : undefined; //
 // describeChange says how a node became the leader.
 function describeChange({ leader, at, previous, lost }) {
   const later = ((Date.parse(at) - Date.parse(lost)) / 1000).toFixed(2) + " s later.";
-  if (!leader && lost) return previous + (previous === leaders.node ? " lost quorum at " : " became unreachable at ") + clock(lost) + ". There is no leader yet.";
-  if (!leader) return "There is no leader yet.";
+  if (!leader && lost) return leaders.node + (previous === leaders.node ? " lost quorum" : " stopped receiving heartbeats from " + previous) + " at " + clock(lost) + ".";
+  if (!leader) return leaders.node + " has no leader yet.";
   if (!lost) return leader + (previous ? " took over from " + previous : " became leader") + " at " + clock(at) + ".";
   if (leader === previous) return leader + " lost quorum at " + clock(lost) + ", and became leader again " + later;
   return previous + " became unreachable at " + clock(lost) + ". " + leader + " became leader " + later;

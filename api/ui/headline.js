@@ -4,10 +4,7 @@
 const limits = { diskFree: 4e9, storeShare: 0.8, backupAge: 3 * 36e5 };
 
 // spare returns how many more voters the cluster can lose. It is negative without a majority.
-function spare() {
-  const voters = last.cluster.nodes.filter(n => n.voter);
-  return voters.filter(n => n.healthy).length - Math.floor(voters.length / 2) - 1;
-}
+const spare = () => voters().filter(n => n.healthy).length - Math.floor(voters().length / 2) - 1;
 
 const canLose = () => spare() > 0 ? "The cluster tolerates " + plural(spare(), "node failure.", "node failures.")
   : "The cluster accepts writes, but loses quorum if " + (last.cluster.nodes.length > 1 ? "another node fails." : "its only node fails.");
@@ -23,7 +20,7 @@ function makeRoom() {
 // problems returns what needs an operator's action, the most urgent first. Each has a colour, a title, and what to do.
 function problems() {
   const all = [], say = (colour, title, ...detail) => all.push({ colour, title, detail });
-  const { nodes = [], node, leader, gateways, ending_tokens } = last?.cluster ?? {};
+  const { nodes = [], node, leader, claimed_leader, gateways, ending_tokens } = last?.cluster ?? {};
   const ids = test => nodes.filter(test).map(n => n.id).join(", ");
   if (silent) {
     const others = nodes.filter(n => n.id !== node && reached(n)).sort((a, b) => b.healthy - a.healthy).map(n => pageOf(n, n.id));
@@ -35,8 +32,13 @@ function problems() {
     say("bad", "The cluster has not formed", "All nodes must be running for the first start. With await-bootstrap, also run ", code("onced node bootstrap"), ". To replace a lost cluster, restore its backup instead.");
     return all;
   }
-  if (!leader) say("bad", "No leader" + (changes()[0]?.lost ? " since " + clock(changes()[0].lost) : ""),
-    "Completed requests are still replayed. New requests wait " + (spare() < 0 ? "for a quorum, and get 503 when they time out." : "until a leader is elected."));
+  const meanwhile = node + " still replays completed requests. New requests at " + node + " wait for a leader, and get 503 when they time out.";
+  if (!leader && claimed_leader) say("bad", node + " has no leader, but " + claimed_leader + " claims to lead",
+    "If this lasts, check that the other nodes can connect to the Raft port of " + node + ", ", code(nodes.find(n => n.id === node)?.raft_addr ?? "raft-addr"), ". " + meanwhile);
+  else if (!leader) say("bad", node + (changes()[0]?.lost ? " has had no leader since " + clock(changes()[0].lost) : " has no leader"), meanwhile);
+  const unreached = speaksForCluster() ? [] : nodes.filter(isDown);
+  if (unreached.length) say("bad", node + " cannot reach " + ids(isDown),
+    "Start any node that is down. If all are running, the others may be serving without " + node + ": check that it can connect to their Raft ports.");
   const full = ids(n => n.store_bytes >= n.store_limit_bytes);
   if (full) say("bad", "The store is full", "New keys get 507 at " + full + ". " + makeRoom());
   const differing = (gateways ?? []).filter(g => g.differs);
@@ -52,8 +54,9 @@ function problems() {
   const keys = blockedCount();
   if (keys) say("bad", plural(keys, "key is", "keys are") + " blocked", "The outcome of " + (keys === 1 ? "its request" : "their requests") +
     " is unknown, so retries are refused. Check in your service or at the payment provider whether " + (keys === 1 ? "the" : "each") + " request was processed, and resolve its key.");
-  const failing = nodes.filter(n => !n.healthy);
-  if (failing.length) say("bad", ids(n => !n.healthy) + (failing.length > 1 ? " are " : " is ") + (failing.every(isDown) ? "down" : "not ready"), leader ? canLose() : "The last lines of each node's log give the cause.");
+  const failing = nodes.filter(n => !n.healthy && !unreached.includes(n));
+  if (failing.length) say("bad", ids(n => failing.includes(n)) + (failing.length > 1 ? " are " : " is ") + (failing.every(isDown) ? "down" : "not ready"),
+    speaksForCluster() ? canLose() : "The last lines of each node's log give the cause.");
 
   const filling = ids(n => n.store_bytes >= limits.storeShare * n.store_limit_bytes);
   if (filling && !full) say("wait", "The store is almost full", "New keys get 507 once the store reaches max-store. Raise max-store on " + filling +

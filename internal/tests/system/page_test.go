@@ -186,7 +186,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	b.await(`at("changes").firstChild.textContent === at("failover").textContent`)
 	b.looksRight("missing")
 	c.kill(1)
-	b.await(`!at("map").querySelector(".leader") && at("now").textContent.startsWith("No leader since") && at("also").textContent.includes("n2, n3 are down")`)
+	b.await(`!at("map").querySelector(".leader") && at("now").textContent.startsWith("n1 has had no leader since") && at("also").textContent.includes("n1 cannot reach n2, n3")`)
 	b.looksRight("leaderless")
 	c.kill(0)
 	b.await(`at("now").textContent === "n1 is not responding" && at("seen").className === "stale"`)

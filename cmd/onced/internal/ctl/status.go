@@ -36,7 +36,8 @@ type StatusCmd struct {
 }
 
 func (*StatusCmd) Help() string {
-	return "The exit status is 1 if the cluster has no leader, or if a node is unreachable or not ready. With --wait, it is also 1 if the nodes belong to different clusters, which is otherwise a warning. Without --wait, it is also 1 if a node has reached --max-store or has found damage in its store, if gateways of the same service have different configurations, if gateways with the same --upstream differ in --service, or if a gateway does not trust the current CA. Nodes with different settings for keys, route problems that gateways report, and upcoming problems such as an expiring token, are only warnings."
+	return "Scripts should use --json: the tables and the lines between them are for people, and may change between releases.\n\n" +
+		"The exit status is 1 if the responding node has no leader, or if a node is unreachable or not ready. With --wait, it is also 1 if the nodes belong to different clusters, which is otherwise a warning. Without --wait, it is also 1 if a node has reached --max-store or has found damage in its store, if gateways of the same service have different configurations, if gateways with the same --upstream differ in --service, or if a gateway does not trust the current CA. Nodes with different settings for keys, route problems that gateways report, and upcoming problems such as an expiring token, are only warnings."
 }
 
 // Run prints tables of the nodes and gateways, as seen by the first node that answers.
@@ -97,7 +98,8 @@ func (t *target) status(ctx context.Context) (answer json.RawMessage, s cluster.
 	return answer, s, nil
 }
 
-// clusterFault returns an error if the cluster has no leader, or if a node does not serve.
+// clusterFault returns an error if the responding node has no leader, or if a node does not serve. A node
+// without a leader or a quorum speaks only of itself, because the others may be serving without it.
 func clusterFault(s cluster.ClusterStatus) error {
 	missing := nodesThat(s, isMissing)
 	switch {
@@ -106,11 +108,51 @@ func clusterFault(s cluster.ClusterStatus) error {
 	case nodesThat(s, isOutByDamage) != "":
 		return damageFault(s)
 	case s.Leader == "":
-		return errors.New("the cluster has no leader: check that a quorum of nodes is running")
+		return leaderFault(s)
+	case reachesNoQuorum(s):
+		return fmt.Errorf("%s reaches no quorum: %s", responder(s), quorumAdvice(s))
 	case missing != "":
 		return fmt.Errorf("missing or not ready: %s: see the last lines of its log, and \"A node is down\" in docs/runbook.md", missing)
 	}
 	return nil
+}
+
+// leaderFault says what to check if the responding node has no leader.
+func leaderFault(s cluster.ClusterStatus) error {
+	self := slices.IndexFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.ID == s.Node })
+	switch {
+	case self < 0:
+		return fmt.Errorf("%s has no leader: check that a quorum of nodes is running", responder(s))
+	case s.ClaimedLeader != "":
+		return fmt.Errorf("%s has no leader, but %s claims to lead: if this lasts, check that the other nodes can connect to the Raft port of %[1]s, %[3]s", s.Node, s.ClaimedLeader, s.Nodes[self].RaftAddr)
+	case reachesNoQuorum(s):
+		return fmt.Errorf("%s has no leader, and reaches no quorum: %s", s.Node, quorumAdvice(s))
+	}
+	// There may be a leader all the same: one that this node cannot reach, or any if it runs 0.11.0 or older, which reports no claims.
+	return fmt.Errorf("%s has no leader, although it reaches a quorum: if this lasts, run `onced status` against another node, and check that the nodes can connect to each other's Raft ports", s.Node)
+}
+
+func quorumAdvice(s cluster.ClusterStatus) string {
+	return fmt.Sprintf("check that a quorum of nodes is running, and that %s can connect to the Raft port of %s", responder(s), nodesThat(s, isUnreachable))
+}
+
+// responder names the node whose view s is. The oldest releases do not report their id.
+func responder(s cluster.ClusterStatus) string { return cmp.Or(s.Node, "the cluster") }
+
+// reachesNoQuorum reports whether at least half of the voters gave no response.
+func reachesNoQuorum(s cluster.ClusterStatus) bool {
+	silent := 0
+	for _, n := range s.Nodes {
+		if n.Voter && isUnreachable(n) {
+			silent++
+		}
+	}
+	return silent > 0 && 2*silent >= countVoters(s)
+}
+
+// isUnreachable reports whether n gave no response. A node that responds and is not ready gives a reason.
+func isUnreachable(n cluster.NodeStatus) bool {
+	return !n.Healthy && n.Reason == "" && n.AppliedIndex == 0
 }
 
 // nodesThat lists the IDs of the nodes that match.
@@ -143,7 +185,7 @@ func damageFault(s cluster.ClusterStatus) error {
 	case !slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return !n.StoreDamaged }):
 		step = "no node has an intact copy, so keep its data directory, and save the readable keys"
 	case s.Leader == "":
-		step = "keep it running for its vote, and first find out why the cluster has no leader"
+		step = "keep it running for its vote, and first find out why " + responder(s) + " has no leader"
 	case countVoters(s) == 2:
 		step = "the quorum needs both nodes, so run `onced node remove` before you stop it, and then replace the node"
 	case strings.Contains(damaged, ","):
@@ -310,10 +352,12 @@ func printStatus(w io.Writer, s cluster.ClusterStatus) error {
 		role, healthy := "follower", "no"
 		term, applied := strconv.FormatUint(s.Term, 10), strconv.FormatUint(n.AppliedIndex, 10)
 		switch {
-		case !n.Healthy && n.Reason == "" && n.AppliedIndex == 0: // a node that answers would give a reason
+		case isUnreachable(n):
 			role, term, applied = "unreachable", "-", "-"
 		case n.ID == s.Leader:
 			role = "leader"
+		case n.ID == s.ClaimedLeader:
+			role, term = "claims-lead", "-" // s.Term is the responding node's
 		case !n.Voter:
 			role = "nonvoter"
 		}

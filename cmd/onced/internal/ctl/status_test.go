@@ -69,3 +69,26 @@ func TestStatusShowsTheSettingsThatTheNodeReports(t *testing.T) {
 		}
 	}
 }
+
+func TestANodeWithoutALeaderOrAQuorumSpeaksOnlyOfItself(t *testing.T) {
+	for _, tc := range []struct{ leader, claimed, silent, want string }{
+		{"", "n2", "", "n1 has no leader, but n2 claims to lead: if this lasts, check that the other nodes can connect to the Raft port of n1, n1:7001"},
+		{"", "", "", "n1 has no leader, although it reaches a quorum"}, // also a node of 0.11.0 whose port is blocked
+		{"", "", "n2 n4", "n1 has no leader, although it reaches a quorum"},
+		{"", "", "n2 n3", "n1 has no leader, and reaches no quorum: check that a quorum of nodes is running, and that n1 can connect to the Raft port of n2, n3"},
+		{"n2", "", "n2 n3", "n1 reaches no quorum: "},
+		{"n2", "", "n3 n4", "missing or not ready: n3, n4: "},
+	} {
+		s := cluster.ClusterStatus{Node: "n1", Leader: tc.leader, ClaimedLeader: tc.claimed}
+		for _, id := range []string{"n1", "n2", "n3", "n4"} {
+			s.Nodes = append(s.Nodes, cluster.NodeStatus{ID: id, RaftAddr: id + ":7001", Voter: id != "n4", Healthy: !strings.Contains(tc.silent, id)})
+		}
+		if err := clusterFault(s); err == nil || !strings.HasPrefix(err.Error(), tc.want) {
+			t.Errorf("%+v: it says %v", tc, err)
+		}
+		var table strings.Builder
+		if err := printStatus(&table, s); err != nil || strings.Contains(table.String(), "n2    claims-lead  -") != (tc.claimed != "") {
+			t.Errorf("%+v: %v, and the table is\n%s", tc, err, &table)
+		}
+	}
+}
