@@ -110,6 +110,9 @@ func (r *run) read(ctx context.Context, input io.Reader) error {
 	p := parser{format: r.Format, keyPrefix: r.KeyPrefix}
 	return split(input, r.Format, func(at Position, text []byte) error {
 		rec, mistake := p.parse(text)
+		if errors.Is(mistake, errAmbiguous) {
+			return fmt.Errorf("nothing was imported: %w", mistake)
+		}
 		if p.shape == exportedAll && r.Namespace != "" {
 			return errors.New("an export of all namespaces goes back into its namespaces: leave out --namespace, or export a single namespace")
 		}

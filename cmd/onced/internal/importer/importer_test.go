@@ -339,3 +339,40 @@ func TestASignalOrALostOutputIsNoSuccess(t *testing.T) {
 		}
 	})
 }
+
+func TestAnAmbiguousInputIsRefusedOnce(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		for _, fingerprint := range []string{`"f"`, `""`, `null`, `7`, `{}`} {
+			first, second := `{"idempotencyKey":"a","data":1,"fingerprint":`+fingerprint+`}`, `{"idempotencyKey":"b","data":2}`
+			for _, input := range []io.Reader{lines(first, second, first), lines("[", first, ",", second, "]"), lines("{", first[1:], second)} {
+				r.run(false, "nothing was imported", input)
+				if strings.Count(r.said, "--format bodies") != 1 || len(r.outcomes) != 0 {
+					t.Errorf("%s has the outcomes %+v, and the messages:\n%s", fingerprint, r.outcomes, r.said)
+				}
+			}
+		}
+	})
+}
+
+func TestAFingerprintIsReadAsTheNodeReadsIt(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		r.Format = Bodies
+		for i, c := range []struct{ fingerprint, message string }{
+			{` "f"`, "1 already imported"},
+			{`""`, "1 already imported"},
+			{`"\ud83d\ude00 \ufffd \u0000 <é"`, "1 already imported"},
+			{`"m\udcfcller"`, "unpaired surrogate"},
+			{`null`, "fingerprint is null"},
+			{`7`, "fingerprint is 7"},
+			{`"` + strings.Repeat("x", 256) + `"`, "255 bytes"},
+		} {
+			body := fmt.Sprintf(`{"idempotencyKey":"k%d","data":1,"fingerprint":%s}`, i, c.fingerprint)
+			direct, err := (&http.Client{Transport: virtual.Transport(t)}).Post(r.server.URL+"/create", "application/json", strings.NewReader(body))
+			if err != nil {
+				t.Fatal(err)
+			}
+			direct.Body.Close()
+			r.run(direct.StatusCode == http.StatusCreated, c.message, lines(body))
+		}
+	})
+}

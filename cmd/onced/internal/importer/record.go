@@ -1,13 +1,14 @@
 package importer
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"unicode/utf8"
+
+	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
@@ -45,7 +46,7 @@ func shapeOf(text []byte) (_ shape, fields map[string]json.RawMessage) {
 		return exported, fields
 	case len(fields) == 3 && fields["id"] != nil && fields["namespace"] != nil:
 		return exportedAll, fields
-	case fields["idempotencyKey"] != nil && (len(fields) == 2 || len(fields) == 3 && bytes.HasPrefix(fields["fingerprint"], []byte(`"`))):
+	case fields["idempotencyKey"] != nil && (len(fields) == 2 || len(fields) == 3 && fields["fingerprint"] != nil):
 		return body, fields
 	}
 	return document, nil
@@ -66,8 +67,13 @@ type parser struct {
 	format    Format // as the user gave it
 	keyPrefix string
 	shape     shape // zero until a record has set it
-	ambiguous bool  // the first record fits two formats, so no later one may choose
 }
+
+// errAmbiguous ends an import whose first record fits two formats. Earlier releases stored such a record
+// as a document. As a body it has another key, so a second run would store it again.
+var errAmbiguous = errors.New("the first record has a fingerprint: pass --format bodies to store each record's data under its key and fingerprint, " +
+	"or --format documents to store whole records. If an earlier release, run without --format, has imported this input, pass --format documents: " +
+	"as bodies, its records would be stored twice")
 
 func (p *parser) parse(text []byte) (record, error) {
 	if text == nil {
@@ -90,9 +96,8 @@ func (p *parser) parse(text []byte) (record, error) {
 	if p.format != Documents && p.shape != document {
 		found, fields = shapeOf(text)
 	}
-	// Releases up to 0.10.0 take this for a document. As a body it has another key, so a second run would store it again.
-	if p.ambiguous = p.ambiguous || p.shape == (shape{}) && p.format == Auto && fields["fingerprint"] != nil; p.ambiguous {
-		return record{}, errors.New("the first record has a fingerprint: pass --format bodies to store each record's data under its key and fingerprint, or --format documents to store whole records. If a release before 0.11.0 has imported this input, pass --format documents: as bodies, its records would be stored twice")
+	if p.shape == (shape{}) && p.format == Auto && fields["fingerprint"] != nil {
+		return record{}, errAmbiguous
 	}
 	if p.shape == (shape{}) && (p.format == Auto || p.format == found.format) {
 		p.shape = found
@@ -111,9 +116,25 @@ func (p *parser) parse(text []byte) (record, error) {
 
 func (p *parser) parseBody(fields map[string]json.RawMessage) (record, error) {
 	key, err := stringField(fields, "idempotencyKey")
-	r := record{key: p.keyPrefix + key, data: fields["data"]}
-	_ = json.Unmarshal(fields["fingerprint"], &r.fingerprint) // it is a string, or missing
-	return r, cmp.Or(err, rules.CheckKey(r.key))
+	fingerprint, badFingerprint := parseFingerprint(fields["fingerprint"])
+	r := record{key: p.keyPrefix + key, fingerprint: fingerprint, data: fields["data"]}
+	return r, cmp.Or(err, rules.CheckKey(r.key), badFingerprint)
+}
+
+// parseFingerprint reads the field as POST /create does. Package json would replace each unpaired
+// surrogate with U+FFFD, so that different fingerprints match.
+func parseFingerprint(value json.RawMessage) (string, error) {
+	if value == nil {
+		return "", nil
+	}
+	if value[0] != '"' {
+		return "", fmt.Errorf("fingerprint is %.40s: use a string as fingerprint, or leave the field out", value)
+	}
+	text, err := jsontext.AppendUnquote(nil, value)
+	if err != nil {
+		return "", fmt.Errorf(`fingerprint %.40s has an unpaired surrogate, such as \ud83d without \ude00: use Unicode text`, value)
+	}
+	return string(text), nil
 }
 
 func (p *parser) parseExported(fields map[string]json.RawMessage) (record, error) {
