@@ -2,12 +2,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"crypto/hmac"
 	"crypto/pbkdf2"
 	"crypto/rand"
 	"crypto/sha256"
-	"encoding/hex"
+	"crypto/subtle"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -16,8 +16,10 @@ import (
 	"net/http"
 	"net/mail"
 	"os"
+	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/onced/onced/client"
 )
@@ -26,27 +28,32 @@ var (
 	listen  = flag.String("listen", "127.0.0.1:8080", "the address to serve")
 	nodes   = flag.String("nodes", "127.0.0.1:8001,127.0.0.1:8002,127.0.0.1:8003", "the nodes, which need --unique email")
 	mailbox = flag.String("mailbox", "mail.txt", "the file that gets the welcome mails")
-	secret  = os.Getenv("SIGNUP_SECRET") // the key of the fingerprints
 )
+
+// rounds is the cost of a new password hash. Each user's number is stored, so you can raise it.
+const rounds = 600_000
 
 type credentials struct{ Email, Password string } // the body of a request
 
 type user struct { // the data of a resource
-	Email string `json:"email"`
-	Salt  string `json:"salt"`
-	Hash  []byte `json:"hash"`
+	Email  string `json:"email"`
+	Salt   string `json:"salt"`
+	Rounds int    `json:"rounds"`
+	Hash   []byte `json:"hash"`
+}
+
+func (u user) matches(in credentials) bool {
+	sum := hash(in.Password, u.Salt, cmp.Or(u.Rounds, 600_000)) // the example of 0.11.0 stored no rounds
+	return subtle.ConstantTimeCompare(sum, u.Hash) == 1 && u.Email == in.Email
 }
 
 func main() {
 	flag.Parse()
-	if secret == "" {
-		log.Fatal("set SIGNUP_SECRET to a random text, the same at every instance")
-	}
 	onced, err := client.New(client.Config{Nodes: strings.Split(*nodes, ",")})
 	if err != nil {
 		log.Fatal(err)
 	}
-	if _, err := onced.FindResource(context.Background(), "email", ""); err != nil && !errors.Is(err, client.ErrNotFound) {
+	if err := checkUnique(onced); err != nil {
 		log.Fatalf("start the nodes with `scripts/cluster up --unique email`: %v", err)
 	}
 	http.Handle("POST /signup", handle(onced, signUp))
@@ -55,19 +62,49 @@ func main() {
 	log.Fatal((&http.Server{Addr: *listen, ReadTimeout: 10 * time.Second}).ListenAndServe())
 }
 
+// checkUnique fails if a node runs without --unique email. The search waits for the cluster, but is not
+// enough: it also succeeds with the index of an earlier run that had the flag.
+func checkUnique(onced *client.Client) error {
+	if _, err := onced.FindResource(context.Background(), "email", ""); err != nil && !errors.Is(err, client.ErrNotFound) {
+		return err
+	}
+	for node := range strings.SplitSeq(*nodes, ",") {
+		if fields, err := uniqueFields(node); err != nil { // one node that is down must not stop the service
+			log.Printf("cannot check that %s runs with --unique email: %v", node, err)
+		} else if !slices.Contains(fields, "email") {
+			return fmt.Errorf("the unique fields of %s are %q", node, fields)
+		}
+	}
+	return nil
+}
+
+func uniqueFields(node string) ([]string, error) {
+	if !strings.Contains(node, "://") {
+		node = "http://" + node
+	}
+	resp, err := (&http.Client{Timeout: 5 * time.Second}).Get(strings.TrimRight(node, "/") + "/v1/cluster")
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	var status struct{ Settings *struct{ Unique []string } }
+	if json.NewDecoder(resp.Body).Decode(&status) != nil || status.Settings == nil {
+		return nil, fmt.Errorf("its response (%s) has no settings", resp.Status)
+	}
+	return status.Settings.Unique, nil
+}
+
 func signUp(onced *client.Client, r *http.Request, in credentials) (status int, text string) {
 	key := r.Header.Get("Idempotency-Key")
 	if key == "" {
 		return http.StatusBadRequest, "send the header Idempotency-Key"
 	}
-	// Each try has a new salt, so the fingerprint covers the caller's input instead. It is keyed: with a
-	// plain hash, whoever can read the cluster could test guesses of the password at full speed.
-	fingerprint := hmac.New(sha256.New, []byte(secret))
-	fmt.Fprintf(fingerprint, "%q %q", in.Email, in.Password)
-	salt := rand.Text()
+	// Package json has replaced whatever is not UTF-8 with U+FFFD, so other such passwords would match this one.
+	if strings.ContainsRune(in.Email+in.Password, utf8.RuneError) {
+		return http.StatusBadRequest, "send the e-mail address and the password as UTF-8, without the replacement character U+FFFD"
+	}
 	ctx := context.WithoutCancel(r.Context()) // a caller that disconnects still gets its mail
-	created, err := onced.CreateResource(ctx, user{in.Email, salt, hash(in.Password, salt)},
-		client.CreateOptions{Key: "signup:" + key, Fingerprint: hex.EncodeToString(fingerprint.Sum(nil))})
+	id, err := createUser(ctx, onced, "signup:"+key, in)
 	switch {
 	case errors.Is(err, client.ErrDuplicateResource):
 		return http.StatusConflict, "this e-mail address is taken"
@@ -79,13 +116,48 @@ func signUp(onced *client.Client, r *http.Request, in credentials) (status int, 
 		return unavailable(err)
 	}
 	// A replay comes here too, since the original request may have died before its mail.
-	err = onced.Do(ctx, "welcome:"+created.ID, func(context.Context, client.Claim) error { return sendWelcome(in.Email) })
+	err = onced.Do(ctx, "welcome:"+id, func(context.Context, client.Claim) error { return sendWelcome(in.Email) })
 	if errors.Is(err, client.ErrOutcomeUnknown) { // no retry sends it again, and the user exists
-		log.Printf("the mail welcome:%s may be lost: %v", created.ID, err)
+		log.Printf("the mail welcome:%s may be lost: %v", id, err)
 	} else if err != nil {
 		return unavailable(err)
 	}
-	return http.StatusCreated, created.ID
+	return http.StatusCreated, id
+}
+
+// createUser stores a user once per key. Another address or password under that key gets ErrKeyReused.
+func createUser(ctx context.Context, onced *client.Client, key string, in credentials) (id string, _ error) {
+	// Each try has a new salt, so onced compares a retry by a fingerprint of the address. The password must
+	// stay out of it: with a backup, one could test guesses against the fingerprint and skip the slow hash.
+	salt, fingerprint := rand.Text(), fmt.Sprintf("%x", sha256.Sum256([]byte(in.Email)))
+	created, err := onced.CreateResource(ctx, user{in.Email, salt, rounds, hash(in.Password, salt, rounds)},
+		client.CreateOptions{Key: key, Fingerprint: fingerprint})
+	switch {
+	case errors.Is(err, client.ErrKeyReused):
+		// The example of 0.11.0 made other fingerprints, so this may still be a retry. A new service can omit this case.
+		record, err := onced.Get(ctx, key, client.Linearizable)
+		if err != nil || record.Response == nil {
+			return "", cmp.Or[error](err, client.ErrKeyReused)
+		}
+		return checkRetry(record.Response.Body, in)
+	case err != nil:
+		return "", err
+	case created.Replayed:
+		return checkRetry(created.Body, in)
+	}
+	return created.ID, nil
+}
+
+// checkRetry returns the id of the user in a key's original response, if the retry has that user's credentials.
+func checkRetry(response []byte, in credentials) (id string, _ error) {
+	var original struct {
+		ID   string
+		Data user
+	}
+	if json.Unmarshal(response, &original) != nil || !original.Data.matches(in) {
+		return "", client.ErrKeyReused
+	}
+	return original.ID, nil
 }
 
 func logIn(onced *client.Client, r *http.Request, in credentials) (status int, text string) {
@@ -97,7 +169,7 @@ func logIn(onced *client.Client, r *http.Request, in credentials) (status int, t
 	if err != nil && !errors.Is(err, client.ErrNotFound) {
 		return unavailable(err)
 	}
-	if !hmac.Equal(hash(in.Password, stored.Salt), stored.Hash) { // an unknown user has no hash
+	if !stored.matches(in) { // an unknown user has no hash
 		return http.StatusUnauthorized, "wrong e-mail address or password"
 	}
 	return http.StatusOK, found.ID
@@ -112,8 +184,8 @@ func sendWelcome(email string) error {
 	return errors.Join(err, file.Close())
 }
 
-func hash(password, salt string) []byte {
-	sum, err := pbkdf2.Key(sha256.New, password, []byte(salt), 600_000, sha256.Size)
+func hash(password, salt string, rounds int) []byte {
+	sum, err := pbkdf2.Key(sha256.New, password, []byte(salt), rounds, sha256.Size)
 	if err != nil {
 		panic(err) // only for parameters that the FIPS mode forbids
 	}

@@ -31,7 +31,6 @@ func start(t *testing.T, cluster process.Cluster, mailFile string) (addr string,
 	}
 	addr = loopback.FreeFor(t, 1)[0]
 	cmd := exec.Command(binary, "--listen", addr, "--nodes", strings.Join(cluster.URLs(), ","), "--mailbox", mailFile)
-	cmd.Env = append(os.Environ(), "SIGNUP_SECRET=for-the-test")
 	instance := new(process.Process)
 	instance.EndWith(t, "signup")
 	must(t, instance.Start(cmd))
@@ -46,8 +45,9 @@ func must(t *testing.T, err error) {
 }
 
 // post returns the status and the body of the response, such as "201 0198c5f2-…", or else the error.
+// The password goes into the JSON without escaping.
 func post(addr, path, key, email, password string) string {
-	r, err := http.NewRequest(http.MethodPost, "http://"+addr+path, strings.NewReader(fmt.Sprintf(`{"email":%q,"password":%q}`, email, password)))
+	r, err := http.NewRequest(http.MethodPost, "http://"+addr+path, strings.NewReader(fmt.Sprintf(`{"email":%q,"password":"%s"}`, email, password)))
 	if err != nil {
 		return err.Error()
 	}
@@ -115,6 +115,8 @@ func TestEachSignUpHappensOnceThoughTheLeaderDies(t *testing.T) {
 		{"/signup", "", "other@example.com", "secret", "400 "},
 		{"/signup", "two words", "other@example.com", "secret", "400 "},
 		{"/signup", "newer", "Ann <other@example.com>", "secret", "400 "},
+		{"/signup", "newer", "other@example.com", "\xe4\xf6\xfc", "400 "},
+		{"/signup", "newer", "other@example.com", `\udce4`, "400 "},
 		{"/login", "", email(0), "secret", "200 " + strings.TrimPrefix(responses[0], "201 ")},
 		{"/login", "", email(0), "another", "401 "},
 		{"/login", "", "other@example.com", "secret", "401 "},
@@ -124,11 +126,11 @@ func TestEachSignUpHappensOnceThoughTheLeaderDies(t *testing.T) {
 		}
 	}
 
-	onced, err := client.New(client.Config{Nodes: cluster.URLs()})
-	must(t, err)
-	defer onced.CloseIdleConnections()
+	third, _ := start(t, cluster, mailFile) // an instance also starts while a node is down
+	must(t, process.AwaitListening(third))
+
 	var stored []string
-	for resource, err := range onced.Resources(t.Context()) {
+	for resource, err := range clientOf(t, cluster).Resources(t.Context()) {
 		must(t, err)
 		stored = append(stored, "201 "+resource.ID)
 	}
@@ -154,9 +156,70 @@ func TestARetrySendsTheMailThatFailed(t *testing.T) {
 	}
 }
 
-func TestItDoesNotStartWithoutTheUniqueField(t *testing.T) {
-	_, instance := start(t, process.StartCluster(t, 1), os.DevNull)
-	if status, err := instance.Wait(); status != 1 || !strings.Contains(instance.Log.String(), "--unique email") {
-		t.Errorf("the exit status is %d, %v", status, err)
+func clientOf(t *testing.T, cluster process.Cluster) *client.Client {
+	onced, err := client.New(client.Config{Nodes: cluster.URLs(), Timeout: eventually.Timeout})
+	must(t, err)
+	t.Cleanup(onced.CloseIdleConnections)
+	return onced
+}
+
+func TestOnlyTheSlowHashDependsOnThePassword(t *testing.T) {
+	onced := clientOf(t, process.StartCluster(t, 1))
+	var fingerprints []string
+	for i, password := range []string{"secret", "another"} {
+		_, err := createUser(t.Context(), onced, fmt.Sprint(i), credentials{"ann@example.com", password})
+		must(t, err)
+		record, err := onced.Get(t.Context(), fmt.Sprint(i), client.Linearizable)
+		must(t, err)
+		if body := string(record.Response.Body); !strings.Contains(body, `"rounds":600000`) || strings.Contains(body, password) {
+			t.Errorf("the user is %s", body)
+		}
+		fingerprints = append(fingerprints, record.Fingerprint)
 	}
+	if fingerprints[0] != fingerprints[1] {
+		t.Errorf("the fingerprints differ with the password: %q", fingerprints)
+	}
+}
+
+func TestEarlierUsersCanRetryAndLogIn(t *testing.T) {
+	cluster := process.StartCluster(t, 1, "--unique", "email")
+	addr, _ := start(t, cluster, os.DevNull)
+	must(t, process.AwaitListening(addr))
+	for email, fields := range map[string]string{ // the hashes of "secret" are from Python's hashlib
+		"of-0.11.0@example.com":    `"hash":"m/4sYhklk+L+0qx3RlbYjEorbC+HcaIdf/uqrJZxiRQ="`,
+		"fewer-rounds@example.com": `"hash":"+5EucsYy3A/gKGtdcsiRzirfY23omTck3JXfsWbn+xs=","rounds":1000`,
+	} {
+		data := json.RawMessage(fmt.Sprintf(`{"email":%q,"salt":"ABCDEFGHIJKLMNOPQRSTUVWXYZ",%s}`, email, fields))
+		stored, err := clientOf(t, cluster).CreateResource(t.Context(), data, client.CreateOptions{Key: "signup:" + email, Fingerprint: "an HMAC"})
+		must(t, err)
+		for _, c := range []struct{ path, password, want string }{
+			{"/login", "secret", "200 " + stored.ID},
+			{"/signup", "secret", "201 " + stored.ID},
+			{"/signup", "another", "422 "},
+		} {
+			if got := post(addr, c.path, email, email, c.password); !strings.HasPrefix(got, c.want) {
+				t.Errorf("%s, %+v: got %q", email, c, got)
+			}
+		}
+	}
+}
+
+func TestItDoesNotStartWithoutTheUniqueField(t *testing.T) {
+	refuses := func(name string, cluster process.Cluster) {
+		_, instance := start(t, cluster, os.DevNull)
+		if status, err := instance.Wait(); status != 1 || !strings.Contains(instance.Log.String(), "up --unique email") {
+			t.Errorf("%s: the exit status is %d, %v", name, status, err)
+		}
+	}
+	with, without := process.StartCluster(t, 1, "--unique", "email"), process.StartCluster(t, 1)
+	refuses("never set", without)
+	refuses("missing at one node", slices.Concat(with, without))
+
+	_, err := clientOf(t, with).CreateResource(t.Context(), user{Email: "ann@example.com"}, client.CreateOptions{})
+	must(t, err)
+	with[0].Kill()
+	binary, err := process.Onced()
+	must(t, err)
+	must(t, errors.Join(with[0].Serve(binary, "--peers", with.Peers()), with[0].AwaitReady()))
+	refuses("dropped, with its index left", with)
 }
