@@ -54,7 +54,7 @@ func (s *server) parseCreate(x *exchange) (c *fsm.Command, data jsontext.Value, 
 	f := s.readFields(x, formType) // the body is JSON, even if its Content-Type says form
 	inBody, data, stated := f.take("idempotencyKey"), f.take("data"), f.text("fingerprint", "")
 	// For any other field, f.end returns "the body has no field …: use ", followed by f.known.
-	f.known = []string{"idempotencyKey, and put what you want to store under data"}
+	f.known = []string{"idempotencyKey, and put what you want to store under data. The only other field is fingerprint"}
 	if err := f.end(); err != nil {
 		return nil, nil, err
 	}

@@ -394,3 +394,15 @@ func TestHalfAnEmojiIsStoredAsItWasSent(t *testing.T) {
 	s.send("POST", "/create", `{"idempotencyKey":"l","data":`+data+`}`).wantsProblem(409, "duplicate-resource")
 	s.send("POST", "/create", `{"idempotencyKey":"m","data":{"name":"Al \ud83e"}}`).wants(201)
 }
+
+func TestAClaimUnderTheKeyOfACreateIsToldToUseAPrefix(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newService(t)
+		s.send("POST", "/create", `{"idempotencyKey":"k","data":1}`).wants(201)
+		detail := fmt.Sprint(s.send("POST", "/v1/keys/k/claim", `{}`).wantsProblem(422, "key-reused")["detail"])
+		if !strings.Contains(detail, `a fixed prefix, such as "mail:"`) {
+			t.Errorf("the detail is %q", detail)
+		}
+		s.send("POST", "/v1/keys/mail:k/claim", `{}`).wants(201)
+	})
+}

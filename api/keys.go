@@ -57,6 +57,8 @@ func (s *server) claim(x *exchange) error {
 		return x.sendValue(http.StatusOK, view)
 	case fsm.Code_OUTCOME_UNKNOWN:
 		return outcomeUnknown(c, o.Record)
+	case fsm.Code_KEY_REUSED:
+		return rules.ClaimKeyReused
 	}
 	return wire.ProblemOfOutcome(o)
 }

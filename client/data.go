@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"reflect"
 	"slices"
+	"unicode/utf8"
 )
 
 // checkData looks for data of CreateResource that is not what its caller meant to store. encoded is its
@@ -53,6 +54,22 @@ func isRequestBody(encoded []byte) bool {
 	err := json.Unmarshal(encoded, &members)
 	delete(members, "fingerprint") // optional
 	return err == nil && len(members) == 2 && members["idempotencyKey"] != nil && members["data"] != nil
+}
+
+// warnOfBytes warns of texts of a claim that are not UTF-8. JSON replaces each invalid byte with U+FFFD, so
+// "\xc8" (200) and "\xfa" (250) match. They are still sent that way: in another encoding, a retry would
+// not match the record that an earlier release has stored.
+func (c *Client) warnOfBytes(o *ClaimOptions) {
+	check := func(option, text string) {
+		if !utf8.ValidString(text) {
+			c.warnOnce("onced: "+option+" is not UTF-8. Its invalid bytes are replaced, so different values can count as the same: encode it as hex", text)
+		}
+	}
+	check("Fingerprint", o.Fingerprint)
+	check("AttemptID", o.AttemptID)
+	if o.Same != nil {
+		check("Same.Purchase", o.Same.Purchase)
+	}
 }
 
 func (c *Client) warnOnce(message string, data any) {

@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"bytes"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"io"
@@ -64,6 +65,36 @@ func TestDoubtfulDataIsStoredWithOneWarning(t *testing.T) {
 		}
 		if text := logged.String(); strings.Count(text, "CreateResource got") != min(1, len(tc.warning)) || !strings.Contains(text, tc.warning) {
 			t.Errorf("%#v: the log is %q", tc.data, text)
+		}
+	}
+}
+
+// It is not parallel, as it reads the process's log.
+func TestAClaimWithRawBytesIsSentWithOneWarning(t *testing.T) {
+	defer log.SetOutput(log.Writer())
+	for _, tc := range []struct {
+		options         client.ClaimOptions
+		stored, warning string
+	}{
+		{client.ClaimOptions{Fingerprint: "a\xc8"}, "a\ufffd", "Fingerprint"},
+		{client.ClaimOptions{AttemptID: "\xc8"}, "", "AttemptID"},
+		{client.ClaimOptions{Same: &client.Same{Purchase: "\xc8"}}, "", "Same.Purchase"},
+		{client.ClaimOptions{Fingerprint: "é\ufffd"}, "é\ufffd", ""},
+	} {
+		var logged process.Log
+		log.SetOutput(&logged)
+		c := newCaller(t)
+		for range 2 {
+			key := rand.Text()
+			if _, err := c.c.Claim(c.ctx, key, tc.options); err != nil {
+				t.Fatal(err)
+			}
+			if record, err := c.c.Get(c.ctx, key, ""); err != nil || record.Fingerprint != tc.stored {
+				t.Errorf("%+v is stored as %+v, %v", tc.options, record, err)
+			}
+		}
+		if text := logged.String(); strings.Count(text, tc.warning+" is not UTF-8") != min(1, len(tc.warning)) {
+			t.Errorf("%+v: the log is %q", tc.options, text)
 		}
 	}
 }

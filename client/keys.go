@@ -35,7 +35,7 @@ const (
 // ClaimOptions are the options of Claim. All are optional.
 type ClaimOptions struct {
 	// Fingerprint identifies the request, in up to 255 bytes of UTF-8. A claim of the same key with
-	// another fingerprint gets ErrKeyReused.
+	// another fingerprint gets ErrKeyReused. It is stored as it is, so never build it from a password.
 	Fingerprint string
 	// AttemptID identifies this attempt, in up to 255 bytes. If you claim again with the same one
 	// during the lease, you get the same grant. Default: a random one for each call.
@@ -135,6 +135,7 @@ const reclaimPause = 250 * time.Millisecond
 // ErrKeyReused, ErrOutcomeUnknown, ErrUnavailable and the rest of this package's.
 func (c *Client) Claim(ctx context.Context, key string, o ClaimOptions) (*ClaimResult, error) {
 	o.AttemptID = cmp.Or(o.AttemptID, rand.Text())
+	c.warnOfBytes(&o)
 	body := claimBody(&o)
 	for _, text := range []string{o.Route, o.Method, o.Path} {
 		if !httpguts.ValidHeaderFieldValue(text) {

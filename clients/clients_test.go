@@ -241,6 +241,12 @@ func installCopiesAlone(dir string) error {
 			return err
 		}
 	}
+	for _, without := range []string{"link", "path", "vendor/link", "vendor/path"} { // installed, or imported in place
+		_, err := execute(dir, []string{"PYTHONPATH=" + without}, "python3", "-c", "import onced; onced.ledger_sql()")
+		if said := fmt.Sprint(err); !strings.Contains(said, "FileNotFoundError") || !strings.Contains(said, "Copy client/ledger.sql") {
+			return fmt.Errorf("ledger_sql() in %s names no remedy: %s", without, said)
+		}
+	}
 	_, err := execute(".", nil, "sh", "-c", `cmp ../client/ledger.sql "$0/whole/onced/ledger.sql" && test ! -e "$0/link/onced/ledger.sql" && test ! -e "$0/path/onced/ledger.sql"`, dir)
 	return err
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import inspect
 import json
 import logging
@@ -52,7 +53,12 @@ def is_first_charge() -> bool:
 
 def ledger_sql() -> str:
     """Return the SQL that creates or upgrades the ledger's table and functions. It is safe to apply again."""
-    return resources.files(__package__).joinpath("ledger.sql").read_text("utf-8")
+    file = resources.files(__package__).joinpath("ledger.sql")
+    # In the repository the file is a symbolic link. A copy may have a dead link, or the link's path as its text.
+    if file.is_file() and not (sql := file.read_text("utf-8")).startswith("../"):
+        return sql
+    remedy = "this copy of the package lacks the ledger's SQL. Copy client/ledger.sql of onced's repository in place of this file"
+    raise FileNotFoundError(errno.ENOENT, remedy, str(file))
 
 
 class Answer(NamedTuple):
