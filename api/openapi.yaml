@@ -351,7 +351,7 @@ paths:
               additionalProperties: false
               properties:
                 fingerprint:
-                  description: Identifies the content of the request, such as a hash of it, up to 255 bytes. A claim with a different fingerprint gets 422 `key-reused`. Default "".
+                  description: Identifies the content of the request, in up to 255 bytes. Build it from parsed fields, and never from a password, since it is stored as it is. A claim with a different fingerprint gets 422 `key-reused`. Default "".
                   type: string
                 attempt_id:
                   description: Identifies this attempt, up to 255 bytes. A claim that is repeated with the same id gets the same grant until the lease expires.
@@ -1490,8 +1490,8 @@ components:
         fingerprint:
           description: |
             Identifies the caller's input, in up to 255 bytes. A retry with the same fingerprint gets the original response, even if its
-            `data` has a new salt or timestamp. Another fingerprint, or none, gets 422 `key-reused`. Empty means none. Only a hash is
-            stored, but use an HMAC if the input has a password.
+            `data` has a new salt or timestamp. Another fingerprint, or none, gets 422 `key-reused`. Empty means none. Build it from
+            parsed fields, and never from a password: it is stored as a fast hash, against which guesses can be tested.
           type: string
       examples:
         - idempotencyKey: 123e4567-e89b-12d3-a456-426614174000

@@ -20,7 +20,7 @@ import (
 // DoOptions are the options of [Do]. All are optional.
 type DoOptions struct {
 	// Fingerprint identifies the work, in up to 255 bytes of UTF-8. A call with the same key and
-	// another fingerprint gets ErrKeyReused.
+	// another fingerprint gets ErrKeyReused. It is stored as it is, so never build it from a password.
 	Fingerprint string
 	// Lease is how long the key stays claimed if this process dies, 100 ms to 1 h. The claim is
 	// renewed while the work runs. Default 30 s.

@@ -375,3 +375,23 @@ func ExampleCancelHandler() {
 	// /.well-known/onced/cancel 200
 	// /charges 409
 }
+
+// Look-ups and validation come before Do, and only the side effect is inside.
+func ExampleClient_Do_checksFirst() {
+	c, err := client.New(client.Config{Nodes: []string{"127.0.0.1:8001", "127.0.0.1:8002", "127.0.0.1:8003"}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.CloseIdleConnections()
+	sendTicket := func(ctx context.Context, bookingID string) error {
+		booking, err := c.GetResource(ctx, bookingID) // inside Do, ErrNotFound would block the key
+		if err != nil {
+			return err
+		}
+		return c.Do(ctx, "ticket:"+booking.ID, func(context.Context, client.Claim) error {
+			return nil // send the ticket here
+		})
+	}
+	fmt.Println(errors.Is(sendTicket(context.Background(), "no-such-booking"), client.ErrNotFound))
+	// Output: true
+}

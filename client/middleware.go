@@ -40,7 +40,8 @@ type MiddlewareConfig struct {
 	// Fingerprint identifies the request: another fingerprint under the same key is refused. Read
 	// the body from the argument body, as r.Body is empty. Before a refusal it is called again with
 	// the last slash of the path removed or added, since a service may redirect from one path to
-	// the other. Default RequestFingerprint.
+	// the other. Default RequestFingerprint, which stores a fast hash of the whole body: if the body
+	// has a password, return its other parsed fields instead.
 	Fingerprint func(r *http.Request, body []byte) string
 	// MaxBody is the largest body of a request with a key, in bytes. It is held in memory. Default
 	// 1 MiB.

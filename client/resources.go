@@ -34,7 +34,8 @@ type CreateOptions struct {
 	AvoidNode string
 	// Fingerprint identifies the caller's input, in up to 255 bytes of UTF-8. A retry is then compared
 	// by it instead of the data, which may have a new salt or timestamp. Input that it leaves out can
-	// change unnoticed. If it covers a password, use an HMAC, as examples/signup does.
+	// change unnoticed. Build it from parsed fields, and never from a password, since it is stored as a
+	// fast hash. Check a password after the replay, as examples/signup does.
 	Fingerprint string
 }
 

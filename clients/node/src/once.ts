@@ -13,7 +13,7 @@ import type { Kind } from "./slots.js";
 export interface Options {
   /**
    * Identifies the work's parameters, in up to 255 bytes. A call with the same key and a different
-   * fingerprint throws {@link KeyReused}.
+   * fingerprint throws {@link KeyReused}. It is stored as it is, so never build it from a password.
    */
   fingerprint?: string;
   /**

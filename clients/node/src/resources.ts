@@ -18,8 +18,8 @@ export interface CreateOptions {
   key?: string;
   /**
    * Identifies the caller's input, in up to 255 bytes. A retry is then compared by it instead of the data,
-   * which may have a new salt or timestamp. Input that it leaves out can change unnoticed. If it covers a
-   * password, use an HMAC.
+   * which may have a new salt or timestamp. Input that it leaves out can change unnoticed. Build it from
+   * parsed fields, and never from a password, since it is stored as a fast hash.
    */
   fingerprint?: string;
 }

@@ -142,7 +142,7 @@ class Onced(ResourceCalls):
         or a future, the outcome is unknown. An exception that it returns counts as raised.
 
         fingerprint: identifies the work, in up to 255 bytes. A call with the same key and a different
-            fingerprint raises KeyReused.
+            fingerprint raises KeyReused. It is stored as it is, so never build it from a password.
         lease: how long the key stays claimed if this process dies, 100 ms to 1 h. The lease is
             renewed while the work runs.
         ttl: how long the result is kept, 1 s to 720 h. After that the work runs again. Default: the

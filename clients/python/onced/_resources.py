@@ -64,7 +64,8 @@ class ResourceCalls:
 
         fingerprint: identifies the caller's input, in up to 255 bytes. A retry is then compared by it
             instead of the data, which may have a new salt or timestamp. Input that it leaves out can
-            change unnoticed. If it covers a password, use an HMAC.
+            change unnoticed. Build it from parsed fields, and never from a password, since it is
+            stored as a fast hash.
 
         Another request under the same key raises KeyReused, and a taken value of a unique field raises
         DuplicateResource. After Unavailable the resource may have been created: call again with
