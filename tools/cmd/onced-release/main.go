@@ -75,21 +75,17 @@ func (r *release) pack() error {
 }
 
 // shared returns the files that every package contains: the licenses, the docs to which --help
-// points, and the examples in deploy/ for systemd, load balancers and others.
+// points, the examples in deploy/ for systemd, load balancers and others, and all that the docs link to.
 func (r *release) shared(system, arch string) ([]file, error) {
 	notices, err := licenses(r.Source, system, arch)
 	if err != nil {
 		return nil, err
 	}
-	all := []file{notices}
-	for _, name := range []string{"LICENSE", "README.md", "CHANGELOG.md", "docs", "deploy"} {
-		files, err := read(r.Source, name)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, files...)
+	files, err := readLinked(r.Source, "LICENSE", "README.md", "CHANGELOG.md", "docs", "deploy")
+	if err != nil {
+		return nil, err
 	}
-	return all, nil
+	return append(files, notices), nil
 }
 
 func (r *release) write(packages map[string][]byte) error {
