@@ -22,6 +22,7 @@ func testReleased(t *testing.T, c *cluster, languages []language) {
 	t.Run("0.8.0", func(t *testing.T) { shareResults(t, c, languages, released.V080) })
 	t.Run("0.9.0", func(t *testing.T) { shareResults(t, c, languages, released.V090) })
 	t.Run("0.10.0", func(t *testing.T) { shareResults(t, c, languages, released.V0100) })
+	t.Run("0.11.0", func(t *testing.T) { shareResults(t, c, languages, released.V0110) })
 }
 
 func shareResults(t *testing.T, c *cluster, languages []language, release released.Release) {

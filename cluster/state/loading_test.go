@@ -81,6 +81,7 @@ var releases = []string{
 	"../../fsm/testdata/released/0.5.0", "../../fsm/testdata/released/0.6.0", "../../fsm/testdata/released/0.7.0", "../../fsm/testdata/released/0.8.0",
 	"../../fsm/testdata/released/0.9.0",
 	"../../fsm/testdata/released/0.10.0",
+	"../../fsm/testdata/released/0.11.0",
 }
 
 func wantHash(t *testing.T, s *State, want string) {

@@ -35,6 +35,7 @@ const (
 	V080  Release = "d6dc717a31e2eeb2e0dd73d4a732aab3ec2e1f85"
 	V090  Release = "8a258bee8327f21550fe4314018dea0838a68964"
 	V0100 Release = "0492fc600350ca712f6425ecc991a41e2e62b581"
+	V0110 Release = "f68261d7e4183e1ccd00c2682f946bd322b5b218"
 )
 
 // Need ends a test that builds releases, if the tests are to be short or the history is missing.

@@ -23,6 +23,8 @@ var release050, release060, release070 = ofRelease(released.V050), ofRelease(rel
 
 var release080, release090, release0100 = ofRelease(released.V080), ofRelease(released.V090), ofRelease(released.V0100)
 
+var release0110 = ofRelease(released.V0110)
+
 func ofRelease(r released.Release, tags ...string) func() (string, error) {
 	return sync.OnceValues(func() (string, error) { return r.Build("./cmd/onced", tags...) })
 }
@@ -39,6 +41,7 @@ func eachRelease(t *testing.T, test func(t *testing.T, release func() (string, e
 	t.Run("0.8.0", func(t *testing.T) { test(t, release080) })
 	t.Run("0.9.0", func(t *testing.T) { test(t, release090) })
 	t.Run("0.10.0", func(t *testing.T) { test(t, release0100) })
+	t.Run("0.11.0", func(t *testing.T) { test(t, release0110) })
 }
 
 // startRelease starts three nodes of a release.
@@ -143,6 +146,7 @@ func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 	t.Run("0.8.0", func(t *testing.T) { upgradeAsDeployed(t, release080) })
 	t.Run("0.9.0", func(t *testing.T) { upgradeAsDeployed(t, release090) })
 	t.Run("0.10.0", func(t *testing.T) { upgradeAsDeployed(t, release0100) })
+	t.Run("0.11.0", func(t *testing.T) { upgradeAsDeployed(t, release0110) })
 }
 
 // upgradeAsDeployed upgrades the setup of deploy/: nodes with TLS, and gateways next to the service
