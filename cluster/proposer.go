@@ -150,7 +150,7 @@ func (p *proposer) nextBatch() []proposal {
 // answered in the background, so that the next entry can be sent.
 func (p *proposer) proposeBatch(batch []proposal) {
 	now, ok := p.stamp()
-	if !ok { // no majority has sent its time in this term, so the entry cannot be stamped
+	if !ok { // the leader waits for a majority's clocks. The commands are not applied, so their senders repeat them
 		p.wg.Go(func() { answerBatch(batch, nil, raft.ErrNotLeader) })
 		signal(p.wake)
 		return

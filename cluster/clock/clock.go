@@ -37,7 +37,8 @@ type Clock struct {
 	self string
 
 	mu        sync.Mutex
-	peers     map[string]reading // the peers' wall clocks, as answered in this term
+	peers     map[string]reading // the peers' wall clocks, as answered in this term and since the last jump
+	own       jumpWatch
 	voters    []string
 	announced reading // the leader's last announcement
 	lastEntry reading // the time of the last applied log entry
@@ -105,6 +106,9 @@ func (c *Clock) SetVoters(ids []string) {
 func (c *Clock) SetPeer(peer string, ms int64, asked time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.own.jumpedSince(asked) { // the peer may have answered before a sleep
+		return
+	}
 	estimate, ok := c.peers[peer]
 	if !ok {
 		estimate = c.leaderTimeLocked() // the first guess: the peer's clock is right
@@ -149,16 +153,20 @@ func (c *Clock) SetApplied(ms int64) {
 }
 
 // Stamp returns the time for a log entry. It returns false until a majority of the voters has
-// answered in this term.
+// answered in this term, and again after this host's clock has jumped ahead (jumpWatch).
 func (c *Clock) Stamp() (int64, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	own, jumped := c.own.read(c.wall)
+	if jumped {
+		clear(c.peers)
+	}
 	var buffer [8]int64 // room for the usual number of voters, without an allocation
 	times := buffer[:0]
 	answered := 0 // voters, in this term
 	for _, id := range c.voters {
 		if id == c.self {
-			times = append(times, c.wall().UnixMilli())
+			times = append(times, own)
 			answered++
 		} else if r, ok := c.peers[id]; ok {
 			if time.Since(r.at) <= readingTimeout { // otherwise it has answered, but counts as silent now

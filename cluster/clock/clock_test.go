@@ -155,14 +155,18 @@ func TestAClockThatIsNotHeardAnyMoreCountsForAWhileOnly(t *testing.T) {
 				c.SetPeer("b", time.Now().UnixMilli(), time.Now())
 				startedAt := time.Now()
 				for time.Since(startedAt) < time.Hour { // like the leader
+					c.Stamp() // before it pings
 					if tt.b {
 						c.SetPeer("b", time.Now().UnixMilli(), time.Now())
 					}
 					got, ok := c.Stamp()
-					if off := time.Duration(got-time.Now().UnixMilli()) * time.Millisecond; !ok || off != 0 {
+					waits := own > 0 && !tt.b // for an answer from after its jump
+					if off := time.Duration(got-time.Now().UnixMilli()) * time.Millisecond; ok == waits || ok && off != 0 {
 						t.Fatalf("after %v stamp is %v from true time (%v)", time.Since(startedAt), off, ok)
 					}
-					c.SetAnnounced(got)
+					if ok {
+						c.SetAnnounced(got)
+					}
 					time.Sleep(100*time.Millisecond + 700*time.Microsecond)
 					if time.Since(startedAt) > 10*time.Second {
 						own = tt.own
