@@ -87,6 +87,24 @@ func balanced(nodes []*fault.Node) Client {
 	}
 }
 
+// HTTPClient returns a client with the retry loop of a program that has no library: it uses the nodes in
+// turn, and tries the next one after any failure, or after a second without a response.
+func HTTPClient(c *fault.Cluster) Client {
+	var turn atomic.Int64
+	return func(ctx context.Context, key string) (err error) {
+		first := int(turn.Add(1))
+		for i := range c.Nodes {
+			try, cancel := context.WithTimeout(ctx, time.Second)
+			err = create(try, c.Nodes[(first+i)%len(c.Nodes)], key)
+			cancel()
+			if err == nil {
+				break
+			}
+		}
+		return err
+	}
+}
+
 // startStream starts the clients. Their keys begin with name.
 func startStream(ctx context.Context, name string, every, timeout time.Duration, clients ...Client) *stream {
 	ctx, cancel := context.WithCancel(ctx)

@@ -35,7 +35,7 @@ type compareCommand struct {
 	Connections   []int             `default:"1,16,64,256" help:"Callers, each with one operation at a time; one cell for each number."`
 	Shared        int               `default:"1" help:"For etcd and NATS: all operations share N connections to each node. With 0, concurrent operations each have their own." placeholder:"N"`
 	Rounds        int               `default:"3" help:"Rounds; each visits every system, in an order that turns. 0: only failover is measured."`
-	Kills         int               `default:"10" help:"How often the leader of onced, etcd and nats then meets each fault, to measure failover."`
+	Kills         int               `default:"10" help:"How often the leader of onced, onced-http, etcd and nats then meets each fault, to measure failover."`
 	Faults        []string          `default:"kill-leader,pause-leader,cut-off-leader" enum:"kill-leader,pause-leader,cut-off-leader" help:"The faults. The last needs root, and is not made for nats."`
 	FaultDuration time.Duration     `default:"20s" help:"How long a leader stays paused or cut off at least. A client that alternates between nodes fails at the old leader for that long."`
 	Duration      time.Duration     `default:"5s" help:"Measured time of a cell."`
@@ -45,6 +45,7 @@ type compareCommand struct {
 	ValueBytes    byteRange         `default:"300-500" help:"Size of a value, uniform in this range."`
 	Keys          int               `default:"10000" help:"Keys that replays are spread over, created beforehand."`
 	MemoryAt      []int             `help:"Two numbers of keys, such as 500000,1500000: also measure a node's memory at both, and for one key. The first must be enough to fill the caches." placeholder:"KEYS"`
+	MemoryRest    time.Duration     `default:"5m" help:"With --memory-at: how long a system rests at each size, so that it frees what only the writes needed. NATS keeps an index cache for two minutes."`
 	Server        map[string]string `help:"Use this server instead of the pinned version, such as nats=/usr/bin/nats-server." placeholder:"SYSTEM=FILE"`
 	Out           string            `default:".tools/compare" help:"Where compare.png, compare.csv and failover.csv are written." placeholder:"DIR"`
 	Tools         string            `default:".tools" help:"Where servers that are built from source are kept." placeholder:"DIR"`
@@ -84,6 +85,7 @@ func (c *compareCommand) check() error {
 		}
 	}
 	b.durationWithin("--fault-duration", c.FaultDuration, 0, maxDuration)
+	b.durationWithin("--memory-rest", c.MemoryRest, restSampleEvery, maxDuration)
 	b.within("--shared", int64(c.Shared), 0, maxShared)
 	if c.Expiry != 0 {
 		c.checkTTL(&b, c.Expiry)

@@ -17,8 +17,8 @@ import (
 
 const (
 	fillCallers = 256
-	// Memory is sampled for this long after a fill, and the least sample counts.
-	restSamples, restSampleEvery = 20, 500 * time.Millisecond
+	// Memory is sampled this often during --memory-rest, and the least sample counts.
+	restSampleEvery = 500 * time.Millisecond
 )
 
 // memories prints the memory of a node of each system at both sizes of --memory-at, and the difference for one key.
@@ -56,7 +56,8 @@ func (r *compareRun) measureMemory(ctx context.Context, system contender) (bytes
 		if err := b.fill(ctx, system, stored, size); err != nil {
 			return nil, err
 		}
-		least, err := memoryAtRest(ctx, system.pids())
+		fmt.Fprintf(r.to.progress, "%s has %d keys, and rests for %v\n", system.name(), size, r.command.MemoryRest)
+		least, err := memoryAtRest(ctx, system.pids(), r.command.MemoryRest)
 		if err != nil {
 			return nil, err
 		}
@@ -93,8 +94,8 @@ func (b *bench) fill(ctx context.Context, system contender, from, to int) error 
 
 // memoryAtRest returns the mean of the processes' own memory. It leaves out mapped files, such as etcd's database,
 // which the kernel can drop.
-func memoryAtRest(ctx context.Context, pids []int) (least int64, err error) {
-	for sample := range restSamples {
+func memoryAtRest(ctx context.Context, pids []int, rest time.Duration) (least int64, err error) {
+	for sample := range int(rest / restSampleEvery) {
 		if err := sleepUntil(ctx, time.Now().Add(restSampleEvery)); err != nil {
 			return 0, err
 		}

@@ -38,7 +38,7 @@ func TestCompareMeasuresRedisBesideOnced(t *testing.T) {
 	if !strings.Contains(out, "(Redis server v=") {
 		t.Errorf("the table does not say which Redis it was:\n%s", out)
 	}
-	if _, failover, _ := strings.Cut(out, "leader's process is killed"); strings.Count(failover, "\nonced ") != 1 || strings.Contains(failover, "redis") {
+	if _, failover, _ := strings.Cut(out, "leader's process is killed"); strings.Count(failover, "\nonced ") != 1 || strings.Count(failover, "\nonced-http ") != 1 || strings.Contains(failover, "redis") {
 		t.Errorf("the failover is not that of onced alone:\n%s", failover)
 	}
 	left, err := os.ReadDir(dir)
@@ -74,7 +74,7 @@ func TestCompareMeasuresMemoryAtTwoSizes(t *testing.T) {
 	if testing.Short() || runtime.GOOS != "linux" {
 		t.Skip("takes long, and reads /proc")
 	}
-	out, progress, err := runBench(t.Context(), "compare", "--memory-at", "100,2000", "--systems", "onced", "--rounds", "0", "--kills", "0",
+	out, progress, err := runBench(t.Context(), "compare", "--memory-at", "100,2000", "--memory-rest", "1s", "--systems", "onced", "--rounds", "0", "--kills", "0",
 		"--onced", onced(t), "--out", t.TempDir(), "--dir", t.TempDir())
 	if err != nil || !regexp.MustCompile(`\nonced +[1-9]\d* +[1-9]\d* +-?\d+\n`).MatchString(out) {
 		t.Errorf("error %v\n%s%s", err, progress, out)
@@ -93,7 +93,7 @@ func TestCompareRefusesBadFlags(t *testing.T) {
 	for _, args := range [][]string{
 		{"--systems", "oracle"}, {"--systems", "onced,onced"}, {"--rounds", "-1"}, {"--kills", "-1"}, {"--rounds", "0", "--kills", "0"}, {"--shared", "-1"}, {"--shared", "65"}, {"--shared", "2", "--systems", "onced,redis"}, {"--connections", "0"}, {"--duration", "1ms"},
 		{"--work", "claim"}, {"--expiry", "2s", "--work", "replay"}, {"--expiry", "1s"}, {"--expiry", "2500ms"}, {"--expiry", "2s", "--serve-arg=--ttl=1h"},
-		{"--memory-at", "5"}, {"--memory-at", "5,5"}, {"--memory-at", "5,9", "--expiry", "2s"},
+		{"--memory-at", "5"}, {"--memory-at", "5,5"}, {"--memory-at", "5,9", "--memory-rest", "0s"}, {"--memory-at", "5,9", "--expiry", "2s"},
 		{"--server", "onced=/bin/sh"}, {"--server", "nats=/no/such/file"}, {"--server", "nats=/bin/sh", "--systems", "etcd"},
 	} {
 		if _, _, err := runBench(t.Context(), append([]string{"compare"}, args...)...); err == nil {

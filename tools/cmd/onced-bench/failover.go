@@ -72,7 +72,7 @@ func (r *compareRun) failovers(ctx context.Context) error {
 		}
 	}
 	if len(r.outages) == 0 {
-		fmt.Fprintln(r.to.out, "No failover was measured, so failover.csv has no rows. It is measured for onced, etcd and nats.")
+		fmt.Fprintln(r.to.out, "No failover was measured, so failover.csv has no rows. It is measured for onced, onced-http, etcd and nats.")
 	}
 	return r.write("failover.csv", func(w io.Writer) error { return standings.WriteFailovers(w, r.outages) })
 }
@@ -91,7 +91,7 @@ func (r *compareRun) failoversOf(ctx context.Context, kind string) error {
 		case ctx.Err() != nil:
 			return errors.Join(ctx.Err(), err)
 		case errors.Is(err, errFaultUnsupported): // the system gets no row in this table
-		case err != nil && system.name() == oncedName:
+		case err != nil && (system.name() == oncedName || system.name() == plainName):
 			return err
 		case err != nil:
 			r.leaveOut(system.name(), err)
@@ -136,8 +136,8 @@ func (r *compareRun) failover(ctx context.Context, system contender, kind string
 }
 
 func (o *oncedContender) failoverSetting() string {
-	if o.plain { // that client does not fail over
-		return ""
+	if o.plain {
+		return "--raft-profile lan; POST /create at the nodes in turn, and at the next node after a failure or 1 s"
 	}
 	return "--raft-profile lan; package client with all nodes, which claims and completes each key"
 }
@@ -150,6 +150,9 @@ func (o *oncedContender) withFailoverCluster(ctx context.Context, dir, kind stri
 	defer func() { err = errors.Join(err, c.Stop(context.WithoutCancel(ctx))) }()
 	if err := c.Start(ctx, o.flags...); err != nil {
 		return err
+	}
+	if o.plain {
+		return run(measure.TargetOf(c, kind, measure.HTTPClient(c)))
 	}
 	call, stopClient, err := measure.GoClient(c)
 	if err != nil {

@@ -55,7 +55,7 @@ func ReadFailovers(r io.Reader) (all []Failover, _ error) {
 const (
 	chartWidth = 640
 	rowHeight  = 22
-	barsLeft   = 70
+	barsLeft   = 90
 	longestBar = 360
 )
 
@@ -75,7 +75,7 @@ func WriteFailoverChart(w io.Writer, all []Failover) error {
 			fmt.Fprintf(&body, "<text x='12' y='%d' font-weight='bold'>Failover time when %s</text>\n", y-6, html.EscapeString(f.Fault))
 		}
 		colour := "#8c959f"
-		if f.System == all[0].System {
+		if strings.HasPrefix(f.System, all[0].System) { // onced and onced-http
 			colour = "#0072b2"
 		}
 		fmt.Fprintf(&body, "<text x='12' y='%d'>%s</text>\n", y+15, html.EscapeString(f.System))
