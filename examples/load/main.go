@@ -81,12 +81,12 @@ func run() error {
 
 	report := newReport(cfg.Nodes)
 	var all sync.WaitGroup
-	for range *clients {
+	for i := range *clients {
 		all.Go(func() {
 			for running.Err() == nil {
-				began := time.Now()
+				report.begin(i)
 				responded, err := order(context.Background(), c) // an order in flight is finished, even after Ctrl-C
-				report.add(responded, time.Since(began), err)
+				report.end(i, responded, err)
 			}
 		})
 	}

@@ -24,15 +24,26 @@ type report struct {
 	mu            sync.Mutex
 	second, total counts
 	firstErr      error
+	inFlight      map[int]time.Time // by client: when its current order began
 }
 
 func newReport(nodes []string) *report {
-	return &report{nodes: nodes, second: counts{responses: map[string]int{}}, total: counts{responses: map[string]int{}}}
+	return &report{nodes: nodes, inFlight: map[int]time.Time{}, second: counts{responses: map[string]int{}}, total: counts{responses: map[string]int{}}}
 }
 
-func (r *report) add(responded []string, took time.Duration, err error) {
+// begin notes that a client begins an order.
+func (r *report) begin(client int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.inFlight[client] = time.Now()
+}
+
+// end counts the order that a client has begun.
+func (r *report) end(client int, responded []string, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	took := time.Since(r.inFlight[client])
+	delete(r.inFlight, client)
 	r.firstErr = cmp.Or(r.firstErr, err)
 	for _, c := range []*counts{&r.second, &r.total} {
 		c.keys++
@@ -65,11 +76,21 @@ func (r *report) printEachSecond(ctx context.Context) {
 			return
 		case <-tick:
 		}
-		r.mu.Lock()
-		r.printLine(fmt.Sprintf("%.0fs", time.Since(began).Seconds()), r.second)
-		r.second = counts{responses: map[string]int{}}
-		r.mu.Unlock()
+		r.printLine(fmt.Sprintf("%.0fs", time.Since(began).Seconds()), r.endSecond())
 	}
+}
+
+// endSecond returns the counts since its last call. An order that still waits counts for slowest:
+// without a quorum no order ends, and the lines show 1000 ms, 2000 ms and so on.
+func (r *report) endSecond() counts {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	ended := r.second
+	r.second = counts{responses: map[string]int{}}
+	for _, began := range r.inFlight {
+		ended.slowest = max(ended.slowest, time.Since(began))
+	}
+	return ended
 }
 
 func (r *report) printLine(period string, c counts) {
