@@ -14,18 +14,36 @@ import (
 // the same meaning, and scripts read it. So what a route inherits is shown only in comments, as name = value:
 // as a line of the route, an inherited settle would declare a ledger, and a search for "ttl:" would find it.
 
-type configPrintCmd struct{ serveCmd }
+type configPrintCmd struct {
+	serveCmd
+	fileCheck
+}
 
 // Run prints the settings in force as a YAML file, with warnings as comments. It fails if serve
 // would not start.
 func (c *configPrintCmd) Run(s *console.Session) error {
-	return c.printSettings(s.Stdout, c.mistakes())
+	mistakes := c.mistakes()
+	if _, wrong := c.judge(mistakes); wrong == nil && c.ReadFiles {
+		if err := c.readFiles(); err != nil {
+			return err
+		}
+	}
+	return c.printSettings(s.Stdout, mistakes)
 }
 
-type configGatewayCmd struct{ gatewayCmd }
+type configGatewayCmd struct {
+	gatewayCmd
+	fileCheck
+}
 
 func (c *configGatewayCmd) Run(s *console.Session) error {
-	return c.printSettings(s.Stdout, c.mistakes())
+	mistakes := c.mistakes()
+	if _, wrong := c.judge(mistakes); wrong == nil && c.ReadFiles {
+		if err := c.readFiles(); err != nil {
+			return err
+		}
+	}
+	return c.printSettings(s.Stdout, mistakes)
 }
 
 // printSettings prints a line for each setting, with its origin, then the routes, what is in force on each, and the

@@ -43,7 +43,8 @@ type sources struct {
 // BeforeResolve reads the environment and the file. Kong calls it after it has parsed the command
 // line.
 func (c *sources) BeforeResolve(ctx *kong.Context) error {
-	c.flagSet = newFlagSet(ctx.Selected().Flags)
+	// A flag with the tag nosetting has no variable, and no line in the file.
+	c.flagSet = newFlagSet(slices.DeleteFunc(slices.Clone(ctx.Selected().Flags), func(flag *kong.Flag) bool { return flag.Tag.Has("nosetting") }))
 	c.noteArguments(ctx.Args)
 	for _, p := range ctx.Path {
 		if p.Flag != nil {
