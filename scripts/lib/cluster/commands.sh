@@ -27,7 +27,7 @@ down() {
       return
     fi
     for n in "${nodes[@]}"; do rm -rf "${dir:?}/$n"; done
-    for n in "${nodes[@]}" "${gateways[@]}"; do rm -f "$dir/$n.log" "$dir/$n.pid"; done
+    for n in "${nodes[@]}" "${gateways[@]}"; do rm -f "$dir/$n.log" "$dir/$n.pid" "$dir/$n.started"; done
     rm -f "$dir/ports" "$dir/settings" "$dir/balancer.log" "$file" "$dir/ca.pem" "$dir/example.token"
     rmdir "$dir" 2>/dev/null || true
     say "Removed the data in $dir."
@@ -96,38 +96,41 @@ resume_paused() {
 }
 
 restart() {
-  local n list=("${nodes[@]}")
-  if [[ -n ${1:-} && $1 != all ]]; then
-    list=("$(chosen "$1")")
-  fi
+  local n='' list=("${nodes[@]}") given saved
+  [[ -z ${1:-} || $1 == all ]] || n=$(chosen "$1")
   [[ -s $dir/ports ]] || die "there is no cluster in $dir: start one with \"$self up\""
   load_upstream
+  if [[ -n $n ]]; then list=("$n"); elif [[ -n $upstream ]]; then list+=("${gateways[@]}"); fi
+  given=$(variables)
   load_settings
   build
+  check_start "${list[@]}"
+  explain_overrides "$given"
   renew "${list[@]}"
-  if ((${#list[@]} > 1)); then
-    keep_settings # the variables of "restart n2" are for that node alone
-    for n in "${gateways[@]}"; do
-      stop "$n"
-      start_gateways # waits for it, so that the others serve meanwhile
-    done
+  if [[ -z $n ]]; then
+    keep_settings
   else
+    # The variables of "restart n2" are for that node alone. They are not saved, and "up" does not revert them.
+    if saved=$(saved_config_of "$n"); then record_config "$n" "$saved"; fi
     warn_if_nodes_differ "$(report)"
   fi
 }
 
-# renew restarts the named nodes, one after the other.
+# renew restarts the named nodes and gateways one at a time, so that the others serve meanwhile.
 renew() {
   local n
   for n in "$@"; do
     stop "$n"
     check_ports "$n"
     start "$n"
-    if (($(count_running) < 2)); then
+    if [[ $n == g* ]]; then
+      await_port "$n" $((gateway_base + ${n#g}))
+    elif (($(count_running) < 2)); then
       say "Started $n. It waits for a second node."
       continue
+    else
+      await_ready "$n" || exit 1
     fi
-    await_ready "$n" || exit 1
     say "Restarted $n."
   done
 }

@@ -87,25 +87,32 @@ check_ports() {
   [[ -z $bad ]] || die "port$bad taken by another process: stop that one, or $other ONCED_HTTP_BASE, ONCED_RAFT_BASE and ONCED_GATEWAY_BASE; nothing was started"
 }
 
+# limit_variables hides the gateways' variables from another process $1. A node with an upstream would
+# start a gateway of its own.
+limit_variables() { [[ $1 == g* ]] || unset ONCED_UPSTREAM ONCED_SERVICE; }
+
+# set_line sets line to the arguments of the node or gateway $1.
+set_line() {
+  if [[ $1 == g* ]]; then
+    line=(gateway --listen "$(gateway_addr "$1")" --nodes "$(http_addr "n${1#g}"),$(http_addr n1),$(http_addr n2),$(http_addr n3)" --upstream "$upstream")
+    # shellcheck disable=SC2207 # bash 3.2 has no mapfile, and the words have no spaces
+    line+=($(further gateways))
+  else
+    line=(serve --node-id "$1" --data-dir "$dir/$1" --http-addr "$(http_addr "$1")" --raft-addr "$(raft_addr "$1")" --peers "$(peers)")
+    # shellcheck disable=SC2207
+    line+=($(further nodes))
+  fi
+}
+
 start() {
-  local n=$1 line=() near='' program=$bin
-  case $n in
-    balancer) # -n: few enough connections for the default limit on open files
-      program=$haproxy
-      line=(-L "onced-$http_base" -db -n 400 -f "$root/deploy/haproxy/haproxy.cfg")
-      ;;
-    g*)
-      near=$(http_addr "n${n#g}")
-      line=(gateway --listen "$(gateway_addr "$n")" --nodes "$near,$(http_addr n1),$(http_addr n2),$(http_addr n3)" --upstream "$upstream")
-      # shellcheck disable=SC2207 # bash 3.2 has no mapfile, and the words have no spaces
-      line+=($(further gateways))
-      ;;
-    *)
-      line=(serve --node-id "$n" --data-dir "$dir/$n" --http-addr "$(http_addr "$n")" --raft-addr "$(raft_addr "$n")" --peers "$(peers)")
-      # shellcheck disable=SC2207
-      line+=($(further nodes))
-      ;;
-  esac
+  local n=$1 line=() program=$bin config=''
+  if [[ $n == balancer ]]; then # -n: few enough connections for the default limit on open files
+    program=$haproxy
+    line=(-L "onced-$http_base" -db -n 400 -f "$root/deploy/haproxy/haproxy.cfg")
+  else
+    config=$(config_of "$n") || die "$n cannot start: ${config#onced: }"
+    set_line "$n"
+  fi
   printf -- '--- %s started at %s\n' "$n" "$(date)" >>"$dir/$n.log"
   # The process outlives this script and its terminal. Ctrl-C goes to a whole process group, so set -m
   # gives the process its own. If a program without a terminal has put this script into its group, as
@@ -113,8 +120,7 @@ start() {
   if [[ -t 0 || -t 1 || -t 2 ]] || kill -0 -- "-$$" 2>/dev/null; then set -m; fi
   (
     trap '' HUP
-    # These are for the gateways. A node with an upstream would start a gateway of its own.
-    [[ $n == g* ]] || unset ONCED_UPSTREAM ONCED_SERVICE
+    limit_variables "$n"
     [[ $n != balancer ]] || configure_balancer
     exec 9>&- # on a line of its own, or bash 3.2 passes a copy of the lock to the program
     exec "$program" "${line[@]}" </dev/null >>"$dir/$n.log" 2>&1
@@ -122,6 +128,7 @@ start() {
   set +m
   say $! >"$dir/$n.pid"
   disown
+  [[ $n == balancer ]] || record_config "$n" "$config"
 }
 
 # has_failed reports whether a process that was just started has ended. It looks twice: onced executes
@@ -169,15 +176,11 @@ start_balancer() {
   await_port balancer "$http_base"
 }
 
-# start_gateways starts the gateways that do not run, restarts those with another
-# upstream, and waits until all listen.
+# start_gateways starts the gateways that do not run, and waits until all listen.
 start_gateways() {
-  local g pid
+  local g
   [[ -n $upstream ]] || return 0
-  for g in "${gateways[@]}"; do
-    if pid=$(pid_of "$g") && [[ $(upstream_of "$pid") != "$upstream" ]]; then stop "$g"; fi
-    pid_of "$g" >/dev/null || start "$g"
-  done
+  for g in "${gateways[@]}"; do pid_of "$g" >/dev/null || start "$g"; done
   for g in "${gateways[@]}"; do await_port "$g" $((gateway_base + ${g#g})); done
 }
 

@@ -46,25 +46,16 @@ kept() { [[ ! -e $dir/$1 ]] || cat "$dir/$1"; }
 # latest prints the last line of each variable, unless its value is empty.
 latest() { awk -F= '{ line[$1] = $0 } END { for (name in line) if (line[name] ~ /=./) print line[name] }' | sort; }
 
-# variables prints the variables of this call that configure nodes or gateways.
+# variables prints the variables of this call that may configure nodes or gateways. No setting has a second line.
 variables() {
-  local name
+  local name line
   for name in $(compgen -e -- ONCED_); do
     case ${name#ONCED_} in
       CLUSTER_DIR | CLUSTER_BINARY | *_BASE | UPSTREAM | ADDR | TLS | TOKEN) ;;
-      *) say "$name=${!name}" ;;
+      *) line=$name=${!name} && say "${line%%$'\n'*}" ;;
     esac
   done
 }
-
-# in_force prints what results from the variables $1 and the flags $2. It leaves out HAProxy's variables,
-# and those that "start" overrides, so that they restart nothing.
-in_force() {
-  printf '%s\n' "$@" | latest | sed -E '/^ONCED_(N[0-9]_[A-Z_]+|[A-Z]+_(BIND|SSL)|NODE_ID|DATA_DIR|HTTP_ADDR|RAFT_ADDR|PEERS|LISTEN|NODES)=/d'
-}
-
-# of_nodes prints the lines of $1 that reach the nodes.
-of_nodes() { say "$1" | sed '/^ONCED_SERVICE=/d'; }
 
 # as_variables prints flags as variables: "--unique email --unique phone" is ONCED_UNIQUE=email,phone.
 # Nodes and gateways both read these, so --ttl applies to the keys of both.
@@ -81,7 +72,7 @@ as_variables() {
     fi
     shift
     case $flag in
-      --nodes) die "this script always runs three nodes: remove --nodes $value, or see docs/deploy.md for a cluster of five" ;;
+      --nodes) die "this script always runs three nodes: remove --nodes $value, or see docs/start.md#three-local-nodes for a cluster of five" ;;
       --node-id | --data-dir | --http-addr | --raft-addr | --raft-advertise | --peers | --join | --listen | --gateway-addr | --tls)
         die "this script sets $flag itself: see \"$self help\" for other ports, another directory, gateways and TLS"
         ;;
@@ -89,24 +80,6 @@ as_variables() {
     esac
     say "ONCED_$(tr a-z- A-Z_ <<<"${flag#--}")=$value"
   done | awk -F= '{ line[$1] = ($1 in seen) ? line[$1] "," substr($0, length($1) + 2) : $0; seen[$1] } END { for (name in line) print line[name] }'
-}
-
-# check_flags lets onced judge the flags of "up", before any node is stopped or started.
-check_flags() {
-  local flag given=() why
-  for flag in "$@"; do [[ $flag == --*= ]] || given+=("$flag"); done
-  ((${#given[@]} > 0)) || return 0
-  why=$("$bin" config print ${upstream:+--upstream "$upstream"} "${given[@]}" 2>&1 >/dev/null) || die "${why#onced: }"
-}
-
-# check_variables lets onced judge the exported settings as a node gets them, before any node is stopped for them.
-check_variables() {
-  local why
-  why=$(
-    unset ONCED_UPSTREAM ONCED_SERVICE ONCED_NODE_ID ONCED_DATA_DIR ONCED_HTTP_ADDR ONCED_RAFT_ADDR
-    # shellcheck disable=SC2046 # the words have no spaces
-    "$bin" config print --peers "$(peers)" --raft-addr "$(raft_addr n1)" $(further nodes) 2>&1 >/dev/null
-  ) || die "${why#onced: }"
 }
 
 # load_settings exports the settings of the nodes. Its arguments are new flags of "up".
@@ -119,6 +92,21 @@ load_settings() {
   while IFS= read -r line; do
     [[ -z $line ]] || export "${line?}"
   done <<<"$environment"$'\n'"$settings"
+}
+
+# explain_overrides says where one value displaces another, although the user may expect both to apply.
+# $1 has the variables that the script was called with.
+explain_overrides() {
+  local name value old new
+  while IFS='=' read -r name value; do
+    new=$(sed -n "s/^$name=//p" <<<"$settings")
+    [[ -z $value || -z $new || $new == "$value" ]] ||
+      say "$name has no effect, since a flag of \"up\" overrides it. To remove that flag, run: $self up --$(tr A-Z_ a-z- <<<"${name#ONCED_}")="
+  done <<<"$1"
+  old=$({ kept environment && kept settings; } | latest | sed -n 's/^ONCED_UNIQUE=//p') new=${ONCED_UNIQUE:-}
+  if [[ -n $old && -n $new ]] && grep -qvxF -e "$(tr , '\n' <<<"$new")" <<<"$(tr , '\n' <<<"$old")"; then
+    say "--unique $new replaces --unique $old. To keep several fields unique, list them all, separated by commas."
+  fi
 }
 
 keep_settings() {
