@@ -149,6 +149,9 @@ func TestClients(t *testing.T) {
 	})
 	t.Run("resources, and a leader that hangs", func(t *testing.T) { testResources(t, languages) })
 	t.Run("sign-ups", func(t *testing.T) { testSignUps(t, direct) })
+	for _, l := range direct {
+		t.Run("scripts/chaos client, "+l.name, func(t *testing.T) { testChaos(t, l) })
+	}
 	t.Run("kept connections", func(t *testing.T) { testKeptConnections(t, plain, secure, direct) })
 	t.Run("a mute node", func(t *testing.T) { testMuteNode(t, secure, direct) })
 	t.Run("no leader", func(t *testing.T) { testNoLeader(t, plain, direct) })

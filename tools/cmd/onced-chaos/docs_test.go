@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -11,6 +12,9 @@ import (
 func TestTheDocumentsShowArgumentsThatExist(t *testing.T) {
 	for _, c := range documents.Commands(t, "scripts/chaos", "scripts/simulate") {
 		args := c.Args
+		if i := slices.Index(args, "--"); i >= 0 { // the rest is a user's command
+			args = args[:i]
+		}
 		switch {
 		case c.Script == "scripts/simulate":
 			args = append([]string{"simulate"}, args...)

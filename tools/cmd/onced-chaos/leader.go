@@ -69,7 +69,7 @@ func beginFailover(ctx context.Context, cluster *fault.Cluster, kind leaderFault
 	if err := sleep(ctx, calmFor); err != nil {
 		return nil, err
 	}
-	struck, err := cluster.Strike(ctx, kind.strike)
+	struck, err := cluster.Strike(context.WithoutCancel(ctx), kind.strike) // half a kill would never be healed
 	if err != nil {
 		return nil, err
 	}

@@ -2,6 +2,7 @@
 // fails.
 //
 //   - failover kills, pauses and partitions the leader under POST /create while keys expire, and judges the history.
+//   - client runs a user's program under those faults and lost responses, and judges its retries.
 //   - run starts real onced processes under load, injects faults, and judges the history: the
 //     record of every call and its answer.
 //   - check judges the history of an earlier run again.
@@ -31,8 +32,8 @@ const (
 )
 
 func main() {
-	// Ignore SIGPIPE: this process must stop its cluster before it ends.
-	signal.Ignore(syscall.SIGPIPE)
+	// Survive SIGPIPE: this process must stop its cluster before it ends. A user's command would inherit signal.Ignore.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	err := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
@@ -49,7 +50,7 @@ func statusOf(err error) int {
 	switch {
 	case err == nil:
 		return exitValid
-	case errors.Is(err, errInvalid):
+	case errors.Is(err, errInvalid), errors.Is(err, errClientFailed):
 		return exitInvalid
 	}
 	return exitInconclusive
@@ -58,6 +59,7 @@ func statusOf(err error) int {
 // commands is the command line.
 type commands struct {
 	Failover failoverCommand `cmd:"" help:"Kill, pause and partition the leader of a new cluster under POST /create while keys expire, and check the history for linearizability. Takes half a minute, and needs neither root nor Linux."`
+	Client   clientCommand   `cmd:"" help:"Test how your own program, in any language, retries POST /create when responses get lost and leaders fail. Needs neither root nor Linux."`
 	Run      runCommand      `cmd:"" help:"Start a cluster, load it, break it, and judge what its clients saw."`
 	Check    checkCommand    `cmd:"" help:"Judge the history of a run again."`
 	Selftest selftestCommand `cmd:"" help:"Show that the judge sees one planted fault of each kind."`
@@ -91,7 +93,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	command.BindTo(ctx, (*context.Context)(nil))
 	err = command.Run(streams{out: stdout, progress: stderr})
-	if err != nil && ctx.Err() != nil && !errors.Is(err, errInvalid) {
+	if ctx.Err() != nil && statusOf(err) == exitInconclusive {
 		return fmt.Errorf("interrupted: %w", err)
 	}
 	return err

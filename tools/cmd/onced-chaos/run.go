@@ -49,6 +49,7 @@ func (*runCommand) Help() string {
 	}
 	return "Exit status: 0 valid, 1 INVALID, 2 inconclusive or not run.\n\n" +
 		"For a test of leader failover that takes half a minute, run \"scripts/chaos failover\". " +
+		"To test the retries of your own program, run \"scripts/chaos client -- COMMAND\". " +
 		"The other commands are check, selftest, measure and shop. Each has its own --help.\n\n" +
 		"Faults:\n\n" + anyUser.String() + "\nFaults that need root:\n\n" + root.String()
 }

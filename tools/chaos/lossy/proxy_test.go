@@ -1,0 +1,137 @@
+package lossy
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/process"
+)
+
+// caller calls a node through a proxy of its own.
+type caller struct {
+	*testing.T
+	tally          *Tally
+	url, namespace string
+}
+
+func newCaller(t *testing.T, node string) caller {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = l.Close() })
+	c := caller{t, NewTally(), "http://" + l.Addr().String(), t.Name()}
+	go Proxy{node, c.tally}.Serve(l)
+	return c
+}
+
+const hungUp = 0
+
+// send makes one try. A key goes into the header.
+func (c caller) send(method, path, key, body string) (status int) {
+	r, _ := http.NewRequestWithContext(c.Context(), method, c.url+path+"?namespace="+c.namespace, strings.NewReader(body))
+	r.Close = true // net/http would retry on a connection that it has used before
+	if key != "" {
+		r.Header.Set("Idempotency-Key", key)
+	}
+	res, err := http.DefaultClient.Do(r)
+	if err != nil {
+		return hungUp
+	}
+	defer res.Body.Close()
+	_, _ = io.Copy(io.Discard, res.Body)
+	return res.StatusCode
+}
+
+func (c caller) try(key, data string) int {
+	return c.send("POST", "/create", "", fmt.Sprintf(`{"idempotencyKey":%q,"data":%s}`, key, data))
+}
+
+func (c caller) elsewhere() caller {
+	c.namespace += "2"
+	return c
+}
+
+func TestProxy(t *testing.T) {
+	node := strings.TrimPrefix(process.StartCluster(t, 1, "--unique", "email").URLs()[0], "http://")
+	const book, ann = `{"item":"book","n":1}`, `{"email":"ann@example.com"}`
+	// Each client has sent its data under the key a, and the response was lost.
+	for _, test := range []struct {
+		name, data         string
+		then               func(caller)
+		ended, interrupted Reaction
+	}{
+		{"a retry", book, func(c caller) { c.try("a", book) }, Replayed, Replayed},
+		{"a retry with the key in the header", book, func(c caller) { c.send("POST", "/create", `"a"`, `{"data":`+book+`}`) }, Replayed, Replayed},
+		{"an equal order before the retry", book, func(c caller) { c.try("b", book); c.try("a", book) }, Replayed, Replayed},
+		{"other callers reuse the key", book, func(c caller) { c.try("a", "1"); c.try("a", book); c.try("a", "2") }, Replayed, Replayed},
+		{"other data", book, func(c caller) { c.try("a", "1") }, Refused, Refused},
+		{"other data with the key in the header", book, func(c caller) { c.send("POST", "/create", `"a"`, `{"data":1}`) }, Refused, Refused},
+		{"a new key", book, func(c caller) { c.try("b", `{"n":1, "item":"book"}`) }, NewKey, NewKey},
+		{"a new key with a unique value", ann, func(c caller) { c.try("b", ann) }, NewKey, Undecided},
+		{"equal orders", book, func(c caller) { c.try("b", book); c.try("c", book) }, NewKey, Undecided},
+		{"the key is gone", book, func(c caller) { c.send("DELETE", "/v1/keys/a", "", ""); c.try("a", book) }, Expired, Expired},
+		{"a retry that fails", book, func(c caller) { c.try("a", "null") }, GaveUp, Undecided},
+		{"no retry", book, func(c caller) { c.try("b", "1") }, NeverSent, Undecided},
+		{"another namespace", book, func(c caller) { c = c.elsewhere(); c.try("a", book); c.try("a", book); c.try("a", "1") }, NeverSent, Undecided},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			c := newCaller(t, node)
+			c.try("a", test.data)
+			test.then(c)
+			for interrupted, want := range map[bool]Reaction{false: test.ended, true: test.interrupted} {
+				if s := c.tally.Summary(interrupted); s.Lost != 1 || s.By[want].Count != 1 || s.By[want].Example.Key != "a" {
+					t.Errorf("interrupted: %t, want the reaction %d, got %+v", interrupted, want, s)
+				}
+			}
+		})
+	}
+	t.Run("every tenth create loses its first 201", func(t *testing.T) {
+		c := newCaller(t, node)
+		for i := range 32 {
+			key, want := fmt.Sprint(i), [4]int{400, 201, 201, 422}
+			if i%10 == 0 {
+				want[1] = []int{hungUp, 504}[i/10%2]
+			}
+			if got := [4]int{c.try(key, "null"), c.try(key, book), c.try(key, book), c.try(key, "1")}; got != want {
+				t.Errorf("create %d got %v, want %v", i+1, got, want)
+			}
+		}
+	})
+	t.Run("concurrent callers share keys and data", func(t *testing.T) {
+		c := newCaller(t, node)
+		var callers sync.WaitGroup
+		for _, c := range []caller{c, c, c, c.elsewhere(), c.elsewhere()} {
+			callers.Go(func() {
+				for i := range 25 {
+					if c.try(fmt.Sprint(i), book) != 201 {
+						c.try(fmt.Sprint(i), book)
+					}
+				}
+			})
+		}
+		callers.Wait()
+		if s := c.tally.Summary(false); s.Creates != 50 || s.Lost != 5 || s.Wrong() != 0 {
+			t.Errorf("got %+v", s)
+		}
+	})
+	t.Run("a body that is too large gets its 413", func(t *testing.T) {
+		c := newCaller(t, node)
+		for range 5 {
+			if status := c.send("POST", "/create", "a", strings.Repeat("x", 5<<20)); status != 413 {
+				t.Errorf("got %d", status)
+			}
+		}
+	})
+	t.Run("a dead node sends no 502", func(t *testing.T) {
+		if status := newCaller(t, loopback.Refusing(t)).try("a", book); status != hungUp {
+			t.Errorf("got %d", status)
+		}
+	})
+}

@@ -1,0 +1,74 @@
+package lossy
+
+// Reaction is what a client did about a lost response.
+type Reaction int
+
+// The reactions. All but Replayed and Undecided fail the test.
+const (
+	Replayed  Reaction = iota // it sent the key again, and got the replay
+	Refused                   // it sent the key again, and got 422
+	NewKey                    // the same data followed under another key
+	Expired                   // it sent the key again, but after the key's TTL
+	GaveUp                    // it sent the key again, but stopped before it got the replay
+	NeverSent                 // it never sent the key again
+	Undecided                 // it was interrupted, and might still have retried
+)
+
+// Group is the lost responses with one reaction.
+type Group struct {
+	Count   int
+	Example Loss // the earliest
+}
+
+func (g *Group) add(l *Loss) {
+	if g.Count++; g.Count == 1 || l.number < g.Example.number {
+		g.Example = *l
+	}
+}
+
+// Summary is what a Tally has seen.
+type Summary struct {
+	Creates, Lost int
+	By            [Undecided + 1]Group // by Reaction
+}
+
+// Wrong returns the number of lost responses that fail the test.
+func (s Summary) Wrong() int { return s.Lost - s.By[Replayed].Count - s.By[Undecided].Count }
+
+// Summary judges each lost response. interrupted says that the client did not end by itself.
+func (t *Tally) Summary(interrupted bool) Summary {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := Summary{Creates: len(t.resources), Lost: t.lost}
+	s.By[Replayed] = t.replayed
+	for _, l := range t.byResource {
+		reaction := l.reaction()
+		if interrupted && !t.proven(l) {
+			reaction = Undecided
+		}
+		s.By[reaction].add(l)
+	}
+	return s
+}
+
+func (l *Loss) reaction() Reaction {
+	switch {
+	case l.refused:
+		return Refused
+	case l.SecondKey == l.Key:
+		return Expired
+	case l.SecondKey != "":
+		return NewKey
+	case l.resent:
+		return GaveUp
+	}
+	return NeverSent
+}
+
+// proven reports whether l counts against an interrupted client, which takes a 422 or a second resource.
+// Equal data under another key is no second resource if the client places equal orders anyway, or has
+// begun to retry the first key.
+func (t *Tally) proven(l *Loss) bool {
+	mayBeAnotherOrder := l.reaction() == NewKey && (t.equalOrders || l.resent)
+	return l.refused || l.SecondResource != "" && !mayBeAnotherOrder
+}
