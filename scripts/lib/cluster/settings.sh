@@ -72,7 +72,7 @@ as_variables() {
     fi
     shift
     case $flag in
-      --nodes) die "this script always runs three nodes: remove --nodes $value, or see docs/start.md#three-local-nodes for a cluster of five" ;;
+      --nodes) die "this script always runs three nodes: remove --nodes $value, or see docs/start.md#five-local-nodes for a cluster of five" ;;
       --node-id | --data-dir | --http-addr | --raft-addr | --raft-advertise | --peers | --join | --listen | --gateway-addr | --tls)
         die "this script sets $flag itself: see \"$self help\" for other ports, another directory, gateways and TLS"
         ;;
