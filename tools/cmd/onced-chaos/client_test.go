@@ -99,11 +99,11 @@ func TestTheVerdictsOfAClient(t *testing.T) {
 		want                string
 	}{
 		{"equal orders under every fault", "", `until create "k$((++n))" 1; grep -q partition printed; do sleep 0.1; done; [[ $("$onced" resource list | grep -c '"id"') == "$n" ]]`,
-			0, `kill -9 n.* pause n.* partition n.* met \d+ leader faults. right: .* key k1 .* passed: `},
+			0, `kill -9 n.* pause n.* partition n.* met \d+ leader faults. .*right: .* key k1 .* passed: `},
 		{"other data", "", `lose; create k$i 0 422`, 1, `right: .* wrong: 1 time, .* got 422.* key k\d+ .* fingerprint .* FAILED: the client mishandled 1 of `},
 		{"a new key", "", `lose; create b $i`, 1, `wrong: .* key k\d+ stored resource \S{37} Then key b stored resource \S{37} Make the key once`},
 		{"no retry", "", `lose`, 1, `wrong: 1 time, the client never sent that key again.* key k\d+ `},
-		{"a command that fails", "", `create a 1; exit 3`, 1, `right: .* FAILED: the command ended with exit status 3`},
+		{"a command that fails", "", `create a 1; exit 3`, 1, `make at least 11 creates. right: .* FAILED: the command ended with exit status 3`},
 		{"no create", fmt.Sprint("--port-base=", first-1), fmt.Sprintf(`sleep 600 & [[ $n1 == 127.0.0.1:%d && $(cat) == input ]]`, first),
 			2, `met \d+ leader fault.* inconclusive: no create got a 201`},
 		{"blocked keys", "", `post /v1/keys/mail/claim '{"on_lapse":"block","lease":"10m","attempt_id":"the-one-and-only"}' 201

@@ -44,6 +44,9 @@ func (v *clientVerdict) print(w io.Writer) error {
 	if v.faults < len(leaderFaults) && v.Creates > 0 {
 		fmt.Fprintln(w, "To meet a kill, a pause and a partition, keep the command busy for 10 seconds.")
 	}
+	if v.Lost == 1 { // the first loss closes the connection
+		fmt.Fprintln(w, "No response was replaced by a 504. To test that too, make at least 11 creates.")
+	}
 	for reaction, group := range v.By {
 		if group.Count > 0 {
 			printGroup(w, lossy.Reaction(reaction), group)
