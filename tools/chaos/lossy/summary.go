@@ -41,9 +41,10 @@ func (t *Tally) Summary(interrupted bool) Summary {
 	defer t.mu.Unlock()
 	s := Summary{Creates: len(t.resources), Lost: t.lost}
 	s.By[Replayed] = t.replayed
+	equalOrders := t.placesEqualOrders()
 	for _, l := range t.byResource {
 		reaction := l.reaction()
-		if interrupted && !t.proven(l) {
+		if interrupted && !l.proven(equalOrders) {
 			reaction = Undecided
 		}
 		s.By[reaction].add(l)
@@ -68,7 +69,23 @@ func (l *Loss) reaction() Reaction {
 // proven reports whether l counts against an interrupted client, which takes a 422 or a second resource.
 // Equal data under another key is no second resource if the client places equal orders anyway, or has
 // begun to retry the first key.
-func (t *Tally) proven(l *Loss) bool {
-	mayBeAnotherOrder := l.reaction() == NewKey && (t.equalOrders || l.resent)
+func (l *Loss) proven(equalOrders bool) bool {
+	mayBeAnotherOrder := l.reaction() == NewKey && (equalOrders || l.resent)
 	return l.refused || l.SecondResource != "" && !mayBeAnotherOrder
+}
+
+// placesEqualOrders reports whether equal orders can explain the losses that equal data has followed.
+//
+// A client that makes new keys seems to place a few equal orders too, because a kill can take a 201 that the
+// tally has already counted as received. So each equal order excuses only ten losses: 3 excuse 30, but not
+// 500. That is ample for a right client, since nine in ten of its equal orders follow no loss.
+func (t *Tally) placesEqualOrders() bool {
+	const excusedByEach = 10
+	followed := 0
+	for _, l := range t.byResource {
+		if l.reaction() == NewKey {
+			followed++
+		}
+	}
+	return followed <= excusedByEach*t.equalOrders
 }

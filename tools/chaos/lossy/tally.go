@@ -29,9 +29,9 @@ type Tally struct {
 	byResource    map[string]*Loss
 	byKey, byData map[digest]*Loss
 
-	// equalOrders is set once the client has received two resources with equal data. Until then, received
-	// has the data of its latest resources, up to maxReceived.
-	equalOrders bool
+	// equalOrders counts the resources that the client has received after another one with equal data.
+	// received has the data of its latest resources, up to maxReceived.
+	equalOrders int
 	received    map[digest]struct{}
 }
 
@@ -154,8 +154,8 @@ func (t *Tally) noteSecond(c *create, resource string) {
 const maxReceived = 100_000
 
 func (t *Tally) noteReceived(data digest) {
-	if _, seen := t.received[data]; seen || t.equalOrders {
-		t.equalOrders, t.received = true, nil
+	if _, seen := t.received[data]; seen {
+		t.equalOrders++
 		return
 	}
 	if len(t.received) == maxReceived {

@@ -43,3 +43,27 @@ func TestARequestFromBeforeALossIsNoReactionToIt(t *testing.T) {
 		t.Errorf("got %+v", s)
 	}
 }
+
+// Both clients store equal data after each of 20 losses, and are interrupted before any retry.
+func TestEqualOrdersExcuseOnlyAClientThatPlacesThemOften(t *testing.T) {
+	for want, twice := range map[Reaction]func(order int) bool{
+		Undecided: func(int) bool { return true },
+		NewKey:    func(order int) bool { return order == 3 }, // a kill took this 201 after the tally had seen it
+	} {
+		tally, keys := NewTally(), 0
+		place := func(order int) (lost bool) {
+			keys++
+			c := newCreate("default", "", strconv.Itoa(keys), strconv.Itoa(order))
+			tally.sent(c)
+			return tally.responded(c, http.StatusCreated, c.Key) != nil
+		}
+		for order := 0; keys < 200; order++ {
+			if place(order) || twice(order) {
+				place(order)
+			}
+		}
+		if s := tally.Summary(true); s.By[want].Count != 20 {
+			t.Errorf("want the reaction %d 20 times, got %+v", want, s)
+		}
+	}
+}
