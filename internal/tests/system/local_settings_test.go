@@ -32,6 +32,7 @@ func TestTheLocalClusterChecksSettingsAndRestartsWhatTheyReach(t *testing.T) {
 		{command: "ONCED_LEASE=5 cluster restart", refused: true, says: "ONCED_LEASE"},
 		{command: "ONCED_LEASE=5 cluster restart n2", refused: true, says: "n2 would not start"},
 		{command: "ONCED_CLUSTER_FLAGS=--gateway-bogus cluster up", refused: true, says: "unknown flag --gateway-bogus"},
+		{command: "cluster up --read-files", refused: true, says: "remove it"},
 		{command: "ONCED_TOKEN_FILE=absent cluster up --lease 9s", refused: true, says: "no such file"},
 		{command: "ONCED_TOKEN=hunter2 cluster restart", refused: true, says: "does not contain a token"},
 

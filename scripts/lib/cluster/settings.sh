@@ -73,6 +73,7 @@ as_variables() {
     shift
     case $flag in
       --nodes) die "this script always runs three nodes: remove --nodes $value, or see docs/start.md#five-local-nodes for a cluster of five" ;;
+      --read-files) die "--read-files is a flag of \"onced config\", and up checks the files anyway: remove it" ;;
       --node-id | --data-dir | --http-addr | --raft-addr | --raft-advertise | --peers | --join | --listen | --gateway-addr | --tls)
         die "this script sets $flag itself: see \"$self help\" for other ports, another directory, gateways and TLS"
         ;;
