@@ -56,7 +56,7 @@ func (l *Loss) reaction() Reaction {
 	switch {
 	case l.refused:
 		return Refused
-	case l.SecondKey == l.Key:
+	case l.expired:
 		return Expired
 	case l.SecondKey != "":
 		return NewKey

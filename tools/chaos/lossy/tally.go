@@ -71,6 +71,7 @@ type Loss struct {
 
 	number          int // from 1
 	resent, refused bool
+	expired         bool // SecondKey is Key
 }
 
 // followedBy reports whether c can be the client's reaction to l, which may be nil.
@@ -121,6 +122,7 @@ func (t *Tally) created(c *create, resource string) error {
 	}
 	t.lost++
 	l := &Loss{create: *c, Resource: resource, number: t.lost}
+	l.Key = t.shown(c.Key)
 	t.byResource[resource], t.byKey[c.key], t.byData[c.data] = l, l, l
 	if t.lost%2 == 1 {
 		return errHangUp
@@ -145,10 +147,19 @@ func (t *Tally) settle(l *Loss) {
 // noteSecond looks for a loss that c repeats, although the node took c for a new create.
 func (t *Tally) noteSecond(c *create, resource string) {
 	if l := t.byKey[c.key]; l.followedBy(c) {
-		l.SecondKey, l.SecondResource = c.Key, resource
+		l.SecondKey, l.SecondResource, l.expired = l.Key, resource, true
 	} else if l := t.byData[c.data]; l.followedBy(c) && l.SecondKey == "" {
-		l.SecondKey, l.SecondResource = c.Key, resource
+		l.SecondKey, l.SecondResource = t.shown(c.Key), resource
 	}
+}
+
+// shown returns a key as the verdict would show it. Once 10,000 losses lack their replay, it leaves out the
+// middle of a long key, because the keys of 100,000 such losses could take 50 MiB.
+func (t *Tally) shown(key string) string {
+	if len(t.byResource) < 10_000 || len(key) <= 64 {
+		return key
+	}
+	return key[:30] + "…" + key[len(key)-30:]
 }
 
 const maxReceived = 100_000

@@ -10,7 +10,7 @@ import (
 
 // This client costs the most: its keys have the greatest length, and it makes a new one for each retry.
 func TestAMillionCreatesFitInto200MiB(t *testing.T) {
-	const million, restOfTheProcess = 1_000_000, 40 << 20
+	const million, restOfTheProcess = 1_000_000, 80 << 20
 	tally, pad, order := NewTally(), strings.Repeat("x", 248), 0
 	for i := range million {
 		n := strconv.Itoa(million + i)

@@ -40,10 +40,11 @@ func (*clientCommand) Help() string {
 	return "Example: " + clientExample + "\n\n" +
 		"The command runs in this directory. ONCED_ADDR has the addresses of three new nodes, as HOST:PORT,HOST:PORT,HOST:PORT. " +
 		"Until the command ends, the test kills, pauses and partitions the leader in turn. " +
-		"It also loses the response of the first create, and of every tenth after it, although the resource is stored. " +
-		"A right client sends the same key and data again until it gets the replay.\n\n" +
+		"It also loses the response of the first create, and of every tenth after it, although the resource is stored: the client gets a closed connection or a 504. " +
+		"A correct client sends the same key and data again until it gets the replay.\n\n" +
 		"Exit status: 0 if the client was right each time and the command succeeded, and 1 if not. " +
-		"It is 2 if the command cannot be started, succeeds without a create, or is interrupted before the test saw a 422 or a second resource."
+		"It is 2 if the command cannot be started, succeeds without a create, or is interrupted. " +
+		"An interrupted run still exits with 1 if a retry has already got 422, or has stored a second resource."
 }
 
 func (cmd *clientCommand) check() error {

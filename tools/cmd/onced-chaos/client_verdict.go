@@ -31,7 +31,7 @@ var reactions = [...]struct{ verdict, did, remedy string }{
 	lossy.GaveUp: {"wrong", "sent the key again, but gave up before it got the replay",
 		"Keep retrying at other nodes, since a retry can meet a failover too."},
 	lossy.NeverSent: {"wrong", "never sent that key again: it gave up, or made a new key",
-		"After a timeout, a broken connection, a 503 or a 504, send the same key and data to the next node, until one responds."},
+		"After a timeout, a broken connection, a 503 or a 504, send the same key and data to the next node, until one responds. A new key would store the data twice."},
 	lossy.Undecided: {"undecided", "had no replay yet when the run ended", ""},
 }
 
@@ -72,7 +72,7 @@ func (v *clientVerdict) outcome() (headline string, err error) {
 		reasons = append(reasons, v.interrupted.Error())
 	}
 	if v.Creates == 0 {
-		reasons = append(reasons, "no create got a 201. Send POST /create to the addresses in ONCED_ADDR, "+
+		reasons = append(reasons, "no create got a 201. If the program got errors, correct those first. Otherwise send POST /create to the addresses in ONCED_ADDR, "+
 			"or use --port-base 8000 if the program has the local cluster's addresses built in")
 	}
 	switch because := strings.Join(reasons, ", and "); {
