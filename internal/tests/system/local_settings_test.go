@@ -37,6 +37,10 @@ func TestTheLocalClusterChecksSettingsAndRestartsWhatTheyReach(t *testing.T) {
 		{command: "ONCED_TOKEN=hunter2 cluster restart", refused: true, says: "does not contain a token"},
 
 		{command: `cluster kill n2; ONCED_URL=$'hunter2\nhunter2/a==' ONCED_TOKEN=hunter2 ONCED_NODE_ID=x cluster up`, starts: "n2"},
+		{command: "ONCED_TTLL=5s cluster up", says: "ONCED_TTLL is not a setting"},
+		{command: "ONCED_LEASE=7s cluster restart n2", starts: "n2"},
+		{command: "cluster up"},
+		{command: "ONCED_LEASE=30s cluster up", starts: "n2", says: `n2 for ONCED_LEASE\.`},
 		{command: "ONCED_TTL=2h cluster up --ttl 60m", says: "ONCED_TTL has no effect"},
 		{command: "ONCED_SERVICE=hunter2 cluster up", starts: gateways, says: `g1 for ONCED_SERVICE\.\nRestarted g1\.\nRestarting g2`},
 		{command: "cluster up --gateway-timeout 9s --access-log", starts: gateways, says: `g3 for ONCED_ACCESS_LOG, ONCED_TIMEOUT\.`},

@@ -29,13 +29,21 @@ saved_config_of() (
   config_of "$1"
 )
 
-# record_config records that the process $1, which was just started, has the configuration $2.
-record_config() { printf '%s\n' "$(<"$dir/$1.pid")" "$2" >"$dir/$1.started"; }
+# record_config records that the process $1, which was just started, has the configuration $2. If $3 is
+# "assumed", that record counts only for calls without a new setting.
+record_config() { printf '%s\n' "$(<"$dir/$1.pid")" "$2" >"$dir/$1.${3:-started}"; }
+
+# has_record reports whether the running process $1 has a record of the kind $2.
+has_record() { [[ $(kept "$1.$2" | sed -n 1p) == "$(pid_of "$1")" ]]; }
+
+has_new_setting() { [[ $environment != "$(kept environment)" || $settings != "$(kept settings)" ]]; }
 
 # running_config_of prints the configuration of a running process. A process that an earlier release of
 # this script has started has no record with its process ID, and is taken to have the saved settings.
 running_config_of() {
-  if [[ $(kept "$1.started" | sed -n 1p) == "$(pid_of "$1")" ]]; then
+  if ! has_new_setting && has_record "$1" assumed; then
+    sed 1d "$dir/$1.assumed"
+  elif has_record "$1" started; then
     sed 1d "$dir/$1.started"
   else
     saved_config_of "$1"
@@ -84,7 +92,7 @@ find_outdated() {
     if config=$(config_of "$n"); then
       names=$(changes "$n" "$config")
       [[ -z $names ]] || outdated+=("$n") reasons+=("$names")
-    elif [[ -z $1 && $environment == "$(kept environment)" && $settings == "$(kept settings)" ]]; then
+    elif [[ -z $1 ]] && ! has_new_setting; then
       # This call asks for no change. Its configuration file may have been deleted, for example.
       say "Warning: $n keeps running, but could not start again: ${config#onced: }" >&2
     else

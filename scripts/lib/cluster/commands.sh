@@ -27,7 +27,7 @@ down() {
       return
     fi
     for n in "${nodes[@]}"; do rm -rf "${dir:?}/$n"; done
-    for n in "${nodes[@]}" "${gateways[@]}"; do rm -f "$dir/$n.log" "$dir/$n.pid" "$dir/$n.started"; done
+    for n in "${nodes[@]}" "${gateways[@]}"; do rm -f "$dir/$n.log" "$dir/$n.pid" "$dir/$n.started" "$dir/$n.assumed"; done
     rm -f "$dir/ports" "$dir/settings" "$dir/balancer.log" "$file" "$dir/ca.pem" "$dir/example.token"
     rmdir "$dir" 2>/dev/null || true
     say "Removed the data in $dir."
@@ -110,8 +110,8 @@ restart() {
   if [[ -z $n ]]; then
     keep_settings
   else
-    # The variables of "restart n2" are for that node alone. They are not saved, and "up" does not revert them.
-    if saved=$(saved_config_of "$n"); then record_config "$n" "$saved"; fi
+    # The variables of "restart n2" are for that node alone. They are not saved, and last until "up" gets a new setting.
+    if saved=$(saved_config_of "$n"); then record_config "$n" "$saved" assumed; fi
     warn_if_nodes_differ "$(report)"
   fi
 }

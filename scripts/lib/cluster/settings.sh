@@ -95,11 +95,16 @@ load_settings() {
   done <<<"$environment"$'\n'"$settings"
 }
 
-# explain_overrides says where one value displaces another, although the user may expect both to apply.
+# explain_overrides names the values that have no effect: another value displaces them, or onced has no such setting.
 # $1 has the variables that the script was called with.
 explain_overrides() {
-  local name value old new
+  local name value old new of_node='' of_gateway=''
+  [[ -z $1 ]] || of_node=$(config_of n1) || true
+  [[ -z $1 || -z $upstream ]] || of_gateway=$(config_of g1) || true
   while IFS='=' read -r name value; do
+    if [[ $of_node == *" $name is not a setting"* && ${of_gateway:-$of_node} == *" $name is not a setting"* ]]; then
+      say "Warning: $name is not a setting of the nodes${upstream:+ or the gateways}, and has no effect on them." >&2
+    fi
     new=$(sed -n "s/^$name=//p" <<<"$settings")
     [[ -z $value || -z $new || $new == "$value" ]] ||
       say "$name has no effect, since a flag of \"up\" overrides it. To remove that flag, run: $self up --$(tr A-Z_ a-z- <<<"${name#ONCED_}")="
