@@ -18,6 +18,7 @@ import (
 
 const (
 	fillBatch       = 8192 // keys in one log entry
+	expiringBatch   = 256  // the same if they expire at once: so few that they hardly ever reach a file
 	keysPerCustomer = 4    // each customer has a namespace
 )
 
@@ -27,7 +28,7 @@ const (
 // That state machine's store stays in l.Data, and dir gets hard links to its files. So a later call
 // continues from there: at once for the same number of keys, after an interrupt, or to add more keys.
 func (l *largeCommand) fillNode(ctx context.Context, dir string, to streams) (err error) {
-	workDir := filepath.Join(l.Data, fmt.Sprintf("payments-%d-bytes-%d-expiring", l.AnswerBytes, l.Expiring))
+	workDir := filepath.Join(l.Data, fmt.Sprintf("%s-%d-bytes-%d-expiring", l.Kind, l.AnswerBytes, l.Expiring))
 	store, err := fsm.OpenPebble(workDir, fsm.PebbleOptions{CacheBytes: 512 << 20})
 	if err != nil {
 		return err
@@ -37,7 +38,7 @@ func (l *largeCommand) fillNode(ctx context.Context, dir string, to streams) (er
 	if err != nil {
 		return err
 	}
-	if has := uint64(m.Meta().Completed); has > l.Expiring+l.Keys {
+	if has := filled(m); has > l.Expiring+l.Keys {
 		return fmt.Errorf("%s has %d keys already: name another directory", workDir, has-l.Expiring)
 	}
 	if err := errors.Join(l.fill(ctx, m, to), store.Sync()); err != nil {
@@ -105,7 +106,10 @@ func paymentCommands(n, fence uint64, ttl time.Duration, response []byte) (claim
 	return claim, complete
 }
 
-// fill claims and completes keys until m has l.Expiring that have expired, and then l.Keys that last.
+// filled returns how many keys fill has stored in m.
+func filled(m *fsm.Machine) uint64 { return uint64(max(m.Meta().Completed, m.Meta().Resources)) }
+
+// fill stores keys until m has l.Expiring that have expired, and then l.Keys that last.
 func (l *largeCommand) fill(ctx context.Context, m *fsm.Machine, to streams) error {
 	id := make([]byte, 16)
 	if len(m.Meta().ClusterId) == 0 { // the store is new or reseated: make up a cluster of one node
@@ -116,23 +120,30 @@ func (l *largeCommand) fill(ctx context.Context, m *fsm.Machine, to streams) err
 		}
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(400)) // nearly all that the fill allocates is garbage at once
-	total := l.Expiring + l.Keys
-	for n := uint64(m.Meta().Completed); n < total && ctx.Err() == nil; {
+	total, batch := l.Expiring+l.Keys, uint64(fillBatch)
+	if l.keysExpire() {
+		batch = expiringBatch
+	}
+	for n := filled(m); n < total && ctx.Err() == nil; {
 		var commands []*fsm.Command
 		// A claim and its COMPLETE share a log entry, so the fence must be predicted: each grant
 		// gets the next number.
-		for fence, end := m.Meta().Fence+1, min(n+fillBatch, total); n < end; n, fence = n+1, fence+1 {
+		for fence, end := m.Meta().Fence+1, min(n+batch, total); n < end; n, fence = n+1, fence+1 {
 			ttl := 720 * time.Hour
-			if n < l.Expiring {
+			if n < l.Expiring || l.keysExpire() {
 				ttl = time.Second
 			}
-			claim, complete := paymentCommands(n, fence, ttl, appendRandomText(make([]byte, 0, l.AnswerBytes), l.AnswerBytes))
-			commands = append(commands, claim, complete)
+			commands = append(commands, l.commands(n, fence, ttl)...)
 		}
 		if err := applyAll(m, commands...); err != nil {
 			return err
 		}
-		if n%1_000_000 < fillBatch {
+		if l.keysExpire() {
+			if err := expireAll(m); err != nil {
+				return err
+			}
+		}
+		if n%1_000_000 < batch {
 			fmt.Fprintf(to.progress, "%s: %s keys\n", time.Now().Format(time.TimeOnly), withCommas(float64(n)))
 		}
 	}
@@ -140,19 +151,24 @@ func (l *largeCommand) fill(ctx context.Context, m *fsm.Machine, to streams) err
 }
 
 // applyAll applies commands as one log entry. Each must succeed.
-func applyAll(m *fsm.Machine, commands ...*fsm.Command) (err error) {
+func applyAll(m *fsm.Machine, commands ...*fsm.Command) error {
+	return applyAt(m, time.Now().UnixMilli(), commands...)
+}
+
+// applyAt is applyAll at the cluster time ms.
+func applyAt(m *fsm.Machine, ms int64, commands ...*fsm.Command) (err error) {
 	encoded := make([][]byte, len(commands))
 	for i, c := range commands {
 		if encoded[i], err = c.MarshalVT(); err != nil {
 			return err
 		}
 	}
-	applied, err := m.Apply([]fsm.LogEntry{{Index: m.Meta().AppliedIndex + 1, Term: 1, Data: fsm.EncodeEntry(time.Now().UnixMilli(), encoded)}})
+	applied, err := m.Apply([]fsm.LogEntry{{Index: m.Meta().AppliedIndex + 1, Term: 1, Data: fsm.EncodeEntry(ms, encoded)}})
 	if err != nil {
 		return err
 	}
 	for i, o := range applied.Outcomes[0] {
-		if o.Code != fsm.Code_OK && o.Code != fsm.Code_GRANTED {
+		if o.Code != fsm.Code_OK && o.Code != fsm.Code_GRANTED && o.Code != fsm.Code_CREATED {
 			return fmt.Errorf("%v was answered %v %s", commands[i].Kind, o.Code, o.Reason)
 		}
 	}
