@@ -8,6 +8,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/onced/onced/internal/tests/needs"
 )
 
 // The test runs itself again under strace, which makes statfs report 1 GiB free in the way of virtiofs.
@@ -27,7 +29,7 @@ func TestFreeDiskSpaceAgreesWithDf(t *testing.T) {
 		return string(out), err
 	}
 	if out, err := run("df", "-B1", "--output=avail", "."); !strings.Contains(out, "1073741824") {
-		t.Skipf("this test needs strace to change the result of statfs: %v: %s", err, out)
+		needs.Unmet(t, "this test needs strace to change the result of statfs: %v: %s", err, out)
 	}
 	if out, err := run(os.Args[0], "-test.run=^"+t.Name()+"$"); err != nil || !strings.Contains(out, "1073741824 bytes are free") {
 		t.Errorf("df shows 1 GiB, but %s (%v)", out, err)

@@ -71,6 +71,7 @@ check_tests() (
 
 check_clusters() {
   provide nginx nginx-light || true # if it cannot be installed, the test that needs it says so
+  provide strace strace || true
   local status=0 modules=(. tools)
   each_module race_listed "$with_clusters" || status=1
   # The database and the frameworks take minutes to build with the race detector.
