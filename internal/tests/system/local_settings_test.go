@@ -42,6 +42,8 @@ func TestTheLocalClusterChecksSettingsAndRestartsWhatTheyReach(t *testing.T) {
 		{command: "cluster up"},
 		{command: "ONCED_LEASE=30s cluster up", starts: "n2", says: `n2 for ONCED_LEASE\.`},
 		{command: "ONCED_TTL=2h cluster up --ttl 60m", says: "ONCED_TTL has no effect"},
+		{command: "ONCED_CLUSTER_FLAGS=--lease=30s cluster up --lease 8s", says: "--lease is set twice"},
+		{command: "ONCED_CLUSTER_FLAGS= cluster up --lease=", says: "^The cluster is already running"},
 		{command: "ONCED_SERVICE=hunter2 cluster up", starts: gateways, says: `g1 for ONCED_SERVICE\.\nRestarted g1\.\nRestarting g2`},
 		{command: "cluster up --gateway-timeout 9s --access-log", starts: gateways, says: `g3 for ONCED_ACCESS_LOG, ONCED_TIMEOUT\.`},
 		{command: "cluster up --upstream $service/v2", starts: gateways, says: `g3 for ONCED_UPSTREAM\.`},

@@ -83,6 +83,9 @@ as_variables() {
   done | awk -F= '{ line[$1] = ($1 in seen) ? line[$1] "," substr($0, length($1) + 2) : $0; seen[$1] } END { for (name in line) print line[name] }'
 }
 
+# flag_of prints the flag of a variable: ONCED_LOG_LEVEL is --log-level.
+flag_of() { say "--$(tr A-Z_ a-z- <<<"${1#ONCED_}")"; }
+
 # load_settings exports the settings of the nodes. Its arguments are new flags of "up".
 load_settings() {
   local line added
@@ -98,7 +101,7 @@ load_settings() {
 # explain_overrides names the values that have no effect: another value displaces them, or onced has no such setting.
 # $1 has the variables that the script was called with.
 explain_overrides() {
-  local name value old new of_node='' of_gateway=''
+  local name value flag old new of_node='' of_gateway=''
   [[ -z $1 ]] || of_node=$(config_of n1) || true
   [[ -z $1 || -z $upstream ]] || of_gateway=$(config_of g1) || true
   while IFS='=' read -r name value; do
@@ -107,8 +110,13 @@ explain_overrides() {
     fi
     new=$(sed -n "s/^$name=//p" <<<"$settings")
     [[ -z $value || -z $new || $new == "$value" ]] ||
-      say "$name has no effect, since a flag of \"up\" overrides it. To remove that flag, run: $self up --$(tr A-Z_ a-z- <<<"${name#ONCED_}")="
+      say "$name has no effect, since a flag of \"up\" overrides it. To remove that flag, run: $self up $(flag_of "$name")="
   done <<<"$1"
+  for name in $(latest <<<"$1"$'\n'"$settings" | cut -d= -f1); do
+    flag=$(flag_of "$name")
+    [[ " ${ONCED_CLUSTER_FLAGS:-} " != *[[:space:]]"$flag"[=[:space:]]* ]] ||
+      say "Warning: $flag is set twice, and its value in ONCED_CLUSTER_FLAGS takes precedence. To use the other value, remove $flag from that variable." >&2
+  done
   old=$({ kept environment && kept settings; } | latest | sed -n 's/^ONCED_UNIQUE=//p') new=${ONCED_UNIQUE:-}
   if [[ -n $old && -n $new ]] && grep -qvxF -e "$(tr , '\n' <<<"$new")" <<<"$(tr , '\n' <<<"$old")"; then
     say "--unique $new replaces --unique $old. To keep several fields unique, list them all, separated by commas."
