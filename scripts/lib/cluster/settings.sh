@@ -101,7 +101,7 @@ load_settings() {
 # explain_overrides names the values that have no effect: another value displaces them, or onced has no such setting.
 # $1 has the variables that the script was called with.
 explain_overrides() {
-  local name value flag old new of_node='' of_gateway=''
+  local name value flag of old new of_node='' of_gateway='' extra=" ${ONCED_CLUSTER_FLAGS:-} "
   [[ -z $1 ]] || of_node=$(config_of n1) || true
   [[ -z $1 || -z $upstream ]] || of_gateway=$(config_of g1) || true
   while IFS='=' read -r name value; do
@@ -112,11 +112,13 @@ explain_overrides() {
     [[ -z $value || -z $new || $new == "$value" ]] ||
       say "$name has no effect, since a flag of \"up\" overrides it. To remove that flag, run: $self up $(flag_of "$name")="
   done <<<"$1"
-  for name in $(latest <<<"$1"$'\n'"$settings" | cut -d= -f1); do
-    flag=$(flag_of "$name")
-    [[ " ${ONCED_CLUSTER_FLAGS:-} " != *[[:space:]]"$flag"[=[:space:]]* ]] ||
-      say "Warning: $flag is set twice, and its value in ONCED_CLUSTER_FLAGS takes precedence. To use the other value, remove $flag from that variable." >&2
-  done
+  while IFS='=' read -r name value; do
+    flag=$(flag_of "$name") of=nodes
+    [[ $flag != --gateway-* ]] || of=gateways
+    if [[ $extra == *" $flag"[=\ ]* && $extra != *" $flag"[=\ ]"$value "* ]]; then
+      say "Warning: $flag is set twice, and the $of take its value from ONCED_CLUSTER_FLAGS. To use the other value, remove $flag from that variable." >&2
+    fi
+  done <<<"$(latest <<<"$environment"$'\n'"$settings")"
   old=$({ kept environment && kept settings; } | latest | sed -n 's/^ONCED_UNIQUE=//p') new=${ONCED_UNIQUE:-}
   if [[ -n $old && -n $new ]] && grep -qvxF -e "$(tr , '\n' <<<"$new")" <<<"$(tr , '\n' <<<"$old")"; then
     say "--unique $new replaces --unique $old. To keep several fields unique, list them all, separated by commas."
@@ -124,6 +126,7 @@ explain_overrides() {
 }
 
 keep_settings() {
+  if has_new_setting; then rm -f "$dir"/*.assumed; fi # they describe the old settings (record_config)
   say "$environment" >"$dir/environment"
   say "$settings" >"$dir/settings"
 }
