@@ -116,11 +116,11 @@ explain_overrides() {
     flag=$(flag_of "$name") of=nodes
     [[ $flag != --gateway-* ]] || of=gateways
     if [[ $extra == *" $flag"[=\ ]* && $extra != *" $flag"[=\ ]"$value "* ]]; then
-      say "Warning: $flag is set twice, and the $of take its value from ONCED_CLUSTER_FLAGS. To use the other value, remove $flag from that variable." >&2
+      say "Warning: $flag is set twice, and the $of take its value from ONCED_CLUSTER_FLAGS. If you do not want that, remove $flag from that variable." >&2
     fi
   done <<<"$(latest <<<"$environment"$'\n'"$settings")"
   old=$({ kept environment && kept settings; } | latest | sed -n 's/^ONCED_UNIQUE=//p') new=${ONCED_UNIQUE:-}
-  if [[ -n $old && -n $new ]] && grep -qvxF -e "$(tr , '\n' <<<"$new")" <<<"$(tr , '\n' <<<"$old")"; then
+  if [[ -n $old && -n $new && $extra != *" --unique"[=\ ]* ]] && grep -qvxF -e "$(tr , '\n' <<<"$new")" <<<"$(tr , '\n' <<<"$old")"; then
     say "--unique $new replaces --unique $old. To keep several fields unique, list them all, separated by commas."
   fi
 }
