@@ -8,7 +8,7 @@
 #   bash       the binary that LAPTOP_BASH names, if it is set. macOS has bash 3.2
 #   shell      has exported the variables of another cluster
 
-newer_go=go1.27.5
+newer_go=go1.27.3
 
 # check_compile compiles the tests with the newer Go. That saves check_unprivileged the time.
 check_compile() { GOTOOLCHAIN=$newer_go each_module roomy go list -test -export ./... >/dev/null; }

@@ -62,8 +62,7 @@ check_vulnerabilities() {
   fi
   govulncheck=$(tool govulncheck golang.org/x/vuln/cmd/govulncheck $govulncheck_version) || return 1
   for module in . tools; do # users do not install the examples
-    # The standard library that counts is the one that scripts/release links.
-    out=$(cd $module && GOTOOLCHAIN=$(sed -n 's/^export GOTOOLCHAIN=//p' "$root/scripts/release") timeout 120 "$govulncheck" ./... 2>&1)
+    out=$(cd $module && timeout 120 "$govulncheck" ./... 2>&1)
     status=$?
     echo "$out"
     # Status 3 means that vulnerabilities were found.
