@@ -47,13 +47,12 @@ func TestTheTutorialAndTheHTTPAPICanBePasted(t *testing.T) {
 	needs.Program(t, "haproxy", "haproxy")
 	t.Parallel()
 	tutorial := pastedFrom(t, "../../../docs/local-cluster.md")
-	// On a busy machine, a key of the load could expire between its two requests. So the short TTL begins after the load.
-	tutorial[0].commands = strings.Replace(tutorial[0].commands, "--ttl 5s", "--ttl 1m", 1)
-	expiry := slices.IndexFunc(tutorial, func(b pasted) bool { return strings.Contains(b.commands, "sleep 6") })
-	tutorial = slices.Insert(tutorial, expiry, pasted{commands: "scripts/cluster up --ttl 5s\n"})
+	// On a busy machine, a key of the load could expire between its two requests. So the short TTL ends before the load.
+	load := slices.IndexFunc(tutorial, func(b pasted) bool { return strings.Contains(b.commands, "scripts/cluster load") })
+	tutorial = slices.Insert(tutorial, load, pasted{commands: "scripts/cluster up --ttl 1m\n"})
 	last := len(tutorial) - 1 // it stops the cluster
 	blocks := slices.Concat(tutorial[:last], []pasted{{commands: "scripts/cluster up >/dev/null\n"}}, pastedFrom(t, "../../../docs/http-api.md"),
-		pastedFrom(t, "../../../docs/resources.md"), tutorial[last:],
+		pastedFrom(t, "../../../docs/resources.md"), pastedFrom(t, "../../../docs/import.md"), tutorial[last:],
 		[]pasted{{commands: "if curl -s http://127.0.0.1:8000/livez; then exit 1; fi\ntest ! -e \"$ONCED_CLUSTER_DIR\"\n"}})
 	printed := strings.Join(pasteLocally(t, blocks, append(filesOfResourcesPage(t), "scripts/chaos failover", "true")...), "") // the README's test runs it
 	want := []string{"201", "201+", "201", "201", "409", "201", "201+", "201", "204"}
