@@ -28,7 +28,7 @@ import (
 
 type serveCmd struct {
 	nodeSettings `group:"Cluster:"`
-	Names        []string `hidden:"" group:"Node:" name:"http-names" placeholder:"NAME" help:"Additional host names that clients use to reach this node, such as a proxy's name. IP addresses, localhost and the hosts of its API and Raft addresses are always allowed. Without TLS, the node rejects other Host headers to prevent DNS rebinding: always when it listens on loopback, and otherwise only if this flag is set."`
+	Names        []string `hidden:"" group:"Node:" name:"http-names" placeholder:"NAME" help:"Additional host names that clients use to reach this node, such as a proxy's name. IP addresses, localhost and the hosts of its API and Raft addresses are always allowed. To prevent DNS rebinding, a node without TLS rejects all other names if it listens on loopback or if this flag is set."`
 
 	TLS          string `group:"TLS:" name:"tls" type:"path" placeholder:"FILE" help:"Cluster file created by onced cert init, which holds the cluster's CA. Use the same file on every node. It enables TLS for clients and between nodes, and makes API clients authenticate."`
 	TLSMigration bool   `group:"TLS:" name:"tls-migration" help:"Also accept plaintext connections and unauthenticated clients, while a running cluster migrates to --tls."`
@@ -36,7 +36,7 @@ type serveCmd struct {
 
 	Lease   time.Duration `group:"Keys and limits:" default:"30s" help:"Default lease duration of a key claimed through the key API: 100ms to 1h. The claim expires after this time unless the client renews it. Gateway requests use --gateway-lease instead."`
 	Unique  []string      `group:"Keys and limits:" placeholder:"NAME" help:"Fields that must be unique per namespace among the resources stored with POST /create, such as email or cards.0.id. Use the same list on every node."`
-	MaxBody int64         `group:"Keys and limits:" type:"size" default:"1MiB" help:"Maximum size of a request body sent to the node's API, except by gateways: 1KiB to 16MiB."`
+	MaxBody int64         `group:"Keys and limits:" type:"size" default:"1MiB" help:"Maximum size of a request body sent to the node's API: 1KiB to 16MiB. Requests from gateways are exempt."`
 
 	GatewayAddr string   `group:"Gateway:" aliases:"listen" placeholder:"HOST:PORT" help:"Address on which the built-in gateway accepts client requests. Requires --upstream. Default: 127.0.0.1:9001."`
 	Nodes       []string `hidden:"" group:"Gateway:" placeholder:"HOST:PORT" help:"Accepted so that a configuration file of onced gateway also works with onced serve. It may only list this node's --http-addr."`
@@ -57,7 +57,7 @@ const settingsHelp = "Each flag --some-name can also be set with the environment
 // sharedFlags are the flags that onced serve and onced gateway have in common.
 type sharedFlags struct {
 	Config     string        `type:"path" placeholder:"FILE" help:"YAML configuration file. It can set any other flag, and define the gateway's routes."`
-	Insecure   bool          `help:"Allow plaintext connections with other hosts. Use this only on a trusted network. A gateway then accepts client requests and sends its token without TLS, with no warning. On a node, anyone who can reach the API has admin rights."`
+	Insecure   bool          `help:"Allow plaintext connections with other hosts. Use this only on a trusted network. A gateway then accepts client requests and sends its token without TLS, and logs no warning. On a node, anyone who can reach the API has admin rights."`
 	DrainDelay time.Duration `default:"0s" help:"On shutdown, how long to fail readiness checks while still accepting connections, so that a load balancer can stop sending traffic. At most 15s."`
 	LogLevel   slog.Level    `default:"info" help:"Minimum log level: debug, info, warn or error."`
 	LogFormat  string        `default:"text" enum:"text,json" help:"Log format: text or json."`
