@@ -14,12 +14,12 @@ import (
 
 var chaosProgram = process.Program("onced-chaos", "build", "tools", "./cmd/onced-chaos")
 
-// testChaos runs a library under "scripts/chaos client", until it has met a kill, a pause and a partition.
+// testChaos runs a library under "scripts/chaos client --thorough", until it has met a kill, a pause and a partition.
 func testChaos(t *testing.T, l language) {
 	program := "orders" + filepath.Ext(l.command[1])
 	chaos, chaosErr := chaosProgram()
 	onced, oncedErr := process.Onced()
-	cmd := exec.Command(chaos, "client", "--onced", onced, "--timeout", "5m", "--", l.command[0], program)
+	cmd := exec.Command(chaos, "client", "--thorough", "--onced", onced, "--timeout", "5m", "--", l.command[0], program)
 	cmd.Dir, cmd.Env = l.dir, append(os.Environ(), l.env...)
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()

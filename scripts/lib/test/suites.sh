@@ -85,6 +85,7 @@ check_clusters() {
 check_system() {
   provide haproxy haproxy || true
   provide nginx nginx-light || true
+  provide pgrep procps || true
   provide_caddy
   provide promtool prometheus || true
   provide systemd-analyze systemd || true
@@ -99,6 +100,8 @@ check_system() {
 
 check_tools() (
   provide redis-server redis-server || true
+  provide haproxy haproxy || true
+  provide javac default-jdk-headless || true
   provide_hosts || true
   cd tools || exit 1
   read_lines dirs < <(listed "$drivers")

@@ -1,5 +1,5 @@
 // Package lossy tests how a client retries POST /create. A proxy in front of each node loses some
-// responses after their resources were stored, and a tally notes what the client does next.
+// responses after their resources were stored, and a tally checks that every key gets a final response.
 //
 // Leader faults alone do not test that. A client that makes a new key for each try stores an order twice
 // only if its node fails between the commit and the response, which is a fraction of a millisecond.
@@ -8,13 +8,13 @@ package lossy
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"errors"
 	"io"
 	"log"
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -34,51 +34,81 @@ type Proxy struct {
 	Tally *Tally // shared by the proxies of all nodes
 }
 
-// The two ways to lose a response. Both are needed: some HTTP libraries repeat a request by themselves
-// when its connection closes, so only the 504 reaches the program's own retry loop.
-var (
-	errHangUp         = errors.New("close the connection")
-	errGatewayTimeout = errors.New("send a 504")
-)
-
 // quiet discards net/http's reports of broken connections, which every fault causes.
 var quiet = log.New(io.Discard, "", 0)
 
-// Serve serves l until l is closed. Then it closes all connections, as a node that dies does.
+// Serve serves l until l is closed. Then it closes all connections, as a node that dies does (see clientConn).
 func (p Proxy) Serve(l net.Listener) {
 	// A node closes a connection that has not had its first request within 5 s.
 	transport := &http.Transport{DialContext: dial, MaxIdleConnsPerHost: 256, IdleConnTimeout: 2 * time.Second, DisableCompression: true}
 	defer transport.CloseIdleConnections()
-	server := &http.Server{ErrorLog: quiet, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		proxy := httputil.ReverseProxy{Transport: transport, Rewrite: p.rewrite, ErrorHandler: fail, ErrorLog: quiet, BufferPool: bufferPool{}}
+	proxy := httputil.ReverseProxy{Transport: transport, Rewrite: p.rewrite, ErrorLog: quiet, BufferPool: bufferPool{}}
+	proxy.ErrorHandler = func(http.ResponseWriter, *http.Request, error) { closeConnection() } // a dead node sends no 502
+	server := &http.Server{ErrorLog: quiet, ConnContext: withConn, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost && r.URL.Path == "/create" {
-			c := readCreate(r)
-			p.Tally.sent(c)
-			proxy.ModifyResponse = func(res *http.Response) error {
-				return p.Tally.responded(c, res.StatusCode, strings.TrimPrefix(res.Header.Get("Location"), "/resources/"))
-			}
+			p.serveCreate(w, r, proxy)
+			return
+		}
+		if r.Method == http.MethodPost && strings.HasSuffix(r.URL.Path, "/claim") || r.URL.Path == "/v1/commands" {
+			p.Tally.claimed()
 		}
 		proxy.ServeHTTP(w, r)
 	})}
 	defer server.Close()
-	_ = server.Serve(l) // it reports that l is closed
+	_ = server.Serve(clientListener{l}) // it reports that l is closed
 }
 
-func dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	c, err := new(net.Dialer).DialContext(ctx, network, addr)
-	if err != nil {
-		return nil, err
+// closeConnection ends a handler without a response.
+func closeConnection() { panic(http.ErrAbortHandler) }
+
+var errNotPassedOn = errors.New("the client does not get this response")
+
+// serveCreate passes a create to the node. The tally learns how the request ends before the client does.
+func (p Proxy) serveCreate(w http.ResponseWriter, r *http.Request, proxy httputil.ReverseProxy) {
+	ctx, c := r.Context(), readCreate(r)
+	c.node = p.Node
+	if outage := p.Tally.sent(c); outage {
+		p.Tally.missed(c, false)
+		closeConnection()
 	}
-	return nodeConn{c}, nil
-}
-
-// nodeConn leaves it to Read to report a broken connection. A node refuses a body that is too large
-// without reading it, and net/http could otherwise report the failed write instead of that 413.
-type nodeConn struct{ net.Conn }
-
-func (c nodeConn) Write(b []byte) (int, error) {
-	_, _ = c.Conn.Write(b)
-	return len(b), nil
+	conn := ctx.Value(connKey{}).(*clientConn)
+	defer conn.release()
+	var planned *loss
+	proxy.ModifyResponse = func(res *http.Response) error {
+		body, err := io.ReadAll(res.Body) // the node may die in the middle of it
+		_ = res.Body.Close()
+		res.Body = io.NopCloser(bytes.NewReader(body))
+		if err != nil || !conn.keep() || ctx.Err() != nil {
+			return errNotPassedOn
+		}
+		res.Header.Set("Content-Length", strconv.Itoa(len(body))) // so that the flush below completes the response
+		resource := strings.TrimPrefix(res.Header.Get("Location"), "/resources/")
+		if !isFinal(res.StatusCode) {
+			p.Tally.missed(c, false)
+		} else if planned = p.Tally.responded(c, res.StatusCode, resource); planned != nil {
+			return errNotPassedOn
+		}
+		return nil
+	}
+	proxy.ErrorHandler = func(http.ResponseWriter, *http.Request, error) {
+		if planned != nil {
+			select {
+			case <-time.After(planned.after):
+			case <-ctx.Done():
+			}
+		}
+		hungUp := ctx.Err() != nil && conn.keep() // a kill ends ctx too
+		p.Tally.missed(c, hungUp)
+		if planned == nil || !planned.as504 {
+			closeConnection()
+		}
+		const text = "504 Gateway Timeout\n"
+		w.Header().Set("Content-Length", strconv.Itoa(len(text)))
+		w.WriteHeader(http.StatusGatewayTimeout)
+		_, _ = io.WriteString(w, text)
+	}
+	proxy.ServeHTTP(w, r)
+	_ = http.NewResponseController(w).Flush() // before the release
 }
 
 // rewrite passes a request on as it came, with one more header. Without Via, the node would invite the Go
@@ -91,14 +121,6 @@ func (p Proxy) rewrite(r *httputil.ProxyRequest) {
 		}
 	}
 	r.Out.Header.Add("Via", "1.1 onced-chaos")
-}
-
-// fail ends a request whose response is lost, or whose node has failed. A dead node sends no 502.
-func fail(w http.ResponseWriter, _ *http.Request, err error) {
-	if !errors.Is(err, errGatewayTimeout) {
-		panic(http.ErrAbortHandler)
-	}
-	http.Error(w, "504 Gateway Timeout", http.StatusGatewayTimeout)
 }
 
 // readCreate reads a request as a node does, and leaves its body to be read again. It ignores errors,

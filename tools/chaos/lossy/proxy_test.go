@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/process"
 )
@@ -18,6 +19,7 @@ type caller struct {
 	*testing.T
 	tally          *Tally
 	url, namespace string
+	kill           func() // closes the proxy, as the kill of its node does
 }
 
 func newCaller(t *testing.T, node string) caller {
@@ -25,9 +27,10 @@ func newCaller(t *testing.T, node string) caller {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = l.Close() })
-	c := caller{t, NewTally(), "http://" + l.Addr().String(), t.Name()}
-	go Proxy{node, c.tally}.Serve(l)
+	var serving sync.WaitGroup
+	c := caller{t, NewTally(), "http://" + l.Addr().String(), t.Name(), func() { _ = l.Close(); serving.Wait() }}
+	t.Cleanup(c.kill)
+	serving.Go(func() { Proxy{node, c.tally}.Serve(l) })
 	return c
 }
 
@@ -77,27 +80,31 @@ func TestProxy(t *testing.T) {
 		{"a new key with a unique value", ann, func(c caller) { c.try("b", ann) }, NewKey, Undecided},
 		{"equal orders", book, func(c caller) { c.try("b", book); c.try("c", book) }, NewKey, Undecided},
 		{"the key is gone", book, func(c caller) { c.send("DELETE", "/v1/keys/a", "", ""); c.try("a", book) }, Expired, Expired},
-		{"a retry that fails", book, func(c caller) { c.try("a", "null") }, GaveUp, Undecided},
+		{"a retry that fails", book, func(c caller) { c.try("a", "null") }, Invalid, Undecided},
 		{"no retry", book, func(c caller) { c.try("b", "1") }, NeverSent, Undecided},
 		{"another namespace", book, func(c caller) { c = c.elsewhere(); c.try("a", book); c.try("a", book); c.try("a", "1") }, NeverSent, Undecided},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			c := newCaller(t, node)
 			c.try("a", test.data)
+			c.try("second", "0") // the second loss, which is replayed
+			c.try("second", "0")
 			test.then(c)
 			for interrupted, want := range map[bool]Reaction{false: test.ended, true: test.interrupted} {
-				if s := c.tally.Summary(interrupted); s.Lost != 1 || s.By[want].Count != 1 || s.By[want].Example.Key != "a" {
+				if s := c.tally.Summary(interrupted); s.Lost != 2 || s.By[want].Count == 0 || s.By[want].Example.Key != "a" {
 					t.Errorf("interrupted: %t, want the reaction %d, got %+v", interrupted, want, s)
 				}
 			}
 		})
 	}
-	t.Run("every tenth create loses its first 201", func(t *testing.T) {
+	t.Run("the second create and every tenth lose their first 201", func(t *testing.T) {
 		c := newCaller(t, node)
 		for i := range 32 {
 			key, want := fmt.Sprint(i), [4]int{400, 201, 201, 422}
 			if i%10 == 0 {
 				want[1] = []int{hungUp, 504}[i/10%2]
+			} else if i == 1 {
+				want[1] = 504
 			}
 			if got := [4]int{c.try(key, "null"), c.try(key, book), c.try(key, book), c.try(key, "1")}; got != want {
 				t.Errorf("create %d got %v, want %v", i+1, got, want)
@@ -117,7 +124,7 @@ func TestProxy(t *testing.T) {
 			})
 		}
 		callers.Wait()
-		if s := c.tally.Summary(false); s.Creates != 50 || s.Lost != 5 || s.Wrong() != 0 {
+		if s := c.tally.Summary(false); s.Creates != 50 || s.Lost != 6 || s.Wrong() != 0 {
 			t.Errorf("got %+v", s)
 		}
 	})
@@ -129,9 +136,22 @@ func TestProxy(t *testing.T) {
 			}
 		}
 	})
+	t.Run("a kill does not end a loss", func(t *testing.T) {
+		c := newCaller(t, node)
+		c.try("a", book)
+		c.tally.SetPlan(Plan{Delay: NextSecond})
+		status := make(chan int, 1)
+		go func() { status <- c.try("b", book) }()
+		eventually.True(t, "the loss to begin", func() bool { return !c.tally.DelayedUntil().IsZero() })
+		c.kill()
+		if got := <-status; got != 504 {
+			t.Errorf("got %d instead of the planned 504", got)
+		}
+	})
 	t.Run("a dead node sends no 502", func(t *testing.T) {
-		if status := newCaller(t, loopback.Refusing(t)).try("a", book); status != hungUp {
-			t.Errorf("got %d", status)
+		c := newCaller(t, loopback.Refusing(t))
+		if status, s := c.try("a", book), c.tally.Summary(false); status != hungUp || s.Wrong() != 1 {
+			t.Errorf("got %d, and %+v", status, s)
 		}
 	})
 }

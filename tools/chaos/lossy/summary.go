@@ -1,91 +1,103 @@
 package lossy
 
-// Reaction is what a client did about a lost response.
-type Reaction int
-
-// The reactions. All but Replayed and Undecided fail the test.
-const (
-	Replayed  Reaction = iota // it sent the key again, and got the replay
-	Refused                   // it sent the key again, and got 422
-	NewKey                    // the same data followed under another key
-	Expired                   // it sent the key again, but after the key's TTL
-	GaveUp                    // it sent the key again, but stopped before it got the replay
-	NeverSent                 // it never sent the key again
-	Undecided                 // it was interrupted, and might still have retried
+import (
+	"maps"
+	"slices"
+	"time"
 )
 
-// Group is the lost responses with one reaction.
+// Group is the keys with one reaction.
 type Group struct {
 	Count   int
-	Example Loss // the earliest
+	Example OpenKey // the earliest
 }
 
-func (g *Group) add(l *Loss) {
-	if g.Count++; g.Count == 1 || l.number < g.Example.number {
-		g.Example = *l
+func (g *Group) add(k *OpenKey) {
+	if g.Count++; g.Count == 1 || k.since < g.Example.since {
+		g.Example = *k
 	}
 }
 
 // Summary is what a Tally has seen.
 type Summary struct {
-	Creates, Lost int
-	By            [Undecided + 1]Group // by Reaction
+	Creates int                  // the resources whose 201 it saw
+	Lost    int                  // the keys that lost a response
+	By      [Undecided + 1]Group // by Reaction
+
+	// Doubtful counts the undecided keys whose order may be stored twice: the Plan took the 201, or equal
+	// data has followed. Unknown counts those that may have stored a resource which the tally never saw.
+	Doubtful, Unknown int
+
+	Got400, Got422, Claims int  // requests
+	EqualOrders            int  // the resources that the client received after another one with equal data
+	TimedOut               bool // the client gave up on a request, and then got a final response for its key
+	Met504, MetClose       bool // the client still waited when a planned loss ended in that way
 }
 
-// Wrong returns the number of lost responses that fail the test.
-func (s Summary) Wrong() int { return s.Lost - s.By[Replayed].Count - s.By[Undecided].Count }
+// Wrong returns the number of keys that fail the test.
+func (s Summary) Wrong() (n int) {
+	for _, group := range s.By[Refused:Undecided] {
+		n += group.Count
+	}
+	return n
+}
 
-// Summary judges each lost response. interrupted says that the client did not end by itself.
+// Summary judges the keys that are still open. interrupted says that the client did not end by itself.
 func (t *Tally) Summary(interrupted bool) Summary {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := Summary{Creates: len(t.resources), Lost: t.lost}
-	s.By[Replayed] = t.replayed
-	equalOrders := t.placesEqualOrders()
-	for _, l := range t.byResource {
-		reaction := l.reaction()
-		if interrupted && !l.proven(equalOrders) {
-			reaction = Undecided
+	open := slices.Collect(maps.Values(t.byResource))
+	for _, k := range t.byKey {
+		if k.Resource == "" {
+			open = append(open, k)
 		}
-		s.By[reaction].add(l)
+	}
+	s, equalOrders := t.counts, t.placesEqualOrders(open)
+	for _, k := range open {
+		if !interrupted && !t.inFlightAtEnd(k) || k.proven(equalOrders) {
+			s.By[k.reaction()].add(k)
+			continue
+		}
+		s.By[Undecided].add(k)
+		if k.Resource == "" {
+			s.Unknown++
+		}
+		if k.Resource != "" || k.SecondResource != "" && !equalOrders {
+			s.Doubtful++
+		}
 	}
 	return s
 }
 
-func (l *Loss) reaction() Reaction {
-	switch {
-	case l.refused:
-		return Refused
-	case l.expired:
-		return Expired
-	case l.SecondKey != "":
-		return NewKey
-	case l.resent:
-		return GaveUp
-	}
-	return NeverSent
+// exitTakes is how long before its end a program may close its connections.
+const exitTakes = 500 * time.Millisecond
+
+// inFlightAtEnd reports whether the command ended while it waited for k. An exit hangs up just as a timeout
+// does. So a hang-up 0.1 s before the end counts as the exit, unless the client completed a new create after it.
+func (t *Tally) inFlightAtEnd(k *OpenKey) bool {
+	return k.inFlight > 0 || k.hangUp != nil && t.endedAt.Sub(k.hangUp.at) < exitTakes && t.lastServed <= k.hangUp.requests
 }
 
-// proven reports whether l counts against an interrupted client, which takes a 422 or a second resource.
-// Equal data under another key is no second resource if the client places equal orders anyway, or has
-// begun to retry the first key.
-func (l *Loss) proven(equalOrders bool) bool {
-	mayBeAnotherOrder := l.reaction() == NewKey && (equalOrders || l.resent)
-	return l.refused || l.SecondResource != "" && !mayBeAnotherOrder
+// proven reports whether k counts against a client that might still have retried. That takes a 422 or a second
+// resource. Equal data under another key is no second resource if the client places equal orders anyway, or
+// has begun to retry the first key.
+func (k *OpenKey) proven(equalOrders bool) bool {
+	mayBeAnotherOrder := k.reaction() == NewKey && (equalOrders || k.resent)
+	return k.Resource != "" && (k.refused || k.SecondResource != "" && !mayBeAnotherOrder)
 }
 
-// placesEqualOrders reports whether equal orders can explain the losses that equal data has followed.
+// placesEqualOrders reports whether equal orders can explain the open keys that equal data has followed.
 //
-// A client that makes new keys seems to place a few equal orders too, because a kill can take a 201 that the
-// tally has already counted as received. So each equal order excuses only ten losses: 3 excuse 30, but not
+// A client that makes new keys seems to place a few equal orders too, because its timeout can take a 201 that the
+// tally has just counted as received. So each equal order excuses only ten keys: 3 excuse 30, but not
 // 500. That is ample for a right client, since nine in ten of its equal orders follow no loss.
-func (t *Tally) placesEqualOrders() bool {
+func (t *Tally) placesEqualOrders(open []*OpenKey) bool {
 	const excusedByEach = 10
 	followed := 0
-	for _, l := range t.byResource {
-		if l.reaction() == NewKey {
+	for _, k := range open {
+		if k.reaction() == NewKey {
 			followed++
 		}
 	}
-	return followed <= excusedByEach*t.equalOrders
+	return followed <= excusedByEach*t.counts.EqualOrders
 }

@@ -1,176 +1,264 @@
 package lossy
 
 import (
-	"hash/maphash"
 	"net/http"
+	"slices"
 	"sync"
+	"time"
 	"unique"
 )
 
-// loseEvery makes the creates 1, 11, 21 and so on lose their first 201.
-const loseEvery = 10
-
 // GCPercent is the setting of the garbage collector with which a million creates fit into 200 MiB, even
-// if their keys have 255 bytes and no lost response is ever retried.
+// if their keys have 255 bytes and no planned loss is ever retried.
 const GCPercent = 25
 
-// Tally chooses the responses to lose, and notes what follows each. It is safe for concurrent use.
+// Tally checks one rule: the client must get a final response for every key that it has sent. It is safe
+// for concurrent use.
 //
-// One fact makes the client right about a lost response: a later 201 has the same resource id. Only a
-// replay can have that id, wherever the request has its key, and whatever its namespace, token or node.
-// Keys and data are compared only to explain a loss that no replay has followed.
+// A key is open from its first request until its first final response, whatever takes the responses in
+// between: the Plan, a leader fault or the client's timeout. A later request does not open the key again,
+// so a client may send a key to two nodes, and drop the slower call.
+//
+// Once the Plan has taken a 201, only the replay is final. The replay is a later 201 with the same resource
+// id, whatever its namespace, token or node.
 type Tally struct {
-	mu        sync.Mutex
-	resources map[digest]struct{} // the id of every 201 so far
-	lost      int
-	replayed  Group
+	mu     sync.Mutex
+	plan   Plan
+	counts Summary // without the keys that are still open
 
-	// The losses without a replay so far. byKey and byData have the latest loss for each value.
-	byResource    map[string]*Loss
-	byKey, byData map[digest]*Loss
+	// Requests are numbered as they arrive. lastServed is the highest number that got a final response
+	// before the command ended.
+	requests, lastServed int
+	endedAt              time.Time // zero while the command runs
 
-	// equalOrders counts the resources that the client has received after another one with equal data.
-	// received has the data of its latest resources, up to maxReceived.
-	equalOrders int
-	received    map[digest]struct{}
+	finished  digestSet // the keys that have had a final response
+	resources digestSet // the id of every 201 so far
+
+	// The open keys. One whose 201 was lost is in byResource, and every other one is in byKey.
+	byResource map[string]*OpenKey
+	byKey      map[digest]*OpenKey
+	clues
+
+	outage       create // its node fails its key until outageUntil
+	outageUntil  time.Time
+	delayedUntil time.Time
 }
 
 // NewTally returns a tally without creates.
 func NewTally() *Tally {
 	return &Tally{
-		resources: map[digest]struct{}{}, received: map[digest]struct{}{},
-		byResource: map[string]*Loss{}, byKey: map[digest]*Loss{}, byData: map[digest]*Loss{},
+		byResource: map[string]*OpenKey{}, byKey: map[digest]*OpenKey{},
+		clues: clues{byData: map[digest]*OpenKey{}, received: map[digest]struct{}{}},
 	}
 }
 
-// digest stands for a text, to save memory. Two of a million collide once in 37 million runs.
-type digest uint64
+// SetPlan chooses the losses. Call it before the command starts.
+func (t *Tally) SetPlan(p Plan) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.plan = p
+}
 
-var seed = maphash.MakeSeed()
+// DelayedUntil returns the end of the latest Plan.Delay that has begun.
+func (t *Tally) DelayedUntil() time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.delayedUntil
+}
+
+// CommandEnded notes that the command has ended just now.
+func (t *Tally) CommandEnded() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.endedAt = time.Now()
+}
+
+// Saw reports whether a resource's 201 was passed on to the client, or was lost by the Plan.
+func (t *Tally) Saw(resource string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.resources.has(digestOf(resource))
+}
+
+// order is what a create asks for.
+type order struct {
+	Namespace unique.Handle[string] // as the query names it
+	Key       string                // empty if the request has none that can be read
+	key, data digest                // each with the namespace and the token, which may have a namespace of its own
+}
 
 // create is one request to POST /create.
 type create struct {
-	Namespace unique.Handle[string] // as the query names it
-	Key       string
-	key, data digest // each with the namespace and the token, which may have a namespace of its own
-	follows   int    // how many responses were lost before this request arrived
+	order
+	node   string
+	number int
+	open   *OpenKey // nil if its key had a final response before
+	loss   *loss    // nil unless the Plan takes its response
 }
 
 func newCreate(namespace, token, key, data string) *create {
-	scoped := func(text string) digest { return digest(maphash.Comparable(seed, [3]string{namespace, token, text})) }
-	return &create{Namespace: unique.Make(namespace), Key: key, key: scoped(key), data: scoped(data)}
+	scoped := func(text string) digest { return digestOf([3]string{namespace, token, text}) }
+	return &create{order: order{Namespace: unique.Make(namespace), Key: key, key: scoped(key), data: scoped(data)}}
 }
 
-// Loss is a create whose first 201 was lost.
-type Loss struct {
-	create
-	Resource string
-	// SecondKey is a key under which the same data followed, and SecondResource is what it stored. That
-	// is empty after a 409. If Key had expired before its retry, SecondKey is Key.
-	SecondKey, SecondResource string
+// OpenKey is a key without a final response.
+type OpenKey struct {
+	order
+	Resource string // empty unless the Plan took its 201
+	sequel
 
-	number          int // from 1
-	resent, refused bool
-	expired         bool // SecondKey is Key
+	lost     bool // a response is missing, and not only still in flight
+	timedOut bool // the client has hung up on one of its requests
+	closed   bool
+	inFlight int32
+	hangUp   *hangUp // nil unless the client itself ended the latest request
 }
 
-// followedBy reports whether c can be the client's reaction to l, which may be nil.
-func (l *Loss) followedBy(c *create) bool { return l != nil && c.follows >= l.number }
+// hangUp says when a client closed a connection without its response.
+type hangUp struct {
+	at       time.Time
+	requests int // how many had arrived by then
+}
 
-// sent notes the arrival of a request.
-func (t *Tally) sent(c *create) {
+// sent notes the arrival of a request, and reports whether its node has an outage for it.
+func (t *Tally) sent(c *create) (outage bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c.follows = t.lost
-	if l := t.byKey[c.key]; l != nil {
-		l.resent = true
+	t.requests++
+	c.number = t.requests
+	if k := t.byKey[c.key]; k != nil {
+		c.open, k.resent, k.hangUp = k, true, nil
+		k.inFlight++
+	} else if c.Key != "" && !t.finished.has(c.key) {
+		t.open(c)
+	}
+	return c.key == t.outage.key && c.node == t.outage.node && time.Now().Before(t.outageUntil)
+}
+
+// open gives c a new OpenKey.
+func (t *Tally) open(c *create) {
+	if c.open != nil {
+		c.open.inFlight--
+	}
+	k := &OpenKey{order: c.order, inFlight: 1, sequel: sequel{since: c.number}}
+	k.Key = t.shown(c.Key)
+	c.open, t.byKey[c.key] = k, k
+	if t.byData[c.data] == nil {
+		t.byData[c.data] = k
 	}
 }
 
-// responded notes the node's response to c. It returns the way to lose that response, or nil.
-func (t *Tally) responded(c *create, status int, resource string) error {
+// isFinal reports whether docs/retries.md tells clients not to retry after a status.
+func isFinal(status int) bool {
+	return !slices.Contains([]int{408, 425, 429, 500, 502, 503, 504}, status)
+}
+
+// responded notes a node's final response, for which the client still waits. If it returns a loss, the caller
+// must inflict that, and then call missed.
+func (t *Tally) responded(c *create, status int, resource string) *loss {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	switch status {
-	case http.StatusCreated:
-		return t.created(c, resource)
-	case http.StatusConflict: // a unique field has prevented a second resource
-		t.noteSecond(c, "")
-	case http.StatusUnprocessableEntity:
-		if l := t.byKey[c.key]; l.followedBy(c) {
-			l.refused = true
-		}
+	if status != http.StatusCreated {
+		t.noteRefusal(c, status)
+	} else if k := t.byResource[resource]; k != nil {
+		t.noteReceived(k.data)
+		t.close(k, Replayed)
+	} else if l := t.created(c, resource); l != nil {
+		return l
+	}
+	if k := t.byKey[c.key]; k != nil && k.Resource == "" {
+		t.close(k, Retried)
+	}
+	t.finished.add(c.key)
+	if c.open != nil {
+		c.open.inFlight--
+	}
+	if t.endedAt.IsZero() {
+		t.lastServed = max(t.lastServed, c.number)
 	}
 	return nil
 }
 
-// created notes a 201. A resource's first 201 can be a replay, if a fault took the original response.
-func (t *Tally) created(c *create, resource string) error {
-	if l := t.byResource[resource]; l != nil {
-		t.settle(l)
+// created notes a 201, and returns its loss or nil. A resource's first 201 can be a replay, if a fault took
+// the original response.
+func (t *Tally) created(c *create, resource string) *loss {
+	if t.resources.has(digestOf(resource)) {
 		return nil
 	}
-	id := digest(maphash.String(seed, resource))
-	if _, seen := t.resources[id]; seen {
-		return nil
-	}
-	t.resources[id] = struct{}{}
+	t.resources.add(digestOf(resource))
+	t.counts.Creates++
 	t.noteSecond(c, resource)
-	if len(t.resources)%loseEvery != 1 {
+	l := t.plan.lossOf(t.counts.Creates)
+	if l == nil {
 		t.noteReceived(c.data)
 		return nil
 	}
-	t.lost++
-	l := &Loss{create: *c, Resource: resource, number: t.lost}
-	l.Key = t.shown(c.Key)
-	t.byResource[resource], t.byKey[c.key], t.byData[c.data] = l, l, l
-	if t.lost%2 == 1 {
-		return errHangUp
+	if c.open == nil || c.open.closed || c.open.Resource != "" { // the key was refused before, or has expired
+		t.open(c)
 	}
-	return errGatewayTimeout
+	c.loss = l
+	k := c.open
+	k.Resource, k.sequel, t.byResource[resource] = resource, sequel{since: t.requests}, k
+	t.noteLost(k)
+	switch {
+	case l.outage:
+		t.outage, t.outageUntil = *c, time.Now().Add(Outage)
+	case l.after > 0 && l.after == t.plan.Delay:
+		t.delayedUntil = time.Now().Add(l.after)
+	}
+	return l
 }
 
-// settle counts a loss as replayed, and forgets it.
-func (t *Tally) settle(l *Loss) {
-	l.SecondKey, l.SecondResource = "", "" // that was another order
-	t.replayed.add(l)
-	t.noteReceived(l.data)
-	delete(t.byResource, l.Resource)
-	if t.byKey[l.key] == l {
-		delete(t.byKey, l.key)
+// missed notes that c has ended without a final response. hungUp says that the client ended it.
+func (t *Tally) missed(c *create, hungUp bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	k := c.open
+	if k == nil || k.closed || !t.endedAt.IsZero() { // in the last case, c counts as in flight for good
+		return
 	}
-	if t.byData[l.data] == l {
-		delete(t.byData, l.data)
+	k.inFlight--
+	if hungUp {
+		k.hangUp = &hangUp{time.Now(), t.requests}
+		k.timedOut = true
+	} else if c.loss != nil && c.loss.as504 {
+		t.counts.Met504 = true
+	} else if c.loss != nil {
+		t.counts.MetClose = true
+	}
+	t.noteLost(k)
+}
+
+// close forgets a key that has got its final response.
+func (t *Tally) close(k *OpenKey, reaction Reaction) {
+	// Behind a load balancer, the connection can outlive the client's timeout. Then a retry overtakes the loss.
+	overtaken := reaction == Replayed && k.resent && k.inFlight > 1
+	t.counts.TimedOut = t.counts.TimedOut || k.timedOut || overtaken
+	k.closed, k.sequel = true, sequel{since: k.since} // equal data under another key was another order
+	if k.lost {
+		t.counts.By[reaction].add(k)
+	}
+	delete(t.byResource, k.Resource)
+	if t.byKey[k.key] == k {
+		delete(t.byKey, k.key)
+	}
+	if t.byData[k.data] == k {
+		delete(t.byData, k.data)
 	}
 }
 
-// noteSecond looks for a loss that c repeats, although the node took c for a new create.
-func (t *Tally) noteSecond(c *create, resource string) {
-	if l := t.byKey[c.key]; l.followedBy(c) {
-		l.SecondKey, l.SecondResource, l.expired = l.Key, resource, true
-	} else if l := t.byData[c.data]; l.followedBy(c) && l.SecondKey == "" {
-		l.SecondKey, l.SecondResource = t.shown(c.Key), resource
-	}
+// claimed counts a claim, which the tally does not judge.
+func (t *Tally) claimed() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.counts.Claims++
 }
 
-// shown returns a key as the verdict would show it. Once 10,000 losses lack their replay, it leaves out the
-// middle of a long key, because the keys of 100,000 such losses could take 50 MiB.
+// shown returns a key as the verdict would show it. Once 10,000 keys are open, it leaves out the middle of a
+// long key, because 100,000 open keys could take 50 MiB.
 func (t *Tally) shown(key string) string {
-	if len(t.byResource) < 10_000 || len(key) <= 64 {
+	if len(t.byKey) < 10_000 || len(key) <= 64 {
 		return key
 	}
 	return key[:30] + "…" + key[len(key)-30:]
-}
-
-const maxReceived = 100_000
-
-func (t *Tally) noteReceived(data digest) {
-	if _, seen := t.received[data]; seen {
-		t.equalOrders++
-		return
-	}
-	if len(t.received) == maxReceived {
-		clear(t.received)
-	}
-	t.received[data] = struct{}{}
 }

@@ -4,21 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime/debug"
-	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/tools/chaos/fault"
-	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/tools/chaos/lossy"
 	"github.com/onced/onced/tools/internal/child"
 )
@@ -27,23 +23,24 @@ import (
 // Package lossy loses them, and client_verdict.go prints the result.
 type clientCommand struct {
 	Command  []string      `arg:"" optional:"" passthrough:"partial" help:"The program to test and its arguments, after --."`
-	Timeout  time.Duration `default:"10m" help:"End the command and its children after this time."`
+	Thorough bool          `help:"Also test failover and timeouts: a node fails the third create for 5 s, and the fourth gets no response for up to 20 s."`
+	Timeout  time.Duration `default:"10m" help:"End the command and its children after this time, plus the 2.2 s by which the test delays the first two creates."`
 	PortBase int           `placeholder:"PORT" help:"Serve node i on this port + i. With 8000, the nodes have the addresses of the local cluster. Default: free ports."`
 	Onced    string        `placeholder:"FILE" help:"The onced binary of the nodes. Default: it is built from the source in the working directory."`
 	Flags    []string      `placeholder:"FLAG" sep:"none" help:"A further flag for every node, as --flags=--unique=email; may be given several times. The test itself sets addresses, security and --config."`
 }
 
-const clientExample = "scripts/chaos client -- python3 orders.py"
+const clientExample = "scripts/chaos client --thorough -- python3 orders.py"
 
 // Help is printed above the flags.
 func (*clientCommand) Help() string {
 	return "Example: " + clientExample + "\n\n" +
 		"The command runs in this directory. ONCED_ADDR has the addresses of three new nodes, as HOST:PORT,HOST:PORT,HOST:PORT. " +
 		"Until the command ends, the test kills, pauses and partitions the leader in turn. " +
-		"It also loses the response of the first create, and of every tenth after it, although the resource is stored: the client gets a closed connection or a 504. " +
-		"A correct client sends the same key and data again until it gets the replay.\n\n" +
-		"Exit status: 0 if the client was right each time and the command succeeded, and 1 if not. " +
-		"It is 2 if the command cannot be started, succeeds without a create, or is interrupted. " +
+		"It also loses the responses of the first creates, and then of every tenth, although the resource is stored: the client gets a closed connection or a 504. " +
+		"A correct client sends the same key and data again until it gets a final response. See docs/client-test.md.\n\n" +
+		"Exit status: 0 if the client got a final response for every key, was told of every stored resource, and the command succeeded, and 1 if not. " +
+		"It is 2 if the command cannot be started, succeeds without a create, ends while it waits for a lost response, or is interrupted. " +
 		"An interrupted run still exits with 1 if a retry has already got 422, or has stored a second resource."
 }
 
@@ -53,6 +50,8 @@ func (cmd *clientCommand) check() error {
 		return errors.New("name the program to test, as in: " + clientExample)
 	case cmd.Timeout <= 0:
 		return fmt.Errorf("--timeout is %v, and must be positive, such as 10m", cmd.Timeout)
+	case cmd.Thorough && cmd.Timeout < lossy.ThoroughTakes:
+		return fmt.Errorf("--timeout is %v, but the losses of --thorough alone can take %v: use a longer one, such as 2m", cmd.Timeout, lossy.ThoroughTakes)
 	case cmd.PortBase < 0 || cmd.PortBase > 65532:
 		return fmt.Errorf("--port-base is %d, and must be from 1 to 65532, such as 8000", cmd.PortBase)
 	}
@@ -107,14 +106,62 @@ func (cmd *clientCommand) Run(ctx context.Context, to streams) (err error) {
 	if err := cluster.Start(ctx, append([]string{"--config", config}, cmd.Flags...)...); err != nil {
 		return err
 	}
-	fmt.Fprint(to.out, "The first create loses its response, and so does every tenth after it.\n\n")
-	verdict, err := cmd.runUnderFaults(ctx, cluster, addrs, to)
+	ttl, err := keyTTL(ctx, cluster.Nodes[0])
+	if err != nil {
+		return fmt.Errorf("read the nodes' TTL: %w", err)
+	}
+	plan, err := cmd.plan(ttl)
 	if err != nil {
 		return err
 	}
-	verdict.Summary = tally.Summary(verdict.interrupted != nil)
+	tally.SetPlan(plan)
+	if plan.Thorough {
+		fmt.Fprint(to.out, "The creates 1 to 4, 11, 21 and so on lose their responses.\nCreate 4 gets no response until the client times out, for up to 20 s.\n\n")
+	} else {
+		fmt.Fprint(to.out, "The creates 1, 2, 11, 21 and so on lose their responses.\n\n")
+	}
+	verdict, err := cmd.runUnderFaults(ctx, cluster, tally, addrs, to)
+	if err != nil {
+		return err
+	}
+	if verdict.interrupted == nil {
+		verdict.unseen, verdict.unseenErr = unseenResources(ctx, cluster.Nodes[0], tally)
+		if ctx.Err() != nil {
+			verdict.interrupted = errInterrupted
+		}
+	}
+	verdict.plan, verdict.Summary = plan, tally.Summary(verdict.interrupted != nil)
 	verdict.blocked, verdict.blockedErr = blockedKeys(context.WithoutCancel(ctx), cluster.Nodes[0])
 	return verdict.print(to.out)
+}
+
+// keyTTL asks a node for its TTL, which a flag or an environment variable may have set.
+func keyTTL(ctx context.Context, n *fault.Node) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	var status struct {
+		Settings struct {
+			TTL int64 `json:"ttl_ms"`
+		} `json:"settings"`
+	}
+	status.Settings.TTL = (24 * time.Hour).Milliseconds() // early releases do not report it
+	err := (&statusClient{n.Client}).get(ctx, n.API()+"/v1/cluster", &status)
+	return time.Duration(status.Settings.TTL) * time.Millisecond, err
+}
+
+// minTTLForDelay is the shortest TTL with which responses are lost late. A test suite may set a TTL of 1 s to
+// see keys expire, and its correct retry after 1.1 s would then store a second resource.
+const minTTLForDelay = 5 * time.Second
+
+// plan chooses losses that keys with this TTL outlive.
+func (cmd *clientCommand) plan(ttl time.Duration) (lossy.Plan, error) {
+	switch {
+	case cmd.Thorough && ttl < lossy.ThoroughTakes:
+		return lossy.Plan{}, fmt.Errorf("the nodes' TTL is %v, so a key could expire during a loss of --thorough: set --flags=--ttl or ONCED_TTL to %v or more", ttl, lossy.ThoroughTakes)
+	case ttl < minTTLForDelay:
+		return lossy.Plan{}, nil
+	}
+	return lossy.Plan{Delay: lossy.NextSecond, Thorough: cmd.Thorough}, nil
 }
 
 // addProxies puts a proxy in front of each node, and returns their addresses as ONCED_ADDR has them.
@@ -135,11 +182,13 @@ func (cmd *clientCommand) addProxies(cluster *fault.Cluster, tally *lossy.Tally)
 	return strings.Join(addrs, ","), nil
 }
 
+var errInterrupted = errors.New("the run was interrupted")
+
 // commandGrace is how long the command's processes get between SIGTERM and SIGKILL.
 const commandGrace = 2 * time.Second
 
 // runUnderFaults runs the command while leaders fail. It returns when the command's processes are gone.
-func (cmd *clientCommand) runUnderFaults(ctx context.Context, cluster *fault.Cluster, addrs string, to streams) (*clientVerdict, error) {
+func (cmd *clientCommand) runUnderFaults(ctx context.Context, cluster *fault.Cluster, tally *lossy.Tally, addrs string, to streams) (*clientVerdict, error) {
 	program := exec.Command(cmd.Command[0], cmd.Command[1:]...)
 	program.Env = append(child.EnvWithoutCluster(), "ONCED_ADDR="+addrs)
 	program.Stdin, program.Stdout, program.Stderr = os.Stdin, to.out, to.progress
@@ -153,7 +202,7 @@ func (cmd *clientCommand) runUnderFaults(ctx context.Context, cluster *fault.Clu
 	broken := make(chan struct{})
 	var faults sync.WaitGroup
 	faults.Go(func() {
-		if verdict.faults, clusterErr = failLeadersUntilDone(running, cluster, to.out); clusterErr != nil {
+		if verdict.faults, clusterErr = failLeadersUntilDone(running, cluster, tally, to.out); clusterErr != nil {
 			close(broken)
 		}
 	})
@@ -163,11 +212,12 @@ func (cmd *clientCommand) runUnderFaults(ctx context.Context, cluster *fault.Clu
 			verdict.failure = program.ProcessState.String()
 		}
 	case <-ctx.Done():
-		verdict.interrupted = errors.New("the run was interrupted")
-	case <-time.After(cmd.Timeout):
+		verdict.interrupted = errInterrupted
+	case <-time.After(max(cmd.Timeout, cmd.Timeout+2*lossy.NextSecond)): // the sum may overflow
 		verdict.interrupted = fmt.Errorf("the command did not end within --timeout %v", cmd.Timeout)
 	case <-broken:
 	}
+	tally.CommandEnded()
 	stop()
 	if err := session.End(commandGrace); err != nil {
 		fmt.Fprintf(to.progress, "Warning: %v.\n", err)
@@ -177,49 +227,4 @@ func (cmd *clientCommand) runUnderFaults(ctx context.Context, cluster *fault.Clu
 		verdict.interrupted, verdict.failure = fmt.Errorf("the test's own cluster failed: %w", clusterErr), ""
 	}
 	return verdict, nil
-}
-
-// failLeadersUntilDone injects one fault after the other until ctx ends, and returns their number. It
-// completes the last one, so the cluster is healthy afterwards.
-func failLeadersUntilDone(ctx context.Context, cluster *fault.Cluster, out io.Writer) (faults int, err error) {
-	lasting := context.WithoutCancel(ctx)
-	for startedAt := time.Now(); ; faults++ {
-		kind := leaderFaults[faults%len(leaderFaults)]
-		f, err := beginFailover(ctx, cluster, kind, startedAt)
-		if err != nil && ctx.Err() != nil {
-			return faults, nil
-		}
-		if err == nil {
-			err = f.finish(lasting, f.firstRead)
-		}
-		if err != nil {
-			return faults, fmt.Errorf("%s: %w", kind.label, err)
-		}
-		if faults == 0 {
-			printFailoverHeading(out)
-		}
-		f.print(out)
-	}
-}
-
-// firstRead returns when a surviving node serves a linearizable read. Like a create, that needs a leader
-// with a quorum, but it stores nothing that the user's program could find.
-func (f *failover) firstRead(ctx context.Context) (history.Nano, error) {
-	survivor := f.cluster.Nodes[slices.IndexFunc(f.cluster.Nodes, func(n *fault.Node) bool { return n.ID != f.from })]
-	for {
-		_, err := survivor.Call(ctx, http.MethodGet, "/v1/keys?state=blocked&limit=1", "")
-		if err == nil && f.hasSuccessor(ctx, survivor) {
-			return f.now(), nil
-		}
-		if sleep(ctx, 10*time.Millisecond) != nil {
-			return 0, fmt.Errorf("no node took over from %s within %v", f.from, failoverWithin)
-		}
-	}
-}
-
-// hasSuccessor reports whether n knows a new leader. After SIGSTOP, the old one can run on for a moment.
-func (f *failover) hasSuccessor(ctx context.Context, n *fault.Node) bool {
-	var status clusterStatus
-	err := (&statusClient{n.Client}).get(ctx, n.API()+"/v1/cluster/leader", &status)
-	return err == nil && status.Leader != f.from
 }

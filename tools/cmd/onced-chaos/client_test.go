@@ -18,6 +18,7 @@ import (
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/needs"
 	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/tools/chaos/lossy"
 )
 
 var (
@@ -30,7 +31,7 @@ const clientFunctions = `
 n1=${ONCED_ADDR%%,*} tool=$PPID
 post() { # PATH BODY PATTERN: tries the nodes until the status matches
   for _ in {1..600}; do for node in ${ONCED_ADDR//,/ }; do
-    status=$(curl -s -m 15 -o /dev/null -w '%{http_code}' "$node$1" -H 'Content-Type: application/json' -d "$2") || true
+    status=$(curl -s -m ${limit:-15} -o /dev/null -w '%{http_code}' "$node$1" -H 'Content-Type: application/json' -d "$2") || true
     [[ ! $status =~ $3 ]] || return 0
   done; sleep 0.1; done; exit 9
 }
@@ -103,7 +104,7 @@ func TestTheVerdictsOfAClient(t *testing.T) {
 		{"other data", "", `lose; create k$i 0 422`, 1, `right: .* wrong: 1 time, .* got 422.* key k\d+ .* fingerprint .* FAILED: the client mishandled 1 of `},
 		{"a new key", "", `lose; create b $i`, 1, `wrong: .* key k\d+ stored resource \S{37} Then key b stored resource \S{37} Make the key once`},
 		{"no retry", "", `lose`, 1, `wrong: 1 time, the client never sent that key again.* key k\d+ `},
-		{"a command that fails", "", `create a 1; exit 3`, 1, `make at least 11 creates. right: .* FAILED: the command ended with exit status 3`},
+		{"a command that fails", "", `create a 1; exit 3`, 1, `right: .* FAILED: the command ended with exit status 3`},
 		{"no create", fmt.Sprint("--port-base=", first-1), fmt.Sprintf(`sleep 600 & [[ $n1 == 127.0.0.1:%d && $(cat) == input ]]`, first),
 			2, `met \d+ leader fault.* inconclusive: no create got a 201`},
 		{"blocked keys", "", `post /v1/keys/mail/claim '{"on_lapse":"block","lease":"10m","attempt_id":"the-one-and-only"}' 201
@@ -111,16 +112,80 @@ func TestTheVerdictsOfAClient(t *testing.T) {
 		{"Ctrl-C before a retry", "", `lose` + ctrlC, 2, `undecided: 1 time.* inconclusive: the run was interrupted`},
 		{"Ctrl-C after a second resource", "", `lose; create b $i` + ctrlC, 1, `FAILED: .* and the run was interrupted`},
 		{"a timeout", "--timeout=500ms", `trap '' TERM; sleep 600 & wait`, 2, `inconclusive: the command did not end within --timeout 500ms`},
-		{"the import", "", `printf '{"n":%d}\n' {1..300} | "$onced" resource import - >/dev/null`, 0, `300 creates .* right: 30 times.* passed: `},
-		{"the sign-up example, with the Go library", "--flags=--unique=email", fmt.Sprintf(`%q --nodes "$ONCED_ADDR" --listen %s &
+		{"one key for all orders", "", `create a 1; create a 2 422; create b null 400`, 0,
+			`Warning: 1 create got 400.* Warning: 1 create got 422.* Not tested: a 504. .* at least 2,.* Add --thorough. passed: `},
+		{"a retry that gets 400", "", `lose; post /create '"{}"' 400`, 1, `wrong: 1 time, .* readable key, got 400`},
+		{"only claims", "", `post /v1/keys/job/claim '{"attempt_id":"the-one-and-only"}' 201`, 2, `inconclusive: .* claims, which once .* are not.$`},
+		{"a TTL that the losses outlast", "--thorough --flags=--ttl=29s", `echo it ran`, 2, `^Starting 3 nodes: \S+$`},
+		{"a resource that the client was not told of, and a delete", "", `create a 1
+			"$onced" resource delete "$("$onced" resource list | grep -oE '[0-9a-f-]{36}')"
+			until direct=$(curl -fs "$n1/v1/cluster" | grep -oE '"http_addr":"[^"]+' | cut -d '"' -f 4); [[ $direct ]]; do sleep 0.1; done
+			ONCED_ADDR=$direct create b 42`, 1, `wrong: the cluster holds 1 more resource .* data 42 .* FAILED: the cluster holds more`},
+		{"no timeout", "--thorough", `for i in {1..4}; do limit=60 create k$i $i; done`, 0, `right: 4 times.* Not tested: a timeout. .* passed: `},
+		{"a new key after a timeout", "--thorough", `n=0; for i in {1..4}; do for _ in {1..600}; do for node in ${ONCED_ADDR//,/ }; do
+			  curl -fs -m 5 -o /dev/null "$node/create" -H "Idempotency-Key: k$i-$n" -d "{\"data\":$i}" && continue 3 || n=$((n + ($? == 28)))
+			done; sleep 0.1; done; done`, 1, `wrong: .* same data under a new key`},
+		{"the import", "--thorough", `printf '{"n":%d}\n' {1..300} | "$onced" resource import - >/dev/null`, 0, `300 creates .* right: 33 times.* passed: `},
+		{"the sign-up example, with the Go library", "--thorough --flags=--unique=email", fmt.Sprintf(`%q --nodes "$ONCED_ADDR" --listen %s &
 			for i in {1..11}; do
 			  curl -fs --retry 90 --retry-delay 1 --retry-connrefused %[2]s/signup -H "Idempotency-Key: $i" -d '{"email":"'$i'@example.com","password":"x"}'
-			done`, programFile(t, signUpProgram), loopback.FreeFor(t, 1)[0]), 0, `11 creates .* right: 2 times.* passed: `},
+			done`, programFile(t, signUpProgram), loopback.FreeFor(t, 1)[0]), 0, `11 creates .* right: 5 times.* passed: `},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			testClient(t, strings.Fields(test.flags), test.script, test.status, test.want)
 		})
+	}
+}
+
+func TestTheRetryExamplesPass(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for timeouts of 15 s")
+	}
+	root, rootErr := filepath.Abs("../../..")
+	page, pageErr := os.ReadFile(filepath.Join(root, "docs/client-test.md"))
+	base, portsErr := loopback.Ports(4)
+	if err := errors.Join(rootErr, pageErr, portsErr); err != nil {
+		t.Fatal(err)
+	}
+	// The page's script runs on free ports instead of 8000 to 8003.
+	_, oneURL, _ := strings.Cut(string(page), "--port-base 8000 -- sh -c '")
+	oneURL, _, _ = strings.Cut(strings.ReplaceAll(oneURL, "8000", fmt.Sprint(base)), "'")
+	ports := fmt.Sprintf("export ONCED_API_BIND=127.0.0.1:%d ONCED_N1_API_PORT=%d ONCED_N2_API_PORT=%d ONCED_N3_API_PORT=%d", base, base+1, base+2, base+3)
+	for _, test := range []struct {
+		program, from, script string
+		portBase              int
+	}{
+		{"curl", "curl", "examples/retry/orders.sh", 0},
+		{"javac", "default-jdk-headless", "java examples/retry/Orders.java", 0},
+		{"haproxy", "haproxy", ports + oneURL, base},
+	} {
+		t.Run(test.program, func(t *testing.T) {
+			t.Parallel()
+			script := fmt.Sprintf("PATH=%q:$PATH; cd %q; %s", filepath.Dir(needs.Program(t, test.program, test.from)), root, test.script)
+			testClient(t, []string{"--thorough", fmt.Sprint("--port-base=", test.portBase)}, script, 0, `30 creates .* right: 6 times[^N]* passed: `) // no "Not tested"
+		})
+	}
+}
+
+func TestAnUndecidedKeyPassesOnlyWithoutASignOfADuplicate(t *testing.T) {
+	for _, test := range []struct {
+		doubtful, unseen int
+		want             string
+	}{{0, 1, "passed: .* except those in flight"}, {1, 1, "inconclusive: .* stored twice"}, {0, 2, "FAILED: .* more resources"}} {
+		v := clientVerdict{Summary: lossy.Summary{Creates: 5, Unknown: 1, Doubtful: test.doubtful}, unseen: unseen{count: test.unseen}}
+		v.By[lossy.Undecided].Count = 1
+		if got, _ := v.outcome(); !regexp.MustCompile(test.want).MatchString(got) {
+			t.Errorf("%+v: got %q", test, got)
+		}
+	}
+}
+
+func TestTheLossesFitIntoTheTTL(t *testing.T) {
+	for ttl, want := range map[time.Duration]time.Duration{time.Second: 0, 5 * time.Second: lossy.NextSecond} {
+		if plan, err := new(clientCommand).plan(ttl); err != nil || plan.Delay != want {
+			t.Errorf("a TTL of %v: got %+v, %v", ttl, plan, err)
+		}
 	}
 }
 
@@ -131,12 +196,13 @@ func TestAClientTestThatCannotStartSaysWhy(t *testing.T) {
 	}
 	defer taken.Close()
 	for args, want := range map[string]string{
-		"":                            "name the program",
-		"--":                          "name the program",
-		"-- ./missing --help":         `cannot be started: exec: "./missing"`,
-		"--timeout=0s -- true":        "--timeout is 0s",
-		"--port-base=65533 -- true":   "--port-base is 65533",
-		"--flags=--tls=a.pem -- true": "remove --flags=--tls=a.pem",
+		"":                                 "name the program",
+		"--":                               "name the program",
+		"-- ./missing --help":              `cannot be started: exec: "./missing"`,
+		"--timeout=0s -- true":             "--timeout is 0s",
+		"--thorough --timeout=29s -- true": "--timeout is 29s",
+		"--port-base=65533 -- true":        "--port-base is 65533",
+		"--flags=--tls=a.pem -- true":      "remove --flags=--tls=a.pem",
 		fmt.Sprintf("--port-base=%d -- true", taken.Addr().(*net.TCPAddr).Port-1): "scripts/cluster down",
 	} {
 		out, status := called(t.Context(), append([]string{"client", "--onced", os.DevNull}, strings.Fields(args)...)...)

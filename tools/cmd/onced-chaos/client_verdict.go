@@ -12,9 +12,12 @@ import (
 // clientVerdict is the result of "onced-chaos client".
 type clientVerdict struct {
 	lossy.Summary
+	plan        lossy.Plan
 	faults      int
 	failure     string // such as "exit status 3", if the command ended by itself and did not succeed
 	interrupted error  // why the command could not finish, or nil
+	unseen      unseen
+	unseenErr   error
 	blocked     []string
 	blockedErr  error
 }
@@ -22,17 +25,20 @@ type clientVerdict struct {
 // reactions has the words for each lossy.Reaction.
 var reactions = [...]struct{ verdict, did, remedy string }{
 	lossy.Replayed: {"right", "sent the key again, and got the replay", ""},
+	lossy.Retried:  {"right", "lost a response to a leader fault or its own timeout, and retried until it got one", ""},
 	lossy.Refused: {"wrong", "sent the key again, and got 422",
 		"Send the same data with every try, or a fingerprint that stays the same."},
 	lossy.NewKey: {"wrong", "sent the same data under a new key",
 		"Make the key once, before the first try, and send it with every retry."},
 	lossy.Expired: {"wrong", "sent the key again, but the key had expired",
 		"Give the nodes a --ttl that is longer than the client's retries."},
-	lossy.GaveUp: {"wrong", "sent the key again, but gave up before it got the replay",
-		"Keep retrying at other nodes, since a retry can meet a failover too."},
+	lossy.Invalid: {"wrong", "got an error for its retry, instead of the replay",
+		"Build the request once, and send the same body and headers with every try."},
+	lossy.GaveUp: {"wrong", "sent the key again, but gave up before it got a final response",
+		"Keep retrying at other nodes for at least 10 seconds, since a retry can meet a failover too."},
 	lossy.NeverSent: {"wrong", "never sent that key again: it gave up, or made a new key",
 		"After a timeout, a broken connection, a 503 or a 504, send the same key and data to the next node, until one responds. A new key would store the data twice."},
-	lossy.Undecided: {"undecided", "had no replay yet when the run ended", ""},
+	lossy.Undecided: {"undecided", "had no final response yet when the run ended", ""},
 }
 
 // errClientFailed gives the exit status 1.
@@ -44,19 +50,88 @@ func (v *clientVerdict) print(w io.Writer) error {
 	if v.faults < len(leaderFaults) && v.Creates > 0 {
 		fmt.Fprintln(w, "To meet a kill, a pause and a partition, keep the command busy for 10 seconds.")
 	}
-	if v.Lost == 1 { // the first loss closes the connection
-		fmt.Fprintln(w, "No response was replaced by a 504. To test that too, make at least 11 creates.")
-	}
 	for reaction, group := range v.By {
 		if group.Count > 0 {
 			printGroup(w, lossy.Reaction(reaction), group)
 		}
 	}
-	v.printBlocked(w)
+	if v.untold() {
+		fmt.Fprintln(w)
+		printFolded(w, "wrong: ", fmt.Sprintf("the cluster holds %s whose 201 never reached the client.", counted(v.unseen.count, "more resource")))
+		printFolded(w, "  ", "For example, "+v.unseen.example)
+		printFolded(w, "  ", "After a timeout or a dead node, send the same key and data again, before the key expires. Send creates only to the addresses in ONCED_ADDR.")
+	}
+	printNotes(w, "Warning: ", v.warnings())
 	headline, err := v.outcome()
+	if err == nil {
+		printNotes(w, "Not tested: ", v.untested())
+	}
+	v.printBlocked(w)
 	fmt.Fprintln(w)
 	printFolded(w, "", headline+".")
 	return err
+}
+
+// untold reports whether the cluster holds more unseen resources than the undecided keys can have stored.
+func (v *clientVerdict) untold() bool { return v.unseen.count > v.Unknown }
+
+// warnings names what can be a bug, but is also done on purpose, as by a test suite that provokes a 422.
+func (v *clientVerdict) warnings() (notes []string) {
+	if v.Got400 > 0 {
+		notes = append(notes, counted(v.Got400, "create")+" got 400, and stored nothing. The body of each response says what is invalid.")
+	}
+	if v.Got422 > 0 {
+		notes = append(notes, counted(v.Got422, "create")+" got 422, and stored nothing, because the key was in use for other data. Each order needs its own key, and the same data in every try.")
+	}
+	if v.EqualOrders > 0 {
+		notes = append(notes, counted(v.EqualOrders, "create")+" stored the same data as an earlier one. Both got their 201, so the test takes them for separate orders. If all your orders differ, these are duplicates.")
+	}
+	return notes
+}
+
+// untested names the bugs that a run which has passed could not have found.
+func (v *clientVerdict) untested() (notes []string) {
+	needed := 2
+	if v.plan.Thorough {
+		needed = 4
+	}
+	if v.Creates < needed {
+		missing := []string{"a closed connection", "a 504", "a node that keeps failing", "a timeout"}[v.Creates:needed]
+		notes = append(notes, fmt.Sprintf("%s. The run had too few creates: make at least %d, each with its own key.", strings.Join(missing, ", "), needed))
+	}
+	if v.Creates >= 2 && !v.Met504 {
+		notes = append(notes, "a 504. The client had stopped waiting for it. Make at least 11 creates.")
+	}
+	if !v.MetClose {
+		notes = append(notes, "a closed connection. The client had stopped waiting for it. Make at least 21 creates.")
+	}
+	switch {
+	case !v.plan.Thorough:
+		notes = append(notes, "a node that keeps failing, and a node that never responds. Add --thorough.")
+	case v.Creates >= needed && !v.TimedOut:
+		notes = append(notes, fmt.Sprintf("a timeout. The client never timed out, even in %v of silence. Give each try a shorter timeout, such as 15s.", lossy.Silence))
+	}
+	if v.plan.Delay == 0 {
+		notes = append(notes, fmt.Sprintf("the time in the key or the data. With a TTL below %v, responses are lost without a delay.", minTTLForDelay))
+	}
+	if v.Claims > 0 {
+		notes = append(notes, "the command's claims. "+claimsAreNotJudged+".")
+	}
+	if v.unseenErr != nil {
+		notes = append(notes, fmt.Sprintf("whether the cluster holds other resources. They could not be listed: %v.", v.unseenErr))
+	}
+	return notes
+}
+
+const claimsAreNotJudged = "Only POST /create is judged, and claims, which once and the Key API make, are not"
+
+func printNotes(w io.Writer, prefix string, notes []string) {
+	if len(notes) > 0 {
+		fmt.Fprintln(w)
+	}
+	for _, note := range notes {
+		printFolded(w, prefix, note)
+	}
 }
 
 func (v *clientVerdict) outcome() (headline string, err error) {
@@ -64,14 +139,21 @@ func (v *clientVerdict) outcome() (headline string, err error) {
 	if v.Wrong() > 0 {
 		reasons = append(reasons, fmt.Sprintf("the client mishandled %d of %s", v.Wrong(), counted(v.Lost, "lost response")))
 	}
+	if v.untold() {
+		reasons = append(reasons, "the cluster holds more resources than the client was told of")
+	}
 	if v.failure != "" {
 		reasons = append(reasons, "the command ended with "+v.failure)
 	}
 	failed := len(reasons) > 0
 	if v.interrupted != nil {
 		reasons = append(reasons, v.interrupted.Error())
+	} else if v.Doubtful > 0 && !failed {
+		reasons = append(reasons, fmt.Sprintf("the command ended without a response for %s, so an order may be stored twice. Wait for every create, and retry after a timeout", counted(v.Doubtful, "key")))
 	}
-	if v.Creates == 0 {
+	if v.Creates == 0 && v.Claims > 0 {
+		reasons = append(reasons, "no create got a 201. "+claimsAreNotJudged)
+	} else if v.Creates == 0 {
 		reasons = append(reasons, "no create got a 201. If the program got errors, correct those first. Otherwise send POST /create to the addresses in ONCED_ADDR, "+
 			"or use --port-base 8000 if the program has the local cluster's addresses built in")
 	}
@@ -80,16 +162,27 @@ func (v *clientVerdict) outcome() (headline string, err error) {
 		return "FAILED: " + because, errClientFailed
 	case because != "":
 		return "inconclusive: " + because, errors.New("inconclusive")
+	case v.By[lossy.Undecided].Count > 0:
+		return "passed: the client got a final response for every key, except those in flight when the command ended", nil
 	}
-	return "passed: the client got the replay of every lost response", nil
+	return "passed: the client got a final response for every key", nil
 }
 
 func printGroup(w io.Writer, reaction lossy.Reaction, group lossy.Group) {
 	words, example := reactions[reaction], group.Example
 	fmt.Fprintln(w)
 	printFolded(w, words.verdict+": ", fmt.Sprintf("%s, the client %s.", counted(group.Count, "time"), words.did))
-	printFolded(w, "  ", fmt.Sprintf("For example, key %s stored resource %s.", keyName(example.Namespace.Value(), example.Key), example.Resource))
+	switch key := keyName(example.Namespace.Value(), example.Key); {
+	case example.Resource != "":
+		printFolded(w, "  ", fmt.Sprintf("For example, key %s stored resource %s.", key, example.Resource))
+	case reaction == lossy.Undecided:
+		printFolded(w, "  ", fmt.Sprintf("For example, key %s, which may have stored a resource.", key))
+	case reaction != lossy.Retried:
+		printFolded(w, "  ", fmt.Sprintf("For example, key %s lost its response to a leader fault or the client's timeout, and may have stored a resource.", key))
+	}
 	switch {
+	case reaction == lossy.Invalid:
+		printFolded(w, "  ", fmt.Sprintf("Then a create with that key, or without a readable key, got %d.", example.Status))
 	case example.SecondResource != "":
 		printFolded(w, "  ", fmt.Sprintf("Then key %s stored resource %s.", example.SecondKey, example.SecondResource))
 	case example.SecondKey != "":
