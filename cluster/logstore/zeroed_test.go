@@ -137,3 +137,26 @@ func TestASegmentIsSyncedWhole(t *testing.T) {
 		}
 	}
 }
+
+// If a segment's name is not synced, a power cut can lose the file with all its entries. The test moves
+// the directory away: a sync of the open file still succeeds then, and only a sync of the directory fails.
+func TestASegmentIsNotSyncedUntilItsNameIs(t *testing.T) {
+	dir := t.TempDir()
+	z := newTestZeroed(t, dir)
+	fromSpare, err := z.Create(dir, "1.wal", zeroedSize)
+	check(t, err)
+	z.wg.Wait()
+	reopened, err := z.OpenWriter(dir, "1.wal") // a killed process may never have synced it
+	check(t, err)
+	for name, f := range map[string]types.WritableFile{"made of the spare": fromSpare, "reopened": reopened} {
+		check(t, os.Rename(dir, dir+".away"))
+		for range 2 { // a failed sync does not count
+			if f.Sync() == nil {
+				t.Errorf("a segment that was %s is synced without its directory", name)
+			}
+		}
+		check(t, os.Rename(dir+".away", dir))
+		check(t, f.Sync())
+		check(t, f.Close())
+	}
+}
