@@ -74,14 +74,13 @@ func (r *release) pack() error {
 	return r.write(packages)
 }
 
-// shared returns the files that every package contains: the licenses, the docs to which --help
-// points, the examples in deploy/ for systemd, load balancers and others, and all that the docs link to.
+// shared returns the files that every package contains: the licenses and the manual.
 func (r *release) shared(system, arch string) ([]file, error) {
 	notices, err := licenses(r.Source, system, arch)
 	if err != nil {
 		return nil, err
 	}
-	files, err := readLinked(r.Source, "LICENSE", "README.md", "CHANGELOG.md", "docs", "deploy")
+	files, err := readManual(r.Source, manual...)
 	if err != nil {
 		return nil, err
 	}

@@ -1,45 +1,73 @@
 package main
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"path"
 	"regexp"
+	"slices"
+	"strings"
 )
 
-// relativeLink matches a Markdown link to another file, and captures its path without the anchor.
-var relativeLink = regexp.MustCompile(`\]\(([^):#]+)(?:#[^)]*)?\)`)
+// manual has patterns for the files and directories that users read or apply. It must match no source
+// code: if an archive with Go files is unpacked inside a user's module, "go build ./..." fails there.
+var manual = []string{
+	"LICENSE", "README.md", "CHANGELOG.md", "SECURITY.md", "docs", "deploy",
+	"client/README.md", "clients/README.md", "clients/*/README.md", "examples/README.md", "examples/*/README.md",
+	"api/openapi.yaml", "client/ledger.sql",
+}
 
-// readLinked returns the named files and directories of source, and all that their pages link to, so
-// that no link is dead in a package. For example, docs/README.md links to examples/README.md, which
-// links to the directory examples/django: all files of that directory are returned too.
-func readLinked(source string, names ...string) ([]file, error) {
-	var all []file
-	seen := map[string]bool{}
-	add := func(name string) error {
-		files, err := read(source, name)
-		for _, f := range files {
-			if !seen[f.path] {
-				seen[f.path] = true
-				all = append(all, f)
-			}
+// readManual returns the files of source that the patterns match, with no link to any other file.
+func readManual(source string, patterns ...string) ([]file, error) {
+	var names []string
+	for _, pattern := range patterns {
+		matches, err := fs.Glob(os.DirFS(source), pattern)
+		if err != nil || len(matches) == 0 {
+			return nil, fmt.Errorf("there is no %s in %s", pattern, source)
 		}
-		return err
+		names = append(names, matches...)
 	}
+	var all []file
 	for _, name := range names {
-		if err := add(name); err != nil {
+		files, err := read(source, name)
+		if err != nil {
 			return nil, err
 		}
-	}
-	for i := 0; i < len(all); i++ { // all grows meanwhile
-		page := all[i]
-		if path.Ext(page.path) != ".md" {
-			continue
-		}
-		for _, link := range relativeLink.FindAllStringSubmatch(string(page.data), -1) {
-			if err := add(path.Join(path.Dir(page.path), link[1])); err != nil {
-				return nil, fmt.Errorf("%s links to %s, which cannot be packed: %w", page.path, link[1], err)
+		for _, f := range files {
+			if path.Ext(f.path) == ".md" {
+				if f.data, err = unlink(source, f, names); err != nil {
+					return nil, err
+				}
 			}
+			all = append(all, f)
 		}
 	}
 	return all, nil
+}
+
+// relativeLink matches a Markdown link to another file, and captures its text and its path without the anchor.
+var relativeLink = regexp.MustCompile(`!?\[((?:[^\[\]]|\[[^\[\]]*\])*)\]\(([^):#]+)(?:#[^)]*)?\)`)
+
+// unlink returns the page with plain text for each link that leaves the packed files and directories.
+// In docs/start.md, "[the shop](../examples/shop)" becomes "the shop (`examples/shop` in the repository)".
+func unlink(source string, page file, packed []string) ([]byte, error) {
+	var dead []error
+	data := relativeLink.ReplaceAllFunc(page.data, func(link []byte) []byte {
+		m := relativeLink.FindStringSubmatch(string(link))
+		text, target := m[1], path.Join(path.Dir(page.path), m[2])
+		if _, err := fs.Stat(os.DirFS(source), target); err != nil {
+			dead = append(dead, fmt.Errorf("%s links to %s: %w", page.path, m[2], err))
+		}
+		switch {
+		case slices.ContainsFunc(packed, func(name string) bool { return strings.HasPrefix(target+"/", name+"/") }):
+			return link
+		case strings.Trim(text, "`") == target:
+			return fmt.Appendf(nil, "`%s` (in the repository)", target)
+		default:
+			return fmt.Appendf(nil, "%s (`%s` in the repository)", text, target)
+		}
+	})
+	return data, errors.Join(dead...)
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -11,7 +12,7 @@ import (
 	"github.com/onced/onced/internal/tests/needs"
 )
 
-func TestNoLinkInTheArchiveIsDead(t *testing.T) {
+func TestTheArchiveHasNoDeadLinkAndNoSourceCode(t *testing.T) {
 	needs.Program(t, "tar", "tar")
 	r := &release{Version: "1.2.3", Source: root, Programs: dirWith(t, fstest.MapFS{"linux/amd64/onced": {}}), Out: t.TempDir()}
 	if err := r.pack(); err != nil {
@@ -22,26 +23,38 @@ func TestNoLinkInTheArchiveIsDead(t *testing.T) {
 	if err := markdown.CheckLinks(unpacked); err != nil {
 		t.Error(err)
 	}
+	listed := run(t, exec.Command("tar", "-tzf", r.Out+"/onced_1.2.3_linux_amd64.tar.gz"))
+	if code := regexp.MustCompile(`(?m)^.*\.(go|mod|patch|py|m?js|ts|java)$`).FindAllString(listed, -1); code != nil {
+		t.Errorf("the archive has source code: %s", code)
+	}
 }
 
-func TestOnlyLinkedFilesArePacked(t *testing.T) {
-	source := dirWith(t, fstest.MapFS{
-		"README.md":    {Data: []byte("[a](docs/a.md#top), [here](#here), [web](https://example.com/b.md)")},
-		"docs/a.md":    {Data: []byte("[back](../README.md), [shop](../shop/), [again](../shop/main.go)")},
-		"docs/b.md":    {Data: []byte("[gone](gone.md)")},
-		"shop/main.go": {Data: []byte("handlers[0](request)")},
-		"shop/shop.go": {},
-	})
-	files, err := readLinked(source, "README.md")
-	var paths []string
-	for _, f := range files {
-		paths = append(paths, f.path)
+func TestALinkToAFileThatIsNotPackedBecomesText(t *testing.T) {
+	const kept = "[back](../README.md#top), [all](../docs/), [here](#here), [web](https://example.com/b.md)"
+	for page, want := range map[string]string{
+		kept:                                 kept,
+		"[1] and [the\nshop](../shop/)":      "[1] and the\nshop (`shop` in the repository)",
+		"[`args[0]`](../shop/main.go#L3)":    "`args[0]` (`shop/main.go` in the repository)",
+		"[`shop/main.go`](../shop/main.go)":  "`shop/main.go` (in the repository)",
+		"![a chart](../docs-draft/plot.svg)": "a chart (`docs-draft/plot.svg` in the repository)",
+	} {
+		source := dirWith(t, fstest.MapFS{"README.md": {}, "docs/a.md": {Data: []byte(page)}, "shop/main.go": {}, "docs-draft/plot.svg": {}})
+		files, err := readManual(source, "docs", "*.md")
+		if err != nil || len(files) != 2 {
+			t.Fatalf("%q: %d files, want the 2 pages: %v", page, len(files), err)
+		}
+		if got := string(files[0].data); got != want {
+			t.Errorf("%q becomes %q, want %q", page, got, want)
+		}
 	}
-	if got, want := strings.Join(paths, " "), "README.md docs/a.md shop/main.go shop/shop.go"; err != nil || got != want {
-		t.Errorf("packed %s (%v), want %s", got, err, want)
-	}
-	if _, err := readLinked(source, "docs"); err == nil || !strings.Contains(err.Error(), "docs/b.md links to gone.md") {
-		t.Errorf("the error for a dead link is %v", err)
+}
+
+func TestAMissingPageIsAnError(t *testing.T) {
+	source := dirWith(t, fstest.MapFS{"docs/b.md": {Data: []byte("[gone](gone.md)")}})
+	for pattern, want := range map[string]string{"docs": "docs/b.md links to gone.md", "LICENSE": "there is no LICENSE"} {
+		if _, err := readManual(source, pattern); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("the error is %v, want %s", err, want)
+		}
 	}
 }
 
