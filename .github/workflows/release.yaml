@@ -1,4 +1,4 @@
-# A tag such as v0.12.0 creates a draft release. CONTRIBUTING.md has the other steps of publishing.
+# A tag such as v0.13.0 creates a draft release. CONTRIBUTING.md has the other steps of publishing.
 name: release
 
 on:
@@ -13,7 +13,7 @@ jobs:
     uses: ./.github/workflows/test.yaml
 
   release:
-    needs: test
+    needs: test # it fails if the Go that scripts/release pins is vulnerable
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

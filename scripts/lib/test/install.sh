@@ -2,7 +2,6 @@
 # Installs what the checks of scripts/test need besides Go: under .tools, or with apt-get when run as root.
 
 staticcheck_version=v0.8.2
-govulncheck_version=v1.9.0
 apidiff_version=v0.0.0-20261211212107-2c960c75c82f
 oapi_codegen_version=v2.9.0
 caddy_version=2.11.2
@@ -11,18 +10,6 @@ kubernetes_version=1.34.3
 etcd_version=3.4.16
 actionlint_version=1.7.12
 compose_version=5.5.1
-
-# tool installs a Go program at a version, once, and prints its path.
-tool() {
-  local name=$1 package=$2 version=$3 bin=$root/.tools/$1-$3
-  if [[ ! -x $bin/$name ]]; then
-    GOBIN=$bin roomy go install "$package@$version" >&2 || {
-      echo "$name cannot be installed: is the module proxy reachable?" >&2
-      return 1
-    }
-  fi
-  echo "$bin/$name"
-}
 
 # provide installs a missing program with apt-get, if this runs as root. Checks that need
 # it at the same time wait for each other.

@@ -54,26 +54,26 @@ check_shellcheck() {
 }
 
 # A vulnerability in the product fails the check. One in the tools, which are not shipped, is only printed.
+#
+# The standard library that counts is the one that releases link, not the installed one. GOVERSION makes
+# govulncheck look up that version, while it follows the calls in the installed Go. So no toolchain is downloaded.
 check_vulnerabilities() {
-  local govulncheck out status module
-  if command -v curl >/dev/null && ! curl -sfL --max-time 30 -o /dev/null https://vuln.go.dev/index/modules.json; then
-    echo "the vulnerability database, vuln.go.dev, cannot be reached from here"
-    return $not_run
-  fi
-  govulncheck=$(tool govulncheck golang.org/x/vuln/cmd/govulncheck $govulncheck_version) || return 1
+  local pinned out status module
+  pinned=$(sed -n 's/^export GOTOOLCHAIN=//p' "$root/scripts/release")
   for module in . tools; do # users do not install the examples
-    out=$(cd $module && timeout 120 "$govulncheck" ./... 2>&1)
+    out=$(GOVERSION=$pinned scan $module ./...)
     status=$?
     echo "$out"
-    # Status 3 means that vulnerabilities were found.
-    if ((status == 3)) && [[ $module == tools ]]; then
-      tell "Warning: the tools, which are not shipped, have vulnerabilities: update tools/go.mod."$'\n'"$out"
-    elif ((status == 124)) || { ((status != 0 && status != 3)) && grep -qE 'dial tcp|lookup |no such host|timeout|Forbidden|Bad Gateway|fetching' <<<"$out"; }; then
-      echo "the vulnerability database, vuln.go.dev, cannot be reached from here"
-      return $not_run
-    elif ((status != 0)); then
-      return $status
-    fi
+    case $status:$module in
+      0:*) ;;
+      "$no_database":*) return $not_run ;;
+      "$vulnerable":tools) tell "Warning: the tools, which are not shipped, have vulnerabilities: update tools/go.mod."$'\n'"$out" ;;
+      "$vulnerable":*)
+        echo "update the module in go.mod, or for the standard library, GOTOOLCHAIN in scripts/release"
+        return 1
+        ;;
+      *) return 1 ;;
+    esac
   done
 }
 

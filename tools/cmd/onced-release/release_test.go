@@ -33,10 +33,18 @@ var built = sync.OnceValues(func() (dir string, err error) {
 
 var made string // removed at the end
 
-func build(dir string) error {
+// noDatabase is the URL of a vulnerability database that cannot be reached, as on a machine that is offline.
+const noDatabase = "file:///dev/null/vulndb"
+
+func releaseScript(dir, database string) *exec.Cmd {
 	cmd := exec.Command(root+"/scripts/release", dir)
-	cmd.Env = append(os.Environ(), "PLATFORMS=linux/"+runtime.GOARCH, "RELEASE_GO=local") // another toolchain would compile everything again
-	if out, err := cmd.CombinedOutput(); err != nil {
+	// Another toolchain would have to be downloaded, and would compile everything again.
+	cmd.Env = append(os.Environ(), "PLATFORMS=linux/"+runtime.GOARCH, "RELEASE_GO=local", "GOVULNDB="+database)
+	return cmd
+}
+
+func build(dir string) error {
+	if out, err := releaseScript(dir, noDatabase).CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)
 	}
 	return nil
