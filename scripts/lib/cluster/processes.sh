@@ -71,7 +71,7 @@ await_end() {
 taken() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
 check_ports() {
-  local n port ports bad=''
+  local n port ports pid bad=''
   for n in "$@"; do
     case $n in
       balancer) ports=("$http_base" ${upstream:+"$gateway_base"}) ;;
@@ -82,6 +82,10 @@ check_ports() {
       if taken "$port"; then bad+=" $port"; fi
     done
   done
+  # If a cluster's directory is removed, its nodes end, but its HAProxy stays. The ports of nodes would come first in $bad.
+  if [[ "$bad " == " $http_base "* ]] && pid=$(pgrep -n -f "haproxy -L onced-$http_base -db " 2>/dev/null); then
+    die "port $http_base taken by the HAProxy of an earlier cluster: stop it with \"kill $pid\"; nothing was started"
+  fi
   local other="choose other ports with"
   [[ ! -s $dir/ports ]] || other="start a cluster elsewhere with ONCED_CLUSTER_DIR,"
   [[ -z $bad ]] || die "port$bad taken by another process: stop that one, or $other ONCED_HTTP_BASE, ONCED_RAFT_BASE and ONCED_GATEWAY_BASE; nothing was started"
@@ -144,7 +148,7 @@ await_port() {
   local i
   for ((i = 0; i < 300; i++)); do
     if taken "$2"; then return; fi
-    ! has_failed "$1" || die "$1 ended: $(tail -n 1 "$dir/$1.log")"
+    ! has_failed "$1" || die "$1 ended: $(tail -n 1 "$dir/$1.log")${gateway_advice:-}"
     sleep 0.1
   done
   die "$1 does not listen on port $2 after 30 s: see \"$self logs $1\""

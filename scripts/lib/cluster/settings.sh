@@ -17,7 +17,7 @@ load_ports() {
   apart ONCED_HTTP_BASE "$http_base" ONCED_RAFT_BASE "$raft_base"
   # The file of an older cluster has no port for gateways.
   if [[ -n $kept_http && "$http_base $raft_base $gateway_base" != "$kept_http $kept_raft ${kept_gateway:-$gateway_base}" ]]; then
-    die "the cluster in $dir was made with ONCED_HTTP_BASE=$kept_http ONCED_RAFT_BASE=$kept_raft${kept_gateway:+ ONCED_GATEWAY_BASE=$kept_gateway}: use those, or remove it with \"$self down --wipe\""
+    die "the cluster in $dir was made with ONCED_HTTP_BASE=$kept_http ONCED_RAFT_BASE=$kept_raft${kept_gateway:+ ONCED_GATEWAY_BASE=$kept_gateway}: use those, or remove it with \"ONCED_HTTP_BASE= ONCED_RAFT_BASE= ONCED_GATEWAY_BASE= $self down --wipe\""
   fi
 }
 
@@ -47,13 +47,16 @@ kept() { [[ ! -e $dir/$1 ]] || cat "$dir/$1"; }
 latest() { awk -F= '{ line[$1] = $0 } END { for (name in line) if (line[name] ~ /=./) print line[name] }' | sort; }
 
 # variables prints the variables of this call that may configure nodes or gateways. No setting has a second line.
+# Paths become absolute, as in as_variables, since a later call may come from another directory. onced expands ~/ itself.
 variables() {
-  local name line
+  local name value
   for name in $(compgen -e -- ONCED_); do
+    value=${!name}
     case ${name#ONCED_} in
-      CLUSTER_DIR | CLUSTER_BINARY | *_BASE | UPSTREAM | ADDR | TLS | TOKEN) ;;
-      *) line=$name=${!name} && say "${line%%$'\n'*}" ;;
+      CLUSTER_DIR | CLUSTER_BINARY | *_BASE | UPSTREAM | ADDR | TLS | TOKEN) continue ;;
+      CONFIG | HTTP_CERT | HTTP_KEY | *_FILE) [[ -z $value || $value == /* || $value == \~/* ]] || value=$PWD/$value ;;
     esac
+    say "$name=${value%%$'\n'*}"
   done
 }
 
