@@ -82,6 +82,7 @@ var releases = []string{
 	"../../fsm/testdata/released/0.9.0",
 	"../../fsm/testdata/released/0.10.0",
 	"../../fsm/testdata/released/0.11.0",
+	"../../fsm/testdata/released/0.12.0",
 }
 
 func wantHash(t *testing.T, s *State, want string) {
