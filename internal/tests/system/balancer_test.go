@@ -34,8 +34,14 @@ func installed(t *testing.T, program, debianPackage string) string {
 // startServer runs a load balancer until the test ends. It returns when the load balancer listens.
 func startServer(t *testing.T, cmd *exec.Cmd, log *process.Log, addrs ...string) {
 	t.Helper()
+	startServerBy(t, (*exec.Cmd).Start, new(net.Dialer).DialContext, cmd, log, addrs...)
+}
+
+// startServerBy is startServer for any host, such as one of package netns.
+func startServerBy(t *testing.T, start func(*exec.Cmd) error, dial dialer, cmd *exec.Cmd, log *process.Log, addrs ...string) {
+	t.Helper()
 	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Start(); err != nil {
+	if err := start(cmd); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -47,7 +53,7 @@ func startServer(t *testing.T, cmd *exec.Cmd, log *process.Log, addrs ...string)
 	})
 	for _, addr := range addrs {
 		eventually.True(t, cmd.Path+" to listen", func() bool {
-			c, err := net.Dial("tcp", addr)
+			c, err := dial(t.Context(), "tcp", addr)
 			if err == nil {
 				c.Close()
 			}
@@ -58,7 +64,7 @@ func startServer(t *testing.T, cmd *exec.Cmd, log *process.Log, addrs ...string)
 
 // configured writes the configuration from deploy/ to a file, with the addresses of this test: a
 // gateway's instead of 127.0.0.1:9001 and so on, and a free one for clients.
-func configured(t *testing.T, path string, gateways []string, before, after string, edits ...string) (file, addr string) {
+func configured(t *testing.T, path string, gateways []string, before string, edits ...string) (file, addr string) {
 	t.Helper()
 	addr = freeAddr(t)
 	replace := append([]string{":9000", ":" + portOf(t, addr)}, edits...)
@@ -66,32 +72,40 @@ func configured(t *testing.T, path string, gateways []string, before, after stri
 		replace = append(replace, fmt.Sprintf("127.0.0.1:900%d", i+1), gateway)
 	}
 	file = filepath.Join(t.TempDir(), filepath.Base(path))
-	if err := os.WriteFile(file, []byte(before+edited(t, path, replace...)+after), 0o644); err != nil {
+	if err := os.WriteFile(file, []byte(before+edited(t, path, replace...)), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	return file, addr
 }
 
-// startNginx returns the address for clients.
+// startNginx runs nginx in front of gateways, and returns the address for clients.
 func startNginx(t *testing.T, gateways []string, edits ...string) string {
 	t.Helper()
-	program := installed(t, "nginx", "nginx-light")
-	user := ""
-	if os.Geteuid() == 0 {
-		user = "user root; "
-	}
-	file, addr := configured(t, "../../../deploy/nginx/onced.conf", gateways,
-		user+"pid nginx.pid; daemon off; error_log stderr; events {} http { access_log off;\n"+
-			"client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;\n", "}\n", edits...)
-	startServer(t, exec.Command(program, "-p", filepath.Dir(file), "-e", "stderr", "-c", file), &process.Log{}, addr)
+	file, addr := configured(t, "../../../deploy/nginx/onced.conf", gateways, "", edits...)
+	startServer(t, nginxWith(t, file), &process.Log{}, addr)
 	return addr
+}
+
+// nginxWith returns the command for an nginx that has these files in its conf.d.
+func nginxWith(t *testing.T, files ...string) *exec.Cmd {
+	t.Helper()
+	program := installed(t, "nginx", "nginx-light")
+	text := "pid nginx.pid; daemon off; error_log stderr; events {} http { access_log off;\n" +
+		"client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;\n"
+	if os.Geteuid() == 0 {
+		text = "user root; " + text
+	}
+	for _, file := range files {
+		text += fmt.Sprintf("include %q;\n", file)
+	}
+	return exec.Command(program, "-p", t.TempDir(), "-e", "stderr", "-c", writeFile(t, text+"}\n"))
 }
 
 // startCaddy returns the address for clients.
 func startCaddy(t *testing.T, gateways []string, edits ...string) string {
 	t.Helper()
 	program := installed(t, "caddy", "caddy (2.11.2 or newer, which scripts/test installs)")
-	file, addr := configured(t, "../../../deploy/caddy/Caddyfile", gateways, "{\n\tadmin off\n}\n", "", edits...)
+	file, addr := configured(t, "../../../deploy/caddy/Caddyfile", gateways, "{\n\tadmin off\n}\n", edits...)
 	cmd := exec.Command(program, "run", "--adapter", "caddyfile", "--config", file)
 	cmd.Env = append(os.Environ(), "HOME="+filepath.Dir(file), "XDG_CONFIG_HOME=", "XDG_DATA_HOME=") // Caddy writes files there
 	startServer(t, cmd, &process.Log{}, addr)

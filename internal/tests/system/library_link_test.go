@@ -9,13 +9,16 @@ import (
 	onced "github.com/onced/onced/client"
 )
 
-// A link through HAProxy would take all creates to one node, past its health checks and retries.
-func TestHAProxySeesEachCreateOfTheGoLibrary(t *testing.T) {
-	t.Parallel()
+// A link through a load balancer would take all creates to one node, past its health checks and retries.
+func TestALoadBalancerSeesEachCreateOfTheGoLibrary(t *testing.T) {
+	eachNodeBalancer(t, testEachCreateIsSeen)
+}
+
+func testEachCreateIsSeen(t *testing.T, balance nodeBalancer) {
 	nodes := startProcesses(t, 1)
 	addr := nodes.nodes[0].HTTP
-	b := startBalancer(t, []string{addr, addr, addr}, []string{addr, addr, addr})
-	c, err := onced.New(onced.Config{Nodes: []string{b.api}})
+	front := balance(t, []string{addr, addr, addr}, "")
+	c, err := onced.New(onced.Config{Nodes: []string{front}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +44,7 @@ func TestHAProxySeesEachCreateOfTheGoLibrary(t *testing.T) {
 		header http.Header
 		status int
 		allow  string
-	}{{addr, upgrade, 101, ""}, {b.api, upgrade, 405, "POST"}, {addr, http.Header{}, 405, "POST"}} {
+	}{{addr, upgrade, 101, ""}, {front, upgrade, 405, "POST"}, {addr, http.Header{}, 405, "POST"}} {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+tc.addr+"/create", nil)
 		if err != nil {
 			t.Fatal(err)

@@ -1,0 +1,204 @@
+package system
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/onced/onced/internal/tests/loopback"
+	"github.com/onced/onced/internal/tests/process"
+)
+
+// nodeBalancer starts a load balancer for the API of three nodes, and returns the address for clients.
+// ca is the file with the nodes' CA, or "" for nodes without TLS.
+type nodeBalancer func(t *testing.T, nodes []string, ca string) string
+
+// eachNodeBalancer runs a test with each supplied file for nodes.
+func eachNodeBalancer(t *testing.T, test func(*testing.T, nodeBalancer)) {
+	t.Parallel()
+	t.Run("HAProxy", func(t *testing.T) {
+		haproxy(t) // check this before starting the nodes
+		test(t, haproxyForNodes)
+	})
+	t.Run("nginx", func(t *testing.T) {
+		installed(t, "nginx", "nginx-light")
+		test(t, nginxForNodes)
+	})
+}
+
+func haproxyForNodes(t *testing.T, nodes []string, ca string) string {
+	t.Helper()
+	if ca == "" {
+		return startBalancer(t, nodes, nodes).api
+	}
+	return startBalancer(t, nodes, nodes, "ONCED_API_SSL=ssl verify required ca-file "+ca).api
+}
+
+func nginxForNodes(t *testing.T, nodes []string, ca string) string {
+	t.Helper()
+	var edits []string
+	if ca != "" {
+		edits = []string{"#set ", "set ", "#proxy_ssl", "proxy_ssl", "/etc/nginx/onced-ca.pem", ca}
+	}
+	addr := freeAddr(t)
+	startServer(t, nginxWith(t, nodesConf(t, addr, nodes, edits...)), &process.Log{}, addr)
+	return addr
+}
+
+// nodesConf returns a copy of nginx's file for nodes, with the addresses of this test.
+func nodesConf(t *testing.T, listen string, nodes []string, edits ...string) string {
+	t.Helper()
+	for i, addr := range append([]string{listen}, nodes...) {
+		edits = append(edits, fmt.Sprint("127.0.0.1:", 8000+i), addr)
+	}
+	return writeFile(t, edited(t, "../../../deploy/nginx/nodes.conf", edits...))
+}
+
+// plainClient calls the API at one address, and never retries.
+type plainClient struct {
+	addr string
+	dial dialer // nil for this host
+}
+
+// expect makes a call, and returns the body of the response. Any other status than want fails the test.
+func (c plainClient) expect(t *testing.T, want int, call, body string, header ...string) string {
+	t.Helper()
+	status, text, err := c.send(call, body, header...)
+	if err != nil || status != want {
+		t.Errorf("%s: got %d %.300s, error %v; want %d", call, status, text, err, want)
+	}
+	return text
+}
+
+// send makes a call such as "GET /livez". It uses a new connection, on which net/http repeats nothing.
+func (c plainClient) send(call, body string, header ...string) (status int, text string, err error) {
+	method, path, _ := strings.Cut(call, " ")
+	r, err := http.NewRequest(method, "http://"+c.addr+path, strings.NewReader(body))
+	if err != nil {
+		return 0, "", err
+	}
+	r.Header.Set("Content-Type", "application/json")
+	for pair := range slices.Chunk(header, 2) {
+		r.Header.Set(pair[0], pair[1])
+	}
+	res, err := (&http.Client{Timeout: patience, Transport: &http.Transport{DialContext: c.dial, DisableKeepAlives: true}}).Do(r)
+	if err != nil {
+		return 0, "", err
+	}
+	defer res.Body.Close()
+	all, err := io.ReadAll(res.Body)
+	return res.StatusCode, string(all), err
+}
+
+func createOf(key string, size int) string {
+	return fmt.Sprintf(`{"idempotencyKey":%q,"data":%q}`, key, strings.Repeat("x", size))
+}
+
+func TestALoadBalancerServesTheWholeAPI(t *testing.T) {
+	eachNodeBalancer(t, func(t *testing.T, balance nodeBalancer) {
+		node := startProcesses(t, 1, "--max-body", "2MiB").nodes[0].HTTP
+		c := plainClient{addr: balance(t, []string{node, node, node}, "")}
+		c.expect(t, 201, "POST /create", createOf("large", 1100<<10)) // above nginx's default limit
+		for _, path := range []string{"/resources", "/v1/keys", "/v1/cluster", "/v1/cluster/state", "/metrics", "/readyz", "/ui/"} {
+			c.expect(t, 200, "GET "+path, "")
+		}
+		for _, key := range []string{"a/b", "a//b", "../a?%"} { // none may be decoded or cleaned on its way
+			mustRun(t, "key", "claim", key, "--addr", c.addr)
+			mustRun(t, "key", "get", key, "--addr", node)
+			mustRun(t, "key", "forget", key, "--force", "--addr", c.addr)
+		}
+		mustRun(t, "backup", filepath.Join(t.TempDir(), "backup"), "--addr", c.addr)
+	})
+}
+
+func TestALoadBalancerRepeatsOnlySafeCallsOfTheAPI(t *testing.T) {
+	eachNodeBalancer(t, func(t *testing.T, balance nodeBalancer) {
+		var requests atomic.Int64
+		c := plainClient{addr: balance(t, []string{dying(t, true, &requests), dying(t, true, &requests), dying(t, true, &requests)}, "")}
+		for call, safe := range map[string]bool{
+			"POST /create": true, "POST /create?namespace=a": true, "GET /resources/1": true, "DELETE /resources/1": true,
+			"POST /v1/keys/a%2Fb/claim": true, "POST /v1/keys/k/renew": true, "POST /v1/keys/k/complete": true,
+			"POST /v1/keys/k/release": true, "POST /v1/keys/k/fail": true, "POST /v1/keys/k/cancel": true,
+			"GET /v1/keys": true, "GET /v1/backup": true,
+
+			"POST /v1/keys/k/resolve": false, "POST /v1/keys/claim/erase": false, "POST /v1/keys/k%2Fclaim%3F/resolve": false,
+			"DELETE /v1/keys/k": false, "DELETE /v1/keys/..%2F..%2Fresources%2F1": false, "DELETE /v1/cluster/nodes/n1": false,
+			"POST /v1/cluster/transfer": false, "POST /v1/tokens": false, "POST /v1/commands": false,
+		} {
+			for _, header := range [][]string{nil, {"Prefer", "wait=1"}} {
+				requests.Store(0)
+				status, _, err := c.send(call, "", header...)
+				if n := requests.Load(); err != nil || status < 502 || n == 0 || n > 1 != safe {
+					t.Errorf("%s %v: sent %d times, status %d, error %v", call, header, n, status, err)
+				}
+			}
+		}
+	})
+}
+
+func TestALoadBalancerTakesAnyCallPastNodesThatRefuseConnections(t *testing.T) {
+	eachNodeBalancer(t, func(t *testing.T, balance nodeBalancer) {
+		node := startProcesses(t, 1).nodes[0].HTTP
+		c := plainClient{addr: balance(t, []string{loopback.Refusing(t), loopback.Refusing(t), node}, "")}
+		mustRun(t, "token", "create", "shop", "--addr", c.addr)
+	})
+}
+
+func TestALoadBalancerVerifiesTheCertificatesOfNodes(t *testing.T) {
+	eachNodeBalancer(t, func(t *testing.T, balance nodeBalancer) {
+		own, other := filepath.Join(t.TempDir(), "own.pem"), filepath.Join(t.TempDir(), "other.pem")
+		mustRun(t, "cert", "init", own)
+		mustRun(t, "cert", "init", other)
+		nodes := newProcesses(t, 1, "--tls", own)
+		nodes.speakTLS(own)
+		nodes.start(0)
+		nodes.awaitReady()
+		token := "Bearer " + strings.TrimSpace(nodes.must("token", "create", "shop", "--tls", own))
+		for file, want := range map[string]int{own: 201, other: 503} {
+			ca := writeFile(t, string(authorities(t, file).Trusted()))
+			c := plainClient{addr: balance(t, slices.Repeat([]string{nodes.nodes[0].HTTP}, 3), ca)}
+			c.expect(t, want, "POST /create", createOf("k", 1), "Authorization", token)
+		}
+	})
+}
+
+func TestNginxServesNodesAndGatewaysTogether(t *testing.T) {
+	t.Parallel()
+	installed(t, "nginx", "nginx-light")
+	api, gateway := freeAddr(t), freeAddr(t)
+	node := startProcesses(t, 1, "--gateway-addr", gateway, "--upstream", newCountingUpstream(t).url).nodes[0].HTTP
+	gatewaysConf, shop := configured(t, "../../../deploy/nginx/onced.conf", []string{gateway, gateway, gateway}, "")
+	log := &process.Log{}
+	startServer(t, nginxWith(t, nodesConf(t, api, []string{node, node, node}), gatewaysConf), log, api, shop)
+	plainClient{addr: api}.expect(t, 201, "POST /create", createOf("k", 1))
+	plainClient{addr: shop}.expect(t, 201, "POST /charges", "{}", "Idempotency-Key", "charge")
+	if strings.Contains(log.String(), "[warn]") {
+		t.Error("nginx warns about its configuration")
+	}
+}
+
+// The claim waits for 2 s, and the timeout for other calls is 0.2 s here.
+func TestNginxLetsAClaimWait(t *testing.T) {
+	t.Parallel()
+	installed(t, "nginx", "nginx-light")
+	node, addr := startProcesses(t, 1).nodes[0].HTTP, freeAddr(t)
+	file := nodesConf(t, addr, []string{node, node, node}, "proxy_read_timeout 5s", "proxy_read_timeout 200ms")
+	startServer(t, nginxWith(t, file), &process.Log{}, addr)
+	plainClient{addr: node}.expect(t, 201, "POST /v1/keys/k/claim", `{"lease":"1h"}`)
+	plainClient{addr: addr}.expect(t, 409, "POST /v1/keys/k/claim", "{}", "Prefer", "wait=2")
+}
+
+func TestNginxExplainsThatNoNodeResponds(t *testing.T) {
+	t.Parallel()
+	c := plainClient{addr: nginxForNodes(t, []string{loopback.Refusing(t), loopback.Refusing(t), loopback.Refusing(t)}, "")}
+	c.expect(t, 502, "DELETE /v1/keys/k", "")
+	status, header, body := sendOnce(t, "GET", "http://"+c.addr+"/v1/keys/k.html", "", nil)
+	if status != 503 || (passage{body: body}).problem() != "unavailable" || header.Get("Retry-After") != "1" || header.Get("Content-Type") != "application/problem+json" {
+		t.Errorf("%d %v %s", status, header, body)
+	}
+}
