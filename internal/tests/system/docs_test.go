@@ -76,6 +76,8 @@ func TestTheDocumentsLinkToWhatExists(t *testing.T) {
 // even if its text moves to another page.
 func TestTheHeadingsThatMessagesNameExist(t *testing.T) {
 	for page, headings := range map[string][]string{
+		"deploy.md":    {"Clocks"},
+		"runbook.md":   {"A node is down or not ready", "A disk is lost", "A majority of the disks is lost", "A store is damaged", "No store is intact", "A list of files is missing"},
 		"resources.md": {"Import", "Add a unique field later"},
 		"start.md":     {"Three local nodes", "Five local nodes"},
 	} {
