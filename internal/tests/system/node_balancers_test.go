@@ -101,7 +101,8 @@ func createOf(key string, size int) string {
 
 func TestALoadBalancerServesTheWholeAPI(t *testing.T) {
 	eachNodeBalancer(t, func(t *testing.T, balance nodeBalancer) {
-		node := startProcesses(t, 1, "--max-body", "2MiB").nodes[0].HTTP
+		nodes := startProcesses(t, 1, "--max-body", "2MiB")
+		node := nodes.nodes[0].HTTP
 		c := plainClient{addr: balance(t, []string{node, node, node}, "")}
 		c.expect(t, 201, "POST /create", createOf("large", 1100<<10)) // above nginx's default limit
 		for _, path := range []string{"/resources", "/v1/keys", "/v1/cluster", "/v1/cluster/state", "/metrics", "/readyz", "/ui/"} {
@@ -112,6 +113,9 @@ func TestALoadBalancerServesTheWholeAPI(t *testing.T) {
 			mustRun(t, "key", "get", key, "--addr", node)
 			mustRun(t, "key", "forget", key, "--force", "--addr", c.addr)
 		}
+		l := nodes.load(8, 0)
+		l.awaitMore(256) // with so many keys, a backup reports its progress in a 102 response
+		l.end()
 		mustRun(t, "backup", filepath.Join(t.TempDir(), "backup"), "--addr", c.addr)
 	})
 }
