@@ -31,7 +31,7 @@ const (
 	shortestTry = 100 * time.Millisecond
 	// If a node gives no answer, or is cut off from its peers, calls ask it last for a time: at first
 	// for avoidFor. After that time, a single call tries it in its usual turn. If the node still
-	// fails, the time doubles, up to longestAvoid.
+	// fails, the time doubles, up to longestAvoid. A restart of the node ends it early (restart.go).
 	avoidFor, longestAvoid = 5 * time.Second, 5 * time.Minute
 	// These are the values of Error.Ambiguous, for a try that failed.
 	hadNoEffect, mayHaveHadEffect = false, true
@@ -193,6 +193,7 @@ func (c *Client) order(avoid string) []*node {
 	for _, n := range c.nodes {
 		if n.outage.Until.Load() > now {
 			down = append(down, n)
+			c.watchForRestart(n)
 		} else {
 			up = append(up, n)
 		}

@@ -33,7 +33,7 @@ type bad struct {
 func serveBad(t *testing.T, h http.HandlerFunc) *bad {
 	b := &bad{}
 	b.Server = virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/livez" { // a probe learns nothing, and does not count
+		if r.URL.Path == "/livez" || r.URL.Path == "/readyz" { // a probe learns nothing, and does not count
 			panic(http.ErrAbortHandler)
 		}
 		_, _ = io.Copy(io.Discard, r.Body)

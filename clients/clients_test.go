@@ -86,11 +86,19 @@ func TestClients(t *testing.T) {
 				t.Parallel()
 				testQueue(t, plain, l)
 			})
+			t.Run("the longest times, "+l.name, func(t *testing.T) {
+				t.Parallel()
+				testLongestTimes(t, plain, l)
+			})
 		}
 		for _, l := range direct {
 			t.Run("surroundings, "+l.name, func(t *testing.T) {
 				t.Parallel()
 				testSurroundings(t, plain, l)
+			})
+			t.Run("a restart, "+l.name, func(t *testing.T) {
+				t.Parallel()
+				testRestart(t, l)
 			})
 		}
 		t.Run("a slow cluster", func(t *testing.T) {

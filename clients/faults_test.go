@@ -64,6 +64,25 @@ func testSettings(t *testing.T, c *cluster, languages []language) {
 	}
 }
 
+// testLongestTimes: a timeout and a wait that no timer can hold mean "no limit". The last one is too long for a float.
+func testLongestTimes(t *testing.T, c *cluster, l language) {
+	for i, long := range []string{"597h", "9223372036854775807s", strings.Repeat("9", 400) + "h"} {
+		key, o := l.name+"/longest-"+encode(i), options{"wait": long}
+		w := l.start(t, c, map[string]any{"timeout": long})
+		first := w.once(key, o, nil)
+		first.wants("began 1")
+		second := w.once(key, o, none)
+		returned := "returned " + encode(value["value"])
+		w.once(key+"-meanwhile", o, value).wants("began 1", returned)
+		first.finish(value)
+		first.wants(returned)
+		second.wants(returned)
+		if said := w.end(); said != "" {
+			t.Errorf("with %.20s, it says: %s", long, said)
+		}
+	}
+}
+
 func inUTF16(text string) string {
 	var b strings.Builder
 	for _, unit := range utf16.Encode([]rune("\ufeff" + text)) {
@@ -179,7 +198,7 @@ func silentNode(t *testing.T) (addr string, asked chan request) {
 			}
 			go func() {
 				defer conn.Close()
-				if r, err := http.ReadRequest(bufio.NewReader(conn)); err == nil && r.URL.Path != "/livez" {
+				if r, err := http.ReadRequest(bufio.NewReader(conn)); err == nil && !isProbe(r) {
 					asked <- request{time.Now(), r.Header.Get("Prefer")}
 					time.Sleep(100 * time.Millisecond)
 				}

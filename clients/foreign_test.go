@@ -15,7 +15,7 @@ import (
 // serve returns the URL of a server that ends with the test.
 func serve(t *testing.T, handle http.HandlerFunc) string {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/livez" { // on a busy machine, another address may seem to hang
+		if isProbe(r) { // on a busy machine, another address may seem to hang
 			panic(http.ErrAbortHandler)
 		}
 		handle(w, r)

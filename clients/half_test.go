@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/tests/loopback"
 )
 
 // testCutOffNode: every answer of one node says that it is cut off. The first one is enough to ask
@@ -18,7 +19,7 @@ func testCutOffNode(t *testing.T, c *cluster, languages []language) {
 			t.Parallel()
 			var asked atomic.Int64
 			cutOff := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if r.URL.Path == "/livez" { // on a busy machine, the other node may seem to hang
+				if isProbe(r) { // on a busy machine, the other node may seem to hang
 					panic(http.ErrAbortHandler)
 				}
 				asked.Add(1)
@@ -41,6 +42,15 @@ func testCutOffNode(t *testing.T, c *cluster, languages []language) {
 			}
 		})
 	}
+}
+
+// testRestart: only a restart ends the outage of a node early, and only once the node is ready.
+func testRestart(t *testing.T, l language) {
+	base, err := loopback.Ports(2)
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.run(t, "restart", encode(base+1))
 }
 
 // testNames: the name server stops answering, or a search domain hides its SERVFAIL. Each request needs a new connection.

@@ -172,6 +172,9 @@ func (c *cluster) faulty(t *testing.T, faults map[string]fault) (addr string, me
 	}
 }
 
+// isProbe reports whether a client has sent r by itself, to see whether a node hangs or has restarted.
+func isProbe(r *http.Request) bool { return r.URL.Path == "/livez" || r.URL.Path == "/readyz" }
+
 // proxy passes requests on to a node.
 func (c *cluster) proxy() http.Handler {
 	return &httputil.ReverseProxy{

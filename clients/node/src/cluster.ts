@@ -6,7 +6,7 @@ import { urlToHttpOptions } from "node:url";
 import { type Config, duration, parseNode, parseToken, readCertificates, readToken, refuseUnknown, warnIfPlainText } from "./config.js";
 import { errorOf, notSent, OncedError, refusal, wrongAddress } from "./errors.js";
 import { Failures } from "./failures.js";
-import { Pulse, shortestWatch } from "./hang.js";
+import { probeTimeout, Pulse, shortestWatch } from "./hang.js";
 import { Host } from "./hosts.js";
 import { type Kind, Slots } from "./slots.js";
 import { isSuccess } from "./success.js";
@@ -52,7 +52,7 @@ const maxFreeSockets = 64;
  *
  * For example, a node freezes, and one call waits 0.7 s for it in vain. For ten times as long, 7 s,
  * the other calls ask it last. Then one call tries it again. If it is still silent, the outage is
- * 14 s, then 28 s, and so on, up to 5 minutes. An answer ends the outage.
+ * 14 s, then 28 s, and so on, up to 5 minutes. An answer ends the outage, and so does a restart.
  *
  * A node that is cut off from its peers says so in its answers, and gives up on a write after 1 s.
  * It counts as silent for that long. A response from another program counts as no answer.
@@ -61,12 +61,15 @@ class Node {
   /** Whether the last answer said that the node is cut off. */
   cutOff = false;
   readonly host: Host;
-  readonly pulse = new Pulse((signal) => this.#livez(signal));
+  readonly pulse = new Pulse((signal) => this.#probe("/livez", signal));
   readonly #agent: http.Agent;
   /** The address as plain options. nock and msw would change a `URL`. */
   readonly #target: http.RequestOptions;
   #length = 0;
   #until = 0;
+  /** Whether a probe has found the node down, and none has found it ready since. */
+  #wasDown = false;
+  #restartProbedAt = performance.now();
 
   constructor(
     readonly url: URL,
@@ -105,8 +108,32 @@ class Node {
     for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
   }
 
-  async #livez(signal: AbortSignal): Promise<void> {
-    await this.exchange(this.request("/livez", { signal }).on("socket", (socket) => socket.unref())); // a probe does not keep the process running
+  async #probe(path: string, signal: AbortSignal): Promise<http.IncomingMessage> {
+    const [response] = await this.exchange(this.request(path, { signal }).on("socket", (socket) => socket.unref())); // a probe does not keep the process running
+    return response;
+  }
+
+  /**
+   * During an outage, this probes /readyz in the background, at most every 2 s:
+   *
+   *       0 s   the connection is refused or broken: the node is down
+   *     180 s   503: it has started, and is loading its keys, so reads would wait
+   *     186 s   200: the outage ends
+   *
+   * A node that was never seen down keeps its outage, since it may be ready and still let calls hang.
+   */
+  watchForRestart(): void {
+    if (!this.isOut() || performance.now() - this.#restartProbedAt < probeTimeout) return;
+    this.#restartProbedAt = performance.now();
+    const timeout = AbortSignal.timeout(probeTimeout);
+    this.#probe("/readyz", timeout).then(
+      ({ statusCode = 0 }) => {
+        if (statusCode >= 500 || !this.#wasDown) return; // a proxy that hides /readyz sends a 4xx
+        this.#length = this.#until = 0;
+        this.#wasDown = false;
+      },
+      () => (this.#wasDown ||= !timeout.aborted),
+    );
   }
 
   isOut(): boolean {
@@ -264,6 +291,7 @@ export class Cluster {
    * whole wait.
    */
   #order(wait: number): Node[] {
+    if (this.#nodes.length > 1) for (const node of this.#nodes) node.watchForRestart();
     const up = this.#nodes.filter((node) => !node.isOut());
     const first = wait > 0 ? Math.max(0, up.indexOf(this.#lastAnswered!)) : this.#next++ % Math.max(1, up.length);
     return [...up.slice(first), ...up.slice(0, first), ...this.#nodes.filter((node) => !up.includes(node))];

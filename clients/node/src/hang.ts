@@ -14,7 +14,7 @@
 
 const probeAfter = 200;
 const headStart = 400;
-const probeTimeout = 2_000;
+export const probeTimeout = 2_000;
 /** How often a waiting call looks at the probes. */
 const lookEvery = 50;
 /** A try with less time than this is not worth watching. */

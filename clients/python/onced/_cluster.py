@@ -13,6 +13,7 @@ import math
 import os
 import random
 import ssl
+import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent import futures
@@ -41,6 +42,8 @@ _SHORTEST_TRY = 0.1
 _MIN_PAUSE, _MAX_PAUSE = 0.005, 2.0
 # How long a node that gives no answer is asked last, at most.
 _LONGEST_OUTAGE = 300.0
+# The time between two probes for a restart, and the timeout of each.
+_RESTART_PROBE_EVERY = 2.0
 # How long a claim queues for a slot in which to wait at a node. Then it asks without waiting, as its key may be free by now.
 _POLL_AFTER = 1.0
 
@@ -76,7 +79,7 @@ class _Node:
 
     For example, a node freezes, and one call waits 0.7 s for it in vain. For ten times as long, 7 s,
     the other calls ask it last. Then one call tries it again. If it is still silent, the outage is
-    14 s, then 28 s, and so on, up to 5 minutes. An answer ends the outage.
+    14 s, then 28 s, and so on, up to 5 minutes. An answer ends the outage, and so does a restart.
 
     A node that is cut off from its peers says so in its answers, and gives up on a write after 1 s.
     It counts as silent for that long. A response from another program counts as no answer.
@@ -89,6 +92,8 @@ class _Node:
         self.pulse = Pulse(lambda timeout: Exchange(pool, Request("GET", "/livez", None, {}), timeout, reuse=False).run())
         self.cut_off = False  # whether the last answer said so
         self._length = self._until = 0.0
+        self._was_down = False  # whether a probe has found the node down, and none has found it ready since
+        self._restart_probed_at = time.monotonic()
 
     def is_out(self) -> bool:
         return time.monotonic() < self._until
@@ -115,6 +120,30 @@ class _Node:
         self.pool.clear()  # its other connections may be dead too, or lead to the wrong program
         if self._length == 0:
             self._begin_outage(10 * waited)
+
+    def watch_for_restart(self) -> None:
+        """During an outage, probe /readyz in the background:
+
+              0 s   the connection is refused or broken: the node is down
+            180 s   503: it has started, and is loading its keys, so reads would wait
+            186 s   200: the outage ends
+
+        A node that was never seen down keeps its outage, since it may be ready and still let calls hang.
+        """
+        if self.is_out() and time.monotonic() - self._restart_probed_at >= _RESTART_PROBE_EVERY:
+            self._restart_probed_at = time.monotonic()
+            with contextlib.suppress(RuntimeError):  # too many threads, or the process ends
+                threading.Thread(target=self._probe_for_restart, daemon=True).start()
+
+    def _probe_for_restart(self) -> None:
+        try:
+            response, _ = Exchange(self.pool, Request("GET", "/readyz", None, {}), _RESTART_PROBE_EVERY, reuse=False).run()
+        except Exception as error:  # a mocking library may raise errors of its own
+            self._was_down |= not isinstance(error, TimeoutError)
+        else:
+            if response.status < 500 and self._was_down:  # a proxy that hides /readyz sends a 4xx
+                self._length = self._until = 0.0
+                self._was_down = False
 
     def _begin_outage(self, length: float) -> None:
         self._length = min(length, _LONGEST_OUTAGE)
@@ -305,6 +334,9 @@ class Cluster:
         The working nodes take turns to be first. A call with `wait` begins with the node that answered
         last, as a frozen node would use up the whole wait.
         """
+        if len(self._nodes) > 1:
+            for node in self._nodes:
+                node.watch_for_restart()
         up = [node for node in self._nodes if not node.is_out()]
         if wait > 0:
             last = self._last_answered

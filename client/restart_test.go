@@ -1,0 +1,80 @@
+package client_test
+
+import (
+	"io"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/tests/virtual"
+)
+
+// A client makes one call a second, while one of its two nodes goes through phases. If that node fails
+// from the start, calls try it after about 0, 5, 15, 35, 75, 155 and 315 s.
+func TestOnlyARestartEndsANodesPauseEarly(t *testing.T) {
+	t.Parallel()
+	type phase struct {
+		seconds       int
+		calls, readyz http.HandlerFunc // nil: the port is closed
+		least, most   int64            // of the calls that reach the node
+	}
+	works, ready, unready := say(201, grant), say(200, ""), say(503, "")
+	closes := func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+	refuses, hangs := phase{seconds: 200}, phase{200, neverAnswers, neverAnswers, 6, 6}
+	used, avoided := phase{10, works, ready, 2, 6}, phase{10, works, ready, 0, 0}
+	for name, phases := range map[string][]phase{
+		"refuses":                  {refuses, used},
+		"refuses, and then loads":  {refuses, {60, works, unready, 0, 0}, used},
+		"is tried while it loads":  {refuses, {130, works, unready, 1, 10}, {100, neverAnswers, unready, 5, 5}, used},
+		"hangs, and then refuses":  {hangs, {seconds: 5}, used},
+		"behind a TCP proxy":       {{200, closes, closes, 6, 6}, used},
+		"its proxy hides /readyz":  {refuses, {10, works, http.NotFound, 2, 6}},
+		"hangs":                    {hangs, avoided},
+		"hangs after a restart":    {refuses, used, hangs, avoided},
+		"is ready, but calls hang": {{200, neverAnswers, ready, 6, 6}, avoided},
+		"is partitioned":           {{200, say(503, "", rules.CutOffHeader+": true"), unready, 6, 6}, avoided},
+	} {
+		virtual.Run(t, name, func(t *testing.T) {
+			var current atomic.Pointer[phase]
+			var reached atomic.Int64
+			node := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if r.Method == http.MethodGet {
+					current.Load().readyz(w, r)
+					return
+				}
+				reached.Add(1)
+				_, _ = io.Copy(io.Discard, r.Body)
+				current.Load().calls(w, r)
+			})
+			addr := virtual.Addr(t)
+			c := dial(t, []string{addr, serveBad(t, works).URL}, func(cfg *client.Config) { cfg.NodeTimeout = 300 * time.Millisecond })
+			server := new(http.Server)
+			defer func() { server.Close() }()
+			for i, p := range phases {
+				current.Store(&p)
+				if p.calls == nil {
+					server.Close()
+				} else if i == 0 || phases[i-1].calls == nil {
+					port, err := virtual.Listen(addr)
+					if err != nil {
+						t.Fatal(err)
+					}
+					server = &http.Server{Handler: node}
+					go server.Serve(port)
+				}
+				for range p.seconds {
+					if _, err := c.Claim(t.Context(), "k", client.ClaimOptions{}); err != nil {
+						t.Fatal(err)
+					}
+					time.Sleep(time.Second)
+				}
+				if n := reached.Swap(0); n < p.least || n > p.most {
+					t.Errorf("in phase %d, the node got %d calls, want %d to %d", i+1, n, p.least, p.most)
+				}
+			}
+		})
+	}
+}
