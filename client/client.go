@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	mathrand "math/rand/v2"
 	"net"
 	"net/http"
@@ -118,13 +119,16 @@ type node struct {
 	hung      bool                      // its result
 }
 
+// forever replaces a longer time limit, such as math.MaxInt64, so that the sum of two does not overflow.
+const forever = 100 * 365 * 24 * time.Hour
+
 // New returns a client. The error names everything that is wrong with the configuration. New
 // connects to no node.
 func New(cfg Config) (*Client, error) {
 	c := &Client{
-		timeout:         cmp.Or(cfg.Timeout, 30*time.Second),
-		nodeTimeout:     cmp.Or(cfg.NodeTimeout, cfg.AttemptTimeout, 5*time.Second),
-		maxResponse:     cmp.Or(cfg.MaxResponseBytes, cfg.MaxAnswer, 32<<20),
+		timeout:         min(cmp.Or(cfg.Timeout, 30*time.Second), forever),
+		nodeTimeout:     min(cmp.Or(cfg.NodeTimeout, cfg.AttemptTimeout, 5*time.Second), forever),
+		maxResponse:     min(cmp.Or(cfg.MaxResponseBytes, cfg.MaxAnswer, 32<<20), math.MaxInt64-1), // read asks for one byte more
 		now:             time.Now,
 		jitter:          mathrand.Float64,
 		tokenFile:       cfg.TokenFile,
@@ -194,7 +198,7 @@ func (c *Client) withDefaultTimeout(ctx context.Context, extra time.Duration) (c
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, c.timeout+extra)
+	return context.WithTimeout(ctx, c.timeout+min(extra, forever))
 }
 
 // tokenOf returns the configured token, or the one in the file.

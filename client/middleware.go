@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -139,10 +140,10 @@ func (cfg *MiddlewareConfig) setDefaults() {
 	cfg.SettleContext = cmp.Or(cfg.SettleContext, context.Background())
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	cfg.MaxBody = cmp.Or(cfg.MaxBody, 1<<20)
-	cfg.MaxResponse = cmp.Or(cfg.MaxResponse, 512<<10)
+	cfg.MaxResponse = min(cmp.Or(cfg.MaxResponse, 512<<10), math.MaxInt-1) // capture.read asks for one byte more
 	cfg.Lease = cmp.Or(cfg.Lease, 15*time.Second)
-	cfg.HandlerTimeout = cmp.Or(cfg.HandlerTimeout, cfg.TimeLimit, 60*time.Second)
-	cfg.ClaimTimeout = cmp.Or(cfg.ClaimTimeout, 10*time.Second)
+	cfg.HandlerTimeout = min(cmp.Or(cfg.HandlerTimeout, cfg.TimeLimit, 60*time.Second), forever)
+	cfg.ClaimTimeout = min(cmp.Or(cfg.ClaimTimeout, 10*time.Second), forever)
 	cfg.MaxWait = cmp.Or(cfg.MaxWait, 30*time.Second)
 }
 
