@@ -33,6 +33,8 @@ type Options struct {
 	KeySteps int
 	// MinCalls is how many calls must be answered for a verdict of valid. Default 500.
 	MinCalls int
+
+	clockSteps []*history.ClockStep // those of the history; set by Judge
 }
 
 func (o Options) withDefaults() Options {
@@ -90,6 +92,8 @@ type Verdict struct {
 	Library   LibraryCalls
 	// Partitioned is zero unless a fault says when its node was partitioned.
 	Partitioned PartitionedKeys
+	// ClockSteps are the steps of the machine's clock, which the verdict allows for.
+	ClockSteps []*history.ClockStep
 	// Availability says how long the clients had no success.
 	Availability Availability
 	Took         time.Duration
@@ -123,6 +127,7 @@ type judgement struct {
 // Judge judges a history. If ctx ends first, the verdict is inconclusive.
 func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	began := time.Now()
+	o.clockSteps = h.ClockSteps
 	j := &judgement{
 		Options: o.withDefaults(), h: h, keys: byKey(h), byID: map[uint64]*history.Call{},
 		examined: map[string]int{}, found: map[string]int{},
@@ -159,6 +164,7 @@ func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
 	j.checkHashes()
 	j.checkLinearizable(ctx)
 	v := &Verdict{Findings: j.findings, Keys: len(j.keys), Undecided: j.undecided, Expired: j.expired, Partitioned: j.partitioned, Library: libraryCalls(h), Availability: availability(h)}
+	v.ClockSteps = h.ClockSteps
 	for _, r := range allRules {
 		v.Rules = append(v.Rules, Rule{r.name, r.says, j.examined[r.name], j.found[r.name]})
 	}
@@ -257,6 +263,9 @@ func (j *judgement) doubts(ctx context.Context, v *Verdict) (why []string) {
 	}
 	if j.undecided > 0 {
 		doubt("the check of %d keys took too long", j.undecided)
+	}
+	if j.stepsExcuseAllRetries() {
+		doubt("the clock's steps may have expired every key before its retries: run the test on a machine with a steady clock")
 	}
 	if j.h.Run.TestsExpiry && j.expired.AcrossLeaders == 0 {
 		doubt("no key was seen to expire across a change of leader")

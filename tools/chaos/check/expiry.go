@@ -29,12 +29,12 @@ func (j *judgement) checkStaysExpired(k *keyHistory) {
 	}
 	follows := func(c, earlier *history.Call) bool { return c.Begin > earlier.End && showsKey(c) }
 	gone := firstCall(k, func(c *history.Call) bool { return follows(c, created) && foundKeyFree(c) })
-	expiry := endOf(created.Begin, shortestTTL(k))
-	if gone == nil || mayBeForgotten(k, created.Begin, gone.End) || gone.End+j.Margin < expiry {
+	earliest := j.earliestExpiry(created.Begin, endOf(created.Begin, shortestTTL(k)))
+	if gone == nil || mayBeForgotten(k, created.Begin, gone.End) || gone.End < earliest {
 		return // the last is a finding of checkNotEarly
 	}
 	j.expired.Keys++
-	if j.leaderChanged(created.End, expiry) {
+	if j.leaderChanged(created.End, earliest+j.Margin) {
 		j.expired.AcrossLeaders++
 	}
 	for _, c := range k.calls {

@@ -23,7 +23,7 @@ import (
 // The operations come from the calls of clients, and from effects: the work that was seen to run
 // under a claim. A call through a gateway can be two operations, the claim and its end.
 func (j *judgement) checkLinearizable(ctx context.Context) {
-	m := model{j.Margin} // how far clocks may differ
+	m := model{j.Options}
 	results := make([]porcupine.CheckResult, len(j.keys))
 	slots := make(chan struct{}, runtime.GOMAXPROCS(0)) // holds one value for each running search
 	var wg sync.WaitGroup

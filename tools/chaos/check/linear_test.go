@@ -27,7 +27,7 @@ func TestTheSearchEndsAfterItsSteps(t *testing.T) {
 	s := manyUnanswered()
 	o := Options{KeyTimeout: 24 * time.Hour, KeySteps: 10_000, MinCalls: 1}.withDefaults()
 	k := byKey(&s.h)[0]
-	m := model{o.Margin}
+	m := model{o}
 	if got := m.verdict(operations(k.calls, k.effects, o), o.bounds()); got != porcupine.Unknown {
 		t.Fatalf("the search said %s, want %s", got, porcupine.Unknown)
 	}
@@ -45,7 +45,7 @@ func TestStepsThatSufficeChangeNothing(t *testing.T) {
 	s.replay(40, 50, 1, "d")
 	o := Options{KeySteps: 10_000, MinCalls: 1}.withDefaults()
 	k := byKey(&s.h)[0]
-	if got := (model{o.Margin}).verdict(operations(k.calls, k.effects, o), o.bounds()); got != porcupine.Ok {
+	if got := (model{o}).verdict(operations(k.calls, k.effects, o), o.bounds()); got != porcupine.Ok {
 		t.Errorf("the search said %s, want %s", got, porcupine.Ok)
 	}
 }
@@ -73,7 +73,7 @@ func TestAKeyThatIsRetriedThroughAnOutageIsJudged(t *testing.T) {
 
 	o := Options{KeyTimeout: 24 * time.Hour, KeySteps: 20_000}.withDefaults()
 	k := byKey(&s.h)[0]
-	if got := (model{o.Margin}).verdict(operations(k.calls, k.effects, o), o.bounds()); got != porcupine.Ok {
+	if got := (model{o}).verdict(operations(k.calls, k.effects, o), o.bounds()); got != porcupine.Ok {
 		t.Errorf("the search said %s, want %s", got, porcupine.Ok)
 	}
 }
@@ -93,7 +93,7 @@ func TestAWrongFirstChoiceIsTakenBackSoon(t *testing.T) {
 
 	o := Options{KeyTimeout: 24 * time.Hour, KeySteps: 20_000}.withDefaults()
 	k := byKey(&s.h)[0]
-	m, ops := model{o.Margin}, operations(k.calls, k.effects, o)
+	m, ops := model{o}, operations(k.calls, k.effects, o)
 	if full, got := m.search(ops, o.bounds()), m.verdict(ops, o.bounds()); full != porcupine.Unknown || got != porcupine.Ok {
 		t.Errorf("the full search said %s and the verdict is %s, want %s and %s", full, got, porcupine.Unknown, porcupine.Ok)
 	}

@@ -112,9 +112,9 @@ func forgottenPrefix(surface history.Kind, fingerprint string) string {
 
 // model says which states can follow which. In its methods, s is the state before the operation op.
 //
-// margin is how far the clocks of a majority may differ. Nothing may expire earlier than that
-// allows: with 200 ms, a lease of 1 s lasts at least 800 ms.
-type model struct{ margin history.Nano }
+// Nothing may expire before its earliestExpiry: with a margin of 200 ms and a steady clock, a lease
+// of 1 s lasts at least 800 ms.
+type model struct{ Options }
 
 // maxResent bounds the search: a command that is sent again is granted the key at most
 // three times between two operations.
@@ -167,8 +167,8 @@ func (m model) withUnseenEnds(s state, op *operation) []state {
 		m.endedByNode(s, add)
 	}
 	if s.phase == claimed {
-		s.phase, s.expiredAt = unknown, max(s.expiredAt, s.deadline-m.margin) // the lease has expired
-		s.deadline += s.ttl                                                   // from here on, that of the record
+		s.phase, s.expiredAt = unknown, max(s.expiredAt, m.earliestExpiry(s.grantedAt, s.deadline)) // the lease has expired
+		s.deadline += s.ttl                                                                         // from here on, that of the record
 		add(s)
 	}
 	if s.phase == unknown || s.phase == completed {
@@ -179,7 +179,7 @@ func (m model) withUnseenEnds(s state, op *operation) []state {
 
 // expired returns s after its record has expired, which it does at about this time.
 func (m model) expired(s state, at history.Nano) state {
-	s.expiredAt = max(s.expiredAt, at-m.margin)
+	s.expiredAt = max(s.expiredAt, m.earliestExpiry(s.grantedAt, at))
 	return s.absent()
 }
 

@@ -119,7 +119,7 @@ func operations(calls []*history.Call, effects []*history.Effect, options Option
 			if op.result != ignored {
 				all = append(all, op)
 			}
-			if op.mayBeGrantedTwice(options.Margin, operatorActs) {
+			if op.mayBeGrantedTwice(options, operatorActs) {
 				secondGrants = append(secondGrants, op.secondGrant())
 			}
 		}
@@ -244,15 +244,15 @@ func heldClaim(c *history.Call) bool {
 //	1.1 s   the lease has expired, so the second copy is granted the key again
 //
 // The client sees only the grant at 1.1 s. That needs a call that took about as long as the lease,
-// or for a create as long as the ttl. margin is how much shorter it may be. If an operator may have
+// or for a create as long as the ttl. options say how much shorter it may be. If an operator may have
 // ended the first grant (operatorActs), a call of any length can be granted twice.
-func (op *operation) mayBeGrantedTwice(margin history.Nano, operatorActs bool) bool {
+func (op *operation) mayBeGrantedTwice(options Options, operatorActs bool) bool {
 	grantLasts := op.lease
 	if op.kind == history.Create {
 		grantLasts = op.ttl
 	}
 	answered := op.result != unanswered && op.result != ignored
-	firstMayHaveEnded := operatorActs || op.end-op.begin >= grantLasts-margin
+	firstMayHaveEnded := operatorActs || options.mayHaveExpired(op.begin, grantLasts, op.end)
 	return answered && (op.kind == history.Claim || op.kind == history.Create) && firstMayHaveEnded
 }
 

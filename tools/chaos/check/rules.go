@@ -22,8 +22,8 @@ import (
 // Each check below applies one rule, and counts in j.examined what it has looked at. A check with a
 // keyHistory runs once for each key, whose calls are ordered by their begin. ruleLinearizable has no
 // check here: linear.go applies it, with the model. resources.go applies the rules for resources,
-// expiry.go ruleStaysExpired, quorum.go ruleQuorum, and library.go ruleLibrary. j.Margin is how much
-// earlier than promised a record or a lease may expire, because clocks differ.
+// expiry.go ruleStaysExpired, quorum.go ruleQuorum, and library.go ruleLibrary. clock.go says how much
+// earlier than promised a record or a lease may expire, because clocks differ or step.
 //
 // Often it is unknown when something happened within a call. A rule then assumes the times that
 // excuse the cluster, so that each finding is a broken promise.
@@ -113,8 +113,8 @@ func (j *judgement) checkOneRun() {
 // checkPurchases applies rulePurchases: one purchase must not be charged under two keys, unless its
 // client allowed that. All work counts as a charge, except work that was declined.
 //
-// The check need not excuse a purchase that was freed or has expired. The test's clients (package
-// load) free none after a charge, and none expires within a run.
+// The check need not excuse a purchase that was freed. The test's clients (package
+// load) free none after a charge, and none expires within a run, unless the clock steps.
 func (j *judgement) checkPurchases() {
 	type purchase struct{ namespace, name string }
 	made := map[purchase]*history.Effect{}
@@ -125,7 +125,7 @@ func (j *judgement) checkPurchases() {
 		}
 		j.examined[rulePurchases]++
 		bought := purchase{c.Namespace, c.Purchase}
-		if first := made[bought]; first != nil && first.Of() != e.Of() && !j.bothAllowed(first, e) {
+		if first := made[bought]; first != nil && first.Of() != e.Of() && !j.bothAllowed(first, e) && !j.expiredByStep(j.byID[first.Call], e.Begin) {
 			j.addFinding(rulePurchases, e.Of(), "it was purchased a second time, under another key", j.callsOf(first, e), []*history.Effect{first, e})
 		}
 		made[bought] = e
@@ -143,8 +143,8 @@ func sortedByFence(effects []*history.Effect) []*history.Effect {
 //	attempt 2 is declined, and releases the key
 //	the key is cancelled: that is a finding
 //
-// The check need not excuse a key that was freed or has expired. The test's clients never forget or
-// resolve a key that they cancel, and none expires within a run.
+// The check need not excuse a key that was freed. The test's clients never forget or
+// resolve a key that they cancel, and none expires within a run, unless the clock steps.
 func (j *judgement) checkCancellations() {
 	begun := map[history.Key]*history.Effect{}
 	for _, e := range j.h.Effects {
@@ -157,7 +157,7 @@ func (j *judgement) checkCancellations() {
 			continue
 		}
 		j.examined[ruleCancelled]++
-		if e := begun[c.Of()]; e != nil {
+		if e := begun[c.Of()]; e != nil && !j.expiredByStep(c, e.Begin) && !j.expiredByStep(j.byID[e.Call], c.End) {
 			j.addFinding(ruleCancelled, c.Of(), "its work began, and it was cancelled", append(j.callsOf(e), c), []*history.Effect{e})
 		}
 	}
@@ -214,8 +214,7 @@ func (j *judgement) checkBlockOnce(k *keyHistory) {
 		if c := j.byID[first.Call]; c != nil {
 			ttl, granted = c.TTL, min(granted, c.Begin)
 		}
-		mayHaveExpired := second.Begin+j.Margin >= endOf(granted, ttl)
-		if mayHaveExpired || mayRunAgain(k, granted, second.Begin) {
+		if j.mayHaveExpired(granted, ttl, second.Begin) || mayRunAgain(k, granted, second.Begin) {
 			continue
 		}
 		j.addFinding(ruleBlockOnce, k.key, "it ran twice, and nothing let it run again", j.callsOf(first, second), []*history.Effect{first, second})
@@ -301,7 +300,7 @@ func mayBeForgotten(k *keyHistory, from, to history.Nano) bool {
 // mayBeGone reports whether a record that was made at one moment may have expired, or been
 // forgotten, by a later one.
 func (j *judgement) mayBeGone(k *keyHistory, made, ttl, by history.Nano) bool {
-	return by+j.Margin >= endOf(made, ttl) || mayBeForgotten(k, made, by)
+	return j.mayHaveExpired(made, ttl, by) || mayBeForgotten(k, made, by)
 }
 
 // checkSameBytes applies ruleSameBytes. A key may only have two different responses if the record
@@ -400,7 +399,7 @@ func showsResponse(c *history.Call) bool {
 // that c found the key free. It records that as a finding.
 func (j *judgement) endedEarly(k *keyHistory, before, c *history.Call) bool {
 	a, ttl := before.Answer, shortestTTL(k)
-	withinLease := isNewGrant(before) && c.End+j.Margin < before.Begin+before.Lease
+	withinLease := isNewGrant(before) && !j.mayHaveExpired(before.Begin, before.Lease, c.End)
 	made := recordedAt(k, a.Digest)
 	switch {
 	case showsResponse(before) && !j.mayBeGone(k, made, ttl, c.End):

@@ -25,6 +25,8 @@ type line struct {
 	Leader *Leader `json:"leader,omitempty"`
 	State  *State  `json:"state,omitempty"`
 	End    *End    `json:"end,omitempty"`
+
+	ClockStep *ClockStep `json:"clock_step,omitempty"`
 }
 
 // Writer writes a history to a file as it happens, and also keeps it in memory. It is
@@ -89,6 +91,14 @@ func (w *Writer) Leader(l *Leader) {
 	w.write(line{Leader: l})
 }
 
+// ClockStep records a step of the machine's clock.
+func (w *Writer) ClockStep(s *ClockStep) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.kept.ClockSteps = append(w.kept.ClockSteps, s)
+	w.write(line{ClockStep: s})
+}
+
 // State records the final state of a node.
 func (w *Writer) State(s *State) {
 	w.mu.Lock()
@@ -127,6 +137,9 @@ func Write(to io.Writer, h *History) error {
 	}
 	for _, s := range h.States {
 		w.State(s)
+	}
+	for _, s := range h.ClockSteps {
+		w.ClockStep(s)
 	}
 	if h.End == nil {
 		w.mu.Lock()
@@ -210,6 +223,9 @@ func (r *reader) readLine(b []byte) error {
 		return checkSpan(l.Fault.Begin, l.Fault.End)
 	case l.Leader != nil:
 		r.history.Leaders = append(r.history.Leaders, l.Leader)
+	case l.ClockStep != nil:
+		r.history.ClockSteps = append(r.history.ClockSteps, l.ClockStep)
+		return checkSpan(l.ClockStep.Begin, l.ClockStep.End)
 	case l.State != nil:
 		r.history.States = append(r.history.States, l.State)
 	case l.End != nil:
@@ -222,7 +238,7 @@ func (r *reader) readLine(b []byte) error {
 }
 
 func (l *line) fieldsSet() (n int) {
-	for _, set := range []bool{l.Run != nil, l.Call != nil, l.Effect != nil, l.Fault != nil, l.Leader != nil, l.State != nil, l.End != nil} {
+	for _, set := range []bool{l.Run != nil, l.Call != nil, l.Effect != nil, l.Fault != nil, l.Leader != nil, l.ClockStep != nil, l.State != nil, l.End != nil} {
 		if set {
 			n++
 		}
@@ -258,7 +274,7 @@ func checkEffect(e *Effect) error {
 // maxNano bounds times and durations at 36 years, so that sums of a few do not overflow.
 const maxNano Nano = 1 << 60
 
-// checkSpan checks the times of a call, effect or fault. end may be Never.
+// checkSpan checks the times of a call, effect, fault or step. end may be Never.
 func checkSpan(begin, end Nano) error {
 	endsTooLate := end > maxNano && end != Never
 	if begin < 0 || begin > maxNano || end < begin || endsTooLate {

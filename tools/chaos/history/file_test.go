@@ -22,6 +22,8 @@ func sample() *History {
 		Leaders: []*Leader{{At: 1, Node: "n1", Term: 2}},
 		States:  []*State{{Node: "n1", Index: 9, Hash: "ab"}},
 		End:     &End{At: 10, Calls: 2, LoadEnded: 5},
+
+		ClockSteps: []*ClockStep{{Begin: 6, End: 7, By: -8}},
 	}
 }
 

@@ -1,7 +1,7 @@
 // Package history records a run: every call of every client with its answer, the work
 // done by workers and by the upstream (the service behind the gateways), the faults, the
-// leaders, and the final state of each node. The verdict on a run (package check) depends
-// on this record alone.
+// leaders, the steps of the machine's clock, and the final state of each node. The verdict
+// on a run (package check) depends on this record alone.
 //
 // The file has one JSON object per line, written as things happen. If the tool crashes,
 // the file is still readable, but it has no last line.
@@ -283,6 +283,8 @@ type History struct {
 	States  []*State
 	End     *End // nil if the run was cut short
 	Cut     bool // whether the file ended within a line, which was left out
+
+	ClockSteps []*ClockStep // in the order of their times
 }
 
 // Line returns the call as a line of a report.

@@ -41,7 +41,8 @@ type planter struct {
 
 // keyHistory is the history of one key that may be changed: all its calls have a definite answer,
 // and no operator resolved or forgot it. Keys that are compared with others, to find the same
-// purchase under a new key, are left out too: other rules judge them.
+// purchase under a new key, are left out too: other rules judge them. So are keys that a step of the
+// clock may have expired, as the step would excuse the bug.
 type keyHistory struct {
 	calls   []*history.Call
 	effects []*history.Effect
@@ -61,7 +62,8 @@ func newPlanter(h *history.History) *planter {
 			p.keys = append(p.keys, k)
 		}
 		k.calls = append(k.calls, c)
-		if c.Ambiguous() || c.Kind == history.Forget || c.Kind == history.Resolve || c.Purchase != "" {
+		stepped := slices.ContainsFunc(h.ClockSteps, func(s *history.ClockStep) bool { return s.Shortens(c.Begin) && s.Begin < c.Begin+c.Lease+c.TTL })
+		if stepped || c.Ambiguous() || c.Kind == history.Forget || c.Kind == history.Resolve || c.Purchase != "" {
 			unfit[c.Of()] = true
 		}
 	}

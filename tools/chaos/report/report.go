@@ -4,12 +4,14 @@ package report
 
 import (
 	"bytes"
+	"cmp"
 	"embed"
 	"errors"
 	"fmt"
 	"html/template"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -33,6 +35,20 @@ func Headline(o check.Outcome) string {
 	}[o]
 }
 
+// ClockSteps describes one or more steps of the clock, for the page and for the terminal.
+func ClockSteps(steps []*history.ClockStep) string {
+	size := func(s *history.ClockStep) history.Nano { return max(s.By, -s.By) }
+	largest := slices.MaxFunc(steps, func(a, b *history.ClockStep) int { return cmp.Compare(size(a), size(b)) })
+	how := size(largest).Rounded() + " ahead"
+	if largest.By < 0 {
+		how = size(largest).Rounded() + " back"
+	}
+	if len(steps) > 1 {
+		how = fmt.Sprintf("%d times, by up to %s", len(steps), size(largest).Rounded())
+	}
+	return "The machine's clock stepped " + how + ". The check allows for that."
+}
+
 // FailoverGuarantees is what a valid run of "onced-chaos failover" has shown.
 const FailoverGuarantees = "Within its TTL, no key created two resources and every retry got the original response. " +
 	"No key expired early or came back, and every resource that was read back was there."
@@ -51,6 +67,7 @@ var files embed.FS
 var page = template.Must(template.New("page.html").Funcs(template.FuncMap{
 	"headline":   Headline,
 	"guarantees": guarantees,
+	"clockSteps": ClockSteps,
 	"short":      func(d time.Duration) string { return history.Span(d).Rounded() },
 	"join":       func(all []string) string { return strings.Join(all, ", ") },
 }).ParseFS(files, "page.html", "page.css"))
@@ -139,7 +156,7 @@ func writeFindings(dir string, h *history.History, v *check.Verdict) error {
 // excerpt returns the part of h that shows f: the whole history of its key, which can be judged by
 // itself. If f is about no key, the nodes disagree, and the part is the final state of each.
 func excerpt(h *history.History, f check.Finding) *history.History {
-	part := &history.History{Run: h.Run, Faults: h.Faults, Leaders: h.Leaders}
+	part := &history.History{Run: h.Run, Faults: h.Faults, Leaders: h.Leaders, ClockSteps: h.ClockSteps}
 	if f.Key == (history.Key{}) {
 		part.States = h.States
 		return part

@@ -46,6 +46,8 @@ func Run(ctx context.Context, cfg Config) (h *history.History, err error) {
 	writer := history.NewWriter(cfg.To, history.Run{
 		Seed: cfg.Seed, Started: began.UTC(), Nodes: []string{nodeID}, TTL: history.Span(ttl), Load: history.Span(cfg.Duration),
 	})
+	stopWatching := writer.WatchClock(clock, time.Now)
+	defer stopWatching()
 	n, err := start(ctx, cfg.Dir, writer, clock)
 	if err != nil {
 		return nil, err
@@ -80,6 +82,7 @@ func Run(ctx context.Context, cfg Config) (h *history.History, err error) {
 	}
 	writer.State(&history.State{Node: nodeID, Index: n.cluster.Meta().GetAppliedIndex(), Hash: fmt.Sprintf("%x", hash)})
 	n.upstream.Close()
+	stopWatching()
 	return writer.Finish(history.End{At: clock(), LoadEnded: loadEnded})
 }
 

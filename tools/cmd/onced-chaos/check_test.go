@@ -9,10 +9,10 @@ import (
 	"testing"
 )
 
-// Each history is that of "scripts/chaos failover --rounds 1". Neither release made partitions, and 0.10.0
+// Each history is that of "scripts/chaos failover --rounds 1". Partitions came with 0.12.0, and 0.10.0
 // had no client of the Go library. To keep the files small, they have the calls of only some keys.
 func TestAHistoryOfAnEarlierReleaseCanBeChecked(t *testing.T) {
-	for release, hasLibrary := range map[string]bool{"0.10.0": false, "0.11.0": true} {
+	for release, hasLibrary := range map[string]bool{"0.10.0": false, "0.11.0": true, "0.12.0": true} {
 		t.Run(release, func(t *testing.T) { checkHistoryOf(t, release, hasLibrary) })
 	}
 }
@@ -35,7 +35,7 @@ func checkHistoryOf(t *testing.T, release string, hasLibrary bool) {
 	must(os.WriteFile(filepath.Join(dir, "history.ndjson"), lines, 0o600))
 
 	out, status := called(t.Context(), "check", filepath.Join(dir, "history.ndjson"))
-	if status != exitValid || strings.Contains(out, "Go library") != hasLibrary || strings.Contains(out, "partitioned") {
+	if status != exitValid || strings.Contains(out, "Go library") != hasLibrary || strings.Contains(out, "partitioned") != (release >= "0.12.0") || strings.Contains(out, "clock stepped") {
 		t.Errorf("its exit status is %d, and it printed:\n%s", status, out)
 	}
 	page, err := os.ReadFile(filepath.Join(dir, "report.html"))

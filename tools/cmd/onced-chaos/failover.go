@@ -125,10 +125,12 @@ func (r *activeRun) failLeader(ctx context.Context, kind leaderFault) (*failover
 	return f, err
 }
 
-// printShortVerdict prints at most eleven lines. The report has all findings, with their evidence.
+// printShortVerdict prints at most eleven lines, and a note if the clock stepped.
+// The report has all findings, with their evidence.
 func printShortVerdict(w io.Writer, verdict *check.Verdict, dir string) {
 	printLibraryCalls(w, verdict.Library)
 	printPartitionedKeys(w, verdict.Partitioned)
+	printClockSteps(w, verdict.ClockSteps)
 	fmt.Fprintf(w, "Checked %d tries on %d keys, of which %d got no response or 503.\n",
 		verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered+verdict.Calls.Unavailable)
 	fmt.Fprintf(w, "Saw %d keys expire, %d of them across a change of leader.\n\n", verdict.Expired.Keys, verdict.Expired.AcrossLeaders)

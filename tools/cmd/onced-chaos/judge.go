@@ -47,6 +47,7 @@ func printVerdict(w io.Writer, h *history.History, verdict *check.Verdict, dir s
 	fmt.Fprintf(w, "%d faults, %d with evidence; longest time without a success: %v\n", len(h.Faults), withEvidence, verdict.Availability.Longest.Length().Rounded())
 	printLibraryCalls(w, verdict.Library)
 	printPartitionedKeys(w, verdict.Partitioned)
+	printClockSteps(w, verdict.ClockSteps)
 	for i, f := range verdict.Findings {
 		if i == 5 {
 			fmt.Fprintf(w, "  and %d more\n", len(verdict.Findings)-i)
@@ -75,6 +76,13 @@ func printPartitionedKeys(w io.Writer, keys check.PartitionedKeys) {
 		fmt.Fprintf(w, "While partitioned, old leaders were sent %d new keys and acknowledged %d.\n", keys.Sent, keys.Acknowledged)
 	case keys.Sent > 0:
 		fmt.Fprintf(w, "While partitioned, old leaders were sent %d new keys and acknowledged none.\n", keys.Sent)
+	}
+}
+
+// printClockSteps says that the machine's clock stepped, if it did.
+func printClockSteps(w io.Writer, steps []*history.ClockStep) {
+	if len(steps) > 0 {
+		printFolded(w, "", report.ClockSteps(steps))
 	}
 }
 

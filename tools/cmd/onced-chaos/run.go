@@ -196,6 +196,9 @@ type activeRun struct {
 // clock returns the time since the start, which is how the history tells time.
 func (r *activeRun) clock() history.Nano { return history.Span(time.Since(r.startedAt)) }
 
+// wallClock is the machine's clock. Tests replace it.
+var wallClock = time.Now
+
 // nodes returns the addresses for the clients. A node that came back under a new id keeps
 // its first id here.
 func (r *activeRun) nodes() (nodes []load.Node) {
@@ -221,6 +224,8 @@ func (r *activeRun) play(ctx context.Context, listener net.Listener, kinds []str
 	}
 	r.startedAt = time.Now()
 	r.writer = history.NewWriter(file, header)
+	stopWatching := r.writer.WatchClock(r.clock, wallClock)
+	defer stopWatching()
 	upstream := load.StartUpstream(listener, r.writer, r.clock)
 	r.load = load.New(load.Config{
 		Nodes: r.nodes(), Dial: r.cluster.DialContext, File: r.cluster.File, History: r.writer, Clock: r.clock, Seed: r.Seed, Scripts: r.Scripts, TTL: r.TTL,
@@ -234,6 +239,7 @@ func (r *activeRun) play(ctx context.Context, listener net.Listener, kinds []str
 	}
 	r.readBack(ctx)
 	upstream.Close()
+	stopWatching()
 	r.terminate(ctx)
 	if err := r.findCrashes(); err != nil {
 		return nil, err
