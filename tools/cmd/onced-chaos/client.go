@@ -24,6 +24,7 @@ import (
 type clientCommand struct {
 	Command  []string      `arg:"" optional:"" passthrough:"partial" help:"The program to test and its arguments, after --."`
 	Thorough bool          `help:"Also test failover and timeouts: a node fails the third create for 5 s, and the fourth gets no response for up to 20 s."`
+	Orders   *int          `placeholder:"N" help:"The number of resources that the command should store, including those that it deletes again. Any other number fails the run."`
 	Timeout  time.Duration `default:"10m" help:"End the command and its children after this time, plus the 2.2 s by which the test delays the first two creates."`
 	PortBase int           `placeholder:"PORT" help:"Serve node i on this port + i. With 8000, the nodes have the addresses of the local cluster. Default: free ports."`
 	Onced    string        `placeholder:"FILE" help:"The onced binary of the nodes. Default: it is built from the source in the working directory."`
@@ -52,6 +53,8 @@ func (cmd *clientCommand) check() error {
 		return fmt.Errorf("--timeout is %v, and must be positive, such as 10m", cmd.Timeout)
 	case cmd.Thorough && cmd.Timeout < lossy.ThoroughTakes:
 		return fmt.Errorf("--timeout is %v, but the losses of --thorough alone can take %v: use a longer one, such as 2m", cmd.Timeout, lossy.ThoroughTakes)
+	case cmd.Orders != nil && *cmd.Orders < 1:
+		return fmt.Errorf("--orders is %d, and must be the number of resources that the command stores, such as 30", *cmd.Orders)
 	case cmd.PortBase < 0 || cmd.PortBase > 65532:
 		return fmt.Errorf("--port-base is %d, and must be from 1 to 65532, such as 8000", cmd.PortBase)
 	}
@@ -116,9 +119,9 @@ func (cmd *clientCommand) Run(ctx context.Context, to streams) (err error) {
 	}
 	tally.SetPlan(plan)
 	if plan.Thorough {
-		fmt.Fprint(to.out, "The creates 1 to 4, 11, 21 and so on lose their responses.\nCreate 4 gets no response until the client times out, for up to 20 s.\n\n")
+		fmt.Fprint(to.out, "The creates 1 to 4, 11, 21, 31 and so on lose their responses.\nCreate 4 gets no response until the client times out, for up to 20 s.\n\n")
 	} else {
-		fmt.Fprint(to.out, "The creates 1, 2, 11, 21 and so on lose their responses.\n\n")
+		fmt.Fprint(to.out, "The creates 1, 2, 11, 21, 31 and so on lose their responses.\n\n")
 	}
 	verdict, err := cmd.runUnderFaults(ctx, cluster, tally, addrs, to)
 	if err != nil {
@@ -130,7 +133,7 @@ func (cmd *clientCommand) Run(ctx context.Context, to streams) (err error) {
 			verdict.interrupted = errInterrupted
 		}
 	}
-	verdict.plan, verdict.Summary = plan, tally.Summary(verdict.interrupted != nil)
+	verdict.plan, verdict.orders, verdict.Summary = plan, cmd.Orders, tally.Summary(verdict.interrupted != nil)
 	verdict.blocked, verdict.blockedErr = blockedKeys(context.WithoutCancel(ctx), cluster.Nodes[0])
 	return verdict.print(to.out)
 }

@@ -113,8 +113,9 @@ func TestTheVerdictsOfAClient(t *testing.T) {
 		{"Ctrl-C after a second resource", "", `lose; create b $i` + ctrlC, 1, `FAILED: .* and the run was interrupted`},
 		{"a timeout", "--timeout=500ms", `trap '' TERM; sleep 600 & wait`, 2, `inconclusive: the command did not end within --timeout 500ms`},
 		{"one key for all orders", "", `create a 1; create a 2 422; create b null 400`, 0,
-			`Warning: 1 create got 400.* Warning: 1 create got 422.* Not tested: a 504. .* at least 2,.* Add --thorough. passed: `},
+			`Warning: 1 create got 400.* Warning: 1 create got 422.* Not tested: a 504. .* at least 2,.* Add --thorough. .* --orders. passed: `},
 		{"a retry that gets 400", "", `lose; post /create '"{}"' 400`, 1, `wrong: 1 time, .* readable key, got 400`},
+		{"an order that completes under two keys", "--orders=1", `create a 1; create b 2`, 1, `FAILED: the client stored 2 resources for 1 order`},
 		{"only claims", "", `post /v1/keys/job/claim '{"attempt_id":"the-one-and-only"}' 201`, 2, `inconclusive: .* claims, which once .* are not.$`},
 		{"a TTL that the losses outlast", "--thorough --flags=--ttl=29s", `echo it ran`, 2, `^Starting 3 nodes: \S+$`},
 		{"a resource that the client was not told of, and a delete", "", `create a 1
@@ -163,7 +164,7 @@ func TestTheRetryExamplesPass(t *testing.T) {
 		t.Run(test.program, func(t *testing.T) {
 			t.Parallel()
 			script := fmt.Sprintf("PATH=%q:$PATH; cd %q; %s", filepath.Dir(needs.Program(t, test.program, test.from)), root, test.script)
-			testClient(t, []string{"--thorough", fmt.Sprint("--port-base=", test.portBase)}, script, 0, `30 creates .* right: 6 times[^N]* passed: `) // no "Not tested"
+			testClient(t, []string{"--thorough", "--orders=30", fmt.Sprint("--port-base=", test.portBase)}, script, 0, `30 creates .* right: 6 times[^N]* passed: `) // no "Not tested"
 		})
 	}
 }
@@ -201,6 +202,7 @@ func TestAClientTestThatCannotStartSaysWhy(t *testing.T) {
 		"-- ./missing --help":              `cannot be started: exec: "./missing"`,
 		"--timeout=0s -- true":             "--timeout is 0s",
 		"--thorough --timeout=29s -- true": "--timeout is 29s",
+		"--orders=0 -- true":               "--orders is 0",
 		"--port-base=65533 -- true":        "--port-base is 65533",
 		"--flags=--tls=a.pem -- true":      "remove --flags=--tls=a.pem",
 		fmt.Sprintf("--port-base=%d -- true", taken.Addr().(*net.TCPAddr).Port-1): "scripts/cluster down",

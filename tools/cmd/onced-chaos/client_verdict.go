@@ -13,6 +13,7 @@ import (
 type clientVerdict struct {
 	lossy.Summary
 	plan        lossy.Plan
+	orders      *int // how many resources the command should store, if the user has said so
 	faults      int
 	failure     string // such as "exit status 3", if the command ended by itself and did not succeed
 	interrupted error  // why the command could not finish, or nil
@@ -36,8 +37,8 @@ var reactions = [...]struct{ verdict, did, remedy string }{
 		"Build the request once, and send the same body and headers with every try."},
 	lossy.GaveUp: {"wrong", "sent the key again, but gave up before it got a final response",
 		"Keep retrying at other nodes for at least 10 seconds, since a retry can meet a failover too."},
-	lossy.NeverSent: {"wrong", "never sent that key again: it gave up, or made a new key",
-		"After a timeout, a broken connection, a 503 or a 504, send the same key and data to the next node, until one responds. A new key would store the data twice."},
+	lossy.NeverSent: {"wrong", "never sent that key again to a running node: it gave up, or made a new key",
+		"After a timeout, a refused or broken connection, a 503 or a 504, send the same key and data to the next node, until one responds. A new key would store the data twice."},
 	lossy.Undecided: {"undecided", "had no final response yet when the run ended", ""},
 }
 
@@ -83,8 +84,8 @@ func (v *clientVerdict) warnings() (notes []string) {
 	if v.Got422 > 0 {
 		notes = append(notes, counted(v.Got422, "create")+" got 422, and stored nothing, because the key was in use for other data. Each order needs its own key, and the same data in every try.")
 	}
-	if v.EqualOrders > 0 {
-		notes = append(notes, counted(v.EqualOrders, "create")+" stored the same data as an earlier one. Both got their 201, so the test takes them for separate orders. If all your orders differ, these are duplicates.")
+	if v.EqualOrders > 0 && v.orders == nil {
+		notes = append(notes, counted(v.EqualOrders, "create")+" stored the same data as an earlier one. Each key got its 201, so they may be separate orders. If all your orders differ, these are duplicates.")
 	}
 	return notes
 }
@@ -100,10 +101,10 @@ func (v *clientVerdict) untested() (notes []string) {
 		notes = append(notes, fmt.Sprintf("%s. The run had too few creates: make at least %d, each with its own key.", strings.Join(missing, ", "), needed))
 	}
 	if v.Creates >= 2 && !v.Met504 {
-		notes = append(notes, "a 504. The client had stopped waiting for it. Make at least 11 creates.")
+		notes = append(notes, "a 504. The client did not wait 1.1s for it. Make at least 11 creates.")
 	}
 	if !v.MetClose {
-		notes = append(notes, "a closed connection. The client had stopped waiting for it. Make at least 21 creates.")
+		notes = append(notes, "a closed connection. The client did not wait 1.1s for it. Make at least 21 creates.")
 	}
 	switch {
 	case !v.plan.Thorough:
@@ -113,6 +114,9 @@ func (v *clientVerdict) untested() (notes []string) {
 	}
 	if v.plan.Delay == 0 {
 		notes = append(notes, fmt.Sprintf("the time in the key or the data. With a TTL below %v, responses are lost without a delay.", minTTLForDelay))
+	}
+	if v.orders == nil {
+		notes = append(notes, "an order that completes under two keys, or never reaches a node. Give the number of your orders with --orders.")
 	}
 	if v.Claims > 0 {
 		notes = append(notes, "the command's claims. "+claimsAreNotJudged+".")
@@ -141,6 +145,9 @@ func (v *clientVerdict) outcome() (headline string, err error) {
 	}
 	if v.untold() {
 		reasons = append(reasons, "the cluster holds more resources than the client was told of")
+	}
+	if stored := v.Creates + v.unseen.count; v.orders != nil && v.interrupted == nil && stored != *v.orders {
+		reasons = append(reasons, fmt.Sprintf("the client stored %s for %s", counted(stored, "resource"), counted(*v.orders, "order")))
 	}
 	if v.failure != "" {
 		reasons = append(reasons, "the command ended with "+v.failure)
