@@ -12,6 +12,7 @@ import (
 
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/wire"
 )
 
 // nodeBalancer starts a load balancer for the API of three nodes, and returns the address for clients.
@@ -117,7 +118,30 @@ func TestALoadBalancerServesTheWholeAPI(t *testing.T) {
 		l.awaitMore(256) // with so many keys, a backup reports its progress in a 102 response
 		l.end()
 		mustRun(t, "backup", filepath.Join(t.TempDir(), "backup"), "--addr", c.addr)
+		useConnectionAfterBackup(t, c.addr)
 	})
+}
+
+// A load balancer that takes a backup's 102 for the final response ignores the connection's next request.
+func useConnectionAfterBackup(t *testing.T, addr string) {
+	t.Helper()
+	single := &http.Client{Timeout: client.Timeout, Transport: &http.Transport{MaxConnsPerHost: 1}}
+	defer single.CloseIdleConnections()
+	for _, path := range []string{"/v1/backup", "/livez"} {
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+path, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Header.Set(wire.ProgressHeader, "true")
+		res, err := single.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = io.Copy(io.Discard, res.Body)
+		if res.Body.Close(); err != nil || res.StatusCode != http.StatusOK {
+			t.Errorf("%s: %s, error %v", path, res.Status, err)
+		}
+	}
 }
 
 func TestALoadBalancerRepeatsOnlySafeCallsOfTheAPI(t *testing.T) {
