@@ -56,3 +56,18 @@ func TestExpiry(t *testing.T) {
 		})
 	}
 }
+
+// The first 409 is lost, and only its replay arrives. Once the key is gone, a retry gets an equal 409.
+func TestTheTTLOfARepeatedConflictBeginsWithTheFirstOne(t *testing.T) {
+	for goneAt, rule := range map[int]string{11_000: "", 9000: ruleNotEarly} {
+		s := newStory()
+		conflict := func(at int, replayed bool) {
+			s.call(history.Create, at, at+10, &history.Answer{Status: 409, Problem: "duplicate-resource", Digest: "d", Replayed: replayed})
+		}
+		s.create(0, 0, "", false)
+		conflict(100, true)
+		s.refused(history.Get, goneAt, goneAt+10, "key-unknown")
+		conflict(goneAt+20, false)
+		s.expect(t, rule)
+	}
+}

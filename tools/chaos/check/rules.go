@@ -285,7 +285,11 @@ func recordedAt(k *keyHistory, digest string) history.Nano {
 			made = min(made, e.Begin)
 		}
 	}
-	if made == history.Never { // a call without an answer made it
+	// A 409 has the same bytes if it is recorded again after its key has expired. So a client may have seen it before made.
+	seenEarlier := slices.ContainsFunc(k.calls, func(c *history.Call) bool {
+		return c.Is("duplicate-resource") && c.Answer.Digest == digest && c.End < made
+	})
+	if made == history.Never || seenEarlier { // a call without an answer made it
 		made = k.calls[0].Begin
 	}
 	return made
