@@ -63,6 +63,9 @@ func TestTheAdviceOfTheLocalClusterWorks(t *testing.T) {
 	needs.Program(t, "haproxy", "haproxy")
 	needs.Program(t, "pgrep", "procps")
 	onLocalCluster(t, `
+# "down" forgets variables. With another service name, a retry would charge again.
+if cluster help | grep ONCED_SERVICE=; then exit 1; fi
+
 echo 'routes: [{path: /charges, key: required}]' >routes.yaml
 fails 'add --config=/dev/null to ONCED_CLUSTER_FLAGS' up --config routes.yaml --upstream $service
 ONCED_CLUSTER_FLAGS=--config=/dev/null cluster up --config routes.yaml --upstream $service --balancer
