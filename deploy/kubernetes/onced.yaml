@@ -44,7 +44,7 @@ metadata:
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.13.0"
-  annotations: {onced/pods: "04dc58fd6e327f9df61510136915a6457cf5d08a408281a9d0e46a9441c7819c"} # shows the chart whether an upgrade replaces pods
+  annotations: {onced/pods: "bbab61357788646ff7dca1c135bbc815b82b6907758596b9042bfa69cb6fa7ef"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
   replicas: 3
