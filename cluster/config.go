@@ -29,19 +29,19 @@ type Config struct {
 	RaftAddr       string `default:"127.0.0.1:7001" help:"Listen address for Raft traffic between nodes."`
 	RaftAdvertise  string `placeholder:"HOST:PORT" help:"Raft address to advertise to the other nodes, if it differs from --raft-addr. Set it to use a host name, or when listening on all interfaces (--raft-addr :7001)."`
 	Peers          []Peer `type:"peers" placeholder:"LIST" help:"Initial members of a new cluster, including this node: id=host:port,… After the first start, the list is only used to find nodes whose addresses have changed."`
-	AwaitBootstrap bool   `help:"Do not form a new cluster until an operator runs onced node bootstrap. Recommended in production: it prevents nodes that lost their volumes from starting an empty cluster. Nodes restored from a backup do not wait."`
-	Join           string `placeholder:"HOST:PORT" help:"Raft address of any member of an existing cluster to join. This node starts empty and waits until an operator adds it with onced node add."`
+	AwaitBootstrap bool   `help:"Do not form a new cluster until an operator runs \"onced node bootstrap\". Recommended in production: it prevents nodes that lost their volumes from starting an empty cluster. Nodes restored from a backup do not wait."`
+	Join           string `placeholder:"HOST:PORT" help:"Raft address of any member of an existing cluster to join. This node starts empty and waits until an operator adds it with \"onced node add\"."`
 
 	MaxStore int64 `group:"Keys and limits:" type:"size" default:"0" help:"Storage quota. When the store reaches this size on disk, requests with new keys get 507, while retries of existing keys still work. At least 64MiB, or 0 for no limit."`
 
 	// A leader counts as lost after 0.4 s of silence with lan, and after 2 s with wan (for links that
 	// stall).
-	Profile          string        `group:"Tuning:" hidden:"" name:"raft-profile" default:"lan" enum:"lan,wan" help:"Raft timeout profile: lan (400ms heartbeat timeout) or wan (2s)."`
-	LogStore         string        `group:"Tuning:" hidden:"" default:"wal" enum:"wal,bolt" help:"Raft log storage for a new data directory: wal (raft-wal) or the slower bolt (raft-boltdb). An existing data directory keeps its current log storage."`
+	Profile          string        `group:"Tuning:" hidden:"" name:"raft-profile" default:"lan" enum:"lan,wan" help:"Raft timeout profile: \"lan\" (400ms heartbeat timeout) or \"wan\" (2s)."`
+	LogStore         string        `group:"Tuning:" hidden:"" default:"wal" enum:"wal,bolt" help:"Raft log storage for a new data directory: \"wal\" (raft-wal) or the slower \"bolt\" (raft-boltdb). An existing data directory keeps its current log storage."`
 	SnapshotEntries  uint64        `group:"Tuning:" hidden:"" default:"8192" help:"Number of new Raft log entries that triggers a snapshot: 1 to 1048576."`
 	SnapshotInterval time.Duration `group:"Tuning:" hidden:"" default:"10s" help:"How often the node checks whether to take a snapshot: 100ms to 1h. Random jitter makes each interval up to twice as long."`
 	TrailingLogs     uint64        `group:"Tuning:" hidden:"" name:"trailing-entries" default:"65536" help:"Number of Raft log entries kept after a snapshot so that lagging followers can catch up: 1 to 1048576. With --max-store, fewer may be kept. A follower that is further behind receives a full snapshot."`
-	MaxClockSkew     time.Duration `group:"Tuning:" hidden:"" default:"1s" help:"Maximum expected error of this node's clock. If a key is this close to expiring, the node sends its retries to the leader instead of replaying the response itself."`
+	MaxClockSkew     time.Duration `group:"Tuning:" hidden:"" default:"1s" help:"Maximum expected error of this node's clock. If a key is this close to expiring, the node forwards that key's retries to the leader instead of replaying the response itself."`
 
 	// RequestTimeout bounds how long a request waits for a leader and its commit. Default 10 s.
 	RequestTimeout time.Duration `kong:"-"`

@@ -28,18 +28,18 @@ import (
 
 type serveCmd struct {
 	nodeSettings `group:"Cluster:"`
-	Names        []string `hidden:"" group:"Node:" name:"http-names" placeholder:"NAME" help:"Additional host names that clients use to reach this node, such as a proxy's name. IP addresses, localhost and the hosts of its API and Raft addresses are always allowed. To prevent DNS rebinding, a node without TLS rejects all other names if it listens on loopback or if this flag is set."`
+	Names        []string `hidden:"" group:"Node:" name:"http-names" placeholder:"NAME" help:"Additional host names that clients use to reach this node, such as a proxy's name. IP addresses, localhost and the host names in the node's API and Raft addresses are always allowed. To prevent DNS rebinding, plaintext requests for other names are rejected if the node listens on loopback or this flag is set."`
 
-	TLS          string `group:"TLS:" name:"tls" type:"path" placeholder:"FILE" help:"Cluster file created by onced cert init, which holds the cluster's CA. Use the same file on every node. It enables TLS for clients and between nodes, and makes API clients authenticate."`
+	TLS          string `group:"TLS:" name:"tls" type:"path" placeholder:"FILE" help:"Cluster file created by \"onced cert init\", which holds the cluster's CA. Use the same file on every node. It enables TLS for clients and between nodes, and makes API clients authenticate."`
 	TLSMigration bool   `group:"TLS:" name:"tls-migration" help:"Also accept plaintext connections and unauthenticated clients, while a running cluster migrates to --tls."`
 	OpenMetrics  bool   `group:"TLS:" help:"Serve /metrics without authentication, for a Prometheus server that cannot send a token."`
 
 	Lease   time.Duration `group:"Keys and limits:" default:"30s" help:"Default lease duration of a key claimed through the key API: 100ms to 1h. The claim expires after this time unless the client renews it. Gateway requests use --gateway-lease instead."`
-	Unique  []string      `group:"Keys and limits:" placeholder:"NAME" help:"Fields that must be unique per namespace among the resources stored with POST /create, such as email or cards.0.id. Use the same list on every node."`
+	Unique  []string      `group:"Keys and limits:" placeholder:"NAME" help:"Fields that must be unique per namespace among the resources stored with POST /create, such as \"email\" or \"cards.0.id\". Use the same list on every node."`
 	MaxBody int64         `group:"Keys and limits:" type:"size" default:"1MiB" help:"Maximum size of a request body sent to the node's API: 1KiB to 16MiB. Requests from gateways are exempt."`
 
 	GatewayAddr string   `group:"Gateway:" aliases:"listen" placeholder:"HOST:PORT" help:"Address on which the built-in gateway accepts client requests. Requires --upstream. Default: 127.0.0.1:9001."`
-	Nodes       []string `hidden:"" group:"Gateway:" placeholder:"HOST:PORT" help:"Accepted so that a configuration file of onced gateway also works with onced serve. It may only list this node's --http-addr."`
+	Nodes       []string `hidden:"" group:"Gateway:" placeholder:"HOST:PORT" help:"Exists only so that \"onced serve\" accepts a gateway's configuration file. It may only list this node's --http-addr."`
 	sharedFlags `group:"Node:"`
 }
 

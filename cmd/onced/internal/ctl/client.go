@@ -62,7 +62,7 @@ func (t *target) PlainTextWarning() string {
 
 // Credentials identify this process to a node, and the node to it. Read loads the TLS file and the token.
 type Credentials struct {
-	TLS string `name:"tls" type:"path" env:"ONCED_TLS" help:"File with which to verify the nodes' TLS certificates (ONCED_TLS). Pass the CA certificates that onced cert ca prints, and authenticate separately with a token. Operators can instead run commands with the cluster file: it holds the CA's private key, so it grants admin rights without a token. Never give the cluster file to a gateway or an application." placeholder:"FILE"`
+	TLS string `name:"tls" type:"path" env:"ONCED_TLS" help:"File with which to verify the nodes' TLS certificates (ONCED_TLS). Pass the CA certificates that \"onced cert ca\" prints, and authenticate separately with a token. Operators can instead run commands with the cluster file: it holds the CA's private key, so it grants admin rights without a token. Never give the cluster file to a gateway or an application." placeholder:"FILE"`
 	// There is no flag for the token itself, as `ps` would show it.
 	TokenFile string `type:"path" help:"File that contains the access token. By default, the token is read from the ONCED_TOKEN environment variable." placeholder:"FILE"`
 }

@@ -96,7 +96,7 @@ type keyClaimCmd struct {
 	OnLapse     string  `json:"on_lapse,omitempty" enum:",retry,block" default:"" help:"How to handle the next claim if this claim fails or its lease expires: retry (the default) grants it, so the work runs again, and block rejects it. Use block for payments."`
 	Same        *string `json:"same,omitempty" placeholder:"HASH" help:"Hash that identifies the purchase. A claim with the same hash under a different key is a duplicate."`
 	SameWithin  *string `json:"same_within,omitempty" placeholder:"DURATION" help:"How long after this request ends a claim with the same hash still counts as its duplicate."`
-	SameThen    string  `json:"same_then,omitempty" enum:",warn,refuse" default:"" help:"How to handle a duplicate: warn (the default) grants the claim and reports the duplicate, refuse rejects the claim."`
+	SameThen    string  `json:"same_then,omitempty" enum:",warn,refuse" default:"" help:"How to handle a duplicate: \"warn\" (the default) grants the claim and reports the duplicate, and \"refuse\" rejects the claim."`
 	AllowSame   string  `json:"allow_same,omitempty" placeholder:"OPERATION" help:"Allow a purchase that was rejected as a duplicate. Pass the operation ID from the rejection."`
 }
 

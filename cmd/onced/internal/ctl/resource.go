@@ -18,7 +18,7 @@ import (
 type ResourceCmd struct {
 	Create resourceCreateCmd `cmd:"" help:"Create a resource, once for each idempotency key, and print it."`
 	Get    resourceGetCmd    `cmd:"" help:"Print a resource."`
-	Find   resourceFindCmd   `cmd:"" help:"Print the resource that has a value in a unique field. If there is none, exit with status 1."`
+	Find   resourceFindCmd   `cmd:"" help:"Look up a resource by the value of a unique field. If there is none, exit with status 1."`
 	List   resourceListCmd   `cmd:"" help:"Export all resources of a namespace, one JSON object on each line. The output is no snapshot: it may miss resources that are created meanwhile."`
 	Delete resourceDeleteCmd `cmd:"" help:"Delete a resource. If there is none with this ID, say so, and exit with status 0."`
 	Import resourceImportCmd `cmd:"" help:"Create a resource for each record of a file. An interrupted import is safe to run again while its keys live."`
