@@ -6,8 +6,8 @@ import "time"
 // short program is tested too:
 //
 //	create          its 201 is lost by                              that finds
-//	1               a closed connection, after Delay                the time in the key or the data
-//	2               a 504, after Delay                              no retry after a balancer's error
+//	1               a closed connection; if Thorough, after 1.1 s   the time in the key or the data
+//	2               a 504; if Thorough, after 1.1 s                 no retry after a balancer's error
 //	3, if Thorough  a closed connection, and an outage of the node  a new key for each node; no failover
 //	4, if Thorough  silence                                         a new key, or no retry, after a timeout
 //	11, 21, 31 …    a 504 and a closed connection in turn, at once
@@ -15,13 +15,14 @@ import "time"
 // Both endings are needed: some HTTP libraries repeat a request by themselves when its connection closes,
 // so only the 504 reaches the program's own retry loop.
 type Plan struct {
-	Delay    time.Duration
+	// Thorough allows losses that take time. Even the first two would fail a correct test that has
+	// a deadline of 2 s.
 	Thorough bool
 }
 
 const (
-	// NextSecond is a Delay after which the client's clock shows another second.
-	NextSecond = 1100 * time.Millisecond
+	// nextSecond is a delay after which the client's clock shows another second.
+	nextSecond = 1100 * time.Millisecond
 	// Outage is how long a node fails the key of the third create. It outlasts the retries that an HTTP
 	// library makes at one URL, but not the 10 s for which the manual tells clients to retry.
 	Outage = 5 * time.Second
@@ -41,8 +42,10 @@ type loss struct {
 // lossOf returns the loss of the nth create, or nil.
 func (p Plan) lossOf(n int) *loss {
 	switch {
+	case n <= 2 && !p.Thorough:
+		return &loss{as504: n == 2}
 	case n <= 2:
-		return &loss{after: p.Delay, as504: n == 2}
+		return &loss{after: nextSecond, as504: n == 2}
 	case n == 3 && p.Thorough:
 		return &loss{outage: true}
 	case n == 4 && p.Thorough:

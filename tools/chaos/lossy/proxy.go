@@ -123,10 +123,13 @@ func (p Proxy) rewrite(r *httputil.ProxyRequest) {
 	r.Out.Header.Add("Via", "1.1 onced-chaos")
 }
 
-// readCreate reads a request as a node does, and leaves its body to be read again. It ignores errors,
+// readCreate reads a request as a node does, and leaves its body to be read again. It ignores invalid content,
 // since the node refuses such a request.
 func readCreate(r *http.Request) *create {
-	body, _ := io.ReadAll(io.LimitReader(r.Body, cluster.MaxCommand))
+	body, err := io.ReadAll(io.LimitReader(r.Body, cluster.MaxCommand))
+	if err != nil { // half a request stores nothing, so its key needs no response
+		closeConnection()
+	}
 	r.Body = io.NopCloser(io.MultiReader(bytes.NewReader(body), r.Body))
 	r.Header.Del("Expect") // that read has sent the client its 100 Continue
 	var fields struct {

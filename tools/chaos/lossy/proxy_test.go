@@ -22,13 +22,13 @@ type caller struct {
 	kill           func() // closes the proxy, as the kill of its node does
 }
 
-func newCaller(t *testing.T, node string) caller {
+func newCaller(t *testing.T, node string, plan Plan) caller {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var serving sync.WaitGroup
-	c := caller{t, NewTally(), "http://" + l.Addr().String(), t.Name(), func() { _ = l.Close(); serving.Wait() }}
+	c := caller{t, NewTally(plan), "http://" + l.Addr().String(), t.Name(), func() { _ = l.Close(); serving.Wait() }}
 	t.Cleanup(c.kill)
 	serving.Go(func() { Proxy{node, c.tally}.Serve(l) })
 	return c
@@ -85,7 +85,7 @@ func TestProxy(t *testing.T) {
 		{"another namespace", book, func(c caller) { c = c.elsewhere(); c.try("a", book); c.try("a", book); c.try("a", "1") }, NeverSent, Undecided},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			c := newCaller(t, node)
+			c := newCaller(t, node, Plan{})
 			c.try("a", test.data)
 			c.try("second", "0") // the second loss, which is replayed
 			c.try("second", "0")
@@ -98,7 +98,7 @@ func TestProxy(t *testing.T) {
 		})
 	}
 	t.Run("the second create and every tenth lose their first 201", func(t *testing.T) {
-		c := newCaller(t, node)
+		c := newCaller(t, node, Plan{})
 		for i := range 32 {
 			key, want := fmt.Sprint(i), [4]int{400, 201, 201, 422}
 			if i%10 == 0 {
@@ -112,7 +112,7 @@ func TestProxy(t *testing.T) {
 		}
 	})
 	t.Run("concurrent callers share keys and data", func(t *testing.T) {
-		c := newCaller(t, node)
+		c := newCaller(t, node, Plan{})
 		var callers sync.WaitGroup
 		for _, c := range []caller{c, c, c, c.elsewhere(), c.elsewhere()} {
 			callers.Go(func() {
@@ -129,7 +129,7 @@ func TestProxy(t *testing.T) {
 		}
 	})
 	t.Run("a body that is too large gets its 413", func(t *testing.T) {
-		c := newCaller(t, node)
+		c := newCaller(t, node, Plan{})
 		for range 5 {
 			if status := c.send("POST", "/create", "a", strings.Repeat("x", 5<<20)); status != 413 {
 				t.Errorf("got %d", status)
@@ -137,19 +137,32 @@ func TestProxy(t *testing.T) {
 		}
 	})
 	t.Run("a kill does not end a loss", func(t *testing.T) {
-		c := newCaller(t, node)
+		c := newCaller(t, node, Plan{Thorough: true})
 		c.try("a", book)
-		c.tally.SetPlan(Plan{Delay: NextSecond})
 		status := make(chan int, 1)
 		go func() { status <- c.try("b", book) }()
-		eventually.True(t, "the loss to begin", func() bool { return !c.tally.DelayedUntil().IsZero() })
+		eventually.True(t, "the loss to begin", func() bool { return c.tally.Summary(false).Creates == 2 })
 		c.kill()
 		if got := <-status; got != 504 {
 			t.Errorf("got %d instead of the planned 504", got)
 		}
 	})
+	t.Run("half a request opens no key", func(t *testing.T) {
+		c := newCaller(t, node, Plan{})
+		conn, err := net.Dial("tcp", strings.TrimPrefix(c.url, "http://"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		fmt.Fprint(conn, "POST /create HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: a\r\nContent-Length: 9\r\n\r\n{")
+		_ = conn.(*net.TCPConn).CloseWrite()
+		_, _ = io.Copy(io.Discard, conn)
+		if s := c.tally.Summary(false); s.Lost != 0 {
+			t.Errorf("got %+v", s)
+		}
+	})
 	t.Run("a dead node sends no 502", func(t *testing.T) {
-		c := newCaller(t, loopback.Refusing(t))
+		c := newCaller(t, loopback.Refusing(t), Plan{})
 		if status, s := c.try("a", book), c.tally.Summary(false); status != hungUp || s.Wrong() != 1 {
 			t.Errorf("got %d, and %+v", status, s)
 		}

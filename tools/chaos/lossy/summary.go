@@ -28,10 +28,13 @@ type Summary struct {
 	// data has followed. Unknown counts those that may have stored a resource which the tally never saw.
 	Doubtful, Unknown int
 
-	Got400, Got422, Claims int  // requests
-	EqualOrders            int  // the resources that the client received after another one with equal data
-	TimedOut               bool // the client gave up on a request, and then got a final response for its key
-	Met504, MetClose       bool // the client still waited when a planned loss ended in that way
+	Got400, Got422, Claims int // requests
+	EqualOrders            int // the resources that the client received after another one with equal data
+
+	// These say which of the client's paths the planned losses have reached.
+	Met504     bool // it got a 504 while it still needed the response
+	FailedOver bool // it sent the key of the outage to another node
+	TimedOut   bool // it stopped waiting for a response that was held back
 }
 
 // Wrong returns the number of keys that fail the test.

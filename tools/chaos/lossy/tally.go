@@ -39,31 +39,19 @@ type Tally struct {
 	byKey      map[digest]*OpenKey
 	clues
 
-	outage       create // its node fails its key until outageUntil
-	outageUntil  time.Time
-	delayedUntil time.Time
+	outage      create // its node fails its key until outageUntil
+	outageUntil time.Time
+	silent      *create // the request that waits in silence, since silentSince
+	silentSince time.Time
 }
 
 // NewTally returns a tally without creates.
-func NewTally() *Tally {
+func NewTally(plan Plan) *Tally {
 	return &Tally{
+		plan:       plan,
 		byResource: map[string]*OpenKey{}, byKey: map[digest]*OpenKey{},
 		clues: clues{byData: map[digest]*OpenKey{}, received: map[digest]struct{}{}},
 	}
-}
-
-// SetPlan chooses the losses. Call it before the command starts.
-func (t *Tally) SetPlan(p Plan) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.plan = p
-}
-
-// DelayedUntil returns the end of the latest Plan.Delay that has begun.
-func (t *Tally) DelayedUntil() time.Time {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.delayedUntil
 }
 
 // CommandEnded notes that the command has ended just now.
@@ -108,7 +96,6 @@ type OpenKey struct {
 	sequel
 
 	lost     bool // a response is missing, and not only still in flight
-	timedOut bool // the client has hung up on one of its requests
 	closed   bool
 	inFlight int32
 	hangUp   *hangUp // nil unless the client itself ended the latest request
@@ -131,6 +118,14 @@ func (t *Tally) sent(c *create) (outage bool) {
 		k.inFlight++
 	} else if c.Key != "" && !t.finished.has(c.key) {
 		t.open(c)
+	}
+	// Behind a load balancer, the connection outlives the client's timeout, so only the retry shows that
+	// timeout. A request that follows at once is the same call, sent to two nodes.
+	if t.silent != nil && c.key == t.silent.key && time.Since(t.silentSince) > time.Second/2 {
+		t.counts.TimedOut = true
+	}
+	if c.key == t.outage.key && c.node != t.outage.node {
+		t.counts.FailedOver = true
 	}
 	return c.key == t.outage.key && c.node == t.outage.node && time.Now().Before(t.outageUntil)
 }
@@ -203,8 +198,8 @@ func (t *Tally) created(c *create, resource string) *loss {
 	switch {
 	case l.outage:
 		t.outage, t.outageUntil = *c, time.Now().Add(Outage)
-	case l.after > 0 && l.after == t.plan.Delay:
-		t.delayedUntil = time.Now().Add(l.after)
+	case l.after == Silence:
+		t.silent, t.silentSince = c, time.Now()
 	}
 	return l
 }
@@ -213,6 +208,9 @@ func (t *Tally) created(c *create, resource string) *loss {
 func (t *Tally) missed(c *create, hungUp bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if c == t.silent {
+		t.silent = nil
+	}
 	k := c.open
 	if k == nil || k.closed || !t.endedAt.IsZero() { // in the last case, c counts as in flight for good
 		return
@@ -220,20 +218,15 @@ func (t *Tally) missed(c *create, hungUp bool) {
 	k.inFlight--
 	if hungUp {
 		k.hangUp = &hangUp{time.Now(), t.requests}
-		k.timedOut = true
+		t.counts.TimedOut = t.counts.TimedOut || c.loss != nil
 	} else if c.loss != nil && c.loss.as504 {
 		t.counts.Met504 = true
-	} else if c.loss != nil {
-		t.counts.MetClose = true
 	}
 	t.noteLost(k)
 }
 
 // close forgets a key that has got its final response.
 func (t *Tally) close(k *OpenKey, reaction Reaction) {
-	// Behind a load balancer, the connection can outlive the client's timeout. Then a retry overtakes the loss.
-	overtaken := reaction == Replayed && k.resent && k.inFlight > 1
-	t.counts.TimedOut = t.counts.TimedOut || k.timedOut || overtaken
 	k.closed, k.sequel = true, sequel{since: k.since} // equal data under another key was another order
 	if k.lost {
 		t.counts.By[reaction].add(k)

@@ -13,7 +13,7 @@ import (
 // This client costs the most: its keys have the greatest length, and it makes a new one for each retry.
 func TestAMillionCreatesFitInto200MiB(t *testing.T) {
 	const million, restOfTheProcess = 1_000_000, 80 << 20
-	tally, pad, order := NewTally(), strings.Repeat("x", 248), 0
+	tally, pad, order := NewTally(Plan{}), strings.Repeat("x", 248), 0
 	for i := range million {
 		n := strconv.Itoa(million + i)
 		c := newCreate("default", "", pad+n, strconv.Itoa(order))
@@ -35,7 +35,7 @@ func TestAMillionCreatesFitInto200MiB(t *testing.T) {
 }
 
 func TestARequestFromBeforeALossIsNoReactionToIt(t *testing.T) {
-	tally := NewTally()
+	tally := NewTally(Plan{})
 	lost, equal, reused := newCreate("default", "", "a", "1"), newCreate("default", "", "b", "1"), newCreate("default", "", "a", "2")
 	for _, c := range []*create{lost, equal, reused} {
 		tally.sent(c)
@@ -92,7 +92,7 @@ func (t *Tally) gets(key, data string, status int) *loss {
 
 // pastTheFirstLosses returns a tally with two creates, whose losses are replayed.
 func pastTheFirstLosses() *Tally {
-	tally := NewTally()
+	tally := NewTally(Plan{})
 	for _, key := range []string{"first", "first", "second", "second"} {
 		tally.gets(key, key, 201)
 	}
@@ -139,7 +139,7 @@ func TestEveryKeyNeedsAFinalResponse(t *testing.T) {
 func TestAnOutageIsForOneKeyAtOneNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tally := pastTheFirstLosses()
-		tally.SetPlan(Plan{Thorough: true})
+		tally.plan.Thorough = true
 		tally.gets("a", "1", 201)
 		fails := func(key, node string) bool {
 			c := newCreate("default", "", key, "1")
@@ -147,8 +147,8 @@ func TestAnOutageIsForOneKeyAtOneNode(t *testing.T) {
 			return tally.sent(c)
 		}
 		time.Sleep(Outage - 1)
-		if !fails("a", "n1") || fails("a", "n2") || fails("b", "n1") {
-			t.Error("only the key a must fail, and only at n1")
+		if !fails("a", "n1") || tally.counts.FailedOver || fails("a", "n2") || !tally.counts.FailedOver || fails("b", "n1") {
+			t.Error("only the key a must fail, and only at n1, and its request to n2 is the failover")
 		}
 		time.Sleep(1)
 		if fails("a", "n1") {
@@ -158,13 +158,21 @@ func TestAnOutageIsForOneKeyAtOneNode(t *testing.T) {
 }
 
 func TestALossIsNotMetByAClientThatHangsUpFirst(t *testing.T) {
-	tally := NewTally()
+	tally := NewTally(Plan{})
 	tally.gets("a", "1", 201)
 	b := tally.arrives("b", "2")
 	tally.responded(b, 201, "b")
 	tally.missed(b, true)
 	tally.gets("b", "2", 201)
-	if s := tally.Summary(false); !s.MetClose || s.Met504 || !s.TimedOut {
+	if s := tally.Summary(false); s.Met504 || !s.TimedOut {
 		t.Errorf("got %+v", s)
+	}
+}
+
+func TestOnlyAThoroughPlanTakesTime(t *testing.T) {
+	for n := 1; n <= 31; n++ {
+		if l := (Plan{}).lossOf(n); l != nil && (l.after > 0 || l.outage) {
+			t.Errorf("create %d has the loss %+v", n, l)
+		}
 	}
 }

@@ -23,15 +23,15 @@ import (
 // Package lossy loses them, and client_verdict.go prints the result.
 type clientCommand struct {
 	Command  []string      `arg:"" optional:"" passthrough:"partial" help:"The program to test and its arguments, after --."`
-	Thorough bool          `help:"Also test failover and timeouts: a node fails the third create for 5 s, and the fourth gets no response for up to 20 s."`
+	Thorough bool          `help:"Add the losses that take time: the first two creates wait 1.1 s, a node fails the third for 5 s, and the fourth gets no response for up to 20 s."`
 	Orders   *int          `placeholder:"N" help:"The number of resources that the command should store, including those that it deletes again. Any other number fails the run."`
-	Timeout  time.Duration `default:"10m" help:"End the command and its children after this time, plus the 2.2 s by which the test delays the first two creates."`
+	Timeout  time.Duration `default:"10m" help:"End the command and its children after this time."`
 	PortBase int           `placeholder:"PORT" help:"Serve node i on this port + i. With 8000, the nodes have the addresses of the local cluster. Default: free ports."`
 	Onced    string        `placeholder:"FILE" help:"The onced binary of the nodes. Default: it is built from the source in the working directory."`
 	Flags    []string      `placeholder:"FLAG" sep:"none" help:"A further flag for every node, as --flags=--unique=email; may be given several times. The test itself sets addresses, security and --config."`
 }
 
-const clientExample = "scripts/chaos client --thorough -- python3 orders.py"
+const clientExample = "scripts/chaos client --thorough --orders 30 -- python3 orders.py"
 
 // Help is printed above the flags.
 func (*clientCommand) Help() string {
@@ -100,7 +100,7 @@ func (cmd *clientCommand) Run(ctx context.Context, to streams) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, cluster.Stop(context.WithoutCancel(ctx))) }()
-	tally := lossy.NewTally()
+	tally := lossy.NewTally(lossy.Plan{Thorough: cmd.Thorough})
 	addrs, err := cmd.addProxies(cluster, tally)
 	if err != nil {
 		return err
@@ -109,16 +109,10 @@ func (cmd *clientCommand) Run(ctx context.Context, to streams) (err error) {
 	if err := cluster.Start(ctx, append([]string{"--config", config}, cmd.Flags...)...); err != nil {
 		return err
 	}
-	ttl, err := keyTTL(ctx, cluster.Nodes[0])
-	if err != nil {
-		return fmt.Errorf("read the nodes' TTL: %w", err)
-	}
-	plan, err := cmd.plan(ttl)
-	if err != nil {
-		return err
-	}
-	tally.SetPlan(plan)
-	if plan.Thorough {
+	if cmd.Thorough {
+		if err := checkTTL(ctx, cluster.Nodes[0]); err != nil {
+			return err
+		}
 		fmt.Fprint(to.out, "The creates 1 to 4, 11, 21, 31 and so on lose their responses.\nCreate 4 gets no response until the client times out, for up to 20 s.\n\n")
 	} else {
 		fmt.Fprint(to.out, "The creates 1, 2, 11, 21, 31 and so on lose their responses.\n\n")
@@ -133,13 +127,14 @@ func (cmd *clientCommand) Run(ctx context.Context, to streams) (err error) {
 			verdict.interrupted = errInterrupted
 		}
 	}
-	verdict.plan, verdict.orders, verdict.Summary = plan, cmd.Orders, tally.Summary(verdict.interrupted != nil)
+	verdict.thorough, verdict.orders, verdict.Summary = cmd.Thorough, cmd.Orders, tally.Summary(verdict.interrupted != nil)
 	verdict.blocked, verdict.blockedErr = blockedKeys(context.WithoutCancel(ctx), cluster.Nodes[0])
 	return verdict.print(to.out)
 }
 
-// keyTTL asks a node for its TTL, which a flag or an environment variable may have set.
-func keyTTL(ctx context.Context, n *fault.Node) (time.Duration, error) {
+// checkTTL refuses a TTL that the losses of --thorough outlast. It asks a node, since a flag or an
+// environment variable may have set the TTL.
+func checkTTL(ctx context.Context, n *fault.Node) error {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	var status struct {
@@ -148,23 +143,13 @@ func keyTTL(ctx context.Context, n *fault.Node) (time.Duration, error) {
 		} `json:"settings"`
 	}
 	status.Settings.TTL = (24 * time.Hour).Milliseconds() // early releases do not report it
-	err := (&statusClient{n.Client}).get(ctx, n.API()+"/v1/cluster", &status)
-	return time.Duration(status.Settings.TTL) * time.Millisecond, err
-}
-
-// minTTLForDelay is the shortest TTL with which responses are lost late. A test suite may set a TTL of 1 s to
-// see keys expire, and its correct retry after 1.1 s would then store a second resource.
-const minTTLForDelay = 5 * time.Second
-
-// plan chooses losses that keys with this TTL outlive.
-func (cmd *clientCommand) plan(ttl time.Duration) (lossy.Plan, error) {
-	switch {
-	case cmd.Thorough && ttl < lossy.ThoroughTakes:
-		return lossy.Plan{}, fmt.Errorf("the nodes' TTL is %v, so a key could expire during a loss of --thorough: set --flags=--ttl or ONCED_TTL to %v or more", ttl, lossy.ThoroughTakes)
-	case ttl < minTTLForDelay:
-		return lossy.Plan{}, nil
+	if err := (&statusClient{n.Client}).get(ctx, n.API()+"/v1/cluster", &status); err != nil {
+		return fmt.Errorf("read the nodes' TTL: %w", err)
 	}
-	return lossy.Plan{Delay: lossy.NextSecond, Thorough: cmd.Thorough}, nil
+	if ttl := time.Duration(status.Settings.TTL) * time.Millisecond; ttl < lossy.ThoroughTakes {
+		return fmt.Errorf("the nodes' TTL is %v, so a key could expire during a loss of --thorough: set --flags=--ttl or ONCED_TTL to %v or more", ttl, lossy.ThoroughTakes)
+	}
+	return nil
 }
 
 // addProxies puts a proxy in front of each node, and returns their addresses as ONCED_ADDR has them.
@@ -205,7 +190,7 @@ func (cmd *clientCommand) runUnderFaults(ctx context.Context, cluster *fault.Clu
 	broken := make(chan struct{})
 	var faults sync.WaitGroup
 	faults.Go(func() {
-		if verdict.faults, clusterErr = failLeadersUntilDone(running, cluster, tally, to.out); clusterErr != nil {
+		if verdict.faults, clusterErr = failLeadersUntilDone(running, cluster, to.out); clusterErr != nil {
 			close(broken)
 		}
 	})
@@ -216,7 +201,7 @@ func (cmd *clientCommand) runUnderFaults(ctx context.Context, cluster *fault.Clu
 		}
 	case <-ctx.Done():
 		verdict.interrupted = errInterrupted
-	case <-time.After(max(cmd.Timeout, cmd.Timeout+2*lossy.NextSecond)): // the sum may overflow
+	case <-time.After(cmd.Timeout):
 		verdict.interrupted = fmt.Errorf("the command did not end within --timeout %v", cmd.Timeout)
 	case <-broken:
 	}

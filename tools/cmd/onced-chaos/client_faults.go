@@ -10,20 +10,15 @@ import (
 
 	"github.com/onced/onced/tools/chaos/fault"
 	"github.com/onced/onced/tools/chaos/history"
-	"github.com/onced/onced/tools/chaos/lossy"
 )
 
 // failLeadersUntilDone injects one fault after the other until ctx ends, and returns their number. It
 // completes the last one, so the cluster is healthy afterwards.
-func failLeadersUntilDone(ctx context.Context, cluster *fault.Cluster, tally *lossy.Tally, out io.Writer) (faults int, err error) {
+func failLeadersUntilDone(ctx context.Context, cluster *fault.Cluster, out io.Writer) (faults int, err error) {
 	lasting := context.WithoutCancel(ctx)
 	for startedAt := time.Now(); ; faults++ {
 		kind := leaderFaults[faults%len(leaderFaults)]
-		var f *failover
-		err := awaitTurn(ctx, cluster, tally)
-		if err == nil {
-			f, err = strikeLeader(ctx, cluster, kind, startedAt)
-		}
+		f, err := beginFailover(ctx, cluster, kind, startedAt)
 		if err != nil && ctx.Err() != nil {
 			return faults, nil
 		}
@@ -38,17 +33,6 @@ func failLeadersUntilDone(ctx context.Context, cluster *fault.Cluster, tally *lo
 		}
 		f.print(out)
 	}
-}
-
-// awaitTurn waits until the cluster has worked for calmFor, and the same time has passed since a delayed loss.
-// Otherwise one create could wait 1.1 s for its loss, and then 1.1 s for a paused node, which is too long for
-// a correct test suite with deadlines of 2 s.
-func awaitTurn(ctx context.Context, cluster *fault.Cluster, tally *lossy.Tally) error {
-	err := cluster.AwaitCalm(ctx)
-	for wait := calmFor; err == nil && wait > 0; wait = time.Until(tally.DelayedUntil().Add(calmFor)) {
-		err = sleep(ctx, wait)
-	}
-	return err
 }
 
 // firstRead returns when a surviving node serves a linearizable read. Like a create, that needs a leader

@@ -122,6 +122,7 @@ func TestTheVerdictsOfAClient(t *testing.T) {
 			"$onced" resource delete "$("$onced" resource list | grep -oE '[0-9a-f-]{36}')"
 			until direct=$(curl -fs "$n1/v1/cluster" | grep -oE '"http_addr":"[^"]+' | cut -d '"' -f 4); [[ $direct ]]; do sleep 0.1; done
 			ONCED_ADDR=$direct create b 42`, 1, `wrong: the cluster holds 1 more resource .* data 42 .* FAILED: the cluster holds more`},
+		{"the time in the key", "--thorough", `until limit=5 create "k$(date +%s)" 1 .; [[ $status == 201 ]]; do ONCED_ADDR=${ONCED_ADDR#*,},${ONCED_ADDR%%,*}; done`, 1, `wrong: .* same data under a new key`},
 		{"no timeout", "--thorough", `for i in {1..4}; do limit=60 create k$i $i; done`, 0, `right: 4 times.* Not tested: a timeout. .* passed: `},
 		{"a new key after a timeout", "--thorough", `n=0; for i in {1..4}; do for _ in {1..600}; do for node in ${ONCED_ADDR//,/ }; do
 			  curl -fs -m 5 -o /dev/null "$node/create" -H "Idempotency-Key: k$i-$n" -d "{\"data\":$i}" && continue 3 || n=$((n + ($? == 28)))
@@ -178,14 +179,6 @@ func TestAnUndecidedKeyPassesOnlyWithoutASignOfADuplicate(t *testing.T) {
 		v.By[lossy.Undecided].Count = 1
 		if got, _ := v.outcome(); !regexp.MustCompile(test.want).MatchString(got) {
 			t.Errorf("%+v: got %q", test, got)
-		}
-	}
-}
-
-func TestTheLossesFitIntoTheTTL(t *testing.T) {
-	for ttl, want := range map[time.Duration]time.Duration{time.Second: 0, 5 * time.Second: lossy.NextSecond} {
-		if plan, err := new(clientCommand).plan(ttl); err != nil || plan.Delay != want {
-			t.Errorf("a TTL of %v: got %+v, %v", ttl, plan, err)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 // clientVerdict is the result of "onced-chaos client".
 type clientVerdict struct {
 	lossy.Summary
-	plan        lossy.Plan
+	thorough    bool
 	orders      *int // how many resources the command should store, if the user has said so
 	faults      int
 	failure     string // such as "exit status 3", if the command ended by itself and did not succeed
@@ -93,7 +93,7 @@ func (v *clientVerdict) warnings() (notes []string) {
 // untested names the bugs that a run which has passed could not have found.
 func (v *clientVerdict) untested() (notes []string) {
 	needed := 2
-	if v.plan.Thorough {
+	if v.thorough {
 		needed = 4
 	}
 	if v.Creates < needed {
@@ -101,19 +101,16 @@ func (v *clientVerdict) untested() (notes []string) {
 		notes = append(notes, fmt.Sprintf("%s. The run had too few creates: make at least %d, each with its own key.", strings.Join(missing, ", "), needed))
 	}
 	if v.Creates >= 2 && !v.Met504 {
-		notes = append(notes, "a 504. The client did not wait 1.1s for it. Make at least 11 creates.")
+		notes = append(notes, "a 504. The client had already hung up, or had its response from another call. Create 11 gets a 504 at once.")
 	}
-	if !v.MetClose {
-		notes = append(notes, "a closed connection. The client did not wait 1.1s for it. Make at least 21 creates.")
+	if v.thorough && v.Creates >= 3 && !v.FailedOver {
+		notes = append(notes, "a node that stays down. The client did not retry at another node. Try the next node, or use a load balancer.")
 	}
-	switch {
-	case !v.plan.Thorough:
-		notes = append(notes, "a node that keeps failing, and a node that never responds. Add --thorough.")
-	case v.Creates >= needed && !v.TimedOut:
-		notes = append(notes, fmt.Sprintf("a timeout. The client never timed out, even in %v of silence. Give each try a shorter timeout, such as 15s.", lossy.Silence))
+	if v.thorough && v.Creates >= 4 && !v.TimedOut {
+		notes = append(notes, fmt.Sprintf("a timeout. The client never timed out. Give each try a timeout below %v, such as 15s.", lossy.Silence))
 	}
-	if v.plan.Delay == 0 {
-		notes = append(notes, fmt.Sprintf("the time in the key or the data. With a TTL below %v, responses are lost without a delay.", minTTLForDelay))
+	if !v.thorough {
+		notes = append(notes, "the time in the key or the data, a node that keeps failing, and a node that never responds. Add --thorough.")
 	}
 	if v.orders == nil {
 		notes = append(notes, "an order that completes under two keys, or never reaches a node. Give the number of your orders with --orders.")

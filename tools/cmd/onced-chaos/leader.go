@@ -69,11 +69,6 @@ func beginFailover(ctx context.Context, cluster *fault.Cluster, kind leaderFault
 	if err := sleep(ctx, calmFor); err != nil {
 		return nil, err
 	}
-	return strikeLeader(ctx, cluster, kind, startedAt)
-}
-
-// strikeLeader injects a fault at once.
-func strikeLeader(ctx context.Context, cluster *fault.Cluster, kind leaderFault, startedAt time.Time) (*failover, error) {
 	struck, err := cluster.Strike(context.WithoutCancel(ctx), kind.strike) // half a kill would never be healed
 	if err != nil {
 		return nil, err
