@@ -269,6 +269,9 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		if ctx.Err() == nil { // if the caller's context has ended, the node is not to blame
 			n.outage.Fail(c.now(), avoidFor, longestAvoid)
 		}
+		if tryCtx.Err() == nil { // n is down, which a probe must see too. The next call may come too late for that.
+			c.watchForRestart(n)
+		}
 	case n.cutOff.Load(): // its answer says that it cannot reach its peers
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	default:

@@ -86,7 +86,7 @@ func (c *Client) check(n *node) bool {
 
 // probe reports whether n responds, with any status.
 func (c *Client) probe(ctx context.Context, n *node) bool {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+"/livez", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+"/livez", http.NoBody)
 	if err != nil {
 		return false
 	}

@@ -30,7 +30,7 @@ func (c *Client) watchForRestart(n *node) {
 func (n *node) probeForRestart(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+"/readyz", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+"/readyz", http.NoBody) // a user's transport may read the body
 	if err != nil {
 		return
 	}

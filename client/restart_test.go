@@ -1,10 +1,12 @@
 package client_test
 
 import (
+	"errors"
 	"io"
 	"net/http"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/onced/onced/client"
@@ -74,6 +76,48 @@ func TestOnlyARestartEndsANodesPauseEarly(t *testing.T) {
 				if n := reached.Swap(0); n < p.least || n > p.most {
 					t.Errorf("in phase %d, the node got %d calls, want %d to %d", i+1, n, p.least, p.most)
 				}
+			}
+		})
+	}
+}
+
+// restartingHost is a user's transport, which reads every body. Its port 1 refuses calls until up is set.
+type restartingHost struct{ up, used atomic.Bool }
+
+func (h *restartingHost) RoundTrip(r *http.Request) (*http.Response, error) {
+	_, _ = io.ReadAll(r.Body)
+	if r.URL.Port() == "1" && !h.up.Load() {
+		return nil, errors.New("connection refused")
+	}
+	if r.URL.Port() == "1" && r.Method == http.MethodDelete {
+		h.used.Store(true)
+	}
+	return &http.Response{StatusCode: http.StatusNoContent, Body: http.NoBody}, nil
+}
+
+func TestARestartIsNoticedAfterRareCalls(t *testing.T) {
+	t.Parallel()
+	for minutes := range 12 {
+		synctest.Test(t, func(t *testing.T) {
+			host := new(restartingHost)
+			c, err := client.New(client.Config{Nodes: []string{"127.0.0.1:1", "127.0.0.1:2"}, HTTPClient: &http.Client{Transport: host}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			call := func(times int, every time.Duration) {
+				for range times {
+					time.Sleep(every)
+					if err := c.DeleteResource(t.Context(), "r"); err != nil {
+						t.Fatal(err)
+					}
+					synctest.Wait()
+				}
+			}
+			call(minutes, time.Minute)
+			host.up.Store(true)
+			call(10, time.Second)
+			if !host.used.Load() {
+				t.Errorf("after %d minutes down, the node got no call for 10 s", minutes)
 			}
 		})
 	}

@@ -16,6 +16,7 @@ http.request = (options) => {
 
 let [state, reached] = ["", 0];
 const node = http.createServer(({ url }, response) => {
+  if (state === "down behind a proxy") return response.writeHead(502).end();
   if (url === "/readyz") return response.writeHead(state === "loading" ? 503 : 200).end();
   reached++;
   response.writeHead(204, state === "partitioned" ? { "Onced-Cut-Off": "true" } : {}).end();
@@ -42,4 +43,6 @@ await listen(node, port);
 assert.equal(await callsWhile("loading", 30), 0);
 assert.notEqual(await callsWhile("ready", 10), 0);
 assert.equal(await callsWhile("partitioned", 100), 4);
+await callsWhile("down behind a proxy", 100);
+assert.notEqual(await callsWhile("ready", 10), 0);
 process.exit();

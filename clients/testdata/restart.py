@@ -13,7 +13,7 @@ time.monotonic = lambda: now
 
 class Node(BaseHTTPRequestHandler):
     def do_GET(self):
-        self.send_response_only(503 if state == "loading" and self.path == "/readyz" else 200)
+        self.send_response_only({"loading": 503, "down behind a proxy": 502}.get(state, 200) if self.path == "/readyz" else 200)
         self.end_headers()
 
     def do_DELETE(self):
@@ -54,3 +54,5 @@ listen(port)
 assert calls_while("loading", 30) == 0, reached
 assert calls_while("ready", 10) > 0
 assert calls_while("partitioned", 100) == 4, reached
+calls_while("down behind a proxy", 10)
+assert calls_while("ready", 10) > 0

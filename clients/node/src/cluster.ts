@@ -109,7 +109,7 @@ class Node {
   }
 
   async #probe(path: string, signal: AbortSignal): Promise<http.IncomingMessage> {
-    const [response] = await this.exchange(this.request(path, { signal }).on("socket", (socket) => socket.unref())); // a probe does not keep the process running
+    const [response] = await this.exchange(this.request(path, { signal }).on("socket", (socket) => socket.unref())); // once it has connected, a probe does not keep the process running
     return response;
   }
 
@@ -128,6 +128,7 @@ class Node {
     const timeout = AbortSignal.timeout(probeTimeout);
     this.#probe("/readyz", timeout).then(
       ({ statusCode = 0 }) => {
+        this.#wasDown ||= statusCode === 502; // a proxy's connection was refused
         if (statusCode >= 500 || !this.#wasDown) return; // a proxy that hides /readyz sends a 4xx
         this.#length = this.#until = 0;
         this.#wasDown = false;
@@ -339,6 +340,7 @@ export class Cluster {
       const { code, message } = cause as NodeJS.ErrnoException;
       const failure = errorOf("unavailable", `${url.origin} did not respond: ${message}`, { retryable: true, cause });
       failure.ambiguous = code !== "ECONNREFUSED";
+      if (code === "ECONNREFUSED" && this.#nodes.length > 1) node.watchForRestart(); // the next call may come too late to see it down
       throw failure;
     } finally {
       clearTimeout(timer);

@@ -141,6 +141,7 @@ class _Node:
         except Exception as error:  # a mocking library may raise errors of its own
             self._was_down |= not isinstance(error, TimeoutError)
         else:
+            self._was_down |= response.status == 502  # a proxy's connection was refused
             if response.status < 500 and self._was_down:  # a proxy that hides /readyz sends a 4xx
                 self._length = self._until = 0.0
                 self._was_down = False
@@ -379,6 +380,8 @@ class Cluster:
         except (OSError, http.client.HTTPException) as error:
             call.hangs += exchange.hung
             node.silent(time.monotonic() - started)
+            if others and isinstance(error, ConnectionRefusedError):
+                node.watch_for_restart()  # the next call may come too late to see it down
             failure = error_of("unavailable", f"no response from {node.address}: {error}", retryable=True)
             failure._ambiguous = exchange.connected
             raise failure from error
