@@ -53,6 +53,7 @@ cd 'a b'
 ONCED_CONFIG=onced.yaml cluster up
 cd ../other
 keeps_nodes up
+(cd .. && ONCED_CONFIG=onced.yaml keeps_nodes up)
 ONCED_CONFIG='../a b/onced.yaml' keeps_nodes up
 ONCED_CONFIG='~/absent/onced.yaml' fails /absent/onced.yaml up
 test "${said#*other/}" = "$said"

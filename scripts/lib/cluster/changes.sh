@@ -121,7 +121,7 @@ check_start() {
 # refuse ends the script with onced's error $2 about the settings of the process $1.
 refuse() {
   [[ -z $upstream || $2 != *"routes need --upstream"* ]] ||
-    die "the --config file has routes, but the nodes read it too, and take none, so nothing was stopped or saved. To give the file to the gateways alone, add --config=/dev/null to ONCED_CLUSTER_FLAGS, and pass the nodes' settings as flags"
+    die "the --config file has routes, but the nodes read it too, and take none, so nothing was stopped or saved. To give the file to the gateways alone, add --config=/dev/null to ONCED_CLUSTER_FLAGS, export that variable, and pass the nodes' settings as flags"
   die "${2#onced: }
 $1 would not start, so nothing was stopped or saved. Correct the setting, or remove it with an empty value, as in ONCED_TTL= or --ttl="
 }

@@ -54,10 +54,18 @@ variables() {
     value=${!name}
     case ${name#ONCED_} in
       CLUSTER_DIR | CLUSTER_BINARY | *_BASE | UPSTREAM | ADDR | TLS | TOKEN) continue ;;
-      CONFIG | HTTP_CERT | HTTP_KEY | *_FILE) [[ -z $value || $value == /* || $value == \~/* ]] || value=$PWD/$value ;;
+      CONFIG | HTTP_CERT | HTTP_KEY | *_FILE) [[ -z $value || $value == /* || $value == \~/* ]] || value=$(path_of "$name" "$value") ;;
     esac
     say "$name=${value%%$'\n'*}"
   done
+}
+
+# path_of prints the path for the variable $1, whose value $2 is relative. If there is no such file here, the
+# shell may have exported the variable for an earlier call in another directory. Then that call's path stays.
+path_of() {
+  local saved
+  saved=$(kept environment | sed -n "s/^$1=//p")
+  if [[ ! -e $2 && /$saved == */"$2" ]]; then say "$saved"; else say "$PWD/$2"; fi
 }
 
 # as_variables prints flags as variables: "--unique email --unique phone" is ONCED_UNIQUE=email,phone.
