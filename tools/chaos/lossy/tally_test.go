@@ -150,7 +150,7 @@ func TestAnOutageIsForOneKeyAtOneNode(t *testing.T) {
 		if !fails("a", "n1") || tally.counts.FailedOver || fails("a", "n2") || !tally.counts.FailedOver || fails("b", "n1") {
 			t.Error("only the key a must fail, and only at n1, and its request to n2 is the failover")
 		}
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		if fails("a", "n1") {
 			t.Error("the outage has not ended")
 		}
