@@ -24,7 +24,7 @@ import (
 type clientCommand struct {
 	Command  []string      `arg:"" optional:"" passthrough:"partial" help:"The program to test and its arguments, after --."`
 	Thorough bool          `help:"Add the losses that take time: the first two creates wait 1.1 s, a node fails the third for 5 s, and the fourth gets no response for up to 20 s."`
-	Orders   *int          `placeholder:"N" help:"The number of resources that the command should store, including those that it deletes again. Any other number fails the run."`
+	Orders   *int          `placeholder:"N" help:"The number of resources that the command should store, including those that it deletes again. Any other number, even 0, fails a run that was not interrupted."`
 	Timeout  time.Duration `default:"10m" help:"End the command and its children after this time."`
 	PortBase int           `placeholder:"PORT" help:"Serve node i on this port + i. With 8000, the nodes have the addresses of the local cluster. Default: free ports."`
 	Onced    string        `placeholder:"FILE" help:"The onced binary of the nodes. Default: it is built from the source in the working directory."`
@@ -40,7 +40,7 @@ func (*clientCommand) Help() string {
 		"Until the command ends, the test kills, pauses and partitions the leader in turn. " +
 		"It also loses the responses of the first creates, and then of every tenth, although the resource is stored: the client gets a closed connection or a 504. " +
 		"A correct client sends the same key and data again until it gets a final response. See docs/client-test.md.\n\n" +
-		"Exit status: 0 if the client got a final response for every key, was told of every stored resource, and the command succeeded, and 1 if not. " +
+		"Exit status: 0 if the client got a final response for every key, was told of every stored resource, and the command succeeded, and 1 if not. A request that is in flight at the end is undecided. " +
 		"It is 2 if the command cannot be started, succeeds without a create, ends while it waits for a lost response, or is interrupted. " +
 		"An interrupted run still exits with 1 if a retry has already got 422, or has stored a second resource."
 }
