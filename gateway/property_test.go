@@ -228,13 +228,13 @@ var exceptions = []struct {
 	{"Without `preset: payment`, a retry that gets another scope runs again.", func(s *scenario, o *order, h harm) bool {
 		return h != notBooked && !o.firstRoute().IsPayment() && o.changedScope() && !s.followsKey(o)
 	}},
-	{"A cancellation can miss late requests in another scope.", func(_ *scenario, o *order, h harm) bool {
+	{"If the key scope changes between a cancellation and its delayed request, the request can still run.", func(_ *scenario, o *order, h harm) bool {
 		return h == chargedLate && (o.changedScope() || o.renewedInTokenScope())
 	}},
-	{"Safety after a restore has [three conditions](../runbook.md#restore-a-backup): a key scope that does not change, `settle`, and a ledger that marks its responses.", func(s *scenario, o *order, _ harm) bool {
+	{"After a restore, retries are safe only under [three conditions](../runbook.md#restore-a-backup).", func(s *scenario, o *order, _ harm) bool {
 		return o.restored && (s.kind.ledger != "marked" || o.path == "/payouts" || o.changedScope() || o.met(func(rt *route) bool { return !rt.Settles() || !rt.Scope.Stable() }))
 	}},
-	{"So if `preset`, `canonical` or `ignore` has changed since a lost request ran, and your handler rejects the retry before it calls the ledger, that error can be recorded although the order is paid.", func(s *scenario, o *order, h harm) bool {
+	{"But if `preset`, `canonical` or `ignore` has changed, the fingerprint may no longer match the ledger's row, and the gateway then records the error.", func(s *scenario, o *order, h harm) bool {
 		first := o.firstRoute()
 		return h == chargedTwice && o.restored && s.kind.checksCart && o.met(func(rt *route) bool {
 			return rt.Preset != first.Preset || *rt.Canonical != *first.Canonical || !slices.Equal(rt.Ignore, first.Ignore)
@@ -261,7 +261,7 @@ var exceptions = []struct {
 	{"If your handler turns the ledger's 201 into a 400 and keeps the mark, the gateway records the 400, although the card was charged.", func(s *scenario, o *order, _ harm) bool {
 		return o.fault == rejectsAfter && s.kind.oldMark
 	}},
-	{"Keys that were blocked before `settle-repeat` gained a header that was not stored with them need `onced key ask KEY --header NAME:VALUE`.", func(s *scenario, o *order, h harm) bool {
+	{"If you add a header to `settle-repeat`, keys that are already blocked may lack its value, so their outcome checks stop.", func(s *scenario, o *order, h harm) bool {
 		return h == notBooked && slices.ContainsFunc(s.configs[1].resolved.needed, func(name string) bool { return !slices.Contains(o.firstRoute().repeated, name) })
 	}},
 }
