@@ -184,7 +184,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The old secret of the token {{ $labels.token }} is still in use, and expires in {{ $value | humanizeDuration }}"
-          description: "Deploy the new secret to every client of this token. onced token list shows when the old secret was last used."
+          description: "Deploy the new secret to every client of this token, and restart applications that use an onced library. onced token list shows when the old secret was last used."
 
       - alert: OncedTokenExpires
         expr: min by (job, token) (onced_token_ends_seconds{secret="current"})
