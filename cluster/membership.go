@@ -136,6 +136,8 @@ func mayAdd(meta *fsm.Meta, req adminRequest, hello peer.Hello) error {
 	}
 	for _, node := range meta.Nodes {
 		switch {
+		case node.Id != req.ID && node.RaftAddr == req.Addr && meta.Node(req.ID) != nil: // a member has moved
+			return fmt.Errorf(`%w: %s is still registered for %s. If that node is gone, remove it. If it has moved too, see "Address changes" in docs/runbook.md`, ErrConflict, req.Addr, node.Id)
 		case node.Id != req.ID && node.RaftAddr == req.Addr:
 			return fmt.Errorf("%w: %s is the address of %s: remove that node first", ErrConflict, req.Addr, node.Id)
 		case node.Id == req.ID && !bytes.Equal(node.Incarnation, hello.Incarnation):

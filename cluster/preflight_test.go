@@ -101,6 +101,8 @@ func TestARefusedStartChangesNothing(t *testing.T) {
 		refuses("but had reached entry", "raft/*2-*.wal")
 		refuses("stable.db beside it is missing", "raft/stable.db")
 		refuses("has lost its log", "identity.json", "raft", "state")
+		refuses("A disk is lost", "raft")
+		refuses("A disk is lost", "identity.json", "raft", "state")
 
 		// After a crash, the store may still be as it was at entry 1, which fits an empty log.
 		origin = newCluster(t, 1, nil)

@@ -84,7 +84,7 @@ func verifyLog(logs *logstore.Store, applied uint64, visit func(*raft.Log) error
 		return fmt.Errorf("check log: %w", err)
 	}
 	if applied == 0 && first > 1 {
-		return fmt.Errorf("the state is empty, and the log begins with entry %d: the state was lost. Put it back, or remove this node, and start it in an empty directory with --join", first)
+		return fmt.Errorf("the state is empty, and the log begins with entry %d: the state was lost. Put it back, or remove this node, and start it in an empty directory with --join or --await-bootstrap: see \"A disk is lost\" in docs/runbook.md", first)
 	}
 	return logs.Verify(applied+1, visit)
 }
@@ -114,7 +114,7 @@ func (s *storage) checkStarted(stable raft.StableStore) error {
 }
 
 func lostLogError(dataDir, nodeID string) error {
-	return fmt.Errorf("data directory %s has lost its log, or log and state: is its volume mounted? Otherwise remove %s with `onced node remove %[2]s` on a running node and start this one empty, with --join", dataDir, nodeID)
+	return fmt.Errorf("data directory %s has lost its log, or log and state: is its volume mounted? Otherwise remove %s with `onced node remove %[2]s` on a running node and start this one empty, with --join or --await-bootstrap: see \"A disk is lost\" in docs/runbook.md", dataDir, nodeID)
 }
 
 func (s *storage) markStarted() error {

@@ -115,7 +115,7 @@ func TestDirectoryThatCannotBeUsedIsRefusedWithItsReason(t *testing.T) {
 		words   []string
 	}{
 		{"another node's", identity(strings.Replace(start, "n1", "n9", 1) + `"joined":false}`), "", []string{"node n9, not to n1", "--node-id n9", "--data-dir"}},
-		{"empty identity", identity(""), "", []string{"identity.json is damaged"}},
+		{"empty identity", identity(""), "", []string{"identity.json is damaged", "A disk is lost"}},
 		{"cut short", identity(start), "", []string{"identity.json is damaged"}},
 		{"bytes follow", identity(start + `"joined":false}{}`), "", []string{"damaged", "bytes follow"}},
 		{"unknown field", identity(start + `"joined":false,"x":1}`), "", []string{"damaged", `"x"`}},

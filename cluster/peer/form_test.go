@@ -79,7 +79,7 @@ func TestNodeThatLostItsDiskIsRefusedAndSaysWhatToDo(t *testing.T) {
 	s.start("n1", "n2", "n3")
 	s.wantFormed("n1", "n2", "n3")
 	n2 := s.nodes["n2"].restartEmpty()
-	n2.says("this cluster knows n2 by another data directory: is its volume mounted? If that is lost, remove the node with `onced node remove n2` (or DELETE /v1/cluster/nodes/n2) on a running one, then start this one empty, with --join "+s.nodes["n1"].addr, "level=ERROR", "That needs a quorum")
+	n2.says("this cluster knows n2 by another data directory: is its volume mounted? If that is lost, remove the node with `onced node remove n2` (or DELETE /v1/cluster/nodes/n2) on a running one, then start this one empty, with --join "+s.nodes["n1"].addr, "level=ERROR", "That needs a quorum", "A disk is lost")
 	s.nodes["n1"].says("refused a peer", "peer=n2", "another data directory")
 	s.wantUnformed("n2")
 	if err := s.nodes["n1"].t.CheckPeers(s.nodes["n1"].ctx()); err == nil {

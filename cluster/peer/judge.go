@@ -121,8 +121,11 @@ func refuse(code Code, format string, args ...any) verdict {
 
 // replaced returns the refusal of a node that the cluster knows by another data directory.
 func replaced(id, addr string) verdict {
-	return refuse(CodeReplaced, "this cluster knows %s by another data directory: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start this one empty, with --join %[2]s, and add it"+withoutQuorum, id, addr)
+	return refuse(CodeReplaced, "this cluster knows %s by another data directory: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start this one empty, with --join %[2]s"+andAddIt+withoutQuorum, id, addr)
 }
+
+// andAddIt follows the advice to use --join after a lost disk. A node refuses that flag beside --peers.
+const andAddIt = ` in place of --peers (unless it has --await-bootstrap), and add it: see "A disk is lost" in docs/runbook.md`
 
 // withoutQuorum ends the advice for a lost disk. A node cannot tell how many others have lost theirs.
 const withoutQuorum = `. That needs a quorum: without one, see "A majority of the disks is lost" in docs/runbook.md`
@@ -144,7 +147,7 @@ func judge(self local, dialer preface) verdict {
 	case otherDirectory && self.roster.formed() && dialer.Cluster == self.roster.Cluster && dialer.Index < self.roster.Index: // the dialer has an older roster
 		return refuse(CodeNotReady, "%s has yet to learn that %s was replaced", dialer.ID, self.id)
 	case otherDirectory:
-		return refuse(CodeReplaced, "%s runs on another data directory than %s knows it by: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start it empty, with --join %[3]s, and add it"+withoutQuorum, self.id, dialer.ID, joinVia(self, dialer))
+		return refuse(CodeReplaced, "%s runs on another data directory than %s knows it by: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start it empty, with --join %[3]s"+andAddIt+withoutQuorum, self.id, dialer.ID, joinVia(self, dialer))
 	}
 	switch dialer.Purpose {
 	case forHello:
