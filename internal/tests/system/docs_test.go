@@ -77,7 +77,8 @@ func TestTheDocumentsLinkToWhatExists(t *testing.T) {
 func TestTheHeadingsThatMessagesNameExist(t *testing.T) {
 	for page, headings := range map[string][]string{
 		"deploy.md":    {"Clocks"},
-		"runbook.md":   {"A node is down or not ready", "A disk is lost", "A majority of the disks is lost", "A store is damaged", "No store is intact", "A list of files is missing"},
+		"runbook.md":   {"A node is down or not ready", "A disk is lost", "A majority of the disks is lost", "A store is damaged", "No store is intact", "A list of files is missing", "Address changes"},
+		"import.md":    {"Convert your data"},
 		"resources.md": {"Import", "Add a unique field later"},
 		"start.md":     {"Three local nodes", "Five local nodes"},
 	} {

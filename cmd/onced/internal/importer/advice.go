@@ -33,7 +33,7 @@ func foreignInput(head, firstLine []byte) error {
 	case mayBeLines:
 		return nil
 	case tableRule.Match(head):
-		return errors.New("the input is a table with a heading: export with `psql -At`, or `sqlite3 -list -noheader` (docs/resources.md#import)")
+		return errors.New("the input is a table with a heading: export with `psql -At`, or `sqlite3 -list -noheader` (docs/import.md#convert-your-data)")
 	}
 	return fmt.Errorf("the input begins with %.40q, which is neither JSON Lines nor a JSON array. Convert CSV with Miller, `mlr -S --icsv --ojsonl --no-auto-unflatten cat FILE` (for semicolons, add --ifs ';' before cat), or in PowerShell with `Import-Csv FILE | ConvertTo-Json`", bytes.TrimSpace(firstLine))
 }
@@ -47,7 +47,7 @@ func explainLine(text []byte, mistake error) error {
 }
 
 const unwrapAdvice = "If a field such as users holds the records, import the output of `jq -c '.users[]' FILE` (jq before 1.7 rounds long numbers). " +
-	"For a map by id, or pandas, see docs/resources.md#import"
+	"For a map by id, or pandas, see docs/import.md#convert-your-data"
 
 // longList is the usual size of a small page of a list API. Most orders have fewer items.
 const longList = 10

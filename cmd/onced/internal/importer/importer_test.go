@@ -354,6 +354,26 @@ func TestAnAmbiguousInputIsRefusedOnce(t *testing.T) {
 	})
 }
 
+func TestTheMessagesHintAtAnotherFormatOnce(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		const hint = "--format documents"
+		for _, record := range []string{`7`, `{"id":7,"data":1}`, `{"idempotencyKey":7,"data":1}`} {
+			r.run(false, "line 3: failed: ", lines(record, record, record))
+			if strings.Count(r.said, hint) != 1 || !strings.Contains(r.outcomes[2].Error, hint) {
+				t.Errorf("%s has the outcomes %+v, and the messages:\n%s", record, r.outcomes, r.said)
+			}
+		}
+	})
+}
+
+func TestAdviceNamesTheSectionWithTheConversions(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		const section = "docs/import.md#convert-your-data"
+		r.run(false, section, lines(" row_to_json ", "-------------", " {}"))
+		r.run(true, section, lines(`{"users":[{},{}]}`))
+	})
+}
+
 func TestAFingerprintIsReadAsTheNodeReadsIt(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		r.Format = Bodies

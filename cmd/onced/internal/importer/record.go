@@ -75,6 +75,12 @@ var errAmbiguous = errors.New("the first record has a fingerprint: pass --format
 	"or --format documents to store whole records. If an earlier release, run without --format, has imported this input, pass --format documents: " +
 	"as bodies, its records would be stored twice")
 
+// These hints end the error of a record, but concern the whole input. So the messages have each only once.
+const (
+	hintForValues = ": convert CSV to JSON first, or, to store such values as they are, pass --format documents"
+	hintForFields = ", or store whole records with --format documents"
+)
+
 func (p *parser) parse(text []byte) (record, error) {
 	if text == nil {
 		return record{}, errors.New("the line seems to continue the broken record above it: repair that record")
@@ -90,7 +96,7 @@ func (p *parser) parse(text []byte) (record, error) {
 		return record{}, explainLine(text, errors.New("the record "+wire.JSONMistake(err)))
 	}
 	if canonical[0] != '{' && p.format != Documents {
-		return record{}, fmt.Errorf("the record %.40s is not a JSON object: convert CSV to JSON first, or, to store such values as they are, pass --format documents", canonical)
+		return record{}, fmt.Errorf("the record %.40s is not a JSON object"+hintForValues, canonical)
 	}
 	found, fields := document, map[string]json.RawMessage(nil)
 	if p.format != Documents && p.shape != document {
@@ -148,7 +154,7 @@ func (p *parser) parseExported(fields map[string]json.RawMessage) (record, error
 
 func stringField(fields map[string]json.RawMessage, name string) (value string, _ error) {
 	if json.Unmarshal(fields[name], &value) != nil || value == "" {
-		return "", fmt.Errorf("%s is %.40s: use a string that is not empty, or store whole records with --format documents", name, fields[name])
+		return "", fmt.Errorf("%s is %.40s: use a string that is not empty"+hintForFields, name, fields[name])
 	}
 	return value, nil
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -45,7 +47,8 @@ type report struct {
 	valid    int // those of total that were sent
 	counts   map[Result]int
 	deadline deadline
-	showing  bool // the terminal's last line has the progress
+	showing  bool     // the terminal's last line has the progress
+	hinted   []string // the hints that the messages have had
 }
 
 // add waits for the outcome of j, and prints it.
@@ -68,12 +71,25 @@ func (r *report) add(ctx context.Context, j *job) error {
 		r.learnDeadline(ctx, j)
 	}
 	if o.Error != "" {
-		r.say("%v: %s: %s.", o.Position, o.Result, o.Error)
+		r.say("%v: %s: %s.", o.Position, o.Result, r.withoutRepeatedHint(o.Error))
 	}
 	if r.OutcomesOnTerminal {
 		r.clearProgress()
 	}
 	return json.NewEncoder(r.Outcomes).Encode(o)
+}
+
+// withoutRepeatedHint returns the error of a record, without its hint if an earlier message had that.
+func (r *report) withoutRepeatedHint(message string) string {
+	for _, hint := range []string{hintForValues, hintForFields} {
+		if short, found := strings.CutSuffix(message, hint); found {
+			if slices.Contains(r.hinted, hint) {
+				return short
+			}
+			r.hinted = append(r.hinted, hint)
+		}
+	}
+	return message
 }
 
 func (r *report) await(j *job) {
