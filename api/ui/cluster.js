@@ -26,7 +26,8 @@ const lastFailover = () => changes()[0]?.previous ? changes()[0] : undefined; //
 
 // describeChange says how a node became the leader.
 function describeChange({ leader, at, previous, lost }) {
-  const later = ((Date.parse(at) - Date.parse(lost)) / 1000).toFixed(2) + " s later.";
+  const seconds = (Date.parse(at) - Date.parse(lost)) / 1000;
+  const later = (seconds < 0.01 ? "less than 0.01" : seconds.toFixed(2)) + " s later.";
   if (!leader && lost) return leaders.node + (previous === leaders.node ? " lost quorum" : " stopped receiving heartbeats from " + previous) + " at " + clock(lost) + ".";
   if (!leader) return leaders.node + " has no leader yet.";
   if (!lost) return leader + (previous ? " took over from " + previous : " became leader") + " at " + clock(at) + ".";

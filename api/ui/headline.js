@@ -69,7 +69,8 @@ function problems() {
   for (const t of ending_tokens ?? []) {
     const left = Date.parse(t.ends_at) - now(), old = t.secret === "old";
     say(left > 0 ? "wait" : "bad", (old ? "The old secret of " : "The token ") + t.name + (left > 0 ? " expires in " + duration(left) : " has expired"),
-      "It was last used " + duration(now() - Date.parse(t.used_at)) + " ago. Give every client that uses it " + (old ? "the new secret." : "a new token with the same namespace."));
+      "It was last used " + duration(now() - Date.parse(t.used_at)) + " ago. Give every client that uses it " +
+      (old ? "the new secret. An onced library keeps the old secret until a node rejects it, or until the application restarts." : "a new token with the same namespace."));
   }
   if (lastBackup() && now() - lastBackup() > limits.backupAge) say("wait", "No backup for " + duration(now() - lastBackup()), "Run ", code("onced backup"), " manually to see whether it fails.");
   if (nodesDiffer()) say("wait", "Node configurations differ", "Compare them with ", code("onced config print"), ".");

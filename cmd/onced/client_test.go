@@ -434,6 +434,15 @@ func TestABackupThatStopsComingIsGivenUp(t *testing.T) {
 	}
 }
 
+func TestABackupWithoutAQuorumPointsToTheDataDirectory(t *testing.T) {
+	for kind, want := range map[string]bool{"unavailable": true, "overloaded": false} {
+		_, err := newStandIn(t, 503, `{"type":"urn:onced:`+kind+`"}`).onced(t, "", "backup", "-")
+		if err == nil || strings.Contains(err.Error(), "--data-dir") != want {
+			t.Errorf("%s: %v", kind, err)
+		}
+	}
+}
+
 func TestABackupMayGoToStandardOutput(t *testing.T) {
 	s := newStandIn(t, 200, sealed("content"))
 	if out, err := s.onced(t, "", "backup", "-"); err != nil || out != s.answer {

@@ -215,6 +215,7 @@ func TestStatusSaysWhatWillHurt(t *testing.T) {
 		{store("100"), "", "the store of n1 has reached --max-store, and new keys get 507"},
 		{`"records":{"resources":7},` + store("100"), "", "0 keys, which expire, and 7 resources, which do not. Delete resources"},
 		{token("old", "15"), "the old secret of the token shop was used 2s ago, and expires in 5h", ""},
+		{token("old", "15"), "An onced library keeps the old secret until a node rejects it", ""},
 		{token("current", "10"), "the token shop was used 2s ago, and has expired", ""},
 	} {
 		addr := newStandIn(t, 200, start+c.answer).addr()

@@ -181,9 +181,12 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	})
 	b.looksRight("healthy")
 	c.kill(2)
-	b.await(`/^n3 became unreachable at \d\d:\d\d:\d\d\. n[12] became leader \d+\.\d\d s later\.$/.test(at("failover").textContent) && at("failover").checkVisibility()`)
+	b.await(`/^n3 became unreachable at \d\d:\d\d:\d\d\. n[12] became leader (less than )?\d+\.\d\d s later\.$/.test(at("failover").textContent) && at("failover").checkVisibility()`)
 	b.await(`at("now").textContent === "n3 is down" && at("nodes").tBodies[0].textContent.startsWith("n3")`)
 	b.await(`at("changes").firstChild.textContent === at("failover").textContent`)
+	for ms, want := range map[string]string{"004": "less than 0.01", "010": "0.01"} {
+		b.await(`describeChange({leader: "n1", previous: "n3", lost: "2026-03-01T10:00:00.000Z", at: "2026-03-01T10:00:00.` + ms + `Z"}).endsWith("leader ` + want + ` s later.")`)
+	}
 	b.looksRight("missing")
 	c.kill(1)
 	b.await(`!at("map").querySelector(".leader") && at("now").textContent.startsWith("n1 has had no leader since") && at("also").textContent.includes("n1 cannot reach n2, n3")`)
@@ -297,6 +300,7 @@ func TestTheHeadlineIsWhatNeedsAPerson(t *testing.T) {
 	c.must("token", "rotate", "shop")
 	c.call(0, "GET", "/v1/keys", "", "Authorization", "Bearer "+old)
 	b.await(`at("also").textContent.includes("The old secret of shop expires in 23 h")`)
+	b.await(`at("also").textContent.includes("An onced library keeps the old secret")`)
 	backup := c.must("backup", "-")
 	b.await(`at("cluster").textContent.includes("Last backupunder 1 min ago")`)
 

@@ -19,6 +19,7 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/durable"
 	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/internal/rules"
 )
 
 const backupPath = "/v1/backup"
@@ -80,6 +81,9 @@ func (c *BackupCmd) fromNode(s *console.Session, progress *progress) error {
 	}
 	res, err := c.send(progress.ofNode(ctx, func() { idleTimer.Reset(10 * c.Timeout) }), http.MethodGet, backupPath, nil, nil)
 	c.onNextNode = nil
+	if p, ok := errors.AsType[*problem](err); ok && p.Type == rules.ProblemType+rules.Unavailable.Slug {
+		return fmt.Errorf("%w. If the cluster cannot regain its quorum, stop a node, and back up its data directory with --data-dir", err)
+	}
 	if err != nil {
 		return err
 	}

@@ -199,7 +199,16 @@ func (t *target) sendToBest(ctx context.Context, c *http.Client, r nodeRequest) 
 		}
 		return res, err
 	}
-	return nil, fmt.Errorf("%w: is the node running? List all nodes in --addr or ONCED_ADDR, such as 127.0.0.1:8001,127.0.0.1:8002: the first ready node is used", errors.Join(unreached...))
+	return nil, &unreachable{fmt.Errorf("%w: is the node running?", errors.Join(unreached...))}
+}
+
+// unreachable is the error if no node accepts a connection. It adds the advice for a command that needs only one node.
+type unreachable struct{ cause error }
+
+func (u *unreachable) Unwrap() error { return u.cause }
+
+func (u *unreachable) Error() string {
+	return u.cause.Error() + " List all nodes in --addr or ONCED_ADDR, such as 127.0.0.1:8001,127.0.0.1:8002: the first ready node is used"
 }
 
 // base returns the scheme and host:port of a node's address. The address may be a URL. Without a

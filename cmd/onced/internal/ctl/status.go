@@ -271,7 +271,8 @@ func statusWarnings(s cluster.ClusterStatus) (warnings []string) {
 		}
 		used := age(s.ClusterTime.Time().Sub(t.UsedAt.Time()))
 		if t.Secret == cluster.OldSecret {
-			warnings = append(warnings, fmt.Sprintf("the old secret of the token %s was used %s ago, and %s: switch all its clients to the new secret", t.Name, used, ends))
+			warnings = append(warnings, fmt.Sprintf("the old secret of the token %s was used %s ago, and %s: switch all its clients to the new secret. "+
+				"An onced library keeps the old secret until a node rejects it, or until the application restarts", t.Name, used, ends))
 		} else {
 			warnings = append(warnings, fmt.Sprintf("the token %s was used %s ago, and %s: give its clients a new token with the same namespace", t.Name, used, ends))
 		}
@@ -447,7 +448,7 @@ func (c *StatusCmd) awaitReady(ctx context.Context) error {
 				return fmt.Errorf("not waiting, because the error is permanent: %w", err)
 			}
 			if !engine.Sleep(ctx, pollEvery) {
-				return fmt.Errorf("%s is not ready after %v: %w", addr, c.Wait, last)
+				return c.notReady(addr, last)
 			}
 		}
 		one.Timeout = c.Timeout
@@ -461,6 +462,18 @@ func (c *StatusCmd) awaitReady(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// notReady returns the error for an address that --wait has waited for in vain.
+func (c *StatusCmd) notReady(addr string, last error) error {
+	if u, ok := errors.AsType[*unreachable](last); ok {
+		last = u.cause // listing more nodes would not help
+	}
+	var rule string
+	if len(c.Addr) > 1 {
+		rule = " (with --wait, every address in --addr or ONCED_ADDR must be ready)"
+	}
+	return fmt.Errorf("%s is not ready after %v%s: %w", addr, c.Wait, rule, last)
 }
 
 func differentClusters(a, b string) error {
