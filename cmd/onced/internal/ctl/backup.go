@@ -81,8 +81,8 @@ func (c *BackupCmd) fromNode(s *console.Session, progress *progress) error {
 	}
 	res, err := c.send(progress.ofNode(ctx, func() { idleTimer.Reset(10 * c.Timeout) }), http.MethodGet, backupPath, nil, nil)
 	c.onNextNode = nil
-	if p, ok := errors.AsType[*problem](err); ok && p.Type == rules.ProblemType+rules.Unavailable.Slug {
-		return fmt.Errorf("%w. If the cluster cannot regain its quorum, stop a node, and back up its data directory with --data-dir", err)
+	if mayLackQuorum(err) {
+		return fmt.Errorf("%w. If the cluster has lost its quorum for good, stop a surviving node, and back up its data directory with --data-dir", err)
 	}
 	if err != nil {
 		return err
@@ -99,6 +99,14 @@ func (c *BackupCmd) fromNode(s *console.Session, progress *progress) error {
 		}
 	}
 	return nil
+}
+
+// mayLackQuorum reports whether the last node that was tried is down, or says that the cluster is unavailable.
+func mayLackQuorum(err error) bool {
+	if p, ok := errors.AsType[*problem](err); ok {
+		return p.Type == rules.ProblemType+rules.Unavailable.Slug
+	}
+	return errors.As(err, new(*unreachable))
 }
 
 // discards reports whether the backup is written to /dev/null, as in a cron job that ends in >/dev/null.
