@@ -2,6 +2,9 @@ package cluster
 
 import (
 	"context"
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -28,7 +31,7 @@ type timekeeper struct {
 	pinging      sync.Map      // node id of each peer with a ping in flight
 }
 
-// run reads the clocks. Once a majority of them is known, it opens the proposer, which then
+// run reads the clocks. Once they tell cluster time, it opens the proposer, which then
 // accepts commands.
 //
 // A node that cannot lead keeps the proposer closed. It was elected only to send the others the
@@ -43,6 +46,7 @@ func (k *timekeeper) run(ctx context.Context) {
 			k.history.noteElected(k.raft.term())
 			k.pingServers(ctx) // the others learn the time at once
 		}
+		k.logDisagreement()
 		select {
 		case <-k.clockUpdated:
 		case <-tick:
@@ -50,6 +54,25 @@ func (k *timekeeper) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+	}
+}
+
+// logDisagreement logs that the leader has begun to wait for a silent voter's clock, or has given up.
+func (k *timekeeper) logDisagreement() {
+	d := k.clock.TakeDisagreement()
+	if d == nil {
+		return
+	}
+	var clocks []string
+	for _, id := range slices.Sorted(maps.Keys(d.Clocks)) {
+		clocks = append(clocks, id+" "+d.Clocks[id].UTC().Format(time.RFC3339))
+	}
+	log := k.log.With("clocks", strings.Join(clocks, ", "), "silent", strings.Join(d.Silent, ", "))
+	if d.GaveUp {
+		log.Warn("the nodes' clocks still disagree, and writes resume without the silent nodes: check NTP. If a clock is slow, new keys and leases can expire early "+
+			"when it is corrected or a silent node returns, and retries may run again", "waited", clock.MaxStartWait)
+	} else {
+		log.Warn("the nodes' clocks disagree after a start, so writes wait for the clocks of the silent nodes: start those nodes, and check NTP", "limit", clock.MaxStartWait)
 	}
 }
 
@@ -138,7 +161,7 @@ func (c *watchedClock) watch(p *process) {
 		last, lastAt, wasAhead = now, time.Now(), ahead > LargeClockStep
 		if skew.Abs() > p.cfg.MaxClockSkew && time.Since(warnedAt) >= time.Minute {
 			warnedAt = time.Now()
-			p.log.Warn("this node's clock is skewed from the other nodes' clocks: check NTP. Nothing expires early while the clocks of a majority are right",
+			p.log.Warn("this node's clock is skewed from the other nodes' clocks: check NTP. Nothing expires early while the clocks of a majority are right, unless a node was missing when the leader started",
 				"ahead", skew.Round(time.Millisecond), "allowed", p.cfg.MaxClockSkew)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 //
 // The leader asks every voter for its wall clock ten times a second. It stamps log entries with
 // the latest time that a majority of these clocks has reached. So a single wrong clock cannot
-// make anything expire early, or late:
+// make anything expire early, or late, except after a start with a voter missing (startWait):
 //
 //	n1 12:00:05   n2 12:00:04   n3 13:00:05 (an hour fast)   stamp 12:00:05
 //
@@ -39,6 +39,7 @@ type Clock struct {
 	mu        sync.Mutex
 	peers     map[string]reading // the peers' wall clocks, as answered in this term and since the last jump
 	own       jumpWatch
+	start     startWait
 	voters    []string
 	announced reading // the leader's last announcement
 	lastEntry reading // the time of the last applied log entry
@@ -88,6 +89,7 @@ func New(self string, wall func() time.Time) *Clock {
 func (c *Clock) StartTerm() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.start.checkedAt = time.Time{}
 	c.peers, c.runningOn = map[string]reading{}, reading{}
 }
 
@@ -153,7 +155,8 @@ func (c *Clock) SetApplied(ms int64) {
 }
 
 // Stamp returns the time for a log entry. It returns false until a majority of the voters has
-// answered in this term, and again after this host's clock has jumped ahead (jumpWatch).
+// answered in this term, and again after this host's clock has jumped ahead (jumpWatch). After a start,
+// it may also wait for the other voters (startWait).
 func (c *Clock) Stamp() (int64, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -176,7 +179,7 @@ func (c *Clock) Stamp() (int64, bool) {
 		}
 	}
 	majority := len(c.voters)/2 + 1
-	if answered < majority {
+	if answered < majority || c.waitsAtStartLocked(own) {
 		return 0, false
 	}
 	if ms, ok := c.lastKnownLocked(); ok {

@@ -32,6 +32,9 @@ func TestStampIsTheHighestTimeThatAMajorityHasReached(t *testing.T) {
 				for id, skew := range tt.peers {
 					c.SetPeer(id, now.Add(skew).UnixMilli(), time.Now())
 				}
+				if tt.ok && len(tt.peers) == 1 { // the two clocks disagree
+					wantsWait(t, c, MaxStartWait, tt.peers)
+				}
 				time.Sleep(readingTimeout) // readings advance by themselves
 				got, ok := c.Stamp()
 				if ok != tt.ok {
@@ -186,7 +189,7 @@ func TestAfterAStartAVoterThatIsAwayIsWhereTheLastEntryWas(t *testing.T) {
 		if _, ok := c.Stamp(); ok {
 			t.Error("stamp has a time before a majority was heard")
 		}
-		c.SetPeer("b", time.Now().Add(-time.Hour).UnixMilli(), time.Now())
+		wantsWait(t, c, MaxStartWait, skews{"b": -time.Hour})
 		if got, ok := c.Stamp(); !ok || got != time.Now().Add(-time.Minute).UnixMilli() {
 			t.Errorf("stamp is %v from true time (%v), want a minute behind: a clock an hour behind holds time back",
 				time.Duration(got-time.Now().UnixMilli())*time.Millisecond, ok)
