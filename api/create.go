@@ -1,12 +1,14 @@
 package api
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"errors"
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/go-json-experiment/json/jsontext"
 
@@ -87,6 +89,13 @@ func (s *server) buildResource(c *fsm.Command, data jsontext.Value) (err error) 
 		return err
 	}
 	c.ResourceId = s.cfg.NewID()
+	if len(c.Uniques) > fsm.MaxUniques { // that takes more than 32 unique fields
+		if missed, ok := s.uniquesLog.Allow(time.Now()); ok {
+			s.cfg.Log.Warn("a create has too many unique values, so some nested ones are not checked: send each field either nested or under its dotted name",
+				"resource", c.ResourceId, "values", len(c.Uniques), "limit", fsm.MaxUniques, "unlogged", missed)
+		}
+		c.Uniques = c.Uniques[:fsm.MaxUniques]
+	}
 	headers := []*fsm.Header{{Name: "Content-Type", Value: jsonType}, {Name: "Location", Value: "/resources/" + c.ResourceId}}
 	c.Response = fsm.NewResponse(http.StatusCreated, headers, slices.Concat([]byte(`{"id":"`+c.ResourceId+`","data":`), data, []byte("}")))
 	return nil
@@ -145,6 +154,9 @@ func createKey(h http.Header, inBody jsontext.Value) (string, error) {
 
 // uniquesOf returns hashes of the values that data has in these fields. Two values are equal if their
 // canonical JSON is. A missing field, or null, may occur any number of times.
+//
+// A field with a dot can have two values, and neither may hide the other: in {"a.b":1,"a":{"b":2}}, the field
+// a.b has 1 and 2. All second values come last, so that each field keeps one if the list must be cut.
 func uniquesOf(data jsontext.Value, fields []string, numbers wire.Numbers) (uniques []*fsm.Unique, err error) {
 	if len(fields) == 0 || data.Kind() != '{' {
 		return nil, nil
@@ -153,21 +165,28 @@ func uniquesOf(data jsontext.Value, fields []string, numbers wire.Numbers) (uniq
 	if err != nil {
 		return nil, err
 	}
+	var seconds []*fsm.Unique
 	for _, field := range fields {
-		v := all[field]
-		if v == nil && strings.Contains(field, ".") { // a path, such as cards.0.id
-			v = wire.FindField(data, field)
+		values := []jsontext.Value{all[field]}
+		if strings.Contains(field, ".") { // a path, such as cards.0.id
+			values = append(values, wire.FindField(data, field))
 		}
-		if v == nil || v.Kind() == 'n' {
-			continue
+		var first *fsm.Unique
+		for _, v := range values {
+			if v == nil || v.Kind() == 'n' {
+				continue
+			}
+			switch unique, err := uniqueOf(field, v, numbers); {
+			case err != nil:
+				return nil, malformed("data", err)
+			case first == nil:
+				first, uniques = unique, append(uniques, unique)
+			case !bytes.Equal(unique.Value, first.Value):
+				seconds = append(seconds, unique)
+			}
 		}
-		unique, err := uniqueOf(field, v, numbers)
-		if err != nil {
-			return nil, malformed("data", err)
-		}
-		uniques = append(uniques, unique)
 	}
-	return uniques, nil
+	return append(uniques, seconds...), nil
 }
 
 // uniqueOf returns the index entry for one value of a unique field.

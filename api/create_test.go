@@ -299,6 +299,11 @@ func TestUniqueFields(t *testing.T) {
 		{"at a path", `{"cards":[{"id":1}]}`, `{"cards":[{"id":1},{"id":2}]}`, true},
 		{"at another place", `{"cards":[{"id":1}]}`, `{"cards":[{"id":2},{"id":1}]}`, false},
 		{"a name with dots", `{"cards.0.id":1,"cards":[{"id":2}]}`, `{"cards.0.id":1,"cards":[{"id":3}]}`, true},
+		{"a path beside its name", `{"cards":[{"id":1}]}`, `{"cards.0.id":2,"cards":[{"id":1}]}`, true},
+		{"a path beside its name, stored first", `{"cards.0.id":2,"cards":[{"id":1}]}`, `{"cards":[{"id":1}]}`, true},
+		{"a path beside its name with null", `{"cards":[{"id":1}]}`, `{"cards.0.id":null,"cards":[{"id":1}]}`, true},
+		{"a name beside its path with null", `{"cards.0.id":1}`, `{"cards.0.id":1,"cards":[{"id":null}]}`, true},
+		{"one value at a path and its name", `{"cards.0.id":1}`, `{"cards.0.id":2,"cards":[{"id":2}]}`, false},
 		{"data that is no object", `["email"]`, `["email"]`, false},
 		{"an empty string", `{"email":""}`, `{"email":""}`, true},
 	}

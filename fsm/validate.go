@@ -11,7 +11,7 @@ const (
 	maxName       = 255
 	maxResourceID = 64
 	maxNodeID     = 64
-	maxUniques    = 64
+	MaxUniques    = 64        // unique values of one create
 	maxFence      = 1<<53 - 1 // the largest number that every JSON parser reads exactly
 
 	minLease = 100
@@ -132,7 +132,7 @@ func (c *Command) mistakeInCreate() string {
 	switch {
 	case c.Surface != Surface_SURFACE_CREATE:
 		return "a create is of the resource API"
-	case len(c.Uniques) > maxUniques:
+	case len(c.Uniques) > MaxUniques:
 		return "it has more than 64 unique fields"
 	case c.Response == nil || c.Response.BodyDropped:
 		return "a create has a whole response"
