@@ -24,6 +24,7 @@ func testReleased(t *testing.T, c *cluster, languages []language) {
 	t.Run("0.10.0", func(t *testing.T) { shareResults(t, c, languages, released.V0100) })
 	t.Run("0.11.0", func(t *testing.T) { shareResults(t, c, languages, released.V0110) })
 	t.Run("0.12.0", func(t *testing.T) { shareResults(t, c, languages, released.V0120) })
+	t.Run("0.13.0", func(t *testing.T) { shareResults(t, c, languages, released.V0130) })
 }
 
 func shareResults(t *testing.T, c *cluster, languages []language, release released.Release) {

@@ -83,6 +83,7 @@ var releases = []string{
 	"../../fsm/testdata/released/0.10.0",
 	"../../fsm/testdata/released/0.11.0",
 	"../../fsm/testdata/released/0.12.0",
+	"../../fsm/testdata/released/0.13.0",
 }
 
 func wantHash(t *testing.T, s *State, want string) {

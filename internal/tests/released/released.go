@@ -37,6 +37,7 @@ const (
 	V0100 Release = "0492fc600350ca712f6425ecc991a41e2e62b581"
 	V0110 Release = "f68261d7e4183e1ccd00c2682f946bd322b5b218"
 	V0120 Release = "651824aeaa11a9a743e18604ddf95d383a68922a"
+	V0130 Release = "dbe138634d2217048023209b47251c42686998d5"
 )
 
 // Need ends a test that builds releases, if the tests are to be short or the history is missing.

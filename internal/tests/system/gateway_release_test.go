@@ -55,6 +55,7 @@ func TestAnUpgradeRunsNothingTwice(t *testing.T) {
 	t.Run("0.10.0", func(t *testing.T) { upgradeGateway(t, release0100, 8, binary, release0100) })
 	t.Run("0.11.0", func(t *testing.T) { upgradeGateway(t, release0110, 8, binary, release0110) })
 	t.Run("0.12.0", func(t *testing.T) { upgradeGateway(t, release0120, 8, binary, release0120) })
+	t.Run("0.13.0", func(t *testing.T) { upgradeGateway(t, release0130, 8, binary, release0130) })
 }
 
 // upgradeGateway upgrades from a release with this feature level. beside has the program of each
@@ -139,7 +140,7 @@ func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	binaries := []string{built(t, process.Program("service", "build", ".", source))}
-	for _, release := range []released.Release{released.V0120, released.V0110, released.V0100, released.V090, released.V080, released.V070, released.V060, released.V050, released.V040, released.V030, released.V020, released.V010} {
+	for _, release := range []released.Release{released.V0130, released.V0120, released.V0110, released.V0100, released.V090, released.V080, released.V070, released.V060, released.V050, released.V040, released.V030, released.V020, released.V010} {
 		before, err := release.Build(source)
 		if err != nil {
 			t.Fatal(err)

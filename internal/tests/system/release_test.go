@@ -23,7 +23,7 @@ var release050, release060, release070 = ofRelease(released.V050), ofRelease(rel
 
 var release080, release090, release0100 = ofRelease(released.V080), ofRelease(released.V090), ofRelease(released.V0100)
 
-var release0110, release0120 = ofRelease(released.V0110), ofRelease(released.V0120)
+var release0110, release0120, release0130 = ofRelease(released.V0110), ofRelease(released.V0120), ofRelease(released.V0130)
 
 func ofRelease(r released.Release, tags ...string) func() (string, error) {
 	return sync.OnceValues(func() (string, error) { return r.Build("./cmd/onced", tags...) })
@@ -43,6 +43,7 @@ func eachRelease(t *testing.T, test func(t *testing.T, release func() (string, e
 	t.Run("0.10.0", func(t *testing.T) { test(t, release0100) })
 	t.Run("0.11.0", func(t *testing.T) { test(t, release0110) })
 	t.Run("0.12.0", func(t *testing.T) { test(t, release0120) })
+	t.Run("0.13.0", func(t *testing.T) { test(t, release0130) })
 }
 
 // startRelease starts three nodes of a release.
@@ -149,6 +150,7 @@ func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 	t.Run("0.10.0", func(t *testing.T) { upgradeAsDeployed(t, release0100) })
 	t.Run("0.11.0", func(t *testing.T) { upgradeAsDeployed(t, release0110) })
 	t.Run("0.12.0", func(t *testing.T) { upgradeAsDeployed(t, release0120) })
+	t.Run("0.13.0", func(t *testing.T) { upgradeAsDeployed(t, release0130) })
 }
 
 // upgradeAsDeployed upgrades the setup of deploy/: nodes with TLS, and gateways next to the service

@@ -23,6 +23,7 @@ func TestAClusterIsRolledBackUnderLoad(t *testing.T) {
 	t.Run("0.10.0", func(t *testing.T) { rollBack(t, release0100) })
 	t.Run("0.11.0", func(t *testing.T) { rollBack(t, release0110) })
 	t.Run("0.12.0", func(t *testing.T) { rollBack(t, release0120) })
+	t.Run("0.13.0", func(t *testing.T) { rollBack(t, release0130) })
 }
 
 func rollBack(t *testing.T, release func() (string, error)) {

@@ -12,7 +12,7 @@ import (
 // Each history is that of "scripts/chaos failover --rounds 1". Partitions came with 0.12.0, and 0.10.0
 // had no client of the Go library. To keep the files small, they have the calls of only some keys.
 func TestAHistoryOfAnEarlierReleaseCanBeChecked(t *testing.T) {
-	for release, hasLibrary := range map[string]bool{"0.10.0": false, "0.11.0": true, "0.12.0": true} {
+	for release, hasLibrary := range map[string]bool{"0.10.0": false, "0.11.0": true, "0.12.0": true, "0.13.0": true} {
 		t.Run(release, func(t *testing.T) { checkHistoryOf(t, release, hasLibrary) })
 	}
 }
