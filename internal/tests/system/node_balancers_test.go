@@ -5,8 +5,11 @@ import (
 	"io"
 	"net/http"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -215,10 +218,71 @@ func TestNginxLetsAClaimWait(t *testing.T) {
 	t.Parallel()
 	installed(t, "nginx", "nginx-light")
 	node, addr := startProcesses(t, 1).nodes[0].HTTP, freeAddr(t)
-	file := nodesConf(t, addr, []string{node, node, node}, "proxy_read_timeout 5s", "proxy_read_timeout 200ms")
+	file := nodesConf(t, addr, []string{node, node, node}, "proxy_read_timeout 4s", "proxy_read_timeout 200ms")
 	startServer(t, nginxWith(t, file), &process.Log{}, addr)
 	plainClient{addr: node}.expect(t, 201, "POST /v1/keys/k/claim", `{"lease":"1h"}`)
 	plainClient{addr: addr}.expect(t, 409, "POST /v1/keys/k/claim", "{}", "Prefer", "wait=2")
+}
+
+// With least_conn, every try would go to a dead node, because the waiting claim gives the live node more connections.
+func TestNginxTakesAnOperatorsCallToTheOnlyLiveNodeWhileItIsBusy(t *testing.T) {
+	t.Parallel()
+	installed(t, "nginx", "nginx-light")
+	nodes := newProcesses(t, 1)
+	node := nodes.nodes[0].HTTP
+	c := plainClient{addr: nginxForNodes(t, []string{loopback.Refusing(t), loopback.Refusing(t), node}, "")}
+	c.expect(t, 503, "GET /livez", "") // for 10 s, nginx now uses the "backup" lines, which never count as failed
+	nodes.start(0)
+	nodes.awaitReady()
+	plainClient{addr: node}.expect(t, 201, "POST /v1/keys/held/claim", `{"lease":"1h"}`)
+	var waited atomic.Bool
+	var claim sync.WaitGroup
+	defer claim.Wait()
+	claim.Go(func() {
+		defer waited.Store(true)
+		c.expect(t, 409, "POST /v1/keys/held/claim", "{}", "Prefer", "wait=1")
+	})
+	for !waited.Load() && !t.Failed() {
+		c.expect(t, 409, "DELETE /v1/keys/held", "") // the node refuses to forget a claimed key
+	}
+}
+
+// nginx does not count a try as failed if the client hangs up first. This test reads the file, since a busy
+// machine cannot tell 4 s from 5 s.
+func TestNginxGivesUpOnAHungNodeBeforeTheLibrariesDo(t *testing.T) {
+	const librariesWait = 5 // seconds
+	for _, timeout := range []string{
+		`proxy_connect_timeout (\d+)s`,
+		`proxy_send_timeout (\d+)s`,
+		`location @repeatable {[^}]*proxy_read_timeout (\d+)s`,
+		`location @last {[^}]*proxy_read_timeout (\d+)s`,
+	} {
+		if seconds := numberInNodesConf(t, timeout); seconds >= librariesWait {
+			t.Errorf("%s: %d s, want less than %d s", timeout, seconds, librariesWait)
+		}
+	}
+}
+
+// numberInNodesConf returns the number in the first match of pattern, which has one group.
+func numberInNodesConf(t *testing.T, pattern string) int {
+	t.Helper()
+	match := regexp.MustCompile(pattern).FindStringSubmatch(edited(t, "../../../deploy/nginx/nodes.conf"))
+	if match == nil {
+		t.Fatalf("nodes.conf does not match %s", pattern)
+	}
+	n, err := strconv.Atoi(match[1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+// nginx refuses a zone of fewer than eight pages, and some arm64 and ppc64le kernels have pages of 64 KiB.
+func TestNginxHasAZoneForLargePages(t *testing.T) {
+	const needed = 8 * 64 << 10
+	if size := numberInNodesConf(t, `zone onced_nodes (\d+)m;`) << 20; size < needed {
+		t.Errorf("the zone has %d bytes, want at least %d", size, needed)
+	}
 }
 
 func TestNginxExplainsThatNoNodeResponds(t *testing.T) {
