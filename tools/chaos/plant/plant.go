@@ -62,8 +62,7 @@ func newPlanter(h *history.History) *planter {
 			p.keys = append(p.keys, k)
 		}
 		k.calls = append(k.calls, c)
-		stepped := slices.ContainsFunc(h.ClockSteps, func(s *history.ClockStep) bool { return s.Shortens(c.Begin) && s.Begin < c.Begin+c.Lease+c.TTL })
-		if stepped || c.Ambiguous() || c.Kind == history.Forget || c.Kind == history.Resolve || c.Purchase != "" {
+		if c.Ambiguous() || c.Kind == history.Forget || c.Kind == history.Resolve || c.Purchase != "" {
 			unfit[c.Of()] = true
 		}
 	}
@@ -72,11 +71,33 @@ func newPlanter(h *history.History) *planter {
 			k.effects = append(k.effects, e)
 		}
 	}
-	p.keys = slices.DeleteFunc(p.keys, func(k *keyHistory) bool { return unfit[k.calls[0].Of()] })
+	p.keys = slices.DeleteFunc(p.keys, func(k *keyHistory) bool { return unfit[k.calls[0].Of()] || p.stepsMayExpire(k) })
 	for _, k := range p.keys {
 		slices.SortStableFunc(k.calls, func(a, b *history.Call) int { return cmp.Compare(a.Begin, b.Begin) })
 	}
 	return p
+}
+
+// stepsMayExpire reports whether a call of k ended so late in a TTL or a lease that the clock's steps, added up,
+// may have ended that first. With a TTL of 2 s, a call after 1 s has 1 s left. Steps of 0.5 s in all leave it
+// more than the margin, and steps of 0.9 s do not.
+func (p *planter) stepsMayExpire(k *keyHistory) bool {
+	for _, first := range k.calls {
+		for _, c := range k.calls {
+			var ahead history.Nano
+			for _, s := range p.ClockSteps {
+				if s.Shortens(first.Begin) && s.Begin < c.End+margin {
+					ahead += s.By
+				}
+			}
+			for _, length := range []history.Nano{first.TTL, first.Lease, first.Lease + first.TTL} {
+				if left := first.Begin + length - c.End; ahead > 0 && left > 0 && left <= min(length, margin+ahead) {
+					return true
+				}
+			}
+		}
+	}
+	return false
 }
 
 // changeFirstFit calls plant with the first answered call that fits, and reports whether there is one.

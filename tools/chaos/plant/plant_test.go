@@ -38,3 +38,22 @@ func TestTheHistoryStaysAsItIs(t *testing.T) {
 		t.Errorf("the history became %+v", h)
 	}
 }
+
+// A key with a TTL of 2 s is used at once, and again after 1 s. The steps come in between.
+func TestStepsLeaveOutOnlyKeysThatTheyMayHaveExpired(t *testing.T) {
+	const ms = 1_000_000
+	k := &keyHistory{calls: []*history.Call{{End: 10 * ms, TTL: 2000 * ms}, {Begin: 1000 * ms, End: 1010 * ms, TTL: 2000 * ms}}}
+	for _, test := range []struct {
+		steps int
+		by    history.Nano
+		want  bool
+	}{{1, 500 * ms, false}, {1, 900 * ms, true}, {10, 90 * ms, true}, {1, -900 * ms, false}} {
+		p := planter{History: new(history.History)}
+		for range test.steps {
+			p.ClockSteps = append(p.ClockSteps, &history.ClockStep{Begin: 500 * ms, End: 520 * ms, By: test.by})
+		}
+		if got := p.stepsMayExpire(k); got != test.want {
+			t.Errorf("%+v: got %t", test, got)
+		}
+	}
+}
