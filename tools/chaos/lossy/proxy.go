@@ -99,8 +99,12 @@ func (p Proxy) serveCreate(w http.ResponseWriter, r *http.Request, proxy httputi
 		}
 		hungUp := ctx.Err() != nil && conn.keep() // a kill ends ctx too
 		p.Tally.missed(c, hungUp)
-		if planned == nil || !planned.as504 {
+		if planned == nil || planned.status == noResponse {
 			closeConnection()
+		}
+		if planned.status == http.StatusServiceUnavailable {
+			rules.Unavailable.Write(w) // as from a node whose quorum responded too late
+			return
 		}
 		const text = "504 Gateway Timeout\n"
 		w.Header().Set("Content-Length", strconv.Itoa(len(text)))

@@ -147,6 +147,16 @@ func TestProxy(t *testing.T) {
 			t.Errorf("got %d instead of the planned 504", got)
 		}
 	})
+	t.Run("the fifth create of a thorough plan gets a 503", func(t *testing.T) {
+		c := newCaller(t, node, Plan{Thorough: true})
+		for _, key := range []string{"1", "2", "3", "4"} {
+			c.tally.gets(key, key, 201) // without their delays
+		}
+		first, retry := c.try("a", book), c.try("a", book)
+		if s := c.tally.Summary(false); first != 503 || retry != 201 || s.By[Replayed].Count != 1 {
+			t.Errorf("got %d, then %d, and %+v", first, retry, s)
+		}
+	})
 	t.Run("half a request opens no key", func(t *testing.T) {
 		c := newCaller(t, node, Plan{})
 		conn, err := net.Dial("tcp", strings.TrimPrefix(c.url, "http://"))

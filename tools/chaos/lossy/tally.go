@@ -93,6 +93,7 @@ func newCreate(namespace, token, key, data string) *create {
 type OpenKey struct {
 	order
 	Resource string // empty unless the Plan took its 201
+	Instead  string // what replaced that 201
 	sequel
 
 	lost     bool // a response is missing, and not only still in flight
@@ -194,6 +195,7 @@ func (t *Tally) created(c *create, resource string) *loss {
 	c.loss = l
 	k := c.open
 	k.Resource, k.sequel, t.byResource[resource] = resource, sequel{since: t.requests}, k
+	k.Instead = l.String()
 	t.noteLost(k)
 	switch {
 	case l.outage:
@@ -218,8 +220,10 @@ func (t *Tally) missed(c *create, hungUp bool) {
 	k.inFlight--
 	if hungUp {
 		k.hangUp = &hangUp{time.Now(), t.requests}
-		t.counts.TimedOut = t.counts.TimedOut || c.loss != nil
-	} else if c.loss != nil && c.loss.as504 {
+		if c.loss != nil {
+			t.counts.TimedOut, k.Instead = true, "silence, until the client hung up"
+		}
+	} else if c.loss != nil && c.loss.status == http.StatusGatewayTimeout {
 		t.counts.Met504 = true
 	}
 	t.noteLost(k)

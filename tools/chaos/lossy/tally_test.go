@@ -2,6 +2,8 @@ package lossy
 
 import (
 	"net/http"
+	"os"
+	"regexp"
 	"runtime"
 	"strconv"
 	"strings"
@@ -173,6 +175,56 @@ func TestOnlyAThoroughPlanTakesTime(t *testing.T) {
 	for n := 1; n <= 31; n++ {
 		if l := (Plan{}).lossOf(n); l != nil && (l.after > 0 || l.outage) {
 			t.Errorf("create %d has the loss %+v", n, l)
+		}
+	}
+}
+
+func TestAnOpenKeySaysWhatReplacedIts201(t *testing.T) {
+	for _, test := range []struct {
+		create int
+		hungUp bool
+		want   string
+	}{
+		{1, false, "1.1 s of silence, and then a closed connection"},
+		{2, false, "1.1 s of silence, and then a 504"},
+		{2, true, "silence, until the client hung up"},
+		{3, false, "a closed connection, and that node failed this key for 5 s"},
+		{4, false, "20 s of silence, and then a 504"},
+		{4, true, "silence, until the client hung up"},
+		{5, false, "a 503"},
+		{11, false, "a 504"},
+		{21, false, "a closed connection"},
+	} {
+		tally := NewTally(Plan{Thorough: true})
+		tally.counts.Creates = test.create - 1
+		c := tally.arrives("a", "1")
+		tally.responded(c, 201, "a")
+		tally.missed(c, test.hungUp)
+		if c.open.Instead != test.want {
+			t.Errorf("%+v: got %q", test, c.open.Instead)
+		}
+	}
+}
+
+func TestEveryStatusToRetryIsSentOrNamedAsALimit(t *testing.T) {
+	find := func(page, passage string) string {
+		text, err := os.ReadFile("../../../docs/" + page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return regexp.MustCompile(passage).FindString(string(text))
+	}
+	rule, limit := find("retries.md", `Retry after a timeout[^.]+`), find("client-test.md", `replaces no 201 with[^.]+`)
+	sent := map[int]bool{}
+	for n := 1; n <= 31; n++ {
+		if l := (Plan{Thorough: true}).lossOf(n); l != nil {
+			sent[l.status] = true
+		}
+	}
+	for status := 400; status < 600; status++ {
+		inRule, inLimit := strings.Contains(rule, strconv.Itoa(status)), strings.Contains(limit, strconv.Itoa(status))
+		if inRule == isFinal(status) || inLimit != (inRule && !sent[status]) {
+			t.Errorf("%d: in the rule: %t, final: %t, sent: %t, among the limits: %t", status, inRule, isFinal(status), sent[status], inLimit)
 		}
 	}
 }

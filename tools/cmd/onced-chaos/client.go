@@ -23,7 +23,7 @@ import (
 // Package lossy loses them, and client_verdict.go prints the result.
 type clientCommand struct {
 	Command  []string      `arg:"" optional:"" passthrough:"partial" help:"The program to test and its arguments, after --."`
-	Thorough bool          `help:"Add the losses that take time: the first two creates wait 1.1 s, a node fails the third for 5 s, and the fourth gets no response for up to 20 s."`
+	Thorough bool          `help:"Add the losses that take time: the first two creates wait 1.1 s, a node fails the third for 5 s, the fourth gets no response for up to 20 s, and the fifth gets a 503."`
 	Orders   *int          `placeholder:"N" help:"The number of resources that the command should store, including those that it deletes again. Any other number, even 0, fails a run that was not interrupted."`
 	Timeout  time.Duration `default:"10m" help:"End the command and its children after this time."`
 	PortBase int           `placeholder:"PORT" help:"Serve node i on this port + i. With 8000, the nodes have the addresses of the local cluster. Default: free ports."`
@@ -113,7 +113,7 @@ func (cmd *clientCommand) Run(ctx context.Context, to streams) (err error) {
 		if err := checkTTL(ctx, cluster.Nodes[0]); err != nil {
 			return err
 		}
-		fmt.Fprint(to.out, "The creates 1 to 4, 11, 21, 31 and so on lose their responses.\nCreate 4 gets no response until the client times out, for up to 20 s.\n\n")
+		fmt.Fprint(to.out, "The creates 1 to 5, 11, 21, 31 and so on lose their responses.\nCreate 4 gets no response until the client times out, for up to 20 s.\n\n")
 	} else {
 		fmt.Fprint(to.out, "The creates 1, 2, 11, 21, 31 and so on lose their responses.\n\n")
 	}

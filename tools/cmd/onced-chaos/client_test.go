@@ -102,7 +102,7 @@ func TestTheVerdictsOfAClient(t *testing.T) {
 		{"equal orders under every fault", "", `until create "k$((++n))" 1; grep -q partition printed; do sleep 0.1; done; [[ $("$onced" resource list | grep -c '"id"') == "$n" ]]`,
 			0, `kill -9 n.* pause n.* partition n.* met \d+ leader faults. .*right: .* key k1 .* passed: `},
 		{"other data", "", `lose; create k$i 0 422`, 1, `right: .* wrong: 1 time, .* got 422.* key k\d+ .* fingerprint .* FAILED: the client mishandled 1 of `},
-		{"a new key", "", `lose; create b $i`, 1, `wrong: .* key k\d+ stored resource \S{37} Then key b stored resource \S{37} Make the key once`},
+		{"a new key", "", `lose; create b $i`, 1, `wrong: .* key k\d+ stored resource \S{37} The test replaced its 201 with a 504. Then key b stored resource \S{37} Make the key once`},
 		{"no retry", "", `lose`, 1, `wrong: 1 time, the client never sent that key again.* key k\d+ `},
 		{"a command that fails", "", `create a 1; exit 3`, 1, `right: .* FAILED: the command ended with exit status 3`},
 		{"no create", fmt.Sprint("--port-base=", first-1), fmt.Sprintf(`sleep 600 & [[ $n1 == 127.0.0.1:%d && $(cat) == input ]]`, first),
@@ -123,15 +123,16 @@ func TestTheVerdictsOfAClient(t *testing.T) {
 			until direct=$(curl -fs "$n1/v1/cluster" | grep -oE '"http_addr":"[^"]+' | cut -d '"' -f 4); [[ $direct ]]; do sleep 0.1; done
 			ONCED_ADDR=$direct create b 42`, 1, `wrong: the cluster holds 1 more resource .* data 42 .* FAILED: the cluster holds more`},
 		{"the time in the key", "--thorough", `until limit=5 create "k$(date +%s)" 1 .; [[ $status == 201 ]]; do ONCED_ADDR=${ONCED_ADDR#*,},${ONCED_ADDR%%,*}; done`, 1, `wrong: .* same data under a new key`},
-		{"no timeout", "--thorough", `for i in {1..4}; do limit=60 create k$i $i; done`, 0, `right: 4 times.* Not tested: a timeout. .* passed: `},
+		{"no timeout", "--thorough", `for i in {1..4}; do limit=60 create k$i $i; done`, 0, `right: 4 times.* Not tested: a 503. .* at least 5,.* Not tested: a timeout. .* passed: `},
 		{"a new key after a timeout", "--thorough", `n=0; for i in {1..4}; do for _ in {1..600}; do for node in ${ONCED_ADDR//,/ }; do
 			  curl -fs -m 5 -o /dev/null "$node/create" -H "Idempotency-Key: k$i-$n" -d "{\"data\":$i}" && continue 3 || n=$((n + ($? == 28)))
 			done; sleep 0.1; done; done`, 1, `wrong: .* same data under a new key`},
-		{"the import", "--thorough", `printf '{"n":%d}\n' {1..300} | "$onced" resource import - >/dev/null`, 0, `300 creates .* right: 33 times.* passed: `},
+		{"no retry after a 503", "--thorough", `for i in {1..4}; do limit=3 create k$i $i; done; create k5 5 '201|503'`, 1, `wrong: 1 time.* key k5 `},
+		{"the import", "--thorough", `printf '{"n":%d}\n' {1..300} | "$onced" resource import - >/dev/null`, 0, `300 creates .* right: 34 times.* passed: `},
 		{"the sign-up example, with the Go library", "--thorough --flags=--unique=email", fmt.Sprintf(`%q --nodes "$ONCED_ADDR" --listen %s &
 			for i in {1..11}; do
 			  curl -fs --retry 90 --retry-delay 1 --retry-connrefused %[2]s/signup -H "Idempotency-Key: $i" -d '{"email":"'$i'@example.com","password":"x"}'
-			done`, programFile(t, signUpProgram), loopback.FreeFor(t, 1)[0]), 0, `11 creates .* right: 5 times.* passed: `},
+			done`, programFile(t, signUpProgram), loopback.FreeFor(t, 1)[0]), 0, `11 creates .* right: 6 times.* passed: `},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
@@ -165,7 +166,7 @@ func TestTheRetryExamplesPass(t *testing.T) {
 		t.Run(test.program, func(t *testing.T) {
 			t.Parallel()
 			script := fmt.Sprintf("PATH=%q:$PATH; cd %q; %s", filepath.Dir(needs.Program(t, test.program, test.from)), root, test.script)
-			testClient(t, []string{"--thorough", "--orders=30", fmt.Sprint("--port-base=", test.portBase)}, script, 0, `30 creates .* right: 6 times[^N]* passed: `) // no "Not tested"
+			testClient(t, []string{"--thorough", "--orders=30", fmt.Sprint("--port-base=", test.portBase)}, script, 0, `30 creates .* right: 7 times[^N]* passed: `) // no "Not tested"
 		})
 	}
 }
@@ -179,6 +180,15 @@ func TestAnUndecidedKeyPassesOnlyWithoutASignOfADuplicate(t *testing.T) {
 		v.By[lossy.Undecided].Count = 1
 		if got, _ := v.outcome(); !regexp.MustCompile(test.want).MatchString(got) {
 			t.Errorf("%+v: got %q", test, got)
+		}
+	}
+}
+
+func TestEqualDataIsAHintOnlyIfTheCountIsTooHigh(t *testing.T) {
+	for orders, want := range map[int]bool{4: true, 5: false, 6: false} {
+		v := clientVerdict{Summary: lossy.Summary{Creates: 5, EqualOrders: 1}, orders: &orders}
+		if got := strings.Join(v.warnings(), " "); strings.Contains(got, "stored the same data") != want {
+			t.Errorf("5 creates for %d orders: got %q", orders, got)
 		}
 	}
 }

@@ -84,7 +84,7 @@ func (v *clientVerdict) warnings() (notes []string) {
 	if v.Got422 > 0 {
 		notes = append(notes, counted(v.Got422, "create")+" got 422, and stored nothing, because the key was in use for other data. Each order needs its own key, and the same data in every try.")
 	}
-	if v.EqualOrders > 0 && v.orders == nil {
+	if v.EqualOrders > 0 && (v.orders == nil || v.Creates > *v.orders) {
 		notes = append(notes, counted(v.EqualOrders, "create")+" stored the same data as an earlier one. Each key got its 201, so they may be separate orders. If all your orders differ, these are duplicates.")
 	}
 	return notes
@@ -94,10 +94,10 @@ func (v *clientVerdict) warnings() (notes []string) {
 func (v *clientVerdict) untested() (notes []string) {
 	needed := 2
 	if v.thorough {
-		needed = 4
+		needed = 5
 	}
 	if v.Creates < needed {
-		missing := []string{"a closed connection", "a 504", "a node that keeps failing", "a timeout"}[v.Creates:needed]
+		missing := []string{"a closed connection", "a 504", "a node that keeps failing", "a timeout", "a 503"}[v.Creates:needed]
 		notes = append(notes, fmt.Sprintf("%s. The run had too few creates: make at least %d, each with its own key.", strings.Join(missing, ", "), needed))
 	}
 	if v.Creates >= 2 && !v.Met504 {
@@ -110,7 +110,7 @@ func (v *clientVerdict) untested() (notes []string) {
 		notes = append(notes, fmt.Sprintf("a timeout. The client never timed out. Give each try a timeout below %v, such as 15s.", lossy.Silence))
 	}
 	if !v.thorough {
-		notes = append(notes, "the time in the key or the data, a node that keeps failing, and a node that never responds. Add --thorough.")
+		notes = append(notes, "the time in the key or the data, a 503, a node that keeps failing, and a node that never responds. Add --thorough.")
 	}
 	if v.orders == nil {
 		notes = append(notes, "an order that completes under two keys, or never reaches a node. Give the number of your orders with --orders.")
@@ -179,6 +179,9 @@ func printGroup(w io.Writer, reaction lossy.Reaction, group lossy.Group) {
 	switch key := keyName(example.Namespace.Value(), example.Key); {
 	case example.Resource != "":
 		printFolded(w, "  ", fmt.Sprintf("For example, key %s stored resource %s.", key, example.Resource))
+		if words.remedy != "" {
+			printFolded(w, "  ", "The test replaced its 201 with "+example.Instead+".")
+		}
 	case reaction == lossy.Undecided:
 		printFolded(w, "  ", fmt.Sprintf("For example, key %s, which may have stored a resource.", key))
 	case reaction != lossy.Retried:
