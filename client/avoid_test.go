@@ -25,10 +25,13 @@ func TestAnUnreachableNodeIsAskedLast(t *testing.T) {
 		transport := &http.Transport{DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if addr == gone {
 				dials.Add(1)
+				<-t.Context().Done() // a quick refusal would keep the shortest pause
 			}
 			return virtual.DialContext(ctx, network, addr)
 		}}
-		c := dial(t, []string{"http://" + gone, b.URL}, func(cfg *client.Config) { cfg.HTTPClient = &http.Client{Transport: transport} })
+		c := dial(t, []string{"http://" + gone, b.URL}, func(cfg *client.Config) {
+			cfg.HTTPClient, cfg.NodeTimeout = &http.Client{Transport: transport}, 300*time.Millisecond
+		})
 		now := time.Now()
 		c.SetClock(func() time.Time { return now })
 		ask := func(times int) int64 {

@@ -31,7 +31,7 @@ const (
 	shortestTry = 100 * time.Millisecond
 	// If a node gives no answer, or is cut off from its peers, calls ask it last for a time: at first
 	// for avoidFor. After that time, a single call tries it in its usual turn. If the node still
-	// fails, the time doubles, up to longestAvoid. A restart of the node ends it early (restart.go).
+	// fails, the time doubles, up to longestAvoid, unless the node is down (restart.go).
 	avoidFor, longestAvoid = 5 * time.Second, 5 * time.Minute
 	// These are the values of Error.Ambiguous, for a try that failed.
 	hadNoEffect, mayHaveHadEffect = false, true
@@ -51,6 +51,7 @@ type request struct {
 	hangs  int           // how many tries were given up because their node hung
 	closes bool          // its connection is closed after the response
 	dials  bool          // its try has spent its time on getting a connection (watchDial)
+	ending bool          // a refusal has left it one try at each other node, so it must skip none
 	lane   lane          // where it queues for a slot (slots.go)
 	free   func()        // frees its slot; nil if it has none
 	sentAt time.Time     // when it left the queue: a lease that it gets begins no sooner
@@ -132,6 +133,7 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 			return nil
 		}
 		failed.add(lastErr, order[i])
+		q.ending = failed.local != nil
 		if errors.Is(lastErr, errOversized) {
 			oversized++
 		}
@@ -186,24 +188,28 @@ func (f *failures) report(ctx context.Context) *Error {
 
 // order returns the nodes in the order in which a call asks them. The working nodes take turns to be
 // first, so each gets the same share. If the call avoids a node, it begins with the node after that
-// one. Nodes that recently gave no answer, or were cut off, come last.
+// one. Nodes that recently gave no answer, or were cut off, come last, after those that were only late (deadline.go).
 func (c *Client) order(avoid string) []*node {
 	now := c.now().UnixNano()
-	var up, down []*node
+	var up, late, down []*node
 	for _, n := range c.nodes {
-		if n.outage.Until.Load() > now {
-			down = append(down, n)
-			c.watchForRestart(n)
-		} else {
+		switch {
+		case n.outage.Until.Load() <= now:
 			up = append(up, n)
+		case n.late.Load():
+			late = append(late, n)
+		default:
+			down = append(down, n)
 		}
 	}
-	slices.SortStableFunc(down, func(a, b *node) int { return cmp.Compare(a.outage.Until.Load(), b.outage.Until.Load()) })
+	byEndOfPause := func(a, b *node) int { return cmp.Compare(a.outage.Until.Load(), b.outage.Until.Load()) }
+	slices.SortStableFunc(late, byEndOfPause)
+	slices.SortStableFunc(down, byEndOfPause)
 	begin := 1 + slices.IndexFunc(up, func(n *node) bool { return n.base == avoid })
 	if begin == 0 && len(up) > 0 {
 		begin = int(c.next.Add(1) % uint64(len(up)))
 	}
-	return slices.Concat(up[begin:], up[:begin], down)
+	return slices.Concat(up[begin:], up[:begin], late, down)
 }
 
 // pause waits for a random time up to limit, and at least until notBefore. It fails at once if ctx
@@ -246,12 +252,23 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		tryCtx = watched
 	}
 	// If n failed before and that time is over, begin the next now. Other calls avoid n while this one tests it.
-	if n.outage.Until.Load() > 0 {
+	until := n.outage.Until.Load()
+	lastResort := until > c.now().UnixNano()
+	tests := until > 0 && !lastResort
+	if tests {
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	}
 	began := time.Now()
 	q.dials = false
-	a, failed := c.sendAuthorized(tryCtx, n, q)
+	var a *answer
+	var failed *Error
+	if tests && n.down.Load() && len(c.nodes) > 1 && !q.ending {
+		failed = c.checkReady(c.watchDial(tryCtx, q), n)
+	}
+	if failed == nil {
+		n.down.Store(false)
+		a, failed = c.sendAuthorized(tryCtx, n, q)
+	}
 	if failed == errNeedsSlot {
 		return failed
 	}
@@ -266,13 +283,14 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		if context.Cause(tryCtx) == errHangs || tryCtx.Err() == context.DeadlineExceeded && !c.sparesDial(q) {
 			c.reconnectAfterSilence(began)
 		}
-		if ctx.Err() == nil { // if the caller's context has ended, the node is not to blame
-			n.outage.Fail(c.now(), avoidFor, longestAvoid)
-		}
-		if tryCtx.Err() == nil { // n is down, which a probe must see too. The next call may come too late for that.
-			c.watchForRestart(n)
+		if took := time.Since(began); ctx.Err() == nil {
+			n.late.Store(false)
+			c.noteSilence(tryCtx, n, failed, took)
+		} else if missedDeadline(ctx, q, took) {
+			c.noteMissedDeadline(n, lastResort)
 		}
 	case n.cutOff.Load(): // its answer says that it cannot reach its peers
+		n.late.Store(false)
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	default:
 		n.outage.End()

@@ -109,9 +109,10 @@ type node struct {
 	outage engine.Outage
 	// cutOff is true if the node's last answer said that it is cut off from its peers.
 	cutOff atomic.Bool
-	// These tell whether the node has restarted (restart.go).
-	restartProbedAt atomic.Pointer[time.Time] // when the last probe began; at first, the time of New
-	wasDown         atomic.Bool               // a probe has found it down, and none has found it ready since
+	// down is true if the last try found its connection refused or broken, or the node not ready (restart.go).
+	down atomic.Bool
+	// late is true if missed deadlines are the only reason for its last outage (deadline.go).
+	late atomic.Bool
 	// These tell whether the node hangs (hang.go).
 	heardAt   atomic.Pointer[time.Time] // when it last responded, or nil
 	checking  chan struct{}             // a lock for the next two fields, held during a check; a mutex would stop virtual time

@@ -27,7 +27,6 @@ var tlsAddresses, plainAddresses = &hosts.Cache{}, &hosts.Cache{Unproven: true, 
 // to a server that we did not choose.
 func newNode(base string, cfg *Config) *node {
 	n := &node{base: base, addresses: plainAddresses, checking: make(chan struct{}, 1)}
-	n.restartProbedAt.Store(new(time.Now()))
 	if strings.HasPrefix(base, "https:") {
 		n.addresses = tlsAddresses
 	}

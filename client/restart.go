@@ -2,47 +2,52 @@ package client
 
 import (
 	"context"
+	"errors"
 	"net/http"
-	"os"
 	"time"
 )
 
-// This file notices that a node has restarted, so that calls need not avoid it for up to longestAvoid.
-// While calls avoid a node, it gets a GET /readyz in the background:
+// This file lets calls return to a restarted node soon. A try at a closed port costs almost nothing, so
+// the node's pause does not grow. The call that tests such a node first asks for /readyz:
 //
 //	  0 s   the connection is refused or broken: the node is down
-//	180 s   503: it has started, and is loading its keys
-//	186 s   200: calls use it again
+//	180 s   503: it has started, and is loading its keys or catching up, so the call goes elsewhere
+//	185 s   200: the call is sent, and its answer ends the outage
 //
-// A call cannot do the probe's job. A loading node passes a create on to the leader at once, and so
-// looks well, but it lets reads wait.
+// The call alone would not tell. Such a node passes a create on to the leader at once, but lets reads wait.
 //
-// A node that was never seen down keeps its pause, since it may be ready and still let calls hang.
+// The check is a part of the call, so a user's transport gets the caller's context, and no goroutine is left over.
 
-// watchForRestart begins a probe of n, unless one has begun within probeTimeout.
-func (c *Client) watchForRestart(n *node) {
-	last := n.restartProbedAt.Load()
-	if len(c.nodes) > 1 && time.Since(*last) >= probeTimeout && n.restartProbedAt.CompareAndSwap(last, new(time.Now())) {
-		go n.probeForRestart(c.engine.Context)
+// A node is down if its failure is cheap enough to repeat after each avoidFor. The call that repeats it waits
+// twice, for /readyz and for its own request, and then needs time for another node. So the failure must take less
+// than quickFailure, and leave time for spareTries more like it. With a deadline of 150 ms, the limit is 30 ms.
+const quickFailure, spareTries = 100 * time.Millisecond, 4
+
+// noteSilence begins or continues the pause of n, after a try without an answer. ctx is that of the try.
+func (c *Client) noteSilence(ctx context.Context, n *node, failed *Error, took time.Duration) {
+	deadline, _ := ctx.Deadline()
+	down := ctx.Err() == nil && !errors.Is(failed, context.DeadlineExceeded) && took < min(quickFailure, time.Until(deadline)/spareTries)
+	n.down.Store(down)
+	if down {
+		n.outage.Reset(c.now(), avoidFor)
+	} else {
+		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	}
 }
 
-func (n *node) probeForRestart(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
+// checkReady returns an error only if n itself says that it is not ready. A proxy may hide or drop /readyz.
+func (c *Client) checkReady(ctx context.Context, n *node) *Error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+"/readyz", http.NoBody) // a user's transport may read the body
 	if err != nil {
-		return
+		return nil
 	}
 	resp, err := n.http.Do(req)
 	if err != nil {
-		if ctx.Err() == nil && !os.IsTimeout(err) {
-			n.wasDown.Store(true)
-		}
-		return
+		return nil
 	}
-	resp.Body.Close()
-	if resp.StatusCode < 500 && n.wasDown.Swap(false) { // a proxy that hides /readyz sends a 4xx
-		n.outage.End()
+	defer resp.Body.Close()
+	if _, said := c.read(resp); said != nil && said.fromOnced && said.Status == http.StatusServiceUnavailable {
+		return unanswered("a node is not ready", errors.New(said.Detail), hadNoEffect)
 	}
+	return nil
 }

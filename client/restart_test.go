@@ -1,38 +1,47 @@
 package client_test
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"go.uber.org/goleak"
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// A client makes one call a second, while one of its two nodes goes through phases. If that node fails
+// A client makes one call a second, while one of its two nodes goes through phases. If that node hangs
 // from the start, calls try it after about 0, 5, 15, 35, 75, 155 and 315 s.
-func TestOnlyARestartEndsANodesPauseEarly(t *testing.T) {
+func TestOnlyANodeThatIsDownKeepsAShortPause(t *testing.T) {
 	t.Parallel()
 	type phase struct {
 		seconds       int
 		calls, readyz http.HandlerFunc // nil: the port is closed
 		least, most   int64            // of the calls that reach the node
 	}
-	works, ready, unready := say(201, grant), say(200, ""), say(503, "")
+	works, ready, unready := say(201, grant), say(200, ""), say(503, `{"type":"urn:onced:unavailable","status":503}`)
 	closes := func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+	closesLate := func(w http.ResponseWriter, r *http.Request) { time.Sleep(120 * time.Millisecond); closes(w, r) }
 	refuses, hangs := phase{seconds: 200}, phase{200, neverAnswers, neverAnswers, 6, 6}
 	used, avoided := phase{10, works, ready, 2, 6}, phase{10, works, ready, 0, 0}
 	for name, phases := range map[string][]phase{
 		"refuses":                  {refuses, used},
 		"refuses, and then loads":  {refuses, {60, works, unready, 0, 0}, used},
-		"is tried while it loads":  {refuses, {130, works, unready, 1, 10}, {100, neverAnswers, unready, 5, 5}, used},
-		"hangs, and then refuses":  {hangs, {seconds: 5}, used},
-		"behind a TCP proxy":       {{200, closes, closes, 6, 6}, used},
+		"its proxy drops /readyz":  {refuses, {10, works, closes, 2, 6}},
+		"its proxy sends a 503":    {refuses, {10, works, say(503, ""), 2, 6}},
+		"refuses, and then hangs":  {refuses, {200, neverAnswers, neverAnswers, 4, 4}, avoided},
+		"hangs, and restarts":      {hangs, {seconds: 5}, avoided},
+		"hangs, and then refuses":  {hangs, refuses, used},
+		"behind a TCP proxy":       {{200, closes, closes, 30, 40}, used},
+		"its proxy fails slowly":   {{200, closesLate, closesLate, 6, 6}, avoided},
 		"its proxy hides /readyz":  {refuses, {10, works, http.NotFound, 2, 6}},
 		"hangs":                    {hangs, avoided},
 		"hangs after a restart":    {refuses, used, hangs, avoided},
@@ -121,4 +130,63 @@ func TestARestartIsNoticedAfterRareCalls(t *testing.T) {
 			}
 		})
 	}
+}
+
+// After a proxy's 404, each other node gets one try. A check of /readyz must not use it up.
+func TestANodeThatLoadsGetsACallsLastTry(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		notFound := responding(404, "")
+		c := newTrio(t, notFound, notFound, killedNode)
+		c.deletes(1, time.Second)
+		c.become(notFound, notFound, workingNode.except("/readyz", responding(503, unavailableBody)))
+		time.Sleep(client.AvoidFor)
+		c.BeginAtFirstNode()
+		if failed, _ := c.deletes(1, time.Second); failed > 0 {
+			t.Error("the call failed")
+		}
+	})
+}
+
+// A user's mock simulates an outage. It expects only the call's own requests, with the caller's context.
+// A later call may also ask for /readyz.
+func TestAStrictMockSeesOnlyTheCallersRequests(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		type expectedPaths struct{}
+		strict := func(r *http.Request) (*http.Response, error) {
+			if paths, _ := r.Context().Value(expectedPaths{}).(string); !strings.Contains(paths, r.URL.Path) {
+				t.Errorf("unexpected request: %s %s", r.Method, r.URL)
+			}
+			return killedNode(r)
+		}
+		c := newTrio(t, strict, strict, strict)
+		for _, paths := range []string{"/create", "/create /readyz"} {
+			ctx := context.WithValue(t.Context(), expectedPaths{}, paths)
+			if _, err := c.CreateResource(ctx, 1, client.CreateOptions{}); !errors.Is(err, client.ErrUnavailable) {
+				t.Errorf("got %v, want ErrUnavailable", err)
+			}
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
+// This test is not parallel, as goleak sees the goroutines of all tests.
+func TestACallThatAvoidsANodeLeavesNoGoroutine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, before := newTrio(t, killedNode, workingNode, workingNode), goleak.IgnoreCurrent()
+		for _, node := range []behavior{killedNode, hungNode, partitionedNode} {
+			c.become(node, workingNode, workingNode)
+			for range 40 {
+				time.Sleep(time.Second)
+				if err := c.DeleteResource(t.Context(), "r"); err != nil {
+					t.Fatal(err)
+				}
+				synctest.Wait()
+				if err := goleak.Find(before); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+	})
 }

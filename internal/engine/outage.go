@@ -23,6 +23,12 @@ func (o *Outage) Fail(now time.Time, shortest, longest time.Duration) {
 	}
 }
 
+// Reset begins a pause of this length, whatever came before.
+func (o *Outage) Reset(now time.Time, pause time.Duration) {
+	o.pause.Store(int64(pause))
+	o.Until.Store(now.Add(pause).UnixNano())
+}
+
 // End ends the outage. Call it after an answer.
 func (o *Outage) End() {
 	o.pause.Store(0)

@@ -1,0 +1,220 @@
+package client_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/rules"
+)
+
+// behavior is what a request to one address gets. It is also a user's transport.
+type behavior func(*http.Request) (*http.Response, error)
+
+func (b behavior) RoundTrip(r *http.Request) (*http.Response, error) { return b(r) }
+
+// after delays b.
+func (b behavior) after(d time.Duration) behavior {
+	return func(r *http.Request) (*http.Response, error) {
+		if !engine.Sleep(r.Context(), d) {
+			return nil, r.Context().Err()
+		}
+		return b(r)
+	}
+}
+
+// except gives one path another behavior.
+func (b behavior) except(path string, other behavior) behavior {
+	return func(r *http.Request) (*http.Response, error) {
+		if r.URL.Path == path {
+			return other(r)
+		}
+		return b(r)
+	}
+}
+
+func responding(status int, body string, headers ...string) behavior {
+	return func(r *http.Request) (*http.Response, error) {
+		w := httptest.NewRecorder()
+		say(status, body, headers...)(w, r)
+		return w.Result(), nil
+	}
+}
+
+func failingWith(err error) behavior {
+	return func(*http.Request) (*http.Response, error) { return nil, err }
+}
+
+const unavailableBody = `{"type":"urn:onced:unavailable","status":503,"retryable":true}`
+
+var (
+	workingNode     = responding(204, "")
+	killedNode      = failingWith(syscall.ECONNREFUSED)
+	hungNode        = workingNode.after(time.Hour)
+	partitionedNode = responding(503, unavailableBody, rules.CutOffHeader+": true").after(time.Second).except("/livez", workingNode)
+)
+
+// trio is a client of three addresses, for a test in virtual time.
+type trio struct {
+	*client.Client
+	behaviors atomic.Pointer[[3]behavior]
+	reached   [3]atomic.Int64 // by deletes
+}
+
+func newTrio(t *testing.T, behaviors ...behavior) *trio {
+	c := new(trio)
+	c.become(behaviors...)
+	c.Client = dial(t, []string{"127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"}, func(cfg *client.Config) {
+		cfg.HTTPClient = &http.Client{Transport: behavior(func(r *http.Request) (*http.Response, error) {
+			i := r.URL.Port()[0] - '1'
+			if r.Method == http.MethodDelete {
+				c.reached[i].Add(1)
+			}
+			return c.behaviors.Load()[i](r)
+		})}
+	})
+	c.BeginAtFirstNode()
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // a check for a hang may outlast a short deadline
+	return c
+}
+
+func (c *trio) become(behaviors ...behavior) { c.behaviors.Store((*[3]behavior)(behaviors)) }
+
+// deletes makes n calls, with 100 ms between them. It returns how many failed, and how many reached each address.
+func (c *trio) deletes(n int, deadline time.Duration) (failed int64, reached [3]int64) {
+	for range n {
+		ctx, cancel := context.WithTimeout(context.Background(), deadline)
+		if c.DeleteResource(ctx, "r") != nil {
+			failed++
+		}
+		cancel()
+		time.Sleep(100 * time.Millisecond)
+	}
+	for i := range reached {
+		reached[i] = c.reached[i].Swap(0)
+	}
+	return failed, reached
+}
+
+// In a minute, calls test a hung or partitioned node after about 0, 5, 15 and 35 s, and a killed one every 5 s.
+func TestOnlyACallThatTestsABadNodeFails(t *testing.T) {
+	t.Parallel()
+	for _, deadline := range []time.Duration{150 * time.Millisecond, 500 * time.Millisecond, 2 * time.Second} {
+		for name, tc := range map[string]struct {
+			node      behavior
+			tests     int64
+			noticedIn time.Duration
+		}{
+			"killed":       {killedNode, 12, 0},
+			"hung":         {hungNode, 4, 600 * time.Millisecond},
+			"partitioned":  {partitionedNode, 4, time.Second},
+			"fails slowly": {failingWith(io.EOF).after(80 * time.Millisecond), 12, 80 * time.Millisecond},
+		} {
+			synctest.Test(t, func(t *testing.T) {
+				failed, reached := newTrio(t, tc.node, workingNode, workingNode).deletes(600, deadline)
+				if reached[0] > tc.tests || failed > reached[0] || failed > 0 && deadline > tc.noticedIn {
+					t.Errorf("%s, with %v: %d calls failed, and the nodes got %v", name, deadline, failed, reached)
+				}
+			})
+		}
+	}
+}
+
+func TestCallsSpreadAgainAfterAllNodesWereLate(t *testing.T) {
+	t.Parallel()
+	const deadline = 150 * time.Millisecond // too short to recognise a hang, after which a node keeps its pause
+	slow := workingNode.after(2*deadline).except("/livez", workingNode)
+	for name, during := range map[string][]behavior{
+		"a slow cluster":      {slow, slow, slow},
+		"all are partitioned": {partitionedNode, partitionedNode, partitionedNode},
+		"two hang":            {hungNode, hungNode, partitionedNode},
+		"two are killed":      {killedNode, killedNode, partitionedNode},
+		"a proxy has no node": {hungNode, responding(502, ""), partitionedNode},
+	} {
+		for _, callers := range []int{1, 4} {
+			recovered := func(t *testing.T, first behavior) *trio {
+				c := newTrio(t, during...)
+				var all sync.WaitGroup
+				for range callers {
+					all.Go(func() { c.deletes(480, deadline) }) // 2 minutes
+					time.Sleep(70 * time.Millisecond)
+				}
+				all.Wait()
+				c.become(first, workingNode, workingNode)
+				return c
+			}
+			t.Run(fmt.Sprint(name, ", callers: ", callers), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					c := recovered(t, workingNode)
+					time.Sleep(client.AvoidFor)
+					if _, reached := c.deletes(30, deadline); reached != [3]int64{10, 10, 10} {
+						t.Errorf("the nodes got %v calls", reached)
+					}
+				})
+				synctest.Test(t, func(t *testing.T) {
+					if failed, _ := recovered(t, hungNode).deletes(100, deadline); failed > 3 {
+						t.Errorf("with one node still hung, %d of 100 calls failed", failed)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestLateNodesArePreferredToOneThatIsKnownToBeBad(t *testing.T) {
+	t.Parallel()
+	for name, node := range map[string]behavior{"hung": hungNode, "partitioned": partitionedNode} {
+		synctest.Test(t, func(t *testing.T) {
+			slow := workingNode.after(180 * time.Millisecond)
+			c := newTrio(t, node, slow, slow)
+			c.deletes(1, 150*time.Millisecond) // so far, it is only late
+			time.Sleep(client.AvoidFor)
+			c.deletes(3, time.Minute) // its next pause is 10 s
+			if _, reached := c.deletes(30, 150*time.Millisecond); reached[0] > 0 {
+				t.Errorf("the %s node got %d calls", name, reached[0])
+			}
+		})
+	}
+}
+
+func TestANodeIsNotBlamedForItsCaller(t *testing.T) {
+	t.Parallel()
+	slow := hungNode.except("/livez", workingNode)
+	for name, call := range map[string]func(*trio){
+		"a cancellation": func(c *trio) {
+			ctx, cancel := context.WithCancel(context.Background())
+			time.AfterFunc(150*time.Millisecond, cancel)
+			_ = c.DeleteResource(ctx, "r")
+		},
+		"hardly any time": func(c *trio) { c.deletes(1, 39*time.Millisecond) },
+		"a wait": func(c *trio) {
+			held := func(r *http.Request) (*http.Response, error) {
+				c.become(slow, slow, slow)
+				return responding(409, `{"type":"urn:onced:in-progress","status":409}`)(r)
+			}
+			c.become(held, held, held)
+			ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
+			defer cancel()
+			_, _ = c.Claim(ctx, "k", client.ClaimOptions{Wait: time.Minute})
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newTrio(t, slow, slow, slow)
+			call(c)
+			c.become(workingNode, workingNode, workingNode)
+			if _, reached := c.deletes(9, time.Second); min(reached[0], reached[1], reached[2]) < 3 {
+				t.Errorf("after %s, the nodes got %v calls", name, reached)
+			}
+		})
+	}
+}
