@@ -44,13 +44,16 @@ func testCutOffNode(t *testing.T, c *cluster, languages []language) {
 	}
 }
 
-// testRestart: only a restart ends the outage of a node early, and only once the node is ready.
+// testRestart: a node that was down gets calls soon after it is ready. A partitioned node keeps its back-off.
 func testRestart(t *testing.T, l language) {
 	base, err := loopback.Ports(2)
 	if err != nil {
 		t.Fatal(err)
 	}
 	l.run(t, "restart", encode(base+1))
+	if l.name == "python" {
+		l.run(t, "backoff")
+	}
 }
 
 // testNames: the name server stops answering, or a search domain hides its SERVFAIL. Each request needs a new connection.

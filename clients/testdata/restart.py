@@ -15,10 +15,12 @@ class Node(BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response_only({"loading": 503, "down behind a proxy": 502}.get(state, 200) if self.path == "/readyz" else 200)
         self.end_headers()
+        if state == "loading":
+            self.wfile.write(b'{"type":"urn:onced:unavailable","detail":"loading","retryable":true}')
 
     def do_DELETE(self):
         global reached
-        self.send_response_only(204)
+        self.send_response_only(502 if state == "down behind a proxy" and self.server.server_port == port else 204)
         if self.server.server_port == port:
             reached += 1
             if state == "partitioned":
@@ -37,9 +39,6 @@ def calls_while(new_state, seconds):
     state, reached = new_state, 0
     for _ in range(seconds):
         client.delete_resource("r")
-        for thread in threading.enumerate():
-            if "probe" in thread.name:
-                thread.join()
         now += 1
     return reached
 
@@ -54,5 +53,5 @@ listen(port)
 assert calls_while("loading", 30) == 0, reached
 assert calls_while("ready", 10) > 0
 assert calls_while("partitioned", 100) == 4, reached
-calls_while("down behind a proxy", 10)
+calls_while("down behind a proxy", 100)
 assert calls_while("ready", 10) > 0

@@ -13,7 +13,6 @@ import math
 import os
 import random
 import ssl
-import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent import futures
@@ -22,7 +21,7 @@ from typing import Any, TypeVar
 
 from ._config import Address, duration, parse_node, parse_token, read_certificates, read_token, warn_if_plain_text
 from ._errors import OncedError, error_of, not_sent, refusal, wrong_address
-from ._exchange import Exchange, Request, StaleConnection
+from ._exchange import Exchange, Request, StaleConnection, Watch
 from ._failures import Failures
 from ._hang import SHORTEST_WATCH, Pulse
 from ._pool import Pool
@@ -42,8 +41,12 @@ _SHORTEST_TRY = 0.1
 _MIN_PAUSE, _MAX_PAUSE = 0.005, 2.0
 # How long a node that gives no answer is asked last, at most.
 _LONGEST_OUTAGE = 300.0
-# The time between two probes for a restart, and the timeout of each.
-_RESTART_PROBE_EVERY = 2.0
+# The same for a node that is down, so that it gets calls soon after its restart.
+_DOWN_OUTAGE = 5.0
+# The call that tests a node that is down waits twice, for /readyz and for its own request, and then needs time for
+# another node. So a node is only down if a try fails this quickly, and leaves time for so many more like it.
+# With a timeout of 150 ms, the limit is 30 ms.
+_QUICK_FAILURE, _SPARE_TRIES = 0.1, 4
 # How long a claim queues for a slot in which to wait at a node. Then it asks without waiting, as its key may be free by now.
 _POLL_AFTER = 1.0
 
@@ -71,6 +74,7 @@ class _Call:
     sent_at: float
     hangs: int = 0  # how many tries were given up because their node hung
     reuse: bool = True  # whether a try may take an idle connection
+    ending: bool = False  # whether a dead end has left it one try at each other node, so that it must skip none
 
 
 class _Node:
@@ -79,7 +83,10 @@ class _Node:
 
     For example, a node freezes, and one call waits 0.7 s for it in vain. For ten times as long, 7 s,
     the other calls ask it last. Then one call tries it again. If it is still silent, the outage is
-    14 s, then 28 s, and so on, up to 5 minutes. An answer ends the outage, and so does a restart.
+    14 s, then 28 s, and so on, up to 5 minutes. An answer ends the outage.
+
+    A node whose tries fail quickly, as at a closed port, is down. Its outage stops growing at 5 s. From then
+    on, the call that tries it first asks for /readyz, since reads would wait while it loads its keys or catches up.
 
     A node that is cut off from its peers says so in its answers, and gives up on a write after 1 s.
     It counts as silent for that long. A response from another program counts as no answer.
@@ -91,19 +98,32 @@ class _Node:
         # Probes are compared by their speed, so each of them connects.
         self.pulse = Pulse(lambda timeout: Exchange(pool, Request("GET", "/livez", None, {}), timeout, reuse=False).run())
         self.cut_off = False  # whether the last answer said so
+        self._down = False  # whether its outage has stopped growing
         self._length = self._until = 0.0
-        self._was_down = False  # whether a probe has found the node down, and none has found it ready since
-        self._restart_probed_at = time.monotonic()
 
     def is_out(self) -> bool:
         return time.monotonic() < self._until
 
-    def begin(self) -> None:
+    def begin(self) -> bool:
         """Call this before each request. If the outage is over, it begins a new one, so that only
-        this call tries the node.
+        this call tries the node. Return whether this call must check that the node is ready.
         """
-        if self._length > 0 and not self.is_out():
-            self._begin_outage(2 * self._length)
+        if self._length == 0 or self.is_out():
+            return False
+        was_down = self._down
+        self._begin_outage(2 * self._length)
+        return was_down
+
+    def check_ready(self, timeout: float, watch: Watch | None) -> None:
+        """Raise OSError if the node hangs, or says itself that it is not ready. A proxy may hide or drop /readyz."""
+        try:
+            response, text = Exchange(self.pool, Request("GET", "/readyz", None, {}), timeout, reuse=False).run(watch)
+        except TimeoutError:
+            raise
+        except Exception:  # a mocking library may raise errors of its own
+            return
+        if response.status == 503 and (said := refusal(503, None, text, str(self.address)))._from_node:
+            raise ConnectionError(f"it is not ready: {said}")
 
     def answered(self, cut_off: bool) -> None:
         self.pulse.heard()
@@ -113,41 +133,18 @@ class _Node:
         else:
             self._length = self._until = 0.0
 
-    def silent(self, waited: float) -> None:
-        """Call this if there was no answer. `waited` is how long the request took. If several
-        requests failed at the same time, only the first one counts.
+    def silent(self, waited: float, limit: float = 0) -> None:
+        """Call this if there was no answer. `waited` is how long the request took, and `limit` how long it
+        was allowed to take. If several requests failed at the same time, only the first one counts.
         """
         self.pool.clear()  # its other connections may be dead too, or lead to the wrong program
         if self._length == 0:
             self._begin_outage(10 * waited)
+        elif waited < min(_QUICK_FAILURE, (limit - waited) / _SPARE_TRIES) and self._length > _DOWN_OUTAGE:
+            self._begin_outage(_DOWN_OUTAGE, down=True)
 
-    def watch_for_restart(self) -> None:
-        """During an outage, probe /readyz in the background:
-
-              0 s   the connection is refused or broken: the node is down
-            180 s   503: it has started, and is loading its keys, so reads would wait
-            186 s   200: the outage ends
-
-        A node that was never seen down keeps its outage, since it may be ready and still let calls hang.
-        """
-        if self.is_out() and time.monotonic() - self._restart_probed_at >= _RESTART_PROBE_EVERY:
-            self._restart_probed_at = time.monotonic()
-            with contextlib.suppress(RuntimeError):  # too many threads, or the process ends
-                threading.Thread(target=self._probe_for_restart, daemon=True).start()
-
-    def _probe_for_restart(self) -> None:
-        try:
-            response, _ = Exchange(self.pool, Request("GET", "/readyz", None, {}), _RESTART_PROBE_EVERY, reuse=False).run()
-        except Exception as error:  # a mocking library may raise errors of its own
-            self._was_down |= not isinstance(error, TimeoutError)
-        else:
-            self._was_down |= response.status == 502  # a proxy's connection was refused
-            if response.status < 500 and self._was_down:  # a proxy that hides /readyz sends a 4xx
-                self._length = self._until = 0.0
-                self._was_down = False
-
-    def _begin_outage(self, length: float) -> None:
-        self._length = min(length, _LONGEST_OUTAGE)
+    def _begin_outage(self, length: float, *, down: bool = False) -> None:
+        self._length, self._down = min(length, _LONGEST_OUTAGE), down
         self._until = time.monotonic() + self._length
 
 
@@ -317,6 +314,7 @@ class Cluster:
                 now = time.monotonic()
                 end += min(seconds, max(0, now - tried - limit))  # do not count the time that the node waited for another call
             failures.add(failure)
+            call.ending = failures.has_dead_end()
             self._last_failure = str(failure)
             ready[tries % len(order)] = now + _retry_after(failure)
             tries += 1
@@ -335,9 +333,6 @@ class Cluster:
         The working nodes take turns to be first. A call with `wait` begins with the node that answered
         last, as a frozen node would use up the whole wait.
         """
-        if len(self._nodes) > 1:
-            for node in self._nodes:
-                node.watch_for_restart()
         up = [node for node in self._nodes if not node.is_out()]
         if wait > 0:
             last = self._last_answered
@@ -369,19 +364,20 @@ class Cluster:
         if len(self._nodes) > 1:
             headers["Onced-Failover"] = "503"
         started = time.monotonic()
-        node.begin()
+        was_down = node.begin()
         exchange = Exchange(node.pool, Request(call.method, call.path, call.body, headers), limit + wait, reuse=call.reuse)
         others = [other.pulse for other in self._nodes if other is not node]
         # The probes can err, for example if a node accepts no more connections. So a call trusts
         # them only as often as there are nodes.
         watched = others and call.hangs <= len(others) and limit + wait > SHORTEST_WATCH
+        watch = functools.partial(node.pulse.hangs_during, others=others) if watched else None
         try:
-            response, text = exchange.run(functools.partial(node.pulse.hangs_during, others=others) if watched else None)
+            if was_down and others and not call.ending:
+                node.check_ready(limit, watch)
+            response, text = exchange.run(watch)
         except (OSError, http.client.HTTPException) as error:
             call.hangs += exchange.hung
-            node.silent(time.monotonic() - started)
-            if others and isinstance(error, ConnectionRefusedError):
-                node.watch_for_restart()  # the next call may come too late to see it down
+            node.silent(time.monotonic() - started, limit)
             failure = error_of("unavailable", f"no response from {node.address}: {error}", retryable=True)
             failure._ambiguous = exchange.connected
             raise failure from error
@@ -392,7 +388,7 @@ class Cluster:
             if not wait and response.status < 500:
                 self._slots().note_served()
         else:
-            node.silent(time.monotonic() - started)
+            node.silent(time.monotonic() - started, limit)
         if isinstance(result, OncedError):
             raise result
         return result

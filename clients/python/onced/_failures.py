@@ -22,6 +22,9 @@ class Failures:
         self._dead_end: OncedError | None = None
         self._said: OncedError | None = None  # the last retryable error of a node
 
+    def has_dead_end(self) -> bool:
+        return self._dead_end is not None
+
     def add(self, error: OncedError) -> None:
         """Note the error of a try. Raise if no further try can help."""
         self.ambiguous |= error._ambiguous
