@@ -156,6 +156,7 @@ func TestClients(t *testing.T) {
 		})
 	})
 	t.Run("resources, and a leader that hangs", func(t *testing.T) { testResources(t, languages) })
+	t.Run("short deadlines", func(t *testing.T) { testShortDeadlines(t, plain, direct) })
 	t.Run("sign-ups", func(t *testing.T) { testSignUps(t, direct) })
 	for _, l := range direct {
 		t.Run("scripts/chaos client, "+l.name, func(t *testing.T) { testChaos(t, l) })
