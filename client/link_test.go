@@ -100,7 +100,8 @@ func TestWhoGetsNoLink(t *testing.T) {
 		getsNone(&caller{t, patient(t), dial(t, []string{proxy})})
 	})
 	t.Run("0.6.0", func(t *testing.T) {
-		getsNone(&caller{t, patient(t), dial(t, startRelease(t, released.V060).URLs())})
+		nodes := startRelease(t, released.V060) // its build may take longer than patience
+		getsNone(&caller{t, patient(t), dial(t, nodes.URLs())})
 	})
 	t.Run("a proxy that drops the upgrade", func(t *testing.T) {
 		r := startRelay(t, shared()[0])
