@@ -230,8 +230,15 @@ func TestNginxTakesAnOperatorsCallToTheOnlyLiveNodeWhileItIsBusy(t *testing.T) {
 	installed(t, "nginx", "nginx-light")
 	nodes := newProcesses(t, 1)
 	node := nodes.nodes[0].HTTP
-	c := plainClient{addr: nginxForNodes(t, []string{loopback.Refusing(t), loopback.Refusing(t), node}, "")}
-	c.expect(t, 503, "GET /livez", "") // for 10 s, nginx now uses the "backup" lines, which never count as failed
+	servers := []string{loopback.Refusing(t), loopback.Refusing(t), node}
+	var edits []string // however long the node takes to start, nginx must remember its failure
+	for i, addr := range servers {
+		edits = append(edits, fmt.Sprintf("server 127.0.0.1:%d;", 8001+i), "server "+addr+" fail_timeout=1h;")
+	}
+	c := plainClient{addr: freeAddr(t)}
+	file := nodesConf(t, c.addr, servers, edits...)
+	startServer(t, nginxWith(t, file), &process.Log{}, c.addr)
+	c.expect(t, 503, "GET /livez", "") // nginx now uses the "backup" lines, which never count as failed
 	nodes.start(0)
 	nodes.awaitReady()
 	plainClient{addr: node}.expect(t, 201, "POST /v1/keys/held/claim", `{"lease":"1h"}`)
