@@ -132,18 +132,37 @@ func coldCreate(t *testing.T, n *Node, key string) fsm.Code {
 	return o.GetCode()
 }
 
+// restartTwoThatDisagree returns once n1 or n2 leads.
+func restartTwoThatDisagree(t *testing.T) (*testCluster, *sharedLog) {
+	var log sharedLog
+	c := startCluster(t, 3, func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(&log, nil)) })
+	for i := range 3 {
+		c.stop(i)
+	}
+	c.skews[0].Store(int64(48 * time.Hour))
+	c.start(0)
+	c.start(1)
+	c.leader()
+	return c, &log
+}
+
+func TestTheLogSaysThatTheThirdClockHasEndedTheWait(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c, log := restartTwoThatDisagree(t)
+		time.Sleep(5 * time.Second)
+		c.start(2)
+		time.Sleep(30 * time.Second)
+		if lines := log.lines("no longer wait"); len(lines) != 1 || len(log.lines("can expire early")) > 0 {
+			t.Errorf("the log has %q", log.lines("clocks"))
+		}
+	})
+}
+
 func TestTwoNodesWhoseClocksDisagreeServeAfterTheWaitAndWarn(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		var log sharedLog
-		c := startCluster(t, 3, func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(&log, nil)) })
-		for i := range 3 {
-			c.stop(i)
-		}
-		c.skews[0].Store(int64(48 * time.Hour))
-		c.start(0)
-		c.start(1)
-		c.leader()
+		c, log := restartTwoThatDisagree(t)
 		elected := time.Now()
 		c.begin(0, createOf("k", "k", "k"), 0, fsm.Code_CREATED)
 		if took := time.Since(elected); (took - 30*time.Second).Abs() > time.Second {

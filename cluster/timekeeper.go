@@ -39,14 +39,20 @@ type timekeeper struct {
 func (k *timekeeper) run(ctx context.Context) {
 	tick := time.Tick(pingInterval)
 	k.pingServers(ctx)
-	for open := false; ; {
+	for open, waited := false, false; ; {
 		if _, knowsTime := k.clock.Stamp(); knowsTime && !open && k.health.fitness().CanLead() {
 			k.raft.proposer.setOpen(true)
 			open = true
 			k.history.noteElected(k.raft.term())
 			k.pingServers(ctx) // the others learn the time at once
 		}
-		k.logDisagreement()
+		if d := k.clock.TakeDisagreement(); d != nil {
+			k.logDisagreement(d)
+			waited = !d.GaveUp
+		} else if waited && open {
+			k.log.Info("writes no longer wait for clocks: all nodes have responded, or their clocks agree")
+			waited = false
+		}
 		select {
 		case <-k.clockUpdated:
 		case <-tick:
@@ -58,11 +64,7 @@ func (k *timekeeper) run(ctx context.Context) {
 }
 
 // logDisagreement logs that the leader has begun to wait for a silent voter's clock, or has given up.
-func (k *timekeeper) logDisagreement() {
-	d := k.clock.TakeDisagreement()
-	if d == nil {
-		return
-	}
+func (k *timekeeper) logDisagreement(d *clock.Disagreement) {
 	var clocks []string
 	for _, id := range slices.Sorted(maps.Keys(d.Clocks)) {
 		clocks = append(clocks, id+" "+d.Clocks[id].UTC().Format(time.RFC3339))
