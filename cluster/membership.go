@@ -146,9 +146,9 @@ func mayAdd(meta *fsm.Meta, req adminRequest, hello peer.Hello) error {
 	}
 	switch ours := bytes.Equal(hello.ClusterID, meta.ClusterId); {
 	case ours && meta.Node(req.ID) == nil:
-		return fmt.Errorf("%w: %s was removed: start it empty, with --join", ErrConflict, req.ID)
+		return fmt.Errorf("%w: %s was removed: start it empty, with --join"+peer.SeeAddingANode, ErrConflict, req.ID)
 	case !ours && !hello.Joining:
-		return fmt.Errorf("%w: %s is not waiting to join a cluster: start it empty, with --join", ErrInvalidNode, req.ID)
+		return fmt.Errorf("%w: %s is not waiting to join a cluster: start it empty, with --join"+peer.SeeAddingANode, ErrInvalidNode, req.ID)
 	}
 	return nil
 }

@@ -202,7 +202,7 @@ func compatible(self local, m meeting) error {
 	me, known := theirs.node(self.id)
 	switch {
 	case !known:
-		return ownRefusal(self, CodeUnknownNode, "%s belongs to cluster %s, which does not know %s: start this node with --join %s, and add it with `onced node add %[3]s %[5]s`", m.peer.ID, theirs.Cluster, self.id, m.peer.Addr, self.addr)
+		return ownRefusal(self, CodeUnknownNode, "%s belongs to cluster %s, which does not know %s: start this node with --join %s, and add it with `onced node add %[3]s %[5]s`"+SeeAddingANode, m.peer.ID, theirs.Cluster, self.id, m.peer.Addr, self.addr)
 	case me.Incarnation != self.incarnation:
 		return ownRefusal(self, CodeReplaced, "%s", replaced(self.id, m.peer.Addr).Reason)
 	case difference(self.list, theirs.list()) != "":

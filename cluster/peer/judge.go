@@ -127,6 +127,9 @@ func replaced(id, addr string) verdict {
 // andAddIt follows the advice to use --join after a lost disk. A node refuses that flag beside --peers.
 const andAddIt = ` in place of --peers (unless it has --await-bootstrap), and add it: see "A disk is lost" in docs/runbook.md`
 
+// SeeAddingANode follows the advice to use --join for a new or removed node. That section says which flags go with it.
+const SeeAddingANode = ` (see "Add or remove a node" in docs/runbook.md)`
+
 // withoutQuorum ends the advice for a lost disk. A node cannot tell how many others have lost theirs.
 const withoutQuorum = `. That needs a quorum: without one, see "A majority of the disks is lost" in docs/runbook.md`
 
@@ -193,9 +196,9 @@ func judgeDialer(self local, dialer preface) verdict {
 	case known:
 		return replaced(dialer.ID, self.addr)
 	case dialer.Cluster == self.roster.Cluster:
-		return refuse(CodeUnknownNode, "%s is not a node of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it", dialer.ID, self.addr)
+		return refuse(CodeUnknownNode, "%s is not a node of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it"+SeeAddingANode, dialer.ID, self.addr)
 	}
-	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`", dialer.ID, self.addr)
+	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`"+SeeAddingANode, dialer.ID, self.addr)
 }
 
 // judgeHello decides whether this node answers a hello: the question who is at this address.
@@ -222,7 +225,7 @@ func judgeAdmitter(self local, dialer preface) verdict {
 	case self.addable(), self.joined: // if it has joined, the dialer may be repeating its offer
 		return verdict{}
 	}
-	return refuse(CodeNotJoining, "%s is not waiting to join a cluster: start it empty, with --join %s", self.id, joinVia(self, dialer))
+	return refuse(CodeNotJoining, "%s is not waiting to join a cluster: start it empty, with --join %s"+SeeAddingANode, self.id, joinVia(self, dialer))
 }
 
 // judgeAdmission decides whether this node joins the cluster whose roster is table. If it has
