@@ -18,7 +18,7 @@ import (
 //
 // The check is a part of the call, so a user's transport gets the caller's context, and no goroutine is left over.
 
-// A node is down if its failure is cheap enough to repeat after each avoidFor. The call that repeats it waits
+// A node is down if its failure is cheap enough to repeat after each avoidFor. The call that repeats it may wait
 // twice, for /readyz and for its own request, and then needs time for another node. So the failure must take less
 // than quickFailure, and leave time for spareTries more like it. With a deadline of 150 ms, the limit is 30 ms.
 const quickFailure, spareTries = 100 * time.Millisecond, 4
@@ -35,7 +35,7 @@ func (c *Client) noteSilence(ctx context.Context, n *node, failed *Error, took t
 	}
 }
 
-// checkReady returns an error only if n itself says that it is not ready. A proxy may hide or drop /readyz.
+// checkReady returns an error only if n takes no connection, or itself says that it is not ready. A proxy may hide or drop /readyz.
 func (c *Client) checkReady(ctx context.Context, n *node) *Error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+"/readyz", http.NoBody) // a user's transport may read the body
 	if err != nil {
@@ -43,6 +43,9 @@ func (c *Client) checkReady(ctx context.Context, n *node) *Error {
 	}
 	resp, err := n.http.Do(req)
 	if err != nil {
+		if failed := transportError(err); !failed.Ambiguous { // the call's own dial would fail too
+			return failed
+		}
 		return nil
 	}
 	defer resp.Body.Close()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -144,6 +145,18 @@ func TestANodeThatLoadsGetsACallsLastTry(t *testing.T) {
 		c.BeginAtFirstNode()
 		if failed, _ := c.deletes(1, time.Second); failed > 0 {
 			t.Error("the call failed")
+		}
+	})
+}
+
+// A call has time for one refusal and its own request, but not for a second refusal.
+func TestACallWaitsOnlyOnceAtAClosedPort(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		refuses := failingWith(&net.OpError{Op: "dial", Err: errors.New("refused")}).after(25 * time.Millisecond)
+		slow := workingNode.after(110 * time.Millisecond)
+		if failed, _ := newTrio(t, refuses, slow, slow).deletes(100, 150*time.Millisecond); failed > 0 {
+			t.Errorf("%d calls failed", failed)
 		}
 	})
 }

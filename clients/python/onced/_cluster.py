@@ -43,7 +43,7 @@ _MIN_PAUSE, _MAX_PAUSE = 0.005, 2.0
 _LONGEST_OUTAGE = 300.0
 # The same for a node that is down, so that it gets calls soon after its restart.
 _DOWN_OUTAGE = 5.0
-# The call that tests a node that is down waits twice, for /readyz and for its own request, and then needs time for
+# The call that tests a node that is down may wait twice, for /readyz and for its own request, and then needs time for
 # another node. So a node is only down if a try fails this quickly, and leaves time for so many more like it.
 # With a timeout of 150 ms, the limit is 30 ms.
 _QUICK_FAILURE, _SPARE_TRIES = 0.1, 4
@@ -115,10 +115,10 @@ class _Node:
         return was_down
 
     def check_ready(self, timeout: float, watch: Watch | None) -> None:
-        """Raise OSError if the node hangs, or says itself that it is not ready. A proxy may hide or drop /readyz."""
+        """Raise OSError if the node hangs, refuses, or says itself that it is not ready. A proxy may hide or drop /readyz."""
         try:
             response, text = Exchange(self.pool, Request("GET", "/readyz", None, {}), timeout, reuse=False).run(watch)
-        except TimeoutError:
+        except (TimeoutError, ConnectionRefusedError):
             raise
         except Exception:  # a mocking library may raise errors of its own
             return
