@@ -202,9 +202,8 @@ func (c *Client) order(avoid string) []*node {
 			down = append(down, n)
 		}
 	}
-	byEndOfPause := func(a, b *node) int { return cmp.Compare(a.outage.Until.Load(), b.outage.Until.Load()) }
-	slices.SortStableFunc(late, byEndOfPause)
-	slices.SortStableFunc(down, byEndOfPause)
+	slices.SortStableFunc(late, func(a, b *node) int { return cmp.Compare(b.answeredAt.Load(), a.answeredAt.Load()) })
+	slices.SortStableFunc(down, func(a, b *node) int { return cmp.Compare(a.outage.Until.Load(), b.outage.Until.Load()) })
 	begin := 1 + slices.IndexFunc(up, func(n *node) bool { return n.base == avoid })
 	if begin == 0 && len(up) > 0 {
 		begin = int(c.next.Add(1) % uint64(len(up)))
@@ -293,6 +292,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		n.late.Store(false)
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	default:
+		n.answeredAt.Store(c.now().UnixNano())
 		n.outage.End()
 	}
 	if failed == nil { // a 2xx: it must have the wanted status, and decode must accept it

@@ -113,6 +113,8 @@ type node struct {
 	down atomic.Bool
 	// late is true if missed deadlines are the only reason for its last outage (deadline.go).
 	late atomic.Bool
+	// answeredAt is when it last answered a call, in Unix nanoseconds. Of the late nodes, the last to answer comes first.
+	answeredAt atomic.Int64
 	// These tell whether the node hangs (hang.go).
 	heardAt   atomic.Pointer[time.Time] // when it last responded, or nil
 	checking  chan struct{}             // a lock for the next two fields, held during a check; a mutex would stop virtual time

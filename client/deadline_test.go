@@ -187,6 +187,22 @@ func TestLateNodesArePreferredToOneThatIsKnownToBeBad(t *testing.T) {
 	}
 }
 
+func TestOfLateNodesTheLastToAnswerComesFirst(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const deadline = 150 * time.Millisecond
+		c := newTrio(t, partitionedNode, workingNode, workingNode)
+		c.deletes(3, deadline)
+		slow := workingNode.after(2 * deadline)
+		c.become(partitionedNode, slow, slow)
+		c.deletes(2, deadline)
+		c.become(partitionedNode, workingNode, workingNode)
+		if failed, _ := c.deletes(10, deadline); failed > 0 {
+			t.Errorf("%d calls failed", failed)
+		}
+	})
+}
+
 func TestANodeIsNotBlamedForItsCaller(t *testing.T) {
 	t.Parallel()
 	slow := hungNode.except("/livez", workingNode)
