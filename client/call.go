@@ -261,7 +261,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 	q.dials = false
 	var a *answer
 	var failed *Error
-	if tests && n.down.Load() && len(c.nodes) > 1 && !q.ending {
+	if tests && n.down.Load() && c.hasWorkingNode() && !q.ending {
 		failed = c.checkReady(c.watchDial(tryCtx, q), n)
 	}
 	if failed == nil {
@@ -294,6 +294,7 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 	default:
 		n.answeredAt.Store(c.now().UnixNano())
 		n.outage.End()
+		n.late.Store(false)
 	}
 	if failed == nil { // a 2xx: it must have the wanted status, and decode must accept it
 		a.node = n.base

@@ -111,7 +111,7 @@ type node struct {
 	cutOff atomic.Bool
 	// down is true if the last try found its connection refused or broken, or the node not ready (restart.go).
 	down atomic.Bool
-	// late is true if missed deadlines are the only reason for its last outage (deadline.go).
+	// late is true if missed deadlines are the only reason for its last outage, and it has not answered since (deadline.go).
 	late atomic.Bool
 	// answeredAt is when it last answered a call, in Unix nanoseconds. Of the late nodes, the last to answer comes first.
 	answeredAt atomic.Int64

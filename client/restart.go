@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"time"
 )
 
@@ -33,6 +34,11 @@ func (c *Client) noteSilence(ctx context.Context, n *node, failed *Error, took t
 	} else {
 		n.outage.Fail(c.now(), avoidFor, longestAvoid)
 	}
+}
+
+// hasWorkingNode reports whether some node is neither late nor in a pause. Otherwise, one that is not ready is a call's best chance.
+func (c *Client) hasWorkingNode() bool {
+	return slices.ContainsFunc(c.nodes, func(n *node) bool { return !n.late.Load() && n.outage.Until.Load() <= c.now().UnixNano() })
 }
 
 // checkReady returns an error only if n takes no connection, or itself says that it is not ready. A proxy may hide or drop /readyz.

@@ -149,6 +149,21 @@ func TestANodeThatLoadsGetsACallsLastTry(t *testing.T) {
 	})
 }
 
+func TestANodeThatLoadsIsPreferredToNodesThatHang(t *testing.T) {
+	t.Parallel()
+	for _, deadline := range []time.Duration{100 * time.Millisecond, 150 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newTrio(t, killedNode, workingNode, workingNode)
+			c.deletes(3, deadline)
+			c.become(workingNode.except("/readyz", responding(503, unavailableBody)), hungNode, hungNode)
+			c.deletes(50, deadline)                                      // until the first node's pause is over
+			if failed, reached := c.deletes(100, deadline); failed > 4 { // each hung node is tested at most twice
+				t.Errorf("with %v, %d calls failed, and the nodes got %v", deadline, failed, reached)
+			}
+		})
+	}
+}
+
 // A call has time for one refusal and its own request, but not for a second refusal.
 func TestACallWaitsOnlyOnceAtAClosedPort(t *testing.T) {
 	t.Parallel()

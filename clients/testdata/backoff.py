@@ -67,3 +67,23 @@ for calls in 30, 31:
     first.status, second.status = 404, 204
     now += 10
     client.delete_resource("r")
+
+# If no other node works, a node that is not ready gets the call without a check.
+client = after_an_outage("150ms", 0.01)
+client._cluster._nodes[0].silent(30)
+second.status = 204
+now += 10
+paths.clear()
+client.delete_resource("r")
+assert paths == ["/resources/r"], paths
+
+# A call connects only once to a closed port.
+client = after_an_outage("150ms", 0.01)
+second.shutdown()
+second.server_close()
+ports = []
+sys.addaudithook(lambda event, args: event == "socket.connect" and ports.append(args[1][1]))
+now += 10
+for _ in range(2):
+    client.delete_resource("r")
+assert ports.count(second.server_port) == 1, ports

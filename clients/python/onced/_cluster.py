@@ -372,7 +372,7 @@ class Cluster:
         watched = others and call.hangs <= len(others) and limit + wait > SHORTEST_WATCH
         watch = functools.partial(node.pulse.hangs_during, others=others) if watched else None
         try:
-            if was_down and others and not call.ending:
+            if was_down and not call.ending and not all(each.is_out() for each in self._nodes):
                 node.check_ready(limit, watch)
             response, text = exchange.run(watch)
         except (OSError, http.client.HTTPException) as error:
