@@ -44,7 +44,7 @@ metadata:
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.14.0"
-  annotations: {onced/pods: "bbab61357788646ff7dca1c135bbc815b82b6907758596b9042bfa69cb6fa7ef"} # shows the chart whether an upgrade replaces pods
+  annotations: {onced/pods: "b25c61b6d1c18a64fea10810f80822e7d2b9f78cbae87f4a6ac4bf16b0d04739"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
   replicas: 3
