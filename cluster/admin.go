@@ -31,7 +31,8 @@ func (n *Node) AddNode(ctx context.Context, id, addr string, voter bool) error {
 
 // RemoveNode removes a node permanently. Its data directory is never admitted again.
 func (n *Node) RemoveNode(ctx context.Context, id string) error {
-	return n.admin.runOnLeader(ctx, adminRequest{Op: "remove", ID: id, target: n.state.Meta().Node(id).GetIncarnation()})
+	_, nodes := n.peers.Roster() // after a crash, the state may still have a former node with this id
+	return n.admin.runOnLeader(ctx, adminRequest{Op: "remove", ID: id, target: (&fsm.Meta{Nodes: nodes}).Node(id).GetIncarnation()})
 }
 
 // Transfer transfers leadership to a voter: the one with the id to, or if that is "", the one that

@@ -91,6 +91,9 @@ func (f *failover) view() election.View {
 	_, leader := f.raft.LeaderWithID()
 	v.Leader, v.Heard = string(leader), f.raft.trans.Heard()
 	v.Sync, _ = f.health.syncTimes()
+	if f.raft.joining() {
+		v.Voters = nil // so it does not stand
+	}
 	if v.Leader == f.cfg.NodeID {
 		v.Peers = f.health.reports()
 	}

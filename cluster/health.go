@@ -85,8 +85,9 @@ func (h *health) noteSync(took time.Duration) {
 	h.recentSync = max(h.lastSync, h.recentSync/2)
 	extra := (4 * h.lastSync).Truncate(100 * time.Millisecond)
 	if h.raft.running.Load() && extra != h.extraTimeout {
+		change := extra - h.extraTimeout
 		h.extraTimeout = extra
-		h.raft.reload(func(c *raft.ReloadableConfig) { c.ElectionTimeout = TimeoutsOf(h.cfg.Profile).Election + extra })
+		h.raft.reload(func(c *raft.ReloadableConfig) { c.ElectionTimeout += change })
 	}
 }
 

@@ -29,6 +29,9 @@ func (a *admin) announceAddress() {
 	}
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
 		known := a.knownAddr()
+		for known == addr && a.ready.err() != nil && sleep(a.context, checkInterval) {
+			known = a.knownAddr() // until this node has caught up, a leader may replace raft's entry with the address
+		}
 		if known == "" || known == addr {
 			return
 		}

@@ -37,6 +37,9 @@ var ErrDamaged = errors.New("this node's store is damaged, so the node only vote
 // Damaged reports whether the store in use is marked as damaged.
 func (s *State) Damaged() bool { return s.damaged.Load() }
 
+// Dropped returns the last entry that a marked store has dropped, or 0.
+func (s *State) Dropped() uint64 { return s.dropped.Load() }
+
 // FoundDamage reports whether the store in use is marked as damaged, or has damage that was only reported.
 func (s *State) FoundDamage() bool {
 	return fromLive(s, func(live *store) bool { return live.damaged || live.reported.Load() })
@@ -110,6 +113,7 @@ func (s *State) followNodes(logs []*raft.Log) {
 	}
 	defer live.release()
 	for _, log := range logs {
+		s.dropped.Store(log.Index)
 		if log.Type != raft.LogCommand {
 			continue
 		}

@@ -87,6 +87,7 @@ type State struct {
 	batchStartedAt atomic.Pointer[time.Time]
 
 	lastNumber atomic.Uint64         // the highest number so far of a store or a "sending-" directory
+	dropped    atomic.Uint64         // what Dropped returns
 	installs   atomic.Uint64         // what Installs returns
 	failure    atomic.Pointer[error] // the error that OnFatal got
 	damaged    atomic.Bool           // live.damaged, for callers that must not wait for mu
