@@ -42,7 +42,7 @@ type Platform interface {
 	Listen() func(addr string) (net.Listener, error)
 	Dial() func(ctx context.Context, addr string) (net.Conn, error)
 	// RaftTransport returns raft's own transport. It sends over the connections of layer, which
-	// admits only nodes of this cluster.
+	// admits only nodes of this cluster. Each address that the transport gets is a peer.RaftTarget.
 	RaftTransport(layer raft.StreamLayer, log hclog.Logger) raftfix.Carrier
 }
 

@@ -49,7 +49,7 @@ func TestNodesThatHaveMovedAreFoundByTheList(t *testing.T) {
 	}
 	// Raft still asks for the old address. The dial must reach n2 at its new one.
 	layer := n2.t.RaftLayer()
-	if _, err := n1.t.RaftLayer().Dial(raft.ServerAddress(before), testTimeout); err != nil {
+	if _, err := n1.t.RaftLayer().Dial(RaftTarget("n2", raft.ServerAddress(before)), testTimeout); err != nil {
 		t.Error(err)
 	}
 	if c, err := layer.Accept(); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -62,13 +63,26 @@ func (r *raftLayer) Close() error {
 // Addr returns the address by which peers know this node.
 func (r *raftLayer) Addr() net.Addr { return advertised(r.t.cfg.Addr) }
 
-// Dial connects to the node that has this address in the node table.
-func (r *raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+// RaftTarget returns what raft dials to reach a server, such as n2@10.0.0.2:7001. An address alone
+// would not do: it may be that of another node later (raftfix.WithIDs).
+func RaftTarget(id raft.ServerID, addr raft.ServerAddress) raft.ServerAddress {
+	return raft.ServerAddress(id) + "@" + addr
+}
+
+// target returns the node with the id and the address of a RaftTarget.
+func (r roster) target(target string) (node, bool) {
+	id, addr, _ := strings.Cut(target, "@") // an id has no @
+	n, ok := r.node(id)
+	return n, ok && n.Addr == addr
+}
+
+// Dial connects to a RaftTarget, if the node table has that node at that address.
+func (r *raftLayer) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(r.t.ctx, timeout)
 	defer cancel()
-	peer, ok := r.t.localState().roster.at(string(address))
+	peer, ok := r.t.localState().roster.target(string(target))
 	if !ok {
-		return nil, fmt.Errorf("dial %s for raft: no node of this cluster has that address", address)
+		return nil, fmt.Errorf("dial %s for raft: no node of this cluster has that id and address", target)
 	}
 	return r.t.dialLogged(ctx, forRaft, peer)
 }

@@ -91,11 +91,11 @@ func TestCommandsReachTheirHandlerWithWhoSentThem(t *testing.T) {
 	wantError(t, err, "n9", "not a node")
 }
 
-func TestRaftDialsByAddressAndAccepts(t *testing.T) {
+func TestRaftDialsByIDAndAddressAndAccepts(t *testing.T) {
 	s := formedSite(t)
 	n1, n2 := s.nodes["n1"], s.nodes["n2"]
 	dialer := n1.t.RaftLayer()
-	_, err := dialer.Dial(raft.ServerAddress(n2.addr), testTimeout)
+	_, err := dialer.Dial(RaftTarget("n2", raft.ServerAddress(n2.addr)), testTimeout)
 	wantRefusal(t, err, CodeNotReady, "n2")
 
 	layer := n2.t.RaftLayer()
@@ -114,20 +114,22 @@ func TestRaftDialsByAddressAndAccepts(t *testing.T) {
 			c.Close()
 		}
 	}()
-	c, err := dialer.Dial(raft.ServerAddress(n2.addr), testTimeout)
+	c, err := dialer.Dial(RaftTarget("n2", raft.ServerAddress(n2.addr)), testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	wantEcho(t, c, "raft")
 	c.Close()
-	_, err = dialer.Dial(raft.ServerAddress(s.machine("elsewhere").addr), testTimeout)
-	wantError(t, err, "no node of this cluster has that address")
+	_, err = dialer.Dial(RaftTarget("n2", raft.ServerAddress(s.machine("elsewhere").addr)), testTimeout)
+	wantError(t, err, "no node of this cluster has that id and address")
+	_, err = dialer.Dial(RaftTarget("n3", raft.ServerAddress(n2.addr)), testTimeout)
+	wantError(t, err, "no node of this cluster has that id and address")
 
 	if err := layer.Close(); err != nil {
 		t.Fatal(err)
 	}
 	<-served
-	_, err = dialer.Dial(raft.ServerAddress(n2.addr), testTimeout)
+	_, err = dialer.Dial(RaftTarget("n2", raft.ServerAddress(n2.addr)), testTimeout)
 	wantRefusal(t, err, CodeNotReady, "n2")
 }
 
@@ -136,11 +138,11 @@ func TestNodeWithoutItsDataNeitherDialsNorAnswersForRaft(t *testing.T) {
 	n1, n2 := s.nodes["n1"], s.nodes["n2"]
 	n1.t.RaftLayer()
 	n2.restartEmpty().t.RaftLayer()
-	_, err := n1.t.RaftLayer().Dial(raft.ServerAddress(n2.addr), testTimeout)
+	_, err := n1.t.RaftLayer().Dial(RaftTarget("n2", raft.ServerAddress(n2.addr)), testTimeout)
 	wantRefusal(t, err, CodeReplaced, "n2")
 	n1.says("a peer refuses this node", "peer=n2", "n2 runs on another data directory than n1 knows it by: is its volume mounted?", "remove the node with `onced node remove n2`", "--join "+n1.addr)
 	n2.says("refused a peer", "peer=n1", "for=raft", "unless it has --await-bootstrap", "A disk is lost")
-	_, err = n2.t.RaftLayer().Dial(raft.ServerAddress(n1.addr), testTimeout)
+	_, err = n2.t.RaftLayer().Dial(RaftTarget("n1", raft.ServerAddress(n1.addr)), testTimeout)
 	wantError(t, err, "no node of this cluster")
 
 	cluster, _ := n1.t.Roster()
@@ -399,7 +401,7 @@ func TestCloseEndsEveryConnectionAndWaits(t *testing.T) {
 		close(ended)
 	})
 	layer := n2.t.RaftLayer()
-	raftConn, err := n1.t.RaftLayer().Dial(raft.ServerAddress(n2.addr), testTimeout)
+	raftConn, err := n1.t.RaftLayer().Dial(RaftTarget("n2", raft.ServerAddress(n2.addr)), testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -38,15 +38,15 @@ type PendingNodes struct {
 
 // NodeTable is where connections look nodes up.
 type NodeTable interface {
-	// Knows reports whether a node is at addr.
-	Knows(addr string) bool
+	// Knows reports whether it has the node of a peer.RaftTarget at that address.
+	Knows(target string) bool
 	Roster() (clusterID []byte, nodes []*fsm.Node)
 	// SetNodes replaces the table, unless it is newer than index.
 	SetNodes(clusterID []byte, nodes []*fsm.Node, index uint64)
 }
 
-// Dial connects to the server that raft has at address. If the table has no node there, or the node
-// refuses the connection (it may be a new one), Dial updates the table from the log, and tries again.
+// Dial connects to address, which is a peer.RaftTarget. If the table does not have that node there, or the
+// node refuses the connection (it may be a new one), Dial updates the table from the log, and tries again.
 func (p PendingNodes) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	c, err := p.StreamLayer.Dial(address, timeout)
 	if err == nil {
@@ -83,9 +83,9 @@ func (p PendingNodes) update(address raft.ServerAddress) (raft.ServerAddress, er
 	_, nodes := p.Table.Roster()
 	for _, server := range servers {
 		for _, node := range nodes {
-			isSought := server.Address == address && node.Id == string(server.ID)
-			if moved := node.RaftAddr != string(address); isSought && (moved || changedAt > 0) {
-				return raft.ServerAddress(node.RaftAddr), nil
+			isSought := peer.RaftTarget(server.ID, server.Address) == address && node.Id == string(server.ID)
+			if moved := node.RaftAddr != string(server.Address); isSought && (moved || changedAt > 0) {
+				return peer.RaftTarget(server.ID, raft.ServerAddress(node.RaftAddr)), nil
 			}
 		}
 	}

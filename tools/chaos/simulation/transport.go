@@ -35,7 +35,6 @@ type message struct {
 // decides who may talk to whom.
 type raftTransport struct {
 	host  *host
-	addr  string
 	port  *port
 	net   *network
 	layer raft.StreamLayer // package peer's connections
@@ -65,7 +64,7 @@ var (
 
 func newRaftTransport(h *host, p *port, layer raft.StreamLayer) *raftTransport {
 	t := &raftTransport{
-		host: h, addr: h.addr, port: p, net: p.net, layer: layer, calls: make(chan raft.RPC),
+		host: h, port: p, net: p.net, layer: layer, calls: make(chan raft.RPC),
 		closed: make(chan struct{}), dialled: map[raft.ServerAddress]net.Conn{}, accepted: map[net.Conn]struct{}{},
 	}
 	t.running.Go(t.accept)
@@ -145,6 +144,8 @@ func (t *raftTransport) call(target raft.ServerAddress, request any, snapshot []
 	if err := t.connect(target); err != nil {
 		return nil, err
 	}
+	_, addr, _ := strings.Cut(string(target), "@") // target is a peer.RaftTarget
+	target = raft.ServerAddress(addr)
 	if r, ok := request.(*raft.AppendEntriesRequest); ok {
 		// Raft reuses the request after the call, when a second copy may still be on its
 		// way.
@@ -303,8 +304,9 @@ func (t *raftTransport) InstallSnapshot(_ raft.ServerID, target raft.ServerAddre
 // Consumer implements raft.Transport.
 func (t *raftTransport) Consumer() <-chan raft.RPC { return t.calls }
 
-// LocalAddr implements raft.Transport.
-func (t *raftTransport) LocalAddr() raft.ServerAddress { return raft.ServerAddress(t.addr) }
+// LocalAddr implements raft.Transport. All nodes have the same one, as if they listened on all
+// interfaces, because nothing may tell nodes apart by it (raftfix.WithIDs).
+func (t *raftTransport) LocalAddr() raft.ServerAddress { return "0.0.0.0:7000" }
 
 // EncodePeer implements raft.Transport.
 func (t *raftTransport) EncodePeer(_ raft.ServerID, addr raft.ServerAddress) []byte {
