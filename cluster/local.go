@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"fmt"
 	"math"
 
@@ -17,13 +18,22 @@ type local struct {
 	state     *state.State
 	clock     *watchedClock
 	unapplied unapplied // set at the start, and never changed
+
+	incarnation []byte // of this node's data directory
+}
+
+// predatesNode reports whether the state is from before this node was added. A new node may apply the log
+// from its first entry, and so passes tokens that were revoked long ago, and responses that were erased.
+func (l *local) predatesNode() bool {
+	meta := l.state.Meta()
+	return meta.Bound() && !bytes.Equal(meta.Node(l.cfg.NodeID).GetIncarnation(), l.incarnation)
 }
 
 // answer answers a retry from this node's state, or returns nil if c must go through the log. The state
 // may be outdated, so answer trusts only a completed record that does not expire within MaxClockSkew.
 // Such a record changes only if an operator forgets it.
 func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
-	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL || l.state.Meta().FeatureLevel < fsm.OldestLevel {
+	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL || l.state.Meta().FeatureLevel < fsm.OldestLevel || l.predatesNode() {
 		return nil, nil
 	}
 	if c.FormerNamespace != "" { // if that has a record too, the state machine chooses between the two
@@ -78,6 +88,9 @@ func (l *local) latest() (int64, bool) {
 // authenticate returns the token with this secret, if this node is sure that it is valid:
 // it has not expired by any clock, and no unapplied entry changes it. Otherwise it returns nil.
 func (l *local) authenticate(secret string) *fsm.Token {
+	if l.predatesNode() {
+		return nil
+	}
 	behind := l.behindLog() // before the lookup, for the same reason as in answer
 	now, ok := l.latest()
 	if !ok {

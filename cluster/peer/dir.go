@@ -313,6 +313,9 @@ func decodeStrictly(data []byte, into any) error {
 // ClusterID returns the cluster that the directory belongs to, or nil.
 func (d *Dir) ClusterID() []byte { return d.identity().Cluster.bytes() }
 
+// Incarnation returns the random number that identifies the directory.
+func (d *Dir) Incarnation() []byte { return d.identity().Incarnation.bytes() }
+
 func (d *Dir) identity() identity {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -294,6 +294,3 @@ func (l *logBuffer) lines() []string { return strings.Split(strings.TrimSpace(l.
 func listenOn(l net.Listener) func(string) (net.Listener, error) {
 	return func(string) (net.Listener, error) { return l, nil }
 }
-
-// Incarnation returns the 16 random bytes that were made with the directory.
-func (d *Dir) Incarnation() []byte { return d.identity().Incarnation.bytes() }
