@@ -248,26 +248,36 @@ const spareTries = 10
 // canSpare returns an error if no majority of the voters would answer after the removal of id. Then
 // nothing could be committed, not even another removal. For example, if n3 of three nodes is lost,
 // n2 must stay until n3 is removed.
+//
+// n2 must also stay while n3 lacks the log: its snapshot may take minutes. It does not matter what n3 has
+// applied. A node that loads its keys, or has a damaged store, applies nothing, but stores entries.
 func (ms *membership) canSpare(ctx context.Context, id string) error {
 	left := slices.DeleteFunc(ms.raft.voters(), func(voter string) bool { return voter == id })
-	answers := func(voter string) bool {
-		if voter == ms.cfg.NodeID {
-			return true
-		}
-		_, err := ms.pinger.ping(ctx, voter, ping{})
-		return err == nil
-	}
-	var silent []string
+	committed := ms.state.Applied()
+	var silent, behind []string
 	for tries := range spareTries {
-		silent = slices.DeleteFunc(slices.Clone(left), answers)
+		silent, behind = nil, nil
+		for _, voter := range left {
+			if voter == ms.cfg.NodeID {
+				continue
+			}
+			if p, err := ms.pinger.ping(ctx, voter, ping{}); err != nil {
+				silent = append(silent, voter)
+			} else if !p.Ready && p.Logged > 0 && p.Logged < committed {
+				behind = append(behind, voter)
+			}
+		}
 		switch {
-		case 2*len(silent) < len(left):
+		case 2*(len(silent)+len(behind)) < len(left):
 			return nil
 		case !ms.raft.leads():
 			return errNotLeader
 		case ms.backOff(ctx, tries, nil) != nil:
 			return &unavailable{}
 		}
+	}
+	if 2*len(silent) < len(left) {
+		return fmt.Errorf("%w: without %s there is no quorum, as %s has not caught up: keep %[2]s running, and repeat this once that node is ready", ErrConflict, id, strings.Join(behind, ", "))
 	}
 	return fmt.Errorf("%w: without %s there is no quorum, as %s does not respond: remove that one first, or bring it back", ErrConflict, id, strings.Join(silent, ", "))
 }

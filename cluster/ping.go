@@ -35,6 +35,8 @@ type pong struct {
 	Ready    bool   `json:"ready"`
 	Reason   string `json:"reason,omitempty"` // why it is not
 	Level    uint32 `json:"level"`            // the highest feature level it supports (upgrade.go)
+	// Logged is the index of the last entry in its log. Releases up to 0.13.0 leave it out.
+	Logged uint64 `json:"logged,omitempty"`
 	// TLS is "on", "off", or "migration", which also accepts plain text. File is the digest of the
 	// cluster file, which has the certificate authorities.
 	TLS  string `json:"tls,omitempty"`

@@ -122,6 +122,7 @@ func (n *Node) answerPing(from string, question ping) pong {
 	answer := pong{
 		Wall:      n.cfg.Clock().UnixMilli(),
 		Applied:   n.state.Applied(),
+		Logged:    n.raft.LastIndex(),
 		HTTPAddr:  n.cfg.HTTPAddr,
 		Settings:  n.settings,
 		Ready:     notReady == nil,
