@@ -70,10 +70,16 @@ func (k *timekeeper) logDisagreement(d *clock.Disagreement) {
 		clocks = append(clocks, id+" "+d.Clocks[id].UTC().Format(time.RFC3339))
 	}
 	log := k.log.With("clocks", strings.Join(clocks, ", "), "silent", strings.Join(d.Silent, ", "))
-	if d.GaveUp {
+	switch {
+	case len(d.Silent) == 0 && d.GaveUp:
+		log.Warn("the clocks of the two voters still disagree, and writes resume: check NTP. If a clock is slow, new keys and leases can expire early "+
+			"when it is corrected, and retries may run again", "waited", clock.MaxStartWait)
+	case len(d.Silent) == 0:
+		log.Warn("the clocks of the two voters disagree after a start, so writes wait until they agree: check NTP", "limit", clock.MaxStartWait)
+	case d.GaveUp:
 		log.Warn("the nodes' clocks still disagree, and writes resume without the silent nodes: check NTP. If a clock is slow, new keys and leases can expire early "+
 			"when it is corrected or a silent node returns, and retries may run again", "waited", clock.MaxStartWait)
-	} else {
+	default:
 		log.Warn("the nodes' clocks disagree after a start, so writes wait for the clocks of the silent nodes: start those nodes, and check NTP", "limit", clock.MaxStartWait)
 	}
 }

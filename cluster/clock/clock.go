@@ -20,6 +20,9 @@ import (
 //
 //	n1 12:00:05   n2 11:00:05 (an hour slow)   n3 down       stamp 12:00:05
 //
+// Two voters count like three of which one is silent. Otherwise the slower of the two would decide alone.
+// In return, while their clocks differ, cluster time may run at the rate of the leader's.
+//
 // The log's time never goes back. If a majority of the clocks is set back, cluster time runs on from the
 // last entry, so that leases and keys still expire. It runs 1% slow, until the clocks have caught up:
 //
@@ -183,7 +186,7 @@ func (c *Clock) Stamp() (int64, bool) {
 		return 0, false
 	}
 	if ms, ok := c.lastKnownLocked(); ok {
-		for len(times) < len(c.voters) { // the silent ones
+		for len(times) < c.seatsLocked() { // the silent ones
 			times = append(times, ms)
 		}
 	}
@@ -195,6 +198,14 @@ func (c *Clock) Stamp() (int64, bool) {
 	ms := c.runOnLocked(clocks)
 	c.ahead = ms - clocks
 	return ms, true
+}
+
+// seatsLocked returns how many clocks decide, including silent ones.
+func (c *Clock) seatsLocked() int {
+	if len(c.voters) == 2 {
+		return 3
+	}
+	return len(c.voters)
 }
 
 // runOnLocked returns cluster time if the majority's clocks show clocks. That is the same, unless they

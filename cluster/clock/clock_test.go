@@ -219,3 +219,22 @@ func TestASingleNodeNeedsNoOtherClock(t *testing.T) {
 		t.Error("a cluster of one has no time")
 	}
 }
+
+func TestOneOfTwoClocksMayBeSetWrong(t *testing.T) {
+	for _, skew := range []time.Duration{-time.Hour, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			c := New("a", time.Now)
+			c.SetVoters([]string{"a", "b"})
+			c.SetAnnounced(time.Now().UnixMilli())
+			for range 600 {
+				time.Sleep(100 * time.Millisecond)
+				c.SetPeer("b", time.Now().Add(skew).UnixMilli(), time.Now())
+				got, ok := c.Stamp()
+				if off := got - time.Now().UnixMilli(); !ok || off != 0 {
+					t.Fatalf("with a clock that is off by %v, the stamp is off by %d ms (ok: %v)", skew, off, ok)
+				}
+				c.SetAnnounced(got)
+			}
+		})
+	}
+}

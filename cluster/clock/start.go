@@ -62,11 +62,11 @@ func (c *Clock) waitsAtStartLocked(own int64) bool {
 	return !d.GaveUp
 }
 
-// disagreementLocked returns nil if the clocks agree, or if no voter is silent. A clock still disagrees after
-// its node has fallen silent: otherwise a stall of 3 s would end the wait.
+// disagreementLocked returns nil if the clocks of a majority agree, or if no seat is silent (seatsLocked). A clock still
+// disagrees after its node has fallen silent: otherwise a stall of 3 s would end the wait.
 func (c *Clock) disagreementLocked(own int64) *Disagreement {
 	d := &Disagreement{Clocks: map[string]time.Time{}}
-	var times []int64
+	var times, current []int64
 	for _, id := range c.voters {
 		r, answered := c.peers[id]
 		if id == c.self {
@@ -78,9 +78,17 @@ func (c *Clock) disagreementLocked(own int64) *Disagreement {
 		}
 		if !answered || time.Since(r.at) > readingTimeout {
 			d.Silent = append(d.Silent, id)
+		} else {
+			current = append(current, r.now())
 		}
 	}
-	if len(d.Silent) == 0 || slices.Max(times)-slices.Min(times) <= startTolerance {
+	slices.Sort(current)
+	for i, others := 0, len(c.voters)/2; i+others < len(current); i++ {
+		if current[i+others]-current[i] <= startTolerance { // three of five decide, whatever the other two show
+			return nil
+		}
+	}
+	if len(d.Silent) == 0 && c.seatsLocked() == len(c.voters) || slices.Max(times)-slices.Min(times) <= startTolerance {
 		return nil
 	}
 	return d
