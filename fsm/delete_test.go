@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"testing"
 )
@@ -159,4 +160,45 @@ func TestGoldenFieldsOfDeleteLevel(t *testing.T) {
 	}
 	h := r.hash()
 	golden(t, "hash-after-delete", h[:])
+}
+
+// measured is a store that notes the most bytes that one batch has set.
+type measured struct {
+	Store
+	most int
+}
+
+type measuredBatch struct {
+	Batch
+	store *measured
+	bytes int
+}
+
+func (s *measured) Batch() Batch { return &measuredBatch{Batch: s.Store.Batch(), store: s} }
+
+func (b *measuredBatch) Set(key, value []byte) {
+	b.bytes += len(value)
+	b.store.most = max(b.store.most, b.bytes)
+	b.Batch.Set(key, value)
+}
+
+// A node that catches up gets 64 entries at once. Deletes are small in the log, but each writes a whole body.
+func TestManyDeletesDoNotShareOneBatch(t *testing.T) {
+	r, body := newRigAt(t, DeleteLevel), make([]byte, 1<<20)
+	var deletes []LogEntry
+	for i := range 64 {
+		id := fmt.Sprint("id", i)
+		r.do(create(id, id, key(id), func(c *Command) { c.Response.Body, c.Response.Size = body, int64(len(body)) }))
+		deletes = append(deletes, LogEntry{Index: uint64(100 + i), Term: 1, Data: entry(t, r.now, deleteResource(id))})
+	}
+	batches := &measured{Store: r.store}
+	r.store = batches
+	r.reopen()
+	applied, err := r.Apply(deletes)
+	if err != nil || len(applied.Outcomes) != len(deletes) || r.Meta().Resources != 0 {
+		t.Fatalf("%d of %d entries are applied, and %d resources are left: %v", len(applied.Outcomes), len(deletes), r.Meta().Resources, err)
+	}
+	if batches.most > 20<<20 {
+		t.Errorf("one batch has %d MiB", batches.most>>20)
+	}
 }

@@ -104,9 +104,25 @@ func (m *Machine) setStoreLevel(level uint32) error {
 // Meta returns the Meta as of the last Apply. It must not be changed.
 func (m *Machine) Meta() *Meta { return m.meta.Load() }
 
-// Apply applies entries, in the order of the log, in one batch of the store. It skips those that
-// have been applied before. After an error the state cannot be trusted, and the node must stop.
+// maxWritten ends a batch of the store, which has all its writes in memory, in several copies. The size of
+// the entries is no limit: a DELETE_RESOURCE of a few bytes copies a whole resource (delete.go).
+const maxWritten = 16 << 20
+
+// Apply applies entries, in the order of the log, and skips those that have been applied before. They share
+// one batch of the store, unless they write more than maxWritten. An entry is never split between batches.
+// After an error the state cannot be trusted, and the node must stop.
 func (m *Machine) Apply(entries []LogEntry) (Applied, error) {
+	applied := Applied{Outcomes: make([][]*Outcome, 0, len(entries))}
+	for len(applied.Outcomes) < len(entries) {
+		if err := m.applyBatch(entries[len(applied.Outcomes):], &applied); err != nil {
+			return Applied{}, err
+		}
+	}
+	return applied, nil
+}
+
+// applyBatch applies the first of entries, and as many more as fit into its batch. It adds their results to applied.
+func (m *Machine) applyBatch(entries []LogEntry, applied *Applied) (err error) {
 	committed, dueFrom := m.meta.Load(), m.dueFrom.Load()
 	t := &transaction{
 		batch:   m.store.Batch(),
@@ -116,38 +132,36 @@ func (m *Machine) Apply(entries []LogEntry) (Applied, error) {
 		scratch: &m.scratch,
 	}
 	defer t.batch.Discard()
-	applied := Applied{Outcomes: make([][]*Outcome, len(entries))}
-	for i, e := range entries {
-		if e.Index <= t.meta.AppliedIndex {
-			continue
+	for _, e := range entries {
+		var outcomes []*Outcome
+		if e.Index > t.meta.AppliedIndex {
+			if outcomes, err = t.apply(e); err != nil {
+				return fmt.Errorf("apply log entry %d: %w", e.Index, err)
+			}
 		}
-		outcomes, err := t.apply(e)
-		if err != nil {
-			return Applied{}, fmt.Errorf("apply log entry %d: %w", e.Index, err)
+		if applied.Outcomes = append(applied.Outcomes, outcomes); t.written >= maxWritten {
+			break
 		}
-		applied.Outcomes[i] = outcomes
 	}
 	if t.meta.AppliedIndex == committed.AppliedIndex {
-		return applied, nil
+		return nil
 	}
 	if err := t.commit(); err != nil {
-		return Applied{}, fmt.Errorf("apply up to log entry %d: %w", t.meta.AppliedIndex, err)
+		return fmt.Errorf("apply up to log entry %d: %w", t.meta.AppliedIndex, err)
 	}
 	m.meta.Store(t.meta)
 	m.tokens.Store(t.tokens)
 	if t.dueFrom != dueFrom { // otherwise leave it: Machine.Due may have advanced it meanwhile
 		m.dueFrom.Store(t.dueFrom)
 	}
+	applied.Changed, applied.Blocked = append(applied.Changed, t.changed...), append(applied.Blocked, t.blocked...)
 	if t.meta.FeatureLevel > committed.FeatureLevel {
-		if err := m.setStoreLevel(t.meta.FeatureLevel); err != nil {
-			return Applied{}, err
-		}
+		return m.setStoreLevel(t.meta.FeatureLevel)
 	}
-	applied.Changed, applied.Blocked = t.changed, t.blocked
-	return applied, nil
+	return nil
 }
 
-// transaction is a call of Apply in progress.
+// transaction is a batch of Apply in progress.
 type transaction struct {
 	batch   Batch
 	meta    *Meta
@@ -156,6 +170,7 @@ type transaction struct {
 	changed []Key
 	blocked []Held
 	dueFrom *[]byte // see Machine.dueFrom
+	written int     // bytes of the values that put has written
 	*scratch
 }
 
@@ -282,6 +297,7 @@ func done() *Outcome { return &Outcome{Code: Code_OK} }
 
 func (t *transaction) put(key []byte, m message) {
 	t.value = appendValue(t.value[:0], key, m)
+	t.written += len(t.value)
 	t.batch.Set(key, t.value)
 }
 
