@@ -184,14 +184,15 @@ func parseNode(scheme, raw string) (string, error) {
 	if _, _, err := net.SplitHostPort(raw); err == nil && !strings.Contains(raw, "/") {
 		full = scheme + "://" + raw
 	}
+	shown := input.WithoutPassword(raw)
 	u, err := url.Parse(full)
 	switch {
 	case err != nil:
-		return "", fmt.Errorf("node %q is not a URL: use http://host:port", raw)
+		return "", fmt.Errorf("node %q is not a URL: use http://host:port", shown)
 	case u.Scheme != "http" && u.Scheme != "https", u.Host == "":
-		return "", fmt.Errorf("node %q has no scheme or no host: use http://host:port", raw)
+		return "", fmt.Errorf("node %q has no scheme or no host: use http://host:port", shown)
 	case u.User != nil, u.RawQuery != "", u.ForceQuery, u.Fragment != "":
-		return "", fmt.Errorf("node %q has more than scheme, host and path", u.Redacted())
+		return "", fmt.Errorf("node %q has more than scheme, host and path", shown)
 	}
 	return strings.TrimRight(u.String(), "/"), nil
 }

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/internal/rules"
 )
 
@@ -184,7 +185,7 @@ func (cfg MiddlewareConfig) Validate() error {
 	}
 	for _, origin := range cfg.CORSOrigins {
 		mistake := rules.OriginMistake(origin)
-		wrong(mistake != "", "CORSOrigins %q: %s", origin, mistake)
+		wrong(mistake != "", "CORSOrigins %q: %s", input.WithoutPassword(origin), mistake)
 	}
 	wrong(cfg.Same == nil && (cfg.SameWithin != 0 || cfg.RefuseSame), "SameWithin and RefuseSame have no effect without Same")
 	wrong(cfg.SameWithin != 0 && (cfg.SameWithin < time.Second || cfg.SameWithin > cmp.Or(cfg.TTL, 720*time.Hour)), "SameWithin %v: use 1s to the TTL", cfg.SameWithin)

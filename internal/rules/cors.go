@@ -73,7 +73,7 @@ func OriginMistake(origin string) string {
 		return ""
 	}
 	u, err := url.Parse(origin)
-	if err != nil || u.Scheme == "" || u.Host == "" {
+	if err != nil || u.Scheme == "" || u.Host == "" || strings.Contains(origin, "@") { // the advice below could quote a password
 		return "use scheme and host, such as https://shop.example, or * for all"
 	}
 	defaultPort := map[string]string{"http": ":80", "https": ":443"}[u.Scheme]
