@@ -13,9 +13,10 @@ drain-delay: 3s
 # The CA certificate that verifies the nodes, and the gateway's token. The user onced must be able to
 # read both files, and no other user may read the token:
 #   umask 077
-#   onced cert ca /etc/onced.pem >/etc/onced-ca.pem
-#   onced token create payments --role gateway --service payments >/etc/onced-gateway.token
-#   chown onced: /etc/onced-ca.pem /etc/onced-gateway.token
+#   onced cert ca /etc/onced.pem >/etc/onced-ca.pem &&
+#     onced token create payments --role gateway --service payments >/etc/onced-gateway.token.new &&
+#     mv /etc/onced-gateway.token.new /etc/onced-gateway.token &&
+#     chown onced: /etc/onced-ca.pem /etc/onced-gateway.token
 tls: /etc/onced-ca.pem
 token-file: /etc/onced-gateway.token
 # To reject requests without an idempotency key:

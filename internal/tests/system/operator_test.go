@@ -41,7 +41,7 @@ func TestOperatorsCanPasteTheManual(t *testing.T) {
 
 	h.paste(0, "onced cert rotate")
 	for i := range 3 {
-		h.paste(i, "systemctl restart onced") // a restart reads the new cluster file
+		h.paste(i, "onced status --wait 10s") // a restart reads the new cluster file
 	}
 	h.paste(0, "onced cert rotate")
 	h.settleKeys()
@@ -89,7 +89,7 @@ func (h *hosts) checkSettings() {
 		h.t.Fatal(err)
 	}
 	// The file says how to create the other files that it names.
-	h.shell(0, `sed 's/^#   \(onced .*\)/\1/; t; d' deploy/systemd/onced-gateway.yaml >make; . ./make; cp deploy/systemd/onced-gateway.yaml gateway.yaml`)
+	h.shell(0, `sed -n 's/^#   //p' deploy/systemd/onced-gateway.yaml >make; (. ./make); cp deploy/systemd/onced-gateway.yaml gateway.yaml`)
 	h.paste(0, check)
 }
 
