@@ -90,6 +90,7 @@ check_system() {
   provide promtool prometheus || true
   provide systemd-analyze systemd || true
   provide curl curl || true
+  provide zsh zsh || true
   provide chromium chromium || true
   provide_hosts || true
   local -x OAPI_CODEGEN
