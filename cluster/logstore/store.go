@@ -148,7 +148,9 @@ func (s *Store) SetLastIncluded(f func() (index, term uint64)) { s.lastIncluded 
 
 // Forget deletes the entries up to index, because an installed snapshot contains them. Later
 // entries stay. Raft still counts on them, and replaces those that differ from the leader's.
-func (s *Store) Forget(index uint64) error { return s.DeleteRange(0, index) }
+//
+// It ignores Options.NeededFrom: the entries up to index may be stale ones, which no peer must get.
+func (s *Store) Forget(index uint64) error { return s.deleteRange(0, index, false) }
 
 // GetLog implements raft.LogStore. It never returns an entry that does not
 // match its digest. It also checks entries that are still in memory, because
@@ -269,35 +271,37 @@ func (s *Store) remember(index uint64, log *raft.Log) {
 // appends wait for it. After a long snapshot there may be millions (Options.NeededFrom).
 const deletedAtOnce = 1 << 16
 
-func (s *Store) DeleteRange(from, to uint64) error {
+func (s *Store) DeleteRange(from, to uint64) error { return s.deleteRange(from, to, true) }
+
+func (s *Store) deleteRange(from, to uint64, keepNeeded bool) error {
 	if err := s.awaitAppend(); err != nil {
 		return err
 	}
 	if last, err := s.LastIndex(); err == nil && to < last { // old entries are deleted in steps
 		for end := from + deletedAtOnce; end < to; end += deletedAtOnce {
-			if err := s.deleteWatched(from, end); err != nil { // it skips what earlier steps deleted
+			if err := s.deleteWatched(from, end, keepNeeded); err != nil { // it skips what earlier steps deleted
 				return err
 			}
 		}
 	}
-	return s.deleteWatched(from, to)
+	return s.deleteWatched(from, to, keepNeeded)
 }
 
 // deleteWatched deletes entries in one write. The log fails if that fails or hangs.
-func (s *Store) deleteWatched(from, to uint64) error {
+func (s *Store) deleteWatched(from, to uint64, keepNeeded bool) error {
 	for i := range s.recent {
 		s.remember(uint64(i), nil)
 	}
 	defer s.watch("delete from log")()
-	if err := guard(func() error { return s.deleteOnDisk(from, to) }); err != nil {
+	if err := guard(func() error { return s.deleteOnDisk(from, to, keepNeeded) }); err != nil {
 		return s.fail(fmt.Errorf("delete from log: %w", err))
 	}
 	return nil
 }
 
-// deleteOnDisk deletes entries, but no old ones that are still needed. Before it deletes the end of
-// the log, it lowers the mark.
-func (s *Store) deleteOnDisk(from, to uint64) error {
+// deleteOnDisk deletes entries, but with keepNeeded no old ones that are still needed. Before it deletes
+// the end of the log, it lowers the mark.
+func (s *Store) deleteOnDisk(from, to uint64, keepNeeded bool) error {
 	first, firstErr := s.disk.FirstIndex()
 	last, lastErr := s.disk.LastIndex()
 	err := cmp.Or(firstErr, lastErr)
@@ -306,7 +310,7 @@ func (s *Store) deleteOnDisk(from, to uint64) error {
 	}
 	// The range may exceed the log: Forget passes 0 as from, and so does raft once the log is empty.
 	from, to = max(from, first), min(to, last)
-	if to < last && s.opts.NeededFrom != nil {
+	if keepNeeded && to < last && s.opts.NeededFrom != nil {
 		if index, needed := s.opts.NeededFrom(); needed {
 			to = min(to, max(index, 1)-1) // stop before index; max keeps 0 from wrapping around
 		}

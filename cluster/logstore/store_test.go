@@ -230,6 +230,17 @@ func TestEntriesThatAreNeededStay(t *testing.T) {
 	wantEntries(t, s, 61, 90)
 }
 
+func TestEntriesThatASnapshotReplacesGoEvenIfTheyAreNeeded(t *testing.T) {
+	o := small(t)
+	o.NeededFrom = func() (uint64, bool) { return 30, true }
+	s, err := Open(t.TempDir(), o)
+	check(t, err)
+	defer s.Close()
+	fill(t, s, 1, 100)
+	check(t, s.Forget(60))
+	wantEntries(t, s, 61, 100)
+}
+
 // deletions notes the most entries that one call deletes.
 type deletions struct {
 	memory
