@@ -80,7 +80,7 @@ func (q *quota) trimLog() {
 		return
 	}
 	last := q.raft.LastIndex()
-	keep := min(last-min(q.trimmedIndex, last), q.cfg.TrailingLogs)
+	keep := min(max(last-min(q.trimmedIndex, last), 1), q.cfg.TrailingLogs) // with 0, even needed entries would go (logstore.Options.NeededFrom)
 	q.trimmedIndex, q.trimmedBytes = last, appended
 	q.raft.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = keep })
 	defer q.raft.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = q.cfg.TrailingLogs })

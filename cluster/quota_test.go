@@ -77,3 +77,17 @@ func TestMaxStoreAlsoBoundsTheLog(t *testing.T) {
 		})
 	})
 }
+
+func TestTrimmingNeverEmptiesTheLog(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := startCluster(t, 1, nil)
+		c.read(0, "k")
+		n := c.nodes[0]
+		n.quota.trimmedBytes = -minTrim // it has grown by that much before the first call
+		n.quota.trimLog()
+		if first, _ := n.storage.logs.FirstIndex(); first != n.raft.LastIndex() {
+			t.Errorf("the log begins with entry %d, want %d", first, n.raft.LastIndex())
+		}
+	})
+}
