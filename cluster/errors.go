@@ -18,6 +18,8 @@ var (
 	// ErrDamaged: this node's store is damaged, and the node refuses all keys. Ask another node.
 	// Requests that fail for this reason also match ErrUnavailable.
 	ErrDamaged = state.ErrDamaged
+	// ErrLoading: a read met a store that has yet to load its keys, as after a snapshot. Ask again.
+	ErrLoading = state.ErrLoading
 	// ErrUnknownNode: no node has that id.
 	ErrUnknownNode = errors.New("no such node")
 	// ErrInvalidNode: the request names no node that can be added.

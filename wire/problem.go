@@ -59,7 +59,7 @@ func ProblemOf(err error) *rules.Problem {
 		return rules.Unavailable.With(cluster.ErrDamaged.Error())
 	case errors.Is(err, cluster.ErrOldRelease):
 		return rules.Unavailable.With(cluster.ErrOldRelease.Error())
-	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrLoading), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return rules.Unavailable
 	case errors.Is(err, cluster.ErrFull):
 		return rules.QuotaExceeded
