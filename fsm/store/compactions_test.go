@@ -95,6 +95,22 @@ func TestAStoreGoesOnAfterACompactionHasMetDamageUntilFlushesPileUp(t *testing.T
 	}
 }
 
+// A read can fail once although the file is intact. Later, flushes may pile up for another reason.
+func TestAScrubThatFindsNothingEndsTheDamageThatACompactionHasMet(t *testing.T) {
+	p := openPebble(t, t.TempDir(), PebbleOptions{OnDamage: func(error) {}})
+	p.events.compactions.open.Store(false)
+	for range maxStuck {
+		fill(t, p, "a", rand.Text(), "aa", rand.Text())
+		check(t, p.Sync())
+	}
+	p.events.listener().CompactionEnd(pebble.CompactionInfo{Err: pebble.ErrCorruption})
+	if err := p.checkStuck(); !errors.Is(err, ErrCorrupt) {
+		t.Fatalf("before the scrub: %v", err)
+	}
+	check(t, p.Scrub(func(int) error { return nil }, func(err error) { t.Error(err) }))
+	check(t, p.checkStuck())
+}
+
 // Expiry deletes most keys unread (fsm/standalone.go), so the compaction that drops one may be the first to read it.
 func TestACompactionReportsTheDamageOfAKeyThatWasDeletedUnread(t *testing.T) {
 	reports := make(chan error, 1000)

@@ -25,7 +25,7 @@ type pebbleEvents struct {
 
 	onDamage    func(error) // see PebbleOptions.OnDamage
 	compactions *compactions
-	stuck       atomic.Pointer[error] // the last damage that a compaction has met
+	stuck       atomic.Pointer[error] // the last damage that a compaction has met, until a scrub finds none
 }
 
 func (e *pebbleEvents) listener() *pebble.EventListener {

@@ -29,6 +29,7 @@ func (p *Pebble) Scrub(pause func(n int) error, found func(error)) error {
 	if err != nil {
 		return err
 	}
+	stuck, intact := p.events.stuck.Load(), true
 	for _, table := range tables {
 		path := p.fs.PathJoin(p.dir, fmt.Sprintf("%s.sst", table.BackingSSTNum))
 		err := p.scrubFile(path, pause)
@@ -37,10 +38,14 @@ func (p *Pebble) Scrub(pause func(n int) error, found func(error)) error {
 		switch {
 		case err == nil, missing && !p.hasTable(table): // a compaction has deleted it
 		case missing, failedCall && !IsEnvironmental(err), pebble.IsCorruptionError(err):
+			intact = false
 			found(fmt.Errorf("store file %s: %w: %w", path, ErrCorrupt, err))
 		default:
 			return fmt.Errorf("scrub store file %s: %w", path, err)
 		}
+	}
+	if intact { // if the damage has not passed, the next compaction meets it again
+		p.events.stuck.CompareAndSwap(stuck, nil)
 	}
 	return nil
 }
