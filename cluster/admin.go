@@ -31,8 +31,14 @@ func (n *Node) AddNode(ctx context.Context, id, addr string, voter bool) error {
 
 // RemoveNode removes a node permanently. Its data directory is never admitted again.
 func (n *Node) RemoveNode(ctx context.Context, id string) error {
-	_, nodes := n.peers.Roster() // after a crash, the state may still have a former node with this id
-	return n.admin.runOnLeader(ctx, adminRequest{Op: "remove", ID: id, target: (&fsm.Meta{Nodes: nodes}).Node(id).GetIncarnation()})
+	req := adminRequest{Op: "remove", ID: id}
+	_, nodes := n.peers.Roster() // not the state's table: after a crash, that may have a former node with this id
+	for _, node := range nodes {
+		if node.Id == id {
+			req.target = node.Incarnation
+		}
+	}
+	return n.admin.runOnLeader(ctx, req)
 }
 
 // Transfer transfers leadership to a voter: the one with the id to, or if that is "", the one that

@@ -92,7 +92,7 @@ func (f *failover) view() election.View {
 	v.Leader, v.Heard = string(leader), f.raft.trans.Heard()
 	v.Sync, _ = f.health.syncTimes()
 	if f.raft.joining() {
-		v.Voters = nil // so it does not stand
+		v.Voters = nil // they are those of the past, and only a voter stands
 	}
 	if v.Leader == f.cfg.NodeID {
 		v.Peers = f.health.reports()

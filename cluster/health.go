@@ -85,7 +85,7 @@ func (h *health) noteSync(took time.Duration) {
 	h.recentSync = max(h.lastSync, h.recentSync/2)
 	extra := (4 * h.lastSync).Truncate(100 * time.Millisecond)
 	if h.raft.running.Load() && extra != h.extraTimeout {
-		change := extra - h.extraTimeout
+		change := extra - h.extraTimeout // the timeout may also include whileJoining
 		h.extraTimeout = extra
 		h.raft.reload(func(c *raft.ReloadableConfig) { c.ElectionTimeout += change })
 	}

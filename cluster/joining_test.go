@@ -2,6 +2,9 @@ package cluster
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
+	"regexp"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -10,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/cluster/raftfix"
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -80,5 +84,142 @@ func TestANodeWithTheIDOfAFormerLoneVoterDoesNotElectItself(t *testing.T) {
 		eventually.True(t, "the new n1 to vote", func() bool { return len(c.nodes[0].raft.voters()) == 2 })
 		eventually.True(t, "its usual timeout", func() bool { return c.nodes[0].raft.ReloadableConfig().HeartbeatTimeout == 400*time.Millisecond })
 		c.transferTo(0)
+	})
+}
+
+// Two of three founders are replaced under their ids. The new nodes get only the first entries, in which they are a quorum.
+func TestTwoNodesWithTheIDsOfFormerVotersDoNotElectEachOther(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var cut atomic.Bool
+		join := ""
+		c := startCluster(t, 3, func(cfg *Config) {
+			if join != "" {
+				cfg.Peers, cfg.Join = nil, join
+			}
+			if cfg.NodeID == "n3" {
+				cfg.Platform = dropping{directory{cfg.DataDir}, func(_ raft.ServerID, req *raft.AppendEntriesRequest) bool {
+					return cut.Load() && (req.PrevLogEntry == 64 || req.LeaderCommitIndex == 0) // the second message, and heartbeats
+				}}
+			}
+		})
+		for range 70 { // more than one message holds
+			c.read(2, "k")
+		}
+		for i := range 2 {
+			if err := c.nodes[2].RemoveNode(t.Context(), c.peers[i].ID); err != nil {
+				t.Fatal(err)
+			}
+			c.stop(i)
+		}
+		cut.Store(true)
+		join = c.peers[2].Addr
+		for i := range 2 {
+			c.dirs[i] = t.TempDir()
+			c.start(i)
+			if err := c.nodes[2].AddNode(t.Context(), c.peers[i].ID, c.peers[i].Addr, false); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(5 * time.Second)
+		for _, n := range c.nodes[:2] {
+			if n.raft.term() != c.nodes[2].raft.term() || n.raft.leads() {
+				t.Fatalf("the new nodes have held an election of their own: %s is the %v of term %d", n.cfg.NodeID, n.raft.State(), n.raft.term())
+			}
+		}
+		cut.Store(false)
+		c.awaitReady()
+	})
+}
+
+// identity.json is newer than the log if the files of a running node were copied one by one.
+func TestAJoinedNodeLeadsEvenIfItsRosterIsAheadOfItsLog(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := newCluster(t, 2, func(cfg *Config) { cfg.Peers = nil })
+		c.start(0)
+		c.awaitReady()
+		c.tune = func(cfg *Config) { cfg.Peers, cfg.Join = nil, c.peers[0].Addr }
+		c.start(1)
+		if err := errors.Join(c.nodes[0].AddNode(t.Context(), "n2", c.peers[1].Addr, true), c.nodes[1].RemoveNode(t.Context(), "n1")); err != nil {
+			t.Fatal(err)
+		}
+		c.stop(0)
+		c.stop(1)
+		path := filepath.Join(c.dirs[1], "identity.json")
+		identity, err := os.ReadFile(path)
+		identity = regexp.MustCompile(`"roster_index": \d+`).ReplaceAll(identity, []byte(`"roster_index": 1000`))
+		if err := errors.Join(err, os.WriteFile(path, identity, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		c.start(1)
+		if _, err := c.nodes[1].Begin(within(t, 30*time.Second), claimOf("k", "", time.Hour, fsm.OnLapse_BLOCK), 0); err != nil {
+			t.Errorf("the only node serves nothing: %v", err)
+		}
+	})
+}
+
+// startToJoin starts node i with an empty directory, to be added through n1.
+func (c *testCluster) startToJoin(i int) {
+	before := c.tune
+	c.dirs[i] = c.t.TempDir()
+	c.tune = func(cfg *Config) {
+		if before != nil {
+			before(cfg)
+		}
+		if cfg.NodeID == c.peers[i].ID {
+			cfg.Peers, cfg.Join = nil, c.peers[0].Addr
+		}
+	}
+	c.start(i)
+}
+
+// A token is revoked and a response erased. Later a node is added, which has applied the log up to just before both.
+func TestANewNodeTrustsNoEarlierState(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var upTo atomic.Uint64
+		c := startCluster(t, 3, func(cfg *Config) {
+			cfg.Platform = dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+				return to == "n3" && upTo.Load() > 0 && req.PrevLogEntry < upTo.Load()+64 && len(req.Entries) > 0 && req.Entries[len(req.Entries)-1].Index > upTo.Load()
+			}}
+		})
+		c.changeToken(0, tokenOf("a", "shop"))
+		fence := c.begin(0, claimOf("k", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED).Record.Fence
+		c.complete(0, "k", fence, "personal data")
+		for range 70 { // more than one message holds
+			c.read(0, "k")
+		}
+		before := c.nodes[0].state.Applied()
+		c.changeToken(0, &fsm.Command{Kind: fsm.Kind_REVOKE_TOKEN, Token: &fsm.Token{Id: "a"}})
+		c.propose(0, &fsm.Command{Kind: fsm.Kind_ERASE, Namespace: "default", Key: "k", Fence: fence}, fsm.Code_OK)
+		c.stop(2)
+		if err := c.nodes[0].RemoveNode(t.Context(), "n3"); err != nil {
+			t.Fatal(err)
+		}
+		upTo.Store(before)
+		c.startToJoin(2)
+		if err := c.nodes[0].AddNode(t.Context(), "n3", c.peers[2].Addr, true); err != nil {
+			t.Fatal(err)
+		}
+		for _, when := range []string{"while it catches up", "after a restart"} {
+			n := c.nodes[2]
+			token, err := n.Authenticate(t.Context(), fsm.TokenText("a", "secret"))
+			if err == nil { // without one, the caller gets 401, and gives up
+				t.Errorf("%s, the new node does not say that it is unsure of the token", when)
+			}
+			if replay := n.Replay(claimOf("k", "", time.Hour, fsm.OnLapse_BLOCK)); token != nil || replay != nil {
+				t.Errorf("%s, the new node accepts the token %v, and replays %v", when, token, replay)
+			}
+			if n.AwaitState(within(t, time.Second)) == nil {
+				t.Errorf("%s, the new node takes writes, although its feature level may be an old one", when)
+			}
+			if record, err := n.Lookup("default", "k"); !errors.Is(err, ErrUnavailable) {
+				t.Errorf("%s, a local read of the new node gets %v, %v", when, record, err)
+			}
+			c.restart(2)
+		}
+		upTo.Store(0)
+		c.awaitReady()
 	})
 }

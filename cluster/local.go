@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"fmt"
 	"math"
 
@@ -18,15 +17,14 @@ type local struct {
 	state     *state.State
 	clock     *watchedClock
 	unapplied unapplied // set at the start, and never changed
-
-	incarnation []byte // of this node's data directory
+	admission admission // likewise
 }
 
-// predatesNode reports whether the state is from before this node was added. A new node may apply the log
-// from its first entry, and so passes tokens that were revoked long ago, and responses that were erased.
+// predatesNode reports whether the state is from before this node's admission. It may then have tokens that
+// were revoked long ago, and responses that were erased.
 func (l *local) predatesNode() bool {
 	meta := l.state.Meta()
-	return meta.Bound() && !bytes.Equal(meta.Node(l.cfg.NodeID).GetIncarnation(), l.incarnation)
+	return meta.Bound() && !l.admission.isIn(meta)
 }
 
 // answer answers a retry from this node's state, or returns nil if c must go through the log. The state

@@ -245,28 +245,15 @@ func (ms *membership) remove(ctx context.Context, req adminRequest) error {
 // spareTries is how often canSpare pings a voter before it counts as lost, up to 320 ms apart.
 const spareTries = 10
 
-// canSpare returns an error if no majority of the voters would answer after the removal of id. Then
+// canSpare returns an error if no majority of the voters would store entries after the removal of id. Then
 // nothing could be committed, not even another removal. For example, if n3 of three nodes is lost,
-// n2 must stay until n3 is removed.
-//
-// n2 must also stay while n3 lacks the log: its snapshot may take minutes. It does not matter what n3 has
-// applied. A node that loads its keys, or has a damaged store, applies nothing, but stores entries.
+// n2 must stay until n3 is removed. n2 must also stay while n3 gets a snapshot, which may take minutes.
 func (ms *membership) canSpare(ctx context.Context, id string) error {
 	left := slices.DeleteFunc(ms.raft.voters(), func(voter string) bool { return voter == id })
 	committed := ms.state.Applied()
 	var silent, behind []string
 	for tries := range spareTries {
-		silent, behind = nil, nil
-		for _, voter := range left {
-			if voter == ms.cfg.NodeID {
-				continue
-			}
-			if p, err := ms.pinger.ping(ctx, voter, ping{}); err != nil {
-				silent = append(silent, voter)
-			} else if !p.Ready && p.Logged > 0 && p.Logged < committed {
-				behind = append(behind, voter)
-			}
-		}
+		silent, behind = ms.unableToCommit(ctx, left, committed)
 		switch {
 		case 2*(len(silent)+len(behind)) < len(left):
 			return nil
@@ -280,6 +267,24 @@ func (ms *membership) canSpare(ctx context.Context, id string) error {
 		return fmt.Errorf("%w: without %s there is no quorum, as %s has not caught up: keep %[2]s running, and repeat this once that node is ready", ErrConflict, id, strings.Join(behind, ", "))
 	}
 	return fmt.Errorf("%w: without %s there is no quorum, as %s does not respond: remove that one first, or bring it back", ErrConflict, id, strings.Join(silent, ", "))
+}
+
+// unableToCommit returns the voters that do not answer, and those that are not ready and whose logs end
+// before the entry committed. It does not matter what a voter has applied: one that loads its keys, or has a
+// damaged store, applies nothing, but stores entries.
+func (ms *membership) unableToCommit(ctx context.Context, voters []string, committed uint64) (silent, behind []string) {
+	for _, id := range voters {
+		if id == ms.cfg.NodeID {
+			continue
+		}
+		switch p, err := ms.pinger.ping(ctx, id, ping{}); {
+		case err != nil:
+			silent = append(silent, id)
+		case !p.Ready && p.Logged != 0 && p.Logged < committed: // 0: its release does not say
+			behind = append(behind, id)
+		}
+	}
+	return silent, behind
 }
 
 // awaitChange waits until raft has changed its configuration.

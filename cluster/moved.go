@@ -28,11 +28,8 @@ func (a *admin) announceAddress() {
 		return
 	}
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
-		known := a.knownAddr()
-		for known == addr && a.ready.err() != nil && sleep(a.context, checkInterval) {
-			known = a.knownAddr() // until this node has caught up, a leader may replace raft's entry with the address
-		}
-		if known == "" || known == addr {
+		known := a.outdatedAddr()
+		if known == "" {
 			return
 		}
 		err := a.runOnLeader(a.context, adminRequest{Op: "move", ID: a.cfg.NodeID, Addr: addr})
@@ -50,6 +47,21 @@ func (a *admin) announceAddress() {
 			"If it has a leader and this persists, run `onced node add %[1]s %[2]s` on a running node", a.cfg.NodeID, addr), "known", known, "error", err)
 		if !sleep(a.context, pause) {
 			return
+		}
+	}
+}
+
+// outdatedAddr returns the address by which the cluster knows this node, if that is not RaftAdvertise. It
+// returns "" only once the node has caught up, or stops. Until then, raft's entry with the new address may be
+// an uncommitted one, which the next leader replaces.
+func (a *admin) outdatedAddr() string {
+	for {
+		caughtUp := a.ready.err() == nil
+		if known := a.knownAddr(); known != "" && known != a.cfg.RaftAdvertise {
+			return known
+		}
+		if caughtUp || !sleep(a.context, checkInterval) {
+			return ""
 		}
 	}
 }

@@ -19,6 +19,8 @@ type ping struct {
 	Applied uint64 `json:"applied,omitempty"` // by the leader
 	// Changes are the last changes of leader. Operators see them in the node's status.
 	Changes []LeaderChange `json:"changes,omitempty"`
+	// AwaitsClocks: the sender leads, but announces nothing yet, as the clocks disagree (clock.IsWaiting).
+	AwaitsClocks bool `json:"awaits_clocks,omitempty"`
 	// Gateways asks for the gateways that have reported to the peer.
 	Gateways bool `json:"gateways,omitempty"`
 	// Uses says when each token was last used, as far as the sender knows. The peer answers likewise.
@@ -35,7 +37,7 @@ type pong struct {
 	Ready    bool   `json:"ready"`
 	Reason   string `json:"reason,omitempty"` // why it is not
 	Level    uint32 `json:"level"`            // the highest feature level it supports (upgrade.go)
-	// Logged is the index of the last entry in its log. Releases up to 0.13.0 leave it out.
+	// Logged is the index of the last entry in its log. Releases up to 0.14.0 leave it out.
 	Logged uint64 `json:"logged,omitempty"`
 	// TLS is "on", "off", or "migration", which also accepts plain text. File is the digest of the
 	// cluster file, which has the certificate authorities.

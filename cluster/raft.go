@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,7 +22,7 @@ type consensus struct {
 	running   atomic.Bool
 	reloading sync.Mutex // see reload
 
-	admittedBy uint64 // see joining. It is set before raft runs, and is 0 unless the node was joining then
+	admittedBy uint64 // the index at which joining ends, or 0. Node.beginJoining sets it before raft runs
 
 	leader raftLeader
 	// appliedOwnTerm is true once this node, as the leader, has applied an entry of its own term,
@@ -45,28 +44,6 @@ func (c *consensus) reload(change func(*raft.ReloadableConfig)) {
 	config := c.ReloadableConfig()
 	change(&config)
 	_ = c.ReloadConfig(config)
-}
-
-// joining reports whether this node's log still ends before its own admission. Raft's configuration is then an old
-// one, in which this node's id may belong to a former node. If that was the only voter, this node would elect
-// itself, and serve without the later keys. So it must not stand for election.
-func (c *consensus) joining() bool { return c.LastIndex() < c.admittedBy }
-
-// whileJoining is added to raft's timeouts while the node is joining. A lone voter asks nobody for a vote, so the
-// transport cannot hold it back.
-const whileJoining = 10000 * time.Hour
-
-// endJoining gives raft its usual timeouts, once the node is no longer joining.
-func (c *consensus) endJoining(ctx context.Context) {
-	for range every(ctx, 10*time.Millisecond) {
-		if !c.joining() {
-			c.reload(func(c *raft.ReloadableConfig) {
-				c.HeartbeatTimeout -= whileJoining
-				c.ElectionTimeout -= whileJoining
-			})
-			return
-		}
-	}
 }
 
 func (c *consensus) leads() bool { return c.State() == raft.Leader }

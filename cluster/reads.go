@@ -12,7 +12,8 @@ import (
 )
 
 // The methods below read this node's own copy of the state, which may lag behind the leader's.
-// A removed node no longer gets changes. So all reads fail there, except Meta and Hash.
+// A removed node no longer gets changes. So all reads fail there, except Meta and Hash. The same
+// reads fail while a new node's state is from before its admission (joining.go).
 
 // ReadBarrier makes the reads after it linearizable. It commits a READ, and waits until this node has
 // applied the entries before that one. Suppose the READ is in entry 8:
@@ -46,7 +47,7 @@ func (n *Node) readable() error {
 	if err := cmp.Or(n.ready.checkRemoved(), n.checkIntact()); err != nil {
 		return err
 	}
-	if n.state.AwaitLoaded() != nil { // after a start, the node first loads its keys
+	if n.state.AwaitLoaded() != nil || n.local.predatesNode() { // after a start, the node first loads its keys
 		return &unavailable{}
 	}
 	return nil

@@ -47,12 +47,14 @@ type readiness struct {
 	heardAt     time.Time // the leader's last announcement
 	goal        uint64    // an earlier leaderIndex, which stays until this node has applied it
 	goalSetAt   time.Time
+	clockWaitAt time.Time // when the leader last said that it waits for clocks
 }
 
 var (
 	errNotCaughtUp = errors.New("this node has not caught up with the leader yet")
 	errBehind      = errors.New("this node is more than 10 s behind the leader")
 	errNoLeader    = errors.New("this node has not heard from a leader for 10 s")
+	errClockWait   = errors.New(`the nodes' clocks disagree, so the leader waits for up to 30 s: see "Clocks" in docs/deploy.md`)
 	errDraining    = errors.New("this node is stopping")
 )
 
@@ -76,6 +78,13 @@ func (r *readiness) setLeaderApplied(index uint64) {
 	if r.caughtUp {
 		r.hasState.Store(true) // it stays true if the node falls behind again
 	}
+}
+
+// noteClockWait takes the leader's word that it waits for clocks. It repeats that with each ping.
+func (r *readiness) noteClockWait() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.clockWaitAt = time.Now()
 }
 
 // checkLagLocked returns why the node is no longer ready, if it is too far behind.
@@ -114,13 +123,17 @@ func (r *readiness) noLeaderFor(d time.Duration) bool {
 func (r *readiness) err() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	switch {
-	case r.removed.Load():
+	if r.removed.Load() {
 		return ErrRemoved
-	case !r.caughtUp:
-		return errNotCaughtUp
 	}
-	return r.checkLagLocked(r.applied())
+	err := errNotCaughtUp
+	if r.caughtUp {
+		err = r.checkLagLocked(r.applied())
+	}
+	if err != nil && r.clockWaitAt.After(r.heardAt) && time.Since(r.clockWaitAt) < time.Second {
+		return fmt.Errorf("%w: %w", err, errClockWait)
+	}
+	return err
 }
 
 // askPeersAfter is how long a node hears no leader before it asks the other nodes whether

@@ -6,12 +6,18 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -102,4 +108,82 @@ func TestANodeThatLoadsItsKeysHoldsUpNoRemoval(t *testing.T) {
 			c.begin(0, claimOf("new", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
 		})
 	}
+}
+
+// The leader of four voters removes a running one, and is lost when only that one has the entry.
+// The two others are a quorum of the new voters, and with the removed one, of the old voters.
+func TestALeaderIsElectedAfterAnUnfinishedRemovalOfARunningVoter(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var removed atomic.Value
+		removed.Store(raft.ServerID(""))
+		c := startCluster(t, 4, func(cfg *Config) {
+			cfg.Platform = dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+				return changesNodes(req) && removed.Load() != raft.ServerID("") && removed.Load() != to
+			}}
+		})
+		leader, leaving := c.leaderAndFollower()
+		removed.Store(raft.ServerID(c.peers[leaving].ID))
+		go c.nodes[leader].RemoveNode(within(t, time.Second), c.peers[leaving].ID)
+		eventually.True(t, "the leader to store the removal", func() bool { return len(c.nodes[leader].raft.servers()) == 3 })
+		time.Sleep(50 * time.Millisecond)
+		c.stop(leader)
+		removed.Store(raft.ServerID(""))
+		if _, err := c.nodes[(leader+2)%4].Begin(within(t, time.Minute), claimOf("k", "", time.Hour, fsm.OnLapse_BLOCK), 0); err != nil {
+			t.Errorf("three of four voters run, and serve nothing for a minute: %v", err)
+		}
+	})
+}
+
+// n4 was replaced under its id. n2 has crashed since, so its state has the former n4 until it has applied its log again.
+// Just then it is asked to remove n4, and the leader is lost during that.
+func TestARemovalThroughARestartedNodeNamesTheCurrentNode(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var cut atomic.Bool
+		join := ""
+		c := startCluster(t, 4, func(cfg *Config) {
+			if cfg.NodeID == "n4" && join != "" {
+				cfg.Peers, cfg.Join = nil, join
+			}
+			if cfg.NodeID == "n1" {
+				cfg.Platform = dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+					return cut.Load() && (changesNodes(req) || to == "n2" && req.LeaderCommitIndex > 0)
+				}}
+			}
+		})
+		c.transferTo(0)
+		c.stop(1)
+		state, flushed := filepath.Join(c.dirs[1], stateDir), filepath.Join(t.TempDir(), stateDir)
+		if err := errors.Join(os.CopyFS(flushed, os.DirFS(state)), c.nodes[0].RemoveNode(t.Context(), "n4")); err != nil {
+			t.Fatal(err)
+		}
+		c.start(1)
+		c.stop(3)
+		join, c.dirs[3] = c.peers[0].Addr, t.TempDir()
+		c.start(3)
+		if err := c.nodes[0].AddNode(t.Context(), "n4", c.peers[3].Addr, true); err != nil {
+			t.Fatal(err)
+		}
+		c.agree()
+		c.stop(1)
+		if err := errors.Join(os.RemoveAll(state), os.Rename(flushed, state)); err != nil { // as after kill -9
+			t.Fatal(err)
+		}
+		cut.Store(true)
+		c.restart(1)
+		time.Sleep(time.Second)
+		result := make(chan error)
+		go func() { result <- c.nodes[1].RemoveNode(t.Context(), "n4") }()
+		for tries := 0; len(c.nodes[0].raft.servers()) == 4 && tries < 5000; tries++ {
+			time.Sleep(time.Millisecond)
+		}
+		c.stop(0)
+		if err := <-result; err != nil {
+			t.Fatal(err)
+		}
+		if voters := c.nodes[c.leader()].raft.voters(); slices.Contains(voters, "n4") {
+			t.Errorf("the removal of n4 has succeeded, and the voters are %v", voters)
+		}
+	})
 }

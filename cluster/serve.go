@@ -117,6 +117,9 @@ func (n *Node) answerPing(from string, question ping) pong {
 		n.ready.setLeaderApplied(question.Applied)
 		n.history.setFromLeader(question.From, question.Changes)
 	}
+	if question.AwaitsClocks {
+		n.ready.noteClockWait()
+	}
 	notReady := n.Ready()
 	_, sync := n.health.syncTimes()
 	answer := pong{

@@ -179,3 +179,67 @@ func TestTwoNodesWhoseClocksDisagreeServeAfterTheWaitAndWarn(t *testing.T) {
 		}
 	})
 }
+
+func TestReadinessNamesTheWaitForClocks(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c, _ := restartTwoThatDisagree(t)
+		time.Sleep(5 * time.Second)
+		for _, n := range c.live() {
+			if err := n.Ready(); !errors.Is(err, errClockWait) {
+				t.Errorf("during the wait, %s says: %v", n.cfg.NodeID, err)
+			}
+		}
+		leader := c.leader()
+		c.stop(leader)
+		time.Sleep(5 * time.Second)
+		if err := c.nodes[1-leader].Ready(); err != errNotCaughtUp {
+			t.Errorf("without a leader, the other node says: %v", err)
+		}
+	})
+}
+
+// All voters start after coldPause. n2 boots with the time at which it stopped, and is corrected 10 s later.
+func TestOneSlowClockAtAStartExpiresNoKeyOfAnyNumberOfVoters(t *testing.T) {
+	t.Parallel()
+	for _, voters := range []int{2, 4, 5} {
+		virtual.Run(t, fmt.Sprint(voters), func(t *testing.T) {
+			c := startCluster(t, voters, nil)
+			for i := range voters {
+				c.stop(i)
+			}
+			time.Sleep(coldPause)
+			c.skews[1].Store(int64(-coldPause))
+			for i := range voters {
+				c.start(i)
+			}
+			time.AfterFunc(10*time.Second, func() { c.skews[1].Store(0) })
+			first, retry := createOf("k", "first", "first"), createOf("k", "retry", "retry")
+			first.Ttl = time.Minute.Milliseconds()
+			c.begin(0, first, 0, fsm.Code_CREATED)
+			time.Sleep(15 * time.Second)
+			c.begin(0, retry, 0, fsm.Code_REPLAY)
+		})
+	}
+}
+
+// The clock of n2 is a minute slow. While n3 is replaced, n1 and n2 are the only voters.
+func TestASlowClockShortensNoLeaseWhileANodeIsReplaced(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		c.skews[1].Store(int64(-time.Minute))
+		c.stop(2)
+		if err := c.nodes[0].RemoveNode(t.Context(), "n3"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute) // time enough for cluster time to fall behind
+		c.startToJoin(2)
+		c.begin(0, claimOf("k", "a", 10*time.Second, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED)
+		if err := c.nodes[0].AddNode(t.Context(), "n3", c.peers[2].Addr, true); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		c.begin(0, claimOf("k", "b", 10*time.Second, fsm.OnLapse_RETRY), 0, fsm.Code_IN_FLIGHT)
+	})
+}

@@ -100,6 +100,9 @@ func (k *timekeeper) pingServers(ctx context.Context) {
 		k.ready.setLeaderApplied(applied)
 	}
 	announcement := ping{Leader: knowsTime, Time: now, Ahead: k.clock.AheadOfClocks().Milliseconds(), Applied: applied, Changes: k.history.get()}
+	if announcement.AwaitsClocks = k.clock.IsWaiting(); announcement.AwaitsClocks {
+		k.ready.noteClockWait()
+	}
 	for _, s := range k.raft.servers() {
 		id := string(s.ID)
 		if id == k.cfg.NodeID {

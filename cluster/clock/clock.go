@@ -20,8 +20,9 @@ import (
 //
 //	n1 12:00:05   n2 11:00:05 (an hour slow)   n3 down       stamp 12:00:05
 //
-// Two voters count like three of which one is silent. Otherwise the slower of the two would decide alone.
-// In return, while their clocks differ, cluster time may run at the rate of the leader's.
+// Two voters count like three of which one is silent, so the stamp above also holds if there is no n3.
+// Otherwise the slower clock would decide alone. In return, while their clocks differ, cluster time may run
+// at the rate of the leader's.
 //
 // The log's time never goes back. If a majority of the clocks is set back, cluster time runs on from the
 // last entry, so that leases and keys still expire. It runs 1% slow, until the clocks have caught up:

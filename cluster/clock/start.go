@@ -62,11 +62,12 @@ func (c *Clock) waitsAtStartLocked(own int64) bool {
 	return !d.GaveUp
 }
 
-// disagreementLocked returns nil if the clocks of a majority agree, or if no seat is silent (seatsLocked). A clock still
-// disagrees after its node has fallen silent: otherwise a stall of 3 s would end the wait.
+// disagreementLocked returns nil if the clocks agree, or if no voter is silent. Two voters always lack a third
+// (seatsLocked). A clock still disagrees after its node has fallen silent: otherwise a stall of 3 s would end
+// the wait.
 func (c *Clock) disagreementLocked(own int64) *Disagreement {
 	d := &Disagreement{Clocks: map[string]time.Time{}}
-	var times, current []int64
+	var times, current []int64 // of all that have answered, and of those that are not silent
 	for _, id := range c.voters {
 		r, answered := c.peers[id]
 		if id == c.self {
@@ -82,16 +83,29 @@ func (c *Clock) disagreementLocked(own int64) *Disagreement {
 			current = append(current, r.now())
 		}
 	}
-	slices.Sort(current)
-	for i, others := 0, len(c.voters)/2; i+others < len(current); i++ {
-		if current[i+others]-current[i] <= startTolerance { // three of five decide, whatever the other two show
-			return nil
-		}
-	}
-	if len(d.Silent) == 0 && c.seatsLocked() == len(c.voters) || slices.Max(times)-slices.Min(times) <= startTolerance {
+	if len(current) == c.seatsLocked() || agree(times, len(times)) || agree(current, len(c.voters)/2+1) {
 		return nil
 	}
 	return d
+}
+
+// agree reports whether n of the times are within startTolerance of each other. If three clocks of five agree,
+// the stamp lies between them, whatever the other two show.
+func agree(times []int64, n int) bool {
+	slices.Sort(times)
+	for i := 0; i+n <= len(times); i++ {
+		if times[i+n-1]-times[i] <= startTolerance {
+			return true
+		}
+	}
+	return false
+}
+
+// IsWaiting reports whether Stamp waits for a silent voter's clock.
+func (c *Clock) IsWaiting() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.announced.at.IsZero() && !c.start.checkedAt.IsZero() && c.start.waited < MaxStartWait
 }
 
 // TakeDisagreement returns a Disagreement once when Stamp has begun to wait, and once when it has given up.

@@ -1,0 +1,75 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/onced/onced/fsm"
+)
+
+// admission identifies the log entry that has put this node, with this data directory, into the node table.
+//
+// A new node may get the log from its first entry, and so passes through the cluster's whole past:
+//
+//	entry 1     n1 founds the cluster, as its only voter
+//	entry 40    a token is created
+//	entry 90    the token is revoked
+//	entry 200   n2 is added. n1 loses its disk, and is removed
+//	entry 300   a new n1 is admitted
+//
+// At entry 64, raft's configuration says that n1 is the only voter. If the new n1 missed the leader then, it
+// would elect itself, and store known keys again. It would also accept the token. So a node stands in no
+// election until its log has entry 300 (consensus.joining), and trusts no state before it (local.predatesNode).
+type admission struct {
+	id          string
+	incarnation []byte
+}
+
+// isIn reports whether the state with this Meta has the admission.
+func (a admission) isIn(meta *fsm.Meta) bool {
+	return bytes.Equal(meta.Node(a.id).GetIncarnation(), a.incarnation)
+}
+
+// whileJoining is added to raft's timeouts while the node is joining. A lone voter asks nobody for a vote, so
+// the transport cannot hold it back.
+const whileJoining = 10000 * time.Hour
+
+// beginJoining keeps raft, which is about to start with config, from standing for election, if this node lacks
+// its admission. The roster's index is committed, and is that of the admission or later.
+//
+// It asks the state first, because the roster can be ahead of the log: the files of a running node may have been
+// copied one by one. If that is the only node, nobody would send it more entries.
+func (n *Node) beginJoining(config *raft.Config) {
+	if !n.peers.Joined() || n.local.admission.isIn(n.state.Meta()) {
+		return
+	}
+	last, _ := n.storage.logs.LastIndex()
+	if index := n.peers.RosterIndex(); last < index {
+		n.log.Info("this node stands in no election until the leader has sent it the log up to its admission", "has", last, "needs", index)
+		n.raft.admittedBy = index
+		config.HeartbeatTimeout += whileJoining
+		config.ElectionTimeout += whileJoining
+	}
+}
+
+// joining reports whether this node's log may still end before its admission.
+func (c *consensus) joining() bool { return c.LastIndex() < c.admittedBy }
+
+// endJoining gives raft its usual timeouts, once the node is no longer joining.
+func (c *consensus) endJoining(ctx context.Context) {
+	if c.admittedBy == 0 {
+		return
+	}
+	for range every(ctx, 10*time.Millisecond) {
+		if !c.joining() {
+			c.reload(func(config *raft.ReloadableConfig) {
+				config.HeartbeatTimeout -= whileJoining
+				config.ElectionTimeout -= whileJoining
+			})
+			return
+		}
+	}
+}
