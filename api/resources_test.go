@@ -127,9 +127,9 @@ func TestADeleteRemovesTheUniqueValuesThatAnEarlierReleaseStored(t *testing.T) {
 }
 
 func TestTheResourcesOfEachReleaseAreDeletedWhole(t *testing.T) {
-	for release, dir := range map[string]string{"0.1.0": "", "0.2.0": "0.2.0", "0.3.0": "0.3.0", "0.4.0": "0.4.0", "0.5.0": "0.5.0", "0.6.0": "0.6.0", "0.7.0": "0.7.0", "0.8.0": "0.8.0", "0.9.0": "0.9.0", "0.10.0": "0.10.0", "0.11.0": "0.11.0", "0.12.0": "0.12.0", "0.13.0": "0.13.0"} {
-		t.Run(release, func(t *testing.T) {
-			was := released.Unpack(t, filepath.Join("../fsm/testdata/released", dir))
+	for _, release := range released.All {
+		t.Run(release.Version, func(t *testing.T) {
+			was := release.Unpack(t)
 			store, err := fsm.OpenPebble(filepath.Join(was.Dir, "state", "store-000001"), fsm.PebbleOptions{})
 			if err != nil {
 				t.Fatal(err)

@@ -13,18 +13,9 @@ import (
 // current one. Each gets the results of the other.
 func testReleased(t *testing.T, c *cluster, languages []language) {
 	released.Need(t)
-	t.Run("0.2.0", func(t *testing.T) { shareResults(t, c, languages, released.V020) })
-	t.Run("0.3.0", func(t *testing.T) { shareResults(t, c, languages, released.V030) })
-	t.Run("0.4.0", func(t *testing.T) { shareResults(t, c, languages, released.V040) })
-	t.Run("0.5.0", func(t *testing.T) { shareResults(t, c, languages, released.V050) })
-	t.Run("0.6.0", func(t *testing.T) { shareResults(t, c, languages, released.V060) })
-	t.Run("0.7.0", func(t *testing.T) { shareResults(t, c, languages, released.V070) })
-	t.Run("0.8.0", func(t *testing.T) { shareResults(t, c, languages, released.V080) })
-	t.Run("0.9.0", func(t *testing.T) { shareResults(t, c, languages, released.V090) })
-	t.Run("0.10.0", func(t *testing.T) { shareResults(t, c, languages, released.V0100) })
-	t.Run("0.11.0", func(t *testing.T) { shareResults(t, c, languages, released.V0110) })
-	t.Run("0.12.0", func(t *testing.T) { shareResults(t, c, languages, released.V0120) })
-	t.Run("0.13.0", func(t *testing.T) { shareResults(t, c, languages, released.V0130) })
+	for _, release := range released.Since("0.2.0") {
+		t.Run(release.Version, func(t *testing.T) { shareResults(t, c, languages, release) })
+	}
 }
 
 func shareResults(t *testing.T, c *cluster, languages []language, release released.Release) {
@@ -55,7 +46,7 @@ func shareResults(t *testing.T, c *cluster, languages []language, release releas
 		}
 		workers := []*worker{before.start(t, c, nil), l.start(t, c, nil)}
 		for i, first := range workers {
-			key, other := fmt.Sprintf("%s/released-%.7s-%d", l.name, release, i), workers[1-i]
+			key, other := fmt.Sprintf("%s/released-%.7s-%d", l.name, release.Commit, i), workers[1-i]
 			first.once(key, options{"fingerprint": "a"}, value).wants("began 1", "returned "+encode(value["value"]))
 			other.once(key, options{"fingerprint": "a"}, none).wants("returned " + encode(value["value"]))
 			other.once(key, options{"fingerprint": "b"}, none).wants("threw KeyReused key-reused")

@@ -75,17 +75,6 @@ func TestNothingIsAppliedOrReadBeforeTheStoreHasLoaded(t *testing.T) {
 	}
 }
 
-// releases are data directories of earlier releases. The first one has row files.
-var releases = []string{
-	"../../fsm/testdata/released", "../../fsm/testdata/released/0.2.0", "../../fsm/testdata/released/0.3.0", "../../fsm/testdata/released/0.4.0",
-	"../../fsm/testdata/released/0.5.0", "../../fsm/testdata/released/0.6.0", "../../fsm/testdata/released/0.7.0", "../../fsm/testdata/released/0.8.0",
-	"../../fsm/testdata/released/0.9.0",
-	"../../fsm/testdata/released/0.10.0",
-	"../../fsm/testdata/released/0.11.0",
-	"../../fsm/testdata/released/0.12.0",
-	"../../fsm/testdata/released/0.13.0",
-}
-
 func wantHash(t *testing.T, s *State, want string) {
 	t.Helper()
 	got, err := s.Hash()
@@ -96,19 +85,19 @@ func wantHash(t *testing.T, s *State, want string) {
 }
 
 func TestTheStateOfEachReleaseOpensWhole(t *testing.T) {
-	for _, release := range releases {
-		was := released.Unpack(t, release)
+	for _, release := range released.All {
+		was := release.Unpack(t)
 		s := openState(t, filepath.Join(was.Dir, "state"))
 		wantHash(t, s, was.Hash)
 		if rec, err := s.Lookup("default", "charge-07"); err != nil || !strings.HasPrefix(string(rec.GetResponse().GetBody()), "charged ") {
-			t.Errorf("%s: a key is %v, %v", release, rec, err)
+			t.Errorf("%s: a key is %v, %v", release.Version, rec, err)
 		}
 	}
 }
 
 // The snapshot is from a node that keeps row files.
 func TestASnapshotOfTheReleaseIsInstalled(t *testing.T) {
-	was := released.Unpack(t, releases[0])
+	was := released.Named("0.1.0").Unpack(t)
 	store := filepath.Join(was.Dir, "state", "store-000001")
 	copied, _, err := inspect(Files(fsm.PebbleOptions{}), store, nil)
 	check(t, err)

@@ -21,16 +21,38 @@ type Data struct {
 	Tokens map[string]string `json:"tokens"` // by their names
 }
 
-// Unpack unpacks the data of one release, from fsm/testdata/released or a directory in it, into a
-// new directory. Tests may write to that.
-func Unpack(t testing.TB, from string) (d Data) {
+// dataDir returns the directory with the release's data. It looks upwards from the package under test, because
+// the short tests also run without Git.
+func (r Release) dataDir(t testing.TB) string {
+	t.Helper()
+	dir, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		all := filepath.Join(dir, "fsm", "testdata", "released")
+		if _, err := os.Stat(all); err != nil {
+			continue
+		}
+		if r == All[0] { // it has no directory of its own
+			return all
+		}
+		return filepath.Join(all, r.Version)
+	}
+	t.Fatal("no directory above this test has fsm/testdata/released")
+	return ""
+}
+
+// Unpack unpacks the release's data, from fsm/testdata/released, into a new directory. Tests may write to that.
+func (r Release) Unpack(t testing.TB) (d Data) {
 	t.Helper()
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
-			t.Fatal(err)
+			t.Fatalf(`unpack the stored data of %s, which "Publishing a release" in CONTRIBUTING.md says how to make: %v`, r.Version, err)
 		}
 	}
+	from := r.dataDir(t)
 	text, err := os.ReadFile(filepath.Join(from, "state.json"))
 	check(err)
 	check(json.Unmarshal(text, &d))

@@ -19,27 +19,6 @@ import (
 	"github.com/onced/onced/internal/tests/needs"
 )
 
-// Release is the commit of a release.
-type Release string
-
-// The releases that a cluster can be upgraded from. This is the only list of their commits: `scripts/test api`
-// reads it too.
-const (
-	V010  Release = "aca1756467c11698a636129b44cf2e3505c51d3b"
-	V020  Release = "d41d56282a9d23fd356dc3c9e24d009720466547"
-	V030  Release = "edd973022f8e98717e05987698f6d7f72903b17e"
-	V040  Release = "9b18b41340a475c3558c77d9a69e20d41d416499"
-	V050  Release = "4668e5bf7d9dcecd4e060a9b56d2ce7deb2136d4"
-	V060  Release = "34cd9b12269e0fae90f465abec50490be96884e0"
-	V070  Release = "719365d2eb707955395304177e2e64e43ff57e41"
-	V080  Release = "d6dc717a31e2eeb2e0dd73d4a732aab3ec2e1f85"
-	V090  Release = "8a258bee8327f21550fe4314018dea0838a68964"
-	V0100 Release = "0492fc600350ca712f6425ecc991a41e2e62b581"
-	V0110 Release = "f68261d7e4183e1ccd00c2682f946bd322b5b218"
-	V0120 Release = "651824aeaa11a9a743e18604ddf95d383a68922a"
-	V0130 Release = "dbe138634d2217048023209b47251c42686998d5"
-)
-
 // Need ends a test that builds releases, if the tests are to be short or the history is missing.
 func Need(t testing.TB) {
 	t.Helper()
@@ -47,7 +26,7 @@ func Need(t testing.TB) {
 		t.Skip("it builds releases")
 	}
 	needs.Program(t, "git", "git")
-	if _, err := git(".", "cat-file", "-e", string(V010)); err != nil {
+	if _, err := git(".", "cat-file", "-e", All[0].Commit); err != nil {
 		needs.Unmet(t, "this test needs a clone with the whole history (git fetch --unshallow): %v", err)
 	}
 }
@@ -59,7 +38,7 @@ func (r Release) Sources() (string, error) {
 		return "", fmt.Errorf("find the repository: %w", err)
 	}
 	root := strings.TrimSpace(string(top))
-	dir := filepath.Join(root, ".tools", "released-"+string(r[:7]))
+	dir := filepath.Join(root, ".tools", "released-"+r.Commit[:7])
 	return filepath.Join(dir, "src"), r.unpack(root, dir)
 }
 
@@ -89,10 +68,10 @@ func (r Release) unpack(root, dir string) error {
 	if _, err := os.Stat(src); err == nil {
 		return nil
 	}
-	if _, err := git(root, "cat-file", "-e", string(r)); err != nil {
-		return fmt.Errorf("this clone does not have its commit, %.7s: fetch the whole history (git fetch --unshallow)", r)
+	if _, err := git(root, "cat-file", "-e", r.Commit); err != nil {
+		return fmt.Errorf("this clone does not have its commit, %.7s: fetch the whole history (git fetch --unshallow)", r.Commit)
 	}
-	packed, err := git(root, "archive", "--format=zip", string(r))
+	packed, err := git(root, "archive", "--format=zip", r.Commit)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -46,16 +47,9 @@ func (g *gated) ask(i int, s spelt, key string) *reply {
 // to the service, run the current version all the time. A second such gateway stays at the release.
 func TestAnUpgradeRunsNothingTwice(t *testing.T) {
 	released.Need(t)
-	t.Run("0.4.0", func(t *testing.T) { upgradeGateway(t, release040, 6, binary, release040) })
-	t.Run("0.5.0", func(t *testing.T) { upgradeGateway(t, release050, 7, binary, release050) })
-	t.Run("0.6.0", func(t *testing.T) { upgradeGateway(t, release060, 8, binary, release060) })
-	t.Run("0.7.0", func(t *testing.T) { upgradeGateway(t, release070, 8, binary, release070) })
-	t.Run("0.8.0", func(t *testing.T) { upgradeGateway(t, release080, 8, binary, release080) })
-	t.Run("0.9.0", func(t *testing.T) { upgradeGateway(t, release090, 8, binary, release090) })
-	t.Run("0.10.0", func(t *testing.T) { upgradeGateway(t, release0100, 8, binary, release0100) })
-	t.Run("0.11.0", func(t *testing.T) { upgradeGateway(t, release0110, 8, binary, release0110) })
-	t.Run("0.12.0", func(t *testing.T) { upgradeGateway(t, release0120, 8, binary, release0120) })
-	t.Run("0.13.0", func(t *testing.T) { upgradeGateway(t, release0130, 8, binary, release0130) })
+	for _, r := range rollingReleases {
+		t.Run(r.Version, func(t *testing.T) { upgradeGateway(t, ofRelease(r), r.Level, binary, ofRelease(r)) })
+	}
 }
 
 // upgradeGateway upgrades from a release with this feature level. beside has the program of each
@@ -140,7 +134,7 @@ func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	binaries := []string{built(t, process.Program("service", "build", ".", source))}
-	for _, release := range []released.Release{released.V0130, released.V0120, released.V0110, released.V0100, released.V090, released.V080, released.V070, released.V060, released.V050, released.V040, released.V030, released.V020, released.V010} {
+	for _, release := range slices.Backward(released.All) {
 		before, err := release.Build(source)
 		if err != nil {
 			t.Fatal(err)

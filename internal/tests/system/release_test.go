@@ -15,35 +15,33 @@ import (
 
 // release010 is release 0.1.0 with small generations. It keeps most of them in files that the
 // current version no longer writes.
-var release010 = ofRelease(released.V010, "smallgenerations")
+var release010 = ofRelease(released.Named("0.1.0"), "smallgenerations")
 
-var release020, release030, release040 = ofRelease(released.V020), ofRelease(released.V030), ofRelease(released.V040)
+var release020, release030, release040 = ofRelease(released.Named("0.2.0")), ofRelease(released.V030), ofRelease(released.V040)
 
-var release050, release060, release070 = ofRelease(released.V050), ofRelease(released.V060), ofRelease(released.V070)
+var release050, release060, release0100 = ofRelease(released.V050), ofRelease(released.V060), ofRelease(released.V0100)
 
-var release080, release090, release0100 = ofRelease(released.V080), ofRelease(released.V090), ofRelease(released.V0100)
+// releaseBuilds has the results of ofRelease, so that parallel tests build each binary once.
+var releaseBuilds sync.Map
 
-var release0110, release0120, release0130 = ofRelease(released.V0110), ofRelease(released.V0120), ofRelease(released.V0130)
-
+// ofRelease returns a function that builds the release's binary on its first call, and returns its path.
 func ofRelease(r released.Release, tags ...string) func() (string, error) {
-	return sync.OnceValues(func() (string, error) { return r.Build("./cmd/onced", tags...) })
+	build, _ := releaseBuilds.LoadOrStore(fmt.Sprint(r.Version, tags), sync.OnceValues(func() (string, error) { return r.Build("./cmd/onced", tags...) }))
+	return build.(func() (string, error))
 }
 
-// release040WithIndexFiles has small generations, so that a few keys give it index files.
-var release040WithIndexFiles = ofRelease(released.V040, "smallgenerations")
+// rollingReleases are the releases that can run beside the current version.
+var rollingReleases = released.Since("0.4.0")
 
-// eachRelease runs test for each release that can run beside the current version.
+// eachRelease runs test for each of rollingReleases.
 func eachRelease(t *testing.T, test func(t *testing.T, release func() (string, error))) {
-	t.Run("0.4.0", func(t *testing.T) { test(t, release040WithIndexFiles) })
-	t.Run("0.5.0", func(t *testing.T) { test(t, release050) })
-	t.Run("0.6.0", func(t *testing.T) { test(t, release060) })
-	t.Run("0.7.0", func(t *testing.T) { test(t, release070) })
-	t.Run("0.8.0", func(t *testing.T) { test(t, release080) })
-	t.Run("0.9.0", func(t *testing.T) { test(t, release090) })
-	t.Run("0.10.0", func(t *testing.T) { test(t, release0100) })
-	t.Run("0.11.0", func(t *testing.T) { test(t, release0110) })
-	t.Run("0.12.0", func(t *testing.T) { test(t, release0120) })
-	t.Run("0.13.0", func(t *testing.T) { test(t, release0130) })
+	for _, r := range rollingReleases {
+		release := ofRelease(r)
+		if r == released.V040 {
+			release = ofRelease(r, "smallgenerations") // so that a few keys give it index files
+		}
+		t.Run(r.Version, func(t *testing.T) { test(t, release) })
+	}
 }
 
 // startRelease starts three nodes of a release.
@@ -141,16 +139,9 @@ func exchangeSnapshots(t *testing.T, release func() (string, error)) {
 func TestAClusterOfAReleaseIsUpgradedUnderLoad(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
-	t.Run("0.4.0", func(t *testing.T) { upgradeAsDeployed(t, release040) })
-	t.Run("0.5.0", func(t *testing.T) { upgradeAsDeployed(t, release050) })
-	t.Run("0.6.0", func(t *testing.T) { upgradeAsDeployed(t, release060) })
-	t.Run("0.7.0", func(t *testing.T) { upgradeAsDeployed(t, release070) })
-	t.Run("0.8.0", func(t *testing.T) { upgradeAsDeployed(t, release080) })
-	t.Run("0.9.0", func(t *testing.T) { upgradeAsDeployed(t, release090) })
-	t.Run("0.10.0", func(t *testing.T) { upgradeAsDeployed(t, release0100) })
-	t.Run("0.11.0", func(t *testing.T) { upgradeAsDeployed(t, release0110) })
-	t.Run("0.12.0", func(t *testing.T) { upgradeAsDeployed(t, release0120) })
-	t.Run("0.13.0", func(t *testing.T) { upgradeAsDeployed(t, release0130) })
+	for _, r := range rollingReleases {
+		t.Run(r.Version, func(t *testing.T) { upgradeAsDeployed(t, ofRelease(r)) })
+	}
 }
 
 // upgradeAsDeployed upgrades the setup of deploy/: nodes with TLS, and gateways next to the service

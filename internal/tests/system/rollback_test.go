@@ -16,14 +16,11 @@ import (
 func TestAClusterIsRolledBackUnderLoad(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
-	t.Run("0.6.0", func(t *testing.T) { rollBack(t, release060) })
-	t.Run("0.7.0", func(t *testing.T) { rollBack(t, release070) })
-	t.Run("0.8.0", func(t *testing.T) { rollBack(t, release080) })
-	t.Run("0.9.0", func(t *testing.T) { rollBack(t, release090) })
-	t.Run("0.10.0", func(t *testing.T) { rollBack(t, release0100) })
-	t.Run("0.11.0", func(t *testing.T) { rollBack(t, release0110) })
-	t.Run("0.12.0", func(t *testing.T) { rollBack(t, release0120) })
-	t.Run("0.13.0", func(t *testing.T) { rollBack(t, release0130) })
+	for _, r := range released.All {
+		if r.Format == released.Last().Format {
+			t.Run(r.Version, func(t *testing.T) { rollBack(t, ofRelease(r)) })
+		}
+	}
 }
 
 func rollBack(t *testing.T, release func() (string, error)) {

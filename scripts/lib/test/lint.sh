@@ -81,7 +81,7 @@ check_vulnerabilities() {
 # since 0.3.0 a Record has a slice, and cannot be compared with ==.
 check_api() {
   local apidiff releases release dir broken
-  read_lines releases < <(grep -oE '[0-9a-f]{40}' internal/tests/released/released.go)
+  read_lines releases < <(grep -oE '[0-9a-f]{40}' internal/tests/released/table.go)
   git cat-file -e "${releases[0]}" 2>/dev/null || {
     echo "it needs Git, and a clone with the whole history that belongs to this user"
     return $not_run
