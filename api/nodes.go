@@ -63,6 +63,8 @@ func (s *server) addNode(x *exchange) error {
 		return wrong("id", "send the id that the new node was started with")
 	case addr == "":
 		return wrong("raft_addr", "send the peer address of the new node, host:port")
+	case strings.Contains(addr, "@"): // later errors would quote the password
+		return wrong("raft_addr", "remove the user and password from the address")
 	}
 	x.target = id
 	if err := s.cluster.AddNode(x.context(), id, addr, voter); err != nil {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/cmd/onced/internal/ctl"
+	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/internal/logging"
 )
 
@@ -188,7 +189,7 @@ func parse(c *cli, args []string, stdout io.Writer) (*kong.Context, error) {
 	case helped:
 		return nil, nil
 	case err != nil:
-		return nil, explainUsage(err)
+		return nil, explainUsage(err, args)
 	}
 	return command, refuseEmpty(command)
 }
@@ -248,8 +249,9 @@ func completeFlags(k *kong.Kong) error {
 	return nil
 }
 
-// explainUsage adds "see: onced COMMAND --help" to a mistake on the command line.
-func explainUsage(err error) error {
+// explainUsage adds "see: onced COMMAND --help" to a mistake on the command line. Kong quotes an
+// argument that it does not expect, so explainUsage hides the password if that is an address.
+func explainUsage(err error, args []string) error {
 	parse, ok := errors.AsType[*kong.ParseError](err)
 	if !ok || errors.As(err, new(*fs.PathError)) {
 		return err
@@ -258,5 +260,11 @@ func explainUsage(err error) error {
 	if parse.Context != nil && parse.Context.Selected() != nil {
 		command += " " + parse.Context.Selected().Path()
 	}
-	return fmt.Errorf("%w (see: %s --help)", err, command)
+	text := err.Error()
+	for _, arg := range args {
+		if strings.Contains(arg, ":") {
+			text = strings.ReplaceAll(text, arg, input.WithoutPassword(arg))
+		}
+	}
+	return fmt.Errorf("%s (see: %s --help)", text, command)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/onced/onced/gateway"
 	routeconfig "github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/wire"
 )
 
@@ -24,6 +25,9 @@ const maxDrainDelay = 15 * time.Second
 
 // mistakes returns everything that is wrong with the settings, beginning with errors of parsing (c.wrong).
 func (c *serveCmd) mistakes() config.Mistakes {
+	if m := c.passwordMistakes(); len(m) > 0 {
+		return slices.Concat(c.wrong, m)
+	}
 	m := slices.Concat(c.wrong, c.sharedMistakes(), c.tlsMistakes(), c.clusterConfig(nil, nil, nil).Mistakes())
 	m.Add(c.Lease < 100*time.Millisecond || c.Lease > time.Hour, "lease", "--lease %v: use 100ms to 1h", c.Lease)
 	m.Add(c.MaxBody < 1<<10 || c.MaxBody > console.MaxBody, "max-body", "--max-body %d: use 1KiB to 16MiB", c.MaxBody)
@@ -162,7 +166,7 @@ func parseUpstream(raw string) (*url.URL, error) {
 	case u.Hostname() == "":
 		return nil, fmt.Errorf("--upstream %q has no host", raw)
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "" || u.ForceQuery:
-		return nil, fmt.Errorf("--upstream %q: remove the credentials, query and fragment", u.Redacted())
+		return nil, fmt.Errorf("--upstream %q: remove the credentials, query and fragment", input.WithoutPassword(raw))
 	}
 	return u, nil
 }

@@ -21,6 +21,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	routeconfig "github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/internal/rules"
 )
 
@@ -175,6 +176,9 @@ func parsePeers(text string) (peers []cluster.Peer, err error) {
 	for _, item := range kong.SplitEscaped(text, ',') {
 		id, addr, ok := strings.Cut(item, "=")
 		if !ok {
+			if strings.Contains(text, "@") { // the item may be a part of a password that has a comma
+				item = input.WithoutPassword(text)
+			}
 			return nil, fmt.Errorf("%q is not id=host:port", item)
 		}
 		peers = append(peers, cluster.Peer{ID: tidy(id), Addr: tidy(addr)})

@@ -22,6 +22,7 @@ import (
 
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
@@ -72,6 +73,23 @@ type reach struct {
 	Addr    []string      `aliases:"nodes" env:"ONCED_ADDR" default:"127.0.0.1:8001" help:"API address of a node. If you list several, the first ready node is used (${env})." placeholder:"HOST:PORT"`
 	Timeout time.Duration `default:"60s" help:"How long to wait for the node's response."`
 }
+
+// AfterApply hides the passwords in Addr, so that no message can show one. Kong calls it once the flags have
+// their values. An address with an @ stays invalid, and is refused if the command gets to it.
+func (r *reach) AfterApply() error {
+	inPassword := false // a comma splits shop:se,cret@n1:8001, and shop:se has no valid port
+	for i, addr := range slices.Backward(r.Addr) {
+		switch {
+		case strings.Contains(addr, "@"):
+			r.Addr[i], inPassword = input.WithoutPassword(addr), true
+		case inPassword && !endsInPort.MatchString(addr):
+			r.Addr[i] = "xxxxx"
+		}
+	}
+	return nil
+}
+
+var endsInPort = regexp.MustCompile(`:\d+/?$`)
 
 // problem is an error answer of the API.
 type problem struct {

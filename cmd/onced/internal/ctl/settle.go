@@ -12,6 +12,7 @@ import (
 
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/internal/settlecheck"
 )
 
@@ -51,10 +52,10 @@ func (c *settleCheckCmd) config(s *console.Session) (*settlecheck.Config, error)
 	cfg := &settlecheck.Config{Explain: askError, Method: c.Method, NotRecorded: c.NotRecorded, MaxBody: console.MaxBody, Wait: c.Wait}
 	var err error
 	if cfg.OutcomeURL, err = url.Parse(c.URL); err != nil || cfg.OutcomeURL.Host == "" || cfg.OutcomeURL.Scheme != "http" && cfg.OutcomeURL.Scheme != "https" {
-		return nil, fmt.Errorf("%q is not the URL of a service, such as http://127.0.0.1:9900/charges/outcome", c.URL)
+		return nil, fmt.Errorf("%q is not the URL of a service, such as http://127.0.0.1:9900/charges/outcome", input.WithoutPassword(c.URL))
 	}
 	if cfg.RequestURL, err = cfg.OutcomeURL.Parse(c.Path); err != nil || !strings.HasPrefix(c.Path, "/") || cfg.RequestURL.Host != cfg.OutcomeURL.Host {
-		return nil, fmt.Errorf("--path %q is not a path, such as /charges", c.Path)
+		return nil, fmt.Errorf("--path %q is not a path, such as /charges", input.WithoutPassword(c.Path))
 	}
 	if c.Timeout <= 0 {
 		return nil, fmt.Errorf("--timeout %v: use more than 0s", c.Timeout)
