@@ -1,9 +1,11 @@
 // Tests a client beside other tools. The argument is a node that closes each connection.
 import assert from "node:assert/strict";
 import dns from "node:dns";
+import { once } from "node:events";
 import http from "node:http";
 import { Readable } from "node:stream";
 import timers from "node:timers/promises";
+import { inspect } from "node:util";
 import { Onced } from "onced";
 
 const node = process.argv[2];
@@ -31,3 +33,11 @@ const tryOnce = () => named.createResource(1).then(() => "created", String);
 await tryOnce();
 removed = true;
 assert.match(await tryOnce(), /no such host/);
+
+// No error or warning shows the password of an address, not even in its cause.
+for (const address of ["http://shop:sesame@n1:8001", "shop:sesame@n1", "http://shop:x/sesame@n1", "ftp://:sesame@n1", new URL("http://shop:sesame@n1")]) {
+  assert.throws(() => new Onced({ nodes: [address] }), (error) => error.code === "bad-request" && !inspect(error).includes("sesame"));
+}
+const warned = once(process, "warning");
+new Onced({ nodes: [":sesame@n1"] }); // a password without a user is ignored
+assert.match((await warned)[0].message, /^nodes: "xxxxx@n1" has no port/);

@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 import time
+import traceback
 import unittest
 import urllib.request
 from unittest import mock
@@ -39,6 +40,18 @@ class Surroundings(unittest.TestCase):
     def test_unread_body_is_refused(self):
         for body in b"{}", io.BytesIO(b"{}"):
             self.assertRaisesRegex(OncedError, "cannot be encoded", onced.create_resource, body)
+
+    def test_password_of_an_address_is_not_shown(self):
+        for address in "http://shop:sesame@n1:8001", "shop:sesame@n1", "http://shop:sesame/x@n1", "ftp://:sesame@n1", b"shop:sesame@n1":
+            with self.assertRaisesRegex(OncedError, "xxxxx@n1") as caught:
+                Onced([address])
+            self.assertNotIn("sesame", "".join(traceback.format_exception(OncedError, caught.exception, None)))
+        with self.assertLogs("onced") as logged:
+            Onced([":sesame@n1"])  # a password without a user is ignored
+        self.assertIn("nodes: 'xxxxx@n1' has no port", logged.output[0])
+
+    def test_integer_key_is_told_to_be_a_string(self):
+        self.assertRaisesRegex(OncedError, "a key is a string", onced.create_resource, 1, key=4711)
 
     def test_errors_in_mocks(self):
         self.assertRaises(DuplicateResource, mock.Mock(side_effect=DuplicateResource))

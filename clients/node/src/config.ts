@@ -57,15 +57,18 @@ export function checkTexts(options: Record<string, unknown>): void {
 
 /** Returns the URL of a node. `scheme` is used if the address has none. */
 export function parseNode(scheme: string, given: string): URL {
+  const shown = String(given).replace(/^.*@/s, "xxxxx@"); // without a password
   let url: URL;
   try {
     url = new URL(given.includes("://") ? given : `${scheme}://${given}`);
     if (!/^https?:$/.test(url.protocol) || url.port === "0" || url.username || url.search || url.hash) throw new TypeError("not the address of a node");
   } catch (cause) {
+    // The cause may quote the password.
+    if (shown.includes("@")) throw errorOf("bad-request", `nodes: ${JSON.stringify(shown)} is not an address: use host:port or a URL, without a user and password`);
     throw errorOf("bad-request", `nodes: ${JSON.stringify(given)} is not an address: use host:port or a URL`, { cause });
   }
   if (!given.includes("://") && !/:\d+(\/|$)/.test(given)) {
-    warn(`nodes: ${JSON.stringify(given)} has no port, so the default port of ${scheme} is used: write ${url.hostname}:8001, or ${url.origin}`);
+    warn(`nodes: ${JSON.stringify(shown)} has no port, so the default port of ${scheme} is used: write ${url.hostname}:8001, or ${url.origin}`);
   }
   return url;
 }

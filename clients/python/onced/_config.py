@@ -39,6 +39,7 @@ def duration(name: str, value: str) -> float:
 
 def parse_node(scheme: str, given: str) -> Address:
     """Return the address of a node. `scheme` is used if the address has none."""
+    shown = re.sub("(?s)^.*@", "xxxxx@", str(given))  # without a password
     try:
         url = urlsplit(given if "://" in given else f"{scheme}://{given}")
         host, port = url.hostname or "", url.port
@@ -46,11 +47,13 @@ def parse_node(scheme: str, given: str) -> Address:
         if url.scheme not in ("http", "https") or not host or port == 0 or url.username or url.query or url.fragment or re.search(r"\s", given):
             raise ValueError("not the address of a node")
     except (TypeError, ValueError) as error:
+        if "@" in shown:  # the cause may quote the password
+            raise error_of("bad-request", f"nodes: {shown!r} is not an address: use host:port or a URL, without a user and password") from None
         raise error_of("bad-request", f"nodes: {given!r} is not an address: use host:port or a URL") from error
     usual = 443 if url.scheme == "https" else 80
     address = Address(url.scheme, host, port or usual, quote(url.path.rstrip("/"), safe="/%"))
     if port is None and "://" not in given:
-        warn(f"nodes: {given!r} has no port, so the default port of {scheme} is used: write {host}:8001, or {address}")
+        warn(f"nodes: {shown!r} has no port, so the default port of {scheme} is used: write {host}:8001, or {address}")
     return address
 
 

@@ -20,7 +20,7 @@ def text_of(name: str | uuid.UUID) -> str:
 
 def check_key(key: str) -> None:
     if not isinstance(key, str) or not re.fullmatch("[!-~]{1,255}", key):
-        raise error_of("key-invalid", f"a key is 1 to 255 characters of visible ASCII, not {key!r:.40}")
+        raise error_of("key-invalid", f"a key is a string of 1 to 255 characters of visible ASCII, not {key!r:.40}")
     if re.search(r"\bNone\b", key) and not _warned_of_key.is_set():
         _warned_of_key.set()
         warn(f"the key {key!r} seems to be built from a missing value: all calls with this key get the same result")
