@@ -24,12 +24,14 @@ function problems() {
   const ids = test => nodes.filter(test).map(n => n.id).join(", ");
   if (silent) {
     const others = nodes.filter(n => n.id !== node && reached(n)).sort((a, b) => b.healthy - a.healthy).map(n => pageOf(n, n.id));
-    say("bad", (node ?? "This node") + " is not responding", last ? "This page was last updated at " + clock(silent) + ". " : "", others.length ? "Other nodes: " : "", ...others);
+    say("bad", (node ?? "This node") + (cause ? " cannot report the cluster's status" : " is not responding"), cause ? "Its response: " + cause + ". " : "",
+      last ? "This page was last updated at " + clock(silent) + ". " : "", others.length ? "Other nodes: " : "", ...others);
     return all;
   }
 
   if (!nodes?.length) {
-    say("bad", "The cluster has not formed", "All nodes must be running for the first start. With await-bootstrap, also run ", code("onced node bootstrap"), ". To replace a lost cluster, restore its backup instead.");
+    say("bad", "The cluster has not formed", "All nodes must be running for the first start. With await-bootstrap, also run ", code("onced node bootstrap"),
+      ". To replace a lost cluster, restore its backup instead. Nodes that were added later may still have its data: see \"A majority of the disks is lost\" in docs/runbook.md.");
     return all;
   }
   const meanwhile = node + " still replays completed requests. New requests at " + node + " wait for a leader, and get 503 when they time out.";

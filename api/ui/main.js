@@ -2,7 +2,8 @@
 
 let last; // what the node answered last, and when
 let leaders; // the last answer of v1/cluster/leader
-let silent; // since when the node has not answered
+let silent; // since when the node has not answered with the status
+let cause; // why not, if the node has said so
 const now = () => last ? Date.parse(last.cluster.cluster_time) + Date.now() - last.at : Date.now();
 
 function show() {
@@ -44,11 +45,14 @@ let next;
 
 async function refresh() {
   clearTimeout(next);
-  let wait = 2000;
+  let wait = 2000, detail;
   try {
     const answer = await ask("v1/cluster", undefined, 5000), askedAt = Date.now();
     const refusal = refusals[answer.status];
-    if (!answer.ok && !refusal) throw new Error("status " + answer.status); // perhaps of a proxy
+    if (!answer.ok && !refusal) {
+      detail = answer.body.detail; // a proxy's own error has none
+      throw new Error("status " + answer.status);
+    }
     if (answer.ok) {
       leaders = (await ask("v1/cluster/leader", undefined, 5000)).body;
       last = { cluster: { ...answer.body, nodes: answer.body.nodes ?? [] }, at: askedAt };
@@ -64,6 +68,7 @@ async function refresh() {
     }
     at("login").hidden = !refusal && !(blocked.status === 403 && blockedCount());
   } catch {
+    cause = detail;
     silent ??= last?.at ?? Date.now();
     at("note").textContent = last ? "last updated " + duration(Date.now() - last.at) + " ago" : "";
   }
