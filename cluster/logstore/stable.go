@@ -29,6 +29,7 @@ import (
 //	after it        TermAndVote = all three, as JSON                       one commit
 type Stable struct {
 	db       *boltdb.BoltStore
+	path     string
 	combined atomic.Bool
 
 	mu     sync.Mutex
@@ -99,7 +100,7 @@ func openStable(dir string, readOnly bool) (*Stable, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Stable{db: db, values: map[string][]byte{}}
+	s := &Stable{db: db, path: path, values: map[string][]byte{}}
 	err = guard(s.load)
 	if err == nil && m.index > 0 && s.values[raftKeys[0]] == nil { // raft stores a term before its first entry
 		err = fmt.Errorf("%w: the log has entries, but %s has no term", ErrCorrupt, stableFile)
@@ -144,7 +145,7 @@ func (s *Stable) Combine() error {
 	if err := s.setCombinedLocked(s.values); err != nil {
 		return err
 	}
-	if err := s.db.Set([]byte(raftKeys[0]), noTerm); err != nil { // from here on the combined value counts
+	if err := s.set([]byte(raftKeys[0]), noTerm); err != nil { // from here on the combined value counts
 		return err
 	}
 	s.combined.Store(true)
@@ -162,7 +163,7 @@ func (s *Stable) SetAll(values map[string][]byte) error {
 	}
 	for _, key := range raftKeys {
 		if value, ok := values[key]; ok {
-			if err := s.db.Set([]byte(key), value); err != nil {
+			if err := s.set([]byte(key), value); err != nil {
 				return err
 			}
 			s.values[key] = value
@@ -173,10 +174,18 @@ func (s *Stable) SetAll(values map[string][]byte) error {
 
 func (s *Stable) setCombinedLocked(values map[string][]byte) error {
 	encoded, _ := json.Marshal(values) // bytes can always be encoded
-	if err := s.db.Set(combinedKey, withDigest(encoded)); err != nil {
+	if err := s.set(combinedKey, withDigest(encoded)); err != nil {
 		return err
 	}
 	s.values = values
+	return nil
+}
+
+// set commits a value. It adds the file's name to an error, because bbolt reports a failed sync without it.
+func (s *Stable) set(key, value []byte) error {
+	if err := s.db.Set(key, value); err != nil {
+		return fmt.Errorf("write %s: %w", s.path, err)
+	}
 	return nil
 }
 
