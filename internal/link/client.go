@@ -13,7 +13,7 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// Client is the gateway's end of a link. link.go has the protocol.
+// Client is the end of a link in a gateway or the Go library. link.go has the protocol.
 type Client struct {
 	w *frames.Writer
 	// close closes the connection in the background: with TLS that may take seconds.

@@ -1,4 +1,4 @@
-// Package link lets a gateway beside its service send many commands to a node over one connection.
+// Package link lets a gateway or the Go library send many commands to a node over one connection.
 // With an HTTP request for each command, the overhead costs more than the work of a replay. On a
 // link, the commands of 64 concurrent requests share a few writes, and so do their answers.
 //

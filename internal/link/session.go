@@ -15,7 +15,7 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// session is the node's end of a link: one connection that carries many commands of a gateway (link.go).
+// session is the node's end of a link: one connection that carries many commands of a gateway or the Go library (link.go).
 // Each worker reads a command, and runs the HTTP handler (crew.go). A long answer goes back in pieces.
 type session struct {
 	server    *Server
