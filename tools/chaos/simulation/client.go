@@ -57,6 +57,7 @@ type request struct {
 	body         any
 	key          string // header Idempotency-Key
 	prefer       string // header Prefer
+	token        string // header Authorization
 	// If command is set, it is proposed to the node directly instead of through the HTTP API, as a
 	// gateway in the node does.
 	command *fsm.Command
@@ -81,6 +82,9 @@ func (r request) toHTTP(ctx context.Context, host string) (*http.Request, error)
 	}
 	if r.prefer != "" {
 		req.Header.Set("Prefer", r.prefer)
+	}
+	if r.token != "" {
+		req.Header.Set("Authorization", "Bearer "+r.token)
 	}
 	return req, nil
 }

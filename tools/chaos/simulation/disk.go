@@ -45,7 +45,15 @@ type trouble struct {
 	randomDelay time.Duration // longest extra time of a write
 	fixedDelay  time.Duration // fixed extra time of a write
 	delayFault  *Fault        // the fault that set these delays
+	slowReads   *Fault        // makes some reads of the log outlast an election
 	failing     *Fault        // makes the next write to the log fail
+}
+
+// beginStall stalls the disk. If two faults do that at once, the first that heals the disk ends both.
+func (t *trouble) beginStall(f *Fault) {
+	if t.stall == nil {
+		t.stall, t.stallEnded = f, make(chan struct{})
+	}
 }
 
 var errDisk = errors.New("input/output error")
@@ -115,6 +123,17 @@ func (d *disk) awaitWrite() {
 	time.Sleep(d.dice.between(50*time.Microsecond, 500*time.Microsecond))
 }
 
+// awaitRead sleeps as long as a read of the log takes under the disk's current fault.
+func (d *disk) awaitRead() {
+	d.mu.Lock()
+	f := d.trouble.slowReads
+	d.mu.Unlock()
+	if f != nil && d.dice.happens(0.3) {
+		f.noteEffect()
+		time.Sleep(d.dice.between(0, 2*time.Second))
+	}
+}
+
 func (d *disk) setTrouble(change func(*trouble)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -129,6 +148,15 @@ func (d *disk) heal() {
 		}
 		*t = (trouble{})
 	})
+}
+
+// markStoresDamaged leaves the file with which a node remembers that it needed damaged data (state/damage.go).
+func (d *disk) markStoresDamaged() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for dir := range d.stores {
+		d.files[dir+"/DAMAGED"] = []byte("a simulated checksum is wrong\n")
+	}
 }
 
 // Save implements peer.Keeper. It stores the node's identity.

@@ -5,7 +5,7 @@ package simulation
 
 import (
 	"context"
-	"fmt"
+	"slices"
 	"sync"
 	"time"
 )
@@ -31,6 +31,8 @@ type lane struct {
 	*world       // the run: its options (o), hosts, network (net), trace and mutex
 	dice   *dice // decides only the plan: which fault, where, for how long
 	kinds  []kind
+	// subject is the host whose node the operator changes, if this is the lane of an ambush.
+	subject *host
 }
 
 // hold lets the current fault last for a random time.
@@ -39,8 +41,13 @@ func (l *lane) hold(least, most time.Duration) { time.Sleep(l.dice.between(least
 // injectAll runs both lanes, which share the faults of the run. They stop early at a violation.
 func (w *world) injectAll() {
 	lanes := []*lane{
-		{w, newDice(w.o.Seed, 10), linkFaults}, // 10 and 11 give each lane other numbers from one seed
-		{w, newDice(w.o.Seed, 11), nodeFaults},
+		{world: w, dice: newDice(w.o.Seed, 10), kinds: linkFaults}, // 10 and 11 give each lane other numbers from one seed
+		{world: w, dice: newDice(w.o.Seed, 11), kinds: nodeFaults},
+	}
+	if w.o.Shapes {
+		lanes[1].kinds = faultsOfAnyShape()
+		w.injectDuringChanges(lanes)
+		return
 	}
 	var running sync.WaitGroup
 	for i, l := range lanes {
@@ -56,6 +63,29 @@ func (w *world) injectAll() {
 		})
 	}
 	running.Wait()
+}
+
+// injectDuringChanges runs lanes beside the operator. Its changes and ambushes count as faults of the run.
+func (w *world) injectDuringChanges(lanes []*lane) {
+	var running sync.WaitGroup
+	for _, l := range lanes {
+		running.Go(func() {
+			for w.needsFaults() {
+				l.hold(0, 300*time.Millisecond)
+				if w.pauses.Load() == 0 {
+					l.injectNext()
+				}
+			}
+		})
+	}
+	newOperator(w).run()
+	running.Wait()
+}
+
+func (w *world) needsFaults() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.faults) < w.o.Faults && len(w.violations) == 0
 }
 
 func (w *world) violated() bool {
@@ -89,30 +119,32 @@ func (l *lane) injectNext() {
 	}
 }
 
-// pickHost returns the leader in 40 % of the calls, and otherwise any host.
+// pickHost returns the leader in 40 % of the calls, and otherwise any host. An ambush often picks its subject.
 func (l *lane) pickHost() *host {
-	chosen, wantLeader := l.dice.below(nodes), l.dice.happens(0.4)
+	if l.subject != nil && l.dice.happens(0.25) {
+		return l.subject
+	}
+	return l.pickOf(l.all())
+}
+
+func (l *lane) pickOf(hosts []*host) *host {
+	chosen, wantLeader := l.dice.below(len(hosts)), l.dice.happens(0.4)
 	if leader := l.raftChecks.leading(); wantLeader {
-		for _, h := range l.all() {
+		for _, h := range hosts {
 			if h.name == leader {
 				return h
 			}
 		}
 	}
-	return l.host(chosen)
+	return hosts[chosen]
 }
-
-// wrongClockHost returns the host whose clock may be wrong. It is the same one throughout a run,
-// because cluster time needs a majority of right clocks. Suppose n1's clock is set right, and n2's
-// goes wrong just after. The leader may still use its old reading of n1 (readingLifetime), and would
-// see two wrong clocks of three.
-func (l *lane) wrongClockHost() *host { return l.host(int(l.o.Seed % nodes)) }
 
 // twoHosts returns the names of two different hosts, in random order.
 func (l *lane) twoHosts() (a, b string) {
-	i := l.dice.below(nodes)
-	j := (i + 1 + l.dice.below(nodes-1)) % nodes
-	return l.host(i).name, l.host(j).name
+	all := l.all()
+	i := l.dice.below(len(all))
+	j := (i + 1 + l.dice.below(max(1, len(all)-1))) % len(all) // a lone host is both, and has no link to lose
+	return all[i].name, all[j].name
 }
 
 // applyRules applies rules to the network for a while.
@@ -127,40 +159,17 @@ func (l *lane) cut(rules ...*rule) {
 	l.recordSpan(&l.absences, func() { l.applyRules(50*time.Millisecond, 2*time.Second, rules...) })
 }
 
-// readingLifetime is how long a leader may still use a reading of a clock after it was set
-// right.
-const readingLifetime = 700 * time.Millisecond
-
-// wrongClock sets the clock of h ahead, and lets it gain rate seconds per second, for a while. Both
-// may be negative. It records when a clock was slow: if another node was absent at that time, the
-// cluster may have followed the slow clock.
-func (l *lane) wrongClock(f *Fault, h *host, ahead time.Duration, rate float64) {
-	f.Target = fmt.Sprintf("%s by %v and %+.2f", h.name, ahead, rate)
-	l.trace.add("the clock of %s is wrong", f.Target)
-	wrong := func() {
-		h.clock.set(ahead, rate, f)
-		l.hold(100*time.Millisecond, 2*time.Second)
-		h.correctClock()
-	}
-	if ahead < 0 || rate < 0 {
-		l.recordSpan(&l.slowClocks, wrong)
-		l.mu.Lock()
-		l.slowClocks[len(l.slowClocks)-1].end += readingLifetime
-		l.mu.Unlock()
-	} else {
-		wrong()
-	}
+func (l *lane) isolate(f *Fault) {
+	h := l.pickHost()
+	f.Target = h.name
+	l.cut(&rule{from: h.name, cut: true, fault: f}, &rule{to: h.name, cut: true, fault: f})
 }
 
 // linkFaults are the faults of links and clocks. A rule says what happens to the traffic from one host
 // to another, and an empty name means any host. Its fields lose, double and spoil are the shares of
 // raft's messages that are lost, arrive twice, or get a flipped bit.
 var linkFaults = []kind{
-	{name: "isolate", weight: 10, inject: func(l *lane, f *Fault) {
-		h := l.pickHost()
-		f.Target = h.name
-		l.cut(&rule{from: h.name, cut: true, fault: f}, &rule{to: h.name, cut: true, fault: f})
-	}},
+	{name: "isolate", weight: 10, inject: (*lane).isolate},
 	{name: "deafen", weight: 6, inject: func(l *lane, f *Fault) {
 		h := l.pickHost()
 		f.Target = h.name
@@ -204,13 +213,11 @@ var linkFaults = []kind{
 		f.effects.Add(int64(l.net.reset(func(from, to string) bool { return from == a && to == b || from == b && to == a })))
 	}},
 	{name: "clock-step", weight: 8, inject: func(l *lane, f *Fault) {
-		h := l.wrongClockHost()
 		by := []time.Duration{-time.Hour, -time.Second, time.Second, time.Hour, 25 * time.Hour}[l.dice.below(5)]
-		l.wrongClock(f, h, by, 0)
+		l.wrongClock(f, by, 0)
 	}},
 	{name: "clock-drift", weight: 5, inject: func(l *lane, f *Fault) {
-		h := l.wrongClockHost()
-		l.wrongClock(f, h, 0, 2*l.dice.float()-1)
+		l.wrongClock(f, 0, 2*l.dice.float()-1)
 	}},
 }
 
@@ -234,7 +241,7 @@ var nodeFaults = []kind{
 		l.restart(h)
 	}},
 	{name: "stall-disk", weight: 12, absent: true, inject: func(l *lane, f *Fault) {
-		l.onDisk(f, func(t *trouble) { t.stall, t.stallEnded = f, make(chan struct{}) }, 100*time.Millisecond, 3*time.Second)
+		l.onDisk(f, func(t *trouble) { t.beginStall(f) }, 100*time.Millisecond, 3*time.Second)
 	}},
 	{name: "slow-disk", weight: 10, inject: func(l *lane, f *Fault) {
 		l.onDisk(f, func(t *trouble) { t.randomDelay, t.delayFault = 60*time.Millisecond, f }, 100*time.Millisecond, time.Second)
@@ -251,7 +258,7 @@ var nodeFaults = []kind{
 		h, load := l.pickHost(), l.dice.between(100*time.Millisecond, 4*time.Second)
 		f.Target = h.name
 		h.kill()
-		if err := h.startLoading(load); err != nil {
+		if err := h.startLoading(load); err != nil && !l.isDamaged(h) {
 			l.violate("%v", err)
 		}
 		f.noteEffect()
@@ -278,6 +285,15 @@ var nodeFaults = []kind{
 	{name: "rot", weight: 3, absent: true, inject: func(l *lane, f *Fault) { l.replace(f, l.rotDisk) }},
 }
 
+// faultsOfAnyShape returns the faults of processes and disks in a run with Options.Shapes. There, the operator
+// decides when the cluster can lose a disk.
+func faultsOfAnyShape() []kind {
+	kinds := slices.DeleteFunc(slices.Clone(nodeFaults), func(k kind) bool { return k.name == "lose-disk" || k.name == "rot" })
+	return append(kinds, kind{name: "slow-reads", weight: 10, absent: true, inject: func(l *lane, f *Fault) {
+		l.onDisk(f, func(t *trouble) { t.slowReads = f }, 500*time.Millisecond, 3*time.Second)
+	}})
+}
+
 // The values of crashAndRestart's argument powerCut.
 const byKill, byPowerCut = false, true
 
@@ -298,9 +314,9 @@ func (l *lane) crashAndRestart(f *Fault, powerCut bool, hosts ...*host) {
 	}
 }
 
-// restart starts a host, unless it is up. Its disk is undamaged, so it must start.
+// restart starts a host, unless it is up. It must start, unless its disk is damaged.
 func (l *lane) restart(h *host) {
-	if err := h.start(); err != nil {
+	if err := h.start(); err != nil && !l.isDamaged(h) {
 		l.violate("%v", err)
 	}
 }
@@ -311,9 +327,7 @@ func (l *lane) restart(h *host) {
 func (l *lane) onDisk(f *Fault, apply func(*trouble), least, most time.Duration) *host {
 	h := l.pickHost()
 	f.Target = h.name
-	h.mu.Lock()
-	d := h.disk
-	h.mu.Unlock()
+	d := h.currentDisk()
 	d.setTrouble(apply)
 	l.hold(least, most)
 	d.heal()
@@ -325,9 +339,7 @@ func (l *lane) onDisk(f *Fault, apply func(*trouble), least, most time.Duration)
 func (w *world) slowDisks(delay time.Duration, f *Fault, hosts ...*host) (heal func()) {
 	var disks []*disk
 	for _, h := range hosts {
-		h.mu.Lock()
-		disks = append(disks, h.disk)
-		h.mu.Unlock()
+		disks = append(disks, h.currentDisk())
 	}
 	for _, d := range disks {
 		d.setTrouble(func(t *trouble) { t.fixedDelay, t.delayFault = delay, f })

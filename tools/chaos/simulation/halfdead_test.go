@@ -10,11 +10,6 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// others returns the hosts but one.
-func (w *world) others(h *host) []*host {
-	return slices.DeleteFunc(w.all(), func(other *host) bool { return other == h })
-}
-
 // commit sends a read through the log at a node, and returns how long that took.
 func (h *host) commit(t *testing.T) time.Duration {
 	t.Helper()

@@ -5,7 +5,9 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/onced/onced/api"
@@ -19,11 +21,21 @@ import (
 // still do reaches that disk, the peers or clients.
 type host struct {
 	world *world
-	name  string // also the node's id
-	addr  string
-	join  string // address of a node of the cluster to join; empty for the first hosts
+	name  string
+	id    string // of its node: the name, unless it has the id of a former node
 
-	clock wallClock
+	// world.mu guards these. Only the operator changes them once the cluster runs.
+	addr          string
+	peers         []cluster.Peer
+	join          string      // instead of peers: the address of a node of the cluster to join
+	outsider      bool        // its node waits to be added, was removed, or is lost
+	revokedBefore []api.Token // the tokens that were revoked before its node was added
+
+	clock     wallClock
+	catchesUp atomic.Bool // its node is new, and has got neither entry 1 nor a snapshot yet
+
+	changing chan struct{} // a lock for starts and stops, which can be held while time passes
+	keptDown atomic.Int32  // calls of keepDown without a release
 
 	mu      sync.Mutex
 	disk    *disk
@@ -39,8 +51,10 @@ type process struct {
 	handler http.Handler
 	dead    chan struct{} // closed when it has died or was stopped
 	ended   chan struct{} // closed after dead, when all its goroutines have ended
+	applied chan struct{} // depth 1: its node has applied entries
 	dying   sync.Once     // for die
-	closing sync.Once     // for close
+	closing atomic.Bool   // close was called
+	closed  chan struct{} // closed when the first call of close returns
 
 	intake   sync.Mutex     // guards refusing and additions to inFlight
 	inFlight sync.WaitGroup // requests in flight
@@ -73,8 +87,30 @@ func (c *wallClock) set(ahead time.Duration, rate float64, f *Fault) {
 	c.ahead, c.rate, c.since, c.fault = ahead, rate, time.Now(), f
 }
 
-// start starts a process on the host's disk, unless one is up. Only one goroutine at a time may
-// call it.
+func (h *host) lock() (unlock func()) {
+	h.changing <- struct{}{}
+	return func() { <-h.changing }
+}
+
+// keepDown crashes the host, and reports whether it was up. No lane can start it again before release.
+func (h *host) keepDown(powerCut bool) (died bool) {
+	defer h.lock()()
+	h.keptDown.Add(1)
+	died, _, _ = h.crash(powerCut)
+	return died
+}
+
+func (h *host) release() { h.keptDown.Add(-1) }
+
+func (h *host) isKeptDown() bool { return h.keptDown.Load() > 0 }
+
+func (h *host) currentDisk() *disk {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.disk
+}
+
+// start starts a process on the host's disk, unless one is up, or the host is kept down.
 //
 // It holds no mutex while it waits for the disk: in testing/synctest, time stands still
 // while a goroutine waits for a mutex.
@@ -85,24 +121,25 @@ const usualLoad = 20 * time.Millisecond
 
 // startLoading is start, with a store that takes extra time to load its keys.
 func (h *host) startLoading(extra time.Duration) error {
-	if h.up() != nil {
+	defer h.lock()()
+	if h.up() != nil || h.isKeptDown() {
 		return nil
 	}
 	h.disk.loadTime = h.disk.dice.between(extra, extra+usualLoad)
-	proc := &process{host: h, disk: h.disk, dead: make(chan struct{}), ended: make(chan struct{})}
+	proc := &process{
+		host: h, disk: h.disk,
+		dead: make(chan struct{}), ended: make(chan struct{}), closed: make(chan struct{}), applied: make(chan struct{}, 1),
+	}
 	w := h.world
 	w.mu.Lock()
 	now := w.sinceStart(time.Now())
 	w.loads[h.name] = append(w.loads[h.name], span{now, now + h.disk.loadTime})
-	w.mu.Unlock()
 	cfg := cluster.Config{
-		NodeID: h.name, DataDir: h.name, RaftAddr: h.addr, HTTPAddr: h.name + ":80", Join: h.join,
-		RequestTimeout: cmp.Or(w.requestTimeout, requestTimeout), SnapshotEntries: 16, SnapshotInterval: 300 * time.Millisecond, TrailingLogs: 4,
-		Log: w.log, Clock: h.clock.now, Platform: platform{h.disk, proc},
+		NodeID: h.id, DataDir: h.name, RaftAddr: h.addr, HTTPAddr: h.name + ":80", Peers: h.peers, Join: h.join, AwaitBootstrap: w.setup.awaitsBootstrap,
+		SnapshotEntries: w.setup.snapshotEntries, SnapshotInterval: 300 * time.Millisecond, TrailingLogs: w.setup.trailingEntries,
+		RequestTimeout: cmp.Or(w.requestTimeout, requestTimeout), Log: w.log, Clock: h.clock.now, Platform: platform{h.disk, proc},
 	}
-	if h.join == "" {
-		cfg.Peers = w.peers
-	}
+	w.mu.Unlock()
 	node, err := cluster.Open(context.Background(), cfg)
 	if err != nil {
 		return fmt.Errorf("start %s: %w", h.name, err)
@@ -115,6 +152,9 @@ func (h *host) startLoading(extra time.Duration) error {
 	h.process = proc
 	h.mu.Unlock()
 	w.running.Go(proc.watch)
+	if w.o.Shapes {
+		w.running.Go(proc.tryRevokedTokens)
+	}
 	return nil
 }
 
@@ -122,7 +162,11 @@ func (h *host) startLoading(extra time.Duration) error {
 func (p *process) watch() {
 	select {
 	case err := <-p.node.Fatal():
-		p.host.world.trace.add("%s exits: %v", p.host.name, err)
+		h, w := p.host, p.host.world
+		w.trace.add("%s exits: %v", h.name, err)
+		if w.o.Shapes && !isClosed(p.dead) && !w.isDamaged(h) && !strings.Contains(err.Error(), errDisk.Error()) {
+			w.violate("%s exits, although its disk works: %v", h.name, err)
+		}
 		p.die(false)
 	case <-p.dead:
 	}
@@ -154,6 +198,7 @@ func (p *process) die(powerCut bool) (died bool, lost, broken int) {
 	p.dying.Do(func() {
 		died = true
 		h := p.host
+		h.world.noteApplied(p.node.Meta())
 		h.mu.Lock()
 		var next *disk
 		next, lost = p.disk.afterCrash(powerCut)
@@ -185,6 +230,7 @@ func (p *process) admitRequest() bool {
 
 // stop ends the process like SIGTERM: it finishes the requests in flight.
 func (h *host) stop() error {
+	defer h.lock()()
 	p := h.up()
 	if p == nil {
 		return nil
@@ -196,11 +242,19 @@ func (h *host) stop() error {
 	p.refusing = true
 	p.intake.Unlock()
 	p.inFlight.Wait()
+	h.world.noteApplied(p.node.Meta())
 	p.close()
 	p.die(false)
 	<-p.ended
 	return err
 }
 
-// close closes the node and waits for its goroutines.
-func (p *process) close() { p.closing.Do(func() { _ = p.node.Close() }) }
+// close closes the node and waits for its goroutines. A crash during a stop calls it a second time. With a
+// sync.Once, that call would wait for a mutex, and so stop the time that the first call needs.
+func (p *process) close() {
+	if !p.closing.Swap(true) {
+		_ = p.node.Close()
+		close(p.closed)
+	}
+	<-p.closed
+}

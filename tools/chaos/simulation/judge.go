@@ -82,6 +82,9 @@ func (w *world) judgeStatus(calls []*call) {
 		if c.is("internal") && w.damagedDisks[c.node] {
 			continue // the node has detected that its disk is damaged, and is about to exit
 		}
+		if c.verb == "local" && c.is("unavailable") && w.passing[c.node] {
+			continue
+		}
 		if c.verb == "local" && c.is("unavailable") && slices.ContainsFunc(w.loads[c.node], span{c.begin, c.end}.overlaps) {
 			continue // the node was loading its keys
 		}

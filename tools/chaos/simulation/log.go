@@ -42,6 +42,7 @@ func (l logStore) IsMonotonic() bool { return true }
 
 // GetLog implements raft.LogStore.
 func (l logStore) GetLog(index uint64, into *raft.Log) error {
+	defer l.awaitRead()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.log.first == 0 || index < l.log.first || index > l.log.last() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -38,6 +39,14 @@ func (platform) Preflight(string, bool, *slog.Logger) error { return nil }
 // State implements cluster.Platform.
 func (pl platform) State(o state.Options) (*state.State, error) {
 	o.Disk = stores{pl.disk, pl.process.host.world.violate}
+	onApply := o.OnApply
+	o.OnApply = func(entries, commands int, took time.Duration) {
+		onApply(entries, commands, took)
+		select {
+		case pl.process.applied <- struct{}{}:
+		default:
+		}
+	}
 	return state.Open("state", o)
 }
 
@@ -46,6 +55,9 @@ func (pl platform) Log(o logstore.Options) (*logstore.Store, error) {
 	onStore := func(e *raft.Log) { // raftChecks compares what the hosts have stored
 		if !isClosed(pl.process.dead) {
 			pl.process.host.world.raftChecks.stored(pl.process.host.name, e)
+			if e.Type == raft.LogConfiguration {
+				pl.process.host.world.noteStep(step{pl.process.host.name, []*raft.Log{e}})
+			}
 		}
 	}
 	return logstore.New(logStore{pl.disk, onStore}, markFile{pl.disk}, o)

@@ -18,8 +18,10 @@ var (
 	seed   = flag.Uint64("seed", 1, "the first seed")
 	runs   = flag.Int("runs", 1, "how many runs, each with the next seed")
 	faults = flag.Int("faults", 60, "faults in a run")
+	shapes = flag.Bool("shapes", false, "change the cluster's shape during the faults")
 	plant  = flag.String("plant", "", "a bug to put into the run")
 	told   = flag.Bool("trace", false, "print the trace")
+	quiet  = flag.Bool("brief", false, "print a violation without the trace that led to it")
 )
 
 // simulate runs Run in a synctest bubble of its own.
@@ -62,15 +64,17 @@ func TestMain(m *testing.M) {
 func (r *Report) String() string {
 	s := fmt.Sprintf("seed %d: %d of %d faults had an effect, %d of %d keys given up on, %d calls, %d acknowledged, %d terms, %d snapshots, %.1f s simulated, %d things examined, %d early ends spared, trace %s of %d lines",
 		r.Seed, r.Faults(), r.Tried, r.Undecided, r.Keys, r.Calls, r.Acked, r.Terms, r.Installs, r.Simulated.Seconds(), r.Examined, r.Excused, r.Trace[:16], len(r.Lines))
-	for _, kind := range slices.Sorted(maps.Keys(r.Effective)) {
-		s += fmt.Sprintf(" %s=%d", kind, r.Effective[kind])
+	for _, counts := range []map[string]int{r.Effective, r.Reached} {
+		for _, name := range slices.Sorted(maps.Keys(counts)) {
+			s += fmt.Sprintf(" %s=%d", name, counts[name])
+		}
 	}
 	return s
 }
 
 func TestACluster(t *testing.T) {
 	for i := range *runs {
-		o := Options{Seed: *seed + uint64(i), Faults: *faults, Plant: Plant(*plant)}
+		o := Options{Seed: *seed + uint64(i), Faults: *faults, Shapes: *shapes, Plant: Plant(*plant)}
 		if *told {
 			o.OnLine = func(line string) { fmt.Println(line) }
 		}
@@ -82,7 +86,7 @@ func TestACluster(t *testing.T) {
 		if len(r.Violations) == 0 {
 			continue
 		}
-		if !*told {
+		if !*told && !*quiet {
 			fmt.Println(strings.Join(r.Lines, "\n"))
 		}
 		t.Fatalf("seed %d:\n%s", r.Seed, strings.Join(r.Violations, "\n"))

@@ -81,6 +81,9 @@ func (a address) String() string { return string(a) }
 // dial connects from a process on host to addr. dead is closed when that process dies.
 func (n *network) dial(ctx context.Context, host, addr string, dead <-chan struct{}) (net.Conn, error) {
 	to := hostOf(addr)
+	if p := n.port(addr); p != nil { // it may have taken the address of another host
+		to = p.host
+	}
 	for {
 		cut, changed := n.isCut(host, to)
 		cutBack, _ := n.isCut(to, host)
@@ -103,7 +106,8 @@ func (n *network) dial(ctx context.Context, host, addr string, dead <-chan struc
 	if listener == nil {
 		return nil, errRefused
 	}
-	near, far := n.pipe(host, to)
+	near, far := n.pipe(host, listener.host)
+	near.dialled = listener
 	if n.isClosing(host, to) { // a fault: the connection is accepted, and closed at once
 		_ = far.Close()
 		return near, nil
@@ -138,6 +142,7 @@ type pipe struct {
 	far           *pipe
 	serial        uint64 // sorts the pipes, so that every run resets them in the same order
 	accepted      bool   // true at the listener's end
+	dialled       *port  // the listener, at the other end
 
 	mu        sync.Mutex
 	received  []segment     // what the far end has written
@@ -302,7 +307,13 @@ func (c *pipe) kill() {
 func (c *pipe) LocalAddr() net.Addr { return address(c.local + ":0") }
 
 // RemoteAddr implements net.Conn.
-func (c *pipe) RemoteAddr() net.Addr { return address(c.remote + ":0") }
+func (c *pipe) RemoteAddr() net.Addr { return remote{address(c.remote + ":0"), c.dialled} }
+
+// remote is the address of the far end. At the end that has dialled, it also has the port that was reached.
+type remote struct {
+	address
+	port *port
+}
 
 // SetDeadline implements net.Conn. Writes never block, so only reads have a deadline.
 func (c *pipe) SetDeadline(t time.Time) error { return c.SetReadDeadline(t) }

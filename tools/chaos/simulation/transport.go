@@ -94,27 +94,27 @@ func (t *raftTransport) accept() {
 	}
 }
 
-// connect opens a connection to target, unless one is open.
-func (t *raftTransport) connect(target raft.ServerAddress) error {
+// connect returns a connection to target. Like raft's own transport, it reuses one that is open.
+func (t *raftTransport) connect(target raft.ServerAddress) (net.Conn, error) {
 	t.mu.Lock()
-	_, isOpen := t.dialled[target]
+	open, isOpen := t.dialled[target]
 	t.mu.Unlock()
 	if isOpen {
-		return nil
+		return open, nil
 	}
 	c, err := t.layer.Dial(target, answerTimeout)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if isClosed(t.closed) {
 		_ = c.Close()
-		return errClosed
+		return nil, errClosed
 	}
-	if _, isOpen := t.dialled[target]; isOpen {
+	if open, isOpen := t.dialled[target]; isOpen {
 		_ = c.Close()
-		return nil
+		return open, nil
 	}
 	t.dialled[target] = c
 	t.running.Go(func() {
@@ -124,7 +124,7 @@ func (t *raftTransport) connect(target raft.ServerAddress) error {
 		delete(t.dialled, target)
 		t.mu.Unlock()
 	})
-	return nil
+	return c, nil
 }
 
 // wait waits for d. It returns false if the transport closed first.
@@ -140,19 +140,19 @@ func (t *raftTransport) wait(d time.Duration) bool {
 }
 
 // call sends request and returns the answer. snapshot is the data of an InstallSnapshot, or nil.
-func (t *raftTransport) call(target raft.ServerAddress, request any, snapshot []byte) (any, error) {
-	if err := t.connect(target); err != nil {
+func (t *raftTransport) call(id raft.ServerID, addr raft.ServerAddress, request any, snapshot []byte) (any, error) {
+	c, err := t.connect(addr)
+	if err != nil {
 		return nil, err
 	}
-	_, addr, _ := strings.Cut(string(target), "@") // target is a peer.RaftTarget
-	target = raft.ServerAddress(addr)
+	target := c.RemoteAddr().(remote).port // a node that has moved is not at addr
 	if r, ok := request.(*raft.AppendEntriesRequest); ok {
 		// Raft reuses the request after the call, when a second copy may still be on its
 		// way.
 		sent := *r
 		request = &sent
 	}
-	to := hostOf(string(target))
+	to := target.host
 	requestFate := t.net.fate(t.host.name, to)
 	if !t.wait(requestFate.delay) {
 		return nil, errClosed
@@ -165,10 +165,10 @@ func (t *raftTransport) call(target raft.ServerAddress, request any, snapshot []
 		late := t.net.dice.between(0, 500*time.Millisecond)
 		t.net.running.Go(func() {
 			time.Sleep(late)
-			_, _ = t.deliver(target, request, nil, false)
+			_, _ = t.deliver(id, target, request, nil, false)
 		})
 	}
-	answer, err := t.deliver(target, request, snapshot, requestFate.spoilt)
+	answer, err := t.deliver(id, target, request, snapshot, requestFate.spoilt)
 	if err != nil {
 		return nil, err
 	}
@@ -184,9 +184,9 @@ func (t *raftTransport) call(target raft.ServerAddress, request any, snapshot []
 }
 
 // deliver gives request to the node at target, and returns its answer.
-func (t *raftTransport) deliver(target raft.ServerAddress, request any, snapshot []byte, spoil bool) (any, error) {
-	targetPort := t.net.port(string(target))
-	if targetPort == nil || isClosed(t.port.dead) {
+func (t *raftTransport) deliver(id raft.ServerID, target *port, request any, snapshot []byte, spoil bool) (any, error) {
+	targetPort := t.net.port(target.addr) // the host may have restarted
+	if targetPort == nil || targetPort.host != target.host || isClosed(t.port.dead) {
 		return nil, errRefused
 	}
 	targetPort.mu.Lock()
@@ -194,6 +194,9 @@ func (t *raftTransport) deliver(target raft.ServerAddress, request any, snapshot
 	targetPort.mu.Unlock()
 	if receiver == nil {
 		return nil, errRefused
+	}
+	if receiver.host.id != string(id) {
+		t.host.world.violate("%s gets a message of %s for %s", receiver.host.id, t.host.id, id)
 	}
 	answers := make(chan raft.RPCResponse, 1)
 	rpc := raft.RPC{Command: t.copyRequest(request, targetPort.host, spoil), RespChan: answers}
@@ -204,9 +207,12 @@ func (t *raftTransport) deliver(target raft.ServerAddress, request any, snapshot
 	defer timeout.Stop()
 	select {
 	case receiver.calls <- rpc:
+		m := message{t.host.name, targetPort.host, request}
 		if t.net.watch != nil {
-			t.net.watch(message{t.host.name, targetPort.host, request})
+			t.net.watch(m)
 		}
+		receiver.host.noteCatchUp(m)
+		t.host.world.noteMessage(m)
 	case <-receiver.closed:
 		return nil, errRefused
 	case <-t.closed:
@@ -268,36 +274,36 @@ func copyAnswer[T any](into *T, answer any, err error) error {
 }
 
 // AppendEntries implements raft.Transport.
-func (t *raftTransport) AppendEntries(_ raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	answer, err := t.call(target, args, nil)
+func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	answer, err := t.call(id, target, args, nil)
 	return copyAnswer(resp, answer, err)
 }
 
 // RequestVote implements raft.Transport.
-func (t *raftTransport) RequestVote(_ raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	answer, err := t.call(target, args, nil)
+func (t *raftTransport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	answer, err := t.call(id, target, args, nil)
 	return copyAnswer(resp, answer, err)
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t *raftTransport) RequestPreVote(_ raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	answer, err := t.call(target, args, nil)
+func (t *raftTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	answer, err := t.call(id, target, args, nil)
 	return copyAnswer(resp, answer, err)
 }
 
 // TimeoutNow implements raft.Transport.
-func (t *raftTransport) TimeoutNow(_ raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	answer, err := t.call(target, args, nil)
+func (t *raftTransport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+	answer, err := t.call(id, target, args, nil)
 	return copyAnswer(resp, answer, err)
 }
 
 // InstallSnapshot implements raft.Transport.
-func (t *raftTransport) InstallSnapshot(_ raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *raftTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	snapshot, err := io.ReadAll(data)
 	if err != nil {
 		return err
 	}
-	answer, err := t.call(target, args, snapshot)
+	answer, err := t.call(id, target, args, snapshot)
 	return copyAnswer(resp, answer, err)
 }
 

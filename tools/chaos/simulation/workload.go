@@ -121,15 +121,23 @@ func (w *world) startClients() (stop func()) {
 			}
 		})
 	}
+	if w.o.Shapes {
+		running.Go((&client{world: w, dice: newDice(w.o.Seed, 3000), stop: ctx.Done()}).keepRevoking)
+	}
 	return func() {
 		cancel()
 		running.Wait()
 	}
 }
 
+func (c *client) anyHost() *host {
+	all := c.all()
+	return all[c.dice.below(len(all))]
+}
+
 // do makes a call at a random node and records it.
 func (c *client) do(call *call, r request) *call {
-	h := c.host(c.dice.below(nodes))
+	h := c.anyHost()
 	call.client, call.node = c.id, h.name
 	call.begin = c.sinceStart(time.Now())
 	call.answer = c.send(h, r)

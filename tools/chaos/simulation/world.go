@@ -13,18 +13,20 @@ import (
 	"fmt"
 	"hash"
 	"log/slog"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/api"
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/tools/chaos/history"
 )
 
 const (
-	nodes   = 3
+	nodes   = 3 // without Options.Shapes
 	clients = 5
 
 	requestTimeout = 2 * time.Second // of a node
@@ -66,6 +68,9 @@ type Options struct {
 	Seed uint64
 	// Faults is the number of faults to inject.
 	Faults int
+	// Shapes lets the cluster begin with 1, 2, 3 or 5 voters, and an operator add, remove, replace and move nodes
+	// during the faults. Without it, the cluster has three voters.
+	Shapes bool
 	// Plant is a bug to plant, which the run should find.
 	Plant Plant
 	// OnLine receives the trace line by line, if it is set.
@@ -78,8 +83,10 @@ type Report struct {
 	// Tried counts the injected faults, and Effective those that had an effect, by kind.
 	Tried     int
 	Effective map[string]int
-	Calls     int // of clients
-	Acked     int // calls answered with success
+	// Reached counts what else has happened in a run with Options.Shapes, such as the removal of a leader.
+	Reached map[string]int
+	Calls   int // of clients
+	Acked   int // calls answered with success
 	// Simulated is the simulated duration of the run.
 	Simulated time.Duration
 	Terms     int // raft terms that had a leader
@@ -153,14 +160,16 @@ type world struct {
 	requestTimeout time.Duration // of its nodes, if a test overrides the constant
 
 	o          Options
+	setup      setup
 	start      time.Time
 	trace      *trace
 	log        *slog.Logger
 	net        *network
 	raftChecks *raftChecks
-	peers      []cluster.Peer // the nodes that form the cluster
 	running    sync.WaitGroup // goroutines of processes and requests
 	newID      func() string  // ids of resources: r1, r2 and so on
+	clocks     wrongClocks
+	pauses     atomic.Int32 // calls of pauseFaults without a resume
 
 	mu           sync.Mutex
 	hosts        []*host // the machines; one that has lost its disk is replaced by a new one
@@ -173,34 +182,39 @@ type world struct {
 	violations   []string
 	excused      int // see Report.Excused
 	calls        []*call
+	applied      *fsm.Meta       // see committed
+	passing      map[string]bool // hosts whose nodes were added or removed during the run: they may refuse local reads
+	revoked      []api.Token     // tokens whose revocation was acknowledged
+	traps        []*trap
+	reached      map[string]int // see Report.Reached
 }
 
 func newWorld(o Options) *world {
 	start := time.Now()
 	w := &world{
-		o: o, start: start, log: slog.New(slog.DiscardHandler),
+		o: o, setup: newSetup(o), start: start, log: slog.New(slog.DiscardHandler),
 		trace: &trace{start: start, onLine: o.OnLine, sum: sha256.New()},
 		net:   newNetwork(newDice(o.Seed, 1)), damagedDisks: map[string]bool{}, loads: map[string][]span{},
+		clocks: wrongClocks{turn: make(chan struct{}, 1)}, passing: map[string]bool{}, reached: map[string]int{},
 	}
-	w.raftChecks = &raftChecks{world: w, entries: map[entryID][32]byte{}, leaders: map[uint64]string{}}
+	w.raftChecks = newRaftChecks(w)
 	w.net.watch = w.raftChecks.seen
 	var ids atomic.Uint64
 	w.newID = func() string { return fmt.Sprintf("r%d", ids.Add(1)) }
 	if o.OnLine != nil {
 		w.log = slog.New(slog.NewTextHandler(logPrinter{w.trace}, &slog.HandlerOptions{Level: slog.LevelInfo}))
 	}
-	for range nodes {
+	for range w.setup.founders {
 		w.addHost()
+	}
+	if w.setup.founders == 1 {
+		w.clocks.loneVoter = w.hosts[0].id
 	}
 	return w
 }
 
 // addHost adds a host before the first start. Its node is in the list of peers.
-func (w *world) addHost() {
-	h := w.newHost("")
-	w.hosts = append(w.hosts, h)
-	w.peers = append(w.peers, cluster.Peer{ID: h.name, Addr: h.addr})
-}
+func (w *world) addHost() { w.hosts = append(w.hosts, w.newHost("")) }
 
 // logPrinter prints the nodes' logs between the lines of the trace. They are not part of its digest.
 type logPrinter struct{ *trace }
@@ -215,7 +229,7 @@ func (t logPrinter) Write(b []byte) (int, error) {
 func (w *world) newHost(join string) *host {
 	w.hostsMade++
 	name := fmt.Sprintf("n%d", w.hostsMade)
-	h := &host{world: w, name: name, addr: name + ":7000", join: join}
+	h := &host{world: w, name: name, id: name, addr: name + ":7000", join: join, changing: make(chan struct{}, 1)}
 	h.disk = newDisk(newDice(w.o.Seed, 100+uint64(w.hostsMade)))
 	h.disk.fakesSyncs = w.o.Plant == LyingDisk
 	h.correctClock()
@@ -238,6 +252,12 @@ func (w *world) all() []*host {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.hosts)
+}
+
+func (w *world) isDamaged(h *host) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.damagedDisks[h.name]
 }
 
 func (w *world) violate(format string, args ...any) {
@@ -294,6 +314,9 @@ func (w *world) report() *Report {
 		Terms: len(w.raftChecks.leaders), Installs: w.raftChecks.installs, Excused: w.excused, History: w.history(), Margin: w.margin(), Violations: w.violations,
 		Trace: hex.EncodeToString(w.trace.sum.Sum(nil)), Lines: w.trace.lines,
 	}
+	if w.o.Shapes {
+		r.Reached = w.reached
+	}
 	for _, f := range w.faults {
 		if f.effects.Load() > 0 {
 			r.Effective[f.Kind]++
@@ -309,11 +332,15 @@ func (w *world) report() *Report {
 
 // startCluster starts the nodes and waits until the cluster has formed.
 func (w *world) startCluster() bool {
+	w.listPeers(w.all()...)
 	for _, h := range w.all() {
 		if err := h.start(); err != nil {
 			w.violate("%v", err)
 			return false
 		}
+	}
+	if w.setup.awaitsBootstrap {
+		w.send(w.host(0), request{method: http.MethodPost, path: "/v1/cluster/bootstrap", body: map[string]any{}})
 	}
 	return w.await("the cluster has not formed", time.Minute, w.allReady)
 }
@@ -328,9 +355,11 @@ func (w *world) allReady() bool {
 	return true
 }
 
-// await polls cond every 20 ms. If it does not hold within limit, it reports failure as a violation.
+const pollInterval = 20 * time.Millisecond
+
+// await polls cond. If it does not hold within limit, it reports failure as a violation.
 func (w *world) await(failure string, limit time.Duration, cond func() bool) bool {
-	for startedAt := time.Now(); !cond(); time.Sleep(20 * time.Millisecond) {
+	for startedAt := time.Now(); !cond(); time.Sleep(pollInterval) {
 		if time.Since(startedAt) > limit {
 			why := ""
 			for _, h := range w.all() {
@@ -349,6 +378,9 @@ func (w *world) await(failure string, limit time.Duration, cond func() bool) boo
 
 // heal starts the nodes that are down, and waits until every node serves.
 func (w *world) heal() {
+	if w.violated() {
+		return
+	}
 	for _, h := range w.all() {
 		if err := h.start(); err != nil {
 			w.violate("%v", err)
@@ -356,7 +388,9 @@ func (w *world) heal() {
 		}
 	}
 	w.trace.add("healed")
-	w.await("the cluster does not come back", 30*time.Second, w.allReady)
+	if w.await("the cluster does not come back", 30*time.Second, w.allReady) && w.o.Shapes {
+		w.await("the cluster does not complete its changes", recoveryLimit, w.settled)
+	}
 }
 
 // compareStates compares the states of all nodes at the same log index.

@@ -7,11 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -29,7 +31,10 @@ import (
 type simulateCommand struct {
 	Seed      uint64 `default:"1" help:"The seed of the first run; each later one has the next."`
 	Faults    int    `default:"0" help:"Go on until so many faults had an effect; 0: one run."`
+	Runs      int    `default:"0" help:"Go on until so many seeds have run, too."`
 	RunFaults int    `default:"100" help:"Faults injected in a run. A seed is replayed with the same number."`
+	Shapes    bool   `help:"Begin with 1, 2, 3 or 5 voters, and add, remove, replace and move nodes during the faults."`
+	KeepGoing bool   `help:"Go on after a violation, and list all seeds that had one. Their traces are printed only with --trace."`
 	Native    bool   `help:"Run as native code instead of WebAssembly. It is much faster, but a seed then repeats only the faults, not the timing."`
 	Race      bool   `help:"With --native: with the race detector."`
 	Twice     bool   `help:"Run every seed twice, and fail if the traces differ."`
@@ -43,6 +48,9 @@ func (c *simulateCommand) Run(ctx context.Context, to streams) error {
 	if c.Faults < 0 || c.RunFaults < 1 || c.Jobs < 0 {
 		return errors.New("--faults, --run-faults and --jobs: use 0, 1 and 0 at least")
 	}
+	if c.Runs < 0 {
+		return errors.New("--runs: use 0 at least")
+	}
 	dir, err := os.MkdirTemp("", "onced-simulate-")
 	if err != nil {
 		return fmt.Errorf("make a directory for the program: %w", err)
@@ -52,7 +60,7 @@ func (c *simulateCommand) Run(ctx context.Context, to streams) error {
 	if err != nil {
 		return err
 	}
-	all := &simulations{simulateCommand: c, out: to.out, runProgram: nativeRunner(program)}
+	all := &simulations{simulateCommand: c, out: to.out, runProgram: c.nativeRunner(program), counts: map[string]int{}}
 	if !c.Native {
 		wasm, err := newWasmRunner(ctx, program)
 		if err != nil {
@@ -94,12 +102,14 @@ type simulations struct {
 
 	mu        sync.Mutex // guards all that follows
 	out       io.Writer
-	started   uint64 // runs started so far
-	injected  int    // faults injected
-	effective int    // of these, faults that were seen to have an effect
-	keys      int    // keys that the clients used
-	undecided int    // of these, keys with too many calls to search for a legal order of them
-	firstErr  error  // of the first run that failed
+	started   uint64         // runs started so far
+	injected  int            // faults injected
+	effective int            // of these, faults that were seen to have an effect
+	keys      int            // keys that the clients used
+	undecided int            // of these, keys with too many calls to search for a legal order of them
+	counts    map[string]int // the sums of what the runs count by name, such as kill=3
+	failed    []uint64       // the seeds of the runs that failed
+	firstErr  error          // of the first run that failed
 }
 
 // run runs seeds until enough faults had an effect, or until one fails.
@@ -128,26 +138,41 @@ func (s *simulations) run(ctx context.Context) error {
 		}
 		return ctx.Err()
 	}
+	s.summarize()
+	return s.firstErr
+}
+
+// summarize prints what all runs have done and found.
+func (s *simulations) summarize() {
+	if s.Shapes && s.started > 1 {
+		fmt.Fprint(s.out, "all runs:")
+		for _, name := range slices.Sorted(maps.Keys(s.counts)) {
+			fmt.Fprintf(s.out, " %s=%d", name, s.counts[name])
+		}
+		fmt.Fprintln(s.out)
+	}
 	if s.firstErr == nil {
 		fmt.Fprintf(s.out, "%d runs, %d faults of which %d had an effect: no promise was broken; %d of %d keys were not judged by an order of their calls\n",
 			s.started, s.injected, s.effective, s.undecided, s.keys)
+	} else if s.KeepGoing {
+		fmt.Fprintf(s.out, "%d runs, of which %d failed: seeds %v\n", s.started, len(s.failed), slices.Sorted(slices.Values(s.failed)))
 	}
-	return s.firstErr
 }
 
 // nextSeed returns the next seed, or false if no more are needed.
 func (s *simulations) nextSeed(ctx context.Context) (seed uint64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	enough := s.started > 0 && s.effective >= s.Faults
-	if enough || s.firstErr != nil || ctx.Err() != nil {
+	enough := s.started >= uint64(max(1, s.Runs)) && s.effective >= s.Faults
+	givesUp := s.firstErr != nil && (!s.KeepGoing || s.effective == 0 && s.started >= uint64(s.Runs)) // runs that crash count no faults
+	if enough || givesUp || ctx.Err() != nil {
 		return 0, false
 	}
 	s.started++
 	return s.Seed + s.started - 1, true
 }
 
-// runSeed runs one seed, prints its output in one piece, and counts what the last line reports.
+// runSeed runs one seed, prints its output in one piece, and counts what its summary reports.
 func (s *simulations) runSeed(ctx context.Context, seed uint64) {
 	var printed, again bytes.Buffer
 	err := s.runProgram(ctx, seed, s.arguments(seed), &printed)
@@ -164,23 +189,40 @@ func (s *simulations) runSeed(ctx context.Context, seed uint64) {
 	text := strings.TrimSuffix(printed.String(), "PASS\n")
 	_, _ = io.WriteString(s.out, text)
 	var effective, injected, undecided, keys int // they stay 0 if the run printed no summary
-	if at := strings.LastIndex(text, "seed "); at >= 0 {
-		var n uint64
-		_, _ = fmt.Sscanf(text[at:], "seed %d: %d of %d faults had an effect, %d of %d keys", &n, &effective, &injected, &undecided, &keys)
+	for line := range strings.Lines(text) {
+		if _, err := fmt.Sscanf(line, "seed %d: %d of %d faults had an effect, %d of %d keys", new(uint64), &effective, &injected, &undecided, &keys); err == nil {
+			s.addCounts(line)
+		}
 	}
 	if err == nil && effective == 0 {
 		err = errors.New("no fault had an effect")
 	}
 	s.effective, s.injected = s.effective+effective, s.injected+injected
 	s.undecided, s.keys = s.undecided+undecided, s.keys+keys
+	if err != nil {
+		s.failed = append(s.failed, seed)
+	}
 	if err != nil && s.firstErr == nil {
 		s.firstErr = fmt.Errorf("%w: seed %d: %w; to see it again: %s", errInvalid, seed, err, s.replayCommand(seed))
+	}
+}
+
+// addCounts adds the counts in the summary of a run to s.counts.
+func (s *simulations) addCounts(summary string) {
+	for _, field := range strings.Fields(summary) {
+		name, count, _ := strings.Cut(field, "=")
+		if n, err := strconv.Atoi(count); err == nil {
+			s.counts[name] += n
+		}
 	}
 }
 
 // replayCommand returns the command that runs a seed again.
 func (s *simulations) replayCommand(seed uint64) string {
 	command := fmt.Sprintf("scripts/simulate --seed %d --run-faults %d", seed, s.RunFaults)
+	if s.Shapes {
+		command += " --shapes"
+	}
 	if s.Native {
 		command += " --native"
 	}
@@ -195,13 +237,17 @@ func (c *simulateCommand) arguments(seed uint64) []string {
 	return []string{
 		"-test.run=^TestACluster$", "-test.timeout=0", "-seed=" + strconv.FormatUint(seed, 10),
 		"-faults=" + strconv.Itoa(c.RunFaults), "-plant=" + c.Plant, "-trace=" + strconv.FormatBool(c.Trace),
+		"-shapes=" + strconv.FormatBool(c.Shapes), "-brief=" + strconv.FormatBool(c.KeepGoing),
 	}
 }
 
-func nativeRunner(program string) runner {
+func (c *simulateCommand) nativeRunner(program string) runner {
 	return func(ctx context.Context, _ uint64, args []string, out io.Writer) error {
 		cmd := exec.CommandContext(ctx, program, args...)
 		cmd.Stdout, cmd.Stderr = out, out
+		if c.Shapes && !c.Race { // one thread and fewer garbage collections save much CPU time
+			cmd.Env = append([]string{"GOMAXPROCS=1", "GOGC=400"}, os.Environ()...)
+		}
 		return cmd.Run()
 	}
 }
