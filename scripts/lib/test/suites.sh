@@ -38,11 +38,11 @@ with_clusters='/(cluster|client|gateway|cmd/onced|chaos/solo)$'
 drivers='/(cmd/onced-(bench|chaos|release)|chaos/(fault|node))$'
 with_own_check='/(tests/system|tests/layout|tools/kubernetes|tools/packaging)$'
 
-# These tests run without the race detector. In the first two the address of a node changes.
+# These tests run without the race detector. In the first three the address of a node changes.
 # hashicorp/raft then reads a peer's id without synchronization (updateLastAppended, also in
 # v1.8.0). The others repeat one step hundreds of times, which the detector makes several times
 # as slow. Other tests take the same steps with it.
-unraced='HasMoved|HaveAllMoved|DamagedFilesAreFound|ReadingBackMayBeCutOff|TheStateMachineIsValid|PlantedBugsAreFound'
+unraced='HasMoved|HaveAllMoved|AChangingCluster|DamagedFilesAreFound|ReadingBackMayBeCutOff|TheStateMachineIsValid|PlantedBugsAreFound'
 unraced+='|EveryFlag|OfARouteIsChecked|WhatIsAroundAValue|TheDigestHasEverySetting|OpensAfterEachBatch'
 unraced+='|ARouteIsCheapToCheck|RoutesHaveALimit|NoFileIsReadWithoutEnd|OneWrongClockAtAStart'
 # These have a single goroutine, so the detector has nothing to find.
@@ -110,11 +110,14 @@ check_tools() (
 )
 
 # The simulation runs 10,000 faults natively. As WebAssembly it runs some seeds, each of
-# them twice, which must give the same run. See docs/testing.md.
+# them twice, which must give the same run. Then it does both with clusters that change their
+# shape. See docs/testing.md.
 check_simulation() {
   local -x GOFLAGS="$GOFLAGS -vet=off"
   roomy scripts/simulate --twice --faults 100 --run-faults 50 &&
-    roomy scripts/simulate --native --faults "${SIMULATED_FAULTS:-10000}"
+    roomy scripts/simulate --native --faults "${SIMULATED_FAULTS:-10000}" &&
+    roomy scripts/simulate --shapes --twice --runs 2 --run-faults 40 &&
+    roomy scripts/simulate --shapes --native --runs 40 --run-faults 75
 }
 
 # Every fuzz target runs on 3,000 inputs. For so few, a build with coverage guidance is

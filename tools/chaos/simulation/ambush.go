@@ -12,11 +12,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// step is a moment at which a host receives entries, receives a snapshot (no entries), or has stored a configuration.
+// step is a moment at which a host receives entries or a snapshot, or has stored a configuration.
 type step struct {
 	host    string
-	entries []*raft.Log
+	entries []*raft.Log // nil for a snapshot
+	stored  bool
 }
+
+func (s step) has(wanted func(*raft.Log) bool) bool { return slices.ContainsFunc(s.entries, wanted) }
 
 // trap waits for a number of steps of one sort.
 type trap struct {
@@ -43,41 +46,50 @@ func (w *world) noteMessage(m message) {
 	switch r := m.request.(type) {
 	case *raft.AppendEntriesRequest:
 		if len(r.Entries) > 0 {
-			w.noteStep(step{m.to, r.Entries})
+			w.noteStep(step{host: m.to, entries: r.Entries})
 		}
 	case *raft.InstallSnapshotRequest:
 		w.noteStep(step{host: m.to})
 	}
 }
 
-// newTrap returns a trap for a random step of a change of the node on subject.
-func (o *operator) newTrap(subject *host) *trap {
-	t := &trap{left: 1 + o.dice.below(3), sprung: make(chan struct{})}
-	switch p := o.dice.float(); {
-	case p < 0.15: // the node table changes; only such commands have a node's address
-		t.counts = func(s step) bool {
-			return slices.ContainsFunc(s.entries, func(e *raft.Log) bool {
-				return e.Type == raft.LogCommand && bytes.Contains(e.Data, []byte(subject.addr))
-			})
+// newTrap returns a trap for a random step of a change of the node on subject. It also returns the share of its
+// faults that aim at subject.
+func (o *operator) newTrap(subject *host) (t *trap, aimed float64) {
+	t = &trap{left: 1, sprung: make(chan struct{})}
+	committed := o.committed().AppliedIndex
+	if subject.catchesUp.Load() && o.dice.happens(0.6) {
+		index := 1 + uint64(o.dice.below(int(committed)))
+		t.counts = func(s step) bool { // the new node catches up, and has come as far as index
+			return s.host == subject.name && !s.stored && (s.entries == nil || s.has(func(e *raft.Log) bool { return e.Index == index }))
 		}
-	case p < 0.4 || subject.catchesUp.Load() && p < 0.7: // the node catches up
-		t.counts = func(s step) bool { return s.host == subject.name }
-	default: // Raft's configuration changes
-		known := o.committed().AppliedIndex
-		t.counts = func(s step) bool {
-			return slices.ContainsFunc(s.entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration && e.Index > known })
-		}
+		return t, 0.6
 	}
-	return t
+	if o.dice.happens(0.35) {
+		t.left += 1 + o.dice.below(3)
+	}
+	changesRaft := func(e *raft.Log) bool { return e.Type == raft.LogConfiguration && e.Index > committed }
+	changesTable := func(e *raft.Log) bool { // no other command has a node's address
+		return e.Type == raft.LogCommand && e.Index > committed && bytes.Contains(e.Data, []byte(subject.addr))
+	}
+	sorts := []func(step) bool{
+		func(s step) bool { return s.has(changesTable) },
+		func(s step) bool { return s.has(changesRaft) && s.stored },
+		func(s step) bool { return s.has(changesRaft) && !s.stored },
+		func(s step) bool { return s.has(changesRaft) && !s.stored },
+		func(s step) bool { return s.has(changesRaft) && s.host == subject.name },
+	}
+	t.counts = sorts[o.dice.below(len(sorts))]
+	return t, 0.15
 }
 
 // ambush lays up to two ambushes for a change of the node on subject. Call end after the change. They still wait
 // for a moment then, because a non-voter catches up only after it was added.
 func (o *operator) ambush(subject *host) (end func()) {
 	over := make(chan struct{})
-	for range []int{0, 1, 1, 1, 2}[o.dice.below(5)] {
-		t := o.newTrap(subject)
-		l := &lane{world: o.world, dice: newDice(o.o.Seed, 5000+uint64(o.dice.below(1<<30))), kinds: abruptFaults, subject: subject}
+	for range []int{0, 1, 1, 2, 2}[o.dice.below(5)] {
+		t, aimed := o.newTrap(subject)
+		l := &lane{world: o.world, dice: newDice(o.o.Seed, 5000+uint64(o.dice.below(1<<30))), kinds: abruptFaults, subject: subject, aimed: aimed}
 		if l.dice.happens(0.3) {
 			l.kinds = slices.Concat(linkFaults, faultsOfAnyShape())
 		}
@@ -103,7 +115,7 @@ func (o *operator) ambush(subject *host) (end func()) {
 // strike injects the fault of an ambush: at once, or when the entries of the step may have been stored.
 func (l *lane) strike() {
 	l.reach("ambush")
-	if l.dice.happens(0.5) {
+	if l.dice.happens(0.3) {
 		l.hold(0, time.Millisecond)
 	}
 	l.injectNext()

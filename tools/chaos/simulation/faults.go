@@ -31,8 +31,9 @@ type lane struct {
 	*world       // the run: its options (o), hosts, network (net), trace and mutex
 	dice   *dice // decides only the plan: which fault, where, for how long
 	kinds  []kind
-	// subject is the host whose node the operator changes, if this is the lane of an ambush.
+	// In the lane of an ambush, the share aimed of all faults hits subject, whose node the operator changes.
 	subject *host
+	aimed   float64
 }
 
 // hold lets the current fault last for a random time.
@@ -119,9 +120,9 @@ func (l *lane) injectNext() {
 	}
 }
 
-// pickHost returns the leader in 40 % of the calls, and otherwise any host. An ambush often picks its subject.
+// pickHost returns the leader in 40 % of the calls, and otherwise any host. An ambush may pick its subject.
 func (l *lane) pickHost() *host {
-	if l.subject != nil && l.dice.happens(0.25) {
+	if l.dice.happens(l.aimed) {
 		return l.subject
 	}
 	return l.pickOf(l.all())

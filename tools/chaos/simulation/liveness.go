@@ -72,6 +72,8 @@ func (w *world) serves(h *host) bool {
 //
 //	committed: n1 n2 n3   n1 leads, sends n2 the removal of n3, and crashes
 //	n2 needs the vote of n1, and refuses its own to n3, whose log is shorter
+//
+// A configuration in which its holder has no vote does not count. That node cannot lead, so it must not keep the others from it.
 func (w *world) isQuorum(hosts []*host) bool {
 	meta := w.committed()
 	configurations := [][]byte{meta.Configuration}
@@ -79,7 +81,11 @@ func (w *world) isQuorum(hosts []*host) bool {
 	for _, h := range hosts {
 		if !h.isKeptDown() {
 			ids = append(ids, h.id)
-			configurations = append(configurations, h.currentDisk().configurationsAfter(meta.AppliedIndex)...)
+			for _, later := range h.currentDisk().configurationsAfter(meta.AppliedIndex) {
+				if slices.Contains(votersOf(later), h.id) {
+					configurations = append(configurations, later)
+				}
+			}
 		}
 	}
 	return !slices.ContainsFunc(configurations, func(c []byte) bool {

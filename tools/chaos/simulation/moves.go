@@ -38,6 +38,9 @@ func (o *operator) move(h *host, addr string) {
 
 // restartAt stops hosts, gives some of them other addresses, and starts all with the new --peers.
 func (o *operator) restartAt(addrs map[*host]string, hosts ...*host) {
+	if o.violated() {
+		return
+	}
 	for _, h := range hosts {
 		h.keepDown(byKill)
 	}

@@ -56,7 +56,7 @@ func (pl platform) Log(o logstore.Options) (*logstore.Store, error) {
 		if !isClosed(pl.process.dead) {
 			pl.process.host.world.raftChecks.stored(pl.process.host.name, e)
 			if e.Type == raft.LogConfiguration {
-				pl.process.host.world.noteStep(step{pl.process.host.name, []*raft.Log{e}})
+				pl.process.host.world.noteStep(step{host: pl.process.host.name, entries: []*raft.Log{e}, stored: true})
 			}
 		}
 	}

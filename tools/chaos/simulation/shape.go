@@ -5,6 +5,7 @@ package simulation
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 
 	"github.com/hashicorp/raft"
@@ -136,6 +137,15 @@ func (w *world) settled() bool {
 		return p == nil || p.node.Ready() != nil || !bytes.Equal(p.node.Meta().Configuration, meta.Configuration) ||
 			meta.Node(h.id).GetVoter() && !slices.Contains(voters, h.id)
 	})
+}
+
+func (w *world) describeShape() string {
+	meta := w.committed()
+	s := fmt.Sprintf("Raft has committed %v, and the node table has", raft.DecodeConfiguration(meta.Configuration).Servers)
+	for _, node := range meta.Nodes {
+		s += fmt.Sprintf(" %s=%s", node.Id, node.RaftAddr)
+	}
+	return s
 }
 
 // reach counts a situation for Report.Reached.

@@ -369,6 +369,9 @@ func (w *world) await(failure string, limit time.Duration, cond func() bool) boo
 					why += "; " + h.name + ": " + err.Error()
 				}
 			}
+			if w.o.Shapes {
+				why += "; " + w.describeShape()
+			}
 			w.violate("%s in %v%s", failure, limit, why)
 			return false
 		}
