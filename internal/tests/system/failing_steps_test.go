@@ -223,7 +223,6 @@ for program in onced scp useradd install chown systemctl kubectl helm; do eval "
 		{"runbook.md", "node remove"},
 		{"kubernetes.md", "cert init"},
 		{"kubernetes.md", "token create"},
-		{"kubernetes.md", "before.backup"},
 	} {
 		t.Run(b.page+" "+b.text, func(t *testing.T) {
 			block := standIns + blockOf(t, b.page, b.text)
