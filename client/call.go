@@ -10,7 +10,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"time"
 
@@ -19,8 +18,8 @@ import (
 	"github.com/onced/onced/internal/rules"
 )
 
-// This file sends one call to the cluster. call goes round the nodes, try asks one of them and notes
-// whether it is down, and send makes the HTTP request, or uses a link (link.go).
+// This file sends one call to the cluster. call goes round the nodes, try asks one of them and reports
+// what happened (choice.go), and send makes the HTTP request, or uses a link (link.go).
 
 const (
 	// The pause between two tries of a call is random, up to a limit that doubles from
@@ -29,10 +28,6 @@ const (
 	firstPause, maxPause = 5 * time.Millisecond, 2 * time.Second
 	// shortestTry is the least time that a node gets to answer, even if the lease is shorter.
 	shortestTry = 100 * time.Millisecond
-	// If a node gives no answer, or is cut off from its peers, calls ask it last for a time: at first
-	// for avoidFor. After that time, a single call tries it in its usual turn. If the node still
-	// fails, the time doubles, up to longestAvoid, unless the node is down (restart.go).
-	avoidFor, longestAvoid = 5 * time.Second, 5 * time.Minute
 	// These are the values of Error.Ambiguous, for a try that failed.
 	hadNoEffect, mayHaveHadEffect = false, true
 )
@@ -51,6 +46,7 @@ type request struct {
 	hangs  int           // how many tries were given up because their node hung
 	closes bool          // its connection is closed after the response
 	dials  bool          // its try has spent its time on getting a connection (watchDial)
+	cutOff bool          // the response to its try says that the node is cut off from its peers
 	ending bool          // a refusal has left it one try at each other node, so it must skip none
 	lane   lane          // where it queues for a slot (slots.go)
 	free   func()        // frees its slot; nil if it has none
@@ -86,7 +82,7 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 		c.admitWaiter(ctx, q)
 	}
 	q.sentAt = time.Now()
-	order := c.order(q.avoid)
+	order := c.chooser.order(q.avoid, c.now())
 	notBefore := make([]time.Time, len(order)) // when each node may be asked again, by its Retry-After
 	var lastErr *Error                         // of the previous try; its Status is 0 if the node gave no answer
 	var failed failures
@@ -101,7 +97,7 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 			continue
 		}
 		// If the previous node of this round gave no answer of use or is cut off, this one may work at once.
-		previousIsDown := i > 0 && (lastErr.Status == 0 || lastErr.isLocal() || order[i-1].cutOff.Load())
+		previousIsDown := i > 0 && (lastErr.Status == 0 || lastErr.isLocal() || q.cutOff)
 		var backoff time.Duration
 		if tries > 0 && !previousIsDown {
 			backoff = min(maxPause, firstPause<<min(pauses, 10))
@@ -123,8 +119,8 @@ func (c *Client) call(ctx context.Context, q *request, decode func(*answer) erro
 				return c.notSent(ctx)
 			case !admitted: // an earlier try went over a link, and may have had its effect
 				return failed.report(ctx)
-			case tries == 0 && order[0].outage.Until.Load() > c.now().UnixNano(): // it failed while q queued
-				order = c.order(q.avoid)
+			case tries == 0 && c.chooser.avoids(order[0], c.now()): // it failed while q queued
+				order = c.chooser.order(q.avoid, c.now())
 			}
 			lastErr = c.try(ctx, order[i], q, c.tryTimeout(q, tries), decode)
 		}
@@ -186,31 +182,6 @@ func (f *failures) report(ctx context.Context) *Error {
 	return e
 }
 
-// order returns the nodes in the order in which a call asks them. The working nodes take turns to be
-// first, so each gets the same share. If the call avoids a node, it begins with the node after that
-// one. Nodes that recently gave no answer, or were cut off, come last, after those that were only late (deadline.go).
-func (c *Client) order(avoid string) []*node {
-	now := c.now().UnixNano()
-	var up, late, down []*node
-	for _, n := range c.nodes {
-		switch {
-		case n.outage.Until.Load() <= now:
-			up = append(up, n)
-		case n.late.Load():
-			late = append(late, n)
-		default:
-			down = append(down, n)
-		}
-	}
-	slices.SortStableFunc(late, func(a, b *node) int { return cmp.Compare(b.answeredAt.Load(), a.answeredAt.Load()) })
-	slices.SortStableFunc(down, func(a, b *node) int { return cmp.Compare(a.outage.Until.Load(), b.outage.Until.Load()) })
-	begin := 1 + slices.IndexFunc(up, func(n *node) bool { return n.base == avoid })
-	if begin == 0 && len(up) > 0 {
-		begin = int(c.next.Add(1) % uint64(len(up)))
-	}
-	return slices.Concat(up[begin:], up[:begin], late, down)
-}
-
 // pause waits for a random time up to limit, and at least until notBefore. It fails at once if ctx
 // would end during the pause.
 func (c *Client) pause(ctx context.Context, limit time.Duration, notBefore time.Time) error {
@@ -234,8 +205,7 @@ func (c *Client) tryTimeout(q *request, tries int) time.Duration {
 	return min(c.nodeTimeout, max(q.lease/3, shortestTry)<<min(tries, 10))
 }
 
-// try asks one node once, which must answer within limit plus q.wait. n.outage says until when calls
-// ask the node last (avoidFor): Fail begins such a time, and End ends it.
+// try asks one node once, which must answer within limit plus q.wait.
 func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Duration, decode func(*answer) error) *Error {
 	if c.lacksSlot(q) && (q.path != createPath || n.link.Load() == nil) {
 		return errNeedsSlot
@@ -250,22 +220,16 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 		defer time.AfterFunc(probeAfter, func() { c.watch(watched, n, giveUp) }).Stop()
 		tryCtx = watched
 	}
-	// If n failed before and that time is over, begin the next now. Other calls avoid n while this one tests it.
-	until := n.outage.Until.Load()
-	lastResort := until > c.now().UnixNano()
-	tests := until > 0 && !lastResort
-	if tests {
-		n.outage.Fail(c.now(), avoidFor, longestAvoid)
-	}
-	began := time.Now()
-	q.dials = false
+	turn, began := c.chooser.begin(n, c.now()), time.Now()
+	report := func(what event) { c.chooser.report(turn, what, c.now()) }
+	q.dials, q.cutOff = false, false
 	var a *answer
 	var failed *Error
-	if tests && n.down.Load() && c.hasWorkingNode() && !q.ending {
+	if turn.checksReady && !q.ending {
 		failed = c.checkReady(c.watchDial(tryCtx, q), n)
 	}
 	if failed == nil {
-		n.down.Store(false)
+		report(sent)
 		a, failed = c.sendAuthorized(tryCtx, n, q)
 	}
 	if failed == errNeedsSlot {
@@ -283,18 +247,14 @@ func (c *Client) try(ctx context.Context, n *node, q *request, limit time.Durati
 			c.reconnectAfterSilence(began)
 		}
 		if took := time.Since(began); ctx.Err() == nil {
-			n.late.Store(false)
-			c.noteSilence(tryCtx, n, failed, took)
-		} else if missedDeadline(ctx, q, took) {
-			c.noteMissedDeadline(n, lastResort)
+			report(refusedOrSilent(tryCtx, failed, took))
+		} else if nodeMissedDeadline(ctx, q, took) {
+			report(missedDeadline)
 		}
-	case n.cutOff.Load(): // its answer says that it cannot reach its peers
-		n.late.Store(false)
-		n.outage.Fail(c.now(), avoidFor, longestAvoid)
+	case q.cutOff:
+		report(partitioned)
 	default:
-		n.answeredAt.Store(c.now().UnixNano())
-		n.outage.End()
-		n.late.Store(false)
+		report(answered)
 	}
 	if failed == nil { // a 2xx: it must have the wanted status, and decode must accept it
 		a.node = n.base
@@ -378,7 +338,7 @@ func (c *Client) send(ctx context.Context, n *node, q *request, token string) (*
 	defer resp.Body.Close()
 	n.heard()
 	n.poolWorkedAt.Store(time.Now().UnixNano())
-	n.cutOff.Store(resp.Header.Get(rules.CutOffHeader) != "")
+	q.cutOff = resp.Header.Get(rules.CutOffHeader) != ""
 	if wantsLink && resp.Header.Get(link.OfferHeader) == link.Protocol {
 		c.acceptLinkOffer(n, token)
 	}

@@ -42,7 +42,7 @@ func claim(t *testing.T, jitter float64, left time.Duration, nodes ...string) er
 	t.Cleanup(cancel)
 	deadline, _ := ctx.Deadline()
 	c.now = func() time.Time { return deadline.Add(-left) }
-	c.next.Store(0) // the second node is asked first
+	c.chooser.next = 0 // the second node is asked first
 	c.jitter = func() float64 { return jitter }
 	_, err = c.Claim(ctx, "k", ClaimOptions{})
 	return err

@@ -83,13 +83,13 @@ type Client struct {
 	// Settle, to find out what became of work with an unknown outcome.
 	engine *engine.Engine
 
-	slots *slots
+	chooser chooser
+	slots   *slots
 	// lastFailure is the error of the last try if the cluster was unavailable, or nil.
 	lastFailure atomic.Pointer[string]
 
 	token    atomic.Pointer[string]
-	next     atomic.Uint64 // the node that the next call asks first
-	creating atomic.Int64  // calls of CreateResource in flight
+	creating atomic.Int64 // calls of CreateResource in flight
 	// cancelHandlers has the *middleware of each CancelHandler with this client (signpost.go).
 	cancelHandlers sync.Map
 	busyKeys       sync.Map      // keys whose work runs in this process, or is being settled
@@ -105,16 +105,8 @@ type node struct {
 	poolWorkedAt atomic.Int64 // when a call last got an HTTP response, in Unix nanoseconds
 	// link carries the creates, or is nil (link.go).
 	link atomic.Pointer[nodeLink]
-	// outage says until when the node is asked last, because it gave no answer or is cut off.
-	outage engine.Outage
-	// cutOff is true if the node's last answer said that it is cut off from its peers.
-	cutOff atomic.Bool
-	// down is true if the last try found its connection refused or broken, or the node not ready (restart.go).
-	down atomic.Bool
-	// late is true if missed deadlines are the only reason for its last outage, and it has not answered since (deadline.go).
-	late atomic.Bool
-	// answeredAt is when it last answered a call, in Unix nanoseconds. Of the late nodes, the last to answer comes first.
-	answeredAt atomic.Int64
+	// standing belongs to the chooser (choice.go).
+	standing
 	// These tell whether the node hangs (hang.go).
 	heardAt   atomic.Pointer[time.Time] // when it last responded, or nil
 	checking  chan struct{}             // a lock for the next two fields, held during a check; a mutex would stop virtual time
@@ -167,7 +159,8 @@ func New(cfg Config) (*Client, error) {
 		return nil, fmt.Errorf("client configuration: %w", err)
 	}
 	c.token.Store(&token)
-	c.next.Store(uint64(mathrand.Uint32())) // otherwise programs that make one call would all ask the same node
+	c.chooser.nodes = c.nodes
+	c.chooser.next = uint64(mathrand.Uint32()) // otherwise programs that make one call would all ask the same node
 	if token != "" && !cfg.Insecure {
 		c.warnPlainText()
 	}

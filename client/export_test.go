@@ -41,7 +41,11 @@ func ServeExamples(addr func() string) {
 }
 
 // BeginAtFirstNode makes the next call begin at the first of the nodes that work.
-func (c *Client) BeginAtFirstNode() { c.next.Store(1<<64 - 1) }
+func (c *Client) BeginAtFirstNode() {
+	c.chooser.mu.Lock()
+	defer c.chooser.mu.Unlock()
+	c.chooser.next = 1<<64 - 1
+}
 
 // NeverPause makes a call end where it would pause before another try.
 func (c *Client) NeverPause() { c.jitter = func() float64 { return 1e9 } }

@@ -75,7 +75,7 @@ func (c *Client) sendOnLink(ctx context.Context, n *node, q *request, token stri
 	}
 	n.heard()
 	l.cancelledAt.Store(nil)
-	n.cutOff.Store(a.CutOff)
+	q.cutOff = a.CutOff
 	var header http.Header
 	if replayed, retryAfter, _ := strings.Cut(a.Headers, "\n"); replayed != "" || retryAfter != "" { // as in api/link.go
 		header = http.Header{rules.ReplayedHeader: {replayed}, "Retry-After": {retryAfter}}

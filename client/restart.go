@@ -4,12 +4,11 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"slices"
 	"time"
 )
 
 // This file lets calls return to a restarted node soon. A try at a closed port costs almost nothing, so
-// the node's pause does not grow. The call that tests such a node first asks for /readyz:
+// the node's back-off does not grow. The call that tests such a node first asks for /readyz:
 //
 //	  0 s   the connection is refused or broken: the node is down
 //	180 s   503: it has started, and is loading its keys or catching up, so the call goes elsewhere
@@ -24,21 +23,13 @@ import (
 // than quickFailure, and leave time for spareTries more like it. With a deadline of 150 ms, the limit is 30 ms.
 const quickFailure, spareTries = 100 * time.Millisecond, 4
 
-// noteSilence begins or continues the pause of n, after a try without an answer. ctx is that of the try.
-func (c *Client) noteSilence(ctx context.Context, n *node, failed *Error, took time.Duration) {
+// refusedOrSilent returns the event of a try without an answer. ctx is that of the try.
+func refusedOrSilent(ctx context.Context, failed *Error, took time.Duration) event {
 	deadline, _ := ctx.Deadline()
-	down := ctx.Err() == nil && !errors.Is(failed, context.DeadlineExceeded) && took < min(quickFailure, time.Until(deadline)/spareTries)
-	n.down.Store(down)
-	if down {
-		n.outage.Reset(c.now(), avoidFor)
-	} else {
-		n.outage.Fail(c.now(), avoidFor, longestAvoid)
+	if ctx.Err() == nil && !errors.Is(failed, context.DeadlineExceeded) && took < min(quickFailure, time.Until(deadline)/spareTries) {
+		return refused
 	}
-}
-
-// hasWorkingNode reports whether some node is neither late nor in a pause. Otherwise, one that is not ready is a call's best chance.
-func (c *Client) hasWorkingNode() bool {
-	return slices.ContainsFunc(c.nodes, func(n *node) bool { return !n.late.Load() && n.outage.Until.Load() <= c.now().UnixNano() })
+	return silent
 }
 
 // checkReady returns an error only if n takes no connection, or itself says that it is not ready. A proxy may hide or drop /readyz.
