@@ -17,8 +17,8 @@ import (
 //
 //	state     what leads to it                     during its back-off, a call asks it       the call that tests it
 //	working   answered                             (it has no back-off)
-//	late      missedDeadline, without a back-off   after the nodes in turn; the last to      is sent
-//	                                               answer comes first
+//	late      missedDeadline of a working node,    after the nodes in turn; the last to      is sent
+//	          unless noteMiss spares it            answer comes first
 //	failing   silent, partitioned, or sent while   last; the first to end its back-off       is sent
 //	          the node is down                     comes first
 //	down      refused; the back-off is always 5 s  as one that is failing                    first asks for /readyz
@@ -37,6 +37,8 @@ type standing struct {
 	state      nodeState
 	backoff    engine.Outage
 	answeredAt int64 // in Unix nanoseconds
+	misses     int   // of deadlines (standsOut)
+	missedAt   time.Time
 }
 
 type nodeState int
@@ -63,8 +65,10 @@ const (
 // turn is one try at a node.
 type turn struct {
 	node        *node
-	lastResort  bool // it began during the node's back-off
-	checksReady bool // it should ask for /readyz first
+	answeredAt  int64 // that of the node, when it began
+	tests       bool  // it is the first after the node's back-off
+	lastResort  bool  // it began during the node's back-off
+	checksReady bool  // it should ask for /readyz first
 }
 
 func (s *standing) avoided(now time.Time) bool { return s.backoff.Until.Load() > now.UnixNano() }
@@ -111,8 +115,8 @@ func (ch *chooser) avoids(n *node, now time.Time) bool {
 func (ch *chooser) begin(n *node, now time.Time) turn {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	t := turn{node: n, lastResort: n.avoided(now)}
-	if n.hasFailed() && !t.lastResort { // this try tests n
+	t := turn{node: n, answeredAt: n.answeredAt, lastResort: n.avoided(now)}
+	if t.tests = n.hasFailed() && !t.lastResort; t.tests {
 		n.backOff(now)
 		t.checksReady = n.state == down && ch.hasOtherThan(n, now) // otherwise n is the call's best chance, ready or not
 	}
@@ -134,8 +138,12 @@ func (ch *chooser) report(t turn, what event, now time.Time) {
 			n.state = failing
 		}
 	case answered:
-		n.state, n.answeredAt = working, now.UnixNano()
-		n.backoff.End()
+		n.answeredAt = now.UnixNano()
+		// A slow node that stands out still answers the patient calls from before its back-off. That proves nothing.
+		if n.misses < manyMisses || !n.avoided(now) || t.tests || t.lastResort {
+			n.state = working
+			n.backoff.End()
+		}
 	case partitioned, silent:
 		n.state = failing
 		n.backOff(now)
@@ -149,22 +157,64 @@ func (ch *chooser) report(t turn, what event, now time.Time) {
 
 // noteMiss lets calls with a short deadline avoid a bad node. It takes 600 ms to recognise a hang, and a partitioned
 // node gives up after 1 s. A call with 500 ms learns only that the node is late, so that begins a back-off.
+// But a few calls are slow on every node, and avoiding a node for each would overload the rest. So a node that has
+// answered another call meanwhile is late only if it stands out.
 //
-// But without a quorum, every node is late. Their back-offs would grow to minutes, and then keep all calls at
+// Without a quorum, every node is late. Their back-offs would grow to minutes, and then keep all calls at
 // one node, which may be one that still hangs. So if avoiding the late nodes does not help, their back-offs end:
 //
 //	0.5 s   n1 is late: calls avoid it
 //	1.5 s   so are n2 and n3
 //	2.0 s   a call had to use n1 all the same, which is late again: all three take turns again
 func (ch *chooser) noteMiss(t turn, now time.Time) {
-	if t.lastResort {
+	n := t.node
+	switch standsOut := ch.standsOut(n, now); {
+	case n.answeredAt != t.answeredAt && !standsOut:
+		if !ch.hasOtherThan(n, now) {
+			ch.shortenBackoffs(now)
+		}
+	case t.lastResort:
+		ch.shortenBackoffs(now)
 		for _, each := range ch.nodes {
 			if each.state == late {
 				each.backoff.End()
 			}
 		}
-	} else if n := t.node; !n.hasFailed() {
+	case !n.hasFailed():
 		n.state = late
 		n.backOff(now)
 	}
+}
+
+// shortenBackoffs lets each back-off end within 10 s. It follows a miss at a last resort, or at the only node left.
+// The others may have recovered minutes before their back-offs end, and no call has the time to fail over and find out.
+func (ch *chooser) shortenBackoffs(now time.Time) {
+	soon := now.Add(2 * avoidFor).UnixNano()
+	for _, n := range ch.nodes {
+		n.backoff.Until.Store(min(n.backoff.Until.Load(), soon))
+	}
+}
+
+// A node stands out if it misses manyMisses deadlines while another misses none. Among equal nodes, that is
+// rare: about once in 50,000 misses. Its count ends after forgetMisses without another, as it has then recovered.
+const manyMisses, forgetMisses = 16, time.Minute
+
+// standsOut counts a miss of n, and reports whether n is worse than the other nodes that have their turn. It is
+// not enough that n answers other calls: so does a node that loads its keys, or whose disk hangs, while every read fails.
+//
+//	misses of n1, n2, n3   2, 0, 3    nobody stands out
+//	                       2, 1, 3    all have missed one, so the counts begin again
+//	                       16, 0, 1   n1 stands out
+func (ch *chooser) standsOut(n *node, now time.Time) bool {
+	if now.Sub(n.missedAt) > forgetMisses {
+		n.misses = 0
+	}
+	n.misses, n.missedAt = n.misses+1, now
+	if slices.ContainsFunc(ch.nodes, func(each *node) bool { return each.misses == 0 && !each.avoided(now) }) {
+		return n.misses >= manyMisses
+	}
+	for _, each := range ch.nodes {
+		each.misses = 0
+	}
+	return false
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -233,4 +234,70 @@ func TestANodeIsNotBlamedForItsCaller(t *testing.T) {
 			}
 		})
 	}
+}
+
+// rush makes 100 calls a second with a deadline of 150 ms, and returns how many failed. They take turns among the ids.
+func (c *trio) rush(length time.Duration, ids ...string) int64 {
+	var all sync.WaitGroup
+	var failed atomic.Int64
+	for i := range int(length / (10 * time.Millisecond)) {
+		all.Go(func() {
+			ctx, cancel := context.WithTimeout(context.Background(), 150*time.Millisecond+tieBreak)
+			defer cancel()
+			if c.DeleteResource(ctx, ids[i%len(ids)]) != nil {
+				failed.Add(1)
+			}
+		})
+		time.Sleep(10 * time.Millisecond)
+	}
+	all.Wait()
+	return failed.Load()
+}
+
+// onlyWrites lets the calls for the id "read" wait.
+var onlyWrites = workingNode.except("/resources/read", hungNode)
+
+func TestANodeThatOnlyWritesDoesNotShutOutTwoThatHaveRecovered(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrio(t, hungNode, hungNode, workingNode)
+		c.deletes(900, 150*time.Millisecond) // the last test was after about 75 s, and the next is due after 155 s
+		c.become(workingNode, workingNode, onlyWrites)
+		c.rush(12*time.Second, "read", "write")
+		if failed := c.rush(3*time.Second, "read", "write"); failed > 30 {
+			t.Errorf("%d of 300 calls failed", failed)
+		}
+	})
+}
+
+func TestANodeThatHasRecoveredIsNotAvoidedForOneSlowCall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrio(t, onlyWrites, workingNode, workingNode)
+		c.rush(2*time.Second, "read", "write")
+		time.Sleep(2 * time.Minute)
+		c.deletes(3, time.Second)
+		c.BeginAtFirstNode()
+		c.rush(300*time.Millisecond, append([]string{"read"}, slices.Repeat([]string{"write"}, 29)...)...)
+		c.deletes(0, 0)
+		if _, reached := c.deletes(9, time.Second); reached != [3]int64{3, 3, 3} {
+			t.Errorf("the nodes got %v calls", reached)
+		}
+	})
+}
+
+// Each answer would let further patient calls in, whose answers would end the next back-off.
+func TestAnAnswerFromBeforeItsBackOffDoesNotBringBackASlowNode(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrio(t, onlyWrites.except("/resources/patient", workingNode.after(3*time.Second)), workingNode, workingNode)
+		var patient sync.WaitGroup
+		patient.Go(func() { _ = c.DeleteResource(t.Context(), "patient") })
+		synctest.Wait()
+		c.rush(2*time.Second, "read", "write")
+		patient.Wait()
+		if failed := c.rush(time.Second, "read", "write"); failed > 0 {
+			t.Errorf("%d calls failed", failed)
+		}
+	})
 }
