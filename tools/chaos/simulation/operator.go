@@ -379,7 +379,7 @@ func (o *operator) replaceDamaged(old *host, damage func(*disk)) {
 	o.mu.Lock()
 	o.damagedDisks[old.name], o.passing[old.name] = true, true
 	o.mu.Unlock()
-	damage(old.disk)
+	damage(old.currentDisk())
 	old.release()
 	o.restart(old)
 	o.hold(200*time.Millisecond, 1500*time.Millisecond)
