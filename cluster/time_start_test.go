@@ -233,13 +233,14 @@ func TestASlowClockShortensNoLeaseWhileANodeIsReplaced(t *testing.T) {
 		if err := c.nodes[0].RemoveNode(t.Context(), "n3"); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Minute) // time enough for cluster time to fall behind
+		time.Sleep(2 * time.Minute) // if cluster time followed n2, it would run 1% slow, and lose 1.2 s
 		c.startToJoin(2)
 		c.begin(0, claimOf("k", "a", 10*time.Second, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED)
+		nearItsEnd := time.After(9500 * time.Millisecond)
 		if err := c.nodes[0].AddNode(t.Context(), "n3", c.peers[2].Addr, true); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Second)
+		<-nearItsEnd
 		c.begin(0, claimOf("k", "b", 10*time.Second, fsm.OnLapse_RETRY), 0, fsm.Code_IN_FLIGHT)
 	})
 }
