@@ -71,7 +71,7 @@ func threeBare(t *testing.T) []*bare {
 		cfg.LocalID, cfg.Logger = nodes.Servers[i].ID, hclog.NewNullLogger()
 		cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = 400*time.Millisecond, 400*time.Millisecond, 300*time.Millisecond
 		cfg.SnapshotThreshold, cfg.SnapshotInterval, cfg.TrailingLogs = 1000, time.Hour, 0
-		b.trans = NewTransport(b.own, Node{Candidate: fixed{}, Log: b.logs, Terms: newTerms(b.running.Load), Raft: b.running.Load, LastIncluded: b.state.applied, Replicated: func(time.Duration) {}})
+		b.trans = NewTransport(b.own, Node{ID: b.id(), Candidate: fixed{}, Log: b.logs, Terms: newTerms(b.running.Load), Raft: b.running.Load, LastIncluded: b.state.applied, Replicated: func(time.Duration) {}})
 		stable := raft.NewInmemStore()
 		if err := raft.BootstrapCluster(cfg, b.logs, stable, b.copies, b.trans, nodes); err != nil {
 			t.Fatal(err)
