@@ -103,7 +103,8 @@ func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
 }
 
 const awaitingBootstrap = "there is no cluster yet, and every node of the list is empty. To form a new one, run `onced node bootstrap` once. " +
-	"If there was one before, its keys are not here: mount its volumes, or restore a backup"
+	"If there was one before, its keys are not here: mount its volumes, or restore a backup. " +
+	`Nodes that were added later may still have the keys: see "A majority of the disks is lost" in docs/runbook.md`
 
 // Bootstrap makes the nodes of the list form a new cluster, if they wait for that
 // (Config.AwaitBootstrap). It returns once this node belongs to a cluster. If ctx ends before,
