@@ -20,9 +20,10 @@ import (
 //	entry 200   n2 is added. n1 loses its disk, and is removed
 //	entry 300   a new n1 is admitted
 //
-// At entry 64, raft's configuration says that n1 is the only voter. If the new n1 missed the leader then, it
-// would elect itself, and store known keys again. It would also accept the token. So a node stands in no
-// election until its log has entry 300 (consensus.joining), and trusts no state before it (local.predatesNode).
+// The leader's first message ends with entry 64. Raft's configuration then says that n1 is the only voter. If the
+// new n1 missed the leader, it would elect itself, and store known keys again. It would also accept the token.
+// So a node stands in no election until its log has entry 300 (consensus.joining), and trusts no state before
+// that entry (local.predatesNode).
 type admission struct {
 	id          string
 	incarnation []byte
@@ -40,19 +41,31 @@ const whileJoining = 10000 * time.Hour
 // beginJoining keeps raft, which is about to start with config, from standing for election, if this node lacks
 // its admission. The roster's index is committed, and is that of the admission or later.
 //
-// It asks the state first, because the roster can be ahead of the log: the files of a running node may have been
-// copied one by one. If that is the only node, nobody would send it more entries.
+// The index alone does not decide, because the roster of an admitted node can be ahead of its log: the files of a
+// running node may have been copied one by one. If that is the only node, nobody would send it more entries.
 func (n *Node) beginJoining(config *raft.Config) {
-	if !n.peers.Joined() || n.local.admission.isIn(n.state.Meta()) {
-		return
-	}
 	last, _ := n.storage.logs.LastIndex()
-	if index := n.peers.RosterIndex(); last < index {
+	if index := n.peers.RosterIndex(); n.peers.Joined() && last < index && !n.hasAdmission(last) {
 		n.log.Info("this node stands in no election until the leader has sent it the log up to its admission", "has", last, "needs", index)
 		n.raft.admittedBy = index
 		config.HeartbeatTimeout += whileJoining
 		config.ElectionTimeout += whileJoining
 	}
+}
+
+// hasAdmission reports whether this node's state has its admission, or its log up to the entry last. The admission is
+// committed then, because a leader sends the node no entries before that.
+func (n *Node) hasAdmission(last uint64) bool {
+	meta := n.state.Meta()
+	for index := meta.AppliedIndex + 1; index <= last && !n.local.admission.isIn(meta); index++ {
+		var entry raft.Log
+		if n.storage.logs.GetLog(index, &entry) == nil && entry.Type == raft.LogCommand {
+			if next, err := fsm.Foresee(meta, entry.Term, entry.Data); err == nil {
+				meta = next
+			}
+		}
+	}
+	return n.local.admission.isIn(meta)
 }
 
 // joining reports whether this node's log may still end before its admission.

@@ -2,9 +2,11 @@ package cluster
 
 import (
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -220,6 +222,105 @@ func TestANewNodeTrustsNoEarlierState(t *testing.T) {
 			c.restart(2)
 		}
 		upTo.Store(0)
+		c.awaitReady()
+	})
+}
+
+// n3 is replaced under its id, at another address, and catches up from entry 1.
+func TestANewNodeDoesNotTakeAFormerNodesAddressForItsOwn(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var cut atomic.Bool
+		var log sharedLog
+		c := startCluster(t, 3, func(cfg *Config) {
+			cfg.Platform = dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+				return to == "n3" && cut.Load() && req.PrevLogEntry == 64
+			}}
+			if cfg.NodeID == "n3" {
+				cfg.Log = slog.New(slog.NewTextHandler(&log, nil))
+			}
+		})
+		for range 70 {
+			c.read(0, "k")
+		}
+		c.stop(2)
+		if err := c.nodes[0].RemoveNode(t.Context(), "n3"); err != nil {
+			t.Fatal(err)
+		}
+		cut.Store(true)
+		c.peers = slices.Clone(c.peers)
+		c.peers[2].Addr = virtual.Addr(t)
+		c.startToJoin(2)
+		if err := c.nodes[0].AddNode(t.Context(), "n3", c.peers[2].Addr, false); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		cut.Store(false)
+		c.awaitReady()
+		if lines := log.lines("new address"); len(lines) > 0 {
+			t.Errorf("it has announced a move: %q", lines)
+		}
+	})
+}
+
+// The node runs meanwhile, so only its log has its admission, and identity.json is copied after a change of nodes.
+func TestAJoinedNodeLeadsFromFilesThatWereCopiedOneByOne(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *Config) { cfg.Peers = nil })
+		c.start(0)
+		c.awaitReady()
+		c.tune = func(cfg *Config) { cfg.Peers, cfg.Join = nil, c.peers[0].Addr }
+		c.start(1)
+		if err := errors.Join(c.nodes[0].AddNode(t.Context(), "n2", c.peers[1].Addr, true), c.nodes[1].RemoveNode(t.Context(), "n1")); err != nil {
+			t.Fatal(err)
+		}
+		c.stop(0)
+		c.read(1, "k")
+		time.Sleep(10 * time.Second)
+		copied := filepath.Join(t.TempDir(), "copy")
+		if err := os.CopyFS(copied, os.DirFS(c.dirs[1])); err != nil {
+			t.Fatal(err)
+		}
+		c.tune = func(cfg *Config) { cfg.Peers, cfg.Join = nil, c.peers[1].Addr }
+		c.start(2)
+		if err := c.nodes[1].AddNode(t.Context(), "n3", c.peers[2].Addr, false); err != nil {
+			t.Fatal(err)
+		}
+		identity, err := os.ReadFile(filepath.Join(c.dirs[1], "identity.json"))
+		if err := errors.Join(err, os.WriteFile(filepath.Join(copied, "identity.json"), identity, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		c.stop(1)
+		c.stop(2)
+		c.dirs[1] = copied
+		c.tune = func(cfg *Config) { cfg.Peers, cfg.Join = nil, c.peers[0].Addr }
+		c.start(1)
+		if _, err := c.nodes[1].Begin(within(t, 50*time.Second), claimOf("k", "", time.Hour, fsm.OnLapse_BLOCK), 0); err != nil {
+			t.Errorf("the only node serves nothing: %v", err)
+		}
+	})
+}
+
+func TestANewNodeWithoutEntriesDoesNotSayThatAKeyIsUnknown(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var cut atomic.Bool
+		cut.Store(true)
+		c := newCluster(t, 2, func(cfg *Config) {
+			cfg.Peers = nil
+			cfg.Platform = dropping{directory{cfg.DataDir}, func(raft.ServerID, *raft.AppendEntriesRequest) bool { return cut.Load() }}
+		})
+		c.start(0)
+		c.awaitReady()
+		c.startToJoin(1)
+		if err := c.nodes[0].AddNode(t.Context(), "n2", c.peers[1].Addr, false); err != nil {
+			t.Fatal(err)
+		}
+		if record, err := c.nodes[1].Lookup("default", "k"); !errors.Is(err, ErrUnavailable) {
+			t.Errorf("a local read gets %v, %v", record, err)
+		}
+		cut.Store(false)
 		c.awaitReady()
 	})
 }

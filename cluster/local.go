@@ -6,6 +6,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 )
@@ -18,13 +19,14 @@ type local struct {
 	clock     *watchedClock
 	unapplied unapplied // set at the start, and never changed
 	admission admission // likewise
+	peers     *peer.Transport
 }
 
 // predatesNode reports whether the state is from before this node's admission. It may then have tokens that
-// were revoked long ago, and responses that were erased.
+// were revoked long ago, and responses that were erased. A founder has no admission until the cluster is bound.
 func (l *local) predatesNode() bool {
 	meta := l.state.Meta()
-	return meta.Bound() && !l.admission.isIn(meta)
+	return (meta.Bound() || l.peers.Joined()) && !l.admission.isIn(meta)
 }
 
 // answer answers a retry from this node's state, or returns nil if c must go through the log. The state

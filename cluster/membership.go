@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/raftfix"
 	"github.com/onced/onced/cluster/state"
@@ -30,6 +31,7 @@ type membership struct {
 	*process  // has cfg, log, context and backOff
 	raft      *consensus
 	state     *state.State
+	logs      *logstore.Store
 	peers     *peer.Transport
 	pinger    *pinger
 	committer *committer
@@ -264,15 +266,16 @@ func (ms *membership) canSpare(ctx context.Context, id string) error {
 		}
 	}
 	if 2*len(silent) < len(left) {
-		return fmt.Errorf("%w: without %s there is no quorum, as %s has not caught up: keep %[2]s running, and repeat this once that node is ready", ErrConflict, id, strings.Join(behind, ", "))
+		return fmt.Errorf("%w: without %s there is no quorum, as %s has not caught up: keep %[2]s running, and repeat this once that node has caught up", ErrConflict, id, strings.Join(behind, ", "))
 	}
 	return fmt.Errorf("%w: without %s there is no quorum, as %s does not respond: remove that one first, or bring it back", ErrConflict, id, strings.Join(silent, ", "))
 }
 
-// unableToCommit returns the voters that do not answer, and those that are not ready and whose logs end
-// before the entry committed. It does not matter what a voter has applied: one that loads its keys, or has a
-// damaged store, applies nothing, but stores entries.
+// unableToCommit returns the voters that do not answer, and those that are behind: they need a snapshot, or
+// they are not ready and their logs end before the entry committed. It does not matter what a voter has
+// applied: one that loads its keys, or has a damaged store, applies nothing, but stores entries.
 func (ms *membership) unableToCommit(ctx context.Context, voters []string, committed uint64) (silent, behind []string) {
+	first, _ := ms.logs.FirstIndex()
 	for _, id := range voters {
 		if id == ms.cfg.NodeID {
 			continue
@@ -280,7 +283,8 @@ func (ms *membership) unableToCommit(ctx context.Context, voters []string, commi
 		switch p, err := ms.pinger.ping(ctx, id, ping{}); {
 		case err != nil:
 			silent = append(silent, id)
-		case !p.Ready && p.Logged != 0 && p.Logged < committed: // 0: its release does not say
+		case p.Logged == 0: // its release does not say
+		case p.Logged+1 < first, !p.Ready && p.Logged < committed:
 			behind = append(behind, id)
 		}
 	}

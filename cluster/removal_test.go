@@ -187,3 +187,32 @@ func TestARemovalThroughARestartedNodeNamesTheCurrentNode(t *testing.T) {
 		}
 	})
 }
+
+// n3 has fallen behind only seconds ago, so it is still ready. But the leader has trimmed its log since.
+func TestNoRemovalWhileAReadyVoterOfTheQuorumNeedsASnapshot(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var cut atomic.Bool
+		c := startCluster(t, 3, func(cfg *Config) {
+			cfg.Platform = withoutSnapshots{dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+				return to == "n3" && cut.Load() && len(req.Entries) > 0
+			}}, &cut}
+			cfg.SnapshotEntries, cfg.TrailingLogs, cfg.SnapshotInterval = 4, 1, time.Second
+		})
+		c.transferTo(0)
+		c.agree()
+		cut.Store(true)
+		for range 8 {
+			c.read(0, "k")
+		}
+		eventually.True(t, "the log to be trimmed", func() bool {
+			first, _ := c.nodes[0].storage.logs.FirstIndex()
+			return first > c.nodes[2].raft.LastIndex()+1
+		})
+		err := c.nodes[0].RemoveNode(t.Context(), "n2")
+		if notReady := c.nodes[2].Ready(); !errors.Is(err, ErrConflict) || notReady != nil {
+			t.Errorf("the removal: %v. The readiness of n3: %v", err, notReady)
+		}
+		cut.Store(false)
+	})
+}

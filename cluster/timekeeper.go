@@ -63,7 +63,7 @@ func (k *timekeeper) run(ctx context.Context) {
 	}
 }
 
-// logDisagreement logs that the leader has begun to wait for a silent voter's clock, or has given up.
+// logDisagreement logs that the leader has begun to wait for clocks, or has given up.
 func (k *timekeeper) logDisagreement(d *clock.Disagreement) {
 	var clocks []string
 	for _, id := range slices.Sorted(maps.Keys(d.Clocks)) {

@@ -149,8 +149,8 @@ func (m *Machine) applyBatch(entries []LogEntry, applied *Applied) (err error) {
 	if err := t.commit(); err != nil {
 		return fmt.Errorf("apply up to log entry %d: %w", t.meta.AppliedIndex, err)
 	}
+	m.tokens.Store(t.tokens) // first, so that no reader pairs the new Meta with a revoked token
 	m.meta.Store(t.meta)
-	m.tokens.Store(t.tokens)
 	if t.dueFrom != dueFrom { // otherwise leave it: Machine.Due may have advanced it meanwhile
 		m.dueFrom.Store(t.dueFrom)
 	}

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// startWait delays the first stamp after a start, while the clocks disagree and a voter is silent.
+// startWait delays the first stamp after a start, while the clocks disagree and a voter is silent, or there are
+// only two.
 //
 // Until a node has heard cluster time, a silent voter counts as the time of the last log entry. That may
 // be days old, and so sides with a slow clock. Suppose the power failed on Friday, and n2 boots on Monday
@@ -101,7 +102,7 @@ func agree(times []int64, n int) bool {
 	return false
 }
 
-// IsWaiting reports whether Stamp waits for a silent voter's clock.
+// IsWaiting reports whether Stamp waits because the clocks disagree (startWait).
 func (c *Clock) IsWaiting() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -69,7 +69,9 @@ func (s *sending) Read(b []byte) (int, error) {
 
 // giveUp reports whether the connection is dead. Call it once in each interval.
 func (s *sending) giveUp(interval time.Duration) bool {
-	s.mu.Lock()
+	if !s.mu.TryLock() { // a Read is in progress. It may sleep, and virtual time stops while a goroutine waits for a lock
+		return false
+	}
 	defer s.mu.Unlock()
 	if s.heard.Swap(false) {
 		s.ignored += interval
