@@ -77,6 +77,8 @@ type adminRequest struct {
 	ID    string `json:"id,omitempty"`
 	Addr  string `json:"addr,omitempty"`
 	Voter bool   `json:"voter,omitempty"`
+	// PassedOn: a follower has passed this move on to the leader. That happens only once, so it cannot circle.
+	PassedOn bool `json:"passed_on,omitempty"`
 	// Incarnation identifies the data directory of the node to remove. The first try leaves it empty.
 	// If the leader is lost, it may have removed the node, and a new node may have taken the id since.
 	// So later tries set Incarnation, and the next leader spares a node that has another one.
@@ -204,6 +206,9 @@ func (a *admin) serve(ctx context.Context, req adminRequest) error {
 
 func (a *admin) run(ctx context.Context, req adminRequest) error {
 	if !a.raft.leads() {
+		if req.Op == "move" {
+			return a.passOnMove(ctx, req)
+		}
 		return errNotLeader
 	}
 	switch req.Op {

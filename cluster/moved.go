@@ -66,18 +66,29 @@ func (a *admin) outdatedAddr() string {
 	}
 }
 
-// knownAddr returns the address at which other nodes look for this node, or "" if it was removed.
+// knownAddr returns the address at which other nodes look for this node, or "" if it was removed or is joining.
 // It returns RaftAdvertise only if neither the node table nor raft has another address.
 func (a *admin) knownAddr() string {
-	_, nodes := a.peers.Roster()
-	for _, node := range nodes {
-		if node.Id == a.cfg.NodeID && node.RaftAddr != a.cfg.RaftAdvertise {
-			return node.RaftAddr
-		}
+	if addr := a.peers.RegisteredAddr(); addr != "" && addr != a.cfg.RaftAdvertise {
+		return addr
+	}
+	if a.raft.joining() {
+		return "" // raft has a configuration of the past
 	}
 	// A move changes the table first, and then raft. Its leader may have been lost in between.
 	self, _ := a.raft.server(a.cfg.NodeID)
 	return string(self.Address)
+}
+
+// passOnMove sends a peer's new address on to the leader. The peer gets no entries
+// until the leader has that address, so it may not know a leader that was added recently.
+func (a *admin) passOnMove(ctx context.Context, req adminRequest) error {
+	leader, _ := a.raft.leader.get()
+	if req.PassedOn || leader == "" || leader == a.cfg.NodeID {
+		return errNotLeader
+	}
+	req.PassedOn = true
+	return a.askLeader(ctx, leader, req)
 }
 
 // move changes the address of a node, on the leader. It refuses if that very node still answers at the

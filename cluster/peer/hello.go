@@ -91,7 +91,28 @@ func (t *Transport) checkFormed(ctx context.Context, peer node) error {
 	if cluster := t.localState().roster.Cluster; h.Cluster != cluster {
 		return fmt.Errorf("%s: it has not stored cluster %s yet", peer.ID, cluster)
 	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if h.Index > t.heard.Index {
+		t.heard = h.roster
+	}
 	return nil
+}
+
+// RegisteredAddr returns this node's address in the newest roster that it has, or has seen in a peer's hello. A node
+// that has moved from A to B, has got no entries there, and is back at A, still has A in its own.
+//
+// A peer's roster is never used for connections. It may have a new node under an id that still votes in this node's
+// outdated configuration, and that empty node would vote for any log.
+func (t *Transport) RegisteredAddr() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	newest := t.local.roster
+	if t.heard.Index > newest.Index {
+		newest = t.heard
+	}
+	self, _ := newest.node(t.local.id)
+	return self.Addr
 }
 
 // CheckPlace returns an error if this node's data directory is in the wrong place: at the
