@@ -50,7 +50,9 @@ func TestNoSettingShowsThePasswordOfAnAddress(t *testing.T) {
 		wantRefusedWithoutPassword(t, "config", "print")
 		os.Unsetenv("ONCED_UPSTREAM")
 	}
-	wantRefusedWithoutPassword(t, "config", "print", "--caller-url=//shop:secret@127.0.0.1")
+	for _, name := range strings.Fields("caller-url upstream http-addr join cors-origins") {
+		wantRefusedWithoutPassword(t, "config", "print", "--"+name+"=//shop:secret@127.0.0.1")
+	}
 	wantRefusedWithoutPassword(t, "config", "print", "--upstream=http://shop:4711?secret@127.0.0.1")
 }
 
@@ -79,6 +81,9 @@ func TestAnAtSignStaysAllowedWhereItWorks(t *testing.T) {
 	}
 	if _, _, err := operate(t, nil, "config", "print", "--config", file, "--upstream", "http://127.0.0.1:1/@a,http://127.0.0.1:2/@a", "--caller-url", "https://127.0.0.1/users/@me?as=a@b"); err != nil {
 		t.Errorf("in paths, and in a setting that is overridden: %v", err)
+	}
+	if _, _, err := operate(t, nil, "config", "print", "--peers", "n1=127.0.0.1:7001,n2=root@127.0.0.1:7002,n3=127.0.0.1:7003"); err != nil {
+		t.Errorf("in peers, without a password: %v", err)
 	}
 	if _, _, err := operate(t, nil, "ready", "--addr", newStandIn(t, 200, "").addr()+",shop:secret@127.0.0.1:1"); err != nil {
 		t.Errorf("after a node that is ready: %v", err)

@@ -37,6 +37,7 @@ func (c *sources) passwordMistakes() (all config.Mistakes) {
 
 // hasPassword reports whether the items of a setting have a colon, and later an @ that is not part of a
 // path or a query. The two may be in different items, since a comma in a password splits the address.
+// parsePeers has refused such pieces already, so each peer stands alone.
 func hasPassword(setting string, items []string) bool {
 	colon := false
 	for _, item := range items {
@@ -44,17 +45,20 @@ func hasPassword(setting string, items []string) bool {
 		if at >= 0 && (colon || strings.Contains(item[:at], ":")) && !isPathOrPlainURL(setting, item) {
 			return true
 		}
-		colon = colon || strings.Contains(item, ":")
+		colon = setting != "peers" && (colon || strings.Contains(item, ":"))
 	}
 	return false
 }
 
-// isPathOrPlainURL reports whether text is like /users/@me, or like https://login.example/users/@me in a
-// setting that takes such a URL.
+// isPathOrPlainURL reports whether text is like /users/@me or https://login.example/users/@me, in a
+// setting that takes such a path or URL.
 func isPathOrPlainURL(setting, text string) bool {
-	if setting != "upstream" && setting != "caller-url" {
+	switch setting {
+	case "path", "settle", "upstream-health":
 		return strings.HasPrefix(text, "/")
+	case "upstream", "caller-url":
+		u, err := url.Parse(text)
+		return err == nil && u.User == nil && u.Fragment == "" && (u.Host != "" || text[0] == '/')
 	}
-	u, err := url.Parse(text)
-	return err == nil && u.User == nil && u.Fragment == "" && (u.Host != "" || text[0] == '/')
+	return false
 }
