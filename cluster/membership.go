@@ -284,7 +284,7 @@ func (ms *membership) unableToCommit(ctx context.Context, voters []string, commi
 		case err != nil:
 			silent = append(silent, id)
 		case p.Logged == 0: // its release does not say
-		case p.Logged+1 < first, !p.Ready && p.Logged < committed:
+		case p.Logged < first, !p.Ready && p.Logged < committed: // raft also needs the entry before those that it sends
 			behind = append(behind, id)
 		}
 	}

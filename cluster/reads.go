@@ -13,7 +13,7 @@ import (
 
 // The methods below read this node's own copy of the state, which may lag behind the leader's.
 // A removed node no longer gets changes. So all reads fail there, except Meta and Hash. The same
-// reads fail while a new node's state is from before its admission (joining.go).
+// reads fail while an added node's state is from before its admission (joining.go).
 
 // ReadBarrier makes the reads after it linearizable. It commits a READ, and waits until this node has
 // applied the entries before that one. Suppose the READ is in entry 8:
