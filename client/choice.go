@@ -22,6 +22,9 @@ import (
 //	failing   silent, partitioned, or sent while   last; the first to end its back-off       is sent
 //	          the node is down                     comes first
 //	down      refused; the back-off is always 5 s  as one that is failing                    first asks for /readyz
+//
+// The exceptions: noteMiss can end or shorten back-offs, a node that stands out is not working again for an answer
+// to an old call (report), and a node that is down is not asked for /readyz if no other is left (begin).
 type chooser struct {
 	nodes []*node
 
@@ -166,6 +169,9 @@ func (ch *chooser) report(t turn, what event, now time.Time) {
 //	0.5 s   n1 is late: calls avoid it
 //	1.5 s   so are n2 and n3
 //	2.0 s   a call had to use n1 all the same, which is late again: all three take turns again
+//
+// Once all are late, a miss of a call that was already in flight ends their back-offs too. Otherwise n1 would get all
+// calls from 1.5 to 2.0 s. On a busy cluster, its queue would make it late again, which would overload n2 and n3.
 func (ch *chooser) noteMiss(t turn, now time.Time) {
 	n := t.node
 	switch standsOut := ch.standsOut(n, now); {
@@ -173,7 +179,7 @@ func (ch *chooser) noteMiss(t turn, now time.Time) {
 		if !ch.hasOtherThan(n, now) {
 			ch.shortenBackoffs(now)
 		}
-	case t.lastResort:
+	case t.lastResort, !t.tests && n.avoided(now) && !ch.hasOtherThan(n, now):
 		ch.shortenBackoffs(now)
 		for _, each := range ch.nodes {
 			if each.state == late {
@@ -186,7 +192,7 @@ func (ch *chooser) noteMiss(t turn, now time.Time) {
 	}
 }
 
-// shortenBackoffs lets each back-off end within 10 s. It follows a miss at a last resort, or at the only node left.
+// shortenBackoffs lets each back-off end within 10 s. It follows a miss while calls have no better node to go to.
 // The others may have recovered minutes before their back-offs end, and no call has the time to fail over and find out.
 func (ch *chooser) shortenBackoffs(now time.Time) {
 	soon := now.Add(2 * avoidFor).UnixNano()

@@ -301,3 +301,21 @@ func TestAnAnswerFromBeforeItsBackOffDoesNotBringBackASlowNode(t *testing.T) {
 		}
 	})
 }
+
+// Each node is 75% busy. If one got all calls for the length of a deadline, its queue would make it late again.
+func TestBusyNodesRecoverFromAStall(t *testing.T) {
+	t.Parallel()
+	for stall := 500 * time.Millisecond; stall <= time.Second; stall += 100 * time.Millisecond {
+		synctest.Test(t, func(t *testing.T) {
+			queues, resumes := &standIn{freeAt: make([]time.Time, 3)}, time.Now().Add(stall)
+			busy := behavior(func(r *http.Request) (*http.Response, error) {
+				takes := queues.enqueue(int(r.URL.Port()[0]-'1'), 22500*time.Microsecond+2*tieBreak)
+				return workingNode.after(max(0, time.Until(resumes)) + takes)(r)
+			}).except("/livez", workingNode)
+			c := newTrio(t, busy, busy, busy)
+			if failed, during := c.rush(10*time.Second, "r"), int64(stall/(10*time.Millisecond)); failed > during {
+				t.Errorf("%d calls failed, and only %d began during the stall of %v", failed, during, stall)
+			}
+		})
+	}
+}
