@@ -167,6 +167,12 @@ func (d *disk) Save(data []byte) error {
 	return nil
 }
 
+func (d *disk) savedIdentity() []byte {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.identity
+}
+
 // Close implements peer.Keeper.
 func (d *disk) Close() error { return nil }
 

@@ -104,10 +104,10 @@ func (l logStore) DeleteRange(low, high uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	log := &l.log
-	if log.first == 0 {
+	first, last := log.first, log.last()
+	if first == 0 || high < first || low > last { // another call may have deleted them first
 		return nil
 	}
-	first, last := log.first, log.last()
 	switch {
 	case low <= first && high >= last: // everything
 		*log = entries{syncedMark: log.syncedMark}

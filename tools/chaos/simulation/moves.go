@@ -4,6 +4,7 @@
 package simulation
 
 import (
+	"net/http"
 	"slices"
 	"time"
 )
@@ -22,7 +23,7 @@ func (o *operator) moveOne() bool {
 func (o *operator) move(h *host, addr string) {
 	defer o.ambush(h)()
 	o.restartAt(map[*host]string{h: addr}, h)
-	movedAt, othersKnow := time.Now(), false
+	movedAt, othersKnow, impatient := time.Now(), false, o.dice.happens(0.15)
 	o.until("the cluster does not store the address of "+h.name, func() bool {
 		if o.addressesStored(o.members()...) {
 			return true
@@ -31,9 +32,30 @@ func (o *operator) move(h *host, addr string) {
 			o.restartAt(nil, others...)
 			othersKnow = true
 		}
+		if impatient || o.isStranded(h) {
+			o.register(h)
+		}
 		return false
 	})
 	o.maybeListPeers()
+}
+
+// isStranded reports whether h cannot announce its address, because all nodes that it knows were removed or replaced.
+func (o *operator) isStranded(h *host) bool {
+	return !slices.ContainsFunc(without(o.members(), h), h.knows)
+}
+
+// register runs `onced node add` once, with the new address of h, unless the cluster has that.
+func (o *operator) register(h *host) {
+	others := without(o.members(), h)
+	if len(others) == 0 || o.addressesStored(h) {
+		return
+	}
+	voter := o.committed().Node(h.id).GetVoter() || slices.Contains(o.voters(), h.id)
+	if a := o.send(o.pickOf(others), addRequest(h, voter)); a != nil && a.status == http.StatusCreated {
+		o.reach("address-set-by-operator")
+	}
+	time.Sleep(100 * time.Millisecond)
 }
 
 // restartAt stops hosts, gives some of them other addresses, and starts all with the new --peers.
@@ -67,7 +89,14 @@ func (o *operator) moveAll(addrs map[*host]string) {
 	members := o.members()
 	defer o.ambush(o.pickMember())()
 	o.restartAt(addrs, members...)
-	o.until("the cluster does not store the new addresses", func() bool { return o.addressesStored(members...) })
+	o.until("the cluster does not store the new addresses", func() bool {
+		for _, h := range members {
+			if o.isStranded(h) {
+				o.register(h)
+			}
+		}
+		return o.addressesStored(members...)
+	})
 }
 
 // pickSeveral returns two or more members in random order, or none if there is only one.

@@ -211,12 +211,15 @@ func (o *operator) admit(h *host, voter bool) {
 	}
 	o.mu.Unlock()
 	defer o.ambush(h)()
-	body := map[string]any{"id": h.id, "raft_addr": h.addr, "voter": voter}
-	o.ask(others, request{method: http.MethodPost, path: "/v1/cluster/nodes", body: body}, http.StatusCreated)
+	o.ask(others, addRequest(h, voter), http.StatusCreated)
 	if _, ok := serverOf(o.committed(), h.id); !ok && !o.violated() {
 		o.violate("%s was added, and is not in Raft's configuration", h.id)
 	}
 	o.maybeListPeers()
+}
+
+func addRequest(h *host, voter bool) request {
+	return request{method: http.MethodPost, path: "/v1/cluster/nodes", body: map[string]any{"id": h.id, "raft_addr": h.addr, "voter": voter}}
 }
 
 // maybeListPeers updates --peers on all hosts. The runbook asks for that after a change, but the cluster must
@@ -241,9 +244,17 @@ func (o *operator) dismiss(h *host) {
 	o.passing[h.name] = true
 	o.mu.Unlock()
 	defer o.ambush(h)()
-	o.ask(o.members(), request{method: http.MethodDelete, path: "/v1/cluster/nodes/" + h.id}, http.StatusNoContent, http.StatusNotFound)
-	if _, ok := serverOf(o.committed(), h.id); ok && !o.violated() {
-		o.violate("%s was removed, and is still in Raft's configuration", h.id)
+	for !o.violated() {
+		// A node that knows only a former node with this id can report a removal that did not happen.
+		mayMislead := slices.ContainsFunc(o.members(), func(m *host) bool { return !m.knows(h) })
+		o.ask(o.members(), request{method: http.MethodDelete, path: "/v1/cluster/nodes/" + h.id}, http.StatusNoContent, http.StatusNotFound)
+		if _, ok := serverOf(o.committed(), h.id); !ok {
+			break
+		}
+		if !mayMislead && !o.violated() {
+			o.violate("%s was removed, and is still in Raft's configuration", h.id)
+		}
+		o.hold(100*time.Millisecond, time.Second)
 	}
 	o.giveUp(h)
 	o.freeIDs, o.freeAddrs = append(o.freeIDs, h.id), append(o.freeAddrs, h.addr)

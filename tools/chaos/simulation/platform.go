@@ -27,10 +27,7 @@ var _ cluster.Platform = platform{}
 
 // Dir implements cluster.Platform.
 func (pl platform) Dir(nodeID string) (*peer.Dir, error) {
-	pl.mu.Lock()
-	saved := pl.identity
-	pl.mu.Unlock()
-	return peer.NewDir(pl.process.host.name, nodeID, saved, pl.disk)
+	return peer.NewDir(pl.process.host.name, nodeID, pl.savedIdentity(), pl.disk)
 }
 
 // Preflight implements cluster.Platform. The node makes the same checks when it opens the simulated stores.

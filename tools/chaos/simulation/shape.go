@@ -5,6 +5,7 @@ package simulation
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"slices"
 
@@ -137,6 +138,14 @@ func (w *world) settled() bool {
 		return p == nil || p.node.Ready() != nil || !bytes.Equal(p.node.Meta().Configuration, meta.Configuration) ||
 			meta.Node(h.id).GetVoter() && !slices.Contains(voters, h.id)
 	})
+}
+
+// knows reports whether the roster on the disk of h has the node of other, with its current data directory.
+func (h *host) knows(other *host) bool {
+	var identity struct {
+		Incarnation json.RawMessage `json:"incarnation"`
+	}
+	return json.Unmarshal(other.currentDisk().savedIdentity(), &identity) == nil && bytes.Contains(h.currentDisk().savedIdentity(), identity.Incarnation)
 }
 
 func (w *world) describeShape() string {
