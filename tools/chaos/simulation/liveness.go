@@ -9,12 +9,10 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/onced/onced/cluster/clock"
 )
 
-// recoveryLimit is how long the nodes may take to serve again. A leader may first wait for a silent voter's clock.
-const recoveryLimit = clock.MaxStartWait + 15*time.Second
+// recoveryLimit is how long the nodes may take to serve again. A leader may first wait 30 s for a silent voter's clock.
+const recoveryLimit = 45 * time.Second
 
 // pauseFaults keeps the lanes of links and nodes from beginning faults, until resume is called.
 func (w *world) pauseFaults() (resume func()) {
