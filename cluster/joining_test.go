@@ -11,48 +11,28 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/onced/onced/cluster/raftfix"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// cutAfterFirst is a platform whose messages to n1 are lost while cut is 2. At 1, the next entries arrive, and cut becomes 2.
-type cutAfterFirst struct {
-	Platform
-	cut *atomic.Int32
-}
-
-func (p cutAfterFirst) RaftTransport(layer raft.StreamLayer, log hclog.Logger) raftfix.Carrier {
-	return cutCarrier{p.Platform.RaftTransport(layer, log), p.cut}
-}
-
-type cutCarrier struct {
-	raftfix.Carrier
-	cut *atomic.Int32
-}
-
-func (c cutCarrier) AppendEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if id == "n1" && c.cut.Load() == 2 {
-		return errors.New("lost")
-	}
-	err := c.Carrier.AppendEntries(id, addr, req, resp)
-	if id == "n1" && err == nil && resp.Success && len(req.Entries) > 0 {
-		c.cut.CompareAndSwap(1, 2)
-	}
-	return err
+// afterFirstEntries is a platform whose network, while cut is true, delivers only a new node's first 64 entries:
+// it loses the next message, and heartbeats.
+func afterFirstEntries(dir string, cut *atomic.Bool) Platform {
+	return dropping{directory{dir}, func(_ raft.ServerID, req *raft.AppendEntriesRequest) bool {
+		return cut.Load() && (req.PrevLogEntry == 64 || req.LeaderCommitIndex == 0)
+	}}
 }
 
 func TestANodeWithTheIDOfAFormerLoneVoterDoesNotElectItself(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		var cut atomic.Int32
+		var cut atomic.Bool
 		join := ""
 		c := newCluster(t, 2, func(cfg *Config) {
-			cfg.Peers, cfg.Join, cfg.Platform = nil, join, cutAfterFirst{directory{cfg.DataDir}, &cut}
+			cfg.Peers, cfg.Join, cfg.Platform = nil, join, afterFirstEntries(cfg.DataDir, &cut)
 		})
 		add := func(i, through int) {
 			join, c.dirs[i] = c.peers[through].Addr, t.TempDir()
@@ -72,7 +52,7 @@ func TestANodeWithTheIDOfAFormerLoneVoterDoesNotElectItself(t *testing.T) {
 		}
 		c.stop(0)
 
-		cut.Store(1)
+		cut.Store(true)
 		add(0, 1)
 		for _, when := range []string{"after its start", "after a restart"} {
 			time.Sleep(5 * time.Second)
@@ -81,7 +61,7 @@ func TestANodeWithTheIDOfAFormerLoneVoterDoesNotElectItself(t *testing.T) {
 			}
 			c.restart(0)
 		}
-		cut.Store(0)
+		cut.Store(false)
 		c.awaitReady()
 		eventually.True(t, "the new n1 to vote", func() bool { return len(c.nodes[0].raft.voters()) == 2 })
 		eventually.True(t, "its usual timeout", func() bool { return c.nodes[0].raft.ReloadableConfig().HeartbeatTimeout == 400*time.Millisecond })
@@ -100,9 +80,7 @@ func TestTwoNodesWithTheIDsOfFormerVotersDoNotElectEachOther(t *testing.T) {
 				cfg.Peers, cfg.Join = nil, join
 			}
 			if cfg.NodeID == "n3" {
-				cfg.Platform = dropping{directory{cfg.DataDir}, func(_ raft.ServerID, req *raft.AppendEntriesRequest) bool {
-					return cut.Load() && (req.PrevLogEntry == 64 || req.LeaderCommitIndex == 0) // the second message, and heartbeats
-				}}
+				cfg.Platform = afterFirstEntries(cfg.DataDir, &cut)
 			}
 		})
 		for range 70 { // more than one message holds
@@ -134,19 +112,25 @@ func TestTwoNodesWithTheIDsOfFormerVotersDoNotElectEachOther(t *testing.T) {
 	})
 }
 
+// withJoinedNodeAlone returns a cluster with room for size nodes, in which only n2 is left: it has joined n1, which was then removed.
+func withJoinedNodeAlone(t *testing.T, size int) *testCluster {
+	c := newCluster(t, size, func(cfg *Config) { cfg.Peers = nil })
+	c.start(0)
+	c.awaitReady()
+	c.tune = func(cfg *Config) { cfg.Peers, cfg.Join = nil, c.peers[0].Addr }
+	c.start(1)
+	if err := errors.Join(c.nodes[0].AddNode(t.Context(), "n2", c.peers[1].Addr, true), c.nodes[1].RemoveNode(t.Context(), "n1")); err != nil {
+		t.Fatal(err)
+	}
+	c.stop(0)
+	return c
+}
+
 // identity.json is newer than the log if the files of a running node were copied one by one.
 func TestAJoinedNodeLeadsEvenIfItsRosterIsAheadOfItsLog(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		c := newCluster(t, 2, func(cfg *Config) { cfg.Peers = nil })
-		c.start(0)
-		c.awaitReady()
-		c.tune = func(cfg *Config) { cfg.Peers, cfg.Join = nil, c.peers[0].Addr }
-		c.start(1)
-		if err := errors.Join(c.nodes[0].AddNode(t.Context(), "n2", c.peers[1].Addr, true), c.nodes[1].RemoveNode(t.Context(), "n1")); err != nil {
-			t.Fatal(err)
-		}
-		c.stop(0)
+		c := withJoinedNodeAlone(t, 2)
 		c.stop(1)
 		path := filepath.Join(c.dirs[1], "identity.json")
 		identity, err := os.ReadFile(path)
@@ -267,15 +251,7 @@ func TestANewNodeDoesNotTakeAFormerNodesAddressForItsOwn(t *testing.T) {
 func TestAJoinedNodeLeadsFromFilesThatWereCopiedOneByOne(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, func(cfg *Config) { cfg.Peers = nil })
-		c.start(0)
-		c.awaitReady()
-		c.tune = func(cfg *Config) { cfg.Peers, cfg.Join = nil, c.peers[0].Addr }
-		c.start(1)
-		if err := errors.Join(c.nodes[0].AddNode(t.Context(), "n2", c.peers[1].Addr, true), c.nodes[1].RemoveNode(t.Context(), "n1")); err != nil {
-			t.Fatal(err)
-		}
-		c.stop(0)
+		c := withJoinedNodeAlone(t, 3)
 		c.read(1, "k")
 		time.Sleep(10 * time.Second)
 		copied := filepath.Join(t.TempDir(), "copy")
