@@ -188,20 +188,26 @@ func TestARemovalThroughARestartedNodeNamesTheCurrentNode(t *testing.T) {
 	})
 }
 
+// withCutOffN3 starts three nodes with n1 as the leader, and sets cut. While cut is true, n3 gets heartbeats, but no entries or snapshots.
+func withCutOffN3(t *testing.T, cut *atomic.Bool, tune func(*Config)) *testCluster {
+	c := startCluster(t, 3, func(cfg *Config) {
+		cfg.Platform = withoutSnapshots{dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+			return to == "n3" && cut.Load() && len(req.Entries) > 0
+		}}, cut}
+		tune(cfg)
+	})
+	c.transferTo(0)
+	c.agree()
+	cut.Store(true)
+	return c
+}
+
 // n3 has fallen behind only seconds ago, so it is still ready. But the leader has trimmed its log since.
 func TestNoRemovalWhileAReadyVoterOfTheQuorumNeedsASnapshot(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		var cut atomic.Bool
-		c := startCluster(t, 3, func(cfg *Config) {
-			cfg.Platform = withoutSnapshots{dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
-				return to == "n3" && cut.Load() && len(req.Entries) > 0
-			}}, &cut}
-			cfg.SnapshotEntries, cfg.TrailingLogs, cfg.SnapshotInterval = 4, 1, time.Second
-		})
-		c.transferTo(0)
-		c.agree()
-		cut.Store(true)
+		c := withCutOffN3(t, &cut, func(cfg *Config) { cfg.SnapshotEntries, cfg.TrailingLogs, cfg.SnapshotInterval = 4, 1, time.Second })
 		for range 8 {
 			c.read(0, "k")
 		}
@@ -212,6 +218,25 @@ func TestNoRemovalWhileAReadyVoterOfTheQuorumNeedsASnapshot(t *testing.T) {
 		err := c.nodes[0].RemoveNode(t.Context(), "n2")
 		if notReady := c.nodes[2].Ready(); !errors.Is(err, ErrConflict) || notReady != nil {
 			t.Errorf("the removal: %v. The readiness of n3: %v", err, notReady)
+		}
+		cut.Store(false)
+	})
+}
+
+// The leader's log begins with the first entry that n3 lacks. Raft also needs the entry before it, so it sends a snapshot.
+func TestNoRemovalWhileTheLogOfAVoterEndsJustBeforeTheLeaders(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var cut atomic.Bool
+		c := withCutOffN3(t, &cut, func(*Config) {})
+		c.read(0, "k")
+		time.Sleep(100 * time.Millisecond) // n3 stores what was under way
+		leader := c.nodes[0]
+		if err := errors.Join(leader.raft.Snapshot().Error(), leader.storage.logs.DeleteRange(1, c.nodes[2].raft.LastIndex())); err != nil {
+			t.Fatal(err)
+		}
+		if err := leader.RemoveNode(t.Context(), "n2"); !errors.Is(err, ErrConflict) {
+			t.Errorf("the removal: %v", err)
 		}
 		cut.Store(false)
 	})
