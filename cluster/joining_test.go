@@ -300,3 +300,33 @@ func TestANewNodeWithoutEntriesDoesNotSayThatAKeyIsUnknown(t *testing.T) {
 		c.awaitReady()
 	})
 }
+
+// n1 adds n4, and is lost before any node has stored that. No later leader sends n4 anything, so its raft still names n1.
+func TestAnAddIsRepeatedThroughANewNodeWhoseLeaderIsLost(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var cut atomic.Bool
+		c := newCluster(t, 4, nil)
+		c.tune = func(cfg *Config) {
+			cfg.Peers = c.peers[:3]
+			cfg.Platform = dropping{directory{cfg.DataDir}, func(_ raft.ServerID, req *raft.AppendEntriesRequest) bool {
+				return cut.Load() && changesNodes(req)
+			}}
+		}
+		for i := range 3 {
+			c.start(i)
+		}
+		c.awaitReady()
+		c.transferTo(0)
+		c.startToJoin(3)
+		cut.Store(true)
+		go c.nodes[0].AddNode(within(t, 5*time.Second), "n4", c.peers[3].Addr, true)
+		eventually.True(t, "n4 to follow n1", func() bool { leader, _ := c.nodes[3].raft.leader.get(); return leader == "n1" })
+		c.stop(0)
+		cut.Store(false)
+		c.read(1, "k")
+		if err := c.nodes[3].AddNode(t.Context(), "n4", c.peers[3].Addr, true); err != nil {
+			t.Errorf("n2 and n3 serve, and the repeated add fails: %v", err)
+		}
+	})
+}
