@@ -150,7 +150,7 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 			}
 			return err
 		}
-		if leader == "" || a.failover.leaderless() { // while this node is joining, raft does not forget a lost leader
+		if leader == "" || a.raft.joining() && a.failover.leaderless() { // while this node is joining, raft does not forget a lost leader
 			// A leader may exist, but still send to this node's old address. So try each other node in turn.
 			_, nodes := a.peers.Roster()
 			others := slices.DeleteFunc(nodes, func(node *fsm.Node) bool { return node.Id == a.cfg.NodeID })
