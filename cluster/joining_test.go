@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -19,10 +20,16 @@ import (
 )
 
 // afterFirstEntries is a platform whose network, while cut is true, delivers only a new node's first 64 entries:
-// it loses the next message, and heartbeats.
+// it loses the message after those, and all later ones. Earlier heartbeats must arrive, because a node that
+// counts as unreachable gets no entries until it has answered one.
 func afterFirstEntries(dir string, cut *atomic.Bool) Platform {
-	return dropping{directory{dir}, func(_ raft.ServerID, req *raft.AppendEntriesRequest) bool {
-		return cut.Load() && (req.PrevLogEntry == 64 || req.LeaderCommitIndex == 0)
+	var cutOff sync.Map // by node id
+	return dropping{directory{dir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+		if cut.Load() && req.PrevLogEntry == 64 {
+			cutOff.Store(to, true)
+		}
+		_, isCutOff := cutOff.Load(to)
+		return cut.Load() && isCutOff
 	}}
 }
 
