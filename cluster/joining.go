@@ -69,7 +69,7 @@ func (n *Node) hasAdmission(last uint64) bool {
 }
 
 // joining reports whether this node's log may still end before its admission.
-func (c *consensus) joining() bool { return c.LastIndex() < c.admittedBy }
+func (c *consensus) joining() bool { return c.admittedBy > 0 && c.LastIndex() < c.admittedBy }
 
 // endJoining gives raft its usual timeouts, once the node is no longer joining.
 func (c *consensus) endJoining(ctx context.Context) {
