@@ -31,7 +31,7 @@ func (n *Node) AddNode(ctx context.Context, id, addr string, voter bool) error {
 
 // RemoveNode removes a node permanently. Its data directory is never admitted again.
 func (n *Node) RemoveNode(ctx context.Context, id string) error {
-	req := adminRequest{Op: "remove", ID: id}
+	req := adminRequest{Op: "remove", ID: id, Confirms: true}
 	_, nodes := n.peers.Roster() // not the state's table: after a crash, that may have a former node with this id
 	for _, node := range nodes {
 		if node.Id == id {
@@ -85,13 +85,24 @@ type adminRequest struct {
 	// So later tries set Incarnation, and the next leader spares a node that has another one.
 	Incarnation []byte `json:"incarnation,omitempty"`
 	target      []byte // not sent: the node's incarnation when RemoveNode began, for later tries
+	// Confirms: to a removal without Incarnation, the leader only responds with the node's incarnation
+	// (unconfirmed), and the sender repeats the request with that. So a request that arrives after its caller has
+	// given up removes no later node with this id. Leaders up to 0.14.0 ignore Confirms, and remove the node at once.
+	Confirms bool `json:"confirms,omitempty"`
 }
+
+// unconfirmed: nothing was done, because the removal must name this incarnation (adminRequest.Confirms).
+type unconfirmed struct{ incarnation []byte }
+
+func (*unconfirmed) Error() string { return "the removal must name the node's data directory" }
 
 // adminAnswer is the leader's answer: its error, if any, as kind and text.
 type adminAnswer struct {
 	Kind string `json:"kind,omitempty"` // "" is success
 	Text string `json:"text,omitempty"`
 	Lost bool   `json:"lost,omitempty"` // the error is errLeaderLost
+	// Confirm is set instead if the error is unconfirmed.
+	Confirm []byte `json:"confirm,omitempty"`
 }
 
 // adminKinds names the errors that cross the network: answerOf encodes them, and err decodes them.
@@ -115,9 +126,12 @@ func answerOf(err error) adminAnswer {
 	if err == nil {
 		return adminAnswer{}
 	}
+	if u, ok := errors.AsType[*unconfirmed](err); ok {
+		return adminAnswer{Confirm: u.incarnation}
+	}
 	for kind, target := range adminKinds {
 		if errors.Is(err, target) {
-			return adminAnswer{kind, err.Error(), errors.Is(err, errLeaderLost)}
+			return adminAnswer{Kind: kind, Text: err.Error(), Lost: errors.Is(err, errLeaderLost)}
 		}
 	}
 	return adminAnswer{Kind: "internal", Text: err.Error()}
@@ -125,6 +139,8 @@ func answerOf(err error) adminAnswer {
 
 func (a adminAnswer) err() error {
 	switch {
+	case len(a.Confirm) > 0:
+		return &unconfirmed{a.Confirm}
 	case a.Kind == "":
 		return nil
 	case a.Lost:
@@ -166,7 +182,9 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 		default:
 			err = a.askLeader(ctx, leader, req)
 		}
-		switch {
+		switch u, mustConfirm := errors.AsType[*unconfirmed](err); {
+		case mustConfirm:
+			req.Incarnation, req.target = u.incarnation, u.incarnation
 		case errors.Is(err, errLeaderLost) && req.Op != "transfer": // a second transfer would move leadership once more
 			maybeDone, req.Incarnation = true, req.target
 		case maybeDone && req.Op == "remove" && errors.Is(err, ErrUnknownNode):

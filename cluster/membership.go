@@ -227,6 +227,8 @@ func (ms *membership) remove(ctx context.Context, req adminRequest) error {
 		return fmt.Errorf("%w: %s is the last node", ErrConflict, id)
 	case !ms.state.Meta().Bound(): // a new cluster begins once all nodes of its list have started, this one too
 		return fmt.Errorf("%w: %w. If one has lost its directory since, stop them all, remove their data directories and start again", ErrConflict, errNotBound)
+	case req.Confirms && len(req.Incarnation) == 0 && len(node.GetIncarnation()) > 0:
+		return &unconfirmed{node.Incarnation}
 	case id == ms.cfg.NodeID:
 		// A removed node learns nothing more, not even that its removal was committed. So this one
 		// makes another the leader. After errNotLeader, runOnLeader sends that one the request.

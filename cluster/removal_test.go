@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -239,5 +240,55 @@ func TestNoRemovalWhileTheLogOfAVoterEndsJustBeforeTheLeaders(t *testing.T) {
 			t.Errorf("the removal: %v", err)
 		}
 		cut.Store(false)
+	})
+}
+
+// lateRemovals is a network in which requests to remove a node wait until arrive is closed.
+type lateRemovals struct {
+	virtualNetwork
+	arrive chan struct{}
+}
+
+func (n lateRemovals) Dial() func(context.Context, string) (net.Conn, error) {
+	return func(ctx context.Context, addr string) (net.Conn, error) {
+		conn, err := virtual.Dial(ctx, addr)
+		if err != nil {
+			return nil, err
+		}
+		return lateRemovalsConn{conn, n.arrive}, nil
+	}
+}
+
+type lateRemovalsConn struct {
+	net.Conn
+	arrive chan struct{}
+}
+
+func (c lateRemovalsConn) Write(b []byte) (int, error) {
+	if bytes.Contains(b, []byte(`"op":"remove"`)) {
+		<-c.arrive
+	}
+	return c.Conn.Write(b)
+}
+
+// The operator gives up on a removal through n2, repeats it through n1, and adds a new n3. Then the first request arrives.
+func TestAnAbandonedRemovalSparesTheNextNodeWithThatID(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		arrive := make(chan struct{})
+		c := startCluster(t, 3, func(cfg *Config) { cfg.Platform = lateRemovals{virtualNetwork{directory{cfg.DataDir}}, arrive} })
+		c.transferTo(0)
+		c.stop(2)
+		if c.nodes[1].RemoveNode(within(t, 50*time.Millisecond), "n3") == nil {
+			t.Error("the first request was not held up")
+		}
+		err := c.nodes[0].RemoveNode(t.Context(), "n3")
+		c.startToJoin(2)
+		err = errors.Join(err, c.nodes[0].AddNode(t.Context(), "n3", c.peers[2].Addr, false))
+		close(arrive)
+		time.Sleep(time.Second)
+		if _, stays := c.nodes[0].raft.server("n3"); err != nil || !stays {
+			t.Errorf("the new n3 is in the cluster: %v (%v)", stays, err)
+		}
 	})
 }
