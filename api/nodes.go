@@ -75,7 +75,7 @@ func (s *server) addNode(x *exchange) error {
 
 // removeNode serves DELETE /v1/cluster/nodes/{id}.
 func (s *server) removeNode(x *exchange) error {
-	return x.finish(s.cluster.RemoveNode(x.context(), x.target))
+	return x.finish(s.cluster.RemoveNode(cluster.WithCaller(x.context(), x.clientClosed), x.target))
 }
 
 // transfer serves POST /v1/cluster/transfer, which makes another node the leader.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -39,6 +40,18 @@ func (n *Node) RemoveNode(ctx context.Context, id string) error {
 		}
 	}
 	return n.admin.runOnLeader(ctx, req)
+}
+
+type callerKey struct{}
+
+// WithCaller returns a context for RemoveNode. mayBeGone reports whether the caller may have given up.
+func WithCaller(ctx context.Context, mayBeGone func() bool) context.Context {
+	return context.WithValue(ctx, callerKey{}, mayBeGone)
+}
+
+func callerMayBeGone(ctx context.Context) bool {
+	mayBeGone, ok := ctx.Value(callerKey{}).(func() bool)
+	return ok && mayBeGone()
 }
 
 // Transfer transfers leadership to a voter: the one with the id to, or if that is "", the one that
@@ -86,8 +99,11 @@ type adminRequest struct {
 	Incarnation []byte `json:"incarnation,omitempty"`
 	target      []byte // not sent: the node's incarnation when RemoveNode began, for later tries
 	// Confirms: to a removal without Incarnation, the leader only responds with the node's incarnation
-	// (unconfirmed), and the sender repeats the request with that. So a request that arrives after its caller has
-	// given up removes no later node with this id. Leaders up to 0.14.0 ignore Confirms, and remove the node at once.
+	// (unconfirmed), and the sender repeats the request with that. Leaders up to 0.14.0 remove the node at once.
+	//
+	// Suppose a partition holds up the removal of n3. After 5 s the operator gives up, repeats it at another node, and
+	// adds a new n3. When the first request arrives, the leader names another incarnation than target. The sender's
+	// roster may just have been outdated, so it confirms that one too, but only if its caller still waits.
 	Confirms bool `json:"confirms,omitempty"`
 }
 
@@ -183,6 +199,8 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 			err = a.askLeader(ctx, leader, req)
 		}
 		switch u, mustConfirm := errors.AsType[*unconfirmed](err); {
+		case mustConfirm && !bytes.Equal(u.incarnation, req.target) && callerMayBeGone(ctx):
+			return fmt.Errorf("%w: %s may have been added after this request began, and the caller has closed its connection: repeat the request to remove that node", ErrConflict, req.ID)
 		case mustConfirm:
 			req.Incarnation, req.target = u.incarnation, u.incarnation
 		case errors.Is(err, errLeaderLost) && req.Op != "transfer": // a second transfer would move leadership once more

@@ -271,24 +271,29 @@ func (c lateRemovalsConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// The operator gives up on a removal through n2, repeats it through n1, and adds a new n3. Then the first request arrives.
-func TestAnAbandonedRemovalSparesTheNextNodeWithThatID(t *testing.T) {
+// A removal through n2 is held up. Meanwhile n3 is removed through n1, and a new n3 is added. Then the first request arrives.
+func TestALateRemovalSparesANewNodeUnlessItsCallerWaits(t *testing.T) {
 	t.Parallel()
-	virtual.Test(t, func(t *testing.T) {
-		arrive := make(chan struct{})
-		c := startCluster(t, 3, func(cfg *Config) { cfg.Platform = lateRemovals{virtualNetwork{directory{cfg.DataDir}}, arrive} })
-		c.transferTo(0)
-		c.stop(2)
-		if c.nodes[1].RemoveNode(within(t, 50*time.Millisecond), "n3") == nil {
-			t.Error("the first request was not held up")
-		}
-		err := c.nodes[0].RemoveNode(t.Context(), "n3")
-		c.startToJoin(2)
-		err = errors.Join(err, c.nodes[0].AddNode(t.Context(), "n3", c.peers[2].Addr, false))
-		close(arrive)
-		time.Sleep(time.Second)
-		if _, stays := c.nodes[0].raft.server("n3"); err != nil || !stays {
-			t.Errorf("the new n3 is in the cluster: %v (%v)", stays, err)
-		}
-	})
+	for _, gone := range []bool{true, false} {
+		virtual.Run(t, fmt.Sprint("gone=", gone), func(t *testing.T) {
+			arrive, result := make(chan struct{}), make(chan error)
+			c := startCluster(t, 3, func(cfg *Config) { cfg.Platform = lateRemovals{virtualNetwork{directory{cfg.DataDir}}, arrive} })
+			c.transferTo(0)
+			c.stop(2)
+			go func() { result <- c.nodes[1].RemoveNode(WithCaller(t.Context(), func() bool { return gone }), "n3") }()
+			time.Sleep(50 * time.Millisecond)
+			err := c.nodes[0].RemoveNode(WithCaller(t.Context(), func() bool { return true }), "n3") // as after a half-close
+			c.startToJoin(2)
+			err = errors.Join(err, c.nodes[0].AddNode(t.Context(), "n3", c.peers[2].Addr, false))
+			close(arrive)
+			late := <-result
+			c.stop(2)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, stays := c.nodes[0].raft.server("n3"); stays != gone || errors.Is(late, ErrConflict) != gone {
+				t.Errorf("the new n3 is in the cluster: %v. The late removal: %v", stays, late)
+			}
+		})
+	}
 }
