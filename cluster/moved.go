@@ -8,6 +8,8 @@ import (
 	"net"
 	"slices"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // This file handles a node that is started with a new address. The node announces it, and the
@@ -60,10 +62,28 @@ func (a *admin) outdatedAddr() string {
 		if known := a.knownAddr(); known != "" && known != a.cfg.RaftAdvertise {
 			return known
 		}
-		if caughtUp || !sleep(a.context, checkInterval) {
+		if caughtUp {
+			return a.outdatedCommittedAddr()
+		}
+		if !sleep(a.context, checkInterval) {
 			return ""
 		}
 	}
+}
+
+// outdatedCommittedAddr returns this node's address in the state's copy of raft's configuration, if that is not
+// RaftAdvertise. A snapshot replaces the state first, so a node can have caught up while raft still has its uncommitted entry.
+func (a *admin) outdatedCommittedAddr() string {
+	encoded := a.membership.state.Meta().Configuration
+	if len(encoded) == 0 {
+		return ""
+	}
+	for _, s := range raft.DecodeConfiguration(encoded).Servers {
+		if string(s.ID) == a.cfg.NodeID && string(s.Address) != a.cfg.RaftAdvertise {
+			return string(s.Address)
+		}
+	}
+	return ""
 }
 
 // knownAddr returns the address at which other nodes look for this node, or "" if it was removed or is joining.
