@@ -97,7 +97,7 @@ type adminRequest struct {
 	// If the leader is lost, it may have removed the node, and a new node may have taken the id since.
 	// So later tries set Incarnation, and the next leader spares a node that has another one.
 	Incarnation []byte `json:"incarnation,omitempty"`
-	target      []byte // not sent: the node's incarnation when RemoveNode began, for later tries
+	target      []byte // not sent: the node's incarnation when RemoveNode began, or the one confirmed since
 	// Confirms: to a removal without Incarnation, the leader only responds with the node's incarnation
 	// (unconfirmed), and the sender repeats the request with that. Leaders up to 0.14.0 remove the node at once.
 	//

@@ -175,7 +175,8 @@ func TestARemovalThroughARestartedNodeNamesTheCurrentNode(t *testing.T) {
 		c.restart(1)
 		time.Sleep(time.Second)
 		result := make(chan error)
-		go func() { result <- c.nodes[1].RemoveNode(t.Context(), "n4") }()
+		halfClosed := WithCaller(t.Context(), func() bool { return true }) // so n2 confirms only the n4 that it knows
+		go func() { result <- c.nodes[1].RemoveNode(halfClosed, "n4") }()
 		for tries := 0; len(c.nodes[0].raft.servers()) == 4 && tries < 5000; tries++ {
 			time.Sleep(time.Millisecond)
 		}
