@@ -244,6 +244,24 @@ func TestNoRemovalWhileTheLogOfAVoterEndsJustBeforeTheLeaders(t *testing.T) {
 	})
 }
 
+// n3 needs no snapshot, as the leader has its whole log. But it has stored nothing for so long that it is not ready.
+func TestNoRemovalWhileAVoterOfTheQuorumIsNotReadyAndLacksEntries(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var cut atomic.Bool
+		c := withCutOffN3(t, &cut, func(*Config) {})
+		c.read(0, "k")
+		eventually.True(t, "n3 not to be ready", func() bool { return c.nodes[2].Ready() != nil })
+		if first, _ := c.nodes[0].storage.logs.FirstIndex(); first > c.nodes[2].raft.LastIndex() {
+			t.Fatalf("n3 needs a snapshot, as the leader's log begins at entry %d", first)
+		}
+		if err := c.nodes[0].RemoveNode(t.Context(), "n2"); !errors.Is(err, ErrConflict) || !strings.Contains(err.Error(), "n3 has not caught up") {
+			t.Errorf("the removal: %v", err)
+		}
+		cut.Store(false)
+	})
+}
+
 // lateRemovals is a network in which requests to remove a node wait until arrive is closed.
 type lateRemovals struct {
 	virtualNetwork
