@@ -108,9 +108,40 @@ func TestAFormerLeaderSendsNoMixOfTwoLogs(t *testing.T) {
 	})
 }
 
+// termHookDisk is a platform on which a write of the term or the vote first calls before.
+type termHookDisk struct {
+	Platform
+	before func()
+}
+
+func (d termHookDisk) Stable() (StableStore, error) {
+	s, err := d.Platform.Stable()
+	return termHookStore{s, d.before}, err
+}
+
+type termHookStore struct {
+	StableStore
+	before func()
+}
+
+func (s termHookStore) SetAll(values map[string][]byte) error {
+	s.before()
+	return s.StableStore.SetAll(values)
+}
+
 // Only n3 has the last entries, and it is still loading its keys. It reads them so slowly that it steps down before it can send them.
 func TestALeaderThatReadsSlowlyPassesOnItsLastEntries(t *testing.T) {
 	t.Parallel()
+	passesOnItsLastEntries(t, 100*time.Millisecond, 0)
+}
+
+// Here n3 has the entries ready only when it stands for election again, and is still writing its own vote.
+func TestAFormerLeaderPassesOnItsLastEntriesWhileItWritesItsNextTerm(t *testing.T) {
+	t.Parallel()
+	passesOnItsLastEntries(t, 200*time.Millisecond, 300*time.Millisecond)
+}
+
+func passesOnItsLastEntries(t *testing.T, readEntry, writeVote time.Duration) {
 	virtual.Test(t, func(t *testing.T) {
 		var loaded chan struct{}
 		c := withSlowNode(t, &loaded)
@@ -137,7 +168,12 @@ func TestALeaderThatReadsSlowlyPassesOnItsLastEntries(t *testing.T) {
 			tune(cfg)
 			cfg.logOptions.FS = readHookDisk{walfs.New(), func(b []byte) {
 				if at := bytes.Index(b, []byte("only-on-n3-")); slow.Load() && at > 0 && at < int(binary.LittleEndian.Uint32(b[4:])) {
-					time.Sleep(100 * time.Millisecond)
+					time.Sleep(readEntry)
+				}
+			}}
+			cfg.Platform = termHookDisk{cfg.Platform, func() {
+				if slow.Load() {
+					time.Sleep(writeVote)
 				}
 			}}
 		}
