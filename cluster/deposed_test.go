@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -37,15 +39,48 @@ func (f readHookFile) ReadAt(b []byte, at int64) (int, error) {
 	return f.WritableFile.ReadAt(b, at)
 }
 
+// termHookDisk is a platform on which a write of the term or the vote first calls before.
+type termHookDisk struct {
+	Platform
+	before func()
+}
+
+func (d termHookDisk) Stable() (StableStore, error) {
+	s, err := d.Platform.Stable()
+	return termHookStore{s, d.before}, err
+}
+
+type termHookStore struct {
+	StableStore
+	before func()
+}
+
+func (s termHookStore) SetAll(values map[string][]byte) error {
+	s.before()
+	return s.StableStore.SetAll(values)
+}
+
 // A leader reads two uncommitted entries for a non-voter. Between the two reads it is deposed, and both are replaced.
 // It sends the old first entry with the new second one, which hides the first from the leader after the next.
 func TestAFormerLeaderSendsNoMixOfTwoLogs(t *testing.T) {
 	t.Parallel()
+	sendsNoMixOfTwoLogs(t, false)
+}
+
+// Here the read ends while raft writes the later term a second time, as it does when a candidate hears from its leader.
+func TestAFormerLeaderSendsNoMixOfTwoLogsWhileItWritesItsTermAgain(t *testing.T) {
+	t.Parallel()
+	sendsNoMixOfTwoLogs(t, true)
+}
+
+func sendsNoMixOfTwoLogs(t *testing.T, duringWrite bool) {
 	virtual.Test(t, func(t *testing.T) {
-		const healthy, uncommitted, reading, deposed, late = 0, 1, 2, 3, 4
+		const healthy, uncommitted, reading, deposed, cutOff, late = 0, 1, 2, 3, 4, 5
 		var phase atomic.Int32
 		var oldTerm atomic.Uint64
+		var sentLate atomic.Bool
 		read := make(chan struct{})
+		endRead := sync.OnceFunc(func() { close(read) })
 		tune := func(cfg *Config) {
 			id := cfg.NodeID
 			cfg.logOptions.FS = readHookDisk{walfs.New(), func(b []byte) {
@@ -60,10 +95,19 @@ func TestAFormerLeaderSendsNoMixOfTwoLogs(t *testing.T) {
 					return false
 				case p <= reading:
 					return len(req.Entries) > 0
-				case req.Term == oldTerm.Load():
-					return to != "n4" || p != late
+				case req.Term != oldTerm.Load():
+					return to == "n4" || to == "n1" && p == cutOff
+				case to == "n4" && p == late && len(req.Entries) > 0:
+					sentLate.Store(true)
+					return false
 				}
-				return to == "n4"
+				return true
+			}}
+			cfg.Platform = termHookDisk{cfg.Platform, func() {
+				if id == "n1" && phase.Load() == late {
+					endRead()
+					time.Sleep(4 * time.Millisecond)
+				}
 			}}
 		}
 		c := startCluster(t, 3, tune)
@@ -94,9 +138,24 @@ func TestAFormerLeaderSendsNoMixOfTwoLogs(t *testing.T) {
 		phase.Store(deposed)
 		c.nodes[1].raft.trans.Stand(oldTerm.Load()) // as if n2 had missed the leader
 		time.Sleep(3 * time.Second)
+		if duringWrite {
+			phase.Store(cutOff)
+			eventually.True(t, "n1 to be a candidate", func() bool { return old.raft.State() == raft.Candidate })
+		}
 		phase.Store(late)
-		close(read)
-		time.Sleep(time.Second)
+		if !duringWrite {
+			endRead()
+		}
+		time.Sleep(2 * time.Second)
+		select {
+		case <-read:
+		default:
+			t.Error("n1 has not written its term again")
+			endRead()
+		}
+		if sentLate.Load() { // a node of this release would refuse them (checkSendable), but one of 0.14.0 would not
+			t.Error("n1 has sent entries in its former term")
+		}
 		c.transferTo(3 - c.leader())
 		phase.Store(healthy)
 		c.read(1, "k")
@@ -106,27 +165,6 @@ func TestAFormerLeaderSendsNoMixOfTwoLogs(t *testing.T) {
 			t.Errorf("the non-voter has applied a claim that was never committed, and its readiness error is %v", learner.Ready())
 		}
 	})
-}
-
-// termHookDisk is a platform on which a write of the term or the vote first calls before.
-type termHookDisk struct {
-	Platform
-	before func()
-}
-
-func (d termHookDisk) Stable() (StableStore, error) {
-	s, err := d.Platform.Stable()
-	return termHookStore{s, d.before}, err
-}
-
-type termHookStore struct {
-	StableStore
-	before func()
-}
-
-func (s termHookStore) SetAll(values map[string][]byte) error {
-	s.before()
-	return s.StableStore.SetAll(values)
 }
 
 // Only n3 has the last entries, and it is still loading its keys. It reads them so slowly that it steps down before it can send them.

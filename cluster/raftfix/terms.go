@@ -44,7 +44,8 @@ type Terms struct {
 	asked bool              // a peer has asked for this node's vote, and raft has not answered yet
 	held  map[string][]byte // not on disk yet
 
-	heldTerm atomic.Uint64 // raft's current term while it is in held, and otherwise 0
+	heldTerm   atomic.Uint64 // raft's current term while it is in held, and otherwise 0
+	storedTerm atomic.Uint64 // the last term that was written to disk, or 0 if none was since the start
 }
 
 // channelMutex is locked while it is full. The simulation (tools/chaos) cannot advance its clock
@@ -129,6 +130,9 @@ func (t *Terms) flushLocked() error {
 	}
 	for key := range ready {
 		delete(t.held, key)
+	}
+	if term, ok := ready[currentTerm]; ok {
+		t.storedTerm.Store(binary.BigEndian.Uint64(term))
 	}
 	t.heldTerm.Store(0)
 	return nil
