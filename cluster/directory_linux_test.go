@@ -14,7 +14,7 @@ import (
 
 // The test runs itself again under strace, which makes statfs report 1 GiB free in the way of virtiofs.
 func TestFreeDiskSpaceAgreesWithDf(t *testing.T) {
-	t.Parallel()
+	// Not parallel: a forked process would briefly hold the file locks of the nodes that other tests open.
 	if os.Getenv("UNDER_STRACE") != "" {
 		fmt.Printf("%d bytes are free\n", *directory{"."}.DiskFree())
 		return

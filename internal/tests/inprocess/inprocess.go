@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"syscall"
 	"testing"
 	"time"
 
@@ -56,6 +57,12 @@ func Open(t testing.TB, cfg cluster.Config) *cluster.Node {
 	t.Helper()
 	if virtual.Active() && cfg.Platform == nil {
 		cfg.Platform = virtualPlatform{cluster.DefaultPlatform(cfg)}
+	}
+	if virtual.Active() {
+		// A node opens stable.db twice, and only closing the file releases the first lock. A process that a parallel
+		// test has just forked keeps the file open until its exec. In virtual time, the node's wait of 1 s ends before that.
+		syscall.ForkLock.RLock()
+		defer syscall.ForkLock.RUnlock()
 	}
 	node, err := cluster.Open(context.Background(), cfg)
 	if err != nil {
