@@ -89,6 +89,9 @@ func slowSyncs(mean time.Duration) func(*world, *host) {
 }
 
 func TestAHealthyLeaderStays(t *testing.T) {
+	// Followers ping the leader every 200 ms. If that were a multiple of this interval, a reset that breaks
+	// one ping would break each later one too, and the leader would rightly give up the lead (election/reach.go).
+	const faultInterval = 110 * time.Millisecond
 	for name, fault := range map[string]func(w *world, leader, follower string){
 		"when its connections are reset": func(w *world, leader, _ string) {
 			w.net.reset(func(from, to string) bool { return from == leader || to == leader })
@@ -108,7 +111,7 @@ func TestAHealthyLeaderStays(t *testing.T) {
 				}
 				for range 20 {
 					fault(w, leader.name, follower.name)
-					time.Sleep(100 * time.Millisecond)
+					time.Sleep(faultInterval)
 				}
 				if w.raftChecks.leading() != leader.name || len(w.raftChecks.leaders) != 1 {
 					t.Errorf("seed %d: leaders by term: %v, want only %s", w.o.Seed, w.raftChecks.leaders, leader.name)
