@@ -23,6 +23,8 @@ const named = new Onced({ nodes: [node.replace("127.0.0.1", "n1.test")], timeout
 let removed = false;
 const sleep = timers.setTimeout;
 timers.setTimeout = (delay, ...more) => sleep(delay === 250 ? 60_000 : delay, ...more); // the whole wait, also on a slow machine
+const setTimer = setTimeout;
+globalThis.setTimeout = (run, delay, ...more) => setTimer(run, delay === 100 ? 60_000 : delay, ...more); // and the try, which gets 100 ms
 performance.now = () => 0;
 dns.promises.lookup = async (name) => {
   if (!removed) return [{ address: "127.0.0.1", family: 4 }];
