@@ -90,7 +90,7 @@ func slowSyncs(mean time.Duration) func(*world, *host) {
 
 func TestAHealthyLeaderStays(t *testing.T) {
 	// Followers ping the leader every 200 ms. If that were a multiple of this interval, a reset that breaks
-	// one ping would break each later one too, and the leader would rightly give up the lead (election/reach.go).
+	// one ping could break each later one too. A leader that neither follower reaches rightly gives up the lead.
 	const faultInterval = 110 * time.Millisecond
 	for name, fault := range map[string]func(w *world, leader, follower string){
 		"when its connections are reset": func(w *world, leader, _ string) {
