@@ -17,7 +17,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/markdown"
 )
 
@@ -708,14 +707,8 @@ func testCredentials(t *testing.T, c *cluster, languages []language) {
 		l.start(t, c, map[string]any{"tokenFile": file}).once("stranger", nil, none).wants("threw OncedError unauthenticated")
 
 		distrustful := l.start(t, &cluster{}, map[string]any{"nodes": []string{"https://" + c.nodes[0]}, "timeout": "1s"})
-		// The error is that of the last try, which may get only 100 ms. On a busy machine, that try can time out.
-		var why string
-		eventually.True(t, "a last try that does not time out", func() bool {
-			why = distrustful.once("any", nil, none).wants("threw Unavailable unavailable").Message
-			return !strings.Contains(why, "timed out")
-		})
-		if !strings.Contains(why, "certificate") {
-			t.Errorf("the error does not say why: %s", why)
+		if e := distrustful.once("any", nil, none).wants("threw Unavailable unavailable"); !strings.Contains(e.Message, "certificate") {
+			t.Errorf("the error does not say why: %s", e.Message)
 		}
 	}
 }
