@@ -13,7 +13,8 @@ import (
 )
 
 // health measures this node, so that package election can judge whether it is fit to lead. Above all
-// it times the syncs of the disk. Slow syncs also lengthen raft's election timeout (noteSync).
+// it times the syncs of the disk. Slow syncs, here or on a voter, also lengthen raft's election timeout
+// (setTimeoutLocked).
 //
 // A log append takes one sync. Storing a vote takes two, so its time is halved.
 type health struct {
@@ -27,6 +28,7 @@ type health struct {
 	mu           sync.Mutex
 	lastSync     time.Duration
 	recentSync   time.Duration // the recent peak, as slow disks are uneven: 800, 5, 5 ms give 800, 400, 200
+	votes        voteTimes     // since the last append
 	extraTimeout time.Duration // what was added to raft's election timeout
 }
 
@@ -75,15 +77,41 @@ func (h *health) syncTimes() (last, recent time.Duration) {
 // maxSync caps the noted time of a sync, so that the election timeout grows by at most 10 s.
 const maxSync = 2500 * time.Millisecond
 
-// noteSync notes how long a sync took, and gives raft's elections the time for four such syncs: two for
-// the candidate's vote, and two for the voters'. With syncs of 500 ms, raft would otherwise give up each
-// election after 400 to 800 ms, before a vote can arrive.
+// noteSync notes how long a sync took.
 func (h *health) noteSync(took time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.lastSync = min(took, maxSync)
 	h.recentSync = max(h.lastSync, h.recentSync/2)
-	extra := (4 * h.lastSync).Truncate(100 * time.Millisecond)
+	h.setTimeoutLocked()
+}
+
+// noteAppend notes how long an append to the log took. Only a leader makes entries, so the elections are
+// over, and their votes say nothing about the next ones.
+func (h *health) noteAppend(took time.Duration) {
+	h.mu.Lock()
+	h.votes = voteTimes{}
+	h.mu.Unlock()
+	h.noteSync(took)
+}
+
+// noteVote notes how long a peer took to grant its vote.
+func (h *health) noteVote(peer raft.ServerID, took time.Duration) {
+	if leader, _ := h.raft.leader.get(); leader != "" { // the vote was not needed
+		return
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.votes.note(peer, took, h.pinger.contact(string(peer)).report.Sync)
+	h.setTimeoutLocked()
+}
+
+// setTimeoutLocked gives raft's elections the time for two votes: the candidate's, and then a voter's, whose
+// disk is taken to be no faster. With syncs of 500 ms, raft would otherwise give up each election after
+// 400 to 800 ms, before a vote can arrive.
+func (h *health) setTimeoutLocked() {
+	ownVote := 2 * h.lastSync
+	extra := (ownVote + max(ownVote, h.votes.expected)).Truncate(100 * time.Millisecond)
 	if h.raft.running.Load() && extra != h.extraTimeout {
 		change := extra - h.extraTimeout // the timeout may also include whileJoining
 		h.extraTimeout = extra

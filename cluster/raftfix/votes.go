@@ -39,7 +39,12 @@ func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *
 	if !t.filter.flush() {
 		return errNoTerm
 	}
-	return retryBroken(func() error { return t.Carrier.RequestVote(id, addr, req, resp) })
+	startedAt := time.Now()
+	err := retryBroken(func() error { return t.Carrier.RequestVote(id, addr, req, resp) })
+	if err == nil && resp.Granted && t.node.Granted != nil {
+		t.node.Granted(id, time.Since(startedAt))
+	}
+	return err
 }
 
 // RequestPreVote asks whether a vote would be granted, if this node may stand for election.

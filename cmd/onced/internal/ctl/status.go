@@ -129,7 +129,7 @@ func leaderFault(s cluster.ClusterStatus) error {
 		return fmt.Errorf("%s has no leader, and reaches no quorum: %s", s.Node, quorumAdvice(s))
 	}
 	// There may be a leader all the same: one that this node cannot reach, or any if it runs 0.11.0 or older, which reports no claims.
-	return fmt.Errorf("%s has no leader, although it reaches a quorum: if this lasts, run `onced status` against another node, and check that the nodes can connect to each other's Raft ports", s.Node)
+	return fmt.Errorf("%s has no leader, although it reaches a quorum: if this lasts, run `onced status` against another node, and check that no node has a very slow disk or network, and that the nodes can connect to each other's Raft ports", s.Node)
 }
 
 func quorumAdvice(s cluster.ClusterStatus) string {
