@@ -249,6 +249,9 @@ func (ms *membership) remove(ctx context.Context, req adminRequest) error {
 // spareTries is how often canSpare pings a voter before it counts as lost, up to 320 ms apart.
 const spareTries = 10
 
+// storeTimeout is how long canSpare waits for a voter that is behind. A disk that is only slow ends a write in that time.
+const storeTimeout = 2 * maxSync
+
 // canSpare returns an error if no majority of the voters would store entries after the removal of id. Then
 // nothing could be committed, not even another removal. For example, if n3 of three nodes is lost,
 // n2 must stay until n3 is removed. n2 must also stay while n3 gets a snapshot, which may take minutes.
@@ -256,8 +259,10 @@ func (ms *membership) canSpare(ctx context.Context, id string) error {
 	left := slices.DeleteFunc(ms.raft.voters(), func(voter string) bool { return voter == id })
 	committed := ms.state.Applied()
 	var silent, behind []string
-	for tries := range spareTries {
-		silent, behind = ms.unableToCommit(ctx, left, committed)
+	startedAt, loggedAtFirst := time.Now(), map[string]uint64{}
+	mayCatchUp := func() bool { return len(behind) > 0 && time.Since(startedAt) < storeTimeout }
+	for tries := 0; tries < spareTries || mayCatchUp(); tries++ {
+		silent, behind = ms.unableToCommit(ctx, left, committed, loggedAtFirst)
 		switch {
 		case 2*(len(silent)+len(behind)) < len(left):
 			return nil
@@ -274,19 +279,24 @@ func (ms *membership) canSpare(ctx context.Context, id string) error {
 }
 
 // unableToCommit returns the voters that do not answer, and those that are behind: they need a snapshot, or
-// they are not ready and their logs end before the entry committed. It does not matter what a voter has
+// their logs end before the entry committed and they do not follow. It does not matter what a voter has
 // applied: one that loads its keys, or has a damaged store, applies nothing, but stores entries.
-func (ms *membership) unableToCommit(ctx context.Context, voters []string, committed uint64) (silent, behind []string) {
+//
+// A voter follows if it is ready, and its log has grown since its first answer, which loggedAtFirst keeps.
+// Readiness alone is not enough, as a voter whose disk hangs stays ready for 10 s.
+func (ms *membership) unableToCommit(ctx context.Context, voters []string, committed uint64, loggedAtFirst map[string]uint64) (silent, behind []string) {
 	first, _ := ms.logs.FirstIndex()
 	for _, id := range voters {
 		if id == ms.cfg.NodeID {
 			continue
 		}
-		switch p, err := ms.pinger.ping(ctx, id, ping{}); {
+		p, err := ms.pinger.ping(ctx, id, ping{})
+		loggedAtFirst[id] = cmp.Or(loggedAtFirst[id], p.Logged)
+		switch follows := p.Ready && p.Logged > loggedAtFirst[id]; {
 		case err != nil:
 			silent = append(silent, id)
 		case p.Logged == 0: // its release does not say
-		case p.Logged < first, !p.Ready && p.Logged < committed: // raft also needs the entry before those that it sends
+		case p.Logged < first, !follows && p.Logged < committed: // raft also needs the entry before those that it sends
 			behind = append(behind, id)
 		}
 	}

@@ -262,6 +262,26 @@ func TestNoRemovalWhileAVoterOfTheQuorumIsNotReadyAndLacksEntries(t *testing.T) 
 	})
 }
 
+// n3 is ready, and lacks only the last entries. If its write ends after 3 s, the quorum can count on it.
+func TestARemovalWaitsForASlowDiskButNotForOneThatHangs(t *testing.T) {
+	t.Parallel()
+	for write, want := range map[time.Duration]error{3 * time.Second: nil, time.Hour: ErrConflict} {
+		virtual.Run(t, write.String(), func(t *testing.T) {
+			disks := hangingDisks(3)
+			c := startCluster(t, 3, func(cfg *Config) { cfg.logOptions.FS = disks[cfg.NodeID] })
+			c.transferTo(0)
+			c.agree()
+			disks["n3"].freeze(t)
+			defer time.AfterFunc(write, disks["n3"].thaw).Stop()
+			if err := c.nodes[0].RemoveNode(within(t, 8*time.Second), "n2"); !errors.Is(err, want) {
+				t.Fatalf("the removal: %v, want %v", err, want)
+			}
+			c.begin(0, claimOf("new", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
+			c.stop(1)
+		})
+	}
+}
+
 // lateRemovals is a network in which requests to remove a node wait until arrive is closed.
 type lateRemovals struct {
 	virtualNetwork
