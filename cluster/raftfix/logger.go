@@ -15,7 +15,7 @@ const repeatAfter = 30 * time.Second
 
 // Logger returns raft's logger. Raft logs every connection and election in detail, and each
 // failure to reach a peer as an error. So its errors are logged at level info, each at most once in
-// repeatAfter, and everything else at level debug.
+// repeatAfter, and everything else at level debug, except leaseExpired.
 func Logger(l *slog.Logger) hclog.Logger {
 	return logger{hclog.NewNullLogger(), l, loglimit.New(repeatAfter)}
 }
@@ -34,7 +34,18 @@ func (l logger) With(args ...any) hclog.Logger {
 
 func (l logger) Debug(msg string, args ...any) { l.say(slog.LevelDebug, msg, args) }
 func (l logger) Info(msg string, args ...any)  { l.say(slog.LevelDebug, msg, args) }
-func (l logger) Warn(msg string, args ...any)  { l.say(slog.LevelDebug, msg, args) }
+
+// leaseExpired is raft's warning when a leader steps down. Nothing else explains the election that follows.
+const leaseExpired = "failed to contact quorum of nodes, stepping down"
+
+func (l logger) Warn(msg string, args ...any) {
+	if msg == leaseExpired && l.errors.Allow(msg) {
+		l.log.Warn("this node steps down as the leader, as no quorum has responded in time. If the other nodes are running, " +
+			"check the network and the hosts' CPU load, or set --raft-profile wan")
+		return
+	}
+	l.say(slog.LevelDebug, msg, args)
+}
 
 func (l logger) Error(msg string, args ...any) {
 	level := slog.LevelDebug
