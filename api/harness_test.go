@@ -223,8 +223,8 @@ func (n *node) Resources(namespace, after string, limit int) ([]fsm.ListedResour
 	return n.machine.Resources(namespace, after, limit)
 }
 
-func (n *node) Meta() *fsm.Meta         { return n.machine.Meta() }
-func (n *node) Hash() ([32]byte, error) { return n.machine.Hash() }
+func (n *node) Meta() *fsm.Meta                            { return n.machine.Meta() }
+func (n *node) HashWithMeta() ([32]byte, *fsm.Meta, error) { return n.machine.HashWithMeta() }
 
 func (n *node) Now() int64 {
 	n.mu.Lock()

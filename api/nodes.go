@@ -33,22 +33,15 @@ func (s *server) getLeader(x *exchange) error {
 }
 
 // getState serves GET /v1/cluster/state: a hash of the whole state, and the last log entry that is
-// in it. If two nodes have the same last entry, their hashes must be equal. If an entry is applied
-// while the hash is computed, getState tries again.
+// in it. If two nodes have the same last entry, their hashes must be equal.
 func (s *server) getState(x *exchange) error {
-	for range 5 {
-		meta := s.cluster.Meta()
-		hash, err := s.cluster.Hash()
-		if err != nil {
-			return fmt.Errorf("hash state: %w", err)
-		}
-		if s.cluster.Meta().GetAppliedIndex() == meta.GetAppliedIndex() {
-			return x.sendValue(http.StatusOK, map[string]any{
-				"node": s.cluster.Leadership().Node, "applied_index": meta.GetAppliedIndex(), "state_hash": hex.EncodeToString(hash[:]), "records": cluster.RecordsOf(meta),
-			})
-		}
+	hash, meta, err := s.cluster.HashWithMeta()
+	if err != nil {
+		return fmt.Errorf("hash state: %w", err)
 	}
-	return rules.Unavailable.With("the state changed while it was hashed: try again when there are fewer writes")
+	return x.sendValue(http.StatusOK, map[string]any{
+		"node": s.cluster.Leadership().Node, "applied_index": meta.GetAppliedIndex(), "state_hash": hex.EncodeToString(hash[:]), "records": cluster.RecordsOf(meta),
+	})
 }
 
 // addNode serves POST /v1/cluster/nodes.

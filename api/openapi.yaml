@@ -849,7 +849,7 @@ paths:
       operationId: getState
       tags: [cluster]
       summary: A digest of this node's whole state
-      description: Nodes with the same applied index have the same hash. It is computed on demand, from everything that is stored. The response is 503 if writes keep changing the state meanwhile.
+      description: Nodes with the same applied index have the same hash. It is computed on demand, from everything that is stored. It describes the state at the start of the request, even if writes continue.
       responses:
         "200":
           description: The digest, and the log entry that it is for.

@@ -148,10 +148,16 @@ func (n *Node) Meta() *fsm.Meta { return n.state.Meta() }
 // Hash returns the digest of the whole logical state. It is equal on all nodes that have applied
 // the same entries.
 func (n *Node) Hash() (sum [32]byte, err error) {
+	sum, _, err = n.HashWithMeta()
+	return sum, err
+}
+
+// HashWithMeta also returns the Meta of the state that was hashed.
+func (n *Node) HashWithMeta() (sum [32]byte, _ *fsm.Meta, _ error) {
 	if n.state.AwaitLoaded() != nil {
-		return sum, &unavailable{damaged: n.state.Damaged()}
+		return sum, nil, &unavailable{damaged: n.state.Damaged()}
 	}
-	return n.state.Hash()
+	return n.state.HashWithMeta()
 }
 
 // FormatID returns the id of a cluster as a UUID, or "" if there is none.

@@ -19,19 +19,29 @@ import (
 //
 // It reads everything, and returns ErrCorrupt if a value is not as it was written.
 func (m *Machine) Hash() ([32]byte, error) {
-	d := &digest{Hash: sha256.New()}
+	sum, _, err := m.HashWithMeta()
+	return sum, err
+}
+
+// HashWithMeta also returns the Meta of the state that was hashed. A scan reads one snapshot of the
+// store, so the two match even if entries are applied meanwhile.
+func (m *Machine) HashWithMeta() ([32]byte, *Meta, error) {
+	d, meta := &digest{Hash: sha256.New()}, new(Meta)
 	for p, err := range m.store.Scan(nil, nil) {
 		var decoded any
 		if err == nil {
 			decoded, err = openStored(p)
 		}
 		if err != nil {
-			return [32]byte{}, fmt.Errorf("hash state: %w", err)
+			return [32]byte{}, nil, fmt.Errorf("hash state: %w", err)
+		}
+		if stored, ok := decoded.(*Meta); ok {
+			meta = stored
 		}
 		d.add(p.Key)
 		d.stored(decoded)
 	}
-	return [32]byte(d.Sum(nil)), nil
+	return [32]byte(d.Sum(nil)), meta, nil
 }
 
 // digest hashes fields in a fixed order.

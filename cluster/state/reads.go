@@ -63,18 +63,24 @@ func (s *State) Due(now int64) (since int64, due bool, err error) {
 
 // Hash reads all keys, and operators ask every node for it. So like a scrub, it only reports damage.
 func (s *State) Hash() (sum [32]byte, err error) {
+	sum, _, err = s.HashWithMeta()
+	return sum, err
+}
+
+// HashWithMeta also returns the Meta of the state that was hashed.
+func (s *State) HashWithMeta() (sum [32]byte, meta *fsm.Meta, err error) {
 	live, err := s.acquire()
 	if err != nil {
-		return sum, err
+		return sum, nil, err
 	}
 	defer live.release()
 	if err := live.awaitReadable(); err != nil {
-		return sum, err
+		return sum, nil, err
 	}
-	if sum, err = live.machine.Hash(); fsm.IsDamage(err) {
+	if sum, meta, err = live.machine.HashWithMeta(); fsm.IsDamage(err) {
 		s.report(live, err)
 	}
-	return sum, err
+	return sum, meta, err
 }
 
 // Meta is empty once the state is closed.
