@@ -1,16 +1,13 @@
 package api
 
 import (
-	"bytes"
 	"crypto/rand"
 	"fmt"
-	"io"
 	"net/http"
 	"strings"
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"
 )
 
@@ -77,11 +74,11 @@ func (s *server) confirmOperator(x *exchange) error {
 		return nil
 	}
 	// Read the body first. Otherwise the caller could hold it back, and send it after a revocation.
-	body, err := rules.ReadBody(x.ResponseWriter, x.r, s.cfg.MaxBody)
+	body, err := s.readBody(x, s.cfg.MaxBody)
 	if err != nil {
 		return err
 	}
-	x.r.Body = io.NopCloser(bytes.NewReader(body))
+	x.body = body
 	if err := s.cluster.ReadBarrier(x.context()); err != nil {
 		return fmt.Errorf("check token: %w", err)
 	}
