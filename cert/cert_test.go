@@ -15,6 +15,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -220,6 +221,40 @@ func TestSessionsEndWhenTheFileChanges(t *testing.T) {
 		t.Error("a client resumes a session with a node whose certificate it does not trust")
 	}
 	eventually.True(t, "the node to log it", func() bool { return strings.Contains(<-log, "a client rejects this node's certificate") })
+}
+
+func TestASessionEndsBeforeItsCertificate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, startedAt := newFile(t), time.Now()
+		k := keeper(t, "n1", f, func(c *Config) { c.checkInterval = time.Hour })
+		// Go drops a session whose certificate has expired, but OpenSSL does not. With a clock that stands still, nor does Go.
+		client := &tls.Config{ServerName: "n1.example", InsecureSkipVerify: true, ClientSessionCache: tls.NewLRUClientSessionCache(0), Time: func() time.Time { return startedAt }}
+		const connections = 40 // in ten days
+		resumed := 0
+		for range connections {
+			near, far := net.Pipe()
+			go func() {
+				if c := k.ClientConn("api", far); c.Handshake() == nil {
+					_, _ = c.Write([]byte("x"))
+				}
+			}()
+			c := tls.Client(near, client)
+			_, err := c.Read(make([]byte, 1)) // also reads the session ticket
+			if err := errors.Join(err, near.Close()); err != nil {
+				t.Fatal(err)
+			}
+			if c.ConnectionState().DidResume {
+				resumed++
+			}
+			if time.Now().After(c.ConnectionState().PeerCertificates[0].NotAfter) {
+				t.Fatalf("after %v, the client's session has an expired certificate", time.Since(startedAt))
+			}
+			time.Sleep(6*time.Hour + time.Second)
+		}
+		if resumed < connections/2 {
+			t.Errorf("only %d of %d connections resumed a session", resumed, connections)
+		}
+	})
 }
 
 // lines takes the lines of a log.

@@ -135,11 +135,13 @@ func (k *Keeper) load(w *watchedFile) error {
 		return err
 	}
 	w.content = content
-	// Force full handshakes, so that a client that does not trust the new certificate fails now, and
-	// not when the node restarts. New TLS settings have new keys for session tickets.
-	k.clients.Store(k.clientTLS())
 	return nil
 }
+
+// endSessions forces full handshakes after a certificate was replaced. A client that keeps resuming its
+// session would go on with the old certificate, even after that has expired. And a client that does not trust
+// the new one fails now, and not when the node restarts. New TLS settings have new keys for session tickets.
+func (k *Keeper) endSessions() { k.clients.Store(k.clientTLS()) }
 
 // reload calls load while the node runs. A file with a mistake changes nothing, and the
 // mistake is logged once.
@@ -175,6 +177,7 @@ func (k *Keeper) renew(f *File) error {
 		return err
 	}
 	k.issuer.Store(i)
+	k.endSessions()
 	return nil
 }
 
@@ -193,6 +196,7 @@ func (k *Keeper) useConfigured(both []byte) error {
 		return fmt.Errorf("certificate %s with key %s: %w", k.cfg.Cert, k.cfg.Key, err)
 	}
 	k.configured.Store(&c)
+	k.endSessions()
 	return nil
 }
 
