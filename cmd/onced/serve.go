@@ -248,7 +248,7 @@ func (c *serveCmd) openCertificates(log *slog.Logger, metrics prometheus.Registe
 		return nil, nil
 	}
 	if c.TLSMigration {
-		log.Warn("plaintext connections and unauthenticated clients are still accepted: remove --tls-migration once onced_plain_connections_total and onced_anonymous_requests_total stop increasing")
+		log.Warn("plaintext connections and unauthenticated clients are still accepted: remove --tls-migration once onced_plain_connections_total and onced_anonymous_requests_total stay at 0 after a rolling restart")
 	}
 	cfg := cert.Config{File: c.TLS, Cert: c.HTTPCert, Key: c.HTTPKey, Migration: c.TLSMigration, Node: c.NodeID, Log: log, Metrics: metrics}
 	for _, addr := range []string{c.HTTPAddr, c.GatewayAddr, c.RaftAdvertise} {
