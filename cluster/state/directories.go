@@ -16,6 +16,8 @@ import (
 // directories implements Disk with real files. Each store is a Pebble database in a directory.
 type directories struct{ pebble fsm.PebbleOptions }
 
+var _ filtered = (*fsm.Pebble)(nil)
+
 // Files returns a Disk whose stores are Pebble databases with these settings.
 func Files(o fsm.PebbleOptions) Disk { return directories{o} }
 

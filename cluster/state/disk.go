@@ -69,6 +69,12 @@ type Store interface {
 	Halted() bool
 }
 
+// filtered is a Store with Bloom filters, which a read of all keys does not check.
+type filtered interface {
+	// CheckFilters returns fsm.ErrCorrupt if a filter is damaged. The store must be ReadOnly.
+	CheckFilters(pause func() error) error
+}
+
 // StoreOptions say how a store is opened.
 type StoreOptions struct {
 	// ReadOnly opens a store that exists, and changes nothing in it.

@@ -37,8 +37,10 @@ func load(dir string, stream io.Reader) error {
 	if err := s.disk.Unpack(stream, s.storeDir(c.Store)); err != nil {
 		return err
 	}
-	// Check it like a snapshot of a leader, before anything is written to it.
-	if _, _, err := inspect(s.disk, s.storeDir(c.Store), nil); err != nil {
+	// Check all keys before anything is written. Unlike inspect, accept a damaged Bloom filter, which a backup by
+	// release 0.15.0 or older may have: it may be the only copy, and its keys can be salvaged once it is restored.
+	verify := func(_ Store, m *fsm.Machine) error { return m.Verify(nil) }
+	if err := withMachine(s.disk, s.storeDir(c.Store), forCheck, verify); err != nil {
 		return err
 	}
 	err := withMachine(s.disk, s.storeDir(c.Store), StoreOptions{}, func(data Store, m *fsm.Machine) error {

@@ -191,11 +191,19 @@ func (st *store) copyTo(disk Disk, dir string, progress fsm.Progress) (c Copy, e
 	return c, nil
 }
 
+// forCheck opens a store that is read once, and so needs little cache.
+var forCheck = StoreOptions{ReadOnly: true, CacheBytes: 1 << 20}
+
 // inspect reads and checks everything in a store that is not open, and returns its meta and tokens.
 // Otherwise damaged data could be sent, or replace intact data.
 func inspect(disk Disk, dir string, progress fsm.Progress) (meta *fsm.Meta, tokens []*fsm.Token, err error) {
-	err = withMachine(disk, dir, StoreOptions{ReadOnly: true, CacheBytes: 1 << 20}, func(_ Store, m *fsm.Machine) error {
+	err = withMachine(disk, dir, forCheck, func(data Store, m *fsm.Machine) error {
 		meta, tokens = m.Meta(), m.Tokens()
+		if f, ok := data.(filtered); ok {
+			if err := f.CheckFilters(func() error { return progress.Report(0) }); err != nil {
+				return err
+			}
+		}
 		return m.Verify(progress)
 	})
 	return meta, tokens, err

@@ -31,7 +31,7 @@ func (p *Pebble) Scrub(pause func(n int) error, found func(error)) error {
 	}
 	stuck, intact := p.events.stuck.Load(), true
 	for _, table := range tables {
-		path := p.fs.PathJoin(p.dir, fmt.Sprintf("%s.sst", table.BackingSSTNum))
+		path := p.fs.PathJoin(p.dir, tableName(table))
 		err := p.scrubFile(path, pause)
 		missing := errors.Is(err, fs.ErrNotExist)
 		_, failedCall := errors.AsType[syscall.Errno](err)
@@ -69,6 +69,8 @@ func (p *Pebble) tableFiles() ([]pebble.SSTableInfo, error) {
 	return tables, storeError("list store files", err)
 }
 
+func tableName(table pebble.SSTableInfo) string { return fmt.Sprintf("%s.sst", table.BackingSSTNum) }
+
 func (p *Pebble) hasTable(table pebble.SSTableInfo) bool {
 	tables, _ := p.tableFiles()
 	return slices.ContainsFunc(tables, func(t pebble.SSTableInfo) bool { return t.BackingSSTNum == table.BackingSSTNum })
@@ -80,7 +82,12 @@ func (p *Pebble) scrubFile(path string, pause func(n int) error) error {
 		return err
 	}
 	bypassPageCache(f.Fd())
-	readable, err := sstable.NewSimpleReadable(&scrubbedFile{File: f, pause: pause, window: alignedBuffer(scrubWindow)})
+	return withTable(&scrubbedFile{File: f, pause: pause, window: alignedBuffer(scrubWindow)}, (*sstable.Reader).ValidateBlockChecksums)
+}
+
+// withTable calls use with the table in f, and closes f.
+func withTable(f vfs.File, use func(*sstable.Reader) error) error {
+	readable, err := sstable.NewSimpleReadable(f)
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
@@ -88,7 +95,7 @@ func (p *Pebble) scrubFile(path string, pause func(n int) error) error {
 	if err != nil {
 		return errors.Join(err, readable.Close())
 	}
-	return errors.Join(r.ValidateBlockChecksums(), r.Close())
+	return errors.Join(use(r), r.Close())
 }
 
 const (
