@@ -106,3 +106,27 @@ func TestADamagedFilterIsNotInstalledButIsRestored(t *testing.T) {
 		check(t, Load(filepath.Join(t.TempDir(), "loaded"), bytes.NewReader(data)))
 	})
 }
+
+func TestAStoreThatCannotBeCopiedIsDamaged(t *testing.T) {
+	flip := func(t *testing.T, path string) { flipBit(t, path, 40) }
+	remove := func(t *testing.T, path string) { check(t, os.Remove(path)) }
+	truncate := func(t *testing.T, path string) { check(t, os.Truncate(path, 20)) }
+	empty := func(t *testing.T, path string) { check(t, os.Truncate(path, 0)) }
+	for _, c := range []struct {
+		name, file string
+		damage     func(t *testing.T, path string)
+	}{
+		{"a changed manifest", "MANIFEST-*", flip},
+		{"a truncated manifest", "MANIFEST-*", truncate},
+		{"an empty manifest", "MANIFEST-*", empty},
+		{"a missing manifest", "MANIFEST-*", remove},
+		{"a truncated table", "*.sst", truncate},
+		{"a missing table", "*.sst", remove},
+	} {
+		virtual.Run(t, c.name, func(t *testing.T) {
+			s, store := settled(t)
+			c.damage(t, slices.Max(inDir(t, store, c.file)))
+			wantUnsendable(t, s)
+		})
+	}
+}

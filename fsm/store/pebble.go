@@ -236,26 +236,6 @@ func (p *Pebble) flush() error {
 // Close waits for that work.
 func (p *Pebble) Hurry() { p.pacing.hurry.Store(true) }
 
-// Checkpoint makes a copy of the store in dir, by hard links. dir must not exist. The copy has all
-// that was committed before the call, and perhaps more.
-func (p *Pebble) Checkpoint(dir string) error {
-	if err := p.loading.wait(); err != nil {
-		return err
-	}
-	// Without a write-ahead log a checkpoint has only what is in tables.
-	if err := p.Sync(); err != nil {
-		return err
-	}
-	err := p.db.Checkpoint(dir)
-	if err == nil {
-		err = p.linkIndexFiles(dir)
-	}
-	if err != nil {
-		return fmt.Errorf("checkpoint store: %w", err)
-	}
-	return nil
-}
-
 // removeFiles deletes the files of the store whose names match.
 func (p *Pebble) removeFiles(match func(name string) bool) error {
 	names, err := p.fs.List(p.dir)
