@@ -44,6 +44,7 @@ const maxSegmentBytes = 64 << 20
 //  3. It is written. Each append adds entries and a commit frame with their CRC, and syncs.
 //  4. It is sealed. Entry 18000 fills it, so the same append adds an index of all entries.
 //     In the background raft-wal notes that in its list, and creates segment 3.
+//     The write buffer of segment 2 is freed (leanFiler).
 //  5. It is deleted. After a snapshot raft deletes the entries up to 20000. raft-wal takes
 //     segment 2 off its list, and the file is deleted in the background.
 //
@@ -61,7 +62,7 @@ func openWAL(dir string, o Options) (Backend, error) {
 	lastErr := &lastError{Logger: hclog.NewNullLogger()}
 	w, err := wal.Open(dir,
 		wal.WithMetaStore(&segmentList{dir: dir, files: files}),
-		wal.WithSegmentFiler(segment.NewFiler(dir, files)),
+		wal.WithSegmentFiler(leanFiler{segment.NewFiler(dir, files)}),
 		wal.WithSegmentSize(o.SegmentBytes),
 		wal.WithLogger(lastErr))
 	if err != nil {
