@@ -271,6 +271,12 @@ func (s *Store) remember(index uint64, log *raft.Log) {
 // appends wait for it. After a long snapshot there may be millions (Options.NeededFrom).
 const deletedAtOnce = 1 << 16
 
+// boltSteps is into how many writes DeleteRange splits the deletion of old entries from raft-boltdb, unless
+// deletedAtOnce asks for more. The time of a write grows with its bytes, and 8,192 entries may have 2 GiB: appends
+// would wait 0.8 s for those, but a step has only 64 MiB. More steps would cost too much, as each takes two syncs.
+// Forget gains nothing by such steps, because raft appends nothing until it returns.
+const boltSteps = 32
+
 func (s *Store) DeleteRange(from, to uint64) error { return s.deleteRange(from, to, true) }
 
 func (s *Store) deleteRange(from, to uint64, keepNeeded bool) error {
@@ -278,7 +284,11 @@ func (s *Store) deleteRange(from, to uint64, keepNeeded bool) error {
 		return err
 	}
 	if last, err := s.LastIndex(); err == nil && to < last { // old entries are deleted in steps
-		for end := from + deletedAtOnce; end < to; end += deletedAtOnce {
+		step := uint64(deletedAtOnce)
+		if keepNeeded && s.IsBolt() {
+			step = min(step, (to-from)/boltSteps+1)
+		}
+		for end := from + step; end < to; end += step {
 			if err := s.deleteWatched(from, end, keepNeeded); err != nil { // it skips what earlier steps deleted
 				return err
 			}
