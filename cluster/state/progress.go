@@ -68,9 +68,12 @@ func (s *State) checking(show fsm.Progress) fsm.Progress {
 	}
 }
 
-// Receiving describes the progress of a snapshot that this node gets from the leader, or returns
-// "".
+// Receiving describes the progress of a snapshot that this node gets from the leader, or says that it
+// did not fit, or returns "".
 func (s *State) Receiving() string {
+	if full := s.fullDisk.Load(); full != nil && full.applied == s.Applied() {
+		return fmt.Sprintf(`its disk was full after %d MiB of the leader's snapshot: see "A disk is full" in docs/runbook.md`, full.written>>20)
+	}
 	if text := s.receiving.Load(); text != nil {
 		return *text
 	}

@@ -274,6 +274,7 @@ func (k *sink) Write(p []byte) (int, error) {
 		return 0, errors.New("write snapshot: it has ended")
 	}
 	k.written += int64(len(p))
+	k.noteRoom()
 	k.show("this node receives the keys of the leader", fmt.Sprint(k.written>>20, " MiB"))
 	return k.stream.Write(p)
 }
@@ -285,7 +286,9 @@ func (k *sink) dir() string { return k.state.storeDir(k.store) }
 func (k *sink) end(cause error) error {
 	k.stream.CloseWithError(cause)
 	k.stream = nil
-	return <-k.unpacked
+	err := <-k.unpacked
+	k.noteUnpacked(err)
+	return err
 }
 
 // Close checks a snapshot that was received, and keeps it for Restore.
@@ -332,7 +335,7 @@ func (k *sink) Cancel() error {
 		return nil
 	}
 	k.state.receiving.Store(nil)
-	_ = k.end(errors.New("the snapshot was cancelled")) // it returns this very error
+	_ = k.end(errors.New("the snapshot was cancelled")) // it returns this very error, or one that Write has returned
 	if err := k.state.disk.Remove(k.dir()); err != nil {
 		return fmt.Errorf("cancel snapshot: %w", err)
 	}

@@ -97,8 +97,9 @@ type State struct {
 	entriesDropped atomic.Bool
 	oldStores      sync.WaitGroup // stores that a snapshot has replaced, until they are removed
 
-	sendings  sendings               // snapshots on their way to other nodes
-	receiving atomic.Pointer[string] // what Receiving returns
+	sendings  sendings                 // snapshots on their way to other nodes
+	receiving atomic.Pointer[string]   // the progress that Receiving returns
+	fullDisk  atomic.Pointer[fullDisk] // set if the last snapshot from a leader did not fit
 }
 
 type position struct{ index, term uint64 }
