@@ -134,6 +134,10 @@ func (s *server) backup(x *exchange) error {
 	x.timeout *= 20 // only operators fetch backups, and they may write them to a slow disk
 	if err := s.cluster.Backup(x.context(), x, x.progress()); err != nil {
 		x.Header().Del("Content-Disposition") // an error is not a backup
+		if fsm.IsDamage(err) {
+			damaged := rules.Internal.With("this node's store is damaged, so it cannot take a backup: run `onced status` for the next step")
+			return fmt.Errorf("%w: %w", damaged, err) // only the log gets err, which names the file
+		}
 		return fmt.Errorf("back up: %w", err)
 	}
 	return nil

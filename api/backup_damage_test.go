@@ -1,0 +1,16 @@
+package api
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/onced/onced/fsm"
+)
+
+func TestABackupOfADamagedStoreNamesTheCause(t *testing.T) {
+	s := newService(t)
+	s.node.backup, s.node.backupErr = nil, fsm.ErrCorrupt
+	if a := s.send("GET", "/v1/backup", "").wants(500); !strings.Contains(a.body, "store is damaged") {
+		t.Errorf("got %s", a.body)
+	}
+}
