@@ -19,6 +19,7 @@ func TestThreeHostsSpeakTLS(t *testing.T) {
 		h.install(i)
 	}
 	h.paste(0, "onced cert init")
+	h.paste(0, "scp")
 	h.start(0)
 	h.awaitExit(0)
 	if said := h.nodes[0].Log.String(); h.nodes[0].Cmd.ProcessState.ExitCode() != exitSettings || !strings.Contains(said, "chown onced: /etc/onced.pem") {
