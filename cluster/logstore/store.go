@@ -271,11 +271,26 @@ func (s *Store) remember(index uint64, log *raft.Log) {
 // appends wait for it. After a long snapshot there may be millions (Options.NeededFrom).
 const deletedAtOnce = 1 << 16
 
-// boltSteps is into how many writes DeleteRange splits the deletion of old entries from raft-boltdb, unless
-// deletedAtOnce asks for more. The time of a write grows with its bytes, and 8,192 entries may have 2 GiB: appends
-// would wait 0.8 s for those, but a step has only 64 MiB. More steps would cost too much, as each takes two syncs.
+// boltStepBytes is about how much DeleteRange deletes from raft-boltdb in one write, whose time grows with its bytes:
+// appends would wait 0.8 s for 2 GiB. Small entries go in one write, because appends also wait for each step's two syncs.
 // Forget gains nothing by such steps, because raft appends nothing until it returns.
+const boltStepBytes = 32 << 20
+
+// boltSteps is the most steps that a deletion takes, unless deletedAtOnce asks for more.
 const boltSteps = 32
+
+// boltStep returns how many of these entries to delete in one write. It estimates their size from a sample.
+func (s *Store) boltStep(from, to uint64) uint64 {
+	stride := (to-from)/boltSteps + 1
+	var size uint64
+	for index := from; index <= to; index += stride {
+		var entry raft.Log
+		if s.read(index, &entry) == nil {
+			size += stride * uint64(len(entry.Data))
+		}
+	}
+	return (to-from)/min(size/boltStepBytes+1, boltSteps) + 1
+}
 
 func (s *Store) DeleteRange(from, to uint64) error { return s.deleteRange(from, to, true) }
 
@@ -286,7 +301,7 @@ func (s *Store) deleteRange(from, to uint64, keepNeeded bool) error {
 	if last, err := s.LastIndex(); err == nil && to < last { // old entries are deleted in steps
 		step := uint64(deletedAtOnce)
 		if keepNeeded && s.IsBolt() {
-			step = min(step, (to-from)/boltSteps+1)
+			step = min(step, s.boltStep(from, to))
 		}
 		for end := from + step; end < to; end += step {
 			if err := s.deleteWatched(from, end, keepNeeded); err != nil { // it skips what earlier steps deleted
