@@ -41,7 +41,7 @@ const leaseExpired = "failed to contact quorum of nodes, stepping down"
 func (l logger) Warn(msg string, args ...any) {
 	if msg == leaseExpired && l.errors.Allow(msg) {
 		l.log.Warn("this node steps down as the leader, as no quorum has responded in time. If the other nodes are running, " +
-			"check the network and the hosts' CPU load, or set --raft-profile wan")
+			"check this node's disk, the network and the hosts' CPU load, or set --raft-profile wan")
 		return
 	}
 	l.say(slog.LevelDebug, msg, args)
