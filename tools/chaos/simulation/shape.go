@@ -150,6 +150,9 @@ func (h *host) knows(other *host) bool {
 
 func (w *world) describeShape() string {
 	meta := w.committed()
+	if len(meta.GetConfiguration()) == 0 {
+		return "no node has applied a Raft configuration"
+	}
 	s := fmt.Sprintf("Raft has committed %v, and the node table has", raft.DecodeConfiguration(meta.Configuration).Servers)
 	for _, node := range meta.Nodes {
 		s += fmt.Sprintf(" %s=%s", node.Id, node.RaftAddr)

@@ -24,6 +24,16 @@ func TestAChangingCluster(t *testing.T) {
 	}
 }
 
+func TestAClusterThatDoesNotFormIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(Options{Seed: 2, Shapes: true}) // three voters
+		w.net.add(&rule{cut: true})
+		if r := w.run(); len(r.Violations) != 1 || !strings.HasPrefix(r.Violations[0], "the cluster has not formed") {
+			t.Errorf("violations: %q", r.Violations)
+		}
+	})
+}
+
 // A lone voter sends no message that would show that it leads.
 func TestALoneSecondLeaderIsFound(t *testing.T) {
 	w := newWorld(Options{})

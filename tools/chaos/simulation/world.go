@@ -41,8 +41,9 @@ const (
 
 // Run runs a cluster through the faults that the seed gives, and judges it. Call it in a
 // testing/synctest bubble, which provides the simulated time.
-func Run(o Options) *Report {
-	w := newWorld(o)
+func Run(o Options) *Report { return newWorld(o).run() }
+
+func (w *world) run() *Report {
 	stopClients := func() {}
 	if w.startCluster() {
 		stopClients = w.startClients()
