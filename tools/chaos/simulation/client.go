@@ -5,6 +5,7 @@ package simulation
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"net/http"
@@ -55,9 +56,10 @@ func (r *recorder) Write(b []byte) (int, error) {
 type request struct {
 	method, path string
 	body         any
-	key          string // header Idempotency-Key
-	prefer       string // header Prefer
-	token        string // header Authorization
+	key          string        // header Idempotency-Key
+	prefer       string        // header Prefer
+	token        string        // header Authorization
+	timeout      time.Duration // if it is not clientTimeout
 	// If command is set, it is proposed to the node directly instead of through the HTTP API, as a
 	// gateway in the node does.
 	command *fsm.Command
@@ -105,7 +107,7 @@ func (w *world) send(h *host, r request) *answer {
 	if proc == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), clientTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(r.timeout, clientTimeout))
 	defer cancel()
 	req, err := r.toHTTP(ctx, h.name)
 	if err != nil {

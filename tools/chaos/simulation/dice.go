@@ -35,3 +35,11 @@ func (d *dice) below(n int) int {
 func (d *dice) between(low, high time.Duration) time.Duration {
 	return low + time.Duration(d.float()*float64(high-low))
 }
+
+// shuffled puts all into a random order, and returns it.
+func shuffled[T any](d *dice, all []T) []T {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.r.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all
+}

@@ -33,6 +33,7 @@ type host struct {
 
 	clock     wallClock
 	catchesUp atomic.Bool // its node is new, and has got neither entry 1 nor a snapshot yet
+	hangs     atomic.Bool // its disk hangs for so long that its node may exit
 
 	changing chan struct{} // a lock for starts and stops, which can be held while time passes
 	keptDown atomic.Int32  // calls of keepDown without a release
@@ -137,7 +138,7 @@ func (h *host) startLoading(extra time.Duration) error {
 	cfg := cluster.Config{
 		NodeID: h.id, DataDir: h.name, RaftAddr: h.addr, HTTPAddr: h.name + ":80", Peers: h.peers, Join: h.join, AwaitBootstrap: w.setup.awaitsBootstrap,
 		SnapshotEntries: w.setup.snapshotEntries, SnapshotInterval: 300 * time.Millisecond, TrailingLogs: w.setup.trailingEntries,
-		RequestTimeout: cmp.Or(w.requestTimeout, requestTimeout), Log: w.log, Clock: h.clock.now, Platform: platform{h.disk, proc},
+		RequestTimeout: cmp.Or(w.requestTimeout, requestTimeout), Profile: w.profile, Log: w.log, Clock: h.clock.now, Platform: platform{h.disk, proc},
 	}
 	w.mu.Unlock()
 	node, err := cluster.Open(context.Background(), cfg)
@@ -164,7 +165,7 @@ func (p *process) watch() {
 	case err := <-p.node.Fatal():
 		h, w := p.host, p.host.world
 		w.trace.add("%s exits: %v", h.name, err)
-		if w.o.Shapes && !isClosed(p.dead) && !w.isDamaged(h) && !strings.Contains(err.Error(), errDisk.Error()) {
+		if w.o.Shapes && !isClosed(p.dead) && !w.isDamaged(h) && !h.hangs.Load() && !strings.Contains(err.Error(), errDisk.Error()) {
 			w.violate("%s exits, although its disk works: %v", h.name, err)
 		}
 		p.die(false)

@@ -34,6 +34,7 @@ type rule struct {
 	from, to string
 	cut      bool          // nothing gets through
 	closes   bool          // each connection that is dialled this way is accepted and closed, as by a proxy
+	latency  time.Duration // fixed extra delay
 	maxDelay time.Duration // longest extra delay
 	lose     float64       // share of raft's messages that are lost
 	double   float64       // share of them that arrive twice
@@ -128,8 +129,8 @@ func (n *network) fate(from, to string) fate {
 		}
 		affected := r.cut // whether the rule has an effect on this message
 		f.lost = f.lost || r.cut
-		if r.maxDelay > 0 {
-			f.delay += n.dice.between(0, r.maxDelay)
+		if r.latency+r.maxDelay > 0 {
+			f.delay += r.latency + n.dice.between(0, r.maxDelay)
 			affected = true
 		}
 		if n.dice.happens(r.lose) {
@@ -146,6 +147,14 @@ func (n *network) fate(from, to string) fate {
 		}
 	}
 	return f
+}
+
+// latency returns the fixed extra delay from one host to another.
+func (n *network) latency(from, to string) time.Duration {
+	if r, _ := n.findRule(from, to, func(r *rule) bool { return r.latency > 0 }); r != nil {
+		return r.latency
+	}
+	return 0
 }
 
 // spoiler returns the fault that flips bits between two hosts.

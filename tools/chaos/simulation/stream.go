@@ -98,13 +98,17 @@ func (n *network) dial(ctx context.Context, host, addr string, dead <-chan struc
 			return nil, ctx.Err()
 		}
 	}
-	time.Sleep(n.fate(host, to).delay) // the handshake
+	time.Sleep(n.fate(host, to).delay + n.latency(to, host)) // TCP's handshake
 	listener := n.port(addr)
 	if isClosed(dead) {
 		return nil, errReset // the dialling process has died
 	}
 	if listener == nil {
 		return nil, errRefused
+	}
+	time.Sleep(n.latency(host, to) + n.latency(to, host)) // as long as that of TLS would take
+	if isClosed(dead) {
+		return nil, errReset
 	}
 	near, far := n.pipe(host, listener.host)
 	near.dialled = listener

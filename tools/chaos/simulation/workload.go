@@ -136,8 +136,9 @@ func (c *client) anyHost() *host {
 }
 
 // do makes a call at a random node and records it.
-func (c *client) do(call *call, r request) *call {
-	h := c.anyHost()
+func (c *client) do(call *call, r request) *call { return c.doAt(c.anyHost(), call, r) }
+
+func (c *client) doAt(h *host, call *call, r request) *call {
 	call.client, call.node = c.id, h.name
 	call.begin = c.sinceStart(time.Now())
 	call.answer = c.send(h, r)
@@ -205,7 +206,7 @@ func (c *client) create(n int64) {
 		email = n - 1
 	}
 	unique := fmt.Sprintf("e%d@example.org", email)
-	r := request{method: http.MethodPost, path: "/create", key: key, body: map[string]any{"data": map[string]any{"email": unique, "of": key + variant}}}
+	r := createRequest(key, variant, unique)
 	for range 3 {
 		created := c.do(&call{verb: "create", key: key, variant: variant, unique: unique}, r)
 		if created.ok() {
@@ -216,6 +217,10 @@ func (c *client) create(n int64) {
 		}
 		c.pause(5*time.Millisecond, 50*time.Millisecond)
 	}
+}
+
+func createRequest(key, variant, unique string) request {
+	return request{method: http.MethodPost, path: "/create", key: key, body: map[string]any{"data": map[string]any{"email": unique, "of": key + variant}}}
 }
 
 // useResource sometimes deletes the resource that a create has returned, and sometimes reads it. A

@@ -1,7 +1,7 @@
 // Package simulation runs a whole cluster in one process and in simulated time, over a simulated
 // network, disks and clocks. The code under test is the product's own, from the HTTP handlers to
 // the state machine. Clients call the nodes while faults are injected. Then all faults end, and Run
-// checks the answers and the states of the nodes.
+// checks the answers and the states of the nodes. Last, a quorum must serve during faults that do not end (lasting.go).
 //
 // A seed decides which faults come when. Compiled to WebAssembly (wasip1), the same seed gives the
 // same run, bit for bit, so that a failure can be repeated.
@@ -55,13 +55,21 @@ func (w *world) run() *Report {
 		w.readBack()
 		w.compareStates()
 	}
+	if !w.violated() {
+		w.checkLastingFaults()
+	}
+	w.killAll()
+	w.judge()
+	return w.report()
+}
+
+// killAll ends all processes, and waits for their goroutines.
+func (w *world) killAll() {
 	for _, h := range w.all() {
 		h.kill()
 	}
 	w.net.running.Wait()
 	w.running.Wait()
-	w.judge()
-	return w.report()
 }
 
 // Options describe a run.
@@ -158,7 +166,9 @@ func (t *trace) add(format string, args ...any) {
 
 // world is one run: the hosts, the network, and all that is recorded to judge it.
 type world struct {
-	requestTimeout time.Duration // of its nodes, if a test overrides the constant
+	// The nodes read these at their next start.
+	requestTimeout time.Duration // if it is not the constant
+	profile        string        // --raft-profile, if it is not the default
 
 	o          Options
 	setup      setup
