@@ -71,7 +71,7 @@ func (c *Client) sendOnLink(ctx context.Context, n *node, q *request, token stri
 		n.retireLink(l)
 	}
 	if err != nil {
-		return nil, transportError(cmp.Or(context.Cause(ctx), err))
+		return nil, transportError(ctx, cmp.Or(context.Cause(ctx), err))
 	}
 	n.heard()
 	l.cancelledAt.Store(nil)
