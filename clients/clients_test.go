@@ -129,6 +129,10 @@ func TestClients(t *testing.T) {
 			t.Parallel()
 			testLostClaims(t, plain, languages)
 		})
+		t.Run("late grants", func(t *testing.T) {
+			t.Parallel()
+			testLateGrants(t, plain, direct)
+		})
 		t.Run("credentials", func(t *testing.T) {
 			t.Parallel()
 			testCredentials(t, secure, direct)

@@ -1,0 +1,111 @@
+package clients
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"path"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/onced/onced/internal/tests/eventually"
+)
+
+// testLateGrants: a claim is granted although its release has ended, and the client frees the key.
+func testLateGrants(t *testing.T, c *cluster, languages []language) {
+	for _, l := range languages {
+		t.Run(l.name+", after an outage", func(t *testing.T) {
+			t.Parallel()
+			testGrantAfterOutage(t, c, l)
+		})
+		t.Run(l.name+", after the release", func(t *testing.T) {
+			t.Parallel()
+			testGrantAfterRelease(t, c, l)
+		})
+	}
+}
+
+// lateClaim is a claim that a proxy holds back.
+type lateClaim struct {
+	c    *cluster
+	key  string
+	body atomic.Pointer[[]byte]
+}
+
+func (l *lateClaim) hold(r *http.Request) {
+	if body, err := io.ReadAll(r.Body); err == nil {
+		l.body.Store(&body)
+	}
+}
+
+func (l *lateClaim) send(method, call string, body []byte) (status int) {
+	w, r := httptest.NewRecorder(), httptest.NewRequest(method, "/v1/keys/"+l.key+call, bytes.NewReader(body))
+	r.Header.Set("Content-Type", "application/json")
+	l.c.proxy().ServeHTTP(w, r)
+	return w.Code
+}
+
+func (l *lateClaim) deliver(t *testing.T) {
+	if status := l.send(http.MethodPost, "/claim", *l.body.Load()); status != http.StatusCreated {
+		t.Errorf("the late claim got %d", status)
+	}
+}
+
+func (l *lateClaim) isFree() bool { return l.send(http.MethodGet, "", nil) == http.StatusNotFound }
+
+// testGrantAfterOutage: the outage of a key lasts until the client reads it, so the first release always fails.
+func testGrantAfterOutage(t *testing.T, c *cluster, l language) {
+	late := &lateClaim{c: c, key: l.name + "-after-outage"}
+	var read atomic.Bool
+	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet {
+			read.Store(true)
+		}
+		if strings.Contains(r.URL.Path, late.key) && !read.Load() {
+			late.hold(r)
+			w.WriteHeader(http.StatusBadGateway)
+			return
+		}
+		c.proxy().ServeHTTP(w, r)
+	})
+	w := l.start(t, c, map[string]any{"nodes": []string{node}, "timeout": "1s"})
+	w.once(late.key, options{"lease": "1s"}, none).wants("threw Unavailable unavailable")
+	eventually.True(t, "the claim to reach the proxy", func() bool { return late.body.Load() != nil })
+	late.deliver(t)
+	jobs := 0
+	eventually.True(t, "the key to be free", func() bool {
+		jobs++
+		if other := w.once(fmt.Sprint(l.name, "-traffic-", jobs), nil, value); other.next().Event == "began" {
+			other.next()
+		}
+		return late.isFree()
+	})
+}
+
+// testGrantAfterRelease: a try that has timed out arrives right after a successful release.
+func testGrantAfterRelease(t *testing.T, c *cluster, l language) {
+	late := &lateClaim{c: c, key: l.name + "-after-release"}
+	var failed, released, delivered atomic.Bool
+	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		if !failed.Load() || late.body.Load() == nil {
+			late.hold(r)
+			<-r.Context().Done()
+			return
+		}
+		if path.Base(r.URL.Path) != "release" || released.Swap(true) {
+			c.proxy().ServeHTTP(w, r)
+			return
+		}
+		body, _ := io.ReadAll(r.Body)
+		status := late.send(http.MethodPost, "/release", body)
+		late.deliver(t)
+		delivered.Store(true)
+		w.WriteHeader(status)
+	})
+	l.start(t, c, map[string]any{"nodes": []string{node}, "timeout": "1s"}).once(late.key, nil, none).wants("threw Unavailable unavailable")
+	failed.Store(true)
+	eventually.True(t, "the key to be free again", func() bool { return delivered.Load() && late.isFree() })
+}
