@@ -1,7 +1,10 @@
 package client_test
 
 import (
+	"context"
 	"errors"
+	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"net/http"
@@ -11,8 +14,10 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // TestARefusedTokenIsReadAgain has a node that accepts only one token, as after a rotation.
@@ -91,4 +96,54 @@ func TestATokenInPlainTextGetsAWarning(t *testing.T) {
 			t.Errorf("%v: warned %q, want a warning: %t", tc.cfg.Nodes, got, tc.warns)
 		}
 	}
+}
+
+// refusedResult does work during which the token "old" is replaced by "new", but not yet in its file.
+func refusedResult(t *testing.T, key string) (c *client.Client, updateFile func()) {
+	file, next := filepath.Join(t.TempDir(), "token"), virtual.Transport(t)
+	write := func(token string) {
+		if err := os.WriteFile(file, []byte(token), 0o600); err != nil {
+			t.Error(err)
+		}
+	}
+	write("old")
+	var rotated atomic.Bool
+	c = dialOwn(t, func(cfg *client.Config) { cfg.TokenFile = file }, sendsWith(func(r *http.Request) (*http.Response, error) {
+		if rotated.Load() && r.Header.Get("Authorization") != "Bearer new" {
+			body := strings.NewReader(`{"type":"urn:onced:unauthenticated","status":401}`)
+			return &http.Response{StatusCode: http.StatusUnauthorized, Body: io.NopCloser(body)}, nil
+		}
+		r = r.Clone(r.Context())
+		r.Header.Del("Authorization")
+		return next.RoundTrip(r)
+	}))
+	if err := c.Do(t.Context(), key, func(context.Context, client.Claim) error { rotated.Store(true); return nil }); !rotated.Load() {
+		t.Fatal(err)
+	}
+	return c, func() { write("new") }
+}
+
+func TestAResultOutlastsARefusedToken(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		for _, delay := range []time.Duration{0, time.Minute} {
+			key := fmt.Sprint("order-", delay)
+			c, updateFile := refusedResult(t, key)
+			time.Sleep(delay)
+			updateFile()
+			time.Sleep(2 * time.Second)
+			if err := c.Do(t.Context(), key, returning(errors.New("it ran again"))); err != nil {
+				t.Errorf("the file got the new token %v after the 401, and the result is lost: %v", delay, err)
+			}
+		}
+	})
+}
+
+func TestShutdownDoesNotWaitForARevokedToken(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c, _ := refusedResult(t, "order")
+		began := time.Now()
+		if _ = c.Shutdown(t.Context()); time.Since(began) > 10*time.Second {
+			t.Errorf("with a revoked token, Shutdown took %v", time.Since(began))
+		}
+	})
 }
