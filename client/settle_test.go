@@ -224,3 +224,26 @@ func TestAnAttemptFromBeforeSettleIsLeftToAPerson(t *testing.T) {
 		s.ran(0)
 	})
 }
+
+func TestAnOverdueCheckGetsItsTime(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c := dialOwn(t)
+		for _, later := range []time.Duration{9 * time.Second, time.Minute} {
+			key := fmt.Sprint("order-", later)
+			_ = c.Do(t.Context(), key, returning(errors.New("the bank answered 500")))
+			_ = c.Do(t.Context(), key, returning(nil), client.DoOptions{Wait: -1, Settle: func(context.Context, client.Claim) (*client.Response, error) {
+				return nil, errors.New("not known yet")
+			}})
+			time.Sleep(later)
+			var got atomic.Int64
+			err := c.Do(t.Context(), key, returning(nil), client.DoOptions{Wait: -1, Settle: func(ctx context.Context, _ client.Claim) (*client.Response, error) {
+				deadline, _ := ctx.Deadline()
+				got.Store(int64(time.Until(deadline)))
+				return client.JSON("paid")
+			}})
+			if left := time.Duration(got.Load()); left < 9*time.Second || err != nil {
+				t.Errorf("%v after the last check, Settle got %v instead of 10s; the call failed: %t", later, left, err != nil)
+			}
+		}
+	})
+}
