@@ -78,6 +78,8 @@ func TestClients(t *testing.T) {
 				testForeignSuccess(t, plain, l)
 				testForeignRefusal(t, plain, l)
 				testLastWords(t, plain, l)
+				testRefusalAfterLostResponse(t, plain, l)
+				testUnknownCA(t, plain, l)
 				testFirstNode(t, plain, l)
 			})
 		}

@@ -1,8 +1,10 @@
 package clients
 
 import (
+	"crypto/tls"
 	"fmt"
 	"io"
+	"log"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -96,6 +98,44 @@ func testLastWords(t *testing.T, c *cluster, l language) {
 	e := l.start(t, c, map[string]any{"nodes": []string{node}, "timeout": "2s"}).ask("getResource", nil, "a").wants("threw Unavailable unavailable")
 	if !strings.HasPrefix(e.Message, "there is no quorum") {
 		t.Errorf("the error is %q", e.Message)
+	}
+}
+
+// testRefusalAfterLostResponse: a node's "nothing was claimed" does not cover an earlier try.
+func testRefusalAfterLostResponse(t *testing.T, c *cluster, l language) {
+	for _, lost := range []bool{true, false} {
+		var tried atomic.Bool
+		node := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+			if !tried.Swap(true) && lost {
+				panic(http.ErrAbortHandler)
+			}
+			w.Header().Set("Retry-After", "60") // beyond the timeout, so the call ends at once
+			w.WriteHeader(http.StatusServiceUnavailable)
+			_, _ = io.WriteString(w, `{"type":"urn:onced:overloaded","detail":"nothing was claimed","retryable":true}`)
+		})
+		e := l.start(t, c, map[string]any{"nodes": []string{node}}).once("any", nil, none).wants("threw OncedError overloaded")
+		if strings.Contains(e.Message, "may have taken effect") != lost {
+			t.Errorf("a response was lost: %t, and the error is %q", lost, e.Message)
+		}
+	}
+}
+
+// testUnknownCA: the first handshake fails for its certificate, and all later ones time out.
+func testUnknownCA(t *testing.T, c *cluster, l language) {
+	var tried atomic.Bool
+	s := httptest.NewUnstartedServer(nil)
+	s.Config.ErrorLog = log.New(io.Discard, "", 0)
+	s.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		if tried.Swap(true) {
+			<-t.Context().Done()
+		}
+		return nil, nil
+	}}
+	s.StartTLS()
+	t.Cleanup(s.Close)
+	e := l.start(t, c, map[string]any{"nodes": []string{s.URL}, "timeout": "5s"}).ask("getResource", nil, "a").wants("threw Unavailable unavailable")
+	if !strings.Contains(e.Message, "certificate") {
+		t.Errorf("the error does not say why: %s", e.Message)
 	}
 }
 
