@@ -21,8 +21,8 @@ import (
 // node, and that node then grants the key again.
 
 const (
-	// A recheck looks for a new write every recheckPause, and does so recheckRounds times: for 30 s.
-	recheckPause, recheckRounds = 2 * time.Second, 15
+	// A recheck looks for a new write every recheckPause, and does so recheckRounds times: for 90 s.
+	recheckPause, recheckRounds = 2 * time.Second, 45
 	// lateGrantTime is how long a try that was given up counts as still on its way.
 	lateGrantTime = 30 * time.Second
 	// lateReleaseTime is how long the release of a recheck may take.
@@ -40,6 +40,7 @@ func (t *task) releaseLater() {
 			old.log("claim may have been granted, and could not be released", err)
 		}
 		if undecided(err) || old.c.gaveUpLately() {
+			old.otherFingerprints = nil // it would keep the request and its body in memory
 			old.recheck(writes, recheckRounds)
 		}
 	})

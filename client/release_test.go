@@ -5,11 +5,15 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"net/http"
+	"net/http/httptest"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -72,7 +76,7 @@ func TestAClaimIsReleasedAfterALongOutage(t *testing.T) {
 		c, line := dialLateLine(t, false)
 		job(t, c, "order", client.ErrUnavailable)
 		line.deliver(t)
-		time.Sleep(40 * time.Second)
+		time.Sleep(90 * time.Second)
 		line.down.Store(false)
 		job(t, c, "other", nil)
 		time.Sleep(3 * time.Second)
@@ -132,6 +136,21 @@ func TestARecheckLeavesOtherKeysAlone(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestARecheckDoesNotKeepTheRequest(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c, _ := dialLateLine(t, false)
+		r := httptest.NewRequest(http.MethodPost, "/orders", strings.NewReader("a large body"))
+		r.Header.Set("Authorization", "Bearer customer")
+		r.Header.Set("Idempotency-Key", "order")
+		request := weak.Make(r)
+		client.Middleware(c, client.MiddlewareConfig{Log: slog.New(slog.DiscardHandler)})(http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), r)
+		time.Sleep(20 * time.Second) // until the release has failed
+		if runtime.GC(); request.Value() != nil {
+			t.Error("the request is still in memory")
+		}
+	})
 }
 
 func TestShutdownDoesNotWaitForARecheck(t *testing.T) {

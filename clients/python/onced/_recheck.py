@@ -23,8 +23,8 @@ from collections.abc import Callable
 
 from ._cluster import Cluster
 
-# A recheck looks for a new write every 2 s, for 30 s.
-_PAUSE, _ROUNDS = 2.0, 15
+# A recheck looks for a new write every 2 s, for 90 s.
+_PAUSE, _ROUNDS = 2.0, 45
 # Further keys are dropped: the first claims of an outage are the likeliest to be granted late.
 _MAX_KEYS = 10_000
 _MAX_THREADS = 8
