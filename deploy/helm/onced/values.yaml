@@ -103,7 +103,8 @@ gateway:
   # config: {routes: [{path: /charges, preset: payment}]}
   # Default: 150, plus the amount by which gateway.config raises the timeouts.
   # terminationGracePeriodSeconds: 150
-  # Large responses need more memory, or a lower max-in-hand: see "Sizing" in docs/deploy.md.
+  # Large responses need more memory, or a lower max-in-hand. To recover from an outage, a sidecar needs
+  # several times its usual CPU. For both, see "Sizing" in docs/deploy.md.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 512Mi}
