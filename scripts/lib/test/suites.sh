@@ -203,7 +203,7 @@ check_chaos() {
 # is packed, installed and run on real clusters. A client is left out if its language is
 # not installed.
 check_clients() {
-  local here='' missing=''
+  local here='' missing='' recovery='^TestEveryCallerRecoversFromAnOutage$'
   provide_languages || return 1
   if [[ $here == *node* ]]; then
     clients/node/node_modules/.bin/oxlint --deny-warnings clients/node/src clients/node/*.mjs examples/{express,knex,drizzle}/shop.mjs tools/cmd/onced-bench/callers || return 1
@@ -219,7 +219,8 @@ check_clients() {
     missing+=' (flake8)'
   fi
   if [[ -n $here ]]; then
-    ONCED_CLIENTS=$here packages -count=1 -skip "$bursts" ./clients || return 1
+    ONCED_CLIENTS=$here packages -count=1 -skip "$bursts|$recovery" ./clients || return 1
+    ONCED_CLIENTS=$here packages -count=1 -v -run "$recovery" ./clients || return 1 # with -v, it says what it has not judged
   fi
   [[ -z $missing ]] || {
     echo "missing:$missing"
