@@ -25,11 +25,11 @@ const (
 	releasePause, maxFailures = time.Second, 300
 	// lastTryTimeout is how long the last try of all releases may delay Close.
 	lastTryTimeout = time.Second
-	// maxLost limits a list of lost claims, and so its memory (about 10 MiB) and the reads after an outage.
-	// An outage that fails 400 claims a second reaches it after two minutes. From then on, the middle of
+	// maxLost limits a list of lost claims, and so its memory (about 4 MiB) and the reads after an outage.
+	// An outage that fails 400 claims a second reaches it after 50 s. From then on, the middle of
 	// the list is forgotten. Only a leader grants claims, so those that matter are from the outage's first
-	// and last seconds.
-	maxLost = 50_000
+	// and last seconds. For the same reason, the list is worked off from both ends.
+	maxLost = 20_000
 )
 
 // lostClaim is all that is kept of a claim that got no response.
@@ -61,8 +61,10 @@ func (c *Cluster) releaseLost(m *fsm.Command, inUse uint64) {
 func (c *Cluster) keepReleasing() {
 	var releases errgroup.Group
 	releases.SetLimit(releasesAtOnce)
+	newest := false
 	for ticks := time.Tick(releasePause); c.Context.Err() == nil; {
-		if l := c.lost.next(); l != nil {
+		newest = !newest && c.hasHealthyNode() // in an outage, the read would fail and move it to the front
+		if l := c.lost.next(newest); l != nil {
 			releases.Go(func() error { c.release(c.Context, l); return nil })
 			signal(c.lost.added) // more may be due
 		}
@@ -78,7 +80,7 @@ func (c *Cluster) keepReleasing() {
 	ctx, cancel := context.WithTimeout(context.Background(), lastTryTimeout)
 	defer cancel()
 	c.lost.makeDue(math.MaxInt64)
-	for l := c.lost.next(); l != nil && ctx.Err() == nil; l = c.lost.next() {
+	for l := c.lost.next(false); l != nil && ctx.Err() == nil; l = c.lost.next(false) {
 		releases.Go(func() error { c.release(ctx, l); return nil })
 	}
 	_ = releases.Wait()
@@ -115,15 +117,18 @@ func (q *lostClaims) add(list *[]*lostClaim, l *lostClaim) {
 	*list = append(*list, l)
 }
 
-// next removes the first claim that is due, and returns it. It returns nil if there is none.
-func (q *lostClaims) next() *lostClaim {
+// next removes the oldest or the newest claim that is due, and returns it. It returns nil if there is none.
+func (q *lostClaims) next(newest bool) (l *lostClaim) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.due) == 0 {
-		return nil
+	switch n := len(q.due); {
+	case n == 0:
+		q.due = nil // frees the array, which still points to the claims
+	case newest:
+		l, q.due = q.due[n-1], q.due[:n-1]
+	default:
+		l, q.due = q.due[0], q.due[1:]
 	}
-	l := q.due[0]
-	q.due[0], q.due = nil, q.due[1:]
 	return l
 }
 

@@ -165,6 +165,28 @@ func TestALostClaimIsReleasedAfterAnOutageOfAnyLength(t *testing.T) {
 	})
 }
 
+func TestTheFirstAndLastLostClaimsDoNotWaitForThoseInBetween(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 1, viaLink, nil)
+		c := connect(t, nodes, nil)
+		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
+			time.Sleep(200 * time.Millisecond)
+			handler.ServeHTTP(w, r)
+		})
+		defer nodes[0].put(nil)
+		c.releaseLost(nodes[0].grantUnseen("first"), 0)
+		for range 10 * releasesAtOnce { // their reads take 2 s
+			c.releaseLost(&fsm.Command{Namespace: "default", Key: "between", AttemptId: "lost"}, 0)
+		}
+		c.releaseLost(nodes[0].grantUnseen("last"), 0)
+		time.Sleep(time.Second)
+		if !nodes[0].isFree("first") || !nodes[0].isFree("last") {
+			t.Error("a key is still claimed")
+		}
+	})
+}
+
 func TestCloseReleasesALostClaimThatWasGrantedLate(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
@@ -202,10 +224,10 @@ func TestLostClaimsTakeBoundedMemoryAndTheFirstAndLastAreKept(t *testing.T) {
 		}
 		synctest.Wait()
 		kept := map[string]bool{}
-		for l := c.lost.next(); l != nil; l = c.lost.next() {
+		for l := c.lost.next(false); l != nil; l = c.lost.next(false) {
 			kept[l.places[0].Key] = true
 		}
-		for i := range 10_000 {
+		for i := range 8_000 {
 			first, last := fmt.Sprint(releasesAtOnce+1+i), fmt.Sprint(claims-1-i) // the very first are being looked up
 			if !kept[first] || !kept[last] {
 				t.Fatalf("claim %s or %s is forgotten", first, last)
