@@ -18,11 +18,9 @@ import (
 const (
 	outageTime = 35 * time.Second
 	// A library's call fails after callTimeout, and its first release after another callLease: both during the
-	// outage. It then waits 30 s for the quorum, so it may block keys after outageLimit (README.md).
+	// outage. It then waits outageLimit for the quorum, so a longer outage may block keys (README.md).
 	callTimeout, callLease = 5 * time.Second, 20 * time.Second
-	outageLimit            = callTimeout + callLease + 30*time.Second
-	// limitMargin allows for a call that began before the outage, and for the call and the release to end 2 s early.
-	limitMargin = callTimeout + 4*time.Second
+	outageLimit            = 90 * time.Second
 	// Each caller gets a new key every keyInterval, and has recoveryTime to run them all once the nodes are restarted.
 	keyInterval, recoveryTime = 2 * time.Second, 80 * time.Second
 	// retryPause is long, since each failed call keeps its library busy for callLease.
@@ -80,8 +78,8 @@ func TestEveryCallerRecoversFromAnOutage(t *testing.T) {
 			t.Errorf("%s was served, but has not run", key)
 		}
 	}
-	if outage > outageLimit-limitMargin {
-		t.Logf("blocked keys are not judged: the outage was stretched past %v, so the libraries may have given up", outageLimit-limitMargin)
+	if outage > outageLimit {
+		t.Logf("blocked keys are not judged: the outage was stretched past %v, so the libraries may have given up", outageLimit)
 		return
 	}
 	for _, key := range keys {
