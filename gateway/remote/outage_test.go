@@ -131,6 +131,36 @@ func TestALateCheckDoesNotTakeANodeFromItsBacklog(t *testing.T) {
 	})
 }
 
+// Each command is slow, so the steady traffic needs more turns than there are.
+func TestSteadyTrafficDoesNotKeepABacklogForever(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		const slow = 40 * time.Second
+		nodes := startNodes(t, 1, viaLink, nil)
+		c := connect(t, nodes, func(cfg *Config) { cfg.Timeout = 5 * slow })
+		nodes[0].put(unavailable)
+		eventually.True(t, "the node to be unready", func() bool { return c.Ready() != nil })
+		var claims sync.WaitGroup
+		defer claims.Wait()
+		claims.Go(func() { c.claimMany(turnsAtOnce+50, 0, 0) })
+		claims.Go(func() { c.claimMany(700, time.Second/7, 0) })
+		time.Sleep(100 * time.Millisecond)
+		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
+			if r.Method == http.MethodPost {
+				time.Sleep(slow)
+			}
+			handler.ServeHTTP(w, r)
+		})
+		defer nodes[0].put(nil)
+		time.Sleep(maxRecovery + 5*time.Second)
+		sentAt := time.Now()
+		c.begin(t, "k", fsm.Code_GRANTED)
+		if waited := time.Since(sentAt) - slow; waited > time.Second {
+			t.Errorf("a claim waited in line for %v", waited)
+		}
+	})
+}
+
 func unavailable(w http.ResponseWriter, _ *http.Request, _ http.Handler) { rules.Unavailable.Write(w) }
 
 // grantUnseen has the node grant a claim, and returns that claim as the gateway has it after a lost response.
