@@ -32,7 +32,8 @@ func (f leanFiler) wrap(open func(types.SegmentInfo) (types.SegmentWriter, error
 // leanSegment is a writer at first, and then a sealedSegment.
 type leanSegment struct {
 	// mu guards SegmentWriter. Append, Sealed and ForceSeal read it without mu, as raft-wal calls one at a time.
-	mu sync.RWMutex
+	// Nothing waits for the disk while it is held, or one slow read would stop all appends.
+	mu sync.Mutex
 	types.SegmentWriter
 	filer types.SegmentFiler
 	info  types.SegmentInfo
@@ -65,28 +66,29 @@ func (s *leanSegment) freeWriter(indexStart uint64) {
 		return // the writer goes on serving reads, which only costs memory
 	}
 	s.mu.Lock()
+	writer := s.SegmentWriter
+	s.SegmentWriter = &sealedSegment{r, s.info}
+	s.mu.Unlock()
+	_ = writer.Close() // all writes are synced
+}
+
+func (s *leanSegment) current() types.SegmentWriter {
+	s.mu.Lock()
 	defer s.mu.Unlock()
-	_ = s.SegmentWriter.Close() // all writes are synced
-	s.SegmentWriter = sealedSegment{r, s.info}
+	return s.SegmentWriter
 }
 
 func (s *leanSegment) GetLog(index uint64) (*types.PooledBuffer, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.SegmentWriter.GetLog(index)
+	from := s.current()
+	entry, err := from.GetLog(index)
+	if err != nil && from != s.current() { // freeWriter has closed it during the read
+		return s.GetLog(index)
+	}
+	return entry, err
 }
 
-func (s *leanSegment) LastIndex() uint64 {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.SegmentWriter.LastIndex()
-}
-
-func (s *leanSegment) Close() error {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.SegmentWriter.Close()
-}
+func (s *leanSegment) LastIndex() uint64 { return s.current().LastIndex() }
+func (s *leanSegment) Close() error      { return s.current().Close() }
 
 // sealedSegment reads a sealed segment as raft-wal does after a start.
 type sealedSegment struct {

@@ -3,10 +3,13 @@ package logstore
 import (
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/hashicorp/raft-wal/fs"
+	"github.com/hashicorp/raft-wal/types"
 )
 
 func heapBytes() int64 {
@@ -65,4 +68,37 @@ func TestASegmentIsReadWhileItIsSealed(t *testing.T) {
 		}
 	})
 	fill(t, s, 2, 100)
+}
+
+// heldReads is a disk on which the next read of a writable file first calls the function in before.
+type heldReads struct {
+	types.VFS
+	types.WritableFile
+	before *atomic.Pointer[func()]
+}
+
+func (d heldReads) OpenWriter(dir, name string) (_ types.WritableFile, err error) {
+	d.WritableFile, err = d.VFS.OpenWriter(dir, name)
+	return d, err
+}
+
+func (d heldReads) ReadAt(b []byte, at int64) (int, error) {
+	if before := d.before.Swap(nil); before != nil {
+		(*before)()
+	}
+	return d.WritableFile.ReadAt(b, at)
+}
+
+func TestASlowReadDoesNotHoldUpTheSeal(t *testing.T) {
+	var before atomic.Pointer[func()]
+	dir, o := t.TempDir(), small(t)
+	o.FS = heldReads{VFS: fs.New(), before: &before}
+	s := mustOpen(t, dir, "wal", o)
+	fill(t, s, 1, 1)
+	check(t, s.Close())
+	s = mustOpen(t, dir, "wal", o) // which calls OpenWriter
+	defer s.Close()
+	before.Store(new(func() { fill(t, s, 2, 100) }))
+	check(t, s.disk.(walLog).WAL.GetLog(1, new(raft.Log)))
+	wantEntries(t, s, 1, 100)
 }
