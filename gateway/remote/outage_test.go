@@ -132,7 +132,7 @@ func TestALateCheckDoesNotTakeANodeFromItsBacklog(t *testing.T) {
 }
 
 // Each command is slow, so the steady traffic needs more turns than there are.
-func TestSteadyTrafficDoesNotKeepABacklogForever(t *testing.T) {
+func TestClaimsJoinABacklogAfterAnOutageButNotForever(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		const slow = 40 * time.Second
@@ -152,10 +152,17 @@ func TestSteadyTrafficDoesNotKeepABacklogForever(t *testing.T) {
 			handler.ServeHTTP(w, r)
 		})
 		defer nodes[0].put(nil)
-		time.Sleep(maxRecovery + 5*time.Second)
-		sentAt := time.Now()
-		c.begin(t, "k", fsm.Code_GRANTED)
-		if waited := time.Since(sentAt) - slow; waited > time.Second {
+		backAt := time.Now()
+		timeInLine := func(key string, after time.Duration) time.Duration {
+			time.Sleep(time.Until(backAt.Add(after)))
+			sentAt := time.Now()
+			c.begin(t, key, fsm.Code_GRANTED)
+			return time.Since(sentAt) - slow
+		}
+		if timeInLine("early", 5*time.Second) < time.Second {
+			t.Error("a claim skipped the line just after the outage")
+		}
+		if waited := timeInLine("late", maxRecovery+5*time.Second); waited > time.Second {
 			t.Errorf("a claim waited in line for %v", waited)
 		}
 	})
