@@ -44,7 +44,7 @@ metadata:
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.16.0"
-  annotations: {onced/pods: "a76d6d29cf32303cc54f96cc54b20cf0deb7c69969b4164aa82a3948c4fcfa01"} # shows the chart whether an upgrade replaces pods
+  annotations: {onced/pods: "60ac426e51ffd0f8577a66890a79aace6d7ef0d66ad72ef0db8f286cfd661c78"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
   replicas: 3
