@@ -6,6 +6,7 @@ import faulthandler
 import gc
 import os
 import select
+import signal
 import socket
 import sys
 import threading
@@ -18,6 +19,17 @@ from unittest import mock
 from onced import NotFound, Onced, Unavailable
 
 credentials = dict(zip(["ca_file", "token_file"], sys.argv[2:]))
+
+
+def await_end_of_calls():
+    """Wait until the threads of finished calls are gone. A thread that is ending holds a lock of OpenSSL, which a
+    fork would leave held (README.md). By then Python has forgotten that thread, so only the kernel can tell.
+    """
+    while os.path.isdir("/proc/self/task"):
+        lasting = {str(thread.native_id) for thread in threading.enumerate() if not thread.name.endswith("(run)")}  # Step.run
+        if len(set(os.listdir("/proc/self/task")) - lasting) <= 1:  # one is faulthandler's
+            return
+        time.sleep(0.01)
 
 
 class Relay:
@@ -83,8 +95,10 @@ class Connections(unittest.TestCase):
         self.assertLessEqual(len(self.relay.accepted), 8)
 
     def test_forked_process_connects_and_leaves_the_parents_intact(self):
+        await_end_of_calls()
         if (child := os.fork()) == 0:
             try:
+                signal.alarm(60)  # faulthandler's time limit does not survive a fork
                 self.create("child")
                 os._exit(0)
             finally:
