@@ -80,6 +80,39 @@ func TestClaimsWaitForTheQuorumOnOneLinkAndLetReplaysPass(t *testing.T) {
 	})
 }
 
+// The node has restarted, so its link is gone. A new connection takes a while, as with TLS and little CPU.
+func TestABacklogWaitsForTheLinkOfARestartedNode(t *testing.T) {
+	t.Parallel()
+	eachTransport(t, func(t *testing.T, via transport) {
+		nodes := startNodes(t, 1, via, nil)
+		var opened atomic.Int64
+		c := connect(t, nodes, func(cfg *Config) {
+			defaultTimeout(cfg)
+			cfg.dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				conn, err := virtual.DialContext(ctx, network, addr)
+				if err == nil {
+					opened.Add(1)
+					time.Sleep(200 * time.Millisecond)
+				}
+				return conn, err
+			}
+		})
+		c.begin(t, "before", fsm.Code_GRANTED)
+		nodes[0].kill()
+		eventually.True(t, "the node to be unready", func() bool { return c.Ready() != nil })
+		failed := make(chan int64, 1)
+		go func() { failed <- c.claimMany(2*turnsAtOnce, 0, 0) }()
+		eventually.True(t, "a backlog", c.hasBacklog)
+		nodes[0].start()
+		if n := <-failed; n > 0 {
+			t.Errorf("%d claims failed", n)
+		}
+		if n := opened.Load(); via == viaLink && n > 20 {
+			t.Errorf("the gateway has opened %d connections", n)
+		}
+	})
+}
+
 // The load balancer chooses a node for each connection, and drops the first node once that is unready.
 func TestALinkToAPartitionedNodeBehindABalancerIsReplaced(t *testing.T) {
 	t.Parallel()
