@@ -113,6 +113,35 @@ func TestABacklogWaitsForTheLinkOfARestartedNode(t *testing.T) {
 	})
 }
 
+func TestABacklogDoesNotWaitForALinkThatFailedBefore(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		m := startNodes(t, 1, viaLink, nil)[0]
+		var drops atomic.Bool
+		drops.Store(true)
+		c, log := behind(t, m, &drops, nil)
+		eventually.True(t, "the link to fail", func() bool { return log.has("commands cannot share a connection") })
+		m.put(unavailable)
+		eventually.True(t, "the node to be unready", func() bool { return c.Ready() != nil })
+		var claims sync.WaitGroup
+		defer claims.Wait()
+		claims.Go(func() { c.claimMany(2*turnsAtOnce, 0, 0) })
+		eventually.True(t, "a backlog", c.hasBacklog)
+		m.put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
+			if r.Method == http.MethodPost { // so that the backlog lasts
+				time.Sleep(2 * checkInterval)
+			}
+			handler.ServeHTTP(w, r)
+		})
+		defer m.put(nil)
+		backAt := time.Now()
+		eventually.True(t, "the node to be ready", func() bool { return c.Ready() == nil })
+		if took := time.Since(backAt); took > 2*checkInterval {
+			t.Errorf("the node was found ready after %v", took)
+		}
+	})
+}
+
 // The load balancer chooses a node for each connection, and drops the first node once that is unready.
 func TestALinkToAPartitionedNodeBehindABalancerIsReplaced(t *testing.T) {
 	t.Parallel()
