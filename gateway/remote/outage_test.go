@@ -20,6 +20,21 @@ import (
 
 func defaultTimeout(cfg *Config) { cfg.Timeout = 0 }
 
+// countDials is defaultTimeout, and counts the connections that are opened. Each takes handshake.
+func countDials(opened *atomic.Int64, handshake time.Duration) func(*Config) {
+	return func(cfg *Config) {
+		defaultTimeout(cfg)
+		cfg.dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := virtual.DialContext(ctx, network, addr)
+			if err == nil {
+				opened.Add(1)
+				time.Sleep(handshake)
+			}
+			return conn, err
+		}
+	}
+}
+
 // claimMany claims n new keys, with a pause after each start. It returns how many were not granted.
 func (c *Cluster) claimMany(n int, pause, wait time.Duration) int64 {
 	var claims sync.WaitGroup
@@ -42,16 +57,7 @@ func TestClaimsWaitForTheQuorumOnOneLinkAndLetReplaysPass(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		nodes := startNodes(t, 3, viaLink, nil)
 		var opened atomic.Int64
-		c := connect(t, nodes, func(cfg *Config) {
-			defaultTimeout(cfg)
-			cfg.dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
-				conn, err := virtual.DialContext(ctx, network, addr)
-				if err == nil {
-					opened.Add(1)
-				}
-				return conn, err
-			}
-		})
+		c := connect(t, nodes, countDials(&opened, 0))
 		c.propose(t, fsm.Kind_COMPLETE, "done", c.begin(t, "done", fsm.Code_GRANTED))
 		time.Sleep(time.Second)
 		nodes[1].kill()
@@ -86,17 +92,7 @@ func TestABacklogWaitsForTheLinkOfARestartedNode(t *testing.T) {
 	eachTransport(t, func(t *testing.T, via transport) {
 		nodes := startNodes(t, 1, via, nil)
 		var opened atomic.Int64
-		c := connect(t, nodes, func(cfg *Config) {
-			defaultTimeout(cfg)
-			cfg.dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
-				conn, err := virtual.DialContext(ctx, network, addr)
-				if err == nil {
-					opened.Add(1)
-					time.Sleep(200 * time.Millisecond)
-				}
-				return conn, err
-			}
-		})
+		c := connect(t, nodes, countDials(&opened, 200*time.Millisecond))
 		c.begin(t, "before", fsm.Code_GRANTED)
 		nodes[0].kill()
 		eventually.True(t, "the node to be unready", func() bool { return c.Ready() != nil })
