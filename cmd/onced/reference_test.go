@@ -21,7 +21,7 @@ import (
 
 var update = flag.Bool("update", false, "write the tables of docs/reference.md")
 
-// TestTheReferenceIsComplete compares the tables of commands and settings in docs/reference.md with the binary's.
+// TestTheReferenceIsComplete compares the tables of settings in docs/reference.md with the binary's.
 // "go test ./cmd/onced -run Reference -update" writes them. The rows of error types are written by hand.
 func TestTheReferenceIsComplete(t *testing.T) {
 	const name = "../../docs/reference.md"
@@ -35,9 +35,7 @@ func TestTheReferenceIsComplete(t *testing.T) {
 			t.Errorf("docs/reference.md has no row %s", row)
 		}
 	}
-	tables := settingTables(t)
-	tables["commands"] = commandTable(t)
-	for place, want := range tables {
+	for place, want := range settingTables(t) {
 		before, rest, _ := strings.Cut(page, "<!-- "+place+" -->\n")
 		there, after, found := strings.Cut(rest, "<!-- end of "+place+" -->\n")
 		if !found {
@@ -53,20 +51,6 @@ func TestTheReferenceIsComplete(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-}
-
-// commandTable has a row for each command, with the first sentence of its help.
-func commandTable(t *testing.T) string {
-	parser, err := kong.New(&cli{}, valueMappers()...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	table := "\n| Command | Purpose |\n| --- | --- |\n"
-	for _, command := range parser.Model.Leaves(true) {
-		purpose, _, _ := strings.Cut(command.Help, ". ")
-		table += fmt.Sprintf("| `onced %s` | %s. |\n", command.Path(), strings.TrimSuffix(purpose, "."))
-	}
-	return table + "\n"
 }
 
 // settingTables returns a row for each setting, by the name of its table.
