@@ -42,6 +42,8 @@ type standing struct {
 	answeredAt int64 // in Unix nanoseconds
 	misses     int   // of deadlines (standsOut)
 	missedAt   time.Time
+	// overloadedUntil is when the Retry-After of its refusals ends (overload.go). It does not change the node's turn.
+	overloadedUntil time.Time
 }
 
 type nodeState int
@@ -112,6 +114,22 @@ func (ch *chooser) avoids(n *node, now time.Time) bool {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	return n.avoided(now)
+}
+
+// noteOverload notes that n has refused a call until some time.
+func (ch *chooser) noteOverload(n *node, until time.Time) {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	if until.After(n.overloadedUntil) {
+		n.overloadedUntil = until
+	}
+}
+
+// mayHaveRoom reports whether n is neither overloaded nor in its back-off. An overloaded node may also be silent.
+func (ch *chooser) mayHaveRoom(n *node, now time.Time) bool {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	return !now.Before(n.overloadedUntil) && !n.avoided(now)
 }
 
 // begin starts a try at n.

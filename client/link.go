@@ -65,12 +65,10 @@ func (c *Client) sendOnLink(ctx context.Context, n *node, q *request, token stri
 	if errors.Is(err, link.ErrUnsent) {
 		return nil, nil
 	}
-	// A new connection may do better: a firewall may have dropped this one, or the address may lead to
-	// several nodes.
-	if err != nil && !c.onlyCancelled(ctx, l) || a.Status == http.StatusServiceUnavailable {
-		n.retireLink(l)
-	}
 	if err != nil {
+		if !c.onlyCancelled(ctx, l) { // a firewall may have dropped this connection
+			n.retireLink(l)
+		}
 		return nil, transportError(ctx, cmp.Or(context.Cause(ctx), err))
 	}
 	n.heard()
@@ -80,7 +78,12 @@ func (c *Client) sendOnLink(ctx context.Context, n *node, q *request, token stri
 	if replayed, retryAfter, _ := strings.Cut(a.Headers, "\n"); replayed != "" || retryAfter != "" { // as in api/link.go
 		header = http.Header{rules.ReplayedHeader: {replayed}, "Retry-After": {retryAfter}}
 	}
-	return c.answerOf(a.Status, header, a.Body)
+	answered, failed := c.answerOf(a.Status, header, a.Body)
+	// The address may lead to several nodes, so a new connection may do better. But handshakes would add to an overload.
+	if a.Status == http.StatusServiceUnavailable && !failed.isOverload() {
+		n.retireLink(l)
+	}
+	return answered, failed
 }
 
 // onlyCancelled reports whether a create on l has failed only because its caller left, as when a browser

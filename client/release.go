@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"math"
 	"time"
 )
 
@@ -27,6 +28,8 @@ const (
 	lateGrantTime = 30 * time.Second
 	// lateReleaseTime is how long the release of a recheck may take.
 	lateReleaseTime = 30 * time.Second
+	// atOnce is a count that Client.writes never has. A recheck with it waits for no write.
+	atOnce = math.MaxUint64
 )
 
 // releaseLater releases the claim of t in the background. It tries for as long as the lease.
@@ -38,6 +41,9 @@ func (t *task) releaseLater() {
 		err := old.releaseUnused(old.opts.Lease)
 		if err != nil && !errors.Is(err, ErrInProgress) {
 			old.log("claim may have been granted, and could not be released", err)
+		}
+		if e, ok := errors.AsType[*Error](err); ok && e.isOverload() {
+			writes = atOnce // an overloaded cluster may grant this client nothing, but it serves reads
 		}
 		if undecided(err) || old.c.gaveUpLately() {
 			old.otherFingerprints = nil // it would keep the request and its body in memory
@@ -58,7 +64,7 @@ func (t *task) releaseUnused(within time.Duration) error {
 	return t.c.Release(ctx, t.key, result.Claim.Fence)
 }
 
-// recheck calls releaseIfHeld once Client.writes has grown beyond writes. It waits without a goroutine, so
+// recheck calls releaseIfHeld once Client.writes differs from writes. It waits without a goroutine, so
 // Shutdown does not wait for it, and ends it.
 func (t *task) recheck(writes uint64, rounds int) {
 	time.AfterFunc(recheckPause, func() {

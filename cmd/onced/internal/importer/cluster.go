@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/onced/onced/client"
@@ -18,6 +19,8 @@ import (
 type Cluster struct {
 	own   clients // for the namespace of the credentials
 	named clients // for all others. They are slower, because a link cannot carry ?namespace=
+
+	overloaded atomic.Bool // a record has waited for longer than --timeout (overload.go)
 }
 
 // clients differ in how much of --timeout one try gets, which is at least 5 s. Of the default 60 s:
@@ -49,7 +52,7 @@ func NewCluster(cfg client.Config, transport http.RoundTripper) (*Cluster, error
 		return nil, err
 	}
 	named, err := newClients(cfg, namespaceTransport{transport})
-	return &Cluster{own, named}, err
+	return &Cluster{own: own, named: named}, err
 }
 
 func (c *Cluster) closeIdleConnections() {

@@ -65,7 +65,7 @@ func (i Import) Run(ctx context.Context, input io.Reader) error {
 		go func() {
 			for j := range r.work {
 				if running.Err() == nil {
-					if err := i.Cluster.store(ctx, j.record, &j.outcome); err != nil {
+					if err := i.Cluster.storePatiently(ctx, running, j.record, &j.outcome); err != nil {
 						stop(err)
 					} else if j.outcome.Result == Created {
 						r.copies.add(j.namespace, j.outcome.ID)

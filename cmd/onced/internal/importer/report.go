@@ -49,6 +49,8 @@ type report struct {
 	deadline deadline
 	showing  bool     // the terminal's last line has the progress
 	hinted   []string // the hints that the messages have had
+
+	saidOverload bool
 }
 
 // add waits for the outcome of j, and prints it.
@@ -106,6 +108,7 @@ func (r *report) await(j *job) {
 // tick watches the deadline, and shows the progress.
 func (r *report) tick() {
 	r.watchDeadline()
+	r.watchOverload()
 	if r.Terminal != nil && r.total > 0 {
 		r.showing = true
 		fmt.Fprint(r.Terminal, "\r", r.summary())
