@@ -103,7 +103,7 @@ func TestAStartingNodeDoesNotSayThatItBelongsToAnotherCluster(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.node.machine = empty
+	s.node.Machine = empty
 	p := s.send("GET", "/v1/commands", "", wire.ClusterHeader, "0198c0de-0000-7000-8000-000000000001").wantsProblem(409, "conflict")
 	if !strings.Contains(p["detail"].(string), "still starting") {
 		t.Errorf("the problem is %v", p)

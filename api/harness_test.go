@@ -26,7 +26,7 @@ var _ Cluster = (*cluster.Node)(nil)
 // node is a cluster of one node without a log. It has a real state machine, each command is one
 // entry, and tests set its clock.
 type node struct {
-	machine *fsm.Machine
+	*fsm.Machine // serves the reads
 
 	mu       sync.Mutex
 	now      int64
@@ -63,7 +63,7 @@ func newNodeAt(t testing.TB, level uint32) *node {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := &node{machine: machine, now: startTime, changed: make(chan struct{}), backup: []byte("backup")}
+	n := &node{Machine: machine, now: startTime, changed: make(chan struct{}), backup: []byte("backup")}
 	n.status = cluster.ClusterStatus{
 		Node: "n1", Version: "test", ClusterID: "0198c0de-0000-7000-8000-000000000001", Leader: "n1", Term: 3,
 		Nodes: []cluster.NodeStatus{
@@ -95,7 +95,7 @@ func (n *node) apply(c *fsm.Command) *fsm.Outcome {
 		panic(err)
 	}
 	n.index++
-	applied, err := n.machine.Apply([]fsm.LogEntry{{Index: n.index, Term: 1, Data: fsm.EncodeEntry(n.now, [][]byte{command})}})
+	applied, err := n.Apply([]fsm.LogEntry{{Index: n.index, Term: 1, Data: fsm.EncodeEntry(n.now, [][]byte{command})}})
 	if err != nil {
 		panic(err)
 	}
@@ -114,7 +114,7 @@ func (n *node) advance(d time.Duration) {
 func (n *node) Replay(c *fsm.Command) *fsm.Outcome {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	rec, err := n.machine.Lookup(c.Namespace, c.Key)
+	rec, err := n.Lookup(c.Namespace, c.Key)
 	if err != nil || rec.GetState() != fsm.State_COMPLETED || rec.ExpiresAt <= n.now || rec.Surface != c.Surface || !bytes.Equal(rec.Fingerprint, c.Fingerprint) {
 		return nil
 	}
@@ -140,7 +140,7 @@ func (n *node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 			n.afterBegin()
 		}
 		if o.Code == fsm.Code_REPLAY && o.Record.Response == nil { // the state is large
-			rec, err := n.machine.Lookup(c.Namespace, c.Key)
+			rec, err := n.Lookup(c.Namespace, c.Key)
 			return &fsm.Outcome{Code: o.Code, Record: rec, Time: o.Time}, err
 		}
 		if o.Code != fsm.Code_IN_FLIGHT || wait == 0 {
@@ -177,54 +177,11 @@ func (n *node) ReadBarrier(ctx context.Context) error {
 	return err
 }
 
-func (n *node) Lookup(namespace, key string) (*fsm.Record, error) {
-	return n.machine.Lookup(namespace, key)
-}
-
-func (n *node) SameLater(namespace string, rec *fsm.Record) ([]fsm.Key, error) {
-	return n.machine.SameLater(namespace, rec)
-}
-
-func (n *node) Find(ctx context.Context, sought fsm.Sought, after fsm.Key, limit int) ([]fsm.Held, bool, error) {
-	return n.machine.Find(ctx, sought, after, limit)
-}
-
-func (n *node) List(namespace string, q fsm.ListQuery) ([]fsm.Held, bool, error) {
-	return n.machine.List(namespace, q)
-}
-
 func (n *node) Blocked(_ context.Context, after fsm.Key, limit int) ([]fsm.Held, error) {
-	return n.machine.Blocked(after, limit)
-}
-
-func (n *node) Resource(namespace, id string) (*fsm.Resource, error) {
-	return n.machine.Resource(namespace, id)
+	return n.Machine.Blocked(after, limit)
 }
 
 func (n *node) ReserveCopy(int64) error { return nil } // its store is in memory
-
-func (n *node) NamespaceOfResource(id string) (string, error) {
-	return n.machine.NamespaceOfResource(id)
-}
-
-func (n *node) IndexedResource(namespace string, u *fsm.Unique) (*fsm.Resource, error) {
-	return n.machine.IndexedResource(namespace, u)
-}
-
-func (n *node) AllResources(after fsm.Key, limit int) ([]fsm.ListedResource, bool, error) {
-	return n.machine.AllResources(after, limit)
-}
-
-func (n *node) UniqueFields(namespace string) ([]string, error) {
-	return n.machine.UniqueFields(namespace)
-}
-
-func (n *node) Resources(namespace, after string, limit int) ([]fsm.ListedResource, bool, error) {
-	return n.machine.Resources(namespace, after, limit)
-}
-
-func (n *node) Meta() *fsm.Meta                            { return n.machine.Meta() }
-func (n *node) HashWithMeta() ([32]byte, *fsm.Meta, error) { return n.machine.HashWithMeta() }
 
 func (n *node) Now() int64 {
 	n.mu.Lock()
@@ -233,12 +190,11 @@ func (n *node) Now() int64 {
 }
 
 func (n *node) Authenticate(_ context.Context, text string) (*fsm.Token, error) {
-	if token := cmp.Or(n.later, n.machine.Authenticate(text, n.Now())); token != nil {
+	if token := cmp.Or(n.later, n.Machine.Authenticate(text, n.Now())); token != nil {
 		return token, nil
 	}
 	return nil, n.notReady
 }
-func (n *node) Tokens() []*fsm.Token { return n.machine.Tokens() }
 
 func (n *node) ExchangeTokenUses(context.Context) cluster.TokenUses { return n.uses }
 

@@ -139,7 +139,7 @@ func TestTheResourcesOfEachReleaseAreDeletedWhole(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			n := &node{machine: machine, now: machine.Meta().Time, index: machine.Meta().AppliedIndex, changed: make(chan struct{})}
+			n := &node{Machine: machine, now: machine.Meta().Time, index: machine.Meta().AppliedIndex, changed: make(chan struct{})}
 			n.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.DeleteLevel})
 			all, _, err := n.Resources(DefaultNamespace, "", 1000)
 			if fields, _ := n.UniqueFields(DefaultNamespace); err != nil || len(all) < 100 || len(fields) == 0 {

@@ -76,7 +76,7 @@ func startTCPRig(t testing.TB, tune func(*Config)) *rig {
 func newRig(t testing.TB, n int, tune func(*Config)) *rig {
 	t.Helper()
 	g := &rig{t: t, upstream: startUpstream(t), client: newClient(t), nodes: inprocess.Start(t, inprocess.Configs(t, n))}
-	log := slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelError}))
+	log := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
 	for _, node := range g.nodes {
 		cfg := Config{Cluster: node, Upstreams: []*url.URL{g.upstream.url}, Dial: virtual.DialContext, Log: log}
 		if tune != nil {
@@ -152,13 +152,6 @@ func holdUntil(t testing.TB, gate <-chan struct{}) {
 	case <-gate:
 	case <-t.Context().Done():
 	}
-}
-
-type testWriter struct{ t testing.TB }
-
-func (w testWriter) Write(b []byte) (int, error) {
-	w.t.Log(strings.TrimSpace(string(b)))
-	return len(b), nil
 }
 
 // reply is the answer that a client got.
