@@ -100,7 +100,7 @@ func (p *Pool) Send(r *http.Request) (*http.Response, error) {
 			}
 		}
 		before := c.written.Load()
-		res, err := c.client.RoundTrip(r)
+		res, err := c.roundTrip(r)
 		if err == nil {
 			if res.StatusCode == http.StatusSwitchingProtocols {
 				c.httpEnded.Store(true)
@@ -172,24 +172,38 @@ func (p *Pool) connect(ctx context.Context, to *url.URL) (*connection, error) {
 		return nil, err
 	}
 	c.secure.Store(to.Scheme == "https")
-	c.expiry = time.AfterFunc(p.IdleTimeout, func() {
-		if c.client.Reserve() == nil { // it is idle
-			c.client.Close()
+	err = c.client.Reserve() // before the hook is set, which would let a free connection rest
+	c.client.SetStateHook(func(*http.ClientConn) { c.restIfDone() })
+	return c, err
+}
+
+// roundTrip sends r, and keeps c from resting until net/http has handed the response over.
+//
+// net/http frees a connection as soon as it has read a response without a body: a 204, a 304, or that to a
+// HEAD. It hands the response over afterwards, and drops it if the connection is closed in between. On a busy
+// machine that can be 100 ms later, when c would have rested, and been closed or given to another request.
+func (c *connection) roundTrip(r *http.Request) (*http.Response, error) {
+	c.sending.Store(true)
+	res, err := c.client.RoundTrip(r)
+	c.sending.Store(false)
+	c.restIfDone()
+	return res, err
+}
+
+// restIfDone lets c rest and then become idle, if its response was handed over and its body was read.
+func (c *connection) restIfDone() {
+	c.resting.Lock()
+	defer c.resting.Unlock()
+	if c.sending.Load() || c.client.Available() == 0 || !c.end() {
+		return
+	}
+	c.expiry = time.AfterFunc(c.pool.IdleTimeout, func() { c.client.Close() })
+	time.AfterFunc(c.pool.RestFor, func() {
+		select {
+		case c.pool.idle <- c:
+		default: // there are enough, and expiry closes this one
 		}
 	})
-	c.client.SetStateHook(func(client *http.ClientConn) {
-		if client.Available() > 0 { // its answer was read
-			c.end()
-			c.expiry.Reset(p.IdleTimeout)
-			time.AfterFunc(p.RestFor, func() {
-				select {
-				case p.idle <- c:
-				default: // there are enough, and expiry closes this one
-				}
-			})
-		}
-	})
-	return c, c.client.Reserve()
 }
 
 // Reachable reports whether the server accepts a TCP connection.
@@ -209,7 +223,7 @@ func (p *Pool) takeIdle() *connection {
 	for {
 		select {
 		case c := <-p.idle:
-			if c.client.Reserve() != nil { // it has ended
+			if !c.expiry.Stop() || c.client.Reserve() != nil { // it has ended
 				continue
 			}
 			if time.Since(c.openedAt) < p.Lifetime {
@@ -248,10 +262,15 @@ type connection struct {
 	pool     *Pool
 	client   *http.ClientConn
 	openedAt time.Time
-	expiry   *time.Timer // closes the connection when it is idle
+
+	// resting is held by restIfDone, which net/http and roundTrip may call at the same time. Otherwise
+	// the slower call could end the next request of c.
+	resting sync.Mutex
+	expiry  *time.Timer // closes c; it runs only between two requests
 
 	written   atomic.Int64 // bytes
 	busy      atomic.Bool  // it counts in pool.Busy
+	sending   atomic.Bool  // net/http has not handed over the response yet
 	secure    atomic.Bool  // TLS has begun
 	reused    atomic.Bool  // the next write begins a request, and c had one before
 	httpEnded atomic.Bool  // it is closed, or no longer speaks HTTP: Write stops hiding errors
@@ -266,10 +285,13 @@ func (c *connection) begin() {
 	}
 }
 
-func (c *connection) end() {
-	if c.busy.Swap(false) {
+// end reports whether c was busy.
+func (c *connection) end() bool {
+	wasBusy := c.busy.Swap(false)
+	if wasBusy {
 		c.pool.Busy.Add(-1)
 	}
+	return wasBusy
 }
 
 var errIdleEnded = errors.New("the server has closed the idle connection")
