@@ -87,7 +87,7 @@ func TestClaimsWaitForTheQuorumOnOneLinkAndLetReplaysPass(t *testing.T) {
 }
 
 // The node has restarted, so its link is gone. A new connection takes a while, as with TLS and little CPU.
-func TestABacklogWaitsForTheLinkOfARestartedNode(t *testing.T) {
+func TestABacklogOpensFewConnectionsToARestartedNode(t *testing.T) {
 	t.Parallel()
 	eachTransport(t, func(t *testing.T, via transport) {
 		nodes := startNodes(t, 1, via, nil)

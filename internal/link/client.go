@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"sync"
 	"sync/atomic"
@@ -33,6 +34,9 @@ const MaxAnswer = 40 << 20
 // ErrUnsent says that the link did not take a request: it is too long, too many are in flight, or
 // the link is retired. Send an HTTP request instead.
 var ErrUnsent = errors.New("the link does not accept the request")
+
+// ErrFull is the ErrUnsent of a link that has too many requests in flight.
+var ErrFull = fmt.Errorf("%w: too many are in flight", ErrUnsent)
 
 var errBroken = errors.New("the connection broke before the response")
 
@@ -91,8 +95,11 @@ func (c *Client) call(ctx context.Context, expired <-chan struct{}, kind frames.
 	c.mu.Lock()
 	c.lastID++
 	id := c.lastID
-	full := kind == kindCommand && len(c.pending) >= maxInFlight
-	if c.retired || full || ctx.Err() != nil || c.w.Send(kind, id, payload) != nil {
+	if kind == kindCommand && len(c.pending) >= maxInFlight {
+		c.mu.Unlock()
+		return nil, ErrFull
+	}
+	if c.retired || ctx.Err() != nil || c.w.Send(kind, id, payload) != nil {
 		c.mu.Unlock()
 		return nil, ErrUnsent
 	}

@@ -163,7 +163,7 @@ func TestWhatDoesNotFitIsNotSent(t *testing.T) {
 		for range maxInFlight {
 			begin(t.Context(), c, "wait")
 		}
-		if err := <-begin(t.Context(), c, "one more"); !errors.Is(err, ErrUnsent) || c.Ping(t.Context()) != nil {
+		if err := <-begin(t.Context(), c, "one more"); !errors.Is(err, ErrUnsent) || !errors.Is(err, ErrFull) || c.Ping(t.Context()) != nil {
 			t.Errorf("one too many: %v", err)
 		}
 	})

@@ -25,6 +25,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"net/url"
@@ -59,8 +60,9 @@ type Pool struct {
 	// Busy is how many requests are in flight.
 	Busy atomic.Int64
 
-	open sync.Map         // of *connection
-	idle chan *connection // those that have rested; some may have ended since
+	open       sync.Map         // of *connection
+	idle       chan *connection // those that have rested; some may have ended since
+	connecting atomic.Int64     // how many connections are being opened
 }
 
 func New(idleTimeout time.Duration) *Pool {
@@ -84,6 +86,15 @@ func (e *Unsent) Unwrap() error { return e.error }
 // Send sends r. If a connection fails that was used before, Send tries once more on a new one,
 // provided that this cannot do the work twice. An *Unsent error says that nothing was sent.
 func (p *Pool) Send(r *http.Request) (*http.Response, error) {
+	return p.SendUnlessCrowded(r, math.MaxInt64)
+}
+
+// ErrCrowded is the error of a request that SendUnlessCrowded has not sent.
+var ErrCrowded = errors.New("too many connections are being opened")
+
+// SendUnlessCrowded is like Send. But if r needs a new connection while maxConnecting others are being
+// opened, the error is an *Unsent with ErrCrowded.
+func (p *Pool) SendUnlessCrowded(r *http.Request, maxConnecting int64) (*http.Response, error) {
 	c := p.takeIdle()
 	for { // at most twice
 		reused := c != nil
@@ -95,7 +106,7 @@ func (p *Pool) Send(r *http.Request) (*http.Response, error) {
 				}
 			}).Stop()
 			var err error
-			if c, err = p.connect(r.Context(), r.URL); err != nil {
+			if c, err = p.connect(r.Context(), r.URL, maxConnecting); err != nil {
 				return nil, &Unsent{err, r}
 			}
 		}
@@ -141,7 +152,11 @@ func IsSafe(method string) bool {
 
 // connect returns a new connection that is reserved for one request. After each answer it rests,
 // and then goes into p.idle.
-func (p *Pool) connect(ctx context.Context, to *url.URL) (*connection, error) {
+func (p *Pool) connect(ctx context.Context, to *url.URL, maxConnecting int64) (*connection, error) {
+	defer p.connecting.Add(-1)
+	if p.connecting.Add(1) > maxConnecting {
+		return nil, ErrCrowded
+	}
 	host, err := httpguts.PunycodeHostPort(to.Hostname())
 	if err != nil {
 		return nil, err
