@@ -72,9 +72,11 @@ type Request struct {
 
 // Answer is what a gateway needs of the answer to a request.
 type Answer struct {
-	Status  int
-	CutOff  bool   // the answer has rules.CutOffHeader
-	Headers string // the values of the headers that were named to Accept, one on each line
+	Status int
+	CutOff bool // the answer has rules.CutOffHeader
+	// Headers has the values of the headers that were named to Accept, one on each line. If Retry-After was not
+	// named, it follows in an answer that has it. Older gateways expect a single line in an answer 200, which has none.
+	Headers string
 	Body    []byte
 }
 

@@ -20,7 +20,7 @@ import (
 )
 
 // rig is a link in memory. Its handler waits if the body is "wait", sends 8 MiB if it is "long",
-// panics if it is "abort" or "half", and otherwise sends the body back.
+// panics if it is "abort" or "half", and otherwise sends the body back: "later" with a Retry-After.
 type rig struct {
 	server                      *Server
 	conn                        net.Conn      // the gateway's end
@@ -57,6 +57,8 @@ func (r *rig) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		case <-req.Context().Done():
 			r.cancelled.Add(1)
 		}
+	case "later":
+		w.Header().Set("Retry-After", "7")
 	case "half":
 		_, _ = w.Write(body)
 		fallthrough
@@ -111,6 +113,14 @@ func TestARequestThatWaitsHoldsUpNoOther(t *testing.T) {
 		close(r.release)
 		if err := <-waiting; err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+func TestAnAnswerCarriesRetryAfterBehindTheNamedHeaders(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		if a, err := NewClient(r.conn).Do(t.Context(), Request{Body: []byte("later")}); err != nil || a.Headers != "Bearer t\n7" {
+			t.Errorf("the answer is %+v, %v", a, err)
 		}
 	})
 }

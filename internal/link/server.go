@@ -40,7 +40,7 @@ func Asked(r *http.Request) bool {
 
 // Accept turns the connection of r into a link, if r asks for that and came to a Server. It reports
 // whether it has taken the connection. If not, answer r as usual. Authenticate r first. Answers carry
-// only the named headers, whose values must fit into 255 bytes together.
+// only the named headers and Retry-After, whose values must fit into 255 bytes together.
 func Accept(w http.ResponseWriter, r *http.Request, headers ...string) bool {
 	s, _ := r.Context().Value(serverKey{}).(*Server)
 	if s == nil || !Asked(r) || s.stopping.Err() != nil {

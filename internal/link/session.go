@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -252,6 +253,9 @@ func (w *answerWriter) WriteHeader(status int) {
 		values := make([]string, 0, 2)
 		for _, name := range w.to.headers {
 			values = append(values, w.header.Get(name))
+		}
+		if after := w.header.Get("Retry-After"); after != "" && !slices.Contains(w.to.headers, "Retry-After") {
+			values = append(values, after)
 		}
 		w.unsent = appendHead(w.unsent, status, w.header[rules.CutOffHeader] != nil, strings.Join(values, "\n"))
 	}
