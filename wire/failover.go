@@ -46,6 +46,7 @@ type failoverWriter struct {
 	failover cluster.Failover // the cluster finds it in the context, and notes there if it gave up
 	cutOff   func() bool
 	unsent   bool // see MarkUnsent
+	bodiless bool // see rules.FailoverNginxNodes
 }
 
 func (w *failoverWriter) WriteHeader(status int) {
@@ -63,6 +64,9 @@ func (w *failoverWriter) WriteHeader(status int) {
 	switch {
 	case w.unsent && w.mode == rules.FailoverClose:
 		panic(http.ErrAbortHandler)
+	case w.mode == rules.FailoverNginxNodes && status == http.StatusServiceUnavailable && asksForAPause(w.Header()):
+		status, w.bodiless = rules.StatusOverloaded, true
+		w.Header().Set("Content-Length", "0")
 	case retry == 0:
 	case w.unsent:
 		w.Header().Set(rules.CutOffHeader, strconv.Itoa(status))
@@ -74,6 +78,19 @@ func (w *failoverWriter) WriteHeader(status int) {
 		status = substitute
 	}
 	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *failoverWriter) Write(b []byte) (int, error) {
+	if w.bodiless {
+		return len(b), nil
+	}
+	return w.ResponseWriter.Write(b)
+}
+
+// asksForAPause tells the 503 of an overloaded node from those that another node may not send.
+func asksForAPause(h http.Header) bool {
+	seconds, _ := strconv.Atoi(h.Get("Retry-After"))
+	return seconds > 1
 }
 
 // Unwrap is for http.ResponseController.

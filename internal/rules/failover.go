@@ -19,6 +19,12 @@ const (
 	FailoverNginx   = "429"
 	FailoverClose   = "close"
 
+	// FailoverNginxNodes is like FailoverDefault, for nginx in front of nodes. nginx repeats every 503 at the other
+	// nodes, and avoids the node that sent it. So an overloaded node refuses a new key with StatusOverloaded instead,
+	// of which nginx makes a 503 again. It has no body, or nginx would close the connection after each refusal.
+	FailoverNginxNodes = "529"
+	StatusOverloaded   = 529
+
 	// CutOffHeader tells such a caller to prefer others. It is "true" in every response of a node that is
 	// partitioned, even in a replay. In the 425 or 429 of a gateway, it has the real status.
 	CutOffHeader = "Onced-Cut-Off"
