@@ -13,16 +13,20 @@ public class Orders {
     static String create(String data) throws InterruptedException {
         String key = UUID.randomUUID().toString(); // once, for all tries
         Instant deadline = Instant.now().plusSeconds(60);
+        long limit = 200; // of the pause's random part, in ms
         for (int node = new Random().nextInt(NODES.length); Instant.now().isBefore(deadline); node++) {
             var request = HttpRequest.newBuilder(URI.create("http://" + NODES[node % NODES.length] + "/create"))
                 .timeout(Duration.ofSeconds(15)).header("Content-Type", "application/json").header("Idempotency-Key", key)
                 .POST(HttpRequest.BodyPublishers.ofString("{\"data\":" + data + "}")).build();
+            long retryAfter = 0;
             try {
                 var response = HTTP.send(request, HttpResponse.BodyHandlers.ofString());
                 if (response.statusCode() == 201) return response.body();
                 if (!RETRY.contains(response.statusCode())) throw new IllegalStateException("onced refused " + data + ": " + response.body());
+                retryAfter = response.headers().firstValue("Retry-After").filter(s -> s.matches("\\d{1,4}")).map(Long::parseLong).orElse(0L);
             } catch (IOException e) { /* a timeout or a broken connection: try the next node */ }
-            Thread.sleep(200);
+            Thread.sleep(1000 * retryAfter + (long) (Math.random() * limit));
+            limit = Math.min(2 * limit, 8000);
         }
         throw new IllegalStateException("no final response for " + data + ", which may be stored: retry later with the key " + key);
     }
