@@ -395,3 +395,24 @@ func ExampleClient_Do_checksFirst() {
 	fmt.Println(errors.Is(sendTicket(context.Background(), "no-such-booking"), client.ErrNotFound))
 	// Output: true
 }
+
+// In an errgroup, the error of charge may be another job's decline. The context tells them apart.
+func ExampleClient_Do_declined() {
+	c, err := client.New(client.Config{Nodes: []string{"http://127.0.0.1:8001", "http://127.0.0.1:8002", "http://127.0.0.1:8003"}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.CloseIdleConnections()
+
+	errDeclined := errors.New("the card was declined")
+	charge := func(context.Context) error { return errDeclined } // the payment provider's library
+	err = c.Do(context.Background(), "declined-order", func(ctx context.Context, claim client.Claim) error {
+		err := charge(ctx)
+		if ctx.Err() == nil && errors.Is(err, errDeclined) {
+			return fmt.Errorf("%w: %w", client.ErrNothingDone, err)
+		}
+		return err
+	})
+	fmt.Println(err)
+	// Output: nothing was done: the card was declined
+}
