@@ -89,8 +89,8 @@ const (
 	// ErrUnavailable: there was no answer in time, or the cluster has no majority. If Ambiguous is
 	// set, the call may have had its effect all the same.
 	ErrUnavailable Code = "unavailable"
-	// ErrOverloaded: the nodes have too many requests in flight, or get more new keys than they can store. Wait for
-	// RetryAfter before you call again. Unless Ambiguous is set, nothing was done.
+	// ErrOverloaded: the nodes have too many requests in flight, or get more new keys than they can store. In the second
+	// case, the error is ErrUnavailable too. Wait for RetryAfter before you call again. Unless Ambiguous is set, nothing was done.
 	ErrOverloaded Code = "overloaded"
 	// ErrKeyUnknown: there is no record of the key.
 	ErrKeyUnknown Code = "key-unknown"

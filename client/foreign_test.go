@@ -108,6 +108,17 @@ func TestTheErrorIsWhatANodeLastSaid(t *testing.T) {
 	})
 }
 
+func TestTheErrorNamesAProxysStatusAfterASilentLastTry(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := dial(t, []string{serveBad(t, say(502, "")).URL, serveBad(t, neverAnswers).URL}, func(cfg *client.Config) { cfg.Timeout = time.Second })
+		c.BeginAtFirstNode()
+		if _, err := c.GetResource(t.Context(), "r"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "(502)") {
+			t.Errorf("the error is %v", err)
+		}
+	})
+}
+
 // The node's Retry-After is beyond the deadline, so the proxy's 502 is the last try.
 func TestAProxysOutageCountsBesideAnOverloadedNode(t *testing.T) {
 	t.Parallel()

@@ -18,12 +18,12 @@ import (
 //
 // Only a call's own refusal holds it back. So renewals, completions and replays, which nodes do not refuse, never wait.
 
-// shortestOverload is the least Retry-After of such a refusal. With 1 s, a node only has too many requests in flight.
-const shortestOverload = 2 * time.Second
+// The Retry-After of such a refusal is in this range. With 1 s, a node only has too many requests in flight.
+const shortestOverload, longestOverload = 2 * time.Second, 30 * time.Second
 
 // isOverload reports whether e is an overloaded node's refusal of a new key.
 func (e *Error) isOverload() bool {
-	return e.Status == http.StatusServiceUnavailable && e.Is(ErrOverloaded) && e.RetryAfter >= shortestOverload
+	return e.Status == http.StatusServiceUnavailable && e.Is(ErrOverloaded) && e.RetryAfter >= shortestOverload && e.RetryAfter <= longestOverload
 }
 
 // holds are the Retry-Afters that one call obeys.
@@ -72,11 +72,8 @@ func (c *Client) overloadPause(retryAfter, left time.Duration, waited bool) time
 	switch left -= answerMargin; {
 	case retryAfter <= left:
 		return retryAfter
-	case waited || left < shortestOverload || retryAfter > longestBurst:
+	case waited || left < shortestOverload:
 		return forever
 	}
 	return left/2 + time.Duration(min(1, c.jitter())*float64(left/2))
 }
-
-// longestBurst is the longest Retry-After that a call cuts short.
-const longestBurst = 30 * time.Second

@@ -38,7 +38,7 @@ func TestAnOverloadedClusterGetsOneTryPerRetryAfter(t *testing.T) {
 		for range 10 {
 			calls.Go(func() {
 				_, err := claimWithin(t, c, 18*time.Second)
-				if e, ok := errors.AsType[*client.Error](err); !ok || !e.Is(client.ErrOverloaded) || e.Ambiguous || e.RetryAfter != 5*time.Second {
+				if e, ok := errors.AsType[*client.Error](err); !ok || !e.Is(client.ErrOverloaded) || !errors.Is(err, client.ErrUnavailable) || e.Ambiguous || e.RetryAfter != 5*time.Second {
 					t.Errorf("the error is %#v", err)
 				}
 			})

@@ -20,6 +20,8 @@ import (
 //
 // Even a successful release may need a recheck. It can overtake a try that the client has given up at a slow
 // node, and that node then grants the key again.
+//
+// A consumer that retries only this key makes no other write. So its "in progress" counts as one (Client.writes).
 
 const (
 	// A recheck looks for a new write every recheckPause, and does so recheckRounds times: for 90 s.

@@ -99,6 +99,22 @@ func TestAClaimIsReleasedAfterALongOutage(t *testing.T) {
 	})
 }
 
+func TestARetryOfTheSameKeyStartsTheRecheck(t *testing.T) {
+	for want, after := range map[client.Code]time.Duration{client.ErrInProgress: 0, client.ErrOutcomeUnknown: 20 * time.Second} {
+		virtual.Run(t, string(want), func(t *testing.T) {
+			c, line := dialLateLine(t, false)
+			job(t, c, "order", client.ErrUnavailable)
+			time.Sleep(20 * time.Second) // until the release has failed
+			line.deliver(t)
+			time.Sleep(after)
+			line.down.Store(false)
+			job(t, c, "order", want)
+			time.Sleep(3 * time.Second)
+			job(t, c, "order", nil)
+		})
+	}
+}
+
 func TestAClaimThatItsReleaseHasOvertakenIsReleasedToo(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c, line := dialLateLine(t, true)

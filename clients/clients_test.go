@@ -78,6 +78,7 @@ func TestClients(t *testing.T) {
 				testForeignSuccess(t, plain, l)
 				testForeignRefusal(t, plain, l)
 				testLastWords(t, plain, l)
+				testLastErrorPage(t, plain, l)
 				testRefusalAfterLostResponse(t, plain, l)
 				testUnknownCA(t, plain, l)
 				testFirstNode(t, plain, l)
@@ -97,6 +98,10 @@ func TestClients(t *testing.T) {
 			t.Run("surroundings, "+l.name, func(t *testing.T) {
 				t.Parallel()
 				testSurroundings(t, plain, l)
+			})
+			t.Run("an overload, "+l.name, func(t *testing.T) {
+				t.Parallel()
+				testOverload(t, plain, l)
 			})
 			t.Run("a restart, "+l.name, func(t *testing.T) {
 				t.Parallel()

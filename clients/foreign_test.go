@@ -101,6 +101,22 @@ func testLastWords(t *testing.T, c *cluster, l language) {
 	}
 }
 
+// testLastErrorPage: a proxy sends its error page, and the last try has too little time to get it again.
+func testLastErrorPage(t *testing.T, c *cluster, l language) {
+	var said atomic.Bool
+	proxy := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		if said.Swap(true) {
+			<-r.Context().Done()
+			return
+		}
+		w.WriteHeader(http.StatusBadGateway)
+	})
+	e := l.start(t, c, map[string]any{"nodes": []string{proxy}, "timeout": "2s"}).ask("getResource", nil, "a").wants("threw Unavailable unavailable")
+	if !strings.Contains(e.Message, "status 502") {
+		t.Errorf("the error is %q", e.Message)
+	}
+}
+
 // testRefusalAfterLostResponse: a node's "nothing was claimed" does not cover an earlier try.
 func testRefusalAfterLostResponse(t *testing.T, c *cluster, l language) {
 	for _, lost := range []bool{true, false} {

@@ -25,6 +25,10 @@ func testLateGrants(t *testing.T, c *cluster, languages []language) {
 			t.Parallel()
 			testGrantAfterRelease(t, c, l)
 		})
+		t.Run(l.name+", a retry of the same key", func(t *testing.T) {
+			t.Parallel()
+			testRetryOfTheSameKey(t, c, l)
+		})
 	}
 }
 
@@ -108,4 +112,27 @@ func testGrantAfterRelease(t *testing.T, c *cluster, l language) {
 	l.start(t, c, map[string]any{"nodes": []string{node}, "timeout": "1s"}).once(late.key, nil, none).wants("threw Unavailable unavailable")
 	failed.Store(true)
 	eventually.True(t, "the key to be free again", func() bool { return delivered.Load() && late.isFree() })
+}
+
+// testRetryOfTheSameKey: a consumer retries one key, so its only sign of a quorum is that the key is held.
+func testRetryOfTheSameKey(t *testing.T, c *cluster, l language) {
+	late := &lateClaim{c: c, key: l.name + "-same-key"}
+	var read atomic.Bool
+	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if r.Method == http.MethodGet {
+			read.Store(true)
+		}
+		if late.body.CompareAndSwap(nil, &body); !read.Load() && bytes.Equal(body, *late.body.Load()) { // the first claim, or its release
+			w.WriteHeader(http.StatusBadGateway)
+			return
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		c.proxy().ServeHTTP(w, r)
+	})
+	w := l.start(t, c, map[string]any{"nodes": []string{node}, "timeout": "1s"})
+	w.once(late.key, options{"lease": "1s"}, none).wants("threw Unavailable unavailable")
+	eventually.True(t, "the claim to reach the proxy", func() bool { return late.body.Load() != nil })
+	late.deliver(t)
+	eventually.True(t, "the work to run", func() bool { return w.once(late.key, options{"wait": "1s"}, value).next().Event == "began" })
 }

@@ -110,7 +110,7 @@ export class Completed extends OncedError {
 }
 
 /**
- * The cluster did not respond in time, or has no quorum. `once` has not begun the work. Any other
+ * The cluster did not respond in time, has no quorum, or is overloaded. `once` has not begun the work. Any other
  * call may have had its effect, and may be repeated.
  */
 export class Unavailable extends OncedError {
@@ -186,6 +186,16 @@ export function isFromOlderNode({ code, message }: OncedError): boolean {
   return code === "bad-request" && /^the (query parameter "\w+" is not known|body has no field "fingerprint")/.test(message);
 }
 
+/** Returns whether a node refuses new keys with this status and Retry-After. With 1 s, it only has too many requests in flight. */
+export function meansOverload(status: number, retryAfter: number): boolean {
+  return status === 503 && retryAfter >= 2 && retryAfter <= 30;
+}
+
+/** Returns whether an error is an overloaded node's refusal of a new key (overload.ts). */
+export function isOverload(error: unknown): boolean {
+  return error instanceof Unavailable && error.code === "overloaded";
+}
+
 /** Returns the error for a call that has timed out in the queue. `lastFailure` says why earlier calls are slow. */
 export function notSent(lastFailure?: OncedError): OncedError {
   const why = lastFailure ? ` (an earlier call got: ${lastFailure.message})` : ": start fewer calls at once, or raise the timeout";
@@ -204,7 +214,10 @@ export function refusal(status: number, retryAfter: string | undefined, text: st
   try {
     const { type, detail, retryable, operation, state, created_at, fence, resource_id } = JSON.parse(text);
     if (type.startsWith(prefix)) {
-      const error = errorOf(type.slice(prefix.length), detail, { ...details, retryable });
+      const code = type.slice(prefix.length);
+      // Programs treat an overload as they treat an outage.
+      const kind = code === "overloaded" && meansOverload(status, details.retryAfter) ? Unavailable : (classes[code] ?? OncedError);
+      const error = new kind(code, detail, { ...details, retryable });
       error.fromNode = true;
       if (error instanceof OutcomeUnknown) error.ownFence = fence;
       if (error instanceof DuplicateResource) Object.assign(error, { resourceId: resource_id });

@@ -1,8 +1,8 @@
 // Limits the calls that a client has in flight, so that a burst does not use up the process's files.
 //
 // Each kind of call has a lane of its own, so a renewal never waits behind a create. A call keeps its
-// slot through its retries. But a distant cluster, or a hung node behind a balancer, would collect all
-// slots. So a call that is overdue gives up its slot, unless the client has `mostInFlight` calls:
+// slot through its retries, unless a node is overloaded (overload.ts). But a distant cluster, or a hung node
+// behind a balancer, would collect all slots. So a call that is overdue gives up its slot, unless the client has `mostInFlight` calls:
 //
 //     0 ms   1,000 creates begin: 64 are sent, and get no response
 //    50 ms   they are overdue, and the next 64 are sent

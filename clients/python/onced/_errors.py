@@ -99,7 +99,7 @@ class Completed(OncedError):
 
 
 class Unavailable(OncedError):
-    """The cluster did not respond in time, or has no quorum. `once` has not begun the work.
+    """The cluster did not respond in time, has no quorum, or is overloaded. `once` has not begun the work.
     Any other call may have had its effect, and may be repeated.
     """
 
@@ -166,6 +166,16 @@ def is_from_older_node(error: OncedError) -> bool:
     return error.code == "bad-request" and re.match(r'the (query parameter "\w+" is not known|body has no field "fingerprint")', str(error)) is not None
 
 
+def means_overload(status: int, retry_after: str | None) -> bool:
+    """Return whether a node refuses new keys with this status and Retry-After. With 1 s, it only has too many requests in flight."""
+    return status == 503 and retry_after is not None and retry_after.isdecimal() and 2 <= float(retry_after) <= 30
+
+
+def is_overload(error: OncedError) -> bool:
+    """Return whether an error is an overloaded node's refusal of a new key (_overload.py)."""
+    return isinstance(error, Unavailable) and error.code == "overloaded"
+
+
 def not_sent(last_failure: str) -> OncedError:
     """Return the error for a call that has timed out in the queue. `last_failure` says why earlier calls are slow."""
     why = f" (an earlier call got: {last_failure})" if last_failure else ": start fewer calls at once, or raise the timeout"
@@ -187,7 +197,9 @@ def refusal(status: int, retry_after: str | None, text: str, address: str = "") 
         problem = json.loads(text)
         if problem["type"].startswith(prefix):
             code = problem["type"].removeprefix(prefix)
-            error = error_of(code, problem["detail"], status=status, retryable=problem["retryable"], retry_after=seconds)
+            # Programs treat an overload as they treat an outage.
+            kind = Unavailable if code == "overloaded" and means_overload(status, retry_after) else _CLASSES.get(code, OncedError)
+            error = kind(code, problem["detail"], status=status, retryable=problem["retryable"], retry_after=seconds)
             error._from_node = True
             if isinstance(error, OutcomeUnknown):
                 error._own_fence = problem.get("fence", 0)

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from concurrent import futures
 from typing import NamedTuple
 
+from ._errors import means_overload
 from ._pool import Connection, Pool
 from ._step import Step
 
@@ -98,7 +99,8 @@ class Exchange:
             text = response.read().decode(errors="replace")
         # "Connection: close" resets client.sock. After a 1xx, the final response is still to come.
         self._reusable = sent and client.sock is not None and response.status >= 200
-        if response.status == 503:  # behind a TCP load balancer, only a new connection can reach another node
+        # Behind a TCP load balancer, only a new connection can reach another node. But handshakes would add to an overload.
+        if response.status == 503 and not means_overload(503, response.headers["Retry-After"]):
             self._reusable = False
             self._pool.clear()
         return response, text

@@ -10,6 +10,8 @@ With a timeout of 5 s and a lease of 15 s:
 
 Even a successful release may need a recheck. It can overtake a try that the client has given up at a slow
 node, and that node then grants the key again.
+
+A consumer that retries only this key makes no other write. So its "in progress" counts as one.
 """
 
 from __future__ import annotations
@@ -61,11 +63,11 @@ class _Queue:
 _queues_by_process: dict[int, _Queue] = {}
 
 
-def recheck(cluster: Cluster, writes: int, release_if_held: Callable[[], bool]) -> None:
-    """Call `release_if_held` once `cluster.writes` has grown beyond `writes`. If it returns True, wait for another write."""
+def recheck(cluster: Cluster, writes: int | None, release_if_held: Callable[[], bool]) -> None:
+    """Call `release_if_held` once `cluster.writes` has grown beyond `writes`, or with None at once. If it returns True, wait for another write."""
     queue = _queues_by_process.setdefault(os.getpid(), _Queue())
 
-    def look(seen: int, rounds: int) -> None:
+    def look(seen: int | None, rounds: int) -> None:
         latest = cluster.writes
         if (latest == seen or release_if_held()) and rounds > 1:
             queue.add(lambda: look(latest, rounds - 1))

@@ -120,6 +120,7 @@ class Slots:
         self._waiting: dict[Ticket, Callable[[], object]] = {}  # the thread that pops a ticket decides whether it is admitted
         self._looker: object = None  # identifies the thread that runs `_look`. After a race, the other one ends
         self._served_at = -math.inf
+        self._refused: set[Ticket] = set()  # those in flight that wait for an overloaded cluster
         self._clock = _WaitClock()
 
     def note_served(self) -> None:
@@ -131,6 +132,10 @@ class Slots:
         ticket.sent_at = time.monotonic()
         if body_size > _LARGE_BODY:
             self._lanes[ticket.kind].uploads[ticket] = body_size
+
+    def note_refused(self, ticket: Ticket) -> None:
+        """Call this when an overloaded node refuses a call. It keeps its slot, as it keeps its thread. But it takes no room from renewals and outcomes."""
+        self._refused.add(ticket)
 
     def take(self, ticket: Ticket) -> bool:
         """Wait for a slot. Return False if the ticket's turn does not come in time."""
@@ -173,6 +178,7 @@ class Slots:
         self._leave_queue(ticket)
         lane = self._lanes[ticket.kind]
         lane.note_ended(ticket)
+        self._refused.discard(ticket)
         if lane.in_flight.pop(ticket, None) is not None and pass_on:
             if len(lane.in_flight) >= lane.slots:  # the room is not the lane's own
                 self._advance(self._lanes["renewal"])
@@ -200,7 +206,10 @@ class Slots:
         if len(began) < slots:
             return True
         overdue = self._clock.now() - began[-slots] >= _OVERDUE_AFTER
-        return overdue and ahead + sum(len(each.in_flight) for each in self._lanes.values()) < _MOST_IN_FLIGHT and not lane.has_backlog()
+        in_flight = sum(len(each.in_flight) for each in self._lanes.values())
+        if lane is self._lanes["renewal"] or lane is self._lanes["outcome"]:
+            in_flight -= len(self._refused)
+        return overdue and ahead + in_flight < _MOST_IN_FLIGHT and not lane.has_backlog()
 
     def _is_in_time(self, ticket: Ticket, now: float) -> bool:
         if ticket.kind == "async" and ticket.started < self._served_at <= now:  # freezegun leaves a time in the future

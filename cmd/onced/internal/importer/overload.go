@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/engine"
 )
 
 // longestOverload is how long a record waits for an overloaded cluster.
@@ -23,7 +22,9 @@ func (c *Cluster) storePatiently(ctx, running context.Context, r record, o *Outc
 			return err
 		}
 		c.overloaded.Store(true)
-		if !engine.Sleep(running, e.RetryAfter) {
+		select {
+		case <-time.After(e.RetryAfter):
+		case <-running.Done():
 			return err
 		}
 	}
