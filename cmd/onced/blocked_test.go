@@ -21,7 +21,7 @@ func TestTheNextPageOfBlockedKeysCanBeginWithAHyphen(t *testing.T) {
 }
 
 func TestTheAgeOfABlockedKeyIsThatOfTheClustersClock(t *testing.T) {
-	s := newStandIn(t, 200, `{"keys":[{"key":"k","namespace":"ns","hash":"aa","created_at":"2001-01-01T10:00:00.000Z"}],"cluster_time":"2001-01-01T10:05:00.000Z"}`)
+	s := newStandIn(t, 200, `{"keys":[{"key":"k","namespace":"ns","hash":"aa","created_at":"2001-01-01T10:00:00.000Z"}],"nodes":[],"cluster_time":"2001-01-01T10:05:00.000Z"}`)
 	out, err := s.onced(t, "", "key", "list", "--blocked")
 	if err != nil || !strings.Contains(out, "\naa    5m ") {
 		t.Errorf("error %v, stdout %q", err, out)
@@ -40,5 +40,13 @@ func TestBlockedKeysAreListedWithATokenThatMayNotReadTheStatus(t *testing.T) {
 	})
 	if out, err := s.onced(t, "", "key", "list", "--blocked"); err != nil || !strings.Contains(out, "k --namespace=ns") {
 		t.Errorf("error %v, stdout %q", err, out)
+	}
+}
+
+func TestANamedKeyThatIsTooYoungIsNamedAsSkipped(t *testing.T) {
+	s := newStandIn(t, 200, `{"keys":[{"key":"k","namespace":"ns","hash":"aa","attempt":1,"created_at":"2001-01-01T10:00:00.000Z"}],"nodes":[],"cluster_time":"2001-01-01T10:03:00.000Z"}`)
+	_, stderr, err := operate(t, strings.NewReader("aa\n"), "key", "resolve-many", "--retry", "--older-than", "5m", "--only", "-", "--yes", "--addr", s.addr())
+	if err != nil || !strings.Contains(stderr, "skipping aa because it is only 3m old") || strings.HasPrefix(s.got, "POST") {
+		t.Errorf("error %v, stderr %q, last request %s", err, stderr, s.got)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -21,7 +22,8 @@ import (
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
-// standIn is a node that gives the same answer to every request, and keeps the last request.
+// standIn is a node that gives the same answer to every request, and keeps the last request. If that answer is
+// a success, it responds as a node does to /readyz, and to the calls whose success has no body.
 type standIn struct {
 	*httptest.Server
 	status int
@@ -30,11 +32,16 @@ type standIn struct {
 	got    string // method, path with query, and body of the last request
 }
 
+const readyAnswer, recordAnswer = `{"status":"ready"}`, `{"state":"claimed"}`
+
+var callWithoutBody = regexp.MustCompile(`^DELETE |^POST .*/(release|transfer|bootstrap|stored)$`)
+
 func newStandIn(t *testing.T, status int, answer string) *standIn {
 	t.Helper()
 	s := &standIn{status: status, answer: answer}
 	s.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/readyz" && s.ready {
+		if r.URL.Path == "/readyz" && (s.ready || s.status/100 == 2) {
+			io.WriteString(w, readyAnswer)
 			return
 		}
 		body, _ := io.ReadAll(r.Body)
@@ -43,6 +50,10 @@ func newStandIn(t *testing.T, status int, answer string) *standIn {
 			body, _ = json.Marshal(fields)
 		}
 		s.got = strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Method, r.RequestURI, body))
+		if s.status/100 == 2 && callWithoutBody.MatchString(r.Method+" "+r.URL.Path) {
+			w.WriteHeader(http.StatusNoContent)
+			return
+		}
 		w.WriteHeader(s.status)
 		io.WriteString(w, s.answer)
 	}))
@@ -68,7 +79,7 @@ func TestEachCommandIsOneCall(t *testing.T) {
 	if err := os.WriteFile(file, []byte("from a file"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s := newStandIn(t, 200, `{"leader":"n1","nodes":[{"id":"n1","healthy":true}]}`)
+	s := newStandIn(t, 200, `{"leader":"n1","nodes":[{"id":"n1","healthy":true}],"state":"claimed","lease_expires_at":"","keys":[{}],"raft_addr":"","token":""}`)
 	for line, want := range map[string]string{
 		"key claim k": `POST /v1/keys/k/claim {}`,
 		"key claim k --fingerprint f --attempt-id a --lease 30s --ttl 24h --on-lapse block": `POST /v1/keys/k/claim {"attempt_id":"a","fingerprint":"f","lease":"30s","on_lapse":"block","ttl":"24h"}`,
@@ -129,8 +140,8 @@ func TestEachCommandIsOneCall(t *testing.T) {
 // What nodes do not know of uses goes to stderr, because scripts read the table.
 func TestTokenListSaysWhichUsesAreNotKnown(t *testing.T) {
 	for answer, want := range map[string]string{
-		`{}`: "A node is unreachable or runs an older release, so more recent uses may be missing.\n",
-		`{"uses_since":"2026-12-01T08:00:00.000Z"}`: "Uses before 2026-12-01T08:00:00.000Z are not known.\n",
+		`{"tokens":[]}`: "A node is unreachable or runs an older release, so more recent uses may be missing.\n",
+		`{"tokens":[],"uses_since":"2026-12-01T08:00:00.000Z"}`: "Uses before 2026-12-01T08:00:00.000Z are not known.\n",
 	} {
 		s := newStandIn(t, 200, answer)
 		var stdout, stderr bytes.Buffer
@@ -141,7 +152,7 @@ func TestTokenListSaysWhichUsesAreNotKnown(t *testing.T) {
 }
 
 func TestABodyThatIsNotTheJSONItShouldBeIsSentWithAWarning(t *testing.T) {
-	s := newStandIn(t, 200, `{}`)
+	s := newStandIn(t, 200, recordAnswer)
 	for body, want := range map[string]string{
 		`{"id":7}`: "",
 		`{"id":7`:  "Warning: the body is not JSON, though its Content-Type is application/json: unexpected end of JSON input.\n",
@@ -180,7 +191,7 @@ func TestAnswersArePrintedIndented(t *testing.T) {
 func TestTheClientCommandsDoNotTakeTheServersEnvironment(t *testing.T) {
 	t.Setenv("ONCED_TTL", "1h")
 	t.Setenv("ONCED_LEASE", "1m")
-	s := newStandIn(t, 201, `{}`)
+	s := newStandIn(t, 201, recordAnswer)
 	if _, err := s.onced(t, "", "key", "claim", "k"); err != nil || s.got != `POST /v1/keys/k/claim {}` {
 		t.Errorf("got %s, %v", s.got, err)
 	}
@@ -241,7 +252,7 @@ func TestATokenThatIsRefusedIsSaidToBeWrong(t *testing.T) {
 }
 
 func TestTheFirstNodeThatCanBeReachedIsAsked(t *testing.T) {
-	s := newStandIn(t, 200, `{}`)
+	s := newStandIn(t, 200, recordAnswer)
 	if _, err := s.onced(t, "", "key", "get", "k", "--addr", loopback.Refusing(t)); err != nil || s.got != "GET /v1/keys/k" {
 		t.Errorf("got %q, %v", s.got, err)
 	}
@@ -287,7 +298,7 @@ func sealed(content string) string {
 }
 
 func TestANodeIsAddedByAnother(t *testing.T) {
-	added, old := newStandIn(t, 200, `{"node":"n1"}`), newStandIn(t, 200, `{"node":"n2"}`)
+	added, old := newStandIn(t, 200, `{"node":"n1","nodes":[]}`), newStandIn(t, 200, `{"node":"n2","nodes":[],"raft_addr":""}`)
 	if _, err := added.onced(t, "", "node", "add", "n1", "127.0.0.1:7001", "--addr", added.addr()+","+old.addr()); err != nil {
 		t.Error(err)
 	}

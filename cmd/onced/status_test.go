@@ -101,6 +101,10 @@ func TestStatusSaysWhatANodeWithoutAClusterWaitsFor(t *testing.T) {
 func TestStatusWaitsUntilTheClusterIsWhole(t *testing.T) {
 	var asked atomic.Int32
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/readyz" {
+			io.WriteString(w, readyAnswer)
+			return
+		}
 		healthy := "false"
 		if r.URL.Path == "/v1/cluster" && asked.Add(1) > 3 {
 			healthy = "true"
@@ -179,7 +183,7 @@ func TestNodesOfDifferentClustersAreNoCluster(t *testing.T) {
 }
 
 func TestAnAddressMayBeAURL(t *testing.T) {
-	s := newStandIn(t, 200, `{}`)
+	s := newStandIn(t, 200, recordAnswer)
 	for _, addr := range []string{s.addr(), "http://" + s.addr(), "http://" + s.addr() + "/", s.addr() + "/", ` "` + s.addr() + `" `} {
 		t.Setenv("ONCED_ADDR", addr)
 		s.got = ""

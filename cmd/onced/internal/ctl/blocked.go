@@ -131,8 +131,13 @@ func (c *keyResolveManyCmd) choose(s *console.Session, now time.Time) (keys []ap
 	keys = slices.DeleteFunc(keys, func(k api.Record) bool {
 		if k.Attempt > 1 { // a record does not say when a later attempt began
 			fmt.Fprintf(s.Stderr, "Warning: skipping %s because its attempt %d may still be running: resolve it with onced key resolve.\n", k.Hash, k.Attempt)
+			return true
 		}
-		return k.Attempt > 1 || now.Sub(k.CreatedAt.Time()) < c.OlderThan
+		old := now.Sub(k.CreatedAt.Time())
+		if old < c.OlderThan && c.Only != "" { // without --only, leaving out young keys is what was asked for
+			fmt.Fprintf(s.Stderr, "Warning: skipping %s because it is only %s old, so its request may still be running: look it up again later.\n", k.Hash, age(old))
+		}
+		return old < c.OlderThan
 	})
 	slices.SortStableFunc(keys, func(a, b api.Record) int { return cmp.Compare(a.CreatedAt, b.CreatedAt) })
 	if c.Limit != nil {

@@ -121,7 +121,8 @@ func directClient(file *cert.File) *http.Client {
 
 // send sends a request to the first node that is ready. If that node turns out to be cut off from
 // its peers, a request that is safe to repeat is sent once more, to the node that is best then. An
-// answer other than 2xx is returned as a *problem. The caller must close the body.
+// answer other than 2xx is returned as a *problem, and a 2xx that no node sends is an error too
+// (foreign.go). The caller must close the body.
 func (t *target) send(ctx context.Context, method, path string, query url.Values, body any) (*http.Response, error) {
 	if len(t.Addr) == 0 {
 		return nil, errors.New("--addr is empty: set it to host:port")
@@ -167,12 +168,13 @@ var ProbeTimeout = time.Second
 
 // bestFirst returns the addresses in the order in which they are tried. It asks one node after
 // another until one is ready, and not cut off from its peers. The nodes before that one go to the
-// end: first those that have answered, then the silent ones.
+// end: first those that have answered, then the silent ones, and last the addresses at which something
+// other than a node has answered, such as a proxy's error page.
 func (t *target) bestFirst(ctx context.Context, c *http.Client) []string {
 	if len(t.Addr) == 1 {
 		return t.Addr
 	}
-	var unready, silent []string
+	var unready, silent, foreign []string
 	first := max(0, slices.Index(t.Addr, t.answered))
 	addrs := slices.Concat(t.Addr[first:], t.Addr[:first])
 	for i, addr := range addrs {
@@ -184,16 +186,21 @@ func (t *target) bestFirst(ctx context.Context, c *http.Client) []string {
 		timedOut := err != nil && probe.Err() != nil
 		cutOff := err == nil && res.Header.Get(rules.CutOffHeader) != ""
 		cancel()
-		switch p, refused := errors.AsType[*problem](err); {
+		_, _, invalid := t.base(addr)
+		p, refused := errors.AsType[*problem](err)
+		refused = refused && strings.HasPrefix(p.Type, rules.ProblemType)
+		switch {
 		case cutOff, refused && p.Status >= http.StatusInternalServerError:
 			unready = append(unready, addr)
 		case timedOut, errors.Is(err, errHungUp), errors.As(err, new(*net.OpError)):
 			silent = append(silent, addr)
-		default: // it is ready, or the request itself will show what is wrong, such as a missing --tls
-			return slices.Concat(addrs[i:], unready, silent)
+		case err == nil, refused, invalid != nil: // it is ready, or the request itself will show what is wrong, such as a missing --tls
+			return slices.Concat(addrs[i:], unready, silent, foreign)
+		default:
+			foreign = append(foreign, addr)
 		}
 	}
-	return slices.Concat(unready, silent)
+	return slices.Concat(unready, silent, foreign)
 }
 
 // sendToBest sends r to the best node that accepts a connection. Once r is sent, it tries no other
@@ -276,6 +283,10 @@ func (t *target) sendTo(ctx context.Context, c *http.Client, addr string, r node
 		return nil, askError(ctx, addr, err)
 	}
 	if res.StatusCode/100 == 2 {
+		if err := checkSuccess(addr, r, res); err != nil {
+			res.Body.Close()
+			return nil, err
+		}
 		return res, nil
 	}
 	defer res.Body.Close()

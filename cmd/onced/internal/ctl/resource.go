@@ -157,12 +157,10 @@ func (c *resourceDeleteCmd) Run(s *console.Session) error {
 	if err != nil && !missing {
 		return err
 	}
-	switch response, err := c.request(s, http.MethodDelete); {
-	case err != nil:
+	if _, err := c.request(s, http.MethodDelete); err != nil {
 		return err
-	case response != nil:
-		return foreignResponse(response)
-	case missing:
+	}
+	if missing {
 		fmt.Fprintf(s.Stderr, "Nothing was deleted: there is no resource %q %s.\n", c.ID, c.where())
 	}
 	return nil
