@@ -2,6 +2,9 @@ package system
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
 	"testing"
 
 	"github.com/onced/onced/internal/tests/needs"
@@ -87,4 +90,34 @@ test ! -e "$ONCED_CLUSTER_DIR"
 fails "kill $balancer" up --balancer
 fails "kill $balancer" up --balancer --upstream $service
 `)
+}
+
+func TestTheLocalClusterNamesAWayOutOfALostDisk(t *testing.T) {
+	onLocalCluster(t, `
+fails 'down --wipe' up --join 127.0.0.1:7001
+cluster up
+cluster kill n3
+rm -r "$ONCED_CLUSTER_DIR"/n3/raft "$ONCED_CLUSTER_DIR"/n3/state
+fails 'down --wipe' up
+`)
+}
+
+func TestTheLocalNodesKeepNoDescriptorOfTheirCaller(t *testing.T) {
+	needs.Program(t, "flock", "util-linux")
+	onLocalCluster(t, `
+(flock 7; cluster up) 7>lock
+flock -n lock true
+`)
+}
+
+// In a Turkish locale, [a-z] has no i, and [A-Z] has no I.
+func TestTheLocalClusterMatchesNoRangeOfLetters(t *testing.T) {
+	scripts, _ := filepath.Glob("../../../scripts/lib/cluster/*.sh") // the pattern is valid
+	for _, script := range append(scripts, "../../../scripts/cluster") {
+		text, err := os.ReadFile(script)
+		orFatal(t, err)
+		for _, line := range regexp.MustCompile(`(?m)^.*\[[^]\s]*(a-z|A-Z).*`).FindAll(text, -1) {
+			t.Errorf("%s: use [[:lower:]] or [[:upper:]] in\n%s", script, line)
+		}
+	}
 }

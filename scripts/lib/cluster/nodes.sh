@@ -60,6 +60,16 @@ chosen() {
   fi
 }
 
+cannot_join() {
+  say "this script takes no --join, so it cannot add or replace a node. To begin again with three empty nodes, run \"$self down --wipe\", which deletes the data of all nodes"
+}
+
+# not_ready prints why a node is not ready. A node that has lost its data advises --join, so other advice follows then.
+not_ready() {
+  say "cluster: $1" >&2
+  [[ $1 != *--join* ]] || say "cluster: $(cannot_join)" >&2
+}
+
 # await_ready waits up to 30 s for the named nodes, whatever the others do. It looks for
 # the table that "onced status" prints, since that command fails while any node is
 # missing. If a node ends, await_ready prints its last log line.
@@ -71,11 +81,11 @@ await_ready() {
     [[ $why != NODE* ]] || return 0
     for n in "$@"; do
       if has_failed "$n"; then
-        printf 'cluster: %s ended: %s\n' "$n" "$(tail -n 1 "$dir/$n.log")" >&2
+        not_ready "$n ended: $(tail -n 1 "$dir/$n.log")"
         return 1
       fi
     done
   done
-  printf 'cluster: not ready after 30 s: %s (see "%s logs")\n' "$why" "$self" >&2
+  not_ready "not ready after 30 s: $why (see \"$self logs\")"
   return 1
 }

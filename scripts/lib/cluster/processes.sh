@@ -108,6 +108,16 @@ set_line() {
   fi
 }
 
+# close_descriptors closes all file descriptors above standard error. A node would keep them open for as long as it runs:
+# a caller that reads a pipe to its end would hang, and a caller's lock would never be released.
+close_descriptors() {
+  local fd
+  for fd in /dev/fd/*; do
+    fd=${fd##*/}
+    case $fd in 0 | 1 | 2 | *[!0-9]*) ;; *) eval "exec $fd>&-" ;; esac
+  done
+}
+
 start() {
   local n=$1 line=() program=$bin config=''
   if [[ $n == balancer ]]; then # -n: few enough connections for the default limit on open files
@@ -127,6 +137,7 @@ start() {
     limit_variables "$n"
     [[ $n != balancer ]] || configure_balancer
     exec 9>&- # on a line of its own, or bash 3.2 passes a copy of the lock to the program
+    close_descriptors
     exec "$program" "${line[@]}" </dev/null >>"$dir/$n.log" 2>&1
   ) &
   set +m

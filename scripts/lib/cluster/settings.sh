@@ -74,7 +74,8 @@ as_variables() {
   local flag value
   while (($#)); do
     flag=${1%%=*} value=${1#*=}
-    [[ $flag =~ ^--[a-z][a-z0-9-]*$ ]] || die "up does not take \"$1\": give flags such as --ttl 5s, or see \"$self help\""
+    # No range of letters: in a Turkish locale, the range from a to z has no i.
+    [[ $flag =~ ^--[[:lower:]][[:lower:][:digit:]-]*$ ]] || die "up does not take \"$1\": give flags such as --ttl 5s, or see \"$self help\""
     if [[ $1 == "$flag" && ${2:---} == --* ]]; then
       value=true
     elif [[ $1 == "$flag" ]]; then
@@ -85,7 +86,8 @@ as_variables() {
     case $flag in
       --nodes) die "this script always runs three nodes: remove --nodes $value, or see docs/start.md#five-local-nodes for a cluster of five" ;;
       --read-files) die "--read-files is a flag of \"onced config\", and up checks the files anyway: remove it" ;;
-      --node-id | --data-dir | --http-addr | --raft-addr | --raft-advertise | --peers | --join | --listen | --gateway-addr | --tls)
+      --join) die "$(cannot_join)" ;;
+      --node-id | --data-dir | --http-addr | --raft-addr | --raft-advertise | --peers | --listen | --gateway-addr | --tls)
         die "this script sets $flag itself: see \"$self help\" for other ports, another directory, gateways and TLS"
         ;;
       --config | --http-cert | --http-key | --*-file) [[ -z $value || $value == /* ]] || value=$PWD/$value ;;
@@ -103,7 +105,7 @@ load_settings() {
   added=$(as_variables "$@")
   environment=$({ kept environment && variables; } | latest)
   settings=$({ kept settings && say "$added"; } | latest)
-  for line in $(variables | sed -n 's/^\(ONCED_[A-Z0-9_]*\)=$/\1/p'); do unset "$line"; done # ONCED_TTL= returns to the default
+  for line in $(variables | sed -n 's/^\(ONCED_[^=]*\)=$/\1/p'); do unset "$line"; done # ONCED_TTL= returns to the default
   while IFS= read -r line; do
     [[ -z $line ]] || export "${line?}"
   done <<<"$environment"$'\n'"$settings"
