@@ -107,3 +107,12 @@ func TestAContainerCanMountTheConfigurationByEitherName(t *testing.T) {
 		}
 	}
 }
+
+// docs/kubernetes.md runs its commands in the source directory.
+func TestGitIgnoresTheSecretsThatTheManualWrites(t *testing.T) {
+	for _, file := range []string{"onced.pem", "token", "token.new", "before.backup", "before.new"} {
+		if !strings.Contains(read(t, "../../.gitignore"), "\n/"+file+"\n") {
+			t.Errorf(".gitignore lacks /%s", file)
+		}
+	}
+}

@@ -41,6 +41,9 @@ Refuses an upgrade that could lose the quorum. It takes (list $ CHECKSUM), the c
 Kubernetes stops pods from the highest number down. It waits for a higher pod that is not ready, but ignores lower ones,
 and the PodDisruptionBudget. So while onced-0 is down, an update stops onced-2, and one node of three is left. While
 onced-2 is down, the update begins with that pod, which is safe, and is how a bad update is undone.
+
+From 1.37 on, Kubernetes stops all pods at once that are not available. A pod is available only when it has been ready for
+minReadySeconds, and `helm --wait` returns before that. So an upgrade 5 s after an install would stop all three nodes.
 */}}
 {{- define "onced.checkUpgrade" -}}
 {{- $ := index . 0 -}}
@@ -60,6 +63,12 @@ onced-2 is down, the update begins with that pod, which is safe, and is how a ba
   {{- $installed := toDate "2006-01-02T15:04:05Z07:00" .metadata.creationTimestamp | unixEpoch -}}
   {{- if and $.Release.IsUpgrade (include "onced.bootstrapIsFresh" $) (gt (sub $.Values.bootstrap $installed) 120) -}}
     {{- fail "remove the value bootstrap, which is only for the first install. A pipeline that always sets it would form an empty cluster after the volumes are lost, and every retry would run again" -}}
+  {{- end -}}
+  {{- $available := int (dig "status" "availableReplicas" 0 .) -}}
+  {{- $young := gt (int (dig "status" "readyReplicas" 0 .)) $available -}}
+  {{- $several := gt (sub $before (max $available (int $.Values.update.partition))) 1 -}}
+  {{- if and $updates $young $several (semverCompare ">=1.37.0-0" $.Capabilities.KubeVersion.Version) -}}
+    {{- fail (printf "some pods have only just become ready, and Kubernetes would stop them all at once, which can lose the quorum. Repeat this upgrade in %v s" .spec.minReadySeconds) -}}
   {{- end -}}
   {{- $down := "" -}}
   {{- range $i := until $before -}}
