@@ -58,14 +58,18 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) error {
 	run.Duration = time.Duration(cmd.Rounds*len(leaderFaults)) * (calmFor + downFor)
 	fmt.Fprintf(to.out, "Starting 3 nodes. %d clients send POST /create, and retry at other nodes.\n", failoverClients)
 	fmt.Fprintf(to.out, "Keys expire after %v.\n\n", failoverTTL)
+	begin, stop := reportSlowSteps(to.progress, "building and starting the nodes")
+	defer stop()
 	inject := func(r *activeRun, ctx context.Context, _ []string) error {
-		return r.failLeaders(ctx, cmd.Rounds, to.out)
+		defer begin("reading keys back")
+		return explainTimeout(r.failLeaders(ctx, cmd.Rounds, to.out, begin))
 	}
 	// Most keys have expired by the read-back, so it reads few. A lost write shows as a missing resource.
 	h, err := run.record(ctx, scenario{relays: true, createOnly: true, testsExpiry: true, keepKeys: 200, application: true, injectFaults: inject}, io.Discard)
 	if err != nil {
-		return err
+		return explainTimeout(err)
 	}
+	begin("checking the history")
 	verdict := check.Judge(ctx, h, check.Options{})
 	if err := report.Write(run.Out, h, verdict); err != nil {
 		return err
@@ -76,7 +80,7 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) error {
 
 // failLeaders kills, pauses and partitions the leader in turn, and prints a table of the failover times.
 // Meanwhile it follows keys past their expiry, so it returns a TTL after the last fault.
-func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer) error {
+func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer, begin func(step string)) error {
 	var following sync.WaitGroup
 	defer following.Wait()
 	faultsOver := make(chan struct{})
@@ -86,6 +90,7 @@ func (r *activeRun) failLeaders(ctx context.Context, rounds int, out io.Writer) 
 	printFailoverHeading(out)
 	for i := range rounds * len(leaderFaults) {
 		kind := leaderFaults[i%len(leaderFaults)]
+		begin("at the fault \"" + kind.label + "\"")
 		f, err := r.failLeader(ctx, kind)
 		if err != nil {
 			return fmt.Errorf("%s: %w", kind.kind, err)

@@ -34,6 +34,7 @@ func TestFailoverKillsPausesAndPartitionsTheLeaderAndJudgesTheHistory(t *testing
 	t.Chdir(t.TempDir())
 	t.Setenv("ONCED_TLS", "of-another-cluster.pem")
 	out, status := called(t.Context(), "failover", "--onced", onced, "--flags=--max-body=2MiB")
+	out, _, _ = strings.Cut(out, "Still ") // standard error, on a busy machine
 	if status != exitValid || !strings.Contains(out, "\nvalid: ") || strings.Count(out, "\n") > 22 {
 		t.Fatalf("its exit status is %d, and it printed:\n%s", status, out)
 	}
