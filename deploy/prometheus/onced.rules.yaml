@@ -1,6 +1,6 @@
 # Alerts for onced, as a file of rule_files in prometheus.yml. They expect all nodes of a cluster,
 # and nothing else, in one job, which has "onced" in its name. Gateways beside services belong in
-# another job, which has "gateway" in its name too:
+# another job, one for each service, which has "gateway" in its name too:
 #
 #   scrape_configs:
 #     - job_name: onced
@@ -12,7 +12,7 @@
 #       static_configs: [{targets: ["10.0.0.9:9101"]}] # metrics-addr
 #
 #   promtool check rules onced.rules.yaml
-#   promtool test rules onced.test.yaml onced.slow.test.yaml
+#   promtool test rules onced.test.yaml onced.*.test.yaml
 groups:
   - name: onced
     rules:
@@ -91,6 +91,23 @@ groups:
         annotations:
           summary: "The gateway {{ $labels.instance }} is down, or cannot be scraped"
 
+      - alert: OncedNoGateway
+        # Like OncedNodesAbsent, it also fires if the job has lost all its targets, for up to a day.
+        expr: count by (job) (last_over_time(up{job=~".*onced.*", job=~".*gateway.*"}[1d])) unless count by (job) (up == 1)
+        for: 3m # a lone gateway may drain for 110 s when it restarts
+        labels: {severity: critical}
+        annotations:
+          summary: "All gateways of {{ $labels.job }} are down, or cannot be scraped"
+          description: "Clients cannot reach the service. The last lines of a gateway's log give the reason. On Kubernetes, kubectl describe pod shows why a pod is Pending."
+
+      - alert: OncedRestarts
+        # A process that is back within a minute fires no other alert. An upgrade and its rollback are two restarts.
+        expr: changes(process_start_time_seconds{job=~".*onced.*"}[30m]) > 3
+        labels: {severity: critical} # the other processes have the same keys or requests, and will follow
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes"
+          description: "If it was OOM-killed, raise the memory limit of all nodes or gateways. Otherwise the log of its previous run gives the reason."
+
       - alert: OncedGatewaysDiffer
         # Nodes report this, so it covers gateways that Prometheus does not watch. A new release changes no digest.
         expr: count by (job, gateway_service) (count by (job, gateway_service, settings_digest) (onced_gateways)) > 1
@@ -126,13 +143,66 @@ groups:
       # A restart causes errors for seconds, and they count for 3 minutes. Probes are left out: they use GET.
       - alert: OncedNodeRefuses
         expr: |
-          sum by (job, instance) (rate(onced_http_requests_total{method="POST", status=~"429|503|507"}[3m]))
+          sum by (job, instance) (rate(onced_http_requests_total{method="POST", status=~"429|500|503|507"}[3m]))
             / sum by (job, instance) (rate(onced_http_requests_total{method="POST"}[3m])) > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanizePercentage }} of its requests"
-          description: "The node is overloaded (429, 503), cannot reach a quorum (503), or its store is full (507)."
+          description: "The node is overloaded (429, 503), cannot reach a quorum (503), has a full store (507), or has an internal error (500), which its log describes."
+
+      - alert: OncedClientsRejected
+        # No share of all requests: the only service that is locked out may be the smallest. One request counts for 5 minutes.
+        expr: sum by (job) (rate(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status=~"401|403"}[5m])) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} keeps rejecting a caller"
+          description: "A token has expired, or was rotated or revoked (401), or a role or a host name is not allowed (403). The nodes' audit log has the caller's address."
+
+      - alert: OncedCallsFail
+        # 409 and 410 report the state of one key, as to the retries of a blocked key. The routes that are left out
+        # are those of operators, and of the reports that gateways send every few seconds.
+        expr: |
+          sum by (job) (rate(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status!~"2..|409|410"}[5m])
+              or rate(onced_certificate_refused_total{port=~"api|gateway"}[5m])) > 0
+            unless sum by (job) (rate(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status=~"2.."}[5m])
+              or rate(onced_gateway_requests_total{outcome=~"first|replayed|not-kept"}[5m])) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "Every call to {{ $labels.job }} fails"
+          description: "onced_http_requests_total has the status, and the callers' logs have the error. If onced_certificate_refused_total grows, the callers do not trust the certificate."
+
+      - alert: OncedServiceFails
+        # The outcome unknown also counts the retries of a blocked key, so it needs requests that reach the service.
+        # Crawlers cause a few refusals. OncedGatewayRefuses has the outcomes overloaded and unavailable.
+        expr: |
+          (sum by (job) (rate(onced_gateway_requests_total{outcome=~"failed|released"}[5m])) > 0
+            or sum by (job) (rate(onced_gateway_requests_total{outcome="unknown"}[5m])) > 0 and sum by (job) (rate(onced_gateway_upstream_seconds_count[5m])) > 0
+            or sum by (job) (increase(onced_gateway_requests_total{outcome=~"refused|reused"}[5m])) > 20)
+            unless sum by (job) (rate(onced_gateway_requests_total{outcome=~"first|not-kept"}[5m])) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "Every request with a new key fails at the gateways of {{ $labels.job }}"
+          description: "By the label outcome of onced_gateway_requests_total: the service is down (failed), does not respond (unknown) or returns retryable errors (released), or the gateways reject the requests (refused, reused)."
+
+      - alert: OncedTrafficStopped
+        # onced cannot count requests that do not arrive. Silence is a fault only in a job that is never idle: one that
+        # has served 10 requests or more in at least 140 of the 144 ten-minute periods of the last day. The offset
+        # keeps the outage out of that day for an hour, so the alert ends after about 100 minutes, even if the outage does not.
+        expr: |
+          sum by (job) (increase(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status=~"2.."}[10m])
+              or increase(onced_gateway_requests_total{outcome=~"first|replayed|not-kept"}[10m])
+              or 0 * up{job=~".*onced.*"}) == 0
+            and count_over_time((sum by (job) (increase(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status=~"2.."}[10m])
+              or increase(onced_gateway_requests_total{outcome=~"first|replayed|not-kept"}[10m])) >= 10)[1d:10m] offset 1h) >= 140
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} is usually busy, and has served no request for 10 minutes"
+          description: "If no other alert fires, requests probably do not arrive. Check the callers, and the load balancers, DNS records and firewalls between them and onced."
 
       - alert: OncedGatewayRefuses
         expr: |
@@ -211,6 +281,7 @@ groups:
         expr: |
           onced_log_write_stalled_seconds > 0.5
             or last_over_time(onced_log_write_stalled_seconds[3d]) > 0.5 and on (job, instance) up == 0
+        for: 1m # one slow write is no fault
         labels: {severity: warning}
         annotations:
           summary: "A disk write on {{ $labels.instance }} is stalled"
@@ -262,11 +333,15 @@ groups:
           summary: "A client does not trust the certificate of {{ $labels.instance }}"
           description: "The node's log identifies the client. Give that client the current output of onced cert ca."
 
-      # A disk of the size that docs/deploy.md gives has more left.
+      # A disk of the size that docs/deploy.md gives has more left. A smaller one may never have had 4 GB. So the alert
+      # waits while the disk has over a quarter of the most that it had in 3 days, and over half as much as the store
+      # takes. A disk that had 2 GB free, with a store of 0.4 GB, fires it at 0.5 GB.
       - alert: OncedDiskFull
         expr: |
-          onced_disk_free_bytes < 4e9
-            or last_over_time(onced_disk_free_bytes[3d]) < 4e9 and on (job, instance) up == 0
+          (onced_disk_free_bytes < 4e9
+            or last_over_time(onced_disk_free_bytes[3d]) < 4e9 and on (job, instance) up == 0)
+            unless (last_over_time(onced_disk_free_bytes[3d]) > max_over_time(onced_disk_free_bytes[3d]) / 4
+              and last_over_time(onced_disk_free_bytes[3d]) > last_over_time(onced_store_bytes[3d]) / 2)
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -72,6 +72,7 @@ tests:
           - {labels: '{alertname="OncedMemberMissing"}', value: 1}
           - {labels: '{alertname="OncedGatewayCutOff"}', value: 1}
           - {labels: '{alertname="OncedGatewayOut"}', value: 1}
+          - {labels: '{alertname="OncedNoGateway"}', value: 1}
           - {labels: '{alertname="OncedDiskHangs"}', value: 1}
           - {labels: '{alertname="OncedStoreDamaged"}', value: 1}
           - {labels: '{alertname="OncedClockWrong"}', value: 1}
@@ -79,6 +80,7 @@ tests:
           - {labels: '{alertname="OncedCertificateExpires"}', value: 1}
           - {labels: '{alertname="OncedCertificateUnusable"}', value: 1}
           - {labels: '{alertname="OncedCertificateRefused"}', value: 1}
+          - {labels: '{alertname="OncedCallsFail"}', value: 1} # no other client is served
           - {labels: '{alertname="OncedDiskFull"}', value: 1}
 
   - name: a leader that only Prometheus cannot reach is no outage, and no reason to remove it

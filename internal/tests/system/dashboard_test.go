@@ -96,6 +96,7 @@ func TestEveryQueryOfTheDashboardHasData(t *testing.T) {
 		postWithKey(t, gateway, "/crash", key, bearerJWT("ann", 1), body)
 		c.call(0, "POST", "/v1/keys/"+key+"/claim", `{}`)
 		c.call(0, "POST", "/v1/keys/"+key+"/claim", `{}`) // while the first runs
+		c.call(0, "POST", "/create", `{"data":`)          // an error of the API
 	}
 	type series struct {
 		Metric map[string]string

@@ -19,7 +19,7 @@ import (
 
 func TestTheAlertsFireWhenTheyShould(t *testing.T) {
 	promtool := installed(t, "promtool", "prometheus")
-	for _, args := range [][]string{{"check", "rules", "onced.rules.yaml"}, {"test", "rules", "onced.test.yaml", "onced.slow.test.yaml"}} {
+	for _, args := range [][]string{{"check", "rules", "onced.rules.yaml"}, {"test", "rules", "onced.test.yaml", "onced.slow.test.yaml", "onced.outages.test.yaml", "onced.day.test.yaml"}} {
 		cmd := exec.Command(promtool, args...)
 		cmd.Dir = "../../../deploy/prometheus"
 		if out, err := cmd.CombinedOutput(); err != nil {
@@ -100,6 +100,13 @@ func TestTheUnitsForSystemdAreRight(t *testing.T) {
 	}
 }
 
+func TestTheUnitOfANodeWaitsForTheClock(t *testing.T) {
+	unit, err := os.ReadFile("../../../deploy/systemd/onced.service")
+	if !regexp.MustCompile(`(?m)^After=.*\btime-sync\.target`).Match(unit) {
+		t.Errorf("the unit is not ordered after time-sync.target (%v)", err)
+	}
+}
+
 func TestTheAlertsAreAboutMetricsOfTheManual(t *testing.T) {
 	rules, err := os.ReadFile("../../../deploy/prometheus/onced.rules.yaml")
 	if err != nil {
@@ -119,6 +126,7 @@ func TestTheAlertsAreAboutMetricsOfTheManual(t *testing.T) {
 		t.Errorf("only %d metrics are named", len(names))
 	}
 	for _, name := range names {
+		name = bytes.TrimSuffix(name, []byte("_count")) // of a histogram
 		if !bytes.Contains(manual, append([]byte("`"), name...)) {
 			t.Errorf("there is an alert about %s, which is not in docs/", name)
 		}

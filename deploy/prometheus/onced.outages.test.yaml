@@ -1,0 +1,159 @@
+# If no caller of a service can be served, a critical alert fires within 20 minutes. Each job below has one reason, and
+# its fault begins in minute 5. promtool test rules onced.outages.test.yaml
+rule_files: [onced.rules.yaml]
+evaluation_interval: 1m
+
+tests:
+  - name: every call to the nodes fails, with any status, or one service is locked out
+    interval: 1m
+    input_series:
+      - {series: 'onced_http_requests_total{job="400", instance="a", method="POST", route="/create", status="400"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="401", instance="a", method="POST", route="/create", status="401"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="403", instance="a", method="POST", route="/create", status="403"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="404", instance="a", method="POST", route="none", status="404"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="405", instance="a", method="POST", route="/create", status="405"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="408", instance="a", method="POST", route="/create", status="408"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="413", instance="a", method="POST", route="/create", status="413"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="415", instance="a", method="POST", route="/create", status="415"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="422", instance="a", method="POST", route="/create", status="422"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="429", instance="a", method="POST", route="/create", status="429"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="499", instance="a", method="POST", route="/create", status="499"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="500", instance="a", method="POST", route="/create", status="500"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="503", instance="a", method="POST", route="/create", status="503"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="507", instance="a", method="POST", route="/create", status="507"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="400", instance="a", method="POST", route="/create", status="201"}', values: "0+60x5 300x20"}
+      - {series: 'onced_http_requests_total{job="400", instance="a", method="POST", route="/v1/cluster/gateways", status="204"}', values: "0+12x25"} # a gateway reports its settings
+      - {series: 'onced_certificate_refused_total{job="certificate", instance="a", port="api"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="small-service", instance="a", method="POST", route="/create", status="201"}', values: "0+60000x25"}
+      - {series: 'onced_http_requests_total{job="small-service", instance="a", method="POST", route="/create", status="401"}', values: "0x5 1+1x20"}
+    promql_expr_test:
+      - expr: 'count by (job, alertname) (ALERTS{alertstate="firing", severity="critical"})'
+        eval_time: 24m
+        exp_samples:
+          - {labels: '{job="400", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="401", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="401", alertname="OncedClientsRejected"}', value: 1}
+          - {labels: '{job="403", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="403", alertname="OncedClientsRejected"}', value: 1}
+          - {labels: '{job="404", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="405", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="408", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="413", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="415", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="422", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="429", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="429", alertname="OncedNodeRefuses"}', value: 1}
+          - {labels: '{job="499", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="500", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="500", alertname="OncedNodeRefuses"}', value: 1}
+          - {labels: '{job="503", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="503", alertname="OncedNodeRefuses"}', value: 1}
+          - {labels: '{job="507", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="507", alertname="OncedNodeRefuses"}', value: 1}
+          - {labels: '{job="certificate", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="small-service", alertname="OncedClientsRejected"}', value: 1}
+
+  - name: every request to the gateways fails, with any outcome
+    interval: 1m
+    input_series:
+      - {series: 'onced_gateway_requests_total{job="failed", instance="a", outcome="failed"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_requests_total{job="released", instance="a", outcome="released"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_requests_total{job="unknown", instance="a", outcome="unknown"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_requests_total{job="refused", instance="a", outcome="refused"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_requests_total{job="reused", instance="a", outcome="reused"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_requests_total{job="overloaded", instance="a", outcome="overloaded"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_requests_total{job="unavailable", instance="a", outcome="unavailable"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_upstream_seconds_count{job="unknown", instance="a"}', values: "0+60x25"}
+      - {series: 'onced_gateway_requests_total{job="failed", instance="a", outcome="first"}', values: "0+60x5 300x20"}
+      - {series: 'onced_gateway_requests_total{job="failed", instance="a", outcome="passed"}', values: "0+60x25"}
+      - {series: 'onced_gateway_requests_total{job="failed", instance="a", outcome="replayed"}', values: "0+6x25"} # replays need no service
+      - {series: 'onced_certificate_refused_total{job="certificate", instance="a", port="gateway"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_problems{job="route", instance="a", route="/pay", kind="refuses"}', values: "0x5 1x20"}
+      - {series: 'onced_gateway_node_ready{job="partitioned", instance="a", node="n1"}', values: "1x5 0x20"}
+    promql_expr_test:
+      - expr: 'count by (job, alertname) (ALERTS{alertstate="firing", severity="critical"})'
+        eval_time: 24m
+        exp_samples:
+          - {labels: '{job="failed", alertname="OncedServiceFails"}', value: 1}
+          - {labels: '{job="released", alertname="OncedServiceFails"}', value: 1}
+          - {labels: '{job="unknown", alertname="OncedServiceFails"}', value: 1}
+          - {labels: '{job="refused", alertname="OncedServiceFails"}', value: 1}
+          - {labels: '{job="reused", alertname="OncedServiceFails"}', value: 1}
+          - {labels: '{job="overloaded", alertname="OncedGatewayRefuses"}', value: 1}
+          - {labels: '{job="unavailable", alertname="OncedGatewayRefuses"}', value: 1}
+          - {labels: '{job="certificate", alertname="OncedCallsFail"}', value: 1}
+          - {labels: '{job="route", alertname="OncedRouteProblem"}', value: 1}
+          - {labels: '{job="partitioned", alertname="OncedGatewayCutOff"}', value: 1}
+
+  - name: processes die
+    interval: 1m
+    input_series:
+      - {series: 'up{job="onced-down", instance="a"}', values: "1x5 0x20"}
+      - {series: 'up{job="onced-no-quorum", instance="a"}', values: "1x25"}
+      - {series: 'onced_ready{job="onced-no-quorum", instance="a"}', values: "1x5 0x20"}
+      - {series: 'up{job="onced-pending", instance="a"}', values: "1x5 stale"}
+      - {series: 'onced_members{job="onced-pending", instance="a"}', values: "3x5 stale"}
+      - {series: 'process_start_time_seconds{job="onced-crashes", instance="a"}', values: "0x5 360x2 540x2 720x2 900x2 1080x2 1260x2 1440x2"}
+      - {series: 'up{job="onced-gateway-down", instance="a"}', values: "1x5 0x20"}
+      - {series: 'up{job="onced-gateway-down", instance="b"}', values: "1x5 0x20"}
+      - {series: 'up{job="onced-gateway-pending", instance="a"}', values: "1x5 stale"}
+      - {series: 'process_start_time_seconds{job="onced-gateway-crashes", instance="a"}', values: "0x5 360x2 540x2 720x2 900x2 1080x2 1260x2 1440x2"}
+    promql_expr_test:
+      - expr: 'count by (job, alertname) (ALERTS{alertstate="firing", severity="critical"})'
+        eval_time: 24m
+        exp_samples:
+          - {labels: '{job="onced-down", alertname="OncedNoLeader"}', value: 1}
+          - {labels: '{job="onced-no-quorum", alertname="OncedNoLeader"}', value: 1}
+          - {labels: '{job="onced-pending", alertname="OncedNodesAbsent"}', value: 1}
+          - {labels: '{job="onced-crashes", alertname="OncedRestarts"}', value: 1}
+          - {labels: '{job="onced-gateway-down", alertname="OncedNoGateway"}', value: 1}
+          - {labels: '{job="onced-gateway-pending", alertname="OncedNoGateway"}', value: 1}
+          - {labels: '{job="onced-gateway-crashes", alertname="OncedRestarts"}', value: 1}
+
+  - name: one rejected request, one restart, a rolling upgrade and its rollback, and other everyday errors are quiet
+    interval: 1m
+    input_series:
+      - {series: 'onced_http_requests_total{job="one-401", instance="a", method="POST", route="/create", status="401"}', values: "0x5 1x25"}
+      - {series: 'onced_http_requests_total{job="one-500", instance="a", method="POST", route="/create", status="500"}', values: "0x5 1x25"}
+      - {series: 'onced_gateway_requests_total{job="one-502", instance="a", outcome="failed"}', values: "0x5 1x25"}
+      - {series: 'onced_certificate_refused_total{job="one-browser", instance="a", port="api"}', values: "0x5 7x25"}
+      - {series: 'onced_http_requests_total{job="some-400", instance="a", method="POST", route="/create", status="400"}', values: "0+6x30"}
+      - {series: 'onced_http_requests_total{job="some-400", instance="a", method="POST", route="/create", status="201"}', values: "0+60x30"}
+      - {series: 'onced_gateway_requests_total{job="some-502", instance="a", outcome="failed"}', values: "0+6x30"}
+      - {series: 'onced_gateway_requests_total{job="some-502", instance="a", outcome="first"}', values: "0+60x30"}
+      - {series: 'onced_http_requests_total{job="blocked-key", instance="a", method="POST", route="/create", status="409"}', values: "0+6x30"}
+      - {series: 'onced_gateway_requests_total{job="blocked-key", instance="a", outcome="unknown"}', values: "0+6x30"}
+      - {series: 'onced_gateway_upstream_seconds_count{job="blocked-key", instance="a"}', values: "1x30"}
+      - {series: 'onced_gateway_requests_total{job="crawler", instance="a", outcome="refused"}', values: "0+1x30"}
+      - {series: 'onced_http_requests_total{job="untried-token", instance="a", method="POST", route="/v1/cluster/gateways", status="401"}', values: "0+12x30"}
+      - {series: 'onced_log_write_stalled_seconds{job="one-slow-write", instance="a"}', values: "0x5 0.7 0x24"}
+      - {series: 'up{job="onced", instance="a"}', values: "1x5 0 1x9 0 1x13"}
+      - {series: 'up{job="onced", instance="b"}', values: "1x7 0 1x9 0 1x11"}
+      - {series: 'process_start_time_seconds{job="onced", instance="a"}', values: "0x5 stale 400x9 stale 1000x13"}
+      - {series: 'process_start_time_seconds{job="onced", instance="b"}', values: "0x7 stale 520x9 stale 1120x11"}
+      - {series: 'up{job="onced-gateway-lone", instance="a"}', values: "1x5 0 1x24"}
+      - {series: 'process_start_time_seconds{job="onced-gateway-lone", instance="a"}', values: "0x5 stale 400x24"}
+      - {series: 'up{job="onced-gateway-new-pod", instance="a"}', values: "1x5 stale"}
+      - {series: 'up{job="onced-gateway-new-pod", instance="b"}', values: "_x8 1x23"}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])'
+        eval_time: 30m
+
+  - name: a small disk is quiet until it fills
+    interval: 1m
+    input_series:
+      - {series: 'onced_disk_free_bytes{job="small", instance="a"}', values: "2e9x25"}
+      - {series: 'onced_store_bytes{job="small", instance="a"}', values: "4e8x25"}
+      - {series: 'onced_disk_free_bytes{job="small-fills", instance="a"}', values: "2e9x5 4e8x20"}
+      - {series: 'onced_store_bytes{job="small-fills", instance="a"}', values: "4e8x25"}
+      - {series: 'onced_disk_free_bytes{job="filled-slowly", instance="a"}', values: "3e9x25"}
+      - {series: 'onced_store_bytes{job="filled-slowly", instance="a"}', values: "15e9x25"}
+      - {series: 'onced_disk_free_bytes{job="large-fills", instance="a"}', values: "19e9x5 3.9e9x20"}
+      - {series: 'onced_store_bytes{job="large-fills", instance="a"}', values: "1e6x25"}
+    promql_expr_test:
+      - expr: 'count by (job, alertname) (ALERTS{alertstate="firing", severity="critical"})'
+        eval_time: 24m
+        exp_samples:
+          - {labels: '{job="small-fills", alertname="OncedDiskFull"}', value: 1}
+          - {labels: '{job="filled-slowly", alertname="OncedDiskFull"}', value: 1}
+          - {labels: '{job="large-fills", alertname="OncedDiskFull"}', value: 1}
