@@ -189,7 +189,7 @@ func damageEachKind(t *testing.T, random *rand.Rand, dir string, writes []*ackno
 					checkRestored(t, backup, said, writes)
 					return
 				}
-				// The runbook lists these files.
+				// "Essential files" in fsm/store/DESIGN.md lists these files.
 				cause, listed := kind, kind == "MANIFEST" || strings.HasPrefix(kind, "marker.")
 				if kind == ".sst" { // only the newest with the metadata
 					essentialTables[path] = true
