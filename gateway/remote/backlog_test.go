@@ -73,7 +73,7 @@ func TestRetriesThatWaitDoNotHoldUpTheLine(t *testing.T) {
 		for range 2 * turnsAtOnce {
 			retries.Go(func() {
 				if o, err := c.Begin(t.Context(), claimOf("running"), patience); o.GetCode() != fsm.Code_REPLAY {
-					t.Errorf("a retry got %v, %v", o, err)
+					t.Errorf("a retry got %v, %v", o.GetCode(), err)
 				}
 			})
 		}
