@@ -67,15 +67,6 @@ func (s *silence) pause(t *testing.T, w *world, leader *host) time.Duration {
 	return took
 }
 
-func (w *world) named(name string) *host {
-	for _, h := range w.all() {
-		if h.name == name {
-			return h
-		}
-	}
-	return nil
-}
-
 func kill(_ *world, leader *host) { leader.kill() }
 
 // slowSyncs kills the leader of nodes whose disks take between 0 and twice mean for each sync.

@@ -55,6 +55,13 @@ func (h handicap) createLimit() time.Duration {
 	return 6*(h.sync+h.roundTrip) + 500*time.Millisecond
 }
 
+// catchUpLimit is how long a leader may take to bring a survivor up to date that lacks mostLag entries. A message from before
+// may first have to time out. Messages that double from 64 entries then take 6 syncs and round trips, and 14 more are allowed for
+// a new term, a snapshot and the commit. With 64 entries in each message, it would take 63.
+func (h handicap) catchUpLimit() time.Duration {
+	return answerTimeout + 20*(h.sync+h.roundTrip)
+}
+
 // mostElections is how many elections a quorum gets. Each can end in a split vote, so any limit is exceeded by
 // chance. About one run in 1,000 needs the time of four. If even half of all further elections failed, one run
 // in four million would need more than 16.

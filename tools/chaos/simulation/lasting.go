@@ -47,18 +47,26 @@ type lasting struct {
 
 // checkLastingFaults runs the phase. The cluster must be healthy, and is so again afterwards.
 func (w *world) checkLastingFaults() {
-	d := newDice(w.o.Seed, 30)
+	d, lag := newDice(w.o.Seed, 30), drawLag(newDice(w.o.Seed, 32))
+	lag.configure(&w.setup)
 	l := w.newLasting(d, drawHandicap(d, len(w.all())-w.largestMinority()), d.happens(0.7))
 	if l == nil {
 		return
 	}
+	behind := l.leaveBehind(lag)
 	l.slowDown()
 	for _, h := range l.lost {
 		l.lose(h, losses[d.below(len(losses))])
 	}
+	if behind != nil {
+		behind.comeBack()
+	}
 	if d.happens(0.15) { // in the middle of an election, if there is one
 		l.hold(0, time.Second+6*l.sync)
 		l.restartSurvivor()
+	}
+	if behind != nil {
+		l.requireCatchUp(behind)
 	}
 	l.requireService(hangLimit + 2*time.Second) // beyond the exit of a hung node
 	if w.o.Shapes && d.happens(0.5) {

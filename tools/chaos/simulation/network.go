@@ -40,6 +40,8 @@ type rule struct {
 	double   float64       // share of them that arrive twice
 	spoil    float64       // share of them with a flipped bit in an entry
 	fault    *Fault        // counts the effects
+
+	losesSnapshots bool // no snapshot gets through, but all other messages do
 }
 
 func (r *rule) matches(from, to string) bool {
@@ -97,6 +99,12 @@ func (n *network) isClosing(from, to string) bool {
 	if r != nil {
 		r.fault.noteEffect()
 	}
+	return r != nil
+}
+
+// losesSnapshots reports whether the snapshots from one host to another are lost.
+func (n *network) losesSnapshots(from, to string) bool {
+	r, _ := n.findRule(from, to, func(r *rule) bool { return r.losesSnapshots })
 	return r != nil
 }
 

@@ -23,12 +23,14 @@ type setup struct {
 	snapshotEntries, trailingEntries uint64
 }
 
+// The values of snapshotEntries and trailingEntries.
+const fewSnapshotEntries, fewTrailingEntries, moreThanARunHas = 16, 4, 1 << 20
+
 func newSetup(o Options) setup {
-	s := setup{founders: nodes, snapshotEntries: 16, trailingEntries: 4}
+	s := setup{founders: nodes, snapshotEntries: fewSnapshotEntries, trailingEntries: fewTrailingEntries}
 	if !o.Shapes {
 		return s
 	}
-	const moreThanARunHas = 1 << 20
 	d := newDice(o.Seed, 2)
 	s.founders, s.awaitsBootstrap = []int{1, 2, 3, 5}[o.Seed%4], d.happens(0.5)
 	switch d.below(3) {

@@ -157,7 +157,7 @@ func (t *raftTransport) call(id raft.ServerID, addr raft.ServerAddress, request 
 	if !t.wait(requestFate.delay) {
 		return nil, errClosed
 	}
-	if requestFate.lost || isClosed(t.port.dead) {
+	if requestFate.lost || snapshot != nil && t.net.losesSnapshots(t.host.name, to) || isClosed(t.port.dead) {
 		t.wait(t.net.dice.between(minLossDelay, maxLossDelay))
 		return nil, errLost
 	}

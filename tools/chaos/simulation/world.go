@@ -265,6 +265,15 @@ func (w *world) all() []*host {
 	return slices.Clone(w.hosts)
 }
 
+func (w *world) named(name string) *host {
+	for _, h := range w.all() {
+		if h.name == name {
+			return h
+		}
+	}
+	return nil
+}
+
 func (w *world) isDamaged(h *host) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
