@@ -14,7 +14,7 @@ import (
 
 // TestMain lets the program start this test binary as the service.
 func TestMain(m *testing.M) {
-	if len(os.Args) == 2 && os.Args[1] == "upstream" {
+	if len(os.Args) > 1 && (os.Args[1] == "upstream" || os.Args[1] == "throttle") {
 		main()
 		return
 	}

@@ -34,6 +34,8 @@ type Answer struct {
 	Status   int
 	Replayed bool   // Idempotent-Replayed: true
 	Body     []byte // valid until the connection's next exchange
+	// RetryAfter is 0 unless that header has a number of seconds.
+	RetryAfter time.Duration
 }
 
 // Conn is a client's persistent connection to one node. After an error, or an answer with
@@ -210,6 +212,10 @@ func (c *Conn) readHead() (h head, err error) {
 			}
 		case len(name) == len("Idempotent-Replayed") && bytes.EqualFold(name, []byte("Idempotent-Replayed")):
 			h.Replayed = string(value) == "true"
+		case len(name) == len("Retry-After") && bytes.EqualFold(name, []byte("Retry-After")):
+			if seconds, err := strconv.ParseUint(string(value), 10, 31); err == nil {
+				h.RetryAfter = time.Duration(seconds) * time.Second
+			}
 		case len(name) == len("Connection") && bytes.EqualFold(name, []byte("Connection")):
 			h.closeAfter = h.closeAfter || bytes.EqualFold(value, []byte("close"))
 		case len(name) == len("Transfer-Encoding") && bytes.EqualFold(name, []byte("Transfer-Encoding")):

@@ -39,9 +39,10 @@ func TestAnswerIsRead(t *testing.T) {
 	}{
 		{"with body", "HTTP/1.1 201 Created\r\nContent-Length: 10\r\n\r\n" + body, Answer{Status: 201, Body: []byte(body)}, false},
 		{"without reason", "HTTP/1.1 409\r\nContent-Length: 0\r\n\r\n", Answer{Status: 409}, false},
-		{"replayed", "HTTP/1.1 201 Created\r\nIdempotent-Replayed: true\r\nContent-Length: 10\r\n\r\n" + body, Answer{201, true, []byte(body)}, false},
+		{"replayed", "HTTP/1.1 201 Created\r\nIdempotent-Replayed: true\r\nContent-Length: 10\r\n\r\n" + body, Answer{Status: 201, Replayed: true, Body: []byte(body)}, false},
+		{"refused", "HTTP/1.1 503 Service Unavailable\r\nRetry-After: 7\r\nContent-Length: 0\r\n\r\n", Answer{Status: 503, RetryAfter: 7 * time.Second}, false},
 		{"not replayed", "HTTP/1.1 201 Created\r\nIdempotent-Replayed: false\r\nContent-Length: 0\r\n\r\n", Answer{Status: 201}, false},
-		{"names in any case, values in any space", "HTTP/1.1 201 Created\r\ncontent-length:10 \r\nIDEMPOTENT-REPLAYED:\ttrue\r\n\r\n" + body, Answer{201, true, []byte(body)}, false},
+		{"names in any case, values in any space", "HTTP/1.1 201 Created\r\ncontent-length:10 \r\nIDEMPOTENT-REPLAYED:\ttrue\r\n\r\n" + body, Answer{Status: 201, Replayed: true, Body: []byte(body)}, false},
 		{"bare line ends", "HTTP/1.1 201 Created\nContent-Length: 10\n\n" + body, Answer{Status: 201, Body: []byte(body)}, false},
 		{"no content", "HTTP/1.1 204 No Content\r\n\r\n", Answer{Status: 204}, false},
 		{"last on its connection", "HTTP/1.1 503 Service Unavailable\r\nConnection: Close\r\nContent-Length: 0\r\n\r\n", Answer{Status: 503}, true},
@@ -53,6 +54,9 @@ func TestAnswerIsRead(t *testing.T) {
 			got, last, err := parse(test.text)
 			if err != nil {
 				t.Fatal(err)
+			}
+			if got.RetryAfter != test.want.RetryAfter {
+				t.Errorf("read Retry-After %v; want %v", got.RetryAfter, test.want.RetryAfter)
 			}
 			if got.Status != test.want.Status || got.Replayed != test.want.Replayed || string(got.Body) != string(test.want.Body) || last != test.last {
 				t.Errorf("read %d %v %q, last %v; want %d %v %q, last %v", got.Status, got.Replayed, got.Body, last,

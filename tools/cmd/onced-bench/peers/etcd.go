@@ -59,6 +59,7 @@ func startEtcd(_ context.Context, s *System, binary, dir string) error {
 	s.failover = failover{
 		connect: func(context.Context) (Conn, error) { return s.connectEtcd(clientAddrs, leases) },
 		leader:  func(ctx context.Context) (int, error) { return s.etcdLeader(ctx, clientAddrs) },
+		term:    func(ctx context.Context) (uint64, error) { return s.etcdTerm(ctx, clientAddrs) },
 	}
 	return nil
 }
@@ -99,6 +100,25 @@ func (s *System) etcdLeader(ctx context.Context, endpoints []string) (int, error
 		}
 	}
 	return 0, errors.New("no node of etcd leads")
+}
+
+// etcdTerm returns the highest Raft term that the endpoints report.
+func (s *System) etcdTerm(ctx context.Context, endpoints []string) (highest uint64, err error) {
+	client, err := clientv3.New(s.etcdConfig(endpoints))
+	if err != nil {
+		return 0, fmt.Errorf("connect to etcd: %w", err)
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	for _, endpoint := range endpoints {
+		status, err := client.Status(ctx, endpoint)
+		if err != nil {
+			return 0, fmt.Errorf("ask %s for its term: %w", endpoint, err)
+		}
+		highest = max(highest, status.RaftTerm)
+	}
+	return highest, nil
 }
 
 type etcdConn struct {
