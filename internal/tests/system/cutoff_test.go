@@ -44,7 +44,9 @@ func TestCallersLeaveANodeThatIsCutOff(t *testing.T) {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != "/readyz" || probed.Swap(true) {
 				proxy.ServeHTTP(w, r)
+				return
 			}
+			io.WriteString(w, `{"status":"ready"}`)
 		}))
 		t.Cleanup(s.Close)
 		return s.Listener.Addr().String()
