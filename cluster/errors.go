@@ -20,6 +20,9 @@ var (
 	ErrDamaged = state.ErrDamaged
 	// ErrLoading: a read met a store that has yet to load its keys, as after a snapshot. Ask again.
 	ErrLoading = state.ErrLoading
+	// ErrBehind: there is a quorum, but this node has yet to apply what it has committed. Ask another node.
+	// Requests that fail for this reason also match ErrUnavailable.
+	ErrBehind = errors.New("this node has not caught up with its cluster yet")
 	// ErrUnknownNode: no node has that id.
 	ErrUnknownNode = errors.New("no such node")
 	// ErrInvalidNode: the request names no node that can be added.
@@ -32,9 +35,10 @@ var (
 
 // unavailable is the error of a command that got no certain answer in time.
 type unavailable struct {
-	maybeApplied bool // the command may have been applied, or may still be
-	removed      bool // this node was removed
-	damaged      bool // this node's store is damaged
+	maybeApplied bool  // the command may have been applied, or may still be
+	removed      bool  // this node was removed
+	damaged      bool  // this node's store is damaged
+	lag          error // ErrBehind or ErrLoading, if the quorum is not at fault
 }
 
 func (e *unavailable) Error() string {
@@ -43,6 +47,8 @@ func (e *unavailable) Error() string {
 		return ErrRemoved.Error()
 	case e.damaged:
 		return ErrDamaged.Error()
+	case e.lag != nil:
+		return e.lag.Error()
 	case e.maybeApplied:
 		return "no confirmation from a quorum in time; the command may have been applied"
 	}
@@ -50,7 +56,16 @@ func (e *unavailable) Error() string {
 }
 
 func (e *unavailable) Is(target error) bool {
-	return target == ErrUnavailable || target == ErrRemoved && e.removed || target == ErrDamaged && e.damaged
+	return target == ErrUnavailable || target == ErrRemoved && e.removed || target == ErrDamaged && e.damaged || target == e.lag
+}
+
+// notApplied returns the error of a command that was never sent, because a barrier before it has failed with err.
+func notApplied(err error) *unavailable {
+	failure := new(unavailable)
+	if cause, ok := errors.AsType[*unavailable](err); ok {
+		failure.lag, failure.removed = cause.lag, cause.removed
+	}
+	return failure
 }
 
 // isAny reports whether err is one of the targets.

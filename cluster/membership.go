@@ -51,7 +51,7 @@ func (ms *membership) change(ctx context.Context, change func() error) error {
 		return &unavailable{}
 	}
 	if err := ms.committer.barrier(ctx); err != nil {
-		return &unavailable{}
+		return notApplied(err)
 	}
 	if !ms.raft.leads() {
 		return errNotLeader

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/google/uuid"
@@ -36,7 +37,7 @@ func (n *Node) ReadBarrier(ctx context.Context) error {
 		return err
 	}
 	if n.waiters.awaitEntry(ctx, r.Index-1) != nil {
-		return &unavailable{}
+		return &unavailable{lag: ErrBehind}
 	}
 	n.state.AdvanceReads(r.Outcome.Time)
 	return nil
@@ -47,8 +48,22 @@ func (n *Node) readable() error {
 	if err := cmp.Or(n.ready.checkRemoved(), n.checkIntact()); err != nil {
 		return err
 	}
-	if n.state.AwaitLoaded() != nil || n.local.predatesNode() { // after a start, the node first loads its keys
-		return &unavailable{}
+	if err := n.awaitLoaded(); err != nil {
+		return err
+	}
+	if n.local.predatesNode() {
+		return &unavailable{lag: ErrBehind}
+	}
+	return nil
+}
+
+// awaitLoaded waits a moment for the node to load its keys, which it does after a start or a snapshot.
+func (n *Node) awaitLoaded() error {
+	switch err := n.state.AwaitLoaded(); {
+	case errors.Is(err, ErrLoading):
+		return &unavailable{lag: ErrLoading}
+	case err != nil:
+		return &unavailable{damaged: n.state.Damaged()}
 	}
 	return nil
 }
@@ -154,8 +169,8 @@ func (n *Node) Hash() (sum [32]byte, err error) {
 
 // HashWithMeta also returns the Meta of the state that was hashed.
 func (n *Node) HashWithMeta() (sum [32]byte, _ *fsm.Meta, _ error) {
-	if n.state.AwaitLoaded() != nil {
-		return sum, nil, &unavailable{damaged: n.state.Damaged()}
+	if err := n.awaitLoaded(); err != nil {
+		return sum, nil, err
 	}
 	return n.state.HashWithMeta()
 }

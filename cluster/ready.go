@@ -206,9 +206,13 @@ func (n *Node) AwaitState(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()
 	for tries := 0; !hasState(); tries++ {
-		if n.backOff(ctx, tries, nil) != nil {
-			return &unavailable{}
+		if n.backOff(ctx, tries, nil) == nil {
+			continue
 		}
+		if leader, _ := n.raft.leader.get(); leader != "" && n.peers.Joined() {
+			return &unavailable{lag: ErrBehind}
+		}
+		return &unavailable{}
 	}
 	return nil
 }

@@ -77,8 +77,11 @@ func (cm *committer) hasLevel(level uint32) bool {
 // learnLevel catches up with the log if the cluster seems to be below level. After a crash, this
 // node may still have to apply the entry that raised it.
 func (cm *committer) learnLevel(ctx context.Context, level uint32) error {
-	if !cm.hasLevel(level) && cm.barrier(ctx) != nil {
-		return &unavailable{removed: cm.ready.removed.Load()}
+	if cm.hasLevel(level) {
+		return nil
+	}
+	if err := cm.barrier(ctx); err != nil {
+		return notApplied(err)
 	}
 	return nil
 }
