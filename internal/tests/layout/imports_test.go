@@ -28,9 +28,9 @@ var mayImport = map[string]struct{ code, tests string }{
 	"cmd/onced/internal/importer": {code: "client wire internal/link internal/rules", tests: "api cluster"},
 	"cmd/onced/internal/console":  {},
 
-	"api":             {code: "wire cluster fsm cert internal/rules internal/link"},
-	"wire":            {code: "cluster fsm cert internal/rules internal/link"},
-	"cluster":         {code: "fsm cert cluster/clock cluster/durable cluster/rpc internal/config internal/hosts internal/frames"},
+	"api":             {code: "wire cluster fsm cert internal/rules internal/link internal/shed"},
+	"wire":            {code: "cluster fsm cert internal/rules internal/link internal/shed"},
+	"cluster":         {code: "fsm cert cluster/clock cluster/durable cluster/rpc internal/config internal/hosts internal/frames internal/shed"},
 	"cluster/clock":   {},
 	"cluster/durable": {},
 	"cluster/rpc":     {code: "cluster/raftfix fsm internal/frames"},
@@ -59,6 +59,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"internal/pool":        {code: "internal/hosts"},
 	"internal/rules":       {},
 	"internal/settlecheck": {code: "wire fsm internal/engine internal/rules"},
+	"internal/shed":        {},
 	"internal/timers":      {},
 	"internal/tests":       {code: "api wire cluster fsm internal/link", tests: "cert client internal/rules internal/timers"}, // it starts nodes
 }

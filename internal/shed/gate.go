@@ -1,0 +1,108 @@
+// Package shed keeps a node useful when it gets more new keys than it can store.
+//
+// Without it, all requests share the node, each takes longer than its caller waits, and all callers retry. The node
+// then works only for callers that have left, even after the surge. So new keys wait in line, where they cost nothing,
+// and all other work passes them. There is a line for each thing that a node can run out of: the CPU (turns.go), and
+// room in the Raft log (window.go). If a line shows an overload, the node refuses what it cannot store soon.
+// Here a node can store 1,000 keys a second, and gets 2,000 for 20 s:
+//
+//	 0 s   a line begins to grow
+//	 1 s   a new key has a wait of 1 s ahead of it, and the line still grows: the node is overloaded (overload.go).
+//	       From now on it refuses keys that would wait for over 0.25 s, and tells their callers when to return
+//	20 s   the surge ends. The refused callers keep returning, spread over up to 30 s
+//	30 s   they fit beside the usual load, so no key waits for 0.25 s
+//	35 s   nothing was refused for 5 s: the overload has ended
+//
+// Only delay counts, so the package needs to know nothing about the node's CPU, disks or network.
+package shed
+
+import (
+	"sync"
+	"time"
+)
+
+// Gate is what the new keys of one node pass: first AwaitTurn, then Enter and Leave.
+type Gate struct {
+	turns     *Turns // for requests that come
+	responses *Turns // for those that leave the window, by the hundred with each log entry
+
+	mu       sync.Mutex
+	window   window
+	overload overload
+	refusals int64
+}
+
+// requestsPerRound is the size of a Gate's Turns.
+const requestsPerRound = 16
+
+// NewGate returns a Gate that lets keys enter until their weights add up to room.
+func NewGate(room int) *Gate {
+	g := &Gate{responses: newTurns(requestsPerRound, func(delay) bool { return false }), window: window{room: room}}
+	g.turns = newTurns(requestsPerRound, g.tooSlow)
+	return g
+}
+
+// AwaitTurn waits until the CPU has time for a request that may bring a new key. If it reports late, and the key does
+// turn out to be new, the caller must Refuse it.
+func (g *Gate) AwaitTurn() (late bool) { return g.turns.Await() }
+
+func (g *Gate) tooSlow(d delay) bool {
+	if d.waited <= overloadWait {
+		return false
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	now := time.Now()
+	d.growing = d.growing || d.waited > probationWait // the rest of the line may be in the queue of a load balancer
+	g.overload.judge(now, d)
+	return g.overload.lasts(now)
+}
+
+// Refusal is the error of a new key that an overloaded node has refused. Nothing was stored for it.
+type Refusal struct {
+	RetryAfter time.Duration // whole seconds for which the caller should stay away
+}
+
+func (*Refusal) Error() string { return "more new keys arrive at this node than the cluster can store" }
+
+// Refuse counts a refusal, and returns it.
+func (g *Gate) Refuse() error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.refuse(time.Now())
+}
+
+func (g *Gate) refuse(now time.Time) error {
+	g.refusals++
+	return &Refusal{RetryAfter: g.overload.refuse(now, g.window.rate)}
+}
+
+// NoteTurnedAway says that a limit on requests in flight has kept a request from the lines, which would have grown.
+func (g *Gate) NoteTurnedAway() {
+	g.turns.noteGrowth()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.window.line.grow()
+}
+
+// Waiting returns how many requests wait in the lines.
+func (g *Gate) Waiting() int64 {
+	forTurns := g.turns.waiting()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return int64(forTurns + g.window.line.Len())
+}
+
+// Refusals returns how many keys were refused so far.
+func (g *Gate) Refusals() int64 {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.refusals
+}
+
+// Overloaded reports whether the node is overloaded.
+func (g *Gate) Overloaded() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.overload.lasts(time.Now())
+}
