@@ -123,6 +123,11 @@ func gatewayMaySend(c *fsm.Command) bool {
 // claimForGateway runs a claim or a cancellation. It gives up at c.NotAfter, or when the gateway
 // disconnects to ask another node. A claim that is granted after that is released.
 func (s *server) claimForGateway(x *exchange, c *fsm.Command) error {
+	if c.Kind == fsm.Kind_CLAIM {
+		if err := s.checkInFlight(x, true); err != nil || x.endIfLeft() {
+			return err
+		}
+	}
 	replay, err := s.findReplay(x, c)
 	if err != nil {
 		return err

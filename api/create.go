@@ -30,6 +30,9 @@ func (s *server) create(x *exchange) error {
 		return err
 	}
 	if replay == nil {
+		if err := s.refuseIfLate(x, c); err != nil {
+			return err
+		}
 		if err := s.buildResource(c, data); err != nil {
 			return err
 		}

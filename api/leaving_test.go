@@ -9,11 +9,11 @@ import (
 	"testing"
 )
 
-// leave sends a claim. Before the node grants it, end closes the connection or one side of it.
+// leave sends a claim. While the cluster decides on it, end closes the connection or one side of it.
 // leave returns what the client can still read.
 func (s *service) leave(end func(*net.TCPConn) error) string {
 	s.t.Helper()
-	requests, over := make(chan *http.Request, 1), make(chan struct{})
+	requests, begun, over := make(chan *http.Request, 1), make(chan struct{}), make(chan struct{})
 	addr := s.listen(func(server *http.Server) {
 		server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			defer close(over)
@@ -21,13 +21,14 @@ func (s *service) leave(end func(*net.TCPConn) error) string {
 			s.handler.ServeHTTP(w, r)
 		})
 	})
-	s.node.inBegin = func() { <-(<-requests).Context().Done() }
+	s.node.inBegin = func() { close(begun); <-(<-requests).Context().Done() }
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	defer conn.Close()
 	fmt.Fprint(conn, "POST /v1/keys/k/claim HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}")
+	<-begun
 	if err := end(conn.(*net.TCPConn)); err != nil {
 		s.t.Fatal(err)
 	}

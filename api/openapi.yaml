@@ -45,7 +45,10 @@ info:
 
     **Clients that disconnect.** A request that has arrived completely is carried out. A client that closes only its
     sending side still gets its response. If the client has disconnected when its claim is granted, the node releases the
-    key.
+    key. On Linux, a claim whose client has disconnected before the node reads it is not granted.
+
+    **Overload.** A node that gets more new keys than the cluster can store refuses some creates and claims with 503
+    `overloaded`, and stores nothing for them. Wait for as long as `Retry-After` says, also before you try another node.
 servers:
   - url: /
 security:
@@ -1470,7 +1473,7 @@ components:
       content:
         application/problem+json: {schema: {$ref: "#/components/schemas/Problem"}}
     Unavailable:
-      description: "`unavailable`: the node is not ready, or a quorum of the nodes did not respond in time. `overloaded`: too many requests, nothing was done."
+      description: "`unavailable`: the node is not ready or is behind its cluster, or a quorum of the nodes did not respond in time. `overloaded`: too many requests, nothing was done."
       headers:
         Retry-After: {$ref: "#/components/headers/RetryAfter"}
       content:

@@ -33,6 +33,8 @@ type route struct {
 // noRoute stands for every path that the API does not have. The metrics count them all as "none".
 var noRoute = &route{path: "none"}
 
+const claimRoute = "/v1/keys/{key}/claim"
+
 // routes lists every call of the API: its method and path, the role that may make it, its handler,
 // and its query parameters. The router tries the paths in this order, so the busiest come first.
 // The methods of a path stand together. HEAD is served wherever GET is.
@@ -52,7 +54,7 @@ func routes() (all []*route) {
 	add("POST", "/create", Client, (*server).create, "namespace")
 	add("POST", "/v1/commands", Gateway, (*server).command)
 	add("GET", "/v1/commands", Gateway, (*server).getReadyForCommands) // is this node ready for them?
-	add("POST", key+"/claim", Client, (*server).claim)
+	add("POST", claimRoute, Client, (*server).claim)
 	add("POST", key+"/complete", Client, fenced(fsm.Kind_COMPLETE, (*exchange).sendRecord))
 	add("GET", "/resources/{id}", Client, linearizable((*server).getResource), "namespace")
 	add("DELETE", "/resources/{id}", Client, linearizable((*server).deleteResource), "namespace")

@@ -48,8 +48,8 @@ func (k *Keeper) PeerConn(c net.Conn) *Conn {
 	return &Conn{peekable: peekable{c, bufio.NewReader(c)}, keeper: k, port: "peer", config: k.nodes}
 }
 
-// recordHandshake is the first byte of a TLS connection (RFC 8446, section 5.1).
-const recordHandshake = 22
+// RecordHandshake is the first byte of a TLS connection (RFC 8446, section 5.1).
+const RecordHandshake = 22
 
 // Handshake looks at the first byte to see whether the client uses TLS. If so, it does the TLS
 // handshake. It has no timeout of its own: set a deadline on the connection first.
@@ -58,7 +58,7 @@ func (c *Conn) Handshake() error {
 	if err != nil {
 		return err
 	}
-	if first[0] == recordHandshake {
+	if first[0] == RecordHandshake {
 		secure := tls.Server(c.peekable, c.config)
 		c.secure.Store(secure)
 		err := secure.Handshake()

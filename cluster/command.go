@@ -17,6 +17,7 @@ import (
 // A command takes this way, from the node that gets it to its outcome:
 //
 //	Begin      answers a retry from this node's own state, and waits for a key that is in flight
+//	           A new key then waits in line (admit.go)
 //	Propose    is the entry for all other commands
 //	commit     finds the leader, and repeats the command until its outcome is certain
 //	send       gives it to the proposer of this node, or to that of the leader (package rpc, serve.go)
@@ -35,6 +36,8 @@ const MaxCommand = rpc.MaxFrame - 64<<10
 // it begins again under a new request id, so a waiting request may become the one that runs.
 //
 // ErrFull: the key is new, and there is no room for it.
+//
+// *shed.Refusal: the key is new, and this node is overloaded. Nothing was stored.
 //
 // ErrUnavailable after a CLAIM: the caller must not run the request. If its claim is granted after
 // all, the grant is released in the background (abandon.go).
@@ -71,7 +74,8 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 		if err := n.ready.checkRemoved(); err != nil {
 			return nil, err
 		}
-		if o, err := n.local.answer(c); o != nil || err != nil {
+		o, known, err := n.local.find(c)
+		if o != nil || err != nil {
 			return n.met.count(o), err
 		}
 		if err := n.checkRoom(ctx, c); err != nil {
@@ -83,7 +87,7 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 			changed, stopWaiting = n.waiters.wait(c.Places()...) // the key, in each namespace that may have its record
 			defer stopWaiting()
 		}
-		r, err := n.committer.commit(ctx, c)
+		r, err := n.commitBegin(ctx, c, known)
 		if err != nil {
 			n.committer.abandon(c, err)
 			return nil, err
@@ -105,7 +109,7 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		o := r.Outcome // still IN_FLIGHT. The current time tells the client how long the claim still lasts
+		o = r.Outcome // still IN_FLIGHT. The current time tells the client how long the claim still lasts
 		return &fsm.Outcome{Code: o.Code, Record: o.Record, Time: max(o.Time, n.Now()), Former: o.Former}, nil
 	}
 }
@@ -116,7 +120,7 @@ func (n *Node) replay(ctx context.Context, c *fsm.Command, r rpc.Result) (*fsm.O
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()
 	if err := n.waiters.awaitEntry(ctx, r.Index); err != nil {
-		return nil, &unavailable{}
+		return nil, &unavailable{lag: ErrBehind}
 	}
 	place := c.Place(r.Outcome)
 	rec, err := n.Lookup(place.Namespace, place.Key)
@@ -353,7 +357,7 @@ func (cm *committer) barrier(ctx context.Context) error {
 func (cm *committer) apply(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
 	r, err := cm.commit(ctx, c)
 	if err == nil && cm.waiters.awaitEntry(ctx, r.Index) != nil {
-		return nil, &unavailable{maybeApplied: true}
+		return nil, &unavailable{maybeApplied: true, lag: ErrBehind}
 	}
 	return r.Outcome, err
 }

@@ -33,30 +33,36 @@ func (l *local) predatesNode() bool {
 // may be outdated, so answer trusts only a completed record that does not expire within MaxClockSkew.
 // Such a record changes only if an operator forgets it.
 func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
+	o, _, err := l.find(c)
+	return o, err
+}
+
+// find is answer, and also reports whether it has seen a record of the key.
+func (l *local) find(c *fsm.Command) (_ *fsm.Outcome, known bool, _ error) {
 	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL || l.state.Meta().FeatureLevel < fsm.OldestLevel || l.predatesNode() {
-		return nil, nil
+		return nil, false, nil
 	}
 	if c.FormerNamespace != "" { // if that has a record too, the state machine chooses between the two
 		if rec, err := l.state.Lookup(c.FormerNamespace, c.Key); rec != nil || err != nil {
-			return nil, err
+			return nil, rec != nil, err
 		}
 	}
 	// After a restart, an entry that forgets the key may still be unapplied (see type unapplied). Check
 	// that first: if it were applied between lookup and check, the forgotten record would be replayed.
 	if l.unapplied.keys[fsm.Key{Namespace: c.Namespace, Key: c.Key}] && l.behindLog() {
-		return nil, nil
+		return nil, false, nil
 	}
 	rec, err := l.state.Lookup(c.Namespace, c.Key)
 	if err != nil {
-		return nil, fmt.Errorf("look up key: %w", err)
+		return nil, false, fmt.Errorf("look up key: %w", err)
 	}
 	// AS_SAME: it was refused as the duplicate of another key's request, and may still run (fsm/same.go).
 	if rec == nil || rec.State != fsm.State_COMPLETED || rec.Withheld == fsm.Withheld_AS_SAME {
-		return nil, nil
+		return nil, rec != nil, nil
 	}
 	now, ok := l.latest()
 	if !ok || rec.ExpiresAt <= now+l.cfg.MaxClockSkew.Milliseconds() {
-		return nil, nil
+		return nil, true, nil
 	}
 	shown := now // tells the client how long the record is kept. now may be ahead, so prefer cluster time
 	if l.clock.IsAnnounced() {
@@ -65,13 +71,13 @@ func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
 	reused := rec.ReusedBy(c) // the key was first used for another request, or in another API
 	// A gateway of 0.4.0 or 0.5.0 that has just started sends a fingerprint of 0.1.0, and needs OUTDATED.
 	if reused && c.Surface == fsm.Surface_SURFACE_GATEWAY && c.Level < fsm.SpellingLevel {
-		return nil, nil
+		return nil, true, nil
 	}
 	if reused {
-		return &fsm.Outcome{Code: fsm.Code_KEY_REUSED, Time: shown}, nil
+		return &fsm.Outcome{Code: fsm.Code_KEY_REUSED, Time: shown}, true, nil
 	}
 	l.met.localReplays.Inc()
-	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: shown}, nil
+	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: shown}, true, nil
 }
 
 // latest returns the time by which this node judges whether a record or a token has expired. It must

@@ -90,6 +90,10 @@ func (n *Node) registerGauges() {
 	gauge("is_leader", "1 on the leader.", nil, func() float64 { return bit(n.Leadership().Leader == n.cfg.NodeID) })
 	gauge("raft_term", "Current term.", nil, func() float64 { return float64(n.Leadership().Term) })
 	gauge("ready", "1 while the node is ready.", nil, func() float64 { return bit(n.Ready() == nil) })
+	gauge("overloaded", "1 while this node is overloaded, and refuses the new keys that it cannot store soon.", nil, func() float64 { return bit(n.newKeys.Overloaded()) })
+	register.NewCounterFunc(prometheus.CounterOpts{
+		Namespace: "onced", Name: "overload_refusals_total", Help: "Creates and claims of new keys that this node refused because it was overloaded.",
+	}, func() float64 { return float64(n.newKeys.Refusals()) })
 	gauge("members", "Nodes that belong to this node's cluster, itself included; 0 if it belongs to none.", nil, func() float64 {
 		if n.ready.checkRemoved() != nil {
 			return 0

@@ -10,6 +10,7 @@ import (
 
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/shed"
 )
 
 // MaxHeader is the size limit for the head of a request, in bytes. net/http allows a little more.
@@ -19,8 +20,14 @@ const MaxHeader = 16 << 10
 // at once. Further clients wait until one is closed. Otherwise connections could use up the open
 // files that the process may have, and the store needs some.
 func Listener(l net.Listener, limit int, secure SecurePort) net.Listener {
-	return &limitListener{Listener: l, secure: secure, open: make(chan struct{}, limit), closed: make(chan struct{})}
+	return &limitListener{
+		Listener: l, secure: secure, open: make(chan struct{}, limit), closed: make(chan struct{}),
+		accepts: shed.NewTurns(acceptsPerRound), handshakes: shed.NewTurns(handshakesPerRound),
+	}
 }
+
+// New connections take turns, so that a flood of them does not delay Raft. A handshake costs as much as several requests.
+const acceptsPerRound, handshakesPerRound = 16, 1
 
 // limitListener is like netutil.LimitListener, but its connections keep the method CloseWrite.
 // net/http needs that to end an answer while the client still sends, or the client could lose the
@@ -31,6 +38,8 @@ type limitListener struct {
 	open      chan struct{} // has an element for each open connection
 	closed    chan struct{}
 	closeOnce sync.Once
+
+	accepts, handshakes *shed.Turns
 }
 
 // Accept waits until there are fewer connections than the limit, and for the next one.
@@ -45,15 +54,18 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		<-l.open
 		return nil, err
 	}
-	if tcp, ok := c.(*net.TCPConn); ok {
-		c = &limitedConn{tcp, sync.OnceFunc(func() { <-l.open })}
+	l.accepts.Await()
+	tcp, ok := c.(*net.TCPConn)
+	if ok {
+		c = &limitedConn{tcp, client{tcp: tcp, out: tcp}, sync.OnceFunc(func() { <-l.open })}
 	} else {
 		<-l.open // an in-memory connection is no open file
 	}
 	if l.secure == nil {
 		return c, nil
 	}
-	secure := &secureConn{Conn: l.secure(c)}
+	secure := &secureConn{Conn: l.secure(c), turns: l.handshakes}
+	secure.client = client{tcp: tcp, out: secure.Conn}
 	secure.handshakeOnce = sync.OnceValue(secure.handshake) // it comes later, as a slow client must not hold up others
 	return secure, nil
 }
@@ -65,8 +77,11 @@ func (l *limitListener) Close() error {
 
 type limitedConn struct {
 	*net.TCPConn
-	ended func() // frees its place in limitListener.open
+	client client
+	ended  func() // frees its place in limitListener.open
 }
+
+func (c *limitedConn) Write(b []byte) (int, error) { return c.client.write(b) }
 
 func (c *limitedConn) Close() error {
 	defer c.ended()
@@ -89,12 +104,18 @@ const (
 // false.
 type secureConn struct {
 	*cert.Conn
+	client        client
+	turns         *shed.Turns
 	handshakeOnce func() error // runs handshake at the first call, and always returns its result
 }
 
 // handshake runs the TLS handshake. If the port only accepts TLS, and the client speaks plain text,
 // it answers that the client must use https.
 func (c *secureConn) handshake() error {
+	c.turns.Await()
+	if stateOf(c.client.tcp).closed && firstByte(c.client.tcp) == cert.RecordHandshake { // this client can never finish it
+		return io.EOF
+	}
 	_ = c.SetDeadline(time.Now().Add(handshakeTimeout))
 	err := c.Handshake()
 	if errors.Is(err, cert.ErrPlain) {
@@ -121,6 +142,8 @@ func (c *secureConn) Read(b []byte) (int, error) {
 	}
 	return c.Conn.Read(b)
 }
+
+func (c *secureConn) Write(b []byte) (int, error) { return c.client.write(b) }
 
 // Close tells a client that speaks TLS that it has got everything, and closes the connection. If
 // the client does not read, that takes up to closeTimeout.

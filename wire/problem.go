@@ -7,11 +7,13 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"time"
 
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/shed"
 )
 
 // The problems that only nodes and gateways answer with. Package rules has those that the middleware
@@ -46,8 +48,15 @@ var (
 // cluster.ErrUnavailable, as the client can only retry.
 var ErrGatewayRefused = errors.New("the nodes refuse this gateway")
 
+const tryElsewhere = ": send the same request again, to another node or later"
+
 // ProblemOf returns the problem to answer with after err. For an unknown error that is Internal.
 func ProblemOf(err error) *rules.Problem {
+	if refusal, ok := errors.AsType[*shed.Refusal](err); ok {
+		p := rules.Overloaded.With(refusal.Error() + ": nothing was stored or claimed. Wait for as long as Retry-After says, and send the same request again")
+		p.RetryAfter = int64(refusal.RetryAfter / time.Second)
+		return p
+	}
 	switch p, ok := errors.AsType[*rules.Problem](err); {
 	case ok:
 		return p
@@ -59,7 +68,11 @@ func ProblemOf(err error) *rules.Problem {
 		return rules.Unavailable.With(cluster.ErrDamaged.Error())
 	case errors.Is(err, cluster.ErrOldRelease):
 		return rules.Unavailable.With(cluster.ErrOldRelease.Error())
-	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrLoading), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+	case errors.Is(err, cluster.ErrBehind):
+		return rules.Unavailable.With(cluster.ErrBehind.Error() + tryElsewhere)
+	case errors.Is(err, cluster.ErrLoading):
+		return rules.Unavailable.With(cluster.ErrLoading.Error() + tryElsewhere)
+	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return rules.Unavailable
 	case errors.Is(err, cluster.ErrFull):
 		return rules.QuotaExceeded

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"strconv"
+	"strings"
 )
 
 // Problem is an error answer (RFC 9457). Its type is urn:onced:<Slug>. Each kind of error is one of
@@ -206,6 +207,9 @@ func (p *Problem) JSON() []byte {
 
 // quoted returns s as a JSON string. Bytes that are not UTF-8 become U+FFFD.
 func quoted(s string) []byte {
+	if !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r > '~' || r == '"' || r == '\\' }) { // an overloaded node sends thousands a second
+		return []byte(`"` + s + `"`)
+	}
 	b, _ := EncodeJSON(s) // strings can always be encoded
 	return b
 }

@@ -1,0 +1,35 @@
+package api
+
+import (
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
+)
+
+// This file has the refusals of a node that gets too many requests. Package shed decides when it is overloaded.
+
+// checkInFlight refuses x if it came beyond MaxInFlight. New keys that wait in line count only against
+// requests that may join them, so that they cannot crowd out a renewal.
+func (s *server) checkInFlight(x *exchange, mayBeNewKey bool) error {
+	switch excess := x.ordinal - int64(s.cfg.MaxInFlight); {
+	case excess <= 0:
+		return nil
+	case mayBeNewKey:
+		s.cfg.NewKeys.NoteTurnedAway()
+	case excess <= s.cfg.NewKeys.Waiting():
+		return nil
+	}
+	return rules.Overloaded
+}
+
+// refuseIfLate refuses a late create or claim, unless this node knows its key.
+func (s *server) refuseIfLate(x *exchange, c *fsm.Command) error {
+	if !x.late {
+		return nil
+	}
+	if rec, err := s.cluster.Lookup(c.Namespace, c.Key); rec != nil || err != nil { // Begin has the last word on an error
+		return nil
+	}
+	refusal := s.cfg.NewKeys.Refuse()
+	s.met.claimed(c.Surface, nil, refusal)
+	return refusal
+}

@@ -1,0 +1,157 @@
+package cluster
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft-wal/fs"
+	"github.com/hashicorp/raft-wal/types"
+
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/shed"
+	"github.com/onced/onced/internal/tests/virtual"
+)
+
+// slowSyncs is a real disk for a node's log, whose syncs take as long as delay says.
+type slowSyncs struct {
+	types.VFS
+	delay *atomic.Int64
+}
+
+func (d slowSyncs) Create(dir, name string, size uint64) (types.WritableFile, error) {
+	f, err := d.VFS.Create(dir, name, size)
+	return slowSyncFile{f, d.delay}, err
+}
+
+func (d slowSyncs) OpenWriter(dir, name string) (types.WritableFile, error) {
+	f, err := d.VFS.OpenWriter(dir, name)
+	return slowSyncFile{f, d.delay}, err
+}
+
+type slowSyncFile struct {
+	types.WritableFile
+	delay *atomic.Int64
+}
+
+func (f slowSyncFile) Sync() error {
+	time.Sleep(time.Duration(f.delay.Load()))
+	return nil // the test survives no power cut
+}
+
+// surge sends creates of 100 kB in an open loop.
+type surge struct {
+	*testCluster
+	response *fsm.Response
+	keys     int
+	callers  sync.WaitGroup
+
+	stored, prompt, refused atomic.Int64 // prompt: stored within 2 s of its arrival
+}
+
+// arrive starts callers, whatever has become of earlier ones. Each retries at the next node for 20 s, as docs/retries.md says.
+func (s *surge) arrive(perSecond, seconds int) {
+	for range perSecond * seconds {
+		s.keys++
+		n, arrival := s.keys, time.Now()
+		s.callers.Go(func() {
+			for try := n; time.Since(arrival) < 20*time.Second; try++ {
+				pause, ok := s.create(s.nodes[try%3], fmt.Sprint("order-", n))
+				if ok {
+					if s.stored.Add(1); time.Since(arrival) < 2*time.Second {
+						s.prompt.Add(1)
+					}
+					return
+				}
+				time.Sleep(max(pause, time.Second))
+			}
+		})
+		time.Sleep(time.Second / time.Duration(perSecond))
+	}
+}
+
+// create makes one try. After 5 s the caller leaves, and the node goes on.
+func (s *surge) create(node *Node, key string) (pause time.Duration, ok bool) {
+	done := make(chan error, 1)
+	s.callers.Go(func() {
+		_, err := node.Begin(context.Background(), &fsm.Command{
+			Kind: fsm.Kind_CREATE, Namespace: "default", Key: key, Surface: fsm.Surface_SURFACE_CREATE, Fingerprint: []byte("f"),
+			Ttl: time.Hour.Milliseconds(), ResourceId: key, Response: s.response,
+		}, 0)
+		done <- err
+	})
+	select {
+	case err := <-done:
+		if refusal, ok := errors.AsType[*shed.Refusal](err); ok {
+			s.refused.Add(1)
+			return refusal.RetryAfter, false
+		}
+		return 0, err == nil
+	case <-time.After(5 * time.Second):
+		return 0, false
+	}
+}
+
+// With syncs of 250 ms, the cluster stores 20 of these creates a second.
+func TestAClusterWithSlowDisksWorksThroughASurgeAndRecovers(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var delay atomic.Int64
+		c := startCluster(t, 3, func(cfg *Config) {
+			withLatency(cfg)
+			cfg.RequestTimeout, cfg.logOptions.FS = 10*time.Second, slowSyncs{fs.New(), &delay}
+		})
+		document := make([]byte, 100_000)
+		rand.Read(document)
+		s := &surge{testCluster: c, response: fsm.NewResponse(201, nil, document)}
+		defer s.callers.Wait()
+		const lease = 6 * time.Second
+		job := c.begin(1, claimOf("job", "a", lease, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED).Record.Fence
+		lost := c.begin(1, claimOf("lost", "a", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED).Record.Fence
+		delay.Store(int64(250 * time.Millisecond))
+		defer delay.Store(0)
+
+		s.callers.Go(func() { // a job that began before the surge keeps its lease
+			for range 10 {
+				time.Sleep(lease / 6)
+				renewal := &fsm.Command{Kind: fsm.Kind_RENEW, Namespace: "default", Key: "job", Fence: job}
+				startedAt := time.Now()
+				if o, err := c.nodes[1].Propose(t.Context(), renewal); o.GetCode() != fsm.Code_OK || time.Since(startedAt) > lease*2/3 {
+					t.Errorf("a renewal took %v: %v, %v", time.Since(startedAt), o.GetCode(), err)
+					return
+				}
+			}
+		})
+		s.callers.Go(func() { // a library learns the fence of a lost grant by claiming again
+			time.Sleep(8 * time.Second)
+			for _, node := range c.nodes {
+				if !node.NewKeys().Overloaded() {
+					t.Errorf("%s is not overloaded", node.cfg.NodeID)
+				}
+				for range 2 {
+					if o, err := node.Begin(t.Context(), claimOf("lost", "a", time.Hour, fsm.OnLapse_BLOCK), 0); o.GetRecord().GetFence() != lost {
+						t.Errorf("the clean-up of a lost claim at %s: %v, %v", node.cfg.NodeID, o.GetCode(), err)
+					}
+				}
+			}
+		})
+		s.arrive(50, 10)
+		s.stored.Store(0)
+		s.arrive(50, 10)
+		if stored := s.stored.Load(); stored < 160 || s.refused.Load() == 0 {
+			t.Errorf("in the last 10 s of the surge, %d callers were served, want 160; %d tries were refused", stored, s.refused.Load())
+		}
+		s.arrive(6, 22)
+		s.prompt.Store(0)
+		s.refused.Store(0)
+		s.arrive(6, 5)
+		if prompt, refused := s.prompt.Load(), s.refused.Load(); prompt < 27 || refused > 0 {
+			t.Errorf("after the surge, %d of 30 callers were served promptly, and %d tries were refused", prompt, refused)
+		}
+	})
+}

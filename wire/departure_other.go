@@ -1,0 +1,9 @@
+//go:build !linux
+
+package wire
+
+import "net"
+
+func stateOf(*net.TCPConn) tcpState { return tcpState{} }
+
+func firstByte(*net.TCPConn) byte { return 0 }
