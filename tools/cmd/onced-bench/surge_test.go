@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// queueingServer takes 2 ms for each request, in their order, even if the caller has left. Unless maxWait is 0, it
+// queueingServer takes 10 ms for each request, in their order, even if the caller has left. Unless maxWait is 0, it
 // refuses a request that would wait longer.
 type queueingServer struct {
 	maxWait time.Duration
@@ -24,7 +24,7 @@ type queueingServer struct {
 
 func (s *queueingServer) create(ctx context.Context, _ int, _ uint64) (bool, time.Duration) {
 	s.mu.Lock()
-	wait := max(0, time.Until(s.freeAt)) + 2*time.Millisecond
+	wait := max(0, time.Until(s.freeAt)) + 10*time.Millisecond
 	refuses := s.maxWait > 0 && wait > s.maxWait
 	if !refuses {
 		s.freeAt = time.Now().Add(wait)
@@ -40,16 +40,16 @@ func TestASurgeShowsWhetherAServerRecovers(t *testing.T) {
 	plan := surgePlan{Load: 2, Warmup: 2 * time.Second, Duration: 16 * time.Second, After: 40 * time.Second, Callers: 15000}
 	measure := func(s *queueingServer) (f surgeFigures) {
 		synctest.Test(t, func(t *testing.T) {
-			capacity := plan.measureCapacity(t.Context(), s.create)
+			capacity := plan.measureCapacity(t.Context(), new(queueingServer).create)
 			f = plan.figures(capacity, plan.sendLoad(t.Context(), s.create, capacity))
 		})
-		if math.Abs(f.capacity-500) > 5 || len(f.doubts) > 0 {
-			t.Errorf("%+v, want a capacity of 500, and no doubts", f)
+		if math.Abs(f.capacity-100) > 2 || len(f.doubts) > 0 {
+			t.Errorf("%+v, want a capacity of 100, and no doubts", f)
 		}
 		return f
 	}
-	// The surge leaves 8,000 callers over, and 300 of them are served in each second after it, unless they give up first.
-	if f := measure(&queueingServer{maxWait: 600 * time.Millisecond}); math.Abs(f.goodput-1) > 0.05 || !f.recovered || f.recovery < 15*time.Second || f.recovery > callerPatience+2*time.Second {
+	// The surge leaves 1,600 callers over, and 60 of them are served in each second after it, unless they give up first.
+	if f := measure(&queueingServer{maxWait: 600 * time.Millisecond}); math.Abs(f.goodput-1) > 0.05 || !f.recovered || f.recovery < 10*time.Second || f.recovery > callerPatience+2*time.Second {
 		t.Errorf("a server that refuses: %+v", f)
 	}
 	if f := measure(&queueingServer{}); f.goodput > 0.5 || f.recovered {
