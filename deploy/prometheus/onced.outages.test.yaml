@@ -85,6 +85,28 @@ tests:
           - {labels: '{job="route", alertname="OncedRouteProblem"}', value: 1}
           - {labels: '{job="partitioned", alertname="OncedGatewayCutOff"}', value: 1}
 
+  - name: an overload fires OncedNodeRefuses, whoever sends the claims, but a short surge does not
+    interval: 1m
+    input_series:
+      - {series: 'onced_overload_refusals_total{job="creates", instance="a"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="creates", instance="a", method="POST", route="/create", status="503"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="creates", instance="a", method="POST", route="/create", status="201"}', values: "0+600x25"}
+      - {series: 'onced_overload_refusals_total{job="sidecars", instance="a"}', values: "0x5 60+60x20"}
+      - {series: 'onced_http_requests_total{job="sidecars", instance="a", method="POST", route="/v1/commands", status="200"}', values: "0+600x25"}
+      - {series: 'onced_overload_refusals_total{job="built-in", instance="a"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_requests_total{job="built-in", instance="a", outcome="first"}', values: "0+600x25"}
+      - {series: 'onced_overload_refusals_total{job="surge", instance="a"}', values: "0x5 9000x20"}
+      - {series: 'onced_http_requests_total{job="surge", instance="a", method="POST", route="/create", status="201"}', values: "0+600x25"}
+      - {series: 'onced_overload_refusals_total{job="few", instance="a"}', values: "0+1x25"}
+      - {series: 'onced_gateway_requests_total{job="few", instance="a", outcome="first"}', values: "0+600x25"}
+    promql_expr_test:
+      - expr: 'count by (job, alertname) (count_over_time(ALERTS{alertstate="firing"}[1h]))'
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{job="creates", alertname="OncedNodeRefuses"}', value: 1}
+          - {labels: '{job="sidecars", alertname="OncedNodeRefuses"}', value: 1}
+          - {labels: '{job="built-in", alertname="OncedNodeRefuses"}', value: 1}
+
   - name: processes die
     interval: 1m
     input_series:

@@ -142,14 +142,19 @@ groups:
 
       # A restart causes errors for seconds, and they count for 3 minutes. Probes are left out: they use GET.
       - alert: OncedNodeRefuses
+        # The claims of a built-in gateway are no HTTP requests, so the second share counts the refusals themselves.
         expr: |
           sum by (job, instance) (rate(onced_http_requests_total{method="POST", status=~"429|500|503|507"}[3m]))
             / sum by (job, instance) (rate(onced_http_requests_total{method="POST"}[3m])) > 0.01
+          or sum by (job, instance) (rate(onced_overload_refusals_total[3m]))
+            / sum by (job, instance) (rate(onced_overload_refusals_total[3m])
+              or rate(onced_http_requests_total{method="POST", status!="503"}[3m])
+              or rate(onced_gateway_requests_total{outcome!~"passed|overloaded"}[3m])) > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanizePercentage }} of its requests"
-          description: "The node is overloaded (429, 503), cannot reach a quorum (503), has a full store (507), or has an internal error (500), which its log describes."
+          description: "The node is overloaded (429, 503), cannot reach a quorum (503), has a full store (507), or has an internal error (500), which its log describes. In an overload, onced_overload_refusals_total grows."
 
       - alert: OncedClientsRejected
         # No share of all requests: the only service that is locked out may be the smallest. One request counts for 5 minutes.

@@ -130,7 +130,7 @@ func TestEveryQueryOfTheDashboardHasData(t *testing.T) {
 			variables = append(variables, "$"+v.Name, found[0].Metric["job"])
 		}
 	}
-	mayBeZero := []string{"Nodes unavailable", "Replication lag"} // in a healthy cluster
+	mayBeZero := []string{"Nodes unavailable", "Replication lag", "Overload"} // in a healthy cluster
 	queries := 0
 	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
