@@ -44,7 +44,7 @@ with_own_check='/(tests/system|tests/layout|tools/kubernetes|tools/packaging)$'
 # as slow. Other tests take the same steps with it.
 unraced='HasMoved|HaveAllMoved|AChangingCluster|DamagedFilesAreFound|ReadingBackMayBeCutOff|TheStateMachineIsValid|PlantedBugsAreFound'
 unraced+='|EveryFlag|OfARouteIsChecked|WhatIsAroundAValue|TheDigestHasEverySetting|OpensAfterEachBatch'
-unraced+='|ARouteIsCheapToCheck|RoutesHaveALimit|NoFileIsReadWithoutEnd|OneWrongClockAtAStart'
+unraced+='|ARouteIsCheapToCheck|RoutesHaveALimit|NoFileIsReadWithoutEnd|OneWrongClockAtAStart|IsFarBehindCatchesUp'
 # These have a single goroutine, so the detector has nothing to find.
 unraced+='|HashIndexHoldsWhatAMap|ACustomerPaysOnce|ReleasesAreBuilt'
 
