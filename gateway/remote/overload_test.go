@@ -2,15 +2,19 @@ package remote
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/wire"
@@ -154,5 +158,40 @@ func TestAClaimOutwaitsANodeWithTooManyRequestsInFlight(t *testing.T) {
 		nodes[0].overload(new(commandCounts), 1)
 		time.AfterFunc(300*time.Millisecond, func() { nodes[0].put(nil) })
 		c.begin(t, "k", fsm.Code_GRANTED)
+	})
+}
+
+// Other callers send twice as many new keys as the node's gate lets pass.
+func TestTheRefusalOfAnOverloadedNodeReachesTheCaller(t *testing.T) {
+	t.Parallel()
+	eachTransport(t, func(t *testing.T, via transport) {
+		nodes := startNodes(t, 1, via, nil)
+		c, gate := connectToAll(t, nodes), nodes[0].node.NewKeys()
+		ctx, cancel := context.WithCancel(t.Context())
+		var others sync.WaitGroup
+		defer others.Wait()
+		defer cancel()
+		others.Go(func() {
+			for engine.Sleep(ctx, 20*time.Millisecond) {
+				others.Go(func() {
+					if ticket, err := gate.Enter(ctx, math.MaxInt32); err == nil { // it fills the room alone
+						time.Sleep(40 * time.Millisecond)
+						gate.Leave(ticket, true)
+					}
+				})
+			}
+		})
+		eventually.True(t, "an overload", gate.Overloaded)
+		for i := range 50 { // some still pass
+			key, sentAt := fmt.Sprint(i), time.Now()
+			if _, err := c.Begin(t.Context(), claimOf(key), 0); err != nil {
+				p := wire.ProblemOf(err)
+				if !p.Is(rules.Overloaded) || p.RetryAfter < minOverloadPause || time.Since(sentAt) > 3*time.Second || nodes[0].record(key) != nil {
+					t.Errorf("after %v, the claim got %+v", time.Since(sentAt), p)
+				}
+				return
+			}
+		}
+		t.Error("no claim was refused")
 	})
 }
