@@ -14,7 +14,9 @@ func (s *server) checkInFlight(x *exchange, mayBeNewKey bool) error {
 	case excess <= 0:
 		return nil
 	case mayBeNewKey:
-		s.cfg.NewKeys.NoteTurnedAway()
+		if err := s.cfg.NewKeys.TurnAway(); err != nil {
+			return err
+		}
 	case excess <= s.cfg.NewKeys.Waiting():
 		return nil
 	}

@@ -77,12 +77,17 @@ func (g *Gate) refuse(now time.Time) error {
 	return &Refusal{RetryAfter: g.overload.refuse(now, g.window.rate)}
 }
 
-// NoteTurnedAway says that a limit on requests in flight has kept a request from the lines, which would have grown.
-func (g *Gate) NoteTurnedAway() {
+// TurnAway is for a request that a limit on requests in flight keeps from the lines, which would have grown. It returns
+// a Refusal if the node is overloaded, since the limit's own pause of 1 s would keep it so. Otherwise it returns nil.
+func (g *Gate) TurnAway() error {
 	g.turns.noteGrowth()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.window.line.grow()
+	if now := time.Now(); g.overload.lasts(now) {
+		return g.refuse(now)
+	}
+	return nil
 }
 
 // Waiting returns how many requests wait in the lines.

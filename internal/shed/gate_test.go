@@ -189,9 +189,15 @@ func TestAnOverloadEndsThoughWorkersKeepTheLineLong(t *testing.T) {
 func TestALineThatALimitKeepsShortShowsAnOverloadToo(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.work(300, maxPause)
+		if err := r.TurnAway(); err != nil {
+			t.Errorf("the first request beyond the limit: %v", err)
+		}
 		for range 50 {
 			time.Sleep(100 * time.Millisecond)
-			r.NoteTurnedAway()
+			_ = r.TurnAway()
+		}
+		if _, ok := errors.AsType[*Refusal](r.TurnAway()); !ok {
+			t.Error("a request beyond the limit gets no pause")
 		}
 		r.wants("with requests beyond the limit", 400, true)
 	})
