@@ -110,18 +110,18 @@ func TestAClusterWithSlowDisksWorksThroughASurgeAndRecovers(t *testing.T) {
 		rand.Read(document)
 		s := &surge{testCluster: c, response: fsm.NewResponse(201, nil, document)}
 		defer s.callers.Wait()
-		const lease = 6 * time.Second
+		const lease = 3 * time.Second
 		job := c.begin(1, claimOf("job", "a", lease, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED).Record.Fence
 		lost := c.begin(1, claimOf("lost", "a", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED).Record.Fence
 		delay.Store(int64(250 * time.Millisecond))
 		defer delay.Store(0)
 
 		s.callers.Go(func() { // a job that began before the surge keeps its lease
-			for range 10 {
-				time.Sleep(lease / 6)
+			for range 12 {
+				time.Sleep(lease / 3)
 				renewal := &fsm.Command{Kind: fsm.Kind_RENEW, Namespace: "default", Key: "job", Fence: job}
 				startedAt := time.Now()
-				if o, err := c.nodes[1].Propose(t.Context(), renewal); o.GetCode() != fsm.Code_OK || time.Since(startedAt) > lease*2/3 {
+				if o, err := c.nodes[1].Propose(t.Context(), renewal); o.GetCode() != fsm.Code_OK || time.Since(startedAt) > lease/3 {
 					t.Errorf("a renewal took %v: %v, %v", time.Since(startedAt), o.GetCode(), err)
 					return
 				}

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 
 const (
 	// maxBatchBytes and maxBatchCommands bound one log entry. A batch holds
-	// at least one command. Raft suggests entries of 512 KiB at most
+	// at least one command, also beside urgent ones. Raft suggests entries of 512 KiB at most
 	// (raft.SuggestedMaxDataSize), as larger ones delay heartbeats.
 	maxBatchBytes    = 512 << 10
 	maxBatchCommands = 1024
@@ -32,6 +33,16 @@ type proposal struct {
 	command []byte // encoded fsm.Command
 	done    func(rpc.Result)
 	queued  time.Time
+}
+
+// isUrgent reports whether a command goes before the other commands in the queue. Three overloaded nodes keep nine entries of new
+// keys there (admit.go). With syncs of 200 ms that is 2 s, too long for the renewal of a lease of 5 s.
+//
+// A RELEASE or a READ must keep its place: if it passed a copy of a claim, that copy would take the key again, unseen
+// (abandon.go). A claim that a RENEW or a COMPLETE has passed finds the key held, or gets a replay.
+func isUrgent(command []byte) bool {
+	kind := fsm.KindOf(command)
+	return kind == fsm.Kind_RENEW || kind == fsm.Kind_COMPLETE
 }
 
 // proposer packs commands into log entries on the leader (group commit). One entry is in flight
@@ -60,6 +71,7 @@ type proposer struct {
 
 	mu          sync.Mutex
 	queue       []proposal
+	urgent      int  // so many commands at the start of queue are urgent
 	queuedBytes int  // bytes of the commands in queue
 	open        bool // this node leads, and a majority of the voters has sent it their time
 	wanted      int  // the next entry waits until so many commands are queued; 0: it does not wait
@@ -81,7 +93,12 @@ func (p *proposer) propose(pr proposal) {
 		return
 	}
 	pr.queued = time.Now()
-	p.queue = append(p.queue, pr)
+	if isUrgent(pr.command) {
+		p.queue = slices.Insert(p.queue, p.urgent, pr)
+		p.urgent++
+	} else {
+		p.queue = append(p.queue, pr)
+	}
 	p.queuedBytes += len(pr.command)
 	if len(p.queue) == max(p.wanted, 1) { // the first command, or the last one that the entry waits for
 		p.wanted = 0
@@ -97,7 +114,7 @@ func (p *proposer) setOpen(open bool) {
 	p.open = open && p.context.Err() == nil
 	var refused []proposal
 	if !p.open {
-		refused, p.queue, p.queuedBytes = p.queue, nil, 0
+		refused, p.queue, p.urgent, p.queuedBytes = p.queue, nil, 0, 0
 	}
 	p.mu.Unlock()
 	for _, pr := range refused {
@@ -132,12 +149,13 @@ func (p *proposer) nextBatch() []proposal {
 	n, size := 0, 0
 	for n < len(p.queue) && n < maxBatchCommands {
 		more := len(p.queue[n].command)
-		if n > 0 && size+more > maxBatchBytes {
+		// The first command that is not urgent need not fit, or a steady trickle of renewals would keep a large one out for ever.
+		if n > 0 && size+more > maxBatchBytes && (n != p.urgent || size > maxBatchBytes) {
 			break
 		}
 		n, size = n+1, size+more
 	}
-	p.queuedBytes -= size
+	p.queuedBytes, p.urgent = p.queuedBytes-size, max(p.urgent-n, 0)
 	batch := p.queue[:n:n]
 	p.queue = p.queue[n:]
 	if len(p.queue) == 0 {

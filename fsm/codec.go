@@ -101,6 +101,15 @@ func ReadWithdrawn(data []byte) (time int64, w Withdrawn, err error) {
 	return time, w, nil
 }
 
+// KindOf returns the kind of a command that this program has encoded, without decoding the rest. Otherwise it may return 0.
+func KindOf(command []byte) Kind {
+	if len(command) < 2 || command[0] != byte(protowire.EncodeTag(1, protowire.VarintType)) {
+		return 0
+	}
+	kind, _ := protowire.ConsumeVarint(command[1:])
+	return Kind(kind)
+}
+
 // mayBeOfKind reports whether an encoded command may be of one of these kinds. It reads the first
 // field only, which is the kind in every command that this program has encoded. If it is another
 // field, mayBeOfKind returns true.
