@@ -37,7 +37,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"cert":            {code: "cluster/durable internal/input"},
 	"fsm":             {},
 
-	"gateway":          {code: "gateway/caller gateway/upstream gateway/identity gateway/config" + belowGateway, tests: "api"},
+	"gateway":          {code: "gateway/caller gateway/upstream gateway/identity gateway/config" + belowGateway, tests: "api internal/shed"},
 	"gateway/caller":   {code: "gateway/upstream gateway/identity gateway/config" + belowGateway},
 	"gateway/upstream": {code: "gateway/config" + belowGateway},
 	"gateway/identity": {code: "gateway/config" + belowGateway},

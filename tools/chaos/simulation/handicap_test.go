@@ -11,7 +11,7 @@ import (
 
 var failovers = flag.Int("failovers", 0, "how many failovers TestMeasureHandicaps measures for each handicap")
 
-// TestMeasureHandicaps prints the figures of docs/deploy.md, in simulated time. Some handicaps are beyond the limits.
+// TestMeasureHandicaps prints the figures of docs/testing.md, in simulated time. Some handicaps are beyond the limits.
 func TestMeasureHandicaps(t *testing.T) {
 	if *failovers == 0 {
 		t.Skip("a measurement: set -failovers")
