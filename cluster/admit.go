@@ -22,7 +22,7 @@ func (n *Node) NewKeys() *shed.Gate { return n.newKeys }
 
 // commitBegin commits the command of Begin. known says whether this node has a record of its key. Only a new key waits
 // in line: the claim of a known one may be the clean-up of a grant that got lost, and a CANCEL ends work.
-func (n *Node) commitBegin(ctx context.Context, c *fsm.Command, known bool) (rpc.Result, error) {
+func (n *Node) commitBegin(ctx context.Context, c *fsm.Command, known bool) (_ rpc.Result, err error) {
 	if known || c.Kind == fsm.Kind_CANCEL {
 		return n.committer.commit(ctx, c)
 	}
@@ -38,7 +38,6 @@ func (n *Node) commitBegin(ctx context.Context, c *fsm.Command, known bool) (rpc
 	} else if err != nil {
 		return rpc.Result{}, &unavailable{}
 	}
-	r, err := n.committer.commit(ctx, c)
-	n.newKeys.Leave(ticket, err == nil)
-	return r, err
+	defer func() { n.newKeys.Leave(ticket, err == nil) }()
+	return n.committer.commit(ctx, c)
 }

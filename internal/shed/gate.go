@@ -4,9 +4,9 @@
 // then works only for callers that have left, even after the surge. So new keys wait in line, where they cost nothing,
 // and all other work passes them. There is a line for each thing that a node can run out of: the CPU (turns.go), and
 // room in the Raft log (window.go). If a line shows an overload, the node refuses what it cannot store soon.
-// Here a node can store 1,000 keys a second, and gets 2,000 for 20 s:
+// Here a node has the CPU for 1,000 keys a second, and gets 2,000 for 20 s:
 //
-//	 0 s   a line begins to grow
+//	 0 s   the line at the CPU begins to grow
 //	 1 s   a new key has a wait of 1 s ahead of it, and the line still grows: the node is overloaded (overload.go).
 //	       From now on it refuses keys that would wait for over 0.25 s, and tells their callers when to return
 //	20 s   the surge ends. The refused callers keep returning, spread over up to 30 s
@@ -53,8 +53,8 @@ func (g *Gate) tooSlow(d delay) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Now()
-	d.growing = d.growing || d.waited > probationWait // the rest of the line may be in the queue of a load balancer
-	g.overload.judge(now, d)
+	d.growing = d.growing || d.waited > longWait // the rest of the line may be in the queue of a load balancer
+	g.overload.judge(now, d, shortWait)
 	return g.overload.lasts(now)
 }
 

@@ -116,6 +116,17 @@ func TestABurstOfEightSecondsIsServed(t *testing.T) {
 	})
 }
 
+func TestWorkersThatStartOneAfterAnotherAreServed(t *testing.T) {
+	withRig(t, func(r *rig) {
+		for range 40 {
+			r.work(10, maxPause)
+			time.Sleep(100 * time.Millisecond)
+		}
+		time.Sleep(10 * time.Second)
+		r.wants("with 400 workers", 1350, false)
+	})
+}
+
 func TestOfABurstBeyondTheTimeoutOnlyTheRestIsRefused(t *testing.T) {
 	withRig(t, func(r *rig) {
 		for range 2000 {
@@ -155,9 +166,9 @@ func TestAnOutageIsNoOverload(t *testing.T) {
 }
 
 func TestASurgeIsRefusedForAsLongAsItLasts(t *testing.T) {
-	for _, perSecond := range []int{125, 200, 1000} {
+	for perSecond, seconds := range map[int]int{125: 50, 200: 10, 1000: 10} {
 		withRig(t, func(r *rig) {
-			r.arrive(perSecond, 10)
+			r.arrive(perSecond, seconds)
 			if !r.Overloaded() || r.Waiting() > int64(perSecond)/2 {
 				t.Errorf("at %d a second: overloaded: %t, with %d in line", perSecond, r.Overloaded(), r.Waiting())
 			}
@@ -188,7 +199,7 @@ func TestAnOverloadEndsThoughWorkersKeepTheLineLong(t *testing.T) {
 
 func TestALineThatALimitKeepsShortShowsAnOverloadToo(t *testing.T) {
 	withRig(t, func(r *rig) {
-		r.work(300, maxPause)
+		r.work(600, maxPause)
 		if err := r.TurnAway(); err != nil {
 			t.Errorf("the first request beyond the limit: %v", err)
 		}

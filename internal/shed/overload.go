@@ -7,12 +7,11 @@ import (
 
 // These are waits on the clock of a line.
 const (
-	// burstWait is the longest wait that a new request may have ahead of it in a line that keeps growing.
-	burstWait = time.Second
+	// A line that keeps growing is an overload once a new request has longWait ahead of it. At the CPU, shortWait is
+	// enough: there each waiting caller needs a connection of its own, whose cost makes the line grow faster.
+	shortWait, longWait = time.Second, 5 * time.Second
 	// overloadWait is the longest wait during an overload.
 	overloadWait = 250 * time.Millisecond
-	// probationWait replaces burstWait during the probation.
-	probationWait = 5 * time.Second
 )
 
 // These are real times.
@@ -32,8 +31,8 @@ const (
 //	2,000 new keys a second     the line grows without end                            an overload
 //
 // Once an overload has begun, it hides the difference: the 3,000 workers are refused too, and are refused again
-// whenever they return. So each overload ends after 30 s. During the probation that follows, the line may grow to 5 s,
-// which has a place for each worker. If it grows beyond that, the next overload begins.
+// whenever they return. So each overload ends after 30 s. During the probation that follows, both lines may grow to 5 s,
+// which has a place for each worker. If one grows beyond that, the next overload begins.
 type overload struct {
 	beganAt   time.Time // when the latest one began
 	refusedAt time.Time // of its latest refusal
@@ -51,10 +50,9 @@ func (o *overload) endsAt() time.Time {
 func (o *overload) lasts(now time.Time) bool { return now.Before(o.endsAt()) }
 
 // judge begins an overload if d shows one. The expected wait is an estimate, so it counts once a quarter of it has passed.
-func (o *overload) judge(now time.Time, d delay) {
-	limit := burstWait
+func (o *overload) judge(now time.Time, d delay, limit time.Duration) {
 	if now.Before(o.endsAt().Add(probation)) {
-		limit = probationWait
+		limit = longWait
 	}
 	if d.growing && d.expected > limit && d.waited > limit/4 && !o.lasts(now) {
 		o.beganAt, o.refusedAt = now, now

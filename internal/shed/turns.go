@@ -32,7 +32,7 @@ type Turns struct {
 // NewTurns returns Turns with rounds of this size. They are for work that is delayed and never refused, such as a TLS
 // handshake, which may bring a renewal or a health check.
 func NewTurns(perRound int) *Turns {
-	return newTurns(perRound, func(d delay) bool { return d.waited > burstWait })
+	return newTurns(perRound, func(d delay) bool { return d.waited > shortWait })
 }
 
 func newTurns(perRound int, tooSlow func(delay) bool) *Turns {

@@ -77,7 +77,7 @@ func (g *Gate) giveUp(place *list.Element, cause error) {
 	line.grow() // it would have, if its callers had more patience
 	line.remove(place)
 	now, waited := time.Now(), line.clock-w.since
-	if w.err = cause; errors.Is(cause, context.DeadlineExceeded) && waited > max(burstWait, now.Sub(w.joinedAt)/2) { // there was a quorum
+	if w.err = cause; errors.Is(cause, context.DeadlineExceeded) && waited > max(shortWait, now.Sub(w.joinedAt)/2) { // there was a quorum
 		w.err = g.refuse(now)
 	}
 }
@@ -99,11 +99,14 @@ func (g *Gate) leave(t Ticket, stored bool) {
 	window.used, window.keys = window.used-t.weight, window.keys-1
 	for ; window.line.Len() > 0; window.line.call(window.line.Front()) {
 		w, d := window.line.first(), window.line.delay()
-		g.overload.judge(now, d)
+		g.overload.judge(now, d, longWait)
 		// A command that is written after its deadline has no effect, and takes the room of one that would have.
-		tooLate := d.waited > burstWait && !w.deadline.IsZero() && w.deadline.Sub(now) <= window.took
+		tooLate := d.waited > shortWait && !w.deadline.IsZero() && w.deadline.Sub(now) <= window.took
 		switch {
-		case tooLate, g.overload.refuses(now, w.joinedAt):
+		case tooLate:
+			window.line.grow() // as in giveUp
+			fallthrough
+		case g.overload.refuses(now, w.joinedAt):
 			w.err = g.refuse(now)
 		case window.hasRoom():
 			w.ticket = window.issue(w.ticket.weight)
