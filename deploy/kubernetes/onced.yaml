@@ -44,7 +44,7 @@ metadata:
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.17.0"
-  annotations: {onced/pods: "60ac426e51ffd0f8577a66890a79aace6d7ef0d66ad72ef0db8f286cfd661c78"} # shows the chart whether an upgrade replaces pods
+  annotations: {onced/pods: "0e26d48bc1cb3cdd23338a27b6105d35b026ddaa61feaf898d7205a1d6920819"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
   replicas: 3
