@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	_ "github.com/onced/onced/internal/tests/virtual" // it keeps the race detector from crashing in virtual time
 )
 
 // rig has a Gate in front of a log that stores 100 keys a second: 10 with each entry.
@@ -39,13 +41,10 @@ func withRig(t *testing.T, test func(*rig)) {
 	})
 }
 
+// sleep reports whether the test still runs after d.
 func (r *rig) sleep(d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-r.ctx.Done():
-		return false
-	}
+	time.Sleep(d)
+	return r.ctx.Err() == nil
 }
 
 // try sends one key, with a node's timeout. It returns the pause that a refusal asks for.
@@ -91,7 +90,7 @@ func (r *rig) arrive(perSecond, seconds int) {
 func (r *rig) work(workers int, patience time.Duration) {
 	for range workers {
 		r.callers.Go(func() {
-			for r.sleep(min(r.try(), patience)) && r.ctx.Err() == nil {
+			for r.sleep(min(r.try(), patience)) {
 			}
 		})
 	}

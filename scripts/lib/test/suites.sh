@@ -45,6 +45,7 @@ with_own_check='/(tests/system|tests/layout|tools/kubernetes|tools/packaging)$'
 unraced='HasMoved|HaveAllMoved|AChangingCluster|DamagedFilesAreFound|ReadingBackMayBeCutOff|TheStateMachineIsValid|PlantedBugsAreFound'
 unraced+='|EveryFlag|OfARouteIsChecked|WhatIsAroundAValue|TheDigestHasEverySetting|OpensAfterEachBatch'
 unraced+='|ARouteIsCheapToCheck|RoutesHaveALimit|NoFileIsReadWithoutEnd|OneWrongClockAtAStart|IsFarBehindCatchesUp'
+unraced+='|ASurgeIsRefusedForAsLong|AnOverloadEndsThough|WorksThroughASurge'
 # These have a single goroutine, so the detector has nothing to find.
 unraced+='|HashIndexHoldsWhatAMap|ACustomerPaysOnce|ReleasesAreBuilt'
 
