@@ -30,7 +30,7 @@ perform() {
     watcher=$!
     (time "check_$check" >"$results/$check.out" 2>&1) 2>"$results/$check.time" # a subshell, or other lanes would count
     status=$?
-    { kill $watcher && wait $watcher; } 2>/dev/null
+    { kill -KILL $watcher && wait $watcher; } 2>/dev/null # with TERM, a subshell that has only just begun runs the EXIT trap
     read -r elapsed user system < <(tail -n 1 "$results/$check.time")
     took="$elapsed s, $((user + system)) s of CPU"
     if ((status == 0)); then
