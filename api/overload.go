@@ -24,7 +24,13 @@ func (s *server) checkInFlight(x *exchange, mayBeNewKey bool) error {
 }
 
 // refuseIfLate refuses a late create or claim, unless this node knows its key.
+//
+// A create on a link takes its turn only here, once it is known to be no replay. One goroutine runs a link's replays in
+// a row (package link), and turns would cost each of them 15 % more CPU.
 func (s *server) refuseIfLate(x *exchange, c *fsm.Command) error {
+	if x.onLink() {
+		x.late = s.cfg.NewKeys.AwaitTurn()
+	}
 	if !x.late {
 		return nil
 	}
