@@ -46,6 +46,9 @@ type delay struct {
 }
 
 func (l *line) join(w *waiter) *list.Element {
+	if l.Len() == 0 {
+		l.grownTo, l.growsSince = 0, l.clock
+	}
 	w.since, w.place, w.called = l.clock, l.Len()+1, make(chan struct{})
 	if w.place > l.grownTo+l.grownTo/16+1 {
 		l.grownTo = w.place
@@ -59,12 +62,6 @@ func (l *line) grow() {
 		l.growsSince = l.clock
 	}
 	l.grewAt = l.clock
-}
-
-func (l *line) remove(e *list.Element) {
-	if l.Remove(e); l.Len() == 0 {
-		l.grownTo, l.growsSince = 0, l.clock
-	}
 }
 
 // first returns the oldest waiter. The line must not be empty, here and in delay.
@@ -83,7 +80,7 @@ func (l *line) delay() delay {
 // call ends the wait of a waiter.
 func (l *line) call(e *list.Element) {
 	close(e.Value.(*waiter).called)
-	l.remove(e)
+	l.Remove(e)
 }
 
 // advance notes that a request was served, and returns by how much the clock has advanced.

@@ -48,6 +48,9 @@ func (t *Turns) Await() (late bool) {
 		endsRound = t.left == 0
 		t.mu.Unlock()
 	} else {
+		if t.line.Len() == 0 {
+			t.line.advance(time.Now()) // or the next round would add the node's idle time to this wait
+		}
 		w := new(waiter)
 		t.line.join(w)
 		t.mu.Unlock()

@@ -79,3 +79,39 @@ func TestTurnsGoToTheNewestOnlyAtAnOverloadedNode(t *testing.T) {
 		})
 	}
 }
+
+// The node is idle for a minute, and then a burst fills a round.
+func TestTheTimeBeforeALineFormsIsNoWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var seen delay
+		turns := newTurns(requestsPerRound, func(d delay) bool { seen = d; return false })
+		for range 10 {
+			time.Sleep(time.Minute)
+			turns.left = 0
+			var burst sync.WaitGroup
+			for range 3 {
+				burst.Go(func() { turns.Await() })
+			}
+			synctest.Wait()
+			time.Sleep(time.Millisecond)
+			turns.beginRound()
+			burst.Wait()
+			if seen.waited != time.Millisecond {
+				t.Fatalf("the burst has waited for %v, want 1ms", seen.waited)
+			}
+		}
+	})
+}
+
+func TestANewLineHasNotGrownBefore(t *testing.T) {
+	var l line
+	l.clock += growthGap // of rounds for which nobody had to wait
+	for range 2 {
+		l.join(new(waiter))
+		l.join(new(waiter))
+		l.clock += growthTime / 2
+	}
+	if l.delay().growing {
+		t.Errorf("a line that has grown for %v counts as growing", growthTime/2)
+	}
+}

@@ -75,7 +75,7 @@ func (g *Gate) giveUp(place *list.Element, cause error) {
 	default:
 	}
 	line.grow() // it would have, if its callers had more patience
-	line.remove(place)
+	line.Remove(place)
 	now, waited := time.Now(), line.clock-w.since
 	if w.err = cause; errors.Is(cause, context.DeadlineExceeded) && waited > max(shortWait, now.Sub(w.joinedAt)/2) { // there was a quorum
 		w.err = g.refuse(now)
