@@ -28,7 +28,7 @@ func TestOnlyANewKeyIsRefusedForBeingLate(t *testing.T) {
 	s := newService(t)
 	s.post("claim", "").fence()
 	for key, want := range map[string]bool{"k": false, "new": true} {
-		err := s.handler.(*server).refuseIfLate(&exchange{late: true}, &fsm.Command{Namespace: "default", Key: key})
+		err := s.handler.(*server).refuseIfLate(&exchange{r: new(http.Request), late: true}, &fsm.Command{Namespace: "default", Key: key})
 		if _, refused := errors.AsType[*shed.Refusal](err); refused != want {
 			t.Errorf("the key %s: %v", key, err)
 		}
