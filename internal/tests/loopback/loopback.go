@@ -98,7 +98,9 @@ func Refusing(t testing.TB) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = l.Close() })
-	c, err := net.Dial("tcp", l.Addr().String())
+	// Unless the port is bound, Linux may give it to a caller of this address too, which then connects to itself.
+	bound := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}}
+	c, err := bound.Dial("tcp", l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
