@@ -26,7 +26,7 @@ func (n *Node) commitBegin(ctx context.Context, c *fsm.Command, known bool) (_ r
 	if known || c.Kind == fsm.Kind_CANCEL {
 		return n.committer.commit(ctx, c)
 	}
-	// Other requests had their turn before they were parsed. A gateway's claim is not known as one until it is here.
+	// Other requests had their turn in package api. A gateway's claim is not known as one until it is here.
 	if c.Surface == fsm.Surface_SURFACE_GATEWAY && n.newKeys.AwaitTurn() {
 		return rpc.Result{}, n.newKeys.Refuse()
 	}
