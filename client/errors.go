@@ -211,6 +211,15 @@ func mayBeGranted(err error) bool {
 	return ok && e.Ambiguous && (e.worthRetrying() || e.isLocal())
 }
 
+// ownFence returns a fence if a claim has failed because it has blocked the key itself: an earlier try was
+// granted, its answer was lost, and its lease expired. Otherwise it returns 0.
+func ownFence(err error) uint64 {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return e.ownFence
+	}
+	return 0
+}
+
 // problemBody is the JSON of a problem. Fields that are one word, such as "title", go into the
 // embedded Error: encoding/json ignores the case of names.
 type problemBody struct {

@@ -55,15 +55,19 @@ func (t *task) releaseLater() {
 }
 
 // releaseUnused releases the claim. To learn its fence, it claims the key again with the same attempt
-// id, which repeats the grant.
+// id, which repeats the grant. It claims nothing after the release: that grant could get lost too.
 func (t *task) releaseUnused(within time.Duration) error {
 	ctx, cancel := context.WithTimeout(underLease(t.c.engine.Context), within)
 	defer cancel()
 	result, err := t.claimKey(ctx, t.opts.Wait)
-	if err != nil || result.Claim == nil {
+	fence := ownFence(err)
+	if err == nil && result.Claim != nil {
+		fence = result.Claim.Fence
+	}
+	if fence == 0 {
 		return err
 	}
-	return t.c.Release(ctx, t.key, result.Claim.Fence)
+	return t.c.Release(ctx, t.key, fence)
 }
 
 // recheck calls releaseIfHeld once Client.writes differs from writes. It waits without a goroutine, so

@@ -127,6 +127,37 @@ func TestAClaimThatItsReleaseHasOvertakenIsReleasedToo(t *testing.T) {
 	})
 }
 
+// A call finds its own expired grant. Its release is refused until the call has failed, as if it had waited for a slot.
+func TestAnExpiredGrantIsReleasedAfterItsCallHasFailed(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		next := virtual.Transport(t)
+		var granted, failed, released atomic.Bool
+		c := dialOwn(t, func(cfg *client.Config) { cfg.Timeout = 30 * time.Second }, sendsWith(func(r *http.Request) (*http.Response, error) {
+			switch releases := strings.HasSuffix(r.URL.Path, "/release"); {
+			case !granted.Swap(true):
+				if resp, err := next.RoundTrip(r); err == nil {
+					resp.Body.Close()
+				}
+				awaitUnknown(t, "order")
+				return nil, errors.New("the response is lost")
+			case releases && !failed.Load():
+				w := httptest.NewRecorder()
+				say(503, overloaded, "Retry-After: 1")(w, r)
+				return w.Result(), nil
+			case releases:
+				released.Store(true)
+			case released.Load() && r.Method == http.MethodPost:
+				t.Error("the key was claimed after its release")
+			}
+			return next.RoundTrip(r)
+		}))
+		job(t, c, "order", client.ErrOverloaded)
+		failed.Store(true)
+		time.Sleep(5 * time.Second)
+		job(t, dialOwn(t), "order", nil)
+	})
+}
+
 func TestARecheckLeavesOtherKeysAlone(t *testing.T) {
 	for name, tt := range map[string]struct {
 		holder client.OnLapse

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"path"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -28,6 +29,10 @@ func testLateGrants(t *testing.T, c *cluster, languages []language) {
 		t.Run(l.name+", a retry of the same key", func(t *testing.T) {
 			t.Parallel()
 			testRetryOfTheSameKey(t, c, l)
+		})
+		t.Run(l.name+", an expired grant whose release is refused", func(t *testing.T) {
+			t.Parallel()
+			testExpiredGrant(t, c, l)
 		})
 	}
 }
@@ -59,6 +64,12 @@ func (l *lateClaim) deliver(t *testing.T) {
 }
 
 func (l *lateClaim) isFree() bool { return l.send(http.MethodGet, "", nil) == http.StatusNotFound }
+
+func (l *lateClaim) isUnknown() bool {
+	w := httptest.NewRecorder()
+	l.c.proxy().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/v1/keys/"+l.key, nil))
+	return strings.Contains(w.Body.String(), `"state":"unknown"`)
+}
 
 // testGrantAfterOutage: the outage of a key lasts until the client reads it, so the first release always fails.
 func testGrantAfterOutage(t *testing.T, c *cluster, l language) {
@@ -135,4 +146,36 @@ func testRetryOfTheSameKey(t *testing.T, c *cluster, l language) {
 	eventually.True(t, "the claim to reach the proxy", func() bool { return late.body.Load() != nil })
 	late.deliver(t)
 	eventually.True(t, "the work to run", func() bool { return w.once(late.key, options{"wait": "1s"}, value).next().Event == "began" })
+}
+
+// testExpiredGrant: a call finds its own expired grant, and its release has no effect until the call has failed.
+func testExpiredGrant(t *testing.T, c *cluster, l language) {
+	late := &lateClaim{c: c, key: l.name + "-expired"}
+	var first sync.Once
+	var failed, released atomic.Bool
+	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		switch call := path.Base(r.URL.Path); {
+		case call == "claim" && released.Load():
+			t.Error("the key was claimed after its release")
+		case call == "claim":
+			first.Do(func() {
+				late.send(http.MethodPost, "/claim", body)
+				eventually.True(t, "the lease to expire", late.isUnknown)
+			})
+		case call == "release" && !failed.Load():
+			w.WriteHeader(http.StatusTooManyRequests)
+			return
+		case call == "release":
+			released.Store(true)
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		c.proxy().ServeHTTP(w, r)
+	})
+	w := l.start(t, c, map[string]any{"nodes": []string{node}, "timeout": "2s"})
+	w.once(late.key, options{"lease": "1s"}, none).wants("threw Unavailable unavailable")
+	failed.Store(true)
+	eventually.True(t, "the key to be free", func() bool { return released.Load() && late.isFree() })
+	w.in.Close()
+	<-w.read // it exits once it has nothing more to send
 }
