@@ -83,8 +83,8 @@ func (g *Gate) TurnAway() error {
 	g.turns.noteGrowth()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.window.line.grow()
-	if now := time.Now(); g.overload.lasts(now) {
+	now := time.Now()
+	if g.window.noteLoss(now); g.overload.lasts(now) {
 		return g.refuse(now)
 	}
 	return nil

@@ -17,6 +17,7 @@ type rig struct {
 	*Gate
 	t       *testing.T
 	queue   chan chan struct{}
+	timeout time.Duration
 	stalled atomic.Bool // there is no quorum
 	callers sync.WaitGroup
 	ctx     context.Context // ends with the test
@@ -27,7 +28,7 @@ type rig struct {
 func withRig(t *testing.T, test func(*rig)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		r := &rig{Gate: NewGate(30), t: t, queue: make(chan chan struct{}, 30), ctx: ctx}
+		r := &rig{Gate: NewGate(30), t: t, queue: make(chan chan struct{}, 30), timeout: 10 * time.Second, ctx: ctx}
 		r.callers.Go(func() {
 			for r.sleep(100 * time.Millisecond) {
 				for n := min(len(r.queue), 10); n > 0 && !r.stalled.Load(); n-- {
@@ -47,9 +48,9 @@ func (r *rig) sleep(d time.Duration) bool {
 	return r.ctx.Err() == nil
 }
 
-// try sends one key, with a node's timeout. It returns the pause that a refusal asks for.
+// try sends one key. It returns the pause that a refusal asks for.
 func (r *rig) try() (pause time.Duration) {
-	ctx, cancel := context.WithTimeout(r.ctx, 10*time.Second)
+	ctx, cancel := context.WithTimeout(r.ctx, r.timeout)
 	defer cancel()
 	ticket, err := r.Enter(ctx, 1)
 	if refusal, ok := errors.AsType[*Refusal](err); ok {
@@ -117,12 +118,53 @@ func TestABurstOfEightSecondsIsServed(t *testing.T) {
 
 func TestWorkersThatStartOneAfterAnotherAreServed(t *testing.T) {
 	withRig(t, func(r *rig) {
-		for range 40 {
-			r.work(10, maxPause)
+		for range 50 {
+			r.work(14, maxPause)
 			time.Sleep(100 * time.Millisecond)
 		}
-		time.Sleep(10 * time.Second)
-		r.wants("with 400 workers", 1350, false)
+		time.Sleep(20 * time.Second)
+		r.wants("with 700 workers", 2450, false)
+	})
+}
+
+func TestTheWindowIsSmallOnlyFromAnOverloadToTheEndOfItsProbation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const room = 2000
+		g := NewGate(room)
+		wants := func(when string, want int) {
+			t.Helper()
+			ended, cancel := context.WithCancel(t.Context())
+			cancel()
+			var tickets []Ticket
+			for range room + 1 {
+				if ticket, err := g.Enter(ended, 1); err == nil {
+					tickets = append(tickets, ticket)
+				}
+			}
+			if len(tickets) != want {
+				t.Errorf("%s, %d keys have entered, want %d", when, len(tickets), want)
+			}
+			for _, ticket := range tickets {
+				g.Leave(ticket, false)
+			}
+		}
+		wants("at first", room)
+		g.overload.judge(time.Now(), delay{waited: time.Minute, expected: time.Minute, growing: true}, longWait)
+		wants("in an overload", minKeys)
+		time.Sleep(probation)
+		wants("in its probation", minKeys)
+		time.Sleep(calmAfter)
+		wants("afterwards", room)
+	})
+}
+
+// They keep the line from ever showing a wait of more than 5 s.
+func TestCallersThatGiveUpShowAnOverloadToo(t *testing.T) {
+	withRig(t, func(r *rig) {
+		r.timeout = 5200 * time.Millisecond
+		if r.arrive(125, 40); !r.Overloaded() {
+			t.Errorf("no overload, although %d callers gave up", r.timedOut.Load())
+		}
 	})
 }
 
@@ -186,7 +228,7 @@ func TestASurgeIsRefusedForAsLongAsItLasts(t *testing.T) {
 func TestAnOverloadEndsThoughWorkersKeepTheLineLong(t *testing.T) {
 	for _, patience := range []time.Duration{10 * time.Millisecond, time.Second, maxPause} {
 		withRig(t, func(r *rig) {
-			r.work(400, patience)
+			r.work(700, patience)
 			r.arrive(200, 10)
 			time.Sleep(maxOverload)
 			r.wants("in the surge", 3800, true)

@@ -7,9 +7,10 @@ import (
 
 // These are waits on the clock of a line.
 const (
-	// A line that keeps growing is an overload once a new request has longWait ahead of it. At the CPU, shortWait is
-	// enough: there each waiting caller needs a connection of its own, whose cost makes the line grow faster.
-	shortWait, longWait = time.Second, 5 * time.Second
+	// A line that keeps growing is an overload once a new request has longestWait ahead of it: with its time in the log,
+	// it would then time out. If callers have given up in the line lately, longWait is enough, since they may keep it
+	// shorter. At the CPU, shortWait is: there each waiting caller needs a connection, whose cost makes the line grow faster.
+	shortWait, longWait, longestWait = time.Second, 5 * time.Second, 8 * time.Second
 	// overloadWait is the longest wait during an overload.
 	overloadWait = 250 * time.Millisecond
 )
@@ -31,8 +32,8 @@ const (
 //	2,000 new keys a second     the line grows without end                            an overload
 //
 // Once an overload has begun, it hides the difference: the 3,000 workers are refused too, and are refused again
-// whenever they return. So each overload ends after 30 s. During the probation that follows, both lines may grow to 5 s,
-// which has a place for each worker. If one grows beyond that, the next overload begins.
+// whenever they return. So each overload ends after 30 s. During the probation that follows, even the line at the CPU
+// may grow to 5 s, so that each worker finds a place. If a line grows beyond its limit, the next overload begins.
 type overload struct {
 	beganAt   time.Time // when the latest one began
 	refusedAt time.Time // of its latest refusal
@@ -49,10 +50,13 @@ func (o *overload) endsAt() time.Time {
 
 func (o *overload) lasts(now time.Time) bool { return now.Before(o.endsAt()) }
 
+// isRecent reports whether an overload or its probation lasts.
+func (o *overload) isRecent(now time.Time) bool { return now.Before(o.endsAt().Add(probation)) }
+
 // judge begins an overload if d shows one. The expected wait is an estimate, so it counts once a quarter of it has passed.
 func (o *overload) judge(now time.Time, d delay, limit time.Duration) {
-	if now.Before(o.endsAt().Add(probation)) {
-		limit = longWait
+	if o.isRecent(now) {
+		limit = max(limit, longWait)
 	}
 	if d.growing && d.expected > limit && d.waited > limit/4 && !o.lasts(now) {
 		o.beganAt, o.refusedAt = now, now

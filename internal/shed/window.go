@@ -10,14 +10,15 @@ import (
 // window limits the new keys that are on their way into the Raft log. More of them would only wait at the leader, where
 // they delay renewals, and can no longer be refused.
 //
-// It has room for what the node has stored in the last second, plus minKeys. A node that stores 500 keys a second has
-// 756 on their way at most. A slow disk needs more keys in each log entry. It gets them, because the window grows with
-// each key that is stored, until the weights of the keys add up to room.
+// Keys enter until their weights add up to room. That is enough for full log entries, which a slow disk needs, but a node
+// that lacks CPU takes seconds for so many. So during an overload and its probation, the window has room only for what
+// the node has stored in the last second, plus minKeys: 756 keys at a node that stores 500 a second.
 type window struct {
 	room       int
 	used, keys int           // the weight and the number of the keys that have entered
 	rate       float64       // keys stored in about the last second of the line's clock
 	took       time.Duration // from Enter to Leave for the last stored key, on that clock
+	lostAt     time.Time     // of the latest noteLoss
 	line       line
 }
 
@@ -29,7 +30,24 @@ type Ticket struct {
 	enteredAt time.Duration
 }
 
-func (w *window) hasRoom() bool { return w.used < w.room && w.keys < minKeys+int(w.rate) }
+func (g *Gate) hasRoom(now time.Time) bool {
+	w := &g.window
+	return w.used < w.room && (w.keys < minKeys+int(w.rate) || !g.overload.isRecent(now))
+}
+
+// noteLoss notes that a key has run out of time in the line, or was kept from it. Otherwise the line would have grown.
+func (w *window) noteLoss(now time.Time) {
+	w.lostAt = now
+	w.line.grow()
+}
+
+// limit returns the wait beyond which a growing line is an overload.
+func (w *window) limit(now time.Time) time.Duration {
+	if now.Sub(w.lostAt) < probation {
+		return longWait
+	}
+	return longestWait
+}
 
 func (w *window) issue(weight int) Ticket {
 	w.used, w.keys = w.used+weight, w.keys+1
@@ -39,11 +57,11 @@ func (w *window) issue(weight int) Ticket {
 // Enter waits until a new key may be sent to the leader. Then the caller must Leave. The error is a *Refusal, or that of ctx.
 func (g *Gate) Enter(ctx context.Context, weight int) (Ticket, error) {
 	g.mu.Lock()
-	if g.window.hasRoom() { // then nobody waits
+	now, line := time.Now(), &g.window.line
+	if line.Len() == 0 && g.hasRoom(now) {
 		defer g.mu.Unlock()
 		return g.window.issue(weight), nil
 	}
-	now, line := time.Now(), &g.window.line
 	if line.Len() > 0 && g.overload.refuses(now, line.first().joinedAt) { // so it need not wait to be refused
 		defer g.mu.Unlock()
 		return Ticket{}, g.refuse(now)
@@ -74,9 +92,9 @@ func (g *Gate) giveUp(place *list.Element, cause error) {
 		return
 	default:
 	}
-	line.grow() // it would have, if its callers had more patience
-	line.Remove(place)
 	now, waited := time.Now(), line.clock-w.since
+	g.window.noteLoss(now)
+	line.Remove(place)
 	if w.err = cause; errors.Is(cause, context.DeadlineExceeded) && waited > max(shortWait, now.Sub(w.joinedAt)/2) { // there was a quorum
 		w.err = g.refuse(now)
 	}
@@ -99,16 +117,16 @@ func (g *Gate) leave(t Ticket, stored bool) {
 	window.used, window.keys = window.used-t.weight, window.keys-1
 	for ; window.line.Len() > 0; window.line.call(window.line.Front()) {
 		w, d := window.line.first(), window.line.delay()
-		g.overload.judge(now, d, longWait)
+		g.overload.judge(now, d, window.limit(now))
 		// A command that is written after its deadline has no effect, and takes the room of one that would have.
 		tooLate := d.waited > shortWait && !w.deadline.IsZero() && w.deadline.Sub(now) <= window.took
 		switch {
 		case tooLate:
-			window.line.grow() // as in giveUp
+			window.noteLoss(now)
 			fallthrough
 		case g.overload.refuses(now, w.joinedAt):
 			w.err = g.refuse(now)
-		case window.hasRoom():
+		case g.hasRoom(now):
 			w.ticket = window.issue(w.ticket.weight)
 		default:
 			return
