@@ -117,17 +117,20 @@ func TestABurstOfEightSecondsIsServed(t *testing.T) {
 }
 
 func TestWorkersThatStartOneAfterAnotherAreServed(t *testing.T) {
-	withRig(t, func(r *rig) {
-		for range 50 {
-			r.work(14, maxPause)
-			time.Sleep(100 * time.Millisecond)
-		}
-		time.Sleep(20 * time.Second)
-		r.wants("with 700 workers", 2450, false)
-	})
+	for timeout, workers := range map[time.Duration]int{10 * time.Second: 700, 30 * time.Second: 2000} {
+		withRig(t, func(r *rig) {
+			r.timeout = timeout
+			for range 50 {
+				r.work(workers/50, maxPause)
+				time.Sleep(100 * time.Millisecond)
+			}
+			time.Sleep(30 * time.Second)
+			r.wants("with a timeout of "+timeout.String(), 3450, false)
+		})
+	}
 }
 
-func TestTheWindowIsSmallOnlyFromAnOverloadToTheEndOfItsProbation(t *testing.T) {
+func TestTheWindowIsSmallOnlyDuringAnOverload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const room = 2000
 		g := NewGate(room)
@@ -151,8 +154,6 @@ func TestTheWindowIsSmallOnlyFromAnOverloadToTheEndOfItsProbation(t *testing.T) 
 		wants("at first", room)
 		g.overload.judge(time.Now(), delay{waited: time.Minute, expected: time.Minute, growing: true}, longWait)
 		wants("in an overload", minKeys)
-		time.Sleep(probation)
-		wants("in its probation", minKeys)
 		time.Sleep(calmAfter)
 		wants("afterwards", room)
 	})

@@ -7,10 +7,9 @@ import (
 
 // These are waits on the clock of a line.
 const (
-	// A line that keeps growing is an overload once a new request has longestWait ahead of it: with its time in the log,
-	// it would then time out. If callers have given up in the line lately, longWait is enough, since they may keep it
-	// shorter. At the CPU, shortWait is: there each waiting caller needs a connection, whose cost makes the line grow faster.
-	shortWait, longWait, longestWait = time.Second, 5 * time.Second, 8 * time.Second
+	// A line that keeps growing is an overload once a new request has longWait ahead of it, or more (window.limit). At the CPU,
+	// shortWait is enough: there each waiting caller needs a connection of its own, whose cost makes the line grow faster.
+	shortWait, longWait = time.Second, 5 * time.Second
 	// overloadWait is the longest wait during an overload.
 	overloadWait = 250 * time.Millisecond
 )
@@ -50,12 +49,9 @@ func (o *overload) endsAt() time.Time {
 
 func (o *overload) lasts(now time.Time) bool { return now.Before(o.endsAt()) }
 
-// isRecent reports whether an overload or its probation lasts.
-func (o *overload) isRecent(now time.Time) bool { return now.Before(o.endsAt().Add(probation)) }
-
 // judge begins an overload if d shows one. The expected wait is an estimate, so it counts once a quarter of it has passed.
 func (o *overload) judge(now time.Time, d delay, limit time.Duration) {
-	if o.isRecent(now) {
+	if now.Before(o.endsAt().Add(probation)) {
 		limit = max(limit, longWait)
 	}
 	if d.growing && d.expected > limit && d.waited > limit/4 && !o.lasts(now) {

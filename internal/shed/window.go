@@ -11,8 +11,8 @@ import (
 // they delay renewals, and can no longer be refused.
 //
 // Keys enter until their weights add up to room. That is enough for full log entries, which a slow disk needs, but a node
-// that lacks CPU takes seconds for so many. So during an overload and its probation, the window has room only for what
-// the node has stored in the last second, plus minKeys: 756 keys at a node that stores 500 a second.
+// that lacks CPU takes seconds for so many. So during an overload, the window has room only for what the node has
+// stored in the last second, plus minKeys: 756 keys at a node that stores 500 a second.
 type window struct {
 	room       int
 	used, keys int           // the weight and the number of the keys that have entered
@@ -32,7 +32,7 @@ type Ticket struct {
 
 func (g *Gate) hasRoom(now time.Time) bool {
 	w := &g.window
-	return w.used < w.room && (w.keys < minKeys+int(w.rate) || !g.overload.isRecent(now))
+	return w.used < w.room && (w.keys < minKeys+int(w.rate) || !g.overload.lasts(now))
 }
 
 // noteLoss notes that a key has run out of time in the line, or was kept from it. Otherwise the line would have grown.
@@ -41,12 +41,14 @@ func (w *window) noteLoss(now time.Time) {
 	w.line.grow()
 }
 
-// limit returns the wait beyond which a growing line is an overload.
+// limit returns the wait beyond which a growing line is an overload. That is 8 s if its first key has a timeout of 10 s,
+// which leaves 2 s for the log. But if keys were lost lately, it is longWait: the line may then never get any longer.
 func (w *window) limit(now time.Time) time.Duration {
-	if now.Sub(w.lostAt) < probation {
+	first := w.line.first()
+	if first.deadline.IsZero() || now.Sub(w.lostAt) < probation {
 		return longWait
 	}
-	return longestWait
+	return max(longWait, first.deadline.Sub(first.joinedAt)/5*4)
 }
 
 func (w *window) issue(weight int) Ticket {
