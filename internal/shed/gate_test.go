@@ -130,7 +130,7 @@ func TestWorkersThatStartOneAfterAnotherAreServed(t *testing.T) {
 	}
 }
 
-func TestTheWindowIsSmallOnlyDuringAnOverload(t *testing.T) {
+func TestTheWindowIsSmallOnlyDuringAnOverloadOrWhileKeysAreSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const room = 2000
 		g := NewGate(room)
@@ -156,6 +156,19 @@ func TestTheWindowIsSmallOnlyDuringAnOverload(t *testing.T) {
 		wants("in an overload", minKeys)
 		time.Sleep(calmAfter)
 		wants("afterwards", room)
+		slow, _ := g.Enter(t.Context(), 1)
+		store := func() {
+			time.Sleep(maxStep)
+			ticket, _ := g.Enter(t.Context(), 1)
+			g.Leave(ticket, true)
+		}
+		for range 5 {
+			store()
+		}
+		g.Leave(slow, true)
+		wants("after a slow key", minKeys+2)
+		store()
+		wants("after a fast one", room)
 	})
 }
 

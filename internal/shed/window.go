@@ -10,9 +10,10 @@ import (
 // window limits the new keys that are on their way into the Raft log. More of them would only wait at the leader, where
 // they delay renewals, and can no longer be refused.
 //
-// Keys enter until their weights add up to room. That is enough for full log entries, which a slow disk needs, but a node
-// that lacks CPU takes seconds for so many. So during an overload, the window has room only for what the node has
-// stored in the last second, plus minKeys: 756 keys at a node that stores 500 a second.
+// Keys enter until their weights add up to room. That is enough for full log entries, which a slow disk needs. But if all
+// nodes send so many, or lack CPU, the keys can time out at the leader. So while keys take more than slowKey to be
+// stored, and during an overload, the window has room only for what the node has stored in the last second, plus
+// minKeys: 756 keys at a node that stores 500 a second.
 type window struct {
 	room       int
 	used, keys int           // the weight and the number of the keys that have entered
@@ -22,7 +23,11 @@ type window struct {
 	line       line
 }
 
-const minKeys = 256
+const (
+	minKeys = 256
+	// slowKey is more than a node's own keys can explain: they take four commits at most.
+	slowKey = 4 * maxStep
+)
 
 // Ticket is what a key has from Enter to Leave.
 type Ticket struct {
@@ -32,7 +37,8 @@ type Ticket struct {
 
 func (g *Gate) hasRoom(now time.Time) bool {
 	w := &g.window
-	return w.used < w.room && (w.keys < minKeys+int(w.rate) || !g.overload.lasts(now))
+	small := w.took > slowKey || g.overload.lasts(now)
+	return w.used < w.room && (!small || w.keys < minKeys+int(w.rate))
 }
 
 // noteLoss notes that a key has run out of time in the line, or was kept from it. Otherwise the line would have grown.
