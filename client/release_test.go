@@ -158,6 +158,26 @@ func TestAnExpiredGrantIsReleasedAfterItsCallHasFailed(t *testing.T) {
 	})
 }
 
+// The grant after that release is lost too, and expires. The call gives up, but leaves the key free.
+func TestTwoExpiredGrantsInARowAreReleased(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		next := virtual.Transport(t)
+		var lost atomic.Int32
+		c := dialOwn(t, func(cfg *client.Config) { cfg.Timeout = time.Minute }, sendsWith(func(r *http.Request) (*http.Response, error) {
+			resp, err := next.RoundTrip(r)
+			if err != nil || resp.StatusCode != http.StatusCreated || lost.Add(1) > 2 {
+				return resp, err
+			}
+			resp.Body.Close()
+			awaitUnknown(t, "order")
+			return nil, errors.New("the response is lost")
+		}))
+		job(t, c, "order", client.ErrOutcomeUnknown)
+		time.Sleep(5 * time.Second)
+		job(t, dialOwn(t), "order", nil)
+	})
+}
+
 func TestARecheckLeavesOtherKeysAlone(t *testing.T) {
 	for name, tt := range map[string]struct {
 		holder client.OnLapse
