@@ -8,7 +8,7 @@ import (
 )
 
 // window limits the new keys that are on their way into the Raft log. More of them would only wait at the leader, where
-// they delay renewals, and can no longer be refused.
+// they delay releases, and can no longer be refused.
 //
 // Keys enter until their weights add up to room. That is enough for full log entries, which a slow disk needs. But if all
 // nodes send so many, or lack CPU, the keys can time out at the leader. So while keys take more than slowKey to be
