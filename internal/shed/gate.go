@@ -10,8 +10,8 @@
 //	 1 s   a new key has a wait of 1 s ahead of it, and the line still grows: the node is overloaded (overload.go).
 //	       From now on it refuses keys that would wait for over 0.25 s, and tells their callers when to return
 //	20 s   the surge ends. The refused callers keep returning, spread over up to 30 s
-//	30 s   they fit beside the usual load, so no key waits for 0.25 s
-//	35 s   nothing was refused for 5 s: the overload has ended
+//	25 s   they fit beside the usual load, so no key waits for 0.25 s
+//	30 s   nothing was refused for 5 s: the overload has ended
 //
 // Only delay counts, so the package needs to know nothing about the node's CPU, disks or network.
 package shed
