@@ -14,7 +14,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.17.0"
+    app.kubernetes.io/version: "0.18.0"
 spec: {maxUnavailable: 1, selector: {matchLabels: {app: onced}}}
 ---
 apiVersion: v1
@@ -26,7 +26,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.17.0"
+    app.kubernetes.io/version: "0.18.0"
 spec:
   clusterIP: None
   # A pod is ready only once it has found the others. Without a quorum none is, though all still replay responses.
@@ -43,7 +43,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.17.0"
+    app.kubernetes.io/version: "0.18.0"
   annotations: {onced/pods: "0e26d48bc1cb3cdd23338a27b6105d35b026ddaa61feaf898d7205a1d6920819"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
@@ -74,7 +74,7 @@ spec:
         - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {app: onced}}}
       containers:
         - name: onced
-          image: registry.example/onced:0.17.0
+          image: registry.example/onced:0.18.0
           securityContext: {runAsUser: 65532, runAsGroup: 65532, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           env:
             - {name: ONCED_NODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
