@@ -30,9 +30,10 @@ const (
 
 // proposal is one command on its way into the log. done is called once, and must not block.
 type proposal struct {
-	command []byte // encoded fsm.Command
-	done    func(rpc.Result)
-	queued  time.Time
+	command  []byte // encoded fsm.Command
+	done     func(rpc.Result)
+	queued   time.Time
+	notAfter int64 // that of the command
 }
 
 // isUrgent reports whether a command goes before the other commands in the queue. Three overloaded nodes keep nine entries of new
@@ -86,6 +87,7 @@ func newProposer(ctx context.Context, r *raft.Raft, stamp func() (int64, bool), 
 // propose queues a command. If the proposer is not open, or the queue is full, it answers the
 // command at once as not applied.
 func (p *proposer) propose(pr proposal) {
+	pr.notAfter = fsm.NotAfterOf(pr.command)
 	p.mu.Lock()
 	if !p.open || len(p.queue) >= maxProposals || p.queuedBytes >= maxQueuedBytes {
 		p.mu.Unlock()
@@ -132,9 +134,41 @@ func (p *proposer) run() {
 		case <-p.gatherTimer.C:
 			p.stopGathering()
 		}
+		p.dropExpired()
 		if batch := p.nextBatch(); batch != nil {
 			p.proposeBatch(batch)
 		}
+	}
+}
+
+// dropExpired removes the commands that are past their NotAfter from the queue, and answers them as the state machine
+// would. In the log they would have no effect, and could keep a cluster down. Suppose that it stores 10 commands a second:
+//
+//	 0 s   120 commands are queued, each with a timeout of 10 s
+//	10 s   the last 20 expire. Their callers' retries would wait for 2 s behind them, and more of those would expire
+//
+// A sender whose time is behind, as after a sleep, still waits. It learns the time from the next ping, and sets a new NotAfter.
+func (p *proposer) dropExpired() {
+	now, ok := p.stamp()
+	if !ok {
+		return
+	}
+	var expired []proposal
+	p.mu.Lock()
+	p.queue = slices.DeleteFunc(p.queue, func(pr proposal) bool {
+		if pr.notAfter == 0 || now <= pr.notAfter {
+			return false
+		}
+		if isUrgent(pr.command) {
+			p.urgent--
+		}
+		expired, p.queuedBytes = append(expired, pr), p.queuedBytes-len(pr.command)
+		return true
+	})
+	p.mu.Unlock()
+	for _, pr := range expired {
+		p.met.queueSeconds.Observe(time.Since(pr.queued).Seconds())
+		pr.done(rpc.Result{Verdict: rpc.Applied, Outcome: &fsm.Outcome{Code: fsm.Code_TOO_LATE, Time: now}})
 	}
 }
 

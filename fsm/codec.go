@@ -110,6 +110,23 @@ func KindOf(command []byte) Kind {
 	return Kind(kind)
 }
 
+// NotAfterOf returns the field NotAfter of an encoded command, or 0, without decoding the rest.
+func NotAfterOf(command []byte) int64 {
+	const notAfter protowire.Number = 3
+	for len(command) > 0 {
+		number, wireType, n := protowire.ConsumeField(command)
+		if n < 0 {
+			break
+		}
+		if number == notAfter && wireType == protowire.VarintType {
+			ms, _ := protowire.ConsumeVarint(command[protowire.SizeTag(notAfter):])
+			return int64(ms)
+		}
+		command = command[n:]
+	}
+	return 0
+}
+
 // mayBeOfKind reports whether an encoded command may be of one of these kinds. It reads the first
 // field only, which is the kind in every command that this program has encoded. If it is another
 // field, mayBeOfKind returns true.

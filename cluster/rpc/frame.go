@@ -52,7 +52,8 @@ func ReadConnection(r *bufio.Reader) (raftfix.Connection, error) {
 type Verdict byte
 
 const (
-	// Applied: it was applied, and Outcome says what it did.
+	// Applied: it was applied, and Outcome says what it did. A command that has expired in the leader's
+	// queue gets this verdict too, with the outcome TOO_LATE and the index 0.
 	Applied Verdict = 1
 	// NotApplied: it was not applied, and can be sent again.
 	NotApplied Verdict = 3
