@@ -53,7 +53,7 @@ const tryElsewhere = ": send the same request again, to another node or later"
 // ProblemOf returns the problem to answer with after err. For an unknown error that is Internal.
 func ProblemOf(err error) *rules.Problem {
 	if refusal, ok := errors.AsType[*shed.Refusal](err); ok {
-		p := rules.Overloaded.With(refusal.Error() + ": nothing was stored or claimed. Wait for as long as Retry-After says, and send the same request again")
+		p := rules.Overloaded.With(refusal.Error() + ": this try has stored or claimed nothing, but an earlier one may have. Wait for as long as Retry-After says, and send the same request again, with the same key")
 		p.RetryAfter = int64(refusal.RetryAfter / time.Second)
 		return p
 	}
