@@ -1852,6 +1852,9 @@ components:
               store_damaged:
                 description: The node has found damage in its store, and must be replaced. It may still be healthy. Absent otherwise.
                 type: boolean
+              overloaded:
+                description: The node refuses the new keys that it cannot store soon, with 503. It may still be healthy. Absent otherwise, and from nodes of 0.17.0 or older.
+                type: boolean
               store_bytes:
                 description: Size of its store on disk.
                 type: integer

@@ -78,6 +78,8 @@ type Condition struct {
 	StoreLimit int64 `json:"store_limit_bytes,omitempty"`
 	// StoreDamaged: the node has found damage in its store, and must be replaced. It may still be healthy.
 	StoreDamaged bool `json:"store_damaged,omitempty"`
+	// Overloaded: the node refuses the new keys that it cannot store soon. Nodes up to 0.17.0 do not report it.
+	Overloaded bool `json:"overloaded,omitempty"`
 	// LastBackup is when a backup was last reported to it as stored, since it started.
 	LastBackup Stamp `json:"last_backup_at,omitzero"`
 	// Since the node started: requests that it let run, and requests that it answered with a
@@ -90,6 +92,7 @@ func (n *Node) condition() Condition {
 	c := Condition{
 		Version: n.cfg.Version, DiskFree: n.quota.diskFree.Load(), NewKeys: n.met.newKeys.Load(), Replays: n.met.replays.Load(),
 		StoreBytes: n.quota.storeBytes.Load(), StoreLimit: n.cfg.MaxStore, StoreDamaged: n.state.FoundDamage(), LastBackup: Stamp(n.lastBackup.Load()),
+		Overloaded: n.newKeys.Overloaded(),
 	}
 	if meta := n.state.Meta(); meta.ListsBlocked() {
 		c.Blocked = new(meta.Blocked)

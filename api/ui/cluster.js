@@ -16,6 +16,7 @@ const reachesQuorum = () => 2 * voters().filter(n => !isDown(n)).length > voters
 const speaksForCluster = () => Boolean(last.cluster.leader) && reachesQuorum();
 const role = n => isDown(n) ? (speaksForCluster() ? "down" : "unreachable") : n.id === last.cluster.leader ? "leader"
   : n.id === last.cluster.claimed_leader ? "claims to lead" : !n.healthy ? "not ready" : n.voter ? "follower" : "nonvoter";
+const ailments = n => [n.store_damaged && "store damaged", n.overloaded && "overloaded"].filter(Boolean); // a node is healthy despite them
 const serviceOf = g => g.service || "(no name)";
 const troubled = g => [...new Set(g.problems?.map(p => p.route))].join(", "); // the routes that have a problem
 const lastBackup = () => Math.max(0, ...last.cluster.nodes.map(n => Date.parse(n.last_backup_at) || 0)); // 0 if none is known
@@ -54,14 +55,15 @@ function showNodes({ nodes }) {
   const newest = Math.max(0, ...nodes.map(n => n.applied_index)), shares = recentShares();
   fillTable(at("nodes"), [...nodes].sort((a, b) => a.healthy - b.healthy).map(n => ({
     Node: n.id,
-    State: n.healthy ? span(role(n) === "leader" ? "good" : "", role(n))
+    State: n.healthy && ailments(n).length ? span("bad", [role(n), ...ailments(n)].join(", "))
+      : n.healthy ? span(role(n) === "leader" ? "good" : "", role(n))
       : span("bad", n.reason || role(n) + (n.last_contact ? ", last contact " + duration(now() - Date.parse(n.last_contact)) + " ago" : "")),
     "Share of load": shareBar(n.id, shares),
     Release: n.version,
     Configuration: n.settings_digest && code(n.settings_digest.slice(0, 8)),
     "Replication lag": n.applied_index && plural(newest - n.applied_index, "entry", "entries"),
     "Store on disk": n.store_bytes && size(n.store_bytes) + (n.store_limit_bytes ? " of " + size(n.store_limit_bytes) : ""),
-    "Disk free": n.disk_free_bytes !== undefined && span(n.disk_free_bytes < limits.diskFree ? "bad" : "", size(n.disk_free_bytes)),
+    "Disk free": n.disk_free_bytes !== undefined && span(isDiskLow(n) ? "bad" : n.disk_free_bytes < limits.diskFree ? "wait" : "", size(n.disk_free_bytes)),
     "Clock offset": n.clock_ahead_ms !== undefined && n.clock_ahead_ms + " ms",
     Address: reached(n) && pageOf(n, reached(n)),
   })), "No nodes yet.");

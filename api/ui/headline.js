@@ -1,7 +1,12 @@
 // The headline: what needs an operator's action, or else which node is the leader.
 
-// The limits of the alerts OncedDiskFull, OncedStoreFilling and OncedBackupOld.
-const limits = { diskFree: 4e9, storeShare: 0.8, backupAge: 3 * 36e5 };
+// The limits of the alerts OncedDiskFull, OncedStoreFilling and OncedBackupOld, and cluster.LargeClockStep.
+const limits = { diskFree: 4e9, storeShare: 0.8, backupAge: 3 * 36e5, timeAhead: 10000 };
+
+// isDiskLow is the alert OncedDiskFull, which spares a small volume with room. A store of 20 GB needs 4 GB free, and one of
+// 1 GB needs 0.5 GB. The alert also fires at a quarter of the most that was free in 3 days, which no node remembers. So the
+// page takes a quarter of the smallest volume that docs/deploy.md allows, 512 MiB.
+const isDiskLow = n => n.disk_free_bytes < Math.min(limits.diskFree, Math.max((n.store_bytes ?? 0) / 2, 2 ** 27));
 
 // spare returns how many more voters the cluster can lose. It is negative without a majority.
 const spare = () => voters().filter(n => n.healthy).length - Math.floor(voters().length / 2) - 1;
@@ -18,9 +23,10 @@ function makeRoom() {
 }
 
 // problems returns what needs an operator's action, the most urgent first. Each has a colour, a title, and what to do.
+// It must cover every failure and warning of `onced status`, which TestThePageShowsWhateverStatusReports checks.
 function problems() {
   const all = [], say = (colour, title, ...detail) => all.push({ colour, title, detail });
-  const { nodes = [], node, leader, claimed_leader, gateways, ending_tokens } = last?.cluster ?? {};
+  const { nodes = [], node, leader, claimed_leader, gateways, ending_tokens, cluster_time_ahead_ms } = last?.cluster ?? {};
   const ids = test => nodes.filter(test).map(n => n.id).join(", ");
   if (silent) {
     const others = nodes.filter(n => n.id !== node && reached(n)).sort((a, b) => b.healthy - a.healthy).map(n => pageOf(n, n.id));
@@ -41,8 +47,14 @@ function problems() {
   const unreached = speaksForCluster() ? [] : nodes.filter(isDown);
   if (unreached.length) say("bad", node + " cannot reach " + ids(isDown),
     "Start any node that is down. If all are running, the others may be serving without " + node + ": check that it can connect to their Raft ports.");
+  const damaged = ids(n => n.store_damaged);
+  if (damaged) say("bad", "The store of " + damaged + " is damaged", "Replace a damaged node soon, even if it still serves. Before you stop it, run ", code("onced status"),
+    ", which names the next step: the quorum may need the node's vote, or the node may have the only copy of some keys. See \"A store is damaged\" in docs/runbook.md.");
   const full = ids(n => n.store_bytes >= n.store_limit_bytes);
   if (full) say("bad", "The store is full", "New keys get 507 at " + full + ". " + makeRoom());
+  const overloaded = ids(n => n.overloaded);
+  if (overloaded) say("bad", "The cluster is overloaded", "Some new keys get 503 at " + overloaded +
+    ". Do not restart or add nodes. If the overload lasts, pause imports and batch jobs, and see \"Overload\" in docs/runbook.md.");
   const differing = (gateways ?? []).filter(g => g.differs);
   if (differing.length) say("bad", "Gateway configurations differ", "A retry may be charged twice if it reaches another gateway of " + [...new Set(differing.map(serviceOf))].join(" and ") +
     ". Unless a rollout is in progress, compare the configurations with ", code("onced config gateway"), ".");
@@ -51,7 +63,7 @@ function problems() {
     const [{ g, route, text }] = same;
     say("bad", "Route " + route + (g.service ? " of " + g.service : "") + " has a problem", "Reported by " + [...new Set(same.map(p => p.g.name))].join(", ") + ": " + text + ".");
   }
-  const low = ids(n => n.disk_free_bytes < limits.diskFree);
+  const low = ids(isDiskLow);
   if (low) say("bad", "A disk is almost full", "A node exits when its disk is full. Add disk space to " + low + ".");
   const keys = blockedCount();
   if (keys) say("bad", plural(keys, "key is", "keys are") + " blocked", "The outcome of " + (keys === 1 ? "its request" : "their requests") +
@@ -74,6 +86,8 @@ function problems() {
       "It was last used " + duration(now() - Date.parse(t.used_at)) + " ago. Give every client that uses it " +
       (old ? "the new secret. An onced library keeps the old secret until a node rejects it, or until the application restarts." : "a new token with the same namespace."));
   }
+  if (cluster_time_ahead_ms > limits.timeAhead) say("wait", "The nodes' clocks were set back", "Cluster time is ahead of them by " + duration(cluster_time_ahead_ms) +
+    ". Keys expire at their usual rate, but some may have expired early: see \"Clocks\" in docs/deploy.md.");
   if (lastBackup() && now() - lastBackup() > limits.backupAge) say("wait", "No backup for " + duration(now() - lastBackup()), "Run ", code("onced backup"), " manually to see whether it fails.");
   if (nodesDiffer()) say("wait", "Node configurations differ", "Compare them with ", code("onced config print"), ".");
   const open = ids(n => n.tls === "migration");

@@ -292,8 +292,8 @@ func TestTheHeadlineIsWhatNeedsAPerson(t *testing.T) {
 	beside.runGateway(1, c, append(flags, freeAddr(t), "--namespace", "shared")...)
 	b.await(`at("now").textContent === "Gateway configurations differ" && at("also").textContent.startsWith("120 keys")`)
 	b.await(`[...at("gateways").tBodies].filter(row => row.textContent.endsWith("configuration differs")).length === 2`)
-	b.eval(`maxCards = 1, limits.diskFree = Infinity, show()`)
-	b.await(`at("also").textContent.startsWith("A disk is almost full")`)
+	b.eval(`maxCards = 1, limits.diskFree = 4e9`)
+	b.await(`last.cluster.nodes[0].disk_free_bytes = 1e6, show(), at("also").textContent.startsWith("A disk is almost full")`)
 	b.looksRight("differ")
 
 	old := strings.TrimSpace(c.must("token", "create", "shop"))

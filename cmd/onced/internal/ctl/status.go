@@ -28,7 +28,8 @@ func (c *ReadyCmd) Run(s *console.Session) error {
 	return c.call(s.Ctx, http.MethodGet, "/readyz", nil, nil, nil)
 }
 
-// StatusCmd is `onced status`. A fault of the cluster makes it fail, and a warning does not.
+// StatusCmd is `onced status`. A fault of the cluster makes it fail, and a warning does not. The status page must
+// show each of them too (api/ui/headline.js), which TestThePageShowsWhateverStatusReports checks.
 type StatusCmd struct {
 	target
 	JSON bool          `name:"json" help:"Print the raw JSON response of GET /v1/cluster."`
@@ -37,7 +38,7 @@ type StatusCmd struct {
 
 func (*StatusCmd) Help() string {
 	return "Scripts should use --json: the tables and the lines between them are for people, and may change between releases.\n\n" +
-		"The exit status is 1 if the responding node has no leader, or if a node is unreachable or not ready. With --wait, it is also 1 if the nodes belong to different clusters, which is otherwise a warning. Without --wait, it is also 1 if a node has reached --max-store or has found damage in its store, if gateways of the same service have different configurations, if gateways with the same --upstream differ in --service, or if a gateway does not trust the current CA. Nodes with different settings for keys, route problems that gateways report, and upcoming problems such as an expiring token, are only warnings."
+		"The exit status is 1 if the responding node has no leader, or if a node is unreachable or not ready. With --wait, it is also 1 if the nodes belong to different clusters, which is otherwise a warning. Without --wait, it is also 1 if a node has reached --max-store or has found damage in its store, if gateways of the same service have different configurations, if gateways with the same --upstream differ in --service, or if a gateway does not trust the current CA. An overload, nodes with different settings for keys, route problems that gateways report, and upcoming problems such as an expiring token, are only warnings."
 }
 
 // Run prints tables of the nodes and gateways, as seen by the first node that answers.
@@ -255,6 +256,9 @@ const storeWarning = 0.8
 
 // statusWarnings returns what works now, but needs a person soon.
 func statusWarnings(s cluster.ClusterStatus) (warnings []string) {
+	if overloaded := nodesThat(s, func(n cluster.NodeStatus) bool { return n.Overloaded }); overloaded != "" {
+		warnings = append(warnings, "the cluster is overloaded, and some new keys get 503 at "+overloaded+": do not restart or add nodes, and see \"Overload\" in docs/runbook.md")
+	}
 	if ahead := time.Duration(s.TimeAhead) * time.Millisecond; ahead > cluster.LargeClockStep {
 		warnings = append(warnings, fmt.Sprintf("cluster time is %s ahead of the nodes' clocks, which were set back. Keys expire at their usual rate, but some may have expired early: see \"Clocks\" in docs/deploy.md", age(ahead)))
 	}
