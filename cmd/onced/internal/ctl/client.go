@@ -16,6 +16,7 @@ import (
 	"net/url"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -100,6 +101,7 @@ type problem struct {
 	ResourceID  string `json:"resource_id"`  // the resource that has the unique value already
 	UnknownPath bool   `json:"unknown_path"` // a 404 for the path, not for what it names
 	cutOff      bool   // the node is cut off from its peers. Set only for a nodeRequest with failover
+	retryAfter  int    // the header Retry-After, in seconds, or 0
 }
 
 func (p *problem) Error() string {
@@ -107,7 +109,11 @@ func (p *problem) Error() string {
 	if kind == "" || kind == "about:blank" {
 		return fmt.Sprintf("the node responded with %d %s", p.Status, http.StatusText(p.Status))
 	}
-	return fmt.Sprintf("%s: %s (%d)", kind, cmp.Or(p.Detail, p.Title), p.Status)
+	text := fmt.Sprintf("%s: %s (%d)", kind, cmp.Or(p.Detail, p.Title), p.Status)
+	if p.retryAfter > 0 && strings.Contains(p.Detail, "Retry-After") { // a command's user sees no headers
+		text += fmt.Sprintf(". Retry-After is %d s", p.retryAfter)
+	}
+	return text
 }
 
 // Dial opens the connections of directClient. Tests replace it.
@@ -293,6 +299,7 @@ func (t *target) sendTo(ctx context.Context, c *http.Client, addr string, r node
 	p := &problem{cutOff: r.failover && res.Header.Get(rules.CutOffHeader) != ""}
 	_ = json.NewDecoder(io.LimitReader(res.Body, 64<<10)).Decode(p) // it fails if the answer is not from onced
 	p.Status = res.StatusCode
+	p.retryAfter, _ = strconv.Atoi(res.Header.Get("Retry-After"))
 	switch {
 	case t.TLS == "" && strings.HasPrefix(p.Detail, "this port speaks TLS"):
 		return nil, fmt.Errorf("%w: pass the cluster file, or the output of `onced cert ca`, with --tls or ONCED_TLS", p)

@@ -1,0 +1,27 @@
+package main
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/shed"
+	"github.com/onced/onced/wire"
+)
+
+func TestACommandPrintsTheRetryAfterThatItSaysToObey(t *testing.T) {
+	for ending, p := range map[string]*rules.Problem{
+		"(503). Retry-After is 7 s": wire.ProblemOf(&shed.Refusal{RetryAfter: 7 * time.Second}),
+		"(503)":                     rules.Unavailable, // its detail does not speak of the header
+	} {
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { p.Write(w) }))
+		defer s.Close()
+		_, _, err := operate(t, nil, "resource", "create", "k", "--data", "{}", "--addr", s.URL)
+		if err == nil || !strings.HasSuffix(err.Error(), ending) {
+			t.Errorf("it says %v, which should end in %s", err, ending)
+		}
+	}
+}
