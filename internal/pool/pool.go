@@ -187,18 +187,17 @@ func (p *Pool) connect(ctx context.Context, to *url.URL, maxConnecting int64) (*
 		return nil, err
 	}
 	c.secure.Store(to.Scheme == "https")
-	err = c.client.Reserve() // before the hook is set, which would let a free connection rest
+	err = c.client.Reserve()
 	c.client.SetStateHook(func(*http.ClientConn) { c.restIfDone() })
 	return c, err
 }
 
-// roundTrip sends r, and keeps c from resting until net/http has handed the response over.
+// roundTrip sends r, after begin. It keeps c from resting until net/http has handed the response over.
 //
 // net/http frees a connection as soon as it has read a response without a body: a 204, a 304, or that to a
 // HEAD. It hands the response over afterwards, and drops it if the connection is closed in between. On a busy
 // machine that can be 100 ms later, when c would have rested, and been closed or given to another request.
 func (c *connection) roundTrip(r *http.Request) (*http.Response, error) {
-	c.sending.Store(true)
 	res, err := c.client.RoundTrip(r)
 	c.sending.Store(false)
 	c.restIfDone()
@@ -278,8 +277,8 @@ type connection struct {
 	client   *http.ClientConn
 	openedAt time.Time
 
-	// resting is held by restIfDone, which net/http and roundTrip may call at the same time. Otherwise
-	// the slower call could end the next request of c.
+	// resting is held by restIfDone and by begin. net/http and roundTrip both call restIfDone after a
+	// request. Otherwise the slower call could find that request done, and then end the next one.
 	resting sync.Mutex
 	expiry  *time.Timer // closes c; it runs only between two requests
 
@@ -291,8 +290,11 @@ type connection struct {
 	httpEnded atomic.Bool  // it is closed, or no longer speaks HTTP: Write stops hiding errors
 }
 
-// begin counts a request of c in Pool.Busy until end is called.
+// begin prepares c for roundTrip, and counts the request in Pool.Busy until end is called.
 func (c *connection) begin() {
+	c.resting.Lock()
+	defer c.resting.Unlock()
+	c.sending.Store(true)
 	c.busy.Store(true)
 	c.pool.Busy.Add(1)
 	if c.httpEnded.Load() { // Close ran before begin, so nobody else calls end
