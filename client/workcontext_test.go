@@ -2,12 +2,15 @@ package client_test
 
 import (
 	"context"
+	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -89,4 +92,103 @@ func TestWorkSeesTheCauseThatItsProgramHasSet(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// anyDatabase is a driver that commits whatever database/sql tells it to.
+type anyDatabase struct{ commits atomic.Int32 }
+
+func (d *anyDatabase) Connect(context.Context) (driver.Conn, error) { return d, nil }
+func (d *anyDatabase) Begin() (driver.Tx, error)                    { return d, nil }
+func (d *anyDatabase) Commit() error                                { d.commits.Add(1); return nil }
+func (*anyDatabase) Rollback() error                                { return nil }
+func (*anyDatabase) Prepare(string) (driver.Stmt, error)            { return nil, errors.ErrUnsupported }
+func (*anyDatabase) Driver() driver.Driver                          { return nil }
+func (*anyDatabase) Close() error                                   { return nil }
+
+// The work stops at the end of its context, and leaves it to database/sql to refuse the commit.
+func TestWorkThatSeesItsEndCannotCommit(t *testing.T) {
+	for name, hasEnded := range map[string]func(context.Context) bool{
+		"Err":   func(ctx context.Context) bool { return ctx.Err() != nil },
+		"Cause": func(ctx context.Context) bool { return context.Cause(ctx) != nil },
+		"Done": func(ctx context.Context) bool {
+			select {
+			case <-ctx.Done():
+				return true
+			default:
+				return false
+			}
+		},
+	} {
+		virtual.Run(t, name, func(t *testing.T) {
+			c, database := dialOwn(t), new(anyDatabase)
+			db := sql.OpenDB(database)
+			defer db.Close()
+			for job := range 10 {
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				book := func(ctx context.Context, _ client.Claim) error {
+					tx, err := db.BeginTx(ctx, nil)
+					if err != nil {
+						return err
+					}
+					if cancel(); !hasEnded(ctx) {
+						t.Errorf("job %d does not see that it was cancelled", job)
+					}
+					return tx.Commit()
+				}
+				work := book
+				if job%2 == 1 { // in a nested Do
+					work = func(ctx context.Context, _ client.Claim) error {
+						ctx, stop := context.WithTimeout(ctx, time.Hour)
+						defer stop()
+						return c.Do(ctx, fmt.Sprint("inner-", job), book)
+					}
+				}
+				if err := c.Do(ctx, fmt.Sprint("job-", job), work); !errors.Is(err, client.ErrOutcomeUnknown) {
+					t.Errorf("job %d was cancelled, and Do returned %v", job, err)
+				}
+			}
+			if n := database.commits.Load(); n != 0 {
+				t.Errorf("%d of 10 cancelled jobs have committed", n)
+			}
+		})
+	}
+}
+
+// The work leaves its context and a derived one behind, and looks at neither.
+func TestTheContextsOfWorkHaveEndedWhenDoReturns(t *testing.T) {
+	own := errors.New("stopping")
+	for name, tt := range map[string]struct {
+		work       func(cancel context.CancelCauseFunc)
+		err, cause error
+	}{
+		"the work returns":    {func(context.CancelCauseFunc) {}, context.Canceled, context.Canceled},
+		"the deadline passes": {func(context.CancelCauseFunc) { time.Sleep(5 * time.Second); synctest.Wait() }, context.DeadlineExceeded, context.DeadlineExceeded},
+		"the program's cause": {func(cancel context.CancelCauseFunc) { cancel(own) }, context.Canceled, own},
+		"another job's cause": {func(cancel context.CancelCauseFunc) { cancel(new(net.DNSError)) }, context.Canceled, context.Canceled},
+	} {
+		virtual.Run(t, name, func(t *testing.T) {
+			c := dialOwn(t)
+			ctx, stop := context.WithTimeout(t.Context(), 5*time.Second)
+			defer stop()
+			ctx, cancel := context.WithCancelCause(ctx)
+			defer cancel(nil)
+			var left []context.Context
+			err := c.Do(ctx, "order", func(ctx context.Context, _ client.Claim) error {
+				derived, stop := context.WithTimeout(ctx, time.Hour)
+				t.Cleanup(stop)
+				left = []context.Context{derived, ctx}
+				tt.work(cancel)
+				return nil
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			for i, ctx := range left {
+				if err, cause := ctx.Err(), context.Cause(ctx); err != tt.err || cause != tt.cause {
+					t.Errorf("context %d has the error %v and the cause %v, want %v and %v", i, err, cause, tt.err, tt.cause)
+				}
+			}
+		})
+	}
 }
