@@ -1,4 +1,4 @@
-# A fault that takes a day to tell from a quiet night, so the rules are evaluated seldom: promtool test rules onced.day.test.yaml
+# It takes a day to tell this silence from a quiet night, so the rules are evaluated seldom: promtool test rules onced.day.test.yaml
 rule_files: [onced.rules.yaml]
 evaluation_interval: 5m
 
@@ -16,7 +16,7 @@ tests:
       - {series: 'onced_http_requests_total{job="idle-at-night", instance="a", method="POST", route="/create", status="201"}', values: "0+600x100 60000x23 60000+600x175 165000x5"}
       - {series: 'onced_http_requests_total{job="import", instance="a", method="POST", route="/create", status="201"}', values: "0x240 0+600x59 35400x5"}
     promql_expr_test:
-      - expr: 'count by (job, alertname) (ALERTS{alertstate="firing", severity="critical"})'
+      - expr: 'count by (job, alertname) (ALERTS{alertstate="firing", severity="warning"})'
         eval_time: 25h20m
         exp_samples:
           - {labels: '{job="onced", alertname="OncedTrafficStopped"}', value: 1}

@@ -59,7 +59,8 @@ tests:
       - {series: 'onced_gateway_requests_total{job="failed", instance="a", outcome="failed"}', values: "0x5 60+60x20"}
       - {series: 'onced_gateway_requests_total{job="released", instance="a", outcome="released"}', values: "0x5 60+60x20"}
       - {series: 'onced_gateway_requests_total{job="unknown", instance="a", outcome="unknown"}', values: "0x5 60+60x20"}
-      - {series: 'onced_gateway_requests_total{job="refused", instance="a", outcome="refused"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_requests_total{job="refused", instance="a", route="/pay", outcome="refused"}', values: "0x5 60+60x20"}
+      - {series: 'onced_gateway_problems{job="refused", instance="a", route="/pay", kind="refuses-requests"}', values: "_x6 1x20"} # they are customers
       - {series: 'onced_gateway_requests_total{job="reused", instance="a", outcome="reused"}', values: "0x5 60+60x20"}
       - {series: 'onced_gateway_requests_total{job="overloaded", instance="a", outcome="overloaded"}', values: "0x5 60+60x20"}
       - {series: 'onced_gateway_requests_total{job="unavailable", instance="a", outcome="unavailable"}', values: "0x5 60+60x20"}
@@ -77,13 +78,50 @@ tests:
           - {labels: '{job="failed", alertname="OncedServiceFails"}', value: 1}
           - {labels: '{job="released", alertname="OncedServiceFails"}', value: 1}
           - {labels: '{job="unknown", alertname="OncedServiceFails"}', value: 1}
-          - {labels: '{job="refused", alertname="OncedServiceFails"}', value: 1}
+          - {labels: '{job="refused", alertname="OncedRouteProblem"}', value: 1}
           - {labels: '{job="reused", alertname="OncedServiceFails"}', value: 1}
           - {labels: '{job="overloaded", alertname="OncedGatewayRefuses"}', value: 1}
           - {labels: '{job="unavailable", alertname="OncedGatewayRefuses"}', value: 1}
           - {labels: '{job="certificate", alertname="OncedCallsFail"}', value: 1}
           - {labels: '{job="route", alertname="OncedRouteProblem"}', value: 1}
           - {labels: '{job="partitioned", alertname="OncedGatewayCutOff"}', value: 1}
+
+  - name: the least traffic with which the runbook promises a critical alert
+    interval: 1m
+    input_series:
+      - {series: 'onced_http_requests_total{job="422", instance="a", method="POST", route="/create", status="422"}', values: "0x5 3+3x20"}
+      - {series: 'onced_http_requests_total{job="500", instance="a", method="POST", route="/create", status="500"}', values: "0x5 1 1 2 2 3 3 4 4 5 5 6 6 7 7 8 8 9 9 10 10"}
+      - {series: 'onced_gateway_requests_total{job="released", instance="a", outcome="released"}', values: "0x5 3+3x20"}
+      - {series: 'onced_gateway_requests_total{job="failed", instance="a", outcome="failed"}', values: "0x5 1x3 2x3 3x3 4x3 5x3"}
+      - {series: 'onced_gateway_requests_total{job="one-route", instance="a", route="/pay", outcome="refused"}', values: "0x5 3+3x20"}
+      - {series: 'onced_gateway_requests_total{job="one-route", instance="a", route="/mail", outcome="first"}', values: "0+60x25"}
+      - {series: 'onced_gateway_problems{job="one-route", instance="a", route="/pay", kind="refuses-requests"}', values: "_x11 1x14"}
+    promql_expr_test:
+      - expr: 'count by (job, alertname, severity) (ALERTS{alertstate="firing"})'
+        eval_time: 24m
+        exp_samples:
+          - {labels: '{job="422", alertname="OncedCallsFail", severity="critical"}', value: 1}
+          - {labels: '{job="500", alertname="OncedNodeRefuses", severity="critical"}', value: 1}
+          - {labels: '{job="released", alertname="OncedServiceFails", severity="critical"}', value: 1}
+          - {labels: '{job="failed", alertname="OncedServiceFails", severity="critical"}', value: 1}
+          - {labels: '{job="one-route", alertname="OncedRouteProblem", severity="critical"}', value: 1}
+
+  - name: a service is locked out when its old secret expires. A small one looks like a routine rotation for an hour
+    interval: 1m
+    input_series:
+      - {series: 'onced_token_ends_seconds{job="large", instance="a", token="shop", secret="old"}', values: "300-60x4 stale"}
+      - {series: 'onced_http_requests_total{job="large", instance="a", method="POST", route="/create", status="401"}', values: "0x5 13+13x75"}
+      - {series: 'onced_token_ends_seconds{job="small", instance="a", token="shop", secret="old"}', values: "300-60x4 stale"}
+      - {series: 'onced_http_requests_total{job="small", instance="a", method="POST", route="/create", status="401"}', values: "0x5 1+1x75"}
+      - {series: 'onced_token_ends_seconds{job="not-yet-expired", instance="a", token="mail", secret="old"}', values: "86400-60x80"}
+      - {series: 'onced_http_requests_total{job="not-yet-expired", instance="a", method="POST", route="/create", status="401"}', values: "0x5 1+1x75"}
+    promql_expr_test:
+      - expr: 'count by (job) (ALERTS{alertstate="firing", alertname="OncedClientsRejected"})'
+        eval_time: 24m
+        exp_samples: [{labels: '{job="large"}', value: 1}, {labels: '{job="not-yet-expired"}', value: 1}]
+      - expr: 'count(ALERTS{alertstate="firing", alertname="OncedClientsRejected"})'
+        eval_time: 76m
+        exp_samples: [{labels: '{}', value: 3}]
 
   - name: an overload fires OncedNodeRefuses, whoever sends the claims, but a short surge does not
     interval: 1m

@@ -11,6 +11,9 @@
 #     - job_name: onced-gateway
 #       static_configs: [{targets: ["10.0.0.9:9101"]}] # metrics-addr
 #
+# A critical alert means that callers are failing, or that data is at risk. What cannot be told from ordinary life is a
+# warning, so some names have a rule for each severity. onced.week.test.yaml plays that ordinary life.
+#
 #   promtool check rules onced.rules.yaml
 #   promtool test rules onced.test.yaml onced.*.test.yaml
 groups:
@@ -35,8 +38,9 @@ groups:
 
       - alert: OncedNodesAbsent
         # With service discovery, a Pending pod has no target, so even its `up` series ends. The alert lasts
-        # up to a day after the last scrape, also for a cluster that was removed on purpose.
-        expr: count by (job) (last_over_time(onced_members[1d])) unless count by (job) (up)
+        # up to a day after the last scrape, also for a cluster that was removed on purpose. A node that another
+        # job scrapes now is not missing, so a job can be renamed.
+        expr: count by (job) (last_over_time(onced_members[1d]) unless on (instance) onced_members) unless count by (job) (up)
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -92,8 +96,11 @@ groups:
           summary: "The gateway {{ $labels.instance }} is down, or cannot be scraped"
 
       - alert: OncedNoGateway
-        # Like OncedNodesAbsent, it also fires if the job has lost all its targets, for up to a day.
-        expr: count by (job) (last_over_time(up{job=~".*onced.*", job=~".*gateway.*"}[1d])) unless count by (job) (up == 1)
+        # Like OncedNodesAbsent, it also fires if the job has lost all its targets, for up to a day, unless they are up in other jobs.
+        expr: |
+          count by (job) (up{job=~".*onced.*", job=~".*gateway.*"}
+              or last_over_time(up{job=~".*onced.*", job=~".*gateway.*"}[1d]) unless on (instance) up{job=~".*onced.*", job=~".*gateway.*"} == 1)
+            unless count by (job) (up == 1)
         for: 3m # a lone gateway may drain for 110 s when it restarts
         labels: {severity: critical}
         annotations:
@@ -101,17 +108,26 @@ groups:
           description: "Clients cannot reach the service. The last lines of a gateway's log give the reason. On Kubernetes, kubectl describe pod shows why a pod is Pending."
 
       - alert: OncedRestarts
-        # A process that is back within a minute fires no other alert. An upgrade and its rollback are two restarts.
-        expr: changes(process_start_time_seconds{job=~".*onced.*"}[30m]) > 3
+        # A process that is back within a minute fires no other alert. No metric tells a crash from a deploy,
+        # but deploys do not come every 4 minutes for half an hour.
+        expr: changes(process_start_time_seconds{job=~".*onced.*"}[30m]) > 6
         labels: {severity: critical} # the other processes have the same keys or requests, and will follow
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes"
           description: "If it was OOM-killed, raise the memory limit of all nodes or gateways. Otherwise the log of its previous run gives the reason."
 
+      - alert: OncedRestarts
+        # An upgrade and its rollback are two restarts.
+        expr: changes(process_start_time_seconds{job=~".*onced.*"}[30m]) > 3 <= 6
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes"
+          description: "Unless these were deploys, the log of its previous run gives the reason. If it was OOM-killed, raise the memory limit of all nodes or gateways now."
+
       - alert: OncedGatewaysDiffer
         # Nodes report this, so it covers gateways that Prometheus does not watch. A new release changes no digest.
         expr: count by (job, gateway_service) (count by (job, gateway_service, settings_digest) (onced_gateways)) > 1
-        for: 5m # new settings reach the gateways one by one
+        for: 15m # new settings reach the gateways one by one, and each may drain for 110 s
         labels: {severity: critical}
         annotations:
           summary: 'The gateways of the service "{{ $labels.gateway_service }}" have {{ $value }} different configurations'
@@ -157,20 +173,29 @@ groups:
           description: "The node is overloaded (429, 503), cannot reach a quorum (503), has a full store (507), or has an internal error (500), which its log describes. In an overload, onced_overload_refusals_total grows."
 
       - alert: OncedClientsRejected
-        # No share of all requests: the only service that is locked out may be the smallest. One request counts for 5 minutes.
-        expr: sum by (job) (rate(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status=~"401|403"}[5m])) > 0
+        # No share of all requests: the only service that is locked out may be the smallest. So one rejection a minute is enough,
+        # except in the hour after an old secret has expired. Each process that still sent it then gets one 401, reads its
+        # token file again, and succeeds: 100 processes that each call once in 20 minutes cause 25 rejections in 5 minutes.
+        # That hour is these 45 minutes, and up to 15 for which the gauge outlasts the secret.
+        expr: |
+          sum by (job) (increase(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status=~"401|403"}[5m])) > 60
+            or sum by (job) (increase(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status=~"401|403"}[5m])) > 3.5
+              unless on (job) min_over_time(onced_token_ends_seconds{secret="old"}[45m]) < 600
         for: 10m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} keeps rejecting a caller"
           description: "A token has expired, or was rotated or revoked (401), or a role or a host name is not allowed (403). The nodes' audit log has the caller's address."
 
+      # At night, one client that retries its own mistake can be all the traffic. If it retries every 30 s, it causes 10 errors
+      # in 5 minutes. So where an error can be the sender's own, OncedCallsFail, OncedServiceFails and OncedRouteProblem
+      # need more than 12. A burst of retries counts for 5 minutes, and they wait for 10.
       - alert: OncedCallsFail
         # 409 and 410 report the state of one key, as to the retries of a blocked key. The routes that are left out
         # are those of operators, and of the reports that gateways send every few seconds.
         expr: |
-          sum by (job) (rate(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status!~"2..|409|410"}[5m])
-              or rate(onced_certificate_refused_total{port=~"api|gateway"}[5m])) > 0
+          sum by (job) (increase(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status!~"2..|409|410"}[5m])
+              or increase(onced_certificate_refused_total{port=~"api|gateway"}[5m])) > 12
             unless sum by (job) (rate(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status=~"2.."}[5m])
               or rate(onced_gateway_requests_total{outcome=~"first|replayed|not-kept"}[5m])) > 0
         for: 10m
@@ -181,20 +206,31 @@ groups:
 
       - alert: OncedServiceFails
         # The outcome unknown also counts the retries of a blocked key, so it needs requests that reach the service.
-        # Crawlers cause a few refusals. OncedGatewayRefuses has the outcomes overloaded and unavailable.
+        # The outcome released includes the service's 401. OncedGatewayRefuses has the outcomes overloaded and unavailable.
         expr: |
-          (sum by (job) (rate(onced_gateway_requests_total{outcome=~"failed|released"}[5m])) > 0
+          (sum by (job) (rate(onced_gateway_requests_total{outcome="failed"}[5m])) > 0
             or sum by (job) (rate(onced_gateway_requests_total{outcome="unknown"}[5m])) > 0 and sum by (job) (rate(onced_gateway_upstream_seconds_count[5m])) > 0
-            or sum by (job) (increase(onced_gateway_requests_total{outcome=~"refused|reused"}[5m])) > 20)
+            or sum by (job) (increase(onced_gateway_requests_total{outcome=~"released|reused"}[5m])) > 12)
             unless sum by (job) (rate(onced_gateway_requests_total{outcome=~"first|not-kept"}[5m])) > 0
         for: 10m
         labels: {severity: critical}
         annotations:
           summary: "Every request with a new key fails at the gateways of {{ $labels.job }}"
-          description: "By the label outcome of onced_gateway_requests_total: the service is down (failed), does not respond (unknown) or returns retryable errors (released), or the gateways reject the requests (refused, reused)."
+          description: "By the label outcome of onced_gateway_requests_total: the service is down (failed), does not respond (unknown) or returns retryable errors (released), or clients send used keys with other requests (reused)."
+
+      - alert: OncedServiceFails
+        # The outcome refused counts bots and customers alike. A gateway tells them apart for OncedRouteProblem, which is critical.
+        expr: |
+          sum by (job) (increase(onced_gateway_requests_total{outcome="refused"}[5m])) > 20
+            unless sum by (job) (rate(onced_gateway_requests_total{outcome=~"first|not-kept"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The gateways of {{ $labels.job }} refuse requests, and serve no new key"
+          description: "At a quiet time, this is probably a bot. If customers should be active, check now that their keys and credentials reach the gateways."
 
       - alert: OncedTrafficStopped
-        # onced cannot count requests that do not arrive. Silence is a fault only in a job that is never idle: one that
+        # onced cannot count requests that do not arrive. Silence is suspect only in a job that is never idle: one that
         # has served 10 requests or more in at least 140 of the 144 ten-minute periods of the last day. The offset
         # keeps the outage out of that day for an hour, so the alert ends after about 100 minutes, even if the outage does not.
         expr: |
@@ -204,10 +240,10 @@ groups:
             and count_over_time((sum by (job) (increase(onced_http_requests_total{method="POST", route!~"/v1/(cluster|tokens|backup).*", status=~"2.."}[10m])
               or increase(onced_gateway_requests_total{outcome=~"first|replayed|not-kept"}[10m])) >= 10)[1d:10m] offset 1h) >= 140
         for: 2m
-        labels: {severity: critical}
+        labels: {severity: warning} # a weekend, or the end of a long import, looks the same
         annotations:
           summary: "{{ $labels.job }} is usually busy, and has served no request for 10 minutes"
-          description: "If no other alert fires, requests probably do not arrive. Check the callers, and the load balancers, DNS records and firewalls between them and onced."
+          description: "Unless the pause is planned, requests probably do not arrive, which is urgent. Check the callers, and the load balancers, DNS records and firewalls between them and onced."
 
       - alert: OncedGatewayRefuses
         expr: |
@@ -230,12 +266,24 @@ groups:
           description: "Nothing ran twice, but these customers did not get their response. Set caller-url, so that the gateway replays the response after a token is renewed."
 
       - alert: OncedRouteProblem
-        expr: max by (job, route, kind) (onced_gateway_problems) > 0
-        for: 2m
+        # A gateway reports refusals as a problem after 18 requests, which can be the retries of one client.
+        expr: |
+          max by (job, route, kind) (onced_gateway_problems{kind!~"refuses-.*"}) > 0
+            or max by (job, route, kind) (onced_gateway_problems) > 0
+              and on (job, route) sum by (job, route) (increase(onced_gateway_requests_total{outcome=~"refused|reused|credential-changed|unavailable"}[5m])) > 12
+        for: 10m
         labels: {severity: critical}
         annotations:
           summary: "The route {{ $labels.route }} has a problem: {{ $labels.kind }}"
           description: "Purchases fail, or will not be recovered after a crash. onced status and the gateway's log say what to correct."
+
+      - alert: OncedRouteProblem
+        expr: max by (job, route, kind) (onced_gateway_problems) > 0 unless on (job, route, kind) ALERTS{alertname="OncedRouteProblem", alertstate="firing", severity="critical"}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The route {{ $labels.route }} has a problem: {{ $labels.kind }}"
+          description: "On a quiet route, one faulty client can be the cause. onced status and the gateway's log say what to correct."
 
       - alert: OncedCredentialMissing
         expr: sum by (job, route) (rate(onced_gateway_unprotected_total{reason="no-credential"}[3m])) > 0

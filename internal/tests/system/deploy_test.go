@@ -19,7 +19,7 @@ import (
 
 func TestTheAlertsFireWhenTheyShould(t *testing.T) {
 	promtool := installed(t, "promtool", "prometheus")
-	for _, args := range [][]string{{"check", "rules", "onced.rules.yaml"}, {"test", "rules", "onced.test.yaml", "onced.slow.test.yaml", "onced.outages.test.yaml", "onced.day.test.yaml"}} {
+	for _, args := range [][]string{{"check", "rules", "onced.rules.yaml"}, {"test", "rules", "onced.test.yaml", "onced.slow.test.yaml", "onced.outages.test.yaml", "onced.day.test.yaml", "onced.week.test.yaml"}} {
 		cmd := exec.Command(promtool, args...)
 		cmd.Dir = "../../../deploy/prometheus"
 		if out, err := cmd.CombinedOutput(); err != nil {
@@ -140,9 +140,13 @@ func TestTheRunbookCallsTheCriticalAlertsUrgent(t *testing.T) {
 	if err != nil || err2 != nil || !found {
 		t.Fatal("the rules or the runbook's list of urgent alerts are missing", err, err2)
 	}
+	canBeCritical := map[string]bool{} // a name can have a rule for each severity
 	for _, alert := range strings.Split(string(rules), "- alert: ")[1:] {
 		name, _, _ := strings.Cut(alert, "\n")
-		if critical := strings.Contains(alert, "severity: critical"); critical != strings.Contains(urgent, "`"+name+"`") {
+		canBeCritical[name] = canBeCritical[name] || strings.Contains(alert, "severity: critical")
+	}
+	for name, critical := range canBeCritical {
+		if critical != strings.Contains(urgent, "`"+name+"`") {
 			t.Errorf("%s: critical is %v, and the runbook says otherwise", name, critical)
 		}
 	}
