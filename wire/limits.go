@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/yield"
 )
 
 // Limiter limits how many requests are in flight at once: Most in all, and MostEach for each K,
@@ -70,6 +71,7 @@ func BoundWrite(w http.ResponseWriter, timeout time.Duration) error {
 // WritePieces writes b in pieces. The client has timeout for each. An empty b is written too, as
 // that sends the header.
 func WritePieces(w http.ResponseWriter, b []byte, timeout time.Duration) (n int, err error) {
+	yield.After(len(b)) // for the work of making b: a page of a list is decompressed and encoded in one go
 	for first := true; first || len(b) > 0; first = false {
 		if err := BoundWrite(w, timeout); err != nil {
 			return n, err

@@ -4,6 +4,8 @@ import (
 	"context"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/onced/onced/internal/yield"
 )
 
 // parseCost is how many bytes of memory it may take to parse one byte of a body: an object of 1 MB with
@@ -41,6 +43,7 @@ func NewParseBudget(size int64) *ParseBudget {
 // must only compute, and must not call Do. Another budget must count whatever the caller holds meanwhile:
 // 600 callers that each wait with 1 MB hold 600 MB.
 func (b *ParseBudget) Do(bodySize int, parse func()) {
+	defer yield.After(bodySize) // last, when the room is free again
 	if bodySize > SmallBody {
 		queue := b.large
 		if bodySize <= mediumBody {

@@ -29,13 +29,13 @@ var mayImport = map[string]struct{ code, tests string }{
 	"cmd/onced/internal/console":  {},
 
 	"api":             {code: "wire cluster fsm cert internal/rules internal/link internal/shed"},
-	"wire":            {code: "cluster fsm cert internal/rules internal/link internal/shed"},
+	"wire":            {code: "cluster fsm cert internal/rules internal/link internal/shed internal/yield"},
 	"cluster":         {code: "fsm cert cluster/clock cluster/durable cluster/rpc internal/config internal/hosts internal/frames internal/shed"},
 	"cluster/clock":   {},
 	"cluster/durable": {},
 	"cluster/rpc":     {code: "cluster/raftfix fsm internal/frames"},
 	"cert":            {code: "cluster/durable internal/input"},
-	"fsm":             {},
+	"fsm":             {code: "internal/yield"},
 
 	"gateway":          {code: "gateway/caller gateway/upstream gateway/identity gateway/config" + belowGateway, tests: "api internal/shed"},
 	"gateway/caller":   {code: "gateway/upstream gateway/identity gateway/config" + belowGateway},
@@ -61,6 +61,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"internal/settlecheck": {code: "wire fsm internal/engine internal/rules"},
 	"internal/shed":        {},
 	"internal/timers":      {},
+	"internal/yield":       {},
 	"internal/tests":       {code: "api wire cluster fsm internal/link", tests: "cert client internal/rules internal/timers"}, // it starts nodes
 }
 

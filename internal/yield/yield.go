@@ -1,0 +1,34 @@
+// Package yield lets requests run beside a job that computes for long without blocking.
+//
+// A node admits 16 new keys, and 16 connections, in each pass of Go's scheduler (shed.Turns). A job that does not
+// yield makes each pass last for its time slice. Here a node with one core gets 1,500 creates a second, and scans its store:
+//
+//	the scan         a pass takes   the node admits
+//	never yields     20 ms          800 creates a second, and refuses the others as an overload
+//	yields           2 ms           up to 8,000
+//
+// A call that cannot yield, such as the parsing of 1 MiB of JSON, makes up for that afterwards: its slow pass is
+// followed by 32 quick ones. If nothing else is runnable, a yield returns at once.
+package yield
+
+import "runtime"
+
+// stepBytes is the work between two yields. Parsing that much JSON takes about 1 ms, and reading it from the store much less.
+const stepBytes = 32 << 10
+
+// After yields in proportion to work on n bytes. It does nothing for a few.
+func After(n int) {
+	for range n / stepBytes {
+		runtime.Gosched()
+	}
+}
+
+// Meter is After for a job of many small steps. Its zero value is ready for use by one goroutine.
+type Meter struct{ bytes int }
+
+// After counts work on n more bytes, and yields if that is due.
+func (m *Meter) After(n int) {
+	m.bytes += n
+	After(m.bytes)
+	m.bytes %= stepBytes
+}
