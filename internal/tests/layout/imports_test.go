@@ -22,7 +22,7 @@ const belowGateway = " wire cluster fsm cert internal/rules internal/engine inte
 // A row may also name one package of a layer. Every test may also import internal/tests.
 var mayImport = map[string]struct{ code, tests string }{
 	"cmd/onced": {code: "cmd/onced/internal/ctl cmd/onced/internal/console api gateway gateway/config gateway/remote wire cluster fsm cert " +
-		"internal/config internal/engine internal/input internal/link internal/logging internal/rules internal/timers", tests: "gateway/identity"},
+		"internal/config internal/engine internal/input internal/link internal/logging internal/rules internal/timers", tests: "gateway/identity internal/shed"},
 	"cmd/onced/internal/ctl": {code: "cmd/onced/internal/importer cmd/onced/internal/console api gateway wire cluster cluster/durable fsm cert client " +
 		"internal/engine internal/input internal/rules internal/settlecheck"},
 	"cmd/onced/internal/importer": {code: "client wire internal/link internal/rules", tests: "api cluster"},
@@ -62,7 +62,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"internal/shed":        {},
 	"internal/timers":      {},
 	"internal/yield":       {},
-	"internal/tests":       {code: "api wire cluster fsm internal/link", tests: "cert client internal/rules internal/timers"}, // it starts nodes
+	"internal/tests":       {code: "api wire cluster fsm internal/link", tests: "cert client internal/rules internal/shed internal/timers"}, // it starts nodes
 }
 
 // layerOf returns the layer of a directory, or "." if it has none.
