@@ -45,7 +45,6 @@ async def healthy():
 
 
 async def no_quorum():
-    sys.setswitchinterval(0.02)  # as "Connections" in the library's README advises
     onced, began = Onced(nodes, timeout="3s"), time.monotonic()
     calls = (onced.create_resource_async(n) if n % 2 else onced.once_async(f"python-never-{n}", print) for n in range(2_000))
     errors = await burst("calls with a timeout of 3 s", calls, return_exceptions=True)

@@ -123,6 +123,38 @@ class Queue(unittest.TestCase):
         self.slots.free(first)
         self.assertEqual((claim.admitted, outcome.admitted), (False, True))
 
+    def offer(self, kind, count):
+        """Begin calls that get no response, each when the one before is overdue. Return those that are sent."""
+        tickets = [Ticket(kind, 0) for _ in range(count)]
+        for ticket in tickets:
+            self.time.now += 1
+            self.slots._clock.advance(1)  # as the thread that looks would, which sleeps until tearDown
+            self.slots.queue(ticket, lambda: None)
+            self.slots.fill(kind)
+        return [ticket for ticket in tickets if ticket.admitted]
+
+    def test_few_calls_are_sent_in_an_outage(self):
+        self.begin(512)
+        sent = self.offer("resource", 200)
+        self.assertEqual(len(sent), 128)
+        self.slots.note_served(replayed=True)
+        self.slots.free(sent[0])
+        self.assertEqual(len(self.offer("resource", 2)), 1)
+        self.assertEqual([len(self.offer(kind, 1)) for kind in ("renewal", "outcome")], [1, 1])
+
+    def test_calls_at_a_hung_node_do_not_stop_those_that_other_nodes_serve(self):
+        self.begin(512)
+        for want in 100, 100, 100, 100, 100, 12:
+            self.assertEqual(len(self.offer("resource", 100)), want)
+            self.slots.note_served()
+
+    def test_busy_keys_and_refusals_are_no_outage(self):
+        self.begin(512)
+        self.assertEqual(len(self.offer("wait", 200)), 200)
+        for ticket in self.offer("claim", 100):
+            self.slots.note_refused(ticket)
+        self.assertEqual(len(self.offer("resource", 128)), 128)
+
     def test_interrupt_in_the_queue(self):
         self.begin(1)
         first = self.take("claim")

@@ -2,11 +2,12 @@
 
 Each kind of call has a lane of its own, so a renewal never waits behind a create. A call keeps its slot
 through its retries. But a distant cluster, or a hung node behind a balancer, would collect all slots. So
-a call that is overdue gives up its slot, unless the client has _MOST_IN_FLIGHT calls:
+a call that is overdue gives up its slot, unless the client has _MOST_UNSERVED or _MOST_IN_FLIGHT calls:
 
       0 ms   1,000 creates begin: 32 are sent, and get no response
      50 ms   they are overdue, and the next 32 are sent
-    750 ms   512 are in flight, and the others wait for one to end. A renewal still has its 16 slots
+    150 ms   128 are in flight. This may be an outage, so the others wait. A renewal still has its 16 slots
+       1 s   the cluster is only slow, and responds. After its latest response, another 128 may be sent, up to 512 in flight
 """
 
 from __future__ import annotations
@@ -23,6 +24,10 @@ from typing import Literal, get_args
 # More busy threads would starve an event loop of the GIL. Jobs keep several lanes busy at once, so those are narrower.
 _RESOURCE_SLOTS, _JOB_SLOTS = 32, 16
 _MOST_IN_FLIGHT = 512
+# How many of those may have begun since the cluster last served a call. In an outage, each call has two threads, which look at the
+# probes, retry and time out together. CPython wakes each thread that waits for the GIL every 5 ms, and for 1,000 threads that takes all the CPU.
+# Older calls do not count: 300 that are stuck at a hung node behind a balancer must not stop those that the other nodes would serve.
+_MOST_UNSERVED = 128
 # By the _WaitClock.
 _OVERDUE_AFTER = 0.05
 # How often a client with a queue looks for calls that are overdue or have timed out, and for how much a late look counts.
@@ -120,12 +125,15 @@ class Slots:
         self._waiting: dict[Ticket, Callable[[], object]] = {}  # the thread that pops a ticket decides whether it is admitted
         self._looker: object = None  # identifies the thread that runs `_look`. After a race, the other one ends
         self._served_at = -math.inf
+        self._unserved: set[Ticket] = set()  # those in flight that count towards _MOST_UNSERVED
         self._refused: set[Ticket] = set()  # those in flight that wait for an overloaded cluster
         self._clock = _WaitClock()
 
-    def note_served(self) -> None:
+    def note_served(self, replayed: bool = False) -> None:
         """Call this when a node responds, unless it was asked to wait, or sends a 5xx."""
         self._served_at = time.monotonic()
+        if not replayed:  # a node without a quorum still replays
+            self._unserved.clear()
 
     def note_sent(self, ticket: Ticket, body_size: int) -> None:
         """Call this before a call's first try. An async call has no body yet when it gets its slot."""
@@ -136,6 +144,7 @@ class Slots:
     def note_refused(self, ticket: Ticket) -> None:
         """Call this when an overloaded node refuses a call. It keeps its slot, as it keeps its thread. But it takes no room from renewals and outcomes."""
         self._refused.add(ticket)
+        self._unserved.discard(ticket)  # it sleeps until its next try
 
     def take(self, ticket: Ticket) -> bool:
         """Wait for a slot. Return False if the ticket's turn does not come in time."""
@@ -143,7 +152,8 @@ class Slots:
         self._update_clock()
         try:
             if not lane.queue and self._has_room(lane):
-                lane.in_flight[ticket], ticket.admitted = self._clock.now(), True
+                self._occupy(ticket)
+                ticket.admitted = True
                 return True
             turn = threading.Lock()
             turn.acquire()
@@ -179,11 +189,17 @@ class Slots:
         lane = self._lanes[ticket.kind]
         lane.note_ended(ticket)
         self._refused.discard(ticket)
+        self._unserved.discard(ticket)
         if lane.in_flight.pop(ticket, None) is not None and pass_on:
             if len(lane.in_flight) >= lane.slots:  # the room is not the lane's own
                 self._advance(self._lanes["renewal"])
                 self._advance(self._lanes["outcome"])
             self._advance(lane)
+
+    def _occupy(self, ticket: Ticket) -> None:
+        self._lanes[ticket.kind].in_flight[ticket] = self._clock.now()
+        if ticket.kind != "wait":  # a healthy node does not respond to that either
+            self._unserved.add(ticket)
 
     def _leave_queue(self, ticket: Ticket) -> bool:
         """Return whether the ticket was still waiting."""
@@ -209,7 +225,7 @@ class Slots:
         in_flight = sum(len(each.in_flight) for each in self._lanes.values())
         if lane is self._lanes["renewal"] or lane is self._lanes["outcome"]:
             in_flight -= len(self._refused)
-        return overdue and ahead + in_flight < _MOST_IN_FLIGHT and not lane.has_backlog()
+        return overdue and ahead + in_flight < _MOST_IN_FLIGHT and ahead + len(self._unserved) < _MOST_UNSERVED and not lane.has_backlog()
 
     def _is_in_time(self, ticket: Ticket, now: float) -> bool:
         if ticket.kind == "async" and ticket.started < self._served_at <= now:  # freezegun leaves a time in the future
@@ -239,7 +255,7 @@ class Slots:
         """Give a queued call its slot. Return False if it has just left."""
         lane, notified = self._lanes[ticket.kind], False
         try:
-            lane.in_flight[ticket] = self._clock.now()  # first, so that `free` finds the ticket here or in _waiting
+            self._occupy(ticket)  # first, so that `free` finds the ticket here or in _waiting
             if notify := self._waiting.pop(ticket, None):
                 ticket.admitted, ticket.started = True, max(ticket.started, now - ticket.patience(lane.slowest))  # with time for its response
                 notify()
@@ -247,6 +263,7 @@ class Slots:
         finally:  # also after a KeyboardInterrupt in the event loop's thread
             if not notified:
                 lane.in_flight.pop(ticket, None)
+                self._unserved.discard(ticket)
         return notified
 
     def _start_looking(self) -> None:
