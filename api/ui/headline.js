@@ -36,7 +36,8 @@ function problems() {
   }
 
   if (!nodes?.length) {
-    say("bad", "The cluster has not formed", "All nodes must be running for the first start. With await-bootstrap, also run ", code("onced node bootstrap"),
+    say("bad", "The cluster has not formed", "If this node is to join a running cluster, as a replacement does, run ", code("onced node add"),
+      " at another node. Otherwise all nodes must be running for the first start. With await-bootstrap, also run ", code("onced node bootstrap"),
       ". To replace a lost cluster, restore its backup instead. Nodes that were added later may still have its data: see \"A majority of the disks is lost\" in docs/runbook.md.");
     return all;
   }
