@@ -10,11 +10,11 @@ import (
 
 func TestLongReadsLetRequestsRun(t *testing.T) {
 	keys, namespaces, bodies := newRig(t), newRig(t), newRig(t)
-	keys.fill(1, 3000)
+	keys.fill(1, 12_000)
 	for n := range 400 {
 		namespaces.expect(create(fmt.Sprint(n), "id", namespace(fmt.Sprint("tenant-", n))), Code_CREATED)
 	}
-	bodies.expect(create("A", "id", answering(strings.Repeat("a", 2<<20))), Code_CREATED) // a few bytes when compressed
+	bodies.expect(create("A", "id", answering(strings.Repeat("a", 8<<20))), Code_CREATED) // a few bytes when compressed
 	for name, read := range map[string]func() error{
 		"a list that finds nothing": func() error {
 			_, _, err := keys.List(claim("").Namespace, ListQuery{State: State_UNKNOWN, Limit: 1})
@@ -30,7 +30,7 @@ func TestLongReadsLetRequestsRun(t *testing.T) {
 		"a search in each namespace": func() error { _, err := namespaces.NamespaceOfResource("none"); return err },
 	} {
 		var err error
-		if passes := scheduler.Passes(func() { err = read() }); passes < 25 || err != nil {
+		if passes := scheduler.Passes(func() { err = read() }); passes < 10 || err != nil {
 			t.Errorf("%s allowed %d passes of the scheduler (%v)", name, passes, err)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 func TestLargeBodiesLetRequestsRun(t *testing.T) {
-	body := make([]byte, 1<<20)
+	body := make([]byte, 8<<20)
 	for name, job := range map[string]func(){
 		"parsing": func() { NewParseBudget(1).Do(len(body), func() {}) },
 		"sending": func() { _, _ = WritePieces(httptest.NewRecorder(), body, time.Minute) },

@@ -8,13 +8,16 @@
 //	yields           2 ms           up to 8,000
 //
 // A call that cannot yield, such as the parsing of 1 MiB of JSON, makes up for that afterwards: its slow pass is
-// followed by 32 quick ones. If nothing else is runnable, a yield returns at once.
+// followed by quick ones. If nothing else is runnable, a yield returns at once.
+//
+// Each yield costs the job one pass. Beside an import, whose passes take 10 ms, it gets a tenth of the core. So
+// yield about once a millisecond, and no more often.
 package yield
 
 import "runtime"
 
-// stepBytes is the work between two yields. Parsing that much JSON takes about 1 ms, and reading it from the store much less.
-const stepBytes = 32 << 10
+// stepBytes is the work between two yields. Parsing, compressing or encoding that much takes about 1 ms.
+const stepBytes = 256 << 10
 
 // After yields in proportion to work on n bytes. It does nothing for a few.
 func After(n int) {
