@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"runtime"
 	"time"
 
 	"github.com/onced/onced/cluster/state"
@@ -56,6 +57,7 @@ func (d *duties) keepSweeping(ctx context.Context) {
 			continue
 		}
 		if r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_EXPIRE, Limit: limit}); err == nil {
+			runtime.Gosched() // without a pause, and with a fast disk, nothing in this loop blocks (package yield)
 			d.met.expired.Add(float64(r.Outcome.Count))
 			target = uint32(min(2*(d.state.Meta().Fence-fence), maxSweepLimit)) // each new key takes one fencing token
 			pause = sweepPause(r.Outcome.Count, target, time.Since(startedAt), time.Duration(now-dueSince)*time.Millisecond)
