@@ -44,7 +44,7 @@ metadata:
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.18.0"
-  annotations: {onced/pods: "0e26d48bc1cb3cdd23338a27b6105d35b026ddaa61feaf898d7205a1d6920819"} # shows the chart whether an upgrade replaces pods
+  annotations: {onced/pods: "07caebe94a3af5ccd9c11f723990d6b8a3816d3f882eb3fd98ddc0ca89adc82b"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
   replicas: 3
