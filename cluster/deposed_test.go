@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -67,20 +66,19 @@ func TestAFormerLeaderSendsNoMixOfTwoLogs(t *testing.T) {
 	sendsNoMixOfTwoLogs(t, false)
 }
 
-// Here the read ends while raft writes the later term a second time, as it does when a candidate hears from its leader.
-func TestAFormerLeaderSendsNoMixOfTwoLogsWhileItWritesItsTermAgain(t *testing.T) {
+// Here the read ends after raft has set the later term a second time, as it does when a candidate hears from its leader.
+func TestAFormerLeaderSendsNoMixOfTwoLogsAfterItWasACandidate(t *testing.T) {
 	t.Parallel()
 	sendsNoMixOfTwoLogs(t, true)
 }
 
-func sendsNoMixOfTwoLogs(t *testing.T, duringWrite bool) {
+func sendsNoMixOfTwoLogs(t *testing.T, wasCandidate bool) {
 	virtual.Test(t, func(t *testing.T) {
 		const healthy, uncommitted, reading, deposed, cutOff, late = 0, 1, 2, 3, 4, 5
 		var phase atomic.Int32
 		var oldTerm atomic.Uint64
 		var sentLate atomic.Bool
 		read := make(chan struct{})
-		endRead := sync.OnceFunc(func() { close(read) })
 		tune := func(cfg *Config) {
 			id := cfg.NodeID
 			cfg.logOptions.FS = readHookDisk{walfs.New(), func(b []byte) {
@@ -102,12 +100,6 @@ func sendsNoMixOfTwoLogs(t *testing.T, duringWrite bool) {
 					return false
 				}
 				return true
-			}}
-			cfg.Platform = termHookDisk{cfg.Platform, func() {
-				if id == "n1" && phase.Load() == late {
-					endRead()
-					time.Sleep(4 * time.Millisecond)
-				}
 			}}
 		}
 		c := startCluster(t, 3, tune)
@@ -138,21 +130,14 @@ func sendsNoMixOfTwoLogs(t *testing.T, duringWrite bool) {
 		phase.Store(deposed)
 		c.nodes[1].raft.trans.Stand(oldTerm.Load()) // as if n2 had missed the leader
 		time.Sleep(3 * time.Second)
-		if duringWrite {
+		if wasCandidate {
 			phase.Store(cutOff)
 			eventually.True(t, "n1 to be a candidate", func() bool { return old.raft.State() == raft.Candidate })
 		}
 		phase.Store(late)
-		if !duringWrite {
-			endRead()
-		}
+		eventually.True(t, "n1 to follow", func() bool { return old.raft.State() == raft.Follower })
+		close(read)
 		time.Sleep(2 * time.Second)
-		select {
-		case <-read:
-		default:
-			t.Error("n1 has not written its term again")
-			endRead()
-		}
 		if sentLate.Load() { // a node of this release would refuse them (checkSendable), but one of 0.14.0 would not
 			t.Error("n1 has sent entries in its former term")
 		}

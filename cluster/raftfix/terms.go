@@ -69,7 +69,14 @@ func NewTerms(s StableStore, r func() *raft.Raft) *Terms {
 
 // SetUint64 implements raft.StableStore. It holds the number back if raft is about to vote, for a
 // peer or for itself. Before raft runs it holds nothing back, even if a peer has already asked.
+//
+// It skips a term that is on disk already. Raft sets its term again whenever a candidate hears from its
+// leader, and answers no heartbeat meanwhile. With syncs of 200 ms that would take 400 ms, and a leader
+// that needs this node for its majority steps down after 300 ms.
 func (t *Terms) SetUint64(key []byte, value uint64) error {
+	if string(key) == currentTerm && value != 0 && value == t.storedTerm.Load() {
+		return nil
+	}
 	r := t.raft()
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // counting notes each commit of a stable store.
@@ -52,6 +54,30 @@ func TestAVoteIsOneCommitAndATermIsOnDiskBeforeItIsTold(t *testing.T) {
 	}
 	if len(f.commits) != 1 || term(0) != 6 {
 		t.Errorf("commits for a refusal: %q, want one with the term", f.commits)
+	}
+}
+
+func TestACandidateThatHearsItsLeaderDoesNotWriteItsTermAgain(t *testing.T) {
+	f := newFollower(t)
+	if !f.send(entries(t, 5, "a")) {
+		t.Fatal("the entry is refused")
+	}
+	f.commits = nil
+	setTimeout := func(d time.Duration) {
+		config := f.raft.ReloadableConfig()
+		config.HeartbeatTimeout = d
+		if err := f.raft.ReloadConfig(config); err != nil {
+			t.Fatal(err)
+		}
+	}
+	setTimeout(500 * time.Millisecond) // the least that raft allows beside its lease
+	eventually.True(t, "raft to miss its leader", func() bool { return f.raft.State() == raft.Candidate })
+	setTimeout(time.Hour)
+	if !f.send(entries(t, 5, "a", "b")) || f.raft.State() != raft.Follower {
+		t.Fatal("it does not follow its leader again")
+	}
+	if len(f.commits) != 0 {
+		t.Errorf("commits: %q, want none", f.commits)
 	}
 }
 
