@@ -45,6 +45,8 @@ type node struct {
 	admin     []string
 	backup    []byte
 	backupErr error
+	// checkTime is how long Backup takes before it reports its progress.
+	checkTime time.Duration
 	// inBegin, if set, is called in Begin before anything else.
 	inBegin func()
 	// afterBegin, if set, is called once a claim was applied.
@@ -231,6 +233,7 @@ func (n *node) Bootstrap(ctx context.Context) error {
 }
 
 func (n *node) Backup(ctx context.Context, w io.Writer, progress fsm.Progress) error {
+	time.Sleep(n.checkTime)
 	if err := progress.Report(37); err != nil {
 		return err
 	}

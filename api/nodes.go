@@ -145,11 +145,14 @@ func (s *server) backup(x *exchange) error {
 
 // progress returns a function that sends the progress of a backup as an answer 102, at most once a
 // second. It returns nil unless the client has asked for that with wire.ProgressHeader.
+//
+// The first 102 comes after a second too. If HAProxy 2.6 reads a 102 together with the final response, it
+// cuts that response off. At a small store, a 102 at the start would be only a few milliseconds ahead.
 func (x *exchange) progress() fsm.Progress {
 	if x.r.Header.Get(wire.ProgressHeader) != "true" || !x.r.ProtoAtLeast(1, 1) {
 		return nil
 	}
-	var sentAt time.Time
+	sentAt := time.Now()
 	return func(percent int) error {
 		if time.Since(sentAt) >= time.Second {
 			sentAt = time.Now()

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -118,11 +119,25 @@ func TestALoadBalancerServesTheWholeAPI(t *testing.T) {
 			mustRun(t, "key", "forget", key, "--force", "--addr", c.addr)
 		}
 		l := nodes.load(8, 0)
-		l.awaitMore(256) // with so many keys, a backup reports its progress in a 102 response
+		l.awaitMore(256) // with so many keys, a slow backup would report its progress in a 102 response
 		l.end()
 		mustRun(t, "backup", filepath.Join(t.TempDir(), "backup"), "--addr", c.addr)
 		useConnectionAfterBackup(t, c.addr)
 	})
+}
+
+// The server stands for a node with millions of keys, whose check takes over a second.
+func TestNginxServesABackupThatWouldReportProgress(t *testing.T) {
+	t.Parallel()
+	installed(t, "nginx", "nginx-light")
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/v1/backup" && r.Header.Get(wire.ProgressHeader) == "true" {
+			w.WriteHeader(http.StatusProcessing)
+		}
+		_, _ = io.WriteString(w, "done")
+	}))
+	defer server.Close()
+	useConnectionAfterBackup(t, nginxForNodes(t, slices.Repeat([]string{server.Listener.Addr().String()}, 3), ""))
 }
 
 // A load balancer that takes a backup's 102 for the final response ignores the connection's next request.
