@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/http"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -16,14 +17,18 @@ import (
 // gatewayReadyPath is /readyz on the port for clients. Caddy cannot check another port for each gateway.
 const gatewayReadyPath = "/.well-known/onced/readyz"
 
-// serveHealth serves --metrics-addr until stop is called. It does nothing if that is not set.
-func (c *sharedFlags) serveHealth(ctx context.Context, nodes gateway.Cluster, proxy *gatewayServer, metrics prometheus.Gatherer, log *slog.Logger) (stop func(), err error) {
+// listenForHealth opens --metrics-addr. It returns nil if that is not set.
+func (c *sharedFlags) listenForHealth(ctx context.Context) (net.Listener, error) {
 	if c.MetricsAddr == "" {
-		return func() {}, nil
+		return nil, nil
 	}
-	listener, err := listen(ctx, "--metrics-addr", c.MetricsAddr)
-	if err != nil {
-		return nil, err
+	return listen(ctx, "--metrics-addr", c.MetricsAddr)
+}
+
+// serveHealth serves the listener of listenForHealth until stop is called. It does nothing if that is nil.
+func serveHealth(ctx context.Context, listener net.Listener, nodes gateway.Cluster, proxy *gatewayServer, metrics prometheus.Gatherer, log *slog.Logger) (stop func()) {
+	if listener == nil {
+		return func() {}
 	}
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
@@ -31,7 +36,7 @@ func (c *sharedFlags) serveHealth(ctx context.Context, nodes gateway.Cluster, pr
 	mux.Handle("GET /readyz", proxy.withUpstreamCheck(readyHandler(ctx, nodes)))
 	server := gateway.NewHTTPServer(mux, log)
 	go func() { _ = server.Serve(listener) }() // it returns when stop closes the server
-	return func() { server.Close() }, nil
+	return func() { server.Close() }
 }
 
 // readyHandler says whether a gateway is ready. When ctx ends, the process stops, and the gateway is unready.

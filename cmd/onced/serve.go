@@ -75,6 +75,13 @@ func (c *serveCmd) Run(s *console.Session) error {
 	if err != nil {
 		return err
 	}
+	health, err := c.listenForHealth(s.Ctx) // before the gateway takes requests, which this error would cut off
+	if err != nil {
+		return errors.Join(err, node.Close())
+	}
+	if health != nil {
+		defer health.Close()
+	}
 	go warnOfLateUnique(s.Ctx, node, c.Unique, log)
 	audit := wire.NewAudit(logging.New(s.Stderr, "json", slog.LevelInfo).With("node", c.NodeID))
 	proxy := &gatewayServer{} // without --upstream it stays empty, and does nothing
@@ -86,11 +93,7 @@ func (c *serveCmd) Run(s *console.Session) error {
 			return errors.Join(err, node.Close())
 		}
 	}
-	stopHealth, err := c.serveHealth(s.Ctx, node, proxy, metrics, log)
-	if err != nil {
-		proxy.close()
-		return errors.Join(err, node.Close())
-	}
+	stopHealth := serveHealth(s.Ctx, health, node, proxy, metrics, log)
 	defer stopHealth()
 	handler := proxy.withUpstreamCheck(api.New(c.apiConfig(node, certificates, audit, log, metrics)))
 	// link adds connections that carry many commands of a gateway. WithFailover answers 503 early while
