@@ -40,6 +40,22 @@ func (eagerClients) Accept() (net.Conn, error) {
 
 // Beside an import, a pass takes 10 to 20 ms. With one handshake in each, 150 callers a second would time out.
 func TestManyHandshakesFitIntoOnePassOfTheScheduler(t *testing.T) {
+	if passes := passesOfHandshakes(t, false); passes > handshakes/4 {
+		t.Errorf("%d handshakes took %d passes", handshakes, passes)
+	}
+}
+
+func TestInAnOverloadEachHandshakeLetsRequestsRun(t *testing.T) {
+	if passes := passesOfHandshakes(t, true); passes < handshakes/2 {
+		t.Errorf("%d handshakes took %d passes", handshakes, passes)
+	}
+}
+
+const handshakes = 800
+
+// passesOfHandshakes returns how many passes of the scheduler a node needs for the handshakes of clients that come at once.
+func passesOfHandshakes(t *testing.T, overloaded bool) int {
+	t.Helper()
 	f, err := cert.New(time.Now())
 	if err != nil {
 		t.Fatal(err)
@@ -54,11 +70,10 @@ func TestManyHandshakesFitIntoOnePassOfTheScheduler(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer k.Close()
-	const clients = 800
-	l := Listener(eagerClients{}, clients, func(c net.Conn) *cert.Conn { return k.ClientConn("api", c) })
-	passes := scheduler.Passes(func() {
+	l := NodeListener(eagerClients{}, handshakes, func(c net.Conn) *cert.Conn { return k.ClientConn("api", c) }, func() bool { return overloaded })
+	return scheduler.Passes(func() {
 		var serving sync.WaitGroup
-		for range clients {
+		for range handshakes {
 			conn, _ := l.Accept()
 			serving.Go(func() {
 				defer conn.Close()
@@ -69,7 +84,4 @@ func TestManyHandshakesFitIntoOnePassOfTheScheduler(t *testing.T) {
 		}
 		serving.Wait()
 	})
-	if passes > clients/4 {
-		t.Errorf("%d handshakes took %d passes", clients, passes)
-	}
 }

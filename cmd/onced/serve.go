@@ -88,7 +88,7 @@ func (c *serveCmd) Run(s *console.Session) error {
 	if gatewayListener != nil {
 		// A gateway reports itself for `onced status`. This one needs no HTTP call for that.
 		report := func(_ context.Context, g cluster.Gateway) error { node.HearGateway(g); return nil }
-		port := wire.Listener(gatewayListener, c.maxConnections(), securePort(certificates, "gateway", c.GatewayTLS))
+		port := wire.NodeListener(gatewayListener, c.maxConnections(), securePort(certificates, "gateway", c.GatewayTLS), node.NewKeys().Overloaded)
 		if proxy, err = c.startGateway(s.Ctx, port, c.gatewayConfig(node, audit, log, metrics), c.NodeID, report); err != nil {
 			return errors.Join(err, node.Close())
 		}
@@ -102,7 +102,7 @@ func (c *serveCmd) Run(s *console.Session) error {
 	// What net/http logs itself only matters for debugging, such as clients that disconnect.
 	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
 	log.Info("serving", "version", version, "build", builtWith(), "node", c.NodeID, "http", listener.Addr().String(), "raft", c.RaftAddr, "data", c.DataDir)
-	apiPort := wire.Listener(listener, c.maxConnections(), securePort(certificates, "api", c.TLS != ""))
+	apiPort := wire.NodeListener(listener, c.maxConnections(), securePort(certificates, "api", c.TLS != ""), node.NewKeys().Overloaded)
 	return c.serve(s.Ctx, server, proxy, apiPort, node, log)
 }
 
