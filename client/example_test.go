@@ -315,8 +315,7 @@ func ExampleError() {
 		log.Fatal(err)
 	}
 	_, err = c.Claim(context.Background(), "job-1", client.ClaimOptions{OnLapse: client.Block})
-	var e *client.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*client.Error](err); ok {
 		fmt.Println(e.Code(), e.Status, e.Retryable)
 	}
 	fmt.Println(errors.Is(err, client.ErrInProgress))

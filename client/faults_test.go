@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -339,9 +340,7 @@ func cutOnce(t *testing.T, target *url.URL, call string) *httptest.Server {
 		if strings.HasSuffix(r.URL.Path, "/"+call) || call == "forget" && r.Method == http.MethodDelete {
 			once.Do(func() { panic(http.ErrAbortHandler) })
 		}
-		for name, values := range resp.Header {
-			w.Header()[name] = values
-		}
+		maps.Copy(w.Header(), resp.Header)
 		w.WriteHeader(resp.StatusCode)
 		_, _ = w.Write(body)
 	}))

@@ -335,9 +335,7 @@ func TestCallsGoOnWhenANodeDies(t *testing.T) {
 	var count, fences atomic.Int64
 	seen := sync.Map{}
 	for w := range 4 {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			for n := 0; ; n++ {
 				select {
 				case <-stop:
@@ -360,7 +358,7 @@ func TestCallsGoOnWhenANodeDies(t *testing.T) {
 				}
 				count.Add(1)
 			}
-		}()
+		})
 	}
 	more := func(what string) {
 		want := count.Load() + 30

@@ -138,8 +138,8 @@ func encodesItself(value reflect.Value) bool {
 	}
 	t := value.Type()
 	if t.Kind() == reflect.Struct {
-		for i := range t.NumField() {
-			if field := t.Field(i); field.Anonymous && (hasEncoder(field.Type) || hasEncoder(reflect.PointerTo(field.Type))) {
+		for field := range t.Fields() {
+			if field.Anonymous && (hasEncoder(field.Type) || hasEncoder(reflect.PointerTo(field.Type))) {
 				return false
 			}
 		}

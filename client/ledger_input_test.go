@@ -38,10 +38,10 @@ func TestTheLedgerRefusesAnInputThatJSONChanges(t *testing.T) {
 		want string // a part of the error
 	}{
 		{inputOrder{}, ""},
-		{inputOrder{inputItem: inputItem{SKU: "é"}, Items: []inputItem{}, Gift: &inputItem{}, ID: math.MaxInt64}, ""},
+		{inputOrder{SKU: "é", Items: []inputItem{}, Gift: &inputItem{}, ID: math.MaxInt64}, ""},
 		{inputOrder{At: time.Now(), Total: big.NewInt(7), Raw: json.RawMessage(`{ "a": 1 }`), Proto: used}, ""},
 		{extra([]any{4200, 1.5, "x", nil, []int(nil), time.Now(), inputItem{SKU: "a"}, &inputItem{}, json.Number("1.50")}), ""},
-		{inputOrder{inputItem: inputItem{Customer: "ann", price: 1}}, "input.inputItem.price,"},
+		{inputOrder{Customer: "ann", price: 1}, "input.inputItem.price,"},
 		{inputOrder{Items: []inputItem{{}, {price: 1}}}, "input.Items[1].price,"},
 		{inputOrder{Extra: map[string]any{"\xff": 1}}, `input.Extra["\xff"],`},
 		{extra(inputItem{price: 1}), `input.Extra["a"].price,`},

@@ -311,9 +311,7 @@ func TestOneRunOfManyClients(t *testing.T) {
 		first := 0
 		for i := range 50 {
 			s := []*service{one, two}[i%2]
-			wg.Add(1)
-			go func() {
-				defer wg.Done()
+			wg.Go(func() {
 				g := s.post("many", "a", "Prefer: wait=30")
 				if g.status != 201 || g.body != "order a" || g.header.Get("Preference-Applied") != "wait=30" {
 					t.Errorf("the answer is %d %q %v, %v", g.status, g.body, g.err, g.header)
@@ -323,7 +321,7 @@ func TestOneRunOfManyClients(t *testing.T) {
 				if g.header.Get("Idempotent-Replayed") == "" {
 					first++
 				}
-			}()
+			})
 		}
 		eventually.True(t, "the first run", func() bool { return one.runs.Load()+two.runs.Load() > 0 })
 		g := one.post("many", "a").refused(409, client.ErrInProgress)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"net/http"
 	"net/http/httptest"
@@ -329,9 +330,7 @@ func (l language) start(t *testing.T, c *cluster, config map[string]any) *worker
 	t.Helper()
 	all := map[string]any{}
 	for _, settings := range []map[string]any{c.config, l.config, config} {
-		for name, value := range settings {
-			all[name] = value
-		}
+		maps.Copy(all, settings)
 	}
 	cmd := exec.Command(l.command[0], append(l.command[1:len(l.command):len(l.command)], encode(all))...)
 	w := &worker{t: t, cmd: cmd, read: make(chan struct{})}

@@ -19,8 +19,8 @@ func TestErrorsHaveTheFormOfTheProtocol(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Default.Errors, c.Default.Namespace = "acp", "shared" // so no Authorization is needed
 			c.Routes = []Route{
-				{Path: "/ucp/{rest:.*}", Settings: Settings{Errors: "ucp"}},
-				{Path: "/others", Settings: Settings{Errors: "problem"}},
+				{Path: "/ucp/{rest:.*}", Errors: "ucp"},
+				{Path: "/others", Errors: "problem"},
 			}
 		})
 		g.replaceUpstream(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -33,7 +33,7 @@ func TestTheServiceGetsTheHeadersThatLoginsCheck(t *testing.T) {
 		service := startAccounts(t)
 		g := startRig(t, 1, func(c *Config) {
 			service.asking(c)
-			c.Routes = []Route{{Path: "/api", Settings: Settings{KeyHeader: "X-Key", CallerHeaders: []string{"authorization"}}}}
+			c.Routes = []Route{{Path: "/api", KeyHeader: "X-Key", CallerHeaders: []string{"authorization"}}}
 		})
 		c := as("ann.1", "k", "Cookie", "s=1", "Host", "shop.example", "Origin", "https://shop.example", "User-Agent", "Browser/1", "X-Forwarded-For", "192.0.2.7", "Traceparent", "t",
 			"Accept", "text/html", "Accept-Encoding", "gzip", "Content-Type", "application/json", "If-Match", `"1"`, "Prefer", "wait=1", "X-Http-Method-Override", "DELETE", "Onced-Fence", "9")
@@ -69,7 +69,7 @@ func TestAnotherHostGetsOnlyTheToken(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Upstreams, c.Log = []*url.URL{service.url}, slog.New(slog.NewTextHandler(log, nil))
 			c.Default.CallerURL, c.Default.Namespace = issuer.url.String()+"/me?fields=sub", "caller, optional-header:X-Tenant"
-			c.Routes = []Route{{Path: "/strict", Settings: Settings{CallerHeaders: []string{"Authorization"}}}, {Path: "/pay", Settings: Settings{Preset: config.PresetPayment}}}
+			c.Routes = []Route{{Path: "/strict", CallerHeaders: []string{"Authorization"}}, {Path: "/pay", Preset: config.PresetPayment}}
 		})
 		for i := range 3 {
 			n := strconv.Itoa(i)
@@ -191,7 +191,7 @@ func TestAFullURLMayRenewTheShopsCookies(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Upstreams, c.Log = []*url.URL{at}, slog.New(slog.NewTextHandler(log, nil))
 			c.Default.CallerURL, c.Default.CallerHeaders = login.URL+"/me", []string{"Cookie"}
-			c.Routes = []Route{{Path: "/upstream", Settings: Settings{CallerURL: service.URL + "/me"}}}
+			c.Routes = []Route{{Path: "/upstream", CallerURL: service.URL + "/me"}}
 		})
 		pay := func(path, key, host string) *reply {
 			return g.send(0, post(path, key, "x", "Cookie", "s=1; sso=1; other=1", "Host", host))
@@ -244,7 +244,7 @@ func TestAPageMayShareThePathOfOutcomeChecks(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		service := startAccounts(t)
 		g := startRig(t, 1, func(c *Config) {
-			c.Upstreams, c.Routes = []*url.URL{service.url}, []Route{{Path: "/charges", Settings: Settings{Settle: "/status"}}}
+			c.Upstreams, c.Routes = []*url.URL{service.url}, []Route{{Path: "/charges", Settle: "/status"}}
 		})
 		page := post("/status", "k", "", "Authorization", "Bearer ann.1")
 		g.send(0, page).wantsProblem(404, "not-found")

@@ -84,7 +84,7 @@ func TestARetryWithARenewedTokenIsARetry(t *testing.T) {
 		service := startAccounts(t)
 		g := startRig(t, 1, func(c *Config) {
 			service.asking(c)
-			c.Routes = []Route{{Path: "/charges", Settings: Settings{Same: []string{"order"}, SameThen: "refuse", Cancel: new(true), CORSOrigins: []string{"https://shop.example"}}}}
+			c.Routes = []Route{{Path: "/charges", Same: []string{"order"}, SameThen: "refuse", Cancel: new(true), CORSOrigins: []string{"https://shop.example"}}}
 		})
 		cancel := func(token, key string) *reply {
 			c := cancelling("/charges", key)
@@ -201,7 +201,7 @@ func TestMistakesAboutCallers(t *testing.T) {
 		}
 	}
 	tenants := Settings{CallerURL: "/me", Namespace: "header:X-Tenant"}.WithDefaults(defaults)
-	if err := tenants.ValidateShared([]Route{{Path: "/charges", Settings: Settings{Namespace: "caller"}}}).Err(); err != nil {
+	if err := tenants.ValidateShared([]Route{{Path: "/charges", Namespace: "caller"}}).Err(); err != nil {
 		t.Errorf("caller-url for one route: %v", err)
 	}
 }

@@ -109,8 +109,8 @@ func TestWhoCannotCancel(t *testing.T) {
 		const shop = "https://shop.example"
 		g := startRig(t, 1, func(c *Config) {
 			c.Routes = []Route{
-				{Path: "/charges", Settings: Settings{Cancel: new(true), CORSOrigins: []string{shop}}},
-				{Path: "/agents", Settings: Settings{Cancel: new(true), Errors: "acp"}},
+				{Path: "/charges", Cancel: new(true), CORSOrigins: []string{shop}},
+				{Path: "/agents", Cancel: new(true), Errors: "acp"},
 				{Path: "/{rest:.*}", Settings: Settings{}},
 			}
 		})
@@ -148,7 +148,7 @@ func TestTheRouteThatRanIsAskedAboutItsAttempt(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			service.settling(c)
 			cancellable(c)
-			c.Routes = []Route{{Path: "/refunds/", Settings: Settings{Settle: "/outcome"}}}
+			c.Routes = []Route{{Path: "/refunds/", Settle: "/outcome"}}
 			c.Default.Settle = "/another"
 		})
 		g.gateways[0].settleTime = 50 * time.Millisecond

@@ -62,7 +62,7 @@ func TestARefusalIsReadByThePagesThatAreListed(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Default.CORSOrigins = []string{shop}
-			c.Routes = []Route{{Path: "/open", Settings: Settings{CORSOrigins: []string{"*"}}}}
+			c.Routes = []Route{{Path: "/open", CORSOrigins: []string{"*"}}}
 		})
 		for _, c := range []struct{ path, origin, allowed, credentials string }{
 			{"/x", shop, shop, "true"}, {"/x", other, "", ""}, {"/x", "", "", ""}, {"/open", shop, "*", ""}, {"/open", other, "*", ""},

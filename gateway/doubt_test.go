@@ -44,8 +44,8 @@ func TestAQuestionReachesTheTenantOfItsRequest(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Upstreams, c.Default.Settle, c.Default.Unknown = service, "/outcome", []int{500}
 			c.Routes = []Route{
-				{Path: "/named", Settings: Settings{SettleRepeat: []string{"host", "x-tenant"}}},
-				{Path: "/hosts", Settings: Settings{Namespace: "authorization, host"}},
+				{Path: "/named", SettleRepeat: []string{"host", "x-tenant"}},
+				{Path: "/hosts", Namespace: "authorization, host"},
 			}
 		})
 		g.send(0, charge("/named", "k1", "Host", "one.shop.example", "X-Tenant", "7")).wants(201)
@@ -60,7 +60,7 @@ func TestAQuestionReachesTheTenantOfItsRequest(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		a := &attempt{Gateway: g.gateways[0], Held: fsm.Held{Key: fsm.Key{Namespace: identity.DefaultNamespace, Key: "old"}, Record: o.Record}, settings: g.gateways[0].routes[0]}
+		a := &attempt{Gateway: g.gateways[0], Key: fsm.Key{Namespace: identity.DefaultNamespace, Key: "old"}, Record: o.Record, settings: g.gateways[0].routes[0]}
 		if f := a.check(t.Context()); f.settlement != nil || !strings.Contains(f.text, "Host was not stored") {
 			t.Errorf("the question has found %+v", f)
 		}
@@ -74,7 +74,7 @@ func TestACancellationHasItsKeyWhereTheRequestHasIt(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
-			c.Routes = []Route{{Path: "/charges", Settings: Settings{KeyField: "key", Cancel: new(true)}}}
+			c.Routes = []Route{{Path: "/charges", KeyField: "key", Cancel: new(true)}}
 		})
 		request, cancel := charge("/charges", "of-the-library-1"), cancelling("/charges", "of-the-library-2")
 		request.body, cancel.body = `{"key":"k"}`, `{"method":"POST","path":"/charges","key":"k"}`

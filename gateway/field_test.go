@@ -65,7 +65,7 @@ func TestAKeyIsTakenFromAFormOrAnArray(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Default.KeyField = "events.0.id"
-			c.Routes = []Route{{Path: "/must", Settings: Settings{Key: config.KeyRequired}}}
+			c.Routes = []Route{{Path: "/must", Key: config.KeyRequired}}
 		})
 		for key, c := range map[string]call{
 			"e1":  post("/x", "", `{"events":[{"id":"e1"}]}`),
@@ -106,10 +106,10 @@ func TestRequestsThatLackAProtectionAreCountedAndLogged(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Log, c.Metrics = slog.New(slog.NewTextHandler(log, nil)), registry
 			c.Routes = []Route{
-				{Path: "/shared", Settings: Settings{Namespace: "shared"}},
-				{Path: "/hooks", Settings: Settings{Namespace: "path,query"}},
-				{Path: "/tenants", Settings: Settings{Namespace: "host"}},
-				{Path: "/plans", Settings: Settings{Namespace: "authorization,path", Same: []string{"plan"}}},
+				{Path: "/shared", Namespace: "shared"},
+				{Path: "/hooks", Namespace: "path,query"},
+				{Path: "/tenants", Namespace: "host"},
+				{Path: "/plans", Namespace: "authorization,path", Same: []string{"plan"}},
 			}
 		})
 		for _, c := range []call{post("/shared", "k", ""), post("/hooks", "k", ""), post("/other", "", ""), post("/plans", "k", `{"plan":1}`, "Authorization", jwt(1, ann))} {

@@ -37,8 +37,8 @@ func TestAnAnswerThatSaysTryAgainIsNotFinal(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			service(c)
 			c.Routes = []Route{
-				{Path: "/retry", Settings: Settings{OnLapse: "retry"}},
-				{Path: "/recorded", Settings: Settings{Recorded: []int{401}}},
+				{Path: "/retry", OnLapse: "retry"},
+				{Path: "/recorded", Recorded: []int{401}},
 			}
 		})
 		for i, c := range []struct {

@@ -17,8 +17,8 @@ func TestHowLongARetryWaitsForADeadGateway(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Routes = []Route{
-				{Path: "/retry", Settings: Settings{OnLapse: "retry"}},
-				{Path: "/soon", Settings: Settings{OnLapse: "retry", Lease: time.Second}},
+				{Path: "/retry", OnLapse: "retry"},
+				{Path: "/soon", OnLapse: "retry", Lease: time.Second},
 			}
 		})
 		wants := map[string]int64{"/block": 5000, "/retry": 15_000, "/soon": 1000}

@@ -42,7 +42,7 @@ func TestEachRequestIsCountedByWhatBecameOfIt(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			withLatency(c)
 			c.Metrics = registry
-			c.Routes = []Route{{Path: "/status/{code}", Settings: Settings{Key: config.KeyRequired}}, {Path: "/held", Settings: Settings{Timeout: time.Hour}}}
+			c.Routes = []Route{{Path: "/status/{code}", Key: config.KeyRequired}, {Path: "/held", Timeout: time.Hour}}
 			c.Default.MaxResponse = 1000
 		})
 		g.send(0, post("/status/200", "k", "x")).wants(200)

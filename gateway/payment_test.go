@@ -327,7 +327,7 @@ func TestANearMissGetsTheRouteWithAPreset(t *testing.T) {
 }
 
 func TestABlockedKeyIsCheckedAfterItsRouteHasChanged(t *testing.T) {
-	router := identity.NewRouter("", []Route{{Path: "/charges{slash:/?}", Settings: Settings{Settle: "/outcome"}}}, defaults)
+	router := identity.NewRouter("", []Route{{Path: "/charges{slash:/?}", Settle: "/outcome"}}, defaults)
 	routes := newRoutes(router)
 	g := &Gateway{routes: routes, router: router, fallback: routes[1]}
 	for _, from := range []string{"/charges", "default"} {

@@ -15,7 +15,7 @@ func TestAKeyIsTakenFromTheHeaderOrRefused(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
-			c.Routes = []Route{{Path: "/must", Settings: Settings{Key: config.KeyRequired}}, {Path: "/off/{id}", Settings: Settings{Key: config.KeyOff}}}
+			c.Routes = []Route{{Path: "/must", Key: config.KeyRequired}, {Path: "/off/{id}", Key: config.KeyOff}}
 		})
 		g.send(0, post("/must", "", "x")).wantsProblem(400, "key-missing")
 		g.send(0, post("/off/1", "k", "x")).wants(200).first()
@@ -37,10 +37,10 @@ func TestTheNamespaceIsTheCallers(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Routes = []Route{
-				{Path: "/tenant", Settings: Settings{Namespace: "header:X-Tenant"}},
-				{Path: "/cookie", Settings: Settings{Namespace: "cookie:session"}},
-				{Path: "/host", Settings: Settings{Namespace: "host"}},
-				{Path: "/shared", Settings: Settings{Namespace: "shared"}},
+				{Path: "/tenant", Namespace: "header:X-Tenant"},
+				{Path: "/cookie", Namespace: "cookie:session"},
+				{Path: "/host", Namespace: "host"},
+				{Path: "/shared", Namespace: "shared"},
 			}
 		})
 		for _, c := range []struct{ path, name, one, other string }{
@@ -170,9 +170,9 @@ func TestNoBodyIsTooOddToBeAnswered(t *testing.T) {
 		yes := true
 		g := startRig(t, 1, func(c *Config) {
 			c.Routes = []Route{
-				{Path: "/canonical", Settings: Settings{Canonical: &yes}},
-				{Path: "/ignoring", Settings: Settings{Ignore: []string{"a.b"}}},
-				{Path: "/field", Settings: Settings{Key: config.KeyRequired, KeyField: "a.b"}},
+				{Path: "/canonical", Canonical: &yes},
+				{Path: "/ignoring", Ignore: []string{"a.b"}},
+				{Path: "/field", Key: config.KeyRequired, KeyField: "a.b"},
 			}
 		})
 		for name, body := range map[string]string{
@@ -204,7 +204,7 @@ func TestNoBodyIsTooOddToBeAnswered(t *testing.T) {
 func TestAKeyIsNotOverlookedForItsMethod(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		g := startRig(t, 1, func(c *Config) { c.Routes = []Route{{Path: "/off", Settings: Settings{Key: config.KeyOff}}} })
+		g := startRig(t, 1, func(c *Config) { c.Routes = []Route{{Path: "/off", Key: config.KeyOff}} })
 		patch := func(method, path, key string) call {
 			c := post(path, key, "x")
 			c.method = method

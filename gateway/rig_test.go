@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -197,9 +198,7 @@ func (g *rig) sendWithin(ctx context.Context, i int, c call) *reply {
 	if err != nil {
 		g.t.Fatal(err)
 	}
-	for name, values := range c.header {
-		r.Header[name] = values
-	}
+	maps.Copy(r.Header, c.header)
 	if host := c.header.Get("Host"); host != "" {
 		r.Host = host
 		r.Header.Del("Host")

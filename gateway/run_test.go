@@ -64,7 +64,7 @@ func TestAnAnswerThatBreaksOffLeavesTheOutcomeUnknown(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
-			c.Routes = []Route{{Path: "/{rest:.*}", Methods: []string{"PATCH"}, Settings: Settings{OnLapse: "retry"}}}
+			c.Routes = []Route{{Path: "/{rest:.*}", Methods: []string{"PATCH"}, OnLapse: "retry"}}
 		})
 		for _, path := range []string{"/breaks-before", "/breaks-in-header", "/breaks-in-body", "/breaks-in-chunk", "/no-http", "/no-status"} {
 			inCase(t, path, func() {
@@ -421,7 +421,7 @@ func TestWhoRunsDoesNotWait(t *testing.T) {
 func TestARetryWaitsAsItsRouteSays(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		g := startRig(t, 1, func(c *Config) { c.Routes = []Route{{Path: "/held", Settings: Settings{Wait: patience}}} })
+		g := startRig(t, 1, func(c *Config) { c.Routes = []Route{{Path: "/held", Wait: patience}} })
 		var clients sync.WaitGroup
 		clients.Go(func() { g.send(0, post("/held", "k", "")).wants(200).first() })
 		g.upstream.awaitHeld()

@@ -18,9 +18,9 @@ func services(names ...string) func(*Config) {
 		c.Service = names[started]
 		started++
 		c.Routes = []Route{
-			{Path: "/shared", Settings: Settings{Namespace: "shared"}},
-			{Path: "/token", Settings: Settings{Namespace: "token"}},
-			{Path: "/host", Settings: Settings{Namespace: "host"}},
+			{Path: "/shared", Namespace: "shared"},
+			{Path: "/token", Namespace: "token"},
+			{Path: "/host", Namespace: "host"},
 		}
 	}
 }

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -99,7 +100,7 @@ func TestTheServiceIsAskedAboutItsErrors(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			service.settling(c)
 			c.Default.Unknown = []int{500}
-			c.Routes = []Route{{Path: "/unasked", Settings: Settings{Settle: config.SettleOff}}}
+			c.Routes = []Route{{Path: "/unasked", Settle: config.SettleOff}}
 		})
 		g.send(0, post("/charges?how=fails-after", "after", "x")).wants(201).first()
 		g.send(0, post("/charges?how=fails-after", "after", "x")).wants(201).replay()
@@ -180,9 +181,7 @@ func TestWhatIsNoAnswerOfTheServiceSettlesNothing(t *testing.T) {
 				w.Header().Set("Onced-Outcome", "none")
 			}, "its Onced-Fence is"},
 			"an echo": {func(w http.ResponseWriter, r *http.Request) {
-				for name, values := range r.Header {
-					w.Header()[name] = values
-				}
+				maps.Copy(w.Header(), r.Header)
 			}, `Onced-Outcome is ""`},
 			"still at work":       {func(w http.ResponseWriter, r *http.Request) { says("pending")(w, r) }, `Onced-Outcome is "pending"`},
 			"no status":           {func(w http.ResponseWriter, r *http.Request) { says("99")(w, r) }, `Onced-Outcome is "99"`},
@@ -389,7 +388,7 @@ func TestOnlyLostAttemptsOfOwnRoutesAreAskedAbout(t *testing.T) {
 		place := 0
 		g := startRig(t, 3, func(c *Config) {
 			service.settling(c)
-			c.Routes = []Route{{Path: "/unasked", Settings: Settings{Settle: config.SettleOff}}}
+			c.Routes = []Route{{Path: "/unasked", Settle: config.SettleOff}}
 			switch place++; place {
 			case 2: // a gateway from before it had settle
 				c.Default.Settle = ""

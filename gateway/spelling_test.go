@@ -90,10 +90,10 @@ func TestACallerIsAllThatTheSourcesSay(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Default.Namespace = "optional-header:Stripe-Account, authorization"
 			c.Routes = []Route{
-				{Path: "/token", Settings: Settings{Namespace: "authorization"}},
-				{Path: "/either", Settings: Settings{Namespace: "optional-authorization,optional-cookie:session"}},
-				{Path: "/path/{rest:.*}", Settings: Settings{Namespace: "authorization,path"}},
-				{Path: "/both", Settings: Settings{Namespace: "header:X-Tenant,host"}},
+				{Path: "/token", Namespace: "authorization"},
+				{Path: "/either", Namespace: "optional-authorization,optional-cookie:session"},
+				{Path: "/path/{rest:.*}", Namespace: "authorization,path"},
+				{Path: "/both", Namespace: "header:X-Tenant,host"},
 			}
 		})
 		seen := map[string]string{}
@@ -139,8 +139,8 @@ func TestAKeyIsTakenFromAnotherHeader(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Default.KeyHeader = "X-Idempotency-Key"
 			c.Routes = []Route{
-				{Path: "/paypal", Settings: Settings{Key: config.KeyRequired, KeyHeader: "PayPal-Request-Id"}},
-				{Path: "/field", Settings: Settings{KeyField: "id"}},
+				{Path: "/paypal", Key: config.KeyRequired, KeyHeader: "PayPal-Request-Id"},
+				{Path: "/field", KeyField: "id"},
 			}
 		})
 		g.send(0, post("/x", "", "x", "X-Idempotency-Key", "k")).wants(200).first().wantsHeader("Idempotency-Key", "k")

@@ -18,8 +18,8 @@ func TestAStatusSaysWhetherARetryRuns(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Default.NotRecorded = []int{302, 404, 418}
 			c.Routes = []Route{
-				{Path: "/{rest:.*}", Methods: []string{http.MethodPatch}, Settings: Settings{OnLapse: "retry"}},
-				{Path: "/{rest:.*}", Methods: []string{http.MethodPut}, Settings: Settings{OnLapse: "retry", NotRecorded: []int{409}, Recorded: []int{307, 404, 408, 429, 500}}},
+				{Path: "/{rest:.*}", Methods: []string{http.MethodPatch}, OnLapse: "retry"},
+				{Path: "/{rest:.*}", Methods: []string{http.MethodPut}, OnLapse: "retry", NotRecorded: []int{409}, Recorded: []int{307, 404, 408, 429, 500}},
 			}
 		})
 		for _, c := range []struct {
@@ -72,10 +72,9 @@ func TestAWebhookIsHandledOnceAndNotLost(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
-			c.Routes = []Route{{Path: "/webhooks/stripe", Settings: Settings{
+			c.Routes = []Route{{Path: "/webhooks/stripe",
 				Key: config.KeyRequired, KeyField: "id", Namespace: "shared", OnLapse: "retry",
-				Ignore: []string{"pending_webhooks"}, NotRecorded: []int{400, 401, 403, 404, 409, 422},
-			}}}
+				Ignore: []string{"pending_webhooks"}, NotRecorded: []int{400, 401, 403, 404, 409, 422}}}
 		})
 		answers := []int{500, 404, 408, 204}
 		var delivered atomic.Int64

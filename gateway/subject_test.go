@@ -30,7 +30,7 @@ func TestARenewedJWTIsRefused(t *testing.T) {
 		log, registry := new(lockedBuffer), prometheus.NewRegistry()
 		g := startRig(t, 1, func(c *Config) {
 			c.Log, c.Metrics = slog.New(slog.NewTextHandler(log, nil)), registry
-			c.Routes = []Route{{Path: "/held", Settings: Settings{Cancel: new(true)}}}
+			c.Routes = []Route{{Path: "/held", Cancel: new(true)}}
 		})
 		const counter = "onced_gateway_requests_total credential-changed /held"
 		if _, ok := samples(t, registry)[counter]; !ok {
@@ -75,10 +75,10 @@ func TestWhichSecondTokenIsRefused(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Routes = []Route{
-				{Path: "/organisations", Settings: Settings{RenewedToken: "run"}},
-				{Path: "/tenants", Settings: Settings{Namespace: "authorization, header:X-Tenant"}},
-				{Path: "/status/502", Settings: Settings{OnLapse: "retry"}},
-				{Path: "/agents", Settings: Settings{Errors: "ucp", Namespace: "header:Authorization"}},
+				{Path: "/organisations", RenewedToken: "run"},
+				{Path: "/tenants", Namespace: "authorization, header:X-Tenant"},
+				{Path: "/status/502", OnLapse: "retry"},
+				{Path: "/agents", Errors: "ucp", Namespace: "header:Authorization"},
 			}
 		})
 		const expired = `{"iss":"https://id.example","sub":"ann","exp":1.5e9}`

@@ -25,7 +25,7 @@ func TestCustomersWithOneKeyAreToldApartFromRetries(t *testing.T) {
 		service := startAccounts(t)
 		g, log := startLogged(t, func(c *Config) {
 			service.asking(c)
-			c.Routes = []Route{{Path: "/charges", Settings: payment}, {Path: "/plans", Settings: Settings{Preset: config.PresetPayment, RenewedToken: "run"}}}
+			c.Routes = []Route{{Path: "/charges", Settings: payment}, {Path: "/plans", Preset: config.PresetPayment, RenewedToken: "run"}}
 		})
 		subscribe := func(path string, customer int) *reply {
 			return g.send(0, post(path, "subscribe-pro-2026-12-28"+path, "x", "Authorization", fmt.Sprintf("Bearer customer%d.1", customer)))
@@ -48,7 +48,7 @@ func TestAPasswordWithSessionsIsReported(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g, log := startLogged(t, func(c *Config) {
-			c.Routes = []Route{{Path: "/own", Settings: Settings{Namespace: "authorization,cookie:session"}}}
+			c.Routes = []Route{{Path: "/own", Namespace: "authorization,cookie:session"}}
 		})
 		reported := func(path, key string, header ...string) bool {
 			g.send(0, post(path, key, "x", append(header, "Authorization", "Basic dHJhZGU6b3Blbg==")...)).wants(200)
@@ -75,7 +75,7 @@ func TestStrangersRaiseNoProblem(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g, _ := startLogged(t, func(c *Config) {
-			c.Routes = []Route{{Path: "/charges", Settings: payment}, {Path: "/push", Settings: Settings{Preset: config.PresetWebhook, KeyField: "id"}}}
+			c.Routes = []Route{{Path: "/charges", Settings: payment}, {Path: "/push", Preset: config.PresetWebhook, KeyField: "id"}}
 		})
 		for _, c := range []struct {
 			call     call
@@ -97,7 +97,7 @@ func TestAFormatSuffixGetsThePaymentRoute(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g, log := startLogged(t, func(c *Config) {
-			c.Routes = []Route{{Path: "/charges", Settings: Settings{Preset: config.PresetPayment, Settle: "/outcome"}}}
+			c.Routes = []Route{{Path: "/charges", Preset: config.PresetPayment, Settle: "/outcome"}}
 		})
 		g.send(0, post("/charges.pdf", "", "x")).wantsProblem(400, "key-missing")
 		g.send(0, post("/charges.pdf", uuid, "x")).wants(200).first()

@@ -30,7 +30,7 @@ func startWebhooks(t *testing.T) (*rig, *lockedBuffer) {
 	log, started := new(lockedBuffer), 0
 	g := startRig(t, 2, func(c *Config) {
 		c.Log = slog.New(slog.NewTextHandler(log, nil))
-		c.Routes = []Route{{Path: "/push", Settings: Settings{Preset: config.PresetWebhook, KeyField: "id"}}}
+		c.Routes = []Route{{Path: "/push", Preset: config.PresetWebhook, KeyField: "id"}}
 		if started++; started == 2 {
 			c.Cluster = atLevel{c.Cluster, fsm.PaymentLevel}
 		}

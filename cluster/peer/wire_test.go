@@ -91,7 +91,7 @@ func TestRefusalIsOneLineOfBoundedText(t *testing.T) {
 }
 
 func TestLargestHelloFitsIntoItsMessage(t *testing.T) {
-	h := hello{NodeID: "n1", Incarnation: inc1, roster: roster{Cluster: tag{1}, Index: 1 << 63}}
+	h := hello{NodeID: "n1", Incarnation: inc1, Cluster: tag{1}, Index: 1 << 63}
 	for i := range maxNodes {
 		name := strings.Repeat(string(rune('A'+i%26)), maxID-2) + string(rune('0'+i/10)) + string(rune('0'+i%10))
 		h.Nodes = append(h.Nodes, node{name, strings.Repeat(name, 4) + ":1", inc2})

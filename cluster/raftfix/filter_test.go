@@ -190,8 +190,8 @@ func (f *follower) sendAfter(index, of, term uint64, all []*raft.Log, committed 
 	f.t.Helper()
 	var answer raft.AppendEntriesResponse
 	err := f.leader.AppendEntries("follower", followerAddr, &raft.AppendEntriesRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr)},
-		Term:      term, PrevLogEntry: index, PrevLogTerm: of, Entries: all, LeaderCommitIndex: committed,
+		ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr),
+		Term: term, PrevLogEntry: index, PrevLogTerm: of, Entries: all, LeaderCommitIndex: committed,
 	}, &answer)
 	return err == nil && answer.Success
 }
@@ -203,7 +203,7 @@ func (f *follower) install(index, term uint64) bool {
 	configuration := f.raft.GetConfiguration().Configuration()
 	var answer raft.InstallSnapshotResponse
 	err := f.leader.InstallSnapshot("follower", followerAddr, &raft.InstallSnapshotRequest{
-		RPCHeader:       raft.RPCHeader{ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr)},
+		ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr),
 		SnapshotVersion: 1, Term: term, LastLogIndex: index, LastLogTerm: term,
 		Configuration: raft.EncodeConfiguration(configuration), ConfigurationIndex: 1, Size: int64(len(content)),
 	}, &answer, strings.NewReader(content))

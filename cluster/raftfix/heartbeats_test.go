@@ -15,7 +15,7 @@ func TestHeartbeatsOfTheLeaderAreAnsweredWhileRaftStoresEntries(t *testing.T) {
 		t.Fatal("the entry is refused")
 	}
 	heartbeat := func(from string, term uint64) *raft.AppendEntriesRequest {
-		return &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ID: []byte(from)}, Term: term}
+		return &raft.AppendEntriesRequest{ID: []byte(from), Term: term}
 	}
 	commit := heartbeat("leader", 5)
 	commit.PrevLogEntry, commit.PrevLogTerm, commit.LeaderCommitIndex = 2, 5, 2

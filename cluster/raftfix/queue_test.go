@@ -33,8 +33,8 @@ func TestANodeThatAppliesNothingStoresTheLogAndVotes(t *testing.T) {
 	f.ends(last)
 	var vote raft.RequestVoteResponse
 	if err := f.leader.RequestVote("follower", followerAddr, &raft.RequestVoteRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr)},
-		Term:      3, LastLogIndex: last, LastLogTerm: 2, LeadershipTransfer: true,
+		ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr),
+		Term: 3, LastLogIndex: last, LastLogTerm: 2, LeadershipTransfer: true,
 	}, &vote); err != nil || !vote.Granted {
 		t.Errorf("it does not vote: %+v, %v", vote, err)
 	}

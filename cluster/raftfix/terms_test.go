@@ -29,8 +29,8 @@ func (f *follower) askForVote(term, lastTerm uint64) bool {
 	f.t.Helper()
 	var answer raft.RequestVoteResponse
 	err := f.leader.RequestVote("follower", followerAddr, &raft.RequestVoteRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr)},
-		Term:      term, LastLogIndex: 1, LastLogTerm: lastTerm,
+		ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr),
+		Term: term, LastLogIndex: 1, LastLogTerm: lastTerm,
 	}, &answer)
 	if err != nil {
 		f.t.Fatal(err)

@@ -103,7 +103,7 @@ func survivesRenewal(t *testing.T, router *identity.Router, rt *identity.Route) 
 		r := httptest.NewRequest(http.MethodPost, "/", nil)
 		r.Header.Set("Authorization", "Bearer "+token)
 		id, err := router.Identify(identity.Request{
-			Match: identity.Match{Route: rt, Exact: rt, Sent: r, Meant: r}, Key: identity.Key{Stored: key, Sent: key}, CallerID: identity.CallerID("ann"),
+			Route: rt, Exact: rt, Sent: r, Meant: r, Key: identity.Key{Stored: key, Sent: key}, CallerID: identity.CallerID("ann"),
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -32,7 +32,7 @@ func TestNoSettingShowsThePasswordOfAnAddress(t *testing.T) {
 	t.Chdir(t.TempDir()) // the usual name of a temporary directory may contain 4711
 	const shared = " upstream upstream-health metrics-addr nodes listen caller-url settle cors-origins"
 	for command, names := range map[string]string{"gateway": shared, "print": "http-addr raft-addr raft-advertise join http-names" + shared} {
-		for _, name := range strings.Fields(names) {
+		for name := range strings.FieldsSeq(names) {
 			wantRefusedWithoutPassword(t, "config", command, "--"+name+"="+addressesWithPassword[0])
 		}
 	}
@@ -50,7 +50,7 @@ func TestNoSettingShowsThePasswordOfAnAddress(t *testing.T) {
 		wantRefusedWithoutPassword(t, "config", "print")
 		os.Unsetenv("ONCED_UPSTREAM")
 	}
-	for _, name := range strings.Fields("caller-url upstream http-addr join cors-origins") {
+	for name := range strings.FieldsSeq("caller-url upstream http-addr join cors-origins") {
 		wantRefusedWithoutPassword(t, "config", "print", "--"+name+"=//shop:secret@127.0.0.1")
 	}
 	wantRefusedWithoutPassword(t, "config", "print", "--upstream=http://shop:4711?secret@127.0.0.1")

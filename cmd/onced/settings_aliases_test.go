@@ -28,7 +28,7 @@ func TestKeyMemberIsAnotherNameOfKeyField(t *testing.T) {
 		"the old one twice": {file: "key-member: a\ngateway-key-member: b", wrong: "gateway-key-member is set twice"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for _, variable := range strings.Fields(c.env) {
+			for variable := range strings.FieldsSeq(c.env) {
 				name, value, _ := strings.Cut(variable, "=")
 				t.Setenv(name, value)
 			}

@@ -234,7 +234,7 @@ func TestNodesWhoseGatewaysDifferAreSeen(t *testing.T) {
 
 func TestSettingsThatShouldAgreeAreTheSameInAnyOrder(t *testing.T) {
 	a := serveCmd{Unique: []string{"email", "phone"}, Lease: time.Hour}
-	b := serveCmd{Unique: []string{"phone", "email"}, Lease: time.Hour, nodeSettings: nodeSettings{NodeID: "n2"}}
+	b := serveCmd{Unique: []string{"phone", "email"}, Lease: time.Hour, NodeID: "n2"}
 	other := serveCmd{Unique: []string{"email"}, Lease: time.Hour}
 	settings := func(c serveCmd) string { return c.clusterConfig(nil, nil, nil).Settings }
 	if settings(a) != settings(b) || settings(a) == settings(other) {

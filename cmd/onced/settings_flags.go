@@ -77,7 +77,7 @@ type sharedFlags struct {
 // AfterApply sets the defaults that depend on other flags: those of --preset, and the namespace if
 // caller-url is set. Kong, the library that parses the flags, calls it once all have their values.
 func (c *sharedFlags) AfterApply() error {
-	own := gateway.Route{Settings: gateway.Settings{Preset: c.Default.Preset, Same: c.Default.Same, Recorded: c.Default.Recorded, Unknown: c.Default.Unknown}}
+	own := gateway.Route{Preset: c.Default.Preset, Same: c.Default.Same, Recorded: c.Default.Recorded, Unknown: c.Default.Unknown}
 	for _, supplied := range presetFlags(own, gateway.Defaults.Default) {
 		if flag := c.find("gateway-" + supplied.Name); flag != nil && c.origins[flag.Name] == (config.Origin{}) {
 			flag.Target.Set(supplied.Target)

@@ -38,7 +38,7 @@ func (c *sharedFlags) appliedRoutes(yield func(*appliedRoute) bool) {
 	if len(c.Upstream) == 0 {
 		return
 	}
-	for _, r := range append(slices.Clip(c.routes), &fileRoute{Route: gateway.Route{Path: defaultRoute}}) {
+	for _, r := range append(slices.Clip(c.routes), &fileRoute{Path: defaultRoute}) {
 		if !yield(c.apply(r)) {
 			return
 		}

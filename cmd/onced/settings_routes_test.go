@@ -50,12 +50,11 @@ func TestEverySettingOfARouteIsTaken(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := gateway.Route{Path: "/orders/{id:[0-9]+}/capture", Methods: []string{"POST", "PUT"}, Settings: gateway.Settings{
+	want := gateway.Route{Path: "/orders/{id:[0-9]+}/capture", Methods: []string{"POST", "PUT"},
 		Key: routeconfig.KeyRequired, KeyField: "payment.id", OnLapse: "retry",
 		TTL: 48 * time.Hour, Lease: 20 * time.Second, Timeout: 90 * time.Second, MaxRequest: 2 << 20, MaxResponse: 4096,
 		KeepHeaders: []string{"X-Charge", "x-other"}, Ignore: []string{"sent_at", "null"}, Canonical: yes(),
-		Namespace: "authorization,optional-header:X-Account", NotRecorded: []int{409, 418}, Recorded: []int{429}, CORSOrigins: []string{"https://shop.example"}, Settle: routeconfig.SettleOff, Wait: 10 * time.Second, Errors: "acp",
-	}}
+		Namespace: "authorization,optional-header:X-Account", NotRecorded: []int{409, 418}, Recorded: []int{429}, CORSOrigins: []string{"https://shop.example"}, Settle: routeconfig.SettleOff, Wait: 10 * time.Second, Errors: "acp"}
 	if len(c.routes) != 2 || !reflect.DeepEqual(c.routes[0].Route, want) {
 		t.Errorf("got %+v, want %+v", c.routes, want)
 	}
@@ -254,8 +253,8 @@ func FuzzConfigFile(f *testing.F) {
 func printable(c serveCmd) serveCmd {
 	var fill func(reflect.Value)
 	fill = func(v reflect.Value) {
-		for i := range v.NumField() {
-			switch f := v.Field(i); {
+		for _, field := range v.Fields() {
+			switch f := field; {
 			case f.Kind() == reflect.Struct:
 				fill(f)
 			case f.Kind() == reflect.Slice && f.CanSet() && f.IsNil():

@@ -98,11 +98,12 @@ func (r *report) printLine(period string, c counts) {
 	for _, n := range c.responses {
 		sum += n
 	}
-	line := fmt.Sprintf("%5s %8d", period, c.keys)
+	var line strings.Builder
+	line.WriteString(fmt.Sprintf("%5s %8d", period, c.keys))
 	for _, node := range r.nodes {
-		line += fmt.Sprintf("%5.0f%%", 100*float64(c.responses[address(node)])/float64(max(sum, 1)))
+		line.WriteString(fmt.Sprintf("%5.0f%%", 100*float64(c.responses[address(node)])/float64(max(sum, 1))))
 	}
-	fmt.Printf("%s %6d ms %7d %9d\n", line, c.slowest.Milliseconds(), c.failed, c.differed)
+	fmt.Printf("%s %6d ms %7d %9d\n", line.String(), c.slowest.Milliseconds(), c.failed, c.differed)
 }
 
 // verdict prints the totals, and returns an error unless all went well. Call it after the clients have ended.

@@ -14,7 +14,7 @@ import (
 // The disk is full from the nth write on, for each n. At some of them Pebble itself is blocked.
 func TestAStoreThatCannotBeWrittenWhileItOpensIsRefused(t *testing.T) {
 	refused := 0
-	for writes := int64(0); writes < 200; writes++ {
+	for writes := range int64(200) {
 		disk := vfs.NewMem()
 		p, err := OpenPebble("store", PebbleOptions{FS: disk})
 		if err != nil {

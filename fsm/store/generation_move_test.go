@@ -184,7 +184,7 @@ func (s *generations) movesSoFar() uint64 {
 func TestWhoFindsNothingWaitsForKeysThatMove(t *testing.T) {
 	p := openPebble(t, t.TempDir(), PebbleOptions{})
 	fill(t, p, "r", "v")
-	gone := []removedKey{{hash: 1, location: location{generation: p.generations.current()}}}
+	gone := []removedKey{{hash: 1, generation: p.generations.current()}}
 	for _, test := range []struct {
 		changes
 		waits bool

@@ -53,7 +53,7 @@ func wantExactly(t *testing.T, p *Pebble, model map[string]string) {
 		size += len(key) + len(model[key])
 		withTerm[key[len(key)-1:]] = append(withTerm[key[len(key)-1:]], key)
 	}
-	for _, term := range strings.Split("0123456789", "") {
+	for term := range strings.SplitSeq("0123456789", "") {
 		if got, _ := search(t, p, term); !slices.Equal(got, withTerm[term]) {
 			t.Fatalf("the search for %s finds %v, want %v", term, got, withTerm[term])
 		}

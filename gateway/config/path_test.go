@@ -8,12 +8,12 @@ func TestWhichRoutesDeclareALedger(t *testing.T) {
 		"/api/{action}": false, "/orders/{id}/": false, "/pay.{format}": false, "/charges{slash:/?}": false, "/api/{rest:.*}": false,
 		"/{rest:.*}/pay": false, "/{id:[^x]+}/pay": false, "/{id:\\S+}/pay": false, "/{id:a|b/c}/pay": false,
 	} {
-		if got := (Route{Path: path, Settings: Settings{Settle: "/outcome"}}).DeclaresLedger(); got != want {
+		if got := (Route{Path: path, Settle: "/outcome"}).DeclaresLedger(); got != want {
 			t.Errorf("%s declares a ledger: %v", path, got)
 		}
 	}
 	for _, settle := range []string{"", SettleOff} {
-		if (Route{Path: "/charges", Settings: Settings{Settle: settle}}).DeclaresLedger() {
+		if (Route{Path: "/charges", Settle: settle}).DeclaresLedger() {
 			t.Errorf("a route with settle %q declares a ledger", settle)
 		}
 	}

@@ -66,7 +66,7 @@ func TestEachMistakeNamesItsSetting(t *testing.T) {
 func TestANamespaceHasToSuitTheErrorsOfTheGateway(t *testing.T) {
 	general := Defaults
 	general.Errors, general.Namespace = "ucp", "header:UCP-Agent"
-	all := Route{Path: "/", Settings: Settings{Namespace: "authorization"}}.Validate(general)
+	all := Route{Path: "/", Namespace: "authorization"}.Validate(general)
 	if len(all) != 1 || !slices.Contains(all[0].Names, "namespace") || !strings.Contains(all[0].Error(), "header:UCP-Agent") {
 		t.Errorf("got %v", all)
 	}
@@ -77,7 +77,7 @@ func TestANamespaceHasToSuitTheErrorsOfTheGateway(t *testing.T) {
 func TestARouteDropsWhatItCannotTakeOver(t *testing.T) {
 	d := Defaults
 	d.Key, d.Cancel, d.Same, d.SameWithin = KeyRequired, new(true), []string{"id"}, time.Hour
-	r := Route{Path: "/hooks", Settings: Settings{OnLapse: "retry", Namespace: "shared", TTL: time.Minute}}
+	r := Route{Path: "/hooks", OnLapse: "retry", Namespace: "shared", TTL: time.Minute}
 	if all, s := r.Validate(d), r.WithDefaults(d); len(all) > 0 || s.Cancels() || s.SameWithin != time.Minute {
 		t.Errorf("got %v, and %+v", all, s)
 	}
@@ -213,10 +213,9 @@ func TestMistakesInTheSettingsAreAllNamed(t *testing.T) {
 	var errs []error
 	for _, r := range []Route{
 		{Path: "x"}, {Path: "/{a"}, {Path: "/{a:[}"}, {Path: "/x", Methods: []string{"GET"}},
-		{Path: "/y", Settings: Settings{
+		{Path: "/y",
 			Key: "perhaps", OnLapse: "shrug", TTL: 1, Lease: 1, Timeout: -1, MaxRequest: -1, MaxResponse: 1 << 40,
-			KeepHeaders: []string{"a b", "set-cookie"}, KeyHeader: "key header", KeyField: "a..b", Namespace: "header:", NotRecorded: []int{200},
-		}},
+			KeepHeaders: []string{"a b", "set-cookie"}, KeyHeader: "key header", KeyField: "a..b", Namespace: "header:", NotRecorded: []int{200}},
 	} {
 		for _, mistake := range r.Validate(Defaults) {
 			errs = append(errs, mistake)

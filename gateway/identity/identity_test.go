@@ -14,8 +14,8 @@ import (
 
 func TestWhereTheGatewayLooks(t *testing.T) {
 	router := NewRouter("shop", []config.Route{
-		{Path: "/charges", Settings: config.Settings{Preset: config.PresetPayment, CallerURL: "/me"}},
-		{Path: "/push", Settings: config.Settings{Preset: config.PresetWebhook}},
+		{Path: "/charges", Preset: config.PresetPayment, CallerURL: "/me"},
+		{Path: "/push", Preset: config.PresetWebhook},
 	}, config.Defaults)
 	const uuid = "6f1c2a9e-77b0-4c3d-9a55-0d2b1e7c8f34"
 	jwt := "Bearer e30." + base64.RawURLEncoding.EncodeToString([]byte(`{"sub":"ann"}`)) + ".c2ln"

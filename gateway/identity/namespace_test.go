@@ -57,6 +57,6 @@ func TestNamespacesStayTheSame(t *testing.T) {
 }
 
 func namespaceOf(n config.Sources, r *http.Request) (name, former string, err error) {
-	id, err := NewRouter("", nil, config.Defaults).Identify(Request{Match: Match{Route: &Route{Scope: n}, Sent: r, Meant: r}})
+	id, err := NewRouter("", nil, config.Defaults).Identify(Request{Route: &Route{Scope: n}, Sent: r, Meant: r})
 	return id.Namespace, id.Former().Namespace, err
 }

@@ -144,11 +144,12 @@ func (rt *Route) spell(paths []string) (string, bool) {
 		if found == nil {
 			continue
 		}
-		spelled := rt.literals[0]
+		var spelled strings.Builder
+		spelled.WriteString(rt.literals[0])
 		for i, value := range found[1:] {
-			spelled += value + rt.literals[i+1]
+			spelled.WriteString(value + rt.literals[i+1])
 		}
-		return spelled, true
+		return spelled.String(), true
 	}
 	return "", false
 }

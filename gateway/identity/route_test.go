@@ -18,7 +18,7 @@ func TestWhichRouteANearMissGets(t *testing.T) {
 		{Path: "/checkout/", Settings: payment},
 		{Path: "/checkout.json"},
 		{Path: "/files/{name}", Settings: payment},
-		{Path: "/{rest:.*}", Settings: config.Settings{Key: config.KeyOff}},
+		{Path: "/{rest:.*}", Key: config.KeyOff},
 	}, config.Defaults)
 	for sent, want := range map[string]string{
 		"/ORDERS/aB/pay/":   "/orders/{id}/{action} /orders/aB/pay",

@@ -125,8 +125,7 @@ func isLink(file *zip.File) bool { return file.Mode()&fs.ModeSymlink != 0 }
 // git runs git in dir. It also works if the repository belongs to another user.
 func git(dir string, args ...string) ([]byte, error) {
 	out, err := exec.Command("git", append([]string{"-C", dir, "-c", "safe.directory=*"}, args...)...).Output()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		err = fmt.Errorf("git %s: %w: %s", args[0], err, bytes.TrimSpace(exit.Stderr))
 	}
 	return out, err

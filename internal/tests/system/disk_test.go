@@ -41,7 +41,7 @@ func (c *processes) stopsWith(i int, said func() string, want string) {
 		c.t.Errorf("exit status %d, want 1", status)
 	}
 	var reasons []string
-	for _, line := range strings.Split(strings.TrimSpace(said()), "\n") {
+	for line := range strings.SplitSeq(strings.TrimSpace(said()), "\n") {
 		switch {
 		case strings.HasPrefix(line, "onced: "):
 			reasons = append(reasons, line)

@@ -126,11 +126,9 @@ func TestKillingAllNodesAtOnceUnderLoadLosesNoAnswer(t *testing.T) {
 	}
 	var wg sync.WaitGroup
 	for i := range c.nodes {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			c.signal(i, syscall.SIGKILL)
-		}()
+		})
 	}
 	wg.Wait()
 	for i := range c.nodes {

@@ -247,8 +247,8 @@ func plainFields(s *report) (all []reflect.Value) {
 			}
 			add(v.Elem())
 		case reflect.Struct:
-			for i := range v.NumField() {
-				add(v.Field(i))
+			for _, field := range v.Fields() {
+				add(field)
 			}
 		default:
 			all = append(all, v)

@@ -280,11 +280,9 @@ func (c *processes) load(workers int, nodes ...int) *load {
 	l := &load{c: c, stop: make(chan struct{}), acked: map[string]answer{}}
 	for w := range workers {
 		node := nodes[w%len(nodes)]
-		l.wg.Add(1)
-		go func() {
-			defer l.wg.Done()
+		l.wg.Go(func() {
 			l.work(w, node)
-		}()
+		})
 	}
 	return l
 }

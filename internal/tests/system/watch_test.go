@@ -44,7 +44,7 @@ func (c *processes) call(i int, method, path, body string, headers ...string) an
 func (c *processes) metrics(i int) map[string]float64 {
 	c.t.Helper()
 	values := map[string]float64{}
-	for _, line := range strings.Split(c.call(i, "GET", "/metrics", "").body, "\n") {
+	for line := range strings.SplitSeq(c.call(i, "GET", "/metrics", "").body, "\n") {
 		name, value, ok := strings.Cut(line, " ")
 		if !ok || strings.HasPrefix(line, "#") {
 			continue
@@ -206,7 +206,7 @@ func TestTheLogTellsNoKeyBodyOrToken(t *testing.T) {
 	}
 	eventually.True(t, "the failure to be logged", func() bool { return strings.Contains(c.nodes[0].Log.String(), `problem=unavailable key=`) })
 	for _, p := range c.nodes {
-		for _, line := range strings.Split(p.Log.String(), "\n") {
+		for line := range strings.SplitSeq(p.Log.String(), "\n") {
 			if strings.Contains(line, "secret") {
 				t.Errorf("%s logs %s", p.ID, line)
 			}

@@ -64,7 +64,7 @@ type fileAndNodes struct {
 // still runs does not: it answers 503. If no node does, the error is that of the last one.
 func (c *fileAndNodes) askNodes(ctx context.Context) (status cluster.ClusterStatus, err error) {
 	for _, addr := range c.Addr {
-		one := target{reach: reach{[]string{addr}, c.Timeout}, Credentials: Credentials{TLS: c.File}}
+		one := target{reach: reach{[]string{addr}, c.Timeout}, TLS: c.File}
 		if _, status, err = one.status(ctx); err == nil {
 			break
 		}

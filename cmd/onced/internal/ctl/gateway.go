@@ -12,7 +12,7 @@ import (
 
 // PlainTextWarning returns a warning if the token would reach one of the nodes in plain text, or "".
 func PlainTextWarning(nodes []string, c Credentials, insecure bool) string {
-	t := target{reach: reach{Addr: nodes}, Credentials: c, Insecure: insecure}
+	t := target{Addr: nodes, Credentials: c, Insecure: insecure}
 	return t.PlainTextWarning()
 }
 

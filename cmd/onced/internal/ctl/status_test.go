@@ -21,8 +21,8 @@ func TestStatusWarnsOnceOfEachProblemOfARoute(t *testing.T) {
 func TestStatusNeverAdvisesAStepThatEndsTheQuorum(t *testing.T) {
 	intact := cluster.NodeStatus{Voter: true, Healthy: true}
 	down := cluster.NodeStatus{Voter: true}
-	marked := cluster.NodeStatus{Voter: true, Condition: cluster.Condition{StoreDamaged: true}}
-	full := cluster.NodeStatus{Voter: true, Healthy: true, Condition: cluster.Condition{StoreBytes: 1, StoreLimit: 1}}
+	marked := cluster.NodeStatus{Voter: true, StoreDamaged: true}
+	full := cluster.NodeStatus{Voter: true, Healthy: true, StoreBytes: 1, StoreLimit: 1}
 	for want, nodes := range map[string][]cluster.NodeStatus{
 		"n2 is damaged: replace the node":                                      {intact, marked, intact},
 		"n2 is damaged: keep it running for its vote, and first bring back n3": {intact, marked, down},
