@@ -48,6 +48,16 @@ func CheckKey(key string) error {
 	return nil
 }
 
+// CheckNotMissingValue refuses the keys that a client sends if its variable for the key was never set. All of
+// that client's requests would share one key, so a second equal order would get the first one's response.
+// It is not part of CheckKey, because the Key API must reach every key that is stored.
+func CheckNotMissingValue(key string) error {
+	if key == "undefined" || key == "null" {
+		return KeyInvalid.With(`the key is "` + key + `", which is how a program prints a missing value: generate a random key for each operation, such as a UUID`)
+	}
+	return nil
+}
+
 // parameters matches what may follow a quoted string (RFC 9651), such as ;v=1 or ;a;b="c".
 var parameters = regexp.MustCompile(`^(?:; *[a-z*][a-z0-9_.*-]*(?:=(?:%?"(?:[^"\\]|\\.)*"|[^";,\s]+))?)+$`)
 
