@@ -92,3 +92,16 @@ func TestAKeyAskedForWithTheHeadersQuotesIsExplained(t *testing.T) {
 	}
 	s.send("GET", "/v1/keys/k", "").wants(200)
 }
+
+func TestACreateRefusesAKeyThatIsAMissingValue(t *testing.T) {
+	s := newService(t)
+	for _, key := range []string{"undefined", "null"} {
+		s.send("POST", "/create", `{"data":1}`, "Idempotency-Key", key).wantsProblem(400, "key-invalid")
+		s.send("POST", "/create", `{"data":1}`, "Idempotency-Key", `"`+key+`"`).wantsProblem(400, "key-invalid")
+		s.send("POST", "/create", `{"idempotencyKey":"`+key+`","data":1}`).wantsProblem(400, "key-invalid")
+		s.send("POST", "/create", `{"data":1}`, "Idempotency-Key", "mail-"+key).wants(201)
+
+		s.send("POST", "/v1/keys/"+key+"/claim", "").wants(201)
+		s.send("GET", "/v1/keys/"+key, "").wants(200)
+	}
+}

@@ -15,7 +15,7 @@ info:
 
     **Keys.** 1 to 255 bytes of visible ASCII (0x21 to 0x7E). The header `Idempotency-Key` carries the key
     bare or as a quoted string (RFC 9651). Both forms are the same key. Parameters after the string are ignored.
-    A bare key has no comma and no quote.
+    A bare key has no comma and no quote. `POST /create` refuses the keys `undefined` and `null`, which come from an unset variable.
 
     **JSON** is strict. These get 400 `bad-request`: unknown and repeated fields, wrong types, `null` for an optional
     field, bytes after the value, invalid UTF-8, and nesting deeper than 64. An empty body means `{}`. A byte order mark

@@ -83,6 +83,7 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{"", `{"id":"a","data":1,"namespace":null}`, "namespace is null|"},
 		{"", `{"idempotencyKey":"","data":1}`, `idempotencyKey is ""|`},
 		{"", `{"idempotencyKey":"é","data":1}`, "key-invalid|"},
+		{"", `{"idempotencyKey":"undefined","data":1}`, "key-invalid|"},
 		{Documents, line, `documents {"id"|`},
 		{Documents, "[1,2]\n3", "line 1: documents [1,2]|line 2: documents 3|"},
 		{Export, "{}\n" + line, "fields id and data|export 1|"},
