@@ -118,3 +118,16 @@ func TestARefusedOperatorLearnsWhatToDo(t *testing.T) {
 		t.Errorf("resolve of a completed key: %v", p["detail"])
 	}
 }
+
+func TestTheLocationOfACreateRepeatsTheNamedNamespace(t *testing.T) {
+	s := newService(t)
+	const body = `{"idempotencyKey":"k","data":1}`
+	for _, query := range []string{"?namespace=shop", "?namespace=a%26b+%3Cc%3E", "?namespace=default", ""} {
+		for range 2 { // the original request, and its retry
+			created := s.send("POST", "/create"+query, body).wants(201)
+			location := "/resources/" + created.json()["id"].(string) + query
+			created.wantsHeader("Location", location)
+			s.send("GET", location, "").wants(200)
+		}
+	}
+}

@@ -96,7 +96,7 @@ paths:
           description: The resource. All retries get the same bytes.
           headers:
             Location:
-              description: The path of the resource.
+              description: The path of the resource, with `?namespace=` if the request has named one.
               required: true
               schema: {type: string}
             Idempotency-Key: {$ref: "#/components/headers/EchoedKey"}
