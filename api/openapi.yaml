@@ -1450,7 +1450,7 @@ components:
       content:
         application/problem+json: {schema: {$ref: "#/components/schemas/Problem"}}
     MediaType:
-      description: "`unsupported-media-type`."
+      description: "`unsupported-media-type`: the body has another type, or a charset other than UTF-8. Other parameters of the type are ignored."
       content:
         application/problem+json: {schema: {$ref: "#/components/schemas/Problem"}}
     KeyReused:
