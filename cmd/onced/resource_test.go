@@ -88,6 +88,17 @@ func TestAResourceIsManagedByCommands(t *testing.T) {
 	r.succeeds("delete "+id+shop, "Nothing was deleted")
 }
 
+func TestAReplayedConflictIsMarked(t *testing.T) {
+	r := newResourceRig(t)
+	r.succeeds("create first --data @-", "")
+	for _, replayed := range []bool{false, true} {
+		_, _, err := r.run("create second --data @-")
+		if said := fmt.Sprint(err); !strings.HasPrefix(said, "duplicate-resource: ") || strings.Contains(said, "an earlier request") != replayed {
+			t.Errorf("replayed: %v, error: %v", replayed, err)
+		}
+	}
+}
+
 func TestACreateIsComparedByItsFingerprint(t *testing.T) {
 	r := newResourceRig(t)
 	created := r.succeeds(`create k --data 1 --fingerprint "a"`, "")

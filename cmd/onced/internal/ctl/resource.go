@@ -106,6 +106,9 @@ func (c *resourceCreateCmd) Run(s *console.Session) error {
 	}
 	response, err := c.ask(s, http.MethodPost, "/create", url.Values{}, json.RawMessage(body))
 	if p, ok := errors.AsType[*problem](err); ok && p.ResourceID != "" {
+		if p.replayed {
+			return fmt.Errorf("%w: its ID was %s. This is the response to an earlier request with this key. If the conflict has been removed since, use a new key", err, p.ResourceID)
+		}
 		return fmt.Errorf("%w: its ID is %s", err, p.ResourceID)
 	}
 	if err != nil {
