@@ -99,7 +99,7 @@ func (s *site) startCallers(libraries []language, ran func(key string)) map[stri
 	sidecar, addrs := new(process.Process), loopback.FreeFor(s.t, 2)
 	sidecar.EndWith(s.t, "the sidecar")
 	s.must(sidecar.Start(exec.Command(s.onced, "gateway", "--nodes", strings.Join(c.nodes, ","),
-		"--listen", addrs[0], "--metrics-addr", addrs[1], "--upstream", s.service, "--namespace", "shared")))
+		"--listen", addrs[0], "--metrics-addr", addrs[1], "--upstream", s.service, "--service", "@none", "--namespace", "shared")))
 	s.must(process.AwaitListening(addrs[0]))
 	callers := map[string]caller{
 		"create":   poster("/create", c.nodes...),

@@ -106,26 +106,32 @@ func checkFile(path string) (*sharedFlags, config.Mistakes, error) {
 	}
 	gateway := &parsed.Gateway
 	if len(gateway.Nodes) > 0 && len(gateway.wrong) == 0 {
-		return &gateway.sharedFlags, gateway.mistakes(), nil
+		return &gateway.sharedFlags, gateway.fileMistakes(), nil
 	}
 	if parsed, err = parseFileOnly("serve", path); err != nil {
 		return nil, nil, err
 	}
 	node := &parsed.Serve
 	if len(gateway.Nodes) > 0 && slices.ContainsFunc(node.mistakes(), func(m *config.Mistake) bool { return !m.Advice }) {
-		return &gateway.sharedFlags, gateway.mistakes(), nil
+		return &gateway.sharedFlags, gateway.fileMistakes(), nil
 	}
 	gatewayKnowsMore := len(gateway.origins) - len(node.origins)
 	if gatewayKnowsMore < 0 || gatewayKnowsMore == 0 && (!node.has("upstream") || node.namesGatewayAddr()) {
 		return &node.sharedFlags, node.mistakes(), nil
 	}
-	mistakes := gateway.mistakes()
+	return &gateway.sharedFlags, gateway.fileMistakes(), nil
+}
+
+// fileMistakes returns the mistakes of a gateway's file. Missing nodes and a missing service name are
+// only hints, as they are often left to a flag or a variable.
+func (c *gatewayCmd) fileMistakes() config.Mistakes {
+	mistakes := c.mistakes()
 	for _, m := range mistakes {
-		if slices.Equal(m.Names, []string{"nodes"}) { // they are missing, and often left to a flag or variable
+		if len(c.Nodes) == 0 && slices.Equal(m.Names, []string{"nodes"}) || c.Service == "" && slices.Equal(m.Names, []string{"service"}) {
 			m.Hint = true
 		}
 	}
-	return &gateway.sharedFlags, mistakes, nil
+	return mistakes
 }
 
 // has reports whether a setting was given.

@@ -16,7 +16,7 @@ func TestConfigReadsFilesOnlyOnRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	const (
-		gateway = "gateway --nodes 127.0.0.1:1 --upstream http://127.0.0.1:2"
+		gateway = "gateway --service pay --nodes 127.0.0.1:1 --upstream http://127.0.0.1:2"
 		settle  = " --service pay --settle /outcome --settle-header X-Secret --settle-header-file "
 	)
 	for command, want := range map[string]string{ // a part of the error, if there is one

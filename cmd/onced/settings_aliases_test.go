@@ -32,7 +32,7 @@ func TestKeyMemberIsAnotherNameOfKeyField(t *testing.T) {
 				name, value, _ := strings.Cut(variable, "=")
 				t.Setenv(name, value)
 			}
-			g := parseGateway(t, base+c.file, strings.Fields(c.args)...)
+			g := parseGateway(t, base+c.file, strings.Fields(c.args+" --service=shop")...)
 			warnings, err := g.judge(g.mistakes())
 			switch {
 			case c.wrong != "" && (err == nil || !strings.Contains(err.Error(), c.wrong)):

@@ -90,6 +90,17 @@ func (c *sharedFlags) AfterApply() error {
 	return nil
 }
 
+// noService is the value of --service for keys that are stored without a name. It is no valid name itself.
+const noService = "@none"
+
+// serviceName returns the name under which the gateway stores its keys, or "".
+func (c *sharedFlags) serviceName() string {
+	if c.Service == noService {
+		return ""
+	}
+	return c.Service
+}
+
 func (c *serveCmd) clusterConfig(certificates *cert.Keeper, log *slog.Logger, metrics prometheus.Registerer) cluster.Config {
 	node := c.nodeSettings
 	if c.TLS != "" { // TLS between nodes needs the cluster file: --http-cert is only for clients
@@ -105,8 +116,8 @@ func (c *serveCmd) sharedSettings() string {
 	if c.GatewayAddr == "" {
 		return settings
 	}
-	if c.Service != "" {
-		settings += fmt.Sprintf(" service=%q", c.Service)
+	if name := c.serviceName(); name != "" {
+		settings += fmt.Sprintf(" service=%q", name)
 	}
 	return settings + " gateway=" + c.requestSettings()
 }
@@ -176,6 +187,7 @@ func (c *sharedFlags) gatewayRoutes() []gateway.Route {
 
 func (c *sharedFlags) gatewayConfig(nodes gateway.Cluster, audit *wire.Audit, log *slog.Logger, metrics prometheus.Registerer) gateway.Config {
 	cfg := c.gatewaySettings
+	cfg.Service = c.serviceName()
 	cfg.Cluster, cfg.Routes, cfg.Audit, cfg.Log, cfg.Metrics = nodes, c.gatewayRoutes(), audit, log, metrics
 	for _, raw := range c.Upstream {
 		if u, err := parseUpstream(raw); err == nil { // invalid ones were already reported

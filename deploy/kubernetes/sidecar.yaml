@@ -1,8 +1,8 @@
 # A service with the gateway as its sidecar, for the cluster of onced.yaml. Set the service's image, and the path of its
 # probe. It must listen on 127.0.0.1:9900, and not run as root.
 #
-# If you move from gateways inside the nodes, keep their ONCED_SERVICE and ONCED_GATEWAY_KEY, and remove ONCED_SERVICE if they had
-# none. With another service name, existing keys no longer match, so retries run again.
+# If you move from gateways inside the nodes, keep their ONCED_SERVICE and ONCED_GATEWAY_KEY, and set ONCED_SERVICE to "@none" if they had
+# no name. With another service name, existing keys no longer match, so retries run again.
 #
 # scripts/manifests generates this file from deploy/helm/onced. docs/kubernetes.md has the procedures.
 apiVersion: v1

@@ -38,7 +38,8 @@ func (g *gated) startGateway(gateways *processes, i int, addr string, flags ...s
 	gateways.runGateway(i, g.processes, append([]string{"--listen", addr, "--upstream", "http://" + g.up.addr}, flags...)...)
 }
 
-// runGateway starts process i as an `onced gateway` that uses the nodes of cluster.
+// runGateway starts process i as an `onced gateway` that uses the nodes of cluster. Unless the flags name
+// a service, it has no name, and so shares the keys of built-in gateways and of earlier releases.
 func (c *processes) runGateway(i int, cluster *processes, flags ...string) {
 	c.t.Helper()
 	bin := built(c.t, c.binary)
@@ -47,7 +48,11 @@ func (c *processes) runGateway(i int, cluster *processes, flags ...string) {
 		nodes = append(nodes, p.HTTP)
 	}
 	p := c.nodes[i]
-	c.launch(p, exec.Command(bin, append([]string{"gateway", "--nodes", strings.Join(nodes, ","), "--metrics-addr", p.HTTP}, flags...)...))
+	args := append([]string{"gateway", "--nodes", strings.Join(nodes, ","), "--metrics-addr", p.HTTP}, flags...)
+	if said, _ := exec.Command(bin, append([]string{"config"}, args...)...).CombinedOutput(); strings.Contains(string(said), "--service @none") {
+		args = append(args, "--service", "@none") // releases up to 0.18.0 refuse this value
+	}
+	c.launch(p, exec.Command(bin, args...))
 }
 
 // posts sends new keys through every gateway, each once, until it is stopped.

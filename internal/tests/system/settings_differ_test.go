@@ -45,7 +45,7 @@ func TestAWarningAboutTheConfigurationIsLoggedOnce(t *testing.T) {
 	defer taken.Close()
 	for _, args := range [][]string{
 		{"serve", "--data-dir", t.TempDir(), "--http-addr", taken.Addr().String()},
-		{"gateway", "--nodes", freeAddr(t), "--upstream", "http://" + freeAddr(t), "--listen", taken.Addr().String()},
+		{"gateway", "--service", "shop", "--nodes", freeAddr(t), "--upstream", "http://" + freeAddr(t), "--listen", taken.Addr().String()},
 	} {
 		for range 20 {
 			cmd := exec.Command(built(t, binary), args...)

@@ -40,7 +40,7 @@ func TestAConfigurationMayComeFromAPipe(t *testing.T) {
 	t.Parallel()
 	sidecar := newProcesses(t, 1)
 	cmd := exec.Command(built(t, binary), "gateway", "--config", "/dev/stdin", "--listen", freeAddr(t), "--metrics-addr", sidecar.nodes[0].HTTP)
-	cmd.Stdin = strings.NewReader(fmt.Sprintf("nodes: [%q]\nupstream: http://%s\n", startProcesses(t, 1).nodes[0].HTTP, freeAddr(t)))
+	cmd.Stdin = strings.NewReader(fmt.Sprintf("service: shop\nnodes: [%q]\nupstream: http://%s\n", startProcesses(t, 1).nodes[0].HTTP, freeAddr(t)))
 	sidecar.launch(sidecar.nodes[0], cmd)
 	sidecar.awaitReady()
 }

@@ -36,7 +36,7 @@ func TestGatewaysOfOneServiceWithTwoNamesAreNoticed(t *testing.T) {
 	if out := c.must("status"); !regexp.MustCompile(`\nGATEWAY +SERVICE +RELEASE +SETTINGS\n\S+ +orders .*\n\S+ +payments +` + regexp.QuoteMeta(version(t)) + ` +[0-9a-f]{8}\n$`).MatchString(out) {
 		t.Errorf("it prints\n%s", out)
 	}
-	c.gatewayFor(upstream)
+	c.gatewayFor(upstream, "--service=@none")
 	_, said, err := operate(t, nil, "status", "--addr", c.nodes[0].HTTP)
 	if err == nil || !strings.Contains(err.Error(), "differ in --service") || !strings.Contains(said, "these have none") {
 		t.Errorf("error %v, stderr %q", err, said)

@@ -59,6 +59,7 @@ values() {
   awk -v omitted="^($omitted|routes):" '
     /^#/ || $1 ~ omitted { next }
     { sub(/ +# [^#]*$/, "") } # the source of the value
+    /^service: "@none"$/ { $2 = "\"\"" } # both mean no name
     /^ / { routes = routes $0; next }
     { print }
     END { print "routes:" routes }' <<<"$2"

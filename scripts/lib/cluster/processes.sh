@@ -101,6 +101,8 @@ set_line() {
     line=(gateway --listen "$(gateway_addr "$1")" --nodes "$(http_addr "n${1#g}"),$(http_addr n1),$(http_addr n2),$(http_addr n3)" --upstream "$upstream")
     # shellcheck disable=SC2207 # bash 3.2 has no mapfile, and the words have no spaces
     line+=($(further gateways))
+    # Ask onced whether the name is missing: a variable or a file may set it, and releases up to 0.18.0 refuse @none.
+    [[ $("$bin" config "${line[@]}" 2>&1) != *"--service @none"* ]] || line+=(--service @none)
   else
     line=(serve --node-id "$1" --data-dir "$dir/$1" --http-addr "$(http_addr "$1")" --raft-addr "$(raft_addr "$1")" --peers "$(peers)")
     # shellcheck disable=SC2207

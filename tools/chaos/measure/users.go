@@ -157,7 +157,7 @@ func (u *Users) addGateways(ctx context.Context) error {
 	}
 	for i, n := range u.cluster.Nodes {
 		addr := addrs[i]
-		cmd := exec.Command(n.Binary, "gateway", "--nodes", strings.Join(u.apis(i), ","), "--insecure", "--listen", addr, "--upstream", u.service)
+		cmd := exec.Command(n.Binary, "gateway", "--nodes", strings.Join(u.apis(i), ","), "--insecure", "--listen", addr, "--upstream", u.service, "--service", "shop")
 		cmd.Env = child.EnvWithoutCluster()
 		// A test build of onced holds ONCED_RESIDENT bytes of extra memory, like a node with many keys
 		// (cmd/onced/resident.go). Only the nodes should do that, so a gateway gets a single byte.

@@ -66,9 +66,9 @@ func (g *gatewayCommand) Run(ctx context.Context, to streams) (err error) {
 			return err
 		}
 	}
-	var flags []string // of all gateways
+	flags := []string{"--service", "shop"} // of all gateways
 	if g.CallerURL {
-		flags = []string{"--gateway-caller-url", callerPath}
+		flags = append(flags, "--gateway-caller-url", callerPath)
 	}
 	if g.Payment {
 		flags = append(flags, "--gateway-preset", "payment")
