@@ -48,7 +48,7 @@ func TestARunningRequestCannotBeCancelled(t *testing.T) {
 // canceller returns a function that cancels keys of the services in this file.
 func canceller(t *testing.T) func(key string, header ...string) *got {
 	t.Helper()
-	at := &service{t: t, http: virtual.NewServer(t, client.CancelHandler(dialOwn(t), client.MiddlewareConfig{}))}
+	at := &service{t: t, http: virtual.NewServer(t, client.CancelHandler(dialOwn(t), client.MiddlewareConfig{Namespace: client.AuthorizationNamespace}))}
 	return func(key string, header ...string) *got {
 		return at.post(key, `{"method":"POST","path":"/orders"}`, header...)
 	}

@@ -36,9 +36,8 @@
 //
 // # Key scope
 //
-// By default, keys are scoped by the request's Authorization header. A retry with a renewed token
-// therefore counts as a new request, and charges the card again. If your callers' tokens change, set
-// Namespace in [MiddlewareConfig] to a function that returns the user's id.
+// Keys are scoped by Namespace in [MiddlewareConfig], which is required. Return the authenticated user's
+// id, so that a retry with a renewed token is still a retry.
 //
 // A retry still matches its original request if it writes "bearer" instead of "Bearer", spells the
 // same media type differently, or encodes a multipart body with a new boundary.

@@ -185,6 +185,8 @@ func userID(ctx context.Context) string {
 	return id
 }
 
+func byUser(r *http.Request) (string, error) { return userID(r.Context()), nil }
+
 // At its end a service first stops its server, and then waits for what is not recorded yet.
 func ExampleClient_Shutdown() {
 	c, err := client.New(client.Config{Nodes: []string{"http://127.0.0.1:8001", "http://127.0.0.1:8002", "http://127.0.0.1:8003"}})
@@ -273,13 +275,13 @@ func ExampleMiddleware_settle() {
 		}
 		return &client.Response{Status: http.StatusCreated, Body: []byte(charge)}, nil
 	}
-	idempotent := client.Middleware(c, client.MiddlewareConfig{Settle: settle, Route: "charges", SettleContext: ctx, Log: slog.New(slog.DiscardHandler)})
+	idempotent := client.Middleware(c, client.MiddlewareConfig{Namespace: byUser, Settle: settle, Route: "charges", SettleContext: ctx, Log: slog.New(slog.DiscardHandler)})
 
 	for range 2 {
 		req := httptest.NewRequest(http.MethodPost, "/payments", strings.NewReader(`{"amount":5}`))
 		req.Header.Set("Idempotency-Key", "order-9")
 		w := httptest.NewRecorder()
-		idempotent(pay).ServeHTTP(w, req)
+		authenticate(idempotent(pay)).ServeHTTP(w, req)
 		fmt.Println(w.Code, "replayed:", w.Header().Get("Idempotent-Replayed") == "true")
 	}
 	// Output:
@@ -332,7 +334,7 @@ func ExampleClaimFromContext() {
 	}
 	defer c.CloseIdleConnections()
 
-	h := client.Middleware(c, client.MiddlewareConfig{})(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	h := client.Middleware(c, client.MiddlewareConfig{Namespace: byUser})(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if claim, ok := client.ClaimFromContext(r.Context()); ok {
 			fmt.Fprintf(w, "attempt %d, fenced: %t", claim.Attempt, claim.Fence > 0)
 		}
@@ -340,7 +342,7 @@ func ExampleClaimFromContext() {
 	req := httptest.NewRequest(http.MethodPost, "/", nil)
 	req.Header.Set("Idempotency-Key", "fence-1")
 	w := httptest.NewRecorder()
-	h.ServeHTTP(w, req)
+	authenticate(h).ServeHTTP(w, req)
 	fmt.Println(w.Body)
 	// Output:
 	// attempt 1, fenced: true
@@ -356,16 +358,16 @@ func ExampleCancelHandler() {
 
 	mux := http.NewServeMux()
 	charge := func(http.ResponseWriter, *http.Request) { fmt.Println("the card is charged") }
-	cfg := client.MiddlewareConfig{KeyRequired: true}
+	cfg := client.MiddlewareConfig{KeyRequired: true, Namespace: byUser}
 	mux.Handle("POST /charges", client.Middleware(c, cfg)(http.HandlerFunc(charge)))
 	mux.Handle("POST /.well-known/onced/cancel", client.CancelHandler(c, cfg))
 
 	send := func(path, body string) {
 		r := httptest.NewRequest(http.MethodPost, path, strings.NewReader(body))
 		r.Header.Set("Authorization", "Bearer customer-7")
-		r.Header.Set("Idempotency-Key", "order-7")
+		r.Header.Set("Idempotency-Key", "order-8")
 		w := httptest.NewRecorder()
-		mux.ServeHTTP(w, r)
+		authenticate(mux).ServeHTTP(w, r)
 		fmt.Println(path, w.Code)
 	}
 	send("/.well-known/onced/cancel", `{"method":"POST","path":"/charges"}`)

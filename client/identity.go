@@ -20,9 +20,9 @@ import (
 // namespace makes it another key. Another fingerprint is an error: the key was used for two
 // requests.
 
-// AuthorizationNamespace is the default of MiddlewareConfig.Namespace. Each value of Authorization
-// has a namespace of its own, so a new credential begins a new one. Requests with neither
-// Authorization nor Cookie share one namespace. A request with only a Cookie is refused, since the
+// AuthorizationNamespace is a MiddlewareConfig.Namespace for credentials that never change. Each value of
+// Authorization has a namespace of its own, so a retry with a renewed token runs again. Requests with
+// neither Authorization nor Cookie share one namespace. A request with only a Cookie is refused, since the
 // cookie may say who the caller is.
 func AuthorizationNamespace(r *http.Request) (string, error) {
 	if lines := r.Header.Values("Authorization"); slices.ContainsFunc(lines, func(s string) bool { return s != "" }) {

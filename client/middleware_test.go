@@ -382,6 +382,7 @@ func TestMiddlewareConfigurationsThatAreRefused(t *testing.T) {
 		"a negative claim":    {ClaimTimeout: -1},
 	} {
 		t.Run(name, func(t *testing.T) {
+			cfg.Namespace = oneUser
 			if cfg.Validate() == nil {
 				t.Error("it is valid")
 			}
@@ -391,6 +392,24 @@ func TestMiddlewareConfigurationsThatAreRefused(t *testing.T) {
 				}
 			}()
 			client.Middleware(dial(t, shared()), cfg)
+		})
+	}
+}
+
+func TestNamespaceIsRequired(t *testing.T) {
+	c := dial(t, []string{"127.0.0.1:1"})
+	for name, use := range map[string]func(client.MiddlewareConfig){
+		"Middleware":    func(cfg client.MiddlewareConfig) { client.Middleware(c, cfg) },
+		"CancelHandler": func(cfg client.MiddlewareConfig) { client.CancelHandler(c, cfg) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			use(client.MiddlewareConfig{Namespace: oneUser})
+			defer func() {
+				if said := fmt.Sprint(recover()); !strings.Contains(said, "Namespace is nil") || !strings.Contains(said, "client.AuthorizationNamespace") {
+					t.Errorf("without Namespace, the panic is %s", said)
+				}
+			}()
+			use(client.MiddlewareConfig{})
 		})
 	}
 }

@@ -18,7 +18,7 @@ func TestTheFirstNamesStillCount(t *testing.T) {
 	if _, err := client.New(tooLarge); err == nil {
 		t.Error("MaxAnswer is not looked at")
 	}
-	if err := (client.MiddlewareConfig{TimeLimit: -time.Second}).Validate(); err == nil {
+	if err := (client.MiddlewareConfig{Namespace: oneUser, TimeLimit: -time.Second}).Validate(); err == nil {
 		t.Error("TimeLimit is not looked at")
 	}
 	err := &client.Error{Type: "urn:onced:key-reused"}

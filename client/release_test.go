@@ -212,7 +212,7 @@ func TestARecheckDoesNotKeepTheRequest(t *testing.T) {
 		r.Header.Set("Authorization", "Bearer customer")
 		r.Header.Set("Idempotency-Key", "order")
 		request := weak.Make(r)
-		client.Middleware(c, client.MiddlewareConfig{Log: slog.New(slog.DiscardHandler)})(http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), r)
+		client.Middleware(c, client.MiddlewareConfig{Namespace: oneUser, Log: slog.New(slog.DiscardHandler)})(http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), r)
 		time.Sleep(20 * time.Second) // until the release has failed
 		if runtime.GC(); request.Value() != nil {
 			t.Error("the request is still in memory")

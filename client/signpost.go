@@ -35,8 +35,7 @@ import (
 // refused as cancelled, or the cancellation gets an error. A service whose Namespace is the same for
 // both writes no signposts.
 
-// needsSignposts is set once this process has a CancelHandler with a Namespace of its own. Other
-// processes need no signposts.
+// needsSignposts is set once this process has a CancelHandler. Other processes need no signposts.
 var needsSignposts atomic.Bool
 
 const routedNamespaceMessage = "cancellations cannot find keys, as Namespace depends on the router's path parameters or on the query, or differs from the CancelHandler's Namespace: " +

@@ -176,7 +176,7 @@ func TestANamespaceOfTheServiceItselfMayKnowOneSpelling(t *testing.T) {
 func TestRecordsUnderTheFormerKeyCount(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		const lower = "Authorization: bearer T"
-		cfg := client.MiddlewareConfig{Route: "former", SettleContext: t.Context(), Settle: func(context.Context, client.Claim) (*client.Response, error) {
+		cfg := client.MiddlewareConfig{Namespace: client.AuthorizationNamespace, Route: "former", SettleContext: t.Context(), Settle: func(context.Context, client.Claim) (*client.Response, error) {
 			return nil, client.ErrNothingDone
 		}}
 		s, c := serve(t, created, func(own *client.MiddlewareConfig) { *own = cfg }), newCaller(t)

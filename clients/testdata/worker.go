@@ -219,7 +219,7 @@ func request(s step) (any, error) {
 	quiet := slog.New(slog.DiscardHandler)
 	var front *httptest.Server
 	if cluster == nil {
-		cfg := client.MiddlewareConfig{OnLapse: client.OnLapse(s.Options.OnLapse), Lease: duration(s.Options.Lease), Log: quiet}
+		cfg := client.MiddlewareConfig{Namespace: client.AuthorizationNamespace, OnLapse: client.OnLapse(s.Options.OnLapse), Lease: duration(s.Options.Lease), Log: quiet}
 		handler := client.Middleware(keys, cfg)(service)
 		if s.cancels() {
 			handler = client.CancelHandler(keys, cfg)

@@ -25,7 +25,8 @@ func TestADeclinedCardIsReplayed(t *testing.T) {
 	t.Cleanup(c.CloseIdleConnections)
 	gin.SetMode(gin.ReleaseMode)
 	var log bytes.Buffer
-	once := client.Middleware(c, client.MiddlewareConfig{Log: slog.New(slog.NewTextHandler(&log, nil))})
+	oneUser := func(*http.Request) (string, error) { return "user 7", nil }
+	once := client.Middleware(c, client.MiddlewareConfig{Namespace: oneUser, Log: slog.New(slog.NewTextHandler(&log, nil))})
 	runs := 0
 	declineEcho := func(echo.Context) error {
 		runs++

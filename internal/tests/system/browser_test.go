@@ -116,7 +116,7 @@ func TestAPageOfAnotherOriginReadsReplaysAndRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(c.CloseIdleConnections)
-	middleware := onced.Middleware(c, onced.MiddlewareConfig{CORSOrigins: []string{listed}})(http.HandlerFunc(orderService))
+	middleware := onced.Middleware(c, onced.MiddlewareConfig{Namespace: onced.AuthorizationNamespace, CORSOrigins: []string{listed}})(http.HandlerFunc(orderService))
 	services := map[string]string{"gateway": "http://" + gateway, "middleware": serve(t, middleware)}
 	plans[0].Store(&plan{Services: services, Own: "first", Next: other})
 	plans[1].Store(&plan{Services: services, Own: "second"})

@@ -62,7 +62,7 @@ func TestAfterARestoreNothingIsTakenForNeverRun(t *testing.T) {
 		`"original_status":201`:     {&onced.Response{Status: http.StatusCreated}, nil},
 		"urn:onced:outcome-unknown": {nil, errors.New("the processor is down")},
 	} {
-		handler := onced.CancelHandler(client, onced.MiddlewareConfig{Route: "charges", Settle: func(context.Context, onced.Claim) (*onced.Response, error) {
+		handler := onced.CancelHandler(client, onced.MiddlewareConfig{Namespace: onced.AuthorizationNamespace, Route: "charges", Settle: func(context.Context, onced.Claim) (*onced.Response, error) {
 			return settled.response, settled.err
 		}})
 		w, r := httptest.NewRecorder(), httptest.NewRequest("POST", "/.well-known/onced/cancel", strings.NewReader(`{"path":"/charges"}`))

@@ -33,5 +33,5 @@ func main() {
 		w.WriteHeader(http.StatusCreated)
 		fmt.Fprintf(w, "run %d of process %d", runs.Add(1), os.Getpid())
 	})
-	log.Fatal(http.Serve(l, client.Middleware(c, client.MiddlewareConfig{})(handler)))
+	log.Fatal(http.Serve(l, client.Middleware(c, client.MiddlewareConfig{Namespace: client.AuthorizationNamespace})(handler)))
 }
