@@ -52,6 +52,9 @@
 // client gets 504 outcome-unknown. If only the recording failed, the middleware keeps trying to
 // record the response for 5 minutes. Once that succeeds, retries get the response.
 //
+// A handler must write its response, at least with WriteHeader. If it writes nothing, the outcome is
+// unknown too, because a framework may still respond for it. The client gets that response, or 200.
+//
 // To settle a key means to establish what happened to such a request. [MiddlewareConfig] decides
 // what a retry gets after an unknown outcome:
 //

@@ -63,7 +63,7 @@ func TestWhatIsReplayedIsWhatWasAnswered(t *testing.T) {
 		status int
 		body   string
 	}{
-		"nothing at all":     {func(http.ResponseWriter, *http.Request) {}, 200, ""},
+		"only a status":      {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(200) }, 200, ""},
 		"no content":         {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(204) }, 204, ""},
 		"not modified":       {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(304) }, 304, ""},
 		"a type to be found": {func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "<html>") }, 200, "<html>"},
@@ -109,6 +109,32 @@ func TestWhatIsReplayedIsWhatWasAnswered(t *testing.T) {
 			s.ran(1)
 		})
 	}
+}
+
+func TestAHandlerThatWritesNothingHasAnUnknownOutcome(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		var handlersWriter http.ResponseWriter
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			handlersWriter = w
+			w.Header().Set("X-Order", "7")
+			if outcome := r.Header.Get("Outcome"); outcome != "" {
+				w.Header().Set("Onced-Outcome", outcome)
+			}
+		})
+		s.post("silent", "a").is(200, "", false).has("X-Order", "7")
+		s.post("silent", "a").refused(409, client.ErrOutcomeUnknown)
+
+		likeEcho := &service{t: t, http: virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			s.http.Config.Handler.ServeHTTP(w, r)
+			http.Error(handlersWriter, "declined", http.StatusPaymentRequired)
+		}))}
+		likeEcho.post("late", "a").is(402, "declined\n", false).has("X-Order", "7").has("X-Content-Type-Options", "nosniff")
+		s.post("late", "a").refused(409, client.ErrOutcomeUnknown)
+		for range 2 {
+			likeEcho.post("nothing-done", "a", "Outcome: none").is(402, "declined\n", false).has("Onced-Outcome", "")
+		}
+		s.ran(4)
+	})
 }
 
 func TestWhatPassesThrough(t *testing.T) {

@@ -17,7 +17,7 @@ func newEcho(once func(http.Handler) http.Handler, charge echo.HandlerFunc) http
 }
 
 // answerErrors makes Echo send an error at once. By default it does that only after the middleware
-// has recorded the answer.
+// has returned, too late to be recorded.
 func answerErrors(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c echo.Context) error {
 		if err := next(c); err != nil {

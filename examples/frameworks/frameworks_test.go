@@ -2,7 +2,6 @@ package frameworks
 
 import (
 	"bytes"
-	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -52,14 +51,15 @@ func TestADeclinedCardIsReplayed(t *testing.T) {
 		t.Errorf("the log has %s", &log)
 	}
 
-	// Without answerErrors the client gets an empty 200, and the log says why, once.
+	// Without answerErrors the client still gets the 402, but it is not recorded, and the log says why.
 	e := echo.New()
 	e.POST("/charges", declineEcho, echo.WrapMiddleware(once))
-	for i := range 2 {
-		charge(e, fmt.Sprint("wrong-", i))
+	runs = 0
+	if a := charge(e, "late"); a.Code != http.StatusPaymentRequired || !strings.Contains(a.Body.String(), "card declined") {
+		t.Errorf("without the recipe, the client got %d %s", a.Code, a.Body)
 	}
-	if n := strings.Count(log.String(), "WrapMiddleware"); n != 1 {
-		t.Errorf("the log names the cause %d times: %s", n, &log)
+	if a := charge(e, "late"); a.Code != http.StatusConflict || runs != 1 || !strings.Contains(log.String(), "recipes for Echo") {
+		t.Errorf("after %d runs, the retry got %d %s, and the log has %s", runs, a.Code, a.Body, &log)
 	}
 }
 
