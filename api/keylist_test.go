@@ -32,7 +32,7 @@ func (s *service) wantsListed(query string, want ...string) {
 
 func TestBlockedKeysAreListed(t *testing.T) {
 	s := newService(t)
-	s.post("claim", "").wants(201) // its next attempt would simply run
+	s.post("claim", `{"on_lapse":"retry"}`).wants(201) // its next attempt would simply run
 	s.post("fail", `{"fence":1}`).wants(200)
 	const other = "a/b%:ä"
 	for _, k := range [][2]string{{DefaultNamespace, "order-1"}, {DefaultNamespace, "order-2"}, {DefaultNamespace, "ordes"}, {DefaultNamespace, "a"}, {other, "k/1"}, {other, "k/2"}} {

@@ -29,7 +29,7 @@ func TestALifeOfAKey(t *testing.T) {
 		t.Fatalf("grant %s, want %s", got, want)
 	}
 	if got, want := s.send("GET", "/v1/keys/k", "").wants(200).body,
-		`{"key":"k","namespace":"default","hash":"f1482505","state":"claimed","fence":1,"attempt":1,"fingerprint":"f","created_at":"`+startStamp+`","on_lapse":"retry","lease_expires_at":"2023-11-14T22:13:30.000Z"}`; got != want {
+		`{"key":"k","namespace":"default","hash":"f1482505","state":"claimed","fence":1,"attempt":1,"fingerprint":"f","created_at":"`+startStamp+`","on_lapse":"block","lease_expires_at":"2023-11-14T22:13:30.000Z"}`; got != want {
 		t.Fatalf("record %s, want %s", got, want)
 	}
 	s.node.advance(5 * time.Second)
@@ -62,7 +62,9 @@ func TestALifeOfAKey(t *testing.T) {
 }
 
 func TestClaim(t *testing.T) {
-	claimed := func(s *service) { s.post("claim", `{"fingerprint":"f","attempt_id":"a","lease":"10s"}`).wants(201) }
+	claimed := func(s *service) {
+		s.post("claim", `{"fingerprint":"f","attempt_id":"a","lease":"10s","on_lapse":"retry"}`).wants(201)
+	}
 	tests := []struct {
 		name   string
 		before func(*service)
@@ -90,6 +92,14 @@ func TestClaim(t *testing.T) {
 		}, `{}`, 409, "outcome-unknown", ""},
 		{"of a lapsed key that blocks", func(s *service) {
 			s.post("claim", `{"on_lapse":"block"}`).wants(201)
+			s.node.advance(30 * time.Second)
+		}, `{}`, 409, "outcome-unknown", ""},
+		{"of a failed key without on_lapse", func(s *service) {
+			s.post("claim", "").wants(201)
+			s.post("fail", `{"fence":1}`).wants(200)
+		}, `{}`, 409, "outcome-unknown", ""},
+		{"of a lapsed key without on_lapse", func(s *service) {
+			s.post("claim", "").wants(201)
 			s.node.advance(30 * time.Second)
 		}, `{}`, 409, "outcome-unknown", ""},
 		{"of a key of the Resource API", func(s *service) {
@@ -142,7 +152,7 @@ func TestAnUnknownOutcomeSaysWhetherTheLeaseExpired(t *testing.T) {
 
 func TestATakeoverHasAHigherFence(t *testing.T) {
 	s := newService(t)
-	s.post("claim", "").wants(201)
+	s.post("claim", `{"on_lapse":"retry"}`).wants(201)
 	s.node.advance(30 * time.Second)
 	if got := s.send("GET", "/v1/keys/k?consistency=local", "").wants(200).json()["state"]; got != "unknown" {
 		t.Errorf("locally, a lapsed key is %v", got)

@@ -366,12 +366,12 @@ paths:
                   type: string
                 on_lapse:
                   description: |
-                    What happens to the next claim after `fail`, or if the lease has expired without a response. `retry`, the default,
-                    grants it, so the work can run twice. `block` returns 409 `outcome-unknown` until the key is resolved or its record
-                    expires. Send `block` for payments. The gateway, and `Do` and `once` of the clients, send it by default.
+                    What happens to the next claim after `fail`, or if the lease has expired without a response. `block`, the default,
+                    returns 409 `outcome-unknown` until the key is resolved or its record expires. `retry` grants the claim, so the
+                    work can run twice: send it only for work that is safe to repeat.
                   type: string
                   enum: [retry, block]
-                  default: retry
+                  default: block
                 same:
                   description: |
                     Identifies the purchase, up to 255 bytes, ideally a hash. The claim is a duplicate if an earlier claim in the namespace has the

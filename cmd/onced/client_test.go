@@ -34,6 +34,9 @@ type standIn struct {
 
 const readyAnswer, recordAnswer = `{"status":"ready"}`, `{"state":"claimed"}`
 
+// randomID matches a string from rand.Text, such as the attempt id of a claim.
+var randomID = regexp.MustCompile(`"[A-Z2-7]{26}"`)
+
 var callWithoutBody = regexp.MustCompile(`^DELETE |^POST .*/(release|transfer|bootstrap|stored)$`)
 
 func newStandIn(t *testing.T, status int, answer string) *standIn {
@@ -49,6 +52,7 @@ func newStandIn(t *testing.T, status int, answer string) *standIn {
 		if json.Unmarshal(body, &fields) == nil {
 			body, _ = json.Marshal(fields)
 		}
+		body = randomID.ReplaceAll(body, []byte(`"RANDOM"`))
 		s.got = strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Method, r.RequestURI, body))
 		if s.status/100 == 2 && callWithoutBody.MatchString(r.Method+" "+r.URL.Path) {
 			w.WriteHeader(http.StatusNoContent)
@@ -81,9 +85,9 @@ func TestEachCommandIsOneCall(t *testing.T) {
 	}
 	s := newStandIn(t, 200, `{"leader":"n1","nodes":[{"id":"n1","healthy":true}],"state":"claimed","lease_expires_at":"","keys":[{}],"raft_addr":"","token":""}`)
 	for line, want := range map[string]string{
-		"key claim k": `POST /v1/keys/k/claim {}`,
-		"key claim k --fingerprint f --attempt-id a --lease 30s --ttl 24h --on-lapse block": `POST /v1/keys/k/claim {"attempt_id":"a","fingerprint":"f","lease":"30s","on_lapse":"block","ttl":"24h"}`,
-		"key claim a/b?c%d":                     `POST /v1/keys/a%2Fb%3Fc%25d/claim {}`,
+		"key claim k": `POST /v1/keys/k/claim {"attempt_id":"RANDOM","on_lapse":"block"}`,
+		"key claim k --fingerprint f --attempt-id a --lease 30s --ttl 24h --on-lapse retry": `POST /v1/keys/k/claim {"attempt_id":"a","fingerprint":"f","lease":"30s","on_lapse":"retry","ttl":"24h"}`,
+		"key claim a/b?c%d":                     `POST /v1/keys/a%2Fb%3Fc%25d/claim {"attempt_id":"RANDOM","on_lapse":"block"}`,
 		"key renew k --fence 7":                 `POST /v1/keys/k/renew {"fence":7}`,
 		"key renew k --fence 7 --lease 1m":      `POST /v1/keys/k/renew {"fence":7,"lease":"1m"}`,
 		"key complete k --fence 7 --status 201": `POST /v1/keys/k/complete {"fence":7,"response":{"status":201}}`,
@@ -93,14 +97,14 @@ func TestEachCommandIsOneCall(t *testing.T) {
 		"key resolve k --status 200 --fence 7":  `POST /v1/keys/k/resolve {"fence":7,"response":{"status":200}}`,
 		"key get k":                             `GET /v1/keys/k`,
 		"key get --key=-k":                      `GET /v1/keys/-k`,
-		"key claim k --same p --same-within 1m --same-then refuse --allow-same o": `POST /v1/keys/k/claim {"allow_same":"o","same":"p","same_then":"refuse","same_within":"1m"}`,
+		"key claim k --same p --same-within 1m --same-then refuse --allow-same o": `POST /v1/keys/k/claim {"allow_same":"o","attempt_id":"RANDOM","on_lapse":"block","same":"p","same_then":"refuse","same_within":"1m"}`,
 		"key cancel k --namespace a":                              `POST /v1/keys/k/cancel?namespace=a {}`,
 		"key cancel k --namespace a --ttl 48h":                    `POST /v1/keys/k/cancel?namespace=a {"ttl":"48h"}`,
 		"key find a/b":                                            `GET /v1/keys?all_namespaces=true&key=a%2Fb`,
 		"key get k --local":                                       `GET /v1/keys/k?consistency=local`,
 		"key list":                                                `GET /v1/keys?limit=100`,
 		"key resolve k --retry --fence 0":                         `POST /v1/keys/k/resolve {"fence":0,"retry":true}`,
-		"key claim k --lease 0s --ttl 0s":                         `POST /v1/keys/k/claim {"lease":"0s","ttl":"0s"}`,
+		"key claim k --lease 0s --ttl 0s":                         `POST /v1/keys/k/claim {"attempt_id":"RANDOM","lease":"0s","on_lapse":"block","ttl":"0s"}`,
 		"key forget k --fence 0":                                  `DELETE /v1/keys/k?fence=0`,
 		"key forget k":                                            `DELETE /v1/keys/k`,
 		"key forget k --fence 7 --force":                          `DELETE /v1/keys/k?fence=7&force=true`,
@@ -192,7 +196,7 @@ func TestTheClientCommandsDoNotTakeTheServersEnvironment(t *testing.T) {
 	t.Setenv("ONCED_TTL", "1h")
 	t.Setenv("ONCED_LEASE", "1m")
 	s := newStandIn(t, 201, recordAnswer)
-	if _, err := s.onced(t, "", "key", "claim", "k"); err != nil || s.got != `POST /v1/keys/k/claim {}` {
+	if _, err := s.onced(t, "", "key", "claim", "k"); err != nil || s.got != `POST /v1/keys/k/claim {"attempt_id":"RANDOM","on_lapse":"block"}` {
 		t.Errorf("got %s, %v", s.got, err)
 	}
 }

@@ -55,28 +55,6 @@ func TestTheDocumentsNameFlagsThatExist(t *testing.T) {
 	}
 }
 
-// A plain claim defaults to on_lapse retry, so an example without it would charge twice when it is copied.
-func TestEveryExampleOfAClaimNamesOnLapse(t *testing.T) {
-	pages := markdown.Pages(t, "../../docs")
-	claims := regexp.MustCompile(`(?m)^.*(curl .*/claim|onced key claim ["$\w]|\bclaim='|\.Claim\().*$`)
-	names := regexp.MustCompile(`(?i)on[-_]?lapse|-d "\$claim"`)
-	found := 0
-	for _, name := range append(pages, "../../README.md", "../../client/README.md", "../../client/example_test.go") {
-		text, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, line := range claims.FindAll(text, -1) {
-			if found++; !names.Match(line) {
-				t.Errorf("%s leaves out on_lapse: %s", name, line)
-			}
-		}
-	}
-	if found == 0 {
-		t.Error("no example was found")
-	}
-}
-
 func TestTheSettingsForSystemdHaveNoMistakes(t *testing.T) {
 	for name, start := range map[string]string{"onced": "serve", "onced-gateway": "gateway"} {
 		unit, err := os.ReadFile("../../deploy/systemd/" + name + ".service")

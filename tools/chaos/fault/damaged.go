@@ -106,7 +106,7 @@ func (f *injection) leaveDamagedWithNewNode(ctx context.Context, damaged *Node) 
 	defer cancel()
 	var refusal error
 	err = await(bound, "a write", func() bool {
-		_, err := fresh.Call(bound, http.MethodPost, path, `{"lease":"1s","ttl":"10s","attempt_id":"a"}`)
+		_, err := fresh.Call(bound, http.MethodPost, path, `{"lease":"1s","ttl":"10s","attempt_id":"a","on_lapse":"retry"}`)
 		if bound.Err() == nil {
 			refusal = err
 		}

@@ -177,7 +177,7 @@ func loadingNode(ctx context.Context, f *injection, leader *Node) error {
 	bound, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
 	// The claim may fail on a busy machine. The leader is killed anyway.
-	if _, err := leader.Call(bound, http.MethodPost, "/v1/keys/"+rand.Text()+"/claim", `{"fingerprint":"longer log"}`); err == nil {
+	if _, err := leader.Call(bound, http.MethodPost, "/v1/keys/"+rand.Text()+"/claim", `{"fingerprint":"longer log","on_lapse":"retry"}`); err == nil {
 		f.addEvidence("%s had a longer log than %s", loader.Name(), behind.Name())
 	}
 	return f.kill(ctx, leader)
@@ -250,7 +250,7 @@ func (c *Cluster) StoreKeys(ctx context.Context) error {
 // storeKey completes a new key with 32 KB that do not compress well.
 func (n *Node) storeKey(ctx context.Context) error {
 	path := "/v1/keys/" + rand.Text()
-	answer, err := n.Call(ctx, http.MethodPost, path+"/claim", `{"fingerprint":"stored","ttl":"1h"}`)
+	answer, err := n.Call(ctx, http.MethodPost, path+"/claim", `{"fingerprint":"stored","ttl":"1h","on_lapse":"retry"}`)
 	if err != nil {
 		return err
 	}

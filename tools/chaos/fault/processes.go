@@ -142,7 +142,7 @@ func parkedRequest(ctx context.Context, f *injection) error {
 	// After an error, too, the leader must resume and the read must end.
 	err = f.awaitNewLeader(ctx, leader)
 	if err == nil {
-		err = f.callAny(ctx, http.MethodPost, path+"/claim", `{"lease":"1s","ttl":"10s"}`, rest...)
+		err = f.callAny(ctx, http.MethodPost, path+"/claim", `{"lease":"1s","ttl":"10s","on_lapse":"retry"}`, rest...)
 	}
 	began := time.Now()
 	if err == nil {

@@ -254,10 +254,7 @@ func (c *client) claimAndWork(n int64) {
 	if c.dice.happens(0.1) {
 		claim.variant = "b"
 	}
-	body := map[string]any{"fingerprint": claim.variant, "lease": millis(lease), "ttl": ttl.String()}
-	if block {
-		body["on_lapse"] = "block"
-	}
+	body := map[string]any{"fingerprint": claim.variant, "lease": millis(lease), "ttl": ttl.String(), "on_lapse": claim.policy()}
 	if c.dice.happens(0.5) {
 		claim.attempt = fmt.Sprintf("t%d-%d", c.id, c.dice.below(1<<30))
 		body["attempt_id"] = claim.attempt

@@ -250,7 +250,7 @@ func (o *operator) postCreate(ctx context.Context, number uint64) (rawhttp.Answe
 
 // claim claims a new key, and completes it under the fence that it got.
 func (o *operator) claim(ctx context.Context, number uint64) (outcome, error) {
-	o.body = append(o.body[:0], `{"lease":"30s"}`...)
+	o.body = append(o.body[:0], `{"lease":"30s","on_lapse":"retry"}`...)
 	o.keyRequest(number, "/claim")
 	a, err := o.Exchange(ctx, o.request)
 	if err != nil {

@@ -108,7 +108,7 @@ func TestTheVerdictsOfAClient(t *testing.T) {
 		{"no create", fmt.Sprint("--port-base=", first-1), fmt.Sprintf(`sleep 600 & [[ $n1 == 127.0.0.1:%d && $(cat) == input ]]`, first),
 			2, `met \d+ leader fault.* inconclusive: no create got a 201`},
 		{"blocked keys", "", `post /v1/keys/mail/claim '{"on_lapse":"block","lease":"10m","attempt_id":"the-one-and-only"}' 201
-			post /v1/keys/job/claim '{"lease":"10m","attempt_id":"the-one-and-only"}' 201; create a 1`, 0, `left 1 key blocked.*: mail passed: `},
+			post /v1/keys/job/claim '{"on_lapse":"retry","lease":"10m","attempt_id":"the-one-and-only"}' 201; create a 1`, 0, `left 1 key blocked.*: mail passed: `},
 		{"Ctrl-C before a retry", "", `lose` + ctrlC, 2, `undecided: 1 time.* inconclusive: the run was interrupted`},
 		{"Ctrl-C after a second resource", "", `lose; create b $i` + ctrlC, 1, `FAILED: .* and the run was interrupted`},
 		{"a timeout", "--timeout=500ms", `trap '' TERM; sleep 600 & wait`, 2, `inconclusive: the command did not end within --timeout 500ms`},
@@ -116,7 +116,7 @@ func TestTheVerdictsOfAClient(t *testing.T) {
 			`Warning: 1 create got 400.* Warning: 1 create got 422.* Not tested: a 504. .* at least 2,.* Add --thorough. .* --orders. passed: `},
 		{"a retry that gets 400", "", `lose; post /create '"{}"' 400`, 1, `wrong: 1 time, .* readable key, got 400`},
 		{"an order that completes under two keys", "--orders=1", `create a 1; create b 2`, 1, `FAILED: the client stored 2 resources for 1 order`},
-		{"only claims", "", `post /v1/keys/job/claim '{"attempt_id":"the-one-and-only"}' 201`, 2, `inconclusive: .* claims, which once .* are not.$`},
+		{"only claims", "", `post /v1/keys/job/claim '{"on_lapse":"retry","attempt_id":"the-one-and-only"}' 201`, 2, `inconclusive: .* claims, which once .* are not.$`},
 		{"a TTL that the losses outlast", "--thorough --flags=--ttl=29s", `echo it ran`, 2, `^Starting 3 nodes: \S+$`},
 		{"a resource that the client was not told of, and a delete", "", `create a 1
 			"$onced" resource delete "$("$onced" resource list | grep -oE '[0-9a-f-]{36}')"
