@@ -48,7 +48,7 @@ func TestBothPathsGiveTheSameResultsAndErrors(t *testing.T) {
 		{"ann", 2, client.ErrKeyReused},
 		{"claimed", 2, client.ErrKeyReused},
 		{"twin", ann, client.ErrDuplicateResource},
-		{"null", nil, client.ErrBadRequest},
+		{"no-data", nil, client.ErrBadRequest},
 		{"long-response", strings.Repeat("x", 600), client.ErrUnavailable},
 		{"long-request", strings.Repeat("x", 2000), client.ErrTooLarge},
 		{"ann", ann, nil},
