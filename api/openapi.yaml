@@ -632,7 +632,7 @@ paths:
       description: >-
         A gateway sends the check to its route's `settle` path, usually within 5 s. Read the record for the result: the
         key is completed or released, or `last_answer` says why it is still blocked. 409 `conflict`: the key is not a
-        blocked key of a gateway, it needs `ledger_covered` or `replace`, or a node runs release 0.4.0 or older.
+        blocked key of a gateway, or it needs `ledger_covered` or `replace`.
       parameters:
         - $ref: "#/components/parameters/Namespace"
       requestBody:
@@ -1115,7 +1115,7 @@ paths:
                   minLength: 1
                   maxLength: 255
                 service:
-                  description: For the role `gateway`. The token can then access only namespaces that begin with this name and a slash, as those of a gateway with this `--service` do. Without it, the token can access all namespaces. Requires every node to run release 0.4.0 or later.
+                  description: For the role `gateway`. The token can then access only namespaces that begin with this name and a slash, as those of a gateway with this `--service` do. Without it, the token can access all namespaces.
                   type: string
                   pattern: "^[A-Za-z0-9._-]{1,64}$"
                 expires:
@@ -1594,7 +1594,7 @@ components:
         Last-Modified, Link, Cache-Control, Vary, Retry-After, WWW-Authenticate, Allow, Access-Control-*,
         X-Content-Type-Options, Content-Security-Policy, Content-Disposition, X-Frame-Options,
         Referrer-Policy, Grpc-*, Connect-*, Trailer-*, HX-*, X-Inertia*, Operation-Location and
-        Preference-Applied. From feature level 7 on: Onced-May-Have-Run. A gateway also records its `keep-headers`.
+        Preference-Applied, Onced-May-Have-Run. A gateway also records its `keep-headers`.
       type: object
       additionalProperties:
         type: array
@@ -1777,7 +1777,7 @@ components:
         problems:
           description: >-
             Current problems of the gateway's routes. A node keeps the first 8, truncates each text at 600 bytes, and lists
-            at most 512 for all gateways together. Gateways and nodes up to 0.4.0 do not know this field.
+            at most 512 for all gateways together. Gateways up to 0.4.0 do not know this field.
           type: array
           items:
             type: object

@@ -221,11 +221,10 @@ type committer struct {
 func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, cm.cfg.RequestTimeout)
 	defer cancel()
-	restore, err := cm.fitToLevel(ctx, c)
+	err := cm.awaitLevelOf(ctx, c)
 	if err != nil {
 		return rpc.Result{}, err
 	}
-	defer restore()
 	if c.Kind == fsm.Kind_CLAIM { // if the outcome is unknown, operators see where the claim came from
 		c.Origin = cmp.Or(c.Origin, new(fsm.Origin))
 		c.Origin.Node = cmp.Or(c.Origin.Node, cm.cfg.NodeID)

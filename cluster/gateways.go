@@ -108,17 +108,6 @@ type reportedGateway struct {
 	Gateway
 	Settings string        `json:"settings"` // Gateway.Settings
 	Age      time.Duration `json:"age"`
-	// KeepsProblems is false if the node drops Gateway.Problems, as releases up to 0.4.0 do.
-	KeepsProblems bool `json:"keeps_problems,omitempty"`
-}
-
-// staleness orders the reports of one gateway. A gateway reports to all nodes at once, so the copy
-// with its problems is preferred to one without them that arrived a moment later.
-func (g reportedGateway) staleness() time.Duration {
-	if g.KeepsProblems {
-		return g.Age
-	}
-	return g.Age + GatewayReports/2
 }
 
 // gateways holds the last report of each gateway to this node.
@@ -176,7 +165,7 @@ func (gs *gateways) list(now time.Time) (all []reportedGateway) {
 		r := gs.reports[id]
 		r.Problems = r.Problems[:min(len(r.Problems), room)]
 		room -= len(r.Problems)
-		all = append(all, reportedGateway{r.Gateway, r.Settings, now.Sub(r.at), true})
+		all = append(all, reportedGateway{r.Gateway, r.Settings, now.Sub(r.at)})
 	}
 	return all
 }
@@ -186,7 +175,7 @@ func (gs *gateways) list(now time.Time) (all []reportedGateway) {
 func latestReports(byNode [][]reportedGateway) []Gateway {
 	latest := map[string]reportedGateway{}
 	for _, g := range slices.Concat(byNode...) {
-		if before, known := latest[g.id()]; !known || g.staleness() < before.staleness() {
+		if before, known := latest[g.id()]; !known || g.Age < before.Age {
 			latest[g.id()] = g
 		}
 	}

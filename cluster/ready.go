@@ -196,8 +196,8 @@ func (n *Node) Ready() error {
 
 var errNotBound = errors.New("not every initial peer has started yet: the first start needs all of them")
 
-// AwaitState returns once this node has the cluster's state. Until then, a new node sees feature level 0,
-// and would leave newer headers out of the responses that it records.
+// AwaitState returns once this node has the cluster's state. Until then, a new node knows neither
+// the cluster's id nor its feature level.
 func (n *Node) AwaitState(ctx context.Context) error {
 	hasState := func() bool { return n.ready.hasState.Load() && n.state.Meta().Bound() }
 	if hasState() {

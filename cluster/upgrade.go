@@ -20,7 +20,7 @@ var ErrOldRelease error = oldRelease{}
 type oldRelease struct{}
 
 func (oldRelease) Error() string {
-	return "this node cannot serve while another may still run release 0.3.0 or older: stop all nodes, and start them all with this release. If a node is lost, remove it with `onced node remove`"
+	return "this node cannot serve while another may still run release 0.5.0 or older: stop all nodes, and start them all with this release. If a node is lost, remove it with `onced node remove`"
 }
 
 func (oldRelease) Is(target error) bool { return target == ErrUnavailable }
@@ -47,22 +47,13 @@ func (d *duties) raiseLevel(ctx context.Context, nodes []*fsm.Node) bool {
 	return err == nil
 }
 
-// fitToLevel makes c a command that all nodes understand: it waits for the level that c needs, and
-// omits fields that c can do without. restore puts these back, as the caller may send c again.
-func (cm *committer) fitToLevel(ctx context.Context, c *fsm.Command) (restore func(), err error) {
-	switch err := cm.awaitLevel(ctx, c.NeededLevel()); {
-	case errors.Is(err, ErrConflict) && !cm.hasLevel(fsm.OldestLevel):
-		return nil, ErrOldRelease
-	case err != nil:
-		return nil, err
+// awaitLevelOf waits until all nodes understand c.
+func (cm *committer) awaitLevelOf(ctx context.Context, c *fsm.Command) error {
+	err := cm.awaitLevel(ctx, c.NeededLevel())
+	if errors.Is(err, ErrConflict) && !cm.hasLevel(fsm.OldestLevel) {
+		return ErrOldRelease
 	}
-	if level := c.OptionalLevel(); !cm.hasLevel(level) {
-		if err := cm.learnLevel(ctx, level); err != nil {
-			return nil, err
-		}
-		return c.OmitAbove(cm.state.Meta().FeatureLevel), nil
-	}
-	return func() {}, nil
+	return err
 }
 
 func (cm *committer) hasLevel(level uint32) bool {

@@ -49,7 +49,7 @@ func TestAnOperatorSuppliesWhatAnOutcomeCheckLacks(t *testing.T) {
 	r.expect(claim("B", key("own"), block), Code_GRANTED)
 	r.at(5000).expect(ask(true, "Host", "b", key("own"), fenced(2)), Code_REFUSED) // of the Key API
 	r.recount()
-	if got := ask(true, "Host", "a").NeededLevel(); got != PaymentLevel {
+	if got := ask(true, "Host", "a").NeededLevel(); got != OldestLevel {
 		t.Errorf("it is sent at level %d", got)
 	}
 }

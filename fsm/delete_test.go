@@ -135,14 +135,7 @@ func TestGoldenFieldsOfDeleteLevel(t *testing.T) {
 	completion, check := complete(1, "x"), note(1, "pending")
 	completion.NoPurchase, check.SeenAt = true, start
 	for name, c := range map[string]*Command{"complete-no-purchase": completion, "note-seen-at": check} {
-		frozen := golden(t, "command-"+name, encode(t, c))
-		restore := c.OmitAbove(PaymentLevel)
-		if c.OptionalLevel() != 0 {
-			t.Errorf("a node of release 0.5.0 would get %v", c)
-		}
-		if restore(); c.OptionalLevel() != DeleteLevel || !bytes.Equal(encode(t, c), frozen) {
-			t.Errorf("it is restored to %v", c)
-		}
+		golden(t, "command-"+name, encode(t, c))
 	}
 	if got := deleteResource("id1").NeededLevel(); got != DeleteLevel {
 		t.Errorf("a delete is sent at level %d", got)

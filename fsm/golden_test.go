@@ -148,7 +148,7 @@ func TestGoldenCallers(t *testing.T) {
 	r := newCallerRig(t)
 	first := claim("A", token(1), func(c *Command) { c.Origin = &Origin{Repeat: []*Header{{Name: "Host", Value: "one.example"}}} })
 	for name, c := range map[string]*Command{"claim-subject": first, "release-may-have-run": release(1, token(1), mayHaveRun)} {
-		if got, err := CheckCommand(golden(t, "command-"+name, encode(t, c))); err != nil || got.NeededLevel() != CallerLevel {
+		if got, err := CheckCommand(golden(t, "command-"+name, encode(t, c))); err != nil || got.NeededLevel() != OldestLevel {
 			t.Errorf("it is decoded to %v, %v", got, err)
 		}
 	}

@@ -33,49 +33,16 @@ const (
 	DeleteLevel   uint32 = 8
 
 	// OldestLevel is the lowest level at which this binary serves. Below it, it only applies the log.
-	OldestLevel = CallerLevel
+	OldestLevel = DeleteLevel
 	// FeatureLevel is the highest level that this binary supports.
 	FeatureLevel = DeleteLevel
 )
 
-// NeededLevel returns the level below which c must not be sent. It does not count fields that a
-// sender can leave out: see OmitAbove.
+// NeededLevel returns the level below which c must not be sent.
 func (c *Command) NeededLevel() uint32 {
 	switch {
-	case c.Kind == Kind_DELETE_RESOURCE:
-		return DeleteLevel
-	case c.Kind == Kind_NOTE && c.Origin != nil:
-		return PaymentLevel
-	case c.Key != "", c.Kind == Kind_CREATE_TOKEN, c.Kind == Kind_ROTATE_TOKEN, c.Kind == Kind_REVOKE_TOKEN:
+	case c.Key != "", c.Kind == Kind_DELETE_RESOURCE, c.Kind == Kind_CREATE_TOKEN, c.Kind == Kind_ROTATE_TOKEN, c.Kind == Kind_REVOKE_TOKEN:
 		return OldestLevel
 	}
 	return 0
-}
-
-// OptionalLevel returns the level from which all fields of c are known, of those that it can be sent
-// without. It is 0 if c has no such fields.
-func (c *Command) OptionalLevel() uint32 {
-	switch {
-	case c.NoPurchase || c.SeenAt != 0 || len(c.Subject.GetCaller()) > 0:
-		return DeleteLevel
-	case len(c.OtherSubjects) > 0:
-		return PaymentLevel
-	}
-	return 0
-}
-
-// OmitAbove clears the optional fields that a cluster at level does not know. c then has the effect
-// that it had in the release of that level. restore puts the fields back.
-func (c *Command) OmitAbove(level uint32) (restore func()) {
-	subject, others, noPurchase, seenAt := c.Subject, c.OtherSubjects, c.NoPurchase, c.SeenAt
-	if level < DeleteLevel {
-		c.NoPurchase, c.SeenAt = false, 0
-		if len(subject.GetCaller()) > 0 {
-			c.Subject = &Subject{Id: subject.Id, Expired: subject.Expired}
-		}
-	}
-	if level < PaymentLevel {
-		c.OtherSubjects = nil
-	}
-	return func() { c.Subject, c.OtherSubjects, c.NoPurchase, c.SeenAt = subject, others, noPurchase, seenAt }
 }

@@ -129,14 +129,7 @@ func TestAResponseThatIsNoPurchaseMakesNoDuplicate(t *testing.T) {
 
 func TestGoldenOtherSubjects(t *testing.T) {
 	got, err := CheckCommand(golden(t, "command-claim-other-subjects", encode(t, claim("A", as("token1", "all", "ann")))))
-	if err != nil || got.OptionalLevel() != PaymentLevel {
+	if err != nil || len(got.OtherSubjects) != 1 {
 		t.Fatalf("it is decoded to %v, %v", got, err)
-	}
-	restore := got.OmitAbove(CallerLevel)
-	if got.OptionalLevel() > CallerLevel {
-		t.Errorf("a node of release 0.4.0 would get %v", got)
-	}
-	if restore(); len(got.OtherSubjects) != 1 {
-		t.Errorf("it is restored to %v", got)
 	}
 }

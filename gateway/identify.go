@@ -104,7 +104,7 @@ func (g *Gateway) identify(x *exchange) (err error) {
 	if err != nil {
 		return err
 	}
-	r.Level, r.Now = g.cluster.Meta().GetFeatureLevel(), time.Now()
+	r.Now = time.Now()
 	x.id, err = g.router.Identify(r)
 	if errors.Is(err, wire.Unauthenticated) {
 		x.w.Header().Set("WWW-Authenticate", "Bearer")

@@ -19,6 +19,8 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -32,13 +34,14 @@ type identities []struct {
 }
 
 type identityRow struct {
-	Level          uint32 // of the cluster
 	Method, Target string
 	Header         http.Header
 	Body           []byte
 	Claim          claimed
 	// Tried has the former namespace and the fingerprint of each further claim, if the key is in use.
 	Tried []string
+
+	isWebhook bool
 }
 
 // claimed is the first command that a request causes. Without one, it has only the client's status.
@@ -58,7 +61,7 @@ type notebook struct {
 	row *identityRow
 }
 
-func (n *notebook) Meta() *fsm.Meta { return &fsm.Meta{FeatureLevel: n.row.Level} }
+func (n *notebook) Meta() *fsm.Meta { return new(fsm.Meta) }
 
 func (n *notebook) Now() int64 { return 0 }
 
@@ -82,8 +85,8 @@ func (n *notebook) Begin(_ context.Context, c *fsm.Command, _ time.Duration) (*f
 	return &fsm.Outcome{Code: fsm.Code_KEY_REUSED, Former: c.FormerNamespace != ""}, nil
 }
 
-// eachRow calls visit with each row, and with a function that sends its request at a feature level.
-func (table identities) eachRow(t *testing.T, visit func(row *identityRow, send func(level uint32) identityRow)) {
+// eachRow calls visit with each row, and with a function that sends its request.
+func (table identities) eachRow(t *testing.T, visit func(row *identityRow, send func() identityRow)) {
 	service := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, `{"sub":"ann","id":7,"org":{"id":"acme"}}`)
 	}))
@@ -95,9 +98,14 @@ func (table identities) eachRow(t *testing.T, visit func(row *identityRow, send 
 			t.Fatal(err)
 		}
 		t.Cleanup(g.Close)
+		router := identity.NewRouter(c.Service, c.Routes, c.Default.WithDefaults(config.Defaults))
 		for i, row := range c.Rows {
-			visit(&c.Rows[i], func(level uint32) identityRow {
-				got := identityRow{Level: level}
+			sent := httptest.NewRequest(row.Method, row.Target, nil)
+			sent.Header = row.Header
+			route := router.Match(sent).Route
+			c.Rows[i].isWebhook = route != nil && route.Preset == config.PresetWebhook
+			visit(&c.Rows[i], func() identityRow {
+				var got identityRow
 				notes.row = &got
 				r, w := httptest.NewRequest(row.Method, row.Target, bytes.NewReader(row.Body)), deadlineRecorder{httptest.NewRecorder()}
 				r.Header = row.Header.Clone()
@@ -113,6 +121,24 @@ func (table identities) eachRow(t *testing.T, visit func(row *identityRow, send 
 type deadlineRecorder struct{ *httptest.ResponseRecorder }
 
 func (deadlineRecorder) SetWriteDeadline(time.Time) error { return nil }
+
+// finds reports whether a request that causes these commands finds each record that the release found for it.
+// It may store another of the subjects, and a second fingerprint where a webhook's event has one.
+func (got identityRow) finds(was identityRow) bool {
+	forgotten := slices.ContainsFunc(was.Tried, func(place string) bool { return !slices.Contains(got.Tried, place) })
+	if was.isWebhook {
+		got.Claim.FormerFingerprint = was.Claim.FormerFingerprint
+	}
+	if got.Claim.Subject == was.Claim.Subject && got.Claim.Expired != was.Claim.Expired {
+		return false
+	}
+	for _, c := range []*claimed{&got.Claim, &was.Claim} {
+		subjects := slices.DeleteFunc(append([]string{c.Subject}, c.OtherSubjects...), func(id string) bool { return id == "" })
+		slices.Sort(subjects)
+		c.Subject, c.Expired, c.OtherSubjects = "", false, subjects
+	}
+	return !forgotten && reflect.DeepEqual(got.Claim, was.Claim)
+}
 
 func TestRequestsKeepTheIdentityThatRelease050GaveThem(t *testing.T) {
 	t.Parallel()
@@ -131,30 +157,14 @@ func TestRequestsKeepTheIdentityThatRelease050GaveThem(t *testing.T) {
 			t.Fatal(err)
 		}
 		rows, wrong := 0, 0
-		table.eachRow(t, func(row *identityRow, send func(uint32) identityRow) {
-			compare := func(got identityRow, want claimed) {
-				forgotten := slices.ContainsFunc(row.Tried, func(place string) bool { return !slices.Contains(got.Tried, place) })
-				if forgotten || !reflect.DeepEqual(got.Claim, want) {
-					t.Errorf("at level %d, %s %s %v %q\ngot  %+v, then %q\nwant %+v, then %q", got.Level, row.Method, row.Target, row.Header, row.Body, got.Claim, got.Tried, want, row.Tried)
-					if wrong++; wrong == 5 {
-						t.FailNow()
-					}
+		table.eachRow(t, func(row *identityRow, send func() identityRow) {
+			rows++
+			if got := send(); !got.finds(*row) {
+				t.Errorf("%s %s %v %q\ngot  %+v, then %q\nwant %+v, then %q", row.Method, row.Target, row.Header, row.Body, got.Claim, got.Tried, row.Claim, row.Tried)
+				if wrong++; wrong == 5 {
+					t.FailNow()
 				}
 			}
-			rows++
-			compare(send(row.Level), row.Claim)
-			if row.Level != fsm.PaymentLevel {
-				return
-			}
-			// A later level may store another second fingerprint, or store another of the subjects. It must
-			// still find each record of this one.
-			got, want := send(fsm.FeatureLevel), row.Claim
-			for _, c := range []*claimed{&got.Claim, &want} {
-				subjects := slices.DeleteFunc(append([]string{c.Subject}, c.OtherSubjects...), func(id string) bool { return id == "" })
-				slices.Sort(subjects)
-				c.FormerFingerprint, c.Subject, c.Expired, c.OtherSubjects = "", "", false, subjects
-			}
-			compare(got, want)
 		})
 		if rows != 4800 {
 			t.Errorf("the table has %d rows", rows)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/wire"
@@ -22,7 +21,7 @@ import (
 // with the route's settings. Their warnings in initGaps explain them.
 type gaps struct {
 	noCredential, noSubject, shortKey, otherHost, noKey, noPurchase, duplicate, nearMiss, noLedger, defaultRoute *gap
-	sharedPassword, oldNodes, changedEvent, cancelByJWT, keylessForm                                             *gap
+	sharedPassword, changedEvent, cancelByJWT, keylessForm                                                       *gap
 }
 
 type gap struct {
@@ -66,8 +65,6 @@ func (m *metrics) initGaps(rt *route, all []*route) {
 		"a response of the ledger came through the default route, so its request matched no payment route, and a retry may charge again. Correct the path and methods of the payment route, or add a route for this request")
 	rt.sharedPassword = gapIf(slices.Equal(slices.DeleteFunc(slices.Clone(rt.Scope), func(s config.Source) bool { return !s.NamesCaller() }), config.Defaults.Sources()), "shared-password",
 		"a request has a Basic password and a cookie, and only the password scopes its key. If users share that password, one may get the response of another. Set caller-url, or add cookie:NAME of the session to namespace")
-	rt.oldNodes = gapIf(rt.IsPayment(), "old-nodes",
-		"a node runs a release that does not know preset: payment, so a retry may charge again if its token or the namespace setting changes. Upgrade all nodes")
 	rt.changedEvent = gapIf(rt.Preset == config.PresetWebhook, "changed-event",
 		"a delivery has the id of an earlier event but another body, and does not run if that event was handled. If the sender uses one id for several events, they are lost: take the key from a header or field that is unique. If a field only differs between deliveries, add it to ignore")
 	rt.keylessForm = &gap{warning: "a form was refused: " + formHasNoKey}
@@ -109,9 +106,6 @@ func (g *Gateway) noteWeakScope(x *exchange) {
 	}
 	if strings.EqualFold(scheme, "Basic") && h.Get("Cookie") != "" {
 		g.noteUnprotected(x, rt.sharedPassword)
-	}
-	if x.id.Level == fsm.CallerLevel {
-		g.noteUnprotected(x, rt.oldNodes)
 	}
 	if !x.id.Key.IsUnique() {
 		g.noteUnprotected(x, rt.shortKey)

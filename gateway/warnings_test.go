@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -55,17 +54,6 @@ func TestAPasswordWithSessionsIsReported(t *testing.T) {
 			return strings.Contains(log.String(), "If users share that password")
 		}
 		if reported("/x", "a") || reported("/own", "b", "Cookie", "session=ann") || !reported("/x", "c", "Cookie", "session=ann") {
-			t.Errorf("the log is %s", log)
-		}
-	})
-}
-
-func TestAPaymentOnOldNodesIsReported(t *testing.T) {
-	t.Parallel()
-	virtual.Test(t, func(t *testing.T) {
-		g, log := startLogged(t, func(c *Config) { c.Cluster, c.Default = atLevel{c.Cluster, fsm.CallerLevel}, payment })
-		g.send(0, post("/charges", uuid, "x", "Authorization", "Bearer t")).wants(200)
-		if !strings.Contains(log.String(), "Upgrade all nodes") {
 			t.Errorf("the log is %s", log)
 		}
 	})

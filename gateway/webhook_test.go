@@ -9,33 +9,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// atLevel makes a gateway name requests as it does in a cluster of that feature level.
-type atLevel struct {
-	Cluster
-	level uint32
-}
-
-func (c atLevel) Meta() *fsm.Meta {
-	return &fsm.Meta{ClusterId: c.Cluster.Meta().ClusterId, FeatureLevel: c.level}
-}
-
-// startWebhooks starts two gateways. The second still writes the records of release 0.5.0.
+// startWebhooks starts two gateways, and a service that numbers the events that it handles.
 func startWebhooks(t *testing.T) (*rig, *lockedBuffer) {
-	log, started := new(lockedBuffer), 0
+	log := new(lockedBuffer)
 	g := startRig(t, 2, func(c *Config) {
 		c.Log = slog.New(slog.NewTextHandler(log, nil))
 		c.Routes = []Route{{Path: "/push", Preset: config.PresetWebhook, KeyField: "id"}}
-		if started++; started == 2 {
-			c.Cluster = atLevel{c.Cluster, fsm.PaymentLevel}
-		}
 	})
-	g.awaitNewestLevel()
 	var handled atomic.Int32
 	g.replaceUpstream(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Crash") != "" {
@@ -61,20 +46,6 @@ func TestAnEventIsIdentifiedByItsID(t *testing.T) {
 		g.send(1, delivery("a", 3)).wants(200).replay().wantsBody("1")
 		g.send(0, delivery("b", 1)).wants(200).first().wantsBody("2")
 		if strings.Count(log.String(), "If the sender uses one id for several events, they are lost") != 1 {
-			t.Errorf("the log is %s", log)
-		}
-	})
-}
-
-func TestADeliveryIsReplayedAcrossTheUpgrade(t *testing.T) {
-	t.Parallel()
-	virtual.Test(t, func(t *testing.T) {
-		g, log := startWebhooks(t)
-		for first, id := range []string{"new", "old"} {
-			handled := g.send(first, delivery(id, 1)).wants(200).first()
-			g.send(1-first, delivery(id, 1)).wants(200).replay().wantsBody(handled.body)
-		}
-		if strings.Contains(log.String(), "WARN") {
 			t.Errorf("the log is %s", log)
 		}
 	})

@@ -5,8 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/onced/onced/internal/tests/eventually"
-	"github.com/onced/onced/internal/tests/released"
 )
 
 // checksHost is a service that loses the response at /crash. It reports the outcome only to a
@@ -94,37 +92,5 @@ func TestThePageRequestsAnOutcomeCheckAndShowsProblems(t *testing.T) {
 	b.looksRight("problem")
 	if _, said, err := operate(t, nil, "status", "--addr", c.nodes[0].HTTP); err != nil || !strings.Contains(said, "the key was used with a different request") {
 		t.Errorf("onced status says %s (%v)", said, err)
-	}
-}
-
-// TestProblemsAndOutcomeChecksDuringAnUpgrade has a node of release 0.4.0, which refuses a report with
-// problems, and would ignore the headers of a requested check.
-func TestProblemsAndOutcomeChecksDuringAnUpgrade(t *testing.T) {
-	t.Parallel()
-	released.Need(t)
-	c, beside, gateway := newProcesses(t, 2), newProcesses(t, 1), freeAddr(t)
-	for i, program := range []func() (string, error){release040, binary} {
-		c.binary = program
-		c.start(i)
-	}
-	c.awaitReady()
-	beside.runGateway(0, c, "--upstream", serve(t, http.HandlerFunc(checksHost)), "--service", "shop", "--namespace", "shared", "--listen", gateway)
-	beside.awaitReady()
-	postWithKey(t, gateway, "/crash", "k", "Bearer ann", `{}`)
-	for range 20 {
-		postWithKey(t, gateway, "/charges", "k", "Bearer ann", `{"another":"request"}`)
-	}
-	eventually.True(t, "the new node to show the problem", func() bool {
-		_, said, _ := operate(t, nil, "status", "--addr", c.nodes[1].HTTP)
-		return strings.Contains(said, "route default of shop")
-	})
-	if out := outputOf(t, release040, "status", "--wait", "90s", "--addr", c.nodes[1].HTTP); !strings.Contains(out, "shop") {
-		t.Errorf("the earlier onced status prints %s", out)
-	}
-	for i, want := range []string{"upgrade all nodes", "n1 runs an older release"} {
-		err := c.refusal(i, "key", "ask", "k", "--namespace", "shop/default", "--ledger-covered")
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("key ask at n%d: %v", i+1, err)
-		}
 	}
 }

@@ -24,9 +24,11 @@ func TestTheOldestReleasesAreUpgradedAllAtOnce(t *testing.T) {
 	t.Run("0.1.0", func(t *testing.T) { upgradeAllAtOnce(t, release010, false) }) // it has no `onced gateway`
 	t.Run("0.2.0", func(t *testing.T) { upgradeAllAtOnce(t, release020, true) })
 	t.Run("0.3.0", func(t *testing.T) { upgradeAllAtOnce(t, release030, true) })
+	t.Run("0.4.0", func(t *testing.T) { upgradeAllAtOnce(t, release040, false) }) // the nodes still serve the sidecars of these two
+	t.Run("0.5.0", func(t *testing.T) { upgradeAllAtOnce(t, release050, false) })
 }
 
-func upgradeAllAtOnce(t *testing.T, release func() (string, error), hasSidecar bool) {
+func upgradeAllAtOnce(t *testing.T, release func() (string, error), refusesSidecar bool) {
 	const routes = "routes: [{path: /host, namespace: host}, {path: /content, canonical: true}]"
 	const upgraded, newSidecar, oldSidecar = 1, 2, 3 // in g.addrs, which begins with the gateways of the nodes
 	g := &gated{up: startUpstream(t), addrs: []string{freeAddr(t), freeAddr(t), freeAddr(t), freeAddr(t)}}
@@ -39,7 +41,7 @@ func upgradeAllAtOnce(t *testing.T, release func() (string, error), hasSidecar b
 	g.awaitReady()
 	sidecars := newProcesses(t, 2)
 	g.startGateway(sidecars, 0, g.addrs[newSidecar], "--config", writeFile(t, routes))
-	if hasSidecar {
+	if refusesSidecar {
 		sidecars.binary = release
 		g.startGateway(sidecars, 1, g.addrs[oldSidecar], "--config", writeFile(t, routes), "--request-timeout", "1s")
 		eventually.True(t, "the old gateway", func() bool { return sidecars.ready(1) })
@@ -91,7 +93,7 @@ func upgradeAllAtOnce(t *testing.T, release func() (string, error), hasSidecar b
 	eventually.True(t, "the key that was blocked before to be listed", func() bool {
 		return strings.Contains(g.call(0, "GET", "/v1/keys?state=blocked&all_namespaces=true", "").body, `"key":"lost"`)
 	})
-	if hasSidecar {
+	if refusesSidecar {
 		sidecars.awaitLog(1, "upgrade the gateway")
 		g.ask(oldSidecar, oddlySpelt[0], "refused").wantsProblem(http.StatusServiceUnavailable, "unavailable")
 	}

@@ -17,7 +17,10 @@ import (
 // current version no longer writes.
 var release010 = ofRelease(released.Named("0.1.0"), "smallgenerations")
 
-var release020, release030, release040 = ofRelease(released.Named("0.2.0")), ofRelease(released.V030), ofRelease(released.V040)
+var release020, release030 = ofRelease(released.Named("0.2.0")), ofRelease(released.V030)
+
+// release040 has small generations, so that a few keys give it index files.
+var release040 = ofRelease(released.V040, "smallgenerations")
 
 var release050, release060, release0100 = ofRelease(released.V050), ofRelease(released.V060), ofRelease(released.V0100)
 
@@ -31,16 +34,12 @@ func ofRelease(r released.Release, tags ...string) func() (string, error) {
 }
 
 // rollingReleases are the releases that can run beside the current version.
-var rollingReleases = released.Since("0.4.0")
+var rollingReleases = released.Since("0.6.0")
 
 // eachRelease runs test for each of rollingReleases.
 func eachRelease(t *testing.T, test func(t *testing.T, release func() (string, error))) {
 	for _, r := range rollingReleases {
-		release := ofRelease(r)
-		if r == released.V040 {
-			release = ofRelease(r, "smallgenerations") // so that a few keys give it index files
-		}
-		t.Run(r.Version, func(t *testing.T) { test(t, release) })
+		t.Run(r.Version, func(t *testing.T) { test(t, ofRelease(r)) })
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"strings"
 	"testing"
 
 	"github.com/onced/onced/fsm"
@@ -12,8 +11,7 @@ import (
 	"github.com/onced/onced/internal/tests/released"
 )
 
-// TestResourcesAreDeletedAfterAnUpgrade creates a resource at each node in each step of an upgrade, while
-// the node that was upgraded last leads. In the end it deletes them all.
+// TestResourcesAreDeletedAfterAnUpgrade creates resources with a release that cannot delete them, and deletes them after the upgrade.
 func TestResourcesAreDeletedAfterAnUpgrade(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
@@ -31,23 +29,20 @@ func deleteAfterUpgrade(t *testing.T, release func() (string, error)) {
 		}
 		return "/resources/" + resource.ID
 	}
-	for upgraded := range c.nodes {
-		for i := range c.nodes {
-			key := fmt.Sprint("key-", len(k))
-			data := fmt.Sprintf(`{"email":"%s@example.com"}`, key)
-			k[key] = told{data, c.mustCreate(i, key, data)}
-		}
-		k.stand(c, 0, 1, 2)
-		c.agree()
-		if upgraded > 0 {
-			if a := c.call(0, "DELETE", pathOf("key-0"), ""); a.status != http.StatusConflict || !strings.Contains(a.body, "upgrade it first") {
-				t.Fatalf("a delete beside an older node gets %+v", a)
-			}
-		}
-		c.client.CloseIdleConnections()
-		c.replace(upgraded, binary)
-		c.leads(upgraded)
+	for n := range 9 {
+		key := fmt.Sprint("key-", n)
+		data := fmt.Sprintf(`{"email":"%s@example.com"}`, key)
+		k[key] = told{data, c.mustCreate(n%len(c.nodes), key, data)}
 	}
+	for i := range c.nodes {
+		c.kill(i)
+	}
+	c.binary = binary
+	for i := range c.nodes {
+		c.start(i)
+	}
+	c.awaitReady()
+	k.stand(c, 0, 1, 2)
 	eventually.True(t, "the feature level to rise", func() bool { return c.level(0) == int(fsm.FeatureLevel) })
 	for key, was := range k {
 		if a, err := c.create(0, "duplicate-of-"+key, was.data); a.status != http.StatusConflict {

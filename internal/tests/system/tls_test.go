@@ -38,12 +38,12 @@ func copyFile(t *testing.T, from, to string) {
 	}
 }
 
-// TestAClusterChangesToTLSBehindHAProxy begins with nodes of release 0.4.0. It ends with current
+// TestAClusterChangesToTLSBehindHAProxy begins with nodes of release 0.6.0. It ends with current
 // ones that only use TLS, with a new authority. No request with a key may fail.
 func TestAClusterChangesToTLSBehindHAProxy(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
-	s := startService(t, release040)
+	s := startService(t, release060)
 	s.binary = binary
 	dir := t.TempDir()
 	first, trusted := filepath.Join(dir, "n1.pem"), filepath.Join(dir, "ca.pem")

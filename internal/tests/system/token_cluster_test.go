@@ -65,9 +65,9 @@ func (c *tokenCluster) onced(i int, args ...string) string {
 func TestATokenIsUsedRotatedAndRevokedOnAllNodes(t *testing.T) {
 	t.Parallel()
 	t.Run("today", func(t *testing.T) { useRotateAndRevoke(t, startTokenCluster(t, binary, binary, binary)) })
-	t.Run("beside 0.4.0 and 0.5.0", func(t *testing.T) {
+	t.Run("beside 0.6.0 and 0.10.0", func(t *testing.T) {
 		released.Need(t)
-		useRotateAndRevoke(t, startTokenCluster(t, release040, binary, ofRelease(released.V050)))
+		useRotateAndRevoke(t, startTokenCluster(t, release060, binary, release0100))
 	})
 }
 

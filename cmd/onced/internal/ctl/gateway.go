@@ -2,7 +2,6 @@ package ctl
 
 import (
 	"context"
-	"errors"
 	"net/http"
 
 	"github.com/onced/onced/cluster"
@@ -19,10 +18,5 @@ func PlainTextWarning(nodes []string, c Credentials, insecure bool) string {
 // ReportGateway sends a gateway's report to one node. It gives up when the next report is due.
 func ReportGateway(ctx context.Context, addr string, c Credentials, g cluster.Gateway) error {
 	node := target{reach: reach{[]string{addr}, cluster.GatewayReports}, Credentials: c}
-	err := node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, g, nil)
-	if refused, ok := errors.AsType[*problem](err); ok && refused.Status == http.StatusBadRequest && len(g.Problems) > 0 {
-		g.Problems = nil // a node of release 0.4.0 refuses this field
-		return node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, g, nil)
-	}
-	return err
+	return node.call(ctx, http.MethodPost, "/v1/cluster/gateways", nil, g, nil)
 }
