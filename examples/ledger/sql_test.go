@@ -239,7 +239,7 @@ func TestMistakesAreRefusedAndLeaveTheRowBegun(t *testing.T) {
 		wantsStep(t, d, call, want)
 	}
 	answers := map[string]string{`201, '{"Onced-Outcome":"none"}'`: "cannot be stored", `201, '{"A":1}'`: "cannot be stored", `201, '{"A: b":"c"}'`: "cannot be stored"}
-	for _, status := range strings.Fields("NULL 100 307 308 401 408 421 425 429 500 503") {
+	for status := range strings.FieldsSeq("NULL 100 307 308 401 408 421 425 429 500 503") {
 		answers[status+", NULL"] = "is not final"
 	}
 	for answer, want := range answers {

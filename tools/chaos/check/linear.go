@@ -168,8 +168,8 @@ func (m model) shrink(ops []*operation, limits bounds) []*operation {
 	if n < len(ends) {
 		ops = knownAt(ops, ends[n])
 	}
-	for i := len(ops) - 1; i >= 0; i-- {
-		if !ops[i].readOnly() && !unansweredAtEnd(ops, i) {
+	for i, op := range slices.Backward(ops) {
+		if !op.readOnly() && !unansweredAtEnd(ops, i) {
 			continue
 		}
 		if rest := slices.Delete(slices.Clone(ops), i, i+1); illegal(rest) {

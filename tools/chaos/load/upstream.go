@@ -32,21 +32,21 @@ const (
 // Routes returns the routes of the gateway that each node runs.
 func Routes() []gateway.Route {
 	route := func(policy string, ttl, lease time.Duration) gateway.Route {
-		return gateway.Route{Path: "/" + policy + "/{rest}", Settings: gateway.Settings{
-			OnLapse: policy, TTL: ttl, Lease: lease, Timeout: upstreamTimeout, Namespace: "authorization",
-		}}
+		return gateway.Route{Path: "/" + policy + "/{rest}",
+			OnLapse: policy, TTL: ttl, Lease: lease, Timeout: upstreamTimeout, Namespace: "authorization"}
 	}
 	return []gateway.Route{route(history.Block, blockTTL, blockLease), route(history.Retry, retryTTL, retryLease)}
 }
 
 // NodeConfig returns Routes as a configuration file.
 func NodeConfig() string {
-	b := "routes:\n"
+	var b strings.Builder
+	b.WriteString("routes:\n")
 	for _, r := range Routes() {
-		b += fmt.Sprintf("  - path: %q\n    on-lapse: %s\n    ttl: %v\n    lease: %v\n    timeout: %v\n    namespace: %q\n",
-			r.Path, r.OnLapse, r.TTL, r.Lease, r.Timeout, r.Namespace)
+		b.WriteString(fmt.Sprintf("  - path: %q\n    on-lapse: %s\n    ttl: %v\n    lease: %v\n    timeout: %v\n    namespace: %q\n",
+			r.Path, r.OnLapse, r.TTL, r.Lease, r.Timeout, r.Namespace))
 	}
-	return b
+	return b.String()
 }
 
 // gatewayNamespace returns the namespace of a tenant's keys, as the gateway derives it from the

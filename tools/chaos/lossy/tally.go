@@ -50,7 +50,7 @@ func NewTally(plan Plan) *Tally {
 	return &Tally{
 		plan:       plan,
 		byResource: map[string]*OpenKey{}, byKey: map[digest]*OpenKey{},
-		clues: clues{byData: map[digest]*OpenKey{}, received: map[digest]struct{}{}},
+		byData: map[digest]*OpenKey{}, received: map[digest]struct{}{},
 	}
 }
 
@@ -86,7 +86,7 @@ type create struct {
 
 func newCreate(namespace, token, key, data string) *create {
 	scoped := func(text string) digest { return digestOf([3]string{namespace, token, text}) }
-	return &create{order: order{Namespace: unique.Make(namespace), Key: key, key: scoped(key), data: scoped(data)}}
+	return &create{Namespace: unique.Make(namespace), Key: key, key: scoped(key), data: scoped(data)}
 }
 
 // OpenKey is a key without a final response.
@@ -136,7 +136,7 @@ func (t *Tally) open(c *create) {
 	if c.open != nil {
 		c.open.inFlight--
 	}
-	k := &OpenKey{order: c.order, inFlight: 1, sequel: sequel{since: c.number}}
+	k := &OpenKey{order: c.order, inFlight: 1, since: c.number}
 	k.Key = t.shown(c.Key)
 	c.open, t.byKey[c.key] = k, k
 	if t.byData[c.data] == nil {

@@ -185,12 +185,13 @@ func writeHistory(name string, h *history.History) (err error) {
 
 // describe returns f as text, with a line for each call and effect that shows it.
 func describe(h *history.History, f check.Finding) string {
-	text := fmt.Sprintf("rule  %s\nkey   %s\nseed  %d\n\n%s\n\n", f.Rule, f.Key, h.Run.Seed, f.What)
+	var text strings.Builder
+	text.WriteString(fmt.Sprintf("rule  %s\nkey   %s\nseed  %d\n\n%s\n\n", f.Rule, f.Key, h.Run.Seed, f.What))
 	for _, c := range f.Calls {
-		text += c.Line() + "\n"
+		text.WriteString(c.Line() + "\n")
 	}
 	for _, e := range f.Effects {
-		text += e.Line() + "\n"
+		text.WriteString(e.Line() + "\n")
 	}
-	return text
+	return text.String()
 }

@@ -52,7 +52,7 @@ func (c *customer) buy(ctx context.Context) {
 		c.seenRestores = n
 		c.revisit(ctx)
 	}
-	o := &order{purchase: purchase{Customer: c.name, Order: len(c.orders), Amount: 1 + rand.IntN(10_000)}, path: "/charges", began: time.Now()}
+	o := &order{Customer: c.name, Order: len(c.orders), Amount: 1 + rand.IntN(10_000), path: "/charges", began: time.Now()}
 	o.newKey()
 	if withPercent(30) {
 		o.path = "/retried"

@@ -9,6 +9,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/onced/onced/tools/chaos/check"
@@ -30,11 +31,12 @@ func Check(ctx context.Context, r *Report) {
 	})
 	r.Keys, r.Undecided = verdict.Keys, verdict.Undecided
 	for _, f := range verdict.Findings {
-		text := f.Rule + ": " + f.Key.String() + ": " + f.What
+		var text strings.Builder
+		text.WriteString(f.Rule + ": " + f.Key.String() + ": " + f.What)
 		for _, c := range f.Calls {
-			text += "\n  " + c.Line()
+			text.WriteString("\n  " + c.Line())
 		}
-		r.Violations = append(r.Violations, text)
+		r.Violations = append(r.Violations, text.String())
 	}
 	for _, rule := range verdict.Rules {
 		r.Examined += rule.Examined

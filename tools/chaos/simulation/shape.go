@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/hashicorp/raft"
 
@@ -155,11 +156,12 @@ func (w *world) describeShape() string {
 	if len(meta.GetConfiguration()) == 0 {
 		return "no node has applied a Raft configuration"
 	}
-	s := fmt.Sprintf("Raft has committed %v, and the node table has", raft.DecodeConfiguration(meta.Configuration).Servers)
+	var s strings.Builder
+	s.WriteString(fmt.Sprintf("Raft has committed %v, and the node table has", raft.DecodeConfiguration(meta.Configuration).Servers))
 	for _, node := range meta.Nodes {
-		s += fmt.Sprintf(" %s=%s", node.Id, node.RaftAddr)
+		s.WriteString(fmt.Sprintf(" %s=%s", node.Id, node.RaftAddr))
 	}
-	return s
+	return s.String()
 }
 
 // reach counts a situation for Report.Reached.

@@ -42,7 +42,7 @@ func simulate(t *testing.T, o Options) (r *Report) {
 func leftByTransfer() bool {
 	all := make([]byte, 1<<20)
 	all = all[:runtime.Stack(all, true)]
-	for _, g := range strings.Split(string(all), "\n\n") {
+	for g := range strings.SplitSeq(string(all), "\n\n") {
 		if strings.Contains(g, "synctest bubble") &&
 			!strings.Contains(g, "raft.(*Raft).leadershipTransfer(") && !strings.Contains(g, "raft.(*Raft).leaderLoop.func") {
 			return false

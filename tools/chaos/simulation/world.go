@@ -381,18 +381,18 @@ const pollInterval = 20 * time.Millisecond
 func (w *world) await(failure string, limit time.Duration, cond func() bool) bool {
 	for startedAt := time.Now(); !cond(); time.Sleep(pollInterval) {
 		if time.Since(startedAt) > limit {
-			why := ""
+			var why strings.Builder
 			for _, h := range w.all() {
 				if p := h.up(); p == nil {
-					why += "; " + h.name + " is down"
+					why.WriteString("; " + h.name + " is down")
 				} else if err := p.node.Ready(); err != nil {
-					why += "; " + h.name + ": " + err.Error()
+					why.WriteString("; " + h.name + ": " + err.Error())
 				}
 			}
 			if w.o.Shapes {
-				why += "; " + w.describeShape()
+				why.WriteString("; " + w.describeShape())
 			}
-			w.violate("%s in %v%s", failure, limit, why)
+			w.violate("%s in %v%s", failure, limit, why.String())
 			return false
 		}
 	}

@@ -60,7 +60,7 @@ func (b *bench) drive(ctx context.Context, cellNumber int, work string, connecti
 	begin := time.Now()
 	warmedUp := begin.Add(b.options.Warmup)
 	counts := newTally(warmedUp, warmedUp.Add(b.options.Duration))
-	plan := &sharedSchedule{schedule: schedule{from: begin, to: counts.to, rate: b.options.Rate}}
+	plan := &sharedSchedule{from: begin, to: counts.to, rate: b.options.Rate}
 
 	conns := b.newConns(connections)
 	defer context.AfterFunc(ctx, func() { abortAll(conns) })()

@@ -44,12 +44,11 @@ func meanOf(all []period) period {
 		}
 		return &mean
 	}
-	sum := period{cell: cell{
+	sum := period{
 		Work: all[0].Work, Connections: all[0].Connections, Rate: all[0].Rate, Failures: all[0].Failures,
 		ClientCPU: measured(func(p period) *float64 { return p.ClientCPU }),
 		ServerCPU: measured(func(p period) *float64 { return p.ServerCPU }),
-		OtherBusy: measured(func(p period) *float64 { return p.OtherBusy }),
-	}}
+		OtherBusy: measured(func(p period) *float64 { return p.OtherBusy })}
 	for _, p := range all {
 		sum.Seconds += p.Seconds
 		sum.Operations += p.Operations

@@ -7,7 +7,7 @@ import (
 )
 
 func TestTheSteadyStateNeedsRemovalsAtTheRateOfArrivals(t *testing.T) {
-	l := localCommand{loadOptions: loadOptions{Duration: steadyWithin / 4}}
+	l := localCommand{Duration: steadyWithin / 4}
 	for _, test := range []struct {
 		removed []float64 // in each period, of 100 new keys
 		want    bool
@@ -21,7 +21,7 @@ func TestTheSteadyStateNeedsRemovalsAtTheRateOfArrivals(t *testing.T) {
 	} {
 		var all []period
 		for _, removed := range test.removed {
-			all = append(all, period{cell: cell{PerSecond: 100}, RemovedPerSecond: removed})
+			all = append(all, period{PerSecond: 100, RemovedPerSecond: removed})
 		}
 		if got := l.settled(all); got != test.want {
 			t.Errorf("after %v, settled is %v", test.removed, got)
@@ -36,9 +36,9 @@ func TestKeysExpireInOnlyOneOfTheComparedClusters(t *testing.T) {
 		t.Skip("takes long")
 	}
 	l := localCommand{
-		clusterOptions: clusterOptions{Onced: onced(t), Dir: t.TempDir()},
-		loadOptions:    loadOptions{Duration: time.Second, Timeout: time.Minute, ValueBytes: byteRange{300, 500}},
-		Expiry:         time.Second,
+		Onced: onced(t), Dir: t.TempDir(),
+		Duration: time.Second, Timeout: time.Minute, ValueBytes: byteRange{300, 500},
+		Expiry: time.Second,
 	}
 	row, err := l.measureSteady(t.Context(), streams{progress: io.Discard}, 1, func(all []period) bool {
 		return len(all) == 60 || len(all) > 0 && all[len(all)-1].RemovedPerSecond > 0
@@ -51,8 +51,8 @@ func TestKeysExpireInOnlyOneOfTheComparedClusters(t *testing.T) {
 
 func TestARowIsTheMeanOfItsPeriods(t *testing.T) {
 	got := meanOf([]period{
-		{cell: cell{Operations: 600, PerSecond: 60, ServerCPU: new(3.0)}, RemovedPerSecond: 90, Lag: 2},
-		{cell: cell{Operations: 900, PerSecond: 90, ServerCPU: new(1.0)}, RemovedPerSecond: 70, Lag: 1},
+		{Operations: 600, PerSecond: 60, ServerCPU: new(3.0), RemovedPerSecond: 90, Lag: 2},
+		{Operations: 900, PerSecond: 90, ServerCPU: new(1.0), RemovedPerSecond: 70, Lag: 1},
 	})
 	if got.Operations != 1500 || got.PerSecond != 75 || got.RemovedPerSecond != 80 || got.Lag != 2 || *got.ServerCPU != 2 || got.ClientCPU != nil {
 		t.Errorf("got %+v", got)

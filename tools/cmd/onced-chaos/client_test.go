@@ -176,7 +176,7 @@ func TestAnUndecidedKeyPassesOnlyWithoutASignOfADuplicate(t *testing.T) {
 		doubtful, unseen int
 		want             string
 	}{{0, 1, "passed: .* except those in flight"}, {1, 1, "inconclusive: .* stored twice"}, {0, 2, "FAILED: .* more resources"}} {
-		v := clientVerdict{Summary: lossy.Summary{Creates: 5, Unknown: 1, Doubtful: test.doubtful}, unseen: unseen{count: test.unseen}}
+		v := clientVerdict{Creates: 5, Unknown: 1, Doubtful: test.doubtful, unseen: unseen{count: test.unseen}}
 		v.By[lossy.Undecided].Count = 1
 		if got, _ := v.outcome(); !regexp.MustCompile(test.want).MatchString(got) {
 			t.Errorf("%+v: got %q", test, got)
@@ -186,7 +186,7 @@ func TestAnUndecidedKeyPassesOnlyWithoutASignOfADuplicate(t *testing.T) {
 
 func TestEqualDataIsAHintOnlyIfTheCountIsTooHigh(t *testing.T) {
 	for orders, want := range map[int]bool{4: true, 5: false, 6: false} {
-		v := clientVerdict{Summary: lossy.Summary{Creates: 5, EqualOrders: 1}, orders: &orders}
+		v := clientVerdict{Creates: 5, EqualOrders: 1, orders: &orders}
 		if got := strings.Join(v.warnings(), " "); strings.Contains(got, "stored the same data") != want {
 			t.Errorf("5 creates for %d orders: got %q", orders, got)
 		}

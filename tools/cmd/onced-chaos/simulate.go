@@ -209,7 +209,7 @@ func (s *simulations) runSeed(ctx context.Context, seed uint64) {
 
 // addCounts adds the counts in the summary of a run to s.counts.
 func (s *simulations) addCounts(summary string) {
-	for _, field := range strings.Fields(summary) {
+	for field := range strings.FieldsSeq(summary) {
 		name, count, _ := strings.Cut(field, "=")
 		if n, err := strconv.Atoi(count); err == nil {
 			s.counts[name] += n

@@ -19,7 +19,7 @@ func TestTheObjectsForKubernetesHaveOnlyFieldsThatItKnows(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, document := range bytes.Split(text, []byte("\n---\n")) {
+		for document := range bytes.SplitSeq(text, []byte("\n---\n")) {
 			object, err := yaml.YAMLToJSONStrict(document)
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
