@@ -264,10 +264,12 @@ func TestACallOfTheClusterScriptWaitsForAnother(t *testing.T) {
 
 func TestAnOldGoIsToldTheVersionThatIsNeeded(t *testing.T) {
 	dir := t.TempDir()
-	for version, isOld := range map[string]bool{"1.9.7": true, "1.19.8": true, "1.20": true, "1.21.0": false, "1.100.1": false} {
-		orFatal(t, os.WriteFile(filepath.Join(dir, "go"), []byte("#!/bin/sh\necho go version go"+version+" linux/amd64\n"), 0o755))
-		said, err := exec.Command("bash", "-c", `PATH=$0:$PATH root=../../..; . $root/scripts/env`, dir).CombinedOutput()
-		if (err != nil) != isOld || strings.Contains(string(said), "is too old: install Go 1.") != isOld {
+	for version, isOld := range map[string]bool{"1.9.7": true, "1.20": true, "1.26.12": true, "1.27.0": false, "1.100.1": false} {
+		// Inside a module, Go downloads the release that go.mod names, and reports that one.
+		program := "#!/bin/sh\nv=" + version + "\n[ ! -f go.mod ] || v=1.27.0\necho go version go$v linux/amd64\n"
+		orFatal(t, os.WriteFile(filepath.Join(dir, "go"), []byte(program), 0o755))
+		said, err := exec.Command("bash", "-c", `cd ../../.. && PATH=$0:$PATH root=$PWD && . scripts/env`, dir).CombinedOutput()
+		if (err != nil) != isOld || strings.Contains(string(said), "is too old: install Go 1.27 or newer") != isOld {
 			t.Errorf("Go %s: %v: %s", version, err, said)
 		}
 	}

@@ -56,10 +56,10 @@ check_shellcheck() {
 # A vulnerability in the product fails the check. One in the tools, which are not shipped, is only printed.
 #
 # The standard library that counts is the one that releases link, not the installed one. GOVERSION makes
-# govulncheck look up that version, while it follows the calls in the installed Go. So no toolchain is downloaded.
+# govulncheck look up that version, while it follows the calls in the installed Go.
 check_vulnerabilities() {
   local pinned out status module
-  pinned=$(sed -n 's/^export GOTOOLCHAIN=//p' "$root/scripts/release")
+  pinned=$(sed -n 's/^pinned_go=//p' "$root/scripts/release")
   for module in . tools; do # users do not install the examples
     out=$(GOVERSION=$pinned scan $module ./...)
     status=$?
@@ -69,7 +69,7 @@ check_vulnerabilities() {
       "$no_database":*) return $not_run ;;
       "$vulnerable":tools) tell "Warning: the tools, which are not shipped, have vulnerabilities: update tools/go.mod."$'\n'"$out" ;;
       "$vulnerable":*)
-        echo "update the module in go.mod, or for the standard library, GOTOOLCHAIN in scripts/release"
+        echo "update the module in go.mod, or for the standard library, pinned_go in scripts/release"
         return 1
         ;;
       *) return 1 ;;

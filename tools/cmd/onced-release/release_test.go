@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 	"sync"
@@ -38,7 +39,7 @@ const noDatabase = "file:///dev/null/vulndb"
 
 func releaseScript(dir, database string) *exec.Cmd {
 	cmd := exec.Command(root+"/scripts/release", dir)
-	// Another toolchain would have to be downloaded, and would compile everything again.
+	// The installed Go may be another patch release than the pinned one.
 	cmd.Env = append(os.Environ(), "PLATFORMS=linux/"+runtime.GOARCH, "RELEASE_GO=local", "GOVULNDB="+database)
 	return cmd
 }
@@ -48,6 +49,19 @@ func build(dir string) error {
 		return fmt.Errorf("%w\n%s", err, out)
 	}
 	return nil
+}
+
+func TestAReleaseNamesThePinnedGoIfAnotherIsInstalled(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/go", []byte("#!/bin/sh\necho go1.99.1\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	release := exec.Command(root+"/scripts/release", dir)
+	release.Env = append(os.Environ(), "RELEASE_GO=", "PATH="+dir+":"+os.Getenv("PATH"))
+	said, err := release.CombinedOutput()
+	if err == nil || !regexp.MustCompile(`needs go1\.27\.\d+, and this is go1\.99\.1: .*RELEASE_GO=local`).Match(said) {
+		t.Errorf("%v: %s", err, said)
+	}
 }
 
 // needsClone ends a test that builds the last commit, if there is none or the tests are to be short.

@@ -56,15 +56,15 @@ func TestTheCheckJudgesThePinnedGoWithoutDownloadingIt(t *testing.T) {
 		return &fstest.MapFile{Data: fmt.Appendf(nil, "package main\nimport %q\nfunc main() { println(%s) }\n", pkg, call)}
 	}
 	dir := dirWith(t, fstest.MapFS{
-		"go.mod":        {Data: []byte("module example.com/product\ngo 1.26.0\n")},
+		"go.mod":        {Data: []byte("module example.com/product\ngo 1.27.0\n")},
 		"main.go":       program("unicode/utf8", "utf8.RuneLen(1)"),
-		"tools/go.mod":  {Data: []byte("module example.com/tools\ngo 1.26.0\n")},
+		"tools/go.mod":  {Data: []byte("module example.com/tools\ngo 1.27.0\n")},
 		"tools/main.go": program("unicode/utf16", "utf16.RuneLen(1)"),
 	})
 	run(t, exec.Command("bash", "-ec", `cd "$0"; root=$PWD
 		. scripts/env; . scripts/lib/vulnerabilities.sh; find_govulncheck
 		ln -s "$root/.tools" "$1"; cp -R scripts "$1"
-		sed 's/^export GOTOOLCHAIN=.*/export GOTOOLCHAIN=go1.99.5/' scripts/release >"$1/scripts/release"`, root, dir))
+		sed 's/^pinned_go=.*/pinned_go=go1.99.5/' scripts/release >"$1/scripts/release"`, root, dir))
 	for name, c := range map[string]struct{ database, says string }{
 		"only the installed Go": {databaseWith(t, "unicode/utf8", "1.99.5"), `1 passed, 0 failed`},
 		"the pinned Go":         {databaseWith(t, "unicode/utf8", "1.99.6"), `(?s)` + vulnerability + `.*scripts/release.*0 passed, 1 failed`},
