@@ -87,7 +87,7 @@ var layOutNode = sync.OnceValue(func() error {
 // node returns the command that runs a script of this repository.
 func node(t *testing.T, script string) []string {
 	t.Helper()
-	needs.Program(t, "node", "nodejs")
+	needs.Node(t)
 	for _, path := range []string{tsc, nodePackage("pg"), nodePackage("knex"), nodePackage("drizzle-orm")} {
 		if _, err := os.Stat(path); err != nil {
 			needs.Unmet(t, "this test needs %s, which scripts/test ledger installs", path)

@@ -32,6 +32,15 @@ func Program(t testing.TB, name, from string) string {
 	return path
 }
 
+// Node ends the test unless Node.js 26 or newer is installed, with npm.
+func Node(t testing.TB) {
+	t.Helper()
+	_, noNpm := exec.LookPath("npm")
+	if noNpm != nil || exec.Command("node", "-e", "process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)").Run() != nil {
+		Unmet(t, "this test needs Node.js 26 or newer, with npm: install it from https://nodejs.org")
+	}
+}
+
 // Root ends the test unless it runs as root. purpose continues "this test needs root to".
 func Root(t testing.TB, purpose string) {
 	t.Helper()

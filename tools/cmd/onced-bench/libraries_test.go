@@ -13,7 +13,7 @@ func TestEachLibraryIsMeasured(t *testing.T) {
 	if testing.Short() {
 		t.Skip("this test needs Node.js and Python")
 	}
-	needs.Program(t, "npm", "npm")
+	needs.Node(t)
 	needs.Program(t, "python3", "python3")
 	var out strings.Builder
 	err := run(t.Context(), []string{"libraries", "--onced", onced(t), "--callers", "2", "--rounds", "1", "--duration", "500ms", "--warmup", "0s"}, &out, &out)

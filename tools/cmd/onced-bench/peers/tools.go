@@ -12,8 +12,8 @@ import (
 
 // Versions of the programs that are built from source.
 const (
-	etcdVersion = "v3.7.3"
-	natsVersion = "v2.15.2"
+	etcdVersion = "v3.7.5"
+	natsVersion = "v2.15.4"
 )
 
 // Tools say how to get the servers that onced is compared with, such as etcd and NATS.
@@ -39,7 +39,7 @@ func (t Tools) findOrBuild(ctx context.Context, name, module, pkg, version strin
 	}
 	inPath, notInPath := exec.LookPath(name)
 	if notInPath == nil {
-		// The line is "nats-server: v2.15.2" or "etcd Version: 3.7.3".
+		// The line is "nats-server: v2.15.4" or "etcd Version: 3.7.5".
 		if line, _ := Version(ctx, inPath); strings.HasSuffix(line, " "+version) || strings.HasSuffix(line, " "+version[1:]) {
 			return inPath, nil
 		}
