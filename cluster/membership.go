@@ -229,16 +229,19 @@ func (ms *membership) remove(ctx context.Context, req adminRequest) error {
 		return fmt.Errorf("%w: %w. If one has lost its directory since, stop them all, remove their data directories and start again", ErrConflict, errNotBound)
 	case req.Confirms && len(req.Incarnation) == 0 && len(node.GetIncarnation()) > 0:
 		return &unconfirmed{node.Incarnation}
-	case id == ms.cfg.NodeID:
+	case slices.Equal(ms.raft.voters(), []string{id}):
+		return fmt.Errorf("%w: %w", ErrConflict, errNoTarget)
+	}
+	if err := ms.canSpare(ctx, id); err != nil { // before a transfer, which pauses writes
+		return err
+	}
+	if id == ms.cfg.NodeID {
 		// A removed node learns nothing more, not even that its removal was committed. So this one
 		// makes another the leader. After errNotLeader, runOnLeader sends that one the request.
 		if err := changeError(ms.transfers.toVoter(ctx, "")); err != nil { // "": no particular one
 			return err
 		}
 		return errNotLeader
-	}
-	if err := ms.canSpare(ctx, id); err != nil {
-		return err
 	}
 	if err := ms.awaitChange(ctx, ms.raft.RemoveServer(raft.ServerID(id), 0, adminTimeout)); err != nil {
 		return err

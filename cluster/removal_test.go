@@ -86,6 +86,50 @@ func TestNoRemovalWhileTheQuorumLacksTheLog(t *testing.T) {
 	})
 }
 
+// The quorum needs the leader's vote. An election would stop writes, for seconds if a disk is slow, and change nothing.
+func TestALeaderThatCannotBeSparedRefusesItsRemovalWithoutAnElection(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ voters, lost, through int }{{3, 1, 0}, {3, 1, 1}, {5, 2, 1}} {
+		virtual.Run(t, fmt.Sprintf("%+v", c), func(t *testing.T) {
+			cluster := startCluster(t, c.voters, nil)
+			cluster.transferTo(0)
+			cluster.agree()
+			for i := range c.lost {
+				cluster.stop(c.voters - 1 - i)
+			}
+			term := cluster.nodes[0].raft.CurrentTerm()
+			err := cluster.nodes[c.through].RemoveNode(t.Context(), "n1")
+			if !errors.Is(err, ErrConflict) || !strings.Contains(err.Error(), "without n1 there is no quorum") {
+				t.Errorf("the removal: %v", err)
+			}
+			if now := cluster.nodes[0].raft.CurrentTerm(); now != term {
+				t.Errorf("the term was %d, and is %d", term, now)
+			}
+			cluster.begin(0, claimOf("new", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
+		})
+	}
+}
+
+// Without the leader, the voters that respond are still a quorum.
+func TestALeaderThatCanBeSparedIsRemoved(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ voters, lost int }{{2, 0}, {4, 1}, {5, 1}} {
+		virtual.Run(t, fmt.Sprintf("%+v", c), func(t *testing.T) {
+			cluster := startCluster(t, c.voters, nil)
+			cluster.transferTo(0)
+			cluster.agree()
+			for i := range c.lost {
+				cluster.stop(c.voters - 1 - i)
+			}
+			if err := cluster.nodes[0].RemoveNode(t.Context(), "n1"); err != nil {
+				t.Fatal(err)
+			}
+			cluster.stop(0)
+			cluster.begin(1, claimOf("new", "", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
+		})
+	}
+}
+
 // n3 applies nothing while it loads its keys, but it has the log, so the cluster commits without n2.
 func TestANodeThatLoadsItsKeysHoldsUpNoRemoval(t *testing.T) {
 	t.Parallel()
