@@ -1,8 +1,16 @@
 // Calls the client as JavaScript may, whatever the types say, and from inside of other work.
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { IncomingMessage } from "node:http";
+import { createRequire } from "node:module";
 import { createServer } from "node:net";
+import { Readable } from "node:stream";
 import { NothingDone, Onced } from "onced";
+
+// A program and its dependencies may load the package in both ways, and must get the same classes.
+const required = createRequire(import.meta.url)("onced");
+assert.equal(required.Onced, Onced);
+assert.equal(required.NothingDone, NothingDone);
 
 const onced = new Onced({ nodes: process.argv.slice(2) });
 let keys = 0;
@@ -34,6 +42,8 @@ await assert.rejects(earlier, NothingDone);
 const constant = new NothingDone("declined");
 for (const work of [
   () => assert.fail, () => (function* () {})(), () => ({ parcels: [Promise.resolve()] }), () => ({ "@@observable"() {} }), () => new Error("it broke"),
+  () => new Set([1]).values().map(assert.fail), () => ({ sent: [1].values().flatMap(assert.fail) }), () => Iterator.from({ next: assert.fail }),
+  () => Iterator.concat([1].values().map(assert.fail)), () => (async function* () {})(), () => Readable.from([1]).map(assert.fail),
   mail, () => mail().catch((error) => error), () => earlier, () => onced.once(fresh(), fail(constant)),
 ]) {
   const key = fresh();
@@ -41,6 +51,12 @@ for (const work of [
   await assert.rejects(onced.once(key, assert.fail, { settle: work, wait: "1ms" }), { code: "outcome-unknown" }, String(work));
   assert.equal(await next(key), "outcome-unknown", String(work));
 }
+
+// These only resemble an iterator. Their work is done.
+assert.deepEqual(await onced.once(fresh(), () => ({ next: "page-2" })), { next: "page-2" });
+const responded = fresh();
+await assert.rejects(onced.once(responded, () => new IncomingMessage()), { code: "response-not-kept" });
+assert.equal(await next(responded), "response-not-kept");
 
 // Each of these says itself that it has done nothing.
 for (const work of [() => mail().catch((cause) => { throw new NothingDone("nor has this", { cause }); }), () => new NothingDone(), fail(constant), fail(constant)]) {

@@ -8,6 +8,7 @@ import inspect
 import json
 import socket
 import ssl
+from collections.abc import AsyncIterator, Iterator
 from concurrent import futures
 from typing import Any
 
@@ -19,7 +20,7 @@ DROPPED: dict[str, Any] = {"status": 200, "body_dropped": True}
 
 def why_not_done(result: Any) -> BaseException | None:
     """Return an error if what the work has returned shows that it is not done. An exception counts
-    as if the work had raised it. A function, a coroutine or a generator has not run yet, and a
+    as if the work had raised it. A function, a coroutine or a lazy iterator has not run yet, and a
     future may still fail.
     """
     if isinstance(result, BaseException):
@@ -28,7 +29,9 @@ def why_not_done(result: Any) -> BaseException | None:
     parts, seen = [result], set()
     while not lazy and parts:
         result = parts.pop()
-        lazy = inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result) or isinstance(result, (futures.Future, map, filter))
+        # Other iterators, such as an HTTP response or a database cursor, are the result of work.
+        iterator = isinstance(result, (Iterator, AsyncIterator)) and type(result).__module__ in ("builtins", "itertools")
+        lazy = iterator or inspect.isawaitable(result) or isinstance(result, futures.Future)
         if isinstance(result, (list, tuple, dict)) and id(result) not in seen:
             seen.add(id(result))
             parts.extend(result.values() if isinstance(result, dict) else result)
