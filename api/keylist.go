@@ -40,7 +40,7 @@ func (s *server) listKeys(x *exchange) error {
 	if state != "" && (q.State == fsm.State_ABSENT || lower(q.State) != state) { // only lower case is valid
 		return wrongValue("state", state, "use claimed, completed, cancelled, unknown or blocked")
 	}
-	keys, more, err := loadPage(s, x, heldSize, func() ([]fsm.Held, bool, error) {
+	keys, more, err := s.loadPage(x, heldSize, func() ([]fsm.Held, bool, error) {
 		return s.cluster.List(x.namespace, q)
 	})
 	if err != nil {
@@ -113,7 +113,7 @@ func (s *server) findKey(x *exchange, key string, limit int) error {
 		sought.Operation = key
 	}
 	// Without index files this reads the whole store, so it ends when the client disconnects.
-	found, more, err := loadPage(s, x, heldSize, func() ([]fsm.Held, bool, error) {
+	found, more, err := s.loadPage(x, heldSize, func() ([]fsm.Held, bool, error) {
 		return s.cluster.Find(x.r.Context(), sought, after, limit)
 	})
 	if err != nil {

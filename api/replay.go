@@ -45,7 +45,7 @@ func (s *server) loadReplay(x *exchange, c *fsm.Command, o *fsm.Outcome) (err er
 	}
 	place, fence := c.Place(o), o.Record.GetFence()
 	s.hot.Store(&hotKey{place, size})
-	o.Record, err = load(s, x, responseSize, func() (rec *fsm.Record, err error) {
+	o.Record, err = s.load(x, responseSize, func() (rec *fsm.Record, err error) {
 		if rec, o.Record = o.Record, nil; rec != nil {
 			return rec, nil
 		}

@@ -5,7 +5,6 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 )
 
@@ -52,7 +51,7 @@ func (d *duties) keepSweeping(ctx context.Context) {
 			continue
 		}
 		startedAt, fence := time.Now(), d.state.Meta().Fence
-		limit, err := state.Read(d.state, func(m *fsm.Machine) (uint32, error) { return affordableLimit(m, now, target) })
+		limit, err := d.state.Read(func(m *fsm.Machine) (uint32, error) { return affordableLimit(m, now, target) })
 		if err != nil {
 			continue
 		}

@@ -77,8 +77,7 @@ func TestOneThatMayHaveGoneIsGivenUpOnceItWasSentNothingForAWhile(t *testing.T) 
 		defer a.endWhenGone(gone, patience, func() { close(ended) })()
 		wants := func(after time.Duration, over bool) {
 			t.Helper()
-			time.Sleep(after)
-			synctest.Wait()
+			synctest.Sleep(after)
 			select {
 			case <-ended:
 				if !over {

@@ -114,7 +114,7 @@ func (w *responseWriter) FlushError() error {
 
 // closeGently makes net/http wait half a second between the response and closing the connection. If
 // the client still sends, closing resets the connection, and the client may lose the response. After
-// Expect: 100-continue, net/http (go1.26) only waits if a MaxBytesReader has reached its limit. So
+// Expect: 100-continue, net/http (go1.27) only waits if a MaxBytesReader has reached its limit. So
 // closeGently makes one reach it.
 func (w *responseWriter) closeGently() {
 	_, _ = io.ReadAll(http.MaxBytesReader(w.ResponseWriter, io.NopCloser(strings.NewReader("x")), 0))

@@ -263,8 +263,7 @@ func TestHungDeleteIsFatalButNoStall(t *testing.T) {
 		done := make(chan error)
 		go func() { done <- s.DeleteRange(1, 1) }()
 		synctest.Wait()
-		time.Sleep(2 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(2 * time.Second)
 		if s.Stalled() != 0 || fatal.Load() != 1 {
 			t.Errorf("stalled %v with %d reports, want none with 1", s.Stalled(), fatal.Load())
 		}

@@ -96,8 +96,7 @@ func TestAConnectionThatWentDeadIsGivenUp(t *testing.T) {
 			t.Fatalf("a ping that nobody answers: %v", err)
 		}
 		// The dead connection must be closed before the next request comes.
-		time.Sleep(maxSilence + pingAfter)
-		synctest.Wait()
+		synctest.Sleep(maxSilence + pingAfter)
 		if _, _, err := l.Call(t.Context(), FramePing, []byte("{}")); err != nil {
 			t.Fatal(err)
 		}

@@ -42,7 +42,7 @@ func (s *State) Dropped() uint64 { return s.dropped.Load() }
 
 // FoundDamage reports whether the store in use is marked as damaged, or has damage that was only reported.
 func (s *State) FoundDamage() bool {
-	return fromLive(s, func(live *store) bool { return live.damaged || live.reported.Load() })
+	return s.fromLive(func(live *store) bool { return live.damaged || live.reported.Load() })
 }
 
 func (s *State) inStore(number uint64, name string) string {
@@ -149,7 +149,7 @@ func (s *State) Scrub(ctx context.Context) error {
 			return ctx.Err()
 		case <-time.After(time.Duration(n) * time.Second / scrubBytes):
 		}
-		if !fromLive(s, func(now *store) bool { return now == live }) {
+		if !s.fromLive(func(now *store) bool { return now == live }) {
 			return errReplaced
 		}
 		return nil

@@ -20,7 +20,7 @@ func TestOnlyARepeatedReadErrorMarksAStore(t *testing.T) {
 	check(t, s.sync())
 	exitBy := func(op string, wantFound, wantMarked bool) {
 		t.Helper()
-		_, _ = Read(s, func(*fsm.Machine) (any, error) { return nil, &fs.PathError{Op: op, Err: syscall.EIO} })
+		_, _ = s.Read(func(*fsm.Machine) (any, error) { return nil, &fs.PathError{Op: op, Err: syscall.EIO} })
 		check(t, s.Close())
 		s, err = Open(dir, o)
 		check(t, err)

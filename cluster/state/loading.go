@@ -43,7 +43,7 @@ func (st *store) awaitReadable() error {
 // AwaitLoaded waits until the state can be read. It returns ErrLoading if that takes longer than
 // loadTimeout.
 func (s *State) AwaitLoaded() error {
-	_, err := Read(s, func(*fsm.Machine) (any, error) { return nil, nil }) // every read waits for that
+	_, err := s.Read(func(*fsm.Machine) (any, error) { return nil, nil }) // every read waits for that
 	return err
 }
 

@@ -8,7 +8,7 @@ import "github.com/onced/onced/fsm"
 
 // Read returns what f reads from the live store, once its list of keys is loaded. An error of f
 // means that stored data cannot be read any more, so the node must stop.
-func Read[T any](s *State, f func(*fsm.Machine) (T, error)) (got T, err error) {
+func (s *State) Read[T any](f func(*fsm.Machine) (T, error)) (got T, err error) {
 	live, err := s.acquire()
 	if err != nil {
 		return got, err
@@ -24,7 +24,7 @@ func Read[T any](s *State, f func(*fsm.Machine) (T, error)) (got T, err error) {
 }
 
 // fromLive returns what f returns for the live store, or zero once the state is closed.
-func fromLive[T any](s *State, f func(*store) T) (got T) {
+func (s *State) fromLive[T any](f func(*store) T) (got T) {
 	if live, err := s.acquire(); err == nil {
 		defer live.release()
 		got = f(live)
@@ -46,15 +46,15 @@ const lookupsAtOnce = 64
 func (s *State) Lookup(namespace, key string) (*fsm.Record, error) {
 	s.lookups <- struct{}{}
 	defer func() { <-s.lookups }()
-	return Read(s, func(m *fsm.Machine) (*fsm.Record, error) { return m.Lookup(namespace, key) })
+	return s.Read(func(m *fsm.Machine) (*fsm.Record, error) { return m.Lookup(namespace, key) })
 }
 
 func (s *State) Blocked(after fsm.Key, limit int) ([]fsm.Held, error) {
-	return Read(s, func(m *fsm.Machine) ([]fsm.Held, error) { return m.Blocked(after, limit) })
+	return s.Read(func(m *fsm.Machine) ([]fsm.Held, error) { return m.Blocked(after, limit) })
 }
 
 func (s *State) Due(now int64) (since int64, due bool, err error) {
-	since, err = Read(s, func(m *fsm.Machine) (since int64, err error) {
+	since, err = s.Read(func(m *fsm.Machine) (since int64, err error) {
 		since, due, err = m.Due(now)
 		return since, err
 	})
@@ -85,7 +85,7 @@ func (s *State) HashWithMeta() (sum [32]byte, meta *fsm.Meta, err error) {
 
 // Meta is empty once the state is closed.
 func (s *State) Meta() *fsm.Meta {
-	if meta := fromLive(s, func(live *store) *fsm.Meta { return live.machine.Meta() }); meta != nil {
+	if meta := s.fromLive(func(live *store) *fsm.Meta { return live.machine.Meta() }); meta != nil {
 		return meta
 	}
 	return new(fsm.Meta)
@@ -93,10 +93,10 @@ func (s *State) Meta() *fsm.Meta {
 
 // Authenticate returns nil once the state is closed.
 func (s *State) Authenticate(text string, now int64) *fsm.Token {
-	return fromLive(s, func(live *store) *fsm.Token { return live.machine.Authenticate(text, now) })
+	return s.fromLive(func(live *store) *fsm.Token { return live.machine.Authenticate(text, now) })
 }
 
 // Tokens is empty once the state is closed.
 func (s *State) Tokens() []*fsm.Token {
-	return fromLive(s, func(live *store) []*fsm.Token { return live.machine.Tokens() })
+	return s.fromLive(func(live *store) []*fsm.Token { return live.machine.Tokens() })
 }

@@ -340,11 +340,11 @@ func (s *State) failed() error {
 }
 
 // Size returns how many bytes the state takes on disk.
-func (s *State) Size() int64 { return fromLive(s, func(live *store) int64 { return live.data.Size() }) }
+func (s *State) Size() int64 { return s.fromLive(func(live *store) int64 { return live.data.Size() }) }
 
 // Reclaim is Store.Reclaim for the store in use.
 func (s *State) Reclaim(ctx context.Context, target int64, minShare float64) error {
-	return fromLive(s, func(live *store) error {
+	return s.fromLive(func(live *store) error {
 		if live.damaged {
 			return nil
 		}
@@ -354,12 +354,12 @@ func (s *State) Reclaim(ctx context.Context, target int64, minShare float64) err
 
 // Flushed returns how many bytes the store has written from memory to disk since it was opened.
 func (s *State) Flushed() uint64 {
-	return fromLive(s, func(live *store) uint64 { return live.data.Flushed() })
+	return s.fromLive(func(live *store) uint64 { return live.data.Flushed() })
 }
 
 // Compactions returns how many compactions of the store have ended since it was opened.
 func (s *State) Compactions() int64 {
-	return fromLive(s, func(live *store) int64 { return live.data.Compactions() })
+	return s.fromLive(func(live *store) int64 { return live.data.Compactions() })
 }
 
 // Installs returns how many snapshots of a leader were installed since Open.

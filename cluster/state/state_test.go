@@ -221,7 +221,7 @@ func testReads(t *testing.T, s *State) {
 	if rec.GetState() != fsm.State_COMPLETED || len(rec.Response.Body) == 0 {
 		t.Errorf("the record is %v", rec)
 	}
-	machine, err := Read(s, func(m *fsm.Machine) (*fsm.Machine, error) { return m, nil })
+	machine, err := s.Read(func(m *fsm.Machine) (*fsm.Machine, error) { return m, nil })
 	check(t, err)
 	listed, more, err := machine.List("default", fsm.ListQuery{Limit: 3})
 	if err != nil || len(listed) != 3 || !more {
@@ -415,7 +415,7 @@ func TestCorruptRecordIsFatalAndNotReturned(t *testing.T) {
 		return // found at once
 	}
 	defer s.Close()
-	if _, err := Read(s, (*fsm.Machine).Hash); err == nil {
+	if _, err := s.Read((*fsm.Machine).Hash); err == nil {
 		t.Error("damaged tables were read")
 	}
 	reports := 0

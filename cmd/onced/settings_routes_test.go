@@ -253,8 +253,8 @@ func FuzzConfigFile(f *testing.F) {
 func printable(c serveCmd) serveCmd {
 	var fill func(reflect.Value)
 	fill = func(v reflect.Value) {
-		for _, field := range v.Fields() {
-			switch f := field; {
+		for _, f := range v.Fields() {
+			switch {
 			case f.Kind() == reflect.Struct:
 				fill(f)
 			case f.Kind() == reflect.Slice && f.CanSet() && f.IsNil():

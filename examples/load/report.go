@@ -99,9 +99,9 @@ func (r *report) printLine(period string, c counts) {
 		sum += n
 	}
 	var line strings.Builder
-	line.WriteString(fmt.Sprintf("%5s %8d", period, c.keys))
+	fmt.Fprintf(&line, "%5s %8d", period, c.keys)
 	for _, node := range r.nodes {
-		line.WriteString(fmt.Sprintf("%5.0f%%", 100*float64(c.responses[address(node)])/float64(max(sum, 1))))
+		fmt.Fprintf(&line, "%5.0f%%", 100*float64(c.responses[address(node)])/float64(max(sum, 1)))
 	}
 	fmt.Printf("%s %6d ms %7d %9d\n", line.String(), c.slowest.Milliseconds(), c.failed, c.differed)
 }

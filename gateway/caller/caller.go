@@ -239,7 +239,6 @@ func (c *Callers) sendIdentityRequest(ctx context.Context, x *Request, without s
 	defer res.Body.Close()
 	c.takeCookies(x, r.URL.Host, res.Header["Set-Cookie"]) // whatever the status: the old cookies may be used up
 	if refusal := c.refusalOf(x, r.URL, res); refusal != nil {
-		_, _ = io.CopyN(io.Discard, res.Body, 4<<10) // so that the connection can be used again
 		return result{refusal: refusal}, nil
 	}
 	id, err := readCallerID(res, x.Route.CallerID)

@@ -49,8 +49,7 @@ func TestAnOutcomeIsCommittedOnceTheClusterIsBack(t *testing.T) {
 			if outage > 0 && (!errors.Is(err, errAway) || e.Pending() != 1) {
 				t.Errorf("%v: the client is told %v, and %d are pending", outage, err, e.Pending())
 			}
-			time.Sleep(10 * time.Minute)
-			synctest.Wait()
+			synctest.Sleep(10 * time.Minute)
 			if stored != committed || (failed == nil) != committed || e.Pending() != 0 {
 				t.Errorf("%v: it was stored: %t, %v; %d are pending", outage, stored, failed, e.Pending())
 			}
@@ -77,8 +76,7 @@ func TestAnOutcomeThatIsSettledMeanwhileIsNoFailure(t *testing.T) {
 			answers = answers[1:]
 			return 0, err
 		}, func(err error) { t.Errorf("it failed: %v", err) })
-		time.Sleep(10 * time.Minute)
-		synctest.Wait()
+		synctest.Sleep(10 * time.Minute)
 		if !errors.Is(err, errAway) || len(answers) > 0 {
 			t.Errorf("%v, and %d answers were not asked for", err, len(answers))
 		}
@@ -89,8 +87,7 @@ func TestARefusalIsNotTriedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		calls := 0
 		_, err := Commit(t.Context(), newEngine(t), func(context.Context) (int, error) { calls++; return 0, errGone }, func(error) {})
-		time.Sleep(10 * time.Minute)
-		synctest.Wait()
+		synctest.Sleep(10 * time.Minute)
 		if !errors.Is(err, errGone) || calls != 1 {
 			t.Errorf("it was sent %d times: %v", calls, err)
 		}

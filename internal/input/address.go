@@ -16,9 +16,8 @@ var scheme = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9+.-]*://`)
 // url.URL.Redacted hides neither: the first is no valid URL, and the second has the scheme "shop".
 // The errors of url.Parse and net.SplitHostPort quote the address, so do not show them either.
 func WithoutPassword(addr string) string {
-	at := strings.LastIndex(addr, "@")
-	if at < 0 {
-		return addr
+	if _, host, found := strings.CutLast(addr, "@"); found {
+		return scheme.FindString(addr) + "xxxxx@" + host
 	}
-	return scheme.FindString(addr) + "xxxxx" + addr[at:]
+	return addr
 }

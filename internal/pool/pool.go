@@ -317,7 +317,7 @@ var errIdleEnded = errors.New("the server has closed the idle connection")
 // certainly not sent.
 //
 // A server may answer before it has read the whole body, and close the connection. If a write fails
-// then, net/http (go1.26, persistConn.roundTrip) drops the answer. So Write reports no error: Read
+// then, net/http (go1.27, persistConn.roundTrip) drops the answer. So Write reports no error: Read
 // returns the answer, or an error.
 func (c *connection) Write(b []byte) (int, error) {
 	if c.reused.Load() && isReadable(c.Conn) { // no answer is due, so the server has closed it
@@ -337,7 +337,7 @@ var ErrCutOff = errors.New("the connection ended without close_notify: some of t
 
 // Read turns an EOF under TLS into ErrCutOff. A server ends TLS with the message close_notify, and
 // crypto/tls reads nothing after it. So an EOF here means that the connection was cut. crypto/tls
-// (go1.26) would pass io.EOF on, and half an answer without Content-Length would look whole.
+// (go1.27) would pass io.EOF on, and half an answer without Content-Length would look whole.
 func (c *connection) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if errors.Is(err, io.EOF) && c.secure.Load() {

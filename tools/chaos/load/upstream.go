@@ -43,8 +43,8 @@ func NodeConfig() string {
 	var b strings.Builder
 	b.WriteString("routes:\n")
 	for _, r := range Routes() {
-		b.WriteString(fmt.Sprintf("  - path: %q\n    on-lapse: %s\n    ttl: %v\n    lease: %v\n    timeout: %v\n    namespace: %q\n",
-			r.Path, r.OnLapse, r.TTL, r.Lease, r.Timeout, r.Namespace))
+		fmt.Fprintf(&b, "  - path: %q\n    on-lapse: %s\n    ttl: %v\n    lease: %v\n    timeout: %v\n    namespace: %q\n",
+			r.Path, r.OnLapse, r.TTL, r.Lease, r.Timeout, r.Namespace)
 	}
 	return b.String()
 }

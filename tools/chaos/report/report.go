@@ -186,7 +186,7 @@ func writeHistory(name string, h *history.History) (err error) {
 // describe returns f as text, with a line for each call and effect that shows it.
 func describe(h *history.History, f check.Finding) string {
 	var text strings.Builder
-	text.WriteString(fmt.Sprintf("rule  %s\nkey   %s\nseed  %d\n\n%s\n\n", f.Rule, f.Key, h.Run.Seed, f.What))
+	fmt.Fprintf(&text, "rule  %s\nkey   %s\nseed  %d\n\n%s\n\n", f.Rule, f.Key, h.Run.Seed, f.What)
 	for _, c := range f.Calls {
 		text.WriteString(c.Line() + "\n")
 	}

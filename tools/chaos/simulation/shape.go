@@ -157,9 +157,9 @@ func (w *world) describeShape() string {
 		return "no node has applied a Raft configuration"
 	}
 	var s strings.Builder
-	s.WriteString(fmt.Sprintf("Raft has committed %v, and the node table has", raft.DecodeConfiguration(meta.Configuration).Servers))
+	fmt.Fprintf(&s, "Raft has committed %v, and the node table has", raft.DecodeConfiguration(meta.Configuration).Servers)
 	for _, node := range meta.Nodes {
-		s.WriteString(fmt.Sprintf(" %s=%s", node.Id, node.RaftAddr))
+		fmt.Fprintf(&s, " %s=%s", node.Id, node.RaftAddr)
 	}
 	return s.String()
 }
