@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/url"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -71,6 +72,30 @@ func TestWorkDoesNotTakeAnotherJobsFailureForItsOwn(t *testing.T) {
 	}
 }
 
+func TestAfterAnotherJobsFailureOnlyTheEndOfTheContextFreesTheKey(t *testing.T) {
+	another := &url.Error{Op: "Get", Err: context.Canceled}
+	for name, tt := range map[string]struct {
+		reason func(context.Context) error
+		free   bool
+	}{
+		"the context's error": {context.Context.Err, true},
+		"its cause":           {context.Cause, false},
+		"a conclusion":        {func(context.Context) error { return errDeclined }, false},
+	} {
+		virtual.Run(t, name, func(t *testing.T) {
+			c := dialOwn(t)
+			ctx, cancel := context.WithCancelCause(t.Context())
+			err := c.Do(ctx, "order", func(ctx context.Context, _ client.Claim) error {
+				cancel(another)
+				return fmt.Errorf("%w: %w", client.ErrNothingDone, tt.reason(ctx))
+			})
+			if again := c.Do(t.Context(), "order", returning(nil)); errors.Is(err, client.ErrNothingDone) != tt.free || (again == nil) != tt.free {
+				t.Errorf("Do returned %v, and its retry %v", err, again)
+			}
+		})
+	}
+}
+
 func TestWorkSeesTheCauseThatItsProgramHasSet(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		type name struct{}
@@ -105,11 +130,12 @@ func (*anyDatabase) Prepare(string) (driver.Stmt, error)            { return nil
 func (*anyDatabase) Driver() driver.Driver                          { return nil }
 func (*anyDatabase) Close() error                                   { return nil }
 
-// The work stops at the end of its context, and leaves it to database/sql to refuse the commit.
-func TestWorkThatSeesItsEndCannotCommit(t *testing.T) {
+// The work cancels the context that Do was called with, and leaves it to database/sql to refuse the commit.
+func TestCancelledWorkCannotCommit(t *testing.T) {
 	for name, hasEnded := range map[string]func(context.Context) bool{
-		"Err":   func(ctx context.Context) bool { return ctx.Err() != nil },
-		"Cause": func(ctx context.Context) bool { return context.Cause(ctx) != nil },
+		"no look": func(context.Context) bool { return true },
+		"Err":     func(ctx context.Context) bool { return ctx.Err() != nil },
+		"Cause":   func(ctx context.Context) bool { return context.Cause(ctx) != nil },
 		"Done": func(ctx context.Context) bool {
 			select {
 			case <-ctx.Done():
@@ -157,7 +183,7 @@ func TestWorkThatSeesItsEndCannotCommit(t *testing.T) {
 
 // The work leaves its context and a derived one behind, and looks at neither.
 func TestTheContextsOfWorkHaveEndedWhenDoReturns(t *testing.T) {
-	own := errors.New("stopping")
+	own, another := errors.New("stopping"), new(net.DNSError)
 	for name, tt := range map[string]struct {
 		work       func(cancel context.CancelCauseFunc)
 		err, cause error
@@ -165,7 +191,7 @@ func TestTheContextsOfWorkHaveEndedWhenDoReturns(t *testing.T) {
 		"the work returns":    {func(context.CancelCauseFunc) {}, context.Canceled, context.Canceled},
 		"the deadline passes": {func(context.CancelCauseFunc) { time.Sleep(5 * time.Second); synctest.Wait() }, context.DeadlineExceeded, context.DeadlineExceeded},
 		"the program's cause": {func(cancel context.CancelCauseFunc) { cancel(own) }, context.Canceled, own},
-		"another job's cause": {func(cancel context.CancelCauseFunc) { cancel(new(net.DNSError)) }, context.Canceled, context.Canceled},
+		"another job's cause": {func(cancel context.CancelCauseFunc) { cancel(another) }, context.Canceled, another},
 	} {
 		virtual.Run(t, name, func(t *testing.T) {
 			c := dialOwn(t)
