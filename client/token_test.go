@@ -2,11 +2,11 @@ package client_test
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -73,27 +73,22 @@ func TestARefusedTokenIsReadAgain(t *testing.T) {
 	wants(2, nil)
 }
 
-func TestATokenInPlainTextGetsAWarning(t *testing.T) {
-	var log strings.Builder
-	usual := slog.Default()
-	defer slog.SetDefault(usual)
-	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
+func TestATokenInPlainTextIsRefused(t *testing.T) {
 	for _, tc := range []struct {
-		cfg   client.Config
-		warns bool
+		cfg     client.Config
+		refused bool
 	}{
 		{client.Config{Nodes: []string{"127.0.0.1:8001", "192.0.2.1:8001"}, Token: "secret"}, true},
 		{client.Config{Nodes: []string{"http://n1:8001"}, Token: "secret"}, true},
+		{client.Config{Nodes: []string{"127.example.com:8001"}, Token: "secret"}, true},
+		{client.Config{Nodes: []string{"n1:8001"}, Token: "secret", RootCAs: x509.NewCertPool()}, false},
 		{client.Config{Nodes: []string{"http://n1:8001"}, Token: "secret", Insecure: true}, false},
 		{client.Config{Nodes: []string{"http://n1:8001"}}, false},
 		{client.Config{Nodes: []string{"https://n1:8001", "127.0.0.1:8001", "[::1]:8001", "localhost:8001"}, Token: "secret"}, false},
 	} {
-		log.Reset()
-		if _, err := client.New(tc.cfg); err != nil {
-			t.Error(err)
-		}
-		if got := log.String(); strings.Contains(got, "plain text") != tc.warns || strings.Contains(got, "secret") {
-			t.Errorf("%v: warned %q, want a warning: %t", tc.cfg.Nodes, got, tc.warns)
+		_, err := client.New(tc.cfg) // it connects to no node
+		if said := fmt.Sprint(err); (err != nil) != tc.refused || strings.Contains(said, "Insecure") != tc.refused || strings.Contains(said, "secret") {
+			t.Errorf("%v: %v, want a refusal: %t", tc.cfg.Nodes, err, tc.refused)
 		}
 	}
 }
