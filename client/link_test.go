@@ -38,6 +38,8 @@ func TestBothPathsGiveTheSameResultsAndErrors(t *testing.T) {
 	if linked.created(ann, client.CreateOptions{Key: "ann"}).Replayed {
 		t.Error("a new key is replayed")
 	}
+	_, err := linked.c.CreateResource(linked.ctx, ann, client.CreateOptions{Key: "twin"}) // so that both paths get its replay
+	linked.refused("a twin", err, client.ErrDuplicateResource)
 	linked.granted("claimed", client.ClaimOptions{Lease: time.Hour})
 	for _, tc := range []struct {
 		key  string
