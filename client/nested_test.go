@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/api"
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -60,6 +61,35 @@ func TestAnErrorAboutOneKeySaysNothingAboutAnother(t *testing.T) {
 			}
 			is("the call after that", c.Do(ctx, key, returning(nil)), nil)
 		}
+	})
+}
+
+func TestDoInsideTheWorkOfItsOwnKeyFailsAtOnce(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c, otherCluster := dialOwn(t), dial(t, []string{startNodes(t, 1, api.Config{})[0].url})
+		refused := func(ctx context.Context, key string) {
+			began := time.Now()
+			if err := c.Do(ctx, key, returning(nil)); !errors.Is(err, client.ErrBadRequest) || time.Since(began) > 0 {
+				t.Errorf("after %v, the inner call for %s returned %v", time.Since(began), key, err)
+			}
+		}
+		var detached context.Context
+		err := c.Do(t.Context(), "order", func(ctx context.Context, _ client.Claim) error {
+			detached = context.WithoutCancel(ctx)
+			refused(ctx, "order")
+			return errors.Join(otherCluster.Do(ctx, "order", returning(nil)), c.Do(ctx, "mail", func(ctx context.Context, _ client.Claim) error {
+				refused(ctx, "order")
+				return nil
+			}))
+		})
+		if afterwards := c.Do(detached, "order", returning(errors.New("it ran again"))); err != nil || afterwards != nil {
+			t.Errorf("the outer call returned %v, and a call after it %v", err, afterwards)
+		}
+		serveOn(t, c, func(w http.ResponseWriter, r *http.Request) {
+			claim, _ := client.ClaimFromContext(r.Context())
+			refused(r.Context(), claim.Key)
+			created(w, r)
+		}).post("request", "a").is(201, "order a", false)
 	})
 }
 
