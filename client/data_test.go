@@ -16,55 +16,61 @@ import (
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-func TestAReaderIsNotStoredAsNothing(t *testing.T) {
+const requestBody = `{"data":1,"idempotencyKey":"k"}`
+
+func TestDataThatWouldBeStoredAsSomethingElseIsRefused(t *testing.T) {
 	c := newCaller(t)
-	for _, data := range []any{strings.NewReader(`{"a":1}`), bytes.NewBufferString(`{"a":1}`)} {
-		_, err := c.c.CreateResource(c.ctx, data, client.CreateOptions{})
-		if e := c.refused("a reader", err, client.ErrBadRequest); e.Ambiguous || !strings.Contains(e.Detail, "json.RawMessage") {
-			t.Errorf("%T: %#v", data, e)
+	for _, tc := range []struct {
+		data any
+		want string
+	}{
+		{strings.NewReader(`{"a":1}`), "io.Reader"},
+		{bytes.NewBufferString(`{"a":1}`), "io.Reader"},
+		{io.LimitReader(strings.NewReader("1"), 9), "io.Reader"},
+		{[]byte(`{"a":1}`), "base64"},
+		{&struct{ name string }{"Ada"}, "exported fields"},
+		{"M\xfcller", "UTF-8"},
+		{map[string]int{"M\xfcller": 1}, "UTF-8"},
+		{[]struct{ Name *string }{{new("M\xfcller")}}, "UTF-8"},
+		{json.RawMessage(requestBody), "Key: body.IdempotencyKey"},
+		{map[string]any{"data": 1, "fingerprint": "f", "idempotencyKey": "k"}, "Key: body.IdempotencyKey"},
+	} {
+		_, err := c.c.CreateResource(c.ctx, tc.data, client.CreateOptions{})
+		if e := c.refused(tc.want, err, client.ErrBadRequest); e.Status != 0 || e.Ambiguous || !strings.Contains(e.Detail, tc.want) {
+			t.Errorf("%T: %#v", tc.data, e)
 		}
 	}
 }
 
-// It is not parallel, as it reads the process's log.
-func TestDoubtfulDataIsStoredWithOneWarning(t *testing.T) {
-	defer log.SetOutput(log.Writer())
+// selfEncodingReader has no exported fields either.
+type selfEncodingReader struct{ json string }
+
+func (selfEncodingReader) Read([]byte) (int, error)       { return 0, io.EOF }
+func (r selfEncodingReader) MarshalJSON() ([]byte, error) { return []byte(r.json), nil }
+
+func TestDataThatOnlyResemblesAMistakeIsStored(t *testing.T) {
 	type optional struct {
-		Name string `json:",omitempty"`
+		Name  string `json:",omitempty"`
+		cache int
 	}
-	type upload struct {
-		io.Reader `json:"-"`
-		Name      string
-	}
-	const request, more = `{"data":1,"idempotencyKey":"k"}`, `{"data":1,"idempotencyKey":"k","x":2}`
-	const withFingerprint = `{"data":1,"fingerprint":"f","idempotencyKey":"k"}`
+	const more = `{"data":1,"idempotencyKey":"k","x":2}`
+	c := newCaller(t)
 	for _, tc := range []struct {
-		data                 any
-		key, stored, warning string
+		data        any
+		key, stored string
 	}{
-		{[]byte(`{"a":1}`), "", `"eyJhIjoxfQ=="`, "base64"},
-		{&struct{ name string }{"Ada"}, "", `{}`, "exported fields"},
-		{io.LimitReader(strings.NewReader("1"), 9), "", `{"R":{},"N":9}`, "io.Reader"},
-		{upload{Name: "a"}, "", `{"Name":"a"}`, "io.Reader"},
-		{json.RawMessage(request), "", request, "Key: body.IdempotencyKey"},
-		{json.RawMessage(request), "a-request-with-a-key", request, ""},
-		{json.RawMessage(more), "", more, ""},
-		{json.RawMessage(withFingerprint), "", withFingerprint, "Key: body.IdempotencyKey"},
-		{[]byte("1"), "", `"MQ=="`, ""},
-		{[]byte{}, "", `""`, ""},
-		{struct{}{}, "", `{}`, ""},
-		{optional{}, "", `{}`, ""},
+		{json.RawMessage(requestBody), "a-request-with-a-key", requestBody},
+		{json.RawMessage(more), "", more},
+		{[]byte("1"), "", `"MQ=="`},
+		{[]byte{0xfc}, "", `"/A=="`},
+		{[]byte{}, "", `""`},
+		{struct{}{}, "", `{}`},
+		{optional{cache: 1}, "", `{}`},
+		{optional{Name: "a\ufffd"}, "", "{\"Name\":\"a\ufffd\"}"},
+		{selfEncodingReader{`{}`}, "", `{}`},
 	} {
-		var logged process.Log
-		log.SetOutput(&logged)
-		c := newCaller(t)
-		for range 2 {
-			if got := c.created(tc.data, client.CreateOptions{Key: tc.key}); string(got.Data) != tc.stored {
-				t.Errorf("%#v is stored as %s", tc.data, got.Data)
-			}
-		}
-		if text := logged.String(); strings.Count(text, "CreateResource got") != min(1, len(tc.warning)) || !strings.Contains(text, tc.warning) {
-			t.Errorf("%#v: the log is %q", tc.data, text)
+		if got := c.created(tc.data, client.CreateOptions{Key: tc.key}); string(got.Data) != tc.stored {
+			t.Errorf("%#v is stored as %s", tc.data, got.Data)
 		}
 	}
 }
