@@ -79,13 +79,13 @@ func kindOf[Tx, In, Result any](name string, work TxWork[Tx, In, Result]) *ledge
 	charge := func(ctx context.Context, step ledgerStep) (booking[Tx], error) {
 		var in In
 		var result Result
-		err := json.Unmarshal([]byte(step.input), &in)
+		err := decodeExactly([]byte(step.input), &in)
 		if err == nil && work.Charge != nil {
 			result, err = work.Charge(context.WithValue(ctx, firstCharge{}, step.status == http.StatusCreated), step.operation, in)
 		}
 		return func(tx Tx) (*Response, error) {
 			var in In // decoded again, as an earlier call may have changed its copy
-			if err := json.Unmarshal([]byte(step.input), &in); err != nil {
+			if err := decodeExactly([]byte(step.input), &in); err != nil {
 				return nil, err
 			}
 			return work.Book(ctx, tx, in, result)

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
-	"strconv"
 )
 
 // storedInput is the JSON that the ledger stores, and from which Charge and Book get their input.
@@ -15,8 +14,8 @@ type storedInput struct {
 }
 
 // encodeInput refuses an input that comes back changed from JSON: order{Amount: 4200, discount: 200}
-// would be charged 4200, and not 4000. Three changes get only a warning: a field that its author has left
-// out with json:"-", text that is not valid UTF-8, such as a name in Latin-1, and a large json.Number in an any.
+// would be charged 4200, and not 4000. Two changes get only a warning: a field that its author has left
+// out with json:"-", and text that is not valid UTF-8, such as a name in Latin-1.
 func encodeInput[In any](in In) (storedInput, error) {
 	value := reflect.ValueOf([1]In{in}).Index(0) // it has the type In, and no address, as in json.Marshal(in)
 	encoded, decoded, err := throughJSON(value)
@@ -25,7 +24,7 @@ func encodeInput[In any](in In) (storedInput, error) {
 	}
 	stored := storedInput{json: string(encoded)}
 	if path, changed := changedByJSON(value, decoded, comparison{strict: true}); changed {
-		stored.warning = fmt.Sprintf(`JSON changes input%s before Charge and Book get it: a field with the tag json:"-" is empty there, invalid UTF-8 is replaced, and a json.Number above 2^53 in an any may be rounded`, path)
+		stored.warning = fmt.Sprintf(`JSON changes input%s before Charge and Book get it: a field with the tag json:"-" is empty there, and invalid UTF-8 is replaced`, path)
 		if path, changed = changedByJSON(value, decoded, comparison{}); changed {
 			return storedInput{}, fmt.Errorf(`JSON would change input%s, so nothing was charged: use exported fields, concrete types, and a MarshalJSON that has a value receiver and is not inherited. If Charge and Book do not need a field, tag it json:"-"`, path)
 		}
@@ -36,20 +35,16 @@ func encodeInput[In any](in In) (storedInput, error) {
 // comparison has the options of changedByJSON.
 type comparison struct {
 	strict bool // the changes that get only a warning count too
-	inAny  bool // the value is inside an interface, where numbers come back as float64
 }
 
 // throughJSON encodes a value, and decodes it into a new one of the same type.
 func throughJSON(value reflect.Value) (encoded []byte, decoded reflect.Value, err error) {
 	decoded = reflect.New(value.Type())
 	if encoded, err = json.Marshal(value.Interface()); err == nil {
-		err = json.Unmarshal(encoded, decoded.Interface())
+		err = decodeExactly(encoded, decoded.Interface())
 	}
 	return encoded, decoded.Elem(), err
 }
-
-// maxExactInteger is the largest integer up to which a float64 holds every one.
-const maxExactInteger = 1 << 53
 
 // changedByJSON compares a value with what came back from its JSON, and returns the path of the first
 // difference, such as ".Items[2].price".
@@ -73,7 +68,6 @@ func changedByJSON(before, after reflect.Value, how comparison) (path string, ch
 			if _, after, err = throughJSON(before); err != nil {
 				return "", true
 			}
-			how.inAny = true
 		}
 		return changedByJSON(before, after, how)
 	case reflect.Struct:
@@ -114,19 +108,12 @@ func changedByJSON(before, after reflect.Value, how comparison) (path string, ch
 		}
 		return "", false
 	case reflect.String:
-		if how.strict && how.inAny && before.Type() == reflect.TypeFor[json.Number]() {
-			n, _ := strconv.ParseInt(before.String(), 10, 64) // 0 for a fraction, and the limit of int64 for a larger integer
-			if n > maxExactInteger || n < -maxExactInteger {
-				return "", true
-			}
-		}
 		replaced := string([]rune(before.String())) // as JSON replaces each invalid byte
 		return "", after.String() != before.String() && (how.strict || after.String() != replaced)
 	case reflect.Func:
 		return "", !before.IsNil()
 	}
-	rounded := before.CanInt() && (before.Int() > maxExactInteger || before.Int() < -maxExactInteger) || before.CanUint() && before.Uint() > maxExactInteger
-	return "", !before.Equal(after) || how.inAny && rounded
+	return "", !before.Equal(after)
 }
 
 // encodesItself reports whether json.Marshal leaves the value to a method that was written for its type.

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"encoding/json"
 	"math"
 	"math/big"
@@ -45,7 +46,7 @@ func TestTheLedgerRefusesAnInputThatJSONChanges(t *testing.T) {
 		{inputOrder{Items: []inputItem{{}, {price: 1}}}, "input.Items[1].price,"},
 		{inputOrder{Extra: map[string]any{"\xff": 1}}, `input.Extra["\xff"],`},
 		{extra(inputItem{price: 1}), `input.Extra["a"].price,`},
-		{extra([]int64{1<<53 + 1}), `input.Extra["a"][0],`},
+		{extra([]any{int64(1<<53 + 1), uint64(math.MaxUint64), json.Number("-99999999999999999999")}), ""},
 		{extra(json.Number("9007199254740992")), ""},
 		{extra(json.Number("")), `input.Extra["a"],`},
 		{extra(math.NaN()), "cannot be stored as JSON"},
@@ -68,11 +69,23 @@ func TestTheLedgerWarnsOfAnOmittedFieldAndOfInvalidText(t *testing.T) {
 	}
 }
 
-func TestTheLedgerWarnsOfAJSONNumberThatIsRounded(t *testing.T) {
-	for _, n := range []json.Number{"9007199254740993", "-99999999999999999999"} {
-		if stored, err := encodeInput(map[string]any{"id": n}); err != nil || !strings.Contains(stored.warning, `input["id"] `) {
-			t.Errorf("%s: got %+v and %v, want a warning", n, stored, err)
-		}
+func TestChargeAndBookGetEveryDigit(t *testing.T) {
+	const id = int64(1234567890123456789)
+	var charged, booked any
+	kind := kindOf("charge", TxWork[int, map[string]any, int]{
+		Charge: func(_ context.Context, _ string, in map[string]any) (int, error) { charged = in["id"]; return 0, nil },
+		Book: func(_ context.Context, _ int, in map[string]any, _ int) (*Response, error) {
+			booked = in["id"]
+			return nil, nil
+		},
+	})
+	stored, err := encodeInput(map[string]any{"id": json.Number("1234567890123456789")})
+	if err != nil || stored.warning != "" {
+		t.Fatalf("got %+v and %v", stored, err)
+	}
+	book, err := kind.charge(t.Context(), ledgerStep{input: stored.json})
+	if _, bookErr := book(0); err != nil || bookErr != nil || charged != id || booked != id {
+		t.Errorf("Charge got %v (%v), and Book %v (%v)", charged, err, booked, bookErr)
 	}
 }
 
