@@ -6,13 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"log"
 	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -75,34 +73,14 @@ func TestDataThatOnlyResemblesAMistakeIsStored(t *testing.T) {
 	}
 }
 
-// It is not parallel, as it reads the process's log.
-func TestAClaimWithRawBytesIsSentWithOneWarning(t *testing.T) {
-	defer log.SetOutput(log.Writer())
-	for _, tc := range []struct {
-		options         client.ClaimOptions
-		stored, warning string
-	}{
-		{client.ClaimOptions{Fingerprint: "a\xc8"}, "a\ufffd", "Fingerprint"},
-		{client.ClaimOptions{AttemptID: "\xc8"}, "", "AttemptID"},
-		{client.ClaimOptions{Same: &client.Same{Purchase: "\xc8"}}, "", "Same.Purchase"},
-		{client.ClaimOptions{Fingerprint: "é\ufffd"}, "é\ufffd", ""},
-	} {
-		var logged process.Log
-		log.SetOutput(&logged)
-		c := newCaller(t)
-		for range 2 {
-			key := rand.Text()
-			if _, err := c.c.Claim(c.ctx, key, tc.options); err != nil {
-				t.Fatal(err)
-			}
-			if record, err := c.c.Get(c.ctx, key, ""); err != nil || record.Fingerprint != tc.stored {
-				t.Errorf("%+v is stored as %+v, %v", tc.options, record, err)
-			}
-		}
-		if text := logged.String(); strings.Count(text, tc.warning+" is not UTF-8") != min(1, len(tc.warning)) {
-			t.Errorf("%+v: the log is %q", tc.options, text)
-		}
+func TestAClaimWithTextThatIsNotUTF8IsRefused(t *testing.T) {
+	c, key := newCaller(t), rand.Text()
+	for _, options := range []client.ClaimOptions{{Fingerprint: "a\xc8"}, {AttemptID: "\xc8"}, {Same: &client.Same{Purchase: "\xc8"}}} {
+		_, err := c.c.Claim(c.ctx, key, options)
+		c.refused("a claim", err, client.ErrBadRequest)
 	}
+	c.refused("Do", c.c.Do(c.ctx, key, returning(nil), client.DoOptions{Fingerprint: "M\xfcller"}), client.ErrBadRequest)
+	c.granted(key, client.ClaimOptions{Fingerprint: "é\ufffd"})
 }
 
 func TestAnAddressWithAWrongPathIsNotAMissingResource(t *testing.T) {

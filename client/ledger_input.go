@@ -14,8 +14,7 @@ type storedInput struct {
 }
 
 // encodeInput refuses an input that comes back changed from JSON: order{Amount: 4200, discount: 200}
-// would be charged 4200, and not 4000. Two changes get only a warning: a field that its author has left
-// out with json:"-", and text that is not valid UTF-8, such as a name in Latin-1.
+// would be charged 4200, and not 4000. A field that its author has left out with json:"-" gets only a warning.
 func encodeInput[In any](in In) (storedInput, error) {
 	value := reflect.ValueOf([1]In{in}).Index(0) // it has the type In, and no address, as in json.Marshal(in)
 	encoded, decoded, err := throughJSON(value)
@@ -23,19 +22,16 @@ func encodeInput[In any](in In) (storedInput, error) {
 		return storedInput{}, fmt.Errorf("the input cannot be stored as JSON, and nothing was charged: %w", err)
 	}
 	stored := storedInput{json: string(encoded)}
-	if path, changed := changedByJSON(value, decoded, comparison{strict: true}); changed {
-		stored.warning = fmt.Sprintf(`JSON changes input%s before Charge and Book get it: a field with the tag json:"-" is empty there, and invalid UTF-8 is replaced`, path)
-		if path, changed = changedByJSON(value, decoded, comparison{}); changed {
-			return storedInput{}, fmt.Errorf(`JSON would change input%s, so nothing was charged: use exported fields, concrete types, and a MarshalJSON that has a value receiver and is not inherited. If Charge and Book do not need a field, tag it json:"-"`, path)
+	if path, changed := changedByJSON(value, decoded, countOmitted); changed {
+		stored.warning = fmt.Sprintf(`JSON changes input%s before Charge and Book get it: a field with the tag json:"-" is empty there`, path)
+		if path, changed = changedByJSON(value, decoded, !countOmitted); changed {
+			return storedInput{}, fmt.Errorf(`JSON would change input%s, so nothing was charged: use exported fields, concrete types, text in UTF-8, and a MarshalJSON that has a value receiver and is not inherited. If Charge and Book do not need a field, tag it json:"-"`, path)
 		}
 	}
 	return stored, nil
 }
 
-// comparison has the options of changedByJSON.
-type comparison struct {
-	strict bool // the changes that get only a warning count too
-}
+const countOmitted = true // for changedByJSON
 
 // throughJSON encodes a value, and decodes it into a new one of the same type.
 func throughJSON(value reflect.Value) (encoded []byte, decoded reflect.Value, err error) {
@@ -47,11 +43,11 @@ func throughJSON(value reflect.Value) (encoded []byte, decoded reflect.Value, er
 }
 
 // changedByJSON compares a value with what came back from its JSON, and returns the path of the first
-// difference, such as ".Items[2].price".
+// difference, such as ".Items[2].price". Fields with the tag json:"-" count only withOmitted.
 //
 // These are no differences: an empty slice or map for nil, a float64 for an equal integer, a map for a
 // struct inside an interface, and whatever a type with its own encoding, such as time.Time, leaves out.
-func changedByJSON(before, after reflect.Value, how comparison) (path string, changed bool) {
+func changedByJSON(before, after reflect.Value, withOmitted bool) (path string, changed bool) {
 	if before.Kind() != reflect.Interface && before.Kind() != reflect.Pointer && encodesItself(before) {
 		return "", after.IsZero() && !before.IsZero() && !sameJSON(before, after) // the enclosing struct has left it out
 	}
@@ -69,19 +65,19 @@ func changedByJSON(before, after reflect.Value, how comparison) (path string, ch
 				return "", true
 			}
 		}
-		return changedByJSON(before, after, how)
+		return changedByJSON(before, after, withOmitted)
 	case reflect.Struct:
 		_, generated := reflect.PointerTo(before.Type()).MethodByName("ProtoReflect") // protobuf keeps caches in its messages
 		for i := range before.NumField() {
 			field := before.Type().Field(i)
 			omitted := field.Tag.Get("json") == "-"
-			if generated && !field.IsExported() || omitted && !how.strict {
+			if generated && !field.IsExported() || omitted && !withOmitted {
 				continue
 			}
 			if !field.IsExported() && !field.Anonymous || omitted {
 				changed = !before.Field(i).IsZero() && after.Field(i).IsZero()
 			} else {
-				path, changed = changedByJSON(before.Field(i), after.Field(i), how)
+				path, changed = changedByJSON(before.Field(i), after.Field(i), withOmitted)
 			}
 			if changed {
 				return "." + field.Name + path, true
@@ -90,7 +86,7 @@ func changedByJSON(before, after reflect.Value, how comparison) (path string, ch
 		return "", false
 	case reflect.Slice, reflect.Array:
 		for i := range min(before.Len(), after.Len()) {
-			if path, changed := changedByJSON(before.Index(i), after.Index(i), how); changed {
+			if path, changed := changedByJSON(before.Index(i), after.Index(i), withOmitted); changed {
 				return fmt.Sprintf("[%d]%s", i, path), true
 			}
 		}
@@ -98,7 +94,7 @@ func changedByJSON(before, after reflect.Value, how comparison) (path string, ch
 	case reflect.Map:
 		for key, value := range before.Seq2() {
 			if back := after.MapIndex(key); back.IsValid() {
-				path, changed = changedByJSON(value, back, how)
+				path, changed = changedByJSON(value, back, withOmitted)
 			} else {
 				changed = !hasEncoder(key.Type())
 			}
@@ -107,9 +103,6 @@ func changedByJSON(before, after reflect.Value, how comparison) (path string, ch
 			}
 		}
 		return "", false
-	case reflect.String:
-		replaced := string([]rune(before.String())) // as JSON replaces each invalid byte
-		return "", after.String() != before.String() && (how.strict || after.String() != replaced)
 	case reflect.Func:
 		return "", !before.IsNil()
 	}

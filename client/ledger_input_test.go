@@ -45,6 +45,9 @@ func TestTheLedgerRefusesAnInputThatJSONChanges(t *testing.T) {
 		{inputOrder{Customer: "ann", price: 1}, "input.inputItem.price,"},
 		{inputOrder{Items: []inputItem{{}, {price: 1}}}, "input.Items[1].price,"},
 		{inputOrder{Extra: map[string]any{"\xff": 1}}, `input.Extra["\xff"],`},
+		{inputOrder{SKU: "M\xfcller"}, "input.inputItem.SKU,"},
+		{extra("M\xfcller"), `input.Extra["a"],`},
+		{extra("M\ufffdller"), ""},
 		{extra(inputItem{price: 1}), `input.Extra["a"].price,`},
 		{extra([]any{int64(1<<53 + 1), uint64(math.MaxUint64), json.Number("-99999999999999999999")}), ""},
 		{extra(json.Number("9007199254740992")), ""},
@@ -61,11 +64,9 @@ func TestTheLedgerRefusesAnInputThatJSONChanges(t *testing.T) {
 	}
 }
 
-func TestTheLedgerWarnsOfAnOmittedFieldAndOfInvalidText(t *testing.T) {
-	for want, in := range map[string]inputItem{"input.Customer ": {Customer: "ann"}, "input.SKU ": {SKU: "M\xfc\xdfig"}} {
-		if stored, err := encodeInput(in); err != nil || !strings.Contains(stored.warning, want) {
-			t.Errorf("got %+v and %v, want a warning about %s", stored, err, want)
-		}
+func TestTheLedgerWarnsOfAnOmittedField(t *testing.T) {
+	if stored, err := encodeInput(inputItem{Customer: "ann"}); err != nil || !strings.Contains(stored.warning, "input.Customer ") {
+		t.Errorf("got %+v and %v, want a warning", stored, err)
 	}
 }
 
