@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 )
 
@@ -39,7 +38,7 @@ func TestWhereTheGatewayLooks(t *testing.T) {
 		if c.cookie != "" {
 			r.Header.Set("Cookie", c.cookie)
 		}
-		id, err := router.Identify(Request{Match: router.Match(r), Key: Key{c.key, c.key}, CallerID: CallerID("ann"), Level: fsm.FeatureLevel})
+		id, err := router.Identify(Request{Match: router.Match(r), Key: Key{c.key, c.key}, CallerID: CallerID("ann")})
 		var places []string
 		for _, place := range id.Places {
 			places = append(places, fmt.Sprint(place.Reason, place.Replayed))
