@@ -109,7 +109,7 @@ func TestRequestsThatLackAProtectionAreCountedAndLogged(t *testing.T) {
 				{Path: "/shared", Namespace: "shared"},
 				{Path: "/hooks", Namespace: "path,query"},
 				{Path: "/tenants", Namespace: "host"},
-				{Path: "/plans", Namespace: "authorization,path", Same: []string{"plan"}},
+				{Path: "/plans", Namespace: "optional-authorization,path", Same: []string{"plan"}},
 			}
 		})
 		for _, c := range []call{post("/shared", "k", ""), post("/hooks", "k", ""), post("/other", "", ""), post("/plans", "k", `{"plan":1}`, "Authorization", jwt(1, ann))} {
@@ -134,10 +134,10 @@ func TestRequestsThatLackAProtectionAreCountedAndLogged(t *testing.T) {
 				}
 			}
 		}
-		if want := map[string]float64{"no-credential /plans": 2, "no-key /plans": 3, "no-subject default": 1, "near-miss /shared": 1, "other-host /tenants": 1}; err != nil || !maps.Equal(counts, want) {
+		if want := map[string]float64{"no-key /plans": 3, "no-subject default": 1, "near-miss /shared": 1, "other-host /tenants": 1}; err != nil || !maps.Equal(counts, want) {
 			t.Errorf("the counts are %v (%v), want %v", counts, err, want)
 		}
-		if text := log.String(); strings.Count(text, "has no credential") != 1 || strings.Count(text, "Set key: required") != 1 || !strings.Contains(text, "path=/Shared/") || strings.Count(text, "check the field names") != 1 {
+		if text := log.String(); strings.Count(text, "Set key: required") != 1 || !strings.Contains(text, "path=/Shared/") || strings.Count(text, "check the field names") != 1 {
 			t.Errorf("the log has %s", text)
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -29,8 +30,10 @@ import (
 func (g *Gateway) findKey(x *exchange) (err error) {
 	rt, h := x.route, x.r.Header
 	if rt.KeyField == "" {
-		x.id.Key, err = rt.HeaderKey(h)
-		return err
+		if x.id.Key, err = rt.HeaderKey(h); err != nil {
+			return err
+		}
+		return g.recognizeGuest(x)
 	}
 	missing := func(send string, why any) error {
 		if why != nil && rt.Key != config.KeyRequired { // otherwise the request is refused
@@ -50,6 +53,9 @@ func (g *Gateway) findKey(x *exchange) (err error) {
 	if err = g.bufferBody(x, rt.MaxRequest); err == nil {
 		g.parsing.Do(len(x.body), func() { x.id.Key, err = rt.BodyKey(h, x.body) })
 	}
+	if err == nil {
+		err = g.recognizeGuest(x)
+	}
 	if identity.IsJSON(media) || rt.Key == config.KeyRequired {
 		return err
 	}
@@ -62,6 +68,27 @@ func (g *Gateway) findKey(x *exchange) (err error) {
 		return missing("JSON or a form", err)
 	}
 	return err
+}
+
+// recognizeGuest leaves the cookies out of the identity of x, if a guest without cookies has used its key.
+// The service still gets them.
+func (g *Gateway) recognizeGuest(x *exchange) error {
+	guest, ok := x.id.AsGuest()
+	if !ok {
+		return nil
+	}
+	id, refusal := g.router.Identify(guest)
+	if refusal != nil { // then no guest has used the key
+		return nil
+	}
+	o, err := g.cluster.Propose(x.r.Context(), &fsm.Command{Kind: fsm.Kind_READ, Namespace: id.Namespace, Key: guest.Key.Stored})
+	if err != nil {
+		return fmt.Errorf("look for a guest's key: %w", err)
+	}
+	if o.Record != nil {
+		x.id.Request = guest
+	}
+	return nil
 }
 
 // beginsObject reports whether the body begins like a JSON object. The body can still be read from

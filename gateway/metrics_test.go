@@ -79,10 +79,6 @@ func TestEachRequestIsCountedByWhatBecameOfIt(t *testing.T) {
 			"onced_gateway_upstream_seconds /held":                 1,
 			"onced_gateway_added_seconds /status/{code}":           1,
 			"onced_gateway_added_seconds /held":                    1,
-
-			"onced_gateway_unprotected_total no-credential /held":          2,
-			"onced_gateway_unprotected_total no-credential /status/{code}": 4,
-			"onced_gateway_unprotected_total no-credential default":        4,
 		}
 		// A client may get its answer before it is counted.
 		eventually.True(t, "all to be counted", func() bool {

@@ -14,6 +14,7 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -42,6 +43,7 @@ type identityRow struct {
 	Tried []string
 
 	isWebhook bool
+	response  string // to a request that causes no claim
 }
 
 // claimed is the first command that a request causes. Without one, it has only the client's status.
@@ -64,6 +66,10 @@ type notebook struct {
 func (n *notebook) Meta() *fsm.Meta { return new(fsm.Meta) }
 
 func (n *notebook) Now() int64 { return 0 }
+
+func (n *notebook) Propose(context.Context, *fsm.Command) (*fsm.Outcome, error) {
+	return &fsm.Outcome{Code: fsm.Code_NOT_FOUND}, nil // no guest has used the key
+}
 
 func (n *notebook) Begin(_ context.Context, c *fsm.Command, _ time.Duration) (*fsm.Outcome, error) {
 	text := hex.EncodeToString
@@ -110,7 +116,7 @@ func (table identities) eachRow(t *testing.T, visit func(row *identityRow, send 
 				r, w := httptest.NewRequest(row.Method, row.Target, bytes.NewReader(row.Body)), deadlineRecorder{httptest.NewRecorder()}
 				r.Header = row.Header.Clone()
 				if g.ServeHTTP(w, r); got.Claim.Key == "" {
-					got.Claim.Status = w.Code
+					got.Claim.Status, got.response = w.Code, w.Body.String()
 				}
 				return got
 			})
@@ -124,7 +130,11 @@ func (deadlineRecorder) SetWriteDeadline(time.Time) error { return nil }
 
 // finds reports whether a request that causes these commands finds each record that the release found for it.
 // It may store another of the subjects, and a second fingerprint where a webhook's event has one.
+// A plain key may be refused instead, as it then does not run again either.
 func (got identityRow) finds(was identityRow) bool {
+	if strings.Contains(got.response, "use a random key") {
+		return identity.Key{Stored: was.Claim.Key, Sent: was.Claim.Key}.IsPlain()
+	}
 	forgotten := slices.ContainsFunc(was.Tried, func(place string) bool { return !slices.Contains(got.Tried, place) })
 	if was.isWebhook {
 		got.Claim.FormerFingerprint = was.Claim.FormerFingerprint

@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -73,7 +74,10 @@ func startTCPRig(t testing.TB, tune func(*Config)) *rig {
 	return g
 }
 
-// newRig returns a rig whose servers are not started yet.
+// withDefaultScope gives a rig the scope that a gateway has by default.
+func withDefaultScope(c *Config) { c.Default.Namespace = defaults.Namespace }
+
+// newRig returns a rig whose servers are not started yet. Unless tune chooses a scope, it takes short keys without a credential.
 func newRig(t testing.TB, n int, tune func(*Config)) *rig {
 	t.Helper()
 	g := &rig{t: t, upstream: startUpstream(t), client: newClient(t), nodes: inprocess.Start(t, inprocess.Configs(t, n))}
@@ -82,6 +86,9 @@ func newRig(t testing.TB, n int, tune func(*Config)) *rig {
 		cfg := Config{Cluster: node, Upstreams: []*url.URL{g.upstream.url}, Dial: virtual.DialContext, Log: log}
 		if tune != nil {
 			tune(&cfg)
+		}
+		if cfg.Default.Namespace == "" && cfg.Default.CallerURL == "" && !slices.ContainsFunc(cfg.Routes, func(r Route) bool { return r.CallerURL != "" }) {
+			cfg.Default.Namespace = "optional-authorization"
 		}
 		gateway, err := New(cfg)
 		if err != nil {

@@ -96,9 +96,10 @@ func TestACallerIsAllThatTheSourcesSay(t *testing.T) {
 				{Path: "/both", Namespace: "header:X-Tenant,host"},
 			}
 		})
+		g.send(0, post("/x", "k", "x")).wantsProblem(400, "namespace-required")
 		seen := map[string]string{}
 		for _, headers := range [][]string{
-			{}, {"Authorization", "Bearer T"}, {"Stripe-Account", "a"}, {"Authorization", "Bearer T", "Stripe-Account", "a"},
+			{"Authorization", "Bearer T"}, {"Stripe-Account", "a"}, {"Authorization", "Bearer T", "Stripe-Account", "a"},
 			{"Authorization", "Bearer T", "Stripe-Account", "b"}, {"Authorization", "Bearer Ta"}, {"Authorization", "Bearer T", "Stripe-Account", "ab"},
 		} {
 			first := g.send(0, post("/x", "k", "x", headers...)).wants(200).first()

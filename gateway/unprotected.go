@@ -13,15 +13,15 @@ import (
 	"github.com/onced/onced/wire"
 )
 
-// A request can lack a protection although the configuration is valid. For example, a proxy removes
-// Authorization, and so all users share their keys. The gateway counts each such request, and logs
+// A request can lack a protection although the configuration is valid. For example, a proxy rewrites
+// Host, and so all tenants share their keys. The gateway counts each such request, and logs
 // the first one of each route.
 
 // gaps are the reasons why requests of a route may lack a protection. Each is nil if it cannot occur
 // with the route's settings. Their warnings in initGaps explain them.
 type gaps struct {
-	noCredential, noSubject, shortKey, otherHost, noKey, noPurchase, duplicate, nearMiss, noLedger, defaultRoute *gap
-	sharedPassword, changedEvent, cancelByJWT, keylessForm                                                       *gap
+	noSubject, shortKey, otherHost, noKey, noPurchase, duplicate, nearMiss, noLedger, defaultRoute *gap
+	changedEvent, cancelByJWT, keylessForm                                                         *gap
 }
 
 type gap struct {
@@ -43,10 +43,6 @@ func (m *metrics) initGaps(rt *route, all []*route) {
 		return &gap{warning: warning, count: m.unprotected.WithLabelValues(rt.Path, reason)}
 	}
 	refusesRenewed := rt.RenewedToken != "run"
-	// A namespace such as shared, or [path, query], is shared on purpose.
-	rt.noCredential = gapIf(slices.ContainsFunc(rt.Scope, config.Source.NamesCaller), "no-credential",
-		"a request with a key has no credential, so it shares its keys with all other such callers, and may get their responses. "+
-			"If a proxy removes Authorization, make it forward that header, or put the header that identifies the user into namespace. If callers are meant to share their keys, set namespace: shared")
 	rt.noSubject = gapIf(!rt.HasPreset() && refusesRenewed && !rt.Scope.Stable(), "no-subject",
 		"a request's token or session is not a JWT with a sub claim, so a retry runs again after that credential is renewed. Set preset: payment or caller-url. If tokens never change, set renewed-token: run")
 	rt.shortKey = gapIf(rt.IsPayment() && refusesRenewed, "short-key",
@@ -63,8 +59,6 @@ func (m *metrics) initGaps(rt *route, all []*route) {
 		"a request succeeded without the ledger's header Onced-Ledger. If its handler keeps no ledger, an outcome check says that nothing was done, and a retry runs again. Send the ledger's response with its headers, or take settle off this route")
 	rt.defaultRoute = gapIf(rt == all[len(all)-1] && !rt.IsPayment() && slices.ContainsFunc(all, (*route).IsPayment), "default-route",
 		"a response of the ledger came through the default route, so its request matched no payment route, and a retry may charge again. Correct the path and methods of the payment route, or add a route for this request")
-	rt.sharedPassword = gapIf(slices.Equal(slices.DeleteFunc(slices.Clone(rt.Scope), func(s config.Source) bool { return !s.NamesCaller() }), config.Defaults.Sources()), "shared-password",
-		"a request has a Basic password and a cookie, and only the password scopes its key. If users share that password, one may get the response of another. Set caller-url, or add cookie:NAME of the session to namespace")
 	rt.changedEvent = gapIf(rt.Preset == config.PresetWebhook, "changed-event",
 		"a delivery has the id of an earlier event but another body, and does not run if that event was handled. If the sender uses one id for several events, they are lost: take the key from a header or field that is unique. If a field only differs between deliveries, add it to ignore")
 	rt.keylessForm = &gap{warning: "a form was refused: " + formHasNoKey}
@@ -98,14 +92,8 @@ func (g *Gateway) noteUnprotected(x *exchange, why *gap) {
 func (g *Gateway) noteWeakScope(x *exchange) {
 	rt, h := x.route, x.r.Header
 	scheme, _, _ := strings.Cut(h.Get("Authorization"), " ")
-	switch {
-	case !x.id.NamesCaller:
-		g.noteUnprotected(x, rt.noCredential)
-	case !x.id.HasJWT && !strings.EqualFold(scheme, "Basic") || rt.Scope.Has("cookie"): // a password is not renewed
+	if x.id.NamesCaller && (!x.id.HasJWT && !strings.EqualFold(scheme, "Basic") || rt.Scope.Has("cookie")) { // a password is not renewed
 		g.noteUnprotected(x, rt.noSubject)
-	}
-	if strings.EqualFold(scheme, "Basic") && h.Get("Cookie") != "" {
-		g.noteUnprotected(x, rt.sharedPassword)
 	}
 	if !x.id.Key.IsUnique() {
 		g.noteUnprotected(x, rt.shortKey)

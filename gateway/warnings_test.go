@@ -43,22 +43,6 @@ func TestCustomersWithOneKeyAreToldApartFromRetries(t *testing.T) {
 	})
 }
 
-func TestAPasswordWithSessionsIsReported(t *testing.T) {
-	t.Parallel()
-	virtual.Test(t, func(t *testing.T) {
-		g, log := startLogged(t, func(c *Config) {
-			c.Routes = []Route{{Path: "/own", Namespace: "authorization,cookie:session"}}
-		})
-		reported := func(path, key string, header ...string) bool {
-			g.send(0, post(path, key, "x", append(header, "Authorization", "Basic dHJhZGU6b3Blbg==")...)).wants(200)
-			return strings.Contains(log.String(), "If users share that password")
-		}
-		if reported("/x", "a") || reported("/own", "b", "Cookie", "session=ann") || !reported("/x", "c", "Cookie", "session=ann") {
-			t.Errorf("the log is %s", log)
-		}
-	})
-}
-
 func TestStrangersRaiseNoProblem(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {

@@ -14,7 +14,6 @@ tests:
       - {series: 'onced_gateway_requests_total{job="onced-gateway", instance="g", outcome="first"}', values: "0+60x66"}
       - {series: 'onced_gateway_requests_total{job="onced-gateway", instance="g", outcome="unavailable"}', values: "0x4 9x61"}
       - {series: 'onced_gateway_requests_total{job="onced-gateway", instance="g", outcome="credential-changed"}', values: "_x11 0x55"}
-      - {series: 'onced_gateway_unprotected_total{job="onced-gateway", instance="g", reason="no-credential"}', values: "_x11 0x9 1x45"}
       - {series: 'onced_gateway_unprotected_total{job="onced-gateway", instance="g", reason="no-ledger"}', values: "_x11 0+9x9 81x45"} # a rolling upgrade
       - {series: 'onced_gateway_problems{job="onced-gateway", instance="g", route="/pay", kind="refuses"}', values: "_x11 1 0x54"}
       - {series: 'onced_gateways{job="onced", instance="a", gateway_service="pay", settings_digest="aa"}', values: "_x6 2x4 1x2 stale"}
@@ -49,7 +48,6 @@ tests:
       - {series: 'onced_gateway_requests_total{job="onced-gateway", instance="g", route="/first", outcome="credential-changed"}', values: "_x30 1x32"}
       - {series: 'onced_gateway_requests_total{job="onced-gateway", instance="g", route="/again", outcome="credential-changed"}', values: "1x30 2x31"}
       - {series: 'onced_gateway_requests_total{job="onced-gateway", instance="g", route="/long-ago", outcome="credential-changed"}', values: "1x62"}
-      - {series: 'onced_gateway_unprotected_total{job="onced-gateway", instance="g", reason="no-credential"}', values: "0+1x62"}
       - {series: 'onced_gateway_unprotected_total{job="onced-gateway", instance="g", reason="no-ledger"}', values: "0+1x62"}
       - {series: 'onced_gateway_problems{job="onced-gateway", instance="g", route="/pay", kind="refuses"}', values: "1x62"}
       - {series: 'onced_token_ends_seconds{job="onced", instance="a", token="shop", secret="current"}', values: "600-60x62"}
@@ -68,7 +66,6 @@ tests:
           - {labels: '{alertname="OncedGatewayRefuses"}', value: 1}
           - {labels: '{alertname="OncedCredentialChanged"}', value: 2}
           - {labels: '{alertname="OncedRouteProblem"}', value: 1}
-          - {labels: '{alertname="OncedCredentialMissing"}', value: 1}
           - {labels: '{alertname="OncedLedgerMissing"}', value: 1}
           - {labels: '{alertname="OncedOldSecretInUse"}', value: 1}
           - {labels: '{alertname="OncedTokenExpires"}', value: 1}

@@ -95,7 +95,7 @@ func (s *island) charger(t *testing.T, c gateway.Cluster, cutOff func() bool) (c
 		}
 		fmt.Fprintf(w, "run %d", runs.Load())
 	}))
-	g, err := gateway.New(gateway.Config{Cluster: c, Upstreams: []*url.URL{{Scheme: "http", Host: service.Listener.Addr().String()}}, Dial: virtual.DialContext, Log: testLog(t)})
+	g, err := gateway.New(gateway.Config{Cluster: c, Upstreams: []*url.URL{{Scheme: "http", Host: service.Listener.Addr().String()}}, Default: gateway.Settings{Namespace: "shared"}, Dial: virtual.DialContext, Log: testLog(t)})
 	if err != nil {
 		t.Fatal(err)
 	}

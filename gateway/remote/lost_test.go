@@ -47,7 +47,7 @@ func startLoad(t testing.TB, c *Cluster, clients int) *load {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g, err := gateway.New(gateway.Config{Cluster: c, Upstreams: []*url.URL{upstream}, Dial: virtual.DialContext, Log: testLog(t)})
+	g, err := gateway.New(gateway.Config{Cluster: c, Upstreams: []*url.URL{upstream}, Default: gateway.Settings{Namespace: "shared"}, Dial: virtual.DialContext, Log: testLog(t)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -73,7 +73,7 @@ func TestTheComposeFileReplaysAResponseAfterANodeDies(t *testing.T) {
 		url := fmt.Sprintf("http://%s:%d/charges", c.address("gateway"), c.services["gateway"].Ports[0].Target)
 		req, err := http.NewRequestWithContext(t.Context(), "POST", url, nil)
 		check(t, err)
-		req.Header.Set("Idempotency-Key", "order-7")
+		req.Header.Set("Idempotency-Key", "8e03978e-40d5-43e8-bc93-6894a57f9324")
 		res, err := (&http.Client{Timeout: time.Minute}).Do(req)
 		if err != nil {
 			return err

@@ -4,7 +4,6 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-
 )
 
 // checksHost is a service that loses the response at /crash. It reports the outcome only to a

@@ -91,14 +91,14 @@ func TestADeadInstanceOfTheServiceFailsNoPayment(t *testing.T) {
 			}
 
 			large := strings.Repeat("{env.HOME} \\{ \xff\x00", 2000) // the last try must send the same bytes
-			if status, _, body := sendOnce(t, http.MethodPost, "http://"+s.addr+"/charges", "large", strings.NewReader(large)); body != large {
+			if status, _, body := sendOnce(t, http.MethodPost, "http://"+s.addr+"/charges", "large-"+randomKey, strings.NewReader(large)); body != large {
 				t.Errorf("a large payment gets %d %.200s", status, body)
 			}
 
 			instances[1].Close()
 			instances[2].Close()
-			s.wantsUnreachable(http.MethodPost, "/charges", "late")
-			s.wantsUnreachable(http.MethodPost, "/refunds", "late")
+			s.wantsUnreachable(http.MethodPost, "/charges", "late-"+randomKey)
+			s.wantsUnreachable(http.MethodPost, "/refunds", "late-"+randomKey)
 			s.wantsUnreachable(http.MethodPost, "/login", "")
 			s.wantsUnreachable(http.MethodGet, "/cart", "")
 			if name == "HAProxy" {
@@ -108,7 +108,7 @@ func TestADeadInstanceOfTheServiceFailsNoPayment(t *testing.T) {
 				s.wants(http.StatusCreated, "/charges", fmt.Sprint("early-", n), true)
 				s.wants(http.StatusCreated, "/form", fmt.Sprint("key=form-", n), false)
 			}
-			if status, _, body := sendOnce(t, http.MethodPost, "http://"+s.addr+"/charges", "large", strings.NewReader(large)); body != large {
+			if status, _, body := sendOnce(t, http.MethodPost, "http://"+s.addr+"/charges", "large-"+randomKey, strings.NewReader(large)); body != large {
 				t.Errorf("the retry of a large payment gets %d %.200s", status, body)
 			}
 			for i := range sidecars.nodes {

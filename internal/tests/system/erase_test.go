@@ -13,7 +13,7 @@ func TestARetryOfAnErasedResponseDoesNotRun(t *testing.T) {
 	t.Parallel()
 	g := &gated{up: startUpstream(t), processes: startProcesses(t, 2)}
 	upstream := "--upstream=http://" + g.up.addr
-	g.addrs = []string{g.gatewayFor(upstream, "--service=pay").HTTP}
+	g.addrs = []string{g.gatewayFor(upstream, shortKeys, "--service=pay").HTTP}
 	if r := g.send(0, "/charges", "order-1"); r.status != http.StatusCreated {
 		t.Fatalf("the payment gets %d %s (%v)", r.status, r.body, r.err)
 	}
@@ -30,7 +30,7 @@ func TestARetryOfAnErasedResponseDoesNotRun(t *testing.T) {
 		t.Errorf("the other node has %s", a.body)
 	}
 	token := "--token-file=" + writeFile(t, g.must(create...))
-	g.addrs = append(g.addrs, g.gatewayFor(upstream, "--service=pay", token).HTTP)
+	g.addrs = append(g.addrs, g.gatewayFor(upstream, shortKeys, "--service=pay", token).HTTP)
 	for i := range g.addrs {
 		g.send(i, "/charges", "order-1").wantsProblem(http.StatusGone, "response-not-kept")
 	}

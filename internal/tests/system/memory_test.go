@@ -85,7 +85,7 @@ func TestRetriesOfALargeResponseKillNoNode(t *testing.T) {
 	many := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: patience}
 	post := func(url, body string) (status int, size int64) {
 		r, _ := http.NewRequest(http.MethodPost, "http://"+url, strings.NewReader(body))
-		r.Header = http.Header{"Idempotency-Key": {"k"}, "Content-Type": {"application/json"}}
+		r.Header = http.Header{"Idempotency-Key": {randomKey}, "Content-Type": {"application/json"}}
 		res, err := many.Do(r)
 		if err != nil {
 			return 0, 0

@@ -222,7 +222,7 @@ func TestNginxServesNodesAndGatewaysTogether(t *testing.T) {
 	log := &process.Log{}
 	startServer(t, nginxWith(t, nodesConf(t, api, []string{node, node, node}), gatewaysConf), log, api, shop)
 	plainClient{addr: api}.expect(t, 201, "POST /create", createOf("k", 1))
-	plainClient{addr: shop}.expect(t, 201, "POST /charges", "{}", "Idempotency-Key", "charge")
+	plainClient{addr: shop}.expect(t, 201, "POST /charges", "{}", "Idempotency-Key", randomKey)
 	if strings.Contains(log.String(), "[warn]") {
 		t.Error("nginx warns about its configuration")
 	}

@@ -66,7 +66,7 @@ func TestThePageSettlesKeysAndSaysWhatIsWrong(t *testing.T) {
 	}
 	t.Parallel()
 	var works atomic.Bool
-	c := newProcesses(t, 3, "--upstream", serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	c := newProcesses(t, 3, shortKeys, "--upstream", serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !works.Load() {
 			panic(http.ErrAbortHandler)
 		}

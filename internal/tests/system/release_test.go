@@ -154,7 +154,7 @@ func upgradeAsDeployed(t *testing.T, release func() (string, error)) {
 	startGateway := func(i int, program func() (string, error)) {
 		gateways.binary = program
 		// The lease is long, so that no claim expires on a slow machine.
-		g.startGateway(gateways, i, g.addrs[i], "--service", "orders", "--tls", trusted, "--token-file", token, "--gateway-lease", "1m")
+		g.startGateway(gateways, i, g.addrs[i], shortKeys, "--service", "orders", "--tls", trusted, "--token-file", token, "--gateway-lease", "1m")
 		gateways.awaitReady()
 	}
 	startGateway(0, release)

@@ -209,6 +209,7 @@ func (u *Users) post(url, body string) Client {
 		r.Header.Set("Content-Type", "application/json")
 		if body == "" {
 			r.Header.Set("Idempotency-Key", key)
+			r.Header.Set("Authorization", "Bearer customer")
 		}
 		res, err := transport.RoundTrip(r)
 		if err != nil {

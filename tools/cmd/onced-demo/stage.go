@@ -138,7 +138,7 @@ func (s *stage) command(name string, args ...string) *exec.Cmd {
 		"PAYMENTS_ADDR="+s.addr(servicePort), "PAYMENTS_DB="+database("payments.db"),
 		"PROCESSOR_ADDR="+s.addr(processorPort), "PROCESSOR_DB="+database("processor.db"),
 		"ONCED_CLUSTER_DIR="+filepath.Join(s.dir, "cluster"), "ONCED_UPSTREAM=http://"+s.addr(servicePort),
-		"ONCED_SERVICE=payments", "ONCED_CLUSTER_FLAGS=--gateway-settle=/charges/outcome",
+		"ONCED_SERVICE=payments", "ONCED_CLUSTER_FLAGS=--gateway-settle=/charges/outcome --gateway-namespace=shared",
 		fmt.Sprint("ONCED_HTTP_BASE=", s.base+nodePorts), fmt.Sprint("ONCED_RAFT_BASE=", s.base+raftPorts), fmt.Sprint("ONCED_GATEWAY_BASE=", s.base+gatewayPorts))
 	return c
 }
