@@ -137,6 +137,20 @@ func TestAHandlerThatWritesNothingHasAnUnknownOutcome(t *testing.T) {
 	})
 }
 
+func TestAMisspeltOutcomeIsUnknown(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Onced-Outcome", r.Header.Get("Outcome"))
+			created(w, r)
+		})
+		s.post("misspelt", "a", "Outcome: pendng").refused(504, client.ErrOutcomeUnknown)
+		s.post("misspelt", "a").refused(409, client.ErrOutcomeUnknown)
+		s.post("empty", "a").is(201, "order a", false)
+		s.post("empty", "a").is(201, "order a", true)
+		s.ran(2)
+	})
+}
+
 func TestWhatPassesThrough(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) {

@@ -51,7 +51,9 @@ func TestAnAnswerThatSaysTryAgainIsNotFinal(t *testing.T) {
 			{"/recorded", []string{"401 none"}, "ABSENT"},
 			{"/charges", []string{"200 none"}, "ABSENT"},
 			{"/charges", []string{"201 pending"}, "UNKNOWN"},
-			{"/charges", []string{"201 done"}, "COMPLETED"},
+			{"/charges", []string{"202 pendng"}, "UNKNOWN"},
+			{"/charges", []string{"429 pendng"}, "UNKNOWN"},
+			{"/charges", []string{"201 "}, "COMPLETED"},
 			{"/charges", []string{"409"}, "COMPLETED"},
 			{"/retry", []string{"409"}, "COMPLETED"},
 			{"/retry", []string{"500 none"}, "ABSENT"},
@@ -67,7 +69,7 @@ func TestAnAnswerThatSaysTryAgainIsNotFinal(t *testing.T) {
 				if said {
 					request.header.Set("Say-Onced-Outcome", outcome)
 				}
-				if status == "408" || outcome == "pending" {
+				if status == "408" || strings.HasPrefix(outcome, "pend") {
 					status = "504"
 				}
 				if got := g.send(0, request).first().wantsHeader("Onced-Outcome"); strconv.Itoa(got.status) != status {

@@ -25,21 +25,13 @@ type Answers struct {
 
 // OutcomeHeader is how a service says what became of a request. In the answer to the request itself
 // it overrides the status: none says that nothing was done, and pending that the outcome is unknown.
-// Clients do not get it.
+// So does any other value, which may be a misspelling of either. Clients do not get the header.
 const OutcomeHeader = "Onced-Outcome"
 
-func says(h http.Header, word string) bool { return strings.EqualFold(h.Get(OutcomeHeader), word) }
+func saysNone(h http.Header) bool { return strings.EqualFold(h.Get(OutcomeHeader), "none") }
 
 // SaysOutcome reports whether OutcomeHeader overrides the status of an answer.
-func SaysOutcome(h http.Header) bool { return says(h, "none") || says(h, "pending") }
-
-// TakeOutcome removes OutcomeHeader from the answer to a request, and returns its value. ok is
-// false if the header is there, but is neither none nor pending.
-func TakeOutcome(h http.Header) (said string, ok bool) {
-	said, ok = h.Get(OutcomeHeader), h[OutcomeHeader] == nil || SaysOutcome(h)
-	delete(h, OutcomeHeader)
-	return said, ok
-}
+func SaysOutcome(h http.Header) bool { return h.Get(OutcomeHeader) != "" }
 
 // redirects are statuses that send the client to another address, with the same method, body and
 // key: the work is still to be done there. 301, 302 and 303 are final, as shops use them to answer
@@ -59,9 +51,9 @@ func StatusMistake(status int) string {
 // service's settings.
 func (a Answers) MeaningOf(status int, h http.Header) Meaning {
 	switch {
-	case says(h, "none"):
+	case saysNone(h):
 		return NothingDone
-	case says(h, "pending"):
+	case SaysOutcome(h):
 		return Unknown
 	case slices.Contains(a.Recorded, status):
 		return Final
@@ -92,7 +84,7 @@ func (a Answers) MeaningOf(status int, h http.Header) Meaning {
 // NothingDone, as after a 500 with Retry. The key is then flagged "may have run" when it is released.
 // A retry still runs, but the key cannot be cancelled, and its purchase still counts (fsm/mark.go).
 func (a Answers) MayHaveRunAnyway(status int, h http.Header) bool {
-	return a.Retry && status >= http.StatusInternalServerError && !says(h, "none")
+	return a.Retry && status >= http.StatusInternalServerError && !saysNone(h)
 }
 
 // MayHaveRunHeader is "true" in POST /v1/keys/{key}/release to flag the key "may have run". It is a
