@@ -305,7 +305,7 @@ func TestFingerprintAndAttemptIDMayHaveAnyText(t *testing.T) {
 	}
 }
 
-func TestOnlyHeadersOfTheAllowListAreRecorded(t *testing.T) {
+func TestCredentialsAndRoutineHeadersAreNotRecorded(t *testing.T) {
 	s := newService(t)
 	s.post("claim", "").wants(201)
 	s.post("complete", `{"fence":1,"response":{"status":200,"headers":{
@@ -313,7 +313,7 @@ func TestOnlyHeadersOfTheAllowListAreRecorded(t *testing.T) {
 		"Set-Cookie":["a=b"],"Authorization":["Basic x"],"WWW-Authenticate":["Basic"],"Connection":["close"],"Transfer-Encoding":["chunked"],
 		"Content-Length":["99"],"Date":["today"],"Age":["1"],"Traceparent":["00"],"Server":["x"],"X-Other":["y"],"Idempotent-Replayed":["true"]}}}`).wants(200)
 	got := s.send("GET", "/v1/keys/k", "").wants(200)
-	want := `"headers":{"Content-Type":["text/plain"],"Etag":["\"1\""],"Location":["/x"],"Retry-After":["5"],"Vary":["a","b"],"Www-Authenticate":["Basic"]},"body":""}}`
+	want := `"headers":{"Content-Type":["text/plain"],"Etag":["\"1\""],"Location":["/x"],"Retry-After":["5"],"Vary":["a","b"],"Www-Authenticate":["Basic"],"X-Other":["y"]},"body":""}}`
 	if !strings.HasSuffix(got.body, want) {
 		t.Errorf("record %s, want it to end in %s", got.body, want)
 	}

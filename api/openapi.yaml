@@ -1590,11 +1590,9 @@ components:
       type: boolean
     Headers:
       description: |
-        Only these are kept: Content-Type, Content-Encoding, Content-Language, Location, Content-Location, ETag,
-        Last-Modified, Link, Cache-Control, Vary, Retry-After, WWW-Authenticate, Allow, Access-Control-*,
-        X-Content-Type-Options, Content-Security-Policy, Content-Disposition, X-Frame-Options,
-        Referrer-Policy, Grpc-*, Connect-*, Trailer-*, HX-*, X-Inertia*, Operation-Location and
-        Preference-Applied, Onced-May-Have-Run. A gateway also records its `keep-headers`.
+        All headers are kept, except credentials such as Set-Cookie, those about one exchange such as Date and X-Request-Id,
+        and routine ones such as Server. A gateway also records its `keep-headers`. Headers of your own are left out
+        if they do not fit into 256 values and 64 KiB in total.
       type: object
       additionalProperties:
         type: array

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/rules"
 )
 
 // TestAResponseThatIsTooLargeIsRecordedWithoutItsBody: so the owner of a claim can prevent a second
@@ -49,7 +51,7 @@ func TestHeadersThatWouldTakeMuchMemoryAreRefused(t *testing.T) {
 	links := func(n int, value string) string {
 		return `{"fence":1,"response":{"status":200,"headers":{"Link":["` + value + strings.Repeat(`","`+value, n-1) + `"]}}}`
 	}
-	s.post("complete", links(maxHeaders+1, "")).wantsProblem(400, "bad-request")
-	s.post("complete", links(2, strings.Repeat("x", maxHeaderBytes/2))).wantsProblem(400, "bad-request")
-	s.post("complete", links(maxHeaders, "x")).wants(200)
+	s.post("complete", links(rules.MaxHeaders+1, "")).wantsProblem(400, "bad-request")
+	s.post("complete", links(2, strings.Repeat("x", rules.MaxHeaderBytes/2))).wantsProblem(400, "bad-request")
+	s.post("complete", links(rules.MaxHeaders, "x")).wants(200)
 }

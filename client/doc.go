@@ -75,7 +75,8 @@
 // lower tokens. Fencing rejects late writes from an old attempt, but it does not stop a new attempt
 // from repeating the work.
 //
-// The middleware cannot stop a handler that ignores its context. A replay does not include cookies,
-// trailers, or headers that the cluster is not configured to record. For a request with a key, the
-// methods of [net/http.ResponseController] return an error, so a handler cannot change its deadlines.
+// The middleware cannot stop a handler that ignores its context. A replay has the handler's own headers,
+// such as X-Payment-Id, but no cookies, trailers or routine headers, such as Server. For a request with
+// a key, the methods of [net/http.ResponseController] return an error, so a handler cannot change
+// its deadlines.
 package client

@@ -35,17 +35,17 @@ func TestARetryIsReplayed(t *testing.T) {
 			h.Set("Location", "/orders/1")
 			h["Link"] = []string{"</a>", "</b>"}
 			h.Set("Set-Cookie", "s=1")
-			h.Set("X-Trace", "7")
+			h.Set("X-Request-Id", "7")
 			h.Set("ETag", `"v1"`)
 			created(w, r)
 			h.Set("Vary", "too late")
 		})
 		first := s.post("replay", "a").is(201, "order a", false)
-		first.has("Set-Cookie", "s=1").has("X-Trace", "7").has("Idempotency-Key", "replay").has("Idempotency-TTL", "86400").has("Content-Length", "7")
+		first.has("Set-Cookie", "s=1").has("X-Request-Id", "7").has("Idempotency-Key", "replay").has("Idempotency-TTL", "86400").has("Content-Length", "7")
 		for _, spelling := range []string{"replay", `"replay"`} {
 			again := s.post(spelling, "a").is(201, "order a", true)
 			again.has("Content-Type", "text/x-order").has("Location", "/orders/1").has("Link", "</a>|</b>").has("Etag", `"v1"`).has("Content-Length", "7")
-			again.has("Set-Cookie", "").has("X-Trace", "").has("Vary", "").has("Idempotency-Key", spelling)
+			again.has("Set-Cookie", "").has("X-Request-Id", "").has("Vary", "").has("Idempotency-Key", spelling)
 			if again.header.Get("Idempotency-TTL") == "" {
 				t.Error("a replay does not say how long it is kept")
 			}
@@ -134,6 +134,25 @@ func TestAHandlerThatWritesNothingHasAnUnknownOutcome(t *testing.T) {
 			likeEcho.post("nothing-done", "a", "Outcome: none").is(402, "declined\n", false).has("Onced-Outcome", "")
 		}
 		s.ran(4)
+	})
+}
+
+func TestAReplayHasTheHandlersOwnHeaders(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("X-Payment-Id", "pay_7")
+			w.Header().Set("X-Plan", "pro")
+			w.Header()["X-Too-Many"] = make([]string, 300)
+			w.Header().Set("X-Too-Long", strings.Repeat("\xfc", 30<<10)) // once it is escaped
+			created(w, r)
+		})
+		outer := &service{t: t, http: virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("X-Served-By", r.Header.Get("Instance"))
+			w.Header().Set("X-Plan", "free")
+			s.http.Config.Handler.ServeHTTP(w, r)
+		}))}
+		outer.post("own", "a", "Instance: 1").is(201, "order a", false)
+		outer.post("own", "a", "Instance: 2").is(201, "order a", true).has("X-Payment-Id", "pay_7").has("X-Plan", "pro").has("X-Served-By", "2")
 	})
 }
 

@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -91,25 +90,21 @@ func TestAnAnswerThatSaysTryAgainIsNotFinal(t *testing.T) {
 	})
 }
 
-func TestAReplayHasTheHeadersOfProtocols(t *testing.T) {
+func TestAReplayHasTheHeadersOfTheServiceAndItsProtocols(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		service, log := obedient(t), new(lockedBuffer)
-		g := startRig(t, 1, func(c *Config) { service(c); c.Log = slog.New(slog.NewTextHandler(log, nil)) })
-		kept := []string{"Grpc-Status", "Connect-Content-Encoding", "Trailer-Cost", "HX-Redirect", "X-Inertia", "X-Inertia-Location", "Operation-Location"}
+		g := startRig(t, 1, obedient(t))
+		kept := []string{"X-Receipt", "Grpc-Status", "Connect-Content-Encoding", "Trailer-Cost", "HX-Redirect", "X-Inertia", "X-Inertia-Location", "Operation-Location"}
 		for _, key := range []string{"k1", "k2"} {
-			c := post("/charges", key, "x", "Status", "200", "Prefer", "wait=5", "Say-Preference-Applied", "return=minimal", "Say-X-Receipt", "7", "Say-Server", "shop")
+			c := post("/charges", key, "x", "Status", "200", "Prefer", "wait=5", "Say-Preference-Applied", "return=minimal", "Say-Server", "shop")
 			for _, name := range kept {
 				c.header.Set("Say-"+name, "v")
 			}
 			g.send(0, c).wants(200).wantsHeader("Preference-Applied", "wait=5", "return=minimal")
-			replay := g.send(0, c).wants(200).replay().wantsHeader("Preference-Applied", "return=minimal", "wait=5").wantsHeader("X-Receipt")
+			replay := g.send(0, c).wants(200).replay().wantsHeader("Preference-Applied", "return=minimal", "wait=5").wantsHeader("Server")
 			for _, name := range kept {
 				replay.wantsHeader(name, "v")
 			}
-		}
-		if text := log.String(); strings.Count(text, "replays omit it") != 1 || !strings.Contains(text, "header=X-Receipt") {
-			t.Errorf("the log is %s", text)
 		}
 	})
 }

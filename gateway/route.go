@@ -8,7 +8,6 @@ import (
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/pool"
-	"github.com/onced/onced/internal/rules"
 )
 
 // The settings of routes are those of package config.
@@ -20,8 +19,7 @@ type (
 // route is a route with what this process keeps about it.
 type route struct {
 	*identity.Route
-	dropped *rules.Dropped // response headers that replays lack, and that were logged for it
-	ledger  ledgerWatch
+	ledger ledgerWatch
 	// repeated are the request headers that an outcome check repeats, and needed are those of them
 	// without which it is not sent (settle.go).
 	repeated, needed            []string
@@ -31,7 +29,7 @@ type route struct {
 
 func newRoutes(router *identity.Router) (all []*route) {
 	for _, r := range router.Routes {
-		one := &route{Route: r, dropped: new(rules.Dropped)}
+		one := &route{Route: r}
 		if r.Settles() {
 			one.repeated, one.needed = r.RepeatedHeaders(), r.NeededHeaders()
 		}

@@ -20,7 +20,7 @@ func RemoveHopByHop(h http.Header) {
 	for name := range strings.SplitSeq(strings.Join(h["Connection"], ","), ",") {
 		h.Del(textproto.TrimString(name))
 	}
-	for _, name := range config.HopByHop {
+	for _, name := range rules.HopByHop {
 		h.Del(name)
 	}
 }

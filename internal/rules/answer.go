@@ -134,7 +134,7 @@ func (a *Answer) fitEncoding(accepted []string) {
 	if encoding := a.Header["Content-Encoding"]; len(encoding) != 1 || !isGzip(encoding[0]) || httpguts.HeaderValuesContainsToken(a.Header["Cache-Control"], "no-transform") {
 		return
 	}
-	if a.Header["Content-Digest"] != nil || a.Header["Repr-Digest"] != nil { // RFC 9530
+	if slices.ContainsFunc([]string{"Content-Digest", "Repr-Digest", "Digest", "Content-Md5"}, func(name string) bool { return a.Header[name] != nil }) {
 		return
 	}
 	if vary := a.Header["Vary"]; !httpguts.HeaderValuesContainsToken(vary, "Accept-Encoding") && !slices.Contains(vary, "*") {

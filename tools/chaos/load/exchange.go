@@ -245,7 +245,7 @@ func Digest(status int, header http.Header, body []byte) string {
 	h := sha256.New()
 	fmt.Fprintf(h, "%d\n", status)
 	for _, name := range slices.Sorted(maps.Keys(header)) {
-		if rules.KeptHeader(http.CanonicalHeaderKey(name)) {
+		if rules.StandardHeader(http.CanonicalHeaderKey(name)) {
 			fmt.Fprintf(h, "%s: %q\n", http.CanonicalHeaderKey(name), header[name])
 		}
 	}
