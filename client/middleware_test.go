@@ -207,6 +207,8 @@ func TestWhatIsRefusedClaimsNothing(t *testing.T) {
 		s := serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.KeyRequired, cfg.MaxBody = true, 10 })
 		s.post("", "a").refused(400, client.ErrKeyMissing)
 		s.post("a,b", "a").refused(400, client.ErrKeyInvalid)
+		s.post("undefined", "a").refused(400, client.ErrKeyInvalid)
+		s.post("null", "a").refused(400, client.ErrKeyInvalid)
 		s.post(`"a`, "a").refused(400, client.ErrKeyInvalid)
 		s.post(strings.Repeat("k", 256), "a").refused(400, client.ErrKeyInvalid)
 		s.post("refused", "a", "Idempotency-Key: refused").refused(400, client.ErrKeyInvalid)
