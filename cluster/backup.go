@@ -146,6 +146,18 @@ func BackupSize(start io.Reader) int64 {
 	return b.info.Size
 }
 
+// BackupClusterID returns the id of the cluster from which a backup was taken. It reads only the head.
+func BackupClusterID(backup io.Reader) (string, error) {
+	b, err := openBackup(backup)
+	if err != nil {
+		return "", err
+	}
+	return b.info.ClusterID, nil
+}
+
+// ErrNoBackup is the error for a file that does not begin as a backup does.
+var ErrNoBackup = errors.New("not a backup")
+
 var errBackupDamaged = errors.New("it is corrupt or truncated: its checksum is wrong")
 
 // backupReader reads a backup in one pass, so it may come from a pipe. Nothing in it can be trusted
@@ -167,9 +179,9 @@ func openBackup(file io.Reader) (*backupReader, error) {
 	case err != nil:
 		return nil, fmt.Errorf("read backup: %w", err)
 	case len(start) == 0:
-		return nil, errors.New("it is empty, and not a backup")
+		return nil, fmt.Errorf("it is empty, and %w", ErrNoBackup)
 	case !isBackup:
-		return nil, errors.New("it is not a backup of onced, or one of a later release")
+		return nil, fmt.Errorf("it is %w of onced, or one of a later release", ErrNoBackup)
 	case len(length) < 4 || binary.BigEndian.Uint32(length) > MaxBackupHead:
 		return nil, errBackupDamaged
 	}

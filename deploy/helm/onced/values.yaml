@@ -73,7 +73,7 @@ backup:
   schedule: "0 * * * *"
   # Each run replaces /backup/onced.backup once the new file is complete. Set volume, upload, or both.
   volume: {} # such as {persistentVolumeClaim: {claimName: onced-backups}}
-  upload: {} # your own container (image, args, envFrom, …), which then copies the file elsewhere
+  upload: {} # your own container (image, args, envFrom, …), which then copies the file elsewhere, under a name with the date
   resources:
     requests: {cpu: 100m, memory: 64Mi}
     limits: {memory: 256Mi}
