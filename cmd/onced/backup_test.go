@@ -1,9 +1,12 @@
 package main
 
 import (
+	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -43,4 +46,25 @@ func TestABackupOfAnotherClusterIsKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	backUp(empty, 3)
+}
+
+func TestStandardOutputBecomesPrivateOnlyIfItIsAFile(t *testing.T) {
+	file, pipe := filepath.Join(t.TempDir(), "file"), filepath.Join(t.TempDir(), "pipe")
+	if err := errors.Join(os.WriteFile(file, nil, 0), syscall.Mkfifo(pipe, 0), os.Chmod(file, 0o644), os.Chmod(pipe, 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	node := newStandIn(t, 200, sealed("content"))
+	for path, want := range map[string]os.FileMode{file: 0o600, pipe: 0o644} {
+		stdout, err := os.OpenFile(path, os.O_RDWR, 0) // does not wait for a reader
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer stdout.Close()
+		if err := run(t.Context(), []string{"backup", "-", "--addr", node.addr()}, nil, stdout, io.Discard); err != nil {
+			t.Fatal(err)
+		}
+		if info, err := stdout.Stat(); err != nil || info.Mode().Perm() != want {
+			t.Errorf("%s: %v, %v, want mode %o", path, info.Mode(), err, want)
+		}
+	}
 }
