@@ -21,7 +21,7 @@ type resourceImportCmd struct {
 }
 
 func (*resourceImportCmd) Help() string {
-	return "Prints one JSON line for each record. The exit status is 0 only if every record is in the cluster. Identical documents become one resource, and an export that is imported into its own cluster makes copies. An outage that lasts for --timeout ends the run. On a slow network, raise --timeout."
+	return "Prints one JSON line for each record. The exit status is 0 only if every record is in the cluster. Equal documents are each stored, and an export that is imported into its own cluster makes copies. An outage that lasts for --timeout ends the run. On a slow network, raise --timeout."
 }
 
 func (c *resourceImportCmd) Run(s *console.Session) error {

@@ -1,6 +1,6 @@
 // Package importer is `onced resource import`. It creates a resource for each record of a stream, under a
-// key that depends only on that record. So an import keeps no state: a second run gets replays for what
-// the first has stored.
+// key that depends only on that record, and on how many equal ones came before it. So an import saves no state:
+// a second run gets replays for what the first has stored.
 //
 //	read ──► 128 callers ──► the cluster
 //	  └────► a queue in the order of the input ──► report

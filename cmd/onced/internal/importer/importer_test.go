@@ -116,6 +116,15 @@ func TestASecondRunReportsTheSameIDsInOrder(t *testing.T) {
 	})
 }
 
+func TestEqualDocumentsAreEachStoredOnce(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		const tea, cake = `{"sku":1}`, `{"sku":2}`
+		r.run(true, "3 created, 0 already imported", lines(tea, cake, tea))
+		r.run(true, "2 created, 3 already imported", lines(cake, cake, tea, tea, tea))
+		r.run(true, "0 created, 5 already imported", lines(tea, tea, tea, cake, cake))
+	})
+}
+
 func TestARefusedRecordStopsNoOther(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		request := func(key, data string) string { return fmt.Sprintf(`{"idempotencyKey":%q,"data":%s}`, key, data) }
@@ -140,8 +149,9 @@ func TestTheFingerprintOfABodyIsPassedOn(t *testing.T) {
 func TestSuccessMeansThatEveryRecordIsStoredNow(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		const ann, twin = `{"email":"a"}`, `{"email":"a","twin":true}`
-		r.run(true, "1 created, 1 already imported", lines(ann, ann))
+		r.run(true, "1 created", lines(ann))
 		id := r.outcomes[0].ID
+		r.run(false, "0 created, 1 already imported, 1 duplicate", lines(ann, ann))
 		r.run(false, "keep that resource", lines(`{"id":"`+id+`","data":`+ann+`}`))
 		r.run(true, "Namespace: default", lines(ann))
 		r.run(true, "the input is empty", lines(""))

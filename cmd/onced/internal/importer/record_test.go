@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -44,6 +45,14 @@ func TestEveryReleaseDerivesTheSameKeys(t *testing.T) {
 		if r, err := p.parse([]byte(c.text)); err != nil || r.key != c.want {
 			t.Errorf("%s has the key %q, %v, want %q", c.text, r.key, err, c.want)
 		}
+	}
+}
+
+// Never change these keys either. They are the hashes of document:{}, document 2:{} and document 3:{}.
+func TestEveryReleaseNumbersEqualDocumentsAlike(t *testing.T) {
+	want := []string{"import:f00bb69101b743e426106f5ec149a8a7", "import:b6e76d6336c507a796cf86ee31d8c24d", "import:ea804b76eefe5244c64f5f69e1f652ce"}
+	if got, _, err := keysOf(strings.NewReader("{}\n{ }\n{}")); err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %q, %v, want %q", got, err, want)
 	}
 }
 
