@@ -126,7 +126,7 @@ func TestNamespacesOfResourcesNeedAnUpgradeFrom060(t *testing.T) {
 	c.start(0)
 	c.awaitReady()
 	for _, line := range []string{"list --namespace shop", "list --all-namespaces", "import -"} {
-		export := strings.NewReader(`{"id":"a","data":1,"namespace":"shop"}`)
+		export := strings.NewReader(`{"id":"019b7a3c-1f00-7000-8000-000000000001","data":1,"namespace":"shop"}`)
 		if _, _, err := operate(t, export, strings.Fields("resource "+line+" --addr "+c.nodes[0].HTTP)...); err == nil || !strings.Contains(err.Error(), "upgrade all nodes first") {
 			t.Errorf("%s: %v", line, err)
 		}

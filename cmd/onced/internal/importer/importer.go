@@ -113,6 +113,9 @@ func (r *run) read(ctx context.Context, input io.Reader) error {
 		if errors.Is(mistake, errAmbiguous) {
 			return fmt.Errorf("nothing was imported: %w", mistake)
 		}
+		if errors.Is(mistake, errForeignID) {
+			return fmt.Errorf("nothing was imported from %v on: %w", at, mistake)
+		}
 		if p.shape == exportedAll && r.Namespace != "" {
 			return errors.New("an export of all namespaces goes back into its namespaces: leave out --namespace, or export a single namespace")
 		}

@@ -100,6 +100,7 @@ func TestASecondRunReportsTheSameIDsInOrder(t *testing.T) {
 		for i := range Callers + 20 {
 			export = append(export, fmt.Sprintf(`{"id":"%d","data":%[1]d.10000000000000000001}`, i+1))
 		}
+		r.Format = Export
 		r.run(true, "Format: export", lines(export[:20]...))
 		first := r.outcomes
 		r.run(true, "128 created, 20 already imported, 0 duplicate, 0 failed", lines(export...))
@@ -276,9 +277,6 @@ func TestWrappedRecordsGetAWarningUnlessTheFormatIsGiven(t *testing.T) {
 			{Documents, `{"age":{"0":3,"1":4},"city":{"0":"a","1":"b"}}`, whole},
 			{Documents, indented(`{"version":1,"u1":{"age":3},"u2":{"age":4}}`, " "), whole},
 			{Documents, `[{"data":{"users":[{},{}]}}]`, whole},
-			{Export, `{"id":"response-1","data":[{},{}]}`, "--format export silences"},
-			{Export, `[{"id":"page-1","data":` + list(10, "{}") + `},{"id":"page-2","data":[]}]`, page},
-			{Export, `{"id":"3f2b8c1e-5d4a-4e6f-9a7b-0c1d2e3f4a5b","data":[{},{}]}`, whole}, // no id of onced's
 			{Export, `{"id":"019b7a3c-1f00-7000-8000-000000000001","data":{"name":"a"}}`, ""},
 			{Export, `[{"id":"019b7a3c-1f00-7000-8000-000000000002","data":{"items":` + list(12, "{}") + `}},{"id":"019b7a3c-1f00-7000-8000-000000000003","data":1}]`, ""},
 			{Export, `{"id":"019b7a3c-1f00-7000-8000-000000000004","data":` + list(12, "{}") + `,"namespace":"shop"}`, ""},
@@ -359,6 +357,22 @@ func TestAnAmbiguousInputIsRefusedOnce(t *testing.T) {
 				if strings.Count(r.said, "--format bodies") != 1 || len(r.outcomes) != 0 {
 					t.Errorf("%s has the outcomes %+v, and the messages:\n%s", fingerprint, r.outcomes, r.said)
 				}
+			}
+		}
+	})
+}
+
+func TestRowsWithTheFieldsOfAnExportNeedAFormat(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		for _, row := range []string{
+			`{"id":"cus_1","data":{"seats":1}}`, `{"id":"cus_2","data":1,"namespace":"shop"}`, `{"id":"3f2b8c1e-5d4a-4e6f-9a7b-0c1d2e3f4a5b","data":[{},{}]}`,
+		} {
+			r.Format = Auto
+			if r.run(false, "nothing was imported from line 1 on", lines(row, row)); strings.Count(r.said, "--format documents") != 1 || len(r.outcomes) != 0 {
+				t.Errorf("%s has the outcomes %+v, and the messages:\n%s", row, r.outcomes, r.said)
+			}
+			for _, r.Format = range []Format{Export, Documents} {
+				r.run(true, "1 created", lines(row))
 			}
 		}
 	})

@@ -36,12 +36,16 @@ func TestEveryReleaseDerivesTheSameKeys(t *testing.T) {
 		{"", `{"id":"old-1","data":1}`, "import:79860e1a8bbde7614680fa8e804d68e9"},
 		{"", `{"namespace":"shop","data":2,"id":"old\u002d1"}`, "import:79860e1a8bbde7614680fa8e804d68e9"},
 		{"again-", `{"id":"old-1","data":1}`, "again-79860e1a8bbde7614680fa8e804d68e9"},
+		{"", `{"id":"019b7a3c-1f00-7000-8000-000000000001","data":1}`, "import:dbefa1da0e0fd70146283b0106389a7f"},
 		{"", `{"a":"é<","n":[1.0,9007199254740993]}`, "import:76e28141d94c867858d380692fe03edf"},
 		{"", `{ "n": [1.0, 9007199254740993], "a": "\u00e9\u003c" }` + "\r\n", "import:76e28141d94c867858d380692fe03edf"},
 		{"", `{"idempotencyKey":"k","data":1}`, "k"},
 		{"again-", `{"idempotencyKey":"k","data":1}`, "again-k"},
 	} {
 		p := parser{format: Auto, keyPrefix: c.prefix}
+		if strings.Contains(c.text, `"id"`) {
+			p.format = Export
+		}
 		if r, err := p.parse([]byte(c.text)); err != nil || r.key != c.want {
 			t.Errorf("%s has the key %q, %v, want %q", c.text, r.key, err, c.want)
 		}
@@ -75,7 +79,8 @@ func TestTheEncodingMakesNoDifference(t *testing.T) {
 }
 
 func TestFormatsAndBadInput(t *testing.T) {
-	const line, all, request = `{"id":"a","data":1}` + "\n", `{"id":"a","data":1,"namespace":"n"}` + "\n", `{"idempotencyKey":"k","data":2}` + "\n"
+	const id = `"id":"019b7a3c-1f00-7000-8000-000000000001"`
+	const line, all, request = `{` + id + `,"data":1}` + "\n", `{` + id + `,"data":1,"namespace":"n"}` + "\n", `{"idempotencyKey":"k","data":2}` + "\n"
 	const stated = `{"idempotencyKey":"k","fingerprint":"f","data":3}` + "\n"
 	for _, c := range []struct {
 		format      Format
@@ -89,7 +94,7 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{"", `{"id":"a","data":1,"more":2}` + "\n" + line, `documents {"id"|documents {"id"|`},
 		{"", `{"ID":"a","Data":1}`, "documents|"},
 		{"", `{"id":7,"data":1}`, "--format documents|"},
-		{"", `{"id":"a","data":1,"namespace":null}`, "namespace is null|"},
+		{"", `{` + id + `,"data":1,"namespace":null}`, "namespace is null|"},
 		{"", `{"idempotencyKey":"","data":1}`, `idempotencyKey is ""|`},
 		{"", `{"idempotencyKey":"é","data":1}`, "key-invalid|"},
 		{"", `{"idempotencyKey":"undefined","data":1}`, "key-invalid|"},
@@ -125,7 +130,7 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{"", "{\n \"a\": NaN\n}\n{}", "end: the input cannot be read from line 1|"},
 		{"", "{\n}\n{\n \"a\": [\n{}\n", "documents|line 3 on (a closing bracket|"},
 		{"", "{\n \"a\": 1} ,\n \"b\": 2\n}", "a comma follows|"},
-		{"", "{\n \"id\": \"a\", \"data\": [{}]\n}", "export [{}]|"},
+		{"", "{\n " + id + ", \"data\": [{}]\n}", "export [{}]|"},
 		{"", "{\n \"items\": [{}]\n}\n{}", "documents|documents|"},
 		{"", "{\n\"values\": [[\"Ann\", 1]]}", "seems to wrap|"},
 		{"", "{\n" + `"users": {"u1": {"age": 3}, "u2": {"age": 4}}, "v": 1}`, "seems to wrap|"},

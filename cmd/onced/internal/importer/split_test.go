@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"encoding/json"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -60,7 +61,7 @@ func anyValue(depth int) *rapid.Generator[any] {
 func drawRecords(t *rapid.T) (records, keys []string) {
 	field := rapid.SampledFrom([]string{"id", "idempotencyKey", "name"}).Draw(t, "field")
 	for i, data := range rapid.SliceOfN(anyValue(3), 3, 5).Draw(t, "data") {
-		text, _ := json.Marshal(map[string]any{field: strings.Repeat("k", i+1), "data": data})
+		text, _ := json.Marshal(map[string]any{field: fmt.Sprintf("019b7a3c-1f00-7000-8000-%012d", i), "data": data})
 		r, err := (&parser{format: Auto}).parse(text)
 		if err != nil {
 			t.Fatal(err)
