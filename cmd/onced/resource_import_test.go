@@ -41,7 +41,7 @@ func TestManyRecordsInOneResourceGetANote(t *testing.T) {
 	r.succeeds(`create b --data [{},{}]`, "resource import")
 	r.succeeds(`create c --data [1,2]`, "")
 	r.fails(`create d --data {}{}`, "resource import")
-	r.succeeds(r.importOf(`{"users":[{},{}]}`), "ONE record")
+	r.fails(r.importOf(`{"users":[{},{}]}`), "seems to wrap the records")
 }
 
 func TestTwoClustersInOneListAreNoticed(t *testing.T) {

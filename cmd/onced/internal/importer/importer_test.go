@@ -265,18 +265,31 @@ func TestAnOutageEndsTheRunThoughThePipeIsOpen(t *testing.T) {
 	})
 }
 
-func TestWrappedRecordsGetAWarningUnlessTheFormatIsGiven(t *testing.T) {
-	const whole, page = "the whole input gave ONE record", "a list of 10 or more objects"
+func TestAWrapperIsRefusedInEveryLayoutUnlessTheFormatIsGiven(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		for _, wrapper := range []string{`{"users":[{},{}],"total":2}`, `{"data":{"users":[{},{}]}}`, `{"age":{"0":3,"1":4},"city":{"0":"a","1":"b"}}`} {
+			r.Format = Auto
+			for _, input := range []string{wrapper, indented(wrapper, " "), "[" + wrapper + "]"} {
+				if r.run(false, "seems to wrap the records", lines(input)); len(r.outcomes) != 0 {
+					t.Errorf("%s has the outcomes %+v", input, r.outcomes)
+				}
+			}
+			r.Format = Documents
+			r.run(true, "1 created", lines(wrapper))
+		}
+	})
+}
+
+func TestPagesGetAWarningUnlessTheFormatIsGiven(t *testing.T) {
+	const page = "a list of 10 or more objects"
 	list := func(n int, item string) string { return "[" + strings.Repeat(item+",", n-1) + item + "]" }
 	withRig(t, func(t *testing.T, r *rig) {
 		for _, c := range []struct {
 			format      Format
 			input, want string
 		}{
-			{Documents, `{"name":"a"}`, whole},
-			{Documents, `{"age":{"0":3,"1":4},"city":{"0":"a","1":"b"}}`, whole},
-			{Documents, indented(`{"version":1,"u1":{"age":3},"u2":{"age":4}}`, " "), whole},
-			{Documents, `[{"data":{"users":[{},{}]}}]`, whole},
+			{Documents, `{"name":"a"}`, ""},
+			{Documents, `{"order":1,"items":[{},{}]}` + "\n" + `{"order":2,"items":[{}]}`, ""},
 			{Export, `{"id":"019b7a3c-1f00-7000-8000-000000000001","data":{"name":"a"}}`, ""},
 			{Export, `[{"id":"019b7a3c-1f00-7000-8000-000000000002","data":{"items":` + list(12, "{}") + `}},{"id":"019b7a3c-1f00-7000-8000-000000000003","data":1}]`, ""},
 			{Export, `{"id":"019b7a3c-1f00-7000-8000-000000000004","data":` + list(12, "{}") + `,"namespace":"shop"}`, ""},
@@ -394,7 +407,7 @@ func TestAdviceNamesTheSectionWithTheConversions(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		const section = "docs/import.md#convert-your-data"
 		r.run(false, section, lines(" row_to_json ", "-------------", " {}"))
-		r.run(true, section, lines(`{"users":[{},{}]}`))
+		r.run(false, section, lines(`{"users":[{},{}]}`))
 	})
 }
 

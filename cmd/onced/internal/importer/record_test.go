@@ -117,7 +117,7 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{"", "{}\n" + strings.Repeat("x", maxRecord+1<<17) + "\n{}", "documents|16 MiB|line 3: documents|"},
 		{"", "email,name\na@example.com,Ann\n", "Convert CSV|"},
 		{"", "\"email\";\"name\"\r\n", "Convert CSV|"},
-		{"", "{\"users\": [\n{}\n]}", "end: the first object spans several lines|"},
+		{"", "{\"users\": [\n{}\n]}", "end: nothing was imported: the input is one object|"},
 		{"", `[{"a":1,"a":2},null,{"a":NaN},{}]`, "twice|not a JSON object|not valid JSON|item 4: documents|"},
 		{"", "[{},\n\"tags\":1,{}]", "documents|end: the array cannot be read from line 2, item 2|"},
 		{"", "[{},", "documents|closing bracket|"},
