@@ -61,9 +61,11 @@ func (i Import) Run(ctx context.Context, input io.Reader) error {
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	r := run{i, make(chan *job), make(chan *job, maxQueued), semaphore.NewWeighted(maxQueuedBytes), newCopies()}
+	report := &report{Import: i, counts: map[Result]int{}, ticks: time.Tick(time.Second / 4), stop: stop}
 	for range Callers {
 		go func() {
 			for j := range r.work {
+				report.stopAtDeadline()
 				if running.Err() == nil {
 					if err := i.Cluster.storePatiently(ctx, running, j.record, &j.outcome); err != nil {
 						stop(err)
@@ -82,7 +84,6 @@ func (i Import) Run(ctx context.Context, input io.Reader) error {
 		close(r.queue)
 	}()
 
-	report := &report{Import: i, counts: map[Result]int{}, ticks: time.Tick(time.Second / 4)}
 	for j := r.next(running, report); j != nil; j = r.next(running, report) {
 		if err := report.add(ctx, j); err != nil {
 			stop(err)
@@ -92,8 +93,8 @@ func (i Import) Run(ctx context.Context, input io.Reader) error {
 	if running.Err() != nil { // do not wait for read, which a pipe may block
 		report.tick()
 		report.say("Records that were in flight have no line in the output, and may be stored too.")
-		if report.deadline.passed {
-			return report.end(fmt.Errorf("the import is incomplete: %v. Import only the lines that got no id", context.Cause(running)))
+		if report.deadline.reached() {
+			return report.end(fmt.Errorf("the import is incomplete: %v. %s", context.Cause(running), report.howToGoOn()))
 		}
 		return report.end(Incomplete(context.Cause(running)))
 	}

@@ -182,8 +182,7 @@ func TestTheDeadlineIsThatOfTheOldestKey(t *testing.T) {
 		if r.run(true, deadline, lines(`{"n":0}`, `{"n":1}`)); strings.Contains(r.said, "Warning") {
 			t.Error(r.said)
 		}
-		r.run(true, "the first keys have expired", lines(`{"n":1}`), meanwhile(func() { time.Sleep(ttl / 2) }))
-		r.run(false, ". Import only the lines", lines(`{"n":2}`), meanwhile(func() { time.Sleep(ttl); r.server.Close() }), lines(`{}`))
+		r.run(true, "1 already imported", lines(`{"n":1}`), meanwhile(func() { time.Sleep(ttl / 2) })) // no record comes after the deadline
 	})
 }
 
@@ -201,13 +200,15 @@ func TestTheOldestKeyMayComeLast(t *testing.T) {
 	})
 }
 
-func TestARunThatPassesAnEarlierDeadlineSaysSo(t *testing.T) {
+func TestARunStopsAtItsDeadline(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
-		expiry := meanwhile(func() { time.Sleep(2 * ttl) })
-		if r.run(true, "have expired", lines(`{"n":0}`), expiry, lines(`{"n":1}`, `{"n":2}`)); strings.Contains(r.said, "twice") {
-			t.Errorf("a first run says: %s", r.said)
+		r.run(true, "2 created", lines(`{"n":1}`, `{"n":2}`))
+		time.Sleep(ttl / 2)
+		r.run(false, "reached its deadline", lines(`{"n":1}`), meanwhile(func() { time.Sleep(ttl / 2) }), lines(`{"n":2}`, `{"n":3}`))
+		page, err := r.Cluster.own.small.ListResources(t.Context(), client.ListResourcesOptions{})
+		if err != nil || len(page.Resources) != 2 || !strings.Contains(r.said, "only the lines that got no id in the output of any run, with a new --key-prefix") {
+			t.Errorf("the cluster has %+v, %v. The import says: %s", page, err, r.said)
 		}
-		r.run(true, "may have stored records twice", lines(`{"n":1}`), expiry, lines(`{"n":2}`))
 	})
 }
 
