@@ -14,7 +14,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.18.0"
+    app.kubernetes.io/version: "0.19.0"
 spec: {maxUnavailable: 1, selector: {matchLabels: {app: onced}}}
 ---
 apiVersion: v1
@@ -26,7 +26,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.18.0"
+    app.kubernetes.io/version: "0.19.0"
 spec:
   clusterIP: None
   # A pod is ready only once it has found the others. Without a quorum none is, though all still replay responses.
@@ -43,7 +43,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.18.0"
+    app.kubernetes.io/version: "0.19.0"
   annotations: {onced/pods: "07caebe94a3af5ccd9c11f723990d6b8a3816d3f882eb3fd98ddc0ca89adc82b"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
@@ -74,7 +74,7 @@ spec:
         - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {app: onced}}}
       containers:
         - name: onced
-          image: registry.example/onced:0.18.0
+          image: registry.example/onced:0.19.0
           securityContext: {runAsUser: 65532, runAsGroup: 65532, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           env:
             - {name: ONCED_NODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

@@ -14,7 +14,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: gateway
-    app.kubernetes.io/version: "0.18.0"
+    app.kubernetes.io/version: "0.19.0"
 spec:
   selector: {app: payments}
   ports: [{name: http, port: 80, targetPort: gateway}]
@@ -28,7 +28,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: gateway
-    app.kubernetes.io/version: "0.18.0"
+    app.kubernetes.io/version: "0.19.0"
 spec:
   replicas: 3
   selector: {matchLabels: {app: payments}}
@@ -63,7 +63,7 @@ spec:
               - ALL
       containers:
         - name: onced
-          image: registry.example/onced:0.18.0
+          image: registry.example/onced:0.19.0
           securityContext: {runAsUser: 65532, runAsGroup: 65532, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           args: [gateway]
           env:

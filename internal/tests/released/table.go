@@ -30,6 +30,7 @@ var All = []Release{
 	{"0.15.0", "ff4fa9536f91edb366fc3437f5125910a3c3ec3b", 6, 8},
 	{"0.16.0", "b2343e769ce30578bf412d4d132a31de71e7b57b", 6, 8},
 	{"0.17.0", "e49317c02a6fdcfccf32b4e17429b1fe26f93436", 6, 8},
+	{"0.18.0", "6292119b8fcaf57d71fc6012b535467778f35ae5", 6, 8},
 }
 
 // These releases have tests of their own, because the next one changed what those tests check. A new release needs no name here.
