@@ -170,6 +170,22 @@ tests:
           - {labels: '{job="onced-gateway-pending", alertname="OncedNoGateway"}', value: 1}
           - {labels: '{job="onced-gateway-crashes", alertname="OncedRestarts"}', value: 1}
 
+  - name: all pods vanish, and another namespace has pods with their names
+    interval: 1m
+    input_series:
+      - {series: 'up{job="prod/onced", namespace="prod", instance="onced-0"}', values: "1x5 stale"}
+      - {series: 'onced_members{job="prod/onced", namespace="prod", instance="onced-0"}', values: "1x5 stale"}
+      - {series: 'up{job="prod/onced-gateway", namespace="prod", instance="shop-0"}', values: "1x5 stale"}
+      - {series: 'up{job="staging/onced", namespace="staging", instance="onced-0"}', values: "1x15"}
+      - {series: 'onced_members{job="staging/onced", namespace="staging", instance="onced-0"}', values: "1x15"}
+      - {series: 'up{job="staging/onced-gateway", namespace="staging", instance="shop-0"}', values: "1x15"}
+    promql_expr_test:
+      - expr: 'count by (job, alertname) (ALERTS{alertstate="firing", severity="critical"})'
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{job="prod/onced", alertname="OncedNodesAbsent"}', value: 1}
+          - {labels: '{job="prod/onced-gateway", alertname="OncedNoGateway"}', value: 1}
+
   - name: one rejected request, one restart, a rolling upgrade and its rollback, and other everyday errors are quiet
     interval: 1m
     input_series:
