@@ -186,6 +186,20 @@ tests:
           - {labels: '{job="prod/onced", alertname="OncedNodesAbsent"}', value: 1}
           - {labels: '{job="prod/onced-gateway", alertname="OncedNoGateway"}', value: 1}
 
+  - name: a restart every 6 minutes pages only if the process is mostly down
+    interval: 1m
+    input_series:
+      - {series: 'up{job="onced", instance="crashes"}', values: "1 0x4 1 0x4 1 0x4 1 0x4 1 0x4 1 0x4"}
+      - {series: 'process_start_time_seconds{job="onced", instance="crashes"}', values: "0 stale _x4 360 stale _x4 720 stale _x4 1080 stale _x4 1440 stale _x4 1800 stale _x4"}
+      - {series: 'up{job="onced", instance="deployed"}', values: "1x35"}
+      - {series: 'process_start_time_seconds{job="onced", instance="deployed"}', values: "0x5 360x5 720x5 1080x5 1440x5 1800x5"}
+    promql_expr_test:
+      - expr: 'count by (instance, severity) (ALERTS{alertstate="firing", alertname="OncedRestarts"})'
+        eval_time: 33m
+        exp_samples:
+          - {labels: '{instance="crashes", severity="critical"}', value: 1}
+          - {labels: '{instance="deployed", severity="warning"}', value: 1}
+
   - name: one rejected request, one restart, a rolling upgrade and its rollback, and other everyday errors are quiet
     interval: 1m
     input_series:
