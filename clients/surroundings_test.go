@@ -74,22 +74,13 @@ func testWholeRequestAsData(t *testing.T, c *cluster, l language) {
 	w := l.start(t, c, nil)
 	w.ask("createResource", options{"key": l.name + "-whole"}, body).returns()
 	w.ask("createResource", nil, map[string]any{"idempotencyKey": "a", "data": 1, "more": 2}).returns()
-	if said := w.end(); said != "" {
-		t.Errorf("with a key, or with more members: %s", said)
-	}
-	w = l.start(t, c, nil)
-	for range 2 {
-		if r := w.ask("createResource", nil, body).returns(); encode(r.Data) != encode(body) {
-			t.Errorf("it has stored %v", r.Data)
+	for _, refused := range []any{body, map[string]any{"idempotencyKey": "a", "data": 1, "fingerprint": "f"}} {
+		if e := w.ask("createResource", nil, refused).wants("threw OncedError bad-request"); !strings.Contains(e.Message, "a whole request body") {
+			t.Errorf("%v: the error does not say why: %s", refused, e.Message)
 		}
 	}
-	if said := w.end(); strings.Count(said, "a whole request body") != 1 {
-		t.Errorf("want one warning, got %q", said)
-	}
-	w = l.start(t, c, nil)
-	w.ask("createResource", nil, map[string]any{"idempotencyKey": "a", "data": 1, "fingerprint": "f"}).returns()
-	if said := w.end(); !strings.Contains(said, "a whole request body") {
-		t.Errorf("with a fingerprint: want a warning, got %q", said)
+	if said := w.end(); said != "" {
+		t.Errorf("it says: %s", said)
 	}
 }
 
