@@ -1,6 +1,7 @@
 """Ends event loops before calls have done their work. A key stays free if the work has not begun, and the process can end."""
 
 import asyncio
+import contextvars
 import faulthandler
 import sys
 import threading
@@ -24,7 +25,7 @@ async def give_up():
 
 
 def work(claim):
-    asyncio.run(give_up())
+    contextvars.Context().run(asyncio.run, give_up())  # as an unrelated call, which waits for this work
     raise NothingDone
 
 

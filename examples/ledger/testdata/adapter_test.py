@@ -516,25 +516,32 @@ class Mistakes(Case):
         self.assertEqual(ledger(scoped).run(self.headers(), 1).status, 201)
 
     @only("django", "sqlalchemy")
-    def test_a_pool_of_its_own_beside_an_orm_warns_once(self):
-        with self.assertLogs("onced") as logs:
-            onced.Ledger(object())
-        self.assertIn(type(stack.adapter).__name__, logs.output[0])
+    def test_a_pool_of_its_own_beside_an_orm_is_refused(self):
+        self.assertRaisesRegex(LedgerUsageError, rf"{type(stack.adapter).__name__}.* onced.PsycopgAdapter\(pool\)", onced.Ledger, object())
+        self.assertRaisesRegex(LedgerUsageError, r"onced.AsyncPsycopgAdapter\(pool\)", onced.AsyncLedger, object())
         with self.assertNoLogs("onced"):
             onced.Ledger(onced.PsycopgAdapter(object()))
             self.call(self.ledger().run, self.headers(), 1)
 
     @only("python")
-    def test_an_orm_that_is_imported_later_warns_once(self):
+    def test_an_orm_that_is_imported_later_stops_the_charge(self):
         program = f"""if True:
-            import sys, onced, psycopg_pool
+            import sys, unittest, onced, psycopg_pool
             assert not {{"django", "sqlalchemy"}} & set(sys.modules)
+            charges, headers = [], {self.headers()!r}
             with psycopg_pool.ConnectionPool({URL!r}, min_size=1) as pool:
-                ledger = onced.Ledger(pool, book=lambda *_: (201, None))
+                def ledger(database, booked):
+                    return onced.Ledger(database, charge=lambda *_: charges.append(1), book=lambda *_: booked, repeat_for="23h")
+                assert ledger(pool, "no response").run(headers, 1).status == 408
+                bare = ledger(pool, (201, None))
                 import django.db
-                ledger.run({{}}, 1), ledger.run({{}}, 1)"""
-        printed = subprocess.run([sys.executable, "-c", program], stderr=subprocess.PIPE, text=True, check=True).stderr
-        self.assertEqual(printed.count("DjangoAdapter"), 1, printed)
+                unittest.TestCase().assertRaisesRegex(onced.LedgerUsageError, "DjangoAdapter", bare.run, {{}}, 1)
+                assert bare.outcome(headers).headers["Onced-Outcome"] == "pending"
+                assert len(charges) == 1
+                assert ledger(onced.PsycopgAdapter(pool), (201, None)).outcome(headers).headers["Onced-Outcome"] == "201"
+            """
+        ran = subprocess.run([sys.executable, "-c", program], stderr=subprocess.PIPE, text=True)
+        self.assertEqual(ran.returncode, 0, ran.stderr)
 
 
 if __name__ == "__main__":

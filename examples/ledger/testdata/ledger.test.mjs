@@ -142,8 +142,9 @@ test("a custom adapter works, but only with transactions of its own", async () =
   assert.equal((await ledger(adapter.transaction).run(request(), {})).status, 201);
 });
 
-test("Knex's transacting with a client of pg warns", async () => {
-  await new Ledger(pool, { book: (tx) => knex("booked").transacting(tx).then(() => created) }).run(request(), {});
+test("Knex's transacting with a client of pg books nothing", async () => {
+  const book = (tx) => knex("booked").transacting(tx).insert({ kind: "seat" }).then(() => created);
+  assert.deepEqual([(await new Ledger(pool, { book }).run(request(), {})).status, await booked()], [408, []]);
   assert.match(logged, /knexAdapter/);
 });
 
