@@ -52,9 +52,14 @@ func testSettings(t *testing.T, c *cluster, languages []language) {
 			{map[string]any{"nodes": []string{"192.0.2.1:8001"}, "caFile": damaged}, `ca_?[fF]ile: a certificate in \S+damaged.pem is damaged`},
 			{map[string]any{"nodes": []string{"192.0.2.1:8001"}, "token": "two\nlines"}, `token: a token is one line`},
 			{map[string]any{"nodes": []string{"192.0.2.1"}}, `nodes: .192.0.2.1. has no port`},
-			{map[string]any{"nodes": []string{"127.0.0.1:8001", "192.0.2.1:8001"}, "token": "secret"}, `the token is sent to http://192.0.2.1:8001 in plain text`},
+			{map[string]any{"nodes": []string{"127.0.0.1:8001", "192.0.2.1:8001"}, "token": "secret"}, `OncedError: the token would be sent to http://192.0.2.1:8001 in plain text: .*insecure`},
+			{map[string]any{"nodes": []string{"127.example.com:8001"}, "token": "secret"}, `OncedError: the token would be sent`},
+			{map[string]any{"nodes": []string{"192.0.2.1:8001"}, "tokenFile": save("empty", "")}, `OncedError: the token would be sent`},
+			{map[string]any{"nodes": []string{"http://192.0.2.1:8001"}, "caFile": saved["caFile"], "token": "secret"}, `OncedError: the token would be sent`},
+			{map[string]any{"nodes": []string{"192.0.2.1:8001"}}, ""},
+			{map[string]any{"nodes": []string{"https://192.0.2.1:8001"}, "token": "secret"}, ""},
 			{map[string]any{"nodes": []string{"192.0.2.1:8001"}, "token": "secret", "insecure": true}, ""},
-			{map[string]any{"nodes": []string{"127.0.0.1:8001", "localhost:8001", "[::1]:8001"}, "token": "secret"}, ""},
+			{map[string]any{"nodes": []string{"127.0.0.1:8001", "127.8.0.2:8001", "localhost:8001", "[::1]:8001"}, "token": "secret"}, ""},
 		} {
 			said := l.start(t, &cluster{}, tc.config).end()
 			if !regexp.MustCompile(tc.says).MatchString(said) || tc.says == "" && said != "" {
