@@ -66,8 +66,8 @@ for (const work of [() => mail().catch((cause) => { throw new NothingDone("nor h
 }
 
 for (const filter of [{ email: "a@example.com" }, { after: "a" }, "a@example.com", () => true]) await assert.rejects(onced.resources(filter).next(), { code: "bad-request" });
-await onced.resources({ limit: 1000 }).next();
-assert.match(warnings.join(), /ignores limit/);
+await assert.rejects(onced.resources({ limit: 2 }).next(), { code: "bad-request", message: /listResources/ });
+for (const none of [undefined, null, {}, { limit: undefined }]) await onced.resources(none).next();
 
 // A timeout has the same cause as with an AbortSignal.
 const mute = createServer((socket) => socket.unref()).listen(0, "127.0.0.1");
