@@ -3,7 +3,6 @@
 import asyncio
 import io
 import itertools
-import logging.handlers
 import pickle
 import sys
 import uuid
@@ -47,12 +46,11 @@ class Job:
         pass
 
 
-for key in None, 7, b"k":
+for key in None, 7, b"k", "mail-None", "mail_None", "None:7":
     assert outcome(onced.once, key, free) == outcome(onced.cancel, key) == "key-invalid", key
-logged = logging.handlers.BufferingHandler(10)
-logging.getLogger("onced").addHandler(logged)
-onced.once(f"callers-{None}", free)
-assert "missing value" in logged.buffer[0].getMessage()
+assert outcome(onced.create_resource, 1, key="user-None") == "key-invalid"
+for key in "Nonesuch-3", "plan-none", "x7None9":
+    assert onced.once(f"{key}.py", free) == "free", key
 
 key = next(keys)
 for work in None, generator, Job():
