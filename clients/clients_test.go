@@ -470,7 +470,10 @@ func testSame(t *testing.T, c *cluster, languages []language) {
 		if e.State != "completed" || time.Since(e.CreatedAt).Abs() > patience {
 			t.Errorf("%s: the earlier call is %q, and began at %v", l.name, e.State, e.CreatedAt)
 		}
-		w.once(key, options{"same": same, "sameWithin": "1m"}, none).wants("threw SameRequest same-request")
+		replay := w.once(key, options{"same": same, "sameWithin": "1m"}, none).wants("threw SameRequest same-request")
+		if l.name != "do" && (e.Replayed || !replay.Replayed) { // Go's worker does not report it
+			t.Errorf("%s: the refusal is %#v, and its replay %#v", l.name, e, replay)
+		}
 		second := w.once(key, options{"same": same, "sameThen": "refuse", "allowSame": e.Operation}, value)
 		if began := second.wants("began 1"); began.SameAs != e.Operation {
 			t.Errorf("%s: the work learns of %q, not of %q", l.name, began.SameAs, e.Operation)

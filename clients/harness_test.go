@@ -299,7 +299,7 @@ type event struct {
 	SameAs                     string // with "began": the earlier operation
 	Value                      any
 	Name, Code, Message, Cause string
-	Retryable                  bool
+	Retryable, Replayed        bool
 	Key, Operation, State      string // of the earlier call, with SameRequest, and so is CreatedAt
 	CreatedAt                  time.Time
 	ResourceID                 string // with DuplicateResource

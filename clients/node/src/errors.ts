@@ -20,6 +20,11 @@ export class OncedError extends Error {
   readonly retryable: boolean;
   /** How many seconds to wait before you repeat the call, or 0. */
   readonly retryAfter: number;
+  /**
+   * Whether this is the stored response to an earlier request with this key. Its cause may be gone: the
+   * resource that a `DuplicateResource` names may have been deleted. Only a new key is checked again.
+   */
+  replayed = false;
   /** In an error of `createResource`, the idempotency key of that call. */
   declare readonly key?: string;
   /** Whether the call may have had its effect, in this or in an earlier try. @internal */

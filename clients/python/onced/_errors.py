@@ -18,12 +18,15 @@ class OncedError(Exception):
     status: the HTTP status, or 0 if no node responded.
     retryable: whether the same call may be retried.
     retry_after: how many seconds to wait before the retry, or 0.
+    replayed: whether this is the stored response to an earlier request with this key. Its cause may be gone:
+        the resource that a DuplicateResource names may have been deleted. Only a new key is checked again.
     key: in an error of `create_resource`, the idempotency key of that call.
 
     A mock in your tests may leave out the code, or both arguments: NotFound("no such user").
     """
 
     key: str
+    replayed: bool = False
 
     def __init__(self, code: str = "", message: str | None = None, *, status: int = 0, retryable: bool = False, retry_after: float = 0) -> None:
         if message is None:
