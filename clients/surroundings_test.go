@@ -21,6 +21,7 @@ func testSurroundings(t *testing.T, c *cluster, l language) {
 	if l.name == "node" {
 		testUnbuiltFolder(t)
 	} else {
+		l.run(t, "forks", c.nodes...)
 		t.Run("gevent and vcrpy", func(t *testing.T) { testPatchedPython(t, c, l) })
 	}
 }
