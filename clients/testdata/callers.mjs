@@ -69,6 +69,21 @@ for (const work of [() => mail().catch((cause) => { throw new NothingDone("nor h
   assert.equal(await next(key), "free", String(work));
 }
 
+// A call from the work of its own key fails without waiting. A concurrent call waits, and a later one gets the result.
+const own = fresh();
+const ownCalls = [() => onced.once(own, assert.fail), () => onced.cancel(own), () => onced.once(fresh(), () => onced.once(own, assert.fail)).catch(({ cause }) => fail(cause)())];
+const [began, ended] = [Promise.withResolvers(), Promise.withResolvers()];
+const concurrent = began.promise.then(() => next(own));
+let later;
+await onced.once(own, async () => {
+  began.resolve();
+  later = ended.promise.then(() => next(own));
+  for (const call of ownCalls) await assert.rejects(call, { name: "InProgress", retryable: false, message: /wait for itself/ });
+  return "outer";
+});
+ended.resolve();
+assert.deepEqual([await concurrent, await later], ["outer", "outer"]);
+
 for (const filter of [{ email: "a@example.com" }, { after: "a" }, "a@example.com", () => true]) await assert.rejects(onced.resources(filter).next(), { code: "bad-request" });
 await assert.rejects(onced.resources({ limit: 2 }).next(), { code: "bad-request", message: /listResources/ });
 for (const none of [undefined, null, {}, { limit: undefined }]) await onced.resources(none).next();

@@ -1,15 +1,17 @@
 """Calls the client as Python may, whatever the types say, and from inside of other work."""
 
 import asyncio
+import contextvars
 import io
 import itertools
 import pickle
 import sys
+import unittest
 import uuid
 import warnings
 from concurrent import futures
 
-from onced import NothingDone, Onced, OncedError
+from onced import InProgress, NothingDone, Onced, OncedError
 
 warnings.simplefilter("ignore", RuntimeWarning)  # of coroutines that are never awaited
 onced = Onced(sys.argv[1:])
@@ -103,6 +105,28 @@ for n, work in enumerate([nor_has_this, lambda claim: NothingDone(), lambda clai
     key = next(keys)
     assert outcome(onced.once, key, work) == "NothingDone", n
     assert outcome(onced.once, key, free) == "free", n
+
+
+def own_key(claim):
+    """A call from the work of its own key fails without waiting, and a concurrent call waits."""
+    for call in (
+        lambda: onced.once(claim.key, free), lambda: onced.cancel(claim.key), lambda: asyncio.run(onced.once_async(claim.key, coroutine)),
+    ):
+        expect.assertRaisesRegex(InProgress, "wait for itself", call)
+    concurrent.append(pool.submit(contextvars.Context().run, onced.once, claim.key, free))
+    inherited.append(contextvars.copy_context())
+    return "outer"
+
+
+async def own_key_on_loop(claim):
+    with expect.assertRaisesRegex(InProgress, "wait for itself"):
+        await onced.once_async(claim.key, coroutine)
+    return "outer"
+
+
+expect, concurrent, inherited, key = unittest.TestCase(), [], [], next(keys)
+assert onced.once(key, own_key) == concurrent[0].result() == inherited[0].run(onced.once, key, free) == "outer"
+assert asyncio.run(onced.once_async(next(keys), own_key_on_loop)) == "outer"
 
 # A UUID means the same as its string.
 key = uuid.uuid4()
