@@ -88,6 +88,15 @@ for (const filter of [{ email: "a@example.com" }, { after: "a" }, "a@example.com
 await assert.rejects(onced.resources({ limit: 2 }).next(), { code: "bad-request", message: /listResources/ });
 for (const none of [undefined, null, {}, { limit: undefined }]) await onced.resources(none).next();
 
+// Integers keep every digit, and Node's own numbers stay numbers.
+const exact = { ids: [1234567890123456789n, -(2n ** 53n) - 1n, 10n ** 30n], own: [2 ** 53, 1798761600123 * 1e6, 1e30, 0.1234567890123456], text: "1234567890123456789" };
+const { id, data } = await onced.createResource(exact);
+assert.deepEqual([data, (await onced.getResource(id)).data], [exact, exact]);
+const exactKey = fresh();
+for (const work of [() => exact, assert.fail]) assert.deepEqual(await onced.once(exactKey, work), exact);
+BigInt.prototype.toJSON = function () { return String(this); }; // as many programs do
+assert.deepEqual((await onced.createResource([5n, 1234567890123456789n])).data, [5, 1234567890123456789n]);
+
 // A timeout has the same cause as with an AbortSignal.
 const mute = createServer((socket) => socket.unref()).listen(0, "127.0.0.1");
 await once(mute, "listening");

@@ -123,7 +123,7 @@ export class Ledger<Tx = Transaction> {
     const { work, repeatFor } = this.#kind(kind);
     const attempt = attemptOf(headers);
     const { operation, fence } = attempt;
-    const encoded = toJson(input ?? null, "the input");
+    const encoded = toJson(input ?? null, "the input", { bigints: false }); // book would get 5n as 5, and fail after the charge
     const call = noteCall(headers, attempt, `${kind} ${encoded}`);
     const begin = async (tx: Tx) => {
       const begun = await this.#callWithFingerprint(tx, attempt, "onced_begin", operation, fence, kind, encoded, repeatFor);
