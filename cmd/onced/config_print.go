@@ -55,8 +55,12 @@ func (c *sharedFlags) printSettings(w io.Writer, all config.Mistakes) error {
 	}
 	var out strings.Builder
 	for _, flag := range c.flags {
-		if flag.Name != "config" && flag.Name != "help" {
-			printLine(&out, flag.Name+": "+asYAML(flag), c.origins[flag.Name])
+		switch line := flag.Name + ": " + asYAML(flag); {
+		case flag.Name == "config", flag.Name == "help":
+		case (flag.Name == "peers" || flag.Name == "join") && isDefault(c.find("peers")) && isDefault(c.find("join")):
+			printLine(&out, "# "+line, c.origins[flag.Name]) // a single node refuses these lines
+		default:
+			printLine(&out, line, c.origins[flag.Name])
 		}
 	}
 	if len(c.routes) > 0 {

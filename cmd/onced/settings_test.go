@@ -167,14 +167,23 @@ func TestAListInBracketsIsReported(t *testing.T) {
 	})
 }
 
-func TestAnEmptyListOfPeersIsReported(t *testing.T) {
-	t.Setenv("ONCED_PEERS", "") // Compose does this with a variable that is not set
-	c, err := parseServe(t, "")
-	if err != nil {
+// Compose and other templates leave a value empty if their variable is not set.
+func TestEmptyPeersOrAnEmptyJoinStopTheStart(t *testing.T) {
+	for _, name := range []string{"peers", "join"} {
+		everyWay(t, name, "", func(t *testing.T, c serveCmd, err error) {
+			if _, wrong := c.judge(c.mistakes()); err != nil || wrong == nil || !strings.Contains(wrong.Error(), "--"+name+" is empty") {
+				t.Errorf("%s: got %v, %v", name, err, wrong)
+			}
+		})
+	}
+	var printed bytes.Buffer
+	if err := run(t.Context(), []string{"config", "print"}, nil, &printed, nil); err != nil {
 		t.Fatal(err)
 	}
-	if warnings, err := c.judge(c.mistakes()); err != nil || len(warnings) != 1 || !strings.HasPrefix(warnings[0].Error(), "environment ONCED_PEERS: --peers is empty") {
-		t.Errorf("got %v, %v", warnings, err)
+	for _, file := range []string{"peers: n1=127.0.0.1:7001\njoin: ''", "peers: []\njoin: 127.0.0.1:7002", printed.String()} {
+		if c, err := parseServe(t, file); err != nil || len(c.mistakes()) > 0 {
+			t.Errorf("%s\ngives %v, %v", file, err, c.mistakes())
+		}
 	}
 }
 
