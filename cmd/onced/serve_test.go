@@ -47,12 +47,31 @@ routes: [{path: /charges, preset: payment, settle: /charges/outcome}]
 	}
 }
 
+func TestANodeWithAnUpstreamTakesTheVariablesOfAGateway(t *testing.T) {
+	t.Setenv("ONCED_NAMESPACE", "header:X-Tenant")
+	t.Setenv("ONCED_LISTEN", "127.0.0.1:27009")
+	everyWay(t, "upstream", "http://h", func(t *testing.T, node serveCmd, err error) {
+		if err != nil || len(node.mistakes()) > 0 || node.Default.Namespace != "header:X-Tenant" || node.GatewayAddr != "127.0.0.1:27009" {
+			t.Errorf("namespace %s at %s: %v, %v", node.Default.Namespace, node.GatewayAddr, err, node.mistakes())
+		}
+	})
+	wantNamespace := func(want string, args ...string) {
+		t.Helper()
+		if node, err := parseServe(t, "upstream: http://h\nnamespace: host", args...); err != nil || node.Default.Namespace != want {
+			t.Errorf("the namespace is %s (%v), want %s", node.Default.Namespace, err, want)
+		}
+	}
+	wantNamespace("header:X-Tenant")
+	wantNamespace("shared", "--namespace=shared")
+	t.Setenv("ONCED_GATEWAY_NAMESPACE", "path")
+	wantNamespace("path")
+}
+
 func TestANodeWarnsOfGatewaySettingsThatItDoesNotUse(t *testing.T) {
-	const withGateway = "--gateway-addr=127.0.0.1:27001 --upstream=http://h"
 	for _, c := range []struct{ variable, args, want string }{
 		{"", "--preset=payment", "--gateway-preset has no effect without --upstream"},
 		{"", "--upstream=http://h --lease=9s", "--lease applies only to the key API"},
-		{"ONCED_KEY=required", withGateway, "ONCED_KEY is not a setting of onced serve"},
+		{"ONCED_KEY=required", "", "ONCED_KEY is not a setting of onced serve"},
 		{"ONCED_LISTEN=127.0.0.1:27009", "", "ONCED_LISTEN is not a setting of onced serve"},
 		{"ONCED_NODES=n2:8001", "", "ONCED_NODES is not a setting of onced serve"},
 		{"ONCED_METRICS_ADDR=:9101", "", "ONCED_METRICS_ADDR is not a setting of onced serve"},

@@ -93,7 +93,7 @@ check_ports() {
 
 # limit_variables hides the gateways' variables from another process $1. A node with an upstream would
 # start a gateway of its own.
-limit_variables() { [[ $1 == g* ]] || unset ONCED_UPSTREAM ONCED_SERVICE; }
+limit_variables() { [[ $1 == g* ]] || unset ONCED_UPSTREAM ONCED_SERVICE ONCED_NODES ONCED_LISTEN; }
 
 # set_line sets line to the arguments of the node or gateway $1.
 set_line() {
